@@ -11,14 +11,16 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 )
 
-// MaxExpired bounds the records of Expired to what one delegation may have running. The newest stay.
+// MaxExpired bounds the records of Expired to the number of gateways that one delegation may have running. The records
+// that expired last are kept.
 const MaxExpired = 2048
 
 // Expired returns the last records of the members whose certificates have expired and can still be renewed, sorted
 // by ByName. They give no access: introductions go to their endpoints, and a recovery keeps these members.
 func (g *Registry) Expired() []*record.Record { return g.updateExpired(nil) }
 
-// updateExpired adds records to those of Expired, and drops those that were renewed, replaced or revoked since.
+// updateExpired adds more records to the list of Expired, and returns the list. It drops the members that were renewed,
+// replaced or revoked, and the members that can no longer be renewed.
 func (g *Registry) updateExpired(more []*record.Record) []*record.Record {
 	g.expiredMu.Lock()
 	defer g.expiredMu.Unlock()
@@ -27,7 +29,8 @@ func (g *Registry) updateExpired(more []*record.Record) []*record.Record {
 	}
 	type name struct{ organisation, gateway string }
 	nameOf := func(r *record.Record) name { return name{r.Chain.Delegation.Organisation, r.Chain.Certificate.Gateway} }
-	taken, now := make(map[name]bool), g.self.Now()
+	taken := make(map[name]bool) // the names that a current member or a later expired record has
+	now := g.self.Now()
 	for _, r := range g.book.All() {
 		taken[nameOf(r)] = r.ID == g.self.ID || !g.Revoked(r.Chain)
 	}
@@ -38,23 +41,27 @@ func (g *Registry) updateExpired(more []*record.Record) []*record.Record {
 	g.expired = nil
 	for _, r := range all {
 		c := r.Chain.Certificate
+		graceOver := !now.Before(c.NotAfter.Add(state.RenewalGrace))
 		switch {
-		case taken[nameOf(r)] || r.Left || c.Ephemeral || g.Revoked(r.Chain) || !now.Before(c.NotAfter.Add(state.RenewalGrace)):
+		case taken[nameOf(r)] || r.Left || c.Ephemeral || g.Revoked(r.Chain) || graceOver: // The record is dropped.
 		case len(g.expired) == MaxExpired:
 			g.report.Count("record.expired-evicted")
 			g.report.Log.Warn("too many expired members, so a recovery would not keep the oldest", "peer", c.Gateway, "site", c.Site)
 		default:
-			g.expired, taken[nameOf(r)] = append(g.expired, r), true
+			g.expired = append(g.expired, r)
+			taken[nameOf(r)] = true
 		}
 	}
 	return slices.SortedFunc(slices.Values(g.expired), ByName)
 }
 
+// hasExpired reports whether a record belongs to another gateway, and has an expired certificate.
 func (g *Registry) hasExpired(r *record.Record, now time.Time) bool {
-	return r.Chain.Certificate.Identity != g.self.Certificate().Identity && errors.Is(g.self.Root.ValidAt(r.Chain, now), trust.ErrExpired)
+	isOwn := r.Chain.Certificate.Identity == g.self.Certificate().Identity
+	return !isOwn && errors.Is(g.self.Root.ValidAt(r.Chain, now), trust.ErrExpired)
 }
 
-// expireRecords is Book.Expire, and keeps the records for Expired.
+// expireRecords moves the expired records from the book to the list of Expired, and returns the removed gateways.
 func (g *Registry) expireRecords(now time.Time) []trust.GatewayID {
 	ending := slices.DeleteFunc(g.book.All(), func(r *record.Record) bool { return !g.hasExpired(r, now) })
 	removed := g.book.Expire(now)
@@ -62,7 +69,7 @@ func (g *Registry) expireRecords(now time.Time) []trust.GatewayID {
 	return removed
 }
 
-// loadExpired moves the expired records from those of the last run to Expired.
+// loadExpired moves the expired records from the stored records of the last run to the list of Expired.
 func (g *Registry) loadExpired() error {
 	var expired []*record.Record
 	now := g.self.Now()
@@ -80,20 +87,21 @@ func (g *Registry) loadExpired() error {
 		return nil
 	}
 	g.expiredWhileOff = true
-	// The revocation of a record may have expired with it, while this gateway was off.
+	// The revocation of a record may have expired with the record while this gateway was off, and g.revocations then lacks
+	// that revocation. The file is therefore read again, with the zero time, at which no revocation has expired.
 	raws, err := state.LoadList(g.self.Store, state.FileRevocations)
-	if g.AwaitsRevocations() { // no peer has such a revocation any more
+	if g.AwaitsRevocations() { // The revocations are lost, and no peer has the expired ones, so any record may be revoked.
 		expired = nil
 	}
 	revocations := trust.NewRevocations(g.self.Root)
 	for _, raw := range raws {
-		_, _ = revocations.Add(raw, time.Time{}) // loadRevocations has verified them
+		_, _ = revocations.Add(raw, time.Time{}) // loadRevocations has verified the entries.
 	}
 	g.updateExpired(slices.DeleteFunc(expired, func(r *record.Record) bool { return revocations.Revoked(r.Chain) }))
 	return g.self.Tolerate(state.FileRevocations, err)
 }
 
-// ExpiredWhileOff reports whether records of the last run had expired at this start.
+// ExpiredWhileOff reports whether any stored record of the last run had expired when this run started.
 func (g *Registry) ExpiredWhileOff() bool { return g.expiredWhileOff }
 
 // ExpiredEndpoints returns the last validated endpoints of the members of Registry.Expired.

@@ -27,7 +27,7 @@ const (
 	seenInterval = 24 * time.Hour
 	// historyKept is how long a former member stays in the history: at least as long as its revocation is replicated.
 	historyKept = 31*24*time.Hour + seenInterval
-	// MaxHistory bounds the history to what eight full organisations have running.
+	// MaxHistory bounds the history to the number of gateways that eight full organisations can have running.
 	MaxHistory = 8 * MaxExpired
 )
 
@@ -39,17 +39,17 @@ type Member struct {
 	Domains    []string       `json:"domains,omitempty"`
 	Standalone bool           `json:"standalone,omitempty"`
 	IssuingKey []byte         `json:"issuingKey,omitempty"`
-	Seen       time.Time      `json:"seen"` // when it last was a member
+	Seen       time.Time      `json:"seen"` // when the gateway was last a member
 }
 
-// Placement returns where the member was.
+// Placement returns the site of the member, and whether the member was standalone.
 func (m Member) Placement() site.Placement {
 	return site.Placement{Site: site.ID{Organisation: m.Organisation, Name: m.Site}, Standalone: m.Standalone}
 }
 
 // memberName identifies a Member through key rotations and replacements.
 type memberName struct {
-	Organisation string `json:"organisation,omitempty"` // empty for the founder's
+	Organisation string `json:"organisation,omitempty"` // empty for the founder's organisation
 	Site         string `json:"site"`
 	Gateway      string `json:"gateway"` // NAME-* for all ephemeral members NAME-1, NAME-2 and so on
 }
@@ -59,9 +59,9 @@ type memberName struct {
 type history struct {
 	mu            sync.Mutex // guards all below
 	members       map[memberName]*Member
-	organisations map[string]bool // of members
-	granted       *lpm.Set        // for OnceGranted; nil: to be built
-	unsaved       bool
+	organisations map[string]bool // the organisations that have an entry in members
+	granted       *lpm.Set        // the cache of OnceGranted; nil after a change
+	unsaved       bool            // members has changed since the last saveHistory
 	// departed has the gateways that had left or were revoked before their first record arrived. Only their prefixes
 	// count. The map is not stored, because the stored records restore it.
 	departed map[memberName]*Member
@@ -96,7 +96,8 @@ func seriesOf(name string) string {
 
 // OnceGranted reports whether addr lies in a grant that another site has had in the last 31 days.
 func (g *Registry) OnceGranted(addr netip.Addr) bool {
-	h, own := &g.history, g.self.Chain()
+	h := &g.history
+	own := g.self.Chain()
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.granted == nil {
@@ -131,7 +132,8 @@ func appendMembers(out []Member, members map[memberName]*Member) []Member {
 	return out
 }
 
-// remember updates the history from the record of another gateway. With audit, it logs what is new.
+// remember updates the history from the record of another gateway. If audit is set, remember writes each new
+// organisation, issuer, prefix and domain to the audit log.
 func (g *Registry) remember(r *record.Record, audit bool) {
 	if r.Left || g.Revoked(r.Chain) {
 		g.rememberDeparted(r)
@@ -145,14 +147,16 @@ func (g *Registry) remember(r *record.Record, audit bool) {
 	if !audit {
 		return
 	}
-	c, d, organisation := r.Chain.Certificate, r.Chain.Delegation, g.OrganisationOf(r)
+	c, d := r.Chain.Certificate, r.Chain.Delegation
+	organisation := g.OrganisationOf(r)
 	if !knownOrganisation && !g.SameOrganisation(r) {
 		g.report.Audit(telemetry.Organisation, c.Gateway, c.Site, "organisation %s is in the mesh, with the ranges %v", organisation, d.Ranges)
 	}
 	if r.Issues && !bytes.Equal(before.IssuingKey, next.IssuingKey) {
 		g.report.Audit(telemetry.Issuer, c.Gateway, c.Site, "was appointed an issuer of %s; its ID is %s", organisation, r.ID)
 	}
-	if added := cidr.Without(next.Prefixes, before.Prefixes); len(added) > 0 && !(c.Ephemeral && c.Address.IsValid()) {
+	ephemeralWithAddress := c.Ephemeral && c.Address.IsValid()
+	if added := cidr.Without(next.Prefixes, before.Prefixes); len(added) > 0 && !ephemeralWithAddress {
 		g.report.Audit(telemetry.Prefix, c.Gateway, c.Site, "an issuer of %s has granted it %v", organisation, added)
 	}
 	for _, domain := range next.Domains {
@@ -162,9 +166,9 @@ func (g *Registry) remember(r *record.Record, audit bool) {
 	}
 }
 
-// rememberDeparted keeps the prefixes of a former member that this gateway has never known as a member, so that a
-// gateway that joins later also has their unreachable routes. A revoked or replaced key may be stolen, so its grants
-// do not count.
+// rememberDeparted keeps the prefixes of a former member that this gateway has never known as a member. A gateway that
+// joins later thus has unreachable routes for those prefixes too. The grants of a revoked or replaced issuing key do
+// not count, because that key may be stolen.
 func (g *Registry) rememberDeparted(r *record.Record) {
 	d := r.Chain.Delegation
 	if g.KeyRevoked(d) || d.Epoch != g.self.Root.Epoch() {
@@ -175,7 +179,9 @@ func (g *Registry) rememberDeparted(r *record.Record) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	before := h.departed[m.memberName]
-	if h.members[m.memberName] != nil || before == nil && len(h.departed) >= MaxHistory {
+	wasMember := h.members[m.memberName] != nil
+	noRoom := before == nil && len(h.departed) >= MaxHistory
+	if wasMember || noRoom {
 		return
 	}
 	if before != nil {
@@ -186,7 +192,8 @@ func (g *Registry) rememberDeparted(r *record.Record) {
 	h.granted = nil
 }
 
-// latestPrefixes adds the prefixes of one more member to those of a series, and keeps as many as a certificate has.
+// latestPrefixes adds the prefixes of one more member to the prefixes of a shared entry (see memberOf). It keeps the
+// latest prefixes, as many as a certificate can have.
 func latestPrefixes(before, next []netip.Prefix) []netip.Prefix {
 	all := slices.Concat(before, cidr.Without(next, before))
 	return all[max(0, len(all)-trust.MaxGrants):]
@@ -205,18 +212,21 @@ func (h *history) put(next Member) (before Member, knownOrganisation, evicted bo
 		delete(h.members, oldest.memberName)
 		evicted = true
 	}
-	if strings.HasSuffix(next.Gateway, "*") {
+	if strings.HasSuffix(next.Gateway, "*") { // Ephemeral members share this entry; see seriesOf.
 		next.Prefixes = latestPrefixes(before.Prefixes, next.Prefixes)
 	}
-	if next.IssuingKey == nil { // the first record after a key rotation has no proof of the issuing key
+	if next.IssuingKey == nil { // The first record after a key rotation has no proof of the issuing key.
 		next.IssuingKey = before.IssuingKey
 	}
 	same := slices.Equal(next.Prefixes, before.Prefixes) && slices.Equal(next.Attached, before.Attached) &&
 		slices.Equal(next.Domains, before.Domains) && next.Standalone == before.Standalone && bytes.Equal(next.IssuingKey, before.IssuingKey)
 	if !same || next.Seen.Sub(before.Seen).Abs() >= seenInterval {
-		h.members[next.memberName], h.granted, h.unsaved = new(next), nil, true
+		h.members[next.memberName] = new(next)
+		h.granted = nil
+		h.unsaved = true
 	}
-	knownOrganisation, h.organisations[next.Organisation] = h.organisations[next.Organisation], true
+	knownOrganisation = h.organisations[next.Organisation]
+	h.organisations[next.Organisation] = true
 	return before, knownOrganisation, evicted
 }
 
@@ -228,7 +238,8 @@ func (h *history) expire(now time.Time) (unsaved bool) {
 	for name, m := range h.members {
 		if now.Sub(m.Seen).Abs() > historyKept {
 			delete(h.members, name)
-			h.granted, h.unsaved = nil, true
+			h.granted = nil
+			h.unsaved = true
 		} else {
 			h.organisations[m.Organisation] = true
 		}
@@ -251,16 +262,21 @@ func (g *Registry) loadHistory() {
 	}
 	h := &g.history
 	h.departed = make(map[memberName]*Member)
-	h.members, h.organisations = make(map[memberName]*Member), make(map[string]bool)
+	h.members = make(map[memberName]*Member)
+	h.organisations = make(map[string]bool)
+	malformed := func(p netip.Prefix) bool { return !p.IsValid() || p != p.Masked() }
 	for _, m := range members {
-		if m != nil && !slices.ContainsFunc(slices.Concat(m.Prefixes, m.Attached), func(p netip.Prefix) bool { return !p.IsValid() || p != p.Masked() }) {
-			h.members[m.memberName], h.organisations[m.Organisation] = m, true
+		if m != nil && !slices.ContainsFunc(slices.Concat(m.Prefixes, m.Attached), malformed) {
+			h.members[m.memberName] = m
+			h.organisations[m.Organisation] = true
 		}
 	}
 }
 
+// saveHistory writes the history if it has changed. After an error, the history stays unsaved.
 func (g *Registry) saveHistory() error {
-	if !g.history.setUnsaved(false) {
+	wasUnsaved := g.history.setUnsaved(false)
+	if !wasUnsaved {
 		return nil
 	}
 	g.history.mu.Lock()
@@ -288,7 +304,8 @@ func (h *history) isUnsaved() bool {
 func (h *history) setUnsaved(unsaved bool) (was bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	was, h.unsaved = h.unsaved, unsaved
+	was = h.unsaved
+	h.unsaved = unsaved
 	return was
 }
 
@@ -296,7 +313,8 @@ func (h *history) setUnsaved(unsaved bool) (was bool) {
 func (h *history) organisationsWith(name string) map[string]bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	out, series := make(map[string]bool), seriesOf(name)
+	out := make(map[string]bool)
+	series := seriesOf(name)
 	for m := range h.members {
 		if m.Gateway == name || m.Gateway == series || m.Site == name {
 			out[m.Organisation] = true

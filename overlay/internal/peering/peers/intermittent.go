@@ -13,5 +13,9 @@ import (
 func (g *Registry) Intermittent(r *record.Record) bool {
 	c := r.Chain.Certificate
 	hasLAN := slices.ContainsFunc(c.Grants, func(g trust.Grant) bool { return !g.Prefix.IsSingleIP() })
-	return c.Ephemeral || site.PlacementOf(r).Standalone && !hasLAN && len(r.Attached) == 0 && !Relays(r) && !g.IsIssuer(r)
+	if c.Ephemeral {
+		return true
+	}
+	routesForHosts := hasLAN || len(r.Attached) > 0
+	return site.PlacementOf(r).Standalone && !routesForHosts && !Relays(r) && !g.IsIssuer(r)
 }

@@ -30,15 +30,16 @@ func (g *Registry) Activate(r *record.Record) {
 // Deactivate undoes Activate. The record of a gateway stays.
 func (g *Registry) Deactivate(id trust.GatewayID) { g.book.DropCopy(id) }
 
-// OnDemand reports whether this member or another is a leaf. The two do not gossip, and have a session only while
-// they need one.
+// OnDemand reports whether this member or the other member with an ID is a leaf. Two such members do not gossip, and
+// have a session only while they need the session.
 func (g *Registry) OnDemand(id trust.GatewayID) bool {
 	r, known := g.book.Get(id)
-	return id != g.self.ID && (g.self.Certificate().Leaf || known && r.Leaf())
+	otherIsLeaf := known && r.Leaf()
+	return id != g.self.ID && (g.self.Certificate().Leaf || otherIsLeaf)
 }
 
-// HomesFor returns the gateways that can serve the leaf with a certificate, the preferred one first. Laptops and
-// programs come last.
+// HomesFor returns the gateways that can be home gateways of the leaf with a certificate, in the order of preference.
+// That is the order of Rendezvous, except that Intermittent gateways, such as laptops and programs, come last.
 func (g *Registry) HomesFor(leaf trust.Chain) []*record.Record {
 	all := g.book.Find(func(r *record.Record) bool { return r.Serves() && r.Chain.Delegation.Kin(leaf.Delegation) })
 	all = Rendezvous(slices.DeleteFunc(all, func(r *record.Record) bool { return g.Revoked(r.Chain) }), leaf.Certificate.Identity[:])
@@ -46,10 +47,10 @@ func (g *Registry) HomesFor(leaf trust.Chain) []*record.Record {
 	return append(slices.DeleteFunc(all, g.Intermittent), intermittent...)
 }
 
-// LeafSite is a site that has leaves, with the first of them.
+// LeafSite is a site that has leaves.
 type LeafSite struct {
-	*record.Record
-	Leaves int
+	*record.Record     // the first leaf of the site
+	Leaves         int // the number of leaves
 }
 
 // LeafSites returns the sites of the leaves in the directory that are members now, sorted by ByName.

@@ -32,7 +32,7 @@ func (g *Registry) Running(d *trust.Delegation) int { return g.book.Running(d) }
 // Supersedes reports whether r takes the place of another gateway with its name.
 func (g *Registry) Supersedes(r, other *record.Record) bool { return g.book.Supersedes(r, other) }
 
-// Draw returns up to n random other gateways for which fits is true, and no leaves.
+// Draw returns up to n random other gateways for which fits is true. Draw returns no leaves.
 func (g *Registry) Draw(n int, fits func(trust.GatewayID) bool) []trust.GatewayID {
 	return g.book.Draw(n, fits)
 }
@@ -48,7 +48,8 @@ func (g *Registry) Summary() [32]byte { return g.book.Summary() }
 // Digest lists the version of each record, for anti-entropy.
 func (g *Registry) Digest() []record.DigestEntry { return g.book.Digest() }
 
-// Newer compares a peer's Digest with the records here: what to send to that peer, and what to request from it.
+// Newer compares a peer's Digest with the records here. It returns the records to send to that peer, and the gateways
+// whose records to request from that peer.
 func (g *Registry) Newer(theirs []record.DigestEntry) (send []*record.Record, want []trust.GatewayID) {
 	return g.book.Newer(theirs)
 }
@@ -111,12 +112,13 @@ func (g *Registry) Resolve(name string) (out []trust.GatewayID, _ error) {
 	return out, nil
 }
 
-// ResolveHost is Resolve for the host of a connection, which no operator watches. A name stays bound to its organisation
-// while the history has it. With strict, the names of another organisation's gateways do not resolve: unlike the names
-// of its sites, they are not limited to a prefix.
+// ResolveHost is Resolve for the host of a connection. No operator checks the result, so ResolveHost leaves out a
+// gateway of another organisation in two cases:
+//   - The history has the name under a different organisation. A name thus stays bound to its organisation.
+//   - strict is set, and the name is a gateway name. Unlike the names of sites, gateway names are not limited to a prefix.
 func (g *Registry) ResolveHost(name string, strict bool) []*record.Record {
 	var out []*record.Record
-	ids, _ := g.Resolve(name)
+	ids, _ := g.Resolve(name) // An unknown or ambiguous name gives an empty result.
 	for _, id := range ids {
 		r, ok := g.book.Get(id)
 		if !ok {
@@ -124,7 +126,9 @@ func (g *Registry) ResolveHost(name string, strict bool) []*record.Record {
 		}
 		if !g.SameOrganisation(r) && id.String() != name {
 			others := g.history.organisationsWith(name)
-			if delete(others, r.Chain.Delegation.Organisation); len(others) > 0 || strict && r.Chain.Certificate.Site != name {
+			delete(others, r.Chain.Delegation.Organisation)
+			isGatewayName := r.Chain.Certificate.Site != name
+			if len(others) > 0 || (strict && isGatewayName) {
 				continue
 			}
 		}
@@ -153,12 +157,13 @@ func (g *Registry) OverlayAddr(id trust.GatewayID) (netip.Addr, bool) {
 	return r.Overlay, true
 }
 
-// OrganisationOf names the organisation of a gateway. The founder's has no name in certificates and uses the mesh's.
+// OrganisationOf returns the name of a gateway's organisation. The founder's organisation has no name in certificates,
+// and uses the name of the mesh.
 func (g *Registry) OrganisationOf(r *record.Record) string {
 	return cmp.Or(r.Chain.Delegation.Organisation, g.self.Root.Genesis.Name)
 }
 
-// SameOrganisation reports whether a gateway belongs to the organisation of this one.
+// SameOrganisation reports whether a record belongs to this gateway's organisation.
 func (g *Registry) SameOrganisation(r *record.Record) bool {
 	return r.Chain.Delegation.Kin(g.self.Chain().Delegation)
 }

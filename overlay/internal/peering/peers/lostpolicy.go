@@ -13,14 +13,15 @@ import (
 
 const fileLostPolicy = "policy.lost"
 
-// lostPolicy is an ACL that this gateway enforced before its state was restored from an older backup. Its fields are
-// from the gateway's own record at a peer. The zero value means that no ACL is lost.
+// lostPolicy is an ACL that this gateway enforced before its state was restored from an older backup. The gateway learns
+// of the loss from its own earlier record, which a peer still has. A zero Stamp means that no ACL is lost.
 type lostPolicy struct {
 	Stamp   trust.PolicyStamp `json:"stamp,omitzero"`
-	Noticed time.Time         `json:"noticed,omitzero"`
-	// AllowsOutbound is record.AllowsOutbound.
+	Noticed time.Time         `json:"noticed,omitzero"` // when this gateway learnt of the loss
+	// AllowsOutbound says that the earlier record had the capability record.AllowsOutbound.
 	AllowsOutbound bool `json:"allowsOutbound,omitempty"`
-	// Discarded is when this gateway last went back from a disowned ACL to an earlier one. That is no loss.
+	// Discarded is when this gateway last went back from a Disowned ACL to an earlier ACL. That step is deliberate, so an
+	// ACL that was signed before this time does not count as lost.
 	Discarded time.Time `json:"discarded,omitzero"`
 }
 
@@ -31,7 +32,7 @@ func (g *Registry) PolicyStamp() trust.PolicyStamp {
 }
 
 // AdvertisedPolicy returns the stamp and the value of record.AllowsOutbound for this gateway's record. A lost ACL stays
-// in the record, so that the peers reveal a second restore too.
+// in the record, so that the peers can reveal the loss again after a second restore.
 func (g *Registry) AdvertisedPolicy() (_ trust.PolicyStamp, allowsOutbound bool) {
 	have := g.Policy()
 	if have.lost.Stamp.After(have.Stamp) {
@@ -46,13 +47,14 @@ func (p *Policy) limitsOutbound() bool {
 	return hasImports || slices.ContainsFunc(p.Rules, func(r policy.Rule) bool { return r.Outbound && !r.Allow })
 }
 
-// noteOwnPolicy takes the policy of a record that this gateway signed in another run.
+// noteOwnPolicy looks at a record that this gateway signed in another run. If the record has a later ACL than this
+// gateway has, noteOwnPolicy marks that ACL as lost.
 func (g *Registry) noteOwnPolicy(own *record.Record) {
 	stamp := own.Policy
 	g.policy.mu.Lock()
 	defer g.policy.mu.Unlock()
 	next := *g.Policy()
-	if !stamp.After(next.lost.Stamp) || !g.lacks(&next, stamp) || !stamp.Time().After(next.lost.Discarded) {
+	if !stamp.After(next.lost.Stamp) || !g.lacksPolicy(&next, stamp) || !stamp.Time().After(next.lost.Discarded) {
 		return
 	}
 	next.lost.Stamp = stamp
@@ -62,24 +64,25 @@ func (g *Registry) noteOwnPolicy(own *record.Record) {
 	_ = g.self.SaveOrRetry(next.lost.file()) // the status warns until it is written
 }
 
-// lacks reports whether stamp is that of a later ACL than have, also if a new root CA has signed have again.
-func (g *Registry) lacks(have *Policy, stamp trust.PolicyStamp) bool {
+// lacksPolicy reports whether stamp identifies a later ACL than have, with other rules. That includes an ACL that a
+// recovery has missed, although have was signed again under the new root CA and so has the higher stamp.
+func (g *Registry) lacksPolicy(have *Policy, stamp trust.PolicyStamp) bool {
 	if stamp == (trust.PolicyStamp{}) || stamp.SameText(have.Stamp) {
 		return false
 	}
 	return stamp.After(have.Stamp) || g.self.Root.MissedPolicy(stamp, have.Stamp)
 }
 
-// stillLost returns what is lost once next is the current ACL. Any ACL that was set after the loss was noticed ends the
-// loss, because a record that was signed with a stolen key can have any stamp.
+// stillLost returns the loss that remains once next is the current ACL. The lost ACL or a later ACL ends the loss. So does
+// any ACL that was signed after the loss was noticed, because a record that was signed with a stolen key can have any stamp.
 func (g *Registry) stillLost(lost lostPolicy, next *Policy) lostPolicy {
-	if g.lacks(next, lost.Stamp) && !next.Time.After(lost.Noticed) {
+	if g.lacksPolicy(next, lost.Stamp) && !next.Time.After(lost.Noticed) {
 		return lost
 	}
 	return lostPolicy{Discarded: lost.Discarded}
 }
 
 func (l lostPolicy) file() state.File {
-	b, _ := json.Marshal(l) // bytes and the current time
+	b, _ := json.Marshal(l) // Marshal cannot fail on bytes and the current time.
 	return state.File{Name: fileLostPolicy, Data: b}
 }

@@ -12,7 +12,7 @@ const filePeerKeys = "attached.revoked"
 
 // peerKeys is the part of a Registry that has the revoked keys of this gateway's attached peers.
 type peerKeys struct {
-	saving sync.Mutex // keeps an older list from being written last
+	saveMu sync.Mutex // keeps an older list from being written last
 	mu     sync.Mutex // guards list
 	list   record.PeerKeys
 }
@@ -24,17 +24,18 @@ func (g *Registry) PeerKeys() record.PeerKeys {
 	return g.peerKeys.list
 }
 
-// MergePeerKeys adds new decisions, or those of an earlier record. A revocation does not wait for the disk: a failed write is retried.
+// MergePeerKeys merges other into the list, and stores the result. other has new entries, or the entries of an earlier
+// record of this gateway. A revocation takes effect even if the write fails, and the write is then retried.
 func (g *Registry) MergePeerKeys(other record.PeerKeys) {
 	k := &g.peerKeys
-	k.saving.Lock()
-	defer k.saving.Unlock()
+	k.saveMu.Lock()
+	defer k.saveMu.Unlock()
 	if !k.list.Lacks(other) {
 		return
 	}
 	merged := k.list.Merge(other)
-	data, _ := json.Marshal(merged)                                    // only numbers
-	_ = g.self.SaveOrRetry(state.File{Name: filePeerKeys, Data: data}) // the status warns until it is written
+	data, _ := json.Marshal(merged)                                    // Marshal cannot fail on numbers.
+	_ = g.self.SaveOrRetry(state.File{Name: filePeerKeys, Data: data}) // The status warns until the file is written.
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.list = merged

@@ -20,8 +20,8 @@ import (
 )
 
 const (
-	// PolicyTransit is how long a running gateway keeps enforcing its ACL after an issuer has signed the next, so that
-	// an ordinary change refuses no connection that both allow.
+	// PolicyTransit is how long a running gateway keeps enforcing its ACL after an issuer has signed the next ACL, so that
+	// an ordinary change refuses no connection that both ACLs allow.
 	PolicyTransit = 10 * time.Second
 )
 
@@ -32,17 +32,17 @@ type Policy struct {
 	Sites    map[string]string // policy.File.Sites
 	Rules    []policy.Rule     // with the default verdict
 	Boundary *policy.Boundary  // nil without a document
-	Conflict string            // names the concurrent version that this version has replaced in this run
-	lost     lostPolicy
+	Conflict string            // describes the concurrent version that this version has replaced in this run, if any
+	lost     lostPolicy        // a later ACL that this gateway has had and lost
 }
 
 // policyState is the part of a Registry that holds the ACL.
 type policyState struct {
 	current  atomic.Pointer[Policy]       // never nil
-	local    atomic.Pointer[localPolicy]  // nil: none
+	local    atomic.Pointer[localPolicy]  // nil without local rules and without strict
 	enforced atomic.Pointer[RulesVersion] // nil before the first SetEnforced
 	loaded   time.Time                    // when this run began
-	awaited  bool                         // this run began with a document's signers, so a policy exists
+	awaited  bool                         // the signer list had signers when this run began, so a document exists
 	mu       sync.Mutex                   // keeps an older ACL from being written last
 }
 
@@ -68,7 +68,7 @@ func (g *Registry) StrictRules() []policy.Rule {
 	return policy.DenyOthers(g.OwnOrganisation(), "the gateway is strict")
 }
 
-// LocalPolicyCapabilities says, for this gateway's record, what the gateway enforces beside the signed ACL.
+// LocalPolicyCapabilities returns the capabilities in this gateway's record that say what it enforces beside the signed ACL.
 func (g *Registry) LocalPolicyCapabilities() record.Capabilities {
 	local := g.policy.local.Load()
 	if local == nil {
@@ -97,7 +97,8 @@ func (g *Registry) Boundary() *policy.Boundary {
 	return p.Boundary
 }
 
-// Disowned reports whether the key of a policy is revoked or is no signer. Any policy of a signer replaces such a policy.
+// Disowned reports whether the key that signed a policy is revoked, or is missing from the signers of the organisation's
+// document. Any policy of a signer replaces such a policy, even an older policy.
 func (g *Registry) Disowned(p *Policy) bool {
 	return p.Raw != nil && g.SignerList().Excludes(p.Delegation.IssuingKey())
 }
@@ -128,6 +129,7 @@ func (g *Registry) SetEnforced(v RulesVersion) (changed bool) {
 }
 
 // Enforces reports whether the data path has the signed ACL with a stamp. A gateway begins with its stored ACL.
+// Enforces therefore returns true before the first SetEnforced.
 func (g *Registry) Enforces(stamp trust.PolicyStamp) bool {
 	v := g.policy.enforced.Load()
 	return v == nil || v.signed.Stamp == stamp
@@ -153,13 +155,14 @@ func (g *Registry) SignedRules() []policy.Rule {
 		return denials
 	}
 	pending := []policy.Rule{{Text: PolicyPending, NewOnly: true}}
-	if have.Raw == nil && !errors.Is(err, errNoOwnGateway) { // the missing policy may have outbound rules
+	if have.Raw == nil && !errors.Is(err, errNoOwnGateway) { // The missing policy may have outbound rules.
 		pending = append(pending, policy.Rule{Text: PolicyPending, NewOnly: true, Outbound: true})
 	}
 	return slices.Concat(pending, have.Rules)
 }
 
-// WithLocalRules returns what this gateway would enforce with some signed rules. Local rules only narrow a document.
+// WithLocalRules returns the rules that this gateway would enforce with the given signed rules. If the organisation has
+// a document, a local rule cannot allow what the signed rules deny.
 func (g *Registry) WithLocalRules(signed []policy.Rule) []policy.Rule {
 	local := g.policy.local.Load()
 	if local == nil {
@@ -177,7 +180,7 @@ func (g *Registry) WithLocalRules(signed []policy.Rule) []policy.Rule {
 	return slices.Concat(before, signed, local.after)
 }
 
-// PolicyMember returns a member as the rules see it.
+// PolicyMember converts a member to the form against which package policy matches rules.
 func (g *Registry) PolicyMember(m site.Member) policy.Member {
 	out := policy.Member{
 		Organisation: cmp.Or(m.Site.Organisation, g.self.Root.Genesis.Name), Site: m.Site.Name, Standalone: m.Standalone,
@@ -188,7 +191,7 @@ func (g *Registry) PolicyMember(m site.Member) policy.Member {
 	}
 	out.HasDocument = g.Boundary() != nil
 	out.Clients = slices.Clip(m.Clients)
-	if len(m.Attached) > 0 || m.ID == g.self.ID { // the packets of a client may pass through either gateway of a pair
+	if len(m.Attached) > 0 || m.ID == g.self.ID { // The packets of a client may pass through either gateway of a pair.
 		for _, r := range g.book.All() {
 			if len(r.Clients) > 0 && r.ID != m.ID && !r.Left && site.Of(r.Chain) == m.Site {
 				out.Clients = append(out.Clients, r.Clients...)
@@ -206,8 +209,7 @@ var (
 	errPolicyDamaged = errors.New("the stored policy is damaged or has disappeared")
 )
 
-// PolicyMissing says why this gateway must assume that its ACL is not the current one, or returns nil. Any member can
-// advertise any version, so other members count only for a gateway that knows neither an ACL nor an issuer.
+// PolicyMissing returns why this gateway must assume that its ACL is not the organisation's current ACL, or nil.
 func (g *Registry) PolicyMissing() error {
 	have := g.Policy()
 	if have.Raw == nil && g.self.Awaits(state.FilePolicy) {
@@ -219,27 +221,37 @@ func (g *Registry) PolicyMissing() error {
 	if have.Raw == nil && g.policy.awaited {
 		return errors.New("the document of this organisation has not arrived yet")
 	}
-	var issuer, colleague, foreign bool
-	var holder *record.Record
+	return g.policyMissingByRecords(have)
+}
+
+// policyMissingByRecords is the part of PolicyMissing that compares have with the ACLs that the records advertise. Any
+// member can advertise any version, so a member that is no permitted issuer counts only while this gateway knows neither
+// an ACL nor such an issuer.
+func (g *Registry) policyMissingByRecords(have *Policy) error {
+	var knowsIssuer, knowsOwnGateway, knowsForeignGateway bool
+	var holder *record.Record // a member of this organisation that has an ACL, while this gateway has none
 	for _, r := range g.book.All() {
 		switch {
 		case !g.SameOrganisation(r):
-			foreign = true
+			knowsForeignGateway = true
 		case g.IsIssuer(r) && g.maySign(r.Chain.Delegation):
-			if issuer = true; g.replacesRules(r, have) {
+			knowsIssuer = true
+			if g.replacesRules(r, have) {
 				return fmt.Errorf("issuer %s has another one, of %s", r.Chain.Certificate.Gateway, formatTime(r.Policy.Time()))
 			}
-		case r.ID != g.self.ID || r.Issues:
-			if colleague = true; have.Raw == nil && r.Policy.After(have.Stamp) && !g.Revoked(r.Chain) {
+		case r.ID != g.self.ID || r.Issues: // This gateway's own record counts only if this gateway is an issuer.
+			knowsOwnGateway = true
+			if have.Raw == nil && r.Policy.After(have.Stamp) && !g.Revoked(r.Chain) {
 				holder = r
 			}
 		}
 	}
 	switch {
-	case have.Raw != nil || issuer:
+	case have.Raw != nil || knowsIssuer:
+		return nil
 	case holder != nil:
 		return fmt.Errorf("%s has one, of %s", holder.Chain.Certificate.Gateway, formatTime(holder.Policy.Time()))
-	case foreign && !colleague:
+	case knowsForeignGateway && !knowsOwnGateway:
 		return errNoOwnGateway
 	}
 	return nil
@@ -258,13 +270,14 @@ func (g *Registry) inTransit(s trust.PolicyStamp) bool {
 	return s.Time().After(g.policy.loaded) && g.self.Now().Sub(s.Time()).Abs() < PolicyTransit
 }
 
-// OfferPolicy verifies a signed ACL and, if it is newer, makes it the current one. A restriction does not wait for the
-// disk: a failed write is retried.
+// OfferPolicy verifies a signed ACL and, if that ACL is newer, makes it the current ACL. A restriction must not wait for
+// the disk, so the ACL takes effect even if the write fails, and the write is then retried.
 func (g *Registry) OfferPolicy(raw []byte) error { return g.acceptPolicy(raw, false) }
 
-// StorePolicy is OfferPolicy for an ACL that an operator has just set. It takes effect only if it is on disk.
+// StorePolicy is OfferPolicy for an ACL that an operator has just set. The ACL takes effect only if the write succeeds.
 func (g *Registry) StorePolicy(raw []byte) error { return g.acceptPolicy(raw, true) }
 
+// acceptPolicy implements OfferPolicy, or StorePolicy if storeFirst is set.
 func (g *Registry) acceptPolicy(raw []byte, storeFirst bool) error {
 	p, err := g.verifyPolicy(raw)
 	if err != nil {
@@ -272,51 +285,64 @@ func (g *Registry) acceptPolicy(raw []byte, storeFirst bool) error {
 	}
 	g.policy.mu.Lock()
 	defer g.policy.mu.Unlock()
-	switch have := g.Policy(); {
-	case p.Delegation.Epoch < g.self.Root.Epoch() || !p.Stamp.After(have.Stamp) && !g.Disowned(have):
+	have := g.Policy()
+	oldEpoch := p.Delegation.Epoch < g.self.Root.Epoch()
+	isLater := p.Stamp.After(have.Stamp)
+	switch {
+	case oldEpoch, !isLater && !g.Disowned(have):
 		return fmt.Errorf("an old policy, of %s", formatTime(p.Time))
-	case g.missed(have, p) && !g.Disowned(have):
+	case g.missedByRecovery(have, p) && !g.Disowned(have):
 		return fmt.Errorf("an old policy, of %s: a recovery has missed that of %s", formatTime(p.Time), formatTime(have.Time))
 	}
 	if err := g.checkSigner(p, g.Policy()); err != nil {
 		return err
 	}
-	files, lost := []state.File{{Name: state.FilePolicy, Data: raw}}, g.Policy().lost
+	files := []state.File{{Name: state.FilePolicy, Data: raw}}
+	lost := g.Policy().lost
 	p.lost = g.stillLost(lost, p)
-	if g.Policy().Stamp.After(p.Stamp) {
+	if g.Policy().Stamp.After(p.Stamp) { // An earlier ACL replaces a Disowned ACL.
 		p.lost.Discarded = g.self.Now()
 	}
 	if p.lost != lost {
 		files = append(files, p.lost.file())
 	}
 	if !storeFirst {
-		_ = g.self.SaveOrRetry(files...) // the status warns until it is written
+		_ = g.self.SaveOrRetry(files...) // The status warns until the files are written.
 	} else if err := g.self.SaveSigned(files...); err != nil {
 		return err
 	}
-	p.Conflict = g.conflict(g.Policy(), p)
+	p.Conflict = g.describeConflict(g.Policy(), p)
 	g.policy.current.Store(p)
 	g.self.Restored(state.FilePolicy)
 	g.auditPolicy(p)
 	return nil
 }
 
-// MissedPolicy returns the ACL in raw if a recovery has missed it and an issuer may sign it again.
+// MissedPolicy returns the ACL in raw, and true, if a recovery has missed that ACL and an issuer may sign it again.
+// A recovery replaces the root CA key, and misses an ACL of the old epoch that is later than the ACL that it keeps.
 func (g *Registry) MissedPolicy(raw []byte) (trust.Policy, bool) {
 	p, err := g.verifyPolicy(raw)
-	if err != nil || !g.maySign(p.Delegation) || !g.missed(p, g.Policy()) || !g.self.Root.Honoured(p.Delegation.Epoch, g.self.Now()) {
+	if err != nil || !g.maySign(p.Delegation) {
+		return trust.Policy{}, false
+	}
+	if !g.missedByRecovery(p, g.Policy()) || !g.self.Root.Honoured(p.Delegation.Epoch, g.self.Now()) {
 		return trust.Policy{}, false
 	}
 	return p.Policy, true
 }
 
-// missed reports whether a recovery has kept an ACL in place of the later p, whose key was not declared stolen.
-func (g *Registry) missed(p, kept *Policy) bool {
-	return g.self.Root.MissedPolicy(p.Stamp, kept.Stamp) && !g.Revoked(trust.Chain{Delegation: p.Delegation, Certificate: g.self.Certificate()})
+// missedByRecovery reports whether a recovery has kept the ACL kept in place of the later ACL p. An ACL whose key was
+// declared stolen does not count as missed.
+func (g *Registry) missedByRecovery(p, kept *Policy) bool {
+	if !g.self.Root.MissedPolicy(p.Stamp, kept.Stamp) {
+		return false
+	}
+	return !g.Revoked(trust.Chain{Delegation: p.Delegation, Certificate: g.self.Certificate()})
 }
 
 func formatTime(t time.Time) string { return t.UTC().Format(time.RFC3339) }
 
+// verifyPolicy checks that an issuer of this organisation has signed an ACL, and parses the rules.
 func (g *Registry) verifyPolicy(raw []byte) (*Policy, error) {
 	p, err := g.self.Root.VerifyPolicy(raw)
 	if err != nil {
@@ -334,19 +360,20 @@ func (g *Registry) verifyPolicy(raw []byte) (*Policy, error) {
 	return &Policy{Policy: p, Source: file.Text, Sites: file.Sites, Rules: rules, Boundary: boundary}, nil
 }
 
+// loadPolicy reads the stored ACL and the note of a lost ACL. The signer lists must be loaded before.
 func (g *Registry) loadPolicy() error {
 	p, errPolicy := g.readPolicy()
 	errLost := state.LoadJSON(g.self.Store, fileLostPolicy, &p.lost)
 	g.policy.current.Store(p)
 	g.policy.loaded = g.self.Now()
 	g.policy.awaited = g.SignerList().HasDocument()
-	if p.Raw != nil { // the operator may have restored the file
+	if p.Raw != nil { // The operator may have restored the file.
 		g.self.Restored(state.FilePolicy)
 	}
 	return errors.Join(g.self.Tolerate(state.FilePolicy, errPolicy), g.self.Tolerate(fileLostPolicy, errLost))
 }
 
-// readPolicy returns the zero Policy if the store has none, and with an error.
+// readPolicy returns the stored ACL. It returns the zero Policy if the store has no ACL, and also with an error.
 func (g *Registry) readPolicy() (*Policy, error) {
 	raw, err := g.self.Store.Load(state.FilePolicy)
 	if errors.Is(err, fs.ErrNotExist) {

@@ -7,8 +7,9 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
 )
 
-// conflict describes the loss of a concurrent version, or returns "".
-func (g *Registry) conflict(have, next *Policy) string {
+// describeConflict returns the text for the operator if next discards the rules of have, because the issuer of next did
+// not know have. Otherwise the result is empty.
+func (g *Registry) describeConflict(have, next *Policy) string {
 	if g.Disowned(have) || have.Stamp.Epoch() != next.Stamp.Epoch() || !next.Discards(have.Stamp) {
 		return ""
 	}
@@ -16,7 +17,7 @@ func (g *Registry) conflict(have, next *Policy) string {
 		have.By, formatTime(have.Time), have.Boundary.Digest(have.Source, g.OwnOrganisation()), next.By)
 }
 
-// auditPolicy reports that a policy has taken effect.
+// auditPolicy writes to the audit log that a policy has taken effect, and sets or clears the warning about a conflict.
 func (g *Registry) auditPolicy(p *Policy) {
 	organisation := g.OwnOrganisation()
 	var boundary string

@@ -1,5 +1,10 @@
-// Package peers holds what this gateway knows about the others. Registry has the verified records, revocations and
-// ACL; Table has the state of each peer in this run: whether it answers probes, on which path, with which key.
+// Package peers holds what this gateway knows about the other members. Registry has the verified records, revocations
+// and ACL. Table has the state of each peer in this run: whether the peer answers probes, on which path, with which key.
+//
+// An issuer is a gateway that issues the certificates of an organisation and can sign the organisation's ACL, which is
+// also called the policy. A document is the form of the ACL that meshd apply signs; it adds a default verdict and
+// imports. An organisation with a document has a replicated signer list, which names the issuing keys that may sign
+// (signerlists.go). The configuration of a gateway can limit the signers further with pins (pins.go).
 package peers
 
 import (
@@ -29,10 +34,10 @@ const (
 	FromGossip       Source = "gossip"
 	FromIntroduction Source = "introduction"
 	FromLookup       Source = "lookup"
-	FromRateLimit    Source = "rate limit" // it came too soon after the last one and had to wait
+	FromRateLimit    Source = "rate limit" // the record came too soon after the previous record, and had to wait
 )
 
-// RegistryListener receives the changes of a Registry, which holds no lock meanwhile. overlay/wiring.go implements it.
+// RegistryListener receives the changes of a Registry, which holds no lock during a call. overlay/wiring.go implements it.
 type RegistryListener interface {
 	// RecordAccepted reports the new current record of another gateway.
 	RecordAccepted(*record.Record, Source)
@@ -42,7 +47,7 @@ type RegistryListener interface {
 	OwnRecordSeen(*record.Record)
 	// GatewayRemoved reports a gateway whose certificate was revoked or has expired.
 	GatewayRemoved(trust.GatewayID)
-	// RevocationsAdded reports new revocations and CA epochs, after GatewayRemoved for those they affect.
+	// RevocationsAdded reports new revocations and CA epochs, after GatewayRemoved for the gateways that they affect.
 	RevocationsAdded([][]byte)
 	// SignersChanged reports a new version of a signer list, after GatewayRemoved for the gateways that it revokes.
 	SignersChanged()
@@ -55,15 +60,15 @@ type Registry struct {
 	report   *telemetry.Reporter
 	listener RegistryListener
 
-	book            *record.Book
-	directory       *record.Book // of leaves; see leaves.go
-	revocations     *trust.Revocations
-	archive         *trust.Revocations // see state.FileExpiredRevocations
-	stored          [][]byte           // records of the last run, until Restore
-	expiredWhileOff bool
-	replaced        atomic.Pointer[replacement] // the latest; an earlier gateway introduces itself again
+	book            *record.Book                // the records of gateways, and of the leaves that have a session here
+	directory       *record.Book                // the records of leaves; see leaves.go
+	revocations     *trust.Revocations          // the revocations that are replicated
+	archive         *trust.Revocations          // revocations in force that are not replicated; see state.FileExpiredRevocations
+	stored          [][]byte                    // the records of the last run, until Restore
+	expiredWhileOff bool                        // see ExpiredWhileOff
+	replaced        atomic.Pointer[replacement] // only the latest, because another replaced gateway introduces itself again
 	policy          policyState
-	signers         signers
+	pins            pins
 	signerLists     signerLists
 	rollbacks       rollbacks
 	peerKeys        peerKeys
@@ -71,21 +76,22 @@ type Registry struct {
 	deferred        loop.Trigger                                       // fired when the rate limit has deferred a record
 	saved           atomic.Pointer[map[trust.GatewayID]*record.Record] // the records of the last Save
 
-	expiredMu    sync.Mutex // guards expired
-	expired      []*record.Record
-	expiredSaved atomic.Int64 // how many of them the file of records has
+	expiredMu    sync.Mutex       // guards expired
+	expired      []*record.Record // see Expired
+	expiredSaved atomic.Int64     // the number of expired records in the last Save
 
-	saving       sync.Mutex // guards archiveSaved; keeps an older version of a file from being written last
-	archiveSaved [32]byte   // the digest of state.FileExpiredRevocations
+	revocationsSaveMu sync.Mutex // guards archiveSaved; keeps an older version of a file from being written last
+	archiveSaved      [32]byte   // the digest of state.FileExpiredRevocations
 }
 
-// replacement is a gateway that introduced itself after another took its name, and the record of that other.
+// replacement describes a gateway that introduced itself after another machine had taken its name.
 type replacement struct {
-	old trust.GatewayID
-	by  *record.Record
+	old trust.GatewayID // the replaced gateway
+	by  *record.Record  // the machine that has the name
 }
 
-// OpenRegistry reads what the last run stored. memo is nil outside simulations.
+// OpenRegistry returns a Registry with what the last run stored. The stored records take effect only with Restore.
+// memo is nil outside simulations.
 func OpenRegistry(self *state.Identity, report *telemetry.Reporter, memo *record.Memo, l RegistryListener) (*Registry, error) {
 	g := &Registry{self: self, report: report, listener: l, book: record.NewBook(self.Root, self.ID), revocations: trust.NewRevocations(self.Root)}
 	g.deferred = loop.NewTrigger()
@@ -95,7 +101,8 @@ func OpenRegistry(self *state.Identity, report *telemetry.Reporter, memo *record
 	g.directory = record.NewDirectory(self.Root, self.ID)
 	g.directory.Share(memo)
 	g.directory.Consult(g)
-	g.rollbacks.last, g.rollbacks.pending = make(map[trust.GatewayID]*record.Record), make(map[trust.GatewayID]*record.Record)
+	g.rollbacks.last = make(map[trust.GatewayID]*record.Record)
+	g.rollbacks.pending = make(map[trust.GatewayID]*record.Record)
 	g.loadHistory()
 	if err := g.loadPins(); err != nil {
 		return nil, err
@@ -127,13 +134,13 @@ func (g *Registry) Stored() [][]byte { return g.stored }
 // Restore offers the records of the last run. Call it once the listener is ready.
 func (g *Registry) Restore() {
 	for _, raw := range g.stored {
-		_, _ = g.Offer(raw, FromDisk) // the registry counts a bad one
+		_, _ = g.Offer(raw, FromDisk) // Offer counts an invalid record.
 	}
 	g.stored = nil
 }
 
-// LastPort returns the port of most endpoints in this gateway's record of the last run; the others belong to a NAT.
-// It returns zero without such a record, and after Restore.
+// LastPort returns the most frequent port among the endpoints in this gateway's record of the last run. The other ports
+// belong to a NAT. LastPort returns zero without such a record, and after Restore.
 func (g *Registry) LastPort() (most uint16) {
 	count := make(map[uint16]int)
 	for _, raw := range g.stored {
@@ -151,7 +158,7 @@ func (g *Registry) LastPort() (most uint16) {
 	return most
 }
 
-// Save stores all records and the history, and the revocations if their last write failed.
+// Save stores all records except those of other leaves, the history, and the revocations if their last write failed.
 func (g *Registry) Save() error {
 	var raws [][]byte
 	saved := make(map[trust.GatewayID]*record.Record)
@@ -163,7 +170,7 @@ func (g *Registry) Save() error {
 		}
 	}
 	g.saved.Store(&saved)
-	g.expiredSaved.Store(int64(len(expired))) // the caller repeats a failed write
+	g.expiredSaved.Store(int64(len(expired))) // Both notes may precede the write, because the caller repeats a failed write.
 	return errors.Join(g.FlushRevocations(), state.SaveList(g.self.Store, state.FileRecords, raws), g.saveHistory())
 }
 
@@ -193,7 +200,7 @@ func (g *Registry) Offer(raw []byte, from Source) (*record.Record, error) {
 	if errors.Is(err, record.ErrLeaf) {
 		verdict, r, err = g.directory.Offer(raw, g.self.Now(), time.Now())
 	}
-	g.handle(verdict, r, err, from)
+	g.handleVerdict(verdict, r, err, from)
 	return r, err
 }
 
@@ -202,28 +209,29 @@ func (g *Registry) Verify(raw []byte) (*record.Record, error) {
 	return g.book.Verify(raw, g.self.Now())
 }
 
-// OfferVerified is Offer for the result of Verify, from the gateway itself. That gateway is running, so it takes
-// the place of one that is not if its organisation has too many.
+// OfferVerified is Offer for a result of Verify that the record's own gateway has sent. That gateway is therefore
+// running. If its organisation has too many gateways, the record takes the place of a gateway that is not running.
 func (g *Registry) OfferVerified(r *record.Record, from Source) error {
 	if r.Leaf() {
 		verdict, current, err := g.directory.OfferVerified(r, time.Now())
-		g.handle(verdict, current, err, from)
+		g.handleVerdict(verdict, current, err, from)
 		return err
 	}
-	evicted, ok := g.book.MakeRoom(r)
+	evicted, madeRoom := g.book.MakeRoom(r)
 	verdict, current, err := g.book.OfferVerified(r, time.Now())
-	if ok {
+	if madeRoom {
 		g.report.Count("record.evicted")
 		g.listener.GatewayRemoved(evicted)
 	}
-	if current != nil && current.ID != r.ID {
+	if current != nil && current.ID != r.ID { // Another machine has taken the name of the sender.
 		g.replaced.Store(&replacement{r.ID, current})
 	}
-	g.handle(verdict, current, err, from)
+	g.handleVerdict(verdict, current, err, from)
 	return err
 }
 
-// ReplacedBy returns the record of the machine that took the name of a gateway, if OfferVerified saw that gateway last.
+// ReplacedBy returns the record of the machine that took the name of a gateway. ReplacedBy knows only the replaced
+// gateway that OfferVerified saw last.
 func (g *Registry) ReplacedBy(id trust.GatewayID) (*record.Record, bool) {
 	if r := g.replaced.Load(); r != nil && r.old == id {
 		return r.by, true
@@ -231,7 +239,7 @@ func (g *Registry) ReplacedBy(id trust.GatewayID) (*record.Record, bool) {
 	return nil, false
 }
 
-// PutOwn verifies a record that this gateway signed and makes it the current one.
+// PutOwn verifies a record that this gateway signed, and makes it this gateway's current record.
 func (g *Registry) PutOwn(raw []byte) (*record.Record, error) {
 	put := g.book.PutOwn
 	if g.self.Expired() {
@@ -244,7 +252,8 @@ func (g *Registry) PutOwn(raw []byte) (*record.Record, error) {
 	return r, err
 }
 
-func (g *Registry) handle(verdict record.Verdict, r *record.Record, err error, from Source) {
+// handleVerdict counts the verdict of a book on an offered record, and acts on the verdict.
+func (g *Registry) handleVerdict(verdict record.Verdict, r *record.Record, err error, from Source) {
 	g.report.Count("record." + verdict.String())
 	switch verdict {
 	case record.Accepted:
@@ -263,12 +272,13 @@ func (g *Registry) handle(verdict record.Verdict, r *record.Record, err error, f
 		g.listener.OwnRecordSeen(r)
 	case record.Refused:
 		g.report.Log.Debug("record refused", "from", string(from), "err", err)
-		if !errors.Is(err, trust.ErrEphemeralExpired) { // release 0.2.0 passes these on for two more hours
+		if !errors.Is(err, trust.ErrEphemeralExpired) { // Release 0.2.0 passes such records on for two more hours.
 			g.report.Refuse("", "by %s: %v", from, err)
 		}
 	}
 }
 
+// accept updates the state that depends on a new current record, and notifies the listener.
 func (g *Registry) accept(r *record.Record, from Source) {
 	if r.Leaf() {
 		g.listener.LeafAccepted(r)
@@ -277,11 +287,11 @@ func (g *Registry) accept(r *record.Record, from Source) {
 		g.followSigner(r)
 		g.rollbacks.observe(r)
 		g.listener.RecordAccepted(r, from)
-		g.reportExpired(r)
+		g.resendArchivedRevocations(r)
 	}
 }
 
-// recordInterval is the rate at which a gateway may change its record (docs/reference/security.md).
+// recordInterval is the interval at which a gateway may change its record (docs/reference/security.md).
 const recordInterval = time.Second
 
 // Run accepts the records that the rate limit deferred, so that the newest takes effect even if no peer resends it.
@@ -308,7 +318,7 @@ func (g *Registry) Expire() (unsaved bool) {
 	g.directory.Expire(now)
 	g.revocations.Expire(now)
 	for _, r := range g.book.All() {
-		g.reportExpired(r)
+		g.resendArchivedRevocations(r)
 		if r.ID != g.self.ID {
 			g.remember(r, false)
 		}

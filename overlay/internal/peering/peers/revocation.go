@@ -22,7 +22,7 @@ func (g *Registry) RevocationsAgainst(chain trust.Chain) [][]byte {
 	return append(g.revocations.Against(chain), g.archive.Against(chain)...)
 }
 
-// RevokedUntil reports whether a target stays revoked under d for as long as a certificate that ends then is valid.
+// RevokedUntil reports whether the revocation of a target under d lasts for as long as a certificate that expires at end.
 func (g *Registry) RevokedUntil(d *trust.Delegation, kind trust.RevocationKind, target []byte, end time.Time) bool {
 	return g.revocations.Outlasts(d, kind, target, end)
 }
@@ -32,13 +32,14 @@ func (g *Registry) RevocationsUnder(d *trust.Delegation) []*trust.Revocation {
 	return g.revocations.Under(d)
 }
 
-// ExpiredRevocationsUnder is RevocationsUnder for those of identities that expired less than state.RenewalGrace ago.
+// ExpiredRevocationsUnder is RevocationsUnder for the revocations of identities that expired less than state.RenewalGrace ago.
 func (g *Registry) ExpiredRevocationsUnder(d *trust.Delegation) []*trust.Revocation {
 	return g.archive.Under(d)
 }
 
-// reportExpired sends the expired revocations of a valid certificate to the mesh: an issuer has forgotten them.
-func (g *Registry) reportExpired(r *record.Record) {
+// resendArchivedRevocations sends the archived revocations of a member to the mesh if the member has a valid certificate
+// even so. An issuer has then forgotten those revocations.
+func (g *Registry) resendArchivedRevocations(r *record.Record) {
 	if g.archive.Revoked(r.Chain) && !g.revocations.Revoked(r.Chain) && r.ValidAt(g.self.Now()) {
 		g.listener.RevocationsAdded(g.archive.Against(r.Chain))
 	}
@@ -55,21 +56,22 @@ func (g *Registry) Revocations() [][]byte { return g.revocations.Raw() }
 // RevocationSummary is a hash of all revocations.
 func (g *Registry) RevocationSummary() [32]byte { return g.revocations.Digest() }
 
-// MergeRevocations is StoreRevocations and then EnforceRevocations. Valid entries are enforced even if a later one
-// is invalid or the disk is full, because they are never new again.
+// MergeRevocations is StoreRevocations and then EnforceRevocations. Valid entries are enforced even if a later entry
+// is invalid or the disk is full, because no later call would return those entries as new.
 func (g *Registry) MergeRevocations(raws [][]byte) error {
 	fresh, err := g.StoreRevocations(raws)
 	g.EnforceRevocations(fresh)
 	return err
 }
 
-// StoreRevocations verifies revocations and CA epochs up to the first invalid one, and stores and returns the new ones.
+// StoreRevocations verifies revocations and CA epochs up to the first invalid entry, and stores and returns the new entries.
 func (g *Registry) StoreRevocations(raws [][]byte) (fresh [][]byte, err error) {
 	for _, raw := range raws {
-		added, invalid := g.add(raw)
+		added, invalid := g.addRevocationOrEpoch(raw)
 		if invalid != nil {
 			g.report.Count("revocation.refused")
-			if !errors.Is(invalid, trust.ErrSignature) { // also the error for an entry that arrived before its epoch
+			// ErrSignature is not reported, because a valid entry that arrives before its epoch causes that error too.
+			if !errors.Is(invalid, trust.ErrSignature) {
 				g.report.Refuse("", "%v", invalid)
 			}
 			err = fmt.Errorf("revocation: %w", invalid)
@@ -85,11 +87,13 @@ func (g *Registry) StoreRevocations(raws [][]byte) (fresh [][]byte, err error) {
 	return fresh, errors.Join(err, g.saveRevocations())
 }
 
-func (g *Registry) add(raw []byte) (fresh bool, err error) {
+// addRevocationOrEpoch verifies and adds one revocation or CA epoch, and reports whether the entry is new.
+func (g *Registry) addRevocationOrEpoch(raw []byte) (fresh bool, err error) {
 	if len(raw) == 0 || raw[0] != byte(wire.Epoch) {
 		return g.revocations.Add(raw, g.self.Now())
 	}
-	if fresh, err = g.self.Root.Extend(raw); fresh {
+	fresh, err = g.self.Root.Extend(raw)
+	if fresh {
 		g.report.Log.Warn("root CA key replaced with the recovery secret", "epoch", g.self.Root.Epoch())
 		g.report.Audit(telemetry.Recovered, "", "", "authority %d is the root CA from now on", g.self.Root.Epoch())
 	} else if errors.Is(err, trust.ErrFork) {
@@ -98,7 +102,7 @@ func (g *Registry) add(raw []byte) (fresh bool, err error) {
 	return fresh, err
 }
 
-// EnforceRevocations tells the listener about the result of StoreRevocations.
+// EnforceRevocations takes the result of StoreRevocations, and reports the revoked gateways and the new entries to the listener.
 func (g *Registry) EnforceRevocations(fresh [][]byte) {
 	if len(fresh) == 0 {
 		return
@@ -113,18 +117,19 @@ func (g *Registry) EnforceRevocations(fresh [][]byte) {
 
 // FlushRevocations repeats a failed write. When it returns nil, all revocations and epochs merged before are on disk.
 func (g *Registry) FlushRevocations() error {
-	g.saving.Lock()
-	defer g.saving.Unlock()
+	g.revocationsSaveMu.Lock()
+	defer g.revocationsSaveMu.Unlock()
 	return g.self.Flush()
 }
 
 // saveRevocations stores the revocations and epochs. After an error the journal keeps trying.
 func (g *Registry) saveRevocations() error {
-	g.saving.Lock()
-	defer g.saving.Unlock()
+	g.revocationsSaveMu.Lock()
+	defer g.revocationsSaveMu.Unlock()
 	files := []state.File{{Name: state.FileRevocations, Data: state.EncodeList(g.revocations.Raw())}}
 	if digest := g.archive.Digest(); digest != g.archiveSaved {
-		files, g.archiveSaved = append(files, state.File{Name: state.FileExpiredRevocations, Data: state.EncodeList(g.archive.Raw())}), digest
+		files = append(files, state.File{Name: state.FileExpiredRevocations, Data: state.EncodeList(g.archive.Raw())})
+		g.archiveSaved = digest
 	}
 	return g.self.SaveOrRetry(files...)
 }

@@ -10,15 +10,17 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
-// rollbacks finds the gateways that have gone back to an older ACL or older peer keys. A gateway that renews its certificate right after a
-// restore supersedes its earlier records unseen, so its peers keep such a record and return it.
+// rollbacks finds the gateways that have gone back to an older ACL or older peer keys, as after a restore from a backup.
+// A restored gateway normally learns of its loss from its own earlier record. If the gateway renews its certificate right
+// after the restore, its new record supersedes the earlier record before the gateway has seen that record. Each peer
+// therefore keeps the earlier record, and returns it to the gateway (OfferEarlierRecord).
 type rollbacks struct {
 	mu      sync.Mutex                         // guards all below
 	last    map[trust.GatewayID]*record.Record // the current records that have an ACL or peer keys
-	pending map[trust.GatewayID]*record.Record // earlier records with a later ACL than the current record
+	pending map[trust.GatewayID]*record.Record // earlier records with a later ACL or later peer keys than the current record
 }
 
-// observe takes the new current record of another gateway.
+// observe compares the new current record of another gateway with the previous record, and starts or ends a rollback.
 func (b *rollbacks) observe(r *record.Record) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -28,7 +30,8 @@ func (b *rollbacks) observe(r *record.Record) {
 	if earlier := b.pending[r.ID]; earlier != nil && !isRollback(earlier, r) {
 		delete(b.pending, r.ID)
 	}
-	if delete(b.last, r.ID); r.Policy != (trust.PolicyStamp{}) || len(r.PeerKeys) > 0 {
+	delete(b.last, r.ID)
+	if r.Policy != (trust.PolicyStamp{}) || len(r.PeerKeys) > 0 {
 		b.last[r.ID] = r
 	}
 }
@@ -50,7 +53,7 @@ func (b *rollbacks) expire(book *record.Book) {
 	maps.DeleteFunc(b.pending, gone)
 }
 
-// RolledBack returns, for each gateway that has gone back to an older ACL, its last record with the later ACL.
+// RolledBack returns, for each gateway that has gone back to an older ACL or older peer keys, its last record before that.
 func (g *Registry) RolledBack() []*record.Record {
 	g.rollbacks.mu.Lock()
 	defer g.rollbacks.mu.Unlock()
@@ -64,8 +67,9 @@ func (g *Registry) RollbackReported(id trust.GatewayID) {
 	delete(g.rollbacks.pending, id)
 }
 
-// OfferEarlierRecord takes a record of this gateway that a peer returns. If its ACL is later than the current ACL,
-// PolicyMissing says so from now on. A stamp in the future is ignored: its replay would outlast a new ACL.
+// OfferEarlierRecord handles an earlier record of this gateway that a peer returns, and merges the record's peer keys.
+// If the record has a later ACL than the current ACL, PolicyMissing reports that ACL as lost. A stamp in the future is
+// ignored, because a replay of the record could otherwise mark the ACL as lost again after an operator has set a new ACL.
 func (g *Registry) OfferEarlierRecord(raw []byte) error {
 	r, err := record.Decode(raw)
 	if err == nil {

@@ -16,6 +16,10 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
 )
 
+// The signer list of an organisation names the issuing keys that may sign its document, and the issuing keys that are
+// revoked. The list is the union of signed versions. Every gateway keeps the versions of all organisations, and passes
+// them to its peers. docs/dev/protocol.md, "Signer list", has the rules for accepting a version.
+
 // maxSignerBytes limits the stored versions of one organisation, so that a stolen key cannot fill every disk.
 const maxSignerBytes = 2 << 20
 
@@ -27,12 +31,13 @@ type signerLists struct {
 	mu      sync.Mutex                // held while current is replaced and written
 }
 
-// signerLog is immutable.
+// signerLog holds the accepted versions of all signer lists. A signerLog is immutable.
 type signerLog struct {
 	versions []*trust.SignerVersion      // in the order of their acceptance, in which a peer can accept them too
-	lists    map[string]trust.SignerList // their unions, by Delegation.Organisation
+	lists    map[string]trust.SignerList // the union of each organisation's versions, by Delegation.Organisation
 }
 
+// with returns a copy of the log that has one more version.
 func (l *signerLog) with(v *trust.SignerVersion) *signerLog {
 	next := &signerLog{versions: append(slices.Clip(l.versions), v), lists: maps.Collect(maps.All(l.lists))}
 	organisation := v.Delegation.Organisation
@@ -40,14 +45,20 @@ func (l *signerLog) with(v *trust.SignerVersion) *signerLog {
 	return next
 }
 
-// needs reports whether a version changes a list, or is the first of its key: a peer's pins may accept only that key.
+// needs reports whether a version is worth storing. That is so if the version changes a list, or if it is the first
+// version of its key, because the pins of a peer may accept only that key. The first version of a key with signers
+// and the first without signers both count.
 func (l *signerLog) needs(v *trust.SignerVersion) bool {
 	list := l.lists[v.Delegation.Organisation]
-	return list.Merge(v.List).Digest() != list.Digest() || !slices.ContainsFunc(l.versions, func(old *trust.SignerVersion) bool {
+	if list.Merge(v.List).Digest() != list.Digest() {
+		return true
+	}
+	return !slices.ContainsFunc(l.versions, func(old *trust.SignerVersion) bool {
 		return old.Delegation.Key == v.Delegation.Key && old.List.HasDocument() == v.List.HasDocument()
 	})
 }
 
+// size returns the total length of an organisation's versions, in bytes.
 func (l *signerLog) size(organisation string) (n int) {
 	for _, v := range l.versions {
 		if v.Delegation.Organisation == organisation {
@@ -76,7 +87,7 @@ func (g *Registry) SignerListOf(d *trust.Delegation) trust.SignerList {
 	return g.signerLists.current.Load().lists[d.Organisation]
 }
 
-// KeyRevoked reports whether its organisation has revoked the key of a delegation.
+// KeyRevoked reports whether the signer list of a delegation's organisation revokes the key of that delegation.
 func (g *Registry) KeyRevoked(d *trust.Delegation) bool {
 	return g.SignerListOf(d).KeyRevoked(d.IssuingKey())
 }
@@ -98,8 +109,8 @@ func (g *Registry) SignerDigests() record.SignerDigests {
 	return record.SignerDigests{Own: g.SignerList().Digest(), All: [16]byte(all[:])}
 }
 
-// OfferSigners merges the versions of a peer that this gateway may accept, and returns the first refusal. A revocation
-// does not wait for the disk: a failed write is retried.
+// OfferSigners merges the versions from a peer that this gateway may accept, and returns the first refusal. A revocation
+// must not wait for the disk, so the versions take effect even if the write fails, and the write is then retried.
 func (g *Registry) OfferSigners(raws [][]byte) (refusal error) {
 	g.signerLists.mu.Lock()
 	before := g.signerLists.current.Load()
@@ -119,13 +130,14 @@ func (g *Registry) OfferSigners(raws [][]byte) (refusal error) {
 		}
 	}
 	if log != before {
-		_ = g.self.SaveOrRetry(log.file()) // the status warns until it is written
+		_ = g.self.SaveOrRetry(log.file()) // The status warns until the file is written.
 		g.signerLists.current.Store(log)
 	}
 	g.signerLists.mu.Unlock()
 	g.enforceSigners(before, log)
 
-	for _, v := range refused { // no refusal if an accepted version has the same entries
+	// A refused version is no error if the final list permits its key, or already has all its entries.
+	for _, v := range refused {
 		list := log.lists[v.Delegation.Organisation]
 		if err := g.admit(log, v); err != nil && list.Merge(v.List).Digest() != list.Digest() {
 			refusal = cmp.Or(refusal, fmt.Errorf("signer list of %s, signed by key %.16x: %w", g.organisationName(v.Delegation), v.Delegation.Key[:], err))
@@ -147,6 +159,7 @@ func (g *Registry) StoreSigners(raw []byte) error {
 	return err
 }
 
+// storeSigners is the part of StoreSigners that holds the lock. It returns the log before and after the change.
 func (g *Registry) storeSigners(v *trust.SignerVersion) (before, after *signerLog, _ error) {
 	g.signerLists.mu.Lock()
 	defer g.signerLists.mu.Unlock()
@@ -162,6 +175,8 @@ func (g *Registry) storeSigners(v *trust.SignerVersion) (before, after *signerLo
 	return before, after, nil
 }
 
+// admit returns an error if the organisation has no room for a version, or if the version's key may not sign it.
+// trusted permits a key that is not in the signer list, unless that key is revoked.
 func (l *signerLog) admit(v *trust.SignerVersion, trusted bool) error {
 	organisation := v.Delegation.Organisation
 	if l.size(organisation)+len(v.Raw) > maxSignerBytes {
@@ -174,10 +189,12 @@ func (l *signerLog) admit(v *trust.SignerVersion, trusted bool) error {
 func (g *Registry) admit(log *signerLog, v *trust.SignerVersion) error {
 	d := v.Delegation
 	list := log.lists[d.Organisation]
+	// With an empty certificate, Revoked checks only the delegation.
 	if !g.revocations.Revoked(trust.Chain{Delegation: d, Certificate: new(trust.Certificate)}) {
 		return log.admit(v, g.trustsOutsider(list, v))
 	}
-	// The root CA has revoked the epoch of the key. The version that names the successor of the key may still be on its way.
+	// The root CA has revoked the epoch of the key. The version that names the successor of the key may still be on its
+	// way, so a listed key may sign until the list has a key of a later epoch for the same signer.
 	signer, _ := list.Signer(d.IssuingKey())
 	if slices.ContainsFunc(list.Signers, func(s trust.Signer) bool { return s.ID == signer.ID && s.Epoch > d.Epoch }) {
 		return trust.ErrRevoked
@@ -185,15 +202,17 @@ func (g *Registry) admit(log *signerLog, v *trust.SignerVersion) error {
 	return log.admit(v, false)
 }
 
-// trustsOutsider reports whether this gateway accepts a version whose key is not in the list.
+// trustsOutsider reports whether this gateway accepts a version even if the version's key is not in the signer list.
 func (g *Registry) trustsOutsider(list trust.SignerList, v *trust.SignerVersion) bool {
 	d := v.Delegation
+	otherOrganisation := !d.Kin(g.self.Chain().Delegation)
+	noDocument := !list.HasDocument() && !v.List.HasDocument()
 	switch {
-	case !d.Kin(g.self.Chain().Delegation), !list.HasDocument() && !v.List.HasDocument():
-		return true // only the revocations have an effect here, and any issuer may revoke within its organisation
-	case v.Recovery != nil:
+	case otherOrganisation, noDocument:
+		return true // Only the revocations have an effect here, and any issuer may revoke within its organisation.
+	case v.Recovery != nil: // The recovery key has signed the version's key.
 		return g.pinsPermit(d)
-	case !list.HasDocument():
+	case !list.HasDocument(): // The version names the first signers.
 		return d.Epoch == g.self.Root.Epoch() && g.pinsPermit(d)
 	}
 	return g.isListed(d)
@@ -203,7 +222,8 @@ func (g *Registry) organisationName(d *trust.Delegation) string {
 	return cmp.Or(d.Organisation, g.self.Root.Genesis.Name)
 }
 
-// enforceSigners reports the new versions, and removes what their revoked keys have signed.
+// enforceSigners acts on the versions that after has in addition to before. It writes them to the audit log, stops
+// replicating the revocations of revoked keys, and removes the gateways whose certificates the new lists revoke.
 func (g *Registry) enforceSigners(before, after *signerLog) {
 	if before == after {
 		return
@@ -214,7 +234,7 @@ func (g *Registry) enforceSigners(before, after *signerLog) {
 		log = log.with(v)
 	}
 	if g.revocations.Distrust(g.KeyRevoked) {
-		_ = g.saveRevocations() // the status warns until they are written
+		_ = g.saveRevocations() // The status warns until the revocations are written.
 	}
 	for _, r := range g.book.All() {
 		organisation := r.Chain.Delegation.Organisation
@@ -225,6 +245,7 @@ func (g *Registry) enforceSigners(before, after *signerLog) {
 	g.listener.SignersChanged()
 }
 
+// auditSigners writes to the audit log what a version changes in the list before.
 func (g *Registry) auditSigners(before trust.SignerList, v *trust.SignerVersion) {
 	organisation := g.organisationName(v.Delegation)
 	by := v.Delegation.Key[:]

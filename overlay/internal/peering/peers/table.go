@@ -22,8 +22,8 @@ var ErrNoPath = errors.New("no path")
 
 const filePeers = "peers"
 
-// Table is the state of every peer in this run. The registry, the prober and the UDP port update it (update.go), and
-// it tells prober and port which peers exist. Safe for concurrent use.
+// Table is the state of every peer in this run. The registry, the prober and the UDP port update the Table (update.go),
+// and the Table tells the prober and the port which peers exist. Safe for concurrent use.
 type Table struct {
 	self     *state.Identity
 	report   *telemetry.Reporter
@@ -35,26 +35,27 @@ type Table struct {
 	mu        sync.Mutex // guards all below; nothing is called under it
 	peers     map[trust.GatewayID]*peer
 	validated map[trust.GatewayID]netip.AddrPort // the last validated endpoint of each peer, also from earlier runs
-	saved     map[trust.GatewayID]netip.AddrPort // validated, at the last Save
+	saved     map[trust.GatewayID]netip.AddrPort // a copy of validated at the last Save
 	observed  map[trust.GatewayID]netip.AddrPort // this gateway's reflexive address, as each peer reports it
 	stopped   map[trust.GatewayID]time.Time      // when a peer announced its shutdown
 }
 
+// peer is the state of one peer. Table.mu guards all fields.
 type peer struct {
-	boot       trust.BootID
-	lastBoot   trust.BootID // the one before
-	validated  bool         // it answered a challenge in this run
-	alive      bool
-	steady     bool                // alive and out of hold-down
-	returning  bool                // see State.Returning
-	direct     bool                // reached by UDP without a relay
-	relay      trust.GatewayID     // zero: none
-	mtu        int                 // measured path MTU
-	since      time.Time           // of the last change of alive
-	suspected  time.Time           // of the last suspicion that was passed on
-	configured trust.ExchangeKey   // its key in the WireGuard device
-	keys       []trust.ExchangeKey // the WireGuard keys that it has shown to hold, at most two
-	source     netip.AddrPort      // of its last introduction
+	boot         trust.BootID        // identifies the current run of the peer; zero until the first BootSeen
+	previousBoot trust.BootID        // the boot ID that boot replaced
+	validated    bool                // the peer answered a challenge in this run
+	alive        bool                // the peer answers probes
+	steady       bool                // alive and out of hold-down
+	returning    bool                // see State.Returning
+	direct       bool                // reached by UDP without a relay
+	relay        trust.GatewayID     // the relay of the path; zero without a relay
+	mtu          int                 // measured path MTU
+	since        time.Time           // when alive last changed
+	suspected    time.Time           // when Suspect last returned true
+	deviceKey    trust.ExchangeKey   // the peer's key in the WireGuard device
+	keys         []trust.ExchangeKey // the WireGuard keys that the peer has proved to hold, at most two
+	source       netip.AddrPort      // the source address of the peer's last introduction
 }
 
 // Port is the part of link.Port that a Table configures.
@@ -77,7 +78,7 @@ type Prober interface {
 	SetRelay(trust.GatewayID, bool)
 }
 
-// TableListener receives the changes of a Table, which holds no lock meanwhile. overlay/wiring.go implements it.
+// TableListener receives the changes of a Table, which holds no lock during a call. overlay/wiring.go implements it.
 type TableListener interface {
 	// PeerUpdated reports a new peer, or a new record of a known one.
 	PeerUpdated(*record.Record)
@@ -91,7 +92,7 @@ type TableListener interface {
 	PeerAlive(id trust.GatewayID, alive bool)
 	// PeerRestarted reports that a peer lost its WireGuard session. key is zero if the device does not have the peer.
 	PeerRestarted(id trust.GatewayID, key trust.ExchangeKey)
-	// PeersChanged reports a change that may affect routes or the device. idle: only an unused path went down.
+	// PeersChanged reports a change that may affect routes or the device. idle says that only an unused path went down.
 	PeersChanged(idle bool)
 	// EndpointsUnsaved reports that Table.Save has something to write about a peer.
 	EndpointsUnsaved(trust.GatewayID)
@@ -136,7 +137,7 @@ func (t *Table) Save() error {
 		}
 	}
 	t.mu.Lock()
-	for id := range validated { // those that have no record any more
+	for id := range validated { // The remaining gateways have no record any more.
 		delete(t.validated, id)
 	}
 	t.mu.Unlock()
@@ -164,12 +165,12 @@ type State struct {
 	Steady    bool              // alive and out of hold-down
 	Returning bool              // in hold-down ever since the peer became alive
 	Since     time.Time         // when Alive has last changed
-	Key       trust.ExchangeKey // the WireGuard key of its record, or the previous one while only that is validated
+	Key       trust.ExchangeKey // the WireGuard key in the peer's record, or the previous key while only that key is validated
 }
 
 // States returns the state of the gateway of each record. It reuses the memory of buf.
 func (t *Table) States(records []*record.Record, buf []State) []State {
-	judged := !t.registry.AwaitsRevocations()
+	hasRevocations := !t.registry.AwaitsRevocations()
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	out := slices.Grow(buf[:0], len(records))[:len(records)]
@@ -185,7 +186,8 @@ func (t *Table) States(records []*record.Record, buf []State) []State {
 		out[i].Since = p.since
 		for _, key := range [...]trust.ExchangeKey{r.WireGuard, r.PreviousWireGuard} {
 			if slices.Contains(p.keys, key) {
-				out[i].Key, out[i].Validated = key, p.validated && judged
+				out[i].Key = key
+				out[i].Validated = p.validated && hasRevocations
 				break
 			}
 		}
@@ -206,7 +208,7 @@ func (t *Table) Alive(id trust.GatewayID) bool {
 	return alive
 }
 
-// Liveness reports whether a peer has answered in this run, whether it does now, and since when that is so.
+// Liveness reports whether a peer has answered in this run, whether the peer answers now, and when alive last changed.
 func (t *Table) Liveness(id trust.GatewayID) (validated, alive bool, since time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -242,12 +244,14 @@ func (t *Table) Incomplete() bool {
 // suspicionPause is how long further suspicions about a peer are duplicates. Probing it takes three to four seconds.
 const suspicionPause = 5 * time.Second
 
-// Suspect notes a report that a peer is down. It returns true if the report is no duplicate and the peer's
-// liveness here equals alive.
+// Suspect records a report that a peer is down, and returns whether to pass the report on. That is so if the report is
+// no duplicate, and the peer's liveness here equals alive. Pass false for this gateway's own report, and true for a
+// received report, which is news only while the peer still counts as alive here.
 func (t *Table) Suspect(id trust.GatewayID, alive bool) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	now, p := time.Now(), t.peers[id]
+	now := time.Now()
+	p := t.peers[id]
 	if p == nil || p.alive != alive || now.Sub(p.suspected) < suspicionPause {
 		return false
 	}

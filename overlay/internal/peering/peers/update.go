@@ -18,7 +18,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
 )
 
-// Set configures the port and the prober for the gateway of an accepted record, or removes it.
+// Set makes the gateway of an accepted record a peer, and configures the port and the prober for that peer. If the
+// gateway has left or is revoked, Set removes the peer.
 func (t *Table) Set(r *record.Record) {
 	t.clearSuperseded()
 	if r.Left && t.Alive(r.ID) {
@@ -61,11 +62,11 @@ func (t *Table) Set(r *record.Record) {
 	t.prober.SetRelay(r.ID, relays)
 	t.prober.SetMayIdle(r.ID, r.Capabilities&record.Rests != 0)
 	if newKey {
-		t.prober.ProbeAll(r.ID)
+		t.prober.ProbeAll(r.ID) // The reply validates the new key.
 	}
 }
 
-// fragmentAbove is the size above which datagrams to a gateway are fragmented; 0 if it cannot reassemble them.
+// fragmentAbove returns the size above which datagrams to a gateway are fragmented, or 0 if the gateway cannot reassemble.
 func fragmentAbove(r *record.Record, pathMTU int) int {
 	if r.Capabilities&record.Reassembles == 0 {
 		return 0
@@ -107,12 +108,13 @@ func (t *Table) Configured(list []engine.Peer) {
 	defer t.mu.Unlock()
 	for _, configured := range list {
 		if p := t.peers[configured.ID]; p != nil {
-			p.configured = configured.WireGuard
+			p.deviceKey = configured.WireGuard
 		}
 	}
 }
 
-// PathChanged takes the prober's report that a peer has another path, stopped answering, or (!ok) has no path.
+// PathChanged handles the prober's report that a peer has another path, or has started or stopped answering. ok is
+// false if the peer has no path at all. PathChanged updates the peer and the port, notifies the listener, and logs the event.
 func (t *Table) PathChanged(id trust.GatewayID, to path.Path, ok bool) {
 	r, known := t.registry.Get(id)
 	if !known {
@@ -124,15 +126,23 @@ func (t *Table) PathChanged(id trust.GatewayID, to path.Path, ok bool) {
 		t.mu.Unlock()
 		return
 	}
-	alive, steady, direct := ok && to.Alive, ok && to.Steady, ok && to.Via.IsDirect()
-	wasAlive, first := p.alive, ok && !p.validated
-	moved := ok && (p.relay != to.Relay || p.direct != direct || direct && t.validated[id] != to.Via.Addr())
-	affectsRoutes := p.steady != steady || ok && p.mtu != to.MTU
+	alive := ok && to.Alive
+	steady := ok && to.Steady
+	direct := ok && to.Via.IsDirect()
+	wasAlive := p.alive
+	firstAnswer := ok && !p.validated
+	newEndpoint := direct && t.validated[id] != to.Via.Addr()
+	moved := ok && (p.relay != to.Relay || p.direct != direct || newEndpoint)
+	newMTU := ok && p.mtu != to.MTU
+	affectsRoutes := p.steady != steady || newMTU
 	p.alive = alive
 	p.steady = steady
 	p.returning = alive && !steady && (p.returning || !wasAlive)
 	if ok {
-		p.validated, p.relay, p.direct, p.mtu = true, to.Relay, direct, to.MTU
+		p.validated = true
+		p.relay = to.Relay
+		p.direct = direct
+		p.mtu = to.MTU
 	}
 	if direct {
 		t.validated[id] = to.Via.Addr()
@@ -147,16 +157,16 @@ func (t *Table) PathChanged(id trust.GatewayID, to path.Path, ok bool) {
 		t.listener.PeersChanged(to.IdleDown)
 	}
 	t.port.SetLeg(id, to.Leg)
-	t.port.SetPath(id, to.Via) // none if a rule forbids the last one
+	t.port.SetPath(id, to.Via) // Via is zero if a rule forbids the last path.
 	if alive != wasAlive {
 		t.registry.book.SetRunning(id, alive)
 		t.listener.PeerAlive(id, alive)
 	}
-	if first && !r.Leaf() {
+	if firstAnswer && !r.Leaf() {
 		t.listener.PeerReached()
 	}
 	switch {
-	case alive && !wasAlive && !t.listener.InDevice(id): // the reconciler calls ReportUp once it has added the peer
+	case alive && !wasAlive && !t.listener.InDevice(id): // The reconciler calls ReportUp once it has added the peer.
 		t.listener.PeersChanged(false)
 		t.listener.EndpointsUnsaved(id)
 		return
@@ -187,6 +197,7 @@ func (t *Table) ReportUp(r *record.Record, p path.Path) {
 	t.report.Log.Info("peer up", "peer", e.Gateway, "site", e.Site, "path", e.Path, "relay", e.Relay, "rtt", p.RTT)
 }
 
+// emit sends the telemetry event for the path to a peer, and returns the event for the caller's log message.
 func (t *Table) emit(kind telemetry.Kind, r *record.Record, p path.Path) telemetry.Event {
 	c := r.Chain.Certificate
 	e := telemetry.Event{Kind: kind, Gateway: c.Gateway, Site: c.Site, Path: t.NextHop(p), TLS: p.Via.IsTLS()}
@@ -197,7 +208,8 @@ func (t *Table) emit(kind telemetry.Kind, r *record.Record, p path.Path) telemet
 	return e
 }
 
-// BootSeen takes an authenticated boot ID of a peer and reports whether it is new.
+// BootSeen records an authenticated boot ID of a peer, and reports whether the boot ID is new. A boot ID that replaces
+// another means that the peer has restarted.
 func (t *Table) BootSeen(id trust.GatewayID, boot trust.BootID) bool {
 	t.mu.Lock()
 	p := t.peers[id]
@@ -205,9 +217,11 @@ func (t *Table) BootSeen(id trust.GatewayID, boot trust.BootID) bool {
 		t.mu.Unlock()
 		return false
 	}
-	restarted, key := p.boot != trust.BootID{}, p.configured
-	clone := boot == p.lastBoot // two machines answer in turn
-	p.boot, p.lastBoot = boot, p.boot
+	restarted := p.boot != trust.BootID{}
+	key := p.deviceKey
+	clone := boot == p.previousBoot // Two machines with one identity answer in turn.
+	p.previousBoot = p.boot
+	p.boot = boot
 	t.mu.Unlock()
 
 	if err := t.port.SetBoot(id, boot); err != nil {
@@ -216,7 +230,8 @@ func (t *Table) BootSeen(id trust.GatewayID, boot trust.BootID) bool {
 	if !restarted {
 		return true
 	}
-	// The peer has lost its WireGuard session. Without a new handshake it would drop our packets until ours times out.
+	// The peer has lost its WireGuard session. Without a new handshake, the peer would drop this gateway's packets until
+	// the session times out here.
 	t.listener.PeerRestarted(id, key)
 	t.prober.ProbeAll(id)
 	if r, known := t.registry.Get(id); known && !clone {
@@ -227,7 +242,7 @@ func (t *Table) BootSeen(id trust.GatewayID, boot trust.BootID) bool {
 	return true
 }
 
-// Observed takes the source address that a peer saw on a probe of this gateway, as in a STUN response.
+// Observed records the source address that a peer saw on a probe of this gateway, as in a STUN response.
 func (t *Table) Observed(id trust.GatewayID, reflexive netip.AddrPort) {
 	t.mu.Lock()
 	changed := t.observed[id] != reflexive
@@ -238,10 +253,10 @@ func (t *Table) Observed(id trust.GatewayID, reflexive netip.AddrPort) {
 	}
 }
 
-// Introduced takes the source of a peer's introduction. The peer is probed at once, at that address too.
+// Introduced records the source address of a peer's introduction. The peer is probed at once, at that address too.
 func (t *Table) Introduced(id trust.GatewayID, from via.Path) {
 	source := from.Addr()
-	if !source.IsValid() { // relayed, or over TLS
+	if !source.IsValid() { // The introduction came through a relay, or over TLS.
 		return
 	}
 	t.mu.Lock()
@@ -257,11 +272,11 @@ func (t *Table) Introduced(id trust.GatewayID, from via.Path) {
 	t.prober.ProbeAll(id)
 }
 
-// Stopped takes the shutdown notice that a peer sends on its stream connections. The peer is probed at once, and
+// Stopped handles the shutdown notice that a peer sends on its stream connections. The peer is probed at once, and
 // the status shows a planned stop instead of a crash. Everything else follows from the unanswered probes.
 func (t *Table) Stopped(id trust.GatewayID) {
 	r, ok := t.registry.Get(id)
-	if !ok || r.Chain.Certificate.Ephemeral { // its last record says that it has left
+	if !ok || r.Chain.Certificate.Ephemeral { // The last record of an ephemeral member says that the member has left.
 		return
 	}
 	t.mu.Lock()
@@ -276,7 +291,8 @@ func (t *Table) Stopped(id trust.GatewayID) {
 // shutdownTime is how long a peer may still answer probes after its shutdown notice.
 const shutdownTime = 2 * time.Second
 
-// StoppedSince reports whether a peer has announced its shutdown, and its last reply to a probe does not disprove that.
+// StoppedSince reports whether a peer has announced its shutdown, and has not answered later than shutdownTime after
+// the notice. reply is the time of the peer's last reply to a probe.
 func (t *Table) StoppedSince(id trust.GatewayID, reply time.Time) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -304,4 +320,5 @@ func (t *Table) clearSuperseded() {
 	}
 }
 
+// stoppedCause returns the key of the warning about a peer's shutdown.
 func stoppedCause(id trust.GatewayID) string { return "peer stopped/" + id.Short() }

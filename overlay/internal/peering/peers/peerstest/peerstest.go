@@ -30,7 +30,7 @@ type Local struct {
 	Report   *telemetry.Reporter
 	Registry *peers.Registry
 	Table    *peers.Table
-	Calls    *Calls           // of Registry and Table to listener, port and prober
+	Calls    *Calls           // the calls that Registry and Table have made to their listeners, the port and the prober
 	Now      func() time.Time // the wall clock from the next Restart on; nil means time.Now
 }
 
@@ -100,7 +100,7 @@ func (c *Calls) Want(t testing.TB, when string, want ...string) {
 	}
 }
 
-// stub is listener, port and prober. Its device has every peer.
+// stub implements both listeners, the port and the prober, and records calls. InDevice is true for every peer.
 type stub struct{ calls *Calls }
 
 func (s stub) RecordAccepted(r *record.Record, _ peers.Source) {
