@@ -89,6 +89,7 @@ func (p *Prober) withLivePath(id trust.GatewayID, f func(*address, time.Time)) {
 	}
 }
 
+// beginTest starts a test with framed probes, unless the address is not testable, is under test, or is already blocked.
 func (a *address) beginTest(now time.Time) {
 	if a.testable() && !a.test.running && a.localDefect != Blocked {
 		a.test = framedTest{running: true}
@@ -98,6 +99,7 @@ func (a *address) beginTest(now time.Time) {
 	}
 }
 
+// block marks the address as blocked for at least holdDown, and looks for alternatives.
 func (a *address) block(holdDown time.Duration, now time.Time) {
 	a.peer.prober.counters.Blocked++
 	a.setDefect(Blocked, holdDown, now)
@@ -124,7 +126,7 @@ func (pe *peer) hasBlockedPath() bool {
 	return slices.ContainsFunc(pe.addresses, func(a *address) bool { return a.defect() == Blocked && a.alive() })
 }
 
-// probeAroundFilter tries a second source port and TLS if the selected path is blocked.
+// probeAroundFilter tries a second source port and TLS if the selected path is blocked. failedSearches is for probeVia.
 func (pe *peer) probeAroundFilter(failedSearches int, now time.Time) {
 	a := pe.path
 	p := pe.prober

@@ -99,7 +99,9 @@ func (b *bucket) nextToken(now time.Time, rate, burst float64) time.Time {
 	if wait == 0 {
 		return now
 	}
-	if at := now.Add(wait); !b.next.After(now) || at.Sub(b.next).Abs() > time.Millisecond {
+	at := now.Add(wait)
+	sameToken := b.next.After(now) && at.Sub(b.next).Abs() <= time.Millisecond
+	if !sameToken {
 		b.next = at
 	}
 	return b.next
@@ -111,8 +113,8 @@ func (b *bucket) take() { b.used++ }
 type limits struct {
 	budget Budget
 	total  bucket
-	dest   map[netip.Addr]*bucket
-	peer   map[trust.GatewayID]*bucket
+	dest   map[netip.Addr]*bucket      // for Budget.PerAddress
+	peer   map[trust.GatewayID]*bucket // for Budget.PerPeer
 
 	answering map[netip.Addr]int // the number of selected paths to each IP address that are alive
 }
@@ -158,8 +160,8 @@ type check struct {
 	skipsTotal bool
 }
 
-// extraShare is the share of a burst that checks may take which are not ordinary. Of the default bursts, it leaves one
-// token for each IP address, and maxAddresses tokens for each peer.
+// extraShare is the share of a burst that is open to checks which are not ordinary. With the default bursts, the rest is
+// one token for each IP address, and maxAddresses tokens for each peer.
 const extraShare = 0.8
 
 // admit takes the tokens for a check, and returns now. If a bucket is empty, admit takes no token, and returns when to

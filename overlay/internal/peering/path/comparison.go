@@ -98,7 +98,9 @@ func (t *probeSeries) countLost() (outage bool) {
 func (p *Prober) Active(id trust.GatewayID, rate float64) {
 	p.withLivePath(id, func(a *address, now time.Time) {
 		pe := a.peer
-		if pe.metered() && rate < meteredActiveRate || pe.withLeaf() && rate < leafActiveRate {
+		tooLittleForMetered := pe.metered() && rate < meteredActiveRate
+		tooLittleForLeaf := pe.withLeaf() && rate < leafActiveRate
+		if tooLittleForMetered || tooLittleForLeaf {
 			return
 		}
 		pe.lastActive = now
@@ -134,7 +136,7 @@ func (pe *peer) worthComparing(now time.Time) bool {
 		rtt = a.minRTT
 	}
 	lossResultOld := since >= lossComparisonInterval
-	shortLossy := a.loss >= c.loss+lossTrigger || a.loss >= lossTrigger && lossResultOld
+	shortLossy := a.loss >= c.loss+lossTrigger || (a.loss >= lossTrigger && lossResultOld)
 	longLossy := a.losesLong() && (a.longLoss >= c.longLoss+lossTrigger || lossResultOld)
 	lossy := shortLossy || longLossy
 	rttRose := 2*rtt > 3*c.rtt
@@ -158,7 +160,9 @@ func (a *address) losesLong() bool { return a.longLoss >= a.loss+lossTrigger }
 func (pe *peer) comparisonSize() (size int) {
 	size = probeSize
 	for _, a := range pe.addresses {
-		if a == pe.path && a.losesLong() || a.localDefect == Lossy && a.longLoss > 0 {
+		pathLosesLong := a == pe.path && a.losesLong()
+		avoidedForLongLoss := a.localDefect == Lossy && a.longLoss > 0
+		if pathLosesLong || avoidedForLongLoss {
 			size = min(longProbeSize, cmp.Or(a.mtu, longProbeSize))
 		}
 	}
@@ -181,6 +185,7 @@ func (pe *peer) comparisonStep(now time.Time) (probes []*pendingProbe) {
 	case c.due.IsZero() || c.due.After(now):
 		return nil
 	case pe.path == nil, !c.running && now.Sub(pe.lastActive) >= idleDefectFor:
+		// The peer has no path, or has had no traffic for idleDefectFor, so the results of comparisons are forgotten.
 		for _, a := range pe.addresses {
 			if a.localDefect == Slow || a.localDefect == Lossy {
 				a.clearDefect(now)
@@ -188,7 +193,7 @@ func (pe *peer) comparisonStep(now time.Time) (probes []*pendingProbe) {
 		}
 		*c = comparison{}
 		return nil
-	case !c.running:
+	case !c.running: // concludeComparison has scheduled this comparison, because a path is slow or lossy.
 		pe.beginComparison(now)
 		return nil
 	case c.round == comparisonProbes:
@@ -221,7 +226,8 @@ func (pe *peer) comparisonStep(now time.Time) (probes []*pendingProbe) {
 func (pe *peer) newProbeSeries(now time.Time) (out []probeSeries) {
 	relayed := 0
 	for _, a := range slices.SortedStableFunc(slices.Values(pe.addresses), (*address).compare) {
-		silent := !a.validated || a.dead && now.Sub(a.lastReply) > minComparisonInterval
+		longDead := a.dead && now.Sub(a.lastReply) > minComparisonInterval
+		silent := !a.validated || longDead
 		meteredBackup := a.throughMetered() && a != pe.path
 		if silent || a.via.IsTLS() || a.defect() == Blocked || meteredBackup {
 			continue
@@ -285,6 +291,13 @@ func (pe *peer) concludeComparison(now time.Time) {
 	}
 	pe.selectPath(now)
 	pe.pruneAddresses()
+	pe.scheduleNextComparison(now)
+}
+
+// scheduleNextComparison schedules a comparison for the paths that are slow or lossy. The pause grows with the age of a
+// defect, and lasts at least until the end of the defect's hold-down.
+func (pe *peer) scheduleNextComparison(now time.Time) {
+	c := &pe.comparison
 	for _, a := range pe.addresses {
 		if a.localDefect == Slow || a.localDefect == Lossy {
 			pause := min(max(minComparisonInterval, now.Sub(a.defectChanged)/4), lossComparisonInterval)
@@ -301,6 +314,7 @@ func (t probeSeries) evaluate(all []probeSeries) (found Defect, good bool) {
 			return Lossy, false
 		}
 		good = good && t.lost <= other.lost+lossSlack
+		// Latency is compared only with a path of a worse kind that has about as little loss, and a known RTT.
 		if other.to.kind() <= t.to.kind() || other.lost > t.lost+lossSlack || other.to.minRTT == 0 {
 			continue
 		}

@@ -130,10 +130,11 @@ func (p *Prober) Answer(id trust.GatewayID, from via.Path) (d Defect, reply bool
 	return d, reply
 }
 
+// answer implements Prober.Answer for a known peer.
 func (pe *peer) answer(from via.Path) (_ Defect, reply bool) {
 	a := pe.find(from)
 	switch {
-	case !pe.permits(from):
+	case !pe.permits(from): // A probe on a forbidden path gets no reply.
 	case a == nil && from.IsSecondPort(): // The second port is about to be closed.
 		return Slow, true
 	case a == nil:
@@ -141,6 +142,7 @@ func (pe *peer) answer(from via.Path) (_ Defect, reply bool) {
 	case a.localDefect != Blocked, pe.traits.ReportsDefects:
 		return a.localDefect, true
 	case (a == pe.path || !pe.watch.alive) && time.Since(a.defectChanged) >= withholdFor:
+		// The older peer has had time to leave the blocked path, and this gateway has no alternative.
 		return a.localDefect, true
 	}
 	return NoDefect, false
@@ -149,7 +151,8 @@ func (pe *peer) answer(from via.Path) (_ Defect, reply bool) {
 // avoided returns the worst defect that keeps traffic off a path which would be preferred otherwise.
 func (pe *peer) avoided() (d Defect) {
 	for _, a := range pe.addresses {
-		preferred := a.kind() < pe.path.kind() || a.kind() == pe.path.kind() && a.defect() > Slow
+		sameKind := a.kind() == pe.path.kind()
+		preferred := a.kind() < pe.path.kind() || (sameKind && a.defect() > Slow)
 		if a.alive() && preferred && a.defect() > pe.path.defect() {
 			d = max(d, a.defect())
 		}

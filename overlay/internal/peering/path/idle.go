@@ -99,8 +99,11 @@ func (p *Prober) recordUse(pe *peer, now time.Time) {
 			a.due = earliest(a.due, a.lastReply.Add(pe.interval(a, now)))
 		}
 	}
-	if a := pe.path; pe.metered() && p.reflector.peer == pe && a != nil && a.alive() && a.burstLeft == 0 && !a.isFallback() {
-		a.due = earliest(a.due, a.lastReply.Add(pe.intervalAsReflector(now)))
+	// A metered reflector was probed rarely while it was idle.
+	if pe.metered() && p.reflector.peer == pe {
+		if a := pe.path; a != nil && a.alive() && a.burstLeft == 0 && !a.isFallback() {
+			a.due = earliest(a.due, a.lastReply.Add(pe.intervalAsReflector(now)))
+		}
 	}
 	p.schedule(pe, now)
 	p.wakeUpIfNeeded()

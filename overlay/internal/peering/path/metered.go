@@ -39,7 +39,8 @@ func (pe *peer) meteredInterval() time.Duration {
 func (a *address) mayPostpone(now time.Time) bool {
 	pe := a.peer
 	directLeaf := pe.traits.Leaf && pe.path != nil && !pe.path.isFallback()
-	if !pe.metered() && !directLeaf || pe.isActive(now) || a.isFallback() {
+	savesProbes := pe.metered() || directLeaf
+	if !savesProbes || pe.isActive(now) || a.isFallback() {
 		return false
 	}
 	pathWorks := pe.path != nil && pe.path.alive() && pe.path.defect() == NoDefect

@@ -82,7 +82,9 @@ func (p *Prober) OnProbeFrom(id trust.GatewayID, from via.Path) {
 	check := &pe.watch.revalidation
 	direct := pe.watch.alive && !pe.path.isFallback() && pe.path.defect() != Blocked
 	tooSoon := now.Before(check.notBefore)
-	if (tooSoon && pe.watch.alive) || (direct && check.from == from) || !p.allowed(Candidate{from, Probed}) {
+	rateLimited := tooSoon && pe.watch.alive
+	alreadyChecked := direct && check.from == from
+	if rateLimited || alreadyChecked || !p.allowed(Candidate{from, Probed}) {
 		return
 	}
 	// The source becomes a candidate even if it gets no triggered check, because the probes from another source may
@@ -169,7 +171,8 @@ func (p *Prober) probeReflector(probe *pendingProbe) {
 	replace := r.peer == nil || r.peer.removed || !r.peer.watch.alive
 	if !replace && r.peer != pe {
 		currentPause := r.peer.intervalAsReflector(probe.sent)
-		replace = pause < currentPause || pause == currentPause && r.replies >= reflectorReplies
+		takesTurn := pause == currentPause && r.replies >= reflectorReplies
+		replace = pause < currentPause || takesTurn
 	}
 	if replace {
 		r.peer = pe

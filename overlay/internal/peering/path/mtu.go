@@ -67,7 +67,10 @@ func (p *Prober) Measure(id trust.GatewayID) {
 func (pe *peer) startMTUSearch(now time.Time) {
 	a := pe.path
 	m := &pe.mtu
-	if a == nil || a.relay != nil && pe.prober.cfg.MTURelayed == 0 || !a.alive() {
+	if a == nil || !a.alive() {
+		return
+	}
+	if a.relay != nil && pe.prober.cfg.MTURelayed == 0 { // The discovery is disabled on relayed paths.
 		return
 	}
 	switch {
@@ -117,14 +120,14 @@ func (p *Prober) mtuProbes(pe *peer, now time.Time) []*pendingProbe {
 	case m.path != pe.path || !m.path.alive():
 		*m = mtuSearch{}
 		return nil
-	case m.probedSize == 0:
+	case m.probedSize == 0: // The pause between two confirmations is over.
 		if !pe.confirmMTU(now) {
 			return nil
 		}
 	case m.largestAcked >= m.probedSize, m.allSizes && m.probeCount == mtuMaxProbes:
 		p.completeMTUSearch(pe, now)
 		return nil
-	case m.probeCount == mtuMaxProbes:
+	case m.probeCount == mtuMaxProbes: // probedSize is too large, so the search tries all smaller sizes.
 		m.allSizes = true
 		m.probeCount = 0
 	}
@@ -139,7 +142,7 @@ func (p *Prober) mtuProbes(pe *peer, now time.Time) []*pendingProbe {
 			out = append(out, &pendingProbe{peer: pe, to: m.path, size: size})
 		}
 	}
-	if m.largestAcked == 0 {
+	if m.largestAcked == 0 { // The short probe tells a black hole from an outage.
 		out = append(out, &pendingProbe{peer: pe, to: m.path, size: controlSize})
 	}
 	return out

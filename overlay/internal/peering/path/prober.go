@@ -271,7 +271,7 @@ func (p *Prober) filterCandidates(candidates []Candidate) []Candidate {
 		switch {
 		case !p.allowed(c):
 			p.counters.RefusedAddress++
-		case slices.ContainsFunc(out, func(o Candidate) bool { return o.Via == c.Via }):
+		case slices.ContainsFunc(out, func(o Candidate) bool { return o.Via == c.Via }): // The duplicate is dropped.
 		case len(out) == maxAddresses:
 			p.counters.TooMany++
 		default:
@@ -281,8 +281,10 @@ func (p *Prober) filterCandidates(candidates []Candidate) []Candidate {
 	return out
 }
 
+// allowed reports whether a candidate may be probed. Config.Allowed does not apply to fallbacks, which the Prober creates.
 func (p *Prober) allowed(c Candidate) bool {
-	return c.probeable(p.cfg.Loopback) && (p.cfg.Allowed == nil || c.Source >= Relayed || p.cfg.Allowed(c))
+	isFallback := c.Source >= Relayed
+	return c.probeable(p.cfg.Loopback) && (p.cfg.Allowed == nil || isFallback || p.cfg.Allowed(c))
 }
 
 // RemovePeer forgets a peer and its path.
@@ -354,7 +356,7 @@ func (p *Prober) OnProbe(id trust.GatewayID, boot trust.BootID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	pe := p.peers[id]
-	if pe == nil || pe.watch.alive && boot == pe.boot {
+	if pe == nil || (pe.watch.alive && boot == pe.boot) {
 		return
 	}
 	now := time.Now()
@@ -383,6 +385,7 @@ func (p *Prober) ProbeCurrent(id trust.GatewayID) {
 	p.probeNow(p.peers[id], time.Now())
 }
 
+// probeNow makes the selected path of a peer due now, if the path is alive and not in a burst. pe may be nil.
 func (p *Prober) probeNow(pe *peer, now time.Time) {
 	if pe != nil && pe.path != nil && pe.path.alive() && pe.path.burstLeft == 0 {
 		pe.path.due = earliest(pe.path.due, now)
@@ -423,7 +426,7 @@ func (p *Prober) Reply(from via.Path, id trust.GatewayID, challenge [16]byte, bo
 		probe.to.onFramedReply(probe, now)
 		p.update(pe, now)
 		return true
-	case plainProbe:
+	case plainProbe: // The rest of the function handles a plain probe.
 	}
 	if pe.learnBoot(boot, probe.sent) {
 		p.queueEvent(func() { callIfSet(p.cfg.OnBoot, id, boot) })

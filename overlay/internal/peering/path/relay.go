@@ -193,11 +193,15 @@ func (pe *peer) searchRelays(now time.Time) {
 			aliveRelayed++
 		}
 	}
+	wanted := relaysWanted
+	if pe.rule.Via != "" { // The rule permits only one relay.
+		wanted = 1
+	}
 	switch {
 	case pe.removed, pe.hasGoodDirectPath(), pe.rule.Use == UseDirect, len(pe.prober.relays) == 0:
 		*search = relaySearch{}
 		return
-	case aliveRelayed >= relaysWanted && pe.path != nil, aliveRelayed > 0 && pe.rule.Via != "" && pe.path != nil:
+	case aliveRelayed >= wanted && pe.path != nil:
 		if !search.compared {
 			pe.probeMoreRelays(now)
 		}
@@ -212,9 +216,15 @@ func (pe *peer) searchRelays(now time.Time) {
 			search.due = now.Add(pe.prober.relaySearchDelay())
 		}
 	}
-	if search.due.After(now) {
-		return
+	if !search.due.After(now) {
+		pe.probeNextFallbacks(now)
 	}
+}
+
+// probeNextFallbacks makes one attempt of the relay search: it probes the peer through the next relays, and over TLS or
+// from a second port where needed. It then schedules the next attempt with a backoff.
+func (pe *peer) probeNextFallbacks(now time.Time) {
+	search := &pe.relaySearch
 	p := pe.prober
 	pe.forgetSilentFallbacks()
 	search.compared = false

@@ -95,8 +95,8 @@ func (p *Prober) CheckRules() error {
 		return nil
 	}
 	names := map[string]bool{Everyone: true}
-	relays := map[string]bool{"": true}
-	onlyRelay := "" // the name in a rule that demands a relay for the only relay
+	relays := map[string]bool{"": true} // the valid values of Rule.Via
+	onlyRelay := ""                     // the name in a rule that demands a relay for the only relay
 	for id, pe := range p.peers {
 		names[pe.traits.Gateway] = true
 		names[pe.traits.Site] = true
@@ -176,7 +176,7 @@ func (pe *peer) permits(path via.Path) bool {
 		return path.IsRelayed()
 	}
 	for id := range pe.prober.relays {
-		if r := pe.prober.peers[id]; r != nil && pe.permitsRelay(r) && via.Relayed(id, pe.id) == path {
+		if relay := pe.prober.peers[id]; relay != nil && pe.permitsRelay(relay) && via.Relayed(id, pe.id) == path {
 			return true
 		}
 	}

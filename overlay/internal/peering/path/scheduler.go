@@ -100,8 +100,9 @@ func (p *Prober) probeDuePeer(pe *peer, now time.Time, probes []*pendingProbe) [
 		switch {
 		case a.skipsQueue && !a.due.After(now):
 			probes = p.checkCandidate(a, now, probes)
-		case !a.probeDue(now):
+		case !a.probeDue(now): // The address is not due, or the checklist handles it.
 		case a.dead && now.Sub(a.lastReply) > validationLifetime && !p.allowed(Candidate{Via: a.via, Source: a.source}):
+			// The validation has expired, and the address would not be permitted as a new candidate.
 			p.counters.RefusedAddress++
 			a.due = now.Add(pe.interval(a, now))
 			a.heldUntil = a.due

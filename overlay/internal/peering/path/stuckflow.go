@@ -19,10 +19,11 @@ func (pe *peer) probeAroundStuckFlow(now time.Time) {
 	if p.cfg.SecondPort == nil || hasUDPPath || pe.idleInLargeMesh(now) {
 		return
 	}
-	var last *address
+	var last *address // the direct address that answered last
 	for _, a := range pe.addresses {
+		hasAnswered := a.validated || a.fromPreviousRun()
 		switch {
-		case a.kind() != kindDirect || !a.validated && !a.fromPreviousRun():
+		case a.kind() != kindDirect || !hasAnswered: // Only a direct flow that has worked can be stuck.
 		case a.alive():
 			return
 		case last == nil || a.lastReply.After(last.lastReply):

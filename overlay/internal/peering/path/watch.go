@@ -90,9 +90,10 @@ func (w *watch) setAlive(alive bool, now time.Time) {
 	switch {
 	case !alive && w.alive:
 		w.recordFailure(now)
-	case alive && !w.alive && w.damped:
+	case alive && !w.alive && w.damped: // The path recovers, and its hold-down begins.
 		w.holdDownUntil = now.Add(w.holdDown)
 	case alive && !w.alive, alive && !w.steady && !now.Before(w.holdDownUntil):
+		// The path recovers without a hold-down, or its hold-down is over.
 		w.steady = true
 		w.steadySince = now
 	}
