@@ -36,7 +36,11 @@ func (f EphemeralFilter) Handle(ctx context.Context, from trust.GatewayID, req R
 	}
 	c := r.Chain.Certificate
 	qualified := f.Registry.OrganisationOf(r) + "/" + c.Site
-	if slices.Contains(f.Trusted, qualified) || f.Registry.SameOrganisation(r) && slices.Contains(f.Trusted, c.Site) {
+	if slices.Contains(f.Trusted, qualified) {
+		return f.Next.Handle(ctx, from, req, resp)
+	}
+	// Within this gateway's organisation, Trusted may name the site without its organisation.
+	if f.Registry.SameOrganisation(r) && slices.Contains(f.Trusted, c.Site) {
 		return f.Next.Handle(ctx, from, req, resp)
 	}
 	f.Report.Count("api.refused")
@@ -44,11 +48,12 @@ func (f EphemeralFilter) Handle(ctx context.Context, from trust.GatewayID, req R
 	return fmt.Errorf("not allowed for an ephemeral member; the receiver's configuration would need: trustEphemeral: [%s]", qualified)
 }
 
+// permits reports whether every ephemeral member may request an operation.
 func (f EphemeralFilter) permits(op string) bool {
 	switch op {
 	case OpRenew, OpRotate, OpLeave, OpRenewExpired, OpEncapsulate, OpPreshare, OpTime, OpFlows:
 		return true
-	case OpPolicy, OpSigners, OpRollback: // the member enforces the ACL itself
+	case OpPolicy, OpSigners, OpRollback: // The member enforces the ACL itself.
 		return true
 	case OpWatch, OpRegister, OpConnect, OpReachable:
 		return true

@@ -12,7 +12,7 @@ import (
 const (
 	// Package membership.
 	OpRenew     = "renew"     // requests the next certificate from an issuer
-	OpRotate    = "rotate"    // requests it for a new identity key; Object is that key and its signature
+	OpRotate    = "rotate"    // requests the next certificate for a new identity key; Object is that key and its signature
 	OpWidened   = "widened"   // tells a gateway to fetch a certificate with a wider grant
 	OpLedger    = "ledger"    // replicates the ledger between issuers
 	OpLeave     = "leave"     // tells an issuer that the sender leaves the mesh
@@ -34,7 +34,7 @@ const (
 	OpTime  = "time"  // requests the time of the host's clock
 	OpTrace = "trace" // asks whether a warning of the destination's gateway may stop Flow
 
-	OpObserve  = "observe"  // asks that gateway to observe the packets of Flow; the response has their token
+	OpObserve  = "observe"  // asks the destination's gateway to observe the packets of Flow; the response has a token
 	OpObserved = "observed" // ends the observation with Token, and requests its result
 
 	// Package overview.
@@ -51,7 +51,7 @@ const (
 	OpSettings = "settings" // requests the attached peers and local rules, within an organisation; Object of the response has lines in JSON
 	OpPolicy   = "policy"   // requests the signed ACL, within an organisation
 	OpSigners  = "signers"  // requests the versions of signer lists from number Since on; Version is the next Since, or zero
-	OpRollback = "rollback" // returns an earlier record of the receiver (Object), which has a later ACL
+	OpRollback = "rollback" // gives the receiver its own earlier record (Object), which has a later ACL than its current record
 	OpVerdict  = "verdict"  // evaluates the ACL for a flow
 	OpPingable = "pingable" // asks which of Hosts the gateway whose ID is Object may ping
 
@@ -79,11 +79,11 @@ type Request struct {
 	Survey planet.Survey `json:"survey,omitzero"`
 
 	Object   []byte `json:"object,omitempty"` // a hash, a key or a delegation
-	Cursor   string `json:"cursor,omitempty"` // of the last page of the ledger that was merged
+	Cursor   string `json:"cursor,omitempty"` // OpLedger: the cursor of the last page that the sender has merged
 	Back     bool   `json:"back,omitempty"`   // the receiver should send the same request in return
 	Flow     Flow   `json:"flow,omitzero"`
-	Carried  []byte `json:"carried,omitempty"` // keys of certificate chains, 32 bytes each
-	Token    uint32 `json:"token,omitempty"`
+	Carried  []byte `json:"carried,omitempty"`  // OpAppoint: keys of the certificate chains that are carried over, 32 bytes each
+	Token    uint32 `json:"token,omitempty"`    // OpObserved: the token from the response to OpObserve
 	Copies   bool   `json:"copies,omitempty"`   // OpFlows: also the entries that the receiver has copied
 	Stopping bool   `json:"stopping,omitempty"` // OpFlows: the receiver copies the sender's entries instead
 	Host     string `json:"host,omitempty"`     // a name, an address or a gateway ID
@@ -115,8 +115,8 @@ type Response struct {
 	Forwarding *[2]Forwarding `json:"forwarding,omitempty"` // IPv4 and IPv6
 
 	Records [][]byte `json:"records,omitempty"`
-	Version uint64   `json:"version,omitempty"`
-	Sites   []string `json:"sites,omitempty"`
+	Version uint64   `json:"version,omitempty"` // the value for Since in the next request
+	Sites   []string `json:"sites,omitempty"`   // OpWatch: the sites that have leaves, if they have changed
 }
 
 // Forwarding is what has happened in the last seconds to the traffic of one address family at a gateway.
@@ -125,15 +125,15 @@ type Forwarding struct {
 	Sends bool `json:"sends,omitempty"` // packets have passed into the mesh
 	Fails bool `json:"fails,omitempty"` // the traffic has failed, or the gateway yields
 
-	Test *ForwardingTest `json:"test,omitempty"` // if the query has asked for a test; never from release 0.4.0
+	Test *ForwardingTest `json:"test,omitempty"` // set if the query has asked for a test, except by release 0.4.0
 }
 
 // ForwardingQuery is the argument of OpForwarding.
 type ForwardingQuery struct {
 	Test       bool           `json:"test,omitempty"`       // the receiver runs the forwarding test
 	IPv6       bool           `json:"ipv6,omitempty"`       // the family of the test
-	Neighbours []netip.Addr   `json:"neighbours,omitempty"` // have not answered the sender's ARP requests or neighbour solicitations
-	Misrouted  []netip.Prefix `json:"misrouted,omitempty"`  // route through the sender, although the sender is their standby
+	Neighbours []netip.Addr   `json:"neighbours,omitempty"` // hosts that leave the sender's ARP requests or solicitations unanswered
+	Misrouted  []netip.Prefix `json:"misrouted,omitempty"`  // prefixes that route through the sender, although it is their standby
 }
 
 // ForwardingTest is the result of the forwarding test.
@@ -148,18 +148,18 @@ type TrackedFlow struct {
 	From    netip.AddrPort `json:"from"`
 	To      netip.AddrPort `json:"to"`
 	TCP     bool           `json:"tcp,omitempty"`
-	Seconds uint32         `json:"seconds"`           // until it expires
+	Seconds uint32         `json:"seconds"`           // the time until the entry expires
 	Replied bool           `json:"replied,omitempty"` // UDP only: the sender has forwarded both directions
 }
 
 // Trace is what a gateway knows about a flow to its site. Another organisation gets only Blocked.
 type Trace struct {
 	Blocked bool       `json:"blocked,omitempty"` // the gateway may drop the flow or its replies
-	Checks  []string   `json:"checks,omitempty"`  // the names of the checks that say so
+	Checks  []string   `json:"checks,omitempty"`  // the names of the checks that have set Blocked
 	Absent  bool       `json:"absent,omitempty"`  // the destination does not answer ARP or NDP
-	NextHop netip.Addr `json:"nextHop,omitzero"`  // to which the destination must send its replies
+	NextHop netip.Addr `json:"nextHop,omitzero"`  // the address to which the destination must send its replies
 
-	Token    uint32     `json:"token,omitempty"`   // of OpObserve; those below are of OpObserved
+	Token    uint32     `json:"token,omitempty"`   // answers OpObserve; the fields below answer OpObserved
 	Arrived  bool       `json:"arrived,omitempty"` // a packet has come out of the tunnel
 	Replied  bool       `json:"replied,omitempty"` // a reply has entered the tunnel
 	Local    bool       `json:"local,omitempty"`   // the destination is the gateway itself
@@ -175,7 +175,7 @@ type Observed struct {
 
 // Cell is an overlay.MatrixCell with its destination, a gateway or a host.
 type Cell struct {
-	Gateway string        `json:"gateway,omitempty"` // ID
+	Gateway string        `json:"gateway,omitempty"` // the gateway's ID
 	Host    netip.Addr    `json:"host,omitzero"`
 	State   string        `json:"state"`
 	RTT     time.Duration `json:"rttNanos,omitempty"`

@@ -20,7 +20,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
 )
 
-// Timeout is how long a peer has to answer an ordinary request. In a matrix, a slower one shows as unknown.
+// Timeout is how long a peer has to answer an ordinary request. A slower peer shows as unknown in the matrix of paths.
 const Timeout = 2 * time.Second
 
 const (
@@ -72,9 +72,10 @@ func (a *API) askOnce(ctx context.Context, id trust.GatewayID, req Request) (Res
 	}
 	defer conn.Close()
 	if deadline, ok := ctx.Deadline(); ok {
-		_ = conn.SetDeadline(deadline)
+		_ = conn.SetDeadline(deadline) // If the stream is closed, the write below fails too.
 	}
-	defer context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Now()) })()
+	stop := context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Now()) }) // Cancelling ctx interrupts the stream.
+	defer stop()
 	b, err := json.Marshal(req)
 	if err != nil {
 		return Response{}, err
@@ -107,7 +108,8 @@ type Result struct {
 	Err      error
 }
 
-// AskAll sends req(i) to the gateway of records[i], to all concurrently. This gateway answers its own request.
+// AskAll sends req(i) to the gateway of records[i], to all gateways concurrently, and returns the results in the same
+// order. A request to this gateway goes straight to Handle.
 func (a *API) AskAll(ctx context.Context, timeout time.Duration, records []*record.Record, req func(i int) Request) []Result {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -115,9 +117,13 @@ func (a *API) AskAll(ctx context.Context, timeout time.Duration, records []*reco
 	var wg sync.WaitGroup
 	for i, r := range records {
 		wg.Go(func() {
-			if out := &results[i]; r.ID != a.cfg.Self.ID {
+			out := &results[i]
+			if r.ID != a.cfg.Self.ID {
 				out.Response, out.Err = a.Ask(ctx, r.ID, req(i))
-			} else if out.Err = a.Handle(ctx, r.ID, req(i), &out.Response); out.Err != nil {
+				return
+			}
+			out.Err = a.Handle(ctx, r.ID, req(i), &out.Response)
+			if out.Err != nil {
 				out.Response = Response{}
 			}
 		})
@@ -145,7 +151,7 @@ func (a *API) Serve(ctx context.Context, from trust.GatewayID, conn net.Conn) {
 	} else if err := a.Handle(ctx, from, req, &resp); err != nil {
 		resp = Response{V: version, Error: err.Error()}
 	}
-	_ = conn.SetDeadline(time.Now().Add(2 * Timeout)) // OpMeasure outlasts the first deadline
+	_ = conn.SetDeadline(time.Now().Add(2 * Timeout)) // A handler such as that of OpMeasure outlasts the first deadline.
 	if b, err = json.Marshal(resp); err == nil {
 		err = wire.WriteFrame(conn, b)
 	}
@@ -154,7 +160,8 @@ func (a *API) Serve(ctx context.Context, from trust.GatewayID, conn net.Conn) {
 	}
 }
 
-// Handle answers a request of an authenticated peer that has arrived on another type of stream, or one of this gateway.
+// Handle passes a request to the Handler, and counts unknown operations. Besides Serve, it is called for a request of
+// this gateway itself, and for a request of an authenticated peer that has arrived on another type of stream.
 func (a *API) Handle(ctx context.Context, from trust.GatewayID, req Request, resp *Response) error {
 	err := a.cfg.Handler.Handle(ctx, from, req, resp)
 	if errors.Is(err, errUnknownOp) {
@@ -175,10 +182,10 @@ func (e *ResponseError) Error() string { return "peer api: " + e.reason }
 // Is lets IsUnknownOp recognise the response of a peer that lacks the operation.
 func (e *ResponseError) Is(target error) bool { return e.unknownOp && target == errUnknownOp }
 
-// errUnknownOp is part of the wire format: every release looks for its text.
+// errUnknownOp is part of the wire format: every release looks for the text of this error in a response.
 var errUnknownOp = errors.New("unknown operation")
 
-// ErrUnknownOp returns a Handler's error for an operation that it does not have. The API counts it.
+// ErrUnknownOp returns the error with which a Handler answers an operation that it does not have. The API counts the error.
 func ErrUnknownOp(op string) error { return fmt.Errorf("%w %q", errUnknownOp, op) }
 
 // IsUnknownOp reports whether an error of Ask says that the peer's version lacks the operation.
