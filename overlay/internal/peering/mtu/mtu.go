@@ -17,7 +17,7 @@ const (
 
 	// Overhead is WireGuard's 16-byte header and 16-byte tag (WireGuard paper, section 5.4.6).
 	Overhead = 32
-	// WireGuard pads to a multiple of 16 bytes, but not beyond the MTU of its interface (same section).
+	// padding is the multiple to which WireGuard pads a packet, though not beyond the MTU of its interface (same section).
 	padding = 16
 )
 
@@ -25,7 +25,8 @@ const (
 // tunnels, and of links with the IPv6 minimum, also through a relay.
 var steps = [...]int{1024, 1120, 1152, 1216, 1280, 1312, 1344, 1376, 1392, 1408}
 
-// ProbeSizes returns the UDP payload sizes to probe, ascending; none if the configured MTU exceeds the largest probe.
+// ProbeSizes returns the UDP payload sizes to probe, in ascending order. It returns nil if a packet of the configured MTU
+// is longer than the largest probe.
 func ProbeSizes(configured int) []int {
 	if configured+Overhead > link.MaxProbe {
 		return nil
@@ -42,7 +43,8 @@ func ProbeSizes(configured int) []int {
 // Relayed returns the inner MTU whose datagrams through a relay are no larger than direct ones.
 func Relayed(configured int) int { return (configured - link.RelayOverhead) &^ (padding - 1) }
 
-// Inner returns the inner MTU of a path, at most the configured one.
+// Inner returns the inner MTU of a path, which is at most the configured MTU. A lower MTU is rounded down to a multiple
+// of padding, so that a padded packet still fits the path.
 func Inner(configured int, p path.Path) int {
 	if p.Relay != (trust.GatewayID{}) {
 		configured = Relayed(configured)
