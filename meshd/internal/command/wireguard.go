@@ -18,6 +18,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/internal/diagnostics/inputerr"
+	"github.com/planetmesh/planetmesh/internal/text/yamldoc"
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
 	"github.com/planetmesh/planetmesh/meshd/internal/checkscript"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
@@ -481,7 +482,7 @@ func (w *wireguardCommand) importQuick(cmd *cobra.Command) error {
 		fmt.Fprintf(notes, "note: %s: %s: %s\n", f.Place(w.importFile), oneLine(f.Problem), oneLine(f.Fix))
 	}
 	if w.output == "" {
-		fmt.Fprintf(cmd.OutOrStdout(), "%s", im.Config)
+		fmt.Fprintf(cmd.OutOrStdout(), "%s%s", yamldoc.Modeline("meshd"), im.Config)
 		for _, k := range im.Keys {
 			fmt.Fprintf(notes, "note: the key %s is in the file; -o FILE writes it beside FILE\n", k.Name)
 		}
