@@ -24,8 +24,9 @@ func DNATTargets(link string) (targets []netip.Addr, complete bool, err error) {
 			return fmt.Errorf("list chains: %w", kernelError(err))
 		}
 		rs := newRuleset(c, chains)
-		targets, complete = destinationNAT(link, rs, chains).dnatTargets()
-		complete = complete && len(rs.errs) == 0
+		rules, legacyErr := destinationNAT(link, rs, chains)
+		targets, complete = rules.dnatTargets()
+		complete = complete && len(rs.errs) == 0 && legacyErr == nil
 		return nil
 	})
 	if errors.Is(err, errors.ErrUnsupported) { // the caller asks which targets Egress would drop, and Egress needs nftables
@@ -37,9 +38,9 @@ func DNATTargets(link string) (targets []netip.Addr, complete bool, err error) {
 	return targets, complete, nil
 }
 
-// destinationNAT returns foreignRules with only the chains for DNAT, of nftables and of iptables-legacy. It leaves out a
-// legacy chain that cannot be read.
-func destinationNAT(link string, rs *ruleset, chains []*nftables.Chain) (rules foreignRules) {
+// destinationNAT returns foreignRules with only the chains for DNAT, of nftables and of iptables-legacy. The error is about
+// the legacy chains that cannot be read, and the rules then have the other chains.
+func destinationNAT(link string, rs *ruleset, chains []*nftables.Chain) (rules foreignRules, legacyErr error) {
 	for _, c := range chains {
 		if c.Type == nftables.ChainTypeNAT && isAtHook(c, nftables.ChainHookPrerouting) && !isOurs(c.Table.Name, link) {
 			rules.destinationNAT = append(rules.destinationNAT, foreignChain{rs, c})
@@ -49,11 +50,14 @@ func destinationNAT(link string, rs *ruleset, chains []*nftables.Chain) (rules f
 		if !slices.Contains(legacyTables(l), legacyPrerouting.table) {
 			continue
 		}
-		if rs, base, err := l.read(legacyPrerouting); err == nil {
-			rules.destinationNAT = append(rules.destinationNAT, foreignChain{rs, base})
+		legacyRules, base, err := l.read(legacyPrerouting)
+		if err != nil {
+			legacyErr = errors.Join(legacyErr, err)
+			continue
 		}
+		rules.destinationNAT = append(rules.destinationNAT, foreignChain{legacyRules, base})
 	}
-	return rules
+	return rules, legacyErr
 }
 
 // dnatTargets returns the results of DNATTargets. It evaluates the rules for a packet of which only the address family is
