@@ -80,7 +80,8 @@ func (m *Mesh) unreachableError(host string, cause error) error {
 		return because(ErrUnknownGateway, "no gateway of the mesh announces this address")
 	case m.isAmbiguous(host):
 		return because(ErrUnknownGateway,
-			"several other organisations use this name, another organisation has used it, or strict does not resolve it; use the ID or an address of the gateway")
+			"several other organisations use this name, another organisation has used it, or strict does not resolve it; "+
+				"use the ID or an address of the gateway")
 	}
 	return because(ErrUnknownGateway, "no gateway or site of the mesh has this name")
 }

@@ -35,7 +35,8 @@ func TestDrillAfterTheTheftOfTheFounder(t *testing.T) {
 		}
 		return strings.TrimSpace(string(out))
 	}
-	secret := regexp.MustCompile(`\n  \S{43}\n`).FindString(says("gw-old", "", "init --state state --mesh acme --site old --prefix 10.0.1.0/24", "issuer add"))
+	screen := says("gw-old", "", "init --state state --mesh acme --site old --prefix 10.0.1.0/24", "issuer add")
+	secret := regexp.MustCompile(`\n  \S{43}\n`).FindString(screen)
 	w.must(w.Run(ctx, "gw-old"))
 	for site, prefix := range map[string]string{"a": "10.0.2.0/24", "b": "10.0.3.0/24"} {
 		g := meshlab.Gateway{Host: "gw-" + site, Site: site, Prefixes: []netip.Prefix{netip.MustParsePrefix(prefix)}}

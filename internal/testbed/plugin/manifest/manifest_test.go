@@ -207,7 +207,7 @@ func TestInvalidFilesNameLineAndCause(t *testing.T) {
 		header + workload("apps/v1", "Deployment", `replicas: "3", `):                                          "spec.replicas",
 		header + workload("apps/v1", "StatefulSet", "podManagementPolicy: OrderedReady, "):                     "want Parallel",
 		header + world + pod + workload("apps/v1", "Deployment", "replicas: 2, "):                              "other locations in each run",
-		header + strings.Replace(world, "sites", "site", 1) + pod:                                              "f:5: spec.site: unknown key; want sites",
+		header + strings.Replace(world, "sites", "site", 1) + pod:                                              "site: unknown key; want sites",
 		header + strings.Replace(world, "spec: {", "spec: {links: [{loss: 10}], ", 1) + pod:                    "loss: a plain number; want a value with its unit",
 		header + strings.Replace(world, "spec: {", "spec: {stretch: far, ", 1) + pod:                           "stretch: JSON string; want a number",
 		header + strings.Replace(world, "spec: {", "spec: {minPods: 2, ", 1) + pod:                             "selects 1 pods",

@@ -259,7 +259,7 @@ func (d *draft) grant(gained declared.Gateway) error {
 func (d *draft) noteGrantChange(change GrantChange, verb string, prefixes []netip.Prefix) {
 	d.step.Regranted = append(d.step.Regranted, change.Gateway)
 	if len(prefixes) > 0 {
-		d.audit(telemetry.Certified, change.Gateway, change.Site, "%s %v", verb, prefixes)
+		d.audit(telemetry.Certified, change.Gateway, change.Site, "%s %s", verb, cidr.Join(prefixes))
 	}
 	if roles := change.ChangedRoles.String(); roles != "" {
 		d.audit(telemetry.Certified, change.Gateway, change.Site, "%s %s", verb, roles)
@@ -282,6 +282,6 @@ func (d *draft) newTicket(r TicketRequest, seeds []netip.AddrPort) error {
 	if t.Ephemeral && t.Reusable() {
 		d.step.StandbySites = append(d.step.StandbySites, t.Site)
 	}
-	d.audit(telemetry.Ticket, t.Gateway, t.Site, "%.4x made, for %v", t.ID[:], t.Prefixes)
+	d.audit(telemetry.Ticket, t.Gateway, t.Site, "%.4x made, for %s", t.ID[:], cidr.Join(t.Prefixes))
 	return nil
 }

@@ -41,7 +41,7 @@ func (s *Service) Widen(ctx context.Context, req ca.WidenRequest) (ca.GrantChang
 	}
 	if len(out.Added) > 0 {
 		s.report.Log.Info("grant widened", "peer", out.Gateway, "site", out.Site, "routes", out.Added)
-		s.report.Audit(telemetry.Certified, out.Gateway, out.Site, "granted %v", out.Added)
+		s.report.Audit(telemetry.Certified, out.Gateway, out.Site, "granted %s", cidr.Join(out.Added))
 	}
 	s.auditRoles(out, "granted")
 	out.Pending = s.deliverGrants(ctx, i, trust.IDOf(s.self.Mesh, identity), out.Prefixes)
@@ -59,7 +59,7 @@ func (s *Service) Narrow(ctx context.Context, i *ca.Issuer, req ca.WidenRequest)
 		return ca.GrantChange{}, err
 	}
 	if len(req.Prefixes) > 0 {
-		s.report.Audit(telemetry.Certified, out.Gateway, out.Site, "gives up %v", req.Prefixes)
+		s.report.Audit(telemetry.Certified, out.Gateway, out.Site, "gives up %s", cidr.Join(req.Prefixes))
 	}
 	s.auditRoles(out, "gives up")
 	s.ledgerChanged()

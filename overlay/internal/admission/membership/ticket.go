@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/discovery"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
@@ -27,7 +28,7 @@ func (s *Service) NewTicket(req ca.TicketRequest) (ca.Ticket, error) {
 	}
 	ticket, err := i.NewTicket(req, s.self, s.listener.Endpoints(), s.self.Now(), s.seedNames...)
 	if t := ticket.Parsed; err == nil {
-		s.report.Audit(telemetry.Ticket, t.Gateway, t.Site, "%.4x made, for %v", t.ID[:], t.Prefixes)
+		s.report.Audit(telemetry.Ticket, t.Gateway, t.Site, "%.4x made, for %s", t.ID[:], cidr.Join(t.Prefixes))
 		s.ledgerChanged()
 		if len(t.SeedNames) == 0 && discovery.AllPrivate(t.Seeds) {
 			s.report.Log.Warn("the ticket has only private addresses; "+
@@ -99,7 +100,7 @@ func (s *Service) CancelTicket(i *ca.Issuer, id string) (ca.TicketStatus, error)
 func (s *Service) TicketRedeemed(m ca.Member, uses int) {
 	s.report.Log.Info("ticket redeemed", "peer", m.Gateway, "site", m.Site)
 	if m.Ephemeral {
-		s.report.Audit(telemetry.Ephemeral, m.Gateway, m.Site, "has joined, with %v", m.Prefixes)
+		s.report.Audit(telemetry.Ephemeral, m.Gateway, m.Site, "has joined, with %s", cidr.Join(m.Prefixes))
 	} else {
 		s.report.Emit(telemetry.Event{Kind: telemetry.Redeemed, Gateway: m.Gateway, Site: m.Site})
 	}

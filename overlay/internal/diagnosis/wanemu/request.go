@@ -103,7 +103,7 @@ func checkValues(req peerapi.ImpairRequest) error {
 		return nil
 	}
 	if req.For <= 0 || req.For > MaxDuration {
-		return fmt.Errorf("%w for %v: want a time of up to %v", ErrImpairment, req.For, MaxDuration)
+		return fmt.Errorf("%w for %v: want a time of up to %s", ErrImpairment, req.For, textfmt.Duration(MaxDuration))
 	}
 	for _, i := range req.Impairments {
 		if err := checkImpairment(i); err != nil {
