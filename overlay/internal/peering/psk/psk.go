@@ -2,11 +2,15 @@
 // decrypt recorded traffic. A key is never written to disk, and ends when either side restarts.
 //
 // Peers with different keys cannot complete a handshake. A negotiation therefore has two requests, and neither side
-// installs the key before large messages have passed in both directions.
+// installs the key before large messages have passed in both directions:
+//
+//  1. OpEncapsulate: the initiator sends a public key, and the responder returns a ciphertext. Both derive the new key.
+//  2. OpPreshare: the initiator proves that it has the new key. The responder installs the key and responds, and then
+//     the initiator installs the key.
 //
 // If the keys differ all the same, handshakes fail, and the peers negotiate again. If the last response was lost and
-// streams stay down, one side alternates between the keys that the other may have, while the other keeps its key.
-// Failing handshakes therefore never take a pair back to a key that both have replaced, nor to none.
+// streams stay down, one side alternates between the keys that the other side may have, while the other side keeps its
+// key. Failing handshakes therefore never return a pair to a key that both have replaced, nor to having no key.
 package psk
 
 import (
@@ -39,7 +43,7 @@ const (
 	burst = 16
 	// idleInterval is the time between two negotiations with idle peers. Each costs a connection.
 	idleInterval = time.Minute
-	// idleBytes is more traffic than the handshakes after a start.
+	// idleBytes is the traffic below which a peer counts as idle. The handshakes after a start take fewer bytes.
 	idleBytes = 2 << 10
 	// activeFor is how long after a reported packet the counters of a peer are read. The port reports one packet after
 	// each probe, and a path in use is probed every 25 s at most.
@@ -47,12 +51,12 @@ const (
 	// rekeyTimeout is how long WireGuard waits for a handshake (WireGuard paper, section 6.1). A handshake that
 	// completes later than this after a key was installed has used that key.
 	rekeyTimeout = 5 * time.Second
-	// While handshakes fail, each alternative key is tried for tryFor, in which WireGuard sends an initiation, and a
-	// negotiation begins after resyncPause, which doubles.
+	// While handshakes fail, each alternative key is tried for tryFor, in which WireGuard sends an initiation.
+	// The pause between two negotiations then begins at resyncPause, and doubles up to longestResyncPause.
 	tryFor             = rekeyTimeout + 2*time.Second
 	resyncPause        = time.Minute
 	longestResyncPause = 16 * time.Minute
-	// forgottenFor is how long Forget is remembered. The other side has dropped its session and its key by then.
+	// forgottenFor is how long a peer's state is kept after Forget. The peer has dropped its session and its key by then.
 	forgottenFor = 10 * time.Minute
 	// maxAlternatives bounds the keys of failed negotiations that are kept.
 	maxAlternatives = 3
@@ -73,34 +77,41 @@ type Config struct {
 
 // Service negotiates and renews the keys. Safe for concurrent use.
 type Service struct {
-	cfg  Config
-	used sync.Map // the time of the last call of Used, by gateway ID; not under mu, because the device calls Used
+	cfg      Config
+	lastUsed sync.Map // the time of the last call of Used, by gateway ID; not under mu, because the device calls Used
 
 	mu     sync.Mutex // guards peers and its values; held while the device is called
 	peers  map[trust.GatewayID]*peer
-	pruned time.Time
+	pruned time.Time // when prune last visited the peers
 }
 
 // peer is the state of the key for one run of a peer.
 type peer struct {
-	first, last time.Time // when keys were installed; zero: never
-	used        bool      // a handshake has used a key
-	uncertain   bool      // the peer may have a different key
-	initiating  bool      // this side has a negotiation in progress
-	pending     *[32]byte // waits for OpPreshare
-	retry       time.Time
-	failures    int
+	firstInstalled, lastAgreed time.Time // when the first key and the latest negotiated key were installed; zero: never
+	used                       bool      // a handshake has used a key
+	uncertain                  bool      // the peer may have a different key, so this side negotiates again
+	initiating                 bool      // this side has a negotiation in progress
+	pending                    *[32]byte // the key that this side has derived as the responder, until OpPreshare confirms the key
+	retryAt                    time.Time // this side starts no negotiation before this time
+	failures                   int       // failed negotiations in a row; the exponent of the backoff
 
-	key          [32]byte   // in the device; zero: none
-	alternatives [][32]byte // that the peer may have instead
+	key          [32]byte   // the key in the device; zero: none
+	alternatives [][32]byte // keys that the peer may have instead
 
-	// Of HandshakeFails.
-	failed, tried, resynced time.Time
-	resyncPause             time.Duration
+	// These fields belong to HandshakeFails.
+	failed      time.Time     // when HandshakeFails was last called
+	tried       time.Time     // when an alternative key was last installed
+	resynced    time.Time     // when failing handshakes last caused a negotiation
+	resyncPause time.Duration // the current pause between such negotiations
 }
 
-func (p *peer) covers(handshake time.Time) bool {
-	return p != nil && (p.used || !p.first.IsZero() && handshake.After(p.first.Add(rekeyTimeout)))
+// protects reports whether a handshake at the given time used a preshared key. p may be nil.
+func (p *peer) protects(handshake time.Time) bool {
+	if p == nil {
+		return false
+	}
+	afterFirstKey := !p.firstInstalled.IsZero() && handshake.After(p.firstInstalled.Add(rekeyTimeout))
+	return p.used || afterFirstKey
 }
 
 // New returns a Service.
@@ -110,25 +121,26 @@ func New(cfg Config) *Service { return &Service{cfg: cfg, peers: make(map[trust.
 func (s *Service) Protects(id trust.GatewayID, handshake time.Time) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.peers[id].covers(handshake)
+	return s.peers[id].protects(handshake)
 }
 
 // Forget removes the key of a peer that has restarted or is gone. The peer may still have the key, for example if
 // the restart was that of a clone, so this side negotiates again.
 func (s *Service) Forget(id trust.GatewayID) {
-	s.used.Delete(id)
+	s.lastUsed.Delete(id)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if p := s.peers[id]; p != nil {
-		s.peers[id] = &peer{uncertain: p.uncertain || !p.first.IsZero(), retry: time.Now().Add(interval)}
+		s.peers[id] = &peer{uncertain: p.uncertain || !p.firstInstalled.IsZero(), retryAt: time.Now().Add(interval)}
 		_ = s.cfg.Device.Preshare(id, [32]byte{}) // the next negotiation overwrites it in any case
 	}
 }
 
-// Used reports a packet to a peer.
-func (s *Service) Used(id trust.GatewayID) { s.used.Store(id, time.Now()) }
+// Used records that a packet was sent to a peer. Peers with traffic get their keys before idle peers do.
+func (s *Service) Used(id trust.GatewayID) { s.lastUsed.Store(id, time.Now()) }
 
-// HandshakeFails reports that a peer answers probes and completes no handshake. It may have another key.
+// HandshakeFails is called when a peer answers probes but completes no handshake. The peer may have another key, so
+// HandshakeFails schedules a negotiation with backoff, tries the next alternative key, and starts a new handshake.
 func (s *Service) HandshakeFails(id trust.GatewayID) {
 	r, known := s.cfg.Registry.Get(id)
 	if s.cfg.Device == nil || !known {
@@ -136,22 +148,30 @@ func (s *Service) HandshakeFails(id trust.GatewayID) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	p, now := s.peerLocked(id), time.Now()
-	if now.Sub(p.failed) >= resyncPause {
+	p := s.peerLocked(id)
+	now := time.Now()
+	if now.Sub(p.failed) >= resyncPause { // A new series of failures begins, so the backoff restarts.
 		p.resyncPause = 0
 	}
-	if p.failed = now; now.Sub(p.resynced) >= max(resyncPause, p.resyncPause) && r.Capabilities&record.Preshares != 0 {
-		p.resynced, p.resyncPause, p.uncertain = now, min(max(resyncPause, 2*p.resyncPause), longestResyncPause), true
+	p.failed = now
+	resyncDue := now.Sub(p.resynced) >= max(resyncPause, p.resyncPause)
+	if resyncDue && r.Capabilities&record.Preshares != 0 {
+		p.resynced = now
+		p.resyncPause = min(max(resyncPause, 2*p.resyncPause), longestResyncPause)
+		p.uncertain = true
 		s.cfg.Report.Count("quantum.resynced")
 	}
 	if len(p.alternatives) > 0 && now.Sub(p.tried) >= tryFor {
-		if before := p.key; s.setKeyLocked(id, p, p.alternatives[0]) == nil {
-			p.alternatives, p.tried = append(p.alternatives[1:], before), now
+		previous := p.key
+		if err := s.setKeyLocked(id, p, p.alternatives[0]); err == nil { // After an error, the next call tries again.
+			p.alternatives = append(p.alternatives[1:], previous)
+			p.tried = now
 		}
 	}
 	s.cfg.Device.Rekey(r.WireGuard)
 }
 
+// peerLocked returns the state of a peer, and creates the state if necessary.
 func (s *Service) peerLocked(id trust.GatewayID) *peer {
 	if s.peers[id] == nil {
 		s.peers[id] = new(peer)
@@ -166,12 +186,13 @@ func (s *Service) Run(ctx context.Context) error {
 	idle := rate.NewLimiter(rate.Every(idleInterval), burst)
 	for s.cfg.Device != nil && s.cfg.Activity.Sleep(ctx, loop.Coarse(s.cfg.Registry.Scale(interval/2+rand.N(interval)))) {
 		s.prune()
-		stats, started := sync.OnceValue(s.cfg.Device.Stats), 0
-		for _, r := range s.inTurn() {
+		stats := sync.OnceValue(s.cfg.Device.Stats)
+		started := 0
+		for _, r := range s.candidates() {
 			if started == burst {
 				break
 			}
-			if p := s.due(r, stats, idle); p != nil {
+			if p := s.beginIfDue(r, stats, idle); p != nil {
 				started++
 				negotiations.Go(func() { s.finish(p, s.negotiate(ctx, r.ID, p)) })
 			}
@@ -180,19 +201,19 @@ func (s *Service) Run(ctx context.Context) error {
 	return nil
 }
 
-// inTurn returns the reachable peers that take preshared keys. The peer whose last negotiation failed most recently
-// comes last, so that peers which keep failing cannot take every place of a pass and every turn of the idle peers.
-func (s *Service) inTurn() []*record.Record {
+// candidates returns the reachable peers that take preshared keys. The peer whose last negotiation failed most recently
+// comes last, so that peers which keep failing cannot use up the burst of a pass and the rate limit for idle peers.
+func (s *Service) candidates() []*record.Record {
 	records := slices.DeleteFunc(slices.Clone(s.cfg.Registry.All()), func(r *record.Record) bool {
 		return r.Capabilities&record.Preshares == 0 || !s.cfg.Peers.Alive(r.ID)
 	})
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	slices.SortStableFunc(records, func(a, b *record.Record) int { return s.peerLocked(a.ID).retry.Compare(s.peerLocked(b.ID).retry) })
+	slices.SortStableFunc(records, func(a, b *record.Record) int { return s.peerLocked(a.ID).retryAt.Compare(s.peerLocked(b.ID).retryAt) })
 	return records
 }
 
-// prune drops the state of members that have had no record for a while. Leaves come and go all the time.
+// prune drops the state of members that have had no record for a while, because leaves come and go all the time.
 func (s *Service) prune() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -202,55 +223,76 @@ func (s *Service) prune() {
 	s.pruned = time.Now()
 	maps.DeleteFunc(s.peers, func(id trust.GatewayID, p *peer) bool {
 		_, known := s.cfg.Registry.Get(id)
-		return !known && p.first.IsZero() && time.Since(p.retry) > forgottenFor
+		return !known && p.firstInstalled.IsZero() && time.Since(p.retryAt) > forgottenFor
 	})
 }
 
-// due returns the state of a peer if this side should initiate now: it has the smaller ID, or is uncertain of the key.
-func (s *Service) due(r *record.Record, stats func() map[trust.ExchangeKey]wgdev.PeerStats, idle *rate.Limiter) *peer {
+// beginIfDue marks a negotiation with a peer as begun and returns the peer's state, or returns nil if none is due.
+// This side initiates if it is uncertain of the key, or if isRenewalDueLocked says so.
+// stats returns the device's counters, and idle is the rate limit of negotiations with idle peers.
+func (s *Service) beginIfDue(r *record.Record, stats func() map[trust.ExchangeKey]wgdev.PeerStats, idle *rate.Limiter) *peer {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	p, now, smallerID := s.peerLocked(r.ID), time.Now(), s.cfg.Self.ID.Compare(r.ID) < 0
-	// The two sides install the key up to one request apart.
-	if !p.used && !p.first.IsZero() && now.Sub(p.first) > rekeyTimeout+peerapi.Timeout {
-		if p.used = p.covers(stats()[r.WireGuard].LastHandshake); !p.used {
+	p := s.peerLocked(r.ID)
+	now := time.Now()
+	// The two sides install the key up to one request apart. After that time, a handshake should have used the key.
+	bothInstalled := !p.firstInstalled.IsZero() && now.Sub(p.firstInstalled) > rekeyTimeout+peerapi.Timeout
+	if bothInstalled && !p.used {
+		p.used = p.protects(stats()[r.WireGuard].LastHandshake)
+		if !p.used {
 			s.cfg.Device.Rekey(r.WireGuard)
 		}
 	}
-	if len(p.alternatives) > 0 && !p.uncertain && stats()[r.WireGuard].LastHandshake.After(p.last.Add(rekeyTimeout)) {
-		p.alternatives = nil // the initiator has the new key
+	if len(p.alternatives) > 0 && !p.uncertain && stats()[r.WireGuard].LastHandshake.After(p.lastAgreed.Add(rekeyTimeout)) {
+		p.alternatives = nil // A handshake has succeeded, so the initiator has the new key.
 	}
-	if p.initiating || now.Before(p.retry) {
+	if p.initiating || now.Before(p.retryAt) {
 		return nil
 	}
-	if !p.uncertain {
-		if !smallerID || now.Sub(p.last) < keyLifetime {
-			return nil
-		}
-		// Reading the counters visits all peers, so it waits for traffic or for the turn of an idle peer.
-		if at, ok := s.used.Load(r.ID); (!ok || now.Sub(at.(time.Time)) > activeFor) && idle.Tokens() < 1 {
-			return nil
-		}
-		// Do not disturb the first handshake.
-		if st := stats()[r.WireGuard]; st.LastHandshake.IsZero() || st.Rx+st.Tx < idleBytes && !idle.Allow() {
-			return nil
-		}
+	if !p.uncertain && !s.isRenewalDueLocked(r, p, now, stats, idle) {
+		return nil
 	}
-	p.initiating, p.pending = true, nil
+	p.initiating = true
+	p.pending = nil
 	return p
+}
+
+// isRenewalDueLocked reports whether to negotiate the first key with a peer, or to replace a key that has reached
+// keyLifetime. Only the side with the smaller ID does that. For an idle peer, a true result takes a token from idle.
+func (s *Service) isRenewalDueLocked(
+	r *record.Record, p *peer, now time.Time, stats func() map[trust.ExchangeKey]wgdev.PeerStats, idle *rate.Limiter,
+) bool {
+	hasSmallerID := s.cfg.Self.ID.Compare(r.ID) < 0
+	if !hasSmallerID || now.Sub(p.lastAgreed) < keyLifetime {
+		return false
+	}
+	// Reading the counters visits all peers, so the counters are read only after traffic, or if an idle peer may be served.
+	lastUsed, wasUsed := s.lastUsed.Load(r.ID)
+	active := wasUsed && now.Sub(lastUsed.(time.Time)) <= activeFor
+	if !active && idle.Tokens() < 1 {
+		return false
+	}
+	counters := stats()[r.WireGuard]
+	if counters.LastHandshake.IsZero() {
+		return false // A new key would disturb the first handshake.
+	}
+	return counters.Rx+counters.Tx >= idleBytes || idle.Allow()
 }
 
 // finish ends a negotiation, with exponential backoff after a failure.
 func (s *Service) finish(p *peer, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if p.initiating = false; err != nil {
+	p.initiating = false
+	if err != nil {
 		s.cfg.Report.Count("quantum.failed")
 		p.failures = min(p.failures+1, 5)
-		p.retry = time.Now().Add(rand.N(interval << p.failures))
+		p.retryAt = time.Now().Add(rand.N(interval << p.failures))
 	}
 }
 
+// negotiate sends the two requests of a negotiation to a peer, and installs the new key. p is the peer's state at the
+// start of the negotiation.
 func (s *Service) negotiate(ctx context.Context, id trust.GatewayID, p *peer) error {
 	ctx, cancel := context.WithTimeout(ctx, 5*peerapi.Timeout) // a connection and two requests over a satellite link
 	defer cancel()
@@ -271,11 +313,14 @@ func (s *Service) negotiate(ctx context.Context, id trust.GatewayID, p *peer) er
 	_, err = s.cfg.API.Ask(ctx, id, peerapi.Request{Op: peerapi.OpPreshare, Object: confirmation(key)})
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.peerLocked(id).uncertain = true; s.peers[id] != p {
+	current := s.peerLocked(id)
+	current.uncertain = true // until installLocked succeeds
+	if current != p {        // Forget has replaced the state, so the key belongs to an earlier run of the peer.
 		return err
 	}
-	if err != nil { // the peer may have installed it
-		p.alternatives = slices.Insert(p.alternatives[:min(len(p.alternatives), maxAlternatives-1)], 0, key)
+	if err != nil { // The peer may have installed the key, and only the response may be lost.
+		kept := p.alternatives[:min(len(p.alternatives), maxAlternatives-1)]
+		p.alternatives = slices.Insert(kept, 0, key)
 		return err
 	}
 	return s.installLocked(id, key)
@@ -295,11 +340,12 @@ func (s *Service) HandleEncapsulate(_ context.Context, from trust.GatewayID, req
 	if p.initiating {
 		return errUnexpected
 	}
-	p.pending, resp.Object = new(s.derive(shared, req.Object, ciphertext)), ciphertext
+	p.pending = new(s.derive(shared, req.Object, ciphertext))
+	resp.Object = ciphertext
 	return nil
 }
 
-// HandlePreshare answers peerapi.OpPreshare: it installs the pending key if the peer shows that it has the same.
+// HandlePreshare answers peerapi.OpPreshare: it installs the pending key if the peer proves that it has the same key.
 func (s *Service) HandlePreshare(_ context.Context, from trust.GatewayID, req peerapi.Request, _ *peerapi.Response) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -312,37 +358,47 @@ func (s *Service) HandlePreshare(_ context.Context, from trust.GatewayID, req pe
 	if err := s.installLocked(from, *p.pending); err != nil {
 		return err
 	}
-	// An older initiator that misses the response keeps its key, and never tries the new one.
+	// An initiator of an older release that misses the response keeps its previous key, and never tries the new key.
+	// This side must then be the one that alternates.
 	if r, ok := s.cfg.Registry.Get(from); ok && r.Capabilities&record.ReportsDefects == 0 {
 		p.alternatives = [][32]byte{before}
 	}
 	return nil
 }
 
+// installLocked installs a negotiated key. If the device refuses the key, the peer is left uncertain.
 func (s *Service) installLocked(id trust.GatewayID, key [32]byte) error {
 	p := s.peers[id]
 	err := s.setKeyLocked(id, p, key)
-	if p.pending, p.uncertain = nil, err != nil; err != nil {
+	p.pending = nil
+	p.uncertain = err != nil
+	if err != nil {
 		return err
 	}
-	p.last, p.failures, p.alternatives = time.Now(), 0, nil
+	p.lastAgreed = time.Now()
+	p.failures = 0
+	p.alternatives = nil
 	s.cfg.Report.Count("quantum.agreed")
 	return nil
 }
 
+// setKeyLocked gives the device a key, and records since when the peer has had a key. The zero key means no key.
 func (s *Service) setKeyLocked(id trust.GatewayID, p *peer, key [32]byte) error {
 	if err := s.cfg.Device.Preshare(id, key); err != nil {
 		return err
 	}
-	switch p.key = key; {
+	p.key = key
+	switch {
 	case key == [32]byte{}:
-		p.first, p.used = time.Time{}, false
-	case p.first.IsZero():
-		p.first = time.Now()
+		p.firstInstalled = time.Time{}
+		p.used = false
+	case p.firstInstalled.IsZero():
+		p.firstInstalled = time.Now()
 	}
 	return nil
 }
 
+// derive returns the preshared key for an ML-KEM shared secret, bound to this mesh and to the exchanged messages.
 func (s *Service) derive(shared, public, ciphertext []byte) [32]byte {
 	return trust.Hash("preshared", s.cfg.Self.Mesh[:], shared, public, ciphertext)
 }
