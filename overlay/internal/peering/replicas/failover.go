@@ -26,7 +26,9 @@ const (
 
 // Stack is the part of netstack.Stack that has the program's connections.
 type Stack interface {
+	// Outbound returns the remote addresses of the connections that the program has opened.
 	Outbound() []netip.Addr
+	// ResetOutbound resets those connections for whose remote address gone returns true.
 	ResetOutbound(gone func(netip.Addr) bool)
 }
 
@@ -46,8 +48,8 @@ type Failover struct {
 	cfg Config
 	due loop.Trigger
 
-	mu    sync.Mutex // guards names
-	names map[string]bool
+	mu    sync.Mutex      // guards names
+	names map[string]bool // the names that the program has used and that stand for replicas
 }
 
 // New returns a Failover.
@@ -55,8 +57,9 @@ func New(cfg Config) *Failover {
 	return &Failover{cfg: cfg, due: loop.NewTrigger(), names: make(map[string]bool)}
 }
 
-// Resolved reports that the program has dialled or looked up a name with these members. A program that only uses the
-// names or addresses of single members does not treat the members as interchangeable.
+// Resolved is called when the program has dialled or looked up a name with these members. If the name stands for replicas,
+// the Failover watches the name. A program that only uses the names or addresses of single members does not treat the
+// members as interchangeable, so its connections are left alone.
 func (f *Failover) Resolved(name string, members []*record.Record) {
 	if f.cfg.Stack == nil || !slices.ContainsFunc(members, func(r *record.Record) bool { return leaves.IsReplica(r, name) }) {
 		return
@@ -66,10 +69,11 @@ func (f *Failover) Resolved(name string, members []*record.Record) {
 	f.names[name] = true
 }
 
-// Trigger reports that a peer has started or stopped answering.
+// Trigger makes Run check the connections. Call it when a peer has started or stopped answering.
 func (f *Failover) Trigger() { f.due.Fire() }
 
-// Run resets connections until ctx ends.
+// Run resets connections until ctx ends. It makes a pass after each Trigger, and repeats the pass with backoff while
+// there are connections to a replica that is down.
 func (f *Failover) Run(ctx context.Context) error {
 	var retry <-chan time.Time
 	for pause := replyWait; ; {
@@ -88,7 +92,7 @@ func (f *Failover) Run(ctx context.Context) error {
 	}
 }
 
-// pass reports whether there was a connection to a replica that is down.
+// pass runs failOver for each name that has a connection to a replica that is down, and reports whether there was such a name.
 func (f *Failover) pass(ctx context.Context) (found bool) {
 	f.mu.Lock()
 	names := slices.Collect(maps.Keys(f.names))
@@ -97,7 +101,8 @@ func (f *Failover) pass(ctx context.Context) (found bool) {
 	unused := func(r *record.Record) bool { return !slices.ContainsFunc(outbound(), r.HasAddress) }
 	var wg sync.WaitGroup
 	for _, name := range names {
-		if down := slices.DeleteFunc(f.replicas(name, leaves.Down), unused); len(down) > 0 {
+		down := slices.DeleteFunc(f.replicas(name, leaves.Down), unused)
+		if len(down) > 0 {
 			found = true
 			wg.Go(func() { f.failOver(ctx, name, down) })
 		}
@@ -133,12 +138,16 @@ func (f *Failover) anotherAnswers(ctx context.Context, name string) bool {
 	for _, r := range f.replicas(name, leaves.Up) {
 		f.cfg.Prober.ProbeCurrent(r.ID)
 	}
-	return loop.Sleep(ctx, replyWait) && slices.ContainsFunc(f.replicas(name, leaves.Up), func(r *record.Record) bool {
-		p, _ := f.cfg.Prober.Path(r.ID)
+	if !loop.Sleep(ctx, replyWait) {
+		return false
+	}
+	return slices.ContainsFunc(f.replicas(name, leaves.Up), func(r *record.Record) bool {
+		p, _ := f.cfg.Prober.Path(r.ID) // Without a path, Validated is the zero time.
 		return !p.Validated.Before(began)
 	})
 }
 
+// replicas returns the replicas of a name that are in the given state.
 func (f *Failover) replicas(name string, state leaves.Reachability) []*record.Record {
 	return slices.DeleteFunc(f.cfg.Named(name), func(r *record.Record) bool {
 		return !leaves.IsReplica(r, name) || f.cfg.Leaves.Reachability(r.ID) != state
