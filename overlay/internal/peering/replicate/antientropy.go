@@ -17,8 +17,8 @@ import (
 )
 
 const (
-	// loops is how many exchanges a gateway opens at a time. Under packet loss, one that transfers the records of a
-	// large mesh can take seconds longer than another.
+	// loops is how many exchanges a gateway opens at a time. Under packet loss, an exchange that transfers the records
+	// of a large mesh can take seconds longer than another exchange.
 	loops = 2
 	// interval is the mean time between two exchanges of one loop. It bounds how long a change that gossip lost
 	// stays lost, and costs one summary of about 100 bytes.
@@ -30,26 +30,26 @@ const (
 	gatewaysPerReuse = 10
 	maxReuse         = 18
 
-	// triggerPartners is the number of immediate exchanges after a Trigger. Gossip takes several rounds, and until
-	// then the other gateways would drop the probes of a new peer.
+	// triggerPartners is the number of immediate exchanges after a Trigger. Gossip takes several rounds to spread the
+	// record of a new peer, and until then the other gateways would drop that peer's probes.
 	triggerPartners = 3
 	// triggerDelay lets many new peers share one round.
 	triggerDelay = 100 * time.Millisecond
 
 	// A peer's quota is twice the number of records plus quotaExtra, and refills by the number of records every
-	// quotaRefill. An honest peer needs each record once; without a quota, one that claims to have none would draw
-	// megabytes per second from every gateway.
+	// quotaRefill. An honest peer needs each record once. Without a quota, a peer that claims to have no records could
+	// draw megabytes per second from every gateway.
 	quotaExtra  = 64
 	quotaRefill = 30 * time.Second
 )
 
 // AntiEntropy compares the registry with those of random peers and updates both sides. Safe for concurrent use.
 type AntiEntropy struct {
-	cfg     Config
-	records recordSet
-	kind    byte // of its streams
-	trigger loop.Trigger
-	synced  atomic.Bool
+	cfg        Config
+	records    recordSet
+	streamType byte // the stream type of the exchanges
+	trigger    loop.Trigger
+	synced     atomic.Bool // see Synced
 
 	mu     sync.Mutex // guards quotas; only the registry is called under it
 	quotas map[trust.GatewayID]quota
@@ -59,30 +59,40 @@ type AntiEntropy struct {
 type recordSet interface {
 	Get(trust.GatewayID) (*record.Record, bool)
 	Size() int
+	// Summary returns one hash of all records.
 	Summary() [32]byte
+	// Digest lists the version of each record, sorted by gateway ID.
 	Digest() []record.DigestEntry
+	// Newer compares a peer's digest with the set. It returns the records to send, and the IDs of the records to request.
 	Newer([]record.DigestEntry) ([]*record.Record, []trust.GatewayID)
 }
 
 // quota is a leaky bucket of the records that were sent to one peer.
 type quota struct {
-	used float64
+	used float64   // the level of the bucket, in records
 	at   time.Time // when used was computed
 }
 
 // NewAntiEntropy returns an AntiEntropy. It can serve and open exchanges without Run.
 func NewAntiEntropy(cfg Config) *AntiEntropy {
-	return &AntiEntropy{cfg: cfg, records: cfg.Registry, kind: stream.TypeAntiEntropy, trigger: loop.NewTrigger(), quotas: make(map[trust.GatewayID]quota)}
+	return &AntiEntropy{
+		cfg:        cfg,
+		records:    cfg.Registry,
+		streamType: stream.TypeAntiEntropy,
+		trigger:    loop.NewTrigger(),
+		quotas:     make(map[trust.GatewayID]quota),
+	}
 }
 
 // NewDirectoryAntiEntropy returns an AntiEntropy for the directory of leaves. The caller chooses partners, and does not call Run.
 func NewDirectoryAntiEntropy(cfg Config) *AntiEntropy {
 	e := NewAntiEntropy(cfg)
-	e.records, e.kind = cfg.Registry.Directory(), stream.TypeDirectory
+	e.records, e.streamType = cfg.Registry.Directory(), stream.TypeDirectory
 	return e
 }
 
-// Summary is equal at two members if an exchange has nothing to do.
+// Summary returns the hash of all records, followed by the hash of all revocations. If two members have the same
+// summary, an exchange between them has nothing to do.
 func (e *AntiEntropy) Summary() []byte {
 	records, revocations := e.records.Summary(), e.cfg.Registry.RevocationSummary()
 	return append(records[:], revocations[:]...)
@@ -91,7 +101,7 @@ func (e *AntiEntropy) Summary() []byte {
 // Trigger starts exchanges now, because a gateway has introduced itself or has answered for the first time.
 func (e *AntiEntropy) Trigger() { e.trigger.Fire() }
 
-// Synced reports whether an exchange that this gateway opened has succeeded. Before that, it knows only some members.
+// Synced reports whether an exchange that this gateway opened has succeeded. Before that, the gateway knows only some members.
 func (e *AntiEntropy) Synced() bool { return e.synced.Load() }
 
 // Sync runs one exchange with a peer.
@@ -100,9 +110,9 @@ func (e *AntiEntropy) Sync(ctx context.Context, peer trust.GatewayID) error {
 	return err
 }
 
-// sync also returns the gateways whose records the peer lacked.
+// sync runs one exchange with a peer, and returns the gateways whose records the peer lacked.
 func (e *AntiEntropy) sync(ctx context.Context, peer trust.GatewayID) ([]trust.GatewayID, error) {
-	conn, err := e.cfg.Streams.OpenStream(ctx, peer, e.kind)
+	conn, err := e.cfg.Streams.OpenStream(ctx, peer, e.streamType)
 	if err != nil {
 		return nil, err
 	}
@@ -121,7 +131,8 @@ func (e *AntiEntropy) sync(ctx context.Context, peer trust.GatewayID) ([]trust.G
 // Deliver returns when a peer has the newest record of this gateway. An exchange ends once the record is sent, and
 // the peer's rate limit may defer it for a second, so only a further exchange confirms it.
 func (e *AntiEntropy) Deliver(ctx context.Context, peer trust.GatewayID) error {
-	for try := range time.Duration(5) {
+	const maxTries, pauseStep = 5, 250 * time.Millisecond
+	for try := range maxTries {
 		wanted, err := e.sync(ctx, peer)
 		if stream.Retryable(err) {
 			wanted, err = e.sync(ctx, peer)
@@ -129,7 +140,7 @@ func (e *AntiEntropy) Deliver(ctx context.Context, peer trust.GatewayID) error {
 		if err != nil || !slices.Contains(wanted, e.cfg.Self.ID) {
 			return err
 		}
-		if !loop.Sleep(ctx, try*250*time.Millisecond) {
+		if !loop.Sleep(ctx, time.Duration(try)*pauseStep) {
 			return ctx.Err()
 		}
 	}
@@ -144,17 +155,21 @@ func (e *AntiEntropy) Serve(peer trust.GatewayID, conn net.Conn) {
 	}
 }
 
-// takeQuota returns how many of n records a peer may be sent now, and charges them. A later exchange has the rest.
+// takeQuota returns how many of n records a peer may be sent now, and charges them. The peer gets the rest in a later exchange.
 func (e *AntiEntropy) takeQuota(id trust.GatewayID, n int) int {
 	if !e.cfg.Peers.Knows(id) {
 		return 0
 	}
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	q, now, all := e.quotas[id], time.Now(), e.records.Size()
-	q.used = max(0, q.used-float64(all)*now.Sub(q.at).Seconds()/quotaRefill.Seconds())
+	q := e.quotas[id]
+	now := time.Now()
+	size := e.records.Size()
+	refill := float64(size) * now.Sub(q.at).Seconds() / quotaRefill.Seconds()
+	q.used = max(0, q.used-refill)
 	q.at = now
-	n = max(0, min(n, 2*all+quotaExtra-int(q.used)))
+	available := 2*size + quotaExtra - int(q.used)
+	n = max(0, min(n, available))
 	q.used += float64(n)
 	e.quotas[id] = q
 	return n
@@ -170,7 +185,7 @@ func (e *AntiEntropy) Forget(id trust.GatewayID) {
 
 // Run opens exchanges until ctx ends. Partners come from the registry, whatever memberlist's view is.
 func (e *AntiEntropy) Run(ctx context.Context) error {
-	if e.cfg.Self.Certificate().Leaf { // its home gateways tell it when to sync
+	if e.cfg.Self.Certificate().Leaf { // The home gateways of a leaf tell the leaf when to sync.
 		return nil
 	}
 	var wg sync.WaitGroup
@@ -184,39 +199,48 @@ func (e *AntiEntropy) Run(ctx context.Context) error {
 	return nil
 }
 
+// loop opens an exchange after each pause and each Trigger, until ctx ends. In a small mesh, a Trigger causes
+// exchanges with triggerPartners new partners.
 func (e *AntiEntropy) loop(ctx context.Context) {
 	registry := e.cfg.Registry
-	var partners []trust.GatewayID
 	unmetered := func(id trust.GatewayID) bool { return !registry.Metered(id) && e.alive(id) }
-	keepOrDraw := func(left int, fits func(trust.GatewayID) bool) int { // returns how many exchanges the partner stays for
-		if left > 0 && len(partners) == 1 && fits(partners[0]) {
-			return left
+	var partners []trust.GatewayID
+	reuses := 0 // for how many more exchanges the partner is kept
+	// choosePartner keeps the current partner if that partner has reuses left and still fits, and otherwise draws another.
+	choosePartner := func(fits func(trust.GatewayID) bool) {
+		if reuses > 0 && len(partners) == 1 && fits(partners[0]) {
+			return
 		}
-		partners, left = registry.Draw(1, fits), min(registry.Size()/gatewaysPerReuse, maxReuse)
-		return left/2 + rand.N(left+1)
+		partners = registry.Draw(1, fits)
+		mean := min(registry.Size()/gatewaysPerReuse, maxReuse)
+		reuses = mean/2 + rand.N(mean+1)
 	}
-	for left := 0; ; left-- {
+	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-time.After(e.pause()):
-			left = keepOrDraw(left, unmetered)
+			choosePartner(unmetered)
 		case <-e.trigger:
-			if loop.Sleep(ctx, registry.Scale(triggerDelay)); registry.Large() {
-				left = keepOrDraw(left, e.alive)
+			loop.Sleep(ctx, registry.Scale(triggerDelay))
+			if registry.Large() {
+				choosePartner(e.alive)
 			} else {
-				partners, left = registry.Draw(triggerPartners, e.alive), 0
+				partners = registry.Draw(triggerPartners, e.alive)
+				reuses = 0
 			}
 		}
 		if !e.syncAll(ctx, partners) {
-			left = 0
+			reuses = 0
 		}
+		reuses--
 	}
 }
 
 // syncAll runs an exchange with each partner, and reports whether all succeeded.
 func (e *AntiEntropy) syncAll(ctx context.Context, partners []trust.GatewayID) bool {
-	registry, ok := e.cfg.Registry, true
+	registry := e.cfg.Registry
+	ok := true
 	for _, peer := range partners {
 		before := registry.Size()
 		if err := e.Sync(ctx, peer); err != nil && ctx.Err() == nil {
@@ -231,10 +255,12 @@ func (e *AntiEntropy) syncAll(ctx context.Context, partners []trust.GatewayID) b
 	return ok
 }
 
-// pause is the time until a loop's next exchange. The largest meshes double it, which the connection outlasts.
+// pause returns the random time until a loop's next exchange. In the largest meshes the mean is twice interval, which
+// is still short enough to keep the connection open.
 func (e *AntiEntropy) pause() time.Duration {
 	mean := min(e.cfg.Registry.Scale(interval), 2*interval)
-	if e.cfg.Registry.Size() <= 2 { // the loops of both gateways all compare the same pair: together once in an interval
+	// With two gateways, all loops of both gateways compare the same pair. Together they need only one exchange per interval.
+	if e.cfg.Registry.Size() <= 2 {
 		mean *= 2 * loops
 	}
 	return mean/2 + rand.N(mean)

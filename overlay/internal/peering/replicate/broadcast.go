@@ -52,21 +52,24 @@ func (b *Broadcaster) Receive(from trust.GatewayID, payload []byte) {
 			b.cfg.Report.Log.Debug("revocation refused", "err", err)
 		}
 	default:
-		if r, err := b.cfg.Registry.Offer(payload, peers.FromGossip); err == nil && r.ID == from { // the registry counts refusals
-			b.correct(r, payload)
+		r, err := b.cfg.Registry.Offer(payload, peers.FromGossip) // The registry counts the records that it refuses.
+		if err == nil && r.ID == from {
+			b.correctSender(r, payload)
 		}
 	}
 }
 
-// correct broadcasts the current record of a gateway that has sent a superseded record of its own. That gateway was
+// correctSender broadcasts the current record of a gateway that has sent a superseded record of its own. That gateway was
 // restored or cloned, and none of its changes takes effect until it has seen the current record.
-func (b *Broadcaster) correct(r *record.Record, sent []byte) {
-	if current, ok := b.cfg.Registry.Get(r.ID); ok && !bytes.Equal(current.Raw, sent) && current.Order().Compare(r.Order()) >= 0 && b.bulk.Allow() {
+func (b *Broadcaster) correctSender(r *record.Record, sent []byte) {
+	current, known := b.cfg.Registry.Get(r.ID)
+	superseded := known && !bytes.Equal(current.Raw, sent) && current.Order().Compare(r.Order()) >= 0
+	if superseded && b.bulk.Allow() {
 		b.SendRecord(current)
 	}
 }
 
-// SendRecord broadcasts a record. One that is too large for a datagram spreads by anti-entropy only.
+// SendRecord broadcasts a record, unless it is a leaf's. A record that is too large for a datagram spreads by anti-entropy only.
 func (b *Broadcaster) SendRecord(r *record.Record) {
 	if !r.Leaf() {
 		b.send(r.Raw, r.ID.String())
@@ -75,7 +78,8 @@ func (b *Broadcaster) SendRecord(r *record.Record) {
 
 // ForwardRecord broadcasts a record that the registry has accepted.
 func (b *Broadcaster) ForwardRecord(r *record.Record, from peers.Source) {
-	if from != peers.FromDisk && from != peers.FromAntiEntropy || b.bulk.Allow() {
+	rateLimited := from == peers.FromDisk || from == peers.FromAntiEntropy
+	if !rateLimited || b.bulk.Allow() {
 		b.SendRecord(r)
 	}
 }
@@ -89,11 +93,16 @@ func (b *Broadcaster) SendRevocations(raws [][]byte) {
 
 // SendSuspicion broadcasts that a peer has stopped answering, unless that was just reported.
 func (b *Broadcaster) SendSuspicion(id trust.GatewayID) {
-	if payload, err := trust.EncodeSuspicion(id); err == nil && !b.cfg.Registry.OnDemand(id) && b.cfg.Peers.Suspect(id, false) {
+	payload, err := trust.EncodeSuspicion(id)
+	if err != nil || b.cfg.Registry.OnDemand(id) { // Leaves take no part in gossip.
+		return
+	}
+	if b.cfg.Peers.Suspect(id, false) { // The peer is down here, and the report is no duplicate.
 		b.send(payload, "suspicion "+id.String())
 	}
 }
 
+// send hands a payload to gossip, unless this member is a leaf. key identifies the subject of the payload.
 func (b *Broadcaster) send(payload []byte, key string) {
 	if b.cfg.Self.Certificate().Leaf {
 		return
@@ -104,14 +113,16 @@ func (b *Broadcaster) send(payload []byte, key string) {
 }
 
 // receiveSuspicion probes the suspect and forwards the suspicion, if the suspect still counts as alive here.
+// A suspicion that names its reporter is the report of a standby, and goes to receiveStandbyReport instead.
 func (b *Broadcaster) receiveSuspicion(from trust.GatewayID, payload []byte) {
 	id, reporter, err := trust.DecodeStandbyReport(payload)
+	isStandbyReport := reporter != trust.GatewayID{}
 	switch {
 	case err != nil:
 		b.cfg.Report.Count("suspicion.format")
-	case reporter == trust.GatewayID{} && b.cfg.Registry.OnDemand(from):
+	case !isStandbyReport && b.cfg.Registry.OnDemand(from):
 		b.cfg.Report.Count("suspicion.leaf")
-	case reporter != trust.GatewayID{}:
+	case isStandbyReport:
 		b.receiveStandbyReport(from, reporter, id)
 	case b.cfg.Peers.Suspect(id, true):
 		b.cfg.Report.Count("suspicion.news")
@@ -120,12 +131,14 @@ func (b *Broadcaster) receiveSuspicion(from trust.GatewayID, payload []byte) {
 	}
 }
 
-// receiveStandbyReport accepts that a gateway is down from another gateway of its site, which could take over its
-// routes anyway. The sender must have the capability: an older release forwards reports that others forged in its name.
+// receiveStandbyReport handles a report that gateway id is down. It trusts only another gateway of the same site,
+// which could take over the routes of id anyway.
 func (b *Broadcaster) receiveStandbyReport(from, reporter, id trust.GatewayID) {
 	sender, known := b.cfg.Registry.Get(from)
 	failed, _ := b.cfg.Registry.Get(id)
-	if !known || failed == nil || from != reporter || sender.Capabilities&record.ReportsFailure == 0 || !peers.SameSite(sender.Chain, failed.Chain) {
+	// A sender without the capability runs an older release, which forwards reports that others have forged in its name.
+	authentic := known && from == reporter && sender.Capabilities&record.ReportsFailure != 0
+	if !authentic || failed == nil || !peers.SameSite(sender.Chain, failed.Chain) {
 		b.cfg.Report.Count("suspicion.witness")
 		return
 	}
@@ -162,7 +175,7 @@ func (b *Broadcaster) Run(ctx context.Context) error {
 			b.cfg.Gossip.Join([]trust.GatewayID{absent[rand.IntN(len(absent))]})
 		}
 		if len(down) > 0 {
-			// Another gateway reaches it. A false hint costs an occasional probe.
+			// The peer is still a member, so another gateway reaches the peer. A false hint costs an occasional probe.
 			b.cfg.Prober.ProbeAll(down[rand.IntN(len(down))])
 		}
 	}
@@ -183,7 +196,8 @@ func (c Crowd) Size() int {
 	return c.Registry.Size()
 }
 
-// Addr is gossip.Config.Addr. memberlist knows no leaves, and that of a leaf knows no other member.
+// Addr is gossip.Config.Addr: it returns the overlay address of a gateway. The result is false if either side is a leaf,
+// because a gateway's memberlist knows no leaves, and a leaf's memberlist knows no other member.
 func (c Crowd) Addr(id trust.GatewayID) (netip.Addr, bool) {
 	if c.Registry.OnDemand(id) {
 		return netip.Addr{}, false
@@ -194,7 +208,8 @@ func (c Crowd) Addr(id trust.GatewayID) (netip.Addr, bool) {
 // Draw returns up to n random peers that answer probes.
 func (c Crowd) Draw(n int) []trust.GatewayID { return c.Registry.Draw(n, c.Peers.Alive) }
 
-// Monitored is gossip.Config.Monitored. Probes find a failure sooner than memberlist does, except in a large mesh.
+// Monitored is gossip.Config.Monitored: it reports whether the detection of a live peer's failure is left to the probes.
+// Probes find a failure sooner than memberlist does, except in a large mesh. There, only metered peers are left to the probes.
 func (c Crowd) Monitored(id trust.GatewayID) bool {
 	return c.Peers.Alive(id) && (!c.Registry.Large() || c.Registry.Metered(id))
 }

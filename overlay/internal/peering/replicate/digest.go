@@ -12,15 +12,16 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/wire"
 )
 
-// Records are compared in buckets, by the first byte of the gateway ID. The digest then lists only the buckets that differ.
+// A digest lists the version of each record. Before a long digest, the two sides compare checksums of buckets of records,
+// grouped by the first byte of the gateway ID. The digest then lists only the buckets that differ.
 const (
 	// digestEntrySize is gateway ID ‖ generation ‖ sequence ‖ 16 bytes of hash.
 	digestEntrySize = 16 + 8 + 8 + 16
 	// checksumsAbove is the number of records up to which the whole digest is sent. Up to there the checksums save too
 	// few bytes for their round trip.
-	checksumsAbove = 2 * buckets * bucketSum / digestEntrySize
-	maxDigest      = 4 << 20
-	maxWant        = (maxMessage - 1) / len(trust.GatewayID{})
+	checksumsAbove = 2 * buckets * checksumSize / digestEntrySize
+	maxDigest      = 4 << 20                                   // bytes in a digest message
+	maxWant        = (maxMessage - 1) / len(trust.GatewayID{}) // IDs in a want message
 
 	// MaxCompared is how many records one exchange compares at most, and MaxComparedWithOld how many if the peer lacks
 	// the capability record.ComparesDigests.
@@ -28,7 +29,7 @@ const (
 	MaxComparedWithOld = (maxMessage - 1) / digestEntrySize
 )
 
-// bucketSet has a bit for each bucket.
+// bucketSet has a bit for each bucket, the highest bit of a byte first.
 type bucketSet [buckets / 8]byte
 
 func (s *bucketSet) add(n int)                   { s[n/8] |= 0x80 >> (n % 8) }
@@ -36,61 +37,76 @@ func (s *bucketSet) has(id trust.GatewayID) bool { return s[id[0]/8]&(0x80>>(id[
 
 // checksums returns the start of the SHA-256 of each bucket of a digest that is sorted by ID.
 func checksums(digest []record.DigestEntry) []byte {
-	sums := make([]byte, 0, buckets*bucketSum)
+	sums := make([]byte, 0, buckets*checksumSize)
 	for n := range buckets {
 		end := 0
 		for end < len(digest) && int(digest[end].ID[0]) == n {
 			end++
 		}
 		sum := sha256.Sum256(encodeDigest(digest[:end]))
-		sums, digest = append(sums, sum[:bucketSum]...), digest[end:]
+		sums = append(sums, sum[:checksumSize]...)
+		digest = digest[end:]
 	}
 	return sums
 }
 
 // sendDigest lists the versions of the records that may differ from those of the peer.
 func (x *exchange) sendDigest() error {
-	digest, limit, warning := x.records.Digest(), MaxComparedWithOld, ""
-	switch r, ok := x.registry.Get(x.peer); {
-	case ok && r.Capabilities&record.ComparesDigests != 0:
-		if limit = MaxCompared; len(digest) <= checksumsAbove {
-			break
+	digest := x.records.Digest()
+	limit := MaxComparedWithOld
+	warning := ""
+	r, known := x.registry.Get(x.peer)
+	switch {
+	case known && r.Capabilities&record.ComparesDigests != 0:
+		limit = MaxCompared
+		if len(digest) > checksumsAbove {
+			differing, err := x.askDifferingBuckets(digest)
+			if err != nil {
+				return err
+			}
+			digest = slices.DeleteFunc(digest, func(e record.DigestEntry) bool { return !differing.has(e.ID) })
 		}
-		if err := x.send(kindChecksums, checksums(digest)); err != nil {
-			return err
-		}
-		b, err := x.receive(kindDiffering)
-		if err != nil {
-			return err
-		}
-		if len(b) != len(bucketSet{}) {
-			return errOrder
-		}
-		digest = slices.DeleteFunc(digest, func(e record.DigestEntry) bool { return !(*bucketSet)(b).has(e.ID) })
 	case len(digest) > limit:
 		warning = fmt.Sprintf("gateway %s runs an earlier release, which compares at most %d of the %d records, and so sends "+
 			"the others repeatedly; fix: upgrade that gateway", x.registry.NameOf(x.peer), limit, len(digest))
 	}
-	x.of.cfg.Report.Warn(digestCause(x.peer), warning)
+	x.entropy.cfg.Report.Warn(digestCause(x.peer), warning) // An empty text clears the warning.
 	return x.send(kindDigest, encodeDigest(atMost(x, digest, limit)))
 }
 
+// askDifferingBuckets sends the checksums of a digest, and returns the buckets for which the peer has other checksums.
+func (x *exchange) askDifferingBuckets(digest []record.DigestEntry) (*bucketSet, error) {
+	if err := x.send(kindChecksums, checksums(digest)); err != nil {
+		return nil, err
+	}
+	b, err := x.receive(kindDiffering)
+	if err != nil {
+		return nil, err
+	}
+	if len(b) != len(bucketSet{}) {
+		return nil, errOrder
+	}
+	return (*bucketSet)(b), nil
+}
+
+// digestCause returns the key of the warning that a peer cannot compare all records.
 func digestCause(id trust.GatewayID) string { return "anti-entropy/" + id.Short() }
 
-// receiveDigest returns the records that the peer lacks, and those to request from the peer. It first answers the
-// peer's checksums, if those come.
+// receiveDigest reads the peer's digest, and returns the records that the peer lacks and the records to request from
+// the peer. If the peer sends checksums before the digest, receiveDigest first answers with the buckets that differ.
 func (x *exchange) receiveDigest() (send []*record.Record, want []trust.GatewayID, _ error) {
 	var differing *bucketSet // nil: the digest has all buckets
 	b, err := wire.ReadFrame(x.in, maxDigest)
-	if err == nil && len(b) == 1+buckets*bucketSum && b[0] == kindChecksums {
+	if err == nil && len(b) == 1+buckets*checksumSize && b[0] == kindChecksums {
 		differing = new(bucketSet)
 		mine, theirs := checksums(x.records.Digest()), b[1:]
 		for n := range buckets {
-			if at := n * bucketSum; !bytes.Equal(mine[at:][:bucketSum], theirs[at:][:bucketSum]) {
+			if at := n * checksumSize; !bytes.Equal(mine[at:][:checksumSize], theirs[at:][:checksumSize]) {
 				differing.add(n)
 			}
 		}
-		if err = x.send(kindDiffering, differing[:]); err == nil {
+		err = x.send(kindDiffering, differing[:])
+		if err == nil {
 			b, err = wire.ReadFrame(x.in, maxDigest)
 		}
 	}
@@ -105,7 +121,10 @@ func (x *exchange) receiveDigest() (send []*record.Record, want []trust.GatewayI
 		return nil, nil, err
 	}
 	send, want = x.records.Newer(digest)
-	return slices.DeleteFunc(send, func(r *record.Record) bool { return differing != nil && !differing.has(r.ID) }), want, nil
+	if differing != nil { // The digest omits the equal buckets, so their records only seem to be missing at the peer.
+		send = slices.DeleteFunc(send, func(r *record.Record) bool { return !differing.has(r.ID) })
+	}
+	return send, want, nil
 }
 
 func encodeDigest(entries []record.DigestEntry) []byte {

@@ -28,39 +28,44 @@ const (
 )
 
 const (
-	maxMessage = 256 << 10
-	// maxBatch limits the records in one message, unless a single one is longer. A joining gateway can then contact
-	// the first peers before the last records arrive.
+	maxMessage = 256 << 10 // bytes in any message but a digest
+	// maxBatch limits the bytes of records in one message, unless a single record is longer. A joining gateway can then
+	// contact the first peers before the last records arrive.
 	maxBatch        = 16 << 10
-	maxExchange     = 16 << 20
+	maxExchange     = 16 << 20 // bytes that one side reads in an exchange
 	exchangeTimeout = 30 * time.Second
-	// maxRecordBytes leaves room in an exchange for revocations and the digest. A later exchange has the other records.
+	// maxRecordBytes leaves room in an exchange for revocations and the digest. Further records wait for a later exchange.
 	maxRecordBytes = maxExchange - maxDigest - 4*maxMessage
 )
 
 var errOrder = errors.New("anti-entropy: message out of order")
 
-// exchange is one run of the anti-entropy protocol on a stream.
+// exchange is one run of the anti-entropy protocol on a stream. Both sides send their summary, and stop if the summaries
+// are equal. Otherwise:
+//
+//  1. The initiator sends its revocations and its digest.
+//  2. The responder sends its revocations, the records that the initiator lacks, and the IDs of the records that it wants.
+//  3. The initiator sends the wanted records.
 type exchange struct {
-	of       *AntiEntropy
+	entropy  *AntiEntropy
 	registry *peers.Registry
 	records  recordSet
 	peer     trust.GatewayID
 	conn     net.Conn
 	in       io.Reader // conn, limited to maxExchange
 
-	sameRevocations bool   // the summaries say so
-	buckets         []byte // the peer's; nil if it has not sent them
+	sameRevocations bool   // the summaries show that both sides have the same revocations
+	peerChecksums   []byte // the peer's checksums of its revocation buckets; nil if the peer has not sent them
 }
 
 func (e *AntiEntropy) newExchange(peer trust.GatewayID, conn net.Conn) *exchange {
-	_ = conn.SetDeadline(time.Now().Add(exchangeTimeout))
-	return &exchange{of: e, registry: e.cfg.Registry, records: e.records, peer: peer, conn: conn, in: io.LimitReader(conn, maxExchange)}
+	_ = conn.SetDeadline(time.Now().Add(exchangeTimeout)) // On a closed stream, the first read or write fails too.
+	return &exchange{entropy: e, registry: e.cfg.Registry, records: e.records, peer: peer, conn: conn, in: io.LimitReader(conn, maxExchange)}
 }
 
-// initiate is the side that opened the stream. It returns the gateways whose records the peer requested.
+// initiate runs the side that opened the stream. It returns the gateways whose records the peer requested.
 func (x *exchange) initiate() (wanted []trust.GatewayID, _ error) {
-	mine := x.of.Summary()
+	mine := x.entropy.Summary()
 	if err := x.send(kindSummary, mine); err != nil {
 		return nil, err
 	}
@@ -99,13 +104,13 @@ func (x *exchange) initiate() (wanted []trust.GatewayID, _ error) {
 	return wanted, x.sendRecords(records)
 }
 
-// respond is the side that accepted the stream.
+// respond runs the side that accepted the stream.
 func (x *exchange) respond() error {
 	theirs, err := x.receive(kindSummary)
 	if err != nil {
 		return err
 	}
-	mine := x.of.Summary()
+	mine := x.entropy.Summary()
 	if err := x.send(kindSummary, mine); err != nil || bytes.Equal(mine, theirs) {
 		return err
 	}
@@ -145,29 +150,35 @@ func (x *exchange) receive(kind byte) ([]byte, error) {
 	return b[1:], nil
 }
 
-// atMost returns up to n elements of a list, from a random one on, so that repeated exchanges cover all.
+// atMost returns up to n elements of a list. It starts at a random element and wraps around, so that repeated
+// exchanges cover the whole list.
 func atMost[T any](x *exchange, list []T, n int) []T {
 	if len(list) == 0 {
 		return nil
 	}
 	if len(list) > n {
-		x.of.cfg.Report.Count("entropy.limited")
+		x.entropy.cfg.Report.Count("entropy.limited")
 	}
 	from := rand.IntN(len(list))
 	return slices.Concat(list[from:], list[:from])[:min(n, len(list))]
 }
 
-// sendRecords sends records in batches, and then an empty message. It starts at a random one, so that a new gateway
+// sendRecords sends records in batches, and then an empty message. It starts at a random record, so that a new gateway
 // that syncs with several peers has all records when each peer has sent a part.
 func (x *exchange) sendRecords(records []*record.Record) error {
-	records = atMost(x, records, x.of.takeQuota(x.peer, len(records)))
+	records = atMost(x, records, x.entropy.takeQuota(x.peer, len(records)))
 	size := 0
-	if i := slices.IndexFunc(records, func(r *record.Record) bool { size += len(r.Raw); return size > maxRecordBytes }); i >= 0 {
-		x.of.cfg.Report.Count("entropy.limited")
-		records = records[:i]
+	for i, r := range records {
+		size += len(r.Raw)
+		if size > maxRecordBytes {
+			x.entropy.cfg.Report.Count("entropy.limited")
+			records = records[:i]
+			break
+		}
 	}
-	if by, ok := x.registry.ReplacedBy(x.peer); ok {
-		records = append(records, by)
+	// If another machine has taken the peer's name, that machine's record tells the peer so.
+	if replacement, ok := x.registry.ReplacedBy(x.peer); ok {
+		records = append(records, replacement)
 	}
 	var batch []byte
 	for _, r := range records {
@@ -187,7 +198,7 @@ func (x *exchange) sendRecords(records []*record.Record) error {
 	return x.send(kindRecords, nil)
 }
 
-// receiveRecords reads messages up to the empty one and offers their records to the registry.
+// receiveRecords reads messages until an empty message arrives, and offers their records to the registry.
 func (x *exchange) receiveRecords() error {
 	for {
 		b, err := x.receive(kindRecords)
@@ -199,7 +210,7 @@ func (x *exchange) receiveRecords() error {
 			return err
 		}
 		for _, raw := range raws {
-			_, _ = x.registry.Offer(raw, peers.FromAntiEntropy) // an invalid one is counted, and the exchange goes on
+			_, _ = x.registry.Offer(raw, peers.FromAntiEntropy) // The registry counts an invalid record, and the exchange goes on.
 		}
 	}
 }

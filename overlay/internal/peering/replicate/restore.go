@@ -42,7 +42,8 @@ func (e *AntiEntropy) RestoreRevocations(ctx context.Context) bool {
 	return false
 }
 
-// hasRevocationsOf reports whether an exchange with a peer adds no revocation, and the signer lists agree.
+// hasRevocationsOf runs an exchange with a peer, and reports whether this gateway already had all of the peer's revocations.
+// If the signer lists were lost too, they must also agree with the peer's.
 func (e *AntiEntropy) hasRevocationsOf(ctx context.Context, id trust.GatewayID) bool {
 	registry := e.cfg.Registry
 	before := registry.RevocationSummary()
@@ -50,8 +51,11 @@ func (e *AntiEntropy) hasRevocationsOf(ctx context.Context, id trust.GatewayID) 
 		return false
 	}
 	r, known := registry.Get(id)
-	if !known || !e.cfg.Self.Awaits(state.FileSignerLists) {
-		return known
+	if !known {
+		return false
+	}
+	if !e.cfg.Self.Awaits(state.FileSignerLists) {
+		return true
 	}
 	ours := registry.SignerDigests()
 	// This gateway's pins may refuse a version of another organisation that the peer has accepted.
@@ -59,8 +63,8 @@ func (e *AntiEntropy) hasRevocationsOf(ctx context.Context, id trust.GatewayID) 
 	return r.Signers.All == ours.All || sameOwnList
 }
 
-// sufficient reports whether the confirmed peers are unlikely to hide a revocation. A single peer may be the revoked
-// gateway itself.
+// sufficient reports whether the confirmed peers, those for which hasRevocationsOf was true, are together unlikely to
+// hide a revocation. A single peer may be the revoked gateway itself.
 func (e *AntiEntropy) sufficient(confirmed map[trust.GatewayID]bool) bool {
 	registry := e.cfg.Registry
 	self := e.cfg.Self
@@ -78,7 +82,8 @@ func (e *AntiEntropy) sufficient(confirmed map[trust.GatewayID]bool) bool {
 			ownSites[r.Chain.Certificate.Site] = true
 		}
 	}
-	// An issuer has signed the revocations of its tombstones again at its start, so no source is among those.
+	// An issuer with its ledger has signed the revocations of its tombstones again at its start, so no source is a
+	// gateway that has a tombstone.
 	hasLedger := self.IssuingKey() != nil && !self.Awaits(state.FileLedger)
 	allIssuers := len(issuers) > 0 && !slices.ContainsFunc(issuers, isMissing)
 	allMembers := len(sources) == len(members)

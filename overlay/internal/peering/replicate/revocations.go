@@ -11,33 +11,39 @@ import (
 )
 
 // Revocations are compared in buckets, by the first byte of their SHA-256. A bucket's checksum is the XOR of the
-// next bucketSum bytes of those hashes.
+// next checksumSize bytes of those hashes.
 const (
-	buckets   = 256
-	bucketSum = 8
-	// compareAbove is the number of revocations that are about as long as the checksums of both sides.
+	buckets      = 256
+	checksumSize = 8 // bytes in the checksum of a bucket
+	// compareAbove is the number of revocations above which checksums are exchanged. That many revocations are about as
+	// long as the checksums of both sides.
 	compareAbove = 12
 )
 
+// sameRevocations reports whether two results of AntiEntropy.Summary have the same hash of the revocations.
 func sameRevocations(mine, theirs []byte) bool {
 	return len(theirs) == len(mine) && bytes.Equal(mine[sha256.Size:], theirs[sha256.Size:])
 }
 
+// bucketsOf sorts encoded revocations into buckets, and returns the buckets and their concatenated checksums.
 func bucketsOf(raws [][]byte) (content [buckets][][]byte, sums []byte) {
-	sums = make([]byte, buckets*bucketSum)
+	sums = make([]byte, buckets*checksumSize)
 	for _, raw := range raws {
 		h := sha256.Sum256(raw)
-		sum := sums[int(h[0])*bucketSum:][:bucketSum]
+		sum := sums[int(h[0])*checksumSize:][:checksumSize]
 		subtle.XORBytes(sum, sum, h[1:])
 		content[h[0]] = append(content[h[0]], raw)
 	}
 	return content, sums
 }
 
-// compareRevocations exchanges checksums, if that saves sending revocations that the peer has.
+// compareRevocations is the initiator's comparison of the revocations, given both summaries. It exchanges the checksums
+// of the buckets, if that saves sending revocations that the peer has.
 func (x *exchange) compareRevocations(mine, theirs []byte) (err error) {
 	x.sameRevocations = sameRevocations(mine, theirs)
-	if r, ok := x.registry.Get(x.peer); x.sameRevocations || !ok || r.Capabilities&record.Tombstones == 0 {
+	r, known := x.registry.Get(x.peer)
+	peerKnowsBuckets := known && r.Capabilities&record.Tombstones != 0
+	if x.sameRevocations || !peerKnowsBuckets {
 		return nil
 	}
 	all := x.registry.Revocations()
@@ -48,21 +54,25 @@ func (x *exchange) compareRevocations(mine, theirs []byte) (err error) {
 	if err := x.send(kindBuckets, sums); err != nil {
 		return err
 	}
-	if x.buckets, err = x.receive(kindBuckets); err == nil && len(x.buckets) != len(sums) {
+	x.peerChecksums, err = x.receive(kindBuckets)
+	if err == nil && len(x.peerChecksums) != len(sums) {
 		return errOrder
 	}
 	return err
 }
 
-// sendRevocations sends the CA epochs and the revocations that the peer may lack: as many buckets as fit one message.
+// sendRevocations sends the CA epochs, and as many of the revocations that the peer may lack as fit into one message.
+// The buckets are taken in random order, so that repeated exchanges cover all of them.
 func (x *exchange) sendRevocations() error {
-	b := bytes.Join(x.of.cfg.Self.Root.Epochs(), nil)
+	b := bytes.Join(x.entropy.cfg.Self.Root.Epochs(), nil)
 	if x.sameRevocations {
 		return x.send(kindRevocations, b)
 	}
 	content, sums := bucketsOf(x.registry.Revocations())
 	for _, n := range rand.Perm(buckets) {
-		if at := n * bucketSum; x.buckets != nil && bytes.Equal(x.buckets[at:][:bucketSum], sums[at:][:bucketSum]) {
+		at := n * checksumSize
+		peerHasBucket := x.peerChecksums != nil && bytes.Equal(x.peerChecksums[at:][:checksumSize], sums[at:][:checksumSize])
+		if peerHasBucket {
 			continue
 		}
 		for _, raw := range content[n] {
@@ -74,11 +84,12 @@ func (x *exchange) sendRevocations() error {
 	return x.send(kindRevocations, b)
 }
 
-// receiveRevocations merges the peer's revocations. It first answers the peer's checksums, if those come.
+// receiveRevocations merges the peer's revocations. If the peer sends checksums first, it answers with its own checksums.
 func (x *exchange) receiveRevocations() error {
 	b, err := wire.ReadFrame(x.in, maxMessage)
-	if err == nil && x.buckets == nil && len(b) == 1+buckets*bucketSum && b[0] == kindBuckets {
-		x.buckets = b[1:]
+	isChecksums := err == nil && len(b) == 1+buckets*checksumSize && b[0] == kindBuckets
+	if isChecksums && x.peerChecksums == nil {
+		x.peerChecksums = b[1:]
 		_, sums := bucketsOf(x.registry.Revocations())
 		if err := x.send(kindBuckets, sums); err != nil {
 			return err
@@ -97,8 +108,8 @@ func (x *exchange) receiveRevocations() error {
 	}
 	fresh, err := x.registry.StoreRevocations(raws)
 	x.registry.EnforceRevocations(fresh)
-	if len(fresh) > 0 && len(b) > maxMessage/2 { // the peer may have more than fit
-		x.of.Trigger()
+	if len(fresh) > 0 && len(b) > maxMessage/2 { // The peer may have more revocations than fit into one message.
+		x.entropy.Trigger()
 	}
 	return err
 }
