@@ -24,12 +24,13 @@ import (
 )
 
 const (
-	// The least time between two probes to a peer: to control the rate, and to detect bufferbloat only.
+	// The least time between two probes to a peer is controlInterval while the rate is controlled automatically, and
+	// detectInterval while the probes only detect bufferbloat.
 	controlInterval = 20 * time.Millisecond
 	detectInterval  = 250 * time.Millisecond
-	// maxPending is how many probes to a peer await a reply: 5 s of them.
+	// maxPending is how many probes to a peer may await a reply: the probes of 5 s at controlInterval.
 	maxPending = 256
-	// idleTime is how long what is known of a path outlasts its traffic.
+	// idleTime is how long a pathState is kept after the last probe, which is about the end of the path's traffic.
 	idleTime = 30 * time.Second
 	// warningTime is how long the warning outlasts the bufferbloat, so that an operator who looks later finds it.
 	warningTime = 10 * time.Minute
@@ -47,37 +48,39 @@ type Config struct {
 	Queues   *wgdev.Queues // nil: the device has none, and only a fixed rate has an effect
 }
 
-// Setting is overlay.Shaping.
+// Setting is overlay.Shaping, which documents the fields in full.
 type Setting struct {
-	Upload  int64
-	Auto    bool
-	Minimum int64
+	Upload  int64 // fixed limit for all traffic, in bits a second; 0: none
+	Auto    bool  // find a limit for each peer from the delay of its path
+	Minimum int64 // the least limit that Auto sets, in bits a second
 }
 
-// Service shapes while Run does. Its methods are safe for concurrent use.
+// Service applies a Setting. The automatic rate and the warning need Run. Its methods are safe for concurrent use.
 type Service struct {
 	cfg     Config
-	began   time.Time
-	bloated loop.Trigger
+	began   time.Time    // package autorate gets all times as durations since began
+	bloated loop.Trigger // fires when bufferbloat is detected, so that Run extends the warning
 
-	mu      sync.Mutex // guards the rest. Rates and the warning are set under it, so that Set has the last word
+	// mu guards the fields below. Rates and the warning are set under mu, so that a probe reply cannot undo a concurrent Set.
+	mu      sync.Mutex
 	setting Setting
 	paths   map[trust.GatewayID]*pathState
-	warned  bool
+	warned  bool // the warning is set
 }
 
 // pathState is what is known of the path to a peer that gets traffic.
 type pathState struct {
-	key        trust.ExchangeKey
+	key        trust.ExchangeKey // the peer's WireGuard key, which names its send queue
 	via        via.Path
-	controller autorate.Controller
-	detector   autorate.Detector
-	pending    []pendingProbe // oldest first
-	last       autorate.Probe // that was sent
-	limited    time.Time      // when the rate last held packets back
-	paced      uint64         // fq.Stats.Paced at that time
+	controller autorate.Controller // finds the rate with Setting.Auto; its Estimator also serves detector
+	detector   autorate.Detector   // detects bufferbloat without Setting.Auto
+	pending    []pendingProbe      // oldest first
+	lastProbe  autorate.Probe      // the probe that was sent last
+	limited    time.Time           // when the rate last held packets back
+	paced      uint64              // fq.Stats.Paced when the last probe was sent
 }
 
+// pendingProbe is a probe that awaits a reply. The reply repeats the challenge.
 type pendingProbe struct {
 	challenge [16]byte
 	probe     autorate.Probe
@@ -90,7 +93,7 @@ func New(cfg Config, setting Setting) *Service {
 	return s
 }
 
-// Setting returns the one in effect.
+// Setting returns the setting in effect.
 func (s *Service) Setting() Setting {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -105,14 +108,17 @@ func (s *Service) Set(setting Setting) {
 		return
 	}
 	s.setting = setting
-	if s.cfg.Egress.SetRate(setting.Upload); s.cfg.Queues == nil {
+	s.cfg.Egress.SetRate(setting.Upload)
+	if s.cfg.Queues == nil {
 		return
 	}
 	for key := range s.cfg.Queues.State().Peers {
 		s.cfg.Queues.SetPeerRate(key, 0)
 	}
-	for _, p := range s.paths { // the latency of the path is kept: its queue may be full now
-		p.controller, p.detector = autorate.Controller{Estimator: p.controller.Estimator}, autorate.Detector{}
+	for _, p := range s.paths {
+		// The Estimator is kept. The path's queue may be full at this moment, so a new estimate of the latency would be too high.
+		p.controller = autorate.Controller{Estimator: p.controller.Estimator}
+		p.detector = autorate.Detector{}
 	}
 	s.clearWarningLocked()
 }
@@ -125,7 +131,7 @@ func (s *Service) IsBottleneck(peer trust.GatewayID) bool {
 	return p != nil && p.controller.Rate() > 0 && time.Since(p.limited) < time.Second
 }
 
-// Run probes until ctx ends.
+// Run probes the peers that get traffic, and clears the warning warningTime after the last bufferbloat, until ctx ends.
 func (s *Service) Run(ctx context.Context) error {
 	if s.cfg.Queues == nil {
 		return nil
@@ -147,48 +153,59 @@ func (s *Service) Run(ctx context.Context) error {
 	}
 }
 
-// probe probes each peer that got traffic, and returns how long to wait.
+// probe probes each peer that got traffic, drops the state of idle paths, and returns the pause before the next probes.
 func (s *Service) probe() time.Duration {
 	for _, load := range s.cfg.Queues.TakeBusy() {
 		if current, ok := s.cfg.Prober.Path(load.Peer); ok {
-			s.cfg.Port.SendDelayProbe(load.Peer, s.expect(load, current))
+			s.cfg.Port.SendDelayProbe(load.Peer, s.addPending(load, current))
 		}
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := time.Since(s.began)
-	maps.DeleteFunc(s.paths, func(_ trust.GatewayID, p *pathState) bool { return now-p.last.Sent > idleTime })
+	maps.DeleteFunc(s.paths, func(_ trust.GatewayID, p *pathState) bool { return now-p.lastProbe.Sent > idleTime })
 	if s.setting.Auto {
 		return controlInterval
 	}
 	return detectInterval
 }
 
-// expect notes a probe and returns its challenge.
-func (s *Service) expect(load wgdev.Load, current path.Path) (challenge [16]byte) {
+// addPending records a probe that is about to be sent, and returns the probe's random challenge.
+// If the state of the path is out of date, the measurement starts again without a rate limit.
+func (s *Service) addPending(load wgdev.Load, current path.Path) (challenge [16]byte) {
 	_, _ = rand.Read(challenge[:]) // never fails (crypto/rand)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	now, p := time.Since(s.began), s.paths[load.Peer]
-	if p == nil || p.key != load.Key || p.via != current.Via || now-p.last.Sent > idleTime || load.Sent < p.last.Bytes {
+	now := time.Since(s.began)
+	p := s.paths[load.Peer]
+	if p == nil || p.isStale(load, current, now) {
 		p = &pathState{key: load.Key, via: current.Via}
 		p.controller.Reset(now, current.RTT)
 		s.paths[load.Peer] = p
 		s.cfg.Queues.SetPeerRate(p.key, 0)
 	}
-	p.last, p.paced = autorate.Probe{Sent: now, Bytes: load.Sent, Limited: load.Paced != p.paced}, load.Paced
-	if p.last.Limited {
+	p.lastProbe = autorate.Probe{Sent: now, Bytes: load.Sent, Limited: load.Paced != p.paced}
+	p.paced = load.Paced
+	if p.lastProbe.Limited {
 		p.limited = time.Now()
 	}
 	if len(p.pending) == maxPending {
 		p.pending = slices.Delete(p.pending, 0, 1)
 	}
-	p.pending = append(p.pending, pendingProbe{challenge, p.last})
+	p.pending = append(p.pending, pendingProbe{challenge, p.lastProbe})
 	return challenge
 }
 
-// ProbeReply consumes the reply to a probe of this package, and returns false for any other. Probes that it has
-// overtaken count as lost.
+// isStale reports whether p describes another queue or path than load and current do, or is too old to be used.
+func (p *pathState) isStale(load wgdev.Load, current path.Path, now time.Duration) bool {
+	pathChanged := p.key != load.Key || p.via != current.Via
+	wasIdle := now-p.lastProbe.Sent > idleTime
+	counterRestarted := load.Sent < p.lastProbe.Bytes
+	return pathChanged || wasIdle || counterRestarted
+}
+
+// ProbeReply handles the reply to a probe of this package: it adjusts the peer's rate, or looks for bufferbloat.
+// It returns false for any other reply. Earlier probes that still await a reply count as lost.
 func (s *Service) ProbeReply(peer trust.GatewayID, reply link.Probe) bool {
 	now := time.Since(s.began)
 	s.mu.Lock()
@@ -202,7 +219,8 @@ func (s *Service) ProbeReply(peer trust.GatewayID, reply link.Probe) bool {
 		return false
 	}
 	probe := p.pending[i].probe
-	probe.RTT, probe.Arrived = now-probe.Sent, time.Duration(reply.Time)*time.Microsecond
+	probe.RTT = now - probe.Sent
+	probe.Arrived = time.Duration(reply.Time) * time.Microsecond
 	p.pending = slices.Delete(p.pending, 0, i+1)
 	if s.setting.Auto {
 		p.controller.Min = s.setting.Minimum
@@ -214,7 +232,7 @@ func (s *Service) ProbeReply(peer trust.GatewayID, reply link.Probe) bool {
 	return true
 }
 
-// warnLocked keeps the first figures, so that the log has one line.
+// warnLocked sets or extends the bufferbloat warning. The warning keeps its first figures, so that the log has one line.
 func (s *Service) warnLocked(peer trust.GatewayID, b autorate.Bloat) {
 	s.bloated.Fire()
 	if s.warned {
