@@ -27,7 +27,8 @@ const (
 	// A check begins downFor after a program was found down, or silentFor after its last reply, whichever is earlier.
 	downFor   = 38 * time.Second
 	silentFor = 51 * time.Second
-	// minDownFor applies to a path that is rarely probed, and to a member that has slept.
+	// minDownFor is the least wait before a check. It matters if the last reply is old, because the path is rarely
+	// probed or because this member has slept.
 	minDownFor = 20 * time.Second
 	// A check sends lastProbes probes. The last probe follows the answers of the other members, which take peerapi.Timeout at most.
 	lastProbes = 3
@@ -52,12 +53,13 @@ const (
 // suspect is a program that does not answer.
 type suspect struct {
 	record     *record.Record
-	due        time.Time // of the next check; zero during a check
-	backoff    time.Duration
-	unanswered bool // no member has answered in the last check
+	due        time.Time     // time of the next check; zero during a check
+	backoff    time.Duration // the last pause between two checks
+	unanswered bool          // no other member has answered in the last check
 }
 
-// PeerAlive reports that a peer has started or stopped answering probes.
+// PeerAlive is called when a peer has started or stopped answering probes. A program that stops answering becomes a
+// suspect. A peer that starts answering can be asked about the suspects, so the checks that got no answer are repeated early.
 func (s *Service) PeerAlive(id trust.GatewayID, alive bool) {
 	p, _ := s.cfg.Prober.Path(id)
 	s.mu.Lock()
@@ -78,6 +80,7 @@ func (s *Service) PeerAlive(id trust.GatewayID, alive bool) {
 	}
 }
 
+// suspectLocked schedules the first check of a silent peer, unless the peer is no program or is a suspect already.
 func (s *Service) suspectLocked(r *record.Record, lastReply time.Time) {
 	if !isProgram(r) || s.suspects[r.ID] != nil {
 		return
@@ -121,7 +124,7 @@ func (s *Service) takeDue() (due []*suspect, next time.Time) {
 	now := time.Now()
 	for id, su := range s.suspects {
 		switch {
-		case su.due.IsZero():
+		case su.due.IsZero(): // A check is in progress.
 		case !su.due.After(now) && len(due) < maxSuspects:
 			if current := s.records[id]; current != nil {
 				su.record = current
@@ -163,7 +166,10 @@ func (s *Service) check(ctx context.Context, due []*suspect) {
 		if !dead[i] && s.mayReturn(su.record.ID) {
 			s.cfg.Report.Log.Debug("death of a silent peer is not confirmed", "peer", su.record.Chain.Certificate.Gateway)
 			s.retry(su, answered)
-		} else if s.release(su) {
+			continue
+		}
+		stillSilent := s.release(su)
+		if stillSilent {
 			c := su.record.Chain.Certificate
 			s.cfg.Report.Log.Info("peer counts as dead, so its connections are reset", "peer", c.Gateway, "site", c.Site)
 			ended = append(ended, su.record)
@@ -185,6 +191,7 @@ func (s *Service) release(su *suspect) bool {
 	return current
 }
 
+// retry schedules the next check of a suspect, with backoff. answered says whether any member answered in this check.
 func (s *Service) retry(su *suspect, answered bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -194,7 +201,7 @@ func (s *Service) retry(su *suspect, answered bool) {
 	s.changed.Fire()
 }
 
-// probe gives the programs their last chance. A reply leads to PeerAlive.
+// probe sends the last probes to the programs. A reply leads to PeerAlive, which removes the suspect.
 func (s *Service) probe(ctx context.Context, programs []*record.Record) {
 	for range lastProbes {
 		for _, r := range programs {
@@ -206,7 +213,9 @@ func (s *Service) probe(ctx context.Context, programs []*record.Record) {
 	}
 }
 
-// confirm reports for each program whether other members or its host confirm its death, and whether any member has answered.
+// confirm asks other members whether they reach the programs. answered says whether a member outside this LAN has
+// answered, which proves that the uplink works. dead[i] says that no member reaches programs[i], and that either such an
+// answer or "port unreachable" from the program's host proves the uplink.
 func (s *Service) confirm(ctx context.Context, programs []*record.Record) (dead []bool, answered bool) {
 	request := peerapi.Request{Op: peerapi.OpReachable}
 	for _, r := range programs {
@@ -241,8 +250,8 @@ func (s *Service) hostsThatRefuse(ctx context.Context, programs []*record.Record
 	var checks errgroup.Group
 	checks.SetLimit(maxPortChecks)
 	for i, r := range programs {
-		endpoints[i], _, _ = s.cfg.Peers.EndpointsOf(r.ID)
-		checks.TryGo(func() error { // the next check has room for the others
+		endpoints[i], _, _ = s.cfg.Peers.EndpointsOf(r.ID) // the last validated endpoint
+		checks.TryGo(func() error {                        // A program beyond the limit is skipped, and waits for the next check.
 			closed[i] = endpoints[i].IsValid() && s.cfg.PortClosed(ctx, endpoints[i])
 			return nil
 		})
@@ -265,8 +274,8 @@ func (s *Service) sharesUplink(r *record.Record) bool {
 	return own.SharesLAN(site.PlacementOf(r))
 }
 
-// toAsk returns the home gateways of the programs, the other gateways of this LAN, and a sample of the other peers in
-// which leaves come last.
+// toAsk returns the members to ask about the programs: the programs' home gateways, the other gateways of this LAN, and
+// a random sample of the other peers. The sample has leaves only if there are too few gateways.
 func (s *Service) toAsk(programs []*record.Record) (asked []*record.Record) {
 	homes := make(map[trust.GatewayID]bool)
 	for _, r := range programs {
@@ -278,11 +287,11 @@ func (s *Service) toAsk(programs []*record.Record) (asked []*record.Record) {
 	all := slices.Collect(maps.Values(s.records))
 	s.mu.Unlock()
 	var gateways, leaves []*record.Record
-	for _, r := range peers.Sample(all, len(all)) {
+	for _, r := range peers.Sample(all, len(all)) { // in random order
 		_, alive, since := s.cfg.Peers.Liveness(r.ID)
 		switch {
-		case !alive || s.cfg.Self.Now().Sub(since) < minUptime:
-		case r.Capabilities&record.ReportsReachable == 0:
+		case !alive || s.cfg.Self.Now().Sub(since) < minUptime: // The peer is down, or its own paths may not be back yet.
+		case r.Capabilities&record.ReportsReachable == 0: // The peer does not know the request.
 		case homes[r.ID] || s.sharesUplink(r):
 			asked = append(asked, r)
 		case r.Leaf():
@@ -295,8 +304,8 @@ func (s *Service) toAsk(programs []*record.Record) (asked []*record.Record) {
 	return append(asked, others[:min(len(others), askedMembers)]...)
 }
 
-// HandleReachable answers peerapi.OpReachable. It also probes the members, because the last probe of an idle path may
-// be minutes old. The sender's next request then gets the new state.
+// HandleReachable answers peerapi.OpReachable with those of the listed programs that answer here. It also probes them,
+// because the last probe of an idle path may be minutes old. The sender's next request then gets the new state.
 func (s *Service) HandleReachable(_ context.Context, _ trust.GatewayID, req peerapi.Request, resp *peerapi.Response) error {
 	ids, err := parseIDs(req.Object)
 	if err != nil {

@@ -43,7 +43,7 @@ func (s *Service) runInherited(ctx context.Context) {
 	}
 }
 
-// lookUp opens a session with the leaf that has an address, if this gateway or another gateway knows that leaf.
+// lookUp opens a session with the leaf that has each address, if this gateway or another gateway knows that leaf.
 func (s *Service) lookUp(ctx context.Context, addrs []netip.Addr) {
 	var lookups errgroup.Group
 	lookups.SetLimit(maxLookups)
@@ -71,13 +71,15 @@ func (s *Service) isUnclaimed(addr netip.Addr) bool {
 	return !slices.ContainsFunc(owners, s.cfg.Registry.IsMember)
 }
 
-// isInDirectory reports whether a leaf has an address. A gateway at its limit of sessions knows a leaf only from there.
+// isInDirectory reports whether the directory of leaves has a member with an address. A gateway at its limit of
+// sessions knows a leaf only from the directory.
 func (s *Service) isInDirectory(addr netip.Addr) bool {
 	return slices.ContainsFunc(s.cfg.Registry.Directory().Leaves(addr.String()), s.cfg.Registry.IsMember)
 }
 
-// ownersWouldBeKnown reports whether a living owner has had the time to register, or has lost its certificate.
-// The proof of the uplink is a member outside this LAN that has answered for all of that time.
+// ownersWouldBeKnown reports whether an address without an owner can be taken as abandoned: a living owner has had the
+// time to register, or has lost its certificate. An owner can register only while this gateway's uplink works. The proof
+// of the uplink is a member outside this LAN that has answered for all of unclaimedFor.
 func (s *Service) ownersWouldBeKnown() bool {
 	others := s.cfg.Registry.Find(func(r *record.Record) bool { return r.ID != s.cfg.Self.ID })
 	if !slices.ContainsFunc(others, s.cfg.Registry.IsMember) { // no other issuer can have renewed the certificate of a leaf

@@ -12,7 +12,7 @@ import (
 )
 
 // Linux sends one ICMP error a second to each address (icmp_ratelimit in ip-sysctl.rst), and the probes and the gossip
-// for a silent program compete for it. So a check sends many datagrams, for more than two seconds.
+// for a silent program compete for that one error. So a check sends many datagrams, for more than two seconds.
 const (
 	portTimeout = 2500 * time.Millisecond
 	portPause   = 25 * time.Millisecond

@@ -1,6 +1,7 @@
 // Package teardown ends the TCP connections of a member whose run has ended, as a kernel does for a process that exits.
 // The network stack of a killed program sends no FIN and no reset, so the other ends would wait for hours.
 //
+// A run is the life of one process of a member. A program is a member whose sockets are in that process (isProgram).
 // A run ends with a restart, an expiry, a removal, or a death that the mesh has confirmed (death.go).
 // All four lead to Service.end. docs/decisions/0022-the-end-of-a-run.md has the reasons.
 // inherit.go finds the runs that have ended while a gateway was off.
@@ -26,7 +27,7 @@ import (
 )
 
 // inheritFor is how long after its start a gateway expects connections that are older than its own run.
-// An ephemeral certificate from before that start is accepted no longer (ca.EphemeralLifetime and trust.EphemeralTolerance).
+// After that time, no ephemeral certificate from before the start is accepted (ca.EphemeralLifetime and trust.EphemeralTolerance).
 const inheritFor = 15 * time.Minute
 
 // Connections are the TCP connections that this member has or forwards. netstack.Stack and router.Connections implement it.
@@ -57,14 +58,16 @@ type Config struct {
 	PortClosed func(context.Context, netip.AddrPort) bool
 }
 
-// Service is safe for concurrent use.
+// Service watches the runs of the peers, and resets or probes the connections that depend on a run that has ended.
+// It is safe for concurrent use.
 type Service struct {
 	cfg     Config
 	started time.Time
-	changed loop.Trigger
+	changed loop.Trigger // wakes Run when the due time of a suspect has changed
 
-	mu       sync.Mutex                         // guards all below, and the suspects; nothing is called under it
-	records  map[trust.GatewayID]*record.Record // of the peers; the registry drops a record before it reports the removal
+	mu sync.Mutex // guards all below, and the suspects; nothing is called under it
+	// records has a copy of each peer's record, because the registry drops a record before it reports the removal.
+	records  map[trust.GatewayID]*record.Record
 	suspects map[trust.GatewayID]*suspect
 }
 
@@ -79,7 +82,7 @@ func New(cfg Config) *Service {
 	}
 }
 
-// PeerUpdated takes the record of a peer. A new peer counts as silent until it answers.
+// PeerUpdated stores the record of a peer. A new peer counts as silent until it answers.
 func (s *Service) PeerUpdated(r *record.Record) {
 	if s.cfg.Connections == nil {
 		return
@@ -92,21 +95,25 @@ func (s *Service) PeerUpdated(r *record.Record) {
 	s.records[r.ID] = r
 }
 
-// PeerStarted reports a boot ID that is new to this run. A program may have restarted while this gateway was off.
+// PeerStarted is called when this run sees a peer's boot ID for the first time. A program may have restarted while this
+// gateway was off, so shortly after its own start the gateway treats the boot ID as a restart.
 func (s *Service) PeerStarted(id trust.GatewayID) {
-	if r := s.record(id); r != nil && s.cfg.Forwards && isProgram(r) && time.Since(s.started) < inheritFor {
+	r := s.record(id)
+	mayHaveInherited := s.cfg.Forwards && time.Since(s.started) < inheritFor
+	if r != nil && isProgram(r) && mayHaveInherited {
 		s.end(restarted, r)
 	}
 }
 
-// PeerRestarted reports that a peer has another boot ID than before.
+// PeerRestarted probes the connections with a peer that has another boot ID than before.
 func (s *Service) PeerRestarted(id trust.GatewayID) {
 	if r := s.record(id); r != nil {
 		s.end(restarted, r)
 	}
 }
 
-// PeerRemoved reports that a peer has left, was revoked or has expired, or that its session with a leaf has ended.
+// PeerRemoved is called when a peer has left, was revoked or has expired, or when a session with a leaf has ended.
+// It ends the peer's connections, unless the peer is still in the mesh.
 func (s *Service) PeerRemoved(id trust.GatewayID) {
 	s.mu.Lock()
 	r := s.records[id]
@@ -121,7 +128,7 @@ func (s *Service) PeerRemoved(id trust.GatewayID) {
 	s.end(gone, r)
 }
 
-// Resumed reports that this member has slept. Its peers may have taken it for dead, so it probes its own connections.
+// Resumed is called when this member has slept. Its peers may have taken it for dead, so it probes its own connections.
 func (s *Service) Resumed() {
 	if s.cfg.Connections != nil && !s.cfg.Forwards {
 		s.cfg.Connections.Probe(func(netip.Addr) bool { return true })
@@ -137,7 +144,8 @@ func (s *Service) record(id trust.GatewayID) *record.Record {
 // mayReturn reports whether a member is still in the mesh, with or without a session.
 func (s *Service) mayReturn(id trust.GatewayID) bool {
 	r, known := s.cfg.Registry.Get(id)
-	return known && s.cfg.Registry.IsMember(r) || s.cfg.Leaves.CanConnect(id)
+	isMember := known && s.cfg.Registry.IsMember(r)
+	return isMember || s.cfg.Leaves.CanConnect(id)
 }
 
 // outcome says what has followed a run.
@@ -148,43 +156,49 @@ const (
 	gone                     // the member was removed, has expired or is dead
 )
 
-// end is the one event of this package: a run of these members has ended.
+// end handles the end of a run of these members.
 //
-// If a later run or another member has an address now, only that host knows which connections it has, so they are probed.
-// The connections with the other addresses are reset.
+// If a later run or another member has taken over an address, only that host knows which connections it has, so the
+// connections with that address are probed. The connections with the other addresses are reset.
 func (s *Service) end(next outcome, members ...*record.Record) {
-	matching := func(hasSuccessor bool) func(netip.Addr) bool {
+	// matching selects the addresses of the members that have a successor, or those that have none.
+	matching := func(withSuccessor bool) func(netip.Addr) bool {
 		return func(addr netip.Addr) bool {
-			i := slices.IndexFunc(members, func(r *record.Record) bool { return s.concerns(r, addr) })
-			return i >= 0 && hasSuccessor == (next == restarted || s.hasSuccessor(members[i], addr))
+			i := slices.IndexFunc(members, func(r *record.Record) bool { return s.dependsOnRun(r, addr) })
+			if i < 0 {
+				return false
+			}
+			hasSuccessor := next == restarted || s.hasSuccessor(members[i], addr)
+			return hasSuccessor == withSuccessor
 		}
 	}
 	s.cfg.Connections.Reset(matching(false))
 	s.cfg.Connections.Probe(matching(true))
 }
 
-// concerns reports whether the connections with an address depend on the run of a member.
+// dependsOnRun reports whether the connections with an address depend on the run of a member.
 // A connection between the hosts of two LANs depends on no run.
-func (s *Service) concerns(r *record.Record, addr netip.Addr) bool {
+func (s *Service) dependsOnRun(r *record.Record, addr netip.Addr) bool {
 	if s.cfg.Forwards && !site.PlacementOf(r).Standalone {
 		return addr == r.Overlay
 	}
 	return r.HasAddress(addr)
 }
 
-// hasSuccessor reports whether a member has an address after a run of r has ended.
+// hasSuccessor reports whether, after a run of r has ended, another member or a live later run of r announces an address.
 func (s *Service) hasSuccessor(r *record.Record, addr netip.Addr) bool {
-	least := 0
-	if site.PlacementOf(r).Standalone || addr == r.Overlay { // the LAN around such an address has none of its connections
-		least = longestMatch(r, addr)
+	minBits := 0
+	if site.PlacementOf(r).Standalone || addr == r.Overlay {
+		// The LAN around such an address has none of the address's connections, so a shorter prefix does not count.
+		minBits = longestMatch(r, addr)
 	}
-	holders := s.cfg.Registry.Find(func(other *record.Record) bool { return longestMatch(other, addr) >= least })
+	holders := s.cfg.Registry.Find(func(other *record.Record) bool { return longestMatch(other, addr) >= minBits })
 	return slices.ContainsFunc(holders, func(other *record.Record) bool {
 		return s.cfg.Registry.IsMember(other) && (other.ID != r.ID || s.cfg.Peers.Alive(r.ID))
 	})
 }
 
-// longestMatch returns the length of a member's longest prefix with an address, or -1.
+// longestMatch returns the length of a member's longest prefix that contains an address, or -1 without such a prefix.
 func longestMatch(r *record.Record, addr netip.Addr) int {
 	if addr == r.Overlay {
 		return addr.BitLen()
