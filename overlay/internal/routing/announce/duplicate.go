@@ -11,10 +11,17 @@ import (
 
 const duplicateWarning = "duplicate identity: another machine uses this gateway's keys; stop it, or enrol this one again with a new ticket. This warning ends five minutes after the other machine stops"
 
-// A cloned machine and its original each take the other's record for a lost one of their own and supersede it.
-// Once is a restored backup; duplicateRecords times within duplicateWindow is a clone. From then on each publishes
-// only on a change, after duplicatePause, or if the other's record has fewer routes in service, as when that machine
-// stops. Only one of two can have fewer, so they do not loop. The state ends when such a record is no longer superseded.
+// A foreign record is a valid record of this gateway that this run did not sign. The gateway normally supersedes such a
+// record at once. A single foreign record means a restored backup. But a cloned machine and its original would supersede
+// each other's records for ever, so duplicateRecords foreign records within duplicateWindow mean that there is a clone.
+//
+// While there is a clone, each machine publishes only in these cases:
+//   - The content of its own record changes.
+//   - duplicatePause has passed since the last foreign record.
+//   - The foreign record has fewer routes in service, as when the other machine stops. Only one of the two machines can
+//     have fewer routes, so this case causes no loop.
+//
+// The clone counts as gone when this machine's record is current, and no foreign record has arrived for duplicateWindow.
 const (
 	duplicateRecords = 5
 	duplicateWindow  = 5 * time.Minute
@@ -24,11 +31,11 @@ const (
 // duplicateDetector detects another machine with this gateway's identity. Its times are monotonic.
 type duplicateDetector struct {
 	foreign   []time.Time  // when foreign records arrived, within duplicateWindow
-	last      record.Order // the highest of them; a repeated one does not count
+	last      record.Order // the highest foreign record; a repeated record does not count
 	behind    bool         // the current record is the other machine's
-	degraded  bool         // and has fewer routes in service than this machine's
-	clone     bool
-	seenClone bool // there was a clone before, so one foreign record is enough
+	degraded  bool         // the other machine's record has fewer routes in service than this machine's
+	clone     bool         // there is a clone
+	seenClone bool         // there was a clone before, so one foreign record is enough to detect the clone again
 }
 
 // observe notes a record of this gateway that this run did not sign, and reports whether there is a clone.
@@ -36,14 +43,15 @@ func (d *duplicateDetector) observe(order record.Order, now time.Time) bool {
 	if order.Compare(d.last) <= 0 {
 		return d.clone
 	}
-	d.last, d.behind = order, true
+	d.last = order
+	d.behind = true
 	d.foreign = slices.DeleteFunc(append(d.foreign, now), func(t time.Time) bool { return now.Sub(t) > duplicateWindow })
 	d.clone = d.clone || d.seenClone || len(d.foreign) >= duplicateRecords
 	d.seenClone = d.clone
 	return d.clone
 }
 
-// published notes a record of this run, which is the current one unless the other machine was faster.
+// published notes a record of this run. That record is current, unless the other machine has already signed a higher record.
 func (d *duplicateDetector) published(order record.Order) { d.behind = order.Compare(d.last) < 0 }
 
 // next returns when to supersede the clone's record, or to conclude that the clone is gone. Zero means never.
@@ -57,22 +65,23 @@ func (d *duplicateDetector) next() time.Time {
 	return d.foreign[len(d.foreign)-1].Add(duplicateWindow)
 }
 
-// due reports whether to supersede a foreign record now: at once, or after duplicatePause if it is that of a
-// clone and not degraded.
+// due reports whether to supersede a foreign record now. Only a clone's record that is not degraded waits for duplicatePause.
 func (d *duplicateDetector) due(now time.Time) bool {
-	return d.behind && (!d.clone || d.degraded || !now.Before(d.next()))
+	mustWait := d.clone && !d.degraded && now.Before(d.next())
+	return d.behind && !mustWait
 }
 
-// expire ends the state if the clone was silent for long enough, and reports whether it did.
+// expire concludes that the clone is gone if the clone was silent for duplicateWindow, and reports whether it has done so.
 func (d *duplicateDetector) expire(now time.Time) bool {
 	if !d.clone || d.behind || now.Before(d.next()) {
 		return false
 	}
-	d.clone, d.foreign = false, nil
+	d.clone = false
+	d.foreign = nil
 	return true
 }
 
-// inService counts the routes of a record that it does not hand over to other gateways.
+// inService counts the routes of a record that are neither drained nor handed over to other gateways.
 func inService(r *record.Record) (n int) {
 	for _, route := range r.Routes {
 		if route.Priority < router.DrainedPriority {
@@ -82,7 +91,8 @@ func inService(r *record.Record) (n int) {
 	return n
 }
 
-// duplicateTimer fires at duplicateDetector.next.
+// duplicateTimer returns a channel that fires at duplicateDetector.next, or nil without a clone.
+// It first clears the warning if the clone is gone.
 func (p *Publisher) duplicateTimer() <-chan time.Time {
 	p.mu.Lock()
 	gone := p.duplicate.expire(time.Now())
@@ -118,11 +128,12 @@ func (p *Publisher) Supersede(r *record.Record) {
 	if p.published != nil && r.Order().Compare(p.duplicate.last) > 0 {
 		p.duplicate.degraded = inService(r) < inService(p.published)
 	}
-	first := !p.duplicate.clone
+	hadClone := p.duplicate.clone
 	clone := p.duplicate.observe(r.Order(), time.Now())
 	p.mu.Unlock()
 	if clone {
-		if c := self.Certificate(); first {
+		if !hadClone {
+			c := self.Certificate()
 			report.Warn("duplicate identity", duplicateWarning)
 			report.Emit(telemetry.Event{Kind: telemetry.Duplicate, Gateway: c.Gateway, Site: c.Site, Text: duplicateWarning})
 		}

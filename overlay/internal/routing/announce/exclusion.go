@@ -5,7 +5,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
 )
 
-// Exclusion is overlay.Exclusion. It is empty for a member.
+// Exclusion is overlay.Exclusion: the reason why this gateway is not a member any more. It is empty for a member.
 type Exclusion string
 
 // Why a gateway is no member any more.
@@ -25,16 +25,23 @@ func (p *Publisher) Exclusion() Exclusion {
 }
 
 // CheckMembership finds out whether this gateway was revoked, or another machine has taken its name.
+// On a change, it updates the warning and triggers a new record. The record of an excluded gateway has no routes.
 func (p *Publisher) CheckMembership() {
 	own := &record.Record{Chain: p.cfg.Self.Chain()}
-	c, exclusion, kind, why := own.Chain.Certificate, Exclusion(""), telemetry.Replaced, ""
+	c := own.Chain.Certificate
+	var exclusion Exclusion
+	var why string
+	kind := telemetry.Replaced
 	for _, r := range p.cfg.Registry.All() {
 		if r.ID != p.cfg.Self.ID && r.Chain.Certificate.Gateway == c.Gateway && p.cfg.Registry.Supersedes(r, own) {
-			exclusion, why = Replaced, "replaced by "+r.ID.Short()+", another machine with its name"
+			exclusion = Replaced
+			why = "replaced by " + r.ID.Short() + ", another machine with its name"
 		}
 	}
 	if p.cfg.Registry.Revoked(own.Chain) {
-		exclusion, kind, why = Removed, telemetry.Removed, "removed from the mesh"
+		exclusion = Removed
+		kind = telemetry.Removed
+		why = "removed from the mesh"
 	}
 	p.mu.Lock()
 	before := p.exclusion
@@ -48,7 +55,8 @@ func (p *Publisher) CheckMembership() {
 		why = "this gateway was " + why + ", and announces nothing"
 	}
 	p.cfg.Report.Warn("membership", why)
-	if p.Trigger(); exclusion == Removed {
+	p.Trigger()
+	if exclusion == Removed {
 		p.removed.Fire()
 	}
 }

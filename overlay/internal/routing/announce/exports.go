@@ -11,13 +11,14 @@ import (
 
 // Exports says which grants a gateway announces without being told to.
 type Exports struct {
-	initial []netip.Prefix
-	strict  bool
+	initial []netip.Prefix // the grants at the start of this run or, if strict, the pinned grants
+	strict  bool           // only the grants within initial are announced by default
 }
 
-// LoadExports returns the Exports of a run. With strict it pins the grants that the gateway has at its first start with
-// strict, and a start without strict ends that. The routes of last, which is the record of the last run or nil, take
-// the place of a damaged pin.
+// LoadExports returns the Exports of a run.
+//
+// The first start with strict pins the gateway's grants, by saving them in state.FileExports. A start without strict
+// deletes the pin. last is the record of the last run, or nil. If the pin is damaged, the routes of last replace the pin.
 func LoadExports(self *state.Identity, strict bool, last *record.Record) (Exports, error) {
 	var pinned *[]netip.Prefix
 	if err := state.LoadJSON(self.Store, state.FileExports, &pinned); err != nil {
@@ -34,7 +35,7 @@ func LoadExports(self *state.Identity, strict bool, last *record.Record) (Export
 		b, _ := json.Marshal(e.initial)                                    // valid prefixes
 		_ = self.SaveOrRetry(state.File{Name: state.FileExports, Data: b}) // the status warns until it is written
 	case pinned != nil:
-		_ = self.SaveOrRetry(state.Deleted(state.FileExports))
+		_ = self.SaveOrRetry(state.Deleted(state.FileExports)) // the status warns until the file is deleted
 	}
 	return e, nil
 }
@@ -49,7 +50,8 @@ func prefixesOf(r *record.Record) (announced []netip.Prefix) {
 	return cidr.Normalize(announced)
 }
 
-// InitialGrants is overlay.Mesh.InitialGrants.
+// InitialGrants implements overlay.Mesh.InitialGrants. It returns the part of the current grants that the gateway had at
+// its start or, if strict, at its first strict start.
 func (p *Publisher) InitialGrants() []netip.Prefix {
 	return cidr.Intersect(p.cfg.Exports.initial, p.cfg.Self.Granted())
 }

@@ -10,8 +10,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 )
 
-// Learn announces the routes within the grant that the site's routing protocol has now, beside the configured ones.
-// within is hostnet.Facts.Learned.
+// Learn announces the routes within the grant that the site's routing protocol has now, beside the configured routes.
+// within is hostnet.Facts.Learned: it returns up to limit of the routing protocol's routes inside a prefix.
 func (p *Publisher) Learn(within func(p netip.Prefix, limit int) []netip.Prefix) {
 	prefixes, summarised := learnable(p.exportable(), p.Configured(), within)
 	var warnings []finding.Finding
@@ -22,10 +22,10 @@ func (p *Publisher) Learn(within func(p netip.Prefix, limit int) []netip.Prefix)
 		})
 	}
 	p.cfg.Report.Set("learned-routes", warnings...)
-	unlearned := !slices.ContainsFunc(p.cfg.Self.Granted(), func(g netip.Prefix) bool { return len(within(g, 1)) > 0 })
+	foundAny := slices.ContainsFunc(p.cfg.Self.Granted(), func(g netip.Prefix) bool { return len(within(g, 1)) > 0 })
 	p.mu.Lock()
-	p.unlearned = unlearned
-	same := slices.EqualFunc(p.learned, prefixes, func(r record.Route, p netip.Prefix) bool { return r.Prefix == p })
+	p.learnedNothing = !foundAny
+	same := slices.EqualFunc(p.learned, prefixes, func(r record.Route, prefix netip.Prefix) bool { return r.Prefix == prefix })
 	if !same {
 		p.learned = nil
 		for _, prefix := range prefixes {
@@ -39,13 +39,13 @@ func (p *Publisher) Learn(within func(p netip.Prefix, limit int) []netip.Prefix)
 	}
 }
 
-// LearnsNoneOf reports whether Learn has found no route at all, although the routes of another gateway of the site
-// have a subnet that this one would announce too. Then its routing daemon is down or has lost its neighbours.
+// LearnsNoneOf reports whether Learn has found no route at all, although theirs, the routes of another gateway of the site,
+// have a subnet that this gateway would learn too. This gateway's routing daemon is then down or has lost its neighbours.
 func (p *Publisher) LearnsNoneOf(theirs []record.Route) bool {
 	granted := p.cfg.Self.Granted()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.unlearned && slices.ContainsFunc(theirs, func(r record.Route) bool {
+	return p.learnedNothing && slices.ContainsFunc(theirs, func(r record.Route) bool {
 		return !r.Prefix.IsSingleIP() && cidr.CoveredBy(r.Prefix, granted) && !covers(p.routes, r.Prefix)
 	})
 }
@@ -53,21 +53,25 @@ func (p *Publisher) LearnsNoneOf(theirs []record.Route) bool {
 // maxLearned bounds the routes that are read for one granted prefix. Configured aggregates may cover most of them.
 const maxLearned = 4096
 
-// learnable returns the learned prefixes that no configured route covers or, if they are too many, their grants.
+// learnable returns the learned prefixes that no configured route covers. If those are too many for a record, it returns
+// the grants that contain them instead, and summarised is true.
 func learnable(granted []netip.Prefix, configured []record.Route, within func(netip.Prefix, int) []netip.Prefix) (prefixes []netip.Prefix, summarised bool) {
-	var used []netip.Prefix
+	var grantsWithRoutes []netip.Prefix
 	for _, g := range cidr.Normalize(granted) {
 		if covers(configured, g) {
 			continue
 		}
 		found := within(g, maxLearned)
-		cut := len(found) == maxLearned
-		if found = slices.DeleteFunc(found, func(p netip.Prefix) bool { return covers(configured, p) }); cut || len(found) > 0 {
-			prefixes, used, summarised = append(prefixes, found...), append(used, g), summarised || cut
+		truncated := len(found) == maxLearned
+		found = slices.DeleteFunc(found, func(p netip.Prefix) bool { return covers(configured, p) })
+		if truncated || len(found) > 0 {
+			prefixes = append(prefixes, found...)
+			grantsWithRoutes = append(grantsWithRoutes, g)
+			summarised = summarised || truncated
 		}
 	}
 	if summarised || len(configured)+len(prefixes) > record.MaxRoutes {
-		return used, true
+		return grantsWithRoutes, true
 	}
 	return prefixes, false
 }

@@ -1,10 +1,11 @@
 package announce
 
-// LeftRecord signs the last record of an ephemeral member, on which peers drop it at once. The next run, if there is
-// one, supersedes it. Call it after Run has ended.
+// LeftRecord signs the last record of an ephemeral member. Peers that receive the record drop the member at once.
+// The member's next run, if there is one, supersedes the record. Call LeftRecord after Run has ended.
 func (p *Publisher) LeftRecord() (_ []byte, err error) {
 	r := p.Draft()
-	r.Left, r.Endpoints, r.Routes = true, nil, nil
+	r.Left = true
+	r.Endpoints, r.Routes = nil, nil
 	p.mu.Lock()
 	r.Sequence, err = p.cfg.Sequence.Take(r.Chain.Certificate.Generation)
 	p.mu.Unlock()

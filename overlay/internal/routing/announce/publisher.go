@@ -53,9 +53,11 @@ type Config struct {
 	Port     interface{ Relay(*link.RelayLimits) } // link.Port
 	Listener Listener
 
-	Routes      []record.Route // checked by CheckGranted; nil: what Exports permits, also after the grant changes
+	// Routes are the configured routes, checked by CheckGranted. With nil, the gateway announces what Exports permits,
+	// and the routes follow a change of the grant.
+	Routes      []record.Route
 	Exports     Exports
-	Attached    func(grant netip.Prefix) bool // the grants that a nil Routes leaves out; may be nil
+	Attached    func(grant netip.Prefix) bool // selects the grants behind attached peers, which a nil Routes leaves out; may be nil
 	Relay       *link.RelayLimits             // nil: do not relay
 	CarriesData bool                          // false: control plane only
 	ECN         bool                          // the device passes CE marks inwards
@@ -73,36 +75,42 @@ type Config struct {
 
 	EndpointNames []string // the first record.MaxEndpointNames are announced
 
-	LearnedPriority uint16 // of the routes that Learn finds
+	LearnedPriority uint16 // the priority of the routes that Learn finds
 }
 
 // Publisher keeps this gateway's record up to date. Safe for concurrent use.
 type Publisher struct {
 	cfg        Config
-	stale      loop.Trigger
-	standalone atomic.Bool
+	stale      loop.Trigger  // wakes Run
+	standalone atomic.Bool   // see SetStandalone
 	exit       atomic.Uint64 // see SetExit
 
 	publishing sync.Mutex // held from taking a sequence number until the registry has the record
 
-	mu        sync.Mutex // guards all below and cfg.Sequence
-	routes    []record.Route
-	learned   []record.Route // see Learn
-	unlearned bool           // the last Learn found no route within the grant
-	allGrants bool           // routes follow the grant
-	attached  []record.Attached
-	clients   []record.Client
-	nextHops  []netip.Addr
-	published *record.Record
-	duplicate duplicateDetector
-	exclusion Exclusion
-	removed   loop.Trigger
+	mu             sync.Mutex        // guards all below and cfg.Sequence
+	routes         []record.Route    // the configured routes, or the result of defaultRoutes
+	learned        []record.Route    // see Learn
+	learnedNothing bool              // the last Learn found no route within the grant
+	followsGrant   bool              // routes is the result of defaultRoutes, and is recomputed when the grant changes
+	attached       []record.Attached // see SetAttached
+	clients        []record.Client   // see SetClients
+	nextHops       []netip.Addr      // see SetAttached
+	published      *record.Record    // the last record of this gateway; nil before the first
+	duplicate      duplicateDetector
+	exclusion      Exclusion    // the last result of CheckMembership
+	removed        loop.Trigger // see OnRemoval
 }
 
 // New returns a Publisher that has not published yet.
 func New(cfg Config) *Publisher {
-	p := &Publisher{cfg: cfg, stale: loop.NewTrigger(), removed: loop.NewTrigger(), routes: slices.Clone(cfg.Routes), allGrants: cfg.Routes == nil}
-	if p.allGrants {
+	p := &Publisher{
+		cfg:          cfg,
+		stale:        loop.NewTrigger(),
+		removed:      loop.NewTrigger(),
+		routes:       slices.Clone(cfg.Routes),
+		followsGrant: cfg.Routes == nil,
+	}
+	if p.followsGrant {
 		p.routes = p.defaultRoutes()
 	}
 	p.standalone.Store(cfg.Standalone)
@@ -129,6 +137,7 @@ func (p *Publisher) SequenceExhausted() bool {
 // Relays reports whether this gateway is configured to relay and its certificate permits that.
 func (p *Publisher) Relays() bool { return p.relayLimits(p.cfg.Self.Certificate()) != nil }
 
+// relayLimits returns the configured limits, or nil if relaying is off or the certificate does not permit relaying.
 func (p *Publisher) relayLimits(c *trust.Certificate) *link.RelayLimits {
 	if c.Permissions&trust.MayRelay == 0 {
 		return nil
@@ -147,7 +156,8 @@ func (p *Publisher) Run(ctx context.Context) error {
 		case <-p.duplicateTimer():
 		}
 		for range 2 {
-			pause, err := publishDelay, p.PublishIfChanged()
+			pause := publishDelay
+			err := p.PublishIfChanged()
 			if err != nil {
 				pause = loop.Retry
 				p.Trigger()
@@ -168,7 +178,7 @@ func (p *Publisher) PublishFirst() error {
 		return err
 	}
 	for _, raw := range p.cfg.Registry.Stored() {
-		if r, putErr := p.cfg.Registry.PutOwn(raw); putErr == nil {
+		if r, putErr := p.cfg.Registry.PutOwn(raw); putErr == nil { // PutOwn refuses the stored records of other gateways.
 			p.published = r
 			return nil
 		}
@@ -176,27 +186,44 @@ func (p *Publisher) PublishFirst() error {
 	return err
 }
 
-// PublishIfChanged publishes unless the last record has the same content.
+// PublishIfChanged publishes a record if the content has changed, or if a foreign record of this gateway is due to be
+// superseded (duplicate.go).
 func (p *Publisher) PublishIfChanged() error {
 	next := p.Draft()
 	p.mu.Lock()
-	last, superseded := p.published, p.duplicate.due(time.Now())
+	last := p.published
+	mustSupersede := p.duplicate.due(time.Now())
 	p.mu.Unlock()
-	if last != nil && !superseded && slices.Equal(last.Endpoints, next.Endpoints) && slices.Equal(last.Routes, next.Routes) && last.TLS == next.TLS &&
-		slices.Equal(last.Attached, next.Attached) && slices.Equal(last.NextHops, next.NextHops) && last.Capabilities == next.Capabilities &&
-		slices.Equal(last.Homes, next.Homes) && slices.Equal(last.Pools, next.Pools) && slices.Equal(last.PeerKeys, next.PeerKeys) &&
-		slices.Equal(last.Clients, next.Clients) &&
-		last.Signers == next.Signers && last.Policy == next.Policy && last.Names == next.Names && last.Chain.Certificate.Serial == next.Chain.Certificate.Serial {
+	if last != nil && !mustSupersede && sameContent(last, &next) {
 		return nil
 	}
 	return p.Publish()
+}
+
+// sameContent compares the fields of two records of this gateway whose change calls for a new record.
+func sameContent(a, b *record.Record) bool {
+	return slices.Equal(a.Endpoints, b.Endpoints) &&
+		slices.Equal(a.Routes, b.Routes) &&
+		a.TLS == b.TLS &&
+		slices.Equal(a.Attached, b.Attached) &&
+		slices.Equal(a.NextHops, b.NextHops) &&
+		a.Capabilities == b.Capabilities &&
+		slices.Equal(a.Homes, b.Homes) &&
+		slices.Equal(a.Pools, b.Pools) &&
+		slices.Equal(a.PeerKeys, b.PeerKeys) &&
+		slices.Equal(a.Clients, b.Clients) &&
+		a.Signers == b.Signers &&
+		a.Policy == b.Policy &&
+		a.Names == b.Names &&
+		a.Chain.Certificate.Serial == b.Chain.Certificate.Serial
 }
 
 // Publish signs a record with the next sequence number and hands it to the registry and the listener.
 func (p *Publisher) Publish() error {
 	p.publishing.Lock()
 	defer p.publishing.Unlock()
-	self, r := p.cfg.Self, p.Draft()
+	self := p.cfg.Self
+	r := p.Draft()
 	p.mu.Lock()
 	p.cfg.Sequence.SkipPast(r.Chain.Certificate.Generation, sequenceFloor(r.Policy))
 	n, err := p.cfg.Sequence.Take(r.Chain.Certificate.Generation)
@@ -225,8 +252,9 @@ func (p *Publisher) Publish() error {
 	return nil
 }
 
-// sequenceFloor returns the time of an ACL in microseconds, which the sequence number of a record with that ACL exceeds.
-// A gateway that was restored from before the ACL therefore cannot supersede that record unseen: its peers send it back.
+// sequenceFloor returns the time of an ACL in microseconds. A record with that ACL gets a higher sequence number.
+// A gateway that was restored from a backup older than the ACL therefore signs lower numbers, and cannot supersede that
+// record without noticing: its peers send the record back.
 func sequenceFloor(acl trust.PolicyStamp) uint64 {
 	const perSecond = 1_000_000
 	return min(uint64(acl.Time().Unix()), record.MaxSequence/2/perSecond) * perSecond
@@ -299,8 +327,9 @@ func (p *Publisher) Draft() record.Record {
 	}
 	r.PeerKeys = p.cfg.Registry.PeerKeys()
 	p.draftSite(&r)
-	granted, excluded := r.Chain.Certificate.Prefixes(), p.Excluded()
-	r.Routes = slices.DeleteFunc(r.Routes, func(r record.Route) bool { return excluded || !cidr.CoveredBy(r.Prefix, granted) })
+	granted := r.Chain.Certificate.Prefixes()
+	excluded := p.Excluded()
+	r.Routes = slices.DeleteFunc(r.Routes, func(route record.Route) bool { return excluded || !cidr.CoveredBy(route.Prefix, granted) })
 	slices.SortFunc(r.Routes, func(a, b record.Route) int { return a.Prefix.Compare(b.Prefix) })
 	return r
 }

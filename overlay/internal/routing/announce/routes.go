@@ -28,7 +28,7 @@ func (p *Publisher) Routes() []record.Route {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	routes := slices.Clone(p.routes)
-	for _, r := range p.learned { // the configured ones may have changed since Learn
+	for _, r := range p.learned { // The configured routes may have changed since Learn, so the checks are repeated.
 		if len(routes) < record.MaxRoutes && !covers(p.routes, r.Prefix) {
 			routes = append(routes, r)
 		}
@@ -62,7 +62,8 @@ func (p *Publisher) SetRoutes(routes []record.Route) error {
 		return err
 	}
 	p.mu.Lock()
-	p.allGrants, p.routes = false, slices.Clone(routes)
+	p.followsGrant = false
+	p.routes = slices.Clone(routes)
 	p.mu.Unlock()
 	p.RoutesChanged()
 	return nil
@@ -74,14 +75,15 @@ func (p *Publisher) RoutesChanged() {
 	p.Trigger()
 }
 
-// SetPriority gives some announced prefixes another priority for the rest of the run, and returns them.
+// SetPriority gives the announced prefixes that which selects another priority for the rest of the run, and returns them.
 func (p *Publisher) SetPriority(which func(netip.Prefix) bool, priority uint16) (changed []netip.Prefix) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, routes := range [][]record.Route{p.routes, p.learned} {
 		for i, r := range routes {
 			if which(r.Prefix) {
-				p.allGrants, routes[i].Priority = false, priority
+				p.followsGrant = false // followGrant must not replace the routes, which would reset the priority.
+				routes[i].Priority = priority
 				changed = append(changed, r.Prefix)
 			}
 		}
@@ -89,25 +91,26 @@ func (p *Publisher) SetPriority(which func(netip.Prefix) bool, priority uint16) 
 	return changed
 }
 
-// CertificateChanged publishes a record with the renewed certificate. before is what the last one granted.
+// CertificateChanged publishes a record with the renewed certificate. before is the grant of the previous certificate.
 func (p *Publisher) CertificateChanged(before []netip.Prefix) error {
 	p.followGrant(before)
 	p.CheckMembership()
 	return p.Publish()
 }
 
-// followGrant adapts the routes to the grant of a new certificate.
+// followGrant adapts the routes to the grant of a new certificate. before is the grant of the previous certificate.
 func (p *Publisher) followGrant(before []netip.Prefix) {
 	granted := p.cfg.Self.Granted()
 	if slices.Equal(before, granted) {
 		return
 	}
 	p.mu.Lock()
-	if p.allGrants {
+	if p.followsGrant {
 		p.routes = p.defaultRoutes()
 	}
 	outside := func(r record.Route) bool { return !cidr.CoveredBy(r.Prefix, granted) }
-	p.routes, p.learned = slices.DeleteFunc(p.routes, outside), slices.DeleteFunc(p.learned, outside)
+	p.routes = slices.DeleteFunc(p.routes, outside)
+	p.learned = slices.DeleteFunc(p.learned, outside)
 	p.mu.Unlock()
 	c := p.cfg.Self.Certificate()
 	p.cfg.Report.Log.Info("grant changed", "routes", granted)
@@ -115,7 +118,7 @@ func (p *Publisher) followGrant(before []netip.Prefix) {
 	p.RoutesChanged()
 }
 
-// defaultRoutes announces each exportable prefix that is not behind an attached peer, with the best priority.
+// defaultRoutes returns a route with the best priority for each exportable prefix that is not behind an attached peer.
 func (p *Publisher) defaultRoutes() (out []record.Route) {
 	for _, prefix := range p.exportable() {
 		if p.cfg.Attached == nil || !p.cfg.Attached(prefix) {

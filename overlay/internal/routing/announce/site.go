@@ -38,7 +38,8 @@ func (p *Publisher) SetAttached(list []record.Attached, nextHops []netip.Addr) (
 		}
 	}
 	omitted = max(0, len(kept)-record.MaxAttached)
-	kept, nextHops = kept[:len(kept)-omitted], nextHops[:min(len(nextHops), record.MaxNextHops)]
+	kept = kept[:len(kept)-omitted]
+	nextHops = nextHops[:min(len(nextHops), record.MaxNextHops)]
 
 	p.mu.Lock()
 	changed := !slices.Equal(p.attached, kept) || !slices.Equal(p.nextHops, nextHops)
