@@ -1,6 +1,9 @@
 // Package connsync copies conntrack entries between the gateways of one site, so that the ACL of a standby knows who
 // opened the connections that began through the active gateway (docs/policy.md). It also keeps the outbound
 // connections across a reboot.
+//
+// Each gateway polls the other gateways of its site for their flows (Run), and adds the flows to its own conntrack table.
+// One such poll is a sync, and an entry that a sync has added is a copy. HandleFlows is the answering side.
 package connsync
 
 import (
@@ -28,25 +31,27 @@ import (
 )
 
 const (
-	// interval is the pause between two copies. It grows to share times the duration of the last one, up to
+	// interval is the pause between two syncs. The pause grows to pauseFactor times the duration of the last sync, up to
 	// maxInterval, which bounds the CPU time for a large conntrack table.
 	interval    = time.Second
-	share       = 10
+	pauseFactor = 10
 	maxInterval = 10 * time.Second
-	// slowRounds is how many copies in a row must be slow or fail for that. A single one does at any restart or change of path.
+	// slowRounds is how many syncs in a row must be slow or fail before the pause grows. A single sync is slow or fails
+	// at any restart or change of path.
 	slowRounds = 3
-	// startRounds is for how many answers after its start a gateway also asks for the other's copies, which after a
-	// reboot are all that is left of its idle connections. Doing so for ever would bring closed connections back.
-	// One answer is too few, because the routes to other sites may come later.
+	// startRounds is the number of answered syncs after its start in which a gateway also asks for the other gateways'
+	// copies. After a reboot, those copies are all that is left of the gateway's idle connections. Asking for ever would
+	// bring closed connections back. One sync is too few, because the routes to other sites may come later.
 	startRounds = 30
-	// maxFlows fit into peerapi.MaxResponse with the longest addresses. Of more flows, each answer has a random sample.
+	// maxFlows is how many flows fit into peerapi.MaxResponse with the longest addresses. If there are more flows, each
+	// answer has a random sample.
 	maxFlows = 6000
 	// A copy is not deleted when its connection ends. It lasts copyTimeout while the other gateway can renew it, and
 	// maxTimeout after a failover or a start, when it may be the only entry of an idle connection.
 	copyTimeout = 5 * time.Minute
 	maxTimeout  = time.Hour
 
-	// handoverTimeout bounds how long a planned failover waits for the last copy.
+	// handoverTimeout bounds how long a planned failover waits for the last sync.
 	handoverTimeout = time.Second
 
 	// fileFlows has the outbound TCP connections while the gateway is stopped.
@@ -59,7 +64,7 @@ var errOtherSite = errors.New("flows are given only to gateways of this site")
 
 // Table is router.Conntrack.
 type Table interface {
-	Denies() bool
+	Denies() bool // the ACL has a deny rule
 	Flows(each func(hostnet.Flow)) error
 	Add([]hostnet.Flow) error
 	Revise([]netip.Prefix, func(hostnet.Connection) hostnet.Revision) (int, error)
@@ -83,15 +88,15 @@ type Config struct {
 	Table    Table // nil: the ACL does not use conntrack on this gateway
 }
 
-// Service is both sides of the copy. Safe for concurrent use.
+// Service requests flows from the other gateways of the site, and answers their requests. Safe for concurrent use.
 type Service struct {
 	cfg     Config
-	changed loop.Trigger
-	listing chan struct{} // holds one token: its holder lists the table for a peer
+	changed loop.Trigger  // makes Run sync at once
+	listing chan struct{} // a semaphore: only one HandleFlows lists the table at a time
 
-	copying sync.Mutex // guards the fields below; held during a copy
-	answers int        // copies in this run that got an answer
-	sources int        // gateways that answered the last copy
+	syncing sync.Mutex // guards the fields below; held during a sync
+	answers int        // syncs in this run that got an answer
+	sources int        // gateways that answered the last sync
 }
 
 // New returns a Service.
@@ -99,14 +104,14 @@ func New(cfg Config) *Service {
 	return &Service{cfg: cfg, changed: loop.NewTrigger(), listing: make(chan struct{}, 1)}
 }
 
-// RecordAccepted starts a copy at once if the record is that of another gateway of the site, which may be draining.
+// RecordAccepted starts a sync at once if the record is that of another gateway of the site, which may be draining.
 func (s *Service) RecordAccepted(r *record.Record) {
 	if s.cfg.Table != nil && s.sharesLAN(r) {
 		s.changed.Fire()
 	}
 }
 
-// RoutesChanged starts a copy at once, because this gateway may be about to become active.
+// RoutesChanged starts a sync at once, because this gateway may be about to become active.
 func (s *Service) RoutesChanged() { s.changed.Fire() }
 
 // wait returns after a pause or a change of the site. It returns false if ctx ends.
@@ -123,8 +128,8 @@ func (s *Service) wait(ctx context.Context, pause time.Duration) bool {
 	return ctx.Err() == nil
 }
 
-// Run copies the flows of the other gateways of this site until ctx ends. It does so also without an ACL, whose first
-// deny rule may come after a failover.
+// Run copies the flows of the other gateways of this site until ctx ends. It does so also without an ACL, because the
+// first deny rule may come after a failover. Run restores the stored connections first, and stores the connections at the end.
 func (s *Service) Run(ctx context.Context) error {
 	if s.cfg.Table == nil {
 		<-ctx.Done()
@@ -133,11 +138,14 @@ func (s *Service) Run(ctx context.Context) error {
 	if err := s.restore(); err != nil {
 		s.cfg.Report.Log.Warn("connections of the last run are not restored", "err", err)
 	}
-	for pauses := slices.Repeat([]time.Duration{interval}, slowRounds); s.wait(ctx, slices.Min(pauses)); {
+	// The shortest of the last slowRounds pauses applies, so that a single slow sync does not delay the next sync.
+	pauses := slices.Repeat([]time.Duration{interval}, slowRounds)
+	for s.wait(ctx, slices.Min(pauses)) {
 		began := time.Now()
-		often, err := s.copy(ctx)
-		s.cfg.Report.WarnIf("conntrack sync", "connections through the gateways of this site may stall after a failover", errors.Join(err, s.loosenMapped()))
-		pause := min(max(interval, share*time.Since(began)), maxInterval)
+		often, err := s.syncOnce(ctx)
+		err = errors.Join(err, s.loosenMapped())
+		s.cfg.Report.WarnIf("conntrack sync", "connections through the gateways of this site may stall after a failover", err)
+		pause := min(max(interval, pauseFactor*time.Since(began)), maxInterval)
 		if !often {
 			pause = maxInterval
 		}
@@ -149,24 +157,25 @@ func (s *Service) Run(ctx context.Context) error {
 	return nil
 }
 
-// store writes the outbound TCP connections to disk. Without an entry the ACL takes a connection for an inbound one.
+// store writes the outbound TCP connections to disk. Without a conntrack entry, the ACL takes a connection for inbound.
 func (s *Service) store() error {
 	if !s.cfg.Table.Denies() {
 		return nil
 	}
 	var flows []peerapi.TrackedFlow
 	granted := s.cfg.Self.Granted()
-	if err := s.cfg.Table.Flows(func(f hostnet.Flow) {
+	err := s.cfg.Table.Flows(func(f hostnet.Flow) {
 		if f.TCP && s.needed(f, granted) && s.between(s.cfg.Map.ToMesh(f.From.Addr()), f.To.Addr(), granted) {
 			flows = append(flows, tracked(f))
 		}
-	}); err != nil || len(flows) == 0 {
+	})
+	if err != nil || len(flows) == 0 {
 		return err
 	}
 	return state.SaveJSON(s.cfg.Self.Store, fileFlows, flows)
 }
 
-// restore adds the connections that store has written, once.
+// restore adds the connections that store has written to the conntrack table, and deletes the file.
 func (s *Service) restore() error {
 	var stored []peerapi.TrackedFlow
 	if err := state.LoadJSON(s.cfg.Self.Store, fileFlows, &stored); err != nil || len(stored) == 0 {
@@ -200,30 +209,40 @@ func (s *Service) TakeOver(ctx context.Context) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, handoverTimeout)
 	defer cancel()
-	if _, err := s.copy(ctx); err != nil {
+	if _, err := s.syncOnce(ctx); err != nil {
 		s.cfg.Report.Log.Warn(lastSyncFailed, "err", err)
 	}
 }
 
-// partners returns the gateways with which this gateway exchanges flows now.
+// partners returns the live gateways with which this gateway exchanges flows. Over a metered uplink, flows are exchanged
+// only while the ACL has a deny rule.
 func (s *Service) partners() []*record.Record {
 	return slices.DeleteFunc(s.cfg.Registry.All(), func(r *record.Record) bool {
-		return !s.sharesLAN(r) || !s.cfg.Peers.Alive(r.ID) || s.cfg.Registry.Metered(r.ID) && !s.cfg.Table.Denies()
+		if !s.sharesLAN(r) || !s.cfg.Peers.Alive(r.ID) {
+			return true
+		}
+		return s.cfg.Registry.Metered(r.ID) && !s.cfg.Table.Denies()
 	})
 }
 
-// copy asks each gateway once. often is false if there are some and none answers, as with earlier releases, or if
-// the requests cross a metered uplink.
-func (s *Service) copy(ctx context.Context) (often bool, err error) {
-	s.copying.Lock()
-	defer s.copying.Unlock()
+// syncOnce asks each partner for its flows, and adds them to the conntrack table.
+//
+// often says whether the next sync should follow soon. It is false if there are partners and none answers, as with
+// earlier releases, or if the requests cross a metered uplink.
+func (s *Service) syncOnce(ctx context.Context) (often bool, err error) {
+	s.syncing.Lock()
+	defer s.syncing.Unlock()
 	others := s.partners()
-	sources, granted, starting, timeout := 0, s.cfg.Self.Granted(), s.answers < startRounds, copyTimeout
+	granted := s.cfg.Self.Granted()
+	starting := s.answers < startRounds
+	timeout := copyTimeout
 	if starting {
 		timeout = maxTimeout
 	}
+	sources := 0
 	var flows []hostnet.Flow
-	for _, result := range s.cfg.API.AskAll(ctx, peerapi.Timeout, others, peerapi.Same(peerapi.Request{Op: peerapi.OpFlows, Copies: starting})) {
+	request := peerapi.Request{Op: peerapi.OpFlows, Copies: starting}
+	for _, result := range s.cfg.API.AskAll(ctx, peerapi.Timeout, others, peerapi.Same(request)) {
 		if result.Err == nil {
 			sources++
 		}
@@ -236,7 +255,9 @@ func (s *Service) copy(ctx context.Context) (often bool, err error) {
 	if sources > 0 {
 		s.answers++
 	}
-	if sources < s.sources { // a gateway has stopped renewing its copies
+	if sources < s.sources {
+		// A gateway has stopped answering, so nothing renews the copies of its flows. The TCP copies, which are unreplied
+		// entries, are added again with maxTimeout.
 		err = s.cfg.Table.Flows(func(f hostnet.Flow) {
 			if f.TCP && f.Unreplied && s.needed(f, granted) {
 				f.Timeout = maxTimeout
@@ -245,20 +266,30 @@ func (s *Service) copy(ctx context.Context) (often bool, err error) {
 		})
 	}
 	s.sources = sources
-	often = (sources > 0 || len(others) == 0) && !slices.ContainsFunc(others, func(r *record.Record) bool { return s.cfg.Registry.Metered(r.ID) })
+	noneAnswers := sources == 0 && len(others) > 0
+	isMetered := func(r *record.Record) bool { return s.cfg.Registry.Metered(r.ID) }
+	often = !noneAnswers && !slices.ContainsFunc(others, isMetered)
 	if len(flows) == 0 {
 		return often, err
 	}
 	return often, errors.Join(err, s.cfg.Table.Add(flows))
 }
 
+// tracked converts a conntrack entry to the form in which it is sent and stored. Only UDP flows have Replied.
 func tracked(f hostnet.Flow) peerapi.TrackedFlow {
 	return peerapi.TrackedFlow{From: f.From, To: f.To, TCP: f.TCP, Seconds: uint32(f.Timeout / time.Second), Replied: !f.TCP && !f.Unreplied}
 }
 
-// entryFor returns the local copy of a flow.
+// entryFor returns the conntrack entry for a received or stored flow. The entry has the NAT of Config.Map, and lasts
+// for timeout at most.
 func (s *Service) entryFor(f peerapi.TrackedFlow, timeout time.Duration) hostnet.Flow {
-	flow := hostnet.Flow{From: f.From, To: f.To, TCP: f.TCP, Unreplied: !f.TCP && !f.Replied, Timeout: min(time.Duration(f.Seconds)*time.Second, timeout)}
+	flow := hostnet.Flow{
+		From:      f.From,
+		To:        f.To,
+		TCP:       f.TCP,
+		Unreplied: !f.TCP && !f.Replied,
+		Timeout:   min(time.Duration(f.Seconds)*time.Second, timeout),
+	}
 	if mapped := s.cfg.Map.ToMesh(f.From.Addr()); mapped != f.From.Addr() {
 		flow.NATFrom = mapped
 	}
@@ -274,14 +305,17 @@ func (s *Service) sharesLAN(r *record.Record) bool {
 	return r.ID != s.cfg.Self.ID && !r.Left && self.IsRedundantWith(site.MemberOf(r)) && !s.cfg.Registry.Revoked(r.Chain)
 }
 
-// loosenMapped turns the check of sequence numbers off for mapped connections, if another gateway may forward them
-// for a while. When they come back they are outside of the window that conntrack knows, and would not be translated.
+// loosenMapped turns conntrack's check of TCP sequence numbers off for the connections that Config.Map translates, if
+// the site has another gateway. That gateway may forward a connection for a while. When the connection returns to this
+// gateway, its segments are outside the window that conntrack knows, and would not be translated.
 func (s *Service) loosenMapped() error {
 	if len(s.cfg.Map) == 0 || !slices.ContainsFunc(s.cfg.Registry.All(), s.sharesLAN) {
 		return nil
 	}
 	_, err := s.cfg.Table.Revise(s.cfg.Self.Granted(), func(c hostnet.Connection) hostnet.Revision {
-		mapped := c.From != c.NATFrom && s.cfg.Map.ToMesh(c.From) == c.NATFrom || c.To != c.NATTo && s.cfg.Map.ToLAN(c.To) == c.NATTo
+		sourceMapped := c.From != c.NATFrom && s.cfg.Map.ToMesh(c.From) == c.NATFrom
+		destinationMapped := c.To != c.NATTo && s.cfg.Map.ToLAN(c.To) == c.NATTo
+		mapped := sourceMapped || destinationMapped
 		if mapped && policy.Protocol(c.Protocol) == policy.TCP {
 			return hostnet.Loosen
 		}
@@ -290,31 +324,40 @@ func (s *Service) loosenMapped() error {
 	return err
 }
 
-// needed reports whether a flow is between the local prefixes and another site or an attached peer, without other NAT
-// than Config.Map, and its entry says who has opened it.
+// needed reports whether a flow is worth copying. The flow must run between the local prefixes and another site or an
+// attached peer, have no other NAT than that of Config.Map, and show which side has opened it.
 func (s *Service) needed(f hostnet.Flow, local []netip.Prefix) bool {
 	from, to := s.cfg.Map.ToMesh(f.From.Addr()), f.To.Addr()
-	if f.Timeout < time.Second || f.NATPorts != [2]uint16{} || from.Is4() != to.Is4() || from != cmp.Or(f.NATFrom, f.From.Addr()) || s.cfg.Map.ToLAN(to) != cmp.Or(f.NATTo, to) {
+	if f.Timeout < time.Second || from.Is4() != to.Is4() {
 		return false
 	}
-	return !f.Midstream && (s.between(from, to, local) || s.between(to, from, local))
+	hasOtherNAT := f.NATPorts != [2]uint16{} ||
+		from != cmp.Or(f.NATFrom, f.From.Addr()) ||
+		s.cfg.Map.ToLAN(to) != cmp.Or(f.NATTo, to)
+	if hasOtherNAT || f.Midstream {
+		return false
+	}
+	return s.between(from, to, local) || s.between(to, from, local)
 }
 
-// asForwarded returns a flow that a NAT rule of the host has translated, such as that of a container, as another gateway
-// of the site would forward it: with the new source and the original destination. Without an entry, the ACL and the SNAT
-// mode of that gateway would take its packets for a new connection.
+// asForwarded rewrites a flow that a NAT rule of the host has translated, such as a container's flow. The result is the flow
+// as another gateway of the site would forward it: with the translated source and the original destination. Without
+// such an entry, the ACL and the SNAT mode of that gateway would take the flow's packets for a new connection.
 func (s *Service) asForwarded(f hostnet.Flow) hostnet.Flow {
 	source := cmp.Or(f.NATFrom, f.From.Addr())
-	if source != s.cfg.Map.ToMesh(f.From.Addr()) && f.NATFrom.IsValid() || f.NATPorts[0] != 0 {
-		f.From = netip.AddrPortFrom(s.cfg.Map.ToLAN(source), cmp.Or(f.NATPorts[0], f.From.Port()))
+	hasOtherSourceNAT := f.NATFrom.IsValid() && source != s.cfg.Map.ToMesh(f.From.Addr())
+	sourcePort := f.NATPorts[0] // 0 without a translation of ports
+	if hasOtherSourceNAT || sourcePort != 0 {
+		f.From = netip.AddrPortFrom(s.cfg.Map.ToLAN(source), cmp.Or(sourcePort, f.From.Port()))
 	}
-	if f.NATPorts = [2]uint16{}; f.NATTo.IsValid() {
+	f.NATPorts = [2]uint16{}
+	if f.NATTo.IsValid() {
 		f.NATTo = s.cfg.Map.ToLAN(f.To.Addr())
 	}
 	return f
 }
 
-// between reports whether near is in the local prefixes and far is routed into the mesh or of an attached peer.
+// between reports whether near is in the local prefixes, and far is routed into the mesh or belongs to an attached peer.
 func (s *Service) between(near, far netip.Addr, local []netip.Prefix) bool {
 	if !cidr.CoveredBy(cidr.Host(near), local) {
 		return false
@@ -322,7 +365,8 @@ func (s *Service) between(near, far netip.Addr, local []netip.Prefix) bool {
 	return s.cfg.Routes.Routed(far) || s.cfg.Routes.Site().UsesExit(far) || s.cfg.Routes.Site().Locate(far).Kind == site.AttachedPeer
 }
 
-// HandleFlows implements peerapi.OpFlows.
+// HandleFlows answers peerapi.OpFlows with the flows that the requesting gateway needs. A request with Stopping comes
+// from HandOver, and makes this gateway sync instead.
 func (s *Service) HandleFlows(ctx context.Context, from trust.GatewayID, req peerapi.Request, resp *peerapi.Response) error {
 	r, known := s.cfg.Registry.Get(from)
 	if !known || !s.sharesLAN(r) {
@@ -333,7 +377,7 @@ func (s *Service) HandleFlows(ctx context.Context, from trust.GatewayID, req pee
 		return nil
 	}
 	if req.Stopping {
-		_, err := s.copy(ctx)
+		_, err := s.syncOnce(ctx)
 		return err
 	}
 	select {
@@ -342,20 +386,32 @@ func (s *Service) HandleFlows(ctx context.Context, from trust.GatewayID, req pee
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	granted := r.Chain.Certificate.Prefixes()
-	var copies []peerapi.TrackedFlow // they get the room that is left
-	seen := 0
+	return s.listFlows(r.Chain.Certificate.Prefixes(), req.Copies, resp)
+}
+
+// listFlows fills resp.Flows with up to maxFlows flows for a gateway with the given grants. Flows that have seen a reply
+// come first. The unreplied entries, which include this gateway's copies, get the room that is left. Without withCopies,
+// the only unreplied entries that are listed are those of inbound UDP flows.
+func (s *Service) listFlows(granted []netip.Prefix, withCopies bool, resp *peerapi.Response) error {
+	var unreplied []peerapi.TrackedFlow
+	seen := 0 // the number of needed flows that have seen a reply
 	err := s.cfg.Table.Flows(func(f hostnet.Flow) {
-		switch f = s.asForwarded(f); {
-		case !s.needed(f, granted):
+		f = s.asForwarded(f)
+		if !s.needed(f, granted) {
+			return
+		}
+		switch {
 		case f.Unreplied:
-			// The other gateway may have forwarded the replies to an inbound flow. With UDP, only this entry tells it so.
+			// The other gateway may have forwarded the replies to an inbound flow. With UDP, only this entry tells that
+			// gateway that the flow is inbound.
 			inboundUDP := !f.TCP && !cidr.CoveredBy(cidr.Host(s.cfg.Map.ToMesh(f.From.Addr())), granted)
-			if (req.Copies || inboundUDP) && len(copies) < maxFlows {
-				copies = append(copies, tracked(f))
+			wanted := withCopies || inboundUDP
+			if wanted && len(unreplied) < maxFlows {
+				unreplied = append(unreplied, tracked(f))
 			}
 		case seen < maxFlows:
-			seen, resp.Flows = seen+1, append(resp.Flows, tracked(f))
+			seen++
+			resp.Flows = append(resp.Flows, tracked(f))
 		default: // reservoir sampling, so that successive answers cover all flows
 			s.cfg.Report.Count("connsync.overflow")
 			seen++
@@ -364,6 +420,7 @@ func (s *Service) HandleFlows(ctx context.Context, from trust.GatewayID, req pee
 			}
 		}
 	})
-	resp.Flows = append(resp.Flows, copies[:min(len(copies), maxFlows-len(resp.Flows))]...)
+	room := maxFlows - len(resp.Flows)
+	resp.Flows = append(resp.Flows, unreplied[:min(len(unreplied), room)]...)
 	return err
 }

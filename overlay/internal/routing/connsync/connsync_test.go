@@ -110,7 +110,7 @@ func TestStandbyCopiesTheFlowsWhoseInitiatorIsKnown(t *testing.T) {
 	tables[0].flows = append(tables[0].flows, published, moved)
 	want = append(want, flow("10.7.0.1:40001", "10.2.0.9:5004", false, time.Minute), translated("192.168.1.1:40002", "10.7.7.1"),
 		flow("10.2.0.9:702", "10.7.0.1:8080", true, time.Hour), flow("10.7.0.1:1024", "10.2.0.9:5004", false, time.Minute))
-	if answered, err := services[1].copy(t.Context()); err != nil || !answered || !slices.Equal(tables[1].flows, want) {
+	if answered, err := services[1].syncOnce(t.Context()); err != nil || !answered || !slices.Equal(tables[1].flows, want) {
 		t.Errorf("got %v, %v, %v; want %v", tables[1].flows, answered, err, want)
 	}
 }
@@ -177,7 +177,7 @@ func TestGatewayGetsCopiesBackOnlyAfterItsStart(t *testing.T) {
 	tables[0].flows[0].Unreplied = true
 	for round := range startRounds + 1 {
 		tables[1].flows = nil
-		if _, err := services[1].copy(t.Context()); err != nil || slices.Contains(tables[1].flows, idle) != (round < startRounds) {
+		if _, err := services[1].syncOnce(t.Context()); err != nil || slices.Contains(tables[1].flows, idle) != (round < startRounds) {
 			t.Fatalf("round %d: got %v, %v", round, tables[1].flows, err)
 		}
 	}
@@ -193,7 +193,7 @@ func TestInboundUDPFlowIsCopiedWithoutAReply(t *testing.T) {
 	}
 	services[1].answers = startRounds
 	inbound.Unreplied = true
-	if _, err := services[1].copy(t.Context()); err != nil || !slices.Equal(tables[1].flows, []hostnet.Flow{inbound}) {
+	if _, err := services[1].syncOnce(t.Context()); err != nil || !slices.Equal(tables[1].flows, []hostnet.Flow{inbound}) {
 		t.Errorf("got %v, %v; want %v", tables[1].flows, err, inbound)
 	}
 }
