@@ -14,8 +14,8 @@ import (
 
 // A peer's endpoint may lie in a prefix that is routed into the mesh: the peer has one interface, in the LAN that it
 // announces, or its provider uses addresses that a site uses too. The gateway's own packets to that endpoint would
-// loop into the overlay. So it gets a bypass route: the route that it would have without the mesh, or one through
-// another uplink (package uplink).
+// loop into the overlay. So the endpoint gets a bypass route: the route that the endpoint would have without the mesh,
+// or a route through another uplink (package uplink).
 
 // bypassInterval is how soon bypass routes follow the routes of the host.
 const bypassInterval = time.Second
@@ -29,8 +29,8 @@ func (s *Service) UpdateBypass(ctx context.Context) {
 		return
 	}
 	if changed {
-		before, now := hostRoutes(facts.Bypass), hostRoutes(s.cfg.Host.Facts().Bypass)
-		rerouted := func(a netip.Addr) bool { return before[a.Unmap()] != now[a.Unmap()] }
+		before, after := hostRoutes(facts.Bypass), hostRoutes(s.cfg.Host.Facts().Bypass)
+		rerouted := func(a netip.Addr) bool { return before[a.Unmap()] != after[a.Unmap()] }
 		s.cfg.Port.ResetSources(rerouted)
 		s.probeRerouted(rerouted)
 		s.cfg.Listener.BypassChanged()
@@ -39,9 +39,11 @@ func (s *Service) UpdateBypass(ctx context.Context) {
 	s.cfg.Report.WarnIf("bypass routes", "gateways with an endpoint inside a prefix of the mesh may be unreachable; fix: ip route add THEIR-ADDRESS via ROUTER", err)
 }
 
+// probeRerouted updates and probes the candidates of each peer that has an endpoint for which rerouted is true.
 func (s *Service) probeRerouted(rerouted func(netip.Addr) bool) {
 	for _, r := range s.cfg.Registry.All() {
-		if slices.ContainsFunc(slices.Concat(s.EndpointsOf(r), s.seenAt(r.ID)), func(e netip.AddrPort) bool { return rerouted(e.Addr()) }) {
+		endpoints := slices.Concat(s.EndpointsOf(r), s.seenAt(r.ID))
+		if slices.ContainsFunc(endpoints, func(e netip.AddrPort) bool { return rerouted(e.Addr()) }) {
 			s.UpdateCandidates(r)
 			s.cfg.Prober.ProbeUnreachable(r.ID)
 		}
@@ -63,8 +65,12 @@ func (s *Service) seenAt(id trust.GatewayID) (out []netip.AddrPort) {
 func (s *Service) endpointsInsideMesh() []netip.Addr {
 	rules := s.rules()
 	found := make(map[netip.Addr]bool)
-	inside := func(a netip.Addr) bool { // the prefixes of former members have unreachable routes
-		return rules.insideMesh(a) || s.cfg.Host.Managed() && s.cfg.Registry.OnceGranted(a)
+	inside := func(a netip.Addr) bool {
+		if rules.insideMesh(a) {
+			return true
+		}
+		// On a managed host, the prefixes of former members have unreachable routes, which need a bypass too.
+		return s.cfg.Host.Managed() && s.cfg.Registry.OnceGranted(a)
 	}
 	add := func(e netip.AddrPort, trusted bool) {
 		if a := e.Addr().Unmap(); rules.plausible(e, trusted) && inside(a) {
@@ -90,8 +96,8 @@ func (s *Service) endpointsInsideMesh() []netip.Addr {
 	return slices.SortedFunc(maps.Keys(found), netip.Addr.Compare)
 }
 
-// prefixesAround returns the peers' prefixes that contain one of the addresses. They get bypass routes too, so that
-// a new gateway there gets answers before its endpoint is known here.
+// prefixesAround returns the peers' prefixes that contain one of the sorted addresses. These prefixes get bypass routes
+// too, so that a new gateway in such a prefix gets answers before its endpoint is known here.
 func (s *Service) prefixesAround(inside []netip.Addr) (out []netip.Prefix) {
 	if len(inside) == 0 {
 		return nil
@@ -99,8 +105,10 @@ func (s *Service) prefixesAround(inside []netip.Addr) (out []netip.Prefix) {
 	for _, r := range s.cfg.Registry.All() {
 		for _, route := range r.Routes {
 			p := route.Prefix.Masked()
+			// If any address lies in p, then so does the first address at or after the start of p.
 			first, _ := slices.BinarySearchFunc(inside, p.Addr(), netip.Addr.Compare)
-			if r.ID != s.cfg.Self.ID && first < len(inside) && p.Contains(inside[first]) && !slices.Contains(out, p) {
+			containsAddress := first < len(inside) && p.Contains(inside[first])
+			if r.ID != s.cfg.Self.ID && containsAddress && !slices.Contains(out, p) {
 				out = append(out, p)
 			}
 		}

@@ -15,7 +15,7 @@ import (
 
 // UpdateCandidates tells the prober at which endpoints to probe the gateway of a record, if that is a peer.
 func (s *Service) UpdateCandidates(r *record.Record) {
-	validated, source, known := s.cfg.Peers.EndpointsOf(r.ID)
+	validated, introducedFrom, known := s.cfg.Peers.EndpointsOf(r.ID)
 	if !known {
 		return
 	}
@@ -26,12 +26,12 @@ func (s *Service) UpdateCandidates(r *record.Record) {
 		}
 	}
 	add(validated, path.Validated)
-	if slices.Contains(s.Seeds(), source) {
-		add(source, path.Configured)
+	if slices.Contains(s.Seeds(), introducedFrom) {
+		add(introducedFrom, path.Configured)
 	} else {
-		add(source, path.Observed)
+		add(introducedFrom, path.Observed)
 	}
-	for _, e := range s.nat64.with(s.admitted(r)) {
+	for _, e := range s.nat64.withTranslations(s.admitted(r)) {
 		add(e, path.Record)
 	}
 	s.cfg.Prober.SetPeer(r.ID, candidates)
@@ -40,10 +40,11 @@ func (s *Service) UpdateCandidates(r *record.Record) {
 
 // Allowed reports whether the prober may send to a candidate now.
 func (s *Service) Allowed(c path.Candidate) bool {
-	return s.rules().usable(c.Via.Addr(), c.Source == path.Validated || c.Source == path.Configured)
+	trusted := c.Source == path.Validated || c.Source == path.Configured
+	return s.rules().usable(c.Via.Addr(), trusted)
 }
 
-// Forget drops the state of a peer that was removed.
+// Forget drops the private addresses that the rate limit has admitted for a peer that was removed.
 func (s *Service) Forget(id trust.GatewayID) { s.private.Admit(id, nil, time.Now()) }
 
 // admitted returns the endpoints of a record without the private ones that the rate limit defers. The limit keeps a
@@ -65,7 +66,7 @@ func (s *Service) Seeds() []netip.AddrPort {
 	return slices.Concat(s.cfg.Seeds, s.cfg.Self.Seeds, s.resolver.addrs(true))
 }
 
-// ConfiguredSeeds returns RemoteSeeds without the seeds of the ticket, which the record of the ticket's issuer has too.
+// ConfiguredSeeds returns RemoteSeeds without the seeds of the ticket. The record of the ticket's issuer has those addresses too.
 func (s *Service) ConfiguredSeeds() []netip.AddrPort {
 	return slices.DeleteFunc(slices.Concat(s.cfg.Seeds, s.resolver.addrs(true)), s.isOwn)
 }
@@ -76,11 +77,12 @@ func (s *Service) RemoteSeeds() []netip.AddrPort { return slices.DeleteFunc(s.Se
 // SeedsChanged fires when a seed has a new address or has become usable. It has one receiver.
 func (s *Service) SeedsChanged() <-chan struct{} { return s.seedsChanged }
 
+// isOwn reports whether addr is this gateway's own socket.
 func (s *Service) isOwn(addr netip.AddrPort) bool {
 	return addr.Port() == s.port && slices.Contains(s.cfg.Host.Candidates(), addr.Addr())
 }
 
-// DirectPaths returns the UDP paths to the usable ones of some trusted addresses, and to their NAT64 translations.
+// DirectPaths returns the UDP paths to some trusted addresses and to their NAT64 translations, as far as they are usable.
 func (s *Service) DirectPaths(to []netip.AddrPort) []via.Path { return directPaths(s.usable(to)) }
 
 // TLSPaths returns the paths over TLS to a relay.
@@ -90,8 +92,8 @@ func (s *Service) TLSPaths(r *record.Record) []via.Path {
 }
 
 // TLSEndpoints returns the endpoints of a relay whose addresses may be dialled over TLS, and the private addresses that
-// may not. A private address may belong to any host here, so the relay's word is not enough: it must be that of a seed,
-// or the one at which the relay last answered a probe (docs/reference/security.md).
+// may not. A private address may belong to any local host, so the relay's record is not enough. The address must also be
+// that of a seed, or the address at which the relay last answered a probe (docs/reference/security.md).
 func (s *Service) TLSEndpoints(r *record.Record) (allowed []netip.AddrPort, refused []netip.Addr) {
 	if r.TLS == 0 || !peers.Relays(r) {
 		return nil, nil
@@ -100,7 +102,7 @@ func (s *Service) TLSEndpoints(r *record.Record) (allowed []netip.AddrPort, refu
 	trusted := append(s.Seeds(), validated)
 	for _, e := range s.EndpointsOf(r) {
 		switch addr := e.Addr().Unmap(); {
-		case addr.IsLoopback():
+		case addr.IsLoopback(): // It is neither dialled nor reported.
 		case !isPrivate(addr), slices.ContainsFunc(trusted, func(t netip.AddrPort) bool { return t.Addr().Unmap() == addr }):
 			allowed = append(allowed, e)
 		default:
@@ -121,13 +123,14 @@ func JoinPaths(ctx context.Context, seeds []netip.AddrPort, hostNetwork bool, tl
 	if hostNetwork && hostIsIPv6Only() {
 		var translator nat64
 		translator.discover(ctx, systemLookup)
-		seeds = translator.with(seeds)
+		seeds = translator.withTranslations(seeds)
 	}
 	return slices.Concat(directPaths(seeds), tlsPaths(tls, seeds, seedTLSPort))
 }
 
+// usable adds the NAT64 translations to some trusted addresses, and returns those to which packets may be sent.
 func (s *Service) usable(to []netip.AddrPort) []netip.AddrPort {
-	return slices.DeleteFunc(s.nat64.with(to), func(a netip.AddrPort) bool { return !s.rules().usable(a, true) })
+	return slices.DeleteFunc(s.nat64.withTranslations(to), func(a netip.AddrPort) bool { return !s.rules().usable(a, true) })
 }
 
 const (
@@ -137,6 +140,7 @@ const (
 	maxTLSPaths = 4
 )
 
+// tlsPaths returns up to maxTLSPaths distinct paths to a TCP port at the addresses of hosts. The ports of hosts are ignored.
 func tlsPaths(tls func(netip.AddrPort) via.Path, hosts []netip.AddrPort, port uint16) (out []via.Path) {
 	for _, e := range hosts {
 		if p := tls(netip.AddrPortFrom(e.Addr(), port)); p.IsValid() && !slices.Contains(out, p) && len(out) < maxTLSPaths {

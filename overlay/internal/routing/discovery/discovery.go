@@ -35,7 +35,7 @@ type Port interface {
 	ResetSources(rerouted func(netip.Addr) bool)
 }
 
-// Listener receives the changes of a Service, which holds no lock meanwhile. overlay/wiring.go implements it.
+// Listener receives the changes of a Service. The Service holds no lock during the calls. overlay/wiring.go implements it.
 type Listener interface {
 	// EndpointsChanged reports that a DNS name of this gateway or its port mapping has another address.
 	EndpointsChanged()
@@ -70,14 +70,14 @@ type Config struct {
 // Service is the endpoint discovery of a gateway. Its Run methods are independent loops.
 type Service struct {
 	cfg          Config
-	port         uint16
+	port         uint16    // this gateway's UDP port
 	started      time.Time // by the wall clock
 	resolver     *resolver
 	nat64        nat64
-	mapper       *portmap.Mapper // nil without port mapping
-	private      path.PrivateLimit
+	mapper       *portmap.Mapper   // nil without port mapping
+	private      path.PrivateLimit // rate limit of the new private addresses of each peer
 	seedsChanged loop.Trigger
-	uplinks      string // used by CheckRoaming only
+	uplinks      string // the source addresses and default routes at the last CheckRoaming; used only there
 }
 
 // New returns a Service.
@@ -88,36 +88,43 @@ func New(cfg Config) *Service {
 	return s
 }
 
-// refreshInterval is the mean interval at which the candidates of unreachable peers are recomputed: the rate limit
-// defers some, and the host's networks change.
+// refreshInterval is the mean interval at which the candidates of unreachable peers are recomputed. That is needed
+// because the rate limit defers some candidates, and because the host's networks change.
 const refreshInterval = time.Minute
 
 // Run keeps the bypass routes and the candidates of unreachable peers up to date.
 func (s *Service) Run(ctx context.Context) error {
 	for {
-		next := time.After(refreshInterval/2 + rand.N(refreshInterval))
-		for waits := true; waits; {
-			var again <-chan time.Time
-			var resumed <-chan struct{}
-			if s.cfg.Host.Managed() {
-				s.UpdateBypass(ctx)
-				pause := loop.Coarse(s.cfg.Registry.Scale(bypassInterval))
-				pause, resumed = s.cfg.Activity.Extend(pause)
-				again = time.After(pause)
-			}
-			select {
-			case <-ctx.Done():
-				return nil
-			case <-next:
-				waits = false
-			case <-again:
-			case <-resumed:
-			}
+		refresh := time.After(refreshInterval/2 + rand.N(refreshInterval))
+		if !s.updateBypassUntil(ctx, refresh) {
+			return nil
 		}
 		for _, r := range s.cfg.Registry.All() {
 			if s.cfg.Peers.Knows(r.ID) && !s.cfg.Peers.Alive(r.ID) {
 				s.UpdateCandidates(r)
 			}
+		}
+	}
+}
+
+// updateBypassUntil updates the bypass routes of a managed host periodically, until stop fires. It returns false if ctx ends.
+func (s *Service) updateBypassUntil(ctx context.Context, stop <-chan time.Time) bool {
+	for {
+		var again <-chan time.Time
+		var resumed <-chan struct{} // fires when an idle gateway becomes active
+		if s.cfg.Host.Managed() {
+			s.UpdateBypass(ctx)
+			pause := loop.Coarse(s.cfg.Registry.Scale(bypassInterval))
+			pause, resumed = s.cfg.Activity.Extend(pause)
+			again = time.After(pause)
+		}
+		select {
+		case <-ctx.Done():
+			return false
+		case <-stop:
+			return true
+		case <-again:
+		case <-resumed:
 		}
 	}
 }

@@ -35,11 +35,11 @@ type hostName struct {
 	host  string
 	port  uint16
 	seed  bool             // false: an endpoint of this gateway or of a peer
-	addrs []netip.AddrPort // of the last successful lookup
+	addrs []netip.AddrPort // the result of the last successful lookup
 	busy  bool             // a lookup is running
-	began time.Time        // of the last lookup
+	began time.Time        // when the last lookup began
 
-	failure error // of the last lookup of a peer's name
+	failure error // the error of the last lookup; set only for the name of a peer
 }
 
 // resolver caches the addresses of host names.
@@ -47,8 +47,8 @@ type resolver struct {
 	lookup func(ctx context.Context, host string) ([]netip.Addr, error)
 	names  []*hostName // from the configuration
 
-	mu      sync.Mutex                      // guards ofPeers, and addrs, busy and began of each name
-	ofPeers map[trust.GatewayID][]*hostName // of the peers that are unreachable
+	mu      sync.Mutex                      // guards ofPeers, and addrs, busy, began and failure of each name
+	ofPeers map[trust.GatewayID][]*hostName // the names of the peers that are unreachable
 }
 
 func newResolver(cfg Config) *resolver {
@@ -67,7 +67,7 @@ func systemLookup(ctx context.Context, host string) ([]netip.Addr, error) {
 	return net.DefaultResolver.LookupNetIP(ctx, "ip", host)
 }
 
-// addrs returns the addresses of the seeds' names, or of this gateway's.
+// addrs returns the addresses of the seeds' names if seeds is true, and otherwise those of this gateway's own names.
 func (r *resolver) addrs(seeds bool) []netip.AddrPort {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -95,8 +95,8 @@ func (r *resolver) begin(n *hostName, pause time.Duration) bool {
 // isDue reports whether a pause has passed, rounded to the nearest lookupTick.
 func isDue(last time.Time, pause time.Duration) bool { return time.Since(last) >= pause-lookupTick/2 }
 
-// resolve looks a name up and reports whether its addresses have changed. A failure keeps the old addresses, because
-// the DNS server may be behind the link that is down.
+// resolve runs the lookup for which begin has returned true, and reports whether the name's addresses have changed.
+// A failure keeps the old addresses, because the DNS server may be behind the link that is down.
 func (r *resolver) resolve(ctx context.Context, n *hostName) (changed bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
@@ -106,8 +106,9 @@ func (r *resolver) resolve(ctx context.Context, n *hostName) (changed bool, err 
 	for _, a := range found {
 		a = a.Unmap().WithZone("")
 		e := netip.AddrPortFrom(a, n.port)
+		isLocalSeed := n.seed && a.IsLoopback()
 		switch {
-		case !a.IsGlobalUnicast() && (!n.seed || !a.IsLoopback()):
+		case !a.IsGlobalUnicast() && !isLocalSeed:
 			unusable = a
 		case len(addrs) < maxNameAddrs && !slices.Contains(addrs, e):
 			addrs = append(addrs, e)
@@ -167,6 +168,7 @@ func (s *Service) lookupPause() time.Duration {
 	return slowLookupPause
 }
 
+// refreshName resolves a configured name, updates its warning, and passes changed addresses on.
 func (s *Service) refreshName(ctx context.Context, n *hostName) {
 	changed, err := s.resolver.resolve(ctx, n)
 	if ctx.Err() != nil {

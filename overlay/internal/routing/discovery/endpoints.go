@@ -17,7 +17,10 @@ func (s *Service) Endpoints() []netip.AddrPort {
 	// Addresses in this gateway's own prefixes and mapped LANs are unreachable from outside, unless the uplink is in
 	// that prefix, as on a gateway with one interface.
 	outer := slices.DeleteFunc(slices.Clone(local), func(a netip.Addr) bool {
-		return !slices.Contains(sources, a) && slices.ContainsFunc(s.cfg.Self.Granted(), func(p netip.Prefix) bool { return p.Contains(s.cfg.Map.ToMesh(a)) })
+		if slices.Contains(sources, a) {
+			return false
+		}
+		return slices.ContainsFunc(s.cfg.Self.Granted(), func(p netip.Prefix) bool { return p.Contains(s.cfg.Map.ToMesh(a)) })
 	})
 	if len(outer) > 0 {
 		local = outer
@@ -78,24 +81,26 @@ func (s *Service) uplinkSources(local []netip.Addr) []netip.Addr {
 		return slices.DeleteFunc(slices.Clone(local), func(a netip.Addr) bool { return isPrivate(a) || a.IsLoopback() })
 	}
 	sources := slices.DeleteFunc(sourcesTo(hostnet.Outside[:]...), netip.Addr.IsLinkLocalUnicast)
-	if len(sources) == len(hostnet.Outside) {
+	if len(sources) == len(hostnet.Outside) { // Both address families have a default route.
 		return sources
 	}
 	// One address family may have a default route while the other has none.
-	known := func(a netip.Addr) bool {
-		return slices.ContainsFunc(sources, func(u netip.Addr) bool { return u.Is4() == a.Is4() })
+	familyHasSource := func(a netip.Addr) bool {
+		return slices.ContainsFunc(sources, func(source netip.Addr) bool { return source.Is4() == a.Is4() })
 	}
-	var others []netip.Addr
+	var peerAddrs []netip.Addr
 	rules := s.rules()
 	for _, e := range slices.Concat(s.cfg.Peers.ValidatedEndpoints(), s.Seeds()) {
-		if a := e.Addr().Unmap(); rules.usable(e, true) && !known(a) { // not through the overlay
-			others = append(others, a)
+		// rules.usable leaves out the addresses that are routed through the overlay.
+		if a := e.Addr().Unmap(); rules.usable(e, true) && !familyHasSource(a) {
+			peerAddrs = append(peerAddrs, a)
 		}
 	}
-	routers := slices.DeleteFunc(s.cfg.Host.Facts().Routers(), known)
-	slices.SortFunc(others, netip.Addr.Compare)
-	others = slices.Compact(others)
-	more := sourcesTo(slices.Concat(others[:min(len(others), maxRouteLookups)], routers[:min(len(routers), maxRouteLookups)])...)
+	routers := slices.DeleteFunc(s.cfg.Host.Facts().Routers(), familyHasSource)
+	slices.SortFunc(peerAddrs, netip.Addr.Compare)
+	peerAddrs = slices.Compact(peerAddrs)
+	destinations := slices.Concat(peerAddrs[:min(len(peerAddrs), maxRouteLookups)], routers[:min(len(routers), maxRouteLookups)])
+	more := sourcesTo(destinations...)
 	return append(sources, slices.DeleteFunc(more, netip.Addr.IsLinkLocalUnicast)...)
 }
 

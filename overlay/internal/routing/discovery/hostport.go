@@ -10,7 +10,8 @@ import (
 
 var errHostPort = errors.New("is neither an address nor a host name, with a port")
 
-// ParseHostPort is overlay.ParseHostPort. Its error reads as the predicate of a sentence about text.
+// ParseHostPort implements overlay.ParseHostPort: it splits HOST:PORT and validates both parts.
+// The message of an error is written to follow the input, as in "has no port".
 func ParseHostPort(text string) (host string, port uint16, err error) {
 	host, number, err := net.SplitHostPort(text)
 	if err != nil {
@@ -38,7 +39,9 @@ func checkHost(host string) error {
 			if r > '~' {
 				return errors.New("has letters that are not ASCII; its form that begins with xn-- works")
 			}
-			if (r < '0' || r > '9') && (r < 'a' || r > 'z') && (r < 'A' || r > 'Z') && r != '-' && r != '_' {
+			isDigit := '0' <= r && r <= '9'
+			isLetter := ('a' <= r && r <= 'z') || ('A' <= r && r <= 'Z')
+			if !isDigit && !isLetter && r != '-' && r != '_' {
 				return errHostPort
 			}
 		}
@@ -46,7 +49,9 @@ func checkHost(host string) error {
 			return errHostPort
 		}
 	}
-	if _, err := strconv.ParseUint(labels[len(labels)-1], 10, 64); err == nil || len(host) > 253 {
+	_, err := strconv.ParseUint(labels[len(labels)-1], 10, 64)
+	endsInNumber := err == nil
+	if endsInNumber || len(host) > 253 {
 		return errHostPort
 	}
 	return nil

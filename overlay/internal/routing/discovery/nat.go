@@ -17,28 +17,30 @@ const (
 	NATSymmetric NATKind = "symmetric"
 )
 
-// NAT classifies the NAT in front of this gateway by its reflexive IPv4 addresses. It is empty without any.
+// NAT classifies the NAT in front of this gateway by its reflexive IPv4 addresses. The result is empty without such an address.
 func (s *Service) NAT() NATKind { return natKind(s.cfg.Peers.Reflexive(), s.isOwn) }
 
+// natKind classifies a NAT by the addresses at which the peers see this gateway. own recognises an untranslated address.
 func natKind(reflexive map[trust.GatewayID]netip.AddrPort, own func(netip.AddrPort) bool) NATKind {
 	var kind NATKind
-	votes, all := make(map[netip.AddrPort]int), 0
+	votes := make(map[netip.AddrPort]int)
+	translated := 0 // the number of peers that see a translated address
 	for _, at := range reflexive {
 		switch {
-		case !at.Addr().Is4():
+		case !at.Addr().Is4(): // Only IPv4 is classified.
 		case own(at):
 			kind = NATNone
 		default:
 			votes[at]++
-			all++
+			translated++
 		}
 	}
 	switch {
-	case all == 0:
+	case translated == 0:
 		return kind
-	case all == 1:
+	case translated == 1: // It takes two peers to tell the kind.
 		return NATUnknown
-	case len(votes) == all:
+	case len(votes) == translated: // Each peer sees another address or port.
 		return NATSymmetric
 	}
 	return NATCone

@@ -19,7 +19,7 @@ type nat64 struct {
 // ipv4only has only A records, so any AAAA record of it is synthesised by DNS64 (RFC 7050, section 3).
 const ipv4only = "ipv4only.arpa"
 
-// ipv4onlyAddrs are its addresses (RFC 7050, section 8.2).
+// ipv4onlyAddrs are the well-known addresses of ipv4only.arpa (RFC 7050, section 8.2).
 var ipv4onlyAddrs = [...]netip.Addr{netip.AddrFrom4([4]byte{192, 0, 0, 170}), netip.AddrFrom4([4]byte{192, 0, 0, 171})}
 
 // maxPref64 bounds the prefixes that are used, because each adds a candidate for every IPv4 endpoint.
@@ -31,8 +31,9 @@ type pref64 struct {
 	bits int
 }
 
-// pref64Of returns the prefix with which DNS64 has synthesised an address of ipv4only.arpa. If a well-known address
-// occurs twice, the first is a part of the prefix, so the lengths of RFC 6052, section 2.2, are tried longest first.
+// pref64Of returns the prefix with which DNS64 has synthesised an address of ipv4only.arpa, or false if a embeds no
+// well-known address. If a well-known address occurs twice in a, the first occurrence is a part of the prefix, so the
+// lengths of RFC 6052, section 2.2, are tried longest first.
 func pref64Of(a netip.Addr) (pref64, bool) {
 	if !a.Unmap().Is6() {
 		return pref64{}, false
@@ -69,7 +70,9 @@ func (n *nat64) prefixes() []pref64 {
 // discover looks up the prefixes, in the order of the records (RFC 7050, section 3).
 func (n *nat64) discover(ctx context.Context, lookup func(context.Context, string) ([]netip.Addr, error)) {
 	records, err := lookup(ctx, ipv4only)
-	if dns, ok := errors.AsType[*net.DNSError](err); err != nil && (!ok || !dns.IsNotFound) {
+	dnsErr, isDNSErr := errors.AsType[*net.DNSError](err)
+	notFound := isDNSErr && dnsErr.IsNotFound
+	if err != nil && !notFound {
 		return // keep the old prefixes
 	}
 	var found []pref64
@@ -81,8 +84,8 @@ func (n *nat64) discover(ctx context.Context, lookup func(context.Context, strin
 	n.found.Store(&found)
 }
 
-// with returns addrs followed by the translations of the public IPv4 addresses among them.
-func (n *nat64) with(addrs []netip.AddrPort) []netip.AddrPort {
+// withTranslations returns addrs followed by the translations of the public IPv4 addresses among them.
+func (n *nat64) withTranslations(addrs []netip.AddrPort) []netip.AddrPort {
 	out, prefixes := slices.Clone(addrs), n.prefixes()
 	for _, e := range addrs {
 		a := e.Addr().Unmap()
@@ -104,8 +107,9 @@ func (s *Service) refreshNAT64(ctx context.Context) {
 	defer cancel()
 	before := s.nat64.prefixes()
 	s.nat64.discover(ctx, s.resolver.lookup)
-	now := s.nat64.prefixes()
-	if len(now) == len(before) && !slices.ContainsFunc(now, func(p pref64) bool { return !slices.Contains(before, p) }) {
+	after := s.nat64.prefixes()
+	isNew := func(p pref64) bool { return !slices.Contains(before, p) }
+	if len(after) == len(before) && !slices.ContainsFunc(after, isNew) {
 		return // round-robin DNS is no change
 	}
 	for _, r := range s.cfg.Registry.All() {
@@ -114,6 +118,7 @@ func (s *Service) refreshNAT64(ctx context.Context) {
 	s.seedsChanged.Fire()
 }
 
+// isIPv6Only reports whether this gateway needs NAT64 to reach IPv4 peers. With Config.Virtual, the local addresses decide.
 func (s *Service) isIPv6Only() bool {
 	if !s.cfg.Virtual {
 		return hostIsIPv6Only()

@@ -35,7 +35,7 @@ func TestNAT64TranslatesPublicIPv4Addresses(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			var n nat64
 			n.discover(t.Context(), answering(nil, c.found...))
-			if got, want := n.with(named), slices.Concat(named, c.want); !slices.Equal(got, want) {
+			if got, want := n.withTranslations(named), slices.Concat(named, c.want); !slices.Equal(got, want) {
 				t.Errorf("addresses %v, want %v", got, want)
 			}
 		})
@@ -57,7 +57,7 @@ func TestTranslatorsOfEveryPrefixLength(t *testing.T) {
 		var n nat64
 		n.discover(t.Context(), answering(nil, c.found...))
 		for _, a := range c.want {
-			if got := n.with(named); !slices.Contains(got, netip.AddrPortFrom(netip.MustParseAddr(a), 17946)) {
+			if got := n.withTranslations(named); !slices.Contains(got, netip.AddrPortFrom(netip.MustParseAddr(a), 17946)) {
 				t.Errorf("%s: addresses %v, want %s among them", name, got, a)
 			}
 		}

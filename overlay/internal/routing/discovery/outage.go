@@ -12,7 +12,7 @@ import (
 const recentOutage = time.Hour
 
 // InRecentOutage reports whether this gateway should try its seeds often, because a peer has recently stopped answering.
-// In a large mesh some peer is always down, so there that holds only while no peer answers.
+// In a large mesh some peer is always down, so there the result is true only while no peer answers.
 func (s *Service) InRecentOutage() bool {
 	if s.cfg.Registry.Large() && !s.isolated() {
 		return false

@@ -37,8 +37,9 @@ func (s *Service) NamedEndpoints() (all []netip.AddrPort) {
 	return slices.DeleteFunc(all, func(e netip.AddrPort) bool { return isPrivate(e.Addr()) })
 }
 
-// unreachableWithNames returns the records with host names of the peers that do not answer. While no peer answers, it
-// adds those of the gateways that are no peers: a leaf has few peers, and after a long pause all records have expired.
+// unreachableWithNames returns the records that have host names and whose peer does not answer. While no peer answers,
+// it also returns such records of gateways that are not peers: a leaf has few peers, and after a long pause all records
+// have expired.
 func (s *Service) unreachableWithNames() []*record.Record {
 	isolated := sync.OnceValue(s.isolated)
 	wanted := func(r *record.Record) bool {
@@ -70,6 +71,7 @@ func (s *Service) resolvePeers(ctx context.Context, lookups *sync.WaitGroup) {
 	}
 }
 
+// refreshPeerName resolves a name of an unreachable gateway, and updates the gateway's candidates if the addresses have changed.
 func (s *Service) refreshPeerName(ctx context.Context, id trust.GatewayID, n *hostName) {
 	changed, err := s.resolver.resolve(ctx, n)
 	s.resolver.setFailure(n, err)
@@ -83,7 +85,7 @@ func (s *Service) refreshPeerName(ctx context.Context, id trust.GatewayID, n *ho
 	if r, ok := s.cfg.Registry.Get(id); ok {
 		s.UpdateCandidates(r)
 	}
-	if s.isolated() { // The gateway may not know this gateway any more, and would then answer only an introduction.
+	if s.isolated() { // The other gateway may have forgotten this gateway, and would then answer only an introduction.
 		s.seedsChanged.Fire()
 	}
 }

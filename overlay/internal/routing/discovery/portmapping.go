@@ -65,11 +65,13 @@ func (s *Service) mapped() []netip.AddrPort {
 	return nil
 }
 
-// defaultRoute4 returns the IPv4 default route of the underlay.
+// defaultRoute4 returns the next hop of the underlay's IPv4 default route, and this host's source address towards that
+// next hop. Without a next hop, the source address is that of packets to the internet.
 func (s *Service) defaultRoute4() (r portmap.Route) {
 	to := hostnet.Outside[0]
 	if routes := s.cfg.Host.Facts().BypassTo(cidr.Host(to)); len(routes) > 0 && routes[0].Via.Is4() {
-		r.Gateway, to = routes[0].Via, routes[0].Via
+		r.Gateway = routes[0].Via
+		to = r.Gateway
 	}
 	if from := sourcesTo(to); len(from) > 0 {
 		r.Local = from[0]

@@ -11,8 +11,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
-// Peers send to this gateway's old endpoint until it tells them the new one. The prober detects a new NAT address
-// from their answers; this file has the changes that the host knows sooner.
+// Peers send to this gateway's old endpoint until the gateway tells them the new endpoint. The prober detects a new NAT
+// address from the peers' answers. This file detects the changes that the host knows sooner: a new uplink, and a suspend.
 
 // CheckRoaming revalidates all paths if the source addresses or default routes have changed since the last call.
 // Call it after router.Host.Apply. Calls must not overlap.
@@ -31,7 +31,7 @@ func (s *Service) CheckRoaming() {
 	s.uplinks = uplinks
 }
 
-// Untranslated reports whether a reflexive address is one of this host, whose changes CheckRoaming sees.
+// Untranslated reports whether a reflexive address is this host's own, so that CheckRoaming sees when the address changes.
 func (s *Service) Untranslated(reflexive netip.AddrPort) bool {
 	return s.cfg.Host.Managed() && !s.cfg.Virtual && s.isOwn(reflexive)
 }
@@ -46,15 +46,16 @@ const (
 	// suspendInterval is how often the wall clock is read; a jump of minSuspend or more is a suspend.
 	suspendInterval = time.Second
 	minSuspend      = 3 * time.Second
-	// sessionSuspend is the suspend after which WireGuard sessions are restarted. Their timers use CLOCK_MONOTONIC,
-	// which stops meanwhile (clock_gettime(2)), so the peer expires them first. A session that only receives is
-	// rekeyed 15 s before it expires (WireGuard paper, section 6.2).
+	// sessionSuspend is the length of a suspend after which WireGuard sessions are restarted. Their timers use
+	// CLOCK_MONOTONIC, which stops during a suspend (clock_gettime(2)), so the peer expires the sessions first.
+	// A session that only receives is rekeyed 15 s before it expires (WireGuard paper, section 6.2).
 	sessionSuspend = 15 * time.Second
 )
 
 // RunSuspendWatch revalidates all paths when the machine resumes, and restarts the sessions after a long suspend.
 func (s *Service) RunSuspendWatch(ctx context.Context) error {
-	watchSuspend(ctx, s.cfg.Activity, func() time.Time { return s.cfg.Self.Now().Round(0) }, func(d time.Duration) {
+	wall := func() time.Time { return s.cfg.Self.Now().Round(0) } // Round(0) strips the monotonic clock reading.
+	watchSuspend(ctx, s.cfg.Activity, wall, func(d time.Duration) {
 		s.cfg.Report.Log.Info("this machine was suspended, or its clock was set", "dur", d.Round(time.Second))
 		s.cfg.Prober.Moved()
 		if d < sessionSuspend {
@@ -84,7 +85,8 @@ func watchSuspend(ctx context.Context, activity *loop.Activity, wall func() time
 		case <-time.After(pause):
 		case <-active:
 		}
-		slept := min(pause, time.Since(began)) // the monotonic clock goes on while the process is frozen
+		// The monotonic clock goes on while the process is frozen, so only the intended pause counts as sleep.
+		slept := min(pause, time.Since(began))
 		if d := wall().Sub(before) - slept; d >= minSuspend {
 			resumed(d)
 		}

@@ -9,8 +9,8 @@ import (
 
 // rules decide which underlay addresses may be a peer's endpoint (docs/reference/security.md).
 type rules struct {
-	overlay netip.Prefix // of all overlay addresses
-	site    string       // of this gateway
+	overlay netip.Prefix // contains all overlay addresses
+	site    string       // this gateway's site
 	host    router.Host
 	granted func(addr netip.Addr, yield func(site string) bool) // peers.Registry.Granted
 }
@@ -50,14 +50,22 @@ func (r rules) plausible(e netip.AddrPort, trusted bool) bool {
 	return true
 }
 
-// insideMesh exempts the directly connected prefixes of this site, whose gateways may use the LAN that they share.
+// insideMesh reports whether addr lies in a granted prefix. The directly connected prefixes of this site are exempt,
+// because the site's gateways may reach each other over the LAN that they share.
 func (r rules) insideMesh(addr netip.Addr) bool {
-	ours, others := false, false
+	var inOwnSite, inOtherSite bool
 	r.granted(addr, func(site string) bool {
-		ours, others = ours || site == r.site, others || site != r.site
-		return !others
+		if site == r.site {
+			inOwnSite = true
+		} else {
+			inOtherSite = true
+		}
+		return !inOtherSite // One grant of another site decides the result.
 	})
-	return others || ours && !r.host.OnLink(addr)
+	if inOtherSite {
+		return true
+	}
+	return inOwnSite && !r.host.OnLink(addr)
 }
 
 // otherPrivate are the prefixes with local meaning that netip.Addr.IsPrivate omits: CGNAT (RFC 6598), and NAT64,
