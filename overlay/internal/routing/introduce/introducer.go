@@ -41,8 +41,8 @@ const (
 	seedPause = 10 * time.Second
 	// maxConcurrent bounds the handshakes of one round that run at the same time.
 	maxConcurrent = 32
-	// maxStored is how many unreachable peers get an introduction in one round. Probes tell the others that this
-	// gateway has started, and gossip tells those that do not know it. Introductions to all 199 peers cost a mesh 18 MB
+	// maxStored is how many unreachable peers get an introduction in one round. The remaining peers learn from probes that this
+	// gateway has started, or from gossip if they do not know the gateway. Introductions to all 199 peers cost a mesh 18 MB
 	// (docs/decisions/0004-path-probes.md).
 	maxStored = 4
 )
@@ -70,7 +70,7 @@ type Port interface {
 
 // Listener receives the results of introductions. overlay/wiring.go implements it.
 type Listener interface {
-	// IntroductionAnswered reports that a seed or an unreachable peer answered. The round waits for it to return.
+	// IntroductionAnswered reports that a seed or an unreachable peer answered. The round waits until the call returns.
 	IntroductionAnswered(context.Context, trust.GatewayID)
 	// PeerStarted reports a gateway with a new boot ID, which the other peers may not know yet.
 	PeerStarted()
@@ -103,9 +103,9 @@ type Config struct {
 // Introducer dials introductions and verifies those of other gateways. Its Run methods are independent loops.
 type Introducer struct {
 	cfg       Config
-	oneWay    map[trust.GatewayID]*backoff // used by RunOneWay only
-	callers   chan via.Path                // for RunRenewal
-	listening atomic.Bool                  // on cfg.TLSPort
+	oneWay    map[trust.GatewayID]*backoff // the peers that answer probes but send none; used by RunOneWay only
+	callers   chan via.Path                // sources of introductions that arrived while the certificate was expired; for RunRenewal
+	listening atomic.Bool                  // RunTLSListener accepts peers on cfg.TLSPort
 }
 
 // New returns an Introducer.
@@ -117,35 +117,38 @@ func New(cfg Config) *Introducer {
 // answer. A new address of a seed resets the backoff.
 func (i *Introducer) Run(ctx context.Context) error {
 	var rounds errgroup.Group
-	rounds.SetLimit(2)                   // new seeds do not wait for silent ones
+	rounds.SetLimit(2)                   // A round for new seeds need not wait for a round that dials silent addresses.
 	defer func() { _ = rounds.Wait() }() // no round returns an error
 	var seeds sync.WaitGroup
 	defer seeds.Wait()
 	seeds.Go(func() { i.retrySeeds(ctx) })
 	var metered meteredRounds
+	const resetWait = minPause / 2 // The loop doubles this value to minPause.
 	for wait := minPause; ; wait = min(2*wait, maxPause) {
-		for i.cfg.Attached != nil && i.cfg.Attached() {
-			if wait = minPause; !loop.Sleep(ctx, loop.Coarse(2*minPause)) {
+		for i.cfg.Attached != nil && i.cfg.Attached() { // An attached leaf needs no introductions.
+			wait = minPause
+			if !loop.Sleep(ctx, loop.Coarse(2*minPause)) {
 				return nil
 			}
 		}
-		over, paths := make(chan struct{}), metered.thin(i, wait, i.unreachable())
+		roundDone := make(chan struct{})
+		paths := metered.filter(i, wait, i.unreachable())
 		rounds.Go(func() error { // ends with ctx
-			defer close(over)
-			each(ctx, paths, i.introduce)
+			defer close(roundDone)
+			dialAll(ctx, paths, i.introduce)
 			return nil
 		})
 		select {
-		case <-over:
+		case <-roundDone:
 		case <-i.cfg.Discovery.SeedsChanged():
-			wait = minPause / 2
+			wait = resetWait
 			continue
 		}
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-i.cfg.Discovery.SeedsChanged():
-			wait = minPause / 2
+			wait = resetWait
 		case <-time.After(wait/2 + rand.N(wait)):
 		}
 	}
@@ -157,7 +160,7 @@ func (i *Introducer) retrySeeds(ctx context.Context) {
 	for loop.Sleep(ctx, loop.Aligned(seedPause)) {
 		silent := slices.DeleteFunc(i.cfg.Discovery.ConfiguredSeeds(), i.cfg.Peers.IsLiveEndpoint)
 		if len(silent) > 0 && i.cfg.Discovery.InRecentOutage() {
-			each(ctx, i.cfg.Discovery.DirectPaths(silent), i.introduce)
+			dialAll(ctx, i.cfg.Discovery.DirectPaths(silent), i.introduce)
 		}
 	}
 }
@@ -168,11 +171,11 @@ func (i *Introducer) Reach(ctx context.Context, r *record.Record) {
 	if validated, _, _ := i.cfg.Peers.EndpointsOf(r.ID); validated.IsValid() && !slices.Contains(to, validated) {
 		to = append(to, validated)
 	}
-	each(ctx, i.cfg.Discovery.DirectPaths(to), i.introduce)
+	dialAll(ctx, i.cfg.Discovery.DirectPaths(to), i.introduce)
 }
 
-// each calls dial for all paths concurrently and waits for the last.
-func each(ctx context.Context, paths []via.Path, dial func(context.Context, via.Path)) {
+// dialAll calls dial for all paths concurrently, and waits until all calls have returned.
+func dialAll(ctx context.Context, paths []via.Path, dial func(context.Context, via.Path)) {
 	var g errgroup.Group
 	g.SetLimit(maxConcurrent)
 	for _, to := range paths {
@@ -186,11 +189,16 @@ func each(ctx context.Context, paths []via.Path, dial func(context.Context, via.
 	_ = g.Wait() // no function returns an error
 }
 
-// introduce sends a renewal request first if this gateway's certificate has expired, or afterwards if the other
-// gateway refuses: the reply then says why.
+// introduce introduces this gateway along a path, and tells the listener of an answer.
+//
+// If this gateway's certificate has expired, introduce first sends a renewal request. It also sends a renewal request
+// after the other gateway has refused the introduction, because the reply to that request says why.
 func (i *Introducer) introduce(ctx context.Context, to via.Path) {
-	if i.cfg.Self.Expired() && !i.requestRenewal(ctx, to) && i.cfg.Self.Expired() {
-		return
+	if i.cfg.Self.Expired() {
+		renewed := i.requestRenewal(ctx, to)
+		if !renewed && i.cfg.Self.Expired() { // A concurrent request may have renewed the certificate.
+			return
+		}
 	}
 	id, err := i.dial(ctx, to)
 	if errors.Is(err, stream.ErrRefused) && i.requestRenewal(ctx, to) {
@@ -214,23 +222,27 @@ func (i *Introducer) dial(ctx context.Context, to via.Path) (trust.GatewayID, er
 	return id, err
 }
 
-// unreachable returns the paths to the seeds and to some stored endpoints at which no peer answers probes.
+// unreachable returns the paths for one round: to the seeds, to a sample of the endpoints of unreachable peers, and to a
+// sample of the endpoints of gateways whose records have expired. It leaves out the addresses at which a peer answers probes.
 func (i *Introducer) unreachable() []via.Path {
 	live, down := i.cfg.Peers.EndpointsByLiveness()
-	stored, expired := maxStored, 1
-	if i.cfg.Self.Expired() { // any gateway can forward the renewal request
-		live, down, stored = nil, slices.AppendSeq(down, maps.Keys(live)), maxConcurrent/2
+	downLimit, expiredLimit := maxStored, 1
+	if i.cfg.Self.Expired() { // Any gateway can forward the renewal request, so all endpoints count as down.
+		down = slices.AppendSeq(down, maps.Keys(live))
+		live = nil
+		downLimit = maxConcurrent / 2
 	}
-	if len(live) == 0 { // the whole mesh may have been off
-		expired = maxConcurrent / 2
+	if len(live) == 0 { // The whole mesh may have been off, so that all records have expired.
+		expiredLimit = maxConcurrent / 2
 	}
 	for _, addr := range i.cfg.Discovery.NamedEndpoints() {
 		if !live[addr] && !slices.Contains(down, addr) {
 			down = append(down, addr)
 		}
 	}
-	out := peers.Sample(down, stored)
-	for _, addr := range append(peers.Sample(i.cfg.Peers.ExpiredEndpoints(), expired), i.cfg.Discovery.RemoteSeeds()...) {
+	out := peers.Sample(down, downLimit)
+	expired := peers.Sample(i.cfg.Peers.ExpiredEndpoints(), expiredLimit)
+	for _, addr := range append(expired, i.cfg.Discovery.RemoteSeeds()...) {
 		if !live[addr] && !slices.Contains(out, addr) {
 			out = append(out, addr)
 		}

@@ -156,7 +156,7 @@ func TestIntroductionsToAMeteredPeerThatAnswersEndAfterThreeRounds(t *testing.T)
 	var metered meteredRounds
 	rounds := 0
 	for wait := minPause; wait < maxPause; wait *= 2 {
-		rounds += len(metered.thin(i, wait, []via.Path{via.Direct(peerAddr)}))
+		rounds += len(metered.filter(i, wait, []via.Path{via.Direct(peerAddr)}))
 	}
 	if rounds != 3 {
 		t.Errorf("%d rounds, want 3", rounds)

@@ -26,8 +26,8 @@ func (i *Introducer) Message() []byte {
 	return b
 }
 
-// Verify takes the introduction of a gateway whose identity TLS has authenticated, for stream.Config.Verify.
-// An error closes the connection.
+// Verify checks the introduction of a gateway whose identity TLS has authenticated, for stream.Config.Verify.
+// It stores the gateway's revocations, record and boot ID, and returns the gateway's ID. An error closes the connection.
 func (i *Introducer) Verify(identity trust.IdentityKey, b []byte, from via.Path) (trust.GatewayID, error) {
 	report, registry := i.cfg.Report, i.cfg.Registry
 	intro, err := trust.DecodeIntroduction(b)
@@ -39,7 +39,7 @@ func (i *Introducer) Verify(identity trust.IdentityKey, b []byte, from via.Path)
 		report.Count("introduction.revocations")
 		return trust.GatewayID{}, err
 	}
-	// Verified in full even if the registry has a newer record, because this one authorises the connection.
+	// The record is verified in full even if the registry has a newer record, because this record authorises the connection.
 	r, err := registry.Verify(intro.Record)
 	if err != nil {
 		report.Count("introduction.record")
@@ -51,9 +51,12 @@ func (i *Introducer) Verify(identity trust.IdentityKey, b []byte, from via.Path)
 		report.Refuse(r.Chain.Certificate.Gateway, "a host at %v poses as it", from.Host())
 		return trust.GatewayID{}, errors.New("introduction with the record of another identity")
 	}
-	// A restored member may have a certificate of a revoked issuing key. Its later record is valid, and returns its later certificate.
-	if later, ok := registry.Get(r.ID); ok && registry.KeyRevoked(r.Chain.Delegation) && later.Order().Compare(r.Order()) > 0 && registry.IsMember(later) {
-		r = later
+	// A member that was restored from a backup may present a certificate of a revoked issuing key. If the registry has a later,
+	// valid record of the member, that record counts instead. The member gets its later certificate back from that record.
+	if later, ok := registry.Get(r.ID); ok && registry.KeyRevoked(r.Chain.Delegation) {
+		if later.Order().Compare(r.Order()) > 0 && registry.IsMember(later) {
+			r = later
+		}
 	}
 	if registry.Revoked(r.Chain) {
 		report.Count("introduction.revoked")
@@ -66,8 +69,8 @@ func (i *Introducer) Verify(identity trust.IdentityKey, b []byte, from via.Path)
 	}
 	if i.cfg.Self.Expired() {
 		select {
-		case i.callers <- from:
-		default:
+		case i.callers <- from: // RunRenewal asks the calling gateway for a new certificate.
+		default: // RunRenewal has enough gateways to ask.
 		}
 		return trust.GatewayID{}, errExpired
 	}
@@ -79,7 +82,8 @@ func (i *Introducer) Verify(identity trust.IdentityKey, b []byte, from via.Path)
 			return trust.GatewayID{}, err
 		}
 	}
-	if i.cfg.Peers.BootSeen(r.ID, intro.Boot) && !r.Leaf() {
+	isNewBoot := i.cfg.Peers.BootSeen(r.ID, intro.Boot)
+	if isNewBoot && !r.Leaf() {
 		i.cfg.Listener.PeerStarted()
 	}
 	i.cfg.Peers.Introduced(r.ID, from)

@@ -9,18 +9,22 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
 )
 
-// meteredPause takes the place of maxPause for introductions over a metered uplink that the gateway can do without,
-// because it is connected to the mesh. Each costs kilobytes, whether it is answered or not.
+// meteredPause replaces maxPause for the introductions over a metered uplink that are not essential, because the
+// gateway is connected to the mesh. Each introduction costs kilobytes, whether it is answered or not.
 const meteredPause = 30 * time.Minute
 
 // meteredAfter is the backoff from which meteredPause applies: after three rounds.
 const meteredAfter = 8 * minPause
 
-// meteredRounds thins out the rounds of one loop of introductions.
-type meteredRounds struct{ last time.Time } // of the last round that left nothing out
+// meteredRounds limits the metered introductions of one loop.
+type meteredRounds struct {
+	last time.Time // time of the last round that left nothing out
+}
 
-// thin returns the paths of a round, without those over metered uplinks once the backoff has reached meteredAfter.
-func (m *meteredRounds) thin(i *Introducer, backoff time.Duration, paths []via.Path) []via.Path {
+// filter returns the paths that a round dials. Once the backoff has reached meteredAfter, only one round in each
+// meteredPause dials all paths, unless this gateway's certificate has expired. The other rounds dial nothing if this
+// gateway is metered and any peer answers. Otherwise they leave out the metered peers that answer.
+func (m *meteredRounds) filter(i *Introducer, backoff time.Duration, paths []via.Path) []via.Path {
 	if backoff < meteredAfter || time.Since(m.last) >= meteredPause || i.cfg.Self.Expired() {
 		m.last = time.Now()
 		return paths
@@ -28,7 +32,7 @@ func (m *meteredRounds) thin(i *Introducer, backoff time.Duration, paths []via.P
 	connected := make(map[netip.AddrPort]bool) // metered peers that answer, perhaps through a relay
 	for _, r := range i.cfg.Registry.All() {
 		switch {
-		case !i.cfg.Peers.Alive(r.ID):
+		case !i.cfg.Peers.Alive(r.ID): // A peer that is down is no reason to leave anything out.
 		case i.cfg.Registry.Metered(i.cfg.Self.ID):
 			return nil
 		case r.Capabilities&record.Metered != 0:

@@ -10,10 +10,10 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
-// A peer may answer this gateway's probes and yet have no path to it: a symmetric NAT maps this gateway to an address
-// that the peer does not know, or the peer gave up during a one-way outage. Only a new introduction repairs that. It
-// comes from the NAT's address, and the handshake validates that source; a probe could be a replay and moves no path
-// (docs/dev/protocol.md, section 3).
+// A peer may answer this gateway's probes and yet have no path to this gateway: a symmetric NAT maps this gateway to an
+// address that the peer does not know, or the peer gave up during a one-way outage. Only a new introduction repairs that.
+// The introduction comes from the NAT's address, and its handshake validates that source. A probe could be a replay, and
+// therefore moves no path (docs/dev/protocol.md, section 3).
 
 const (
 	// oneWayInterval is the mean interval of the search for peers that send no probes.
@@ -23,22 +23,23 @@ const (
 	// The backoff between introductions to one such peer.
 	minOneWayPause = 5 * time.Second
 	maxOneWayPause = time.Minute
-	// probeGrace is how late a peer's probe may be. A lost probe is repeated within it.
+	// probeGrace is how late a peer's probe may be. A peer repeats a lost probe within that time.
 	probeGrace = 5 * time.Second
 )
 
+// backoff schedules the introductions to one peer that sends no probes.
 type backoff struct {
-	due   time.Time
-	pause time.Duration
+	due   time.Time     // time of the next introduction
+	pause time.Duration // the pause after that introduction
 }
 
 // RunOneWay introduces this gateway again to peers that answer its probes but send none (NAT traversal).
 func (i *Introducer) RunOneWay(ctx context.Context) error {
 	for i.cfg.Activity.Sleep(ctx, loop.Coarse(i.cfg.Registry.Scale(oneWayInterval/2+rand.N(oneWayInterval)))) {
-		// Concurrently: after a mass start behind a NAT, all peers may need it.
-		each(ctx, i.oneWayDue(time.Now()), i.reintroduce)
+		// The introductions are concurrent, because after a mass start behind a NAT all peers may need one.
+		dialAll(ctx, i.oneWayDue(time.Now()), i.reintroduce)
 		if len(i.oneWay) > 0 {
-			i.cfg.Activity.Note()
+			i.cfg.Activity.Note() // On an idle gateway, Activity.Sleep would extend the pause.
 		}
 	}
 	return nil
@@ -47,17 +48,20 @@ func (i *Introducer) RunOneWay(ctx context.Context) error {
 // oneWayDue returns the paths that are due for an introduction, and advances their backoff.
 func (i *Introducer) oneWayDue(now time.Time) (out []via.Path) {
 	for _, r := range i.cfg.Registry.All() {
+		probesOverdue := now.Sub(i.cfg.Port.LastProbed(r.ID)) >= i.cfg.Prober.Interval(r.ID)+probeGrace
 		var to path.Path
-		if now.Sub(i.cfg.Port.LastProbed(r.ID)) >= i.cfg.Prober.Interval(r.ID)+probeGrace {
-			to, _ = i.cfg.Prober.Path(r.ID)
+		if probesOverdue {
+			to, _ = i.cfg.Prober.Path(r.ID) // Without a path, Alive is false.
 		}
+		isOneWay := probesOverdue && to.Alive
 		switch next := i.oneWay[r.ID]; {
-		case !to.Alive:
+		case !isOneWay:
 			delete(i.oneWay, r.ID)
 		case next == nil:
 			i.oneWay[r.ID] = &backoff{due: now.Add(oneWayAfter), pause: minOneWayPause}
 		case !next.due.After(now):
-			next.due, next.pause = now.Add(next.pause), min(2*next.pause, maxOneWayPause)
+			next.due = now.Add(next.pause)
+			next.pause = min(2*next.pause, maxOneWayPause)
 			out = append(out, to.Via)
 		}
 	}

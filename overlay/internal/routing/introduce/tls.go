@@ -35,7 +35,8 @@ func (i *Introducer) TLSPort() uint16 {
 	return 0
 }
 
-// RunTLSListener accepts peers on Config.TLSPort. It returns at once if there is none, or if it cannot be used.
+// RunTLSListener accepts peers on Config.TLSPort until ctx ends. It returns at once if no TCP port is configured, or if
+// the program has a network of its own. It waits while this gateway may not relay, and retries if listening fails.
 func (i *Introducer) RunTLSListener(ctx context.Context) error {
 	report := i.cfg.Report
 	switch {
@@ -77,10 +78,10 @@ func (i *Introducer) RunTLS(ctx context.Context) error {
 		if !i.cfg.Prober.NeedsTLS() {
 			i.cfg.Report.Set(checkProxy)
 			i.cfg.Report.Set(checkRelayAddress)
-			wait = loop.Coarse(2*tlsAfter) / 2 // it is doubled
+			wait = loop.Coarse(2*tlsAfter) / 2 // The loop doubles wait, so the next check follows in about 2*tlsAfter.
 			continue
 		}
-		each(ctx, metered.thin(i, wait, i.unreachableTLS()), i.introduce)
+		dialAll(ctx, metered.filter(i, wait, i.unreachableTLS()), i.introduce)
 		i.cfg.Report.Set(checkProxy, i.proxyFindings()...)
 		if wait > tlsAfter { // the relays have had the time to answer
 			i.cfg.Report.Set(checkRelayAddress, i.refusedAddresses()...)
@@ -106,8 +107,8 @@ func (i *Introducer) proxyFindings() []finding.Finding {
 	}}
 }
 
-// refusedAddresses reports the relays that do not answer, and have private addresses that are not dialled. That is
-// only a note if the relay has another address.
+// refusedAddresses returns a finding for each relay that does not answer, and has private addresses that are not dialled.
+// The finding is only a note if the relay also has an address that is dialled.
 func (i *Introducer) refusedAddresses() (found []finding.Finding) {
 	for _, r := range i.cfg.Registry.Members() {
 		allowed, refused := i.cfg.Discovery.TLSEndpoints(r)
