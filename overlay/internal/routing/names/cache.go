@@ -28,8 +28,8 @@ type cache struct {
 
 type cacheKey struct {
 	question
-	from string // the IDs of the gateways that may answer; empty for the upstream servers of this gateway
-	zone string
+	from string // the concatenated IDs of the gateways that may answer; empty for the upstream servers of this gateway
+	zone string // the zone of the name's authority; empty for the upstream servers of this gateway
 }
 
 // cacheEntry is an answer or a pending query. The fields are set before done is closed.
@@ -58,6 +58,7 @@ func (c *cache) get(ctx context.Context, key cacheKey, fetch func() answer) answ
 		if e.packed != nil {
 			return e.answer()
 		}
+		// The caller that sent the query was cancelled, so this caller tries again.
 	}
 }
 
@@ -71,7 +72,7 @@ func (c *cache) entry(key cacheKey) (e *cacheEntry, created bool) {
 	if c.entries == nil {
 		c.entries = make(map[cacheKey]*cacheEntry)
 	}
-	for other := range c.entries { // random replacement
+	for other := range c.entries { // A full cache evicts a random entry.
 		if len(c.entries) < maxCached {
 			break
 		}
@@ -82,6 +83,8 @@ func (c *cache) entry(key cacheKey) (e *cacheEntry, created bool) {
 	return e, true
 }
 
+// complete stores the answer in a pending entry, and wakes the callers that wait for it. The entry stays in the cache
+// only if the answer may be cached.
 func (c *cache) complete(key cacheKey, e *cacheEntry, a answer, cancelled bool) {
 	if !cancelled {
 		e.packed = a.pack(0)
@@ -103,6 +106,7 @@ func (c *cache) clear() {
 	c.entries = nil
 }
 
+// expired reports whether the lifetime of the answer has ended. A pending entry has not expired.
 func (e *cacheEntry) expired() bool {
 	select {
 	case <-e.done:
@@ -128,7 +132,8 @@ func (e *cacheEntry) answer() answer {
 
 // lifetime returns for how many seconds an answer may be cached. A negative answer needs an SOA record (RFC 2308, section 5).
 func (a answer) lifetime() uint32 {
-	if !isFinal(a.rcode) || len(a.records) == 0 && !a.hasSOA() {
+	negativeWithoutSOA := len(a.records) == 0 && !a.hasSOA()
+	if !isFinal(a.rcode) || negativeWithoutSOA {
 		return 0
 	}
 	seconds := uint32(maxTTL)

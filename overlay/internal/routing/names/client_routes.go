@@ -10,13 +10,15 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 )
 
-// A query to an exit lists the private networks that the asking gateway reaches by its own routes.
+// A query to an exit lists the private networks that the asking gateway reaches by its own routes. The exit then leaves
+// addresses in those networks in its answer, if isPublished permits that.
 const (
 	// optionClientRoute is an EDNS option for local use (RFC 6891, section 9), with an address and a prefix length.
 	optionClientRoute = dns.EDNS0LOCALSTART
 	maxClientRoutes   = 32
 )
 
+// addClientRoutes adds an option for each private network to a query, which must have an OPT record.
 func addClientRoutes(query *dns.Msg, networks []netip.Prefix) {
 	private := cidr.Intersect(networks, site.Private)
 	opt := query.IsEdns0()
@@ -25,6 +27,7 @@ func addClientRoutes(query *dns.Msg, networks []netip.Prefix) {
 	}
 }
 
+// clientRoutes returns the networks that addClientRoutes has added to a query.
 func clientRoutes(query *dns.Msg) (routes []netip.Prefix) {
 	opt := query.IsEdns0()
 	if opt == nil {

@@ -11,7 +11,7 @@ import (
 
 func mustPackQuery(t testing.TB, routes ...netip.Prefix) []byte {
 	t.Helper()
-	query := question{name: "www.example.com.", kind: dns.TypeA}.query(true)
+	query := question{name: "www.example.com.", qtype: dns.TypeA}.query(true)
 	addClientRoutes(query, routes)
 	raw, err := query.Pack()
 	if err != nil {

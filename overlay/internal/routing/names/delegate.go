@@ -12,8 +12,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
 )
 
-// A site's own DNS server is queried by that site's gateway, for all others. So it may listen on loopback, and
-// gets no query for any other zone.
+// Only the gateways of a site query that site's own DNS server, on behalf of all other gateways. So the server may listen
+// on loopback, and gets no query for any other zone.
 
 var errNotOurs = errors.New("no DNS server of this site answers for that name")
 
@@ -21,7 +21,7 @@ var errNotOurs = errors.New("no DNS server of this site answers for that name")
 func (s *Service) HandleResolve(ctx context.Context, from trust.GatewayID, req peerapi.Request, resp *peerapi.Response) error {
 	query := new(dns.Msg)
 	if query.Unpack(req.Object) != nil {
-		query = new(dns.Msg) // has no question
+		query = new(dns.Msg) // answerGateway refuses a query without a question.
 	}
 	a, err := s.answerGateway(ctx, from, query)
 	if err != nil {
@@ -36,22 +36,24 @@ func (s *Service) HandleResolve(ctx context.Context, from trust.GatewayID, req p
 // resolves. Without it, the query is for this site's zone, its domains or the reverse names of its grants.
 func (s *Service) answerGateway(ctx context.Context, from trust.GatewayID, query *dns.Msg) (answer, error) {
 	q, supported := questionOf(query)
-	self, servers, domains := s.self(), s.current().Servers, s.served()
+	self := s.self()
+	servers := s.currentSettings().Servers
+	domains := s.servedDomains()
 	ours := func(name string) bool { return withinAny(name, domains) }
 	p, exact := parseReverse(q.name)
 	ownAddress := exact && p.IsSingleIP() && holds(self, p.Addr())
 	mapped := ownAddress && s.cfg.Map.ToLAN(p.Addr()) != p.Addr()
 	switch {
-	case !supported:
+	case !supported: // refused below
 	case query.RecursionDesired:
 		if s.cfg.OfferExit && self.Chain.Certificate.Exit && !dns.IsSubDomain(s.domain, q.name) {
 			return s.answerAsExit(ctx, from, q, clientRoutes(query)), nil
 		}
-	case len(servers) == 0:
+	case len(servers) == 0: // refused below
 	case !s.cfg.ACL.PermitsQuery(from):
 		s.cfg.Report.Count("dns.client-refused")
 		return notServed.answer(), nil
-	case mapped, ownAddress && !ours(q.name):
+	case mapped, ownAddress && !ours(q.name): // The server knows a host of this site by its LAN address.
 		inLAN := q
 		inLAN.name = reverseName(s.cfg.Map.ToLAN(p.Addr()))
 		a := s.askOwnServers(ctx, inLAN, q.name)
@@ -66,12 +68,14 @@ func (s *Service) answerGateway(ctx context.Context, from trust.GatewayID, query
 	return answer{}, errNotOurs
 }
 
-// inBailiwick returns the records that a gateway may answer with for a name of the mesh: those in its zone, without
-// the addresses of others. A PTR record may also lead to a name for which inDomain is true.
+// inBailiwick reduces an answer for a name of the mesh to the records that the gateway from may give: the records in its
+// zone, without NS records and without addresses that the gateway does not hold. A PTR record must lead into that zone,
+// or to a name for which inDomain is true.
 func (s *Service) inBailiwick(from *record.Record, q question, a answer, inDomain func(name string) bool) answer {
 	origin := s.origin(from)
 	a.keep(func(name string) bool { return name == q.name || dns.IsSubDomain(origin, name) })
-	a.authority, a.records = nil, slices.DeleteFunc(a.records, func(rr dns.RR) bool {
+	a.authority = nil
+	a.records = slices.DeleteFunc(a.records, func(rr dns.RR) bool {
 		ok := dns.IsSubDomain(origin, rr.Header().Name)
 		switch rr := rr.(type) {
 		case *dns.A, *dns.AAAA:

@@ -26,7 +26,7 @@ type Domain struct {
 	Refused string // why this gateway does not send the site its queries; empty if it does
 }
 
-// CheckDomain says why no certificate can have a domain.
+// CheckDomain returns an error if name is not valid as a domain in a certificate.
 func CheckDomain(name string) error {
 	if wire.CheckName(name) != nil {
 		return fmt.Errorf("domain %.70q: want up to 63 lower-case letters, digits and hyphens, in labels joined by dots", name)
@@ -40,21 +40,24 @@ var privateDomains = []string{"internal.", "intranet.", "private.", "corp.", "ho
 // domainTable says which sites answer for a granted domain. It is immutable. Its names have the final dot.
 type domainTable struct {
 	version domainVersion
-	holders map[string][]*record.Record // the gateways that answer, those of this site first
-	granted map[site.ID][]Domain
+	holders map[string][]*record.Record // for each domain in use, the gateways that answer; those of this site come first
+	granted map[site.ID][]Domain        // for each site, all of its domains, including the refused domains
 }
 
 // domainVersion identifies the inputs of a domainTable.
 type domainVersion struct {
-	records  [32]byte
+	records  [32]byte // the summary of the registry
 	self     *trust.Certificate
-	settings uint64
+	settings uint64 // Service.changes
 	policy   *peers.Policy
 }
 
 // longest returns the longest domain that contains a name, or "".
 func (t *domainTable) longest(name string) string {
-	for at, end := 0, len(t.holders) == 0; !end; at, end = dns.NextLabel(name, at) {
+	if len(t.holders) == 0 {
+		return ""
+	}
+	for at, end := 0, false; !end; at, end = dns.NextLabel(name, at) {
 		if t.holders[name[at:]] != nil {
 			return name[at:]
 		}
@@ -91,18 +94,20 @@ func (s *Service) Domains() (domains []string) {
 	return domains
 }
 
-// served returns the domains for which this gateway asks the DNS server of its site, with the final dot. A strict
-// gateway serves only those that its settings list, so that no issuer opens further names of the site to the mesh.
-func (s *Service) served() (domains []string) {
-	listed := s.current().Domains
+// servedDomains returns the domains for which this gateway asks the DNS server of its site, with the final dot. A strict
+// gateway serves only the domains that its settings list, so that no issuer can open further names of the site to the mesh.
+func (s *Service) servedDomains() (domains []string) {
+	listed := s.currentSettings().Domains
+	servesAll := len(listed) == 0 && !s.cfg.Strict
 	for _, domain := range s.cfg.Self.Certificate().Domains {
-		if slices.Contains(listed, domain) || len(listed) == 0 && !s.cfg.Strict {
+		if servesAll || slices.Contains(listed, domain) {
 			domains = append(domains, domain+".")
 		}
 	}
 	return domains
 }
 
+// domains returns the current domainTable, and rebuilds the table if one of its inputs has changed.
 func (s *Service) domains() *domainTable {
 	version := domainVersion{s.cfg.Registry.Summary(), s.cfg.Self.Certificate(), s.changes.Load(), s.cfg.Registry.Policy()}
 	t := s.table.Load()
@@ -113,15 +118,13 @@ func (s *Service) domains() *domainTable {
 	return t
 }
 
-// buildDomains applies the boundary of this site to the granted domains, as package engine does to prefixes. This
-// gateway's organisation has the best claim, then the founder's, and then that with the lowest number.
+// buildDomains decides which granted domains this gateway uses, as package engine does for prefixes, and reports conflicts
+// and risky imports. A domain must pass this gateway's accept list and the imports of its organisation, and must not lie
+// within a domain of an organisation with a better claim.
 func (s *Service) buildDomains(version domainVersion) *domainTable {
 	t := &domainTable{version, make(map[string][]*record.Record), make(map[site.ID][]Domain)}
 	self := s.self()
-	gateways := slices.DeleteFunc(append([]*record.Record{self}, slices.DeleteFunc(s.cfg.Registry.All(), s.isSelf)...), func(r *record.Record) bool {
-		return len(r.Chain.Certificate.Domains) == 0 || !s.cfg.Registry.IsMember(r)
-	})
-	slices.SortStableFunc(gateways, func(a, b *record.Record) int { return slices.Compare(s.claim(a), s.claim(b)) })
+	gateways := s.gatewaysByClaim(self)
 	s.mu.Lock()
 	filter := domainFilter{accept: s.accept, strict: s.cfg.Strict}
 	s.mu.Unlock()
@@ -131,31 +134,32 @@ func (s *Service) buildDomains(version domainVersion) *domainTable {
 	declared := s.declaredImports()
 	var conflicts, risks []string
 	for _, r := range gateways {
-		org, own := s.cfg.Registry.OrganisationOf(r), peers.SameSite(r.Chain, self.Chain)
+		org := s.cfg.Registry.OrganisationOf(r)
+		ownSite := peers.SameSite(r.Chain, self.Chain)
 		for _, granted := range r.Chain.Certificate.Domains {
-			accepted, refusal := []string{granted + "."}, ""
-			if !own || s.cfg.Strict && !slices.Contains(s.served(), granted+".") {
+			accepted := []string{granted + "."} // the parts of the domain that have passed the filters
+			refusal := ""
+			// The domains of this site need no import, except those that a strict gateway does not serve.
+			skipsFilter := ownSite && (!s.cfg.Strict || slices.Contains(s.servedDomains(), granted+"."))
+			if !skipsFilter {
 				accepted, refusal = filter.accepted(org, granted+".")
 			}
 			if declared != nil && refusal == "" && !s.cfg.Registry.SameOrganisation(r) {
 				accepted, refusal = declared.narrow(org, accepted)
 			}
 			for _, domain := range accepted {
-				if enclosing := t.longest(domain); enclosing != "" {
-					if rival := s.cfg.Registry.OrganisationOf(t.holders[enclosing][0]); rival != org && filter.pinned(org, domain) <= filter.pinned(rival, domain) {
-						refusal = fmt.Sprintf("it lies within %s of organisation %s", strings.TrimSuffix(enclosing, "."), rival)
-						conflicts = append(conflicts, fmt.Sprintf("%s of organisation %s is not used, because %s", granted, org, refusal))
-						continue
-					} else if rival != org {
-						delete(t.holders, domain)
-					}
+				if conflict := s.resolveConflict(t, filter, org, domain); conflict != "" {
+					refusal = conflict
+					conflicts = append(conflicts, fmt.Sprintf("%s of organisation %s is not used, because %s", granted, org, refusal))
+					continue
 				}
 				t.holders[domain] = append(t.holders[domain], r)
 				if risk := filter.risk(domain); risk != "" && declared == nil && !s.cfg.Registry.SameOrganisation(r) {
 					risks = append(risks, fmt.Sprintf("%s of organisation %s %s", granted, org, risk))
 				}
 			}
-			if id, d := site.Of(r.Chain), (Domain{granted, refusal}); !slices.Contains(t.granted[id], d) {
+			id := site.Of(r.Chain)
+			if d := (Domain{granted, refusal}); !slices.Contains(t.granted[id], d) {
 				t.granted[id] = append(t.granted[id], d)
 			}
 		}
@@ -166,7 +170,40 @@ func (s *Service) buildDomains(version domainVersion) *domainTable {
 	return t
 }
 
-// claim orders the gateways that are granted domains: those of this site, of this organisation, and of the others.
+// gatewaysByClaim returns the members that are granted domains, the best claim first. self is the result of Service.self.
+func (s *Service) gatewaysByClaim(self *record.Record) []*record.Record {
+	others := slices.DeleteFunc(s.cfg.Registry.All(), s.isSelf)
+	gateways := slices.DeleteFunc(append([]*record.Record{self}, others...), func(r *record.Record) bool {
+		return len(r.Chain.Certificate.Domains) == 0 || !s.cfg.Registry.IsMember(r)
+	})
+	slices.SortStableFunc(gateways, func(a, b *record.Record) int { return slices.Compare(s.claim(a), s.claim(b)) })
+	return gateways
+}
+
+// resolveConflict returns why a domain of org cannot be added to t, or "" if it can.
+//
+// If the domain lies within a domain of another organisation in t, that organisation has the better claim and wins.
+// The exception is an accept list that pins the domain to org with a longer entry. The holders that t has for exactly
+// that domain are then removed.
+func (s *Service) resolveConflict(t *domainTable, filter domainFilter, org, domain string) (refusal string) {
+	enclosing := t.longest(domain)
+	if enclosing == "" {
+		return ""
+	}
+	rival := s.cfg.Registry.OrganisationOf(t.holders[enclosing][0])
+	if rival == org {
+		return ""
+	}
+	if filter.pinned(org, domain) <= filter.pinned(rival, domain) {
+		return fmt.Sprintf("it lies within %s of organisation %s", strings.TrimSuffix(enclosing, "."), rival)
+	}
+	delete(t.holders, domain)
+	return ""
+}
+
+// claim returns the sort key of a gateway that is granted domains; the lower key is the better claim. This site comes
+// first, then this organisation, then the founder's organisation, whose delegations have no organisation name, and then
+// the other organisations by their number.
 func (s *Service) claim(r *record.Record) []uint64 {
 	switch {
 	case peers.SameSite(r.Chain, s.cfg.Self.Chain()):
@@ -180,7 +217,9 @@ func (s *Service) claim(r *record.Record) []uint64 {
 // checkDomains warns of this gateway's domains that other sites cannot resolve.
 func (s *Service) checkDomains() {
 	var found []finding.Finding
-	settings, granted, served := s.current(), s.cfg.Self.Certificate().Domains, s.served()
+	settings := s.currentSettings()
+	granted := s.cfg.Self.Certificate().Domains
+	served := s.servedDomains()
 	if len(served) > 0 && len(settings.Servers) == 0 {
 		found = append(found, finding.Finding{
 			Cause: "queries for " + strings.Join(granted, ", ") + " fail at this gateway, which knows no DNS server for them",
@@ -207,8 +246,8 @@ func (s *Service) checkDomains() {
 
 // domainFilter says which domains of other sites this gateway imports.
 type domainFilter struct {
-	accept []Import // if it is not empty, it decides alone
-	strict bool     // refuses the domains that have a risk
+	accept []Import // if the list is not empty, it alone decides
+	strict bool     // without an accept list, refuse the domains that have a risk
 	search []string // the search list of this host
 }
 
@@ -223,8 +262,10 @@ func (f domainFilter) accepted(org, domain string) (parts []string, refusal stri
 	if f.lists(org, domain) {
 		return []string{domain}, ""
 	}
-	for _, i := range f.accept {
-		if part := i.Domain + "."; i.Domain != "" && dns.IsSubDomain(domain, part) && f.lists(org, part) && !slices.Contains(parts, part) {
+	for _, i := range f.accept { // The list may have subdomains of the domain.
+		part := i.Domain + "."
+		isSubdomain := i.Domain != "" && dns.IsSubDomain(domain, part)
+		if isSubdomain && f.lists(org, part) && !slices.Contains(parts, part) {
 			parts = append(parts, part)
 		}
 	}
@@ -234,13 +275,13 @@ func (f domainFilter) accepted(org, domain string) (parts []string, refusal stri
 	return parts, ""
 }
 
-// declaredImports returns the filter of the organisation's document, or nil if that imports all domains.
+// declaredImports returns a filter for the imports in the organisation's policy document, or nil if the document imports all domains.
 func (s *Service) declaredImports() *domainFilter {
 	b := s.cfg.Registry.Boundary()
 	if b == nil || b.Imports == nil {
 		return nil
 	}
-	f := &domainFilter{accept: []Import{{}}} // an empty list would accept all domains
+	f := &domainFilter{accept: []Import{{}}} // The blank entry matches no domain. An empty list would accept all domains.
 	for _, i := range b.Imports {
 		f.accept = append(f.accept, Import{Domain: i.Domain, From: i.From})
 	}
@@ -259,13 +300,15 @@ func (f domainFilter) narrow(org string, domains []string) (parts []string, refu
 	return parts, ""
 }
 
+// lists reports whether an entry of the accept list contains a domain, and accepts the domain from org.
 func (f domainFilter) lists(org, domain string) bool {
 	return slices.ContainsFunc(f.accept, func(i Import) bool {
 		return i.Domain != "" && dns.IsSubDomain(i.Domain+".", domain) && (i.From == "" || i.From == org)
 	})
 }
 
-// pinned returns the length of the longest entry of the accept list that has a domain from an organisation by name.
+// pinned returns the length of the longest entry of the accept list that contains a domain and names org explicitly.
+// It returns 0 without such an entry.
 func (f domainFilter) pinned(org, domain string) (length int) {
 	for _, i := range f.accept {
 		if i.From == org && dns.IsSubDomain(i.Domain+".", domain) {
@@ -281,7 +324,7 @@ func (f domainFilter) risk(domain string) string {
 		return search != "." && (dns.IsSubDomain(domain, dns.Fqdn(search)) || dns.IsSubDomain(dns.Fqdn(search), domain))
 	})
 	switch {
-	case len(f.accept) > 0:
+	case len(f.accept) > 0: // The operator has chosen the domains.
 	case i >= 0:
 		return fmt.Sprintf("overlaps %s, a search domain of this host", f.search[i])
 	case !withinAny(domain, privateDomains):

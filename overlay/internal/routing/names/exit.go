@@ -13,9 +13,9 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
-// answerAsExit resolves an other name for a member. The upstream servers may be those of the LAN, so the answer is
-// reduced to what the public DNS could have, and to the addresses that the member can reach through the mesh or
-// by its own routes.
+// answerAsExit resolves a name outside the mesh and the granted domains for a member. The upstream servers may be those
+// of the LAN, so the answer is reduced to what the public DNS could have, and to the addresses that the member can reach
+// through the mesh or by its own routes. routes are the private networks that the member claims to reach by itself.
 func (s *Service) answerAsExit(ctx context.Context, from trust.GatewayID, q question, routes []netip.Prefix) answer {
 	member, ok := s.cfg.Registry.Get(from)
 	if !ok || !s.cfg.ACL.PermitsInternet(member) || s.withholds(from, q.name) {
@@ -28,9 +28,13 @@ func (s *Service) answerAsExit(ctx context.Context, from trust.GatewayID, q ques
 	}
 	a.keep(func(name string) bool { return !isPrivateName(name) && !s.withholds(from, name) })
 	hidden := func(addr netip.Addr) bool {
-		return !s.reveals(member, addr) && !slices.ContainsFunc(routes, func(p netip.Prefix) bool {
+		if s.reveals(member, addr) {
+			return false
+		}
+		reachesByItself := slices.ContainsFunc(routes, func(p netip.Prefix) bool {
 			return p.Contains(addr) && isPublished(addr, s.cfg.Routes.Site(), s.upstream())
 		})
+		return !reachesByItself
 	}
 	a.records = slices.DeleteFunc(a.records, func(rr dns.RR) bool {
 		remove := slices.ContainsFunc(addressesIn(rr), hidden)
@@ -39,7 +43,7 @@ func (s *Service) answerAsExit(ctx context.Context, from trust.GatewayID, q ques
 		}
 		return remove
 	})
-	if isFinal(a.rcode) && len(a.all()) == 0 {
+	if isFinal(a.rcode) && len(a.all()) == 0 { // A negative answer needs an SOA record to be cached.
 		a.authority = []dns.RR{soa(q.name)}
 	}
 	return a
@@ -51,14 +55,20 @@ func (s *Service) withholds(from trust.GatewayID, name string) bool {
 		return true
 	}
 	contains := func(domain string) bool { return dns.IsSubDomain(domain+".", name) }
-	own := slices.ContainsFunc(s.cfg.Self.Certificate().Domains, contains) || slices.ContainsFunc(s.current().Domains, contains)
-	return own && (!withinAny(name, s.served()) || !s.cfg.ACL.PermitsQuery(from))
+	inOwnDomain := slices.ContainsFunc(s.cfg.Self.Certificate().Domains, contains) ||
+		slices.ContainsFunc(s.currentSettings().Domains, contains)
+	if !inOwnDomain {
+		return false
+	}
+	servedToMember := withinAny(name, s.servedDomains()) && s.cfg.ACL.PermitsQuery(from)
+	return !servedToMember
 }
 
 // isPrivateName reports whether a name lies in a private domain, or in a reverse zone without addresses of the internet.
 func isPrivateName(name string) bool {
 	p, _ := parseReverse(name)
-	return withinAny(name, privateDomains) || p.IsValid() && !slices.ContainsFunc(site.Internet, p.Overlaps)
+	isPrivateReverse := p.IsValid() && !slices.ContainsFunc(site.Internet, p.Overlaps)
+	return withinAny(name, privateDomains) || isPrivateReverse
 }
 
 // reveals reports whether this exit tells a member an address. Loopback and unspecified addresses say nothing about a

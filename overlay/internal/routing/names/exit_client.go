@@ -12,6 +12,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 )
 
+// activeExitNode returns the exit node that is in use, which may be a fallback of the configured exit node.
 func (s *Service) activeExitNode() string {
 	if s.cfg.ActiveExitNode != nil {
 		return s.cfg.ActiveExitNode()
@@ -19,7 +20,7 @@ func (s *Service) activeExitNode() string {
 	return s.cfg.ExitNode
 }
 
-// exitSite splits the name of an exit node.
+// exitSite splits the name of an exit node, SITE or ORGANISATION/SITE. The default is this gateway's organisation.
 func (s *Service) exitSite(node string) (org, name string) {
 	org, name, qualified := strings.Cut(node, "/")
 	if !qualified {
@@ -43,7 +44,7 @@ func (s *Service) exitGateways() (gateways []*record.Record) {
 }
 
 // checkExits warns of the exits whose upstream servers fail, and reports whether there are any. An exit gets a probe
-// only after a query has failed.
+// only while it is in hold-down, after a query has failed.
 func (s *Service) checkExits(ctx context.Context) (failing bool) {
 	if s.cfg.ExitNode == "" {
 		return false
@@ -55,7 +56,7 @@ func (s *Service) checkExits(ctx context.Context) (failing bool) {
 			continue
 		}
 		probeCtx, cancel := context.WithTimeout(ctx, queryTimeout)
-		a := s.askGateway(probeCtx, f, question{name: uncachedName(), kind: dns.TypeA}.query(true))
+		a := s.askGateway(probeCtx, f, question{name: uncachedName(), qtype: dns.TypeA}.query(true))
 		cancel()
 		switch {
 		case isFinal(a.rcode):

@@ -37,7 +37,7 @@ func TestNamesFallBackToTheNextExit(t *testing.T) {
 
 func TestClientRoutesRevealOnlyThePublicDNS(t *testing.T) {
 	networks := []netip.Prefix{netip.MustParsePrefix("10.9.0.0/24"), netip.MustParsePrefix("203.0.113.0/24")}
-	query := question{name: "example.org.", kind: dns.TypeA}.query(true)
+	query := question{name: "example.org.", qtype: dns.TypeA}.query(true)
 	addClientRoutes(query, networks)
 	opt := query.IsEdns0()
 	opt.Option = append(opt.Option, &dns.EDNS0_LOCAL{Code: optionClientRoute, Data: []byte{1, 2}})

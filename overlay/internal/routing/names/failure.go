@@ -15,14 +15,15 @@ import (
 type failure uint16
 
 const (
-	unspecified   = failure(dns.ExtendedErrorCodeOther) // also from releases before 0.5.0
-	serverRefuses = failure(dns.ExtendedErrorCodeProhibited)
-	notServed     = failure(dns.ExtendedErrorCodeNotAuthoritative)
-	serverSilent  = failure(dns.ExtendedErrorCodeNoReachableAuthority)
-	gatewaySilent = failure(dns.ExtendedErrorCodeNetworkError)
-	serverFails   = failure(dns.ExtendedErrorCodeInvalidData)
+	unspecified   = failure(dns.ExtendedErrorCodeOther)                // no reason is known, as in the replies of releases before 0.5.0
+	serverRefuses = failure(dns.ExtendedErrorCodeProhibited)           // the DNS server has answered REFUSED
+	notServed     = failure(dns.ExtendedErrorCodeNotAuthoritative)     // the gateway does not resolve the name for this member
+	serverSilent  = failure(dns.ExtendedErrorCodeNoReachableAuthority) // the DNS server has not answered
+	gatewaySilent = failure(dns.ExtendedErrorCodeNetworkError)         // the gateway is down or has not answered
+	serverFails   = failure(dns.ExtendedErrorCodeInvalidData)          // the DNS server has answered with another error
 )
 
+// answer returns SERVFAIL with this failure.
 func (f failure) answer() answer { return answer{rcode: dns.RcodeServerFailure, failure: f} }
 
 // failureOf returns the failure in the reply of a gateway.

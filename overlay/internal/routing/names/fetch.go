@@ -21,11 +21,11 @@ const (
 	parallelFetches = 16
 )
 
-// fetchedZone is the last zone of another gateway.
+// fetchedZone holds the zone that was last fetched from another gateway.
 type fetchedZone struct {
-	zone  atomic.Pointer[zone] // nil before the first fetch
-	turn  chan struct{}        // holds one token: its holder fetches
-	after time.Time            // guarded by turn: no fetch before
+	zone     atomic.Pointer[zone] // nil before the first fetch
+	fetching chan struct{}        // a semaphore: only one query fetches the zone at a time
+	retryAt  time.Time            // no fetch begins before this time; guarded by the semaphore
 }
 
 // source is a gateway with its zone, which is never nil.
@@ -42,19 +42,20 @@ func (s *Service) Forget(id trust.GatewayID) {
 	maps.DeleteFunc(s.forwarders, func(f forwarder, _ *forwarderState) bool { return f.gateway == id })
 }
 
+// lastZone returns the fetchedZone of a gateway, and creates it if necessary.
 func (s *Service) lastZone(id trust.GatewayID) *fetchedZone {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.fetched[id] == nil {
-		s.fetched[id] = &fetchedZone{turn: make(chan struct{}, 1)}
+		s.fetched[id] = &fetchedZone{fetching: make(chan struct{}, 1)}
 	}
 	return s.fetched[id]
 }
 
-// load returns the zones of a site's gateways, and whether all are current. It fetches those that are not; where that
-// fails, the last one stays in use (as in RFC 8767).
-func (s *Service) load(ctx context.Context, gateways []*record.Record) (sources []source, complete bool) {
-	sources, missing := s.known(gateways)
+// loadZones returns the zones of a site's gateways, and whether all zones are current. It fetches the zones that are not
+// current. If a fetch fails, the gateway's last zone stays in use (as in RFC 8767).
+func (s *Service) loadZones(ctx context.Context, gateways []*record.Record) (sources []source, complete bool) {
+	sources, missing := s.knownZones(gateways)
 	if len(missing) == 0 {
 		return sources, true
 	}
@@ -65,13 +66,14 @@ func (s *Service) load(ctx context.Context, gateways []*record.Record) (sources 
 			group.Go(func() error { s.fetch(ctx, r); return nil })
 		}
 	}
-	_ = group.Wait()
-	sources, missing = s.known(gateways)
+	_ = group.Wait() // no function returns an error
+	sources, missing = s.knownZones(gateways)
 	return sources, len(missing) == 0
 }
 
-// known is load without fetching. Gateways of a site that publish the same zone stand in for each other.
-func (s *Service) known(gateways []*record.Record) (sources []source, missing []*record.Record) {
+// knownZones returns the zones that this gateway has of some gateways, and the gateways whose current zone is missing.
+// If two gateways publish the same zone, the zone that was fetched from one gateway also serves for the other.
+func (s *Service) knownZones(gateways []*record.Record) (sources []source, missing []*record.Record) {
 	for _, r := range gateways {
 		z := new(zone)
 		if s.isSelf(r) {
@@ -96,16 +98,18 @@ func (s *Service) known(gateways []*record.Record) (sources []source, missing []
 	return sources, missing
 }
 
-// fetch gets the zone that a record stands for. Concurrent queries share one request.
+// fetch requests the zone whose digest is in a record. Concurrent queries share one request.
 func (s *Service) fetch(ctx context.Context, r *record.Record) {
 	c := s.lastZone(r.ID)
 	select {
-	case c.turn <- struct{}{}:
-		defer func() { <-c.turn }()
+	case c.fetching <- struct{}{}:
+		defer func() { <-c.fetching }()
 	case <-ctx.Done():
 		return
 	}
-	if z := c.zone.Load(); z != nil && z.digest == r.Names || time.Now().Before(c.after) {
+	last := c.zone.Load()
+	alreadyFetched := last != nil && last.digest == r.Names
+	if alreadyFetched || time.Now().Before(c.retryAt) {
 		return
 	}
 	resp, err := s.cfg.API.Ask(ctx, r.ID, peerapi.Request{Op: peerapi.OpNames, Object: r.Names[:]})
@@ -117,7 +121,7 @@ func (s *Service) fetch(ctx context.Context, r *record.Record) {
 		}
 		s.cfg.Report.Count("dns.zone-refused")
 	}
-	c.after = time.Now().Add(fetchPause)
+	c.retryAt = time.Now().Add(fetchPause)
 	s.cfg.Report.Log.Debug("names not fetched", "peer", r.Chain.Certificate.Gateway, "err", err)
 }
 

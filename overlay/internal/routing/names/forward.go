@@ -26,32 +26,33 @@ const (
 	holdDown = 30 * time.Second
 	// maxPending bounds the queries that wait for one gateway or server.
 	maxPending = 1024
-	// maxPendingRequests bounds them for a gateway that needs a stream for each query. The other half of the streams of
-	// its connection stays free.
+	// maxPendingRequests replaces maxPending for a gateway that needs a stream for each query. The queries then use at
+	// most half of the streams of that gateway's connection.
 	maxPendingRequests = 4
 )
 
-// forwarder is a gateway or a DNS server to which this gateway sends queries. Comparable.
+// forwarder is a gateway or a DNS server to which this gateway sends queries. Either gateway or server is set. Comparable.
 type forwarder struct {
-	gateway     trust.GatewayID
-	streamsEach bool // the gateway lacks record.PipelinesDNS
-	server      netip.AddrPort
+	gateway        trust.GatewayID
+	streamPerQuery bool // the gateway lacks record.PipelinesDNS
+	server         netip.AddrPort
 }
 
 // forwarderOf returns the forwarder for another gateway.
 func forwarderOf(g *record.Record) forwarder {
-	return forwarder{gateway: g.ID, streamsEach: g.Capabilities&record.PipelinesDNS == 0}
+	return forwarder{gateway: g.ID, streamPerQuery: g.Capabilities&record.PipelinesDNS == 0}
 }
 
 // forwarderState has the results of a forwarder by granted domain. The empty domain stands for all other names.
 type forwarderState struct {
 	slots chan struct{} // a token for each pending query
 
-	mu       sync.Mutex // guards the maps
-	failedAt map[string]time.Time
-	answered map[string]question // the last question with a final answer
+	mu       sync.Mutex           // guards the maps
+	failedAt map[string]time.Time // when the hold-down began
+	answered map[string]question  // the last question with a final answer
 }
 
+// heldDown reports whether the forwarder has failed for a domain within holdDown.
 func (f *forwarderState) heldDown(domain string) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -82,15 +83,20 @@ func (f *forwarderState) lastAnswered(domain string) (question, bool) {
 	return q, ok
 }
 
+// stateOf returns the state of a forwarder, and creates the state if necessary.
 func (s *Service) stateOf(f forwarder) *forwarderState {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.forwarders[f] == nil {
 		most := maxPending
-		if f.streamsEach {
+		if f.streamPerQuery {
 			most = maxPendingRequests
 		}
-		s.forwarders[f] = &forwarderState{slots: make(chan struct{}, most), failedAt: make(map[string]time.Time), answered: make(map[string]question)}
+		s.forwarders[f] = &forwarderState{
+			slots:    make(chan struct{}, most),
+			failedAt: make(map[string]time.Time),
+			answered: make(map[string]question),
+		}
 	}
 	return s.forwarders[f]
 }
@@ -104,8 +110,9 @@ type attempt struct {
 // askFunc sends a query to a forwarder, and returns when the context ends at the latest.
 type askFunc func(context.Context, forwarder) answer
 
-// forward returns the first final answer, or else SERVFAIL and the failed attempts. The next forwarder gets the query
-// after a failure or a delay, and a late reply of an earlier forwarder still counts. ctx has a deadline.
+// forward sends a query to the forwarders in turn. It returns the first final answer, or else SERVFAIL and the failed
+// attempts. The next forwarder gets the query after a failure or a delay, and a late reply of an earlier forwarder
+// still counts. domain is the granted domain of the name, or empty. ctx must have a deadline.
 func (s *Service) forward(ctx context.Context, domain string, list []forwarder, ask askFunc) (_ answer, failed []attempt) {
 	list = s.byPreference(domain, list)
 	var running sync.WaitGroup
@@ -116,7 +123,7 @@ func (s *Service) forward(ctx context.Context, domain string, list []forwarder, 
 	share := time.Until(deadline) / time.Duration(max(len(list), 1))
 	delay := min(max(share, minAttemptDelay), maxAttemptDelay)
 	results := make(chan attempt, len(list))
-	var pending []forwarder
+	var pending []forwarder // in the order in which they were asked
 	for {
 		var next <-chan time.Time
 		if len(list) > 0 && ctx.Err() == nil {
@@ -130,11 +137,11 @@ func (s *Service) forward(ctx context.Context, domain string, list []forwarder, 
 			return commonFailure(failed), failed
 		}
 		select {
-		case <-next:
+		case <-next: // The delay has passed, so the next forwarder gets the query too.
 		case result := <-results:
 			i := slices.Index(pending, result.to)
 			if isFinal(result.rcode) {
-				for _, slower := range pending[:i] {
+				for _, slower := range pending[:i] { // These forwarders were asked earlier, and have not answered yet.
 					s.noteFailure(domain, slower)
 				}
 				s.stateOf(result.to).setFailed(domain, false)
@@ -149,10 +156,11 @@ func (s *Service) forward(ctx context.Context, domain string, list []forwarder, 
 	}
 }
 
-// isExpected reports whether a healthy forwarder may fail like this. A server has to know only the granted domains,
-// and an exit may refuse a name.
+// isExpected reports whether a healthy forwarder may fail like this, so that no hold-down is due. That is possible only
+// outside the granted domains: a server has to know only the granted domains, and an exit may refuse a name.
 func (a attempt) isExpected(domain string) bool {
-	return domain == "" && (a.to.server.IsValid() && a.failure != serverSilent || a.rcode == dns.RcodeRefused)
+	serverReturnedError := a.to.server.IsValid() && a.failure != serverSilent
+	return domain == "" && (serverReturnedError || a.rcode == dns.RcodeRefused)
 }
 
 // byPreference returns the forwarders for one query, with those in hold-down last.
@@ -168,17 +176,19 @@ func (s *Service) byPreference(domain string, list []forwarder) []forwarder {
 	return append(working, failed...)[:min(len(list), maxAttempts)]
 }
 
-// noteFailure starts the hold-down of a forwarder. A new failure at this site or at an exit has the servers probed.
+// noteFailure starts the hold-down of a forwarder. After a new failure at this site or at an exit, RunChecks probes the servers.
 func (s *Service) noteFailure(domain string, f forwarder) {
 	state := s.stateOf(f)
-	known := state.heldDown(domain)
+	wasHeldDown := state.heldDown(domain)
 	state.setFailed(domain, true)
-	if !known && (f.server.IsValid() || f.gateway == s.cfg.Self.ID || domain == "" && s.cfg.ExitNode != "") {
+	atThisSite := f.server.IsValid() || f.gateway == s.cfg.Self.ID
+	atExit := domain == "" && s.cfg.ExitNode != ""
+	if !wasHeldDown && (atThisSite || atExit) {
 		s.recheck.Fire()
 	}
 }
 
-// askLimited keeps the limit on the pending queries of a forwarder.
+// askLimited waits until a forwarder has room for another pending query, and then calls ask.
 func (s *Service) askLimited(ctx context.Context, f forwarder, ask askFunc) answer {
 	slots := s.stateOf(f).slots
 	select {
@@ -211,6 +221,8 @@ func (s *Service) askSite(ctx context.Context, q question, at authority, gateway
 	})
 }
 
+// askGateways is askSite without the cache. It asks the gateways that are alive. If no answer is final, the result has a
+// finding for each gateway that is down or has failed, unless an exit has refused the name.
 func (s *Service) askGateways(ctx context.Context, q question, at authority, gateways []*record.Record) answer {
 	records := make(map[trust.GatewayID]*record.Record)
 	var alive []forwarder
@@ -253,6 +265,7 @@ func (s *Service) askGateways(ctx context.Context, q question, at authority, gat
 	return result
 }
 
+// askGateway sends a query to one gateway, which may be this gateway itself.
 func (s *Service) askGateway(ctx context.Context, f forwarder, query *dns.Msg) answer {
 	if f.gateway == s.cfg.Self.ID {
 		a, err := s.answerGateway(ctx, f.gateway, query)
@@ -266,7 +279,7 @@ func (s *Service) askGateway(ctx context.Context, f forwarder, query *dns.Msg) a
 		return serverFailure
 	}
 	var resp peerapi.Response
-	if f.streamsEach {
+	if f.streamPerQuery {
 		resp, err = s.cfg.API.Ask(ctx, f.gateway, peerapi.Request{Op: peerapi.OpResolve, Object: packed})
 	} else {
 		resp.Object, err = s.askPipelined(ctx, f.gateway, packed)

@@ -224,7 +224,7 @@ func TestOtherNamesAreOnlyForClientsAtTheSite(t *testing.T) {
 	for _, client := range []string{"10.2.0.9", "192.0.2.1"} {
 		one.want(client, "www.example.org A", "REFUSED")
 	}
-	req := peerapi.Request{Object: statetest.Must(question{name: "www.example.org.", kind: dns.TypeA}.query(true).Pack())}
+	req := peerapi.Request{Object: statetest.Must(question{name: "www.example.org.", qtype: dns.TypeA}.query(true).Pack())}
 	if err := one.HandleResolve(t.Context(), two.Self.ID, req, new(peerapi.Response)); !errors.Is(err, errNotOurs) || upstream.queries.Load() > 0 {
 		t.Errorf("a gateway asks: got %v, and the upstream server has %d queries", err, upstream.queries.Load())
 	}
@@ -255,7 +255,7 @@ func TestUpstreamDefaultsToTheResolversOfTheHost(t *testing.T) {
 		t.Errorf("got %s", got)
 	}
 	// The answer is cached, so that no query goes to those addresses.
-	q := question{name: "www.example.org.", kind: dns.TypeA}
+	q := question{name: "www.example.org.", qtype: dns.TypeA}
 	one.cache.get(t.Context(), cacheKey{question: q}, func() answer {
 		return answer{records: []dns.RR{addressRecord(q.name, netip.MustParseAddr("198.51.100.7"), maxTTL)}}
 	})
@@ -291,7 +291,7 @@ func TestExitNodeResolvesOtherNamesOrNobodyDoes(t *testing.T) {
 			if _, err := one.Lookup(t.Context(), "www.example.org"); !one.Resolves("www.example.org") || (err == nil) != (tc.want != "SERVFAIL") {
 				t.Errorf("Lookup: %v", err)
 			}
-			_, err := two.answerGateway(t.Context(), one.Self.ID, question{name: "www.example.org.", kind: dns.TypeA}.query(true))
+			_, err := two.answerGateway(t.Context(), one.Self.ID, question{name: "www.example.org.", qtype: dns.TypeA}.query(true))
 			if serves := tc.offers && tc.roles != nil; (err == nil) != serves || local.queries.Load() > 0 {
 				t.Errorf("the exit node answers with %v, and %d queries have leaked", err, local.queries.Load())
 			}

@@ -33,13 +33,14 @@ const (
 type probeTarget struct {
 	server netip.AddrPort
 	zone   string
-	domain string // zone, if the zone is a granted domain
+	domain string // the same as zone if the zone is a granted domain, and otherwise empty
 }
 
-// probeTargets returns each server of this site with each served domain, or without domains with the zone of the site.
+// probeTargets pairs each DNS server of this site with each served domain. Without served domains, it pairs each server
+// with the zone of the site.
 func (s *Service) probeTargets() (targets []probeTarget) {
-	domains := s.served()
-	for _, server := range s.current().Servers {
+	domains := s.servedDomains()
+	for _, server := range s.currentSettings().Servers {
 		for _, domain := range domains {
 			targets = append(targets, probeTarget{server, domain, domain})
 		}
@@ -85,7 +86,7 @@ func (s *Service) checkServers(ctx context.Context) (failing bool) {
 	}
 	var found []finding.Finding
 	probed := make(map[probeTarget]string)
-	working := make(map[string]bool) // by domain
+	working := make(map[string]bool) // the domains for which at least one server is up
 	for i, t := range targets {
 		up := states[i] == stateUp
 		probed[t] = states[i]
@@ -95,7 +96,8 @@ func (s *Service) checkServers(ctx context.Context) (failing bool) {
 			found = append(found, t.finding(states[i]))
 		}
 	}
-	for _, domain := range s.served() {
+	// As a forwarder for a domain, this gateway is held down while none of its servers answers for the domain.
+	for _, domain := range s.servedDomains() {
 		s.stateOf(forwarder{gateway: s.cfg.Self.ID}).setFailed(domain, !working[domain])
 	}
 	s.mu.Lock()
@@ -110,7 +112,7 @@ func (s *Service) checkServers(ctx context.Context) (failing bool) {
 func (s *Service) probe(ctx context.Context, t probeTarget) string {
 	ctx, cancel := context.WithTimeout(ctx, serverTimeout)
 	defer cancel()
-	a := exchange(ctx, t.server, question{name: t.zone, kind: dns.TypeSOA})
+	a := exchange(ctx, t.server, question{name: t.zone, qtype: dns.TypeSOA})
 	last, answered := s.stateOf(forwarder{server: t.server}).lastAnswered(t.domain)
 	switch {
 	case a.failure == serverSilent:
@@ -123,6 +125,7 @@ func (s *Service) probe(ctx context.Context, t probeTarget) string {
 	return stateFailing
 }
 
+// finding explains why the server is in a state other than stateUp.
 func (t probeTarget) finding(state string) finding.Finding {
 	if t.zone == "." {
 		return finding.Finding{

@@ -46,7 +46,7 @@ func (s *Service) checkLeak(ctx context.Context, servers []netip.AddrPort) {
 	for _, server := range servers {
 		probe := &leakProbe{name: uncachedName()}
 		s.leakProbe.Store(probe)
-		a := exchange(ctx, server, question{name: probe.name, kind: dns.TypeA})
+		a := exchange(ctx, server, question{name: probe.name, qtype: dns.TypeA})
 		if isFinal(a.rcode) && !probe.arrived.Load() {
 			s.cfg.Report.Set("dns leak", finding.Finding{
 				Cause: fmt.Sprintf("the DNS server on %v of this host does not send names of the internet to meshd, so its queries can bypass the exit node", server),

@@ -17,7 +17,7 @@ type Site struct {
 	Name       string
 	Origin     string // SITE.MESH.internal
 	Hosts      []Host // sorted
-	Server     bool   // its own DNS server answers for other names
+	Server     bool   // the site's own DNS server answers for the names that are not in Hosts
 	Domains    []Domain
 	Incomplete bool // the current zone of one of its gateways could not be fetched
 }
@@ -36,18 +36,22 @@ func (s *Service) List(ctx context.Context) []Site {
 	for i, name := range slices.Sorted(maps.Keys(seen)) {
 		group.Go(func() error { sites[i] = s.list(ctx, name); return nil })
 	}
-	_ = group.Wait()
+	_ = group.Wait() // no function returns an error
 	return slices.DeleteFunc(sites, func(listed Site) bool { return listed.Name == "" })
 }
 
+// list returns the names of the site with a label. The result has no Name if the site has no gateway that is a member.
 func (s *Service) list(ctx context.Context, name string) (out Site) {
-	sources, complete := s.load(ctx, s.site(name))
+	sources, complete := s.loadZones(ctx, s.siteGateways(name))
 	for _, g := range sources {
 		out.Domains = s.domains().granted[site.Of(g.Chain)]
-		out.Name, out.Origin = g.Chain.Certificate.Site, strings.TrimSuffix(s.origin(g.Record), ".")
-		out.Hosts, out.Server = slices.AppendSeq(out.Hosts, g.hosts), out.Server || g.zone.Server
+		out.Name = g.Chain.Certificate.Site
+		out.Origin = strings.TrimSuffix(s.origin(g.Record), ".")
+		out.Hosts = slices.AppendSeq(out.Hosts, g.hosts)
+		out.Server = out.Server || g.zone.Server
 	}
 	slices.SortFunc(out.Hosts, func(a, b Host) int { return cmp.Or(cmp.Compare(a.Name, b.Name), a.Addr.Compare(b.Addr)) })
-	out.Hosts, out.Incomplete = slices.Compact(out.Hosts), !complete
+	out.Hosts = slices.Compact(out.Hosts)
+	out.Incomplete = !complete
 	return out
 }

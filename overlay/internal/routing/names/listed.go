@@ -12,22 +12,24 @@ import (
 )
 
 const (
-	// ttl is how many seconds resolvers keep a name of the mesh, and negativeTTL that it does not exist (RFC 2308).
+	// ttl is how many seconds resolvers cache a name of the mesh, and negativeTTL how many seconds they cache that a name
+	// does not exist (RFC 2308).
 	ttl         = 30
 	negativeTTL = 5
 )
 
-// listed answers a question for MESH.internal or a name below it.
-func (s *Service) listed(ctx context.Context, q question) answer {
+// answerMeshName answers a question for MESH.internal or a name below it, from the zones of the name's site.
+func (s *Service) answerMeshName(ctx context.Context, q question) answer {
 	if q.name == s.domain {
 		return apex(q)
 	}
-	relative := strings.TrimSuffix(q.name, "."+s.domain)
+	relative := strings.TrimSuffix(q.name, "."+s.domain) // HOST.SITE or SITE
 	dot := strings.LastIndexByte(relative, '.')
 	host := relative[:max(dot, 0)]
-	sources, complete := s.load(ctx, s.site(relative[dot+1:]))
+	sources, complete := s.loadZones(ctx, s.siteGateways(relative[dot+1:]))
 	var addrs []netip.Addr
-	exists := host == "" && len(sources) > 0 // also as an empty non-terminal (RFC 8020)
+	// A name exists without addresses if it is the name of a site, or an empty non-terminal with hosts below it (RFC 8020).
+	exists := host == "" && len(sources) > 0
 	for _, g := range sources {
 		for h := range g.hosts {
 			if h.Name == host {
@@ -37,7 +39,7 @@ func (s *Service) listed(ctx context.Context, q question) answer {
 		}
 	}
 	if len(addrs) == 0 {
-		a := s.unlisted(ctx, q, sources, complete)
+		a := s.answerUnpublished(ctx, q, sources, complete)
 		if exists && a.rcode == dns.RcodeNameError {
 			a.rcode = dns.RcodeSuccess
 		}
@@ -53,8 +55,8 @@ func (s *Service) listed(ctx context.Context, q question) answer {
 	return a
 }
 
-// reverse answers a question in a reverse zone of the mesh. Only the site to which an address is routed can name it.
-func (s *Service) reverse(ctx context.Context, q question) answer {
+// answerReverse answers a question in a reverse zone of the mesh. Only the site to which an address is routed can name the address.
+func (s *Service) answerReverse(ctx context.Context, q question) answer {
 	p, exact := parseReverse(q.name)
 	if exact && !p.IsSingleIP() {
 		return apex(q)
@@ -63,12 +65,13 @@ func (s *Service) reverse(ctx context.Context, q question) answer {
 	if !exact || !known {
 		return nameError
 	}
-	gateways := s.site(label(owner))
+	gateways := s.siteGateways(label(owner))
 	if len(gateways) == 0 || !gateways[0].Chain.Delegation.Kin(owner.Chain.Delegation) {
-		return nameError
+		return nameError // The site has no zone, for example because a site of another organisation owns its label.
 	}
-	sources, complete := s.load(ctx, gateways)
-	name := "" // the first of those with the fewest labels: hosts files list nas.lan before nas
+	sources, complete := s.loadZones(ctx, gateways)
+	// Of several names, the first with the fewest labels wins, because hosts files list nas.lan before nas.
+	name := ""
 	for _, g := range sources {
 		for h := range g.hosts {
 			if h.Addr == p.Addr() && (name == "" || strings.Count(h.Name, ".") < strings.Count(name, ".")) {
@@ -78,7 +81,7 @@ func (s *Service) reverse(ctx context.Context, q question) answer {
 	}
 	switch {
 	case name == "":
-		return s.unlisted(ctx, q, sources, complete)
+		return s.answerUnpublished(ctx, q, sources, complete)
 	case !q.wants(dns.TypePTR):
 		return answer{}
 	}
@@ -97,8 +100,9 @@ func (s *Service) ownerOf(a netip.Addr) (*record.Record, bool) {
 	}
 }
 
-// unlisted answers for a name that is in no zone of a site.
-func (s *Service) unlisted(ctx context.Context, q question, sources []source, complete bool) answer {
+// answerUnpublished answers for a name of a site that none of the site's zones has. It asks the site's DNS server, if there
+// is such a server. Otherwise the name does not exist, but that is certain only if the zones are complete.
+func (s *Service) answerUnpublished(ctx context.Context, q question, sources []source, complete bool) answer {
 	var withServer []*record.Record
 	for _, g := range sources {
 		if g.zone.Server {

@@ -12,31 +12,37 @@ import (
 
 // question is a question of class IN, with its name in lower case. Comparable.
 type question struct {
-	name string
-	kind uint16
+	name  string
+	qtype uint16
 	// The bits DO and CD, which a validating resolver behind the gateway needs (RFC 4035, section 3.2).
 	dnssecOK, checkingDisabled bool
 }
 
-// questionOf returns the question of a query. It refuses other classes, and zone transfers.
+// questionOf returns the question of a query. supported is true only for a single question of class IN that is no zone transfer.
 func questionOf(query *dns.Msg) (_ question, supported bool) {
 	if len(query.Question) != 1 {
 		return question{}, false
 	}
-	q, opt := query.Question[0], query.IsEdns0()
-	return question{dns.CanonicalName(q.Name), q.Qtype, opt != nil && opt.Do(), query.CheckingDisabled},
-		q.Qclass == dns.ClassINET && q.Qtype != dns.TypeAXFR && q.Qtype != dns.TypeIXFR
+	q := query.Question[0]
+	opt := query.IsEdns0()
+	isTransfer := q.Qtype == dns.TypeAXFR || q.Qtype == dns.TypeIXFR
+	return question{
+		name:             dns.CanonicalName(q.Name),
+		qtype:            q.Qtype,
+		dnssecOK:         opt != nil && opt.Do(),
+		checkingDisabled: query.CheckingDisabled,
+	}, q.Qclass == dns.ClassINET && !isTransfer
 }
 
-// query returns a message with a random ID.
+// query returns a query for the question, with a random ID.
 func (q question) query(recursive bool) *dns.Msg {
-	m := new(dns.Msg).SetQuestion(q.name, q.kind).SetEdns0(udpSize, q.dnssecOK)
+	m := new(dns.Msg).SetQuestion(q.name, q.qtype).SetEdns0(udpSize, q.dnssecOK)
 	m.RecursionDesired, m.CheckingDisabled = recursive, q.checkingDisabled
 	return m
 }
 
 // wants reports whether records of a type answer the question.
-func (q question) wants(kind uint16) bool { return q.kind == kind || q.kind == dns.TypeANY }
+func (q question) wants(kind uint16) bool { return q.qtype == kind || q.qtype == dns.TypeANY }
 
 // answer is the result of a question, with the addresses of the mesh.
 type answer struct {
@@ -44,7 +50,7 @@ type answer struct {
 	records   []dns.RR
 	authority []dns.RR
 
-	// Of SERVFAIL. The findings are immutable, and are not sent to other gateways.
+	// These fields explain a SERVFAIL. The findings are immutable, and are not sent to other gateways.
 	failure  failure
 	findings []finding.Finding
 }
@@ -55,6 +61,7 @@ var (
 	refused       = answer{rcode: dns.RcodeRefused}
 )
 
+// isFinal reports whether a response code settles the question, so that no other server needs to be asked.
 func isFinal(rcode int) bool { return rcode == dns.RcodeSuccess || rcode == dns.RcodeNameError }
 
 // answerOf returns the data of a reply. It leaves out referrals, which would lead resolvers past the gateway.
@@ -63,10 +70,16 @@ func answerOf(reply *dns.Msg) answer {
 		h := rr.Header()
 		return h.Class != dns.ClassINET || h.Rrtype == dns.TypeOPT || h.Rrtype == dns.TypeTSIG
 	}
-	a := answer{rcode: reply.Rcode, records: slices.DeleteFunc(reply.Answer, noData), authority: slices.DeleteFunc(reply.Ns, func(rr dns.RR) bool {
-		signature, signs := rr.(*dns.RRSIG)
-		return noData(rr) || rr.Header().Rrtype == dns.TypeNS || signs && signature.TypeCovered == dns.TypeNS
-	})}
+	isReferral := func(rr dns.RR) bool {
+		signature, isSignature := rr.(*dns.RRSIG)
+		signsNS := isSignature && signature.TypeCovered == dns.TypeNS
+		return rr.Header().Rrtype == dns.TypeNS || signsNS
+	}
+	a := answer{
+		rcode:     reply.Rcode,
+		records:   slices.DeleteFunc(reply.Answer, noData),
+		authority: slices.DeleteFunc(reply.Ns, func(rr dns.RR) bool { return noData(rr) || isReferral(rr) }),
+	}
 	a.limitTTL(maxTTL)
 	return a
 }
@@ -79,7 +92,7 @@ func unpackAnswer(b []byte) (answer, error) {
 	return a, err
 }
 
-// pack returns a reply without a question. It is SERVFAIL if the answer does not fit into a message.
+// pack encodes the answer as a reply without a question. The reply is SERVFAIL if the answer does not fit into a message.
 func (a answer) pack(id uint16) []byte {
 	reply := &dns.Msg{MsgHdr: dns.MsgHdr{Id: id, Response: true, Rcode: a.rcode}, Compress: true, Answer: a.records, Ns: a.authority}
 	if a.failure != unspecified {
@@ -133,10 +146,11 @@ func (a answer) limitSOA() {
 // keep removes the records whose names fail a test.
 func (a *answer) keep(test func(name string) bool) {
 	fails := func(rr dns.RR) bool { return !test(dns.CanonicalName(rr.Header().Name)) }
-	a.records, a.authority = slices.DeleteFunc(a.records, fails), slices.DeleteFunc(a.authority, fails)
+	a.records = slices.DeleteFunc(a.records, fails)
+	a.authority = slices.DeleteFunc(a.authority, fails)
 }
 
-// translate applies a prefix mapping to the address records, and gives the records for the name from the name to.
+// translate applies a prefix mapping to the address records. It also renames the records whose name is from, in any case, to to.
 func (a answer) translate(mapping func(netip.Addr) netip.Addr, from, to string) {
 	for i, rr := range a.records {
 		h := rr.Header()
@@ -153,8 +167,8 @@ func header(name string, kind uint16, seconds uint32) dns.RR_Header {
 	return dns.RR_Header{Name: name, Rrtype: kind, Class: dns.ClassINET, Ttl: seconds}
 }
 
-// soa carries the TTL of negative answers. Its names are those of a locally served zone (RFC 6303, section 3), and no
-// secondary server reads its other numbers.
+// soa returns an SOA record for a zone, whose purpose is to carry the TTL of negative answers. Its names are those of a
+// locally served zone (RFC 6303, section 3), and no secondary server reads its other numbers.
 func soa(zone string) dns.RR {
 	return &dns.SOA{
 		Hdr: header(zone, dns.TypeSOA, negativeTTL), Ns: zone, Mbox: "nobody.invalid.",
@@ -162,7 +176,7 @@ func soa(zone string) dns.RR {
 	}
 }
 
-// apex answers for the name of a zone of the mesh.
+// apex answers a question for the apex of a zone of the mesh, which has only an SOA record and an NS record.
 func apex(q question) (a answer) {
 	if q.wants(dns.TypeSOA) {
 		a.records = append(a.records, soa(q.name))

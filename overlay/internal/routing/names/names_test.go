@@ -332,7 +332,7 @@ func TestSitesOwnServerAnswersOnlyForItsZone(t *testing.T) {
 	one.want(lan, "10.2.0.5 PTR", "NOERROR nas.two.planet.internal.")
 	one.want(lan, "typo.two.planet.internal A", "NXDOMAIN")
 	for _, name := range []string{"example.org.", "pc.one.planet.internal.", "9.0.1.10.in-addr.arpa."} {
-		req := peerapi.Request{Object: statetest.Must(question{name: name, kind: dns.TypeA}.query(false).Pack())}
+		req := peerapi.Request{Object: statetest.Must(question{name: name, qtype: dns.TypeA}.query(false).Pack())}
 		if err := two.HandleResolve(t.Context(), one.Self.ID, req, new(peerapi.Response)); !errors.Is(err, errNotOurs) {
 			t.Errorf("a peer asks for %s: got %v", name, err)
 		}

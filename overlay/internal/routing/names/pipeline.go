@@ -15,40 +15,44 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
 )
 
-// pipelineLife is how long a stream takes new queries. The next stream costs no round trip, and follows a new path. It
-// exceeds queryTimeout, so that two streams to a peer are open at most.
+// pipelineLife is how long a stream takes new queries. Opening the next stream costs no round trip, and that stream
+// follows a new path. pipelineLife exceeds queryTimeout, so that at most two streams to a peer are open.
 const pipelineLife = 5 * time.Second
 
 // pipeline is a stream that carries many queries to a gateway, and their replies in any order (RFC 7766, section 6.2.1.1).
 type pipeline struct {
 	peer  trust.GatewayID
-	calls chan call
-	full  chan struct{} // closed when it takes no more queries
+	calls chan call     // hands a query to send
+	full  chan struct{} // closed when the stream takes no more queries
 	ended chan struct{} // closed when no more replies come
-	err   error         // why; set before ended is closed
+	err   error         // why the stream has ended; set before ended is closed
 
-	mu      sync.Mutex // guards pending
-	pending map[uint16]chan<- []byte
+	mu      sync.Mutex               // guards pending
+	pending map[uint16]chan<- []byte // the callers that await a reply, by the ID of their query on this stream
 }
 
+// call is a packed query, and the channel for its reply.
 type call struct {
 	query []byte
 	reply chan []byte // has room for the reply
 }
 
-// askPipelined sends a packed query to a gateway and returns the reply. It repeats the query as peerapi.API.Ask does.
+// askPipelined sends a packed query to a gateway and returns the reply. If the stream ends with a retryable error, it
+// repeats the query once, as peerapi.API.Ask does.
 func (s *Service) askPipelined(ctx context.Context, peer trust.GatewayID, query []byte) ([]byte, error) {
-	for retried := false; ; {
-		p, c := s.pipelineTo(ctx, peer), call{query, make(chan []byte, 1)}
+	retried := false
+	for {
+		p := s.pipelineTo(ctx, peer)
 		if p == nil {
 			return nil, ctx.Err()
 		}
+		c := call{query, make(chan []byte, 1)}
 		select {
 		case p.calls <- c:
 		case <-p.full:
-			continue
-		case <-p.ended:
-		case <-ctx.Done():
+			continue // pipelineTo opens the next stream.
+		case <-p.ended: // handled below
+		case <-ctx.Done(): // handled below
 		}
 		select {
 		case reply := <-c.reply:
@@ -57,7 +61,7 @@ func (s *Service) askPipelined(ctx context.Context, peer trust.GatewayID, query 
 		case <-ctx.Done():
 			return nil, ctx.Err()
 		}
-		if len(c.reply) > 0 {
+		if len(c.reply) > 0 { // The reply has arrived just before the end of the stream.
 			return <-c.reply, nil
 		}
 		if retried || !stream.Retryable(p.err) {
@@ -71,13 +75,14 @@ func (s *Service) askPipelined(ctx context.Context, peer trust.GatewayID, query 
 func (s *Service) pipelineTo(ctx context.Context, peer trust.GatewayID) *pipeline {
 	reply := make(chan *pipeline, 1)
 	select {
-	case s.wanted <- pipelineRequest{peer, reply}:
+	case s.pipelineRequests <- pipelineRequest{peer, reply}:
 		return <-reply
 	case <-ctx.Done():
 		return nil
 	}
 }
 
+// pipelineRequest asks RunPipelines for the stream that takes new queries to a peer.
 type pipelineRequest struct {
 	peer  trust.GatewayID
 	reply chan<- *pipeline
@@ -87,7 +92,8 @@ type pipelineRequest struct {
 func (s *Service) RunPipelines(ctx context.Context) error {
 	var running sync.WaitGroup
 	defer running.Wait()
-	current, retired := make(map[trust.GatewayID]*pipeline), make(chan *pipeline)
+	current := make(map[trust.GatewayID]*pipeline) // the newest stream to each peer
+	retired := make(chan *pipeline)                // receives the streams that have ended
 	for {
 		select {
 		case <-ctx.Done():
@@ -96,9 +102,15 @@ func (s *Service) RunPipelines(ctx context.Context) error {
 			if current[p.peer] == p {
 				delete(current, p.peer)
 			}
-		case r := <-s.wanted:
+		case r := <-s.pipelineRequests:
 			if p := current[r.peer]; p == nil || isClosed(p.full) || isClosed(p.ended) {
-				p = &pipeline{peer: r.peer, calls: make(chan call), full: make(chan struct{}), ended: make(chan struct{}), pending: make(map[uint16]chan<- []byte)}
+				p = &pipeline{
+					peer:    r.peer,
+					calls:   make(chan call),
+					full:    make(chan struct{}),
+					ended:   make(chan struct{}),
+					pending: make(map[uint16]chan<- []byte),
+				}
 				current[r.peer] = p
 				running.Go(func() {
 					p.run(ctx, s.cfg.Streams)
@@ -122,6 +134,7 @@ func isClosed(c <-chan struct{}) bool {
 	}
 }
 
+// run opens the stream, and carries queries and replies until the stream ends. It then sets err and closes ended.
 func (p *pipeline) run(ctx context.Context, streams peerapi.Streams) {
 	ctx, cancel := context.WithTimeout(ctx, pipelineLife+2*queryTimeout)
 	defer cancel()
@@ -137,7 +150,7 @@ func (p *pipeline) run(ctx context.Context, streams peerapi.Streams) {
 	sender.Go(func() { p.send(conn) })
 	p.err = p.receive(conn)
 	close(p.ended)
-	_ = conn.Close() // ends a write
+	_ = conn.Close() // This ends a write in which send may be blocked.
 	sender.Wait()
 }
 
@@ -145,7 +158,8 @@ func (p *pipeline) run(ctx context.Context, streams peerapi.Streams) {
 func (p *pipeline) send(conn stream.Stream) {
 	expiry := time.NewTimer(pipelineLife)
 	defer expiry.Stop()
-	for id, expired := uint16(0), false; id < math.MaxUint16 && !expired; id++ {
+	expired := false
+	for id := uint16(0); id < math.MaxUint16 && !expired; id++ {
 		select {
 		case <-p.ended:
 			return
@@ -165,6 +179,7 @@ func (p *pipeline) send(conn stream.Stream) {
 	_ = conn.CloseWrite() // the peer ends the stream after its last reply
 }
 
+// receive hands each reply to the caller that awaits it, and returns the error that ends the stream.
 func (p *pipeline) receive(conn io.Reader) error {
 	for {
 		reply, err := readMessage(conn)
@@ -193,8 +208,8 @@ func (s *Service) ServeStream(ctx context.Context, from trust.GatewayID, conn ne
 	})
 }
 
-// answerPipelined answers the queries of a connection concurrently, until the client is done or idle. A query waits for
-// a token in slots. A nil reply is not sent.
+// answerPipelined answers the queries of a connection concurrently, until the client is done or idle. The capacity of
+// slots bounds the queries in progress. If answer returns nil, no reply is sent.
 func answerPipelined(ctx context.Context, conn net.Conn, slots chan struct{}, answer func(context.Context, []byte) []byte) {
 	var answering sync.WaitGroup
 	var writing sync.Mutex
@@ -205,7 +220,7 @@ func answerPipelined(ctx context.Context, conn net.Conn, slots chan struct{}, an
 		if err != nil {
 			return
 		}
-		slots <- struct{}{} // its holders end within queryTimeout and one write
+		slots <- struct{}{} // A slot is free again after queryTimeout and one write at the latest.
 		answering.Go(func() {
 			defer func() { <-slots }()
 			reply := answer(ctx, query)
@@ -214,7 +229,7 @@ func answerPipelined(ctx context.Context, conn net.Conn, slots chan struct{}, an
 			}
 			writing.Lock()
 			defer writing.Unlock()
-			_ = conn.SetWriteDeadline(time.Now().Add(queryTimeout)) // the write fails too
+			_ = conn.SetWriteDeadline(time.Now().Add(queryTimeout)) // If this fails, the write fails too.
 			if writeMessage(conn, binary.BigEndian.Uint16(query), reply) != nil {
 				_ = conn.Close() // a part of the message may have been sent
 			}
@@ -227,7 +242,7 @@ const headerSize = 12
 
 var errShortMessage = errors.New("a DNS message is shorter than its header")
 
-// readMessage reads a message after its length (RFC 1035, section 4.2.2).
+// readMessage reads a message that is preceded by its length (RFC 1035, section 4.2.2).
 func readMessage(r io.Reader) ([]byte, error) {
 	var length uint16
 	if err := binary.Read(r, binary.BigEndian, &length); err != nil {
@@ -243,7 +258,7 @@ func readMessage(r io.Reader) ([]byte, error) {
 	return b, err
 }
 
-// writeMessage writes a message of at most dns.MaxMsgSize bytes with another ID.
+// writeMessage writes a message of at most dns.MaxMsgSize bytes, preceded by its length, and with id in place of its own ID.
 func writeMessage(w io.Writer, id uint16, message []byte) error {
 	b := binary.BigEndian.AppendUint16(make([]byte, 0, 2+len(message)), uint16(len(message)))
 	_, err := w.Write(append(binary.BigEndian.AppendUint16(b, id), message[2:]...))

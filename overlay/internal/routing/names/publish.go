@@ -39,13 +39,14 @@ func (s Settings) Validate() error {
 	return checkHosts(s.Hosts)
 }
 
-// Set replaces the settings by valid ones. Peers learn of the names with the next record.
+// Set replaces the settings, which must be valid. Peers learn of the names with the next record.
 func (s *Service) Set(settings Settings) {
 	settings.Hosts, settings.Domains = slices.Clone(settings.Hosts), slices.Clone(settings.Domains)
 	settings.Servers, settings.Upstream = slices.Clone(settings.Servers), slices.Clone(settings.Upstream)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.settings, s.builtFor = settings, nil
+	s.settings = settings
+	s.builtFor = nil
 	s.changedLocked()
 }
 
@@ -56,21 +57,23 @@ func (s *Service) changedLocked() {
 	s.recheck.Fire()
 }
 
-func (s *Service) current() Settings {
+func (s *Service) currentSettings() Settings {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.settings
 }
 
-// Digest returns what this gateway's record says about its names: zero without any. It notices new addresses of the host.
+// Digest returns the digest of this gateway's zone for its record, which is zero for an empty zone.
+// It first updates the zone if the LAN addresses of the host have changed.
 func (s *Service) Digest() [32]byte {
 	var addrs []netip.Addr
-	if s.current().Gateway {
+	if s.currentSettings().Gateway {
 		addrs = s.cfg.Host.LANAddresses(s.cfg.Self.Granted())
 	}
 	s.mu.Lock()
 	if !slices.Equal(addrs, s.addrs) {
-		s.addrs, s.builtFor = addrs, nil
+		s.addrs = addrs
+		s.builtFor = nil
 	}
 	s.mu.Unlock()
 	return s.published().digest
@@ -88,24 +91,26 @@ func (s *Service) published() *zone {
 		return s.own
 	}
 	var hosts []Host
-	var left []string
+	var omitted []string // the reasons why names are left out
 	for _, h := range s.settings.Hosts {
-		name := strings.TrimSuffix(h.Name, "."+strings.TrimSuffix(s.origin(self), "."))
+		name := strings.TrimSuffix(h.Name, "."+strings.TrimSuffix(s.origin(self), ".")) // relative to the site
 		switch addr := s.cfg.Map.ToMesh(h.Addr); {
 		case strings.HasSuffix(name, "."+s.Domain()):
-			left = append(left, name+" is not a name below this site")
+			omitted = append(omitted, name+" is not a name below this site")
 		case !holds(self, addr):
-			left = append(left, fmt.Sprintf("%v of %s is not within this gateway's grant", addr, name))
+			omitted = append(omitted, fmt.Sprintf("%v of %s is not within this gateway's grant", addr, name))
 		case !slices.Contains(hosts, Host{name, addr}):
 			hosts = append(hosts, Host{name, addr})
 		}
 	}
 	for _, addr := range s.addrs {
-		if h := (Host{self.Chain.Certificate.Gateway, s.cfg.Map.ToMesh(addr)}); h.Validate() == nil && !slices.Contains(hosts, h) && len(hosts) < MaxHosts {
+		h := Host{self.Chain.Certificate.Gateway, s.cfg.Map.ToMesh(addr)}
+		if h.Validate() == nil && !slices.Contains(hosts, h) && len(hosts) < MaxHosts {
 			hosts = append(hosts, h)
 		}
 	}
-	s.cfg.Report.Set("names", summarise("some names are not published: ", left, "correct or remove them; a site names only its own hosts")...)
+	s.cfg.Report.Set("names",
+		summarise("some names are not published: ", omitted, "correct or remove them; a site names only its own hosts")...)
 	s.recheck.Fire() // a new certificate may have other domains
 	if z := newZone(hosts, len(s.settings.Servers) > 0); z.digest != s.own.digest {
 		s.own, s.previous = z, s.own
@@ -117,13 +122,14 @@ func (s *Service) published() *zone {
 // summarise returns one finding that names the first few of a list of faults; none for an empty list.
 func summarise(intro string, faults []string, fix string) []finding.Finding {
 	const some = 3
-	if faults = slices.Compact(faults); len(faults) == 0 {
+	faults = slices.Compact(faults)
+	if len(faults) == 0 {
 		return nil
 	}
 	return []finding.Finding{{Cause: intro + textfmt.Abbreviate(faults, some, "; ", "; "), Fix: fix}}
 }
 
-// HandleNames answers peerapi.OpNames.
+// HandleNames answers peerapi.OpNames with the current or the previous zone, whichever has the requested digest.
 func (s *Service) HandleNames(_ context.Context, _ trust.GatewayID, req peerapi.Request, resp *peerapi.Response) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -26,7 +26,7 @@ type scope int
 
 const (
 	noOtherNames  scope = iota
-	publicNames         // those that the public DNS could have, and those to which a CNAME record of the mesh leads
+	publicNames         // the names that the public DNS could have, and the names to which a CNAME record of the mesh leads
 	allOtherNames       // the gateway is the client's resolver
 )
 
@@ -46,7 +46,7 @@ type authority struct {
 	zone string
 }
 
-// grantedDomain is empty for all other kinds of zone.
+// grantedDomain returns the zone if it is a granted domain, and "" for all other kinds of zone.
 func (at authority) grantedDomain() string {
 	if at.kind != grantedZone {
 		return ""
@@ -63,14 +63,18 @@ func (s *Service) authorityOf(name string) authority {
 	}
 	table := s.domains()
 	domain := table.longest(name)
-	if domain == "" || at.kind == reverseZone && !s.mayName(table.holders[domain][0], name) {
+	if domain == "" {
+		return at
+	}
+	if at.kind == reverseZone && !s.mayAnswerReverse(table.holders[domain][0], name) {
 		return at
 	}
 	return authority{grantedZone, domain}
 }
 
-// mayName reports whether a reverse name of the mesh is that of an address of a gateway's organisation.
-func (s *Service) mayName(g *record.Record, name string) bool {
+// mayAnswerReverse reports whether a reverse name of the mesh stands for an address of g's organisation.
+// An address without a known owner counts as one of this gateway's organisation.
+func (s *Service) mayAnswerReverse(g *record.Record, name string) bool {
 	p, _ := parseReverse(name)
 	owner, known := s.ownerOf(p.Addr())
 	if !known {
@@ -91,6 +95,7 @@ func (s *Service) meshAuthorityOf(name string) authority {
 	return authority{otherZone, "."}
 }
 
+// inMesh reports whether an address is routed to a gateway, or lies in the block of overlay addresses.
 func (s *Service) inMesh(a netip.Addr) bool {
 	_, routed := s.cfg.Routes.Owner(a)
 	return routed || s.cfg.Self.Block.Contains(a)
@@ -102,20 +107,26 @@ func (s *Service) Resolves(name string) bool {
 	if _, err := netip.ParseAddr(name); err == nil {
 		return false
 	}
-	_, valid := dns.IsDomainName(name)
-	return valid && (s.authorityOf(name+".").kind != otherZone || s.cfg.ExitNode != "" && strings.Contains(name, "."))
+	if _, valid := dns.IsDomainName(name); !valid {
+		return false
+	}
+	if s.authorityOf(name+".").kind != otherZone {
+		return true
+	}
+	return s.cfg.ExitNode != "" && strings.Contains(name, ".")
 }
 
 // Lookup returns the addresses that a name for which Resolves is true has in the mesh, IPv4 first.
 func (s *Service) Lookup(ctx context.Context, name string) (addrs []netip.Addr, _ error) {
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
-	err, may := ErrNotFound, noOtherNames
+	err := ErrNotFound // returned if there is no address
+	may := noOtherNames
 	if s.cfg.ExitNode != "" {
 		may = allOtherNames
 	}
 	for _, kind := range []uint16{dns.TypeA, dns.TypeAAAA} {
-		a := s.resolve(ctx, question{name: name + ".", kind: kind}, may)
+		a := s.resolve(ctx, question{name: name + ".", qtype: kind}, may)
 		if a.rcode == dns.RcodeServerFailure && !errors.Is(err, ErrUnavailable) {
 			err = a.unavailable()
 		}
@@ -134,16 +145,18 @@ func (s *Service) Lookup(ctx context.Context, name string) (addrs []netip.Addr, 
 // resolve answers a question, and follows CNAME records (RFC 1034, section 4.3.2). Each record comes from the authority
 // of its name, so no server answers for the target of an alias in another zone.
 func (s *Service) resolve(ctx context.Context, q question, may scope) (result answer) {
-	for aliases := 0; ; {
-		s.find(ctx, strings.TrimSuffix(q.name, "."))
+	aliases := 0 // the number of CNAME records that were followed
+	for {
+		s.findPeers(ctx, strings.TrimSuffix(q.name, "."))
 		at := s.authorityOf(q.name)
-		switch {
-		case at.kind != otherZone || may == allOtherNames:
-		case may == publicNames && !isPrivateName(q.name) && len(s.upstream()) > 0:
-		case aliases == 0:
-			return refused
-		case may == noOtherNames:
-			return result
+		if at.kind == otherZone && !s.mayAskFor(q.name, may) {
+			if aliases == 0 {
+				return refused
+			}
+			if may == noOtherNames {
+				return result // The client gets the CNAME records, and resolves their target itself.
+			}
+			// With publicNames, the client may resolve any name to which an alias leads.
 		}
 		a := s.ask(ctx, q, at)
 		if !isFinal(a.rcode) {
@@ -151,15 +164,20 @@ func (s *Service) resolve(ctx context.Context, q question, may scope) (result an
 		}
 		a.keep(func(name string) bool { return s.authorityOf(name) == at })
 		result.records = append(result.records, a.records...)
+
+		// Follow the chain of aliases as far as this answer has it.
 		end := q.name
-		for ; !q.wants(dns.TypeCNAME) && a.alias(end) != ""; end = a.alias(end) {
-			if aliases++; aliases > maxAliases {
+		for !q.wants(dns.TypeCNAME) && a.alias(end) != "" {
+			aliases++
+			if aliases > maxAliases {
 				s.cfg.Report.Count("dns.alias-loop")
 				return serverFailure
 			}
+			end = a.alias(end)
 		}
+		// An upstream server follows aliases itself, so its answer for a chain that ends at an other name is complete.
 		recursed := at.kind == otherZone && s.authorityOf(end) == at
-		if end != q.name && !a.has(end, q.kind) && !recursed {
+		if end != q.name && !a.has(end, q.qtype) && !recursed {
 			q.name = end
 			continue
 		}
@@ -169,23 +187,32 @@ func (s *Service) resolve(ctx context.Context, q question, may scope) (result an
 	}
 }
 
+// mayAskFor reports whether a client with a scope may ask for an other name directly, without an alias that leads there.
+func (s *Service) mayAskFor(name string, may scope) bool {
+	if may == publicNames {
+		return !isPrivateName(name) && len(s.upstream()) > 0
+	}
+	return may == allOtherNames
+}
+
 // withSOA adds an SOA record to a negative answer that has none, so that the answer can be cached. A client that asks for the
 // SOA record in a granted domain is looking for the server for a dynamic update, and gets only what that server says.
 func (s *Service) withSOA(q question, at authority, a answer) answer {
-	seeksPrimary := at.kind == grantedZone && q.kind == dns.TypeSOA
+	seeksPrimary := at.kind == grantedZone && q.qtype == dns.TypeSOA
 	if len(a.records) == 0 && !a.hasSOA() && at.kind != otherZone && !seeksPrimary {
 		a.authority = append(a.authority, soa(s.apexOf(at)))
 	}
 	return a
 }
 
-func (s *Service) find(ctx context.Context, host string) {
+// findPeers lets a leaf open sessions with the gateways for a site or a DNS name. It does nothing on other members.
+func (s *Service) findPeers(ctx context.Context, host string) {
 	if s.cfg.Find != nil {
 		s.cfg.Find(ctx, host)
 	}
 }
 
-// apexOf returns the owner of the SOA record of a zone. The sites share that of MESH.internal.
+// apexOf returns the owner of the SOA record of a zone. All sites share the SOA record of MESH.internal.
 func (s *Service) apexOf(at authority) string {
 	if at.kind == siteZone {
 		return s.domain
@@ -197,9 +224,9 @@ func (s *Service) apexOf(at authority) string {
 func (s *Service) ask(ctx context.Context, q question, at authority) answer {
 	switch at.kind {
 	case siteZone:
-		return s.listed(ctx, q)
+		return s.answerMeshName(ctx, q)
 	case reverseZone:
-		return s.reverse(ctx, q)
+		return s.answerReverse(ctx, q)
 	case grantedZone:
 		return s.askGranted(ctx, q, at)
 	}
@@ -207,7 +234,7 @@ func (s *Service) ask(ctx context.Context, q question, at authority) answer {
 		return s.askUpstream(ctx, q)
 	}
 	_, name := s.exitSite(s.activeExitNode())
-	s.find(ctx, name)
+	s.findPeers(ctx, name)
 	return s.askSite(ctx, q, at, s.exitGateways())
 }
 
@@ -215,8 +242,8 @@ func (s *Service) ask(ctx context.Context, q question, at authority) answer {
 // that its own site gives it.
 func (s *Service) askGranted(ctx context.Context, q question, at authority) answer {
 	a := s.askSite(ctx, q, at, s.domains().holders[at.zone])
-	if len(a.records) == 0 && q.kind == dns.TypePTR && s.meshAuthorityOf(q.name).kind == reverseZone {
-		if published := s.reverse(ctx, q); len(published.records) > 0 {
+	if len(a.records) == 0 && q.qtype == dns.TypePTR && s.meshAuthorityOf(q.name).kind == reverseZone {
+		if published := s.answerReverse(ctx, q); len(published.records) > 0 {
 			return published
 		}
 	}

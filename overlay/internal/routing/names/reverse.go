@@ -28,34 +28,39 @@ func labelBits(a netip.Addr) int {
 // reversePrefixName returns the name of a prefix whose length is a multiple of labelBits.
 func reversePrefixName(p netip.Prefix) string {
 	name := reverseName(p.Addr())
-	return name[dns.Split(name)[(p.Addr().BitLen()-p.Bits())/labelBits(p.Addr())]:]
+	hostLabels := (p.Addr().BitLen() - p.Bits()) / labelBits(p.Addr())
+	return name[dns.Split(name)[hostLabels]:]
 }
 
-// reverseApex returns the zone of the name of a prefix. A resolver may forward a zone of any length to the gateway, so
-// every prefix but a single address is a zone.
+// reverseApex returns the apex of the reverse zone for a prefix. A resolver may forward a zone of any length to the
+// gateway, so every prefix is a zone of its own. Only a single address belongs to the zone one label above.
 func reverseApex(p netip.Prefix) string {
 	return reversePrefixName(netip.PrefixFrom(p.Addr(), min(p.Bits(), p.Addr().BitLen()-labelBits(p.Addr()))))
 }
 
-// parseReverse returns the longest prefix within whose reverse name a name in lower case lies, and whether the two
-// names are equal. The prefix is invalid for any other name.
+// parseReverse parses a name in lower case below in-addr.arpa or ip6.arpa. It returns the prefix that the trailing labels
+// of the name stand for. exact is false if the name has further labels before those. For example, 2.1.10.in-addr.arpa.
+// is exactly 10.1.2.0/24, and x.2.1.10.in-addr.arpa. lies within that prefix. The prefix is invalid for any other name.
 func parseReverse(name string) (p netip.Prefix, exact bool) {
-	b, base, step := make([]byte, 4), 10, 8
+	b, base, step := make([]byte, 4), 10, 8 // the address, and the base and the bits of one label
 	digits, ok := strings.CutSuffix(name, ".in-addr.arpa.")
 	if !ok {
 		b, base, step = make([]byte, 16), 16, 4
-		if digits, ok = strings.CutSuffix(name, ".ip6.arpa."); !ok {
+		digits, ok = strings.CutSuffix(name, ".ip6.arpa.")
+		if !ok {
 			return p, false
 		}
 	}
-	labels, bits := dns.SplitDomainName(digits), 0
+	labels := dns.SplitDomainName(digits)
+	bits := 0
 	for _, label := range slices.Backward(labels) {
 		n, err := strconv.ParseUint(label, base, step)
-		if err != nil || strconv.FormatUint(n, base) != label || bits == 8*len(b) {
+		isCanonicalNumber := err == nil && strconv.FormatUint(n, base) == label
+		if !isCanonicalNumber || bits == 8*len(b) {
 			break
 		}
 		bits += step
-		b[(bits-1)/8] |= byte(n << (-bits & 7))
+		b[(bits-1)/8] |= byte(n << (-bits & 7)) // The last bit of n becomes the last bit of the prefix.
 	}
 	if a, _ := netip.AddrFromSlice(b); bits > 0 && !a.Is4In6() {
 		return netip.PrefixFrom(a, bits), bits == step*len(labels)
@@ -76,10 +81,10 @@ func (s *Service) ReverseZones(limit int) (zones []string) {
 // reverseZones returns the zones that cover exactly p, without the final dot.
 func reverseZones(p netip.Prefix) (zones []string) {
 	step := labelBits(p.Addr())
-	bits := max((p.Bits()+step-1)/step*step, step)
+	bits := max((p.Bits()+step-1)/step*step, step) // the prefix length, rounded up to whole labels, and at least one label
 	for n := range 1 << (bits - p.Bits()) {
 		b := p.Addr().AsSlice()
-		b[(bits-1)/8] |= byte(n << (-bits & 7))
+		b[(bits-1)/8] |= byte(n << (-bits & 7)) // n fills the bits between the two prefix lengths.
 		a, _ := netip.AddrFromSlice(b)
 		zones = append(zones, strings.TrimSuffix(reversePrefixName(netip.PrefixFrom(a, bits)), "."))
 	}

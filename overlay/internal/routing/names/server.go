@@ -19,7 +19,8 @@ import (
 const (
 	// udpSize is the largest UDP message: the minimum MTU of IPv6 less the headers.
 	udpSize = 1280 - 40 - 8
-	// maxQueries bounds what waits for an answer on a UDP socket, and maxPipelined on each of maxConnections.
+	// maxQueries bounds the queries that wait for an answer on a UDP socket. Over TCP there are at most maxConnections
+	// connections, each with maxPipelined such queries.
 	maxQueries     = 8192
 	maxPipelined   = 32
 	maxConnections = 128
@@ -29,7 +30,7 @@ const (
 	idleTimeout = 8 * time.Second
 )
 
-// Serve answers DNS queries on two sockets until ctx ends, which returns nil, or until one fails. It closes both.
+// Serve answers DNS queries on two sockets until ctx ends, which returns nil, or until a socket fails. It closes both sockets.
 func (s *Service) Serve(ctx context.Context, udp net.PacketConn, tcp net.Listener) error {
 	group, serving := errgroup.WithContext(ctx)
 	s.serveUDP(serving, group, udp)
@@ -42,13 +43,15 @@ func (s *Service) Serve(ctx context.Context, udp net.PacketConn, tcp net.Listene
 	return err
 }
 
+// serveUDP starts a UDP server in group, and returns at once. The server stops when ctx ends.
 func (s *Service) serveUDP(ctx context.Context, group *errgroup.Group, conn net.PacketConn) {
 	if socket, ok := conn.(*net.UDPConn); ok {
 		_ = socket.SetReadBuffer(receiveBuffer) // the default serves as well, with shorter bursts
 	}
 	pending := make(chan struct{}, maxQueries)
 	server := &dns.Server{PacketConn: conn, UDPSize: udpSize, MsgInvalidFunc: func([]byte, error) { s.cfg.Report.Count("dns.malformed") }}
-	server.MsgAcceptFunc = func(h dns.Header) dns.MsgAcceptAction { // the rejections of package dns lack the OPT record
+	// Answer rejects the unsupported queries itself, because the rejections of package dns lack the OPT record.
+	server.MsgAcceptFunc = func(h dns.Header) dns.MsgAcceptAction {
 		if dns.DefaultMsgAcceptFunc(h) == dns.MsgIgnore {
 			return dns.MsgIgnore
 		}
@@ -62,27 +65,30 @@ func (s *Service) serveUDP(ctx context.Context, group *errgroup.Group, conn net.
 			s.cfg.Report.Count("dns.limited")
 			return
 		}
-		reply, limit := s.Answer(ctx, clientAddr(w.RemoteAddr()), query), dns.MinMsgSize
+		reply := s.Answer(ctx, clientAddr(w.RemoteAddr()), query)
+		limit := dns.MinMsgSize
 		if opt := query.IsEdns0(); opt != nil {
 			limit = min(int(opt.UDPSize()), udpSize)
 		}
 		reply.Truncate(limit)
 		_ = w.WriteMsg(reply) // the client asks again
 	})
-	server.NotifyStartedFunc = func() { // Shutdown fails before this
+	server.NotifyStartedFunc = func() { // Shutdown fails on a server that has not started yet.
 		group.Go(func() error { <-ctx.Done(); return server.Shutdown() })
 	}
 	group.Go(server.ActivateAndServe)
 }
 
-// serveTCP replaces the server of package dns, which answers the queries of a connection one after the other.
+// serveTCP accepts connections until ctx ends, and answers the queries of each connection concurrently.
+// The server of package dns would answer them one after the other.
 func (s *Service) serveTCP(ctx context.Context, group *errgroup.Group, listener net.Listener) error {
 	defer context.AfterFunc(ctx, func() { _ = listener.Close() })()
 	for {
 		conn, err := listener.Accept()
-		if errors.Is(err, syscall.EMFILE) && loop.Sleep(ctx, retransmitAfter) {
+		if errors.Is(err, syscall.EMFILE) && loop.Sleep(ctx, retransmitAfter) { // A file descriptor may be free by then.
 			continue
-		} else if err != nil {
+		}
+		if err != nil {
 			return err
 		}
 		group.Go(func() error {
@@ -103,7 +109,7 @@ func (s *Service) serveTCP(ctx context.Context, group *errgroup.Group, listener 
 	}
 }
 
-// clientAddr returns an invalid address, which Answer refuses, for a client without an IP address.
+// clientAddr returns the IP address of a client. For a client without one, it returns an invalid address, which Answer refuses.
 func clientAddr(a net.Addr) netip.Addr {
 	client, _ := netip.ParseAddrPort(a.String())
 	return client.Addr().Unmap()
@@ -116,13 +122,18 @@ func clientAddr(a net.Addr) netip.Addr {
 func (s *Service) Answer(ctx context.Context, client netip.Addr, query *dns.Msg) *dns.Msg {
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
-	reply, opt := new(dns.Msg).SetReply(query), query.IsEdns0()
+	reply := new(dns.Msg).SetReply(query)
+	opt := query.IsEdns0()
 	if opt != nil {
 		reply.SetEdns0(udpSize, opt.Do()) // RFC 3225, section 3
 	}
 	_, inMesh := s.cfg.Routes.Owner(client)
 	attached := s.cfg.Routes.Site().Locate(client).Kind == site.AttachedPeer
-	local := client.IsLoopback() || !attached && s.IsLocal(client) || !attached && !inMesh && s.cfg.Host.Admits(client)
+	local := client.IsLoopback()
+	if !local && !attached {
+		// An unannounced client that this host admits to the mesh, such as a container, is local too.
+		local = s.IsLocal(client) || (!inMesh && s.cfg.Host.Admits(client))
+	}
 	q, supported := questionOf(query)
 	switch {
 	case !local && !attached && !inMesh:
@@ -139,7 +150,7 @@ func (s *Service) Answer(ctx context.Context, client netip.Addr, query *dns.Msg)
 	case s.receiveLeakProbe(q.name):
 		reply.Rcode = dns.RcodeNameError
 		reply.RecursionAvailable = true
-	case attached || local && (s.cfg.ExitNode != "" || len(s.current().Upstream) > 0):
+	case attached, local && s.hasResolverConfigured():
 		s.fill(ctx, reply, q, local, allOtherNames)
 	case local && !s.cfg.Routes.Site().Compatibility.NoPublicNames:
 		s.fill(ctx, reply, q, local, publicNames)
@@ -149,7 +160,13 @@ func (s *Service) Answer(ctx context.Context, client netip.Addr, query *dns.Msg)
 	return reply
 }
 
-// fill answers the question of a reply.
+// hasResolverConfigured reports whether the configuration says where to resolve other names: at an exit node or at upstream servers.
+func (s *Service) hasResolverConfigured() bool {
+	return s.cfg.ExitNode != "" || len(s.currentSettings().Upstream) > 0
+}
+
+// fill resolves a question, and writes the answer into reply. A local client asks for and gets the LAN addresses of
+// mapped hosts, so fill translates reverse names to mesh addresses, and address records back to LAN addresses.
 func (s *Service) fill(ctx context.Context, reply *dns.Msg, q question, local bool, may scope) {
 	mapping := s.cfg.Map
 	if !local {
@@ -157,11 +174,15 @@ func (s *Service) fill(ctx context.Context, reply *dns.Msg, q question, local bo
 	}
 	asked := q.name
 	if p, _ := parseReverse(q.name); p.IsValid() {
-		q.name = q.name[:len(q.name)-len(reversePrefixName(p))] + reversePrefixName(netip.PrefixFrom(mapping.ToMesh(p.Addr()), p.Bits()))
+		leadingLabels := q.name[:len(q.name)-len(reversePrefixName(p))]
+		inMesh := netip.PrefixFrom(mapping.ToMesh(p.Addr()), p.Bits())
+		q.name = leadingLabels + reversePrefixName(inMesh)
 	}
 	a := s.resolve(ctx, q, may)
-	a.translate(mapping.ToLAN, q.name, reply.Question[0].Name) // resolvers may compare the case
-	if p, _ := parseReverse(asked); asked != q.name && len(a.authority) > 0 {
+	// The records get the name exactly as the client has written it, because resolvers may compare the case.
+	a.translate(mapping.ToLAN, q.name, reply.Question[0].Name)
+	if asked != q.name && len(a.authority) > 0 { // The SOA record must be that of the reverse zone that the client has asked for.
+		p, _ := parseReverse(asked)
 		a.authority = []dns.RR{soa(reverseApex(p))}
 	}
 	kind := s.authorityOf(q.name).kind

@@ -7,6 +7,18 @@
 //
 // All other questions are forwarded, by one mechanism with one cache: to the gateways of the site that has the name or is
 // granted its domain, to an exit node, or to the upstream servers of this gateway (docs/reference/dns.md).
+//
+// # Terms
+//
+//	TERM            MEANING
+//	zone            the host names that one gateway publishes
+//	granted domain  a DNS domain in a gateway's certificate, for which the DNS servers of that gateway's site answer
+//	other name      a name outside MESH.internal, the reverse zones of the mesh and the granted domains
+//	upstream server a DNS server that resolves other names for this gateway
+//	final answer    an answer with the code NOERROR or NXDOMAIN
+//
+// A query enters at [Service.Answer] (server.go). resolve.go finds the authority of the name and follows aliases, and
+// forward.go sends the query to gateways or servers. delegate.go and exit.go answer the queries of other gateways.
 package names
 
 import (
@@ -40,7 +52,7 @@ const (
 	minCheckInterval = time.Second
 )
 
-// Routes is the part of reconcile.Reconciler that knows whose an address is.
+// Routes is the part of reconcile.Reconciler that knows to which gateway an address belongs.
 type Routes interface {
 	Owner(netip.Addr) (trust.GatewayID, bool)
 	Routes() []netip.Prefix
@@ -88,35 +100,41 @@ type Config struct {
 
 // Service is the publisher and the resolver of a gateway. Safe for concurrent use.
 type Service struct {
-	cfg     Config
-	domain  string // MESH.internal, with the final dot
-	cache   cache
-	wanted  chan pipelineRequest // to RunPipelines
-	recheck loop.Trigger         // of RunChecks
-	table   atomic.Pointer[domainTable]
-	changes atomic.Uint64 // outdates table
+	cfg              Config
+	domain           string // MESH.internal, with the final dot
+	cache            cache
+	pipelineRequests chan pipelineRequest        // requests for a stream, which RunPipelines answers
+	recheck          loop.Trigger                // wakes RunChecks
+	table            atomic.Pointer[domainTable] // the last result of domains
+	changes          atomic.Uint64               // an increment makes domains rebuild the table
 
-	leakProbe atomic.Pointer[leakProbe]
+	leakProbe atomic.Pointer[leakProbe] // the latest probe of checkLeak
 
 	mu         sync.Mutex // guards all below
 	settings   Settings
 	accept     []Import
-	addrs      []netip.Addr       // of this gateway in its LANs, if they are published
-	builtFor   *trust.Certificate // nil if own is out of date
-	own        *zone
-	previous   *zone // for peers that do not have the newest record yet
+	addrs      []netip.Addr       // this gateway's addresses in its LANs, if they are published
+	builtFor   *trust.Certificate // the certificate for which own was built; nil if own is out of date
+	own        *zone              // the zone that this gateway publishes
+	previous   *zone              // the zone before own, for peers that do not have the newest record yet
 	fetched    map[trust.GatewayID]*fetchedZone
 	forwarders map[forwarder]*forwarderState
-	probed     map[probeTarget]string      // the states of the servers
-	byLabel    map[string][]*record.Record // of the other gateways
-	indexed    [32]byte                    // the summary of the registry that byLabel has
+	probed     map[probeTarget]string      // the states of the servers at the last checkServers
+	byLabel    map[string][]*record.Record // the other gateways, by the label of their site
+	indexed    [32]byte                    // the summary of the registry when byLabel was built
 }
 
 // New returns a Service.
 func New(cfg Config) *Service {
 	s := &Service{
-		cfg: cfg, domain: cfg.Self.Root.Genesis.Name + ".internal.", wanted: make(chan pipelineRequest), recheck: loop.NewTrigger(),
-		own: new(zone), previous: new(zone), fetched: make(map[trust.GatewayID]*fetchedZone), forwarders: make(map[forwarder]*forwarderState),
+		cfg:              cfg,
+		domain:           cfg.Self.Root.Genesis.Name + ".internal.",
+		pipelineRequests: make(chan pipelineRequest),
+		recheck:          loop.NewTrigger(),
+		own:              new(zone),
+		previous:         new(zone),
+		fetched:          make(map[trust.GatewayID]*fetchedZone),
+		forwarders:       make(map[forwarder]*forwarderState),
 	}
 	s.Set(cfg.Settings)
 	s.SetImports(cfg.Accept)
@@ -126,7 +144,8 @@ func New(cfg Config) *Service {
 // RunChecks keeps the findings about domains and DNS servers current, until ctx ends.
 func (s *Service) RunChecks(ctx context.Context) error {
 	for {
-		s.changes.Add(1) // certificates expire, and the host's search list changes
+		// Rebuild the domain table and its findings, because certificates expire and the host's search list changes.
+		s.changes.Add(1)
 		s.domains()
 		s.checkDomains()
 		pause := checkInterval
@@ -137,7 +156,8 @@ func (s *Service) RunChecks(ctx context.Context) error {
 			pause = recheckInterval
 		}
 		s.checkLeak(ctx, s.leakTargets())
-		if (len(s.current().Servers) > 0 || s.cfg.ExitNode != "") && !loop.Sleep(ctx, minCheckInterval) {
+		sendsProbes := len(s.currentSettings().Servers) > 0 || s.cfg.ExitNode != ""
+		if sendsProbes && !loop.Sleep(ctx, minCheckInterval) {
 			return nil
 		}
 		select {
@@ -159,18 +179,18 @@ func (s *Service) IsLocal(a netip.Addr) bool {
 		slices.ContainsFunc(s.cfg.Routes.Site().Attachments, func(tunnel site.Attachment) bool { return slices.Contains(tunnel.Local, a) })
 }
 
-// self stands for this gateway's record, which is up to a second behind its names and its certificate.
+// self returns a substitute for this gateway's record. The real record is up to a second behind the names and the certificate.
 func (s *Service) self() *record.Record {
 	return &record.Record{ID: s.cfg.Self.ID, Chain: s.cfg.Self.Chain(), Overlay: s.cfg.Self.Overlay}
 }
 
-// holds reports whether a gateway may give a name to an address.
+// holds reports whether an address is a gateway's overlay address or lies in its grants. Only then may the gateway name the address.
 func holds(r *record.Record, a netip.Addr) bool {
 	return a == r.Overlay || slices.ContainsFunc(r.Chain.Certificate.Grants, func(g trust.Grant) bool { return cidr.Covers(g.Prefix, cidr.Host(a)) })
 }
 
-// label returns the one DNS label of a gateway's site. With dots, site a.b would own a name in the zone of site b.
-// No site name has an underscore.
+// label returns the name of a gateway's site as one DNS label, with underscores in place of dots. With dots, site a.b
+// would own a name in the zone of site b. No site name has an underscore, so the labels are unique.
 func label(r *record.Record) string { return siteLabel(r.Chain.Certificate.Site) }
 
 func siteLabel(name string) string { return strings.ReplaceAll(name, ".", "_") }
@@ -178,12 +198,12 @@ func siteLabel(name string) string { return strings.ReplaceAll(name, ".", "_") }
 // origin returns the name of the zone of a gateway's site, with the final dot.
 func (s *Service) origin(r *record.Record) string { return label(r) + "." + s.domain }
 
-// site returns the gateways of the site with a label. If several organisations have such a site, this gateway's
+// siteGateways returns the gateways of the site with a label. If several organisations have such a site, this gateway's
 // organisation owns the name, or else the organisation that would own a contested prefix.
-func (s *Service) site(name string) (gateways []*record.Record) {
+func (s *Service) siteGateways(name string) (gateways []*record.Record) {
 	for _, r := range append(s.labelled(name), s.self()) {
 		switch {
-		case label(r) != name || !s.cfg.Registry.IsMember(r):
+		case label(r) != name || !s.cfg.Registry.IsMember(r): // This gateway is of another site, or r is not a member.
 		case len(gateways) == 0 || s.precedes(r, gateways[0]):
 			gateways = []*record.Record{r}
 		case peers.SameSite(r.Chain, gateways[0].Chain):
@@ -201,13 +221,14 @@ func (s *Service) precedes(a, b *record.Record) bool {
 	return a.Chain.Delegation.Claim().Before(b.Chain.Delegation.Claim())
 }
 
-// labelled returns the records of the other gateways whose site has a label. The caller may append to it.
+// labelled returns the records of the other gateways whose site has a label, without leaves. The caller may append to the result.
 func (s *Service) labelled(name string) []*record.Record {
 	summary := s.cfg.Registry.Summary()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.indexed != summary {
-		s.indexed, s.byLabel = summary, make(map[string][]*record.Record)
+		s.indexed = summary
+		s.byLabel = make(map[string][]*record.Record)
 		for _, r := range s.cfg.Registry.Find(func(r *record.Record) bool { return !s.isSelf(r) && !r.Leaf() }) {
 			s.byLabel[label(r)] = append(s.byLabel[label(r)], r)
 		}

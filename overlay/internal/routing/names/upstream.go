@@ -30,7 +30,7 @@ func (s *Service) resolverConfig() *dns.ClientConfig {
 
 // upstream returns the servers for other names: the configured servers, or else those of the host.
 func (s *Service) upstream() (servers []netip.AddrPort) {
-	if servers = s.current().Upstream; len(servers) > 0 {
+	if servers = s.currentSettings().Upstream; len(servers) > 0 {
 		return servers
 	}
 	for _, text := range s.resolverConfig().Servers {
@@ -51,18 +51,18 @@ func (s *Service) askUpstream(ctx context.Context, q question) answer {
 	})
 }
 
-// askOwnServers has a question answered by a DNS server of this site. The answer is for the name as, and has the
-// addresses of the mesh.
-func (s *Service) askOwnServers(ctx context.Context, q question, as string) answer {
-	var domain string
-	for _, served := range s.served() {
+// askOwnServers has a question answered by a DNS server of this site. In the answer, the records for the question's name
+// are renamed to answerName, and LAN addresses are translated to the addresses of the mesh.
+func (s *Service) askOwnServers(ctx context.Context, q question, answerName string) answer {
+	var domain string // the longest served domain that contains the name
+	for _, served := range s.servedDomains() {
 		if dns.IsSubDomain(served, q.name) && len(served) > len(domain) {
 			domain = served
 		}
 	}
-	a := s.askServers(ctx, domain, s.current().Servers, q)
+	a := s.askServers(ctx, domain, s.currentSettings().Servers, q)
 	s.countFailure(ctx, "dns.server-failed", a)
-	a.translate(s.cfg.Map.ToMesh, q.name, as)
+	a.translate(s.cfg.Map.ToMesh, q.name, answerName)
 	return a
 }
 
@@ -99,7 +99,7 @@ func exchange(ctx context.Context, server netip.AddrPort, q question) answer {
 		return serverRefuses.answer()
 	case !isFinal(reply.Rcode):
 		return serverFails.answer()
-	case len(reply.Question) != 1 || reply.Question[0].Qtype != q.kind || !strings.EqualFold(reply.Question[0].Name, q.name):
+	case len(reply.Question) != 1 || reply.Question[0].Qtype != q.qtype || !strings.EqualFold(reply.Question[0].Name, q.name):
 		return serverSilent.answer() // the reply is for another question (RFC 5452, section 9.1)
 	}
 	return answerOf(reply)
@@ -108,13 +108,14 @@ func exchange(ctx context.Context, server netip.AddrPort, q question) answer {
 // exchangeMessage queries a server over UDP, and over TCP if the reply is truncated.
 func exchangeMessage(ctx context.Context, server netip.AddrPort, query *dns.Msg) (*dns.Msg, error) {
 	reply, err := exchangeOver(ctx, &dns.Client{Net: "udp", Timeout: retransmitAfter}, server, query)
-	if reply != nil && reply.Truncated { // also if it ends within a record
+	if reply != nil && reply.Truncated { // err is set too if the truncated reply ends within a record.
 		return exchangeOver(ctx, &dns.Client{Net: "tcp", Timeout: serverTimeout}, server, query)
 	}
 	return reply, err
 }
 
-// exchangeOver uses a socket of its own, so that the source port is random (RFC 5452, section 9.2).
+// exchangeOver sends a query, and repeats the query after each timeout of the client until the deadline of ctx.
+// It uses a socket of its own, so that the source port is random (RFC 5452, section 9.2).
 func exchangeOver(ctx context.Context, client *dns.Client, server netip.AddrPort, query *dns.Msg) (*dns.Msg, error) {
 	conn, err := client.DialContext(ctx, server.String())
 	if err != nil {
@@ -122,7 +123,8 @@ func exchangeOver(ctx context.Context, client *dns.Client, server netip.AddrPort
 	}
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
-	for deadline, _ := ctx.Deadline(); ; {
+	deadline, _ := ctx.Deadline()
+	for {
 		reply, _, err := client.ExchangeWithConnContext(ctx, query, conn)
 		if err != nil && (ctx.Err() != nil || !time.Now().Before(deadline)) {
 			return nil, os.ErrDeadlineExceeded

@@ -24,7 +24,7 @@ type Host struct {
 	Addr netip.Addr `json:"addr"`
 }
 
-// Validate says why h cannot be published.
+// Validate returns an error if h cannot be published.
 func (h Host) Validate() error {
 	if wire.CheckName(h.Name) != nil {
 		return inputerr.Value(fmt.Sprintf("name %.70q", h.Name), "up to 63 lower-case letters, digits and hyphens, in labels joined by dots")
@@ -38,10 +38,10 @@ func (h Host) Validate() error {
 // zone is what one gateway publishes (docs/dev/protocol.md, section 4). It is immutable. The zero value has no names.
 type zone struct {
 	Hosts  []Host `json:"hosts,omitempty"`
-	Server bool   `json:"server,omitempty"` // the gateway passes queries for other names to a DNS server of its site
+	Server bool   `json:"server,omitempty"` // the gateway passes queries for names that are not in Hosts to a DNS server of its site
 
-	raw    []byte
-	digest [32]byte // of raw; zero without names
+	raw    []byte   // the JSON encoding; nil in a zone that was fetched
+	digest [32]byte // SHA-256 of the encoding; zero for a zone with neither hosts nor a server
 }
 
 func newZone(hosts []Host, server bool) *zone {
@@ -55,7 +55,7 @@ func newZone(hosts []Host, server bool) *zone {
 
 var errDigest = errors.New("the zone is not the one in the gateway's record")
 
-// decodeZone reads the zone that a signed record has the digest of.
+// decodeZone decodes and validates a fetched zone. digest comes from the signed record of the zone's gateway.
 func decodeZone(raw []byte, digest [32]byte) (*zone, error) {
 	if len(raw) > maxZone {
 		return nil, fmt.Errorf("a zone of %d bytes: want at most %d", len(raw), maxZone)
