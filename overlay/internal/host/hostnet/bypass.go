@@ -10,8 +10,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 )
 
-// Outside are addresses that the default routes lead to, one for each family:
-// those of a.root-servers.net. Nothing is ever sent there.
+// Outside has one IPv4 and one IPv6 address of the internet, for route lookups that should find the default route.
+// They are the addresses of a.root-servers.net. No packet is ever sent there.
 var Outside = [...]netip.Addr{netip.MustParseAddr("198.41.0.4"), netip.MustParseAddr("2001:503:ba3e::2:30")}
 
 // BypassRoute is a policy route that takes the mesh's own UDP packets for a prefix past the overlay, whatever
@@ -19,8 +19,7 @@ var Outside = [...]netip.Addr{netip.MustParseAddr("198.41.0.4"), netip.MustParse
 type BypassRoute struct {
 	// To is the destination, mostly one address.
 	To netip.Prefix
-	// Via is the next hop; the zero value if the line has no others than its
-	// two ends, as PPP.
+	// Via is the next hop. It is the zero value on a point-to-point link, such as PPP.
 	Via netip.Addr
 	// Interface is the outgoing interface. Empty means that the host's own
 	// routes decide: an exception within a shorter prefix.
@@ -56,23 +55,27 @@ func (w BypassRoute) validate() error {
 	return nil
 }
 
-// BypassTo returns the routes on which packets of this host can leave for all of p without the overlay,
-// the host's own choice first: those of its longest route that contains p, by metric, and among
-// default routes also the source-specific ones. It is empty if p is directly connected, or if there is
-// no route.
+// BypassTo returns the routes on which this host can send packets to all of p without the overlay, best first.
+// They derive from the host's longest routes that contain p, ordered by metric. If only a default route contains p,
+// the source-specific default routes follow. The result is empty if p is directly connected or has no route.
 func (f Facts) BypassTo(p netip.Prefix) []BypassRoute {
 	covers := func(r HostRoute) bool {
-		return r.Prefix.Bits() <= p.Bits() && r.Prefix.Contains(p.Addr()) && !f.ours(r.Interface)
+		return r.Prefix.Bits() <= p.Bits() && r.Prefix.Contains(p.Addr()) && !f.isOverlay(r.Interface)
 	}
-	bits := -1
+	longest := -1
 	var routes []HostRoute
-	for r := range f.Routes.Covering(p) {
-		if covers(r) && r.Prefix.Bits() >= bits {
-			bits, routes = r.Prefix.Bits(), append(routes, r)
+	for r := range f.Routes.Covering(p) { // the longest prefix comes first
+		if covers(r) && r.Prefix.Bits() >= longest {
+			longest = r.Prefix.Bits()
+			routes = append(routes, r)
 		}
 	}
-	if bits <= 0 {
-		routes = append(routes, slices.DeleteFunc(slices.Clone(f.ByRule), func(r HostRoute) bool { return !covers(r) })...)
+	if longest <= 0 {
+		for _, r := range f.ByRule {
+			if covers(r) {
+				routes = append(routes, r)
+			}
+		}
 	}
 	var out []BypassRoute
 	for _, r := range routes {
@@ -81,7 +84,7 @@ func (f Facts) BypassTo(p netip.Prefix) []BypassRoute {
 			continue
 		}
 		if r.Protocol == ProtocolKernel && !r.NextHop.IsValid() {
-			return nil // the network of an address
+			return nil // p is directly connected
 		}
 		w := BypassRoute{To: p, Via: r.NextHop, Interface: r.Interface, Source: r.Source, MTU: r.MTU}
 		same := func(o BypassRoute) bool { return o.Via == w.Via && o.Interface == w.Interface }
@@ -92,23 +95,24 @@ func (f Facts) BypassTo(p netip.Prefix) []BypassRoute {
 	return out
 }
 
-// maxWithin bounds the exceptions of one prefix.
+// maxWithin bounds the number of routes that BypassAround returns for one prefix.
 const maxWithin = 256
 
-// BypassAround returns the first bypass route for all of p, with the host's longer routes inside p as
-// exceptions. It is empty if the host's state keeps p out of the overlay, if there is no route, or if
+// BypassAround returns the best bypass route for all of p, followed by an exception for each longer route that the
+// host has inside p. The result is empty if a collision keeps p out of the overlay anyway, if p has no route, or if
 // there are too many exceptions.
 func (f Facts) BypassAround(p netip.Prefix) []BypassRoute {
-	ways := f.BypassTo(p)
-	if _, collides := f.Collision(p); collides || len(ways) == 0 {
+	candidates := f.BypassTo(p)
+	if _, collides := f.Collision(p); collides || len(candidates) == 0 {
 		return nil
 	}
-	out := ways[:1]
+	out := candidates[:1]
 	for _, routes := range []iter.Seq[HostRoute]{f.Routes.Within(p), slices.Values(f.LAN)} {
 		for r := range routes {
-			within := BypassRoute{To: r.Prefix}
-			if r.Prefix.Bits() > p.Bits() && p.Contains(r.Prefix.Addr()) && !f.ours(r.Interface) && !slices.Contains(out, within) {
-				out = append(out, within)
+			exception := BypassRoute{To: r.Prefix}
+			isSubnet := r.Prefix.Bits() > p.Bits() && p.Contains(r.Prefix.Addr())
+			if isSubnet && !f.isOverlay(r.Interface) && !slices.Contains(out, exception) {
+				out = append(out, exception)
 			}
 			if len(out) > maxWithin {
 				return nil
@@ -122,20 +126,20 @@ func (f Facts) BypassAround(p netip.Prefix) []BypassRoute {
 func (f Facts) Routers() []netip.Addr {
 	var out []netip.Addr
 	for r := range f.Routes.hops() {
-		if r.NextHop.IsValid() && !f.ours(r.Interface) && !slices.Contains(out, r.NextHop) {
+		if r.NextHop.IsValid() && !f.isOverlay(r.Interface) && !slices.Contains(out, r.NextHop) {
 			out = append(out, r.NextHop)
 		}
 	}
 	return out
 }
 
-// Alone reports whether addr is directly connected or has a foreign host route. No route of the
-// overlay is longer than these.
+// Alone reports whether addr is directly connected or has a foreign host route. Such an address needs no bypass route,
+// because no route of the overlay is more specific.
 func (f Facts) Alone(addr netip.Addr) bool {
-	return len(f.Routes.to(cidr.Host(addr))) > 0 ||
-		slices.ContainsFunc(f.Interfaces, func(i Interface) bool {
-			return !i.Ours && !i.Loopback && slices.ContainsFunc(i.Addresses, func(a Address) bool { return a.Prefix.Masked().Contains(addr) })
-		})
+	hasHostRoute := len(f.Routes.exact(cidr.Host(addr))) > 0
+	inSubnet := func(a Address) bool { return a.Prefix.Masked().Contains(addr) }
+	isConnected := func(i Interface) bool { return !i.Ours && !i.Loopback && slices.ContainsFunc(i.Addresses, inSubnet) }
+	return hasHostRoute || slices.ContainsFunc(f.Interfaces, isConnected)
 }
 
 // HasBypass reports whether the mesh's own packets have a bypass route to addr.
@@ -150,25 +154,28 @@ func (f Facts) BypassFor(addr netip.Addr) (BypassRoute, bool) {
 	return f.Bypass[i], true
 }
 
-// plan chooses the bypass routes to these addresses and around them. Other addresses get one only for
-// uplink failover.
-func (f Facts) plan(addrs []netip.Addr, around []netip.Prefix, failovers map[netip.Addr]BypassRoute) []BypassRoute {
+// planBypass chooses the bypass routes, sorted by destination. The first choice for a destination wins:
+//  1. the routes of uplink failover, as long as the host still has them,
+//  2. the host's best route to each of addrs,
+//  3. the routes of BypassAround for each prefix of around.
+func (f Facts) planBypass(addrs []netip.Addr, around []netip.Prefix, failovers map[netip.Addr]BypassRoute) []BypassRoute {
 	chosen := make(map[netip.Prefix]BypassRoute)
-	add := func(ways []BypassRoute) {
-		for _, w := range ways {
-			if _, there := chosen[w.To]; !there && (f.IPv6 || w.To.Addr().Is4()) {
+	add := func(routes []BypassRoute) {
+		for _, w := range routes {
+			familyEnabled := f.IPv6 || w.To.Addr().Is4()
+			if _, exists := chosen[w.To]; !exists && familyEnabled {
 				chosen[w.To] = w
 			}
 		}
 	}
 	for a, failover := range failovers {
-		if !f.Alone(a) && slices.Contains(f.BypassTo(netip.PrefixFrom(a, a.BitLen())), failover) {
+		if !f.Alone(a) && slices.Contains(f.BypassTo(cidr.Host(a)), failover) {
 			add([]BypassRoute{failover})
 		}
 	}
 	for _, a := range addrs {
-		if ways := f.BypassTo(netip.PrefixFrom(a, a.BitLen())); len(ways) > 0 && !f.Alone(a) {
-			add(ways[:1])
+		if routes := f.BypassTo(cidr.Host(a)); len(routes) > 0 && !f.Alone(a) {
+			add(routes[:1])
 		}
 	}
 	for _, p := range around {

@@ -13,8 +13,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// bypassTables is the first number of the bypass tables: "pm" and 16 bits of the overlay interface's
-// name, far from the small numbers that administrators and network managers use.
+// bypassTables is the lowest number of a bypass table. A table number consists of "pm" and a 16-bit hash of the overlay
+// interface's name, so it is far from the small numbers that administrators and network managers use.
 const bypassTables = 'p'<<24 | 'm'<<16
 
 // bypassTable is the routing table with the bypass routes of one gateway. Everything in it is ours, so
@@ -25,7 +25,7 @@ func bypassTable(link string) int {
 	return bypassTables | int(sum.Sum32()&0xffff)
 }
 
-// families are those that a host may have.
+// families are the address families, in the same order as Outside.
 var families = [...]int{netlink.FAMILY_V4, netlink.FAMILY_V6}
 
 func familyOf(a netip.Addr) int {
@@ -35,19 +35,19 @@ func familyOf(a netip.Addr) int {
 	return netlink.FAMILY_V6
 }
 
-// SetBypass installs bypass routes for packets that leave from these UDP ports of this host: to each of
-// the addresses, and around them to the rest of these prefixes. They are the routes that the host
-// would take by these facts without the overlay, or those set by PreferBypass; an address with a longer
-// route of the host needs none. It reports whether anything changed.
+// SetBypass installs bypass routes for the packets that this host sends from the given UDP ports. Each of addrs gets a
+// host route, and each prefix of around gets the routes of Facts.BypassAround. A bypass route copies the route that the
+// host would take without the overlay according to f, unless PreferBypass has named another route. An address for which
+// Facts.Alone is true needs no bypass route. SetBypass reports whether the installed routes have changed.
 //
 // Bypass routes are in a table of their own, which a policy rule selects for these packets only: what
 // the host and its LANs send to the same addresses goes through the overlay, and foreign routes stay
 // as they are. It continues after errors, and returns ErrClosed after Close.
 func (h *Host) SetBypass(ctx context.Context, f Facts, ports []uint16, addrs []netip.Addr, around []netip.Prefix) (changed bool, err error) {
-	if err := h.take(ctx); err != nil {
+	if err := h.lock(ctx); err != nil {
 		return false, err
 	}
-	defer h.release()
+	defer h.unlock()
 	var failovers map[netip.Addr]BypassRoute
 	if d := h.preferred.Load(); d != nil {
 		failovers = *d
@@ -56,7 +56,7 @@ func (h *Host) SetBypass(ctx context.Context, f Facts, ports []uint16, addrs []n
 		return false, nil
 	}
 	before := h.bypass
-	h.bypass, err = h.setBypass(ports, f.plan(addrs, around, failovers))
+	h.bypass, err = h.setBypass(ports, f.planBypass(addrs, around, failovers))
 	if err != nil {
 		err = fmt.Errorf("host network: %w", err)
 	}
@@ -64,39 +64,41 @@ func (h *Host) SetBypass(ctx context.Context, f Facts, ports []uint16, addrs []n
 }
 
 // PreferBypass replaces the routes that the next SetBypass prefers to the host's own choice, for uplink
-// failover. One that the host no longer has is ignored.
-func (h *Host) PreferBypass(ways map[netip.Addr]BypassRoute) { h.preferred.Store(&ways) }
+// failover. SetBypass ignores a preferred route that the host does not have at that time.
+func (h *Host) PreferBypass(routes map[netip.Addr]BypassRoute) { h.preferred.Store(&routes) }
 
-func (h *Host) setBypass(ports []uint16, want []BypassRoute) (stand []BypassRoute, err error) {
+// setBypass replaces the bypass routes of both families, and returns the routes that it has installed.
+func (h *Host) setBypass(ports []uint16, want []BypassRoute) (installed []BypassRoute, err error) {
 	var errs []error
 	for _, family := range families {
-		var of []BypassRoute
+		var ofFamily []BypassRoute
 		for _, w := range want {
 			if w.To.IsValid() && familyOf(w.To.Addr()) == family {
-				of = append(of, w)
+				ofFamily = append(ofFamily, w)
 			}
 		}
-		stood, err := h.setBypassOf(family, ports, of)
-		stand, errs = append(stand, stood...), append(errs, err)
+		more, err := h.setBypassOf(family, ports, ofFamily)
+		installed = append(installed, more...)
+		errs = append(errs, err)
 	}
-	return stand, errors.Join(errs...)
+	return installed, errors.Join(errs...)
 }
 
-// setBypassOf installs the bypass routes of one family.
-func (h *Host) setBypassOf(family int, ports []uint16, want []BypassRoute) (stand []BypassRoute, err error) {
+// setBypassOf replaces the bypass rules and routes of one family, and returns the routes that it has installed.
+func (h *Host) setBypassOf(family int, ports []uint16, want []BypassRoute) (installed []BypassRoute, err error) {
 	table := bypassTable(h.cfg.Link)
 	have, err := listTable(family, table)
 	if err != nil {
 		return nil, err
 	}
-	if len(want) > 0 { // without the rule nothing of it counts
+	if len(want) > 0 {
 		err = h.addBypassRules(family, table, ports)
 	} else {
 		err = h.removeBypassRules(family, table)
 	}
 	errs := []error{err}
 	if err != nil {
-		want = nil
+		want = nil // without the rules, the routes would have no effect
 	}
 	var routes []netlink.Route
 	for _, w := range want {
@@ -106,19 +108,23 @@ func (h *Host) setBypassOf(family int, ports []uint16, want []BypassRoute) (stan
 			continue
 		}
 		routes = append(routes, r)
-		stand = append(stand, w)
+		installed = append(installed, w)
 	}
-	// A route whose replacement could not be built stays, so that its packets do not enter the overlay.
-	have = slices.DeleteFunc(have, func(r netlink.Route) bool {
+	// A route whose replacement could not be built is hidden from syncRoutes. The route therefore stays, and its packets
+	// do not enter the overlay.
+	lacksReplacement := func(r netlink.Route) bool {
 		to := prefixOf(r.Dst, family)
 		replaces := func(w BypassRoute) bool { return w.To == to }
-		return !slices.ContainsFunc(stand, replaces) && slices.ContainsFunc(want, replaces)
-	})
+		return !slices.ContainsFunc(installed, replaces) && slices.ContainsFunc(want, replaces)
+	}
+	have = slices.DeleteFunc(have, lacksReplacement)
 	failed, err := h.syncRoutes(have, routes, removeFirst)
-	stand = slices.DeleteFunc(stand, func(w BypassRoute) bool { return slices.Contains(failed, w.To) })
-	return stand, errors.Join(append(errs, err)...)
+	installed = slices.DeleteFunc(installed, func(w BypassRoute) bool { return slices.Contains(failed, w.To) })
+	return installed, errors.Join(append(errs, err)...)
 }
 
+// kernelBypassRoute converts a bypass route for netlink. An exception, which has no interface, becomes a throw route,
+// so that the lookup continues with the next rule.
 func (h *Host) kernelBypassRoute(w BypassRoute, table int) (netlink.Route, error) {
 	if err := w.validate(); err != nil {
 		return netlink.Route{}, err
@@ -132,10 +138,10 @@ func (h *Host) kernelBypassRoute(w BypassRoute, table int) (netlink.Route, error
 		next.Type, next.LinkIndex = unix.RTN_UNICAST, link.Attrs().Index
 	}
 	switch {
-	case w.Interface == "":
+	case w.Interface == "": // a throw route has neither a next hop nor a scope
 	case w.Via.IsValid():
-		// The host's route has this next hop on this interface already, with or
-		// without a network of an address there.
+		// The host's own route already uses this next hop on this interface. The flag onlink makes the kernel accept
+		// the next hop even if no subnet of the interface contains it.
 		next.Gw, next.Flags = w.Via.AsSlice(), int(netlink.FLAG_ONLINK)
 	case w.To.Addr().Is4():
 		next.Scope = netlink.SCOPE_LINK
@@ -146,26 +152,26 @@ func (h *Host) kernelBypassRoute(w BypassRoute, table int) (netlink.Route, error
 	return next, nil
 }
 
-// addBypassRules has packets from the ports look into the table before the first rule that
-// may lead to the routes of the overlay, which are in the main table. Rules before that
-// one, such as those for packets from one address, decide first. The kernel asks the
-// same rule, with the ports swapped, whether what comes in has a plausible source
-// (__fib_validate_source in net/ipv4/fib_frontend.c), so that strict reverse path
-// filters let the answers in.
+// addBypassRules installs a rule for each UDP source port that looks up the bypass table. The rules go just before the
+// first rule that looks up the main table, which has the routes of the overlay. Earlier rules, such as those for
+// packets from one address, still decide first.
+//
+// The kernel's reverse path check evaluates the same rules with the ports swapped (__fib_validate_source in
+// net/ipv4/fib_frontend.c). A strict reverse path filter therefore accepts the replies.
 func (h *Host) addBypassRules(family, table int, ports []uint16) error {
 	rules, err := h.rules(family)
 	if err != nil {
 		return err
 	}
-	before := math.MaxInt32
+	mainPriority := math.MaxInt32
 	for _, r := range rules {
 		if r.Table == unix.RT_TABLE_MAIN {
-			before = min(before, r.Priority)
+			mainPriority = min(mainPriority, r.Priority)
 		}
 	}
 	var want []*netlink.Rule
 	for _, port := range slices.Compact(slices.Sorted(slices.Values(ports))) {
-		r := newRule(family, table, max(before-1, 0))
+		r := newRule(family, table, max(mainPriority-1, 0))
 		r.IPProto = unix.IPPROTO_UDP
 		r.Sport = netlink.NewRulePortRange(port, port)
 		want = append(want, r)
@@ -174,7 +180,7 @@ func (h *Host) addBypassRules(family, table int, ports []uint16) error {
 	return err
 }
 
-// removeBypassRules takes the rule away.
+// removeBypassRules deletes all rules that look up a bypass table.
 func (h *Host) removeBypassRules(family, table int) error {
 	rules, err := h.rules(family)
 	if errors.Is(err, errors.ErrUnsupported) {
@@ -186,8 +192,8 @@ func (h *Host) removeBypassRules(family, table int) error {
 	return errors.Join(h.syncRules(table, rules, nil))
 }
 
-// rules lists the rules of a family; an error that matches errors.ErrUnsupported
-// means that the kernel has none at all, or not this family.
+// rules lists the routing rules of a family. The error matches errors.ErrUnsupported if the kernel lacks
+// policy routing or the family.
 func (h *Host) rules(family int) ([]netlink.Rule, error) {
 	rules, err := retry(func() ([]netlink.Rule, error) { return h.nl.RuleList(family) })
 	switch {
@@ -211,10 +217,10 @@ func (h *Host) removeBypass(link string) error {
 	return errors.Join(errs...)
 }
 
-// byRule returns the default routes that rules have for packets from single addresses of this host, as
-// is usual where each uplink has a table of its own. The kernel is asked where such a packet goes:
-// rules can take many forms, and a table may be long.
-func (h *Host) byRule(f Facts) ([]HostRoute, error) {
+// sourceDefaults returns Facts.ByRule: the default routes that policy routing selects for a single source address of
+// this host, as is usual where each uplink has its own table. It asks the kernel for a route lookup from each address,
+// because rules can take many forms, and a table may be long.
+func (h *Host) sourceDefaults(f Facts) ([]HostRoute, error) {
 	var out []HostRoute
 	for n, family := range families {
 		rules, err := h.rules(family)
@@ -234,14 +240,18 @@ func (h *Host) byRule(f Facts) ([]HostRoute, error) {
 				continue
 			}
 			routes, err := h.nl.RouteGetWithOptions(Outside[n].AsSlice(), &netlink.RouteGetOptions{SrcAddr: from.AsSlice()})
-			if err != nil || len(routes) == 0 || !slices.ContainsFunc(rules, func(r netlink.Rule) bool { return r.Table == routes[0].Table }) {
-				continue // no route for it, or the common one
+			if err != nil || len(routes) == 0 {
+				continue // there is no route from this address
 			}
-			i := slices.IndexFunc(f.Interfaces, func(i Interface) bool { return i.Index == routes[0].LinkIndex })
+			route := routes[0]
+			if !slices.ContainsFunc(rules, func(r netlink.Rule) bool { return r.Table == route.Table }) {
+				continue // the address uses the same default route as all others
+			}
+			i := slices.IndexFunc(f.Interfaces, func(i Interface) bool { return i.Index == route.LinkIndex })
 			if i < 0 || f.Interfaces[i].Ours {
 				continue
 			}
-			out = append(out, HostRoute{Prefix: prefixOf(nil, family), Interface: f.Interfaces[i].Name, NextHop: addrOf(routes[0].Gw), Source: from})
+			out = append(out, HostRoute{Prefix: prefixOf(nil, family), Interface: f.Interfaces[i].Name, NextHop: addrOf(route.Gw), Source: from})
 		}
 	}
 	return out, nil

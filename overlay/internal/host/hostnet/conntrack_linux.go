@@ -14,8 +14,8 @@ import (
 // maxRequests bounds what changeEntries keeps in memory at a time.
 const maxRequests = 1 << 16
 
-// Forget deletes the conntrack entries for which stale is true, in the address families of some prefixes. It returns
-// how many were deleted.
+// Forget deletes the conntrack entries for which stale is true, and returns their number.
+// The prefixes in to only select the address families to list, as for Revise.
 func Forget(to []netip.Prefix, stale func(Connection) bool) (int, error) {
 	return Conntrack{}.Revise(to, func(c Connection) Revision {
 		if stale(c) {
@@ -25,7 +25,8 @@ func Forget(to []netip.Prefix, stale func(Connection) bool) (int, error) {
 	})
 }
 
-// Revise changes the entries in the address families of some prefixes as decide says. It returns how many it changed.
+// Revise applies to each conntrack entry the Revision that decide returns, and returns the number of changed entries.
+// The prefixes in to only select the address families to list: decide sees every entry of those families.
 func (Conntrack) Revise(to []netip.Prefix, decide func(Connection) Revision) (int, error) {
 	total := 0
 	for _, family := range []uint8{unix.AF_INET, unix.AF_INET6} {
@@ -35,7 +36,7 @@ func (Conntrack) Revise(to []netip.Prefix, decide func(Connection) Revision) (in
 		n, err := changeEntries(family, func(e flowEntry) (request, bool) {
 			revision := decide(e.connection())
 			if revision == Loosen {
-				return request{nl.IPCTNL_MSG_CT_NEW, encodeTCP()}, !e.liberal
+				return request{nl.IPCTNL_MSG_CT_NEW, encodeLiberalTCP()}, !e.liberal
 			}
 			return request{operation: nl.IPCTNL_MSG_CT_DELETE}, revision == Delete
 		})
@@ -47,14 +48,15 @@ func (Conntrack) Revise(to []netip.Prefix, decide func(Connection) Revision) (in
 	return total, nil
 }
 
-// request is a message about one entry.
+// request is a ctnetlink request that changes or deletes one entry.
 type request struct {
 	operation  int
-	attributes []byte // beside those that name the entry
+	attributes []byte // changeEntries adds the attributes that identify the entry
 }
 
 // changeEntries sends the request that decide returns for each entry of a family, and returns how many entries it has changed.
-// decide must return false for an entry that it has changed before.
+// It collects at most maxRequests from one listing, sends them, and lists the table again if entries were left over.
+// decide must therefore return false for an entry that it has changed before.
 func changeEntries(family uint8, decide func(flowEntry) (_ request, send bool)) (changed int, _ error) {
 	type addressed struct {
 		request
@@ -83,7 +85,7 @@ func changeEntries(family uint8, decide func(flowEntry) (_ request, send bool)) 
 			switch err := conntrack(r.family, r.operation, unix.NLM_F_ACK, r.attributes, nil); {
 			case err == nil:
 				changed++
-			case !errors.Is(err, unix.ENOENT): // that entry has ended by itself
+			case !errors.Is(err, unix.ENOENT): // ENOENT means that the entry has ended by itself
 				return changed, err
 			}
 		}
@@ -93,16 +95,16 @@ func changeEntries(family uint8, decide func(flowEntry) (_ request, send bool)) 
 	}
 }
 
-// entryName returns those attributes of a listed entry that name the entry in a request.
+// entryName extracts the attributes that identify a listed entry in a request: the original tuple and the zone.
 func entryName(m []byte) []byte {
-	tuple := whole(nl.CTA_TUPLE_ORIG, attribute(m, nl.CTA_TUPLE_ORIG))
-	return slices.Concat(tuple, whole(nl.CTA_ZONE, attribute(m, nl.CTA_ZONE)))
+	tuple := wrapAttr(nl.CTA_TUPLE_ORIG, attribute(m, nl.CTA_TUPLE_ORIG))
+	return slices.Concat(tuple, wrapAttr(nl.CTA_ZONE, attribute(m, nl.CTA_ZONE)))
 }
 
 // listEntries calls each with every entry of a family, and with the attributes of that entry.
 func listEntries(family uint8, each func(e flowEntry, attributes []byte)) error {
 	return conntrack(family, nl.IPCTNL_MSG_CT_GET, unix.NLM_F_DUMP, nil, func(m []byte) bool {
-		m = m[min(len(m), nl.SizeofNfgenmsg):]
+		m = m[min(len(m), nl.SizeofNfgenmsg):] // the attributes follow struct nfgenmsg
 		if e := parseFlow(m); e.original.from.Addr().IsValid() && e.reply.to.Addr().IsValid() {
 			each(e, m)
 		}
@@ -110,12 +112,13 @@ func listEntries(family uint8, each func(e flowEntry, attributes []byte)) error 
 	})
 }
 
-// conntrack makes one request about entries.
+// conntrack is netfilterRequest for an operation on conntrack entries.
 func conntrack(family uint8, operation, flags int, data []byte, each func([]byte) bool) error {
 	return netfilterRequest(family, unix.NFNL_SUBSYS_CTNETLINK<<8|operation, flags, data, each)
 }
 
-// netfilterRequest makes one request to nf_conntrack_netlink.
+// netfilterRequest sends a request to nf_conntrack_netlink, and repeats it after a transient error.
+// It passes the reply messages to each, which may be nil, until each returns false.
 func netfilterRequest(family uint8, kind, flags int, data []byte, each func([]byte) bool) error {
 	if each == nil {
 		each = func([]byte) bool { return true }
@@ -132,9 +135,9 @@ func netfilterRequest(family uint8, kind, flags int, data []byte, each func([]by
 	return err
 }
 
-// addresses returns source and destination of a tuple (enum ctattr_tuple and
+// tupleAddresses returns source and destination of a tuple (enum ctattr_tuple and
 // ctattr_ip in linux/netfilter/nfnetlink_conntrack.h).
-func addresses(tuple []byte) (src, dst netip.Addr) {
+func tupleAddresses(tuple []byte) (src, dst netip.Addr) {
 	ip := attribute(tuple, nl.CTA_TUPLE_IP)
 	for _, kinds := range [][2]uint16{{nl.CTA_IP_V4_SRC, nl.CTA_IP_V4_DST}, {nl.CTA_IP_V6_SRC, nl.CTA_IP_V6_DST}} {
 		if a, ok := netip.AddrFromSlice(attribute(ip, kinds[0])); ok {
@@ -161,8 +164,8 @@ func attribute(b []byte, kind uint16) []byte {
 	return nil
 }
 
-// whole is an attribute with its header, nothing for no content.
-func whole(kind uint16, content []byte) []byte {
+// wrapAttr is the inverse of attribute: it adds the header and the padding to the content. Empty content yields nil.
+func wrapAttr(kind uint16, content []byte) []byte {
 	if len(content) == 0 {
 		return nil
 	}

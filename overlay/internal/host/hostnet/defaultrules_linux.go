@@ -41,6 +41,7 @@ func DefaultRules(link string, prefixes []netip.Prefix) (found []DefaultRule, _ 
 	return found, nil
 }
 
+// defaultRules is DefaultRules for the rules and prefixes of one family. The rules are in the order of evaluation.
 func (h *Host) defaultRules(family int, rules []netlink.Rule, prefixes []netip.Prefix) (found []DefaultRule, _ error) {
 	notForeign := []int{unix.RT_TABLE_UNSPEC, unix.RT_TABLE_LOCAL, unix.RT_TABLE_MAIN, bypassTable(h.cfg.Link), exitTable(h.cfg.Link)}
 	for i, rule := range rules {
@@ -78,7 +79,8 @@ func destinationsOf(rule netlink.Rule, prefixes []netip.Prefix) []netip.Prefix {
 	return cidr.Difference(prefixes, to)
 }
 
-// mainPrecedes reports whether an earlier rule gives the main table all packets for p that a rule selects.
+// mainPrecedes reports whether the packets for p that rule selects are all routed by the main table first, because an
+// earlier rule looks that table up. The earlier rule does not count if a goto can skip it, or if it suppresses the route for p.
 func mainPrecedes(earlier []netlink.Rule, rule netlink.Rule, p netip.Prefix) bool {
 	return slices.ContainsFunc(earlier, func(main netlink.Rule) bool {
 		if main.Table != unix.RT_TABLE_MAIN || main.Invert {
@@ -116,17 +118,22 @@ func (h *Host) onlyByDefault(rule netlink.Rule, prefixes []netip.Prefix) ([]neti
 	var defaults, specific []netip.Prefix
 	for _, r := range routes {
 		switch to := prefixOf(r.Dst, rule.Family); {
-		case to.Bits() >= widest:
+		case to.Bits() >= minSpecificBits:
 			specific = append(specific, to)
 		case r.Type == unix.RTN_UNICAST && to.Bits() > rule.SuppressPrefixlen && !h.leadsToOverlay(r):
 			defaults = append(defaults, to)
 		}
 	}
-	// A summary on an uplink does not name a prefix of another site.
-	return slices.DeleteFunc(slices.Clone(prefixes), func(p netip.Prefix) bool {
-		parts := slices.DeleteFunc(slices.Clone(specific), func(q netip.Prefix) bool { return !cidr.Covers(p, q) })
-		return !slices.ContainsFunc(defaults, p.Overlaps) || len(cidr.Subtract(p, parts)) == 0
-	}), nil
+	// A prefix is safe if no default route overlaps it, or if the routes within the prefix cover all of it.
+	// A shorter route does not count, because a summary on an uplink is not meant for a prefix of another site.
+	isSafe := func(p netip.Prefix) bool {
+		if !slices.ContainsFunc(defaults, p.Overlaps) {
+			return true
+		}
+		within := slices.DeleteFunc(slices.Clone(specific), func(q netip.Prefix) bool { return !cidr.Covers(p, q) })
+		return len(cidr.Subtract(p, within)) == 0
+	}
+	return slices.DeleteFunc(slices.Clone(prefixes), isSafe), nil
 }
 
 func (h *Host) leadsToOverlay(r netlink.Route) bool {

@@ -24,7 +24,7 @@ func DestroySocket(local, remote netip.AddrPort) bool {
 	if local.Addr().Is4() {
 		family = unix.AF_INET
 	}
-	id := make([]byte, diagIDSize)
+	id := make([]byte, diagIDSize) // struct inet_diag_sockid: two ports, two addresses of 16 bytes, interface, cookie
 	binary.BigEndian.PutUint16(id[0:], local.Port())
 	binary.BigEndian.PutUint16(id[2:], remote.Port())
 	copy(id[4:], local.Addr().AsSlice())
@@ -41,7 +41,10 @@ func DestroySocket(local, remote netip.AddrPort) bool {
 	// Without such a connection, the kernel finds the listener of the port (inet_diag_find_one_icsk in net/ipv4/inet_diag.c).
 	// The cookie makes sure that the second request finds the same socket as the first.
 	found, err := request(unix.SOCK_DIAG_BY_FAMILY)
-	if err != nil || len(found) != 1 || len(found[0]) < diagID+diagIDSize || found[0][diagState] == unix.BPF_TCP_LISTEN {
+	if err != nil || len(found) != 1 || len(found[0]) < diagID+diagIDSize {
+		return false
+	}
+	if found[0][diagState] == unix.BPF_TCP_LISTEN {
 		return false
 	}
 	copy(cookie, found[0][diagID+40:])

@@ -10,7 +10,7 @@ import (
 type Diversion struct {
 	// Rule is like a line of `ip rule`.
 	Rule string
-	// Prefix is the first destination that it concerns.
+	// Prefix is the first route of the overlay that was found to be diverted.
 	Prefix netip.Prefix
 	// Interface is where the packets go, "" if they are refused.
 	Interface string
@@ -30,8 +30,8 @@ func (d *Diversion) Cause() string {
 	return fmt.Sprintf("rule %s sends packets for %v to %s", d.Rule, d.Prefix, d.Interface)
 }
 
-// neighbour returns an address of the network of p that is not p's own, as a
-// host that is plugged into it would have.
+// neighbour takes an interface address with its prefix length, and returns another host address of the same subnet.
+// It returns false if the subnet has no other address.
 func neighbour(p netip.Prefix) (netip.Addr, bool) {
 	for a := p.Masked().Addr().Next(); a.IsValid() && p.Contains(a); a = a.Next() {
 		if a != p.Addr() {

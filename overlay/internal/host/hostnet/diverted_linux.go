@@ -12,11 +12,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Diverted asks the kernel where it sends packets to what the overlay interface has routes for: those
-// of the LANs with these prefixes, of the containers and virtual machines of this host, and its own.
-// It returns what takes them away from the overlay, for each family the first rule; the fix comes
-// before all others. marks returns the bits of the marks that packets can have, and is asked only if
-// there are rules about some. Nothing is changed; the errors are those of netlink.
+// Diverted finds the policy routing rules that take packets away from the routes through the overlay interface link.
+// It asks the kernel for route lookups on behalf of the LANs with the prefixes lans, of the containers and virtual
+// machines of this host, and of this host itself.
+//
+// Diverted returns only the first such rule of each family, because the fix for that rule precedes all later rules.
+// marks returns the bits that a packet's fwmark can have on this host. It is called only if a rule matches on a mark.
+// Diverted changes nothing, and its errors are those of netlink.
 func Diverted(link string, lans []netip.Prefix, marks func() uint32) ([]*Diversion, error) {
 	nl, err := netlink.NewHandle(unix.NETLINK_ROUTE)
 	if err != nil {
@@ -34,12 +36,16 @@ func Diverted(link string, lans []netip.Prefix, marks func() uint32) ([]*Diversi
 			return found, fmt.Errorf("policy routing: list rules: %w", err)
 		}
 		rules = slices.DeleteFunc(rules, func(r netlink.Rule) bool {
-			return !isForeign(r) || !r.Invert && r.Mark != 0 && r.Mark&^marks() != 0
+			if !isForeign(r) {
+				return true
+			}
+			needsMark := !r.Invert && r.Mark != 0
+			return needsMark && r.Mark&^marks() != 0 // no packet can have that mark
 		})
 		if len(rules) == 0 {
 			continue
 		}
-		q := question{nl: nl, link: link}
+		q := routeProbe{nl: nl, link: link}
 		d, err := q.diverted(family, rules, lans)
 		if err != nil {
 			return found, fmt.Errorf("policy routing: %w", err)
@@ -51,25 +57,26 @@ func Diverted(link string, lans []netip.Prefix, marks func() uint32) ([]*Diversi
 	return found, nil
 }
 
-// isForeign reports whether a rule is none of those that the kernel makes.
+// isForeign reports whether a rule does anything but look up one of the kernel's tables local, main and default.
 func isForeign(r netlink.Rule) bool {
 	return r.Table != unix.RT_TABLE_LOCAL && r.Table != unix.RT_TABLE_MAIN && r.Table != unix.RT_TABLE_DEFAULT
 }
 
-// question is what we ask the kernel about one family.
-type question struct {
+// routeProbe asks the kernel for route lookups on behalf of different senders, as `ip route get` does.
+type routeProbe struct {
 	nl    *netlink.Handle
-	link  string
-	names map[int]string // of interfaces
+	link  string         // the overlay interface
+	names map[int]string // the interface names by index; set by senders
 }
 
-// sender is a source whose packets may enter the overlay.
+// sender is a source whose packets may enter the overlay. The zero value is this host.
 type sender struct {
-	in     int        // interface by which they come; 0: from this host
-	source netip.Addr // not valid: the kernel chooses
+	in     int        // the index of the incoming interface; 0 for this host
+	source netip.Addr // the zero value lets the kernel choose
 }
 
-func (q *question) diverted(family int, rules []netlink.Rule, lans []netip.Prefix) (*Diversion, error) {
+// diverted tries each rule with each sender and each route of the overlay. It returns the first diversion, or nil.
+func (q *routeProbe) diverted(family int, rules []netlink.Rule, lans []netip.Prefix) (*Diversion, error) {
 	senders, err := q.senders(family, lans)
 	if err != nil {
 		return nil, err
@@ -83,7 +90,7 @@ func (q *question) diverted(family int, rules []netlink.Rule, lans []netip.Prefi
 		for _, s := range senders {
 			for _, r := range routes {
 				to := prefixOf(r.Dst, family)
-				if out, diverted := q.ask(rule, s, inside(to)); diverted {
+				if out, diverted := q.lookup(rule, s, sampleAddress(to)); diverted {
 					return diversion(rule, to, out), nil
 				}
 			}
@@ -92,8 +99,8 @@ func (q *question) diverted(family int, rules []netlink.Rule, lans []netip.Prefi
 	return nil, nil
 }
 
-// senders are one host of each LAN and of each network of containers, and this host.
-func (q *question) senders(family int, lans []netip.Prefix) ([]sender, error) {
+// senders returns one sample host of each LAN and of each container network, and then this host. It also fills q.names.
+func (q *routeProbe) senders(family int, lans []netip.Prefix) ([]sender, error) {
 	links, err := retry(q.nl.LinkList)
 	if err != nil {
 		return nil, fmt.Errorf("list interfaces: %w", err)
@@ -102,11 +109,11 @@ func (q *question) senders(family int, lans []netip.Prefix) ([]sender, error) {
 	var kinds []kind
 	for _, l := range links {
 		q.names[l.Attrs().Index] = l.Attrs().Name
-		kinds = append(kinds, kind{name: l.Type(), index: l.Attrs().Index, master: l.Attrs().MasterIndex})
+		kinds = append(kinds, kind{linkType: l.Type(), index: l.Attrs().Index, master: l.Attrs().MasterIndex})
 	}
-	guests := make(map[int]bool)
+	isInside := make(map[int]bool) // by interface index
 	for i, reach := range reachesOf(kinds) {
-		guests[kinds[i].index] = reach == ReachInside
+		isInside[kinds[i].index] = reach == ReachInside
 	}
 	addrs, err := retry(func() ([]netlink.Addr, error) { return q.nl.AddrList(nil, family) })
 	if err != nil {
@@ -115,26 +122,29 @@ func (q *question) senders(family int, lans []netip.Prefix) ([]sender, error) {
 	var all []sender
 	for _, a := range addrs {
 		source, ok := neighbour(prefixOf(a.IPNet, family))
-		if ok && q.names[a.LinkIndex] != q.link && !source.IsLinkLocalUnicast() &&
-			(guests[a.LinkIndex] || slices.ContainsFunc(lans, func(p netip.Prefix) bool { return p.Contains(source) })) {
+		if !ok || q.names[a.LinkIndex] == q.link || source.IsLinkLocalUnicast() {
+			continue
+		}
+		inLAN := slices.ContainsFunc(lans, func(p netip.Prefix) bool { return p.Contains(source) })
+		if isInside[a.LinkIndex] || inLAN {
 			all = append(all, sender{a.LinkIndex, source})
 		}
 	}
 	return append(all, sender{}), nil
 }
 
-// inside returns an address in there, if possible not the number of the network.
-func inside(p netip.Prefix) netip.Addr {
+// sampleAddress returns an address of p, if possible not the network address.
+func sampleAddress(p netip.Prefix) netip.Addr {
 	if next := p.Addr().Next(); p.Contains(next) {
 		return next
 	}
 	return p.Addr()
 }
 
-// ask reports whether a rule takes the packets of a sender away from the overlay, and
-// the interface that they leave by; "" if they are refused.
-func (q *question) ask(rule netlink.Rule, from sender, to netip.Addr) (out string, diverted bool) {
-	if !q.concerns(rule, from, to) {
+// lookup reports whether a rule takes the packets of a sender away from the overlay. If so, out is
+// the outgoing interface, or "" if the packets are refused.
+func (q *routeProbe) lookup(rule netlink.Rule, from sender, to netip.Addr) (out string, diverted bool) {
+	if !q.matches(rule, from, to) {
 		return "", false
 	}
 	options := &netlink.RouteGetOptions{IifIndex: from.in, SrcAddr: from.source.AsSlice()}
@@ -149,21 +159,24 @@ func (q *question) ask(rule netlink.Rule, from sender, to netip.Addr) (out strin
 		return "", q.refuses(rule, to, err)
 	}
 	if len(routes) == 0 || routes[0].Table != rule.Table {
-		return "", false // a route of the main table is not about policy
+		return "", false // this rule has not selected the route
 	}
 	out = q.names[routes[0].LinkIndex]
-	return out, out != q.link && out != "lo" // lo: to a proxy of this host
+	return out, out != q.link && out != "lo" // a route to lo leads to a proxy on this host
 }
 
-// concerns reports whether a rule is about such packets, once they have its mark.
-func (q *question) concerns(r netlink.Rule, from sender, to netip.Addr) bool {
+// matches reports whether a rule selects the packets from a sender to an address. It assumes the mark that makes the rule
+// match: the packets carry the rule's fwmark, but for an inverted rule they carry no mark.
+func (q *routeProbe) matches(r netlink.Rule, from sender, to netip.Addr) bool {
 	in := q.names[from.in]
 	if from.in == 0 {
-		in = "lo" // as rules call this host
+		in = "lo" // in a rule, "iif lo" selects the packets of this host
 	}
-	source := r.Src == nil || from.source.IsValid() && contains(r.Src, from.source)
-	unmarked := r.Mark != 0 && r.Invert
-	return ((r.IifName == "" || r.IifName == in) && source && contains(r.Dst, to) && !unmarked) != r.Invert
+	interfaceMatches := r.IifName == "" || r.IifName == in
+	sourceMatches := r.Src == nil || (from.source.IsValid() && contains(r.Src, from.source))
+	markMatches := r.Mark == 0 || !r.Invert
+	allMatch := interfaceMatches && sourceMatches && contains(r.Dst, to) && markMatches
+	return allMatch != r.Invert
 }
 
 // refusals are what the kernel answers where a rule or a route refuses packets:
@@ -171,12 +184,14 @@ func (q *question) concerns(r netlink.Rule, from sender, to netip.Addr) bool {
 // net/ipv4/fib_rules.c). It answers the same for a source that it would not accept.
 var refusals = []error{unix.EINVAL, unix.ENETUNREACH, unix.EHOSTUNREACH, unix.EACCES}
 
-func (q *question) refuses(rule netlink.Rule, to netip.Addr, answer error) bool {
+// refuses reports whether rule has caused the error of a route lookup. The rule may refuse packets itself, or the
+// longest matching route in its table may refuse them.
+func (q *routeProbe) refuses(rule netlink.Rule, to netip.Addr, answer error) bool {
 	switch {
 	case !slices.ContainsFunc(refusals, func(e error) bool { return errors.Is(answer, e) }):
 		return false
 	case leadsNowhere(rule):
-		return rule.Protocol != unix.RTPROT_KERNEL // which has one for VRFs
+		return rule.Protocol != unix.RTPROT_KERNEL // the kernel's own rule for VRFs has no table either
 	}
 	family := netlink.FAMILY_V4
 	if to.Is6() {
@@ -191,14 +206,15 @@ func (q *question) refuses(rule netlink.Rule, to netip.Addr, answer error) bool 
 	best, refused := -1, false
 	for _, r := range routes {
 		if p := prefixOf(r.Dst, family); p.Contains(to) && p.Bits() > best {
-			best, refused = p.Bits(), slices.Contains([]int{unix.RTN_BLACKHOLE, unix.RTN_UNREACHABLE, unix.RTN_PROHIBIT}, r.Type)
+			best = p.Bits()
+			refused = slices.Contains([]int{unix.RTN_BLACKHOLE, unix.RTN_UNREACHABLE, unix.RTN_PROHIBIT}, r.Type)
 		}
 	}
 	return refused
 }
 
-// leadsNowhere reports whether a rule refuses packets itself. The library does not tell
-// its kind, but only such a rule has no table.
+// leadsNowhere reports whether a rule refuses packets itself. The netlink library does not report a rule's action,
+// but only such a rule has neither a table nor a goto.
 func leadsNowhere(r netlink.Rule) bool { return r.Table == 0 && r.Goto < 0 }
 
 func diversion(r netlink.Rule, to netip.Prefix, out string) *Diversion {
@@ -214,8 +230,10 @@ func mainFirstCommand(r netlink.Rule, ipv6 bool) string {
 	return fmt.Sprintf("%s rule add priority %d lookup main suppress_prefixlength 0", command, max(r.Priority-1, 0))
 }
 
+// contains reports whether the address selector n matches a. A nil selector matches all addresses.
 func contains(n *net.IPNet, a netip.Addr) bool { return n == nil || n.Contains(a.AsSlice()) }
 
+// ruleText formats a rule like a line of `ip rule`.
 func ruleText(r netlink.Rule) string {
 	text := fmt.Sprintf("%d:", r.Priority)
 	if r.Invert {

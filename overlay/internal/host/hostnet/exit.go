@@ -11,8 +11,8 @@ import (
 // ReplyMark exempts a packet from Exit. It takes the bits of MarkMask in the packet's mark.
 const ReplyMark = RouteProtocol << 24
 
-// FromExitMark is on the packets that have come through the exit node. A reverse path filter of netfilter looks their
-// source up as if this host sent a packet there, and finds the route into the overlay by this mark.
+// FromExitMark marks the packets that have come through the exit node. A netfilter reverse path filter looks up their
+// source address as if this host sent a packet there. The mark makes that lookup find the route into the overlay.
 const FromExitMark = (RouteProtocol + 1) << 24
 
 // Exit is the policy routing of an exit, or of a gateway that has chosen an exit node. The zero value has no rules.
@@ -26,10 +26,11 @@ type Exit struct {
 	// Except are the parts of Unreachable that follow the routes of the host.
 	Except []netip.Prefix
 
-	// Defaults are the routes of an exit for the packets from Tunnels that the host has no route for, at most one of
-	// each family. The kernel routes a packet before it masquerades it, so a source-specific route does not match.
+	// Defaults are an exit's fallback routes for the packets from Tunnels that match no route of the host, at most one
+	// of each family. The kernel routes a packet before it masquerades it, so a source-specific route does not match.
 	Defaults []HostRoute
-	Tunnels  []string
+	// Tunnels are the incoming interfaces whose packets use Defaults.
+	Tunnels []string
 }
 
 // Sender selects packets by source and incoming interface. An empty Link stands for all interfaces. Comparable.
@@ -41,7 +42,7 @@ type Sender struct {
 // Uplinks returns the default routes that lead to another machine, outside of the overlay. They include the parts of a
 // split default route, such as 0.0.0.0/1.
 func (f Facts) Uplinks() []HostRoute {
-	routes := f.internetRoutes(func(r HostRoute) bool { return r.Prefix.Bits() < widest })
+	routes := f.internetRoutes(func(r HostRoute) bool { return r.Prefix.Bits() < minSpecificBits })
 	routes = append(routes, f.PolicyDefaults...)
 	for _, r := range f.ByRule {
 		r.SourceSpecific = true
@@ -54,7 +55,7 @@ func (f Facts) Uplinks() []HostRoute {
 func (f Facts) AllUplinks() []HostRoute {
 	routes := f.Uplinks()
 	for _, r := range f.PolicyRoutes {
-		if r.Prefix.Bits() < widest && f.LeavesHost(r) && slices.ContainsFunc(site.Internet, r.Prefix.Overlaps) {
+		if r.Prefix.Bits() < minSpecificBits && f.LeavesHost(r) && slices.ContainsFunc(site.Internet, r.Prefix.Overlaps) {
 			routes = append(routes, r)
 		}
 	}
@@ -64,20 +65,20 @@ func (f Facts) AllUplinks() []HostRoute {
 // SpecificRoutes returns the routes of all tables for a prefix and its parts, without default routes.
 func (f Facts) SpecificRoutes(p netip.Prefix) []HostRoute {
 	routes := slices.AppendSeq(slices.Concat(f.LAN, f.PolicyRoutes), f.Routes.Within(p))
-	return slices.DeleteFunc(routes, func(r HostRoute) bool { return r.Prefix.Bits() < widest || !cidr.Covers(p, r.Prefix) })
+	return slices.DeleteFunc(routes, func(r HostRoute) bool { return r.Prefix.Bits() < minSpecificBits || !cidr.Covers(p, r.Prefix) })
 }
 
 // SummaryRoutes returns the routes of all tables for prefixes that contain p, without default routes.
 func (f Facts) SummaryRoutes(p netip.Prefix) []HostRoute {
 	routes := slices.AppendSeq(slices.Concat(f.LAN, f.PolicyRoutes), f.Routes.Covering(p))
-	return slices.DeleteFunc(routes, func(r HostRoute) bool { return r.Prefix.Bits() < widest || !cidr.Covers(r.Prefix, p) })
+	return slices.DeleteFunc(routes, func(r HostRoute) bool { return r.Prefix.Bits() < minSpecificBits || !cidr.Covers(r.Prefix, p) })
 }
 
 // Networks returns the subnets of the host and the destinations of its routes, without the overlay, default routes and
 // their halves.
 func (f Facts) Networks() (all []netip.Prefix) {
 	for r := range flatten(f.Routes.trie().All()) {
-		if r.Prefix.Bits() > 1 && !f.ours(r.Interface) {
+		if r.Prefix.Bits() > 1 && !f.isOverlay(r.Interface) {
 			all = append(all, r.Prefix)
 		}
 	}
@@ -98,18 +99,18 @@ func (f Facts) LeavesHost(r HostRoute) bool {
 func (f Facts) PublicRoutes() []HostRoute {
 	uplinks := Links(f.Uplinks())
 	return f.internetRoutes(func(r HostRoute) bool {
-		if r.Prefix.Bits() < widest || r.Protocol == ProtocolKernel || r.Protocol == RouteProtocol {
+		if r.Prefix.Bits() < minSpecificBits || r.Protocol == ProtocolKernel || r.Protocol == RouteProtocol {
 			return false
 		}
 		return !r.isFromProvider(uplinks)
 	})
 }
 
-// internetRoutes selects among the routes that lead to any address of the internet, outside of the overlay.
+// internetRoutes returns the routes outside of the overlay that overlap the internet, and for which selects is true.
 func (f Facts) internetRoutes(selects func(HostRoute) bool) (found []HostRoute) {
 	for _, unspecified := range []netip.Addr{netip.IPv4Unspecified(), netip.IPv6Unspecified()} {
 		for r := range f.Routes.Within(netip.PrefixFrom(unspecified, 0)) {
-			if selects(r) && slices.ContainsFunc(site.Internet, r.Prefix.Overlaps) && !f.ours(r.Interface) {
+			if selects(r) && slices.ContainsFunc(site.Internet, r.Prefix.Overlaps) && !f.isOverlay(r.Interface) {
 				found = append(found, r)
 			}
 		}

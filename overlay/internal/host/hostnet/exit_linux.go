@@ -13,7 +13,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The priorities of the rules of Exit. They precede those of other programs, which would lead past the exit:
+// The priorities of the rules of Exit. They precede the rules of other programs, which would route packets past the exit.
+// Rule 107 serves the reverse path filter (FromExitMark). The rules 108 exempt this host's own packets and those with
+// ReplyMark. The rules 109 select Exit.Senders, and rule 110 is only the target of the jumps:
 //
 //	107: from all fwmark 0x6e000000/0xff000000 iif lo lookup TABLE
 //	108: from all iif lo goto 110
@@ -30,16 +32,17 @@ const (
 // defaultsPriority is that of the rules for Exit.Defaults. They follow the kernel's rules for the tables main and default.
 const defaultsPriority = 32768
 
-// exitTable is "px" and the 16 bits of bypassTable. All rules name the table, which marks them as ours.
+// exitTable returns the routing table of Exit. Its number consists of "px" and the same 16-bit hash as that of bypassTable.
+// All rules of Exit name the table, even those that do not look it up, which marks the rules as ours.
 func exitTable(link string) int { return 'p'<<24 | 'x'<<16 | bypassTable(link)&0xffff }
 
-// SetExit makes the policy routing as desired. Like a Guard, it needs no journal and outlasts Close and a crash: the
-// routes into the overlay then go with the interface, and the unreachable routes remain.
+// SetExit installs the rules and routes of e, and removes all others of the exit table. Like a Guard, they need no journal
+// and outlast Close and a crash. The routes into the overlay then vanish with the interface, and the unreachable routes remain.
 func (h *Host) SetExit(ctx context.Context, e Exit) error {
-	if err := h.take(ctx); err != nil {
+	if err := h.lock(ctx); err != nil {
 		return err
 	}
-	defer h.release()
+	defer h.unlock()
 	empty := len(e.Senders)+len(e.Defaults) == 0
 	if h.withoutExit && empty {
 		return nil
@@ -48,12 +51,13 @@ func (h *Host) SetExit(ctx context.Context, e Exit) error {
 	for _, family := range families {
 		have, err := h.rules(family)
 		switch {
-		case errors.Is(err, errors.ErrUnsupported) && (empty || family == netlink.FAMILY_V6 && !h.sys.ipv6("all")):
+		case errors.Is(err, errors.ErrUnsupported) && empty: // without policy routing, there is nothing to remove
+		case errors.Is(err, errors.ErrUnsupported) && family == netlink.FAMILY_V6 && !h.sys.ipv6("all"): // the host has no IPv6
 		case err != nil:
 			errs = append(errs, err)
-		case empty:
+		case empty: // the rules are removed before their routes
 			errs = append(errs, h.setExitRules(family, have, Exit{}), h.setExitRoutes(family, Exit{}))
-		default:
+		default: // the routes are installed before their rules
 			errs = append(errs, h.setExitRoutes(family, e), h.setExitRules(family, have, e))
 		}
 	}
@@ -65,6 +69,8 @@ func (h *Host) SetExit(ctx context.Context, e Exit) error {
 	return nil
 }
 
+// setExitRules installs the rules of one family that the comment of the priorities shows, and the rules for e.Defaults.
+// have are the host's present rules.
 func (h *Host) setExitRules(family int, have []netlink.Rule, e Exit) error {
 	table := exitTable(h.cfg.Link)
 	var want []*netlink.Rule
@@ -84,14 +90,21 @@ func (h *Host) setExitRules(family int, have []netlink.Rule, e Exit) error {
 		reversePath.Mark = FromExitMark
 		reversePath.Mask = new(MarkMask)
 		add(resumePriority).Type = nl.FR_ACT_NOP
-		own, reply := add(exemptPriority), add(exemptPriority)
-		own.IifName, own.Goto = "lo", resumePriority
-		reply.Mark, reply.Mask, reply.Goto = ReplyMark, new(MarkMask), resumePriority
+
+		own := add(exemptPriority)
+		own.IifName = "lo"
+		own.Goto = resumePriority
+
+		reply := add(exemptPriority)
+		reply.Mark = ReplyMark
+		reply.Mask = new(MarkMask)
+		reply.Goto = resumePriority
 	}
 	for _, s := range e.Senders {
 		if familyOf(s.From.Addr()) == family {
 			r := add(selectPriority)
-			if r.IifName = s.Link; s.From.Bits() > 0 {
+			r.IifName = s.Link
+			if s.From.Bits() > 0 {
 				r.Src = ipNet(s.From)
 			}
 		}
@@ -99,6 +112,8 @@ func (h *Host) setExitRules(family int, have []netlink.Rule, e Exit) error {
 	return errors.Join(h.syncRules(table, have, want))
 }
 
+// setExitRoutes fills the exit table of one family. The unreachable routes have a higher metric than the routes into the
+// overlay, so they apply only while those are missing.
 func (h *Host) setExitRoutes(family int, e Exit) error {
 	table := exitTable(h.cfg.Link)
 	have, err := listTable(family, table)
@@ -143,10 +158,10 @@ func (h *Host) setExitRoutes(family int, e Exit) error {
 
 // ForwardsForOthers reports whether another program has enabled forwarding on an interface, for the family of p.
 func (h *Host) ForwardsForOthers(link string, p netip.Prefix) bool {
-	if h.take(context.Background()) != nil {
+	if h.lock(context.Background()) != nil {
 		return false
 	}
-	defer h.release()
+	defer h.unlock()
 	keys := []setting{setting4(link, forwarding)}
 	if p.Addr().Is6() {
 		keys = []setting{allForwarding6, setting6(link, forceForwarding)}
@@ -157,7 +172,7 @@ func (h *Host) ForwardsForOthers(link string, p netip.Prefix) bool {
 	})
 }
 
-// policyDefaults returns Facts.PolicyDefaults. Like byRule, it asks the kernel where a packet goes.
+// policyDefaults returns Facts.PolicyDefaults. Like sourceDefaults, it asks the kernel for a route lookup.
 func (h *Host) policyDefaults(f Facts) (out []HostRoute) {
 	for n, family := range families {
 		routes, err := h.nl.RouteGet(Outside[n].AsSlice())

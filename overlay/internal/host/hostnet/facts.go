@@ -17,8 +17,8 @@ type Facts struct {
 	Interfaces []Interface
 	// Routes of the main table that are not ours, of both families.
 	Routes RouteTable
-	// ByRule are default routes for packets from one address of this host, their
-	// Source, in tables that policy routing leads to.
+	// ByRule are the default routes in other tables that policy routing selects for one source address of this host.
+	// The Source of each route is that address.
 	ByRule []HostRoute
 	// PolicyDefaults are the default routes in other tables than main that rules select for every source.
 	PolicyDefaults []HostRoute
@@ -46,9 +46,9 @@ type Interface struct {
 	Up, Running bool
 	// MTU in bytes.
 	MTU int
-	// Reach says what kind of network is behind it.
+	// Reach says what kind of network the interface leads to.
 	Reach Reach
-	// Virtual says whether containers or virtual machines are behind it.
+	// Virtual says whether the interface leads to containers or virtual machines.
 	Virtual Virtual
 	// Loopback and Ours mark the loopback and the overlay interface.
 	Loopback, Ours bool
@@ -62,13 +62,12 @@ type Interface struct {
 type Address struct {
 	// Prefix is the address with the length of its network.
 	Prefix netip.Prefix
-	// Tentative addresses are not usable yet, or never because another host
-	// has them; Deprecated ones should start nothing new; Temporary ones
-	// change every few hours (RFC 8981).
+	// A Tentative address has not passed duplicate address detection, either not yet or because another host has it.
+	// A Deprecated address should start no new connection. A Temporary address changes every few hours (RFC 8981).
 	Tentative, Deprecated, Temporary bool
 }
 
-// usable reports whether other hosts can be told this address.
+// usable reports whether this address may be advertised to other hosts.
 func (a Address) usable() bool {
 	ip := a.Prefix.Addr()
 	return ip.IsGlobalUnicast() && !a.Tentative && !a.Deprecated
@@ -96,8 +95,7 @@ type HostRoute struct {
 	Interface string
 	// NextHop is the gateway, the zero value if the route has none.
 	NextHop netip.Addr
-	// Source is the address that packets of this host leave from, if the route
-	// says so; MTU that of the path, in bytes, likewise.
+	// Source is the preferred source address, and MTU the path MTU in bytes. Each is zero unless the route sets it.
 	Source netip.Addr
 	MTU    int
 	// Metric, Protocol and Scope are the kernel's numbers.
@@ -120,6 +118,7 @@ func (r HostRoute) String() string {
 	return b.String()
 }
 
+// protocolName returns the name of a route's protocol number (rtm_protocol), or else the number.
 func protocolName(p int) string {
 	switch p {
 	case 1:
@@ -152,37 +151,43 @@ func isStatic(protocol int) bool { return protocol == 3 || protocol == 4 }
 // isDynamic reports whether a protocol is that of a routing daemon: zebra, BIRD, Babel, or one of FRRouting's
 // (include/uapi/linux/rtnetlink.h, and iproute2's rt_protos).
 func isDynamic(protocol int) bool {
-	return protocol == 11 || protocol == 12 || protocol == 42 || protocol >= 186 && protocol <= 198
+	const zebra, bird, babel, firstFRR, lastFRR = 11, 12, 42, 186, 198
+	isFRR := protocol >= firstFRR && protocol <= lastFRR
+	return protocol == zebra || protocol == bird || protocol == babel || isFRR
 }
 
-// Collision returns what on this host a route for p through the overlay would
-// collide with: a network of an address of this host that is p or has p inside,
-// a next hop inside p that no longer route leads to, or a route for exactly p
-// whose metric is not above ours. Networks and routes inside p do not
-// collide: the longest prefix wins, so they stay as they are. Default routes,
-// shorter routes and backup routes do not collide either, nor do the overlay's
-// own addresses, nor the routes of routing daemons (see Preferred).
+// Collision returns the network or route of this host that a route for p through the overlay would collide with:
+//   - a connected network that equals or contains p,
+//   - a route whose next hop is inside p, unless a longer route leads to that next hop,
+//   - a route for exactly p whose metric is not above ours.
+//
+// Networks and routes inside p do not collide: the longest prefix wins, so they stay in use. Default routes, shorter
+// routes and backup routes do not collide either, nor do the overlay's own addresses, nor the routes of routing
+// daemons (see Preferred).
 func (f Facts) Collision(p netip.Prefix) (HostRoute, bool) {
-	if r, ok := f.occupied(p, func(HostRoute) bool { return false }); ok {
+	ignoreNone := func(HostRoute) bool { return false }
+	if r, ok := f.occupied(p, ignoreNone); ok {
 		return r, true
 	}
-	return f.rival(p, func(r HostRoute) bool { return !isDynamic(r.Protocol) })
+	return f.winningRoute(p, func(r HostRoute) bool { return !isDynamic(r.Protocol) })
 }
 
 // Preferred returns the route of a routing daemon for exactly p that the kernel prefers to one through the overlay.
 func (f Facts) Preferred(p netip.Prefix) (HostRoute, bool) {
-	return f.rival(p, func(r HostRoute) bool { return isDynamic(r.Protocol) })
+	return f.winningRoute(p, func(r HostRoute) bool { return isDynamic(r.Protocol) })
 }
 
-// Learned returns up to limit destinations within p that a routing daemon has a route to, outside of the overlay and
-// not within each other. Its blackhole and unreachable routes do not count.
+// Learned returns up to limit prefixes within p for which a routing daemon has a route outside of the overlay.
+// It leaves out a prefix that lies within another result. Blackhole and unreachable routes do not count.
 func (f Facts) Learned(p netip.Prefix, limit int) (found []netip.Prefix) {
 	for r := range f.Routes.Within(p) {
-		if !isDynamic(r.Protocol) || len(found) > 0 && cidr.Covers(found[len(found)-1], r.Prefix) {
+		coveredByLast := len(found) > 0 && cidr.Covers(found[len(found)-1], r.Prefix) // Within yields a prefix before its parts
+		if !isDynamic(r.Protocol) || coveredByLast {
 			continue
 		}
-		if i, ok := f.Interface(r.Interface); ok && !i.Ours && !i.Loopback {
-			if found = append(found, r.Prefix); len(found) == limit {
+		if f.LeavesHost(r) {
+			found = append(found, r.Prefix)
+			if len(found) == limit {
 				break
 			}
 		}
@@ -190,26 +195,27 @@ func (f Facts) Learned(p netip.Prefix, limit int) (found []netip.Prefix) {
 	return found
 }
 
-// rival returns the best route of some kind for exactly p, if it wins over ours.
-func (f Facts) rival(p netip.Prefix, kind func(HostRoute) bool) (HostRoute, bool) {
-	for _, r := range f.Routes.to(p.Masked()) {
-		if r.Metric <= overlayMetric(f.Distance) && r.Protocol != ProtocolKernel && isSpecific(r) && kind(r) {
+// winningRoute returns the best route for exactly p that selects accepts and that wins over a route through the overlay.
+func (f Facts) winningRoute(p netip.Prefix, selects func(HostRoute) bool) (HostRoute, bool) {
+	for _, r := range f.Routes.exact(p.Masked()) {
+		winsByMetric := r.Metric <= overlayMetric(f.Distance)
+		if winsByMetric && r.Protocol != ProtocolKernel && isSpecific(r) && selects(r) {
 			return r, true
 		}
 	}
 	return HostRoute{}, false
 }
 
-// widest is the length of the shortest prefix that leads to a particular network. Shorter ones, such as the 0.0.0.0/1
-// of VPN clients and 2000::/3, stand for a default route.
-const widest = 8
+// minSpecificBits is the length of the shortest prefix that leads to a particular network. Shorter prefixes, such as
+// the 0.0.0.0/1 of VPN clients and 2000::/3, stand for a default route.
+const minSpecificBits = 8
 
 // NeedsGuard reports whether packets for p would follow a default route if p had no route of its own, and whether a
 // Guard may stop them without cutting this host off from a network or a router. A pushed route counts as a default route.
 func (f Facts) NeedsGuard(p netip.Prefix) bool {
 	for r := range f.Routes.Covering(p) {
-		isSummary := r.Prefix.Bits() < p.Bits() && r.Prefix.Bits() >= widest
-		if isSummary && !f.ours(r.Interface) && !f.isPushed(r) {
+		isSummary := r.Prefix.Bits() < p.Bits() && r.Prefix.Bits() >= minSpecificBits
+		if isSummary && !f.isOverlay(r.Interface) && !f.isPushed(r) {
 			return false
 		}
 	}
@@ -235,20 +241,23 @@ func (f Facts) occupied(p netip.Prefix, ignored func(HostRoute) bool) (HostRoute
 		}
 	}
 	for r := range f.Routes.Covering(p) {
-		if r.Protocol == ProtocolKernel && isSpecific(r) && !f.ours(r.Interface) {
+		if r.Protocol == ProtocolKernel && isSpecific(r) && !f.isOverlay(r.Interface) {
 			return r, true
 		}
 	}
 	for r := range f.Routes.hops() {
-		if p.Contains(r.NextHop) && !isDynamic(r.Protocol) && !f.ours(r.Interface) && !f.HasLongerRoute(r.NextHop, p) && !ignored(r) {
+		if !p.Contains(r.NextHop) || isDynamic(r.Protocol) || f.isOverlay(r.Interface) {
+			continue
+		}
+		if !f.HasLongerRoute(r.NextHop, p) && !ignored(r) { // a route for p would capture the next hop
 			return r, true
 		}
 	}
 	return HostRoute{}, false
 }
 
-// collides is Collision for a route. A guest takes nothing from the LAN whose address
-// it has, unless that is the address of this host or of a router that it uses.
+// collides is Collision for a route. A route with Guest may lie within a connected network. It collides only if its
+// address is that of this host or of a next hop, or if the host has a route for exactly that address that wins.
 func (f Facts) collides(r Route) (HostRoute, bool) {
 	with, ok := f.Collision(r.Prefix)
 	if !ok || !r.Guest {
@@ -261,23 +270,25 @@ func (f Facts) collides(r Route) (HostRoute, bool) {
 		}
 	}
 	for h := range f.Routes.hops() {
-		if h.NextHop == guest && !f.ours(h.Interface) {
+		if h.NextHop == guest && !f.isOverlay(h.Interface) {
 			return h, true
 		}
 	}
-	for _, h := range f.Routes.to(r.Prefix) {
-		if h.Metric <= overlayMetric(f.Distance) && !isDynamic(h.Protocol) && !f.ours(h.Interface) {
+	for _, h := range f.Routes.exact(r.Prefix) {
+		if h.Metric <= overlayMetric(f.Distance) && !isDynamic(h.Protocol) && !f.isOverlay(h.Interface) {
 			return h, true
 		}
 	}
 	return HostRoute{}, false
 }
 
+// collides reports whether the subnet of this address equals or contains p. If the interface is not up, the kernel has
+// no route to the subnet, so p collides only if it contains the address itself. Link-local addresses never collide.
 func (a Address) collides(p netip.Prefix, up bool) bool {
 	if a.Prefix.Addr().IsLinkLocalUnicast() || a.Prefix.Bits() > p.Bits() {
 		return false
 	}
-	return p.Contains(a.Prefix.Addr()) || up && p.Overlaps(a.Prefix)
+	return p.Contains(a.Prefix.Addr()) || (up && p.Overlaps(a.Prefix))
 }
 
 // isSpecific is false for default, link-local and multicast routes.
@@ -295,16 +306,18 @@ func (f Facts) Keeps(addr netip.Addr, p netip.Prefix) bool {
 func (f Facts) HasLongerRoute(addr netip.Addr, p netip.Prefix) bool {
 	longer := func(q netip.Prefix) bool { return q.Bits() > p.Bits() && q.Masked().Contains(addr) }
 	for r := range f.Routes.Covering(cidr.Host(addr)) {
-		if longer(r.Prefix) && !f.ours(r.Interface) {
+		if longer(r.Prefix) && !f.isOverlay(r.Interface) {
 			return true
 		}
 	}
+	hasLongerSubnet := func(a Address) bool { return longer(a.Prefix) }
 	return slices.ContainsFunc(f.Interfaces, func(i Interface) bool {
-		return i.Up && !i.Ours && slices.ContainsFunc(i.Addresses, func(a Address) bool { return longer(a.Prefix) })
+		return i.Up && !i.Ours && slices.ContainsFunc(i.Addresses, hasLongerSubnet)
 	})
 }
 
-func (f Facts) ours(name string) bool {
+// isOverlay reports whether name is the overlay interface.
+func (f Facts) isOverlay(name string) bool {
 	i, ok := f.Interface(name)
 	return ok && i.Ours
 }
@@ -318,9 +331,8 @@ func (f Facts) Interface(name string) (Interface, bool) {
 	return f.Interfaces[i], true
 }
 
-// InterfaceFor returns the interfaces behind which the addresses of p are, in
-// the order of their index: those with a network that overlaps p, and the one
-// that the best route to all of p, or a route to a part of it, leads to.
+// InterfaceFor returns the interfaces that lead to addresses of p, in the order of their index. An interface counts if
+// its subnet overlaps p, if it has a route to a part of p, or if it has a longest route that covers all of p.
 // Default routes do not count, nor do the loopback and the overlay interface.
 func (f Facts) InterfaceFor(p netip.Prefix) []Interface {
 	if !p.IsValid() {
@@ -328,29 +340,28 @@ func (f Facts) InterfaceFor(p netip.Prefix) []Interface {
 	}
 	p = p.Masked()
 	names := make(map[string]bool)
+	overlaps := func(a Address) bool { return !a.Prefix.Addr().IsLinkLocalUnicast() && p.Overlaps(a.Prefix.Masked()) }
 	for _, i := range f.Interfaces {
-		if slices.ContainsFunc(i.Addresses, func(a Address) bool {
-			return !a.Prefix.Addr().IsLinkLocalUnicast() && p.Overlaps(a.Prefix.Masked())
-		}) {
+		if slices.ContainsFunc(i.Addresses, overlaps) {
 			names[i.Name] = true
 		}
 	}
-	covering := -1
 	for _, link := range f.Routes.linksInside(p) {
 		names[link] = true
 	}
+	longestCovering := -1 // the length of the longest route that covers all of p
 	routes := append(slices.Collect(f.Routes.Covering(p)), f.LAN...)
 	for _, r := range routes {
 		switch bits := r.Prefix.Bits(); {
-		case bits == 0 || !p.Overlaps(r.Prefix):
-		case bits > p.Bits():
+		case bits == 0 || !p.Overlaps(r.Prefix): // a default route, or an unrelated route of f.LAN
+		case bits > p.Bits(): // a route of f.LAN to a part of p
 			names[r.Interface] = true
 		default:
-			covering = max(covering, bits)
+			longestCovering = max(longestCovering, bits)
 		}
 	}
 	for _, r := range routes {
-		if r.Prefix.Bits() == covering && p.Overlaps(r.Prefix) {
+		if r.Prefix.Bits() == longestCovering && p.Overlaps(r.Prefix) {
 			names[r.Interface] = true
 		}
 	}
@@ -363,10 +374,9 @@ func (f Facts) InterfaceFor(p netip.Prefix) []Interface {
 	return found
 }
 
-// OnLink returns the interface with the smallest network that has addr in it,
-// of those that are up; the loopback and the overlay interface do not count.
-// It is an *OnLinkError, without a prefix, if there is none or if addr is an
-// address of this host itself.
+// OnLink returns the interface with the smallest subnet that contains addr. Interfaces that are down, the loopback and
+// the overlay interface do not count. If there is no such interface, or if addr is an address of this host itself,
+// the error is an *OnLinkError without a prefix.
 func (f Facts) OnLink(addr netip.Addr) (Interface, error) {
 	var found Interface
 	bits := -1
@@ -375,7 +385,7 @@ func (f Facts) OnLink(addr netip.Addr) (Interface, error) {
 			switch {
 			case a.Prefix.Addr() == addr:
 				return Interface{}, &OnLinkError{LANRoute: LANRoute{Via: addr}, Own: true}
-			case i.Ours || i.Loopback || !i.Up || !a.Prefix.Masked().Contains(addr):
+			case i.Ours || i.Loopback || !i.Up || !a.Prefix.Masked().Contains(addr): // not a candidate
 			case a.Prefix.Bits() > bits:
 				found, bits = i, a.Prefix.Bits()
 			}
@@ -387,8 +397,8 @@ func (f Facts) OnLink(addr netip.Addr) (Interface, error) {
 	return found, nil
 }
 
-// CheckLAN reports whether a route through a host of a LAN can be made on this
-// host: a *CollisionError or an *OnLinkError if not.
+// CheckLAN returns the outgoing interface for a route through a host of a LAN. If the route cannot be installed on this
+// host, the error is a *CollisionError or an *OnLinkError.
 func (f Facts) CheckLAN(r LANRoute) (Interface, error) {
 	if with, collides := f.Collision(r.Prefix); collides {
 		return Interface{}, &CollisionError{Prefix: r.Prefix, With: with}

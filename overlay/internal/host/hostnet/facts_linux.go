@@ -12,13 +12,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Facts returns what the host has without us. It returns ErrClosed after Close,
-// and otherwise errors of netlink only.
+// Facts returns a snapshot of the host's own network configuration. It returns ErrClosed after Close,
+// and otherwise only errors of netlink.
 func (h *Host) Facts() (Facts, error) {
-	if err := h.take(context.Background()); err != nil {
+	if err := h.lock(context.Background()); err != nil {
 		return Facts{}, err
 	}
-	defer h.release()
+	defer h.unlock()
 	f, err := h.facts()
 	if err != nil {
 		return Facts{}, fmt.Errorf("host network: %w", err)
@@ -26,6 +26,7 @@ func (h *Host) Facts() (Facts, error) {
 	return f, nil
 }
 
+// facts does the work of Facts. The caller holds the lock.
 func (h *Host) facts() (Facts, error) {
 	f := Facts{IPv6: h.sys.ipv6(h.cfg.Link), Bypass: h.bypass, Distance: h.cfg.Distance}
 	names, err := h.readInterfaces(&f)
@@ -35,6 +36,7 @@ func (h *Host) facts() (Facts, error) {
 	if f.Routes, err = h.routes.current(); err != nil {
 		return Facts{}, err
 	}
+	// The mirror keeps the routes with RouteProtocol apart. They may be ours, or those of another gateway on this host.
 	for _, family := range families {
 		routes, err := h.routes.marked(family)
 		if err != nil {
@@ -43,10 +45,10 @@ func (h *Host) facts() (Facts, error) {
 		for _, r := range routes {
 			for _, hr := range hostRoutes(r, family, names) {
 				switch {
-				case isGuard(r), hr.Interface == h.cfg.Link:
+				case isGuard(r), hr.Interface == h.cfg.Link: // Facts has neither guards nor our routes into the overlay
 				case h.ownsLAN(hr):
 					f.LAN = append(f.LAN, hr)
-				default:
+				default: // a route of another gateway counts as foreign
 					f.Routes = f.Routes.With(hr)
 				}
 			}
@@ -56,7 +58,7 @@ func (h *Host) facts() (Facts, error) {
 	if err := h.readPolicyRouting(&f, names); err != nil {
 		return Facts{}, err
 	}
-	f.ByRule, err = h.byRule(f)
+	f.ByRule, err = h.sourceDefaults(f)
 	return f, err
 }
 
@@ -70,14 +72,15 @@ func (h *Host) readInterfaces(f *Facts) (map[int]string, error) {
 	if err != nil {
 		return nil, fmt.Errorf("list addresses: %w", err)
 	}
-	names, kinds := make(map[int]string, len(links)), make([]kind, len(links))
-	parents := make(map[int]bool)
+	names := make(map[int]string, len(links))
+	kinds := make([]kind, len(links))
+	parents := make(map[int]bool) // the indexes of the interfaces on which another interface is stacked, such as a VLAN
 	for n, l := range links {
 		if l.Type() != "veth" && l.Attrs().NetNsID < 0 { // otherwise IFLA_LINK is a peer, or in another namespace
 			parents[l.Attrs().ParentIndex] = true
 		}
 		names[l.Attrs().Index] = l.Attrs().Name
-		kinds[n] = kind{name: l.Type(), index: l.Attrs().Index, master: l.Attrs().MasterIndex}
+		kinds[n] = kind{linkType: l.Type(), index: l.Attrs().Index, master: l.Attrs().MasterIndex}
 	}
 	reaches := reachesOf(withCards(names, kinds))
 	virtuals := virtualsOf(names, kinds)
@@ -93,6 +96,7 @@ func (h *Host) readInterfaces(f *Facts) (map[int]string, error) {
 	return names, nil
 }
 
+// interfaceOf converts an interface, and picks its addresses from addrs, which are those of all interfaces.
 func (h *Host) interfaceOf(a *netlink.LinkAttrs, addrs []netlink.Addr) Interface {
 	i := Interface{
 		Name:     a.Name,
@@ -121,7 +125,7 @@ func (h *Host) interfaceOf(a *netlink.LinkAttrs, addrs []netlink.Addr) Interface
 	return i
 }
 
-// hostRoutes returns a route as often as it has next hops.
+// hostRoutes converts a route into one HostRoute for each next hop. names has the interface names by index.
 func hostRoutes(r netlink.Route, family int, names map[int]string) []HostRoute {
 	hr := HostRoute{
 		Prefix:    prefixOf(r.Dst, family),
@@ -147,6 +151,7 @@ func hostRoutes(r netlink.Route, family int, names map[int]string) []HostRoute {
 	return out
 }
 
+// addrOf converts and unmaps an address. It returns the zero value for nil.
 func addrOf(ip net.IP) netip.Addr {
 	a, _ := netip.AddrFromSlice(ip)
 	return a.Unmap()

@@ -18,16 +18,21 @@ const (
 	stringLength   = 32 // ETH_GSTRING_LEN
 )
 
-// withoutGROList wishes rx-gro-list off where it is on, or where we have turned it off.
-func (h *Host) withoutGROList() ([]wish, error) {
+// groListSettings returns a setting that disables rx-gro-list for each interface that has the feature on.
+// It includes the interfaces on which we have disabled the feature before, so that Apply does not restore them.
+func (h *Host) groListSettings() ([]wantedSetting, error) {
 	links, err := retry(h.nl.LinkList)
 	if err != nil {
 		return nil, fmt.Errorf("list interfaces: %w", err)
 	}
-	var w []wish
+	var w []wantedSetting
 	for _, l := range links {
-		if k := feature(l.Attrs().Name, groList); k.ours() && (h.journal.find(k) != nil || h.sys.on(k)) {
-			w = append(w, wish{key: k, value: "0", index: l.Attrs().Index})
+		k := feature(l.Attrs().Name, groList)
+		if !k.isManaged() {
+			continue
+		}
+		if h.journal.find(k) != nil || h.sys.on(k) {
+			w = append(w, wantedSetting{key: k, value: "0", index: l.Attrs().Index})
 		}
 	}
 	return w, nil
@@ -38,22 +43,28 @@ func (h *Host) withoutGROList() ([]wish, error) {
 func readFeature(k setting) (string, error) {
 	bit, words, err := findFeature(k.leaf())
 	if err == nil {
-		// struct ethtool_gfeatures: for each word available, requested, active and never_changed.
+		// struct ethtool_gfeatures has a command and a size, and then four words for every 32 features:
+		// available, requested, active and never_changed.
 		request := append([]uint32{unix.ETHTOOL_GFEATURES, words}, make([]uint32, 4*words)...)
 		if err = ethtoolIoctl(k.link(), request); err == nil {
-			return fmt.Sprint(request[2+4*(bit/32)+2] >> (bit % 32) & 1), nil
+			block := request[2+4*(bit/32):]
+			active := block[2]
+			return fmt.Sprint(active >> (bit % 32) & 1), nil
 		}
 	}
 	return "", fmt.Errorf("read %s of %s: %w", k.leaf(), k.link(), err)
 }
 
+// writeFeature disables a feature if value is "0", and enables it otherwise.
 func writeFeature(k setting, value string) error {
 	bit, words, err := findFeature(k.leaf())
 	if err == nil {
-		// struct ethtool_sfeatures: for each word valid and requested.
+		// struct ethtool_sfeatures has a command and a size, and then two words for every 32 features:
+		// valid, which selects the features to change, and requested.
 		request := append([]uint32{unix.ETHTOOL_SFEATURES, words}, make([]uint32, 2*words)...)
 		block := request[2+2*(bit/32):]
-		if block[0] = 1 << (bit % 32); value != "0" {
+		block[0] = 1 << (bit % 32)
+		if value != "0" {
 			block[1] = block[0]
 		}
 		err = ethtoolIoctl(k.link(), request)
@@ -77,7 +88,8 @@ func findFeature(name string) (bit, words uint32, err error) {
 	return uint32(i), uint32(len(names)+31) / 32, nil
 }
 
-// featureNames are in the order of their bits, which differs between kernels but not between interfaces.
+// featureNames returns the names of all features in the order of their bits. The order differs between kernels but not
+// between interfaces, so the function asks the loopback interface.
 func featureNames() ([]string, error) {
 	info := make([]uint32, 5) // struct ethtool_sset_info: command, reserved, a mask of 64 bits, the count
 	info[0] = unix.ETHTOOL_GSSET_INFO
@@ -86,6 +98,7 @@ func featureNames() ([]string, error) {
 		return nil, err
 	}
 	count := info[4]
+	// struct ethtool_gstrings has three words (command, string set, count), followed by the strings.
 	request := append([]uint32{unix.ETHTOOL_GSTRINGS, featureStrings, count}, make([]uint32, count*stringLength/4)...)
 	if err := ethtoolIoctl("lo", request); err != nil {
 		return nil, err
@@ -97,6 +110,7 @@ func featureNames() ([]string, error) {
 	return names, nil
 }
 
+// bytesOf returns the memory of words as bytes, without a copy.
 func bytesOf(words []uint32) []byte {
 	return unsafe.Slice((*byte)(unsafe.Pointer(&words[0])), 4*len(words))
 }

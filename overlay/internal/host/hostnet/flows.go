@@ -8,8 +8,8 @@ import (
 
 // Conntrack is the kernel's connection tracking table, zone 0. Only Linux has such a table.
 type Conntrack struct {
-	// Replaces reports whether Add replaces an entry of the opposite direction with f. replied says whether that entry
-	// has seen both directions. It may be nil.
+	// Replaces reports whether Add should replace an existing entry of the opposite direction with f. replied says
+	// whether the existing entry has seen packets in both directions. Replaces may be nil.
 	Replaces func(f Flow, replied bool) bool
 }
 

@@ -42,22 +42,23 @@ func (k flowKey) family() uint8 { return uint8(familyOf(k.from.Addr())) }
 
 func (f Flow) key() flowKey { return flowKey{f.From, f.To, f.Connection().Protocol} }
 
-// flowEntry is an entry of the table.
+// flowEntry is a parsed conntrack entry.
 type flowEntry struct {
 	original, reply flowKey
 	timeout         time.Duration
-	open            bool    // for TCP: established, and neither side has closed
+	open            bool    // a TCP connection is established and neither side has closed; always true for other protocols
 	replied         bool    // both sides have sent
 	liberal         bool    // sequence numbers are not checked
 	zoned           bool    // the entry is not of zone 0
 	helped          bool    // a conntrack helper reads the connection
 	parent          flowKey // the connection whose helper has expected this connection
-	marked          bool    // with MarkMidstream
-	parentDenied    bool    // with MarkParentDenied
+	midstreamMark   bool    // the entry has MarkMidstream
+	parentDenied    bool    // the entry has MarkParentDenied
 	labels          Labels
 }
 
-func (e flowEntry) midstream() bool { return e.marked || e.labels&LabelMidstream != 0 }
+// midstream reports whether the mark or the label says that the entry began with a TCP segment without SYN.
+func (e flowEntry) midstream() bool { return e.midstreamMark || e.labels&LabelMidstream != 0 }
 
 func (e flowEntry) connection() Connection {
 	return Connection{
@@ -66,7 +67,7 @@ func (e flowEntry) connection() Connection {
 	}
 }
 
-// Flows calls each for the UDP flows and established TCP connections whose ports are not translated.
+// Flows calls each for the UDP flows and the established TCP connections.
 func (Conntrack) Flows(each func(Flow)) error {
 	return listFlows(func(e flowEntry) {
 		f := Flow{
@@ -88,34 +89,41 @@ func (Conntrack) Flows(each func(Flow)) error {
 	})
 }
 
-// Add makes the kernel track flows that another host has seen begin, so TCP sequence numbers are not checked. An
-// existing entry of the same direction no longer counts as begun in midstream, and never gets a shorter timeout.
-// An entry of the opposite direction is replaced if it began in midstream, or if Replaces says so. Add goes on after an
-// error, and returns the first.
+// Add makes the kernel track flows whose beginning another host has seen. The kernel does not check their TCP sequence
+// numbers. If the table has an entry of the same direction, Add clears its midstream state, and never shortens its timeout.
+// An entry of the opposite direction is replaced if it began in midstream, or if Replaces says so.
+// Add continues after an error, and returns the first error.
 func (c Conntrack) Add(flows []Flow) (first error) {
-	missing := make(map[flowKey]Flow, len(flows))
+	missing := make(map[flowKey]Flow, len(flows)) // the flows that need a new entry
 	for _, f := range flows {
 		missing[f.key()] = f
 	}
-	outdated, reversed := make(map[flowKey][]byte), make(map[flowKey][]byte)
-	if err := listFlows(func(e flowEntry) {
+	outdated := make(map[flowKey][]byte) // the attributes that update an entry of the same direction
+	reversed := make(map[flowKey][]byte) // the attributes that delete an entry of the opposite direction
+	err := listFlows(func(e flowEntry) {
 		if f, wanted := missing[e.original]; wanted {
 			delete(missing, e.original)
-			if e.timeout < f.Timeout/2 || f.TCP && !e.liberal || e.midstream() {
+			expiresSoon := e.timeout < f.Timeout/2
+			checksSequence := f.TCP && !e.liberal
+			if expiresSoon || checksSequence || e.midstream() {
 				f.Timeout = max(f.Timeout, e.timeout)
 				f.NATFrom, f.NATTo = netip.Addr{}, netip.Addr{} // the kernel refuses to change a translation
 				outdated[e.original] = append(encodeFlow(f), encodeKnownInitiator(e)...)
 			}
-		} else if f, wanted := missing[e.reply]; wanted && (e.midstream() || c.Replaces != nil && c.Replaces(f, e.replied)) {
-			reversed[e.original] = encodeTuple(nl.CTA_TUPLE_ORIG, e.original)
-		} else {
-			delete(missing, e.reply)
+		} else if f, wanted := missing[e.reply]; wanted {
+			if c.replacesOpposite(f, e) {
+				reversed[e.original] = encodeTuple(nl.CTA_TUPLE_ORIG, e.original)
+			} else {
+				delete(missing, e.reply)
+			}
 		}
-	}); err != nil {
+	})
+	if err != nil {
 		return err
 	}
-	send := func(key flowKey, operation, flags int, data []byte, overtaken error) {
-		if err := conntrack(key.family(), operation, flags|unix.NLM_F_ACK, data, nil); err != nil && !errors.Is(err, overtaken) {
+	// harmless is the error that the kernel returns if the entry has appeared or ended since the listing.
+	send := func(key flowKey, operation, flags int, data []byte, harmless error) {
+		if err := conntrack(key.family(), operation, flags|unix.NLM_F_ACK, data, nil); err != nil && !errors.Is(err, harmless) {
 			first = cmp.Or(first, fmt.Errorf("add conntrack entry from %v to %v: %w", key.from, key.to, err))
 		}
 	}
@@ -129,6 +137,14 @@ func (c Conntrack) Add(flows []Flow) (first error) {
 		send(key, nl.IPCTNL_MSG_CT_NEW, 0, data, unix.ENOENT)
 	}
 	return first
+}
+
+// replacesOpposite reports whether f replaces e, which tracks the same connection in the opposite direction.
+func (c Conntrack) replacesOpposite(f Flow, e flowEntry) bool {
+	if e.midstream() {
+		return true
+	}
+	return c.Replaces != nil && c.Replaces(f, e.replied)
 }
 
 // listFlows calls each for TCP and UDP in zone 0.
@@ -151,7 +167,7 @@ func parseFlow(m []byte) (e flowEntry) {
 	e.timeout = time.Duration(bigEndian(attribute(m, nl.CTA_TIMEOUT))) * time.Second
 	e.replied = bigEndian(attribute(m, nl.CTA_STATUS))&seenReply != 0
 	e.open = e.original.protocol != unix.IPPROTO_TCP || bigEndian(attribute(tcp, nl.CTA_PROTOINFO_TCP_STATE)) == tcpEstablished
-	flags := bigEndian(attribute(tcp, nl.CTA_PROTOINFO_TCP_FLAGS_ORIGINAL)) >> 8 // flags, mask
+	flags := bigEndian(attribute(tcp, nl.CTA_PROTOINFO_TCP_FLAGS_ORIGINAL)) >> 8 // one byte of flags, then one byte of mask
 	e.liberal = flags&tcpLiberal != 0
 	e.zoned = attribute(m, nl.CTA_ZONE) != nil
 	e.helped = attribute(m, ctaHelper) != nil
@@ -159,14 +175,14 @@ func parseFlow(m []byte) (e flowEntry) {
 		e.parent = parseTuple(parent)
 	}
 	mark := Mark(bigEndian(attribute(m, nl.CTA_MARK)) & MarkMask)
-	e.marked = mark == MarkMidstream
+	e.midstreamMark = mark == MarkMidstream
 	e.parentDenied = mark == MarkParentDenied
 	e.labels = parseLabels(attribute(m, ctaLabels))
 	return e
 }
 
 func parseTuple(tuple []byte) flowKey {
-	from, to := addresses(tuple)
+	from, to := tupleAddresses(tuple)
 	ports := attribute(tuple, nl.CTA_TUPLE_PROTO)
 	return flowKey{
 		from:     netip.AddrPortFrom(from, uint16(bigEndian(attribute(ports, nl.CTA_PROTO_SRC_PORT)))),
@@ -175,6 +191,7 @@ func parseTuple(tuple []byte) flowKey {
 	}
 }
 
+// bigEndian reads a number of up to four bytes. A missing attribute yields 0.
 func bigEndian(b []byte) (n uint32) {
 	for _, octet := range b {
 		n = n<<8 | uint32(octet)
@@ -182,14 +199,16 @@ func bigEndian(b []byte) (n uint32) {
 	return n
 }
 
-// leaf is an attribute with its header and padding.
+// leaf encodes a netlink attribute, with its header and padding.
 func leaf(kind uint16, content []byte) []byte { return nl.NewRtAttr(int(kind), content).Serialize() }
 
+// nested encodes a netlink attribute that contains other attributes.
 func nested(kind uint16, attributes ...[]byte) []byte {
 	return leaf(kind|unix.NLA_F_NESTED, slices.Concat(attributes...))
 }
 
-// encodeFlow has the reply tuple without translation. The kernel changes it for CTA_NAT_SRC and CTA_NAT_DST.
+// encodeFlow returns the attributes that create or update the entry of a flow. The reply tuple is not translated,
+// because the kernel applies CTA_NAT_SRC and CTA_NAT_DST to it.
 func encodeFlow(f Flow) []byte {
 	b := slices.Concat(encodeTuple(nl.CTA_TUPLE_ORIG, f.key()), encodeTuple(nl.CTA_TUPLE_REPLY, f.key().reversed()),
 		leaf(nl.CTA_TIMEOUT, binary.BigEndian.AppendUint32(nil, uint32(f.Timeout/time.Second))),
@@ -197,13 +216,14 @@ func encodeFlow(f Flow) []byte {
 	if !f.TCP {
 		return b
 	}
-	return append(b, encodeTCP(leaf(nl.CTA_PROTOINFO_TCP_STATE, []byte{tcpEstablished}))...)
+	return append(b, encodeLiberalTCP(leaf(nl.CTA_PROTOINFO_TCP_STATE, []byte{tcpEstablished}))...)
 }
 
-// encodeKnownInitiator removes the mark and the labels of an entry that began in midstream. Other programs may use the
-// bits of the mark, and the kernel refuses labels for an entry without room, so only what the entry has is written.
+// encodeKnownInitiator returns the attributes that clear the mark and the labels of an entry that began in midstream.
+// It clears only what the entry has, because other programs may use the bits of the mark, and the kernel refuses labels
+// for an entry without room for them.
 func encodeKnownInitiator(e flowEntry) (b []byte) {
-	if e.marked {
+	if e.midstreamMark {
 		b = encodeMark(0)
 	}
 	if had := e.labels & (LabelMidstream | LabelPickedUp); had != 0 {
@@ -212,7 +232,7 @@ func encodeKnownInitiator(e flowEntry) (b []byte) {
 	return b
 }
 
-// encodeNAT returns nothing for the zero address.
+// encodeNAT returns the attribute that translates the source or the destination to an address, or nil for the zero address.
 func encodeNAT(kind uint16, to netip.Addr) []byte {
 	switch {
 	case to.Is4():
@@ -223,14 +243,15 @@ func encodeNAT(kind uint16, to netip.Addr) []byte {
 	return nil
 }
 
-// encodeTCP turns the check of sequence numbers off.
-func encodeTCP(more ...[]byte) []byte {
-	liberal := []byte{tcpLiberal, tcpLiberal}
+// encodeLiberalTCP returns the attribute that disables the check of sequence numbers in both directions.
+// more are further attributes of CTA_PROTOINFO_TCP.
+func encodeLiberalTCP(more ...[]byte) []byte {
+	liberal := []byte{tcpLiberal, tcpLiberal} // flags, mask
 	return nested(nl.CTA_PROTOINFO, nested(nl.CTA_PROTOINFO_TCP,
 		append(more, leaf(nl.CTA_PROTOINFO_TCP_FLAGS_ORIGINAL, liberal), leaf(nl.CTA_PROTOINFO_TCP_FLAGS_REPLY, liberal))...))
 }
 
-// encodeMark sets the bits of MarkMask.
+// encodeMark returns the attributes that set the bits of MarkMask to mark, and leave the other bits alone.
 func encodeMark(mark Mark) []byte {
 	return slices.Concat(leaf(nl.CTA_MARK, binary.BigEndian.AppendUint32(nil, uint32(mark))), leaf(ctaMarkMask, binary.BigEndian.AppendUint32(nil, MarkMask)))
 }

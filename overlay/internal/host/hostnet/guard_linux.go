@@ -15,27 +15,26 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A guard's metric is guardMetric plus 24 bits for the interface's name. FRRouting takes the upper 8 bits of a kernel
-// route's metric as its administrative distance, and only with 255 does it install every route of its own beside a
-// guard. Up to 0.2.0 the base was guardMetrics.
+// The metric of a guard route is guardMetric plus a 24-bit hash of the interface's name. FRRouting takes the upper 8 bits
+// of a kernel route's metric as its administrative distance. Only with distance 255 does FRRouting install all its own
+// routes beside a guard route.
 const (
-	guardMetric  uint32 = 255 << 24
-	guardMetrics        = 1 << 30
-	guardName           = 1<<24 - 1
+	guardMetric    uint32 = 255 << 24
+	minGuardMetric        = 1 << 30   // the lowest metric of any guard route: releases up to 0.2.0 have this base
+	guardHashMask         = 1<<24 - 1 // the bits of the metric that hold the hash
 )
 
-// Guard keeps packets for prefixes of the mesh from following a default route
-// when there is no other route for them: each prefix has a route of the last
-// resort that makes it unreachable. It stands while the overlay interface is
-// away, so also after a crash; the next run takes it over.
+// Guard keeps packets for prefixes of the mesh from following a default route when they have no other route.
+// It gives each prefix an unreachable route of last resort. These guard routes stay while the overlay interface
+// is missing, and so also after a crash; the next run adopts them.
 //
-// Guards are known by protocol, type and a metric that belongs to the name of
-// the overlay interface, so that gateways on one host do not touch each other's,
-// and need no journal. They go with the kernel that has them.
+// A guard route is recognised by its protocol, its type and its metric. The metric depends on the name of the
+// overlay interface, so that gateways on one host do not touch each other's guard routes.
+// Guard routes need no journal, and a reboot removes them.
 type Guard struct {
-	name   uint32
-	marked func(family int) ([]netlink.Route, error)
-	log    *slog.Logger
+	nameHash uint32                                    // the hash of the overlay interface's name
+	marked   func(family int) ([]netlink.Route, error) // lists the routes of the main table with RouteProtocol
+	log      *slog.Logger
 }
 
 // NewGuard returns the guard that belongs to an overlay interface. It changes
@@ -43,7 +42,7 @@ type Guard struct {
 func NewGuard(link string, log *slog.Logger) *Guard {
 	sum := fnv.New32a()
 	_, _ = sum.Write([]byte(link)) // never fails
-	return &Guard{name: sum.Sum32() & guardName, marked: listMarked, log: log}
+	return &Guard{nameHash: sum.Sum32() & guardHashMask, marked: listMarked, log: log}
 }
 
 // Guard is NewGuard for the interface of h. Use it only while h is open.
@@ -55,7 +54,7 @@ func (h *Host) Guard() *Guard {
 
 // isGuard reports whether a route is a guard, of whichever gateway.
 func isGuard(r netlink.Route) bool {
-	return r.Protocol == RouteProtocol && r.Type == unix.RTN_UNREACHABLE && uint32(r.Priority) >= guardMetrics
+	return r.Protocol == RouteProtocol && r.Type == unix.RTN_UNREACHABLE && uint32(r.Priority) >= minGuardMetric
 }
 
 // Set guards these prefixes and no others. It adds before it deletes, so that nothing leaks in between, and goes on
@@ -73,10 +72,10 @@ func (g *Guard) Set(want []netip.Prefix) error {
 		}
 		for _, r := range have {
 			switch p, metric := prefixOf(r.Dst, family), uint32(r.Priority); {
-			case !isGuard(r) || metric&guardName != g.name:
-			case missing[p] && metric == guardMetric|g.name:
+			case !isGuard(r) || metric&guardHashMask != g.nameHash: // the route is not a guard route of this gateway
+			case missing[p] && metric == guardMetric|g.nameHash:
 				delete(missing, p)
-			default:
+			default: // the prefix is not wanted, or the metric is that of an older release
 				stale = append(stale, r)
 			}
 		}
@@ -96,7 +95,8 @@ func (g *Guard) Set(want []netip.Prefix) error {
 func (g *Guard) Add(prefixes []netip.Prefix) error {
 	var errs []error
 	for _, p := range prefixes {
-		if err := changeGuard(unix.RTM_NEWROUTE, unix.NLM_F_CREATE|unix.NLM_F_EXCL, p, guardMetric|g.name); err != nil && !errors.Is(err, fs.ErrExist) {
+		err := changeGuard(unix.RTM_NEWROUTE, unix.NLM_F_CREATE|unix.NLM_F_EXCL, p, guardMetric|g.nameHash)
+		if err != nil && !errors.Is(err, fs.ErrExist) {
 			errs = append(errs, fmt.Errorf("guard %v: %w", p, err))
 			continue
 		}
@@ -105,7 +105,8 @@ func (g *Guard) Add(prefixes []netip.Prefix) error {
 	return errors.Join(errs...)
 }
 
-// changeGuard encodes the request itself, because the library drops such a metric where an int has 32 bits.
+// changeGuard adds or deletes a guard route. It encodes the request itself, because on 32-bit platforms the netlink
+// library drops a metric that is too large for an int.
 func changeGuard(operation, flags int, p netip.Prefix, metric uint32) error {
 	request := nl.NewNetlinkRequest(operation, flags|unix.NLM_F_ACK)
 	request.AddData(&nl.RtMsg{RtMsg: unix.RtMsg{

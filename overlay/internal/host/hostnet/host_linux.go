@@ -23,22 +23,24 @@ type Host struct {
 	cfg    Config
 	log    *slog.Logger
 	nl     *netlink.Handle
-	store  store
-	sys    sysctls
-	routes *mirror
+	store  store   // the journal file
+	sys    sysctls // the kernel settings
+	routes *mirror // a copy of the main routing table, shared with Config.Beside
 
 	closeOnce sync.Once
 	closed    chan struct{} // closed by Close
 	closeErr  error         // valid once closeOnce is done
 
-	turn    chan struct{} // holds one token: its holder may change the host
-	journal *journal      // guarded by turn; what is on disk
-	unsaved bool          // guarded by turn; the disk was full, and journal is ahead of it
-	bypass  []BypassRoute // guarded by turn; those that stand, replaced whole
+	// semaphore has capacity 1 and serves as a mutex that a context can interrupt; see lock.
+	// It serialises all access to the host, and guards journal, unsaved, bypass and withoutExit.
+	semaphore chan struct{}
+	journal   *journal      // the changes to undo, as they are on disk
+	unsaved   bool          // a disk fault has prevented the last write, so journal is newer than its file
+	bypass    []BypassRoute // the installed bypass routes; the slice is replaced, never modified
 
-	withoutExit bool // guarded by turn; SetExit has found or left no rule and no route
+	withoutExit bool // the last SetExit has made sure that no exit rule and no exit route is installed
 
-	preferred atomic.Pointer[map[netip.Addr]BypassRoute]
+	preferred atomic.Pointer[map[netip.Addr]BypassRoute] // the routes of PreferBypass, by destination
 }
 
 // Open undoes what an earlier run with this link or journal left behind, and
@@ -62,8 +64,8 @@ func open(cfg Config, sys sysctls) (*Host, error) {
 	}
 	h := &Host{
 		cfg: cfg, log: log, nl: nl, store: store{cfg.Journal}, sys: sys, routes: new(mirror),
-		closed: make(chan struct{}), turn: make(chan struct{}, 1),
-		journal: &journal{place: here(), link: cfg.Link},
+		closed: make(chan struct{}), semaphore: make(chan struct{}, 1),
+		journal: &journal{place: currentPlace(), link: cfg.Link},
 	}
 	if cfg.Beside != nil {
 		h.routes = cfg.Beside.routes
@@ -75,51 +77,54 @@ func open(cfg Config, sys sysctls) (*Host, error) {
 	return h, nil
 }
 
-// recoverJournal brings the host back to where it was before a run that did not close.
+// recoverJournal deals with the journal of a run that did not close. It discards a journal from another boot or network
+// namespace. With Config.Keep, it adopts the journal of the same interface. Otherwise it undoes the journalled changes.
 func (h *Host) recoverJournal() error {
 	if err := h.checkPermission(); err != nil {
 		return err
 	}
-	left, err := h.store.load()
+	previous, err := h.store.load()
 	if h.cfg.AllowBadDisk && isDiskFault(err) {
 		h.log.Warn("the journal of an earlier run is lost; the sysctls that it has changed stay until a reboot", "err", err)
 	} else if err != nil {
 		return err
 	}
-	if left != nil && left.place.left(h.journal.place) {
+	if previous != nil && previous.place.differsFrom(h.journal.place) {
 		// The changes are gone with a reboot, or are in another network namespace; similar state here
 		// belongs to another program.
 		h.log.Info("the changes of an earlier run are gone: the host or its container was restarted",
-			"addresses", len(left.addresses), "routes", len(left.lan), "settings", len(left.settings))
-		left = nil
+			"addresses", len(previous.addresses), "routes", len(previous.lan), "settings", len(previous.settings))
+		previous = nil
 	}
-	if left != nil && h.cfg.Keep && h.isSame(left) {
+	if previous != nil && h.cfg.Keep && h.isSameInterface(previous) {
 		h.log.Info("adopting the state left by the previous process",
-			"addresses", len(left.addresses), "routes", len(left.lan), "settings", len(left.settings))
-		h.journal = left
+			"addresses", len(previous.addresses), "routes", len(previous.lan), "settings", len(previous.settings))
+		h.journal = previous
 		return h.removeBypass(h.cfg.Link) // installed again when the peers' endpoints are known
 	}
-	if left != nil {
-		left.place = h.journal.place
+	if previous != nil {
+		previous.place = h.journal.place
 		h.log.Info("cleaning up after an unclean shutdown",
-			"addresses", len(left.addresses), "routes", len(left.lan), "settings", len(left.settings))
-		h.journal = left
+			"addresses", len(previous.addresses), "routes", len(previous.lan), "settings", len(previous.settings))
+		h.journal = previous
 	}
 	err = h.undo(h.cfg.Link)
-	if h.journal.link != h.cfg.Link {
-		h.journal.link, h.journal.index = h.cfg.Link, 0
+	if h.journal.link != h.cfg.Link { // the earlier run had another overlay interface
+		h.journal.link = h.cfg.Link
+		h.journal.index = 0
 	}
 	return err
 }
 
-// isSame reports whether the interface of a journal is the one that we are for.
-func (h *Host) isSame(left *journal) bool {
+// isSameInterface reports whether a journal describes the present overlay interface: same name, same index, same boot.
+func (h *Host) isSameInterface(j *journal) bool {
 	l, err := h.link(h.cfg.Link)
-	return err == nil && left.link == h.cfg.Link && left.index == l.Attrs().Index && left.place.boot == h.journal.place.boot
+	return err == nil && j.link == h.cfg.Link && j.index == l.Attrs().Index && j.place.boot == h.journal.place.boot
 }
 
-// changeNothing asks the kernel to delete an address of an interface that cannot exist. It checks the permission,
+// changeNothing asks the kernel to delete an address of an interface that cannot exist. The kernel checks the permission,
 // takes the RTNL lock, and then finds nothing (inet_rtm_deladdr in net/ipv4/devinet.c).
+// The request therefore tests for CAP_NET_ADMIN, and waits for any change that is in progress.
 func changeNothing(nl *netlink.Handle) error {
 	loopback := net.IPNet{IP: net.IPv4(127, 0, 0, 1), Mask: net.CIDRMask(32, 32)}
 	return nl.AddrDel(nil, &netlink.Addr{IPNet: &loopback, LinkIndex: math.MaxInt32})
@@ -132,11 +137,11 @@ func (h *Host) checkPermission() error {
 	return nil
 }
 
-// undo rolls back everything: bypass routes, routes and addresses of the link of the journal and of
-// the given one, routes through hosts of LANs, then settings. It continues after errors; what could
-// not be undone stays in the journal.
+// undo rolls back all changes. It first removes the bypass routes and the overlay routes, both of the given interface
+// and of the journal's interface. Addresses, routes through hosts of LANs and settings follow in this order.
+// undo continues after errors, and whatever it could not undo stays in the journal.
 func (h *Host) undo(link string) error {
-	errs := []error{h.follow()}
+	errs := []error{h.followRenames()}
 	links := []string{h.journal.link}
 	if link != h.journal.link {
 		links = append(links, link)
@@ -154,53 +159,57 @@ func (h *Host) undo(link string) error {
 	}
 	rest := h.journal.clone()
 	addresses, err := h.removeAddresses(h.journal.link, h.journal.addresses)
-	rest.addresses, errs = addresses, append(errs, err)
+	rest.addresses = addresses
+	errs = append(errs, err)
 	lan, err := h.removeLAN(h.journal.lan)
-	rest.lan, errs = lan, append(errs, err)
+	rest.lan = lan
+	errs = append(errs, err)
 	settings, err := h.restore(h.journal.settings)
-	rest.settings, errs = settings, append(errs, err)
+	rest.settings = settings
+	errs = append(errs, err)
 	h.journal = rest
 	return errors.Join(append(errs, h.save(rest))...)
 }
 
-// Apply makes the host as desired and changes nothing that is so already. It
-// goes on after an error, so that one bad route does not take the others with
-// it, and returns all errors joined. Among them may be a *CollisionError for
-// each prefix that this host has itself, errors that match errors.ErrUnsupported
-// if IPv6 was asked for and is switched off, os.ErrNotExist if an interface is
-// missing, and ErrClosed. If the desired state is not valid in itself, or what
-// is needed to undo it cannot be written to disk, nothing that needs it
-// changes.
+// Apply brings the host into the desired state, and changes only what differs. It continues after an error, so that
+// one bad route does not block the others, and returns all errors joined. These may include:
+//   - a *CollisionError for each prefix that this host uses itself,
+//   - errors.ErrUnsupported if d needs IPv6 and IPv6 is disabled,
+//   - os.ErrNotExist if an interface is missing,
+//   - ErrClosed.
+//
+// If d is invalid, Apply changes nothing. If the journal cannot be written, Apply skips the changes that need it.
 func (h *Host) Apply(ctx context.Context, d Desired) error {
 	if err := d.validate(); err != nil {
 		return fmt.Errorf("host network: %w", err)
 	}
-	if err := h.take(ctx); err != nil {
+	if err := h.lock(ctx); err != nil {
 		return err
 	}
-	defer h.release()
+	defer h.unlock()
 	if err := h.apply(ctx, d); err != nil {
 		return fmt.Errorf("host network: %w", err)
 	}
 	return nil
 }
 
+// apply does the work of Apply. The caller holds the lock.
 func (h *Host) apply(ctx context.Context, d Desired) error {
 	link, err := h.link(h.cfg.Link)
 	if err != nil {
 		return err
 	}
-	errs := []error{h.follow()}
+	errs := []error{h.followRenames()}
 	if h.unsaved {
 		errs = append(errs, h.save(h.journal))
 	}
-	h.journal.index = link.Attrs().Index // on disk with the first address
+	h.journal.index = link.Attrs().Index // reaches the disk when the first address is journalled
 	if !h.sys.ipv6(h.cfg.Link) {
 		var err error
 		d, err = d.withoutIPv6()
 		errs = append(errs, err)
 	}
-	errs = append(errs, h.applyLink(link, d.MTU), h.applyAddresses(link, d.Addresses), h.shareAddresses(link, d.Addresses))
+	errs = append(errs, h.applyLink(link, d.MTU), h.applyAddresses(link, d.Addresses), h.deleteSharedLocalRoutes(link, d.Addresses))
 	if ctx.Err() == nil {
 		errs = append(errs, h.applySettings(link, d))
 	}
@@ -210,7 +219,7 @@ func (h *Host) apply(ctx context.Context, d Desired) error {
 	return errors.Join(append(errs, ctx.Err())...)
 }
 
-// withoutIPv6 leaves out what cannot be on a host without IPv6, and says so.
+// withoutIPv6 returns d without its IPv6 addresses, routes and forwarding. If d has any of these, it also returns an error.
 func (d Desired) withoutIPv6() (Desired, error) {
 	rest := d
 	rest.Addresses = slices.DeleteFunc(slices.Clone(d.Addresses), func(p netip.Prefix) bool { return p.Addr().Is6() })
@@ -226,6 +235,7 @@ func (d Desired) withoutIPv6() (Desired, error) {
 		addresses, routes, errors.ErrUnsupported)
 }
 
+// link looks up an interface by name. The error matches fs.ErrNotExist if there is no such interface.
 func (h *Host) link(name string) (netlink.Link, error) {
 	l, err := h.nl.LinkByName(name)
 	if _, ok := errors.AsType[netlink.LinkNotFoundError](err); ok {
@@ -237,6 +247,7 @@ func (h *Host) link(name string) (netlink.Link, error) {
 	return l, nil
 }
 
+// applyLink sets the MTU of the overlay interface, unless mtu is 0, and brings the interface up.
 func (h *Host) applyLink(l netlink.Link, mtu int) error {
 	var errs []error
 	if mtu != 0 && l.Attrs().MTU != mtu {
@@ -252,44 +263,53 @@ func (h *Host) applyLink(l netlink.Link, mtu int) error {
 	return errors.Join(errs...)
 }
 
-func (h *Host) applySettings(own netlink.Link, d Desired) error {
-	var links []netlink.Link
-	var errs []error
-	if len(d.Forward) > 0 && (d.Forward4 || d.Forward6) {
-		links = append(links, own)
-		for _, name := range d.Forward {
-			l, err := h.link(name)
-			if err != nil {
-				errs = append(errs, fmt.Errorf("forward: %w", err))
-			} else if !slices.ContainsFunc(links, func(o netlink.Link) bool { return o.Attrs().Index == l.Attrs().Index }) {
-				links = append(links, l)
-			}
-		}
-	}
-	w, err := h.wishes(links, d.Forward4 && len(links) > 0, d.Forward6 && len(links) > 0)
+// applySettings collects the kernel settings that d needs. It restores the journalled settings that are not among
+// them, and then writes the settings that differ.
+func (h *Host) applySettings(overlay netlink.Link, d Desired) error {
+	links, errs := h.forwardingLinks(overlay, d)
+	wanted, err := h.forwardingSettings(links, d.Forward4 && len(links) > 0, d.Forward6 && len(links) > 0)
 	if err == nil {
-		w, err = h.withProxies(w, d.Proxy)
+		wanted, err = h.withProxies(wanted, d.Proxy)
 	}
 	if err != nil {
 		return errors.Join(append(errs, err)...)
 	}
 	for _, name := range d.ValidMark {
-		if l, err := h.link(name); err == nil {
-			w = append(w, wish{key: setting4(name, srcValidMark), value: "1", index: l.Attrs().Index})
+		if l, err := h.link(name); err == nil { // a missing interface needs no setting
+			wanted = append(wanted, wantedSetting{key: setting4(name, srcValidMark), value: "1", index: l.Attrs().Index})
 		}
 	}
 	if d.NoGROList {
-		more, err := h.withoutGROList()
+		more, err := h.groListSettings()
 		if err != nil {
 			return errors.Join(append(errs, err)...)
 		}
-		w = append(w, more...)
+		wanted = append(wanted, more...)
 	}
-	return errors.Join(append(errs, h.reset(w), h.fulfil(w))...)
+	return errors.Join(append(errs, h.restoreUnwanted(wanted), h.writeSettings(wanted))...)
 }
 
-// keep makes next the journal, on disk first.
-func (h *Host) keep(next *journal) error {
+// forwardingLinks returns the overlay interface and the interfaces of d.Forward without duplicates, or nothing if d
+// wants no forwarding. errs has an error for each interface whose lookup has failed.
+func (h *Host) forwardingLinks(overlay netlink.Link, d Desired) (links []netlink.Link, errs []error) {
+	anyFamily := d.Forward4 || d.Forward6
+	if len(d.Forward) == 0 || !anyFamily {
+		return nil, nil
+	}
+	links = append(links, overlay)
+	for _, name := range d.Forward {
+		l, err := h.link(name)
+		if err != nil {
+			errs = append(errs, fmt.Errorf("forward: %w", err))
+		} else if !slices.ContainsFunc(links, func(o netlink.Link) bool { return o.Attrs().Index == l.Attrs().Index }) {
+			links = append(links, l)
+		}
+	}
+	return links, errs
+}
+
+// commitJournal writes next to disk and then makes it the current journal. It does nothing if next lists the same changes.
+func (h *Host) commitJournal(next *journal) error {
 	if slices.Equal(next.settings, h.journal.settings) && slices.Equal(next.addresses, h.journal.addresses) &&
 		slices.Equal(next.lan, h.journal.lan) {
 		return nil
@@ -315,27 +335,27 @@ func (h *Host) save(j *journal) error {
 	return err
 }
 
-// Close undoes everything that this Host did: routes and addresses are removed, settings restored in
-// reverse order where they still have our value, then the journal goes. It waits for an Apply in
-// progress. What could not be undone stays in the journal for the next Open. Further calls return the
-// same.
+// Close undoes everything that this Host did. It removes the routes and addresses, restores the settings that
+// still have our value in reverse order, and then deletes the journal. It waits for an Apply in progress.
+// Whatever could not be undone stays in the journal for the next Open. Further calls return the same error.
 func (h *Host) Close() error {
-	h.end(func() error { return h.undo(h.cfg.Link) })
+	h.shutdown(func() error { return h.undo(h.cfg.Link) })
 	return h.closeErr
 }
 
 // Detach is Close without undoing anything. The journal stays for an Open with Config.Keep.
-func (h *Host) Detach() { h.end(func() error { return nil }) }
+func (h *Host) Detach() { h.shutdown(func() error { return nil }) }
 
-func (h *Host) end(undo func() error) {
+// shutdown marks the Host as closed, calls undo and closes the sockets, all under the lock. Only the first call has an effect.
+func (h *Host) shutdown(undo func() error) {
 	h.closeOnce.Do(func() {
-		h.turn <- struct{}{}
+		h.semaphore <- struct{}{}
 		close(h.closed)
 		if err := undo(); err != nil {
 			h.closeErr = fmt.Errorf("host network: %w", err)
 		}
 		h.closeSockets()
-		<-h.turn
+		<-h.semaphore
 	})
 }
 
@@ -346,25 +366,26 @@ func (h *Host) closeSockets() {
 	}
 }
 
-// take waits for the turn to change or read the host.
-func (h *Host) take(ctx context.Context) error {
+// lock waits for exclusive access to the host. It fails if ctx ends or the Host is closed; otherwise the caller must unlock.
+func (h *Host) lock(ctx context.Context) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
 	select {
-	case h.turn <- struct{}{}:
+	case h.semaphore <- struct{}{}:
 	case <-h.closed:
 		return ErrClosed
 	case <-ctx.Done():
 		return ctx.Err()
 	}
+	// If the Host is closed and the semaphore is free, the select above may have chosen either case.
 	select {
 	case <-h.closed:
-		h.release()
+		h.unlock()
 		return ErrClosed
 	default:
 		return nil
 	}
 }
 
-func (h *Host) release() { <-h.turn }
+func (h *Host) unlock() { <-h.semaphore }

@@ -27,7 +27,7 @@ func (*Host) SetBypass(context.Context, Facts, []uint16, []netip.Addr, []netip.P
 // SetExit returns an error that matches errors.ErrUnsupported.
 func (*Host) SetExit(context.Context, Exit) error { return unsupported() }
 
-// ForwardsForOthers knows of no setting.
+// ForwardsForOthers always returns false.
 func (*Host) ForwardsForOthers(string, netip.Prefix) bool { return false }
 
 // SetScope does nothing.

@@ -6,9 +6,9 @@
 //
 // A [Host] is opened for one overlay interface. [Host.Apply] takes the whole desired state, compares
 // it with what the kernel has, and changes only the difference; so it is idempotent, and it repairs
-// what other programs removed. [Host.Facts] says what the host has without us, and the methods of
-// [Facts] are pure functions that answer the questions a gateway has about it. [Host.Watch] reports
-// changes.
+// what other programs removed. [Host.Facts] returns the host's own network configuration, and the methods
+// of [Facts] are pure functions that answer a gateway's questions about that configuration. [Host.Watch]
+// reports changes.
 //
 // # Rollback
 //
@@ -18,12 +18,14 @@
 // written to a journal, which is on disk before the kernel is changed. [Host.Close] undoes everything
 // in reverse order; after a crash the next [Open] does it.
 //
-// A setting is restored only if it is still ours. Where the kernel takes any number for "on", ours is
-// 109 and that of other programs is 1, so that it shows when one of them switches on what is on
-// already; where it takes 1 alone, the setting stays if this host forwards for others too. The journal
-// says in which run of the kernel and in which network namespace the changes were made, and on which
-// interface by its index: after a reboot, in a new container or on an interface that has got a name
-// again, what looks like ours belongs to another program.
+// A setting is restored only if it still has our value. Where the kernel takes any number for "on", this
+// package writes 109 and other programs write 1. The value therefore shows when another program enables a
+// setting that is already on. Where the kernel accepts only 1, the setting stays on if this host also
+// forwards for other programs.
+//
+// The journal records the boot ID, the network namespace and the interface index of the changes. After a
+// reboot, in a new container, or on a new interface with an old name, state that looks like ours belongs
+// to another program.
 //
 // The overlay interface itself belongs to package wgdev, which creates and deletes it. Apply sets its
 // MTU and brings it up; Close leaves both alone.
@@ -75,10 +77,9 @@ import (
 // 84, 99, 186–189, 192) nor by iproute2's rt_protos, nor by FRRouting (186–198).
 const RouteProtocol = 109
 
-// RouteMetric is the metric of every route of ours, without Config.Distance. It is above what people and
-// programs give routes without a thought (0 for IPv4, 1024 for IPv6, which is
-// the kernel's IP6_RT_PRIO_USER; 100 to 1024 by network managers), so that a
-// route typed by an operator wins over ours.
+// RouteMetric is the metric of all our routes, not counting Config.Distance. It is above the usual defaults: 0 for
+// IPv4, 1024 for IPv6 (the kernel's IP6_RT_PRIO_USER), and 100 to 1024 from network managers. A route that an operator
+// adds therefore wins over ours.
 const RouteMetric = 2048
 
 // MaxDistance bounds Config.Distance, so that the metric fits an int of 32 bits.
@@ -120,12 +121,11 @@ var ErrClosed = fmt.Errorf("host network: %w", net.ErrClosed)
 // and what to do.
 var ErrJournal = errors.New("journal not usable")
 
-// SettingsError says that forwarding is off and cannot be switched on from here,
-// as in most containers.
+// SettingsError says that forwarding is off and that this process cannot switch it on, as in most containers.
 type SettingsError struct {
-	// Settings are what has to be set outside, as for sysctl(8): name=value.
+	// Settings are the sysctls that the operator has to set outside of the container, as name=value for sysctl(8).
 	Settings []string
-	// Err is why it cannot be done here.
+	// Err is the reason why this process cannot write the settings.
 	Err error
 }
 
@@ -135,10 +135,10 @@ func (e *SettingsError) Error() string {
 		strings.Join(e.Settings, " "))
 }
 
-// Unwrap returns why it cannot be done here.
+// Unwrap returns Err.
 func (e *SettingsError) Unwrap() error { return e.Err }
 
-// Config says which interface and journal this presence on the host belongs to.
+// Config names the overlay interface and the journal of a Host.
 type Config struct {
 	// Link is the name of the overlay interface. It need not exist yet when
 	// Open is called. Required.
@@ -146,18 +146,18 @@ type Config struct {
 	// Journal is the path of the journal file. Its directory must exist. No
 	// two hosts share a journal. Required.
 	Journal string
-	// Keep takes over what an earlier run left on the interface, if that is still the same:
-	// addresses, routes and settings stay as they are until Apply.
+	// Keep adopts the state of an earlier run, unless the interface was recreated in the meantime.
+	// Addresses, routes and settings then stay as they are until Apply.
 	Keep bool
 	// Distance is the top byte of the metric of the routes through the overlay interface, up to MaxDistance.
 	Distance uint8
 	// AllowBadDisk changes the host even if the disk is full, read-only or failing, and ignores a damaged journal.
 	// Close still undoes the changes; the next Open after a crash does not.
 	AllowBadDisk bool
-	// Beside is an open Host of another interface, whose copy of the routing table this one shares. It must be
-	// closed last. May be nil.
+	// Beside is an open Host of another interface, or nil. The new Host shares Beside's copy of the routing table,
+	// so Beside must be closed last.
 	Beside *Host
-	// Logger gets what is worth telling; nil discards it.
+	// Logger receives the log; nil discards it.
 	Logger *slog.Logger
 }
 
@@ -197,21 +197,19 @@ type Desired struct {
 	Addresses []netip.Prefix
 	// Routes through the overlay interface; every prefix at most once.
 	Routes []Route
-	// LAN are routes through hosts of the networks that this host is plugged
-	// into; every prefix at most once. One that is in Routes as well is not
-	// made: what the mesh decides wins.
+	// LAN are routes through hosts of the directly connected networks; every prefix at most once.
+	// If a prefix is in Routes as well, Apply installs only the route through the overlay.
 	LAN []LANRoute
-	// Forward names the interfaces between which and the overlay interface
-	// packets are forwarded. They must exist.
+	// Forward names the interfaces that forward packets to and from the overlay interface. They must exist.
 	Forward []string
-	// Forward4 and Forward6 say for which families. With both false, or
-	// without a name in Forward, no setting is touched.
+	// Forward4 and Forward6 select the address families to forward. If both are false, or if Forward is
+	// empty, Apply enables no forwarding.
 	Forward4, Forward6 bool
 	// ValidMark names the interfaces on which the reverse path filter takes the mark of a packet into account.
 	ValidMark []string
 	// NoGROList turns the feature rx-gro-list off on every interface that has it on.
 	NoGROList bool
-	// Proxy are the hosts for which this one answers on a LAN. They need forwarding on that interface.
+	// Proxy lists the addresses for which this host answers ARP or NDP on a LAN. That interface needs forwarding.
 	Proxy []Proxy
 }
 
@@ -231,8 +229,8 @@ type Route struct {
 	Source netip.Addr
 	// MTU of the path in bytes, 0 for that of the interface.
 	MTU int
-	// Guest says that Prefix is one host that has an address of a LAN and is not in
-	// it, as a phone that calls from outside: the route may be a part of that network.
+	// Guest says that Prefix is a remote host with an address from a LAN, such as a phone that connects from
+	// outside. The route may then lie within that LAN's subnet.
 	Guest bool
 	// Export marks the route for redistribution by a routing daemon (docs/routing.md).
 	Export bool
@@ -288,7 +286,7 @@ func (d Desired) validate() error {
 		seenLAN[r.Prefix] = true
 	}
 	for _, p := range d.Proxy {
-		if !proxyEntry(p).ours() {
+		if !proxyEntry(p).isManaged() {
 			fault("proxy %v on %q: want a unicast address and an interface", p.Addr, p.Link)
 		}
 	}
@@ -332,10 +330,11 @@ func (r LANRoute) Validate() error {
 	return nil
 }
 
-func validMTU(mtu int) bool { return mtu == 0 || mtu >= minMTU && mtu <= maxMTU }
+// validMTU reports whether an MTU is unset (0) or within the limits.
+func validMTU(mtu int) bool { return mtu == 0 || (mtu >= minMTU && mtu <= maxMTU) }
 
 // OnLinkError says that a route through a host of a LAN was not installed,
-// because this host is in no network together with that one.
+// because its next hop is not another host of a directly connected network.
 type OnLinkError struct {
 	LANRoute
 	// Own is set if Via is an address of this host itself.

@@ -102,12 +102,12 @@ func TestCloseLeavesTheHostAsFound(t *testing.T) {
 		if got := ip(t, "-6 addr show dev pm0 to fd5e::1"); !strings.Contains(got, "fd5e::1/128") || strings.Contains(got, "tentative") {
 			t.Errorf("%s: address of pm0: %s", name, got)
 		}
-		sysctlIs(t, "net/ipv4/conf/lan0/forwarding", mark)
-		sysctlIs(t, "net/ipv4/conf/pm0/forwarding", mark)
+		sysctlIs(t, "net/ipv4/conf/lan0/forwarding", enabledByUs)
+		sysctlIs(t, "net/ipv4/conf/pm0/forwarding", enabledByUs)
 		sysctlIs(t, "net/ipv4/conf/wan0/forwarding", "0")
 		sysctlIs(t, "net/ipv4/ip_forward", "0")
 		if sys.withoutForce {
-			sysctlIs(t, "net/ipv6/conf/all/forwarding", mark)
+			sysctlIs(t, "net/ipv6/conf/all/forwarding", enabledByUs)
 			sysctlIs(t, "net/ipv6/conf/wan0/accept_ra", "2")
 		} else {
 			sysctlIs(t, "net/ipv6/conf/all/forwarding", "0")
@@ -253,7 +253,7 @@ func TestOpenHealsAfterKill(t *testing.T) {
 		if diff := cmp.Diff(fullRoutes, ourRoutes(t, "pm0")); diff != "" {
 			t.Fatalf("%s: the killed process left other routes (-want +got):\n%s", mode, diff)
 		}
-		sysctlIs(t, "net/ipv4/conf/lan0/forwarding", mark)
+		sysctlIs(t, "net/ipv4/conf/lan0/forwarding", enabledByUs)
 		h := mustOpen(t, cfg, sysctls{withoutForce: mode == "all"})
 		mustEqual(t, before)
 		mustClose(t, h)
@@ -502,7 +502,7 @@ func TestTwoLinksDoNotDisturbEachOther(t *testing.T) {
 		t.Errorf("after the other closed: routes of pm1 (-want +got):\n%s", diff)
 	}
 	mustApply(t, b, mine) // closing the other one took forwarding away from the LAN
-	sysctlIs(t, "net/ipv4/conf/lan0/forwarding", mark)
+	sysctlIs(t, "net/ipv4/conf/lan0/forwarding", enabledByUs)
 	mustClose(t, b)
 	mustEqual(t, before)
 }
@@ -776,7 +776,7 @@ func TestMissingInterfaceIsNamed(t *testing.T) {
 	if diff := cmp.Diff(fullRoutes, ourRoutes(t, "pm0")); diff != "" {
 		t.Errorf("one missing interface kept the routes away (-want +got):\n%s", diff)
 	}
-	sysctlIs(t, "net/ipv4/conf/lan0/forwarding", mark)
+	sysctlIs(t, "net/ipv4/conf/lan0/forwarding", enabledByUs)
 	h2 := mustOpen(t, Config{Link: "pm7", Journal: filepath.Join(stateDirectory(t), "j")}, sysctls{})
 	if err := h2.Apply(t.Context(), Desired{}); !errors.Is(err, os.ErrNotExist) || !strings.Contains(err.Error(), "pm7") {
 		t.Errorf("Apply without the link = %v", err)
@@ -828,7 +828,7 @@ func TestUnsafeJournalIsRefused(t *testing.T) {
 		return
 	}
 	cfg := newHost(t)
-	evil := (&journal{link: "pm0", settings: []change{{"net/ipv4/conf/lan0/forwarding", "0", mark, 0}}}).encode()
+	evil := (&journal{link: "pm0", settings: []change{{"net/ipv4/conf/lan0/forwarding", "0", enabledByUs, 0}}}).encode()
 	setSysctl(t, "net/ipv4/conf/lan0/forwarding", "1")
 	before := settled(t)
 	write := func(path string, data []byte, mode os.FileMode) {

@@ -34,6 +34,8 @@ func Inject(link string, from MAC) (*Injector, error) {
 	return &Injector{fd, slices.Concat(tap.Attrs().HardwareAddr, from[:])}, nil
 }
 
+// redirectTAP creates a TAP interface on fd, an open /dev/net/tun, and redirects its ingress to the ingress of link.
+// It sets the Ethernet address that the TAP interface already has, because udev replaces an address that the kernel has chosen.
 func redirectTAP(fd int, link string) (netlink.Link, error) {
 	target, err := netlink.LinkByName(link)
 	if err != nil {
@@ -53,11 +55,17 @@ func redirectTAP(fd int, link string) (netlink.Link, error) {
 	}
 	redirect := netlink.NewMirredAction(target.Attrs().Index)
 	redirect.MirredAction = netlink.TCA_INGRESS_REDIR
-	index, ingress := tap.Attrs().Index, netlink.MakeHandle(0xffff, 0)
+	index := tap.Attrs().Index
+	ingress := netlink.MakeHandle(0xffff, 0)
+	qdisc := &netlink.Ingress{QdiscAttrs: netlink.QdiscAttrs{LinkIndex: index, Handle: ingress, Parent: netlink.HANDLE_INGRESS}}
+	matchAll := &netlink.U32{
+		FilterAttrs: netlink.FilterAttrs{LinkIndex: index, Parent: ingress, Protocol: unix.ETH_P_ALL},
+		Actions:     []netlink.Action{redirect},
+	}
 	return tap, errors.Join(
-		netlink.LinkSetHardwareAddr(tap, tap.Attrs().HardwareAddr), // udev replaces an address that the kernel has chosen
-		netlink.QdiscAdd(&netlink.Ingress{QdiscAttrs: netlink.QdiscAttrs{LinkIndex: index, Handle: ingress, Parent: netlink.HANDLE_INGRESS}}),
-		netlink.FilterAdd(&netlink.U32{FilterAttrs: netlink.FilterAttrs{LinkIndex: index, Parent: ingress, Protocol: unix.ETH_P_ALL}, Actions: []netlink.Action{redirect}}),
+		netlink.LinkSetHardwareAddr(tap, tap.Attrs().HardwareAddr),
+		netlink.QdiscAdd(qdisc),
+		netlink.FilterAdd(matchAll),
 		netlink.LinkSetUp(tap))
 }
 

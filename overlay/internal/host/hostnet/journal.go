@@ -13,7 +13,7 @@ import (
 	"strings"
 )
 
-// journal is what has to be undone. Its file is text, one fact a line:
+// journal lists the changes that have to be undone. Its file is text, with one change on each line:
 //
 //	planetmesh host journal 2
 //	place 7c8f4f36-3f0a-4e0b-8f5e-0f7a0c7f5b0a 1
@@ -24,9 +24,8 @@ import (
 //	set net/ipv4/conf/lan0/forwarding 0 109 2
 //	sum <SHA-256 of all lines before, hexadecimal>
 //
-// The last number of a link or setting is the index of its interface: names are
-// given to other interfaces, indexes are not. Version 1 has neither these nor a
-// place; it is read, never written.
+// The last number of a link or set line is the interface index, because the kernel reuses names but not indexes.
+// Version 1 has neither indexes nor a place line. This package reads version 1, but never writes it.
 //
 // Every file has exactly one encoding, and one that differs from the encoding
 // of its own content is refused. Only settings that this package changes are
@@ -34,32 +33,32 @@ import (
 type journal struct {
 	place     place
 	link      string
-	index     int            // of link; 0: not known
-	addresses []netip.Prefix // added to link, in that order
-	lan       []lanRoute     // added, in that order
+	index     int            // the interface index of link; 0 if unknown
+	addresses []netip.Prefix // the addresses that were added to link, in that order
+	lan       []lanRoute     // the routes that were added, in that order
 	settings  []change       // in the order of writing
 }
 
-// change is one setting, with the value it had and the value that we gave it.
-// The two are equal for a setting that was right but that undoing another one
-// would change.
+// change records one setting, with the value that it had and the value that we gave it.
+// The two values may be equal: the setting was already right, but restoring another setting would change it.
 type change struct {
 	key      setting
 	old, new string
-	index    int // of the interface; 0: of none, or not known
+	index    int // the interface index; 0 if the setting is global or the index is unknown
 }
 
-// place is where changes were made: in one run of one kernel, and there in one
-// network namespace. Elsewhere none of them exists.
+// place identifies where changes were made: one boot of the kernel, and one network namespace.
+// The changes exist in no other place.
 type place struct {
-	boot  string // the kernel's random ID of its run; empty: not known
-	netns uint64 // the cookie of the namespace; 0: not known
+	boot  string // the kernel's random boot ID; empty if unknown
+	netns uint64 // the cookie of the namespace; 0 if unknown
 }
 
-// left reports whether what was changed at p cannot be found at now.
-func (p place) left(now place) bool {
-	return p.boot != "" && now.boot != "" && p.boot != now.boot ||
-		p.netns != 0 && now.netns != 0 && p.netns != now.netns
+// differsFrom reports whether two places certainly differ. An unknown boot ID or namespace proves no difference.
+func (p place) differsFrom(other place) bool {
+	otherBoot := p.boot != "" && other.boot != "" && p.boot != other.boot
+	otherNamespace := p.netns != 0 && other.netns != 0 && p.netns != other.netns
+	return otherBoot || otherNamespace
 }
 
 // lanRoute is a route through a host of a LAN and the interface of that LAN.
@@ -91,33 +90,32 @@ func (j *journal) find(key setting) *change {
 	return nil
 }
 
-// note adds a setting to the journal. If it is there already, the value before
-// our first write stays the one to go back to. Router advertisements come first,
-// so that they are restored last.
-func (j *journal) note(w wish, now string) {
+// record adds a setting to the journal, with current as the value to restore. If the journal has the setting already,
+// it keeps the value from before our first write. The accept_ra settings go to the front, so that they are restored last.
+func (j *journal) record(w wantedSetting, current string) {
 	if c := j.find(w.key); c != nil {
 		c.new = w.value
 		return
 	}
-	c := change{key: w.key, old: now, new: w.value, index: w.index}
+	c := change{key: w.key, old: current, new: w.value, index: w.index}
 	if strings.HasSuffix(string(w.key), "/"+acceptRA) {
-		i := slices.IndexFunc(j.settings, func(c change) bool { return !strings.HasSuffix(string(c.key), "/"+acceptRA) })
-		if i >= 0 {
-			j.settings = slices.Insert(j.settings, i, c)
+		firstOther := slices.IndexFunc(j.settings, func(c change) bool { return !strings.HasSuffix(string(c.key), "/"+acceptRA) })
+		if firstOther >= 0 {
+			j.settings = slices.Insert(j.settings, firstOther, c)
 			return
 		}
 	}
 	j.settings = append(j.settings, c)
 }
 
-// wish is a setting as Apply wants it.
-type wish struct {
+// wantedSetting is a kernel setting with the value that Apply wants for it.
+type wantedSetting struct {
 	key   setting
 	value string
-	index int // of the interface; 0: of none
-	// keep only journals the setting, because another wish changes it and
-	// taking that back does so again.
-	keep bool
+	index int // the interface index; 0 if the setting is global
+	// journalOnly says that the setting is journalled but not written. The kernel changes it as a side effect
+	// when another setting is written, and again when that setting is restored.
+	journalOnly bool
 }
 
 // clone returns a copy that shares nothing.
@@ -128,14 +126,14 @@ func (j *journal) clone() *journal {
 	}
 }
 
-// encode returns the one encoding of j.
+// encode returns the canonical encoding of j.
 func (j *journal) encode() []byte { return j.encodeAs(journalHeader) }
 
-// encodeAs returns the one encoding of j in the version with that header.
+// encodeAs returns the canonical encoding of j in the format version that header names.
 func (j *journal) encodeAs(header string) []byte {
 	var b bytes.Buffer
-	first := header == journalHeader1
-	if first {
+	isVersion1 := header == journalHeader1
+	if isVersion1 {
 		fmt.Fprintf(&b, "%s\nlink %s\n", header, j.link)
 	} else {
 		fmt.Fprintf(&b, "%s\nplace %s %d\nlink %s %d\n", header, cmp.Or(j.place.boot, "-"), j.place.netns, j.link, j.index)
@@ -148,7 +146,7 @@ func (j *journal) encodeAs(header string) []byte {
 	}
 	for _, c := range j.settings {
 		fmt.Fprintf(&b, "set %s %s %s", c.key, c.old, c.new)
-		if !first {
+		if !isVersion1 {
 			fmt.Fprintf(&b, " %d", c.index)
 		}
 		b.WriteByte('\n')
@@ -169,10 +167,12 @@ func decodeJournal(data []byte) (*journal, error) {
 	}
 	lines := strings.Split(text, "\n")
 	header := lines[0]
-	if header != journalHeader && header != journalHeader1 || len(lines) < 2 {
+	knownVersion := header == journalHeader || header == journalHeader1
+	if !knownVersion || len(lines) < 2 {
 		return nil, errors.New("first line is unknown or the only one")
 	}
 	j := &journal{}
+	// The loop skips the header and the checksum. The comparison with the canonical encoding verifies the checksum.
 	for n, line := range lines[1 : len(lines)-1] {
 		if header == journalHeader1 {
 			line = fromVersion1(line)
@@ -190,7 +190,7 @@ func decodeJournal(data []byte) (*journal, error) {
 	return j, nil
 }
 
-// fromVersion1 adds to a line of version 1 what it lacks.
+// fromVersion1 converts a line of version 1 to version 2, by appending the interface index 0 (unknown) where needed.
 func fromVersion1(line string) string {
 	if strings.HasPrefix(line, "link ") || strings.HasPrefix(line, "set ") {
 		return line + " 0"
@@ -198,9 +198,11 @@ func fromVersion1(line string) string {
 	return line
 }
 
+// decodeLine adds the content of one line to j. A second place or link line is an error.
 func (j *journal) decodeLine(line string) error {
 	fields := strings.Split(line, " ")
-	index, indexErr := strconv.Atoi(fields[len(fields)-1])
+	index, indexErr := strconv.Atoi(fields[len(fields)-1]) // only link and set lines end with an index
+	hasIndex := indexErr == nil && index >= 0
 	switch {
 	case fields[0] == "place" && len(fields) == 3 && j.place == (place{}):
 		netns, err := strconv.ParseUint(fields[2], 10, 64)
@@ -211,7 +213,7 @@ func (j *journal) decodeLine(line string) error {
 		if fields[1] == "-" {
 			j.place.boot = ""
 		}
-	case fields[0] == "link" && len(fields) == 3 && j.link == "" && validLinkName(fields[1]) && indexErr == nil && index >= 0:
+	case fields[0] == "link" && len(fields) == 3 && j.link == "" && validLinkName(fields[1]) && hasIndex:
 		j.link, j.index = fields[1], index
 	case fields[0] == "address" && len(fields) == 2:
 		p, err := netip.ParsePrefix(fields[1])
@@ -227,7 +229,7 @@ func (j *journal) decodeLine(line string) error {
 		j.lan = append(j.lan, r)
 	case fields[0] == "set" && len(fields) == 5:
 		c := change{key: setting(fields[1]), old: fields[2], new: fields[3], index: index}
-		if !c.key.ours() || !validValue(c.old) || !validValue(c.new) || indexErr != nil || index < 0 {
+		if !c.key.isManaged() || !validValue(c.old) || !validValue(c.new) || !hasIndex {
 			return errors.New("not a setting of ours")
 		}
 		j.settings = append(j.settings, c)
@@ -247,8 +249,9 @@ func decodeLANRoute(fields []string) (lanRoute, error) {
 	return r, LANRoute{Prefix: prefix, Via: via}.Validate()
 }
 
-// setting is the path of a kernel setting below /proc/sys. A feature of an interface and a proxy
-// entry, which are not there, have paths of the same form with the families "ethtool" and "proxy".
+// setting is the path of a kernel setting below /proc/sys, in the form net/FAMILY/conf/LINK/LEAF.
+// Interface features and proxy entries are not in /proc/sys. They have pseudo paths with the families "ethtool" and "proxy",
+// so that the same code can journal and restore them.
 type setting string
 
 const (
@@ -262,6 +265,7 @@ const (
 	allProxyNDP    = setting("net/ipv6/conf/all/proxy_ndp")
 )
 
+// setting4 and setting6 return an IPv4 or IPv6 sysctl of an interface.
 func setting4(link, leaf string) setting { return setting("net/ipv4/conf/" + link + "/" + leaf) }
 func setting6(link, leaf string) setting { return setting("net/ipv6/conf/" + link + "/" + leaf) }
 
@@ -283,29 +287,29 @@ func proxyEntry(p Proxy) setting {
 
 func (s setting) isProxy() bool { return strings.HasPrefix(string(s), "net/"+proxyFamily+"/") }
 
-// String is the name that people know from sysctl, as far as that is possible.
+// String returns the path. See sysctlName for the form that sysctl(8) takes.
 func (s setting) String() string { return string(s) }
 
 // family and leaf are the second and the last part of the path.
 func (s setting) family() string { return strings.Split(string(s), "/")[1] }
 func (s setting) leaf() string   { return string(s[strings.LastIndexByte(string(s), '/')+1:]) }
 
-// link is the interface that the setting is of; "all" and "default" are none.
+// link returns the part of the path that names the interface. It may also be "all" or "default".
 func (s setting) link() string { return strings.Split(string(s), "/")[3] }
 
-// of is the same setting of another interface.
-func (s setting) of(link string) setting {
+// forLink returns the same setting of another interface.
+func (s setting) forLink(link string) setting {
 	return setting("net/" + s.family() + "/conf/" + link + "/" + s.leaf())
 }
 
-// typed is the name as one types it for sysctl(8), which wants a slash for
+// sysctlName returns the name for sysctl(8), which separates the parts with dots, and wants a slash for
 // each dot in the name of an interface.
-func (s setting) typed() string {
+func (s setting) sysctlName() string {
 	return strings.NewReplacer("/", ".", ".", "/").Replace(string(s))
 }
 
-// ours reports whether s is a setting that this package may change.
-func (s setting) ours() bool {
+// isManaged reports whether s is a setting that this package may change.
+func (s setting) isManaged() bool {
 	parts := strings.Split(string(s), "/")
 	if len(parts) != 5 || parts[0] != "net" || parts[2] != "conf" {
 		return false

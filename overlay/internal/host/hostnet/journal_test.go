@@ -165,7 +165,7 @@ func FuzzDecodeJournal(f *testing.F) {
 func TestRouterAdvertisementsAreRestoredLast(t *testing.T) {
 	j := &journal{link: "pm0"}
 	for _, k := range []setting{"net/ipv6/conf/a/accept_ra", "net/ipv6/conf/a/forwarding", allForwarding6, "net/ipv6/conf/b/accept_ra", "net/ipv6/conf/a/accept_ra"} {
-		j.note(wish{key: k, value: "2"}, "1")
+		j.record(wantedSetting{key: k, value: "2"}, "1")
 	}
 	var got []string
 	for _, c := range j.settings {

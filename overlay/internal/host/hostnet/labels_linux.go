@@ -23,6 +23,7 @@ func (l Labels) Bytes() []byte {
 	return binary.NativeEndian.AppendUint64(make([]byte, labelsSize/2, labelsSize), uint64(l))
 }
 
+// parseLabels is the inverse of Labels.Bytes. It returns 0 for an entry without labels.
 func parseLabels(b []byte) Labels {
 	if len(b) != labelsSize {
 		return 0
@@ -30,7 +31,7 @@ func parseLabels(b []byte) Labels {
 	return Labels(binary.NativeEndian.Uint64(b[labelsSize/2:]))
 }
 
-// encodeLabels changes the labels of mask to those of value.
+// encodeLabels returns the attributes that set the labels selected by mask to their state in value.
 func encodeLabels(value, mask Labels) []byte {
 	return slices.Concat(leaf(ctaLabels, value.Bytes()), leaf(ctaLabelsMask, mask.Bytes()))
 }

@@ -10,17 +10,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ownsLAN reports whether a route is one of ours through a host of a LAN: it
-// carries our mark, and the journal has a route for its prefix. Another gateway
-// on this host has the same mark and a journal of its own.
+// ownsLAN reports whether a route is one of our routes through a host of a LAN. Such a route has our protocol and
+// metric, and its prefix is in our journal. Another gateway on this host uses the same protocol, but its own journal.
 func (h *Host) ownsLAN(r HostRoute) bool {
 	return r.Protocol == RouteProtocol && r.Metric == RouteMetric && r.Interface != h.cfg.Link &&
 		slices.ContainsFunc(h.journal.lan, func(o lanRoute) bool { return o.prefix == r.Prefix })
 }
 
-// applyLAN makes the routes through hosts of LANs as wanted: those that cannot
-// be are left out, those that are not wanted go, missing ones are added and
-// those that others have bent are bent back.
+// applyLAN installs the routes of d.LAN. It skips the routes that cannot be installed, removes unwanted routes, adds
+// missing routes, and repairs the routes that other programs have changed. Each route is journalled before it is installed.
 func (h *Host) applyLAN(d Desired) error {
 	if len(d.LAN)+len(h.journal.lan) == 0 {
 		return nil
@@ -31,21 +29,22 @@ func (h *Host) applyLAN(d Desired) error {
 	}
 	var errs []error
 	var want []lanRoute
-	links := make(map[string]int)
+	links := make(map[string]int) // the indexes of the outgoing interfaces, by name
 	for _, r := range d.LAN {
 		if slices.ContainsFunc(d.Routes, func(o Route) bool { return o.Prefix == r.Prefix }) {
 			errs = append(errs, fmt.Errorf("route %v via %v: the prefix is reached through the mesh", r.Prefix, r.Via))
 			continue
 		}
 		i, err := facts.CheckLAN(r)
-		if err != nil && !h.adopts(err, r, facts) {
-			errs = append(errs, err)
-			continue
-		}
 		if err != nil {
-			i, _ = facts.OnLink(r.Via) // adopts has looked
+			if !h.canAdopt(err, r, facts) {
+				errs = append(errs, err)
+				continue
+			}
+			i, _ = facts.OnLink(r.Via) // canAdopt has checked that this succeeds
 		}
-		want, links[i.Name] = append(want, lanRoute{r.Prefix, r.Via, i.Name}), i.Index
+		want = append(want, lanRoute{r.Prefix, r.Via, i.Name})
+		links[i.Name] = i.Index
 	}
 	if err := h.dropLAN(want); err != nil {
 		errs = append(errs, err)
@@ -56,7 +55,7 @@ func (h *Host) applyLAN(d Desired) error {
 			next.lan = append(next.lan, r)
 		}
 	}
-	if err := h.keep(next); err != nil {
+	if err := h.commitJournal(next); err != nil {
 		return errors.Join(append(errs, err)...)
 	}
 	have, err := h.lanRoutes()
@@ -66,25 +65,32 @@ func (h *Host) applyLAN(d Desired) error {
 	for _, r := range want { // not syncRoutes: have includes the routes of other gateways on this host
 		errs = append(errs, h.ensureRoute(have[r.prefix], kernelLANRoute(r, links[r.link])))
 	}
-	// The old form of a changed route no longer conflicts with anything.
+	// A route whose next hop or interface has changed was replaced above, so its old entry leaves the journal.
+	isReplaced := func(r lanRoute) bool {
+		samePrefix := func(w lanRoute) bool { return w.prefix == r.prefix }
+		return !slices.Contains(want, r) && slices.ContainsFunc(want, samePrefix)
+	}
 	next = h.journal.clone()
-	next.lan = slices.DeleteFunc(next.lan, func(r lanRoute) bool {
-		return !slices.Contains(want, r) && slices.ContainsFunc(want, func(w lanRoute) bool { return w.prefix == r.prefix })
-	})
-	return errors.Join(append(errs, h.keep(next))...)
+	next.lan = slices.DeleteFunc(next.lan, isReplaced)
+	return errors.Join(append(errs, h.commitJournal(next))...)
 }
 
-// adopts reports whether a route collides with itself, left by a run whose journal was deleted.
-func (h *Host) adopts(err error, r LANRoute, facts Facts) bool {
+// canAdopt reports whether err, an error of Facts.CheckLAN, is only a collision of r with an identical route.
+// A run whose journal was deleted leaves such a route behind.
+func (h *Host) canAdopt(err error, r LANRoute, facts Facts) bool {
 	c, ok := errors.AsType[*CollisionError](err)
-	if !ok || c.With.Protocol != RouteProtocol || c.With.Metric != RouteMetric || c.With.Prefix != r.Prefix || c.With.NextHop != r.Via {
+	if !ok {
+		return false
+	}
+	fromGateway := c.With.Protocol == RouteProtocol && c.With.Metric == RouteMetric
+	if !fromGateway || c.With.Prefix != r.Prefix || c.With.NextHop != r.Via {
 		return false
 	}
 	i, err := facts.OnLink(r.Via)
 	return err == nil && i.Name == c.With.Interface
 }
 
-// dropLAN removes the routes whose prefixes are not wanted any more.
+// dropLAN removes the journalled routes whose prefixes are not in want, from the kernel and then from the journal.
 func (h *Host) dropLAN(want []lanRoute) error {
 	var gone, rest []lanRoute
 	for _, r := range h.journal.lan {
@@ -100,11 +106,10 @@ func (h *Host) dropLAN(want []lanRoute) error {
 	left, err := h.removeLAN(gone)
 	next := h.journal.clone()
 	next.lan = append(rest, left...)
-	return errors.Join(err, h.keep(next))
+	return errors.Join(err, h.commitJournal(next))
 }
 
-// lanRoutes returns the routes with our mark and metric on other interfaces than
-// that of the overlay, by prefix.
+// lanRoutes returns the routes with our protocol and metric outside of the overlay interface, by prefix.
 func (h *Host) lanRoutes() (map[netip.Prefix][]netlink.Route, error) {
 	own := -1
 	if l, err := h.link(h.cfg.Link); err == nil {
@@ -138,14 +143,13 @@ func kernelLANRoute(r lanRoute, link int) netlink.Route {
 	}
 }
 
-// removeLAN removes routes in reverse order and returns those that could not be
-// removed. One that is not there, or not exactly so, counts as removed; one whose
-// interface has another name now is still ours.
+// removeLAN removes routes in reverse order, and returns those that could not be removed. A route that is missing or
+// that another program has changed counts as removed. The interface is not compared, because it may have been renamed.
 func (h *Host) removeLAN(routes []lanRoute) (left []lanRoute, err error) {
 	if len(routes) == 0 {
 		return nil, nil
 	}
-	have, err := h.marked()
+	have, err := h.gatewayRoutes()
 	if err != nil {
 		return routes, err
 	}
@@ -166,8 +170,8 @@ func (h *Host) removeLAN(routes []lanRoute) (left []lanRoute, err error) {
 	return left, errors.Join(errs...)
 }
 
-// marked returns the routes of all gateways on this host.
-func (h *Host) marked() ([]netlink.Route, error) {
+// gatewayRoutes returns the routes of all gateways on this host: those of the main table with RouteProtocol and RouteMetric.
+func (h *Host) gatewayRoutes() ([]netlink.Route, error) {
 	filter := &netlink.Route{Protocol: RouteProtocol}
 	routes, err := retry(func() ([]netlink.Route, error) {
 		return h.nl.RouteListFiltered(netlink.FAMILY_ALL, filter, netlink.RT_FILTER_PROTOCOL)

@@ -9,9 +9,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// interiorProtocols are the marks (rtm_protocol) of the routes that are always read: those of the kernel, of people,
-// scripts, DHCP, router advertisements and keepalived, the static ones of FRRouting (196, so VyOS), and those of
-// interior routing protocols. Of other routing daemons see Host.SetScope.
+// interiorProtocols are the protocols (rtm_protocol) whose routes are always read: the kernel, operators and scripts,
+// DHCP, router advertisements, keepalived, the interior routing protocols, and the static routes of FRRouting (196),
+// which VyOS uses. For the routes of other routing daemons, see Host.SetScope.
 var interiorProtocols = []int{
 	unix.RTPROT_KERNEL, unix.RTPROT_BOOT, unix.RTPROT_STATIC, unix.RTPROT_RA, unix.RTPROT_DHCP,
 	unix.RTPROT_KEEPALIVED, unix.RTPROT_ISIS, unix.RTPROT_OSPF, unix.RTPROT_RIP, 196,
@@ -20,16 +20,16 @@ var interiorProtocols = []int{
 // listMarked returns the routes of the main table with RouteProtocol.
 func listMarked(family int) ([]netlink.Route, error) { return listTable(family, unix.RT_TABLE_MAIN) }
 
-// listTable returns the routes of a table with RouteProtocol. The kernel leaves out the others, which costs it 50 ns
-// for each and us nothing. Kernels before 4.20 send them all, and the library leaves them out.
+// listTable returns the routes with RouteProtocol in a table. The kernel filters out the other routes, which costs it
+// 50 ns for each route, and this process nothing. Kernels before 4.20 send all routes, and the netlink library filters them.
 func listTable(family, table int) ([]netlink.Route, error) {
 	nl, err := netlink.NewHandle(unix.NETLINK_ROUTE)
 	if err != nil {
 		return nil, fmt.Errorf("list routes: %w", err)
 	}
 	defer nl.Close()
-	// Without it the kernel takes no notice of what is asked for (rtnetlink(7)
-	// does not tell; ip_valid_fib_dump_req in net/ipv4/fib_frontend.c does).
+	// The kernel applies the filter only with strict checking. rtnetlink(7) does not mention this; see
+	// ip_valid_fib_dump_req in net/ipv4/fib_frontend.c. If the option fails, the library filters instead.
 	_ = nl.SetStrictCheck(true)
 	filter := &netlink.Route{Table: table, Protocol: RouteProtocol}
 	routes, err := retry(func() ([]netlink.Route, error) {
@@ -41,9 +41,8 @@ func listTable(family, table int) ([]netlink.Route, error) {
 	return routes, nil
 }
 
-// dumpTries is how often a listing is taken again that failed for a reason that
-// passes; the pause before the next one doubles from dumpPause on, so that they
-// last for half a second in all.
+// dumpTries is how often a netlink dump is tried if it fails with a transient error. The pause between the tries
+// starts at dumpPause and doubles, so that all tries together take half a second.
 const (
 	dumpTries = 10
 	dumpPause = time.Millisecond

@@ -19,7 +19,7 @@ type Neighbour struct {
 	// Static says that an administrator has set MAC.
 	Static bool
 	MAC    MAC
-	// Used and Confirmed say how long ago a packet has needed the entry, and the host was known to be reachable.
+	// Used is the time since a packet last needed the entry. Confirmed is the time since the host was last known to be reachable.
 	Used, Confirmed time.Duration
 }
 
@@ -53,7 +53,9 @@ func (r HostRoute) DeleteCommand() string {
 // Overrides returns the longest route of this host to addr that wins over a route for p through the overlay.
 func (f Facts) Overrides(addr netip.Addr, p netip.Prefix) (HostRoute, bool) {
 	for r := range f.Routes.Covering(cidr.Host(addr)) {
-		if bits := r.Prefix.Bits(); (bits > p.Bits() || bits == p.Bits() && r.Metric <= overlayMetric(f.Distance)) && !f.ours(r.Interface) {
+		isLonger := r.Prefix.Bits() > p.Bits()
+		winsByMetric := r.Prefix.Bits() == p.Bits() && r.Metric <= overlayMetric(f.Distance)
+		if (isLonger || winsByMetric) && !f.isOverlay(r.Interface) {
 			return r, true
 		}
 	}

@@ -43,13 +43,20 @@ func (f Facts) Neighbours() ([]Neighbour, error) {
 	}
 	var found []Neighbour
 	for _, e := range entries {
-		if a := addrOf(e.IP); a.IsGlobalUnicast() && e.State != netlink.NUD_NONE && e.State&netlink.NUD_NOARP == 0 {
-			n := Neighbour{Addr: a, Interface: names[e.LinkIndex], Failed: e.State&(netlink.NUD_FAILED|netlink.NUD_INCOMPLETE) != 0, Static: e.State&netlink.NUD_PERMANENT != 0}
-			n.Used = time.Duration(e.Used) * clockTick
-			n.Confirmed = time.Duration(e.Confirmed) * clockTick
-			copy(n.MAC[:], e.HardwareAddr)
-			found = append(found, n)
+		addr := addrOf(e.IP)
+		if !addr.IsGlobalUnicast() || e.State == netlink.NUD_NONE || e.State&netlink.NUD_NOARP != 0 {
+			continue
 		}
+		n := Neighbour{
+			Addr:      addr,
+			Interface: names[e.LinkIndex],
+			Failed:    e.State&(netlink.NUD_FAILED|netlink.NUD_INCOMPLETE) != 0,
+			Static:    e.State&netlink.NUD_PERMANENT != 0,
+			Used:      time.Duration(e.Used) * clockTick,
+			Confirmed: time.Duration(e.Confirmed) * clockTick,
+		}
+		copy(n.MAC[:], e.HardwareAddr)
+		found = append(found, n)
 	}
 	return found, nil
 }

@@ -15,6 +15,7 @@ type netlinkMessage struct {
 	body        []byte
 }
 
+// messages yields the messages of a netlink datagram. Each begins with a struct nlmsghdr: length, kind, flags and more.
 func messages(b []byte) iter.Seq[netlinkMessage] {
 	return func(yield func(netlinkMessage) bool) {
 		for len(b) >= unix.SizeofNlMsghdr {
@@ -41,33 +42,40 @@ type routeMessage struct {
 	attributes      []byte
 }
 
-// routeKey is what the kernel replaces a route by.
+// routeKey identifies a route within a table: the kernel replaces a route with a new route of the same key.
 type routeKey struct {
 	prefix netip.Prefix
 	metric int
 }
 
-// parseRoute accepts the routes of the main table. It leaves out cached ones, and those that apply only to packets with
-// some TOS or source, unless they are default routes.
+// parseRoute parses the body of a route message. It returns false for a route outside of the main table, for a cached
+// route, and for a route that applies only to some TOS or source, unless that route is a default route.
 func parseRoute(b []byte) (m routeMessage, ok bool) {
 	if len(b) < unix.SizeofRtMsg {
 		return m, false
 	}
-	family, bits, conditional, table := b[0], int(b[1]), b[2] != 0 || b[3] != 0, b[4]
+	family, bits, sourceBits, tos, table := b[0], int(b[1]), b[2], b[3], b[4] // the first fields of struct rtmsg
 	m = routeMessage{protocol: int(b[5]), scope: int(b[6]), flags: binary.NativeEndian.Uint32(b[8:]), attributes: b[unix.SizeofRtMsg:]}
-	if family != unix.AF_INET && family != unix.AF_INET6 || table != unix.RT_TABLE_MAIN || m.flags&unix.RTM_F_CLONED != 0 || conditional && bits > 0 {
+	isIP := family == unix.AF_INET || family == unix.AF_INET6
+	isCached := m.flags&unix.RTM_F_CLONED != 0
+	if !isIP || table != unix.RT_TABLE_MAIN || isCached {
 		return m, false
 	}
-	m.sourceSpecific = b[2] != 0
+	isConditional := sourceBits != 0 || tos != 0
+	if isConditional && bits > 0 {
+		return m, false
+	}
+	m.sourceSpecific = sourceBits != 0
 	to, given := netip.AddrFromSlice(attribute(m.attributes, unix.RTA_DST))
-	if !given {
+	if !given { // a default route
 		to = prefixOf(nil, int(family)).Addr()
 	}
-	m.prefix, m.metric = netip.PrefixFrom(to, bits).Masked(), number(attribute(m.attributes, unix.RTA_PRIORITY))
+	m.prefix = netip.PrefixFrom(to, bits).Masked()
+	m.metric = number(attribute(m.attributes, unix.RTA_PRIORITY))
 	return m, m.prefix.IsValid()
 }
 
-// routes returns the route once for each next hop that the kernel uses. names are those of the interfaces.
+// routes returns one HostRoute for each next hop that is not dead. names has the interface names by index.
 func (m routeMessage) routes(names map[int]string) (out []HostRoute) {
 	r := HostRoute{
 		Prefix: m.prefix, Metric: m.metric, Protocol: m.protocol, Scope: m.scope, SourceSpecific: m.sourceSpecific,
@@ -98,7 +106,7 @@ func (m routeMessage) routes(names map[int]string) (out []HostRoute) {
 	return out
 }
 
-// number reads an attribute of 32 bits, limited to what an int holds everywhere; 0 if it is missing.
+// number reads an attribute of 32 bits, and caps the value so that it fits an int on every platform. A missing attribute yields 0.
 func number(b []byte) int {
 	if len(b) != 4 {
 		return 0

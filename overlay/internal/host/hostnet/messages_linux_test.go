@@ -36,7 +36,7 @@ func TestOnlyRoutesThatAreReadMatter(t *testing.T) {
 		{"an interface after routes", slices.Concat(bgp, bgp, message(unix.RTM_DELLINK, 0, 0)), true},
 		{"cut off", bgp[:20], true},
 	} {
-		if got := new(mirror).matters(tt.b); got != tt.want {
+		if got := new(mirror).isRelevant(tt.b); got != tt.want {
 			t.Errorf("%s: %v, want %v", tt.name, got, tt.want)
 		}
 	}
@@ -44,9 +44,9 @@ func TestOnlyRoutesThatAreReadMatter(t *testing.T) {
 
 func FuzzMessages(f *testing.F) {
 	f.Add(message(unix.RTM_NEWROUTE, unix.RT_TABLE_MAIN, 186), uint16(1))
-	f.Add(whole(nl.CTA_TUPLE_ORIG, whole(nl.CTA_TUPLE_IP, whole(nl.CTA_IP_V4_SRC, []byte{10, 0, 0, 1}))), uint16(nl.CTA_TUPLE_ORIG))
+	f.Add(wrapAttr(nl.CTA_TUPLE_ORIG, wrapAttr(nl.CTA_TUPLE_IP, wrapAttr(nl.CTA_IP_V4_SRC, []byte{10, 0, 0, 1}))), uint16(nl.CTA_TUPLE_ORIG))
 	f.Fuzz(func(t *testing.T, b []byte, kind uint16) {
-		new(mirror).matters(b)
+		new(mirror).isRelevant(b)
 		parseFlow(b)
 		if r, ok := parseRoute(b); ok {
 			r.routes(nil)
@@ -55,7 +55,7 @@ func FuzzMessages(f *testing.F) {
 		if a := attribute(b, kind); len(a) > len(b) {
 			t.Errorf("attribute of %d bytes in %d", len(a), len(b))
 		}
-		if len(b) > 0 && len(b) < 1<<15 && !bytes.Equal(attribute(whole(kind, b), kind), b) {
+		if len(b) > 0 && len(b) < 1<<15 && !bytes.Equal(attribute(wrapAttr(kind, b), kind), b) {
 			t.Error("what was written is not read")
 		}
 	})

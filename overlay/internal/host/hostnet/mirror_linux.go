@@ -24,25 +24,28 @@ const (
 	mirrorBuffer = 4 << 20
 )
 
-// mirror is a copy of the main routing table. The kernel queues a notification before the change returns, so the copy
-// is current once the socket is empty, and a change costs the same in a table of any size. Where the effect of a
-// notification is not certain, the table is listed again. The zero value is ready. Safe for concurrent use.
+// mirror is a copy of the main routing table. It lists the table once, and then applies the kernel's notifications, so
+// that a change costs the same in a table of any size. The kernel queues a notification before the change returns,
+// so the copy is current once the socket is empty. If the effect of a notification is not certain, the mirror lists the
+// table again.
+//
+// The mirror has no goroutine: each reader first brings the copy up to date. The zero value is ready. Safe for concurrent use.
 type mirror struct {
-	scope atomic.Pointer[lpm.Set] // see Host.SetScope; nil: empty
+	scope atomic.Pointer[lpm.Set] // the prefixes of Host.SetScope; nil means none
 
-	mu      sync.Mutex // guards all below
-	socket  int
-	buffer  []byte    // nil: socket is not open
-	listed  time.Time // zero: the copy is stale
-	names   map[int]string
-	foreign RouteTable
-	twice   map[routeKey]bool       // keys of several routes, as after `ip route append`
-	own     map[int][]netlink.Route // with RouteProtocol, by family; no entry: not listed since they changed
-	scoped  []netip.Prefix          // the content of scope
+	mu            sync.Mutex              // guards all below
+	socket        int                     // receives the notifications
+	buffer        []byte                  // for reads from socket; nil while the socket is not open
+	listed        time.Time               // when the table was listed; zero if the copy is stale
+	names         map[int]string          // the interface names by index
+	foreign       RouteTable              // the routes for which includes is true
+	duplicateKeys map[routeKey]bool       // the keys that several routes share, as after `ip route append`
+	own           map[int][]netlink.Route // a cache of the routes with RouteProtocol, by family; cleared when such a route changes
+	scoped        []netip.Prefix          // the last argument of Host.SetScope
 }
 
-// SetScope names the prefixes of the mesh. Of the routes of BGP daemons, which may be a million, Facts has only those
-// that overlap one of them, and default routes.
+// SetScope names the prefixes of the mesh. A BGP daemon may have a million routes, so Facts includes only its
+// default routes and the routes that overlap these prefixes.
 func (h *Host) SetScope(prefixes []netip.Prefix) {
 	m := h.routes
 	m.mu.Lock()
@@ -60,13 +63,19 @@ func (h *Host) SetScope(prefixes []netip.Prefix) {
 	}
 }
 
-// reads reports whether a foreign route belongs into the copy.
-func (m *mirror) reads(r routeMessage) bool {
+// includes reports whether a foreign route belongs in the copy.
+func (m *mirror) includes(r routeMessage) bool {
 	if slices.Contains(interiorProtocols, r.protocol) {
 		return true
 	}
+	if !isDynamic(r.protocol) {
+		return false
+	}
+	if r.prefix.Bits() == 0 {
+		return true
+	}
 	scope := m.scope.Load()
-	return isDynamic(r.protocol) && (r.prefix.Bits() == 0 || scope != nil && scope.OverlapsPrefix(r.prefix))
+	return scope != nil && scope.OverlapsPrefix(r.prefix)
 }
 
 // current returns the routes without RouteProtocol.
@@ -94,18 +103,22 @@ func (m *mirror) marked(family int) ([]netlink.Route, error) {
 	return slices.Clone(m.own[family]), nil
 }
 
+// update makes the copy current. It subscribes on first use, applies the queued notifications, and lists the table if
+// the copy is stale or too old. The caller holds mu.
 func (m *mirror) update() error {
 	if m.buffer == nil {
 		socket, err := subscribe()
 		if err != nil {
 			return err
 		}
-		if unix.SetsockoptInt(socket, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, mirrorBuffer) != nil { // in a user namespace
+		if unix.SetsockoptInt(socket, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, mirrorBuffer) != nil { // refused in a user namespace
 			_ = unix.SetsockoptInt(socket, unix.SOL_SOCKET, unix.SO_RCVBUF, mirrorBuffer) // an overrun only costs a listing
 		}
-		m.socket, m.buffer = socket, make([]byte, maxDatagram)
+		m.socket = socket
+		m.buffer = make([]byte, maxDatagram)
 	}
-	if m.drain(); !m.listed.IsZero() && time.Since(m.listed) < mirrorAge {
+	m.drain()
+	if !m.listed.IsZero() && time.Since(m.listed) < mirrorAge {
 		return nil
 	}
 	if err := m.list(); err != nil {
@@ -114,7 +127,8 @@ func (m *mirror) update() error {
 	return nil
 }
 
-// poll keeps the socket from overrunning while no route changes that matters. It does not wait.
+// poll applies the queued notifications, unless another goroutine holds the lock. Watch calls it for irrelevant route
+// changes, which make no caller read the copy, and would therefore overrun the socket.
 func (m *mirror) poll() {
 	if !m.mu.TryLock() {
 		return
@@ -125,15 +139,15 @@ func (m *mirror) poll() {
 	}
 }
 
-// drain applies the notifications that are queued.
+// drain applies the queued notifications. It marks the copy as stale if a notification is lost or cannot be applied.
 func (m *mirror) drain() {
 	for {
 		n, err := unix.Read(m.socket, m.buffer)
 		switch {
-		case err == nil:
-		case errors.Is(err, unix.EAGAIN):
+		case err == nil: // the messages are applied below
+		case errors.Is(err, unix.EAGAIN): // the queue is empty
 			return
-		case transient(err): // some were lost
+		case transient(err): // notifications were lost
 			m.listed = time.Time{}
 			continue
 		default:
@@ -148,12 +162,13 @@ func (m *mirror) drain() {
 	}
 }
 
-// apply reports whether the copy is still right. It is idempotent, because a listing may have the change already.
+// apply updates the copy with one notification. It returns false if the table has to be listed again.
+// apply is idempotent, because the last listing may already include the change.
 func (m *mirror) apply(message netlinkMessage) bool {
 	switch message.kind {
-	case unix.RTM_NEWROUTE, unix.RTM_DELROUTE:
+	case unix.RTM_NEWROUTE, unix.RTM_DELROUTE: // handled below
 	case unix.RTM_NEWLINK, unix.RTM_DELLINK, unix.RTM_DELADDR, unix.RTM_DELNEXTHOP, unix.NLMSG_ERROR:
-		return false // IPv4 routes go with these without a notification (fib_flush in net/ipv4/fib_frontend.c)
+		return false // the kernel may flush IPv4 routes without a notification (fib_flush in net/ipv4/fib_frontend.c)
 	case unix.RTM_NEWNETCONF:
 		return false // ignore_routes_with_linkdown sets RTNH_F_DEAD only in listings (fib_nexthop_info in net/ipv4/fib_semantics.c)
 	default:
@@ -164,16 +179,20 @@ func (m *mirror) apply(message netlinkMessage) bool {
 		return true
 	}
 	replaces := message.kind == unix.RTM_NEWROUTE && message.flags&unix.NLM_F_REPLACE != 0
-	if r.protocol == RouteProtocol || replaces && (r.metric%(1<<distanceShift) == RouteMetric || r.metric >= guardMetrics) {
+	hasOurMetric := r.metric%(1<<distanceShift) == RouteMetric || r.metric >= minGuardMetric
+	mayReplaceOurs := replaces && hasOurMetric
+	if r.protocol == RouteProtocol || mayReplaceOurs {
 		clear(m.own)
 	}
-	all := m.foreign.to(r.prefix)
-	had := slices.DeleteFunc(slices.Clone(all), func(o HostRoute) bool { return o.Metric != r.metric })
-	if !m.reads(r) {
-		return !replaces || len(had) == 0
+	all := m.foreign.exact(r.prefix)
+	sameKey := slices.DeleteFunc(slices.Clone(all), func(o HostRoute) bool { return o.Metric != r.metric })
+	if !m.includes(r) {
+		return !replaces || len(sameKey) == 0 // otherwise the excluded route may have replaced a route of the copy
 	}
 	routes := r.routes(m.names)
-	if m.twice[r.routeKey] || !replaces && len(had) > 0 && !slices.Equal(had, routes) {
+	// If several routes or next hops share a key, the notification does not show which of them remain.
+	differsFromCopy := !replaces && len(sameKey) > 0 && !slices.Equal(sameKey, routes)
+	if m.duplicateKeys[r.routeKey] || differsFromCopy {
 		return false
 	}
 	all = slices.DeleteFunc(slices.Clone(all), func(o HostRoute) bool { return o.Metric == r.metric })
@@ -192,7 +211,8 @@ func (m *mirror) list() error {
 		return err
 	}
 	defer handle.Close()
-	// The kernel reports a deleted address before it deletes the routes, and a listing takes no lock. A change does.
+	// The kernel reports a deleted address before it deletes the routes, and a listing does not wait for the RTNL lock.
+	// changeNothing waits for that lock, so the deletion is complete afterwards. The request always fails.
 	_ = changeNothing(handle)
 	links, err := retry(handle.LinkList)
 	if err != nil {
@@ -202,7 +222,8 @@ func (m *mirror) list() error {
 	for _, l := range links {
 		m.names[l.Attrs().Index] = l.Attrs().Name
 	}
-	m.twice, m.own = make(map[routeKey]bool), make(map[int][]netlink.Route)
+	m.duplicateKeys = make(map[routeKey]bool)
+	m.own = make(map[int][]netlink.Route)
 	var all []HostRoute
 	for _, family := range families {
 		routes, err := retry(func() ([]HostRoute, error) { return m.listFamily(family) })
@@ -211,10 +232,12 @@ func (m *mirror) list() error {
 		}
 		all = append(all, routes...)
 	}
-	m.foreign, m.listed = NewRouteTable(all...), time.Now()
+	m.foreign = NewRouteTable(all...)
+	m.listed = time.Now()
 	return nil
 }
 
+// listFamily dumps the main table of one family, and returns the routes that belong in the copy. It also fills duplicateKeys.
 func (m *mirror) listFamily(family int) (routes []HostRoute, err error) {
 	socket, err := nl.Subscribe(unix.NETLINK_ROUTE)
 	if err != nil {
@@ -227,11 +250,12 @@ func (m *mirror) listFamily(family int) (routes []HostRoute, err error) {
 	request.AddData(&nl.RtMsg{RtMsg: unix.RtMsg{Family: uint8(family), Table: unix.RT_TABLE_MAIN}})
 	seen := make(map[routeKey]bool)
 	err = request.ExecuteIter(unix.NETLINK_ROUTE, unix.RTM_NEWROUTE, func(b []byte) bool {
-		if r, ok := parseRoute(b); ok && int(b[0]) == family && m.reads(r) {
+		if r, ok := parseRoute(b); ok && int(b[0]) == family && m.includes(r) {
 			if seen[r.routeKey] {
-				m.twice[r.routeKey] = true
+				m.duplicateKeys[r.routeKey] = true
 			}
-			seen[r.routeKey], routes = true, append(routes, r.routes(m.names)...)
+			seen[r.routeKey] = true
+			routes = append(routes, r.routes(m.names)...)
 		}
 		return true
 	})
@@ -244,5 +268,6 @@ func (m *mirror) close() {
 	if m.buffer != nil {
 		_ = unix.Close(m.socket) // nothing is written to it
 	}
-	m.buffer, m.listed = nil, time.Time{}
+	m.buffer = nil
+	m.listed = time.Time{}
 }

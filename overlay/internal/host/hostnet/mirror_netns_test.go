@@ -147,11 +147,11 @@ func TestGuardOfAnEarlierReleaseIsReplaced(t *testing.T) {
 		return
 	}
 	g := mustOpen(t, newHost(t), sysctls{}).Guard()
-	ip(t, fmt.Sprint("route add unreachable 192.168.20.0/24 proto 109 metric ", 1<<30+g.name))
+	ip(t, fmt.Sprint("route add unreachable 192.168.20.0/24 proto 109 metric ", 1<<30+g.nameHash))
 	if err := g.Set(prefixes("192.168.20.0/24")); err != nil {
 		t.Fatal(err)
 	}
-	want := fmt.Sprint("unreachable 192.168.20.0/24 proto 109 metric ", 255<<24+g.name)
+	want := fmt.Sprint("unreachable 192.168.20.0/24 proto 109 metric ", 255<<24+g.nameHash)
 	if got := strings.TrimSpace(ip(t, "route show type unreachable")); got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}

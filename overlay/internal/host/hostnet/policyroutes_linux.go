@@ -23,15 +23,15 @@ func (h *Host) readPolicyRouting(f *Facts, names map[int]string) error {
 		if err != nil {
 			return err
 		}
-		read := []int{unix.RT_TABLE_UNSPEC, bypassTable(h.cfg.Link), exitTable(h.cfg.Link)}
+		skip := []int{unix.RT_TABLE_UNSPEC, bypassTable(h.cfg.Link), exitTable(h.cfg.Link)} // each listed table is added
 		for _, rule := range rules {
 			if s, ok := selectorOf(rule, family); ok && rule.Priority < reversePathPriority {
 				f.BeforeExit = append(f.BeforeExit, s)
 			}
-			if !isForeign(rule) || slices.Contains(read, rule.Table) {
+			if !isForeign(rule) || slices.Contains(skip, rule.Table) {
 				continue
 			}
-			read = append(read, rule.Table)
+			skip = append(skip, rule.Table)
 			routes, err := retry(func() ([]HostRoute, error) { return listForeignTable(family, rule.Table, names) })
 			if err != nil {
 				return fmt.Errorf("list the routes of table %d: %w", rule.Table, err)
@@ -42,7 +42,8 @@ func (h *Host) readPolicyRouting(f *Facts, names map[int]string) error {
 	return nil
 }
 
-// selectorOf returns false for a rule that selects all packets, or only those of this host, or that takes no default route.
+// selectorOf describes the packets that a rule selects. It returns false for a rule that selects all packets or only
+// those of this host, for an inverted rule, and for a rule that cannot lead to a default route.
 func selectorOf(r netlink.Rule, family int) (s Selector, ok bool) {
 	if r.Src != nil {
 		s.From = prefixOf(r.Src, family)
@@ -55,9 +56,13 @@ func selectorOf(r netlink.Rule, family int) (s Selector, ok bool) {
 		s.Mask = *cmp.Or(r.Mask, new(^uint32(0)))
 	}
 	s.Link = r.IifName
-	return s, s != Selector{} && !r.Invert && r.IifName != "lo" && r.SuppressPrefixlen < 0 && r.Table != unix.RT_TABLE_LOCAL
+	selectsAll := s == Selector{}
+	selectsOnlyThisHost := r.IifName == "lo"
+	mayUseDefaultRoute := r.SuppressPrefixlen < 0 && r.Table != unix.RT_TABLE_LOCAL
+	return s, !selectsAll && !r.Invert && !selectsOnlyThisHost && mayUseDefaultRoute
 }
 
+// listForeignTable returns the unicast routes of a table. Beyond maxPolicyRoutes, it adds only default routes.
 func listForeignTable(family, table int, names map[int]string) (routes []HostRoute, _ error) {
 	handle, err := netlink.NewHandle(unix.NETLINK_ROUTE)
 	if err != nil {
@@ -66,7 +71,10 @@ func listForeignTable(family, table int, names map[int]string) (routes []HostRou
 	defer handle.Close()
 	_ = handle.SetStrictCheck(true) // see listTable
 	err = handle.RouteListFilteredIter(family, &netlink.Route{Table: table}, netlink.RT_FILTER_TABLE, func(r netlink.Route) bool {
-		if r.Type == unix.RTN_UNICAST && (len(routes) < maxPolicyRoutes || prefixOf(r.Dst, family).Bits() < widest) {
+		if r.Type != unix.RTN_UNICAST {
+			return true
+		}
+		if len(routes) < maxPolicyRoutes || prefixOf(r.Dst, family).Bits() < minSpecificBits {
 			routes = append(routes, hostRoutes(r, family, names)...)
 		}
 		return true

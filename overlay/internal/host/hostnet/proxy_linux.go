@@ -11,12 +11,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// withProxies adds to w what makes this host answer ARP requests and neighbour solicitations for other hosts.
+// withProxies appends to w the settings that make this host answer ARP requests and neighbour solicitations for other hosts.
 //
-// IPv4 needs only the entry and forwarding (arp_process in net/ipv4/arp.c). IPv6 needs proxy_ndp for all interfaces,
-// or unicast solicitations are forwarded (ip6_forward in net/ipv6/ip6_output.c), and the setting forwarding, which
-// force_forwarding does not replace there (ndisc_recv_ns in net/ipv6/ndisc.c).
-func (h *Host) withProxies(w []wish, proxies []Proxy) ([]wish, error) {
+// IPv4 needs only the proxy entry and forwarding (arp_process in net/ipv4/arp.c). IPv6 needs two more settings.
+// Without all.proxy_ndp, the kernel forwards unicast solicitations (ip6_forward in net/ipv6/ip6_output.c).
+// The interface also needs the setting forwarding, because ndisc_recv_ns in net/ipv6/ndisc.c ignores force_forwarding.
+func (h *Host) withProxies(w []wantedSetting, proxies []Proxy) ([]wantedSetting, error) {
 	if len(proxies) == 0 {
 		return w, nil
 	}
@@ -24,39 +24,43 @@ func (h *Host) withProxies(w []wish, proxies []Proxy) ([]wish, error) {
 	if err != nil {
 		return nil, err
 	}
-	allForward := slices.ContainsFunc(w, func(w wish) bool { return w.key == allForwarding6 })
-	var routers []wish
-	ndp := false
+	enablesAllForwarding := slices.ContainsFunc(w, func(w wantedSetting) bool { return w.key == allForwarding6 })
+	var routers []wantedSetting // the IPv6 setting forwarding of each interface that needs it
+	needsNDP := false
 	for _, p := range proxies {
 		index, exists := indexes[p.Link]
 		if !exists {
 			continue // deleted a moment ago
 		}
-		w = append(w, wish{key: proxyEntry(p), value: "1", index: index})
+		w = append(w, wantedSetting{key: proxyEntry(p), value: "1", index: index})
 		if !p.Addr.Is6() {
 			continue
 		}
-		ndp = true
-		router := wish{key: setting6(p.Link, forwarding), value: mark, index: index}
-		if !allForward && !slices.Contains(routers, router) && (h.journal.find(router.key) != nil || !h.sys.on(router.key)) {
+		needsNDP = true
+		router := wantedSetting{key: setting6(p.Link, forwarding), value: enabledByUs, index: index}
+		if enablesAllForwarding || slices.Contains(routers, router) {
+			continue
+		}
+		if h.journal.find(router.key) != nil || !h.sys.on(router.key) { // unless another program has enabled it
 			routers = append(routers, router)
 		}
 	}
 	if len(routers) > 0 {
-		// Forwarding on one interface purges the default routes that any has learned (addrconf_fixup_forwarding).
+		// Enabling forwarding on one interface purges the default routes that any interface has learned from router
+		// advertisements, unless its accept_ra is 2 (addrconf_fixup_forwarding).
 		names, err := h.sys.links6()
 		if err != nil {
 			return nil, err
 		}
-		w = slices.Concat(w, h.wishesAcceptRA(names, indexes), routers)
+		w = slices.Concat(w, h.acceptRASettings(names, indexes), routers)
 	}
-	if ndp {
-		w = append(w, wish{key: allProxyNDP, value: mark})
+	if needsNDP {
+		w = append(w, wantedSetting{key: allProxyNDP, value: enabledByUs})
 	}
 	return w, nil
 }
 
-// neighbourOf returns the entry of a proxy setting. The error matches fs.ErrNotExist if the interface is gone.
+// neighbourOf converts a proxy setting to a neighbour entry. The error matches fs.ErrNotExist if the interface is gone.
 func neighbourOf(k setting) (*netlink.Neigh, error) {
 	addr, err := netip.ParseAddr(k.leaf())
 	if err != nil {
@@ -86,13 +90,15 @@ func readProxy(k setting) (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("read proxy entry %s of %s: %w", k.leaf(), k.link(), err)
 	}
-	return fmt.Sprint(btoi(slices.ContainsFunc(all, func(o netlink.Neigh) bool { return o.IP.Equal(n.IP) }))), nil
+	exists := slices.ContainsFunc(all, func(o netlink.Neigh) bool { return o.IP.Equal(n.IP) })
+	return fmt.Sprint(btoi(exists)), nil
 }
 
+// writeProxy deletes the proxy entry if value is "0", and adds it otherwise.
 func writeProxy(k setting, value string) error {
 	n, err := neighbourOf(k)
 	switch {
-	case err != nil:
+	case err != nil: // reported below
 	case value == "0":
 		err = netlink.NeighDel(n)
 	default:

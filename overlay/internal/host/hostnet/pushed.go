@@ -24,7 +24,7 @@ func (r HostRoute) isFromProvider(uplinks []string) bool {
 
 // IsPushed reports whether a route from the provider of an uplink leads to a particular network beyond that uplink's own.
 func (f Facts) IsPushed(r HostRoute, uplinks []string) bool {
-	return r.isFromProvider(uplinks) && r.Prefix.Bits() >= widest && !f.isConnected(r)
+	return r.isFromProvider(uplinks) && r.Prefix.Bits() >= minSpecificBits && !f.isConnected(r)
 }
 
 // isPushed is IsPushed for the present uplinks. It searches the table for them only if the protocol needs that.

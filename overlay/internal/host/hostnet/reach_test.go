@@ -8,22 +8,22 @@ import (
 
 func TestReachOfInterfaces(t *testing.T) {
 	all := []kind{
-		{name: "device", index: 1},              // eth0
-		{name: "bridge", index: 2},              // docker0
-		{name: "veth", index: 3, master: 2},     // of a container
-		{name: "bridge", index: 4},              // vmbr0 of a hypervisor, with its card
-		{name: "device", index: 5, master: 4},   // that card
-		{name: "tun", index: 6, master: 4},      // of a virtual machine
-		{name: "bridge", index: 7},              // virbr0 with a machine
-		{name: "tun", index: 8, master: 7},      // that machine's tap
-		{name: "vlan", index: 9},                // eth0.10
-		{name: "ppp", index: 10},                // dialled line
-		{name: "veth", index: 11},               // eth0 of a container that is the gateway
-		{name: "wireguard", index: 12},          // VPN
-		{name: "vxlan", index: 13},              // flannel.1
-		{name: "dummy", index: 14},              // kube-ipvs0
-		{name: "vrf", index: 15},                // a VRF
-		{name: "device", index: 16, master: 15}, // its card
+		{linkType: "device", index: 1},              // eth0
+		{linkType: "bridge", index: 2},              // docker0
+		{linkType: "veth", index: 3, master: 2},     // of a container
+		{linkType: "bridge", index: 4},              // vmbr0 of a hypervisor, with its card
+		{linkType: "device", index: 5, master: 4},   // that card
+		{linkType: "tun", index: 6, master: 4},      // of a virtual machine
+		{linkType: "bridge", index: 7},              // virbr0 with a machine
+		{linkType: "tun", index: 8, master: 7},      // that machine's tap
+		{linkType: "vlan", index: 9},                // eth0.10
+		{linkType: "ppp", index: 10},                // dialled line
+		{linkType: "veth", index: 11},               // eth0 of a container that is the gateway
+		{linkType: "wireguard", index: 12},          // VPN
+		{linkType: "vxlan", index: 13},              // flannel.1
+		{linkType: "dummy", index: 14},              // kube-ipvs0
+		{linkType: "vrf", index: 15},                // a VRF
+		{linkType: "device", index: 16, master: 15}, // its card
 	}
 	want := []Reach{
 		ReachWire, ReachInside, ReachWire, ReachWire, ReachWire, ReachTunnel, ReachInside, ReachTunnel, ReachWire, ReachWire,

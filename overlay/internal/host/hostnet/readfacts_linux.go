@@ -27,7 +27,7 @@ func ReadFacts(link string) (Facts, error) {
 		more, err := retry(func() (found []HostRoute, err error) {
 			main := &netlink.Route{Table: unix.RT_TABLE_MAIN}
 			err = nl.RouteListFilteredIter(family, main, netlink.RT_FILTER_TABLE, func(r netlink.Route) bool {
-				isDefault := prefixOf(r.Dst, family).Bits() < widest
+				isDefault := prefixOf(r.Dst, family).Bits() < minSpecificBits
 				if isDefault || slices.Contains(interiorProtocols, int(r.Protocol)) {
 					found = append(found, hostRoutes(r, family, names)...)
 				}

@@ -20,11 +20,11 @@ const (
 	ctaExpectTuple    = 2
 )
 
-// FollowParents gives the verdict for a connection to what a conntrack helper has derived from that connection.
+// FollowParents extends the ACL's verdict for a connection, the parent, to the connections that a conntrack helper derives from it.
 // For a denied parent, FollowParents deletes the pending expectations, and sets MarkParentDenied and LabelParentDenied
 // in the entries that were expected, such as the data connections of FTP. For an allowed parent, it clears both.
 //
-// The entries stay, because the next datagram of the server would otherwise begin a flow in its own direction.
+// FollowParents does not delete those entries, because the server's next datagram would then begin a flow in its own direction.
 func (Conntrack) FollowParents(judge func(parent Connection) Verdict) error {
 	known, err := listRelated()
 	if err == nil && len(known) > 0 {
@@ -44,6 +44,7 @@ func (e flowEntry) hasParent() bool { return e.parent.from.Addr().IsValid() }
 // relatedEntries has the entries that have a helper or a parent, and their parents, by the original tuple.
 type relatedEntries map[flowKey]flowEntry
 
+// listRelated reads relatedEntries from the conntrack table.
 func listRelated() (relatedEntries, error) {
 	known := make(relatedEntries)
 	err := listEntries(unix.AF_UNSPEC, func(e flowEntry, _ []byte) {
@@ -141,8 +142,8 @@ func encodeParentVerdict(e flowEntry, verdict Verdict) (changes [][]byte) {
 	return changes
 }
 
-// deleteExpectations deletes the expectations of some parents.
-func deleteExpectations(of func(parent flowKey) bool) error {
+// deleteExpectations deletes the expectations of the parents for which selects is true. It continues after errors.
+func deleteExpectations(selects func(parent flowKey) bool) error {
 	type expectation struct {
 		family uint8
 		tuple  []byte
@@ -150,7 +151,7 @@ func deleteExpectations(of func(parent flowKey) bool) error {
 	var selected []expectation
 	err := netfilterRequest(unix.AF_UNSPEC, getExpectations, unix.NLM_F_DUMP, nil, func(m []byte) bool {
 		m = m[min(len(m), nl.SizeofNfgenmsg):]
-		if parent := parseTuple(attribute(m, ctaExpectParent)); of(parent) {
+		if parent := parseTuple(attribute(m, ctaExpectParent)); selects(parent) {
 			selected = append(selected, expectation{parent.family(), nested(ctaExpectTuple, attribute(m, ctaExpectTuple))})
 		}
 		return true

@@ -11,9 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// here says where this process changes settings. What cannot be found out stays
-// unknown.
-func here() place {
+// currentPlace returns the boot ID and the network namespace of this process. A field that cannot be read stays zero.
+func currentPlace() place {
 	var p place
 	if b, err := os.ReadFile("/proc/sys/kernel/random/boot_id"); err == nil {
 		p.boot = strings.TrimSpace(string(b))
@@ -42,10 +41,11 @@ func (h *Host) indexes() (map[string]int, error) {
 	return out, nil
 }
 
-// follow updates the journal to the current names of interfaces. Changes on an interface that is gone
-// are dropped, even if another interface has its name now.
-func (h *Host) follow() error {
-	if !slices.ContainsFunc(h.journal.settings, func(c change) bool { return c.index != 0 }) && h.journal.index == 0 {
+// followRenames updates the journal to the current names of the interfaces, which it finds by index. It drops the changes
+// to an interface that is gone, even if another interface has taken the name.
+func (h *Host) followRenames() error {
+	hasIndex := func(c change) bool { return c.index != 0 }
+	if h.journal.index == 0 && !slices.ContainsFunc(h.journal.settings, hasIndex) {
 		return nil
 	}
 	indexes, err := h.indexes()
@@ -60,17 +60,18 @@ func (h *Host) follow() error {
 	next.settings = slices.DeleteFunc(next.settings, func(c change) bool { return c.index != 0 && names[c.index] == "" })
 	for i, c := range next.settings {
 		if c.index != 0 {
-			next.settings[i].key = c.key.of(names[c.index])
+			next.settings[i].key = c.key.forLink(names[c.index])
 		}
 	}
-	if next.index != 0 && indexes[next.link] != next.index {
-		next.index, next.addresses = 0, nil
+	if next.index != 0 && indexes[next.link] != next.index { // the journalled overlay interface is gone, with its addresses
+		next.index = 0
+		next.addresses = nil
 	}
-	return h.keep(next)
+	return h.commitJournal(next)
 }
 
-// restore undoes changes in reverse order and returns those that could not be undone. A setting that
-// another program changed or needs is left alone; one whose interface is gone is gone as well.
+// restore undoes changes in reverse order and returns those that could not be undone. It leaves a setting alone that
+// another program has changed or needs. A setting whose interface is gone counts as restored.
 func (h *Host) restore(changes []change) (left []change, err error) {
 	var errs []error
 	for _, c := range slices.Backward(changes) {
@@ -89,53 +90,58 @@ func (h *Host) restore(changes []change) (left []change, err error) {
 	return left, errors.Join(errs...)
 }
 
+// restoreOne writes the old value of a setting, unless another program may depend on the current value.
 func (h *Host) restoreOne(c change) error {
-	now, err := h.sys.read(c.key)
-	if err != nil || now == c.old {
+	current, err := h.sys.read(c.key)
+	if err != nil || current == c.old {
 		return err
 	}
-	if why, err := h.othersNeed(c, now); err != nil || why != "" {
-		if err == nil {
-			h.log.Info("setting stays as it is", "setting", c.key.typed(), "value", now, "err", why)
-		}
+	why, err := h.reasonToKeep(c, current)
+	if err != nil {
 		return err
+	}
+	if why != "" {
+		h.log.Info("setting stays as it is", "setting", c.key.sysctlName(), "value", current, "err", why)
+		return nil
 	}
 	return h.sys.write(c.key, c.old)
 }
 
-// othersNeed says why a setting must not be restored; empty if no other program can depend on it.
-func (h *Host) othersNeed(c change, now string) (why string, err error) {
+// reasonToKeep says why a setting must keep its current value. It returns "" if the setting may be restored.
+func (h *Host) reasonToKeep(c change, current string) (why string, err error) {
 	switch {
-	case now != c.new:
+	case current != c.new:
 		return "another process has changed it since", nil
 	case c.key.isFeature(), c.key.isProxy(), c.key.leaf() == srcValidMark:
 		return "", nil
-	case now == mark:
+	case current == enabledByUs:
 		return "", nil // no other program writes that value
 	case c.key.leaf() == acceptRA:
-		// Without forwarding, 2 and 1 mean the same (ipv6_accept_ra in
-		// include/net/ipv6.h); with it, 1 takes the host's own uplink away.
+		// Without forwarding, accept_ra 2 and 1 mean the same (ipv6_accept_ra in include/net/ipv6.h).
+		// With forwarding, 1 ignores router advertisements, and the host would lose its own uplink.
 		k := setting6(c.key.link(), forwarding)
-		if before := h.journal.find(k); h.sys.on(k) && (before == nil || before.old == "0") {
+		before := h.journal.find(k)
+		forwardedBefore := before != nil && before.old != "0"
+		if h.sys.on(k) && !forwardedBefore {
 			return "the interface still forwards, and would ignore router advertisements", nil
 		}
 		return "", nil
 	case c.key.family() == "ipv6" && c.key.leaf() == forwarding:
-		// Of a journal of version 1. It is on for all interfaces at once, so nothing on this host
-		// tells which program needs it.
+		// This entry comes from a journal of version 1. IPv6 forwarding is on for all interfaces at once,
+		// so nothing on this host shows which program needs it.
 		return "other programs may depend on it", nil
 	}
-	// Another program may have written 1 over our 1. But a packet that comes in here has a reply,
-	// which comes in elsewhere.
+	// Another program may have written 1 over our 1, which leaves no trace in this setting. But that program also has to
+	// forward the replies, so it will have enabled forwarding on another interface too.
 	other, err := h.forwardsElsewhere(c.key)
 	if err != nil || other == "" {
 		return "", err
 	}
-	return "this host forwards for others too: " + other.typed(), nil
+	return "this host forwards for others too: " + other.sysctlName(), nil
 }
 
-// forwardsElsewhere returns a setting of the same kind that is on for another
-// interface, and not by us; empty if there is none.
+// forwardsElsewhere looks for another interface on which another program has enabled the forwarding setting k.
+// It returns the setting of that interface, or "" if there is none.
 func (h *Host) forwardsElsewhere(k setting) (setting, error) {
 	links, err := retry(h.nl.LinkList)
 	if err != nil {
@@ -146,19 +152,23 @@ func (h *Host) forwardsElsewhere(k setting) (setting, error) {
 		return "", err
 	}
 	for _, l := range links {
-		other := k.of(l.Attrs().Name)
-		ours := l.Attrs().Name == h.cfg.Link || l.Attrs().Name == h.journal.link || overlays[l.Attrs().Index]
-		if other != k && l.Attrs().Name != "lo" && !ours && h.journal.find(other) == nil && h.sys.on(other) {
+		name := l.Attrs().Name
+		other := k.forLink(name)
+		isOverlay := name == h.cfg.Link || name == h.journal.link || overlays[l.Attrs().Index]
+		if other == k || name == "lo" || isOverlay {
+			continue
+		}
+		if h.journal.find(other) == nil && h.sys.on(other) {
 			return other, nil
 		}
 	}
 	return "", nil
 }
 
-// overlays are the interfaces of all gateways on this host, by index. Each of
-// them sees to its forwarding itself.
+// overlays returns the indexes of the overlay interfaces of all gateways on this host, which it recognises by their
+// routes without a next hop. Each gateway manages the forwarding of its own overlay interface.
 func (h *Host) overlays() (map[int]bool, error) {
-	routes, err := h.marked()
+	routes, err := h.gatewayRoutes()
 	if err != nil {
 		return nil, err
 	}
@@ -171,30 +181,35 @@ func (h *Host) overlays() (map[int]bool, error) {
 	return out, nil
 }
 
-// restoreAll6 switches IPv6 forwarding off. The kernel does the same for every interface then; where
-// it was on before us, or another program switched it on since, it goes on again.
+// restoreAll6 restores net.ipv6.conf.all.forwarding, whose change is all. Switching that setting off makes the kernel
+// switch forwarding off on every interface. restoreAll6 therefore enables it again on the interfaces that forwarded
+// before our change, and on those for which another program has enabled it since.
 func (h *Host) restoreAll6(all change, changes []change) error {
 	names, err := h.sys.links6()
 	if err != nil {
 		return err
 	}
-	again := make(map[setting]string)
+	reenable := make(map[setting]string) // the values that the interfaces should have afterwards
 	for _, l := range names {
 		k := setting6(l, forwarding)
-		if now, err := h.sys.read(k); err == nil && now != mark && now != "0" {
-			again[k] = now
+		if current, err := h.sys.read(k); err == nil && current != enabledByUs && current != "0" {
+			reenable[k] = current
 		}
 	}
 	for _, c := range changes {
-		if c.key.family() == "ipv6" && c.key.leaf() == forwarding && c.key != allForwarding6 && h.sys.is(c.key, mark) {
-			again[c.key] = c.old
+		isInterfaceForwarding := c.key.family() == "ipv6" && c.key.leaf() == forwarding && c.key != allForwarding6
+		if isInterfaceForwarding && h.sys.is(c.key, enabledByUs) {
+			reenable[c.key] = c.old
 		}
 	}
-	if err := h.restoreOne(all); err != nil || h.sys.on(allForwarding6) {
+	if err := h.restoreOne(all); err != nil {
 		return err
 	}
+	if h.sys.on(allForwarding6) { // the setting has stayed on, so no interface has stopped forwarding
+		return nil
+	}
 	var errs []error
-	for k, v := range again {
+	for k, v := range reenable {
 		if v != "0" && !h.sys.is(k, v) {
 			errs = append(errs, h.sys.write(k, v))
 		}
@@ -202,13 +217,13 @@ func (h *Host) restoreAll6(all change, changes []change) error {
 	return errors.Join(errs...)
 }
 
-// outside returns what has to be set outside of a container, so that it does what the given wishes
-// cannot do inside. The overlay interface is not there yet when the operator does so: it gets what new
-// interfaces get.
-func (h *Host) outside(todo []wish) []string {
+// sysctlsForOperator returns the sysctls that the operator has to set outside of a container, in place of the settings
+// in todo that this process cannot write. The overlay interface does not exist yet at that time, so its sysctls
+// are named with "default", which new interfaces inherit.
+func (h *Host) sysctlsForOperator(todo []wantedSetting) []string {
 	var out []string
 	add := func(k setting, value string) {
-		if s := k.typed() + "=" + value; !slices.Contains(out, s) {
+		if s := k.sysctlName() + "=" + value; !slices.Contains(out, s) {
 			out = append(out, s)
 		}
 	}
@@ -219,16 +234,16 @@ func (h *Host) outside(todo []wish) []string {
 			link = "default"
 		}
 		switch {
-		case w.key.isFeature(), w.key.isProxy(): // can be set from here
+		case w.key.isFeature(), w.key.isProxy(): // these are not in /proc/sys, so this process can set them
 		case w.key == allProxyNDP:
 			add(allProxyNDP, "1")
 		case w.key.family() == "ipv6":
-			for _, l := range h.advertised() {
-				add(setting6(l, acceptRA), "2") // or it would lose that route
+			for _, l := range h.linksWithRARoutes() {
+				add(setting6(l, acceptRA), "2") // otherwise the interface would lose its routes from router advertisements
 			}
 			add(allForwarding6, "1")
-		case h.sys.on(forward4): // but not for this interface
-			add(w.key.of(link), "1")
+		case h.sys.on(forward4): // ip_forward is on, but forwarding is off for this interface
+			add(w.key.forLink(link), "1")
 		default:
 			add(forward4, "1")
 		}
@@ -236,12 +251,12 @@ func (h *Host) outside(todo []wish) []string {
 	return out
 }
 
-// advertised returns the interfaces whose routes come from router
-// advertisements and would not if they forwarded.
-func (h *Host) advertised() []string {
+// linksWithRARoutes returns the interfaces that have routes from router advertisements, and that would ignore
+// the advertisements with forwarding on, because their accept_ra is 1.
+func (h *Host) linksWithRARoutes() []string {
 	facts, err := h.facts()
 	if err != nil {
-		return nil // the error that counts is another one
+		return nil // the caller is already reporting a more important error
 	}
 	var out []string
 	for r := range facts.Routes.hops() {

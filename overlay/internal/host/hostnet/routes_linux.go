@@ -35,6 +35,7 @@ func (h *Host) applyRoutes(l netlink.Link, wanted []Route) error {
 	return errors.Join(append(errs, err)...)
 }
 
+// kernelRoute converts a route through the overlay interface l for netlink.
 func kernelRoute(l netlink.Link, r Route, metric int) netlink.Route {
 	k := netlink.Route{
 		LinkIndex: l.Attrs().Index,
@@ -77,8 +78,8 @@ func (h *Host) ourRoutes(l netlink.Link) ([]netlink.Route, error) {
 	return slices.DeleteFunc(found, func(r netlink.Route) bool { return r.LinkIndex != l.Attrs().Index }), nil
 }
 
-// applyAddresses adds what is missing and removes what we added and is no
-// longer wanted. The journal has an address before the interface does.
+// applyAddresses adds the missing addresses to the overlay interface, and removes the unwanted addresses that the
+// journal lists. Each address is journalled before it is added.
 func (h *Host) applyAddresses(l netlink.Link, wanted []netip.Prefix) error {
 	have, err := h.addressesOf(l)
 	if err != nil {
@@ -87,10 +88,10 @@ func (h *Host) applyAddresses(l netlink.Link, wanted []netip.Prefix) error {
 	var errs []error
 	next := h.journal.clone()
 	stale := slices.DeleteFunc(slices.Clone(next.addresses), func(p netip.Prefix) bool { return slices.Contains(wanted, p) })
-	left, err := h.removeAddresses(h.cfg.Link, stale)
+	notRemoved, err := h.removeAddresses(h.cfg.Link, stale)
 	errs = append(errs, err)
 	next.addresses = slices.DeleteFunc(next.addresses, func(p netip.Prefix) bool {
-		return slices.Contains(stale, p) && !slices.Contains(left, p)
+		return slices.Contains(stale, p) && !slices.Contains(notRemoved, p)
 	})
 	missing := slices.DeleteFunc(slices.Clone(wanted), func(p netip.Prefix) bool { return slices.Contains(have, p) })
 	for _, p := range missing {
@@ -98,7 +99,7 @@ func (h *Host) applyAddresses(l netlink.Link, wanted []netip.Prefix) error {
 			next.addresses = append(next.addresses, p)
 		}
 	}
-	if err := h.keep(next); err != nil {
+	if err := h.commitJournal(next); err != nil {
 		return errors.Join(append(errs, err)...)
 	}
 	for _, p := range missing {
@@ -128,8 +129,7 @@ func (h *Host) addressesOf(l netlink.Link) ([]netip.Prefix, error) {
 }
 
 // removeAddresses removes addresses from the named interface in reverse order
-// and returns those that could not be removed. One that is not there counts as
-// removed.
+// and returns those that could not be removed. A missing address counts as removed.
 func (h *Host) removeAddresses(name string, addresses []netip.Prefix) (left []netip.Prefix, err error) {
 	if len(addresses) == 0 {
 		return nil, nil
@@ -153,11 +153,13 @@ func (h *Host) removeAddresses(name string, addresses []netip.Prefix) (left []ne
 	return left, errors.Join(errs...)
 }
 
+// ipNet converts a prefix for netlink, and clears its host bits.
 func ipNet(p netip.Prefix) *net.IPNet {
 	p = p.Masked()
 	return ipNetHost(p)
 }
 
+// ipNetHost converts a prefix for netlink, and keeps its host bits, as an interface address needs.
 func ipNetHost(p netip.Prefix) *net.IPNet {
 	return &net.IPNet{IP: p.Addr().AsSlice(), Mask: net.CIDRMask(p.Bits(), p.Addr().BitLen())}
 }

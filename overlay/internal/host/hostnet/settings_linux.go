@@ -14,10 +14,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// sysctls reads and writes kernel settings of the calling thread's namespace.
+// sysctls reads and writes kernel settings of the calling thread's namespace, including the pseudo settings for
+// interface features and proxy entries.
 type sysctls struct {
-	// withoutForce makes it behave like a kernel before 6.17, which has no
-	// force_forwarding.
+	// withoutForce simulates a kernel before 6.17, which has no force_forwarding. Only tests set it.
 	withoutForce bool
 }
 
@@ -55,8 +55,8 @@ func (s sysctls) write(k setting, value string) error {
 	return nil
 }
 
-// writable reports whether settings can be changed from here. In most
-// containers they cannot: /proc/sys is mounted read-only there.
+// writable returns an error if this process may not write a setting. Most containers mount /proc/sys read-only.
+// It ignores all other errors, which the write itself reports.
 func (s sysctls) writable(k setting) error {
 	f, err := os.OpenFile(s.path(k), os.O_WRONLY, 0)
 	if errors.Is(err, unix.EROFS) || errors.Is(err, fs.ErrPermission) {
@@ -74,14 +74,14 @@ func (s sysctls) is(k setting, value string) bool {
 	return err == nil && v == value
 }
 
-// on reports whether forwarding is on by a setting: by any number but 0.
+// on reports whether a setting exists and has any value but 0.
 func (s sysctls) on(k setting) bool {
 	v, err := s.read(k)
 	return err == nil && v != "0"
 }
 
-// forces reports whether the kernel can forward IPv6 for single interfaces.
-func (s sysctls) forces() bool {
+// hasForceForwarding reports whether the kernel can forward IPv6 for single interfaces.
+func (s sysctls) hasForceForwarding() bool {
 	if s.withoutForce {
 		return false
 	}
@@ -119,18 +119,18 @@ func (s sysctls) ipv6(link string) bool {
 	return err == nil && v == "0"
 }
 
-// mark is what we write to switch forwarding on. The kernel takes every number but 0 for that
-// (IN_DEV_FORWARD in include/linux/inetdevice.h, and net/ipv6/addrconf.c), and other programs write 1;
-// net.ipv4.ip_forward and net.ipv6.conf.all.forwarding write it to every interface. So the value tells
-// whose it is, also where another program enables what is already on.
-var mark = strconv.Itoa(RouteProtocol)
+// enabledByUs is the value that we write to switch forwarding on. The kernel takes every number but 0 for "on"
+// (IN_DEV_FORWARD in include/linux/inetdevice.h, and net/ipv6/addrconf.c). Other programs write 1, and
+// net.ipv4.ip_forward and net.ipv6.conf.all.forwarding copy their value to every interface. The value therefore shows
+// who has enabled a setting last, even if the setting was already on.
+var enabledByUs = strconv.Itoa(RouteProtocol)
 
-// wishes returns the settings that forwarding needs, in the order in which they
-// have to be written.
-func (h *Host) wishes(links []netlink.Link, v4, v6 bool) ([]wish, error) {
-	var w []wish
+// forwardingSettings returns the settings that enable forwarding on links for the selected families, in the order in
+// which they have to be written.
+func (h *Host) forwardingSettings(links []netlink.Link, v4, v6 bool) ([]wantedSetting, error) {
+	var w []wantedSetting
 	if v6 {
-		more, err := h.wishes6(links)
+		more, err := h.forwardingSettings6(links)
 		if err != nil {
 			return nil, err
 		}
@@ -138,38 +138,40 @@ func (h *Host) wishes(links []netlink.Link, v4, v6 bool) ([]wish, error) {
 	}
 	if v4 {
 		for _, l := range links {
-			w = append(w, wish{key: setting4(l.Attrs().Name, forwarding), value: mark, index: l.Attrs().Index})
+			w = append(w, wantedSetting{key: setting4(l.Attrs().Name, forwarding), value: enabledByUs, index: l.Attrs().Index})
 		}
 	}
 	return w, nil
 }
 
-func (h *Host) wishes6(links []netlink.Link) ([]wish, error) {
+// forwardingSettings6 is the IPv6 part of forwardingSettings. It prefers force_forwarding to all.forwarding.
+func (h *Host) forwardingSettings6(links []netlink.Link) ([]wantedSetting, error) {
 	all, err := h.sys.read(allForwarding6)
 	if err != nil {
 		return nil, err
 	}
-	byUs := all == mark && h.journal.find(allForwarding6) != nil
+	byUs := all == enabledByUs && h.journal.find(allForwarding6) != nil
 	switch {
-	case all != "0" && !byUs:
+	case all != "0" && !byUs: // another program has enabled forwarding for all interfaces
 		return nil, nil
-	case h.sys.forces():
-		var w []wish
+	case h.sys.hasForceForwarding():
+		var w []wantedSetting
 		for _, l := range links {
-			// Nothing but 0 and 1 is taken here.
-			w = append(w, wish{key: setting6(l.Attrs().Name, forceForwarding), value: "1", index: l.Attrs().Index})
+			// force_forwarding accepts only 0 and 1, so enabledByUs cannot be used.
+			w = append(w, wantedSetting{key: setting6(l.Attrs().Name, forceForwarding), value: "1", index: l.Attrs().Index})
 		}
 		return w, nil
 	}
-	return h.wishesAll6(byUs)
+	return h.globalForwardingSettings6(byUs)
 }
 
-// wishesAll6 is for kernels without force_forwarding. Every interface that
-// listens to router advertisements goes on doing so as a router. Those that
-// were routers before are in the journal, because switching all on and off
-// changes them too. The default for interfaces to come keeps its accept_ra: each
-// of them gets its own entry when Apply first sees it.
-func (h *Host) wishesAll6(byUs bool) ([]wish, error) {
+// globalForwardingSettings6 enables all.forwarding, for kernels without force_forwarding. byUs says that we have
+// enabled it already.
+//
+// Every interface that accepts router advertisements gets accept_ra 2, so that it still accepts them as a router.
+// The default for new interfaces keeps its accept_ra: each new interface gets its own entry when Apply first sees it.
+// The interfaces that forwarded before are journalled, because switching all.forwarding on and off changes them too.
+func (h *Host) globalForwardingSettings6(byUs bool) ([]wantedSetting, error) {
 	names, err := h.sys.links6()
 	if err != nil {
 		return nil, err
@@ -178,32 +180,41 @@ func (h *Host) wishesAll6(byUs bool) ([]wish, error) {
 	if err != nil {
 		return nil, err
 	}
-	w := h.wishesAcceptRA(names, indexes)
+	w := h.acceptRASettings(names, indexes)
 	for _, l := range names {
 		k := setting6(l, forwarding)
-		if k.ours() && (h.journal.find(k) != nil || !byUs && h.sys.on(k)) {
-			w = append(w, wish{key: k, value: mark, index: indexes[l], keep: true})
+		if !k.isManaged() {
+			continue
+		}
+		// While all.forwarding is ours, every interface forwards, and only the journal shows which forwarded before.
+		forwardedBefore := h.journal.find(k) != nil || (!byUs && h.sys.on(k))
+		if forwardedBefore {
+			w = append(w, wantedSetting{key: k, value: enabledByUs, index: indexes[l], journalOnly: true})
 		}
 	}
-	return append(w, wish{key: allForwarding6, value: mark}), nil
+	return append(w, wantedSetting{key: allForwarding6, value: enabledByUs}), nil
 }
 
-// wishesAcceptRA keeps the interfaces that accept router advertisements doing so while this host is a router.
-func (h *Host) wishesAcceptRA(names []string, indexes map[string]int) []wish {
-	var w []wish
+// acceptRASettings returns accept_ra 2 for the interfaces that have accept_ra 1, or had it before our change.
+// These interfaces then still accept router advertisements while this host forwards.
+func (h *Host) acceptRASettings(names []string, indexes map[string]int) []wantedSetting {
+	var w []wantedSetting
 	for _, l := range names {
 		k := setting6(l, acceptRA)
-		if k.ours() && l != "lo" && l != h.cfg.Link && (h.journal.find(k) != nil || h.sys.is(k, "1")) {
-			w = append(w, wish{key: k, value: "2", index: indexes[l]})
+		if !k.isManaged() || l == "lo" || l == h.cfg.Link {
+			continue
+		}
+		if h.journal.find(k) != nil || h.sys.is(k, "1") {
+			w = append(w, wantedSetting{key: k, value: "2", index: indexes[l]})
 		}
 	}
 	return w
 }
 
-// reset undoes the journalled settings that are not among the wishes.
-func (h *Host) reset(wishes []wish) error {
-	wanted := make(map[setting]bool, len(wishes))
-	for _, w := range wishes {
+// restoreUnwanted restores the journalled settings that are not in settings, and removes them from the journal.
+func (h *Host) restoreUnwanted(settings []wantedSetting) error {
+	wanted := make(map[setting]bool, len(settings))
+	for _, w := range settings {
 		wanted[w.key] = true
 	}
 	next := h.journal.clone()
@@ -214,44 +225,46 @@ func (h *Host) reset(wishes []wish) error {
 	}
 	left, err := h.restore(stale)
 	next.settings = slices.Concat(left, next.settings)
-	return errors.Join(err, h.keep(next))
+	return errors.Join(err, h.commitJournal(next))
 }
 
-// fulfil writes the settings that are not as wished. The journal is on disk
-// before the first of them.
-func (h *Host) fulfil(wishes []wish) error {
+// writeSettings writes the settings that do not have their wanted value. It saves the journal before the first write.
+// If /proc/sys is not writable, it changes nothing and returns a *SettingsError.
+func (h *Host) writeSettings(settings []wantedSetting) error {
 	var errs []error
-	var todo []wish
+	var todo []wantedSetting
 	next := h.journal.clone()
-	for _, w := range wishes {
-		now, err := h.sys.read(w.key)
+	for _, w := range settings {
+		current, err := h.sys.read(w.key)
 		switch {
 		case err != nil:
 			errs = append(errs, err)
 			continue
-		case !validValue(now):
-			errs = append(errs, fmt.Errorf("setting %s has the unknown value %q", w.key, now))
+		case !validValue(current):
+			errs = append(errs, fmt.Errorf("setting %s has the unknown value %q", w.key, current))
 			continue
-		case w.keep:
-		case now == w.value, w.value == mark && now != "0":
+		case w.journalOnly: // journalled below, but not written
+		case current == w.value:
+			continue
+		case w.value == enabledByUs && current != "0": // another program has enabled the setting
 			continue
 		default:
 			todo = append(todo, w)
 		}
-		next.note(w, now)
+		next.record(w, current)
 	}
 	if len(todo) > 0 {
 		if err := h.sys.writable(todo[0].key); err != nil {
-			return errors.Join(append(errs, &SettingsError{Settings: h.outside(todo), Err: err})...)
+			return errors.Join(append(errs, &SettingsError{Settings: h.sysctlsForOperator(todo), Err: err})...)
 		}
 	}
-	if err := h.keep(next); err != nil {
+	if err := h.commitJournal(next); err != nil {
 		return errors.Join(append(errs, err)...)
 	}
 	for _, w := range todo {
 		if err := h.sys.write(w.key, w.value); err != nil {
 			errs = append(errs, err)
-			break // later ones may rely on earlier ones
+			break // later settings may rely on this setting
 		}
 		h.log.Info("setting changed", "setting", w.key, "value", w.value)
 	}

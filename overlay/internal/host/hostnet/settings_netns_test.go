@@ -113,7 +113,7 @@ func TestJournalOfAnotherPlaceUndoesNothing(t *testing.T) {
 	setSysctl(t, "net/ipv6/conf/wan0/accept_ra", "2")
 	ip(t, "addr add fd5e::7/128 dev pm0")
 	before := settled(t)
-	now := here()
+	now := currentPlace()
 	if now.boot == "" || now.netns == 0 {
 		t.Fatalf("place is not known: %+v", now)
 	}

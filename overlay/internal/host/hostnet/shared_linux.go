@@ -11,19 +11,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// shareAddresses sees to IPv4 addresses of the overlay interface that another
-// interface has too. The kernel takes such a copy for the source of what it
-// masquerades into the overlay and of its ICMP errors (inet_select_addr in
-// net/ipv4/devinet.c looks at the addresses of the interface, not at routes).
-// The copy must not make this host answer for the address: once the other
-// interface has lost it, because it moved to another gateway, two hosts of the
-// LAN would answer ARP. That depends on the local route alone (arp_process in
-// net/ipv4/arp.c), so the one of the copy goes.
+// deleteSharedLocalRoutes deletes the local route of each IPv4 address of the overlay interface l that a LAN interface has too.
 //
-// An address on another tunnel does not count. Attached interfaces pass through here too, so two tunnels would
-// both delete their local route, and the kernel would refuse every route with that source (fib_valid_prefsrc in
+// The overlay interface has a copy of such an address because the kernel takes the source for masquerading and for ICMP
+// errors from the addresses of the interface, not from routes (inet_select_addr in net/ipv4/devinet.c).
+// The copy must not make this host answer ARP. Otherwise two hosts of the LAN would answer once the address has moved to
+// another gateway. ARP replies depend on the local route alone (arp_process in net/ipv4/arp.c).
+//
+// An address on another tunnel does not count. This function also runs for attached interfaces, so two tunnels would
+// both delete their local route. The kernel would then refuse every route with that source (fib_valid_prefsrc in
 // net/ipv4/fib_semantics.c).
-func (h *Host) shareAddresses(l netlink.Link, wanted []netip.Prefix) error {
+func (h *Host) deleteSharedLocalRoutes(l netlink.Link, wanted []netip.Prefix) error {
 	if !slices.ContainsFunc(wanted, func(p netip.Prefix) bool { return p.Addr().Is4() }) {
 		return nil
 	}
@@ -33,9 +31,10 @@ func (h *Host) shareAddresses(l netlink.Link, wanted []netip.Prefix) error {
 	}
 	var errs []error
 	for _, p := range wanted {
-		if !slices.ContainsFunc(all, func(a netlink.Addr) bool {
+		isOnLAN := func(a netlink.Addr) bool {
 			return a.LinkIndex != l.Attrs().Index && addrOf(a.IP) == p.Addr() && h.mayBeLAN(a.LinkIndex)
-		}) {
+		}
+		if !slices.ContainsFunc(all, isOnLAN) {
 			continue
 		}
 		err := h.nl.RouteDel(&netlink.Route{

@@ -55,17 +55,19 @@ func (s store) load() (*journal, error) {
 
 var errDamaged = errors.New("the file is damaged")
 
-// isDiskFault reports whether an error of a store is one of the disk, and not one of permissions.
+// isDiskFault reports whether an error of a store means a damaged file, or a full, read-only or failing disk.
 func isDiskFault(err error) bool {
 	faults := []error{errDamaged, unix.ENOSPC, unix.EDQUOT, unix.EROFS, unix.EIO}
 	return slices.ContainsFunc(faults, func(fault error) bool { return errors.Is(err, fault) })
 }
 
+// unusable returns an ErrJournal that tells the operator what to do about an untrusted file.
 func (s store) unusable(why error) error {
 	return fmt.Errorf("%w: %s: %w; it lists network settings to be restored: "+
 		"compare them with sysctl, then remove the file", ErrJournal, s.path, why)
 }
 
+// checkFile accepts only a regular file that no user but root or the user of this process can write.
 func checkFile(f *os.File) error {
 	info, err := f.Stat()
 	if err != nil {
@@ -77,7 +79,7 @@ func checkFile(f *os.File) error {
 		return errors.New("is not a regular file")
 	case info.Mode().Perm()&0o022 != 0:
 		return fmt.Errorf("may be written by others (mode %#o)", info.Mode().Perm())
-	case !ok || st.Uid != 0 && int(st.Uid) != os.Geteuid():
+	case !ok, st.Uid != 0 && int(st.Uid) != os.Geteuid():
 		return errors.New("belongs to another user")
 	}
 	return nil
@@ -96,7 +98,7 @@ func checkDirectory(dir string) error {
 	return nil
 }
 
-// save replaces the journal. An empty one means that there is no file.
+// save replaces the journal file. If the journal is empty, save removes the file.
 func (s store) save(j *journal) error {
 	if j.empty() {
 		return s.remove()

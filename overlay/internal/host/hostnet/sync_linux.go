@@ -32,9 +32,10 @@ func prefixMetricOf(r netlink.Route) prefixMetric {
 	return prefixMetric{prefixOf(r.Dst, r.Family), r.Priority}
 }
 
-// syncRoutes turns the routes have, all of which must be ours, into the routes want. It continues after errors, and
-// returns the prefixes that it could not install.
+// syncRoutes changes the kernel's routes from have to want. All routes of have must be ours, because syncRoutes deletes
+// those that are not wanted. It continues after errors, and returns the prefixes that it could not install.
 func (h *Host) syncRoutes(have, want []netlink.Route, order syncOrder) (failed []netip.Prefix, _ error) {
+	// installed has a key for each wanted route. Its value is the first route of have with that key, or nil.
 	installed := make(map[prefixMetric][]netlink.Route, len(want))
 	for _, r := range want {
 		installed[prefixMetricOf(r)] = nil
@@ -131,6 +132,7 @@ func (h *Host) logRoute(message string, r netlink.Route) {
 	h.log.LogAttrs(context.Background(), level, message, attrs...) //nolint:sloglint // every caller passes a constant message
 }
 
+// routeError describes a failed change of a route, and explains the kernel's usual errors. act is a verb such as "add".
 func routeError(act string, r netlink.Route, err error) error {
 	route := prefixOf(r.Dst, r.Family).String()
 	if r.Gw != nil {
@@ -157,8 +159,8 @@ func newRule(family, table, priority int) *netlink.Rule {
 	return r
 }
 
-// syncRules turns the rules of have that name one of our tables into the rules want. It adds before it removes, so that
-// no packet leaks in between, and continues after errors.
+// syncRules makes want the only rules that name table. have are all present rules of the family.
+// syncRules adds before it removes, so that no packet leaks in between, and continues after errors.
 func (h *Host) syncRules(table int, have []netlink.Rule, want []*netlink.Rule) (addErr, removeErr error) {
 	stale := slices.DeleteFunc(slices.Clone(have), func(r netlink.Rule) bool { return r.Table != table })
 	for _, w := range want {

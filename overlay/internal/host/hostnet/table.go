@@ -10,19 +10,20 @@ import (
 )
 
 // RouteTable is an immutable set of routes. No lookup takes time in proportion to its size. The zero value is empty.
+// It indexes the routes twice: by destination, and by hop, of which even a large table has only a few.
 type RouteTable struct {
-	byPrefix *lpm.Table[[]HostRoute] // ascending by metric, otherwise in the kernel's order
-	byHop    []hopRoutes             // ascending
+	byPrefix *lpm.Table[[]HostRoute] // the routes of each prefix, ascending by metric, otherwise in the kernel's order
+	byHop    []hopRoutes             // sorted for findHop
 }
 
-// hop is what many routes have in common.
+// hop is a combination of outgoing interface, next hop and routing protocol.
 type hop struct {
 	link     string
 	via      netip.Addr
 	protocol int
 }
 
-// hopRoutes are the destinations of the routes with one hop; at least one.
+// hopRoutes has the destinations of all routes with the same hop. The set is never empty.
 type hopRoutes struct {
 	hop
 	to *lpm.Set
@@ -30,6 +31,7 @@ type hopRoutes struct {
 
 func hopOf(r HostRoute) hop { return hop{r.Interface, r.NextHop, r.Protocol} }
 
+// findHop returns the position of h in byHop and true, or else the position at which to insert h and false.
 func (t *RouteTable) findHop(h hop) (int, bool) {
 	return slices.BinarySearchFunc(t.byHop, h, func(a hopRoutes, b hop) int {
 		return cmp.Or(cmp.Compare(a.link, b.link), a.via.Compare(b.via), cmp.Compare(a.protocol, b.protocol))
@@ -42,7 +44,7 @@ func byMetric(a, b HostRoute) int { return cmp.Compare(a.Metric, b.Metric) }
 func NewRouteTable(routes ...HostRoute) RouteTable {
 	t := RouteTable{byPrefix: new(lpm.Table[[]HostRoute])}
 	for _, r := range routes {
-		same := append(t.to(r.Prefix), r)
+		same := append(t.exact(r.Prefix), r)
 		slices.SortStableFunc(same, byMetric)
 		t.byPrefix.Insert(r.Prefix, same)
 		i, found := t.findHop(hopOf(r))
@@ -56,15 +58,16 @@ func NewRouteTable(routes ...HostRoute) RouteTable {
 
 // With returns a copy that has one more route.
 func (t RouteTable) With(r HostRoute) RouteTable {
-	return t.replace(r.Prefix, append(slices.Clone(t.to(r.Prefix)), r))
+	return t.replace(r.Prefix, append(slices.Clone(t.exact(r.Prefix)), r))
 }
 
-// replace returns a copy in which these are the routes to p. It keeps the slice.
+// replace returns a copy of the table in which routes are the only routes to p. It sorts and retains the slice.
 func (t RouteTable) replace(p netip.Prefix, routes []HostRoute) RouteTable {
 	t.byHop = slices.Clone(t.byHop)
-	for _, r := range t.to(p) {
+	for _, r := range t.exact(p) {
 		if i, found := t.findHop(hopOf(r)); found {
-			if t.byHop[i].to = t.byHop[i].to.DeletePersist(p); t.byHop[i].to.Size() == 0 {
+			t.byHop[i].to = t.byHop[i].to.DeletePersist(p)
+			if t.byHop[i].to.Size() == 0 {
 				t.byHop = slices.Delete(t.byHop, i, i+1)
 			}
 		}
@@ -76,7 +79,8 @@ func (t RouteTable) replace(p netip.Prefix, routes []HostRoute) RouteTable {
 		}
 		t.byHop[i].to = t.byHop[i].to.InsertPersist(p)
 	}
-	if slices.SortStableFunc(routes, byMetric); len(routes) == 0 {
+	slices.SortStableFunc(routes, byMetric)
+	if len(routes) == 0 {
 		t.byPrefix = t.trie().DeletePersist(p)
 	} else {
 		t.byPrefix = t.trie().InsertPersist(p, routes)
@@ -84,6 +88,7 @@ func (t RouteTable) replace(p netip.Prefix, routes []HostRoute) RouteTable {
 	return t
 }
 
+// trie returns byPrefix, or an empty table for the zero RouteTable.
 func (t RouteTable) trie() *lpm.Table[[]HostRoute] {
 	if t.byPrefix == nil {
 		return new(lpm.Table[[]HostRoute])
@@ -91,8 +96,8 @@ func (t RouteTable) trie() *lpm.Table[[]HostRoute] {
 	return t.byPrefix
 }
 
-// to returns the routes for exactly p, the kernel's choice first. Do not change them.
-func (t RouteTable) to(p netip.Prefix) []HostRoute {
+// exact returns the routes for exactly p, the kernel's choice first. The caller must not modify the slice.
+func (t RouteTable) exact(p netip.Prefix) []HostRoute {
 	routes, _ := t.trie().Get(p)
 	return routes
 }
@@ -107,7 +112,7 @@ func (t RouteTable) Within(p netip.Prefix) iter.Seq[HostRoute] { return flatten(
 
 // Defaults returns the default routes: those of IPv4, then those of IPv6, each by metric.
 func (t RouteTable) Defaults() []HostRoute {
-	return slices.Concat(t.to(netip.PrefixFrom(netip.IPv4Unspecified(), 0)), t.to(netip.PrefixFrom(netip.IPv6Unspecified(), 0)))
+	return slices.Concat(t.exact(netip.PrefixFrom(netip.IPv4Unspecified(), 0)), t.exact(netip.PrefixFrom(netip.IPv6Unspecified(), 0)))
 }
 
 // StaticWithin is Within for the routes that an operator has added, in no particular order.
@@ -134,7 +139,7 @@ func (t RouteTable) hops() iter.Seq[HostRoute] {
 				if !yield(t.route(p, h.hop)) {
 					return
 				}
-				break
+				break // the first destination represents the hop
 			}
 		}
 	}
@@ -153,9 +158,9 @@ func (t RouteTable) linksInside(p netip.Prefix) (links []string) {
 	return links
 }
 
-// route returns the best route for an entry of byHop.
+// route returns the best route to p with the hop h. The pair must come from byHop, so that such a route exists.
 func (t RouteTable) route(p netip.Prefix, h hop) HostRoute {
-	routes := t.to(p)
+	routes := t.exact(p)
 	return routes[slices.IndexFunc(routes, func(r HostRoute) bool { return hopOf(r) == h })]
 }
 

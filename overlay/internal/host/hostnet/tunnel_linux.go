@@ -11,8 +11,9 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 )
 
-// ConfigureTunnel brings an interface up, and adds the addresses and routes that it lacks. They look like those of ip(8),
-// and have no journal because they end with the interface. A route of the host with the same prefix and metric stays.
+// ConfigureTunnel brings an interface up, and adds the addresses and routes that it lacks. It adds them as ip(8) would,
+// without RouteProtocol. They need no journal, because they vanish with the interface.
+// If the host has a route with the same prefix and metric, that route stays.
 func ConfigureTunnel(name string, t site.HostTunnel) error {
 	link, err := netlink.LinkByName(name)
 	if err == nil {

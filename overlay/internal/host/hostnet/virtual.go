@@ -24,7 +24,7 @@ const (
 // virtualsOf classifies all interfaces of a host. names has their names by index.
 func virtualsOf(names map[int]string, all []kind) (classes []Virtual) {
 	const loopbackIndex = 1 // LOOPBACK_IFINDEX of include/net/flow.h
-	isContainer := !slices.ContainsFunc(all, func(k kind) bool { return k.name == card && k.index != loopbackIndex })
+	isContainer := !slices.ContainsFunc(all, func(k kind) bool { return k.linkType == card && k.index != loopbackIndex })
 	all = withCards(names, all)
 	for _, k := range all {
 		class := virtualOf(names[k.index], k, all)
@@ -43,26 +43,34 @@ const card = "device"
 func withCards(names map[int]string, all []kind) []kind {
 	all = slices.Clone(all)
 	for i, k := range all {
-		if k.name == "veth" && strings.HasPrefix(names[k.index], "eth") { // the usual name of the end inside a container
-			all[i].name = card
+		if k.linkType == "veth" && strings.HasPrefix(names[k.index], "eth") { // the usual name of the end inside a container
+			all[i].linkType = card
 		}
 	}
 	return all
 }
 
-// virtualOf classifies the interface with a name and a kind.
+// virtualOf classifies the interface k, whose name is name. all are all interfaces of the host.
 func virtualOf(name string, k kind, all []kind) Virtual {
-	local := func(port kind) bool {
-		return port.master == k.index && slices.Contains([]string{"veth", "netkit", "tuntap", "tun", "dummy"}, port.name)
+	isLocalPort := func(port kind) bool {
+		return port.master == k.index && slices.Contains([]string{"veth", "netkit", "tuntap", "tun", "dummy"}, port.linkType)
 	}
-	external := func(port kind) bool { // VXLAN joins the container bridges of several hosts
-		return port.master == k.index && !local(port) && (port.name != "vxlan" || !slices.ContainsFunc(all, local))
+	isExternalPort := func(port kind) bool {
+		if port.master != k.index || isLocalPort(port) {
+			return false
+		}
+		// A VXLAN port beside local ports only joins the container bridges of several hosts.
+		joinsContainers := port.linkType == "vxlan" && slices.ContainsFunc(all, isLocalPort)
+		return !joinsContainers
 	}
 	switch {
-	case k.master != 0:
-	case k.name == "bridge" && !slices.ContainsFunc(all, external), k.name == "veth" && strings.HasPrefix(name, "ve-"):
+	case k.master != 0: // a port of another interface
+		return NotVirtual
+	case k.linkType == "bridge" && !slices.ContainsFunc(all, isExternalPort):
 		return VirtualNetwork
-	case k.name == "veth", k.name == "netkit":
+	case k.linkType == "veth" && strings.HasPrefix(name, "ve-"): // the interface of a systemd-nspawn container
+		return VirtualNetwork
+	case k.linkType == "veth", k.linkType == "netkit":
 		return VirtualCable
 	}
 	return NotVirtual

@@ -23,7 +23,7 @@ func TestInterfacesOfAContainerDoNotLeadToItsOwnContainers(t *testing.T) {
 	if got := virtualsOf(names, all); !slices.Equal(got, want) {
 		t.Errorf("in a container: got %v, want %v", got, want)
 	}
-	all[1].name = "device"
+	all[1].linkType = "device"
 	want[6] = VirtualCable
 	if got := virtualsOf(names, all); !slices.Equal(got, want) {
 		t.Errorf("with a network card: got %v, want %v", got, want)

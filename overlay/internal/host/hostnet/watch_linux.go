@@ -28,11 +28,12 @@ const maxDatagram = 1 << 16
 // watchPause is how long Watch waits before it subscribes again after an error.
 const watchPause = time.Second
 
-// Watch calls changed once as soon as it listens, and then after every change of interfaces,
-// addresses, routes and forwarding settings, those by Apply included, and after changes were lost
-// because there were too many. Changes of routes that Facts does not read are passed over. changed
-// must not block; it should do no more than mark the state as to be looked at. Watch returns when ctx
-// ends, with its error, or when the Host is closed, with ErrClosed; after any other error it
+// Watch calls changed after every change of interfaces, addresses, routes and forwarding settings, including the changes
+// by Apply. It also calls changed as soon as it has subscribed, and after the socket has dropped notifications.
+// It ignores changes of routes that Facts does not read.
+// changed must not block; it should only schedule a new look at the state.
+//
+// Watch returns the error of ctx when ctx ends, and ErrClosed when the Host is closed. After any other error, it
 // subscribes again.
 func (h *Host) Watch(ctx context.Context, changed func()) error {
 	ctx, cancel := context.WithCancelCause(ctx)
@@ -76,23 +77,24 @@ func subscribe() (int, error) {
 	return fd, nil
 }
 
-// listen calls changed for what the kernel tells until ctx ends or the socket
-// fails for good.
+// listen subscribes to the kernel's notifications, and calls changed for the relevant ones. It returns when ctx ends or
+// the socket fails permanently.
 func (h *Host) listen(ctx context.Context, changed func()) error {
 	fd, err := subscribe()
 	if err != nil {
 		return err
 	}
 	socket := os.NewFile(uintptr(fd), "netlink")
-	defer func() { _ = socket.Close() }() // nothing is written to it
-	defer context.AfterFunc(ctx, func() { _ = socket.Close() })()
+	defer func() { _ = socket.Close() }()                         // nothing is written to it
+	stop := context.AfterFunc(ctx, func() { _ = socket.Close() }) // interrupts Read
+	defer stop()
 	changed()
 	for b := make([]byte, maxDatagram); ; {
 		n, err := socket.Read(b)
 		switch {
-		case err == nil && !h.routes.matters(b[:n]):
+		case err == nil && !h.routes.isRelevant(b[:n]):
 			h.routes.poll()
-		case err == nil, errors.Is(err, unix.ENOBUFS): // then some were lost; the socket goes on
+		case err == nil, errors.Is(err, unix.ENOBUFS): // after ENOBUFS notifications are lost, but the socket still works
 			changed()
 		case !transient(err):
 			return err
@@ -100,13 +102,15 @@ func (h *Host) listen(ctx context.Context, changed func()) error {
 	}
 }
 
-// matters reports whether one of the messages is about something that Facts reads.
-func (m *mirror) matters(b []byte) bool {
+// isRelevant reports whether a netlink datagram has a message about something that Facts reads.
+func (m *mirror) isRelevant(b []byte) bool {
 	for message := range messages(b) {
 		switch message.kind {
-		case unix.RTM_NEWNEXTHOP: // the routes that use it are reported too
+		case unix.RTM_NEWNEXTHOP: // the kernel also reports the routes that use the next hop
 		case unix.RTM_NEWROUTE, unix.RTM_DELROUTE:
-			if r, ok := parseRoute(message.body); ok && (r.protocol == RouteProtocol || m.reads(r)) || isPolicyDefault(message.body) {
+			r, inMainTable := parseRoute(message.body)
+			isRead := inMainTable && (r.protocol == RouteProtocol || m.includes(r))
+			if isRead || isPolicyDefault(message.body) {
 				return true
 			}
 		default:
