@@ -9,47 +9,48 @@ import (
 	"time"
 )
 
-// tries are how long an answer is waited for before the question is sent again (RFC 6886, section 3.1). Both RFCs go on
-// for minutes; here the whole search is repeated instead.
-var tries = [...]time.Duration{250 * time.Millisecond, 500 * time.Millisecond, time.Second}
+// replyTimeouts has, for each try, how long ask waits for a reply (RFC 6886, section 3.1). The RFCs of NAT-PMP and PCP
+// retransmit for minutes; this package repeats the whole search instead.
+var replyTimeouts = [...]time.Duration{250 * time.Millisecond, 500 * time.Millisecond, time.Second}
 
-// maxReply is more than PCP allows (1,100 bytes, RFC 6887, section 7) and answers to a search for UPnP have.
+// maxReply is larger than the longest PCP message (1,100 bytes, RFC 6887, section 7), and than the replies to a UPnP search.
 const maxReply = 2048
 
-// asker asks a gateway over UDP.
-type asker struct {
+// udpClient sends UDP requests to the gateway. All three protocols use it.
+type udpClient struct {
 	network Network
-	count   func(reason string)
+	count   func(reason string) // counts a dropped packet
 }
 
 // query is a request to a UDP port of the gateway.
 type query struct {
-	port      uint16
-	questions [][]byte                             // one for each try; the last is repeated
-	take      func(answer []byte) bool             // reports whether a packet of the gateway is the answer
-	foreign   func(from netip.Addr, packet []byte) // sees the packets of other hosts; may be nil
+	port     uint16
+	requests [][]byte                             // the packet for each try; further tries repeat the last packet
+	accept   func(answer []byte) bool             // reports whether a packet from the gateway is the reply
+	foreign  func(from netip.Addr, packet []byte) // receives the packets from other hosts; may be nil
 }
 
-// ask sends a query until it is answered. What others send, and what take does not accept, is counted. The error is
-// errSilent if no answer came.
-func (a *asker) ask(ctx context.Context, at Route, q query) error {
+// ask sends a query until q.accept accepts a packet from the gateway. It counts the packets from other hosts, and the
+// packets that q.accept rejects. The error is errSilent if no reply came.
+func (a *udpClient) ask(ctx context.Context, at Route, q query) error {
 	conn, err := a.network.ListenPacket(ctx, "udp4", netip.AddrPortFrom(at.Local, 0).String())
 	if err != nil {
 		return err
 	}
 	defer conn.Close()
-	defer context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Unix(1, 0)) })() // ends what waits
+	stop := context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Unix(1, 0)) }) // a past deadline interrupts ReadFrom
+	defer stop()
 	to := net.UDPAddrFromAddrPort(netip.AddrPortFrom(at.Gateway, q.port))
 	buf := make([]byte, maxReply)
-	for try, wait := range tries {
+	for try, wait := range replyTimeouts {
 		if err := conn.SetReadDeadline(time.Now().Add(wait)); err != nil {
 			return err
 		}
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
-		if _, err := conn.WriteTo(q.questions[min(try, len(q.questions)-1)], to); err != nil {
-			return refused(err)
+		if _, err := conn.WriteTo(q.requests[min(try, len(q.requests)-1)], to); err != nil {
+			return silentIfRefused(err)
 		}
 		for {
 			n, from, err := conn.ReadFrom(buf)
@@ -60,7 +61,7 @@ func (a *asker) ask(ctx context.Context, at Route, q query) error {
 				break
 			}
 			if err != nil {
-				return refused(err)
+				return silentIfRefused(err)
 			}
 			udp, ok := from.(*net.UDPAddr)
 			switch {
@@ -69,7 +70,7 @@ func (a *asker) ask(ctx context.Context, at Route, q query) error {
 				if ok && q.foreign != nil {
 					q.foreign(udp.AddrPort().Addr().Unmap(), buf[:n])
 				}
-			case q.take(buf[:n]):
+			case q.accept(buf[:n]):
 				return nil
 			default:
 				a.count("portmap.format")
@@ -79,21 +80,21 @@ func (a *asker) ask(ctx context.Context, at Route, q query) error {
 	return errSilent
 }
 
-// refused returns errSilent if the gateway reports the port unreachable.
-func refused(err error) error {
+// silentIfRefused turns an ICMP port unreachable from the gateway into errSilent, and returns other errors unchanged.
+func silentIfRefused(err error) error {
 	if errors.Is(err, syscall.ECONNREFUSED) {
 		return errSilent
 	}
 	return err
 }
 
-// host is the network of this host.
-type host struct{}
+// hostNetwork is the Network of this host.
+type hostNetwork struct{}
 
-func (host) ListenPacket(ctx context.Context, network, address string) (net.PacketConn, error) {
+func (hostNetwork) ListenPacket(ctx context.Context, network, address string) (net.PacketConn, error) {
 	return (&net.ListenConfig{Control: hearRefusals}).ListenPacket(ctx, network, address)
 }
 
-func (host) Dial(ctx context.Context, network, address string) (net.Conn, error) {
+func (hostNetwork) Dial(ctx context.Context, network, address string) (net.Conn, error) {
 	return new(net.Dialer).DialContext(ctx, network, address)
 }

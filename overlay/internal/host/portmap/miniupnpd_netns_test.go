@@ -72,7 +72,7 @@ func TestMiniupnpdForwards(t *testing.T) {
 		if got := throughRouter(t, w, inside, m.State()); got != string(method) {
 			t.Errorf("%s: after a restart of the router, the packet from outside says %q", method, got)
 		}
-		m.giveBack(t.Context())
+		m.releaseMapping(t.Context())
 		testwait.True(t, "the release by "+string(method), func() bool { return !strings.Contains(run(t, w, "nft", "list", "ruleset"), "17946") })
 	}
 

@@ -11,21 +11,21 @@ import (
 
 // Operations of NAT-PMP (RFC 6886, section 3).
 const (
-	pmpAddress = 0 // which address the gateway has outside
+	pmpAddress = 0 // ask for the gateway's external address
 	pmpMap     = 1 // map a UDP port
 )
 
-// pmpAnswer is an answer to either.
+// pmpAnswer is the response to either operation.
 type pmpAnswer struct {
 	op       byte
 	result   pmpResult
-	address  netip.Addr    // to pmpAddress
-	internal uint16        // these to pmpMap
-	external uint16        //
-	lifetime time.Duration //
+	address  netip.Addr    // the external address; only for pmpAddress
+	internal uint16        // the port of this host; only for pmpMap
+	external uint16        // the port of the gateway; only for pmpMap
+	lifetime time.Duration // only for pmpMap
 }
 
-// pmpRequest writes a question:
+// pmpRequest encodes a request. For pmpAddress, the request ends after op. A lifetime of 0 deletes the mapping.
 //
 //	0        1        2        4        6        8
 //	version  op       0        internal external lifetime in seconds (4)
@@ -40,7 +40,7 @@ func pmpRequest(op byte, internal, external uint16, seconds uint32) []byte {
 	return binary.BigEndian.AppendUint32(b, seconds)
 }
 
-// parsePMP reads an answer:
+// parsePMP decodes a response, and returns false if b is malformed:
 //
 //	0        1        2        4                 8
 //	version  128+op   result   epoch             address (4); or internal, external (2 each), lifetime (4)
@@ -50,7 +50,7 @@ func parsePMP(b []byte) (a pmpAnswer, ok bool) {
 	}
 	a = pmpAnswer{op: b[1] &^ pcpReply, result: pmpResult(binary.BigEndian.Uint16(b[2:]))}
 	switch {
-	case a.result != 0: // some leave out the rest then
+	case a.result != 0: // some routers leave out the remaining fields after an error
 	case a.op == pmpAddress && len(b) >= 12:
 		a.address = netip.AddrFrom4([4]byte(b[8:]))
 	case a.op == pmpMap && len(b) >= 16:
@@ -79,18 +79,23 @@ func (r pmpResult) Error() string {
 
 // natpmp speaks the NAT Port Mapping Protocol.
 type natpmp struct {
-	*asker
+	*udpClient
 	port uint16
 }
 
 func (p *natpmp) method() Method { return NATPMP }
 
-// exchange asks a question.
-func (p *natpmp) exchange(ctx context.Context, at Route, question []byte) (a pmpAnswer, err error) {
-	err = p.ask(ctx, at, query{port: serverPort, questions: [][]byte{question}, take: func(b []byte) (ok bool) {
+// exchange sends a request and returns the response. A result code other than success becomes the error.
+func (p *natpmp) exchange(ctx context.Context, at Route, request []byte) (a pmpAnswer, err error) {
+	accept := func(b []byte) (ok bool) {
 		a, ok = parsePMP(b)
-		return ok && a.op == question[1] && (a.op != pmpMap || a.result != 0 || a.internal == p.port)
-	}})
+		if !ok || a.op != request[1] {
+			return false
+		}
+		hasPort := a.op == pmpMap && a.result == 0
+		return !hasPort || a.internal == p.port
+	}
+	err = p.ask(ctx, at, query{port: serverPort, requests: [][]byte{request}, accept: accept})
 	switch {
 	case err != nil:
 		return a, err

@@ -23,7 +23,7 @@ const (
 // anyExternal suggests neither an IPv4 address nor a port (RFC 6887, section 11.1).
 var anyExternal = netip.AddrPortFrom(netip.IPv4Unspecified(), 0)
 
-// pcpAnswer is an answer to a question for a mapping.
+// pcpAnswer is the response to a MAP request.
 type pcpAnswer struct {
 	lifetime uint32 // seconds
 	result   pcpResult
@@ -32,7 +32,7 @@ type pcpAnswer struct {
 	external netip.AddrPort
 }
 
-// pcpRequest writes a question for a mapping; one for no time gives it back:
+// pcpRequest encodes a MAP request. A lifetime of 0 seconds deletes the mapping.
 //
 //	0        1        2                 4                 8
 //	version  opcode   0                 lifetime          address of this host (16)
@@ -51,18 +51,19 @@ func pcpRequest(local netip.Addr, seconds uint32, nonce [12]byte, internal uint1
 	return append(b, suggested[:]...)
 }
 
-// parsePCP reads an answer:
+// parsePCP decodes a response, and returns false unless b is a MAP response for UDP:
 //
 //	0        1        2        3        4                 8                 12
 //	version  opcode   0        result   lifetime          epoch             0 (12)
-//	24 as in the question, with what was granted; options may follow
+//	24 as in the request, with the granted port and address; options may follow
 func parsePCP(b []byte) (a pcpAnswer, ok bool) {
 	if len(b) < pcpHeader+pcpMapLength || b[0] != pcpVersion || b[1] != pcpMap|pcpReply || b[pcpHeader+12] != protocolUDP {
 		return a, false
 	}
 	a = pcpAnswer{result: pcpResult(b[3]), lifetime: binary.BigEndian.Uint32(b[4:])}
 	m := b[pcpHeader:]
-	a.nonce, a.internal = [12]byte(m), binary.BigEndian.Uint16(m[16:])
+	a.nonce = [12]byte(m)
+	a.internal = binary.BigEndian.Uint16(m[16:])
 	a.external = netip.AddrPortFrom(netip.AddrFrom16([16]byte(m[20:])).Unmap(), binary.BigEndian.Uint16(m[18:]))
 	return a, true
 }
@@ -88,28 +89,30 @@ func (r pcpResult) Error() string {
 
 // pcp speaks the Port Control Protocol.
 type pcp struct {
-	*asker
+	*udpClient
 	port  uint16
 	nonce [12]byte
 }
 
 func (p *pcp) method() Method { return PCP }
 
-// exchange asks for a mapping.
+// exchange sends a MAP request and returns the response. A result code other than success becomes the error.
 func (p *pcp) exchange(ctx context.Context, at Route, seconds uint32, external netip.AddrPort) (a pcpAnswer, err error) {
-	older := false
-	err = p.ask(ctx, at, query{port: serverPort, questions: [][]byte{pcpRequest(at.Local, seconds, p.nonce, p.port, external)}, take: func(b []byte) (ok bool) {
-		if len(b) >= 4 && b[0] == 0 { // NAT-PMP does not know this version (RFC 6887, section 9)
-			older = true
+	onlyNATPMP := false
+	accept := func(b []byte) (ok bool) {
+		if len(b) >= 4 && b[0] == 0 { // a NAT-PMP server rejects the request with its own version, 0 (RFC 6887, section 9)
+			onlyNATPMP = true
 			return true
 		}
 		a, ok = parsePCP(b)
 		return ok && a.nonce == p.nonce && a.internal == p.port
-	}})
+	}
+	request := pcpRequest(at.Local, seconds, p.nonce, p.port, external)
+	err = p.ask(ctx, at, query{port: serverPort, requests: [][]byte{request}, accept: accept})
 	switch {
 	case err != nil:
 		return a, err
-	case older || a.result == 1: // UNSUPP_VERSION
+	case onlyNATPMP || a.result == 1: // UNSUPP_VERSION
 		return a, errSilent
 	case a.result != 0:
 		return a, a.result

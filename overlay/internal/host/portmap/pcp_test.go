@@ -93,8 +93,8 @@ func TestAnswersToOtherQuestionsAreDropped(t *testing.T) {
 				l := &lan{udp: func(to netip.AddrPort, question []byte) []datagram {
 					return []datagram{{to, spoil(grant(question, "25.0.0.1:17946"))}}
 				}}
-				p := &pcp{asker: &asker{network: l, count: l.count}, port: 17946, nonce: [12]byte{1}}
-				if got, err := p.acquire(t.Context(), atHome, wanted); !errors.Is(err, errSilent) || l.counts["portmap.format"] != len(tries) {
+				p := &pcp{udpClient: &udpClient{network: l, count: l.count}, port: 17946, nonce: [12]byte{1}}
+				if got, err := p.acquire(t.Context(), atHome, wanted); !errors.Is(err, errSilent) || l.counts["portmap.format"] != len(replyTimeouts) {
 					t.Errorf("got %v, %v, and counted %v", got, err, l.counts)
 				}
 			})
@@ -126,9 +126,9 @@ func TestRefusalsAreUnderstood(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				l := &lan{udp: func(_ netip.AddrPort, question []byte) []datagram { return []datagram{{at, row.answer(question)}} }}
-				a := &asker{network: l, count: l.count}
-				_, err := (&pcp{asker: a, port: 17946}).acquire(t.Context(), atHome, wanted)
-				_, pmpErr := (&natpmp{asker: a, port: 17946}).acquire(t.Context(), atHome, wanted)
+				a := &udpClient{network: l, count: l.count}
+				_, err := (&pcp{udpClient: a, port: 17946}).acquire(t.Context(), atHome, wanted)
+				_, pmpErr := (&natpmp{udpClient: a, port: 17946}).acquire(t.Context(), atHome, wanted)
 				if err == nil || err.Error() != row.pcp || pmpErr == nil || pmpErr.Error() != row.pmp {
 					t.Errorf("got %v and %v, want %q and %q", err, pmpErr, row.pcp, row.pmp)
 				}

@@ -55,7 +55,7 @@ func newHome(t *testing.T, first, second error) *home {
 	}
 	h.m = New(Config{
 		Port: 17946, Route: func() Route { return h.route }, Network: new(lan), Changed: func() { h.changed++ },
-		methods: func(*asker) []forwarder { return []forwarder{&h.first, &h.second} },
+		methods: func(*udpClient) []protocol { return []protocol{&h.first, &h.second} },
 	})
 	h.m.step(t.Context())
 	return h
@@ -63,8 +63,8 @@ func newHome(t *testing.T, first, second error) *home {
 
 // pass lets virtual time pass.
 func (h *home) pass(d time.Duration) {
-	for range d / lookInterval {
-		time.Sleep(lookInterval)
+	for range d / routeCheckInterval {
+		time.Sleep(routeCheckInterval)
 		h.m.step(h.Context())
 	}
 }
@@ -89,7 +89,7 @@ func (h *home) maps(method Method, changed int) {
 func TestMappingIsGivenBackInTheEnd(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := &fake{name: PCP, lease: lease{netip.MustParseAddrPort("25.0.0.1:17946"), lifetime}}
-		m := New(Config{Route: func() Route { return atHome }, Network: new(lan), methods: func(*asker) []forwarder { return []forwarder{f} }})
+		m := New(Config{Route: func() Route { return atHome }, Network: new(lan), methods: func(*udpClient) []protocol { return []protocol{f} }})
 		ctx, cancel := context.WithCancel(t.Context())
 		done := make(chan error)
 		go func() { done <- m.Run(ctx) }() // ends with ctx
@@ -108,8 +108,8 @@ func TestMappingIsRenewedByTheMethodThatWorked(t *testing.T) {
 		h.after(0, "acquire 192.168.1.2", "acquire 192.168.1.2")
 		h.maps(UPnP, 1)
 		until := h.m.State().Until
-		h.after(refreshInterval-lookInterval, "", "")
-		h.after(lookInterval, "", "acquire 192.168.1.2")
+		h.after(refreshInterval-routeCheckInterval, "", "")
+		h.after(routeCheckInterval, "", "acquire 192.168.1.2")
 		h.maps(UPnP, 1)
 		if s := h.m.State(); s.Until.Sub(until) != refreshInterval || s.Why != "" {
 			t.Errorf("got %+v, want it renewed for %v", s, refreshInterval)
@@ -121,7 +121,7 @@ func TestRenewalIsAtHalfOfAShortLeaseButNotWithoutPause(t *testing.T) {
 	for granted, pause := range map[time.Duration]time.Duration{12 * time.Second: 6 * time.Second, time.Second: minRefreshInterval} {
 		synctest.Test(t, func(t *testing.T) {
 			f := &fake{name: PCP, lease: lease{netip.MustParseAddrPort("25.0.0.1:17946"), granted}}
-			m := New(Config{Route: func() Route { return atHome }, Network: new(lan), methods: func(*asker) []forwarder { return []forwarder{f} }})
+			m := New(Config{Route: func() Route { return atHome }, Network: new(lan), methods: func(*udpClient) []protocol { return []protocol{f} }})
 			ctx, cancel := context.WithTimeout(t.Context(), 10*pause+time.Second)
 			defer cancel()
 			if err, n := m.Run(ctx), strings.Count(f.took(), "acquire"); err != nil || n != 11 {
@@ -155,7 +155,7 @@ func TestKnownRouterIsRetriedWithoutBackoff(t *testing.T) {
 				h.pass(2 * time.Hour)
 				h.maps("", 2)
 				h.first = healthy
-				h.pass(lookInterval)
+				h.pass(routeCheckInterval)
 				h.maps(PCP, 3)
 			})
 		})
@@ -168,7 +168,7 @@ func TestRouterWithoutPortMappingIsSearchedSeldom(t *testing.T) {
 		h.pass(2 * time.Hour)
 		h.first.took()
 		h.second.took()
-		h.after(lastPause, "acquire 192.168.1.2", "acquire 192.168.1.2")
+		h.after(maxBackoff, "acquire 192.168.1.2", "acquire 192.168.1.2")
 	})
 }
 
@@ -193,15 +193,15 @@ func TestSilentRouterKeepsTheMappingUntilItEnds(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				h := newHome(t, errSilent, errSilent)
 				h.first.lease.lifetime, h.first.err = granted, nil
-				h.pass(firstPause)
+				h.pass(minBackoff)
 				h.maps(PCP, 1)
 				h.first.err = errSilent
-				h.pass(lifetime - lookInterval)
+				h.pass(lifetime - routeCheckInterval)
 				h.maps(PCP, 1)
-				h.pass(lookInterval)
+				h.pass(routeCheckInterval)
 				h.maps("", 2)
 				h.first.err = nil
-				h.pass(lastPause)
+				h.pass(maxBackoff)
 				h.maps(PCP, 3)
 			})
 		})
@@ -213,12 +213,12 @@ func TestMappingFollowsTheDefaultRoute(t *testing.T) {
 		h := newHome(t, nil, errSilent)
 		h.after(0, "acquire 192.168.1.2", "")
 		h.route.Local = netip.MustParseAddr("192.168.1.7")
-		h.after(lookInterval, "release 192.168.1.2, acquire 192.168.1.7", "")
+		h.after(routeCheckInterval, "release 192.168.1.2, acquire 192.168.1.7", "")
 		h.maps(PCP, 1)
 		h.route.Gateway = netip.MustParseAddr("192.168.1.254")
-		h.after(lookInterval, "release 192.168.1.7, acquire 192.168.1.7", "")
+		h.after(routeCheckInterval, "release 192.168.1.7, acquire 192.168.1.7", "")
 		h.route = Route{}
-		h.after(lookInterval, "release 192.168.1.7", "")
+		h.after(routeCheckInterval, "release 192.168.1.7", "")
 		h.maps("", 2)
 		h.after(time.Hour, "", "")
 	})
@@ -242,7 +242,7 @@ func TestAddressBehindAnotherNATIsNotAnnounced(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			h := newHome(t, errSilent, errSilent)
 			h.first.err, h.first.lease.external = nil, netip.AddrPortFrom(netip.MustParseAddr(outer), 17946)
-			h.pass(firstPause + lookInterval)
+			h.pass(minBackoff + routeCheckInterval)
 			if s := h.m.State(); !strings.Contains(s.Why, why) || s.External.IsValid() != (why == "") || slices.Contains(h.first.asked, "release 192.168.1.2") != (why != "") {
 				t.Errorf("%s: got %+v, asked %q", outer, s, h.first.asked)
 			}

@@ -87,9 +87,9 @@ func TestShortLeaseIsRenewedBeforeItEnds(t *testing.T) {
 		for range 120 {
 			m.step(t.Context())
 			if m.State().External.IsValid() && !time.Now().Before(ends) {
-				lapsed += lookInterval
+				lapsed += routeCheckInterval
 			}
-			time.Sleep(lookInterval) // virtual
+			time.Sleep(routeCheckInterval) // virtual
 		}
 		if lapsed > 0 {
 			t.Errorf("for %v of ten minutes an address was announced that the router had let go", lapsed)
@@ -158,7 +158,7 @@ func TestUPnPRequestsAreInTheNamespaceOfTheService(t *testing.T) {
 				}
 				g.ServeHTTP(w, r)
 			})}}
-			u := &upnp{asker: &asker{network: l, count: l.count}, port: 17946}
+			u := &upnp{udpClient: &udpClient{network: l, count: l.count}, port: 17946}
 			if _, err := u.acquire(t.Context(), atHome, wanted); err != nil {
 				t.Errorf("%s: %v", kind, err)
 			}
@@ -184,9 +184,9 @@ func TestUPnPMappingIsKeptWithFewWrites(t *testing.T) {
 				l := &lan{udp: g.search, http: map[string]http.Handler{igdAddress: server}}
 				m := New(Config{Port: 17946, Route: func() Route { return atHome }, Network: l})
 				pass := func(d time.Duration) {
-					for range d / lookInterval {
+					for range d / routeCheckInterval {
 						m.step(t.Context())
-						time.Sleep(lookInterval) // virtual
+						time.Sleep(routeCheckInterval) // virtual
 					}
 				}
 				pass(10 * time.Minute)

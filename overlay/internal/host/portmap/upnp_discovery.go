@@ -19,14 +19,14 @@ import (
 
 const (
 	ssdpPort = 1900
-	// upnpBody and upnpHeader bound each answer. The description that miniupnpd 2.3.1 gives has 3 kB.
+	// upnpBody and upnpHeader bound each HTTP response, in bytes. The device description of miniupnpd 2.3.1 has 3 kB.
 	upnpBody   = 128 << 10
 	upnpHeader = 16 << 10
 	// upnpServices is how many WAN services of a router are tried.
 	upnpServices = 8
-	// upnpDevice is what is searched for. Devices of version 2 answer to it too.
+	// upnpDevice is the search target of SSDP. Devices of version 2 answer to it too.
 	upnpDevice = "urn:schemas-upnp-org:device:InternetGatewayDevice:1"
-	// dslForumDevice is its name in the DSL Forum's TR-064.
+	// dslForumDevice is the name of the same device in the DSL Forum's TR-064.
 	dslForumDevice = "urn:dslforum-org:device:InternetGatewayDevice:1"
 )
 
@@ -39,16 +39,17 @@ var wanTypes = [...]string{
 	"urn:dslforum-org:service:WANPPPConnection:1",
 }
 
-var errElsewhere = errors.New("it points to another host") // than its own
+// errElsewhere means that the router has named a URL on another host than itself.
+var errElsewhere = errors.New("it points to another host")
 
-// discover returns the first service of the gateway that has a public address, or else the first that has any: routers
-// list their uplinks for telephony and television too.
-func (u *upnp) discover(ctx context.Context, at Route) (best *wan, address netip.Addr, err error) {
-	location, err := u.find(ctx, at)
+// discover returns a WAN service of the gateway, and its external address. It prefers the first service with a public
+// address to the first service with any address, because routers also list their uplinks for telephony and television.
+func (u *upnp) discover(ctx context.Context, at Route) (best *wanService, address netip.Addr, err error) {
+	location, err := u.findDescription(ctx, at)
 	if err != nil {
 		return nil, address, err
 	}
-	client := u.client(at, location)
+	client := u.httpClient(at, location)
 	root, err := describe(ctx, client, location)
 	if err != nil {
 		return nil, address, err
@@ -59,12 +60,12 @@ func (u *upnp) discover(ctx context.Context, at Route) (best *wan, address netip
 	}
 	failed := errors.New("it forwards no ports")
 	for _, s := range services[:min(len(services), upnpServices)] {
-		service := &wan{client: s.NewSOAPClient(), namespace: s.ServiceType}
+		service := &wanService{client: s.NewSOAPClient(), namespace: s.ServiceType}
 		service.client.HTTPClient = *client
 		switch external, err := service.externalAddress(ctx); {
 		case err != nil:
 			failed = err
-		case !inner(external):
+		case !isNonPublic(external):
 			return service, external, nil
 		case best == nil:
 			best, address = service, external
@@ -76,19 +77,20 @@ func (u *upnp) discover(ctx context.Context, at Route) (best *wan, address netip
 	return best, address, nil
 }
 
-// find returns where the gateway describes itself. It is asked alone, not the whole LAN by multicast (UPnP Device
-// Architecture 1.1, section 1.3.2).
+// findDescription returns the URL of the gateway's device description. It sends the SSDP search by unicast to the gateway,
+// not by multicast to the whole LAN (UPnP Device Architecture 1.1, section 1.3.2).
 //
-// A router with a floating address (VRRP, CARP) replies from its permanent one. If the gateway's address stays silent,
-// such a reply is used for the port and path to request there.
-func (u *upnp) find(ctx context.Context, at Route) (*url.URL, error) {
+// A router with a floating address (VRRP, CARP) replies from its permanent address. If no reply comes from the gateway's
+// address, the function returns the URL of such a reply. httpClient then uses only the port and the path of that URL.
+func (u *upnp) findDescription(ctx context.Context, at Route) (*url.URL, error) {
 	search := func(device string) []byte {
 		return fmt.Appendf(nil, "M-SEARCH * HTTP/1.1\r\nHOST: %v:%d\r\nMAN: \"ssdp:discover\"\r\nMX: 1\r\nST: %s\r\n\r\n", at.Gateway, ssdpPort, device)
 	}
-	var location, floating *url.URL
+	var location *url.URL // from the gateway's address
+	var floating *url.URL // from the first other host that names itself
 	err := u.ask(ctx, at, query{
-		port: ssdpPort, questions: [][]byte{search(upnpDevice), search(upnpDevice), search(dslForumDevice)},
-		take: func(b []byte) bool {
+		port: ssdpPort, requests: [][]byte{search(upnpDevice), search(upnpDevice), search(dslForumDevice)},
+		accept: func(b []byte) bool {
 			location = parseLocation(b)
 			return location != nil
 		},
@@ -104,7 +106,7 @@ func (u *upnp) find(ctx context.Context, at Route) (*url.URL, error) {
 	return location, err
 }
 
-// parseLocation returns what an answer to a search names, nil if it is none.
+// parseLocation returns the Location URL of an SSDP response, or nil if b is not a valid response.
 func parseLocation(b []byte) *url.URL {
 	r, err := http.ReadResponse(bufio.NewReader(bytes.NewReader(b)), nil)
 	if err != nil || r.StatusCode != http.StatusOK {
@@ -117,7 +119,7 @@ func parseLocation(b []byte) *url.URL {
 	return location
 }
 
-// leadsTo reports whether a URL is one of a host, by its address.
+// leadsTo reports whether a URL is plain HTTP to the literal address host, without user information.
 func leadsTo(to *url.URL, host netip.Addr) bool {
 	addr, err := netip.ParseAddr(to.Hostname())
 	return err == nil && addr == host && to.Scheme == "http" && to.User == nil
@@ -140,7 +142,7 @@ func describe(ctx context.Context, client *http.Client, location *url.URL) (*gou
 	root := new(goupnp.RootDevice)
 	d := xml.NewDecoder(answer.Body)
 	d.DefaultSpace = goupnp.DeviceXMLNamespace
-	// Some say Latin-1, and write ASCII.
+	// Some routers declare Latin-1 but write ASCII, so no conversion is needed.
 	d.CharsetReader = func(_ string, in io.Reader) (io.Reader, error) { return in, nil }
 	if err := d.Decode(root); err != nil {
 		return nil, fmt.Errorf("description: %w", err)
@@ -155,12 +157,12 @@ func describe(ctx context.Context, client *http.Client, location *url.URL) (*gou
 	return root, nil
 }
 
-// client speaks HTTP with the gateway alone, whatever the URLs of its answers say. The address in location is taken
-// for another one of the gateway.
-func (u *upnp) client(at Route, location *url.URL) *http.Client {
-	alias, _ := netip.ParseAddr(location.Hostname()) // a name is no alias
+// httpClient returns a client that connects only to the gateway, whatever URLs the responses name. It treats the
+// address in location as another address of the gateway.
+func (u *upnp) httpClient(at Route, location *url.URL) *http.Client {
+	alias, _ := netip.ParseAddr(location.Hostname()) // a host name yields the zero address, which matches no URL
 	return &http.Client{
-		Transport: &only{gateway: at.Gateway, alias: alias, count: u.count, next: &http.Transport{
+		Transport: &gatewayTransport{gateway: at.Gateway, alias: alias, count: u.count, next: &http.Transport{
 			DialContext: func(ctx context.Context, _, address string) (net.Conn, error) {
 				return u.network.Dial(ctx, "tcp4", address)
 			},
@@ -171,14 +173,15 @@ func (u *upnp) client(at Route, location *url.URL) *http.Client {
 	}
 }
 
-// only lets requests to one address pass, and the beginning of what it answers. Requests for alias go there too.
-type only struct {
+// gatewayTransport is an HTTP transport that refuses requests to any host but the gateway. It sends the requests for
+// alias to the gateway too. It cuts each response body off after upnpBody bytes.
+type gatewayTransport struct {
 	gateway, alias netip.Addr
 	count          func(reason string)
 	next           http.RoundTripper
 }
 
-func (o *only) RoundTrip(r *http.Request) (*http.Response, error) {
+func (o *gatewayTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	if !leadsTo(r.URL, o.gateway) {
 		o.count("portmap.elsewhere")
 		if !leadsTo(r.URL, o.alias) {

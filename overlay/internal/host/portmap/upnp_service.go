@@ -19,18 +19,18 @@ const (
 	upnpOnlyPermanent = 725
 )
 
-// wan is a WAN connection service of a router. All of wanTypes have the same actions, each in its own XML namespace.
-type wan struct {
+// wanService is a WAN connection service of a router. All of wanTypes have the same actions, each in its own XML namespace.
+type wanService struct {
 	client    *soap.SOAPClient
 	namespace string
 }
 
 // wanEntry is a port mapping in the router's list.
 type wanEntry struct {
-	internal netip.AddrPort // not valid if the entry names its host otherwise
+	internal netip.AddrPort // not valid if the entry has a host name in place of an address
 	enabled  bool
 	name     string
-	lease    time.Duration // 0: for ever
+	lease    time.Duration // 0 means permanent
 }
 
 // wanKey selects an entry. The fields of requests are in the order of the specification, on which routers rely.
@@ -38,7 +38,7 @@ type wanKey struct{ NewRemoteHost, NewExternalPort, NewProtocol string }
 
 func keyOf(port uint16) *wanKey { return &wanKey{"", strconv.Itoa(int(port)), "UDP"} }
 
-func (w *wan) externalAddress(ctx context.Context) (netip.Addr, error) {
+func (w *wanService) externalAddress(ctx context.Context) (netip.Addr, error) {
 	var out struct{ NewExternalIPAddress string }
 	if err := w.client.PerformActionCtx(ctx, w.namespace, "GetExternalIPAddress", nil, &out); err != nil {
 		return netip.Addr{}, err
@@ -50,7 +50,8 @@ func (w *wan) externalAddress(ctx context.Context) (netip.Addr, error) {
 	return address, nil
 }
 
-func (w *wan) entry(ctx context.Context, port uint16) (wanEntry, error) {
+// entry returns the router's mapping for an external UDP port. A port without a mapping is an error.
+func (w *wanService) entry(ctx context.Context, port uint16) (wanEntry, error) {
 	var out struct {
 		NewInternalPort                                          uint16
 		NewInternalClient, NewEnabled, NewPortMappingDescription string
@@ -60,14 +61,14 @@ func (w *wan) entry(ctx context.Context, port uint16) (wanEntry, error) {
 		return wanEntry{}, err
 	}
 	enabled, err := soap.UnmarshalBoolean(out.NewEnabled)
-	client, _ := netip.ParseAddr(out.NewInternalClient) // a host name is not ours
+	client, _ := netip.ParseAddr(out.NewInternalClient) // our own mappings never have a host name
 	return wanEntry{
 		internal: netip.AddrPortFrom(client, out.NewInternalPort), enabled: enabled,
 		name: out.NewPortMappingDescription, lease: time.Duration(out.NewLeaseDuration) * time.Second,
 	}, err
 }
 
-func (w *wan) addMapping(ctx context.Context, port uint16, internal netip.AddrPort, lease time.Duration) error {
+func (w *wanService) addMapping(ctx context.Context, port uint16, internal netip.AddrPort, lease time.Duration) error {
 	key := keyOf(port)
 	return w.client.PerformActionCtx(ctx, w.namespace, "AddPortMapping", &struct {
 		NewRemoteHost, NewExternalPort, NewProtocol, NewInternalPort, NewInternalClient string
@@ -78,25 +79,25 @@ func (w *wan) addMapping(ctx context.Context, port uint16, internal netip.AddrPo
 	}, nil)
 }
 
-func (w *wan) deleteMapping(ctx context.Context, port uint16) error {
+func (w *wanService) deleteMapping(ctx context.Context, port uint16) error {
 	return w.client.PerformActionCtx(ctx, w.namespace, "DeletePortMapping", keyOf(port), nil)
 }
 
-// code returns the error code of a router's answer, 0 if err is none.
-func code(err error) int {
+// upnpErrorCode returns the UPnP error code of a SOAP fault, or 0 if err is not such a fault.
+func upnpErrorCode(err error) int {
 	if fault, ok := errors.AsType[*soap.SOAPFaultError](err); ok {
 		return fault.Detail.UPnPError.Errorcode
 	}
 	return 0
 }
 
-// brief leaves out of an error what the router wrote: the library has whole answers in there.
-func brief(err error) error {
-	const most = 150 // bytes, more than errors without an answer have
+// briefError removes the router's text from an error, because the library includes whole responses in its errors.
+func briefError(err error) error {
+	const maxLength = 150 // in bytes; only an error that includes a response is longer
 	switch {
-	case code(err) != 0:
-		return fmt.Errorf("error %d", code(err))
-	case err != nil && len(err.Error()) > most:
+	case upnpErrorCode(err) != 0:
+		return fmt.Errorf("error %d", upnpErrorCode(err))
+	case err != nil && len(err.Error()) > maxLength:
 		return errors.New("malformed response")
 	}
 	return err

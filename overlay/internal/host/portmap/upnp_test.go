@@ -49,7 +49,7 @@ func TestUPnPMapsThePortAndGivesItBack(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				l := &lan{udp: row.router.search, http: map[string]http.Handler{igdAddress: &row.router}}
-				u := &upnp{asker: &asker{network: l, count: l.count}, port: 17946}
+				u := &upnp{udpClient: &udpClient{network: l, count: l.count}, port: 17946}
 				got, err := u.acquire(t.Context(), atHome, wanted)
 				if err != nil {
 					t.Fatal(err)
@@ -103,7 +103,7 @@ func TestRouterLeadsToNobodyElse(t *testing.T) {
 				}
 				victim := new(igd)
 				l := &lan{udp: row.router.search, http: map[string]http.Handler{igdAddress: row.handler, "192.168.1.66:80": victim}}
-				u := &upnp{asker: &asker{network: l, count: l.count}, port: 17946}
+				u := &upnp{udpClient: &udpClient{network: l, count: l.count}, port: 17946}
 				if got, err := u.acquire(t.Context(), atHome, wanted); err == nil {
 					t.Errorf("got %v, want an error", got)
 				}
@@ -140,7 +140,7 @@ func TestOthersCannotAnswerForTheRouter(t *testing.T) {
 		if s := m.State(); s.Method != UPnP || s.External != netip.MustParseAddrPort("25.0.0.1:17946") {
 			t.Errorf("got %+v, want what the router itself says", s)
 		}
-		if want := 2*2*len(tries) + 1; l.counts["portmap.foreign"] != want {
+		if want := 2*2*len(replyTimeouts) + 1; l.counts["portmap.foreign"] != want {
 			t.Errorf("counted %v, want %d foreign answers", l.counts, want)
 		}
 		l.asksOnlyTheRouter(t)
@@ -160,7 +160,7 @@ func TestSilentRouterCostsLittle(t *testing.T) {
 		m := New(Config{Port: 17946, Route: func() Route { return atHome }, Network: l, Count: l.count})
 		start := time.Now()
 		m.step(t.Context())
-		if took := time.Since(start); took > 6*time.Second || sent != 3*len(tries) {
+		if took := time.Since(start); took > 6*time.Second || sent != 3*len(replyTimeouts) {
 			t.Errorf("%d packets in %v", sent, took)
 		}
 		if s, want := m.State(), (State{Gateway: router, Why: "router 192.168.1.1 does not speak PCP, NAT-PMP or UPnP"}); s != want {
