@@ -76,12 +76,13 @@ func (c Connection) segment(flags header.TCPFlags, sequence uint32) []byte {
 	return append(ip, tcp...)
 }
 
-// parseACK reads the headers of a packet from a local end. It returns false unless the packet acknowledges data.
+// parseACK reads the headers of an IP packet from a local end, and returns the connection and the acknowledgement number.
+// It returns false unless the packet is a TCP segment with ACK and without RST.
 func parseACK(b []byte) (ends Ends, acknowledged uint32, ok bool) {
 	var from, to tcpip.Address
 	var tcp header.TCP
 	switch v4, v6 := header.IPv4(b), header.IPv6(b); {
-	case len(b) < header.IPv4MinimumSize:
+	case len(b) < header.IPv4MinimumSize: // tcp stays empty, as for any other protocol
 	case header.IPVersion(b) == header.IPv4Version && v4.TransportProtocol() == header.TCPProtocolNumber && v4.FragmentOffset() == 0:
 		from, to = v4.SourceAddress(), v4.DestinationAddress()
 		tcp = b[min(len(b), int(v4.HeaderLength())):]

@@ -36,9 +36,10 @@ func Probe(list []Connection) error {
 	return nil
 }
 
-// Reset ends the connections at their local ends. It returns the connections whose local end has not answered.
+// Reset ends the connections at their local ends. It returns the connections that it has not reset: those whose local end
+// has not answered, and those that remain after an error or the end of ctx.
 func Reset(ctx context.Context, list []Connection) (unanswered []Connection, _ error) {
-	// A socket of this host sends no challenge ACK if its remote end has lost its route.
+	// Sockets of this host are destroyed directly, because they send no challenge ACK if the remote end has no route.
 	list = slices.DeleteFunc(slices.Clone(list), func(c Connection) bool { return hostnet.DestroySocket(c.Inner.Local, c.Inner.Remote) })
 	var s sender
 	defer s.close()
@@ -54,6 +55,8 @@ func Reset(ctx context.Context, list []Connection) (unanswered []Connection, _ e
 	return append(unanswered, list...), nil
 }
 
+// resetBatch provokes a challenge ACK from each connection, and answers each ACK that it captures with a reset that has
+// the acknowledged sequence number. It returns the connections that have sent no ACK within answerTimeout.
 func resetBatch(s *sender, batch []Connection) (unanswered []Connection, _ error) {
 	capture, err := openCapture(batch)
 	if err != nil {
@@ -85,8 +88,9 @@ func resetBatch(s *sender, batch []Connection) (unanswered []Connection, _ error
 	return unanswered, nil
 }
 
-// openCapture returns a packet socket on all interfaces. That socket sees a packet arrive before netfilter and routing do
-// (__netif_receive_skb_core in net/core/dev.c), so the remote end needs no route.
+// openCapture returns a packet socket that captures the segments from the local ends of batch on all interfaces.
+// The socket sees a packet before netfilter and routing do (__netif_receive_skb_core in net/core/dev.c), so the remote
+// end needs no route.
 func openCapture(batch []Connection) (fd int, _ error) {
 	program, err := bpf.Assemble(portFilter(batch))
 	if err != nil {
@@ -100,7 +104,7 @@ func openCapture(batch []Connection) (fd int, _ error) {
 	if err != nil {
 		return 0, fmt.Errorf("open a packet socket, which needs CAP_NET_RAW and AF_PACKET in the unit's RestrictAddressFamilies: %w", err)
 	}
-	allProtocols := binary.NativeEndian.Uint16(binary.BigEndian.AppendUint16(nil, unix.ETH_P_ALL))
+	allProtocols := binary.NativeEndian.Uint16(binary.BigEndian.AppendUint16(nil, unix.ETH_P_ALL)) // in network byte order
 	err = errors.Join(
 		unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]}),
 		unix.SetsockoptTimeval(fd, unix.SOL_SOCKET, unix.SO_RCVTIMEO, new(unix.NsecToTimeval(int64(answerTimeout/10)))),
@@ -111,16 +115,17 @@ func openCapture(batch []Connection) (fd int, _ error) {
 	return fd, nil
 }
 
-// portFilter accepts the IP packets whose payload begins with the two ports of a connection.
+// portFilter returns a BPF program that accepts the IP packets whose payload begins with the local and the remote port
+// of a connection, before or after NAT. The program first sets register X to the length of the IP header.
 func portFilter(batch []Connection) []bpf.Instruction {
 	program := []bpf.Instruction{
-		bpf.LoadExtension{Num: bpf.ExtProto},
+		bpf.LoadExtension{Num: bpf.ExtProto}, // A = the EtherType
 		bpf.LoadConstant{Dst: bpf.RegX, Val: header.IPv6MinimumSize},
 		bpf.JumpIf{Val: unix.ETH_P_IPV6, SkipTrue: 3},
 		bpf.JumpIf{Val: unix.ETH_P_IP, SkipTrue: 1},
-		bpf.RetConstant{},
-		bpf.LoadMemShift{},
-		bpf.LoadIndirect{Size: 4},
+		bpf.RetConstant{},         // drop a packet that is not IP
+		bpf.LoadMemShift{},        // X = the length of the IPv4 header
+		bpf.LoadIndirect{Size: 4}, // A = the source and the destination port
 	}
 	for _, c := range batch {
 		for _, ends := range slices.Compact([]Ends{c.Inner, c.Outer}) {
@@ -132,9 +137,12 @@ func portFilter(batch []Connection) []bpf.Instruction {
 }
 
 // sender has a raw socket for each address family that it has used. The zero value is ready.
-type sender struct{ sockets map[int]int }
+type sender struct {
+	sockets map[int]int // the file descriptors by address family
+}
 
-// send returns only the errors that concern all connections. A packet without a route is lost, as on a wire.
+// send sends a packet to the local end of c. It returns an error only if it cannot open the socket, which concerns all
+// connections. A packet that cannot be sent, for example without a route, counts as lost.
 func (s *sender) send(c Connection, packet []byte) error {
 	host := c.Inner.Local.Addr()
 	family := unix.AF_INET6
