@@ -53,7 +53,8 @@ func Intersect(a, b []netip.Prefix) []netip.Prefix {
 // Host returns the prefix of a host route to a: a /32 or /128.
 func Host(a netip.Addr) netip.Prefix { return netip.PrefixFrom(a, a.BitLen()) }
 
-// Within returns the part of a list, sorted by address, whose addresses are in p.
+// Within returns the elements of sorted whose address is in p. addr returns the address of an element, and sorted must be
+// ascending by that address.
 func Within[T any](p netip.Prefix, sorted []T, addr func(T) netip.Addr) []T {
 	first, _ := slices.BinarySearchFunc(sorted, p.Masked().Addr(), func(x T, a netip.Addr) int { return addr(x).Compare(a) })
 	end := first
@@ -78,10 +79,13 @@ func Subtract(p netip.Prefix, list []netip.Prefix) []netip.Prefix {
 	if CoveredBy(p, list) {
 		return nil
 	}
-	if list = slices.DeleteFunc(slices.Clone(list), func(q netip.Prefix) bool { return !p.Overlaps(q) }); len(list) == 0 {
+	list = slices.DeleteFunc(slices.Clone(list), func(q netip.Prefix) bool { return !p.Overlaps(q) })
+	if len(list) == 0 {
 		return []netip.Prefix{p}
 	}
-	low, high := netip.PrefixFrom(p.Addr(), p.Bits()+1), netip.PrefixFrom(Last(p), p.Bits()+1).Masked()
+	// The list covers only a part of p, so each half of p is handled separately.
+	low := netip.PrefixFrom(p.Addr(), p.Bits()+1)
+	high := netip.PrefixFrom(Last(p), p.Bits()+1).Masked()
 	return append(Subtract(low, list), Subtract(high, list)...)
 }
 
