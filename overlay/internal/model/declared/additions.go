@@ -2,7 +2,8 @@ package declared
 
 import "slices"
 
-// Addition is what a file has added to a site, for the rollback of that file. Its JSON form is stored.
+// Addition records a gateway or a pool that a file has added or changed, for the rollback of that file.
+// Either Gateway or Pool is set. Its JSON form is stored.
 type Addition struct {
 	Gateway string    `json:"gateway,omitempty"`
 	Before  *Gateway  `json:"before,omitempty"` // the earlier grants of Gateway; nil if the gateway is new
@@ -38,9 +39,10 @@ func Additions(before, after []Site) (additions []Addition) {
 	return additions
 }
 
-// Undo returns the sites without some additions. Of several additions to one gateway, the first has its original grants.
+// Undo returns the sites as they were before the additions. It drops new gateways and pools, and restores the grants of
+// changed gateways. If several additions concern one gateway, the first of them has the original grants.
 func Undo(sites []Site, additions []Addition) []Site {
-	original := make(map[string]*Gateway)
+	original := make(map[string]*Gateway) // by name; nil for a new gateway
 	added := make(map[SitePool]bool)
 	for _, a := range slices.Backward(additions) {
 		if a.Pool != nil {

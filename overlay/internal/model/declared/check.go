@@ -9,10 +9,12 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/wire"
 )
 
-// Check refuses the sites that no issuer can have, whatever its state is.
+// Check validates sites without the state of an issuer: the names, duplicates, the prefixes, and the number of gateways
+// and pools. It returns the first error.
 func Check(sites []Site) error {
 	seen := make(map[string]bool)
-	once := func(what, name string) error {
+	// checkEntry checks the name of a site, gateway or pool, and that its description what appears only once.
+	checkEntry := func(what, name string) error {
 		if err := wire.CheckName(name); err != nil {
 			return fmt.Errorf("%.200s: %w", what, err)
 		}
@@ -22,17 +24,18 @@ func Check(sites []Site) error {
 		seen[what] = true
 		return nil
 	}
-	gateways := 0
+	count := 0 // of gateways and pools
 	for _, s := range sites {
-		if gateways += len(s.Gateways) + len(s.Pools); gateways > record.MaxPerDelegation {
+		count += len(s.Gateways) + len(s.Pools)
+		if count > record.MaxPerDelegation {
 			return fmt.Errorf("the sites have more than %d gateways and pools, which is the limit", record.MaxPerDelegation)
 		}
-		errs := []error{once("site "+s.Name, s.Name)}
+		errs := []error{checkEntry("site "+s.Name, s.Name)}
 		for _, g := range s.Gateways {
-			errs = append(errs, once("gateway "+g.Name, g.Name), checkPrefixes(s.Name, g.Prefixes...))
+			errs = append(errs, checkEntry("gateway "+g.Name, g.Name), checkPrefixes(s.Name, g.Prefixes...))
 		}
 		for _, p := range s.Pools {
-			errs = append(errs, once(SitePool{s.Name, p}.String(), p.Name))
+			errs = append(errs, checkEntry(SitePool{s.Name, p}.String(), p.Name))
 			if p.Prefix != (netip.Prefix{}) {
 				errs = append(errs, checkPrefixes(s.Name, p.Prefix))
 			}

@@ -15,13 +15,13 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
-// Source says where the ACL of a description stands, for messages.
+// Source is the position of a description's ACL in its file, for error messages.
 type Source struct {
 	File    string
 	ACLLine int // the line of the file at which the ACL begins; zero counts from the ACL's own first line
 }
 
-// Parse reads an ACL that stands there.
+// Parse parses an ACL. Its messages name positions in s.File, unless s.ACLLine is zero.
 func (s Source) Parse(acl string) (*policy.File, error) {
 	if s.ACLLine == 0 {
 		return policy.ParseFile("acl", acl)
@@ -31,17 +31,17 @@ func (s Source) Parse(acl string) (*policy.File, error) {
 
 // Comparison is the result of Compare.
 type Comparison struct {
-	Changes     []Change
-	Connections []policy.Change
+	Changes     []Change        // the lines that differ
+	Connections []policy.Change // the connections whose verdict differs
 	Warnings    []string
-	Digest      string
+	Digest      string // identifies the later ACL together with its boundary
 }
 
 // Incomplete is the warning about a list of connections that policy.Diff has cut short.
 const Incomplete = "the list of connections is not complete, because the members and rules have too many combinations"
 
-// Compare checks a description without a mesh, and returns its differences to an earlier description. Stand-ins take the
-// place of the other organisations.
+// Compare checks the description after, and returns its differences from the description before. It needs no running
+// mesh: it builds the members from the sites of the descriptions, and stand-ins represent the other organisations.
 func Compare(ctx context.Context, before, after Organisation, beforeSource, afterSource Source) (Comparison, error) {
 	if before.Name != after.Name {
 		return Comparison{}, fmt.Errorf("%s is for organisation %s, and %s is for %s", beforeSource.File, before.Name, afterSource.File, after.Name)
@@ -52,6 +52,7 @@ func Compare(ctx context.Context, before, after Organisation, beforeSource, afte
 		return Comparison{}, err
 	}
 	out := Comparison{Changes: Changes(before, after), Digest: after.Boundary.Digest(next.Text, after.Name)}
+	// A description without sites says nothing about the members, so it takes the sites of the other description.
 	if after.Sites == nil && before.Sites != nil {
 		out.Changes = append(out.Changes, Change{Removed, Line{Text: "the key sites, so apply no longer compares the members"}})
 		after.Sites = before.Sites
@@ -64,20 +65,20 @@ func Compare(ctx context.Context, before, after Organisation, beforeSource, afte
 		return out, nil
 	}
 	others := standIns(before, after, old, next)
-	was, is := before.mesh(others), after.mesh(others)
-	if unknown := is.UnknownNames(slices.Concat(next.Rules, next.Tests)); len(unknown) > 0 {
+	oldMesh, nextMesh := before.mesh(others), after.mesh(others)
+	if unknown := nextMesh.UnknownNames(slices.Concat(next.Rules, next.Tests)); len(unknown) > 0 {
 		return out, fmt.Errorf("%s: the file has no %s: correct the name or delete its rules, or write site:ORGANISATION/NAME for a site of another organisation",
 			afterSource.File, strings.Join(unknown, ", "))
 	}
-	skipped := dropUndecidableTests(next, is)
-	warnings, err := next.Check(ctx, is)
+	skipped := dropUndecidableTests(next, nextMesh)
+	warnings, err := next.Check(ctx, nextMesh)
 	if err != nil {
 		return out, err
 	}
 	var complete bool
 	out.Warnings = append(skipped, warnings...)
-	out.Connections, complete = policy.Diff(ctx, before.state(was, old), after.state(is, next))
-	for i, c := range out.Connections {
+	out.Connections, complete = policy.Diff(ctx, before.state(oldMesh, old), after.state(nextMesh, next))
+	for i, c := range out.Connections { // the addresses of stand-ins are invented, so the output hides them
 		out.Connections[i].From = standInAddress.ReplaceAllString(c.From, "")
 		out.Connections[i].To = standInAddress.ReplaceAllString(c.To, "")
 	}
@@ -87,12 +88,12 @@ func Compare(ctx context.Context, before, after Organisation, beforeSource, afte
 	return out, ctx.Err()
 }
 
-// state returns an argument of policy.Diff, whose rules end with the default verdict.
+// state returns the description as an argument of policy.Diff. The default verdict follows the rules of the ACL.
 func (o Organisation) state(m policy.Mesh, acl *policy.File) policy.State {
 	return policy.State{Mesh: m, Rules: slices.Concat(acl.Rules, o.Boundary.Rules(o.Name)), Imports: withStandIns(o.Boundary.Imports)}
 }
 
-// mesh returns the members of the description, and some others.
+// mesh returns a mesh that has the members others, and one member for each gateway and each pool of the description.
 func (o Organisation) mesh(others []policy.Member) policy.Mesh {
 	m := policy.Mesh{Organisation: o.Name, Internet: site.Internet, Members: slices.Clone(others)}
 	add := func(member policy.Member) {
@@ -118,6 +119,7 @@ func (o Organisation) mesh(others []policy.Member) policy.Mesh {
 	return m
 }
 
+// newMember returns a member with the granted prefixes. A file has no keys, so the overlay address derives from the name.
 func newMember(organisation, site, gateway string, granted []netip.Prefix) policy.Member {
 	overlay := trust.OverlayAddr(trust.MeshID{}, organisation, sha256.Sum256([]byte(gateway)))
 	return policy.Member{

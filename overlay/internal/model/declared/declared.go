@@ -1,5 +1,8 @@
 // Package declared is an organisation as its file describes it (docs/reference/organisation-file.md). It compares two
 // such descriptions, and keeps the history by which an issuer recognises a stale file. It is pure.
+//
+// A description is split into lines ([Line]), each of which is one statement, such as a rule or a grant.
+// [Changes] lists the lines in which two descriptions differ, and a [History] records who has changed which lines.
 package declared
 
 import (
@@ -20,7 +23,7 @@ type Organisation struct {
 	Sites    []Site // nil: the file says nothing about membership
 }
 
-// Site is overlay.DeclaredSite.
+// Site has the permanent gateways and the pools of one site. It mirrors overlay.DeclaredSite.
 type Site struct {
 	Name     string
 	Gateways []Gateway
@@ -36,15 +39,15 @@ type Gateway struct {
 	Domains  []string       `json:"domains,omitempty"`
 }
 
-// Pool is overlay.DeclaredPool. Its JSON form is stored.
+// Pool admits the members of reusable or ephemeral tickets. It mirrors overlay.DeclaredPool. Its JSON form is stored.
 type Pool struct {
-	Name      string       `json:"name"`
-	Prefix    netip.Prefix `json:"prefix,omitzero"`
+	Name      string       `json:"name"`            // the beginning of the members' names
+	Prefix    netip.Prefix `json:"prefix,omitzero"` // the members' addresses; zero if the pool assigns none
 	Ephemeral bool         `json:"ephemeral,omitempty"`
 	Leaf      bool         `json:"leaf,omitempty"`
 }
 
-// SitePool identifies a pool. Its JSON form is stored.
+// SitePool is a pool together with the name of its site. All fields together identify the pool. Its JSON form is stored.
 type SitePool struct {
 	Site string `json:"site"`
 	Pool

@@ -5,11 +5,12 @@ import (
 	"slices"
 )
 
-// WithoutFile returns the sites without the grants and pools that an entry has added and no later file has changed.
-// The gateways stay members, because a later file can give a grant back, and cannot undo a revocation.
+// WithoutFile returns the sites without the grants and pools that the entry file has added and no later file has changed.
+// The gateways stay members, because a later file can give a grant back, but cannot undo a revocation.
 // The second result has the lines that are left out.
 func (h History) WithoutFile(sites []Site, file Entry) (kept []Site, lines []LineID) {
 	added := h.lastChangedBy(file)
+	// leavesOut reports whether the file has added a line, and if so appends the line to the second result.
 	leavesOut := func(l Line) bool {
 		if added[l.ID()] {
 			lines = append(lines, l.ID())
@@ -34,7 +35,8 @@ func (h History) lastChangedBy(file Entry) map[LineID]bool {
 	lines := setOf(file.Lines)
 	for _, e := range h.Entries {
 		isFile := e.Copy != Copy{} || e.Policy != nil || e.RolledBack
-		if !isFile || compareEntries(e, file) >= 0 {
+		isLater := compareEntries(e, file) < 0
+		if !isFile || !isLater {
 			continue
 		}
 		for _, id := range e.Lines {
@@ -46,6 +48,7 @@ func (h History) lastChangedBy(file Entry) map[LineID]bool {
 
 // without returns the gateway without the grants whose lines match.
 func (g Gateway) without(matches func(Line) bool) Gateway {
+	// The argument of leavesOut is a gateway with a single grant, so that grants spells the line as Lines does.
 	leavesOut := func(only Gateway) bool { return matches(g.grantLine(only.grants()[0])) }
 	g.Prefixes = slices.DeleteFunc(slices.Clone(g.Prefixes), func(p netip.Prefix) bool {
 		return leavesOut(Gateway{Prefixes: []netip.Prefix{p}})

@@ -17,12 +17,12 @@ import (
 // replicate it in their ledger, so its JSON form is stored. A History is immutable. The zero value knows nothing.
 type History struct {
 	Version Version  `json:"version,omitempty"`
-	Lines   []LineID `json:"lines,omitempty"`   // of that version
+	Lines   []LineID `json:"lines,omitempty"`   // all lines of the organisation at Version
 	Entries []Entry  `json:"entries,omitempty"` // the latest first
-	Dropped Version  `json:"dropped,omitempty"` // the latest entry that is no longer kept
+	Dropped Version  `json:"dropped,omitempty"` // the version of the latest entry that was dropped for the size limits
 }
 
-// Version is about the Unix time of a change, and higher than that of each change that its issuer knew.
+// Version orders the changes. It is the Unix time of a change, raised if necessary above every version that the issuer knew.
 type Version int64
 
 // Entry is one change.
@@ -32,19 +32,20 @@ type Entry struct {
 	Author
 }
 
-// Author is a file that was applied. The zero value stands for the other commands, and for issuers of earlier releases.
+// Author describes the applied file that has made a change. An Author that has only Lines stands for any other command,
+// and for issuers of earlier releases.
 type Author struct {
 	Copy       Copy     `json:"copy,omitzero"`
 	Origin     string   `json:"origin,omitempty"`     // tells apart the files of one working copy
 	RolledBack bool     `json:"rolledBack,omitempty"` // the change is the rollback of that file
-	Lines      []LineID `json:"lines,omitempty"`      // that it has changed
-	Policy     []byte   `json:"policy,omitempty"`     // the trust.PolicyStamp of what it has signed
+	Lines      []LineID `json:"lines,omitempty"`      // the lines that the author has changed
+	Policy     []byte   `json:"policy,omitempty"`     // the trust.PolicyStamp of the policy that was signed for the file
 }
 
 // Copy identifies a working copy of a file.
 type Copy struct {
-	Export string `json:"export,omitempty"` // Base.Export
-	Name   string `json:"name,omitempty"`   // its user and its place
+	Export string `json:"export,omitempty"` // the Base.Export of the file
+	Name   string `json:"name,omitempty"`   // such as the user and the directory
 }
 
 // Limits of a History, which keep it within one response of the peer API.
@@ -57,16 +58,18 @@ const (
 	maxVersion = 253402300799
 )
 
-// Check refuses a History that no issuer writes.
+// Check refuses a History that no issuer can have written, because a version is out of range or a name is too long.
 func (h History) Check() error {
-	outside := func(e Entry) bool { return e.Version > h.Version || max(len(e.Copy.Name), len(e.Origin)) > MaxCopyName }
-	if h.Version < 0 || h.Version > maxVersion || h.Dropped > h.Version || slices.ContainsFunc(h.Entries, outside) {
+	invalidEntry := func(e Entry) bool { return e.Version > h.Version || max(len(e.Copy.Name), len(e.Origin)) > MaxCopyName }
+	invalidVersion := h.Version < 0 || h.Version > maxVersion || h.Dropped > h.Version
+	if invalidVersion || slices.ContainsFunc(h.Entries, invalidEntry) {
 		return errors.New("the history of the organisation is invalid")
 	}
 	return nil
 }
 
-// Join merges the histories of two issuers. It is commutative, associative and idempotent.
+// Join merges the histories of two issuers. The result has the Version and Lines of the later history, and the entries of
+// both, without the oldest entries beyond the size limits. Join is commutative, associative and idempotent.
 func (h History) Join(other History) History {
 	out := h
 	if cmp.Or(cmp.Compare(other.Version, h.Version), slices.Compare(other.Lines, h.Lines)) > 0 {
@@ -78,7 +81,8 @@ func (h History) Join(other History) History {
 	out.Entries = slices.CompactFunc(out.Entries, func(a, b Entry) bool { return compareEntries(a, b) == 0 })
 	lines := 0
 	for i, e := range out.Entries {
-		if lines += len(e.Lines); i == maxEntries || lines > maxChangedLines {
+		lines += len(e.Lines)
+		if i == maxEntries || lines > maxChangedLines {
 			out.Dropped = max(out.Dropped, e.Version)
 			break
 		}
@@ -87,6 +91,7 @@ func (h History) Join(other History) History {
 	return out
 }
 
+// compareEntries orders entries with the latest first. The other fields break ties, so that all issuers get the same order.
 func compareEntries(a, b Entry) int {
 	return cmp.Or(
 		cmp.Compare(b.Version, a.Version),
@@ -98,12 +103,12 @@ func compareEntries(a, b Entry) int {
 	)
 }
 
-// Observe returns the history with the present lines of the organisation. It attributes a difference to the author if the
-// author has set out to change that line, and else to the other commands.
+// Observe returns the history updated to the present lines of the organisation. author.Lines are the lines that the author
+// intended to change. A changed line among them is attributed to the author, and any other changed line to the other commands.
 func (h History) Observe(present []Line, author Author, now time.Time) History {
 	ids := IDs(present)
-	if h.Version == 0 {
-		h = History{Version: h.next(now), Lines: ids}
+	if h.Version == 0 { // the first observation records the lines, and no change
+		h = History{Version: h.nextVersion(now), Lines: ids}
 	}
 	intended := setOf(author.Lines)
 	var others Author
@@ -116,37 +121,42 @@ func (h History) Observe(present []Line, author Author, now time.Time) History {
 		}
 	}
 	if len(others.Lines) > 0 {
-		h = h.with(others, ids, now)
+		h = h.withEntry(others, ids, now)
 	}
 	if len(author.Lines) > 0 {
-		h = h.with(author, ids, now)
+		h = h.withEntry(author, ids, now)
 	}
 	return h
 }
 
-func (h History) next(now time.Time) Version {
+// nextVersion returns the version of a change at the time now.
+func (h History) nextVersion(now time.Time) Version {
 	return min(max(h.Version+1, Version(now.Unix())), maxVersion)
 }
 
-func (h History) with(author Author, lines []LineID, now time.Time) History {
-	version := h.next(now)
+// withEntry returns the history with a new entry by author. lines are all lines of the organisation after the change.
+func (h History) withEntry(author Author, lines []LineID, now time.Time) History {
+	version := h.nextVersion(now)
 	return h.Join(History{Version: version, Lines: lines, Entries: []Entry{{version, now.UTC().Truncate(time.Second), author}}})
 }
 
-// Reversal is a change of a file that undoes a change which was made after the base of that file.
+// Reversal is a change in a file that would undo another change, which was made after the base of that file.
 type Reversal struct {
 	Change
-	Of Entry // zero if the history no longer reaches back to the file
-	// Stale says that the change is not from this working copy. Otherwise the change is from another Author.Origin.
+	Of Entry // the change that would be undone; zero if the history does not reach back to the base
+	// Stale says that the undone change is not from this working copy. Otherwise it is from another Author.Origin of this copy.
 	Stale bool
 }
 
-// Reversals returns those changes of a file whose lines were changed since its base, other than by the same file.
+// Reversals takes the changes of the file that by describes, and returns those whose line another file or a command has
+// changed since base.
+// If entries after base were dropped, a change of a line without an entry counts as a reversal too.
 func (h History) Reversals(changes []Change, by Author, base Version) (reversals []Reversal) {
-	// A script keeps its base for more changes than the history holds. Its last file was applied after the dropped changes.
+	// A script may keep the same base for more changes than the history holds. If its working copy still has an entry,
+	// the script has applied a file after all dropped changes, so these do not make its file stale.
 	appliedSince := by.Copy != Copy{} && slices.ContainsFunc(h.Entries, func(e Entry) bool { return e.Copy == by.Copy })
 	mayLackDropped := base < h.Dropped && !appliedSince
-	latest := make(map[LineID]Entry)
+	latest := make(map[LineID]Entry) // the latest entry that has changed each line
 	for _, e := range slices.Backward(h.Entries) {
 		for _, id := range e.Lines {
 			latest[id] = e
@@ -188,7 +198,10 @@ func ParseBase(text string) (Base, error) {
 	}
 	number, export, _ := strings.Cut(text, "-")
 	version, err := strconv.ParseUint(number, 10, 63)
-	if raw, badHex := hex.DecodeString(export); err != nil || badHex != nil || len(raw) != 4 || version == 0 || version > maxVersion {
+	validVersion := err == nil && version != 0 && version <= maxVersion
+	raw, err := hex.DecodeString(export)
+	validExport := err == nil && len(raw) == 4
+	if !validVersion || !validExport {
 		return Base{}, fmt.Errorf("base %.40q: want a number, a hyphen and 8 hex digits, as meshd export prints them", text)
 	}
 	return Base{Version(version), export}, nil

@@ -11,7 +11,7 @@ import (
 type Line struct {
 	Text   string
 	Holder string // the gateway or pool that the line is about, if any
-	isACL  bool   // only the order of these lines has a meaning
+	isACL  bool   // the line is part of the ACL; the order of all other lines has no meaning
 }
 
 // LineID is a hash of a Line.
@@ -56,6 +56,7 @@ func (o Organisation) Lines() (lines []Line) {
 		add("", "import everything")
 	}
 	for _, i := range o.Boundary.Imports {
+		// PREFIX@ORGANISATION becomes "PREFIX from ORGANISATION".
 		add("", "import", strings.Replace(strings.TrimSuffix(i.String(), "@"), "@", " from ", 1))
 	}
 	for line := range strings.Lines(o.ACL) {
@@ -84,6 +85,7 @@ func (g Gateway) grantLine(grant string) Line {
 
 func (p SitePool) line() Line { return Line{Text: p.String(), Holder: p.Name} }
 
+// grants returns a text for each prefix, role and domain of the gateway.
 func (g Gateway) grants() (words []string) {
 	for _, p := range g.Prefixes {
 		words = append(words, p.String())
@@ -124,7 +126,7 @@ func (c Change) String() string {
 	return string(c.Edit) + " " + c.Text
 }
 
-// Changes returns what turns one description into another. It ignores the sites unless after has sites.
+// Changes returns the lines that are added, removed or moved from before to after. It ignores the sites unless after has sites.
 func Changes(before, after Organisation) (changes []Change) {
 	if after.Sites == nil {
 		before.Sites = nil
@@ -140,16 +142,18 @@ func Changes(before, after Organisation) (changes []Change) {
 	return changes
 }
 
-// editsBetween takes a line of the ACL for moved if its position among the lines of both lists differs. The reverse
-// comparison therefore finds the same lines.
+// editsBetween returns the edit of each line that differs between two lists. A line of the ACL counts as moved if its
+// position among the ACL lines that both lists have differs. The reverse comparison therefore finds the same lines.
 func editsBetween(before, after []LineID) map[LineID]Edit {
 	edits := make(map[LineID]Edit)
-	commonRules := func(list, other []LineID, otherwise Edit) (rules []LineID) {
+	// commonRules returns the ACL lines of list that other has too, without duplicates.
+	// It also records ifMissing in edits for each line that other lacks.
+	commonRules := func(list, other []LineID, ifMissing Edit) (rules []LineID) {
 		inOther := setOf(other)
 		seen := make(map[LineID]bool)
 		for _, id := range list {
 			if !inOther[id] {
-				edits[id] = otherwise
+				edits[id] = ifMissing
 			} else if strings.HasPrefix(string(id), aclMark) && !seen[id] {
 				rules = append(rules, id)
 			}
@@ -157,7 +161,8 @@ func editsBetween(before, after []LineID) map[LineID]Edit {
 		}
 		return rules
 	}
-	old, next := commonRules(before, after, Removed), commonRules(after, before, Added)
+	old := commonRules(before, after, Removed)
+	next := commonRules(after, before, Added)
 	for i, id := range old {
 		if id != next[i] {
 			edits[id] = Moved

@@ -12,6 +12,9 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
 )
 
+// A file describes only its own organisation, but its rules and imports may name other organisations and their sites.
+// A stand-in is an invented member that represents such a site or organisation, so that Compare can evaluate the rules.
+
 // unnamed stands for the organisations that no rule names. No organisation can have this name.
 const unnamed = "any other organisation"
 
@@ -22,38 +25,18 @@ var standInRange = netip.MustParsePrefix("100.127.0.0/16")
 // standInAddress matches such an address in a policy.Change.
 var standInAddress = regexp.MustCompile(` \(100\.127\.\d+\.\d+/31\)`)
 
-// standIns returns a member for each site and organisation that the files name and do not have, and a member for all others.
-// A site that only a new rule names gets no stand-in, unless the rule names its organisation too, because it may be a typo.
+// standIns returns a member for each foreign site, organisation and prefix that the two files name, and one member for all
+// other organisations. old and next are the ACLs of before and after.
 func standIns(before, after Organisation, old, next *policy.File) (members []policy.Member) {
-	own := make(map[string]bool)
-	var taken []netip.Prefix
-	for _, m := range slices.Concat(before.mesh(nil).Members, after.mesh(nil).Members) {
-		own[m.Site] = true
-		taken = append(taken, m.Granted...)
-	}
-	oldRules, nextRules := slices.Concat(old.Rules, old.Tests), slices.Concat(next.Rules, next.Tests)
-	owners := map[string]string{unnamed: unnamed} // by site
-	var ruled []netip.Prefix                      // the foreign prefixes in the rules
-	for i, r := range slices.Concat(oldRules, nextRules) {
-		remote := remoteEnd(r)
-		organisation := cmp.Or(remote.Organisation, next.Sites[remote.Site], next.Qualified[remote.Site])
-		switch {
-		case remote.Prefix.IsValid() && !slices.ContainsFunc(taken, remote.Prefix.Overlaps):
-			ruled = append(ruled, remote.Prefix)
-		case organisation == after.Name, own[remote.Site], !remote.Named():
-		case remote.Site == "":
-			owners["org:"+organisation] = organisation
-		case organisation != "" || i < len(oldRules):
-			owners[remote.Site] = cmp.Or(organisation, owners[remote.Site], unnamed)
-		}
-	}
-	imported := make(map[string][]netip.Prefix)
+	owners, foreignPrefixes := foreignEnds(before, after, old, next)
+	imported := make(map[string][]netip.Prefix) // by organisation
 	for _, i := range slices.Concat(before.Boundary.Imports, after.Boundary.Imports) {
 		if i.From != "" && i.Prefix.IsValid() {
 			owners["org:"+i.From] = i.From
 			imported[i.From] = append(imported[i.From], i.Prefix)
 		}
 	}
+	// A stand-in has the prefixes that are imported from its organisation, or else the next /31 of standInRange.
 	address := standInRange.Addr()
 	for _, name := range slices.Sorted(maps.Keys(owners)) {
 		prefixes := cidr.Normalize(imported[owners[name]])
@@ -63,14 +46,46 @@ func standIns(before, after Organisation, old, next *policy.File) (members []pol
 		}
 		members = append(members, newMember(owners[name], name, name, prefixes))
 	}
-	for _, p := range cidr.Normalize(ruled) {
+	for _, p := range cidr.Normalize(foreignPrefixes) {
 		members = append(members, newMember(holderOf(p, imported), "the holder of "+p.String(), p.String(), []netip.Prefix{p}))
 	}
 	return members
 }
 
-// dropUndecidableTests takes the tests out of an ACL whose verdict depends on who holds an address of another organisation,
-// and returns a warning for each test. Only the imports can show the organisation.
+// foreignEnds collects what the rules and tests of both ACLs name outside of the organisation. owners maps the site name of
+// each stand-in to its organisation; the stand-in for a whole organisation has the site name "org:NAME".
+// prefixes are the prefixes in the rules that overlap no grant of the organisation.
+//
+// A site that only a new rule names may be a typo. It gets no stand-in, unless its organisation is named too.
+func foreignEnds(before, after Organisation, old, next *policy.File) (owners map[string]string, prefixes []netip.Prefix) {
+	ownSites := make(map[string]bool)
+	var ownGrants []netip.Prefix
+	for _, m := range slices.Concat(before.mesh(nil).Members, after.mesh(nil).Members) {
+		ownSites[m.Site] = true
+		ownGrants = append(ownGrants, m.Granted...)
+	}
+	oldRules, nextRules := slices.Concat(old.Rules, old.Tests), slices.Concat(next.Rules, next.Tests)
+	owners = map[string]string{unnamed: unnamed}
+	for i, r := range slices.Concat(oldRules, nextRules) {
+		isOldRule := i < len(oldRules)
+		remote := remoteEnd(r)
+		organisation := cmp.Or(remote.Organisation, next.Sites[remote.Site], next.Qualified[remote.Site])
+		switch {
+		case remote.Prefix.IsValid() && !slices.ContainsFunc(ownGrants, remote.Prefix.Overlaps):
+			prefixes = append(prefixes, remote.Prefix)
+		case organisation == after.Name, ownSites[remote.Site], !remote.Named(): // no foreign site or organisation is named
+		case remote.Site == "":
+			owners["org:"+organisation] = organisation
+		case organisation != "" || isOldRule:
+			owners[remote.Site] = cmp.Or(organisation, owners[remote.Site], unnamed)
+		}
+	}
+	return owners, prefixes
+}
+
+// dropUndecidableTests removes from acl the tests whose verdict the files cannot decide, and returns a warning for each.
+// A test is undecidable if the rules name other organisations or their sites, and the test has a foreign address whose
+// organisation is unknown. Only the imports can show that organisation.
 func dropUndecidableTests(acl *policy.File, m policy.Mesh) (warnings []string) {
 	namesOthers := slices.ContainsFunc(acl.Rules, func(r policy.Rule) bool {
 		remote := remoteEnd(r)
@@ -81,10 +96,12 @@ func dropUndecidableTests(acl *policy.File, m policy.Mesh) (warnings []string) {
 		hasUnknownHolder := p.IsValid() && slices.ContainsFunc(m.Members, func(holder policy.Member) bool {
 			return holder.Organisation == unnamed && slices.ContainsFunc(holder.Granted, p.Overlaps)
 		})
-		if namesOthers && hasUnknownHolder {
-			warnings = append(warnings, fmt.Sprintf("%s:%d: the test is not run, because the files do not say which site holds %v", acl.Name, test.Line, p))
+		undecidable := namesOthers && hasUnknownHolder
+		if undecidable {
+			warnings = append(warnings,
+				fmt.Sprintf("%s:%d: the test is not run, because the files do not say which site holds %v", acl.Name, test.Line, p))
 		}
-		return namesOthers && hasUnknownHolder
+		return undecidable
 	})
 	return warnings
 }
@@ -97,7 +114,8 @@ func remoteEnd(r policy.Rule) policy.Who {
 	return r.From
 }
 
-// withStandIns adds the stand-ins to imports that have a prefix from any organisation, because a stand-in may have that prefix.
+// withStandIns adds standInRange to the imports if they accept some prefix from any organisation. The organisation of a
+// stand-in may hold that prefix, so the imports must not filter the stand-in out.
 func withStandIns(imports []policy.Import) []policy.Import {
 	if !slices.ContainsFunc(imports, func(i policy.Import) bool { return i.From == "" && i.Prefix.IsValid() }) {
 		return imports
@@ -105,7 +123,7 @@ func withStandIns(imports []policy.Import) []policy.Import {
 	return append(slices.Clip(imports), policy.Import{Prefix: standInRange})
 }
 
-// holderOf returns the organisation from which a prefix is imported.
+// holderOf returns the organisation from which a prefix is imported, or unnamed if the imports do not show it.
 func holderOf(p netip.Prefix, imported map[string][]netip.Prefix) string {
 	for _, organisation := range slices.Sorted(maps.Keys(imported)) {
 		if cidr.CoveredBy(p, imported[organisation]) {
