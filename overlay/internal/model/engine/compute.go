@@ -12,9 +12,11 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
-// Compute decides what this gateway should have. Equal inputs give equal
-// outputs, whatever the order of the announcements. Malformed prefixes are
-// refused, nothing panics. Safe for concurrent use.
+// Compute decides which peers and routes this gateway should have. Equal inputs give equal outputs, whatever the order of
+// the announcements. Compute refuses malformed prefixes and never panics. Safe for concurrent use.
+//
+// It chooses the peers first. Each announced route then becomes an offer, or is recorded as refused, conflicting or
+// standby. Finally the best offer for each prefix becomes a route, and the exit is chosen.
 func Compute(in Inputs) Desired {
 	c := computations.Get().(*computation)
 	defer computations.Put(c)
@@ -22,7 +24,7 @@ func Compute(in Inputs) Desired {
 	c.choosePeers()
 	for _, a := range c.known {
 		for _, r := range a.Routes {
-			c.consider(a, r)
+			c.classifyRoute(a, r)
 		}
 		c.listAttached(a)
 	}
@@ -32,25 +34,25 @@ func Compute(in Inputs) Desired {
 	return c.out
 }
 
-// computations keep their memory for the next run: in a large mesh it is most of what one costs.
+// computations lets a run reuse the memory of an earlier run. In a large mesh, allocation is most of the cost of a run.
 var computations = sync.Pool{New: func() any { return new(computation) }}
 
-// computation is one run of Compute. Nothing but out outlasts it.
+// computation is the working state of one run of Compute. Only out is returned to the caller; the next run reuses the rest.
 type computation struct {
-	in      Inputs
-	known   []*Announcement // not expired, ascending by ID
-	self    *Announcement   // nil if it is not among them
-	claims  index[claim]
-	local   map[netip.Prefix]string // prefixes that stay with this host, and why
-	own     index[*Announcement]    // what the own site announces
-	peers   map[trust.GatewayID]int
-	offers  map[netip.Prefix][]offer
-	out     Desired
-	overlay map[netip.Addr]bool // taken
-	keys    map[trust.ExchangeKey]*Announcement
-	offered []netip.Prefix // the keys of offers
-	behind  []Standby      // in no order yet
-	places  places
+	in          Inputs
+	known       []*Announcement                     // the announcements that have not expired, ascending by ID
+	self        *Announcement                       // this gateway's announcement; nil if it is not in known
+	claims      index[claim]                        // the grants of all known gateways
+	local       map[netip.Prefix]string             // the prefixes of Inputs.Local, with their reasons
+	own         index[*Announcement]                // the routes that the gateways on this site's LAN announce
+	peers       map[trust.GatewayID]int             // the position of each peer in out.Peers
+	offers      map[netip.Prefix][]offer            // the candidates for each prefix
+	out         Desired                             // the result
+	usedOverlay map[netip.Addr]bool                 // the overlay addresses that the peers use
+	keys        map[trust.ExchangeKey]*Announcement // the gateway that uses each WireGuard key
+	offered     []netip.Prefix                      // the keys of offers
+	standbys    []Standby                           // becomes out.Standby when finish has sorted it
+	sortKeys    sortKeys                            // scratch space for appendSortedByPrefix
 }
 
 // claim is a grant and its holder.
@@ -65,18 +67,33 @@ type offer struct {
 	from     *Announcement
 	priority uint16
 	usable   bool // the gateway is a peer of the device
-	alive    bool
+	alive    bool // the gateway answers probes
 }
 
-func (c *computation) begin(in Inputs) {
-	c.in, c.self, c.out = in, nil, Desired{}
+// reset clears the state of the previous run, and keeps its memory.
+func (c *computation) reset(in Inputs) {
+	c.in = in
+	c.self = nil
+	c.out = Desired{}
 	c.claims.reset()
 	c.own.reset()
-	c.known, c.offered, c.behind = c.known[:0], c.offered[:0], c.behind[:0]
-	c.peers, c.offers, c.overlay, c.local, c.keys = emptied(c.peers), emptied(c.offers), emptied(c.overlay), emptied(c.local), emptied(c.keys)
+	c.known = c.known[:0]
+	c.offered = c.offered[:0]
+	c.standbys = c.standbys[:0]
+	c.peers = emptied(c.peers)
+	c.offers = emptied(c.offers)
+	c.usedOverlay = emptied(c.usedOverlay)
+	c.local = emptied(c.local)
+	c.keys = emptied(c.keys)
+}
+
+// begin starts a run. It drops the expired announcements, and indexes the grants, this site's routes and the local prefixes.
+func (c *computation) begin(in Inputs) {
+	c.reset(in)
 	for i := range in.Announcements {
 		a := &in.Announcements[i]
-		if in.Now.IsZero() || a.NotAfter.IsZero() || !in.Now.After(a.NotAfter) {
+		expired := !in.Now.IsZero() && !a.NotAfter.IsZero() && in.Now.After(a.NotAfter)
+		if !expired {
 			c.known = append(c.known, a)
 		}
 	}
@@ -103,8 +120,8 @@ func (c *computation) begin(in Inputs) {
 	}
 }
 
-// choosePeers makes a peer of every gateway with a proven path. Two peers with
-// one key would be one peer to WireGuard: the lower ID keeps it.
+// choosePeers makes a peer of every gateway with a proven path. WireGuard cannot tell apart two peers with the same key,
+// so only the gateway with the lower ID becomes a peer.
 func (c *computation) choosePeers() {
 	if c.self != nil {
 		c.keys[c.self.WireGuard] = c.self
@@ -122,33 +139,34 @@ func (c *computation) choosePeers() {
 		if reason := c.overlayFault(a.Overlay); reason != "" {
 			c.refuse(a, hostPrefix(a.Overlay), reason)
 		} else {
-			c.overlay[a.Overlay] = true
+			c.usedOverlay[a.Overlay] = true
 			p.Overlay = a.Overlay
 			p.Allowed = append(p.Allowed, hostPrefix(a.Overlay))
 		}
-		if c.peers[a.ID] = len(c.out.Peers); c.out.Peers == nil {
+		c.peers[a.ID] = len(c.out.Peers)
+		if c.out.Peers == nil { // allocated for the first peer, so that the list is nil without peers
 			c.out.Peers = make([]Peer, 0, min(len(c.known), len(c.in.Proven)))
 		}
 		c.out.Peers = append(c.out.Peers, p)
 	}
 }
 
-// overlayFault says why an overlay address cannot be used, or nothing.
+// overlayFault says why an overlay address cannot be used, or returns "".
 func (c *computation) overlayFault(addr netip.Addr) string {
 	switch {
 	case !addr.Is6() || addr.Is4In6() || addr.Zone() != "":
 		return "its overlay address is not an ipv6 address"
 	case c.in.Overlay.IsValid() && !c.in.Overlay.Contains(addr):
 		return fmt.Sprintf("its overlay address lies outside of %v", c.in.Overlay)
-	case c.overlay[addr], c.self != nil && c.self.Overlay == addr:
+	case c.usedOverlay[addr], c.self != nil && c.self.Overlay == addr:
 		return "its overlay address is also that of another gateway"
 	}
 	return ""
 }
 
-// consider sorts one announced route into what it is: an offer, or one of the
-// reasons not to install it.
-func (c *computation) consider(a *Announcement, r AnnouncedRoute) {
+// classifyRoute records one announced route as an offer, or else as refused, conflicting or standby.
+// It records nothing for a gateway that has left, and at most a conflict for this gateway itself.
+func (c *computation) classifyRoute(a *Announcement, r AnnouncedRoute) {
 	if a.Left {
 		return
 	}
@@ -160,12 +178,12 @@ func (c *computation) consider(a *Announcement, r AnnouncedRoute) {
 		c.refuse(a, r.Prefix, "outside of its grants")
 		return
 	}
-	if winner, mine, beaten := c.betterClaim(a, r.Prefix); beaten {
+	if winner, loser, beaten := c.betterClaim(a, r.Prefix); beaten {
 		c.out.Conflicts = append(c.out.Conflicts, Conflict{
 			Prefix: r.Prefix,
 			Winner: winner.holder.Name, WinnerSite: winner.holder.Site,
 			Loser: a.Name, LoserSite: a.Site,
-			Reason: conflictReason(winner, mine),
+			Reason: conflictReason(winner, loser),
 		})
 		return
 	}
@@ -173,15 +191,15 @@ func (c *computation) consider(a *Announcement, r AnnouncedRoute) {
 	case a.ID == c.in.Self:
 		return
 	case c.ofOwnSite(a):
-		c.standby(a, r.Prefix, "of this site: its networks are not routed into the overlay")
+		c.addStandby(a, r.Prefix, "of this site: its networks are not routed into the overlay")
 		return
-	case c.self != nil && sameSite(a, c.self):
-		if other, overlaps := c.own.overlap(r.Prefix); overlaps { // as with replicas of a program
-			c.standby(a, r.Prefix, fmt.Sprintf("of this site: it overlaps what %s announces", other.Name))
+	case c.self != nil && sameSite(a, c.self): // the same site but no shared LAN, so one of the two is standalone
+		if other, overlaps := c.own.firstOverlap(r.Prefix); overlaps { // as with replicas of a program
+			c.addStandby(a, r.Prefix, fmt.Sprintf("of this site: it overlaps what %s announces", other.Name))
 			return
 		}
 	}
-	if reason := c.fault(a, r.Prefix); reason != "" {
+	if reason := c.routeFault(a, r.Prefix); reason != "" {
 		c.refuse(a, r.Prefix, reason)
 		return
 	}
@@ -199,36 +217,39 @@ func (c *computation) listAttached(a *Announcement) {
 		if a.Left || c.ofOwnSite(a) || !wellFormed(p) || !granted(a, p) {
 			continue
 		}
-		if _, _, beaten := c.betterClaim(a, p); !beaten && c.fault(a, p) == "" {
+		if _, _, beaten := c.betterClaim(a, p); !beaten && c.routeFault(a, p) == "" {
 			c.out.Attached = append(c.out.Attached, p)
 		}
 	}
 }
 
-// betterClaim returns the best claim of another site that overlaps p, the best
-// one of a's site that covers it, and whether the first beats the second. A
-// grant of a must cover p. Where the accept list has p from a's organisation
-// only, the claims of other organisations do not count.
-func (c *computation) betterClaim(a *Announcement, p netip.Prefix) (rival, mine claim, beaten bool) {
-	var contested, claimed bool
+// betterClaim checks whether another site has a better claim to p than the site of a. A grant of a must cover p.
+// rival is the best claim of another site that overlaps p, own is the best claim of a's site that covers p, and
+// beaten says that rival wins.
+//
+// If the imports take p from a's organisation but not from a rival's organisation, the rival's claim does not count,
+// unless the rival is on this gateway's own site.
+func (c *computation) betterClaim(a *Announcement, p netip.Prefix) (rival, own claim, beaten bool) {
+	var hasRival, hasOwn bool
 	for cl := range c.claims.overlapping(p) {
 		switch {
 		case cl.holder.Org != a.Org && !c.ofOwnSite(cl.holder) && c.in.Imports.prefers(a.Org, cl.holder.Org, p):
+			// The imports overrule this claim.
 		case !sameSite(cl.holder, a):
-			if !contested || cl.before(rival) {
-				rival, contested = cl, true
+			if !hasRival || cl.before(rival) {
+				rival, hasRival = cl, true
 			}
-		case cl.prefix.Bits() <= p.Bits():
-			if !claimed || cl.before(mine) {
-				mine, claimed = cl, true
+		case cl.prefix.Bits() <= p.Bits(): // a grant of a's site that covers p
+			if !hasOwn || cl.before(own) {
+				own, hasOwn = cl, true
 			}
 		}
 	}
-	return rival, mine, contested && rival.before(mine)
+	return rival, own, hasRival && rival.before(own)
 }
 
-// before is a total order over the claims of different sites. Hashes differ, so
-// the names only matter for inputs that no signature ever covered.
+// before reports whether cl is the better claim. It is a total order over the claims of different sites.
+// Signed certificates have different hashes, so the names of the sites break a tie only for inputs that were never signed.
 func (cl claim) before(other claim) bool {
 	switch {
 	case cl.claim.Before(other.claim):
@@ -239,6 +260,7 @@ func (cl claim) before(other claim) bool {
 	return siteOrder(cl.holder, other.holder) < 0
 }
 
+// conflictReason names the first criterion by which the winner's claim is better.
 func conflictReason(winner, loser claim) string {
 	w, l := winner.claim, loser.claim
 	switch {
@@ -252,13 +274,12 @@ func conflictReason(winner, loser claim) string {
 	return fmt.Sprintf("overlaps the grant %v of %s: smaller certificate hash", winner.prefix, winner.holder.Site)
 }
 
-// fault says why a route of another site cannot be installed on this gateway,
-// or nothing.
-func (c *computation) fault(from *Announcement, p netip.Prefix) string {
+// routeFault says why a route of another site cannot be installed on this gateway, or returns "".
+func (c *computation) routeFault(from *Announcement, p netip.Prefix) string {
 	if c.in.Overlay.IsValid() && c.in.Overlay.Overlaps(p) {
 		return fmt.Sprintf("overlaps the overlay block %v", c.in.Overlay)
 	}
-	if a, overlaps := c.own.overlap(p); overlaps {
+	if a, overlaps := c.own.firstOverlap(p); overlaps {
 		return fmt.Sprintf("overlaps what %s of this site announces", a.Name)
 	}
 	if reason, local := c.local[p]; local {
@@ -267,25 +288,27 @@ func (c *computation) fault(from *Announcement, p netip.Prefix) string {
 	return c.in.Imports.refusal(from.Org, p)
 }
 
-// chooseRoutes picks a gateway for every prefix that is on offer.
+// chooseRoutes makes the best offer for each prefix a route, and the other offers standby.
+// If no gateway that offers a prefix is a peer, the prefix is only held.
 func (c *computation) chooseRoutes() {
-	c.out.Held = byPrefix(nil, c.offered, &c.places, func(p *netip.Prefix) netip.Prefix { return *p })
+	c.out.Held = appendSortedByPrefix(nil, c.offered, &c.sortKeys, func(p *netip.Prefix) netip.Prefix { return *p })
 	for i, p := range c.out.Held {
 		offers := c.offers[p]
 		slices.SortFunc(offers, compareOffers)
 		best := offers[0]
 		if !best.usable {
 			for _, o := range offers {
-				c.standby(o.from, p, o.unlike(best))
+				c.addStandby(o.from, p, o.whyStandby(best))
 			}
 			continue
 		}
-		r := Route{Prefix: p, Peer: best.from.ID, Name: best.from.Name, Site: best.from.Site, Why: best.why(offers[1:])}
+		r := Route{Prefix: p, Peer: best.from.ID, Name: best.from.Name, Site: best.from.Site, Why: best.whyChosen(offers[1:])}
 		for _, o := range offers[1:] {
 			r.Standby = append(r.Standby, o.from.Name)
-			c.standby(o.from, p, o.unlike(best))
+			c.addStandby(o.from, p, o.whyStandby(best))
 		}
-		c.out.Routes = append(slices.Grow(c.out.Routes, len(c.out.Held)-i), r)
+		c.out.Routes = slices.Grow(c.out.Routes, len(c.out.Held)-i) // room for all remaining prefixes
+		c.out.Routes = append(c.out.Routes, r)
 		peer := &c.out.Peers[c.peers[r.Peer]]
 		peer.Allowed = append(peer.Allowed, p)
 	}
@@ -294,15 +317,15 @@ func (c *computation) chooseRoutes() {
 // compareOffers orders the best first.
 func compareOffers(a, b offer) int {
 	return cmp.Or(
-		first(a.usable, b.usable),
-		first(a.alive, b.alive),
+		trueFirst(a.usable, b.usable),
+		trueFirst(a.alive, b.alive),
 		cmp.Compare(a.priority, b.priority),
 		a.from.ID.Compare(b.from.ID),
 	)
 }
 
-// why says what made o the best; others is the rest, best first.
-func (o offer) why(others []offer) string {
+// whyChosen says why o is the best offer. others are the remaining offers, best first.
+func (o offer) whyChosen(others []offer) string {
 	kept := ""
 	if !o.alive {
 		kept = "; does not answer, kept so that nothing leaks"
@@ -320,8 +343,8 @@ func (o offer) why(others []offer) string {
 	return "lowest id of equal priority" + kept
 }
 
-// unlike says why o stands behind best.
-func (o offer) unlike(best offer) string {
+// whyStandby says why o is not in use, given the best offer for its prefix.
+func (o offer) whyStandby(best offer) string {
 	switch {
 	case !o.usable:
 		return "no path to it is validated"
@@ -333,13 +356,14 @@ func (o offer) unlike(best offer) string {
 	return "higher id of equal priority"
 }
 
-// finish puts everything in order.
+// finish sorts the lists of the result.
 func (c *computation) finish() {
 	slices.SortFunc(c.out.Attached, netip.Prefix.Compare)
 	for i := range c.out.Peers {
 		slices.SortFunc(c.out.Peers[i].Allowed, netip.Prefix.Compare)
 	}
-	c.out.Standby = byPrefix(nil, c.behind, &c.places, func(s *Standby) netip.Prefix { return s.Prefix }) // of one prefix, the order of the offers
+	// The sort is stable, so the entries for one prefix keep the order of their offers.
+	c.out.Standby = appendSortedByPrefix(nil, c.standbys, &c.sortKeys, func(s *Standby) netip.Prefix { return s.Prefix })
 	slices.SortStableFunc(c.out.Conflicts, func(a, b Conflict) int {
 		return cmp.Or(a.Prefix.Compare(b.Prefix), strings.Compare(a.Loser, b.Loser))
 	})
@@ -348,18 +372,21 @@ func (c *computation) finish() {
 	})
 }
 
+// refuse records why a prefix of gateway a is not installed, unless a is this gateway.
 func (c *computation) refuse(a *Announcement, p netip.Prefix, reason string) {
 	if a.ID != c.in.Self {
-		c.out.Refused = append(c.out.Refused, Refused{p, a.ID, a.Name, a.Site, reason, reason == c.in.Imports.refusal(a.Org, p)})
+		filtered := reason == c.in.Imports.refusal(a.Org, p)
+		c.out.Refused = append(c.out.Refused, Refused{p, a.ID, a.Name, a.Site, reason, filtered})
 	}
 }
 
-func (c *computation) standby(a *Announcement, p netip.Prefix, why string) {
-	c.behind = append(c.behind, Standby{p, a.ID, a.Name, a.Site, why})
+// addStandby records a valid route of gateway a that is not in use.
+func (c *computation) addStandby(a *Announcement, p netip.Prefix, why string) {
+	c.standbys = append(c.standbys, Standby{p, a.ID, a.Name, a.Site, why})
 }
 
-// ofOwnSite reports whether a is a gateway on the LAN of this gateway's site,
-// itself included. Without an own announcement the name decides alone.
+// ofOwnSite reports whether a is this gateway, or another gateway on the LAN of this gateway's site.
+// If this gateway has no announcement, the name of the site decides alone.
 func (c *computation) ofOwnSite(a *Announcement) bool {
 	if c.self != nil {
 		return a == c.self || a.Placement().SharesLAN(c.self.Placement())
@@ -386,8 +413,8 @@ func granted(a *Announcement, p netip.Prefix) bool {
 // within reports whether q contains all of p.
 func within(p, q netip.Prefix) bool { return q.Bits() <= p.Bits() && q.Contains(p.Addr()) }
 
-// first orders true before false.
-func first(a, b bool) int {
+// trueFirst is a comparison function that orders true before false.
+func trueFirst(a, b bool) int {
 	switch {
 	case a == b:
 		return 0
@@ -399,7 +426,7 @@ func first(a, b bool) int {
 
 func hostPrefix(addr netip.Addr) netip.Prefix { return netip.PrefixFrom(addr, addr.BitLen()) }
 
-// unmapped turns an IPv4-mapped IPv6 prefix into what it means.
+// unmapped converts an IPv4-mapped IPv6 prefix to the IPv4 prefix, and returns any other prefix unchanged.
 func unmapped(p netip.Prefix) netip.Prefix {
 	if p.Addr().Is4In6() && p.Bits() >= 96 {
 		return netip.PrefixFrom(p.Addr().Unmap(), p.Bits()-96)

@@ -17,7 +17,7 @@ type Change struct {
 	Op   Op
 	Peer trust.GatewayID
 	Key  trust.ExchangeKey // of the peer
-	// Prefix of AddPrefix and RemovePrefix; the zero value else.
+	// Prefix is set only for AddPrefix and RemovePrefix.
 	Prefix netip.Prefix
 }
 
@@ -52,79 +52,85 @@ func (o Op) String() string {
 	return "unknown"
 }
 
-// Diff returns what makes a device in the state before one in the state after.
-// What both have is not touched: neither the session of a peer nor a prefix.
-// A prefix that moves is given to its new owner in one step, so it is never
-// without one and never has two; only where a WireGuard key goes to another
-// gateway its old peer has to go first.
+// Diff returns the changes that take a WireGuard device from the state before to the state after. It does not touch
+// what both states have, neither the session of a peer nor a prefix.
+//
+// A prefix that moves is added to its new peer before the old peer is removed, so it always has exactly one peer.
+// The only exception is a WireGuard key that passes to another gateway: its old peer has to be removed first.
 func Diff(before, after Desired) Changes {
 	before.Peers, after.Peers = differing(before.devicePeers(), after.devicePeers())
-	type slot struct { // the gateway is part of it: it decides the endpoint
+	type peerKey struct { // includes the gateway's ID, because the gateway decides the endpoint
 		id  trust.GatewayID
 		key trust.ExchangeKey
 	}
-	had, want := make(map[slot]bool, len(before.Peers)), make(map[slot]bool, len(after.Peers))
-	wanted := make(map[trust.ExchangeKey]bool, len(after.Peers))
+	hadPeer := make(map[peerKey]bool, len(before.Peers))
+	wantPeer := make(map[peerKey]bool, len(after.Peers))
+	wantWireGuardKey := make(map[trust.ExchangeKey]bool, len(after.Peers))
 	for _, p := range before.Peers {
-		had[slot{p.ID, p.WireGuard}] = true
+		hadPeer[peerKey{p.ID, p.WireGuard}] = true
 	}
 	for _, p := range after.Peers {
-		want[slot{p.ID, p.WireGuard}] = true
-		wanted[p.WireGuard] = true
+		wantPeer[peerKey{p.ID, p.WireGuard}] = true
+		wantWireGuardKey[p.WireGuard] = true
 	}
-	owner := make(map[netip.Prefix]slot, 2*len(before.Peers)) // before, where the peer stays; most have an address and a prefix
-	stays := make(map[netip.Prefix]bool, 2*len(after.Peers))
-	var early, add, give, take, late Changes
+	// Most peers have two prefixes: an overlay address and one route.
+	oldOwner := make(map[netip.Prefix]peerKey, 2*len(before.Peers)) // only for the peers that stay
+	wantPrefix := make(map[netip.Prefix]bool, 2*len(after.Peers))
+	var freeKeys, addPeers, addPrefixes, removePrefixes, removePeers Changes // the phases, in their order
 	for _, p := range before.Peers {
-		s := slot{p.ID, p.WireGuard}
-		switch remove := (Change{Op: RemovePeer, Peer: p.ID, Key: p.WireGuard}); {
-		case want[s]:
+		peer := peerKey{p.ID, p.WireGuard}
+		remove := Change{Op: RemovePeer, Peer: p.ID, Key: p.WireGuard}
+		switch {
+		case wantPeer[peer]:
 			for _, q := range p.Allowed {
-				owner[q] = s
+				oldOwner[q] = peer
 			}
-		case wanted[p.WireGuard]:
-			early = append(early, remove)
+		case wantWireGuardKey[p.WireGuard]: // the key passes to another gateway
+			freeKeys = append(freeKeys, remove)
 		default:
-			late = append(late, remove)
+			removePeers = append(removePeers, remove)
 		}
 	}
 	for _, p := range after.Peers {
-		s := slot{p.ID, p.WireGuard}
-		if !had[s] {
-			add = append(add, Change{Op: AddPeer, Peer: p.ID, Key: p.WireGuard})
+		peer := peerKey{p.ID, p.WireGuard}
+		if !hadPeer[peer] {
+			addPeers = append(addPeers, Change{Op: AddPeer, Peer: p.ID, Key: p.WireGuard})
 		}
 		for _, q := range p.Allowed {
-			stays[q] = true
-			if owner[q] != s {
-				give = append(give, Change{AddPrefix, p.ID, p.WireGuard, q})
+			wantPrefix[q] = true
+			if oldOwner[q] != peer {
+				addPrefixes = append(addPrefixes, Change{AddPrefix, p.ID, p.WireGuard, q})
 			}
 		}
 	}
-	for q, s := range owner {
-		if !stays[q] {
-			take = append(take, Change{RemovePrefix, s.id, s.key, q})
+	for q, peer := range oldOwner {
+		if !wantPrefix[q] {
+			removePrefixes = append(removePrefixes, Change{RemovePrefix, peer.id, peer.key, q})
 		}
 	}
-	for _, part := range []Changes{early, add, give, take, late} {
-		slices.SortFunc(part, compareChanges)
+	for _, phase := range []Changes{freeKeys, addPeers, addPrefixes, removePrefixes, removePeers} {
+		slices.SortFunc(phase, compareChanges)
 	}
-	return slices.Concat(early, add, give, take, late)
+	return slices.Concat(freeKeys, addPeers, addPrefixes, removePrefixes, removePeers)
 }
 
-// differing leaves out the peers that are the same in both lists: of a large mesh nearly all.
-func differing(before, after []Peer) (was, is []Peer) {
+// differing returns both lists without the peers that have the same ID, key and prefixes in both. In a large mesh,
+// that removes nearly all peers. The lists must be ascending by ID.
+func differing(before, after []Peer) (onlyBefore, onlyAfter []Peer) {
 	for len(before) > 0 && len(after) > 0 {
 		a, b := &before[0], &after[0]
 		switch c := a.ID.Compare(b.ID); {
 		case c == 0 && a.WireGuard == b.WireGuard && slices.Equal(a.Allowed, b.Allowed):
 			before, after = before[1:], after[1:]
 		case c <= 0:
-			was, before = append(was, *a), before[1:]
+			onlyBefore = append(onlyBefore, *a)
+			before = before[1:]
 		default:
-			is, after = append(is, *b), after[1:]
+			onlyAfter = append(onlyAfter, *b)
+			after = after[1:]
 		}
 	}
-	return append(was, before...), append(is, after...)
+	return append(onlyBefore, before...), append(onlyAfter, after...)
 }
 
 func compareChanges(a, b Change) int {

@@ -13,10 +13,9 @@ type Inputs struct {
 	// Self is this gateway, Site the name of its site.
 	Self trust.GatewayID
 	Site string
-	// Announcements are those of all gateways whose records are verified and
-	// not revoked, this one's included, in any order, one per ID. Gateways
-	// that left belong to them: they own their prefixes until their
-	// certificates end.
+	// Announcements has one element for each gateway with a verified record that is not revoked, in any order.
+	// It includes this gateway. It also includes the gateways that have left, because they own their prefixes
+	// until their certificates expire.
 	Announcements []Announcement
 	// Proven says which gateways have answered a challenge under their pair
 	// key; the others get no peer and no route.
@@ -51,15 +50,15 @@ type Announcement struct {
 	Routes  []AnnouncedRoute
 	// Attached are the prefixes of its attached peers, connected or not.
 	Attached []netip.Prefix
-	// Standalone is that of site.Placement.
+	// Standalone says that the gateway is not connected to the networks of its site; see site.Placement.
 	Standalone bool
-	// Exit is what it may and does forward to the internet.
+	// Exit has the address families that the gateway is allowed to forward to the internet, and does forward.
 	Exit site.Exit
 	// Left marks a gateway that left the mesh: no peer and no routes, but its
 	// grants count.
 	Left bool
-	// NotAfter is when its grants end, with any tolerance; zero means that the caller has checked
-	// that.
+	// NotAfter is when the gateway's grants expire, including any tolerance. Zero means that the caller has
+	// checked the expiry.
 	NotAfter time.Time
 }
 
@@ -76,9 +75,9 @@ type AnnouncedRoute struct {
 	Priority uint16
 }
 
-// Local is a prefix that cannot be routed into the overlay on this host, as it is announced: longer
-// and shorter ones are considered separately, because routers go by the longest prefix. Reason is
-// shown to people as it is.
+// Local is a prefix that this host cannot route into the overlay. It excludes only a route for exactly this prefix:
+// longer and shorter prefixes are considered separately, because routing uses the longest match.
+// Reason is shown to the operator unchanged.
 type Local struct {
 	Prefix netip.Prefix
 	Reason string
@@ -96,8 +95,8 @@ type Desired struct {
 	Routes []Route
 	// Exit is the peer for the internet.
 	Exit Exit
-	// Held are the prefixes of other sites that belong into the overlay, with and without a path
-	// there, ascending: packets for them must not follow a default route.
+	// Held are the prefixes of other sites that belong in the overlay, whether or not their gateway has a proven
+	// path, ascending. Packets for them must not follow a default route.
 	Held []netip.Prefix
 	// Pools are the prefixes of leaves, which are routed into the overlay without a peer. Compute leaves them to its caller.
 	Pools []netip.Prefix
@@ -105,7 +104,7 @@ type Desired struct {
 	// with them, ascending by prefix, best first.
 	Standby []Standby
 	// Conflicts are routes that lost to a better claim, ascending by prefix,
-	// then by the loser's name. All observers without Import.From have the same.
+	// then by the loser's name. All gateways whose imports have no Import.From compute the same list.
 	Conflicts []Conflict
 	// Refused are routes that are not installed on this gateway, ascending by
 	// prefix, then by name.
@@ -120,8 +119,8 @@ type Peer struct {
 	WireGuard trust.ExchangeKey
 	// Overlay is the peer's overlay address; not valid if it must not be used.
 	Overlay netip.Addr
-	// Allowed is what may come from the peer and is sent to it: its routes in
-	// use and its overlay address, ascending. No two peers share a prefix.
+	// Allowed are the peer's allowed IPs in WireGuard: its routes in use and its overlay address, ascending.
+	// No two peers share a prefix.
 	Allowed []netip.Prefix
 }
 
@@ -134,7 +133,7 @@ type Route struct {
 	// Standby names the other gateways of the site that announce the prefix,
 	// best first.
 	Standby []string
-	// Why says why this gateway carries it.
+	// Why says why this peer was chosen for the prefix.
 	Why string
 }
 
@@ -165,5 +164,5 @@ type Refused struct {
 	Name     string
 	Site     string
 	Reason   string
-	Filtered bool // by Inputs.Imports
+	Filtered bool // the reason is that Inputs.Imports refuses the route
 }

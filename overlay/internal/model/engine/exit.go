@@ -17,13 +17,13 @@ type Exit struct {
 	Choice int
 	Peer   trust.GatewayID
 	Name   string
-	// Families are those that the gateway offers.
+	// Families are the address families for which the gateway offers an exit.
 	Families site.Exit
 	// Prefixes are the internet without the addresses of the mesh. They are not in Peer.Allowed, because they say
 	// nothing about who has sent a packet. The device has both lists.
 	Prefixes []netip.Prefix
-	// Faults says for each of Inputs.ExitNodes, up to the first site that works, why that site is not usable.
-	// Of the later sites, it has those that offer no exit.
+	// Faults says why the sites of Inputs.ExitNodes before the first working site are not usable.
+	// Among the later sites, it lists only those that are unknown, are this gateway's site, or offer no exit.
 	Faults []ExitFault
 	// Available says that the gateway answers.
 	Available bool
@@ -41,11 +41,11 @@ type ExitCause int
 
 // The causes, in the order of the progress towards a working exit.
 const (
-	ExitUnknown ExitCause = iota
-	ExitOwnSite
-	ExitNotOffered
-	ExitDown
-	ExitYields
+	ExitUnknown    ExitCause = iota // the mesh has no such site
+	ExitOwnSite                     // the site is that of this gateway
+	ExitNotOffered                  // no gateway of the site offers an exit
+	ExitDown                        // the site's best gateway has no proven path or does not answer
+	ExitYields                      // the site's best gateway is drained or does not forward
 )
 
 func (f ExitFault) String() string {
@@ -70,20 +70,22 @@ func (e Exit) Trouble() string {
 	return e.Faults[0].String()
 }
 
-// chooseExit picks the first site that works. The last resort is a gateway that yields, and then a gateway that is down.
+// chooseExit picks the first site of Inputs.ExitNodes that works. If no site works, it falls back to a peer that answers
+// but is drained or does not forward, and then to a peer that does not answer.
 func (c *computation) chooseExit() {
 	exit := &c.out.Exit
 	var chosen offer
-	works := false
+	foundWorking := false
 	for i, id := range c.in.ExitNodes {
 		best, fault := c.exitAt(id)
-		if !works && (fault == nil || best.usable && (!chosen.usable || best.alive && !chosen.alive)) {
+		works := fault == nil
+		if !foundWorking && (works || best.isBetterFallback(chosen)) {
 			chosen = best
 			exit.Choice = i
 		}
-		if fault == nil {
-			works = true
-		} else if !works || fault.Cause <= ExitNotOffered {
+		if works {
+			foundWorking = true
+		} else if !foundWorking || fault.Cause <= ExitNotOffered { // see Exit.Faults
 			fault.Entry = i
 			exit.Faults = append(exit.Faults, *fault)
 		}
@@ -99,14 +101,23 @@ func (c *computation) chooseExit() {
 	exit.Prefixes = cidr.Difference(offered, c.importedGrants())
 }
 
-// exitAt picks a gateway of a site as chooseRoutes does for a prefix, by the best priority of its routes. The number of
-// working address families comes before the priority.
+// isBetterFallback reports whether o should replace chosen while no exit works. On a tie, the earlier site stays.
+func (o offer) isBetterFallback(chosen offer) bool {
+	if !o.usable {
+		return false
+	}
+	return !chosen.usable || (o.alive && !chosen.alive)
+}
+
+// exitAt returns the best exit gateway of a site, and a fault unless that gateway works. The offer is zero if the site
+// offers no exit. The gateways are ranked as in chooseRoutes, each by the best priority of its routes, except that
+// the number of working address families counts before the priority.
 func (c *computation) exitAt(id site.ID) (offer, *ExitFault) {
 	var offers []offer
-	var fault ExitFault
+	var fault ExitFault // the zero value has the cause ExitUnknown
 	for _, a := range c.known {
 		switch {
-		case a.Left || a.Placement().Site != id:
+		case a.Left || a.Placement().Site != id: // not a gateway of that site
 		case c.ofOwnSite(a):
 			fault = ExitFault{Cause: ExitOwnSite, Gateway: a.Name}
 		case a.Exit == 0:
@@ -120,7 +131,12 @@ func (c *computation) exitAt(id site.ID) (offer, *ExitFault) {
 		return offer{}, &fault
 	}
 	best := slices.MinFunc(offers, func(a, b offer) int {
-		return cmp.Or(first(a.usable, b.usable), first(a.alive, b.alive), cmp.Compare(workingFamilies(b.from), workingFamilies(a.from)), compareOffers(a, b))
+		return cmp.Or(
+			trueFirst(a.usable, b.usable),
+			trueFirst(a.alive, b.alive),
+			cmp.Compare(workingFamilies(b.from), workingFamilies(a.from)),
+			compareOffers(a, b),
+		)
 	})
 	switch {
 	case !best.usable || !best.alive:
@@ -131,7 +147,8 @@ func (c *computation) exitAt(id site.ID) (offer, *ExitFault) {
 	return best, nil
 }
 
-// importedGrants includes the grants that have no route, so that the exit cannot answer in a site's place.
+// importedGrants returns the addresses of the mesh that must not go to the exit: the grants of this site, and the accepted
+// parts of all other grants. It includes the grants that have no route, so that the exit cannot answer in a site's place.
 func (c *computation) importedGrants() (granted []netip.Prefix) {
 	for _, a := range c.known {
 		if a.Left {
@@ -148,20 +165,22 @@ func (c *computation) importedGrants() (granted []netip.Prefix) {
 	return granted
 }
 
-// yielding is router.DrainedPriority. A gateway that is drained or does not forward announces this value or a higher one.
-const yielding = math.MaxUint16 - 1
+// drainedPriority equals router.DrainedPriority. A gateway that is drained or does not forward announces this value or a higher one.
+const drainedPriority = math.MaxUint16 - 1
 
-// workingFamilies counts the address families that a gateway offers as an exit, and in which it does not yield.
+// workingFamilies counts the address families that a gateway offers as an exit, and in which it is not drained.
+// The priorities of its routes show that. A family without routes takes the best priority of all routes.
 func workingFamilies(a *Announcement) (n int) {
 	for _, family := range site.Families {
 		routes := slices.DeleteFunc(slices.Clone(a.Routes), func(r AnnouncedRoute) bool { return !family.Has(r.Prefix) })
-		if a.Exit&family != 0 && max(bestPriority(routes), bestPriority(a.Routes)) < yielding {
+		if a.Exit&family != 0 && max(bestPriority(routes), bestPriority(a.Routes)) < drainedPriority {
 			n++
 		}
 	}
 	return n
 }
 
+// bestPriority returns the lowest priority value of the routes, or 0 if there are no routes.
 func bestPriority(routes []AnnouncedRoute) (best uint16) {
 	for i, r := range routes {
 		if i == 0 || r.Priority < best {
@@ -171,7 +190,7 @@ func bestPriority(routes []AnnouncedRoute) (best uint16) {
 	return best
 }
 
-// devicePeers returns the peers with the allowed IPs of WireGuard.
+// devicePeers returns the peers as WireGuard needs them: the allowed IPs of the exit peer include Exit.Prefixes.
 func (d Desired) devicePeers() []Peer {
 	if len(d.Exit.Prefixes) == 0 {
 		return d.Peers

@@ -13,7 +13,7 @@ func TestExitIsAGatewayOfTheChosenSiteThatOffersIt(t *testing.T) {
 		a.Exit, a.Routes[0].Priority = site.ExitFor(prefix("0.0.0.0/0")), priority
 		return a
 	}
-	dual, blocked := exit(1, "hq", 9), exit(1, "hq", yielding+1)
+	dual, blocked := exit(1, "hq", 9), exit(1, "hq", drainedPriority+1)
 	dual.Exit |= site.IPv6
 	blocked.Routes = append(blocked.Routes, AnnouncedRoute{Prefix: prefix("fd01::/64")})
 	dc := gateway(3, "dc", "192.168.3.0/24")

@@ -9,7 +9,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 )
 
-// Import is overlay.Import.
+// Import accepts the routes within Prefix from the organisation From, or from any organisation if From is empty.
+// It mirrors overlay.Import.
 type Import struct {
 	Prefix netip.Prefix
 	From   string
@@ -56,7 +57,7 @@ func (f ImportFilter) AppendGuarded(out []netip.Prefix, org string, grant netip.
 // once the operator has written an accept list.
 func (f ImportFilter) Risk(p netip.Prefix) string {
 	switch i := slices.IndexFunc(f.Resolvers, p.Contains); {
-	case len(f.Accept) > 0:
+	case len(f.Accept) > 0: // the operator has chosen the prefixes
 	case i >= 0:
 		return fmt.Sprintf("contains %v, a DNS server of this host", f.Resolvers[i])
 	case !cidr.CoveredBy(p, site.Private):
@@ -67,13 +68,13 @@ func (f ImportFilter) Risk(p netip.Prefix) string {
 
 // refusal says why a route of an organisation is not imported, or returns "".
 func (f ImportFilter) refusal(org string, p netip.Prefix) string {
-	delegated := org != "" && f.isOwn(org, p) // the founder's ranges are no limit
+	delegated := org != "" && f.isOwn(org, p) // the founder's ranges are no limit, so they do not exempt a prefix from Strict
 	switch {
 	case !f.declares(org, p):
 		return "not within the imports of the organisation"
 	case f.Strict && !delegated && f.Risk(p) != "":
 		return fmt.Sprintf("it %s, which strict imports only with an accept list", f.Risk(p))
-	case len(f.Accept) == 0 || f.lists(org, p):
+	case len(f.Accept) == 0 || f.inAcceptList(org, p):
 		return ""
 	case slices.ContainsFunc(f.Accept, func(i Import) bool { return within(p, i.Prefix) }):
 		return "the accept list has it only from another organisation"
@@ -81,22 +82,35 @@ func (f ImportFilter) refusal(org string, p netip.Prefix) string {
 	return "not within the accept list"
 }
 
-// lists reports whether an entry of the accept list covers a route of an organisation.
-func (f ImportFilter) lists(org string, p netip.Prefix) bool {
-	return slices.ContainsFunc(f.Accept, func(i Import) bool { return within(p, i.Prefix) && f.names(i, org) })
+// inAcceptList reports whether an entry of the accept list covers a route of an organisation.
+func (f ImportFilter) inAcceptList(org string, p netip.Prefix) bool {
+	return slices.ContainsFunc(f.Accept, func(i Import) bool { return within(p, i.Prefix) && f.appliesTo(i, org) })
 }
 
+// declares reports whether the organisation's document imports the route p of org. The document does not restrict the
+// routes of this gateway's own organisation.
 func (f ImportFilter) declares(org string, p netip.Prefix) bool {
-	return f.Declared == nil || org == f.Organisation || slices.ContainsFunc(f.Declared, func(i Import) bool { return within(p, i.Prefix) && f.names(i, org) })
+	if f.Declared == nil || org == f.Organisation {
+		return true
+	}
+	return slices.ContainsFunc(f.Declared, func(i Import) bool { return within(p, i.Prefix) && f.appliesTo(i, org) })
 }
 
-// prefers reports whether a list imports a route from an organisation, and not from a rival.
+// prefers reports whether the document or the accept list imports p from org, and not from the organisation rival.
 func (f ImportFilter) prefers(org, rival string, p netip.Prefix) bool {
-	return f.declares(org, p) && (!f.declares(rival, p) || f.lists(org, p) && !f.lists(rival, p))
+	if !f.declares(org, p) {
+		return false
+	}
+	if !f.declares(rival, p) {
+		return true
+	}
+	return f.inAcceptList(org, p) && !f.inAcceptList(rival, p)
 }
 
-func (f ImportFilter) names(i Import, org string) bool {
-	return i.From == "" || i.From == org || org == "" && i.From == f.Founder
+// appliesTo reports whether an import accepts routes from org. The founder's organisation has the empty name.
+func (f ImportFilter) appliesTo(i Import, org string) bool {
+	isFromFounder := org == "" && i.From == f.Founder
+	return i.From == "" || i.From == org || isFromFounder
 }
 
 // AppendAccepted appends to out the parts of an organisation's grant that the filter accepts.

@@ -9,20 +9,24 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/lpm"
 )
 
-// index finds the values of the prefixes that overlap a prefix. The zero value is empty.
+// index maps prefixes to values, and finds the values of all prefixes that overlap a given prefix. A prefix may have
+// several values, which form a linked list from the newest to the oldest. The zero value is empty.
 type index[T any] struct {
-	table   lpm.Table[int] // the last entry of each prefix
-	entries []entry[T]
+	table   lpm.Table[int] // for each prefix, the position of its newest entry in entries
+	entries []entry[T]     // the lists of all prefixes
 }
 
 // entry is a value in the list of one prefix.
 type entry[T any] struct {
 	value    T
-	previous int // in entries; -1: none
+	previous int // the position of the next older entry of the same prefix; -1 if there is none
 }
 
 // reset empties the index and keeps the memory of its entries.
-func (x *index[T]) reset() { x.table, x.entries = lpm.Table[int]{}, x.entries[:0] }
+func (x *index[T]) reset() {
+	x.table = lpm.Table[int]{}
+	x.entries = x.entries[:0]
+}
 
 // add inserts a well-formed prefix.
 func (x *index[T]) add(p netip.Prefix, value T) {
@@ -37,7 +41,7 @@ func (x *index[T]) add(p netip.Prefix, value T) {
 // overlapping yields the values of all prefixes that share an address with p, in no particular order.
 func (x *index[T]) overlapping(p netip.Prefix) iter.Seq[T] {
 	return func(yield func(T) bool) {
-		list := func(at int) bool {
+		yieldList := func(at int) bool {
 			for ; at >= 0; at = x.entries[at].previous {
 				if !yield(x.entries[at].value) {
 					return false
@@ -46,21 +50,21 @@ func (x *index[T]) overlapping(p netip.Prefix) iter.Seq[T] {
 			return true
 		}
 		for _, last := range x.table.Supernets(p) {
-			if !list(last) {
+			if !yieldList(last) {
 				return
 			}
 		}
 		for q, last := range x.table.Subnets(p) {
-			if q != p && !list(last) {
+			if q != p && !yieldList(last) { // Supernets has yielded p itself
 				return
 			}
 		}
 	}
 }
 
-// overlap returns the value that was added first to one prefix that shares an address with p:
-// the shortest that contains p, else the lowest inside p.
-func (x *index[T]) overlap(p netip.Prefix) (found T, ok bool) {
+// firstOverlap returns a single value whose prefix overlaps p. It chooses the shortest prefix that contains p, or else
+// the lowest prefix inside p, and returns the oldest value of that prefix.
+func (x *index[T]) firstOverlap(p netip.Prefix) (found T, ok bool) {
 	at := -1
 	for _, last := range x.table.Supernets(p) { // longest first
 		at = last
@@ -77,37 +81,37 @@ func (x *index[T]) overlap(p netip.Prefix) (found T, ok bool) {
 	return found, ok
 }
 
-// place is a prefix and where in a list it stands.
-type place struct {
+// sortKey is the prefix of a list element, with the element's position in the list.
+type sortKey struct {
 	addr     netip.Addr
 	bits, at int
 }
 
-// places is memory for byPrefix.
-type places []place
+// sortKeys is reusable scratch space for appendSortedByPrefix.
+type sortKeys []sortKey
 
-// byPrefix appends list to out, ascending by well-formed prefixes, equal ones in their order. It
-// sorts places: a stable sort of the list itself moves each of its long elements many times.
-func byPrefix[T any](out, list []T, room *places, prefix func(*T) netip.Prefix) []T {
-	*room = (*room)[:0]
+// appendSortedByPrefix appends the elements of list to out, in a stable order ascending by prefix. The prefixes must be
+// well-formed. The function sorts small keys, because a stable sort of the list would move each large element many times.
+func appendSortedByPrefix[T any](out, list []T, keys *sortKeys, prefix func(*T) netip.Prefix) []T {
+	*keys = (*keys)[:0]
 	for i := range list {
 		p := prefix(&list[i])
-		*room = append(*room, place{p.Addr(), p.Bits(), i})
+		*keys = append(*keys, sortKey{p.Addr(), p.Bits(), i})
 	}
-	slices.SortFunc(*room, func(a, b place) int {
+	slices.SortFunc(*keys, func(a, b sortKey) int {
 		if c := a.addr.Compare(b.addr); c != 0 {
 			return c
 		}
 		return cmp.Or(a.bits-b.bits, a.at-b.at)
 	})
 	out = slices.Grow(out, len(list))
-	for _, p := range *room {
-		out = append(out, list[p.at])
+	for _, key := range *keys {
+		out = append(out, list[key.at])
 	}
 	return out
 }
 
-// emptied returns an empty map, in the memory of m if there is any.
+// emptied clears m and returns it, or returns a new map if m is nil.
 func emptied[K comparable, V any](m map[K]V) map[K]V {
 	if m == nil {
 		return make(map[K]V)
