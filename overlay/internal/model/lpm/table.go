@@ -11,6 +11,7 @@ type Table[V any] struct {
 	trie trie // nil until the first Insert
 }
 
+// read returns the trie for lookups. For a zero Table it returns emptyTrie, so that a read never modifies the Table.
 func (t *Table[V]) read() trie {
 	if t.trie == nil {
 		return emptyTrie
@@ -85,7 +86,7 @@ func (t *Table[V]) All() iter.Seq2[netip.Prefix, V] {
 	return typedEntries[V](t.read().AllSorted())
 }
 
-// typed returns the zero value for nil, which the trie returns when it finds nothing.
+// typed converts a value of the trie back to V. It returns the zero value for nil, which the trie returns when it finds nothing.
 func typed[V any](value any) V {
 	v, _ := value.(V)
 	return v
