@@ -13,13 +13,13 @@ import (
 // MaxEntries is the size limit of a Table: as many prefixes as a record announces.
 const MaxEntries = 64
 
-// Entry maps each address of LAN to the one with the same host bits in Mesh.
+// Entry maps each address of LAN to the address with the same host bits in Mesh.
 type Entry struct{ LAN, Mesh netip.Prefix }
 
 // Table is the entries of a gateway. The zero value maps nothing.
 type Table []Entry
 
-// Validate reports all entries that are not 1:1.
+// Validate returns an error for each entry that is not a 1:1 mapping, or that overlaps an earlier entry.
 func (t Table) Validate() error {
 	if len(t) > MaxEntries {
 		return fmt.Errorf("map: %d entries, want at most %d", len(t), MaxEntries)
@@ -74,7 +74,8 @@ func (t Table) ToLAN(a netip.Addr) netip.Addr {
 	return a
 }
 
-// Within returns the parts of the entries whose mesh side lies within one of prefixes, which must not overlap.
+// Within restricts the table to the mesh addresses in prefixes, which must not overlap each other.
+// If a prefix covers only a part of an entry, the result has an entry for that part.
 func (t Table) Within(prefixes ...netip.Prefix) (parts Table) {
 	for _, e := range t {
 		for _, p := range prefixes {
@@ -88,15 +89,16 @@ func (t Table) Within(prefixes ...netip.Prefix) (parts Table) {
 	return parts
 }
 
-// OnHost returns what prefixes of the mesh are behind the gateway: the LAN side of their mapped parts, and those that
-// are not wholly mapped.
+// OnHost translates prefixes of the mesh to the prefixes that they have behind the gateway. The result has the LAN side
+// of each mapped part. It also has each prefix itself, unless a single entry maps all of that prefix.
 func (t Table) OnHost(prefixes []netip.Prefix) (out []netip.Prefix) {
 	for _, p := range prefixes {
 		parts := t.Within(p)
 		for _, e := range parts {
 			out = append(out, e.LAN)
 		}
-		if len(parts) == 0 || parts[0].Mesh != p {
+		whollyMapped := len(parts) > 0 && parts[0].Mesh == p
+		if !whollyMapped {
 			out = append(out, p)
 		}
 	}
@@ -107,8 +109,8 @@ func (t Table) OnHost(prefixes []netip.Prefix) (out []netip.Prefix) {
 func move(a netip.Addr, p netip.Prefix) netip.Addr {
 	b, network := a.AsSlice(), p.Addr().AsSlice()
 	for i := range b {
-		host := byte(0xff) >> min(max(p.Bits()-8*i, 0), 8)
-		b[i] = network[i] | b[i]&host
+		hostMask := byte(0xff) >> min(max(p.Bits()-8*i, 0), 8)
+		b[i] = network[i] | b[i]&hostMask
 	}
 	moved, _ := netip.AddrFromSlice(b)
 	return moved
