@@ -21,21 +21,24 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
 )
 
+// errRulesChanged makes apply start its pass again.
 var errRulesChanged = errors.New("the ACL has changed during the pass")
 
-// slowPass is the time after which the gateway publishes a new ACL whose rules a pass still installs. The other gateways
-// then fetch that ACL meanwhile, and the issuer sees that this gateway has accepted it. A faster pass needs only one record.
+// slowPass is how long the publication of a new ACL waits for the pass that installs its rules. If the pass takes longer,
+// the gateway publishes the ACL early. The other gateways can then fetch the ACL meanwhile, and the issuer sees that this
+// gateway has accepted it. After a faster pass, the gateway has to publish only one record.
 const slowPass = time.Second
 
 // PolicyChanged schedules an urgent pass, after which the gateway publishes its policy and its signer lists.
 func (c *Reconciler) PolicyChanged() {
 	c.unpublished.Store(true)
-	time.AfterFunc(slowPass, c.publishNewPolicy) // also an earlier pass that still runs delays the rules
+	time.AfterFunc(slowPass, c.publishNewPolicy) // the wait includes an earlier pass that still runs
 	c.Trigger()
 	c.Expedite()
 }
 
-// apply is one pass: it computes the desired state and applies the difference.
+// apply runs one pass, and starts again if the ACL changes meanwhile. At the end, it wakes the callers of NextPass, and
+// triggers the publication that PolicyChanged has asked for.
 func (c *Reconciler) apply(ctx context.Context) error {
 	c.mu.Lock()
 	if c.nextPass != nil {
@@ -53,37 +56,45 @@ func (c *Reconciler) apply(ctx context.Context) error {
 	}
 }
 
+// publishNewPolicy triggers the publisher if no pass has installed the current ACL yet. See slowPass.
 func (c *Reconciler) publishNewPolicy() {
 	if !c.cfg.Registry.Enforces(c.cfg.Registry.PolicyStamp()) {
 		c.cfg.Publisher.Trigger()
 	}
 }
 
+// applyOnce computes the desired state, configures the device and then the host, and publishes the result.
+// It returns errRulesChanged, and configures neither, if the ACL has changed during the computation.
 func (c *Reconciler) applyOnce(ctx context.Context) error {
 	buf := scratchPool.Get().(*scratch)
 	defer scratchPool.Put(buf)
-	rules := c.cfg.Registry.RulesVersion()
-	attachments := c.attachmentsSet.Load()
-	named := len(policy.CertificatesAt(c.cfg.Self.Certificate().Site, c.cfg.Registry.Rules())) > 0
-	if named {
+
+	// Compute the desired state.
+	rulesVersion := c.cfg.Registry.RulesVersion()
+	attachmentsVersion := c.attachmentsSet.Load()
+	namesCertificates := len(policy.CertificatesAt(c.cfg.Self.Certificate().Site, c.cfg.Registry.Rules())) > 0
+	if namesCertificates { // the flag is set before the host gets such rules, and cleared only after they are gone
 		c.namesCertificates.Store(true)
 	}
 	in := c.inputs(buf)
-	want, model := engine.Compute(in), c.buildSite(in)
+	want := engine.Compute(in)
+	model := c.buildSite(in)
 	c.addPools(in, &want)
-	before := c.site.Swap(model)
-	if len(before.Others) == 0 && len(model.Others) > 0 { // a new standby needs the attached peers before it can become active
+	oldModel := c.site.Swap(model)
+	if len(oldModel.Others) == 0 && len(model.Others) > 0 { // a new standby needs the attached peers before it can become active
 		c.publishSite(model)
 	}
 	host := c.hostState(in, want, model)
-	if c.cfg.Registry.RulesVersion() != rules { // the imports may be of one document, and the rules of the next
-		c.site.Store(before)
+	if c.cfg.Registry.RulesVersion() != rulesVersion { // the imports may come from one document, and the rules from the next
+		c.site.Store(oldModel)
 		return errRulesChanged
 	}
+
+	// Configure the device.
 	c.inside.Store(new(host.Filter.Inside()))
 	wgdev.Share(c.cfg.Device, c.drains.senders(in, want, buf.heldDown, time.Now())) // before the routes move
 	had := c.Desired()
-	if err := c.closeFirst(ctx, want, host); err != nil {
+	if err := c.restrictFirst(ctx, want, host); err != nil {
 		return err
 	}
 	added := newPeers(had, want)
@@ -104,10 +115,11 @@ func (c *Reconciler) applyOnce(ctx context.Context) error {
 	c.monitorActive(want, buf)
 	c.reportChanges(had, want, added)
 
+	// Configure the host. The gateway publishes its state even if a part of that fails.
 	err = c.cfg.Host.Apply(ctx, host)
-	c.attachmentsApplied.Store(attachments)
-	c.namesCertificates.Store(named)
-	if c.cfg.Registry.SetEnforced(rules) {
+	c.attachmentsApplied.Store(attachmentsVersion)
+	c.namesCertificates.Store(namesCertificates)
+	if changed := c.cfg.Registry.SetEnforced(rulesVersion); changed {
 		c.cfg.Publisher.Trigger()
 	}
 	c.publishSite(model)
@@ -138,10 +150,13 @@ func (c *Reconciler) hostState(in engine.Inputs, want engine.Desired, model *sit
 	}
 }
 
-// closeFirst takes from the device the prefixes that want lacks, and then installs the rules of want. Before the rules
-// change, the gateway passes a part of what the old state allows, and afterwards a part of what the new state allows.
-// So no packet passes that both states deny. A failover changes no rule, and moves its prefixes in one step.
-func (c *Reconciler) closeFirst(ctx context.Context, want engine.Desired, host router.State) error {
+// restrictFirst prepares the change to want, so that no packet passes which both the old and the new state deny.
+// It first removes from the device the prefixes that want lacks or gives to another peer, and then installs the new rules.
+// Before the rules change, the gateway therefore passes a part of what the old state allows. Afterwards it passes a part of
+// what the new state allows.
+//
+// A failover changes no rule, so restrictFirst does nothing for it, and the prefixes move in one step.
+func (c *Reconciler) restrictFirst(ctx context.Context, want engine.Desired, host router.State) error {
 	had := c.Desired()
 	sameRules := host.Filter.Equal(c.filter) && slices.Equal(host.Announced, c.announced) && slices.Equal(had.Held, want.Held)
 	if sameRules {
@@ -156,7 +171,7 @@ func (c *Reconciler) closeFirst(ctx context.Context, want engine.Desired, host r
 	if stack := c.cfg.Device.Netstack(); stack != nil {
 		stack.SetFilter(host.Filter)
 	}
-	if len(engine.Diff(common, want)) > 0 { // otherwise Host.Apply is early enough
+	if len(engine.Diff(common, want)) > 0 { // if the device gains nothing, the host's rules can wait for Host.Apply
 		c.cfg.Host.Prepare(host)
 	}
 	c.filter = host.Filter
@@ -164,7 +179,8 @@ func (c *Reconciler) closeFirst(ctx context.Context, want engine.Desired, host r
 	return nil
 }
 
-// configureDevice gives the device a state, and calls configured before the lookups see that state.
+// configureDevice changes the device to the state want. It calls configured after the device has changed, and before
+// Desired and the other lookups return the new state.
 func (c *Reconciler) configureDevice(ctx context.Context, want engine.Desired, configured func()) error {
 	c.switching.Lock()
 	defer c.switching.Unlock()
@@ -176,6 +192,7 @@ func (c *Reconciler) configureDevice(ctx context.Context, want engine.Desired, c
 	return nil
 }
 
+// newPeers returns the peers of want that had lacks.
 func newPeers(had, want engine.Desired) (out []engine.Peer) {
 	for _, p := range want.Peers {
 		if _, found := findPeer(had, p.ID); !found {
@@ -188,7 +205,8 @@ func newPeers(had, want engine.Desired) (out []engine.Peer) {
 // initiate starts a handshake with each new peer. Both sides do so: the handshake of the side that was configured
 // last reaches a device that knows its key, so no packet waits for WireGuard's retry after 5 s.
 //
-// The initiator can send half a round trip before the responder, so the initiation of a caller may arrive first.
+// If the peer has asked for the session (Config.Called), this gateway waits for half a round trip. The peer's initiation
+// may then arrive first, and the initiator of a handshake can send half a round trip before the responder.
 func (c *Reconciler) initiate(added []engine.Peer) {
 	for _, p := range added {
 		start := func() {
@@ -197,7 +215,7 @@ func (c *Reconciler) initiate(added []engine.Peer) {
 			}
 		}
 		if c.cfg.Called != nil && c.cfg.Called(p.ID) {
-			to, _ := c.cfg.Listener.Path(p.ID)
+			to, _ := c.cfg.Listener.Path(p.ID) // without a path, the RTT counts as zero
 			time.AfterFunc(to.RTT/2+loop.Debounce, start)
 		} else {
 			start()
@@ -216,7 +234,7 @@ func hostRoutes(d engine.Desired) []netip.Prefix {
 	return out
 }
 
-// routeMTUs returns the MTU of each route whose path has a lower one than the interface.
+// routeMTUs returns the MTU of each route whose path has a lower MTU than the interface.
 func (c *Reconciler) routeMTUs(d engine.Desired) map[netip.Prefix]int {
 	out := make(map[netip.Prefix]int)
 	add := func(id trust.GatewayID, p netip.Prefix) {
@@ -244,10 +262,12 @@ func (c *Reconciler) routeMTUs(d engine.Desired) map[netip.Prefix]int {
 	return out
 }
 
-// expiries returns when all traffic ends with this gateway's certificate, and the peers whose certificates end earlier.
+// expiries returns the times at which the host must stop forwarding for some prefixes. All traffic ends when this
+// gateway's certificate expires. A peer whose certificate expires earlier has entries of its own.
 func (c *Reconciler) expiries(d engine.Desired) []fw.Expiry {
 	own := c.cfg.Self.Certificate().AcceptedUntil()
-	out := []fw.Expiry{{At: own, Prefixes: []netip.Prefix{netip.PrefixFrom(netip.IPv4Unspecified(), 0), netip.PrefixFrom(netip.IPv6Unspecified(), 0)}}}
+	allAddresses := []netip.Prefix{netip.PrefixFrom(netip.IPv4Unspecified(), 0), netip.PrefixFrom(netip.IPv6Unspecified(), 0)}
+	out := []fw.Expiry{{At: own, Prefixes: allAddresses}}
 	for _, p := range d.Peers {
 		if r, ok := c.cfg.Registry.Get(p.ID); ok {
 			if end := r.Chain.Certificate.AcceptedUntil(); end.Before(own) {
@@ -261,46 +281,61 @@ func (c *Reconciler) expiries(d engine.Desired) []fw.Expiry {
 	return out
 }
 
-// filterFor returns the ACL for a desired state.
+// filterFor returns the ACL for a desired state. A gateway that uses or offers an exit has a filter even without rules.
 func (c *Reconciler) filterFor(in engine.Inputs, want engine.Desired) policy.Filter {
-	registry := c.cfg.Registry
-	rules := registry.Rules()
+	rules := c.cfg.Registry.Rules()
 	if len(rules) == 0 && len(c.cfg.ExitNodes) == 0 && c.Site().Self.Exit == 0 {
 		return policy.Filter{}
 	}
-	var senders []policy.Member
+	senders := c.aclSenders(in, want)
+	filter := c.Filter(rules, senders)
+	filter.Observer = c.cfg.Observer
+	filter.FromClients = c.clientFilter(senders)
+	filter.Unsynced = slices.ContainsFunc(c.Site().Redundant(), c.hasUnsyncedFlows)
+	return filter
+}
+
+// aclSenders returns the peers of the device as the ACL sees them. With an exit node, the internet is a further sender.
+func (c *Reconciler) aclSenders(in engine.Inputs, want engine.Desired) (senders []policy.Member) {
+	registry := c.cfg.Registry
 	for _, a := range in.Announcements {
-		if i, ok := findPeer(want, a.ID); ok {
-			member := site.Member{Placement: a.Placement(), Overlay: a.Overlay}
-			for _, g := range a.Grants {
-				member.Granted = append(member.Granted, g.Prefix)
-			}
-			var capabilities record.Capabilities
-			if r, ok := registry.Get(a.ID); ok {
-				capabilities = r.Capabilities
-				member.Clients = r.Clients
-				member.PoolKey = site.PoolKeyOf(r.Chain.Certificate)
-			}
-			sender := registry.PolicyMember(member)
-			sender.HasLocalAllow = capabilities&record.HasLocalAllow != 0 && !sender.HasDocument
-			if a.ID == want.Exit.Peer {
-				sender.Internet = want.Exit.Prefixes
-			}
-			sender.Prefixes = want.Peers[i].Allowed
-			senders = append(senders, sender)
+		i, isPeer := findPeer(want, a.ID)
+		if !isPeer {
+			continue
 		}
+		member := site.Member{Placement: a.Placement(), Overlay: a.Overlay}
+		for _, g := range a.Grants {
+			member.Granted = append(member.Granted, g.Prefix)
+		}
+		var capabilities record.Capabilities
+		if r, ok := registry.Get(a.ID); ok {
+			capabilities = r.Capabilities
+			member.Clients = r.Clients
+			member.PoolKey = site.PoolKeyOf(r.Chain.Certificate)
+		}
+		sender := registry.PolicyMember(member)
+		sender.HasLocalAllow = capabilities&record.HasLocalAllow != 0 && !sender.HasDocument
+		if a.ID == want.Exit.Peer {
+			sender.Internet = want.Exit.Prefixes
+		}
+		sender.Prefixes = want.Peers[i].Allowed
+		senders = append(senders, sender)
 	}
 	if len(want.Exit.Prefixes) > 0 {
 		senders = append(senders, policy.Member{Site: internet, Prefixes: want.Exit.Prefixes})
 	}
-	filter := c.Filter(rules, senders)
-	filter.Observer = c.cfg.Observer
-	filter.FromClients = c.clientFilter(senders)
-	filter.Unsynced = slices.ContainsFunc(c.Site().Redundant(), func(m site.Member) bool {
-		r, ok := registry.Get(m.ID)
-		return ok && (r.Capabilities&record.CopiesAllFlows == 0 || !m.Alive && !r.Left)
-	})
-	return filter
+	return senders
+}
+
+// hasUnsyncedFlows reports whether another gateway of the site may not have handed over all its conntrack entries.
+func (c *Reconciler) hasUnsyncedFlows(other site.Member) bool {
+	r, ok := c.cfg.Registry.Get(other.ID)
+	if !ok {
+		return false
+	}
+	copiesOnlySome := r.Capabilities&record.CopiesAllFlows == 0
+	hasFailed := !other.Alive && !r.Left
+	return copiesOnlySome || hasFailed
 }
 
 // reportChanges logs and emits the changes of peers, routes and conflicts.
@@ -321,7 +356,7 @@ func (c *Reconciler) reportChanges(had, want engine.Desired, added []engine.Peer
 		case had.Routes[at].Peer != r.Peer:
 			e.Kind = telemetry.RouteMoved
 			report.Log.Info("route moved", "route", r.Prefix, "peer", r.Name, "site", r.Site)
-		default:
+		default: // the route has not changed
 			continue
 		}
 		report.Emit(e)

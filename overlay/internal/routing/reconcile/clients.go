@@ -13,7 +13,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 )
 
-// publishClients has the record state the addresses of the OpenVPN clients that the ACL names.
+// publishClients puts the addresses of the OpenVPN clients that the ACL names into this gateway's record.
+// It returns a finding if the record cannot hold all of these addresses.
 func (c *Reconciler) publishClients(m *site.Model) []finding.Finding {
 	named := policy.CertificatesAt(m.Self.Site.Name, c.cfg.Registry.WithLocalRules(c.cfg.Registry.Policy().Rules))
 	clients := slices.DeleteFunc(slices.Clone(m.Self.Clients), func(client record.Client) bool {
@@ -29,13 +30,15 @@ func (c *Reconciler) publishClients(m *site.Model) []finding.Finding {
 	}}
 }
 
-// Unfiltered implements overlay.Mesh.Unfiltered. It is false before the first pass.
+// Unfiltered implements overlay.Mesh.Unfiltered: it reports whether the ACL allows all traffic between two addresses of
+// this site, in both directions. The result is false before the first pass.
 func (c *Reconciler) Unfiltered(a, b netip.Addr) bool {
 	inside := c.inside.Load()
 	return inside != nil && inside.AllowsAll(a, b) && inside.AllowsAll(b, a)
 }
 
-// clientFilter returns policy.Filter.FromClients.
+// clientFilter returns policy.Filter.FromClients, the filter for the connections from this gateway's OpenVPN clients to
+// other sites. The result is nil if no such filter is needed.
 func (c *Reconciler) clientFilter(peers []policy.Member) *policy.Filter {
 	m := c.Site()
 	var sources []netip.Prefix
@@ -54,12 +57,15 @@ func (c *Reconciler) clientFilter(peers []policy.Member) *policy.Filter {
 	return filter
 }
 
-// AwaitCertificates implements overlay.Mesh.AwaitCertificates. It needs no pass for rules that name no certificate, because
-// the pass that installs later rules reads the attachments after those rules.
+// AwaitCertificates implements overlay.Mesh.AwaitCertificates. It reports whether the ACL names a client certificate of
+// this site. If so, it first waits until a pass has applied the attachments of the last SetAttachments.
+//
+// Otherwise no wait is needed. If later rules name a certificate, the pass that installs them reads the attachments after
+// it has read those rules.
 func (c *Reconciler) AwaitCertificates(ctx context.Context) (named bool, _ error) {
 	wanted := c.attachmentsSet.Load()
-	own := c.cfg.Self.Certificate().Site
-	if len(policy.CertificatesAt(own, c.cfg.Registry.Rules())) == 0 && !c.namesCertificates.Load() {
+	ownSite := c.cfg.Self.Certificate().Site
+	if len(policy.CertificatesAt(ownSite, c.cfg.Registry.Rules())) == 0 && !c.namesCertificates.Load() {
 		return false, nil
 	}
 	for c.attachmentsApplied.Load() < wanted {

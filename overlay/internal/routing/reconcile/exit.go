@@ -15,7 +15,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 )
 
-// internet stands in the ACL for the sources that the exit may send from. No site has such a name.
+// internet is the site name that the ACL uses for the internet addresses from which the exit node may send.
+// No real site can have this name.
 const internet = "/internet"
 
 // exitNodes returns the sites of Config.ExitNodes.
@@ -34,7 +35,7 @@ func (c *Reconciler) ActiveExitNode() string {
 	return c.cfg.ExitNodes[c.Desired().Exit.Choice]
 }
 
-// hostRouted returns site.Model.HostRouted.
+// hostRouted returns site.Model.HostRouted: the parts of the internet for which a route of the host wins over the exit node.
 func (c *Reconciler) hostRouted() (prefixes []netip.Prefix) {
 	if len(c.cfg.ExitNodes) == 0 {
 		return nil
@@ -45,7 +46,8 @@ func (c *Reconciler) hostRouted() (prefixes []netip.Prefix) {
 	return cidr.Normalize(prefixes)
 }
 
-// hostNetworks returns site.Model.HostNetworks.
+// hostNetworks returns site.Model.HostNetworks: the networks that the host reaches without the mesh and without a default
+// route. Only a gateway that uses or offers an exit needs them.
 func (c *Reconciler) hostNetworks() []netip.Prefix {
 	if len(c.cfg.ExitNodes) == 0 && !c.cfg.OfferExit {
 		return nil
@@ -53,20 +55,22 @@ func (c *Reconciler) hostNetworks() []netip.Prefix {
 	return cidr.Normalize(c.cfg.Host.Facts().Networks())
 }
 
-// exitSite takes a name alone for a site of this gateway's organisation, so that no other organisation attracts the
-// traffic with a site of that name.
+// exitSite parses an entry of Config.ExitNodes, which is SITE or ORGANISATION/SITE. SITE alone means a site of this
+// gateway's organisation, so that no other organisation can attract the traffic with a site of the same name.
 func (c *Reconciler) exitSite(text string) site.ID {
 	org, name, qualified := strings.Cut(text, "/")
 	switch {
 	case !qualified:
-		org, name = c.cfg.Self.Chain().Delegation.Organisation, org
-	case org == c.cfg.Self.Root.Genesis.Name:
+		org = c.cfg.Self.Chain().Delegation.Organisation
+		name = text
+	case org == c.cfg.Self.Root.Genesis.Name: // in a site.ID, the founding organisation has the empty name
 		org = ""
 	}
 	return site.ID{Organisation: org, Name: name}
 }
 
-// offeredExit returns the families for which this gateway is an exit now: those that have a default route.
+// offeredExit returns the address families for which this gateway is an exit now. The gateway needs offerExit, the
+// permission in its certificate, and a default route of the family.
 func (c *Reconciler) offeredExit() (families site.Exit) {
 	if c.cfg.OfferExit && c.cfg.Self.Certificate().Exit {
 		for _, r := range c.cfg.Host.Facts().Uplinks() {
@@ -82,9 +86,12 @@ const (
 	RuleExitAddress  = "offerExit: the exit's public address is open only at forwarded ports that are known to admit every source"
 )
 
-// Filter returns what this gateway enforces with an ACL. From its exit it admits only replies. An exit closes the
-// networks of its host that are not granted. It cannot know which ports of its public addresses an upstream firewall
-// closes, so it opens only the forwarded ports, and what a rule allows for exactly such an address.
+// Filter returns the filter that this gateway enforces for an ACL. It adds built-in rules:
+//
+//   - A gateway that uses an exit node admits only replies from the internet.
+//   - An exit denies access to the networks of its host that are not granted.
+//   - An exit denies access to its public addresses, because it cannot know which ports an upstream firewall closes.
+//     Only the forwarded ports stay open, and what a rule of the ACL allows for exactly such an address.
 func (c *Reconciler) Filter(acl []policy.Rule, senders []policy.Member) policy.Filter {
 	m := c.Site()
 	self := c.cfg.Registry.PolicyMember(m.Self)
@@ -99,7 +106,8 @@ func (c *Reconciler) Filter(acl []policy.Rule, senders []policy.Member) policy.F
 	filter := policy.At(self, slices.Concat(builtIn, acl), senders)
 	filter.Within = withoutHostTunnels(filter.Within, m)
 	if len(public) > 0 {
-		rules := slices.DeleteFunc(slices.Clone(acl), func(r policy.Rule) bool { return !r.Allow || !slices.Contains(public, r.To.Prefix) })
+		allowsPublicAddress := func(r policy.Rule) bool { return r.Allow && slices.Contains(public, r.To.Prefix) }
+		rules := slices.DeleteFunc(slices.Clone(acl), func(r policy.Rule) bool { return !allowsPublicAddress(r) })
 		for _, p := range public {
 			rules = append(rules, policy.Rule{To: policy.Who{Prefix: p}, Text: RuleExitAddress})
 		}
@@ -109,13 +117,14 @@ func (c *Reconciler) Filter(acl []policy.Rule, senders []policy.Member) policy.F
 	return filter
 }
 
-// ForwardsPort is that of router.Host. Filter.Public does not apply to such a connection.
+// ForwardsPort reports whether the host forwards the destination port of a connection for the whole internet.
+// Filter.Public does not apply to such a connection.
 func (c *Reconciler) ForwardsPort(flow policy.Flow) (bool, error) {
 	return c.cfg.Host.ForwardsPort(flow)
 }
 
-// closedAtExit returns the networks and the public addresses of an exit's host that are not granted. The addresses
-// include that of a NAT in front of the host, and the networks do not contain the addresses.
+// closedAtExit returns the networks and the public addresses of an exit's host that are not granted, and that Filter
+// therefore closes. public includes the address of a NAT in front of the host. networks and public do not overlap.
 func (c *Reconciler) closedAtExit(m *site.Model) (networks, public []netip.Prefix) {
 	if m.Self.Exit == 0 {
 		return nil, nil
@@ -128,7 +137,9 @@ func (c *Reconciler) closedAtExit(m *site.Model) (networks, public []netip.Prefi
 	}
 	for _, i := range c.cfg.Host.Facts().Interfaces {
 		for _, a := range i.Addresses {
-			if addr := a.Prefix.Addr(); !i.Ours && !addr.IsLoopback() && (addr.Is4() || addr.IsGlobalUnicast()) {
+			addr := a.Prefix.Addr()
+			isIPv4OrGlobal := addr.Is4() || addr.IsGlobalUnicast()
+			if !i.Ours && !addr.IsLoopback() && isIPv4OrGlobal {
 				add(a.Prefix)
 			}
 		}
@@ -138,20 +149,22 @@ func (c *Reconciler) closedAtExit(m *site.Model) (networks, public []netip.Prefi
 	}
 	open := slices.Clone(m.Self.Granted)
 	for _, e := range m.Map {
-		open = append(open, e.LAN) // package fw closes it
+		open = append(open, e.LAN) // package fw closes the LAN side of a mapping
 	}
 	for _, a := range m.Attachments {
 		for _, addr := range slices.Concat(a.Local, a.Peers) {
 			open = append(open, cidr.Host(addr))
 		}
 	}
-	if m.Compatibility.ExitAddressesClosed {
+	if m.Compatibility.ExitAddressesClosed { // the addresses then stay in networks, which has no exception for forwarded ports
 		public = nil
 	}
 	public = cidr.Without(cidr.Sorted(public), open)
 	return cidr.Difference(cidr.Normalize(networks), slices.Concat(open, public)), public
 }
 
+// exitCapabilities returns what this gateway's record says about exits: either that the gateway uses an exit node, or the
+// offered families that the host's firewall does not block.
 func (c *Reconciler) exitCapabilities(offered site.Exit) record.Capabilities {
 	if len(c.cfg.ExitNodes) > 0 {
 		return record.HasExitNode
@@ -162,26 +175,36 @@ func (c *Reconciler) exitCapabilities(offered site.Exit) record.Capabilities {
 	return record.Capabilities(offered)
 }
 
-// publishExit has the record state what this gateway offers, and warns if offerExit or exitNode does not work.
+// publishExit puts this gateway's exit offer into its record, logs a change of the exit node, and updates the warnings.
 func (c *Reconciler) publishExit(m *site.Model, had, exit engine.Exit) {
 	c.cfg.Publisher.SetExit(c.exitCapabilities(m.Self.Exit))
 	if exit.Name != had.Name {
 		c.cfg.Report.Log.Info("exit changed", "site", c.ActiveExitNode(), "peer", exit.Name)
 	}
-	var found []finding.Finding
+	found := c.exitWarnings(m, exit)
+	c.cfg.Report.Set("exit", append(c.ExitFaults(), found...)...)
+	c.cfg.Report.Set("gateways differ", c.differences(m)...)
+}
+
+// exitWarnings returns a finding for each of the settings offerExit, exitNode and exitNetworks that does not fully work.
+func (c *Reconciler) exitWarnings(m *site.Model, exit engine.Exit) (found []finding.Finding) {
 	warn := func(cause, fix string) { found = append(found, finding.Finding{Cause: cause, Fix: fix}) }
 	switch {
 	case c.cfg.OfferExit && !c.cfg.Self.Certificate().Exit:
-		warn("offerExit has no effect, because no issuer has permitted this gateway to be an exit", fmt.Sprintf("on an issuer: meshd grants add %s --exit", m.Self.Name))
+		warn("offerExit has no effect, because no issuer has permitted this gateway to be an exit",
+			fmt.Sprintf("on an issuer: meshd grants add %s --exit", m.Self.Name))
 	case c.cfg.OfferExit && len(c.cfg.Host.Facts().Uplinks()) == 0:
 		warn("offerExit has no effect, because this host has no default route", "restore the default route")
 	case exit.Available && exit.Families != site.IPv4|site.IPv6:
 		missing := exit.Families ^ (site.IPv4 | site.IPv6)
 		warn(fmt.Sprintf("the %v internet is unreachable through the exit node %s: its gateway %s has no %[1]v default route, or a firewall that blocks %[1]v", missing, c.ActiveExitNode(), exit.Name),
 			"give "+exit.Name+" that default route, or choose another exit node")
-		found[0].Note = missing == site.IPv6 && !slices.ContainsFunc(m.Self.Granted, func(p netip.Prefix) bool { return missing.Has(p) && site.IsInternet(p.Addr()) })
+		// Missing IPv6 is only a note if this gateway is granted no public IPv6 prefix.
+		isPublicInFamily := func(p netip.Prefix) bool { return missing.Has(p) && site.IsInternet(p.Addr()) }
+		found[0].Note = missing == site.IPv6 && !slices.ContainsFunc(m.Self.Granted, isPublicInFamily)
 	}
-	if len(c.cfg.ExitNodes) > 0 && c.cfg.Host.Managed() && m.Self.Standalone && len(m.Self.Attached) == 0 {
+	hasNoLAN := m.Self.Standalone && len(m.Self.Attached) == 0
+	if len(c.cfg.ExitNodes) > 0 && c.cfg.Host.Managed() && hasNoLAN {
 		warn("exitNode has no effect, because this member has no LAN, and the programs of this host use its uplink",
 			"use device: netstack with proxy, or connect this host as a WireGuard peer (docs/exit-nodes.md)")
 	}
@@ -192,8 +215,7 @@ func (c *Reconciler) publishExit(m *site.Model, had, exit engine.Exit) {
 				fmt.Sprintf("name a mapped LAN by its own addresses; else, on an issuer: meshd grants add %s %v", m.Self.Name, p))
 		}
 	}
-	c.cfg.Report.Set("exit", append(c.ExitFaults(), found...)...)
-	c.cfg.Report.Set("gateways differ", c.differences(m)...)
+	return found
 }
 
 // ExitFaults describes the sites of Config.ExitNodes that do not work, other than the site in use.
@@ -220,6 +242,7 @@ func (c *Reconciler) ExitFaults() (found []finding.Finding) {
 	return found
 }
 
+// exitFix returns the advice for the fault of the entry name in Config.ExitNodes.
 func (c *Reconciler) exitFix(name string, fault engine.ExitFault) string {
 	switch fault.Cause {
 	case engine.ExitUnknown, engine.ExitOwnSite:
@@ -229,6 +252,7 @@ func (c *Reconciler) exitFix(name string, fault engine.ExitFault) string {
 	case engine.ExitYields:
 		return "see meshd status on " + fault.Gateway
 	}
+	// The site offers no exit. The fix depends on whether one of its gateways has the permission already.
 	for _, r := range c.cfg.Registry.Members() {
 		if certificate := r.Chain.Certificate; certificate.Exit && site.Of(r.Chain) == c.exitSite(name) {
 			return certificate.Gateway + " is permitted to be an exit, and needs offerExit: true and a default route; its firewall must forward to the uplink (see meshd status there)"
@@ -237,7 +261,8 @@ func (c *Reconciler) exitFix(name string, fault engine.ExitFault) string {
 	return fmt.Sprintf("on an issuer: meshd grants add %s --exit; that gateway also needs offerExit: true", fault.Gateway)
 }
 
-// differences warns of the gateways of this LAN with which a failover would change the internet access or the domains.
+// differences returns a warning for each setting in which a live redundant gateway of the site differs from this gateway.
+// A failover would then change the internet access, the local ACL or the domains.
 func (c *Reconciler) differences(m *site.Model) (found []finding.Finding) {
 	for _, other := range m.Redundant() {
 		r, ok := c.cfg.Registry.Get(other.ID)
@@ -254,7 +279,10 @@ func (c *Reconciler) differences(m *site.Model) (found []finding.Finding) {
 		set := map[bool]string{true: "set", false: "not set"}
 		differ("exitNode", set[len(c.cfg.ExitNodes) > 0], set[r.Capabilities&record.HasExitNode != 0], "set the same exitNode on both gateways")
 		local := c.cfg.Registry.LocalPolicyCapabilities()
-		if boundary := c.cfg.Registry.Policy().Boundary; boundary == nil || !boundary.Deny || (local|r.Capabilities)&record.HasLocalRules != 0 {
+		boundary := c.cfg.Registry.Policy().Boundary
+		boundaryDenies := boundary != nil && boundary.Deny
+		eitherHasLocalRules := (local|r.Capabilities)&record.HasLocalRules != 0
+		if !boundaryDenies || eitherHasLocalRules {
 			compared := record.HasLocalACL
 			if r.Capabilities&record.FollowsDocument != 0 {
 				compared |= record.Strict | record.HasLocalRules
@@ -268,6 +296,7 @@ func (c *Reconciler) differences(m *site.Model) (found []finding.Finding) {
 	return found
 }
 
+// describeLocalPolicy says which of the settings strict and acl a gateway has, according to its capabilities.
 func describeLocalPolicy(c record.Capabilities) string {
 	switch c {
 	case 0:

@@ -10,11 +10,14 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
 )
 
-// withoutHostTunnels rewrites policy.Filter.Within for a gateway with host tunnels. Within the site, the clients behind such
-// a tunnel are like the hosts of a LAN: the firewall of the host decides, unless a rule names their certificates or addresses.
-// So every other deny rule is limited to the connections from and to the attached peers that the mesh forwards for.
+// withoutHostTunnels rewrites policy.Filter.Within, the rules for the connections that stay within the site, for a gateway
+// with host tunnels. A host tunnel is an attached interface whose packets follow the firewall of the host.
+//
+// Within the site, the clients behind such a tunnel are like the hosts of a LAN: the firewall of the host decides, unless a
+// rule names their certificates or addresses. So every other deny rule is limited to the connections from and to the
+// attached peers that the mesh forwards for.
 func withoutHostTunnels(within []policy.Rule, m *site.Model) (out []policy.Rule) {
-	ofMesh, ofHost := m.AttachedSources()
+	ofMesh, ofHost := m.AttachedSources() // the addresses of the peers that the mesh forwards for, and those behind host tunnels
 	if len(ofHost) == 0 {
 		return within
 	}
@@ -33,18 +36,20 @@ func withoutHostTunnels(within []policy.Rule, m *site.Model) (out []policy.Rule)
 		return !w.Named() && w.Prefix.Bits() > 0 && slices.ContainsFunc(ofHost, w.Prefix.Overlaps)
 	}
 	for _, r := range within {
-		ofExit := r.Text == RuleExitNetworks || r.Text == RuleExitAddress
+		isExitRule := r.Text == RuleExitNetworks || r.Text == RuleExitAddress
 		isPending := r.Text == peers.PolicyPending // the missing policy may name the clients
-		if r.Allow || isPending || !ofExit && (namesClients(r.From) || namesClients(r.To)) {
+		appliesToClients := !isExitRule && (namesClients(r.From) || namesClients(r.To))
+		if r.Allow || isPending || appliesToClients {
 			out = append(out, r)
 			continue
 		}
+		// The rule is replaced by copies for the connections from ofMesh, and then for the connections to ofMesh.
 		for _, p := range partOf(r.From, ofMesh) {
 			limited := r
 			limited.From.Prefix = p
 			out = append(out, limited)
 		}
-		if ofExit || r.To.Internet {
+		if isExitRule || r.To.Internet {
 			continue
 		}
 		for _, p := range partOf(r.To, ofMesh) {
@@ -56,7 +61,7 @@ func withoutHostTunnels(within []policy.Rule, m *site.Model) (out []policy.Rule)
 	return out
 }
 
-// partOf returns the part of some prefixes that one end of a rule for attached peers has.
+// partOf returns the parts of prefixes that lie in the source or destination w of a rule. If w has no prefix, that is all of them.
 func partOf(w policy.Who, prefixes []netip.Prefix) []netip.Prefix {
 	if !w.Prefix.IsValid() {
 		return prefixes

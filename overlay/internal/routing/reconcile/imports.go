@@ -25,7 +25,8 @@ func (c *Reconciler) SetImports(accept []engine.Import) {
 	c.Trigger()
 }
 
-// importFilter returns the filter for one pass.
+// importFilter returns the filter that decides, for one pass, which prefixes of other sites this gateway routes. It combines
+// the accept list, the imports in the organisation's document and the DNS servers of the host.
 func (c *Reconciler) importFilter() engine.ImportFilter {
 	c.mu.Lock()
 	f := engine.ImportFilter{Accept: c.accept, Founder: c.cfg.Self.Root.Genesis.Name, Strict: c.cfg.Strict}
@@ -36,7 +37,7 @@ func (c *Reconciler) importFilter() engine.ImportFilter {
 		f.Ranges = own.Ranges
 	}
 	if b := c.cfg.Registry.Boundary(); b != nil && b.Imports != nil {
-		f.Declared = []engine.Import{}
+		f.Declared = []engine.Import{} // an empty list accepts no route of another organisation, whereas nil accepts all
 		for _, i := range b.Imports {
 			if i.Prefix.IsValid() {
 				f.Declared = append(f.Declared, engine.Import{Prefix: i.Prefix, From: i.From})
@@ -60,14 +61,15 @@ func (c *Reconciler) importFilter() engine.ImportFilter {
 	return f
 }
 
-// warnOfRisks warns of the grants of other organisations that may capture traffic of this host, and that only the
-// default lets in.
+// warnOfRisks warns of the grants of other organisations that may capture traffic of this host which is not meant for the
+// mesh. It warns only while the gateway imports by default: without an accept list, declared imports or strict.
 func (c *Reconciler) warnOfRisks(in engine.Inputs) {
-	const most = 3
+	const maxListed = 3
 	var risks []string
 	own := c.cfg.Self.Chain().Delegation.Organisation
+	importsAreRestricted := in.Imports.Declared != nil || c.cfg.Strict
 	for _, a := range in.Announcements {
-		if a.Org == own || a.Left || in.Imports.Declared != nil || c.cfg.Strict || !c.cfg.Host.Managed() {
+		if a.Org == own || a.Left || importsAreRestricted || !c.cfg.Host.Managed() {
 			continue
 		}
 		for _, g := range a.Grants {
@@ -83,7 +85,8 @@ func (c *Reconciler) warnOfRisks(in engine.Inputs) {
 	slices.Sort(risks)
 	risks = slices.Compact(risks)
 	c.cfg.Report.Set("risky import", finding.Finding{
-		Cause: "grants of other organisations take traffic that may not be meant for the mesh: " + textfmt.Abbreviate(risks, most, "; ", "; "),
-		Fix:   "list the prefixes to import in accept, or set strict: true",
+		Cause: "grants of other organisations take traffic that may not be meant for the mesh: " +
+			textfmt.Abbreviate(risks, maxListed, "; ", "; "),
+		Fix: "list the prefixes to import in accept, or set strict: true",
 	})
 }

@@ -16,15 +16,16 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
 )
 
-// scratch is the memory of one pass, reused by the next. Nothing in it is valid after the pass.
+// scratch has the buffers of one pass, which the next pass reuses. Their content is not valid after the pass.
 type scratch struct {
 	announcements            []engine.Announcement
-	validated, alive, steady map[trust.GatewayID]bool
-	states                   []peers.State
-	endpoints                []endpoint
-	standbyReports           map[netip.Prefix]bool
+	validated, alive, steady map[trust.GatewayID]bool // the fields of peers.State, as this pass counts them
+	states                   []peers.State            // in the order of announcements
+	endpoints                []endpoint               // used by unroutable
+	standbyReports           map[netip.Prefix]bool    // used by monitorActive
 }
 
+// heldDown reports whether a gateway answers, but is still in hold-down.
 func (s *scratch) heldDown(id trust.GatewayID) bool { return s.alive[id] && !s.steady[id] }
 
 var scratchPool = sync.Pool{New: func() any {
@@ -34,7 +35,8 @@ var scratchPool = sync.Pool{New: func() any {
 	}
 }}
 
-// inputs collects what the engine computes the desired state from.
+// inputs collects the inputs of the engine: the valid records, the liveness of the peers, the import filter and the
+// prefixes that the host cannot route. The result refers to the memory of buf.
 func (c *Reconciler) inputs(buf *scratch) engine.Inputs {
 	now := c.cfg.Self.Now()
 	records := slices.DeleteFunc(c.cfg.Registry.All(), func(r *record.Record) bool {
@@ -59,11 +61,16 @@ func (c *Reconciler) inputs(buf *scratch) engine.Inputs {
 	c.warnOfRisks(in)
 	for i, s := range buf.states {
 		id := records[i].ID
-		buf.validated[id], buf.alive[id], buf.steady[id] = s.Validated, s.Alive, s.Steady
+		buf.validated[id] = s.Validated
+		buf.alive[id] = s.Alive
+		buf.steady[id] = s.Steady
 		in.Announcements[i].WireGuard = s.Key
+		// A session of the last run counts as a working path until the peer is validated. The current key wins over the previous key.
 		for _, key := range [...]trust.ExchangeKey{records[i].PreviousWireGuard, records[i].WireGuard} {
 			if !s.Validated && c.adopted.has(key) {
-				buf.validated[id], buf.alive[id], buf.steady[id] = true, true, true
+				buf.validated[id] = true
+				buf.alive[id] = true
+				buf.steady[id] = true
 				in.Announcements[i].WireGuard = key
 			}
 		}
@@ -79,7 +86,8 @@ func (c *Reconciler) inputs(buf *scratch) engine.Inputs {
 	return in
 }
 
-// refreshHost has the host read again, so that the pass after a change of its routes already acts on it.
+// refreshHost reads the host's interfaces and routes again, so that the first pass after a change of the routes acts on
+// that change. It also tells the host the grants and pools of all gateways.
 func (c *Reconciler) refreshHost(all []engine.Announcement) {
 	if !c.cfg.Host.Managed() {
 		return
@@ -96,8 +104,8 @@ func (c *Reconciler) refreshHost(all []engine.Announcement) {
 	_ = c.cfg.Host.Refresh(granted) // Host.Apply reads again, and returns the error
 }
 
-// Learn has the publisher announce the exit and what routing daemons know, before the first record: after a takeover,
-// that must not withdraw them.
+// Learn gives the publisher the exit offer and the routes of routing daemons. Call it before the gateway publishes its
+// first record. After a takeover, that record would otherwise withdraw what the previous process has announced.
 func (c *Reconciler) Learn() {
 	c.cfg.Publisher.SetExit(c.exitCapabilities(c.offeredExit()))
 	if c.cfg.Learn {
@@ -106,6 +114,7 @@ func (c *Reconciler) Learn() {
 	}
 }
 
+// learn gives the publisher the routes that routing daemons have learned, if Config.Learn is set.
 func (c *Reconciler) learn() {
 	if c.cfg.Learn {
 		c.cfg.Publisher.Learn(c.cfg.Host.Facts().Learned)
@@ -136,6 +145,7 @@ func (c *announcementCache) appendAll(out []engine.Announcement, records []*reco
 	return out
 }
 
+// announcement converts a record into the form that the engine takes.
 func announcement(r *record.Record) engine.Announcement {
 	c := r.Chain.Certificate
 	a := engine.Announcement{
@@ -214,6 +224,7 @@ type adoptedSessions struct {
 	keys  map[trust.ExchangeKey]bool
 }
 
+// adoptSessions adopts, for adoptionTime from now, the session of each peer in stats that has completed a handshake.
 func adoptSessions(stats map[trust.ExchangeKey]wgdev.PeerStats) adoptedSessions {
 	a := adoptedSessions{until: time.Now().Add(adoptionTime), keys: make(map[trust.ExchangeKey]bool)}
 	for key, s := range stats {
@@ -222,7 +233,8 @@ func adoptSessions(stats map[trust.ExchangeKey]wgdev.PeerStats) adoptedSessions 
 	return a
 }
 
-// Adopt counts the peers with these keys as reachable until they are probed. Call it before ApplyFirst.
+// Adopt counts the peers with these WireGuard keys as reachable until they are validated, for at most adoptionTime.
+// Call it before ApplyFirst.
 func (c *Reconciler) Adopt(keys []trust.ExchangeKey) {
 	c.adopted = adoptSessions(nil)
 	for _, key := range keys {

@@ -26,22 +26,23 @@ const maxDeferral = 10 * time.Second
 
 // pace is the rate limit of passes.
 type pace struct {
-	urgent   loop.Trigger
-	limit    *rate.Limiter
-	deferred atomic.Bool  // a change was deferred since the last pass
-	later    loop.Trigger // deferred became true
+	urgent   loop.Trigger  // fired by Expedite; cuts the pause short
+	limit    *rate.Limiter // has a token for each pass whose pause may be cut to burstPause
+	deferred atomic.Bool   // TriggerLater was called since the last pass
+	later    loop.Trigger  // fired when deferred becomes true
 }
 
 func newPace() *pace {
 	return &pace{urgent: loop.NewTrigger(), limit: rate.NewLimiter(rate.Inf, burstPasses), later: loop.NewTrigger()}
 }
 
-// wait is the pause after a pass.
+// wait pauses after a pass, for a time that depends on the number of gateways in the mesh.
 func (p *pace) wait(ctx context.Context, gateways int) {
 	pause := time.Duration(gateways) * pausePerGateway
 	if pause > burstPause {
 		pause = min(loop.Scale(pause, gateways), maxPause)
-		if p.limit.SetLimit(rate.Every(pause)); p.limit.Allow() {
+		p.limit.SetLimit(rate.Every(pause))
+		if p.limit.Allow() {
 			pause = burstPause
 		}
 	}
@@ -63,7 +64,8 @@ func (c *Reconciler) TriggerLater() {
 // Expedite cuts the pause before the next pass short, because a route has to fail over. It schedules no pass.
 func (c *Reconciler) Expedite() { c.pace.urgent.Fire() }
 
-// PeerUsed takes the report of packets to a peer. If the peer is down and that change was deferred, it is urgent now.
+// PeerUsed is called when the gateway sends packets to a peer. If the peer is down and a deferred change is waiting,
+// that change may affect traffic, so PeerUsed schedules an urgent pass.
 func (c *Reconciler) PeerUsed(id trust.GatewayID) {
 	if c.pace.deferred.Load() && !c.cfg.Peers.Alive(id) {
 		c.Trigger()

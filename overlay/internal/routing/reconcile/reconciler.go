@@ -1,5 +1,9 @@
 // Package reconcile is the control loop of a gateway. It computes the desired peers, routes and ACL from the records
 // and the peers' liveness (package engine), and applies them to the WireGuard device and to the host.
+//
+// One run of the loop is called a pass. A pass collects its inputs (inputs.go), builds the model of this gateway's site
+// (site.go), and configures the device and then the host (apply.go). Events trigger passes, and pace.go limits their
+// rate. Other components read the result of the last pass through the methods in lookup.go.
 package reconcile
 
 import (
@@ -29,9 +33,9 @@ import (
 )
 
 const (
-	// resync is the interval of passes without an event. They repair what other processes changed on the host.
+	// resync is the interval of passes without an event. Such passes repair what other processes have changed on the host.
 	resync = 30 * time.Second
-	// firstRetry is half of the pause after a failed pass. The pause doubles up to resync.
+	// firstRetry is half of the pause after the first failed pass. Each failed pass doubles the pause, up to resync.
 	firstRetry = 250 * time.Millisecond
 	// firstTries is how often ApplyFirst tries. Interfaces come and go while containers start beside the gateway.
 	firstTries = 3
@@ -39,8 +43,8 @@ const (
 
 // Prober is the part of path.Prober that selects the peers with fast failure detection.
 type Prober interface {
-	Watch([]trust.GatewayID)          // always
-	WatchWhileBusy([]trust.GatewayID) // while they are sent packets
+	Watch([]trust.GatewayID)          // selects the peers that always have fast failure detection
+	WatchWhileBusy([]trust.GatewayID) // selects the peers that have it while this gateway sends them traffic
 }
 
 // Listener connects a Reconciler to the components above it. overlay/wiring.go implements it.
@@ -65,9 +69,9 @@ type Config struct {
 	Discovery *discovery.Service
 	Publisher *announce.Publisher
 	Listener  Listener
-	Observer  policy.Observer // of the ACL; may be nil
+	Observer  policy.Observer // receives the hits of the ACL's rules; may be nil
 
-	// Called reports whether a new peer has asked for the session, and so has the first packet. Nil means never.
+	// Called reports whether a new peer has asked for the session, and therefore has the first packet to send. Nil means never.
 	Called func(trust.GatewayID) bool
 	// Exports reports whether the site is to learn the routes of the mesh from this gateway. Nil means never.
 	Exports func() bool
@@ -86,7 +90,7 @@ type Config struct {
 	ResolverFiles []string        // in the format of resolv.conf(5)
 
 	MTU     int
-	Learn   bool // announce the routes of routing daemons
+	Learn   bool // the gateway announces the routes that routing daemons have learned
 	Adopted bool // router.Datapath.Adopted: Device has the sessions of the last run
 
 	// Debounce replaces all pauses between passes in a simulation, so that an unrelated event cannot shift a pass. Zero: none.
@@ -96,29 +100,30 @@ type Config struct {
 // Reconciler is the only component that changes the peers and routes of the device. Safe for concurrent use.
 type Reconciler struct {
 	cfg     Config
-	dirty   loop.Trigger
+	dirty   loop.Trigger // fires when a pass is needed
 	pace    *pace
 	started time.Time
 	adopted adoptedSessions
-	applied atomic.Pointer[applied]    // never nil
-	site    atomic.Pointer[site.Model] // never nil
+	applied atomic.Pointer[applied]    // the state that the device has; never nil
+	site    atomic.Pointer[site.Model] // the result of Site; never nil
 
-	unreachable atomic.Pointer[[]Unreachable]
-	unpublished atomic.Bool                   // see PolicyChanged
-	inside      atomic.Pointer[policy.Filter] // see Unfiltered
+	unreachable atomic.Pointer[[]Unreachable] // the result of Unreachable
+	unpublished atomic.Bool                   // the policy has changed, so the next pass ends by triggering the publisher
+	inside      atomic.Pointer[policy.Filter] // the ACL for the connections that stay within the site; Unfiltered reads it
 
+	// AwaitCertificates reads these fields.
 	attachmentsSet     atomic.Uint64 // counts the calls of SetAttachments
 	attachmentsApplied atomic.Uint64 // the value of attachmentsSet whose rules the host has
 	namesCertificates  atomic.Bool   // the rules of the host may name a certificate of this site
 
-	switching     sync.RWMutex // held for writing while the device is ahead of applied
+	switching     sync.RWMutex // held for writing while the device has a newer state than the field applied
 	updatingStack sync.Mutex   // held by UpdateStack
 
 	// Used by apply only.
 	announcements announcementCache
 	drains        drains
-	filter        policy.Filter // see closeFirst
-	announced     []netip.Prefix
+	filter        policy.Filter  // the ACL that restrictFirst has last accepted
+	announced     []netip.Prefix // the announced prefixes that belong to filter
 
 	mu               sync.Mutex // guards all below; nothing is called under it
 	lan              []hostnet.LANRoute
@@ -126,13 +131,14 @@ type Reconciler struct {
 	attachedPrefixes []netip.Prefix
 	snat             []netip.Prefix
 	accept           []engine.Import
-	nextPass         chan struct{} // see NextPass; nil while no caller waits
+	nextPass         chan struct{} // the channel that NextPass returns; nil while no caller waits
 }
 
 // New returns a Reconciler that has applied nothing yet.
 func New(cfg Config) *Reconciler {
 	c := &Reconciler{cfg: cfg, dirty: loop.NewTrigger(), pace: newPace(), started: time.Now(), accept: slices.Clone(cfg.Accept)}
-	c.attachedPrefixes, c.snat = slices.Clone(cfg.AttachedPrefixes), slices.Clone(cfg.SNAT)
+	c.attachedPrefixes = slices.Clone(cfg.AttachedPrefixes)
+	c.snat = slices.Clone(cfg.SNAT)
 	c.applied.Store(new(applied))
 	c.site.Store(new(site.Model))
 	if cfg.Adopted {
@@ -170,45 +176,47 @@ func (c *Reconciler) ApplyFirst(ctx context.Context) error {
 
 // Run applies the desired state after each Trigger and at every resync, until ctx ends.
 func (c *Reconciler) Run(ctx context.Context) error {
-	again, last := resync, ""
+	timeout := resync // the longest wait for an event before the next pass
+	lastFailure := "" // the error of the last pass; empty after a success
 	for {
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-c.dirty:
-		case <-c.pace.later:
+		case <-c.pace.later: // TriggerLater only shortens the wait
 			if c.pace.deferred.Load() {
-				again = min(again, maxDeferral)
+				timeout = min(timeout, maxDeferral)
 			}
 			continue
-		case <-time.After(c.cfg.LANs.Due(time.Now(), again)):
+		case <-time.After(c.cfg.LANs.Due(time.Now(), timeout)):
 		}
 		if !loop.Sleep(ctx, cmp.Or(c.cfg.Debounce, loop.Debounce)) {
 			return nil
 		}
 		c.dirty.Clear()
 		c.pace.deferred.Store(false)
-		text := ""
+		failure := ""
 		if err := c.apply(ctx); err != nil && ctx.Err() == nil {
-			if text = err.Error(); text != last {
+			failure = err.Error()
+			if failure != lastFailure {
 				c.cfg.Report.Log.Error("desired state not wholly applied", "err", err)
 			}
-			if last == "" {
-				again = firstRetry
+			if lastFailure == "" {
+				timeout = firstRetry
 			}
-			again = min(2*again, resync)
+			timeout = min(2*timeout, resync)
 		} else {
-			again = c.untilResync()
+			timeout = c.untilResync()
 		}
-		c.cfg.Report.Warn("apply", text)
-		last = text
+		c.cfg.Report.Warn("apply", failure)
+		lastFailure = failure
 		if c.cfg.Debounce == 0 {
 			c.pace.wait(ctx, c.cfg.Registry.Len())
 		}
 	}
 }
 
-// untilResync returns the time until the next pass without an event. An idle gateway has only the passes of its upkeep.
+// untilResync returns the time until the next pass without an event. An idle gateway waits for the longer loop.Upkeep.
 func (c *Reconciler) untilResync() time.Duration {
 	if _, idle := c.cfg.Activity.Idle(); idle {
 		return loop.Aligned(loop.Upkeep)

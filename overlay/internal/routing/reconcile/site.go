@@ -15,22 +15,24 @@ import (
 // Site returns the model of this gateway's site, as of the last pass. It is never nil.
 func (c *Reconciler) Site() *site.Model { return c.site.Load() }
 
-// Known implements overlay.Mesh.KnownPrefixes.
+// Known implements overlay.Mesh.KnownPrefixes. It returns the prefixes that the members of this LAN announce or have
+// attached, and those that the engine has accepted from all other members. This gateway's attached prefixes are left out.
 func (c *Reconciler) Known() []netip.Prefix {
 	d, m := c.Desired(), c.Site()
 	known := slices.Concat(d.Held, d.Attached)
 	for member := range m.Members {
 		if member != &m.Self && !m.Self.SharesLAN(member.Placement) {
-			continue // the engine has decided
+			continue // d.Held and d.Attached have the accepted prefixes of this member
 		}
 		known = append(known, member.Announced...)
 		for _, a := range member.Attached {
 			known = append(known, a.Prefix)
 		}
 	}
-	return cidr.Sorted(slices.DeleteFunc(known, func(p netip.Prefix) bool {
+	isAttachedHere := func(p netip.Prefix) bool {
 		return slices.ContainsFunc(m.Self.Attached, func(own record.Attached) bool { return own.Prefix == p })
-	}))
+	}
+	return cidr.Sorted(slices.DeleteFunc(known, isAttachedHere))
 }
 
 // buildSite builds the model from the settings of this gateway and the records of the other members.
@@ -38,13 +40,21 @@ func (c *Reconciler) buildSite(in engine.Inputs) *site.Model {
 	self := c.cfg.Self
 	chain := self.Chain()
 	c.mu.Lock()
-	attachments, configured, snat := c.attachments, c.attachedPrefixes, c.snat
+	attachments := c.attachments
+	attachedPrefixes := c.attachedPrefixes
+	snat := c.snat
 	c.mu.Unlock()
-	m := &site.Model{Attachments: attachments, Map: c.cfg.Map, SNAT: snat, ExitNodes: in.ExitNodes, ExitNetworks: c.cfg.ExitNetworks, Self: site.Member{
-		ID: self.ID, Name: chain.Certificate.Gateway, Alive: true,
+	m := &site.Model{Attachments: attachments, Map: c.cfg.Map, SNAT: snat, ExitNodes: in.ExitNodes, ExitNetworks: c.cfg.ExitNetworks}
+	m.Self = site.Member{
+		ID:        self.ID,
+		Name:      chain.Certificate.Gateway,
+		Alive:     true,
 		Placement: site.Placement{Site: site.Of(chain), Standalone: chain.Certificate.Address.IsValid() || c.cfg.Publisher.Standalone()},
-		Overlay:   self.Overlay, Granted: self.Granted(), Attached: site.AttachedOf(attachments, configured), Exit: c.offeredExit(),
-	}}
+		Overlay:   self.Overlay,
+		Granted:   self.Granted(),
+		Attached:  site.AttachedOf(attachments, attachedPrefixes),
+		Exit:      c.offeredExit(),
+	}
 	m.Compatibility = c.cfg.Compatibility
 	m.Self.Clients = site.ClientsOf(attachments, m.Self.Granted)
 	m.HostRouted = c.hostRouted()
@@ -52,7 +62,7 @@ func (c *Reconciler) buildSite(in engine.Inputs) *site.Model {
 	for _, r := range c.cfg.Publisher.Routes() {
 		m.Self.Announced = append(m.Self.Announced, r.Prefix)
 	}
-	if len(m.Self.Attached)+len(snat) > 0 {
+	if len(m.Self.Attached) > 0 || len(snat) > 0 {
 		m.Self.NextHops = c.cfg.Host.LANAddresses(m.Self.Announced)
 	}
 	for i := range in.Announcements {
@@ -69,14 +79,18 @@ func (c *Reconciler) buildSite(in engine.Inputs) *site.Model {
 	return m
 }
 
-// publishSite has the record state the attached peers, and warns of what keeps a part of the site from working.
+// publishSite puts the attached peers into this gateway's record, and warns of what keeps a part of the site from working.
 func (c *Reconciler) publishSite(m *site.Model) {
 	found := c.publishClients(m)
 	attached, nextHops := m.Self.Attached, m.Self.NextHops
-	if len(m.Others) == 0 { // other sites need only the networks, and a large record does not fit into a gossip datagram
-		attached, nextHops = slices.DeleteFunc(slices.Clone(attached), func(a record.Attached) bool { return a.Prefix.IsSingleIP() }), nil
+	if len(m.Others) == 0 {
+		// Only the other members of the site need single addresses and next hops. Other sites need only the networks, and a
+		// large record does not fit into a gossip datagram.
+		attached = slices.DeleteFunc(slices.Clone(attached), func(a record.Attached) bool { return a.Prefix.IsSingleIP() })
+		nextHops = nil
 	}
-	if omitted := c.cfg.Publisher.SetAttached(attached, nextHops); omitted > 0 && len(m.Redundant()) > 0 {
+	omitted := c.cfg.Publisher.SetAttached(attached, nextHops)
+	if omitted > 0 && len(m.Redundant()) > 0 {
 		found = append(found, finding.Finding{
 			Cause: fmt.Sprintf("the other gateways of this site do not learn %d prefixes of attached peers, because a record holds %d", omitted, record.MaxAttached),
 			Fix:   "attach some of the peers to another gateway",
@@ -93,7 +107,7 @@ func (c *Reconciler) publishSite(m *site.Model) {
 	c.cfg.Report.Set("site", append(found, c.inactiveSources(m)...)...)
 }
 
-// inactiveSources warns a standalone member of its prefixes that other members do not route to it.
+// inactiveSources returns a warning for each prefix of a standalone member for which another member of the site is active.
 func (c *Reconciler) inactiveSources(m *site.Model) (found []finding.Finding) {
 	if !m.Self.Standalone {
 		return nil
@@ -125,8 +139,8 @@ func (c *Reconciler) preferredTo(m *site.Model, p netip.Prefix) (site.Member, bo
 	return site.Member{}, false
 }
 
-// exported returns the prefixes that a routing daemon is to redistribute. Those of other sites are exported by the
-// active gateway of the site. An attached prefix is exported by the preferred gateway among those that it is connected to.
+// exported returns the prefixes that a routing daemon is to redistribute. The active gateway of the site exports the
+// prefixes of other sites. If an attached peer is connected to several gateways, the preferred gateway exports its prefix.
 func (c *Reconciler) exported(m *site.Model, d engine.Desired) (out []netip.Prefix) {
 	if c.cfg.Exports != nil && c.cfg.Exports() {
 		out = routedPrefixes(d, 0)
@@ -135,7 +149,9 @@ func (c *Reconciler) exported(m *site.Model, d engine.Desired) (out []netip.Pref
 		return out
 	}
 	for _, p := range m.Self.Connected() {
-		if other, ok := c.preferredTo(m, p); !ok || !cidr.CoveredBy(p, other.Connected()) {
+		other, ok := c.preferredTo(m, p)
+		otherExports := ok && cidr.CoveredBy(p, other.Connected())
+		if !otherExports {
 			out = append(out, p)
 		}
 	}

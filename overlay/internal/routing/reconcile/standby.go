@@ -16,9 +16,14 @@ import (
 
 // monitorActive enables fast failure detection for the peers whose failure moves a route: the active gateways of
 // prefixes that have a live standby. Without a standby, earlier detection gains nothing.
+//
+// In a large mesh, the standby watches the active gateway and reports its failure to all peers. The other gateways then
+// watch the active gateway only while they send it traffic (docs/decisions/0009-large-meshes.md).
 func (c *Reconciler) monitorActive(d engine.Desired, buf *scratch) {
-	large, own := c.cfg.Registry.Large(), c.cfg.Publisher.Own()
-	reports := buf.standbyReports // has the prefixes with a live standby; true if that reports failures of the active gateway
+	large := c.cfg.Registry.Large()
+	own := c.cfg.Publisher.Own()
+	// reports has a key for each prefix with a live standby. The value is true if a standby reports failures of the active gateway.
+	reports := buf.standbyReports
 	clear(reports)
 	var always, whileUsed []trust.GatewayID
 	for _, s := range d.Standby {
@@ -27,19 +32,24 @@ func (c *Reconciler) monitorActive(d engine.Desired, buf *scratch) {
 			continue
 		}
 		if c.cfg.Peers.Alive(s.Peer) {
-			reports[s.Prefix] = reports[s.Prefix] || large && r.Capabilities&record.ReportsFailure != 0
+			reportsFailure := large && r.Capabilities&record.ReportsFailure != 0
+			reports[s.Prefix] = reports[s.Prefix] || reportsFailure
 		}
-		// A gateway of this site: the LAN's virtual router address follows its liveness.
-		if shared, ahead := preferred(r, own, s.Prefix); shared && (ahead || !large) {
-			if always = append(always, s.Peer); large {
+		// A peer that shares the prefix is a gateway of this site, and the LAN's virtual router address follows its liveness.
+		// In a large mesh, this gateway watches such a peer only if the peer is preferred.
+		shared, ahead := preferred(r, own, s.Prefix)
+		if shared && (ahead || !large) {
+			always = append(always, s.Peer)
+			if large {
 				whileUsed = append(whileUsed, s.Peer)
 			}
 		}
 	}
 	for _, r := range d.Routes {
-		if reported, standby := reports[r.Prefix]; reported {
+		standbyReports, hasStandby := reports[r.Prefix]
+		if standbyReports {
 			whileUsed = append(whileUsed, r.Peer)
-		} else if standby {
+		} else if hasStandby {
 			always = append(always, r.Peer)
 		}
 	}
@@ -48,6 +58,7 @@ func (c *Reconciler) monitorActive(d engine.Desired, buf *scratch) {
 }
 
 // preferred reports whether two gateways both announce a prefix, and whether a is preferred to b.
+// The lower priority value wins, and then the lower ID.
 func preferred(a, b *record.Record, p netip.Prefix) (shared, ahead bool) {
 	announces := func(r record.Route) bool { return r.Prefix == p }
 	i, j := slices.IndexFunc(a.Routes, announces), slices.IndexFunc(b.Routes, announces)
@@ -61,26 +72,34 @@ func preferred(a, b *record.Record, p netip.Prefix) (shared, ahead bool) {
 // keepalived's failover. The next pass after that, within resync, ends it.
 const drainGrace = 30 * time.Second
 
-// drains maps the prefixes of gateways that are drained or in hold-down to the end of that, which is zero while it lasts.
+// drains has the prefixes that are moving between the gateways of a site, because a gateway is drained or in hold-down.
+// The value is the time at which the drain or hold-down ended, or zero while it lasts.
 type drains map[netip.Prefix]time.Time
 
-// senders returns the gateways that may send from each prefix that a drain or a failback moves, because other sites
-// and the hosts of the LAN do not switch at the same moment. Any other prefix is accepted only from its active gateway.
-func (ds *drains) senders(in engine.Inputs, d engine.Desired, heldDown func(trust.GatewayID) bool, now time.Time) map[netip.Prefix][]trust.ExchangeKey {
+// senders updates ds, and returns the keys of all gateways that may send from each moving prefix. Other sites and the hosts
+// of the LAN do not switch at the same moment in a drain or a failback, so packets may come from either gateway.
+// The device accepts any other prefix only from its active gateway.
+func (ds *drains) senders(
+	in engine.Inputs, d engine.Desired, heldDown func(trust.GatewayID) bool, now time.Time,
+) map[netip.Prefix][]trust.ExchangeKey {
 	drained := func(r engine.AnnouncedRoute) bool { return r.Priority == router.DrainedPriority }
 	moves := func(a engine.Announcement) bool { return heldDown(a.ID) || slices.ContainsFunc(a.Routes, drained) }
 	if len(*ds) == 0 && !slices.ContainsFunc(in.Announcements, moves) {
 		return nil
 	}
-	all, next := redundantGateways(d), make(drains)
+	gateways := redundantGateways(d)
+	next := make(drains)
+	// Count every drain as ended, and keep it for drainGrace. The second loop marks the drains that still last.
 	for prefix, ended := range *ds {
-		if ended = cmp.Or(ended, now); now.Sub(ended) < drainGrace {
+		ended = cmp.Or(ended, now)
+		if now.Sub(ended) < drainGrace {
 			next[prefix] = ended
 		}
 	}
 	for _, a := range in.Announcements {
 		for _, r := range a.Routes {
-			if (drained(r) || heldDown(a.ID)) && slices.Contains(all[r.Prefix], a.WireGuard) {
+			isMoving := drained(r) || heldDown(a.ID)
+			if isMoving && slices.Contains(gateways[r.Prefix], a.WireGuard) {
 				next[r.Prefix] = time.Time{}
 			}
 		}
@@ -88,7 +107,7 @@ func (ds *drains) senders(in engine.Inputs, d engine.Desired, heldDown func(trus
 	*ds = next
 	out := make(map[netip.Prefix][]trust.ExchangeKey, len(next))
 	for prefix := range next {
-		out[prefix] = all[prefix]
+		out[prefix] = gateways[prefix]
 	}
 	return out
 }
@@ -102,7 +121,8 @@ func redundantGateways(d engine.Desired) map[netip.Prefix][]trust.ExchangeKey {
 		if !routed { // such as a prefix of this site
 			continue
 		}
-		for _, id := range []trust.GatewayID{d.Routes[at].Peer, s.Peer} { // the active one too: it may be the standby before the next call
+		// The active gateway is included, because it may become the standby before the next call.
+		for _, id := range []trust.GatewayID{d.Routes[at].Peer, s.Peer} {
 			if i, ok := findPeer(d, id); ok {
 				out[s.Prefix] = append(out[s.Prefix], d.Peers[i].WireGuard)
 			}
@@ -111,27 +131,34 @@ func redundantGateways(d engine.Desired) map[netip.Prefix][]trust.ExchangeKey {
 	return out
 }
 
-// eligible returns the gateways that count as alive in route selection: those out of hold-down, and those in
-// hold-down that announce a prefix for which no steady gateway exists. The host route that a standby announces for
-// itself is not such a prefix, because the active gateway's prefix covers it. A steady gateway that shuts down or has
-// lost its LAN does not count against a gateway that can forward.
+// eligible returns the gateways that count as alive in route selection. A steady gateway, which is alive and out of
+// hold-down, always counts. A gateway in hold-down counts only if it announces a prefix that no steady gateway serves.
+//
+// The host route that a standby announces for itself is not such a prefix, because the active gateway's prefix covers it.
+// A steady gateway that shuts down or has lost its LAN announces router.LastResort. Such a gateway does not take precedence
+// over a gateway in hold-down that can forward.
 func eligible(all []engine.Announcement, alive, steady map[trust.GatewayID]bool) map[trust.GatewayID]bool {
 	if maps.Equal(alive, steady) { // no gateway is in hold-down
 		return steady
 	}
-	announced, forwarded := make(map[netip.Prefix]bool), make(map[netip.Prefix]bool) // by a steady gateway
+	announced := make(map[netip.Prefix]bool) // a steady gateway announces the prefix
+	forwarded := make(map[netip.Prefix]bool) // a steady gateway announces the prefix, and not as a last resort
 	for _, a := range all {
 		for _, r := range a.Routes {
+			steadyAndForwards := steady[a.ID] && r.Priority != router.LastResort
 			announced[r.Prefix] = announced[r.Prefix] || steady[a.ID]
-			forwarded[r.Prefix] = forwarded[r.Prefix] || steady[a.ID] && r.Priority != router.LastResort
+			forwarded[r.Prefix] = forwarded[r.Prefix] || steadyAndForwards
 		}
 	}
 	out := make(map[trust.GatewayID]bool, len(all))
 	for _, a := range all {
 		out[a.ID] = steady[a.ID]
 		for _, r := range a.Routes {
-			covered := forwarded[r.Prefix] || announced[r.Prefix] && r.Priority == router.LastResort
-			out[a.ID] = out[a.ID] || alive[a.ID] && !covered && !isOwnAddress(a, r.Prefix)
+			noBetterThanSteady := announced[r.Prefix] && r.Priority == router.LastResort
+			served := forwarded[r.Prefix] || noBetterThanSteady
+			if !out[a.ID] && alive[a.ID] && !served && !isOwnAddress(a, r.Prefix) {
+				out[a.ID] = true
+			}
 		}
 	}
 	return out
@@ -140,24 +167,25 @@ func eligible(all []engine.Announcement, alive, steady map[trust.GatewayID]bool)
 // sameOutage is the longest time between the first replies of two gateways that return from the same outage.
 const sameOutage = 2 * time.Second
 
-// returnedWithItsSite reports whether gateway i and the steady gateways that share a prefix with it have all been down.
-// After such an outage, as of this gateway's own uplink, the standby is no more reliable than the active gateway. A
-// hold-down would move the routes twice.
+// returnedWithItsSite reports whether gateway i has returned from the same outage as the steady gateways that share a prefix
+// with it. An example is an outage of this gateway's own uplink. After such an outage, the standby is no more reliable than
+// the active gateway, and a hold-down would move the routes twice. all and states have the same order.
 func returnedWithItsSite(i int, all []engine.Announcement, states []peers.State) bool {
 	shared := func(r engine.AnnouncedRoute) bool {
 		return slices.ContainsFunc(all[i].Routes, func(own engine.AnnouncedRoute) bool { return own.Prefix == r.Prefix })
 	}
 	for j, other := range states {
-		earlier := other.Steady && states[i].Since.Sub(other.Since) > sameOutage
-		if earlier && slices.ContainsFunc(all[j].Routes, shared) {
+		wasUpBefore := other.Steady && states[i].Since.Sub(other.Since) > sameOutage
+		if wasUpBefore && slices.ContainsFunc(all[j].Routes, shared) {
 			return false
 		}
 	}
 	return states[i].Returning && len(all[i].Routes) > 0
 }
 
-// deferStandbys gives a preferred gateway the time sameOutage to answer, if its standby has answered first. A gateway that
-// starts would otherwise send through the standby for a moment, whose source NAT resets the open connections.
+// deferStandbys treats a standby as unreached for the time sameOutage, if the standby has answered before its preferred
+// gateway. A gateway that starts would otherwise send through the standby for a moment, and the standby's source NAT would
+// reset the open connections.
 func (c *Reconciler) deferStandbys(records []*record.Record, buf *scratch) {
 	var unreached []*record.Record
 	for _, r := range records {
@@ -166,15 +194,15 @@ func (c *Reconciler) deferStandbys(records []*record.Record, buf *scratch) {
 		}
 	}
 	for i, standby := range records {
-		left := sameOutage - time.Since(buf.states[i].Since)
-		isNew := buf.states[i].Validated && left > 0 && !c.HasPeer(standby.ID)
+		remaining := sameOutage - time.Since(buf.states[i].Since)
+		isNew := buf.states[i].Validated && remaining > 0 && !c.HasPeer(standby.ID)
 		if !isNew || !slices.ContainsFunc(unreached, func(r *record.Record) bool { return isStandbyOf(standby, r) }) {
 			continue
 		}
 		buf.validated[standby.ID] = false
 		buf.alive[standby.ID] = false
 		buf.steady[standby.ID] = false
-		time.AfterFunc(left, c.Trigger)
+		time.AfterFunc(remaining, c.Trigger)
 	}
 }
 
