@@ -11,13 +11,14 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 )
 
-// Prepare implements Host. Before the first Apply, the interface forwards nothing, or the rules of the last run apply.
+// Prepare implements Host. It does nothing before the first Apply, because until then the interface forwards nothing, or the
+// rules of the last run apply.
 func (h *kernel) Prepare(want State) {
 	if h.applied.Load() == nil {
 		return
 	}
 	h.addUnreachable(want.Held())
-	h.fw.addAttached(h.firewallRules(want, h.Facts()))
+	h.fw.applyKeepingAttached(h.firewallRules(want, h.Facts()))
 }
 
 // Unenforced implements Host.
@@ -30,8 +31,8 @@ func (h *kernel) CountHits() error {
 	return h.fw.table.CountHits()
 }
 
-// followParents stops the flows that a conntrack helper has admitted for a connection that the ACL now denies, and lets
-// such flows go on if the ACL allows the connection again.
+// followParents applies a changed ACL to the flows that a conntrack helper has admitted, such as the data connections of FTP.
+// It stops such a flow if the ACL denies the parent connection, and lets the flow go on if the ACL allows the parent again.
 func (h *kernel) followParents(want State) {
 	if h.fw.table == nil || want.Filter.Equal(h.parentsACL) {
 		return
@@ -47,7 +48,7 @@ func (h *kernel) followParents(want State) {
 	}
 }
 
-// denies returns a function that reports whether the result of verdicts is a denial.
+// denies returns a function that predicts whether the ACL denies the connection of a conntrack entry. See verdicts.
 func (s State) denies(facts hostnet.Facts) func(hostnet.Connection) bool {
 	verdictOf := s.verdicts(facts)
 	return func(c hostnet.Connection) bool { return verdictOf(c) == hostnet.Denied }
@@ -57,6 +58,7 @@ func (s State) denies(facts hostnet.Facts) func(hostnet.Connection) bool {
 // flows that a helper expects depend on that prediction: the rules in nftables judge each other packet by its interface.
 func (s State) verdicts(facts hostnet.Facts) func(hostnet.Connection) hostnet.Verdict {
 	attached := s.attachedSources()
+	// isRemote reports whether this host routes an address into the mesh.
 	isRemote := func(addr netip.Addr) bool {
 		route := longestCovering(s.Routes, cidr.Host(addr))
 		isLocal := addr == s.Overlay || longestCovering(s.Announced, cidr.Host(addr)).Bits() >= route.Bits()
@@ -66,7 +68,7 @@ func (s State) verdicts(facts hostnet.Facts) func(hostnet.Connection) hostnet.Ve
 		filter := s.Filter
 		flow := policy.Flow{From: c.From, To: c.To, Protocol: policy.Protocol(c.Protocol), Port: c.ToPort}
 		switch {
-		case isRemote(c.From):
+		case isRemote(c.From): // from another site: the main filter applies to the flow as it is
 		case isRemote(c.NATTo), // to another site
 			within(s.ViaExit, c.NATTo) && s.Site.IsLocal(c.NATFrom): // to the exit node
 			if clients := filter.FromClients; clients != nil && !clients.MatchEstablished(flow).Allow {
@@ -75,7 +77,7 @@ func (s State) verdicts(facts hostnet.Facts) func(hostnet.Connection) hostnet.Ve
 			filter = filter.Outbound()
 			flow.From = c.NATFrom
 			flow.To = c.NATTo
-		case within(attached, c.From) || within(attached, c.NATTo):
+		case within(attached, c.From) || within(attached, c.NATTo): // from or to an attached peer, within the site
 			filter = filter.Inside()
 			flow.From = s.Site.Map.ToMesh(c.From)
 			flow.To = s.Site.Map.ToMesh(c.To)

@@ -65,7 +65,10 @@ func validateAttachments(list []site.Attachment, mesh string) error {
 }
 
 // desiredOf returns the configuration of an attached interface. The remote end gets a host route, which has the effect of a
-// point-to-point address. own are this host's announced addresses, which its packets have if the interface has no address.
+// point-to-point address.
+//
+// own are this host's announced addresses. They are the source of the host's packets if the interface has no address of the
+// family. exported are the prefixes that a routing daemon is to redistribute. ipv6 says that the host has IPv6.
 func desiredOf(a site.Attachment, own []netip.Addr, exported []netip.Prefix, ipv6 bool) hostnet.Desired {
 	d := hostnet.Desired{MTU: a.MTU}
 	source := func(p netip.Prefix) netip.Addr {
@@ -81,13 +84,13 @@ func desiredOf(a site.Attachment, own []netip.Addr, exported []netip.Prefix, ipv
 			d.Addresses = append(d.Addresses, cidr.Host(addr))
 		}
 	}
-	var prefixes []netip.Prefix
+	var peerRoutes []netip.Prefix
 	for _, addr := range a.Peers {
 		if !slices.Contains(a.Prefixes, cidr.Host(addr)) {
-			prefixes = append(prefixes, cidr.Host(addr))
+			peerRoutes = append(peerRoutes, cidr.Host(addr))
 		}
 	}
-	for _, p := range slices.Concat(prefixes, a.Prefixes) {
+	for _, p := range slices.Concat(peerRoutes, a.Prefixes) {
 		if p.Addr().Is4() || ipv6 {
 			d.Routes = append(d.Routes, hostnet.Route{
 				Prefix: p, Source: source(p), Guest: slices.Contains(a.Prefixes, p) && p.IsSingleIP(), Export: slices.Contains(exported, p),
@@ -98,7 +101,7 @@ func desiredOf(a site.Attachment, own []netip.Addr, exported []netip.Prefix, ipv
 }
 
 // proxies returns the proxy ARP and NDP entries for attached hosts that have an address of a LAN, as phones often do.
-// A host whose route was refused gets none: its address is that of this host or of a router.
+// A host whose route was refused gets no entry, because its address is that of this host or of a router.
 func proxies(f hostnet.Facts, list []site.Attachment) (out []hostnet.Proxy) {
 	for _, a := range list {
 		for _, p := range a.Prefixes {
@@ -116,10 +119,10 @@ func proxies(f hostnet.Facts, list []site.Attachment) (out []hostnet.Proxy) {
 
 // attachments configures the attached interfaces. Not safe for concurrent use.
 type attachments struct {
-	dir   string // of the journals
+	dir   string // the state directory, which has a journal for each interface
 	log   *slog.Logger
-	mesh  *hostnet.Host // of the overlay interface; may be nil
-	hosts map[string]*hostnet.Host
+	mesh  *hostnet.Host            // configures the overlay interface; may be nil
+	hosts map[string]*hostnet.Host // one for each configured interface, by name; host tunnels have none
 }
 
 const (
@@ -135,7 +138,8 @@ func (a *attachments) cleanUp() error {
 	}
 	var errs []error
 	for _, path := range journals {
-		h, err := a.open(strings.TrimSuffix(strings.TrimPrefix(filepath.Base(path), journalPrefix), journalSuffix))
+		link := strings.TrimSuffix(strings.TrimPrefix(filepath.Base(path), journalPrefix), journalSuffix)
+		h, err := a.open(link)
 		if err == nil {
 			err = h.Close()
 		}
@@ -144,6 +148,7 @@ func (a *attachments) cleanUp() error {
 	return errors.Join(errs...)
 }
 
+// open returns the hostnet.Host that configures an attached interface. Closing that Host restores the interface.
 func (a *attachments) open(name string) (*hostnet.Host, error) {
 	return hostnet.Open(hostnet.Config{
 		Link:         name,
@@ -155,6 +160,7 @@ func (a *attachments) open(name string) (*hostnet.Host, error) {
 }
 
 // apply configures the wanted interfaces and restores the others. It continues after errors.
+// desiredOf explains the last three parameters.
 func (a *attachments) apply(ctx context.Context, want []site.Attachment, own []netip.Addr, exported []netip.Prefix, ipv6 bool) error {
 	var errs []error
 	for _, name := range slices.Sorted(maps.Keys(a.hosts)) {
@@ -211,8 +217,9 @@ func (h *kernel) attachedRules(list []site.Attachment) []fw.Attached {
 	return out
 }
 
-// meshOnly returns the interfaces on which no other program has enabled forwarding for a family. It returns none without
-// a host tunnel: only such a gateway promises that the host forwards as it did before.
+// meshOnly returns the interfaces on which no other program has enabled forwarding for an address family. The firewall lets
+// the packets from these interfaces reach only the mesh and its prefixes. The result is empty without a host tunnel, because
+// only a gateway with a host tunnel promises that the host forwards as it did before.
 func (h *kernel) meshOnly(list []site.Attachment, facts hostnet.Facts, family netip.Prefix) (links []string) {
 	if !slices.ContainsFunc(list, func(a site.Attachment) bool { return a.HostTunnel != nil }) {
 		return nil

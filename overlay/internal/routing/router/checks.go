@@ -36,7 +36,8 @@ func (h *kernel) Check() {
 	h.check()
 }
 
-// check is Check with the facts as they were last read.
+// check updates the findings about the host's firewalls, sysctls and routes, from the facts as they were last read.
+// It also deletes the stale conntrack entries, because the nftables table may have been reinstalled.
 func (h *kernel) check() {
 	h.checking.Lock()
 	defer h.checking.Unlock()
@@ -49,20 +50,21 @@ func (h *kernel) check() {
 	onHost := *want
 	onHost.Announced = h.mapped(*want).OnHost(want.Announced)
 	c := hostChecks{link: h.cfg.Interface, facts: facts, want: onHost, sysctls: os.DirFS("/proc/sys"), routeTo: hostnet.RouteTo}
-	c.neighbours, _ = facts.Neighbours() // without them fewer sources are tried
-	var attached, ofMesh []string
+	c.neighbours, _ = facts.Neighbours() // without the neighbours, reversePath tries fewer sources
+	var attached, attachedToMesh []string
 	for _, a := range want.Site.Attachments {
 		attached = append(attached, a.Interface)
 		if a.HostTunnel == nil { // the rules for a host tunnel are the choice of the operator
-			ofMesh = append(ofMesh, a.Interface)
+			attachedToMesh = append(attachedToMesh, a.Interface)
 		}
 	}
-	h.fw.checkForeignRules(ofMesh, slices.DeleteFunc(c.lans().Forward, func(link string) bool { return slices.Contains(attached, link) }))
+	lans := slices.DeleteFunc(c.lanForwarding().Forward, func(link string) bool { return slices.Contains(attached, link) })
+	h.fw.checkForeignRules(attachedToMesh, lans)
 	h.fw.checkPolicyRouting(onHost.Announced)
 	h.fw.checkPort(h.cfg.Port.LocalPort(), c.uplinks())
 	h.stale.revise(h.fw.generation())
 	report.Set(CheckMap, mapWarnings(h.cfg.Map, *want)...)
-	if h.cfg.KeepHost { // otherwise Apply enables it, or returns why it cannot
+	if h.cfg.KeepHost { // otherwise Apply enables forwarding, or returns why it cannot
 		report.Set(CheckForwarding, c.forwarding()...)
 	}
 	report.Set(CheckForwarding+"/transit", c.transitLinks()...)
@@ -74,17 +76,17 @@ func (h *kernel) check() {
 
 // hostChecks finds the settings and routes of the host that keep packets from or to the mesh from passing.
 type hostChecks struct {
-	link       string
+	link       string // the overlay interface
 	facts      hostnet.Facts
 	neighbours []hostnet.Neighbour
-	want       State
+	want       State // its announced prefixes have their addresses on the host
 	sysctls    fs.FS // /proc/sys
 	routeTo    func(to, from netip.Addr) (hostnet.HostRoute, error)
 }
 
 // sysctl returns a numeric setting, or -1 if the kernel does not have it.
 func (c hostChecks) sysctl(path string) int {
-	b, _ := fs.ReadFile(c.sysctls, path)
+	b, _ := fs.ReadFile(c.sysctls, path) // after an error, Atoi fails too
 	n, err := strconv.Atoi(strings.TrimSpace(string(b)))
 	if err != nil {
 		return -1
@@ -92,7 +94,8 @@ func (c hostChecks) sysctl(path string) int {
 	return n
 }
 
-// sysctlCommand sets paths below /proc/sys. sysctl(8) swaps dots and slashes, also those in interface names.
+// sysctlCommand returns the shell command that sets some paths below /proc/sys to a value.
+// sysctl(8) swaps dots and slashes, also those in interface names.
 func sysctlCommand(value int, paths ...string) string {
 	words := []string{"sysctl", "-w"}
 	for _, path := range paths {
@@ -101,8 +104,9 @@ func sysctlCommand(value int, paths ...string) string {
 	return finding.Command(words...)
 }
 
-// lans returns the forwarding that the announced networks need. An address of this host needs none.
-func (c hostChecks) lans() hostnet.Desired {
+// lanForwarding returns the interfaces and address families that must forward for the announced networks.
+// An announced address of this host needs no forwarding.
+func (c hostChecks) lanForwarding() hostnet.Desired {
 	d := hostnet.Desired{LAN: c.want.LAN}
 	enableForwarding(&d, c.facts, slices.DeleteFunc(slices.Clone(c.want.Announced), func(p netip.Prefix) bool {
 		if p == c.want.Address {
@@ -113,8 +117,9 @@ func (c hostChecks) lans() hostnet.Desired {
 	return d
 }
 
+// forwarding warns if IP forwarding is off on a LAN interface or on the overlay interface.
 func (c hostChecks) forwarding() []finding.Finding {
-	d := c.lans()
+	d := c.lanForwarding()
 	if len(d.Forward) == 0 {
 		return nil
 	}
@@ -126,7 +131,7 @@ func (c hostChecks) forwarding() []finding.Finding {
 			off = append(off, path)
 		}
 		if path := "net/ipv6/conf/" + link + "/force_forwarding"; d.Forward6 && c.sysctl(all6) == 0 && c.sysctl(path) <= 0 {
-			if c.sysctl(path) < 0 { // before Linux 6.17
+			if c.sysctl(path) < 0 { // before Linux 6.17, IPv6 forwarding can only be enabled for all interfaces
 				path = all6
 			}
 			off = append(off, path)
@@ -150,8 +155,9 @@ func (c hostChecks) forwarding() []finding.Finding {
 // that no route of this host uses. Such a link looks like a management network, so meshd leaves its forwarding off.
 func (c hostChecks) transitLinks() (found []finding.Finding) {
 	granted := c.want.Site.Self.Granted
-	lans := c.lans().Forward
-	if !slices.ContainsFunc(granted, func(p netip.Prefix) bool { return len(c.facts.Learned(p, 1)) > 0 }) {
+	lans := c.lanForwarding().Forward
+	hasRoutingDaemon := slices.ContainsFunc(granted, func(p netip.Prefix) bool { return len(c.facts.Learned(p, 1)) > 0 })
+	if !hasRoutingDaemon {
 		return nil
 	}
 	for _, i := range c.facts.Interfaces {
@@ -188,11 +194,11 @@ var internetHost = netip.MustParseAddr("198.51.100.1")
 // reversePath finds the interfaces on which strict reverse path filtering (RFC 3704) drops what is expected there.
 // The higher of the interface's value and that of "all" counts, and 2 is loose (Documentation/networking/ip-sysctl.rst).
 func (c hostChecks) reversePath() (found []finding.Finding) {
-	lans := c.lans().Forward
+	lans := c.lanForwarding().Forward
 	for _, i := range c.facts.Interfaces {
 		path := "net/ipv4/conf/" + i.Name + "/rp_filter"
-		isCard := !i.Ours && !i.Loopback && i.Reach == hostnet.ReachWire
-		if !isCard || !i.Running {
+		isNIC := !i.Ours && !i.Loopback && i.Reach == hostnet.ReachWire
+		if !isNIC || !i.Running {
 			continue
 		}
 		isStrict := max(c.sysctl("net/ipv4/conf/all/rp_filter"), c.sysctl(path)) == 1
@@ -225,7 +231,9 @@ func (c hostChecks) reversePath() (found []finding.Finding) {
 	return found
 }
 
-// asymmetric returns a source of packets on an interface for which the route back has another interface.
+// asymmetric looks for a source address whose packets arrive on i, and whose route back leaves through another interface.
+// It tries the cached neighbours, the first two addresses of the subnet and, on a backup uplink, a host of the internet.
+// back is the name of the other interface.
 func (c hostChecks) asymmetric(i hostnet.Interface) (source netip.Addr, back string, ok bool) {
 	at := slices.IndexFunc(i.Addresses, func(a hostnet.Address) bool { return a.Prefix.Addr().Is4() })
 	if at < 0 {
@@ -258,10 +266,10 @@ func (c hostChecks) asymmetric(i hostnet.Interface) (source netip.Addr, back str
 	return source, "", false
 }
 
-// isBackupUplink reports whether an interface has an IPv4 default route, and another one a better one.
+// isBackupUplink reports whether an interface has an IPv4 default route, and another interface has a better default route.
 func (c hostChecks) isBackupUplink(link string) bool {
-	best := -1
-	own := -1
+	best := -1 // the lowest metric of all default routes; -1 without a route
+	own := -1  // the lowest metric on link; -1 without a route
 	for _, r := range c.facts.Routes.Defaults() {
 		if !r.Prefix.Addr().Is4() {
 			continue
@@ -276,8 +284,8 @@ func (c hostChecks) isBackupUplink(link string) bool {
 	return own > best
 }
 
-// conntrack warns from nine tenths of the table on. The limit is that of the machine, the count that of the network
-// namespace (net/netfilter/nf_conntrack_standalone.c).
+// conntrack warns if the conntrack table is at least 90% full. The limit applies to the whole machine, whereas the count
+// covers only this network namespace (net/netfilter/nf_conntrack_standalone.c).
 func (c hostChecks) conntrack() []finding.Finding {
 	const path = "net/netfilter/nf_conntrack_max"
 	count := c.sysctl("net/netfilter/nf_conntrack_count")
@@ -301,7 +309,7 @@ func (c hostChecks) outside() []hostnet.Interface {
 	if len(routed) > 0 {
 		return routed
 	}
-	lans := c.lans().Forward
+	lans := c.lanForwarding().Forward
 	return slices.DeleteFunc(all, func(i hostnet.Interface) bool { return i.Reach != hostnet.ReachWire || slices.Contains(lans, i.Name) })
 }
 
@@ -318,10 +326,11 @@ func (c hostChecks) uplinks() (out []fw.Uplink) {
 	return out
 }
 
+// downUplinks returns a note for each uplink that has an address, and is switched off or has no carrier.
 func (c hostChecks) downUplinks() (found []finding.Finding) {
 	for _, i := range c.outside() {
 		switch {
-		case len(i.Addresses) == 0 || i.Running:
+		case len(i.Addresses) == 0 || i.Running: // the interface is unused, or it works
 		case i.Up:
 			found = append(found, finding.Finding{
 				Note:  true,

@@ -12,16 +12,18 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 )
 
-// CleanupConfig names a gateway that does not run. The fields are those of Config and DatapathConfig.
+// CleanupConfig describes a gateway that does not run. The fields are those of Config and DatapathConfig.
 type CleanupConfig struct {
 	Interface, Owner, Dir string
 	KeepHost              bool
-	Restart               bool // the unreachable routes stay; the nftables table does not, because the next run may have KeepHost
-	Log                   *slog.Logger
+	// Restart keeps the unreachable routes for the next run. Cleanup still deletes the nftables table, because the next run
+	// may have KeepHost.
+	Restart bool
+	Log     *slog.Logger
 }
 
-// Cleanup restores the host after a run that did not. It returns fs.ErrExist if another process has the interface,
-// because routes and rules with that name are then the other's.
+// Cleanup restores the host after a run that has left its configuration behind. It returns fs.ErrExist if another process
+// has the interface, because the routes and rules with that name then belong to that process.
 func Cleanup(cfg CleanupConfig) error {
 	if cfg.Dir == "" {
 		return errNoDir

@@ -10,21 +10,25 @@ import (
 )
 
 // comparison runs the forwarding test of one address family on this gateway and on the other gateways of its site.
+// docs/dev/forwarding-test.md describes the test.
 type comparison struct {
-	host   *kernel
-	ipv6   bool
-	silent []netip.Addr // of the last test; the neighbour cache forgets them while the gateway yields
+	host *kernel
+	ipv6 bool
+	// silent are the neighbours that did not answer in the last test. The next test solicits them again, because the neighbour
+	// cache forgets them while the gateway yields.
+	silent []netip.Addr
 }
 
 // ownTest is this gateway's result of the forwarding test.
 type ownTest struct {
 	dropsTraffic  bool // the host has dropped real packets
 	dropsAll      bool // the host has dropped real packets, and a forward chain drops all new connections
-	dropsTests    bool
+	dropsTests    bool // the host has dropped the test packets
 	gatewaySilent bool // no neighbour answers on a LAN that has another gateway of the site
 }
 
-// run returns what this gateway fails and another gateway passes. inHost says that the host has dropped real packets.
+// run tests this gateway. If a part of the test fails, run asks the other gateways of the site to run the test too.
+// It returns a part that fails here and passes at another gateway, or noFault. inHost says that the host has dropped real packets.
 func (c *comparison) run(ctx context.Context, inHost bool) transitFault {
 	h := c.host
 	want := h.applied.Load()
@@ -63,7 +67,8 @@ func (c *comparison) run(ctx context.Context, inHost bool) transitFault {
 	return noFault
 }
 
-// compare returns what another gateway does better. other is nil if that gateway has not answered.
+// compare returns the part of the test in which another gateway does better than this gateway, or noFault.
+// other is nil if that gateway has not answered. For a gateway that runs no test, compare assumes a result.
 func (own ownTest) compare(other *Forwarding) transitFault {
 	var theirs peerapi.ForwardingTest
 	switch {
@@ -76,7 +81,7 @@ func (own ownTest) compare(other *Forwarding) transitFault {
 		theirs = *other.Test
 	}
 	switch {
-	case theirs.DropsAll:
+	case theirs.DropsAll: // the other gateway cannot do better
 	case own.dropsAll:
 		return faultChain
 	case theirs.Reaches:
@@ -87,6 +92,8 @@ func (own ownTest) compare(other *Forwarding) transitFault {
 	return noFault
 }
 
+// AnswerForwarding implements Host. It notes the misrouted prefixes that the query reports, and runs the forwarding test if
+// the query asks for that.
 func (h *kernel) AnswerForwarding(ctx context.Context, query peerapi.ForwardingQuery) *[2]Forwarding {
 	want := h.applied.Load()
 	traffic := h.forwarding.Load()

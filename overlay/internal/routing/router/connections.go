@@ -27,9 +27,9 @@ const (
 // Connections probes and resets the TCP connections that this host and the hosts behind it have with the mesh.
 // It implements teardown.Connections, and is safe for concurrent use.
 type Connections struct {
-	link   string
+	link   string // the overlay interface
 	report *telemetry.Reporter
-	added  loop.Trigger
+	added  loop.Trigger // wakes Run for a new request
 
 	mu      sync.Mutex // guards waiting
 	waiting []*teardownRequest
@@ -37,12 +37,12 @@ type Connections struct {
 
 // teardownRequest is a call of Probe or Reset.
 type teardownRequest struct {
-	remote func(netip.Addr) bool
-	reset  bool
+	remote func(netip.Addr) bool // selects the connections by their remote address
+	reset  bool                  // false: probe the connections
 
-	rounds int
-	due    time.Time
-	left   []tcpreset.Connection // after the first round, which finds the connections
+	rounds    int                   // how many rounds have run
+	due       time.Time             // when the next round may run
+	remaining []tcpreset.Connection // the connections for the next round; the first round finds them in conntrack
 }
 
 // NewConnections returns the Connections of a host whose overlay interface is link.
@@ -55,10 +55,10 @@ func (c *Connections) Remotes() []netip.Addr {
 	return slices.Collect(maps.Keys(c.byRemote()))
 }
 
-// Probe makes the connections with some addresses of the mesh send an ACK.
+// Probe makes the local end of each connection with the selected addresses of the mesh send an ACK.
 func (c *Connections) Probe(remote func(netip.Addr) bool) { c.add(&teardownRequest{remote: remote}) }
 
-// Reset ends the connections with some addresses of the mesh.
+// Reset ends the connections with the selected addresses of the mesh.
 func (c *Connections) Reset(remote func(netip.Addr) bool) {
 	c.add(&teardownRequest{remote: remote, reset: true})
 }
@@ -90,8 +90,16 @@ func (c *Connections) Run(ctx context.Context) error {
 		c.mu.Unlock()
 
 		began := time.Now()
-		table := sync.OnceValue(c.byRemote)
-		active = slices.DeleteFunc(active, func(r *teardownRequest) bool { return !r.due.After(began) && c.round(ctx, r, table()) })
+		table := sync.OnceValue(c.byRemote) // the due requests share one reading of conntrack
+		var unfinished []*teardownRequest
+		for _, r := range active {
+			isDue := !r.due.After(began)
+			done := isDue && c.round(ctx, r, table())
+			if !done {
+				unfinished = append(unfinished, r)
+			}
+		}
+		active = unfinished
 		if !loop.Sleep(ctx, max(teardownPause, time.Since(began))) {
 			return nil
 		}
@@ -101,8 +109,8 @@ func (c *Connections) Run(ctx context.Context) error {
 // round probes or resets the connections of a request, and reports whether the request is done.
 // A later round leaves out the connections that have ended, and never adds a connection.
 func (c *Connections) round(ctx context.Context, r *teardownRequest, table map[netip.Addr][]tcpreset.Connection) (done bool) {
-	earlier := make(map[tcpreset.Connection]bool, len(r.left))
-	for _, connection := range r.left {
+	earlier := make(map[tcpreset.Connection]bool, len(r.remaining))
+	for _, connection := range r.remaining {
 		earlier[connection] = true
 	}
 	var found []tcpreset.Connection
@@ -121,18 +129,18 @@ func (c *Connections) round(ctx context.Context, r *teardownRequest, table map[n
 	}
 	var err error
 	if r.reset {
-		r.left, err = tcpreset.Reset(ctx, found)
-		if n := len(found) - len(r.left); n > 0 {
+		r.remaining, err = tcpreset.Reset(ctx, found)
+		if n := len(found) - len(r.remaining); n > 0 {
 			c.report.Log.Info("reset the connections of members that have ended", "connections", n)
 		}
 	} else {
-		r.left = found
+		r.remaining = found
 		err = tcpreset.Probe(found)
 	}
 	c.report.WarnIf("teardown", "the hosts of this site keep their connections with members that have ended", err)
 	r.due = time.Now().Add(teardownPause << r.rounds)
 	r.rounds++
-	return len(r.left) == 0 || r.rounds == teardownRounds
+	return len(r.remaining) == 0 || r.rounds == teardownRounds
 }
 
 // inMesh reports whether this host sends the packets for an address into the mesh, or nowhere.
@@ -142,13 +150,15 @@ func (c *Connections) inMesh(addr netip.Addr) bool {
 	return route.Interface == c.link || errors.Is(err, syscall.EHOSTUNREACH) || errors.Is(err, syscall.ENETUNREACH)
 }
 
-// byRemote reads conntrack. Either end may be the remote end, so each connection is in the result twice.
+// byRemote returns the TCP connections in conntrack by their remote address. Conntrack does not say which end is remote,
+// so each connection is in the result twice.
 func (c *Connections) byRemote() map[netip.Addr][]tcpreset.Connection {
 	table := make(map[netip.Addr][]tcpreset.Connection)
 	err := hostnet.Conntrack{}.Flows(func(f hostnet.Flow) {
 		if !f.TCP {
 			return
 		}
+		// from and to are the ends after NAT, as the responder sees them.
 		from := netip.AddrPortFrom(cmp.Or(f.NATFrom, f.From.Addr()), cmp.Or(f.NATPorts[0], f.From.Port()))
 		to := netip.AddrPortFrom(cmp.Or(f.NATTo, f.To.Addr()), cmp.Or(f.NATPorts[1], f.To.Port()))
 		initiator := tcpreset.Ends{Local: f.From, Remote: f.To}

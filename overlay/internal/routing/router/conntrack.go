@@ -15,7 +15,7 @@ type Conntrack struct {
 	host *kernel
 }
 
-// ConntrackOf returns false for a host without an ACL in nftables.
+// ConntrackOf returns the conntrack table of a host. The result is false for a host without an ACL in nftables.
 func ConntrackOf(h Host) (Conntrack, bool) {
 	k, ok := h.(*kernel)
 	return Conntrack{host: k}, ok && k.fw.table != nil
@@ -24,14 +24,17 @@ func ConntrackOf(h Host) (Conntrack, bool) {
 // Denies reports whether the ACL of the host has a deny rule.
 func (c Conntrack) Denies() bool { return c.host.fw.denies.Load() }
 
-// Add is hostnet.Conntrack.Add. A new entry has no cached verdict, so its next packet meets the rules.
+// Add adds the flows that another gateway of the site has handed over. A new entry has no cached verdict, so the rules judge
+// its next packet. prefersCopy resolves a conflict between a UDP flow and a local entry.
 func (c Conntrack) Add(flows []hostnet.Flow) error {
 	model := cmp.Or(c.host.applied.Load(), &State{Site: new(site.Model)}).Site
 	c.Replaces = func(f hostnet.Flow, replied bool) bool { return !f.TCP && c.prefersCopy(f, replied, model) }
 	return c.Conntrack.Add(flows)
 }
 
-// prefersCopy decides between the copy of a UDP flow and a local entry of the opposite direction, as after a failover.
+// prefersCopy reports whether the copy of a UDP flow replaces a local entry of the opposite direction. Such conflicts arise
+// after a failover. replied says that the local entry has seen a reply.
+//
 // Other sites send to the active gateway, so a standby that has seen their packets had the flow first. The flow is
 // therefore outbound if the standby's entry is outbound and has seen a reply. Otherwise the flow counts as inbound.
 func (c Conntrack) prefersCopy(copied hostnet.Flow, replied bool, m *site.Model) bool {

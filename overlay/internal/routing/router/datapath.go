@@ -12,7 +12,7 @@ import (
 // DatapathKind is overlay.Datapath, which documents the values.
 type DatapathKind string
 
-// The data paths. Any other value asks for the kernel's if it is available.
+// The data paths. Any other value asks for the kernel's WireGuard if that is available.
 const (
 	DatapathKernel      DatapathKind = "kernel"
 	DatapathUserspace   DatapathKind = "userspace"
@@ -29,17 +29,17 @@ type DatapathConfig struct {
 	KeepHost  bool
 	Virtual   bool // the program supplies the socket
 	Simulated bool // a simulation supplies the device
-	Shaping   bool
+	Shaping   bool // the gateway shapes its traffic
 	Inherited bool // the TUN device of the previous process is taken over
 }
 
 // Datapath is the WireGuard implementation of this run.
 type Datapath struct {
 	Kind    DatapathKind // empty without a TUN device
-	Why     string
-	Adopted bool // the interface of the last run still exists, with its addresses and routes
+	Why     string       // the reason for Kind
+	Adopted bool         // the interface of the last run still exists, with its addresses and routes
 
-	link, owner string
+	link, owner string // DatapathConfig.Interface and Owner, for Undo
 }
 
 // ChooseDatapath selects the kernel's WireGuard if that is wanted and supports the configuration, and creates its
@@ -53,27 +53,27 @@ func ChooseDatapath(cfg DatapathConfig) (Datapath, error) {
 		return d, nil
 	}
 	d.Kind = DatapathUserspace
-	err := errors.New("default")
+	whyNotKernel := errors.New("default") // nil once the kernel's interface exists
 	d.Adopted = cfg.Inherited
 	switch {
-	case cfg.Want == DatapathUserspace:
+	case cfg.Want == DatapathUserspace: // the values above apply
 	case cfg.Want == DatapathWireGuardGo:
 		d.Kind = DatapathWireGuardGo
-		err = errors.New("configured")
+		whyNotKernel = errors.New("configured")
 	case cfg.Inherited:
-		err = errors.New("the TUN device of the previous process was taken over")
+		whyNotKernel = errors.New("the TUN device of the previous process was taken over")
 	default:
-		d.Adopted, err = addKernelInterface(cfg)
+		d.Adopted, whyNotKernel = addKernelInterface(cfg)
 	}
 	switch {
-	case err == nil:
+	case whyNotKernel == nil:
 		d.Kind = DatapathKernel
 		d.Why = "the kernel has WireGuard"
 		return d, nil
 	case cfg.Want == DatapathKernel:
-		return d, inputerr.KernelDatapath.Errorf("datapath kernel: %w", err)
+		return d, inputerr.KernelDatapath.Errorf("datapath kernel: %w", whyNotKernel)
 	}
-	d.Why = err.Error()
+	d.Why = whyNotKernel.Error()
 	return d, hostnet.RemoveWireGuard(cfg.Interface, cfg.Owner)
 }
 
@@ -85,8 +85,8 @@ func (d Datapath) Undo() error {
 	return hostnet.RemoveWireGuard(d.link, d.owner)
 }
 
-// addKernelInterface creates the interface or finds that of the last run. The error says why the kernel's WireGuard
-// does not support the configuration.
+// addKernelInterface creates the kernel's WireGuard interface. found reports that the interface of the last run still
+// exists. The error says why the kernel's WireGuard does not support the configuration.
 func addKernelInterface(cfg DatapathConfig) (found bool, err error) {
 	switch {
 	case cfg.Virtual:

@@ -1,6 +1,12 @@
 // Package router configures the machine that a gateway runs on: addresses, routes, forwarding and nftables rules.
 // It decides what the host needs; packages hostnet and fw talk to the kernel.
 //
+// [Host] is the interface to the rest of the gateway. With a TUN device, type kernel implements Host. Its Apply derives the
+// nftables table (rules.go) and the routes from a [State], and its Run starts the loops that watch the host for faults.
+//
+// A LAN can be mapped: other sites then know its hosts by other addresses (Config.Map). In this package, "on the host"
+// means the real addresses of the LAN, and "in the mesh" means the addresses that other sites use.
+//
 // # States
 //
 // The link behind each announced prefix is in one of four states (lans.go). While the link is lost or held down, the

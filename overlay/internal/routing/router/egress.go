@@ -17,7 +17,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
-// egressRules returns what must not leave through an uplink. onHost are the facts without the mapping.
+// egressRules returns the rules that keep the unencrypted packets of the mesh off the uplinks. It also updates the findings
+// CheckBesideRouter and CheckPushedRoute. onHost are the facts without the mapping.
 func (h *kernel) egressRules(want State, onHost hostnet.Facts, inSite siteRoutes) fw.Egress {
 	facts := withoutAttached(onHost, want.Site.Attachments)
 	announced := h.mapped(want).OnHost(want.Announced)
@@ -50,22 +51,25 @@ func (h *kernel) egressRules(want State, onHost hostnet.Facts, inSite siteRoutes
 }
 
 // uplinksSeen returns the interfaces that have a default route in any table, or had such a route during this run.
-// The rule is then in place when a line comes back.
+// The egress rules are then already in place when a line comes back.
 func (h *kernel) uplinksSeen(facts hostnet.Facts) []string {
 	h.uplinks = slices.Concat(h.uplinks, hostnet.Links(facts.AllUplinks()))
 	slices.Sort(h.uplinks)
 	h.uplinks = slices.Compact(h.uplinks)
-	if len(h.uplinks) > maxUplinks { // interfaces with ever new names
+	if len(h.uplinks) > maxUplinks { // a host may give each new uplink another name
 		h.uplinks = hostnet.Links(facts.AllUplinks())
 	}
 	return slices.Clone(h.uplinks)
 }
 
+// maxUplinks bounds the names that uplinksSeen remembers.
 const maxUplinks = 32
 
 // uplinksIntoSite returns the uplinks behind which hosts of the announced prefixes may be, as for a gateway beside the
-// router of its site. These are the uplinks whose router has a granted address. A gateway without a LAN of its own has its
-// site behind any uplink, and assumed reports that result. The prefixes are those on the host.
+// router of its site. These are the uplinks whose router has a granted address.
+//
+// If there is no such uplink and the gateway has no LAN of its own, the site must be behind one of the uplinks. The result
+// then has all uplinks, and assumed is true. announced and granted have their addresses on the host.
 func uplinksIntoSite(facts hostnet.Facts, announced, granted []netip.Prefix) (links []string, assumed bool) {
 	uplinks := facts.AllUplinks()
 	hasForeignRouter := func(r hostnet.HostRoute) bool { return !within(granted, r.NextHop) }
@@ -79,8 +83,10 @@ func uplinksIntoSite(facts hostnet.Facts, announced, granted []netip.Prefix) (li
 	return hostnet.Links(uplinks), len(uplinks) > 0
 }
 
-// hasOwnLAN reports whether a network card other than an uplink leads to an announced prefix. A public router is seldom
-// the router of the site, so less evidence is enough there: a bridge for such a prefix, or a card without an address yet.
+// hasOwnLAN reports whether a NIC other than an uplink leads to an announced prefix.
+//
+// A default router with a public address is seldom the router of the site. With such a router, less evidence of a LAN is
+// enough: a bridge that leads to an announced prefix, or a running NIC that has no address yet.
 func hasOwnLAN(facts hostnet.Facts, announced []netip.Prefix) bool {
 	uplinks := facts.AllUplinks()
 	hasPublicRouter := slices.ContainsFunc(uplinks, func(r hostnet.HostRoute) bool {
@@ -96,20 +102,21 @@ func hasOwnLAN(facts hostnet.Facts, announced []netip.Prefix) bool {
 		}
 	}
 	return slices.ContainsFunc(facts.Interfaces, func(i hostnet.Interface) bool {
-		isCard := i.Reach == hostnet.ReachWire
+		isNIC := i.Reach == hostnet.ReachWire
 		hasAddress := slices.ContainsFunc(i.Addresses, func(a hostnet.Address) bool { return a.Prefix.Addr().IsGlobalUnicast() })
 		switch {
 		case i.Loopback, i.Ours, slices.Contains(hostnet.Links(uplinks), i.Name):
 			return false
 		case slices.Contains(toAnnounced, i.Name):
-			return isCard || (hasPublicRouter && i.Bridge)
+			return isNIC || (hasPublicRouter && i.Bridge)
 		case hasAddress, i.Lower, !i.Running, i.Virtual == hostnet.VirtualCable:
 			return false
 		}
-		return isCard && hasPublicRouter
+		return isNIC && hasPublicRouter
 	})
 }
 
+// noteBesideRouter sets or clears the note that uplinksIntoSite has only assumed that links lead into the site.
 func (h *kernel) noteBesideRouter(links []string, assumed bool) {
 	var notes []finding.Finding
 	if assumed {
@@ -138,7 +145,7 @@ func innerLinks(facts hostnet.Facts, e fw.Egress) []string {
 	var names, patterns, loopback []string
 	for _, i := range facts.Interfaces {
 		switch {
-		case i.Ours || slices.Contains(e.Uplinks, i.Name):
+		case i.Ours || slices.Contains(e.Uplinks, i.Name): // the overlay interface and the uplinks are never inner links
 		case i.Loopback:
 			loopback = append(loopback, i.Name)
 		case routed[i.Name] && i.Virtual == hostnet.VirtualCable:
@@ -151,14 +158,17 @@ func innerLinks(facts hostnet.Facts, e fw.Egress) []string {
 	return slices.Concat(names, slices.Compact(patterns), loopback)
 }
 
-// patternLength fits the shortest start that the names of containers' interfaces have in common: Cilium's lxc.
+// patternLength is how many characters of an interface's name a pattern keeps. It fits the shortest prefix that the
+// interfaces of containers have in common, which is Cilium's "lxc".
 const patternLength = 3
 
-// namedRoutes returns fw.Egress.Named. For a prefix of this site, a route to a summary counts too. For a prefix of
-// another site it does not, because the route into the overlay is more specific.
+// namedRoutes returns fw.Egress.Named: the parts of the mesh's prefixes that may leave through an uplink, because a route of
+// the operator or a connected network leads there. For a prefix of this site, a route to a summary counts too. For a prefix
+// of another site, such a route does not count, because the route into the overlay is more specific.
 func namedRoutes(facts hostnet.Facts, e fw.Egress) (named []fw.Subnet) {
 	add := func(r hostnet.HostRoute, p netip.Prefix) {
-		if s := (fw.Subnet{Link: r.Interface, Prefix: p}); isChosen(facts, r, e.Uplinks) && !slices.Contains(named, s) {
+		s := fw.Subnet{Link: r.Interface, Prefix: p}
+		if isOperatorRoute(facts, r, e.Uplinks) && !slices.Contains(named, s) {
 			named = append(named, s)
 		}
 	}
@@ -175,12 +185,13 @@ func namedRoutes(facts hostnet.Facts, e fw.Egress) (named []fw.Subnet) {
 	return named
 }
 
-// routedPrivate returns fw.Egress.Routed.
+// routedPrivate returns fw.Egress.Routed: the private networks that are connected to an uplink, or that the operator routes
+// through an uplink. It leaves out the uplinks that lead into the site.
 func routedPrivate(facts hostnet.Facts, e fw.Egress) (routed []fw.Subnet) {
 	byLink := make(map[string][]netip.Prefix)
 	for _, p := range site.Private {
 		for _, r := range slices.Concat(facts.SpecificRoutes(p), facts.SummaryRoutes(p)) {
-			if isChosen(facts, r, e.Uplinks) && !slices.Contains(e.IntoSite, r.Interface) {
+			if isOperatorRoute(facts, r, e.Uplinks) && !slices.Contains(e.IntoSite, r.Interface) {
 				byLink[r.Interface] = append(byLink[r.Interface], r.Prefix)
 			}
 		}
@@ -193,8 +204,8 @@ func routedPrivate(facts hostnet.Facts, e fw.Egress) (routed []fw.Subnet) {
 	return routed
 }
 
-// isChosen reports whether a route through an uplink is a route of the operator, or that of a connected network.
-func isChosen(facts hostnet.Facts, r hostnet.HostRoute, uplinks []string) bool {
+// isOperatorRoute reports whether a route leads through an uplink, and is a route of the operator or of a connected network.
+func isOperatorRoute(facts hostnet.Facts, r hostnet.HostRoute, uplinks []string) bool {
 	return slices.Contains(uplinks, r.Interface) && !facts.IsPushed(r, uplinks)
 }
 
@@ -203,7 +214,7 @@ func isNamed(r hostnet.HostRoute, named []fw.Subnet) bool {
 	return slices.ContainsFunc(named, func(s fw.Subnet) bool { return s.Link == r.Interface && cidr.Covers(s.Prefix, r.Prefix) })
 }
 
-// pushedWarnings names the pushed routes that take packets for other sites to an uplink.
+// pushedWarnings warns of the routes from DHCP or router advertisements that take packets for other sites to an uplink.
 func pushedWarnings(facts hostnet.Facts, e fw.Egress, want State) (found []finding.Finding) {
 	for _, p := range e.Mesh {
 		for _, r := range facts.SpecificRoutes(p) {
@@ -234,22 +245,22 @@ const (
 	CheckDiverted = "leak-dropped"
 	// CheckPushedRoute says that DHCP or a router advertisement leads packets for other sites to an uplink.
 	CheckPushedRoute = "pushed-route"
-	// CheckBesideRouter says that meshd takes an uplink for the way into the site, without proof.
+	// CheckBesideRouter says that meshd assumes, without proof, that an uplink leads into the site.
 	CheckBesideRouter = "beside-router"
 )
 
-// leakMonitor decides from the counters of fw.Egress whether the site is cut off.
+// leakMonitor decides from the drop counters of fw.Egress whether the site is cut off from the mesh, wholly or in part.
 type leakMonitor struct {
-	leaks    fw.Leaks
-	entered  int64     // fw.Routed.Out
-	samples  int       // in a row, in which forwarded packets were dropped and none entered the overlay
-	unrouted time.Time // when a decrypted packet was last dropped
-	dropping int       // samples in a row in which forwarded packets were dropped
-	partly   time.Time // when that was last so for more than one sample
+	leaks            fw.Leaks  // the drop counters of the last sample
+	entered          int64     // the packets that had entered the overlay at the last sample (fw.Routed.Out)
+	cutOffSamples    int       // successive samples in which forwarded packets were dropped and none entered the overlay
+	lastUnrouted     time.Time // when a decrypted packet was last dropped
+	dropSamples      int       // successive samples in which forwarded packets were dropped
+	lastRepeatedDrop time.Time // when forwarded packets were last dropped in two successive samples
 }
 
-// step takes the counters, and returns how many packets were dropped since the last step. diverted says that policy routing
-// still leads packets past the overlay, so that an idle LAN is no sign of a repair.
+// step takes a sample of the counters, and returns how many packets were dropped since the last sample. diverted says that
+// policy routing still leads packets past the overlay. A sample without traffic is then no sign of a repair.
 func (m *leakMonitor) step(now time.Time, leaks fw.Leaks, entered int64, diverted bool) (dropped uint64) {
 	if leaks.Generation != m.leaks.Generation { // a new table counts from zero
 		m.leaks = fw.Leaks{}
@@ -257,21 +268,21 @@ func (m *leakMonitor) step(now time.Time, leaks fw.Leaks, entered int64, diverte
 	}
 	switch {
 	case entered > m.entered:
-		m.samples = 0
+		m.cutOffSamples = 0
 	case leaks.Forwarded > m.leaks.Forwarded:
-		m.samples++
+		m.cutOffSamples++
 	case !diverted:
-		m.samples = 0
+		m.cutOffSamples = 0
 	}
-	m.dropping++
+	m.dropSamples++
 	if leaks.Forwarded == m.leaks.Forwarded {
-		m.dropping = 0
+		m.dropSamples = 0
 	}
-	if m.dropping > 1 {
-		m.partly = now
+	if m.dropSamples > 1 {
+		m.lastRepeatedDrop = now
 	}
 	if leaks.FromMesh > m.leaks.FromMesh {
-		m.unrouted = now
+		m.lastUnrouted = now
 	}
 	total := func(l fw.Leaks) uint64 { return l.FromMesh + l.Forwarded + l.Local }
 	dropped = total(leaks) - min(total(leaks), total(m.leaks))
@@ -280,12 +291,13 @@ func (m *leakMonitor) step(now time.Time, leaks fw.Leaks, entered int64, diverte
 	return dropped
 }
 
-// cutOff ignores a single sample without a diversion, as while meshd restores routes that another program has deleted.
+// cutOff reports whether all of the site's packets for other sites are dropped. A single such sample is enough only if policy
+// routing diverts the packets. Otherwise meshd may just be restoring routes that another program has deleted.
 func (m *leakMonitor) cutOff(diverted bool) bool {
-	if m.samples == 1 {
+	if m.cutOffSamples == 1 {
 		return diverted
 	}
-	return m.samples > 1
+	return m.cutOffSamples > 1
 }
 
 // watchLeaks counts and reports the packets that fw.Egress drops, until ctx ends.
@@ -312,14 +324,14 @@ func (h *kernel) watchLeaks(ctx context.Context) {
 				Fix: fmt.Sprintf("let these packets take the routes of %s; meshd doctor names a rule or a route that diverts them",
 					h.cfg.Interface),
 			})
-		} else if time.Since(m.partly) < transitMemory {
+		} else if time.Since(m.lastRepeatedDrop) < transitMemory {
 			partly = append(partly, finding.Finding{
 				Cause: "this host routes some packets for other sites to an uplink, and meshd drops them there, " +
 					"because they are not encrypted",
 				Fix: "if these packets belong on a private line, add a route for their destination to the routing table of that line",
 			})
 		}
-		if time.Since(m.unrouted) < transitMemory {
+		if time.Since(m.lastUnrouted) < transitMemory {
 			unrouted = append(unrouted, finding.Finding{
 				Note: true,
 				Cause: "other sites send to announced addresses, or through DNAT to private addresses, " +

@@ -100,7 +100,7 @@ func TestLastingDropsAreAWarningBesideOtherTraffic(t *testing.T) {
 	var m leakMonitor
 	for i, dropped := range []uint64{3, 3, 5, 7} {
 		m.step(time.Now(), fw.Leaks{Forwarded: dropped}, int64(i+1), false)
-		if warns := !m.partly.IsZero(); warns != (dropped == 7) {
+		if warns := !m.lastRepeatedDrop.IsZero(); warns != (dropped == 7) {
 			t.Errorf("sample %d: the monitor warns: %v", i, warns)
 		}
 	}

@@ -11,8 +11,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 )
 
-// exitRules returns what the nftables table needs at an exit and at a gateway that has chosen one. onHost are the facts
-// without the mapping.
+// exitRules returns what the nftables table needs for exits. client is set at a gateway that uses an exit node, and exit is
+// set at a gateway that offers an exit. onHost are the facts without the mapping.
 func (h *kernel) exitRules(want State, onHost hostnet.Facts) (exit fw.Exit, client fw.ExitClient) {
 	client.Enabled = len(want.Site.ExitNodes) > 0
 	usesOrOffersExit := client.Enabled || want.Site.Self.Exit != 0
@@ -25,16 +25,20 @@ func (h *kernel) exitRules(want State, onHost hostnet.Facts) (exit fw.Exit, clie
 		routing := h.exitRouting(want, onHost)
 		client.Senders = senderPrefixes(routing.Senders)
 		client.Local = cidr.Normalize(slices.Concat(site.Private, routing.Except))
-		client.Uplinks = slices.DeleteFunc(hostnet.Links(onHost.Uplinks()), func(link string) bool { return slices.Contains(lans.Forward, link) })
+		isLAN := func(link string) bool { return slices.Contains(lans.Forward, link) }
+		client.Uplinks = slices.DeleteFunc(hostnet.Links(onHost.Uplinks()), isLAN)
 		return exit, client
 	}
 	granted := h.grantedOnHost(want)
+	// Besides the default routes, an exit uses the host's routes to particular networks of the internet, such as a leased line.
 	public := slices.DeleteFunc(onHost.PublicRoutes(), func(r hostnet.HostRoute) bool {
 		return want.Site.Compatibility.ExitUsesDefaultRoutes || !onHost.LeavesHost(r) || cidr.CoveredBy(r.Prefix, granted)
 	})
 	exit.Uplinks = hostnet.Links(slices.Concat(onHost.Uplinks(), public))
 	for _, link := range exit.Uplinks {
-		for _, family := range everywhere { // forwarding is enabled on all interfaces for the same families
+		// An uplink that forwards only because of the exit admits only replies.
+		// Both families are checked, because forwarding is enabled on all interfaces for the same families.
+		for _, family := range everywhere {
 			if !slices.Contains(lans.Forward, link) && !h.net.ForwardsForOthers(link, family) {
 				exit.RepliesOnly = append(exit.RepliesOnly, fw.Subnet{Link: link, Prefix: family})
 			}
@@ -51,7 +55,7 @@ func uplinksOf(facts hostnet.Facts, family site.Exit) []hostnet.HostRoute {
 	return slices.DeleteFunc(facts.Uplinks(), func(r hostnet.HostRoute) bool { return !family.Has(r.Prefix) })
 }
 
-// hostAddresses returns fw.Desired.Addresses.
+// hostAddresses returns the global unicast addresses of this host as host prefixes, each with its interface.
 func hostAddresses(facts hostnet.Facts) (all []fw.Subnet) {
 	for _, i := range facts.Interfaces {
 		for _, a := range i.Addresses {
@@ -63,7 +67,7 @@ func hostAddresses(facts hostnet.Facts) (all []fw.Subnet) {
 	return all
 }
 
-// senderPrefixes leaves out the senders that are selected by interface.
+// senderPrefixes returns the source prefixes of the senders, without the senders that are selected by interface.
 func senderPrefixes(senders []hostnet.Sender) (prefixes []netip.Prefix) {
 	for _, s := range senders {
 		if s.Link == "" {
@@ -73,15 +77,17 @@ func senderPrefixes(senders []hostnet.Sender) (prefixes []netip.Prefix) {
 	return prefixes
 }
 
-// everywhere has all addresses of each family.
+// everywhere has 0.0.0.0/0 at index 0, and ::/0 at index 1.
 var everywhere = []netip.Prefix{netip.PrefixFrom(netip.IPv4Unspecified(), 0), netip.PrefixFrom(netip.IPv6Unspecified(), 0)}
 
+// grantedOnHost returns this gateway's grants, with each mapped prefix replaced by the prefix of its LAN.
 func (h *kernel) grantedOnHost(want State) []netip.Prefix {
 	granted := want.Site.Self.Granted
 	return h.cfg.Map.Within(granted...).OnHost(granted)
 }
 
-// enableExit adds the settings that the rules of exitRules need.
+// enableExit adds to d the sysctls that the rules of exitRules need. families are those that the gateway offers as an exit,
+// and ipv6 says that the host has IPv6.
 func enableExit(d *hostnet.Desired, rules fw.Desired, families site.Exit, ipv6 bool) {
 	d.ValidMark = rules.ExitClient.Uplinks
 	if len(rules.Exit.Uplinks) > 0 {
@@ -92,9 +98,12 @@ func enableExit(d *hostnet.Desired, rules fw.Desired, families site.Exit, ipv6 b
 	}
 }
 
-// exitRouting returns the policy routing of a gateway that has chosen an exit node. The senders are those of
-// exitSources, also while they are not announced. A host of such a LAN often has IPv6 addresses that are not granted, or
-// only addresses of the other family. Those are selected by interface, and chain "outbound" rejects their packets.
+// exitRouting returns the policy routing that leads the internet traffic of the LANs to the exit node. For a gateway that is
+// an exit itself, it returns the result of sourceSpecificRouting.
+//
+// The rules select the prefixes of exitSources, also while these are not announced. A host of such a LAN often has IPv6
+// addresses that are not granted, or only addresses of the other family. The rules select those packets by their incoming
+// interface, and the nftables chain "outbound" rejects them.
 func (h *kernel) exitRouting(want State, onHost hostnet.Facts) (e hostnet.Exit) {
 	if want.Site.Self.Exit != 0 {
 		return h.sourceSpecificRouting(want, onHost)
@@ -104,13 +113,14 @@ func (h *kernel) exitRouting(want State, onHost hostnet.Facts) (e hostnet.Exit) 
 	}
 	facts := withoutAttached(onHost, want.Site.Attachments)
 	uplinks := hostnet.Links(facts.Uplinks())
-	hasIPv4 := make(map[string]bool) // for each LAN
+	hasIPv4 := make(map[string]bool) // has a key for each LAN interface; true if one of its selected prefixes is IPv4
 	for _, p := range exitSources(h.grantedOnHost(want), want.Site.ExitNetworks, facts) {
 		e.Senders = append(e.Senders, hostnet.Sender{From: p})
 		for _, i := range facts.InterfaceFor(p) {
 			hasIPv4[i.Name] = hasIPv4[i.Name] || p.Addr().Is4()
 		}
 	}
+	// local are the destinations that keep following the routes of the host.
 	local := slices.Concat(site.Special, want.Site.HostRouted, h.mapped(want).OnHost(want.Announced), want.attachedSources())
 	for _, i := range facts.Interfaces {
 		if byPrefix, isLAN := hasIPv4[i.Name]; isLAN {
@@ -125,7 +135,8 @@ func (h *kernel) exitRouting(want State, onHost hostnet.Facts) (e hostnet.Exit) 
 			local = append(local, a.Prefix.Masked())
 		}
 	}
-	// The main table has an unreachable route behind the route of each held prefix. A default route gives no such protection.
+	// A held prefix can follow the main table, which has an unreachable route behind the prefix's route into the overlay.
+	// A default route gives no such protection.
 	held := slices.DeleteFunc(want.Held(), func(p netip.Prefix) bool { return p.Bits() == 0 || p.Addr().IsPrivate() })
 	e.Unreachable = site.Global
 	e.Except = cidr.Intersect(append(local, held...), site.Global)
@@ -137,9 +148,9 @@ func (h *kernel) exitRouting(want State, onHost hostnet.Facts) (e hostnet.Exit) 
 	return e
 }
 
-// exitSources returns the granted prefixes, or their parts in some networks. A network that is not granted stays in the
-// result, so that its packets are rejected and do not take the uplink. An IPv4 network brings the IPv6 prefixes of its
-// interface with it.
+// exitSources returns the source prefixes whose internet traffic goes to the exit node. These are the granted prefixes,
+// limited to networks if that list is not empty. A network that is not granted stays in the result, so that its packets are
+// rejected and do not take the uplink. With an IPv4 network, the result also has the granted IPv6 prefixes of its interface.
 func exitSources(granted, networks []netip.Prefix, facts hostnet.Facts) []netip.Prefix {
 	if len(networks) == 0 {
 		return cidr.Sorted(granted)
@@ -153,7 +164,7 @@ func exitSources(granted, networks []netip.Prefix, facts hostnet.Facts) []netip.
 	var lans hostnet.Desired
 	enableForwarding(&lans, facts, sources)
 	for _, link := range lans.Forward {
-		i, _ := facts.Interface(link)
+		i, _ := facts.Interface(link) // the name comes from the same facts
 		for _, a := range i.Addresses {
 			if a.Prefix.Addr().Is6() {
 				sources = append(sources, cidr.Intersect(granted, []netip.Prefix{a.Prefix.Masked()})...)
@@ -163,11 +174,14 @@ func exitSources(granted, networks []netip.Prefix, facts hostnet.Facts) []netip.
 	return cidr.Normalize(sources)
 }
 
-// sourceSpecificRouting returns the policy routing of an exit, for the families whose default routes are all source-specific.
+// sourceSpecificRouting returns the policy routing of an exit. The kernel routes a packet before it masquerades the packet,
+// so a source-specific default route does not match a packet from a tunnel. If a family has only such default routes, the
+// packets from the tunnels get a copy of the first route.
 func (h *kernel) sourceSpecificRouting(want State, onHost hostnet.Facts) (e hostnet.Exit) {
 	for _, family := range site.Families {
 		routes := uplinksOf(onHost, family)
-		if len(routes) > 0 && !slices.ContainsFunc(routes, func(r hostnet.HostRoute) bool { return !r.SourceSpecific }) {
+		hasDefaultForAll := slices.ContainsFunc(routes, func(r hostnet.HostRoute) bool { return !r.SourceSpecific })
+		if len(routes) > 0 && !hasDefaultForAll {
 			e.Defaults = append(e.Defaults, routes[0])
 		}
 	}

@@ -18,13 +18,13 @@ const (
 	// silentDestinations is how many servers must be silent before the source address is to blame, if nothing else is
 	// known about that address.
 	silentDestinations = 3
-	// maxAnswered and maxUnanswered bound the connections of one reading, and maxAddresses the former addresses.
+	// maxAnswered and maxUnanswered bound the connections of one reading. maxAddresses bounds exitSourceWatch.own.
 	maxAnswered   = 1 << 16
 	maxUnanswered = 1 << 10
 	maxAddresses  = 1 << 12
 )
 
-// The flows that expect a reply, by IANA's numbers. Only a request of ICMP makes a conntrack entry.
+// These IANA numbers identify the flows that expect a reply. Of ICMP, only a request makes a conntrack entry.
 const (
 	protocolICMP   = 1
 	protocolTCP    = 6
@@ -34,20 +34,23 @@ const (
 
 // exitSourceWatch watches whether the connections through an exit get replies. A server may be down, and a provider may
 // route any address to the host. So a fault takes both missing replies and a doubtful source address.
+//
+// For each reading of the conntrack table, watchNATUsage calls begin, then add for each connection, and then end.
 type exitSourceWatch struct {
 	routeTo  func(to, from netip.Addr) (hostnet.HostRoute, error)
-	seed     maphash.Seed
+	seed     maphash.Seed        // for the hashes of the connections
 	own      map[netip.Addr]bool // true: the host has the address now; false: the host had it earlier
-	families [2]exitReplies
+	families [2]exitReplies      // IPv4 and IPv6
 }
 
-// exitReplies has the readings of the conntrack table for one address family.
+// exitReplies has the last two readings of the conntrack table for one address family.
 type exitReplies struct {
 	last, current exitReading
-	excused       map[uint64]hostnet.Connection // unanswered while other connections were answered
+	// excused were unanswered while a new connection got a reply, so they are no evidence against the source address.
+	excused map[uint64]hostnet.Connection
 }
 
-// exitReading has connections by their hash.
+// exitReading has the connections of one reading, by the hash of their addresses, ports and protocol.
 type exitReading struct {
 	unanswered map[uint64]hostnet.Connection
 	answered   map[uint64]bool // nil unless the previous reading had unanswered connections
@@ -75,7 +78,7 @@ func (w *exitSourceWatch) begin(facts hostnet.Facts) {
 	}
 }
 
-// add takes a translated connection through the exit.
+// add records a translated connection through the exit in the current reading.
 func (w *exitSourceWatch) add(c hostnet.Connection) {
 	r := &w.families[familyIndex(c.To.Is6())].current
 	identity := hostnet.Connection{From: c.From, To: c.To, FromPort: c.FromPort, ToPort: c.ToPort, Protocol: c.Protocol}
@@ -101,10 +104,11 @@ func (w *exitSourceWatch) end(facts hostnet.Facts) (found []finding.Finding) {
 	return found
 }
 
-// unansweredBySource returns the connections that have had no reply in two readings, unless a new connection has had a
-// reply. Entries outlast their traffic by days, so older replies say nothing.
+// unansweredBySource returns the connections that have had no reply in two readings, by their translated source address.
+// It returns nothing if another connection has had its first reply between the readings. Older replies prove nothing,
+// because conntrack entries outlast their traffic by days.
 func (f *exitReplies) unansweredBySource() map[netip.Addr][]hostnet.Connection {
-	if f.last.answered == nil {
+	if f.last.answered == nil { // a new reply cannot be told from an old reply yet
 		return nil
 	}
 	for id := range f.current.answered {
@@ -124,6 +128,8 @@ func (f *exitReplies) unansweredBySource() map[netip.Addr][]hostnet.Connection {
 	return bySource
 }
 
+// judge returns the finding for a source address whose connections get no reply. The finding is a warning if there is
+// further evidence against the address, and otherwise a note.
 func (w *exitSourceWatch) judge(source netip.Addr, unanswered []hostnet.Connection, facts hostnet.Facts) finding.Finding {
 	servers := make(map[netip.Addr]bool)
 	for _, c := range unanswered {

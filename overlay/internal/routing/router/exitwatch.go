@@ -19,15 +19,15 @@ const (
 	exitRecheck = 5
 )
 
-// exitState judges the counters of one address family.
+// exitState decides, for one address family, whether the host drops the traffic through an exit.
 type exitState struct {
-	last           fw.Direction
-	failures, idle int
-	withdrawn      bool
+	last           fw.Direction // the counters of the last sample
+	failures, idle int          // the samples in which packets arrived and none passed, and the samples since the last of those
+	withdrawn      bool         // the exit has withdrawn its offer
 }
 
-// step takes one sample. Drops alone only cause a warning, because a strict firewall may have denied the only flows. An
-// exit withdraws its offer for as long as blocked confirms that the firewall admits no connection.
+// step takes one sample of the counters. Drops alone only cause a warning, because a strict firewall may have denied the only
+// flows. An exit withdraws its offer for as long as blocked confirms that the firewall admits no connection.
 func (s *exitState) step(now fw.Direction, blocked func() bool) {
 	last := s.last
 	s.last = now
@@ -37,17 +37,17 @@ func (s *exitState) step(now fw.Direction, blocked func() bool) {
 		if s.idle%exitRecheck == 0 && !blocked() {
 			*s = exitState{last: now}
 		}
-	case now.Passed > last.Passed || s.idle > exitMemory:
+	case now.Passed > last.Passed || s.idle > exitMemory: // the traffic works, or has not failed for a long time
 		*s = exitState{last: now}
-	case now.Offered > last.Offered:
+	case now.Offered > last.Offered: // packets have arrived, and none has passed
 		s.failures++
 		s.idle = 0
 		s.withdrawn = s.failures%exitFailures == 0 && blocked()
 	}
 }
 
-// watchExit warns while the host drops all packets of a family that an exit has accepted for the internet, or all
-// replies that have come through an exit, and keeps the result of BlockedExit current, until ctx ends.
+// watchExit warns while the host drops all exit traffic of an address family, and keeps the result of BlockedExit current,
+// until ctx ends. At an exit, it watches the packets for the internet. At a user of an exit node, it watches the replies.
 func (h *kernel) watchExit(ctx context.Context) {
 	var states [2]exitState
 	for loop.Sleep(ctx, samplePause(transitSample, h.offersOrUsesExit())) {
@@ -79,7 +79,7 @@ func (h *kernel) watchExit(ctx context.Context) {
 	}
 }
 
-// offersOrUsesExit includes an exit that has withdrawn its offer.
+// offersOrUsesExit reports whether this gateway is an exit or has an exit node. An exit that has withdrawn its offer counts too.
 func (h *kernel) offersOrUsesExit() bool {
 	want := h.applied.Load()
 	if h.BlockedExit() != 0 {
@@ -92,6 +92,7 @@ func (h *kernel) offersOrUsesExit() bool {
 
 func (h *kernel) BlockedExit() site.Exit { return site.Exit(h.blockedExit.Load()) }
 
+// exitDrops returns the warning of watchExit for an address family.
 func exitDrops(m *site.Model, family site.Exit, withdrawn bool) finding.Finding {
 	if withdrawn {
 		return finding.Finding{

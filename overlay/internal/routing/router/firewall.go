@@ -25,16 +25,16 @@ type firewall struct {
 	report *telemetry.Reporter
 	table  *fw.Firewall // nil: nftables is left alone
 
-	repair, diagnose loop.Trigger
-	changed          func() // reports another result of unenforced
+	repair, diagnose loop.Trigger // repair makes run restore the table; diagnose makes run repeat the checks of the host
+	changed          func()       // called when the result of unenforced changes between nil and an error
 
 	denies   atomic.Bool           // the ACL has a deny rule
 	failure  atomic.Pointer[error] // why the rules are not in the kernel; nil if they are
 	diverted atomic.Bool           // policy routing leads packets past the overlay
 	blocked  atomic.Bool           // a foreign chain certainly drops all new forwarded connections of one direction
-	warning  sync.Mutex            // held by warnUnannounced, so that an older result is never reported last
-	networks []fw.Network          // guarded by warning
-	last     *fw.Desired           // used by the goroutine of Host.Apply only
+	warnMu   sync.Mutex            // held by warnUnannounced, so that an older result is never reported last
+	networks []fw.Network          // the directly connected networks of the last apply; guarded by warnMu
+	last     *fw.Desired           // the rules of the last apply; used by the goroutine of Host.Apply only
 }
 
 const (
@@ -46,7 +46,8 @@ const (
 	rulesShare = 20
 )
 
-// openFirewall keeps the last run's rule for uplinks or, with cfg.Adopt, its whole table, until apply replaces the table.
+// openFirewall opens the nftables table, unless cfg.KeepHost forbids that or the kernel lacks nftables. The last run's rule
+// for uplinks stays until apply replaces the table. With cfg.Adopt, the whole table of the last run stays until then.
 func openFirewall(cfg Config) (*firewall, error) {
 	f := &firewall{link: cfg.Interface, report: cfg.Report, repair: loop.NewTrigger(), diagnose: loop.NewTrigger()}
 	f.changed = cfg.Listener.AnnouncementChanged
@@ -73,9 +74,9 @@ func openFirewall(cfg Config) (*firewall, error) {
 // apply installs the table. run keeps it intact.
 func (f *firewall) apply(want fw.Desired) {
 	f.last = &want
-	f.warning.Lock()
+	f.warnMu.Lock()
 	f.networks = want.Networks
-	f.warning.Unlock()
+	f.warnMu.Unlock()
 	f.denies.Store(want.Policy.Denies())
 	if f.table != nil {
 		f.warn(f.table.Apply(want))
@@ -90,8 +91,9 @@ func (f *firewall) lacksAttached(list []fw.Attached) bool {
 	return slices.ContainsFunc(list, func(a fw.Attached) bool { return f.last == nil || !slices.Contains(f.last.Attached, a) })
 }
 
-// addAttached is apply before the attached interfaces change. An interface that want lacks still forwards, and keeps its rules.
-func (f *firewall) addAttached(want fw.Desired) {
+// applyKeepingAttached is apply for the time before the attached interfaces are reconfigured. An interface that want lacks
+// still forwards during that time, so it keeps its rules.
+func (f *firewall) applyKeepingAttached(want fw.Desired) {
 	for _, a := range cmp.Or(f.last, new(fw.Desired)).Attached {
 		if !slices.ContainsFunc(want.Attached, func(b fw.Attached) bool { return a.Link == b.Link }) {
 			want.Attached = append(want.Attached, a)
@@ -100,6 +102,7 @@ func (f *firewall) addAttached(want fw.Desired) {
 	f.apply(want)
 }
 
+// redirectDNS implements Host.RedirectDNS. A failure to install the new rules is no error here, because run retries.
 func (f *firewall) redirectDNS(listeners []netip.AddrPort) error {
 	if f.table == nil {
 		return errNoRedirection
@@ -111,9 +114,11 @@ func (f *firewall) redirectDNS(listeners []netip.AddrPort) error {
 	return err
 }
 
+// warnUnannounced updates the counter and the warnings for the packets that the table keeps out of the mesh because their
+// source is not announced.
 func (f *firewall) warnUnannounced() {
-	f.warning.Lock()
-	defer f.warning.Unlock()
+	f.warnMu.Lock()
+	defer f.warnMu.Unlock()
 	if n := f.table.TakeRejected(); n > 0 {
 		f.report.Add("firewall.source-rejected", n)
 	}
@@ -138,7 +143,8 @@ func (f *firewall) unenforced() error {
 // CheckOffload names the warning about a flowtable that bypasses the ACL. It is stable.
 const CheckOffload = "flow-offload"
 
-// warnUnenforced takes the reason why the rules are not in the kernel, which may be nil.
+// warnUnenforced updates the warnings about an ACL without effect, and stores the result of unenforced. err is the reason why
+// the rules are not in the kernel, or nil. A flowtable that bypasses the ACL counts as such a reason too.
 func (f *firewall) warnUnenforced(err error) {
 	if f.denies.Load() {
 		f.report.WarnIf("firewall policy", "the policy of this organisation is NOT enforced here", err)
@@ -159,21 +165,23 @@ func (f *firewall) warnUnenforced(err error) {
 	if err != nil {
 		failure = &err
 	}
-	if before := f.failure.Swap(failure); (before == nil) != (failure == nil) {
+	before := f.failure.Swap(failure)
+	if (before == nil) != (failure == nil) {
 		f.changed()
 	}
 }
 
-// warn sets or clears the warnings about a missing table. It returns the pause until a retry, or 0 for none.
+// warn takes the result of installing or repairing the table, and sets or clears the warnings about a missing table.
+// It returns the pause until a retry, or 0 if no retry is needed.
 func (f *firewall) warn(err error) time.Duration {
 	unenforced := err
-	var unprotected error
+	var unprotected error // why a flush of the ruleset by another process would suspend the ACL
 	if f.table != nil {
 		unprotected = f.table.Unprotected()
 		f.warnUnannounced()
 	}
 	contested, isContested := errors.AsType[*fw.ContestedError](err)
-	if isContested && unprotected == nil { // the owned table enforces the ACL
+	if isContested && unprotected == nil { // another process keeps changing the main table, but cannot suspend the ACL
 		unenforced = nil
 	}
 	f.warnUnenforced(unenforced)
@@ -181,7 +189,8 @@ func (f *firewall) warn(err error) time.Duration {
 		"stop meshd before one, or reload without a flush", unprotected)
 	f.report.WarnIf("firewall", "tcp segments are not clamped, so hosts with broken path mtu discovery may stall, "+
 		"and other sites can reach networks that this gateway does not announce", err)
-	if err == nil && (unprotected == nil || errors.Is(unprotected, errors.ErrUnsupported)) {
+	retryMayProtect := unprotected != nil && !errors.Is(unprotected, errors.ErrUnsupported)
+	if err == nil && !retryMayProtect {
 		return 0
 	}
 	if isContested {
@@ -195,7 +204,10 @@ func (f *firewall) run(ctx context.Context, check func()) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() {
-		err := fw.Watch(ctx, func() { f.repair.Fire(); f.diagnose.Fire() })
+		err := fw.Watch(ctx, func() {
+			f.repair.Fire()
+			f.diagnose.Fire()
+		})
 		if ctx.Err() == nil {
 			f.report.Log.Warn("cannot watch the firewall; changes are detected late", "err", err)
 		}
@@ -209,7 +221,11 @@ func (f *firewall) run(ctx context.Context, check func()) {
 			f.report.Log.Warn("dropped sources are no longer reported", "err", err)
 		}
 	})
-	for waitForRules(ctx, f.repair, rulesPause, f.warn(f.table.Repair())) {
+	for {
+		retry := f.warn(f.table.Repair())
+		if !waitForRules(ctx, f.repair, rulesPause, retry) {
+			return
+		}
 	}
 }
 
@@ -220,7 +236,7 @@ func (f *firewall) runChecks(ctx context.Context, check func()) {
 		check()
 		select {
 		case <-ctx.Done():
-		case <-time.After(rulesShare*time.Since(began) - rulesPause):
+		case <-time.After(rulesShare*time.Since(began) - rulesPause): // waitForRules adds rulesPause
 		}
 		if !waitForRules(ctx, f.diagnose, rulesPause, 0) {
 			return
@@ -228,7 +244,8 @@ func (f *firewall) runChecks(ctx context.Context, check func()) {
 	}
 }
 
-// waitForRules waits for changed, or for retry unless that is 0, but at least for pause. It returns false if ctx ends.
+// waitForRules waits until changed fires or the time retry has passed, but at least for pause. A retry of 0 means no time limit.
+// The result is false if ctx ends.
 func waitForRules(ctx context.Context, changed loop.Trigger, pause, retry time.Duration) bool {
 	var again <-chan time.Time
 	if retry > 0 {
@@ -259,8 +276,8 @@ func (f *firewall) checkForeignRules(attached, lans []string) {
 	f.report.Set(CheckFirewall, chainFindings("a firewall of this host drops forwarded packets", false, findings)...)
 }
 
-// checkPort notes other firewalls that drop the gateway's UDP. That is no warning, because behind a stateful firewall
-// a gateway still reaches all peers that accept its first packet.
+// checkPort reports other firewalls that drop the gateway's UDP packets. The finding is only a note, because behind a stateful
+// firewall a gateway still reaches all peers that accept its first packet.
 func (f *firewall) checkPort(port uint16, uplinks []fw.Uplink) {
 	findings, err := fw.DiagnosePort(f.link, fw.Port{Number: port, Sends: true}, uplinks)
 	if err != nil {
@@ -270,7 +287,8 @@ func (f *firewall) checkPort(port uint16, uplinks []fw.Uplink) {
 	f.report.Set(CheckPort, chainFindings("a firewall of this host blocks the mesh's UDP port", true, findings)...)
 }
 
-// chainFindings describes chains. An uncertain one may be a correct list of allowed flows, so it is a note without a command.
+// chainFindings returns a finding for each foreign chain that drops packets. With note, all findings are notes. A chain that
+// does not certainly drop all packets may be a correct list of allowed flows, so its finding is a note without a command.
 func chainFindings(heading string, note bool, chains []fw.Finding) (found []finding.Finding) {
 	for _, c := range chains {
 		f := finding.Finding{
@@ -315,7 +333,7 @@ func (f *firewall) marks() uint32 {
 	return bits
 }
 
-// generation is that of fw.Firewall, or 0 without a table.
+// generation counts how often the table was installed. It is 0 without a table.
 func (f *firewall) generation() uint64 {
 	if f.table == nil {
 		return 0
@@ -323,6 +341,7 @@ func (f *firewall) generation() uint64 {
 	return f.table.Generation()
 }
 
+// close deletes the table. With keepEgress, the rules that keep the packets of the mesh off the uplinks stay for the next run.
 func (f *firewall) close(keepEgress bool) error {
 	if f.table == nil {
 		return nil

@@ -22,8 +22,8 @@ var ErrUnsupported = fmt.Errorf("not supported here: %w", errors.ErrUnsupported)
 
 var errNoRedirection = fmt.Errorf("redirection needs device tun and nftables, without keepHost: %w", ErrUnsupported)
 
-// Host is the network configuration of the machine. With a TUN device it is the kernel's (kernel.go); with any other
-// device the mesh changes nothing on the machine (unmanaged.go).
+// Host is the network configuration of the machine. With a TUN device, Host configures the kernel (kernel.go). With any other
+// device, the mesh changes nothing on the machine (unmanaged.go).
 type Host interface {
 	// Managed reports whether the mesh installs routes on this host.
 	Managed() bool
@@ -48,7 +48,7 @@ type Host interface {
 	CheckLAN(routes []hostnet.LANRoute) error
 	// CheckAttachments reports every error in a list of attached interfaces.
 	CheckAttachments(list []site.Attachment) error
-	// LANAddresses returns this host's own address in each announced network that it has one in, not mapped.
+	// LANAddresses returns this host's address in each announced network in which it has an address. The addresses are not mapped.
 	LANAddresses(announced []netip.Prefix) []netip.Addr
 
 	// WithOwnAddresses adds to the announced routes the host routes that a standby gateway needs (standby.go).
@@ -62,7 +62,7 @@ type Host interface {
 	Prepare(want State)
 	// Unenforced says why this host does not enforce an ACL, or returns nil.
 	Unenforced() error
-	// CountHits gives the Observer of the ACL the hits that it does not have yet.
+	// CountHits reads the counters of the ACL's rules, and reports the new hits to the Observer of the ACL.
 	CountHits() error
 	// BlockedExit returns the families in which a firewall of this host keeps all connections of the mesh from the internet.
 	BlockedExit() site.Exit
@@ -124,13 +124,14 @@ type Port interface {
 	FragmentedPeers() []netip.AddrPort // endpoints whose packets pass through this process on their way to the kernel's WireGuard
 }
 
-// Listener receives the changes of a Host, which holds no lock meanwhile, except around Rank. overlay/wiring.go implements it.
+// Listener receives the changes of a Host, and answers its questions about the site. overlay/wiring.go implements it.
+// The Host holds no lock during these calls, except during Rank.
 type Listener interface {
 	// HostChanged reports a change of the host's addresses or routes, or of Host.BlockedExit.
 	HostChanged()
 	// AnnouncementChanged reports that LANs.Priority, Host.WithOwnAddresses or Host.Unenforced has another result.
 	AnnouncementChanged()
-	// Rank reports whether another gateway of the site announces a prefix with addr, and whether this one is preferred.
+	// Rank reports whether another gateway of the site announces a prefix with addr, and whether this gateway is preferred.
 	Rank(addr netip.Addr) (shared, first bool)
 	// IsStandby reports whether other sites send an announced prefix to another gateway of the site.
 	IsStandby(netip.Prefix) bool

@@ -18,33 +18,34 @@ import (
 )
 
 // kernel is the Host of a gateway with a TUN device. It uses netlink and nftables.
+// Apply and Prepare configure the host. The loops that Run starts watch it, and read the last state from the field applied.
 type kernel struct {
 	cfg         Config
-	net         *hostnet.Host
-	fw          *firewall
-	attached    attachments
-	leaks       leakGuard
-	stale       *staleFlows
-	blockedExit atomic.Uint64 // a site.Exit
-	natUsage    atomic.Pointer[NATUsage]
-	own         ownAddresses
-	paired      atomic.Bool            // another gateway of the site announces one of its LANs
-	uplinks     []string               // see uplinksSeen; only Apply and Prepare use the field
-	lastSource  netip.Addr             // fw.Desired.Source; only Apply uses the field
-	kernelPort  atomic.Pointer[uint16] // nil unless the kernel's WireGuard is the data path
-	applied     atomic.Pointer[State]  // nil before the first Apply
-	reading     sync.Mutex             // held by refresh, so that older facts are never stored last
-	checking    sync.Mutex             // held by check, so that an older result is never reported last
-	parentsACL  policy.Filter          // the ACL of the last followParents; only Apply uses the field
+	net         *hostnet.Host            // configures addresses, routes and sysctls
+	fw          *firewall                // maintains the nftables table
+	attached    attachments              // configures the attached interfaces
+	leaks       leakGuard                // maintains the unreachable routes
+	stale       *staleFlows              // deletes the conntrack entries whose route or NAT has changed
+	blockedExit atomic.Uint64            // the result of BlockedExit, a site.Exit
+	natUsage    atomic.Pointer[NATUsage] // the result of NATUsage
+	own         ownAddresses             // the host routes that this gateway announces for itself
+	paired      atomic.Bool              // another gateway of the site announces one of its LANs
+	uplinks     []string                 // the result of uplinksSeen; only Apply and Prepare use the field
+	lastSource  netip.Addr               // the last fw.Desired.Source; only Apply and Prepare use the field
+	kernelPort  atomic.Pointer[uint16]   // the listen port of the kernel's WireGuard; nil with another data path
+	applied     atomic.Pointer[State]    // the state of the last Apply; nil before the first Apply
+	reading     sync.Mutex               // held by refresh, so that older facts are never stored last
+	checking    sync.Mutex               // held by check, so that an older result is never reported last
+	parentsACL  policy.Filter            // the ACL of the last followParents; only Apply uses the field
 
-	forwarding atomic.Pointer[[2]Forwarding] // nil unless the traffic is watched
+	forwarding atomic.Pointer[[2]Forwarding] // the recent traffic of IPv4 and IPv6; nil unless the traffic is watched
 	testing    sync.Mutex                    // held while test packets are sent and counted
 	misrouted  misroutedLANs
 	totals     totalsCache
 
-	mu     sync.Mutex // guards all below
-	facts  hostnet.Facts
-	wanted []site.Attachment
+	mu     sync.Mutex        // guards all below
+	facts  hostnet.Facts     // the interfaces and routes, as refresh has last read them
+	wanted []site.Attachment // the attached interfaces that Apply has begun to configure
 }
 
 // hostJournal is the file in the state directory with the changes to the host.
@@ -52,6 +53,7 @@ const hostJournal = "hostnet.journal"
 
 var errNoDir = errors.New("device tun: want a store in a directory, for the journal of host settings")
 
+// openKernel opens the journal and the nftables table, restores the attached interfaces of a killed run, and reads the host.
 func openKernel(cfg Config) (Host, error) {
 	if cfg.Dir == "" {
 		return nil, errNoDir
@@ -192,27 +194,31 @@ func (h *kernel) Apply(ctx context.Context, want State) error {
 	h.mu.Lock()
 	h.wanted = want.Site.Attachments
 	h.mu.Unlock()
-	// A peer has moved here from another gateway. The first pass deletes the route through that gateway.
+	// If an attached peer has moved here from another gateway, the host still routes its prefix through that gateway.
+	// An extra call of apply deletes that route first.
 	connected := want.Site.Self.Connected()
-	if slices.ContainsFunc(h.Facts().LAN, func(r hostnet.HostRoute) bool { return slices.Contains(connected, r.Prefix) }) {
-		_ = h.apply(ctx, want) // the second pass returns the errors that remain
+	peerHasMoved := slices.ContainsFunc(h.Facts().LAN, func(r hostnet.HostRoute) bool { return slices.Contains(connected, r.Prefix) })
+	if peerHasMoved {
+		_ = h.apply(ctx, want) // the second call returns the errors that remain
 	}
 	err := h.apply(ctx, want)
-	h.followParents(want) // also a pass that fails installs the ACL
+	h.followParents(want) // apply installs the ACL even if it returns an error
 	return err
 }
 
+// apply configures the attached interfaces, then the nftables table, then the routes and addresses. At last it deletes the
+// conntrack entries that have become stale. It continues after an error, unless it cannot read the host.
 func (h *kernel) apply(ctx context.Context, want State) error {
 	if err := h.refresh(); err != nil {
 		h.Prepare(want) // the ACL does not wait for new facts
 		return err
 	}
 	attached := want.Site.Attachments
-	if h.fw.lacksAttached(h.attachedRules(attached)) {
-		h.fw.addAttached(h.firewallRules(want, h.Facts()))
+	if h.fw.lacksAttached(h.attachedRules(attached)) { // a new attached interface gets its rules before its routes
+		h.fw.applyKeepingAttached(h.firewallRules(want, h.Facts()))
 	}
 	errs := []error{h.attached.apply(ctx, attached, h.LANAddresses(want.Announced), want.Exported, h.Facts().IPv6)}
-	if len(attached) > 0 { // announced prefixes may lie behind them
+	if len(attached) > 0 { // announced prefixes may lie behind the interfaces that were just configured
 		if err := h.refresh(); err != nil {
 			h.Prepare(want)
 			return errors.Join(append(errs, err)...)
@@ -223,76 +229,74 @@ func (h *kernel) apply(ctx context.Context, want State) error {
 	rules := h.firewallRules(want, onHost)
 	h.cfg.Report.WarnIf("firewall/kill-switch", "the kill switch for the next boot is not up to date",
 		storeKillSwitch(h.cfg.Dir, h.cfg.Interface, rules.KillSwitch))
-	h.fw.apply(rules) // first: the device has its peers, and forwards as soon as it is up and routed
-	facts := withMapped(onHost, mapped)
+	h.fw.apply(rules) // the rules come first, because the device has its peers, and forwards as soon as it is up and routed
+	inMesh := withMapped(onHost, mapped)
 	inSite := routeSite(want, onHost)
+	h.warnIfIPv6Off(inMesh.IPv6)
+
 	d := hostnet.Desired{MTU: want.MTU}
-	if facts.IPv6 {
+	if inMesh.IPv6 {
 		d.Addresses = []netip.Prefix{netip.PrefixFrom(want.Overlay, 128)}
-		h.cfg.Report.Warn("ipv6", "")
-	} else {
-		h.cfg.Report.Set("ipv6", finding.Finding{
-			Cause:   "ipv6 is switched off on this host: overlay addresses and ipv6 prefixes do not work here; ipv4 does",
-			Command: sysctlCommand(0, "net/ipv6/conf/all/disable_ipv6"),
-		})
 	}
 	if own := overlaySource(onHost, mapped, want.Announced); own.IsValid() {
 		d.Addresses = append(d.Addresses, cidr.Host(own))
 	}
-	v4, v6 := ownSources(facts, want.Announced)
-	lans := slices.DeleteFunc(slices.Clone(want.Announced), func(p netip.Prefix) bool { return p == want.Address })
+	source4, source6 := ownSources(inMesh, want.Announced)
+	// An announced address from a pool goes on the overlay interface, and is the source of this host's packets.
 	switch a := want.Address.Addr(); {
-	case len(lans) == len(want.Announced):
+	case !slices.Contains(want.Announced, want.Address): // there is no such address
 	case a.Is4():
 		d.Addresses = append(d.Addresses, want.Address)
-		v4 = a
-	case facts.IPv6:
+		source4 = a
+	case inMesh.IPv6:
 		d.Addresses = append(d.Addresses, want.Address)
-		v6 = a
+		source6 = a
 	}
-	// Our route would not only lose against that of a routing daemon: FRRouting would withdraw its own for it.
-	routed := slices.DeleteFunc(slices.Clone(want.Routes), func(p netip.Prefix) bool { _, lost := facts.Preferred(p); return lost })
-	exported := make(map[netip.Prefix]bool, len(want.Exported))
-	for _, p := range want.Exported {
-		exported[p] = true
-	}
-	for _, p := range routed {
-		if p.Addr().Is6() && !facts.IPv6 {
-			continue
-		}
-		source := v4
-		if p.Addr().Is6() {
-			source = v6
-		}
-		d.Routes = append(d.Routes, hostnet.Route{Prefix: p, Source: mapped.ToLAN(source), MTU: want.RouteMTU[p], Export: exported[p]})
-	}
+	// A prefix gets no route if the kernel prefers the route of a routing daemon. Our route would not only lose against that
+	// route: FRRouting would also withdraw its own route because of ours.
+	routed := slices.DeleteFunc(slices.Clone(want.Routes), func(p netip.Prefix) bool {
+		_, daemonWins := inMesh.Preferred(p)
+		return daemonWins
+	})
+	d.Routes = overlayRoutes(want, routed, mapped.ToLAN(source4), mapped.ToLAN(source6), inMesh.IPv6)
 	for _, r := range slices.Concat(want.LAN, inSite.viaLAN) {
-		if r.Prefix.Addr().Is4() || facts.IPv6 {
+		if r.Prefix.Addr().Is4() || inMesh.IPv6 {
 			d.LAN = append(d.LAN, r)
 		}
 	}
 	if !h.cfg.KeepHost {
-		enableForwarding(&d, facts, lans)
-		enableExit(&d, rules, want.Site.Self.Exit, facts.IPv6)
-		d.Proxy = proxies(facts, attached)
+		lans := slices.DeleteFunc(slices.Clone(want.Announced), func(p netip.Prefix) bool { return p == want.Address })
+		enableForwarding(&d, inMesh, lans)
+		enableExit(&d, rules, want.Site.Self.Exit, inMesh.IPv6)
+		d.Proxy = proxies(inMesh, attached)
 	}
 	// The rules that sort datagrams between our socket and that of the kernel's WireGuard see only the first of a GRO list.
 	d.NoGROList = h.kernelPort.Load() != nil
 	errs = append(errs,
-		h.setUnreachable(facts, want, inSite.unreachable),
+		h.setUnreachable(inMesh, want, inSite.unreachable),
 		h.net.SetExit(ctx, h.exitRouting(want, onHost)),
 		h.net.Apply(ctx, d),
 	)
-	ofMesh, ofHost := want.Site.AttachedSources()
+
+	attachedToMesh, behindHostTunnels := want.Site.AttachedSources()
+	hasInterface := func(p netip.Prefix) bool { return len(inMesh.InterfaceFor(p)) > 0 }
 	h.stale.set(flowPaths{
-		routed: routed, held: h.leaks.routes,
-		announced: cidr.Difference(want.Announced, want.Site.Masqueraded()), masqueraded: want.Site.Masqueraded(),
-		sources: slices.Concat(want.Announced, d.Addresses), attached: ofMesh,
-		mapping: mapped, viaExit: rules.KillSwitch, isExit: want.Site.Self.Exit != 0,
-		snatExempt: append(snatExempt(rules, onHost), ofHost...), denies: want.denies(onHost),
-		unrouted: slices.DeleteFunc(slices.Clone(want.Announced), func(p netip.Prefix) bool { return len(facts.InterfaceFor(p)) > 0 }),
+		routed:      routed,
+		held:        h.leaks.routes,
+		announced:   cidr.Difference(want.Announced, want.Site.Masqueraded()),
+		masqueraded: want.Site.Masqueraded(),
+		sources:     slices.Concat(want.Announced, d.Addresses),
+		attached:    attachedToMesh,
+		mapping:     mapped,
+		viaExit:     rules.KillSwitch,
+		isExit:      want.Site.Self.Exit != 0,
+		snatExempt:  append(snatExempt(rules, onHost), behindHostTunnels...),
+		denies:      want.denies(onHost),
+		unrouted:    slices.DeleteFunc(slices.Clone(want.Announced), hasInterface),
 	})
-	if !h.cfg.Adopt || h.applied.Load() != nil { // after a takeover packets wait for the first pass, so check revises
+	// After a takeover, packets wait for the first Apply. That Apply therefore leaves the slow reading of conntrack to check.
+	isFirstAfterTakeover := h.cfg.Adopt && h.applied.Load() == nil
+	if !isFirstAfterTakeover {
 		h.stale.revise(h.fw.generation())
 	}
 	h.applied.Store(&want)
@@ -300,8 +304,40 @@ func (h *kernel) apply(ctx context.Context, want State) error {
 	return errors.Join(errs...)
 }
 
-// enableForwarding adds forwarding between the overlay and the interfaces that lead to the announced prefixes or to
-// the next hops of LAN routes.
+// warnIfIPv6Off sets or clears the warning about a host without IPv6.
+func (h *kernel) warnIfIPv6Off(hasIPv6 bool) {
+	if hasIPv6 {
+		h.cfg.Report.Warn("ipv6", "")
+		return
+	}
+	h.cfg.Report.Set("ipv6", finding.Finding{
+		Cause:   "ipv6 is switched off on this host: overlay addresses and ipv6 prefixes do not work here; ipv4 does",
+		Command: sysctlCommand(0, "net/ipv6/conf/all/disable_ipv6"),
+	})
+}
+
+// overlayRoutes returns the routes into the overlay for some prefixes of want.Routes. source4 and source6 are the source
+// addresses of this host's own packets.
+func overlayRoutes(want State, prefixes []netip.Prefix, source4, source6 netip.Addr, hasIPv6 bool) (routes []hostnet.Route) {
+	exported := make(map[netip.Prefix]bool, len(want.Exported))
+	for _, p := range want.Exported {
+		exported[p] = true
+	}
+	for _, p := range prefixes {
+		if p.Addr().Is6() && !hasIPv6 {
+			continue
+		}
+		source := source4
+		if p.Addr().Is6() {
+			source = source6
+		}
+		routes = append(routes, hostnet.Route{Prefix: p, Source: source, MTU: want.RouteMTU[p], Export: exported[p]})
+	}
+	return routes
+}
+
+// enableForwarding adds to d the forwarding between the overlay and the interfaces that lead to the announced prefixes or
+// to the next hops of d.LAN. It does not change the host, so callers also use it to find the LAN interfaces.
 func enableForwarding(d *hostnet.Desired, facts hostnet.Facts, announced []netip.Prefix) {
 	add := func(i hostnet.Interface) {
 		if !slices.Contains(d.Forward, i.Name) {

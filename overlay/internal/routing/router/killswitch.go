@@ -31,8 +31,9 @@ type storedKillSwitch struct {
 	fw.KillSwitch
 }
 
-// killSwitch derives the kill switch from a state. The kill switch covers the prefixes of other sites too, because
-// systemd-networkd deletes their unreachable routes together with the routing rules.
+// killSwitch returns the rules that keep the traffic for the exit node off the uplinks, even if the routing rules are missing.
+// The kill switch covers the prefixes of other sites too, because systemd-networkd deletes their unreachable routes together
+// with the routing rules.
 func (h *kernel) killSwitch(want State, onHost hostnet.Facts) fw.KillSwitch {
 	routing := h.exitRouting(want, onHost)
 	s := fw.KillSwitch{Senders: routing.Senders, Except: routing.Except}
@@ -78,7 +79,7 @@ func RestoreKillSwitch(dir string) (bool, error) {
 	return true, thisRun(stored.Interface, false).save(dir) // a start with another interface removes the table
 }
 
-// readKillSwitch returns the zero value if there is no file.
+// readKillSwitch reads killSwitchFile. It returns the zero value if there is no file.
 func readKillSwitch(dir string) (storedKillSwitch, error) {
 	name := filepath.Join(dir, killSwitchFile)
 	data, err := os.ReadFile(name)
@@ -105,22 +106,23 @@ func parseKillSwitch(data []byte) (stored storedKillSwitch, _ error) {
 	if stored.Version != killSwitchVersion {
 		return stored, fmt.Errorf("format version %d, want %d", stored.Version, killSwitchVersion)
 	}
-	hasLongLink := slices.ContainsFunc(stored.Senders, func(s hostnet.Sender) bool { return len(s.Link) > maxLinkName })
+	hasLongSenderLink := slices.ContainsFunc(stored.Senders, func(s hostnet.Sender) bool { return len(s.Link) > maxLinkName })
 	hasBadUplink := slices.ContainsFunc(stored.Uplinks, func(name string) bool { return name == "" || len(name) > maxLinkName })
-	hasLongLink = hasLongLink || slices.ContainsFunc(stored.Exempt, func(s hostnet.Selector) bool { return len(s.Link) > maxLinkName })
+	hasLongExemptLink := slices.ContainsFunc(stored.Exempt, func(s hostnet.Selector) bool { return len(s.Link) > maxLinkName })
 	hasBadInterface := stored.Interface == "" || len(stored.Interface) > maxLinkName
-	if hasBadInterface || hasLongLink || hasBadUplink {
+	if hasBadInterface || hasLongSenderLink || hasLongExemptLink || hasBadUplink {
 		return stored, errors.New("an interface name is missing or too long")
 	}
 	lacksSource := slices.ContainsFunc(stored.Senders, func(s hostnet.Sender) bool { return !s.From.IsValid() })
-	if len(stored.Senders) == 0 || lacksSource || slices.Contains(slices.Concat(stored.Except, stored.Mesh), netip.Prefix{}) {
+	hasEmptyPrefix := slices.Contains(slices.Concat(stored.Except, stored.Mesh), netip.Prefix{})
+	if len(stored.Senders) == 0 || lacksSource || hasEmptyPrefix {
 		return stored, errors.New("a prefix is missing")
 	}
 	return stored, nil
 }
 
-// storeKillSwitch writes the file if its content differs. For the zero value, it removes a stored kill switch from
-// the kernel too, because a run with KeepHost has no firewall that would do so.
+// storeKillSwitch writes killSwitchFile if its content differs. For a kill switch without senders, it deletes the file.
+// It then removes the stored kill switch from the kernel too, because a run with KeepHost has no firewall that would do so.
 func storeKillSwitch(dir, link string, s fw.KillSwitch) error {
 	name := filepath.Join(dir, killSwitchFile)
 	have, err := os.ReadFile(name)
@@ -140,7 +142,7 @@ func storeKillSwitch(dir, link string, s fw.KillSwitch) error {
 	return atomicfile.WriteSole(name, want, 0o600)
 }
 
-// removeKillSwitch deletes the table.
+// removeKillSwitch deletes the nftables table of the kill switch. A kernel without nftables is no error.
 func removeKillSwitch(link string) error {
 	if err := fw.SetKillSwitch(link, fw.KillSwitch{}); !errors.Is(err, errors.ErrUnsupported) {
 		return err

@@ -17,7 +17,7 @@ const (
 	// LastResort is the priority of a prefix whose LAN is down: every other gateway of the site is preferred. The
 	// prefix is not withdrawn, because the other sites would then send its packets along their default routes.
 	LastResort = ^uint16(0)
-	// DrainedPriority is that of a drained gateway, which is still preferred to one whose LAN is down.
+	// DrainedPriority is the priority of a drained gateway, which is still preferred to a gateway whose LAN is down.
 	DrainedPriority = LastResort - 1
 )
 
@@ -33,22 +33,23 @@ const (
 // LANs tracks the link state behind each announced prefix, and from it the priority to announce.
 // The zero value is ready. Safe for concurrent use.
 type LANs struct {
-	drained, isolated atomic.Bool
-	blocked           [2]atomic.Bool // this gateway is seen to forward no IPv4, or no IPv6
+	drained, isolated atomic.Bool    // see SetDrained and SetIsolated
+	blocked           [2]atomic.Bool // for IPv4 and IPv6: this gateway has failed the forwarding test, and yields
 
-	mu   sync.Mutex // guards all below
-	lans map[netip.Prefix]*lanState
-	next time.Time // when the next timer expires; zero if none runs
+	mu   sync.Mutex                 // guards all below
+	lans map[netip.Prefix]*lanState // by announced prefix
+	next time.Time                  // when the next grace or hold-down expires; zero if none runs
 }
 
+// lanState is the state of the link behind one announced prefix. The package comment has the table of its states.
 type lanState struct {
-	links   string    // the interfaces behind which the prefix was last seen
-	static  bool      // only our own LAN routes led there
-	problem string    // with those interfaces; empty if there is none
-	since   time.Time // when the problem began or ended
-	lost    bool
-	hold    time.Duration // the current hold-down
-	last    time.Time     // of the last loss
+	links    string        // the interfaces behind which the prefix was last seen, separated by commas
+	static   bool          // only the LAN routes that this gateway has installed led to those interfaces
+	problem  string        // what is wrong with those interfaces; empty if they work
+	since    time.Time     // when the problem began or ended
+	lost     bool          // the prefix is announced with LastResort
+	hold     time.Duration // the current hold-down
+	lastLoss time.Time     // when the link was last lost
 }
 
 // update takes the current link states. It returns the lost prefixes and whether that set has changed.
@@ -65,13 +66,13 @@ func (l *LANs) update(now time.Time, announced []netip.Prefix, facts hostnet.Fac
 			s.links, s.problem = linkState(facts, p, "")
 		}
 		l.lans[p] = s
-		was := s.lost
+		wasLost := s.lost
 		due := s.step(now, facts, p)
 		isEarliest := l.next.IsZero() || due.Before(l.next)
 		if !due.IsZero() && isEarliest {
 			l.next = due
 		}
-		changed = changed || was != s.lost
+		changed = changed || wasLost != s.lost
 		if s.lost {
 			lost = append(lost, p)
 		}
@@ -79,29 +80,32 @@ func (l *LANs) update(now time.Time, announced []netip.Prefix, facts hostnet.Fac
 	return lost, changed
 }
 
-// step takes the current link state and returns when its grace or hold-down expires; zero if neither runs.
+// step advances the state from the current facts. It returns when the grace or the hold-down expires, or zero if neither runs.
 func (s *lanState) step(now time.Time, facts hostnet.Facts, p netip.Prefix) (due time.Time) {
 	if s.static && isUsable(facts, s.links) {
 		s.links = "" // without those routes, which the operator may delete, the prefix has no link state
 	}
 	links, problem := linkState(facts, p, s.links)
-	if foreign := (hostnet.Facts{Interfaces: facts.Interfaces, Routes: facts.Routes}); problem == "" {
-		s.static = links != "" && len(foreign.InterfaceFor(p)) == 0
+	isDown := problem != ""
+	wasDown := s.problem != ""
+	if !isDown {
+		withoutOurRoutes := hostnet.Facts{Interfaces: facts.Interfaces, Routes: facts.Routes}
+		s.static = links != "" && len(withoutOurRoutes.InterfaceFor(p)) == 0
 	}
-	if (problem == "") != (s.problem == "") {
+	if isDown != wasDown {
 		s.since = now
-		if s.lost && problem != "" {
-			s.penalise(now) // down again during the hold-down
+		if s.lost && isDown {
+			s.penalise(now) // the link is down again during the hold-down
 		}
 	}
 	s.links = links
 	s.problem = problem
 	switch {
-	case s.lost == (problem != ""):
+	case s.lost == isDown: // state "up" or "lost"
 		return time.Time{}
-	case s.lost:
+	case s.lost: // state "held down"
 		due = s.since.Add(s.hold)
-	default:
+	default: // state "failing"
 		due = s.since.Add(lanGrace)
 	}
 	if now.Before(due) {
@@ -114,14 +118,14 @@ func (s *lanState) step(now time.Time, facts hostnet.Facts, p netip.Prefix) (due
 	return time.Time{}
 }
 
-// penalise sets the hold-down for a loss.
+// penalise records a loss and sets its hold-down, which doubles if the last loss was recent.
 func (s *lanState) penalise(now time.Time) {
-	if s.hold == 0 || now.Sub(s.last) > lanForget {
+	if s.hold == 0 || now.Sub(s.lastLoss) > lanForget {
 		s.hold = lanHold
 	} else {
 		s.hold = min(2*s.hold, lanHoldMax)
 	}
-	s.last = now
+	s.lastLoss = now
 }
 
 // SetDrained sets whether the other gateways of the site are preferred although the LANs work.
@@ -148,6 +152,7 @@ func (l *LANs) Priority(p netip.Prefix, configured uint16) uint16 {
 	return configured
 }
 
+// isBlocked reports whether this gateway yields for the address family of p.
 func (l *LANs) isBlocked(p netip.Prefix) bool {
 	if p.Addr().Is4() {
 		return l.blocked[0].Load()
@@ -187,7 +192,7 @@ func (l *LANs) Why(p netip.Prefix) string {
 	}
 }
 
-// warnings names the lost prefixes.
+// warnings returns a finding for each lost prefix whose link is still down.
 func (l *LANs) warnings(facts hostnet.Facts) (found []finding.Finding) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -214,15 +219,16 @@ func (l *LANs) warnings(facts hostnet.Facts) (found []finding.Finding) {
 	return found
 }
 
-// linkState names the interfaces that lead to a prefix, and the problem if none of them is running. A prefix that
-// never had an interface lies behind a router, and has no link state.
+// linkState names the interfaces that lead to a prefix, and the problem if none of them is running. before is the value of
+// links from the last call. A prefix that never had an interface lies behind a router, and has no link state.
 func linkState(facts hostnet.Facts, p netip.Prefix, before string) (links, problem string) {
 	found := facts.InterfaceFor(p)
-	if inner := slices.DeleteFunc(slices.Clone(found), func(i hostnet.Interface) bool { return isUplink(facts, i.Name) }); len(inner) > 0 {
+	inner := slices.DeleteFunc(slices.Clone(found), func(i hostnet.Interface) bool { return isUplink(facts, i.Name) })
+	if len(inner) > 0 {
 		found = inner // an uplink may have an address within a large prefix too
 	}
 	switch {
-	case len(found) > 0:
+	case len(found) > 0: // these interfaces are examined below
 	case before != "" && slices.ContainsFunc(facts.Interfaces, func(i hostnet.Interface) bool { return i.Name == before }):
 		return before, before + " has no address or route for it any more"
 	case before != "":

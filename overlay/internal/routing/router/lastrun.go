@@ -11,10 +11,11 @@ import (
 )
 
 // lastRunFile, in the state directory, exists while the host may have an nftables table or unreachable routes of this
-// gateway. Both go by the name of the interface, which the next start may not know. It is not synced, because they do
-// not survive a power cut either.
+// gateway. The table and the routes are identified by the name of the interface, which the next start may not know.
+// The file is not synced, because the table and the routes do not survive a power cut either.
 const lastRunFile = "hostnet.interface"
 
+// lastRun is the content of lastRunFile.
 type lastRun struct {
 	Boot      string `json:"boot"` // the kernel's boot_id
 	Interface string `json:"interface"`
@@ -26,14 +27,19 @@ func thisRun(link string, keepHost bool) lastRun {
 	return lastRun{string(bytes.TrimSpace(boot)), link, keepHost}
 }
 
-// readLastRun returns the zero value if there is no complete file.
+// readLastRun reads lastRunFile. It returns the zero value if there is no complete file.
 func readLastRun(dir string) (last lastRun) {
-	if data, err := os.ReadFile(filepath.Join(dir, lastRunFile)); dir == "" || err != nil || json.Unmarshal(data, &last) != nil {
+	data, err := os.ReadFile(filepath.Join(dir, lastRunFile))
+	if dir == "" || err != nil {
+		return lastRun{}
+	}
+	if err := json.Unmarshal(data, &last); err != nil {
 		return lastRun{}
 	}
 	return last
 }
 
+// save writes lastRunFile if its content differs.
 func (r lastRun) save(dir string) error {
 	data, err := json.Marshal(r)
 	if err != nil || readLastRun(dir) == r {
@@ -50,8 +56,8 @@ func removeLastRun(dir string) error {
 	return err
 }
 
-// CleanupLastRun is Cleanup for what the last run has left and a start with cfg would not find, because it had another
-// Interface or KeepHost. Interface is empty for a gateway that has none now.
+// CleanupLastRun calls Cleanup for the last run, if that run had another Interface or KeepHost than cfg. A start with cfg
+// would not find what that run has left on the host. cfg.Interface is empty for a gateway that has no interface now.
 func CleanupLastRun(cfg CleanupConfig) error {
 	last := readLastRun(cfg.Dir)
 	now := thisRun(cfg.Interface, cfg.KeepHost)

@@ -10,20 +10,21 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 )
 
-// leakGuard has the unreachable routes, with which a sender gets an error at once. They also keep packets for the mesh
-// off the default route where fw.Egress is missing: with KeepHost, and after a flush of the ruleset.
-// Not safe for concurrent use.
+// leakGuard maintains the unreachable routes for the prefixes of the mesh. With these routes, a sender gets an error at once.
+// They also keep packets for the mesh off the default route where fw.Egress is missing: with KeepHost, and after a flush of
+// the ruleset. Not safe for concurrent use.
 type leakGuard struct {
-	guard    *hostnet.Guard
-	link     string
-	keepHost bool // nftables is left alone
+	guard    *hostnet.Guard // installs the routes
+	link     string         // the overlay interface
+	keepHost bool           // nftables is left alone
 	stale    *staleFlows
 	owned    bool           // the unreachable routes are those of this run
 	routes   []netip.Prefix // the unreachable routes of the last Apply, ascending
 }
 
 // setUnreachable installs unreachable routes for the prefixes of other sites, for local ones whose LAN is lost,
-// and for attached prefixes. They apply only while a prefix has no other route.
+// and for attached prefixes. These routes apply only while a prefix has no other route.
+// setUnreachable first updates the link states of the LANs, and their warnings.
 func (h *kernel) setUnreachable(facts hostnet.Facts, want State, attached []netip.Prefix) error {
 	facts = withoutAttached(facts, want.Site.Attachments) // a peer that disconnects is no LAN failure
 	lost, changed := h.cfg.LANs.update(time.Now(), want.Announced, facts)
@@ -42,12 +43,14 @@ func (h *kernel) setUnreachable(facts hostnet.Facts, want State, attached []neti
 	return h.leaks.guard.Set(h.leaks.routes)
 }
 
-// addUnreachable adds unreachable routes, and keeps the others.
+// addUnreachable adds the unreachable routes that are missing for some prefixes, and deletes no route.
 func (h *kernel) addUnreachable(held []netip.Prefix) {
-	_ = h.leaks.guard.Add(slices.DeleteFunc(routable(h.Facts(), held), func(p netip.Prefix) bool { // Apply reports the error
+	isInstalled := func(p netip.Prefix) bool {
 		_, found := slices.BinarySearchFunc(h.leaks.routes, p, netip.Prefix.Compare)
 		return found
-	}))
+	}
+	missing := slices.DeleteFunc(routable(h.Facts(), held), isInstalled)
+	_ = h.leaks.guard.Add(missing) // Apply reports the error
 }
 
 // routable deletes the IPv6 prefixes if the host has no IPv6.
@@ -59,7 +62,8 @@ func routable(facts hostnet.Facts, prefixes []netip.Prefix) []netip.Prefix {
 // run never installed its own.
 func (l *leakGuard) stays(restart bool) bool { return restart || !l.owned }
 
-// close deletes the unreachable routes and the policy routing and kill switch for an exit node, unless they stay.
+// close deletes the unreachable routes, and the policy routing and the kill switch for an exit node.
+// It does nothing if that protection stays for the next run.
 func (l *leakGuard) close(host *hostnet.Host, restart bool) error {
 	if l.stays(restart) {
 		return nil

@@ -15,23 +15,26 @@ const (
 	transitHold = 5 * time.Minute
 	// lossTolerance is how many packets may be between two counters while a sample is read.
 	lossTolerance = 2
-	// lossSamples cover two minutes, so that the losses of a slow ping exceed lossTolerance.
+	// lossSamples is how many samples a lossMonitor keeps. They cover two minutes, so that the losses of a slow ping exceed
+	// lossTolerance.
 	lossSamples = 25
-	// busyPackets are enough to fill the queue of the interface, whose statistics include neither that queue nor its drops.
+	// busyPackets is how many packets are enough to fill the queue of the interface. The statistics of the interface include
+	// neither that queue nor its drops, so a busy interface cannot show a loss in the host.
 	busyPackets = 256
 )
 
-// packetTotals are the counters that every gateway has.
+// packetTotals is one sample of the counters that every gateway has, with or without the transit counters.
 type packetTotals struct {
 	fw.Routed
-	before, after linkPackets // read before and after Routed
+	before, after linkPackets // read before and after Routed, because the two sources cannot be read at the same moment
 }
 
 // linkPackets are the statistics of the overlay interface.
 type linkPackets struct{ received, sent int64 }
 
-// lossMonitor decides when a gateway without a standby needs the transit counters, which cost every packet of the host
-// four more base chains.
+// lossMonitor decides when a gateway without a standby needs the transit counters (fw.Transit). These counters show where
+// the host drops packets, but they cost every packet of the host four more base chains. So the gateway installs them only
+// after the cheaper packetTotals have suggested a loss.
 type lossMonitor struct {
 	samples  []packetTotals // the oldest first
 	until    time.Time      // the counters are needed until then
@@ -52,6 +55,9 @@ func (m *lossMonitor) suggestsLoss(now packetTotals, blocked bool) bool {
 	return lost
 }
 
+// lostBetween reports whether two samples suggest a loss. That is the case if packets from the overlay interface have not
+// reached the input or forward hook, if forwarded packets have not reached that interface, or if packets have met a
+// forward chain that admits no new connection.
 func lostBetween(last, now packetTotals, blocked bool) bool {
 	if now.Generation != last.Generation { // a new table counts from zero
 		return false
@@ -67,8 +73,8 @@ func lostBetween(last, now packetTotals, blocked bool) bool {
 	return lostInbound || lostOutbound || meetsFirewall
 }
 
-// countOnLoss has the transit counters installed or removed, and reports whether they are needed. failing says that
-// those counters show drops.
+// countOnLoss takes a sample for m, and installs or removes the transit counters accordingly. It reports whether these
+// counters are needed. failing says that they show drops.
 func (h *kernel) countOnLoss(m *lossMonitor, failing bool) bool {
 	totals, err := h.packetTotals()
 	suspected := err == nil && m.suggestsLoss(totals, h.fw.blocked.Load())
@@ -94,6 +100,7 @@ type totalsCache struct {
 	read   time.Time
 }
 
+// packetTotals returns a sample that is at most totalsMaxAge old.
 func (h *kernel) packetTotals() (packetTotals, error) {
 	c := &h.totals
 	c.mu.Lock()
@@ -105,6 +112,7 @@ func (h *kernel) packetTotals() (packetTotals, error) {
 	return c.totals, c.err
 }
 
+// readPacketTotals reads a new sample. last are the counters of the rules in the previous sample.
 func (h *kernel) readPacketTotals(last fw.Routed) (packetTotals, error) {
 	var t packetTotals
 	var errBefore, errRouted, errAfter error

@@ -24,23 +24,26 @@ const FixMisrouted = "move the LAN's router address or routes to the active gate
 	"until then, meshd drain on the active gateway makes the standby active"
 
 const (
-	misroutedSample = 2 * time.Second
-	misroutedGrace  = 10 * time.Second // for VRRP or a routing protocol to follow a failover
-	misroutedMemory = time.Minute      // the warning ends so long after the last packet
-	misroutedReport = 10 * time.Second // for which the report of a standby is valid
+	misroutedSample = 2 * time.Second  // the time between two readings of the counters
+	misroutedGrace  = 10 * time.Second // how long VRRP or a routing protocol may take to follow a failover
+	misroutedMemory = time.Minute      // how long the warning stays after the last packet
+	misroutedReport = 10 * time.Second // how long the report of a standby is valid
 )
 
 // misroutedLANs knows the prefixes whose hosts send to a standby. Other sites accept a source address only from the active
 // gateway of its prefix, so they drop those packets. The zero value is ready.
 type misroutedLANs struct {
-	packets map[netip.Prefix]uint64 // of the last sample
-	periods map[netip.Prefix]period // in which this gateway has forwarded as a standby
+	// At a standby. Only sample uses these fields.
+	packets map[netip.Prefix]uint64 // the counters of the last sample
+	periods map[netip.Prefix]period // the time during which this gateway has forwarded each prefix as its standby
 
-	mu         sync.Mutex // guards all below
-	reported   []netip.Prefix
+	// At an active gateway.
+	mu         sync.Mutex     // guards all below
+	reported   []netip.Prefix // the prefixes in the last report of a standby
 	reportedAt time.Time
 }
 
+// period has the first and the last sample in which a prefix has sent packets.
 type period struct{ first, last time.Time }
 
 // sample takes the packets that each announced prefix has sent, and returns the prefixes that keep sending to this standby.
@@ -67,7 +70,8 @@ func (m *misroutedLANs) sample(now time.Time, packets map[netip.Prefix]uint64, i
 	return found
 }
 
-// hasCounted reports whether a counter has counted since its last reading. The counters of a new table begin at zero.
+// hasCounted reports whether a counter has seen packets since its last reading. The counters of a new table begin at zero,
+// so any other value than zero or last means new packets.
 func hasCounted(last, current uint64) bool { return current != last && current != 0 }
 
 // reportedByStandby keeps the prefixes of a standby's report that this gateway announces.

@@ -25,7 +25,8 @@ type NATUsage struct {
 const (
 	// usagePause is the minimum pause between two readings of the conntrack table.
 	usagePause = 5 * time.Second
-	// pausePerEntry bounds the CPU time for a large table. The duration of a reading would mostly measure the load of the host.
+	// pausePerEntry bounds the CPU time for a large table. The pause does not depend on the duration of a reading, because that
+	// would mostly measure the load of the host.
 	pausePerEntry = time.Millisecond
 	// maxUsagePause bounds the age of the result.
 	maxUsagePause = time.Minute
@@ -48,7 +49,8 @@ func (h *kernel) watchNATUsage(ctx context.Context) {
 	}
 }
 
-// readNATUsage reads the conntrack table, and gives each connection through the exit to throughExit.
+// readNATUsage reads the conntrack table, and returns its summary and its number of entries. It calls throughExit for each
+// connection through this exit. The table is not read unless the gateway is an exit or masquerades a LAN.
 func (h *kernel) readNATUsage(want *State, throughExit func(hostnet.Connection)) (_ NATUsage, entries int) {
 	isExit := want.Site.Self.Exit != 0
 	masqueraded := want.Site.Masqueraded()
@@ -63,10 +65,12 @@ func (h *kernel) readNATUsage(want *State, throughExit func(hostnet.Connection))
 	granted := h.grantedOnHost(*want)
 	users := make(map[netip.Prefix]netip.Addr)
 	inUse := make(map[netip.Prefix]bool)
+	// The callback keeps every entry, so Revise only reads.
 	_, err := hostnet.Conntrack{}.Revise(everywhere, func(c hostnet.Connection) hostnet.Revision {
 		entries++
 		route, routed, _ := tunneled.LookupPrefix(cidr.Host(c.From))
-		if !routed || c.NATFrom == c.From || facts.HasLongerRoute(c.From, route) {
+		translated := c.NATFrom != c.From
+		if !routed || !translated || facts.HasLongerRoute(c.From, route) {
 			return hostnet.Keep
 		}
 		if lan := longestCovering(masqueraded, cidr.Host(h.cfg.Map.ToMesh(c.NATTo))); lan.IsValid() {

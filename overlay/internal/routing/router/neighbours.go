@@ -26,7 +26,8 @@ func (h *kernel) solicit(ctx context.Context, want State, ipv6 bool, candidates 
 		return nil, false
 	}
 	for _, host := range hosts {
-		if ok, tested := answered[host.Link]; ok {
+		linkAnswered, tested := answered[host.Link] // a link that is not Ethernet is not tested
+		if linkAnswered {
 			reached = true
 		} else if tested {
 			silent = append(silent, host.Hop)
@@ -35,7 +36,7 @@ func (h *kernel) solicit(ctx context.Context, want State, ipv6 bool, candidates 
 	return silent, reached
 }
 
-// solicitedHosts selects the first candidates of a family in the subnets of each of the links.
+// solicitedHosts selects, for each of the links, the first maxSolicited candidates of an address family in the link's subnets.
 func solicitedHosts(facts hostnet.Facts, links []string, ipv6 bool, candidates []netip.Addr) (hosts []flowtrace.Host) {
 	perLink := make(map[string]int)
 	for _, addr := range candidates {

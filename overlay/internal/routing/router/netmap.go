@@ -14,32 +14,32 @@ import (
 // CheckMap is the name of the warnings about Config.Map.
 const CheckMap = "map"
 
-// mapped returns the parts of Config.Map that are in effect: those that are announced.
+// mapped returns the parts of Config.Map that are in effect, because their mesh side is announced.
 func (h *kernel) mapped(want State) netmap.Table { return h.cfg.Map.Within(want.Announced...) }
 
 // withMapped returns the facts as the mesh sees them: interfaces also have the mapped form of their addresses, and
-// lead to the mapped prefixes. What goes by announced prefixes then works for mapped LANs as for others.
+// lead to the mapped prefixes. Code that looks up an announced prefix in the result then works for mapped LANs too.
 func withMapped(facts hostnet.Facts, table netmap.Table) hostnet.Facts {
 	if len(table) == 0 {
 		return facts
 	}
-	seen := facts
-	seen.Interfaces = slices.Clone(facts.Interfaces)
-	seen.LAN = slices.Clone(facts.LAN)
+	inMesh := facts
+	inMesh.Interfaces = slices.Clone(facts.Interfaces)
+	inMesh.LAN = slices.Clone(facts.LAN)
 	for _, e := range table {
 		for _, i := range facts.InterfaceFor(e.LAN) {
-			seen.LAN = append(seen.LAN, hostnet.HostRoute{Prefix: e.Mesh, Interface: i.Name})
+			inMesh.LAN = append(inMesh.LAN, hostnet.HostRoute{Prefix: e.Mesh, Interface: i.Name})
 		}
 		for n, i := range facts.Interfaces {
 			for _, a := range i.Addresses {
 				if !i.Ours && e.LAN.Contains(a.Prefix.Addr()) {
 					a.Prefix = netip.PrefixFrom(table.ToMesh(a.Prefix.Addr()), max(a.Prefix.Bits(), e.Mesh.Bits()))
-					seen.Interfaces[n].Addresses = append(slices.Clip(seen.Interfaces[n].Addresses), a)
+					inMesh.Interfaces[n].Addresses = append(slices.Clip(inMesh.Interfaces[n].Addresses), a)
 				}
 			}
 		}
 	}
-	return seen
+	return inMesh
 }
 
 // mapWarnings finds entries that are not announced, and ACL rules that name a mapped LAN and so never match.

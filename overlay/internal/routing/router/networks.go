@@ -24,7 +24,9 @@ func localNetworks(facts hostnet.Facts, attached []site.Attachment) (found []fw.
 			n.Virtual = i.Virtual
 		}
 		for _, a := range i.Addresses {
-			if p := a.Prefix.Masked(); a.Prefix.Addr().IsGlobalUnicast() && !p.IsSingleIP() && !slices.Contains(n.Subnets, p) {
+			p := a.Prefix.Masked()
+			isSubnet := a.Prefix.Addr().IsGlobalUnicast() && !p.IsSingleIP()
+			if isSubnet && !slices.Contains(n.Subnets, p) {
 				n.Subnets = append(n.Subnets, p)
 			}
 		}
@@ -39,7 +41,8 @@ func (h *kernel) Admits(addr netip.Addr) bool {
 	})
 }
 
-// blockedWarnings names the networks that a NAT rule of this host would let into the mesh.
+// blockedWarnings warns of the unannounced networks that a NAT rule of this host would let into the mesh, and that the
+// nftables table keeps out. link is the overlay interface.
 func blockedWarnings(blocked []fw.Subnet, link string) (found []finding.Finding) {
 	for _, s := range blocked {
 		found = append(found, finding.Finding{
@@ -52,7 +55,8 @@ func blockedWarnings(blocked []fw.Subnet, link string) (found []finding.Finding)
 	return found
 }
 
-// droppedWarnings names the other sources whose packets the filter has dropped.
+// droppedWarnings warns of the unannounced sources outside of those networks whose packets the table has dropped.
+// The fix names the connected subnet of the first source, if there is such a subnet.
 func droppedWarnings(sources []netip.Addr, networks []fw.Network, link string) []finding.Finding {
 	if len(sources) == 0 {
 		return nil

@@ -12,16 +12,27 @@ import (
 )
 
 // firewallRules derives the nftables table from a state. onHost are the facts without the mapping.
+// It also updates the findings about the source address and the uplinks, and, through sourceAddress, the host routes of a standby.
 func (h *kernel) firewallRules(want State, onHost hostnet.Facts) fw.Desired {
 	mapped := h.mapped(want)
 	attached := want.Site.Attachments
 	inSite := routeSite(want, onHost)
 	rules := fw.Desired{
-		MTU: want.MTU, Restrict: true, Address: want.Overlay, Map: mapped,
-		Prefixes: mapped.OnHost(want.Announced), Granted: h.grantedOnHost(want),
-		Networks: localNetworks(onHost, attached), Remote: want.Routes, Far: firstIPv4(want.Routes),
-		Attached: h.attachedRules(attached), AttachedElsewhere: inSite.elsewhere, Masquerade: mapped.OnHost(want.Site.Masqueraded()),
-		Policy: want.Filter, OtherSites: otherSites(want, onHost), Unjoined: h.cfg.Port.FragmentedPeers(),
+		MTU:               want.MTU,
+		Restrict:          true,
+		Address:           want.Overlay,
+		Map:               mapped,
+		Prefixes:          mapped.OnHost(want.Announced),
+		Granted:           h.grantedOnHost(want),
+		Networks:          localNetworks(onHost, attached),
+		Remote:            want.Routes,
+		Far:               firstIPv4(want.Routes),
+		Attached:          h.attachedRules(attached),
+		AttachedElsewhere: inSite.elsewhere,
+		Masquerade:        mapped.OnHost(want.Site.Masqueraded()),
+		Policy:            want.Filter,
+		OtherSites:        otherSites(want, onHost),
+		Unjoined:          h.cfg.Port.FragmentedPeers(),
 	}
 	for _, entry := range h.cfg.Map.Within(want.Site.Self.Granted...) {
 		if !slices.Contains(mapped, entry) {
@@ -52,13 +63,14 @@ func (h *kernel) firewallRules(want State, onHost hostnet.Facts) fw.Desired {
 	}
 	rules.CountUntracked = true
 	rules.CountSources = len(want.Site.Redundant()) > 0
-	rules.CountTransit = rules.CountSources || h.paired.Load() // see lossMonitor for other gateways
+	rules.CountTransit = rules.CountSources || h.paired.Load() // at a gateway without a standby, lossMonitor decides
 	if !rules.Source.IsValid() && h.fw.table != nil {
 		translateOwnPackets(&rules, onHost, want.Announced)
 	}
 	h.cfg.Report.Set(CheckSource, missingSource(rules.Source, want.Announced)...)
-	// Other sites accept a withdrawn prefix until the withdrawal reaches them. Without our SNAT rule, a masquerade rule
-	// would give the containers another address of that prefix, for which the ACLs may have another verdict.
+	// If the prefix of the last source address is withdrawn, the SNAT rule keeps that address. Other sites accept a withdrawn
+	// prefix until the withdrawal reaches them. Without our SNAT rule, a masquerade rule would give the containers another
+	// address of that prefix, for which the ACLs may have another verdict.
 	if !rules.Source.IsValid() && !cidr.CoveredBy(cidr.Host(h.lastSource), want.Announced) {
 		rules.Source = h.lastSource
 	}
@@ -66,21 +78,23 @@ func (h *kernel) firewallRules(want State, onHost hostnet.Facts) fw.Desired {
 	return rules
 }
 
-// sourceAddress returns the IPv4 address that the containers of this host have in the mesh. The gateways of a pair have
-// the same address on their overlay interfaces, so each of them uses its own address in the LAN. ACL rules name that
-// address, so a gateway keeps the address while the other gateway announces nothing.
+// sourceAddress returns the IPv4 address that the containers of this host have in the mesh. That is normally the address of
+// the overlay interface. But the gateways of a pair have the same address there, so each of them uses its own address in
+// the LAN. ACL rules name that address, so a gateway keeps the address while the other gateway announces nothing.
+//
+// sourceAddress also updates h.paired, and the host routes that a standby announces for itself.
 func (h *kernel) sourceAddress(want State, onHost hostnet.Facts) netip.Addr {
 	mapped := h.mapped(want)
-	facts := withMapped(onHost, mapped)
-	ofLink := overlaySource(onHost, mapped, want.Announced)
-	ofHost, _ := ownSources(facts, want.Announced)
+	inMesh := withMapped(onHost, mapped)
+	linkAddress := overlaySource(onHost, mapped, want.Announced)
+	hostAddress, _ := ownSources(inMesh, want.Announced)
 	if a := want.Address.Addr(); a.Is4() && slices.Contains(want.Announced, want.Address) {
-		ofHost = a
+		hostAddress = a
 	}
-	h.paired.Store(h.updateOwnAddresses(facts, want.Site.Self))
-	isGranted := func(other site.Member) bool { return cidr.CoveredBy(cidr.Host(ofHost), other.Granted) }
-	if h.paired.Load() || slices.ContainsFunc(want.Site.Redundant(), isGranted) {
-		return cmp.Or(ofHost, ofLink)
+	h.paired.Store(h.updateOwnAddresses(inMesh, want.Site.Self))
+	sharesGrant := func(other site.Member) bool { return cidr.CoveredBy(cidr.Host(hostAddress), other.Granted) }
+	if h.paired.Load() || slices.ContainsFunc(want.Site.Redundant(), sharesGrant) {
+		return cmp.Or(hostAddress, linkAddress)
 	}
-	return cmp.Or(ofLink, ofHost)
+	return cmp.Or(linkAddress, hostAddress)
 }

@@ -20,7 +20,7 @@ const CheckSilentLAN = "lan-silent"
 
 // The timers of docs/dev/forwarding-test.md.
 const (
-	lanSample    = 5 * time.Second
+	lanSample    = 5 * time.Second  // the time between two readings of the neighbour cache
 	lanDemand    = time.Minute      // how long after a packet for an unresolved host the LAN is tested
 	lanQuiet     = 30 * time.Second // how long a host's answer spares the LAN another test
 	lanSilences  = 2                // successive tests without an answer, before a finding
@@ -33,23 +33,24 @@ type lanEvidence struct {
 	answered  time.Time  // when a host of the interface's subnets was last heard
 	silences  int        // tests without an answer since then
 	foreign   netip.Addr // a host of another subnet that was heard during the silence
-	overheard time.Time  // when that was
+	overheard time.Time  // when a host of another subnet was last heard
 }
 
-// wantsTest reports whether this host has packets for a neighbour that does not answer, and no neighbour has answered lately.
+// wantsTest updates the evidence from the neighbour cache, and reports whether the LAN needs a test. A test is needed if no
+// neighbour has answered lately, and either packets wait for a neighbour or the interface seems to be in the wrong segment.
 func (e *lanEvidence) wantsTest(link string, cache []hostnet.Neighbour, now time.Time) bool {
-	demand := false
+	packetsWait := false
 	for _, n := range cache {
 		switch {
-		case n.Interface != link || n.Static:
+		case n.Interface != link || n.Static: // the entry says nothing about this LAN
 		case n.Failed:
-			demand = demand || n.Used < lanDemand
-		case n.Confirmed < lanSample:
+			packetsWait = packetsWait || n.Used < lanDemand
+		case n.Confirmed < lanSample: // the neighbour has answered since the last sample
 			*e = lanEvidence{answered: now}
 		}
 	}
-	if !demand && !e.isWrongSegment(now) {
-		*e = lanEvidence{answered: e.answered}
+	if !packetsWait && !e.isWrongSegment(now) {
+		*e = lanEvidence{answered: e.answered} // forget the silence
 		return false
 	}
 	return now.Sub(e.answered) >= lanQuiet
@@ -64,7 +65,8 @@ func (e *lanEvidence) recordTest(silent bool, now time.Time) {
 	}
 }
 
-// recordSenders takes the hosts whose ARP packets have arrived on the interface.
+// recordSenders takes the hosts whose ARP packets have arrived on the interface. A host of the interface's subnets ends the
+// silence. Any other host is evidence of a wrong segment.
 func (e *lanEvidence) recordSenders(i hostnet.Interface, senders []netip.Addr, now time.Time) {
 	for _, sender := range senders {
 		if slices.ContainsFunc(i.Addresses, func(a hostnet.Address) bool { return a.Prefix.Contains(sender) }) {
@@ -78,6 +80,7 @@ func (e *lanEvidence) recordSenders(i hostnet.Interface, senders []netip.Addr, n
 	}
 }
 
+// isWrongSegment reports whether the silent interface has recently heard a host of another subnet.
 func (e *lanEvidence) isWrongSegment(now time.Time) bool {
 	return e.foreign.IsValid() && now.Sub(e.overheard) < lanOverheard
 }
@@ -115,9 +118,11 @@ func (h *kernel) watchLANs(ctx context.Context) {
 	}
 }
 
-// listenToLANs waits for the next sample, and reports whether ctx goes on. It listens while a LAN is silent.
+// listenToLANs waits until the next sample is due, and returns false if ctx ends. While any LAN is silent, it listens for
+// ARP packets during the wait.
 func (h *kernel) listenToLANs(ctx context.Context, lans map[string]*lanEvidence) bool {
-	if !slices.ContainsFunc(slices.Collect(maps.Values(lans)), func(e *lanEvidence) bool { return e.silences > 0 }) {
+	anySilent := slices.ContainsFunc(slices.Collect(maps.Values(lans)), func(e *lanEvidence) bool { return e.silences > 0 })
+	if !anySilent {
 		return loop.Sleep(ctx, loop.Aligned(lanSample))
 	}
 	senders, err := flowtrace.Overhear(ctx, lanSample)

@@ -21,20 +21,22 @@ func (h *kernel) LANAddresses(announced []netip.Prefix) (out []netip.Addr) {
 
 // siteRoutes is how this host routes the attached prefixes of its site.
 type siteRoutes struct {
-	// viaLAN lead to the peers that are connected to another gateway. Through the LAN, both directions of a connection
-	// pass the conntrack table, the ACL and the mapping of that gateway.
+	// viaLAN are the routes to the peers that are connected to another gateway. The routes lead through the LAN, so that both
+	// directions of a connection pass the conntrack table, the ACL and the mapping of that gateway.
 	viaLAN []hostnet.LANRoute
 	// elsewhere are the attached prefixes of the other gateways.
 	elsewhere []netip.Prefix
-	// unreachable would follow a default route while their peer is disconnected.
+	// unreachable are the prefixes that need an unreachable route, because they would follow a default route while their peer
+	// is disconnected.
 	unreachable []netip.Prefix
 }
 
-// routeSite derives the routes from the model. onHost are the facts without the mapping.
+// routeSite decides how this host routes the attached prefixes of all gateways of its site.
+// onHost are the facts without the mapping.
 func routeSite(want State, onHost hostnet.Facts) (s siteRoutes) {
 	m := want.Site
 	lans := m.Map.Within(m.Self.Announced...).OnHost(m.Self.Announced)
-	taken := m.Self.Connected()
+	taken := m.Self.Connected() // the prefixes that have a route already
 	for _, r := range want.LAN {
 		taken = append(taken, r.Prefix)
 	}
@@ -47,9 +49,9 @@ func routeSite(want State, onHost hostnet.Facts) (s siteRoutes) {
 				continue
 			}
 			s.elsewhere = append(s.elsewhere, p)
-			_, dynamic := onHost.Preferred(p)
+			_, daemonWins := onHost.Preferred(p) // a routing daemon has a better route
 			reachable := a.Connected && other.Alive
-			if dynamic || !reachable || slices.Contains(taken, p) {
+			if daemonWins || !reachable || slices.Contains(taken, p) {
 				continue
 			}
 			if r, ok := routeVia(other, p, lans, onHost); ok {
@@ -63,9 +65,8 @@ func routeSite(want State, onHost hostnet.Facts) (s siteRoutes) {
 	for _, a := range m.Self.Attached {
 		attached = append(attached, a.Prefix)
 	}
-	s.unreachable = slices.DeleteFunc(cidr.Sorted(append(attached, addressPools(lans, attached)...)), func(p netip.Prefix) bool {
-		return !onHost.NeedsGuard(p)
-	})
+	candidates := cidr.Sorted(append(attached, addressPools(lans, attached)...))
+	s.unreachable = slices.DeleteFunc(candidates, func(p netip.Prefix) bool { return !onHost.NeedsGuard(p) })
 	return s
 }
 
@@ -83,8 +84,8 @@ func routeVia(gateway site.Member, p netip.Prefix, lans []netip.Prefix, onHost h
 	return hostnet.LANRoute{}, false
 }
 
-// addressPools returns the announced subnets from which attached hosts have their addresses. A prefix that is larger
-// than one subnet may also contain networks behind the default route.
+// addressPools returns the announced subnets from which attached hosts have their addresses. It leaves out a prefix that is
+// larger than one subnet, because such a prefix may also contain networks behind the default route.
 func addressPools(announced, attached []netip.Prefix) []netip.Prefix {
 	const subnet4, subnet6 = 24, 64
 	return slices.DeleteFunc(slices.Clone(announced), func(p netip.Prefix) bool {

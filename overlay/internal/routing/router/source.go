@@ -45,10 +45,10 @@ func ownAddress(facts hostnet.Facts, p netip.Prefix) netip.Addr {
 // ownSources returns the source addresses for this host's packets into the overlay. An announced host route wins,
 // because it identifies this host, like a node's address beside its pod prefix. Otherwise the first prefix wins.
 func ownSources(facts hostnet.Facts, announced []netip.Prefix) (v4, v6 netip.Addr) {
-	for _, single := range []bool{true, false} {
+	for _, hostRoutes := range []bool{true, false} { // first the host routes, and then the networks
 		for _, p := range announced {
 			switch a := ownAddress(facts, p); {
-			case p.IsSingleIP() != single:
+			case p.IsSingleIP() != hostRoutes: // the other round looks at this prefix
 			case a.Is4() && !v4.IsValid():
 				v4 = a
 			case a.Is6() && !v6.IsValid():
@@ -75,6 +75,7 @@ func ownSources(facts hostnet.Facts, announced []netip.Prefix) (v4, v6 netip.Add
 func overlaySource(facts hostnet.Facts, mapped netmap.Table, announced []netip.Prefix) netip.Addr {
 	networks := slices.DeleteFunc(slices.Clone(announced), func(p netip.Prefix) bool { return !isIPv4Network(p) })
 	subnets := connectedIPv4(facts)
+	// Choice 1.
 	for _, p := range networks {
 		for _, s := range subnets {
 			if a := s.Masked().Addr(); p.Contains(mapped.ToMesh(a)) && isNetworkAddress(facts, a) {
@@ -84,17 +85,18 @@ func overlaySource(facts hostnet.Facts, mapped netmap.Table, announced []netip.P
 	}
 	inMesh := withMapped(facts, mapped)
 	if own, _ := ownSources(inMesh, networks); own.IsValid() {
-		if slices.Contains(subnets, cidr.Host(own)) { // not the address of a LAN
+		if slices.Contains(subnets, cidr.Host(own)) { // choice 4: the address is a /32, and so not the address of a LAN
 			return own
 		}
-		return netip.Addr{}
+		return netip.Addr{} // choice 2
 	}
+	// Choice 3.
 	for _, p := range networks {
 		if isNetworkAddress(facts, mapped.ToLAN(p.Addr())) {
 			return p.Addr()
 		}
 	}
-	own, _ := ownSources(inMesh, announced)
+	own, _ := ownSources(inMesh, announced) // choice 4
 	return own
 }
 
@@ -108,6 +110,7 @@ const largestSubnet = 16
 
 // subnetsOf returns what this host knows about the subnet of an IPv4 address: the directly connected subnets and the
 // specific routes that contain the address. A summary or default route says nothing about subnets.
+// connected reports whether the address is in a directly connected subnet.
 func subnetsOf(facts hostnet.Facts, a netip.Addr) (found []netip.Prefix, connected bool) {
 	found = slices.DeleteFunc(connectedIPv4(facts), func(p netip.Prefix) bool { return !p.Contains(a) })
 	connected = len(found) > 0
@@ -120,8 +123,9 @@ func subnetsOf(facts hostnet.Facts, a netip.Addr) (found []netip.Prefix, connect
 	return found, connected
 }
 
-// isNetworkAddress reports whether an IPv4 address is the network address of its subnet. The netmask of a subnet behind
-// a router is not known here. Such an address must end in .0 and begin a route, or else end in .0.0.
+// isNetworkAddress reports whether an IPv4 address is the network address of its subnet. This host does not know the netmask
+// of a subnet behind a router. An address there counts if it ends in .0 and is the first address of its specific routes.
+// Without a specific route, the address must end in .0.0.
 func isNetworkAddress(facts hostnet.Facts, a netip.Addr) bool {
 	subnets, connected := subnetsOf(facts, a)
 	if len(subnets) == 0 {
@@ -130,23 +134,33 @@ func isNetworkAddress(facts hostnet.Facts, a netip.Addr) bool {
 	if !connected && a.As4()[3] != 0 {
 		return false
 	}
-	return !slices.ContainsFunc(subnets, func(p netip.Prefix) bool { return !isIPv4Network(p) || p.Masked().Addr() != a })
+	for _, p := range subnets {
+		if !isIPv4Network(p) || p.Masked().Addr() != a {
+			return false
+		}
+	}
+	return true
 }
 
-// isBroadcastAddress reports whether an IPv4 address is the last address of its subnet. Behind a router, the address
-// must end a route, and end in .255.
+// isBroadcastAddress reports whether an IPv4 address is the last address of its subnet. An address behind a router counts if
+// it ends in .255 and is the last address of its specific routes.
 func isBroadcastAddress(facts hostnet.Facts, a netip.Addr) bool {
 	subnets, connected := subnetsOf(facts, a)
 	mayEndRoute := !connected && len(subnets) > 0 && a.As4()[3] == 255
 	if !connected && !mayEndRoute {
 		return false
 	}
-	return !slices.ContainsFunc(subnets, func(p netip.Prefix) bool { return !isIPv4Network(p) || cidr.Last(p.Masked()) != a })
+	for _, p := range subnets {
+		if !isIPv4Network(p) || cidr.Last(p.Masked()) != a {
+			return false
+		}
+	}
+	return true
 }
 
-// translateOwnPackets adds the rules for a gateway that has no announced IPv4 address. Its ICMP errors can have any
-// announced source. Its connections need an address that no host has, because ACLs identify hosts by address. A
-// broadcast address cannot be assigned to an interface, but serves for source NAT.
+// translateOwnPackets adds source NAT for the packets of a gateway that has no announced IPv4 address. The gateway's ICMP
+// errors can have any announced source. Its connections need an address that no host has, because ACLs identify hosts by
+// address. They get the broadcast address of an announced subnet, which no interface can have, but which works for source NAT.
 func translateOwnPackets(rules *fw.Desired, facts hostnet.Facts, announced []netip.Prefix) {
 	for _, p := range announced {
 		if !p.Addr().Is4() {

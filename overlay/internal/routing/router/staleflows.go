@@ -14,21 +14,21 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 )
 
-// flowPaths has what decides about the route and the NAT of a connection.
+// flowPaths is a snapshot of the settings that decide the route and the NAT of a connection.
 type flowPaths struct {
-	routed      []netip.Prefix // into the mesh
-	held        []netip.Prefix // unreachable while they are not routed
-	announced   []netip.Prefix // without those in SNAT mode
-	masqueraded []netip.Prefix // announced, in SNAT mode
-	unrouted    []netip.Prefix // announced, and still behind the default route
-	sources     []netip.Prefix // that packets into the mesh may have
-	attached    []netip.Prefix
-	snatExempt  []netip.Prefix
-	mapping     netmap.Table
-	viaExit     fw.KillSwitch
-	isExit      bool
+	routed      []netip.Prefix                // the prefixes that are routed into the mesh
+	held        []netip.Prefix                // the prefixes that are unreachable while they are not routed
+	announced   []netip.Prefix                // the announced prefixes that are not in SNAT mode
+	masqueraded []netip.Prefix                // the announced prefixes in SNAT mode
+	unrouted    []netip.Prefix                // the announced prefixes that are still behind the default route
+	sources     []netip.Prefix                // the source addresses that packets into the mesh may have
+	attached    []netip.Prefix                // the addresses of the attached peers, without those behind host tunnels
+	snatExempt  []netip.Prefix                // the destinations that see real source addresses even in SNAT mode
+	mapping     netmap.Table                  // the mappings that are in effect
+	viaExit     fw.KillSwitch                 // selects the connections that use the exit node
+	isExit      bool                          // this gateway is an exit
 	denies      func(hostnet.Connection) bool // predicts the verdict of the ACL; may be nil
-	generation  uint64                        // of the nftables table, which may have been missing before each generation
+	generation  uint64                        // counts the installations of the nftables table, which may have been missing before each
 }
 
 // staleFlows deletes the conntrack entries whose route or NAT has changed. The kernel decides about NAT with the first
@@ -37,11 +37,11 @@ type staleFlows struct {
 	log *slog.Logger
 
 	mu      sync.Mutex // guards all below, and is held during a revision
-	revised flowPaths  // what the entries were last checked for
-	current *flowPaths // nil before the first call of set
+	revised flowPaths  // the paths against which the entries were last checked
+	current *flowPaths // the paths that the host has now; nil before the first call of set
 }
 
-// newStaleFlows begins with the exit node of the last run.
+// newStaleFlows returns a staleFlows that knows, from the stored kill switch, which connections used the exit node in the last run.
 func newStaleFlows(dir string, log *slog.Logger) *staleFlows {
 	stored, err := readKillSwitch(dir)
 	if err != nil {
@@ -50,7 +50,7 @@ func newStaleFlows(dir string, log *slog.Logger) *staleFlows {
 	return &staleFlows{log: log, revised: flowPaths{viaExit: stored.KillSwitch}}
 }
 
-// set names the paths that the host has now.
+// set records the paths that the host has now. The next call of revise acts on them.
 func (s *staleFlows) set(now flowPaths) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -67,8 +67,8 @@ func (s *staleFlows) revise(generation uint64) {
 	}
 }
 
-// leaveExit is revise for a gateway that stops. The entries of connections to other sites stay, because the ACL of the
-// next run needs their direction.
+// leaveExit deletes the entries of the connections through the exit node, for a gateway that stops. The entries of
+// connections to other sites stay, because the ACL of the next run needs their direction.
 func (s *staleFlows) leaveExit() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -78,6 +78,8 @@ func (s *staleFlows) leaveExit() {
 	s.reviseLocked(now)
 }
 
+// reviseLocked deletes the entries that the change from s.revised to now has made stale. After an error, s.revised stays
+// unchanged, so that the next call tries again.
 func (s *staleFlows) reviseLocked(now flowPaths) {
 	if tests := staleTests(s.revised, now); len(tests) > 0 { // reading the table takes 20 ms or more
 		n, err := hostnet.Forget(everywhere, func(c hostnet.Connection) bool { return tests.match(c) && !now.keepsInitiator(c) })
@@ -105,23 +107,25 @@ func (p flowPaths) keepsInitiator(c hostnet.Connection) bool {
 	return p.denies != nil && p.fromTunnel(c) && p.denies(c)
 }
 
-// staleTests returns a test for each difference between two states.
+// staleTests returns the tests that select the stale conntrack entries, one test for each kind of change between two
+// snapshots. The result is empty if nothing relevant has changed.
 func staleTests(before, now flowPaths) (tests flowTests) {
-	when := func(changed bool, test func(hostnet.Connection) bool) {
+	addIf := func(changed bool, test func(hostnet.Connection) bool) {
 		if changed {
 			tests = append(tests, test)
 		}
 	}
 
 	// The connection has the source address of an uplink, and now goes to the mesh or to an announced LAN.
-	entered := notIn(slices.Concat(now.routed, now.announced), slices.Concat(before.routed, before.announced, before.masqueraded))
-	entered = append(notIn(entered, now.unrouted), notIn(cidr.Intersect(before.unrouted, now.announced), now.unrouted)...)
-	when(len(entered) > 0, func(c hostnet.Connection) bool { return !now.hasMeshSource(c) && within(entered, c.To) })
+	added := notIn(slices.Concat(now.routed, now.announced), slices.Concat(before.routed, before.announced, before.masqueraded))
+	gainedRoute := notIn(cidr.Intersect(before.unrouted, now.announced), now.unrouted)
+	entered := append(notIn(added, now.unrouted), gainedRoute...)
+	addIf(len(entered) > 0, func(c hostnet.Connection) bool { return !now.hasMeshSource(c) && within(entered, c.To) })
 
 	// The connection has a source address for the mesh, and now follows the routes of the host. A connection that the ACL
 	// has denied keeps its entry, which still knows the initiator when the route returns.
 	left := cidr.Without(notIn(before.routed, now.routed), now.held)
-	when(len(left) > 0, func(c hostnet.Connection) bool {
+	addIf(len(left) > 0, func(c hostnet.Connection) bool {
 		followsHost := within(left, c.To) &&
 			!within(now.routed, c.To) &&
 			!within(now.held, c.To) &&
@@ -133,10 +137,10 @@ func staleTests(before, now flowPaths) (tests flowTests) {
 		return !wasDenied
 	})
 
-	// The connection enters or leaves the exit node.
+	// The connection begins or ceases to use the exit node, and still has the source address for its old path.
 	exitChanged := !slices.Equal(before.viaExit.Senders, now.viaExit.Senders) || !slices.Equal(before.viaExit.Except, now.viaExit.Except)
-	started := before.generation == 0 && len(now.viaExit.Senders) > 0
-	when(exitChanged || started, func(c hostnet.Connection) bool {
+	startedWithExit := before.generation == 0 && len(now.viaExit.Senders) > 0
+	addIf(exitChanged || startedWithExit, func(c hostnet.Connection) bool {
 		if now.usesExit(c) {
 			return !now.hasMeshSource(c)
 		}
@@ -147,9 +151,10 @@ func staleTests(before, now flowPaths) (tests flowTests) {
 		return hasMeshSource && !within(now.held, c.To)
 	})
 
-	// SNAT mode was switched. A TCP connection that works would not survive another source address.
+	// SNAT mode was switched on or off for the destination. The entry of a TCP connection stays, because a connection that works
+	// would not survive another source address.
 	snatChanged := before.generation != 0 && !slices.Equal(before.masqueraded, now.masqueraded)
-	when(snatChanged, func(c hostnet.Connection) bool {
+	addIf(snatChanged, func(c hostnet.Connection) bool {
 		translated := c.NATFrom != c.From
 		switchedOn := !translated && within(before.announced, c.To) && within(now.masqueraded, c.To)
 		switchedOff := translated && within(before.masqueraded, c.To) && within(now.announced, c.To)
@@ -161,15 +166,17 @@ func staleTests(before, now flowPaths) (tests flowTests) {
 	// The connection began while our NAT rules or its route were missing.
 	rulesChanged := before.generation != now.generation || snatChanged || exitChanged || len(entered) > 0
 	masquerades := len(now.masqueraded) > 0 || now.isExit
-	when(rulesChanged && masquerades, now.lacksMasquerade)
-	when(rulesChanged && len(now.mapping) > 0, now.lacksMapping)
+	addIf(rulesChanged && masquerades, now.lacksMasquerade)
+	addIf(rulesChanged && len(now.mapping) > 0, now.lacksMapping)
 	return tests
 }
 
+// hasMeshSource reports whether a connection has kept its source address, or was translated to a source that the mesh accepts.
 func (p flowPaths) hasMeshSource(c hostnet.Connection) bool {
 	return c.NATFrom == c.From || within(p.sources, c.NATFrom)
 }
 
+// fromTunnel reports whether another site or an attached peer has opened a connection.
 func (p flowPaths) fromTunnel(c hostnet.Connection) bool {
 	return within(p.routed, c.From) || within(p.attached, c.From)
 }
@@ -190,11 +197,13 @@ func snatExempt(rules fw.Desired, facts hostnet.Facts) []netip.Prefix {
 	return exempt
 }
 
+// usesExit reports whether the addresses of a connection select the exit node.
 func (p flowPaths) usesExit(c hostnet.Connection) bool {
 	selected := slices.ContainsFunc(p.viaExit.Senders, func(s hostnet.Sender) bool { return s.Link == "" && s.From.Contains(c.From) })
 	return selected && within(site.Global, c.NATTo) && !within(p.viaExit.Except, c.NATTo)
 }
 
+// lacksMasquerade reports whether a connection from a tunnel should be masqueraded, is not, and has had no reply.
 func (p flowPaths) lacksMasquerade(c hostnet.Connection) bool {
 	waitsUntranslated := c.Unreplied && c.NATFrom == c.From
 	if !waitsUntranslated || !p.fromTunnel(c) || p.keepsSource(c) {
@@ -206,6 +215,7 @@ func (p flowPaths) lacksMasquerade(c hostnet.Connection) bool {
 	return p.isExit && site.IsInternet(c.To) && !within(p.announced, c.To)
 }
 
+// lacksMapping reports whether a connection from or to a mapped LAN lacks the translation of the mapping.
 func (p flowPaths) lacksMapping(c hostnet.Connection) bool {
 	inMesh := p.mapping.ToMesh(c.From)
 	sourceUnmapped := inMesh != c.From && c.NATFrom != inMesh
@@ -215,7 +225,9 @@ func (p flowPaths) lacksMapping(c hostnet.Connection) bool {
 	case sourceUnmapped && c.Unreplied && p.usesExit(c): // to the exit node
 		return true
 	}
-	return p.mapping.ToLAN(c.To) != c.To && c.NATTo == c.To // another address is that of a published port
+	// A destination that was translated to any address counts as correct, because it may be that of a published port.
+	toMappedLAN := p.mapping.ToLAN(c.To) != c.To
+	return toMappedLAN && c.NATTo == c.To
 }
 
 func within(list []netip.Prefix, addr netip.Addr) bool { return cidr.CoveredBy(cidr.Host(addr), list) }

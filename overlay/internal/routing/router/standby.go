@@ -19,9 +19,9 @@ import (
 // (docs/decisions/0007-addresses-of-a-standby.md). Each gateway also announces its connected attached peers in the
 // shared prefixes, because a peer may be connected to either gateway.
 type ownAddresses struct {
-	mu       sync.Mutex // guards all below; nothing is called under it
-	routes   []netip.Prefix
-	attached []netip.Prefix
+	mu       sync.Mutex     // guards all below; nothing is called under it
+	routes   []netip.Prefix // this host's own addresses
+	attached []netip.Prefix // the prefixes of the connected attached peers
 }
 
 // updateOwnAddresses recomputes the host routes and reports whether the site has another gateway for their prefixes.
@@ -37,7 +37,8 @@ func (h *kernel) updateOwnAddresses(facts hostnet.Facts, self site.Member) bool 
 		shared, _ := h.cfg.Listener.Rank(p.Addr())
 		return !shared
 	})
-	if h.own.setAttached(attached) || changed {
+	attachedChanged := h.own.setAttached(attached)
+	if attachedChanged || changed {
 		h.cfg.Listener.AnnouncementChanged()
 	}
 	return paired
@@ -51,23 +52,29 @@ func (h *kernel) WithdrawOwnAddresses() {
 	h.own.setAttached(nil)
 }
 
-// update reports whether another gateway shares a prefix with this one, and whether the host routes have changed.
-// An address stays announced for as long as its prefix is shared, so that connections survive a failover.
+// update selects which of this host's addresses are announced as host routes. rank is Listener.Rank. The results say whether
+// another gateway shares a prefix with this gateway, and whether the host routes have changed.
+//
+// The gateway begins to announce an address when it is the standby. The address then stays announced for as long as its
+// prefix is shared, so that connections survive a failover.
 func (o *ownAddresses) update(rank func(netip.Addr) (shared, first bool), own []netip.Addr) (paired, changed bool) {
-	var now []netip.Prefix
+	var routes []netip.Prefix
 	last := o.get()
 	for _, a := range own {
-		shared, first := rank(a)
+		shared, isActive := rank(a)
 		paired = paired || shared
-		if p := cidr.Host(a); shared && (!first || slices.Contains(last, p)) {
-			now = append(now, p)
+		p := cidr.Host(a)
+		wasAnnounced := slices.Contains(last, p)
+		if shared && (!isActive || wasAnnounced) {
+			routes = append(routes, p)
 		}
 	}
-	o.set(now)
-	return paired, !slices.Equal(last, now)
+	o.set(routes)
+	return paired, !slices.Equal(last, routes)
 }
 
-// with adds the host routes that lie within an announced prefix, as far as they fit into a record.
+// with returns announced plus the host routes that lie within an announced prefix, as far as they fit into a record.
+// Each host route has the priority of the prefix that covers it.
 func (o *ownAddresses) with(announced []record.Route) []record.Route {
 	out := slices.Clone(announced)
 	o.mu.Lock()

@@ -27,7 +27,8 @@ func (h *kernel) dropsAll(ipv6 bool) bool {
 	})
 }
 
-// testPackets reports whether test packets of both directions pass this host, and whether the test could run.
+// testPackets reports whether test packets of both directions pass this host, and whether the test could run. The nftables
+// table counts the packets that have passed and then drops them, so no test packet leaves the machine.
 func (h *kernel) testPackets(want State, ipv6 bool) (passed, tested bool) {
 	flows := h.testFlows(want, ipv6)
 	if len(flows) == 0 {
@@ -54,8 +55,8 @@ func (h *kernel) testPackets(want State, ipv6 bool) (passed, tested bool) {
 // transitFlows is the number of flows in one test, so that a rule against some hosts does not decide the test.
 const transitFlows = 4
 
-// testFlows chooses the flows of a test. With a fixed seed, gateways with the same prefixes choose the same addresses.
-// A new source port gives each test its own conntrack entries.
+// testFlows chooses the flows of a test, each from a random host of a LAN to a random host of another site. The seed is fixed,
+// so gateways with the same prefixes choose the same addresses. A new source port gives each test its own conntrack entries.
 func (h *kernel) testFlows(want State, ipv6 bool) (flows []testFlow) {
 	const firstPort, ports = 49152, 16384 // the dynamic ports (RFC 6335)
 	lans, links := h.testedLANs(want)
@@ -63,12 +64,12 @@ func (h *kernel) testFlows(want State, ipv6 bool) (flows []testFlow) {
 	remote := slices.DeleteFunc(slices.Clone(want.Routes), ofOtherGateway)
 	random := rand.New(rand.NewPCG(0, 0))
 	port := uint16(firstPort + rand.N(ports))
-	for range 4 * transitFlows {
-		from, lan := randomHost(random, lans, ipv6)
-		to, overlay := randomHost(random, remote, ipv6)
-		if len(flows) < transitFlows && overlay == h.cfg.Interface && slices.Contains(links, lan) {
+	for range 4 * transitFlows { // some draws are useless, because the host routes their addresses through other interfaces
+		from, fromLink := randomHost(random, lans, ipv6)
+		to, toLink := randomHost(random, remote, ipv6)
+		if len(flows) < transitFlows && toLink == h.cfg.Interface && slices.Contains(links, fromLink) {
 			flows = append(flows, testFlow{
-				lan:    lan,
+				lan:    fromLink,
 				from:   netip.AddrPortFrom(from, port),
 				mapped: netip.AddrPortFrom(h.mapped(want).ToMesh(from), port),
 				to:     netip.AddrPortFrom(to, testPort),
@@ -119,10 +120,11 @@ func randomHost(random *rand.Rand, prefixes []netip.Prefix, ipv6 bool) (netip.Ad
 	}
 	p := prefixes[random.IntN(len(prefixes))]
 	b := p.Addr().AsSlice()
+	// Vary only the last byte, and avoid the network and broadcast addresses.
 	if size := 1 << min(p.Addr().BitLen()-p.Bits(), 8); size > 2 {
 		b[len(b)-1] += byte(1 + random.IntN(size-2))
 	}
-	a, _ := netip.AddrFromSlice(b)
+	a, _ := netip.AddrFromSlice(b)               // b has the length of an address
 	route, _ := hostnet.RouteTo(a, netip.Addr{}) // an error gives no interface
 	return a, route.Interface
 }

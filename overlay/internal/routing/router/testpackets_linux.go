@@ -12,8 +12,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 )
 
-// sendTest gives each flow a conntrack entry, and lets one packet of each direction arrive. The reply comes first and
-// makes the flow established, so every stateful firewall and the ACL accept both packets.
+// sendTest gives each flow a conntrack entry, and injects a reply on the overlay interface and a request on the LAN's
+// interface. The reply comes first and makes the flow established, so every stateful firewall and the ACL accept both packets.
 func sendTest(overlay string, flows []testFlow) error {
 	var entries []hostnet.Flow
 	var replies [][]byte
@@ -27,7 +27,9 @@ func sendTest(overlay string, flows []testFlow) error {
 		replies = append(replies, udpPacket(f.to, f.mapped, fw.TestInbound))
 		requests[f.lan] = append(requests[f.lan], udpPacket(f.from, f.to, fw.TestOutbound))
 	}
-	if err := (hostnet.Conntrack{Replaces: func(hostnet.Flow, bool) bool { return true }}).Add(entries); err != nil {
+	alwaysReplace := func(hostnet.Flow, bool) bool { return true }
+	table := hostnet.Conntrack{Replaces: alwaysReplace}
+	if err := table.Add(entries); err != nil {
 		return err
 	}
 	err := inject(overlay, replies)
@@ -37,6 +39,7 @@ func sendTest(overlay string, flows []testFlow) error {
 	return err
 }
 
+// inject makes the kernel receive packets as if they had arrived on an interface.
 func inject(link string, packets [][]byte) error {
 	i, err := hostnet.Inject(link, hostnet.MAC{})
 	if err != nil {

@@ -13,13 +13,15 @@ import (
 // CheckTransit names the warning of a gateway that was seen to forward nothing. It is stable.
 const CheckTransit = "not-forwarding"
 
-// transitSample is the time between two readings of the counters; transitIdle is that of a single gateway without failures.
+// transitSample is the time between two readings of the counters. transitIdle is that time at a gateway that has no standby
+// and sees no failures.
 const (
 	transitSample = time.Second
 	transitIdle   = 5 * time.Second
 )
 
-// samplePause returns the time until the next reading of the counters of a feature.
+// samplePause returns the time until the next reading of a feature's counters: about interval while the feature is in use,
+// and otherwise about transitIdle.
 func samplePause(interval time.Duration, inUse bool) time.Duration {
 	if inUse {
 		return loop.Coarse(interval)
@@ -27,19 +29,22 @@ func samplePause(interval time.Duration, inUse bool) time.Duration {
 	return loop.Aligned(transitIdle)
 }
 
-// watchTransit reports a gateway that is seen to forward nothing, and makes it yield to a standby that does, until ctx ends.
+// watchTransit watches whether this gateway forwards its traffic, until ctx ends. It feeds the transit counters of each
+// address family to a transitState (yield.go), which warns of a gateway that forwards nothing, and makes it yield to a
+// standby that does better. Without a standby, the counters exist only while a lossMonitor suspects a loss.
 func (h *kernel) watchTransit(ctx context.Context) {
 	var (
 		states     [2]transitState // IPv4 and IPv6
-		last       [2]fw.Transit
-		generation uint64
+		last       [2]fw.Transit   // the counters of the last sample
+		generation uint64          // of the nftables table that last was read from
 		monitor    lossMonitor
 	)
 	comparisons := [2]comparison{{host: h}, {host: h, ipv6: true}}
 	for pause := transitSample; loop.Sleep(ctx, pause); {
 		paired := h.paired.Load()
 		failing := states[0].dropped+states[1].dropped > 0
-		if !paired && !h.countOnLoss(&monitor, failing) {
+		hasCounters := paired || h.countOnLoss(&monitor, failing)
+		if !hasCounters { // forget everything but the flap damping
 			states = [2]transitState{{damping: states[0].damping}, {damping: states[1].damping}}
 			h.publishTransit(states)
 			pause = loop.Aligned(transitIdle)
@@ -80,7 +85,10 @@ func (h *kernel) publishTransit(states [2]transitState) {
 	for family, name := range []string{"IPv4", "IPv6"} {
 		s := states[family]
 		forwarding[family] = s.forwarding(time.Now())
-		changed = h.cfg.LANs.blocked[family].Swap(s.yields()) != s.yields() || changed
+		yielded := h.cfg.LANs.blocked[family].Swap(s.yields())
+		if yielded != s.yields() {
+			changed = true
+		}
 		if cause := s.warning(name); cause != "" {
 			found = append(found, finding.Finding{
 				Cause: cause,

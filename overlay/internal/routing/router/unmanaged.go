@@ -15,8 +15,8 @@ import (
 
 // unmanaged is the Host of a gateway without a TUN device, whose packets never meet the host's routes.
 type unmanaged struct {
-	link  string
-	addrs func() []netip.Addr // nil: none
+	link  string              // Config.Interface
+	addrs func() []netip.Addr // returns the result of Candidates; nil if there are no candidates
 }
 
 func (h *unmanaged) Candidates() []netip.Addr {
@@ -74,7 +74,7 @@ func (*unmanaged) SetBypass(context.Context, hostnet.Facts, []netip.Addr, []neti
 // there are no others.
 func interfaceAddrs() []netip.Addr {
 	interfaces, err := net.Interfaces()
-	if err != nil { // it needs netlink, which systemd's RestrictAddressFamilies and Android may forbid
+	if err != nil { // net.Interfaces needs netlink, which systemd's RestrictAddressFamilies and Android may forbid
 		return defaultSources()
 	}
 	var found, loopback []netip.Addr
@@ -89,7 +89,7 @@ func interfaceAddrs() []netip.Addr {
 		for _, a := range addrs {
 			p, err := netip.ParsePrefix(a.String())
 			switch {
-			case err != nil:
+			case err != nil: // not an IP address
 			case p.Addr().IsLoopback():
 				loopback = append(loopback, p.Addr())
 			case p.Addr().IsGlobalUnicast():
@@ -113,7 +113,7 @@ func defaultSources() (found []netip.Addr) {
 		if source := conn.LocalAddr().(*net.UDPAddr).AddrPort().Addr().Unmap(); source.IsGlobalUnicast() {
 			found = append(found, source)
 		}
-		_ = conn.Close()
+		_ = conn.Close() // nothing was sent
 	}
 	return found
 }

@@ -61,13 +61,15 @@ func pushedRouteWarnings(facts hostnet.Facts, g OlderGateway) (warnings []string
 		if !facts.IsPushed(r, e.Uplinks) {
 			continue
 		}
+		// If the operator has added the same route as a static route, the packets still pass.
 		hasStaticTwin := slices.ContainsFunc(routes, func(other hostnet.HostRoute) bool {
-			return other.Prefix == r.Prefix && other.Interface == r.Interface && isChosen(facts, other, e.Uplinks)
+			return other.Prefix == r.Prefix && other.Interface == r.Interface && isOperatorRoute(facts, other, e.Uplinks)
 		})
 		toOtherSite := slices.ContainsFunc(e.Mesh, r.Prefix.Overlaps)
 		toThisSite := slices.ContainsFunc(e.Own, r.Prefix.Overlaps) && !slices.Contains(e.IntoSite, r.Interface)
 		mayCoverGrant := cidr.CoveredBy(r.Prefix, site.Private) && !r.Prefix.IsSingleIP() && !cidr.CoveredBy(r.Prefix, g.Granted)
-		if (toOtherSite || toThisSite || mayCoverGrant) && !hasStaticTwin {
+		mayCarryMeshPackets := toOtherSite || toThisSite || mayCoverGrant
+		if mayCarryMeshPackets && !hasStaticTwin {
 			warnings = append(warnings, fmt.Sprintf("after the restart, packets of the mesh are dropped where they take the route %v, "+
 				"because the network of an uplink has pushed that route; if the route is intended, add it as a static route, also at boot", r))
 		}
@@ -83,8 +85,8 @@ func dnatWarnings(facts hostnet.Facts, g OlderGateway, targets []netip.Addr, com
 	var dropped []netip.Prefix
 	for _, target := range targets {
 		p := cidr.Host(target)
-		isRoutedThere := func(r hostnet.HostRoute) bool { return !facts.IsPushed(r, e.Uplinks) }
-		hasRoute := slices.ContainsFunc(facts.SummaryRoutes(p), isRoutedThere) || cidr.CoveredBy(p, e.Mesh)
+		isNotPushed := func(r hostnet.HostRoute) bool { return !facts.IsPushed(r, e.Uplinks) }
+		hasRoute := slices.ContainsFunc(facts.SummaryRoutes(p), isNotPushed) || cidr.CoveredBy(p, e.Mesh)
 		isOwnAddress := slices.ContainsFunc(hostAddresses(facts), func(a fw.Subnet) bool { return a.Prefix == p })
 		hasDefault := slices.ContainsFunc(outOfSite, func(r hostnet.HostRoute) bool { return r.Prefix.Contains(target) })
 		if cidr.CoveredBy(p, site.Private) && hasDefault && !hasRoute && !isOwnAddress {

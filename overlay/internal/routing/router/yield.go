@@ -14,11 +14,11 @@ const (
 	transitFailures = 3                       // samples in which traffic fails, before the gateway reports a failure
 	transitDropped  = 12                      // samples with drops, before a warning
 	transitMemory   = time.Minute             // failures are forgotten after so long without another
-	transitRecent   = 3 * time.Second         // what Forwarding covers
-	transitReply    = 1500 * time.Millisecond // for a reply, which may fall into the next sample
-	transitQuiet    = 10 * time.Second        // between two tests that find no fault
-	transitPause    = 5 * time.Second         // between two tests of a gateway that yields
-	transitRetry    = time.Hour               // after which a gateway returns although its test packets are still dropped
+	transitRecent   = 3 * time.Second         // the period that Forwarding describes
+	transitReply    = 1500 * time.Millisecond // the wait for a reply, which may fall into the next sample
+	transitQuiet    = 10 * time.Second        // the pause between two tests that find no fault
+	transitPause    = 5 * time.Second         // the pause between two tests of a gateway that yields
+	transitRetry    = time.Hour               // a gateway stops yielding after this time, although its test packets are still dropped
 )
 
 // Forwarding is what has happened in the last seconds to the traffic of one address family.
@@ -34,46 +34,55 @@ const (
 	faultLAN                // no neighbour on a LAN answers
 )
 
-// transitSampled is the input of one step. The functions are expensive, and an idle gateway calls none of them.
+// transitSampled is one sample of the traffic of an address family, and the input of transitState.step. The two functions are
+// expensive, and an idle gateway calls neither.
 type transitSampled struct {
-	fw.Transit
-	paired   bool
-	dropsAll func() bool                    // see kernel.dropsAll
-	test     func(inHost bool) transitFault // see comparison.run
+	fw.Transit                                // the increase of the counters since the last sample
+	paired     bool                           // another gateway of the site announces one of this gateway's LANs
+	dropsAll   func() bool                    // reports whether a forward chain drops all new connections (kernel.dropsAll)
+	test       func(inHost bool) transitFault // runs the forwarding test (comparison.run)
 }
 
-// transitState decides whether a gateway yields, for one address family. Failing traffic only starts the forwarding test,
-// and the test decides.
+// transitState decides whether a gateway yields, for one address family. A gateway that yields announces its prefixes with
+// LastResort, so that its standby becomes active. Counters cannot tell a broken gateway from a silent host, so failing
+// traffic only starts the forwarding test, and the test decides. The package comment has the table of the states.
 type transitState struct {
-	failures, dropped            int  // samples since traffic has last worked: all that failed, and those with unexplained drops
-	inHost                       bool // the last failure was a drop in this host
-	failed, received, sent, both time.Time
+	failures     int       // the samples that have failed since the traffic last worked
+	dropped      int       // the successive failed samples, up to the latest, that had unexplained drops in this host
+	inHost       bool      // the last failure was a drop in this host, and not a missing reply
+	lastFailed   time.Time // when a sample last failed
+	lastReceived time.Time // when a packet from the mesh last passed
+	lastSent     time.Time // when a packet for the mesh last passed
+	lastWorked   time.Time // when the traffic last worked in both directions
 
-	nextTest  time.Time
+	nextTest  time.Time    // no test runs before this time
 	suspected bool         // the last test has found a fault, which the next test must confirm
 	fault     transitFault // why the gateway yields
 	yielded   time.Time    // since when the gateway yields
 	repaired  time.Time    // since when the tests find no fault
-	damping   lanState     // has the hold-down
+	damping   lanState     // only its hold-down is used, which grows as for a LAN that flaps
 }
 
 func (s *transitState) yields() bool { return s.fault != noFault }
 
+// forwarding returns what this gateway tells the other gateways of the site about its recent traffic.
 func (s *transitState) forwarding(now time.Time) Forwarding {
 	if s.yields() {
 		return Forwarding{Fails: true}
 	}
 	recent := func(t time.Time) bool { return now.Sub(t) < transitRecent }
-	return Forwarding{Works: recent(s.both), Sends: recent(s.sent), Fails: s.failures >= transitFailures && recent(s.failed)}
+	return Forwarding{Works: recent(s.lastWorked), Sends: recent(s.lastSent), Fails: s.failures >= transitFailures && recent(s.lastFailed)}
 }
 
-// step takes one sample.
+// step takes one sample. If the traffic fails at a gateway with a standby, step runs the forwarding test.
+// The gateway yields after two successive tests have found a fault.
 func (s *transitState) step(now time.Time, in transitSampled) {
 	if s.yields() {
 		s.awaitRepair(now, in)
 		return
 	}
-	if !s.count(now, in) || !in.paired || now.Before(s.nextTest) {
+	failed := s.count(now, in)
+	if !failed || !in.paired || now.Before(s.nextTest) {
 		return
 	}
 	switch fault := in.test(s.inHost); {
@@ -90,7 +99,8 @@ func (s *transitState) step(now time.Time, in transitSampled) {
 	}
 }
 
-// awaitRepair is the step of a gateway that yields.
+// awaitRepair is the step of a gateway that yields. It repeats the test, and stops yielding once the tests have found no fault
+// for the hold-down.
 func (s *transitState) awaitRepair(now time.Time, in transitSampled) {
 	if !now.Before(s.nextTest) {
 		s.nextTest = now.Add(transitPause)
@@ -108,47 +118,50 @@ func (s *transitState) awaitRepair(now time.Time, in transitSampled) {
 	}
 }
 
-// count judges the real traffic of a sample, and reports whether it has failed.
+// count updates the counts and times from the real traffic of a sample, and reports whether that traffic has failed.
+// The traffic fails if this host drops all packets of one direction, or if requests into the LAN get no reply.
 func (s *transitState) count(now time.Time, in transitSampled) bool {
 	sends := in.Out.Left > 0 && in.Out.Passed > 0
 	if sends {
-		s.sent = now
+		s.lastSent = now
 	}
 	receives := in.In.Passed > 0
 	if receives {
-		s.received = now
+		s.lastReceived = now
 	}
-	works := (sends || receives) && s.sent.Sub(s.received).Abs() < transitReply
+	works := (sends || receives) && s.lastSent.Sub(s.lastReceived).Abs() < transitReply
 	if works {
-		s.both = now
+		s.lastWorked = now
 	}
-	if works || now.Sub(s.failed) > transitMemory {
+	if works || now.Sub(s.lastFailed) > transitMemory {
 		s.failures = 0
 		s.dropped = 0
 		s.suspected = false
 		s.nextTest = time.Time{}
 	}
+	// drops reports whether packets of one direction have arrived, and this host has dropped all of them.
 	drops := func(p fw.Direction, lastPassed time.Time) bool {
 		quiet := now.Sub(lastPassed) >= transitReply
 		nonePassed := p.Left == 0 || p.Passed == 0
-		// What the forward hook refuses is a fault only if the hook admits no connection at all.
+		// Drops in the forward hook may be intended. They are a fault only if the hook admits no connection at all.
 		outsideHook := p.Entered == 0 || p.Left > 0
 		stopped := quiet && p.Offered > 0 && nonePassed
 		return stopped && (outsideHook || in.dropsAll())
 	}
-	inHost := !works && (drops(in.In, s.received) || drops(in.Out, s.sent))
+	inHost := !works && (drops(in.In, s.lastReceived) || drops(in.Out, s.lastSent))
 	unanswered := !works && in.Requests != 0
 	if !inHost && !unanswered {
 		return false
 	}
-	if inHost && !s.inHost { // the last test was for a silent host
+	if inHost && !s.inHost { // the last test was for a silent host, so this new kind of failure gets a test at once
 		s.nextTest = time.Time{}
 	}
 	s.failures++
 	s.dropped++
-	s.failed = now
+	s.lastFailed = now
 	s.inHost = inHost
-	if !inHost || in.Unreachable > 0 { // a silent host, or one without a route, such as a disconnected phone
+	// A silent host explains the failure. So does a host without a route, such as a disconnected phone.
+	if !inHost || in.Unreachable > 0 {
 		s.dropped = 0
 	}
 	return true
