@@ -12,7 +12,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
-// diagnoseAfter is how long a peer is probed in vain before the status names the route. Five probes take 15 s.
+// diagnoseAfter is how long a peer is probed without an answer before the status names the route. Five probes take 15 s.
 const diagnoseAfter = 15 * time.Second
 
 // warnUnreached updates the warning about peers that were never reached and have an endpoint in a prefix of the mesh.
@@ -20,14 +20,16 @@ func (f *Failover) warnUnreached(peersAlive map[trust.GatewayID]bool, now time.T
 	facts := f.cfg.Host.Facts()
 	var texts []string
 	for _, r := range f.cfg.Registry.All() {
-		if alive, known := peersAlive[r.ID]; !known || alive || f.validatedAddr(r.ID).IsValid() {
+		alive, isPeer := peersAlive[r.ID]
+		if !isPeer || alive || f.validatedAddr(r.ID).IsValid() {
 			delete(f.silent, r.ID)
 			continue
 		}
 		if f.silent[r.ID].IsZero() {
 			f.silent[r.ID] = now
 		}
-		if text := f.diagnose(r, facts, now.Sub(f.silent[r.ID]) >= diagnoseAfter); text != "" {
+		timedOut := now.Sub(f.silent[r.ID]) >= diagnoseAfter
+		if text := f.diagnose(r, facts, timedOut); text != "" {
 			texts = append(texts, text)
 		}
 	}
@@ -35,8 +37,9 @@ func (f *Failover) warnUnreached(peersAlive map[trust.GatewayID]bool, now time.T
 	f.cfg.Report.Warn("silent gateways", strings.Join(texts, " · "))
 }
 
-// diagnose says why a peer may be unreachable, or nothing if its address is not the cause. timedOut says that it was
-// probed for long enough.
+// diagnose says why a peer with an endpoint inside a prefix of the mesh may be unreachable: either the peer does not answer
+// through its bypass route, or no route outside the mesh leads to the peer. The result is empty if the peer's address is not
+// the cause. timedOut says that the peer has been probed for diagnoseAfter.
 func (f *Failover) diagnose(r *record.Record, facts hostnet.Facts, timedOut bool) string {
 	c := r.Chain.Certificate
 	for _, e := range r.Endpoints {

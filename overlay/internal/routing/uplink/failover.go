@@ -1,8 +1,9 @@
 // Package uplink implements multi-WAN failover for the gateway's own packets.
 //
-// A host with several uplinks uses the preferred one even if that loses every packet while its link stays up. So a
-// peer that does not answer is tried through the other uplinks, by a route for the gateway's packets to that peer's
-// address. No other traffic of the host moves. The package also reports the faults of the uplinks (report.go).
+// A host with several uplinks uses the preferred uplink even if that uplink loses every packet while its link stays up.
+// So the gateway tries to reach a peer that does not answer through the other uplinks, with a route for only its own
+// packets to that peer's address. No other traffic of the host moves. The package also reports the faults of the
+// uplinks (report.go), and why a peer was never reached (diagnose.go).
 package uplink
 
 import (
@@ -35,11 +36,11 @@ const (
 	// doubles after each round over all uplinks, up to maxTrial.
 	minTrial = 4 * time.Second
 	maxTrial = 10 * time.Minute
-	// minHold is how long a working backup stays until the preferred uplink is tried again. It doubles each time, up
-	// to maxHold, because a failed attempt costs a second of traffic.
+	// minHold is how long a working backup stays in use until the preferred uplink is tried again. The time doubles after
+	// each failed attempt, up to maxHold, because such an attempt costs a second of traffic.
 	minHold = 10 * time.Minute
 	maxHold = 24 * time.Hour
-	// failbackTrial is the duration of that attempt. The peer is probed at once.
+	// failbackTrial is how long the preferred uplink is tried in such an attempt. The peer is probed at once.
 	failbackTrial = time.Second
 )
 
@@ -68,24 +69,25 @@ type Failover struct {
 	cfg      Config
 	peerDown loop.Trigger
 
-	choices   map[netip.Addr]*choice
-	applied   map[netip.Addr]hostnet.BypassRoute
-	multiPath map[trust.GatewayID]bool      // the peers with several uplinks, and whether they answered at the last check
-	silent    map[trust.GatewayID]time.Time // since when a peer that was never reached is known
+	choices   map[netip.Addr]*choice             // only for the addresses that have stopped answering through the preferred uplink
+	applied   map[netip.Addr]hostnet.BypassRoute // the routes that the host was last given
+	multiPath map[trust.GatewayID]bool           // the peers with several uplinks, and whether they answered at the last check
+	silent    map[trust.GatewayID]time.Time      // since when each peer that was never reached is known
 	history   history
 }
 
-// choice is the uplink selection for one address.
+// choice is the uplink selection for one address. While no peer at the address answers, the uplinks get a trial in turn.
+// A backup uplink through which a peer answers stays in use for the time hold. Then the preferred uplink is tried again.
 type choice struct {
-	via   *hostnet.BypassRoute // nil: the host's preferred uplink
-	works bool
-	next  int       // the index of the uplink to try next
-	tries int       // since an uplink last worked
-	until time.Time // the end of the trial or of the hold
-	hold  time.Duration
+	via   *hostnet.BypassRoute // the uplink in use; nil means the host's preferred uplink
+	works bool                 // a peer has answered through the backup, so its trial has ended and the hold has begun
+	next  int                  // the index of the uplink to try next
+	tries int                  // the trials since an uplink last worked
+	until time.Time            // the end of the trial or of the hold
+	hold  time.Duration        // the duration of the last hold
 }
 
-// destination has the peers at one address. There are several behind one NAT.
+// destination has the peers at one address. Several peers share an address if they are behind one NAT.
 type destination struct {
 	gateways []trust.GatewayID
 	alive    bool // one of them answers
@@ -122,7 +124,8 @@ func (f *Failover) Run(ctx context.Context) error {
 	}
 }
 
-// confirm probes the peers that have another uplink and stopped answering since the last check.
+// confirm probes the peers that have another uplink and have stopped answering since the last check, up to confirmProbes
+// times. A peer that answers again in that time causes no failover.
 func (f *Failover) confirm(ctx context.Context) {
 	for range confirmProbes {
 		down := false
@@ -139,30 +142,38 @@ func (f *Failover) confirm(ctx context.Context) {
 	}
 }
 
-// check selects and applies the uplink for every peer.
+// check updates the findings about the uplinks. Unless KeepHost is set, it also selects and applies the uplink for every peer.
 func (f *Failover) check(now time.Time) {
 	alive := f.cfg.Peers.All()
 	f.warnUnreached(alive, now)
 	facts := f.cfg.Host.Facts()
 	f.cfg.Report.Set(checkBackup, f.history.observe(facts)...)
 	f.cfg.Report.Set(router.CheckUplink+"/peers", f.history.faults(facts, f.contacts(alive), facts.Neighbours)...)
-	if f.cfg.KeepHost {
-		return
+	if !f.cfg.KeepHost {
+		f.selectUplinks(alive, facts, now)
 	}
+}
+
+// selectUplinks advances the choice for each peer address to which several uplinks lead, installs the routes, and reports the
+// backup uplinks in use. alive says for each peer whether it answers.
+func (f *Failover) selectUplinks(alive map[trust.GatewayID]bool, facts hostnet.Facts, now time.Time) {
 	onBackup := make(map[backupUse][]string)
-	known, multiPath := make(map[netip.Addr]bool), make(map[trust.GatewayID]bool)
+	hasChoice := make(map[netip.Addr]bool)
+	multiPath := make(map[trust.GatewayID]bool)
 	for addr, to := range f.destinations(alive) {
-		if uplinks := facts.BypassTo(cidr.Host(addr)); len(uplinks) > 1 && !facts.Alone(addr) {
-			known[addr] = true
-			f.choose(addr, to, uplinks, now)
-			if c := f.choices[addr]; c != nil && c.via != nil && to.alive {
-				use := backupUse{backup: c.via.String(), preferred: uplinks[0].String()}
-				onBackup[use] = append(onBackup[use], f.names(to))
-			}
-			for _, id := range to.gateways {
-				multiPath[id] = alive[id]
-				f.cfg.Prober.SetBackupUplink(id, true)
-			}
+		uplinks := facts.BypassTo(cidr.Host(addr))
+		if len(uplinks) <= 1 || facts.Alone(addr) { // Alone: the address is directly connected, or has a host route
+			continue
+		}
+		hasChoice[addr] = true
+		f.choose(addr, to, uplinks, now)
+		if c := f.choices[addr]; c != nil && c.via != nil && to.alive {
+			use := backupUse{backup: c.via.String(), preferred: uplinks[0].String()}
+			onBackup[use] = append(onBackup[use], f.names(to))
+		}
+		for _, id := range to.gateways {
+			multiPath[id] = alive[id]
+			f.cfg.Prober.SetBackupUplink(id, true)
 		}
 	}
 	for id := range f.multiPath {
@@ -171,24 +182,29 @@ func (f *Failover) check(now time.Time) {
 		}
 	}
 	f.multiPath = multiPath
-	maps.DeleteFunc(f.choices, func(a netip.Addr, _ *choice) bool { return !known[a] })
+	maps.DeleteFunc(f.choices, func(a netip.Addr, _ *choice) bool { return !hasChoice[a] })
 	f.apply()
 	f.cfg.Report.Set(checkBackup+"/peers", backupsInUse(onBackup)...)
 }
 
-// contacts returns the addresses of the peers, in a stable order.
+// contacts returns the addresses of the peers in a stable order, or nothing if all peers answer. It leaves out the silent
+// peers that may be down without a fault, such as laptops.
 func (f *Failover) contacts(peersAlive map[trust.GatewayID]bool) (all []contact) {
-	if !slices.Contains(slices.Collect(maps.Values(peersAlive)), false) {
+	anySilent := slices.Contains(slices.Collect(maps.Values(peersAlive)), false)
+	if !anySilent {
 		return nil
 	}
 	for _, id := range slices.SortedFunc(maps.Keys(peersAlive), trust.GatewayID.Compare) {
 		r, known := f.cfg.Registry.Get(id)
-		if !known || (!peersAlive[id] && f.cfg.Registry.Intermittent(r)) {
+		if !known {
+			continue
+		}
+		if !peersAlive[id] && f.cfg.Registry.Intermittent(r) {
 			continue
 		}
 		c := contact{alive: peersAlive[id], validated: f.validatedAddr(id)}
 		for _, e := range r.Endpoints {
-			if a := e.Addr().Unmap(); !a.IsPrivate() && !f.cfg.Discovery.InsideMesh(a) { // warnUnreached has the others
+			if a := e.Addr().Unmap(); !a.IsPrivate() && !f.cfg.Discovery.InsideMesh(a) { // warnUnreached covers the other endpoints
 				c.announced = append(c.announced, a)
 			}
 		}
@@ -197,7 +213,8 @@ func (f *Failover) contacts(peersAlive map[trust.GatewayID]bool) (all []contact)
 	return all
 }
 
-// destinations returns the last validated address of each peer, or all its announced ones if it has none.
+// destinations groups the peers by their last validated address. A silent peer without such an address is listed under
+// each of its announced addresses.
 func (f *Failover) destinations(peersAlive map[trust.GatewayID]bool) map[netip.Addr]*destination {
 	out := make(map[netip.Addr]*destination)
 	add := func(a netip.Addr, id trust.GatewayID, alive bool) {
@@ -205,7 +222,8 @@ func (f *Failover) destinations(peersAlive map[trust.GatewayID]bool) map[netip.A
 			out[a] = new(destination)
 		}
 		if d := out[a]; !slices.Contains(d.gateways, id) {
-			d.gateways, d.alive = append(d.gateways, id), d.alive || alive
+			d.gateways = append(d.gateways, id)
+			d.alive = d.alive || alive
 		}
 	}
 	for id, alive := range peersAlive {
@@ -220,51 +238,67 @@ func (f *Failover) destinations(peersAlive map[trust.GatewayID]bool) map[netip.A
 	return out
 }
 
+// validatedAddr returns the address of a peer's last validated endpoint, or the zero value.
 func (f *Failover) validatedAddr(id trust.GatewayID) netip.Addr {
 	validated, _, _ := f.cfg.Peers.EndpointsOf(id)
 	return validated.Addr().Unmap()
 }
 
-// choose advances the selection for one address. uplinks[0] is the one that the host prefers.
+// choose advances the selection for one address. uplinks[0] is the uplink that the host prefers.
 func (f *Failover) choose(addr netip.Addr, to *destination, uplinks []hostnet.BypassRoute, now time.Time) {
 	c := f.choices[addr]
 	if c != nil && c.via != nil {
 		n := slices.Index(uplinks, *c.via)
+		backupIsGone := n < 0
+		backupHasFailed := c.works && !to.alive
 		switch {
-		case n < 0 && to.alive: // the backup is gone and not needed
+		case backupIsGone && to.alive: // the backup is not needed
 			delete(f.choices, addr)
 			return
-		case n < 0, c.works && !to.alive: // try the next one at once
-			c.next, c.tries, c.until = max(n, 0)+1, 0, now
+		case backupIsGone, backupHasFailed: // try the next uplink at once
+			c.next = max(n, 0) + 1
+			c.tries = 0
+			c.until = now
 		}
 	}
 	switch {
-	case to.alive && c == nil:
-	case to.alive && c.via == nil:
+	case to.alive && c == nil: // the preferred uplink works
+	case to.alive && c.via == nil: // the preferred uplink works again
 		delete(f.choices, addr)
-	case to.alive && !c.works:
-		c.works, c.hold = true, min(max(minHold, 2*c.hold), maxHold)
+	case to.alive && !c.works: // the trial of a backup has succeeded
+		c.works = true
+		c.hold = min(max(minHold, 2*c.hold), maxHold)
 		c.until = now.Add(c.hold)
-		f.cfg.Report.Log.Warn("gateway answers through another uplink only", "peer", f.names(to), "endpoint", addr, "through", c.via.String(), "not through", uplinks[0].String())
-	case to.alive && now.Before(c.until):
-	case to.alive:
+		f.cfg.Report.Log.Warn("gateway answers through another uplink only",
+			"peer", f.names(to), "endpoint", addr, "through", c.via.String(), "not through", uplinks[0].String())
+	case to.alive && now.Before(c.until): // the hold goes on
+	case to.alive: // the hold has ended
 		f.failBack(to, c, now)
-	case c != nil && now.Before(c.until):
+	case c != nil && now.Before(c.until): // the trial goes on
 		f.probe(to)
-	default:
+	default: // the preferred uplink has just failed, or a trial has ended without an answer
 		if c == nil {
 			c = &choice{next: 1}
 			f.choices[addr] = c
 		}
-		n := c.next % len(uplinks)
-		c.works, c.via = false, nil
-		if n > 0 {
-			c.via = &uplinks[n]
-		}
-		c.next, c.tries = n+1, c.tries+1
-		c.until = now.Add(min(minTrial<<min(c.tries/len(uplinks), 8), maxTrial))
+		c.beginTrial(uplinks, now)
 		f.probe(to)
 	}
+}
+
+// beginTrial switches to the next uplink. The duration of a trial doubles after each round over all uplinks.
+func (c *choice) beginTrial(uplinks []hostnet.BypassRoute, now time.Time) {
+	const maxDoublings = 8 // enough to exceed maxTrial
+	n := c.next % len(uplinks)
+	c.works = false
+	c.via = nil
+	if n > 0 {
+		c.via = &uplinks[n]
+	}
+	c.next = n + 1
+	c.tries++
+	rounds := c.tries / len(uplinks)
+	c.until = now.Add(min(minTrial<<min(rounds, maxDoublings), maxTrial))
 }
 
 func (f *Failover) probe(to *destination) {
@@ -273,7 +307,7 @@ func (f *Failover) probe(to *destination) {
 	}
 }
 
-// failBack tries the preferred uplink, and returns to the backup if no peer answers there.
+// failBack tries the preferred uplink, and blocks for failbackTrial. If no peer answers there, the backup gets a new trial.
 func (f *Failover) failBack(to *destination, c *choice, now time.Time) {
 	backup := c.via
 	c.via = nil
@@ -285,7 +319,9 @@ func (f *Failover) failBack(to *destination, c *choice, now time.Time) {
 	if slices.ContainsFunc(to.gateways, f.cfg.Peers.Alive) {
 		return
 	}
-	c.via, c.works, c.until = backup, false, now.Add(minTrial)
+	c.via = backup
+	c.works = false
+	c.until = now.Add(minTrial)
 	f.probe(to)
 }
 
@@ -300,7 +336,7 @@ func (f *Failover) apply() {
 	if !maps.Equal(f.applied, want) {
 		f.applied = want
 		f.cfg.Host.SetUplinks(want)
-		f.cfg.Discovery.UpdateBypass(context.Background()) // Host.Close ends it
+		f.cfg.Discovery.UpdateBypass(context.Background()) // Host.Close ends the call
 	}
 }
 

@@ -33,7 +33,7 @@ func familyOf(a netip.Addr) family {
 // history remembers the default routes, because a lost lease or a lost link takes them out of the facts.
 type history struct {
 	preferred    map[family]preferredUplink
-	silentRouter netip.Addr // of the last check
+	silentRouter netip.Addr // the router that did not answer ARP or NDP at the last check
 }
 
 // preferredUplink is the interface with the best default route of a family.
@@ -43,12 +43,13 @@ type preferredUplink struct {
 }
 
 // usableDefaults returns the interfaces that have a carrier and a default route of a family, the best first.
-func usableDefaults(facts hostnet.Facts, of family) (names []string) {
+func usableDefaults(facts hostnet.Facts, fam family) (names []string) {
 	routes := slices.Clone(facts.Routes.Defaults())
 	slices.SortStableFunc(routes, func(a, b hostnet.HostRoute) int { return cmp.Compare(a.Metric, b.Metric) })
 	for _, r := range routes {
 		i, ok := facts.Interface(r.Interface)
-		if ok && i.Running && !i.Ours && !i.Loopback && familyOf(r.Prefix.Addr()) == of && !slices.Contains(names, i.Name) {
+		isUsable := ok && i.Running && !i.Ours && !i.Loopback
+		if isUsable && familyOf(r.Prefix.Addr()) == fam && !slices.Contains(names, i.Name) {
 			names = append(names, i.Name)
 		}
 	}
@@ -60,16 +61,16 @@ func (h *history) observe(facts hostnet.Facts) (found []finding.Finding) {
 	if h.preferred == nil {
 		h.preferred = make(map[family]preferredUplink)
 	}
-	for _, of := range []family{"IPv4", "IPv6"} {
-		usable := usableDefaults(facts, of)
-		preferred := h.preferred[of]
+	for _, fam := range []family{"IPv4", "IPv6"} {
+		usable := usableDefaults(facts, fam)
+		preferred := h.preferred[fam]
 		switch {
-		case len(usable) == 0:
-		case !preferred.hadBackup || slices.Contains(usable, preferred.name):
-			h.preferred[of] = preferredUplink{name: usable[0], hadBackup: len(usable) > 1}
-		default:
+		case len(usable) == 0: // no uplink works; the history stays, so that faults can name the lost uplink
+		case !preferred.hadBackup || slices.Contains(usable, preferred.name): // there was no failover
+			h.preferred[fam] = preferredUplink{name: usable[0], hadBackup: len(usable) > 1}
+		default: // the preferred uplink is lost, and a backup remains
 			found = append(found, finding.Finding{
-				Cause: fmt.Sprintf("%s runs on the backup uplink %s, because %s", of, usable[0], describe(facts, preferred.name, of)),
+				Cause: fmt.Sprintf("%s runs on the backup uplink %s, because %s", fam, usable[0], whyUnusable(facts, preferred.name, fam)),
 				Fix:   "repair " + preferred.name + "; if that uplink is retired, restart meshd",
 			})
 		}
@@ -77,8 +78,8 @@ func (h *history) observe(facts hostnet.Facts) (found []finding.Finding) {
 	return found
 }
 
-// describe says why an uplink leads nowhere.
-func describe(facts hostnet.Facts, name string, of family) string {
+// whyUnusable says why an uplink has no usable default route of an address family.
+func whyUnusable(facts hostnet.Facts, name string, fam family) string {
 	i, exists := facts.Interface(name)
 	switch {
 	case !exists:
@@ -87,32 +88,33 @@ func describe(facts hostnet.Facts, name string, of family) string {
 		return "uplink " + name + " is switched off"
 	case !i.Running:
 		return "uplink " + name + " has no carrier"
-	case !hasAddress(i, of):
-		return fmt.Sprintf("uplink %s has no %s address", name, of)
+	case !hasAddress(i, fam):
+		return fmt.Sprintf("uplink %s has no %s address", name, fam)
 	}
-	return fmt.Sprintf("uplink %s has no %s default route", name, of)
+	return fmt.Sprintf("uplink %s has no %s default route", name, fam)
 }
 
-func hasAddress(i hostnet.Interface, of family) bool {
+func hasAddress(i hostnet.Interface, fam family) bool {
 	return slices.ContainsFunc(i.Addresses, func(a hostnet.Address) bool {
-		return a.Prefix.Addr().IsGlobalUnicast() && familyOf(a.Prefix.Addr()) == of
+		return a.Prefix.Addr().IsGlobalUnicast() && familyOf(a.Prefix.Addr()) == fam
 	})
 }
 
-// contact is where a peer is, and whether it answers.
+// contact has the addresses of a peer, and says whether the peer answers.
 type contact struct {
 	alive     bool
-	validated netip.Addr   // in this run or an earlier run; may be zero
+	validated netip.Addr   // the address at which the peer was validated, in this run or an earlier run; may be zero
 	announced []netip.Addr // the public addresses of its record
 }
 
-// faults returns what keeps the packets for the silent peers from leaving this host.
+// faults returns a finding if the packets for the silent peers cannot leave this host: either the host has no route, or its
+// router has not answered ARP or NDP in two successive checks. neighbours reads the neighbour cache.
 func (h *history) faults(facts hostnet.Facts, peers []contact, neighbours func() ([]hostnet.Neighbour, error)) []finding.Finding {
 	lastRouter := h.silentRouter
 	h.silentRouter = netip.Addr{}
-	if of, unrouted := unroutedFamily(facts, peers); unrouted {
+	if fam, unrouted := unroutedFamily(facts, peers); unrouted {
 		return []finding.Finding{{
-			Cause: "this host has no route to other gateways: " + h.whyUnrouted(facts, of),
+			Cause: "this host has no route to other gateways: " + h.whyUnrouted(facts, fam),
 			Fix:   "restore the address and the default route of this host's uplink: check its cable, and its DHCP lease or PPP session",
 		}}
 	}
@@ -136,7 +138,7 @@ func (h *history) faults(facts hostnet.Facts, peers []contact, neighbours func()
 	}}
 }
 
-// unroutedFamily finds a silent peer to which this host has no route.
+// unroutedFamily looks for a silent peer to which this host has no route, and returns the family of that peer's address.
 func unroutedFamily(facts hostnet.Facts, peers []contact) (_ family, found bool) {
 	uplinks := facts.Uplinks()
 	routed := func(a netip.Addr) bool {
@@ -145,7 +147,7 @@ func unroutedFamily(facts hostnet.Facts, peers []contact) (_ family, found bool)
 	}
 	for _, p := range peers {
 		switch {
-		case p.alive || slices.ContainsFunc(p.announced, routed):
+		case p.alive || slices.ContainsFunc(p.announced, routed): // this peer does not lack a route
 		case p.validated.IsValid() && !routed(p.validated):
 			return familyOf(p.validated), true
 		case !p.validated.IsValid() && len(p.announced) > 0 && len(uplinks) == 0:
@@ -155,19 +157,22 @@ func unroutedFamily(facts hostnet.Facts, peers []contact) (_ family, found bool)
 	return "", false
 }
 
-func (h *history) whyUnrouted(facts hostnet.Facts, of family) string {
-	if name := h.preferred[of].name; name != "" {
-		return describe(facts, name, of)
+// whyUnrouted says why the host has no default route of a family. It names the former uplink if it knows that uplink, and
+// otherwise the NICs that lack an address.
+func (h *history) whyUnrouted(facts hostnet.Facts, fam family) string {
+	if name := h.preferred[fam].name; name != "" {
+		return whyUnusable(facts, name, fam)
 	}
-	var bare []string
+	var withoutAddress []string
 	for _, i := range facts.Interfaces {
-		if i.Up && !i.Ours && !i.Loopback && i.Reach == hostnet.ReachWire && !hasAddress(i, of) {
-			bare = append(bare, i.Name)
+		isNIC := !i.Ours && !i.Loopback && i.Reach == hostnet.ReachWire
+		if i.Up && isNIC && !hasAddress(i, fam) {
+			withoutAddress = append(withoutAddress, i.Name)
 		}
 	}
-	why := fmt.Sprintf("no uplink has an %s default route", of)
-	if len(bare) > 0 {
-		why += fmt.Sprintf(", and there is no %s address on %s", of, textfmt.Abbreviate(bare, maxNamed, ", ", ", "))
+	why := fmt.Sprintf("no uplink has an %s default route", fam)
+	if len(withoutAddress) > 0 {
+		why += fmt.Sprintf(", and there is no %s address on %s", fam, textfmt.Abbreviate(withoutAddress, maxNamed, ", ", ", "))
 	}
 	return why
 }
@@ -182,7 +187,7 @@ func routeWithoutAnswers(facts hostnet.Facts, peers []contact) (_ hostnet.Bypass
 		}
 		routes := facts.BypassTo(cidr.Host(p.validated))
 		switch {
-		case len(routes) == 0 || !routes[0].Via.IsValid():
+		case len(routes) == 0 || !routes[0].Via.IsValid(): // the peer is not reached through a router
 		case p.alive:
 			answering[routes[0].Via] = true
 		default:
