@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// duplicate returns a non-blocking copy of a descriptor, with close-on-exec set.
 func duplicate(fd int) (int, error) {
 	copied, err := unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 0)
 	if err != nil {
@@ -22,7 +23,7 @@ func duplicate(fd int) (int, error) {
 
 func release(fd int) { _ = unix.Close(fd) } // nothing is buffered
 
-// PutData keeps data as a file in memory.
+// PutData stores data in a file in memory (memfd_create), and keeps the descriptor of that file.
 func (s *Set) PutData(name string, data []byte) error {
 	fd, err := unix.MemfdCreate(name, unix.MFD_CLOEXEC)
 	if err != nil {

@@ -13,23 +13,23 @@ import (
 	"syscall"
 )
 
-// Set is a copy of each descriptor, by name. A nil Set is empty and keeps nothing. Safe for concurrent use.
+// Set holds a copy of each descriptor, by name. A nil Set is empty and keeps nothing. Safe for concurrent use.
 //
-// The copies are not files, because the runtime would poll those and wake up for every packet.
+// The copies are plain integers and not os.Files, because the runtime would poll an os.File and wake up for every packet.
 type Set struct {
-	mu   sync.Mutex // guards both
+	mu   sync.Mutex // guards both maps
 	fds  map[string]int
-	used map[string]bool // by Get or Put
+	used map[string]bool // the names that a component has passed to Get or Put; DropUnused keeps them
 }
 
-// New returns a Set with the descriptors of files, which it closes.
+// New returns a Set with copies of the descriptors of files. It closes the files.
 func New(files map[string]*os.File) (*Set, error) {
 	s := &Set{fds: make(map[string]int), used: make(map[string]bool)}
 	var errs []error
 	for name, f := range files {
 		errs = append(errs, s.PutConn(name, f), f.Close())
 	}
-	clear(s.used)
+	clear(s.used) // PutConn has marked the names, but no component has asked for them yet
 	if err := errors.Join(errs...); err != nil {
 		s.Close()
 		return nil, err
@@ -77,7 +77,8 @@ func (s *Set) Put(name string, fd int) error {
 	if old, ok := s.fds[name]; ok {
 		release(old)
 	}
-	s.fds[name], s.used[name] = fd, true
+	s.fds[name] = fd
+	s.used[name] = true
 	return nil
 }
 
@@ -101,6 +102,7 @@ func (s *Set) DropUnused() { s.drop(func(name string) bool { return !s.used[name
 // Close closes all descriptors.
 func (s *Set) Close() { s.drop(func(string) bool { return true }) }
 
+// drop closes and removes the descriptors that which selects. It calls which with s.mu held.
 func (s *Set) drop(which func(name string) bool) {
 	if s == nil {
 		return
