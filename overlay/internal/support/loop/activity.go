@@ -16,8 +16,9 @@ const (
 	alignmentSlack = 500 * time.Millisecond
 )
 
-// Aligned is Coarse for a pause of IdleInterval or more. The pause ends at a multiple of IdleInterval, and exceeds d
-// by at most half a second.
+// Aligned returns a pause of about d, and of about IdleInterval if d is shorter. The pause ends at a multiple of IdleInterval
+// by the wall clock, so that the loops which use Aligned wake up together. It can be up to IdleInterval shorter than the
+// requested time, and at most half a second longer.
 func Aligned(d time.Duration) time.Duration {
 	now := time.Now()
 	return now.Add(max(d, IdleInterval) + alignmentSlack).Truncate(IdleInterval).Sub(now)
@@ -27,7 +28,7 @@ func Aligned(d time.Duration) time.Duration {
 // run only once in IdleInterval. A nil Activity is never idle. Safe for concurrent use.
 type Activity struct {
 	mu      sync.Mutex    // guards the fields below
-	last    time.Time     // of the last call of Note
+	last    time.Time     // when Note was last called
 	resumed chan struct{} // closed by the next Note; nil until Idle needs the channel
 }
 
@@ -64,8 +65,8 @@ func (a *Activity) Idle() (resumed <-chan struct{}, idle bool) {
 	return a.resumed, true
 }
 
-// Extend returns pause and nil, unless the gateway is idle. Then it extends a short pause to the next shared wake-up,
-// and also returns the channel of Idle.
+// Extend extends a pause below IdleInterval to the next shared wake-up if the gateway is idle. It then also returns the
+// channel of Idle, so that the caller can end the pause early. Otherwise it returns pause and nil.
 func (a *Activity) Extend(pause time.Duration) (_ time.Duration, resumed <-chan struct{}) {
 	if resumed, idle := a.Idle(); idle && pause < IdleInterval {
 		return Aligned(IdleInterval), resumed
@@ -73,8 +74,8 @@ func (a *Activity) Extend(pause time.Duration) (_ time.Duration, resumed <-chan 
 	return pause, nil
 }
 
-// Sleep is the function Sleep for a positive pause that Extend may extend. After a Note, Sleep returns no later than a
-// loop that has polled all the time.
+// Sleep sleeps for pause, which must be positive, or longer while the gateway is idle (see Extend). It reports whether ctx is
+// still live. After a Note, Sleep returns at the next multiple of pause, and so no later than a loop that has kept polling.
 func (a *Activity) Sleep(ctx context.Context, pause time.Duration) bool {
 	began := time.Now()
 	extended, resumed := a.Extend(pause)

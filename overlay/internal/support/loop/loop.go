@@ -38,7 +38,7 @@ type Trigger chan struct{}
 // NewTrigger returns a Trigger that has not fired.
 func NewTrigger() Trigger { return make(Trigger, 1) }
 
-// Fire never blocks, so it may be called under any lock.
+// Fire wakes the loop. It never blocks, so it may be called under any lock.
 func (t Trigger) Fire() {
 	select {
 	case t <- struct{}{}:
@@ -63,7 +63,7 @@ func (t Trigger) Clear() {
 	}
 }
 
-// Sleep is sleep.For as the condition of a loop: it reports whether ctx is still live.
+// Sleep sleeps for d or until ctx ends, and reports whether ctx is still live. It is meant as the condition of a loop.
 func Sleep(ctx context.Context, d time.Duration) bool { return sleep.For(ctx, d) == nil }
 
 // Coarse returns a pause near d that ends at a full second. Loops that poll use it, so that an idle gateway wakes up
