@@ -11,28 +11,33 @@ import (
 
 const fileTime = "time"
 
-// clock corrects the host's wall clock, which decides validity and can be wrong in two ways. A host without an RTC
-// battery boots in 1970; the gateway then counts from the latest time that it stored. A clock that was ahead is
-// corrected later; then the stored time is wrong. NotBefore of the gateway's certificate, signed by another
-// machine, tells the two apart: an earlier wall clock is wrong, a later one is trusted.
+// clock corrects the host's wall clock, which decides whether certificates are valid. Two cases need care:
+//
+//   - A host without an RTC battery boots in 1970. The gateway then counts from the latest time that it has stored.
+//   - A clock that was ahead is corrected later. Then the stored time is wrong, and the wall clock is right.
+//
+// NotBefore of the gateway's certificate tells the cases apart, because another machine has signed it. A wall clock before
+// NotBefore is wrong, and a later wall clock is trusted.
 type clock struct {
 	stored  time.Time          // the latest time of an earlier run
-	loaded  time.Time          // when that was read, by the monotonic clock
+	loaded  time.Time          // when stored was read, by the monotonic clock
 	issuer  bool               // the store has an issuing key
 	expired *trust.Certificate // the certificate with which this run started, if it had expired
 }
 
-// adoption is what Now has to know of the current certificate.
+// adoption describes how the gateway got its current certificate. Now needs that to correct the clock.
 type adoption struct {
-	at         time.Time // when it was loaded or adopted, by the monotonic clock
-	selfIssued bool      // this gateway signed it, by this same clock
+	at         time.Time // when the certificate was loaded or adopted, by the monotonic clock
+	selfIssued bool      // this gateway has signed the certificate, so NotBefore comes from this host's own clock
 }
 
+// adoptionOf returns the adoption of a chain that the gateway gets now.
 func adoptionOf(store Store, chain trust.Chain) (*adoption, error) {
 	issuing, err := LoadOptional(store, FileIssuing)
 	return &adoption{at: time.Now(), selfIssued: bytes.Equal(issuing, chain.Delegation.Raw())}, err
 }
 
+// loadClock reads the stored time, and whether the store has an issuing key.
 func (s *Identity) loadClock() error {
 	s.clock = clock{loaded: time.Now()}
 	if err := s.Tolerate(fileTime, LoadJSON(s.Store, fileTime, &s.clock.stored)); err != nil {
@@ -43,17 +48,23 @@ func (s *Identity) loadClock() error {
 	return err
 }
 
-// Now returns the time by which this gateway checks validity.
+// Now returns the time by which this gateway checks validity. That is the wall clock, unless the wall clock is earlier than
+// the gateway's certificate allows. Now then counts on from the stored time or from NotBefore, whichever gives the later time.
 func (s *Identity) Now() time.Time {
-	chain, adopted, now := s.chain.Load(), s.adopted.Load(), s.wall()
+	chain := s.chain.Load()
+	adopted := s.adopted.Load()
+	now := s.wall()
 	earliest := chain.Certificate.NotBefore
-	if adopted.selfIssued {
+	if adopted.selfIssued { // the certificate is no evidence about this host's clock
 		earliest = chain.Delegation.NotBefore
 	}
-	if !now.Before(earliest.Add(-trust.Tolerance)) {
+	wallIsBehind := now.Before(earliest.Add(-trust.Tolerance))
+	if !wallIsBehind {
 		return now
 	}
-	return Latest(s.clock.stored.Add(time.Since(s.clock.loaded)), chain.Certificate.NotBefore.Add(time.Since(adopted.at)))
+	fromStored := s.clock.stored.Add(time.Since(s.clock.loaded))
+	fromCertificate := chain.Certificate.NotBefore.Add(time.Since(adopted.at))
+	return Latest(fromStored, fromCertificate)
 }
 
 // SelfIssued reports whether this gateway has signed its own certificate.
@@ -64,8 +75,8 @@ func (s *Identity) Expired() bool {
 	return errors.Is(s.Root.ValidAt(s.Chain(), s.Now()), trust.ErrExpired)
 }
 
-// SaveTime stores the current time, for a host whose clock resets at boot. A run that started with an expired
-// certificate stores none until the renewal: its clock may be ahead, and checkExpiry would refuse the next start.
+// SaveTime stores the current time, for a host whose clock resets at boot. A run that started with an expired certificate
+// stores no time until the renewal. Its clock may be ahead, and checkExpiry would then refuse the next start.
 func (s *Identity) SaveTime() error {
 	if s.clock.expired == s.Certificate() {
 		return nil
@@ -73,22 +84,25 @@ func (s *Identity) SaveTime() error {
 	return SaveJSON(s.Store, fileTime, s.Now())
 }
 
-// checkExpiry refuses to start with an expired certificate that cannot be renewed, or that only a clock which was set
-// back makes valid.
+// checkExpiry verifies the certificate at the start. It refuses an expired certificate that cannot be renewed, and a
+// certificate that is valid only because the clock was set back. It accepts any other expired certificate, and notes that
+// certificate in s.clock.expired.
 func (s *Identity) checkExpiry(chain trust.Chain, now time.Time) error {
 	c := chain.Certificate
 	latest := Latest(Latest(now, s.clock.stored), c.NotBefore)
 	if now.After(c.NotAfter) {
-		latest = now // it has expired by both, and the issuer decides: the stored time may be of a clock that was ahead
+		// The certificate has expired by the wall clock too, so the issuer decides about the renewal.
+		// The stored time is ignored, because it may come from a clock that was ahead.
+		latest = now
 	}
 	err := s.verify(chain, latest)
 	switch {
-	case !errors.Is(err, trust.ErrExpired):
+	case !errors.Is(err, trust.ErrExpired): // the certificate is valid, or has another fault
 		return err
-	case s.Root.ValidAt(chain, now) == nil:
+	case s.Root.ValidAt(chain, now) == nil: // the certificate has expired only by the stored time
 		return fmt.Errorf("%w; the clock here says %s, but it has been %s here: if that was wrong, remove the file %q of the state",
 			err, now.UTC().Format(time.DateTime), s.clock.stored.UTC().Format(time.DateTime), fileTime)
-	case c.Ephemeral:
+	case c.Ephemeral: // such a member must join again
 		return err
 	case !s.clock.issuer && latest.After(c.NotAfter.Add(RenewalGrace)):
 		return fmt.Errorf("%w, and is not renewed after more than a year; fix: if it is not %s now, set the clock; else get a new ticket on an issuer"+
@@ -99,6 +113,7 @@ func (s *Identity) checkExpiry(chain trust.Chain, now time.Time) error {
 	return nil
 }
 
+// prefixFlags returns the flags of "meshd ticket" that grant the prefixes of a certificate.
 func prefixFlags(c *trust.Certificate) (flags string) {
 	for _, p := range c.Prefixes() {
 		flags += " --prefix " + p.String()

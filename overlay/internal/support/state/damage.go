@@ -15,11 +15,11 @@ type Role string
 
 // The roles. docs/reference/security.md explains them to operators.
 const (
-	// Essential files are keys and certificates. The gateway does not start without those that it runs with.
+	// Essential files are keys and certificates. The gateway does not start if such a file is damaged and the gateway needs it.
 	Essential Role = "essential"
-	// Cache files can be lost: that neither undoes a revocation nor opens the ACL.
+	// Cache files may be lost, because their loss neither undoes a revocation nor opens the ACL.
 	Cache Role = "cache"
-	// Replicated files restrict access, and peers have their content. The gateway denies until it has that content again.
+	// Replicated files restrict access, and peers have their content. The gateway denies access until it has that content again.
 	Replicated Role = "replicated"
 	// Local files hold decisions that no peer has. The component that owns such a file says how the gateway runs without it.
 	Local Role = "local"
@@ -74,9 +74,11 @@ var Roles = map[string]Role{
 // FileCompatibility exists while a gateway keeps the defaults of an earlier release.
 const FileCompatibility = "compatibility"
 
-// fileInventory tells a lost Replicated file from a file that never existed, and keeps the loss across restarts.
+// fileInventory lets the gateway tell a lost Replicated file from a file that never existed. It also records a loss across
+// restarts.
 const fileInventory = "inventory"
 
+// inventory is the content of fileInventory.
 type inventory struct {
 	Version int      `json:"version"`
 	Stored  []string `json:"stored,omitempty"`  // the Replicated files that have existed
@@ -92,12 +94,12 @@ var inventoried = []string{FileRevocations, FileSignerLists, FilePolicy}
 type damage struct {
 	mu        sync.Mutex // guards all below
 	inventory inventory
-	errs      map[string]error // of this run, by file
+	errs      map[string]error // the errors that Tolerate has accepted in this run, by file
 }
 
-// Tolerate takes the result of loading a file. It returns err if the file is Essential or has no role. Otherwise it
-// notes the damage and returns nil, and the caller goes on without the file. The content of a Replicated file is
-// awaited from then on.
+// Tolerate decides whether the gateway can run although loading a file has failed with err, which may be nil. It returns err
+// if the file is Essential or has no role. Otherwise it notes the damage and returns nil, and the caller goes on without the
+// file. For a Replicated file, Awaits is true from then on, until Restored is called.
 func (s *Identity) Tolerate(name string, err error) error {
 	role, known := Roles[name]
 	if err == nil || !known || role == Essential {
@@ -113,17 +115,20 @@ func (s *Identity) Tolerate(name string, err error) error {
 	if role != Replicated {
 		return nil
 	}
-	if name == fileInventory { // it may have said that the revocations are incomplete
+	if name == fileInventory { // the lost inventory may have said that the revocations or the signer lists are incomplete
 		s.awaitLocked(FileRevocations)
 		name = FileSignerLists
 	}
 	s.awaitLocked(name)
-	if _, err := s.Store.Load(FileLedger); err != nil && s.clock.issuer && name != FilePolicy {
+	_, ledgerErr := s.Store.Load(FileLedger)
+	issuerLacksLedger := ledgerErr != nil && s.clock.issuer
+	if issuerLacksLedger && name != FilePolicy {
 		s.awaitLocked(FileLedger) // the issuer begins a new ledger, which lacks the tombstones
 	}
 	return nil
 }
 
+// awaitLocked records in the inventory that the content of a file is lost.
 func (s *Identity) awaitLocked(name string) {
 	if inv := &s.damage.inventory; !slices.Contains(inv.Awaited, name) {
 		inv.Awaited = append(inv.Awaited, name)
@@ -134,7 +139,7 @@ func (s *Identity) awaitLocked(name string) {
 // enqueueInventoryLocked makes the inventory a part of the next commit, so that no file is replaced before its loss is stored.
 func (s *Identity) enqueueInventoryLocked() {
 	s.damage.inventory.Version = inventoryVersion
-	b, _ := json.Marshal(s.damage.inventory) // only strings
+	b, _ := json.Marshal(s.damage.inventory) // a number and strings cannot fail
 	s.journal.enqueue(File{fileInventory, b})
 	s.journal.dirty.Fire()
 }
@@ -146,14 +151,15 @@ func (s *Identity) Damaged() map[string]error {
 	return maps.Clone(s.damage.errs)
 }
 
-// Awaits reports whether the content of any of some files is lost.
+// Awaits reports whether the content of any of the named files is lost and not restored yet.
 func (s *Identity) Awaits(names ...string) bool {
 	s.damage.mu.Lock()
 	defer s.damage.mu.Unlock()
 	return slices.ContainsFunc(s.damage.inventory.Awaited, func(name string) bool { return slices.Contains(names, name) })
 }
 
-// Restored ends the loss of some files. Call it after their content has been given to SaveSigned or SaveOrRetry.
+// Restored records that the gateway has the content of some lost files again.
+// Call it after that content has been given to SaveSigned or SaveOrRetry.
 func (s *Identity) Restored(names ...string) {
 	s.damage.mu.Lock()
 	defer s.damage.mu.Unlock()

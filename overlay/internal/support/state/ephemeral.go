@@ -8,8 +8,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
-// CheckEphemeral returns an error that is ErrEmpty if c is ephemeral and has expired: its gateway must join again.
-// It allows no clock skew, so that a gateway that starts has trust.EphemeralTolerance to renew.
+// CheckEphemeral returns an error that matches ErrEmpty if c is ephemeral and has expired, because its gateway must join again.
+// The check allows no clock skew. A gateway that passes it at the start therefore has trust.EphemeralTolerance to renew.
 func CheckEphemeral(c *trust.Certificate, now time.Time) error {
 	if !c.Ephemeral || !now.After(c.NotAfter) {
 		return nil
@@ -17,28 +17,36 @@ func CheckEphemeral(c *trust.Certificate, now time.Time) error {
 	return fmt.Errorf("the certificate of ephemeral member %s expired %s: %w", c.Gateway, c.NotAfter.Format(time.RFC3339), ErrEmpty)
 }
 
-// LockForJoin is LockEmpty, but also accepts a store that holds a gateway which joined with t, if t is reusable or
-// ephemeral, and returns its certificate. It empties the store of an ephemeral member of the same mesh that has
-// expired, or if t is another ephemeral ticket.
+// LockForJoin locks a store for joining a mesh with the ticket t. The result depends on what the store holds:
+//
+//   - No gateway: joined is nil.
+//   - An ephemeral member of the same mesh, if it has expired or t is another ephemeral ticket: LockForJoin empties the
+//     store, and joined is nil.
+//   - A gateway that has joined with t, if t is reusable or ephemeral: joined is the certificate of that gateway.
+//   - Any other gateway: the error is ErrExists.
 func LockForJoin(store Store, t *trust.Ticket, now time.Time) (joined *trust.Certificate, unlock func() error, _ error) {
-	unlock, exists := LockEmpty(store)
-	if !errors.Is(exists, ErrExists) {
-		return nil, unlock, exists
+	unlock, emptyErr := LockEmpty(store)
+	if !errors.Is(emptyErr, ErrExists) {
+		return nil, unlock, emptyErr
 	}
 	unlock, err := store.Lock()
 	if err != nil {
 		return nil, nil, err
 	}
-	raw, unreadable := store.Load(FileCertificate)
-	c, malformed := trust.DecodeCertificate(raw)
-	root, damaged := loadRoot(store)
+	raw, loadErr := store.Load(FileCertificate)
+	c, decodeErr := trust.DecodeCertificate(raw)
+	root, rootErr := loadRoot(store)
+	isReadable := errors.Join(loadErr, decodeErr, rootErr) == nil
 	switch {
-	case errors.Join(unreadable, malformed, damaged) != nil || root.ID() != t.Root.ID():
-		err = exists
-	case CheckEphemeral(c, now) != nil, c.Ephemeral && t.Ephemeral && c.Ticket != t.ID:
-		c, err = nil, Forget(store)
-	case c.Ticket != t.ID || !t.Reusable() && !t.Ephemeral:
-		err = exists
+	case !isReadable || root.ID() != t.Root.ID(): // the store is damaged, or belongs to another mesh
+		err = emptyErr
+	case CheckEphemeral(c, now) != nil, // the ephemeral member has expired
+		c.Ephemeral && t.Ephemeral && c.Ticket != t.ID: // another ephemeral ticket replaces the member
+		c = nil
+		err = Forget(store)
+	case c.Ticket != t.ID, // the gateway has joined with another ticket
+		!t.Reusable() && !t.Ephemeral: // t is for a single use
+		err = emptyErr
 	}
 	if err != nil {
 		return nil, nil, errors.Join(err, unlock())
@@ -55,7 +63,7 @@ func Forget(store Store) error {
 	return SaveAtomic(store, files...)
 }
 
-// Forget is the function Forget for a gateway that is stopping.
+// Forget replaces the keys and deletes the certificate of a gateway that is stopping. No later renewal writes them back.
 func (s *Identity) Forget() error {
 	files, err := emptyFiles()
 	if err != nil {
@@ -64,6 +72,8 @@ func (s *Identity) Forget() error {
 	return s.Retire(files)
 }
 
+// emptyFiles returns the commit that leaves a store without a gateway: new keys, and the deletion of the certificate and of
+// the files that belong to the old identity.
 func emptyFiles() ([]File, error) {
 	keys, err := NewKeys()
 	if err != nil {

@@ -18,26 +18,26 @@ import (
 // Identity is this gateway as its store describes it, verified. The exported fields never change; renewals replace
 // the certificate chain. Safe for concurrent use.
 type Identity struct {
-	Store   Store // all reads and writes go through it, not through the argument of Load
+	Store   Store // the journal; all reads and writes go through it, and not through the argument of Load
 	Keys    Keys
 	Mesh    trust.MeshID
 	ID      trust.GatewayID
 	Root    *trust.Root
 	Overlay netip.Addr       // this gateway's overlay address
-	Block   netip.Prefix     // of all overlay addresses of the mesh
-	Seeds   []netip.AddrPort // from the ticket
+	Block   netip.Prefix     // contains all overlay addresses of the mesh
+	Seeds   []netip.AddrPort // the seeds of the ticket with which the gateway has joined
 
-	journal *journal // Store
-	wall    func() time.Time
-	clock   clock
-	damage  damage
-	adopted atomic.Pointer[adoption]
+	journal *journal                           // the same value as Store
+	wall    func() time.Time                   // reads the host's clock
+	clock   clock                              // corrects wall; see Now
+	damage  damage                             // knows the lost files; see Tolerate
+	adopted atomic.Pointer[adoption]           // how the gateway got chain
 	issuing atomic.Pointer[ed25519.PrivateKey] // nil unless this gateway is an issuer
-	chain   atomic.Pointer[trust.Chain]
+	chain   atomic.Pointer[trust.Chain]        // the current certificate with its delegation
 
 	mu      sync.Mutex // guards all below; held while signed objects are written
 	epochs  int        // how many epochs of Root the journal has
-	retired bool       // the store has the keys of the next run
+	retired bool       // Retire has stored the keys of the next run
 }
 
 // Load reads and verifies the gateway in a store. wall reads the host's clock.
@@ -61,7 +61,8 @@ func Load(store Store, wall func() time.Time) (*Identity, error) {
 	if s.Root, err = loadRoot(store); err != nil {
 		return nil, err
 	}
-	s.Mesh, s.epochs = s.Root.ID(), len(s.Root.Epochs())
+	s.Mesh = s.Root.ID()
+	s.epochs = len(s.Root.Epochs())
 	delegation, err := store.Load(FileDelegation)
 	if err != nil {
 		return nil, err
@@ -89,7 +90,8 @@ func Load(store Store, wall func() time.Time) (*Identity, error) {
 	s.Overlay = trust.OverlayAddr(s.Mesh, chain.Delegation.Organisation, chain.Certificate.Identity)
 	s.Block = trust.OverlayBlock(s.Mesh)
 	s.loadInventory()
-	if s.clock.issuer { // package ca begins a new ledger in place of a damaged one, and has no means to warn
+	// Package ca begins a new ledger in place of a damaged ledger, and has no means to warn. So the damage is noted here.
+	if s.clock.issuer {
 		if _, err := store.Load(FileLedger); errors.Is(err, ErrCorrupt) {
 			_ = s.Tolerate(FileLedger, err) // the file is not essential
 		}
@@ -145,14 +147,16 @@ func (s *Identity) verify(chain trust.Chain, now time.Time) error {
 	return nil
 }
 
-// Adopt verifies a renewed certificate, stores it and then makes it the current one.
+// Adopt verifies a renewed certificate, stores it, and then makes it the current certificate. The new certificate must have
+// a higher generation, and the same gateway name, site and organisation.
 func (s *Identity) Adopt(delegation, certificate []byte) error {
 	chain, err := trust.DecodeChain(delegation, certificate)
 	if err != nil {
 		return err
 	}
 	now := s.wall()
-	// An issuer whose clock was corrected replaces the certificate that it signed while the clock was ahead.
+	// The wall clock decides, and not Now. An issuer whose clock was corrected can then replace the certificate that it signed
+	// while the clock was ahead. Now is used only if the wall clock is too early for the new certificate.
 	if now.Before(chain.Certificate.NotBefore.Add(-trust.Tolerance)) {
 		now = s.Now()
 	}
@@ -165,13 +169,15 @@ func (s *Identity) Adopt(delegation, certificate []byte) error {
 		return loop.ErrClosed
 	}
 	old := s.Chain()
-	if c, was := chain.Certificate, old.Certificate; c.Gateway != was.Gateway || c.Generation <= was.Generation {
-		return fmt.Errorf("renewed certificate is for %s generation %d, want %s above %d", c.Gateway, c.Generation, was.Gateway, was.Generation)
+	renewed, current := chain.Certificate, old.Certificate
+	if renewed.Gateway != current.Gateway || renewed.Generation <= current.Generation {
+		return fmt.Errorf("renewed certificate is for %s generation %d, want %s above %d",
+			renewed.Gateway, renewed.Generation, current.Gateway, current.Generation)
 	}
-	if c, was := chain.Certificate, old.Certificate; c.Site != was.Site { // the ACL rules for this site would not apply
-		return fmt.Errorf("renewed certificate is for site %s, want %s", c.Site, was.Site)
+	if renewed.Site != current.Site { // the ACL rules for this site would not apply
+		return fmt.Errorf("renewed certificate is for site %s, want %s", renewed.Site, current.Site)
 	}
-	if chain.Certificate.Leaf != old.Certificate.Leaf {
+	if renewed.Leaf != current.Leaf {
 		return errors.New("a renewed certificate cannot make a leaf of a gateway, or a gateway of a leaf")
 	}
 	adopted, err := adoptionOf(s.Store, chain)
@@ -203,8 +209,8 @@ func (s *Identity) Retire(files []File) error {
 	return err
 }
 
-// SaveSigned stores all files, or none if it returns an error; change memory only afterwards. New epochs of the root
-// CA are part of the commit, because the next start verifies the files against them.
+// SaveSigned stores all files, or none if it returns an error. The caller changes its state in memory only afterwards.
+// New epochs of the root CA are part of the commit, because the next start verifies the files against them.
 func (s *Identity) SaveSigned(files ...File) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -232,7 +238,7 @@ func (s *Identity) SaveOrRetry(files ...File) error {
 	return err
 }
 
-// Flush returns nil when the disk has all that SaveOrRetry was given.
+// Flush retries the files that SaveOrRetry could not store. It returns nil if the disk has all of them.
 func (s *Identity) Flush() error { return s.journal.commit() }
 
 // Checkpoint is Flush, and also fails while committed files cannot be copied out of the write-ahead log.

@@ -10,7 +10,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
-// filePending is the write-ahead log: a list of names and contents. It may contain keys.
+// filePending is the write-ahead log: a list in which names and contents alternate. Its name ends in .key, because it may
+// contain keys.
 const filePending = "pending.key"
 
 // deletion precedes the name of a File that Deleted returns.
@@ -19,12 +20,14 @@ const deletion = "-"
 // Deleted returns a File that deletes name.
 func Deleted(name string) File { return File{Name: deletion + name} }
 
-// target is the name that f writes or deletes.
+// target returns the name of the file that f stands for, and whether f deletes that file.
 func (f File) target() (name string, deletes bool) { return strings.CutPrefix(f.Name, deletion) }
 
-// journal is the write path of a gateway: a Store that commits several files atomically. A commit is one write, of
-// the file itself or of the write-ahead log. Copying the files out of the log may fail or be interrupted; Load
-// returns their new content meanwhile. Safe for concurrent use.
+// journal is the write path of a gateway: a Store that commits several files atomically. Safe for concurrent use.
+//
+// A commit is one write to the underlying Store. A single file is written directly. Several files are written together to the
+// write-ahead log, and then copied out under their own names. That copying may fail or be interrupted. Load returns the new
+// content meanwhile, and a later commit or checkpoint completes the copying.
 type journal struct {
 	Store
 	dirty loop.Trigger // fired when checkpoint has work to do
@@ -32,10 +35,11 @@ type journal struct {
 	mu       sync.Mutex // guards all below; held during writes, so that an older version is never written last
 	logged   bool       // filePending may exist
 	pending  []File     // committed, but only in filePending
-	deferred []File     // in effect, but not committed
+	deferred []File     // given to enqueue and not committed yet; Load returns them already
 }
 
-// openJournal completes an interrupted commit, if the disk has space.
+// openJournal returns the journal of a store, which may be a journal already. It completes an interrupted commit, if the
+// disk has space.
 func openJournal(store Store) (*journal, error) {
 	if j, ok := store.(*journal); ok {
 		return j, nil
@@ -70,11 +74,14 @@ func (j *journal) Load(name string) ([]byte, error) {
 	unwritten := latest(j.pending, j.deferred)
 	j.mu.Unlock()
 	for _, f := range unwritten {
-		if target, deletes := f.target(); target == name && deletes {
-			return nil, fmt.Errorf("%s: %w", name, fs.ErrNotExist)
-		} else if target == name {
-			return slices.Clone(f.Data), nil
+		target, deletes := f.target()
+		if target != name {
+			continue
 		}
+		if deletes {
+			return nil, fmt.Errorf("%s: %w", name, fs.ErrNotExist)
+		}
+		return slices.Clone(f.Data), nil
 	}
 	return j.Store.Load(name)
 }
@@ -85,7 +92,7 @@ func (j *journal) Save(name string, b []byte) error { return j.commit(File{name,
 // Delete implements Store.
 func (j *journal) Delete(name string) error { return j.commit(Deleted(name)) }
 
-// commit stores files together with the deferred ones. After an error nothing has changed.
+// commit stores files together with the deferred files. After an error, nothing has changed.
 func (j *journal) commit(files ...File) error {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -96,13 +103,14 @@ func (j *journal) commit(files ...File) error {
 	return nil
 }
 
+// commitLocked makes the one write that commits files and the deferred files. It does not copy them out of the log.
 func (j *journal) commitLocked(files []File) (err error) {
-	_ = j.applyLocked() // what is left goes into the next log
+	_ = j.applyLocked() // the files that stay pending go into the next log
 	if len(files)+len(j.deferred) == 0 {
 		return nil
 	}
 	all := latest(j.pending, j.deferred, files)
-	if len(all) == 1 && !j.logged {
+	if len(all) == 1 && !j.logged { // an existing log must be replaced, or the next start would apply its older content
 		err = j.write(all[0])
 	} else {
 		err = j.logLocked(all)
@@ -113,6 +121,7 @@ func (j *journal) commitLocked(files []File) (err error) {
 	return err
 }
 
+// logLocked replaces the write-ahead log with files, which are pending from then on.
 func (j *journal) logLocked(files []File) error {
 	var list [][]byte
 	for _, f := range files {
@@ -127,7 +136,7 @@ func (j *journal) logLocked(files []File) error {
 	return nil
 }
 
-// applyLocked copies the committed files out of the log, and then deletes it.
+// applyLocked copies the committed files out of the log, and then deletes the log. After an error, it fires dirty.
 func (j *journal) applyLocked() (err error) {
 	for len(j.pending) > 0 && err == nil {
 		if err = j.write(j.pending[0]); err == nil {
@@ -137,7 +146,8 @@ func (j *journal) applyLocked() (err error) {
 	if j.logged && err == nil {
 		err = j.Store.Delete(filePending)
 	}
-	if j.logged = err != nil; j.logged {
+	j.logged = err != nil
+	if j.logged {
 		j.dirty.Fire()
 	}
 	return err
@@ -157,7 +167,7 @@ func (j *journal) enqueue(files ...File) {
 	j.deferred = latest(j.deferred, files)
 }
 
-// checkpoint returns nil when every file is stored under its own name.
+// checkpoint commits the deferred files and empties the log. It returns nil if every file is stored under its own name.
 func (j *journal) checkpoint() error {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -171,7 +181,11 @@ func (j *journal) checkpoint() error {
 func latest(lists ...[]File) (out []File) {
 	for _, f := range slices.Concat(lists...) {
 		name, _ := f.target()
-		out = append(slices.DeleteFunc(out, func(old File) bool { was, _ := old.target(); return was == name }), f)
+		out = slices.DeleteFunc(out, func(old File) bool {
+			oldName, _ := old.target()
+			return oldName == name
+		})
+		out = append(out, f)
 	}
 	return out
 }

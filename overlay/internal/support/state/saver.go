@@ -20,12 +20,12 @@ const (
 )
 
 // Saver writes state in the background and retries until the write succeeds. It writes the first change of a burst
-// at once: a gateway that is killed right after it met its peers must find them again.
+// at once, because a gateway that is killed right after it has met its peers must find them again.
 type Saver struct {
-	Dirty  loop.Trigger // fired when the disk is out of date
-	Stale  loop.Trigger // is Dirty for a change that a crash may lose; may be nil
-	Save   func() error
-	Pause  func() time.Duration // between two writes
+	Dirty  loop.Trigger         // fired when the disk is out of date
+	Stale  loop.Trigger         // like Dirty, for a change that a crash may lose, and whose writes are rate-limited; may be nil
+	Save   func() error         // writes the state
+	Pause  func() time.Duration // returns the minimum time between two writes
 	Report func(error)          // receives the result of each write
 }
 
@@ -34,7 +34,8 @@ func (s Saver) Run(ctx context.Context) error {
 	limit := rate.NewLimiter(rate.Every(CacheInterval), CacheBurst)
 	for s.awaitChange(ctx, limit) && loop.Sleep(ctx, loop.Debounce) {
 		s.Stale.Clear()
-		pause, err := s.Pause(), s.Save()
+		pause := s.Pause()
+		err := s.Save()
 		if err != nil {
 			pause = loop.Retry
 			s.Dirty.Fire()
@@ -45,7 +46,8 @@ func (s Saver) Run(ctx context.Context) error {
 	return nil
 }
 
-// awaitChange waits until a write is due, and reports whether ctx is still live.
+// awaitChange waits until a write is due, and reports whether ctx is still live. After Dirty, the write is due at once.
+// After Stale, it is due when limit allows, or when Dirty fires meanwhile.
 func (s Saver) awaitChange(ctx context.Context, limit *rate.Limiter) bool {
 	select {
 	case <-ctx.Done():

@@ -9,7 +9,7 @@ import (
 
 const fileSequence = "sequence"
 
-// Both from docs/dev/protocol.md, section 2.
+// docs/dev/protocol.md, section 2, specifies both values.
 const (
 	sequenceBlock = 1024    // numbers reserved by one fsync
 	maxSequence   = 1 << 62 // the first number that is not allowed
@@ -22,11 +22,12 @@ var ErrSequenceExhausted = errors.New("sequence numbers of this certificate are 
 // A new generation starts at 1, because it supersedes all earlier records. Not safe for concurrent use.
 type Sequence struct {
 	store      Store
-	generation uint64
-	next       uint64
-	reserved   uint64 // all numbers below are reserved on disk
+	generation uint64 // the certificate generation that the numbers belong to
+	next       uint64 // the number that Take returns next
+	reserved   uint64 // all lower numbers are reserved on disk
 }
 
+// storedSequence is the content of fileSequence.
 type storedSequence struct {
 	Generation uint64 `json:"generation"`
 	Reserved   uint64 `json:"reserved"`
@@ -44,8 +45,8 @@ func OpenSequence(store Store) (*Sequence, error) {
 	return &Sequence{store: store, generation: stored.Generation, next: stored.Reserved, reserved: stored.Reserved}, nil
 }
 
-// OpenSequence is the function OpenSequence. In place of a damaged file it continues at the time in microseconds,
-// as Take does with a full disk.
+// OpenSequence opens the sequence in this gateway's store. If the file is damaged, the sequence continues at the current time
+// in microseconds, as Take does with a full disk.
 func (s *Identity) OpenSequence() (*Sequence, error) {
 	sequence, err := OpenSequence(s.Store)
 	if err != nil {
@@ -56,23 +57,25 @@ func (s *Identity) OpenSequence() (*Sequence, error) {
 
 func microseconds() uint64 { return uint64(max(0, time.Now().UnixMicro())) }
 
-// SequenceFile is the file with which the next run continues a generation at next.
+// SequenceFile returns the file that makes the next run continue a generation at the number next.
 func SequenceFile(generation, next uint64) File {
 	b, _ := json.Marshal(storedSequence{generation, next}) // two integers
 	return File{fileSequence, b}
 }
 
-// Take returns the next number of a generation. If the disk is too full to reserve it, the number is at least the
-// time in microseconds, so that a gateway can start and no two runs use one number. A later run that begins below it
-// learns that from its peers, as after a restore (SkipPast).
+// Take returns the next number of a generation. It reserves sequenceBlock numbers on disk at a time.
+//
+// If the disk is too full for the reservation, the number is at least the current time in microseconds. A gateway can then
+// still start, and no two runs use the same number. A later run may begin below that number. It learns of the number from its
+// peers, as after a restore (SkipPast).
 func (s *Sequence) Take(generation uint64) (uint64, error) {
-	s.enter(generation)
+	s.useGeneration(generation)
 	if s.next >= maxSequence {
 		return 0, ErrSequenceExhausted
 	}
 	if s.next >= s.reserved {
 		upTo := min(s.next+sequenceBlock, maxSequence)
-		if SaveJSON(s.store, fileSequence, storedSequence{generation, upTo}) == nil {
+		if err := SaveJSON(s.store, fileSequence, storedSequence{generation, upTo}); err == nil {
 			s.reserved = upTo
 		} else {
 			s.next = max(s.next, microseconds())
@@ -84,7 +87,7 @@ func (s *Sequence) Take(generation uint64) (uint64, error) {
 
 // SkipPast makes the next number of a generation larger than n, which a clone or a run before a restore has used.
 func (s *Sequence) SkipPast(generation, n uint64) {
-	s.enter(generation)
+	s.useGeneration(generation)
 	if n >= s.next {
 		s.next = n + 1
 	}
@@ -95,8 +98,11 @@ func (s *Sequence) Exhausted(generation uint64) bool {
 	return generation == s.generation && s.next >= maxSequence
 }
 
-func (s *Sequence) enter(generation uint64) {
+// useGeneration starts again at 1 if generation is not the current generation.
+func (s *Sequence) useGeneration(generation uint64) {
 	if generation != s.generation {
-		s.generation, s.next, s.reserved = generation, 1, 1
+		s.generation = generation
+		s.next = 1
+		s.reserved = 1
 	}
 }

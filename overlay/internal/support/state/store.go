@@ -1,5 +1,5 @@
 // Package state reads and writes the state directory of a gateway: keys, certificate chain, sequence numbers and
-// the last known time. Identity is the verified result, and its Store the one write path (journal.go).
+// the last known time. Identity is the verified content of the directory. All writes go through Identity.Store (journal.go).
 // docs/dev/protocol.md has the file formats.
 package state
 
@@ -33,7 +33,7 @@ const (
 	FileIssuer      = "issuer.key"
 	FileGenesis     = "genesis"
 	FileEpochs      = "epochs"
-	FileDelegation  = "delegation"  // of this gateway's certificate
+	FileDelegation  = "delegation"  // the delegation under which this gateway's certificate was issued
 	FileCertificate = "certificate" // written last by Init and Join: without it the store holds no gateway
 	FileIssuing     = "issuer.delegation"
 	FileRecords     = "records"
@@ -66,7 +66,8 @@ func SaveFiles(store Store, files ...File) error {
 	return nil
 }
 
-// LockEmpty locks a store that holds no gateway, or returns ErrExists.
+// LockEmpty locks a store that holds no gateway, or returns ErrExists. It first completes an interrupted commit, which may
+// write or delete the certificate.
 func LockEmpty(store Store) (unlock func() error, err error) {
 	if unlock, err = store.Lock(); err != nil {
 		return nil, err
@@ -78,7 +79,7 @@ func LockEmpty(store Store) (unlock func() error, err error) {
 	if err == nil {
 		_, err = store.Load(FileCertificate)
 	}
-	if errors.Is(err, fs.ErrNotExist) {
+	if errors.Is(err, fs.ErrNotExist) { // no certificate, and so no gateway
 		return unlock, nil
 	}
 	if err == nil {
@@ -87,7 +88,7 @@ func LockEmpty(store Store) (unlock func() error, err error) {
 	return nil, errors.Join(err, unlock())
 }
 
-// LoadOptional returns nil for a file that does not exist.
+// LoadOptional reads a file, and returns nil without an error if the file does not exist.
 func LoadOptional(store Store, name string) ([]byte, error) {
 	b, err := store.Load(name)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -127,7 +128,8 @@ func LoadList(store Store, name string) ([][]byte, error) {
 			return nil, fmt.Errorf("%s: truncated: %w", name, ErrCorrupt)
 		}
 		end := 4 + int(binary.BigEndian.Uint32(b))
-		list, b = append(list, b[4:end:end]), b[end:]
+		list = append(list, b[4:end:end])
+		b = b[end:]
 	}
 	return list, nil
 }
