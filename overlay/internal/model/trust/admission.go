@@ -30,8 +30,9 @@ const (
 	MaxUses       = math.MaxInt32
 )
 
-// MaxSlots is how many gateways of one ticket can be members at a time: half of what peers accept from one
-// organisation, so that a stolen ticket leaves room for the others.
+// MaxSlots is how many gateways of one ticket can be members at a time. Each of those gateways occupies a slot, which
+// determines its name and its grants. The limit is half of what peers accept from one organisation, so that a stolen
+// ticket leaves room for the other gateways.
 const MaxSlots = 1024
 
 // MaxLeafSlots is MaxSlots for a ticket of leaves.
@@ -44,11 +45,12 @@ func (a Admission) maxSlots() int {
 	return MaxSlots
 }
 
-// The bits of field 18 of a ticket.
+// The bits of ticketFieldFlags.
 const (
 	flagEphemeral = 1 << iota
 	flagPooled
 	flagLeaf
+	knownFlags = flagEphemeral | flagPooled | flagLeaf
 )
 
 // Reusable reports whether the ticket admits more than one gateway.
@@ -76,15 +78,18 @@ func (a Admission) Slot(n int, name string, prefixes []netip.Prefix) (string, []
 	if !a.Pooled {
 		return name, prefixes
 	}
-	first, _ := usableOffsets(prefixes[0])
-	b := prefixes[0].Addr().AsSlice()
+	pool := prefixes[0]
+	first, _ := usableOffsets(pool)
+	b := pool.Addr().AsSlice()
 	sum := new(big.Int).SetBytes(b)
-	addr, _ := netip.AddrFromSlice(sum.Add(sum, big.NewInt(int64(first+n-1))).FillBytes(b))
+	sum.Add(sum, big.NewInt(int64(first+n-1)))
+	addr, _ := netip.AddrFromSlice(sum.FillBytes(b)) // b has the length of an address
 	return name, []netip.Prefix{netip.PrefixFrom(addr, addr.BitLen())}
 }
 
-// usableOffsets leaves out the network address and the IPv4 broadcast address, except in prefixes of one or two
-// addresses (RFC 3021, RFC 6164).
+// usableOffsets returns the offsets of the first and the last host address in a pool. It leaves out the network address
+// and the IPv4 broadcast address, except in prefixes of one or two addresses (RFC 3021, RFC 6164).
+// Of a large pool, only the first 65,536 addresses count.
 func usableOffsets(pool netip.Prefix) (first, last int) {
 	size := 1 << min(pool.Addr().BitLen()-pool.Bits(), 16)
 	switch {
@@ -96,22 +101,24 @@ func usableOffsets(pool netip.Prefix) (first, last int) {
 	return 1, size - 1
 }
 
-// admits reports whether the name and the grants of a certificate are those of one slot of the ticket.
-func (t *Ticket) admits(c *Certificate) (name, grants bool) {
+// matchSlot compares a certificate with the slots of the ticket. nameMatches reports whether a slot has the name of the
+// certificate, and grantsMatch whether a slot has both its name and its grants.
+func (t *Ticket) matchSlot(c *Certificate) (nameMatches, grantsMatch bool) {
 	for n := 1; n <= t.Slots(t.Prefixes); n++ {
 		gateway, prefixes := t.Slot(n, t.Gateway, t.Prefixes)
 		if gateway != c.Gateway {
 			continue
 		}
-		if name = true; slices.Equal(prefixes, c.Prefixes()) {
+		nameMatches = true
+		if slices.Equal(prefixes, c.Prefixes()) {
 			return true, true
 		}
 	}
-	return name, false
+	return nameMatches, false
 }
 
 func (a Admission) encode(w *wire.Writer) {
-	w.Uint32(17, uint32(a.Uses))
+	w.Uint32(ticketFieldUses, uint32(a.Uses))
 	var flags uint8
 	if a.Ephemeral {
 		flags |= flagEphemeral
@@ -122,15 +129,19 @@ func (a Admission) encode(w *wire.Writer) {
 	if a.Leaf {
 		flags |= flagLeaf
 	}
-	w.Uint8(18, flags)
+	w.Uint8(ticketFieldFlags, flags)
 }
 
-// decodeAdmission reads the last fields of a ticket, and refuses terms that contradict the others.
+// decodeAdmission reads t.Admission. It refuses terms that contradict each other or the fields of t that are already read.
 func (t *Ticket) decodeAdmission(r *wire.Reader) {
-	uses, flags := int(int32(r.Uint32(17))), r.Uint8(18)
+	uses := int(int32(r.Uint32(ticketFieldUses))) // signed, because UnlimitedUses is -1
+	flags := r.Uint8(ticketFieldFlags)
 	t.Admission = Admission{Uses: uses, Ephemeral: flags&flagEphemeral != 0, Pooled: flags&flagPooled != 0, Leaf: flags&flagLeaf != 0}
+	invalidUses := uses == 1 || uses < UnlimitedUses // a single use is encoded as 0
+	unknownFlags := flags&^knownFlags != 0
+	permanentLeaf := t.Leaf && !t.Ephemeral
 	switch {
-	case uses == 1, uses < UnlimitedUses, flags&^(flagEphemeral|flagPooled|flagLeaf) != 0, t.Leaf && !t.Ephemeral:
+	case invalidUses, unknownFlags, permanentLeaf:
 		r.Fail(fmt.Errorf("%w: %d uses, flags %#x", ErrFormat, uses, flags))
 	case t.Pooled && len(t.Prefixes) != 1:
 		r.Fail(fmt.Errorf("%w: pool of %d prefixes", ErrFormat, len(t.Prefixes)))

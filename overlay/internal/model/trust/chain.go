@@ -22,10 +22,10 @@ type Chain struct {
 	Certificate *Certificate
 }
 
-// Permissions are a bit set.
+// Permissions is a bit set of what a gateway may do. A certificate has at most the permissions of its delegation.
 type Permissions uint32
 
-// MayRelay lets a gateway forward packets for two others.
+// MayRelay lets a gateway forward packets between two other gateways.
 const MayRelay Permissions = 1
 
 // Kind says what a delegation is for.
@@ -37,56 +37,100 @@ const (
 	KindOrganisation Kind = 2 // an organisation that issues for its own sites
 )
 
-// Delegation lets a key sign certificates for some sites and some ranges.
+// Delegation is an intermediate CA certificate. It lets an issuing key sign certificates for some sites and some
+// address ranges.
 type Delegation struct {
-	Kind         Kind
-	Number       uint64   // unique, from the authority's ledger; lower wins conflicts
-	Key          [32]byte // the issuing key, Ed25519
-	Organisation string   // empty for KindIssuer
-	SitePrefix   string   // how every site name begins; empty: any
-	Ranges       []netip.Prefix
+	Kind Kind
+	// Number identifies the organisation; see NumberOf. All issuers of an organisation have the same number, and a
+	// renewal keeps the number. If grants overlap, the lower number wins; see Claim.
+	Number       uint64
+	Key          [32]byte       // the issuing key, an Ed25519 public key
+	Organisation string         // empty for KindIssuer
+	SitePrefix   string         // every site name must begin with this string; empty permits any name
+	Ranges       []netip.Prefix // every grant must lie within one of these prefixes
 	NotBefore    time.Time
 	NotAfter     time.Time
 	Permissions  Permissions
-	Epoch        uint32 // of the authority key
-	raw          []byte
-	hash         [32]byte
-	object       wire.Object
-	proposal     Proposal
+	Epoch        uint32      // the epoch of the authority key that signed the delegation
+	raw          []byte      // the encoded object with its signature
+	hash         [32]byte    // SHA-256 of raw
+	object       wire.Object // raw, split for the check of the signature
+	proposal     Proposal    // the body, split for the check of the endorsements of a multi-party root CA
 }
 
-// Grant is the right to announce a prefix and what lies within it.
+// Grant is the right to announce a prefix and the prefixes within it.
 type Grant struct {
 	Prefix netip.Prefix
-	Number uint64 // from the issuer's ledger; lower wins conflicts
+	Number uint64 // assigned by the issuer's ledger; if grants overlap, the lower number wins, see Claim
 }
 
-// Certificate makes an identity a gateway of a site.
+// Certificate binds an identity key to the name, the site and the grants of a gateway.
 type Certificate struct {
 	Gateway     string
 	Site        string
 	Identity    IdentityKey
 	Grants      []Grant // ascending by prefix
-	Generation  uint64
+	Generation  uint64  // at least 1; rises at each renewal or re-enrolment of the gateway name
 	NotBefore   time.Time
 	NotAfter    time.Time
 	Serial      [16]byte
 	Permissions Permissions
-	Delegation  [32]byte     // hash of the delegation object
-	Ticket      [16]byte     // zero: none
-	Origin      IdentityKey  // that it has joined with, and is revoked by; zero: Identity
-	Ephemeral   bool         // short-lived, in no ledger, and not renewed once it has expired
-	Use         uint64       // which use of a reusable ticket made the gateway; zero: not known
-	Address     netip.Prefix // the grant that is the gateway's own address from a pool, not a LAN; zero: none
-	Leaf        bool         // takes no part in gossip, and opens sessions on demand; implies Ephemeral
-	raw         []byte
-	hash        [32]byte
-	object      wire.Object
+	Delegation  [32]byte // SHA-256 of the delegation object whose key signs the certificate
+	Ticket      [16]byte // the ID of the ticket with which the gateway joined; zero if there is none
+	// Origin is the identity with which the gateway joined, if the gateway has changed its identity since; otherwise zero.
+	// A revocation of that first identity also revokes this certificate.
+	Origin IdentityKey
+	// Ephemeral marks a short-lived certificate that no ledger lists. Issuers do not renew it after it has expired.
+	Ephemeral bool
+	// Use says which use of a reusable ticket admitted the gateway. It is zero if that is not known.
+	Use uint64
+	// Address is the grant that is the gateway's own address from a pool, as opposed to a LAN. It is zero without a pool.
+	Address netip.Prefix
+	// Leaf marks a member that takes no part in gossip, and opens sessions on demand. It implies Ephemeral.
+	Leaf   bool
+	raw    []byte      // the encoded object with its signature
+	hash   [32]byte    // SHA-256 of raw
+	object wire.Object // raw, split for the check of the signature
 
-	Exit    bool            // may carry the traffic of other sites to the internet
-	Domains []string        // the DNS domains of its site: sorted, in lower case, without the final dot
+	Exit    bool            // the gateway may carry the traffic of other sites to the internet
+	Domains []string        // the DNS domains of the gateway's site: sorted, in lower case, without the final dot
 	Changed map[Role]uint64 // the Unix time at which an issuer last granted or withdrew each role
 }
+
+// The field numbers of a delegation object (docs/dev/protocol.md, section 2).
+const (
+	delegationFieldKind         = 1
+	delegationFieldNumber       = 2
+	delegationFieldKey          = 3
+	delegationFieldOrganisation = 4
+	delegationFieldSitePrefix   = 5
+	delegationFieldRanges       = 6
+	delegationFieldNotBefore    = 7
+	delegationFieldNotAfter     = 8
+	delegationFieldPermissions  = 9
+	delegationFieldEpoch        = 10
+)
+
+// The field numbers of a certificate object (docs/dev/protocol.md, section 2).
+const (
+	certFieldGateway     = 1
+	certFieldSite        = 2
+	certFieldIdentity    = 3
+	certFieldGrants      = 4
+	certFieldGeneration  = 5
+	certFieldNotBefore   = 6
+	certFieldNotAfter    = 7
+	certFieldSerial      = 8
+	certFieldPermissions = 9
+	certFieldDelegation  = 10
+	certFieldTicket      = 11
+	certFieldOrigin      = 12
+	certFieldEphemeral   = 13
+	certFieldUse         = 14
+	certFieldAddress     = 15
+	certFieldLeaf        = 16
+	certFieldRoles       = 17
+)
 
 // Limits of lists (docs/dev/protocol.md, section 2).
 const (
@@ -98,8 +142,9 @@ const (
 // Tolerance is how far two clocks may differ (docs/reference/security.md, Clocks).
 const Tolerance = 2 * time.Hour
 
-// EphemeralTolerance replaces Tolerance at the expiry of an ephemeral certificate, whose name and address wait for it.
-// It is the clock skew that Kerberos accepts (RFC 4120, section 1.6).
+// EphemeralTolerance replaces Tolerance at the expiry of an ephemeral certificate. It is short, because the name and
+// the address of that certificate cannot be reused until the tolerance has passed.
+// The value is the clock skew that Kerberos accepts (RFC 4120, section 1.6).
 const EphemeralTolerance = 5 * time.Minute
 
 // AcceptedUntil returns the last time at which peers accept the certificate.
@@ -110,18 +155,19 @@ func (c *Certificate) AcceptedUntil() time.Time {
 	return c.NotAfter.Add(Tolerance)
 }
 
+// terms encodes the fields of the delegation, without endorsements or a signature.
 func (d Delegation) terms() *wire.Writer {
 	var w wire.Writer
-	w.Uint8(1, uint8(d.Kind))
-	w.Uint64(2, d.Number)
-	w.Field(3, d.Key[:])
-	w.Name(4, d.Organisation)
-	w.Field(5, []byte(d.SitePrefix))
-	w.Field(6, wire.Prefixes(d.Ranges))
-	w.Time(7, d.NotBefore)
-	w.Time(8, d.NotAfter)
-	w.Uint32(9, uint32(d.Permissions))
-	w.Uint32(10, d.Epoch)
+	w.Uint8(delegationFieldKind, uint8(d.Kind))
+	w.Uint64(delegationFieldNumber, d.Number)
+	w.Field(delegationFieldKey, d.Key[:])
+	w.Name(delegationFieldOrganisation, d.Organisation)
+	w.Field(delegationFieldSitePrefix, []byte(d.SitePrefix))
+	w.Field(delegationFieldRanges, wire.Prefixes(d.Ranges))
+	w.Time(delegationFieldNotBefore, d.NotBefore)
+	w.Time(delegationFieldNotAfter, d.NotAfter)
+	w.Uint32(delegationFieldPermissions, uint32(d.Permissions))
+	w.Uint32(delegationFieldEpoch, d.Epoch)
 	return &w
 }
 
@@ -143,16 +189,17 @@ func DecodeDelegation(raw []byte) (*Delegation, error) {
 	}
 	d := &Delegation{raw: raw, hash: sha256.Sum256(raw), object: o}
 	r := wire.NewReader(o.Body)
-	d.Kind = Kind(r.Uint8(1))
-	d.Number = r.Uint64(2)
-	r.RequiredFixed(3, d.Key[:])
-	d.Organisation = r.Name(4)
-	d.SitePrefix = string(r.Field(5))
-	d.Ranges, err = wire.DecodePrefixes(r.Required(6), maxRanges)
+	d.Kind = Kind(r.Uint8(delegationFieldKind))
+	d.Number = r.Uint64(delegationFieldNumber)
+	r.RequiredFixed(delegationFieldKey, d.Key[:])
+	d.Organisation = r.Name(delegationFieldOrganisation)
+	d.SitePrefix = string(r.Field(delegationFieldSitePrefix))
+	d.Ranges, err = wire.DecodePrefixes(r.Required(delegationFieldRanges), maxRanges)
 	r.Fail(err)
-	d.NotBefore, d.NotAfter = r.Time(7), r.Time(8)
-	d.Permissions = Permissions(r.Uint32(9))
-	d.Epoch = r.Uint32(10)
+	d.NotBefore = r.Time(delegationFieldNotBefore)
+	d.NotAfter = r.Time(delegationFieldNotAfter)
+	d.Permissions = Permissions(r.Uint32(delegationFieldPermissions))
+	d.Epoch = r.Uint32(delegationFieldEpoch)
 	d.proposal = cutProposal(o, r)
 	r.Fail(d.checkForm())
 	if err := r.Close(); err != nil {
@@ -161,7 +208,7 @@ func DecodeDelegation(raw []byte) (*Delegation, error) {
 	return d, nil
 }
 
-// checkForm refuses combinations that mean nothing.
+// checkForm refuses invalid field values, and an organisation name that does not fit the kind of the delegation.
 func (d *Delegation) checkForm() error {
 	switch {
 	case d.Kind != KindIssuer && d.Kind != KindOrganisation:
@@ -183,39 +230,41 @@ func (d *Delegation) Raw() []byte { return d.raw }
 func (c Certificate) Sign(mesh MeshID, d *Delegation, issuer ed25519.PrivateKey) (*Certificate, error) {
 	c.Delegation = d.hash
 	var w wire.Writer
-	w.Name(1, c.Gateway)
-	w.Name(2, c.Site)
-	w.Field(3, c.Identity[:])
+	w.Name(certFieldGateway, c.Gateway)
+	w.Name(certFieldSite, c.Site)
+	w.Field(certFieldIdentity, c.Identity[:])
 	var grants []byte
 	for _, g := range c.Grants {
-		grants = binary.BigEndian.AppendUint64(wire.AppendPrefix(grants, g.Prefix), g.Number)
+		grants = wire.AppendPrefix(grants, g.Prefix)
+		grants = binary.BigEndian.AppendUint64(grants, g.Number)
 	}
-	w.Field(4, grants)
-	w.Uint64(5, c.Generation)
-	w.Time(6, c.NotBefore)
-	w.Time(7, c.NotAfter)
-	w.Field(8, c.Serial[:])
-	w.Uint32(9, uint32(c.Permissions))
-	w.Field(10, c.Delegation[:])
+	w.Field(certFieldGrants, grants)
+	w.Uint64(certFieldGeneration, c.Generation)
+	w.Time(certFieldNotBefore, c.NotBefore)
+	w.Time(certFieldNotAfter, c.NotAfter)
+	w.Field(certFieldSerial, c.Serial[:])
+	w.Uint32(certFieldPermissions, uint32(c.Permissions))
+	w.Field(certFieldDelegation, c.Delegation[:])
 	if c.Ticket != [16]byte{} {
-		w.Optional(11, c.Ticket[:])
+		w.Optional(certFieldTicket, c.Ticket[:])
 	}
 	if c.Origin != (IdentityKey{}) {
-		w.Optional(12, c.Origin[:])
+		w.Optional(certFieldOrigin, c.Origin[:])
 	}
 	if c.Ephemeral {
-		w.Optional(13, []byte{1})
+		w.Optional(certFieldEphemeral, []byte{1})
 	}
 	if c.Use != 0 {
-		w.Optional(14, binary.BigEndian.AppendUint64(nil, c.Use))
+		w.Optional(certFieldUse, binary.BigEndian.AppendUint64(nil, c.Use))
 	}
 	if c.Address.IsValid() {
-		w.Optional(15, wire.AppendPrefix(nil, c.Address))
+		w.Optional(certFieldAddress, wire.AppendPrefix(nil, c.Address))
 	}
-	if c.Leaf { // critical: a gateway that does not know leaves would gossip their records
-		w.Uint8(16, 1)
+	if c.Leaf {
+		// The field is critical, because a gateway that does not know leaves would gossip their records.
+		w.Uint8(certFieldLeaf, 1)
 	}
-	w.Optional(17, c.encodeRoles())
+	w.Optional(certFieldRoles, c.encodeRoles())
 	raw, err := encode(wire.Certificate, mesh, &w, issuer)
 	if err != nil {
 		return nil, wrap("certificate", err)
@@ -232,40 +281,52 @@ func DecodeCertificate(raw []byte) (*Certificate, error) {
 	}
 	c := &Certificate{raw: raw, hash: sha256.Sum256(raw), object: o}
 	r := wire.NewReader(o.Body)
-	c.Gateway, c.Site = r.RequiredName(1), r.RequiredName(2)
-	r.RequiredFixed(3, c.Identity[:])
-	c.Grants, err = decodeGrants(r.Field(4))
+	c.Gateway = r.RequiredName(certFieldGateway)
+	c.Site = r.RequiredName(certFieldSite)
+	r.RequiredFixed(certFieldIdentity, c.Identity[:])
+	c.Grants, err = decodeGrants(r.Field(certFieldGrants))
 	r.Fail(err)
-	if c.Generation = r.Uint64(5); c.Generation == 0 {
+	c.Generation = r.Uint64(certFieldGeneration)
+	if c.Generation == 0 {
 		r.Fail(fmt.Errorf("%w: generation 0", ErrFormat))
 	}
-	c.NotBefore, c.NotAfter = r.Time(6), r.Time(7)
-	r.RequiredFixed(8, c.Serial[:])
-	c.Permissions = Permissions(r.Uint32(9))
-	r.RequiredFixed(10, c.Delegation[:])
-	r.OptionalNonZero(11, c.Ticket[:])
-	r.OptionalNonZero(12, c.Origin[:])
+	c.NotBefore = r.Time(certFieldNotBefore)
+	c.NotAfter = r.Time(certFieldNotAfter)
+	r.RequiredFixed(certFieldSerial, c.Serial[:])
+	c.Permissions = Permissions(r.Uint32(certFieldPermissions))
+	r.RequiredFixed(certFieldDelegation, c.Delegation[:])
+	r.OptionalNonZero(certFieldTicket, c.Ticket[:])
+	r.OptionalNonZero(certFieldOrigin, c.Origin[:])
+	var ephemeral [1]byte // any value but zero means true
+	c.Ephemeral = r.OptionalNonZero(certFieldEphemeral, ephemeral[:])
 	var use [8]byte
-	c.Ephemeral = r.OptionalNonZero(13, use[:1])
-	if r.OptionalNonZero(14, use[:]) {
+	if r.OptionalNonZero(certFieldUse, use[:]) {
 		c.Use = binary.BigEndian.Uint64(use[:])
 	}
-	address, err := wire.DecodePrefixes(r.Optional(15), 1)
-	if r.Fail(err); len(address) == 1 {
+	address, err := wire.DecodePrefixes(r.Optional(certFieldAddress), 1)
+	r.Fail(err)
+	if len(address) == 1 {
 		c.Address = address[0]
 	}
-	leaf := r.Uint8(16)
-	hasLAN := slices.ContainsFunc(c.Grants, func(g Grant) bool { return g.Prefix != c.Address || !g.Prefix.IsSingleIP() })
-	if c.Leaf = leaf != 0; c.Leaf && (leaf != 1 || !c.Ephemeral || c.Permissions != 0 || hasLAN) {
+	leafFlag := r.Uint8(certFieldLeaf)
+	c.Leaf = leafFlag != 0
+	validLeaf := leafFlag == 1 && c.Ephemeral && c.Permissions == 0 && !c.grantsLAN()
+	if c.Leaf && !validLeaf {
 		r.Fail(fmt.Errorf("%w: a leaf is ephemeral, does not relay, and is granted only its own address", ErrFormat))
 	}
-	r.Fail(c.decodeRoles(r.Optional(17)))
+	r.Fail(c.decodeRoles(r.Optional(certFieldRoles)))
 	if err := r.Close(); err != nil {
 		return nil, wrap("certificate", err)
 	}
 	return c, nil
 }
 
+// grantsLAN reports whether the certificate grants anything but the gateway's own single address.
+func (c *Certificate) grantsLAN() bool {
+	return slices.ContainsFunc(c.Grants, func(g Grant) bool { return g.Prefix != c.Address || !g.Prefix.IsSingleIP() })
+}
+
+// decodeGrants reads a list of prefix ‖ grant number u64, which must be strictly ascending by prefix.
 func decodeGrants(b []byte) ([]Grant, error) {
 	var out []Grant
 	for len(b) > 0 {
@@ -312,7 +373,7 @@ func DecodeChain(delegation, certificate []byte) (Chain, error) {
 	return Chain{Delegation: d, Certificate: c}, nil
 }
 
-// Key names the exact bytes of a chain, for caches of verified ones.
+// Key returns a hash of the exact bytes of the chain, as the key for caches of verified chains.
 func (ch Chain) Key() [32]byte {
 	return sha256.Sum256(append(append([]byte(nil), ch.Delegation.hash[:]...), ch.Certificate.hash[:]...))
 }
@@ -325,32 +386,31 @@ func (root *Root) VerifyDelegation(d *Delegation) error {
 	if root.delegations.has(d.hash) {
 		return nil
 	}
-	if !root.byAuthority(d.Epoch, d.object, d.proposal) {
+	if !root.signedByAuthority(d.Epoch, d.object, d.proposal) {
 		return fmt.Errorf("delegation: %w", ErrSignature)
 	}
 	root.delegations.add(d.hash)
 	return nil
 }
 
-// verified remembers objects whose signatures were good by the hash of all
-// their bytes. All gateways of an organisation show the same delegation. The
-// zero value is empty; safe for concurrent use.
-type verified struct {
+// verifiedCache remembers the hashes of objects whose signatures were valid. It saves work, because the gateways of
+// an organisation all present the same delegation. The zero value is empty, and is safe for concurrent use.
+type verifiedCache struct {
 	mu     sync.Mutex // guards hashes
 	hashes map[[32]byte]struct{}
 }
 
-// maxVerified bounds what is remembered, 32 bytes each: a mesh has few delegations.
+// maxVerified is the number of hashes, of 32 bytes each, at which the cache is emptied. A mesh has few delegations.
 const maxVerified = 256
 
-func (v *verified) has(hash [32]byte) bool {
+func (v *verifiedCache) has(hash [32]byte) bool {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	_, ok := v.hashes[hash]
 	return ok
 }
 
-func (v *verified) add(hash [32]byte) {
+func (v *verifiedCache) add(hash [32]byte) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if v.hashes == nil || len(v.hashes) >= maxVerified {
@@ -368,7 +428,7 @@ func (root *Root) VerifyChain(ch Chain, now time.Time) error {
 	return root.ValidAt(ch, now)
 }
 
-// VerifyChainForm checks all of VerifyChain that time does not change.
+// VerifyChainForm makes those checks of VerifyChain that do not depend on the current time.
 func (root *Root) VerifyChainForm(ch Chain) error {
 	d, c := ch.Delegation, ch.Certificate
 	if err := root.VerifyDelegation(d); err != nil {
@@ -400,65 +460,70 @@ func (root *Root) VerifyChainForm(ch Chain) error {
 	return nil
 }
 
-// Issue says that this gateway issues certificates under d. One of them that has
-// not begun yet was made here while the clock was ahead: it counts, so that its
-// holder can come and get another.
+// Issue records that this gateway issues certificates under d. ValidAt then skips the check of NotBefore for those
+// certificates. A certificate that this gateway issued while its clock was ahead can therefore still be renewed.
 func (root *Root) Issue(d *Delegation) { root.issuing.Store(&d.hash) }
 
-func (root *Root) issues(d *Delegation) bool {
+// issuesUnder reports whether d is the delegation that was last passed to Issue.
+func (root *Root) issuesUnder(d *Delegation) bool {
 	own := root.issuing.Load()
 	return own != nil && *own == d.hash
 }
 
-// Kin reports whether two delegations issue for the same gateways: issuers have a key each, and one number.
+// Kin reports whether two delegations belong to the same organisation, and therefore issue for the same gateways.
+// It does not compare the keys: each issuer of an organisation has its own key, but all have the same Number.
 func (d *Delegation) Kin(other *Delegation) bool {
 	return d.Number == other.Number && d.Organisation == other.Organisation
 }
 
-// IssuerProof is what the key of a delegation signs to show that the gateway with an identity holds it.
+// IssuerProof returns the message that an issuing key signs to prove that the gateway with this identity holds that key.
 func IssuerProof(mesh MeshID, identity IdentityKey) []byte {
 	return append(append([]byte("planetmesh/1/issuer\x00"), mesh[:]...), identity[:]...)
 }
 
-// RotationProof is what the next identity of a gateway signs to show that the gateway holds it.
+// RotationProof returns the message that a gateway's next identity key signs to prove that the gateway holds that key.
+// identity is the gateway's current identity.
 func RotationProof(mesh MeshID, identity IdentityKey) []byte {
 	return append(append([]byte("planetmesh/1/rotation\x00"), mesh[:]...), identity[:]...)
 }
 
-// ValidAt checks the validity of a chain at a time, within Tolerance.
+// ValidAt checks, with the tolerance for clocks, that now lies within the validity of the certificate, and that the
+// root CA key behind the chain is still accepted. It checks no signature.
 func (root *Root) ValidAt(ch Chain, now time.Time) error {
 	c := ch.Certificate
-	_, until, _ := root.authority(ch.Delegation.Epoch)
+	_, epochEnd, _ := root.authority(ch.Delegation.Epoch) // zero for the newest epoch; VerifyDelegation refuses an unknown epoch
 	switch {
-	case now.Before(c.NotBefore.Add(-Tolerance)) && !root.issues(ch.Delegation):
+	case now.Before(c.NotBefore.Add(-Tolerance)) && !root.issuesUnder(ch.Delegation):
 		return fmt.Errorf("certificate of %s begins %s: %w", c.Gateway, c.NotBefore.Format(time.RFC3339), ErrNotYetValid)
 	case now.After(c.AcceptedUntil()) && c.Ephemeral:
 		return fmt.Errorf("%s, until %s: %w", c.Gateway, c.NotAfter.Format(time.RFC3339), ErrEphemeralExpired)
 	case now.After(c.AcceptedUntil()):
 		return fmt.Errorf("certificate of %s ended %s: %w", c.Gateway, c.NotAfter.Format(time.RFC3339), ErrExpired)
-	case !until.IsZero() && now.After(until.Add(Tolerance)):
+	case !epochEnd.IsZero() && now.After(epochEnd.Add(Tolerance)):
 		return fmt.Errorf("authority epoch %d of %s ended: %w", ch.Delegation.Epoch, c.Gateway, ErrExpired)
 	}
 	return nil
 }
 
-// Claim orders overlapping grants of different sites (docs/reference/security.md, Prefix ownership).
+// Claim decides which of two overlapping grants of different sites owns the addresses; see Before
+// (docs/reference/security.md, Prefix ownership).
 type Claim struct {
-	Delegation uint64
-	Grant      uint64
-	Hash       [32]byte // of the certificate object
-	Delegated  bool     // within a range that the root CA has delegated to an organisation
+	Delegation uint64   // Delegation.Number
+	Grant      uint64   // Grant.Number
+	Hash       [32]byte // SHA-256 of the certificate object
+	Delegated  bool     // the grant lies within a range that the root CA has delegated to an organisation
 }
 
-// Claim is the claim that all grants under d have in common.
+// Claim returns the part of a claim that all grants under d have in common.
 func (d *Delegation) Claim() Claim {
 	return Claim{Delegation: d.Number, Delegated: d.Kind == KindOrganisation}
 }
 
-// Claim is the claim that grant g of the chain makes.
+// Claim returns the claim of g, which is a grant of the chain's certificate.
 func (ch Chain) Claim(g Grant) Claim {
 	claim := ch.Delegation.Claim()
-	claim.Grant, claim.Hash = g.Number, ch.Certificate.hash
+	claim.Grant = g.Number
+	claim.Hash = ch.Certificate.hash
 	return claim
 }
 

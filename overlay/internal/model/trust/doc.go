@@ -2,6 +2,10 @@
 // (delegations), gateway certificates and their chains, prefix ownership, tickets and enrolment,
 // revocations, introductions (docs/dev/protocol.md, section 2).
 //
-// It is pure: times are arguments, nothing is read or written. A decoded object keeps its exact bytes,
-// since signatures and hashes cover those.
+// The authority, which is the root CA key, signs a Delegation for each issuer. An issuer signs a Certificate for each
+// gateway. A gateway presents both objects as its Chain, and peers verify the Chain against the Root of the mesh.
+// An epoch is a generation of the root CA key; a recovery replaces that key and begins the next epoch.
+//
+// The package is pure: times are arguments, and it performs no I/O. A decoded object keeps its exact bytes,
+// because signatures and hashes cover those bytes.
 package trust

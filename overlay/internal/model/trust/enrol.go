@@ -13,24 +13,46 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/wire"
 )
 
+// An enrolment is one exchange between a joining gateway and the redeemer, which is the issuer that the ticket names.
+// Both messages are sealed, that is, encrypted with HPKE (RFC 9180), because other gateways may forward them:
+//
+//  1. The joining gateway calls SealRequest, which encrypts to the redeemer's key in the ticket.
+//  2. The redeemer calls OpenRequest and Verify, and then SealReply, which encrypts to the reply key in the request.
+//  3. The joining gateway calls OpenReply and VerifyReply.
+
 // EnrolRequest asks a redeemer for the certificate that a ticket promises.
 type EnrolRequest struct {
 	TicketID [16]byte
 	Identity IdentityKey
-	ReplyKey ExchangeKey // fresh, for this request alone
+	ReplyKey ExchangeKey // the key to which the reply is encrypted; it is generated for this request alone
 	object   wire.Object
 }
 
 // EnrolReply is the redeemer's answer.
 type EnrolReply struct {
 	Status      EnrolStatus
-	Reason      string // for people, at most 512 bytes
-	Delegation  []byte // granted
-	Certificate []byte // granted
-	Records     [][]byte
-	Epochs      [][]byte
+	Reason      string   // for people, at most 512 bytes
+	Delegation  []byte   // the delegation object; only with EnrolGranted and EnrolDelegated
+	Certificate []byte   // the certificate object; only with EnrolGranted
+	Records     [][]byte // record objects with which the joining gateway may begin
+	Epochs      [][]byte // epoch objects
 	Signers     [][]byte // versions of signer lists
 }
+
+// The field numbers of an enrolment request and of its reply (docs/dev/protocol.md, section 2).
+const (
+	requestFieldTicketID = 1
+	requestFieldIdentity = 2
+	requestFieldReplyKey = 3
+
+	replyFieldStatus      = 1
+	replyFieldReason      = 2
+	replyFieldDelegation  = 3
+	replyFieldCertificate = 4
+	replyFieldRecords     = 5
+	replyFieldEpochs      = 6
+	replyFieldSigners     = 7
+)
 
 // EnrolStatus is the result of a request.
 type EnrolStatus uint8
@@ -48,14 +70,14 @@ const (
 	EnrolExhausted EnrolStatus = 7
 )
 
-// Labels of the sealing (docs/dev/protocol.md, section 2).
+// The beginnings of HPKE's info parameter (docs/dev/protocol.md, section 2).
 const (
 	infoRequest = "planetmesh/1/enrol-request\x00"
 	infoReply   = "planetmesh/1/enrol-reply\x00"
 )
 
-// sealedHeader is ticket ID and redeemer gateway ID, in the clear.
-const sealedHeader = 32
+// sealedHeaderLen is the length of the unencrypted header of a sealed request: ticket ID[16] ‖ redeemer gateway ID[16].
+const sealedHeaderLen = 32
 
 // MaxSealedRequest bounds a sealed request (docs/dev/protocol.md, section 4).
 const MaxSealedRequest = 4 << 10
@@ -72,13 +94,13 @@ var (
 	suiteAEAD = hpke.ChaCha20Poly1305()
 )
 
-// SealRequest makes the request for ticket t by an identity. The reply opens
-// with replyKey.
+// SealRequest returns the signed and encrypted request with which an identity redeems ticket t.
+// The caller keeps replyKey and the request for OpenReply.
 func SealRequest(t *Ticket, identity ed25519.PrivateKey, replyKey *ecdh.PrivateKey) ([]byte, error) {
 	var w wire.Writer
-	w.Field(1, t.ID[:])
-	w.Field(2, identity.Public().(ed25519.PublicKey))
-	w.Field(3, replyKey.PublicKey().Bytes())
+	w.Field(requestFieldTicketID, t.ID[:])
+	w.Field(requestFieldIdentity, identity.Public().(ed25519.PublicKey))
+	w.Field(requestFieldReplyKey, replyKey.PublicKey().Bytes())
 	raw, err := encode(wire.EnrolRequest, t.Root.id, &w, t.key(), identity)
 	if err != nil {
 		return nil, err
@@ -94,7 +116,7 @@ func SealRequest(t *Ticket, identity ed25519.PrivateKey, replyKey *ecdh.PrivateK
 
 // Redeemer returns the addressee of an encrypted request.
 func Redeemer(sealed []byte) (GatewayID, error) {
-	if len(sealed) < sealedHeader || len(sealed) > MaxSealedRequest {
+	if len(sealed) < sealedHeaderLen || len(sealed) > MaxSealedRequest {
 		return GatewayID{}, errSealed
 	}
 	return GatewayID(sealed[16:32]), nil
@@ -106,14 +128,13 @@ func RequestedTicket(sealed []byte) (id [16]byte) {
 	return id
 }
 
-// OpenRequest decrypts a request that was encrypted to the link key. Its signatures are not checked
-// yet: Verify does.
+// OpenRequest decrypts a request that was encrypted to the link key. It checks no signature; the caller must call Verify.
 func OpenRequest(mesh MeshID, link *ecdh.PrivateKey, sealed []byte) (*EnrolRequest, error) {
-	if len(sealed) < sealedHeader || len(sealed) > MaxSealedRequest {
+	if len(sealed) < sealedHeaderLen || len(sealed) > MaxSealedRequest {
 		return nil, errSealed
 	}
-	header := sealed[:sealedHeader]
-	raw, err := open(link, infoRequest+string(mesh[:]), header, sealed[sealedHeader:])
+	header := sealed[:sealedHeaderLen]
+	raw, err := open(link, infoRequest+string(mesh[:]), header, sealed[sealedHeaderLen:])
 	if err != nil {
 		return nil, err
 	}
@@ -135,9 +156,9 @@ func decodeRequest(raw []byte) (*EnrolRequest, error) {
 	}
 	q := &EnrolRequest{object: o}
 	r := wire.NewReader(o.Body)
-	r.RequiredFixed(1, q.TicketID[:])
-	r.RequiredFixed(2, q.Identity[:])
-	r.RequiredFixed(3, q.ReplyKey[:])
+	r.RequiredFixed(requestFieldTicketID, q.TicketID[:])
+	r.RequiredFixed(requestFieldIdentity, q.Identity[:])
+	r.RequiredFixed(requestFieldReplyKey, q.ReplyKey[:])
 	return q, r.Close()
 }
 
@@ -150,7 +171,7 @@ func (q *EnrolRequest) Verify(mesh MeshID, ticketKey ed25519.PublicKey) error {
 	return nil
 }
 
-// SealReply encrypts the reply to the request sealed. A reason that is too long is truncated.
+// SealReply encrypts the reply to q. sealed is the encrypted form of q. A reason that is too long is truncated.
 func SealReply(mesh MeshID, q *EnrolRequest, sealed []byte, reply EnrolReply) ([]byte, error) {
 	raw, err := reply.encode()
 	if err != nil {
@@ -167,23 +188,29 @@ func (reply EnrolReply) encode() ([]byte, error) {
 		return nil, err
 	}
 	var w wire.Writer
-	w.Uint8(1, uint8(reply.Status))
-	reason := reply.Reason[:min(len(reply.Reason), maxReason)]
-	w.Optional(2, []byte(strings.ToValidUTF8(reason, "")))
-	w.Field(3, reply.Delegation)
-	w.Field(4, reply.Certificate)
-	w.Optional(5, concat(reply.Records))
-	w.Field(6, concat(reply.Epochs))
-	w.Optional(7, concat(reply.Signers))
+	w.Uint8(replyFieldStatus, uint8(reply.Status))
+	w.Optional(replyFieldReason, encodeReason(reply.Reason))
+	w.Field(replyFieldDelegation, reply.Delegation)
+	w.Field(replyFieldCertificate, reply.Certificate)
+	w.Optional(replyFieldRecords, concat(reply.Records))
+	w.Field(replyFieldEpochs, concat(reply.Epochs))
+	w.Optional(replyFieldSigners, concat(reply.Signers))
 	return encode(wire.EnrolReply, MeshID{}, &w)
 }
 
+// encodeReason truncates a reason to maxReason bytes, and removes invalid UTF-8, such as a character that was cut in two.
+func encodeReason(reason string) []byte {
+	truncated := reason[:min(len(reason), maxReason)]
+	return []byte(strings.ToValidUTF8(truncated, ""))
+}
+
+// replyInfo returns HPKE's info parameter for a reply, which binds the reply to the mesh and to one sealed request.
 func replyInfo(mesh MeshID, request []byte) string {
 	sum := sha256.Sum256(request)
 	return infoReply + string(mesh[:]) + string(sum[:])
 }
 
-// OpenReply decrypts the reply to the request sealed.
+// OpenReply decrypts answer, which is the reply to the encrypted request in sealed.
 func OpenReply(mesh MeshID, replyKey *ecdh.PrivateKey, sealed, answer []byte) (*EnrolReply, error) {
 	if len(answer) > MaxSealedReply {
 		return nil, errSealed
@@ -207,40 +234,43 @@ func decodeReply(raw []byte) (*EnrolReply, error) {
 	}
 	reply := new(EnrolReply)
 	r := wire.NewReader(o.Body)
-	reply.Status = EnrolStatus(r.Uint8(1))
-	reply.Reason = string(r.Optional(2))
+	reply.Status = EnrolStatus(r.Uint8(replyFieldStatus))
+	reply.Reason = string(r.Optional(replyFieldReason))
 	if len(reply.Reason) > maxReason || !utf8.ValidString(reply.Reason) {
 		r.Fail(fmt.Errorf("%w: reason", ErrFormat))
 	}
-	reply.Delegation, reply.Certificate = r.Field(3), r.Field(4)
-	reply.Records, err = wire.SplitList(wire.Record, r.Optional(5))
+	reply.Delegation = r.Field(replyFieldDelegation)
+	reply.Certificate = r.Field(replyFieldCertificate)
+	reply.Records, err = wire.SplitList(wire.Record, r.Optional(replyFieldRecords))
 	r.Fail(err)
-	reply.Epochs, err = wire.SplitList(wire.Epoch, r.Field(6))
+	reply.Epochs, err = wire.SplitList(wire.Epoch, r.Field(replyFieldEpochs))
 	r.Fail(err)
-	reply.Signers, err = wire.SplitList(wire.Signers, r.Optional(7))
+	reply.Signers, err = wire.SplitList(wire.Signers, r.Optional(replyFieldSigners))
 	r.Fail(err)
 	r.Fail(reply.checkForm())
 	return reply, r.Close()
 }
 
-// checkForm refuses unknown answers, and a chain without a grant or the other
-// way round.
+// checkForm refuses an unknown status, and a reply that does not have exactly the objects that its status needs.
 func (reply EnrolReply) checkForm() error {
-	granted := reply.Status == EnrolGranted
+	needsCertificate := reply.Status == EnrolGranted
+	needsDelegation := reply.Status == EnrolGranted || reply.Status == EnrolDelegated
+	hasCertificate := reply.Certificate != nil
+	hasDelegation := reply.Delegation != nil
 	switch {
 	case reply.Status < EnrolGranted, reply.Status > EnrolExhausted:
 		return fmt.Errorf("%w: status %d", ErrFormat, reply.Status)
-	case (reply.Delegation != nil) != (granted || reply.Status == EnrolDelegated), (reply.Certificate != nil) != granted:
+	case hasDelegation != needsDelegation, hasCertificate != needsCertificate:
 		return fmt.Errorf("%w: status %d with %d bytes of chain", ErrFormat, reply.Status, len(reply.Delegation)+len(reply.Certificate))
 	}
 	return nil
 }
 
-// VerifyReply checks that a granted reply is exactly what the ticket promised
-// to this identity, and returns the chain. Validity in time is not looked at:
-// VerifyChain does. The delegation may be a renewed one; its number, which the
-// authority alone gives out, and its organisation, which the overlay address
-// depends on, are those of the ticket's.
+// VerifyReply checks that a granted reply has exactly what the ticket promised to this identity, and returns the chain.
+// It does not check the validity period; VerifyChain does.
+//
+// The delegation may have been renewed since the ticket was signed. It must have the same number and organisation as the
+// ticket's delegation: only the authority assigns the number, and the overlay address depends on the organisation.
 func VerifyReply(t *Ticket, identity IdentityKey, reply *EnrolReply) (Chain, error) {
 	ch, err := DecodeChain(reply.Delegation, reply.Certificate)
 	if err != nil {
@@ -250,13 +280,13 @@ func VerifyReply(t *Ticket, identity IdentityKey, reply *EnrolReply) (Chain, err
 		return Chain{}, err
 	}
 	c, d := ch.Certificate, ch.Delegation
-	name, grants := t.admits(c)
+	nameMatches, grantsMatch := t.matchSlot(c)
 	switch {
 	case c.Identity != identity:
 		return Chain{}, fmt.Errorf("certificate is for another identity: %w", ErrTicketMismatch)
 	case c.Ticket != t.ID:
 		return Chain{}, fmt.Errorf("certificate is for another ticket: %w", ErrTicketMismatch)
-	case !name, c.Site != t.Site:
+	case !nameMatches, c.Site != t.Site:
 		return Chain{}, fmt.Errorf("certificate is for %s at %s: %w", c.Gateway, c.Site, ErrTicketMismatch)
 	case c.Permissions != t.Permissions:
 		return Chain{}, fmt.Errorf("certificate has permissions %#x: %w", c.Permissions, ErrTicketMismatch)
@@ -266,7 +296,7 @@ func VerifyReply(t *Ticket, identity IdentityKey, reply *EnrolReply) (Chain, err
 		return Chain{}, fmt.Errorf("certificate and ticket are not both ephemeral: %w", ErrTicketMismatch)
 	case c.Leaf != t.Leaf:
 		return Chain{}, fmt.Errorf("certificate and ticket are not both for a leaf: %w", ErrTicketMismatch)
-	case !grants:
+	case !grantsMatch:
 		return Chain{}, fmt.Errorf("certificate grants other prefixes: %w", ErrTicketMismatch)
 	}
 	return ch, nil
@@ -296,7 +326,7 @@ func seal(public []byte, info string, aad, plain []byte) ([]byte, error) {
 // encLen is the length of an encapsulated X25519 key (RFC 9180, section 7.1).
 const encLen = 32
 
-// sealOverhead is by how much seal makes a message longer: enc, and the tag of
+// sealOverhead is the number of bytes that seal adds to a message: the encapsulated key, and the tag of
 // ChaCha20-Poly1305 (RFC 8439, section 2.8).
 const sealOverhead = encLen + 16
 

@@ -9,10 +9,10 @@ import (
 
 // Verification errors. Test with errors.Is.
 var (
-	// ErrFormat says that bytes are not the one canonical encoding of anything.
+	// ErrFormat says that bytes are malformed, or are not in the canonical encoding.
 	ErrFormat = wire.ErrFormat
-	// ErrSignature says that a signature does not hold. Objects of another mesh
-	// end here too, because every signature covers the mesh ID.
+	// ErrSignature says that a signature is invalid. An object of another mesh causes this error too, because every
+	// signature covers the mesh ID.
 	ErrSignature = errors.New("invalid signature")
 	// ErrChain says that a certificate is not within its delegation.
 	ErrChain = errors.New("certificate exceeds its delegation")
@@ -22,7 +22,7 @@ var (
 	ErrGrant = errors.New("prefix not allowed")
 	// ErrExpired says that validity is over, by this host's clock.
 	ErrExpired = errors.New("no longer valid (or the clock here is ahead)")
-	// ErrEphemeralExpired is ErrExpired for an ephemeral certificate, which ends its membership.
+	// ErrEphemeralExpired is ErrExpired for an ephemeral certificate. That expiry ends the gateway's membership.
 	ErrEphemeralExpired = fmt.Errorf("ephemeral certificate is %w", ErrExpired)
 	// ErrNotYetValid says that validity has not begun, by this host's clock.
 	ErrNotYetValid = errors.New("not yet valid (or the clock here is behind)")

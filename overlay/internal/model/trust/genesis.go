@@ -14,45 +14,60 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/wire"
 )
 
-// Root is what everything in a mesh is verified against: its genesis and the
-// authority keys that followed. It only grows; safe for concurrent use.
+// Root is the trust anchor of a mesh: its genesis, and the epochs that have replaced the authority key since.
+// Epochs are added and never removed. A Root is safe for concurrent use.
 type Root struct {
-	Genesis *Genesis
-	id      MeshID
-	chain   atomic.Pointer[[]*Epoch] // ascending, without gaps, from 1
+	Genesis    *Genesis
+	id         MeshID
+	epochChain atomic.Pointer[[]*Epoch] // element i is epoch i+1; epoch 0 is the genesis
 
-	delegations verified                 // whose signatures are good
+	delegations verifiedCache            // the delegations whose signatures were valid
 	issuing     atomic.Pointer[[32]byte] // hash of the delegation that this gateway issues under; see Issue
 }
 
-// Genesis founds a mesh. Its hash is the mesh ID.
+// Genesis is the first object of a mesh. Its hash is the mesh ID.
 type Genesis struct {
 	Name         string
-	Authority    [32]byte // Ed25519 public key
-	RecoveryHash [32]byte // RecoveryHash of an Ed25519 public key
-	// RootKeys are the keys of an M-of-N root CA, of which a majority must sign; nil: there is one. First are the terms of the
-	// one delegation that needs none of them.
+	Authority    [32]byte // the root CA key of epoch 0, an Ed25519 public key
+	RecoveryHash [32]byte // RecoveryHash of the recovery key that may sign epoch 1
+	// RootKeys are the keys of a multi-party (M-of-N) root CA, of which a majority must sign.
+	// RootKeys is nil if Authority alone is the root CA.
 	RootKeys [][32]byte
-	First    []byte
-	raw      []byte
+	// First is set together with RootKeys. It is the body of the only delegation that Authority may sign without those keys.
+	First []byte
+	raw   []byte
 }
 
-// Epoch replaces the authority key, by the recovery key that the one before
-// committed to.
+// Epoch replaces the authority key. It is signed by the recovery key whose hash the previous epoch has published.
 type Epoch struct {
 	Number       uint32
 	Key          [32]byte  // the new authority key
-	OverlapUntil time.Time // until then delegations of the epoch before stay valid
-	NextRecovery [32]byte  // RecoveryHash of the next recovery key
-	Recovery     [32]byte  // the recovery key that signs
+	OverlapUntil time.Time // the delegations of the previous epoch stay valid until this time
+	NextRecovery [32]byte  // RecoveryHash of the recovery key that may sign the next epoch
+	Recovery     [32]byte  // the recovery key that signs this epoch
 	raw          []byte
 	object       wire.Object
 }
 
+// The field numbers of a genesis object and of an epoch object (docs/dev/protocol.md, section 2).
+const (
+	genesisFieldName         = 1
+	genesisFieldAuthority    = 2
+	genesisFieldRecoveryHash = 3
+	genesisFieldRootKeys     = 4
+	genesisFieldFirst        = 5
+
+	epochFieldNumber       = 1
+	epochFieldKey          = 2
+	epochFieldOverlapUntil = 3
+	epochFieldNextRecovery = 4
+	epochFieldRecovery     = 5
+)
+
 // hash is H(label, parts…) of docs/dev/protocol.md.
 func hash(label string, parts ...[]byte) [32]byte {
 	h := sha256.New()
-	_, _ = h.Write([]byte("planetmesh/1/" + label + "\x00"))
+	_, _ = h.Write([]byte("planetmesh/1/" + label + "\x00")) // writing to a hash never fails
 	for _, p := range parts {
 		_, _ = h.Write(p)
 	}
@@ -63,25 +78,26 @@ func hash(label string, parts ...[]byte) [32]byte {
 // things in the same way.
 func Hash(label string, parts ...[]byte) [32]byte { return hash(label, parts...) }
 
-// RecoveryHash is what a genesis or an epoch commits to.
+// RecoveryHash returns the hash by which a genesis or an epoch commits to a recovery key without revealing that key.
 func RecoveryHash(key ed25519.PublicKey) [32]byte { return hash("recovery", key) }
 
 // Encode returns the genesis object.
 func (g Genesis) Encode() ([]byte, error) {
 	var w wire.Writer
-	w.Name(1, g.Name)
-	w.Field(2, g.Authority[:])
-	w.Field(3, g.RecoveryHash[:])
+	w.Name(genesisFieldName, g.Name)
+	w.Field(genesisFieldAuthority, g.Authority[:])
+	w.Field(genesisFieldRecoveryHash, g.RecoveryHash[:])
 	var rootKeys []byte
 	for _, key := range g.RootKeys {
 		rootKeys = append(rootKeys, key[:]...)
 	}
-	w.Field(4, rootKeys)
-	w.Field(5, g.First)
+	w.Field(genesisFieldRootKeys, rootKeys)
+	w.Field(genesisFieldFirst, g.First)
 	return encode(wire.Genesis, MeshID{}, &w)
 }
 
-// encode finishes an object.
+// encode returns the object of type t that has the fields of w and a signature by each of keys.
+// An object without signatures does not depend on mesh.
 func encode(t wire.Type, mesh MeshID, w *wire.Writer, keys ...ed25519.PrivateKey) ([]byte, error) {
 	body, err := w.Bytes()
 	if err != nil {
@@ -98,11 +114,12 @@ func DecodeGenesis(raw []byte) (*Genesis, error) {
 	}
 	g := &Genesis{raw: bytes.Clone(raw)}
 	r := wire.NewReader(o.Body)
-	g.Name = r.RequiredName(1)
-	r.RequiredFixed(2, g.Authority[:])
-	r.RequiredFixed(3, g.RecoveryHash[:])
-	if g.RootKeys, err = decodeRootKeys(r.Field(4)); g.RootKeys != nil {
-		g.First = bytes.Clone(r.Required(5))
+	g.Name = r.RequiredName(genesisFieldName)
+	r.RequiredFixed(genesisFieldAuthority, g.Authority[:])
+	r.RequiredFixed(genesisFieldRecoveryHash, g.RecoveryHash[:])
+	g.RootKeys, err = decodeRootKeys(r.Field(genesisFieldRootKeys))
+	if g.RootKeys != nil {
+		g.First = bytes.Clone(r.Required(genesisFieldFirst))
 	}
 	r.Fail(err)
 	if err := r.Close(); err != nil {
@@ -125,11 +142,11 @@ func (g *Genesis) Raw() []byte { return g.raw }
 // Sign returns the epoch object, signed by the recovery key and the new key.
 func (e Epoch) Sign(mesh MeshID, recovery, authority ed25519.PrivateKey) ([]byte, error) {
 	var w wire.Writer
-	w.Uint32(1, e.Number)
-	w.Field(2, e.Key[:])
-	w.Time(3, e.OverlapUntil)
-	w.Field(4, e.NextRecovery[:])
-	w.Field(5, e.Recovery[:])
+	w.Uint32(epochFieldNumber, e.Number)
+	w.Field(epochFieldKey, e.Key[:])
+	w.Time(epochFieldOverlapUntil, e.OverlapUntil)
+	w.Field(epochFieldNextRecovery, e.NextRecovery[:])
+	w.Field(epochFieldRecovery, e.Recovery[:])
 	return encode(wire.Epoch, mesh, &w, recovery, authority)
 }
 
@@ -142,11 +159,11 @@ func decodeEpoch(raw []byte) (*Epoch, error) {
 	}
 	e := &Epoch{raw: raw, object: o}
 	r := wire.NewReader(o.Body)
-	e.Number = r.Uint32(1)
-	r.RequiredFixed(2, e.Key[:])
-	e.OverlapUntil = r.Time(3)
-	r.RequiredFixed(4, e.NextRecovery[:])
-	r.RequiredFixed(5, e.Recovery[:])
+	e.Number = r.Uint32(epochFieldNumber)
+	r.RequiredFixed(epochFieldKey, e.Key[:])
+	e.OverlapUntil = r.Time(epochFieldOverlapUntil)
+	r.RequiredFixed(epochFieldNextRecovery, e.NextRecovery[:])
+	r.RequiredFixed(epochFieldRecovery, e.Recovery[:])
 	return e, r.Close()
 }
 
@@ -157,24 +174,26 @@ func NewRoot(genesis []byte, epochs [][]byte) (*Root, error) {
 		return nil, err
 	}
 	root := &Root{Genesis: g, id: hash("genesis", g.raw)}
-	root.chain.Store(new([]*Epoch))
+	root.epochChain.Store(new([]*Epoch))
 	for i, raw := range epochs {
-		if fresh, err := root.Extend(raw); err != nil {
+		fresh, err := root.Extend(raw)
+		if err != nil {
 			return nil, err
-		} else if !fresh {
+		}
+		if !fresh {
 			return nil, fmt.Errorf("an earlier epoch where %d is wanted: %w", i+1, ErrFormat)
 		}
 	}
 	return root, nil
 }
 
-// ErrFork says that one recovery secret has made two epochs. The first that came stays, or a
-// secret that was used could take the mesh back for ever.
+// ErrFork says that one recovery secret has signed two different epochs. A gateway keeps the epoch that it saw first.
+// Otherwise a secret that was already used could regain control of the mesh at any time.
 var ErrFork = errors.New("its recovery secret has made another one before")
 
-// Extend verifies the next epoch and takes it in. One that is there already is not fresh.
+// Extend verifies the next epoch and appends it. fresh is false, without an error, if the root already has that epoch.
 func (root *Root) Extend(raw []byte) (fresh bool, err error) {
-	before := root.chain.Load()
+	before := root.epochChain.Load()
 	if slices.ContainsFunc(*before, func(e *Epoch) bool { return bytes.Equal(e.raw, raw) }) {
 		return false, nil
 	}
@@ -191,21 +210,25 @@ func (root *Root) Extend(raw []byte) (fresh bool, err error) {
 		return false, fmt.Errorf("epoch %d: recovery key was not committed to: %w", e.Number, ErrSignature)
 	case e.Number < next:
 		return false, fmt.Errorf("epoch %d: %w", e.Number, ErrFork)
-	case !root.chain.CompareAndSwap(before, new(append(slices.Clip(*before), e))):
-		return root.Extend(raw)
+	}
+	extended := append(slices.Clip(*before), e) // a copy, because other goroutines read the old slice
+	if !root.epochChain.CompareAndSwap(before, &extended) {
+		return root.Extend(raw) // a concurrent call has added an epoch
 	}
 	return true, nil
 }
 
-func (root *Root) epochs() []*Epoch { return *root.chain.Load() }
+func (root *Root) epochs() []*Epoch { return *root.epochChain.Load() }
 
-// Epoch is the number of the newest.
+// Epoch returns the number of the newest epoch, which is 0 before the first recovery.
 func (root *Root) Epoch() uint32 { return uint32(len(root.epochs())) }
 
-// Recovers reports whether an epoch, which must be known, has committed to a recovery key.
+// Recovers reports whether key is the recovery key that an epoch has committed to, and so may sign the next epoch.
+// The root must know the epoch.
 func (root *Root) Recovers(epoch uint32, key ed25519.PublicKey) bool {
 	if epoch == 0 {
-		return root.Genesis.RootKeys == nil && RecoveryHash(key) == root.Genesis.RecoveryHash // no single secret overrides a multi-party root CA
+		// A multi-party root CA has no recovery, because no single secret may override that CA.
+		return root.Genesis.RootKeys == nil && RecoveryHash(key) == root.Genesis.RecoveryHash
 	}
 	return RecoveryHash(key) == root.epochs()[epoch-1].NextRecovery
 }
@@ -222,8 +245,8 @@ func (root *Root) Epochs() [][]byte {
 	return out
 }
 
-// authority returns the key of an epoch, and until when it counts; the zero
-// time means without end.
+// authority returns the root CA key of an epoch, and the time until which the delegations of that key stay valid.
+// until is zero for the newest epoch, which has no end. ok is false if the epoch is not known.
 func (root *Root) authority(epoch uint32) (key [32]byte, until time.Time, ok bool) {
 	switch {
 	case uint64(epoch) > uint64(len(root.epochs())):
@@ -234,7 +257,8 @@ func (root *Root) authority(epoch uint32) (key [32]byte, until time.Time, ok boo
 		key = root.epochs()[epoch-1].Key
 	}
 	if uint64(epoch) < uint64(len(root.epochs())) {
-		until = root.epochs()[epoch].OverlapUntil
+		successor := root.epochs()[epoch]
+		until = successor.OverlapUntil
 	}
 	return key, until, true
 }
@@ -282,8 +306,8 @@ var forbidden = []struct {
 	{netip.MustParsePrefix("ff00::/8"), "multicast (RFC 4291)"},
 }
 
-// The shortest prefixes that may be granted (docs/dev/protocol.md, section 2): a shorter
-// one would draw half of the internet to one gateway.
+// The shortest prefixes that may be granted (docs/dev/protocol.md, section 2). A shorter prefix would route
+// a large part of the internet to one gateway.
 const (
 	minBits4 = 8
 	minBits6 = 16

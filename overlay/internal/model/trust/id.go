@@ -39,8 +39,8 @@ func ParseGatewayID(s string) (GatewayID, error) {
 		return id, fmt.Errorf("gateway id %q: want %d hex digits", s, 2*len(id))
 	}
 	for i := range id {
-		high, low := digit(s[2*i]), digit(s[2*i+1])
-		if high|low > 15 {
+		high, low := hexDigit(s[2*i]), hexDigit(s[2*i+1])
+		if high == notHex || low == notHex {
 			return GatewayID{}, fmt.Errorf("gateway id %q: want lower-case hex digits", s)
 		}
 		id[i] = high<<4 | low
@@ -48,15 +48,17 @@ func ParseGatewayID(s string) (GatewayID, error) {
 	return id, nil
 }
 
-// digit is the value of a lower-case hex digit, 255 for anything else.
-func digit(c byte) byte {
+const notHex = 255
+
+// hexDigit returns the value of a lower-case hex digit, and notHex for any other character.
+func hexDigit(c byte) byte {
 	switch {
 	case '0' <= c && c <= '9':
 		return c - '0'
 	case 'a' <= c && c <= 'f':
 		return c - 'a' + 10
 	}
-	return 255
+	return notHex
 }
 
 // BootID is drawn at random at every start of a gateway; peers recognise a

@@ -11,6 +11,10 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/wire"
 )
 
+// A multi-party (M-of-N) root CA has several root keys, of which a majority must approve each delegation and revocation.
+// A Proposal goes from one key holder to the next. Each holder inspects the proposal with Root.Read, and adds a
+// signature, called an endorsement, with Root.Endorse. The holder that completes the quorum also signs the object.
+
 // The number of keys of a multi-party root CA. With two keys, the loss of one would leave no quorum.
 const (
 	MinRootKeys = 3
@@ -19,15 +23,17 @@ const (
 
 const (
 	fieldEndorsements = 100                       // the last field of an object that a multi-party root CA has signed
-	endorsementSize   = 1 + ed25519.SignatureSize // with the index of the key in RootKeys
+	endorsementSize   = 1 + ed25519.SignatureSize // an endorsement is the index of the key in RootKeys, and a signature
 )
 
-// Quorum is how many authorities must sign.
+// Quorum returns how many root keys must sign.
 func (g *Genesis) Quorum() int { return len(g.RootKeys)/2 + 1 }
 
+// decodeRootKeys reads a list of different keys. It returns nil for an empty list, which stands for a single authority.
 func decodeRootKeys(b []byte) (keys [][32]byte, _ error) {
+	wrongCount := len(b) < MinRootKeys*32 || len(b) > MaxRootKeys*32
 	for key := range slices.Chunk(b, 32) {
-		if len(key) != 32 || slices.Contains(keys, [32]byte(key)) || len(b) < MinRootKeys*32 || len(b) > MaxRootKeys*32 {
+		if wrongCount || len(key) != 32 || slices.Contains(keys, [32]byte(key)) {
 			return nil, fmt.Errorf("%w: want %d to %d different authorities", ErrFormat, MinRootKeys, MaxRootKeys)
 		}
 		keys = append(keys, [32]byte(key))
@@ -35,14 +41,15 @@ func decodeRootKeys(b []byte) (keys [][32]byte, _ error) {
 	return keys, nil
 }
 
-// NumberOf is the number of the delegations of an organisation. It is derived from the name, because
-// an offline signer has no ledger, and the number of another organisation would give authority over
-// its gateways.
+// NumberOf returns the Delegation.Number of an organisation; the empty name stands for the founder's organisation.
+// A delegation with the number of another organisation would have authority over the gateways of that organisation.
+// An offline signer has no ledger in which to look up numbers, so the number is derived from the name.
 func NumberOf(organisation string) uint64 {
 	if organisation == "" {
 		return 1
 	}
-	return binary.BigEndian.Uint64(new(hash("organisation-number", []byte(organisation)))[:]) | 1<<63
+	sum := hash("organisation-number", []byte(organisation))
+	return binary.BigEndian.Uint64(sum[:]) | 1<<63
 }
 
 // Proposal is a delegation or a revocation that is collecting the signatures of an M-of-N root CA.
@@ -50,7 +57,7 @@ type Proposal struct {
 	Type         wire.Type `json:"type"`
 	Terms        []byte    `json:"terms"` // the body without endorsements
 	Endorsements []byte    `json:"endorsements,omitempty"`
-	Signed       []byte    `json:"signed,omitempty"` // the object, once enough have signed
+	Signed       []byte    `json:"signed,omitempty"` // the finished object, once enough keys have signed
 }
 
 func proposalOf(t wire.Type, w *wire.Writer) (Proposal, error) {
@@ -58,106 +65,130 @@ func proposalOf(t wire.Type, w *wire.Writer) (Proposal, error) {
 	return Proposal{Type: t, Terms: terms}, err
 }
 
-// Proposal is the delegation without signatures.
+// Proposal returns the delegation as a proposal without signatures.
 func (d Delegation) Proposal() (Proposal, error) { return proposalOf(wire.Delegation, d.terms()) }
 
-// Proposal is the revocation without signatures.
+// Proposal returns the revocation as a proposal without signatures.
 func (v Revocation) Proposal() (Proposal, error) { return proposalOf(wire.Revocation, v.terms()) }
 
-// cutProposal takes the endorsements off an object that is being read.
+// cutProposal splits the body of o into its terms and its endorsements, if any. r is the reader of that body.
 func cutProposal(o wire.Object, r *wire.Reader) Proposal {
-	m := Proposal{Type: o.Type, Terms: o.Body, Endorsements: r.Field(fieldEndorsements)}
-	if m.Endorsements != nil {
-		m.Terms = o.Body[:len(o.Body)-4-len(m.Endorsements)]
+	const fieldHeaderLen = 4 // tag and length
+	p := Proposal{Type: o.Type, Terms: o.Body, Endorsements: r.Field(fieldEndorsements)}
+	if p.Endorsements != nil {
+		p.Terms = o.Body[:len(o.Body)-fieldHeaderLen-len(p.Endorsements)]
 	}
-	return m
+	return p
 }
 
-func (root *Root) endorsed(m Proposal) []byte {
-	return slices.Concat([]byte("planetmesh/1/endorsement\x00"), root.id[:], []byte{byte(m.Type)}, m.Terms)
+// endorsementMessage returns the bytes that each endorsement of p signs.
+func (root *Root) endorsementMessage(p Proposal) []byte {
+	return slices.Concat([]byte("planetmesh/1/endorsement\x00"), root.id[:], []byte{byte(p.Type)}, p.Terms)
 }
 
-// Endorsers are the root keys that have signed, each once.
-func (root *Root) Endorsers(m Proposal) (keys [][32]byte) {
+// Endorsers returns the root keys that have endorsed p, in the order of their endorsements.
+// It returns nil if any endorsement is invalid or repeats a key.
+func (root *Root) Endorsers(p Proposal) (keys [][32]byte) {
 	rootKeys := root.Genesis.RootKeys
-	for e := range slices.Chunk(m.Endorsements, endorsementSize) {
-		if int(e[0]) >= len(rootKeys) || slices.Contains(keys, rootKeys[e[0]]) || !ed25519.Verify(rootKeys[e[0]][:], root.endorsed(m), e[1:]) {
+	for endorsement := range slices.Chunk(p.Endorsements, endorsementSize) {
+		index, signature := int(endorsement[0]), endorsement[1:]
+		if index >= len(rootKeys) {
 			return nil
 		}
-		keys = append(keys, rootKeys[e[0]])
+		key := rootKeys[index]
+		if slices.Contains(keys, key) || !ed25519.Verify(key[:], root.endorsementMessage(p), signature) {
+			return nil
+		}
+		keys = append(keys, key)
 	}
 	return keys
 }
 
-// byAuthority reports whether the authority of an epoch stands behind an object. With a multi-party root CA,
-// the key of the genesis is good for the first delegation alone.
-func (root *Root) byAuthority(epoch uint32, o wire.Object, m Proposal) bool {
+// signedByAuthority reports whether the root CA of an epoch has signed o, whose terms and endorsements are in p.
+// A multi-party root CA needs a quorum of endorsements, and the last endorser signs the object.
+// The exception is Genesis.First, the only delegation that the authority key of the genesis may sign for such a CA.
+func (root *Root) signedByAuthority(epoch uint32, o wire.Object, p Proposal) bool {
 	g := root.Genesis
-	if g.RootKeys == nil || m.Type == wire.Delegation && bytes.Equal(m.Terms, g.First) {
+	isFirstDelegation := p.Type == wire.Delegation && bytes.Equal(p.Terms, g.First)
+	if g.RootKeys == nil || isFirstDelegation {
 		key, _, ok := root.authority(epoch)
-		return ok && m.Endorsements == nil && o.Verify(root.id, 0, key[:])
+		return ok && p.Endorsements == nil && o.Verify(root.id, 0, key[:])
 	}
-	keys := root.Endorsers(m)
+	keys := root.Endorsers(p)
 	return len(keys) >= g.Quorum() && o.Verify(root.id, 0, keys[len(keys)-1][:])
 }
 
-// IsAuthority reports whether a key is the one authority of now.
+// IsAuthority reports whether key is the current root CA key. It is always false with a multi-party root CA.
 func (root *Root) IsAuthority(key [32]byte) bool {
-	now, _, _ := root.authority(root.Epoch())
-	return root.Genesis.RootKeys == nil && key == now
+	current, _, _ := root.authority(root.Epoch())
+	return root.Genesis.RootKeys == nil && key == current
 }
 
-// ErrNotAuthority says that a key has no say.
+// ErrNotAuthority says that a key may not sign for the root CA.
 var ErrNotAuthority = errors.New("this key is not one of the mesh's root CA keys, or was replaced")
 
-// Endorse adds the signature of an authority.
-func (root *Root) Endorse(m Proposal, key ed25519.PrivateKey) (_ Proposal, err error) {
-	public, before := [32]byte(key.Public().(ed25519.PublicKey)), root.Endorsers(m)
-	var w wire.Writer
-	switch at := slices.Index(root.Genesis.RootKeys, public); {
-	case m.Signed != nil || slices.Contains(before, public):
-		return m, errors.New("it has this signature already, or enough others")
-	case at >= 0:
-		m.Endorsements = slices.Concat(m.Endorsements, []byte{byte(at)}, ed25519.Sign(key, root.endorsed(m)))
-		if w.Field(fieldEndorsements, m.Endorsements); len(before)+1 < root.Genesis.Quorum() {
-			return m, nil
+// Endorse returns p with the signature of a root CA key. If that signature completes the quorum, or key is the only
+// root CA key, Endorse also sets Signed to the finished object.
+func (root *Root) Endorse(p Proposal, key ed25519.PrivateKey) (Proposal, error) {
+	public := [32]byte(key.Public().(ed25519.PublicKey))
+	endorsers := root.Endorsers(p)
+	var w wire.Writer // gets the field of the endorsements; stays empty with a single root CA key
+	switch index := slices.Index(root.Genesis.RootKeys, public); {
+	case p.Signed != nil || slices.Contains(endorsers, public):
+		return p, errors.New("it has this signature already, or enough others")
+	case index >= 0:
+		p.Endorsements = slices.Concat(p.Endorsements, []byte{byte(index)}, ed25519.Sign(key, root.endorsementMessage(p)))
+		w.Field(fieldEndorsements, p.Endorsements)
+		if len(endorsers)+1 < root.Genesis.Quorum() {
+			return p, nil
 		}
 	case !root.IsAuthority(public):
-		return m, ErrNotAuthority
+		return p, ErrNotAuthority
 	}
-	last, err := w.Bytes()
+	lastField, err := w.Bytes()
 	if err == nil {
-		m.Signed, err = wire.Encode(m.Type, root.id, slices.Concat(m.Terms, last), key)
+		p.Signed, err = wire.Encode(p.Type, root.id, slices.Concat(p.Terms, lastField), key)
 	}
-	return m, err
+	return p, err
 }
 
-// Read returns what a motion is about: one of the two. It refuses false signatures, and all that
-// would do more than an authority can be shown.
-func (root *Root) Read(m Proposal) (d *Delegation, v *Revocation, err error) {
-	raw := m.Signed
+// Read decodes a proposal, so that a key holder can see what it asks for. The result is either a delegation or the
+// revocation of an organisation. Read refuses invalid signatures, terms that fail CheckTerms, and a proposal
+// that contains more than the result shows, such as an unknown field.
+func (root *Root) Read(p Proposal) (d *Delegation, v *Revocation, err error) {
+	raw := p.Signed
 	if raw == nil {
-		raw, _ = wire.Encode(m.Type, root.id, m.Terms, ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))) // else nothing is decoded
+		// The decoders accept only whole objects, so a dummy key signs the terms. If Encode fails, the decoder refuses raw.
+		dummyKey := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
+		raw, _ = wire.Encode(p.Type, root.id, p.Terms, dummyKey)
 	}
-	var again Proposal
-	var unsigned error
-	if m.Type == wire.Delegation {
+	var reencoded Proposal
+	var signatureErr error
+	if p.Type == wire.Delegation {
 		if d, err = DecodeDelegation(raw); err != nil {
 			return nil, nil, err
 		}
-		again, err = d.Proposal()
-		unsigned, err = root.VerifyDelegation(d), errors.Join(err, root.CheckTerms(d))
+		reencoded, err = d.Proposal()
+		signatureErr = root.VerifyDelegation(d)
+		err = errors.Join(err, root.CheckTerms(d))
 	} else {
-		if v, err = decodeRevocation(raw); err != nil || v.Kind != RevokeOrganisation || v.Delegation != nil {
+		v, err = decodeRevocation(raw)
+		if err != nil || v.Kind != RevokeOrganisation || v.Delegation != nil {
 			return nil, nil, fmt.Errorf("%w: neither a delegation nor the end of an organisation", ErrFormat)
 		}
-		again, err = v.Proposal()
-		unsigned = v.verify(root)
+		reencoded, err = v.Proposal()
+		signatureErr = v.verify(root)
 	}
-	if !bytes.Equal(again.Terms, m.Terms) || again.Type != m.Type || m.Signed != nil && unsigned != nil || len(root.Endorsers(m))*endorsementSize != len(m.Endorsements) {
+	termsDiffer := !bytes.Equal(reencoded.Terms, p.Terms) || reencoded.Type != p.Type
+	badSignature := p.Signed != nil && signatureErr != nil
+	if termsDiffer || badSignature || root.hasInvalidEndorsement(p) {
 		return nil, nil, fmt.Errorf("it was modified in transit: %w", ErrSignature)
 	}
 	return d, v, err
+}
+
+func (root *Root) hasInvalidEndorsement(p Proposal) bool {
+	return len(root.Endorsers(p))*endorsementSize != len(p.Endorsements)
 }
 
 // CheckTerms refuses a delegation that no authority should sign.
@@ -168,7 +199,7 @@ func (root *Root) CheckTerms(d *Delegation) (err error) {
 	case d.Epoch != root.Epoch():
 		return errors.New("it is for another authority than that of now; make a new request")
 	case d.Organisation == "" && root.Genesis.RootKeys == nil:
-		return nil
+		return nil // under a single root CA key, the founder's issuers have no limits
 	case d.Organisation == "" || d.Organisation == root.Genesis.Name || d.SitePrefix == "":
 		return errors.New("want an organisation that is not called like the mesh, with a site prefix")
 	}

@@ -3,7 +3,6 @@ package trust
 import (
 	"crypto/ed25519"
 	"fmt"
-	"strings"
 	"time"
 	"unicode/utf8"
 
@@ -14,31 +13,45 @@ import (
 // travels on an enrolment stream, which needs no introduction.
 type RenewalRequest struct {
 	Chain  Chain
-	Time   time.Time // of signing; bounds replays
+	Time   time.Time // when the request was signed; limits how long the request can be replayed
 	object wire.Object
 }
 
-// RenewalReply has the next certificate, or says why there is none. The objects in it carry their own signatures;
-// Reason is not authenticated.
+// RenewalReply has the next certificate, or the reason for a refusal. The objects in the reply carry their own
+// signatures; Reason is not authenticated.
 type RenewalReply struct {
 	Reason      string // for people, at most 512 bytes
 	Delegation  []byte
 	Certificate []byte
 	Epochs      [][]byte
-	Revocations [][]byte // of the gateway that asked
-	Successor   []byte   // the record of the machine that has its name now
+	Revocations [][]byte // the revocation objects that cover the requester
+	Successor   []byte   // the record of the machine that has taken over the requester's name
 }
+
+// The field numbers of a renewal request and of its reply (docs/dev/protocol.md, section 2).
+const (
+	renewalFieldDelegation  = 1
+	renewalFieldCertificate = 2
+	renewalFieldTime        = 3
+
+	renewalReplyFieldReason      = 1
+	renewalReplyFieldDelegation  = 2
+	renewalReplyFieldCertificate = 3
+	renewalReplyFieldEpochs      = 4
+	renewalReplyFieldRevocations = 5
+	renewalReplyFieldSuccessor   = 6
+)
 
 // Sign returns the request object, signed by the identity of the certificate.
 func (q RenewalRequest) Sign(mesh MeshID, identity ed25519.PrivateKey) ([]byte, error) {
 	var w wire.Writer
-	w.Field(1, q.Chain.Delegation.raw)
-	w.Field(2, q.Chain.Certificate.raw)
-	w.Time(3, q.Time)
+	w.Field(renewalFieldDelegation, q.Chain.Delegation.raw)
+	w.Field(renewalFieldCertificate, q.Chain.Certificate.raw)
+	w.Time(renewalFieldTime, q.Time)
 	return encode(wire.RenewalRequest, mesh, &w, identity)
 }
 
-// IsRenewalRequest tells a renewal request from the encrypted request of a join.
+// IsRenewalRequest reports whether raw is a renewal request, as opposed to the encrypted request of a join.
 func IsRenewalRequest(raw []byte) bool {
 	_, err := wire.Decode(wire.RenewalRequest, raw)
 	return err == nil
@@ -51,8 +64,9 @@ func DecodeRenewalRequest(raw []byte) (*RenewalRequest, error) {
 		return nil, err
 	}
 	r := wire.NewReader(o.Body)
-	delegation, certificate := r.Required(1), r.Required(2)
-	q := &RenewalRequest{Time: r.Time(3), object: o}
+	delegation := r.Required(renewalFieldDelegation)
+	certificate := r.Required(renewalFieldCertificate)
+	q := &RenewalRequest{Time: r.Time(renewalFieldTime), object: o}
 	if err = r.Close(); err == nil {
 		q.Chain, err = DecodeChain(delegation, certificate)
 	}
@@ -74,12 +88,12 @@ func (q *RenewalRequest) Verify(root *Root) error {
 // Encode returns the reply object. A reason that is too long is truncated.
 func (reply RenewalReply) Encode() ([]byte, error) {
 	var w wire.Writer
-	w.Field(1, []byte(strings.ToValidUTF8(reply.Reason[:min(len(reply.Reason), maxReason)], "")))
-	w.Field(2, reply.Delegation)
-	w.Field(3, reply.Certificate)
-	w.Field(4, concat(reply.Epochs))
-	w.Field(5, concat(reply.Revocations))
-	w.Field(6, reply.Successor)
+	w.Field(renewalReplyFieldReason, encodeReason(reply.Reason))
+	w.Field(renewalReplyFieldDelegation, reply.Delegation)
+	w.Field(renewalReplyFieldCertificate, reply.Certificate)
+	w.Field(renewalReplyFieldEpochs, concat(reply.Epochs))
+	w.Field(renewalReplyFieldRevocations, concat(reply.Revocations))
+	w.Field(renewalReplyFieldSuccessor, reply.Successor)
 	return encode(wire.RenewalReply, MeshID{}, &w)
 }
 
@@ -90,14 +104,18 @@ func DecodeRenewalReply(raw []byte) (RenewalReply, error) {
 		return RenewalReply{}, err
 	}
 	r := wire.NewReader(o.Body)
-	reply := RenewalReply{Reason: string(r.Field(1)), Delegation: r.Field(2), Certificate: r.Field(3)}
+	reply := RenewalReply{
+		Reason:      string(r.Field(renewalReplyFieldReason)),
+		Delegation:  r.Field(renewalReplyFieldDelegation),
+		Certificate: r.Field(renewalReplyFieldCertificate),
+	}
 	if len(reply.Reason) > maxReason || !utf8.ValidString(reply.Reason) {
 		r.Fail(fmt.Errorf("%w: reason", ErrFormat))
 	}
-	reply.Epochs, err = wire.SplitList(wire.Epoch, r.Field(4))
+	reply.Epochs, err = wire.SplitList(wire.Epoch, r.Field(renewalReplyFieldEpochs))
 	r.Fail(err)
-	reply.Revocations, err = wire.SplitList(wire.Revocation, r.Field(5))
+	reply.Revocations, err = wire.SplitList(wire.Revocation, r.Field(renewalReplyFieldRevocations))
 	r.Fail(err)
-	reply.Successor = r.Field(6)
+	reply.Successor = r.Field(renewalReplyFieldSuccessor)
 	return reply, wrap("renewal reply", r.Close())
 }

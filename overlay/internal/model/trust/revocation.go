@@ -14,54 +14,64 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/wire"
 )
 
-// Revocations is the revocation list, a grow-only set: lists merge by union, and a revocation cannot
-// be undone. It is safe for concurrent use.
+// Revocations is the revocation list, a grow-only set: lists merge by union, and a revocation cannot be undone.
+// An entry leaves the set when it expires, exceeds the quota of its signer, or its signing key is revoked.
+// The set is safe for concurrent use.
 type Revocations struct {
 	root    *Root
-	quota   int           // RevocationQuota
-	archive *Revocations  // see Archive; nil: none
-	grace   time.Duration // of the archive
+	quota   int           // the maximum number of entries of one signer: RevocationQuota
+	archive *Revocations  // see Archive; nil if there is none
+	grace   time.Duration // how long the archive keeps an entry after its KeepUntil
 
-	mu      sync.Mutex // guards all below
-	entries map[[32]byte]*Revocation
-	targets map[target][]*Revocation
-	signers map[signer][]*Revocation // ascending by rank
-	digest  *[32]byte                // nil: to be made
+	mu      sync.Mutex               // guards all below; is locked before the mutex of the archive
+	entries map[[32]byte]*Revocation // by Revocation.id
+	targets map[target][]*Revocation // the same entries, by what they revoke
+	signers map[signer][]*Revocation // the same entries, by signer; each list is sorted by compareRank
+	digest  *[32]byte                // the cached result of Digest; nil after a change
 
-	distrusted func(*Delegation) bool // see Distrust; nil: no key
+	distrusted func(*Delegation) bool // reports whether an issuing key is revoked; nil until Distrust is called
 }
 
-// Revocation withdraws one thing.
+// Revocation is a signed entry that revokes a certificate, an identity, an organisation, a ticket or an epoch.
 type Revocation struct {
 	Kind       RevocationKind
-	Target     []byte      // 16 bytes, 32 bytes, or a name, by Kind
+	Target     []byte      // what is revoked; see the kinds
 	KeepUntil  time.Time   // latest expiry of the target plus Tolerance
-	Delegation *Delegation // of the signer; nil: the authority
-	Number     uint64      // not zero; beyond the quota the lowest stay
+	Delegation *Delegation // the delegation of the signer; nil if the authority signs
+	Number     uint64      // not zero; if the signer exceeds its quota, the entries with the lowest numbers stay
 	raw        []byte
-	id         [32]byte // SHA-256 of raw
+	id         [32]byte // SHA-256 of raw, or of the terms if a multi-party root CA has signed
 	object     wire.Object
-	proposal   Proposal
-	signer     signer // set by verify
+	proposal   Proposal // set only if the authority signs
+	signer     signer   // set by verify
 }
 
-// RevocationKind says what is withdrawn.
+// The field numbers of a revocation object (docs/dev/protocol.md, section 2).
+const (
+	revocationFieldKind       = 1
+	revocationFieldTarget     = 2
+	revocationFieldKeepUntil  = 3
+	revocationFieldDelegation = 4
+	revocationFieldNumber     = 5
+)
+
+// RevocationKind says what is revoked.
 type RevocationKind uint8
 
-// The kinds of revocations.
+// The kinds of revocations, each with its Target.
 const (
-	RevokeSerial       RevocationKind = 1
-	RevokeIdentity     RevocationKind = 2
-	RevokeOrganisation RevocationKind = 3
-	RevokeTicket       RevocationKind = 4
-	RevokeEpoch        RevocationKind = 5 // all that stands on a replaced authority key
+	RevokeSerial       RevocationKind = 1 // the serial of a certificate, 16 bytes
+	RevokeIdentity     RevocationKind = 2 // an identity key, 32 bytes
+	RevokeOrganisation RevocationKind = 3 // the name of an organisation
+	RevokeTicket       RevocationKind = 4 // a ticket ID, 16 bytes
+	RevokeEpoch        RevocationKind = 5 // an EpochTarget; revokes every chain under that replaced authority key
 )
 
 const (
 	// RevocationQuota bounds how many entries one signer may have, so that a stolen organisation key cannot fill
 	// every disk.
 	RevocationQuota = 8192
-	// OldRevocationQuota is that of releases up to 0.2.0.
+	// OldRevocationQuota is the quota of releases up to 0.2.0.
 	OldRevocationQuota = 512
 )
 
@@ -71,23 +81,25 @@ type target struct {
 	bytes string
 }
 
-// signer identifies the signer of an entry: a delegation by its number, which renewal keeps, or the
-// authority, number 0; and the epoch of the authority key behind it, so that a replaced key cannot
-// revoke what came after it.
+// signer identifies the signer of an entry.
 type signer struct {
-	delegation uint64
-	epoch      uint32
+	delegation uint64 // Delegation.Number, which a renewal keeps, or authorityNumber
+	epoch      uint32 // the epoch of the authority key behind the signer; a replaced key cannot revoke chains of later epochs
 }
 
+// authorityNumber is signer.delegation for the authority. No delegation has this number.
+const authorityNumber = 0
+
+// terms encodes the fields of the revocation, without endorsements or a signature.
 func (v Revocation) terms() *wire.Writer {
 	var w wire.Writer
-	w.Uint8(1, uint8(v.Kind))
-	w.Field(2, v.Target)
-	w.Time(3, v.KeepUntil)
+	w.Uint8(revocationFieldKind, uint8(v.Kind))
+	w.Field(revocationFieldTarget, v.Target)
+	w.Time(revocationFieldKeepUntil, v.KeepUntil)
 	if v.Delegation != nil {
-		w.Field(4, v.Delegation.raw)
+		w.Field(revocationFieldDelegation, v.Delegation.raw)
 	}
-	w.Uint64(5, v.Number)
+	w.Uint64(revocationFieldNumber, v.Number)
 	return &w
 }
 
@@ -108,39 +120,41 @@ func NewRevocations(root *Root) *Revocations {
 	}
 }
 
-// Archive returns a second set, in which revocations of identities stay for grace after they have expired in this
-// one. Call it once, before any other method.
+// Archive creates and returns a second set, the archive. A revocation of an identity that expires in s stays in the
+// archive for grace. Call Archive once, before any other method.
 func (s *Revocations) Archive(grace time.Duration) *Revocations {
-	s.archive, s.grace = NewRevocations(s.root), grace
+	s.archive = NewRevocations(s.root)
+	s.grace = grace
 	return s.archive
 }
 
-// toArchive reports whether the archive has taken an expired entry as new. Of a signer's entries for one target it
-// keeps the last: an issuer signs one every few weeks while another issuer is out of reach.
-func (s *Revocations) toArchive(v *Revocation, now time.Time) bool {
+// addToArchive adds an expired revocation of an identity to the archive, and reports whether the entry was added.
+// For each signer and target, the archive keeps only the entry with the latest KeepUntil, because an issuer signs
+// another entry every few weeks while another issuer is unreachable.
+func (s *Revocations) addToArchive(v *Revocation, now time.Time) bool {
 	if s.archive == nil || v.Kind != RevokeIdentity || now.After(v.KeepUntil.Add(s.grace)) {
 		return false
 	}
 	s.archive.mu.Lock()
 	defer s.archive.mu.Unlock()
 	for _, old := range slices.Clone(s.archive.targets[v.target()]) {
-		switch {
-		case old.signer != v.signer:
-		case old.KeepUntil.Before(v.KeepUntil):
-			s.archive.removeLocked(old)
-		default:
+		if old.signer != v.signer {
+			continue
+		}
+		if !old.KeepUntil.Before(v.KeepUntil) {
 			return false
 		}
+		s.archive.removeLocked(old)
 	}
 	return s.archive.addLocked(v)
 }
 
-// Add verifies an entry and takes it in. fresh says that the set changed: the
-// entry was not there, and its signer's quota has room for it. Errors:
-// ErrFormat, ErrSignature, ErrChain if the signer may not revoke this.
+// Add verifies an entry and adds it. fresh reports whether the set or its archive has changed: the entry was not there,
+// and the quota of its signer has room. The errors are ErrFormat, ErrSignature, and ErrChain if the signer may not
+// revoke this kind of target.
 //
-// An expired entry is added only to the archive. Gateways call Expire at different times, so they would
-// otherwise send it back to each other for ever, and it would use up its signer's quota.
+// An expired entry is added only to the archive. Gateways call Expire at different times, so they would otherwise
+// send the entry back to each other for ever, and the entry would use up the quota of its signer.
 func (s *Revocations) Add(raw []byte, now time.Time) (fresh bool, err error) {
 	id := sha256.Sum256(raw)
 	s.mu.Lock()
@@ -159,10 +173,10 @@ func (s *Revocations) Add(raw []byte, now time.Time) (fresh bool, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.distrustsLocked(v) {
-		return false, nil // a peer that does not know of the revoked key passes the entry on
+		return false, nil // no error, because a peer that does not know of the revoked key forwards the entry
 	}
 	if now.After(v.KeepUntil) {
-		return s.toArchive(v, now), nil
+		return s.addToArchive(v, now), nil
 	}
 	return s.addLocked(v), nil
 }
@@ -185,15 +199,17 @@ func (s *Revocations) Distrust(revoked func(*Delegation) bool) (moved bool) {
 	return moved
 }
 
+// distrustsLocked reports whether a revoked issuing key has signed v.
 func (s *Revocations) distrustsLocked(v *Revocation) bool {
 	return s.distrusted != nil && v.Delegation != nil && s.distrusted(v.Delegation)
 }
 
-// addLocked adds a verified entry. Beyond its quota the lowest entries of a signer stay, whatever
-// order they came in, so that all sets converge. That is not an error of the peer that forwarded them.
+// addLocked adds a verified entry, and reports whether the set has changed. If a signer exceeds its quota, its entries
+// with the lowest rank stay, whatever their order of arrival, so that the sets of all gateways converge.
+// A dropped entry is not an error of the peer that forwarded that entry.
 func (s *Revocations) addLocked(v *Revocation) bool {
 	list := s.signers[v.signer]
-	at, known := slices.BinarySearchFunc(list, v, (*Revocation).rank)
+	at, known := slices.BinarySearchFunc(list, v, (*Revocation).compareRank)
 	if known || at >= s.quota {
 		return false
 	}
@@ -213,16 +229,18 @@ func (s *Revocations) removeLocked(v *Revocation) {
 	delete(s.entries, v.id)
 	s.digest = nil
 	key := v.target()
-	if s.targets[key] = slices.DeleteFunc(s.targets[key], same); len(s.targets[key]) == 0 {
+	s.targets[key] = slices.DeleteFunc(s.targets[key], same)
+	if len(s.targets[key]) == 0 {
 		delete(s.targets, key)
 	}
-	if s.signers[v.signer] = slices.DeleteFunc(s.signers[v.signer], same); len(s.signers[v.signer]) == 0 {
+	s.signers[v.signer] = slices.DeleteFunc(s.signers[v.signer], same)
+	if len(s.signers[v.signer]) == 0 {
 		delete(s.signers, v.signer)
 	}
 }
 
-// rank orders the entries of a signer.
-func (v *Revocation) rank(other *Revocation) int {
+// compareRank orders the entries of a signer for the quota: by Number, and then by ID.
+func (v *Revocation) compareRank(other *Revocation) int {
 	return cmp.Or(cmp.Compare(v.Number, other.Number), bytes.Compare(v.id[:], other.id[:]))
 }
 
@@ -236,16 +254,19 @@ func decodeRevocation(raw []byte) (*Revocation, error) {
 	}
 	v := &Revocation{raw: raw, id: sha256.Sum256(raw), object: o}
 	r := wire.NewReader(o.Body)
-	v.Kind = RevocationKind(r.Uint8(1))
-	v.Target = r.Required(2)
-	v.KeepUntil = r.Time(3)
-	delegation := r.Field(4)
-	if v.Number = r.Uint64(5); v.Number == 0 {
+	v.Kind = RevocationKind(r.Uint8(revocationFieldKind))
+	v.Target = r.Required(revocationFieldTarget)
+	v.KeepUntil = r.Time(revocationFieldKeepUntil)
+	delegation := r.Field(revocationFieldDelegation)
+	v.Number = r.Uint64(revocationFieldNumber)
+	if v.Number == 0 {
 		r.Fail(fmt.Errorf("%w: number 0", ErrFormat))
 	}
 	if delegation == nil {
-		// Otherwise one key holder of a multi-party root CA could sign the same revocation repeatedly, and fill the quota.
-		if v.proposal = cutProposal(o, r); v.proposal.Endorsements != nil {
+		v.proposal = cutProposal(o, r)
+		if v.proposal.Endorsements != nil {
+			// The ID does not cover the signatures of a multi-party root CA. Otherwise one key holder could sign
+			// the same revocation repeatedly, and fill the quota.
 			v.id = sha256.Sum256(v.proposal.Terms)
 		}
 	}
@@ -259,7 +280,7 @@ func decodeRevocation(raw []byte) (*Revocation, error) {
 	return v, err
 }
 
-// verify checks that the signer may revoke this.
+// verify checks the signature, and that the signer may revoke this kind of target. It sets v.signer.
 func (v *Revocation) verify(root *Root) error {
 	if v.Delegation == nil {
 		return v.verifyAuthority(root)
@@ -278,57 +299,66 @@ func (v *Revocation) verify(root *Root) error {
 	return nil
 }
 
-// verifyAuthority finds the epoch whose authority key signed.
+// verifyAuthority finds the epoch whose authority key has signed v, and sets v.signer.
 func (v *Revocation) verifyAuthority(root *Root) error {
 	for epoch := range uint32(len(root.epochs())) + 1 {
-		if root.byAuthority(epoch, v.object, v.proposal) {
-			v.signer = signer{epoch: epoch}
+		if root.signedByAuthority(epoch, v.object, v.proposal) {
+			v.signer = signer{delegation: authorityNumber, epoch: epoch}
 			return nil
 		}
 	}
 	return ErrSignature
 }
 
+// checkTarget checks that the kind is known, and that the target has the form of that kind.
 func (v *Revocation) checkTarget() error {
-	want := map[RevocationKind]int{RevokeSerial: 16, RevokeTicket: 16, RevokeIdentity: 32, RevokeEpoch: 4}[v.Kind]
+	targetLens := map[RevocationKind]int{RevokeSerial: 16, RevokeTicket: 16, RevokeIdentity: 32, RevokeEpoch: 4}
+	wantLen, known := targetLens[v.Kind]
 	switch {
 	case v.Kind == RevokeOrganisation:
 		return wire.CheckName(string(v.Target))
-	case want == 0, len(v.Target) != want:
+	case !known, len(v.Target) != wantLen:
 		return fmt.Errorf("%w: target of %d bytes for kind %d", ErrFormat, len(v.Target), v.Kind)
 	}
 	return nil
 }
 
-// Revoked reports whether a chain was withdrawn. An entry by a delegation
-// counts only for what that delegation issued.
+// Revoked reports whether an entry revokes the chain. An issuer's entry counts only for chains of its own organisation.
 func (s *Revocations) Revoked(ch Chain) bool {
 	c := ch.Certificate
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if len(s.targets) == 0 { // as nearly always, and this is asked for every packet of gossip
+	if len(s.targets) == 0 { // the usual case; Revoked is called for every gossip packet
 		return false
 	}
-	// A lookup with a converted key allocates nothing.
-	return ch.withdrawnBy(s.targets[target{RevokeSerial, string(c.Serial[:])}]) ||
-		ch.withdrawnBy(s.targets[target{RevokeIdentity, string(c.Identity[:])}]) ||
-		ch.withdrawnBy(s.targets[target{RevokeEpoch, string(EpochTarget(ch.Delegation.Epoch))}]) ||
-		c.Origin != IdentityKey{} && ch.withdrawnBy(s.targets[target{RevokeIdentity, string(c.Origin[:])}]) ||
-		c.Ticket != [16]byte{} && ch.withdrawnBy(s.targets[target{RevokeTicket, string(c.Ticket[:])}]) ||
-		ch.Delegation.Organisation != "" && ch.withdrawnBy(s.targets[target{RevokeOrganisation, ch.Delegation.Organisation}])
+	// The conversions to string stay within the index expressions, where they allocate nothing.
+	switch {
+	case ch.revokedBy(s.targets[target{RevokeSerial, string(c.Serial[:])}]),
+		ch.revokedBy(s.targets[target{RevokeIdentity, string(c.Identity[:])}]),
+		ch.revokedBy(s.targets[target{RevokeEpoch, string(EpochTarget(ch.Delegation.Epoch))}]),
+		c.Origin != IdentityKey{} && ch.revokedBy(s.targets[target{RevokeIdentity, string(c.Origin[:])}]),
+		c.Ticket != [16]byte{} && ch.revokedBy(s.targets[target{RevokeTicket, string(c.Ticket[:])}]),
+		ch.Delegation.Organisation != "" && ch.revokedBy(s.targets[target{RevokeOrganisation, ch.Delegation.Organisation}]):
+		return true
+	}
+	return false
 }
 
-// Against returns the signed entries for which Revoked is true: the proof for the holder of a chain.
+// Against returns the objects of the entries that revoke the chain. They prove the revocation to the holder of the chain.
 func (s *Revocations) Against(ch Chain) (raws [][]byte) {
 	c := ch.Certificate
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, key := range []target{
-		{RevokeIdentity, string(c.Identity[:])}, {RevokeIdentity, string(c.Origin[:])}, {RevokeSerial, string(c.Serial[:])},
-		{RevokeTicket, string(c.Ticket[:])}, {RevokeOrganisation, ch.Delegation.Organisation}, {RevokeEpoch, string(EpochTarget(ch.Delegation.Epoch))},
+		{RevokeIdentity, string(c.Identity[:])},
+		{RevokeIdentity, string(c.Origin[:])},
+		{RevokeSerial, string(c.Serial[:])},
+		{RevokeTicket, string(c.Ticket[:])},
+		{RevokeOrganisation, ch.Delegation.Organisation},
+		{RevokeEpoch, string(EpochTarget(ch.Delegation.Epoch))},
 	} {
 		for _, v := range s.targets[key] {
-			if v.signer.over(ch.Delegation) {
+			if v.signer.mayRevoke(ch.Delegation) {
 				raws = append(raws, v.raw)
 			}
 		}
@@ -345,7 +375,7 @@ func EpochTarget(epoch uint32) []byte {
 func (s *Revocations) Under(d *Delegation) []*Revocation {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return slices.Concat(s.signers[signer{d.Number, d.Epoch}], s.signers[signer{0, d.Epoch}])
+	return slices.Concat(s.signers[signer{d.Number, d.Epoch}], s.signers[signer{authorityNumber, d.Epoch}])
 }
 
 // Names reports whether an entry of any signer and epoch has this target.
@@ -355,23 +385,24 @@ func (s *Revocations) Names(kind RevocationKind, what []byte) bool {
 	return len(s.targets[target{kind, string(what)}]) > 0
 }
 
-// Outlasts reports whether a target stays revoked under d for as long as a certificate that ends then counts.
+// Outlasts reports whether an entry revokes the target for chains under d, and is kept for as long as peers accept
+// a certificate that expires at end.
 func (s *Revocations) Outlasts(d *Delegation, kind RevocationKind, what []byte, end time.Time) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return slices.ContainsFunc(s.targets[target{kind, string(what)}], func(v *Revocation) bool {
-		return v.signer.over(d) && !v.KeepUntil.Before(end.Add(Tolerance))
+		return v.signer.mayRevoke(d) && !v.KeepUntil.Before(end.Add(Tolerance))
 	})
 }
 
-// withdrawnBy reports whether one of the entries about a part of the chain counts.
-func (ch Chain) withdrawnBy(entries []*Revocation) bool {
-	return slices.ContainsFunc(entries, func(v *Revocation) bool { return v.signer.over(ch.Delegation) })
+// revokedBy reports whether any of the entries, whose targets match the chain, has a signer that may revoke the chain.
+func (ch Chain) revokedBy(entries []*Revocation) bool {
+	return slices.ContainsFunc(entries, func(v *Revocation) bool { return v.signer.mayRevoke(ch.Delegation) })
 }
 
-// over reports whether the signer may revoke what d issued.
-func (by signer) over(d *Delegation) bool {
-	return d.Epoch <= by.epoch && (by.delegation == 0 || by.delegation == d.Number)
+// mayRevoke reports whether the signer may revoke the certificates that were issued under d.
+func (by signer) mayRevoke(d *Delegation) bool {
+	return d.Epoch <= by.epoch && (by.delegation == authorityNumber || by.delegation == d.Number)
 }
 
 // Raw returns all entries, ascending by hash; do not change them.
@@ -385,8 +416,8 @@ func (s *Revocations) Raw() [][]byte {
 	return out
 }
 
-// Digest is the part of an anti-entropy summary (docs/dev/protocol.md, section 4):
-// equal for two sets exactly if they hold the same entries.
+// Digest returns the hash of the set for an anti-entropy summary (docs/dev/protocol.md, section 4).
+// Two sets have the same digest exactly if they hold the same entries.
 func (s *Revocations) Digest() [32]byte {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -410,13 +441,14 @@ func (s *Revocations) idsLocked() [][32]byte {
 	return ids
 }
 
-// Expire forgets entries whose target cannot be valid any more.
+// Expire removes the entries whose KeepUntil has passed, because their targets have expired too.
+// Revocations of identities move to the archive, which expires after its grace period.
 func (s *Revocations) Expire(now time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, v := range s.entries {
 		if now.After(v.KeepUntil) {
-			s.toArchive(v, now)
+			s.addToArchive(v, now)
 			s.removeLocked(v)
 		}
 	}

@@ -30,7 +30,7 @@ const (
 // DomainRole is the role of serving a DNS domain: its name with the final dot.
 func DomainRole(domain string) Role { return Role(domain + ".") }
 
-// Domain returns the name of a DomainRole.
+// Domain returns the domain of a DomainRole, without the final dot. ok is false for other roles, and name is then the role.
 func (r Role) Domain() (name string, ok bool) { return strings.CutSuffix(string(r), ".") }
 
 // Check refuses a role that no certificate can have.
@@ -39,7 +39,7 @@ func (r Role) Check() error {
 	return wire.CheckName(name)
 }
 
-// InDomain reports whether a name is a domain or lies below it. Neither has the final dot.
+// InDomain reports whether name equals domain or lies below domain. Neither argument has the final dot.
 func InDomain(name, domain string) bool { return strings.HasSuffix("."+name, "."+domain) }
 
 // Roles returns the roles that the certificate grants, sorted.
@@ -57,17 +57,17 @@ func (c *Certificate) Roles() (out []Role) {
 	return out
 }
 
-// encodeRoles returns field 17: all granted roles, and the latest withdrawals, from which a restored ledger learns.
+// encodeRoles returns the value of certFieldRoles: all granted roles and the latest withdrawn roles, sorted by role.
+// The withdrawals are listed so that a ledger that was restored from a backup learns them. Each entry is
 //
 //	granted u8 ‖ time of the change u64 ‖ length u8 ‖ role
 func (c *Certificate) encodeRoles() (b []byte) {
 	granted := c.Roles()
-	withdrawn := slices.DeleteFunc(slices.Collect(maps.Keys(c.Changed)), func(r Role) bool { return slices.Contains(granted, r) })
-	slices.SortFunc(withdrawn, func(a, b Role) int { return cmp.Or(cmp.Compare(c.Changed[b], c.Changed[a]), cmp.Compare(a, b)) })
-	all := slices.Concat(granted, withdrawn[:min(len(withdrawn), maxWithdrawn)])
+	all := slices.Concat(granted, c.latestWithdrawals(granted))
 	slices.Sort(all)
 	for _, r := range all {
-		if r == RoleRelay && c.Changed[r] == 0 { // as its ticket said; field 9 has it
+		if r == RoleRelay && c.Changed[r] == 0 {
+			// The role is unchanged since the ticket granted it, and certFieldPermissions already has the role.
 			continue
 		}
 		var flag byte
@@ -80,34 +80,48 @@ func (c *Certificate) encodeRoles() (b []byte) {
 	return b
 }
 
-// decodeRoles reads field 17. It skips the roles of later releases.
+// latestWithdrawals returns up to maxWithdrawn roles that have changed and are not granted, the latest change first.
+func (c *Certificate) latestWithdrawals(granted []Role) []Role {
+	isGranted := func(r Role) bool { return slices.Contains(granted, r) }
+	withdrawn := slices.DeleteFunc(slices.Collect(maps.Keys(c.Changed)), isGranted)
+	slices.SortFunc(withdrawn, func(a, b Role) int { return cmp.Or(cmp.Compare(c.Changed[b], c.Changed[a]), cmp.Compare(a, b)) })
+	return withdrawn[:min(len(withdrawn), maxWithdrawn)]
+}
+
+// decodeRoles reads the result of encodeRoles into Domains, Exit and Changed. For RoleRelay it reads only the time of
+// the change, because Permissions decides whether the gateway may relay.
 func (c *Certificate) decodeRoles(b []byte) error {
-	const header = 10
+	const header = 1 + 8 + 1 // the last byte is the length of the role
 	for last := Role(""); len(b) > 0; {
 		if len(b) < header || len(b) < header+int(b[header-1]) {
 			return fmt.Errorf("%w: role cut short", ErrFormat)
 		}
 		end := header + int(b[header-1])
-		flag, changed, r := b[0], binary.BigEndian.Uint64(b[1:]), Role(b[header:end])
+		flag := b[0]
+		changed := binary.BigEndian.Uint64(b[1:])
+		r := Role(b[header:end])
 		if flag > 1 || r <= last || r.Check() != nil {
 			return fmt.Errorf("%w: role %q with flag %d after role %q", ErrFormat, r, flag, last)
 		}
-		b, last = b[end:], r
+		b = b[end:]
+		last = r
+		granted := flag == 1
 		domain, isDomain := r.Domain()
 		switch {
-		case isDomain && flag == 1:
+		case isDomain && granted:
 			c.Domains = append(c.Domains, domain)
 		case r == RoleExit:
-			c.Exit = flag == 1
+			c.Exit = granted
 		case !isDomain && r != RoleRelay:
-			continue
+			continue // a role of a later release
 		}
 		if c.Changed == nil {
 			c.Changed = make(map[Role]uint64)
 		}
 		c.Changed[r] = changed
 	}
-	if slices.Sort(c.Domains); len(c.Domains) > MaxDomains {
+	slices.Sort(c.Domains)
+	if len(c.Domains) > MaxDomains {
 		return fmt.Errorf("%w: more than %d domains", ErrFormat, MaxDomains)
 	}
 	return nil

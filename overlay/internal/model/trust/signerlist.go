@@ -40,7 +40,7 @@ type Signer struct {
 	Gateway string
 }
 
-// SignerID is the beginning of the first listed key of an issuer. Its later keys have the same SignerID.
+// SignerID identifies an issuer across key changes. It is the first 16 bytes of the issuer's first listed key.
 type SignerID [16]byte
 
 // String returns 32 hex digits.
@@ -55,13 +55,13 @@ func compareSigners(a, b Signer) int {
 	return cmp.Or(cmp.Compare(a.Gateway, b.Gateway), bytes.Compare(a.ID[:], b.ID[:]), a.compare(b.IssuingKey))
 }
 
-// KeyRevocation revokes an issuing key, and all its certificates except those with the terms in Kept.
+// KeyRevocation revokes an issuing key, and all certificates of that key except those whose Terms are in Kept.
 type KeyRevocation struct {
 	IssuingKey
 	Kept []Terms // sorted
 }
 
-// Terms is a hash of what a certificate permits to which identity. A renewal does not change it.
+// Terms is a hash of a certificate's identity, names, grants and roles. A renewal does not change the hash.
 type Terms [16]byte
 
 // Terms returns the Terms of the certificate.
@@ -78,7 +78,8 @@ func (v KeyRevocation) keeps(t Terms) bool {
 	return found
 }
 
-// Merge returns the union of two lists; other need not be sorted. A certificate stays valid only if every revocation of its key keeps it.
+// Merge returns the union of two lists; other need not be sorted. If both lists revoke a key, a certificate of that key
+// stays valid only if both revocations keep the certificate.
 func (l SignerList) Merge(other SignerList) SignerList {
 	signers := slices.Concat(l.Signers, other.Signers)
 	slices.SortFunc(signers, compareSigners)
@@ -87,7 +88,8 @@ func (l SignerList) Merge(other SignerList) SignerList {
 		v.Kept = slices.Compact(slices.SortedFunc(slices.Values(v.Kept), compareTerms))
 		at, known := out.findRevocation(v.IssuingKey)
 		if known {
-			out.Revoked[at].Kept = slices.DeleteFunc(v.Kept, func(t Terms) bool { return !out.Revoked[at].keeps(t) })
+			existing := out.Revoked[at]
+			out.Revoked[at].Kept = slices.DeleteFunc(v.Kept, func(t Terms) bool { return !existing.keeps(t) })
 		} else {
 			out.Revoked = slices.Insert(out.Revoked, at, v)
 		}
@@ -128,17 +130,18 @@ func (l SignerList) Signer(key IssuingKey) (Signer, bool) {
 	return l.Signers[i], true
 }
 
-// Excludes reports whether the list forbids a key to sign the policy.
+// Excludes reports whether the list forbids a key to sign the policy: the key is revoked, or the list has only other signers.
 func (l SignerList) Excludes(key IssuingKey) bool {
-	_, signs := l.Signer(key)
-	return l.KeyRevoked(key) || l.HasDocument() && !signs
+	_, isSigner := l.Signer(key)
+	unlisted := l.HasDocument() && !isSigner
+	return l.KeyRevoked(key) || unlisted
 }
 
 // ErrNotSigner says that an issuing key is not in the signer list.
 var ErrNotSigner = errors.New("not a signer of the organisation's document")
 
-// Admit returns an error unless a key may sign the next version. trusted says that the gateway has a reason outside the
-// list to accept that key.
+// Admit returns an error unless a key may sign the next version of the list. The key must not be revoked, and must be
+// listed or trusted. trusted says that the gateway has a reason outside the list to accept that key.
 func (l SignerList) Admit(key IssuingKey, trusted bool) error {
 	if l.KeyRevoked(key) {
 		return ErrRevoked

@@ -19,7 +19,16 @@ type SignerVersion struct {
 	Raw []byte // set by VerifySignerVersion
 }
 
-// ProveRecovery shows that the holder of the recovery key which began the epoch of d has chosen the key of d.
+// The field numbers of a signer list object (docs/dev/protocol.md, section 2).
+const (
+	signersFieldDelegation = 1
+	signersFieldSigners    = 2
+	signersFieldRevoked    = 3
+	signersFieldRecovery   = 4
+)
+
+// ProveRecovery returns a proof that the holder of the recovery key has chosen the issuing key of d. recovery is the key
+// that began the epoch of d. The proof is the public recovery key, followed by its signature of the issuing key.
 func ProveRecovery(mesh MeshID, d *Delegation, recovery ed25519.PrivateKey) []byte {
 	return slices.Concat([]byte(recovery.Public().(ed25519.PublicKey)), ed25519.Sign(recovery, recoveryMessage(mesh, d)))
 }
@@ -28,17 +37,18 @@ func recoveryMessage(mesh MeshID, d *Delegation) []byte {
 	return slices.Concat([]byte("planetmesh/1/recovered-signer\x00"), mesh[:], d.Key[:])
 }
 
-// Sign returns what VerifySignerVersion reads.
+// Sign returns the signer list object, which is the input of VerifySignerVersion.
 func (v SignerVersion) Sign(mesh MeshID, issuer ed25519.PrivateKey) ([]byte, error) {
 	var w wire.Writer
-	w.Field(1, v.Delegation.raw)
-	w.Field(2, v.List.encodeSigners())
-	w.Field(3, v.List.encodeRevoked())
-	w.Field(4, v.Recovery)
+	w.Field(signersFieldDelegation, v.Delegation.raw)
+	w.Field(signersFieldSigners, v.List.encodeSigners())
+	w.Field(signersFieldRevoked, v.List.encodeRevoked())
+	w.Field(signersFieldRecovery, v.Recovery)
 	return encode(wire.Signers, mesh, &w, issuer)
 }
 
-// VerifySignerVersion checks all that does not depend on earlier versions; see SignerList.Admit.
+// VerifySignerVersion decodes a signer list object, and makes the checks that do not depend on earlier versions.
+// SignerList.Admit checks whether the key may sign the version.
 func (root *Root) VerifySignerVersion(raw []byte) (*SignerVersion, error) {
 	v := &SignerVersion{Raw: bytes.Clone(raw)}
 	o, err := wire.Decode(wire.Signers, v.Raw)
@@ -46,16 +56,19 @@ func (root *Root) VerifySignerVersion(raw []byte) (*SignerVersion, error) {
 		return nil, err
 	}
 	r := wire.NewReader(o.Body)
-	v.Delegation, err = DecodeDelegation(r.Required(1))
+	v.Delegation, err = DecodeDelegation(r.Required(signersFieldDelegation))
 	r.Fail(err)
-	v.List, err = decodeSignerList(r.Field(2), r.Field(3))
+	v.List, err = decodeSignerList(r.Field(signersFieldSigners), r.Field(signersFieldRevoked))
 	r.Fail(err)
-	v.Recovery = r.Field(4)
+	v.Recovery = r.Field(signersFieldRecovery)
 	if err := r.Close(); err != nil {
 		return nil, wrap("signer list", err)
 	}
 	d := v.Delegation
-	if root.VerifyDelegation(d) != nil || !o.Verify(root.id, 0, d.Key[:]) || v.Recovery != nil && !root.provesRecovery(d, v.Recovery) {
+	if !root.signedByIssuer(o, d) {
+		return nil, wrap("signer list", ErrSignature)
+	}
+	if v.Recovery != nil && !root.provesRecovery(d, v.Recovery) {
 		return nil, wrap("signer list", ErrSignature)
 	}
 	for _, revoked := range v.List.Revoked {
@@ -66,7 +79,8 @@ func (root *Root) VerifySignerVersion(raw []byte) (*SignerVersion, error) {
 	return v, nil
 }
 
-// provesRecovery is false for other organisations than the founder's, because they do not own the recovery secret.
+// provesRecovery reports whether proof is a valid result of ProveRecovery for d. It is false for every organisation
+// but the founder's, because other organisations do not own the recovery secret.
 func (root *Root) provesRecovery(d *Delegation, proof []byte) bool {
 	if d.Kind != KindIssuer || d.Epoch == 0 || len(proof) != ed25519.PublicKeySize+ed25519.SignatureSize {
 		return false
@@ -75,6 +89,7 @@ func (root *Root) provesRecovery(d *Delegation, proof []byte) bool {
 	return root.Recovers(d.Epoch-1, key) && ed25519.Verify(key, recoveryMessage(root.id, d), proof[len(key):])
 }
 
+// issuingKeyLen is the length of an encoded IssuingKey: key[32] ‖ epoch u32.
 const issuingKeyLen = 32 + 4
 
 func (k IssuingKey) appendTo(b []byte) []byte {
@@ -106,6 +121,7 @@ func (l SignerList) encodeRevoked() (b []byte) {
 	return b
 }
 
+// decodeSignerList reads the results of encodeSigners and encodeRevoked. It refuses unsorted and duplicate entries.
 func decodeSignerList(signers, revoked []byte) (SignerList, error) {
 	var l SignerList
 	for b := signers; len(b) > 0; {
@@ -137,6 +153,7 @@ func decodeSignerList(signers, revoked []byte) (SignerList, error) {
 		l.Revoked = append(l.Revoked, v)
 		b = b[end:]
 	}
+	// Merge sorts the entries and removes duplicates. Only canonical input then encodes to the same bytes again.
 	l = SignerList{}.Merge(l)
 	if !bytes.Equal(l.encodeSigners(), signers) || !bytes.Equal(l.encodeRevoked(), revoked) {
 		return l, fmt.Errorf("%w: entries out of order", ErrFormat)

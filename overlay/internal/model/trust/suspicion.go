@@ -2,20 +2,25 @@ package trust
 
 import "github.com/planetmesh/planetmesh/overlay/internal/model/wire"
 
-// EncodeSuspicion returns the suspicion object about a gateway: its sender gets
-// no answer from it.
+// The field numbers of a suspicion object (docs/dev/protocol.md, section 2).
+const (
+	suspicionFieldGateway  = 1
+	suspicionFieldReporter = 2
+)
+
+// EncodeSuspicion returns a suspicion object, which says that a gateway has stopped answering the sender's probes.
 func EncodeSuspicion(gateway GatewayID) ([]byte, error) {
 	var w wire.Writer
-	w.Field(1, gateway[:])
+	w.Field(suspicionFieldGateway, gateway[:])
 	return encode(wire.Suspicion, MeshID{}, &w)
 }
 
-// EncodeStandbyReport encodes a standby's failure report: a suspicion that names its reporter. It is not
-// forwarded.
+// EncodeStandbyReport returns a standby's failure report about a gateway: a suspicion that names its reporter.
+// Receivers do not forward such a report.
 func EncodeStandbyReport(gateway, standby GatewayID) ([]byte, error) {
 	var w wire.Writer
-	w.Field(1, gateway[:])
-	w.Optional(2, standby[:])
+	w.Field(suspicionFieldGateway, gateway[:])
+	w.Optional(suspicionFieldReporter, standby[:])
 	return encode(wire.Suspicion, MeshID{}, &w)
 }
 
@@ -25,15 +30,15 @@ func DecodeSuspicion(raw []byte) (GatewayID, error) {
 	return gateway, err
 }
 
-// DecodeStandbyReport also returns the reporter; the zero ID if it names none.
+// DecodeStandbyReport is like DecodeSuspicion, and also returns the reporter. standby is zero if the object names no reporter.
 func DecodeStandbyReport(raw []byte) (gateway, standby GatewayID, err error) {
 	o, err := wire.Decode(wire.Suspicion, raw)
 	if err != nil {
 		return GatewayID{}, GatewayID{}, err
 	}
 	r := wire.NewReader(o.Body)
-	r.RequiredFixed(1, gateway[:])
-	if id := r.Optional(2); len(id) == len(standby) {
+	r.RequiredFixed(suspicionFieldGateway, gateway[:])
+	if id := r.Optional(suspicionFieldReporter); len(id) == len(standby) {
 		standby = GatewayID(id)
 	}
 	if err := r.Close(); err != nil {

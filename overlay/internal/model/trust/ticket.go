@@ -13,33 +13,58 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/wire"
 )
 
-// Ticket lets gateways enrol with one redeemer. It holds the seed of the ticket key, so it prints
-// as "[redacted]". A parsed one is immutable; safe for concurrent use.
+// Ticket is a join token. It lets gateways enrol with one issuer, the redeemer. A Ticket holds the secret seed of
+// the ticket key, so it prints as "[redacted]". A parsed Ticket is immutable, and safe for concurrent use.
 type Ticket struct {
 	ID               [16]byte
 	Key              [32]byte // Ed25519 public key of the seed
 	RedeemerIdentity IdentityKey
-	RedeemerLink     ExchangeKey
-	LedgerEpoch      [16]byte
-	Gateway          string
-	Site             string
-	Prefixes         []netip.Prefix // ascending
+	RedeemerLink     ExchangeKey    // the key to which the enrolment request is encrypted
+	LedgerEpoch      [16]byte       // identifies the redeemer's ledger
+	Gateway          string         // the name of the joining gateway; see Admission.Slot
+	Site             string         // the site of the joining gateway
+	Prefixes         []netip.Prefix // the prefixes to grant, ascending
 	Expiry           time.Time
 	Root             *Root
-	Delegation       *Delegation
-	Seeds            []netip.AddrPort
-	Bound            IdentityKey // zero: the first gateway that presents it
-	Epochs           [][]byte
+	Delegation       *Delegation      // the delegation whose key signs the ticket
+	Seeds            []netip.AddrPort // the endpoints that the joining gateway contacts first
+	Bound            IdentityKey      // the only identity that may redeem the ticket; if zero, the first gateway that presents it
+	Epochs           [][]byte         // the epoch objects of Root
 	Permissions      Permissions
-	// SitePrefix makes it one for an organisation, whose name is Site and whose ranges are Prefixes.
+	// SitePrefix is set only in the ticket of an organisation. Site is then the name of the organisation, and
+	// Prefixes are its ranges.
 	SitePrefix string
 	Admission
-	// SeedNames are further seeds, as "host:port". Releases up to 0.4.0 ignore them.
+	// SeedNames are further Seeds, as "host:port". Releases up to 0.4.0 ignore them.
 	SeedNames []string
-	// seed is in a function, because package fmt prints what others hold in
-	// unexported fields without asking our methods, but no function's variables.
+	// seed returns the secret from which the ticket key is derived. It is a function, because package fmt does not call
+	// the methods of a Ticket in an unexported field of another struct. fmt then prints all fields, but cannot
+	// print the variables of a closure.
 	seed func() [32]byte
 }
+
+// The field numbers of a ticket object (docs/dev/protocol.md, section 2).
+const (
+	ticketFieldID               = 1
+	ticketFieldKey              = 2
+	ticketFieldRedeemerIdentity = 3
+	ticketFieldRedeemerLink     = 4
+	ticketFieldLedgerEpoch      = 5
+	ticketFieldGateway          = 6
+	ticketFieldSite             = 7
+	ticketFieldPrefixes         = 8
+	ticketFieldExpiry           = 9
+	ticketFieldGenesis          = 10
+	ticketFieldDelegation       = 11
+	ticketFieldSeeds            = 12
+	ticketFieldBound            = 13
+	ticketFieldEpochs           = 14
+	ticketFieldPermissions      = 15
+	ticketFieldSitePrefix       = 16
+	ticketFieldUses             = 17
+	ticketFieldFlags            = 18
+	ticketFieldSeedNames        = 19
+)
 
 // MaxSeedNames bounds Ticket.SeedNames.
 const MaxSeedNames = 4
@@ -62,8 +87,8 @@ func (t Ticket) LogValue() slog.Value { return slog.StringValue("[redacted]") }
 // MarshalText implements encoding.TextMarshaler, so that JSON is safe too.
 func (t Ticket) MarshalText() ([]byte, error) { return []byte("[redacted]"), nil }
 
-// Sign reads the ID and then the key of the ticket from random, and returns its secret text. The error is
-// that of random, or what ParseTicket would say of the text.
+// Sign draws the ID and then the seed of the ticket from random, signs the ticket, and returns its secret text.
+// It fails if random fails, or if ParseTicket would refuse the text.
 func (t *Ticket) Sign(issuer ed25519.PrivateKey, random io.Reader) (string, error) {
 	var seed [32]byte
 	for _, b := range [][]byte{t.ID[:], seed[:]} {
@@ -78,7 +103,7 @@ func (t *Ticket) Sign(issuer ed25519.PrivateKey, random io.Reader) (string, erro
 		return "", wrap("ticket", err)
 	}
 	text := ticketPrefix + base64.RawURLEncoding.EncodeToString(append(raw, seed[:]...))
-	// What cannot be redeemed is not handed out: a bad name, a prefix out of range.
+	// Do not hand out a ticket that cannot be redeemed, for example because of a bad name or a prefix out of range.
 	if _, err := ParseTicket(text); err != nil {
 		return "", err
 	}
@@ -88,26 +113,26 @@ func (t *Ticket) Sign(issuer ed25519.PrivateKey, random io.Reader) (string, erro
 // encode returns the ticket object, without the seed.
 func (t *Ticket) encode(issuer ed25519.PrivateKey) ([]byte, error) {
 	var w wire.Writer
-	w.Field(1, t.ID[:])
-	w.Field(2, t.Key[:])
-	w.Field(3, t.RedeemerIdentity[:])
-	w.Field(4, t.RedeemerLink[:])
-	w.Field(5, t.LedgerEpoch[:])
-	w.Name(6, t.Gateway)
-	w.Name(7, t.Site)
-	w.Field(8, wire.Prefixes(t.Prefixes))
-	w.Time(9, t.Expiry)
-	w.Field(10, t.Root.Genesis.raw)
-	w.Field(11, t.Delegation.raw)
-	w.Field(12, wire.AddrPorts(t.Seeds))
+	w.Field(ticketFieldID, t.ID[:])
+	w.Field(ticketFieldKey, t.Key[:])
+	w.Field(ticketFieldRedeemerIdentity, t.RedeemerIdentity[:])
+	w.Field(ticketFieldRedeemerLink, t.RedeemerLink[:])
+	w.Field(ticketFieldLedgerEpoch, t.LedgerEpoch[:])
+	w.Name(ticketFieldGateway, t.Gateway)
+	w.Name(ticketFieldSite, t.Site)
+	w.Field(ticketFieldPrefixes, wire.Prefixes(t.Prefixes))
+	w.Time(ticketFieldExpiry, t.Expiry)
+	w.Field(ticketFieldGenesis, t.Root.Genesis.raw)
+	w.Field(ticketFieldDelegation, t.Delegation.raw)
+	w.Field(ticketFieldSeeds, wire.AddrPorts(t.Seeds))
 	if t.Bound != (IdentityKey{}) {
-		w.Field(13, t.Bound[:])
+		w.Field(ticketFieldBound, t.Bound[:])
 	}
-	w.Field(14, concat(t.Epochs))
-	w.Uint32(15, uint32(t.Permissions))
-	w.Field(16, []byte(t.SitePrefix))
+	w.Field(ticketFieldEpochs, concat(t.Epochs))
+	w.Uint32(ticketFieldPermissions, uint32(t.Permissions))
+	w.Field(ticketFieldSitePrefix, []byte(t.SitePrefix))
 	t.Admission.encode(&w)
-	w.Optional(19, []byte(strings.Join(t.SeedNames, " ")))
+	w.Optional(ticketFieldSeedNames, []byte(strings.Join(t.SeedNames, " ")))
 	return encode(wire.Ticket, t.Root.id, &w, issuer)
 }
 
@@ -127,19 +152,20 @@ func (t *Ticket) key() ed25519.PrivateKey {
 
 var errTicketText = fmt.Errorf("not a ticket, want the whole text from pm1- to its end: %w", ErrFormat)
 
-// ParseTicket reads the text of a ticket, around which white space and within which line breaks are
-// ignored, and verifies the signatures in it. The redeemer checks expiry. The errors are those of
-// errors.go; none repeats the text.
+// ParseTicket decodes the text of a ticket and verifies its signatures. It ignores white space around the text and line
+// breaks within the text. It does not check the expiry; the redeemer does. The errors wrap those of errors.go,
+// and never repeat the secret text.
 func ParseTicket(text string) (*Ticket, error) {
 	text, ok := strings.CutPrefix(strings.TrimSpace(text), ticketPrefix)
 	if !ok || len(text) > maxTicketText {
 		return nil, errTicketText
 	}
 	b, err := base64.RawURLEncoding.Strict().DecodeString(text)
-	if err != nil || len(b) < 32 {
+	if err != nil || len(b) < seedLen {
 		return nil, errTicketText
 	}
-	raw, seed := b[:len(b)-32], [32]byte(b[len(b)-32:])
+	objectLen := len(b) - seedLen
+	raw, seed := b[:objectLen], [seedLen]byte(b[objectLen:])
 	t := &Ticket{seed: func() [32]byte { return seed }}
 	o, err := wire.Decode(wire.Ticket, raw)
 	if err != nil {
@@ -154,28 +180,31 @@ func ParseTicket(text string) (*Ticket, error) {
 	return t, nil
 }
 
+// decode fills t from a ticket object. It builds t.Root from the genesis and the epochs that the ticket carries.
 func (t *Ticket) decode(o wire.Object) error {
 	r := wire.NewReader(o.Body)
-	r.RequiredFixed(1, t.ID[:])
-	r.RequiredFixed(2, t.Key[:])
-	r.RequiredFixed(3, t.RedeemerIdentity[:])
-	r.RequiredFixed(4, t.RedeemerLink[:])
-	r.RequiredFixed(5, t.LedgerEpoch[:])
-	t.Gateway, t.Site = r.RequiredName(6), r.RequiredName(7)
+	r.RequiredFixed(ticketFieldID, t.ID[:])
+	r.RequiredFixed(ticketFieldKey, t.Key[:])
+	r.RequiredFixed(ticketFieldRedeemerIdentity, t.RedeemerIdentity[:])
+	r.RequiredFixed(ticketFieldRedeemerLink, t.RedeemerLink[:])
+	r.RequiredFixed(ticketFieldLedgerEpoch, t.LedgerEpoch[:])
+	t.Gateway = r.RequiredName(ticketFieldGateway)
+	t.Site = r.RequiredName(ticketFieldSite)
 	var err error
-	t.Prefixes, err = wire.DecodePrefixes(r.Field(8), MaxGrants)
+	t.Prefixes, err = wire.DecodePrefixes(r.Field(ticketFieldPrefixes), MaxGrants)
 	r.Fail(err)
-	t.Expiry = r.Time(9)
-	genesis, delegation := r.Required(10), r.Required(11)
-	t.Seeds, err = wire.DecodeAddrPorts(r.Required(12), MaxEndpoints)
+	t.Expiry = r.Time(ticketFieldExpiry)
+	genesis := r.Required(ticketFieldGenesis)
+	delegation := r.Required(ticketFieldDelegation)
+	t.Seeds, err = wire.DecodeAddrPorts(r.Required(ticketFieldSeeds), MaxEndpoints)
 	r.Fail(err)
-	r.NonZero(13, t.Bound[:])
-	t.Epochs, err = wire.SplitList(wire.Epoch, r.Field(14))
+	r.NonZero(ticketFieldBound, t.Bound[:])
+	t.Epochs, err = wire.SplitList(wire.Epoch, r.Field(ticketFieldEpochs))
 	r.Fail(err)
-	t.Permissions = Permissions(r.Uint32(15))
-	t.SitePrefix = string(r.Field(16))
+	t.Permissions = Permissions(r.Uint32(ticketFieldPermissions))
+	t.SitePrefix = string(r.Field(ticketFieldSitePrefix))
 	t.decodeAdmission(r)
-	if names := r.Optional(19); names != nil {
+	if names := r.Optional(ticketFieldSeedNames); names != nil {
 		t.SeedNames = strings.Split(string(names), " ")
 	}
 	if len(t.SeedNames) > MaxSeedNames {
@@ -191,6 +220,8 @@ func (t *Ticket) decode(o wire.Object) error {
 	return err
 }
 
+// verify checks the signatures, that the seed belongs to the ticket key, and that the ticket promises no more than
+// its delegation may grant.
 func (t *Ticket) verify(o wire.Object) error {
 	if err := t.Root.VerifyDelegation(t.Delegation); err != nil {
 		return err
@@ -201,7 +232,8 @@ func (t *Ticket) verify(o wire.Object) error {
 	if [32]byte(t.key().Public().(ed25519.PublicKey)) != t.Key {
 		return fmt.Errorf("secret part does not fit: %w", ErrSignature)
 	}
-	if t.SitePrefix != "" { // the authority signs that, not this delegation
+	if t.SitePrefix != "" {
+		// The authority signs the delegation of an organisation, so the limits of t.Delegation do not apply.
 		return nil
 	}
 	block := OverlayBlock(t.Root.id)

@@ -14,32 +14,32 @@ import (
 // comparable, and the zero value is no path.
 type Path struct{ name netip.AddrPort }
 
-// Paths that have no address are named by addresses that no host has: from the discard prefix (RFC
-// 6666) and the dummy prefix (RFC 9780).
+// QUIC and WireGuard identify a remote end only by an address and port. A path that is not direct therefore has a
+// synthetic address as its name, from a prefix that no host uses.
 var (
-	relays = netip.MustParsePrefix("100::/64")
-	lines  = netip.MustParsePrefix("100:0:0:1::/64")
+	relayPrefix = netip.MustParsePrefix("100::/64")       // the discard prefix (RFC 6666), for relayed paths
+	dummyPrefix = netip.MustParsePrefix("100:0:0:1::/64") // the dummy prefix (RFC 9780), for TLS and second-port paths
 )
 
-// Direct is the path to an underlay address. Records and tickets name such addresses and cannot name
-// other paths: an address in the two reserved prefixes gives no path.
+// Direct returns the path to an underlay address. For an address in one of the two reserved prefixes, Direct returns
+// the zero Path. The addresses in records and tickets therefore cannot name other kinds of path.
 func Direct(a netip.AddrPort) Path { return Path{Named(a).Addr()} }
 
 // Relayed is the path to a gateway through a relay.
 func Relayed(relay, to trust.GatewayID) Path {
-	return within(relays, 1, slices.Concat(relay[:], to[:]))
+	return syntheticPath(relayPrefix, 1, slices.Concat(relay[:], to[:]))
 }
 
 // TLS is the path to the other end of a TLS connection.
 func TLS(end netip.AddrPort) Path {
 	text, _ := end.MarshalText() // never fails
-	return within(lines, tlsPort, text)
+	return syntheticPath(dummyPrefix, tlsPort, text)
 }
 
 // SecondPort is the path to an address of a gateway from another UDP port than the usual one.
 func SecondPort(to trust.GatewayID, at netip.AddrPort) Path {
 	text, _ := at.MarshalText() // never fails
-	return within(lines, secondPort, slices.Concat(to[:], text))
+	return syntheticPath(dummyPrefix, secondPort, slices.Concat(to[:], text))
 }
 
 // The port of a name tells apart the two kinds of path in the dummy prefix.
@@ -48,14 +48,16 @@ const (
 	secondPort = 2
 )
 
-func within(p netip.Prefix, port uint16, what []byte) Path {
+// syntheticPath returns a path whose name has the given port and an address in the /64 prefix p. The host part of
+// that address is a hash of what, which identifies the path.
+func syntheticPath(p netip.Prefix, port uint16, what []byte) Path {
 	sum := sha256.Sum256(what)
 	a := p.Addr().As16()
 	copy(a[8:], sum[:8])
 	return Path{netip.AddrPortFrom(netip.AddrFrom16(a), port)}
 }
 
-// Name stands for the path towards QUIC and WireGuard, which know only addresses.
+// Name returns the address that represents the path towards QUIC and WireGuard, which know only addresses.
 func (w Path) Name() netip.AddrPort { return w.name }
 
 // Named is the inverse of Name.
@@ -63,7 +65,7 @@ func Named(name netip.AddrPort) Path {
 	return Path{netip.AddrPortFrom(name.Addr().Unmap(), name.Port())}
 }
 
-// Addr is the address of a direct path; the zero value for others.
+// Addr returns the underlay address of a direct path, and the zero value for other paths.
 func (w Path) Addr() netip.AddrPort {
 	if !w.IsDirect() {
 		return netip.AddrPort{}
@@ -71,27 +73,29 @@ func (w Path) Addr() netip.AddrPort {
 	return w.name
 }
 
-// IsValid reports whether it leads anywhere.
+// IsValid reports whether w is a path, which the zero value is not.
 func (w Path) IsValid() bool { return w.name.IsValid() }
 
-// IsDirect reports whether it leads by UDP to an address of the underlay.
-func (w Path) IsDirect() bool { return w.IsValid() && !w.IsRelayed() && !lines.Contains(w.name.Addr()) }
+// IsDirect reports whether the path leads from the usual UDP port to an address of the underlay.
+func (w Path) IsDirect() bool {
+	return w.IsValid() && !w.IsRelayed() && !dummyPrefix.Contains(w.name.Addr())
+}
 
-// IsRelayed reports whether it leads through a relay.
-func (w Path) IsRelayed() bool { return relays.Contains(w.name.Addr()) }
+// IsRelayed reports whether the path leads through a relay.
+func (w Path) IsRelayed() bool { return relayPrefix.Contains(w.name.Addr()) }
 
-// IsTLS reports whether it leads over TLS.
-func (w Path) IsTLS() bool { return lines.Contains(w.name.Addr()) && !w.IsSecondPort() }
+// IsTLS reports whether the path uses a TLS connection.
+func (w Path) IsTLS() bool { return dummyPrefix.Contains(w.name.Addr()) && !w.IsSecondPort() }
 
-// IsSecondPort reports whether it begins at a second UDP port of this gateway.
+// IsSecondPort reports whether the path begins at a second UDP port of this gateway.
 func (w Path) IsSecondPort() bool {
-	return w.name.Port() == secondPort && lines.Contains(w.name.Addr())
+	return w.name.Port() == secondPort && dummyPrefix.Contains(w.name.Addr())
 }
 
 // Compare is a total order.
 func (w Path) Compare(other Path) int { return w.name.Compare(other.name) }
 
-// Host is String without the port, which does not identify a gateway.
+// Host is like String, but omits the port of a direct path, because a port does not identify a gateway.
 func (w Path) Host() string {
 	if w.IsDirect() {
 		return w.name.Addr().String()

@@ -1,6 +1,9 @@
-// Package wire is the one canonical encoding of everything that is signed: a
-// sequence of numbered fields inside an object (docs/dev/protocol.md, sections 1
-// and 2), and the framing of messages on streams (section 4).
+// Package wire is the canonical encoding of everything that is signed, and the framing of messages on streams
+// (docs/dev/protocol.md, sections 1, 2 and 4).
+//
+// An object is a header, a body and signatures; see Encode and Decode. The body is a sequence of numbered fields, each
+// tag u16 ‖ length u16 ‖ value; see Writer and Reader. A decoder refuses an object with an unknown critical field, and
+// ignores other unknown fields.
 package wire
 
 import (
@@ -13,11 +16,14 @@ import (
 	"time"
 )
 
-// critical is the bit of a tag that lets unknown fields refuse an object
+// critical is the bit of a tag that marks a critical field. The other bits are the number of the field
 // (docs/dev/protocol.md, section 1).
 const critical = 0x8000
 
-// ErrFormat is behind every error of a decoder.
+// fieldHeaderLen is the length of the tag and the length that precede each value.
+const fieldHeaderLen = 4
+
+// ErrFormat is wrapped by every error of a decoder.
 var ErrFormat = errors.New("malformed")
 
 func malformed(format string, args ...any) error {
@@ -28,8 +34,8 @@ func malformed(format string, args ...any) error {
 // zero or empty value leaves its field out. The zero value is ready.
 type Writer struct {
 	b    []byte
-	last uint16
-	err  error
+	last uint16 // the number of the last field that was added
+	err  error  // the first error; no field is added after an error
 }
 
 // Field adds a critical field; an empty value is left out.
@@ -95,11 +101,11 @@ func (w *Writer) Name(number uint16, name string) {
 	w.Field(number, []byte(name))
 }
 
-// Bytes returns the body.
+// Bytes returns the body, and the first error that occurred while fields were added.
 func (w *Writer) Bytes() ([]byte, error) { return w.b, w.err }
 
-// Reader takes a body apart. Its methods return zero values for fields that
-// are not there; Close tells what was wrong. Values point into the body.
+// Reader decodes the fields of a body. Its methods return the zero value for an absent field. They return no errors:
+// the Reader records the first error, and Close returns that error. Returned slices point into the body.
 type Reader struct {
 	fields []field
 	err    error
@@ -108,7 +114,7 @@ type Reader struct {
 type field struct {
 	tag   uint16
 	value []byte
-	taken bool
+	taken bool // the caller has asked for the field, so the field is not unknown
 }
 
 // NewReader splits a body into its fields.
@@ -116,11 +122,13 @@ func NewReader(body []byte) *Reader {
 	r := new(Reader)
 	last := 0
 	for len(body) > 0 {
-		if len(body) < 4 {
+		if len(body) < fieldHeaderLen {
 			r.fail("field header of %d bytes", len(body))
 			return r
 		}
-		tag, n := binary.BigEndian.Uint16(body), int(binary.BigEndian.Uint16(body[2:]))
+		tag := binary.BigEndian.Uint16(body)
+		n := int(binary.BigEndian.Uint16(body[2:]))
+		rest := body[fieldHeaderLen:]
 		number := int(tag &^ critical)
 		switch {
 		case number <= last:
@@ -129,13 +137,13 @@ func NewReader(body []byte) *Reader {
 		case n == 0:
 			r.fail("field %d is empty", number)
 			return r
-		case n > len(body)-4:
-			r.fail("field %d has %d bytes, %d are left", number, n, len(body)-4)
+		case n > len(rest):
+			r.fail("field %d has %d bytes, %d are left", number, n, len(rest))
 			return r
 		}
 		last = number
-		r.fields = append(r.fields, field{tag: tag, value: body[4 : 4+n : 4+n]})
-		body = body[4+n:]
+		r.fields = append(r.fields, field{tag: tag, value: rest[:n:n]})
+		body = rest[n:]
 	}
 	return r
 }
@@ -146,14 +154,15 @@ func (r *Reader) fail(format string, args ...any) {
 	}
 }
 
-// Fail makes Close return err, unless something was wrong before.
+// Fail makes Close return err, unless an earlier error is recorded. A nil err has no effect.
 func (r *Reader) Fail(err error) {
 	if r.err == nil && err != nil {
 		r.err = err
 	}
 }
 
-// take returns the value of a field with exactly this tag.
+// take returns the value of the field with this tag, or nil if the field is absent, and marks the field as known.
+// A field with the same number and another critical bit is an error.
 func (r *Reader) take(tag uint16) []byte {
 	for i := range r.fields {
 		f := &r.fields[i]
@@ -188,7 +197,7 @@ func (r *Reader) Required(number uint16) []byte {
 // It reports whether the field is there.
 func (r *Reader) Fixed(number uint16, out []byte) bool { return r.fixed(number, out, r.Field(number)) }
 
-// NonZero is Fixed for a field that is left out where all its bytes are zero.
+// NonZero is like Fixed, for a field that writers leave out if all its bytes are zero. A value of all zeros is an error.
 func (r *Reader) NonZero(number uint16, out []byte) bool {
 	return r.nonZero(number, out, r.Field(number))
 }
@@ -226,15 +235,16 @@ func (r *Reader) fixed(number uint16, out, v []byte) bool {
 }
 
 // Uint8 returns a number that is zero where the field is left out.
-func (r *Reader) Uint8(number uint16) uint8 { return uint8(r.number(number, 1)) }
+func (r *Reader) Uint8(number uint16) uint8 { return uint8(r.readUint(number, 1)) }
 
 // Uint32 returns a number that is zero where the field is left out.
-func (r *Reader) Uint32(number uint16) uint32 { return uint32(r.number(number, 4)) }
+func (r *Reader) Uint32(number uint16) uint32 { return uint32(r.readUint(number, 4)) }
 
 // Uint64 returns a number that is zero where the field is left out.
-func (r *Reader) Uint64(number uint16) uint64 { return r.number(number, 8) }
+func (r *Reader) Uint64(number uint16) uint64 { return r.readUint(number, 8) }
 
-func (r *Reader) number(number uint16, size int) uint64 {
+// readUint reads a critical field as a big-endian integer of size bytes. It returns 0 if the field is absent.
+func (r *Reader) readUint(number uint16, size int) uint64 {
 	var b [8]byte
 	if !r.Fixed(number, b[8-size:]) {
 		return 0
@@ -278,7 +288,7 @@ func (r *Reader) RequiredName(number uint16) string {
 	return name
 }
 
-// Close returns what was wrong, counting unknown critical fields.
+// Close returns the first error. A critical field that the caller has not asked for is unknown, which is an error too.
 func (r *Reader) Close() error {
 	for _, f := range r.fields {
 		if f.tag&critical != 0 && !f.taken {
@@ -288,32 +298,33 @@ func (r *Reader) Close() error {
 	return r.err
 }
 
-// maxName is the length of a label in the DNS (RFC 1035, section 2.3.4), taken
-// for whole names so that they fit everywhere.
+// maxName is the maximum length of a DNS label (RFC 1035, section 2.3.4). The limit applies to whole names, so that
+// a name fits everywhere.
 const maxName = 63
 
-// CheckName refuses what is no name: labels of a–z, 0–9 and hyphen, beginning
-// and ending with a letter or digit, joined by single dots, at most 63 bytes.
+// CheckName returns an error unless name is well formed: at most 63 bytes of labels that are joined by single dots.
+// A label consists of a–z, 0–9 and hyphens, and begins and ends with a letter or digit.
 func CheckName(name string) error {
 	if name == "" || len(name) > maxName {
 		return malformed("name %q: want 1 to %d characters", name, maxName)
 	}
 	for label := range strings.SplitSeq(name, ".") {
-		if label == "" || label[0] == '-' || label[len(label)-1] == '-' ||
-			strings.Trim(label, "abcdefghijklmnopqrstuvwxyz0123456789-") != "" {
+		hyphenAtEdge := strings.HasPrefix(label, "-") || strings.HasSuffix(label, "-")
+		otherCharacters := strings.Trim(label, "abcdefghijklmnopqrstuvwxyz0123456789-") != ""
+		if label == "" || hyphenAtEdge || otherCharacters {
 			return malformed("name %q: want lower-case letters, digits and hyphens, in labels joined by dots", name)
 		}
 	}
 	return nil
 }
 
-// AppendPrefix appends a prefix in its encoding.
+// AppendPrefix appends a prefix as family u8 ‖ bits u8 ‖ address.
 func AppendPrefix(b []byte, p netip.Prefix) []byte {
 	b = append(b, family(p.Addr()), byte(p.Bits()))
 	return append(b, p.Addr().AsSlice()...)
 }
 
-// CutPrefix reads a prefix off the front of b.
+// CutPrefix decodes the prefix at the front of b, and returns the rest of b. It refuses host bits and IPv4-mapped addresses.
 func CutPrefix(b []byte) (netip.Prefix, []byte, error) {
 	if len(b) < 2 {
 		return netip.Prefix{}, nil, malformed("prefix cut short")
@@ -330,14 +341,14 @@ func CutPrefix(b []byte) (netip.Prefix, []byte, error) {
 	return p, rest, nil
 }
 
-// AppendAddrPort appends an address and port in their encoding.
+// AppendAddrPort appends an endpoint as family u8 ‖ port u16 ‖ address.
 func AppendAddrPort(b []byte, a netip.AddrPort) []byte {
 	b = append(b, family(a.Addr()))
 	b = binary.BigEndian.AppendUint16(b, a.Port())
 	return append(b, a.Addr().AsSlice()...)
 }
 
-// CutAddrPort reads an address and port off the front of b.
+// CutAddrPort decodes the endpoint at the front of b, and returns the rest of b. It refuses port 0 and IPv4-mapped addresses.
 func CutAddrPort(b []byte) (netip.AddrPort, []byte, error) {
 	if len(b) < 3 {
 		return netip.AddrPort{}, nil, malformed("address cut short")
@@ -371,7 +382,7 @@ func cutAddr(family byte, b []byte) (netip.Addr, []byte, error) {
 	if n == 0 || len(b) < n {
 		return netip.Addr{}, nil, malformed("address of family %d in %d bytes", family, len(b))
 	}
-	addr, _ := netip.AddrFromSlice(b[:n])
+	addr, _ := netip.AddrFromSlice(b[:n]) // cannot fail with 4 or 16 bytes
 	return addr, b[n:], nil
 }
 
@@ -406,7 +417,8 @@ func DecodePrefixes(b []byte, limit int) ([]netip.Prefix, error) {
 		if len(out) == limit {
 			return nil, malformed("more than %d prefixes", limit)
 		}
-		out, b = append(out, p), rest
+		out = append(out, p)
+		b = rest
 	}
 	return out, nil
 }
@@ -434,7 +446,8 @@ func DecodeAddrPorts(b []byte, limit int) ([]netip.AddrPort, error) {
 		if len(out) == limit {
 			return nil, malformed("more than %d endpoints", limit)
 		}
-		out, b = append(out, a), rest
+		out = append(out, a)
+		b = rest
 	}
 	return out, nil
 }

@@ -12,8 +12,8 @@ func WriteFrame(w io.Writer, b []byte) error {
 	return err
 }
 
-// ReadFrame reads one message of at most limit bytes. Memory grows with what
-// arrives, not with what the length promises.
+// ReadFrame reads one message of at most limit bytes. It allocates memory as the bytes arrive, so a sender cannot
+// reserve memory by announcing a large length.
 func ReadFrame(r io.Reader, limit int) ([]byte, error) {
 	var head [4]byte
 	if _, err := io.ReadFull(r, head[:]); err != nil {

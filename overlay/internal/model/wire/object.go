@@ -34,14 +34,14 @@ const (
 // Version is the version of every object (docs/dev/protocol.md, section 2).
 const Version = 1
 
-// headerLen is type, version and body length.
+// headerLen is the length of an object's header: type u8 ‖ version u8 ‖ body length u32.
 const headerLen = 6
 
-// kind is what the table of docs/dev/protocol.md, section 2 says of a type.
+// kind holds the properties of an object type, from the table in docs/dev/protocol.md, section 2.
 type kind struct {
-	label      string
-	signatures int
-	limit      int
+	label      string // names the type in errors and in the signed bytes
+	signatures int    // the number of signatures that follow the body
+	limit      int    // the maximum size of the whole object in bytes
 }
 
 var kinds = map[Type]kind{
@@ -63,11 +63,11 @@ var kinds = map[Type]kind{
 	RenewalReply:   {"renewal-reply", 0, 64 << 10},
 }
 
-// Object is an object taken apart. Its slices point into the raw bytes.
+// Object is a decoded object. Its slices point into the raw bytes.
 type Object struct {
 	Type       Type
 	Body       []byte
-	signed     []byte // type … body
+	signed     []byte // the header and the body
 	signatures []byte
 }
 
@@ -90,8 +90,8 @@ func Encode(t Type, mesh [32]byte, body []byte, keys ...ed25519.PrivateKey) ([]b
 	return raw, nil
 }
 
-// Decode takes an object of the given type apart; nothing may follow it. No
-// signature is checked.
+// Decode splits an object of type t into its body and its signatures. No bytes may follow the object.
+// Decode checks no signature.
 func Decode(t Type, raw []byte) (Object, error) {
 	o, rest, err := Cut(raw)
 	if err != nil {
@@ -106,8 +106,8 @@ func Decode(t Type, raw []byte) (Object, error) {
 	return o, nil
 }
 
-// Cut takes the object at the front of b apart. Limits are checked before
-// anything else is looked at.
+// Cut decodes the object at the front of b, and returns the rest of b. It checks the size limit of the type
+// before it uses anything but the header. Cut checks no signature.
 func Cut(b []byte) (Object, []byte, error) {
 	if len(b) < headerLen {
 		return Object{}, nil, malformed("object of %d bytes", len(b))
@@ -124,16 +124,16 @@ func Cut(b []byte) (Object, []byte, error) {
 	if total > uint64(len(b)) {
 		return Object{}, nil, malformed("%s cut short", k.label)
 	}
-	body := headerLen + int(n)
+	bodyEnd := headerLen + int(n)
 	return Object{
 		Type:       Type(b[0]),
-		Body:       b[headerLen:body:body],
-		signed:     b[:body:body],
-		signatures: b[body:total:total],
+		Body:       b[headerLen:bodyEnd:bodyEnd],
+		signed:     b[:bodyEnd:bodyEnd],
+		signatures: b[bodyEnd:total:total],
 	}, b[total:], nil
 }
 
-// Verify reports whether the signature number i is that of key.
+// Verify reports whether signature i of the object, counted from 0, is a valid signature by the Ed25519 public key.
 func (o Object) Verify(mesh [32]byte, i int, key []byte) bool {
 	if len(key) != ed25519.PublicKeySize || len(o.signatures) < (i+1)*ed25519.SignatureSize {
 		return false
@@ -142,15 +142,19 @@ func (o Object) Verify(mesh [32]byte, i int, key []byte) bool {
 	return ed25519.Verify(key, signedBytes(kinds[o.Type].label, mesh, o.signed), signature)
 }
 
-// signedBytes is what a signature covers.
+// signedBytes returns the message that a signature covers. The label and the mesh ID bind the signature to one
+// object type and one mesh.
 func signedBytes(label string, mesh [32]byte, signed []byte) []byte {
 	b := append([]byte("planetmesh/1/"+label+"\x00"), mesh[:]...)
 	return append(b, signed...)
 }
 
-// SplitObjects cuts a sequence of objects of any type into their raw bytes,
-// copied. Nothing in them is looked at.
-func SplitObjects(b []byte) ([][]byte, error) { return split(b, 0) }
+// anyType makes split accept objects of every type.
+const anyType Type = 0
+
+// SplitObjects splits a sequence of objects of any type, and returns a copy of the bytes of each object.
+// It checks neither the bodies nor the signatures.
+func SplitObjects(b []byte) ([][]byte, error) { return split(b, anyType) }
 
 // SplitList is SplitObjects for a list of one type.
 func SplitList(t Type, b []byte) ([][]byte, error) { return split(b, t) }
@@ -163,7 +167,7 @@ func split(b []byte, want Type) ([][]byte, error) {
 		if err != nil {
 			return nil, err
 		}
-		if want != 0 && o.Type != want {
+		if want != anyType && o.Type != want {
 			return nil, malformed("%s in a list of %s", kinds[o.Type].label, kinds[want].label)
 		}
 		n := len(b) - len(rest)

@@ -5,8 +5,8 @@ import (
 	"encoding/binary"
 )
 
-// Size returns how many bytes the object of type t has that begins with head,
-// of which the header is needed. It reports false if none can begin so.
+// Size returns the total size of an object of type t from its first bytes. head must contain at least the header.
+// The bool is false if head is too short, has another type or version, or announces a size above the limit of t.
 func Size(t Type, head []byte) (int, bool) {
 	if len(head) < headerLen || Type(head[0]) != t || head[1] != Version {
 		return 0, false
