@@ -6,11 +6,11 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
-// MaxPerDelegation bounds how many gateways one delegation may have, so that a stolen issuing key cannot fill the
-// memory of all others. PlanetLab had 1,353 machines.
+// MaxPerDelegation limits the gateways of one delegation number and epoch, so that a stolen issuing key cannot fill the
+// memory of all other gateways. For comparison, PlanetLab had 1,353 machines.
 const MaxPerDelegation = 2048
 
-// ErrFull says that a delegation has more gateways than the book takes.
+// ErrFull says that the book already has the maximum number of gateways of a delegation.
 var ErrFull = errors.New("too many gateways of one delegation")
 
 // SetRunning notes whether a gateway answers probes.
@@ -22,23 +22,24 @@ func (b *Book) SetRunning(id trust.GatewayID, running bool) {
 	}
 }
 
-// Running returns how many gateways of a delegation are running, this one included.
+// Running returns how many gateways of a delegation are running, including this gateway.
 func (b *Book) Running(d *trust.Delegation) (n int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for _, e := range b.entries {
-		if (e.running || e.record.ID == b.self) && b.sharesLimit(e.record, d) {
+		if (e.running || e.record.ID == b.self) && b.countsTowardsLimit(e.record, d) {
 			n++
 		}
 	}
 	return n
 }
 
-func (b *Book) sharesLimit(r *Record, d *trust.Delegation) bool {
+// countsTowardsLimit reports whether r counts towards the limit for the gateways of d.
+func (b *Book) countsTowardsLimit(r *Record, d *trust.Delegation) bool {
 	return b.replicates(r) && r.Chain.Delegation.Number == d.Number && r.Chain.Delegation.Epoch == d.Epoch
 }
 
-// admitLocked reports whether there is room for a new gateway, if need be in the place of a revoked one.
+// admitLocked reports whether the book has room for the new gateway r. At the limit, it evicts a revoked gateway to make room.
 func (b *Book) admitLocked(r *Record) bool {
 	full, victim := b.victimLocked(r, func(e *entry) bool { return b.revoked(e.record) })
 	if victim != nil {
@@ -47,8 +48,9 @@ func (b *Book) admitLocked(r *Record) bool {
 	return !full || victim != nil
 }
 
-// MakeRoom is for the record of a gateway that is known to run. If the book is too full for it, MakeRoom drops a
-// gateway that does not run, and returns it. That one gets back in the same way when it starts.
+// MakeRoom makes room for r, the record of a gateway that is known to be running. If the limit would keep r out, MakeRoom
+// evicts a gateway that is neither running nor an issuer, and returns its ID and true. The evicted gateway is admitted
+// in the same way when it starts. r needs no room if the book already has its ID or its name.
 func (b *Book) MakeRoom(r *Record) (trust.GatewayID, bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -63,8 +65,9 @@ func (b *Book) MakeRoom(r *Record) (trust.GatewayID, bool) {
 	return victim.ID, true
 }
 
-// victimLocked reports whether r's delegation is at its limit, and then returns the spare record that expires first.
-func (b *Book) victimLocked(r *Record, spare func(*entry) bool) (full bool, victim *Record) {
+// victimLocked reports whether the delegation of r is at its limit. If so, victim is the evictable record of that
+// delegation that expires first. victim is nil if there is no such record, or if r itself is revoked.
+func (b *Book) victimLocked(r *Record, evictable func(*entry) bool) (full bool, victim *Record) {
 	limit := MaxPerDelegation
 	if b.directory {
 		limit = MaxLeaves
@@ -72,17 +75,21 @@ func (b *Book) victimLocked(r *Record, spare func(*entry) bool) (full bool, vict
 	if len(b.entries)-b.copies < limit {
 		return false, nil
 	}
-	n, wanted := 0, !b.revoked(r)
+	count := 0
+	mayEvict := !b.revoked(r)
 	for _, other := range b.sorted {
-		if !b.sharesLimit(other, r.Chain.Delegation) {
+		if !b.countsTowardsLimit(other, r.Chain.Delegation) {
 			continue
 		}
-		if n++; wanted && other.ID != b.self && spare(b.entries[other.ID]) &&
-			(victim == nil || other.Chain.Certificate.NotAfter.Before(victim.Chain.Certificate.NotAfter)) {
+		count++
+		if !mayEvict || other.ID == b.self || !evictable(b.entries[other.ID]) {
+			continue
+		}
+		if victim == nil || other.Chain.Certificate.NotAfter.Before(victim.Chain.Certificate.NotAfter) {
 			victim = other
 		}
 	}
-	if n < limit {
+	if count < limit {
 		return false, nil
 	}
 	return true, victim

@@ -13,19 +13,22 @@ type Attached struct {
 	Connected bool
 }
 
-// Limits of fields 21 and 22, which take at most 2 KiB of the 8 KiB of a record.
+// Limits of Record.Attached and Record.NextHops, which together take at most 2 KiB of the 8 KiB of a record.
 const (
 	MaxAttached = 96
 	MaxNextHops = 8
 )
 
+// flagConnected is the bit for Attached.Connected in the byte that follows each prefix.
+const flagConnected = 1
+
 func encodeAttached(list []Attached) (b []byte) {
 	for _, a := range list {
-		state := byte(0)
+		flags := byte(0)
 		if a.Connected {
-			state = 1
+			flags = flagConnected
 		}
-		b = append(wire.AppendPrefix(b, a.Prefix), state)
+		b = append(wire.AppendPrefix(b, a.Prefix), flags)
 	}
 	return b
 }
@@ -38,7 +41,8 @@ func decodeAttached(b []byte, grants []trust.Grant) (out []Attached) {
 		if err != nil || len(rest) == 0 || len(out) == MaxAttached || !granted(grants, p) {
 			return nil
 		}
-		out, b = append(out, Attached{p, rest[0]&1 != 0}), rest[1:]
+		out = append(out, Attached{Prefix: p, Connected: rest[0]&flagConnected != 0})
+		b = rest[1:]
 	}
 	return out
 }
@@ -57,7 +61,8 @@ func decodeNextHops(b []byte) (out []netip.Addr) {
 		if err != nil || len(out) == MaxNextHops || !p.IsSingleIP() {
 			return nil
 		}
-		out, b = append(out, p.Addr()), rest
+		out = append(out, p.Addr())
+		b = rest
 	}
 	return out
 }

@@ -16,50 +16,56 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
-// Book is the store of accepted records: the newest of every gateway. It is safe for concurrent use.
+// Book stores the newest accepted record of every gateway. It is safe for concurrent use.
+//
+// Offer verifies a record from a peer, and then applies these rules:
+//   - A record with a higher Order replaces the stored record of its gateway; see compareLocked.
+//   - Of two gateways with the same name, one may supersede the other; see Supersedes.
+//   - The number of gateways of a delegation is limited; see admission.go.
+//   - A gateway that changes its record too often has its newest record deferred; see ratelimit.go.
 type Book struct {
 	root        *trust.Root
 	self        trust.GatewayID
-	memo        *Memo       // nil: none
-	revocations Revocations // nil: none
-	directory   bool        // see NewDirectory
+	memo        *Memo       // see Share; may be nil
+	revocations Revocations // see Consult; may be nil
+	directory   bool        // the book stores the records of leaves; see NewDirectory
 
-	mu         sync.Mutex // guards all below
-	entries    map[trust.GatewayID]*entry
-	raws       map[[32]byte]trust.GatewayID  // SHA-256 of what is stored or waits
-	names      map[string][]trust.GatewayID  // the gateways that have each name
-	proofs     map[trust.GatewayID][2][]byte // of equivocation, the first pair
-	superseded []trust.GatewayID             // since the last Expire
-	sorted     []*Record                     // all, ascending by ID
-	summary    *[32]byte                     // of sorted; nil: to be made
-	waiting    map[trust.GatewayID]struct{}  // entries with a next
-	grants     grantIndex                    // of all records
-	hosts      map[host][]*Record            // of a directory
-	copies     int                           // how many records are not replicated
+	mu            sync.Mutex // guards all below
+	entries       map[trust.GatewayID]*entry
+	byRawHash     map[[32]byte]trust.GatewayID  // the gateway of each stored or deferred record, by Record.sum
+	names         map[string][]trust.GatewayID  // the gateways that have each name
+	equivocations map[trust.GatewayID][2][]byte // see Equivocations
+	superseded    []trust.GatewayID             // the gateways that other gateways have displaced since the last Expire
+	sorted        []*Record                     // all stored records, ascending by ID
+	summary       *[32]byte                     // the cached result of Summary; nil after a change
+	deferredIDs   map[trust.GatewayID]struct{}  // the gateways that have a deferred record
+	grants        grantIndex                    // the grants of all stored records
+	hosts         map[hostKey][]*Record         // only in a directory: the records by name, site and address
+	copies        int                           // how many stored records are not replicated; see NewDirectory
 }
 
 // entry is what the book knows of one gateway.
 type entry struct {
-	record  *Record
-	next    *Record   // newer, held back by the rate limit; nil: none
-	running bool      // it answers probes
-	tokens  float64   // changes that may come at once
-	refill  time.Time // when tokens was right
+	record     *Record
+	deferred   *Record   // a newer record that the rate limit holds back; nil if there is none
+	running    bool      // the gateway answers probes
+	tokens     float64   // the token bucket of the rate limit: how many changes the book would accept at once
+	refilledAt time.Time // when tokens was last updated
 }
 
-// Verdict is what became of an offered record.
+// Verdict says what the book has done with an offered record.
 type Verdict int
 
 // The verdicts.
 const (
-	Refused  Verdict = iota // does not verify
-	Accepted                // is now what the book has
-	Known                   // is what the book has
-	Older                   // the book has a newer one
-	Conflict                // same order, other body: it won; the pair is kept as proof
-	Lost                    // same order, other body: it lost; the pair is kept as proof
-	Limited                 // too many changes of this gateway in too short a time; it waits unless a newer one does
-	OwnAhead                // is of this gateway, which has not made it, and not behind its own
+	Refused  Verdict = iota // the record is invalid, or the book cannot store it
+	Accepted                // the book has stored the record
+	Known                   // the book already has the record
+	Older                   // the book has a newer record, or that of a gateway that has taken over the name
+	Conflict                // the record has replaced another with the same order; both are kept as proof
+	Lost                    // the record has lost against another with the same order; both are kept as proof
+	Limited                 // the gateway changes too often; the record is deferred, unless a newer record already is
+	OwnAhead                // the record has this gateway's identity, differs from its current record, and is not older
 )
 
 // String is the name that counters use.
@@ -71,7 +77,7 @@ func (v Verdict) String() string {
 	return names[v]
 }
 
-// Changes accepted per identity (docs/reference/security.md, Resource limits).
+// The rate limit for the record changes of one identity (docs/reference/security.md, Resource limits).
 const (
 	changesPerSecond = 1
 	changesBurst     = 10
@@ -80,26 +86,27 @@ const (
 // NewBook returns an empty book for the gateway self.
 func NewBook(root *trust.Root, self trust.GatewayID) *Book {
 	return &Book{
-		root:    root,
-		self:    self,
-		entries: make(map[trust.GatewayID]*entry),
-		raws:    make(map[[32]byte]trust.GatewayID),
-		names:   make(map[string][]trust.GatewayID),
-		proofs:  make(map[trust.GatewayID][2][]byte),
-		waiting: make(map[trust.GatewayID]struct{}),
+		root:          root,
+		self:          self,
+		entries:       make(map[trust.GatewayID]*entry),
+		byRawHash:     make(map[[32]byte]trust.GatewayID),
+		names:         make(map[string][]trust.GatewayID),
+		equivocations: make(map[trust.GatewayID][2][]byte),
+		deferredIDs:   make(map[trust.GatewayID]struct{}),
 	}
 }
 
-// Offer verifies a record that came from outside and takes it in if it is newer than what the book
-// has. The record that it returns is the one that the verdict is about, and verified: with Known and
-// Older it is the book's, with Accepted it can be a newer one that the rate limit had held back. It is
-// nil only with Refused; the error is then one of package trust's, ErrFull or ErrLeaf.
+// Offer verifies a record from a peer, and stores it if it is newer than the stored record of its gateway.
 //
-// now is the time for validity checks. tick measures time for the rate limit: it must come from a
-// clock that never goes back or stands still, whatever happens to now.
+// The returned record is always verified. With Known and Older, it is the record in the book. With Accepted, it can be
+// a newer record that the rate limit had deferred. It is nil only with Refused; the error then wraps ErrFull, ErrLeaf
+// or an error of package trust.
+//
+// now is the time for validity checks. tick is the time for the rate limit. tick must come from a clock that never goes
+// back or stands still, whatever happens to now.
 func (b *Book) Offer(raw []byte, now, tick time.Time) (Verdict, *Record, error) {
 	sum := sha256.Sum256(raw)
-	if v, r := b.seen(sum, tick); r != nil {
+	if v, r := b.offerKnown(sum, tick); r != nil {
 		return v, r, nil
 	}
 	if r := b.recall(sum); r != nil && !b.misfiled(r) && b.root.ValidAt(r.Chain, now) == nil {
@@ -123,12 +130,11 @@ func (b *Book) Offer(raw []byte, now, tick time.Time) (Verdict, *Record, error) 
 	return b.take(r, tick)
 }
 
-// Verify is the function Verify for a record that may be in the book, or whose
-// chain may be: what was verified before is not again, validity is always. The
-// book is not changed; OfferVerified offers it the record.
+// Verify is like the function Verify, but does not check the signatures of a record or a chain that the book already has.
+// It always checks the validity period. Verify does not change the book; OfferVerified does.
 func (b *Book) Verify(raw []byte, now time.Time) (*Record, error) {
 	sum := sha256.Sum256(raw)
-	if r := b.held(sum); r != nil {
+	if r := b.lookUpRaw(sum); r != nil {
 		if err := b.root.ValidAt(r.Chain, now); err != nil {
 			return nil, fmt.Errorf("record: %w", err)
 		}
@@ -145,23 +151,23 @@ func (b *Book) Verify(raw []byte, now time.Time) (*Record, error) {
 	return r, nil
 }
 
-// held returns the record with these bytes, stored or waiting; nil if there is none.
-func (b *Book) held(sum [32]byte) *Record {
+// lookUpRaw returns the stored or deferred record whose bytes have the hash sum, or nil.
+func (b *Book) lookUpRaw(sum [32]byte) *Record {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	id, ok := b.raws[sum]
+	id, ok := b.byRawHash[sum]
 	if !ok {
 		return nil
 	}
-	if e := b.entries[id]; e.next != nil && e.next.sum == sum {
-		return e.next
+	if e := b.entries[id]; e.deferred != nil && e.deferred.sum == sum {
+		return e.deferred
 	}
 	return b.entries[id].record
 }
 
 // OfferVerified is Offer for a record that Verify of this book returned.
 func (b *Book) OfferVerified(r *Record, tick time.Time) (Verdict, *Record, error) {
-	if v, known := b.seen(r.sum, tick); known != nil {
+	if v, known := b.offerKnown(r.sum, tick); known != nil {
 		return v, known, nil
 	}
 	if newer := b.newerThan(r); newer != nil {
@@ -170,7 +176,7 @@ func (b *Book) OfferVerified(r *Record, tick time.Time) (Verdict, *Record, error
 	return b.take(r, tick)
 }
 
-// take decides about a verified record.
+// take returns the verdict on a verified record, and stores or defers the record accordingly.
 func (b *Book) take(r *Record, tick time.Time) (Verdict, *Record, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -180,11 +186,12 @@ func (b *Book) take(r *Record, tick time.Time) (Verdict, *Record, error) {
 	return b.takeLocked(r, tick)
 }
 
-// seen answers for bytes that the book has verified before.
-func (b *Book) seen(sum [32]byte, tick time.Time) (Verdict, *Record) {
+// offerKnown is Offer for a record that is already stored or deferred, and whose bytes have the hash sum. It also
+// releases the gateway's deferred record if the rate limit allows that. For other bytes, it returns a nil record.
+func (b *Book) offerKnown(sum [32]byte, tick time.Time) (Verdict, *Record) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	id, ok := b.raws[sum]
+	id, ok := b.byRawHash[sum]
 	if !ok {
 		return 0, nil
 	}
@@ -192,14 +199,14 @@ func (b *Book) seen(sum [32]byte, tick time.Time) (Verdict, *Record) {
 	if r := b.releaseLocked(e, tick); r != nil {
 		return Accepted, r
 	}
-	if e.next != nil && e.next.sum == sum {
-		return Limited, e.next
+	if e.deferred != nil && e.deferred.sum == sum {
+		return Limited, e.deferred
 	}
 	return Known, e.record
 }
 
-// newerThan returns the stored record of a gateway if r is older, before any signature of r is
-// checked: replayed or forged old records cost no public-key work.
+// newerThan returns the stored record of r's gateway if that record is newer than r, and otherwise nil. Offer calls it
+// before any signature is checked, so that replayed or forged old records cause no public-key operations.
 func (b *Book) newerThan(r *Record) *Record {
 	id := trust.IDOf(b.root.ID(), r.Chain.Certificate.Identity)
 	b.mu.Lock()
@@ -211,10 +218,11 @@ func (b *Book) newerThan(r *Record) *Record {
 	return e.record
 }
 
-// verify checks a decoded record; its chain only if that is not the one of the
-// record that is stored, which it shares then.
+// verify checks a decoded record. If the stored record of the gateway has the same chain, r shares that chain,
+// whose signatures are not checked again.
 func (b *Book) verify(r *Record, now time.Time) error {
-	if stored, ok := b.Get(trust.IDOf(b.root.ID(), r.Chain.Certificate.Identity)); ok && stored.Chain.Key() == r.Chain.Key() {
+	stored, ok := b.Get(trust.IDOf(b.root.ID(), r.Chain.Certificate.Identity))
+	if ok && stored.Chain.Key() == r.Chain.Key() {
 		r.Chain = stored.Chain
 	} else if err := b.root.VerifyChainForm(r.Chain); err != nil {
 		return fmt.Errorf("record: %w", err)
@@ -222,7 +230,7 @@ func (b *Book) verify(r *Record, now time.Time) error {
 	return r.verify(b.root, now)
 }
 
-// ownLocked handles a record of this gateway that came from a peer.
+// ownLocked returns the verdict on a record of this gateway that came from a peer. The book never stores such a record.
 func (b *Book) ownLocked(r *Record) Verdict {
 	if e := b.entries[b.self]; e != nil {
 		if v := b.compareLocked(e.record, r); v == Older || v == Known {
@@ -232,7 +240,7 @@ func (b *Book) ownLocked(r *Record) Verdict {
 	return OwnAhead
 }
 
-// takeLocked decides about a verified record of another gateway.
+// takeLocked is take for the record of another gateway.
 func (b *Book) takeLocked(r *Record, tick time.Time) (Verdict, *Record, error) {
 	holder, losers := b.rivalsLocked(r)
 	if holder != nil {
@@ -240,10 +248,11 @@ func (b *Book) takeLocked(r *Record, tick time.Time) (Verdict, *Record, error) {
 	}
 	e := b.entries[r.ID]
 	if e == nil {
+		// A new gateway that supersedes another gateway takes its room.
 		if len(losers) == 0 && !b.admitLocked(r) {
 			return Refused, nil, fmt.Errorf("record of %s: %w", r.name(), ErrFull)
 		}
-		e = &entry{tokens: changesBurst, refill: tick}
+		e = &entry{tokens: changesBurst, refilledAt: tick}
 		b.entries[r.ID] = e
 	}
 	verdict := b.compareLocked(e.record, r)
@@ -253,16 +262,18 @@ func (b *Book) takeLocked(r *Record, tick time.Time) (Verdict, *Record, error) {
 	case verdict == Lost:
 		return Lost, r, nil
 	}
-	if e.next != nil && !b.newerLocked(e.next, r) {
+	if e.deferred != nil && !b.replacesLocked(e.deferred, r) {
+		// The deferred record is at least as new as r, so r is not needed.
 		if next := b.releaseLocked(e, tick); next != nil {
 			return Accepted, next, nil
 		}
 		return Limited, r, nil
 	}
-	if !e.spend(tick) {
-		b.dropNextLocked(e)
-		e.next, b.raws[r.sum] = r, r.ID
-		b.waiting[r.ID] = struct{}{}
+	if !e.takeToken(tick) {
+		b.dropDeferredLocked(e)
+		e.deferred = r
+		b.byRawHash[r.sum] = r.ID
+		b.deferredIDs[r.ID] = struct{}{}
 		return Limited, r, nil
 	}
 	b.putLocked(e, r)
@@ -270,12 +281,12 @@ func (b *Book) takeLocked(r *Record, tick time.Time) (Verdict, *Record, error) {
 	return verdict, r, nil
 }
 
-// rivalsLocked looks at other gateways with the name of r: holder is one that supersedes r, losers are
-// those that r supersedes.
+// rivalsLocked compares r with the other gateways that have the same name. holder is a gateway that supersedes r, or nil.
+// losers are the gateways that r supersedes; this gateway is never among them.
 func (b *Book) rivalsLocked(r *Record) (holder *Record, losers []trust.GatewayID) {
 	for _, id := range b.names[r.name()] {
 		switch other := b.entries[id].record; {
-		case id == r.ID:
+		case id == r.ID: // the stored record of the same gateway
 		case b.Supersedes(other, r):
 			return other, nil
 		case id != b.self && b.Supersedes(r, other):
@@ -287,10 +298,9 @@ func (b *Book) rivalsLocked(r *Record) (holder *Record, losers []trust.GatewayID
 
 func (r *Record) name() string { return r.Chain.Certificate.Gateway }
 
-// Supersedes reports whether r takes the place of another gateway with the same
-// name: by a later epoch, then a higher generation, of two equal ones by the smaller identity. Only
-// an issuer that could have certified the other one has a say about it: without
-// that, one organisation could put out the gateways of all others.
+// Supersedes reports whether r replaces another gateway with the same name. The later epoch wins, then the higher
+// generation, then the smaller identity. The result is false unless the issuer of r could have certified the other
+// gateway. Otherwise one organisation could displace the gateways of all other organisations.
 func (r *Record) Supersedes(other *Record) bool {
 	c, d := r.Chain.Certificate, r.Chain.Delegation
 	oc, od := other.Chain.Certificate, other.Chain.Delegation
@@ -306,15 +316,20 @@ func (r *Record) Supersedes(other *Record) bool {
 	return bytes.Compare(c.Identity[:], oc.Identity[:]) < 0
 }
 
+// mayReplace reports whether the issuer of r could have certified the other gateway.
 func (r *Record) mayReplace(other *Record) bool {
 	d, od := r.Chain.Delegation, other.Chain.Delegation
-	return d.Number == od.Number || d.Organisation == od.Organisation && strings.HasPrefix(other.Chain.Certificate.Site, d.SitePrefix)
+	if d.Number == od.Number {
+		return true
+	}
+	return d.Organisation == od.Organisation && strings.HasPrefix(other.Chain.Certificate.Site, d.SitePrefix)
 }
 
 // Supersedes is Record.Supersedes, except that a revoked record loses against one that is not.
 func (b *Book) Supersedes(r, other *Record) bool {
-	if revoked := b.revoked(other); revoked != b.revoked(r) {
-		return revoked && r.mayReplace(other)
+	otherRevoked := b.revoked(other)
+	if otherRevoked != b.revoked(r) {
+		return otherRevoked && r.mayReplace(other)
 	}
 	return r.Supersedes(other)
 }
@@ -322,46 +337,47 @@ func (b *Book) Supersedes(r, other *Record) bool {
 // Revocations says which certificates are revoked. It must not call the book.
 type Revocations interface{ Revoked(trust.Chain) bool }
 
-// Consult tells the book which records are revoked. Call it before any other method.
+// Consult sets the revocation list that the book uses. Call it before any other method.
 func (b *Book) Consult(revocations Revocations) { b.revocations = revocations }
 
 func (b *Book) revoked(r *Record) bool { return b.revocations != nil && b.revocations.Revoked(r.Chain) }
 
-// compareLocked says what r is to the record that stands in its place, nil for
-// none, before limits. Of two bodies of one order the smaller hash wins
-// everywhere, and the pair is kept.
-func (b *Book) compareLocked(stands, r *Record) Verdict {
-	if stands == nil {
+// compareLocked returns the verdict on r against the current record of its gateway, which may be nil. It ignores limits.
+// Of two different bodies with the same order, the smaller hash wins, so that all gateways choose the same record.
+// compareLocked keeps the first such pair as proof of the equivocation.
+func (b *Book) compareLocked(current, r *Record) Verdict {
+	if current == nil {
 		return Accepted
 	}
-	switch c := r.Order().Compare(stands.Order()); {
+	switch c := r.Order().Compare(current.Order()); {
 	case c < 0:
 		return Older
 	case c > 0:
 		return Accepted
-	case r.BodyHash == stands.BodyHash:
-		return Known // the signature differs, what it says does not
+	case r.BodyHash == current.BodyHash:
+		return Known // at most the signature differs
 	}
-	if _, proven := b.proofs[r.ID]; !proven {
-		b.proofs[r.ID] = [2][]byte{stands.Raw, r.Raw}
+	if _, proven := b.equivocations[r.ID]; !proven {
+		b.equivocations[r.ID] = [2][]byte{current.Raw, r.Raw}
 	}
-	if bytes.Compare(r.BodyHash[:], stands.BodyHash[:]) > 0 {
+	if bytes.Compare(r.BodyHash[:], current.BodyHash[:]) > 0 {
 		return Lost
 	}
 	return Conflict
 }
 
-// putLocked makes r the record of its entry.
+// putLocked makes r the record of its entry, drops any deferred record, and updates the indexes.
 func (b *Book) putLocked(e *entry, r *Record) {
-	b.dropNextLocked(e)
-	if at := b.placeLocked(r.ID); e.record == nil {
+	b.dropDeferredLocked(e)
+	at := b.sortedIndexLocked(r.ID)
+	if e.record == nil {
 		b.sorted = slices.Insert(b.sorted, at, r)
 	} else {
 		b.unindexLocked(e.record)
 		b.sorted[at] = r
 	}
 	e.record = r
-	b.raws[r.sum] = r.ID
+	b.byRawHash[r.sum] = r.ID
 	b.names[r.name()] = append(b.names[r.name()], r.ID)
 	b.grants.add(r, 1)
 	for _, h := range b.hostsOf(r) {
@@ -370,7 +386,7 @@ func (b *Book) putLocked(e *entry, r *Record) {
 	b.countLocked(r, 1)
 }
 
-// countLocked notes that a record was added (1) or removed (-1).
+// countLocked updates summary and copies after a record was added (n is 1) or removed (n is -1).
 func (b *Book) countLocked(r *Record, n int) {
 	if b.replicates(r) {
 		b.summary = nil
@@ -379,38 +395,42 @@ func (b *Book) countLocked(r *Record, n int) {
 	}
 }
 
-// placeLocked is where a gateway stands in sorted, or would.
-func (b *Book) placeLocked(id trust.GatewayID) int {
+// sortedIndexLocked returns the index in sorted at which the record of a gateway is, or would be inserted.
+func (b *Book) sortedIndexLocked(id trust.GatewayID) int {
 	at, _ := slices.BinarySearchFunc(b.sorted, id, func(r *Record, id trust.GatewayID) int { return r.ID.Compare(id) })
 	return at
 }
 
+// unindexLocked removes r from all indexes except sorted.
 func (b *Book) unindexLocked(r *Record) {
-	delete(b.raws, r.sum)
+	delete(b.byRawHash, r.sum)
 	b.grants.add(r, -1)
 	for _, h := range b.hostsOf(r) {
 		at := slices.Index(b.hosts[h], r)
-		if b.hosts[h] = slices.Delete(b.hosts[h], at, at+1); len(b.hosts[h]) == 0 {
+		b.hosts[h] = slices.Delete(b.hosts[h], at, at+1)
+		if len(b.hosts[h]) == 0 {
 			delete(b.hosts, h)
 		}
 	}
 	b.countLocked(r, -1)
 	ids := slices.DeleteFunc(b.names[r.name()], func(id trust.GatewayID) bool { return id == r.ID })
-	if b.names[r.name()] = ids; len(ids) == 0 {
+	b.names[r.name()] = ids
+	if len(ids) == 0 {
 		delete(b.names, r.name())
 	}
 }
 
 func (b *Book) removeLocked(id trust.GatewayID) {
 	e := b.entries[id]
-	b.dropNextLocked(e)
+	b.dropDeferredLocked(e)
 	b.unindexLocked(e.record)
-	at := b.placeLocked(id)
+	at := b.sortedIndexLocked(id)
 	b.sorted = slices.Delete(b.sorted, at, at+1)
 	delete(b.entries, id)
-	delete(b.proofs, id)
+	delete(b.equivocations, id)
 }
 
+// supersedeLocked removes gateways, and notes them for the result of Expire.
 func (b *Book) supersedeLocked(ids []trust.GatewayID) {
 	for _, id := range ids {
 		b.removeLocked(id)
@@ -418,7 +438,7 @@ func (b *Book) supersedeLocked(ids []trust.GatewayID) {
 	}
 }
 
-// PutOwn verifies and takes in a record that this gateway made.
+// PutOwn verifies and stores a record that this gateway has signed.
 func (b *Book) PutOwn(raw []byte, now time.Time) (*Record, error) { return b.putOwn(raw, now, false) }
 
 // PutOwnExpired is PutOwn for a gateway that runs with an expired certificate until it is renewed.
@@ -426,13 +446,14 @@ func (b *Book) PutOwnExpired(raw []byte, now time.Time) (*Record, error) {
 	return b.putOwn(raw, now, true)
 }
 
-func (b *Book) putOwn(raw []byte, now time.Time, expired bool) (*Record, error) {
+func (b *Book) putOwn(raw []byte, now time.Time, allowExpired bool) (*Record, error) {
 	r, err := Decode(raw)
 	if err != nil {
 		return nil, err
 	}
 	r.sum = sha256.Sum256(raw)
-	if err = b.verify(r, now); expired && errors.Is(err, trust.ErrExpired) {
+	err = b.verify(r, now)
+	if allowExpired && errors.Is(err, trust.ErrExpired) {
 		err = r.verifyContent(b.root)
 	}
 	if err != nil {
@@ -470,37 +491,37 @@ func (b *Book) Len() int {
 	return len(b.entries)
 }
 
-// All returns all records, ascending by gateway ID, in a slice of the caller's.
+// All returns all records, ascending by gateway ID. The caller may change the slice.
 func (b *Book) All() []*Record {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return slices.Clone(b.sorted)
 }
 
-// Draw returns up to n gateways at random that fit, and looks at few more than it needs.
+// Draw returns up to n random gateways for which fits is true. It stops calling fits once it has n gateways.
 func (b *Book) Draw(n int, fits func(trust.GatewayID) bool) (out []trust.GatewayID) {
 	for all := b.All(); len(all) > 0 && len(out) < n; {
 		i, last := rand.IntN(len(all)), len(all)-1
 		if b.replicates(all[i]) && fits(all[i].ID) {
 			out = append(out, all[i].ID)
 		}
-		all[i], all = all[last], all[:last]
+		all[i] = all[last]
+		all = all[:last]
 	}
 	return out
 }
 
-// Granted calls yield for sites that were granted a prefix with addr in it,
-// until that returns false; a site may come more than once. yield must not call
-// the book.
+// Granted calls yield for each site that has a grant containing addr, until yield returns false. A site may be
+// reported more than once. yield must not call the book.
 func (b *Book) Granted(addr netip.Addr, yield func(site string) bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.grants.at(addr, yield)
 }
 
-// Expire forgets gateways whose certificate has expired, tombstones too. It returns them, and those
-// superseded by another gateway of their name since the last call, so that the caller drops its state
-// of them.
+// Expire removes the other gateways whose certificates have expired, including those that have left. It returns their
+// IDs, and the IDs of the gateways that were superseded since the last call and have not returned.
+// The caller then drops its own state for those gateways.
 func (b *Book) Expire(now time.Time) []trust.GatewayID {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -515,16 +536,16 @@ func (b *Book) Expire(now time.Time) []trust.GatewayID {
 	return out
 }
 
-// Equivocations returns, by gateway, the first two records that it signed with
-// the same order and different bodies.
+// Equivocations returns the gateways that have signed two different records with the same order, each with its first
+// such pair of records.
 func (b *Book) Equivocations() map[trust.GatewayID][2][]byte {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return maps.Clone(b.proofs)
+	return maps.Clone(b.equivocations)
 }
 
-// newerLocked reports whether r takes the place of the record that stands there.
-func (b *Book) newerLocked(stands, r *Record) bool {
-	v := b.compareLocked(stands, r)
+// replacesLocked reports whether r wins against current.
+func (b *Book) replacesLocked(current, r *Record) bool {
+	v := b.compareLocked(current, r)
 	return v == Accepted || v == Conflict
 }

@@ -191,8 +191,8 @@ func TestFloodOfChangesIsLimitedAndTheNewestKept(t *testing.T) {
 	mustOffer(t, b, now, Limited, raws[15]) // not the newest that waits: forgotten
 	mustOffer(t, b, now, Limited, raws[29])
 	mustHave(t, b, raws[9])
-	if len(b.raws) != 2 {
-		t.Errorf("%d records in memory for one gateway, want 2", len(b.raws))
+	if len(b.byRawHash) != 2 {
+		t.Errorf("%d records in memory for one gateway, want 2", len(b.byRawHash))
 	}
 	// Others are not limited by it.
 	other := quiet.sign(t, 1)
@@ -377,8 +377,8 @@ func TestHigherGenerationSupersedesAnotherIdentity(t *testing.T) {
 	back := old.sign(t, 1)
 	mustOffer(t, a, now, Accepted, back)
 	mustHave(t, a, back)
-	if len(a.raws) != 1 || len(a.names) != 1 {
-		t.Errorf("%d records and %d names are left behind", len(a.raws), len(a.names))
+	if len(a.byRawHash) != 1 || len(a.names) != 1 {
+		t.Errorf("%d records and %d names are left behind", len(a.byRawHash), len(a.names))
 	}
 }
 
@@ -650,8 +650,8 @@ func TestBooksConvergeWhateverTheOrder(t *testing.T) {
 		}
 		// The holders of gw-a-0 and gw-a-1, and what the loser of the latter said
 		// under its first name, which nobody else has.
-		if names := len(b.names); names != 3 || len(b.entries) != 3 || len(b.raws) != 3 {
-			t.Fatalf("run %d: %d names, %d entries, %d records", run, names, len(b.entries), len(b.raws))
+		if names := len(b.names); names != 3 || len(b.entries) != 3 || len(b.byRawHash) != 3 {
+			t.Fatalf("run %d: %d names, %d entries, %d records", run, names, len(b.entries), len(b.byRawHash))
 		}
 	}
 }

@@ -9,15 +9,15 @@ const (
 	// Since 0.2.0:
 
 	Reassembles    Capabilities = 1 << 2 // reassembles fragmented packets
-	Rests          Capabilities = 1 << 3 // knows that a path without packets is seldom asked for
-	Recovers       Capabilities = 1 << 4 // renews at any issuer, and takes in epochs while it runs
+	Rests          Capabilities = 1 << 3 // tolerates infrequent probes on an idle path
+	Recovers       Capabilities = 1 << 4 // renews at any issuer, and accepts new epochs while it runs
 	EnforcesACL    Capabilities = 1 << 6 // follows the policy of its organisation
 	ReportsFailure Capabilities = 1 << 7 // as a standby, reports the failure of the active gateway to all peers
 
 	// Since 0.3.0:
 
 	Tombstones     Capabilities = 1 << 8  // keeps trust.RevocationQuota revocations, and replicates its ledger in pages
-	ReportsDefects Capabilities = 1 << 9  // answers framed probes, follows defects in replies, resolves a preshared key in doubt
+	ReportsDefects Capabilities = 1 << 9  // answers framed probes, follows defects in replies, tries both preshared keys if in doubt
 	RenewsPooled   Capabilities = 1 << 12 // as an issuer, keeps Ephemeral and Address of a certificate when it renews
 	KnowsMetered   Capabilities = 1 << 14 // sends and expects few probes on an idle path if either end is Metered
 
@@ -53,7 +53,7 @@ const (
 	Relays          Capabilities = 1 << 1  // forwards for others
 	Preshares       Capabilities = 1 << 5  // agrees on preshared keys by ML-KEM
 	PropagatesECN   Capabilities = 1 << 13 // does not discard a CE mark of the outer header (RFC 6040), also as a relay
-	Metered         Capabilities = 1 << 15 // its uplink is paid by volume
+	Metered         Capabilities = 1 << 15 // has an uplink that is paid by volume
 	Standalone      Capabilities = 1 << 16 // is not connected to the networks of its site, and reaches them through the mesh
 	HasLocalACL     Capabilities = 1 << 20 // enforces local rules or the strict default beside the signed ACL
 	PipelinesDNS    Capabilities = 1 << 25 // answers DNS queries on a stream of type 7

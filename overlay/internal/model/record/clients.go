@@ -18,10 +18,11 @@ type Client struct {
 // NameHash stands for the common name of a certificate.
 type NameHash [8]byte
 
-// MaxClients limits field 52 to 1,600 bytes.
+// MaxClients limits Record.Clients, whose field then takes at most 1,600 bytes.
 const MaxClients = 64
 
-// HashName ignores the case, and reads a space as "_", because a rule of the ACL can express neither.
+// HashName returns the NameHash of a common name. It ignores the case, and reads a space as "_", because a rule of
+// the ACL can express neither.
 func HashName(commonName string) NameHash {
 	sum := sha256.Sum256([]byte(strings.ToLower(strings.ReplaceAll(commonName, " ", "_"))))
 	return NameHash(sum[:])

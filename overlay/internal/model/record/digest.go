@@ -17,7 +17,7 @@ func (r *Record) digest() DigestEntry {
 	return DigestEntry{ID: r.ID, Order: r.Order(), Hash: [16]byte(r.BodyHash[:16])}
 }
 
-// Digest returns an entry for every record, ascending by gateway ID.
+// Digest returns an entry for every replicated record, ascending by gateway ID.
 func (b *Book) Digest() []DigestEntry {
 	records := b.replicated()
 	out := make([]DigestEntry, len(records))
@@ -27,7 +27,7 @@ func (b *Book) Digest() []DigestEntry {
 	return out
 }
 
-// Summary is equal for two books exactly if they hold the same records.
+// Summary returns a hash that is equal for two books exactly if they hold the same replicated records.
 func (b *Book) Summary() [32]byte {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -44,16 +44,16 @@ func (b *Book) Summary() [32]byte {
 	return *b.summary
 }
 
-// Newer compares the book with a peer's digest: what to send, because the peer lacks it or has an
-// older version, and what to request.
+// Newer compares the book with a peer's digest. send has the records that the peer lacks or has in an older version.
+// want has the gateways whose records the book lacks or has in an older version.
 func (b *Book) Newer(theirs []DigestEntry) (send []*Record, want []trust.GatewayID) {
-	have := make(map[trust.GatewayID]DigestEntry, len(theirs))
+	unmatched := make(map[trust.GatewayID]DigestEntry, len(theirs)) // the peer's entries without a record in the book so far
 	for _, d := range theirs {
-		have[d.ID] = d
+		unmatched[d.ID] = d
 	}
 	for _, r := range b.replicated() {
-		d, ok := have[r.ID]
-		delete(have, r.ID)
+		d, ok := unmatched[r.ID]
+		delete(unmatched, r.ID)
 		mine := r.digest()
 		switch c := mine.Order.Compare(d.Order); {
 		case !ok, c > 0:
@@ -61,13 +61,13 @@ func (b *Book) Newer(theirs []DigestEntry) (send []*Record, want []trust.Gateway
 		case c < 0:
 			want = append(want, r.ID)
 		case mine.Hash != d.Hash:
-			// Two bodies of one order: both sides must see both.
+			// The gateway has signed two different records with the same order. Both sides need both records.
 			send = append(send, r)
 			want = append(want, r.ID)
 		}
 	}
 	for _, d := range theirs {
-		if _, missing := have[d.ID]; missing {
+		if _, missing := unmatched[d.ID]; missing {
 			want = append(want, d.ID)
 		}
 	}

@@ -44,7 +44,7 @@ func (g *grantIndex) add(r *Record, n int) {
 // yield returns false. A site may be reported more than once.
 func (g *grantIndex) at(addr netip.Addr, yield func(site string) bool) {
 	if addr.Zone() != "" {
-		return // no prefix contains it
+		return // no prefix contains an address with a zone
 	}
 	for _, holders := range g.sites.Supernets(netip.PrefixFrom(addr, addr.BitLen())) {
 		for _, h := range holders {

@@ -19,7 +19,7 @@ const (
 	MaxPools = 32
 )
 
-// ErrLeaf says that a record is that of another leaf, and belongs into the directory.
+// ErrLeaf says that the record of another leaf was offered to a book of gateways. That record belongs in the directory.
 var ErrLeaf = errors.New("record of a leaf")
 
 // Leaf reports whether the member is a leaf.
@@ -27,7 +27,9 @@ func (r *Record) Leaf() bool { return r.Chain.Certificate.Leaf }
 
 // Serves reports whether a gateway replicates the directory of leaves, and can be the home gateway of a leaf.
 func (r *Record) Serves() bool {
-	return r.Capabilities&(KnowsLeaves|Metered) == KnowsLeaves && !r.Chain.Certificate.Ephemeral && !r.Left
+	knowsLeaves := r.Capabilities&KnowsLeaves != 0
+	metered := r.Capabilities&Metered != 0
+	return knowsLeaves && !metered && !r.Chain.Certificate.Ephemeral && !r.Left
 }
 
 func encodeHomes(homes []trust.GatewayID) (b []byte) {
@@ -58,41 +60,44 @@ func decodePools(b []byte, ranges []netip.Prefix) []netip.Prefix {
 	return slices.DeleteFunc(pools, func(p netip.Prefix) bool { return !cidr.CoveredBy(p, ranges) })
 }
 
-// NewDirectory returns an empty book for the records of leaves. A book of NewBook has the gateways, and copies of the
-// leaves that are peers. It leaves those copies out of Size, Summary, Digest, Newer and Draw.
+// NewDirectory returns an empty directory, which is a book for the records of leaves.
+//
+// A book from NewBook replicates only the records of gateways. It also holds copies of the records of those leaves that
+// are peers of this gateway, but leaves the copies out of Size, Summary, Digest, Newer and Draw.
 func NewDirectory(root *trust.Root, self trust.GatewayID) *Book {
 	b := NewBook(root, self)
-	b.directory, b.hosts = true, make(map[host][]*Record)
+	b.directory = true
+	b.hosts = make(map[hostKey][]*Record)
 	return b
 }
 
-// host is a name or an address.
-type host struct {
+// hostKey is a key of Book.hosts: either the name of a leaf or of its site, or an address of a leaf.
+type hostKey struct {
 	name string
 	addr netip.Addr
 }
 
 // hostsOf returns the keys of a record in the index of a directory.
-func (b *Book) hostsOf(r *Record) []host {
+func (b *Book) hostsOf(r *Record) []hostKey {
 	if !b.directory {
 		return nil
 	}
 	c := r.Chain.Certificate
-	all := slices.Compact([]host{{name: c.Gateway}, {name: c.Site}, {addr: r.Overlay}, {addr: c.Address.Addr()}})
-	return slices.DeleteFunc(all, func(h host) bool { return h == host{} })
+	all := slices.Compact([]hostKey{{name: c.Gateway}, {name: c.Site}, {addr: r.Overlay}, {addr: c.Address.Addr()}})
+	return slices.DeleteFunc(all, func(h hostKey) bool { return h == hostKey{} })
 }
 
-// Leaves returns the records of a directory that have one of some hosts as their ID, name, site or address, without a search.
+// Leaves returns the records of a directory whose ID, name, site or address is among hosts. It uses the indexes.
 func (b *Book) Leaves(hosts ...string) (found []*Record) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for _, name := range hosts {
 		if addr, err := netip.ParseAddr(name); err == nil {
-			found = append(found, b.hosts[host{addr: addr.Unmap()}]...)
+			found = append(found, b.hosts[hostKey{addr: addr.Unmap()}]...)
 		} else if id, err := trust.ParseGatewayID(name); err == nil && b.entries[id] != nil {
 			found = append(found, b.entries[id].record)
 		} else {
-			found = append(found, b.hosts[host{name: name}]...)
+			found = append(found, b.hosts[hostKey{name: name}]...)
 		}
 	}
 	return found
@@ -103,12 +108,13 @@ func (r *Record) HasAddress(addr netip.Addr) bool {
 	return r.Overlay == addr || slices.ContainsFunc(r.Routes, func(route Route) bool { return route.Prefix.Contains(addr) })
 }
 
-// replicates reports whether a record is one of those that the book has in common with its peers.
+// replicates reports whether the book synchronises r with its peers. A directory replicates the records of leaves,
+// and another book the records of gateways.
 func (b *Book) replicates(r *Record) bool { return r.Leaf() == b.directory }
 
 func (b *Book) replicated() []*Record { return b.Find(b.replicates) }
 
-// Size is how many records the book has in common with its peers.
+// Size returns the number of replicated records.
 func (b *Book) Size() int {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -132,7 +138,7 @@ func (b *Book) misfiled(r *Record) bool {
 	return r.Leaf() && !b.directory && trust.IDOf(b.root.ID(), r.Chain.Certificate.Identity) != b.self
 }
 
-// Copy stores a record of the directory.
+// Copy stores the record of a leaf from the directory in a book of gateways, without any check.
 func (b *Book) Copy(r *Record) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -6,15 +6,17 @@ import "sync"
 // signatures. It forgets nothing: it is for simulations. Safe for concurrent use.
 type Memo struct{ verified sync.Map }
 
-// memoKey has the epoch, for what holds depends on which authorities a book knows.
+// memoKey identifies a record by the hash of its bytes. The key includes the newest epoch of the book, because
+// the result of a verification depends on the authority keys that the book knows.
 type memoKey struct {
 	sum   [32]byte
 	epoch uint32
 }
 
-// Share must be called before the book is used. nil shares nothing.
+// Share makes the book use a Memo, which may be nil. Call it before the book is used.
 func (b *Book) Share(m *Memo) { b.memo = m }
 
+// recall returns the verified record from the Memo whose bytes have the hash sum, or nil.
 func (b *Book) recall(sum [32]byte) *Record {
 	if b.memo == nil {
 		return nil

@@ -35,23 +35,25 @@ func (l PeerKeys) Revoked(key [32]byte) bool {
 	return slices.ContainsFunc(l, func(k PeerKey) bool { return k.Digest == digest && k.Stamp%2 == 1 })
 }
 
-// With returns the list with a decision that is newer than all others, also if the clock was set back.
+// With returns the list after a key is revoked or readmitted. The new decision gets a higher stamp than all others,
+// even if the clock was set back.
 func (l PeerKeys) With(key [32]byte, revoked bool, now time.Time) PeerKeys {
 	if l.Revoked(key) == revoked {
 		return l
 	}
 	stamp := max(now.Unix(), 0)
 	if len(l) > 0 {
-		stamp = max(stamp, int64(l[0].Stamp)+2)
+		stamp = max(stamp, int64(l[0].Stamp)+2) // still higher after the lowest bit is cleared
 	}
-	next := PeerKey{peerKeyDigest(key), uint32(min(stamp, math.MaxUint32)) &^ 1}
+	evenStamp := uint32(min(stamp, math.MaxUint32)) &^ 1
+	next := PeerKey{Digest: peerKeyDigest(key), Stamp: evenStamp}
 	if revoked {
 		next.Stamp++
 	}
 	return l.Merge(PeerKeys{next})
 }
 
-// Merge returns the newest decisions of both lists.
+// Merge returns the newest decision about each key of both lists, the newest first, and at most MaxPeerKeys.
 func (l PeerKeys) Merge(other PeerKeys) (merged PeerKeys) {
 	all := slices.Concat(l, other)
 	slices.SortFunc(all, func(a, b PeerKey) int { return cmp.Or(cmp.Compare(b.Stamp, a.Stamp), cmp.Compare(a.Digest, b.Digest)) })
@@ -82,5 +84,5 @@ func decodePeerKeys(b []byte) (l PeerKeys) {
 	for entry := range slices.Chunk(b, peerKeySize) {
 		l = append(l, PeerKey{binary.BigEndian.Uint32(entry), binary.BigEndian.Uint32(entry[4:])})
 	}
-	return l.Merge(nil)
+	return l.Merge(nil) // sorts the list and removes duplicates
 }

@@ -8,12 +8,12 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
-// spend takes the right to one change, if there is one.
-func (e *entry) spend(tick time.Time) bool {
-	if since := tick.Sub(e.refill); since > 0 {
+// takeToken refills the token bucket of the gateway, and takes the token for one change. It reports false if none is left.
+func (e *entry) takeToken(tick time.Time) bool {
+	if since := tick.Sub(e.refilledAt); since > 0 {
 		e.tokens = min(changesBurst, e.tokens+since.Seconds()*changesPerSecond)
 	}
-	e.refill = tick
+	e.refilledAt = tick
 	if e.tokens < 1 {
 		return false
 	}
@@ -21,26 +21,27 @@ func (e *entry) spend(tick time.Time) bool {
 	return true
 }
 
-func (b *Book) dropNextLocked(e *entry) {
-	if e.next != nil {
-		delete(b.raws, e.next.sum)
-		delete(b.waiting, e.next.ID)
-		e.next = nil
+func (b *Book) dropDeferredLocked(e *entry) {
+	if e.deferred != nil {
+		delete(b.byRawHash, e.deferred.sum)
+		delete(b.deferredIDs, e.deferred.ID)
+		e.deferred = nil
 	}
 }
 
-// releaseLocked accepts the deferred record if the rate limit allows that now, and returns it.
+// releaseLocked stores and returns the deferred record of e, if the rate limit allows that now. Otherwise it returns nil.
+// It drops a deferred record that another gateway has superseded in the meantime.
 func (b *Book) releaseLocked(e *entry, tick time.Time) *Record {
-	r := e.next
+	r := e.deferred
 	if r == nil {
 		return nil
 	}
 	holder, losers := b.rivalsLocked(r)
 	if holder != nil {
-		b.dropNextLocked(e)
+		b.dropDeferredLocked(e)
 		return nil
 	}
-	if !e.spend(tick) {
+	if !e.takeToken(tick) {
 		return nil
 	}
 	b.putLocked(e, r)
@@ -52,7 +53,7 @@ func (b *Book) releaseLocked(e *entry, tick time.Time) *Record {
 func (b *Book) HasDeferred() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return len(b.waiting) > 0
+	return len(b.deferredIDs) > 0
 }
 
 // ReleaseDeferred accepts the records that the rate limit deferred and now allows, and returns them: the caller
@@ -60,12 +61,12 @@ func (b *Book) HasDeferred() bool {
 func (b *Book) ReleaseDeferred(tick time.Time) []*Record {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if len(b.waiting) == 0 {
+	if len(b.deferredIDs) == 0 {
 		return nil
 	}
 	var out []*Record
-	for _, id := range slices.SortedFunc(maps.Keys(b.waiting), trust.GatewayID.Compare) {
-		if e := b.entries[id]; e != nil { // else one before it has superseded it
+	for _, id := range slices.SortedFunc(maps.Keys(b.deferredIDs), trust.GatewayID.Compare) {
+		if e := b.entries[id]; e != nil { // nil if a record that this loop has released has superseded the gateway
 			if r := b.releaseLocked(e, tick); r != nil {
 				out = append(out, r)
 			}

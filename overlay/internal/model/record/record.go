@@ -1,7 +1,10 @@
 // Package record has the signed announcements that gateways gossip: codec, verification, and the store
 // of accepted records (docs/dev/protocol.md, section 2).
 //
-// It is pure: times are arguments, nothing is read or written.
+// Each gateway signs a Record with its certificate chain, keys, endpoints and routes, and signs a new Record after each
+// change. A Book keeps the newest record of every gateway.
+//
+// The package is pure: times are arguments, and it performs no I/O.
 package record
 
 import (
@@ -18,42 +21,73 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/wire"
 )
 
-// Record is the signed announcement of a gateway. A decoded one is immutable.
+// Record is the signed announcement of a gateway. A decoded Record is immutable.
 type Record struct {
 	Chain             trust.Chain
-	WireGuard         trust.ExchangeKey
-	Link              trust.ExchangeKey
-	Endpoints         []netip.AddrPort // best first, at most 8
-	EndpointNames     []string         // host names with a port, not validated; at most MaxEndpointNames
-	Routes            []Route          // ascending by prefix, at most 64
+	WireGuard         trust.ExchangeKey // the gateway's public WireGuard key
+	Link              trust.ExchangeKey // the gateway's public link key, from which the keys of probes and gossip are derived
+	Endpoints         []netip.AddrPort  // best first, at most 8
+	EndpointNames     []string          // host names with a port, not validated; at most MaxEndpointNames
+	Routes            []Route           // ascending by prefix, at most 64
 	Capabilities      Capabilities
-	Sequence          uint64 // 1 … 2^62−1
-	Left              bool
-	PreviousWireGuard trust.ExchangeKey // zero: none
-	PreviousLink      trust.ExchangeKey // zero: none
+	Sequence          uint64            // 1 to MaxSequence; see Order
+	Left              bool              // the gateway has left the mesh; the record then has no routes and no endpoints
+	PreviousWireGuard trust.ExchangeKey // zero except during a key change
+	PreviousLink      trust.ExchangeKey // zero except during a key change
 	Software          string
-	TLS               uint16            // TCP port where it takes other gateways over TLS; 0: none
-	IssuerProof       []byte            // signature of trust.IssuerProof by the key of its delegation; nil: none
-	Policy            trust.PolicyStamp // of the policy that it follows, or has lost in a restore; zero: none
-	Names             [32]byte          // SHA-256 of the host names that it publishes; zero: none
+	TLS               uint16            // the TCP port on which the gateway accepts other gateways over TLS; 0 if there is none
+	IssuerProof       []byte            // only of an issuer: the signature of trust.IssuerProof by the key of its delegation
+	Policy            trust.PolicyStamp // the policy that the gateway follows, or has lost in a restore; zero if there is none
+	Names             [32]byte          // SHA-256 of the host names that the gateway publishes; zero if there are none
 	Attached          []Attached        // at most MaxAttached
-	PeerKeys          PeerKeys          // of its attached peers
-	Clients           []Client          // that its ACL names; at most MaxClients
-	NextHops          []netip.Addr      // its addresses in its LANs, through which Attached are reached; at most MaxNextHops
-	Homes             []trust.GatewayID // of a leaf: the gateways that pass calls on to it; at most MaxHomes
-	Pools             []netip.Prefix    // of an issuer: the address pools of its tickets for leaves, ascending; at most MaxPools
-	Signers           SignerDigests     // of the signer lists that it has; zero: none
+	PeerKeys          PeerKeys          // the revoked and readmitted keys of the gateway's attached peers
+	Clients           []Client          // the OpenVPN clients that the gateway's ACL names; at most MaxClients
+	NextHops          []netip.Addr      // the gateway's LAN addresses, through which Attached are reached; at most MaxNextHops
+	Homes             []trust.GatewayID // only of a leaf: the gateways that forward calls to the leaf; at most MaxHomes
+	Pools             []netip.Prefix    // only of an issuer: the address pools of its leaf tickets, ascending; at most MaxPools
+	Signers           SignerDigests     // identifies the signer lists that the gateway has; zero if there are none
 
-	// What follows is set by Decode and ignored by Sign.
+	// Sign ignores the following fields. Decode sets Raw and BodyHash, and verification sets ID, Overlay and Issues.
 
 	ID       trust.GatewayID
 	Overlay  netip.Addr
-	Issues   bool     // IssuerProof holds
+	Issues   bool     // IssuerProof is valid, so the gateway is an issuer
 	Raw      []byte   // the whole object
 	BodyHash [32]byte // SHA-256 of the body
 	object   wire.Object
 	sum      [32]byte // SHA-256 of Raw, set by the book
 }
+
+// The field numbers of a record object (docs/dev/protocol.md, section 2).
+const (
+	fieldDelegation        = 1
+	fieldCertificate       = 2
+	fieldWireGuard         = 3
+	fieldLink              = 4
+	fieldEndpoints         = 5
+	fieldRoutes            = 6
+	fieldCapabilities      = 7
+	fieldSequence          = 8
+	fieldFlags             = 9
+	fieldPreviousWireGuard = 10
+	fieldPreviousLink      = 11
+	fieldSoftware          = 12
+	fieldTLS               = 13
+	fieldIssuerProof       = 14
+	fieldPolicy            = 15
+	fieldNames             = 20
+	fieldAttached          = 21
+	fieldNextHops          = 22
+	fieldHomes             = 23
+	fieldPools             = 30
+	fieldSigners           = 44
+	fieldPeerKeys          = 48
+	fieldClients           = 52
+	fieldEndpointNames     = 56
+)
+
+// flagLeft is the bit of fieldFlags for Record.Left.
+const flagLeft = 1
 
 // SignerDigests identify the signer list of a gateway's own organisation, and the lists of all organisations together.
 type SignerDigests struct{ Own, All [16]byte }
@@ -70,7 +104,6 @@ const (
 	MaxEndpoints = 8
 	MaxSequence  = 1<<62 - 1
 	maxSoftware  = 64
-	flagLeft     = 1
 )
 
 // Order says which of two records of a gateway is newer.
@@ -102,48 +135,49 @@ func (r *Record) ValidAt(now time.Time) bool {
 // Sign returns the record object, signed by the identity of its certificate.
 func (r Record) Sign(mesh trust.MeshID, identity ed25519.PrivateKey) ([]byte, error) {
 	var w wire.Writer
-	w.Field(1, r.Chain.Delegation.Raw())
-	w.Field(2, r.Chain.Certificate.Raw())
-	w.Field(3, r.WireGuard[:])
-	w.Field(4, r.Link[:])
-	w.Field(5, wire.AddrPorts(r.Endpoints))
+	w.Field(fieldDelegation, r.Chain.Delegation.Raw())
+	w.Field(fieldCertificate, r.Chain.Certificate.Raw())
+	w.Field(fieldWireGuard, r.WireGuard[:])
+	w.Field(fieldLink, r.Link[:])
+	w.Field(fieldEndpoints, wire.AddrPorts(r.Endpoints))
 	var routes []byte
 	for _, route := range r.Routes {
-		routes = binary.BigEndian.AppendUint16(wire.AppendPrefix(routes, route.Prefix), route.Priority)
+		routes = wire.AppendPrefix(routes, route.Prefix)
+		routes = binary.BigEndian.AppendUint16(routes, route.Priority)
 	}
-	w.Field(6, routes)
-	w.Uint64(7, uint64(r.Capabilities))
-	w.Uint64(8, r.Sequence)
+	w.Field(fieldRoutes, routes)
+	w.Uint64(fieldCapabilities, uint64(r.Capabilities))
+	w.Uint64(fieldSequence, r.Sequence)
 	if r.Left {
-		w.Uint32(9, flagLeft)
+		w.Uint32(fieldFlags, flagLeft)
 	}
 	if r.PreviousWireGuard != (trust.ExchangeKey{}) {
-		w.Field(10, r.PreviousWireGuard[:])
+		w.Field(fieldPreviousWireGuard, r.PreviousWireGuard[:])
 	}
 	if r.PreviousLink != (trust.ExchangeKey{}) {
-		w.Field(11, r.PreviousLink[:])
+		w.Field(fieldPreviousLink, r.PreviousLink[:])
 	}
-	w.Optional(12, []byte(r.Software))
+	w.Optional(fieldSoftware, []byte(r.Software))
 	if r.TLS != 0 {
-		w.Optional(13, binary.BigEndian.AppendUint16(nil, r.TLS))
+		w.Optional(fieldTLS, binary.BigEndian.AppendUint16(nil, r.TLS))
 	}
-	w.Optional(14, r.IssuerProof)
+	w.Optional(fieldIssuerProof, r.IssuerProof)
 	if r.Policy != (trust.PolicyStamp{}) {
-		w.Optional(15, r.Policy[:])
+		w.Optional(fieldPolicy, r.Policy[:])
 	}
 	if r.Names != [32]byte{} {
-		w.Optional(20, r.Names[:])
+		w.Optional(fieldNames, r.Names[:])
 	}
-	w.Optional(21, encodeAttached(r.Attached))
-	w.Optional(22, encodeNextHops(r.NextHops))
-	w.Optional(23, encodeHomes(r.Homes))
-	w.Optional(30, wire.Prefixes(r.Pools))
+	w.Optional(fieldAttached, encodeAttached(r.Attached))
+	w.Optional(fieldNextHops, encodeNextHops(r.NextHops))
+	w.Optional(fieldHomes, encodeHomes(r.Homes))
+	w.Optional(fieldPools, wire.Prefixes(r.Pools))
 	if r.Signers != (SignerDigests{}) {
-		w.Optional(44, append(r.Signers.Own[:], r.Signers.All[:]...))
+		w.Optional(fieldSigners, append(r.Signers.Own[:], r.Signers.All[:]...))
 	}
-	w.Optional(48, r.PeerKeys.encode())
-	w.Optional(52, encodeClients(r.Clients))
-	w.Optional(56, encodeEndpointNames(r.EndpointNames))
+	w.Optional(fieldPeerKeys, r.PeerKeys.encode())
+	w.Optional(fieldClients, encodeClients(r.Clients))
+	w.Optional(fieldEndpointNames, encodeEndpointNames(r.EndpointNames))
 	body, err := w.Bytes()
 	if err != nil {
 		return nil, fmt.Errorf("record: %w", err)
@@ -151,8 +185,7 @@ func (r Record) Sign(mesh trust.MeshID, identity ed25519.PrivateKey) ([]byte, er
 	return wire.Encode(wire.Record, mesh, body, identity)
 }
 
-// Decode reads a record object. Nothing in it is verified, and ID and Overlay
-// are not set: they need the mesh.
+// Decode reads a record object. It verifies nothing, and does not set ID, Overlay and Issues, which depend on the mesh.
 func Decode(raw []byte) (*Record, error) {
 	raw = bytes.Clone(raw)
 	o, err := wire.Decode(wire.Record, raw)
@@ -161,42 +194,45 @@ func Decode(raw []byte) (*Record, error) {
 	}
 	rec := &Record{Raw: raw, BodyHash: sha256.Sum256(o.Body), object: o}
 	r := wire.NewReader(o.Body)
-	delegation, certificate := r.Required(1), r.Required(2)
-	r.RequiredFixed(3, rec.WireGuard[:])
-	r.RequiredFixed(4, rec.Link[:])
-	rec.Endpoints, err = wire.DecodeAddrPorts(r.Field(5), MaxEndpoints)
+	delegation := r.Required(fieldDelegation)
+	certificate := r.Required(fieldCertificate)
+	r.RequiredFixed(fieldWireGuard, rec.WireGuard[:])
+	r.RequiredFixed(fieldLink, rec.Link[:])
+	rec.Endpoints, err = wire.DecodeAddrPorts(r.Field(fieldEndpoints), MaxEndpoints)
 	r.Fail(err)
-	rec.Routes, err = decodeRoutes(r.Field(6))
+	rec.Routes, err = decodeRoutes(r.Field(fieldRoutes))
 	r.Fail(err)
-	rec.Capabilities = Capabilities(r.Uint64(7))
-	if rec.Sequence = r.Uint64(8); rec.Sequence == 0 || rec.Sequence > MaxSequence {
+	rec.Capabilities = Capabilities(r.Uint64(fieldCapabilities))
+	rec.Sequence = r.Uint64(fieldSequence)
+	if rec.Sequence == 0 || rec.Sequence > MaxSequence {
 		r.Fail(fmt.Errorf("%w: sequence %d", trust.ErrFormat, rec.Sequence))
 	}
-	flags := r.Uint32(9)
+	flags := r.Uint32(fieldFlags)
 	rec.Left = flags&flagLeft != 0
-	r.NonZero(10, rec.PreviousWireGuard[:])
-	r.NonZero(11, rec.PreviousLink[:])
-	rec.Software = string(r.Optional(12))
-	if port := r.Optional(13); len(port) == 2 {
+	r.NonZero(fieldPreviousWireGuard, rec.PreviousWireGuard[:])
+	r.NonZero(fieldPreviousLink, rec.PreviousLink[:])
+	rec.Software = string(r.Optional(fieldSoftware))
+	// The following fields are ignored if they are malformed, because older gateways accept such a record too.
+	if port := r.Optional(fieldTLS); len(port) == 2 {
 		rec.TLS = binary.BigEndian.Uint16(port)
 	}
-	rec.IssuerProof = r.Optional(14)
-	if stamp := r.Optional(15); len(stamp) == len(rec.Policy) {
+	rec.IssuerProof = r.Optional(fieldIssuerProof)
+	if stamp := r.Optional(fieldPolicy); len(stamp) == len(rec.Policy) {
 		rec.Policy = trust.PolicyStamp(stamp)
 	}
-	if digest := r.Optional(20); len(digest) == len(rec.Names) {
+	if digest := r.Optional(fieldNames); len(digest) == len(rec.Names) {
 		rec.Names = [32]byte(digest)
 	}
-	attached := r.Optional(21)
-	rec.NextHops = decodeNextHops(r.Optional(22))
-	rec.Homes = decodeHomes(r.Optional(23))
-	pools := r.Optional(30)
-	if digests := r.Optional(44); len(digests) == 32 {
+	attached := r.Optional(fieldAttached) // like pools and clients, this is decoded below, against the chain
+	rec.NextHops = decodeNextHops(r.Optional(fieldNextHops))
+	rec.Homes = decodeHomes(r.Optional(fieldHomes))
+	pools := r.Optional(fieldPools)
+	if digests := r.Optional(fieldSigners); len(digests) == 32 {
 		rec.Signers = SignerDigests{Own: [16]byte(digests), All: [16]byte(digests[16:])}
 	}
-	rec.PeerKeys = decodePeerKeys(r.Optional(48))
-	clients := r.Optional(52)
-	rec.EndpointNames = decodeEndpointNames(r.Optional(56))
+	rec.PeerKeys = decodePeerKeys(r.Optional(fieldPeerKeys))
+	clients := r.Optional(fieldClients)
+	rec.EndpointNames = decodeEndpointNames(r.Optional(fieldEndpointNames))
 	r.Fail(rec.checkForm(flags))
 	if err := r.Close(); err != nil {
 		return nil, fmt.Errorf("record: %w", err)
@@ -227,6 +263,7 @@ func (r *Record) checkForm(flags uint32) error {
 	return nil
 }
 
+// decodeRoutes reads a list of prefix ‖ priority u16, which must be strictly ascending by prefix.
 func decodeRoutes(b []byte) ([]Route, error) {
 	var out []Route
 	for len(b) > 0 {
@@ -274,7 +311,7 @@ func (r *Record) verify(root *trust.Root, now time.Time) error {
 	return r.verifyContent(root)
 }
 
-// verifyContent is verify without the validity of the certificate.
+// verifyContent checks the signature of the record and its routes, but no time. It sets ID, Overlay and Issues.
 func (r *Record) verifyContent(root *trust.Root) error {
 	c := r.Chain.Certificate
 	if !r.object.Verify(root.ID(), 0, c.Identity[:]) {
@@ -287,7 +324,8 @@ func (r *Record) verifyContent(root *trust.Root) error {
 	}
 	r.ID = trust.IDOf(root.ID(), c.Identity)
 	r.Overlay = trust.OverlayAddr(root.ID(), r.Chain.Delegation.Organisation, c.Identity)
-	r.Issues = len(r.IssuerProof) > 0 && ed25519.Verify(r.Chain.Delegation.Key[:], trust.IssuerProof(root.ID(), r.Chain.Certificate.Identity), r.IssuerProof)
+	issuingKey := r.Chain.Delegation.Key[:]
+	r.Issues = len(r.IssuerProof) > 0 && ed25519.Verify(issuingKey, trust.IssuerProof(root.ID(), c.Identity), r.IssuerProof)
 	return nil
 }
 
