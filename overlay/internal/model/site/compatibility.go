@@ -1,17 +1,18 @@
 package site
 
-// Compatibility lists the defaults that a gateway keeps from an earlier release, so that an upgrade changes no reach.
-// The zero value has today's defaults. A release that changes who reaches whom adds a field here.
+// Compatibility lists the defaults that a gateway keeps from an earlier release, so that an upgrade does not change
+// which hosts can reach each other. The zero value has the defaults of this release. A release that changes such
+// a default adds a field here.
 type Compatibility struct {
 	// ExitUsesDefaultRoutes keeps the users of an exit away from the other routes of its host, such as a leased line.
 	ExitUsesDefaultRoutes bool
-	// ExitAddressesClosed keeps these users away from the ports that the host forwards for the whole internet.
+	// ExitAddressesClosed keeps the users of an exit away from the ports that its host forwards for the whole internet.
 	ExitAddressesClosed bool
 	// RulesBypassExit lets a routing rule of the host exempt packets from the exit node.
 	RulesBypassExit bool
 	// TunnelAddressesStay keeps the packets from the tunnel address of an attached router within its site.
 	TunnelAddressesStay bool
-	// NoPublicNames has the gateway resolve no public names for its LANs without an exit node or an upstream server.
+	// NoPublicNames stops the gateway from resolving public names for its LANs, unless it has an exit node or an upstream server.
 	NoPublicNames bool
 	// OnlyDNSRulesRefuse has the gateway answer the DNS queries of an organisation that the ACL denies everything else.
 	OnlyDNSRulesRefuse bool

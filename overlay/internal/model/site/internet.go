@@ -55,7 +55,7 @@ func (e Exit) Names() []string {
 
 func (e Exit) String() string { return cmp.Or(strings.Join(e.Names(), " and "), "nothing") }
 
-// ExitOf returns what a record offers, if its certificate permits that.
+// ExitOf returns the families that a member forwards to the internet. It is zero unless the certificate permits an exit.
 func ExitOf(r *record.Record) Exit {
 	if !r.Chain.Certificate.Exit {
 		return 0
@@ -77,11 +77,15 @@ func (e Exit) Has(p netip.Prefix) bool { return e&ExitFor(p) != 0 }
 // UsesExit reports whether packets for an address belong to the exit that this gateway has chosen, unless another site
 // is granted the address.
 func (m *Model) UsesExit(addr netip.Addr) bool {
-	return len(m.ExitNodes) > 0 && IsInternet(addr) && !cidr.CoveredBy(cidr.Host(addr), m.HostRouted) && m.Locate(addr).Kind == Elsewhere
+	if len(m.ExitNodes) == 0 || !IsInternet(addr) {
+		return false
+	}
+	hostRouted := cidr.CoveredBy(cidr.Host(addr), m.HostRouted)
+	return !hostRouted && m.Locate(addr).Kind == Elsewhere
 }
 
-// InExitNetworks reports whether ExitNetworks may select a source, which is an address of the mesh. The model does not
-// know interfaces, by which IPv6 sources are selected too.
+// InExitNetworks reports whether ExitNetworks may select a source, which is given by its address in the mesh.
+// The result is always true for IPv6: those sources are also selected by interface, which the model does not know.
 func (m *Model) InExitNetworks(from netip.Addr) bool {
 	return len(m.ExitNetworks) == 0 || from.Is6() || cidr.CoveredBy(cidr.Host(m.Map.ToLAN(from)), m.ExitNetworks)
 }
@@ -91,5 +95,9 @@ func (m *Model) BypassesExit(from, to netip.Addr) bool {
 	if len(m.ExitNodes) == 0 || !IsInternet(to) || m.Locate(to).Kind != Elsewhere {
 		return false
 	}
-	return m.Locate(from).Kind == Network && m.IsLocal(from) && (!m.UsesExit(to) || !m.InExitNetworks(from))
+	fromLAN := m.Locate(from).Kind == Network && m.IsLocal(from)
+	if !fromLAN {
+		return false
+	}
+	return !m.UsesExit(to) || !m.InExitNetworks(from)
 }

@@ -12,7 +12,7 @@ import (
 
 // ID names a site. Comparable.
 type ID struct {
-	Organisation string // as in the delegation: empty for that of the founder
+	Organisation string // as in the delegation; empty for the founder's organisation
 	Name         string
 }
 
@@ -29,7 +29,8 @@ type Placement struct {
 
 // PlacementOf returns the placement that a record states.
 func PlacementOf(r *record.Record) Placement {
-	return Placement{Of(r.Chain), r.Chain.Certificate.Address.IsValid() || r.Capabilities&record.Standalone != 0}
+	hasPoolAddress := r.Chain.Certificate.Address.IsValid()
+	return Placement{Site: Of(r.Chain), Standalone: hasPoolAddress || r.Capabilities&record.Standalone != 0}
 }
 
 // SharesLAN reports whether packets between two members pass through the networks of their site. The packets between
@@ -43,25 +44,25 @@ type Member struct {
 	ID   trust.GatewayID
 	Name string
 	Placement
-	Alive bool // it answers probes; known only in a Model
+	Alive bool // the member answers probes; set only in a Model
 
 	Overlay   netip.Addr
 	Granted   []netip.Prefix
 	Announced []netip.Prefix
 	// Attached are the prefixes of its OpenVPN routers and WireGuard peers, without their tunnel addresses.
 	Attached []record.Attached
-	// Clients are those of its OpenVPN servers. Of another gateway, only the clients that its ACL names are known.
+	// Clients are the clients of its OpenVPN servers. Another gateway publishes only the clients that its ACL names.
 	Clients []record.Client
-	// NextHops are its addresses in its LANs, if it has attached peers or is in SNAT mode. They are not mapped.
+	// NextHops are its addresses in its LANs, before any mapping. They are set if it has attached peers or is in SNAT mode.
 	NextHops []netip.Addr
-	// Exit is what it forwards to the internet now.
+	// Exit has the address families that it currently forwards to the internet.
 	Exit Exit
 	// PoolKey is the result of PoolKeyOf.
 	PoolKey string
 }
 
-// PoolKeyOf returns what tells a permanent member of a pool from the other holders of its name and address: the first
-// half of the key with which it joined, in hex. It returns "" for other members.
+// PoolKeyOf returns the first half of the key with which a permanent member of a pool has joined, in hex. That value
+// distinguishes the member from other holders of the same name and address. For other members, PoolKeyOf returns "".
 func PoolKeyOf(c *trust.Certificate) string {
 	if !c.Address.IsValid() || c.Ephemeral {
 		return ""
@@ -73,9 +74,16 @@ func PoolKeyOf(c *trust.Certificate) string {
 // MemberOf returns the member that a verified record describes, at any site.
 func MemberOf(r *record.Record) Member {
 	m := Member{
-		ID: r.ID, Name: r.Chain.Certificate.Gateway, Placement: PlacementOf(r),
-		Overlay: r.Overlay, Granted: r.Chain.Certificate.Prefixes(), Attached: r.Attached, Clients: r.Clients, NextHops: r.NextHops, Exit: ExitOf(r),
-		PoolKey: PoolKeyOf(r.Chain.Certificate),
+		ID:        r.ID,
+		Name:      r.Chain.Certificate.Gateway,
+		Placement: PlacementOf(r),
+		Overlay:   r.Overlay,
+		Granted:   r.Chain.Certificate.Prefixes(),
+		Attached:  r.Attached,
+		Clients:   r.Clients,
+		NextHops:  r.NextHops,
+		Exit:      ExitOf(r),
+		PoolKey:   PoolKeyOf(r.Chain.Certificate),
 	}
 	for _, route := range r.Routes {
 		m.Announced = append(m.Announced, route.Prefix)
@@ -93,10 +101,9 @@ func (m Member) Connected() (out []netip.Prefix) {
 	return out
 }
 
-// IsRedundantWith reports whether two gateways are granted the same network, so that either may be its router, also
-// while it does not announce the network.
+// IsRedundantWith reports whether two gateways share a LAN and have overlapping grants. Either gateway may then be the
+// router of that network, even while it does not announce the network.
 func (m Member) IsRedundantWith(other Member) bool {
-	return m.SharesLAN(other.Placement) && slices.ContainsFunc(m.Granted, func(p netip.Prefix) bool {
-		return slices.ContainsFunc(other.Granted, p.Overlaps)
-	})
+	overlapsOther := func(p netip.Prefix) bool { return slices.ContainsFunc(other.Granted, p.Overlaps) }
+	return m.SharesLAN(other.Placement) && slices.ContainsFunc(m.Granted, overlapsOther)
 }

@@ -18,13 +18,13 @@ import (
 type Model struct {
 	// Compatibility has the defaults that this gateway keeps from an earlier release.
 	Compatibility Compatibility
-	Self          Member   // ahead of the published record
+	Self          Member   // this gateway; may be newer than its published record
 	Others        []Member // the other members of the site, with valid records, whether they answer or not
 	// Attachments are the interfaces of this gateway that lead to attached peers.
 	Attachments []Attachment
 	// Map translates between the LANs of this gateway and the mesh.
 	Map netmap.Table
-	// SNAT is overlay.Config.SNAT.
+	// SNAT is overlay.Config.SNAT: the prefixes whose hosts see this gateway as the source of connections from the mesh.
 	SNAT []netip.Prefix
 	// ExitNodes are the sites through which this gateway sends to the internet, the preferred site first.
 	ExitNodes []ID
@@ -32,8 +32,8 @@ type Model struct {
 	ExitNetworks []netip.Prefix
 	// HostRouted are the parts of the internet for which a route of the host wins over ExitNodes.
 	HostRouted []netip.Prefix
-	// HostNetworks are the networks that the host of an exit, or of a gateway with ExitNodes, reaches without the mesh
-	// and without a default route.
+	// HostNetworks are the networks that the host reaches without the mesh and without a default route.
+	// They are set only on an exit, and on a gateway with ExitNodes.
 	HostNetworks []netip.Prefix
 }
 
@@ -84,7 +84,8 @@ func (a Attachment) Sources() []netip.Prefix {
 	return cidr.Sorted(out)
 }
 
-// AttachedSources returns the Sources of the interfaces that the mesh forwards for, and of those that have a HostTunnel.
+// AttachedSources returns the Sources of all attachments. ofHost has those of the attachments with a HostTunnel, whose
+// packets are left to the host's routes and firewall. ofMesh has those of the other attachments.
 func (m *Model) AttachedSources() (ofMesh, ofHost []netip.Prefix) {
 	for _, a := range m.Attachments {
 		if a.HostTunnel == nil {
@@ -96,7 +97,8 @@ func (m *Model) AttachedSources() (ofMesh, ofHost []netip.Prefix) {
 	return ofMesh, ofHost
 }
 
-// IsTunnelRoute reports whether a route of the host belongs to a HostTunnel. The gateway would add a deleted route again.
+// IsTunnelRoute reports whether the host's route to p over link belongs to a HostTunnel. If such a route is deleted,
+// the gateway adds the route again.
 func (m *Model) IsTunnelRoute(link string, p netip.Prefix) bool {
 	return slices.ContainsFunc(m.Attachments, func(a Attachment) bool {
 		if a.Interface != link || a.HostTunnel == nil {
@@ -134,7 +136,7 @@ func ClientsOf(list []Attachment, granted []netip.Prefix) (out []record.Client) 
 	return out
 }
 
-// Kind says what has an address.
+// Kind says what kind of host has an address.
 type Kind uint8
 
 // The kinds of addresses.
@@ -155,14 +157,21 @@ type Location struct {
 	Prefix netip.Prefix
 }
 
-// Locate returns the place of an address. The longest prefix decides. Of equal prefixes, that of a connected attached
-// peer comes first, then that of a disconnected peer, an announced prefix and a grant; and this gateway comes before the others.
+// Locate returns the place of an address. The overlay address of a member and a local address of an attachment are of
+// kind Gateway. For other addresses, the longest prefix wins. Of equal prefixes, that of a connected attached peer wins,
+// then that of a disconnected peer, then an announced prefix, and then a grant. If those are equal too, this gateway wins.
 func (m *Model) Locate(addr netip.Addr) (at Location) {
-	const granted, announced, disconnected, connected = 0, 1, 2, 3
-	bits, rank := -1, 0
-	offer := func(p netip.Prefix, r int, l Location) {
-		if p.Contains(addr) && (p.Bits() > bits || p.Bits() == bits && r > rank) {
-			at, bits, rank = l, p.Bits(), r
+	const granted, announced, disconnected, connected = 0, 1, 2, 3 // the ranks of equal prefixes; the highest wins
+	bestBits, bestRank := -1, 0
+	// offer makes l the result if p contains addr, and is a better match than all earlier offers.
+	offer := func(p netip.Prefix, rank int, l Location) {
+		if !p.Contains(addr) {
+			return
+		}
+		winsTie := p.Bits() == bestBits && rank > bestRank
+		if p.Bits() > bestBits || winsTie {
+			bestBits, bestRank = p.Bits(), rank
+			at = l
 			at.Prefix = p
 		}
 	}
@@ -186,11 +195,11 @@ func (m *Model) Locate(addr netip.Addr) (at Location) {
 			return Location{Kind: Gateway, Member: member}
 		}
 		for _, a := range member.Attached {
-			r := disconnected
+			rank := disconnected
 			if a.Connected {
-				r = connected
+				rank = connected
 			}
-			offer(a.Prefix, r, Location{Kind: AttachedPeer, Member: member})
+			offer(a.Prefix, rank, Location{Kind: AttachedPeer, Member: member})
 		}
 		for _, p := range member.Announced {
 			offer(p, announced, Location{Kind: Network, Member: member})
@@ -205,7 +214,10 @@ func (m *Model) Locate(addr netip.Addr) (at Location) {
 // IsLocal reports whether packets from an address reach this gateway without passing through the mesh.
 func (m *Model) IsLocal(addr netip.Addr) bool {
 	owner := m.Locate(addr).Member
-	return owner == &m.Self || owner != nil && m.Self.SharesLAN(owner.Placement)
+	if owner == nil {
+		return false
+	}
+	return owner == &m.Self || m.Self.SharesLAN(owner.Placement)
 }
 
 // Members yields this gateway and then the others.
