@@ -11,8 +11,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/wire"
 )
 
-// Boundary is what an organisation's document has beside its signers and its ACL. An issuer signs the Boundary as the last
-// lines of the ACL, so that earlier releases enforce the default verdict:
+// Boundary is the part of an organisation's document that applies to other organisations: the default verdict and the
+// imports. An issuer signs the Boundary as the last lines of the ACL, so that earlier releases enforce the default verdict:
 //
 //	#= document
 //	#= imports: 10.10.0.0/16@eth eth.internal@
@@ -20,10 +20,11 @@ import (
 //	deny from any to any
 type Boundary struct {
 	Deny    bool     // other organisations are denied if no rule matches
-	Imports []Import // from other organisations; nil means all, and empty means none
+	Imports []Import // the prefixes and domains that are accepted from other organisations; nil means all, and empty means none
 }
 
-// Import is overlay.Import.
+// Import is overlay.Import: it accepts the routes within Prefix, or the DNS domains within Domain, from the
+// organisation From. An empty From means any organisation.
 type Import struct {
 	Prefix netip.Prefix
 	From   string
@@ -54,7 +55,7 @@ func (b *Boundary) Rules(organisation string) []Rule {
 	return DenyOthers(organisation, "the default of the organisation is deny")
 }
 
-// Append returns the result of File.Signed with the Boundary, which may be nil.
+// Append appends the lines of the Boundary to signed, which is the result of File.Signed. b may be nil.
 func (b *Boundary) Append(signed, organisation string) (string, error) {
 	if strings.Contains(signed, markDocument) {
 		return "", fmt.Errorf("the line %q is reserved: remove that line and all lines after it", strings.TrimSpace(markDocument))
@@ -67,6 +68,7 @@ func (b *Boundary) Append(signed, organisation string) (string, error) {
 	return signed, err
 }
 
+// lines returns the signed form of the Boundary, which follows markDocument.
 func (b *Boundary) lines(organisation string) string {
 	var out strings.Builder
 	if b.Imports != nil {
@@ -103,6 +105,7 @@ func CutBoundary(text, organisation string) (signed string, _ *Boundary) {
 		}
 	}
 	b.Deny = rules != ""
+	// The parsing above is lenient. The lines are a Boundary only if Append would write exactly these lines.
 	if b.lines(organisation) != lines {
 		return text, nil
 	}

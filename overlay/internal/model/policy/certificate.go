@@ -11,7 +11,7 @@ import (
 
 func (r Rule) namesCertificate() bool { return r.From.Certificate != "" || r.To.Certificate != "" }
 
-// CertificatesAt returns the names of the clients of a site that some rules have.
+// CertificatesAt returns the hashed common names of those OpenVPN clients of a site that the rules name.
 func CertificatesAt(site string, rules []Rule) map[record.NameHash]bool {
 	names := make(map[record.NameHash]bool)
 	for _, r := range rules {
@@ -41,7 +41,8 @@ func resolveCertificates(rules []Rule, self Member, others []Member) (out []Rule
 	return out
 }
 
-// resolve accepts the addresses of a client only from the named site of the policy's own organisation.
+// resolve returns an end for each address and prefix of the client that w names, or w itself if w names no certificate.
+// It accepts the addresses of a client only from the named site of the policy's own organisation.
 func (m Mesh) resolve(w Who) (out []Who) {
 	if w.Certificate == "" {
 		return []Who{w}
@@ -61,6 +62,7 @@ func (m Mesh) resolve(w Who) (out []Who) {
 	return out
 }
 
+// checkCertificate warns if w names a client whose addresses are not known.
 func (l *linter) checkCertificate(w Who) string {
 	switch {
 	case l.resolve(w) != nil:

@@ -12,10 +12,10 @@ import (
 
 // Mesh is what a policy is checked against.
 type Mesh struct {
-	Organisation string // whose policy it is
+	Organisation string // the organisation that owns the policy
 	Members      []Member
 	Internet     []netip.Prefix            // the destinations of an exit, unless a member is granted them
-	Ranges       map[string][]netip.Prefix // that are delegated to each organisation but the founder's
+	Ranges       map[string][]netip.Prefix // the ranges that are delegated to each organisation except the founder's
 }
 
 // Owner returns the organisation that has a site, or "".
@@ -28,7 +28,7 @@ func (m Mesh) Owner(site string) string {
 	return ""
 }
 
-// internet returns the destinations of an exit.
+// internet returns the destinations of an exit: m.Internet without the grants of the members.
 func (m Mesh) internet() []netip.Prefix {
 	var granted []netip.Prefix
 	for _, member := range m.Members {
@@ -37,10 +37,11 @@ func (m Mesh) internet() []netip.Prefix {
 	return cidr.Difference(m.Internet, granted)
 }
 
-// maxSteps bounds the work for the tests of a file to some seconds.
+// maxSteps limits the work of Check and Diff to a few seconds. A step is about one comparison of a rule with a set of flows.
 const maxSteps = 20_000_000
 
-// Check runs the tests of the file, and warns of its rules without effect. Each message begins with the name of the file.
+// Check runs the tests of the file against a mesh. The error lists the failed tests. The warnings are about rules without
+// effect, and about tests that did not run or cover less than they seem to. Each message begins with the name of the file.
 func (f *File) Check(ctx context.Context, m Mesh) (warnings []string, _ error) {
 	found := m.Warnings(f.Rules)
 	for i, r := range f.Rules {
@@ -48,15 +49,24 @@ func (f *File) Check(ctx context.Context, m Mesh) (warnings []string, _ error) {
 			warnings = append(warnings, fmt.Sprintf("%s:%d: %s", f.Name, r.Line, found[i]))
 		}
 	}
-	t := tester{file: f, internet: m.internet(), steps: maxSteps, tried: make(map[int]bool), failed: make(map[int]error), answering: make(map[int]string)}
-	if t.runAll(ctx, m); ctx.Err() != nil {
+	t := tester{
+		file:      f,
+		internet:  m.internet(),
+		steps:     maxSteps,
+		tried:     make(map[int]bool),
+		failed:    make(map[int]error),
+		answering: make(map[int]string),
+	}
+	t.runAll(ctx, m)
+	if ctx.Err() != nil {
 		return nil, ctx.Err()
 	}
 	if t.steps < 0 {
 		return nil, fmt.Errorf("%s: the tests cover too many combinations of members and rules: want sites or prefixes in place of any", f.Name)
 	}
 	var errs []error
-	for _, test := range slices.CompactFunc(slices.Clone(f.Tests), func(a, b Rule) bool { return a.Line == b.Line }) {
+	onePerLine := slices.CompactFunc(slices.Clone(f.Tests), func(a, b Rule) bool { return a.Line == b.Line })
+	for _, test := range onePerLine {
 		if err := t.failed[test.Line]; err != nil && len(errs) < maxMessages {
 			errs = append(errs, fmt.Errorf("%s:%d: test failed: %w", f.Name, test.Line, err))
 		} else if !t.tried[test.Line] && test.Outbound {
@@ -74,19 +84,21 @@ func (f *File) Check(ctx context.Context, m Mesh) (warnings []string, _ error) {
 			warnings = append(warnings, fmt.Sprintf("%s:%d: the test does not cover connections to other organisations; add: test outbound %s", f.Name, test.Line, test.Text))
 		}
 	}
-	if warnings = slices.Compact(warnings); len(warnings) > maxMessages {
+	warnings = slices.Compact(warnings)
+	if len(warnings) > maxMessages {
 		warnings = append(warnings[:maxMessages], fmt.Sprintf("%s: %d more warnings", f.Name, len(warnings)-maxMessages))
 	}
 	return warnings, errors.Join(errs...)
 }
 
-// tester runs the tests of a file. Its maps are by line.
+// tester runs the tests of a file. A test has the form of a rule, and passes if every flow that the test matches gets
+// the verdict of the test. The keys of the maps are the line numbers of the tests.
 type tester struct {
 	file      *File
-	internet  []netip.Prefix
-	steps     int
-	tried     map[int]bool
-	failed    map[int]error
+	internet  []netip.Prefix // the result of Mesh.internet
+	steps     int            // the remaining work; negative once maxSteps is exceeded
+	tried     map[int]bool   // the test has matched at least one flow or query
+	failed    map[int]error  // a counterexample
 	answering map[int]string // a site that answers the DNS queries of a source which the test expects to be denied
 }
 
@@ -121,10 +133,10 @@ func (t *tester) runAll(ctx context.Context, m Mesh) {
 			tests := inBoth(t.file.Tests, from.inTests.from, to.inTests.to)
 			rules := inBoth(t.file.Rules, from.inRules.from, to.inRules.to)
 			if to.Organisation == m.Organisation {
-				t.between(from.Member, to.Member, tests, rules)
-				t.queries(from.Member, to.Member, tests)
+				t.runInbound(from.Member, to.Member, tests, rules)
+				t.runQueries(from.Member, to.Member, tests)
 			} else if from.Organisation == m.Organisation {
-				t.outbound(from.Member, to.Member, tests, rules)
+				t.runOutbound(from.Member, to.Member, tests, rules)
 			}
 		}
 	}
@@ -134,12 +146,16 @@ func (m Member) sharesLAN(other Member) bool {
 	return m.Organisation == other.Organisation && m.Site == other.Site && !m.Standalone && !other.Standalone
 }
 
-// filteredPairs returns the sources of one member and the destinations at another member between which a gateway filters.
+// filteredPairs pairs the sources of one member with the given destinations at another member, and returns the pairs
+// whose traffic a gateway filters. Each pair is {source, destination}. Within one LAN, only the traffic from or to
+// an attached peer passes a gateway.
 func filteredPairs(from, to Member, destinations []netip.Prefix) (ends [][2]netip.Prefix) {
 	for _, source := range slices.Concat(from.Prefixes, from.Attached) {
 		for _, destination := range destinations {
 			attached := slices.Contains(from.Attached, source) || slices.Contains(to.Attached, destination)
-			if source != destination && source.Addr().Is4() == destination.Addr().Is4() && (attached || !from.sharesLAN(to)) {
+			sameFamily := source.Addr().Is4() == destination.Addr().Is4()
+			passesGateway := attached || !from.sharesLAN(to)
+			if source != destination && sameFamily && passesGateway {
 				ends = append(ends, [2]netip.Prefix{source, destination})
 			}
 		}
@@ -155,19 +171,19 @@ func inboundAt(to Member, rules []Rule, from Member) Filter {
 	return At(to, rules, []Member{from})
 }
 
-// between runs the tests for all connections from one member to another that a gateway filters.
-func (t *tester) between(from, to Member, testRules, rules []Rule) {
+// runInbound runs the tests for all connections that a gateway filters from one member to a member of this organisation.
+func (t *tester) runInbound(from, to Member, testRules, rules []Rule) {
 	toSite := filteredPairs(from, to, slices.Concat(to.Prefixes, to.Attached))
 	toAll := toSite
-	if to.NotInternet != nil {
+	if to.isExit() {
 		toAll = slices.Concat(toSite, filteredPairs(from, to, t.internet))
 	}
-	at := func(rules []Rule) Filter {
+	filterOf := func(rules []Rule) Filter {
 		t.steps -= len(rules)
 		return inboundAt(to, rules, from)
 	}
-	var filter *Filter
-	tests := at(testRules)
+	var filter *Filter // built when the first test matches a flow
+	tests := filterOf(testRules)
 	for _, test := range tests.Rules {
 		ends := toAll
 		if test.To.Site != "" {
@@ -175,14 +191,14 @@ func (t *tester) between(from, to Member, testRules, rules []Rule) {
 		}
 		for _, set := range tests.covered(test, ends) {
 			if filter == nil {
-				filter = new(at(slices.Concat(rules, to.Default)))
+				filter = new(filterOf(slices.Concat(rules, to.Default)))
 			}
 			t.run(test, set, *filter)
 		}
 	}
 }
 
-// run runs a test for one set of flows, unless the test has failed already.
+// run searches a set of flows for a flow that does not get the verdict of the test, unless the test has failed already.
 func (t *tester) run(test Rule, set flowSet, filter Filter) {
 	t.tried[test.Line] = true
 	if t.failed[test.Line] != nil {
@@ -193,9 +209,9 @@ func (t *tester) run(test Rule, set flowSet, filter Filter) {
 	}
 }
 
-// outbound runs the tests for all connections from a member to a member of another organisation.
-func (t *tester) outbound(from, to Member, testRules, rules []Rule) {
-	if to.NotInternet != nil {
+// runOutbound runs the tests for all connections from a member to a member of another organisation.
+func (t *tester) runOutbound(from, to Member, testRules, rules []Rule) {
+	if to.isExit() {
 		to.Internet = t.internet
 	}
 	var ends [][2]netip.Prefix
@@ -216,14 +232,19 @@ func (t *tester) outbound(from, to Member, testRules, rules []Rule) {
 	}
 }
 
-// queries runs the tests for the DNS queries of a member to another site.
-func (t *tester) queries(from, to Member, tests []Rule) {
+// runQueries runs the tests for the DNS queries of a member to another site. It also notes in t.answering if that site
+// answers a source to which a test denies all connections.
+func (t *tester) runQueries(from, to Member, tests []Rule) {
 	if from.Organisation == to.Organisation && from.Site == to.Site {
 		return
 	}
 	for _, test := range tests {
-		deniesDomain := len(to.Domains) > 0 && test.Inbound() && !test.Allow && test.Protocol == 0 && !test.From.Prefix.IsValid() && !test.To.Internet && !test.namesCertificate()
-		if !test.To.DNS && !deniesDomain || !to.isDestination(test.To) || !from.is(test.From) {
+		deniesAllProtocols := test.Inbound() && !test.Allow && test.Protocol == 0
+		hasNarrowEnd := test.From.Prefix.IsValid() || test.To.Internet || test.namesCertificate()
+		// The operator may expect such a test to cover the queries for the domains of the site too.
+		deniesDomain := len(to.Domains) > 0 && deniesAllProtocols && !hasNarrowEnd
+		concernsQueries := test.To.DNS || deniesDomain
+		if !concernsQueries || !to.isDestination(test.To) || !from.is(test.From) {
 			continue
 		}
 		t.steps -= len(t.file.Rules)
@@ -259,6 +280,7 @@ func describe(c Flow) string {
 	return flow
 }
 
+// explain returns the error of a failed test, which says how rule r has decided a flow.
 func explain(flow string, r Rule) error {
 	switch {
 	case r.Line == 0 && !r.Allow:

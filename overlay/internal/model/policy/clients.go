@@ -8,14 +8,17 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 )
 
-// ClientsAt makes Filter.FromClients of a member, whose OpenVPN clients have the addresses in sources. The filter gives the
-// verdicts that the signed rules have at the peers of the member's organisation. A peer with HasLocalAllow decides alone.
+// ClientsAt makes Filter.FromClients of a member, whose OpenVPN clients have the addresses in sources.
+//
+// Other sites learn late which certificate has an address. The client's own gateway therefore applies the signed rules
+// in advance, as the peers of its organisation would. It leaves the decision to a peer that has HasLocalAllow.
 // The result is nil unless a rule has a certificate of the member's site as its source, and a rule denies.
 func ClientsAt(self Member, sources []netip.Prefix, signed []Rule, peers []Member) *Filter {
 	namesClient := func(r Rule) bool { return r.From.Certificate != "" && r.From.Site == self.Site }
 	if len(sources) == 0 || !slices.ContainsFunc(signed, namesClient) {
 		return nil
 	}
+	// In this filter, the source any stands for the clients.
 	f := &Filter{Groups: map[Who][]netip.Prefix{{}: sources}, Targets: make(map[Who][]netip.Prefix)}
 	receivers := receiversOf(self.Organisation, peers)
 	for _, r := range resolveCertificates(signed, self, peers) {
@@ -23,13 +26,17 @@ func ClientsAt(self Member, sources []netip.Prefix, signed []Rule, peers []Membe
 			continue
 		}
 		to := r.To
-		to.Internet = to.Internet || to.Site != "" && !r.Allow // see Member.rulesOf
+		if to.Site != "" && !r.Allow {
+			// A deny rule for the site of an exit also covers the internet (see Member.rulesOf). That rule therefore
+			// needs another key in Targets than an allow rule for the same site.
+			to.Internet = true
+		}
 		if _, done := f.Targets[to]; !done {
 			f.Targets[to] = targetsOf(r, receivers)
 		}
 		r.To = to
 		switch from := r.From.Prefix; {
-		case len(f.Targets[to]) == 0:
+		case len(f.Targets[to]) == 0: // no peer applies the rule
 		case from.IsValid():
 			for _, p := range cidr.Intersect([]netip.Prefix{from}, sources) {
 				r.From = Who{Prefix: p}
@@ -46,8 +53,8 @@ func ClientsAt(self Member, sources []netip.Prefix, signed []Rule, peers []Membe
 	return f
 }
 
-// receiversOf returns the peers that apply the signed rules of an organisation. Their Prefixes are the destinations for which
-// they have the longest prefix.
+// receiversOf returns the peers that apply the signed rules of an organisation. It sets the Prefixes of each result to the
+// destinations that are routed to that peer: its prefixes and its part of the internet, without longer prefixes of any peer.
 func receiversOf(organisation string, peers []Member) (receivers []Member) {
 	var all []netip.Prefix
 	for _, peer := range peers {
@@ -73,7 +80,7 @@ func receiversOf(organisation string, peers []Member) (receivers []Member) {
 	return receivers
 }
 
-// targetsOf returns the destinations to which some receivers apply a rule. It follows At.
+// targetsOf returns the destinations to which any of the receivers applies a rule. It must agree with At.
 func targetsOf(rule Rule, receivers []Member) (targets []netip.Prefix) {
 	for _, m := range receivers {
 		for _, r := range m.rulesOf([]Rule{rule}) {
@@ -85,7 +92,7 @@ func targetsOf(rule Rule, receivers []Member) (targets []netip.Prefix) {
 			default:
 				targets = append(targets, m.Prefixes...)
 			}
-			if m.Standalone && m.hasOnlyAddresses() && slices.ContainsFunc(m.Granted, r.To.Prefix.Overlaps) {
+			if m.Standalone && m.impliesOverlay(r.To.Prefix) {
 				targets = append(targets, m.overlayPrefix())
 			}
 		}

@@ -13,9 +13,9 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 )
 
-// Change is overlay.ConnectionChange.
+// Change describes, for people, some connections whose verdict changes. It is overlay.ConnectionChange.
 type Change struct {
-	Allow    bool
+	Allow    bool // the new verdict
 	From     string
 	To       string
 	Services string
@@ -34,19 +34,24 @@ type State struct {
 	Imports []Import
 }
 
-// transition is one member in two states. In a state that lacks the member, the member has no prefixes.
+// transition is one member in the states before and after a change. In a state that lacks the member, the member is
+// the zero Member; see isAbsent.
 type transition struct {
-	Member        // with the addresses of both states, split so that a state has all or none of each prefix
-	before, after Member
-	gained, lost  []netip.Prefix
-	similar       int // further sites or members for which this member stands
+	Member                       // with the addresses of both states, split so that a state has all or none of each prefix
+	before, after Member         // with only the prefixes and domains that the organisation imports
+	gained, lost  []netip.Prefix // the addresses that the member has only after, and only before, the change
+	similar       int            // the number of further sites or members that this member represents; see representatives
 
-	inBefore, inAfter, inChanged scope
+	inBefore, inAfter, inChanged scope // the old, the new and the changed rules that can match the member
 }
 
+// isAbsent reports whether m is the placeholder for a member that a state lacks.
+func (m Member) isAbsent() bool { return m.Site == "" }
+
+// readdressed reports whether the member gains or loses addresses.
 func (t *transition) readdressed() bool { return len(t.gained)+len(t.lost) > 0 }
 
-// label completes a description of the member.
+// label adds the number of similar members to a description of the member.
 func (t *transition) label(text string) string {
 	if t.similar == 0 {
 		return text
@@ -54,10 +59,10 @@ func (t *transition) label(text string) string {
 	return fmt.Sprintf("%s and %d more like it", text, t.similar)
 }
 
-// transitions pairs the members of two states.
+// transitions pairs the members of two states by site and overlay address. The result is sorted by those.
 func transitions(before, after State) []*transition {
 	all := make(map[string]*transition)
-	of := func(m Member) *transition {
+	transitionOf := func(m Member) *transition {
 		key := fmt.Sprint(m.Site, " ", m.Overlay)
 		if all[key] == nil {
 			all[key] = new(transition)
@@ -66,10 +71,10 @@ func transitions(before, after State) []*transition {
 		return all[key]
 	}
 	for _, m := range before.Members {
-		of(m).before = before.imported(m, before.Imports)
+		transitionOf(m).before = before.imported(m, before.Imports)
 	}
 	for _, m := range after.Members {
-		of(m).after = after.imported(m, after.Imports)
+		transitionOf(m).after = after.imported(m, after.Imports)
 	}
 	internet := cidr.Intersect(before.internet(), after.internet())
 	for _, t := range all {
@@ -78,11 +83,11 @@ func transitions(before, after State) []*transition {
 		t.Prefixes = slices.Concat(cidr.Intersect(t.before.Prefixes, t.after.Prefixes), t.gained, t.lost)
 		t.Attached = cidr.Intersect(t.Attached, t.Prefixes)
 		switch {
-		case t.before.NotInternet == nil && t.after.NotInternet == nil:
+		case !t.before.isExit() && !t.after.isExit():
 			continue
-		case t.before.NotInternet == nil:
+		case !t.before.isExit():
 			t.gained = append(t.gained, internet...)
-		case t.after.NotInternet == nil:
+		case !t.after.isExit():
 			t.lost = append(t.lost, internet...)
 		}
 		t.Internet = internet
@@ -96,7 +101,7 @@ func transitions(before, after State) []*transition {
 	return sorted
 }
 
-// sampleTransitions leaves out the members for which another member stands.
+// sampleTransitions returns the transitions that represent all others, and sets their field similar.
 func sampleTransitions(all []*transition, rules []Rule) (kept []*transition) {
 	c := newClassifier(rules)
 	members := make([]Member, len(all))
@@ -105,8 +110,8 @@ func sampleTransitions(all []*transition, rules []Rule) (kept []*transition) {
 	}
 	selected := representatives(members, func(i int) string {
 		t := all[i]
-		if t.readdressed() && t.before.Site != "" && t.after.Site != "" {
-			return t.Overlay.String()
+		if t.readdressed() && !t.before.isAbsent() && !t.after.isAbsent() {
+			return t.Overlay.String() // a class of its own
 		}
 		return c.class(t.before) + "\nbecomes\n" + c.class(t.after)
 	})
@@ -128,18 +133,20 @@ func (s State) filter(from, to Member, asSource, asDestination scope) Filter {
 	return outboundAt(from, rules, []Member{to})
 }
 
-// query returns the rule for the DNS queries of a member. A member that the state lacks is denied.
+// query returns the rule that decides the DNS queries from one member to another. If the state lacks either member, the rule denies.
 func (s State) query(from, to Member, asSource scope) Rule {
-	if from.Site == "" || to.Site == "" {
+	if from.isAbsent() || to.isAbsent() {
 		return Rule{}
 	}
-	return MatchQuery(to, append(inBoth(s.Rules, asSource.from, asSource.from), to.Default...), from)
+	rules := inBoth(s.Rules, asSource.from, asSource.from) // all rules for this source, whatever their destination
+	return MatchQuery(to, append(rules, to.Default...), from)
 }
 
-// queryChanges returns the domains of a member that another member begins or ceases to resolve.
+// queryChanges returns the domains of the member to that the member from begins or ceases to resolve.
 func queryChanges(before, after State, from, to *transition) (changes []Change) {
-	was := Rule{Allow: from.before.Site != ""}
-	is := Rule{Allow: from.after.Site != ""}
+	// The rules of another organisation are not known, so its servers count as answering every member that exists.
+	was := Rule{Allow: !from.before.isAbsent()}
+	is := Rule{Allow: !from.after.isAbsent()}
 	if to.Organisation == after.Organisation {
 		was = before.query(from.before, to.before, from.inBefore)
 		is = after.query(from.after, to.after, from.inAfter)
@@ -147,12 +154,14 @@ func queryChanges(before, after State, from, to *transition) (changes []Change) 
 	domains := slices.Concat(to.before.Domains, to.after.Domains)
 	for _, domain := range domains {
 		includes := func(parent string) bool { return isSubdomain(domain, parent) }
-		allow := is.Allow && slices.ContainsFunc(to.after.Domains, includes)
-		if allow != (was.Allow && slices.ContainsFunc(to.before.Domains, includes)) {
-			changes = append(changes, Change{allow, from.label(from.Site), to.label(to.Site), "DNS queries for " + domain})
+		resolvesAfter := is.Allow && slices.ContainsFunc(to.after.Domains, includes)
+		resolvedBefore := was.Allow && slices.ContainsFunc(to.before.Domains, includes)
+		if resolvesAfter != resolvedBefore {
+			changes = append(changes, Change{resolvesAfter, from.label(from.Site), to.label(to.Site), "DNS queries for " + domain})
 		}
 	}
-	if len(domains) == 0 && was.Allow != is.Allow && (was.To.DNS || is.To.DNS) {
+	decidedByDNSRule := was.To.DNS || is.To.DNS
+	if len(domains) == 0 && was.Allow != is.Allow && decidedByDNSRule {
 		changes = append(changes, Change{is.Allow, from.label(from.Site), to.label(to.Site), "reverse DNS queries"})
 	}
 	return changes
@@ -177,21 +186,24 @@ func Diff(ctx context.Context, before, after State) (changes []Change, complete 
 	for _, to := range members {
 		hasDomains := len(to.before.Domains)+len(to.after.Domains) > 0
 		for _, from := range members {
-			if d.steps < 0 || to.Organisation != after.Organisation && from.Organisation != after.Organisation {
+			bothForeign := to.Organisation != after.Organisation && from.Organisation != after.Organisation
+			if d.steps < 0 || bothForeign {
 				continue
 			}
-			if from.readdressed() || to.readdressed() || from.inChanged.from.overlaps(to.inChanged.to) {
-				was := before.filter(from.before, to.before, from.inBefore, to.inBefore)
-				d.compare(from, to, was, after.filter(from.after, to.after, from.inAfter, to.inAfter))
+			mayChangeFlows := from.readdressed() || to.readdressed() || from.inChanged.from.overlaps(to.inChanged.to)
+			if mayChangeFlows {
+				oldFilter := before.filter(from.before, to.before, from.inBefore, to.inBefore)
+				newFilter := after.filter(from.after, to.after, from.inAfter, to.inAfter)
+				d.compare(from, to, oldFilter, newFilter)
 			}
-			mayChangeQueries := hasDNSRule && from.inChanged.from.overlaps(from.inChanged.from)
+			mayChangeQueries := hasDNSRule && !from.inChanged.from.isEmpty()
 			if from.Site != to.Site && (hasDomains || mayChangeQueries) {
 				d.steps -= pairSteps / 10
 				changes = append(changes, queryChanges(before, after, from, to)...)
 			}
 		}
 		if ctx.Err() != nil || len(changes)+len(d.sets) > maxChanges {
-			d.steps = -1
+			d.steps = -1 // marks the result as incomplete
 			break
 		}
 	}
@@ -205,23 +217,28 @@ func Diff(ctx context.Context, before, after State) (changes []Change, complete 
 	return slices.Compact(changes), d.steps >= 0
 }
 
-// differ collects the flows of each Change, whose Services are still empty.
+// differ collects the flows whose verdict changes.
 type differ struct {
-	steps int
-	sets  map[Change][]flowSet
+	steps int                  // the remaining work; negative once maxSteps is exceeded
+	sets  map[Change][]flowSet // the flows of each Change; Services is still empty in the keys
 }
 
+// compare records the flows between two members that get different verdicts from the old and the new filter.
+// A flow counts as denied in a state that lacks one of its addresses.
 func (d *differ) compare(from, to *transition, before, after Filter) {
 	d.steps -= pairSteps + len(before.Rules) + len(after.Rules)
 	for _, ends := range filteredPairs(from.Member, to.Member, slices.Concat(to.Prefixes, to.Attached, to.Internet)) {
-		routedBefore := !cidr.CoveredBy(ends[0], from.gained) && !cidr.CoveredBy(ends[1], to.gained)
-		routedAfter := !cidr.CoveredBy(ends[0], from.lost) && !cidr.CoveredBy(ends[1], to.lost)
+		source, destination := ends[0], ends[1]
+		routedBefore := !cidr.CoveredBy(source, from.gained) && !cidr.CoveredBy(destination, to.gained)
+		routedAfter := !cidr.CoveredBy(source, from.lost) && !cidr.CoveredBy(destination, to.lost)
 		for _, p := range protocolKinds {
-			before.partition(allFlows(ends[0], ends[1], p), &d.steps, func(set flowSet, was bool) {
-				after.partition(set, &d.steps, func(set flowSet, allow bool) {
-					allow = allow && routedAfter
-					if allow != (was && routedBefore) {
-						c := Change{Allow: allow, From: from.label(from.describe(set.from)), To: to.label(to.describe(set.to))}
+			// Split the flows by their old verdict, and then each part by its new verdict.
+			before.partition(allFlows(source, destination, p), &d.steps, func(part flowSet, allowedBefore bool) {
+				after.partition(part, &d.steps, func(set flowSet, allowedAfter bool) {
+					passedBefore := allowedBefore && routedBefore
+					passesAfter := allowedAfter && routedAfter
+					if passesAfter != passedBefore {
+						c := Change{Allow: passesAfter, From: from.label(from.describe(set.from)), To: to.label(to.describe(set.to))}
 						d.sets[c] = append(d.sets[c], set)
 					}
 				})
@@ -239,16 +256,17 @@ func (f Filter) partition(s flowSet, steps *int, yield func(part flowSet, allow 
 		}
 		if parts := f.matched(f.Rules[0], s); len(parts) > 0 {
 			yield(parts[0], f.Rules[0].Allow)
+			// The recursion starts at the same rule, which may match more of the rest.
 			for _, rest := range s.without(parts[0]) {
 				f.partition(rest, steps, yield)
 			}
 			return
 		}
 	}
-	yield(s, true)
+	yield(s, true) // no rule matches
 }
 
-// describe names some addresses behind a member.
+// describe names a range of addresses behind a member, as "SITE (ADDRESSES)". It writes the range as a prefix if possible.
 func (m Member) describe(s span) string {
 	addresses := fmt.Sprintf("%v-%v", s.first, s.last)
 	for bits := range s.first.BitLen() + 1 {
@@ -265,27 +283,22 @@ func (m Member) describe(s span) string {
 	return fmt.Sprintf("%s (%s)", m.Site, addresses)
 }
 
+// describeServices lists the protocols and ports of some sets of flows, as in "tcp 22,80-90; icmp". It sorts sets.
 func describeServices(sets []flowSet) string {
 	slices.SortFunc(sets, func(a, b flowSet) int { return cmp.Compare(a.low, b.low) })
 	var words []string
-	whole := 0
+	whole := 0 // the number of protocols that are covered with all their ports
 	for _, p := range protocolKinds {
-		var merged []flowSet
-		for _, s := range sets {
-			switch last := len(merged) - 1; {
-			case s.protocol != p:
-			case last >= 0 && int(s.low) <= int(merged[last].high)+1:
-				merged[last].high = max(merged[last].high, s.high)
-			default:
-				merged = append(merged, s)
-			}
+		merged := mergePorts(sets, p)
+		if len(merged) == 0 {
+			continue
 		}
+		allPorts := merged[0].low == 1 && merged[0].high == math.MaxUint16
 		switch {
-		case len(merged) == 0:
 		case p == otherProtocol:
 			whole++
 			words = append(words, "other protocols")
-		case !p.HasPorts() || merged[0].low == 1 && merged[0].high == math.MaxUint16:
+		case !p.HasPorts() || allPorts:
 			whole++
 			words = append(words, p.String())
 		default:
@@ -296,6 +309,23 @@ func describeServices(sets []flowSet) string {
 		return "all protocols"
 	}
 	return strings.Join(words, "; ")
+}
+
+// mergePorts returns the sets of protocol p, with overlapping and adjacent ranges of ports merged.
+// sets must be sorted by their lowest port.
+func mergePorts(sets []flowSet, p Protocol) (merged []flowSet) {
+	for _, s := range sets {
+		if s.protocol != p {
+			continue
+		}
+		last := len(merged) - 1
+		if last >= 0 && int(s.low) <= int(merged[last].high)+1 {
+			merged[last].high = max(merged[last].high, s.high)
+		} else {
+			merged = append(merged, s)
+		}
+	}
+	return merged
 }
 
 func describePorts(sets []flowSet) string {

@@ -2,10 +2,12 @@ package policy
 
 import "slices"
 
-// MatchQuery returns the rule that decides whether a member may query the DNS servers of a site. The rules with the
-// destination dns come first. Without such a rule, only a member of another organisation is denied, and only if the
-// rules allow that member nothing but ICMP: at this site with a document, and else at any site.
-// If no rule decides, the result has no text, and allows.
+// MatchQuery returns the rule that decides whether the member from may query the DNS servers of the site of at.
+//
+// A site may always query itself. For other members, the first matching rule with the destination dns decides.
+// Without such a rule, only a member of another organisation can be denied, and only if the rules for connections allow
+// that member nothing but ICMP. If the rules are those of a document, only the rules for this site count; otherwise the
+// rules for any site count. If no rule decides, the result has no text, and allows.
 func MatchQuery(at Member, rules []Rule, from Member) Rule {
 	if from.Organisation == at.Organisation && from.Site == at.Site {
 		return Rule{Allow: true}
@@ -25,10 +27,13 @@ func MatchQuery(at Member, rules []Rule, from Member) Rule {
 		if at.HasDocument && !at.isDestination(r.To) {
 			continue
 		}
-		wholeSite := r.To == Who{} || at.HasDocument && r.To == Who{Organisation: r.To.Organisation, Site: at.Site}
-		all := !r.From.Prefix.IsValid()
-		some := all || slices.ContainsFunc(from.Prefixes, r.From.Prefix.Overlaps)
-		if r.Allow && some && r.Protocol != ICMP || !r.Allow && all && r.Protocol == 0 && wholeSite {
+		toThisSite := r.To == Who{Organisation: r.To.Organisation, Site: at.Site}
+		toWholeSite := r.To == Who{} || (at.HasDocument && toThisSite)
+		fromAllAddresses := !r.From.Prefix.IsValid()
+		fromSomeAddress := fromAllAddresses || slices.ContainsFunc(from.Prefixes, r.From.Prefix.Overlaps)
+		allowsSomething := r.Allow && fromSomeAddress && r.Protocol != ICMP
+		deniesEverything := !r.Allow && fromAllAddresses && r.Protocol == 0 && toWholeSite
+		if allowsSomething || deniesEverything {
 			return r
 		}
 	}

@@ -16,7 +16,8 @@ import (
 
 // File is a parsed policy.
 //
-// An issuer signs a File in the syntax of 0.3.0, so that every release enforces the same rules. All newer syntax is in comments:
+// An issuer signs a File in the syntax of 0.3.0, so that every release enforces the same rules. All newer syntax is in
+// comments. A line of the operator that uses newer syntax follows "#> ", and its expansion ends in " #=":
 //
 //	#> group web = site:a, site:b
 //	allow from site:a to any tcp 443 #=
@@ -31,22 +32,22 @@ type File struct {
 	Name, Text string
 	Rules      []Rule
 	Tests      []Rule            // Allow is the expected verdict
-	Sites      map[string]string // the organisation to which the allow rules bind the name of a site
-	Qualified  map[string]string // the organisation that a deny rule writes before the name of a site
+	Sites      map[string]string // by site name: the only organisation whose site of that name the allow rules match
+	Qualified  map[string]string // by site name: the organisation that a deny rule writes before that name
 
-	expanded string
-	holders  map[netip.Prefix]Holder // from the line markHolders, and from the lines "bind"
+	expanded string                  // the signed text, without the bindings at its end
+	holders  map[netip.Prefix]Holder // from the line that begins with markHolders, and from the "bind" lines
 	groups   map[string][]Who
-	members  int // of all groups
+	members  int // the number of members of all groups together
 }
 
 // The comments of a signed text.
 const (
-	markSource    = "#> "
-	markGenerated = " #=\n"
-	markSites     = "#= sites:"
-	markHolders   = "#= holders:"
-	markExtended  = "#= rule: " // keeps a rule in force if an issuer of an older release edits the text
+	markSource    = "#> "         // begins a line as the operator wrote it
+	markGenerated = " #=\n"       // ends a line that was generated from such a line
+	markSites     = "#= sites:"   // begins the line with File.Sites
+	markHolders   = "#= holders:" // begins the line with the holders of prefixes
+	markExtended  = "#= rule: "   // begins an Extended rule, which thus stays in force if an issuer of an older release edits the text
 )
 
 // maxMessages limits the errors and the warnings about one file.
@@ -63,7 +64,7 @@ func ParsePart(name, text string, firstLine int) (*File, error) {
 	f := &File{Name: name, Text: text, Sites: make(map[string]string), Qualified: make(map[string]string), groups: make(map[string][]Who)}
 	var errs []error
 	var expanded strings.Builder
-	bound := make(map[string]string)
+	bound := make(map[string]string) // the organisation of each site, from the line that begins with markSites
 	f.holders = make(map[netip.Prefix]Holder)
 	n := firstLine - 1
 	for line := range strings.Lines(text) {
@@ -77,7 +78,8 @@ func ParsePart(name, text string, firstLine int) (*File, error) {
 		}
 		f.readHolders(line)
 		signed, err := f.addLine(n, strings.TrimPrefix(line, markExtended))
-		if expanded.WriteString(signed); err != nil && len(errs) < maxMessages {
+		expanded.WriteString(signed)
+		if err != nil && len(errs) < maxMessages {
 			errs = append(errs, fmt.Errorf("%s:%d: %w", name, n, err))
 		}
 	}
@@ -86,7 +88,7 @@ func ParsePart(name, text string, firstLine int) (*File, error) {
 	}
 	f.expanded = expanded.String()
 	f.Bind(func(site string) string { return bound[site] })
-	f.BindPrefixes(func(netip.Prefix) Holder { return "" })
+	f.BindPrefixes(func(netip.Prefix) Holder { return "" }) // applies only the holders that the text names
 	return f, nil
 }
 
@@ -99,7 +101,7 @@ func Parse(name, text string) ([]Rule, error) {
 	return f.Rules, nil
 }
 
-// addLine returns the line as it is signed.
+// addLine parses line n, and adds its group, binding, test or rules to f. It returns the text that is signed for the line.
 func (f *File) addLine(n int, line string) (signed string, err error) {
 	words := wordsOf(line)
 	switch {
@@ -119,15 +121,8 @@ func (f *File) addLine(n int, line string) (signed string, err error) {
 		return "", err
 	}
 	for i := first; i < len(f.Rules); i++ {
-		switch w := f.Rules[i].remote(); {
-		case w.Site == "" || w.Organisation == "":
-		case !f.Rules[i].Allow: // denies the name in every organisation, as 0.3.0 does
-			f.Qualified[w.Site] = w.Organisation
-			w.Organisation = ""
-		case cmp.Or(f.Sites[w.Site], w.Organisation) != w.Organisation:
-			return "", fmt.Errorf("an earlier line has site:%s/%s: want one organisation for a site", f.Sites[w.Site], w.Site)
-		default:
-			f.Sites[w.Site] = w.Organisation
+		if err := f.noteOrganisation(&f.Rules[i]); err != nil {
+			return "", err
 		}
 	}
 	if !slices.ContainsFunc(words, isNewSyntax) && !pairs[0].Extended() {
@@ -143,17 +138,39 @@ func (f *File) addLine(n int, line string) (signed string, err error) {
 	return out.String() + markSource + line, nil
 }
 
+// noteOrganisation records the organisation in f.Sites or f.Qualified, if the remote end of r is site:ORGANISATION/NAME.
+func (f *File) noteOrganisation(r *Rule) error {
+	w := r.remote()
+	if w.Site == "" || w.Organisation == "" {
+		return nil
+	}
+	if !r.Allow {
+		// The rule denies the site name in every organisation, as it does on release 0.3.0.
+		f.Qualified[w.Site] = w.Organisation
+		w.Organisation = ""
+		return nil
+	}
+	if earlier := f.Sites[w.Site]; earlier != "" && earlier != w.Organisation {
+		return fmt.Errorf("an earlier line has site:%s/%s: want one organisation for a site", earlier, w.Site)
+	}
+	f.Sites[w.Site] = w.Organisation
+	return nil
+}
+
 // writeExpanded writes the generated lines for one source and destination of the line that has the given words.
 func writeExpanded(out *strings.Builder, r Rule, words []string) {
 	from := slices.Index(words, "from")
 	write := func(to string) {
-		out.WriteString(strings.Join(slices.Concat(words[:from], []string{"from", r.From.plain(), "to", to}, words[from+4:]), " ") + markGenerated)
+		ends := []string{"from", r.From.plain(), "to", to}
+		line := slices.Concat(words[:from], ends, words[from+len(ends):])
+		out.WriteString(strings.Join(line, " ") + markGenerated)
 	}
 	if r.Extended() {
 		out.WriteString(markExtended)
 	}
 	write(r.To.plain())
 	if r.Inbound() && r.To.Internet && !r.Allow && !r.namesCertificate() {
+		// Older releases skip the Extended rule, so they get a deny rule for each public range.
 		for _, p := range site.Internet {
 			write(p.String())
 		}
@@ -162,10 +179,14 @@ func writeExpanded(out *strings.Builder, r Rule, words []string) {
 
 var errTooLong = fmt.Errorf("want %d bytes at most after the groups are expanded", MaxText)
 
+// isNewSyntax reports whether a word of a rule names a group, a certificate or a site with its organisation.
+// Release 0.3.0 cannot parse such a word.
 func isNewSyntax(word string) bool {
-	return strings.HasPrefix(word, "group:") || strings.HasPrefix(word, "cert:") || strings.HasPrefix(word, "site:") && strings.Contains(word, "/")
+	qualifiedSite := strings.HasPrefix(word, "site:") && strings.Contains(word, "/")
+	return strings.HasPrefix(word, "group:") || strings.HasPrefix(word, "cert:") || qualifiedSite
 }
 
+// addGroup reads the line "group NAME = MEMBER, MEMBER".
 func (f *File) addGroup(words []string) error {
 	if len(words) < 4 || words[2] != "=" || wire.CheckName(words[1]) != nil {
 		return fmt.Errorf("%.60q: want group NAME = MEMBER, MEMBER", strings.Join(words, " "))
@@ -179,12 +200,14 @@ func (f *File) addGroup(words []string) error {
 		if err != nil {
 			return err
 		}
-		if f.members += len(members); f.members > MaxRules {
+		f.members += len(members)
+		if f.members > MaxRules {
 			return fmt.Errorf("want %d members at most in all groups together", MaxRules)
 		}
 		group = append(group, members...)
 	}
-	if f.groups[words[1]] = group; group == nil {
+	f.groups[words[1]] = group
+	if group == nil {
 		return fmt.Errorf("group %s is empty: want a member", words[1])
 	}
 	return nil
@@ -194,11 +217,13 @@ func (f *File) addGroup(words []string) error {
 // owner returns "" to leave a site unbound.
 func (f *File) Bind(owner func(site string) string) {
 	for i, r := range f.Rules {
-		if w := f.Rules[i].remote(); r.Allow && w.Site != "" {
-			if organisation := cmp.Or(f.Sites[w.Site], owner(w.Site)); organisation != "" {
-				f.Sites[w.Site] = organisation
-				w.Organisation = organisation
-			}
+		w := f.Rules[i].remote()
+		if !r.Allow || w.Site == "" {
+			continue
+		}
+		if organisation := cmp.Or(f.Sites[w.Site], owner(w.Site)); organisation != "" {
+			f.Sites[w.Site] = organisation
+			w.Organisation = organisation
 		}
 	}
 }
@@ -216,19 +241,32 @@ func (f *File) Signed() (string, error) {
 	if len(text) > MaxText {
 		return "", fmt.Errorf("%s: %w", f.Name, errTooLong)
 	}
+	// The expanded text may exceed MaxRules, although the operator's text does not.
 	if _, err := ParseFile(f.Name, text); err != nil {
 		return "", fmt.Errorf("%s: want %d rules at most; a rule that denies the internet counts as %d", f.Name, MaxRules, len(site.Internet)+1)
 	}
 	return text, nil
 }
 
-// ParseSigned is the inverse of Signed. If the text was edited since, as on an issuer of 0.3.0, its comments no longer
-// describe its rules, and ParseSigned returns the text as it is.
+// ParseSigned is the inverse of Signed: it returns the File as the operator wrote it. If the signed text was edited,
+// for example on an issuer of 0.3.0, its comments may contradict its rules. ParseSigned then parses the text as it is.
 func ParseSigned(name, signed string) (*File, error) {
 	plain, err := ParseFile(name, signed)
 	if err != nil {
 		return nil, err
 	}
+	if f, err := ParseFile(name, sourceOf(signed)); err == nil {
+		f.Bind(func(site string) string { return plain.Sites[site] })
+		f.BindPrefixes(func(p netip.Prefix) Holder { return plain.holders[p] })
+		if again, _ := f.Signed(); again == signed { // after an error, again is empty
+			return f, nil
+		}
+	}
+	return plain, nil
+}
+
+// sourceOf recovers the operator's text from a signed text. It drops the bindings at the end and the generated lines.
+func sourceOf(signed string) string {
 	body := signed
 	for _, mark := range []string{markSites, markHolders} {
 		if i := strings.LastIndex(body, "\n"+mark); i >= 0 {
@@ -237,26 +275,21 @@ func ParseSigned(name, signed string) (*File, error) {
 	}
 	var source strings.Builder
 	for line := range strings.Lines(body) {
-		if text, ok := strings.CutPrefix(line, markSource); ok || !strings.HasSuffix(line, markGenerated) {
+		text, isSource := strings.CutPrefix(line, markSource)
+		if isSource || !strings.HasSuffix(line, markGenerated) {
 			source.WriteString(text)
 		}
 	}
-	if f, err := ParseFile(name, source.String()); err == nil {
-		f.Bind(func(site string) string { return plain.Sites[site] })
-		f.BindPrefixes(func(p netip.Prefix) Holder { return plain.holders[p] })
-		if again, _ := f.Signed(); again == signed {
-			return f, nil
-		}
-	}
-	return plain, nil
+	return source.String()
 }
 
-// ParseLocal reads the local rules of a gateway of an organisation. They have no Line: their Text has their number.
+// ParseLocal reads the local rules of a gateway of an organisation. Their Line is zero, and their Text begins with their number.
 // In an allow rule, a site without an organisation is a site of the gateway's organisation.
 func ParseLocal(organisation string, lines []string) (rules []Rule, err error) {
 	for i, line := range lines {
 		first := len(rules)
-		if rules, _, err = appendRules(rules, 0, wordsOf(line), nil); err == nil && strings.Contains(strings.TrimSpace(line), "\n") {
+		rules, _, err = appendRules(rules, 0, wordsOf(line), nil)
+		if err == nil && strings.Contains(strings.TrimSpace(line), "\n") {
 			err = inputerr.Value("several lines", "one rule")
 		}
 		if err != nil {
@@ -265,7 +298,8 @@ func ParseLocal(organisation string, lines []string) (rules []Rule, err error) {
 		for j := first; j < len(rules); j++ {
 			r := &rules[j]
 			r.Text = fmt.Sprintf("%s%d: %s", localPrefix, i+1, r.Text)
-			if r.Allow && r.Outbound && r.To.Site != "" && r.To.Organisation == "" {
+			lacksOrganisation := r.To.Site != "" && r.To.Organisation == ""
+			if r.Allow && r.Outbound && lacksOrganisation {
 				return nil, fmt.Errorf("local rule %d: %w", i+1, inputerr.Value(r.To.plain(), "site:ORGANISATION/NAME"))
 			}
 			if r.Allow && r.From.Site != "" {

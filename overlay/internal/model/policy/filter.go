@@ -13,24 +13,30 @@ import (
 // Member is a gateway, laptop or program, as the rules see it.
 type Member struct {
 	Organisation, Site string
-	Prefixes           []netip.Prefix // the sources that its packets may have, with its overlay address
+	Prefixes           []netip.Prefix // the source addresses that its packets may have, including its overlay address
 	Overlay            netip.Addr
 	Granted            []netip.Prefix
-	Attached           []netip.Prefix  // of its OpenVPN routers and WireGuard peers
-	Clients            []record.Client // of the OpenVPN servers at its site
-	Standalone         bool            // site.Placement.Standalone
-	NotInternet        []netip.Prefix  // of an exit: the destinations that may be at its site; nil for other members
-	Internet           []netip.Prefix  // of a peer: the destinations for which it is the exit
+	Attached           []netip.Prefix  // the prefixes of its OpenVPN routers and WireGuard peers
+	Clients            []record.Client // the clients of the OpenVPN servers at its site
+	Standalone         bool            // the member is not connected to the networks of its site; see site.Placement
+	NotInternet        []netip.Prefix  // only for an exit: the destinations that may be at its site; see isExit
+	Internet           []netip.Prefix  // only for a peer: the destinations for which that peer is the exit
 	Key                string          // site.Member.PoolKey
 	HasDocument        bool            // the rules are those of a document; see MatchQuery
 	HasLocalAllow      bool            // for ClientsAt: a local rule of the member may allow what the signed rules deny
-	Gateway            string          // for Check and Diff, as the next fields: its name; empty for a pool without members
-	Announced          []netip.Prefix
-	Domains            []string
-	Default            []Rule // the rules that the member applies after those of the file
+
+	// The following fields are for Check and Diff.
+
+	Gateway   string // the name of the member; empty for a pool without members
+	Announced []netip.Prefix
+	Domains   []string
+	Default   []Rule // the rules that the member applies after those of the file
 }
 
-// is reports whether a name stands for the member.
+// isExit reports whether the member forwards the traffic of other sites to the internet.
+func (m Member) isExit() bool { return m.NotInternet != nil }
+
+// is reports whether the member has the organisation and the site that w names. It is true if w names neither.
 func (m Member) is(w Who) bool {
 	return (w.Organisation == "" || w.Organisation == m.Organisation) && (w.Site == "" || w.Site == m.Site)
 }
@@ -40,10 +46,15 @@ func (m Member) names() [3]Who {
 	return [...]Who{{Organisation: m.Organisation}, {Site: m.Site}, {Organisation: m.Organisation, Site: m.Site}}
 }
 
-// hasOnlyAddresses reports whether the member is granted single addresses only. A rule for one of these addresses then
-// also covers its overlay address, which connections by name use.
+// hasOnlyAddresses reports whether the member is granted single addresses only; see impliesOverlay.
 func (m Member) hasOnlyAddresses() bool {
 	return m.Overlay.IsValid() && !slices.ContainsFunc(m.Granted, func(p netip.Prefix) bool { return !p.IsSingleIP() })
+}
+
+// impliesOverlay reports whether the member is granted single addresses only, and p contains one of them. A rule for
+// such an address also covers the member's overlay address, because connections by name use the overlay address.
+func (m Member) impliesOverlay(p netip.Prefix) bool {
+	return m.hasOnlyAddresses() && slices.ContainsFunc(m.Granted, p.Overlaps)
 }
 
 func (m Member) overlayPrefix() netip.Prefix { return netip.PrefixFrom(m.Overlay, m.Overlay.BitLen()) }
@@ -52,18 +63,24 @@ func (m Member) overlayPrefix() netip.Prefix { return netip.PrefixFrom(m.Overlay
 type Observer interface {
 	// Hit counts packets that a rule has decided.
 	Hit(r Rule, packets uint64)
-	// Denied reports a denied packet. The caller may leave out some.
+	// Denied reports a denied packet. The caller need not report every denied packet.
 	Denied(Flow, Rule)
 }
 
-// Filter is a policy as it stands at one member. The zero value lets everything in.
+// Filter is a policy as one member applies it, with the names resolved to addresses. The first matching rule decides,
+// and a flow that matches no rule is allowed. The zero value therefore allows everything.
+//
+// An end of a rule that is a key of Groups or Targets stands for the prefixes in that entry.
+// Of any other end only the Prefix counts, and an end without a Prefix matches every address.
 type Filter struct {
-	Rules    []Rule                 // of To only the prefix counts, unless To is in Targets
-	Groups   map[Who][]netip.Prefix // the sources of each From that differs from its prefix
-	Targets  map[Who][]netip.Prefix // the same for the destinations of each To
-	Within   []Rule                 // see Inside
+	Rules    []Rule                 // the rules for connections from the mesh
+	Groups   map[Who][]netip.Prefix // the source addresses, by Rule.From
+	Targets  map[Who][]netip.Prefix // the destination addresses, by Rule.To
+	Within   []Rule                 // the rules for connections within the site; see Inside
 	Observer Observer               // may be nil
-	Unsynced bool                   // another gateway of the site has not handed over all conntrack entries: it has failed, or runs 0.3.0 or older
+	// Unsynced says that another gateway of the site has not handed over all its conntrack entries, because that gateway
+	// has failed, or runs 0.3.0 or older.
+	Unsynced bool
 	// Public is a second filter for the connections to the public addresses of an exit. It does not apply to the ports
 	// that the host forwards for the whole internet. It may be nil.
 	Public *Filter
@@ -75,17 +92,18 @@ type Filter struct {
 	FromClients *Filter
 }
 
-// At makes the filter of a member.
+// At makes the filter that the member self applies. senders are the other members, whose addresses the names in the
+// rules stand for.
 func At(self Member, rules []Rule, senders []Member) Filter {
 	rules = resolveCertificates(rules, self, senders)
-	all := make(map[Who][]netip.Prefix)
-	var single []Member
+	prefixesByName := make(map[Who][]netip.Prefix)
+	var singleHosts []Member
 	for _, s := range senders {
 		for _, w := range s.names() {
-			all[w] = append(all[w], s.Prefixes...)
+			prefixesByName[w] = append(prefixesByName[w], s.Prefixes...)
 		}
 		if s.hasOnlyAddresses() {
-			single = append(single, s)
+			singleHosts = append(singleHosts, s)
 		}
 	}
 	f := Filter{Groups: make(map[Who][]netip.Prefix)}
@@ -98,15 +116,16 @@ func At(self Member, rules []Rule, senders []Member) Filter {
 			f.Targets = map[Who][]netip.Prefix{r.To: cidr.Difference(site.Internet, self.NotInternet)}
 		}
 		f.Rules = append(f.Rules, r)
-		if self.Standalone && self.hasOnlyAddresses() && slices.ContainsFunc(self.Granted, r.To.Prefix.Overlaps) {
+		if self.Standalone && self.impliesOverlay(r.To.Prefix) {
 			alias := r
 			alias.To.Prefix = self.overlayPrefix()
 			f.Rules = append(f.Rules, alias)
 		}
 		if _, done := f.Groups[r.From]; !done {
-			f.addGroup(r.From, all[r.From], single, senders)
+			f.addGroup(r.From, prefixesByName[r.From], singleHosts, senders)
 		}
 		if self.is(r.From) && self.holds(r.From.Holder) {
+			// The source may be at this site, so the rule also applies within the site, where names are not resolved.
 			r.From = Who{Prefix: r.From.Prefix}
 			f.Within = append(f.Within, r)
 		}
@@ -114,14 +133,15 @@ func At(self Member, rules []Rule, senders []Member) Filter {
 	return f
 }
 
-// rulesOf returns the rules whose destination may be behind the member. A rule that allows connections to the site of an
-// exit does not allow them to the internet, and a rule that denies them denies both.
+// rulesOf returns the inbound rules whose destination may be behind the member. At an exit, an allow rule for the site
+// does not allow connections to the internet, so rulesOf limits that rule to NotInternet. A deny rule for the site denies
+// both the site and the internet, unless it has siteOnly.
 func (m Member) rulesOf(all []Rule) (out []Rule) {
 	for _, r := range all {
 		switch {
-		case !r.Inbound(), r.To.Internet && m.NotInternet == nil:
-		case r.To.Site != "" && r.To.Site != m.Site:
-		case r.To.Site != "" && (r.Allow || r.siteOnly) && m.NotInternet != nil:
+		case !r.Inbound(), r.To.Internet && !m.isExit(): // the rule is not for packets to this member
+		case r.To.Site != "" && r.To.Site != m.Site: // the rule is for another site
+		case r.To.Site != "" && m.isExit() && (r.Allow || r.siteOnly):
 			for _, r.To.Prefix = range m.NotInternet {
 				out = append(out, r)
 			}
@@ -132,9 +152,13 @@ func (m Member) rulesOf(all []Rule) (out []Rule) {
 	return out
 }
 
-func (f Filter) addGroup(w Who, named []netip.Prefix, single, senders []Member) {
+// addGroup stores the addresses of the source w in f.Groups, unless they are just w.Prefix.
+//
+// If w is a name, its addresses are in named. If w is a prefix, it loses the addresses of the senders that are not its
+// Holder, and gains the overlay addresses of the singleHosts that have an address within that prefix.
+func (f Filter) addGroup(w Who, named []netip.Prefix, singleHosts, senders []Member) {
 	sources := slices.Clone(named)
-	var taken []netip.Prefix
+	var taken []netip.Prefix // the addresses of other holders
 	if w.Holder != "" {
 		for _, s := range senders {
 			taken = append(taken, s.takenFrom(w)...)
@@ -142,13 +166,14 @@ func (f Filter) addGroup(w Who, named []netip.Prefix, single, senders []Member) 
 	}
 	if !w.Named() {
 		sources = cidr.Subtract(w.Prefix, taken)
-		for _, s := range single {
+		for _, s := range singleHosts {
 			if slices.ContainsFunc(s.Granted, w.Prefix.Overlaps) && s.holds(w.Holder) {
 				sources = append(sources, s.overlayPrefix())
 			}
 		}
 	}
-	if w.Named() || len(sources) > 1 || taken != nil {
+	differsFromPrefix := len(sources) > 1 || taken != nil
+	if w.Named() || differsFromPrefix {
 		slices.SortFunc(sources, netip.Prefix.Compare)
 		f.Groups[w] = slices.Compact(sources)
 	}
@@ -164,7 +189,7 @@ func (f Filter) Inside() Filter {
 	return inside
 }
 
-// PublicAddresses returns the destinations that Public closes.
+// PublicAddresses returns the destinations of the deny rules of Public.
 func (f Filter) PublicAddresses() (closed []netip.Prefix) {
 	for _, r := range f.PublicRules() {
 		if !r.Allow {
@@ -214,7 +239,7 @@ type Flow struct {
 	Port     uint16
 }
 
-// Match returns the first rule that fits; if none does, one without a text, which allows.
+// Match returns the first rule that matches a flow. If no rule matches, it returns an allow rule without a text.
 func (f Filter) Match(c Flow) Rule { return f.match(c, false) }
 
 // MatchEstablished is Match for a connection that is established, to which a rule with NewOnly does not apply.
@@ -226,9 +251,9 @@ func (f Filter) match(c Flow, established bool) Rule {
 	}
 	for i := range f.Rules {
 		switch r := &f.Rules[i]; {
-		case r.NewOnly && established:
-		case r.Protocol != 0 && r.Protocol != c.Protocol:
-		case r.Low != 0 && (c.Port < r.Low || c.Port > r.High):
+		case r.NewOnly && established: // the rule is for new connections
+		case r.Protocol != 0 && r.Protocol != c.Protocol: // the rule is for another protocol
+		case r.Low != 0 && (c.Port < r.Low || c.Port > r.High): // the rule is for other ports
 		case contains(f.Targets, r.To, c.To) && contains(f.Groups, r.From, c.From):
 			return *r
 		}
@@ -236,12 +261,12 @@ func (f Filter) match(c Flow, established bool) Rule {
 	return Rule{Allow: true}
 }
 
-// AllowsAll reports whether every connection from one address to another is allowed, whatever its protocol and port. In
-// doubt the answer is false.
+// AllowsAll reports whether every connection from one address to another is allowed, whatever its protocol and port.
+// It may err towards false: any deny rule for the addresses counts, unless an earlier rule allows all protocols.
 func (f Filter) AllowsAll(from, to netip.Addr) bool {
 	for i := range f.Rules {
 		switch r := &f.Rules[i]; {
-		case !contains(f.Targets, r.To, to) || !contains(f.Groups, r.From, from):
+		case !contains(f.Targets, r.To, to) || !contains(f.Groups, r.From, from): // the rule is for other addresses
 		case !r.Allow:
 			return false
 		case r.Protocol == 0 && r.Low == 0:
@@ -269,14 +294,15 @@ func (f Filter) Admits(c Flow) bool {
 // Report tells the Observer that a rule has decided about a packet, or has stopped an established connection.
 func (f Filter) Report(c Flow, r Rule) {
 	if f.Observer != nil {
-		if f.Observer.Hit(r, 1); !r.Allow {
+		f.Observer.Hit(r, 1)
+		if !r.Allow {
 			f.Observer.Denied(c, r)
 		}
 	}
 }
 
-// Stops reports whether the filter stops an established connection, and tells the Observer if that is new. stopped is
-// the answer of the previous filter.
+// Stops reports whether the filter stops an established connection. stopped says that the previous filter has already
+// stopped the connection; if not, Stops tells the Observer. A rule with NewOnly only keeps a stopped connection stopped.
 func (f Filter) Stops(c Flow, stopped bool) bool {
 	r := f.Match(c)
 	stops := !r.Allow && (!r.NewOnly || stopped)

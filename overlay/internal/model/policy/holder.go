@@ -10,8 +10,9 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/wire"
 )
 
-// Holder is ORGANISATION, or ORGANISATION/KEY for one member of a pool. An allow rule for a prefix does not match the
-// addresses of other members than its holder. The zero value and anyHolder exclude no member.
+// Holder is the owner of a prefix: ORGANISATION, or ORGANISATION/KEY for one member of a pool. An allow rule for a prefix
+// is bound to its holder, and does not match the addresses of other members, such as a later owner of the prefix.
+// The zero value and anyHolder exclude no member.
 type Holder string
 
 // anyHolder is the holder of a prefix that the operator wants to stay unbound.
@@ -22,11 +23,15 @@ func (m Member) holder() Holder {
 	return Holder(strings.TrimSuffix(m.Organisation+"/"+m.Key, "/"))
 }
 
+// holds reports whether a rule that is bound to h may match the addresses of the member.
 func (m Member) holds(h Holder) bool {
-	return h == "" || h == anyHolder || h == Holder(m.Organisation) || m.Key != "" && h == m.holder()
+	if h == "" || h == anyHolder || h == Holder(m.Organisation) {
+		return true
+	}
+	return m.Key != "" && h == m.holder()
 }
 
-// takenFrom returns the prefixes of a member that overlap a source which is bound to another holder.
+// takenFrom returns the prefixes of the member that overlap w.Prefix, if w is bound to another holder. Otherwise it returns nil.
 func (m Member) takenFrom(w Who) (taken []netip.Prefix) {
 	for _, p := range m.Prefixes {
 		if p.Overlaps(w.Prefix) && !m.holds(w.Holder) {
@@ -57,7 +62,7 @@ func (m Mesh) HolderOf(p netip.Prefix) (holder Holder) {
 	return holder
 }
 
-// Holders returns the bindings of some rules.
+// Holders returns the holder of each prefix that the rules bind.
 func Holders(rules []Rule) map[netip.Prefix]Holder {
 	holders := make(map[netip.Prefix]Holder)
 	for _, r := range rules {
@@ -71,12 +76,14 @@ func Holders(rules []Rule) map[netip.Prefix]Holder {
 // BindPrefixes limits each prefix of an allow rule to the holder that holderOf returns, unless the file names a holder.
 func (f *File) BindPrefixes(holderOf func(netip.Prefix) Holder) {
 	for i, r := range f.Rules {
-		if w := f.Rules[i].remote(); r.Allow && w.Prefix.IsValid() {
-			if f.holders[w.Prefix] == "" {
-				f.holders[w.Prefix] = holderOf(w.Prefix)
-			}
-			w.Holder = f.holders[w.Prefix]
+		w := f.Rules[i].remote()
+		if !r.Allow || !w.Prefix.IsValid() {
+			continue
 		}
+		if f.holders[w.Prefix] == "" {
+			f.holders[w.Prefix] = holderOf(w.Prefix)
+		}
+		w.Holder = f.holders[w.Prefix]
 	}
 }
 

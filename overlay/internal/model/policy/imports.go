@@ -9,8 +9,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 )
 
-// imported returns a member with only the prefixes and domains that the organisation uses. As in package engine, a route
-// must lie within an entry.
+// imported returns member with only the prefixes and domains that the imports of m's organisation accept. As in package
+// engine, a prefix must lie within an entry. With nil imports, and within the organisation, member is unchanged.
 func (m Mesh) imported(member Member, imports []Import) Member {
 	if imports == nil || member.Organisation == m.Organisation {
 		return member
@@ -43,15 +43,18 @@ func isSubdomain(name, parent string) bool { return strings.HasSuffix("."+name, 
 // CheckImports warns of the entries that import nothing.
 func (m Mesh) CheckImports(imports []Import) (warnings []string) {
 	for n, i := range imports {
-		used := func(member Member) bool {
+		importsFrom := func(member Member) bool {
 			got := m.imported(member, []Import{i})
-			return member.Organisation != m.Organisation && len(got.Domains)+len(cidr.Intersect(got.Prefixes, member.Granted)) > 0
+			importsSomething := len(got.Domains) > 0 || len(cidr.Intersect(got.Prefixes, member.Granted)) > 0
+			return member.Organisation != m.Organisation && importsSomething
 		}
+		inOrganisation := func(member Member) bool { return member.is(Who{Organisation: i.From}) }
 		switch {
 		case slices.Contains(Closed().Imports, i): // the operator has not written this entry
-		case !slices.ContainsFunc(m.Members, func(member Member) bool { return member.is(Who{Organisation: i.From}) }):
-			warnings = append(warnings, fmt.Sprintf("imports[%d]: the mesh has no organisation %s now; meshd organisations lists them", n, i.From))
-		case !slices.ContainsFunc(m.Members, used):
+		case !slices.ContainsFunc(m.Members, inOrganisation):
+			warnings = append(warnings,
+				fmt.Sprintf("imports[%d]: the mesh has no organisation %s now; meshd organisations lists them", n, i.From))
+		case !slices.ContainsFunc(m.Members, importsFrom):
 			warnings = append(warnings, fmt.Sprintf("imports[%d]: %s imports nothing from %s now", n, cmp.Or(i.Domain, i.Prefix.String()), cmp.Or(i.From, "other organisations")))
 		}
 	}

@@ -21,16 +21,25 @@ func Narrow(local, signed []Rule, self Member, members []Member) (out []Rule) {
 	return out
 }
 
+// narrowRule returns the intersections of a local allow rule with the signed rules, each with the verdict of its signed
+// rule, and then the allow rule for the remaining flows. It returns nil for an inbound rule that is for another site.
 func narrowRule(allow Rule, signed []Rule, self Member, members []Member) (out []Rule) {
 	if allow.Inbound() && !self.is(allow.To) {
 		return nil
 	}
 	for _, r := range signed {
-		if r.To.DNS || r.Outbound != allow.Outbound || r.Inbound() && !self.is(r.To) || !r.limitService(allow) {
+		forOtherSite := r.Inbound() && !self.is(r.To)
+		if r.To.DNS || r.Outbound != allow.Outbound || forOtherSite {
+			continue
+		}
+		sharesService := r.limitService(allow)
+		if !sharesService {
 			continue
 		}
 		if r.Inbound() && !r.Allow {
-			r.To.Site = "" // see Member.rulesOf
+			// A deny rule for this site covers every destination here, including the internet of an exit; see Member.rulesOf.
+			// Its intersection with an allow rule for the site covers only the site.
+			r.To.Site = ""
 			r.siteOnly = allow.To.Site != ""
 		}
 		sources := intersect(allow.From, r.From, members)
@@ -38,8 +47,9 @@ func narrowRule(allow Rule, signed []Rule, self Member, members []Member) (out [
 		for _, r.From = range sources {
 			for _, r.To = range destinations {
 				out = append(out, r)
-				if r.From == allow.From && r.To == allow.To && r.Protocol == allow.Protocol && r.Low == allow.Low && r.High == allow.High {
-					return out
+				sameService := r.Protocol == allow.Protocol && r.Low == allow.Low && r.High == allow.High
+				if r.From == allow.From && r.To == allow.To && sameService {
+					return out // r decides every flow of the allow rule
 				}
 			}
 		}
@@ -77,7 +87,7 @@ func intersect(local, signed Who, members []Member) (out []Who) {
 	return out
 }
 
-// addresses returns the prefixes that an end other than any stands for.
+// addresses returns the prefixes that w stands for. w must not be the zero value, which means any.
 func (w Who) addresses(members []Member) (prefixes []netip.Prefix) {
 	if w.Prefix.IsValid() {
 		return []netip.Prefix{w.Prefix}
@@ -88,7 +98,7 @@ func (w Who) addresses(members []Member) (prefixes []netip.Prefix) {
 		}
 	}
 	if w.Internet {
-		return cidr.Difference(site.Internet, prefixes)
+		return cidr.Difference(site.Internet, prefixes) // w names no member, so prefixes has the addresses of all members
 	}
 	return prefixes
 }

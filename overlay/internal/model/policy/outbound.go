@@ -16,7 +16,7 @@ func outboundAt(self Member, rules []Rule, peers []Member) Filter {
 		}
 		r.From = Who{Prefix: r.From.Prefix}
 		f.Rules = append(f.Rules, r)
-		if self.hasOnlyAddresses() && slices.ContainsFunc(self.Granted, r.From.Prefix.Overlaps) {
+		if self.impliesOverlay(r.From.Prefix) {
 			r.From.Prefix = self.overlayPrefix()
 			f.Rules = append(f.Rules, r)
 		}
@@ -49,7 +49,7 @@ func (m Member) destinations(w Who) []netip.Prefix {
 		return all
 	}
 	within := cidr.Intersect(all, []netip.Prefix{w.Prefix})
-	if m.Standalone && m.hasOnlyAddresses() && slices.ContainsFunc(m.Granted, w.Prefix.Overlaps) {
+	if m.Standalone && m.impliesOverlay(w.Prefix) {
 		within = append(within, m.overlayPrefix())
 	}
 	return within

@@ -1,5 +1,13 @@
 // Package policy parses and evaluates the ACL with which an organisation says which senders may open
 // connections to its sites (docs/policy.md). It is pure.
+//
+// ParseFile turns a text into a list of Rule values, in which the first matching rule decides. At resolves the names
+// in the rules to the addresses of the members, and returns the Filter that one gateway applies to packets.
+// For the operator, File.Check runs the tests in the text and warns of rules without effect, and Diff lists the
+// connections whose verdict a change alters.
+//
+// An organisation may sign its ACL as part of a document, which also has a default verdict and imports; see Boundary.
+// Local rules come from the configuration of one gateway, and are not signed.
 package policy
 
 import (
@@ -25,7 +33,7 @@ const (
 	DenialBurst      = 10
 )
 
-// Protocol is a number of the IANA; zero means any.
+// Protocol is an IP protocol number; zero means any protocol.
 type Protocol uint8
 
 // The protocols that have names here. ICMP stands for ICMPv6 too.
@@ -42,7 +50,8 @@ var protocols = map[string]Protocol{"icmp": ICMP, "tcp": TCP, "udp": UDP, "sctp"
 // String returns the name that rules use, or else the number.
 func (p Protocol) String() string {
 	for name, number := range protocols {
-		if number == p || number == ICMP && p == ICMPv6 {
+		isICMPv6 := number == ICMP && p == ICMPv6
+		if number == p || isICMPv6 {
 			return name
 		}
 	}
@@ -60,22 +69,22 @@ func ParseProtocol(name string) (Protocol, error) {
 	return 0, inputerr.Value(fmt.Sprintf("protocol %.40q", name), "tcp, udp, sctp or icmp")
 }
 
-// Who is one end of a rule. It has a prefix or names; the zero value means any.
+// Who is one end of a rule: its source or its destination. It has a prefix or names; the zero value means any.
 type Who struct {
 	Organisation, Site string
 	Prefix             netip.Prefix
 	Certificate        string // the common name of an OpenVPN client of Site
-	Holder             Holder // to which an allow rule binds its source prefix
+	Holder             Holder // in an allow rule: the only holder whose addresses within Prefix match
 	Internet           bool   // the destinations of an exit
 	DNS                bool   // the DNS servers of Site, or of all sites
 }
 
-// Named reports whether it is an organisation or a site.
+// Named reports whether w names an organisation or a site.
 func (w Who) Named() bool { return w.Organisation != "" || w.Site != "" }
 
 func (w Who) name() string { return cmp.Or(w.Site, w.Organisation) }
 
-// plain returns w as a word of a rule, without the organisation of a site, which 0.3.0 does not know.
+// plain returns w as a word of a rule. It omits the organisation of a site, because release 0.3.0 does not know that syntax.
 func (w Who) plain() string {
 	switch {
 	case w.Internet:
@@ -94,18 +103,20 @@ func (w Who) plain() string {
 	return "any"
 }
 
-// Rule is a line of a policy, or one for each combination of its sources, destinations and ranges of ports.
+// Rule has one source, one destination and one range of ports. A line of a policy yields a Rule for each combination.
 type Rule struct {
 	Line      int // zero for a rule that is not of the signed policy
 	Text      string
 	Allow     bool
 	From, To  Who
 	Protocol  Protocol
-	Low, High uint16 // ports; zero: any
-	NewOnly   bool   // the rule leaves established connections alone
+	Low, High uint16 // the range of destination ports; zero means any port
+	NewOnly   bool   // the rule does not apply to established connections
 	Outbound  bool   // the gateway of the source applies the rule to connections to other organisations
 
-	siteOnly bool // although the rule denies, the site of an exit does not include the internet
+	// siteOnly limits a deny rule for the site of an exit to the site itself. Otherwise such a rule also denies the
+	// internet behind that exit; see Member.rulesOf.
+	siteOnly bool
 }
 
 // Inbound reports whether the gateway of the destination applies the rule to packets.
@@ -124,10 +135,11 @@ func (r *Rule) remote() *Who {
 
 // checkEnds refuses the sources and destinations with which a rule can never have an effect.
 func (r Rule) checkEnds() error {
+	selectsHosts := r.From.Prefix.IsValid() || r.From.Certificate != ""
 	switch {
 	case r.From.Internet || r.From.DNS:
 		return inputerr.Value(r.From.plain()+" is not a source", `it after "to"`)
-	case r.To.DNS && (r.Outbound || r.Protocol != 0 || r.From.Prefix.IsValid() || r.From.Certificate != ""):
+	case r.To.DNS && (r.Outbound || r.Protocol != 0 || selectsHosts):
 		return inputerr.Value("a gateway sends the DNS queries of all its hosts", "allow|deny from any|org:NAME|site:NAME to dns, and nothing else in the line")
 	case r.Outbound && r.To.Certificate != "":
 		return inputerr.Value(r.To.plain()+" is a client of this organisation", `the rule without "outbound"`)
@@ -158,14 +170,19 @@ func wordsOf(line string) []string {
 	return strings.Fields(strings.ToLower(line))
 }
 
-// appendRules appends the rules of a line. pairs has a rule for each source and destination, without ports.
+// appendRules parses the words of a line, and returns rules with the rules of that line appended. The syntax is
+//
+//	[outbound] allow|deny from WHO to WHERE [PROTOCOL [PORTS]]
+//
+// pairs has one rule for each combination of a source and a destination, without ports.
 func appendRules(rules []Rule, line int, words []string, groups map[string][]Who) (_, pairs []Rule, err error) {
 	r := Rule{Line: line, Text: strings.Join(words, " ")}
 	if len(words) > 0 && words[0] == "outbound" {
 		r.Outbound = true
 		words = words[1:]
 	}
-	if len(words) < 5 || words[0] != "allow" && words[0] != "deny" || words[1] != "from" || words[3] != "to" {
+	hasVerdict := len(words) > 0 && (words[0] == "allow" || words[0] == "deny")
+	if len(words) < 5 || !hasVerdict || words[1] != "from" || words[3] != "to" {
 		return rules, nil, inputerr.Value(fmt.Sprintf("%.60q", r.Text), "allow|deny from WHO to WHERE [PROTOCOL [PORTS]]")
 	}
 	r.Allow = words[0] == "allow"
@@ -177,15 +194,16 @@ func appendRules(rules []Rule, line int, words []string, groups map[string][]Who
 	if err := cmp.Or(badSource, badDestination, err); err != nil {
 		return rules, nil, err
 	}
+	portWords := words[min(len(words), 6):]
 	for _, r.From = range sources {
 		for _, r.To = range destinations {
 			if err := r.checkEnds(); err != nil {
 				return rules, nil, err
 			}
 			if !r.Outbound {
-				r.To.Organisation = ""
+				r.To.Organisation = "" // the destination of an inbound rule is always of the policy's own organisation
 			}
-			if rules, err = r.appendPorts(rules, words[min(len(words), 6):]); err != nil {
+			if rules, err = r.appendPorts(rules, portWords); err != nil {
 				return rules, nil, err
 			}
 			pairs = append(pairs, r)
@@ -207,6 +225,7 @@ func parseMembers(word string, groups map[string][]Who) ([]Who, error) {
 	return groups[name], nil
 }
 
+// parseWho parses a source or a destination that is not a group.
 func parseWho(word string) (Who, error) {
 	if word == "any" {
 		return Who{}, nil
@@ -227,7 +246,8 @@ func parseWho(word string) (Who, error) {
 		if wire.CheckName(name) == nil {
 			return Who{Site: name}, nil
 		}
-		if organisation, site, _ := strings.Cut(name, "/"); wire.CheckName(organisation) == nil && wire.CheckName(site) == nil {
+		organisation, site, _ := strings.Cut(name, "/")
+		if wire.CheckName(organisation) == nil && wire.CheckName(site) == nil {
 			return Who{Organisation: organisation, Site: site}, nil
 		}
 	}
@@ -238,7 +258,7 @@ func parseWho(word string) (Who, error) {
 		}
 		return Who{Site: site, Certificate: name}, nil
 	}
-	p, _ := netip.ParsePrefix(word)
+	p, _ := netip.ParsePrefix(word) // p is invalid after an error, which is checked below
 	if a, err := netip.ParseAddr(word); err == nil && a.Zone() == "" {
 		p = netip.PrefixFrom(a, a.BitLen())
 	}
@@ -251,17 +271,19 @@ func parseWho(word string) (Who, error) {
 	return Who{Prefix: p}, nil
 }
 
+// appendPorts appends a copy of r for each port or range of ports in words. Without words, it appends r once, for any port.
 func (r Rule) appendPorts(rules []Rule, words []string) ([]Rule, error) {
 	if len(words) > 0 && !r.Protocol.HasPorts() {
 		return rules, inputerr.Value("icmp has no ports", "nothing after it")
 	}
 	for part := range strings.SplitSeq(strings.Join(words, " "), ",") {
 		if len(words) > 0 {
-			low, high, both := strings.Cut(part, "-")
-			if !both {
+			low, high, isRange := strings.Cut(part, "-")
+			if !isRange {
 				high = low
 			}
-			if r.Low, r.High = port(low), port(high); r.Low == 0 || r.High < r.Low {
+			r.Low, r.High = parsePort(low), parsePort(high)
+			if r.Low == 0 || r.High < r.Low {
 				return rules, inputerr.Value(fmt.Sprintf("ports %.40q", part), "1 to 65535, as in 22,8000-8080")
 			}
 		}
@@ -273,8 +295,8 @@ func (r Rule) appendPorts(rules []Rule, words []string) ([]Rule, error) {
 	return rules, nil
 }
 
-// port is zero for what is none.
-func port(text string) uint16 {
+// parsePort returns the port number in text, or 0 if text is not a port.
+func parsePort(text string) uint16 {
 	n, err := strconv.ParseUint(strings.TrimSpace(text), 10, 16)
 	if err != nil {
 		return 0

@@ -7,14 +7,17 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 )
 
-// span is a range of addresses of one family, with both ends.
+// This file evaluates a Filter for whole sets of flows, so that no caller has to try each address and port.
+
+// span is an inclusive range of addresses of one family.
 type span struct{ first, last netip.Addr }
 
 func spanOf(p netip.Prefix) span { return span{p.Addr(), cidr.Last(p)} }
 
-// within returns the part of s in a prefix. The zero prefix has all addresses.
+// within returns the part of s that lies in p, and whether that part has any address. The zero prefix has all addresses.
 func (s span) within(p netip.Prefix) (span, bool) {
-	if p.IsValid() { // all IPv4 addresses sort before all IPv6 addresses
+	if p.IsValid() {
+		// A prefix of the other family gives an empty range, because all IPv4 addresses sort before all IPv6 addresses.
 		if s.first.Less(p.Addr()) {
 			s.first = p.Addr()
 		}
@@ -25,7 +28,7 @@ func (s span) within(p netip.Prefix) (span, bool) {
 	return s, !s.last.Less(s.first)
 }
 
-// without returns what is left of s beside a part of it.
+// without returns the addresses of s that are not in part, as up to two spans. part must lie within s.
 func (s span) without(part span) (rest []span) {
 	if s.first != part.first {
 		rest = append(rest, span{s.first, part.first.Prev()})
@@ -40,7 +43,7 @@ func (s span) without(part span) (rest []span) {
 type flowSet struct {
 	from, to  span
 	protocol  Protocol
-	low, high uint16
+	low, high uint16 // the inclusive range of destination ports; both are zero if the protocol has no ports
 }
 
 func allFlows(from, to netip.Prefix, p Protocol) flowSet {
@@ -53,7 +56,7 @@ func allFlows(from, to netip.Prefix, p Protocol) flowSet {
 
 func (s flowSet) first() Flow { return Flow{s.from.first, s.to.first, s.protocol, s.low} }
 
-// without returns what is left of s beside a part of it.
+// without returns the flows of s that are not in part, as disjoint sets. part must lie within s.
 func (s flowSet) without(part flowSet) (rest []flowSet) {
 	for _, from := range s.from.without(part.from) {
 		rest = append(rest, flowSet{from, s.to, s.protocol, s.low, s.high})
@@ -75,7 +78,8 @@ func (f Filter) matched(r Rule, s flowSet) (parts []flowSet) {
 	if r.Low != 0 {
 		s.low, s.high = max(s.low, r.Low), min(s.high, r.High)
 	}
-	if s.high < s.low || r.Protocol != 0 && r.Protocol != s.protocol {
+	wrongProtocol := r.Protocol != 0 && r.Protocol != s.protocol
+	if s.high < s.low || wrongProtocol {
 		return nil
 	}
 	for _, to := range s.to.parts(f.Targets, r.To) {
@@ -86,7 +90,7 @@ func (f Filter) matched(r Rule, s flowSet) (parts []flowSet) {
 	return parts
 }
 
-// parts returns the parts of s that one end of a rule has. groups are Filter.Groups or Filter.Targets.
+// parts returns the parts of s that the end w of a rule matches. groups is Filter.Groups or Filter.Targets.
 func (s span) parts(groups map[Who][]netip.Prefix, w Who) (parts []span) {
 	prefixes, grouped := groups[w]
 	if !grouped {
@@ -100,10 +104,12 @@ func (s span) parts(groups map[Who][]netip.Prefix, w Who) (parts []span) {
 	return parts
 }
 
-// find returns a flow of the set that gets a given verdict. It subtracts its work from steps, and gives up below zero.
+// find returns a flow of s that gets the verdict allow, and whether there is such a flow. It subtracts its work from steps.
+// Once steps is negative, find gives up and reports false.
 func (f Filter) find(s flowSet, allow bool, steps *int) (Flow, bool) {
 	for ; len(f.Rules) > 0; f.Rules = f.Rules[1:] {
-		if *steps--; *steps < 0 {
+		*steps--
+		if *steps < 0 {
 			return Flow{}, false
 		}
 		parts := f.matched(f.Rules[0], s)
@@ -113,6 +119,7 @@ func (f Filter) find(s flowSet, allow bool, steps *int) (Flow, bool) {
 		if f.Rules[0].Allow == allow {
 			return parts[0].first(), true
 		}
+		// The recursion starts at the same rule, which may match more of the rest.
 		for _, rest := range s.without(parts[0]) {
 			if flow, found := f.find(rest, allow, steps); found {
 				return flow, true
@@ -120,7 +127,7 @@ func (f Filter) find(s flowSet, allow bool, steps *int) (Flow, bool) {
 		}
 		return Flow{}, false
 	}
-	return s.first(), allow
+	return s.first(), allow // no rule matches, so all flows of s are allowed
 }
 
 // AllowsPing reports whether every address of from may send ICMP to an address.
@@ -135,10 +142,10 @@ func (f Filter) AllowsAny(from, to []netip.Prefix) bool {
 	steps := maxSteps / 100
 	for _, source := range from {
 		for _, destination := range to {
+			if source.Addr().Is4() != destination.Addr().Is4() {
+				continue
+			}
 			for _, p := range []Protocol{TCP, UDP} {
-				if source.Addr().Is4() != destination.Addr().Is4() {
-					break
-				}
 				if _, found := f.find(allFlows(source, destination, p), true, &steps); found {
 					return true
 				}

@@ -11,8 +11,9 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 )
 
-// Check and Diff look at pairs of members, and a large mesh has millions of pairs. This file has the two shortcuts:
-// a few members stand for all members that the rules cannot tell apart, and a pair meets only the rules that can match it.
+// Check and Diff examine pairs of members, and a large mesh has millions of pairs. This file has two shortcuts:
+//   - A few members represent all members that the rules cannot tell apart; see classifier and representatives.
+//   - Each pair is evaluated only against the rules that can match that pair; see scope.
 
 // maxUnsampled is the number of members up to which every member is looked at.
 const maxUnsampled = 64
@@ -22,7 +23,7 @@ const pairSteps = 200
 
 // classifier finds the members that some rules treat alike.
 type classifier struct {
-	sites    map[string]bool // that the rules name
+	sites    map[string]bool // the sites that the rules name
 	prefixes []Who           // the ends of the rules that have a prefix
 }
 
@@ -43,11 +44,11 @@ func newClassifier(rules []Rule) classifier {
 
 // class returns a text that two members share only if the rules treat both alike.
 func (c classifier) class(m Member) string {
-	if m.Site == "" {
+	if m.isAbsent() {
 		return "absent"
 	}
-	unique := fmt.Sprint(m.Site, " ", m.Overlay)
-	if m.NotInternet != nil || len(m.Attached)+len(m.Clients)+len(m.Domains) > 0 {
+	unique := fmt.Sprint(m.Site, " ", m.Overlay) // a class that has only this member
+	if m.isExit() || len(m.Attached)+len(m.Clients)+len(m.Domains) > 0 {
 		return unique
 	}
 	var b strings.Builder
@@ -62,7 +63,7 @@ func (c classifier) class(m Member) string {
 				if cidr.Covers(w.Prefix, p) {
 					fmt.Fprint(&b, " in ", i, m.holds(w.Holder))
 				} else if w.Prefix.Overlaps(p) {
-					return unique
+					return unique // the rule matches only a part of p
 				}
 			}
 		}
@@ -71,8 +72,11 @@ func (c classifier) class(m Member) string {
 	return b.String()
 }
 
-// representatives selects two units of each class. A unit is the gateways of one LAN, or a standalone member. Two units show
-// the connections within a class. The result has, for each selected member, the number of units that it stands for beside its own.
+// representatives groups the units of members by class, and selects two units of each class. The second unit is needed
+// to examine the connections within a class. In a small mesh, representatives selects every member.
+//
+// The keys of the result are the indexes of the selected members. Each value is the number of unselected units that the
+// member represents.
 func representatives(members []Member, class func(i int) string) map[int]int {
 	selected := make(map[int]int)
 	if len(members) <= maxUnsampled {
@@ -104,15 +108,16 @@ func representatives(members []Member, class func(i int) string) map[int]int {
 	return selected
 }
 
-// unit has indexes of members. site is empty unless the site has further units.
+// unit is the gateways of one LAN, or one standalone member.
 type unit struct {
-	site    string
-	members []int
+	site    string // empty if the site has no other unit; otherwise the unit shares a class only within its site
+	members []int  // indexes of members
 }
 
+// unitsOf groups members into units.
 func unitsOf(members []Member) (units []unit) {
-	lans := make(map[string]int)
-	count := make(map[string]int)
+	lans := make(map[string]int)  // by site: the index of the unit of its LAN
+	count := make(map[string]int) // by site: the number of its units
 	for i, m := range members {
 		if at, known := lans[m.Site]; known && !m.Standalone {
 			units[at].members = append(units[at].members, i)
@@ -138,26 +143,34 @@ type ruleSet []uint64
 // scope has the rules of a list that can match a member, as the source and as the destination.
 type scope struct{ from, to ruleSet }
 
+// scopeOf returns the rules that can match a member in any of its states. It may include rules that do not match.
 func scopeOf(rules []Rule, states ...Member) scope {
-	s := scope{make(ruleSet, (len(rules)+63)/64), make(ruleSet, (len(rules)+63)/64)}
+	s := scope{newRuleSet(len(rules)), newRuleSet(len(rules))}
 	for _, m := range states {
 		addresses := slices.Concat(m.Prefixes, m.Granted, m.Attached)
 		mayBe := func(w Who) bool {
 			hasSite := w.Certificate != "" || cmp.Or(w.Site, m.Site) == m.Site
-			hasPrefix := !w.Prefix.IsValid() || m.NotInternet != nil || slices.ContainsFunc(addresses, w.Prefix.Overlaps)
+			hasPrefix := !w.Prefix.IsValid() || m.isExit() || slices.ContainsFunc(addresses, w.Prefix.Overlaps)
 			return hasSite && hasPrefix
 		}
 		for i, r := range rules {
 			if mayBe(r.From) && cmp.Or(r.From.Organisation, m.Organisation) == m.Organisation {
-				s.from[i/64] |= 1 << (i % 64)
+				s.from.add(i)
 			}
 			if mayBe(r.To) {
-				s.to[i/64] |= 1 << (i % 64)
+				s.to.add(i)
 			}
 		}
 	}
 	return s
 }
+
+// newRuleSet returns an empty set for a list of n rules.
+func newRuleSet(n int) ruleSet { return make(ruleSet, (n+63)/64) }
+
+func (s ruleSet) add(i int) { s[i/64] |= 1 << (i % 64) }
+
+func (s ruleSet) isEmpty() bool { return !s.overlaps(s) }
 
 func (s ruleSet) overlaps(other ruleSet) bool {
 	for i, word := range s {
@@ -171,14 +184,14 @@ func (s ruleSet) overlaps(other ruleSet) bool {
 // inBoth returns the rules that are in two sets, in their order.
 func inBoth(rules []Rule, a, b ruleSet) (out []Rule) {
 	for i := range a {
-		for word := a[i] & b[i]; word != 0; word &= word - 1 {
+		for word := a[i] & b[i]; word != 0; word &= word - 1 { // each round clears the lowest bit that is set
 			out = append(out, rules[64*i+bits.TrailingZeros64(word)])
 		}
 	}
 	return out
 }
 
-// changedRules returns the rules that only one list has, or all rules if the order of the others differs.
+// changedRules returns the rules that only one list has. If the common rules have changed their order, it returns all rules.
 func changedRules(before, after []Rule) []Rule {
 	commonBefore, onlyBefore := splitBy(before, after)
 	commonAfter, onlyAfter := splitBy(after, before)
@@ -188,7 +201,7 @@ func changedRules(before, after []Rule) []Rule {
 	return slices.Concat(onlyBefore, onlyAfter)
 }
 
-// splitBy splits a list into the rules that another list has too, and the rest. The results have no lines and texts.
+// splitBy splits rules into those that other has too, and the rest. It ignores Line and Text, and clears both in the results.
 func splitBy(rules, other []Rule) (common, rest []Rule) {
 	effect := func(r Rule) Rule {
 		r.Line = 0

@@ -93,9 +93,9 @@ func TestShortcutsLoseNoFailedTest(t *testing.T) {
 		for _, to := range mesh.Members {
 			for _, from := range mesh.Members {
 				if to.Organisation == mesh.Organisation {
-					whole.between(from, to, f.Tests, f.Rules)
+					whole.runInbound(from, to, f.Tests, f.Rules)
 				} else if from.Organisation == mesh.Organisation {
-					whole.outbound(from, to, f.Tests, f.Rules)
+					whole.runOutbound(from, to, f.Tests, f.Rules)
 				}
 			}
 		}

@@ -9,18 +9,29 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 )
 
-// Warnings names the rules that lack some or all of their effect in the mesh as it is now, by the index of each in rules.
+// Warnings returns a warning for each rule that lacks some or all of its effect in the current mesh.
+// The keys are indexes of rules.
 func (m Mesh) Warnings(rules []Rule) map[int]string {
 	l := newLinter(m)
-	sameFamily := make(map[string]bool) // a line with groups may have pairs of both kinds
+	// A line with groups yields several rules. It gets the warning about families only if all those rules mix families.
+	sameFamily := make(map[string]bool) // by Rule.Text
 	for _, r := range rules {
-		if from, to := r.From.Prefix, r.To.Prefix; !from.IsValid() || !to.IsValid() || from.Addr().Is4() == to.Addr().Is4() {
+		from, to := r.From.Prefix, r.To.Prefix
+		if !from.IsValid() || !to.IsValid() || from.Addr().Is4() == to.Addr().Is4() {
 			sameFamily[r.Text] = true
 		}
 	}
 	warnings := make(map[int]string)
 	for i, r := range rules {
-		switch warning := cmp.Or(l.checkCertificate(r.From), l.checkCertificate(r.To), l.checkRemote(*r.remote()), l.checkInbound(r), l.checkOutbound(r), l.checkHidden(r, rules[:i])); {
+		warning := cmp.Or(
+			l.checkCertificate(r.From),
+			l.checkCertificate(r.To),
+			l.checkRemote(*r.remote()),
+			l.checkInbound(r),
+			l.checkOutbound(r),
+			l.checkShadowed(r, rules[:i]),
+		)
+		switch {
 		case warning != "":
 			warnings[i] = warning
 		case !sameFamily[r.Text]:
@@ -43,13 +54,16 @@ func (m Mesh) LocalWarnings(rules []Rule, sharing []Member) map[int]string {
 	hasAttached := slices.ContainsFunc(sharing, func(s Member) bool { return len(s.Attached) > 0 })
 	isOwnLAN := func(w Who) bool { return w.Prefix.IsValid() && cidr.CoveredBy(w.Prefix, self.Granted) }
 	isOwnSite := func(w Who) bool { return w.Site != "" && self.is(w) && len(sharing) == m.countMembersOf(self) }
+	isBehindSelf := func(w Who) bool {
+		return self.is(w) && (!w.Prefix.IsValid() || slices.ContainsFunc(self.Prefixes, w.Prefix.Overlaps))
+	}
 	for i, r := range rules {
 		switch {
-		case warnings[i] != "" || r.To.DNS || r.namesCertificate():
-		case r.Outbound && (!self.is(r.From) || r.From.Prefix.IsValid() && !slices.ContainsFunc(self.Prefixes, r.From.Prefix.Overlaps)):
+		case warnings[i] != "" || r.To.DNS || r.namesCertificate(): // the checks below do not apply
+		case r.Outbound && !isBehindSelf(r.From):
 			warnings[i] = fmt.Sprintf("no connection from %s leaves through this gateway; put the rule into the signed policy", r.From.plain())
-		case r.Outbound:
-		case self.NotInternet == nil && !self.isDestination(r.To):
+		case r.Outbound: // the remaining checks are for inbound rules
+		case !self.isExit() && !self.isDestination(r.To):
 			warnings[i] = fmt.Sprintf("a local rule filters only the connections to this site, and %s is elsewhere; put the rule into the signed policy", r.To.plain())
 		case (isOwnLAN(r.From) || isOwnSite(r.From)) && !hasAttached && !m.hasStandaloneMember(self):
 			warnings[i] = fmt.Sprintf("%s is at this site, so its connections do not arrive from the mesh; "+
@@ -77,9 +91,9 @@ func (m Mesh) hasStandaloneMember(self Member) bool {
 // linter has the facts about a mesh that the warnings need. Its check methods return a warning, or "".
 type linter struct {
 	Mesh
-	addresses            map[Who][]netip.Prefix // of each name
-	own, foreign         []netip.Prefix
-	ownExit, foreignExit bool
+	addresses            map[Who][]netip.Prefix // the addresses of each organisation and site
+	own, foreign         []netip.Prefix         // the addresses of this organisation, and those of all other organisations
+	ownExit, foreignExit bool                   // whether this organisation has an exit, and whether any other organisation has
 }
 
 func newLinter(m Mesh) *linter {
@@ -90,15 +104,16 @@ func newLinter(m Mesh) *linter {
 		}
 		if s.Organisation == m.Organisation {
 			l.own = append(l.own, s.Prefixes...)
-			l.ownExit = l.ownExit || s.NotInternet != nil
+			l.ownExit = l.ownExit || s.isExit()
 		} else {
 			l.foreign = append(l.foreign, s.Prefixes...)
-			l.foreignExit = l.foreignExit || s.NotInternet != nil
+			l.foreignExit = l.foreignExit || s.isExit()
 		}
 	}
 	return l
 }
 
+// checkRemote warns if the remote end of a rule has an unknown name, or is bound to an earlier owner of its site or prefix.
 func (l *linter) checkRemote(w Who) string {
 	if w.Named() && w.Certificate == "" && l.addresses[w] == nil {
 		if owner := l.Owner(w.Site); w.Site != "" && owner != "" {
@@ -116,37 +131,50 @@ func (l *linter) checkRemote(w Who) string {
 	return ""
 }
 
+// checkInbound warns if the destination of an inbound rule is not in this organisation.
 func (l *linter) checkInbound(r Rule) string {
-	switch to := r.To; {
-	case r.Outbound:
+	if r.Outbound {
+		return ""
+	}
+	to := r.To
+	mayUseExit := l.ownExit && !to.Prefix.Addr().IsPrivate()
+	switch {
 	case to.Named() && !l.isOwn(to):
 		return fmt.Sprintf("this organisation has no site %s now", to.Site)
 	case to.Internet && !l.ownExit:
 		return `this organisation has no exit now; for the exit of another organisation, write "outbound" before the rule`
-	case to.Prefix.IsValid() && (!l.ownExit || to.Prefix.Addr().IsPrivate()) && !l.isOwn(to):
+	case to.Prefix.IsValid() && !mayUseExit && !l.isOwn(to):
 		return fmt.Sprintf("this organisation is granted no address in %v now, and only outbound rules filter connections to other organisations", to.Prefix)
 	}
 	return ""
 }
 
+// checkOutbound warns if an outbound rule matches no connection from this organisation to another organisation.
 func (l *linter) checkOutbound(r Rule) string {
-	switch to := r.To; {
-	case !r.Outbound:
+	if !r.Outbound {
+		return ""
+	}
+	to := r.To
+	mayUseExit := l.foreignExit && !to.Prefix.Addr().IsPrivate()
+	switch {
 	case r.From != Who{} && !l.isOwn(r.From):
 		return fmt.Sprintf("the source of an outbound rule must be of this organisation, and %s is not", r.From.plain())
 	case to.Internet && !l.foreignExit,
 		to.Named() && cmp.Or(to.Organisation, l.Owner(to.Site)) == l.Organisation,
-		to.Prefix.IsValid() && (!l.foreignExit || to.Prefix.Addr().IsPrivate()) && !slices.ContainsFunc(l.foreign, to.Prefix.Overlaps),
+		to.Prefix.IsValid() && !mayUseExit && !slices.ContainsFunc(l.foreign, to.Prefix.Overlaps),
 		l.foreign == nil:
 		return fmt.Sprintf("an outbound rule filters only connections to other organisations, and no connection to %s leads there now", to.plain())
 	}
 	return ""
 }
 
-func (l *linter) checkHidden(r Rule, earlier []Rule) string {
+// checkShadowed warns if a rule of an earlier line matches every connection that r matches.
+func (l *linter) checkShadowed(r Rule, earlier []Rule) string {
 	i := slices.IndexFunc(earlier, func(e Rule) bool {
-		return e.Outbound == r.Outbound && e.To.DNS == r.To.DNS && (e.Protocol == 0 || e.Protocol == r.Protocol) &&
-			(e.Low == 0 || e.Low <= r.Low && r.High <= e.High) && l.covers(e.To, r.To) && l.covers(e.From, r.From)
+		sameKind := e.Outbound == r.Outbound && e.To.DNS == r.To.DNS
+		coversProtocol := e.Protocol == 0 || e.Protocol == r.Protocol
+		coversPorts := e.Low == 0 || (e.Low <= r.Low && r.High <= e.High)
+		return sameKind && coversProtocol && coversPorts && l.covers(e.To, r.To) && l.covers(e.From, r.From)
 	})
 	if i < 0 || earlier[i].Place() == r.Place() {
 		return ""
@@ -154,13 +182,16 @@ func (l *linter) checkHidden(r Rule, earlier []Rule) string {
 	return fmt.Sprintf("%s comes first and decides all connections from %s to %s that this rule matches", earlier[i].Place(), r.From.plain(), r.To.plain())
 }
 
-// missesOutbound reports whether a rule or test denies a source of this organisation the destination any, although no
-// outbound line of the list is about that source.
+// missesOutbound reports whether a rule or test only seems to deny all connections of a source of this organisation.
+// An inbound deny "to any" does not cover the connections to other organisations. The result is false if list has an
+// outbound line that decides those connections.
 func (l *linter) missesOutbound(r Rule, list []Rule) bool {
-	if r.Allow || r.Outbound || r.To != (Who{}) || l.foreign == nil || !l.isOwn(r.From) {
+	deniesAnyInbound := !r.Allow && !r.Outbound && r.To == Who{}
+	if !deniesAnyInbound || l.foreign == nil || !l.isOwn(r.From) {
 		return false
 	}
-	return !slices.ContainsFunc(list, func(o Rule) bool { return o.Outbound && o.To == Who{} && l.covers(o.From, r.From) })
+	decidesOutbound := func(o Rule) bool { return o.Outbound && o.To == Who{} && l.covers(o.From, r.From) }
+	return !slices.ContainsFunc(list, decidesOutbound)
 }
 
 // isOwn reports whether a name or a prefix has addresses of this organisation.
@@ -171,6 +202,7 @@ func (l *linter) isOwn(w Who) bool {
 	return slices.ContainsFunc(l.own, w.Prefix.Overlaps)
 }
 
+// covers reports whether the end outer matches everything that the end inner matches. It may err towards false.
 func (l *linter) covers(outer, inner Who) bool {
 	switch {
 	case outer == Who{} || outer == Who{DNS: true} || outer == inner:
@@ -178,6 +210,7 @@ func (l *linter) covers(outer, inner Who) bool {
 	case outer.Prefix.IsValid():
 		return inner.Prefix.IsValid() && cidr.Covers(outer.Prefix, inner.Prefix)
 	case inner.Site != "":
+		// A name covers a site entirely or not at all, so one address of the site decides.
 		return l.addresses[inner] != nil && cidr.CoveredBy(l.addresses[inner][0], l.addresses[outer])
 	}
 	return inner.Prefix.IsValid() && cidr.CoveredBy(inner.Prefix, l.addresses[outer])
