@@ -29,8 +29,8 @@ func TestForgedDeathCostsNothingButHints(t *testing.T) {
 		victim, others := nodes[2], append(nodes[:2:2], nodes[3:]...)
 		for round := range 30 {
 			incarnation := []uint32{1, uint32(round), 1 << 20, maxRefuted}[round%4]
-			dead := encode(typeDead, (&accusation{incarnation, victim.id.String(), evil.id.String()}).fields())
-			left := encode(typeDead, (&accusation{incarnation, victim.id.String(), victim.id.String()}).fields())
+			dead := encode(typeDead, (&suspectOrDead{incarnation, victim.id.String(), evil.id.String()}).fields())
+			left := encode(typeDead, (&suspectOrDead{incarnation, victim.id.String(), victim.id.String()}).fields())
 			for _, d := range nodes {
 				_ = evil.send(d.id, compound(dead, left))
 			}
@@ -61,7 +61,7 @@ func TestForgedDeathAtTheHighestIncarnationHeals(t *testing.T) {
 		victim := nodes[2]
 		for _, incarnation := range []uint32{maxRefuted, maxRefuted + 1, maxIncarnation, maxIncarnation + 1, 1<<32 - 1} {
 			for _, d := range nodes {
-				_ = evil.send(d.id, encode(typeDead, (&accusation{incarnation, victim.id.String(), evil.id.String()}).fields()))
+				_ = evil.send(d.id, encode(typeDead, (&suspectOrDead{incarnation, victim.id.String(), evil.id.String()}).fields()))
 			}
 			time.Sleep(time.Second)
 		}
@@ -241,7 +241,7 @@ func TestExchangeEndsInTimeHoweverSlowThePeerIs(t *testing.T) {
 			tr := d.transport
 			tr.mu.Lock()
 			defer tr.mu.Unlock()
-			return len(tr.serving) == 0 && len(tr.endings) == 0
+			return len(tr.serving) == 0 && len(tr.onClose) == 0
 		})
 		if took := time.Since(begin); took > streamTimeout+time.Second {
 			t.Errorf("stream ended after %v", took)

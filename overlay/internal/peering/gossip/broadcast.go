@@ -8,10 +8,10 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
-// spread sends broadcasts to a few random members in every round. memberlist would do that only when
-// it has nothing to say itself, which after many have joined takes a minute, and as long as an
-// attacker likes.
-func (g *Gossip) spread(ctx context.Context) {
+// runBroadcasts sends the queued broadcasts to a few random members in every round, until ctx ends.
+// memberlist would send user messages only in the space that its own messages leave free. After many members have
+// joined, that can take a minute, and an attacker could prolong the delay at will.
+func (g *Gossip) runBroadcasts(ctx context.Context) {
 	ticker := time.NewTicker(g.cfg.Tuning.Gossip) // it wakes nothing while no goroutine waits for it
 	defer ticker.Stop()
 	for {
@@ -22,7 +22,7 @@ func (g *Gossip) spread(ctx context.Context) {
 				return
 			}
 			select {
-			case <-ticker.C: // that round is over
+			case <-ticker.C: // discard a tick from the time when the queue was empty
 			default:
 			}
 		}
@@ -32,14 +32,14 @@ func (g *Gossip) spread(ctx context.Context) {
 			return
 		}
 		for _, id := range g.draw(g.cfg.Tuning.GossipNodes) {
-			g.tell(id)
+			g.sendBroadcasts(id)
 		}
 	}
 }
 
-// draw returns n of Members, or all if they are fewer. It looks only at those that it draws.
+// draw returns n random members, or all members if there are fewer. It looks up only the records of the members that it draws.
 func (g *Gossip) draw(n int) []trust.GatewayID {
-	if g.crowd() > 0 {
+	if g.crowdSize() > 0 {
 		return g.cfg.Crowd.Draw(n)
 	}
 	list := g.list.Load()
@@ -49,24 +49,26 @@ func (g *Gossip) draw(n int) []trust.GatewayID {
 	var drawn []trust.GatewayID
 	for nodes := list.Members(); len(nodes) > 0 && len(drawn) < n; {
 		i, last := rand.IntN(len(nodes)), len(nodes)-1
-		if id, ok := g.stored(nodes[i]); ok {
+		if id, ok := g.storedPeer(nodes[i]); ok {
 			drawn = append(drawn, id)
 		}
-		nodes[i], nodes = nodes[last], nodes[:last]
+		nodes[i] = nodes[last]
+		nodes = nodes[:last]
 	}
 	return drawn
 }
 
-// tell sends one member as many broadcasts as fit into a packet.
-func (g *Gossip) tell(peer trust.GatewayID) {
-	messages := g.queue.take(MaxPacket-compoundOverhead, often(g.cfg.Tuning.Retransmit, g.numNodes()), time.Now())
+// sendBroadcasts sends one member as many broadcasts as fit into a packet.
+func (g *Gossip) sendBroadcasts(peer trust.GatewayID) {
+	limit := retransmitLimit(g.cfg.Tuning.Retransmit, g.numNodes())
+	messages := g.queue.take(MaxPacket-compoundOverhead, limit, time.Now())
 	if len(messages) == 0 {
 		return
 	}
 	for i, m := range messages {
 		messages[i] = append([]byte{typeUser}, m...)
 	}
-	if g.transport.send(peer, join(messages)) == nil {
+	if g.transport.send(peer, packMessages(messages)) == nil {
 		g.count.add(packetsOut)
 	}
 }

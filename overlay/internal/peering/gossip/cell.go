@@ -7,10 +7,11 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
-// memberlist tells every member of every other one, many times. In a large mesh it therefore knows a
-// cell alone: the gateways whose IDs begin like ours. Broadcasts go to any gateway.
+// memberlist tells every member about every other member, many times, which does not scale. A large mesh is therefore
+// split into cells of gateways whose IDs begin with the same bits, and memberlist knows only the cell of this gateway.
+// Broadcasts still go to any gateway.
 
-// Crowd is a mesh that may be large. Its methods must be quick and must not call this package.
+// Crowd gives access to all gateways of a mesh that may be large. Its methods must be quick and must not call this package.
 type Crowd interface {
 	// Size is the number of gateways of a large mesh, and 0 for a small one.
 	Size() int
@@ -18,16 +19,19 @@ type Crowd interface {
 	Draw(n int) []trust.GatewayID
 }
 
-// cell is the mean size of the smallest cells; the largest have twice as many.
-const cell = 24
+// minCellSize is the lower limit for the mean number of gateways in a cell. Depending on the size of the mesh,
+// the mean is up to twice that.
+const minCellSize = 24
 
-// Near reports whether two gateways are in one cell of a Crowd that has a size.
+// Near reports whether two gateways are in the same cell. size is Crowd.Size; a small mesh is a single cell.
 func Near(a, b trust.GatewayID, size int) bool {
-	differ := binary.BigEndian.Uint64(a[:]) ^ binary.BigEndian.Uint64(b[:])
-	return bits.LeadingZeros64(differ) >= bits.Len(uint(size/cell))-1
+	commonBits := bits.LeadingZeros64(binary.BigEndian.Uint64(a[:]) ^ binary.BigEndian.Uint64(b[:]))
+	cellBits := bits.Len(uint(size/minCellSize)) - 1 // log2 of the number of cells
+	return commonBits >= cellBits
 }
 
-func (g *Gossip) crowd() int {
+// crowdSize returns the number of gateways of a large mesh, and 0 for a small mesh.
+func (g *Gossip) crowdSize() int {
 	if g.cfg.Crowd == nil {
 		return 0
 	}

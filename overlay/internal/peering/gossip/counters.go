@@ -40,14 +40,14 @@ var eventNames = [numEvents]string{
 	streamsIn:       "streams_in",
 	streamsOut:      "streams_out",
 	usersIn:         "user_messages_in",
-	sendFailed:      "send_failed",         // the link did not take a packet: no path, mostly
+	sendFailed:      "send_failed",         // the link refused a packet, usually because there is no path
 	dropPeer:        "dropped_peer",        // from a gateway that is not in the record store
 	dropRate:        "dropped_rate",        // a peer sends too much
 	dropQueue:       "dropped_queue",       // memberlist is too slow
 	dropUserQueue:   "dropped_user_queue",  // OnUser is too slow
 	dropMalformed:   "dropped_malformed",   // packet that does not parse
 	dropChecksum:    "dropped_checksum",    // packet with a wrong checksum
-	dropNesting:     "dropped_nesting",     // packet with messages in messages in messages, or too many
+	dropNesting:     "dropped_nesting",     // packet with compound messages that are nested too deeply, or with too many messages
 	dropType:        "dropped_type",        // packet with a message of a type that is not accepted: compressed, encrypted …
 	dropNode:        "dropped_node",        // message about an unknown gateway or another address than its own
 	dropVersion:     "dropped_version",     // message with other protocol versions

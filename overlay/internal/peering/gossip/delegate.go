@@ -11,8 +11,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
-// delegate is what memberlist calls, mostly with its own locks held: the
-// methods copy, leave a note and return.
+// delegate implements memberlist's callbacks. memberlist calls most of them with its own locks held, so those methods
+// only record the event and return. GetBroadcasts and NotifyPingComplete block on purpose.
 type delegate Gossip
 
 // NodeMeta is empty: we have no metadata.
@@ -22,18 +22,21 @@ func (d *delegate) NodeMeta(int) []byte { return nil }
 // is known.
 func (d *delegate) NotifyMsg([]byte) {}
 
-// GetBroadcasts has nothing for memberlist's packets: spread sends our messages. It holds up a gossip round in which
-// memberlist has nothing to say either, so that an idle gateway does not wake up five times a second. Only such a round
-// offers a whole packet, and it holds no lock (gossip and getBroadcasts in memberlist).
+// GetBroadcasts always returns nil, because runBroadcasts sends our messages.
+//
+// It blocks a gossip round in which memberlist has no message of its own either, so that an idle gateway does not wake
+// up five times a second. Only such a round offers the space of a whole packet, and memberlist then holds no lock
+// (see gossip and getBroadcasts in memberlist).
 func (d *delegate) GetBroadcasts(_, limit int) [][]byte {
-	if limit == packetBuffer-compoundOverhead {
-		pause := loop.Coarse(time.Second) // memberlist does not announce its own suspicions
+	roundIsEmpty := limit == packetBuffer-compoundOverhead
+	if roundIsEmpty {
+		pause := loop.Coarse(time.Second) // the pause must end, because no callback reports memberlist's own suspicions
 		resumed, idle := (*Gossip)(d).idle()
 		if idle {
 			pause = loop.Aligned(idlePause)
 		}
 		select {
-		case <-d.news:
+		case <-d.wakeMemberlist:
 		case <-d.transport.done:
 		case <-time.After(pause):
 		case <-resumed:
@@ -42,7 +45,8 @@ func (d *delegate) GetBroadcasts(_, limit int) [][]byte {
 	return nil
 }
 
-// NotifyPingComplete holds up the next probe of an idle member. memberlist holds no lock meanwhile (probeNode).
+// NotifyPingComplete blocks while this member is idle, for about idlePause, and so delays memberlist's next probe.
+// memberlist holds no lock meanwhile (see probeNode in memberlist).
 func (d *delegate) NotifyPingComplete(*memberlist.Node, time.Duration, []byte) {
 	if resumed, idle := (*Gossip)(d).idle(); idle {
 		select {
@@ -67,30 +71,32 @@ var (
 	errFar       = errors.New("it is in another cell")
 )
 
-// NotifyAlive is called for every member before memberlist accepts it. The filter has checked it
-// already, but its record may have gone since.
+// NotifyAlive is called for every member before memberlist accepts that member, and refuses the members of other cells.
+// The filter has already checked the member, but its record may have been removed since.
 func (d *delegate) NotifyAlive(n *memberlist.Node) error {
-	signal(d.news)
+	signal(d.wakeMemberlist)
 	if !d.transport.filter.isNode(n.Name, n.Addr, n.Port) || len(n.Meta) > MaxMeta {
 		return errNotMember
 	}
-	if id, _ := trust.ParseGatewayID(n.Name); !Near(d.cfg.Self, id, (*Gossip)(d).crowd()) {
+	id, _ := trust.ParseGatewayID(n.Name) // isNode has checked the name
+	if !Near(d.cfg.Self, id, (*Gossip)(d).crowdSize()) {
 		return errFar
 	}
 	return nil
 }
 
 // NotifyJoin is called when a member joins or returns.
-func (d *delegate) NotifyJoin(n *memberlist.Node) { d.note(n, true) }
+func (d *delegate) NotifyJoin(n *memberlist.Node) { d.queueHint(n, true) }
 
 // NotifyUpdate is called for new metadata, which is not used.
 func (d *delegate) NotifyUpdate(*memberlist.Node) {}
 
 // NotifyLeave is called when a member leaves or is declared dead.
-func (d *delegate) NotifyLeave(n *memberlist.Node) { d.note(n, false) }
+func (d *delegate) NotifyLeave(n *memberlist.Node) { d.queueHint(n, false) }
 
-// note replaces what was noted about a member before. There are at most as many notes as stored gateways.
-func (d *delegate) note(n *memberlist.Node, alive bool) {
+// queueHint queues a hint for OnHint, in place of an undelivered hint about the same member. There are therefore at most
+// as many queued hints as stored gateways.
+func (d *delegate) queueHint(n *memberlist.Node, alive bool) {
 	id, err := trust.ParseGatewayID(n.Name)
 	if err != nil || id == d.cfg.Self {
 		return
@@ -99,10 +105,10 @@ func (d *delegate) note(n *memberlist.Node, alive bool) {
 	d.hints[id] = alive
 	d.mu.Unlock()
 	signal(d.hintsNow)
-	signal(d.news)
+	signal(d.wakeMemberlist)
 }
 
-// deliverHints passes notes on, one at a time.
+// deliverHints passes the queued hints to OnHint, one at a time, until ctx ends.
 func (g *Gossip) deliverHints(ctx context.Context) {
 	for {
 		select {

@@ -4,9 +4,9 @@
 //
 // # Membership is only a hint
 //
-// memberlist trusts every member. So nothing but hints comes out of here: [Config].OnHint and
+// memberlist trusts every member, so this package reports membership only as hints. [Config].OnHint and
 // [Gossip.Members] may trigger an earlier probe; they must never add or remove a path, a peer or a
-// route. Messages ([Config].OnUser) are signed records, which their receiver verifies.
+// route. The user messages for [Config].OnUser are signed records, which their receiver verifies.
 //
 // # The filter
 //
@@ -17,11 +17,11 @@
 //	                                        └─ user messages ─ queue ─ OnUser
 //	stream ─ Stream ─ parse ─ check ─ re-encode ─ memberlist
 //
-// Structure that no unmodified memberlist of our version produces loses the whole packet: compression,
-// encryption, labels, deep nesting, wrong checksums. A message about a gateway that is not in the
-// record store, or with another address, port or protocol version than the store and this version
-// demand, is left out; the rest of the packet passes. Everything left out is counted.
+// The filter drops a whole packet if an unmodified memberlist of our version would not produce its structure:
+// compression, encryption, labels, deep nesting or a wrong checksum. The filter drops a single message if that message
+// is about a gateway that is not in the record store, or has the wrong address, port or protocol version for the
+// gateway. The rest of such a packet passes. Every drop is counted.
 //
-// Packets and streams come from authenticated peers and go to them: memberlist can reach a gateway
-// under its name and overlay address and nothing else.
+// Packets and streams are exchanged only with authenticated peers. memberlist can address a gateway only by its name
+// and overlay address. A stored gateway is one that has a record in the record store; see [Config].Addr.
 package gossip

@@ -8,34 +8,35 @@ import (
 	"time"
 )
 
-// exchange is a stream as memberlist sees it: it reads the state of the other end after the filter has
-// read and validated all of it, and writes its own.
+// exchange is the stream of a state exchange as memberlist sees it. Reads return the state of the other end, after the
+// filter has read and validated all of that state. Writes pass unchanged.
 type exchange struct {
 	net.Conn
-	filter *filter
-	end    time.Time
-	forget func()        // undoes the wait for the transport's end
-	closed chan struct{} // closed by Close
+	filter     *filter
+	deadline   time.Time     // the latest deadline that memberlist may set
+	unregister func()        // cancels the transport's callback that closes the stream
+	closed     chan struct{} // closed by Close
 
-	once sync.Once     // around filling state
-	done sync.Once     // around Close
-	in   *bytes.Reader // filtered state of the other end
-	err  error         // why there is none
+	readOnce  sync.Once     // the first Read fills in and err
+	closeOnce sync.Once     // only the first Close has an effect
+	in        *bytes.Reader // the filtered state of the other end
+	err       error         // why that state could not be read
 }
 
-// wrap puts the filter before a stream that lives until end, or until the transport is closed. memberlist sets a
-// deadline before it reads or writes.
+// wrap puts the filter in front of a stream. The stream lives until end, or until the transport is closed.
+// wrap need not set a deadline, because memberlist sets one before it reads or writes.
 func (t *transport) wrap(c net.Conn, end time.Time) *exchange {
-	e := &exchange{Conn: c, filter: t.filter, end: end, closed: make(chan struct{})}
-	e.forget = t.atEnd(func() { _ = c.Close() })
+	e := &exchange{Conn: c, filter: t.filter, deadline: end, closed: make(chan struct{})}
+	e.unregister = t.callOnClose(func() { _ = c.Close() })
 	return e
 }
 
 // Read reads filtered state.
 func (e *exchange) Read(p []byte) (int, error) {
-	e.once.Do(func() {
+	e.readOnce.Do(func() {
 		var state []byte
-		if state, e.err = e.filter.state(bufio.NewReader(e.Conn)); e.err != nil {
+		state, e.err = e.filter.state(bufio.NewReader(e.Conn))
+		if e.err != nil {
 			e.filter.count.add(dropState)
 		}
 		e.in = bytes.NewReader(state)
@@ -49,8 +50,8 @@ func (e *exchange) Read(p []byte) (int, error) {
 // Close closes the stream. It may be called more than once.
 func (e *exchange) Close() error {
 	var err error
-	e.done.Do(func() {
-		e.forget()
+	e.closeOnce.Do(func() {
+		e.unregister()
 		err = e.Conn.Close()
 		close(e.closed)
 	})
@@ -67,8 +68,8 @@ func (e *exchange) SetReadDeadline(t time.Time) error { return e.Conn.SetReadDea
 func (e *exchange) SetWriteDeadline(t time.Time) error { return e.Conn.SetWriteDeadline(e.clamp(t)) }
 
 func (e *exchange) clamp(t time.Time) time.Time {
-	if t.IsZero() || t.After(e.end) {
-		return e.end
+	if t.IsZero() || t.After(e.deadline) {
+		return e.deadline
 	}
 	return t
 }

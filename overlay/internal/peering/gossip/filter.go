@@ -13,40 +13,43 @@ import (
 )
 
 const (
-	maxNesting    = 2       // of compound messages; memberlist writes one
-	maxMessages   = 64      // in one packet
-	maxStateNodes = 4096    // in one state exchange
-	maxStateBytes = 4 << 20 // of one state exchange
+	maxNesting    = 2       // the levels of compound messages; memberlist writes only one level
+	maxMessages   = 64      // the messages in one packet
+	maxStateNodes = 4096    // the members in one state exchange
+	maxStateBytes = 4 << 20 // the size of one state exchange
 
-	// Incarnations count refutations, one above what is refuted, and wrap. What is said about others
-	// may go to maxIncarnation. What is said about us is refuted up to maxRefuted only, so that no
-	// peer can push our own number so high that others drop what we say about ourselves.
+	// A member refutes a claim about itself with an incarnation number that is one above that of the claim, and the number
+	// can wrap around. The filter accepts claims about other members up to maxIncarnation, but claims about this member
+	// only up to maxRefuted. No peer can therefore push our number so high that other members drop our own messages.
 	maxIncarnation = 1 << 31
 	maxRefuted     = 1 << 30
 )
 
-// versions is what every member of ours says about itself: memberlist's range
-// of protocol versions, the one it speaks, and no version of the delegate. One
-// member with other versions makes memberlist refuse every state exchange.
+// versions is the field Vsn that every member must announce: the lowest and the highest protocol version of memberlist,
+// the version in use, and three zeros for the delegate. A single member with other versions would make memberlist
+// refuse every state exchange.
 var versions = []byte{memberlist.ProtocolVersionMin, memberlist.ProtocolVersionMax, protocolVersion, 0, 0, 0}
 
-// filter validates the messages of one peer and re-encodes those that may pass. It keeps no state and
-// is safe for concurrent use.
+// filter validates the messages of peers, and re-encodes those that may pass. It keeps no state and is safe for
+// concurrent use.
+//
+// There is a method for each type of message. Such a method adds a valid message to the result, and counts and skips
+// a message with invalid content. It returns an error if the whole packet must be dropped.
 type filter struct {
 	self  trust.GatewayID
-	name  string // of self
-	addr  func(trust.GatewayID) (netip.Addr, bool)
+	name  string                                   // memberlist's name for self
+	addr  func(trust.GatewayID) (netip.Addr, bool) // Config.Addr
 	count *counters
 }
 
-// verdict is what became of a packet.
-type verdict struct {
+// filtered has the messages of a packet that have passed the filter.
+type filtered struct {
 	messages  [][]byte // for memberlist
 	users     [][]byte // for OnUser; they alias the packet
-	indirects int      // indirect pings among messages
+	indirects int      // the number of indirect pings among messages
 }
 
-// Reasons to lose a whole packet.
+// Reasons to drop a whole packet.
 var (
 	errType     = errors.New("message type is not accepted")
 	errNesting  = errors.New("too many messages or levels")
@@ -58,21 +61,22 @@ var (
 //	12 ‖ CRC-32[4] ‖ message          outermost only
 //	7 ‖ n ‖ length u16 × n ‖ messages  compound
 //	type ‖ msgpack                     all others; user messages have no msgpack
-func (f *filter) packet(peer trust.GatewayID, b []byte) (verdict, error) {
-	var v verdict
+func (f *filter) packet(peer trust.GatewayID, b []byte) (filtered, error) {
+	var v filtered
 	if len(b) > 0 && b[0] == typeChecksum {
-		if len(b) < 6 || binary.BigEndian.Uint32(b[1:]) != crc32.ChecksumIEEE(b[5:]) {
-			return verdict{}, errChecksum
+		if len(b) <= checksumOverhead || binary.BigEndian.Uint32(b[1:]) != crc32.ChecksumIEEE(b[checksumOverhead:]) {
+			return filtered{}, errChecksum
 		}
-		b = b[5:]
+		b = b[checksumOverhead:]
 	}
 	if err := f.message(peer, b, maxNesting, &v); err != nil {
-		return verdict{}, err
+		return filtered{}, err
 	}
 	return v, nil
 }
 
-func (f *filter) message(peer trust.GatewayID, b []byte, levels int, v *verdict) error {
+// message filters one message of any type into v. levels is how many more levels of compound messages are allowed.
+func (f *filter) message(peer trust.GatewayID, b []byte, levels int, v *filtered) error {
 	if len(b) == 0 {
 		return errFormat
 	}
@@ -90,7 +94,7 @@ func (f *filter) message(peer trust.GatewayID, b []byte, levels int, v *verdict)
 	case typeAck, typeNack:
 		return f.ack(b[0], body, v)
 	case typeSuspect, typeDead:
-		return f.accusation(b[0], body, v)
+		return f.suspectOrDead(b[0], body, v)
 	case typeAlive:
 		return f.alive(body, v)
 	case typeUser:
@@ -99,14 +103,18 @@ func (f *filter) message(peer trust.GatewayID, b []byte, levels int, v *verdict)
 	return errType
 }
 
-func (f *filter) compound(peer trust.GatewayID, b []byte, levels int, v *verdict) error {
+func (f *filter) compound(peer trust.GatewayID, b []byte, levels int, v *filtered) error {
 	if levels == 0 {
 		return errNesting
 	}
-	if len(b) < 1 || len(b)-1 < 2*int(b[0]) {
+	if len(b) < 1 {
 		return errFormat
 	}
-	lengths, parts := b[1:1+2*int(b[0])], b[1+2*int(b[0]):]
+	headerLen := 1 + 2*int(b[0]) // the number of parts, and the length of each part
+	if len(b) < headerLen {
+		return errFormat
+	}
+	lengths, parts := b[1:headerLen], b[headerLen:]
 	for ; len(lengths) > 0; lengths = lengths[2:] {
 		n := int(binary.BigEndian.Uint16(lengths))
 		if n > len(parts) {
@@ -120,7 +128,7 @@ func (f *filter) compound(peer trust.GatewayID, b []byte, levels int, v *verdict
 	return nil
 }
 
-// decode reads the one map that b is.
+// decode reads b into fields. b must be exactly one msgpack map.
 func decode(b []byte, fields []field) error {
 	d := newDecoder(b)
 	if err := d.message(fields); err != nil || d.left > 0 {
@@ -129,12 +137,12 @@ func decode(b []byte, fields []field) error {
 	return nil
 }
 
-// pass hands a message to memberlist as we write it.
-func (v *verdict) pass(typ byte, fields []field) {
+// pass encodes a message from its validated fields, and adds it to the messages for memberlist.
+func (v *filtered) pass(typ byte, fields []field) {
 	v.messages = append(v.messages, appendFields([]byte{typ}, fields))
 }
 
-func (f *filter) ping(peer trust.GatewayID, b []byte, v *verdict) error {
+func (f *filter) ping(peer trust.GatewayID, b []byte, v *filtered) error {
 	var p ping
 	if err := decode(b, p.fields()); err != nil {
 		return err
@@ -147,7 +155,7 @@ func (f *filter) ping(peer trust.GatewayID, b []byte, v *verdict) error {
 	return nil
 }
 
-func (f *filter) indirectPing(peer trust.GatewayID, b []byte, v *verdict) error {
+func (f *filter) indirectPing(peer trust.GatewayID, b []byte, v *filtered) error {
 	var p indirectPing
 	if err := decode(b, p.fields()); err != nil {
 		return err
@@ -165,7 +173,7 @@ func (f *filter) indirectPing(peer trust.GatewayID, b []byte, v *verdict) error 
 	return nil
 }
 
-func (f *filter) ack(typ byte, b []byte, v *verdict) error {
+func (f *filter) ack(typ byte, b []byte, v *filtered) error {
 	var a ack
 	if err := decode(b, a.fields()); err != nil {
 		return err
@@ -174,8 +182,8 @@ func (f *filter) ack(typ byte, b []byte, v *verdict) error {
 	return nil
 }
 
-func (f *filter) accusation(typ byte, b []byte, v *verdict) error {
-	var a accusation
+func (f *filter) suspectOrDead(typ byte, b []byte, v *filtered) error {
+	var a suspectOrDead
 	if err := decode(b, a.fields()); err != nil {
 		return err
 	}
@@ -191,7 +199,7 @@ func (f *filter) accusation(typ byte, b []byte, v *verdict) error {
 	return nil
 }
 
-func (f *filter) alive(b []byte, v *verdict) error {
+func (f *filter) alive(b []byte, v *filtered) error {
 	var m member
 	if err := decode(b, m.aliveFields()); err != nil {
 		return err
@@ -202,7 +210,7 @@ func (f *filter) alive(b []byte, v *verdict) error {
 	return nil
 }
 
-func (f *filter) user(b []byte, v *verdict) error {
+func (f *filter) user(b []byte, v *filtered) error {
 	if len(b) == 0 || len(b) > MaxBroadcast {
 		f.count.add(dropUser)
 		return nil
@@ -261,8 +269,8 @@ func (f *filter) lookup(name string) (netip.Addr, bool) {
 	return f.addr(id)
 }
 
-// join makes one packet of messages that passed: at least one, at most maxMessages.
-func join(messages [][]byte) []byte {
+// packMessages returns one packet with 1 to maxMessages messages. Several messages form a compound message.
+func packMessages(messages [][]byte) []byte {
 	if len(messages) == 1 {
 		return messages[0]
 	}
@@ -273,11 +281,10 @@ func join(messages [][]byte) []byte {
 	return append(b, bytes.Join(messages, nil)...)
 }
 
-// state reads a state exchange, or the error that memberlist sends in place of
-// one, and returns it as we write it, with the members that may pass.
+// state reads a state exchange, and returns it re-encoded, with only the members that may pass. Any other message is
+// an error, including the message of typeError that memberlist sends in place of a state exchange.
 //
 //	6 ‖ header ‖ member × nodes
-//	13 ‖ map
 func (f *filter) state(r byteReader) ([]byte, error) {
 	d := decoder{r: r, left: maxStateBytes}
 	if typ := d.byte(); d.err != nil || typ != typePushPull {

@@ -42,8 +42,8 @@ func testIndirect(from, to trust.GatewayID) *indirectPing {
 	return &indirectPing{ping: *testPing(from, to), target: testAddr(to).AsSlice(), port: Port, nack: true}
 }
 
-func testAccusation(id trust.GatewayID, incarnation uint32) *accusation {
-	return &accusation{incarnation: incarnation, node: id.String(), from: peerID.String()}
+func testAccusation(id trust.GatewayID, incarnation uint32) *suspectOrDead {
+	return &suspectOrDead{incarnation: incarnation, node: id.String(), from: peerID.String()}
 }
 
 func compound(messages ...[]byte) []byte {
@@ -167,7 +167,7 @@ func TestFilterDropsWholePackets(t *testing.T) {
 			t.Errorf("%s: %x became %x and %x, want nothing", name, tc.b, v.messages, v.users)
 			continue
 		}
-		if got := reason(err); got != tc.want {
+		if got := dropReason(err); got != tc.want {
 			t.Errorf("%s: got %s, want %s", name, eventNames[got], eventNames[tc.want])
 		}
 	}
@@ -178,7 +178,7 @@ func TestFilterLeavesOutSingleMessages(t *testing.T) {
 		return encode(typeAlive, with(testMember(victimID), change).aliveFields())
 	}
 	accused := func(id trust.GatewayID, incarnation uint32, from string) []byte {
-		return encode(typeDead, (&accusation{incarnation, id.String(), from}).fields())
+		return encode(typeDead, (&suspectOrDead{incarnation, id.String(), from}).fields())
 	}
 	pinged := func(change func(*ping)) []byte {
 		return encode(typePing, with(testPing(peerID, selfID), change).fields())
@@ -367,10 +367,10 @@ func FuzzPacket(f *testing.F) {
 			t.Fatalf("%d messages", len(v.messages)+len(v.users))
 		}
 		// What passed passes again, unchanged, and nothing is left out of it.
-		joined := join(v.messages)
+		joined := packMessages(v.messages)
 		second := newFilter()
 		again, err := second.packet(peerID, joined)
-		if err != nil || !bytes.Equal(join(again.messages), joined) {
+		if err != nil || !bytes.Equal(packMessages(again.messages), joined) {
 			t.Fatalf("%x became %x, which became %x, %v", b, joined, again.messages, err)
 		}
 		for e := range second.count {

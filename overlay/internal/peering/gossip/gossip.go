@@ -21,27 +21,27 @@ import (
 )
 
 const (
-	// Port is the port that every member says it has (docs/dev/protocol.md, section 5). Nothing listens on
-	// it.
+	// Port is the port that every member advertises (docs/dev/protocol.md, section 5). Nothing listens on that port.
 	Port = 7946
 	// MaxPacket is the largest packet given to Config.Send, in bytes (docs/dev/protocol.md, section 5).
 	MaxPacket = 1190
-	// MaxBroadcast is the largest message that Broadcast takes, in bytes: alone in a compound message it fills a packet.
+	// MaxBroadcast is the largest message that Broadcast accepts, in bytes. With its headers, such a message fills a packet.
 	MaxBroadcast = MaxPacket - compoundOverhead - broadcastOverhead
 	// MaxMeta is the largest metadata that a member may send, in bytes. We have none.
 	MaxMeta = 32
 
-	packetBuffer      = MaxPacket - 5 // memberlist puts a checksum before a full packet
-	compoundOverhead  = 2             // type and number of messages
-	broadcastOverhead = 3             // length of a message in a compound message, and its type
+	checksumOverhead  = 5                            // the type and the CRC-32 that memberlist puts before a packet
+	packetBuffer      = MaxPacket - checksumOverhead // what is left for memberlist's messages
+	compoundOverhead  = 2                            // type and number of messages
+	broadcastOverhead = 3                            // length of a message in a compound message, and its type
 )
 
 const (
 	maxQueuedPackets    = 256 // towards memberlist
 	maxQueuedUsers      = 256 // towards OnUser
 	maxQueuedBroadcasts = 1024
-	maxStreams          = 8 // state exchanges of others at a time; one for each peer
-	maxJoins            = 4 // own joins at a time
+	maxStreams          = 8 // concurrent state exchanges that peers have opened; at most one for each peer
+	maxJoins            = 4 // concurrent state exchanges that this member has opened
 	streamTimeout       = 10 * time.Second
 )
 
@@ -49,29 +49,31 @@ const (
 // required. Callbacks are called from several goroutines; Addr must be quick and must not call this
 // package.
 type Config struct {
-	// Self is the own gateway. Addr must know it.
+	// Self is this gateway. Addr must know it.
 	Self trust.GatewayID
 	// Addr returns the overlay address of a gateway that has a stored record and is not revoked.
 	Addr func(peer trust.GatewayID) (netip.Addr, bool)
-	// Outside reports whether a peer that Addr does not know may send messages for OnUser. nil: none may.
+	// Outside reports whether a peer that Addr does not know may still send messages for OnUser. If it is nil, no such peer may.
 	Outside func(peer trust.GatewayID) bool
-	// Alone says that all peers are outside, as for a leaf. It then only sends and receives direct messages.
+	// Alone says that this member takes no part in memberlist, as a leaf does. It only sends and receives direct messages.
 	Alone bool
 	// Send sends a packet of at most MaxPacket bytes to a peer, as a datagram: it may get lost. It must not block and not keep b.
 	Send func(peer trust.GatewayID, b []byte) error
 	// Open opens a stream of type gossip to a peer.
 	Open func(ctx context.Context, peer trust.GatewayID) (net.Conn, error)
-	// Crowd may be nil: the mesh is small.
+	// Crowd describes a mesh that may be large. If it is nil, the mesh counts as small.
 	Crowd Crowd
 	// Monitored reports whether the caller knows that a peer is up, and would notice its failure. Such a peer gets
-	// neither pings nor periodic state exchanges; the caller must Join it if it is not among Members. nil: none is.
+	// neither pings nor periodic state exchanges; the caller must Join the peer if it is not among Members.
+	// If Monitored is nil, no peer is monitored.
 	Monitored func(peer trust.GatewayID) bool
 	// Activity slows memberlist down on an idle gateway of a small mesh. It may be nil.
 	Activity *loop.Activity
-	// OnUser gets the messages that peers broadcast, with the peer that passed it on, one at a time; b is the callee's. nil ignores them.
+	// OnUser gets the messages that peers broadcast, one at a time, each with the peer that forwarded the message.
+	// OnUser may keep b. It may be nil.
 	OnUser func(peer trust.GatewayID, b []byte)
-	// OnHint is called when a member seems to have come or gone, one at a time. Of hints that come
-	// faster than they are taken the latest for each member stays. nil ignores them.
+	// OnHint is called when a member seems to have joined or failed, for one member at a time. If hints arrive faster than
+	// OnHint returns, only the latest hint for each member is kept. It may be nil.
 	OnHint func(peer trust.GatewayID, alive bool)
 	// Logger gets memberlist's own log on level debug; nil is silent.
 	Logger *slog.Logger
@@ -82,13 +84,13 @@ type Config struct {
 // Tuning are the settings of memberlist that matter for large and slow meshes.
 // The defaults and their reasons are in docs/decisions/0003-gossip-settings.md.
 type Tuning struct {
-	Gossip      time.Duration // between rounds of broadcasts
-	GossipNodes int           // members told in each round
-	PushPull    time.Duration // between state exchanges of a small mesh; longer beyond smallMesh members
-	Probe       time.Duration // between probes of one member each
-	ProbeWait   time.Duration // for the answer to a probe
-	Retransmit  int           // times log10(members+1): how often a broadcast is sent
-	Suspicion   int           // times log10(members) times Probe: how long a suspect may take to speak up
+	Gossip      time.Duration // the interval between rounds of broadcasts
+	GossipNodes int           // the number of members that get the broadcasts of one round
+	PushPull    time.Duration // the interval between state exchanges; it grows beyond smallMesh members
+	Probe       time.Duration // the interval between probes, each of one member
+	ProbeWait   time.Duration // the timeout for the answer to a probe
+	Retransmit  int           // a broadcast is sent Retransmit × log10(members+1) times
+	Suspicion   int           // a suspected member has Suspicion × log10(members) × Probe to refute the suspicion
 }
 
 // defaultTuning is for round trips of up to 300 ms.
@@ -103,17 +105,17 @@ var defaultTuning = Tuning{
 }
 
 func (t Tuning) withDefaults() Tuning {
-	pick(&t.Gossip, defaultTuning.Gossip)
-	pick(&t.GossipNodes, defaultTuning.GossipNodes)
-	pick(&t.PushPull, defaultTuning.PushPull)
-	pick(&t.Probe, defaultTuning.Probe)
-	pick(&t.ProbeWait, defaultTuning.ProbeWait)
-	pick(&t.Retransmit, defaultTuning.Retransmit)
-	pick(&t.Suspicion, defaultTuning.Suspicion)
+	setDefault(&t.Gossip, defaultTuning.Gossip)
+	setDefault(&t.GossipNodes, defaultTuning.GossipNodes)
+	setDefault(&t.PushPull, defaultTuning.PushPull)
+	setDefault(&t.Probe, defaultTuning.Probe)
+	setDefault(&t.ProbeWait, defaultTuning.ProbeWait)
+	setDefault(&t.Retransmit, defaultTuning.Retransmit)
+	setDefault(&t.Suspicion, defaultTuning.Suspicion)
 	return t
 }
 
-func pick[T comparable](v *T, fallback T) {
+func setDefault[T comparable](v *T, fallback T) {
 	var zero T
 	if *v == zero {
 		*v = fallback
@@ -123,27 +125,29 @@ func pick[T comparable](v *T, fallback T) {
 // protocolVersion is the version of memberlist's protocol that we speak (docs/dev/protocol.md, section 5).
 const protocolVersion = 5
 
-// Gossip is one member. New starts nothing; Run works until its context ends.
-// All methods are safe for concurrent use and do not block, Stream excepted.
+// Gossip is one member of the gossip mesh. New starts nothing; Run works until its context ends.
+// All methods are safe for concurrent use. Only Run and Stream block.
 type Gossip struct {
 	cfg       Config
 	log       *slog.Logger
 	count     counters
 	transport *transport
 	inbox     *inbox
-	queue     queue
+	queue     queue                                 // the broadcasts that are being sent
 	list      atomic.Pointer[memberlist.Memberlist] // set while Run works
-	running   atomic.Bool
+	running   atomic.Bool                           // Run was called
 
-	users    chan userMessage
-	joinNow  chan struct{} // capacity 1: joins is not empty
-	queued   chan struct{} // capacity 1: queue is not empty
-	news     chan struct{} // capacity 1: memberlist may have something to broadcast
-	hintsNow chan struct{} // capacity 1: hints is not empty
+	users chan userMessage // the messages for OnUser
 
-	mu    sync.Mutex // guards the rest
-	joins map[trust.GatewayID]struct{}
-	hints map[trust.GatewayID]bool // whether a member is there; not delivered yet
+	// These channels have capacity 1, and wake a goroutine; see signal.
+	joinNow        chan struct{} // joins is not empty
+	queued         chan struct{} // queue is not empty
+	wakeMemberlist chan struct{} // memberlist may have something to broadcast; see delegate.GetBroadcasts
+	hintsNow       chan struct{} // hints is not empty
+
+	mu    sync.Mutex                   // guards the rest
+	joins map[trust.GatewayID]struct{} // the peers with which a state exchange is pending
+	hints map[trust.GatewayID]bool     // the hints that OnHint has yet to get: whether each member is alive
 }
 
 type userMessage struct {
@@ -169,15 +173,15 @@ func New(cfg Config) (*Gossip, error) {
 		cfg.Monitored = func(trust.GatewayID) bool { return false }
 	}
 	g := &Gossip{
-		cfg:      cfg,
-		log:      log,
-		users:    make(chan userMessage, maxQueuedUsers),
-		joinNow:  make(chan struct{}, 1),
-		queued:   make(chan struct{}, 1),
-		news:     make(chan struct{}, 1),
-		hintsNow: make(chan struct{}, 1),
-		joins:    make(map[trust.GatewayID]struct{}),
-		hints:    make(map[trust.GatewayID]bool),
+		cfg:            cfg,
+		log:            log,
+		users:          make(chan userMessage, maxQueuedUsers),
+		joinNow:        make(chan struct{}, 1),
+		queued:         make(chan struct{}, 1),
+		wakeMemberlist: make(chan struct{}, 1),
+		hintsNow:       make(chan struct{}, 1),
+		joins:          make(map[trust.GatewayID]struct{}),
+		hints:          make(map[trust.GatewayID]bool),
 	}
 	f := &filter{self: cfg.Self, name: cfg.Self.String(), addr: cfg.Addr, count: &g.count}
 	g.transport = newTransport(cfg, f, self)
@@ -186,8 +190,8 @@ func New(cfg Config) (*Gossip, error) {
 	return g, nil
 }
 
-// Run is a member until ctx ends. When it returns, memberlist's goroutines
-// have been told to end and wait for nothing. It can be called once.
+// Run takes part in gossip until ctx ends. When it returns, memberlist's goroutines have been told to end, and none of
+// them is blocked. Run can be called only once.
 func (g *Gossip) Run(ctx context.Context) error {
 	if !g.running.CompareAndSwap(false, true) {
 		return errors.New("gossip: run for the second time")
@@ -197,12 +201,12 @@ func (g *Gossip) Run(ctx context.Context) error {
 		return fmt.Errorf("start memberlist: %w", err)
 	}
 	g.list.Store(list)
-	var wg sync.WaitGroup // each goroutine ends with ctx; the transport's end interrupts what they wait for
+	var wg sync.WaitGroup // each goroutine ends with ctx; closing the transport interrupts their dials and streams
 	wg.Go(func() { g.transport.pump(ctx) })
-	wg.Go(func() { g.spread(ctx) })
+	wg.Go(func() { g.runBroadcasts(ctx) })
 	wg.Go(func() { g.deliverUsers(ctx) })
 	wg.Go(func() { g.deliverHints(ctx) })
-	wg.Go(func() { g.compare(ctx) })
+	wg.Go(func() { g.runPushPull(ctx) })
 	wg.Go(func() { g.joinAll(ctx, list) })
 	<-ctx.Done()
 	g.list.Store(nil)
@@ -212,7 +216,7 @@ func (g *Gossip) Run(ctx context.Context) error {
 	return err
 }
 
-// settings is memberlist's configuration: its wide-area defaults with ours.
+// settings returns memberlist's configuration: its WAN defaults with the changes of docs/decisions/0003-gossip-settings.md.
 func (g *Gossip) settings() *memberlist.Config {
 	t := g.cfg.Tuning
 	c := memberlist.DefaultWANConfig()
@@ -227,7 +231,7 @@ func (g *Gossip) settings() *memberlist.Config {
 	c.TCPTimeout = streamTimeout
 	c.DisableTcpPings = true
 	c.GossipInterval, c.GossipNodes = t.Gossip, t.GossipNodes
-	c.PushPullInterval = 0 // see compare
+	c.PushPullInterval = 0 // runPushPull replaces memberlist's own timer
 	c.ProbeInterval, c.ProbeTimeout = t.Probe, t.ProbeWait
 	if g.cfg.Alone {
 		c.GossipInterval, c.ProbeInterval = 0, 0 // no tickers (Memberlist.schedule)
@@ -244,20 +248,19 @@ func (g *Gossip) settings() *memberlist.Config {
 	return c
 }
 
-// Packet takes a packet that a peer sent; b is not kept. It never blocks.
+// Packet handles a packet that a peer has sent. It does not keep b, and never blocks.
 func (g *Gossip) Packet(peer trust.GatewayID, b []byte) {
 	g.inbox.packet(peer, b)
-	signal(g.news)
+	signal(g.wakeMemberlist)
 }
 
-// Stream serves a stream of type gossip that a peer opened, until it is over
-// or ctx ends, and closes it.
+// Stream serves a gossip stream that a peer has opened, until the exchange is over or ctx ends. It then closes conn.
 func (g *Gossip) Stream(ctx context.Context, peer trust.GatewayID, conn net.Conn) {
 	g.transport.serve(ctx, peer, conn)
 }
 
-// Join exchanges state with each of peers soon, to become a member of their mesh. It is an attempt:
-// for certainty, check Members and call again.
+// Join schedules a state exchange with each of peers, to become a member of their mesh. Join makes only one attempt.
+// A caller that needs certainty checks Members, and calls Join again.
 func (g *Gossip) Join(peers []trust.GatewayID) {
 	g.mu.Lock()
 	for _, id := range peers {
@@ -272,10 +275,9 @@ func (g *Gossip) Join(peers []trust.GatewayID) {
 // ErrTooLarge is returned by Broadcast for a message above MaxBroadcast.
 var ErrTooLarge = errors.New("message is too large for gossip")
 
-// Broadcast sends a message of 1 to MaxBroadcast bytes to some members, as
-// many as it takes for all to hear of it if each that finds it new broadcasts
-// it again. A message replaces one with the same key that is still being sent.
-// It keeps b.
+// Broadcast queues a message of 1 to MaxBroadcast bytes for some random members. The message reaches all members if each
+// receiver to which it is new broadcasts it again. A message replaces a queued message with the same key.
+// Broadcast keeps b.
 func (g *Gossip) Broadcast(b []byte, key string) error {
 	if len(b) == 0 || len(b) > MaxBroadcast {
 		return fmt.Errorf("broadcast of %d bytes: %w", len(b), ErrTooLarge)
@@ -285,8 +287,7 @@ func (g *Gossip) Broadcast(b []byte, key string) error {
 	return nil
 }
 
-// Members returns the stored gateways that memberlist takes for alive, without
-// ourselves, in no order. It is nil while Run does not work.
+// Members returns the other stored gateways that memberlist considers alive, in no order. It is nil unless Run is working.
 func (g *Gossip) Members() []trust.GatewayID {
 	list := g.list.Load()
 	if list == nil {
@@ -295,15 +296,15 @@ func (g *Gossip) Members() []trust.GatewayID {
 	nodes := list.Members()
 	ids := make([]trust.GatewayID, 0, len(nodes))
 	for _, n := range nodes {
-		if id, ok := g.stored(n); ok {
+		if id, ok := g.storedPeer(n); ok {
 			ids = append(ids, id)
 		}
 	}
 	return ids
 }
 
-// stored returns the gateway that a member is, if it is another one than ours with a stored record.
-func (g *Gossip) stored(n *memberlist.Node) (trust.GatewayID, bool) {
+// storedPeer returns the gateway ID of a member. The bool is false for this gateway, and for a member without a stored record.
+func (g *Gossip) storedPeer(n *memberlist.Node) (trust.GatewayID, bool) {
 	id, err := trust.ParseGatewayID(n.Name)
 	if err != nil || id == g.cfg.Self {
 		return trust.GatewayID{}, false
@@ -312,13 +313,12 @@ func (g *Gossip) stored(n *memberlist.Node) (trust.GatewayID, bool) {
 	return id, ok
 }
 
-// Counters returns how often each thing happened that an operator may ask
-// about, by name. All names are always present.
+// Counters returns the counters of packets, streams and drops, by name. All names are always present.
 func (g *Gossip) Counters() map[string]uint64 { return g.count.snapshot() }
 
-// numNodes decides how often a broadcast is sent.
+// numNodes returns the size of the mesh, which determines how often a broadcast is sent.
 func (g *Gossip) numNodes() int {
-	if n := g.crowd(); n > 0 {
+	if n := g.crowdSize(); n > 0 {
 		return n
 	}
 	if list := g.list.Load(); list != nil {
@@ -343,11 +343,12 @@ func (g *Gossip) deliverUsers(ctx context.Context) {
 // idlePause is the time between two rounds of memberlist at an idle member.
 const idlePause = time.Minute
 
-// idle is loop.Activity.Idle, if memberlist has no failure to detect: the mesh is small, and the caller monitors all members.
+// idle reports whether memberlist may pause: the gateway is idle, and memberlist has no failure to detect, because
+// the mesh is small and the caller monitors all members. resumed is the channel of loop.Activity.Idle.
 func (g *Gossip) idle() (resumed <-chan struct{}, idle bool) {
 	resumed, idle = g.cfg.Activity.Idle()
 	unmonitored := func(id trust.GatewayID) bool { return !g.cfg.Monitored(id) }
-	if !idle || g.crowd() > 0 || slices.ContainsFunc(g.Members(), unmonitored) {
+	if !idle || g.crowdSize() > 0 || slices.ContainsFunc(g.Members(), unmonitored) {
 		return nil, false
 	}
 	return resumed, true
@@ -357,12 +358,14 @@ func (g *Gossip) idle() (resumed <-chan struct{}, idle bool) {
 // (pushPullScaleThreshold of memberlist).
 const smallMesh = 32
 
-// compare exchanges state with some member now and then. The state has a line for each member,
-// and memberlist's own pause grows with their logarithm alone; ours grows with the square.
-// The first exchange comes within Tuning.PushPull in a mesh of any size: it brings those that
-// joined at the same time, and whose broadcasts missed this member.
-func (g *Gossip) compare(ctx context.Context) {
+// runPushPull periodically exchanges state with a random member, until ctx ends. The state has an entry for each member.
+// memberlist's own interval would grow only with the logarithm of their number; this interval grows with the square.
+//
+// The first exchange comes within Tuning.PushPull in a mesh of any size. That exchange finds the members that joined
+// at the same time as this member, and whose broadcasts missed this member.
+func (g *Gossip) runPushPull(ctx context.Context) {
 	least := g.cfg.Tuning.PushPull
+	// Each wait is 0.5 to 1.5 times pause, so the first wait is at most least.
 	for pause := least * 2 / 3; ; {
 		wait := pause/2 + rand.N(pause)
 		if _, idle := g.idle(); idle {
@@ -378,7 +381,7 @@ func (g *Gossip) compare(ctx context.Context) {
 			if id := members[rand.N(n)]; !g.cfg.Monitored(id) {
 				g.Join([]trust.GatewayID{id})
 			}
-			n = max(n, g.crowd())
+			n = max(n, g.crowdSize())
 			pause = max(least, least/(smallMesh*smallMesh)*time.Duration(n*n))
 		}
 	}
@@ -388,7 +391,7 @@ func (g *Gossip) compare(ctx context.Context) {
 func (g *Gossip) joinAll(ctx context.Context, list *memberlist.Memberlist) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	places := make(chan struct{}, maxJoins)
+	slots := make(chan struct{}, maxJoins)
 	for {
 		select {
 		case <-g.joinNow:
@@ -397,20 +400,21 @@ func (g *Gossip) joinAll(ctx context.Context, list *memberlist.Memberlist) {
 		}
 		for id, ok := g.nextJoin(); ok; id, ok = g.nextJoin() {
 			select {
-			case places <- struct{}{}:
+			case slots <- struct{}{}:
 			case <-ctx.Done():
 				return
 			}
 			wg.Go(func() {
-				defer func() { <-places }()
+				defer func() { <-slots }()
 				if addr, ok := g.cfg.Addr(id); ok {
-					_, _ = list.Join([]string{joinName(id, addr)}) // memberlist logs why not
+					_, _ = list.Join([]string{joinName(id, addr)}) // memberlist logs a failure
 				}
 			})
 		}
 	}
 }
 
+// nextJoin removes and returns any peer of g.joins. The bool is false if there is none.
 func (g *Gossip) nextJoin() (trust.GatewayID, bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -421,7 +425,7 @@ func (g *Gossip) nextJoin() (trust.GatewayID, bool) {
 	return trust.GatewayID{}, false
 }
 
-// signal sets a flag that is a channel of capacity 1.
+// signal wakes the receiver of a channel of capacity 1, without blocking. Signals that are not yet received are merged.
 func signal(c chan<- struct{}) {
 	select {
 	case c <- struct{}{}:

@@ -13,9 +13,9 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
-// What one peer may send in a second, and twice as much at once. A member of a
-// mesh of 200 gets a few packets a second from all others together; indirect
-// pings cost memberlist a goroutine each for as long as a probe waits.
+// The rate limits of one peer, per second. The burst is twice the rate. For comparison, a member of a mesh of 200 gets
+// a few packets a second from all other members together. The limit for indirect pings is low, because each of them
+// occupies a goroutine of memberlist until the probe times out.
 const (
 	ratePackets   = 50
 	rateUsers     = 50
@@ -40,24 +40,26 @@ func newInbox(f *filter, packets chan<- *memberlist.Packet, users chan<- userMes
 	return &inbox{filter: f, packets: packets, users: users, peers: make(map[trust.GatewayID]*rates)}
 }
 
-// packet takes a packet of an authenticated peer. It neither blocks nor keeps b.
+// packet applies the rate limits and the filter to a packet of an authenticated peer, and queues the messages that pass.
+// It neither blocks nor keeps b.
 func (i *inbox) packet(peer trust.GatewayID, b []byte) {
 	count := i.filter.count
 	count.add(packetsIn)
-	addr, ok := i.filter.addr(peer)
-	if !ok && (i.outside == nil || !i.outside(peer)) || peer == i.filter.self {
+	addr, stored := i.filter.addr(peer)
+	maySend := stored || (i.outside != nil && i.outside(peer))
+	if !maySend || peer == i.filter.self {
 		count.add(dropPeer)
 		return
 	}
 	now := time.Now()
-	limits := i.of(peer)
+	limits := i.limitsOf(peer)
 	if !limits.packets.AllowN(now, 1) {
 		count.add(dropRate)
 		return
 	}
 	v, err := i.filter.packet(peer, b)
 	if err != nil {
-		count.add(reason(err))
+		count.add(dropReason(err))
 		return
 	}
 	if len(v.users) > 0 {
@@ -66,7 +68,7 @@ func (i *inbox) packet(peer trust.GatewayID, b []byte) {
 	if len(v.messages) == 0 {
 		return
 	}
-	if !ok {
+	if !stored { // a peer without a stored record may send only user messages
 		count.add(dropPeer)
 		return
 	}
@@ -76,7 +78,7 @@ func (i *inbox) packet(peer trust.GatewayID, b []byte) {
 	}
 	from := &net.UDPAddr{IP: addr.AsSlice(), Port: Port}
 	select {
-	case i.packets <- &memberlist.Packet{Buf: join(v.messages), From: from, Timestamp: now}:
+	case i.packets <- &memberlist.Packet{Buf: packMessages(v.messages), From: from, Timestamp: now}:
 	default:
 		count.add(dropQueue)
 	}
@@ -98,9 +100,9 @@ func (i *inbox) passUsers(peer trust.GatewayID, users [][]byte, limits *rates, n
 	}
 }
 
-// of returns the limits of a peer. Peers are stored gateways, so there are few; should there ever be very many,
-// forgetting all limits costs less than keeping them.
-func (i *inbox) of(peer trust.GatewayID) *rates {
+// limitsOf returns the rate limiters of a peer. Peers are stored gateways, so there are few. If the map still
+// reaches maxStateNodes entries, limitsOf forgets all limiters, which costs less than keeping them.
+func (i *inbox) limitsOf(peer trust.GatewayID) *rates {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	r := i.peers[peer]
@@ -118,8 +120,8 @@ func (i *inbox) of(peer trust.GatewayID) *rates {
 	return r
 }
 
-// reason names why a whole packet was dropped.
-func reason(err error) event {
+// dropReason returns the counter for an error with which the filter has dropped a whole packet.
+func dropReason(err error) event {
 	switch {
 	case errors.Is(err, errType):
 		return dropType

@@ -26,7 +26,9 @@ const (
 	vsnLen  = 6
 )
 
-// ping asks for an ack. The source is where the ack shall go.
+// The types below mirror memberlist's messages. Their methods list the msgpack fields for decoder.message and appendFields.
+
+// ping asks node for an ack, which goes to the source.
 type ping struct {
 	seq        uint32
 	node       string
@@ -66,13 +68,13 @@ type ack struct{ seq uint32 }
 
 func (a *ack) fields() []field { return []field{{"SeqNo", &a.seq, 0}} }
 
-// accusation says that a gateway is suspect or dead.
-type accusation struct {
+// suspectOrDead is a message in which the gateway from declares the gateway node suspect or dead.
+type suspectOrDead struct {
 	incarnation uint32
 	node, from  string
 }
 
-func (a *accusation) fields() []field {
+func (a *suspectOrDead) fields() []field {
 	return []field{
 		{"From", &a.from, nameLen},
 		{"Incarnation", &a.incarnation, 0},
@@ -91,14 +93,15 @@ type member struct {
 	state       int
 }
 
-// aliveFields are those of an alive message.
+// aliveFields returns the fields of an alive message.
 func (m *member) aliveFields() []field {
 	return append(m.commonFields(), field{"Node", &m.name, nameLen})
 }
 
-// stateFields are those of an entry of the state exchange. State goes from alive to left.
+// stateFields returns the fields of an entry of the state exchange.
 func (m *member) stateFields() []field {
-	return append(m.commonFields(), field{"Name", &m.name, nameLen}, field{"State", &m.state, 3})
+	const maxState = 3 // memberlist's states are alive, suspect, dead and left
+	return append(m.commonFields(), field{"Name", &m.name, nameLen}, field{"State", &m.state, maxState})
 }
 
 func (m *member) commonFields() []field {
@@ -122,6 +125,6 @@ func (h *stateHeader) fields() []field {
 	return []field{
 		{"Join", &h.join, 0},
 		{"Nodes", &h.nodes, maxStateNodes},
-		{"UserStateLen", &h.userState, 0},
+		{"UserStateLen", &h.userState, 0}, // the limit 0 refuses any user state
 	}
 }

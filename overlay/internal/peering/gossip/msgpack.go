@@ -11,9 +11,32 @@ import (
 // errFormat means that something is not what memberlist writes.
 var errFormat = errors.New("not a message of memberlist")
 
-// decoder reads the part of msgpack that memberlist's messages use: maps from
-// names to strings, bytes, unsigned numbers and booleans. Lengths are checked
-// before anything is allocated. The first error stays.
+// The first bytes of the msgpack formats that this file uses, named as in the MessagePack specification.
+// A fix format has a small length in the low bits of that byte. A byte below mpFixMap is itself a positive integer.
+const (
+	mpFixMap      = 0x80 // with up to 15 entries
+	mpFixArray    = 0x90 // with up to 15 elements
+	mpFixStr      = 0xa0 // with up to 31 bytes
+	mpNil         = 0xc0
+	mpFalse       = 0xc2
+	mpTrue        = 0xc3
+	mpBin8        = 0xc4
+	mpBin16       = 0xc5
+	mpBin32       = 0xc6
+	mpUint8       = 0xcc // the next three formats have 2, 4 and 8 bytes
+	mpUint32      = 0xce
+	mpUint64      = 0xcf
+	mpInt8        = 0xd0 // the next three formats have 2, 4 and 8 bytes
+	mpInt64       = 0xd3
+	mpStr8        = 0xd9
+	mpStr16       = 0xda
+	mpStr32       = 0xdb
+	mpMap16       = 0xde
+	mpNegativeInt = 0xe0 // each byte from here on is itself a negative integer
+)
+
+// decoder reads the subset of msgpack that memberlist's messages use: maps from names to strings, bytes, unsigned numbers
+// and booleans. It checks each length before it allocates. It keeps its first error in err, and then reads no more.
 type decoder struct {
 	r    byteReader
 	left int // bytes that may still be read
@@ -27,9 +50,9 @@ type byteReader interface {
 	io.ByteReader
 }
 
-// field describes one entry of a map: its name and where its value goes:
-// *string, *[]byte, *uint16, *uint32, *int or *bool. limit is the greatest
-// length of a string; numbers are limited by their type, *int by limit.
+// field describes one entry of a map. value points to the variable of the entry, and is a *string, *[]byte, *uint16,
+// *uint32, *int or *bool. limit is the maximum length of a string or of bytes, or the maximum value of an int.
+// The other numbers are limited by their types.
 type field struct {
 	name  string
 	value any
@@ -37,23 +60,24 @@ type field struct {
 }
 
 const (
-	maxFields = 16 // of a map; memberlist has at most 8
-	maxName   = 32 // of a field
-	maxDepth  = 4  // of the value of an unknown field
+	maxFields = 16 // the entries of a map; memberlist has at most 8
+	maxName   = 32 // the length of a field's name
+	maxDepth  = 4  // the nesting of the value of an unknown field
 )
 
-// message reads one map into fields. Unknown names are skipped, a name that
-// occurs twice is refused: decoders differ on which one counts.
+// message reads one map into fields, and skips unknown names. It refuses a known name that occurs twice, because
+// decoders disagree on which value counts.
 func (d *decoder) message(fields []field) error {
 	n := d.mapLen()
 	if n > maxFields {
 		d.fail()
 	}
-	var seen uint32
+	var seen uint32 // bit i is set once fields[i] was read
 	for range n {
 		name := d.text(maxName)
 		i := indexOf(fields, name)
-		if d.err != nil || i >= 0 && seen&(1<<i) != 0 {
+		duplicate := i >= 0 && seen&(1<<i) != 0
+		if d.err != nil || duplicate {
 			d.fail()
 			return d.err
 		}
@@ -129,24 +153,25 @@ func (d *decoder) uint(size int) uint64 {
 
 func (d *decoder) mapLen() int {
 	switch b := d.byte(); {
-	case b&0xf0 == 0x80:
+	case b&0xf0 == mpFixMap:
 		return int(b & 0x0f)
-	case b == 0xde:
+	case b == mpMap16:
 		return int(d.uint(2))
 	}
 	d.fail()
 	return 0
 }
 
+// number reads an integer in any format. It fails if the integer is negative or above limit.
 func (d *decoder) number(limit uint64) uint64 {
 	var n uint64
 	switch b := d.byte(); {
-	case b < 0x80:
+	case b < mpFixMap:
 		n = uint64(b)
-	case b >= 0xcc && b <= 0xcf: // unsigned, 1 to 8 bytes
-		n = d.uint(1 << (b - 0xcc))
-	case b >= 0xd0 && b <= 0xd3: // signed, 1 to 8 bytes
-		size := 1 << (b - 0xd0)
+	case b >= mpUint8 && b <= mpUint64:
+		n = d.uint(1 << (b - mpUint8))
+	case b >= mpInt8 && b <= mpInt64:
+		size := 1 << (b - mpInt8)
 		n = d.uint(size)
 		if n>>(8*size-1) != 0 { // negative
 			d.fail()
@@ -162,9 +187,9 @@ func (d *decoder) number(limit uint64) uint64 {
 
 func (d *decoder) boolean() bool {
 	switch d.byte() {
-	case 0xc2:
+	case mpFalse:
 		return false
-	case 0xc3:
+	case mpTrue:
 		return true
 	}
 	d.fail()
@@ -173,10 +198,11 @@ func (d *decoder) boolean() bool {
 
 func (d *decoder) text(limit int) string { return string(d.bytes(limit)) }
 
-// bytes reads a string or bytes, both of which memberlist writes in the old raw format. nil is empty.
+// bytes reads a string or a byte slice of at most limit bytes. memberlist writes both in the old raw format.
+// The msgpack value nil counts as empty.
 func (d *decoder) bytes(limit int) []byte {
 	b := d.byte()
-	if d.err != nil || b == 0xc0 {
+	if d.err != nil || b == mpNil {
 		return nil
 	}
 	n, ok := d.length(b)
@@ -193,22 +219,22 @@ func (d *decoder) bytes(limit int) []byte {
 	return out
 }
 
-// length reads the length of a string or of bytes that begin with b.
+// length reads the length of a string or a byte slice whose first byte was b. The bool is false for other formats.
 func (d *decoder) length(b byte) (uint64, bool) {
 	switch {
-	case b&0xe0 == 0xa0:
+	case b&0xe0 == mpFixStr:
 		return uint64(b & 0x1f), d.err == nil
-	case b == 0xd9 || b == 0xc4:
+	case b == mpStr8 || b == mpBin8:
 		return d.uint(1), d.err == nil
-	case b == 0xda || b == 0xc5:
+	case b == mpStr16 || b == mpBin16:
 		return d.uint(2), d.err == nil
-	case b == 0xdb || b == 0xc6:
+	case b == mpStr32 || b == mpBin32:
 		return d.uint(4), d.err == nil
 	}
 	return 0, false
 }
 
-// skip passes over any value.
+// skip discards one value that is nested at most depth levels deep. It fails for a format that the decoder does not know.
 func (d *decoder) skip(depth int) {
 	if depth == 0 {
 		d.fail()
@@ -217,14 +243,14 @@ func (d *decoder) skip(depth int) {
 		return
 	}
 	switch b := d.byte(); {
-	case b < 0x80, b >= 0xe0, b == 0xc0, b == 0xc2, b == 0xc3: // small numbers, nil, booleans
-	case b >= 0xcc && b <= 0xcf:
-		d.discard(1 << (b - 0xcc))
-	case b >= 0xd0 && b <= 0xd3:
-		d.discard(1 << (b - 0xd0))
-	case b&0xf0 == 0x80:
-		d.skipAll(2*int(b&0x0f), depth)
-	case b&0xf0 == 0x90:
+	case b < mpFixMap, b >= mpNegativeInt, b == mpNil, b == mpFalse, b == mpTrue: // the value has only this byte
+	case b >= mpUint8 && b <= mpUint64:
+		d.discard(1 << (b - mpUint8))
+	case b >= mpInt8 && b <= mpInt64:
+		d.discard(1 << (b - mpInt8))
+	case b&0xf0 == mpFixMap:
+		d.skipAll(2*int(b&0x0f), depth) // a key and a value for each entry
+	case b&0xf0 == mpFixArray:
 		d.skipAll(int(b&0x0f), depth)
 	default:
 		n, ok := d.length(b)
@@ -255,7 +281,7 @@ func (d *decoder) discard(n uint64) {
 
 // appendFields writes a map in the way that memberlist does.
 func appendFields(b []byte, fields []field) []byte {
-	b = append(b, 0x80|byte(len(fields)))
+	b = append(b, mpFixMap|byte(len(fields)))
 	for _, f := range fields {
 		b = appendRaw(b, f.name)
 		switch v := f.value.(type) {
@@ -270,9 +296,10 @@ func appendFields(b []byte, fields []field) []byte {
 		case *int:
 			b = appendNumber(b, uint32(*v))
 		case *bool:
-			b = append(b, 0xc2)
 			if *v {
-				b[len(b)-1] = 0xc3
+				b = append(b, mpTrue)
+			} else {
+				b = append(b, mpFalse)
 			}
 		}
 	}
@@ -281,16 +308,16 @@ func appendFields(b []byte, fields []field) []byte {
 
 func appendRaw[T string | []byte](b []byte, v T) []byte {
 	if len(v) < 32 {
-		b = append(b, 0xa0|byte(len(v)))
+		b = append(b, mpFixStr|byte(len(v)))
 	} else {
-		b = binary.BigEndian.AppendUint16(append(b, 0xda), uint16(len(v)))
+		b = binary.BigEndian.AppendUint16(append(b, mpStr16), uint16(len(v)))
 	}
 	return append(b, v...)
 }
 
 func appendNumber(b []byte, v uint32) []byte {
-	if v < 0x80 {
+	if v < mpFixMap {
 		return append(b, byte(v))
 	}
-	return binary.BigEndian.AppendUint32(append(b, 0xce), v)
+	return binary.BigEndian.AppendUint32(append(b, mpUint32), v)
 }

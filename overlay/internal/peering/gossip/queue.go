@@ -8,32 +8,32 @@ import (
 	"time"
 )
 
-// broadcastLife is how long a message is sent, from the first time on. One alone
-// is done within a second. After a mass start there are as many as gateways, and
-// without an end by time they would be sent for minutes, long after anti-entropy
-// has brought them everywhere.
+// broadcastLife is how long a message stays queued after it was first sent. A single message is done within a second.
+// After a mass start, there are as many messages as gateways. Without this limit they would be sent for minutes,
+// long after anti-entropy has delivered them everywhere.
 const broadcastLife = 10 * time.Second
 
 // queue holds the messages that are being spread. The zero value is empty.
 type queue struct {
 	mu   sync.Mutex   // guards list
-	list []*broadcast // those sent least often first, of them the newest
+	list []*broadcast // ascending by sent; a new message goes to the front
 }
 
 type broadcast struct {
 	key   string
 	b     []byte
-	sent  int
-	since time.Time // of the first time
+	sent  int       // how often the message was sent
+	since time.Time // when the message was first sent
 }
 
-// add puts a message in the place of an earlier one with its key. If there are
-// too many then, one of those sent most often goes.
+// add queues a message, in place of an earlier message with the same key. If the queue is full, add drops the last
+// message, which has been sent most often.
 func (q *queue) add(key string, b []byte) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.list = slices.DeleteFunc(q.list, func(old *broadcast) bool { return old.key == key })
-	q.list = slices.Insert(q.list[:min(len(q.list), maxQueuedBroadcasts-1)], 0, &broadcast{key: key, b: b})
+	kept := q.list[:min(len(q.list), maxQueuedBroadcasts-1)]
+	q.list = slices.Insert(kept, 0, &broadcast{key: key, b: b})
 }
 
 func (q *queue) len() int {
@@ -42,8 +42,8 @@ func (q *queue) len() int {
 	return len(q.list)
 }
 
-// take returns messages for one packet that has room for so many bytes,
-// broadcastOverhead for each message included. One that was taken limit times is done.
+// take returns the messages for one packet with room bytes, and counts them as sent. Each message also needs
+// broadcastOverhead bytes. A message leaves the queue once it was taken limit times, or after broadcastLife.
 func (q *queue) take(room, limit int, now time.Time) (messages [][]byte) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -53,19 +53,21 @@ func (q *queue) take(room, limit int, now time.Time) (messages [][]byte) {
 		}
 		room -= len(m.b) + broadcastOverhead
 		messages = append(messages, m.b)
-		if m.sent++; m.sent == 1 {
+		m.sent++
+		if m.sent == 1 {
 			m.since = now
 		}
 	}
 	q.list = slices.DeleteFunc(q.list, func(m *broadcast) bool {
-		return m.sent >= limit || m.sent > 0 && now.Sub(m.since) > broadcastLife
+		expired := m.sent > 0 && now.Sub(m.since) > broadcastLife
+		return m.sent >= limit || expired
 	})
 	slices.SortStableFunc(q.list, func(a, b *broadcast) int { return cmp.Compare(a.sent, b.sent) })
 	return messages
 }
 
-// often is how many times each member sends a message so that all hear of it:
-// with the logarithm of members, as memberlist does.
-func often(times, members int) int {
-	return times * int(math.Ceil(math.Log10(float64(members+1))))
+// retransmitLimit returns how many times each member sends a message, so that all members receive it.
+// As in memberlist, the number grows with the logarithm of the number of members.
+func retransmitLimit(multiplier, members int) int {
+	return multiplier * int(math.Ceil(math.Log10(float64(members+1))))
 }

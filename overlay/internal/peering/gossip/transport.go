@@ -21,40 +21,41 @@ var (
 	errNameless    = errors.New("gateways are reached by name only")
 )
 
-// transport is memberlist's network transport.
+// transport implements memberlist's network transport on Config.Send and Config.Open. It lets memberlist reach only
+// stored gateways, and gives memberlist only packets and streams that go through the filter.
 type transport struct {
 	cfg    Config
 	filter *filter
-	self   netip.Addr
+	self   netip.Addr // this gateway's overlay address
 	count  *counters
 
-	packets chan *memberlist.Packet // filtered, in front of handed
-	handed  chan *memberlist.Packet // to memberlist, unbuffered: a packet that was taken has been seen
-	streams chan net.Conn
-	places  chan struct{} // holds a token for each state exchange of others
-	done    chan struct{} // closed by close
+	packets      chan *memberlist.Packet // the queue of filtered packets, which pump moves to toMemberlist
+	toMemberlist chan *memberlist.Packet // unbuffered, so that close can tell when memberlist has taken a packet
+	streams      chan net.Conn           // the streams of peers, to memberlist
+	streamSlots  chan struct{}           // holds a token for each state exchange that a peer has opened
+	done         chan struct{}           // closed by close
 
-	mu      sync.Mutex // guards the rest; close takes it to close done
-	serving map[trust.GatewayID]struct{}
-	endings map[int]func() // what close calls: dials and streams to interrupt
-	serial  int            // of the latest ending
-	pings   [64]uint32     // sequence numbers of the latest pings that we sent
-	pinged  int            // how many pings we sent
+	mu           sync.Mutex                   // guards the rest; close takes it to close done
+	serving      map[trust.GatewayID]struct{} // the peers that have a stream in serve
+	onClose      map[int]func()               // the callbacks with which close interrupts dials and streams; nil after close
+	lastCallback int                          // the key of the latest callback
+	pings        [64]uint32                   // a ring buffer with the sequence numbers of memberlist's latest pings
+	pinged       int                          // the total number of those pings
 }
 
 func newTransport(cfg Config, f *filter, self netip.Addr) *transport {
 	return &transport{
-		cfg:     cfg,
-		filter:  f,
-		self:    self,
-		count:   f.count,
-		packets: make(chan *memberlist.Packet, maxQueuedPackets),
-		handed:  make(chan *memberlist.Packet),
-		streams: make(chan net.Conn),
-		places:  make(chan struct{}, maxStreams),
-		done:    make(chan struct{}),
-		serving: make(map[trust.GatewayID]struct{}),
-		endings: make(map[int]func()),
+		cfg:          cfg,
+		filter:       f,
+		self:         self,
+		count:        f.count,
+		packets:      make(chan *memberlist.Packet, maxQueuedPackets),
+		toMemberlist: make(chan *memberlist.Packet),
+		streams:      make(chan net.Conn),
+		streamSlots:  make(chan struct{}, maxStreams),
+		done:         make(chan struct{}),
+		serving:      make(map[trust.GatewayID]struct{}),
+		onClose:      make(map[int]func()),
 	}
 }
 
@@ -64,7 +65,7 @@ func (t *transport) pump(ctx context.Context) {
 		select {
 		case p := <-t.packets:
 			select {
-			case t.handed <- p:
+			case t.toMemberlist <- p:
 			case <-ctx.Done():
 				return
 			}
@@ -74,44 +75,43 @@ func (t *transport) pump(ctx context.Context) {
 	}
 }
 
-// close ends all streams and lets nothing out any more. memberlist waits for
-// answers to its probes for up to 20 s even after it was shut down, so they
-// get an answer here; memberlist must still be running.
+// close ends all streams, and stops the sending of packets. memberlist waits up to 20 s for the answers to its pings,
+// even after its shutdown, so close acknowledges the latest pings itself. memberlist must still be running.
 func (t *transport) close() {
 	t.mu.Lock()
 	close(t.done)
-	endings := t.endings
-	t.endings = nil
+	callbacks := t.onClose
+	t.onClose = nil
 	t.mu.Unlock()
-	for _, end := range endings {
-		end()
+	for _, f := range callbacks {
+		f()
 	}
 	acks := t.outstandingAcks()
 	if acks == nil {
 		return
 	}
 	self := &net.UDPAddr{IP: t.self.AsSlice(), Port: Port}
-	t.handed <- &memberlist.Packet{Buf: acks, From: self, Timestamp: time.Now()}
-	// memberlist takes packets one after the other: when it takes this one, which says nothing, it has seen the acks.
-	t.handed <- &memberlist.Packet{Buf: []byte{typeCompound, 0}, From: self, Timestamp: time.Now()}
+	t.toMemberlist <- &memberlist.Packet{Buf: acks, From: self, Timestamp: time.Now()}
+	// memberlist handles packets in sequence. Once it takes this empty packet, it has therefore handled the acks.
+	t.toMemberlist <- &memberlist.Packet{Buf: []byte{typeCompound, 0}, From: self, Timestamp: time.Now()}
 }
 
-// atEnd has close call f, unless forget was called first. After close, f is called at once.
-func (t *transport) atEnd(f func()) (forget func()) {
+// callOnClose makes close call f, unless unregister is called first. After close, callOnClose calls f at once.
+func (t *transport) callOnClose(f func()) (unregister func()) {
 	t.mu.Lock()
-	if t.endings == nil {
+	if t.onClose == nil {
 		t.mu.Unlock()
 		f()
 		return func() {}
 	}
-	t.serial++
-	id := t.serial
-	t.endings[id] = f
+	t.lastCallback++
+	id := t.lastCallback
+	t.onClose[id] = f
 	t.mu.Unlock()
 	return func() {
 		t.mu.Lock()
 		defer t.mu.Unlock()
-		delete(t.endings, id)
+		delete(t.onClose, id)
 	}
 }
 
@@ -124,17 +124,18 @@ func (t *transport) isClosed() bool {
 	}
 }
 
+// outstandingAcks returns a packet that acknowledges memberlist's latest pings, answered or not. It is nil without pings.
 func (t *transport) outstandingAcks() []byte {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	var v verdict
+	var v filtered
 	for _, seq := range t.pings[:min(t.pinged, len(t.pings))] {
 		v.pass(typeAck, (&ack{seq}).fields())
 	}
 	if len(v.messages) == 0 {
 		return nil
 	}
-	return join(v.messages)
+	return packMessages(v.messages)
 }
 
 // FinalAdvertiseAddr is our overlay address.
@@ -142,13 +143,14 @@ func (t *transport) FinalAdvertiseAddr(string, int) (net.IP, int, error) {
 	return t.self.AsSlice(), Port, nil
 }
 
-// WriteTo is for nameless addresses, which do not exist here.
+// WriteTo always fails. memberlist would use it for an address without a name, and every gateway has a name.
 func (t *transport) WriteTo([]byte, string) (time.Time, error) { return time.Time{}, errNameless }
 
-// WriteToAddress sends a packet to a stored gateway. That it cannot be sent is
-// counted and otherwise the same as that it got lost: memberlist would not
-// suspect a member to which sending is an error, and never forget one that was
-// revoked.
+// WriteToAddress sends a packet to a stored gateway. A packet that has only a ping for a monitored peer is not sent,
+// but acknowledged locally.
+//
+// A failure to send is counted, and is otherwise treated as packet loss. After an error, memberlist would not suspect
+// the member, and so would never forget a revoked member.
 func (t *transport) WriteToAddress(b []byte, to memberlist.Address) (time.Time, error) {
 	if t.isClosed() {
 		return time.Time{}, errStopped
@@ -158,13 +160,13 @@ func (t *transport) WriteToAddress(b []byte, to memberlist.Address) (time.Time, 
 		t.rememberPing(seq)
 	}
 	peer, err := t.destination(to)
-	if err == nil && isPing && alone && t.cfg.Monitored(peer) && t.acknowledge(seq) {
+	if err != nil {
 		return time.Now(), nil
 	}
-	if err == nil {
-		err = t.send(peer, b)
+	if isPing && alone && t.cfg.Monitored(peer) && t.acknowledge(seq) {
+		return time.Now(), nil
 	}
-	if err == nil {
+	if t.send(peer, b) == nil {
 		t.count.add(packetsOut)
 	}
 	return time.Now(), nil
@@ -182,7 +184,7 @@ func (t *transport) send(peer trust.GatewayID, b []byte) error {
 	return err
 }
 
-// destination finds the peer that memberlist means.
+// destination returns the peer at an address of memberlist. It fails unless that is another stored gateway.
 func (t *transport) destination(to memberlist.Address) (trust.GatewayID, error) {
 	at, err := netip.ParseAddrPort(to.Addr)
 	if err != nil || to.Name == t.filter.name || !t.filter.isNode(to.Name, at.Addr().AsSlice(), at.Port()) {
@@ -192,13 +194,15 @@ func (t *transport) destination(to memberlist.Address) (trust.GatewayID, error) 
 	return trust.ParseGatewayID(to.Name)
 }
 
-// pingIn finds the ping in a packet of memberlist, which puts it first. alone says that nothing else is in the packet.
+// pingIn returns the sequence number of the ping in a packet of memberlist, which always puts a ping first.
+// found says that there is a ping, and alone says that the packet has nothing else.
 func pingIn(b []byte) (seq uint32, found, alone bool) {
-	if len(b) > 5 && b[0] == typeChecksum {
-		b = b[5:]
+	if len(b) > checksumOverhead && b[0] == typeChecksum {
+		b = b[checksumOverhead:]
 	}
-	if alone = len(b) <= 4 || b[0] != typeCompound; !alone {
-		first := 2 + 2*int(b[1])
+	isCompound := len(b) > 4 && b[0] == typeCompound
+	if isCompound {
+		first := compoundOverhead + 2*int(b[1]) // the first message follows the lengths of all messages
 		b = b[min(first, len(b)):]
 	}
 	var p ping
@@ -208,7 +212,7 @@ func pingIn(b []byte) (seq uint32, found, alone bool) {
 	if d := newDecoder(b[1:]); d.message(p.fields()) != nil {
 		return 0, false, false
 	}
-	return p.seq, true, alone
+	return p.seq, true, !isCompound
 }
 
 // rememberPing keeps the sequence number of a ping, for close.
@@ -219,7 +223,7 @@ func (t *transport) rememberPing(seq uint32) {
 	t.pinged++
 }
 
-// acknowledge answers a ping of memberlist in the place of the peer. It fails if the queue is full.
+// acknowledge answers a ping of memberlist on behalf of the peer. It reports false if the queue is full.
 func (t *transport) acknowledge(seq uint32) bool {
 	b := appendFields([]byte{typeAck}, (&ack{seq}).fields())
 	select {
@@ -231,12 +235,12 @@ func (t *transport) acknowledge(seq uint32) bool {
 }
 
 // PacketCh is where memberlist takes packets from.
-func (t *transport) PacketCh() <-chan *memberlist.Packet { return t.handed }
+func (t *transport) PacketCh() <-chan *memberlist.Packet { return t.toMemberlist }
 
 // StreamCh is where memberlist takes streams of others from.
 func (t *transport) StreamCh() <-chan net.Conn { return t.streams }
 
-// DialTimeout is for nameless addresses, which do not exist here.
+// DialTimeout always fails, like WriteTo.
 func (t *transport) DialTimeout(string, time.Duration) (net.Conn, error) { return nil, errNameless }
 
 // DialAddressTimeout opens a stream to a stored gateway.
@@ -247,7 +251,8 @@ func (t *transport) DialAddressTimeout(to memberlist.Address, timeout time.Durat
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), min(timeout, streamTimeout))
 	defer cancel()
-	defer t.atEnd(cancel)()
+	unregister := t.callOnClose(cancel)
+	defer unregister()
 	c, err := t.cfg.Open(ctx, peer)
 	if err != nil {
 		return nil, err
@@ -259,21 +264,21 @@ func (t *transport) DialAddressTimeout(to memberlist.Address, timeout time.Durat
 // Shutdown has nothing to do: close was called before.
 func (t *transport) Shutdown() error { return nil }
 
-// serve gives a stream of a peer to memberlist and waits until it is over. There is one for each peer
-// and a few in all; a stream that finds all slots taken waits, within the time that the stream has.
+// serve hands a stream of a peer to memberlist, and waits until the exchange is over. Each peer may have one stream,
+// and memberlist gets at most maxStreams at a time. A stream waits for a free slot within its streamTimeout.
 func (t *transport) serve(ctx context.Context, peer trust.GatewayID, c net.Conn) {
-	defer func() { _ = c.Close() }() // it is over either way
-	if !t.enter(peer) {
+	defer func() { _ = c.Close() }() // an error does not matter, because the exchange is over
+	if !t.startServing(peer) {
 		t.count.add(dropStreams)
 		return
 	}
-	defer t.leave(peer)
+	defer t.stopServing(peer)
 	end := time.Now().Add(streamTimeout)
 	ctx, cancel := context.WithDeadline(ctx, end)
 	defer cancel()
 	select {
-	case t.places <- struct{}{}:
-		defer func() { <-t.places }()
+	case t.streamSlots <- struct{}{}:
+		defer func() { <-t.streamSlots }()
 	case <-ctx.Done():
 		t.count.add(dropStreams)
 		return
@@ -297,8 +302,8 @@ func (t *transport) serve(ctx context.Context, peer trust.GatewayID, c net.Conn)
 	}
 }
 
-// enter takes the one place of a peer.
-func (t *transport) enter(peer trust.GatewayID) bool {
+// startServing notes that a peer has a stream. It reports false if the peer already has one, or is not another stored gateway.
+func (t *transport) startServing(peer trust.GatewayID) bool {
 	_, stored := t.filter.addr(peer)
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -309,7 +314,7 @@ func (t *transport) enter(peer trust.GatewayID) bool {
 	return true
 }
 
-func (t *transport) leave(peer trust.GatewayID) {
+func (t *transport) stopServing(peer trust.GatewayID) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	delete(t.serving, peer)

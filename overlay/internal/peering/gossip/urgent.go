@@ -2,12 +2,12 @@ package gossip
 
 import "fmt"
 
-// Datagram is a packet with one message of 1 to MaxBroadcast bytes, as Config.Send gets them, for a
-// gateway that is about to stop and cannot wait for the next gossip round. Receivers pass on what is
-// new to them.
+// Datagram returns a packet with one user message of 1 to MaxBroadcast bytes, in the form that Config.Send gets.
+// It is for a gateway that is about to stop, and cannot wait for the next gossip round. A receiver forwards the message
+// if the message is new to that receiver.
 func Datagram(b []byte) ([]byte, error) {
 	if len(b) == 0 || len(b) > MaxBroadcast {
 		return nil, fmt.Errorf("message of %d bytes: %w", len(b), ErrTooLarge)
 	}
-	return join([][]byte{append([]byte{typeUser}, b...)}), nil
+	return packMessages([][]byte{append([]byte{typeUser}, b...)}), nil
 }
