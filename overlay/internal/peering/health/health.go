@@ -1,9 +1,9 @@
 // Package health checks that WireGuard works on the paths that answer probes.
 //
-// It reads only what every device reports, the kernel's included: the bytes sent to and received from each
-// peer, and the time of the last handshake. WireGuard answers data with a keepalive within 10 s, whatever
-// becomes of the inner packets, and renews a session in use after 120 s. If either is overdue, a filter drops
-// WireGuard packets or the preshared keys differ. An idle tunnel has no such signs, so each probe reply also says
+// It reads only what every device reports, including the kernel's: the bytes sent to and received from each peer, and
+// the time of the last handshake. WireGuard answers data with a keepalive within 10 s, whatever happens to the inner
+// packets, and renews a session in use after 120 s. If the answer or the handshake is overdue, a filter drops WireGuard
+// packets or the preshared keys differ (session.go). An idle tunnel shows neither symptom, so each probe reply also says
 // whether the peer could send (tunnel.go). The package sleeps while all peers are idle and no tunnel has a fault.
 package health
 
@@ -26,12 +26,13 @@ const (
 	// interval is the pause between two readings of the counters. In a large mesh it grows, up to longestInterval.
 	interval        = time.Second
 	longestInterval = 3 * time.Second
-	// watchFor is how long the counters are read after the last packet. It exceeds the longest pause between the
-	// probes of a path in use, after each of which the next packet calls Used.
+	// watchFor is how long the counters of a peer are read after the last packet to that peer. The first packet after each
+	// probe causes a call of Used, so watchFor exceeds the longest interval between the probes of a path in use.
 	watchFor = 30 * time.Second
 )
 
-// allowLargeDatagrams names the smallest size of mtu.ProbeSizes, with the headers of IPv6 and UDP.
+// allowLargeDatagrams is the fix in the warnings about an MTU black hole. Its size is the smallest of mtu.ProbeSizes,
+// plus the headers of IPv6 and UDP.
 const allowLargeDatagrams = "let the modems and firewalls between the sites pass UDP packets of at least 1,104 bytes"
 
 // Config has the dependencies of a Monitor.
@@ -56,11 +57,11 @@ type Config struct {
 // Monitor watches the WireGuard sessions of the peers in use. Safe for concurrent use.
 type Monitor struct {
 	cfg        Config
-	wake       loop.Trigger
-	recheckDue loop.Trigger
+	wake       loop.Trigger // fires when a peer is used
+	recheckDue loop.Trigger // fires when rechecks gets an entry
 
-	mu       sync.Mutex                    // guards the maps and their values; nothing is called under it
-	used     map[trust.GatewayID]time.Time // the last packet to each watched peer
+	mu       sync.Mutex                    // guards the maps and their values; no dependency is called under it
+	used     map[trust.GatewayID]time.Time // the time of the last packet to each watched peer
 	sessions map[trust.GatewayID]*session
 	tunnels  map[trust.GatewayID]tunnel
 	rechecks map[trust.GatewayID]struct{} // the peers that runRechecks probes next
@@ -87,7 +88,7 @@ func (m *Monitor) Used(id trust.GatewayID) {
 	m.wake.Fire()
 }
 
-// Restarted reports that a peer has lost its session, which explains the answers that are missing so far.
+// Restarted reports that a peer has restarted and lost its session. The answers that are missing so far then do not count.
 func (m *Monitor) Restarted(id trust.GatewayID) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -96,7 +97,8 @@ func (m *Monitor) Restarted(id trust.GatewayID) {
 	}
 }
 
-// PathChanged takes the prober's report, and keeps the warnings about the peer up to date.
+// PathChanged handles the prober's report of the selected path to a peer. ok is false if the peer has no path.
+// It restarts the timers of the session if the path is dead or has moved, and updates the warnings about the peer.
 func (m *Monitor) PathChanged(id trust.GatewayID, p path.Path, ok bool) {
 	m.mu.Lock()
 	switch s := m.sessions[id]; {
@@ -107,9 +109,14 @@ func (m *Monitor) PathChanged(id trust.GatewayID, p path.Path, ok bool) {
 	}
 	m.followPathLocked(id, p)
 	m.mu.Unlock()
-	text, duplicate := "", ""
+	m.updateWarnings(id, p)
+}
+
+// updateWarnings sets or clears the warnings about a blocked path to a peer and about a duplicate identity.
+func (m *Monitor) updateWarnings(id trust.GatewayID, p path.Path) {
+	text, duplicate := "", "" // an empty text clears its warning
 	switch {
-	case !p.Alive:
+	case !p.Alive: // these warnings are only for a peer that answers probes
 	case p.Duplicate:
 		duplicate = fmt.Sprintf("duplicate identity: two machines answer with the keys of gateway %s, so packets to it are lost; stop the copy", m.cfg.Registry.NameOf(id))
 	case p.SeesDuplicate:
@@ -156,6 +163,7 @@ func (m *Monitor) Run(ctx context.Context) error {
 	}
 }
 
+// watched returns the peers that were used within watchFor, and forgets the other peers.
 func (m *Monitor) watched() (ids []trust.GatewayID) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -169,9 +177,10 @@ func (m *Monitor) watched() (ids []trust.GatewayID) {
 	return ids
 }
 
+// check evaluates the current counters of a peer, and reports the result to the prober and to the service for preshared keys.
 func (m *Monitor) check(id trust.GatewayID, stats map[trust.ExchangeKey]wgdev.PeerStats) {
 	r, known := m.cfg.Registry.Get(id)
-	p, _ := m.cfg.Prober.Path(id)
+	p, _ := m.cfg.Prober.Path(id) // without a path, p is not alive
 	if !known || !p.Alive || r.Capabilities&record.CarriesData == 0 {
 		return
 	}

@@ -20,61 +20,69 @@ const (
 )
 
 const (
-	// answerWithin is how long data may go without a transport message in return.
+	// answerWithin is how long sent data may go without a transport message in return. One such wait is a round.
 	answerWithin = keepaliveTimeout + 2*time.Second
-	// blockedRounds is how often that happens in a row before the path is blocked. A one-way flow then has lost
-	// three keepalives.
+	// blockedRounds is the number of unanswered rounds in a row after which the path counts as blocked.
+	// A one-way flow has then lost three keepalives.
 	blockedRounds = 4
-	// A handshake fails when it is failsAfter overdue, which is two attempts. After blockedAfter the path is
-	// blocked: a preshared key that differed has been replaced by then, and the session has 30 s left.
-	failsAfter   = 8 * time.Second
+	// failsAfter is how long a handshake must be overdue to count as failing, which is after two attempts.
+	failsAfter = 8 * time.Second
+	// blockedAfter is how long a handshake must be overdue for the path to count as blocked. By then, a preshared key
+	// that differed has been replaced, and the session has 30 s left.
 	blockedAfter = 20 * time.Second
 )
 
-// session judges the counters of one peer.
+// session infers from the counters of one peer whether WireGuard packets pass. It makes two checks: sent data must be
+// answered (checkData), and a handshake that is due must complete (checkHandshake).
 type session struct {
-	key  trust.ExchangeKey
-	path via.Path
-	last wgdev.PeerStats
-	read time.Time // when last was read
-	born time.Time // when its handshake was noticed; the device's time is that of the wall clock
-	sent time.Time // when Tx grew last
+	key           trust.ExchangeKey // the peer's WireGuard key
+	path          via.Path          // the selected path at the last reading
+	last          wgdev.PeerStats   // the last reading of the counters
+	readAt        time.Time         // the time of that reading
+	handshakeSeen time.Time         // when the last handshake was noticed; the device's own timestamp is from the wall clock, which can jump
+	lastSent      time.Time         // when Tx last grew
 
-	unanswered time.Time // the first data of this round; zero: no answer is awaited
-	rounds     int       // without an answer
-	handshake  time.Time // when a handshake is or was due; zero: none is
-	forSilence bool      // it is due only while nothing arrives
-	suspected  bool      // because of that handshake
+	unansweredSince time.Time // when the first data of this round was sent; zero if no answer is awaited
+	rounds          int       // the number of rounds in a row without an answer
+	handshakeDue    time.Time // when a handshake is or was due; zero if none is expected
+	dueToSilence    bool      // the handshake is expected only because nothing has arrived, so any message cancels it
+	suspected       bool      // the overdue handshake has already been reported as suspect
 
-	dataBlocked, handshakeBlocked bool // reported, and not disproved since
+	dataBlocked, handshakeBlocked bool // that check has reported the path as blocked, and has not succeeded since
 }
 
 // verdict is the result of one reading.
 type verdict struct {
-	rate           float64 // bytes a second of data, in both directions
-	unanswered     bool    // data has followed earlier data, and nothing has arrived
-	suspect        bool    // an answer is overdue
-	handshakeFails bool
-	blocked        bool
-	recovered      bool // what was reported as blocked passes
+	rate           float64 // bytes per second in both directions together; 0 if no data has passed
+	unanswered     bool    // more data was sent, while earlier data still has no answer
+	suspect        bool    // an answer or a handshake has just become overdue
+	handshakeFails bool    // a handshake is overdue by failsAfter
+	blocked        bool    // WireGuard packets do not pass on the path
+	recovered      bool    // the path was reported as blocked, and works again
 }
 
-// restartTimers forgets the answers that are missing, because they say nothing about the present path.
+// restartTimers forgets the missing answers and the expected handshake, because they say nothing about the current path.
 func (s *session) restartTimers() {
-	s.unanswered, s.rounds = time.Time{}, 0
+	s.unansweredSince = time.Time{}
+	s.rounds = 0
 	s.expectNoHandshake()
 }
 
 func (s *session) expectNoHandshake() {
-	s.handshake, s.forSilence, s.suspected = time.Time{}, false, false
+	s.handshakeDue = time.Time{}
+	s.dueToSilence = false
+	s.suspected = false
 }
 
+// observe compares a new reading of the counters with the last reading, and runs both checks.
 func (s *session) observe(st wgdev.PeerStats, now time.Time) (v verdict) {
-	last, elapsed := s.last, now.Sub(s.read)
-	s.last, s.read = st, now
+	last := s.last
+	elapsed := now.Sub(s.readAt)
+	s.last = st
+	s.readAt = now
 	renewed := !st.LastHandshake.Equal(last.LastHandshake)
 	if renewed {
-		s.born = now
+		s.handshakeSeen = now
 	}
 	if st.Tx < last.Tx || st.Rx < last.Rx { // the device has added the peer again
 		s.restartTimers()
@@ -85,7 +93,7 @@ func (s *session) observe(st wgdev.PeerStats, now time.Time) (v verdict) {
 		v.rate = float64(st.Tx-last.Tx+st.Rx-last.Rx) / elapsed.Seconds()
 	}
 	wasBlocked := s.dataBlocked || s.handshakeBlocked
-	if rx != nothing && s.forSilence {
+	if rx != nothing && s.dueToSilence {
 		s.expectNoHandshake()
 	}
 	s.checkData(&v, tx, rx, now)
@@ -94,60 +102,78 @@ func (s *session) observe(st wgdev.PeerStats, now time.Time) (v verdict) {
 	return v
 }
 
+// checkData checks that the peer answers data within answerWithin. tx and rx are the traffic since the last reading.
 func (s *session) checkData(v *verdict, tx, rx traffic, now time.Time) {
-	if rx >= keepalive {
-		s.unanswered, s.rounds, s.dataBlocked = time.Time{}, 0, false
+	if rx >= keepalive { // a transport message has arrived
+		s.unansweredSince = time.Time{}
+		s.rounds = 0
+		s.dataBlocked = false
 		return
 	}
-	v.unanswered = tx == data && !s.unanswered.IsZero()
-	if !s.unanswered.IsZero() && now.Sub(s.unanswered) >= answerWithin {
-		s.unanswered, v.suspect = time.Time{}, true
-		if s.rounds++; s.rounds >= blockedRounds {
-			v.blocked, s.dataBlocked = true, true
+	awaitsAnswer := !s.unansweredSince.IsZero()
+	v.unanswered = tx == data && awaitsAnswer
+	if awaitsAnswer && now.Sub(s.unansweredSince) >= answerWithin {
+		s.unansweredSince = time.Time{}
+		v.suspect = true
+		s.rounds++
+		if s.rounds >= blockedRounds {
+			v.blocked = true
+			s.dataBlocked = true
 		}
-		if s.handshake.IsZero() { // paper, section 6.5
-			s.handshake, s.forSilence = now.Add(keepaliveTimeout+rekeyTimeout-answerWithin), true
+		if s.handshakeDue.IsZero() {
+			// WireGuard starts a handshake when data has had no answer for keepaliveTimeout + rekeyTimeout (paper, section 6.5).
+			// Of that time, answerWithin has passed.
+			s.handshakeDue = now.Add(keepaliveTimeout + rekeyTimeout - answerWithin)
+			s.dueToSilence = true
 		}
 	}
-	if tx == data && s.unanswered.IsZero() {
-		s.unanswered = now
+	if tx == data && s.unansweredSince.IsZero() {
+		s.unansweredSince = now
 	}
 }
 
+// checkHandshake checks that a handshake completes once it is due. renewed says that one has completed since the last reading.
 func (s *session) checkHandshake(v *verdict, tx traffic, renewed bool, now time.Time) {
 	if renewed {
 		s.handshakeBlocked = false
 	}
-	if renewed || now.Sub(s.sent) > answerWithin+longestInterval { // or WireGuard has stopped trying
+	stoppedTrying := now.Sub(s.lastSent) > answerWithin+longestInterval
+	if renewed || stoppedTrying {
 		s.expectNoHandshake()
 	}
 	if tx == nothing {
 		return
 	}
-	s.sent = now
+	s.lastSent = now
 	switch {
-	case renewed:
+	case renewed: // the session is new, so no handshake is due
 	case tx == handshakes:
 		s.expectHandshake(now)
-	case tx == data && now.Sub(s.born) >= rekeyAfterTime:
+	case tx == data && now.Sub(s.handshakeSeen) >= rekeyAfterTime:
 		s.expectHandshake(now.Add(keepaliveTimeout)) // the initiator renews with the next message that it sends
 	}
-	if s.handshake.IsZero() || now.Sub(s.handshake) < failsAfter {
+	if s.handshakeDue.IsZero() || now.Sub(s.handshakeDue) < failsAfter {
 		return
 	}
-	v.handshakeFails, v.suspect, s.suspected = true, v.suspect || !s.suspected, true
-	if now.Sub(s.handshake) >= blockedAfter {
-		v.blocked, s.handshakeBlocked = true, true
+	v.handshakeFails = true
+	if !s.suspected {
+		v.suspect = true
+		s.suspected = true
+	}
+	if now.Sub(s.handshakeDue) >= blockedAfter {
+		v.blocked = true
+		s.handshakeBlocked = true
 	}
 }
 
+// expectHandshake sets the time at which a handshake is due, unless a handshake is already expected.
 func (s *session) expectHandshake(at time.Time) {
-	if s.handshake.IsZero() {
-		s.handshake = at
+	if s.handshakeDue.IsZero() {
+		s.handshakeDue = at
 	}
 }
 
-// traffic is the most significant kind of message among some.
+// traffic is the highest kind of message, in the order below, that has passed in one direction between two readings.
 type traffic int
 
 const (
@@ -157,9 +183,11 @@ const (
 	data
 )
 
-// classify tells from the growth of a byte counter what was sent. Transport messages are multiples of 16 bytes
-// long unless they are as long as the MTU allows, and handshake messages are not. An initiation and a response
-// together are, so that sum counts as data unless a handshake has completed.
+// classify infers the kind of traffic from the growth of a byte counter. renewed says that a handshake has completed.
+//
+// The length of a transport message is a multiple of 16 bytes, unless the MTU limits the padding. The length of a single
+// handshake message is not, but that of an initiation and a response together is. A multiple of 16 therefore counts as
+// data unless a handshake has completed. Any other count is data unless it fits some handshake messages and keepalives.
 func classify(bytes uint64, renewed bool) traffic {
 	const mostInitiations, mostResponses = 3, 2 // in one interval
 	switch {
@@ -173,7 +201,7 @@ func classify(bytes uint64, renewed bool) traffic {
 	for initiations := range uint64(mostInitiations + 1) {
 		for responses := range uint64(mostResponses + 1) {
 			switch n := initiations*initiationSize + responses*responseSize; {
-			case n == 0:
+			case n == 0: // a combination needs at least one handshake message
 			case bytes == n:
 				return handshakes
 			case bytes == n+keepaliveSize, bytes == n+2*keepaliveSize:

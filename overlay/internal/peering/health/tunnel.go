@@ -13,7 +13,7 @@ import (
 
 // NoTunnelFlag is added to the defect in a probe reply while the replying gateway cannot send WireGuard packets to
 // the receiver: it has no live path to the receiver, or its device lacks the receiver (docs/dev/protocol.md, section 3).
-// A reply follows its probe back, so the receiver could not tell otherwise.
+// A reply returns on the path of its probe, so the receiver could not detect that fault otherwise.
 const NoTunnelFlag = 0x40
 
 // recheckAfter is how long a peer gets to validate its own path and to configure its device.
@@ -42,7 +42,8 @@ func (m *Monitor) Tunnel(id trust.GatewayID) Tunnel {
 	return m.tunnels[id].Tunnel
 }
 
-// Replied takes a valid probe reply. The first reply of a peer usually has NoTunnelFlag, so only a later reply counts.
+// Replied handles a valid probe reply. noTunnel says that the reply has NoTunnelFlag. The first reply of a peer usually
+// has that flag, so Replied schedules another probe, and sets OneWay only if the flag persists for recheckAfter.
 func (m *Monitor) Replied(id trust.GatewayID, noTunnel bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -63,7 +64,8 @@ func (m *Monitor) Replied(id trust.GatewayID, noTunnel bool) {
 	m.setTunnelLocked(id, t)
 }
 
-// Probed takes a probe from a peer. A peer that had no path may have found one with that probe.
+// Probed handles a probe from a peer. A peer that has reported NoTunnelFlag may have found a path with that probe,
+// so Probed schedules a recheck.
 func (m *Monitor) Probed(id trust.GatewayID) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -72,7 +74,7 @@ func (m *Monitor) Probed(id trust.GatewayID) {
 	}
 }
 
-// followPathLocked takes the selected path of a peer.
+// followPathLocked updates Tunnel.Blocked from the selected path of a peer. It forgets the state of a peer that is down.
 func (m *Monitor) followPathLocked(id trust.GatewayID, p path.Path) {
 	if !p.Alive {
 		delete(m.tunnels, id)
@@ -83,6 +85,7 @@ func (m *Monitor) followPathLocked(id trust.GatewayID, p path.Path) {
 	m.setTunnelLocked(id, t)
 }
 
+// setTunnelLocked stores the state of a peer, and updates Tunnel.Changed.
 func (m *Monitor) setTunnelLocked(id trust.GatewayID, t tunnel) {
 	if t.Works() != m.tunnels[id].Works() {
 		t.Changed = time.Now()
@@ -114,7 +117,8 @@ func (m *Monitor) runRechecks(ctx context.Context) {
 		due := m.rechecks
 		m.rechecks = make(map[trust.GatewayID]struct{})
 		m.mu.Unlock()
-		for _, id := range slices.SortedFunc(maps.Keys(due), trust.GatewayID.Compare) { // a simulation repeats from its seed
+		// The order is fixed, so that a simulation is reproducible from its seed.
+		for _, id := range slices.SortedFunc(maps.Keys(due), trust.GatewayID.Compare) {
 			m.cfg.Prober.ProbeCurrent(id)
 		}
 	}
