@@ -29,6 +29,8 @@ changes nothing.`,
 	return cmd
 }
 
+// applyFile is meshd apply. It prints the plan, asks for confirmation if the plan needs consent, has the issuer commit
+// the file, and waits until the running gateways show the changes.
 func applyFile(t *target, name string, flags planFlags) error {
 	p, err := makePlan(t, name, flags)
 	if err != nil {
@@ -49,7 +51,7 @@ func applyFile(t *target, name string, flags planFlags) error {
 	}
 	p.request.Reviewed = p.planned.ID
 	applied, err := ctl.ApplyFile.Do(t.cmd.Context(), t.client, p.request)
-	if _, answered := errors.AsType[*ctl.Error](err); err != nil && !answered {
+	if _, answered := errors.AsType[*ctl.Error](err); err != nil && !answered { // the request may have arrived all the same
 		return cli.Hint(err, lostAnswerHint(p.planned.Tickets))
 	}
 	if err != nil {
@@ -57,8 +59,10 @@ func applyFile(t *target, name string, flags planFlags) error {
 	}
 	p.Tickets = applied.Tickets
 	p.Unconfirmed = p.request.ConfirmWithin > 0 && p.planned.Signs
-	err = p.awaitEffect(t, applied)
-	err = cmp.Or(printResult(t.cmd, p, printApplied), err, p.checkRevokedKeys(t), checkEnforced(t)) // a ticket is shown only once, so also after an error
+	rolloutErr := p.awaitEffect(t, applied)
+	// A ticket is shown only once, so the result is printed even if the rollout has failed.
+	printErr := printResult(t.cmd, p, printApplied)
+	err = cmp.Or(printErr, rolloutErr, p.checkRevokedKeys(t), checkEnforced(t))
 	if err == nil && len(p.Changes) > 0 && !wantsJSON(t.cmd) {
 		fmt.Fprintln(t.cmd.ErrOrStderr(), "the changes are applied")
 	}
@@ -70,7 +74,7 @@ func applyFile(t *target, name string, flags planFlags) error {
 func lostAnswerHint(tickets []overlay.TicketStatus) string {
 	var gateways, pools []string
 	for _, t := range tickets {
-		if t.Uses == 0 {
+		if t.Uses == 0 { // a single-use ticket
 			gateways = append(gateways, t.Gateway)
 		} else {
 			pools = append(pools, t.Gateway)
@@ -87,11 +91,12 @@ func lostAnswerHint(tickets []overlay.TicketStatus) string {
 	return hint + "apply the file again" + when(len(gateways) > 0, " with --new-tickets")
 }
 
-// awaitEffect follows the issuer through a committed file, until the running gateways show all of it.
+// awaitEffect waits until a committed file is in effect: the running gateways have the document, the issuer has finished
+// the transaction, and the running gateways use their new grants. It records the gateways that are down in p.Down.
 func (p *organisationPlan) awaitEffect(t *target, applied ctl.AppliedFile) (err error) {
 	p.Down, err = p.awaitDocument(t)
-	opens := len(p.planned.Granted)+len(p.planned.Tickets) > 0
-	if err != nil && opens && !errors.Is(err, errDiscarded) {
+	addsAccess := len(p.planned.Granted)+len(p.planned.Tickets) > 0
+	if err != nil && addsAccess && !errors.Is(err, errDiscarded) {
 		return fmt.Errorf("%w; the new grants and tickets take effect once these gateways enforce the rules, or are down", err)
 	}
 	if err := cmp.Or(err, t.awaitTransaction()); err != nil {
@@ -109,7 +114,8 @@ func (p *organisationPlan) awaitEffect(t *target, applied ctl.AppliedFile) (err 
 func (t *target) awaitTransaction() error {
 	var p overlay.Policy
 	err := t.await(installWait, func(ctl.Status) (err error) {
-		if p, err = ctl.Policy.Do(t.cmd.Context(), t.client, ctl.None{}); err != nil || p.Applying == "" {
+		p, err = ctl.Policy.Do(t.cmd.Context(), t.client, ctl.None{})
+		if err != nil || p.Applying == "" {
 			return err
 		}
 		return cli.Hint(errors.New("the file is committed, and the issuer waits for "+p.Applying), "the issuer goes on by itself, and meshd status warns until it has finished")
@@ -120,7 +126,7 @@ func (t *target) awaitTransaction() error {
 	return err
 }
 
-// lastGrant returns what a gateway has after all changes.
+// lastGrant returns the last entry for a gateway in grants. That entry is the gateway's grant after all changes.
 func lastGrant(grants []ctl.Grant, gateway string) (last ctl.Grant) {
 	for _, g := range grants {
 		if g.Gateway == gateway {
@@ -150,31 +156,34 @@ func (p *organisationPlan) awaitDocument(t *target) (down []string, _ error) {
 
 // checkRevokedKeys returns an error if the holder of a key that the plan revokes still has access to some gateways.
 func (p *organisationPlan) checkRevokedKeys(t *target) error {
-	old := slices.DeleteFunc(slices.Clone(p.policy.KeepRevokedKeys), p.removes)
-	if len(old) == 0 || len(p.planned.Revoked) == 0 {
+	outdated := slices.DeleteFunc(slices.Clone(p.policy.KeepRevokedKeys), p.removes)
+	if len(outdated) == 0 || len(p.planned.Revoked) == 0 {
 		return nil
 	}
-	return cli.Hint(fmt.Errorf("the file is applied, but these gateways accept a revoked issuing key until they are upgraded: %s", abbreviate(old)),
+	return cli.Hint(
+		fmt.Errorf("the file is applied, but these gateways accept a revoked issuing key until they are upgraded: %s", abbreviate(outdated)),
 		stolenIssuerFix(t.Status, p.planned.Revoked[0].Gateway))
 }
 
-// reportGrant waits until a running gateway shows its last certificate, and prints a change of its grant.
-func (t *target) reportGrant(change, last ctl.Grant) error {
+// reportGrant prints the state of one changed grant. A file can change the grant of a gateway several times, and last is
+// the final grant. reportGrant first waits until the gateway has that final grant, unless the gateway is down.
+func (t *target) reportGrant(changed, last ctl.Grant) error {
 	isShown := func(m overlay.Member) bool {
 		return m.Gateway == last.Gateway && grantText(m.Prefixes, m.Roles()) == grantText(last.Prefixes, last.Roles)
 	}
 	err := t.await(rolloutWait, func(s ctl.Status) error {
 		all, err := ctl.ListGrants.Do(t.cmd.Context(), t.client, ctl.None{})
 		shown := slices.ContainsFunc(all.Members, isShown)
-		change.Pending = when(last.Gateway != s.Self.Gateway && !isUp(s, last.Gateway), "it does not answer")
-		if err != nil || shown || change.Pending != "" {
+		isDown := last.Gateway != s.Self.Gateway && !isUp(s, last.Gateway)
+		changed.Pending = when(isDown, "it does not answer")
+		if err != nil || shown || isDown {
 			return err
 		}
 		return fmt.Errorf("%s runs, but does not use its new certificate", last.Gateway)
 	})
 	if err == nil {
-		fmt.Fprintf(t.cmd.ErrOrStderr(), "%s: ", change.Gateway)
-		printPending(t.cmd.ErrOrStderr(), change)
+		fmt.Fprintf(t.cmd.ErrOrStderr(), "%s: ", changed.Gateway)
+		printPending(t.cmd.ErrOrStderr(), changed)
 	}
 	return err
 }

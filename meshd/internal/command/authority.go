@@ -18,7 +18,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// workFactor is the default of age: scrypt takes about a second and 256 MiB. Tests lower it.
+// workFactor is the scrypt work factor that the encryption tool age uses by default. With it, scrypt takes about a second
+// and 256 MiB. Tests lower the factor.
 var workFactor = 18
 
 const shortestPassphrase = 12
@@ -41,7 +42,7 @@ func newAuthority() *cobra.Command {
 		RunE:    func(cmd *cobra.Command, args []string) error { return explain(importAuthority(cmd, &p, args[0]), &p) },
 	}
 	p.addRun(restore)
-	draw := &cobra.Command{
+	generate := &cobra.Command{
 		Use: "new FILE", Short: "Generate one key of a multi-party root CA, for init --authority", Args: cobra.ExactArgs(1),
 		Example: "  meshd authority new ours.age",
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -57,11 +58,11 @@ func newAuthority() *cobra.Command {
 		},
 	}
 	cmd := &cobra.Command{Use: "authority", Short: "Keep the key of the root CA (the authority) offline"}
-	cmd.AddCommand(show, export, restore, draw)
+	cmd.AddCommand(show, export, restore, generate)
 	return cmd
 }
 
-// statusWithRootCA returns a status whose RootCA is not nil.
+// statusWithRootCA returns a status whose RootCA is not nil, or ctl.ErrOldDaemon if the daemon does not report that field.
 func statusWithRootCA(cmd *cobra.Command, p *paths) (ctl.Status, error) {
 	s, err := p.client().Status(cmd.Context())
 	if err == nil && s.RootCA == nil {
@@ -80,13 +81,14 @@ func printRootCA(w io.Writer, ca *overlay.RootCA, _ bool) {
 		fmt.Fprintln(w, "the root CA key is not on this gateway: it is offline, or where meshd init, recover, rotate authority or authority import ran last")
 	}
 	for _, o := range ca.Organisations {
-		fmt.Fprintln(w, "organisation", bounds(o))
+		fmt.Fprintln(w, "organisation", organisationSummary(o))
 	}
 	for _, name := range ca.Revoked {
 		fmt.Fprintf(w, "organisation %s: revoked\n", name)
 	}
 }
 
+// checkExport prepares meshd authority export. The daemon deletes the root CA key only after the encrypted file is on disk.
 func checkExport(t *target, args []string) (change, error) {
 	ctx, file := t.cmd.Context(), args[0]
 	if err := t.CheckRootKey("there is nothing to export"); err != nil {
@@ -114,6 +116,7 @@ func checkExport(t *target, args []string) (change, error) {
 	}, checkNewFile(file)
 }
 
+// importAuthority is meshd authority import. It decrypts a file of meshd authority export, and gives the key to the daemon.
 func importAuthority(cmd *cobra.Command, p *paths, file string) error {
 	t, err := newTarget(cmd, p)
 	if err != nil {
@@ -135,13 +138,15 @@ func importAuthority(cmd *cobra.Command, p *paths, file string) error {
 		return cli.Hint(fmt.Errorf("%s: %w", file, err), "the file must be of this mesh, and newer than the last meshd recover or meshd rotate authority")
 	}
 	report := "the key of the authority is here now"
-	if t.hasRootKey() {
+	if t.hasRootKey() { // t has the status from before the import
 		report = "the key of the authority is here already; nothing was changed"
 	}
 	fmt.Fprintln(cmd.OutOrStdout(), report)
 	return nil
 }
 
+// encryptRootKey reads a new passphrase, and writes the key to a new file in the armoured format of age.
+// At a terminal, the user types the passphrase twice.
 func encryptRootKey(cmd *cobra.Command, file string, key overlay.AuthorityKey) error {
 	passphrase, err := readSecret(cmd, "new passphrase")
 	again := passphrase
@@ -175,7 +180,7 @@ func encryptRootKey(cmd *cobra.Command, file string, key overlay.AuthorityKey) e
 	return createDurably(file, b.Bytes())
 }
 
-// checkNewFile finds what would make createDurably fail, before the user has typed a passphrase.
+// checkNewFile creates and removes the file, so that a bad name fails before the user has typed a passphrase.
 func checkNewFile(file string) error {
 	if file == stdio {
 		return cli.Usage(errors.New("want the name of a new file, not -: meshd must know that the only copy of the key is on disk"))
@@ -191,6 +196,7 @@ func createDurably(file string, b []byte) error {
 	return cli.Hint(outfile.Create(file, b, 0o600), "name a new file in an existing directory")
 }
 
+// decryptRootKey reads the passphrase, and decrypts b, which encryptRootKey has written. file names b in messages.
 func decryptRootKey(cmd *cobra.Command, file string, b []byte) (none overlay.AuthorityKey, _ error) {
 	passphrase, err := readSecret(cmd, "passphrase of "+file)
 	if err != nil {
@@ -211,6 +217,6 @@ func decryptRootKey(cmd *cobra.Command, file string, b []byte) (none overlay.Aut
 	if key := overlay.AuthorityKeyOf(string(b)); err == nil && key.Public() != "" {
 		return key, nil
 	}
-	// Not the error of age: it quotes the file, which may be another key.
+	// The error of age is left out, because it quotes the file, and the file may be some other secret key.
 	return none, fmt.Errorf("%s is damaged, or was not written by meshd authority export or meshd authority new", file)
 }

@@ -20,8 +20,8 @@ import (
 	"github.com/planetmesh/planetmesh/meshd/internal/doctor"
 )
 
-// written describes the archive of meshd bugreport.
-type written struct {
+// bugreportResult is the output of meshd bugreport. It describes the archive.
+type bugreportResult struct {
 	File       string   `json:"file"`
 	Anonymised bool     `json:"anonymised"`
 	Contents   []string `json:"contents"`
@@ -47,11 +47,11 @@ each by the same pseudonym in all files; addresses of one subnet stay in one sub
 		Example: "  meshd bugreport --anonymise",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			result := written{File: cmp.Or(output, time.Now().UTC().Format("meshd-bugreport-20060102-150405.tar.gz")), Anonymised: anonymise}
+			result := bugreportResult{File: cmp.Or(output, time.Now().UTC().Format("meshd-bugreport-20060102-150405.tar.gz")), Anonymised: anonymise}
 			if result.File == stdio && (wantsJSON(cmd) || cli.IsTerminal(cmd.OutOrStdout())) {
 				return cli.Usage(errors.New("-o - writes the archive to standard output: redirect that, and leave out --json"))
 			}
-			report, err := collect(cmd, &p, log)
+			report, err := collectBugreport(cmd, &p, log)
 			if err != nil {
 				return explain(err, &p)
 			}
@@ -67,7 +67,7 @@ each by the same pseudonym in all files; addresses of one subnet stay in one sub
 				return cli.Hint(err, "name a new file in a writable directory with -o FILE")
 			}
 			result.Contents, result.Missing = report.Contents(), report.Missing()
-			return printResult(cmd, result, printWritten)
+			return printResult(cmd, result, printBugreport)
 		},
 	}
 	cmd.Flags().StringVarP(&output, "output", "o", "", "`FILE` to create; - is standard output (default meshd-bugreport-TIME.tar.gz)")
@@ -80,8 +80,9 @@ each by the same pseudonym in all files; addresses of one subnet stay in one sub
 	return withJSON(cmd)
 }
 
-// collect gathers the parts of a bug report. Only a log file that cannot be read is an error: the rest may be what is broken.
-func collect(cmd *cobra.Command, p *paths, log string) (*bugreport.Report, error) {
+// collectBugreport gathers the parts of a bug report. It fails only if a log file cannot be read, or if the command is
+// interrupted. Other failures go into the report, because they may be the very problem that the user reports.
+func collectBugreport(cmd *cobra.Command, p *paths, log string) (*bugreport.Report, error) {
 	ctx, r := cmd.Context(), bugreport.New()
 	if log == stdio {
 		text, err := cli.AwaitInput(cmd, bugreport.ReadText)
@@ -95,11 +96,14 @@ func collect(cmd *cobra.Command, p *paths, log string) (*bugreport.Report, error
 	r.AddText("version.txt", "meshd "+version.String()+"\n", nil)
 	diagnosis, err := examine(ctx, p, ctl.DiagnoseRequest{})
 	r.AddJSON("doctor.json", diagnosis, err)
-	config, state := p.config, cmp.Or(p.dir, p.state, defaultLocations().state)
-	if client := p.client(); diagnosis.Running {
+	config := p.config
+	state := cmp.Or(p.dir, p.state, defaultLocations().state)
+	if diagnosis.Running {
+		client := p.client()
 		about, err := client.About(ctx)
 		r.AddJSON("about.json", about, err)
-		config, state = cmp.Or(config, about.Config), cmp.Or(about.State, state)
+		config = cmp.Or(config, about.Config)
+		state = cmp.Or(about.State, state)
 		status, err := client.Status(ctx)
 		r.AddJSON("status.json", status, err)
 		audit, err := ctl.GetAudit.Do(ctx, client, ctl.AuditRequest{})
@@ -119,7 +123,7 @@ func collect(cmd *cobra.Command, p *paths, log string) (*bugreport.Report, error
 	return r, ctx.Err()
 }
 
-func printWritten(w io.Writer, result written, colour bool) {
+func printBugreport(w io.Writer, result bugreportResult, colour bool) {
 	fmt.Fprintf(w, "wrote %s: %s, no keys or tickets\n", result.File, textfmt.Count(len(result.Contents), "file"))
 	if !result.Anonymised {
 		fmt.Fprintln(w, "it has the names and addresses of the mesh; --anonymise replaces them")

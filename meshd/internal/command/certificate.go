@@ -18,6 +18,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
+// newCertificate is meshd certificate. Its subcommands pass a signing request (overlay.Paper) from a gateway to the offline
+// root CA and back. A request with a Key certifies that key as an issuing key. A request without a Key revokes an organisation.
 func newCertificate() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "certificate", Short: "Have an offline root CA sign for an issuer or an organisation",
@@ -88,7 +90,8 @@ error.`,
 			out := cmd.OutOrStdout()
 			if args[0] == stdio && keyFile == stdio {
 				return cli.Usage(errors.New("only one of FILE and KEYFILE can be standard input"))
-			} else if args[0] == stdio {
+			}
+			if args[0] == stdio { // standard output is reserved for the signed request
 				cmd.SetOut(cmd.ErrOrStderr())
 			}
 			c, err := checkSign(cmd, args[0], keyFile, out)
@@ -104,7 +107,8 @@ error.`,
 	return cmd
 }
 
-// checkSign prepares the signing of file. A request from standard input goes to out.
+// checkSign prepares meshd certificate sign. The change replaces file by the signed request, unless file has changed since
+// the user saw it. If file is standard input, the signed request is written to out.
 func checkSign(cmd *cobra.Command, file, keyFile string, out io.Writer) (change, error) {
 	request, err := showRequest(cmd, file)
 	if err != nil {
@@ -115,7 +119,7 @@ func checkSign(cmd *cobra.Command, file, keyFile string, out io.Writer) (change,
 		return change{unchanged: "the request has all its signatures already"}, nil
 	}
 	signed := request
-	shown, _ := os.ReadFile(file) // standard input is not replaced
+	shown, _ := os.ReadFile(file) // unused for standard input; after any other error, the comparison below fails
 	encrypted, err := readPEM(cmd, keyFile, maxTicket)
 	return change{
 		effects: []string{"\nThis request is not authenticated: verify it with its sender. A signature cannot be withdrawn."},
@@ -132,7 +136,8 @@ func checkSign(cmd *cobra.Command, file, keyFile string, out io.Writer) (change,
 				return err
 			}
 			return outfile.Replace(file, []byte(signed.Text()), 0o600, func(old io.Reader) error {
-				if now, err := io.ReadAll(io.LimitReader(old, int64(len(shown))+1)); err != nil || !bytes.Equal(now, shown) {
+				current, err := io.ReadAll(io.LimitReader(old, int64(len(shown))+1))
+				if err != nil || !bytes.Equal(current, shown) {
 					return errors.New("has changed since its request was shown")
 				}
 				return nil
@@ -140,9 +145,9 @@ func checkSign(cmd *cobra.Command, file, keyFile string, out io.Writer) (change,
 		},
 		verify: func() (string, error) {
 			if signed.Missing == request.Missing {
-				return "this key had signed already; nothing was changed; " + signatures(signed), nil
+				return "this key had signed already; nothing was changed; " + signatureSummary(signed), nil
 			}
-			return "signed; " + signatures(signed), nil
+			return "signed; " + signatureSummary(signed), nil
 		},
 	}, err
 }
@@ -172,6 +177,8 @@ func newInstall() *cobra.Command {
 	return cmd
 }
 
+// checkInstall prepares meshd certificate install. With --site, this machine becomes the first gateway of a new organisation.
+// Otherwise the running gateway becomes an issuer, or distributes the revocation of another organisation.
 func checkInstall(cmd *cobra.Command, p *paths, request *overlay.Paper, first overlay.FirstGateway) (change, error) {
 	if request.Missing > 0 {
 		return change{}, cli.Hint(fmt.Errorf("signatures are missing: %d", request.Missing), "at the authority: meshd certificate sign FILE --authority KEYFILE")
@@ -183,31 +190,38 @@ func checkInstall(cmd *cobra.Command, p *paths, request *overlay.Paper, first ov
 	if errors.Is(err, ctl.ErrNotRunning) {
 		return change{}, cli.Hint(err, "for a new organisation, add --site SITE --prefix CIDR; otherwise start the daemon")
 	}
-	switch name := request.Organisation.Name; {
-	case err != nil || t.CheckMember() != nil:
-		return change{}, cmp.Or(err, t.CheckMember())
+	if err != nil {
+		return change{}, err
+	}
+	if err := t.CheckMember(); err != nil {
+		return change{}, err
+	}
+	name := request.Organisation.Name
+	isRevocation := request.Key == ""
+	switch {
 	case request.MeshID.String() != t.Mesh.ID:
 		return change{}, fmt.Errorf("the request is for mesh %s, and this gateway belongs to another one (%.16s)", request.Mesh, t.Mesh.ID)
-	case request.Key == "" && isRevokedOrganisation(t.Status, name):
+	case isRevocation && isRevokedOrganisation(t.Status, name):
 		return change{unchanged: "organisation " + name + " was removed already"}, nil
-	case request.Key == "" && name == t.Self.Organisation:
+	case isRevocation && name == t.Self.Organisation:
 		return change{}, errors.New("this gateway cannot distribute its own removal; install it at another organisation")
-	case request.Key != "" && t.RootCA != nil && request.Key != t.RootCA.PendingKey:
+	case !isRevocation && t.RootCA != nil && request.Key != t.RootCA.PendingKey:
 		return change{}, cli.Hint(errors.New("the request is for a key that was not made here, or is installed already"),
 			"install it on the gateway that ran meshd certificate request; meshd issuer list shows the issuers")
 	}
 	return change{
-		effects: []string{when(request.Key != "", "\nThis gateway becomes an issuer with these constraints.")},
+		effects: []string{when(!isRevocation, "\nThis gateway becomes an issuer with these constraints.")},
 		act: func() error {
 			_, err := ctl.Install.Do(cmd.Context(), t.client, ctl.Text{Text: request.Text()})
 			return err
 		},
 		verify: t.revocationOf(func(p overlay.PeerStatus) bool {
-			return request.Key == "" && p.Organisation == request.Organisation.Name
+			return isRevocation && p.Organisation == name
 		}, "it is in effect"),
 	}, nil
 }
 
+// checkJoinSigned prepares the join of a new organisation's first gateway with a signed request. It needs no daemon.
 func checkJoinSigned(cmd *cobra.Command, p *paths, request *overlay.Paper, first overlay.FirstGateway) (change, error) {
 	c, err := p.load()
 	if err != nil {
@@ -229,6 +243,7 @@ func checkJoinSigned(cmd *cobra.Command, p *paths, request *overlay.Paper, first
 	}, nil
 }
 
+// showRequest reads a signing request from a file, prints the request, and returns it.
 func showRequest(cmd *cobra.Command, file string) (*overlay.Paper, error) {
 	b, err := readPEM(cmd, file, overlay.MaxPaper)
 	if err != nil {
@@ -263,29 +278,31 @@ func printRequest(w io.Writer, p *overlay.Paper) {
 	field := func(name string, words ...any) { fmt.Fprintf(w, "%-11s%s", name, fmt.Sprintln(words...)) }
 	field("mesh", p.Mesh, p.MeshID)
 	if p.Founder.Name != "" {
-		field("founder", bounds(p.Founder))
+		field("founder", organisationSummary(p.Founder))
 	}
 	if p.Key == "" {
 		field("removes", "organisation", p.Organisation.Name, "with all its gateways; it cannot be undone")
 	} else {
 		field("lets key", p.Key)
-		field("issue for", bounds(p.Organisation))
+		field("issue for", organisationSummary(p.Organisation))
 	}
 	field("until", p.Until.Local().Format(cli.TimeLayout))
 	for _, key := range p.Authorities {
 		field("authority", key, map[bool]string{true: "has signed", false: "has not signed"}[slices.Contains(p.Signers, key)])
 	}
-	field("state", signatures(p))
+	field("state", signatureSummary(p))
 }
 
-func signatures(p *overlay.Paper) string {
+// signatureSummary says whether a request is complete, or how many signatures it still needs.
+func signatureSummary(p *overlay.Paper) string {
 	if p.Missing == 0 {
 		return "it is complete, for meshd certificate install"
 	}
 	return fmt.Sprintf("%d more must sign", p.Missing)
 }
 
-func bounds(o overlay.Organisation) string {
+// organisationSummary describes an organisation and its constraints: site names, address ranges and relays.
+func organisationSummary(o overlay.Organisation) string {
 	text := fmt.Sprintf("%s: sites %s*, in %s", cmp.Or(o.Name, "THE WHOLE MESH"), o.SitePrefix, joinPrefixes(o.Ranges))
 	if o.Relay {
 		text += ", with relays"

@@ -16,12 +16,13 @@ import (
 // change is what an irreversible command will do. The command makes all of its checks and returns a change; run
 // takes the other steps: preview, ask, act, verify.
 type change struct {
-	// unchanged says why there is nothing to do. The other fields are then unused, and the exit code is 0.
+	// unchanged, if set, says why there is nothing to do. The other fields are then unused, and the exit code is 0.
 	unchanged string
 	// effects is the preview: one sentence for each effect and each loss. Empty ones are left out.
 	effects []string
-	act     func() error
-	// verify returns the report, or an error if the effect is not there.
+	// act makes the change, after the user has confirmed it.
+	act func() error
+	// verify returns the text to print after act, or an error if the change has not taken effect.
 	verify func() (string, error)
 }
 
@@ -45,6 +46,7 @@ func (c change) run(cmd *cobra.Command) error {
 	return err
 }
 
+// printEffects prints each text that is not empty on a line of its own.
 func printEffects(w io.Writer, effects []string) {
 	for _, effect := range effects {
 		if effect != "" {
@@ -53,12 +55,12 @@ func printEffects(w io.Writer, effects []string) {
 	}
 }
 
-// acknowledged is the verify of a change for which the success of act is the proof.
+// acknowledged returns a change.verify that only returns report. It suits a change that is complete when act succeeds.
 func acknowledged(report string) func() (string, error) {
 	return func() (string, error) { return report, nil }
 }
 
-// when returns an effect that depends on a condition.
+// when returns effect if condition holds, and "" otherwise. Callers use it for any optional part of a message.
 func when(condition bool, effect string) string {
 	if condition {
 		return effect
@@ -73,7 +75,8 @@ type target struct {
 	client *ctl.Client
 }
 
-// changing makes cmd an irreversible command of the running gateway. check changes nothing.
+// changing makes cmd an irreversible command of the running gateway, and adds --yes and --run.
+// check tests the preconditions and returns the change. check itself must change nothing.
 func changing(p *paths, cmd *cobra.Command, check func(t *target, args []string) (change, error)) *cobra.Command {
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		t, err := newTarget(cmd, p)
@@ -89,6 +92,7 @@ func changing(p *paths, cmd *cobra.Command, check func(t *target, args []string)
 	return withConfirmation(p, cmd)
 }
 
+// newTarget fetches the status of the running gateway.
 func newTarget(cmd *cobra.Command, p *paths) (t *target, err error) {
 	t = &target{cmd: cmd, client: p.client()}
 	t.Status, err = t.client.Status(cmd.Context())
@@ -103,7 +107,7 @@ const (
 	peerWait = 3 * time.Second
 )
 
-// await polls the status until check accepts it, and returns the last error otherwise.
+// await polls the status until check returns nil. After limit, or after an interrupt, it returns the last error.
 func (t *target) await(limit time.Duration, check func(ctl.Status) error) error {
 	ctx := t.cmd.Context()
 	for end := time.Now().Add(limit); ; <-time.After(statusPoll) {
@@ -117,7 +121,8 @@ func (t *target) await(limit time.Duration, check func(ctl.Status) error) error 
 	}
 }
 
-// shownBy returns a verify that waits until the status shows the effect.
+// shownBy returns a change.verify that polls the status for up to verifyWait.
+// effect returns the report if a status shows the change, and an error otherwise.
 func (t *target) shownBy(effect func(ctl.Status) (string, error)) func() (string, error) {
 	return func() (report string, err error) {
 		err = t.await(verifyWait, func(s ctl.Status) (err error) {
@@ -131,7 +136,7 @@ func (t *target) shownBy(effect func(ctl.Status) (string, error)) func() (string
 // ticketsEnd is the effect on tickets when the keys that made them are replaced.
 const ticketsEnd = "open tickets become invalid, reusable ones too, and the ephemeral members that joined with them stop."
 
-// checkPermanent refuses at an ephemeral member.
+// checkPermanent returns an error if this gateway is an ephemeral member.
 func (t *target) checkPermanent() error {
 	if t.Self.Ephemeral {
 		return cli.Hint(fmt.Errorf("%s is an ephemeral member, and has no lasting identity", t.Self.Gateway), "to leave the mesh, stop meshd")
@@ -139,11 +144,12 @@ func (t *target) checkPermanent() error {
 	return nil
 }
 
-// checkOtherIssuer refuses unless an issuer other than this gateway answers.
+// checkOtherIssuer returns an error unless an issuer other than this gateway answers within peerWait.
+// The check passes if no issuer is known at all.
 func (t *target) checkOtherIssuer() error {
 	others := t.otherIssuers()
 	switch {
-	case len(t.Self.Issuers) == 0: // the founder may run a release that does not announce it
+	case len(t.Self.Issuers) == 0: // the founder may run a release that does not announce the issuer role
 		return nil
 	case len(others) == 0:
 		return cli.Hint(fmt.Errorf("no other issuer is known: only %s renews certificates", t.Self.Gateway), "add one first: "+addIssuerCommand(t.Status))
@@ -162,8 +168,8 @@ func (t *target) otherIssuers() []string {
 
 func (t *target) hasRootKey() bool { return t.RootCA != nil && t.RootCA.KeyHere }
 
-// peers returns the peers for which match is true.
-func peers(s ctl.Status, match func(overlay.PeerStatus) bool) []overlay.PeerStatus {
+// filterPeers returns the peers for which match is true.
+func filterPeers(s ctl.Status, match func(overlay.PeerStatus) bool) []overlay.PeerStatus {
 	return slices.DeleteFunc(slices.Clone(s.Peers), func(p overlay.PeerStatus) bool { return !match(p) })
 }
 

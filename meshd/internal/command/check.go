@@ -20,8 +20,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// checked is the output of meshd check.
-type checked struct {
+// checkResult is the output of meshd check.
+type checkResult struct {
 	Version int           `json:"version"`
 	File    string        `json:"file"`
 	Missing bool          `json:"missing,omitempty"` // the default file does not exist
@@ -56,10 +56,11 @@ It warns of OpenVPN certificates that expire, and says what "meshRoutes" changes
 			if len(args) == 1 {
 				file = args[0]
 			}
-			if file == "" && (len(args) == 1 || cmd.Flags().Changed("config")) { // such as an unset variable
+			fileGiven := len(args) == 1 || cmd.Flags().Changed("config")
+			if fileGiven && file == "" { // for example, from an unset shell variable
 				return errors.New("read configuration: the file name is empty")
 			}
-			printLines(cmd.ErrOrStderr(), upgradeWarnings(cmd.Context(), p.client()), false)
+			printWarningBlock(cmd.ErrOrStderr(), upgradeWarnings(cmd.Context(), p.client()), false)
 			return checkConfig(cmd, p.client(), file, defaultLocations().config)
 		},
 	}
@@ -69,7 +70,8 @@ It warns of OpenVPN certificates that expire, and says what "meshRoutes" changes
 	return withJSON(cmd)
 }
 
-// upgradeWarnings returns what the host of the running gateway lacks for this release, and what this release closes.
+// upgradeWarnings returns what the operator should know before this release replaces the running daemon: what the host
+// lacks for this release, and which traffic this release drops although the running release forwards it.
 func upgradeWarnings(ctx context.Context, client *ctl.Client) []string {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
@@ -81,7 +83,8 @@ func upgradeWarnings(ctx context.Context, client *ctl.Client) []string {
 	for _, r := range s.Self.Routes {
 		announced = append(announced, r.Prefix)
 	}
-	lans, link := s.Self.Map.Behind(announced), s.Self.Interface
+	lans := s.Self.Map.Behind(announced)
+	link := s.Self.Interface
 	warnings := lancheck.SourceWarnings(lans, link)
 	if s.Self.Compatibility != "" { // the gateway runs 0.6.0 or later
 		return warnings
@@ -90,15 +93,17 @@ func upgradeWarnings(ctx context.Context, client *ctl.Client) []string {
 		warnings = append(warnings, printable(w))
 	}
 	warnings = append(warnings, lancheck.PartlyRoutedWarnings(lans, link)...)
-	if about, err := client.About(ctx); err != nil || !strings.Contains(about.Software, "0.5.") {
+	about, err := client.About(ctx)
+	runsRelease05 := err == nil && strings.Contains(about.Software, "0.5.")
+	if !runsRelease05 { // these warnings concern a gateway up to 0.4.0
 		warnings = append(warnings, lancheck.NestedLANWarnings(lans, link)...)
 	}
 	return warnings
 }
 
-// checkConfig checks file, or defaultFile if that is empty.
+// checkConfig checks a configuration file, and prints the result. An empty file means defaultFile, which need not exist.
 func checkConfig(cmd *cobra.Command, client *ctl.Client, file, defaultFile string) error {
-	result := checked{Version: ctl.Version, File: inputName(cmp.Or(file, defaultFile)), Errors: []configError{}}
+	result := checkResult{Version: ctl.Version, File: inputName(cmp.Or(file, defaultFile)), Errors: []configError{}}
 	var c *conf.Config
 	var err error
 	if file == stdio {
@@ -121,11 +126,12 @@ func checkConfig(cmd *cobra.Command, client *ctl.Client, file, defaultFile strin
 		}
 		err = cli.Faults(explainDefaultRoute(errs))
 	case file == "" && errors.Is(err, fs.ErrNotExist):
-		result.Missing, err = true, nil
+		result.Missing = true
+		err = nil
 	case err != nil:
 		return explain(err, &paths{config: file})
 	}
-	return cmp.Or(err, printResult(cmd, result, func(w io.Writer, c checked, _ bool) {
+	return cmp.Or(err, printResult(cmd, result, func(w io.Writer, c checkResult, _ bool) {
 		if c.Missing {
 			fmt.Fprintf(w, "%s does not exist: meshd run uses the defaults\n", c.File)
 		} else if !invalid {

@@ -24,8 +24,8 @@ type newFile struct {
 
 var errFileExists = errors.New("exists already")
 
-// writeConfig writes a configuration and the keys that it names, all or none. It creates
-// their directory, and overwrites nothing.
+// writeConfig writes a configuration to the file output, and its key files beside it. It creates the directories, and
+// overwrites nothing. After an error, it removes the files that it has written.
 func writeConfig(notes io.Writer, output string, config []byte, keys []newFile) (err error) {
 	if err := os.MkdirAll(filepath.Dir(output), 0o750); err != nil {
 		return err
@@ -39,7 +39,7 @@ func writeConfig(notes io.Writer, output string, config []byte, keys []newFile) 
 		}
 	}()
 	config = append([]byte(yamldoc.Modeline("meshd")), config...)
-	mode := os.FileMode(0o644)
+	mode := os.FileMode(0o644) // for the configuration, which is the first file
 	for _, f := range append([]newFile{{filepath.Base(output), config}}, keys...) {
 		name := filepath.Join(filepath.Dir(output), f.name)
 		if err = os.MkdirAll(filepath.Dir(name), 0o750); err != nil {
@@ -51,7 +51,8 @@ func writeConfig(notes io.Writer, output string, config []byte, keys []newFile) 
 		if err != nil {
 			return err
 		}
-		done, mode = append(done, name), 0o600
+		done = append(done, name)
+		mode = 0o600 // the remaining files are keys
 	}
 	for _, name := range done {
 		fmt.Fprintf(notes, "wrote %s\n", name)
@@ -60,6 +61,7 @@ func writeConfig(notes io.Writer, output string, config []byte, keys []newFile) 
 	return nil
 }
 
+// configName returns what messages call a configuration.
 func configName(c *conf.Config) string {
 	if c.File == "" {
 		return "the configuration (there is no " + defaultLocations().config + ")"
@@ -67,8 +69,8 @@ func configName(c *conf.Config) string {
 	return c.File
 }
 
-// parseConfig reads a configuration without its key files, which the user may not be allowed
-// to read.
+// parseConfig reads a configuration without its key files, which the user may not be allowed to read.
+// An empty file means the default file, or the default configuration if that file does not exist.
 func parseConfig(cmd *cobra.Command, file string) (*conf.Config, error) {
 	if file == stdio {
 		b, err := readInput(cmd, file, conf.MaxSize)
@@ -91,7 +93,7 @@ func parseConfig(cmd *cobra.Command, file string) (*conf.Config, error) {
 	return conf.Parse(name, b)
 }
 
-// readBounded reads a file and at most one byte more than limit of it.
+// readBounded reads at most limit+1 bytes of a file. The extra byte lets a parser detect that the file is too large.
 func readBounded(name string, limit int64) ([]byte, error) {
 	f, err := os.Open(name)
 	if err != nil {

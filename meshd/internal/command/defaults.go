@@ -16,15 +16,17 @@ type locations struct{ config, state, run string }
 
 var systemLocations = locations{conf.DefaultFile, conf.DefaultState, ctl.DefaultDir}
 
-// defaultLocations returns those of this user on this host.
+// defaultLocations returns the default paths for this user on this host.
 func defaultLocations() locations {
 	exists := func(path string) bool { _, err := os.Lstat(path); return err == nil }
 	return chooseLocations(runtime.GOOS, os.Geteuid(), os.Getenv, exists)
 }
 
-// chooseLocations returns the system's paths for root on Linux, and else paths in the user's home. A user without a
-// gateway of their own means the system's gateway if there is one: as its service account, or without sudo by mistake.
+// chooseLocations returns the system's paths for root on Linux, and paths in the user's home otherwise.
+// A Linux user without a gateway of their own also gets the system's paths, if the system has a gateway. Such a user is
+// the service account of that gateway, or has forgotten sudo.
 func chooseLocations(goos string, uid int, getenv func(string) string, exists func(string) bool) locations {
+	// below returns the directory of meshd under the path in an environment variable, or "" if that path is not absolute.
 	below := func(variable string, elem ...string) string {
 		if dir := getenv(variable); filepath.IsAbs(dir) {
 			return filepath.Join(dir, filepath.Join(elem...), "meshd")
@@ -42,8 +44,15 @@ func chooseLocations(goos string, uid int, getenv func(string) string, exists fu
 		state = cmp.Or(below("XDG_STATE_HOME"), below("HOME", ".local", "state"))
 	}
 	own := locations{filepath.Join(cmp.Or(config, state), "meshd.yaml"), state, filepath.Join(state, "run")}
-	has := func(l locations) bool { return slices.ContainsFunc([]string{l.config, l.state, l.run}, exists) }
-	if state == "" || goos == "linux" && (uid == 0 || !has(own) && has(systemLocations)) {
+	inUse := func(l locations) bool { return slices.ContainsFunc([]string{l.config, l.state, l.run}, exists) }
+	switch {
+	case state == "": // the environment names no home directory
+		return systemLocations
+	case goos != "linux":
+		return own
+	case uid == 0:
+		return systemLocations
+	case !inUse(own) && inUse(systemLocations):
 		return systemLocations
 	}
 	return own

@@ -52,22 +52,8 @@ Exit code 0 means no warnings (notes do not count), 3 warnings, and 1 that it co
 			return nil
 		},
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if flags := cmd.Flags(); req.To == "" && (flags.Changed("to") || flags.Changed("port") || flags.Changed("from") || req.UDP) {
-				return cli.Usage(errors.New("want --to HOST: an address, a host name, a gateway or a site"))
-			} else if req.Port == 0 && flags.Changed("port") {
-				return cli.Usage(errors.New("--port 0: want 1 to 65535"))
-			} else if req.UDP && req.Port == 0 {
-				return cli.Usage(errors.New("--udp needs --port PORT"))
-			} else if addr, err := netip.ParseAddr(from); err == nil {
-				req.From = addr
-			} else if flags.Changed("from") {
-				return cli.Usage(fmt.Errorf("--from %q: want the address of one host", from))
-			}
-			if isClientName(req.To) {
-				return clientNameError(req.To)
-			}
-			if _, _, err := net.SplitHostPort(req.To); err == nil || strings.Contains(req.To, "/") {
-				return cli.Usage(fmt.Errorf("--to %q: want one host, without prefix length or port; give a port with --port PORT", req.To))
+			if err := parseDoctorFlags(cmd, &req, from); err != nil {
+				return err
 			}
 			report, err := examine(cmd.Context(), &p, req)
 			if err != nil {
@@ -88,24 +74,55 @@ Exit code 0 means no warnings (notes do not count), 3 warnings, and 1 that it co
 	return withJSON(withAllGateways(&p, cmd))
 }
 
-// examine runs the checks. A destination that is no name in the mesh is looked up in DNS.
+// parseDoctorFlags checks the flags that describe a test flow, and stores from, the value of --from, in req.
+func parseDoctorFlags(cmd *cobra.Command, req *ctl.DiagnoseRequest, from string) error {
+	flags := cmd.Flags()
+	describesFlow := flags.Changed("to") || flags.Changed("port") || flags.Changed("from") || req.UDP
+	switch {
+	case describesFlow && req.To == "":
+		return cli.Usage(errors.New("want --to HOST: an address, a host name, a gateway or a site"))
+	case req.Port == 0 && flags.Changed("port"):
+		return cli.Usage(errors.New("--port 0: want 1 to 65535"))
+	case req.UDP && req.Port == 0:
+		return cli.Usage(errors.New("--udp needs --port PORT"))
+	}
+	if addr, err := netip.ParseAddr(from); err == nil {
+		req.From = addr
+	} else if flags.Changed("from") {
+		return cli.Usage(fmt.Errorf("--from %q: want the address of one host", from))
+	}
+	if isClientName(req.To) {
+		return clientNameError(req.To)
+	}
+	_, _, err := net.SplitHostPort(req.To)
+	hasPort := err == nil
+	if hasPort || strings.Contains(req.To, "/") {
+		return cli.Usage(fmt.Errorf("--to %q: want one host, without prefix length or port; give a port with --port PORT", req.To))
+	}
+	return nil
+}
+
+// examine runs the checks of meshd doctor. If the daemon does not know the destination's name, examine resolves the name
+// in DNS and repeats the checks with the address.
 func examine(ctx context.Context, p *paths, req ctl.DiagnoseRequest) (doctor.Report, error) {
 	d := doctor.Doctor{
 		Daemon:   p.client(),
 		Software: software(),
 		Load: func(file string) (*conf.Config, error) {
-			with := *p
-			with.config = cmp.Or(p.config, file)
-			c, err := with.load()
-			p.dir = with.dir
+			withFile := *p
+			withFile.config = cmp.Or(p.config, file)
+			c, err := withFile.load()
+			p.dir = withFile.dir // for the hints
 			return c, err
 		},
-		Hint:   func(err error) string { return fix(err, p) },
+		Hint:   func(err error) string { return hintFor(err, p) },
 		Start:  "meshd run" + p.flags() + runFlag(p) + " &",
 		Reload: "meshd reload" + runFlag(p),
 	}
-	if usesSystemd(os.DirFS("/")) && p.flags()+runFlag(p) == "" {
-		d.Start, d.Restart = p.startCommand(), ctl.RestartCommand
+	hasDefaultPaths := p.flags()+runFlag(p) == ""
+	if usesSystemd(os.DirFS("/")) && hasDefaultPaths {
+		d.Start = p.startCommand()
+		d.Restart = ctl.RestartCommand
 	}
 	report, err := d.Examine(ctx, req)
 	if remote, ok := errors.AsType[*ctl.Error](err); ok && remote.Status == http.StatusNotFound {
@@ -113,6 +130,7 @@ func examine(ctx context.Context, p *paths, req ctl.DiagnoseRequest) (doctor.Rep
 		if lookupErr != nil || len(addrs) == 0 {
 			return report, cli.Hint(fmt.Errorf("%q is not an address, a gateway or site of the mesh, or a name in DNS", req.To), "meshd status lists sites and gateways\n"+attachedAddressHint)
 		}
+		// Prefer an address in the family of --from, and otherwise take the first address.
 		sameFamily := func(a netip.Addr) bool { return req.From.IsValid() && a.Unmap().Is4() == req.From.Is4() }
 		req.To = addrs[max(0, slices.IndexFunc(addrs, sameFamily))].Unmap().String()
 		return d.Examine(ctx, req)
@@ -120,6 +138,8 @@ func examine(ctx context.Context, p *paths, req ctl.DiagnoseRequest) (doctor.Rep
 	return report, err
 }
 
+// printReport prints the stages of a test flow, each finding with its cause and fix, and the checks that were skipped.
+// A report without warnings ends with a summary line.
 func printReport(w io.Writer, r doctor.Report, colour bool) {
 	field := func(label string, st textfmt.Colour, text string) {
 		fmt.Fprintf(w, "%s%s\n", textfmt.Paint(colour, st, fmt.Sprintf("%-9s", label)), wrapped(w, strings.Repeat(" ", 9), printable(text)))
@@ -159,6 +179,7 @@ func printReport(w io.Writer, r doctor.Report, colour bool) {
 	}
 }
 
+// printStages prints a test flow, and the result of each stage on its way.
 func printStages(w io.Writer, d overlay.Diagnosis, colour bool) {
 	what := "ping"
 	if d.Flow.Port != 0 {

@@ -19,19 +19,21 @@ import (
 
 // withAllGateways adds --all to meshd doctor.
 func withAllGateways(p *paths, cmd *cobra.Command) *cobra.Command {
-	all, local := cmd.Flags().Bool("all", false, "show the findings and the version of every gateway of this organisation"), cmd.RunE
+	all := cmd.Flags().Bool("all", false, "show the findings and the version of every gateway of this organisation")
+	runLocally := cmd.RunE
 	for _, name := range []string{"to", "port", "from", "udp"} {
 		cmd.MarkFlagsMutuallyExclusive("all", name)
 	}
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if !*all {
-			return local(cmd, args)
+			return runLocally(cmd, args)
 		}
 		found, err := ctl.GetFindings.Do(cmd.Context(), p.client(), ctl.None{})
 		if err != nil {
 			return explain(err, p)
 		}
-		faulty := slices.DeleteFunc(slices.Clone(found.Gateways), func(g overlay.GatewayFindings) bool { return !g.Down && len(warningChecks(g)) == 0 })
+		isHealthy := func(g overlay.GatewayFindings) bool { return !g.Down && len(warningChecks(g)) == 0 }
+		faulty := slices.DeleteFunc(slices.Clone(found.Gateways), isHealthy)
 		if err := printResult(cmd, found, printAllFindings); err != nil || len(faulty) == 0 {
 			return err
 		}
@@ -56,7 +58,7 @@ func printAllFindings(w io.Writer, all ctl.Findings, colour bool) {
 	t := new(table)
 	t.head("SITE", "GATEWAY", "SOFTWARE", "WARNINGS")
 	var warnings []overlay.Finding
-	at := make(map[overlay.Finding][]string)
+	gatewaysWith := make(map[overlay.Finding][]string)
 	for _, g := range all.Gateways {
 		state := styled("none", good)
 		switch checks := warningChecks(g); {
@@ -69,16 +71,21 @@ func printAllFindings(w io.Writer, all ctl.Findings, colour bool) {
 		}
 		t.add(text(g.Site), text(g.Gateway), text(cmp.Or(g.Software, "unknown")), state)
 		for _, f := range g.Findings {
-			if at[f] = append(at[f], g.Gateway); !f.Note && len(at[f]) == 1 {
+			gatewaysWith[f] = append(gatewaysWith[f], g.Gateway)
+			isFirst := len(gatewaysWith[f]) == 1
+			if isFirst && !f.Note {
 				warnings = append(warnings, f)
 			}
 		}
 	}
-	if t.print(w, colour); len(warnings) == 0 {
+	t.print(w, colour)
+	if len(warnings) == 0 {
 		return
 	}
 	for i, f := range warnings {
-		warnings[i].Check, warnings[i].Command, warnings[i].Host = f.Check+" at "+abbreviate(at[f]), "meshd doctor", at[f][0]
+		warnings[i].Check = f.Check + " at " + abbreviate(gatewaysWith[f])
+		warnings[i].Command = "meshd doctor"
+		warnings[i].Host = gatewaysWith[f][0]
 	}
 	fmt.Fprintln(w)
 	printReport(w, doctor.Report{Diagnosis: overlay.Diagnosis{Findings: warnings}}, colour)
@@ -86,7 +93,7 @@ func printAllFindings(w io.Writer, all ctl.Findings, colour bool) {
 
 // peerWarnings returns the line of meshd status about the other gateways that have warnings, or none.
 func peerWarnings(s ctl.Status) []string {
-	names := gatewayNames(peers(s, func(p overlay.PeerStatus) bool { return p.HasWarnings }))
+	names := gatewayNames(filterPeers(s, func(p overlay.PeerStatus) bool { return p.HasWarnings }))
 	if len(names) == 0 {
 		return nil
 	}

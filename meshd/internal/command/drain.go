@@ -85,11 +85,11 @@ func printActiveGateways(w io.Writer, s ctl.Status) {
 	}
 }
 
-// awaitQuiet returns when traffic has stopped for drainQuiet, or names the peers that still
-// have some.
+// awaitQuiet polls the traffic counters, starting from those in before, until no traffic has passed for drainQuiet.
+// If traffic still passes after wait, the error names the peers with that traffic.
 func awaitQuiet(ctx context.Context, status func(context.Context) (ctl.Status, error), before ctl.Status, wait time.Duration) error {
 	began := time.Now()
-	for last := began; time.Since(last) < drainQuiet; {
+	for lastTraffic := began; time.Since(lastTraffic) < drainQuiet; {
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
@@ -100,7 +100,8 @@ func awaitQuiet(ctx context.Context, status func(context.Context) (ctl.Status, e
 			return err
 		}
 		if with := activePeers(before, now); len(with) > 0 {
-			if last = time.Now(); last.Sub(began) > wait {
+			lastTraffic = time.Now()
+			if lastTraffic.Sub(began) > wait {
 				return cli.Hint(fmt.Errorf("drained, but after %v packets still pass between here and %s", wait, printable(strings.Join(with, ", "))),
 					"LAN hosts still use this machine as their router, or it sends traffic itself: tcpdump -ni "+textfmt.ShellWord(now.Self.Interface))
 			}

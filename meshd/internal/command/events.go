@@ -40,6 +40,7 @@ func printAudit(w io.Writer, audit ctl.Audit, colour bool) {
 	t.print(w, colour)
 }
 
+// parseSince parses the value of --since: an age, a date or a time. An empty value gives the zero time, which means all events.
 func parseSince(word string) (time.Time, error) {
 	if age, err := textfmt.ParseDuration(word); err == nil {
 		return time.Now().Add(-age.Abs()), nil

@@ -43,7 +43,8 @@ and bindings. The file has no secrets. Run it on an issuer.`,
 	return cmd
 }
 
-// omissions describes what an exported file leaves out.
+// omissions returns warnings about what an exported file leaves out: issuers that are not signers, and sites that look
+// like pools but have no pool entry.
 func omissions(file overlay.OrganisationFile, members []overlay.Member) (notes []string) {
 	for _, m := range members {
 		if m.Issuer && !slices.ContainsFunc(file.Issuers, func(i overlay.Signer) bool { return i.Gateway == m.Gateway }) {
@@ -51,6 +52,7 @@ func omissions(file overlay.OrganisationFile, members []overlay.Member) (notes [
 		}
 	}
 	for _, s := range file.Sites {
+		// A member of a pool is named SITE-NUMBER, and has a single address.
 		looksPooled := func(g overlay.DeclaredGateway) bool {
 			number, named := strings.CutPrefix(g.Name, s.Name+"-")
 			return named && strings.Trim(number, "0123456789") == "" && slices.ContainsFunc(g.Prefixes, netip.Prefix.IsSingleIP)

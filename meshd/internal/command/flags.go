@@ -24,24 +24,27 @@ import (
 type paths struct {
 	config string // empty means the default file, if it exists
 	state  string // empty means the state directory of the configuration
-	run    string
+	run    string // the directory of the control socket
 
 	dir string // the state directory that load chose
 }
 
 const configUsage = "configuration `FILE` (default " + conf.DefaultFile + " if it exists; without root ~/.config/meshd/meshd.yaml)"
 
+// addState adds the flags --config and --state to cmd.
 func (p *paths) addState(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&p.config, "config", "", configUsage)
 	cmd.Flags().StringVar(&p.state, "state", "", "state `DIR` with keys and certificate (default "+conf.DefaultState+"; without root ~/.local/state/meshd)")
 }
 
+// addRun adds the flag --run to cmd.
 func (p *paths) addRun(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&p.run, "run", defaultLocations().run, "run `DIR` with the control socket; without root ~/.local/state/meshd/run")
 	cmd.Flags().Lookup("run").DefValue = ctl.DefaultDir // one help text for all users
 }
 
-// load reads the configuration and applies --state to it.
+// load reads the configuration, applies --state to it, and records the state directory in p.dir.
+// Without --config and without the default file, it returns the default configuration.
 func (p *paths) load() (*conf.Config, error) {
 	if p.config == stdio {
 		return nil, cli.Usage(errors.New("--config -: want a file, because the daemon reads it again at every reload; meshd check - reads standard input"))
@@ -50,8 +53,10 @@ func (p *paths) load() (*conf.Config, error) {
 	c, err := conf.LoadWithState(cmp.Or(p.config, defaults.config), defaults.state)
 	if p.config == "" && errors.Is(err, os.ErrNotExist) {
 		c, err = conf.Default(), nil
-		if c.State = defaults.state; defaults != systemLocations && p.state == "" {
-			c.Device = overlay.DeviceNetstack // a user with CAP_NET_ADMIN names a state or a configuration
+		c.State = defaults.state
+		// A state in the user's home implies an unprivileged user. A user with CAP_NET_ADMIN gives --state or --config.
+		if defaults != systemLocations && p.state == "" {
+			c.Device = overlay.DeviceNetstack
 		}
 	}
 	if err != nil {
@@ -138,17 +143,18 @@ func require(cmd *cobra.Command, flags ...string) {
 	}
 }
 
-// daemon returns a client of the daemon that uses the state directory, or nil if none runs.
+// daemon returns a client of the running daemon. It returns nil and no error if no daemon runs, or if the daemon uses
+// another state directory than --state names.
 func (p *paths) daemon(ctx context.Context) (*ctl.Client, error) {
 	client := p.client()
 	about, err := client.About(ctx)
 	switch {
 	case errors.Is(err, ctl.ErrNotRunning):
-		return nil, nil // there is none
+		return nil, nil // no daemon runs
 	case err != nil:
 		return nil, err
 	case p.state != "" && !sameDir(p.state, about.State):
-		return nil, nil // it has another state
+		return nil, nil // the daemon belongs to another gateway
 	}
 	return client, nil
 }

@@ -40,7 +40,8 @@ func newGrants() *cobra.Command {
 	return cmd
 }
 
-// withRoles adds the flags of roles to a command whose arguments are a name and prefixes.
+// withRoles adds --relay, --exit and --domain to a command whose arguments are a name and prefixes.
+// It also sets cmd.Args, which requires valid prefixes, and at least one prefix or role.
 func withRoles(roles *overlay.Roles, cmd *cobra.Command) *cobra.Command {
 	cmd.Flags().BoolVar(&roles.Relay, "relay", false, "the role of relaying between gateways without a direct path")
 	cmd.Flags().BoolVar(&roles.Exit, "exit", false, "the role of carrying the traffic of other sites to the internet")
@@ -90,7 +91,7 @@ If no daemon runs, it works on the state directory, and takes only the name of a
 		RunE: func(cmd *cobra.Command, args []string) error {
 			prefixes, _ := parsePrefixes(args[1:]) // Args has checked them
 			done, err := addGrants(cmd.Context(), &p, ctl.GrantRequest{Gateway: args[0], Prefixes: prefixes, Roles: roles})
-			if errors.Is(err, overlay.ErrUnknownGateway) || isUnknown(err) {
+			if errors.Is(err, overlay.ErrUnknownGateway) || isNotFound(err) {
 				err = cli.Hint(err, "meshd grants lists the members; a new gateway needs a ticket: meshd ticket --help")
 			} else {
 				err = explain(err, &p)
@@ -133,13 +134,15 @@ func membersNamed(ctx context.Context, p *paths, name string) ([]string, error) 
 	return memberResolver(all.Members).gateways(name), err
 }
 
-// addGrants extends the grant of each gateway that req.Gateway means. With an error it returns those that were extended.
+// addGrants extends the grant of each gateway that req.Gateway means, which may be a site.
+// After an error, it also returns the grants that it has extended so far.
 func addGrants(ctx context.Context, p *paths, req ctl.GrantRequest) (done []ctl.Grant, _ error) {
 	names, err := membersNamed(ctx, p, req.Gateway)
 	if err != nil {
 		return nil, err
 	}
-	for _, req.Gateway = range names {
+	for _, name := range names {
+		req.Gateway = name
 		g, err := makeGrant(ctx, p, req)
 		if err != nil {
 			return done, err
@@ -149,13 +152,14 @@ func addGrants(ctx context.Context, p *paths, req ctl.GrantRequest) (done []ctl.
 	return done, nil
 }
 
-// isUnknown reports whether a daemon said that there is no such gateway.
-func isUnknown(err error) bool {
+// isNotFound reports whether the daemon answered with status 404, as it does for an unknown gateway.
+func isNotFound(err error) bool {
 	remote, ok := errors.AsType[*ctl.Error](err)
 	return ok && remote.Status == http.StatusNotFound
 }
 
-// makeGrant asks the daemon, or works on the state itself if no daemon has it.
+// makeGrant extends the grant of one gateway through the daemon. If no daemon uses the state directory, makeGrant
+// changes that directory itself.
 func makeGrant(ctx context.Context, p *paths, req ctl.GrantRequest) (ctl.Grant, error) {
 	client, err := p.daemon(ctx)
 	if err != nil {
@@ -185,23 +189,30 @@ func printGrant(w io.Writer, g ctl.Grant) {
 	printPending(w, g)
 }
 
+// printPending says whether a gateway has the certificate with its new grant, and what its configuration still needs.
 func printPending(w io.Writer, g ctl.Grant) {
-	left := "you need not run anything on that gateway"
-	if g.ChangedRoles.Exit || len(g.ChangedRoles.Domains) > 0 {
-		left = "unless that is set already, its meshd.yaml needs" + when(g.ChangedRoles.Exit, ` "offerExit: true"`) + when(len(g.ChangedRoles.Domains) > 0, ` "dns: {server: ADDRESS}"`)
+	changesExit := g.ChangedRoles.Exit
+	changesDomains := len(g.ChangedRoles.Domains) > 0
+	rolesNeedConfig := changesExit || changesDomains
+	todo := "you need not run anything on that gateway"
+	if rolesNeedConfig {
+		todo = "unless that is set already, its meshd.yaml needs" +
+			when(changesExit, ` "offerExit: true"`) + when(changesDomains, ` "dns: {server: ADDRESS}"`)
 	}
-	if g.Strict && len(g.Added)+len(g.ChangedRoles.Domains) > 0 {
-		left = when(g.ChangedRoles.Exit || len(g.ChangedRoles.Domains) > 0, left+"; ") +
+	if g.Strict && (len(g.Added) > 0 || changesDomains) {
+		todo = when(rolesNeedConfig, todo+"; ") +
 			`it is strict, so its meshd.yaml must list its prefixes in "announce" and its domains in "dns.domains"`
 	}
 	if g.Pending == "" {
-		fmt.Fprintln(w, "the gateway has its certificate;", left)
+		fmt.Fprintln(w, "the gateway has its certificate;", todo)
 		return
 	}
 	fmt.Fprintf(w, "the gateway does not have its certificate yet: %s\n", printable(g.Pending))
-	fmt.Fprintln(w, "the gateway gets the certificate within two minutes after it reconnects, at the latest when it renews;", left)
+	fmt.Fprintln(w, "the gateway gets the certificate within two minutes after it reconnects, at the latest when it renews;", todo)
 }
 
+// checkRelease prepares meshd grants release. args are a gateway or a site, and then the prefixes to release.
+// Each prefix must be a whole prefix in the grant of one of these gateways.
 func checkRelease(t *target, args []string, roles overlay.Roles) (change, error) {
 	prefixes, _ := parsePrefixes(args[1:]) // Args has checked them
 	named, err := t.members(args[0])
@@ -210,40 +221,31 @@ func checkRelease(t *target, args []string, roles overlay.Roles) (change, error)
 	}
 	granted := make(map[string][]netip.Prefix)
 	for _, m := range named {
-		granted[m.Gateway] = m.Prefixes // that of the newest machine stays
+		granted[m.Gateway] = m.Prefixes // of two machines with one name, the newer one comes last and counts
 	}
-	all := slices.Compact(slices.SortedFunc(slices.Values(slices.Concat(slices.Collect(maps.Values(granted))...)), netip.Prefix.Compare))
+	all := slices.Concat(slices.Collect(maps.Values(granted))...)
+	slices.SortFunc(all, netip.Prefix.Compare)
+	all = slices.Compact(all)
 	for _, p := range prefixes {
 		if !slices.Contains(all, p) {
 			return change{}, cli.Hint(fmt.Errorf("%s has no grant %v: want one of %s", args[0], p, joinPrefixes(all)),
 				"only whole grants are released; meshd grants lists them")
 		}
 	}
-	var requests []ctl.GrantRequest
-	var effects, report []string
-	for _, name := range slices.Sorted(maps.Keys(granted)) {
-		lost := slices.DeleteFunc(slices.Clone(prefixes), func(p netip.Prefix) bool { return !slices.Contains(granted[name], p) })
-		if roles.String() != "" { // also if its certificate lacks them: the ledger may have them already
-			effects = append(effects, fmt.Sprintf("%s will lose these roles, if it has them: %s.", name, roles))
-		} else if len(lost) == 0 {
-			continue
-		}
-		if requests = append(requests, ctl.GrantRequest{Gateway: name, Prefixes: lost, Roles: roles}); len(lost) == 0 {
-			continue
-		}
-		effects = append(effects,
-			fmt.Sprintf("%s will lose %s, and stop announcing it. Another site can then be granted it.", name, joinPrefixes(lost)),
-			when(len(lost) == len(granted[name]), "It has no other prefix."),
-			"Its route sets and attached routers within that stop working, and its status warns while its meshd.yaml names it.")
-	}
+	requests, effects := planRelease(granted, prefixes, roles)
 	relays := doctor.Relays(t.Status)
-	if left := slices.DeleteFunc(slices.Clone(relays), func(name string) bool { _, ok := granted[name]; return ok }); roles.Relay && len(left) < len(relays) {
+	remainingRelays := slices.DeleteFunc(slices.Clone(relays), func(name string) bool {
+		_, isAffected := granted[name]
+		return isAffected
+	})
+	if roles.Relay && len(remainingRelays) < len(relays) {
 		m, err := ctl.GetMatrix.Do(t.cmd.Context(), t.client, ctl.None{})
 		if err != nil {
 			return change{}, err
 		}
-		effects = append(effects, relayLoss(m, left)...)
+		effects = append(effects, relayLoss(m, remainingRelays)...)
 	}
+	var report []string
 	return change{
 		effects: effects,
 		act: func() error {
@@ -261,7 +263,34 @@ func checkRelease(t *target, args []string, roles overlay.Roles) (change, error)
 	}, nil
 }
 
-// relayLoss returns the effects of having only the relays that are left. A matrix does not say which relay a pair uses.
+// planRelease returns a request for each gateway that loses prefixes or roles, and the preview of these requests.
+// granted maps the name of each gateway to its present prefixes.
+func planRelease(
+	granted map[string][]netip.Prefix, prefixes []netip.Prefix, roles overlay.Roles,
+) (requests []ctl.GrantRequest, effects []string) {
+	releasesRoles := roles.String() != ""
+	for _, name := range slices.Sorted(maps.Keys(granted)) {
+		lost := slices.DeleteFunc(slices.Clone(prefixes), func(p netip.Prefix) bool { return !slices.Contains(granted[name], p) })
+		if !releasesRoles && len(lost) == 0 {
+			continue
+		}
+		requests = append(requests, ctl.GrantRequest{Gateway: name, Prefixes: lost, Roles: roles})
+		// The roles are released even if the gateway's certificate lacks them, because the issuer's ledger may have them already.
+		if releasesRoles {
+			effects = append(effects, fmt.Sprintf("%s will lose these roles, if it has them: %s.", name, roles))
+		}
+		if len(lost) > 0 {
+			effects = append(effects,
+				fmt.Sprintf("%s will lose %s, and stop announcing it. Another site can then be granted it.", name, joinPrefixes(lost)),
+				when(len(lost) == len(granted[name]), "It has no other prefix."),
+				"Its route sets and attached routers within that stop working, and its status warns while its meshd.yaml names it.")
+		}
+	}
+	return requests, effects
+}
+
+// relayLoss returns the preview for the loss of a relay; left are the relays that remain.
+// The preview lists every relayed pair of gateways, because a matrix does not say which relay a pair uses.
 func relayLoss(m overlay.Matrix, left []string) []string {
 	var pairs []string
 	for i, row := range m.Cells {

@@ -57,7 +57,8 @@ It always fails on a gateway that was removed or replaced, has left, or whose ce
 				return explain(err, &p)
 			}
 			if exit, used := exitGateway(s); used && exit.HasWarnings && len(prefixes) == 0 {
-				detailed, _ := ctl.GetStatus.Do(ctx, p.client(), ctl.StatusRequest{PeerFindings: true}) // else they are unknown
+				// After an error, the result lists the exit's findings as unknown.
+				detailed, _ := ctl.GetStatus.Do(ctx, p.client(), ctl.StatusRequest{PeerFindings: true})
 				s.PeerFindings = detailed.PeerFindings
 			}
 			line, err := health(s, prefixes)
@@ -83,7 +84,8 @@ type healthResult struct {
 	Unknown []string `json:"unknown,omitempty"`
 }
 
-// health returns the line to print, or why the check fails.
+// health returns the line to print for a healthy gateway, or the reason why the check fails.
+// With prefixes, the check asks whether this is the active gateway for all of them. Without, it asks whether this gateway forwards.
 func health(s ctl.Status, prefixes []netip.Prefix) (string, error) {
 	if err := s.CheckMember(); err != nil {
 		return "", err
@@ -102,14 +104,15 @@ func health(s ctl.Status, prefixes []netip.Prefix) (string, error) {
 			return "", fmt.Errorf("gateway %s carries %v", text(carrier).text, prefix)
 		}
 	}
-	failing, named := serversDown(s)
+	failing, tolerated := serversDown(s)
 	faults := append(forwardingFaults(s), failing...)
 	if len(carried) > 0 && isCutOffFromStandby(s) {
 		return "", errors.New(printable(withoutTunnels(s) + "; another gateway of this site may carry " + strings.Join(carried, ", ")))
 	}
 	if len(carried) > 0 {
-		// The LAN must follow the other sites, which still send these prefixes here. The standby may share each fault.
-		return joinClauses("carries "+strings.Join(carried, ", "), append(faults, named...), unknowns(s)), nil
+		// The other sites still send these prefixes here, so the LAN's virtual IP address must stay here too. Faults are
+		// listed but do not fail the check: the standby gateway may have the same faults.
+		return joinClauses("carries "+strings.Join(carried, ", "), append(faults, tolerated...), unknowns(s)), nil
 	}
 	if s.Self.Drained {
 		return "", errors.New("this gateway is drained")
@@ -118,12 +121,12 @@ func health(s ctl.Status, prefixes []netip.Prefix) (string, error) {
 		return "", errors.New(printable(strings.Join(faults, "; ")))
 	}
 	up, members := countPeers(s)
-	return joinClauses(fmt.Sprintf("%d of %d other gateways up", up, members), named, unknowns(s)), nil
+	return joinClauses(fmt.Sprintf("%d of %d other gateways up", up, members), tolerated, unknowns(s)), nil
 }
 
-// serversDown describes the OpenVPN servers that are down. A server without a server.conf does not fail the check, because
-// scripts and load balancers know that exit code from 0.5.0.
-func serversDown(s ctl.Status) (failing, named []string) {
+// serversDown describes the OpenVPN servers that are down. A server that reads a server.conf fails the check. Any other
+// server is tolerated, because scripts and load balancers rely on the exit code that 0.5.0 gave for such a server.
+func serversDown(s ctl.Status) (failing, tolerated []string) {
 	for _, a := range s.Attachments {
 		if a.Mode != attach.ModeServer || a.State != attach.StateDown {
 			continue
@@ -132,10 +135,10 @@ func serversDown(s ctl.Status) (failing, named []string) {
 		if a.InPlace {
 			failing = append(failing, cause)
 		} else {
-			named = append(named, cause)
+			tolerated = append(tolerated, cause)
 		}
 	}
-	return failing, named
+	return failing, tolerated
 }
 
 // isCutOffFromStandby reports whether the site has another gateway, and no gateway at all answers probes. No other site
@@ -154,10 +157,12 @@ func isExpected(p overlay.PeerStatus) bool {
 	return !p.Intermittent && p.State != overlay.PeerLeft && p.State != overlay.PeerRevoked
 }
 
+// answersProbes reports whether a peer answers probes, even if its tunnel fails.
 func answersProbes(p overlay.PeerStatus) bool {
 	return p.State == overlay.PeerUp || p.Blocked || p.OneWay
 }
 
+// joinClauses builds the line of a successful check.
 func joinClauses(result string, faults, unknown []string) string {
 	clauses := append([]string{result}, faults...)
 	for _, u := range unknown {
@@ -166,7 +171,7 @@ func joinClauses(result string, faults, unknown []string) string {
 	return printable(strings.Join(clauses, "; "))
 }
 
-// forwardingFaults returns what this gateway has observed to keep the traffic of its site from passing.
+// forwardingFaults returns the observed causes that keep this gateway from forwarding the traffic of its site.
 func forwardingFaults(s ctl.Status) (causes []string) {
 	for _, f := range s.Findings {
 		switch f.Check {
@@ -179,13 +184,14 @@ func forwardingFaults(s ctl.Status) (causes []string) {
 				causes = append(causes, f.Cause)
 			}
 		case "exit":
-			if s.Self.ExitProblem != "" || (s.Self.ExitNode != "" && !f.Note) {
+			warnsOfOwnExit := s.Self.ExitNode != "" && !f.Note
+			if s.Self.ExitProblem != "" || warnsOfOwnExit {
 				causes = append(causes, f.Cause)
 			}
 		}
 	}
 	causes = append(causes, lossOfAllLANs(s)...)
-	atExit, _ := findingsOfExit(s)
+	atExit, _ := findingsOfExit(s) // unknowns reports findings that are not known
 	for _, f := range atExit {
 		if f.Check == "exit-source" && !f.Note {
 			causes = append(causes, fmt.Sprintf("exit gateway %s says: %s", s.Self.ExitGateway, f.Cause))
@@ -197,7 +203,8 @@ func forwardingFaults(s ctl.Status) (causes []string) {
 	return causes
 }
 
-// lossOfAllLANs returns the warning of one LAN without a link, if the gateway has lost every network that it announces.
+// lossOfAllLANs returns a cause if every network that this gateway announces has lost its link. The cause is the warning
+// about the last of these networks. Single addresses do not count as networks.
 func lossOfAllLANs(s ctl.Status) (causes []string) {
 	for _, r := range s.Routes {
 		if !r.Local || r.Prefix.IsSingleIP() {
@@ -224,7 +231,8 @@ func exitGateway(s ctl.Status) (_ overlay.PeerStatus, used bool) {
 	return overlay.PeerStatus{}, false
 }
 
-// findingsOfExit returns the findings of the exit in use, and false if that exit has warnings that are not known.
+// findingsOfExit returns the findings of the exit gateway in use. known is false if that gateway announces warnings,
+// and the status lacks their details.
 func findingsOfExit(s ctl.Status) (_ []overlay.Finding, known bool) {
 	exit, used := exitGateway(s)
 	if !used || !exit.HasWarnings {
@@ -241,7 +249,7 @@ func findingsOfExit(s ctl.Status) (_ []overlay.Finding, known bool) {
 // withoutTunnels says why no tunnel leads to another site, or returns "" if a tunnel does or none is expected.
 func withoutTunnels(s ctl.Status) string {
 	isUp := func(p overlay.PeerStatus) bool { return p.State == overlay.PeerUp }
-	ofOtherSites := peers(s, func(p overlay.PeerStatus) bool { return !isOfOwnSite(s, p) })
+	ofOtherSites := filterPeers(s, func(p overlay.PeerStatus) bool { return !isOfOwnSite(s, p) })
 	up, members := countPeers(s)
 	isolated := up == 0 && members > 0
 	siteIsolated := slices.ContainsFunc(ofOtherSites, isExpected) && !slices.ContainsFunc(ofOtherSites, isUp)
@@ -263,18 +271,19 @@ func withoutTunnels(s ctl.Status) string {
 	return cause
 }
 
-// unknowns returns what this gateway has not been able to observe.
+// unknowns returns the open questions about this gateway's health. They are printed, and do not fail the check.
 func unknowns(s ctl.Status) (unknown []string) {
-	untested := peers(s, func(p overlay.PeerStatus) bool { return p.State == overlay.PeerUp && p.TxBytes > 0 && p.RxBytes == 0 })
+	untested := filterPeers(s, func(p overlay.PeerStatus) bool { return p.State == overlay.PeerUp && p.TxBytes > 0 && p.RxBytes == 0 })
 	if len(untested) > 0 {
 		unknown = append(unknown, "no WireGuard packet has arrived yet from "+abbreviate(gatewayNames(untested)))
 	}
-	// An idle tunnel is up until a packet shows otherwise.
-	if blocked := peers(s, func(p overlay.PeerStatus) bool { return p.Blocked }); len(blocked) > 0 && withoutTunnels(s) == "" {
+	// An idle tunnel counts as up until a packet fails. The fault of a blocked tunnel may therefore affect the idle tunnels too.
+	if blocked := filterPeers(s, func(p overlay.PeerStatus) bool { return p.Blocked }); len(blocked) > 0 && withoutTunnels(s) == "" {
 		unknown = append(unknown, "whether the fault that blocks the tunnel to "+abbreviate(gatewayNames(blocked))+" is at this site, and also blocks the idle tunnels")
 	}
 	for _, f := range s.Findings {
-		if f.Note && f.Fix != "" && (f.Check == "lan-silent" || f.Check == "exit-source") { // an acknowledged finding has no fix
+		isUnacknowledgedNote := f.Note && f.Fix != "" // an acknowledged finding has no fix
+		if isUnacknowledgedNote && (f.Check == "lan-silent" || f.Check == "exit-source") {
 			unknown = append(unknown, f.Cause)
 		}
 	}

@@ -31,20 +31,21 @@ func explain(err error, p *paths) error {
 	if err == nil || errors.Is(err, context.Canceled) {
 		return err
 	}
-	if errors.Is(err, ctl.ErrOldDaemon) { // no hint of the command applies
+	if errors.Is(err, ctl.ErrOldDaemon) { // a new error drops the hints that the command has added, which do not apply
 		return cli.Hint(errors.New(err.Error()), ctl.RestartCommand)
 	}
 	err = explainDefaultRoute(err)
 	if remote, ok := errors.AsType[*ctl.Error](err); ok {
 		return cli.Hint(err, remote.Hint) // the daemon knows its own paths
 	}
-	return cli.Hint(err, fix(err, p))
+	return cli.Hint(err, hintFor(err, p))
 }
 
 // refusedDefaultRoute matches the refusal of a default route, or of a half of one. It matches text, because the
 // errors come from the configuration, from route sets and from the CA, also through the control socket.
 var refusedDefaultRoute = regexp.MustCompile(`(^|[ "])(0\.0\.0\.0/[01]|128\.0\.0\.0/1|::/[01]|8000::/1|2000::/3)"? is `)
 
+// explainDefaultRoute adds a hint about exit nodes if err refuses a default route.
 func explainDefaultRoute(err error) error {
 	if !refusedDefaultRoute.MatchString(err.Error()) {
 		return err
@@ -52,8 +53,8 @@ func explainDefaultRoute(err error) error {
 	return cli.Hint(err, "a default route through another site needs no prefix: name the prefixes of the LANs, and set offerExit and exitNode (docs/exit-nodes.md)")
 }
 
-// fix returns what to type or do about err, or "" if no fix is known.
-func fix(err error, p *paths) string {
+// hintFor returns what the user should type or do about err, or "" if no fix is known.
+func hintFor(err error, p *paths) string {
 	if errs, ok := errors.AsType[conf.Faults](err); ok {
 		return "meshd check " + textfmt.ShellWord(errs[0].File)
 	}
@@ -83,8 +84,9 @@ func fix(err error, p *paths) string {
 	if errors.Is(err, overlay.ErrNoStandby) {
 		return "meshd status shows whether the standby gateway is up; it must announce the same prefixes, have a link to the LAN, and not be drained itself"
 	}
-	for _, c := range []func(error, *paths) string{proxyFix, attachmentFix, routeSetFix, socketFix, stateFix, ticketFix, hostFix} {
-		if hint := c(err, p); hint != "" {
+	// The order matters: the specific causes come first, because hostFix matches general errors of the operating system.
+	for _, findFix := range []func(error, *paths) string{proxyFix, attachmentFix, routeSetFix, socketFix, stateFix, ticketFix, hostFix} {
+		if hint := findFix(err, p); hint != "" {
 			return hint
 		}
 	}
@@ -109,7 +111,7 @@ func proxyFix(err error, _ *paths) string {
 func attachmentFix(err error, _ *paths) string {
 	attached, ok := errors.AsType[*attach.Error](err)
 	switch {
-	case !ok:
+	case !ok: // the error is not about an attachment
 	case errors.Is(err, syscall.EADDRINUSE):
 		return "ss -lunpt shows which process has the port; or change \"listen:\" of " + attached.Name
 	case errors.Is(err, syscall.EADDRNOTAVAIL):

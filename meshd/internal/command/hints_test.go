@@ -78,7 +78,7 @@ func TestEveryKnownErrorHasAFix(t *testing.T) {
 		{overlay.Config{Device: overlay.DeviceTUN, Datapath: overlay.DatapathKernel, Shaping: overlay.Shaping{Auto: true}}.Validate(), "\"datapath: userspace\" and restart"},
 		{inputerr.KernelDatapath.Errorf("datapath kernel: %w", errors.ErrUnsupported), "modprobe wireguard"},
 	} {
-		got := fix(fmt.Errorf("do it: %w", tt.err), p)
+		got := hintFor(fmt.Errorf("do it: %w", tt.err), p)
 		if os.Geteuid() == 0 && errors.Is(tt.err, os.ErrPermission) && tt.want == "root" {
 			tt.want = "CAP_NET_ADMIN"
 		}
@@ -110,7 +110,7 @@ func TestExplainLeavesAloneWhatNeedsNoFix(t *testing.T) {
 	if err := explain(context.Canceled, p); !errors.Is(err, context.Canceled) {
 		t.Errorf("interruption became %v", err)
 	}
-	if got := fix(errors.New("something"), p); got != "" {
+	if got := hintFor(errors.New("something"), p); got != "" {
 		t.Errorf("unknown error has the fix %q", got)
 	}
 	remote := explain(&ctl.Error{Message: "m", Hint: "from there"}, p)

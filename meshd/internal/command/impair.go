@@ -41,7 +41,9 @@ func (f *impairFlags) add(cmd *cobra.Command) {
 	f.addRun(withJSON(cmd))
 }
 
-func (f *impairFlags) ask(cmd *cobra.Command) error {
+// send sends f.request to the daemon, and prints the impairments of the gateways that the request reached.
+// It returns an error if a gateway did not apply the request.
+func (f *impairFlags) send(cmd *cobra.Command) error {
 	answer, err := ctl.Impair.Do(cmd.Context(), f.client(), f.request)
 	if err != nil {
 		return explain(err, &f.paths)
@@ -64,13 +66,15 @@ func (e *impairEnds) add(cmd *cobra.Command) {
 	cmd.MarkFlagsMutuallyExclusive("all", "both")
 }
 
-// ask requests i between the selected source and destination.
-func (e *impairEnds) ask(cmd *cobra.Command, f *impairFlags, i overlay.Impairment) error {
+// send requests the impairment i from the selected source to the selected destination, and with --both in the reverse
+// direction too. An address stands for its host prefix, and a gateway stands for its whole site.
+func (e *impairEnds) send(cmd *cobra.Command, f *impairFlags, i overlay.Impairment) error {
 	i.From, i.To = e.from, e.to
 	if a, err := netip.ParseAddr(e.to); err == nil {
 		i.To = netip.PrefixFrom(a, a.BitLen()).String()
 	}
-	if e.both && (i.To == "" || strings.ContainsAny(i.To, "/"+overlay.Everywhere)) {
+	toSingleSite := i.To != "" && !strings.ContainsAny(i.To, "/"+overlay.Everywhere)
+	if e.both && !toSingleSite {
 		return cli.Usage(errors.New("--both needs a single site in --to"))
 	}
 	s, err := f.client().Status(cmd.Context())
@@ -92,7 +96,7 @@ func (e *impairEnds) ask(cmd *cobra.Command, f *impairFlags, i overlay.Impairmen
 		i.From, i.To = i.To, cmp.Or(i.From, s.Self.Site)
 		f.request.Impairments = append(f.request.Impairments, i)
 	}
-	return f.ask(cmd)
+	return f.send(cmd)
 }
 
 func newImpairSet() *cobra.Command {
@@ -117,13 +121,13 @@ func newImpairSet() *cobra.Command {
 					fmt.Fprintf(cmd.ErrOrStderr(), "this applies only the initial state of %s; meshd impair replay also applies its changes\n", inputName(file.name))
 				}
 				f.request.Impairments = file.impairments(p.At(0))
-				return f.ask(cmd)
+				return f.send(cmd)
 			}
 			link, err := linkOf(cmd)
 			if err != nil {
 				return cli.Usage(err)
 			}
-			return e.ask(cmd, &f, overlay.Impairment{Link: link, Control: file.control})
+			return e.send(cmd, &f, overlay.Impairment{Link: link, Control: file.control})
 		},
 	}
 	f.add(cmd)
@@ -144,8 +148,9 @@ func newImpairSet() *cobra.Command {
 	return cmd
 }
 
+// linkOf returns the link properties that the flags set, such as --delay and --loss. At least one flag is required.
 func linkOf(cmd *cobra.Command) (link planet.Link, err error) {
-	err = errors.New("nothing to set: want --delay, --loss, --rate or the like")
+	err = errors.New("nothing to set: want --delay, --loss, --rate or the like") // the first valid flag clears this error
 	for _, p := range planet.Properties() {
 		if flag := cmd.Flag(p.Name); flag.Changed {
 			if err = link.Set(p.Name, flag.Value.String()); err != nil {
@@ -161,7 +166,7 @@ func newImpairShow() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "show", Short: "List impairments with their destination and remaining time",
 		Example: "  meshd impair show --all",
-		RunE:    func(cmd *cobra.Command, _ []string) error { return f.ask(cmd) },
+		RunE:    func(cmd *cobra.Command, _ []string) error { return f.send(cmd) },
 	}
 	f.add(cmd)
 	return cmd
@@ -174,7 +179,7 @@ func newImpairClear() *cobra.Command {
 		Use: "clear", Short: "Clear all impairments, or that towards one site or prefix",
 		Example: `  meshd impair clear --to kyoto
   meshd impair clear --all`,
-		RunE: func(cmd *cobra.Command, _ []string) error { return e.ask(cmd, &f, overlay.Impairment{}) },
+		RunE: func(cmd *cobra.Command, _ []string) error { return e.send(cmd, &f, overlay.Impairment{}) },
 	}
 	f.add(cmd)
 	e.add(cmd)
@@ -183,7 +188,8 @@ func newImpairClear() *cobra.Command {
 
 func printImpaired(w io.Writer, gateways []overlay.Impaired, all, colour bool) {
 	var asked []string
-	t, rows := new(table), 0
+	t := new(table)
+	rows := 0
 	t.head("GATEWAY", "TO", "LEFT", "BY", "PACKETS", "LOST", "OVERFLOW", "LINK")
 	for _, g := range gateways {
 		asked = append(asked, g.Gateway)

@@ -22,11 +22,11 @@ import (
 // replayLease is how long gateways keep an impairment after the last request of a replay.
 const replayLease = 30 * time.Second
 
-// planetFlags map a recording onto the mesh.
+// planetFlags are the flags that map a planet file onto the mesh. A planet file describes the links between sites over time.
 type planetFlags struct {
-	name    string
-	rename  map[string]string
-	control bool
+	name    string            // the file's name
+	rename  map[string]string // from site names in the file to site names in the mesh
+	control bool              // impair probes and gossip too
 }
 
 func (f *planetFlags) add(cmd *cobra.Command) {
@@ -34,7 +34,7 @@ func (f *planetFlags) add(cmd *cobra.Command) {
 	cmd.Flags().BoolVar(&f.control, "control", false, "impair probes and gossip too")
 }
 
-// load returns the part of the planet whose sites are in the mesh.
+// load reads the planet file, and returns the part whose sites are in the mesh. It tells the user what was left out.
 func (f *planetFlags) load(cmd *cobra.Command, p *paths) (*planet.Planet, error) {
 	whole, err := readPlanet(cmd, f.name)
 	if err != nil {
@@ -53,19 +53,21 @@ func (f *planetFlags) load(cmd *cobra.Command, p *paths) (*planet.Planet, error)
 		return nil, cli.Hint(fmt.Errorf("%s has the sites %s, this mesh has %s", inputName(f.name), abbreviate(whole.Names()), abbreviate(sites)),
 			"map at least two sites: --rename OLD=NEW,OLD=NEW")
 	}
-	without := func(what string, names []string) {
-		if names = slices.DeleteFunc(names, func(s string) bool { return slices.Contains(played, s) }); len(names) > 0 {
-			fmt.Fprintf(cmd.ErrOrStderr(), "%s: %s\n", what, abbreviate(names))
+	reportUnplayed := func(what string, names []string) {
+		unplayed := slices.DeleteFunc(names, func(s string) bool { return slices.Contains(played, s) })
+		if len(unplayed) > 0 {
+			fmt.Fprintf(cmd.ErrOrStderr(), "%s: %s\n", what, abbreviate(unplayed))
 		}
 	}
-	without("not in the mesh, and left out", whole.Names())
-	without("not in the file, and left as they are", sites)
+	reportUnplayed("not in the mesh, and left out", whole.Names())
+	reportUnplayed("not in the file, and left as they are", sites)
 	if len(reduced) > 0 {
 		fmt.Fprintf(cmd.ErrOrStderr(), "upload, download and links within a site have no effect on gateways, only on the pods of a Planet: %s\n", abbreviate(reduced))
 	}
 	return part, nil
 }
 
+// sitesOf returns the sorted names of the sites that have a member in the mesh.
 func sitesOf(ctx context.Context, p *paths) ([]string, error) {
 	s, err := p.client().Status(ctx)
 	if err != nil {
@@ -81,6 +83,7 @@ func sitesOf(ctx context.Context, p *paths) ([]string, error) {
 	return slices.Compact(sites), nil
 }
 
+// abbreviate joins names for a message, and shortens a long list.
 func abbreviate(names []string) string {
 	const most = 8
 	return textfmt.List(names, most)
@@ -113,25 +116,29 @@ they clear the impairments within 30 seconds.`,
 	return cmd
 }
 
+// replay is one run of meshd impair replay.
 type replay struct {
 	paths
 	cmd  *cobra.Command
 	file planetFlags
 
 	mu     sync.Mutex // guards missed, and the output
-	missed int
+	missed int        // the number of updates that failed
 }
 
+// run sets the initial links, and follows the recorded changes if all gateways have accepted those links.
+// It then clears the impairments, also after an error or an interrupt.
 func (r *replay) run(ctx context.Context) error {
 	p, err := r.file.load(r.cmd, &r.paths)
 	if err != nil {
 		return err
 	}
 	links := p.At(0)
-	if err = r.ask(ctx, links, false); err == nil {
+	if err = r.send(ctx, links, false); err == nil {
 		r.follow(ctx, p)
 	}
-	if err := cmp.Or(err, r.ask(ctx, links, true)); err != nil {
+	clearErr := r.send(ctx, links, true)
+	if err := cmp.Or(err, clearErr); err != nil {
 		return err
 	}
 	fmt.Fprintln(r.cmd.OutOrStdout(), "the replay has ended")
@@ -141,27 +148,30 @@ func (r *replay) run(ctx context.Context) error {
 	return nil
 }
 
-func (r *replay) ask(ctx context.Context, t planet.Table, end bool) error {
-	// Never cancelled: it could then arrive after the request that clears everything.
-	answer, err := ctl.Impair.Do(context.WithoutCancel(ctx), r.client(), overlay.ImpairRequest{Impairments: r.file.impairments(t), For: replayLease, Clear: end})
+// send asks the gateways to apply the links of t for replayLease, or with end to clear these impairments.
+func (r *replay) send(ctx context.Context, t planet.Table, end bool) error {
+	request := overlay.ImpairRequest{Impairments: r.file.impairments(t), For: replayLease, Clear: end}
+	// The call is never cancelled, because a cancelled request could arrive after the request that clears everything.
+	answer, err := ctl.Impair.Do(context.WithoutCancel(ctx), r.client(), request)
 	if err != nil {
 		return explain(err, &r.paths)
 	}
 	return impairErrors(answer.Gateways)
 }
 
-// follow updates each site separately, so that an unresponsive one delays no other.
+// follow plays the recorded changes until their end or an interrupt. It also repeats unchanged links, to renew replayLease.
+// Each site has its own goroutine, so that an unresponsive site delays no other site.
 func (r *replay) follow(ctx context.Context, p *planet.Planet) {
 	var updates sync.WaitGroup
 	defer updates.Wait()
-	newest := make(map[string]chan planet.Table)
+	newest := make(map[string]chan planet.Table) // for each site, the latest outgoing links that are not sent yet
 	for _, site := range p.Names() {
 		rows := make(chan planet.Table, 1)
 		newest[site] = rows
 		defer close(rows)
 		updates.Go(func() {
 			for row := range rows {
-				r.note(r.ask(ctx, row, false))
+				r.reportFailure(r.send(ctx, row, false))
 			}
 		})
 	}
@@ -172,27 +182,30 @@ func (r *replay) follow(ctx context.Context, p *planet.Planet) {
 			if rows[pair.From] == nil {
 				rows[pair.From] = make(planet.Table)
 			}
-			if rows[pair.From][pair] = link; before == nil || before[pair] != link {
+			rows[pair.From][pair] = link
+			if before == nil || before[pair] != link {
 				changed++
 			}
 		}
 		for site, row := range rows {
 			select {
-			case <-newest[site]: // is outdated
+			case <-newest[site]: // discard an update that the site has not taken yet
 			default:
 			}
 			newest[site] <- row
 		}
 		r.mu.Lock()
 		defer r.mu.Unlock()
-		if before = maps.Clone(t); changed > 0 {
+		before = maps.Clone(t)
+		if changed > 0 {
 			fmt.Fprintf(r.cmd.OutOrStdout(), "%8v  %d of %d links set\n", at.Round(100*time.Millisecond), changed, len(t))
 		}
 		return nil
 	})
 }
 
-func (r *replay) note(err error) {
+// reportFailure prints and counts a failed update. It does nothing for a nil error.
+func (r *replay) reportFailure(err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if err != nil {

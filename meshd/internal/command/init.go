@@ -77,13 +77,14 @@ The prefixes are the subnets of the LANs behind this gateway.`,
 	return cmd
 }
 
-// checkFounded compares a repeated request with the gateway that exists.
+// checkFounded handles --if-missing on a machine that is a gateway already. It succeeds if that gateway, old, has the
+// requested mesh, site and name.
 func checkFounded(w io.Writer, req overlay.InitRequest, old overlay.JoinResult) error {
-	is := fmt.Sprintf("this machine is gateway %s of site %s in mesh %s", old.Gateway, old.Site, old.Mesh)
+	description := fmt.Sprintf("this machine is gateway %s of site %s in mesh %s", old.Gateway, old.Site, old.Mesh)
 	if old.Mesh != req.Mesh || old.Site != req.Site || old.Gateway != cmp.Or(req.Gateway, "gw-"+req.Site) {
-		return cli.Hint(errors.New(is+"; nothing was changed"), "correct --mesh, --site or --gateway, or use another state directory")
+		return cli.Hint(errors.New(description+"; nothing was changed"), "correct --mesh, --site or --gateway, or use another state directory")
 	}
-	fmt.Fprintf(w, "already founded: %s, with %s; nothing was changed\n", is, ticketGrant(old.Prefixes, false))
+	fmt.Fprintf(w, "already founded: %s, with %s; nothing was changed\n", description, ticketGrant(old.Prefixes, false))
 	return nil
 }
 

@@ -17,7 +17,7 @@ import (
 // stdio stands for standard input or output in place of a file name.
 const stdio = "-"
 
-// readInput reads the text of a file that the user has named, or of standard input for "-". Every error names it.
+// readInput reads the text of a file that the user has named, or of standard input for "-". Every error names the file.
 func readInput(cmd *cobra.Command, file string, limit int) (text []byte, err error) {
 	if file == stdio {
 		text, err = cli.AwaitInput(cmd, func(in io.Reader) ([]byte, error) { return plaintext.Read(in, limit) })
@@ -46,7 +46,8 @@ func readPEM(cmd *cobra.Command, file string, limit int) ([]byte, error) {
 		return text, err
 	}
 	cmd.SetIn(exhaustedInput{})
-	if end := pemEnd.FindIndex(text); end != nil && len(bytes.TrimSpace(text[end[1]:])) > 0 {
+	end := pemEnd.FindIndex(text)
+	if end != nil && len(bytes.TrimSpace(text[end[1]:])) > 0 { // the text after the PEM block becomes the input of readSecret
 		cmd.SetIn(bytes.NewReader(text[end[1]:]))
 		return text[:end[1]], nil
 	}
@@ -55,7 +56,8 @@ func readPEM(cmd *cobra.Command, file string, limit int) ([]byte, error) {
 
 var pemEnd = regexp.MustCompile(`-----END [A-Z ]+-----.*\n`)
 
-// exhaustedInput is standard input after a file was read from it.
+// exhaustedInput replaces standard input after a file was read from it. readSecret recognises this type, and then asks
+// on the controlling terminal.
 type exhaustedInput struct{}
 
 func (exhaustedInput) Read([]byte) (int, error) { return 0, io.EOF }

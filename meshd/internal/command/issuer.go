@@ -33,7 +33,7 @@ func newIssuer() *cobra.Command {
 type issuerList struct {
 	Version int           `json:"version"`
 	Issuers []issuerState `json:"issuers"`
-	summary string
+	summary string        // the text output
 }
 
 type issuerState struct {
@@ -41,9 +41,10 @@ type issuerState struct {
 	Up      bool   `json:"up"`
 }
 
+// listIssuers returns the issuers of this organisation. The list is empty if this gateway is not a member any more.
 func listIssuers(cmd *cobra.Command, p *paths, _ []string) (issuerList, error) {
 	s, err := p.client().Status(cmd.Context())
-	list := issuerList{Version: ctl.Version, Issuers: []issuerState{}, summary: issuers(s)}
+	list := issuerList{Version: ctl.Version, Issuers: []issuerState{}, summary: issuerSummary(s)}
 	if s.Self.Excluded == "" {
 		for _, name := range s.Self.Issuers {
 			list.Issuers = append(list.Issuers, issuerState{name, isUp(s, name)})
@@ -52,26 +53,79 @@ func listIssuers(cmd *cobra.Command, p *paths, _ []string) (issuerList, error) {
 	return list, err
 }
 
+// futureIssuer is what the status says about the gateway that meshd issuer add names.
+type futureIssuer struct {
+	nameOrID     string // identifies the gateway in the request to the daemon
+	name         string // the gateway's name, for messages
+	organisation string
+	givenByID    bool // nameOrID is the ID of a peer
+	isUnknown    bool // nameOrID means neither this gateway nor a peer
+	isIssuer     bool // the gateway is an issuer already
+	isEphemeral  bool
+}
+
+// findFutureIssuer looks up a gateway in a status.
+func findFutureIssuer(s ctl.Status, nameOrID string) futureIssuer {
+	g := futureIssuer{
+		nameOrID:     nameOrID,
+		name:         nameOrID,
+		organisation: s.Self.Organisation,
+		isIssuer:     slices.Contains(s.Self.Issuers, nameOrID),
+	}
+	switch matching := filterPeers(s, g.matches); len(matching) {
+	case 0: // No peer matches, so only this gateway can be meant.
+		g.isUnknown = nameOrID != s.Self.Gateway
+	case 1: // The name or ID identifies a peer.
+		peer := matching[0]
+		g.name = peer.Gateway
+		g.organisation = peer.Organisation
+		g.givenByID = peer.Gateway != nameOrID
+		g.isIssuer = g.isIssuer || peer.Issuer
+		g.isEphemeral = peer.Ephemeral
+	default: // Several peers share the name, and the daemon resolves it. The preview assumes the first peer's organisation.
+		g.organisation = matching[0].Organisation
+	}
+	return g
+}
+
+// matches reports whether a peer has the name or ID of g, and is not revoked.
+func (g futureIssuer) matches(p overlay.PeerStatus) bool {
+	return (p.Gateway == g.nameOrID || p.ID == g.nameOrID) && p.State != overlay.PeerRevoked
+}
+
+// verify returns the report of meshd issuer add if a status shows g as an issuer, and an error otherwise.
+func (g futureIssuer) verify(s ctl.Status) (string, error) {
+	// Self.Issuers has names of this organisation. A gateway of another organisation can have one of those names too.
+	isForeignID := g.givenByID && g.organisation != s.Self.Organisation
+	if !isForeignID && slices.Contains(s.Self.Issuers, g.name) {
+		return "issuers: " + issuerSummary(s), nil
+	}
+	oldDaemon := s.RootCA == nil // a daemon of an earlier release does not report which peers are issuers
+	for _, p := range filterPeers(s, g.matches) {
+		isForeign := p.Organisation != s.Self.Organisation
+		if isForeign && (p.Issuer || oldDaemon) {
+			return fmt.Sprintf("%s is an issuer of organisation %s now", g.name, cmp.Or(p.Organisation, s.Mesh.Name)), nil
+		}
+	}
+	return "", fmt.Errorf("%s has its issuing key, but does not announce that it is an issuer", g.name)
+}
+
+// checkAddIssuer prepares meshd issuer add. The future issuer may belong to any organisation. It must be reachable, and
+// this gateway must be an issuer with the root CA key. A gateway that is an issuer already can still become a signer.
 func checkAddIssuer(t *target, args []string) (change, error) {
 	nameOrID, err := meshResolver(t.Status).gateway(args[0])
 	if err := cmp.Or(t.CheckMember(), err); err != nil {
 		return change{}, err
 	}
-	name := nameOrID
-	named := func(p overlay.PeerStatus) bool {
-		return (p.Gateway == nameOrID || p.ID == nameOrID) && p.State != overlay.PeerRevoked
-	}
-	candidates := peers(t.Status, named)
-	if len(candidates) == 1 {
-		name = candidates[0].Gateway
-	}
+	future := findFutureIssuer(t.Status, nameOrID)
+	name := future.name
 	switch {
-	case slices.Contains(t.Self.Issuers, nameOrID) || len(candidates) == 1 && candidates[0].Issuer:
+	case future.isIssuer:
 		return checkAddSigner(t, name)
-	case len(candidates) == 1 && candidates[0].Ephemeral:
+	case future.isEphemeral:
 		return change{}, fmt.Errorf("%s is an ephemeral member, and cannot be an issuer", name)
-	case name != t.Self.Gateway && len(candidates) == 0:
-		return change{}, cmp.Or(t.notOurs(name), fmt.Errorf("%q: %w", name, overlay.ErrUnknownGateway))
+	case future.isUnknown:
+		return change{}, cmp.Or(t.explainUnknown(name), fmt.Errorf("%q: %w", name, overlay.ErrUnknownGateway))
 	}
 	if err := cmp.Or(t.CheckRootKey("on "+name+", meshd certificate request"), t.CheckIssuer()); err != nil {
 		return change{}, err
@@ -92,40 +146,38 @@ func checkAddIssuer(t *target, args []string) (change, error) {
 	if err != nil {
 		return change{}, err
 	}
-	ours := len(candidates) == 0 || candidates[0].Organisation == t.Self.Organisation
-	earlier := slices.ContainsFunc(tickets.Tickets, func(s overlay.TicketStatus) bool { return s.Ephemeral && isOpenAndReusable(s) })
+	ownOrganisation := future.organisation == t.Self.Organisation
+	hasOpenEphemeralTickets := slices.ContainsFunc(tickets.Tickets, func(ticket overlay.TicketStatus) bool {
+		return ticket.Ephemeral && isOpenAndReusable(ticket)
+	})
 	return change{
 		effects: []string{
 			name + " will be able to admit, renew and revoke any gateway of its organisation, and to grant its prefixes.",
 			"meshd remove --stolen revokes its key again, and the gateway with it.",
-			when(earlier, "The existing reusable tickets lack its address. Replace those tickets, or configure that address as a seed of their members."),
-			when(!ours, "If that organisation has a document, "+name+" can sign the document only after a signer has also run this command."),
-			when(ours, t.documentWarning(policy, documentFirst)),
+			when(hasOpenEphemeralTickets,
+				"The existing reusable tickets lack its address. Replace those tickets, or configure that address as a seed of their members."),
+			when(!ownOrganisation,
+				"If that organisation has a document, "+name+" can sign the document only after a signer has also run this command."),
+			when(ownOrganisation, t.documentWarning(policy, documentFirst)),
 		},
 		act: func() error {
 			_, err := ctl.AddIssuer.Do(t.cmd.Context(), t.client, ctl.Name(nameOrID))
 			return err
 		},
-		verify: t.shownBy(func(s ctl.Status) (string, error) {
-			if slices.Contains(s.Self.Issuers, name) && (name == nameOrID || candidates[0].Organisation == s.Self.Organisation) {
-				return "issuers: " + issuers(s), nil
-			}
-			for _, p := range peers(s, named) {
-				if p.Organisation != s.Self.Organisation && (p.Issuer || s.RootCA == nil) { // a daemon of an earlier release does not say
-					return fmt.Sprintf("%s is an issuer of organisation %s now", name, cmp.Or(p.Organisation, s.Mesh.Name)), nil
-				}
-			}
-			return "", fmt.Errorf("%s has its issuing key, but does not announce that it is an issuer", name)
-		}),
+		verify: t.shownBy(future.verify),
 	}, nil
 }
 
-// checkAddSigner adds an issuer of this organisation to its document, if there is a document.
+// checkAddSigner prepares meshd issuer add for a gateway that is an issuer already. The change adds that issuer to the
+// signers of this organisation's document. There is nothing to do if the organisation has no document, if the issuer
+// belongs to another organisation, or if the issuer is a signer already.
 func checkAddSigner(t *target, name string) (change, error) {
 	ctx := t.cmd.Context()
 	unchanged := change{unchanged: name + " is an issuer already"}
 	policy, err := ctl.Policy.Do(ctx, t.client, ctl.None{})
-	if err != nil || len(policy.Signers) == 0 || !slices.Contains(t.Self.Issuers, name) {
+	hasDocument := len(policy.Signers) > 0
+	isOwnIssuer := slices.Contains(t.Self.Issuers, name)
+	if err != nil || !hasDocument || !isOwnIssuer {
 		return unchanged, err
 	}
 	document, err := ctl.GetDocument.Do(ctx, t.client, ctl.None{})
@@ -151,7 +203,7 @@ func checkAddSigner(t *target, name string) (change, error) {
 	}, nil
 }
 
-// addIssuerCommand is how this mesh gets another issuer.
+// addIssuerCommand returns the command that adds an issuer to this mesh, for use in hints.
 func addIssuerCommand(s ctl.Status) string {
 	if s.MultiParty() {
 		return "meshd certificate request, on the future issuer"
@@ -159,44 +211,47 @@ func addIssuerCommand(s ctl.Status) string {
 	return "meshd issuer add GATEWAY"
 }
 
-// isUp reports whether a gateway is this one, or answers.
+// isUp reports whether a name means this gateway, or a peer with a working tunnel.
 func isUp(s ctl.Status, gateway string) bool {
 	return gateway == s.Self.Gateway ||
 		slices.ContainsFunc(s.Peers, func(p overlay.PeerStatus) bool { return p.Gateway == gateway && p.State == overlay.PeerUp })
 }
 
-func issuers(s ctl.Status) string {
-	names, up := slices.Clone(s.Self.Issuers), 0
+// issuerSummary returns one line that names the issuers of this organisation and marks those that are unreachable.
+// If no issuer answers, or if there is only one issuer, the line can also suggest a command.
+func issuerSummary(s ctl.Status) string {
+	names := slices.Clone(s.Self.Issuers)
+	reachable := 0
 	for i, name := range names {
 		switch {
 		case isUp(s, name):
-			up++
+			reachable++
 		case slices.ContainsFunc(s.Peers, func(p overlay.PeerStatus) bool { return p.Gateway == name && answersProbes(p) }):
-			up++ // a recovery would not repair the tunnel
+			reachable++ // the issuer runs, and meshd recover would not repair its tunnel
 			names[i] += " (its tunnel fails)"
 		default:
 			names[i] += " (does not answer)"
 		}
 	}
-	// Only the founder's organisation has the recovery secret.
-	add, replace := "meshd issuer add", "meshd recover"
+	addCommand := "meshd issuer add"
 	if s.MultiParty() {
-		add = "meshd certificate request"
+		addCommand = "meshd certificate request"
 	}
-	if s.Self.Organisation != "" {
-		replace = "meshd certificate request"
+	replaceCommand := "meshd recover"
+	if s.Self.Organisation != "" { // only the founder's organisation has the recovery secret
+		replaceCommand = "meshd certificate request"
 	}
 	switch list := strings.Join(names, ", "); {
 	case s.Self.Excluded != "":
 		return "none: this gateway was " + string(s.Self.Excluded)
 	case len(names) == 0:
-		return "no issuer is known: the first gateway runs an older release or has long been offline (" + replace + ")"
-	case up == 0 && doctor.Starting(s):
+		return "no issuer is known: the first gateway runs an older release or has long been offline (" + replaceCommand + ")"
+	case reachable == 0 && doctor.Starting(s):
 		return strings.Join(s.Self.Issuers, ", ") + " (no answer yet)"
-	case up == 0:
-		return list + "; if that is for good: " + replace
+	case reachable == 0:
+		return list + "; if that is for good: " + replaceCommand
 	case len(names) == 1:
-		return list + "; to add a second issuer: " + add
+		return list + "; to add a second issuer: " + addCommand
 	default:
 		return list
 	}

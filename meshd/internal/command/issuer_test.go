@@ -13,7 +13,7 @@ func TestStatusSuggestsARecoveryOnlyAfterIssuersHadTimeToAnswer(t *testing.T) {
 	s.Self.Gateway, s.Self.Issuers, s.Self.Started = "gw-kyoto", []string{"gw-zurich"}, time.Unix(1e9, 0)
 	for uptime, want := range map[time.Duration]bool{time.Second: false, time.Minute: true} {
 		s.Time = s.Self.Started.Add(uptime)
-		if got := issuers(s); strings.Contains(got, "meshd recover") != want || !strings.Contains(got, "gw-zurich") {
+		if got := issuerSummary(s); strings.Contains(got, "meshd recover") != want || !strings.Contains(got, "gw-zurich") {
 			t.Errorf("%v after the start: %q", uptime, got)
 		}
 	}

@@ -73,6 +73,7 @@ expired, was revoked or had another ticket, and never any other.`,
 	return cmd
 }
 
+// join redeems a ticket, and prints the result. It adds hints to the common failures.
 func join(cmd *cobra.Command, p *paths, ticket overlay.Ticket, first overlay.FirstGateway, timeout time.Duration) error {
 	c, err := p.load()
 	if err != nil {
@@ -94,10 +95,12 @@ func join(cmd *cobra.Command, p *paths, ticket overlay.Ticket, first overlay.Fir
 	return nil
 }
 
-// redeem joins with the ticket, unless the state has a gateway that already did.
+// redeem joins the mesh with a ticket. If the state directory has a gateway that joined with this ticket, redeem changes
+// nothing and sets already.
 func redeem(cmd *cobra.Command, c *conf.Config, ticket overlay.Ticket, first overlay.FirstGateway, timeout time.Duration) (_ overlay.JoinResult, already bool, _ error) {
-	if result, ok := overlay.Joined(overlay.OpenDir(c.State), ticket); ok && (first.Site == "" || first.Site == result.Site) {
-		return result, true, nil
+	existing, joined := overlay.Joined(overlay.OpenDir(c.State), ticket)
+	if joined && (first.Site == "" || first.Site == existing.Site) {
+		return existing, true, nil
 	}
 	ctx, cancel := context.WithTimeout(cmd.Context(), timeout)
 	defer cancel()
@@ -122,6 +125,8 @@ func redeem(cmd *cobra.Command, c *conf.Config, ticket overlay.Ticket, first ove
 	return result.JoinResult, false, result.err
 }
 
+// printJoined prints the result of a join, and the next command. already says that the gateway had joined before.
+// pooled says that the gateway's prefix is an address from a pool, for which the host needs no route.
 func printJoined(cmd *cobra.Command, p *paths, c *conf.Config, result overlay.JoinResult, already, pooled bool) {
 	w := cmd.OutOrStdout()
 	if already {
@@ -137,13 +142,15 @@ func printJoined(cmd *cobra.Command, p *paths, c *conf.Config, result overlay.Jo
 	}
 }
 
-// warnUnrouted warns of a mistyped prefix at once; the status would only do so later.
+// warnUnrouted warns of granted prefixes that this host cannot serve. The user thus notices a mistyped prefix at once,
+// and not only later in meshd status. With device netstack, it also prints the other warnings about the proxy.
 func warnUnrouted(cmd *cobra.Command, c *conf.Config, prefixes []netip.Prefix, gateway string) {
 	if c.Device == overlay.DeviceTUN {
-		printLines(cmd.ErrOrStderr(), lancheck.Warnings(c.Map.Behind(prefixes), cmp.Or(c.Interface, overlay.DefaultInterface), gateway), false)
+		warnings := lancheck.Warnings(c.Map.Behind(prefixes), cmp.Or(c.Interface, overlay.DefaultInterface), gateway)
+		printWarningBlock(cmd.ErrOrStderr(), warnings, false)
 	}
 	if c.Device == overlay.DeviceNetstack {
-		printLines(cmd.ErrOrStderr(), proxy.Warnings(c, prefixes), false)
+		printWarningBlock(cmd.ErrOrStderr(), proxy.Warnings(c, prefixes), false)
 	}
 }
 

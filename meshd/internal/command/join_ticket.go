@@ -22,24 +22,25 @@ const maxTicket = 32 << 10
 // readTicket reads standard input until it holds a complete ticket, so that a user who pastes
 // one need not end the input.
 func readTicket(cmd *cobra.Command) (overlay.Ticket, error) {
-	asked := cli.IsTerminal(cmd.InOrStdin())
-	if asked {
+	interactive := cli.IsTerminal(cmd.InOrStdin())
+	if interactive {
 		fmt.Fprintln(cmd.ErrOrStderr(), "paste the ticket, from pm1- to its end, and press Enter (three times to give up):")
 	}
 	return cli.AwaitInput(cmd, func(in io.Reader) (overlay.Ticket, error) {
-		return findTicket(in, asked, func(missing error) { fmt.Fprintf(cmd.ErrOrStderr(), "not yet: %v\n", missing) })
+		return findTicket(in, interactive, func(missing error) { fmt.Fprintf(cmd.ErrOrStderr(), "not yet: %v\n", missing) })
 	})
 }
 
-// findTicket reads r until a ticket is complete or r ends. After a prompt (asked), one empty
-// line makes it report what is missing, and two end the input.
-func findTicket(r io.Reader, asked bool, say func(error)) (overlay.Ticket, error) {
+// findTicket reads r until a ticket is complete or r ends. If the input is interactive, one empty line makes findTicket
+// call reportMissing with what the ticket still lacks, and two empty lines end the input.
+func findTicket(r io.Reader, interactive bool, reportMissing func(error)) (overlay.Ticket, error) {
 	var got []byte
 	chunk := make([]byte, 4<<10)
 	for {
 		n, err := r.Read(chunk)
 		got = append(got, chunk[:n]...)
-		ended := errors.Is(err, io.EOF) || asked && bytes.HasSuffix(got, []byte("\n\n\n"))
+		gaveUp := interactive && bytes.HasSuffix(got, []byte("\n\n\n"))
+		ended := errors.Is(err, io.EOF) || gaveUp
 		switch {
 		case err != nil && !ended:
 			return overlay.Ticket{}, fmt.Errorf("read ticket: %w", err)
@@ -50,13 +51,13 @@ func findTicket(r io.Reader, asked bool, say func(error)) (overlay.Ticket, error
 		if err == nil || ended {
 			return ticket, err
 		}
-		if asked && bytes.HasSuffix(got, []byte("\n\n")) {
-			say(err)
+		if interactive && bytes.HasSuffix(got, []byte("\n\n")) {
+			reportMissing(err)
 		}
 	}
 }
 
-// ticketIn is the ticket in what was pasted or saved.
+// ticketIn decodes the text that was read from standard input, and parses the ticket in it.
 func ticketIn(b []byte) (overlay.Ticket, error) {
 	text, err := plaintext.Decode(b)
 	if err != nil {

@@ -30,7 +30,7 @@ func printResult[T any](cmd *cobra.Command, result T, printText func(w io.Writer
 	return printJSON(cmd.OutOrStdout(), result)
 }
 
-// printJSON returns only errors of the encoding: cli.Main reports a failed write.
+// printJSON prints v as JSON. It returns only encoding errors, because cli.Main reports a failed write.
 func printJSON(w io.Writer, v any) error {
 	var b strings.Builder
 	err := textfmt.PrintJSON(&b, v)

@@ -21,7 +21,9 @@ network is up. A normal stop of the gateway and meshd cleanup remove the rules.`
 		Example: "  meshd killswitch --config /etc/meshd/meshd.yaml",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			_, configErr := p.load() // with such an error the gateway does not start, so the rules matter all the more
+			// The rules are installed even if the configuration is invalid. The gateway does not start then, so the rules
+			// matter all the more. A successful load sets p.dir.
+			_, configErr := p.load()
 			installed, err := overlay.RestoreKillSwitch(overlay.OpenDir(cmp.Or(p.dir, p.state, defaultLocations().state)))
 			switch {
 			case installed:

@@ -19,12 +19,14 @@ func newLeave() *cobra.Command {
 	}, checkLeave)
 }
 
+// checkLeave prepares meshd leave. A member needs another reachable issuer, and must not be the only signer.
+// An issuer that was removed already skips these checks, and leaves in order to delete its issuing key.
 func checkLeave(t *target, _ []string) (change, error) {
 	removed := t.Self.Excluded == overlay.ExcludedRemoved
 	if removed && !t.Self.Issuer {
 		return change{unchanged: "this gateway was removed from the mesh already"}, nil
 	}
-	if !removed { // a removed issuer still deletes its key
+	if !removed {
 		if err := cmp.Or(t.CheckMember(), t.checkPermanent()); err != nil {
 			return change{}, err
 		}
@@ -57,7 +59,7 @@ func checkLeave(t *target, _ []string) (change, error) {
 			return cli.Hint(err, "another gateway must be a reachable issuer: meshd issuer list")
 		},
 		verify: t.shownBy(func(s ctl.Status) (string, error) {
-			if s.RootCA == nil { // a daemon of an earlier release says neither
+			if s.RootCA == nil { // a daemon of an earlier release reports neither the root CA key nor its own revocation
 				return "it has left\nnext: if this is the founder, meshd authority export FILE; then " + s.Decommission(), nil
 			}
 			if s.Self.Excluded == "" {

@@ -11,6 +11,7 @@ import (
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 )
 
+// newListing returns a command that prints the members and tickets that the call list returns.
 func newListing(name, short string, list ctl.Call[ctl.None, ctl.Listing]) *cobra.Command {
 	return querying(&cobra.Command{Use: name, Short: short, Args: cobra.NoArgs},
 		func(cmd *cobra.Command, p *paths, _ []string) (ctl.Listing, error) {

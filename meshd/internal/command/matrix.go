@@ -87,7 +87,8 @@ func parseHosts(name, text string) ([]netip.Addr, error) {
 			continue
 		}
 		addr, err := netip.ParseAddr(word)
-		switch addr = addr.Unmap(); {
+		addr = addr.Unmap()
+		switch {
 		case err != nil || addr.Zone() != "":
 			errs = append(errs, fmt.Errorf("%s:%d: %q; want an address, such as 192.168.20.101", name, i+1, word))
 		case !slices.Contains(hosts, addr):
@@ -111,13 +112,12 @@ func printMatrix(w io.Writer, m overlay.Matrix, colour bool) {
 	}
 	t.head(head...)
 	for i, g := range m.Gateways {
-		t.add(append([]cell{text(g.Gateway)}, cells(m.Cells, i, len(m.Gateways))...)...)
+		t.add(append([]cell{text(g.Gateway)}, matrixRow(m.Cells, i, len(m.Gateways))...)...)
 	}
 	t.print(w, colour)
 }
 
-// printHostMatrix has a row for every host, because there are more hosts than
-// gateways.
+// printHostMatrix prints a row for each host and a column for each gateway, because there are more hosts than gateways.
 func printHostMatrix(w io.Writer, m overlay.HostMatrix, colour bool) {
 	t := new(table)
 	head := []string{"HOST \\ FROM"}
@@ -128,16 +128,15 @@ func printHostMatrix(w io.Writer, m overlay.HostMatrix, colour bool) {
 	for j, host := range m.Hosts {
 		row := []cell{text(host.String())}
 		for i := range m.Gateways {
-			row = append(row, cells(m.Cells, i, len(m.Hosts))[j])
+			row = append(row, matrixRow(m.Cells, i, len(m.Hosts))[j])
 		}
 		t.add(row...)
 	}
 	t.print(w, colour)
 }
 
-// cells are the n cells of row i. What another version of meshd left out is
-// unknown.
-func cells(rows [][]overlay.MatrixCell, i, n int) []cell {
+// matrixRow returns the n table cells for row i of a matrix. A cell that another version of meshd has left out shows as unknown.
+func matrixRow(rows [][]overlay.MatrixCell, i, n int) []cell {
 	out := make([]cell, n)
 	for j := range out {
 		out[j] = styled("?", poor)

@@ -11,8 +11,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// members returns the machines that this issuer has certified for a gateway or a site. A gateway has two, the newest
-// last, while a replacement has joined and not run.
+// members returns the machines that this issuer has certified for a gateway or a site. While a replacement has joined
+// but has not run yet, a gateway has two machines. The newer machine then comes last.
 func (t *target) members(name string) ([]overlay.Member, error) {
 	if err := t.CheckIssuer(); err != nil {
 		return nil, err
@@ -24,19 +24,20 @@ func (t *target) members(name string) ([]overlay.Member, error) {
 	names := memberResolver(all.Members).gateways(name)
 	named := slices.DeleteFunc(all.Members, func(m overlay.Member) bool { return !slices.Contains(names, m.Gateway) })
 	if len(named) == 0 {
-		return nil, cmp.Or(t.notOurs(name), cli.Hint(fmt.Errorf("no member is called %q", name), "meshd grants lists them"))
+		return nil, cmp.Or(t.explainUnknown(name), cli.Hint(fmt.Errorf("no member is called %q", name), "meshd grants lists them"))
 	}
 	return named, nil
 }
 
-// notOurs says why an issuer does not know a gateway or a site that its status lists, or returns nil.
-func (t *target) notOurs(name string) error {
-	for _, p := range peers(t.Status, func(p overlay.PeerStatus) bool { return p.Gateway == name || p.Site == name }) {
+// explainUnknown returns the reason why this issuer does not know a gateway or a site that its status lists: the gateway
+// was removed, or belongs to another organisation. It returns nil if neither applies.
+func (t *target) explainUnknown(name string) error {
+	for _, p := range filterPeers(t.Status, func(p overlay.PeerStatus) bool { return p.Gateway == name || p.Site == name }) {
 		switch {
 		case p.State == overlay.PeerRevoked:
 			return cli.Hint(fmt.Errorf("%s was removed already; nothing was changed", name), "meshd grants lists the members")
 		case p.Organisation != t.Self.Organisation:
-			theirs := peers(t.Status, func(o overlay.PeerStatus) bool { return o.Issuer && o.Organisation == p.Organisation })
+			theirs := filterPeers(t.Status, func(o overlay.PeerStatus) bool { return o.Issuer && o.Organisation == p.Organisation })
 			return cli.Hint(fmt.Errorf("%s belongs to organisation %s", name, cmp.Or(p.Organisation, t.Mesh.Name)),
 				"run this on an issuer of that organisation"+when(len(theirs) > 0, ": "+abbreviate(gatewayNames(theirs))))
 		}
@@ -44,9 +45,9 @@ func (t *target) notOurs(name string) error {
 	return nil
 }
 
-// issuerLosses says what stays on the machine of an issuer that is removed or replaced from here. signer says whether the
-// organisation's document lists that issuer.
-func (t *target) issuerLosses(gateway string, signer bool) []string {
+// issuerKeyWarnings returns warnings about the keys that stay on the machine of an issuer that this gateway removes or
+// replaces. signer says whether the organisation's document lists that issuer.
+func (t *target) issuerKeyWarnings(gateway string, signer bool) []string {
 	key := "Wipe the state directory of " + gateway + " afterwards, because its issuing key stays valid. To revoke that key, use meshd remove --stolen instead."
 	if signer {
 		key = "The issuing key of " + gateway + " stays a signer. Afterwards wipe that machine's state directory, write a new file with meshd export, delete that key's entry, and run meshd apply FILE."
@@ -58,9 +59,9 @@ func (t *target) issuerLosses(gateway string, signer bool) []string {
 	}
 }
 
-// strictGateways returns the names of the members of this organisation that have strict.
+// strictGateways returns the names of the members of this organisation that run in strict mode (overlay.Config.Strict).
 func (t *target) strictGateways() []string {
-	strict := gatewayNames(peers(t.Status, func(p overlay.PeerStatus) bool {
+	strict := gatewayNames(filterPeers(t.Status, func(p overlay.PeerStatus) bool {
 		return p.Strict && p.Organisation == t.Self.Organisation && p.State != overlay.PeerRevoked
 	}))
 	if t.Self.Strict {
@@ -85,24 +86,24 @@ func (t *target) currentPolicy() (overlay.Policy, error) {
 	return policy, err
 }
 
-// isOnlySigner reports whether no other issuer than a gateway can sign the organisation's document.
+// isOnlySigner reports whether gateway is the only issuer that can sign the organisation's document.
 func isOnlySigner(policy overlay.Policy, gateway string) bool {
 	return slices.Equal(policy.SigningIssuers, []string{gateway})
 }
 
-// documentFirst is the fix of documentWarning for a change that can wait.
+// documentFirst is the advice for documentWarning if the change can wait until the organisation has a document.
 const documentFirst = "First run on the oldest issuer: " + applyFirstDocument
 
-// documentWarning returns the warning for a change of issuers that strict gateways would not follow, or "". The warning
-// leaves out the members that the change removes.
-func (t *target) documentWarning(policy overlay.Policy, fix string, removed ...overlay.Member) string {
+// documentWarning returns a warning if the organisation has strict gateways but no document, and "" otherwise. Those
+// gateways may refuse a new ACL after a change of issuers. The warning leaves out the removed members, and ends with advice.
+func (t *target) documentWarning(policy overlay.Policy, advice string, removed ...overlay.Member) string {
 	strict := withoutMembers(t.strictGateways(), removed)
 	return when(len(strict) > 0 && len(policy.Signers) == 0,
 		"WARNING: this organisation has no document, so after a change of issuers its strict gateways can refuse a new ACL, and then keep their old rules or deny all connections: "+
-			abbreviate(strict)+". "+fix)
+			abbreviate(strict)+". "+advice)
 }
 
-// stolenIssuerFix is what locks out an attacker who has an issuing key.
+// stolenIssuerFix returns the hint that says how to lock out an attacker who has the issuing key of a gateway.
 func stolenIssuerFix(s ctl.Status, gateway string) string {
 	if s.MultiParty() {
 		return "revoke this organisation from another one, and rejoin under a new name: meshd certificate request --remove --org " + s.Self.Organisation

@@ -45,5 +45,5 @@ func printNames(w io.Writer, n ctl.Names, colour bool) {
 		}
 	}
 	t.print(w, colour)
-	printLines(w, warnings, colour)
+	printWarningBlock(w, warnings, colour)
 }

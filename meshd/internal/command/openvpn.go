@@ -34,7 +34,9 @@ OpenVPN too. "meshd vyos --import" reads point-to-point tunnels.`,
 		Example: `  meshd openvpn --import /etc/openvpn/server/server.conf --add-to /etc/meshd/meshd.yaml`,
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if len(files) == 0 || output == stdio || addTo == stdio || output != "" && addTo != "" {
+			writesToStdio := output == stdio || addTo == stdio
+			hasTwoTargets := output != "" && addTo != ""
+			if len(files) == 0 || writesToStdio || hasTwoTargets {
 				return cli.Hint(cli.Usage(errors.New("want --import FILE, and at most one of -o FILE and --add-to FILE")), "meshd openvpn --help")
 			}
 			im := &serverImport{cmd: cmd, notes: cmd.ErrOrStderr(), iface: iface}
@@ -50,7 +52,7 @@ OpenVPN too. "meshd vyos --import" reads point-to-point tunnels.`,
 			if err := im.write(output, addTo); err != nil {
 				return err
 			}
-			return im.conclude(output + addTo)
+			return im.conclude(output + addTo) // at most one of the two is set
 		},
 	}
 	flags := cmd.Flags()

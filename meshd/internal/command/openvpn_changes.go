@@ -18,7 +18,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
-// certificateWarnings returns what a peer would find in the certificates of an OpenVPN entry, now or soon.
+// certificateWarnings returns the problems with the certificates of an OpenVPN entry that keep peers from connecting,
+// now or soon.
 func certificateWarnings(o *conf.OpenVPN) []string {
 	health := o.CheckCertificates(nil, time.Now())
 	if o.Server != nil {
@@ -31,9 +32,9 @@ func certificateWarnings(o *conf.OpenVPN) []string {
 	return health.Warnings
 }
 
-// meshChanges says what a configuration changes for the clients of each server in place whose key meshRoutes differs from
-// that of the running gateway. Without a gateway it says nothing.
-func meshChanges(ctx context.Context, client *ctl.Client, c *conf.Config) (lines []string) {
+// meshRouteChanges describes what a reload of c changes for OpenVPN clients. It covers each server that reads a server.conf,
+// and whose setting meshRoutes differs from that of the running gateway. It returns nil if no gateway runs.
+func meshRouteChanges(ctx context.Context, client *ctl.Client, c *conf.Config) (lines []string) {
 	if !slices.ContainsFunc(c.OpenVPN, func(o conf.OpenVPN) bool { return o.InPlace() }) {
 		return nil
 	}
@@ -51,7 +52,8 @@ func meshChanges(ctx context.Context, client *ctl.Client, c *conf.Config) (lines
 	for _, o := range c.OpenVPN {
 		wasJoined := slices.ContainsFunc(s.Attachments, func(a attach.Status) bool { return a.Name == o.Name && a.MeshRoutes })
 		switch {
-		case !o.InPlace() || o.Server.File == nil || o.JoinsMesh() == wasJoined:
+		case !o.InPlace() || o.Server.File == nil: // there is no server.conf, or it was not read
+		case o.JoinsMesh() == wasJoined: // the setting does not change
 		case wasJoined:
 			lines = append(lines, fmt.Sprintf("OpenVPN server %s no longer pushes the routes of the mesh, and announces %s; "+
 				"clients keep their routes until they reconnect", o.Name, prefixesOrNothing(o.Prefixes)))
@@ -63,6 +65,8 @@ func meshChanges(ctx context.Context, client *ctl.Client, c *conf.Config) (lines
 	return lines
 }
 
+// joinEffects describes what happens when the server o begins to push the routes of the mesh: what the server announces,
+// and which connected clients restart because they get a new route.
 func joinEffects(o *conf.OpenVPN, routes []netip.Prefix, attachments []attach.Status) []string {
 	var restarting []string
 	for _, a := range attachments {
@@ -70,8 +74,8 @@ func joinEffects(o *conf.OpenVPN, routes []netip.Prefix, attachments []attach.St
 		if !isClient {
 			continue
 		}
-		name = strings.TrimSuffix(name, "/"+a.Prefixes[0].Addr().String()) // with duplicate-cn
-		config, _ := o.Server.File.Client(name)                            // after an error, the client lacks every route
+		name = strings.TrimSuffix(name, "/"+a.Prefixes[0].Addr().String()) // with duplicate-cn, the name ends in the address
+		config, _ := o.Server.File.Client(name)                            // after an error, the client counts as lacking every route
 		if slices.ContainsFunc(routes, func(route netip.Prefix) bool { return lacksRoute(config, a.Prefixes, route) }) {
 			restarting = append(restarting, name)
 		}
@@ -87,7 +91,8 @@ func joinEffects(o *conf.OpenVPN, routes []netip.Prefix, attachments []attach.St
 	}
 }
 
-// forwardingEffects says for which families a server that joins the mesh gets the forwarding that its interface lacks now.
+// forwardingEffects returns a line for each address family whose forwarding is off, and that the gateway turns on when the
+// server o joins the mesh. root is the root of the host's file system.
 func forwardingEffects(root fs.FS, o *conf.OpenVPN, attachments []attach.Status) (lines []string) {
 	at := slices.IndexFunc(attachments, func(a attach.Status) bool { return a.Name == o.Name })
 	if at < 0 {
@@ -98,7 +103,7 @@ func forwardingEffects(root fs.FS, o *conf.OpenVPN, attachments []attach.Status)
 		name, setting string
 		is6           bool
 	}{{"IPv4", "ipv4/conf/" + link + "/forwarding", false}, {"IPv6", "ipv6/conf/all/forwarding", true}} {
-		value, _ := fs.ReadFile(root, "proc/sys/net/"+family.setting) // a missing setting says nothing
+		value, _ := fs.ReadFile(root, "proc/sys/net/"+family.setting) // an unreadable setting gives no line
 		announced := slices.ContainsFunc(o.Prefixes, func(p netip.Prefix) bool { return p.Addr().Is6() == family.is6 })
 		if announced && strings.TrimSpace(string(value)) == "0" {
 			lines = append(lines, fmt.Sprintf("the gateway turns on %s forwarding for %s, which is off now; "+
@@ -108,7 +113,8 @@ func forwardingEffects(root fs.FS, o *conf.OpenVPN, attachments []attach.Status)
 	return lines
 }
 
-// checkServerGrants returns the faults for which the running gateway would refuse to reload a file with servers in place.
+// checkServerGrants returns an error if a server that reads a server.conf would announce a prefix that is not granted.
+// The running gateway would refuse to reload such a file.
 func checkServerGrants(ctx context.Context, client *ctl.Client, file string, c *conf.Config) error {
 	if !slices.ContainsFunc(c.OpenVPN, func(o conf.OpenVPN) bool { return o.InPlace() }) {
 		return nil
@@ -138,7 +144,8 @@ func ungrantedServers(file string, c *conf.Config, self overlay.SelfStatus) (fau
 	return faults
 }
 
-// lacksRoute reports whether a client with some addresses and prefixes would get a further route.
+// lacksRoute reports whether route would be new to a client. own are the client's addresses and prefixes. The client gets
+// no new route if it has no address in that family, if push-remove withholds the route, or if it has a covering route.
 func lacksRoute(config openvpn.ClientConfig, own []netip.Prefix, route netip.Prefix) bool {
 	covered := slices.Clone(own)
 	for _, option := range config.Push {
@@ -169,5 +176,5 @@ func openVPNWarnings(ctx context.Context, client *ctl.Client, c *conf.Config) (l
 			lines = append(lines, fmt.Sprintf("openvpn %s: %s", o.Name, warning))
 		}
 	}
-	return append(lines, meshChanges(ctx, client, c)...)
+	return append(lines, meshRouteChanges(ctx, client, c)...)
 }

@@ -29,23 +29,25 @@ import (
 	"github.com/planetmesh/planetmesh/meshd/internal/vyos"
 )
 
-// serverImport is the state of meshd openvpn --import.
+// serverImport is the state of meshd openvpn --import. The command calls read for each file, and then keepAnnounced,
+// write and conclude.
 type serverImport struct {
 	cmd   *cobra.Command
-	notes io.Writer
-	iface string
+	notes io.Writer // gets warnings and notes
+	iface string    // the value of --interface
 
-	existing []conf.OpenVPN // in the file of --add-to
-	entries  []serverEntry
-	result   imported.Result
+	existing []conf.OpenVPN  // the entries in the file of --add-to
+	entries  []serverEntry   // the servers that were imported so far
+	result   imported.Result // the configuration and the files to write
 }
 
 // serverEntry is an entry of meshd.yaml that names a server.conf.
 type serverEntry struct {
-	conf.OpenVPN        // only with the name and Server.Source if the files are not written yet
-	device       string // the key, if the options leave the name to the kernel
+	conf.OpenVPN        // has only Name and Server.Source if the server's files are not written yet
+	device       string // the value of the key "device"; set if the server's options let the kernel name the interface
 }
 
+// read imports the servers of one file, which is a VyOS configuration or the configuration of an OpenVPN server.
 func (im *serverImport) read(file string) error {
 	text, err := readInput(im.cmd, file, imported.MaxSize)
 	switch {
@@ -56,7 +58,8 @@ func (im *serverImport) read(file string) error {
 	case file == stdio, errors.Is(err, os.ErrNotExist), errors.Is(err, os.ErrPermission):
 		return fmt.Errorf("read the server's configuration: %w", err)
 	}
-	return im.readInPlace(file) // OpenVPN takes comments in any encoding
+	// Other errors of readInput do not count here, because OpenVPN accepts comments in any encoding.
+	return im.readInPlace(file)
 }
 
 func explainImport(file string, err error) error {
@@ -67,6 +70,7 @@ func explainImport(file string, err error) error {
 	return cli.Hint(fmt.Errorf("%s: %w", file, err), "see the errors above, or "+serverconf.RunBeside)
 }
 
+// readRouter imports the OpenVPN servers of a VyOS configuration. Their files are written later, beside the configuration.
 func (im *serverImport) readRouter(file, text string) error {
 	router, err := vyos.ImportServers(text, vyos.ImportOptions{Interface: im.iface})
 	printImportMessages(im.notes, "warning", file, router.Warnings)
@@ -74,7 +78,7 @@ func (im *serverImport) readRouter(file, text string) error {
 	if err != nil {
 		return explainImport(file, err)
 	}
-	printPassed(im.notes, file, &router.Result)
+	printIgnored(im.notes, file, &router.Result)
 	fmt.Fprintf(im.notes, "warning: %s: this host must forward and translate the packets of the clients as the router did\n", file)
 	im.result.Files = append(im.result.Files, router.Files...)
 	im.result.Missing = append(im.result.Missing, router.Missing...)
@@ -104,6 +108,8 @@ func (im *serverImport) readCopy(text []byte) error {
 
 var notInName = regexp.MustCompile(`[^\w.-]`)
 
+// readInPlace imports a server.conf that stays where it is. It adds an entry for each instance of the server that uses
+// the file, with the options of that instance's command line.
 func (im *serverImport) readInPlace(file string) error {
 	path, err := filepath.Abs(file)
 	if err != nil {
@@ -115,7 +121,7 @@ func (im *serverImport) readInPlace(file string) error {
 	}
 	stem := notInName.ReplaceAllString(strings.TrimSuffix(filepath.Base(path), filepath.Ext(path)), "_")
 	for _, instance := range instances {
-		known := instance.Source.Version != 0
+		versionKnown := instance.Source.Version != 0
 		instance.Source.Version = cmp.Or(instance.Source.Version, serverconf.DefaultVersion)
 		if err := im.add(im.freeName(stem, path), instance, serverconf.Read(instance.Source)); err != nil {
 			return err
@@ -126,7 +132,7 @@ func (im *serverImport) readInPlace(file string) error {
 		} else {
 			fmt.Fprintf(im.notes, "note: %s: the entry has the command line of %s\n", file, instance.Origin)
 		}
-		if !known {
+		if !versionKnown {
 			fmt.Fprintf(im.notes, "warning: %s: OpenVPN is not installed, so the defaults of %v apply (correct \"version\")\n",
 				file, instance.Source.Version)
 		}
@@ -142,7 +148,8 @@ func (im *serverImport) readExisting(config string) {
 	}
 }
 
-// freeName returns a valid name that no other server has. A second import of a file gets the same name, and is refused.
+// freeName returns a valid name, made from stem, that no other server has. A file that was imported before gets its
+// previous name again, so that the second import is refused as a duplicate.
 func (im *serverImport) freeName(stem, file string) string {
 	isTaken := func(name string) bool {
 		ofOtherFile := func(o conf.OpenVPN) bool { return o.Name == name && o.InPlace() && o.Server.Source.File != file }
@@ -159,7 +166,8 @@ func (im *serverImport) freeName(stem, file string) string {
 	return name
 }
 
-// add checks everything that the server reads at its start or later.
+// add appends an entry for one server, after it has checked everything that the server reads at its start or later.
+// It prints the warnings and refusals, and returns an error if there is a refusal.
 func (im *serverImport) add(name string, instance serverconf.Instance, report serverconf.Report) error {
 	file := instance.Source.File
 	if !report.IsServer {
@@ -191,7 +199,7 @@ func (im *serverImport) add(name string, instance serverconf.Instance, report se
 			ignored.Pass(o.Line, o.Name)
 		}
 	}
-	printPassed(im.notes, file, &ignored)
+	printIgnored(im.notes, file, &ignored)
 	im.entries = append(im.entries, e)
 	return nil
 }
@@ -217,7 +225,8 @@ func keyWarnings(o *conf.OpenVPN, keys map[string]serverconf.Option) (warnings i
 	return warnings
 }
 
-// keepAnnounced keeps those prefixes of the servers announced that a gateway beside them announces now.
+// keepAnnounced sets the prefixes of each entry, so that the import does not withdraw a route. These prefixes are the
+// intersection of what the host routes to the server and what the running gateway announces.
 func (im *serverImport) keepAnnounced(client *ctl.Client) {
 	ctx, cancel := context.WithTimeout(im.cmd.Context(), 5*time.Second)
 	defer cancel()
@@ -230,19 +239,21 @@ func (im *serverImport) keepAnnounced(client *ctl.Client) {
 		var kept []netip.Prefix
 		for _, routed := range e.Routed() {
 			for _, r := range s.Self.Routes {
-				switch {
-				case !r.Prefix.Overlaps(routed):
-				case r.Prefix.Bits() > routed.Bits():
-					kept = append(kept, r.Prefix)
-				default:
-					kept = append(kept, routed)
+				if !r.Prefix.Overlaps(routed) {
+					continue
 				}
+				narrower := routed
+				if r.Prefix.Bits() > routed.Bits() {
+					narrower = r.Prefix
+				}
+				kept = append(kept, narrower)
 			}
 		}
 		e.Prefixes = conf.Outermost(kept)
 	}
 }
 
+// yaml returns the entry as an item of the list "openvpn" in meshd.yaml.
 func (e serverEntry) yaml() string {
 	var b strings.Builder
 	line := func(format string, args ...any) { fmt.Fprintf(&b, format+"\n", args...) }
@@ -271,16 +282,18 @@ func (e serverEntry) yaml() string {
 	return b.String()
 }
 
+// write validates the entries together. It then adds them to the file addTo, or writes them to the new file output, or
+// prints them if both names are empty.
 func (im *serverImport) write(output, addTo string) error {
 	im.result.Config = []byte("openvpn:\n")
 	for _, e := range im.entries {
 		im.result.Config = append(im.result.Config, e.yaml()...)
 	}
-	read := conf.Read // it also finds two servers with one port or interface
+	validate := conf.Read // also finds two servers with one port or interface
 	if len(im.result.Files) > 0 {
-		read = conf.Parse
+		validate = conf.Parse // reads no files, which are not written yet
 	}
-	if _, err := read("imported configuration", im.result.Config); err != nil {
+	if _, err := validate("imported configuration", im.result.Config); err != nil {
 		return fmt.Errorf("the servers cannot run together; nothing was written:\n%s", withoutLines(err))
 	}
 	switch {
@@ -298,9 +311,10 @@ func (im *serverImport) write(output, addTo string) error {
 	return err
 }
 
-// conclude lets the unit write the files of the servers, and names the next step. config is the file that was written.
+// conclude prints the closing notes. Under systemd, it also lets the unit write the status and pool files of the servers.
+// config is the configuration file that was written.
 func (im *serverImport) conclude(config string) error {
-	path, _ := filepath.Abs(config)
+	path, _ := filepath.Abs(config) // after an error, the file does not count as the unit's configuration
 	for _, e := range im.entries {
 		if len(e.Prefixes) > 0 {
 			fmt.Fprintf(im.notes, "note: %s: the running gateway announces %s, and the key \"prefixes\" keeps that\n",
@@ -322,7 +336,8 @@ func (im *serverImport) conclude(config string) error {
 	return nil
 }
 
-// allowWrites writes a drop-in if the unit reads the configuration, and prints it otherwise.
+// allowWrites provides the systemd drop-in that makes dirs writable for the unit. isOfUnit says that the unit reads the
+// imported configuration. allowWrites then writes the drop-in, and otherwise only prints it.
 func (im *serverImport) allowWrites(server string, dirs []string, isOfUnit bool) error {
 	text := meshunit.WritableDropIn(dirs)
 	name, exists := dropInFor(filepath.Join("/etc/systemd/system", meshunit.Name+".d"), server, text)
@@ -340,7 +355,8 @@ func (im *serverImport) allowWrites(server string, dirs []string, isOfUnit bool)
 	return nil
 }
 
-// dropInFor returns the drop-in of a server that has a text, or else a free name. systemd adds up the paths of all drop-ins.
+// dropInFor returns the file name for a drop-in of a server. exists says that the file has this text already; otherwise
+// the name is free. A drop-in with another text can stay, because systemd adds up the paths of all drop-ins.
 func dropInFor(dir, server, text string) (name string, exists bool) {
 	name = filepath.Join(dir, "openvpn-"+server+".conf")
 	for n := 2; ; n++ {

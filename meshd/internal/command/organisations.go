@@ -42,6 +42,8 @@ mesh has the mesh's name and, unless the root CA has several keys, no limits.`,
 	}, printOrganisations)
 }
 
+// organisationsOf returns the organisations that a status mentions, with their gateways. s.RootCA must not be nil.
+// The founder's organisation has no name in the status, and gets the name of the mesh.
 func organisationsOf(s ctl.Status) []organisation {
 	byName := make(map[string]*organisation)
 	entry := func(name string) *organisation {
@@ -56,9 +58,10 @@ func organisationsOf(s ctl.Status) []organisation {
 	for _, name := range s.RootCA.Revoked {
 		entry(name).Revoked = true
 	}
-	for _, g := range gateways(s) {
+	for _, g := range meshGateways(s) {
 		o := entry(g.Organisation)
-		if o.Gateways = append(o.Gateways, g.Gateway); g.Issuer {
+		o.Gateways = append(o.Gateways, g.Gateway)
+		if g.Issuer {
 			o.Issuers = append(o.Issuers, g.Gateway)
 		}
 	}

@@ -19,9 +19,9 @@ import (
 
 // table is aligned text output. The first row is its head.
 type table struct {
-	rows  [][]cell
-	right []bool // columns aligned to the right
-	fits  bool   // into the width of a terminal: see fold
+	rows     [][]cell
+	right    []bool // columns aligned to the right
+	fitWidth bool   // print drops empty columns, and folds rows that are wider than the terminal
 }
 
 // foldIndent is in front of the columns that did not fit beside the others.
@@ -60,10 +60,10 @@ func (t *table) add(row ...cell) { t.rows = append(t.rows, row) }
 // noValue is what a cell shows that has nothing to show.
 const noValue = "–"
 
-// text is a cell in plain text. What comes from other machines ends up on a
-// terminal, so control characters are replaced.
+// text returns a cell without colour.
 func text(s string) cell { return styled(s, plain) }
 
+// styled returns a cell with a colour. It replaces control characters, because text from other machines ends up on a terminal.
 func styled(s string, st textfmt.Colour) cell {
 	s = printable(s)
 	if s == "" {
@@ -72,42 +72,51 @@ func styled(s string, st textfmt.Colour) cell {
 	return cell{s, st}
 }
 
-// print writes t with two spaces between columns.
+// print writes t with two spaces between columns. A folded row continues on indented lines.
 func (t *table) print(w io.Writer, colour bool) {
-	if t.fits {
+	if t.fitWidth {
 		t.dropEmpty()
 	}
 	widths := t.widths()
-	lines := [][2]int{{0, len(widths)}}
-	if columns := cli.Width(w); t.fits && columns > 0 {
+	lines := [][2]int{{0, len(widths)}} // the range of columns on each line of a row
+	if columns := cli.Width(w); t.fitWidth && columns > 0 {
 		lines = fold(widths, columns)
 	}
+	hasValue := func(c cell) bool { return c.text != noValue }
 	var b strings.Builder
 	for _, row := range t.rows {
-		for n, part := range lines {
-			if n > 0 && !slices.ContainsFunc(row[part[0]:part[1]], func(c cell) bool { return c.text != noValue }) {
+		for n, columns := range lines {
+			from, to := columns[0], columns[1]
+			isContinuation := n > 0
+			if isContinuation && !slices.ContainsFunc(row[from:to], hasValue) {
 				continue
 			}
-			var line strings.Builder
-			for i := part[0]; i < part[1]; i++ {
-				c := row[i]
-				pad := strings.Repeat(" ", widths[i]-utf8.RuneCountInString(c.text))
-				shown := textfmt.Paint(colour, c.style, c.text)
-				if i < len(t.right) && t.right[i] {
-					shown, pad = pad+shown, ""
-				}
-				switch {
-				case i > part[0]:
-					line.WriteString("  ")
-				case i > 0:
-					line.WriteString(foldIndent)
-				}
-				line.WriteString(shown + pad)
-			}
-			b.WriteString(strings.TrimRight(line.String(), " ") + "\n")
+			b.WriteString(t.formatLine(row, widths, from, to, colour) + "\n")
 		}
 	}
-	_, _ = io.WriteString(w, b.String())
+	_, _ = io.WriteString(w, b.String()) // cli.Main reports a failed write
+}
+
+// formatLine returns the cells row[from:to], padded to the widths of their columns.
+func (t *table) formatLine(row []cell, widths []int, from, to int, colour bool) string {
+	var line strings.Builder
+	for i := from; i < to; i++ {
+		switch {
+		case i > from:
+			line.WriteString("  ")
+		case i > 0: // the first cell of a continuation line
+			line.WriteString(foldIndent)
+		}
+		c := row[i]
+		pad := strings.Repeat(" ", widths[i]-utf8.RuneCountInString(c.text))
+		shown := textfmt.Paint(colour, c.style, c.text)
+		if i < len(t.right) && t.right[i] {
+			line.WriteString(pad + shown)
+		} else {
+			line.WriteString(shown + pad)
+		}
+	}
+	return strings.TrimRight(line.String(), " ")
 }
 
 func (t *table) widths() []int {
@@ -139,19 +148,21 @@ func (t *table) dropColumn(i int) {
 	t.right = slices.Delete(t.right, i, i+1)
 }
 
-// folds reports whether a row would take several lines.
+// folds drops the empty columns, and reports whether a row would then take several lines on w.
 func (t *table) folds(w io.Writer) bool {
 	t.dropEmpty()
 	return cli.Width(w) > 0 && len(fold(t.widths(), cli.Width(w))) > 1
 }
 
-// fold divides columns among as many lines as a terminal needs: from and to of each.
+// fold distributes table columns of the given widths over as many lines as a terminal with that many columns needs.
+// For each line, it returns the index of the first table column, and the index after the last.
 func fold(widths []int, columns int) (lines [][2]int) {
 	from, length := 0, 0
 	for i, width := range widths {
 		if i > from && length+2+width > columns {
 			lines = append(lines, [2]int{from, i})
-			from, length = i, len(foldIndent)-2
+			from = i
+			length = len(foldIndent) - 2 // the indent replaces the two spaces that are added below
 		}
 		if i > 0 {
 			length += 2
@@ -165,8 +176,8 @@ func fold(widths []int, columns int) (lines [][2]int) {
 // command within a sentence; a count with what it counts; or else a word.
 var unbroken = regexp.MustCompile(`^(?:fix[:,] .*|\(?(?:meshd|systemctl|journalctl|sysctl|ip|nft|ip6?tables|ufw|firewall-cmd|ethtool|modprobe|chmod|chown) .*?(?:[;:,.)] |$)|\d+ \S+\.\S+ ?|\S* ?)`)
 
-// wrapped breaks text into the lines of a terminal, and leaves it whole for any other writer. The first line stands
-// behind label, the others below its end. A command is never broken, so that it can be pasted.
+// wrapped breaks text into lines that fit the terminal w, and leaves text whole for any other writer. The caller prints
+// label before the result, so further lines are indented by the label's width. A command is never broken, so that it can be pasted.
 func wrapped(w io.Writer, label, text string) string {
 	columns, indent := cli.Width(w), utf8.RuneCountInString(label)
 	if columns == 0 {
@@ -176,7 +187,9 @@ func wrapped(w io.Writer, label, text string) string {
 	for text != "" {
 		part := text[:max(len(unbroken.FindString(text)), 1)]
 		last := &lines[len(lines)-1]
-		if text = text[len(part):]; *last != "" && indent+utf8.RuneCountInString(strings.TrimRight(*last+part, " ")) > columns {
+		text = text[len(part):]
+		width := indent + utf8.RuneCountInString(strings.TrimRight(*last+part, " "))
+		if *last != "" && width > columns {
 			*last = strings.TrimRight(*last, " ")
 			lines = append(lines, strings.TrimLeft(part, " "))
 		} else {
@@ -241,8 +254,8 @@ func age(now, t time.Time) string {
 	}
 }
 
-// printLines prints warnings, if there are any.
-func printLines(w io.Writer, lines []string, colour bool) {
+// printWarningBlock prints an empty line and then the warnings. It prints nothing if there are no warnings.
+func printWarningBlock(w io.Writer, lines []string, colour bool) {
 	if len(lines) == 0 {
 		return
 	}

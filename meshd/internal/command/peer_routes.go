@@ -13,8 +13,9 @@ import (
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 )
 
-// prefixesFor returns what an attached peer must route to this gateway: the prefixes that the local daemon routes or
-// knows of, and those of this gateway's attached peers, except the prefixes for which behind is true.
+// prefixesFor returns the prefixes that an attached peer must route to this gateway: those that the local daemon routes
+// or knows of, and attached, which are the prefixes of this gateway's attached peers. behind reports whether a prefix
+// lies behind the peer itself; such a prefix is left out.
 func prefixesFor(ctx context.Context, p *paths, attached []netip.Prefix, behind func(netip.Prefix) bool) ([]netip.Prefix, error) {
 	routes, err := ctl.GetRoutes.Do(ctx, p.client(), ctl.None{})
 	if errors.Is(err, ctl.ErrNotRunning) {
@@ -31,7 +32,8 @@ func prefixesFor(ctx context.Context, p *paths, attached []netip.Prefix, behind 
 	return out, nil
 }
 
-// peerRoutes also covers the sites and peers that are down now, because a printed configuration is permanent.
+// peerRoutes computes the result of prefixesFor. It includes the sites and peers that are down at present, because a
+// printed configuration stays in use permanently.
 func peerRoutes(routes ctl.Routes, attached []netip.Prefix, behind func(netip.Prefix) bool) (out []netip.Prefix) {
 	for _, route := range routes.Routes {
 		if !behind(route.Prefix) {
@@ -48,6 +50,7 @@ func peerRoutes(routes ctl.Routes, attached []netip.Prefix, behind func(netip.Pr
 	return out
 }
 
+// configuredPeers returns the prefixes of all OpenVPN and WireGuard peers in a configuration.
 func configuredPeers(c *conf.Config) []netip.Prefix {
 	return attach.Desired{OpenVPN: c.OpenVPN, WireGuard: c.WireGuard}.Prefixes()
 }

@@ -61,7 +61,7 @@ func ping(cmd *cobra.Command, p *paths, req ctl.PingRequest, count int, interval
 	for n := 1; ; n++ {
 		answer, err := ctl.SendPing.Do(ctx, p.client(), req)
 		if err != nil {
-			if n > 1 && errors.Is(err, context.Canceled) {
+			if n > 1 && errors.Is(err, context.Canceled) { // interrupted: print the summary of the earlier rounds
 				break
 			}
 			return explain(err, p)
@@ -82,7 +82,7 @@ func ping(cmd *cobra.Command, p *paths, req ctl.PingRequest, count int, interval
 		case <-tick.C:
 			continue
 		}
-		break
+		break // interrupted
 	}
 	if err := printResult(cmd, all, func(w io.Writer, _ ctl.Ping, _ bool) { total.print(w) }); err != nil {
 		return err

@@ -73,6 +73,7 @@ func (f *planFlags) add(cmd *cobra.Command) *cobra.Command {
 	return withJSON(cmd)
 }
 
+// options checks the flags, and returns them as the options for planning or applying file. name is the file's path.
 func (f planFlags) options(t *target, name string, file orgfile.File) (overlay.FileOptions, error) {
 	within, err := confirmWithin(t.cmd)
 	if err == nil && f.ttl <= 0 {
@@ -86,7 +87,8 @@ func (f planFlags) options(t *target, name string, file orgfile.File) (overlay.F
 	return opts, err
 }
 
-// origin tells apart the administrators who share a login and a directory: by the name of the file, and by their SSH client.
+// origin returns the value of overlay.FileOptions.Origin: the name of the file, and the address of the SSH client if
+// there is one. The value tells apart administrators who share a login and a directory.
 func origin(file string) string {
 	name := filepath.Base(inputName(file))
 	if client, _, _ := strings.Cut(os.Getenv("SSH_CONNECTION"), " "); client != "" { // ssh(1), section ENVIRONMENT
@@ -95,7 +97,7 @@ func origin(file string) string {
 	return name
 }
 
-// workingCopy names the user and the directory of a file. Standard input counts as a file of the current directory.
+// workingCopy returns the default of --as, USER@GATEWAY:DIRECTORY. Standard input counts as a file of the current directory.
 func workingCopy(gateway, file string) string {
 	name := os.Getenv("SUDO_USER")
 	if u, err := user.Current(); name == "" && err == nil {
@@ -111,7 +113,7 @@ type organisationPlan struct {
 	Changes     []string                   `json:"changes"`
 	Connections []overlay.ConnectionChange `json:"connections,omitempty"`
 	Warnings    []string                   `json:"warnings,omitempty"`
-	Drift       []string                   `json:"drift,omitempty"`   // differences that the changes do not end
+	Drift       []string                   `json:"drift,omitempty"`   // differences from the file that apply cannot remove
 	Outside     []string                   `json:"outside,omitempty"` // what no file sets
 	Missing     []string                   `json:"missing,omitempty"` // the changes since its base that the file lacks
 	Digest      string                     `json:"digest"`
@@ -121,11 +123,12 @@ type organisationPlan struct {
 	Down        []string     `json:"down,omitempty"`
 	Unconfirmed bool         `json:"unconfirmed,omitempty"`
 
-	request ctl.NewFile
-	policy  overlay.Policy // before the changes
-	planned overlay.FilePlan
+	request ctl.NewFile      // the file and its options, as sent to the daemon
+	policy  overlay.Policy   // the policy before the changes
+	planned overlay.FilePlan // the daemon's plan, which the exported fields describe
 }
 
+// makePlan reads an organisation file, has the issuer plan it, and describes the result. It changes nothing.
 func makePlan(t *target, name string, flags planFlags) (*organisationPlan, error) {
 	file, err := readOrganisation(t.cmd, name)
 	if err != nil {
@@ -157,7 +160,8 @@ func makePlan(t *target, name string, flags planFlags) (*organisationPlan, error
 	return p, nil
 }
 
-// checkBase refuses a stale file.
+// checkBase refuses a stale file. A file is stale if it lacks changes that were applied after its base, the version
+// from which the file was exported.
 func (p *organisationPlan) checkBase() error {
 	if len(p.Missing) == 0 {
 		return nil
@@ -174,7 +178,7 @@ func readOrganisation(cmd *cobra.Command, name string) (orgfile.File, error) {
 		return orgfile.File{}, err
 	}
 	file, err := orgfile.Parse(inputName(name), text)
-	if err != nil { // not as faults, whose hint is for meshd.yaml
+	if err != nil { // a plain error keeps explain from adding the hint for faults in meshd.yaml
 		return file, cli.Hint(errors.New(err.Error()), "docs/reference/organisation-file.md describes the file")
 	}
 	return file, nil

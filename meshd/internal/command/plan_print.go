@@ -10,60 +10,65 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-func (p *organisationPlan) note(format string, args ...any) {
+// addChange appends a line to p.Changes. A line begins with + for an addition, - for a removal, or ~ for a modification.
+func (p *organisationPlan) addChange(format string, args ...any) {
 	p.Changes = append(p.Changes, fmt.Sprintf(format, args...))
 }
 
+// describeDocument lists the changes of the default verdict, the imports, the ACL and the signers.
 func (p *organisationPlan) describeDocument() {
 	current, next := p.planned.Before, p.request.Document
 	if p.planned.First || current.DefaultDeny != next.DefaultDeny {
-		p.note("~ default: %s", orgfile.Verdict(next.DefaultDeny))
+		p.addChange("~ default: %s", orgfile.Verdict(next.DefaultDeny))
 	}
 	p.Changes = append(p.Changes, policyDiff(orgfile.FormatImports(current.Imports), orgfile.FormatImports(next.Imports))...)
 	p.Changes = append(p.Changes, policyDiff(current.ACL, next.ACL)...)
 	if p.planned.Signs && len(p.Changes) == 0 {
-		p.note("~ sign the same rules again, because %s", printable(p.planned.Reason))
+		p.addChange("~ sign the same rules again, because %s", printable(p.planned.Reason))
 	}
 	if p.policy.Unconfirmed {
-		p.note("- cancel the pending rollback; with --%s, only its time changes", confirmFlag)
+		p.addChange("- cancel the pending rollback; with --%s, only its time changes", confirmFlag)
 	}
 	later := when(p.request.ConfirmWithin > 0, ", after meshd policy confirm")
 	for _, s := range p.planned.Added {
-		p.note("+ signer %s with key %s%s", s.Gateway, s.Key, later)
+		p.addChange("+ signer %s with key %s%s", s.Gateway, s.Key, later)
 	}
 	for _, name := range p.planned.Appointed {
-		p.note("+ issuer and signer %s%s", name, later)
+		p.addChange("+ issuer and signer %s%s", name, later)
 	}
 	for _, s := range p.planned.Revoked {
-		p.note("- revoke issuing key %s of %s", s.Key, s.Gateway)
+		p.addChange("- revoke issuing key %s of %s", s.Key, s.Gateway)
 	}
 }
 
+// describeMembership lists the changes of pools, tickets, members and grants.
 func (p *organisationPlan) describeMembership() {
 	for _, pool := range p.planned.DeletedPools {
-		p.note("- %s", pool)
+		p.addChange("- %s", pool)
 	}
 	for _, t := range p.planned.Cancelled {
-		p.note("- cancel ticket %.8s for %s%s", t.ID, t.Gateway, when(t.Ephemeral, ", and revoke its members"))
+		p.addChange("- cancel ticket %.8s for %s%s", t.ID, t.Gateway, when(t.Ephemeral, ", and revoke its members"))
 	}
 	for _, m := range p.planned.RevokedMembers {
-		p.note("- revoke gateway %s of site %s", m.Gateway, m.Site)
+		p.addChange("- revoke gateway %s of site %s", m.Gateway, m.Site)
 	}
 	for _, g := range p.planned.Withdrawn {
-		p.note("- withdraw from %s: %s", g.Name, grantText(g.Prefixes, g.Roles()))
+		p.addChange("- withdraw from %s: %s", g.Name, grantText(g.Prefixes, g.Roles()))
 	}
 	for _, g := range p.planned.Granted {
-		p.note("+ grant to %s: %s", g.Name, grantText(g.Prefixes, g.Roles()))
+		p.addChange("+ grant to %s: %s", g.Name, grantText(g.Prefixes, g.Roles()))
 	}
 	for _, t := range p.planned.Tickets {
 		if t.Uses != 0 {
-			p.note("+ ticket for pool %s of site %s%s", t.Gateway, t.Site, when(t.Pooled, ": "+joinPrefixes(t.Prefixes)))
+			p.addChange("+ ticket for pool %s of site %s%s", t.Gateway, t.Site, when(t.Pooled, ": "+joinPrefixes(t.Prefixes)))
 		} else {
-			p.note("+ ticket for %s of site %s: %s", t.Gateway, t.Site, grantText(t.Prefixes, overlay.Roles{Relay: t.Relay, Exit: t.Exit, Domains: t.Domains}))
+			roles := overlay.Roles{Relay: t.Relay, Exit: t.Exit, Domains: t.Domains}
+			p.addChange("+ ticket for %s of site %s: %s", t.Gateway, t.Site, grantText(t.Prefixes, roles))
 		}
 	}
 }
 
+// describeRisks sets p.Warnings.
 func (p *organisationPlan) describeRisks(t *target) {
 	p.Warnings = p.planned.Warnings
 	if p.planned.First && len(t.Self.Issuers) > 1 && len(t.strictGateways()) > 0 {
@@ -82,6 +87,7 @@ func (p *organisationPlan) describeRisks(t *target) {
 	}
 }
 
+// describeDrift lists the differences from the file that apply cannot remove, and that need the operator's action.
 func (p *organisationPlan) describeDrift() {
 	for _, name := range p.planned.Unlisted {
 		if !p.removes(name) {
@@ -96,6 +102,7 @@ func (p *organisationPlan) describeDrift() {
 	}
 }
 
+// removes reports whether the plan revokes a gateway.
 func (p *organisationPlan) removes(gateway string) bool {
 	return slices.ContainsFunc(p.planned.RevokedMembers, func(m overlay.Member) bool { return m.Gateway == gateway })
 }
@@ -116,6 +123,7 @@ func printPlan(w io.Writer, p *organisationPlan, _ bool) {
 	}
 }
 
+// printConnections prints the connections whose new verdict equals allow.
 func printConnections(w io.Writer, all []overlay.ConnectionChange, allow bool) {
 	var lines []string
 	for _, c := range all {

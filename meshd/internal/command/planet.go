@@ -38,7 +38,7 @@ func readPlanet(cmd *cobra.Command, file string) (*planet.Planet, error) {
 	if err != nil && !bytes.HasPrefix(bytes.TrimSpace(text), []byte("{")) {
 		return nil, cli.Hint(err, "to convert measured latencies: meshd planet import "+textfmt.ShellWord(file)+" --output planet.json")
 	}
-	printLines(cmd.ErrOrStderr(), warnings, false)
+	printWarningBlock(cmd.ErrOrStderr(), warnings, false)
 	return p, err
 }
 
@@ -107,7 +107,8 @@ func newPlanetShow() *cobra.Command {
 }
 
 func summarisePlanet(p *planet.Planet, at time.Duration) planetSummary {
-	summary, links := planetSummary{Version: ctl.Version, Note: p.Note, Duration: p.Duration, Links: len(p.Changes)}, p.At(at)
+	summary := planetSummary{Version: ctl.Version, Note: p.Note, Duration: p.Duration, Links: len(p.Changes)}
+	links := p.At(at)
 	for _, a := range p.Sites {
 		var rtts []time.Duration
 		for _, b := range p.Sites {
@@ -117,7 +118,8 @@ func summarisePlanet(p *planet.Planet, at time.Duration) planetSummary {
 			}
 		}
 		s := siteSummary{Name: a.Name, Reaches: len(rtts)}
-		if slices.Sort(rtts); len(rtts) > 0 {
+		slices.Sort(rtts)
+		if len(rtts) > 0 {
 			s.Min, s.Median, s.Max = rtts[0], rtts[len(rtts)/2], rtts[len(rtts)-1]
 		}
 		summary.Sites = append(summary.Sites, s)

@@ -84,6 +84,7 @@ func newPolicyConfirm() *cobra.Command {
 	return cmd
 }
 
+// confirmWithin returns the value of --confirm-within, or zero if the flag was not given.
 func confirmWithin(cmd *cobra.Command) (time.Duration, error) {
 	within, _ := cmd.Flags().GetDuration(confirmFlag)
 	if within <= 0 && cmd.Flags().Changed(confirmFlag) {
@@ -122,25 +123,27 @@ func readPolicy(cmd *cobra.Command, file string) (ctl.Text, error) {
 	return ctl.Text{Text: string(b), File: inputName(file)}, err
 }
 
+// replacePolicy prepares meshd policy set and clear. It has the daemon check the new rules, and previews the difference.
+// If confirmWithin is not zero, the issuer rolls the rules back unless they are confirmed within that time.
 func replacePolicy(t *target, next ctl.Text, confirmWithin time.Duration) (change, error) {
 	ctx := t.cmd.Context()
 	warnings, err := ctl.CheckPolicy.Do(ctx, t.client, next)
 	if err != nil {
 		return change{}, err
 	}
-	now, err := ctl.Policy.Do(ctx, t.client, ctl.None{})
+	current, err := ctl.Policy.Do(ctx, t.client, ctl.None{})
 	if err != nil {
 		return change{}, err
 	}
-	printLines(t.cmd.ErrOrStderr(), append(warnings, unenforced(now)...), false)
-	// The same rules are signed again all the same: that overrides a version from an issuer behind a partition.
-	same := now.By != "" && now.Text == plaintext.Typed(next.Text)
+	printWarningBlock(t.cmd.ErrOrStderr(), append(warnings, unenforcedWarnings(current)...), false)
+	// Unchanged rules are signed again too. The new signature overrides a version from an issuer behind a network partition.
+	same := current.By != "" && current.Text == plaintext.Typed(next.Text)
 	return change{
-		effects: append(policyDiff(now.Text, next.Text),
-			fmt.Sprintf("This replaces the policy of all sites of %s. Established connections that it denies stop.", now.Organisation),
-			when(strings.TrimSpace(next.Text) == "", t.effectOfNoRules(now)),
-			when(len(t.Self.Issuers) > 1, t.documentWarning(now, documentFirst)),
-			when(confirmWithin == 0 && now.Unconfirmed, "The policy in effect is not confirmed. This cancels its rollback.")),
+		effects: append(policyDiff(current.Text, next.Text),
+			fmt.Sprintf("This replaces the policy of all sites of %s. Established connections that it denies stop.", current.Organisation),
+			when(strings.TrimSpace(next.Text) == "", t.effectOfNoRules(current)),
+			when(len(t.Self.Issuers) > 1, t.documentWarning(current, documentFirst)),
+			when(confirmWithin == 0 && current.Unconfirmed, "The policy in effect is not confirmed. This cancels its rollback.")),
 		act: func() error {
 			_, err := ctl.SetPolicy.Do(ctx, t.client, ctl.NewPolicy{Text: next, ConfirmWithin: confirmWithin})
 			return err
@@ -162,7 +165,7 @@ func (t *target) effectOfNoRules(p overlay.Policy) string {
 		when(len(strict) > 0, ", except that these strict gateways will deny all other organisations: "+abbreviate(strict)) + "."
 }
 
-// policyDiff lists the removed and the added lines. The first matching rule decides, so a moved line is both.
+// policyDiff lists the removed lines, and then the added lines. The order of rules matters, so a moved line is listed as both.
 func policyDiff(before, after string) (diff []string) {
 	lines := func(text string) []string {
 		return slices.DeleteFunc(strings.Split(plaintext.Typed(text), "\n"), func(line string) bool { return line == "" })
@@ -190,7 +193,8 @@ func policyLine(line string) string {
 	return printable(strings.ReplaceAll(strings.TrimRight(line, "\r\n"), "\t", " "))
 }
 
-func unenforced(p overlay.Policy) (lines []string) {
+// unenforcedWarnings returns warnings about the gateways that do not enforce the policy.
+func unenforcedWarnings(p overlay.Policy) (lines []string) {
 	if len(p.TooOld) > 0 {
 		lines = append(lines, "these gateways enforce no policy until they are upgraded: "+strings.Join(p.TooOld, ", "))
 	}
@@ -204,9 +208,10 @@ func unenforcedReport(gateways []string) string {
 	return "these gateways enforce no ACL, so connections that the rules deny pass there: " + strings.Join(gateways, ", ")
 }
 
+// failsClosed describes a gateway that lacks the current policy.
 const failsClosed = "all new connections from the mesh are denied until this gateway has the current policy"
 
-// printPolicy prints only the rules on out, so that they can be saved, edited and set again.
+// printPolicy prints the rules on out, and everything else on notes. The rules can thus be saved, edited and set again.
 func printPolicy(out, notes io.Writer, p overlay.Policy) {
 	if p.Missing != "" {
 		fmt.Fprintf(notes, "%s: %s\n", failsClosed, printable(p.Missing))
@@ -220,16 +225,16 @@ func printPolicy(out, notes io.Writer, p overlay.Policy) {
 	for _, rule := range p.Local {
 		fmt.Fprintln(notes, " ", policyLine(rule))
 	}
-	open := when(len(p.Local) == 0 && !p.DefaultDeny, ": all connections are allowed")
-	if p.By == "" {
-		fmt.Fprint(notes, when(p.Missing == "", p.Organisation+" has no policy"+open+"\n"))
+	allAllowed := when(len(p.Local) == 0 && !p.DefaultDeny, ": all connections are allowed")
+	if p.By == "" { // no policy was ever set
+		fmt.Fprint(notes, when(p.Missing == "", p.Organisation+" has no policy"+allAllowed+"\n"))
 		return
 	}
 	for line := range strings.Lines(p.Text) {
 		fmt.Fprintln(out, policyLine(line))
 	}
 	fmt.Fprintf(notes, "policy of %s, signed by %s at %s%s\n", p.Organisation, p.By, p.Time.Local().Format(cli.TimeLayout),
-		when(p.Missing == "" && strings.TrimSpace(p.Text) == "", "; it has no rules"+open))
+		when(p.Missing == "" && strings.TrimSpace(p.Text) == "", "; it has no rules"+allAllowed))
 	if len(p.Signers) > 0 {
 		fmt.Fprintf(notes, "the default for other organisations is %s; the signers are %s\n", orgfile.Verdict(p.DefaultDeny), strings.Join(p.Signers, ", "))
 	}
@@ -250,7 +255,7 @@ func printPolicy(out, notes io.Writer, p overlay.Policy) {
 	if len(p.Behind) > 0 {
 		fmt.Fprintln(notes, "not yet at:", strings.Join(p.Behind, ", "))
 	}
-	printLines(notes, unenforced(p), false)
+	printWarningBlock(notes, unenforcedWarnings(p), false)
 }
 
 func printHits(w io.Writer, hits ctl.Hits, colour bool) {

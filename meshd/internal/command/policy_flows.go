@@ -15,22 +15,30 @@ import (
 // maxFlows bounds the verdicts that one meshd policy test asks for.
 const maxFlows = 4096
 
-// flowsBetween returns flows from SRC to DST that together meet every rule of a policy that applies between them.
+// flowsBetween returns sample flows from src to dst, each of which is an address, a gateway or a site. Together the flows
+// match every rule of the policy that applies between src and dst. A verdict can change only at the boundary of a route
+// or of a rule's prefix, so the flows use the addresses at these boundaries, and the overlay addresses of the gateways.
 func flowsBetween(s ctl.Status, policy, src, dst string) (flows []overlay.Flow, _ error) {
 	var routes []netip.Prefix
 	for _, r := range s.Routes {
 		routes = append(routes, r.Prefix)
 	}
-	edges := overlay.PolicyBoundaries(policy, routes...)
-	sources, sourceGateways, badSource := hostAddresses(s, edges, src)
-	destinations, destinationGateways, badDestination := hostAddresses(s, edges, dst)
+	boundaries := overlay.PolicyBoundaries(policy, routes...)
+	sources, sourceGateways, badSource := hostAddresses(s, boundaries, src)
+	destinations, destinationGateways, badDestination := hostAddresses(s, boundaries, dst)
 	if err := errors.Join(badSource, badDestination); err != nil {
 		return nil, err
 	}
-	for _, try := range [][2][]netip.Addr{{sources, destinations}, {sources, destinationGateways}, {sourceGateways, destinations}, {sourceGateways, destinationGateways}} {
-		for _, from := range try[0] {
-			for _, to := range try[1] {
-				if from.Is4() == to.Is4() && (from != to || !slices.Contains(sourceGateways, from)) {
+	for _, ends := range []struct{ from, to []netip.Addr }{
+		{sources, destinations},
+		{sources, destinationGateways},
+		{sourceGateways, destinations},
+		{sourceGateways, destinationGateways},
+	} {
+		for _, from := range ends.from {
+			for _, to := range ends.to {
+				gatewayToItself := from == to && slices.Contains(sourceGateways, from)
+				if from.Is4() == to.Is4() && !gatewayToItself {
 					flows = append(flows, overlay.Flow{From: from, To: to})
 				}
 			}
@@ -45,13 +53,14 @@ func flowsBetween(s ctl.Status, policy, src, dst string) (flows []overlay.Flow, 
 	return nil, cli.Hint(fmt.Errorf("%s and %s have no address family in common", src, dst), "meshd routes lists the prefixes of each site")
 }
 
-// hostAddresses returns an address as it is. For a name it returns the first host address of each route of the site,
-// the edges within those, and the overlay addresses of its gateways.
-func hostAddresses(s ctl.Status, edges []netip.Addr, word string) (hosts, overlays []netip.Addr, _ error) {
+// hostAddresses returns the addresses to test for word. If word is an address, that address is the only host.
+// Otherwise word names a site or one of its gateways. hosts are then the first host address of each route of the site,
+// and the boundaries within these routes. overlays are the overlay addresses of the site's gateways.
+func hostAddresses(s ctl.Status, boundaries []netip.Addr, word string) (hosts, overlays []netip.Addr, _ error) {
 	if addr, err := netip.ParseAddr(word); err == nil {
 		return []netip.Addr{addr.Unmap()}, nil, nil
 	}
-	site, err := meshResolver(s).site(strings.TrimPrefix(word, "site:")) // as in a rule
+	site, err := meshResolver(s).site(strings.TrimPrefix(word, "site:")) // a rule names a site as site:NAME
 	if err != nil {
 		return nil, nil, err
 	}
@@ -61,27 +70,29 @@ func hostAddresses(s ctl.Status, edges []netip.Addr, word string) (hosts, overla
 			own = append(own, r.Prefix)
 		}
 	}
-	for _, addr := range edges {
+	for _, addr := range boundaries {
 		if !slices.ContainsFunc(own, func(p netip.Prefix) bool { return p.Contains(addr) }) {
 			continue
 		}
 		r := longestRoute(s, addr)
-		if addr == r.Prefix.Addr() && !r.Prefix.IsSingleIP() { // the address of the network is no host's
+		if addr == r.Prefix.Addr() && !r.Prefix.IsSingleIP() { // no host has the network address
 			addr = addr.Next()
 			r = longestRoute(s, addr)
 		}
-		if r.Site == site {
+		if r.Site == site { // a more specific route may lead to another site
 			hosts = append(hosts, addr)
 		}
 	}
-	for _, g := range gateways(s) {
+	for _, g := range meshGateways(s) {
 		if g.Site == site {
 			overlays = append(overlays, g.Overlay)
 		}
 	}
+	// For a site of leaves, the status has the overlay address of one leaf, followed by that leaf's pool address.
 	for _, l := range s.LeafSites {
 		if l.Site == site && overlays == nil {
-			overlays, hosts = l.Example[:1], append(hosts, l.Example[1:]...)
+			overlays = l.Example[:1]
+			hosts = append(hosts, l.Example[1:]...)
 		}
 	}
 	if hosts == nil && overlays == nil {
@@ -100,7 +111,7 @@ func unknownEndpoint(word string) error {
 		"meshd status lists sites and gateways; for a site of ephemeral members, start a member first")
 }
 
-// longestRoute returns the zero value if no route has the address.
+// longestRoute returns the longest prefix match for addr, or the zero value if no route contains addr.
 func longestRoute(s ctl.Status, addr netip.Addr) (longest overlay.RouteStatus) {
 	for _, r := range s.Routes {
 		if r.Prefix.Contains(addr) && r.Prefix.Bits() > longest.Prefix.Bits() {

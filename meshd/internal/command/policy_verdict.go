@@ -16,7 +16,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// testedFlows is the output of meshd policy test: the first flow that is denied, or else the first.
+// testedFlows is the output of meshd policy test. The embedded flow is the first denied flow, or the first flow if all are allowed.
 type testedFlows struct {
 	Version int `json:"version"`
 	testedFlow
@@ -63,9 +63,15 @@ for either verdict; with --exit-code it is 3 if the connection is denied.`,
 	return withJSON(cmd)
 }
 
+// testFlow asks the daemon for the verdict on each sample flow, and keeps one flow for each distinct verdict.
+// args are SRC, DST, PROTO and an optional PORT. file is the value of --file.
 func testFlow(cmd *cobra.Command, client *ctl.Client, args []string, file string) (none testedFlows, _ error) {
 	ctx := cmd.Context()
-	port, err := strconv.ParseUint(append(args, "0")[3], 10, 16)
+	portText := "0"
+	if len(args) > 3 {
+		portText = args[3]
+	}
+	port, err := strconv.ParseUint(portText, 10, 16)
 	if err != nil {
 		return none, cli.Usage(fmt.Errorf("%q: want two addresses or sites, a protocol, and a port up to 65535", strings.Join(args, " ")))
 	}
@@ -79,7 +85,7 @@ func testFlow(cmd *cobra.Command, client *ctl.Client, args []string, file string
 		if err != nil {
 			return none, err
 		}
-		printLines(cmd.ErrOrStderr(), warnings, false)
+		printWarningBlock(cmd.ErrOrStderr(), warnings, false)
 		req.Policy = &draft
 	}
 	flows, err := flowsToTest(cmd, client, req.Policy, args[0], args[1])
@@ -97,17 +103,21 @@ func testFlow(cmd *cobra.Command, client *ctl.Client, args []string, file string
 			tested = append(tested, testedFlow{req.Flow, verdict})
 		}
 	}
-	result := testedFlows{Version: ctl.Version, testedFlow: tested[max(0, slices.IndexFunc(tested, func(t testedFlow) bool { return !t.Allow }))]}
+	firstDenied := slices.IndexFunc(tested, func(t testedFlow) bool { return !t.Allow }) // -1 if all flows are allowed
+	result := testedFlows{Version: ctl.Version, testedFlow: tested[max(0, firstDenied)]}
 	if len(tested) > 1 {
 		result.Flows = tested
 	}
 	return result, nil
 }
 
-// inMesh replaces the LAN address of a mapped host by the one that the ACL sees, and says so.
+// inMesh translates the LAN address of a mapped host to its address in the mesh, which the ACL sees, and prints a note on w.
+// It returns any other word unchanged.
 func inMesh(w io.Writer, m overlay.PrefixMap, word string) string {
 	addr, err := netip.ParseAddr(word)
-	if addr = m.ToMesh(addr); err != nil || m.ToLAN(addr) == addr {
+	addr = m.ToMesh(addr)
+	isMapped := err == nil && m.ToLAN(addr) != addr
+	if !isMapped {
 		return word
 	}
 	fmt.Fprintf(w, "%v is %v in the mesh\n", m.ToLAN(addr), addr)

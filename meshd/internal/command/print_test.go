@@ -102,7 +102,7 @@ func TestRelayedPairsAreNamedMostFirst(t *testing.T) {
 		pairs = append(pairs, overlay.RelayStatus{From: "gw-a", To: "gw-" + string(rune('b'+i)), Bytes: uint64(i) << 20})
 	}
 	want := "6.3 MB for gw-a to gw-h, 5.2 MB for gw-a to gw-g, 4.2 MB for gw-a to gw-f, 3.1 MB for gw-a to gw-e, 2.1 MB for gw-a to gw-d, and 2 more"
-	if got := relaying(pairs); got != want {
+	if got := relaySummary(pairs); got != want {
 		t.Errorf("got  %s\nwant %s", got, want)
 	}
 	if got := pathOf(overlay.PeerStatus{Path: netip.MustParseAddrPort("192.0.2.3:1"), Relayed: true, Relay: "gw-3"}); got != "through gw-3" {

@@ -44,18 +44,19 @@ func readLine(in io.Reader) (string, error) {
 	return strings.TrimSpace(line), nil
 }
 
-// readSecret reads the last line of piped input, or prompts on a terminal without echo.
+// readSecret reads the last line of piped input, or prompts on a terminal without echo. If readPEM has used up standard
+// input, readSecret prompts on the controlling terminal.
 func readSecret(cmd *cobra.Command, prompt string) (string, error) {
-	terminal, ok := cmd.InOrStdin().(*os.File)
+	terminal, isFile := cmd.InOrStdin().(*os.File)
 	if _, exhausted := cmd.InOrStdin().(exhaustedInput); exhausted {
 		var err error
 		if terminal, err = cli.OpenTerminal(); err != nil {
 			return "", cli.Hint(fmt.Errorf("cannot ask for the %s: there is no terminal", prompt), "give it on standard input, in the line after the file")
 		}
 		defer terminal.Close()
-		ok = true
+		isFile = true
 	}
-	if !ok || !cli.IsTerminal(terminal) {
+	if !isFile || !cli.IsTerminal(terminal) {
 		text, err := cli.AwaitInput(cmd, func(in io.Reader) (string, error) {
 			text, _ := plaintext.Read(in, maxTicket) // unreadable input counts as a wrong secret
 			return strings.TrimSpace(string(text)), nil
@@ -67,11 +68,11 @@ func readSecret(cmd *cobra.Command, prompt string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	defer func() { _ = term.Restore(fd, state) }() // after Ctrl-C
+	defer func() { _ = term.Restore(fd, state) }() // Ctrl-C would otherwise leave the echo off
 	fmt.Fprint(cmd.ErrOrStderr(), prompt, ": ")
 	defer fmt.Fprintln(cmd.ErrOrStderr())
 	return cli.AwaitInput(cmd, func(io.Reader) (string, error) {
-		text, _ := term.ReadPassword(fd)
+		text, _ := term.ReadPassword(fd) // unreadable input counts as a wrong secret
 		return strings.TrimSpace(string(text)), nil
 	})
 }

@@ -17,13 +17,14 @@ import (
 	"github.com/planetmesh/planetmesh/planet"
 )
 
-// recordSaved is how often a recording is written while it runs.
-const recordSaved = time.Minute
+// recordSaveInterval is how often a recording is written while it runs.
+const recordSaveInterval = time.Minute
 
+// recording holds the flags of meshd record. The command writes a planet file, which describes the links between sites over time.
 type recording struct {
 	paths
 	planet.Recording
-	file, from       string
+	file, from       string // the output file, and the input file of --from
 	rename           map[string]string
 	anonymise, force bool
 }
@@ -59,6 +60,7 @@ replay. The file is saved every minute and at Ctrl-C. With "-" it is printed at 
 	return cmd
 }
 
+// run records and saves a planet. After an error or an interrupt, it saves what was measured. An interrupt is then no error.
 func (r *recording) run(cmd *cobra.Command) error {
 	if err := dataset.MayWrite(r.file, r.force); err != nil {
 		return err
@@ -79,33 +81,40 @@ func (r *recording) run(cmd *cobra.Command) error {
 	return err
 }
 
+// obtain reads the planet of --from, or measures a planet. With an error, it may also return a partial planet.
 func (r *recording) obtain(cmd *cobra.Command) (*planet.Planet, error) {
 	if r.from != "" {
 		return readPlanet(cmd, r.from)
 	}
-	// Gateways report once per survey. An interrupt waits for the first report, or nothing could be written.
+	// The gateways report once per survey. An interrupt takes effect only after the first report, because there would be
+	// nothing to write before that.
 	ctx, stop := context.WithCancel(context.WithoutCancel(cmd.Context()))
 	defer stop()
 	var reported atomic.Bool
-	defer context.AfterFunc(cmd.Context(), func() {
+	unregister := context.AfterFunc(cmd.Context(), func() {
 		if reported.Load() {
 			stop()
 			return
 		}
 		fmt.Fprintf(cmd.ErrOrStderr(), "finishing the first %v; interrupt again to discard them\n", min(r.For, planet.Window))
-	})()
-	var told map[string]string
-	saved := -recordSaved // save at once, so that an unwritable file does not fail after a day
+	})
+	defer unregister()
+	var lastAbsent map[string]string // the gateways that did not measure in the previous survey, with the reasons
+	saved := -recordSaveInterval     // the first report is saved at once, so that an unwritable file does not fail after a day
 	r.Progress = func(done time.Duration, absent map[string]string, soFar func() *planet.Planet) error {
 		for _, gateway := range slices.Sorted(maps.Keys(absent)) {
-			if told[gateway] != absent[gateway] {
+			if lastAbsent[gateway] != absent[gateway] {
 				fmt.Fprintf(cmd.ErrOrStderr(), "%8v  %s does not measure: %s\n", done, gateway, absent[gateway])
 			}
 		}
-		if reported.Store(done > 0); done > 0 && cmd.Context().Err() != nil {
+		reported.Store(done > 0)
+		if done > 0 && cmd.Context().Err() != nil {
 			return cmd.Context().Err()
 		}
-		if told = absent; done-saved < recordSaved || done >= r.For || r.file == stdio {
+		lastAbsent = absent
+		isDue := done-saved >= recordSaveInterval
+		savedByRun := done >= r.For || r.file == stdio // run writes the final state, and standard output is written only once
+		if !isDue || savedByRun {
 			return nil
 		}
 		p := soFar()
@@ -123,6 +132,7 @@ func (r *recording) obtain(cmd *cobra.Command) (*planet.Planet, error) {
 	return p, cmp.Or(cmd.Context().Err(), explain(err, &r.paths))
 }
 
+// save applies --rename and --anonymise to a planet, and writes the result.
 func (r *recording) save(cmd *cobra.Command, p *planet.Planet) error {
 	p, err := renamed(p, r.rename)
 	if err != nil {
@@ -136,6 +146,8 @@ func (r *recording) save(cmd *cobra.Command, p *planet.Planet) error {
 		return err
 	}
 	err = dataset.Save(r.file, p, r.force)
-	r.force = r.force || err == nil // the file is now this recording's
+	if err == nil {
+		r.force = true // later saves may overwrite the file that this recording has created
+	}
 	return err
 }

@@ -31,12 +31,15 @@ It prints the next recovery secret. Run it on one gateway only.`,
 	return changing(new(paths), cmd, func(t *target, _ []string) (change, error) { return checkRecover(t, req) })
 }
 
+// checkRecover prepares meshd recover and meshd rotate authority. It reads the recovery secret, and calls ctl.Recover
+// without a plan, which only returns a preview. The change repeats the call with that plan and with the next secret.
 func checkRecover(t *target, req ctl.RecoverRequest) (_ change, err error) {
 	if t.MultiParty() {
 		return change{}, cli.Hint(errors.New("a multi-party root CA has no recovery secret, and its keys cannot be replaced"),
 			"for a new issuer: "+addIssuerCommand(t.Status))
 	}
-	if !req.Stolen { // an attacker with an issuing key may have revoked every gateway
+	// With --stolen, this gateway need not be a member: an attacker with an issuing key may have revoked every gateway.
+	if !req.Stolen {
 		if err := t.CheckMember(); err != nil {
 			return change{}, err
 		}
@@ -52,14 +55,15 @@ func checkRecover(t *target, req ctl.RecoverRequest) (_ change, err error) {
 	out := t.cmd.OutOrStdout()
 	printListing(out, ctl.Listing{Members: plan.Members}, coloured(t.cmd))
 	for _, o := range plan.Organisations {
-		fmt.Fprintln(out, "organisation", bounds(o))
+		fmt.Fprintln(out, "organisation", organisationSummary(o))
 	}
 	var done overlay.Recovery
 	return change{
 		effects: recoveryEffects(t, req, plan),
 		act: func() (err error) {
-			// Printed before it takes effect: a secret that was never shown would make later recovery impossible.
-			req.Plan, req.Next = plan.Plan, overlay.NewRecoverySecret().Reveal()
+			// The next secret is printed before it takes effect. A secret that was never shown would make later recovery impossible.
+			req.Plan = plan.Plan
+			req.Next = overlay.NewRecoverySecret().Reveal()
 			if _, err := fmt.Fprintf(out, "\nNEXT RECOVERY SECRET, shown this once and stored nowhere:\n\n  %s\n\n", req.Next); err != nil {
 				return err
 			}
@@ -70,12 +74,13 @@ func checkRecover(t *target, req ctl.RecoverRequest) (_ change, err error) {
 	}, nil
 }
 
-// otherGateways replaces the sites among names by their gateways. This gateway stays a member.
+// otherGateways replaces each site among names by its gateways. It leaves this gateway out of its site, so that this
+// gateway stays a member.
 func (t *target) otherGateways(names []string) (out []string) {
 	others := meshResolver(t.Status)
-	others.known = others.known[1:]
+	others.known = others.known[1:] // the first entry is this gateway
 	for _, name := range names {
-		if name == t.Self.Gateway { // the daemon refuses that, unless another organisation has the name
+		if name == t.Self.Gateway { // the daemon refuses this name, unless another organisation has a gateway with the name
 			out = append(out, name)
 		} else {
 			out = append(out, others.gateways(name)...)
@@ -102,15 +107,19 @@ func recoveryEffects(t *target, req ctl.RecoverRequest, plan overlay.Recovery) [
 
 func recoveryReport(req ctl.RecoverRequest, done overlay.Recovery) string {
 	issuers := issuerNames(done.Members)
+	isBehind := func(name string) bool { return slices.Contains(done.Behind, name) }
+	needsIssuer := len(issuers) == 1 || slices.ContainsFunc(issuers, isBehind)
 	lines := []string{
 		fmt.Sprintf("this gateway is the root CA now, and %d of %d members have switched to it", len(done.Members)-len(done.Behind), len(done.Members)),
 		membersBehind("not switched", done.Behind, req),
-		when(len(issuers) == 1 || slices.ContainsFunc(issuers, func(name string) bool { return slices.Contains(done.Behind, name) }), "next: meshd issuer add GATEWAY"),
+		when(needsIssuer, "next: meshd issuer add GATEWAY"),
 		"to keep the new root CA key offline: meshd authority export FILE",
 	}
 	return strings.Join(slices.DeleteFunc(lines, func(line string) bool { return line == "" }), "\n")
 }
 
+// membersBehind returns a line that begins with what, and says what happens to the members that miss a recovery.
+// It returns "" if there are no such members.
 func membersBehind(what string, names []string, req ctl.RecoverRequest) string {
 	fate := "they are migrated if they reconnect within a year"
 	if req.Stolen {

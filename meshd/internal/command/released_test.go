@@ -18,7 +18,7 @@ func TestReleasedCommandsAndFlagsStay(t *testing.T) {
 // The other commands print the answers of the control socket, which package ctl checks.
 func TestReleasedJSONFieldsStay(t *testing.T) {
 	clitest.ReleasedJSON(t, "testdata/released-json.txt",
-		written{}, signingRequest{}, checked{}, addedGrants{}, healthResult{}, issuerList{}, identityKey{}, organisations{},
+		bugreportResult{}, signingRequest{}, checkResult{}, addedGrants{}, healthResult{}, issuerList{}, identityKey{}, organisations{},
 		planetSummary{}, testedFlows{}, versions{}, attachedRouters{}, plainPeers{}, doctor.Report{},
 	)
 }

@@ -34,7 +34,8 @@ effect only at the next start.`,
 	}, func(w io.Writer, r ctl.Reloaded, colour bool) {
 		fmt.Fprintln(w, "reloaded", cmp.Or(printable(r.File), "the defaults: the daemon has no configuration file"))
 		if len(r.Restart) > 0 {
-			printLines(w, []string{"changes of " + strings.Join(r.Restart, ", ") + " take effect at the next start: " + ctl.RestartCommand}, colour)
+			warning := "changes of " + strings.Join(r.Restart, ", ") + " take effect at the next start: " + ctl.RestartCommand
+			printWarningBlock(w, []string{warning}, colour)
 		}
 	})
 }
@@ -50,5 +51,5 @@ func reloadWarnings(ctx context.Context, client *ctl.Client) []string {
 	if err != nil { // the reload reports it
 		return nil
 	}
-	return append(toleratedErrors(c), meshChanges(ctx, client, c)...)
+	return append(toleratedErrors(c), meshRouteChanges(ctx, client, c)...)
 }

@@ -51,6 +51,8 @@ prefixes can be reused at once.`,
 
 const irreversible = "It cannot be undone: rejoining needs a new ticket and an empty state directory."
 
+// checkRemove prepares meshd remove for a gateway or a site. It prints the members and tickets that the daemon would revoke.
+// The change first revokes the issuing keys that issuersToRevoke selects, and then removes the members.
 func checkRemove(t *target, name string, stolen bool) (change, error) {
 	if err := t.CheckIssuer(); err != nil {
 		return change{}, err
@@ -79,8 +81,8 @@ func checkRemove(t *target, name string, stolen bool) (change, error) {
 	revoked := func(p overlay.PeerStatus) bool {
 		return slices.ContainsFunc(removal.Members, func(m overlay.Member) bool { return m.ID == p.ID })
 	}
-	for _, relay := range peers(t.Status, revoked) {
-		users := peers(t.Status, func(p overlay.PeerStatus) bool { return p.Relay == relay.Gateway && !revoked(p) })
+	for _, relay := range filterPeers(t.Status, revoked) {
+		users := filterPeers(t.Status, func(p overlay.PeerStatus) bool { return p.Relay == relay.Gateway && !revoked(p) })
 		effects = append(effects, when(len(users) > 0, fmt.Sprintf("%s is the relay to %s, which then need another one.", relay.Gateway, abbreviate(gatewayNames(users)))))
 	}
 	report := name + " is removed"
@@ -93,7 +95,8 @@ func checkRemove(t *target, name string, stolen bool) (change, error) {
 	if leaves > 0 {
 		effects = append(effects, fmt.Sprintf("That includes all leaves of these tickets, of which %d are running.", leaves))
 	} else if len(removal.Members) == 0 {
-		effects, report = []string{"\nNo gateway has joined with these tickets. They will be cancelled."}, "the tickets of "+name+" are cancelled"
+		effects = []string{"\nNo gateway has joined with these tickets. They will be cancelled."}
+		report = "the tickets of " + name + " are cancelled"
 	}
 	return change{
 		effects: effects,
@@ -110,26 +113,32 @@ func checkRemove(t *target, name string, stolen bool) (change, error) {
 	}, nil
 }
 
-// issuersToRevoke returns the members whose issuing keys are revoked with them: those of an organisation with a document,
-// and those that are stolen.
+// issuersToRevoke returns the names of those removed members whose issuing keys must be revoked too, and the preview.
+// An issuing key is revoked if it was stolen, or if the organisation has a document. For a stolen issuer, issuersToRevoke
+// returns an error if the revocation would not lock the attacker out.
 func (t *target) issuersToRevoke(policy overlay.Policy, members []overlay.Member, stolen bool) (names, effects []string, _ error) {
-	old := withoutMembers(policy.KeepRevokedKeys, members)
-	tooOld := "these gateways accept a revoked issuing key until they are upgraded: " + abbreviate(old)
+	outdated := withoutMembers(policy.KeepRevokedKeys, members)
+	hasOutdated := len(outdated) > 0
+	tooOld := "these gateways accept a revoked issuing key until they are upgraded: " + abbreviate(outdated)
+	hasDocument := len(policy.Signers) > 0
 	for _, m := range members {
+		hasIssuingKey := m.Issuer || slices.Contains(policy.Signers, m.Gateway)
+		if !hasIssuingKey {
+			continue
+		}
 		switch {
-		case !m.Issuer && !slices.Contains(policy.Signers, m.Gateway):
-		case stolen && (len(old) > 0 || t.mayHaveRootKeyElsewhere()):
-			why := cmp.Or(when(len(old) > 0, tooOld), "it may have the root CA key")
+		case stolen && (hasOutdated || t.mayHaveRootKeyElsewhere()):
+			why := cmp.Or(when(hasOutdated, tooOld), "it may have the root CA key")
 			return nil, nil, cli.Hint(fmt.Errorf("%s is an issuer: an attacker with its keys could issue new certificates, because %s; nothing was changed", m.Gateway, why),
 				stolenIssuerFix(t.Status, m.Gateway))
-		case stolen || len(policy.Signers) > 0:
+		case stolen || hasDocument:
 			names = append(names, m.Gateway)
 			effects = append(effects,
 				"The issuing key of "+m.Gateway+" will be revoked. The gateways that meshd grants lists stay members, so check that list.",
-				when(len(old) > 0, "WARNING: "+tooOld),
+				when(hasOutdated, "WARNING: "+tooOld),
 				when(t.mayHaveRootKeyElsewhere(), "WARNING: "+m.Gateway+" may have the only copy of the root CA key, which only meshd recover revokes."))
 		default:
-			effects = append(effects, t.issuerLosses(m.Gateway, false)...)
+			effects = append(effects, t.issuerKeyWarnings(m.Gateway, false)...)
 		}
 	}
 	if slices.ContainsFunc(members, func(m overlay.Member) bool { return m.Issuer }) {
@@ -180,15 +189,17 @@ func ticketsThatEnd(all []overlay.TicketStatus, removal ctl.Listing) (warnings [
 	return warnings
 }
 
+// isOpenAndReusable reports whether a ticket is for several gateways, and can still admit a gateway.
 func isOpenAndReusable(t overlay.TicketStatus) bool {
 	return t.Uses != 0 && !t.Orphaned && t.Used.IsZero() && time.Now().Before(t.Expiry)
 }
 
+// explainRemoval adds a hint if the daemon does not know name (404), or refuses to remove this gateway or its site (409).
 func explainRemoval(t *target, name string, err error) error {
 	remote, ok := errors.AsType[*ctl.Error](err)
 	switch {
 	case ok && remote.Status == http.StatusNotFound:
-		return cmp.Or(t.notOurs(name), cli.Hint(err, "meshd grants lists them"))
+		return cmp.Or(t.explainUnknown(name), cli.Hint(err, "meshd grants lists them"))
 	case ok && remote.Status == http.StatusConflict && name == t.Self.Gateway:
 		return cli.Hint(err, "meshd leave, once another gateway is an issuer")
 	case ok && remote.Status == http.StatusConflict:
@@ -197,20 +208,24 @@ func explainRemoval(t *target, name string, err error) error {
 	return err
 }
 
-// revocationOf verifies that some peers are revoked, and names the gateways that cannot know it yet.
+// revocationOf returns a change.verify that waits until all peers that match are revoked. The result is report, followed
+// by the gateways that are down and have not learnt of the revocation.
 func (t *target) revocationOf(match func(overlay.PeerStatus) bool, report string) func() (string, error) {
 	return t.shownBy(func(s ctl.Status) (string, error) {
-		if left := peers(s, func(p overlay.PeerStatus) bool { return match(p) && p.State != overlay.PeerRevoked }); len(left) > 0 {
+		left := filterPeers(s, func(p overlay.PeerStatus) bool { return match(p) && p.State != overlay.PeerRevoked })
+		if len(left) > 0 {
 			return "", fmt.Errorf("not revoked: %s", abbreviate(gatewayNames(left)))
 		}
-		down := peers(s, func(p overlay.PeerStatus) bool {
+		down := filterPeers(s, func(p overlay.PeerStatus) bool {
 			return p.State == overlay.PeerUnreachable || p.State == overlay.PeerKnown
 		})
-		return report + when(len(down) > 0 && len(peers(s, match)) > 0,
+		return report + when(len(down) > 0 && len(filterPeers(s, match)) > 0,
 			"\nthese gateways do not answer, and enforce it only when they reconnect: "+abbreviate(gatewayNames(down))), nil
 	})
 }
 
+// checkRemoveOrganisation prepares meshd remove --org, which needs the root CA key.
+// unseen allows the name of an organisation of which no gateway is known.
 func checkRemoveOrganisation(t *target, name string, unseen bool) (change, error) {
 	ctx := t.cmd.Context()
 	if err := cmp.Or(t.CheckMember(), t.CheckRootKey("meshd certificate request --remove --org "+textfmt.ShellWord(name))); err != nil {
@@ -227,13 +242,15 @@ func checkRemoveOrganisation(t *target, name string, unseen bool) (change, error
 		return change{}, cli.Hint(err, "meshd organisations lists them")
 	}
 	theirs := func(p overlay.PeerStatus) bool { return p.Organisation == name }
-	gateways, report := strings.Join(gatewayNames(peers(t.Status, theirs)), ", "), name+" is removed"
+	gateways := strings.Join(gatewayNames(filterPeers(t.Status, theirs)), ", ")
+	report := name + " is removed"
 	if gateways == "" && !unseen {
 		return change{}, cli.Hint(fmt.Errorf("no gateway of an organisation %q is known; nothing was changed", name),
 			"meshd organisations lists them; if its gateways have never run or are long gone, add --unseen")
 	}
 	if gateways == "" {
-		gateways, report = "NONE is known", "the name "+name+" is revoked; no known gateway was removed"
+		gateways = "NONE is known"
+		report = "the name " + name + " is revoked; no known gateway was removed"
 	}
 	return change{
 		effects: []string{

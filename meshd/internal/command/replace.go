@@ -33,6 +33,7 @@ issuer's earlier unused tickets for that name. The old machine keeps forwarding 
 	return withJSON(cmd)
 }
 
+// replace is meshd replace. It prints a ticket with the name, site and grant of a gateway's newest machine.
 func replace(t *target, name string) error {
 	machines, err := t.members(name)
 	if err != nil {
@@ -49,7 +50,8 @@ func replace(t *target, name string) error {
 		return err
 	}
 	m := machines[len(machines)-1]
-	ticket, notes, err := soleTicket(t.cmd.Context(), t.client, ctl.TicketRequest{Site: m.Site, Gateway: name, Prefixes: m.Prefixes, Relay: m.Relay, Exit: m.Exit, Domains: m.Domains})
+	req := ctl.TicketRequest{Site: m.Site, Gateway: name, Prefixes: m.Prefixes, Relay: m.Relay, Exit: m.Exit, Domains: m.Domains}
+	ticket, notes, err := createSoleTicket(t.cmd.Context(), t.client, req)
 	if err != nil {
 		return err
 	}
@@ -57,9 +59,10 @@ func replace(t *target, name string) error {
 	return printTicket(t.cmd, ticket)
 }
 
-// soleTicket makes a ticket, and cancels this issuer's other open tickets for its gateway. notes says which.
-func soleTicket(ctx context.Context, client *ctl.Client, req ctl.TicketRequest) (ticket ctl.Ticket, notes []string, _ error) {
-	// Listed first and cancelled last, so that a refused request changes nothing.
+// createSoleTicket makes a ticket, and cancels this issuer's other open tickets for the same gateway.
+// notes has a line for each of those tickets, which says whether it was cancelled.
+func createSoleTicket(ctx context.Context, client *ctl.Client, req ctl.TicketRequest) (ticket ctl.Ticket, notes []string, _ error) {
+	// The earlier tickets are listed first and cancelled last, so that a refused request changes nothing.
 	earlier, err := ctl.ListTickets.Do(ctx, client, ctl.None{})
 	if err == nil {
 		ticket, err = ctl.CreateTicket.Do(ctx, client, req)
@@ -81,6 +84,7 @@ func soleTicket(ctx context.Context, client *ctl.Client, req ctl.TicketRequest) 
 	return ticket, notes, nil
 }
 
+// replacementEffects tells the operator what happens to the old machine, machines[0], and what to copy from it.
 func replacementEffects(t *target, machines []overlay.Member, policy overlay.Policy) []string {
 	old := machines[0]
 	state := "does not answer now; if it returns, it forwards"
@@ -108,7 +112,7 @@ func (t *target) issuerReplacementEffects(gateway string, policy overlay.Policy)
 		when(isOnlySigner(policy, gateway),
 			"WARNING: only the old "+gateway+" can sign the organisation's document. Before you use this ticket, run there: meshd issuer add "+t.Self.Gateway),
 	}
-	effects = append(effects, t.issuerLosses("the old "+gateway, slices.Contains(policy.Signers, gateway))...)
+	effects = append(effects, t.issuerKeyWarnings("the old "+gateway, slices.Contains(policy.Signers, gateway))...)
 	return append(effects, t.documentWarning(policy, documentFirst))
 }
 
@@ -131,7 +135,8 @@ func issuerEffectsOfTicket(cmd *cobra.Command, p *paths, ticket ctl.Ticket) []st
 	return t.issuerReplacementEffects(ticket.Gateway, policy)
 }
 
-// replacedMember returns the member whose place a machine takes when that machine joins with a ticket.
+// replacedMember returns the member that a machine replaces when it joins with the ticket t, and whether there is such a
+// member. A reusable ticket replaces no member.
 func replacedMember(t ctl.Ticket) (overlay.Member, bool) {
 	i := slices.IndexFunc(t.Existing, func(m overlay.Member) bool { return m.Gateway == t.Gateway })
 	if i < 0 || t.Uses != 0 {

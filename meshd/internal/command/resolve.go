@@ -10,24 +10,24 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// gateways returns this gateway and its peers that are not revoked.
-func gateways(s ctl.Status) []overlay.PeerStatus {
+// meshGateways returns this gateway, followed by its peers that are not revoked.
+func meshGateways(s ctl.Status) []overlay.PeerStatus {
 	self := overlay.PeerStatus{
 		Gateway: s.Self.Gateway, Site: s.Self.Site, ID: s.Self.ID, Organisation: s.Self.Organisation, Overlay: s.Self.Overlay,
 		Issuer: s.Self.Issuer, Ephemeral: s.Self.Ephemeral,
 	}
-	return slices.Insert(peers(s, func(p overlay.PeerStatus) bool { return p.State != overlay.PeerRevoked }), 0, self)
+	return slices.Insert(filterPeers(s, func(p overlay.PeerStatus) bool { return p.State != overlay.PeerRevoked }), 0, self)
 }
 
-// resolver translates between the names of sites and gateways, so that a command takes either. A name that is both
-// means what the command needs. A name that is neither is passed on, for the daemon to refuse.
+// resolver translates between the names of sites and gateways, so that a command takes either. If a name is both a site
+// and a gateway, it means the kind that the command needs. An unknown name is returned unchanged, and the daemon refuses it.
 type resolver struct {
 	known []overlay.PeerStatus
 	own   string // the organisation of this gateway
 }
 
 // meshResolver knows the gateways of a status.
-func meshResolver(s ctl.Status) resolver { return resolver{gateways(s), s.Self.Organisation} }
+func meshResolver(s ctl.Status) resolver { return resolver{meshGateways(s), s.Self.Organisation} }
 
 // memberResolver knows the permanent members of an issuer, also those that have never run.
 func memberResolver(members []overlay.Member) (r resolver) {
@@ -39,14 +39,14 @@ func memberResolver(members []overlay.Member) (r resolver) {
 	return r
 }
 
-// gateways returns the gateways of the site of that name, or else the name. Those of another organisation are given
-// by ID, because a gateway's name is unique only within its organisation.
+// gateways returns the gateways of the site with that name. For any other name, it returns just the name.
+// A gateway of another organisation is given by its ID, because a gateway's name is unique only within its organisation.
 func (r resolver) gateways(name string) (names []string) {
 	for _, g := range r.known {
 		switch {
 		case g.Gateway == name:
 			return []string{name}
-		case g.Site != name:
+		case g.Site != name: // g is unrelated
 		case g.Organisation != r.own:
 			names = append(names, g.ID)
 		case !slices.Contains(names, g.Gateway):
@@ -59,7 +59,7 @@ func (r resolver) gateways(name string) (names []string) {
 	return names
 }
 
-// gateway is gateways for a command that acts on exactly one.
+// gateway is like gateways, for a command that acts on exactly one gateway. It refuses a site with several gateways.
 func (r resolver) gateway(name string) (string, error) {
 	names := r.gateways(name)
 	if len(names) > 1 {
@@ -68,24 +68,30 @@ func (r resolver) gateway(name string) (string, error) {
 	return names[0], nil
 }
 
-// site returns the site of the gateway of that name or ID, or else the name. A gateway of this organisation goes first.
+// site returns the site of the gateway with that name or ID. For any other name, it returns the name.
+// A gateway of this organisation takes precedence. A name that only several other organisations use is an error.
 func (r resolver) site(name string) (string, error) {
 	var own, others []string
 	for _, g := range r.known {
 		switch {
 		case g.Site == name:
 			return name, nil
-		case g.Gateway != name && g.ID != name:
+		case g.Gateway != name && g.ID != name: // g is unrelated
 		case g.Organisation == r.own:
 			own = []string{g.Site}
 		default:
 			others = append(others, g.Site)
 		}
 	}
-	if own == nil && len(others) > 1 {
+	switch {
+	case len(own) > 0:
+		return own[0], nil
+	case len(others) > 1:
 		return "", cli.Hint(fmt.Errorf("%d organisations have a gateway %s", len(others), name), "name its site: "+abbreviate(others))
+	case len(others) == 1:
+		return others[0], nil
 	}
-	return slices.Concat(own, others, []string{name})[0], nil
+	return name, nil
 }
 
 // isClientName reports whether a word names an OpenVPN client as the ACL or the status does: cert:SITE/NAME or SERVER/NAME.

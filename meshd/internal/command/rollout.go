@@ -20,6 +20,7 @@ const (
 	installWait = 2 * time.Minute
 )
 
+// errDiscarded says that a concurrent version from another issuer has replaced the policy that this gateway signed.
 var errDiscarded = errors.New("the change is not in force")
 
 // What the operator does if a strict gateway refuses the signature of this issuer.
@@ -29,7 +30,7 @@ const (
 )
 
 // awaitPolicy waits until every running gateway of the organisation has the policy and the signer list of this gateway.
-// It returns the gateways that lack them and are down.
+// It returns the gateways that lack them and are down. strictFix goes into the hint if a running gateway does not accept them.
 func (t *target) awaitPolicy(strictFix string) (down []string, _ error) {
 	return t.awaitRollout(strictFix, func(_ ctl.Status, p overlay.Policy) []string { return runningWithout(p) })
 }
@@ -75,15 +76,15 @@ func stillInstalling(s ctl.Status, p overlay.Policy) []string {
 	return names
 }
 
-// answering returns those of some gateways of this organisation that answer probes.
+// answering returns those of names that are gateways of this organisation and answer probes.
 func answering(s ctl.Status, names []string) []string {
-	return gatewayNames(peers(s, func(peer overlay.PeerStatus) bool {
+	return gatewayNames(filterPeers(s, func(peer overlay.PeerStatus) bool {
 		answers := peer.State == overlay.PeerUp || peer.Blocked
 		return answers && peer.Organisation == s.Self.Organisation && slices.Contains(names, peer.Gateway)
 	}))
 }
 
-// awaitRollout waits until pending returns no gateway.
+// awaitRollout polls the policy for up to rolloutWait, until pending returns no gateway. Its results are those of awaitPolicy.
 func (t *target) awaitRollout(strictFix string, pending func(ctl.Status, overlay.Policy) []string) (down []string, _ error) {
 	err := t.await(rolloutWait, func(s ctl.Status) error {
 		p, err := ctl.Policy.Do(t.cmd.Context(), t.client, ctl.None{})
@@ -103,6 +104,7 @@ func runningWithout(p overlay.Policy) []string {
 	return slices.DeleteFunc(slices.Clone(p.Differing), func(name string) bool { return slices.Contains(p.Down, name) })
 }
 
+// downReport names the gateways that get a change only when they reconnect. It returns "" if there are none.
 func downReport(down []string) string {
 	return when(len(down) > 0, "these gateways do not answer, and get the change when they reconnect: "+strings.Join(down, ", "))
 }

@@ -1,4 +1,18 @@
 // Package command is the command line of meshd: flags, prompts and output. Each command is in the file of its name.
+//
+// Most commands call the running daemon through its control socket (package ctl). They share these helpers:
+//   - querying (json.go) builds a command that gets one result and prints it as text or JSON.
+//   - changing (change.go) builds an irreversible command. A function such as checkLeave makes all checks and returns
+//     a change, which is then previewed, confirmed, carried out and verified.
+//   - target (change.go) is the running gateway, with its status at the start of the command.
+//   - paths (flags.go) holds the flags --config, --state and --run.
+//   - explain (hints.go) adds a hint to an error. The hint tells the user what to do next.
+//   - when (change.go) returns a text if a condition holds, and "" otherwise.
+//
+// Some terms recur. The authority is the root CA. An issuer is a gateway with the key of an intermediate CA. A ticket is
+// a join token. A grant is the prefixes and roles in a gateway's certificate. The document of an organisation holds its
+// ACL, default verdict, imports and signers; a signer is an issuer that may sign the document. The founder's
+// organisation is the one that created the mesh. Unless the root CA has several keys, its name in a status is empty.
 package command
 
 import (

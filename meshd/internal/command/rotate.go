@@ -26,6 +26,7 @@ func newRotate() *cobra.Command {
 	return cmd
 }
 
+// checkRotateGateway prepares meshd rotate gateway. The new keys need a certificate, so an issuer must be reachable.
 func checkRotateGateway(t *target, _ []string) (change, error) {
 	about, err := t.client.About(t.cmd.Context())
 	err = cmp.Or(t.CheckMember(), t.checkPermanent(), err)

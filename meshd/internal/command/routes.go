@@ -45,5 +45,5 @@ func printRoutes(w io.Writer, r ctl.Routes, colour bool) {
 	for _, u := range r.Unreachable {
 		fmt.Fprintf(w, "unreachable %v of site %s: %s\n", u.Prefix, printable(u.Site), printable(u.Reason))
 	}
-	printLines(w, doctor.Causes(doctor.OfRoutes(r.Conflicts, r.Refused)), colour)
+	printWarningBlock(w, doctor.Causes(doctor.OfRoutes(r.Conflicts, r.Refused)), colour)
 }

@@ -52,11 +52,11 @@ func newRouteSetPut() *cobra.Command {
 		}
 		return ctl.PutRouteSet.Do(cmd.Context(), p.client(), ctl.RouteSetRequest(set))
 	}, func(w io.Writer, s ctl.RouteSet, _ bool) {
-		act := "unchanged"
+		state := "unchanged"
 		if s.Changed != nil && *s.Changed {
-			act = "in effect"
+			state = "in effect"
 		}
-		fmt.Fprintf(w, "route set %s is %s: %s\n", s.Name, act, contents(s.Set))
+		fmt.Fprintf(w, "route set %s is %s: %s\n", s.Name, state, routeSetSummary(s.Set))
 	})
 	cmd.Flags().StringVar(&file, "file", stdio, "`FILE` with the set as JSON, - for standard input")
 	return cmd
@@ -97,18 +97,18 @@ func newRouteSetDelete() *cobra.Command {
 			return ctl.DeleteRouteSet.Do(cmd.Context(), p.client(), ctl.Name(args[0]))
 		},
 		func(w io.Writer, s ctl.RouteSet, _ bool) {
-			fmt.Fprintf(w, "deleted route set %s, which %s\n", s.Name, contents(s.Set))
+			fmt.Fprintf(w, "deleted route set %s, which %s\n", s.Name, routeSetSummary(s.Set))
 		})
 }
 
-// contents says in one line what is in a set.
-func contents(s routeset.Set) string {
+// routeSetSummary says in one line what a set announces and routes.
+func routeSetSummary(s routeset.Set) string {
 	var words []string
 	if len(s.Announce) > 0 {
 		words = append(words, "announces "+joinPrefixes(s.Announce))
 	}
 	switch n := len(s.LAN); n {
-	case 0:
+	case 0: // the set has no static routes
 	case 1:
 		words = append(words, fmt.Sprintf("routes %v via %v", s.LAN[0].Prefix, s.LAN[0].Via))
 	default:
@@ -128,7 +128,7 @@ func printRouteSets(w io.Writer, sets []routeset.Status, colour bool) {
 		t.add(text(s.Name), setState(s), text(joinPrefixes(s.Announce)), text(fmt.Sprint(len(s.LAN))))
 	}
 	t.print(w, colour)
-	printLines(w, doctor.Causes(doctor.OfRouteSets(sets)), colour)
+	printWarningBlock(w, doctor.Causes(doctor.OfRouteSets(sets)), colour)
 }
 
 func setState(s routeset.Status) cell {
@@ -148,5 +148,5 @@ func printRouteSet(w io.Writer, s ctl.RouteSet, colour bool) {
 		t.add(text(r.Prefix.String()), text(r.Via.String()))
 	}
 	t.print(w, colour)
-	printLines(w, doctor.Causes(doctor.OfRouteSets([]routeset.Status{s.Status})), colour)
+	printWarningBlock(w, doctor.Causes(doctor.OfRouteSets([]routeset.Status{s.Status})), colour)
 }

@@ -20,12 +20,13 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// gcPercent replaces the default GOGC. Most of the heap is buffer space for the largest
-// packets, which is never touched and so takes no memory; as much garbage would. Forwarding
-// packets allocates nothing.
+// gcPercent replaces the default GOGC. Most of the heap is buffer space for the largest packets. That space is never
+// touched, and so takes no physical memory. The default would allow the same amount of garbage, which does take memory.
+// Forwarding packets allocates nothing, so the low value does not slow it down.
 const gcPercent = 15
 
-// While the heap grows from nothing, gcPercent would cause nine collections, which packets wait for at a takeover.
+// The daemon uses startGCPercent for its first startTime. While the heap grows from nothing, gcPercent would cause nine
+// collections. Packets would wait for these collections when the daemon takes over from a previous process.
 const (
 	startGCPercent = 400
 	startTime      = time.Second
@@ -58,7 +59,8 @@ an ordinary user without --state and without a configuration.`,
 		Example: "  meshd run --proxy 1080 &\n  curl --proxy socks5h://127.0.0.1:1080 http://zurich/",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			service := systemd.Connect() // first: systemd must not keep the interface of a gateway that fails to start
+			// This comes first, because systemd must not keep the interface of a gateway that fails to start.
+			service := systemd.Connect()
 			defer service.Close()
 			c, err := flags.load(p)
 			if err != nil {
@@ -66,13 +68,14 @@ an ordinary user without --state and without a configuration.`,
 			}
 			if c.Device == overlay.DeviceTUN && c.Datapath != overlay.DatapathWireGuardGo && os.Getenv("GOGC") == "" {
 				debug.SetGCPercent(startGCPercent)
-				defer time.AfterFunc(startTime, func() { debug.SetGCPercent(gcPercent) }).Stop()
+				lowerGCPercent := time.AfterFunc(startTime, func() { debug.SetGCPercent(gcPercent) })
+				defer lowerGCPercent.Stop()
 			}
 			p.dir = c.State
 			if err := joinFromEnvironment(cmd, &p, c); err != nil {
 				return err
 			}
-			if c.File == "" { // the ticket may have made a leaf
+			if c.File == "" { // the join may have made this gateway a leaf, which has another default device
 				if c, err = flags.load(p); err != nil {
 					return err
 				}
@@ -116,7 +119,7 @@ func runDaemon(ctx context.Context, service *systemd.Service, p paths, flags run
 		Store:    overlay.OpenDir(c.State),
 		RunDir:   p.run,
 		Software: software(),
-		Hint:     func(err error) string { return fix(err, &p) },
+		Hint:     func(err error) string { return hintFor(err, &p) },
 		Log:      log,
 		Service:  service,
 	}).Run(ctx, reload)
@@ -136,6 +139,7 @@ func (f runFlags) load(p paths) (*conf.Config, error) {
 	if err != nil {
 		return nil, err
 	}
+	// A leaf has no TUN interface, so its default device is netstack.
 	if c.File == "" && f.device == "" {
 		if member, _ := overlay.Existing(overlay.OpenDir(c.State)); member.Leaf {
 			c.Device = overlay.DeviceNetstack
@@ -147,7 +151,7 @@ func (f runFlags) load(p paths) (*conf.Config, error) {
 // applyDevice applies --device and --proxy.
 func (f runFlags) applyDevice(c *conf.Config) (err error) {
 	switch device := overlay.DeviceKind(f.device); {
-	case device == "" || device == c.Device:
+	case device == "" || device == c.Device: // the configured device stays
 	case device != overlay.DeviceTUN && device != overlay.DeviceNetstack && device != overlay.DeviceNone:
 		return cli.Usage(fmt.Errorf("--device %q; want tun, netstack or none", f.device))
 	case len(c.OpenVPN)+len(c.WireGuard) > 0 || !c.Proxies.IsZero():
@@ -180,12 +184,13 @@ func (f runFlags) applyMetrics(c *conf.Config) (err error) {
 	return nil
 }
 
+// apply overrides the configuration with each flag that is set.
 func (f runFlags) apply(c *conf.Config) error {
 	if err := cmp.Or(f.applyDevice(c), f.applyMetrics(c)); err != nil {
 		return err
 	}
 	switch path := overlay.Datapath(f.datapath); path {
-	case "":
+	case "": // the flag is not set
 	case overlay.DatapathAuto, overlay.DatapathKernel, overlay.DatapathUserspace, overlay.DatapathWireGuardGo:
 		c.Datapath = path
 	default:
@@ -201,7 +206,7 @@ func (f runFlags) apply(c *conf.Config) error {
 		l.Level = level
 	}
 	switch conf.LogFormat(f.format) {
-	case "":
+	case "": // the flag is not set
 	case conf.LogText, conf.LogJSON:
 		l.Format = conf.LogFormat(f.format)
 	default:

@@ -20,8 +20,8 @@ const (
 	ticketFileVariable = "MESHD_TICKET_FILE"
 )
 
-// joinFromEnvironment joins if the environment has a ticket. An existing gateway starts as it is if the ticket is
-// another one, or was deleted after its use.
+// joinFromEnvironment joins the mesh if the environment has a ticket. If the state directory has a gateway already, a
+// different or unreadable ticket causes only a warning. The ticket's file may have been deleted after its use.
 func joinFromEnvironment(cmd *cobra.Command, p *paths, c *conf.Config) error {
 	text, file := os.Getenv(ticketVariable), os.Getenv(ticketFileVariable)
 	switch {
@@ -33,13 +33,14 @@ func joinFromEnvironment(cmd *cobra.Command, p *paths, c *conf.Config) error {
 	source := cmp.Or(file, ticketVariable)
 	ticket, err := environmentTicket(cmd, text, file)
 	if err != nil {
-		if _, missing := os.Stat(filepath.Join(c.State, "certificate")); missing != nil {
+		if _, statErr := os.Stat(filepath.Join(c.State, "certificate")); statErr != nil { // there is no gateway to start
 			return err
 		}
 		fmt.Fprintf(cmd.ErrOrStderr(), "warning: starting the gateway in %s without a ticket: %v\n", c.State, err)
 		return nil
 	}
-	switch result, already, err := redeem(cmd, c, ticket, overlay.FirstGateway{}, joinTimeout); {
+	result, already, err := redeem(cmd, c, ticket, overlay.FirstGateway{}, joinTimeout)
+	switch {
 	case errors.Is(err, overlay.ErrStateExists):
 		fmt.Fprintf(cmd.ErrOrStderr(), "warning: the ticket in %s is not used: %v\n", source, err)
 	case err != nil:

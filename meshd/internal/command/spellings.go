@@ -39,7 +39,7 @@ func addSpellings(root *cobra.Command) {
 			noun.Aliases = append(noun.Aliases, other)
 		}
 		for _, verb := range noun.Commands() {
-			other := map[string]string{"list": "show", "show": "list"}[verb.Use] // not one with arguments
+			other := map[string]string{"list": "show", "show": "list"}[verb.Use] // Use does not match if the verb takes arguments
 			if other != "" && !slices.ContainsFunc(noun.Commands(), func(c *cobra.Command) bool { return c.Name() == other }) {
 				verb.Aliases = append(verb.Aliases, other)
 			}

@@ -62,7 +62,7 @@ func statusWithMismatch(ctx context.Context, client *ctl.Client) (ctl.Status, er
 		return ctl.Status{}, err
 	}
 	s, err := ctl.GetStatus.Do(ctx, client, ctl.StatusRequest{PeerFindings: true})
-	s.Warnings = append(s.Warnings, mismatch(about)...)
+	s.Warnings = append(s.Warnings, versionWarnings(about)...)
 	return s, err
 }
 
@@ -102,11 +102,46 @@ func watchStatus(cmd *cobra.Command, p *paths, asJSON bool) error {
 	}
 }
 
-// printStatus prints s for people. With an earlier status, traffic is shown as
-// rates between the two.
+// printStatus prints s as text: warnings, this gateway, its peers, its attachments and the next step.
+// If before is an earlier status, traffic is shown as rates between the two.
 func printStatus(w io.Writer, s ctl.Status, before *ctl.Status, colour bool) {
-	// Names and addresses of peers are validated on receipt. Control characters are replaced here
-	// all the same.
+	if warnings := slices.Concat(s.Warnings, doctor.Causes(doctor.OfStatus(s)), peerWarnings(s)); len(warnings) > 0 {
+		printWarnings(w, warnings, colour)
+		fmt.Fprintln(w)
+	}
+	printSelf(w, s, colour)
+	if len(s.Peers) > 0 {
+		fmt.Fprintln(w)
+		t := peerTable(s, before)
+		if t.folds(w) && namesContainSites(s.Peers) {
+			t.dropColumn(0) // the column SITE
+		}
+		t.print(w, colour)
+		printPathReasons(w, s.Peers)
+	}
+	if len(s.Attachments) > 0 {
+		fmt.Fprintln(w)
+		t := attachmentTable(s, before)
+		t.print(w, colour)
+	}
+	if next := nextStep(s); next != "" {
+		fmt.Fprintf(w, "\n%s %s\n", textfmt.Paint(colour, bold, "next:"), wrapped(w, "next: ", next))
+	}
+}
+
+// namesContainSites reports whether the name of every gateway begins with "gw-" and the name of its site.
+func namesContainSites(list []overlay.PeerStatus) bool {
+	for _, p := range list {
+		if !strings.HasPrefix(p.Gateway, "gw-"+p.Site) {
+			return false
+		}
+	}
+	return true
+}
+
+// printSelf prints the labelled lines about this gateway. It leaves out a line without a value.
+func printSelf(w io.Writer, s ctl.Status, colour bool) {
+	// The daemon validates the names and addresses of peers on receipt. As a precaution, field still replaces control characters.
 	field := func(name, text string) {
 		if text == "" {
 			return
@@ -114,15 +149,11 @@ func printStatus(w io.Writer, s ctl.Status, before *ctl.Status, colour bool) {
 		label := fmt.Sprintf("%-14s", name)
 		fmt.Fprintf(w, "%s%s\n", textfmt.Paint(colour, dim, label), wrapped(w, label, printable(text)))
 	}
-	if warnings := slices.Concat(s.Warnings, doctor.Causes(doctor.OfStatus(s)), peerWarnings(s)); len(warnings) > 0 {
-		printWarnings(w, warnings, colour)
-		fmt.Fprintln(w)
-	}
 	self := s.Self
 	up, members := countPeers(s)
 	field("mesh", fmt.Sprintf("%s (%.16s)  %d of %d other gateways up", s.Mesh.Name, s.Mesh.ID, up, members))
-	field("gateway", fmt.Sprintf("%s of site %s  up %s%s", self.Gateway, self.Site, age(s.Time, self.Started), role(self)))
-	field("overlay", fmt.Sprintf("%s  %s", self.Overlay, device(self)))
+	field("gateway", fmt.Sprintf("%s of site %s  up %s%s", self.Gateway, self.Site, age(s.Time, self.Started), roleSuffix(self)))
+	field("overlay", fmt.Sprintf("%s  %s", self.Overlay, deviceSummary(self)))
 	if self.Datapath != "" {
 		field("data path", fmt.Sprintf("%s (%s)", self.Datapath, self.DatapathWhy))
 	}
@@ -144,7 +175,7 @@ func printStatus(w io.Writer, s ctl.Status, before *ctl.Status, colour bool) {
 	if len(s.RouteSets) > 0 {
 		words := make([]string, len(s.RouteSets))
 		for i, set := range s.RouteSets {
-			words[i] = set.Name + " (" + contents(set.Set) + ")"
+			words[i] = set.Name + " (" + routeSetSummary(set.Set) + ")"
 		}
 		field("route sets", strings.Join(words, ", "))
 	}
@@ -154,7 +185,7 @@ func printStatus(w io.Writer, s ctl.Status, before *ctl.Status, colour bool) {
 		field("port mapping", portMapping(s.Time, *m))
 	}
 	field("metered", meteredLine(s.Status))
-	field("relays", relaying(self.Relaying))
+	field("relays", relaySummary(self.Relaying))
 	if self.Excluded == "" {
 		field("certificate", fmt.Sprintf("valid until %s (%s)", self.NotAfter.Local().Format(cli.TimeLayout), remaining(s.Time, self.NotAfter)))
 	} else {
@@ -163,24 +194,7 @@ func printStatus(w io.Writer, s ctl.Status, before *ctl.Status, colour bool) {
 	field("post-quantum", postQuantum(s.Peers))
 	field("organisation", self.Organisation)
 	if len(self.Issuers) > 0 && self.Excluded == "" {
-		field("issuers", issuers(s))
-	}
-	if len(s.Peers) > 0 {
-		fmt.Fprintln(w)
-		t := peerTable(s, before)
-		if t.folds(w) && !slices.ContainsFunc(s.Peers, func(p overlay.PeerStatus) bool { return !strings.HasPrefix(p.Gateway, "gw-"+p.Site) }) {
-			t.dropColumn(0) // the names of the gateways contain those of their sites
-		}
-		t.print(w, colour)
-		printPathReasons(w, s.Peers)
-	}
-	if len(s.Attachments) > 0 {
-		fmt.Fprintln(w)
-		t := attachmentTable(s, before)
-		t.print(w, colour)
-	}
-	if next := nextStep(s); next != "" {
-		fmt.Fprintf(w, "\n%s %s\n", textfmt.Paint(colour, bold, "next:"), wrapped(w, "next: ", next))
+		field("issuers", issuerSummary(s))
 	}
 }
 
@@ -230,21 +244,21 @@ func countPeers(s ctl.Status) (up, members int) {
 	return up, members
 }
 
-// natWords say what a NAT means.
+// natWords describes each kind of NAT to the user.
 var natWords = map[overlay.NATKind]string{
 	overlay.NATUnknown:   "yes; the type is not known yet",
 	overlay.NATCone:      "cone: one public port for all peers",
 	overlay.NATSymmetric: "symmetric: most sites behind NATs are reached through a relay",
 }
 
-func role(self overlay.SelfStatus) string {
+func roleSuffix(self overlay.SelfStatus) string {
 	if self.Issuer && self.Excluded == "" {
 		return "  issuer"
 	}
 	return ""
 }
 
-func device(self overlay.SelfStatus) string {
+func deviceSummary(self overlay.SelfStatus) string {
 	if self.Interface == "" {
 		return fmt.Sprintf("mtu %d", self.MTU)
 	}
@@ -273,7 +287,7 @@ func endpointList(endpoints []netip.AddrPort) string {
 	return cmp.Or(strings.Join(words, ", "), "no known address")
 }
 
-// ownEndpoints names the local port too, unless an endpoint has it.
+// ownEndpoints lists the endpoints of this gateway. It adds the local UDP port if no endpoint has that port.
 func ownEndpoints(self overlay.SelfStatus) string {
 	list := endpointList(self.Endpoints)
 	if slices.ContainsFunc(self.Endpoints, func(e netip.AddrPort) bool { return e.Port() == self.Port }) {
@@ -300,8 +314,8 @@ func portMapping(now time.Time, m overlay.PortMappingStatus) string {
 // mostRelayed is how many pairs the status names.
 const mostRelayed = 5
 
-// relaying lists the pairs that this gateway relays for, the busiest first.
-func relaying(pairs []overlay.RelayStatus) string {
+// relaySummary lists the pairs that this gateway relays for, the busiest first.
+func relaySummary(pairs []overlay.RelayStatus) string {
 	pairs = slices.Clone(pairs)
 	slices.SortStableFunc(pairs, func(a, b overlay.RelayStatus) int { return cmp.Compare(b.Bytes, a.Bytes) })
 	var words []string
@@ -319,9 +333,10 @@ func remaining(now, t time.Time) string {
 	return age(t, now) + " left"
 }
 
-// peerTable has a line for every other gateway.
+// peerTable returns a table with a row for every other gateway. MTU and SOFTWARE are filled in only if the peer's MTU is
+// smaller or its software differs, and LOSS only if some peer has loss. The table drops the columns that stay empty.
 func peerTable(s ctl.Status, before *ctl.Status) *table {
-	t := &table{fits: true}
+	t := &table{fitWidth: true}
 	rx, tx := ">RX", ">TX"
 	if before != nil {
 		rx, tx = ">RX/s", ">TX/s"
@@ -339,15 +354,15 @@ func peerTable(s ctl.Status, before *ctl.Status) *table {
 		if p.State == overlay.PeerUp && losses {
 			loss = lossCell(p.Loss)
 		}
-		received, sent := traffic(p, s, before)
+		received, sent := peerTraffic(p, s, before)
 		t.add(text(p.Site), text(p.Gateway), stateCell(p), text(age(s.Time, p.Since)), rtt, loss, mtu,
-			text(short(received)), text(short(sent)), text(pathOf(p)), text(when(p.Software != software(), p.Software)))
+			text(compactSize(received)), text(compactSize(sent)), text(pathOf(p)), text(when(p.Software != software(), p.Software)))
 	}
 	return t
 }
 
-// short is a size without the space before its unit, for tables.
-func short(size string) string { return strings.ReplaceAll(size, " ", "") }
+// compactSize removes the space between a size and its unit, for tables.
+func compactSize(size string) string { return strings.ReplaceAll(size, " ", "") }
 
 func stateCell(p overlay.PeerStatus) cell {
 	switch {
@@ -368,7 +383,8 @@ func stateCell(p overlay.PeerStatus) cell {
 	}
 }
 
-// printPathReasons says why a path is not simply the best one that answers. A blocked path has a warning.
+// printPathReasons names the peers whose paths were pinned, or were chosen for loss or latency.
+// A blocked path is left out, because the status has a warning for it.
 func printPathReasons(w io.Writer, peers []overlay.PeerStatus) {
 	for _, reason := range []struct {
 		is   overlay.PathReason
@@ -416,8 +432,8 @@ func lossCell(loss float64) cell {
 	return text(shown)
 }
 
-// traffic returns the byte counts of p since its start, or its rates since before.
-func traffic(p overlay.PeerStatus, s ctl.Status, before *ctl.Status) (received, sent string) {
+// peerTraffic returns the byte counts of p since its start, or its rates since before.
+func peerTraffic(p overlay.PeerStatus, s ctl.Status, before *ctl.Status) (received, sent string) {
 	if before == nil {
 		return size(p.RxBytes), size(p.TxBytes)
 	}
@@ -430,6 +446,7 @@ func traffic(p overlay.PeerStatus, s ctl.Status, before *ctl.Status) (received, 
 	return rate(old.RxBytes, p.RxBytes, seconds), rate(old.TxBytes, p.TxBytes, seconds)
 }
 
+// rate formats the growth of a byte counter per second.
 func rate(before, now uint64, seconds float64) string {
 	if now < before { // the counters were reset
 		before = 0
@@ -437,15 +454,17 @@ func rate(before, now uint64, seconds float64) string {
 	return size(uint64(float64(now-before) / seconds))
 }
 
-// nextStep says what to do about a gateway that is no member, or misses peers.
+// nextStep says what to do if this gateway is not a member any more, or if peers are missing. It returns "" otherwise.
 func nextStep(s ctl.Status) string {
 	cause, isolated := doctor.Isolation(s)
-	switch up, _ := countPeers(s); {
+	up, _ := countPeers(s)
+	isUnpinned := func(p overlay.PeerStatus) bool { return p.PathReason != overlay.PathPinned }
+	switch {
 	case s.Self.Excluded != "":
 		return s.Decommission()
 	case len(doctor.Missing(s)) == 0:
 		return ""
-	case !slices.ContainsFunc(doctor.Missing(s), func(p overlay.PeerStatus) bool { return p.PathReason != overlay.PathPinned }):
+	case !slices.ContainsFunc(doctor.Missing(s), isUnpinned): // every missing peer has a pinned path
 		return "change or remove the rule under \"paths:\" in the configuration and run meshd reload; if that does not help, check that meshd runs at that site"
 	case isolated:
 		return cause.Fix
@@ -460,7 +479,7 @@ func postQuantum(peers []overlay.PeerStatus) string {
 	var with, without []string
 	for _, p := range peers {
 		switch {
-		case p.State != overlay.PeerUp || p.LastHandshake.IsZero():
+		case p.State != overlay.PeerUp || p.LastHandshake.IsZero(): // there is no session
 		case p.PostQuantum:
 			with = append(with, p.Gateway)
 		default:

@@ -13,7 +13,7 @@ import (
 
 // attachmentTable has a line for every attached router and WireGuard peer.
 func attachmentTable(s ctl.Status, before *ctl.Status) *table {
-	t := &table{fits: true}
+	t := &table{fitWidth: true}
 	rx, tx := ">RX", ">TX"
 	if before != nil {
 		rx, tx = ">RX/s", ">TX/s"
@@ -26,7 +26,7 @@ func attachmentTable(s ctl.Status, before *ctl.Status) *table {
 		}
 		received, sent := attachmentTraffic(a, s, before)
 		t.add(text(a.Name), routerState(a.State), text(peer), text(a.Mode), text(cipherOf(a)), text(attachedPrefixes(a)),
-			text(short(received)), text(short(sent)), text(age(s.Time, a.Since)), text(dropped(a)))
+			text(compactSize(received)), text(compactSize(sent)), text(age(s.Time, a.Since)), text(attachmentDrops(a)))
 	}
 	return t
 }
@@ -62,12 +62,12 @@ func attachedPrefixes(a attach.Status) string {
 	return text
 }
 
-// routineDrops are the reasons that a healthy attachment has too: its router solicitations, and the packets that this
-// host sent before the attachment connected.
+// routineDrops are the drop reasons that also occur at a healthy attachment. They count its router solicitations, and
+// the packets that this host sent before the attachment connected.
 var routineDrops = []string{attach.DropLinkLocal, attach.DropIPv6Source, openvpn.ReasonNoPeer.String()}
 
-// dropped counts what was dropped, by reason. It leaves out routineDrops.
-func dropped(a attach.Status) string {
+// attachmentDrops lists the numbers of dropped packets, by reason. It leaves out routineDrops.
+func attachmentDrops(a attach.Status) string {
 	var words []string
 	for _, reason := range slices.Sorted(maps.Keys(a.Dropped)) {
 		if slices.Contains(routineDrops, reason) {

@@ -13,8 +13,9 @@ var linkDrops = []string{
 	"link.tls_refused", "link.relay_limited",
 }
 
-// notFaults are the counters of the device that rise in a healthy mesh: packets that went on, the work of the AQM,
-// handshakes that cross or outlive a restart, and the multicast packets that a host sends on every interface.
+// notFaults are the counters of the device that also rise in a healthy mesh. They count packets that were still forwarded,
+// the marks and drops of active queue management, handshakes that cross or outlive a restart, and the multicast packets
+// that a host sends on every interface.
 var notFaults = []string{
 	"datapath.offload_refused", "queue.ecn_marked", "queue.codel", "datapath.handshake_invalid", "datapath.unknown_session", "queue.no_route",
 }

@@ -18,7 +18,7 @@ func TestStatusListsDropsByReason(t *testing.T) {
 
 func TestHealthyAttachmentShowsNoDrops(t *testing.T) {
 	counters := attach.Counters{Dropped: map[string]uint64{attach.DropLinkLocal: 3, attach.DropIPv6Source: 2, "nopeer": 1}}
-	if got := dropped(attach.Status{State: attach.StateUp, Counters: counters}); got != "" {
+	if got := attachmentDrops(attach.Status{State: attach.StateUp, Counters: counters}); got != "" {
 		t.Errorf("got %q, want nothing", got)
 	}
 }

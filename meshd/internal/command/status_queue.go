@@ -24,11 +24,12 @@ func queueLine(s overlay.Status) string {
 	return fmt.Sprintf("%s; delay %v, %d dropped, %d ECN-marked", shapingText(s), q.Delay.Round(100*time.Microsecond), q.Drops, q.Marks)
 }
 
+// shapingText describes the shaping. For automatic shaping, it lists the rate limit for each peer, with bottlenecks first.
 func shapingText(s overlay.Status) string {
 	switch s.Self.Shaping {
 	case "":
 		return "no shaping"
-	case "auto":
+	case "auto": // continues below
 	default:
 		return "shaped to " + s.Self.Shaping
 	}
@@ -37,7 +38,8 @@ func shapingText(s overlay.Status) string {
 		if p.Queue == nil || p.Queue.Rate == 0 {
 			continue
 		}
-		if rate := fmt.Sprintf("%.1fmbit to %s", float64(p.Queue.Rate)/1e6, p.Gateway); p.Queue.Bottleneck {
+		rate := fmt.Sprintf("%.1fmbit to %s", float64(p.Queue.Rate)/1e6, p.Gateway)
+		if p.Queue.Bottleneck {
 			rates = slices.Insert(rates, 0, rate+" (bottleneck)")
 		} else {
 			rates = append(rates, rate)

@@ -64,8 +64,9 @@ stands for its only gateway.
 			if cmd.Flags().Changed("org") && (req.Site == "" || req.SitePrefix == "") {
 				return cli.Usage(errors.New("--org and --site-prefix must not be empty"))
 			}
-			if req.Site == "" {
-				return widen(cmd, &p, ctl.GrantRequest{Gateway: req.Gateway, Prefixes: req.Prefixes, Roles: overlay.Roles{Relay: req.Relay, Exit: req.Exit, Domains: req.Domains}})
+			if req.Site == "" { // --gateway without --site or --org extends a grant, and makes no ticket
+				roles := overlay.Roles{Relay: req.Relay, Exit: req.Exit, Domains: req.Domains}
+				return extendGrant(cmd, &p, ctl.GrantRequest{Gateway: req.Gateway, Prefixes: req.Prefixes, Roles: roles})
 			}
 			if req.TTL <= 0 {
 				return cli.Usage(fmt.Errorf("--ttl %v: want a time to live above zero, such as 24h", req.TTL))
@@ -87,7 +88,7 @@ stands for its only gateway.
 				return explain(err, &p)
 			}
 			err = printTicket(cmd, t)
-			if req.SitePrefix == "" {
+			if req.SitePrefix == "" { // the notes do not apply to the ticket of a new organisation
 				printTicketNotes(cmd.ErrOrStderr(), t)
 				printEffects(cmd.ErrOrStderr(), issuerEffectsOfTicket(cmd, &p, t))
 			}
@@ -131,7 +132,8 @@ stands for its only gateway.
 	return withJSON(cmd)
 }
 
-// makeTicket asks the daemon, or works on the state itself if no daemon has it.
+// makeTicket gets a ticket from the daemon. If no daemon uses the state directory, makeTicket issues the ticket from that
+// directory. seeds are the addresses of --endpoint, which only the second case accepts.
 func makeTicket(ctx context.Context, p *paths, req ctl.TicketRequest, seeds []netip.AddrPort) (ctl.Ticket, error) {
 	client, err := p.daemon(ctx)
 	if err != nil {
@@ -157,8 +159,8 @@ func makeTicket(ctx context.Context, p *paths, req ctl.TicketRequest, seeds []ne
 	return offlineTicket(ctx, c, req, seeds)
 }
 
-// widen adds prefixes to the grant of a member and prints the result.
-func widen(cmd *cobra.Command, p *paths, req ctl.GrantRequest) error {
+// extendGrant is meshd ticket without --site. It adds prefixes to the grant of one member, and prints the result.
+func extendGrant(cmd *cobra.Command, p *paths, req ctl.GrantRequest) error {
 	if req.Roles.String() != "" {
 		return cli.Hint(cli.Usage(errors.New("--relay, --exit and --domain apply only to tickets, which need --site")), "to change a member: meshd grants add --help")
 	}
@@ -177,7 +179,7 @@ func widen(cmd *cobra.Command, p *paths, req ctl.GrantRequest) error {
 	}
 	req.Gateway = names[0]
 	g, err := makeGrant(cmd.Context(), p, req)
-	if errors.Is(err, overlay.ErrUnknownGateway) || isUnknown(err) {
+	if errors.Is(err, overlay.ErrUnknownGateway) || isNotFound(err) {
 		return cli.Hint(err, "meshd status lists gateways; a ticket for a new one needs --site SITE")
 	}
 	if err != nil {
@@ -186,7 +188,8 @@ func widen(cmd *cobra.Command, p *paths, req ctl.GrantRequest) error {
 	return printResult(cmd, g, func(w io.Writer, g ctl.Grant, _ bool) { printGrant(w, g) })
 }
 
-// offlineTicket makes a ticket from the state directory.
+// offlineTicket makes a ticket from the state directory. The new gateway will reach this issuer at seeds, or at the
+// configured endpoints if seeds is empty.
 func offlineTicket(ctx context.Context, c *conf.Config, req ctl.TicketRequest, seeds []netip.AddrPort) (ctl.Ticket, error) {
 	if len(seeds) == 0 {
 		found, err := lookUp(ctx, c.EndpointNames)

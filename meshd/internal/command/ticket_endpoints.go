@@ -53,7 +53,8 @@ func lookUp(ctx context.Context, names []string) ([]netip.AddrPort, error) {
 			return nil, cli.Hint(fmt.Errorf("%s is an endpoint of this gateway: %w", name, err), "give an address instead: --endpoint ADDRESS:PORT")
 		}
 		for _, a := range found {
-			if e := netip.AddrPortFrom(a.Unmap().WithZone(""), port); a.IsGlobalUnicast() && !slices.Contains(out, e) {
+			e := netip.AddrPortFrom(a.Unmap().WithZone(""), port)
+			if a.IsGlobalUnicast() && !slices.Contains(out, e) {
 				out = append(out, e)
 			}
 		}

@@ -11,7 +11,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// usesFlag is overlay.TicketRequest.Uses.
+// usesFlag parses --uses into overlay.TicketRequest.Uses.
 type usesFlag int
 
 func (*usesFlag) Type() string     { return "int" }
@@ -28,7 +28,7 @@ func (u *usesFlag) Set(text string) error {
 	return nil
 }
 
-// poolFlag is overlay.TicketRequest.Pool.
+// poolFlag parses --pool into overlay.TicketRequest.Pool.
 type poolFlag netip.Prefix
 
 func (*poolFlag) Type() string { return "string" }

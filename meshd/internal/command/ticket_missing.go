@@ -13,7 +13,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// ticketIfMissing is meshd ticket --if-missing. However often it runs, the gateway is a member or has one open ticket.
+// ticketIfMissing is meshd ticket --if-missing. It makes a ticket unless the gateway is a member, and cancels the gateway's
+// earlier tickets. Repeated runs therefore leave at most one open ticket.
 func ticketIfMissing(cmd *cobra.Command, p *paths, req ctl.TicketRequest) error {
 	client := p.client()
 	all, err := ctl.ListGrants.Do(cmd.Context(), client, ctl.None{})
@@ -23,7 +24,7 @@ func ticketIfMissing(cmd *cobra.Command, p *paths, req ctl.TicketRequest) error 
 	req.Gateway = cmp.Or(req.Gateway, "gw-"+req.Site)
 	named := slices.DeleteFunc(all.Members, func(m overlay.Member) bool { return m.Gateway != req.Gateway })
 	if len(named) == 0 {
-		ticket, notes, err := soleTicket(cmd.Context(), client, req)
+		ticket, notes, err := createSoleTicket(cmd.Context(), client, req)
 		if err != nil {
 			return err
 		}
@@ -35,5 +36,6 @@ func ticketIfMissing(cmd *cobra.Command, p *paths, req ctl.TicketRequest) error 
 		return cli.Hint(fmt.Errorf("gateway %s is of site %s, not of site %s", m.Gateway, m.Site, req.Site), "choose another name with --gateway NAME")
 	}
 	fmt.Fprintf(cmd.ErrOrStderr(), "%s is a member already, with %s; no ticket was made, and meshd grants changes what it has\n", m.Gateway, grantText(m.Prefixes, m.Roles()))
+	// Only --json prints the member on standard output, where a script otherwise expects a ticket.
 	return printResult(cmd, ctl.Listing{Version: ctl.Version, Members: named}, func(io.Writer, ctl.Listing, bool) {})
 }

@@ -29,13 +29,16 @@ func printTicket(cmd *cobra.Command, t ctl.Ticket) error {
 	if !cmd.Flags().Changed("run") && usesSystemd(os.DirFS("/")) { // the other machine is probably set up like this one
 		start = " && " + enableUnit
 	}
-	who, next := ticketHolders(t.Gateway, t.Site, t.Uses, t.Ephemeral), "on the other gateway: meshd join -"+start
+	who := ticketHolders(t.Gateway, t.Site, t.Uses, t.Ephemeral)
+	next := "on the other gateway: meshd join -" + start
 	if prefix, _ := cmd.Flags().GetString("site-prefix"); prefix != "" {
-		who, next = "organisation "+t.Site, "on its first gateway: meshd join - --closed --site "+prefix+"NAME --prefix CIDR"+start
+		who = "organisation " + t.Site
+		next = "on its first gateway: meshd join - --closed --site " + prefix + "NAME --prefix CIDR" + start
 	}
 	uses := "one use"
 	if t.Uses != 0 {
-		uses, next = usesText(t.Uses)+" uses", "on each of them: meshd join -"+start
+		uses = usesText(t.Uses) + " uses"
+		next = "on each of them: meshd join -" + start
 	}
 	fmt.Fprintf(w, "ticket for %s with %s, good until %s, for %s\n", who, ticketGrant(t.Prefixes, t.Pooled), t.Expiry.Local().Format(cli.TimeLayout), uses)
 	if t.ID != "" { // a daemon of 0.2.0 sends none
@@ -65,7 +68,7 @@ func allPrivate(endpoints []netip.AddrPort) bool {
 	return len(endpoints) > 0 && !slices.ContainsFunc(endpoints, isPublic)
 }
 
-// ticketHolders names the gateways that join with a ticket.
+// ticketHolders names the gateways that join with a ticket. uses is zero for a single-use ticket.
 func ticketHolders(gateway, site string, uses int, ephemeral bool) string {
 	who := "gateway " + gateway
 	if uses != 0 {
@@ -77,6 +80,7 @@ func ticketHolders(gateway, site string, uses int, ephemeral bool) string {
 	return who + " of site " + site
 }
 
+// ticketGrant describes the prefixes that a gateway gets with a ticket. With pooled, prefixes is the pool.
 func ticketGrant(prefixes []netip.Prefix, pooled bool) string {
 	switch {
 	case pooled:
@@ -119,8 +123,8 @@ func printTicketNotes(w io.Writer, t ctl.Ticket) {
 	}
 }
 
-// holderOfAddress returns an existing member that has a single address of the ticket, and that address.
-// The two gateways of a pair share a LAN on purpose, so a ticket with a LAN has no such member.
+// holderOfAddress returns an existing member that already has a single address that the ticket grants, and that address.
+// It finds none for a ticket with a pool or a LAN, because the two gateways of a redundant pair share a LAN on purpose.
 func holderOfAddress(t ctl.Ticket) (gateway string, address netip.Prefix, found bool) {
 	if t.Pooled || hasLAN(t) {
 		return "", netip.Prefix{}, false

@@ -72,7 +72,8 @@ func confirmCancel(cmd *cobra.Command, id string) error {
 	return confirm(cmd)
 }
 
-// whereTicketsAre is the hint for an unknown ticket. An issuer lists, and finds by name, only those that it made.
+// whereTicketsAre returns the hint for an unknown ticket. The hint names the other issuers, because an issuer lists, and
+// finds by name, only the tickets that it made.
 func whereTicketsAre(cmd *cobra.Command, p *paths) string {
 	const hint = "meshd tickets lists them"
 	if t, err := newTarget(cmd, p); err == nil && len(t.otherIssuers()) > 0 {
@@ -81,7 +82,8 @@ func whereTicketsAre(cmd *cobra.Command, p *paths) string {
 	return hint
 }
 
-// ticketID returns the ID, or the start of one, that the argument of cancel means. A name goes before an ID.
+// ticketID returns the ID, or the start of an ID, that the argument of meshd tickets cancel means. The argument is "-",
+// a whole ticket, a gateway, a site or an ID. The name of a gateway or a site takes precedence over an ID.
 func ticketID(cmd *cobra.Command, p *paths, arg string) (string, error) {
 	if arg == "-" {
 		t, err := readTicket(cmd)
@@ -90,36 +92,49 @@ func ticketID(cmd *cobra.Command, p *paths, arg string) (string, error) {
 		}
 		return t.ID(), nil
 	}
-	if len(arg) > maxTicketArgument { // so that no error repeats the secret
+	if len(arg) > maxTicketArgument { // a whole ticket is parsed here, so that no error message repeats the secret
 		t, err := parseTicket(arg)
 		if err != nil {
 			return "", err
 		}
 		return t.ID(), nil
 	}
-	h, err := ctl.ListTickets.Do(cmd.Context(), p.client(), ctl.None{})
+	listing, err := ctl.ListTickets.Do(cmd.Context(), p.client(), ctl.None{})
 	if err != nil {
 		return "", explain(err, p)
 	}
-	var named resolver
-	for _, t := range h.Tickets {
-		named.known = append(named.known, overlay.PeerStatus{Gateway: t.Gateway, Site: t.Site})
+	return ticketIDByName(listing.Tickets, arg)
+}
+
+// ticketIDByName returns the ID of the ticket for the gateway or site arg. If there is no such ticket, it returns arg,
+// which may be an ID.
+func ticketIDByName(tickets []overlay.TicketStatus, arg string) (string, error) {
+	var holders resolver
+	for _, t := range tickets {
+		holders.known = append(holders.known, overlay.PeerStatus{Gateway: t.Gateway, Site: t.Site})
 	}
-	names := named.gateways(arg)
+	names := holders.gateways(arg)
 	var ids []string
-	for _, t := range h.Tickets {
-		if slices.Contains(names, t.Gateway) && (t.Gateway == arg || t.Site == arg) && (t.Used.IsZero() || t.Members > 0 && t.Ephemeral) {
+	for _, t := range tickets {
+		isNamed := slices.Contains(names, t.Gateway) && (t.Gateway == arg || t.Site == arg)
+		hasEphemeralMembers := t.Ephemeral && t.Members > 0 // cancelling revokes these members, even if no use is left
+		if isNamed && (t.Used.IsZero() || hasEphemeralMembers) {
 			ids = append(ids, t.ID)
 		}
 	}
 	switch {
 	case len(ids) > 1:
-		return "", cli.Hint(fmt.Errorf("%d tickets are for %s: %s", len(ids), arg, strings.Join(ids, ", ")), "name one by its ID; meshd tickets lists them")
+		return "", cli.Hint(fmt.Errorf("%d tickets are for %s: %s", len(ids), arg, strings.Join(ids, ", ")),
+			"name one by its ID; meshd tickets lists them")
 	case len(ids) == 1:
 		return ids[0], nil
 	}
-	if i := slices.IndexFunc(h.Tickets, func(t overlay.TicketStatus) bool { return t.Gateway == arg || t.Site == arg && !t.Used.IsZero() }); i >= 0 {
-		return h.Tickets[i].ID, nil // the issuer says that it was used
+	// No ticket with that name can be cancelled. With the ID of a used ticket, the issuer can tell the user that it was used.
+	for _, t := range tickets {
+		isUsedBySite := t.Site == arg && !t.Used.IsZero()
+		if t.Gateway == arg || isUsedBySite {
+			return t.ID, nil
+		}
 	}
 	return arg, nil
 }

@@ -39,13 +39,13 @@ func newVersion() *cobra.Command {
 		fmt.Fprintln(w, "meshd version", version.String())
 		if v.Daemon != nil {
 			fmt.Fprintf(w, "daemon: %s, process %d\n", printable(v.Daemon.Software), v.Daemon.PID)
-			printLines(w, mismatch(*v.Daemon), colour)
+			printWarningBlock(w, versionWarnings(*v.Daemon), colour)
 		}
 	})
 }
 
-// mismatch returns a warning if the daemon has another version than this program.
-func mismatch(daemon ctl.About) []string {
+// versionWarnings returns a warning if the daemon has another version than this program.
+func versionWarnings(daemon ctl.About) []string {
 	if warning := daemon.Mismatch(software()); warning != "" {
 		return []string{warning}
 	}

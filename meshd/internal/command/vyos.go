@@ -77,11 +77,11 @@ If such a line may affect the tunnel protocol, it writes nothing.`,
 	return cmd
 }
 
-// vyosCommand is the flags of one call.
+// vyosCommand holds the flags of meshd vyos, and the values that are parsed from them.
 type vyosCommand struct {
 	paths       paths
 	version     string
-	second      string
+	second      string // the file of --second-config
 	gateways    []string
 	interfaces  []string
 	prefixWords []string
@@ -93,9 +93,9 @@ type vyosCommand struct {
 	output      string
 	router      string
 
-	config   *conf.Config // the one that was read last
-	release  vyos.Version
-	prefixes []netip.Prefix
+	config   *conf.Config   // the configuration that tunnel has read last
+	release  vyos.Version   // parsed from version
+	prefixes []netip.Prefix // parsed from prefixWords
 }
 
 // usage parses the flags and reports all mistakes in them.
@@ -140,6 +140,7 @@ func (v *vyosCommand) usage(cmd *cobra.Command, args []string) error {
 	return errs.usage()
 }
 
+// refuseFlags adds an error with the reason why for each of the named flags that the user has given.
 func (v *vyosCommand) refuseFlags(cmd *cobra.Command, errs *usageErrors, why string, names ...string) {
 	for _, name := range names {
 		if cmd.Flags().Changed(name) {
@@ -148,15 +149,11 @@ func (v *vyosCommand) refuseFlags(cmd *cobra.Command, errs *usageErrors, why str
 	}
 }
 
-// checkHosts refuses what is neither an address nor a name, because it goes
-// into a configuration as it is.
+// checkHosts refuses a value of --gateway or --router that is neither a unicast address nor a host name.
+// The values go into a configuration unchanged.
 func (v *vyosCommand) checkHosts(errs *usageErrors) {
 	check := func(flag, host string) {
-		addr, err := netip.ParseAddr(host)
-		foreign := strings.ContainsFunc(host, func(r rune) bool {
-			return (r < '0' || r > '9') && (r < 'A' || r > 'Z') && (r < 'a' || r > 'z') && !strings.ContainsRune(".-_", r)
-		})
-		if err != nil && (host == "" || foreign) || err == nil && (addr.IsUnspecified() || addr.IsMulticast() || addr.Zone() != "") {
+		if !isAddressOrHostName(host) {
 			errs.add("--%s %q: want an address or a name without port", flag, host)
 		}
 	}
@@ -168,7 +165,22 @@ func (v *vyosCommand) checkHosts(errs *usageErrors) {
 	}
 }
 
-// printRouter prints commands or script.
+// isAddressOrHostName reports whether host is the address of one host without a zone, or consists of the characters of a host name.
+func isAddressOrHostName(host string) bool {
+	if addr, err := netip.ParseAddr(host); err == nil {
+		return !addr.IsUnspecified() && !addr.IsMulticast() && addr.Zone() == ""
+	}
+	for _, r := range host {
+		isDigit := '0' <= r && r <= '9'
+		isLetter := ('A' <= r && r <= 'Z') || ('a' <= r && r <= 'z')
+		if !isDigit && !isLetter && !strings.ContainsRune(".-_", r) {
+			return false
+		}
+	}
+	return host != ""
+}
+
+// printRouter prints the VyOS commands for the attachments that args name, or with --check-script the failover script.
 func (v *vyosCommand) printRouter(cmd *cobra.Command, args []string) error {
 	r := &vyos.Router{Version: v.release, BFD: v.bfd}
 	notes := cmd.ErrOrStderr()
@@ -189,9 +201,9 @@ func (v *vyosCommand) printRouter(cmd *cobra.Command, args []string) error {
 	}
 	out, err := printer()
 	if err != nil {
-		return refusals(err)
+		return explainRefusals(err)
 	}
-	if !v.checkScript { // the warnings were printed with the commands
+	if !v.checkScript { // the user has seen the warnings in the run that printed the commands
 		for _, w := range r.Warnings() {
 			fmt.Fprintln(notes, "warning:", w)
 		}
@@ -200,8 +212,8 @@ func (v *vyosCommand) printRouter(cmd *cobra.Command, args []string) error {
 	return nil
 }
 
-// refusals turns the fix of each refusal into a hint.
-func refusals(err error) error {
+// explainRefusals turns each refusal of an inputerr.List into an error whose hint is the refusal's fix.
+func explainRefusals(err error) error {
 	found, ok := errors.AsType[inputerr.List](err)
 	if !ok {
 		return err
@@ -213,7 +225,8 @@ func refusals(err error) error {
 	return errors.Join(all...)
 }
 
-// tunnel finds the attachment of a name and what belongs to it.
+// tunnel returns the router's tunnel for the attachment name, with the gateway's address, certificates and keys.
+// i is 0 for the preferred tunnel, and 1 for the second tunnel, whose attachment may be in the file of --second-config.
 func (v *vyosCommand) tunnel(cmd *cobra.Command, r *vyos.Router, i int, name string) (vyos.Tunnel, error) {
 	file := v.paths.config
 	if i == 1 && v.second != "" {
@@ -240,14 +253,14 @@ func (v *vyosCommand) tunnel(cmd *cobra.Command, r *vyos.Router, i int, name str
 	switch listen := t.Listen.Addr(); {
 	case i < len(v.gateways):
 		t.Gateway = v.gateways[i]
-	case t.Transport == openvpn.TCPConnect: // the router is told nothing about the gateway
+	case t.Transport == openvpn.TCPConnect: // the gateway connects to the router, so the router needs no address of the gateway
 	case listen.IsValid() && !listen.IsUnspecified():
 		t.Gateway = listen.String()
 	case len(c.Endpoints) > 0:
 		t.Gateway = c.Endpoints[0].Addr().String()
 	}
 	if t.TLS != nil {
-		v.certificates(cmd.ErrOrStderr(), r, &t)
+		v.readCertificates(cmd.ErrOrStderr(), r, &t)
 	}
 	if v.showKey {
 		if t.Secrets, err = readSecrets(&t); err != nil {
@@ -257,6 +270,8 @@ func (v *vyosCommand) tunnel(cmd *cobra.Command, r *vyos.Router, i int, name str
 	return t, nil
 }
 
+// unknownAttachment returns the error for a name that c lacks. second says that the name is the second NAME, and that
+// --second-config is missing.
 func unknownAttachment(c *conf.Config, name string, second bool) error {
 	err := fmt.Errorf("%s has no attachment %s", configName(c), name)
 	var names []string
@@ -275,11 +290,11 @@ func unknownAttachment(c *conf.Config, name string, second bool) error {
 // maxKeyFile bounds key files and certificates, in bytes.
 const maxKeyFile = 64 << 10
 
-// certificates reads what is public of the gateway's certificate. What cannot
-// be read is named in the output, and here.
-func (v *vyosCommand) certificates(notes io.Writer, r *vyos.Router, t *vyos.Tunnel) {
+// readCertificates stores in t what the router needs to verify the gateway: the CA certificate, or without a CA the
+// fingerprint of the gateway's certificate. If a file cannot be read, a note says so, and the printed commands name the gap.
+func (v *vyosCommand) readCertificates(notes io.Writer, r *vyos.Router, t *vyos.Tunnel) {
 	for _, other := range r.Tunnels {
-		// The file of another gateway's configuration would be that of this one.
+		// If both configurations name one path, the file on this host is the certificate of the first gateway only.
 		if other.TLS != nil && v.second != "" && other.TLS.Cert == t.TLS.Cert {
 			fmt.Fprintf(notes, "note: %s and %s name one certificate, %s; keep the copy of the second configuration in a directory of its own, with its certificates\n", other.Name, t.Name, t.TLS.Cert)
 			return

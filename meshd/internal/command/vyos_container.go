@@ -21,7 +21,9 @@ func (v *vyosCommand) printContainer(cmd *cobra.Command, args []string) error {
 	if len(args) > 0 {
 		errs.add("--container makes the router a gateway; want no NAME of an attachment")
 	}
-	if release, err := vyos.ParseVersion(v.version); v.version != "" && (err != nil || release < vyos.V14) {
+	release, err := vyos.ParseVersion(v.version)
+	hasContainers := err == nil && release >= vyos.V14
+	if v.version != "" && !hasContainers {
 		errs.add("--container needs --vyos-version 1.4 or 1.5; docs/platforms.md says how to attach an older router")
 	}
 	if err := errs.usage(); err != nil {

@@ -20,7 +20,7 @@ import (
 	"github.com/planetmesh/planetmesh/meshd/internal/vyos"
 )
 
-// importRouter writes a configuration out of a router's.
+// importRouter is meshd vyos --import. It converts a router's configuration to a configuration of meshd.
 func (v *vyosCommand) importRouter(cmd *cobra.Command) error {
 	text, err := v.readRouter(cmd)
 	if err != nil {
@@ -33,7 +33,7 @@ func (v *vyosCommand) importRouter(cmd *cobra.Command) error {
 	im, err := vyos.Import(text, o)
 	notes := cmd.ErrOrStderr()
 	printImportMessages(notes, "warning", v.importFile, im.Warnings)
-	printPassed(notes, v.importFile, &im.Result)
+	printIgnored(notes, v.importFile, &im.Result)
 	switch {
 	case errors.Is(err, vyos.ErrNoCommands):
 		return cli.Hint(fmt.Errorf("%s: %w", v.importFile, err), "on the router: show configuration commands; or a copy of /config/config.boot, or the .ovpn file of another router")
@@ -58,6 +58,7 @@ func emitImported(cmd *cobra.Command, output string, im *imported.Result) error 
 	return nil
 }
 
+// printMissing names the files that an imported configuration needs, and that the user must still provide.
 func printMissing(notes io.Writer, im *imported.Result) {
 	for _, m := range im.Missing {
 		fmt.Fprintf(notes, "note: %s is needed beside the configuration (mode 0600): %s\n", m.Name, oneLine(m.From))
@@ -86,9 +87,9 @@ func printImportMessages(w io.Writer, label, file string, messages inputerr.List
 	}
 }
 
-// printPassed lists in one line the settings that were understood and need no counterpart in
-// the configuration.
-func printPassed(w io.Writer, file string, im *imported.Result) {
+// printIgnored lists in one line the settings that were understood, and need no counterpart in the configuration.
+// Each setting is followed by its line numbers.
+func printIgnored(w io.Writer, file string, im *imported.Result) {
 	var order []string
 	lines := make(map[string][]string)
 	for _, p := range im.Passed {

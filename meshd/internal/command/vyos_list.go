@@ -24,10 +24,11 @@ type attachedRouter struct {
 	Prefixes []netip.Prefix `json:"prefixes,omitempty"`
 }
 
-// list is meshd vyos list. It is no subcommand, because an attachment may have that name. Its commands need
-// --vyos-version or --check-script, which tell the two apart.
+// list runs meshd vyos list, and sets done, if the command line asks for the list. "list" is not a subcommand, because an
+// attachment may have that name. The output for an attachment needs --vyos-version or --check-script, which tell the two apart.
 func (v *vyosCommand) list(cmd *cobra.Command, args []string) (done bool, _ error) {
-	if !slices.Equal(args, []string{"list"}) || v.version != "" || v.checkScript || v.importFile != "" {
+	hasOtherMode := v.version != "" || v.checkScript || v.importFile != ""
+	if !slices.Equal(args, []string{"list"}) || hasOtherMode {
 		return false, nil
 	}
 	var errs usageErrors

@@ -65,7 +65,7 @@ With --import it converts this machine's existing wg-quick file to a meshd confi
 			switch {
 			case w.importFile != "":
 				return w.importQuick(cmd)
-			case w.add:
+			case w.add: // continues below, and prints the configuration of the new peer
 				if err := w.addPeer(cmd, args[0]); err != nil {
 					return explain(err, &w.paths)
 				}
@@ -105,11 +105,11 @@ With --import it converts this machine's existing wg-quick file to a meshd confi
 	return withConfirmation(&w.paths, cmd)
 }
 
-// wireguardCommand is the flags of one call.
+// wireguardCommand holds the flags of meshd wireguard, and the values that are parsed from them.
 type wireguardCommand struct {
 	paths                paths
-	format, pair         string
-	gateway, device      string
+	format, pair         string // --for and --pair
+	gateway, device      string // --gateway and --interface
 	qr, showKey, exit    bool
 	dns                  string
 	checkScript          bool
@@ -119,16 +119,17 @@ type wireguardCommand struct {
 	tunnels, prefixWords []string
 	importFile, output   string
 
-	prefixes []netip.Prefix
-	checked  []checkscript.Tunnel
+	prefixes      []netip.Prefix       // parsed from prefixWords
+	parsedTunnels []checkscript.Tunnel // parsed from tunnels
 }
 
-// portableName is what every software takes as the name of an interface.
+// portableName matches the interface names that the software of every peer accepts.
 var portableName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_-]{0,14}$`)
 
-// vyosName is what VyOS takes.
+// vyosName matches the names that VyOS accepts for a WireGuard interface.
 var vyosName = regexp.MustCompile(`^wg[0-9]{1,5}$`)
 
+// usage parses the flags, and reports all mistakes in them.
 func (w *wireguardCommand) usage(cmd *cobra.Command, args []string) error {
 	var errs usageErrors
 	refuse := func(why string, names ...string) {
@@ -138,7 +139,8 @@ func (w *wireguardCommand) usage(cmd *cobra.Command, args []string) error {
 			}
 		}
 	}
-	if len(args) != 1 || w.newKey || w.restoreKey || w.pair != "" || w.format != string(wgpeer.Quick) {
+	printsQuickFile := len(args) == 1 && !w.newKey && !w.restoreKey && w.format == string(wgpeer.Quick)
+	if !printsQuickFile || w.pair != "" {
 		refuse("is only for the wg-quick file of a peer with one tunnel", "exit", "dns")
 	}
 	if w.exit {
@@ -155,7 +157,7 @@ func (w *wireguardCommand) usage(cmd *cobra.Command, args []string) error {
 	if _, err := netip.ParseAddr(w.address); err != nil && w.address != "" {
 		errs.add("--address %q: want an address, such as 10.66.10.7", w.address)
 	}
-	if end, _ := conf.ParseUntil(w.until); w.until != "" && end.Before(time.Now()) {
+	if end, _ := conf.ParseUntil(w.until); w.until != "" && end.Before(time.Now()) { // an invalid date gives the zero time
 		errs.add("--until %q: want a date in the future: %s", w.until, conf.WantUntil)
 	}
 	if !w.retired {
@@ -169,7 +171,8 @@ func (w *wireguardCommand) usage(cmd *cobra.Command, args []string) error {
 		w.parseTunnels(&errs)
 	case w.newKey || w.restoreKey || w.retired:
 		refuse("cannot be used with --new-key, --restore-key and --retired", "for", "qr", "show-key", "gateway", "interface", "pair", "tunnel", "prefix", "output")
-		if w.retired != (len(args) == 0) {
+		needsNames := !w.retired
+		if hasNames := len(args) > 0; hasNames != needsNames {
 			errs.add("want the NAME of a peer with --new-key and --restore-key, and none with --retired")
 		}
 	default:
@@ -182,6 +185,13 @@ func (w *wireguardCommand) usage(cmd *cobra.Command, args []string) error {
 	if len(args) > 0 && (w.importFile != "" || w.checkScript) {
 		errs.add("want no NAME with --import and --check-script")
 	}
+	w.checkValues(&errs)
+	w.prefixes = readPrefixes(&errs, "--prefix ", w.prefixWords)
+	return errs.usage()
+}
+
+// checkValues checks the values of --for, --qr, --pair, --interface, -o and --gateway.
+func (w *wireguardCommand) checkValues(errs *usageErrors) {
 	if !slices.Contains(wgpeer.Formats, wgpeer.Format(w.format)) {
 		errs.add("--for %q; see --help for the list", w.format)
 	}
@@ -191,9 +201,9 @@ func (w *wireguardCommand) usage(cmd *cobra.Command, args []string) error {
 	if w.pair != "" && w.pair != "preferred" && w.pair != "standby" {
 		errs.add("--pair %q: want preferred or standby", w.pair)
 	}
-	switch named := strings.HasPrefix(w.format, "vyos"); {
-	case w.device == "":
-	case named && !vyosName.MatchString(w.device):
+	switch forVyOS := strings.HasPrefix(w.format, "vyos"); {
+	case w.device == "": // interfaceName chooses a default
+	case forVyOS && !vyosName.MatchString(w.device):
 		errs.add("--interface %q: vyos wants wg and a number", w.device)
 	case !portableName.MatchString(w.device):
 		errs.add("--interface %q: want 1 to 15 letters, digits, \"_\" or \"-\"", w.device)
@@ -202,12 +212,11 @@ func (w *wireguardCommand) usage(cmd *cobra.Command, args []string) error {
 		errs.add("-o - is standard output, which is used without -o")
 	}
 	if w.gateway != "" {
-		(&vyosCommand{gateways: []string{w.gateway}}).checkHosts(&errs)
+		(&vyosCommand{gateways: []string{w.gateway}}).checkHosts(errs) // --gateway has the same syntax as in meshd vyos
 	}
-	w.prefixes = readPrefixes(&errs, "--prefix ", w.prefixWords)
-	return errs.usage()
 }
 
+// parseTunnels parses the two values of --tunnel into w.parsedTunnels.
 func (w *wireguardCommand) parseTunnels(errs *usageErrors) {
 	for _, text := range w.tunnels {
 		device, far, ok := strings.Cut(text, "=")
@@ -216,14 +225,14 @@ func (w *wireguardCommand) parseTunnels(errs *usageErrors) {
 			errs.add("--tunnel %q: want INTERFACE=ADDRESS, such as wg1=10.90.0.1", text)
 			continue
 		}
-		w.checked = append(w.checked, checkscript.Tunnel{Interface: device, Far: addr})
+		w.parsedTunnels = append(w.parsedTunnels, checkscript.Tunnel{Interface: device, Far: addr})
 	}
 	if len(w.tunnels) != 2 {
 		errs.add("--check-script needs --tunnel twice, the preferred one first")
 	}
 }
 
-// printRemote prints the other end of a peer.
+// printRemote prints the configuration for the remote end of the peer name, as text or as a QR code.
 func (w *wireguardCommand) printRemote(cmd *cobra.Command, name string) error {
 	c, err := w.paths.load()
 	if err != nil {
@@ -263,7 +272,7 @@ func unknownPeer(c *conf.Config, name string) error {
 	return cli.Hint(err, "it has "+strings.Join(names, ", "))
 }
 
-// remote gathers what the other end has to know.
+// remote gathers the settings for the remote end of the peer p: addresses, keys, the gateway's endpoint, routes and DNS server.
 func (w *wireguardCommand) remote(ctx context.Context, c *conf.Config, p *conf.WireGuard) (*wgpeer.Remote, error) {
 	o := &wgpeer.Remote{
 		Name: p.Name, Interface: w.interfaceName(), HasPSK: !p.Keys.Preshared.IsZero(), MTU: p.Tunnel.MTU, Port: p.Port,
@@ -281,17 +290,18 @@ func (w *wireguardCommand) remote(ctx context.Context, c *conf.Config, p *conf.W
 	case "standby":
 		o.Rank = wgpeer.Standby
 	}
-	if p.Endpoint != "" {
+	if p.Endpoint != "" { // the gateway connects to the peer, so the peer must listen on that port
 		if _, port, err := overlay.ParseHostPort(p.Endpoint); err == nil {
 			o.Listen = port
 		} else if addr, err := netip.ParseAddrPort(p.Endpoint); err == nil {
 			o.Listen = addr.Port()
 		}
 	}
-	if err := w.keys(ctx, c, p, o); err != nil {
+	if err := w.fillKeys(ctx, c, p, o); err != nil {
 		return nil, err
 	}
-	if o.Gateway = w.gatewayAddress(ctx, c); o.Gateway == "" && o.Listen == 0 {
+	o.Gateway = w.gatewayAddress(ctx, c)
+	if o.Gateway == "" && o.Listen == 0 { // neither end could connect to the other
 		return nil, cli.Hint(errors.New("the address at which the peer reaches this gateway is unknown"), "--gateway ADDRESS, or \"endpoints:\" in the configuration")
 	}
 	if o.Prefixes == nil && !w.exit {
@@ -306,6 +316,7 @@ func (w *wireguardCommand) remote(ctx context.Context, c *conf.Config, p *conf.W
 	return o, w.completeDevice(ctx, c, p, o)
 }
 
+// interfaceName returns the name of the interface on the peer: the value of --interface, or a default for the peer's software.
 func (w *wireguardCommand) interfaceName() string {
 	name := "planetmesh"
 	switch {
@@ -319,9 +330,10 @@ func (w *wireguardCommand) interfaceName() string {
 	return cmp.Or(w.device, name)
 }
 
-// keys finds the gateway's public key, and the secrets if they are to be shown.
-func (w *wireguardCommand) keys(ctx context.Context, c *conf.Config, p *conf.WireGuard, o *wgpeer.Remote) error {
-	store, release, err := w.store(ctx, c)
+// fillKeys stores the gateway's public key in o. With --show-key or --qr, it also stores the preshared key, and the
+// peer's private key if meshd generates that key.
+func (w *wireguardCommand) fillKeys(ctx context.Context, c *conf.Config, p *conf.WireGuard, o *wgpeer.Remote) error {
+	store, release, err := w.openStore(ctx, c)
 	if err != nil {
 		return err
 	}
@@ -345,12 +357,13 @@ func (w *wireguardCommand) keys(ctx context.Context, c *conf.Config, p *conf.Wir
 	return nil
 }
 
-// store opens the gateway's state. Keys generated in any other directory would never be used.
-func (w *wireguardCommand) store(ctx context.Context, c *conf.Config) (store overlay.Store, release func(), err error) {
+// openStore opens the gateway's state directory, and refuses any other directory: keys generated there would never be used.
+// The store is read-only if a daemon has locked it. Otherwise openStore locks the store until the caller calls release.
+func (w *wireguardCommand) openStore(ctx context.Context, c *conf.Config) (store overlay.Store, release func(), err error) {
 	dir := c.State
 	if w.paths.state == "" {
 		if about, err := w.paths.client().About(ctx); err == nil {
-			dir = about.State // that of the running daemon, whatever its flags were
+			dir = about.State // the running daemon may have been started with --state
 		}
 	}
 	store = overlay.OpenDir(dir)
@@ -366,7 +379,7 @@ func (w *wireguardCommand) store(ctx context.Context, c *conf.Config) (store ove
 	if err != nil {
 		return nil, nil, explain(err, &w.paths)
 	}
-	return store, func() { _ = unlock() }, nil // the process ends
+	return store, func() { _ = unlock() }, nil // after an error, the end of the process releases the lock
 }
 
 // readOnlyStore is the state of a running daemon. Only the daemon generates keys there, when
@@ -380,7 +393,7 @@ func (readOnlyStore) Save(string, []byte) error { return errNoKey }
 // keyWait is how long a daemon may take to read the configuration again.
 const keyWait = 3 * time.Second
 
-// awaitKey gets a key, and gives a daemon time to make it.
+// awaitKey calls get until it returns a key, or another error than errNoKey. A running daemon has keyWait to generate the key.
 func awaitKey(ctx context.Context, p *paths, get func() (wireguard.Secret, error)) (wireguard.Secret, error) {
 	for end := time.Now().Add(keyWait); ; {
 		key, err := get()
@@ -433,16 +446,17 @@ func drawQR(out io.Writer, text string) error {
 	return nil
 }
 
-// printScript prints the script that chooses between two tunnels.
+// printScript prints the failover script for a router with two tunnels.
 func (w *wireguardCommand) printScript(cmd *cobra.Command) error {
 	prefixes := w.prefixes
 	if prefixes == nil {
 		var err error
-		if prefixes, err = prefixesFor(cmd.Context(), &w.paths, nil, func(netip.Prefix) bool { return false }); err != nil {
+		nothingBehindRouter := func(netip.Prefix) bool { return false }
+		if prefixes, err = prefixesFor(cmd.Context(), &w.paths, nil, nothingBehindRouter); err != nil {
 			return err
 		}
 	}
-	fmt.Fprint(cmd.OutOrStdout(), checkscript.Text("meshd wireguard --check-script", w.checked, prefixes))
+	fmt.Fprint(cmd.OutOrStdout(), checkscript.Text("meshd wireguard --check-script", w.parsedTunnels, prefixes))
 	return nil
 }
 

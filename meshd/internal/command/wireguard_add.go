@@ -64,7 +64,8 @@ func (w *wireguardCommand) addPeer(cmd *cobra.Command, name string) error {
 	return nil
 }
 
-// entry returns the YAML of a new peer, which shares the interface of the first phone or of the default port.
+// entry returns the YAML of a new peer. The new peer shares the interface of the first peer that is a phone or uses the
+// default port, so the entry repeats the port, MTU and key of that peer.
 func (w *wireguardCommand) entry(c *conf.Config, name string, address netip.Prefix) string {
 	text := fmt.Sprintf("{name: %q, prefixes: [%q]", name, address) + when(w.until != "", fmt.Sprintf(", until: %q", w.until))
 	shared := func(p conf.WireGuard) bool { return len(p.Hosts()) > 0 || p.Port == conf.DefaultWireGuardPort }
@@ -77,7 +78,8 @@ func (w *wireguardCommand) entry(c *conf.Config, name string, address netip.Pref
 	return text + "}"
 }
 
-// addEntry changes the file, and writes the previous text back if the daemon does not apply the change.
+// addEntry adds an entry to the configuration file, and has the daemon reload the file.
+// If the reload fails, addEntry restores the previous text.
 func (w *wireguardCommand) addEntry(ctx context.Context, file, entry string) error {
 	before, err := os.ReadFile(file)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -94,9 +96,9 @@ func (w *wireguardCommand) addEntry(ctx context.Context, file, entry string) err
 		return err
 	}
 	if _, err := ctl.Reload.Do(ctx, w.paths.client(), ctl.None{}); err != nil {
-		undone := outfile.Edit(file, after, before)
-		_, _ = ctl.Reload.Do(context.WithoutCancel(ctx), w.paths.client(), ctl.None{}) // ends the warning of the failed reload
-		return errors.Join(fmt.Errorf("the peer was not added: %w", err), undone)
+		undoErr := outfile.Edit(file, after, before)
+		_, _ = ctl.Reload.Do(context.WithoutCancel(ctx), w.paths.client(), ctl.None{}) // only clears the daemon's warning of the failed reload
+		return errors.Join(fmt.Errorf("the peer was not added: %w", err), undoErr)
 	}
 	return nil
 }
@@ -132,12 +134,17 @@ func (w *wireguardCommand) peerAddress(ctx context.Context, c *conf.Config, poli
 			taken = append(taken, host(a))
 		}
 	}
+	isFree := func(p netip.Prefix) bool {
+		isGranted := slices.ContainsFunc(status.Self.Granted, p.Overlaps)
+		isTaken := slices.ContainsFunc(taken, p.Overlaps)
+		return isGranted && !isTaken && policy.RulesFor(nil, []netip.Prefix{p}) == nil
+	}
+	// Search upwards from each phone within its /24 or /120, and leave out the last address of that subnet.
 	const hostBits = 8
 	for _, phone := range phones {
 		subnet := netip.PrefixFrom(phone, phone.BitLen()-hostBits)
 		for a := phone.Next(); subnet.Contains(a.Next()); a = a.Next() {
-			p := host(a)
-			if slices.ContainsFunc(status.Self.Granted, p.Overlaps) && !slices.ContainsFunc(taken, p.Overlaps) && policy.RulesFor(nil, []netip.Prefix{p}) == nil {
+			if p := host(a); isFree(p) {
 				return p, nil
 			}
 		}
@@ -153,7 +160,8 @@ func checkPeerAddress(addr netip.Addr, local []net.Addr) error {
 		if err != nil || !p.Contains(addr) {
 			continue
 		}
-		reserved := addr.Is4() && p.Bits() < 31 && (!p.Contains(addr.Prev()) || !p.Contains(addr.Next()))
+		isFirstOrLast := !p.Contains(addr.Prev()) || !p.Contains(addr.Next())
+		reserved := addr.Is4() && p.Bits() < 31 && isFirstOrLast // a /31 or /32 has no network or broadcast address
 		if addr == p.Addr() || reserved {
 			return cli.Hint(fmt.Errorf("--address %v is not free, because this host has %v", addr, p), "give an unused address")
 		}

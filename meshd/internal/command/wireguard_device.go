@@ -15,8 +15,10 @@ import (
 
 // completeDevice adds the routes and the DNS server that a phone or laptop needs.
 func (w *wireguardCommand) completeDevice(ctx context.Context, c *conf.Config, p *conf.WireGuard, o *wgpeer.Remote) error {
-	device := len(p.Hosts()) == len(p.Prefixes) && w.format == string(wgpeer.Quick) && o.Rank == wgpeer.Alone
-	if o.DNS, _ = netip.ParseAddr(w.dns); w.dns == "" && (device || w.exit) {
+	hasOnlySingleAddresses := len(p.Hosts()) == len(p.Prefixes)
+	isDevice := hasOnlySingleAddresses && w.format == string(wgpeer.Quick) && o.Rank == wgpeer.Alone
+	o.DNS, _ = netip.ParseAddr(w.dns) // "" and "none" give the zero address
+	if w.dns == "" && (isDevice || w.exit) {
 		o.DNS = w.dnsServer(ctx, c, o)
 	}
 	switch {
@@ -26,13 +28,14 @@ func (w *wireguardCommand) completeDevice(ctx context.Context, c *conf.Config, p
 		return cli.Hint(errors.New("this gateway answers no DNS queries of the peer, so the peer would resolve no names"), `add "dns: {listen: auto}" to the configuration and run meshd reload, or give --dns ADDRESS`)
 	case w.exit:
 		o.SendAll()
-	case device && w.prefixes == nil:
+	case isDevice && w.prefixes == nil:
 		o.Summarise()
 	}
 	return nil
 }
 
 // dnsServer returns an address at which the running daemon answers the DNS queries of a peer, or the zero value.
+// It tries the gateway's addresses in the tunnel first, and then this host's addresses in the announced prefixes.
 func (w *wireguardCommand) dnsServer(ctx context.Context, c *conf.Config, o *wgpeer.Remote) netip.Addr {
 	status, err := w.paths.client().Status(ctx)
 	if err != nil {
@@ -42,12 +45,17 @@ func (w *wireguardCommand) dnsServer(ctx context.Context, c *conf.Config, o *wgp
 	candidates := slices.Clone(o.Far)
 	for _, a := range addrs {
 		p, err := netip.ParsePrefix(a.String())
-		if err == nil && slices.ContainsFunc(status.Self.Routes, func(r overlay.Route) bool { return r.Prefix.Contains(c.Map.ToMesh(p.Addr())) }) {
+		if err != nil {
+			continue
+		}
+		meshAddr := c.Map.ToMesh(p.Addr())
+		if slices.ContainsFunc(status.Self.Routes, func(r overlay.Route) bool { return r.Prefix.Contains(meshAddr) }) {
 			candidates = append(candidates, p.Addr())
 		}
 	}
 	for _, a := range candidates {
-		if o.HasFamilyOf(a) && (c.DNS.Auto || slices.Contains(c.DNS.Listen, netip.AddrPortFrom(a, conf.DNSPort))) {
+		listens := c.DNS.Auto || slices.Contains(c.DNS.Listen, netip.AddrPortFrom(a, conf.DNSPort))
+		if o.HasFamilyOf(a) && listens {
 			return c.Map.ToMesh(a)
 		}
 	}

@@ -50,9 +50,11 @@ func (w *wireguardCommand) replaceKeys(cmd *cobra.Command, names []string) error
 		}
 	}
 	list := strings.Join(names, ", ")
-	effect, report := "A device with the present key of %s loses access at once. It cannot be undone.", "new key in effect: %s\nnext, for each device: meshd wireguard NAME --qr"
+	effect := "A device with the present key of %s loses access at once. It cannot be undone."
+	report := "new key in effect: %s\nnext, for each device: meshd wireguard NAME --qr"
 	if w.restoreKey {
-		effect, report = "A device with the retired key of %s gets access again, even a lost one. The present key is deleted.", "retired key in effect again: %s"
+		effect = "A device with the retired key of %s gets access again, even a lost one. The present key is deleted."
+		report = "retired key in effect again: %s"
 	}
 	return change{
 		effects: []string{fmt.Sprintf(effect, list)},

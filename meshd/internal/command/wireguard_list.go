@@ -26,9 +26,11 @@ type plainPeer struct {
 	Prefixes []netip.Prefix `json:"prefixes,omitempty"`
 }
 
-// list is meshd wireguard list. It is no subcommand, because a peer may have that name: then it does nothing.
+// list runs meshd wireguard list, and sets done, if the command line asks for the list. "list" is not a subcommand,
+// because a peer may have that name. If such a peer exists, list does nothing.
 func (w *wireguardCommand) list(cmd *cobra.Command, args []string) (done bool, _ error) {
-	if !slices.Equal(args, []string{"list"}) || w.add || w.newKey || w.restoreKey || w.retired || w.checkScript || w.importFile != "" {
+	hasOtherMode := w.add || w.newKey || w.restoreKey || w.retired || w.checkScript || w.importFile != ""
+	if !slices.Equal(args, []string{"list"}) || hasOtherMode {
 		return false, nil
 	}
 	c, err := w.paths.load()
