@@ -58,15 +58,15 @@ func (w *World) Lie(i int, kind Lie) {
 	if g.mesh == nil || g.attacker != nil {
 		return
 	}
-	w.invariants.corrupted(g)
+	w.invariants.markMalicious(g)
 	g.lied = true
 	ctx, stop := context.WithCancel(context.Background())
-	l := &attacker{
-		g: g, inside: g.inside, stop: stop,
+	a := &attacker{
+		gateway: g, inside: g.inside, stop: stop,
 		random: rand.New(rand.NewPCG(w.random.Uint64(), uint64(i))), // repeatable on purpose
 	}
-	g.attacker = l
-	l.wg.Go(func() { l.run(ctx, kind) })
+	g.attacker = a
+	a.wg.Go(func() { a.run(ctx, kind) })
 }
 
 // Honest ends the attacks of gateway i.
@@ -85,14 +85,15 @@ type gossipFaults struct {
 	mu        sync.Mutex // guards all below
 	hostility Hostility
 	random    *rand.Rand
-	heard     [][]byte // a sample of what was said, for LieReplay
+	samples   [][]byte // a random sample of the received packets, for LieReplay
 }
 
-// maxHeard bounds what is kept for replays.
-const maxHeard = 64
+// maxReplaySamples limits the number of packets, and the number of records, that are kept for LieReplay.
+const maxReplaySamples = 64
 
-// hear returns what memberlist of a gateway receives in place of b.
-func (r *gossipFaults) hear(w *World, peer trust.GatewayID, b []byte) [][]byte {
+// receive returns the packets that a gateway's memberlist gets in place of the packet b from peer. Without hostility,
+// it returns b, and may keep a copy for LieReplay.
+func (r *gossipFaults) receive(w *World, peer trust.GatewayID, b []byte) [][]byte {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	switch r.hostility {
@@ -101,54 +102,56 @@ func (r *gossipFaults) hear(w *World, peer trust.GatewayID, b []byte) [][]byte {
 	case HostileNoise:
 		return [][]byte{noise(r.random, 1+r.random.IntN(200))}
 	case HostileDeaths:
-		victim, ok := w.invariants.someone(r.random)
+		victim, ok := w.invariants.randomID(r.random)
 		if !ok {
 			return nil
 		}
 		return [][]byte{accusation(messageDead, victim, peer, r.random.Uint32N(1<<30))}
 	}
-	if len(r.heard) < maxHeard {
-		r.heard = append(r.heard, slices.Clone(b))
+	if len(r.samples) < maxReplaySamples {
+		r.samples = append(r.samples, slices.Clone(b))
 	} else if r.random.IntN(100) == 0 {
-		r.heard[r.random.IntN(maxHeard)] = slices.Clone(b)
+		r.samples[r.random.IntN(maxReplaySamples)] = slices.Clone(b)
 	}
 	return [][]byte{b}
 }
 
+// sample returns one of the kept packets, or nil if there is none.
 func (r *gossipFaults) sample(random *rand.Rand) []byte {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if len(r.heard) == 0 {
+	if len(r.samples) == 0 {
 		return nil
 	}
-	return r.heard[random.IntN(len(r.heard))]
+	return r.samples[random.IntN(len(r.samples))]
 }
 
-// attacker is a gateway at work.
+// attacker runs one Lie on behalf of a gateway. It ignores the errors of sending, because a peer may refuse any attack.
 type attacker struct {
-	g      *Gateway
-	inside interface {
+	gateway *Gateway
+	inside  interface {
 		ID() trust.GatewayID
 		Records() []*record.Record
 		SendGossip(peer trust.GatewayID, b []byte) error
 		OpenStream(ctx context.Context, peer trust.GatewayID, kind byte) (net.Conn, error)
 		Sign(change func(*record.Record)) ([]byte, error)
 	}
-	random *rand.Rand
-	stop   context.CancelFunc
-	wg     sync.WaitGroup
-	past   [][]byte // records of others as they once were
-	steps  uint64
+	random     *rand.Rand
+	stop       context.CancelFunc
+	wg         sync.WaitGroup
+	oldRecords [][]byte // earlier records of other gateways, for LieReplay
+	steps      uint64   // the number of ticks so far
 }
 
-// pace is the time between two lies.
-var pace = map[Lie]time.Duration{
+// attackIntervals has the time between two steps of each Lie.
+var attackIntervals = map[Lie]time.Duration{
 	LieDeath: 200 * time.Millisecond, LieReplay: 200 * time.Millisecond, LieGarbage: 100 * time.Millisecond,
 	LieOversize: time.Second, LieDrip: time.Second, LieFlood: 100 * time.Millisecond, LieSteal: time.Second, LieEquivocate: 5 * time.Second,
 }
 
-func (l *attacker) run(ctx context.Context, kind Lie) {
-	ticker := time.NewTicker(pace[kind])
+// run performs one step of the attack at each tick, until ctx ends.
+func (a *attacker) run(ctx context.Context, kind Lie) {
+	ticker := time.NewTicker(attackIntervals[kind])
 	defer ticker.Stop()
 	for {
 		select {
@@ -156,40 +159,48 @@ func (l *attacker) run(ctx context.Context, kind Lie) {
 			return
 		case <-ticker.C:
 		}
-		l.steps++
-		peers := l.peers()
+		a.steps++
+		peers := a.peers()
 		if len(peers) == 0 {
 			continue
 		}
 		switch kind {
 		case LieDeath:
-			l.accuse(peers)
+			a.accuse(peers)
 		case LieReplay:
-			l.replay(ctx, peers)
+			a.replay(ctx, peers)
 		case LieGarbage:
-			l.garbage(ctx, peers)
+			a.garbage(ctx, peers)
 		case LieOversize:
-			l.oversize(ctx, peers)
+			a.oversize(ctx, peers)
 		case LieDrip:
-			l.drip(ctx, peers)
+			a.drip(ctx, peers)
 		case LieFlood:
-			l.flood(ctx, peers)
+			a.flood(ctx, peers)
 		case LieSteal:
-			l.steal(ctx, peers)
+			a.steal(ctx, peers)
 		case LieEquivocate:
-			l.equivocate(ctx, peers)
+			a.equivocate(ctx, peers)
 		}
 	}
 }
 
-// peers are the other gateways that it knows.
-func (l *attacker) peers() []*record.Record {
-	return slices.DeleteFunc(l.inside.Records(), func(r *record.Record) bool { return r.ID == l.inside.ID() })
+// peers returns the records of the other gateways that the attacker knows.
+func (a *attacker) peers() []*record.Record {
+	return slices.DeleteFunc(a.inside.Records(), func(r *record.Record) bool { return r.ID == a.inside.ID() })
 }
 
-func (l *attacker) any(peers []*record.Record) trust.GatewayID {
-	return peers[l.random.IntN(len(peers))].ID
+func (a *attacker) randomPeer(peers []*record.Record) trust.GatewayID {
+	return peers[a.random.IntN(len(peers))].ID
 }
+
+// Format bytes of msgpack, in which memberlist encodes its messages.
+const (
+	msgpackFixMap = 0x80 // the low bits are the number of entries
+	msgpackFixStr = 0xa0 // the low bits are the length
+	msgpackUint32 = 0xce
+	msgpackStr16  = 0xda
+)
 
 // Types of memberlist's messages (memberlist 0.7, net.go).
 const (
@@ -200,42 +211,47 @@ const (
 	messageUser     = 8
 )
 
-// accusation is memberlist's message that a member is suspect or dead: a
-// map of three entries in msgpack.
+// accusation returns memberlist's message that a member is suspect or dead. The body is a msgpack map of three entries.
 func accusation(kind byte, node, from trust.GatewayID, incarnation uint32) []byte {
-	text := func(b []byte, s string) []byte {
+	appendString := func(b []byte, s string) []byte {
 		if len(s) < 32 {
-			return append(append(b, 0xa0|byte(len(s))), s...)
+			return append(append(b, msgpackFixStr|byte(len(s))), s...)
 		}
-		return append(binary.BigEndian.AppendUint16(append(b, 0xda), uint16(len(s))), s...)
+		return append(binary.BigEndian.AppendUint16(append(b, msgpackStr16), uint16(len(s))), s...)
 	}
-	b := []byte{kind, 0x83}
-	b = text(text(b, "From"), from.String())
-	b = binary.BigEndian.AppendUint32(append(text(b, "Incarnation"), 0xce), incarnation)
-	return text(text(b, "Node"), node.String())
+	b := []byte{kind, msgpackFixMap | 3}
+	b = appendString(b, "From")
+	b = appendString(b, from.String())
+	b = appendString(b, "Incarnation")
+	b = binary.BigEndian.AppendUint32(append(b, msgpackUint32), incarnation)
+	b = appendString(b, "Node")
+	return appendString(b, node.String())
 }
 
-func (l *attacker) accuse(peers []*record.Record) {
+// accuse tells all peers that a random peer is dead or suspect.
+func (a *attacker) accuse(peers []*record.Record) {
 	kind := byte(messageDead)
-	if l.random.IntN(2) == 0 {
+	if a.random.IntN(2) == 0 {
 		kind = messageSuspect
 	}
-	news := accusation(kind, l.any(peers), l.inside.ID(), l.random.Uint32N(1<<31))
+	news := accusation(kind, a.randomPeer(peers), a.inside.ID(), a.random.Uint32N(1<<31))
 	for _, p := range peers {
-		_ = l.inside.SendGossip(p.ID, news)
+		_ = a.inside.SendGossip(p.ID, news)
 	}
 }
 
-func (l *attacker) replay(ctx context.Context, peers []*record.Record) {
-	if len(l.past) < maxHeard {
-		l.past = append(l.past, peers[l.random.IntN(len(peers))].Raw)
+// replay sends a recorded memberlist packet and an earlier record, each to a random peer.
+func (a *attacker) replay(ctx context.Context, peers []*record.Record) {
+	if len(a.oldRecords) < maxReplaySamples {
+		a.oldRecords = append(a.oldRecords, peers[a.random.IntN(len(peers))].Raw)
 	}
-	if b := l.g.world.gossip.sample(l.random); b != nil {
-		_ = l.inside.SendGossip(l.any(peers), b)
+	if b := a.gateway.world.gossip.sample(a.random); b != nil {
+		_ = a.inside.SendGossip(a.randomPeer(peers), b)
 	}
-	l.push(ctx, l.any(peers), l.past[l.random.IntN(len(l.past))])
+	a.push(ctx, a.randomPeer(peers), a.oldRecords[a.random.IntN(len(a.oldRecords))])
 }
 
+// noise returns n random bytes.
 func noise(random *rand.Rand, n int) []byte {
 	b := make([]byte, n)
 	for i := range b {
@@ -244,71 +260,72 @@ func noise(random *rand.Rand, n int) []byte {
 	return b
 }
 
-// garbage has the right type more often than chance would give it.
-func (l *attacker) garbage(ctx context.Context, peers []*record.Record) {
-	b := noise(l.random, 1+l.random.IntN(1190))
-	b[0] = byte(l.random.IntN(14))
-	_ = l.inside.SendGossip(l.any(peers), b)
-	if l.steps%20 == 0 {
-		l.say(ctx, l.any(peers), l.kind(), noise(l.random, 1+l.random.IntN(5000)))
+// garbage sends a random packet to a random peer, and at every 20th step also a random stream. The first byte of the
+// packet is small, so that it is a valid message type more often than by chance.
+func (a *attacker) garbage(ctx context.Context, peers []*record.Record) {
+	b := noise(a.random, 1+a.random.IntN(1190))
+	b[0] = byte(a.random.IntN(14))
+	_ = a.inside.SendGossip(a.randomPeer(peers), b)
+	if a.steps%20 == 0 {
+		a.sendOnStream(ctx, a.randomPeer(peers), a.randomStreamType(), noise(a.random, 1+a.random.IntN(5000)))
 	}
 }
 
-func (l *attacker) kind() byte {
-	return []byte{stream.TypeAntiEntropy, stream.TypeGossip, stream.TypeAPI}[l.random.IntN(3)]
+func (a *attacker) randomStreamType() byte {
+	return []byte{stream.TypeAntiEntropy, stream.TypeGossip, stream.TypeAPI}[a.random.IntN(3)]
 }
 
-// oversize promises four gigabytes, sends a whole megabyte, or a state exchange
-// of a million members.
-func (l *attacker) oversize(ctx context.Context, peers []*record.Record) {
-	switch l.random.IntN(3) {
+// oversize opens a stream that declares a frame of four gigabytes, sends a frame of one megabyte, or begins a state
+// exchange of a million members. It then sends a packet of deeply nested compound messages.
+func (a *attacker) oversize(ctx context.Context, peers []*record.Record) {
+	switch a.random.IntN(3) {
 	case 0:
-		l.say(ctx, l.any(peers), l.kind(), []byte{0xff, 0xff, 0xff, 0xff, 1})
+		a.sendOnStream(ctx, a.randomPeer(peers), a.randomStreamType(), []byte{0xff, 0xff, 0xff, 0xff, 1})
 	case 1:
 		b := binary.BigEndian.AppendUint32(nil, 1<<20)
-		l.say(ctx, l.any(peers), l.kind(), append(b, make([]byte, 1<<20)...))
+		a.sendOnStream(ctx, a.randomPeer(peers), a.randomStreamType(), append(b, make([]byte, 1<<20)...))
 	default:
-		header := append([]byte{messagePushPull, 0x83, 0xa5}, "Nodes"...)
-		header = binary.BigEndian.AppendUint32(append(header, 0xce), 1<<20)
-		l.say(ctx, l.any(peers), stream.TypeGossip, header)
+		header := append([]byte{messagePushPull, msgpackFixMap | 3, msgpackFixStr | 5}, "Nodes"...)
+		header = binary.BigEndian.AppendUint32(append(header, msgpackUint32), 1<<20)
+		a.sendOnStream(ctx, a.randomPeer(peers), stream.TypeGossip, header)
 	}
 	nested := []byte{messageUser}
 	for range 200 {
 		nested = append([]byte{messageCompound, 1, 0, byte(len(nested))}, nested...)
 	}
-	_ = l.inside.SendGossip(l.any(peers), nested[:min(len(nested), 1190)])
+	_ = a.inside.SendGossip(a.randomPeer(peers), nested[:min(len(nested), 1190)])
 }
 
-// sayTimeout bounds the streams of an attacker, except those of LieDrip.
-const sayTimeout = 5 * time.Second
+// streamTimeout limits the life of an attacker's stream. For LieDrip, it limits only each write.
+const streamTimeout = 5 * time.Second
 
-// say sends bytes on a stream of their own.
-func (l *attacker) say(ctx context.Context, peer trust.GatewayID, kind byte, b []byte) {
-	l.wg.Go(func() {
-		ctx, cancel := context.WithTimeout(ctx, sayTimeout)
+// sendOnStream opens a stream in the background, writes b, and waits for the first bytes of the reply.
+func (a *attacker) sendOnStream(ctx context.Context, peer trust.GatewayID, kind byte, b []byte) {
+	a.wg.Go(func() {
+		ctx, cancel := context.WithTimeout(ctx, streamTimeout)
 		defer cancel()
-		conn, err := l.inside.OpenStream(ctx, peer, kind)
+		conn, err := a.inside.OpenStream(ctx, peer, kind)
 		if err != nil {
 			return
 		}
 		defer conn.Close()
-		_ = conn.SetDeadline(time.Now().Add(sayTimeout))
+		_ = conn.SetDeadline(time.Now().Add(streamTimeout))
 		_, _ = conn.Write(b)
 		_, _ = conn.Read(make([]byte, 4096))
 	})
 }
 
-// drip keeps a stream busy for as long as the other side lets it.
-func (l *attacker) drip(ctx context.Context, peers []*record.Record) {
-	peer, kind := l.any(peers), l.kind()
-	l.wg.Go(func() {
-		conn, err := l.inside.OpenStream(ctx, peer, kind)
+// drip opens a stream to a random peer, and writes a byte each second for a minute or until the peer ends the stream.
+func (a *attacker) drip(ctx context.Context, peers []*record.Record) {
+	peer, kind := a.randomPeer(peers), a.randomStreamType()
+	a.wg.Go(func() {
+		conn, err := a.inside.OpenStream(ctx, peer, kind)
 		if err != nil {
 			return
 		}
 		defer conn.Close()
 		for range 60 {
-			_ = conn.SetWriteDeadline(time.Now().Add(sayTimeout))
+			_ = conn.SetWriteDeadline(time.Now().Add(streamTimeout))
 			if _, err := conn.Write([]byte{0}); err != nil {
 				return
 			}
@@ -321,16 +338,17 @@ func (l *attacker) drip(ctx context.Context, peers []*record.Record) {
 	})
 }
 
-// push opens an exchange of records as a gateway does that has something new.
-func (l *attacker) push(ctx context.Context, peer trust.GatewayID, raw []byte) {
+// push sends the signed record raw to a peer as a gossip packet, if the record fits. In one of ten calls, it also
+// sends the record in an anti-entropy exchange.
+func (a *attacker) push(ctx context.Context, peer trust.GatewayID, raw []byte) {
 	if user := append([]byte{messageUser}, raw...); len(user) <= 1190 {
-		_ = l.inside.SendGossip(peer, user)
+		_ = a.inside.SendGossip(peer, user)
 	}
-	if l.random.IntN(10) > 0 {
+	if a.random.IntN(10) > 0 {
 		return
 	}
-	// Summary that differs from every other, no revocations, an empty digest;
-	// then, as the answer to whatever is wanted, the record.
+	// The exchange has a summary that matches no peer's summary, no revocations, and an empty digest. The record follows
+	// as the answer to whatever the peer requests.
 	const summary, digest, records, revocations = 1, 2, 3, 5
 	var b frames
 	b.add(summary, make([]byte, 64))
@@ -338,12 +356,13 @@ func (l *attacker) push(ctx context.Context, peer trust.GatewayID, raw []byte) {
 	b.add(digest, nil)
 	b.add(records, raw)
 	b.add(records, nil)
-	l.say(ctx, peer, stream.TypeAntiEntropy, b)
+	a.sendOnStream(ctx, peer, stream.TypeAntiEntropy, b)
 }
 
 // frames are messages of a stream, one after the other.
 type frames []byte
 
+// add appends one message. It ignores the error of WriteFrame, because Write cannot fail.
 func (f *frames) add(kind byte, body []byte) { _ = wire.WriteFrame(f, append([]byte{kind}, body...)) }
 
 // Write implements io.Writer.
@@ -357,46 +376,46 @@ func (f *frames) Write(b []byte) (int, error) {
 const floodReach = 30
 
 // flood sends ever newer records, with and without routes.
-func (l *attacker) flood(ctx context.Context, peers []*record.Record) {
-	raw, err := l.inside.Sign(func(r *record.Record) {
-		r.Sequence += l.steps
-		if l.steps%2 == 0 {
+func (a *attacker) flood(ctx context.Context, peers []*record.Record) {
+	raw, err := a.inside.Sign(func(r *record.Record) {
+		r.Sequence += a.steps
+		if a.steps%2 == 0 {
 			r.Routes = nil
 		}
 	})
 	if err != nil {
 		return
 	}
-	l.random.Shuffle(len(peers), func(i, j int) { peers[i], peers[j] = peers[j], peers[i] })
+	a.random.Shuffle(len(peers), func(i, j int) { peers[i], peers[j] = peers[j], peers[i] })
 	for _, p := range peers[:min(len(peers), floodReach)] {
-		l.push(ctx, p.ID, raw)
+		a.push(ctx, p.ID, raw)
 	}
 }
 
 // steal announces a prefix of another site.
-func (l *attacker) steal(ctx context.Context, peers []*record.Record) {
-	victim := peers[l.random.IntN(len(peers))]
-	raw, err := l.inside.Sign(func(r *record.Record) {
-		r.Sequence += l.steps
+func (a *attacker) steal(ctx context.Context, peers []*record.Record) {
+	victim := peers[a.random.IntN(len(peers))]
+	raw, err := a.inside.Sign(func(r *record.Record) {
+		r.Sequence += a.steps
 		r.Routes = victim.Routes
 	})
 	if err != nil {
 		return
 	}
 	for _, p := range peers {
-		l.push(ctx, p.ID, raw)
+		a.push(ctx, p.ID, raw)
 	}
 }
 
-// equivocate tells the ones this and the others that.
-func (l *attacker) equivocate(ctx context.Context, peers []*record.Record) {
+// equivocate signs two different records with the same sequence number, and sends each to half of the peers.
+func (a *attacker) equivocate(ctx context.Context, peers []*record.Record) {
 	for i, p := range peers {
-		raw, err := l.inside.Sign(func(r *record.Record) {
-			r.Sequence += l.steps
+		raw, err := a.inside.Sign(func(r *record.Record) {
+			r.Sequence += a.steps
 			r.Software = []string{"this", "that"}[i%2]
 		})
 		if err == nil {
-			l.push(ctx, p.ID, raw)
+			a.push(ctx, p.ID, raw)
 		}
 	}
 }

@@ -14,44 +14,44 @@ import (
 // works.
 const RuleData = "data"
 
-// traffic is what the gateways of a World with a Carrier send each other: a
-// packet a second from each to the next one, and to one that changes.
+// traffic generates the test packets of a World with a Carrier, and checks RuleData. Each second, every gateway sends
+// one packet to the gateway with the next index, and one packet to a further gateway that changes over time.
 type traffic struct {
 	world *World
-	stop  chan struct{}
-	done  chan struct{}
+	stop  chan struct{} // closed to end run
+	done  chan struct{} // closed when run has ended, or if it never starts
 
-	mu    sync.Mutex        // guards all below
-	sent  map[[2]int]unseen // by index
-	quiet bool              // the test sends the packets
-	count map[string]int    // packets that arrived, by the site that got them
-	last  map[[2]int]uint16 // the highest number of World.Send that has arrived, by index
+	mu      sync.Mutex                // guards all below
+	pending map[[2]int]pendingPackets // by the indices of sender and receiver
+	quiet   bool                      // the test sends the packets itself
+	count   map[string]int            // the number of packets that have arrived, by receiving site
+	last    map[[2]int]uint16         // the highest number of World.Send that has arrived, by the indices of sender and receiver
 }
 
-// unseen are packets from one gateway to another of which none has arrived yet.
-type unseen struct {
-	first, last time.Time // when they were sent
+// pendingPackets are the packets that one gateway has sent to another gateway since a packet last arrived there.
+type pendingPackets struct {
+	first, last time.Time // when the first and the last of them were sent
 	count       int
 }
 
-// hole is how long no packet may arrive while the path works: a handshake that
-// got lost twice, and what an observer of a crashed gateway of two needs to move.
-const hole = 20 * time.Second
+// maxOutage is how long packets may fail to arrive although the path works. It covers a handshake that was lost twice,
+// and the failover to the other gateway of a site after a crash.
+const maxOutage = 20 * time.Second
 
-// enough is how many packets in a row never get lost by chance where the path is
-// good: twelve at 2 % loss are one case in 10^20.
-const enough = 12
+// maxChanceLosses is the number of consecutive packets that a good path never loses by chance. At 2 % loss, twelve
+// losses in a row are one case in 10^20.
+const maxChanceLosses = 12
 
-// rotation is how long a gateway sends to another one besides the next.
-const rotation = 30 // seconds
+// rotationSeconds is how long a gateway keeps the changing destination of its packets.
+const rotationSeconds = 30
 
-// mtu is that of the interfaces, in bytes.
+// mtu is the MTU of the gateways' interfaces, in bytes.
 const mtu = 1420
 
-// openDevice makes the device of a gateway.
+// openDevice is simhook.Hooks.Device. It opens the gateway's WireGuard device on an in-memory interface.
 func (g *Gateway) openDevice(c wgdev.Config) (wgdev.Device, error) {
 	tap := memtun.New(mtu, g.world.traffic.arrived)
-	g.world.invariants.tapped(g, tap)
+	g.world.invariants.setInterface(g, tap)
 	c.Kind = wgdev.Given
 	c.Device = tap
 	c.MTU = mtu
@@ -71,34 +71,39 @@ func (g *Gateway) openDevice(c wgdev.Config) (wgdev.Device, error) {
 func newTraffic(w *World) *traffic {
 	return &traffic{
 		world: w, stop: make(chan struct{}), done: make(chan struct{}),
-		sent: make(map[[2]int]unseen), count: make(map[string]int), last: make(map[[2]int]uint16),
+		pending: make(map[[2]int]pendingPackets), count: make(map[string]int), last: make(map[[2]int]uint16),
 	}
 }
 
-// packet is an IPv4 packet of protocol 253 (RFC 3692, for experiments) that says between whom it goes.
-func packet(from, to netip.Prefix, a, b int) []byte {
+// packet returns an IPv4 packet from the first host of one prefix to the first host of another prefix. Its payload is
+// the indices of the sending and the receiving gateway.
+func packet(from, to netip.Prefix, sender, receiver int) []byte {
 	p := make([]byte, 28)
-	p[0], p[8], p[9] = 0x45, 64, 253
+	p[0] = 0x45 // version 4, and a header of 20 bytes
+	p[8] = 64   // TTL
+	p[9] = 253  // the protocol number for experiments (RFC 3692)
 	binary.BigEndian.PutUint16(p[2:], uint16(len(p)))
 	src, dst := from.Addr().Next().As4(), to.Addr().Next().As4()
 	copy(p[12:], src[:])
 	copy(p[16:], dst[:])
-	binary.BigEndian.PutUint32(p[20:], uint32(a))
-	binary.BigEndian.PutUint32(p[24:], uint32(b))
+	binary.BigEndian.PutUint32(p[20:], uint32(sender))
+	binary.BigEndian.PutUint32(p[24:], uint32(receiver))
 	return p
 }
 
-// arrived is called by devices with a packet for the site behind them.
+// arrived counts a test packet that a device delivers to its site, and clears the pending packets of that direction.
 func (t *traffic) arrived(p []byte) {
 	if len(p) != 28 {
 		return
 	}
-	a, b := int(binary.BigEndian.Uint32(p[20:])), int(binary.BigEndian.Uint32(p[24:]))
+	sender := int(binary.BigEndian.Uint32(p[20:]))
+	receiver := int(binary.BigEndian.Uint32(p[24:]))
+	key := [2]int{sender, receiver}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	delete(t.sent, [2]int{a, b})
-	t.count[t.world.gateways[b].Site]++
-	t.last[[2]int{a, b}] = max(t.last[[2]int{a, b}], binary.BigEndian.Uint16(p[numberAt:]))
+	delete(t.pending, key)
+	t.count[t.world.gateways[receiver].Site]++
+	t.last[key] = max(t.last[key], binary.BigEndian.Uint16(p[numberAt:]))
 }
 
 // numberAt is the offset of the identification in an IPv4 header, which holds the number of World.Send.
@@ -125,42 +130,50 @@ func (w *World) Received(from, to int) uint16 {
 func (t *traffic) tick(round int) {
 	n := len(t.world.gateways)
 	for i := range n {
-		for _, j := range []int{(i + 1) % n, (i + 2 + round/rotation%max(1, n-2)) % n} {
-			t.send(i, j)
-		}
+		next := (i + 1) % n
+		rotating := (i + 2 + round/rotationSeconds%max(1, n-2)) % n // cycles through the gateways other than i and next
+		t.send(i, next)
+		t.send(i, rotating)
 	}
 }
 
+// send sends a test packet from gateway i to gateway j, if such a packet is expected to arrive. It reports a violation
+// of RuleData if no packet has arrived for too long although the path works.
 func (t *traffic) send(i, j int) {
 	from, to := t.world.gateways[i], t.world.gateways[j]
-	works := t.world.invariants.works(i, j)
+	pathUptime := t.world.invariants.pathUptime(i, j)
 	key := [2]int{i, j}
 	now := time.Now()
 	t.mu.Lock()
-	u := t.sent[key]
-	if t.quiet || works == 0 || from.Site == to.Site || t.world.paired(from) {
-		delete(t.sent, key)
+	pending := t.pending[key]
+	shouldArrive := pathUptime != 0 && from.Site != to.Site && !t.world.paired(from)
+	if t.quiet || !shouldArrive {
+		delete(t.pending, key)
 		t.mu.Unlock()
 		return
 	}
-	if now.Sub(u.last) > 2*time.Second {
-		u = unseen{first: now} // there was a pause
+	if now.Sub(pending.last) > 2*time.Second {
+		pending = pendingPackets{first: now} // the count starts again after a pause in sending
 	}
-	u.last, u.count = now, u.count+1
-	t.sent[key] = u
+	pending.last = now
+	pending.count++
+	t.pending[key] = pending
 	t.mu.Unlock()
-	if missing := now.Sub(u.first); u.count > enough && works > calm+hole && missing > hole {
-		t.world.invariants.lost(from, to, missing)
+	outage := now.Sub(pending.first)
+	pathIsStable := pathUptime > settleTime+maxOutage
+	if pathIsStable && pending.count > maxChanceLosses && outage > maxOutage {
+		t.world.invariants.reportOutage(from, to, outage)
 	}
 	if tap := from.device(); tap != nil {
 		tap.Inject(packet(from.Prefixes[0], to.Prefixes[0], i, j))
 	}
 }
 
-// paired reports whether a gateway's site has two. Of these only the one in use
-// can send: WireGuard takes a source address from one peer alone.
+// paired reports whether a gateway's site has two gateways. Only the active gateway of such a site can send, because
+// WireGuard accepts a source address from only one peer.
 func (w *World) paired(g *Gateway) bool {
-	return g.second || g.Index > 0 && g.Index <= w.options.Pairs
+	isFirstOfPair := g.Index > 0 && g.Index <= w.options.Pairs
+	return g.second || isFirstOfPair
 }
 
 // run sends until the world is closed.
@@ -189,40 +202,42 @@ func (w *World) Arrived() int {
 	return sum
 }
 
-// works returns for how long the path between two gateways has worked; zero if it does not.
-func (l *invariants) works(i, j int) time.Duration {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if !l.good[i][j] || l.corrupt[i] || l.corrupt[j] {
+// pathUptime returns how long the path between two gateways has worked. It returns zero only if the path does not
+// work, or if one of the gateways has lied.
+func (inv *invariants) pathUptime(i, j int) time.Duration {
+	inv.mu.Lock()
+	defer inv.mu.Unlock()
+	if !inv.good[i][j] || inv.malicious[i] || inv.malicious[j] {
 		return 0
 	}
-	return max(1, time.Since(l.since[i][j]))
+	return max(1, time.Since(inv.since[i][j]))
 }
 
-func (l *invariants) lost(from, to *Gateway, since time.Duration) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.altered[to.Site] || l.altered[from.Site] {
-		return // they may have no route on purpose
+// reportOutage records a violation of RuleData, unless one of the two sites has changed what it announces.
+func (inv *invariants) reportOutage(from, to *Gateway, since time.Duration) {
+	inv.mu.Lock()
+	defer inv.mu.Unlock()
+	if inv.mayWithdraw[to.Site] || inv.mayWithdraw[from.Site] {
+		return // the route may have been withdrawn on purpose
 	}
-	l.faultLocked(from, RuleData, "no packet to %s arrived for %v", to.Name, since)
+	inv.faultLocked(from, RuleData, "no packet to %s arrived for %v", to.Name, since)
 }
 
-// tapped notes the interface of a gateway.
-func (l *invariants) tapped(g *Gateway, tap *memtun.TUN) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.taps[g.Index] = tap
+// setInterface records the in-memory interface of a gateway.
+func (inv *invariants) setInterface(g *Gateway, tap *memtun.TUN) {
+	inv.mu.Lock()
+	defer inv.mu.Unlock()
+	inv.taps[g.Index] = tap
 }
 
-// device is the interface of a gateway that runs, nil for others. Called from
-// the goroutine of traffic.
+// device returns the in-memory interface of the gateway, or nil if the gateway does not run. Unlike the other methods
+// of Gateway, the goroutine of traffic may call it.
 func (g *Gateway) device() *memtun.TUN {
-	l := g.world.invariants
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if !l.up[g.Index] {
+	inv := g.world.invariants
+	inv.mu.Lock()
+	defer inv.mu.Unlock()
+	if !inv.up[g.Index] {
 		return nil
 	}
-	return l.taps[g.Index]
+	return inv.taps[g.Index]
 }

@@ -2,10 +2,10 @@ package overlaytest
 
 import "github.com/planetmesh/planetmesh/overlay"
 
-// disk is what of a gateway survives its process.
+// disk is the persistent state of a gateway, which survives a stop or a crash.
 type disk struct{ store *overlay.MemStore }
 
-// open returns the disk for a process.
+// open returns the store on the disk, and creates an empty store if there is none.
 func (d *disk) open() *overlay.MemStore {
 	if d.store == nil {
 		d.store = new(overlay.MemStore)
@@ -13,7 +13,7 @@ func (d *disk) open() *overlay.MemStore {
 	return d.store
 }
 
-// crash leaves the disk as it is, whatever the process still does.
+// crash replaces the store by a copy, so that later writes of the crashed mesh do not reach the disk.
 func (d *disk) crash() { d.replace(d.open()) }
 
 // replace makes the disk a copy of a store; nil empties it.

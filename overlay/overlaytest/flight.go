@@ -8,56 +8,58 @@ import (
 
 // datagram is a packet in flight.
 type datagram struct {
-	at   time.Time
+	at   time.Time // the arrival time
 	from netip.AddrPort
 	to   *socket
 	b    []byte
 }
 
-// flight holds the datagrams in flight by arrival time, which thousands share in a large world. The
-// zero value is empty.
+// flight is the queue of datagrams in flight. It groups the datagrams by arrival time, because thousands of them
+// arrive at the same time in a large world. The zero value is empty.
 type flight struct {
-	moments moments
-	at      map[int64][]datagram // in the order in which they were sent
+	times timeHeap             // the keys of at
+	at    map[int64][]datagram // the datagrams of each arrival time, in the order in which they were sent
 }
 
-// moments is a heap of Unix nanoseconds, the first on top.
-type moments []int64
+// timeHeap is a min-heap of times in Unix nanoseconds.
+type timeHeap []int64
 
-func (m moments) Len() int           { return len(m) }
-func (m moments) Less(i, j int) bool { return m[i] < m[j] }
-func (m moments) Swap(i, j int)      { m[i], m[j] = m[j], m[i] }
-func (m *moments) Push(x any)        { *m = append(*m, x.(int64)) }
-func (m *moments) Pop() any {
+func (m timeHeap) Len() int           { return len(m) }
+func (m timeHeap) Less(i, j int) bool { return m[i] < m[j] }
+func (m timeHeap) Swap(i, j int)      { m[i], m[j] = m[j], m[i] }
+func (m *timeHeap) Push(x any)        { *m = append(*m, x.(int64)) }
+func (m *timeHeap) Pop() any {
 	*m = (*m)[:len(*m)-1]
-	return nil // or it would allocate
+	return nil // returning the time would allocate
 }
 
-// add reports whether d arrives before all others.
+// add queues d, and reports whether d arrives before all other datagrams.
 func (f *flight) add(d datagram) (first bool) {
 	at := d.at.UnixNano()
 	if f.at == nil {
 		f.at = make(map[int64][]datagram)
 	}
 	others := f.at[at]
-	if f.at[at] = append(others, d); others != nil {
+	f.at[at] = append(others, d)
+	if others != nil { // the heap has this time already
 		return false
 	}
-	heap.Push(&f.moments, at)
-	return f.moments[0] == at
+	heap.Push(&f.times, at)
+	return f.times[0] == at
 }
 
-// land takes out those that arrive first.
-func (f *flight) land() []datagram {
-	at := f.moments[0]
+// popEarliest removes and returns the datagrams with the earliest arrival time. The queue must not be empty.
+func (f *flight) popEarliest() []datagram {
+	at := f.times[0]
 	landed := f.at[at]
 	delete(f.at, at)
-	heap.Pop(&f.moments)
+	heap.Pop(&f.times)
 	return landed
 }
 
-// launchLocked puts a datagram in flight.
-func (n *Network) launchLocked(d datagram) {
+// scheduleLocked queues a datagram for delivery at d.at. It starts the goroutine pump, or wakes that goroutine if d is
+// due before the datagram for which pump waits.
+func (n *Network) scheduleLocked(d datagram) {
 	switch first := n.flight.add(d); {
 	case !n.pumping:
 		n.pumping = true
@@ -76,12 +78,12 @@ func (n *Network) pump() {
 	defer timer.Stop()
 	for {
 		n.mu.Lock()
-		if len(n.flight.moments) == 0 {
+		if len(n.flight.times) == 0 {
 			n.pumping = false
 			n.mu.Unlock()
 			return
 		}
-		if wait := time.Until(time.Unix(0, n.flight.moments[0])); wait > 0 {
+		if wait := time.Until(time.Unix(0, n.flight.times[0])); wait > 0 {
 			n.mu.Unlock()
 			timer.Reset(wait)
 			select {
@@ -90,16 +92,17 @@ func (n *Network) pump() {
 			}
 			continue
 		}
-		landed := n.flight.land()
+		due := n.flight.popEarliest()
 		n.mu.Unlock()
-		for _, d := range landed {
+		for _, d := range due {
 			n.deliver(d)
 		}
 	}
 }
 
+// deliver passes a datagram to its socket, or counts it as lost. The caller must not hold n.mu.
 func (n *Network) deliver(d datagram) {
-	if d.to.take(d) {
+	if d.to.enqueue(d) {
 		return
 	}
 	n.mu.Lock()

@@ -23,25 +23,25 @@ type Gateway struct {
 	Index    int
 	Name     string
 	Site     string
-	Prefixes []netip.Prefix // that it was granted
+	Prefixes []netip.Prefix // the prefixes that the gateway was granted
 
 	world  *World
 	host   *Host
-	behind []NATOptions // that hide it, the outermost first
-	nats   []*NAT       // of behind
+	behind []NATOptions // the options of the NATs in front of the gateway, the outermost first
+	nats   []*NAT       // the NAT for each entry of behind
 	disk   *disk
-	backup *overlay.MemStore // the disk as it was right after the first join
-	second bool              // of two gateways of its site
-	routes []overlay.Route   // nil: all that is granted
-	offset atomic.Int64      // of its clock, in nanoseconds
+	backup *overlay.MemStore // the disk as it was right after the first start
+	second bool              // the gateway is the second of the two gateways of its site
+	routes []overlay.Route   // the routes to announce; nil means all granted prefixes
+	offset atomic.Int64      // the skew of the gateway's wall clock, in nanoseconds
 
-	mesh     *overlay.Mesh  // nil: does not run
-	inside   simhook.Inside // of mesh
-	run      *observedRun
-	id       trust.GatewayID
-	began    time.Time // when mesh was started
-	attacker *attacker // nil: honest
-	lied     bool      // since it was started
+	mesh     *overlay.Mesh   // nil while the gateway does not run
+	inside   simhook.Inside  // the internal state of mesh
+	run      *observedRun    // the current or the last run
+	id       trust.GatewayID // the ID of the current or the last run; zero before the first start
+	began    time.Time       // when mesh was started
+	attacker *attacker       // nil while the gateway is honest
+	lied     bool            // World.Lie was called for the gateway since its last start
 }
 
 // Mesh returns the running mesh, nil if there is none.
@@ -76,6 +76,7 @@ type observedRun struct {
 	crashed bool
 }
 
+// report calls event unless the run has crashed.
 func (r *observedRun) report(event func()) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -90,8 +91,7 @@ func (r *observedRun) crash() {
 	r.crashed = true
 }
 
-// Start starts the gateway with the state on its disk. A running one is left
-// alone.
+// Start starts the gateway with the state on its disk. It does nothing if the gateway runs.
 func (g *Gateway) Start() error {
 	if g.mesh != nil {
 		return nil
@@ -102,14 +102,16 @@ func (g *Gateway) Start() error {
 		Opened: func(i simhook.Inside) {
 			g.inside = i
 			g.id = i.ID()
-			w.invariants.identified(g, g.id)
+			w.invariants.registerID(g, g.id)
 		},
-		Accepted:  func(r *record.Record) { run.report(func() { w.invariants.accepted(g, r) }) },
-		Applied:   func(d engine.Desired) { run.report(func() { w.invariants.applied(g, d) }) },
-		GossipIn:  func(peer trust.GatewayID, b []byte) [][]byte { return w.gossip.hear(w, peer, b) },
-		Reachable: func(peer trust.GatewayID, alive bool) { run.report(func() { w.invariants.reachable(g, peer, alive) }) },
+		Accepted: func(r *record.Record) { run.report(func() { w.invariants.checkAccepted(g, r) }) },
+		Applied:  func(d engine.Desired) { run.report(func() { w.invariants.checkApplied(g, d) }) },
+		GossipIn: func(peer trust.GatewayID, b []byte) [][]byte { return w.gossip.receive(w, peer, b) },
+		Reachable: func(peer trust.GatewayID, alive bool) {
+			run.report(func() { w.invariants.checkReachable(g, peer, alive) })
+		},
 	}
-	w.share(hooks)
+	w.addLargeHooks(hooks)
 	g.lied = false
 	w.invariants.started(g)
 	if w.options.Carrier != Nothing {
@@ -145,8 +147,8 @@ func (g *Gateway) Stop() error {
 	return m.Close()
 }
 
-// Crash ends the gateway like a power failure: nothing that it sends from now
-// on leaves it, nothing that it stores from now on is on its disk.
+// Crash ends the gateway like a power failure. From this call on, its packets are dropped and its writes do not reach
+// its disk.
 func (g *Gateway) Crash() {
 	if g.mesh == nil {
 		return
@@ -171,7 +173,7 @@ func (g *Gateway) Restore() { g.disk.replace(g.backup) }
 func (g *Gateway) Enrol() error {
 	g.disk.replace(nil)
 	g.backup = nil
-	g.world.invariants.changed(g) // its old self is superseded
+	g.world.invariants.allowWithdrawals(g) // the new identity supersedes the old identity
 	return g.world.enrol(g)
 }
 
@@ -179,7 +181,7 @@ func (g *Gateway) Enrol() error {
 // means all that is granted.
 func (g *Gateway) SetRoutes(routes []overlay.Route) error {
 	g.routes = routes
-	g.world.invariants.changed(g)
+	g.world.invariants.allowWithdrawals(g)
 	if g.mesh == nil {
 		return nil
 	}
@@ -191,20 +193,20 @@ func (g *Gateway) SetRoutes(routes []overlay.Route) error {
 	return g.mesh.SetRoutes(context.Background(), routes)
 }
 
-// compare says why the views of the running gateways are not identical and
-// complete as far as they are connected.
-func (w *World) compare() error {
-	for _, part := range w.parts() {
-		if err := w.compareIn(part); err != nil {
+// compareViews returns an error unless the running gateways of each connected group have identical and complete views.
+func (w *World) compareViews() error {
+	for _, group := range w.connectedGroups() {
+		if err := w.compareGroup(group); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// parts returns the running gateways, grouped by bidirectional reachability.
-func (w *World) parts() [][]*Gateway {
-	var parts [][]*Gateway
+// connectedGroups returns the running gateways, grouped by bidirectional reachability. Two gateways are also in one
+// group if they are connected only through other gateways.
+func (w *World) connectedGroups() [][]*Gateway {
+	var groups [][]*Gateway
 	seen := make(map[*Gateway]bool)
 	running := w.Running()
 	for _, g := range running {
@@ -212,18 +214,18 @@ func (w *World) parts() [][]*Gateway {
 			continue
 		}
 		seen[g] = true
-		part := []*Gateway{g}
-		for i := 0; i < len(part); i++ {
+		group := []*Gateway{g}
+		for i := 0; i < len(group); i++ { // breadth-first search: the group grows within the loop
 			for _, other := range running {
-				if !seen[other] && w.connected(part[i], other) {
+				if !seen[other] && w.connected(group[i], other) {
 					seen[other] = true
-					part = append(part, other)
+					group = append(group, other)
 				}
 			}
 		}
-		parts = append(parts, part)
+		groups = append(groups, group)
 	}
-	return parts
+	return groups
 }
 
 // connected reports whether packets pass in both directions between two gateways.
@@ -231,38 +233,43 @@ func (w *World) connected(a, b *Gateway) bool {
 	return w.network.Connected(a.host.addr, b.host.addr) && w.network.Connected(b.host.addr, a.host.addr)
 }
 
-// meets reports whether two gateways can find a direct path.
-func (w *World) meets(a, b *Gateway) bool {
-	return w.connected(a, b) && finds(a, b)
+// hasDirectPath reports whether two gateways can find a direct path.
+func (w *World) hasDirectPath(a, b *Gateway) bool {
+	return w.connected(a, b) && natsAllowDirectPath(a, b)
 }
 
-// arrives reports whether two gateways find a path to each other: directly, or relayed by the first
-// gateway.
-func (w *World) arrives(a, b *Gateway) bool {
+// hasPath reports whether two gateways can find a path to each other, either directly or through gateway 0 as a relay.
+func (w *World) hasPath(a, b *Gateway) bool {
+	if w.hasDirectPath(a, b) {
+		return true
+	}
 	relay := w.gateways[0]
-	return w.meets(a, b) || a != relay && b != relay && relay.mesh != nil && w.meets(a, relay) && w.meets(relay, b)
+	canRelay := a != relay && b != relay && relay.mesh != nil
+	return canRelay && w.hasDirectPath(a, relay) && w.hasDirectPath(relay, b)
 }
 
-// compareIn is compare for gateways that reach each other. Records come first:
-// they are the cheapest to compare.
-func (w *World) compareIn(part []*Gateway) error {
-	part = slices.DeleteFunc(slices.Clone(part), func(g *Gateway) bool { return g.lied })
-	if len(part) == 0 {
+// compareGroup checks that the gateways of one connected group hold the same records, have routes to each other, and
+// agree about the owner of each prefix. It skips gateways that have lied. Records come first, because they are the
+// cheapest to compare.
+func (w *World) compareGroup(group []*Gateway) error {
+	group = slices.DeleteFunc(slices.Clone(group), func(g *Gateway) bool { return g.lied })
+	if len(group) == 0 {
 		return nil
 	}
-	first := part[0]
+	first := group[0]
 	want := first.inside.Summary()
-	for _, g := range part[1:] {
+	for _, g := range group[1:] {
 		if g.inside.Summary() != want {
 			return fmt.Errorf("%s and %s hold different records: %s", first.Name, g.Name, w.difference(first, g))
 		}
 	}
-	owners, announced := make(map[netip.Prefix]trust.GatewayID), make([][]overlay.Route, len(w.gateways))
-	for _, g := range part {
+	owners := make(map[netip.Prefix]trust.GatewayID)
+	announced := make([][]overlay.Route, len(w.gateways))
+	for _, g := range group {
 		announced[g.Index] = g.mesh.Routes()
 	}
-	for _, g := range part {
-		if err := w.complete(g, part, announced); err != nil {
+	for _, g := range group {
+		if err := w.checkComplete(g, group, announced); err != nil {
 			return err
 		}
 		for _, r := range g.inside.Desired().Routes {
@@ -275,14 +282,15 @@ func (w *World) compareIn(part []*Gateway) error {
 	return nil
 }
 
-// complete says what g lacks of the gateways that it reaches.
-func (w *World) complete(g *Gateway, part []*Gateway, announced [][]overlay.Route) error {
+// checkComplete returns an error if g has a path to a gateway of the group, but gets no answer from that gateway or
+// lacks a route to one of its prefixes. announced has the routes of each gateway, by index.
+func (w *World) checkComplete(g *Gateway, group []*Gateway, announced [][]overlay.Route) error {
 	routes := make(map[netip.Prefix]string)
 	for _, r := range g.inside.Desired().Routes {
 		routes[r.Prefix] = r.Site
 	}
-	for _, other := range part {
-		if other == g || !w.arrives(g, other) {
+	for _, other := range group {
+		if other == g || !w.hasPath(g, other) {
 			continue
 		}
 		if !g.inside.Answers(other.inside.ID()) {
@@ -328,8 +336,8 @@ func (w *World) Aware() error {
 			if other == g || other.lied || other.id == (trust.GatewayID{}) {
 				continue
 			}
-			runs := other.mesh != nil && w.arrives(g, other)
-			if answers := g.inside.Answers(other.id); answers != runs {
+			shouldAnswer := other.mesh != nil && w.hasPath(g, other)
+			if answers := g.inside.Answers(other.id); answers != shouldAnswer {
 				return fmt.Errorf("%s considers %s alive: %v", g.Name, other.Name, answers)
 			}
 		}
@@ -337,12 +345,12 @@ func (w *World) Aware() error {
 	return nil
 }
 
-// Rerouted checks failover. It returns an error that names a route which still leads to a stopped
-// gateway although a running one announces its prefix, nil if there is none.
+// Rerouted checks failover. It returns an error if a route still leads to a stopped gateway although a running gateway
+// announces the same prefix.
 func (w *World) Rerouted() error {
 	synctest.Wait()
 	running := w.Running()
-	standing := make(map[netip.Prefix]bool)
+	announced := make(map[netip.Prefix]bool) // the prefixes of the running gateways
 	dead := make(map[trust.GatewayID]*Gateway)
 	for _, g := range w.gateways {
 		if g.mesh == nil {
@@ -350,12 +358,12 @@ func (w *World) Rerouted() error {
 			continue
 		}
 		for _, r := range g.mesh.Routes() {
-			standing[r.Prefix] = true
+			announced[r.Prefix] = true
 		}
 	}
 	for _, g := range running {
 		for _, r := range g.inside.Desired().Routes {
-			if owner := dead[r.Peer]; owner != nil && standing[r.Prefix] {
+			if owner := dead[r.Peer]; owner != nil && announced[r.Prefix] {
 				return fmt.Errorf("%s reaches %v through %s, which does not run", g.Name, r.Prefix, owner.Name)
 			}
 		}
@@ -363,8 +371,7 @@ func (w *World) Rerouted() error {
 	return nil
 }
 
-// Active returns the gateway through which the first one reaches a prefix of
-// another site, nil if it does not.
+// Active returns the gateway to which gateway 0 routes a prefix of another site, or nil if gateway 0 has no such route.
 func (w *World) Active(p netip.Prefix) *Gateway {
 	for _, r := range w.gateways[0].inside.Desired().Routes {
 		for _, g := range w.gateways {

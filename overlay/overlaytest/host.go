@@ -15,12 +15,12 @@ import (
 type Host struct {
 	network *Network
 	addr    netip.Addr
-	number  uint32 // in its network
-	nat     *NAT   // nil: has a public address
+	number  uint32 // the index of the host in its network, in the order of creation
+	nat     *NAT   // the innermost NAT in front of the host; nil if the host has a public address
 
 	// The rest is guarded by Network.mu.
-	stats Stats
-	next  uint16 // where the search for a free port begins
+	stats    Stats
+	nextPort uint16 // where the search for a free port begins
 
 	current netip.Addr // the address in datagrams; differs from addr after Gateway.Renumber
 	uplink  Uplink
@@ -30,11 +30,11 @@ type Host struct {
 // stalled has the datagrams that wait for the end of a stall.
 type stalled struct{ in, out []datagram }
 
-// firstPort is the first of the ports given to sockets that ask for any: the
-// beginning of the dynamic range (RFC 6335, section 6).
+// firstPort is the first port for sockets that ask for port zero. It is the beginning of the dynamic range
+// (RFC 6335, section 6).
 const firstPort = 49152
 
-// Host returns the host with an address, the same each time.
+// Host returns the host that has addr, and creates that host at the first call.
 func (n *Network) Host(addr netip.Addr) *Host {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -44,15 +44,15 @@ func (n *Network) Host(addr netip.Addr) *Host {
 func (n *Network) hostLocked(addr netip.Addr, nat *NAT) *Host {
 	h := n.hosts[addr]
 	if h == nil {
-		h = &Host{network: n, addr: addr, current: addr, number: uint32(len(n.hosts)), nat: nat, next: firstPort, stalled: new(stalled)}
+		h = &Host{network: n, addr: addr, current: addr, number: uint32(len(n.hosts)), nat: nat, nextPort: firstPort, stalled: new(stalled)}
 		n.hosts[addr] = h
 		n.reachable[addr] = h
 	}
 	return h
 }
 
-// towards is a direction in less memory than a pair.
-func (h *Host) towards(other *Host) uint64 { return uint64(h.number)<<32 | uint64(other.number) }
+// directionKey returns a map key for the direction from h to other. The key needs less memory than a pair.
+func (h *Host) directionKey(other *Host) uint64 { return uint64(h.number)<<32 | uint64(other.number) }
 
 // Addr is the host's own address.
 func (h *Host) Addr() netip.Addr { return h.addr }
@@ -92,10 +92,11 @@ func (h *Host) ListenPacket(_ context.Context, port uint16) (net.PacketConn, err
 	defer n.mu.Unlock()
 	local := netip.AddrPortFrom(h.addr, port)
 	for port == 0 {
-		if local = netip.AddrPortFrom(h.addr, h.next); n.sockets[local] == nil {
+		local = netip.AddrPortFrom(h.addr, h.nextPort)
+		if n.sockets[local] == nil {
 			break
 		}
-		h.next = max(h.next+1, firstPort)
+		h.nextPort = max(h.nextPort+1, firstPort) // wraps around after 65535
 	}
 	if n.sockets[local] != nil {
 		return nil, fmt.Errorf("listen %v: %w", local, syscall.EADDRINUSE)
@@ -123,10 +124,16 @@ type socket struct {
 	changed  chan struct{} // closed when deadline or closed change
 }
 
-func (s *socket) take(d datagram) bool {
+// enqueue adds a datagram to the receive queue and wakes a reader. It returns false if the socket is closed or the
+// queue is full.
+func (s *socket) enqueue(d datagram) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.closed || len(s.queue) >= queueLength && (!s.host.network.lean || len(s.queue) >= leanQueue) {
+	limit := queueLength
+	if s.host.network.large {
+		limit = largeQueueLength
+	}
+	if s.closed || len(s.queue) >= limit {
 		return false
 	}
 	s.queue = append(s.queue, d)
@@ -151,7 +158,8 @@ func (s *socket) ReadFrom(p []byte) (int, net.Addr, error) {
 			return 0, nil, os.ErrDeadlineExceeded
 		case len(s.queue) > 0:
 			d := s.queue[0]
-			if s.queue[0] = (datagram{}); len(s.queue) == 1 {
+			s.queue[0] = datagram{} // releases the payload
+			if len(s.queue) == 1 {
 				s.queue = s.queue[:0] // keeps its memory
 			} else {
 				s.queue = s.queue[1:]
@@ -164,7 +172,7 @@ func (s *socket) ReadFrom(p []byte) (int, net.Addr, error) {
 	}
 }
 
-// wait blocks until it may be worth to look again.
+// wait blocks until a datagram arrives, the deadline passes or changes, or the socket is closed.
 func (s *socket) wait(deadline time.Time, changed <-chan struct{}) {
 	if deadline.IsZero() {
 		select {

@@ -41,126 +41,132 @@ const (
 	RuleRoute = "route"
 )
 
-// calm is how long nothing must have happened to a path before its death is a
-// fault: a probe interval, its repetitions and timeouts (docs/dev/protocol.md,
-// section 3), and a handshake.
-const calm = 20 * time.Second
+// settleTime is how long a path must have worked before a gateway violates RulePath by considering that path down. It
+// covers a probe interval, its repetitions and timeouts (docs/dev/protocol.md, section 3), and a handshake.
+const settleTime = 20 * time.Second
 
-// maxFaults bounds what is kept: one fault tends to bring many.
+// maxFaults limits the number of recorded faults, because one fault tends to cause many more.
 const maxFaults = 32
 
-// invariants watches all gateways of a world. Hooks call it from many goroutines.
+// invariants checks the rules for all gateways of a world. The World tells it which gateways run and when the network
+// changes, and from that it derives which paths should work. The hooks of the gateways report, from many goroutines,
+// what each gateway has decided. A decision that contradicts a rule is recorded as a Fault.
+//
+// The slices, except faults and ids, are indexed by Gateway.Index.
 type invariants struct {
-	world *World
-	held  bool // used by the goroutine that has the world
+	world     *World
+	suspended bool // see withoutEvaluation; only the goroutine that owns the World uses this field
 
-	mu      sync.Mutex // guards all below
-	faults  []Fault
-	owners  map[trust.GatewayID]*Gateway // every identity that ever ran
-	good    [][]bool                     // by index: the path between two gateways works
-	since   [][]time.Time                // by index: good
-	up      []bool
-	orders  []map[trust.GatewayID]record.Order // by observer, since its start
-	newest  []map[string]uint64                // by observer and name of a gateway: the highest generation
-	routes  [][]engine.Route                   // by observer
-	altered map[string]bool                    // sites that changed what they announce
-	taps    []*memtun.TUN                      // by index: interfaces of the data path
-	corrupt []bool                             // by index: lies, or has lied since its start
-	ids     []trust.GatewayID                  // every identity that ever ran, in that order
+	mu          sync.Mutex // guards all below
+	faults      []Fault
+	owners      map[trust.GatewayID]*Gateway       // the gateway of every ID that ever ran
+	good        [][]bool                           // the direct path between two gateways should work
+	since       [][]time.Time                      // since when a good path has worked without a disturbance
+	up          []bool                             // the gateway runs
+	orders      []map[trust.GatewayID]record.Order // the last record of each peer that the gateway has accepted since its start
+	newest      []map[string]uint64                // the highest generation that the gateway has accepted, by peer name
+	routes      [][]engine.Route                   // the routes that the gateway applied last
+	mayWithdraw map[string]bool                    // the sites that have changed what they announce, or may do so
+	taps        []*memtun.TUN                      // the gateway's in-memory interface
+	malicious   []bool                             // the gateway has lied since its start
+	ids         []trust.GatewayID                  // the keys of owners, in the order of their first start
 }
 
 func newInvariants(w *World) *invariants {
 	n := w.options.Gateways
-	l := &invariants{
+	inv := &invariants{
 		world: w, up: make([]bool, n), good: make([][]bool, n), since: make([][]time.Time, n),
 		orders: make([]map[trust.GatewayID]record.Order, n), newest: make([]map[string]uint64, n),
-		routes: make([][]engine.Route, n), altered: make(map[string]bool),
-		owners: make(map[trust.GatewayID]*Gateway), corrupt: make([]bool, n),
+		routes: make([][]engine.Route, n), mayWithdraw: make(map[string]bool),
+		owners: make(map[trust.GatewayID]*Gateway), malicious: make([]bool, n),
 		taps: make([]*memtun.TUN, n),
 	}
 	for i := range n {
-		l.good[i], l.since[i] = make([]bool, n), make([]time.Time, n)
+		inv.good[i], inv.since[i] = make([]bool, n), make([]time.Time, n)
 	}
-	return l
+	return inv
 }
 
-func (l *invariants) broken() []Fault {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return slices.Clone(l.faults)
+func (inv *invariants) recordedFaults() []Fault {
+	inv.mu.Lock()
+	defer inv.mu.Unlock()
+	return slices.Clone(inv.faults)
 }
 
-func (l *invariants) faultLocked(g *Gateway, rule, format string, args ...any) {
-	if len(l.faults) < maxFaults && !l.corrupt[g.Index] {
-		l.faults = append(l.faults, Fault{
-			At: time.Since(l.world.founded), Gateway: g.Name, Rule: rule, Text: fmt.Sprintf(format, args...),
+// faultLocked records that g has violated a rule, unless g has lied or the list of faults is full.
+func (inv *invariants) faultLocked(g *Gateway, rule, format string, args ...any) {
+	if len(inv.faults) < maxFaults && !inv.malicious[g.Index] {
+		inv.faults = append(inv.faults, Fault{
+			At: time.Since(inv.world.founded), Gateway: g.Name, Rule: rule, Text: fmt.Sprintf(format, args...),
 		})
 	}
 }
 
-// identified records the ID of a gateway.
-func (l *invariants) identified(g *Gateway, id trust.GatewayID) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.owners[id] == nil {
-		l.ids = append(l.ids, id)
+// registerID records the ID with which a gateway runs.
+func (inv *invariants) registerID(g *Gateway, id trust.GatewayID) {
+	inv.mu.Lock()
+	defer inv.mu.Unlock()
+	if inv.owners[id] == nil {
+		inv.ids = append(inv.ids, id)
 	}
-	l.owners[id] = g
+	inv.owners[id] = g
 }
 
-// someone returns an identity that runs or once ran.
-func (l *invariants) someone(random *rand.Rand) (trust.GatewayID, bool) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if len(l.ids) == 0 {
+// randomID returns the ID of a gateway that runs or once ran. It returns false if no gateway has started yet.
+func (inv *invariants) randomID(random *rand.Rand) (trust.GatewayID, bool) {
+	inv.mu.Lock()
+	defer inv.mu.Unlock()
+	if len(inv.ids) == 0 {
 		return trust.GatewayID{}, false
 	}
-	return l.ids[random.IntN(len(l.ids))], true
+	return inv.ids[random.IntN(len(inv.ids))], true
 }
 
-// corrupted notes that a gateway lies: what it does itself is no fault any
-// more, and its site may withdraw things.
-func (l *invariants) corrupted(g *Gateway) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.corrupt[g.Index] = true
-	l.altered[g.Site] = true
+// markMalicious records that a gateway lies. The gateway's own violations are then ignored, and its site may withdraw
+// routes.
+func (inv *invariants) markMalicious(g *Gateway) {
+	inv.mu.Lock()
+	defer inv.mu.Unlock()
+	inv.malicious[g.Index] = true
+	inv.mayWithdraw[g.Site] = true
 }
 
-// started forgets what the gateway knew: its memory is gone.
-func (l *invariants) started(g *Gateway) {
-	l.mu.Lock()
+// started records that a gateway runs, forgets the records and routes of its previous run, and evaluates its paths.
+func (inv *invariants) started(g *Gateway) {
+	inv.mu.Lock()
 	i := g.Index
-	l.orders[i] = make(map[trust.GatewayID]record.Order)
-	l.newest[i] = make(map[string]uint64)
-	l.routes[i] = nil
-	l.up[i], l.corrupt[i] = true, false
-	l.mu.Unlock()
-	l.shaken(g)
-	l.lookAt(l.world.gateways[i : i+1])
+	inv.orders[i] = make(map[trust.GatewayID]record.Order)
+	inv.newest[i] = make(map[string]uint64)
+	inv.routes[i] = nil
+	inv.up[i] = true
+	inv.malicious[i] = false
+	inv.mu.Unlock()
+	inv.resetPathUptimes(g)
+	inv.evaluatePaths(inv.world.gateways[i : i+1])
 }
 
-func (l *invariants) stopped(g *Gateway) {
-	l.mu.Lock()
-	l.up[g.Index] = false
-	l.mu.Unlock()
-	l.lookAt(l.world.gateways[g.Index : g.Index+1])
+// stopped records that a gateway does not run, and evaluates its paths.
+func (inv *invariants) stopped(g *Gateway) {
+	inv.mu.Lock()
+	inv.up[g.Index] = false
+	inv.mu.Unlock()
+	inv.evaluatePaths(inv.world.gateways[g.Index : g.Index+1])
 }
 
-// changed notes that a gateway's site withdraws something, or may.
-func (l *invariants) changed(g *Gateway) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.altered[g.Site] = true
+// allowWithdrawals records that the site of a gateway may withdraw routes. RuleRoute and RuleData then exempt that site.
+func (inv *invariants) allowWithdrawals(g *Gateway) {
+	inv.mu.Lock()
+	defer inv.mu.Unlock()
+	inv.mayWithdraw[g.Site] = true
 }
 
-// shaken restarts the time for which all paths of a gateway have worked.
-func (l *invariants) shaken(g *Gateway) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
+// resetPathUptimes restarts the time for which each path of a gateway has worked.
+func (inv *invariants) resetPathUptimes(g *Gateway) {
+	inv.mu.Lock()
+	defer inv.mu.Unlock()
 	now := time.Now()
-	for j := range l.since {
-		l.since[g.Index][j], l.since[j][g.Index] = now, now
+	for j := range inv.since {
+		inv.since[g.Index][j], inv.since[j][g.Index] = now, now
 	}
 }
 
@@ -168,120 +174,127 @@ func (l *invariants) shaken(g *Gateway) {
 // probes in a row get lost once in a million times.
 const maxGoodLoss = 0.02
 
-// hold lets disturbed wait until change is done.
-func (l *invariants) hold(change func()) {
-	l.held = true
+// withoutEvaluation calls change, and skips every evaluation of paths until change returns.
+func (inv *invariants) withoutEvaluation(change func()) {
+	inv.suspended = true
 	change()
-	l.held = false
+	inv.suspended = false
 }
 
-// disturbed looks at every path again, after something in the network changed.
-func (l *invariants) disturbed() { l.lookAt(l.world.gateways) }
+// evaluateAllPaths evaluates the paths of all gateways after a change of the network.
+func (inv *invariants) evaluateAllPaths() { inv.evaluatePaths(inv.world.gateways) }
 
-// lookAt does so with the paths of some gateways.
-func (l *invariants) lookAt(some []*Gateway) {
-	if l.held {
+// evaluatePaths decides for each path of the given gateways whether that path should work, and updates good and since.
+func (inv *invariants) evaluatePaths(some []*Gateway) {
+	if inv.suspended {
 		return
 	}
 	now := time.Now()
-	n := l.world.network
-	l.mu.Lock()
-	defer l.mu.Unlock()
+	n := inv.world.network
+	inv.mu.Lock()
+	defer inv.mu.Unlock()
 	for _, a := range some {
-		i, others := a.Index, l.world.gateways
+		i, others := a.Index, inv.world.gateways
 		if len(some) == len(others) {
-			others = others[:i]
+			others = others[:i] // visits each pair only once
 		}
 		for j, b := range others {
 			if j == i {
 				continue
 			}
-			good := l.up[i] && l.up[j] && finds(a, b) && n.usable(a.host.addr, b.host.addr) && n.usable(b.host.addr, a.host.addr)
-			if !good || !l.good[i][j] {
-				l.since[i][j], l.since[j][i] = now, now
+			bothRun := inv.up[i] && inv.up[j]
+			good := bothRun && natsAllowDirectPath(a, b) && n.usable(a.host.addr, b.host.addr) && n.usable(b.host.addr, a.host.addr)
+			if !good || !inv.good[i][j] {
+				inv.since[i][j], inv.since[j][i] = now, now
 			}
-			l.good[i][j], l.good[j][i] = good, good
+			inv.good[i][j], inv.good[j][i] = good, good
 		}
 	}
 }
 
-// usable reports whether a direction between two hosts is good enough to demand a working path.
+// usable reports whether a direction between two hosts is good enough to demand a working path. The direction must be
+// connected, lose at most maxGoodLoss, and have no rate limit. A link of SetDistances takes precedence over a Link.
 func (n *Network) usable(from, to netip.Addr) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	l := n.linkLocked(from, to)
-	if _, plain := n.far.plain[n.hosts[from].towards(n.hosts[to])]; plain {
+	if _, plain := n.distances.delayOnly[n.hosts[from].directionKey(n.hosts[to])]; plain {
 		l = Link{}
-	} else if p := n.far.paths[pair{from, to}]; p != nil {
+	} else if p := n.distances.paths[pair{from, to}]; p != nil {
 		l = Link{Loss: p.Link.Loss * max(1, p.Link.Burst), Rate: int(p.Link.Rate / 8)}
 	}
 	return n.connectedLocked(from, to) && l.Loss <= maxGoodLoss && l.Rate == 0
 }
 
-// reachable is called when a gateway begins or ceases to take a peer for alive.
-func (l *invariants) reachable(g *Gateway, peer trust.GatewayID, alive bool) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	other := l.owners[peer]
+// checkReachable checks RulePath. The hook calls it when g starts or stops to consider a peer alive.
+func (inv *invariants) checkReachable(g *Gateway, peer trust.GatewayID, alive bool) {
+	inv.mu.Lock()
+	defer inv.mu.Unlock()
+	other := inv.owners[peer]
 	if alive || other == nil {
 		return
 	}
 	i, j := g.Index, other.Index
-	if works := time.Since(l.since[i][j]); l.good[i][j] && works > calm {
-		l.faultLocked(g, RulePath, "%s is considered down although the path has worked for %v", other.Name, works)
+	if works := time.Since(inv.since[i][j]); inv.good[i][j] && works > settleTime {
+		inv.faultLocked(g, RulePath, "%s is considered down although the path has worked for %v", other.Name, works)
 	}
 }
 
-// accepted is called when a record became the one that counts at a gateway.
-func (l *invariants) accepted(g *Gateway, r *record.Record) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	orders, newest := l.orders[g.Index], l.newest[g.Index]
+// checkAccepted checks RuleOrder. The hook calls it when g accepts r as the current record of a peer.
+func (inv *invariants) checkAccepted(g *Gateway, r *record.Record) {
+	inv.mu.Lock()
+	defer inv.mu.Unlock()
+	orders, newest := inv.orders[g.Index], inv.newest[g.Index]
 	name := r.Chain.Certificate.Gateway
 	if last, known := orders[r.ID]; known && r.Order().Compare(last) < 0 {
-		l.faultLocked(g, RuleOrder, "record %v of %s after %v", r.Order(), name, last)
+		inv.faultLocked(g, RuleOrder, "record %v of %s after %v", r.Order(), name, last)
 	}
 	orders[r.ID] = r.Order()
 	if last := newest[name]; r.Order().Generation < last {
-		l.faultLocked(g, RuleOrder, "generation %d of %s after %d", r.Order().Generation, name, last)
+		inv.faultLocked(g, RuleOrder, "generation %d of %s after %d", r.Order().Generation, name, last)
 	}
 	newest[name] = max(newest[name], r.Order().Generation)
 }
 
+// prefixMaps holds scratch maps for checkApplied, so that a call need not allocate a map.
 var prefixMaps = sync.Pool{New: func() any { return make(map[netip.Prefix]int) }}
 
-// applied is called when a gateway put a desired state into effect.
-func (l *invariants) applied(g *Gateway, d engine.Desired) {
-	routes := prefixMaps.Get().(map[netip.Prefix]int)
-	defer prefixMaps.Put(routes)
-	shared := sharedPrefixes(d.Peers, routes)
-	clear(routes)
-	l.mu.Lock()
-	defer l.mu.Unlock()
+// checkApplied checks RuleGrant, RuleOwner and RuleRoute. The hook calls it when g has applied a desired state.
+func (inv *invariants) checkApplied(g *Gateway, d engine.Desired) {
+	scratch := prefixMaps.Get().(map[netip.Prefix]int)
+	defer prefixMaps.Put(scratch)
+	shared := sharedPrefixes(d.Peers, scratch)
+	clear(scratch)
+	installed := scratch // the number of routes for each prefix
+	inv.mu.Lock()
+	defer inv.mu.Unlock()
 	for _, r := range d.Routes {
-		owner := l.owners[r.Peer]
+		owner := inv.owners[r.Peer]
+		coversRoute := func(p netip.Prefix) bool { return p.Bits() <= r.Prefix.Bits() && p.Contains(r.Prefix.Addr()) }
 		switch {
 		case owner == nil:
-			l.faultLocked(g, RuleGrant, "%v is installed for an unknown gateway", r.Prefix)
-		case !slices.ContainsFunc(owner.Prefixes, func(p netip.Prefix) bool { return p.Bits() <= r.Prefix.Bits() && p.Contains(r.Prefix.Addr()) }):
-			l.faultLocked(g, RuleGrant, "%v is installed for %s, which was granted %v", r.Prefix, owner.Name, owner.Prefixes)
+			inv.faultLocked(g, RuleGrant, "%v is installed for an unknown gateway", r.Prefix)
+		case !slices.ContainsFunc(owner.Prefixes, coversRoute):
+			inv.faultLocked(g, RuleGrant, "%v is installed for %s, which was granted %v", r.Prefix, owner.Name, owner.Prefixes)
 		}
-		if routes[r.Prefix]++; routes[r.Prefix] > 1 {
-			l.faultLocked(g, RuleOwner, "%v is installed twice", r.Prefix)
+		installed[r.Prefix]++
+		if installed[r.Prefix] > 1 {
+			inv.faultLocked(g, RuleOwner, "%v is installed twice", r.Prefix)
 		}
 	}
 	for _, text := range shared {
-		l.faultLocked(g, RuleOwner, "%s", text)
+		inv.faultLocked(g, RuleOwner, "%s", text)
 	}
-	for _, r := range l.routes[g.Index] {
-		if routes[r.Prefix] == 0 && !l.altered[r.Site] {
-			l.faultLocked(g, RuleRoute, "%v of %s is gone, though it was not withdrawn", r.Prefix, r.Site)
+	for _, r := range inv.routes[g.Index] {
+		if installed[r.Prefix] == 0 && !inv.mayWithdraw[r.Site] {
+			inv.faultLocked(g, RuleRoute, "%v of %s is gone, though it was not withdrawn", r.Prefix, r.Site)
 		}
 	}
-	l.routes[g.Index] = d.Routes
+	inv.routes[g.Index] = d.Routes
 }
 
-// sharedPrefixes names the prefixes that two peers of a device have. It uses the memory of owner.
+// sharedPrefixes returns a message for each prefix that is in the allowed IPs of two peers. It overwrites the scratch
+// map owner with the index of each prefix's peer.
 func sharedPrefixes(peers []engine.Peer, owner map[netip.Prefix]int) (faults []string) {
 	clear(owner)
 	for i, p := range peers {

@@ -22,7 +22,7 @@ func lawful(t *testing.T, f func(w *World)) (rules []string) {
 		w := NewWorld(t, WorldOptions{Gateways: 4, Network: wide})
 		w.StartAll()
 		w.MustConverge(time.Minute)
-		time.Sleep(2 * calm) // virtual
+		time.Sleep(2 * settleTime) // virtual
 		if got := w.Faults(); len(got) > 0 {
 			t.Fatalf("before: %v", got)
 		}
@@ -53,28 +53,28 @@ func TestRulesNoticeWhatTheyForbid(t *testing.T) {
 		name, want string
 		do         func(w *World)
 	}{
-		{"nothing", "", func(w *World) { w.invariants.applied(g(w), desired(w, func(*engine.Desired) {})) }},
+		{"nothing", "", func(w *World) { w.invariants.checkApplied(g(w), desired(w, func(*engine.Desired) {})) }},
 		{"prefix of another site", RuleGrant, func(w *World) {
-			w.invariants.applied(g(w), desired(w, func(d *engine.Desired) { d.Routes[0].Peer = d.Routes[1].Peer }))
+			w.invariants.checkApplied(g(w), desired(w, func(d *engine.Desired) { d.Routes[0].Peer = d.Routes[1].Peer }))
 		}},
 		{"prefix of a stranger", RuleGrant, func(w *World) {
-			w.invariants.applied(g(w), desired(w, func(d *engine.Desired) { d.Routes[0].Peer = trust.GatewayID{1} }))
+			w.invariants.checkApplied(g(w), desired(w, func(d *engine.Desired) { d.Routes[0].Peer = trust.GatewayID{1} }))
 		}},
 		{"wider than the grant", RuleGrant, func(w *World) {
-			w.invariants.applied(g(w), desired(w, func(d *engine.Desired) {
+			w.invariants.checkApplied(g(w), desired(w, func(d *engine.Desired) {
 				r := d.Routes[0]
 				r.Prefix = netip.MustParsePrefix("10.0.0.0/8")
 				d.Routes = append(d.Routes, r)
 			}))
 		}},
 		{"two owners", RuleOwner, func(w *World) {
-			w.invariants.applied(g(w), desired(w, func(d *engine.Desired) { d.Routes = append(d.Routes, d.Routes[0]) }))
+			w.invariants.checkApplied(g(w), desired(w, func(d *engine.Desired) { d.Routes = append(d.Routes, d.Routes[0]) }))
 		}},
 		{"two peers with one prefix", RuleOwner, func(w *World) {
-			w.invariants.applied(g(w), desired(w, func(d *engine.Desired) { d.Peers[0].Allowed = d.Peers[1].Allowed }))
+			w.invariants.checkApplied(g(w), desired(w, func(d *engine.Desired) { d.Peers[0].Allowed = d.Peers[1].Allowed }))
 		}},
 		{"route that nobody withdrew", RuleRoute, func(w *World) {
-			w.invariants.applied(g(w), desired(w, func(d *engine.Desired) { d.Routes = d.Routes[:len(d.Routes)-1] }))
+			w.invariants.checkApplied(g(w), desired(w, func(d *engine.Desired) { d.Routes = d.Routes[:len(d.Routes)-1] }))
 		}},
 		{"older record", RuleOrder, func(w *World) {
 			other := w.Gateway(2).inside.ID()
@@ -82,20 +82,20 @@ func TestRulesNoticeWhatTheyForbid(t *testing.T) {
 			newer := *g(w).inside.Records()[at]
 			older := newer
 			newer.Sequence += 10
-			w.invariants.accepted(g(w), &newer)
-			w.invariants.accepted(g(w), &older)
+			w.invariants.checkAccepted(g(w), &newer)
+			w.invariants.checkAccepted(g(w), &older)
 		}},
-		{"dead though the path works", RulePath, func(w *World) { w.invariants.reachable(g(w), w.Gateway(2).inside.ID(), false) }},
+		{"dead though the path works", RulePath, func(w *World) { w.invariants.checkReachable(g(w), w.Gateway(2).inside.ID(), false) }},
 		{"dead after a cut", "", func(w *World) {
 			w.Cut(1, 2)
-			w.invariants.reachable(g(w), w.Gateway(2).inside.ID(), false)
+			w.invariants.checkReachable(g(w), w.Gateway(2).inside.ID(), false)
 		}},
 		{"dead right after a cut was mended", "", func(w *World) {
 			w.Cut(2, 1)
 			w.Mend(2, 1)
-			w.invariants.reachable(g(w), w.Gateway(2).inside.ID(), false)
+			w.invariants.checkReachable(g(w), w.Gateway(2).inside.ID(), false)
 		}},
-		{"packets lost", RuleData, func(w *World) { w.invariants.lost(g(w), w.Gateway(2), time.Minute) }},
+		{"packets lost", RuleData, func(w *World) { w.invariants.reportOutage(g(w), w.Gateway(2), time.Minute) }},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			got := lawful(t, tt.do)
@@ -115,7 +115,7 @@ func TestConvergedNoticesWhatIsMissing(t *testing.T) {
 		if err := w.Gateway(3).mesh.SetRoutes(t.Context(), []overlay.Route{}); err != nil {
 			t.Fatal(err)
 		}
-		w.invariants.changed(w.Gateway(3))
+		w.invariants.allowWithdrawals(w.Gateway(3))
 		if err := w.Converged(); err == nil {
 			t.Error("converged at the very moment of a change")
 		}

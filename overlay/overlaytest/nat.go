@@ -10,10 +10,10 @@ import (
 
 // NAT is a router that translates hosts, and other NATs, to one address.
 type NAT struct {
-	network *Network
-	outer   *NAT        // that hides this one; nil: its address is public
-	addr    netip.Addr  // guarded by Network.mu
-	box     *natbox.Box // guarded by Network.mu
+	network    *Network
+	outer      *NAT        // the NAT in front of this NAT; nil if addr is public
+	addr       netip.Addr  // the outer address; guarded by Network.mu
+	translator *natbox.Box // keeps the mappings and translates; guarded by Network.mu
 }
 
 // NATOptions describe the behaviour of a NAT in the terms of RFC 4787. The zero value is a typical
@@ -23,8 +23,7 @@ type NATOptions struct {
 	Symmetric bool
 	// Open is short for a Filtering that is EndpointIndependent.
 	Open bool
-	// Timeout is after how long without traffic from inside a mapping ends;
-	// zero means two minutes (RFC 4787, REQ-5).
+	// Timeout is how long a mapping lasts without outbound traffic; zero means two minutes (RFC 4787, REQ-5).
 	Timeout time.Duration
 
 	// Mapping says which destinations see a socket at the same public port; Usual is
@@ -65,8 +64,8 @@ const (
 	ChangePorts = natbox.ChangePorts // no port preservation
 )
 
-// box are the options of the translation, none of them Usual.
-func (o NATOptions) box() natbox.Options {
+// resolved converts the options for package natbox. It replaces Usual by the behaviour that Symmetric and Open select.
+func (o NATOptions) resolved() natbox.Options {
 	b := natbox.Options{
 		Mapping: o.Mapping, Filtering: o.Filtering, Ports: o.Ports, Hairpin: o.Hairpin,
 		Timeout: o.Timeout, InboundRefresh: o.InboundRefresh, Limit: o.Limit,
@@ -94,10 +93,10 @@ func (n *Network) NAT(public netip.Addr, o NATOptions) *NAT { return n.newNAT(ni
 func (t *NAT) NAT(addr netip.Addr, o NATOptions) *NAT { return t.network.newNAT(t, addr, o) }
 
 func (n *Network) newNAT(outer *NAT, addr netip.Addr, o NATOptions) *NAT {
-	if err := o.box().Validate(); err != nil {
+	if err := o.resolved().Validate(); err != nil {
 		panic(fmt.Sprintf("overlaytest: NAT %v: %v", addr, err))
 	}
-	t := &NAT{network: n, outer: outer, addr: addr, box: natbox.New(addr, o.box())}
+	t := &NAT{network: n, outer: outer, addr: addr, translator: natbox.New(addr, o.resolved())}
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.nats[addr] = t
@@ -116,26 +115,32 @@ func (t *NAT) Host(addr netip.Addr) *Host {
 func (t *NAT) Restart() {
 	t.network.mu.Lock()
 	defer t.network.mu.Unlock()
-	t.box.Forget()
+	t.translator.Forget()
 }
 
-// translateLocked returns what a datagram has for addresses where it arrives;
-// false if a router does not let it pass. It goes up from LAN to LAN until it
-// is where its destination is, and down from there.
+// translateLocked passes a datagram of h through the NATs on its path. It returns the source that the receiver sees and
+// the address of the receiving socket. ok is false if a NAT drops the datagram, or if the destination is unreachable.
+//
+// The datagram first travels outwards, NAT by NAT, until it is in the network that has its destination address. If that
+// address belongs to a NAT, the datagram then travels inwards until it reaches a host.
 func (n *Network) translateLocked(h *Host, from, to netip.AddrPort, now time.Time) (_, _ netip.AddrPort, ok bool) {
 	f := natbox.Flow{Protocol: natbox.UDP, From: netip.AddrPortFrom(h.current, from.Port()), To: to}
-	lan, down := h.nat, false // nil: the internet
+	lan := h.nat // the NAT in whose inner network the datagram is; nil means the internet
+	inbound := false
 	for {
 		verdict := natbox.Dropped
 		if host := n.reachable[f.To.Addr()]; host != nil && host.nat == lan {
 			return f.From, netip.AddrPortFrom(host.addr, f.To.Port()), true
 		}
 		if t := n.nats[f.To.Addr()]; t != nil && t.outer == lan {
-			f, verdict = t.box.In(f, now)
-			lan, down = t, true
-		} else if lan != nil && !down {
-			f, verdict = lan.box.Out(f, now)
-			if down = f.To != to; !down { // else it comes back from the NAT's own address
+			f, verdict = t.translator.In(f, now)
+			lan = t
+			inbound = true
+		} else if lan != nil && !inbound {
+			f, verdict = lan.translator.Out(f, now)
+			// A NAT that hairpins changes the destination, and sends the datagram back into its inner network.
+			inbound = f.To != to
+			if !inbound {
 				lan = lan.outer
 			}
 		}
@@ -151,29 +156,35 @@ func (g *Gateway) RestartNAT() {
 		t.Restart()
 	}
 	if len(g.nats) > 0 {
-		g.world.invariants.shaken(g)
+		g.world.invariants.resetPathUptimes(g)
 	}
 }
 
-// finds reports whether the NATs of two gateways let them find each other.
-func finds(a, b *Gateway) bool {
-	if len(a.nats) == 0 || len(b.nats) == 0 || a.nats[0] != b.nats[0] {
-		return punches(a.behind, b.behind)
+// natsAllowDirectPath reports whether the NATs of two gateways let the gateways find a direct path.
+func natsAllowDirectPath(a, b *Gateway) bool {
+	shareOutermostNAT := len(a.nats) > 0 && len(b.nats) > 0 && a.nats[0] == b.nats[0]
+	if !shareOutermostNAT {
+		return canHolePunch(a.behind, b.behind)
 	}
-	// One that is in the LAN that they share has an address there.
-	return len(a.nats) == 1 || len(b.nats) == 1 || a.behind[0].Hairpin && punches(a.behind, b.behind)
+	// A gateway that is directly behind the shared NAT has an address in the shared network, which the other gateway reaches.
+	if len(a.nats) == 1 || len(b.nats) == 1 {
+		return true
+	}
+	return a.behind[0].Hairpin && canHolePunch(a.behind, b.behind)
 }
 
-// hides is how a chain of NATs looks from outside: what one of them makes
-// dependent on the destination is so for all.
-func hides(nats []NATOptions) natbox.Options {
+// combinedBehaviour returns the behaviour of a chain of NATs as seen from outside. The mapping and the filtering are
+// each as restrictive as in the most restrictive NAT of the chain.
+func combinedBehaviour(nats []NATOptions) natbox.Options {
 	mapping, filtering := EndpointIndependent, EndpointIndependent
 	for _, o := range nats {
-		b := o.box()
+		b := o.resolved()
 		mapping, filtering = max(mapping, b.Mapping), max(filtering, b.Filtering)
 	}
 	return natbox.Options{Mapping: mapping, Filtering: filtering}
 }
 
-// punches reports whether two hosts behind NATs can reach each other directly.
-func punches(a, b []NATOptions) bool { return natbox.Punchable(hides(a), hides(b)) }
+// canHolePunch reports whether two hosts behind these chains of NATs can reach each other directly.
+func canHolePunch(a, b []NATOptions) bool {
+	return natbox.Punchable(combinedBehaviour(a), combinedBehaviour(b))
+}

@@ -12,26 +12,26 @@ import (
 
 // Network carries datagrams between hosts. It is safe for concurrent use.
 type Network struct {
-	lean bool // see leanAbove
+	large bool // the network belongs to a large world; see largeAbove
 
-	mu      sync.Mutex // guards all below
-	link    Link       // of pairs without one of their own
-	random  *rand.Rand
-	digest  hash.Hash64
-	hosts   map[netip.Addr]*Host
-	sockets map[netip.AddrPort]*socket
-	nats    map[netip.Addr]*NAT // by the address that they hide others behind
-	links   map[pair]Link
-	cut     map[pair]bool
-	parts   map[netip.Addr]int // nil: whole
-	busy    map[pair]time.Time // until when a link with a rate sends what it has taken
-	flight  flight             // datagrams in flight
-	pumping bool               // a goroutine waits for the first of them
-	earlier chan struct{}      // capacity 1: a datagram arrives before that
-	stats   Stats
-	far     distances
+	mu        sync.Mutex // guards all below
+	link      Link       // the default link, for pairs that are not in links
+	random    *rand.Rand
+	digest    hash.Hash64          // see Digest
+	hosts     map[netip.Addr]*Host // by Host.Addr
+	sockets   map[netip.AddrPort]*socket
+	nats      map[netip.Addr]*NAT // by their outer address
+	links     map[pair]Link
+	cut       map[pair]bool
+	partition map[netip.Addr]int // the group of each host in a partition, 0 for unlisted hosts; nil without a partition
+	busyUntil map[pair]time.Time // when a link with a Rate will have sent all queued datagrams
+	flight    flight             // datagrams in flight
+	pumping   bool               // the goroutine pump runs
+	earlier   chan struct{}      // capacity 1: wakes pump, because a new datagram is due before all others
+	stats     Stats
+	distances distances // the links that SetDistances has set
 
-	reachable map[netip.Addr]*Host // by their current address
+	reachable map[netip.Addr]*Host // the hosts by their current address, which Gateway.Renumber changes
 }
 
 // pair is a direction between two hosts.
@@ -51,18 +51,17 @@ type Link struct {
 	Reorder float64
 	// Duplicate is the share of datagrams that arrive twice, 0 to 1.
 	Duplicate float64
-	// Rate is in bytes per second; zero means unlimited. What would wait for
-	// more than maxWait is lost.
+	// Rate is in bytes per second; zero means unlimited. A datagram that would wait for more than maxWait is lost.
 	Rate int
 }
 
-// maxWait is how long a datagram waits at a link with a Rate: the queue of a
-// home router of the better kind (RFC 8290 aims at less, many have more).
+// maxWait is the longest queueing delay at a link with a Rate. It matches a good home router: RFC 8290 aims at less,
+// and many routers have more.
 const maxWait = 200 * time.Millisecond
 
 // Options describe a Network.
 type Options struct {
-	// Link is that of every pair of hosts without one of their own.
+	// Link is the default link, for every pair of hosts for which SetLink has set no link.
 	Link
 	// Seed makes the random choices of the network repeatable.
 	Seed uint64
@@ -70,25 +69,25 @@ type Options struct {
 
 // Stats are totals of a Network or of a Host.
 type Stats struct {
-	Packets uint64 // that were sent
-	Bytes   uint64 // of their payloads
-	Lost    uint64 // by chance, by a cut, or because no socket listened
+	Packets uint64 // the datagrams that were sent
+	Bytes   uint64 // the payload bytes of those datagrams
+	Lost    uint64 // the datagrams that were lost, for example by chance, by a cut, or because no socket listened
 }
 
 // NewNetwork returns a network without hosts.
 func NewNetwork(o Options) *Network {
 	return &Network{
-		link:    o.Link,
-		random:  rand.New(rand.NewPCG(o.Seed, 0)), // repeatable on purpose
-		digest:  fnv.New64a(),
-		hosts:   make(map[netip.Addr]*Host),
-		sockets: make(map[netip.AddrPort]*socket),
-		nats:    make(map[netip.Addr]*NAT),
-		links:   make(map[pair]Link),
-		cut:     make(map[pair]bool),
-		busy:    make(map[pair]time.Time),
-		earlier: make(chan struct{}, 1),
-		far:     newDistances(o.Seed),
+		link:      o.Link,
+		random:    rand.New(rand.NewPCG(o.Seed, 0)), // repeatable on purpose
+		digest:    fnv.New64a(),
+		hosts:     make(map[netip.Addr]*Host),
+		sockets:   make(map[netip.AddrPort]*socket),
+		nats:      make(map[netip.Addr]*NAT),
+		links:     make(map[pair]Link),
+		cut:       make(map[pair]bool),
+		busyUntil: make(map[pair]time.Time),
+		earlier:   make(chan struct{}, 1),
+		distances: newDistances(o.Seed),
 
 		reachable: make(map[netip.Addr]*Host),
 	}
@@ -101,16 +100,16 @@ func (n *Network) Stats() Stats {
 	return n.stats
 }
 
-// Digest is equal for two runs that sent datagrams of the same lengths between
-// the same addresses at the same times, and hardly for others.
+// Digest returns a hash of the time, the addresses and the length of every datagram that was sent. Two runs with the
+// same digest have almost certainly sent the same sequence.
 func (n *Network) Digest() uint64 {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return n.digest.Sum64()
 }
 
-// SetLink gives one direction between two hosts a link of its own. The order of calls with the same
-// hosts counts, not that of datagrams in flight.
+// SetLink sets the link for one direction between two hosts. The last call for a direction wins. Datagrams that are
+// already in flight are not affected.
 func (n *Network) SetLink(from, to netip.Addr, l Link) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -124,7 +123,7 @@ func (n *Network) ResetLink(from, to netip.Addr) {
 	delete(n.links, pair{from, to})
 }
 
-// SetDefault changes the link of all pairs without one of their own.
+// SetDefault changes the link of all pairs for which SetLink has set no link.
 func (n *Network) SetDefault(l Link) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -164,10 +163,10 @@ func (n *Network) Mend(from, to netip.Addr) {
 func (n *Network) Partition(groups ...[]netip.Addr) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.parts = make(map[netip.Addr]int)
+	n.partition = make(map[netip.Addr]int)
 	for i, group := range groups {
 		for _, a := range group {
-			n.parts[a] = i + 1
+			n.partition[a] = i + 1
 		}
 	}
 }
@@ -176,11 +175,11 @@ func (n *Network) Partition(groups ...[]netip.Addr) {
 func (n *Network) Heal() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.parts = nil
+	n.partition = nil
 }
 
-// Connected reports whether datagrams from one host to another pass at all,
-// cuts and partitions considered, loss and NAT not.
+// Connected reports whether neither a cut nor a partition stops datagrams from one host to another. It ignores loss
+// and NATs.
 func (n *Network) Connected(from, to netip.Addr) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -188,70 +187,77 @@ func (n *Network) Connected(from, to netip.Addr) bool {
 }
 
 func (n *Network) connectedLocked(from, to netip.Addr) bool {
-	return !n.cut[pair{from, to}] && n.parts[from] == n.parts[to]
+	return !n.cut[pair{from, to}] && n.partition[from] == n.partition[to]
 }
 
-// send puts a datagram of a host on the network.
+// send carries a datagram of h through the NATs, the uplinks and the link to the destination socket. Each of these
+// stages may drop the datagram. A link of SetDistances takes precedence over a Link.
 func (n *Network) send(h *Host, from, to netip.AddrPort, b []byte) {
 	now := time.Now()
 	n.mu.Lock()
-	n.noteLocked(h, from, to, b, now)
-	from, to, inside := n.translateLocked(h, from, to, now)
-	s := n.sockets[to]
-	if s == nil || !inside || !n.connectedLocked(h.addr, s.host.addr) && !n.far.repeatable.exempts(b) {
-		n.loseLocked(h)
-		n.mu.Unlock()
-		return
-	}
-	if !n.passUplinksLocked(h, from, s, b) {
-		n.mu.Unlock()
-		return
-	}
-	delay, plain := n.far.plain[h.towards(s.host)]
-	if !plain && n.travelLocked(h, from, s, b) {
-		n.mu.Unlock()
-		return
-	}
-	l := Link{Delay: delay}
-	if !plain {
-		l = n.linkLocked(h.addr, s.host.addr)
-	}
-	copies := 1
-	if n.lean && len(b) == 1 { // it keeps NATs open, which it has done by now, and is dropped unread
-		n.mu.Unlock()
-		return
-	}
-	switch {
-	case l.Loss > 0 && n.random.Float64() < l.Loss:
-		copies = 0
-	case l.Duplicate > 0 && n.random.Float64() < l.Duplicate:
-		copies = 2
-	}
-	if copies == 0 {
-		n.loseLocked(h)
-	}
-	var direct []datagram
-	for range copies {
-		delay, kept := n.delayLocked(pair{h.addr, s.host.addr}, l, len(b), now)
-		if !kept {
-			n.loseLocked(h)
-			continue
-		}
-		d := datagram{at: n.arrival(now, delay), from: from, to: s, b: append([]byte(nil), b...)}
-		if delay == 0 {
-			direct = append(direct, d)
-			continue
-		}
-		n.launchLocked(d)
-	}
+	undelayed := n.sendLocked(h, from, to, b, now)
 	n.mu.Unlock()
-	for _, d := range direct {
+	for _, d := range undelayed {
 		n.deliver(d)
 	}
 }
 
-// noteLocked counts a datagram and makes it part of the digest.
-func (n *Network) noteLocked(h *Host, from, to netip.AddrPort, b []byte, now time.Time) {
+// sendLocked does the work of send. It returns the copies of the datagram that have no delay, which the caller must
+// deliver after it has released n.mu.
+func (n *Network) sendLocked(h *Host, from, to netip.AddrPort, b []byte, now time.Time) (undelayed []datagram) {
+	n.countSentLocked(h, from, to, b, now)
+	from, to, passedNATs := n.translateLocked(h, from, to, now)
+	s := n.sockets[to]
+	if s == nil || !passedNATs {
+		n.countLostLocked(h)
+		return nil
+	}
+	if !n.connectedLocked(h.addr, s.host.addr) && !n.distances.repeatable.exempts(b) {
+		n.countLostLocked(h)
+		return nil
+	}
+	if !n.passUplinksLocked(h, from, s, b) {
+		return nil
+	}
+	fixedDelay, delayOnly := n.distances.delayOnly[h.directionKey(s.host)]
+	l := Link{Delay: fixedDelay}
+	if !delayOnly {
+		if taken := n.sendShapedLocked(h, from, s, b); taken {
+			return nil
+		}
+		l = n.linkLocked(h.addr, s.host.addr)
+	}
+	// A datagram of one byte is a NAT keepalive. It has refreshed the mappings above, and the receiver would drop it
+	// unread, so a large world does not deliver it.
+	if n.large && len(b) == 1 {
+		return nil
+	}
+	copies := 1
+	switch {
+	case l.Loss > 0 && n.random.Float64() < l.Loss:
+		n.countLostLocked(h)
+		return nil
+	case l.Duplicate > 0 && n.random.Float64() < l.Duplicate:
+		copies = 2
+	}
+	for range copies {
+		delay, kept := n.delayLocked(pair{h.addr, s.host.addr}, l, len(b), now)
+		if !kept {
+			n.countLostLocked(h)
+			continue
+		}
+		d := datagram{at: n.arrival(now, delay), from: from, to: s, b: append([]byte(nil), b...)}
+		if delay == 0 {
+			undelayed = append(undelayed, d)
+			continue
+		}
+		n.scheduleLocked(d)
+	}
+	return undelayed
+}
+
+// countSentLocked counts a datagram and adds it to the digest.
+func (n *Network) countSentLocked(h *Host, from, to netip.AddrPort, b []byte, now time.Time) {
 	n.stats.Packets++
 	n.stats.Bytes += uint64(len(b))
 	h.stats.Packets++
@@ -264,15 +270,16 @@ func (n *Network) noteLocked(h *Host, from, to netip.AddrPort, b []byte, now tim
 	binary.BigEndian.PutUint16(head[40:], from.Port())
 	binary.BigEndian.PutUint16(head[42:], to.Port())
 	binary.BigEndian.PutUint64(head[44:], uint64(len(b)))
-	_, _ = n.digest.Write(head[:])
+	_, _ = n.digest.Write(head[:]) // a hash never returns an error
 }
 
-func (n *Network) loseLocked(h *Host) {
+func (n *Network) countLostLocked(h *Host) {
 	n.stats.Lost++
 	h.stats.Lost++
 }
 
-// delayLocked draws how long a datagram takes; false if it gets lost in a full queue.
+// delayLocked draws the delay of a datagram, including its time in the queue of a link with a Rate. It returns false if
+// that queue is full, so that the datagram is lost.
 func (n *Network) delayLocked(p pair, l Link, size int, now time.Time) (time.Duration, bool) {
 	delay := l.Delay
 	if l.Jitter > 0 {
@@ -282,7 +289,7 @@ func (n *Network) delayLocked(p pair, l Link, size int, now time.Time) (time.Dur
 		delay += time.Duration(n.random.Int64N(int64(2*delay) + 1))
 	}
 	if l.Rate > 0 {
-		start := n.busy[p]
+		start := n.busyUntil[p]
 		if start.Before(now) {
 			start = now
 		}
@@ -290,7 +297,7 @@ func (n *Network) delayLocked(p pair, l Link, size int, now time.Time) (time.Dur
 			return 0, false
 		}
 		end := start.Add(time.Duration(float64(size) / float64(l.Rate) * float64(time.Second)))
-		n.busy[p] = end
+		n.busyUntil[p] = end
 		delay += end.Sub(now)
 	}
 	return delay, true

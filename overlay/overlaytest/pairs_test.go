@@ -79,7 +79,7 @@ func checkMeeting(t *testing.T, o WorldOptions, possible bool) {
 		if there, back := x.wayTo(y), y.wayTo(x); there != want || back != want {
 			t.Errorf("they reach each other so: %+v and %+v, want %+v", there, back, want)
 		}
-		if got := finds(x, y); got != possible {
+		if got := natsAllowDirectPath(x, y); got != possible {
 			t.Errorf("the world takes it for possible: %v, want %v", got, possible)
 		}
 	})

@@ -13,26 +13,28 @@ import (
 	"github.com/planetmesh/planetmesh/planet"
 )
 
-// distances are the links of a planet. Network.mu guards them.
+// distances holds the links that SetDistances has set. One shaper applies the delay, loss and rate of all these links.
+// sendShapedLocked puts a datagram into the shaper, and a timer calls deliverShaped when the next datagram is due.
+// Network.mu guards the fields.
 type distances struct {
-	plain  map[uint64]time.Duration // links that have a delay alone, by Host.towards
-	paths  map[pair]*shaper.Path
-	shaper *shaper.Shaper
-	began  time.Time
-	timer  *time.Timer // nil before the first datagram
-	frame  []byte
-	seed   uint64
-	due    []datagram // that have left the shaper
+	delayOnly map[uint64]time.Duration // in a large world, the links that have only a delay and skip the shaper; by Host.directionKey
+	paths     map[pair]*shaper.Path    // the links that pass the shaper
+	shaper    *shaper.Shaper
+	began     time.Time   // time zero of the shaper
+	timer     *time.Timer // nil before the first datagram
+	frame     []byte      // scratch buffer for a datagram with its headers
+	seed      uint64
+	due       []datagram // the datagrams that have left the shaper and are not delivered yet
 
 	repeatable *repeatable // nil before MakeRepeatable
 
-	arriving sync.Mutex // is taken before Network.mu, and held while what left the shaper is in use
+	deliverMu sync.Mutex // serialises deliverShaped, including the delivery; it is locked before Network.mu
 }
 
 func newDistances(seed uint64) distances {
 	s := shaper.New(seed)
-	s.Memory = math.MaxInt // it stands for all links of the world
-	return distances{plain: make(map[uint64]time.Duration), paths: make(map[pair]*shaper.Path), shaper: s, seed: seed, began: time.Now()}
+	s.Memory = math.MaxInt // no limit, because this shaper holds the packets of all links of the world
+	return distances{delayOnly: make(map[uint64]time.Duration), paths: make(map[pair]*shaper.Path), shaper: s, seed: seed, began: time.Now()}
 }
 
 // SetDistances gives the hosts of sites the latency and loss of a planet's links. These replace a
@@ -52,17 +54,18 @@ func (n *Network) SetDistances(table planet.Table, hosts map[string][]netip.Addr
 	for sites, link := range table {
 		for _, from := range hosts[sites.From] {
 			for _, to := range hosts[sites.To] {
-				if a, b := n.hosts[from], n.hosts[to]; n.lean && a != nil && b != nil {
+				// A large world does not use the shaper for a link that has only a delay.
+				if a, b := n.hosts[from], n.hosts[to]; n.large && a != nil && b != nil {
 					if link == (planet.Link{Delay: link.Delay}) {
-						n.far.plain[a.towards(b)] = link.Delay
+						n.distances.delayOnly[a.directionKey(b)] = link.Delay
 						continue
 					}
-					delete(n.far.plain, a.towards(b))
+					delete(n.distances.delayOnly, a.directionKey(b))
 				}
-				if n.far.paths[pair{from, to}] == nil {
-					n.far.paths[pair{from, to}] = new(shaper.Path)
+				if n.distances.paths[pair{from, to}] == nil {
+					n.distances.paths[pair{from, to}] = new(shaper.Path)
 				}
-				n.far.paths[pair{from, to}].Link = link
+				n.distances.paths[pair{from, to}].Link = link
 			}
 		}
 	}
@@ -76,22 +79,24 @@ func (w *World) SetDistances(table planet.Table) error {
 	for _, g := range w.gateways {
 		hosts[g.Site] = append(hosts[g.Site], g.host.addr)
 	}
-	defer w.invariants.disturbed()
+	defer w.invariants.evaluateAllPaths()
 	return w.network.SetDistances(table, hosts)
 }
 
-// headers stand for those of IPv4 and UDP, which count for rate and MTU.
+// headers is a placeholder for the IPv4 and UDP headers, which count towards the rate and the MTU of a link.
 var headers [20 + 8]byte
 
-// travelLocked takes a datagram if a planet's link connects its hosts.
-func (n *Network) travelLocked(h *Host, from netip.AddrPort, to *socket, b []byte) bool {
-	d := &n.far
+// sendShapedLocked sends a datagram over the link that SetDistances has set between its hosts, which may lose the
+// datagram. It returns false and does nothing if there is no such link.
+func (n *Network) sendShapedLocked(h *Host, from netip.AddrPort, to *socket, b []byte) bool {
+	d := &n.distances
 	p := d.paths[pair{h.addr, to.host.addr}]
 	if p == nil {
 		return false
 	}
-	if d.frame = append(append(d.frame[:0], headers[:]...), b...); p.Link.MTU > 0 && len(d.frame) > p.Link.MTU {
-		n.loseLocked(h)
+	d.frame = append(append(d.frame[:0], headers[:]...), b...)
+	if p.Link.MTU > 0 && len(d.frame) > p.Link.MTU {
+		n.countLostLocked(h)
 		return true
 	}
 	sent := time.Now()
@@ -103,38 +108,44 @@ func (n *Network) travelLocked(h *Host, from netip.AddrPort, to *socket, b []byt
 		sent = r.began.Add(sent.Sub(r.began).Truncate(simhook.TimeSlot))
 		r.reseed(p, d.seed, h, to.host, sent)
 	}
-	before := p.Lost + p.Overflow
+	droppedBefore := p.Lost + p.Overflow
 	d.shaper.Arrive(p, sent.Sub(d.began), shaper.Packet{Data: d.frame, Send: func(b []byte) {
 		d.due = append(d.due, datagram{from: from, to: to, b: slices.Clone(b[len(headers):])})
 	}})
-	if p.Lost+p.Overflow > before {
-		n.loseLocked(h)
+	if p.Lost+p.Overflow > droppedBefore {
+		n.countLostLocked(h)
 	}
-	n.awaitLocked()
+	n.armShaperTimerLocked()
 	return true
 }
 
-func (n *Network) awaitLocked() {
-	d := &n.far
-	if at, ok := d.shaper.Next(); ok && d.timer == nil {
-		d.timer = time.AfterFunc(at-time.Since(d.began), n.arrive)
-	} else if ok {
+// armShaperTimerLocked sets the timer to the time at which the next datagram leaves the shaper.
+func (n *Network) armShaperTimerLocked() {
+	d := &n.distances
+	at, ok := d.shaper.Next()
+	if !ok {
+		return
+	}
+	if d.timer == nil {
+		d.timer = time.AfterFunc(at-time.Since(d.began), n.deliverShaped)
+	} else {
 		d.timer.Reset(at - time.Since(d.began))
 	}
 }
 
-func (n *Network) arrive() {
-	n.far.arriving.Lock()
-	defer n.far.arriving.Unlock()
+// deliverShaped takes the due datagrams out of the shaper and delivers them. The shaper's timer calls it.
+func (n *Network) deliverShaped() {
+	n.distances.deliverMu.Lock()
+	defer n.distances.deliverMu.Unlock()
 	n.mu.Lock()
-	for _, p := range n.far.shaper.Leave(time.Since(n.far.began), math.MaxInt) {
-		p.Send(p.Data)
+	for _, p := range n.distances.shaper.Leave(time.Since(n.distances.began), math.MaxInt) {
+		p.Send(p.Data) // appends the datagram to the field due
 	}
-	n.awaitLocked()
-	due := n.far.due
-	n.far.due = nil
-	if r := n.far.repeatable; r != nil {
-		n.launchInOrderLocked(r, due)
+	n.armShaperTimerLocked()
+	due := n.distances.due
+	n.distances.due = nil
+	if r := n.distances.repeatable; r != nil {
+		n.scheduleInOrderLocked(r, due)
 		due = nil
 	}
 	n.mu.Unlock()

@@ -19,9 +19,9 @@ const (
 
 // repeatable is the state of Network.MakeRepeatable. Network.mu guards all fields.
 type repeatable struct {
-	began    time.Time
-	lastSent map[pair]time.Time  // the last packet of a program on each link
-	last     map[*Host]time.Time // the arrival of the last packet of a program at each host
+	began       time.Time           // when MakeRepeatable was called
+	lastSent    map[pair]time.Time  // the time slot of the last packet of a program on each link
+	lastArrival map[*Host]time.Time // the arrival of the last packet of a program at each host
 }
 
 // MakeRepeatable makes the loss, jitter and order of the programs' packets on the links of SetDistances a function of
@@ -31,11 +31,15 @@ type repeatable struct {
 func (n *Network) MakeRepeatable() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.far.repeatable = &repeatable{began: time.Now(), lastSent: make(map[pair]time.Time), last: make(map[*Host]time.Time)}
+	n.distances.repeatable = &repeatable{began: time.Now(), lastSent: make(map[pair]time.Time), lastArrival: make(map[*Host]time.Time)}
 }
 
+// carriesData reports whether a datagram carries a packet of a program. Such a datagram is a fragment, or a WireGuard
+// transport message that is longer than a keepalive.
 func carriesData(b []byte) bool {
-	return len(b) > 0 && b[0] == typeFragment || len(b) > keepaliveSize && b[0] == typeTransport
+	isFragment := len(b) > 0 && b[0] == typeFragment
+	hasPayload := len(b) > keepaliveSize && b[0] == typeTransport
+	return isFragment || hasPayload
 }
 
 // exempts reports whether a datagram is a handshake message, or the keepalive that confirms a handshake. The age of a
@@ -44,18 +48,20 @@ func (r *repeatable) exempts(b []byte) bool {
 	return r != nil && len(b) >= keepaliveSize && b[0] <= typeTransport && !carriesData(b)
 }
 
-// sendControlLocked carries a datagram of the mesh itself.
+// sendControlLocked carries a datagram of the mesh itself in a repeatable run, without drawing a random number.
 func (n *Network) sendControlLocked(h *Host, link planet.Link, d datagram) {
 	d.at = time.Now()
 	switch {
-	case n.far.repeatable.exempts(d.b):
+	case n.distances.repeatable.exempts(d.b):
+		// A handshake takes no time and passes an outage.
 	case link.Loss >= 1:
-		n.loseLocked(h)
+		n.countLostLocked(h)
 		return
 	default:
-		d.at = d.at.Add(link.Delay + time.Duration(h.number)) // the replies of two peers never arrive at one instant
+		// The sender's number adds a few nanoseconds, so that the replies of two peers never arrive at one instant.
+		d.at = d.at.Add(link.Delay + time.Duration(h.number))
 	}
-	n.launchLocked(d)
+	n.scheduleLocked(d)
 }
 
 // reseed gives a link new random numbers in each time slot, so that an extra packet does not shift the later draws.
@@ -67,22 +73,22 @@ func (r *repeatable) reseed(p *shaper.Path, seed uint64, from, to *Host, now tim
 	r.lastSent[link] = now
 	var key [32]byte
 	binary.BigEndian.PutUint64(key[0:], seed)
-	binary.BigEndian.PutUint64(key[8:], from.towards(to))
+	binary.BigEndian.PutUint64(key[8:], from.directionKey(to))
 	binary.BigEndian.PutUint64(key[16:], uint64(now.Sub(r.began)))
 	p.Rand = rand.New(rand.NewChaCha8(key))
 }
 
-// launchInOrderLocked separates the packets that reach a host at one instant by a nanosecond. In a synctest bubble, the
+// scheduleInOrderLocked separates the packets that reach a host at one instant by a nanosecond. In a synctest bubble, the
 // host has then processed each packet before the next arrives, so the scheduler does not decide which TCP segments are
 // acknowledged together.
-func (n *Network) launchInOrderLocked(r *repeatable, due []datagram) {
+func (n *Network) scheduleInOrderLocked(r *repeatable, due []datagram) {
 	slices.SortStableFunc(due, func(a, b datagram) int { return a.from.Compare(b.from) })
 	for _, d := range due {
 		d.at = time.Now()
-		if last := r.last[d.to.host]; !last.Before(d.at) {
+		if last := r.lastArrival[d.to.host]; !last.Before(d.at) {
 			d.at = last.Add(time.Nanosecond)
 		}
-		r.last[d.to.host] = d.at
-		n.launchLocked(d)
+		r.lastArrival[d.to.host] = d.at
+		n.scheduleLocked(d)
 	}
 }

@@ -35,7 +35,7 @@ func (h *Host) SetUplink(u Uplink) {
 func (n *Network) releaseLocked(queue *[]datagram) {
 	for _, d := range *queue {
 		d.at = time.Now()
-		n.launchLocked(d)
+		n.scheduleLocked(d)
 	}
 	*queue = nil
 }
@@ -46,6 +46,7 @@ func (n *Network) passUplinksLocked(h *Host, from netip.AddrPort, to *socket, b 
 	var queue *[]datagram
 	switch {
 	case n.drawLossLocked(out.LossOut), n.drawLossLocked(in.LossIn):
+		// The queue stays nil, so the datagram is counted as lost below.
 	case out.StallOut:
 		queue = &h.stalled.out
 	case in.StallIn:
@@ -54,13 +55,14 @@ func (n *Network) passUplinksLocked(h *Host, from netip.AddrPort, to *socket, b 
 		return true
 	}
 	if queue == nil || len(*queue) >= queueLength {
-		n.loseLocked(h)
+		n.countLostLocked(h)
 		return false
 	}
 	*queue = append(*queue, datagram{from: from, to: to, b: bytes.Clone(b)})
 	return false
 }
 
+// drawLossLocked returns true with the probability loss. It draws no random number if loss is zero.
 func (n *Network) drawLossLocked(loss float64) bool { return loss > 0 && n.random.Float64() < loss }
 
 // Renumber gives the gateway, or its outermost NAT, another public address, which must be unused. A NAT forgets its
@@ -71,7 +73,7 @@ func (g *Gateway) Renumber(public netip.Addr) {
 	} else {
 		g.host.renumber(public)
 	}
-	g.world.invariants.shaken(g)
+	g.world.invariants.resetPathUptimes(g)
 }
 
 func (t *NAT) renumber(addr netip.Addr, o NATOptions) {
@@ -80,7 +82,7 @@ func (t *NAT) renumber(addr netip.Addr, o NATOptions) {
 	defer n.mu.Unlock()
 	delete(n.nats, t.addr)
 	t.addr = addr
-	t.box = natbox.New(addr, o.box())
+	t.translator = natbox.New(addr, o.resolved())
 	n.nats[addr] = t
 }
 

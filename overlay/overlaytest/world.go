@@ -22,20 +22,19 @@ type WorldOptions struct {
 	// every ticket names. More than 64 share the verification of records, use a hash in place of
 	// X25519, and receive their datagrams at whole milliseconds.
 	Gateways int
-	// Pairs is how many sites have two gateways with one prefix: the last
-	// Pairs gateways are the second ones of sites 1, 2, 3 …
+	// Pairs is the number of sites that have two gateways with the same prefix. The last Pairs gateways are the second
+	// gateways of sites 1, 2, 3 …
 	Pairs int
-	// Hidden is how many gateways are behind a NAT of their own: the last ones
-	// before the second ones of Pairs.
+	// Hidden is the number of gateways that are each behind their own NAT. They are the last gateways before the second
+	// gateways of Pairs.
 	Hidden int
 	// NAT is the behaviour of those NATs.
 	NAT NATOptions
 	// Behind are the NATs of single gateways by their index, the outermost one first; none means a
 	// public address. It overrides Hidden. Gateway 0 is always public.
 	Behind map[int][]NATOptions
-	// Neighbours are gateways whose outermost NAT is one and the same, that of
-	// the lowest index: customers of one provider, or two gateways in one home.
-	// Each must have a NAT.
+	// Neighbours are gateways that share their outermost NAT, like customers of one provider or two gateways in one home.
+	// The shared NAT is that of the gateway with the lowest index. Each of these gateways must have a NAT.
 	Neighbours []int
 	// Relays are the gateways that may relay, besides gateway 0.
 	Relays []int
@@ -81,16 +80,15 @@ type World struct {
 	random     *rand.Rand
 	gateways   []*Gateway
 	invariants *invariants
-	memo       *record.Memo // nil unless it is lean
+	memo       *record.Memo // the verified records that all gateways share; nil unless the world is large (see largeAbove)
 	gossip     gossipFaults
 	traffic    *traffic
-	closing    sync.WaitGroup // meshes that crashed
-	founded    time.Time
+	closing    sync.WaitGroup // counts the crashed meshes that are still shutting down
+	founded    time.Time      // when the world was created
 }
 
-// linger is how long something of a closed mesh may still run: a probe that
-// memberlist had under way ends with its own timeout, and a bubble must not
-// end before its goroutines.
+// linger is how long goroutines of a closed mesh may still run, because a pending probe of memberlist ends only with its
+// own timeout. The world waits that long, since a synctest bubble must not end before its goroutines.
 const linger = 10 * time.Second
 
 // NewWorld creates a mesh of o.Gateways gateways and starts the first. The others have joined but are
@@ -104,8 +102,9 @@ func NewWorld(t testing.TB, o WorldOptions) *World {
 		t: t, options: o, network: NewNetwork(o.Network), founded: time.Now(),
 		random: rand.New(rand.NewPCG(o.Seed, 1)), // repeatable on purpose
 	}
-	w.slim()
-	w.invariants, w.traffic = newInvariants(w), newTraffic(w)
+	w.configureIfLarge()
+	w.invariants = newInvariants(w)
+	w.traffic = newTraffic(w)
 	w.gossip.random = rand.New(rand.NewPCG(o.Seed, 2)) // repeatable on purpose
 	for i := range o.Gateways {
 		w.gateways = append(w.gateways, w.newGateway(i))
@@ -113,7 +112,7 @@ func NewWorld(t testing.TB, o WorldOptions) *World {
 	if o.Carrier == Nothing || o.Quiet {
 		close(w.traffic.done)
 	} else {
-		go w.traffic.run() // until wait
+		go w.traffic.run() // World.wait stops this goroutine
 	}
 	first := w.gateways[0]
 	request := overlay.InitRequest{Mesh: "world", Site: first.Site, Gateway: first.Name, Prefixes: first.Prefixes}
@@ -140,8 +139,8 @@ func hiddenUnderlay(i int) netip.Addr {
 	return netip.AddrFrom4([4]byte{172, 16, byte(i / 250), byte(i%250 + 1)})
 }
 
-// carrierUnderlay is the address that a NAT of gateway i has behind another one
-// (RFC 6598: what providers give to the routers of homes).
+// carrierUnderlay returns the outer address of a NAT of gateway i that is itself behind a NAT. The address is from the
+// shared address space that providers give to home routers (RFC 6598).
 func carrierUnderlay(i, level int) netip.Addr {
 	return netip.AddrFrom4([4]byte{100, byte(64 + level), byte(i / 250), byte(i%250 + 1)})
 }
@@ -151,17 +150,21 @@ func sitePrefix(i int) netip.Prefix {
 	return netip.PrefixFrom(netip.AddrFrom4([4]byte{10, byte(i / 250), byte(i % 250), 0}), 24)
 }
 
+// newGateway creates gateway i with the site, the name and the NATs that the options give it. It does not enrol the gateway.
 func (w *World) newGateway(i int) *Gateway {
 	site, name := i, fmt.Sprintf("gw%d", i)
 	o := w.options
-	if second := i - (o.Gateways - o.Pairs); second >= 0 {
-		site, name = second+1, fmt.Sprintf("gw%db", second+1)
+	pairIndex := i - (o.Gateways - o.Pairs)
+	isSecond := pairIndex >= 0
+	if isSecond {
+		site = pairIndex + 1
+		name = fmt.Sprintf("gw%db", site)
 	}
 	g := &Gateway{
 		Index: i, Name: name, Site: fmt.Sprintf("site%d", site), Prefixes: []netip.Prefix{sitePrefix(site)},
-		world: w, disk: &disk{}, second: name != fmt.Sprintf("gw%d", i),
+		world: w, disk: &disk{}, second: isSecond,
 	}
-	if hidden := o.Gateways - o.Pairs - o.Hidden; !g.second && i >= hidden {
+	if firstHidden := o.Gateways - o.Pairs - o.Hidden; !g.second && i >= firstHidden {
 		g.behind = []NATOptions{o.NAT}
 	}
 	if nats, own := o.Behind[i]; own {
@@ -170,24 +173,25 @@ func (w *World) newGateway(i int) *Gateway {
 	if i == 0 {
 		g.behind = nil
 	}
-	g.host = w.place(g)
+	g.host = w.createHost(g)
 	return g
 }
 
-// place returns the host of a gateway behind its NATs.
-func (w *World) place(g *Gateway) *Host {
+// createHost creates the NATs of a gateway from the outside in, and returns the gateway's host behind them.
+func (w *World) createHost(g *Gateway) *Host {
 	if len(g.behind) == 0 {
 		return w.network.Host(Underlay(g.Index))
 	}
-	g.nats = []*NAT{w.outermost(g)}
+	g.nats = []*NAT{w.outermostNAT(g)}
 	for level, o := range g.behind[1:] {
 		g.nats = append(g.nats, g.nats[level].NAT(carrierUnderlay(g.Index, level), o))
 	}
 	return g.nats[len(g.nats)-1].Host(hiddenUnderlay(g.Index))
 }
 
-// outermost returns the NAT of a gateway that has a public address.
-func (w *World) outermost(g *Gateway) *NAT {
+// outermostNAT returns the NAT that has the gateway's public address. If the gateway shares the NAT of a neighbour, the
+// options of that NAT replace the first entry of g.behind.
+func (w *World) outermostNAT(g *Gateway) *NAT {
 	if slices.Contains(w.options.Neighbours, g.Index) {
 		if first := slices.Min(w.options.Neighbours); first < g.Index {
 			other := w.gateways[first]
@@ -221,7 +225,7 @@ func (w *World) StartAll() {
 }
 
 // Partition stops packets between groups of gateways, given by their indices,
-// until Heal. Those in no group form one more.
+// until Heal. The gateways that are in no group form one more group.
 func (w *World) Partition(groups ...[]int) {
 	var hosts [][]netip.Addr
 	for _, group := range groups {
@@ -232,54 +236,54 @@ func (w *World) Partition(groups ...[]int) {
 		hosts = append(hosts, addrs)
 	}
 	w.network.Partition(hosts...)
-	w.invariants.disturbed()
+	w.invariants.evaluateAllPaths()
 }
 
 // Heal undoes Partition.
 func (w *World) Heal() {
 	w.network.Heal()
-	w.invariants.disturbed()
+	w.invariants.evaluateAllPaths()
 }
 
 // Cut stops packets from one gateway to another, in this direction, until Mend.
 func (w *World) Cut(from, to int) {
 	w.network.Cut(w.gateways[from].host.addr, w.gateways[to].host.addr)
-	w.invariants.disturbed()
+	w.invariants.evaluateAllPaths()
 }
 
 // Mend undoes Cut.
 func (w *World) Mend(from, to int) {
 	w.network.Mend(w.gateways[from].host.addr, w.gateways[to].host.addr)
-	w.invariants.disturbed()
+	w.invariants.evaluateAllPaths()
 }
 
 // SetLink changes the link from one gateway to another, in this direction.
 func (w *World) SetLink(from, to int, l Link) {
 	w.network.SetLink(w.gateways[from].host.addr, w.gateways[to].host.addr, l)
-	w.invariants.disturbed()
+	w.invariants.evaluateAllPaths()
 }
 
 // ResetLink undoes SetLink.
 func (w *World) ResetLink(from, to int) {
 	w.network.ResetLink(w.gateways[from].host.addr, w.gateways[to].host.addr)
-	w.invariants.disturbed()
+	w.invariants.evaluateAllPaths()
 }
 
 // Links calls change, which may set and reset the links of many pairs, and evaluates the paths once
 // afterwards.
 func (w *World) Links(change func()) {
-	w.invariants.hold(change)
-	w.invariants.disturbed()
+	w.invariants.withoutEvaluation(change)
+	w.invariants.evaluateAllPaths()
 }
 
 // Reaches reports whether packets pass in both directions between two gateways, given cuts and
 // partitions.
 func (w *World) Reaches(a, b int) bool { return w.connected(w.gateways[a], w.gateways[b]) }
 
-// SetDefault changes the link of all pairs without one of their own.
+// SetDefault changes the link of all pairs for which SetLink has set no link.
 func (w *World) SetDefault(l Link) {
 	w.network.SetDefault(l)
-	w.invariants.disturbed()
+	w.invariants.evaluateAllPaths()
 }
 
 // Running returns the gateways that run.
@@ -288,13 +292,13 @@ func (w *World) Running() []*Gateway {
 }
 
 // Faults returns the invariant violations so far.
-func (w *World) Faults() []Fault { return w.invariants.broken() }
+func (w *World) Faults() []Fault { return w.invariants.recordedFaults() }
 
-// Converged says why the views of the running gateways that are connected with
-// each other are not identical and complete; nil means that they are.
+// Converged returns nil if the running gateways that are connected with each other have identical and complete views.
+// Otherwise the error names a difference.
 func (w *World) Converged() error {
 	synctest.Wait()
-	return w.compare()
+	return w.compareViews()
 }
 
 // Converge lets virtual time pass until all views are identical and complete,
@@ -374,8 +378,7 @@ func (w *World) Stop() []error {
 	return errs
 }
 
-// wait waits until nothing of the gateways runs, all of which were stopped or
-// crashed.
+// wait stops the test traffic, and waits until no goroutine of a gateway runs. All gateways must have stopped or crashed.
 func (w *World) wait() {
 	close(w.traffic.stop)
 	<-w.traffic.done
