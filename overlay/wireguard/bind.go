@@ -14,22 +14,24 @@ type port interface {
 	Write(bufs [][]byte, to conn.Endpoint, o udp.Options) (udp.Result, error)
 }
 
-// countingBind counts the messages for which the send buffer has no room. Like udp.Bind, it drops them without an
-// error.
+// countingBind is the UDP socket of the device. It counts the messages for which the send buffer has no room and, like
+// udp.Bind, drops them without an error. It also records and restores the local source addresses (see sources).
 type countingBind struct {
 	port
-	full    *atomic.Uint64
+	full    *atomic.Uint64 // the number of dropped messages
 	sources *sources
 }
 
+// Send implements conn.Bind.
 func (b countingBind) Send(bufs [][]byte, to conn.Endpoint) error {
-	b.sources.note(bufs, to)
+	b.sources.record(bufs, to)
 	r, err := b.Write(bufs, to, udp.Options{Class: udp.ClassOf(bufs)})
 	b.full.Add(uint64(len(bufs) - r.Taken))
 	return err
 }
 
-// ParseEndpoint gives the endpoint the source address that resume has set, once.
+// ParseEndpoint implements conn.Bind. If Endpoint.resume has prepared an endpoint with a source address for this text,
+// the next call returns that endpoint.
 func (b countingBind) ParseEndpoint(text string) (conn.Endpoint, error) {
 	if to, ok := b.sources.takeResumed(text); ok {
 		return to, nil

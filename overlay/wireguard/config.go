@@ -38,7 +38,7 @@ type Config struct {
 // ReadFunc is the type of Read of a tun.Device.
 type ReadFunc = func(bufs [][]byte, sizes []int, offset int) (n int, err error)
 
-// DefaultMTU is that of wg-quick: it fits into 1,500 bytes over IPv6 too.
+// DefaultMTU is the default of wg-quick. A packet of that size fits into 1,500 bytes, also in a tunnel over IPv6.
 const DefaultMTU = 1420
 
 // MaxPeers is the maximum number of peers of an Endpoint.
@@ -56,8 +56,8 @@ type Peer struct {
 	// Empty means that the peer initiates, as phones do.
 	Endpoint string
 	// LastEndpoint and LastSource are PeerStatus.Endpoint and Source from before a restart of this program. Open starts a
-	// handshake on that path, because the peer notices the restart only after 15 s. It does not if this host has lost
-	// LastSource, such as a virtual IP address: the peer would roam to another address of this host, and stay there.
+	// handshake on that path, because the peer notices the restart only after 15 s. Open sends no handshake if this host
+	// has lost LastSource, such as a virtual IP address: the peer would roam to another address of this host, and stay there.
 	LastEndpoint netip.AddrPort
 	LastSource   netip.Addr
 	// Keepalive is the persistent keepalive interval; 0 means off. It is in whole seconds, 65535 at
@@ -68,16 +68,17 @@ type Peer struct {
 	Allowed []netip.Prefix
 }
 
-// maxKeepalive is the longest pause that WireGuard's configuration can have.
+// maxKeepalive is the longest keepalive interval that WireGuard's configuration accepts.
 const maxKeepalive = 65535 * time.Second
 
-// validate reports every fault of the list.
+// validate returns the joined errors of all peers. own is the public key of this end, which no peer may have.
 func validate(peers []Peer, own PublicKey) error {
 	var errs []error
 	if len(peers) > MaxPeers {
 		return fmt.Errorf("%d peers: want at most %d", len(peers), MaxPeers)
 	}
-	keys, owners := make(map[PublicKey]string), make(map[netip.Prefix]string)
+	keys := make(map[PublicKey]string)      // the name of the peer that has each key
+	owners := make(map[netip.Prefix]string) // the name of the peer that has each prefix
 	for _, p := range peers {
 		fault := func(format string, args ...any) {
 			errs = append(errs, fmt.Errorf("peer %q: "+format, append([]any{p.Name}, args...)...))
@@ -112,7 +113,7 @@ func validate(peers []Peer, own PublicKey) error {
 	return errors.Join(errs...)
 }
 
-// splitEndpoint cuts HOST:PORT.
+// splitEndpoint parses HOST:PORT. It refuses an empty host and port 0.
 func splitEndpoint(text string) (host string, port uint16, err error) {
 	host, number, err := net.SplitHostPort(text)
 	if err != nil {

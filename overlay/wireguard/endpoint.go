@@ -20,43 +20,45 @@ import (
 
 // Endpoint is the local end of the tunnels to some peers. Create one with Open. All methods are safe
 // for concurrent use.
+//
+// The WireGuard device moves the packets. One goroutine polls the device's counters to find out which peers are up, and
+// starts handshakes with the peers that are silent.
 type Endpoint struct {
-	dev     *wgdev.Plain
-	log     *slog.Logger
-	port    uint16
-	own     PublicKey
-	lookup  func(ctx context.Context, network, host string) ([]netip.Addr, error)
-	refused struct{ ipv4, ipv6 atomic.Uint64 }
-	full    atomic.Uint64
-	sources sources
-	changes chan struct{} // capacity 1
-	stop    context.CancelFunc
-	ended   sync.WaitGroup
+	dev            *wgdev.Plain
+	log            *slog.Logger
+	port           uint16    // Config.Port
+	publicKey      PublicKey // the public key of this end
+	lookup         func(ctx context.Context, network, host string) ([]netip.Addr, error)
+	refused        struct{ ipv4, ipv6 atomic.Uint64 } // packets with a source outside their peer's allowed IPs
+	sendBufferFull atomic.Uint64                      // messages that were dropped because the send buffer was full
+	sources        sources
+	changes        chan struct{}      // capacity 1: a peer went up or down
+	stop           context.CancelFunc // ends run and the probes
+	wg             sync.WaitGroup     // counts run and the probes
 
-	setting sync.Mutex // held by SetPeers and look, so that the device has the peers of the list
+	deviceMu sync.Mutex // held by SetPeers and poll, so that poll sees the same peers in the device and in the field peers
 
-	mu    sync.Mutex // guards peers and what is in them
+	mu    sync.Mutex // guards peers and their fields
 	peers []*peer
 }
 
-// peer is a configured peer and what was seen of it.
+// peer is a configured peer and its observed state.
 type peer struct {
 	Peer
-	opened   time.Time
-	liveness liveness
-	lockout  lockout
-	resolved time.Time // when Endpoint was last looked up
-	problem  string    // that this had
+	added     time.Time // when the peer was added
+	liveness  liveness
+	lockout   lockout
+	lastProbe time.Time // when the last probe of Peer.Endpoint began
+	problem   string    // the error of the last probe, or ""
 }
 
 const (
-	// lookInterval is how often the counters of the peers are polled.
-	lookInterval = time.Second
-	// resolvePause is the pause between two attempts at the configured endpoint of a
-	// silent peer: it may have another address by now, or may have roamed to one that
-	// is dead.
+	// pollInterval is how often the counters of the peers are polled.
+	pollInterval = time.Second
+	// resolvePause is the pause between two probes of the configured endpoint of a peer that is down. The name of the peer
+	// may resolve to another address by then, or the peer may have roamed to an address that is dead.
 	resolvePause = 15 * time.Second
-	// resolveLimit bounds one lookup.
+	// resolveLimit is the timeout of one DNS lookup.
 	resolveLimit = 10 * time.Second
 )
 
@@ -82,15 +84,16 @@ func Open(c Config) (*Endpoint, error) {
 		return fail(fmt.Errorf("private key: %w", err))
 	}
 	e := &Endpoint{
-		log: c.Logger, port: c.Port, own: c.PrivateKey.Public(), lookup: net.DefaultResolver.LookupNetIP,
+		log: c.Logger, port: c.Port, publicKey: c.PrivateKey.Public(), lookup: net.DefaultResolver.LookupNetIP,
 		changes: make(chan struct{}, 1),
 		sources: sources{used: make(map[netip.AddrPort]netip.Addr), resumed: make(map[string]*udp.Endpoint)},
 	}
-	if err := validate(c.Peers, e.own); err != nil {
+	if err := validate(c.Peers, e.publicKey); err != nil {
 		return fail(err)
 	}
 	e.dev, err = wgdev.OpenPlain(wgdev.PlainConfig{
-		Name: c.Interface, MTU: c.MTU, Port: c.Port, Bind: countingBind{udp.New(), &e.full, &e.sources}, PrivateKey: private, Device: c.Device,
+		Name: c.Interface, MTU: c.MTU, Port: c.Port, PrivateKey: private, Device: c.Device,
+		Bind:  countingBind{port: udp.New(), full: &e.sendBufferFull, sources: &e.sources},
 		Shape: c.Shape, Refused: e.countRefused, Logger: c.Logger,
 	})
 	if err != nil {
@@ -104,7 +107,7 @@ func Open(c Config) (*Endpoint, error) {
 	}
 	ctx, stop := context.WithCancel(context.Background())
 	e.stop = stop
-	e.ended.Go(func() { e.run(ctx) }) // ends with ctx, or with the device
+	e.wg.Go(func() { e.run(ctx) }) // ends with ctx, or with the device
 	return e, nil
 }
 
@@ -112,41 +115,46 @@ func Open(c Config) (*Endpoint, error) {
 // peers always has an owner. It fails, changing nothing, if the list is invalid or the Endpoint is
 // closed.
 //
-// A peer that is locked out (see PeerStatus) starts without its last timestamp, as after Open.
+// SetPeers ends the lockout of a peer (see PeerStatus.LockedOut): the device forgets the peer's last handshake
+// timestamp, as after Open.
 func (e *Endpoint) SetPeers(list []Peer) error {
-	if err := validate(list, e.own); err != nil {
+	if err := validate(list, e.publicKey); err != nil {
 		return err
 	}
-	e.setting.Lock()
-	defer e.setting.Unlock()
+	e.deviceMu.Lock()
+	defer e.deviceMu.Unlock()
 	e.mu.Lock()
 	before := e.peers
 	e.mu.Unlock()
+	// The device forgets a handshake timestamp only with its peer. So each locked-out peer is removed first. It is not
+	// among the kept peers, and configChanges therefore adds it again.
 	var reset strings.Builder
-	kept := slices.DeleteFunc(slices.Clone(before), func(p *peer) bool {
+	var kept []*peer
+	for _, p := range before {
 		if p.lockout.active() {
 			fmt.Fprintf(&reset, "public_key=%x\nremove=true\n", p.PublicKey[:])
+		} else {
+			kept = append(kept, p)
 		}
-		return p.lockout.active()
-	})
+	}
 	now := time.Now()
 	next := make([]*peer, len(list))
 	for i, p := range list {
 		p.Allowed = slices.Clone(p.Allowed)
-		next[i] = &peer{Peer: p, opened: now}
+		next[i] = &peer{Peer: p, added: now}
 		if old := find(before, p.PublicKey); old != nil {
-			next[i].opened = old.opened
+			next[i].added = old.added
 			e.mu.Lock()
 			next[i].liveness = old.liveness
 			e.mu.Unlock()
 			if old.lockout.active() {
-				next[i].liveness.rx = 0 // as the device's counter
+				next[i].liveness.rx = 0 // the device's counter also restarts at zero
 			} else {
 				next[i].lockout = old.lockout
 			}
 		}
 	}
-	if lines := reset.String() + difference(kept, next); lines != "" {
+	if lines := reset.String() + configChanges(kept, next); lines != "" {
 		if err := e.dev.Set(lines); err != nil {
 			return err
 		}
@@ -157,6 +165,7 @@ func (e *Endpoint) SetPeers(list []Peer) error {
 	return nil
 }
 
+// find returns the peer that has the key, or nil.
 func find(peers []*peer, key PublicKey) *peer {
 	i := slices.IndexFunc(peers, func(p *peer) bool { return p.PublicKey == key })
 	if i < 0 {
@@ -165,14 +174,15 @@ func find(peers []*peer, key PublicKey) *peer {
 	return peers[i]
 }
 
-// difference is what makes the device have the peers of next, in WireGuard's configuration protocol. A
-// prefix that is given to a peer is taken from its previous owner, so prefixes are given before any is
-// taken away.
-func difference(before, next []*peer) string {
-	var give, take strings.Builder
+// configChanges returns the lines of WireGuard's configuration protocol that turn the peers before into the peers next.
+// All additions precede the removals. The device takes a prefix from its previous owner when another peer gets that
+// prefix, so a prefix that moves always has an owner.
+func configChanges(before, next []*peer) string {
+	var additions, removals strings.Builder
 	for _, p := range next {
 		old := find(before, p.PublicKey)
-		if old == nil {
+		isNew := old == nil
+		if isNew {
 			old = &peer{}
 		}
 		var b strings.Builder
@@ -187,35 +197,40 @@ func difference(before, next []*peer) string {
 				fmt.Fprintf(&b, "allowed_ip=%v\n", a)
 			}
 		}
-		if b.Len() > 0 || old.PublicKey.IsZero() {
-			fmt.Fprintf(&give, "public_key=%x\n%s", p.PublicKey[:], b.String())
+		if b.Len() > 0 || isNew {
+			fmt.Fprintf(&additions, "public_key=%x\n%s", p.PublicKey[:], b.String())
 		}
 	}
 	for _, old := range before {
 		p := find(next, old.PublicKey)
 		if p == nil {
-			fmt.Fprintf(&take, "public_key=%x\nremove=true\n", old.PublicKey[:])
+			fmt.Fprintf(&removals, "public_key=%x\nremove=true\n", old.PublicKey[:])
 			continue
 		}
 		var b strings.Builder
 		for _, a := range old.Allowed {
-			if !slices.Contains(p.Allowed, a) && !slices.ContainsFunc(next, func(o *peer) bool { return slices.Contains(o.Allowed, a) }) {
+			if !slices.Contains(p.Allowed, a) && !hasOwner(next, a) {
 				fmt.Fprintf(&b, "allowed_ip=-%v\n", a)
 			}
 		}
 		if b.Len() > 0 {
-			fmt.Fprintf(&take, "public_key=%x\nupdate_only=true\n%s", old.PublicKey[:], b.String())
+			fmt.Fprintf(&removals, "public_key=%x\nupdate_only=true\n%s", old.PublicKey[:], b.String())
 		}
 	}
-	return give.String() + take.String()
+	return additions.String() + removals.String()
+}
+
+// hasOwner reports whether a prefix is among the allowed IPs of one of the peers.
+func hasOwner(peers []*peer, prefix netip.Prefix) bool {
+	return slices.ContainsFunc(peers, func(p *peer) bool { return slices.Contains(p.Allowed, prefix) })
 }
 
 // run tracks the liveness of the peers until ctx or the device ends.
 func (e *Endpoint) run(ctx context.Context) {
-	tick := time.NewTicker(lookInterval)
+	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
 	for {
-		e.look(ctx, time.Now())
+		e.poll(ctx, time.Now())
 		select {
 		case <-ctx.Done():
 			return
@@ -226,16 +241,19 @@ func (e *Endpoint) run(ctx context.Context) {
 	}
 }
 
-func (e *Endpoint) look(ctx context.Context, now time.Time) {
-	e.setting.Lock()
-	defer e.setting.Unlock()
+// poll reads the device's counters, and updates the liveness and the lockout of each peer. It starts a handshake with
+// the peers that are silent or locked out, probes the configured endpoints of the peers that are down, and signals
+// Changes if a peer went up or down.
+func (e *Endpoint) poll(ctx context.Context, now time.Time) {
+	e.deviceMu.Lock()
+	defer e.deviceMu.Unlock()
 	seen := e.dev.Peers()
 	endpoints := make(map[string]bool, len(seen))
 	for _, s := range seen {
 		endpoints[s.Endpoint] = true
 	}
 	e.sources.keep(endpoints)
-	var ask, call []*peer
+	var toHandshake, toProbe []*peer
 	changed := false
 	e.mu.Lock()
 	for _, p := range e.peers {
@@ -243,30 +261,31 @@ func (e *Endpoint) look(ctx context.Context, now time.Time) {
 		if !ok {
 			continue // the device has ended
 		}
-		news, silent := p.liveness.look(s.Rx, now)
-		changed = changed || news
-		known := p.lockout.active()
-		attempt := p.lockout.look(s.StaleHandshake, p.liveness.heard, now)
-		if attempt && !known {
+		upChanged, silent := p.liveness.update(s.Rx, now)
+		changed = changed || upChanged
+		wasLockedOut := p.lockout.active()
+		refusedAgain := p.lockout.update(s.StaleHandshake, p.liveness.heard, now)
+		if refusedAgain && !wasLockedOut {
 			e.log.Warn("peer is locked out", "peer", p.Name, "err", p.lockout.problem())
 		}
-		// A response has no timestamp, so our handshake succeeds if the peer is still at its last endpoint.
-		if silent || attempt {
-			ask = append(ask, p)
+		// A handshake response has no timestamp. So a handshake from this end succeeds even with a locked-out peer, if that
+		// peer is still at its last endpoint.
+		if silent || refusedAgain {
+			toHandshake = append(toHandshake, p)
 		}
-		if p.Endpoint != "" && !p.liveness.up && now.Sub(p.resolved) >= resolvePause {
-			p.resolved = now
-			call = append(call, p)
+		if p.Endpoint != "" && !p.liveness.up && now.Sub(p.lastProbe) >= resolvePause {
+			p.lastProbe = now
+			toProbe = append(toProbe, p)
 		}
 	}
 	e.mu.Unlock()
-	for _, p := range ask {
+	for _, p := range toHandshake {
 		if err := e.dev.Initiate(trust.ExchangeKey(p.PublicKey)); err != nil {
 			e.log.Debug("no handshake sent to silent peer", "peer", p.Name, "err", err)
 		}
 	}
-	for _, p := range call {
-		e.ended.Go(func() { e.probe(ctx, p) }) // ends within resolveLimit
+	for _, p := range toProbe {
+		e.wg.Go(func() { e.probe(ctx, p) }) // ends within resolveLimit
 	}
 	if changed {
 		select {
@@ -276,7 +295,7 @@ func (e *Endpoint) look(ctx context.Context, now time.Time) {
 	}
 }
 
-// probe asks a peer at its configured endpoint.
+// probe resolves the configured endpoint of a peer, and starts a handshake there. It keeps an error for Status.
 func (e *Endpoint) probe(ctx context.Context, p *peer) {
 	addr, err := e.resolve(ctx, p.Endpoint)
 	if ctx.Err() != nil {
@@ -301,8 +320,8 @@ func (e *Endpoint) initiate(key PublicKey, to netip.AddrPort) error {
 	return e.dev.Initiate(trust.ExchangeKey(key))
 }
 
-// resolve looks an endpoint up. Addresses of the family that a name has first come
-// first, as the resolver orders them (RFC 6724).
+// resolve returns the address of HOST:PORT. Of several addresses it takes the first, in the order of the resolver
+// (RFC 6724).
 func (e *Endpoint) resolve(ctx context.Context, endpoint string) (netip.AddrPort, error) {
 	host, port, err := splitEndpoint(endpoint)
 	if err != nil {
@@ -332,7 +351,10 @@ func (e *Endpoint) Status() Status {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	ipv6 := e.refused.ipv6.Load()
-	s := Status{Port: e.port, PublicKey: e.own, Refused: e.refused.ipv4.Load() + ipv6, RefusedIPv6: ipv6, SendBufferFull: e.full.Load(), Peers: make([]PeerStatus, len(e.peers))}
+	s := Status{
+		Port: e.port, PublicKey: e.publicKey, Refused: e.refused.ipv4.Load() + ipv6, RefusedIPv6: ipv6,
+		SendBufferFull: e.sendBufferFull.Load(), Peers: make([]PeerStatus, len(e.peers)),
+	}
 	for i, p := range e.peers {
 		d := seen[trust.ExchangeKey(p.PublicKey)]
 		out := PeerStatus{
@@ -344,7 +366,7 @@ func (e *Endpoint) Status() Status {
 			out.LockedOut, out.Problem = true, p.lockout.problem()
 		}
 		if out.Since.IsZero() {
-			out.Since = p.opened
+			out.Since = p.added
 		}
 		if addr, err := netip.ParseAddrPort(d.Endpoint); err == nil {
 			out.Endpoint, out.Source = addr, e.sources.of(addr)
@@ -354,6 +376,7 @@ func (e *Endpoint) Status() Status {
 	return s
 }
 
+// countRefused counts a packet whose source is outside the allowed IPs of its peer.
 func (e *Endpoint) countRefused(ipv6 bool) {
 	if ipv6 {
 		e.refused.ipv6.Add(1)
@@ -372,6 +395,6 @@ func (e *Endpoint) Wait() error {
 func (e *Endpoint) Close() error {
 	e.stop()
 	err := e.dev.Close()
-	e.ended.Wait()
+	e.wg.Wait()
 	return err
 }

@@ -78,7 +78,7 @@ func (s Secret) Public() PublicKey {
 
 func (s Secret) private() (*ecdh.PrivateKey, error) { return ecdh.X25519().NewPrivateKey(s.b[:]) }
 
-// parseKey reads 32 bytes in base64, which has exactly one text for them.
+// parseKey decodes a key from base64. It decodes strictly, so that each key has exactly one text.
 func parseKey(text string) (out [keySize]byte, err error) {
 	if len(text) != base64.StdEncoding.EncodedLen(keySize) {
 		return out, ErrKey

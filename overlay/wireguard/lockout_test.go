@@ -29,7 +29,7 @@ func TestOnlyARunningClockIsALockout(t *testing.T) {
 	} {
 		var l lockout
 		for _, s := range row.looks {
-			l.look(at(s.stamp), at(s.heard), at(s.now))
+			l.update(at(s.stamp), at(s.heard), at(s.now))
 		}
 		if l.active() != (row.want != "") || !strings.Contains(l.problem(), row.want) {
 			t.Errorf("%s: active %v, %q", name, l.active(), l.problem())
@@ -77,7 +77,7 @@ func TestPeerWhoseClockWentBackIsNamedAndSetPeersLetsItIn(t *testing.T) {
 	_ = router.Close() // its cleanup reports an error
 
 	status := func() PeerStatus {
-		server.look(t.Context(), time.Now())
+		server.poll(t.Context(), time.Now())
 		return server.Status().Peers[0]
 	}
 	sendUntil := func(packet []byte, what string, done func() bool) {

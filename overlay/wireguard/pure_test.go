@@ -20,7 +20,7 @@ func TestPresence(t *testing.T) {
 			if at < dies && at%sends == 0 {
 				rx += 32
 			}
-			changed, ask := p.look(rx, start.Add(at))
+			changed, ask := p.update(rx, start.Add(at))
 			if ask {
 				asked++
 				if at < dies {
@@ -109,7 +109,7 @@ func TestDifference(t *testing.T) {
 				return has(from) && has(to)
 			}
 			current := ""
-			for line := range strings.Lines(difference(from, to)) {
+			for line := range strings.Lines(configChanges(from, to)) {
 				key, value, _ := strings.Cut(strings.TrimSpace(line), "=")
 				switch key {
 				case "public_key":

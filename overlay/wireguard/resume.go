@@ -11,19 +11,21 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/udp"
 )
 
-// sources knows from which address of this host each endpoint is answered. WireGuard's configuration protocol can
-// neither read nor set that address.
+// sources tracks the local source address that the device uses for each remote endpoint, so that Endpoint.resume can
+// use the same address after a restart. WireGuard's configuration protocol can neither read nor set that address, so
+// countingBind does both through this type.
 type sources struct {
-	mu      sync.Mutex
-	used    map[netip.AddrPort]netip.Addr // guarded by mu
-	resumed map[string]*udp.Endpoint      // guarded by mu; for the next ParseEndpoint of that text
+	mu      sync.Mutex                    // guards all below
+	used    map[netip.AddrPort]netip.Addr // the source of the last handshake message to each remote endpoint
+	resumed map[string]*udp.Endpoint      // the endpoints that resume has prepared for the next ParseEndpoint, by their text
 }
 
-// lastHandshakeType is the type of a handshake response; an initiation has 1 (section 5.4 of the WireGuard paper).
+// lastHandshakeType is the message type of a handshake response. An initiation has type 1, and higher types are not
+// handshake messages (section 5.4 of the WireGuard paper).
 const lastHandshakeType = 2
 
-// note records the source address of a handshake message. The device sends those only to authenticated peers.
-func (s *sources) note(bufs [][]byte, to conn.Endpoint) {
+// record records the source address of a handshake message. The device sends those only to authenticated peers.
+func (s *sources) record(bufs [][]byte, to conn.Endpoint) {
 	if len(bufs) == 0 || len(bufs[0]) == 0 || bufs[0][0] > lastHandshakeType {
 		return
 	}
@@ -34,13 +36,14 @@ func (s *sources) note(bufs [][]byte, to conn.Endpoint) {
 	}
 }
 
+// of returns the local source address for a remote endpoint, or the zero address if none is known.
 func (s *sources) of(to netip.AddrPort) netip.Addr {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.used[to]
 }
 
-// keep forgets the endpoints that no peer has any more.
+// keep forgets the source addresses of all endpoints but the given ones.
 func (s *sources) keep(endpoints map[string]bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -58,7 +61,7 @@ func (s *sources) takeResumed(text string) (*udp.Endpoint, bool) {
 
 // resume starts a handshake on the last path of a peer that has no configured endpoint.
 func (e *Endpoint) resume(p Peer) {
-	if p.Endpoint != "" || !p.LastEndpoint.IsValid() || !isOwn(p.LastSource) {
+	if p.Endpoint != "" || !p.LastEndpoint.IsValid() || !isLocalAddress(p.LastSource) {
 		return
 	}
 	e.sources.mu.Lock()
@@ -69,9 +72,9 @@ func (e *Endpoint) resume(p Peer) {
 	}
 }
 
-// isOwn reports whether an interface of this host has an address.
-func isOwn(addr netip.Addr) bool {
-	list, _ := net.InterfaceAddrs() // without them, the peer reconnects by itself
+// isLocalAddress reports whether an interface of this host has addr.
+func isLocalAddress(addr netip.Addr) bool {
+	list, _ := net.InterfaceAddrs() // after an error nothing is resumed, and the peer reconnects by itself
 	for _, a := range list {
 		if p, err := netip.ParsePrefix(a.String()); err == nil && p.Addr() == addr {
 			return true

@@ -26,9 +26,9 @@ type PeerStatus struct {
 	Known     bool           // the peer has been up at some time
 	Since     time.Time      // when Up last changed
 	Heard     time.Time      // the last authenticated packet, to the second; zero if none
-	Handshake time.Time      // the last one; zero if there was none
-	Endpoint  netip.AddrPort // not valid while unknown
-	Source    netip.Addr     // of this host, in the last handshake with Endpoint; not valid while unknown
+	Handshake time.Time      // the last handshake; zero if there was none
+	Endpoint  netip.AddrPort // the peer's outer address; not valid while unknown
+	Source    netip.Addr     // this host's address in the last handshake with Endpoint; not valid while unknown
 	Rx, Tx    uint64         // bytes of WireGuard packets
 	Problem   string         // why the peer cannot be reached, if known
 	// LockedOut says that the peer's clock went back, so that its handshakes are refused as replays. That ends when its
