@@ -22,7 +22,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/meshnet"
 )
 
-// rejoinCheck is the interval at which Serve looks for the next mesh of a member that joins again.
+// rejoinCheck is how often Serve checks for a new mesh. An ephemeral member gets a new mesh when it joins again.
 const rejoinCheck = time.Second
 
 // Serve answers the commands of meshd on a socket in dir, which it creates with mode 0700. Serve returns nil when ctx
@@ -38,7 +38,8 @@ func Serve(ctx context.Context, g *meshnet.Gateway, dir string) error {
 		_ = g.Wait() // the program reports that error
 		cancel()
 	}()
-	for served := (*overlay.Mesh)(nil); ; {
+	var served *overlay.Mesh
+	for {
 		if mesh := g.Mesh(); mesh != served {
 			served = mesh
 			if err := serveMesh(ctx, mesh, dir); err != nil {
@@ -53,7 +54,7 @@ func Serve(ctx context.Context, g *meshnet.Gateway, dir string) error {
 	}
 }
 
-// serveMesh returns when ctx or the mesh has ended.
+// serveMesh serves the control socket for one mesh. It returns when ctx or the mesh has ended.
 func serveMesh(ctx context.Context, mesh *overlay.Mesh, dir string) error {
 	socket, err := ctl.Listen(dir)
 	if err != nil {
