@@ -16,7 +16,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/wireguard"
 )
 
-// fileAdmissions is a JSON object with an admission for each name.
+// fileAdmissions is the file in the store that has a JSON object with the admission of each attachment, by name.
 const fileAdmissions = "attached"
 
 // admissionsInterval is how often end dates are compared with the clock. A timer would miss a step of the clock.
@@ -24,7 +24,7 @@ const admissionsInterval = time.Second
 
 var errRevoked = errors.New("its key was revoked before this gateway was restored from a backup")
 
-// accessEnded begins the refusal of a peer after its end date.
+// accessEnded is the start of the error text for a peer whose end date has passed.
 const accessEnded = "its access ended at "
 
 // Refused reports whether the peer is down because Admissions refuse it.
@@ -39,11 +39,11 @@ type Trust interface {
 	PeerKeyRevoked(key [32]byte) bool
 }
 
-// admission is the access of one attachment. Comparable.
+// admission records the access of one attachment. The type must stay comparable.
 type admission struct {
-	Terms   string `json:"terms"`         // as in the audit log
-	Key     string `json:"key,omitempty"` // the public key of a WireGuard peer
-	Refusal string `json:"refusal,omitempty"`
+	Terms   string `json:"terms"`             // the description of the access, as in the audit log
+	Key     string `json:"key,omitempty"`     // the public key of a WireGuard peer
+	Refusal string `json:"refusal,omitempty"` // why a WireGuard peer has no access; empty if it has access
 }
 
 // Admissions decide which WireGuard peers have access now. They audit each change of an attachment, also across
@@ -55,12 +55,13 @@ type Admissions struct {
 	poll  *time.Ticker // runs while there are WireGuard peers
 
 	mu    sync.Mutex           // guards all below
-	known map[string]admission // nil before the first Update of a state directory; replaced, never changed
-	peers []conf.WireGuard     // of the last Update, with their keys
-	err   error                // of the store
+	known map[string]admission // by name; nil before the first Update in a state directory; Update replaces the whole map
+	peers []conf.WireGuard     // the peers of the last Update, with their keys
+	err   error                // the error of the last attempt to store known
 }
 
-// LoadAdmissions reads the admissions of the last run. After an error, the first Update takes all attachments for new.
+// LoadAdmissions reads the admissions of the last run. The result is usable even with an error. The first Update then
+// treats all attachments as new.
 func LoadAdmissions(store overlay.Store, trust Trust, now func() time.Time) (*Admissions, error) {
 	a := &Admissions{store: store, trust: trust, now: now, poll: time.NewTicker(admissionsInterval)}
 	data, err := store.Load(fileAdmissions)
@@ -74,19 +75,23 @@ func LoadAdmissions(store overlay.Store, trust Trust, now func() time.Time) (*Ad
 	return a, err
 }
 
-// Refusal is Config.Refusal. A revoked key that the operator has just configured again is not refused.
+// Refusal is Config.Refusal. It refuses a peer whose end date has passed or whose key is revoked. A revoked key that the
+// operator has just added to the configuration again is not refused.
 func (a *Admissions) Refusal(w conf.WireGuard) error {
 	if !w.Until.IsZero() && !a.now().Before(w.Until) {
 		return errors.New(accessEnded + w.Until.Format(time.RFC3339))
 	}
-	if known, _, _ := a.snapshot(); a.trust.PeerKeyRevoked(w.PublicKey) && !isAdded(known, w.PublicKey.String()) {
+	known, _, _ := a.snapshot()
+	justAdded := lacksKey(known, w.PublicKey.String())
+	if a.trust.PeerKeyRevoked(w.PublicKey) && !justAdded {
 		return errRevoked
 	}
 	return nil
 }
 
-// isAdded reports whether a key is known to be in no admission.
-func isAdded(admissions map[string]admission, key string) bool {
+// lacksKey reports whether none of the admissions has the key. It returns false for a nil map, which means that the
+// admissions are unknown.
+func lacksKey(admissions map[string]admission, key string) bool {
 	for _, a := range admissions {
 		if a.Key == key {
 			return false
@@ -108,7 +113,7 @@ func (a *Admissions) refusalText(w conf.WireGuard) string {
 	return ""
 }
 
-// Due returns a channel that says when to call Stale.
+// Due returns a channel that ticks whenever the caller should call Stale.
 func (a *Admissions) Due() <-chan time.Time { return a.poll.C }
 
 // Stale reports whether the Refusal of a peer has changed since the last Update.
@@ -117,9 +122,11 @@ func (a *Admissions) Stale() bool {
 	return slices.ContainsFunc(peers, func(w conf.WireGuard) bool { return a.refusalText(w) != known[w.Name].Refusal })
 }
 
-// Update takes the attachments of the configuration that is in effect, and reports whether it has revoked a key.
+// Update records the attachments of the configuration that is in effect. It revokes the keys that have left the
+// configuration, lifts the revocation of keys that were added, audits each change, and stores the result. It reports
+// whether it has revoked a key.
 func (a *Admissions) Update(c *conf.Config) (revoked bool) {
-	known, _, err := a.snapshot()
+	known, _, saveErr := a.snapshot()
 	next := make(map[string]admission)
 	for _, o := range c.OpenVPN {
 		next[o.Name] = admission{Terms: termsOf(&o)}
@@ -127,7 +134,7 @@ func (a *Admissions) Update(c *conf.Config) (revoked bool) {
 	var peers []conf.WireGuard
 	for _, w := range c.WireGuard {
 		complete, err := withKeys(a.store, []conf.WireGuard{w})
-		if err != nil { // the status of the peer has the error
+		if err != nil { // the peer keeps its previous admission, and its status shows the error
 			next[w.Name] = known[w.Name]
 			continue
 		}
@@ -137,14 +144,14 @@ func (a *Admissions) Update(c *conf.Config) (revoked bool) {
 		if !w.Until.IsZero() {
 			terms += " until " + w.Until.Format(time.RFC3339)
 		}
-		next[w.Name] = admission{terms, w.PublicKey.String(), a.refusalText(w)}
+		next[w.Name] = admission{Terms: terms, Key: w.PublicKey.String(), Refusal: a.refusalText(w)}
 	}
-	revoked = a.setRevoked(known, next, true)
-	a.setRevoked(next, known, false)
+	revoked = a.setRevoked(known, next, true) // the keys that have left
+	a.setRevoked(next, known, false)          // the keys that were added
 	a.audit(known, next)
-	if err != nil || !maps.Equal(known, next) {
-		data, _ := json.Marshal(next) // only strings
-		err = a.store.Save(fileAdmissions, data)
+	if saveErr != nil || !maps.Equal(known, next) {
+		data, _ := json.Marshal(next) // cannot fail, because the map has only strings
+		saveErr = a.store.Save(fileAdmissions, data)
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -155,7 +162,7 @@ func (a *Admissions) Update(c *conf.Config) (revoked bool) {
 		a.poll.Reset(admissionsInterval)
 	}
 	a.peers = peers
-	a.err = err
+	a.err = saveErr
 	return revoked
 }
 
@@ -170,10 +177,11 @@ func termsOf(o *conf.OpenVPN) string {
 	return fmt.Sprintf("OpenVPN server of %s, which announces %v", o.Server.Source.File, o.Prefixes)
 }
 
-// setRevoked decides about the keys that are in some admissions, and not in the others. It reports whether there are any.
+// setRevoked revokes, or lifts the revocation of, each key that is in some but not in others. It reports whether there
+// was such a key.
 func (a *Admissions) setRevoked(some, others map[string]admission, revoked bool) (found bool) {
 	for _, entry := range some {
-		if key, err := wireguard.ParsePublicKey(entry.Key); err == nil && isAdded(others, entry.Key) {
+		if key, err := wireguard.ParsePublicKey(entry.Key); err == nil && lacksKey(others, entry.Key) {
 			a.trust.SetPeerKeyRevoked(key, revoked)
 			found = true
 		}
@@ -181,6 +189,7 @@ func (a *Admissions) setRevoked(some, others map[string]admission, revoked bool)
 	return found
 }
 
+// audit writes an event for each difference between the previous and the next admissions.
 func (a *Admissions) audit(known, next map[string]admission) {
 	for _, name := range slices.Sorted(maps.Keys(known)) {
 		if _, stays := next[name]; !stays {
@@ -189,7 +198,7 @@ func (a *Admissions) audit(known, next map[string]admission) {
 	}
 	for _, name := range slices.Sorted(maps.Keys(next)) {
 		switch entry := next[name]; {
-		case entry == known[name]:
+		case entry == known[name]: // unchanged
 		case entry.Refusal != "":
 			a.trust.Audit(overlay.EventAttached, name, "refused, because "+entry.Refusal+": "+entry.Terms)
 		case known[name] != admission{}:

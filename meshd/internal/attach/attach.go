@@ -1,16 +1,21 @@
 // Package attach connects OpenVPN routers and plain WireGuard peers to the mesh through this
 // gateway.
 //
-// Each configured router is an openvpn.Endpoint on its own network interface; all peers of one
-// port share a wireguard.Endpoint, and all clients an openvpn.Server. While an attachment is up, that is while authenticated
-// packets arrive from it, its prefixes are routed to that interface and announced with the
-// others of this gateway. When it falls silent they are withdrawn, and fail over to another
-// gateway of the site that has them.
+// An attachment is a router, a WireGuard peer, or an OpenVPN server with its clients. A link is a network interface
+// with the attachments behind it. There are three kinds of link:
 //
-// An attachment may send only from its prefixes and its own tunnel addresses. This is checked
-// on every packet, here for routers and by the endpoint for the others, so it also holds on hosts
-// without nftables and with keepHost. The firewall (package overlay) restricts the
-// destinations. For an OpenVPN server that is read in place, the firewall of the host does.
+//   - A router has its own openvpn.Endpoint.
+//   - A hub has the wireguard.Endpoint that all peers of one port share.
+//   - A server has the openvpn.Server that all its clients share. A server "in place" reads an existing server.conf.
+//
+// While an attachment is up, that is while authenticated packets arrive from it, its prefixes are routed to its
+// interface and announced with the other prefixes of this gateway. When it falls silent they are withdrawn, and fail
+// over to another gateway of the site that has them.
+//
+// An attachment may send only from its prefixes and its own tunnel addresses. This package checks every packet of a
+// router, and the endpoint checks the packets of the other attachments. The rule therefore also holds on hosts without
+// nftables and with keepHost. The firewall of package overlay restricts the destinations, except for a server in place,
+// where the firewall of the host restricts them.
 package attach
 
 import (
@@ -33,9 +38,11 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
-// Set is the attachments of one gateway, and with them all that it announces
-// and routes within its site.
-// New makes one. All methods are safe for concurrent use.
+// Set runs the attachments of one gateway. It also decides all routes that the gateway announces, and the routes within
+// its site. Apply starts and stops the links. A link calls wake when an attachment goes up or down, and the goroutine
+// follow then updates the mesh.
+//
+// Create a Set with New. All methods are safe for concurrent use.
 type Set struct {
 	cfg   Config
 	log   *slog.Logger
@@ -43,18 +50,18 @@ type Set struct {
 	stop  context.CancelFunc
 	wg    sync.WaitGroup
 
-	links   atomic.Pointer[[]link]    // for Status
-	keyless atomic.Pointer[[]Status]  // the peers that are refused, or whose generated key cannot be read or stored
-	last    atomic.Pointer[lastPaths] // as in the Store
-	// prefixes are those of all configured attachments, which servers push to their clients.
+	links     atomic.Pointer[[]link]    // the running links; atomic, so that Status need not wait for Apply
+	excluded  atomic.Pointer[[]Status]  // the peers that are refused, or whose generated key cannot be read or stored
+	lastPaths atomic.Pointer[lastPaths] // the content of fileLastPaths
+	// prefixes are the prefixes of all configured attachments, which servers push to their clients.
 	prefixes atomic.Pointer[[]netip.Prefix]
 
-	nextUpdate atomic.Pointer[update] // never nil; has not read the attachments yet
+	nextUpdate atomic.Pointer[update] // the next pass of follow, which has not read the attachments yet; never nil
 
-	changing chan struct{} // semaphore of one: its holder may change the fields below
+	changing chan struct{} // a semaphore of capacity 1, whose holder may change the fields below
 	closed   bool
-	ready    bool // once Apply has succeeded
-	want     Desired
+	ready    bool     // Apply has succeeded at least once
+	want     Desired  // the state that the links were last started for
 	applied  struct { // what was last applied to the mesh
 		routes      []overlay.Route
 		attachments []overlay.Attachment
@@ -63,7 +70,7 @@ type Set struct {
 	}
 }
 
-// Mesh is what a Set needs of a mesh; *overlay.Mesh is one.
+// Mesh is the part of *overlay.Mesh that a Set needs.
 type Mesh interface {
 	Self() overlay.SelfStatus
 	KnownPrefixes() []netip.Prefix
@@ -79,15 +86,14 @@ var _ Mesh = (*overlay.Mesh)(nil)
 // Config is what New needs. All fields are required unless they say otherwise.
 type Config struct {
 	Mesh Mesh
-	// Dir is the state directory. The last start time of every endpoint is
-	// kept in it, so that a router does not take what comes after a quick
-	// restart, or after the clock was set back, for a replay.
+	// Dir is the state directory, which keeps the last start time of every router's endpoint. Without that time, a router
+	// would drop the packets as replays after a quick restart of this gateway, or after its clock was set back.
 	Dir string
 	// Store keeps the generated keys for plain WireGuard peers, and the last address of each attachment.
 	Store overlay.Store
 	// Device makes the interface of a router; nil means openvpn.OpenTUN.
 	Device func(name string, mtu int) (openvpn.Device, error)
-	// PeerDevice makes that of WireGuard peers; nil means one of the kernel.
+	// PeerDevice makes the interface of WireGuard peers; nil means a TUN interface of the kernel.
 	PeerDevice func(name string, mtu int) tun.Device
 	// Refusal says why a WireGuard peer, with its keys, has no access now. Apply leaves such a peer out. It may be nil.
 	Refusal func(conf.WireGuard) error
@@ -105,15 +111,14 @@ type Config struct {
 
 // Desired is the desired state of a Set.
 type Desired struct {
-	// Announce is what this gateway announces whatever its routers do. Nil
-	// means all that is granted, except grants that overlap the prefixes of
-	// an attachment.
+	// Announce are the routes that this gateway announces regardless of the state of its attachments. Nil means all
+	// granted prefixes, except those that overlap the prefixes of an attachment.
 	Announce []overlay.Route
-	// OpenVPN are the attachments, as conf.Load read them.
+	// OpenVPN are the routers and servers, as conf.Load has read them.
 	OpenVPN []conf.OpenVPN
-	// WireGuard are the plain peers, likewise.
+	// WireGuard are the plain WireGuard peers, as conf.Load has read them.
 	WireGuard []conf.WireGuard
-	// Sets are the route sets, which fit (routeset.Fit).
+	// Sets are the route sets. They must have passed routeset.Fit.
 	Sets []routeset.Set
 	// BestEffort lets Apply succeed although an attachment cannot be started. That attachment is down, with the cause
 	// in its Status, and its interface and socket are tried again with backoff.
@@ -131,7 +136,7 @@ func New(cfg Config) *Set {
 		s.log = slog.New(slog.DiscardHandler)
 	}
 	s.links.Store(new([]link))
-	s.keyless.Store(new([]Status))
+	s.excluded.Store(new([]Status))
 	s.prefixes.Store(new([]netip.Prefix))
 	s.nextUpdate.Store(newUpdate())
 	s.loadLastPaths()
@@ -141,8 +146,8 @@ func New(cfg Config) *Set {
 
 // Error is an error of one attachment.
 type Error struct {
-	List string // of the configuration: openvpn or wireguard
-	Name string // of the attachment
+	List string // the list of the configuration that has the attachment: openvpn or wireguard
+	Name string // the name of the attachment
 	Err  error  // such as an *overlay.GrantError, or an error of a socket
 }
 
@@ -152,13 +157,12 @@ func (e *Error) Error() string { return fmt.Sprintf("%s %s: %v", e.List, e.Name,
 // Unwrap returns Err.
 func (e *Error) Unwrap() error { return e.Err }
 
-// Apply reconciles the Set with want: unchanged attachments are left alone,
-// others are stopped, started, or started again. After an error all is as it
-// was before, except that routers whose attachment was to change may have been
-// interrupted. It returns an *Error about an attachment: an
-// *overlay.GrantError for a prefix that is not granted, or what keeps its
-// interface or socket from being opened; else what Mesh.SetRoutes returns. ctx
-// bounds Apply only.
+// Apply reconciles the Set with want. It leaves unchanged attachments alone, and stops, starts or restarts the others.
+// After an error the previous state is in effect, but attachments that were to change may have been interrupted.
+//
+// An error of one attachment is an *Error. It wraps an *overlay.GrantError for a prefix that is not granted, or the
+// reason why the interface or the socket cannot be opened. Other errors are those of the Mesh, such as of SetRoutes.
+// ctx limits only this call, not the life of the attachments.
 func (s *Set) Apply(ctx context.Context, want Desired) error {
 	s.changing <- struct{}{}
 	defer func() { <-s.changing }()
@@ -170,18 +174,21 @@ func (s *Set) Apply(ctx context.Context, want Desired) error {
 		return err
 	}
 	before := *s.links.Load()
-	specs, keyless, err := s.specs(want)
+	specs, excluded, err := s.specs(want)
 	if err != nil {
 		return err
 	}
-	kept, gone, added := compare(before, specs)
-	if err := checkServers(added...); err != nil && !want.BestEffort { // a stopped server could not start again
+	kept, gone, added := diffLinks(before, specs)
+	// The files of the new servers are checked before any link stops, because a server whose files are unreadable could
+	// not start again in a rollback.
+	if err := checkServers(added...); err != nil && !want.BestEffort {
 		return err
 	}
-	undo, err := adapt(kept, specs)
+	undo, err := reconfigureLinks(kept, specs)
 	if err != nil {
 		return err
 	}
+	// The prefixes of the links that will stop are withdrawn while their interfaces still exist.
 	if err := s.announce(ctx, want, kept, granted); err != nil {
 		undo()
 		return errors.Join(err, s.rollBack(ctx, before, granted))
@@ -192,20 +199,26 @@ func (s *Set) Apply(ctx context.Context, want Desired) error {
 	started, err := s.start(ctx, added, want.BestEffort)
 	if err != nil {
 		undo()
-		var stopped []spec
-		for _, l := range gone {
-			stopped = append(stopped, l.spec())
-		}
-		again, againErr := s.start(ctx, stopped, true)
-		before = slices.Concat(kept, again)
-		s.links.Store(&before)
-		return errors.Join(err, againErr, s.rollBack(ctx, before, granted))
+		restarted, restartErr := s.restart(ctx, gone)
+		restored := slices.Concat(kept, restarted)
+		s.links.Store(&restored)
+		return errors.Join(err, restartErr, s.rollBack(ctx, restored, granted))
 	}
-	now := inOrder(slices.Concat(kept, started), specs)
-	s.links.Store(&now)
-	s.keyless.Store(&keyless)
-	s.want, s.ready = want, true
-	return s.announce(ctx, want, now, granted)
+	running := sortLikeSpecs(slices.Concat(kept, started), specs)
+	s.links.Store(&running)
+	s.excluded.Store(&excluded)
+	s.want = want
+	s.ready = true
+	return s.announce(ctx, want, running, granted)
+}
+
+// restart starts new links with the specs of closed links. A link that cannot be opened keeps trying.
+func (s *Set) restart(ctx context.Context, closed []link) ([]link, error) {
+	var specs []spec
+	for _, l := range closed {
+		specs = append(specs, l.spec())
+	}
+	return s.start(ctx, specs, true)
 }
 
 // rollBack restores the announcements after a failed Apply.
@@ -216,7 +229,7 @@ func (s *Set) rollBack(ctx context.Context, links []link, granted []netip.Prefix
 	return s.announce(ctx, s.want, links, granted)
 }
 
-// check finds prefixes that the certificate does not grant.
+// check returns an *Error for the first prefix of an attachment that the gateway's certificate does not grant.
 func (d Desired) check(granted []netip.Prefix) error {
 	for _, a := range d.attached() {
 		for _, p := range a.prefixes {
@@ -228,8 +241,9 @@ func (d Desired) check(granted []netip.Prefix) error {
 	return nil
 }
 
-func within(p netip.Prefix, granted []netip.Prefix) bool {
-	return slices.ContainsFunc(granted, func(g netip.Prefix) bool { return g.Bits() <= p.Bits() && g.Contains(p.Addr()) })
+// within reports whether one of the prefixes in outer contains all of p.
+func within(p netip.Prefix, outer []netip.Prefix) bool {
+	return slices.ContainsFunc(outer, func(o netip.Prefix) bool { return o.Bits() <= p.Bits() && o.Contains(p.Addr()) })
 }
 
 // follow updates the mesh whenever an attachment goes up or down.
@@ -257,32 +271,43 @@ func (s *Set) follow(ctx context.Context) {
 	}
 }
 
-// announce updates the mesh with the attachments that are up. The caller holds s.changing.
-func (s *Set) announce(ctx context.Context, want Desired, links []link, granted []netip.Prefix) error {
-	routes := routeset.Merge(want.Base(granted), want.Sets)
+// collectAttachments returns the interfaces of the open links, each with the prefixes of its attachments that are up.
+// It also returns base extended by the routes to those prefixes.
+func (s *Set) collectAttachments(links []link, base []overlay.Route, granted []netip.Prefix) ([]overlay.Attachment, []overlay.Route) {
 	var list []overlay.Attachment
+	routes := base
 	for _, l := range links {
 		a, behind, open := l.attachment()
 		if !open {
 			continue
 		}
 		for _, r := range behind {
-			if !within(r.Prefix, granted) { // the certificate was renewed with less
+			if !within(r.Prefix, granted) { // a renewal of the certificate has reduced the grant
 				s.log.Error("prefix of an attachment is no longer granted", "interface", a.Interface, "route", r.Prefix)
 				continue
 			}
-			if slices.ContainsFunc(list, func(other overlay.Attachment) bool { return slices.Contains(other.Prefixes, r.Prefix) }) {
-				continue // a client is connected to two servers
+			hasPrefix := func(other overlay.Attachment) bool { return slices.Contains(other.Prefixes, r.Prefix) }
+			if slices.ContainsFunc(list, hasPrefix) {
+				continue // a client is connected to two servers, and the first server keeps the prefix
 			}
 			a.Prefixes = append(a.Prefixes, r.Prefix)
 			// The address of a phone may lie in a network that is announced anyway.
-			if !slices.ContainsFunc(routes, func(o overlay.Route) bool { return o.Prefix.Overlaps(r.Prefix) }) {
+			announced := slices.ContainsFunc(routes, func(o overlay.Route) bool { return o.Prefix.Overlaps(r.Prefix) })
+			if !announced {
 				routes = append(routes, r)
 			}
 		}
 		list = append(list, a)
 	}
-	first := s.applied.routes == nil // the mesh may have the routes of the previous process
+	return list, routes
+}
+
+// announce updates the mesh with want and with the attachments of links that are up. It passes to the mesh only what
+// has changed since the last call. The caller holds s.changing.
+func (s *Set) announce(ctx context.Context, want Desired, links []link, granted []netip.Prefix) error {
+	list, routes := s.collectAttachments(links, routeset.Merge(want.Base(granted), want.Sets), granted)
+	// The first call also sets empty lists, because the mesh may have the routes of the previous process.
+	first := s.applied.routes == nil
 	if prefixes := want.Prefixes(); first || !slices.Equal(prefixes, s.applied.prefixes) {
 		if err := s.cfg.Mesh.SetAttachedPrefixes(prefixes); err != nil {
 			return err
@@ -311,15 +336,14 @@ func (s *Set) announce(ctx context.Context, want Desired, links []link, granted 
 	return nil
 }
 
-// Base is what is announced without any attachment and any route set. It is never
-// nil.
+// Base returns the routes that the gateway announces without any attachment and any route set. The result is never nil.
 func (d Desired) Base(granted []netip.Prefix) []overlay.Route {
 	if d.Announce != nil {
 		return append([]overlay.Route{}, d.Announce...)
 	}
 	routes := []overlay.Route{}
 	for _, g := range granted {
-		behind := slices.ContainsFunc(d.attached(), func(a attached) bool { return a.has(g) })
+		behind := slices.ContainsFunc(d.attached(), func(a attached) bool { return a.takesFrom(g) })
 		if !behind {
 			routes = append(routes, overlay.Route{Prefix: g})
 		}
@@ -335,13 +359,13 @@ func (s *Set) wake() {
 	}
 }
 
-// Status is what every attachment does, in the order of the configuration.
+// Status returns the state of every attachment, in the order of the configuration. Excluded WireGuard peers come last.
 func (s *Set) Status() []Status {
 	out := []Status{}
 	for _, l := range *s.links.Load() {
 		out = append(out, l.status()...)
 	}
-	return append(withoutMovedClients(out), *s.keyless.Load()...)
+	return append(withoutMovedClients(out), *s.excluded.Load()...)
 }
 
 // Close sends an exit notification where configured, withdraws the prefixes and deletes the
@@ -373,12 +397,13 @@ func (s *Set) Close() error {
 	return err
 }
 
-// times is where the last start time of an attachment is kept.
-func (s *Set) times(name string) timeCache {
+// timeStore returns the file that keeps the last start time of a router.
+func (s *Set) timeStore(name string) timeCache {
 	return timeCache{openvpn.TimeFile(filepath.Join(s.cfg.Dir, "openvpn-"+name+".time")), s.log}
 }
 
-// timeCache is a TimeFile whose errors are warnings. The tunnel then depends on the wall clock.
+// timeCache is a TimeFile that logs its errors as warnings and does not return them. After such an error, the tunnel
+// depends on the wall clock alone.
 type timeCache struct {
 	openvpn.TimeFile
 	log *slog.Logger

@@ -616,7 +616,7 @@ func TestStartTimesAreKeptInTheStateDirectory(t *testing.T) {
 	w.mustApply(t, Desired{Announce: []overlay.Route{}, OpenVPN: []conf.OpenVPN{o}})
 	newRouter(t, o)
 	w.mesh.await(t, "router", func() bool { return w.mesh.announced() == "192.168.30.0/24" })
-	if got, err := w.set.times("r30").Load(); err != nil || got <= ahead {
+	if got, err := w.set.timeStore("r30").Load(); err != nil || got <= ahead {
 		t.Errorf("stored time %d, %v, want more than %d", got, err, ahead)
 	}
 	entries, err := os.ReadDir(w.dir)

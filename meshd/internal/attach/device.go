@@ -9,8 +9,8 @@ import (
 // shapedDevice is an interface whose packets pass the queues of the mesh before they enter the tunnel.
 type shapedDevice struct {
 	openvpn.Device
-	read overlay.ReadFunc // the offset is always 0
-	name string           // as the kernel has chosen it
+	read overlay.ReadFunc // reads from Device, through Config.Shape if that is set; the offset is always 0
+	name string           // the name of the interface, as the kernel has chosen it
 }
 
 // openDevice makes the interface of an OpenVPN entry.

@@ -10,19 +10,19 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
-// filter is a Device that takes packets of the router from allowed sources
-// only, and counts the others. It allocates nothing for packets that pass.
+// filter wraps the interface of a router. It passes only the router's packets that have an allowed source, and counts
+// the other packets. It allocates nothing while all packets pass.
 type filter struct {
 	openvpn.Batcher
-	name    string
+	name    string // the name of the attachment
 	log     *slog.Logger
-	allowed []netip.Prefix
+	allowed []netip.Prefix // the router's prefixes and tunnel addresses
 
-	refused, linkLocal atomic.Uint64
-	warned             atomic.Int64 // Unix nanoseconds of the last line in the log
+	refused, linkLocal atomic.Uint64 // the counters for DropSource and DropLinkLocal
+	warned             atomic.Int64  // when the last warning was logged, in Unix nanoseconds
 }
 
-// warnInterval is the least time between two lines about forbidden sources.
+// warnInterval is the minimum time between two warnings about forbidden sources.
 const warnInterval = time.Minute
 
 func newFilter(d openvpn.Batcher, o *conf.OpenVPN, log *slog.Logger) *filter {
@@ -34,13 +34,14 @@ func newFilter(d openvpn.Batcher, o *conf.OpenVPN, log *slog.Logger) *filter {
 	return f
 }
 
-// WritePackets passes on what comes from allowed sources.
+// WritePackets writes the packets with an allowed source to the interface.
 func (f *filter) WritePackets(packets [][]byte) error {
 	for i, p := range packets {
 		if f.allows(p) {
 			continue
 		}
-		rest := make([][]byte, i, len(packets)) // the caller's slice must not be changed
+		// This is the first dropped packet. The others are filtered into a copy, because the caller's slice must not change.
+		rest := make([][]byte, i, len(packets))
 		copy(rest, packets[:i])
 		for _, p := range packets[i+1:] {
 			if f.allows(p) {
@@ -55,8 +56,8 @@ func (f *filter) WritePackets(packets [][]byte) error {
 	return f.Batcher.WritePackets(packets)
 }
 
-// allows looks at the source of a packet: bytes 12 to 16 of the IPv4 (RFC 791),
-// 8 to 24 of the IPv6 header (RFC 8200).
+// allows reports whether the source of a packet is allowed, and counts the packet if it is not. The source is in bytes
+// 12 to 16 of the IPv4 header (RFC 791), or in bytes 8 to 24 of the IPv6 header (RFC 8200).
 func (f *filter) allows(p []byte) bool {
 	var source netip.Addr
 	switch {

@@ -17,25 +17,27 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/wireguard"
 )
 
-// hub is the interface of a port that plain WireGuard peers share. Like a router it is
-// opened again when its interface was deleted.
+// hub is the link of the plain WireGuard peers that share one UDP port, and with it one interface. Like a router, a hub
+// is opened again when its interface was deleted.
 type hub struct {
 	set  *Set
 	stop context.CancelFunc
-	done chan struct{}
+	done chan struct{} // closed when run has ended
 
-	mu       sync.Mutex
-	peers    []conf.WireGuard    // guarded by mu; at least one
-	endpoint *wireguard.Endpoint // guarded by mu; nil while none can be opened
-	since    time.Time           // guarded by mu; when the endpoint was lost
-	lost     error               // guarded by mu; why, nil with an endpoint
+	mu       sync.Mutex          // guards all below
+	peers    []conf.WireGuard    // never empty; the first peer supplies the port, the MTU and the private key
+	endpoint *wireguard.Endpoint // nil while no endpoint can be opened
+	since    time.Time           // when the endpoint was lost
+	lost     error               // why there is no endpoint; nil while there is an endpoint
 }
 
+// openHub starts the link for the peers of one port. With retry it returns no error, and keeps trying in the background.
 func openHub(s *Set, peers []conf.WireGuard, retry bool) (*hub, error) {
 	h := &hub{set: s, peers: peers, done: make(chan struct{})}
-	if err := h.open(); err != nil && !retry {
-		return nil, err
-	} else if err != nil {
+	if err := h.open(); err != nil {
+		if !retry {
+			return nil, err
+		}
 		s.log.Error("interface cannot be opened and is tried again", "interface", peers[0].Device(), "err", err)
 		h.since, h.lost = time.Now(), err
 	}
@@ -48,7 +50,7 @@ func openHub(s *Set, peers []conf.WireGuard, retry bool) (*hub, error) {
 	return h, nil
 }
 
-// open makes interface and endpoint.
+// open creates the interface and the endpoint.
 func (h *hub) open() error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -73,6 +75,8 @@ func (h *hub) open() error {
 	return nil
 }
 
+// peersOf converts configured peers for package wireguard. The allowed IPs of a peer are its prefixes and its tunnel
+// addresses.
 func peersOf(list []conf.WireGuard) []wireguard.Peer {
 	out := make([]wireguard.Peer, len(list))
 	for i, w := range list {
@@ -90,11 +94,16 @@ func peersOf(list []conf.WireGuard) []wireguard.Peer {
 	return out
 }
 
-// run follows the endpoint until ctx ends.
+// run follows the endpoint, and opens a new endpoint whenever there is none, until ctx ends.
 func (h *hub) run(ctx context.Context) {
-	for h.current() == nil || h.follow(ctx) {
+	for {
+		if h.current() != nil {
+			if unexpected := h.follow(ctx); !unexpected {
+				return
+			}
+		}
 		h.set.wake()
-		if !reopen(ctx, h.open, h.lose) {
+		if !reopen(ctx, h.open, h.markLost) {
 			return
 		}
 		h.set.wake()
@@ -115,11 +124,11 @@ func (h *hub) follow(ctx context.Context) bool {
 			if err := endpoint.Close(); err != nil {
 				h.set.log.Warn("interface not closed", "interface", h.spec().device(), "err", err)
 			}
-			h.lose(<-ended)
+			h.markLost(<-ended)
 			return false
 		case err := <-ended:
 			h.set.log.Error("interface was lost and is recreated", "interface", h.spec().device(), "err", err)
-			h.lose(errors.Join(err, endpoint.Close()))
+			h.markLost(errors.Join(err, endpoint.Close()))
 			return true
 		}
 	}
@@ -131,7 +140,8 @@ func (h *hub) current() *wireguard.Endpoint {
 	return h.endpoint
 }
 
-func (h *hub) lose(err error) {
+// markLost records that the hub has no endpoint, and why.
+func (h *hub) markLost(err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.endpoint != nil {
@@ -151,10 +161,10 @@ func (h *hub) spec() spec {
 	return spec{peers: h.peers}
 }
 
-func (h *hub) adapt(w spec) error {
+func (h *hub) reconfigure(w spec) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.endpoint != nil { // else the next one gets them
+	if h.endpoint != nil { // otherwise open passes the peers to the next endpoint
 		if err := h.endpoint.SetPeers(peersOf(w.peers)); err != nil && !errors.Is(err, net.ErrClosed) {
 			return &Error{"wireguard", w.peers[0].Name, err}
 		}
@@ -199,7 +209,7 @@ func (h *hub) attachment() (overlay.Attachment, []overlay.Route, bool) {
 	return a, routes, true
 }
 
-// cipherName is the one that WireGuard has, as OpenVPN calls it.
+// cipherName is OpenVPN's name for the cipher of WireGuard.
 const cipherName = "CHACHA20-POLY1305"
 
 // downStatus is the status of a peer without an endpoint. cause may be nil.
@@ -246,9 +256,10 @@ func (h *hub) status() []Status {
 			o.State = StateConnecting
 		}
 	}
-	// For all peers together: WireGuard does not attribute them.
+	// WireGuard does not attribute dropped packets to a peer, so the first peer shows the totals of the interface.
 	dropped := map[string]uint64{DropSource: all.Refused - all.RefusedIPv6, DropIPv6Source: all.RefusedIPv6, DropSendBuffer: all.SendBufferFull}
-	if maps.DeleteFunc(dropped, func(_ string, n uint64) bool { return n == 0 }); len(dropped) > 0 {
+	maps.DeleteFunc(dropped, func(_ string, n uint64) bool { return n == 0 })
+	if len(dropped) > 0 {
 		out[0].Dropped = dropped
 	}
 	return out

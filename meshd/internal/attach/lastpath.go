@@ -20,9 +20,9 @@ type lastPath struct {
 	Local netip.Addr     `json:"local,omitzero"`
 }
 
-func (s *Set) lastPath(device, name string) lastPath { return (*s.last.Load())[device+"/"+name] }
+func (s *Set) lastPath(device, name string) lastPath { return (*s.lastPaths.Load())[device+"/"+name] }
 
-// loadLastPaths goes on without the file after an error: the peers then reconnect by themselves.
+// loadLastPaths reads the addresses of the last run. It only logs an error, because the peers then reconnect by themselves.
 func (s *Set) loadLastPaths() {
 	var paths lastPaths
 	b, err := s.cfg.Store.Load(fileLastPaths)
@@ -32,18 +32,20 @@ func (s *Set) loadLastPaths() {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		s.log.Warn("last addresses of attached peers cannot be read", "file", fileLastPaths, "err", err)
 	}
-	s.last.Store(&paths)
+	s.lastPaths.Store(&paths)
 }
 
-// saveLastPaths stores the addresses if they have changed. The caller holds s.changing.
+// saveLastPaths stores the outer addresses of the UDP attachments that are up, if those addresses have changed. The
+// caller holds s.changing.
 func (s *Set) saveLastPaths() {
 	paths := make(lastPaths)
 	for _, a := range s.Status() {
-		if a.State == StateUp && a.Transport == "udp" && a.Mode != ModeServer && a.Mode != ModeClient { // a server cannot begin a session
+		canInitiate := a.Mode != ModeServer && a.Mode != ModeClient // an OpenVPN server cannot begin a session with a client
+		if a.State == StateUp && a.Transport == "udp" && canInitiate {
 			paths[a.Interface+"/"+a.Name] = lastPath{a.Peer, a.Local.Addr()}
 		}
 	}
-	if maps.Equal(paths, *s.last.Load()) {
+	if maps.Equal(paths, *s.lastPaths.Load()) {
 		return
 	}
 	b, err := json.Marshal(paths)
@@ -54,5 +56,5 @@ func (s *Set) saveLastPaths() {
 		s.log.Warn("last addresses of attached peers are not stored", "err", err)
 		return
 	}
-	s.last.Store(&paths)
+	s.lastPaths.Store(&paths)
 }

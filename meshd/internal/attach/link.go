@@ -13,29 +13,32 @@ import (
 
 // link is an interface of this host with one or more attachments behind it.
 type link interface {
-	// attachment returns the interface as the mesh needs it, without prefixes, and the routes of
-	// the attachments that are up; false if there is no interface.
+	// attachment returns the interface for Mesh.SetAttachments, without its Prefixes, and the routes of the attachments
+	// that are up. It returns false while the link has no interface.
 	attachment() (overlay.Attachment, []overlay.Route, bool)
+	// status returns the state of each attachment of the link.
 	status() []Status
-	// spec is the configuration that it runs with.
+	// spec returns the configuration with which the link runs.
 	spec() spec
-	// adapt switches to a compatible spec without an interruption.
-	adapt(w spec) error
+	// reconfigure switches to a compatible spec without an interruption.
+	reconfigure(w spec) error
+	// close stops the link, and waits until it has stopped.
 	close()
 }
 
-// spec describes a desired link: a router or an OpenVPN server, or the peers of one port.
+// spec describes a desired link. Exactly one of its fields is set.
 type spec struct {
-	router *conf.OpenVPN
-	peers  []conf.WireGuard
+	openVPN *conf.OpenVPN    // a router or an OpenVPN server
+	peers   []conf.WireGuard // the WireGuard peers of one port, with their keys
 }
 
-// specs returns the links of a configuration, in its order. keyless are the peers that d.BestEffort or Config.Refusal leaves out.
-func (s *Set) specs(d Desired) (out []spec, keyless []Status, _ error) {
+// specs returns the links of a configuration, in its order. excluded has the status of each WireGuard peer that is left
+// out, because Config.Refusal refuses the peer or, with d.BestEffort, because its keys cannot be read or stored.
+func (s *Set) specs(d Desired) (out []spec, excluded []Status, _ error) {
 	for i := range d.OpenVPN {
-		out = append(out, spec{router: &d.OpenVPN[i]})
+		out = append(out, spec{openVPN: &d.OpenVPN[i]})
 	}
-	ports := make(map[uint16]int)
+	ports := make(map[uint16]int) // the index in out of each port's link
 	for _, w := range d.WireGuard {
 		complete, err := withKeys(s.cfg.Store, []conf.WireGuard{w})
 		if err != nil && !d.BestEffort {
@@ -45,7 +48,7 @@ func (s *Set) specs(d Desired) (out []spec, keyless []Status, _ error) {
 			err = s.cfg.Refusal(complete[0])
 		}
 		if err != nil {
-			keyless = append(keyless, downStatus(w, time.Now(), err))
+			excluded = append(excluded, downStatus(w, time.Now(), err))
 			continue
 		}
 		i, known := ports[w.Port]
@@ -56,13 +59,13 @@ func (s *Set) specs(d Desired) (out []spec, keyless []Status, _ error) {
 		}
 		out[i].peers = append(out[i].peers, complete...)
 	}
-	return out, keyless, nil
+	return out, excluded, nil
 }
 
 // device is the name of the interface.
 func (w spec) device() string {
-	if w.router != nil {
-		return w.router.Device
+	if w.openVPN != nil {
+		return w.openVPN.Device
 	}
 	return w.peers[0].Device()
 }
@@ -70,24 +73,24 @@ func (w spec) device() string {
 // compatible reports whether a link can switch from one spec to the other while it runs.
 func (w spec) compatible(o spec) bool {
 	switch {
-	case w.router != nil && o.router != nil:
-		return same(withoutAdaptable(*w.router), withoutAdaptable(*o.router))
-	case w.router != nil || o.router != nil:
+	case w.openVPN != nil && o.openVPN != nil:
+		return sameEntry(withoutReloadable(*w.openVPN), withoutReloadable(*o.openVPN))
+	case w.openVPN != nil || o.openVPN != nil:
 		return false
 	}
 	a, b := &w.peers[0], &o.peers[0]
 	return a.Port == b.Port && a.Keys.Private == b.Keys.Private && a.Tunnel.MTU == b.Tunnel.MTU
 }
 
-// same reports whether nothing changed, the content of key files included.
-func same(a, b conf.OpenVPN) bool {
+// sameEntry reports whether two OpenVPN entries are equal, including the content of their key files.
+func sameEntry(a, b conf.OpenVPN) bool {
 	equal := a.Keys.Equal(b.Keys)
 	a.Keys, b.Keys = conf.Keys{}, conf.Keys{}
 	return equal && reflect.DeepEqual(a, b)
 }
 
-// compare splits the links into those to keep, to stop and to start.
-func compare(have []link, want []spec) (kept, gone []link, added []spec) {
+// diffLinks splits the running links into those to keep and those to stop, and returns the specs that need a new link.
+func diffLinks(have []link, want []spec) (kept, gone []link, added []spec) {
 	for _, l := range have {
 		if slices.ContainsFunc(want, l.spec().compatible) {
 			kept = append(kept, l)
@@ -103,20 +106,21 @@ func compare(have []link, want []spec) (kept, gone []link, added []spec) {
 	return kept, gone, added
 }
 
-// adapt gives the kept links their new specs, all or none. undo rolls that back.
-func adapt(kept []link, specs []spec) (undo func(), err error) {
+// reconfigureLinks gives the kept links their new specs. After an error, all links have their previous specs. The
+// function undo restores the previous specs after a success.
+func reconfigureLinks(kept []link, specs []spec) (undo func(), err error) {
 	before := make([]spec, len(kept))
 	for i, l := range kept {
 		before[i] = l.spec()
 	}
 	undo = func() {
 		for i, l := range kept {
-			_ = l.adapt(before[i]) // it ran with that spec before
+			_ = l.reconfigure(before[i]) // the link has accepted that spec before
 		}
 	}
 	for _, l := range kept {
 		i := slices.IndexFunc(specs, l.spec().compatible)
-		if err := l.adapt(specs[i]); err != nil {
+		if err := l.reconfigure(specs[i]); err != nil {
 			undo()
 			return undo, err
 		}
@@ -141,17 +145,17 @@ func (s *Set) start(ctx context.Context, list []spec, retry bool) ([]link, error
 }
 
 func (s *Set) open(ctx context.Context, w spec, retry bool) (link, error) {
-	if w.router != nil && w.router.Server != nil {
-		l, err := openServer(ctx, s, *w.router, retry)
+	if w.openVPN != nil && w.openVPN.Server != nil {
+		l, err := openServer(ctx, s, *w.openVPN, retry)
 		if err != nil {
-			return nil, &Error{"openvpn", w.router.Name, err}
+			return nil, &Error{"openvpn", w.openVPN.Name, err}
 		}
 		return l, nil
 	}
-	if w.router != nil {
-		r, err := openRouter(ctx, s, *w.router, retry)
+	if w.openVPN != nil {
+		r, err := openRouter(ctx, s, *w.openVPN, retry)
 		if err != nil {
-			return nil, &Error{"openvpn", w.router.Name, err}
+			return nil, &Error{"openvpn", w.openVPN.Name, err}
 		}
 		return r, nil
 	}
@@ -169,8 +173,8 @@ const (
 	maxReopenPause = 30 * time.Second
 )
 
-// reopen opens a link again that has ended by itself, until that succeeds. failed gets
-// each error. It reports false if ctx ended before.
+// reopen calls open with exponential backoff until open succeeds, and passes each error to failed. The first call also
+// follows a pause. reopen returns false if ctx ends first.
 func reopen(ctx context.Context, open func() error, failed func(error)) bool {
 	for pause := reopenPause; ; pause = min(2*pause, maxReopenPause) {
 		timer := time.NewTimer(pause)
@@ -188,18 +192,19 @@ func reopen(ctx context.Context, open func() error, failed func(error)) bool {
 	}
 }
 
-func inOrder(links []link, want []spec) []link {
-	at := func(l link) int { return slices.IndexFunc(want, l.spec().compatible) }
-	slices.SortFunc(links, func(a, b link) int { return at(a) - at(b) })
+// sortLikeSpecs sorts links in place into the order of their specs in want, and returns them.
+func sortLikeSpecs(links []link, want []spec) []link {
+	position := func(l link) int { return slices.IndexFunc(want, l.spec().compatible) }
+	slices.SortFunc(links, func(a, b link) int { return position(a) - position(b) })
 	return links
 }
 
-// attached is what every attachment has, of whatever kind.
+// attached is the part of a configuration entry that all kinds of attachment have in common.
 type attached struct {
-	list, name string
+	list, name string // as in Error
 	prefixes   []netip.Prefix
-	inPlace    bool
-	routed     []netip.Prefix // conf.OpenVPN.Routed
+	inPlace    bool           // the entry is a server in place
+	routed     []netip.Prefix // the prefixes that the host routes to a server in place; see conf.OpenVPN.Routed
 }
 
 func (d Desired) attached() []attached {
@@ -213,7 +218,7 @@ func (d Desired) attached() []attached {
 	return out
 }
 
-// Prefixes returns those of all attachments.
+// Prefixes returns the prefixes of all attachments.
 func (d Desired) Prefixes() (out []netip.Prefix) {
 	for _, a := range d.attached() {
 		out = append(out, a.prefixes...)
@@ -230,11 +235,11 @@ func (d Desired) Withheld() (out []netip.Prefix) {
 	return out
 }
 
-// has reports whether a part of the network g is behind the attachment. A network around a server in place is not, because
-// the routes of the host divide that network.
-func (a attached) has(g netip.Prefix) bool {
+// takesFrom reports whether a part of the network is behind the attachment. For a server in place, it reports true only
+// if the whole network is behind the server, because the routes of the host divide a larger network.
+func (a attached) takesFrom(network netip.Prefix) bool {
 	if a.inPlace {
-		return within(g, a.prefixes) || within(g, a.routed)
+		return within(network, a.prefixes) || within(network, a.routed)
 	}
-	return slices.ContainsFunc(a.prefixes, func(p netip.Prefix) bool { return overlay.TakesFrom(p, g) })
+	return slices.ContainsFunc(a.prefixes, func(p netip.Prefix) bool { return overlay.TakesFrom(p, network) })
 }

@@ -36,14 +36,13 @@ func withKeys(store overlay.Store, list []conf.WireGuard) ([]conf.WireGuard, err
 	return out, nil
 }
 
-// PortKey is the private key of this gateway for the peers of a port that has none in
-// the configuration. It is made when it is first asked for.
+// PortKey returns this gateway's private key for a port whose configuration has no private key. The first call creates
+// and stores the key.
 func PortKey(store overlay.Store, port uint16) (wireguard.Secret, error) {
 	return loadOrCreateKey(store, fmt.Sprintf("wireguard-%d.key", port))
 }
 
-// PeerKey is the private key of a peer whose configuration meshd generates. It too is created
-// on first use.
+// PeerKey returns the private key of a peer whose configuration meshd generates. The first call creates and stores the key.
 func PeerKey(store overlay.Store, name string) (wireguard.Secret, error) {
 	return loadOrCreateKey(store, peerKeyFile(name))
 }

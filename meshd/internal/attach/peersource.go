@@ -5,15 +5,17 @@ import (
 	"slices"
 )
 
-// peerSources returns overlay.Attachment.PeerSources for one router: the network address of its first subnet in each
-// family. The router may send from that address anyway, so the translation gives the router no further access.
+// peerSources returns overlay.Attachment.PeerSources for one router. It maps each tunnel address that is outside the
+// router's prefixes to the network address of the router's first subnet of that family. The router may send from that
+// address anyway, so the translation gives the router no further access.
 func peerSources(tunnel []netip.Addr, prefixes []netip.Prefix) map[netip.Addr]netip.Addr {
 	sources := make(map[netip.Addr]netip.Addr)
 	for _, addr := range tunnel {
 		routed := slices.ContainsFunc(prefixes, func(p netip.Prefix) bool { return p.Contains(addr) })
 		first := slices.IndexFunc(prefixes, func(p netip.Prefix) bool {
-			// A /31 or /127 has no network address (RFC 3021, RFC 6164).
-			return p.Addr().BitLen() == addr.BitLen() && p.Bits() < addr.BitLen()-1 && p.Addr().IsGlobalUnicast()
+			sameFamily := p.Addr().BitLen() == addr.BitLen()
+			hasNetworkAddress := p.Bits() < addr.BitLen()-1 // a /31 or /127 has none (RFC 3021, RFC 6164)
+			return sameFamily && hasNetworkAddress && p.Addr().IsGlobalUnicast()
 		})
 		if !routed && first >= 0 {
 			sources[addr] = prefixes[first].Addr()

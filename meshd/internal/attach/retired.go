@@ -16,9 +16,9 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/wireguard"
 )
 
-// A generated key goes with its entry: a later entry of the same name gets a new one. Because a typo or a
-// half-written file also removes entries, the old key is first retired: no peer is configured with it, and only an
-// operator can restore it.
+// The generated key of a peer is removed with the peer's entry, so a later entry of the same name gets a new key. But a
+// typo or a half-written file also removes entries. The old key is therefore first retired: no peer is configured with
+// a retired key, and only an operator can restore it.
 
 // fileRetired is a JSON object with a retiredKey for each name.
 const fileRetired = "wireguard-retired.key"
@@ -44,7 +44,7 @@ type Retired struct {
 // a time.
 type PeerKeys struct {
 	Store overlay.Store
-	Dir   string // of Store, which cannot list its files
+	Dir   string // the directory of Store, which Sync reads because a Store cannot list its files
 }
 
 // Sync retires the keys that no entry of list uses, and generates the missing ones. It returns all retired keys,
@@ -78,7 +78,8 @@ func HasGeneratedKey(list []conf.WireGuard, name string) bool {
 	return slices.ContainsFunc(list, func(w conf.WireGuard) bool { return w.Name == name && w.PublicKey.IsZero() })
 }
 
-// retire stores the keys before it deletes their files, and forgets those that are older than KeepRetired.
+// retire moves the keys of the named peers into fileRetired, and forgets the retired keys that are older than
+// KeepRetired. It stores fileRetired before it deletes a key file. It returns all retired keys, by name.
 func (k PeerKeys) retire(names []string, now time.Time) (map[string]retiredKey, error) {
 	retired, err := k.load()
 	if err != nil {
@@ -106,9 +107,9 @@ func (k PeerKeys) retire(names []string, now time.Time) (map[string]retiredKey, 
 	return retired, nil
 }
 
-// Replace gives a peer a new key or, with restore, its retired one. It keeps no other key of that peer.
+// Replace gives a peer a new key or, with restore, its retired key. Afterwards, no other key of that peer is stored.
 func (k PeerKeys) Replace(name string, restore bool, now time.Time) error {
-	retired, err := k.retire(nil, now)
+	retired, err := k.retire(nil, now) // only forgets the expired keys
 	if err != nil {
 		return err
 	}
@@ -120,8 +121,11 @@ func (k PeerKeys) Replace(name string, restore bool, now time.Time) error {
 	case restore:
 		key = old.Key
 	}
-	if err := k.Store.Save(peerKeyFile(name), []byte(key+"\n")); err != nil || !found {
+	if err := k.Store.Save(peerKeyFile(name), []byte(key+"\n")); err != nil {
 		return err
+	}
+	if !found {
+		return nil
 	}
 	delete(retired, name)
 	return k.save(retired)
@@ -130,13 +134,16 @@ func (k PeerKeys) Replace(name string, restore bool, now time.Time) error {
 func (k PeerKeys) load() (map[string]retiredKey, error) {
 	retired := make(map[string]retiredKey)
 	b, err := k.Store.Load(fileRetired)
-	switch {
-	case errors.Is(err, fs.ErrNotExist):
+	if errors.Is(err, fs.ErrNotExist) {
 		return retired, nil
-	case err == nil && (json.Unmarshal(b, &retired) != nil || retired == nil):
-		err = fmt.Errorf("%s: %w", fileRetired, overlay.ErrStateCorrupt)
 	}
-	return retired, err
+	if err != nil {
+		return retired, err
+	}
+	if err := json.Unmarshal(b, &retired); err != nil || retired == nil { // the JSON value null makes the map nil
+		return retired, fmt.Errorf("%s: %w", fileRetired, overlay.ErrStateCorrupt)
+	}
+	return retired, nil
 }
 
 func (k PeerKeys) save(retired map[string]retiredKey) error {

@@ -11,7 +11,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
-// router is one attachment that runs.
+// router is the link to one OpenVPN router.
 //
 //	openRouter ──▶ connecting ──▶ up ◀──▶ down
 //	                  ▲                    ▲
@@ -21,25 +21,27 @@ type router struct {
 	set  *Set
 	conf conf.OpenVPN
 	stop context.CancelFunc
-	done chan struct{}
+	done chan struct{} // closed when run has ended
 
-	mu       sync.Mutex
-	endpoint *openvpn.Endpoint // guarded by mu; nil while none can be opened
-	filter   *filter           // guarded by mu; that of the endpoint
-	wasUp    bool              // guarded by mu; up at some time
-	since    time.Time         // guarded by mu; when the endpoint was lost
-	lost     error             // guarded by mu; why, nil with an endpoint
-	before   Counters          // guarded by mu; of the endpoints before
+	mu              sync.Mutex        // guards all below
+	endpoint        *openvpn.Endpoint // nil while no endpoint can be opened
+	filter          *filter           // the source filter of endpoint
+	wasUp           bool              // the router has been up at some time
+	since           time.Time         // when the endpoint was lost
+	lost            error             // why there is no endpoint; nil while there is an endpoint
+	earlierCounters Counters          // the totals of the previous endpoints
 }
 
-// openRouter starts an attachment. ctx bounds opening it. With retry it returns no error.
+// openRouter starts the link to a router. ctx limits only the first attempt to open the endpoint. With retry,
+// openRouter returns no error, and keeps trying in the background.
 func openRouter(ctx context.Context, s *Set, o conf.OpenVPN, retry bool) (*router, error) {
 	r := &router{set: s, conf: o, done: make(chan struct{})}
-	if err := r.open(ctx); err != nil && !retry {
-		return nil, err
-	} else if err != nil {
+	if err := r.open(ctx); err != nil {
+		if !retry {
+			return nil, err
+		}
 		s.log.Error("attachment cannot start and is tried again", "attachment", o.Name, "err", err)
-		r.lose(err)
+		r.markLost(err)
 	}
 	run, stop := context.WithCancel(context.Background())
 	r.stop = stop
@@ -50,7 +52,7 @@ func openRouter(ctx context.Context, s *Set, o conf.OpenVPN, retry bool) (*route
 	return r, nil
 }
 
-// open makes interface and endpoint.
+// open creates the interface and the endpoint.
 func (r *router) open(ctx context.Context) error {
 	device, err := r.set.openDevice(&r.conf)
 	if err != nil {
@@ -59,7 +61,7 @@ func (r *router) open(ctx context.Context) error {
 	f := newFilter(device, &r.conf, r.set.log)
 	cfg := r.conf.Endpoint()
 	cfg.Device = f
-	cfg.Times = r.set.times(r.conf.Name)
+	cfg.Times = r.set.timeStore(r.conf.Name)
 	cfg.Logger = r.set.log
 	cfg.LastPeer = r.set.lastPath(r.conf.Device, r.conf.Name).Peer
 	endpoint, err := openvpn.Open(ctx, cfg)
@@ -72,10 +74,10 @@ func (r *router) open(ctx context.Context) error {
 	return nil
 }
 
-// run follows the endpoint until ctx ends.
+// run follows the endpoint, and opens a new endpoint whenever there is none, until ctx ends.
 func (r *router) run(ctx context.Context) {
 	for {
-		if r.endpoint != nil { // only this goroutine changes it
+		if r.endpoint != nil { // needs no lock, because only this goroutine changes the field
 			r.follow(ctx)
 		}
 		r.set.wake()
@@ -97,27 +99,27 @@ func (r *router) follow(ctx context.Context) {
 	endpoint := r.endpoint
 	ended := make(chan error, 1)
 	go func() { ended <- endpoint.Wait() }() // ends with the endpoint
-	r.noteUp(endpoint)
+	r.handleChange(endpoint)
 	for {
 		select {
 		case <-endpoint.Changes():
-			r.noteUp(endpoint)
+			r.handleChange(endpoint)
 		case <-ctx.Done():
 			if err := endpoint.Close(); err != nil {
 				r.set.log.Warn("interface not closed", "attachment", r.conf.Name, "err", err)
 			}
-			r.lose(<-ended)
+			r.markLost(<-ended)
 			return
 		case err := <-ended:
 			r.set.log.Error("attachment ended and is restarted", "attachment", r.conf.Name, "err", err)
-			r.lose(err)
+			r.markLost(err)
 			return
 		}
 	}
 }
 
-// noteUp records that the router has been up.
-func (r *router) noteUp(endpoint *openvpn.Endpoint) {
+// handleChange sets wasUp if the router is up, and wakes the set in any case.
+func (r *router) handleChange(endpoint *openvpn.Endpoint) {
 	if endpoint.Status().State == openvpn.StateUp {
 		r.mu.Lock()
 		r.wasUp = true
@@ -126,12 +128,14 @@ func (r *router) noteUp(endpoint *openvpn.Endpoint) {
 	r.set.wake()
 }
 
-// lose notes that there is no endpoint and why, and keeps its counters.
-func (r *router) lose(err error) {
+// markLost records that the router has no endpoint, and why. It keeps the counters of the lost endpoint.
+func (r *router) markLost(err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.before = r.countersLocked()
-	r.endpoint, r.filter, r.lost, r.since = nil, nil, err, time.Now()
+	r.earlierCounters = r.countersLocked()
+	r.endpoint, r.filter = nil, nil
+	r.lost = err
+	r.since = time.Now()
 }
 
 // close ends the attachment and waits for it.
@@ -147,8 +151,8 @@ func (r *router) up() bool {
 	return r.endpoint != nil && r.endpoint.Status().State == openvpn.StateUp
 }
 
-func (r *router) spec() spec       { return spec{router: &r.conf} }
-func (r *router) adapt(spec) error { return nil } // it is the same
+func (r *router) spec() spec             { return spec{openVPN: &r.conf} }
+func (r *router) reconfigure(spec) error { return nil } // a compatible spec of a router is identical
 
 func (r *router) attachment() (overlay.Attachment, []overlay.Route, bool) {
 	var routes []overlay.Route
@@ -163,7 +167,7 @@ func (r *router) attachment() (overlay.Attachment, []overlay.Route, bool) {
 	return overlay.Attachment{
 		Interface: r.conf.Device,
 		MTU:       t.MTU,
-		ClampMTU:  clamp(&r.conf),
+		ClampMTU:  clampMTU(&r.conf),
 		Local:     t.Ours(),
 		Peers:     t.Theirs(),
 
@@ -171,25 +175,27 @@ func (r *router) attachment() (overlay.Attachment, []overlay.Route, bool) {
 	}, routes, r.endpoint != nil
 }
 
-// What a tunnel over UDP adds to a packet, in bytes.
+// The sizes that limit a packet in a tunnel over UDP, in bytes.
 const (
-	// outerMTU is the size of outer packets that real openvpn 2.6 keeps TCP
-	// below (its default, mssfix 1492): one PPPoE header less than 1,500.
+	// outerMTU is the limit that OpenVPN 2.6 sets by default for outer packets that carry TCP (mssfix 1492). It is 1,500
+	// minus a PPPoE header.
 	outerMTU     = 1492
-	outerHeaders = 40 + 8 // IPv6 and UDP, the larger family
-	// CBC: initialisation vector, packet number of static key mode (8), padding.
-	cbcAES, cbcSmall = 16 + 8 + 16, 8 + 8 + 8
-	aead             = 4 + 4 + 16 // opcode with peer id, packet number, tag
-	framed           = 1          // compression byte
-	fragmented       = 4
+	outerHeaders = 40 + 8 // IPv6, which is the larger family, and UDP
+	// A CBC cipher adds an initialisation vector, the packet ID of static key mode (8), and padding of up to one block.
+	overheadAESCBC      = 16 + 8 + 16
+	overhead64BitCBC    = 8 + 8 + 8  // Blowfish and Triple DES
+	overheadAEAD        = 4 + 4 + 16 // opcode with peer ID, packet ID, tag
+	overheadCompression = 1          // the compression byte
+	overheadFragment    = 4          // the header of the option fragment
 )
 
-// minClamp is the least overlay.Attachment.ClampMTU.
+// minClamp is the smallest valid overlay.Attachment.ClampMTU.
 const minClamp = 576
 
-// clamp is the largest packet that fits into one outer packet of outerMTU or of mssfix, 0
-// for that of the interface. Over TCP there are no outer packets to fit into.
-func clamp(o *conf.OpenVPN) int {
+// clampMTU returns overlay.Attachment.ClampMTU for an entry. That is the largest inner packet that fits into one outer
+// packet of outerMTU, or of a server's mssfix. It returns 0 if the MTU of the interface needs no clamping. That
+// includes a tunnel over TCP without mssfix, which has no outer packets to fit into.
+func clampMTU(o *conf.OpenVPN) int {
 	payload := outerMTU - outerHeaders
 	cipher := o.Cipher
 	if o.Server != nil && o.Server.MSSFix > 0 {
@@ -202,25 +208,25 @@ func clamp(o *conf.OpenVPN) int {
 	} else if o.Transport != openvpn.UDP {
 		return 0
 	}
-	digests := map[openvpn.Digest]int{
+	hmacSizes := map[openvpn.Digest]int{
 		openvpn.DigestMD5: 16, openvpn.DigestSHA1: 20, openvpn.DigestSHA256: 32, openvpn.DigestSHA384: 48, openvpn.DigestSHA512: 64,
 	}
-	add := digests[o.Auth]
+	overhead := hmacSizes[o.Auth]
 	switch cipher {
 	case openvpn.CipherBlowfishCBC, openvpn.CipherTripleDESCBC:
-		add += cbcSmall
-	case "": // tls without a fallback; its ciphers are AEAD as a rule
-		add = aead
+		overhead += overhead64BitCBC
+	case "": // TLS mode without a fallback cipher usually negotiates an AEAD cipher, which needs no HMAC
+		overhead = overheadAEAD
 	default:
-		add += cbcAES
+		overhead += overheadAESCBC
 	}
 	if o.Compression != openvpn.FramingNone {
-		add += framed
+		overhead += overheadCompression
 	}
 	if o.Fragment > 0 {
-		add += fragmented
+		overhead += overheadFragment
 	}
-	if fits := max(payload-add, minClamp); fits < o.Tunnel.MTU {
+	if fits := max(payload-overhead, minClamp); fits < o.Tunnel.MTU {
 		return fits
 	}
 	return 0

@@ -18,52 +18,56 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
-// server is an OpenVPN server with its interface. Like a router, it is opened again when its interface was deleted.
+// server is the link of an OpenVPN server and its clients. Like a router, it is opened again when its interface was
+// deleted. Its goroutine polls the CRL and the prefixes of the mesh, passes their changes to the endpoint, and stores
+// the addresses of the clients.
 type server struct {
 	set  *Set
 	name string
 	stop context.CancelFunc
-	done chan struct{}
+	done chan struct{} // closed when run has ended
 
 	leases     leaseFile   // used by run
 	files      fileWriter  // used by run
 	hasEvents  atomic.Bool // a client has connected or left since the last poll
-	reconnects rateLimit
-	refusals   rateLimit
+	reconnects rateLimit   // limits how often clients must reconnect for new routes, which any site can announce
+	refusals   rateLimit   // limits the audit events for refused clients, because any host can fail a handshake
 
-	mu        sync.Mutex // guards all below
-	conf      conf.OpenVPN
-	endpoint  *openvpn.Server // nil while none can be opened
-	since     time.Time       // when the endpoint was opened or lost
-	lost      error           // why there is no endpoint
-	crl       crlFile
-	applied   openvpn.Settings
-	newRoutes bool   // a connected client may lack a route
-	joined    bool   // the clients must reconnect for the routes of the mesh
-	device    string // the name of the interface
+	mu         sync.Mutex // guards all below
+	conf       conf.OpenVPN
+	endpoint   *openvpn.Server // nil while none can be opened
+	since      time.Time       // when the endpoint was opened or lost
+	lost       error           // why there is no endpoint
+	crl        crlFile
+	applied    openvpn.Settings // the settings that the endpoint has
+	newRoutes  bool             // the pushed routes have changed, so a connected client may lack a route
+	justJoined bool             // a reload has made a server in place join the mesh, so its clients must reconnect for the routes
+	device     string           // the name of the interface
 
 	// Only a server in place has these fields.
-	clients                     serverconf.Clients
-	clientsRead, clientsChanged time.Time
-	writeErrors                 []error
+	clients                     serverconf.Clients // the content of the client-config-dir
+	clientsRead, clientsChanged time.Time          // when clients was read, and the directory's modification time then
+	writeErrors                 []error            // the last results of writing the status file and the pool file
 }
 
 // pollInterval is how often a server looks at its CRL file and at the prefixes of the mesh.
 const pollInterval = 2 * time.Second
 
-// openServer is like openRouter.
+// openServer starts the link of an OpenVPN server. ctx limits only the first attempt to open the endpoint. With retry,
+// openServer returns no error, and keeps trying in the background.
 func openServer(ctx context.Context, set *Set, o conf.OpenVPN, retry bool) (*server, error) {
 	s := &server{
 		set: set, name: o.Name, conf: o, device: o.Device, since: time.Now(), done: make(chan struct{}),
-		leases: leaseFile{store: set.cfg.Store, name: "openvpn-" + o.Name + ".leases"},
-		// Any site can announce new prefixes, and any host can fail a handshake.
-		reconnects: rateLimit{burst: 8, interval: 10 * time.Minute}, refusals: rateLimit{burst: 20, interval: time.Minute},
+		leases:     leaseFile{store: set.cfg.Store, name: "openvpn-" + o.Name + ".leases"},
+		reconnects: rateLimit{burst: 8, interval: 10 * time.Minute},
+		refusals:   rateLimit{burst: 20, interval: time.Minute},
 	}
-	if err := s.open(ctx); err != nil && !retry {
-		return nil, err
-	} else if err != nil {
+	if err := s.open(ctx); err != nil {
+		if !retry {
+			return nil, err
+		}
 		set.log.Error("attachment cannot start and is tried again", "attachment", o.Name, "err", err)
-		s.lose(err)
+		s.markLost(err)
 	}
 	run, stop := context.WithCancel(context.Background())
 	s.stop = stop
@@ -71,6 +75,7 @@ func openServer(ctx context.Context, set *Set, o conf.OpenVPN, retry bool) (*ser
 	return s, nil
 }
 
+// open reads the CRL and the leases, and creates the interface and the endpoint.
 func (s *server) open(ctx context.Context) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -78,11 +83,11 @@ func (s *server) open(ctx context.Context) error {
 		return fmt.Errorf("%s; then run meshd reload", fault)
 	}
 	err := s.crl.refresh(&s.conf)
-	if err != nil && s.crl.lists == nil {
+	if err != nil && s.crl.lists == nil { // with lists from an earlier read, the server starts despite the error
 		return err
 	}
 	cfg := s.conf.ServerConfig()
-	if cfg.Replacement != nil {
+	if cfg.Replacement != nil { // a server in place
 		err = s.completeReplacementLocked(cfg.Replacement)
 	} else {
 		cfg.Leases, err = s.leases.load(s.conf.Server, s.set.log)
@@ -108,21 +113,24 @@ func (s *server) open(ctx context.Context) error {
 	return nil
 }
 
+// run follows the endpoint, and opens a new endpoint whenever there is none, until ctx ends.
 func (s *server) run(ctx context.Context) {
 	defer close(s.done)
 	for again := true; again; {
-		if s.endpoint != nil { // only this goroutine changes it
-			s.lose(s.follow(ctx, s.endpoint))
+		if s.endpoint != nil { // needs no lock, because only this goroutine changes the field
+			s.markLost(s.follow(ctx, s.endpoint))
 		}
 		s.set.wake()
-		again = reopen(ctx, func() error { return s.open(ctx) }, s.lose)
+		again = reopen(ctx, func() error { return s.open(ctx) }, s.markLost)
 		s.set.wake()
 	}
 }
 
-// follow returns when the endpoint has ended, at the latest with ctx.
+// follow polls while the endpoint runs. When the clients change, it stores their addresses and wakes the set. For a
+// server in place it writes the status file and the pool file instead, also at the interval of the status file.
+// follow returns the error with which the endpoint has ended, and closes the endpoint when ctx ends.
 func (s *server) follow(ctx context.Context, endpoint *openvpn.Server) error {
-	file := s.spec().router.Server.File
+	file := s.spec().openVPN.Server.File // nil unless the server is in place
 	save := func() { s.saveLeases(endpoint) }
 	var statusDue <-chan time.Time
 	if file != nil {
@@ -135,7 +143,7 @@ func (s *server) follow(ctx context.Context, endpoint *openvpn.Server) error {
 	go func() { ended <- endpoint.Wait() }() // ends with the endpoint
 	ticker := time.NewTicker(pollInterval)
 	defer ticker.Stop()
-	var shared bool
+	var shared bool // at the last poll, another gateway of the site had the same pool
 	for {
 		select {
 		case <-ctx.Done():
@@ -149,7 +157,7 @@ func (s *server) follow(ctx context.Context, endpoint *openvpn.Server) error {
 		case <-ticker.C:
 		}
 		s.poll()
-		_, nowShared := s.set.cfg.Mesh.AttachedElsewhere()[s.spec().router.Server.Pool.Subnet]
+		_, nowShared := s.set.cfg.Mesh.AttachedElsewhere()[s.spec().openVPN.Server.Pool.Subnet]
 		if s.hasEvents.Swap(false) || nowShared != shared {
 			save()
 			s.set.wake()
@@ -164,27 +172,30 @@ func (s *server) saveLeases(endpoint *openvpn.Server) {
 	}
 }
 
-// poll applies a changed CRL and new prefixes of the mesh.
+// poll passes a changed CRL and new prefixes of the mesh to the endpoint, and makes clients reconnect that lack a route.
+// For a server in place, it also reads the client-config-dir.
 func (s *server) poll() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.joined {
-		s.joined = false
+	if s.justJoined {
+		s.justJoined = false
 		s.endpoint.RefreshRoutes()
 	}
 	if s.conf.InPlace() && s.readClientsLocked() {
 		s.set.wake()
 	}
-	if s.newRoutes && s.conf.Server.ReconnectForRoutes && s.reconnects.available() { // the routes of one interval cause one reconnection
+	// All routes that are new within one poll interval cause a single reconnection.
+	if s.newRoutes && s.conf.Server.ReconnectForRoutes && s.reconnects.available() {
 		s.newRoutes = false
 		if s.endpoint.RefreshRoutes() > 0 {
 			s.reconnects.take()
 		}
 	}
-	_ = s.crl.refresh(&s.conf) // the status warns
+	_ = s.crl.refresh(&s.conf) // the status shows the error
 	_ = s.updateLocked()       // the configuration has been accepted before
 }
 
+// updateLocked passes the current settings to the endpoint if they have changed.
 func (s *server) updateLocked() error {
 	settings := s.settingsLocked()
 	if s.endpoint == nil || reflect.DeepEqual(settings, s.applied) {
@@ -198,6 +209,8 @@ func (s *server) updateLocked() error {
 	return nil
 }
 
+// settingsLocked returns the configured settings with the current CRLs and, if the server joins the mesh, the routes
+// to push.
 func (s *server) settingsLocked() openvpn.Settings {
 	settings := s.conf.Server.Settings
 	settings.CRLs = s.crl.lists
@@ -207,7 +220,8 @@ func (s *server) settingsLocked() openvpn.Settings {
 	return settings
 }
 
-// handleEvent must not take s.mu, whose holder may wait for the endpoint.
+// handleEvent writes an event of a client to the audit log, and wakes the set unless the client was refused. It must
+// not lock s.mu, because the holder of s.mu may be waiting for the endpoint.
 func (s *server) handleEvent(e openvpn.Event) {
 	c := e.Client
 	text := fmt.Sprintf("OpenVPN client at %v %s", c.Peer, e.Kind)
@@ -229,7 +243,8 @@ func (s *server) handleEvent(e openvpn.Event) {
 	}
 }
 
-func (s *server) lose(err error) {
+// markLost records that the server has no endpoint, and why.
+func (s *server) markLost(err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.endpoint != nil {
@@ -247,28 +262,32 @@ func (s *server) close() {
 func (s *server) spec() spec {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return spec{router: new(s.conf)}
+	return spec{openVPN: new(s.conf)}
 }
 
-func (s *server) adapt(w spec) error {
+func (s *server) reconfigure(w spec) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if w.router.Server.CRL != s.conf.Server.CRL {
+	if w.openVPN.Server.CRL != s.conf.Server.CRL {
 		if err := checkServers(w); err != nil {
 			return err
 		}
 	}
-	s.joined = w.router.InPlace() && w.router.JoinsMesh() && (s.joined || !s.conf.JoinsMesh())
-	s.conf = *w.router
-	_ = s.crl.refresh(&s.conf) // the status warns
+	if w.openVPN.InPlace() && w.openVPN.JoinsMesh() {
+		s.justJoined = s.justJoined || !s.conf.JoinsMesh() // stays set until poll has made the clients reconnect
+	} else {
+		s.justJoined = false
+	}
+	s.conf = *w.openVPN
+	_ = s.crl.refresh(&s.conf) // the status shows the error
 	if err := s.updateLocked(); err != nil {
 		return &Error{"openvpn", s.name, err}
 	}
 	return nil
 }
 
-// withoutAdaptable clears the keys that a running server can change.
-func withoutAdaptable(o conf.OpenVPN) conf.OpenVPN {
+// withoutReloadable returns a copy of an entry without the settings that a running server can change.
+func withoutReloadable(o conf.OpenVPN) conf.OpenVPN {
 	if o.Server != nil {
 		o.Prefixes = nil
 		o.Priority = 0
@@ -278,8 +297,11 @@ func withoutAdaptable(o conf.OpenVPN) conf.OpenVPN {
 	return o
 }
 
-// attachment routes the subnets as a whole, so that a laptop changes no route. If another gateway of the site has the same
-// subnet, a server without clients leaves the subnet to that gateway, and longer prefixes say which addresses are here.
+// attachment implements link. It routes the subnets of the pool as a whole, so that no route changes when a laptop
+// connects or leaves. Any other configured prefix is routed while it overlaps an address or a prefix of a connected client.
+//
+// Another gateway of the site may have the same pool. A server without clients then leaves the pool to that gateway.
+// A server with clients adds longer prefixes for its range and its clients, which say which addresses are here.
 func (s *server) attachment() (overlay.Attachment, []overlay.Route, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -291,19 +313,24 @@ func (s *server) attachment() (overlay.Attachment, []overlay.Route, bool) {
 		return a, routes, true
 	}
 	pool := s.conf.Server.Pool
-	a := overlay.Attachment{Interface: s.conf.Device, MTU: s.conf.Tunnel.MTU, ClampMTU: clamp(&s.conf), Local: pool.Local()}
+	a := overlay.Attachment{Interface: s.conf.Device, MTU: s.conf.Tunnel.MTU, ClampMTU: clampMTU(&s.conf), Local: pool.Local()}
 	clients := s.assignedLocked()
 	_, shared := s.set.cfg.Mesh.AttachedElsewhere()[pool.Subnet]
 	if shared && len(clients) == 0 {
 		return a, nil, true
 	}
 	a.Certificates = s.certificatesLocked()
-	here := append(pool.Subnets(), pool.Range()...)
+	local := append(pool.Subnets(), pool.Range()...) // the addresses that this server serves
 	for _, c := range clients {
-		here = append(here, s.applied.Clients[c.Name].Fixed()...)
+		local = append(local, s.applied.Clients[c.Name].Fixed()...)
 	}
-	prefixes := slices.DeleteFunc(slices.Clone(s.conf.Prefixes), func(p netip.Prefix) bool { return !slices.ContainsFunc(here, p.Overlaps) })
-	for _, p := range here {
+	var prefixes []netip.Prefix
+	for _, p := range s.conf.Prefixes {
+		if slices.ContainsFunc(local, p.Overlaps) {
+			prefixes = append(prefixes, p)
+		}
+	}
+	for _, p := range local {
 		if shared && within(p, prefixes) && !slices.Contains(prefixes, p) {
 			prefixes = append(prefixes, p)
 		}
@@ -323,7 +350,8 @@ func (s *server) assignedLocked() []openvpn.ClientStatus {
 	return clients
 }
 
-// certificatesLocked includes absent clients, so that the ACL applies to the first packet of a client that returns.
+// certificatesLocked returns overlay.Attachment.Certificates: the fixed and the leased addresses of each common name. It
+// includes the clients that are not connected, so that the ACL applies to the first packet of a client that returns.
 func (s *server) certificatesLocked() map[string][]netip.Prefix {
 	out := make(map[string][]netip.Prefix)
 	for name, c := range s.applied.Clients {
@@ -339,8 +367,8 @@ func (s *server) certificatesLocked() map[string][]netip.Prefix {
 
 // rateLimit is a token bucket that starts full. It is safe for concurrent use.
 type rateLimit struct {
-	burst    int
-	interval time.Duration
+	burst    int           // the capacity in tokens
+	interval time.Duration // the time in which one token is refilled
 
 	mu   sync.Mutex
 	full time.Time // guarded by mu: when all tokens are back
@@ -356,6 +384,7 @@ func (l *rateLimit) availableLocked() bool {
 	return time.Until(l.full) <= time.Duration(l.burst-1)*l.interval
 }
 
+// take removes a token, and reports whether there was one.
 func (l *rateLimit) take() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -6,7 +6,7 @@ import (
 	"fmt"
 )
 
-// update is one transfer of the attachments to the mesh.
+// update is one pass of Set.follow, which passes the current attachments to the mesh. admitClient waits for such a pass.
 type update struct {
 	done chan struct{}
 	err  error // valid when done is closed
@@ -16,8 +16,9 @@ var errNotRunning = errors.New("the attachments are not running")
 
 func newUpdate() *update { return &update{done: make(chan struct{}), err: errNotRunning} }
 
-// admitClient is openvpn.ServerConfig.Admit. It returns when the ACL of this gateway knows which certificate has the
-// addresses of each connecting client.
+// admitClient is openvpn.ServerConfig.Admit. It triggers an update of the mesh, and waits until the ACL of this gateway
+// knows which certificate has the addresses of each connecting client. A failed update refuses the client only if the
+// ACL names certificates.
 func (s *Set) admitClient(ctx context.Context) error {
 	if s.cfg.AwaitCertificates == nil {
 		return nil
@@ -29,8 +30,8 @@ func (s *Set) admitClient(ctx context.Context) error {
 	case <-ctx.Done():
 		return fmt.Errorf("wait for the update of the mesh: %w", ctx.Err())
 	}
-	named, err := s.cfg.AwaitCertificates(ctx)
-	if err := errors.Join(u.err, err); named && err != nil {
+	namesCertificates, err := s.cfg.AwaitCertificates(ctx)
+	if err := errors.Join(u.err, err); namesCertificates && err != nil {
 		return fmt.Errorf("the ACL names certificates, and cannot be applied to this client: %w", err)
 	}
 	return nil

@@ -19,8 +19,8 @@ import (
 // crlFile has the last valid content of a server's CRL file.
 type crlFile struct {
 	lists []*x509.RevocationList
-	info  fs.FileInfo // of the file that lists are from
-	err   error       // of the last refresh
+	info  fs.FileInfo // identifies the version of the file from which lists were read
+	err   error       // the error of the last refresh
 }
 
 // refresh reads the file if it has changed. After an error the previous lists stay in effect.
@@ -28,8 +28,9 @@ func (f *crlFile) refresh(o *conf.OpenVPN) error {
 	if o.InPlace() && o.Server.CRL == "" && f.lists != nil { // the CRL is inline
 		return nil
 	}
-	info, _ := os.Stat(o.Server.CRL) // ReadCRLs has the same error
-	if f.err == nil && os.SameFile(info, f.info) && info.ModTime().Equal(f.info.ModTime()) && info.Size() == f.info.Size() {
+	info, _ := os.Stat(o.Server.CRL) // after an error, SameFile is false, and ReadCRLs returns the same error
+	unchanged := os.SameFile(info, f.info) && info.ModTime().Equal(f.info.ModTime()) && info.Size() == f.info.Size()
+	if f.err == nil && unchanged {
 		return nil
 	}
 	lists, err := o.ReadCRLs()
@@ -75,14 +76,14 @@ func (f *crlFile) expired() *x509.RevocationList {
 // checkServers returns an *Error for the first server whose server.conf or CRL cannot be read.
 func checkServers(specs ...spec) error {
 	for _, w := range specs {
-		if w.router == nil || w.router.Server == nil {
+		if w.openVPN == nil || w.openVPN.Server == nil {
 			continue
 		}
-		if fault := w.router.Server.Fault; fault != "" {
-			return &Error{"openvpn", w.router.Name, errors.New(fault)}
+		if fault := w.openVPN.Server.Fault; fault != "" {
+			return &Error{"openvpn", w.openVPN.Name, errors.New(fault)}
 		}
-		if _, err := w.router.ReadCRLs(); err != nil {
-			return &Error{"openvpn", w.router.Name, err}
+		if _, err := w.openVPN.ReadCRLs(); err != nil {
+			return &Error{"openvpn", w.openVPN.Name, err}
 		}
 	}
 	return nil
@@ -92,10 +93,11 @@ func checkServers(specs ...spec) error {
 type leaseFile struct {
 	store overlay.Store
 	name  string
-	saved []byte
+	saved []byte // the content of the file, so that save can skip a write that changes nothing
 }
 
-// load returns the leases of OpenVPN until this gateway has stored its own. Without a readable file, clients get new addresses.
+// load returns the stored leases. Until this gateway has stored any, it returns the leases from the file that OpenVPN has
+// left. If the stored file cannot be read, load returns no leases, and the clients get new addresses.
 func (f *leaseFile) load(c *conf.Server, log *slog.Logger) (map[string]netip.Addr, error) {
 	text, err := f.store.Load(f.name)
 	if errors.Is(err, fs.ErrNotExist) {

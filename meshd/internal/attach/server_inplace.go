@@ -13,9 +13,10 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
-// This file has what only a server needs whose server.conf is read in place.
+// This file has the code for a server in place, which runs from an existing server.conf and behaves like OpenVPN.
 
-// completeReplacementLocked connects the settings of package conf to the running server.
+// completeReplacementLocked adds to r what only the running server can supply: the check of the current CRL, the
+// ACL's Unfiltered, and the leases from the pool file. It also reads the client-config-dir.
 func (s *server) completeReplacementLocked(r *openvpn.Replacement) (err error) {
 	verify := r.Verify
 	r.Verify = func(chain []*x509.Certificate) error { return errors.Join(s.refreshCRL(), verify(chain)) }
@@ -25,11 +26,12 @@ func (s *server) completeReplacementLocked(r *openvpn.Replacement) (err error) {
 	return err
 }
 
-// refreshCRL reads a changed CRL within a handshake. As in OpenVPN, an expired or damaged CRL refuses the client.
+// refreshCRL runs during each handshake, and reads the CRL if it has changed. As in OpenVPN, an expired or damaged CRL
+// is an error, which refuses the client.
 func (s *server) refreshCRL() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	_ = s.crl.refresh(&s.conf) // the status warns
+	_ = s.crl.refresh(&s.conf) // the status shows the error
 	if !slices.Equal(s.crl.lists, s.applied.CRLs) {
 		_ = s.updateLocked() // the configuration has been accepted before
 	}
@@ -39,10 +41,11 @@ func (s *server) refreshCRL() error {
 	return s.crl.damage()
 }
 
-// readClientsLocked reads the client-config-dir for the ACL and the status, and reports whether it had to. A client gets
-// its settings from the file at the time of its connection.
+// readClientsLocked reads the client-config-dir if the directory has changed or the last read is older than maxAge, and
+// reports whether it has read the directory. The result serves only the ACL and the status. A client gets its settings
+// from its file at the time of its connection.
 func (s *server) readClientsLocked() bool {
-	const maxAge = time.Minute // an edit of a file does not change its directory
+	const maxAge = time.Minute // an edit of a file does not change the modification time of the directory
 	file := s.conf.Server.File
 	changed := file.ClientsChanged()
 	if changed.Equal(s.clientsChanged) && time.Since(s.clientsRead) < maxAge {
@@ -73,7 +76,7 @@ func (w *fileWriter) writeLeases(file *serverconf.Server, endpoint *openvpn.Serv
 	}
 }
 
-// writeFiles keeps the errors for the status.
+// writeFiles writes the status file and the pool file, and keeps the errors for the status of the server.
 func (s *server) writeFiles(file *serverconf.Server, endpoint *openvpn.Server) {
 	s.files.writeStatus(file, endpoint)
 	s.files.writeLeases(file, endpoint)
@@ -82,27 +85,30 @@ func (s *server) writeFiles(file *serverconf.Server, endpoint *openvpn.Server) {
 	s.writeErrors = []error{s.files.statusErr, s.files.leaseErr}
 }
 
-// hostAttachmentLocked announces the pool, and a further prefix while a client has a part of that prefix.
+// hostAttachmentLocked is attachment for a server in place, whose packets the host routes. It returns the routes for
+// the configured prefixes that overlap the pool or a route of a connected client, or that contain an address of the server.
 func (s *server) hostAttachmentLocked() (overlay.Attachment, []overlay.Route) {
 	file := s.conf.Server.File
 	clients := s.assignedLocked()
-	here := file.Pool.Subnets()
+	inUse := file.Pool.Subnets()
 	for _, c := range clients {
-		here = append(here, c.Routes...)
+		inUse = append(inUse, c.Routes...)
 	}
 	var routes []overlay.Route
 	for _, p := range s.conf.Prefixes {
-		if slices.ContainsFunc(here, p.Overlaps) || slices.ContainsFunc(file.Local(), p.Contains) {
+		if slices.ContainsFunc(inUse, p.Overlaps) || slices.ContainsFunc(file.Local(), p.Contains) {
 			routes = append(routes, overlay.Route{Prefix: p, Priority: s.conf.Priority})
 		}
 	}
 	return overlay.Attachment{
-		Interface: s.device, MTU: file.MTU, Local: file.Local(), HostTunnel: &file.Interface, Certificates: s.claimsLocked(clients),
+		Interface: s.device, MTU: file.MTU, Local: file.Local(), HostTunnel: &file.Interface,
+		Certificates: s.hostCertificatesLocked(clients),
 	}, routes
 }
 
-// claimsLocked is certificatesLocked for a server whose files may give one address to several names. A connected client wins.
-func (s *server) claimsLocked(connected []openvpn.ClientStatus) map[string][]netip.Prefix {
+// hostCertificatesLocked returns overlay.Attachment.Certificates for a server in place. The files of such a server may
+// give one address to several names. If a connected client has that address, only the name of that client gets it.
+func (s *server) hostCertificatesLocked(connected []openvpn.ClientStatus) map[string][]netip.Prefix {
 	out := make(map[string][]netip.Prefix)
 	taken := make(map[netip.Prefix]bool)
 	for _, c := range connected {

@@ -14,8 +14,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
-// status returns the server with the totals, then the connected clients, and then the clients with prefixes that are
-// connected to no gateway of the site.
+// status returns one row for the server with its totals, and one row for each connected client. It ends with a row for
+// each configured client that has prefixes and is connected to no gateway of the site.
 func (s *server) status() []Status {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -28,7 +28,7 @@ func (s *server) status() []Status {
 	own.Name = s.name
 	own.Mode = ModeServer
 	own.Prefixes = []netip.Prefix{}
-	if pool.Subnet.IsValid() { // unless server.conf cannot be read
+	if pool.Subnet.IsValid() { // the subnet is invalid if server.conf cannot be read
 		own.Prefixes = pool.Subnets()
 	}
 	own.InPlace = s.conf.InPlace()
@@ -41,35 +41,29 @@ func (s *server) status() []Status {
 		own.LastError = s.lost.Error()
 		return []Status{own}
 	}
-	now := s.endpoint.Status()
+	current := s.endpoint.Status()
 	elsewhere := s.set.cfg.Mesh.AttachedElsewhere()
 	own.State = StateUp
-	own.Local = now.Local
-	own.add(now.Counters)
+	own.Local = current.Local
+	own.add(current.Counters)
 	own.LastError = s.crl.problem()
-	own.Findings = append(own.Findings, s.findingsLocked(now)...)
-	isElsewhere := func(p netip.Prefix) bool { return elsewhere[p] }
-	isDynamic := func(c openvpn.ClientStatus) bool { return !s.applied.Clients[c.Name].Address.IsValid() }
-	sharesRange := pool.Range() == nil || slices.ContainsFunc(pool.Range(), isElsewhere)
-	switch {
-	case fault != "":
+	own.Findings = append(own.Findings, s.findingsLocked(current)...)
+	if fault != "" {
 		own.State = StateDown
 		own.LastError = "no client can connect, because " + fault
-	case s.conf.InPlace():
-		if elsewhere[pool.Subnet] && len(s.conf.Prefixes) > 0 {
-			own.LastError = "another gateway of this site announces the same pool; give each server its own subnet"
-		}
-	case elsewhere[pool.Subnet] && slices.ContainsFunc(now.Clients, isDynamic) && sharesRange:
-		own.LastError = `another gateway of this site has clients with the same pool; give each gateway its own "range"`
+	} else if conflict := s.poolConflictLocked(current.Clients, elsewhere); conflict != "" {
+		own.LastError = conflict
 	}
 	out := []Status{own}
 	absent := maps.Clone(s.applied.Clients)
-	for _, c := range now.Clients {
+	for _, c := range current.Clients {
 		out = append(out, s.clientStatusLocked(base, c))
 		delete(absent, c.Name)
 	}
 	for _, name := range slices.Sorted(maps.Keys(absent)) {
-		if c := absent[name]; len(c.Prefixes) > 0 && !c.Disabled && !slices.ContainsFunc(c.Prefixes, isElsewhere) {
+		c := absent[name]
+		connectedElsewhere := slices.ContainsFunc(c.Prefixes, func(p netip.Prefix) bool { return elsewhere[p] })
+		if len(c.Prefixes) > 0 && !c.Disabled && !connectedElsewhere {
 			base.Name = s.name + "/" + name
 			base.Prefixes = c.Prefixes
 			out = append(out, base)
@@ -78,14 +72,39 @@ func (s *server) status() []Status {
 	return out
 }
 
-// A server warns of handshakes that do not succeed when there are so many, and the first of them is so old.
+// poolConflictLocked returns a warning if another gateway of the site may assign the same addresses as this server, or
+// else "". elsewhere is the result of Mesh.AttachedElsewhere.
+func (s *server) poolConflictLocked(clients []openvpn.ClientStatus, elsewhere map[netip.Prefix]bool) string {
+	pool := s.conf.Server.Pool
+	if !elsewhere[pool.Subnet] {
+		return ""
+	}
+	if s.conf.InPlace() {
+		if len(s.conf.Prefixes) > 0 {
+			return "another gateway of this site announces the same pool; give each server its own subnet"
+		}
+		return ""
+	}
+	isDynamic := func(c openvpn.ClientStatus) bool { return !s.applied.Clients[c.Name].Address.IsValid() }
+	isElsewhere := func(p netip.Prefix) bool { return elsewhere[p] }
+	sharesRange := pool.Range() == nil || slices.ContainsFunc(pool.Range(), isElsewhere) // nil means the whole pool
+	if sharesRange && slices.ContainsFunc(clients, isDynamic) {
+		return `another gateway of this site has clients with the same pool; give each gateway its own "range"`
+	}
+	return ""
+}
+
+// A server warns of handshakes that do not succeed when there are at least unfinishedCount such handshakes, and the
+// first of them is older than unfinishedAge.
 const (
 	unfinishedCount = 2
 	unfinishedAge   = 10 * time.Second
 )
 
-func (s *server) findingsLocked(now openvpn.ServerStatus) (found []overlay.Finding) {
-	if u := now.Unfinished; u.Count >= unfinishedCount && time.Since(u.Since) > unfinishedAge {
+// findingsLocked returns the warnings about unfinished handshakes, files that cannot be written, and refused files in
+// the client-config-dir.
+func (s *server) findingsLocked(current openvpn.ServerStatus) (found []overlay.Finding) {
+	if u := current.Unfinished; u.Count >= unfinishedCount && time.Since(u.Since) > unfinishedAge {
 		f := overlay.Finding{
 			Check: "openvpn-handshake",
 			Cause: fmt.Sprintf("%d handshakes have begun since %s, and none has succeeded", u.Count, u.Since.Format(time.TimeOnly)),
@@ -124,8 +143,10 @@ func writeFix(err error) string {
 	return "make the file writable; under systemd, add the directory to ReadWritePaths= in a drop-in of meshd.service"
 }
 
+// clientStatusLocked completes row, which has the fields that all clients share, with the state of a connected client.
 func (s *server) clientStatusLocked(row Status, c openvpn.ClientStatus) Status {
 	row.Name = s.name + "/" + c.Name
+	// With duplicate-cn, several clients may have one name, and the address tells their rows apart.
 	if s.conf.Server.DuplicateCN && (len(c.Prefixes) == 0 || s.conf.InPlace()) {
 		row.Name += "/" + c.Address.String()
 	}
@@ -147,5 +168,8 @@ func withoutMovedClients(all []Status) []Status {
 			up[p] = up[p] || s.State == StateUp
 		}
 	}
-	return slices.DeleteFunc(all, func(s Status) bool { return s.Mode == ModeClient && s.State == StateDown && up[s.Prefixes[0]] })
+	return slices.DeleteFunc(all, func(s Status) bool {
+		isAbsentClient := s.Mode == ModeClient && s.State == StateDown // such a row always has a prefix
+		return isAbsentClient && up[s.Prefixes[0]]
+	})
 }

@@ -16,7 +16,7 @@ import (
 // State is the state of an attachment; the values are stable.
 type State string
 
-// The states of a router.
+// The states of an attachment.
 const (
 	StateConnecting State = "connecting" // no authenticated packet has arrived since the start
 	StateUp         State = "up"         // it is alive, and its prefixes are announced
@@ -37,7 +37,7 @@ type Status struct {
 	Name       string         `json:"name"`
 	Interface  string         `json:"interface"`
 	State      State          `json:"state"`
-	Since      time.Time      `json:"since"`     // of the state
+	Since      time.Time      `json:"since"`     // when the state began
 	Mode       string         `json:"mode"`      // static, tls-server, tls-client, server, client or wireguard
 	Transport  string         `json:"transport"` // udp, tcp-listen or tcp-connect
 	Cipher     string         `json:"cipher,omitempty"`
@@ -47,12 +47,12 @@ type Status struct {
 	Peer       netip.AddrPort `json:"peer,omitzero"` // the router's outer address
 	Prefixes   []netip.Prefix `json:"prefixes"`
 	Priority   uint16         `json:"priority"`
-	Keys       uint64         `json:"keys"`     // negotiated, in the TLS modes
-	Restarts   uint64         `json:"restarts"` // connections that ended
-	Heard      time.Time      `json:"heard,omitzero"`
+	Keys       uint64         `json:"keys"`           // the number of negotiated keys, in the TLS modes
+	Restarts   uint64         `json:"restarts"`       // the number of connections that have ended
+	Heard      time.Time      `json:"heard,omitzero"` // when the last authenticated packet arrived
 	LastError  string         `json:"lastError,omitempty"`
-	PublicKey  string         `json:"publicKey,omitempty"` // of a WireGuard peer
-	LockedOut  bool           `json:"lockedOut,omitempty"` // its clock went back, and WireGuard refuses its handshakes
+	PublicKey  string         `json:"publicKey,omitempty"` // the key of a WireGuard peer
+	LockedOut  bool           `json:"lockedOut,omitempty"` // the peer's clock went back, and WireGuard refuses its handshakes
 	// MeshRoutes says that a server pushes the routes of the mesh.
 	MeshRoutes bool `json:"meshRoutes,omitempty"`
 	// InPlace says that a server reads a server.conf in place.
@@ -64,7 +64,8 @@ type Status struct {
 	Counters
 }
 
-// setCertificates returns the fault, which the caller reports.
+// setCertificates adds the expiry dates, the warnings and the note of h to the status. It returns h.Fault, which the
+// caller must report.
 func (s *Status) setCertificates(h conf.CertificateHealth) (fault string) {
 	s.Expires = h.Expires
 	for _, cause := range h.Warnings {
@@ -86,14 +87,14 @@ func certificateFinding(cause string) overlay.Finding {
 	return overlay.Finding{Check: checkCertificate, Cause: cause, Fix: fix}
 }
 
-// Counters count since the attachment was started. Packets are those inside.
+// Counters are the totals since the attachment was started. They count the packets inside the tunnel.
 type Counters struct {
 	RxPackets uint64 `json:"rxPackets"` // from the router
 	RxBytes   uint64 `json:"rxBytes"`
 	TxPackets uint64 `json:"txPackets"` // to the router
 	TxBytes   uint64 `json:"txBytes"`
-	// Dropped counts by reason: those of openvpn.Reason for packets outside,
-	// DropSource and DropLinkLocal for packets of the router.
+	// Dropped counts the dropped packets by reason. The reasons of openvpn.Reason are for outer packets, and DropSource
+	// and DropLinkLocal are for the router's inner packets.
 	Dropped map[string]uint64 `json:"dropped,omitempty"`
 }
 
@@ -110,9 +111,10 @@ const DropIPv6Source = "ipv6_source"
 // DropSendBuffer is the reason for packets to WireGuard peers that found the send buffer full.
 const DropSendBuffer = "send_buffer_full"
 
-func (r *router) status() []Status { return []Status{r.now()} }
+func (r *router) status() []Status { return []Status{r.snapshot()} }
 
-func (r *router) now() Status {
+// snapshot returns the current status of the router.
+func (r *router) snapshot() Status {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	s := Status{
@@ -121,7 +123,8 @@ func (r *router) now() Status {
 		State: StateDown, Since: r.since,
 		Counters: r.countersLocked(),
 	}
-	// The state is observed: a session outlasts its certificates, and a peer with a fingerprint ignores their dates.
+	// A fault of a certificate is only a finding, and the endpoint alone decides the state. A session outlasts its
+	// certificates, and a peer that checks a fingerprint ignores their dates.
 	if fault := s.setCertificates(r.conf.CheckCertificates(nil, time.Now())); fault != "" {
 		s.Findings = append(s.Findings, certificateFinding(fault))
 	}
@@ -142,11 +145,11 @@ func (r *router) now() Status {
 	return s
 }
 
-// countersLocked adds the counters of this endpoint to those before.
+// countersLocked returns the sum of the counters of the current endpoint and of all previous endpoints.
 func (r *router) countersLocked() Counters {
-	c := r.before
+	c := r.earlierCounters
 	c.Dropped = make(map[string]uint64)
-	maps.Copy(c.Dropped, r.before.Dropped)
+	maps.Copy(c.Dropped, r.earlierCounters.Dropped)
 	if r.endpoint == nil {
 		return c
 	}
