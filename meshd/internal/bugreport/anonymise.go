@@ -11,15 +11,16 @@ import (
 	"strings"
 )
 
-// anonymiser replaces names and addresses, each always by the same pseudonym.
+// anonymiser replaces names and addresses by pseudonyms. The same original always gets the same pseudonym.
 type anonymiser struct {
 	names names
-	key   [32]byte
-	hosts map[string]string // the pseudonyms of addresses, MAC addresses and domain names so far
+	key   [32]byte          // the HMAC key from which the pseudonyms of IP and MAC addresses are derived
+	hosts map[string]string // the pseudonyms of the addresses, prefixes and domain names that were seen so far
 }
 
-// token matches, in this order, a MAC address, what may be an IPv6 or IPv4 address or prefix, and a word. One pass
-// over all of them never takes a pseudonym for an original.
+// token matches the pieces of text that may need a pseudonym, with one alternative in each line: a MAC address and the
+// character after it, a possible IPv6 address or prefix, a possible IPv4 address or prefix, a site with a numeric name,
+// and a word. A single pass replaces all of them, so that a pseudonym is never taken for an original.
 var token = regexp.MustCompile(`\b(?:[[:xdigit:]]{2}:){5}[[:xdigit:]]{2}(?:[^:\w]|$)` +
 	`|(?:\b[[:xdigit:]]{1,4}|\B)(?::[[:xdigit:]]{0,4}){2,7}(?:(?:\.\d+){3})?(?:/\d{1,3}\b)?` +
 	`|\b\d{1,3}(?:\.\d{1,3}){3}\b(?:/\d{1,2}\b)?` +
@@ -33,37 +34,47 @@ var (
 	ipv4Within  = regexp.MustCompile(`\d{1,3}(?:\.\d{1,3}){3}`)
 )
 
-// fileTypes end the names of files, which otherwise look like domain names.
+// fileTypes are the extensions of file names, which would otherwise look like domain names.
 var fileTypes = strings.Fields("crt d delegation expired go gz journal json key ledger log md pem service sock time txt yaml")
 
+// anonymise replaces all names and addresses in a text.
 func (a anonymiser) anonymise(text string) string {
-	if pseudonym := a.names[text]; pseudonym != "" { // a whole value of JSON: also a name that is a number
+	// A JSON value may be exactly one name. In that case, even a name that is a number is replaced.
+	if pseudonym := a.names[text]; pseudonym != "" {
 		return pseudonym
 	}
-	return token.ReplaceAllStringFunc(text, func(t string) string {
-		if macAddress.MatchString(t) {
-			return a.mac(strings.ToLower(t[:17])) + t[17:]
-		}
-		if m := numericSite.FindStringSubmatch(t); m != nil && a.names[m[2]] != "" {
-			return m[1] + a.names[m[2]]
-		}
-		bare := strings.TrimSuffix(t, ":") // as in "at 2001:db8::1: no route"
-		for _, candidate := range []string{t, bare, strings.TrimPrefix(bare, ":")} {
-			if pseudonym, ok := a.prefix(candidate); ok {
-				return strings.Replace(t, candidate, pseudonym, 1)
-			}
-		}
-		return a.word(ipv4Within.ReplaceAllStringFunc(t, func(addr string) string {
-			pseudonym, _ := a.prefix(addr)
-			return pseudonym
-		}))
-	})
+	return token.ReplaceAllStringFunc(text, a.replaceToken)
 }
 
-// word replaces a name, also within a longer word such as that of an interface, a chain or a file.
+// replaceToken returns the replacement for one match of token.
+func (a anonymiser) replaceToken(t string) string {
+	if macAddress.MatchString(t) {
+		const macLength = 17
+		return a.mac(strings.ToLower(t[:macLength])) + t[macLength:]
+	}
+	if m := numericSite.FindStringSubmatch(t); m != nil && a.names[m[2]] != "" {
+		return m[1] + a.names[m[2]]
+	}
+	// The match of an IPv6 address may include a colon of the surrounding text, as in "at 2001:db8::1: no route".
+	bare := strings.TrimSuffix(t, ":")
+	for _, candidate := range []string{t, bare, strings.TrimPrefix(bare, ":")} {
+		if pseudonym, ok := a.prefix(candidate); ok {
+			return strings.Replace(t, candidate, pseudonym, 1)
+		}
+	}
+	// The token is a word, which may contain IPv4 addresses.
+	word := ipv4Within.ReplaceAllStringFunc(t, func(addr string) string {
+		pseudonym, _ := a.prefix(addr) // text that is not an address comes back unchanged
+		return pseudonym
+	})
+	return a.word(word)
+}
+
+// word replaces a word that is a name, an ID or a domain name. In any other word, it replaces the names that are parts
+// of that word.
 func (a anonymiser) word(w string) string {
 	lower := strings.ToLower(w)
-	if strings.Trim(w, "0123456789.:") == "" {
+	if isNumeric := strings.Trim(w, "0123456789.:") == ""; isNumeric {
 		return w
 	}
 	if pseudonym := a.names[lower]; pseudonym != "" {
@@ -72,28 +83,41 @@ func (a anonymiser) word(w string) string {
 	if pseudonym := a.names.idOf(lower); pseudonym != "" {
 		return pseudonym
 	}
-	if m := domainName.FindStringSubmatch(lower); m != nil && !slices.Contains(fileTypes, m[1]) && !strings.HasPrefix(lower, "net.ipv") {
+	if isDomainName(lower) {
 		if a.hosts[lower] == "" {
 			a.hosts[lower] = fmt.Sprintf("dns-%d.example", len(a.hosts))
 		}
 		return a.hosts[lower]
 	}
-	// The longest name from each start of a part on. Numbers are left alone: they are dates and ports more often than sites.
+	return a.replaceParts(w, lower)
+}
+
+// isDomainName reports whether a word in lower case looks like a domain name, and is neither a file name nor a sysctl.
+func isDomainName(word string) bool {
+	m := domainName.FindStringSubmatch(word)
+	return m != nil && !slices.Contains(fileTypes, m[1]) && !strings.HasPrefix(word, "net.ipv")
+}
+
+// replaceParts replaces the names within a longer word, such as the name of an interface, a chain or a file. lower is w
+// in lower case. The separators of partEnd divide the word into parts, and a name may span several parts. At the start
+// of each part, the longest name wins. Numbers stay, because they are more often dates and ports than names of sites.
+func (a anonymiser) replaceParts(w, lower string) string {
 	var b strings.Builder
 	for start := 0; start < len(w); {
-		end, pseudonym := nextPart(w, start), ""
-		for e := end; e <= min(len(w), start+maxName); e = nextPart(w, e+1) {
-			if s := a.names[lower[start:e]]; s != "" && strings.Trim(lower[start:e], "0123456789") != "" {
-				end, pseudonym = e, s
+		end := partEnd(w, start)
+		replacement := w[start:end]
+		for candidateEnd := end; candidateEnd <= min(len(w), start+maxName); candidateEnd = partEnd(w, candidateEnd+1) {
+			candidate := lower[start:candidateEnd]
+			isNumber := strings.Trim(candidate, "0123456789") == ""
+			if pseudonym := a.names[candidate]; pseudonym != "" && !isNumber {
+				end, replacement = candidateEnd, pseudonym
 			}
-			if e == len(w) {
+			if candidateEnd == len(w) {
 				break
 			}
 		}
-		if pseudonym == "" {
-			pseudonym = w[start:end]
-		}
-		b.WriteString(pseudonym + w[end:min(end+1, len(w))])
+		separator := w[end:min(end+1, len(w))] // empty at the end of the word
+		b.WriteString(replacement + separator)
 		start = end + 1
 	}
 	return b.String()
@@ -102,14 +126,15 @@ func (a anonymiser) word(w string) string {
 // maxName is the length of the longest name of a gateway.
 const maxName = 64
 
-// nextPart returns the position of the first separator from a position on, or the length of the word.
-func nextPart(w string, from int) int {
+// partEnd returns the index of the first separator at or after from, or the length of the word if there is none.
+func partEnd(w string, from int) int {
 	if i := strings.IndexAny(w[from:], "._-"); i >= 0 {
 		return from + i
 	}
 	return len(w)
 }
 
+// mac returns a locally administered MAC address as the pseudonym of addr. The zero and the broadcast address stay.
 func (a anonymiser) mac(addr string) string {
 	if addr == "00:00:00:00:00:00" || addr == "ff:ff:ff:ff:ff:ff" {
 		return addr
@@ -124,7 +149,7 @@ func (a anonymiser) hash(b []byte) []byte {
 	return h.Sum(nil)
 }
 
-// prefix returns the pseudonym of an address or a prefix. Other text stays as it is.
+// prefix returns the pseudonym of an address or a prefix. It returns any other text unchanged, with false.
 func (a anonymiser) prefix(text string) (pseudonym string, ok bool) {
 	if pseudonym, ok := a.hosts[text]; ok {
 		return pseudonym, true
@@ -140,7 +165,8 @@ func (a anonymiser) prefix(text string) (pseudonym string, ok bool) {
 	}
 	pseudonym = mapped.String()
 	if hasLength {
-		bits, _ := strconv.Atoi(length)
+		bits, _ := strconv.Atoi(length) // token matches only digits here
+		// The pseudonym of a network has no host bits either. An interface address such as 10.1.2.3/24 keeps its host bits.
 		if p := netip.PrefixFrom(addr, bits); p.IsValid() && p == p.Masked() {
 			pseudonym = netip.PrefixFrom(mapped, bits).Masked().Addr().String()
 		}
@@ -150,11 +176,13 @@ func (a anonymiser) prefix(text string) (pseudonym string, ok bool) {
 	return pseudonym, true
 }
 
-// Address ranges whose kind matters to a reader. An address in one of them keeps that prefix, and no other gets it.
-// Those of unchanged say nothing about a site, and stay as they are.
 var (
-	unchanged = prefixes("0.0.0.0/8 127.0.0.0/8 224.0.0.0/3 ::/120 ff00::/8")
-	kept      = slices.Concat(unchanged, prefixes("10.0.0.0/8 100.64.0.0/10 169.254.0.0/16 172.16.0.0/12 192.168.0.0/16 2000::/3 fd00::/8 fe80::/64"))
+	// unchangedRanges say nothing about a site, so their addresses get no pseudonym.
+	unchangedRanges = prefixes("0.0.0.0/8 127.0.0.0/8 224.0.0.0/3 ::/120 ff00::/8")
+	// preservedRanges are the ranges whose kind matters to the reader of a report. The pseudonym of an address is in such
+	// a range exactly if the address is.
+	preservedRanges = slices.Concat(unchangedRanges,
+		prefixes("10.0.0.0/8 100.64.0.0/10 169.254.0.0/16 172.16.0.0/12 192.168.0.0/16 2000::/3 fd00::/8 fe80::/64"))
 )
 
 func prefixes(list string) (out []netip.Prefix) {
@@ -164,19 +192,24 @@ func prefixes(list string) (out []netip.Prefix) {
 	return out
 }
 
-// address is prefix-preserving, like Crypto-PAn (Xu, Fan, Ammar and Moon, ICNP 2002): whether a bit is flipped depends
-// on the key and the bits before it. So two addresses share as many leading bits as their pseudonyms.
+// address returns the pseudonym of an address. The mapping is prefix-preserving, like Crypto-PAn (Xu, Fan, Ammar and
+// Moon, ICNP 2002): whether a bit is flipped depends on the key and on the bits before that bit. So two addresses share
+// as many leading bits as their pseudonyms.
 func (a anonymiser) address(addr netip.Addr) netip.Addr {
-	if slices.ContainsFunc(unchanged, func(p netip.Prefix) bool { return p.Contains(addr) }) {
+	if slices.ContainsFunc(unchangedRanges, func(p netip.Prefix) bool { return p.Contains(addr) }) {
 		return addr
 	}
-	out, first := addr.AsSlice(), true
+	out := addr.AsSlice()
+	first := true
 	for bit := range addr.BitLen() {
 		before := netip.PrefixFrom(addr, bit).Masked()
-		if slices.ContainsFunc(kept, func(p netip.Prefix) bool { return p.Bits() > bit && before.Overlaps(p) }) {
+		// A bit stays if a flip could move the address into or out of a preserved range.
+		decidesRange := slices.ContainsFunc(preservedRanges, func(p netip.Prefix) bool { return p.Bits() > bit && before.Overlaps(p) })
+		if decidesRange {
 			continue
 		}
-		if first || a.hash(append(before.Addr().AsSlice(), byte(bit)))[0]&1 == 1 { // the first always, so that no address stays
+		// The first free bit is always flipped, so that no address is its own pseudonym.
+		if first || a.hash(append(before.Addr().AsSlice(), byte(bit)))[0]&1 == 1 {
 			out[bit/8] ^= 0x80 >> (bit % 8)
 		}
 		first = false

@@ -23,9 +23,9 @@ import (
 // Report is the content of an archive. A part that cannot be collected is listed in its file missing.txt.
 type Report struct {
 	files   []file
-	missing []string
-	secrets []string // known text that must not appear
-	key     [32]byte // of the pseudonyms for addresses; it is in no file
+	missing []string // the lines of missing.txt
+	secrets []string // known secrets, which are redacted in every file
+	key     [32]byte // the random key for the pseudonyms of addresses; it is not written to the archive
 }
 
 type file struct{ name, text string }
@@ -37,7 +37,7 @@ func New() *Report {
 	return r
 }
 
-// AddText adds a file or, if err is not nil, why it is missing.
+// AddText adds a file. If err is not nil, it instead records that the file is missing, with err as the reason.
 func (r *Report) AddText(name, text string, err error) {
 	if err != nil {
 		r.missing = append(r.missing, name+": "+strings.ReplaceAll(err.Error(), "\n", "; "))
@@ -85,16 +85,18 @@ func (r *Report) Contents() (names []string) {
 // Missing says which files could not be collected, and why.
 func (r *Report) Missing() []string { return r.missing }
 
-// Write writes the archive as .tar.gz.
+// Write writes the archive as .tar.gz. It redacts secrets in every file. With anonymise, it then also replaces names
+// and addresses by pseudonyms.
 func (r *Report) Write(w io.Writer, anonymise bool) error {
 	files := slices.Clone(r.files)
 	if len(r.missing) > 0 {
 		files = append(files, file{"missing.txt", strings.Join(r.missing, "\n") + "\n"})
 	}
 	names := findNames(files)
-	rewrite := newRedactor(r.secrets, names.ids()).redact
+	redact := newRedactor(r.secrets, names.ids()).redact
+	rewrite := redact
 	if anonymise {
-		redact, a := rewrite, anonymiser{names: names, key: r.key, hosts: make(map[string]string)}
+		a := anonymiser{names: names, key: r.key, hosts: make(map[string]string)}
 		rewrite = func(text string) string { return a.anonymise(redact(text)) }
 	}
 	zipped := gzip.NewWriter(w)
@@ -112,10 +114,11 @@ func (r *Report) Write(w io.Writer, anonymise bool) error {
 	return errors.Join(archive.Close(), zipped.Close())
 }
 
-// jsonString matches a string, and the colon that makes it the name of a member.
+// jsonString matches a JSON string. If the string is the key of an object, the match includes the colon after the key.
 var jsonString = regexp.MustCompile(`"(?:[^"\\]|\\.)*":?`)
 
-// rewritten passes a text through a function: of JSON only the string values, so that it stays valid.
+// rewritten returns the text of the file after rewrite. In a JSON file it rewrites only the string values, so that the
+// file stays valid.
 func (f file) rewritten(rewrite func(string) string) string {
 	if !strings.HasSuffix(f.name, ".json") {
 		return rewrite(f.text)
@@ -123,12 +126,12 @@ func (f file) rewritten(rewrite func(string) string) string {
 	return jsonString.ReplaceAllStringFunc(f.text, func(quoted string) string {
 		var text string
 		if json.Unmarshal([]byte(quoted), &text) != nil {
-			return quoted // a name
+			return quoted // a key, which does not parse because of its colon
 		}
 		var b bytes.Buffer
 		e := json.NewEncoder(&b)
 		e.SetEscapeHTML(false)
-		_ = e.Encode(rewrite(text)) // a string into memory
+		_ = e.Encode(rewrite(text)) // encoding a string into memory cannot fail
 		return strings.TrimSuffix(b.String(), "\n")
 	})
 }

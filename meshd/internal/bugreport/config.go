@@ -12,11 +12,13 @@ import (
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 )
 
-// minSecret is the length from which a refused value is redacted in all files. Shorter ones would match other words.
+// minSecret is the minimum length of a refused value that is redacted in all files. A shorter value would also match
+// unrelated words.
 const minSecret = 6
 
-// AddConfig adds a configuration file without its comments. A valid one only names key files. A value that the parser
-// refuses may be a secret in the wrong place: it is redacted here, and in the errors that quote it.
+// AddConfig adds a configuration file without its comments. A valid configuration has no secrets, only the names of key
+// files. But a value that the parser refuses may be a secret in the wrong place. Such a value is redacted in this file,
+// and in the errors that quote the value.
 func (r *Report) AddConfig(name string) {
 	const entry = "meshd.yaml"
 	f, err := os.Open(name)
@@ -31,7 +33,7 @@ func (r *Report) AddConfig(name string) {
 		r.AddText(entry, "", errors.Join(err, errors.New("it is not a configuration in YAML, so its secrets cannot be told from the rest")))
 		return
 	}
-	if root.IsZero() {
+	if root.IsZero() { // the file has no YAML document
 		r.AddText(entry, "", nil)
 		return
 	}
@@ -43,10 +45,12 @@ func (r *Report) AddConfig(name string) {
 	r.AddText(entry, string(b), err)
 }
 
-// numberHosts replaces the names in dns.hosts, which no pattern could tell from other keys.
+// numberHosts replaces the host names in dns.hosts by numbered names. The patterns of findNames could not tell these
+// names from other keys.
 func numberHosts(n *yaml.Node) {
 	for i, child := range n.Content {
-		if n.Kind == yaml.MappingNode && i%2 == 1 && n.Content[i-1].Value == "hosts" && child.Kind == yaml.MappingNode {
+		isMappingValue := n.Kind == yaml.MappingNode && i%2 == 1 // keys and values alternate in Content
+		if isMappingValue && n.Content[i-1].Value == "hosts" && child.Kind == yaml.MappingNode {
 			for k := 0; k < len(child.Content); k += 2 {
 				child.Content[k].SetString(fmt.Sprint("published-", k/2+1))
 			}
@@ -55,7 +59,8 @@ func numberHosts(n *yaml.Node) {
 	}
 }
 
-// clean removes the comments of a node, and the values in and below the lines with errors.
+// clean removes the comments from a node and its descendants, and redacts each value that is on a line with a fault or
+// below a key on such a line. refused says that n is below such a key. clean adds the redacted values to r.secrets.
 func (r *Report) clean(n *yaml.Node, faults conf.Faults, refused bool) {
 	isRefused := func(n *yaml.Node) bool {
 		return slices.ContainsFunc(faults, func(f conf.Fault) bool { return f.Line == n.Line })
@@ -73,7 +78,7 @@ func (r *Report) clean(n *yaml.Node, faults conf.Faults, refused bool) {
 		switch {
 		case n.Kind != yaml.MappingNode:
 			r.clean(child, faults, refused)
-		case i%2 == 0: // a key stays
+		case i%2 == 0: // the key of a mapping is never redacted
 			r.clean(child, nil, false)
 		default:
 			r.clean(child, faults, refused || isRefused(n.Content[i-1]))

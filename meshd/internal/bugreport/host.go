@@ -25,7 +25,8 @@ const (
 	programTimeout = 10 * time.Second
 )
 
-// AddLog adds the end of a log file or, without one, of the unit's journal. The error is that of the file.
+// AddLog adds the end of the log file name or, if name is empty, the end of the journal of the unit meshd. It returns
+// only errors of the file. An error of the journal goes into missing.txt.
 func (r *Report) AddLog(ctx context.Context, name string) error {
 	if name == "" {
 		text, err := output(ctx, "journalctl", "--quiet", "--no-pager", "--no-hostname", "--unit=meshd", "--lines=5000", "--output=short-iso-precise")
@@ -45,7 +46,8 @@ func (r *Report) AddLog(ctx context.Context, name string) error {
 	defer f.Close()
 	lines := bufio.NewReader(f)
 	if _, err := f.Seek(-maxText, io.SeekEnd); err == nil { // fails for a shorter file and a pipe
-		_, _ = lines.ReadString('\n') // a part of a line may hold a part of a secret, which no pattern finds
+		// The first line is dropped, because it may begin within a secret, whose rest no pattern would find.
+		_, _ = lines.ReadString('\n')
 	}
 	text, err := ReadText(lines)
 	r.AddText("log.txt", text, nil)
@@ -55,11 +57,17 @@ func (r *Report) AddLog(ctx context.Context, name string) error {
 // ruleComment matches the comments of nft and iptables-save.
 var ruleComment = regexp.MustCompile(`comment ("(?:[^"\\\n]|\\.)*"|[^-\s]\S*)`)
 
-// AddHost adds the network configuration of a Linux host.
+// AddHost adds the network configuration of a Linux host. On other systems it does nothing.
 func (r *Report) AddHost(ctx context.Context) {
 	if runtime.GOOS != "linux" {
 		return
 	}
+	r.addSysctls()
+	r.addNetworkState(ctx)
+}
+
+// addSysctls adds the kernel's release, and the sysctls that affect forwarding. It skips those that it cannot read.
+func (r *Report) addSysctls() {
 	var b strings.Builder
 	for _, pattern := range []string{
 		"kernel/osrelease", "net/ipv4/ip_forward", "net/ipv[46]/conf/*/*forwarding", "net/ipv4/conf/*/rp_filter", "net/ipv6/conf/*/disable_ipv6",
@@ -73,33 +81,43 @@ func (r *Report) AddHost(ctx context.Context) {
 		}
 	}
 	r.AddText("sysctl.txt", b.String(), nil)
-	programs := [][2]string{
+}
+
+// addNetworkState adds the addresses, routes, neighbours and firewall rules, as the usual programs print them. If a
+// program is not installed, as in the container image, the text of overlay.DescribeHost replaces its output.
+func (r *Report) addNetworkState(ctx context.Context) {
+	type program struct{ file, command string }
+	programs := []program{
 		{"addresses.txt", "ip -s address"}, {"routes.txt", "ip route show table all"}, {"rules.txt", "ip rule"}, {"rules6.txt", "ip -6 rule"},
 		{"neighbours.txt", "ip neighbour"}, {"nftables.txt", "nft list ruleset"},
 	}
-	if tables, _ := os.ReadFile("/proc/net/ip_tables_names"); len(tables) > 0 {
-		programs = append(programs, [2]string{"iptables-legacy.txt", "iptables-legacy-save"})
+	if tables, _ := os.ReadFile("/proc/net/ip_tables_names"); len(tables) > 0 { // the host uses legacy iptables
+		programs = append(programs, program{"iptables-legacy.txt", "iptables-legacy-save"})
 	}
-	described := sync.OnceValues(overlay.DescribeHost)
+	describeHost := sync.OnceValues(overlay.DescribeHost)
 	for _, p := range programs {
-		words := strings.Fields(p[1])
+		words := strings.Fields(p.command)
 		text, err := output(ctx, words[0], words[1:]...)
-		if errors.Is(err, exec.ErrNotFound) { // as in the container image
-			parts, _ := described() // a part that is missing keeps its error
-			if part := parts[strings.TrimSuffix(p[0], ".txt")]; part != "" {
+		if errors.Is(err, exec.ErrNotFound) {
+			parts, _ := describeHost() // if this part is missing, the report shows the error of the program
+			if part := parts[strings.TrimSuffix(p.file, ".txt")]; part != "" {
 				text, err = part, nil
 			}
 		}
-		r.AddText(p[0], ruleComment.ReplaceAllStringFunc(text, func(comment string) string {
-			if strings.HasPrefix(comment, `comment "planetmesh `) {
-				return comment
-			}
-			return `comment "` + redacted + `"`
-		}), err)
+		r.AddText(p.file, ruleComment.ReplaceAllStringFunc(text, redactForeignComment), err)
 	}
 }
 
-// output runs a program and returns the start of what it prints.
+// redactForeignComment redacts the comment of a firewall rule, unless Planetmesh has written that comment.
+func redactForeignComment(comment string) string {
+	if strings.HasPrefix(comment, `comment "planetmesh `) {
+		return comment
+	}
+	return `comment "` + redacted + `"`
+}
+
+// output runs a program and returns its standard output. It kills a program that prints more than maxText, and returns
+// the start of that output.
 func output(ctx context.Context, name string, args ...string) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, programTimeout)
 	defer cancel()
@@ -114,7 +132,7 @@ func output(ctx context.Context, name string, args ...string) (string, error) {
 	text, err := ReadText(out)
 	if strings.HasSuffix(text, cutOff) {
 		cancel()
-		_ = cmd.Wait() // it was killed
+		_ = cmd.Wait() // the error only says that cancel has killed the program
 		return text, nil
 	}
 	if err = errors.Join(err, cmd.Wait()); err != nil {
@@ -125,7 +143,8 @@ func output(ctx context.Context, name string, args ...string) (string, error) {
 
 const cutOff = "[cut off]\n"
 
-// ReadText reads whole lines of up to maxText bytes in all.
+// ReadText reads r to its end. If r has more than maxText bytes, ReadText cuts the text after the last whole line, and
+// appends the line cutOff.
 func ReadText(r io.Reader) (string, error) {
 	b, err := io.ReadAll(io.LimitReader(r, maxText+1))
 	text := string(b)

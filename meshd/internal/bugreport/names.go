@@ -7,11 +7,11 @@ import (
 	"strings"
 )
 
-// names has the pseudonym of each name and ID that is in a report.
+// names maps each name and ID of a report, in lower case, to its pseudonym, such as "site-2" or "id-1".
 type names map[string]string
 
 // namePatterns find names where the files say what they are: in JSON, in log lines, in the ACL, in the configuration
-// and in paths. The first kind that finds a name numbers it.
+// and in paths. The first pattern that finds a name decides the kind in its pseudonym.
 var namePatterns = []struct {
 	kind    string
 	pattern *regexp.Regexp
@@ -31,10 +31,13 @@ var namePatterns = []struct {
 
 var isAddress = regexp.MustCompile(`^\d+\.\d+\.\d+\.\d+$`)
 
+// findNames collects the names and IDs in the files, and the name of this host. It numbers them within each kind.
 func findNames(files []file) names {
-	found, count := make(names), make(map[string]int)
+	found := make(names)
+	count := make(map[string]int) // the number of names so far, by kind
 	add := func(kind, name string) {
-		if name = strings.ToLower(name); name != "" && found[name] == "" && !isAddress.MatchString(name) {
+		name = strings.ToLower(name)
+		if name != "" && found[name] == "" && !isAddress.MatchString(name) {
 			count[kind]++
 			found[name] = fmt.Sprint(kind, "-", count[kind])
 		}
@@ -42,7 +45,8 @@ func findNames(files []file) names {
 	for _, p := range namePatterns {
 		for _, f := range files {
 			for _, m := range p.pattern.FindAllStringSubmatch(f.text, -1) {
-				if name := strings.Join(m[1:], ""); !found.isShortID(name) {
+				name := strings.Join(m[1:], "") // only one group of a pattern matches
+				if !found.isShortID(name) {
 					add(p.kind, name)
 				}
 			}
@@ -56,6 +60,7 @@ func findNames(files []file) names {
 
 var isHex = regexp.MustCompile(`^[0-9a-f]{8,}$`)
 
+// isShortID reports whether a word is the start of a known ID. Such a word gets the pseudonym of that ID.
 func (n names) isShortID(word string) bool { return n.idOf(word) != "" }
 
 // idOf returns the pseudonym of the ID that begins with a word, or "".
@@ -71,6 +76,7 @@ func (n names) idOf(word string) string {
 	return ""
 }
 
+// ids returns the set of the original IDs.
 func (n names) ids() map[string]bool {
 	ids := make(map[string]bool)
 	for name, pseudonym := range n {

@@ -17,20 +17,21 @@ var (
 	assigned = regexp.MustCompile(`(?i)((?:pass(?:word|phrase|wd)|secret|token)[\w-]*\\?"?(?:: *| *= *)|--(?:pass(?:word|phrase)|secret|token) +)("(?:[^"\\\n]|\\.)*"|'[^'\n]*'|\S+)`)
 	// userinfo matches the user and password of a URL.
 	userinfo = regexp.MustCompile(`://[^/\s]+@`)
-	// encoded matches 16 bytes in hex, and 24 bytes or more in base64.
+	// encoded matches a word that is long enough for a key: 16 bytes or more in hex, or 24 bytes or more in base64.
 	encoded = regexp.MustCompile(`[\w+/-]{32,}=*`)
 	hexRun  = regexp.MustCompile(`[0-9a-fA-F]{32,}`)
 )
 
 // redactor replaces what is or looks like a secret.
 type redactor struct {
-	known  *strings.Replacer
-	public map[string]bool // the IDs of gateways and the mesh, which look like keys
+	known  *strings.Replacer // redacts the secrets that the Report knows
+	public map[string]bool   // the IDs of gateways and the mesh, which look like keys
 }
 
 func newRedactor(secrets []string, public map[string]bool) redactor {
 	secrets = slices.Clone(secrets)
-	slices.SortFunc(secrets, func(a, b string) int { return len(b) - len(a) }) // one may begin with another
+	// The longest secret comes first, because a secret may begin with another secret.
+	slices.SortFunc(secrets, func(a, b string) int { return len(b) - len(a) })
 	var pairs []string
 	for _, s := range secrets {
 		pairs = append(pairs, s, redacted)
@@ -45,8 +46,10 @@ func (r redactor) redact(text string) string {
 	text = assigned.ReplaceAllString(text, "${1}"+redacted)
 	text = userinfo.ReplaceAllString(text, "://"+redacted+"@")
 	return encoded.ReplaceAllStringFunc(text, func(word string) string {
-		// Two in 10¹⁰ keys in base64 lack either case. Most paths and all names of counters and sysctls do.
-		if word != strings.ToLower(word) && word != strings.ToUpper(word) {
+		// A word with letters of both cases is treated as a key in base64. Only two in 10¹⁰ such keys lack one of the cases,
+		// whereas most paths and all names of counters and sysctls have only one case.
+		mixedCase := word != strings.ToLower(word) && word != strings.ToUpper(word)
+		if mixedCase {
 			return redacted
 		}
 		return hexRun.ReplaceAllStringFunc(word, func(hex string) string {
