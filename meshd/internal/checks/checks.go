@@ -3,7 +3,7 @@ package checks
 
 import "github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 
-// Catalogue returns the checks of meshd status and meshd doctor. Their names are the names that the key acknowledged takes.
+// Catalogue returns the checks of meshd status and meshd doctor. The configuration key "acknowledged" takes their names.
 func Catalogue() finding.Catalogue {
 	return finding.Catalogue{
 		{Subject: "Start and configuration", Entries: startEntries},
