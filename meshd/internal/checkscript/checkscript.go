@@ -14,10 +14,11 @@ var checkText string
 // Tunnel is a tunnel of any kind, as the script sees it.
 type Tunnel struct {
 	Interface string
-	Far       netip.Addr // answers pings if the tunnel works
+	Far       netip.Addr // the address at the far end, which answers pings if the tunnel works
 }
 
-// Text returns the POSIX shell script. The preferred tunnel comes first, and by names the command that prints the script.
+// Text returns the POSIX shell script that routes prefixes through one of the tunnels, which are in the order of
+// preference. The argument by is the name of the command that prints the script.
 func Text(by string, tunnels []Tunnel, prefixes []netip.Prefix) string {
 	var ends, routes []string
 	for _, t := range tunnels {
