@@ -293,7 +293,7 @@ func (im *serverImport) write(output, addTo string) error {
 	if len(im.result.Files) > 0 {
 		validate = conf.Parse // reads no files, which are not written yet
 	}
-	if _, err := validate("imported configuration", im.result.Config); err != nil {
+	if _, err := validate("generated configuration", im.result.Config); err != nil {
 		return fmt.Errorf("the servers cannot run together; nothing was written:\n%s", withoutLines(err))
 	}
 	switch {
