@@ -100,38 +100,38 @@ func (s *staticLab) alive() {
 
 // forger makes packets as the peer of static key mode does.
 type forger struct {
-	box *cbcBox
-	now replayWindow // what our side has seen last
+	codec *cbcCodec
+	now   replayWindow // what our side has seen last
 }
 
 func (s *staticLab) forger() *forger {
 	s.t.Helper()
-	box, _, err := newStaticBoxes(s.cfg.Static, s.cfg.Digest)
+	box, _, err := newStaticCodecs(s.cfg.Static, s.cfg.Digest)
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	ch := s.e.link.Load().ch.(*staticChannel)
+	ch := s.e.link.Load().channel.(*staticChannel)
 	ch.mu.Lock()
 	defer ch.mu.Unlock()
-	return &forger{box, s.e.guard.replayWindow}
+	return &forger{box, s.e.replay.replayWindow}
 }
 
 // seal makes a packet whose id is that much after the last.
 func (f *forger) seal(ahead int, payload []byte) []byte {
-	return f.box.sealAs(nil, &plaintext{body: payload}, stamp{uint32(int(f.now.max) + ahead), f.now.time})
+	return f.codec.sealAs(nil, &plaintext{body: payload}, packetID{uint32(int(f.now.max) + ahead), f.now.time})
 }
 
 // authentic puts the right HMAC before anything.
 func (f *forger) authentic(body []byte) []byte {
-	f.box.mac.Reset()
-	f.box.mac.Write(body)
-	return append(f.box.mac.Sum(nil), body...)
+	f.codec.mac.Reset()
+	f.codec.mac.Write(body)
+	return append(f.codec.mac.Sum(nil), body...)
 }
 
 // unpadded is a block of which the last byte is no padding.
 func (f *forger) unpadded() []byte {
-	iv, text := make([]byte, f.box.block), make([]byte, f.box.block)
-	f.box.crypt(iv, text)
+	iv, text := make([]byte, f.codec.block), make([]byte, f.codec.block)
+	f.codec.crypt(iv, text)
 	return f.authentic(append(iv, text...))
 }
 
@@ -148,7 +148,7 @@ func TestStaticBadInputBesideRealPeer(t *testing.T) {
 	good := f.seal(1, pingMagic[:])
 	wrong := bytes.Clone(good)
 	wrong[3] ^= 1
-	other, _, err := newStaticBoxes(&Static{Key: GenerateStaticKey(), Cipher: CipherAES256CBC}, DigestSHA256)
+	other, _, err := newStaticCodecs(&Static{Key: GenerateStaticKey(), Cipher: CipherAES256CBC}, DigestSHA256)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -260,15 +260,15 @@ func TestStaticBadFramingBesideRealPeer(t *testing.T) {
 
 // tlsForger makes data packets as the peer of TLS mode does.
 func (l *tlsLab) tlsForger() func(ahead int, payload string) []byte {
-	k := l.e.link.Load().ch.(*tlsChannel).data.get(0)
+	k := l.e.link.Load().channel.(*tlsChannel).data.get(0)
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	from := k.recv.(*aeadBox)
+	from := k.recv.(*aeadCodec)
 	id := l.e.Status().PeerID
-	box := &aeadBox{header: []byte{opDataV2 << 3, byte(id >> 16), byte(id >> 8), byte(id)}, aead: from.aead, nonce: from.nonce}
+	box := &aeadCodec{header: []byte{opDataV2 << 3, byte(id >> 16), byte(id >> 8), byte(id)}, aead: from.aead, nonce: from.nonce}
 	last := k.seen.max
 	return func(ahead int, payload string) []byte {
-		return box.sealAs(nil, &plaintext{body: []byte(payload)}, stamp{id: uint32(int(last) + ahead)})
+		return box.sealAs(nil, &plaintext{body: []byte(payload)}, packetID{id: uint32(int(last) + ahead)})
 	}
 }
 
@@ -306,7 +306,7 @@ func TestTLSBadInputBesideRealPeer(t *testing.T) {
 
 // tlsBadInput is what a stranger or a broken peer could send.
 func (l *tlsLab) tlsBadInput(wrap Wrap) []badStep {
-	ch := l.e.link.Load().ch.(*tlsChannel)
+	ch := l.e.link.Load().channel.(*tlsChannel)
 	ch.mu.Lock()
 	peer, local := ch.active.remote, ch.active.local
 	ch.mu.Unlock()
@@ -378,7 +378,7 @@ func (l *tlsLab) endureGarbageInTLS() {
 	}
 	p := controlPacket{op: theirs, sid: sessionID{8, 7, 6, 5, 4, 3, 2, 1}}
 	in.fromPeer(bareWrapping{}.seal(p.first(), p.sid, 0, 0, p.body()))
-	ch := l.e.link.Load().ch.(*tlsChannel)
+	ch := l.e.link.Load().channel.(*tlsChannel)
 	var ours sessionID
 	testwait.True(l.t, "our session", func() bool {
 		ch.mu.Lock()
@@ -522,7 +522,7 @@ func TestGarbageFromAThousandSourcesBesideRealPeer(t *testing.T) {
 			if n := runtime.NumGoroutine(); n > goroutines+maxSessions {
 				t.Errorf("%d goroutines, before %d", n, goroutines)
 			}
-			if ch, ok := l.e.link.Load().ch.(*tlsChannel); ok {
+			if ch, ok := l.e.link.Load().channel.(*tlsChannel); ok {
 				ch.mu.Lock()
 				n := len(ch.sessions)
 				ch.mu.Unlock()

@@ -13,7 +13,7 @@ func benchBoxes(b *testing.B) map[string]func() (sealer, opener) {
 	key := GenerateStaticKey()
 	static := func(c Cipher, d Digest) func() (sealer, opener) {
 		return func() (sealer, opener) {
-			send, recv := mustStaticBoxes(b, Static{Key: key, Cipher: c, BlowfishBits: 128}, d)
+			send, recv := mustStaticCodecs(b, Static{Key: key, Cipher: c, BlowfishBits: 128}, d)
 			return send, recv
 		}
 	}
@@ -29,8 +29,8 @@ func benchBoxes(b *testing.B) map[string]func() (sealer, opener) {
 			if err != nil {
 				b.Fatal(err)
 			}
-			*to.head = headers[:dataV2Size]
-			return from.send.box, to.recv
+			*to.recvHeader = headers[:dataV2Size]
+			return from.send.sealer, to.recv
 		}
 	}
 	return map[string]func() (sealer, opener){
@@ -80,11 +80,11 @@ func BenchmarkOpen(b *testing.B) {
 }
 
 func TestPacketPathAllocatesNothing(t *testing.T) {
-	l := &link{e: &Endpoint{}, tr: discardTransport{}}
+	l := &link{endpoint: &Endpoint{}, transport: discardTransport{}}
 	for _, f := range []Framing{FramingNone, FramingLZO, FramingStub} {
-		send, recv := mustStaticBoxes(t, Static{Key: GenerateStaticKey(), Cipher: CipherAES256CBC}, DigestSHA256)
-		l.e.cfg.Framing = f
-		l.ch = fixedChannel{out: &outlet{to: path{addr: addrA}, key: &sendKey{box: send}}}
+		send, recv := mustStaticCodecs(t, Static{Key: GenerateStaticKey(), Cipher: CipherAES256CBC}, DigestSHA256)
+		l.endpoint.cfg.Framing = f
+		l.channel = sendOnly{out: &sendTarget{to: path{addr: addrA}, key: &sendKey{sealer: send}}}
 		var out sendBuffer
 		batch := [][]byte{innerPacket(1, 1400), innerPacket(2, 60)}
 		buf := make([]byte, 2048)
@@ -101,13 +101,13 @@ func TestPacketPathAllocatesNothing(t *testing.T) {
 	}
 }
 
-// fixedChannel is a channel that only sends.
-type fixedChannel struct {
+// sendOnly is a channel that only sends.
+type sendOnly struct {
 	channel
-	out *outlet
+	out *sendTarget
 }
 
-func (c fixedChannel) outlet() (*outlet, bool) { return c.out, true }
+func (c sendOnly) sendTarget() (*sendTarget, bool) { return c.out, true }
 
 // discardTransport takes everything.
 type discardTransport struct{ transport }

@@ -53,14 +53,15 @@ const (
 	DigestNone Digest = "none"
 )
 
-// cipherSpec describes one cipher: key and block in bytes, AEAD or CBC.
+// cipherSpec describes one cipher.
 type cipherSpec struct {
 	name    Cipher
-	keySize int
-	block   int
-	aead    bool
+	keySize int  // in bytes
+	block   int  // the block size in bytes; 0 for CipherNone
+	aead    bool // false for CBC ciphers and CipherNone
 }
 
+// smallBlock reports whether the cipher has blocks of 64 bits, which limits how much data one key may protect.
 func (s cipherSpec) smallBlock() bool { return s.block == 8 }
 
 // cipherSpecOf returns the description of a known cipher.

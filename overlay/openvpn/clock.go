@@ -14,9 +14,10 @@ import (
 	"github.com/planetmesh/planetmesh/internal/system/atomicfile"
 )
 
-// TimeStore persists the newest start time that was used with a key, in Unix seconds, across runs of
-// the program. The peer's replay protection drops all packets whose time is not newer than one it has
-// seen. Both methods are called by one goroutine at a time.
+// TimeStore persists the newest start time that was used with a key, in Unix seconds, across runs of the program.
+// In static key mode, and with tls-auth or tls-crypt, packets carry the start time of their connection. The peer's replay
+// protection drops the packets of a new connection unless that time is newer than the times that the peer has seen.
+// Both methods are called by one goroutine at a time.
 type TimeStore interface {
 	// Load returns the stored time, 0 if there is none.
 	Load() (uint32, error)
@@ -31,7 +32,7 @@ type TimeFile string
 // maxTimeFile is more than ten digits and a newline need.
 const maxTimeFile = 64
 
-// Load reads the file. A missing file is no error and gives 0; damaged content is one.
+// Load reads the file. It returns 0 for a missing file, and an error for damaged content.
 func (f TimeFile) Load() (uint32, error) {
 	text, err := os.ReadFile(string(f))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -58,7 +59,7 @@ func (f TimeFile) Save(t uint32) error {
 	return nil
 }
 
-// startClock gives out start times, each greater than all before.
+// startClock gives out strictly increasing start times for connections. See TimeStore.
 type startClock struct {
 	now   func() time.Time
 	store TimeStore
@@ -67,7 +68,7 @@ type startClock struct {
 	last uint32 // guarded by mu
 }
 
-// newStartClock reads what the last run left.
+// newStartClock continues after the time that the last run has stored. store may be nil.
 func newStartClock(now func() time.Time, store TimeStore) (*startClock, error) {
 	c := &startClock{now: now, store: store}
 	if store == nil {
@@ -78,8 +79,8 @@ func newStartClock(now func() time.Time, store TimeStore) (*startClock, error) {
 	return c, err
 }
 
-// next returns the next start time: that of the wall clock, or one second more
-// than the last if the clock is behind it. The time is stored before it is used.
+// next returns the time of the wall clock, but at least one second more than the last start time.
+// It stores the time before the caller can use it.
 func (c *startClock) next() (uint32, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

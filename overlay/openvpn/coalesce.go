@@ -9,16 +9,16 @@ import (
 // call, and a reader that keeps up would wake, and write to the device, for each datagram. Under load the reader therefore
 // pauses after a short batch. The zero value is ready.
 type coalescer struct {
-	packets int // of the current batch
-	bytes   int // since start
-	start   time.Time
-	loaded  bool
+	packets int       // the packets of the current batch
+	bytes   int       // the bytes received since start
+	start   time.Time // when the current measuring window began
+	loaded  bool      // the rate in the last window was high enough for pauses
 }
 
 const (
 	coalescePause  = 250 * time.Microsecond
 	coalesceWindow = 10 * time.Millisecond // longer than the gaps between the bursts of a client
-	coalesceBytes  = 187_500               // in a window: 150 Mbit/s
+	coalesceBytes  = 187_500               // the bytes in one window from which the reader pauses: 150 Mbit/s
 	fullBatch      = 16                    // one read of package udp
 )
 
@@ -30,8 +30,9 @@ func (c *coalescer) add(size int) {
 // endBatch reports whether the reader should pause.
 func (c *coalescer) endBatch(now time.Time) bool {
 	if elapsed := now.Sub(c.start); elapsed >= coalesceWindow {
-		// The pause keeps one CPU from other goroutines.
-		c.loaded = time.Duration(c.bytes)*coalesceWindow/coalesceBytes >= elapsed && runtime.GOMAXPROCS(0) > 1
+		highRate := time.Duration(c.bytes)*coalesceWindow/coalesceBytes >= elapsed
+		// The pause blocks one CPU, so the other goroutines need a second CPU.
+		c.loaded = highRate && runtime.GOMAXPROCS(0) > 1
 		c.start = now
 		c.bytes = 0
 	}
@@ -40,7 +41,7 @@ func (c *coalescer) endBatch(now time.Time) bool {
 	return c.loaded && short
 }
 
-// coalescingReceiver pauses the goroutine of a receiver.
+// coalescingReceiver is a receiver whose goroutine pauses after a batch if the coalescer asks for a pause.
 type coalescingReceiver struct {
 	receiver
 	coalescer coalescer

@@ -25,7 +25,7 @@ type Config struct {
 	// Transport is UDP (zero), TCPListen or TCPConnect.
 	Transport Transport
 	// Local is the address and port to use. An invalid address means every
-	// address; port 0 means 1194, but any free one for TCPConnect.
+	// address. Port 0 means 1194, or any free port for TCPConnect.
 	Local netip.AddrPort
 	// Remote is the peer as "host" or "host:port"; the default port is 1194. A name is resolved at
 	// every restart, and Open does not wait for that. Empty means to learn the peer from its first
@@ -229,8 +229,8 @@ type TLS struct {
 	// HandshakeTimeout bounds one negotiation. Zero means 60 s.
 	HandshakeTimeout time.Duration
 
-	// silent sends no peer info, protoMask clears bits of IV_PROTO: tests stand
-	// in for older peers with them.
+	// silent sends no peer info, and protoMask clears bits of IV_PROTO. Tests imitate older peers with both fields.
+	// A Server is silent too.
 	silent    bool
 	protoMask uint32
 }
@@ -243,19 +243,19 @@ const (
 	defaultReneg       = time.Hour        // reneg-sec of OpenVPN
 	defaultHandshake   = 60 * time.Second // hand-window of OpenVPN
 	// mtuSlack is how much larger than MTU an inner packet of the peer may be.
-	// Real peers accept about as much.
+	// OpenVPN accepts about as much.
 	mtuSlack = 100
 	// minMTU and maxMTU are the limits of IPv4.
 	minMTU = 68
 	maxMTU = 65000
 )
 
-// withDefaults returns a copy in which every zero value is replaced.
+// withDefaults returns a copy in which defaults replace the zero values. Static and TLS are copied too.
 func (c Config) withDefaults() Config {
-	def(&c.MTU, defaultMTU)
-	def(&c.Ping, defaultPing)
-	def(&c.PingRestart, defaultPingRestart)
-	def(&c.Digest, DigestSHA1)
+	setDefault(&c.MTU, defaultMTU)
+	setDefault(&c.Ping, defaultPing)
+	setDefault(&c.PingRestart, defaultPingRestart)
+	setDefault(&c.Digest, DigestSHA1)
 	if c.Now == nil {
 		c.Now = time.Now
 	}
@@ -269,15 +269,15 @@ func (c Config) withDefaults() Config {
 	c.Local = netip.AddrPortFrom(c.Local.Addr(), port)
 	if c.Static != nil {
 		s := *c.Static
-		def(&s.Cipher, CipherBlowfishCBC)
-		def(&s.BlowfishBits, 128)
+		setDefault(&s.Cipher, CipherBlowfishCBC)
+		setDefault(&s.BlowfishBits, 128)
 		c.Static = &s
 	}
 	if c.TLS != nil {
 		t := *c.TLS
-		def(&t.RenegInterval, defaultReneg)
-		def(&t.HandshakeTimeout, defaultHandshake)
-		def(&t.MinVersion, tls.VersionTLS12)
+		setDefault(&t.RenegInterval, defaultReneg)
+		setDefault(&t.HandshakeTimeout, defaultHandshake)
+		setDefault(&t.MinVersion, tls.VersionTLS12)
 		if t.Ciphers == nil {
 			t.Ciphers = []Cipher{CipherAES256GCM, CipherAES128GCM, CipherChaCha20Poly1305}
 		}
@@ -286,7 +286,8 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
-func def[T comparable](field *T, value T) {
+// setDefault sets a field to value if the field is zero.
+func setDefault[T comparable](field *T, value T) {
 	var zero T
 	if *field == zero {
 		*field = value
@@ -335,7 +336,7 @@ func (c Config) validateTransport() error {
 	return errors.Join(errs...)
 }
 
-// minFragment is the smallest limit that real peers take.
+// minFragment is the smallest value of Fragment that OpenVPN accepts.
 const minFragment = 68 + 132
 
 func (c Config) validateStatic() error {
@@ -420,7 +421,7 @@ func (c Config) Warnings() []string {
 	return w
 }
 
-// splitRemote cuts "host:port", "[v6]:port", "host" or a bare address.
+// splitRemote splits "host:port", "[v6]:port", "host" or a bare address. The default port is 1194.
 func splitRemote(s string) (host string, port uint16, err error) {
 	if addr, err := netip.ParseAddr(strings.Trim(s, "[]")); err == nil {
 		return addr.String(), defaultPort, nil

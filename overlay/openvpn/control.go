@@ -14,19 +14,18 @@ import (
 //
 //	op<<3 | key id (1) | sender's session id (8) | body
 //
-// The body, in which the acknowledged session id is there only with
-// acknowledgements, and the message id only with opcodes other than P_ACK_V1:
+// The body has the acknowledged session id only if count is not 0. A P_ACK_V1 ends before the message id:
 //
 //	count (1) | message ids (4 each) | acknowledged session id (8) | message id (4) | TLS bytes
 type controlPacket struct {
 	op    uint8
 	keyID uint8
-	sid   sessionID
+	sid   sessionID // the sender's session id
 
-	acks    []uint32
-	ackSID  sessionID
-	id      uint32
-	payload []byte
+	acks    []uint32  // the ids of the messages that this packet acknowledges
+	ackSID  sessionID // the receiver's session id; valid only with acks
+	id      uint32    // the message id
+	payload []byte    // a part of the TLS stream
 }
 
 // sessionID names one side of one TLS session.
@@ -51,15 +50,19 @@ const (
 )
 
 const (
+	// controlHeader is the size of the opcode byte and the session id.
 	controlHeader = 1 + len(sessionID{})
-	// maxAcks is what real receivers take in one packet.
+	// maxAcks is how many acknowledgements OpenVPN accepts in one packet.
 	maxAcks = 8
-	// maxKeyID is the largest key id; after it comes 1, as 0 is for the first key only.
+	// maxKeyID is the largest key id, and the mask of the key id in the first byte. Key id 1 comes after it, because
+	// only the first key of a session has id 0.
 	maxKeyID = 7
 )
 
+// first returns the first byte of the packet: the opcode and the key id.
 func (p *controlPacket) first() byte { return p.op<<3 | p.keyID }
 
+// body encodes the part of the packet after the session id.
 func (p *controlPacket) body() []byte {
 	dst := []byte{byte(len(p.acks))}
 	for _, id := range p.acks {
@@ -75,7 +78,7 @@ func (p *controlPacket) body() []byte {
 	return append(dst, p.payload...)
 }
 
-// parseControl takes an unwrapped packet apart. The payload lies within body.
+// parseControl parses an unwrapped packet. The payload lies within body.
 func parseControl(first byte, sid sessionID, body []byte) (controlPacket, error) {
 	p := controlPacket{op: first >> 3, keyID: first & maxKeyID, sid: sid}
 	if p.op == opControlWKc {
@@ -86,7 +89,10 @@ func parseControl(first byte, sid sessionID, body []byte) (controlPacket, error)
 	}
 	n := int(body[0])
 	body = body[1:]
-	if n > maxAcks || n > 0 && len(body) < 4*n+len(p.ackSID) {
+	if n > maxAcks {
+		return p, ReasonMalformed
+	}
+	if n > 0 && len(body) < 4*n+len(p.ackSID) {
 		return p, ReasonMalformed
 	}
 	for i := range n {
@@ -109,18 +115,18 @@ func parseControl(first byte, sid sessionID, body []byte) (controlPacket, error)
 	return p, nil
 }
 
-// wrapping protects control packets. It holds keys and no state.
+// wrapping is the protection of control packets: none, tls-auth or tls-crypt. It holds keys and no replay state.
 type wrapping interface {
-	// overhead is how many bytes a wrapped packet is longer.
+	// overhead returns how many bytes the protection adds to a packet.
 	overhead() int
-	// seal returns the packet for the wire.
+	// seal returns the packet for the wire. id and time are for the peer's replay window; id is not the message id.
 	seal(first byte, sid sessionID, id, time uint32, body []byte) []byte
 	// open checks a packet and returns the body, which may lie within it.
 	open(packet []byte) (unwrapped, error)
 }
 
-// unwrapped is a control packet whose protection was right. Without protection,
-// id is 0.
+// unwrapped is a control packet that has passed wrapping.open. id and time are for the replay window. Without
+// protection, both are 0.
 type unwrapped struct {
 	first    byte
 	sid      sessionID
@@ -164,8 +170,8 @@ func (bareWrapping) open(p []byte) (unwrapped, error) {
 // The HMAC is over id, time, op/key, session id, body, in this order.
 type authWrapping struct {
 	hash       func() hash.Hash
-	size       int
-	send, recv []byte
+	size       int    // the size of the HMAC in bytes
+	send, recv []byte // the HMAC keys
 }
 
 func (w *authWrapping) overhead() int { return w.size + 8 }
@@ -212,7 +218,7 @@ type cryptWrapping struct{ send, recv keyHalf }
 
 const cryptTag = sha256.Size
 
-// newCryptWrapping gives the server the first half to send with.
+// newCryptWrapping builds tls-crypt. The TLS server sends with the first half of the key, and the client with the second.
 func newCryptWrapping(k StaticKey, role Role) *cryptWrapping {
 	a, b := k.halves()
 	if role == TLSServer {
@@ -223,6 +229,7 @@ func newCryptWrapping(k StaticKey, role Role) *cryptWrapping {
 
 func (w *cryptWrapping) overhead() int { return 8 + cryptTag }
 
+// tag authenticates the unencrypted header plain and the clear body.
 func (w *cryptWrapping) tag(half *keyHalf, plain, body []byte) []byte {
 	m := hmac.New(sha256.New, half.hmac[:32])
 	m.Write(plain)
@@ -230,6 +237,7 @@ func (w *cryptWrapping) tag(half *keyHalf, plain, body []byte) []byte {
 	return m.Sum(nil)
 }
 
+// crypt encrypts or decrypts body in place.
 func (w *cryptWrapping) crypt(half *keyHalf, tag, body []byte) {
 	block, err := aes.NewCipher(half.cipher[:32])
 	if err != nil {

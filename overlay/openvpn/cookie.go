@@ -14,137 +14,147 @@ import (
 // send a first packet from a spoofed address. Under load no state is kept for them: our session ID in
 // the response is a cookie, and the session starts when the cookie comes back.
 type cookieCheck struct {
-	secret    [32]byte
-	attempts  tokenBucket      // first packets from any source
-	cookies   tokenBucket      // while there is a tunnel, and less reason to answer to forged addresses
-	sources   [256]tokenBucket // for cookies, by a hash of the address: a flood uses up its own
-	underLoad time.Time        // until then cookies may come back
+	secret         [32]byte         // the HMAC key for cookies and for the index into sources
+	attempts       tokenBucket      // limits the sessions that unverified addresses start without a cookie
+	cookies        tokenBucket      // limits all cookie replies while a tunnel is up, when there is less need to reply
+	sources        [256]tokenBucket // limits each source, by a hash of its address, so that a flood drains only its bucket
+	underLoadUntil time.Time        // until this time, packets of unknown sessions are checked for a cookie
 }
 
-// cookieLife is how long a cookie is good at least, and half as long as at most.
+// cookieLife is the shortest time for which a cookie is valid. The longest time is twice as long.
 const cookieLife = 30 * time.Second
 
-// cookieCost is that of an answer without a session, in attempts: those repeat theirs.
+// cookieCost is the price of a cookie reply in tokens. An attempt costs a whole token, because a session retransmits its reply.
 const cookieCost = 0.2
 
 func newCookieCheck() *cookieCheck {
-	d := new(cookieCheck)
-	_, _ = rand.Read(d.secret[:]) // never fails
-	return d
+	check := new(cookieCheck)
+	_, _ = rand.Read(check.secret[:]) // never fails
+	return check
 }
 
-// tokenBucket is attemptRate a second, and attemptBurst at once. The zero value is full.
+// tokenBucket gains attemptRate tokens a second, and holds at most attemptBurst tokens. The zero value is full.
 type tokenBucket struct {
-	used float64
-	at   time.Time
+	used float64   // the tokens that were missing at the last call of take
+	at   time.Time // the time of that call
 }
 
-func (a *tokenBucket) take(cost float64, now time.Time) bool {
-	a.used, a.at = max(0, a.used-attemptRate*now.Sub(a.at).Seconds()), now
-	if a.used+cost > attemptBurst {
+// take removes cost tokens, and reports whether the bucket had enough.
+func (b *tokenBucket) take(cost float64, now time.Time) bool {
+	b.used = max(0, b.used-attemptRate*now.Sub(b.at).Seconds())
+	b.at = now
+	if b.used+cost > attemptBurst {
 		return false
 	}
-	a.used += cost
+	b.used += cost
 	return true
 }
 
-func (d *cookieCheck) sum(parts ...any) []byte {
-	mac := hmac.New(sha256.New, d.secret[:])
+// sum returns the HMAC of the printed parts under the secret.
+func (c *cookieCheck) sum(parts ...any) []byte {
+	mac := hmac.New(sha256.New, c.secret[:])
 	fmt.Fprintln(mac, parts...)
 	return mac.Sum(nil)
 }
 
-func (d *cookieCheck) cookie(from path, theirs sessionID, at time.Time) sessionID {
-	return sessionID(d.sum(from.addr, theirs, at.Truncate(cookieLife).Unix()))
+// cookie returns our session ID for a peer's address and session ID. The result changes every cookieLife.
+func (c *cookieCheck) cookie(from path, theirs sessionID, at time.Time) sessionID {
+	return sessionID(c.sum(from.addr, theirs, at.Truncate(cookieLife).Unix()))
 }
 
-// returned reports whether a packet acknowledges a reset whose session ID was a cookie for the sender.
-func (d *cookieCheck) returned(from path, p *controlPacket, now time.Time) bool {
-	good := func(at time.Time) bool {
-		cookie := d.cookie(from, p.sid, at)
+// hasValidCookie reports whether a packet acknowledges a reset whose session ID was a cookie for the sender.
+func (c *cookieCheck) hasValidCookie(from path, p *controlPacket, now time.Time) bool {
+	issuedAt := func(at time.Time) bool {
+		cookie := c.cookie(from, p.sid, at)
 		return hmac.Equal(cookie[:], p.ackSID[:])
 	}
-	return p.keyID == 0 && slices.Contains(p.acks, 0) && (good(now) || good(now.Add(-cookieLife)))
+	acksReset := p.keyID == 0 && slices.Contains(p.acks, 0)
+	return acksReset && (issuedAt(now) || issuedAt(now.Add(-cookieLife)))
 }
 
-// origin is whose an address is: in IPv6 one host has a whole /64.
-func origin(p path) netip.Prefix {
+// sourcePrefix returns the prefix that counts as one sender: the address in IPv4, and the /64 in IPv6, where one host
+// has a whole /64.
+func sourcePrefix(p path) netip.Prefix {
 	a := p.addr.Addr().Unmap()
 	return netip.PrefixFrom(a, min(a.BitLen(), 64)).Masked()
 }
 
-func (d *cookieCheck) takeFor(from path, cost float64, now time.Time) bool {
-	// Two that share a place do so for a few seconds.
-	return d.sources[d.sum(origin(from), now.Truncate(attemptBurst*time.Second/attemptRate).Unix())[0]].take(cost, now)
+// takeFor removes cost tokens from the bucket of a sender, and reports whether the bucket had enough.
+func (c *cookieCheck) takeFor(from path, cost float64, now time.Time) bool {
+	// The hash includes the time, so that two senders share a bucket for only a few seconds.
+	period := now.Truncate(attemptBurst * time.Second / attemptRate).Unix()
+	index := c.sum(sourcePrefix(from), period)[0]
+	return c.sources[index].take(cost, now)
 }
 
-// forgeable reports whether a first packet says nothing about its sender.
-func (c *tlsChannel) forgeable(from path) bool { return from.conn == nil && !c.wrapped(c.wrap) }
+// spoofable reports whether any host could have sent a first packet from this path: over UDP, without tls-auth or tls-crypt.
+func (c *tlsChannel) spoofable(from path) bool { return from.conn == nil && !c.wrapped(c.wrap) }
 
-// underLoad reports whether a packet of no session may bring a cookie. Locked.
+// underLoad reports whether a packet of an unknown session may carry a cookie. The caller holds mu.
 func (c *tlsChannel) underLoad(from path, now time.Time) bool {
-	return c.forgeable(from) && now.Before(c.cookieCheck.underLoad)
+	return c.spoofable(from) && now.Before(c.cookieCheck.underLoadUntil)
 }
 
-// sendCookie finds or makes the session for a hard reset of a session id that is new.
-// Locked.
-func (c *tlsChannel) sendCookie(from path, p *controlPacket, now time.Time) (*session, error) {
-	free := func(s *session) bool {
+// acceptReset finds or starts the session for a hard reset with an unknown session ID. Under load it starts no session
+// for a spoofable sender: it replies with a cookie, if the rate limits permit that, and returns ReasonLimit.
+// The caller holds mu.
+func (c *tlsChannel) acceptReset(from path, p *controlPacket, now time.Time) (*session, error) {
+	// This side may have sent its own reset to that path. The packet then answers or crosses that reset.
+	awaitsReset := func(s *session) bool {
 		return !s.bound && s.path == from && (len(p.acks) == 0 || s.local == p.ackSID)
 	}
-	if at := slices.IndexFunc(c.sessions, free); at >= 0 {
+	if at := slices.IndexFunc(c.sessions, awaitsReset); at >= 0 {
 		c.sessions[at].bind(p.sid, now)
 		return c.sessions[at], nil
 	}
 	if len(p.acks) > 0 {
-		return nil, ReasonSession // it answers a session that is gone
+		return nil, ReasonSession // the packet answers a session that has ended
 	}
-	d := c.cookieCheck
+	check := c.cookieCheck
 	switch {
-	case !c.forgeable(from):
-		if d.takeFor(from, 1, now) {
+	case !c.spoofable(from): // a cookie would prove nothing more, so only the sender's rate is limited
+		if check.takeFor(from, 1, now) {
 			return c.admit(from, p.sid, now), nil
 		}
-	case len(c.sessions) < maxSessions && d.attempts.take(1, now):
+	case len(c.sessions) < maxSessions && check.attempts.take(1, now): // not under load
 		return c.admit(from, p.sid, now), nil
-	case d.takeFor(from, 1, now) && (c.active == nil || d.cookies.take(cookieCost, now)):
-		d.underLoad = now.Add(cookieLife)
-		answer := controlPacket{op: c.resetOp(), sid: d.cookie(from, p.sid, now), acks: []uint32{0}, ackSID: p.sid}
+	case check.takeFor(from, 1, now) && (c.active == nil || check.cookies.take(cookieCost, now)): // reply with a cookie
+		check.underLoadUntil = now.Add(cookieLife)
+		answer := controlPacket{op: c.resetOp(), sid: check.cookie(from, p.sid, now), acks: []uint32{0}, ackSID: p.sid}
 		c.outbox = append(c.outbox, outgoing{from, c.wrap.seal(answer.first(), answer.sid, 0, 0, answer.body())})
 	}
 	return nil, ReasonLimit
 }
 
-// verifyCookie makes the session of a packet that brings a cookie, as it would be after the two
-// resets. Locked.
+// verifyCookie starts a session for a packet that returns a valid cookie. The packet must be the acknowledgement of our
+// reset, or the first message after the peer's reset. The caller holds mu.
 func (c *tlsChannel) verifyCookie(from path, p *controlPacket, now time.Time) (*session, error) {
-	d := c.cookieCheck
-	if p.id > 1 || !d.returned(from, p, now) {
+	check := c.cookieCheck
+	if p.id > 1 || !check.hasValidCookie(from, p, now) {
 		return nil, ReasonSession
 	}
-	if !d.takeFor(from, 1, now) {
+	if !check.takeFor(from, 1, now) {
 		return nil, ReasonLimit
 	}
 	return c.admitCookie(from, p, now), nil
 }
 
-// admitCookie begins the session of a packet with a valid cookie. Locked.
+// admitCookie starts the session of a packet with a valid cookie, in the state after the two resets. The caller holds mu.
 func (c *tlsChannel) admitCookie(from path, p *controlPacket, now time.Time) *session {
 	s := c.admit(from, p.sid, now)
-	s.local = p.ackSID
-	s.negotiating.rel.receive(0, nil)
+	s.local = p.ackSID                     // the cookie
+	s.negotiating.reliable.receive(0, nil) // the peer's reset, for which no state was kept
 	return s
 }
 
-// admit begins a session. If there are too many, one of the same source makes room, else one
-// whose peer has never answered, else the oldest. Locked.
+// admit starts a session with the peer's session ID. If there are too many sessions, admit first evicts an attempt:
+// preferably one from the same source, else one whose TLS handshake has not begun, else the oldest. The caller holds mu.
 func (c *tlsChannel) admit(from path, theirs sessionID, now time.Time) *session {
-	for _, yields := range []func(*session) bool{
-		func(s *session) bool { return origin(s.path) == origin(from) },
-		func(s *session) bool { return !s.negotiating.started },
-		func(*session) bool { return true },
-	} {
-		at := slices.IndexFunc(c.sessions, func(s *session) bool { return s != c.active && yields(s) })
+	sameSource := func(s *session) bool { return sourcePrefix(s.path) == sourcePrefix(from) }
+	notStarted := func(s *session) bool { return !s.negotiating.started }
+	anyAttempt := func(*session) bool { return true }
+	for _, evictable := range []func(*session) bool{sameSource, notStarted, anyAttempt} {
+		at := slices.IndexFunc(c.sessions, func(s *session) bool { return s != c.active && evictable(s) })
 		if len(c.sessions) >= maxSessions && at >= 0 {
 			c.sessions[at].negotiating.reason = errStartedOver
 			c.dropLocked(c.sessions[at])

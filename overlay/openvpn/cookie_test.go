@@ -34,7 +34,7 @@ func TestStrangersResetsDoNotKeepTheRouterOut(t *testing.T) {
 }
 
 func TestCookieIsForOneAddressSessionAndMinute(t *testing.T) {
-	c, now := &tlsChannel{cookieCheck: newCookieCheck(), t: new(TLS)}, time.Now()
+	c, now := &tlsChannel{cookieCheck: newCookieCheck(), cfg: new(TLS)}, time.Now()
 	from, sid := path{addr: addrA}, newSessionID()
 	for name, cookie := range map[string]sessionID{
 		"right":           c.cookieCheck.cookie(from, sid, now.Add(-cookieLife)),

@@ -68,7 +68,7 @@ func (k CryptV2Key) unwrap(p []byte) (packet []byte, clientKey StaticKey, err er
 	if !hmac.Equal(tag, w.tag(&k.half, length, plain)) {
 		return nil, clientKey, ReasonAuth
 	}
-	copy(clientKey.b[:], plain)
+	copy(clientKey.raw[:], plain)
 	return p[:len(p)-size], clientKey, nil
 }
 

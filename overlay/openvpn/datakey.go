@@ -13,11 +13,11 @@ type dataKey struct {
 	send sendKey
 	spec cipherSpec
 
-	mu    sync.Mutex
-	recv  opener // guarded by mu
-	head  *[]byte
-	seen  replayWindow  // guarded by mu
-	bytes atomic.Uint64 // received, for ciphers with small blocks
+	mu         sync.Mutex
+	recv       opener        // guarded by mu
+	recvHeader *[]byte       // points to the header field of recv, which open sets for each packet
+	seen       replayWindow  // guarded by mu
+	bytes      atomic.Uint64 // the bytes received; counted only for ciphers with small blocks
 }
 
 // dataKeys are the data keys of the active session by key id.
@@ -35,8 +35,8 @@ func (d *dataKeys) get(id uint8) *dataKey {
 	return keys[id]
 }
 
-// newDataKey builds the keys out of the key block, of which the client sends
-// with the first half.
+// newDataKey builds the codecs for both directions from a key block. The TLS client sends with the first half of the
+// block, and the TLS server with the second half.
 func newDataKey(a agreement, d Digest, block StaticKey, role Role, keyID uint8, peerID uint32) (*dataKey, error) {
 	sendHalf, recvHalf := block.directed(Direction0)
 	if role == TLSServer {
@@ -57,7 +57,8 @@ func newDataKey(a agreement, d Digest, block StaticKey, role Role, keyID uint8, 
 			return nil, err
 		}
 		send.header = header
-		k.send.box, k.recv, k.head = send, recv, &recv.header
+		k.send.sealer = send
+		k.recv, k.recvHeader = recv, &recv.header
 		return k, nil
 	}
 	send, err := newCBC(a.cipher, d, sendHalf, true)
@@ -69,19 +70,19 @@ func newDataKey(a agreement, d Digest, block StaticKey, role Role, keyID uint8, 
 		return nil, err
 	}
 	send.header = header
-	k.send.box, k.recv, k.head = send, recv, &recv.header
+	k.send.sealer = send
+	k.recv, k.recvHeader = recv, &recv.header
 	return k, nil
 }
 
-// headers stands in for the header of received packets, of which only the length
-// matters.
+// headers supplies a placeholder header for a receiving codec, which uses only the length of its header.
 var headers [dataV2Size]byte
 
-// open checks a data packet with a header of that length.
-func (k *dataKey) open(p []byte, header int) ([]byte, error) {
+// open authenticates and decrypts a data packet, refuses replays, and returns the payload.
+func (k *dataKey) open(p []byte, headerSize int) ([]byte, error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	*k.head = headers[:header]
+	*k.recvHeader = headers[:headerSize]
 	o, err := k.recv.open(p)
 	if err != nil {
 		return nil, err
@@ -92,59 +93,61 @@ func (k *dataKey) open(p []byte, header int) ([]byte, error) {
 	return o.payload, nil
 }
 
-// exhausted reports whether the key should be replaced whatever its age.
+// exhausted reports whether the key must be renegotiated regardless of its age: the packet IDs are running out, or the
+// key has protected as much data as its cipher safely can.
 func (k *dataKey) exhausted() bool {
 	gcm := k.spec.aead && k.spec.name != CipherChaCha20Poly1305
 	k.send.mu.Lock()
-	sent := k.send.box.used()
-	old := gcm && k.send.box.(*aeadBox).nearLimit(sent)
+	sent := k.send.sealer.lastID()
+	sendLimitReached := gcm && k.send.sealer.(*aeadCodec).nearLimit(sent)
 	k.send.mu.Unlock()
-	if old || sent >= maxKeyIDBeforeReneg {
+	if sendLimitReached || sent >= renegPacketID {
 		return true
 	}
 	if gcm {
 		k.mu.Lock()
 		defer k.mu.Unlock()
-		return k.recv.(*aeadBox).nearLimit(k.seen.max)
+		return k.recv.(*aeadCodec).nearLimit(k.seen.max)
 	}
-	// Packets are up to 1,500 bytes: ids stand in for the bytes sent.
+	// The sent bytes are not counted. They are estimated as 1,500 bytes for each packet ID.
 	return k.spec.smallBlock() && k.bytes.Load()+uint64(sent)*defaultMTU >= smallBlockLimit
 }
 
-// checkAgain is after how long worn may have changed its mind.
-func (k *dataKey) checkAgain() time.Duration {
+// checkInterval returns the time between two checks of exhausted.
+func (k *dataKey) checkInterval() time.Duration {
 	if k.spec.smallBlock() {
 		return time.Second
 	}
 	return 10 * time.Second
 }
 
-// receiveData handles a data packet of the active session.
+// receiveData handles a data packet of the active session. The results are those of channel.receive.
 func (c *tlsChannel) receiveData(from path, p []byte, op uint8) ([]byte, bool, error) {
 	id := p[0] & maxKeyID
 	k := c.data.get(id)
 	if k == nil {
 		return nil, false, ReasonNoKey
 	}
-	header := dataV1Size
+	headerSize := dataV1Size
 	if op == opDataV2 {
-		header = dataV2Size
+		headerSize = dataV2Size
 	}
-	payload, err := k.open(p, header)
+	payload, err := k.open(p, headerSize)
 	if err != nil {
 		return nil, false, err
 	}
 	if k.spec.smallBlock() {
 		k.bytes.Add(uint64(len(p)))
 	}
-	if out := c.out.Load(); out == nil || out.to != from || out.key != &k.send {
-		c.followData(from, k)
+	if target := c.target.Load(); target == nil || target.to != from || target.key != &k.send {
+		c.updateSendTarget(from, k)
 	}
 	return payload, true, nil
 }
 
-// followData acts on an authentic packet from another address or under a new key.
-func (c *tlsChannel) followData(from path, k *dataKey) {
+// updateSendTarget handles an authentic data packet whose source or key differs from the send target.
+// The session moves to the packet's source. If the peer uses the newest key, this side begins to send with that key too.
+func (c *tlsChannel) updateSendTarget(from path, k *dataKey) {
 	c.mu.Lock()
 	s := c.active
 	if s == nil || c.stopped {
@@ -157,22 +160,22 @@ func (c *tlsChannel) followData(from path, k *dataKey) {
 	}
 	if s.primary.data == k {
 		s.switchLocked(c)
-	} else if out := c.out.Load(); moved && out != nil {
-		c.out.Store(&outlet{to: from, key: out.key, keyID: out.keyID})
+	} else if target := c.target.Load(); moved && target != nil {
+		c.target.Store(&sendTarget{to: from, key: target.key, keyID: target.keyID})
 	}
 	c.mu.Unlock()
 	if moved {
-		c.l.tr.adopt(from)
-		c.l.e.update(func(st *Status) { st.Peer = from.addr })
+		c.link.transport.adopt(from)
+		c.link.endpoint.updateStatus(func(st *Status) { st.Peer = from.addr })
 	}
 }
 
-// install makes data keys out of both key messages and puts them to use. Before
-// sending with them it calls answer, if there is one.
+// install derives the data key of k from both key messages, and activates k. A TLS server passes answer, which sends its
+// key message; a client passes nil. install calls answer after the data key is ready and before this side sends with it.
 func (c *tlsChannel) install(s *session, k *key, conn *tls.Conn, ours, theirs *keyMessage, answer func() error) error {
 	state := conn.ConnectionState()
 	if k.id == 0 {
-		if err := c.settle(s, &state, theirs); err != nil {
+		if err := c.agreeOnSession(s, &state, theirs); err != nil {
 			return err
 		}
 	}
@@ -180,7 +183,7 @@ func (c *tlsChannel) install(s *session, k *key, conn *tls.Conn, ours, theirs *k
 	if err != nil {
 		return err
 	}
-	data, err := newDataKey(s.agreed, c.l.e.cfg.Digest, block, c.t.Role, k.id, s.peerID)
+	data, err := newDataKey(s.agreed, c.link.endpoint.cfg.Digest, block, c.cfg.Role, k.id, s.peerID)
 	if err != nil {
 		return err
 	}
@@ -198,9 +201,9 @@ func (c *tlsChannel) install(s *session, k *key, conn *tls.Conn, ours, theirs *k
 	return c.activate(s, k, &state, theirs.options)
 }
 
-// settle agrees on cipher and formats from the first key messages of a session.
-// Only the goroutine of key 0 writes these fields, before the session is active.
-func (c *tlsChannel) settle(s *session, state *tls.ConnectionState, theirs *keyMessage) error {
+// agreeOnSession chooses the cipher, the formats and the peer ID of a session from the peer's first key message.
+// Only the goroutine of key 0 writes these fields of the session, before the session is active.
+func (c *tlsChannel) agreeOnSession(s *session, state *tls.ConnectionState, theirs *keyMessage) error {
 	a, peerID, err := c.negotiator.agree(c.ours, state, theirs)
 	if err != nil {
 		return err
@@ -212,7 +215,7 @@ func (c *tlsChannel) settle(s *session, state *tls.ConnectionState, theirs *keyM
 		if err != nil {
 			return err
 		}
-		dyn = newCryptWrapping(StaticKey{[staticKeySize]byte(b)}.xor(c.t.WrapKey), c.t.Role)
+		dyn = newCryptWrapping(StaticKey{[staticKeySize]byte(b)}.xor(c.cfg.WrapKey), c.cfg.Role)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -229,15 +232,15 @@ func (c *tlsChannel) keyBlock(s *session, state *tls.ConnectionState, ours, thei
 		}
 		return StaticKey{[staticKeySize]byte(b)}, nil
 	}
-	if c.t.Role == TLSClient {
+	if c.cfg.Role == TLSClient {
 		return prfKeys(ours, theirs, s.local, s.remote), nil
 	}
 	return prfKeys(theirs, ours, s.remote, s.local), nil
 }
 
-// activate makes a key the newest of its session, and with key 0 the session the
-// active one.
-func (c *tlsChannel) activate(s *session, k *key, state *tls.ConnectionState, options string) error {
+// activate makes k the primary key of its session, and reports the connection as up. Key 0 also makes its session the
+// active session. peerOptions is the options string of the peer. activate fails if k was closed in the meantime.
+func (c *tlsChannel) activate(s *session, k *key, state *tls.ConnectionState, peerOptions string) error {
 	now := time.Now()
 	c.mu.Lock()
 	if k.closed || c.stopped {
@@ -247,13 +250,15 @@ func (c *tlsChannel) activate(s *session, k *key, state *tls.ConnectionState, op
 		}
 		return errSuperseded
 	}
-	k.born = now
+	k.activatedAt = now
 	if s.old != nil {
 		s.old.closeLocked()
 	}
-	s.old, s.primary, s.negotiating = s.primary, k, nil
+	s.old = s.primary
+	s.primary = k
+	s.negotiating = nil
 	s.renegAt = time.Time{}
-	if every := c.t.RenegInterval; every > 0 {
+	if every := c.cfg.RenegInterval; every > 0 {
 		s.renegAt = now.Add(every)
 		s.switchAt = now.Add(min(switchAfter, every/4))
 	} else {
@@ -264,44 +269,48 @@ func (c *tlsChannel) activate(s *session, k *key, state *tls.ConnectionState, op
 		c.replaceLocked(s)
 	}
 	c.publishLocked(s)
-	if s.old == nil {
+	if s.old == nil { // there is no older key to send with until switchAt
 		s.switchLocked(c)
 	}
-	path, spec := s.path, s.agreed.cipher
-	v2, peerID := s.agreed.dataV2, s.peerID
+	peer := s.path
+	agreed := s.agreed
+	peerID := s.peerID
 	c.mu.Unlock()
 	if replaced {
-		c.l.tr.adopt(path)
+		c.link.transport.adopt(peer)
 	}
-	c.l.e.count.keys.Add(1)
-	c.l.heard.Store(c.l.now())
-	c.l.up.Store(true)
-	c.l.e.update(func(st *Status) {
-		if !c.l.unreadable.Load() {
+	c.link.endpoint.count.keys.Add(1)
+	c.link.lastReceived.Store(c.link.elapsed())
+	c.link.up.Store(true)
+	c.link.endpoint.updateStatus(func(st *Status) {
+		if !c.link.unreadable.Load() {
 			st.State = StateUp
 		}
-		st.Peer = path.addr
-		st.Cipher = spec.name
-		st.Digest = c.l.e.cfg.Digest
-		if spec.aead {
+		st.Peer = peer.addr
+		st.Cipher = agreed.cipher.name
+		st.Digest = c.link.endpoint.cfg.Digest
+		if agreed.cipher.aead {
 			st.Digest = ""
 		}
-		st.DataV2, st.PeerID, st.TLSVersion, st.PeerOptions = v2, peerID, tls.VersionName(state.Version), clip(options)
+		st.DataV2, st.PeerID = agreed.dataV2, peerID
+		st.TLSVersion = tls.VersionName(state.Version)
+		st.PeerOptions = truncateOptions(peerOptions)
 	})
-	c.l.kick()
+	c.link.wakeTimers()
 	return nil
 }
 
-// clip bounds a text of the peer that is kept.
-func clip(s string) string { return s[:min(len(s), maxOptions)] }
+// truncateOptions bounds the peer's options string, which the status keeps.
+func truncateOptions(s string) string { return s[:min(len(s), maxOptions)] }
 
-// replaceLocked makes s the active session and ends the others: the one before,
-// and attempts from the same peer that are now pointless.
+// replaceLocked makes s the active session. It ends the previous active session, and the attempts of this side that the
+// peer has not answered.
 func (c *tlsChannel) replaceLocked(s *session) {
 	for _, other := range slices.Clone(c.sessions) {
 		if other != s && (other == c.active || !other.bound) {
 			c.dropLocked(other)
 		}
 	}
-	c.active, c.failures = s, 0
+	c.active = s
+	c.failures = 0
 }

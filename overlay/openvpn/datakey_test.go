@@ -5,9 +5,9 @@ import "testing"
 func TestKeysOfGCMAreReplacedBeforeTheirLimit(t *testing.T) {
 	for _, cipher := range []Cipher{CipherAES256GCM, CipherChaCha20Poly1305} {
 		spec, _ := cipherSpecOf(cipher)
-		for name, used := range map[string]func(k *dataKey) *aeadBox{
-			"sent":     func(k *dataKey) *aeadBox { return k.send.box.(*aeadBox) },
-			"received": func(k *dataKey) *aeadBox { return k.recv.(*aeadBox) },
+		for name, used := range map[string]func(k *dataKey) *aeadCodec{
+			"sent":     func(k *dataKey) *aeadCodec { return k.send.sealer.(*aeadCodec) },
+			"received": func(k *dataKey) *aeadCodec { return k.recv.(*aeadCodec) },
 		} {
 			k, err := newDataKey(agreement{cipher: spec}, DigestSHA1, GenerateStaticKey(), TLSServer, 0, 0)
 			if err != nil {

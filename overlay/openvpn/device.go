@@ -29,12 +29,13 @@ type Batcher interface {
 // deviceBatch is how many inner packets are read at once from a Device that is no Batcher.
 const deviceBatch = 64
 
-// readBatches passes the packets of a device to forward until the device fails.
+// readBatches passes the packets of a device to forward until the device fails. It drops and counts packets above mtu.
 func readBatches(d Device, mtu int, count *counters, forward func(packets [][]byte)) error {
 	batch, size := deviceBatch, mtu+mtuSlack
 	if b, ok := d.(Batcher); ok {
-		wanted, least := b.Batch()
-		batch, size = max(wanted, 1), max(size, least)
+		wantedBatch, wantedSize := b.Batch()
+		batch = max(wantedBatch, 1)
+		size = max(size, wantedSize)
 	}
 	bufs, sizes := make([][]byte, batch), make([]int, batch)
 	for i := range bufs {

@@ -18,45 +18,44 @@ import (
 // too long, sends an exit notification, or closes its TCP connection.
 type Endpoint struct {
 	cfg    Config
-	remote remote // used by Open, then by connect
+	remote remote // resolves Config.Remote; used by Open, then by connect
 	log    *slog.Logger
 	clock  *startClock
-	guard  replayGuard // static key mode; used under the lock of the channel
+	replay replayHistory // the replay state of static key mode; guarded by staticChannel.mu
 
-	cancel  context.CancelFunc
+	cancel  context.CancelFunc // ends the goroutines in wg
 	wg      sync.WaitGroup
-	done    chan struct{} // closed when every goroutine ended
-	changes chan struct{}
+	done    chan struct{} // closed when every goroutine has ended
+	changes chan struct{} // see Changes
 	count   counters
-	quiet   logLimiter
-	link    atomic.Pointer[link]
+	dropLog logLimiter           // limits the log lines about dropped packets
+	link    atomic.Pointer[link] // the current connection; nil between two connections
 
 	contacted atomic.Bool // a connection has used Config.LastPeer
 
 	closeOnce sync.Once
-	closeErr  error
+	closeErr  error // guarded by mu: the result of the Device's Close
 
 	mu     sync.Mutex
-	status Status // guarded by mu; the fields that change rarely
-	heard  time.Time
-	fatal  error
+	status Status    // guarded by mu: the fields that change rarely
+	heard  time.Time // guarded by mu: when the last authenticated packet arrived
+	fatal  error     // guarded by mu: the error that has ended the endpoint
 }
 
 const (
-	// restartPause is the pause before the next connection, as real peers make it.
+	// restartPause is the pause before the next connection. OpenVPN pauses as long.
 	restartPause = time.Second
 	// maxRestartPause bounds the backoff when connections cannot be opened or the peer ends them
 	// before it has authenticated.
 	maxRestartPause = 15 * time.Second
-	// leaveTime is how long Close waits for the exit notification to reach the peer.
-	leaveTime = time.Second
+	// exitTimeout is how long Close waits for the exit notification to reach the peer.
+	exitTimeout = time.Second
 )
 
-// Open starts an endpoint. ctx bounds Open only. With UDP and TCPListen the
-// socket is bound when Open returns, or, if Remote is a name, as soon as that was
-// looked up; the peer need not be there. On success the
-// endpoint owns the Device and closes it; on error the caller keeps it. Errors
-// are those of Validate, of Times, and of the socket.
+// Open starts an endpoint. ctx bounds Open only, and the peer need not be reachable yet.
+// With UDP and TCPListen, the socket is bound when Open returns. If Remote is a name, the socket is bound as soon as
+// the name is resolved. On success the endpoint owns the Device and closes it; on error the caller keeps the Device.
+// Errors are those of Validate, of Times, and of the socket.
 func Open(ctx context.Context, cfg Config) (*Endpoint, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("openvpn configuration: %w", err)
@@ -76,10 +75,10 @@ func Open(ctx context.Context, cfg Config) (*Endpoint, error) {
 	} else {
 		e.status.Cipher = cfg.Static.Cipher
 	}
-	var first *link
+	var first *link // if this stays nil, connect opens the first link in the background
 	switch {
-	case cfg.Transport == TCPConnect:
-	case cfg.named(): // the resolver may hang
+	case cfg.Transport == TCPConnect: // opening the link would wait for the peer
+	case cfg.remoteIsName(): // the resolver may hang, so only the local address is checked here
 		err = tryLocal(ctx, &cfg)
 	default:
 		first, err = e.newLink(ctx, 0)
@@ -96,8 +95,8 @@ func Open(ctx context.Context, cfg Config) (*Endpoint, error) {
 	return e, nil
 }
 
-// start runs the goroutines of the endpoint. All end when the context does;
-// closing the device wakes the second.
+// start runs the goroutines of the endpoint, which all end with ctx. readDevice blocks in the Device, so the third
+// goroutine closes the Device to wake it. first may be nil.
 func (e *Endpoint) start(ctx context.Context, first *link) {
 	e.link.Store(first) // packets pass from the start
 	e.wg.Go(func() { e.connect(ctx, first) })
@@ -109,7 +108,7 @@ func (e *Endpoint) start(ctx context.Context, first *link) {
 		defer e.mu.Unlock()
 		e.closeErr = err
 	})
-	go func() { // ends when the three above did
+	go func() { // ends after the three goroutines above
 		e.wg.Wait()
 		close(e.done)
 	}()
@@ -121,7 +120,7 @@ func (e *Endpoint) start(ctx context.Context, first *link) {
 func (e *Endpoint) Close() error {
 	e.closeOnce.Do(func() {
 		if l := e.link.Load(); l != nil && e.cfg.ExitNotify {
-			l.leave()
+			l.notifyExit()
 		}
 		e.cancel()
 	})
@@ -158,16 +157,16 @@ func (e *Endpoint) Status() Status {
 	s.Counters = e.count.snapshot()
 	s.Keys = e.count.keys.Load()
 	if l != nil {
-		s.Local = l.tr.local()
-		if out, ok := l.ch.outlet(); ok {
-			s.KeyID = out.keyID
+		s.Local = l.transport.local()
+		if target, ok := l.channel.sendTarget(); ok {
+			s.KeyID = target.keyID
 		}
 	}
 	return s
 }
 
-// update changes the status and wakes the watcher.
-func (e *Endpoint) update(change func(*Status)) {
+// updateStatus applies change to the status, logs a change of the state, and wakes the reader of Changes.
+func (e *Endpoint) updateStatus(change func(*Status)) {
 	e.mu.Lock()
 	before := e.status.State
 	change(&e.status)
@@ -186,7 +185,7 @@ func (e *Endpoint) update(change func(*Status)) {
 	}
 }
 
-// fail ends the endpoint; the first reason wins.
+// fail ends the endpoint. Wait returns the error of the first call.
 func (e *Endpoint) fail(err error) {
 	e.mu.Lock()
 	if e.fatal == nil {
@@ -196,11 +195,11 @@ func (e *Endpoint) fail(err error) {
 	e.cancel()
 }
 
-// connect keeps one connection after the other until ctx ends.
+// connect runs one connection after the other until ctx ends. l is the link that Open has opened, or nil.
 func (e *Endpoint) connect(ctx context.Context, l *link) {
-	defer e.update(func(s *Status) { s.State = StateClosed })
+	defer e.updateStatus(func(s *Status) { s.State = StateClosed })
 	pause := restartPause
-	// A link that was opened must run once, to be closed.
+	// A link that is open must run even if ctx has ended, because only run closes its sockets.
 	for attempt := 1; l != nil || ctx.Err() == nil; attempt++ {
 		var err error
 		if l == nil {
@@ -213,24 +212,27 @@ func (e *Endpoint) connect(ctx context.Context, l *link) {
 			return
 		}
 		e.log.Warn("connection restarts", "err", err)
-		e.update(func(s *Status) {
-			s.State, s.Restarts, s.LastError = StateConnecting, s.Restarts+1, err.Error()
+		e.updateStatus(func(s *Status) {
+			s.State = StateConnecting
+			s.Restarts++
+			s.LastError = err.Error()
 		})
+		hungUp := errors.Is(err, errHangup)
 		switch {
-		case errors.Is(err, errHangup) && e.cfg.Transport == TCPListen:
-			pause = 0 // the peer connects again when it likes
-		case l == nil, errors.Is(err, errHangup) && !l.up.Load(): // refused, by the kernel or by the peer
+		case hungUp && e.cfg.Transport == TCPListen:
+			pause = 0 // the peer may connect again at any time
+		case l == nil, hungUp && !l.up.Load(): // the link did not open, or the peer hung up before it authenticated
 			pause = min(2*pause, maxRestartPause)
 		default:
 			pause = restartPause
 		}
 		l = nil
-		_ = sleep.For(ctx, pause)
+		_ = sleep.For(ctx, pause) // the loop condition checks ctx
 		pause = max(pause, restartPause)
 	}
 }
 
-// readDevice carries packets from the device to whatever connection there is.
+// readDevice sends the packets of the Device over the current connection. An error of the Device ends the endpoint.
 func (e *Endpoint) readDevice(ctx context.Context) {
 	var out sendBuffer
 	err := readBatches(e.cfg.Device, e.cfg.MTU, &e.count, func(packets [][]byte) { e.forward(&out, packets) })
@@ -251,10 +253,10 @@ func (e *Endpoint) forward(out *sendBuffer, payloads [][]byte) {
 	e.count.outBytes.Add(uint64(bytes))
 }
 
-// dropped counts a packet and logs the first of its kind per minute.
-func (e *Endpoint) dropped(r Reason, from path) {
+// countDrop counts a dropped packet, and logs at most one drop for each reason and minute.
+func (e *Endpoint) countDrop(r Reason, from path) {
 	e.count.dropped[r].Add(1)
-	if e.quiet.allow(r) {
+	if e.dropLog.allow(r) {
 		e.log.Warn("packet dropped", "reason", r.String(), "peer", from.addr)
 	}
 }
@@ -267,6 +269,7 @@ type logLimiter struct {
 
 const logInterval = time.Minute
 
+// allow reports whether a line about r may be logged. If so, allow starts the next interval.
 func (q *logLimiter) allow(r Reason) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -278,13 +281,13 @@ func (q *logLimiter) allow(r Reason) bool {
 	return true
 }
 
-// hear records when the last authenticated packet arrived.
-func (e *Endpoint) hear() {
+// recordHeard records that an authenticated packet has just arrived, for Status.Heard.
+func (e *Endpoint) recordHeard() {
 	now := e.cfg.Now()
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	e.heard = now
 }
 
-// deviceFailed ends the endpoint, unless it ends anyway.
+// deviceFailed ends the endpoint because a write to the Device has failed.
 func (e *Endpoint) deviceFailed(err error) { e.fail(fmt.Errorf("write device: %w", err)) }

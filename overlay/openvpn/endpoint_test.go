@@ -184,7 +184,7 @@ func TestOptionsRequestIsAnsweredOnlyWhenAuthentic(t *testing.T) {
 		e := mustOpen(t, a)
 		raw, _ := m.open(t.Context(), &Config{Local: addrB})
 		node := raw.(*memTransport)
-		send, recv := mustStaticBoxes(t, *a.Static, a.Digest)
+		send, recv := mustStaticCodecs(t, *a.Static, a.Digest)
 		send.time = 5
 		ask, _ := send.seal(nil, &plaintext{body: occMessage(occRequest, "")})
 		forged := append([]byte(nil), ask...)
@@ -227,7 +227,7 @@ func TestPeerAddressRules(t *testing.T) {
 				a, _ := staticPair(m)
 				row.change(&a)
 				e := mustOpen(t, a)
-				send, _ := mustStaticBoxes(t, *a.Static, a.Digest)
+				send, _ := mustStaticCodecs(t, *a.Static, a.Digest)
 				send.time = 5
 				seal := func() []byte {
 					p, _ := send.seal(nil, &plaintext{body: innerPacket(1, 50)})
@@ -378,10 +378,10 @@ func TestPeerWhoseClockWentBackIsHeardAfterTheRestartTimeout(t *testing.T) {
 
 func TestUsedUpIDsTakeANewTime(t *testing.T) {
 	s := Static{Key: GenerateStaticKey(), Cipher: CipherAES128CBC}
-	send, recv := mustStaticBoxes(t, s, DigestSHA1)
+	send, recv := mustStaticCodecs(t, s, DigestSHA1)
 	send.time, send.id = 7, maxPacketID-1
 	send.renew = func() (uint32, error) { return 9, nil }
-	var g replayGuard
+	var g replayHistory
 	for _, want := range [][2]uint32{{7, maxPacketID}, {9, 1}} {
 		p, err := send.seal(nil, &plaintext{body: innerPacket(0, 20)})
 		if err != nil {

@@ -13,10 +13,10 @@ import (
 //
 // The size is that of all fragments but the last; only the last carries it.
 type fragmentHeader struct {
-	kind  uint8
-	seq   uint8
-	index uint8
-	size  int
+	kind  uint8 // fragmentWhole, fragmentMore or fragmentLast
+	seq   uint8 // the same in all fragments of one payload
+	index uint8 // the position of the fragment in its payload
+	size  int   // in bytes
 }
 
 const (
@@ -26,8 +26,7 @@ const (
 
 	fragmentHeaderSize = 4
 	maxFragments       = 32
-	// maxPartial and partialLife bound the packets that wait for fragments, as
-	// real peers do.
+	// maxPartial and partialLife bound the payloads that wait for fragments, as in OpenVPN.
 	maxPartial  = 25
 	partialLife = 10 * time.Second
 )
@@ -57,23 +56,22 @@ func decodeFragmentHeader(payload []byte) (fragmentHeader, error) {
 type reassembler struct {
 	max      int
 	partials []*partial // oldest first
-	// lost counts payloads that were given up incomplete.
+	// lost counts the incomplete payloads that were discarded. The caller reads and resets it.
 	lost uint64
 }
 
 // partial is one payload of which some fragments arrived.
 type partial struct {
 	seq   uint8
-	since time.Time
-	have  uint32 // bit per index
-	count int    // number of fragments, 0 while the last is missing
-	size  int    // of all fragments but the last
-	data  []byte // up to the end of the last fragment
+	since time.Time // when the first fragment arrived
+	have  uint32    // bit i is set if the fragment with index i has arrived
+	count int       // the number of fragments; 0 while the last fragment is missing
+	size  int       // the size of each fragment but the last
+	data  []byte    // the payload, with gaps for the missing fragments
 }
 
-// add takes one payload with its fragment header. It returns the whole payload
-// when there is one, nil while fragments are missing. A whole payload that came
-// in fragments has its own memory.
+// add takes one payload with its fragment header. It returns the whole payload, or nil while fragments are missing.
+// A reassembled payload has its own memory, and an unfragmented payload lies within the argument.
 func (r *reassembler) add(payload []byte, now time.Time) ([]byte, error) {
 	h, err := decodeFragmentHeader(payload)
 	if err != nil {
@@ -89,20 +87,24 @@ func (r *reassembler) add(payload []byte, now time.Time) ([]byte, error) {
 		size = h.size
 	}
 	end := int(h.index)*size + len(body)
-	if size == 0 || size%4 != 0 || len(body) > size || len(body) == 0 || end > r.max {
+	validSize := size != 0 && size%4 == 0
+	validBody := len(body) != 0 && len(body) <= size
+	if !validSize || !validBody || end > r.max {
 		return nil, ReasonFragment
 	}
 	p := r.find(h, size, now)
 	p.store(h, body, end)
-	if p.count == 0 || p.have != 1<<p.count-1 {
+	complete := p.count != 0 && p.have == 1<<p.count-1
+	if !complete {
 		return nil, nil
 	}
 	r.drop(p)
 	return p.data, nil
 }
 
-// find returns the partial that the fragment belongs to. One that it cannot
-// belong to, because the sequence number came round, makes room for a new one.
+// find returns the partial payload of a fragment, and creates it if necessary. If the payload with that sequence number
+// does not fit the fragment, the number has wrapped around, and find discards that payload. If the list is full, find
+// discards the oldest payload.
 func (r *reassembler) find(h fragmentHeader, size int, now time.Time) *partial {
 	at := slices.IndexFunc(r.partials, func(p *partial) bool { return p.seq == h.seq })
 	if at >= 0 && r.partials[at].fits(h, size) {
@@ -120,6 +122,8 @@ func (r *reassembler) find(h fragmentHeader, size int, now time.Time) *partial {
 	return p
 }
 
+// fits reports whether a fragment can belong to p: its size matches, it is no duplicate, and the last fragment has the
+// highest index.
 func (p *partial) fits(h fragmentHeader, size int) bool {
 	if p.size != size || p.have>>h.index&1 == 1 {
 		return false
@@ -130,6 +134,7 @@ func (p *partial) fits(h fragmentHeader, size int) bool {
 	return p.count == 0 || int(h.index) < p.count-1
 }
 
+// store copies a fragment into the payload. end is the offset at which the fragment ends.
 func (p *partial) store(h fragmentHeader, body []byte, end int) {
 	if end > len(p.data) {
 		p.data = append(p.data, make([]byte, end-len(p.data))...)
@@ -141,7 +146,7 @@ func (p *partial) store(h fragmentHeader, body []byte, end int) {
 	}
 }
 
-// expire gives up what is too old.
+// expire discards the payloads that have waited longer than partialLife.
 func (r *reassembler) expire(now time.Time) {
 	for len(r.partials) > 0 && now.Sub(r.partials[0].since) > partialLife {
 		r.lost++
@@ -153,14 +158,14 @@ func (r *reassembler) drop(p *partial) {
 	r.partials = slices.DeleteFunc(r.partials, func(q *partial) bool { return p == q })
 }
 
-// fragmentSize returns the length of all fragments but the last of a payload of
-// n bytes, none longer than most. It is 0 if 32 fragments are not enough.
-func fragmentSize(n, most int) int {
-	most &^= 3
-	if most <= 0 {
+// fragmentSize returns the size of each fragment but the last, for a payload of n bytes. The size is a multiple of 4, is
+// at most limit, and spreads the payload evenly. It is 0 if maxFragments fragments are not enough.
+func fragmentSize(n, limit int) int {
+	limit &^= 3
+	if limit <= 0 {
 		return 0
 	}
-	count := (n + most - 1) / most
+	count := (n + limit - 1) / limit
 	if count > maxFragments {
 		return 0
 	}

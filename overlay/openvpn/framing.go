@@ -41,7 +41,7 @@ func (f Framing) String() string {
 	return "Framing(" + strconv.Itoa(int(f)) + ")"
 }
 
-// The first byte of framed payloads.
+// The markers at the start of framed payloads. In version 2, frameV2 is followed by frameV2Plain or frameV2LZ4.
 const (
 	frameLZO      = 0x66
 	frameLZ4Swap  = 0x69
@@ -52,7 +52,8 @@ const (
 	frameV2LZ4    = 0x01
 )
 
-// firstVersion reports whether the framing adds a byte to every payload.
+// firstVersion reports whether the framing is of version 1, which adds a byte to every payload. Version 2 marks only
+// payloads that are compressed or that begin with frameV2.
 func (f Framing) firstVersion() bool {
 	return f == FramingLZO || f == FramingStub || f == FramingLZ4
 }
@@ -75,8 +76,8 @@ func (f Framing) frame(p *plaintext) {
 	}
 }
 
-// unframe takes the framing off a payload. The result lies within payload or,
-// if that was compressed, in scratch, which bounds the size.
+// unframe removes the framing from a payload. The result lies within payload, or within scratch if the payload was
+// compressed. The capacity of scratch bounds the decompressed size.
 func (f Framing) unframe(payload, scratch []byte) ([]byte, error) {
 	if f == FramingNone || len(payload) == 0 {
 		return payload, nil

@@ -20,8 +20,8 @@ import (
 //	zero (4) | method 2 (1) | [pre-master (48)] | random1 (32) | random2 (32)
 //	options | user name | password | peer info
 //
-// The pre-master is the client's only. Strings are a length (2) that counts the
-// NUL at their end; an absent one is just a length of 0.
+// Only the client sends the pre-master secret. A string has a length (2), which includes the NUL at its end.
+// An absent string is only a length of 0.
 type keyMessage struct {
 	preMaster        [48]byte
 	random1, random2 [32]byte
@@ -43,7 +43,7 @@ func newKeyMessage(options, peerInfo string) keyMessage {
 	return m
 }
 
-// encode returns the message as the role sends it.
+// encode returns the message as a sender in that role sends it, without user name and password.
 func (m *keyMessage) encode(role Role) []byte {
 	out := []byte{0, 0, 0, 0, keyMethod}
 	if role == TLSClient {
@@ -68,6 +68,7 @@ var errIncomplete = errors.New("key message is incomplete")
 // in, and returns its length.
 func parseKeyMessage(role Role, in []byte) (m keyMessage, size int, err error) {
 	rest := in
+	// take fills dst from rest, and reports whether enough bytes were left.
 	take := func(dst []byte) bool {
 		if len(rest) < len(dst) {
 			return false
@@ -82,10 +83,14 @@ func parseKeyMessage(role Role, in []byte) (m keyMessage, size int, err error) {
 	if head != [5]byte{4: keyMethod} {
 		return m, 0, ReasonMalformed
 	}
-	if role == TLSClient && !take(m.preMaster[:]) || !take(m.random1[:]) || !take(m.random2[:]) {
+	if role == TLSClient && !take(m.preMaster[:]) {
 		return m, 0, errIncomplete
 	}
-	for _, field := range []*string{&m.options, new(string), new(string), &m.peerInfo} {
+	if !take(m.random1[:]) || !take(m.random2[:]) {
+		return m, 0, errIncomplete
+	}
+	var userName, password string // not used
+	for _, field := range []*string{&m.options, &userName, &password, &m.peerInfo} {
 		s, left, err := parseKeyString(rest)
 		if err != nil {
 			return m, 0, err
@@ -95,6 +100,7 @@ func parseKeyMessage(role Role, in []byte) (m keyMessage, size int, err error) {
 	return m, len(in) - len(rest), nil
 }
 
+// parseKeyString returns the string at the start of in, and the bytes after the string.
 func parseKeyString(in []byte) (string, []byte, error) {
 	if len(in) < 2 {
 		return "", nil, errIncomplete
@@ -112,16 +118,16 @@ func parseKeyString(in []byte) (string, []byte, error) {
 
 // Bits of IV_PROTO that this package knows.
 const (
-	protoDataV2    = 1 << 1
+	protoDataV2    = 1 << 1 // P_DATA_V2, which carries a peer ID
 	protoPull      = 1 << 2 // the peer has --pull, and accepts a PUSH_REPLY without a request
-	protoExporter  = 1 << 3
-	protoP2P       = 1 << 5
-	protoExit      = 1 << 7
-	protoDynWrap   = 1 << 9
+	protoExporter  = 1 << 3 // data keys from the TLS exporter
+	protoP2P       = 1 << 5 // negotiation between two peers, without pushed options
+	protoExit      = 1 << 7 // exit notification over the control channel
+	protoDynWrap   = 1 << 9 // dynamic tls-crypt
 	protoSupported = protoDataV2 | protoExporter | protoP2P | protoExit | protoDynWrap
 )
 
-// peerInfo is what the two variables of a peer info say.
+// peerInfo has the variables IV_CIPHERS and IV_PROTO from the peer info of a key message.
 type peerInfo struct {
 	ciphers []Cipher // empty: the peer does not negotiate
 	proto   uint32
@@ -135,7 +141,7 @@ func (p peerInfo) encode() string {
 	return "IV_CIPHERS=" + strings.Join(names, ":") + "\nIV_PROTO=" + strconv.FormatUint(uint64(p.proto), 10) + "\n"
 }
 
-// parsePeerInfo never fails: what it does not understand says nothing.
+// parsePeerInfo parses the peer info of a key message. It ignores unknown variables and a malformed IV_PROTO.
 func parsePeerInfo(text string) peerInfo {
 	var p peerInfo
 	for line := range strings.Lines(text) {
@@ -156,16 +162,17 @@ func parsePeerInfo(text string) peerInfo {
 	return p
 }
 
-// agreement is what two sides settle at key 0 and keep for the session.
+// agreement is what both sides negotiate with key 0 and keep for the whole session.
 type agreement struct {
 	cipher   cipherSpec
-	dataV2   bool
-	exporter bool
+	dataV2   bool // data packets are P_DATA_V2
+	exporter bool // data keys come from the TLS exporter, and not from the PRF
 	exit     bool // EXIT over the control channel
 	dynWrap  bool // dynamic tls-crypt for renegotiations
 }
 
-// agree settles cipher and formats. Each side uses only what both announced.
+// agree chooses the cipher and the formats that both sides have announced. The cipher is the first of the TLS server's
+// list that the client has too, or else fallback. Without either, agree returns ReasonCipher.
 func agree(role Role, ours, theirs peerInfo, fallback Cipher) (agreement, error) {
 	var a agreement
 	if both := ours.proto & theirs.proto; both&protoP2P != 0 {
@@ -199,11 +206,11 @@ const (
 	prfPeerID = 0x76706e
 )
 
-// prfKeys derives the key block of the older generation from both messages.
+// prfKeys derives the key block from both key messages, for a session that does not use the TLS exporter.
 func prfKeys(client, server *keyMessage, clientSID, serverSID sessionID) StaticKey {
 	master := tls10PRF(client.preMaster[:], "OpenVPN master secret", 48, client.random1[:], server.random1[:])
 	var k StaticKey
-	copy(k.b[:], tls10PRF(master, "OpenVPN key expansion", staticKeySize, client.random2[:], server.random2[:], clientSID[:], serverSID[:]))
+	copy(k.raw[:], tls10PRF(master, "OpenVPN key expansion", staticKeySize, client.random2[:], server.random2[:], clientSID[:], serverSID[:]))
 	return k
 }
 

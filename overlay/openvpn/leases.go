@@ -7,7 +7,8 @@ import (
 	"time"
 )
 
-// leases assigns the dynamic addresses of a pool. An address goes to another name only when no unused address is left.
+// leases assigns the dynamic addresses of a pool by their slot numbers; see Pool.slots. A name gets its last address
+// again, and that address goes to another name only when no unused address is left.
 // It is not safe for concurrent use.
 type leases struct {
 	pool     Pool
@@ -17,6 +18,7 @@ type leases struct {
 	anonymous bool
 }
 
+// lease records which name has or last had a slot.
 type lease struct {
 	name     string
 	inUse    bool
@@ -32,7 +34,7 @@ func newLeases(pool Pool, previous map[string]netip.Addr) *leases {
 	return l
 }
 
-// restore skips an address outside the pool.
+// restore records a lease of an earlier run. It skips an address outside the pool.
 func (l *leases) restore(previous Lease, fixed bool) {
 	first, last := l.pool.slots()
 	if slot := l.pool.slotOf(previous.Address); slot >= first && slot <= last {
@@ -74,27 +76,33 @@ func (l *leases) nextAddress6(name string) netip.Addr {
 	return netip.Addr{}
 }
 
+// choose returns the slot for a name, or -1 if none is available. It prefers the name's own last slot, then the lowest
+// unused slot, and then the slot that was released longest ago.
 func (l *leases) choose(name string) int {
 	oldest := -1
 	for _, slot := range slices.Sorted(maps.Keys(l.bySlot)) {
 		switch held := l.bySlot[slot]; {
-		case held.inUse || l.reserved[slot] || l.anonymous:
+		case held.inUse || l.reserved[slot]: // not available
+		case l.anonymous: // names do not count, so the second loop decides
 		case held.name == name:
 			return slot
-		case held.fixed:
+		case held.fixed: // kept for another name
 		case oldest < 0 || held.released.Before(l.bySlot[oldest].released):
 			oldest = slot
 		}
 	}
 	first, last := l.pool.slots()
 	for slot := first; slot <= last; slot++ {
-		if held, known := l.bySlot[slot]; (!known || l.anonymous && !held.inUse) && !l.reserved[slot] {
+		held, known := l.bySlot[slot]
+		reusable := l.anonymous && !held.inUse
+		if (!known || reusable) && !l.reserved[slot] {
 			return slot
 		}
 	}
 	return oldest
 }
 
+// release marks a slot as not in use, and remembers its name. It ignores a slot without a lease, such as -1.
 func (l *leases) release(slot int) {
 	if held, found := l.bySlot[slot]; found {
 		l.bySlot[slot] = lease{name: held.name, fixed: held.fixed, released: time.Now()}
@@ -107,6 +115,7 @@ type Lease struct {
 	Address, Address6 netip.Addr // Address6 is invalid without Pool.Subnet6
 }
 
+// list returns the leases in the order of their addresses, without the reserved slots.
 func (l *leases) list() (out []Lease) {
 	for _, slot := range slices.Sorted(maps.Keys(l.bySlot)) {
 		if !l.reserved[slot] {

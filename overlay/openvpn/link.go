@@ -9,55 +9,57 @@ import (
 	"time"
 )
 
-// link is one connection: from opening the sockets to the next restart.
+// link is one connection of an Endpoint, from the opening of the sockets to the next restart. The transport carries
+// the outer packets, and the channel authenticates them and has the keys. The link adds keepalive, compression framing
+// and fragmentation. Its send path is in send.go, and its receive path is in receive.go.
 type link struct {
-	e     *Endpoint
-	tr    transport
-	ch    channel
-	fixed netip.AddrPort // the only source accepted over UDP; invalid: any
-	last  path           // Config.LastPeer, in the first connection
+	endpoint  *Endpoint
+	transport transport
+	channel   channel
+	fixedPeer netip.AddrPort // the only source that is accepted over UDP; if invalid, any source is accepted
+	lastPeer  path           // Config.LastPeer; set only in the first connection over UDP
 
-	ended chan error    // capacity 1: the first reason to end
-	wake  chan struct{} // capacity 1: the timers changed
-	heard atomic.Int64  // nanoseconds since began, of the last authentic packet
-	sent  atomic.Int64  // likewise, of the last packet sent to the peer
-	began time.Time
-	up    atomic.Bool // the peer has authenticated
+	ended        chan error    // capacity 1: the first reason to end
+	wake         chan struct{} // capacity 1: runTimers must compute its next deadline again
+	lastReceived atomic.Int64  // when the last authentic packet arrived, in nanoseconds since began
+	lastSent     atomic.Int64  // when the last data packet was sent, in nanoseconds since began
+	began        time.Time
+	up           atomic.Bool // the peer has authenticated
 
 	readable   atomic.Bool // a payload of the peer had the configured framing
 	unreadable atomic.Bool // payloads have arrived, and all had another framing
 
 	fragMu sync.Mutex
 	frags  reassembler // guarded by fragMu
-	seq    uint8       // guarded by fragMu: sequence number of sent fragments
+	seq    uint8       // guarded by fragMu: the sequence number of the last payload that was sent in fragments
 
-	// Packets reach the transport in the order of their ids, because a peer drops what comes too late:
-	// the encrypting goroutine holds sendMu until they are handed over.
-	sendMu  sync.Mutex
-	workers *workerPool // guarded by sendMu; nil with one CPU
-	reply   sendBuffer  // guarded by sendMu: for what is in said
+	// Packets must reach the transport in the order of their IDs, because the peer drops packets that fall behind its
+	// replay window. A goroutine therefore holds sendMu from the encryption until the transport has taken the packets.
+	sendMu        sync.Mutex
+	workers       *workerPool // guarded by sendMu; nil with one CPU or with fragmentation
+	messageBuffer sendBuffer  // guarded by sendMu: the scratch memory of flushMessages
 
-	saidMu sync.Mutex
-	said   [][]byte    // guarded by saidMu: pings and answers that wait for sendMu
-	saying atomic.Bool // said is not empty
+	messagesMu  sync.Mutex
+	messages    [][]byte    // guarded by messagesMu: pings and OCC messages that wait for sendMu
+	hasMessages atomic.Bool // messages is not empty
 }
 
 // channel is what differs between static key mode and TLS mode.
 type channel interface {
-	// receive checks one packet. It returns the payload of a data packet, which
-	// lies within p, whether the packet is proof of the peer, and a Reason.
+	// receive authenticates one packet. payload is the content of a data packet, and lies within p.
+	// heard reports whether the packet proves that the peer is alive. err is a Reason.
 	receive(from path, p []byte) (payload []byte, heard bool, err error)
-	// outlet returns where to send payloads, false while there is no path.
-	outlet() (*outlet, bool)
-	// tick does what is due and returns when it wants to be called next, zero for never.
+	// sendTarget returns the path and the key for data packets. The result is false while the channel cannot send.
+	sendTarget() (*sendTarget, bool)
+	// tick runs the timers that are due, and returns the time of the next call. The zero time means never.
 	tick(now time.Time) time.Time
-	// leave sends the exit notification of the mode, within a second.
-	leave()
+	// notifyExit sends the exit notification of the mode, within a second.
+	notifyExit()
 	// stop ends the goroutines of the channel and waits for them.
 	stop()
 }
 
-// newLink opens the sockets of a connection.
+// newLink opens the sockets of a connection. attempt selects among the addresses of a remote name.
 func (e *Endpoint) newLink(ctx context.Context, attempt int) (*link, error) {
 	remote, err := e.remote.find(ctx, &e.cfg, attempt)
 	if err != nil {
@@ -72,16 +74,16 @@ func (e *Endpoint) newLink(ctx context.Context, attempt int) (*link, error) {
 		l.workers = newWorkerPool(e.cfg.Framing, runtime.GOMAXPROCS(0))
 	}
 	if e.cfg.Transport == UDP && !e.cfg.Float {
-		l.fixed = tr.peer().addr
+		l.fixedPeer = tr.peer().addr
 	}
 	if e.cfg.Transport == UDP && !e.contacted.Swap(true) {
-		l.last.addr = e.cfg.LastPeer
+		l.lastPeer.addr = e.cfg.LastPeer
 	}
-	l.sent.Store(-int64(time.Hour)) // the first ping is due at once
+	l.lastSent.Store(-int64(time.Hour)) // the first ping is due at once
 	if e.cfg.TLS != nil {
-		l.ch, err = newPointToPoint(l)
+		l.channel, err = newPointToPoint(l)
 	} else {
-		l.ch, err = newStaticChannel(l)
+		l.channel, err = newStaticChannel(l)
 	}
 	if err != nil {
 		tr.close()
@@ -93,34 +95,34 @@ func (e *Endpoint) newLink(ctx context.Context, attempt int) (*link, error) {
 // linkOver returns a link that has no channel yet.
 func (e *Endpoint) linkOver(tr transport) *link {
 	return &link{
-		e: e, tr: tr, began: time.Now(),
+		endpoint: e, transport: tr, began: time.Now(),
 		ended: make(chan error, 1), wake: make(chan struct{}, 1),
 		frags: reassembler{max: e.cfg.MTU + mtuSlack + 8},
 	}
 }
 
-// peer returns where to send before the peer has been heard; it is not valid if the peer has to begin.
+// peer returns where to send before the peer has authenticated. The path is invalid if the peer must send first.
 func (l *link) peer() path {
-	if configured := l.tr.peer(); configured.valid() {
+	if configured := l.transport.peer(); configured.valid() {
 		return configured
 	}
-	return l.last
+	return l.lastPeer
 }
 
 // run serves the connection until it ends and returns why.
 func (l *link) run(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	l.e.link.Store(l)
-	l.e.update(func(s *Status) { s.Peer = l.tr.peer().addr })
+	l.endpoint.link.Store(l)
+	l.endpoint.updateStatus(func(s *Status) { s.Peer = l.transport.peer().addr })
 	var wg sync.WaitGroup
-	wg.Go(func() { l.end(l.tr.serve(ctx, l.newReceiver)) }) // ends with tr.close
-	wg.Go(func() { l.timers(ctx) })                         // ends with ctx
+	wg.Go(func() { l.end(l.transport.serve(ctx, l.newReceiver)) }) // ends with tr.close
+	wg.Go(func() { l.runTimers(ctx) })                             // ends with ctx
 	if l.workers != nil {
 		wg.Go(func() { l.workers.run(ctx) }) // ends with ctx
 	}
-	if l.last.valid() && l.e.cfg.Static != nil { // a ping gets no reply, but this request does
-		l.say(occMessage(occRequest, ""))
+	if l.lastPeer.valid() && l.endpoint.cfg.Static != nil { // the peer answers an OCC request, but not a ping
+		l.queueMessage(occMessage(occRequest, ""))
 	}
 	var err error
 	select {
@@ -128,10 +130,10 @@ func (l *link) run(ctx context.Context) error {
 	case <-ctx.Done():
 		err = ctx.Err()
 	}
-	l.e.link.CompareAndSwap(l, nil)
+	l.endpoint.link.CompareAndSwap(l, nil)
 	cancel()
-	l.ch.stop()
-	l.tr.close()
+	l.channel.stop()
+	l.transport.close()
 	wg.Wait()
 	return err
 }
@@ -144,12 +146,14 @@ func (l *link) end(err error) {
 	}
 }
 
-func (l *link) now() int64 { return int64(time.Since(l.began)) }
+// elapsed returns the nanoseconds since the link began.
+func (l *link) elapsed() int64 { return int64(time.Since(l.began)) }
 
-func (l *link) kick() { notify(l.wake) }
+// wakeTimers makes runTimers run at once, because a deadline may have changed.
+func (l *link) wakeTimers() { notify(l.wake) }
 
-// timers runs keepalive and the timers of the channel.
-func (l *link) timers(ctx context.Context) {
+// runTimers runs keepalive and the timers of the channel until ctx ends.
+func (l *link) runTimers(ctx context.Context) {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for {
@@ -160,7 +164,7 @@ func (l *link) timers(ctx context.Context) {
 		case <-timer.C:
 		}
 		now := time.Now()
-		next := earlier(l.ch.tick(now), l.keepalive(now))
+		next := earlier(l.channel.tick(now), l.keepalive(now))
 		if next.IsZero() {
 			timer.Stop()
 			continue
@@ -169,35 +173,38 @@ func (l *link) timers(ctx context.Context) {
 	}
 }
 
-// earlier returns the earlier of two times, of which zero means never.
+// earlier returns the earlier of two times. The zero time means never.
 func earlier(a, b time.Time) time.Time {
-	if a.IsZero() || !b.IsZero() && b.Before(a) {
+	if a.IsZero() {
+		return b
+	}
+	if !b.IsZero() && b.Before(a) {
 		return b
 	}
 	return a
 }
 
-// keepalive sends a ping if nothing was sent for long, ends the link if nothing
-// was heard for long, and returns when to look again.
+// keepalive sends a ping if nothing was sent for Config.Ping, and ends the link if nothing was received for
+// Config.PingRestart. It returns the time of the next check, or the zero time for none.
 func (l *link) keepalive(now time.Time) time.Time {
 	var next time.Time
-	if wait := l.e.cfg.PingRestart; wait > 0 {
-		deadline := l.began.Add(time.Duration(l.heard.Load()) + wait)
+	if wait := l.endpoint.cfg.PingRestart; wait > 0 {
+		deadline := l.began.Add(time.Duration(l.lastReceived.Load()) + wait)
 		if !now.Before(deadline) {
-			l.e.guardRelax(l)
+			l.endpoint.allowOlderTime(l)
 			l.end(errSilent)
 			return time.Time{}
 		}
 		next = deadline
 	}
-	if wait := l.e.cfg.Ping; wait > 0 {
-		if _, ok := l.ch.outlet(); !ok {
+	if wait := l.endpoint.cfg.Ping; wait > 0 {
+		if _, ok := l.channel.sendTarget(); !ok {
 			return next
 		}
-		due := l.began.Add(time.Duration(l.sent.Load()) + wait)
+		due := l.began.Add(time.Duration(l.lastSent.Load()) + wait)
 		if !now.Before(due) {
-			l.say(pingMagic[:])
-			// Also if the socket did not take it: the next try is a period later.
+			l.queueMessage(pingMagic[:])
+			// The next ping is due a period later, even if the socket has refused this ping.
 			due = now.Add(wait)
 		}
 		next = earlier(next, due)
@@ -205,27 +212,28 @@ func (l *link) keepalive(now time.Time) time.Time {
 	return next
 }
 
-// guardRelax lets a peer back in whose clock went back while it was silent.
-func (e *Endpoint) guardRelax(l *link) {
-	if s, ok := l.ch.(*staticChannel); ok {
-		s.relax()
+// allowOlderTime lets static key mode accept a peer whose clock was set back while the peer was silent.
+func (e *Endpoint) allowOlderTime(l *link) {
+	if s, ok := l.channel.(*staticChannel); ok {
+		s.allowOlderTime()
 	}
 }
 
-// leave says goodbye. What others are sending goes out before, if the peer takes
-// it within leaveTries.
-func (l *link) leave() {
-	l.ch.leave()
-	for range leaveTries {
-		if !l.saying.Load() && l.sendMu.TryLock() {
+// notifyExit sends the exit notification. The notification may be queued behind the packets of another goroutine,
+// so notifyExit then waits briefly until the queue is empty and no goroutine is sending.
+func (l *link) notifyExit() {
+	l.channel.notifyExit()
+	for range drainTries {
+		if !l.hasMessages.Load() && l.sendMu.TryLock() {
 			l.sendMu.Unlock()
 			return
 		}
-		time.Sleep(leavePause)
+		time.Sleep(drainPause)
 	}
 }
 
+// link.notifyExit checks up to drainTries times, drainPause apart, whether all packets have gone to the transport.
 const (
-	leaveTries = 20
-	leavePause = 5 * time.Millisecond
+	drainTries = 20
+	drainPause = 5 * time.Millisecond
 )

@@ -1,8 +1,7 @@
 package openvpn
 
-// lz4Decompress appends the content of one LZ4 block to dst, which must not
-// grow beyond its capacity: that is the limit on the size. A damaged block and
-// one that is too large give ReasonCompress.
+// lz4Decompress appends the content of one LZ4 block to dst. The capacity of dst limits the size.
+// A block that is damaged or too large gives ReasonCompress.
 //
 // A block is a row of sequences: a token with two lengths of 4 bits, literals,
 // a distance of 16 bits little endian, and a match of at least 4 bytes. The last
@@ -37,7 +36,8 @@ func lz4Decompress(dst, src []byte) ([]byte, error) {
 	return nil, ReasonCompress
 }
 
-// lz4Length extends a length of 15: bytes of 255 follow, and one that is not.
+// lz4Length completes the length n of a token. If n is 15, the following bytes are added, up to and including the first
+// byte that is not 255. lz4Length returns the length and the rest of src, or false if src ends too early.
 func lz4Length(n int, src []byte) (int, []byte, bool) {
 	if n < 15 {
 		return n, src, true

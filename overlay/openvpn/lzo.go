@@ -1,12 +1,11 @@
 package openvpn
 
-// lzoDecompress appends the content of one LZO1X block to dst, which must not
-// grow beyond its capacity: that is the limit on the size. A damaged block and
-// one that is too large give ReasonCompress.
+// lzoDecompress appends the content of one LZO1X block to dst. The capacity of dst limits the size.
+// A block that is damaged or too large gives ReasonCompress.
 //
-// A block is a row of instructions; each copies a match out of what was written
-// already and then up to three literal bytes. What the smallest instructions
-// mean depends on how many literals the one before copied (the state):
+// A block is a sequence of instructions. An instruction copies a match from the output so far, and then up to three
+// literal bytes. L is a length, D and H are parts of a distance, and S is the number of literals. The meaning of the
+// opcodes below 16 depends on how many literals the previous instruction has copied (the state):
 //
 //	0000LLLL after 0 literals     run of 3+L literals (L = 0: longer)
 //	0000DDSS after 1–3            match of 2, distance 1+D+4·next
@@ -17,7 +16,7 @@ package openvpn
 //	1LLDDDSS                      match of 5+L, distance 1+D+8·next
 func lzoDecompress(dst, src []byte) ([]byte, error) {
 	d := lzoDecoder{dst: dst, src: src}
-	if len(src) > 0 && src[0] > 17 {
+	if len(src) > 0 && src[0] > 17 { // a first byte above 17 is the length of a run of literals, plus 17
 		n := int(d.next()) - 17
 		d.literals(n)
 		d.state = min(n, lzoRun)
@@ -34,12 +33,14 @@ func lzoDecompress(dst, src []byte) ([]byte, error) {
 // lzoRun is the state after a run of four literals or more.
 const lzoRun = 4
 
+// lzoDecoder decodes one block. Its methods return no errors, but set failed.
 type lzoDecoder struct {
-	dst, src      []byte
-	state         int
+	dst, src      []byte // the output so far, and the rest of the input
+	state         int    // the literals that the last instruction has copied, at most lzoRun
 	failed, ended bool
 }
 
+// step executes one instruction. The table at lzoDecompress has the cases in the opposite order.
 func (d *lzoDecoder) step() {
 	op := int(d.next())
 	switch {
@@ -84,8 +85,8 @@ func (d *lzoDecoder) next16() int {
 	return low | int(d.next())<<8
 }
 
-// length extends a length field that is zero: each zero byte adds 255, the
-// first other byte ends it.
+// length returns the value of a length field. A field of zero means base plus the following bytes: each zero byte adds
+// 255, and the first other byte adds its value and ends the length.
 func (d *lzoDecoder) length(field, base int) int {
 	if field != 0 {
 		return field
@@ -107,7 +108,8 @@ func (d *lzoDecoder) literals(n int) {
 	d.src = d.src[n:]
 }
 
-// match copies byte by byte, because source and destination may overlap.
+// match copies n bytes from distance bytes back in the output, and then the literals. It copies byte by byte, because
+// source and destination may overlap.
 func (d *lzoDecoder) match(n, distance, literals int) {
 	if d.failed || distance > len(d.dst) || n > cap(d.dst)-len(d.dst) {
 		d.failed = true

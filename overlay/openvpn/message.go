@@ -7,8 +7,8 @@ import (
 	"strings"
 )
 
-// Payloads that are no inner packets. Both magic numbers begin with a nibble
-// that no IP version has.
+// These magic numbers mark the payloads that are not inner packets: pings, and messages of the options consistency check
+// (OCC). Both begin with a nibble that no IP version has.
 var (
 	pingMagic = [16]byte{0x2a, 0x18, 0x7b, 0xf3, 0x64, 0x1e, 0xb4, 0xcb, 0x07, 0xed, 0x2d, 0x0a, 0x98, 0x1f, 0xc7, 0x48}
 	occMagic  = [16]byte{0x28, 0x7f, 0x34, 0x6b, 0xd4, 0xef, 0x7a, 0x81, 0x2d, 0x56, 0xb8, 0xd3, 0xaf, 0xc5, 0x45, 0x9c}
@@ -33,7 +33,7 @@ const (
 	payloadUnknown
 )
 
-// classify looks at the first bytes of a payload.
+// classify determines the kind of a payload from its first bytes and its length.
 func classify(p []byte) payloadKind {
 	switch {
 	case len(p) == 0:
@@ -48,7 +48,7 @@ func classify(p []byte) payloadKind {
 	return payloadUnknown
 }
 
-// occMessage builds an options consistency message.
+// occMessage builds an OCC message. Only a reply has a body, which is the options string.
 func occMessage(op byte, body string) []byte {
 	msg := append([]byte(nil), occMagic[:]...)
 	msg = append(msg, op)
@@ -71,7 +71,7 @@ func parseOCCReply(p []byte) (string, error) {
 	return string(text), nil
 }
 
-// optionFacts is what goes into an options string.
+// optionFacts are the settings that an options string announces.
 type optionFacts struct {
 	transport     Transport
 	mtu           int
@@ -87,8 +87,8 @@ type optionFacts struct {
 	role          Role
 }
 
-// optionsString returns what the peer compares with its own configuration. A
-// mismatch makes real peers warn and nothing else.
+// optionsString returns the options string, which the peer compares with its own configuration. On a mismatch, OpenVPN
+// only logs a warning.
 func optionsString(f optionFacts) string {
 	items := []string{"V4", "dev-type tun", fmt.Sprintf("link-mtu %d", f.linkMTU()), fmt.Sprintf("tun-mtu %d", f.mtu), "proto " + f.proto()}
 	add := func(when bool, item string) {
@@ -127,7 +127,7 @@ func (f optionFacts) proto() string {
 	}
 }
 
-// linkMTU is the number that real peers compute, from static maxima.
+// linkMTU returns the link-mtu that OpenVPN computes for these settings: the MTU plus the worst-case overhead.
 func (f optionFacts) linkMTU() int {
 	n := f.mtu
 	switch {

@@ -30,6 +30,7 @@ func (m MSSFix) mss(cfg *Config, a agreement, overIPv4 bool) int {
 		return 0
 	}
 	size := m.Size
+	// take subtracts the overhead of the outer packet. With Fixed, Size does not include any overhead.
 	take := func(applies bool, bytes int) {
 		if applies && !m.Fixed {
 			size -= bytes
@@ -53,12 +54,13 @@ func (m MSSFix) mss(cfg *Config, a agreement, overIPv4 bool) int {
 	return max(size-ipv4Header-tcpHeader, minMTU)
 }
 
-// clampMSS lowers the maximum segment size option of a TCP SYN (RFC 9293, section 3.2). mss is that for IPv4.
+// clampMSS lowers the maximum segment size option of a TCP SYN (RFC 9293, section 3.2). mss is the limit for IPv4, and the
+// limit for IPv6 is 20 bytes lower. Other packets stay unchanged.
 func clampMSS(packet []byte, mss int) {
 	const protocolTCP, flagSYN, optionEnd, optionNOP, optionMSS = 6, 2, 0, 1, 2
 	var tcp []byte
 	switch {
-	case len(packet) < ipv4Header+tcpHeader:
+	case len(packet) < ipv4Header+tcpHeader: // too short for TCP
 	case packet[0]>>4 == 4 && packet[9] == protocolTCP && binary.BigEndian.Uint16(packet[6:])&0x1fff == 0: // the first fragment
 		tcp = packet[min(max(int(packet[0]&15)*4, ipv4Header), len(packet)):]
 	case packet[0]>>4 == 6 && packet[6] == protocolTCP:
@@ -73,7 +75,7 @@ func clampMSS(packet []byte, mss int) {
 		switch {
 		case tcp[at] == optionNOP:
 			at++
-		case tcp[at+1] < 2:
+		case tcp[at+1] < 2: // a malformed option length
 			return
 		case tcp[at] == optionMSS && tcp[at+1] == 4 && int(binary.BigEndian.Uint16(tcp[at+2:])) > mss:
 			setTCPField(tcp, at+2, uint16(mss))

@@ -20,7 +20,7 @@ type negotiator interface {
 	pushRequested()
 }
 
-// statedRefusal is an error of negotiator.agree, with a control text that tells the peer the cause.
+// statedRefusal is an error of negotiator.agree, with a control text that tells the peer why it is refused.
 type statedRefusal struct {
 	text string
 	err  error
@@ -31,29 +31,32 @@ func (e *statedRefusal) Unwrap() error { return e.err }
 
 // pointToPoint is the negotiator of an Endpoint.
 type pointToPoint struct {
-	l   *link
-	tls *tls.Config
+	link *link
+	tls  *tls.Config
 }
 
+// newPointToPoint returns the TLS channel for a link of an Endpoint.
 func newPointToPoint(l *link) (*tlsChannel, error) {
-	wrapTime, err := l.e.clock.next()
+	wrapTime, err := l.endpoint.clock.next()
 	if err != nil {
 		return nil, err
 	}
-	return newTLSChannel(l, pointToPoint{l, tlsConfig(l.e.cfg.TLS, l.e.cfg.Now)}, newCookieCheck(), wrapTime), nil
+	return newTLSChannel(l, pointToPoint{l, tlsConfig(l.endpoint.cfg.TLS, l.endpoint.cfg.Now)}, newCookieCheck(), wrapTime), nil
 }
 
 func (p pointToPoint) handshake(ctx context.Context, stream net.Conn) (*tls.Conn, error) {
 	open := tls.Client
-	if p.l.e.cfg.TLS.Role == TLSServer {
+	if p.link.endpoint.cfg.TLS.Role == TLSServer {
 		open = tls.Server
 	}
 	conn := open(stream, p.tls)
 	return conn, conn.HandshakeContext(ctx)
 }
 
+// agree implements negotiator. No server assigns a peer ID, so both peers derive the ID from the TLS exporter, or use a
+// constant. Without P_DATA_V2 the ID is 0.
 func (p pointToPoint) agree(ours peerInfo, state *tls.ConnectionState, theirs *keyMessage) (agreement, uint32, error) {
-	cfg := &p.l.e.cfg
+	cfg := &p.link.endpoint.cfg
 	info := parsePeerInfo(theirs.peerInfo)
 	if info.proto&protoPull != 0 {
 		return agreement{}, 0, errPeerPulls
@@ -78,8 +81,9 @@ func (p pointToPoint) agree(ours peerInfo, state *tls.ConnectionState, theirs *k
 func (pointToPoint) negotiated(error) {}
 
 // pushRequested handles a peer before OpenVPN 2.5, which does not announce protoPull.
-func (p pointToPoint) pushRequested() { p.l.end(errPeerPulls) }
+func (p pointToPoint) pushRequested() { p.link.end(errPeerPulls) }
 
+// peerIDOf decodes a peer ID of 24 bits.
 func peerIDOf(b []byte) uint32 { return uint32(b[0])<<16 | uint32(b[1])<<8 | uint32(b[2]) }
 
 // option returns the value of an item of the options string, or "".
@@ -97,7 +101,8 @@ func (m *keyMessage) checkOptions(info peerInfo, cipher cipherSpec, digest Diges
 	if m.option("dev-type") == "tap" {
 		return errPeerTAP
 	}
-	if theirs, err := ParseCipher(m.option("cipher")); err == nil && len(info.ciphers) == 0 && theirs != cipher.name {
+	negotiatesCipher := len(info.ciphers) > 0
+	if theirs, err := ParseCipher(m.option("cipher")); err == nil && !negotiatesCipher && theirs != cipher.name {
 		return fmt.Errorf("%w: the peer has %s, and this end has %s", ReasonCipher, theirs, cipher.name)
 	}
 	if theirs, err := ParseDigest(m.option("auth")); err == nil && !cipher.aead && theirs != digest {

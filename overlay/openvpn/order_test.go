@@ -32,9 +32,9 @@ func (g *gateTransport) send(_ path, packets [][]byte, wait bool) (int, error) {
 // peer would take the batch for a replay, and over TCP hang up.
 func TestPacketsLeaveInTheOrderOfTheirIDs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		send, recv := mustStaticBoxes(t, Static{Key: GenerateStaticKey(), Cipher: CipherAES256CBC}, DigestSHA256)
+		send, recv := mustStaticCodecs(t, Static{Key: GenerateStaticKey(), Cipher: CipherAES256CBC}, DigestSHA256)
 		tr := &gateTransport{gate: make(chan struct{})}
-		l := &link{e: &Endpoint{}, tr: tr, ch: fixedChannel{out: &outlet{to: path{addr: addrA}, key: &sendKey{box: send}}}}
+		l := &link{endpoint: &Endpoint{}, transport: tr, channel: sendOnly{out: &sendTarget{to: path{addr: addrA}, key: &sendKey{sealer: send}}}}
 		batch := make([][]byte, 2*replayWidth)
 		for i := range batch {
 			batch[i] = innerPacket(1, 100)
@@ -49,15 +49,15 @@ func TestPacketsLeaveInTheOrderOfTheirIDs(t *testing.T) {
 			}
 		})
 		synctest.Wait()
-		for range 2 * maxSaid { // returns at once, however long the batch takes
-			l.say(pingMagic[:])
+		for range 2 * maxQueuedMessages { // returns at once, however long the batch takes
+			l.queueMessage(pingMagic[:])
 		}
 		tr.gate <- struct{}{}
 		synctest.Wait()
-		l.say(pingMagic[:])
+		l.queueMessage(pingMagic[:])
 		tr.gate <- struct{}{}
 		wg.Wait()
-		if got, want := len(tr.taken), 2*len(batch)+maxSaid+1; got != want {
+		if got, want := len(tr.taken), 2*len(batch)+maxQueuedMessages+1; got != want {
 			t.Errorf("%d packets, want %d", got, want)
 		}
 		var seen replayWindow

@@ -10,8 +10,8 @@ import (
 	"slices"
 )
 
-// plaintext is one payload to be encrypted: a few bytes of framing before the body, the body as its
-// owner has it, and at most one byte after.
+// plaintext is one payload to be encrypted: a few bytes of framing, the body, and at most one byte after the body.
+// The parts are separate, so that framing neither copies nor modifies the caller's body.
 type plaintext struct {
 	head    [8]byte
 	headLen int
@@ -37,8 +37,7 @@ func (p *plaintext) appendTo(dst []byte) []byte {
 	return dst
 }
 
-// pushHead puts a byte in front. The head has room for all framing there is:
-// a fragment header and two bytes of compression.
+// pushHead prepends bytes. The head has room for the largest framing: a fragment header and two bytes of compression framing.
 func (p *plaintext) pushHead(b ...byte) {
 	copy(p.head[len(b):], p.head[:p.headLen])
 	copy(p.head[:], b)
@@ -51,33 +50,33 @@ var errIDsUsed = errors.New("packet ids of this key are used up")
 // maxPacketID is the last id that is used. Rekeying starts long before.
 const maxPacketID = 1<<32 - 1
 
-// sealer makes packets out of payloads; it is not safe for concurrent use.
+// sealer encrypts and authenticates payloads into data packets. It is not safe for concurrent use.
+// To seal a batch in parallel, a caller reserves the ids, and gives each goroutine a clone.
 type sealer interface {
-	// seal appends one packet to dst.
+	// seal appends one packet with the next id to dst.
 	seal(dst []byte, p *plaintext) ([]byte, error)
-	// take reserves the next n ids for sealAs, or for more than one returns an
-	// error if fewer are left.
-	take(n int) (stamp, error)
+	// reserveIDs reserves the next n ids for sealAs, and returns the first. It returns an error if fewer are left.
+	// In static key mode, a call for one id continues with a new start time instead.
+	reserveIDs(n int) (packetID, error)
 	// sealAs appends one packet with a reserved id to dst.
-	sealAs(dst []byte, p *plaintext, s stamp) []byte
-	// twin returns a sealer of the same key for another goroutine, or nil if a
-	// packet is sealed before another goroutine even wakes up. Only its sealAs may
-	// be used.
-	twin() sealer
-	// sealedSize returns the length of the packet of a payload of n bytes.
+	sealAs(dst []byte, p *plaintext, s packetID) []byte
+	// clone returns a sealer with the same key for another goroutine, which may call only sealAs.
+	// It returns nil if the cipher seals a packet faster than a goroutine wakes up.
+	clone() sealer
+	// sealedSize returns the length of the packet for a payload of n bytes.
 	sealedSize(n int) int
-	// used returns the last packet id that was given out.
-	used() uint32
+	// lastID returns the last packet id that was given out.
+	lastID() uint32
 }
 
-// stamp is what makes a packet unique under its key.
-type stamp struct{ id, time uint32 }
+// packetID makes a packet unique under its key. Only static key mode uses the time, which is the sender's start time.
+type packetID struct{ id, time uint32 }
 
-// plus returns the stamp of the n-th packet after this one.
-func (s stamp) plus(n int) stamp { return stamp{s.id + uint32(n), s.time} }
+// plus returns the ID of the n-th packet after s.
+func (s packetID) plus(n int) packetID { return packetID{s.id + uint32(n), s.time} }
 
-// opener checks packets and takes them apart; it is not safe for concurrent
-// use. It does not look at replays: it returns the id for the caller to do so.
+// opener authenticates and decrypts data packets. It is not safe for concurrent use.
+// It does not detect replays, but returns the id for the caller's replay window.
 type opener interface {
 	// open decrypts in place. The payload lies within packet.
 	open(packet []byte) (opened, error)
@@ -85,41 +84,41 @@ type opener interface {
 
 // opened is an authentic packet.
 type opened struct {
-	time    uint32 // net time in static mode, else 0
+	time    uint32 // the sender's start time in static key mode, else 0
 	id      uint32
 	payload []byte
 }
 
-// cbcBox is both directions of the CBC packet format (and of cipher none):
+// cbcCodec is the sealer or the opener for the CBC packet format, which cipher none uses too:
 //
 //	header | HMAC | IV | CBC( id (4) | [time (4)] | payload | padding )
 //	               \----------- under the HMAC -----------/
 //
-// The header is op/key and peer id in TLS mode, nothing in static mode; the
-// time is there in static mode only. One cbcBox serves one direction.
-type cbcBox struct {
+// The header is op/key and peer id in TLS mode, and empty in static key mode. Only static key mode has the time.
+// One cbcCodec serves one direction.
+type cbcCodec struct {
 	header  []byte
-	long    bool // the id is followed by the time
-	block   int  // 0: cipher none
+	longID  bool // the id is followed by the time
+	block   int  // the block size in bytes; 0 with cipher none
 	cipher  cipher.Block
 	mode    cipher.BlockMode
 	encrypt bool
-	mac     hash.Hash // nil: auth none
+	mac     hash.Hash // nil with auth none
 	newMAC  func() hash.Hash
 	macSize int
 	sum     []byte // scratch for the HMAC of received packets
 
-	id   uint32
-	time uint32
-	// renew gives the next net time when the ids are used up, nil in TLS mode.
+	id   uint32 // the last packet id that was given out
+	time uint32 // the start time that sent packets carry
+	// renew returns the next start time when the ids are used up. It is nil in TLS mode.
 	renew func() (uint32, error)
 	// fillIV is crypto/rand except in tests against captured packets.
 	fillIV func([]byte)
 }
 
 // newCBC builds one direction of a CBC cipher from its half of the key.
-func newCBC(spec cipherSpec, d Digest, half keyHalf, encrypt bool) (*cbcBox, error) {
-	b := &cbcBox{block: spec.block, encrypt: encrypt, macSize: d.size(), fillIV: fillRandom}
+func newCBC(spec cipherSpec, d Digest, half keyHalf, encrypt bool) (*cbcCodec, error) {
+	b := &cbcCodec{block: spec.block, encrypt: encrypt, macSize: d.size(), fillIV: fillRandom}
 	if spec.name != CipherNone {
 		block, err := spec.newBlock(half.cipher[:spec.keySize])
 		if err != nil {
@@ -138,8 +137,8 @@ func newCBC(spec cipherSpec, d Digest, half keyHalf, encrypt bool) (*cbcBox, err
 
 func fillRandom(b []byte) { rand.Read(b) }
 
-// crypt runs the block mode over whole blocks with that IV, in place.
-func (b *cbcBox) crypt(iv, data []byte) {
+// crypt encrypts or decrypts whole blocks in place. It reuses the block mode if the mode can take a new IV.
+func (b *cbcCodec) crypt(iv, data []byte) {
 	if set, ok := b.mode.(interface{ SetIV(iv []byte) }); ok {
 		set.SetIV(iv)
 	} else if b.encrypt {
@@ -150,52 +149,54 @@ func (b *cbcBox) crypt(iv, data []byte) {
 	b.mode.CryptBlocks(data, data)
 }
 
-func (b *cbcBox) idSize() int {
-	if b.long {
+func (b *cbcCodec) idSize() int {
+	if b.longID {
 		return 8
 	}
 	return 4
 }
 
-func (b *cbcBox) sealedSize(n int) int {
+func (b *cbcCodec) sealedSize(n int) int {
 	n += b.idSize()
 	if b.block > 0 {
-		n = b.block + (n/b.block+1)*b.block
+		n = b.block + (n/b.block+1)*b.block // the IV, and the text with 1 to block bytes of padding
 	}
 	return len(b.header) + b.macSize + n
 }
 
-func (b *cbcBox) used() uint32 { return b.id }
+func (b *cbcCodec) lastID() uint32 { return b.id }
 
-func (b *cbcBox) seal(dst []byte, p *plaintext) ([]byte, error) {
-	s, err := b.take(1)
+func (b *cbcCodec) seal(dst []byte, p *plaintext) ([]byte, error) {
+	s, err := b.reserveIDs(1)
 	if err != nil {
 		return dst, err
 	}
 	return b.sealAs(dst, p, s), nil
 }
 
-func (b *cbcBox) take(n int) (stamp, error) {
+func (b *cbcCodec) reserveIDs(n int) (packetID, error) {
 	if n > 1 && maxPacketID-b.id < uint32(n) {
-		return stamp{}, errIDsUsed
+		return packetID{}, errIDsUsed
 	}
 	if b.id == maxPacketID {
 		if b.renew == nil {
-			return stamp{}, errIDsUsed
+			return packetID{}, errIDsUsed
 		}
 		t, err := b.renew()
 		if err != nil {
-			return stamp{}, err
+			return packetID{}, err
 		}
 		b.id, b.time = 0, t
 	}
-	s := stamp{b.id + 1, b.time}
+	s := packetID{b.id + 1, b.time}
 	b.id += uint32(n)
 	return s, nil
 }
 
-func (b *cbcBox) twin() sealer {
-	t := &cbcBox{header: b.header, long: b.long, block: b.block, cipher: b.cipher, encrypt: b.encrypt, macSize: b.macSize, fillIV: b.fillIV}
+func (b *cbcCodec) clone() sealer {
+	t := &cbcCodec{
+		header: b.header, longID: b.longID, block: b.block, cipher: b.cipher, encrypt: b.encrypt, macSize: b.macSize, fillIV: b.fillIV,
+	}
 	if b.newMAC != nil {
 		t.newMAC = b.newMAC
 		t.mac = b.newMAC()
@@ -203,7 +204,7 @@ func (b *cbcBox) twin() sealer {
 	return t
 }
 
-func (b *cbcBox) sealAs(dst []byte, p *plaintext, s stamp) []byte {
+func (b *cbcCodec) sealAs(dst []byte, p *plaintext, s packetID) []byte {
 	dst = slices.Grow(dst, b.sealedSize(p.size()))
 	dst = append(dst, b.header...)
 	macAt := len(dst)
@@ -213,12 +214,13 @@ func (b *cbcBox) sealAs(dst []byte, p *plaintext, s stamp) []byte {
 	b.fillIV(dst[ivAt:])
 	textAt := len(dst)
 	dst = binary.BigEndian.AppendUint32(dst, s.id)
-	if b.long {
+	if b.longID {
 		dst = binary.BigEndian.AppendUint32(dst, s.time)
 	}
 	dst = p.appendTo(dst)
 	if b.block > 0 {
-		for pad, n := byte(b.block-(len(dst)-textAt)%b.block), 0; n < int(pad); n++ {
+		pad := byte(b.block - (len(dst)-textAt)%b.block) // PKCS #7
+		for range pad {
 			dst = append(dst, pad)
 		}
 		b.crypt(dst[ivAt:textAt], dst[textAt:])
@@ -226,16 +228,17 @@ func (b *cbcBox) sealAs(dst []byte, p *plaintext, s stamp) []byte {
 	if b.mac != nil {
 		b.mac.Reset()
 		b.mac.Write(dst[ivAt:])
-		b.mac.Sum(dst[:macAt])
+		b.mac.Sum(dst[:macAt]) // fills the gap that was left for the HMAC
 	}
 	return dst
 }
 
-func (b *cbcBox) open(packet []byte) (opened, error) {
+func (b *cbcCodec) open(packet []byte) (opened, error) {
 	if len(packet) < len(b.header)+b.macSize {
 		return opened{}, ReasonShort
 	}
-	tag, rest := packet[len(b.header):len(b.header)+b.macSize], packet[len(b.header)+b.macSize:]
+	macEnd := len(b.header) + b.macSize
+	tag, rest := packet[len(b.header):macEnd], packet[macEnd:]
 	if b.mac != nil {
 		b.mac.Reset()
 		b.mac.Write(rest)
@@ -251,14 +254,14 @@ func (b *cbcBox) open(packet []byte) (opened, error) {
 		return opened{}, ReasonShort
 	}
 	o := opened{id: binary.BigEndian.Uint32(text), payload: text[b.idSize():]}
-	if b.long {
+	if b.longID {
 		o.time = binary.BigEndian.Uint32(text[4:])
 	}
 	return o, nil
 }
 
-// decrypt removes IV, cipher and padding from an authentic packet.
-func (b *cbcBox) decrypt(rest []byte) ([]byte, error) {
+// decrypt decrypts the IV and ciphertext of an authentic packet in place, and returns the text without its padding.
+func (b *cbcCodec) decrypt(rest []byte) ([]byte, error) {
 	if b.block == 0 {
 		return rest, nil
 	}
@@ -270,8 +273,8 @@ func (b *cbcBox) decrypt(rest []byte) ([]byte, error) {
 		return nil, ReasonDecrypt
 	}
 	b.crypt(iv, text)
-	// The HMAC was right, so that an early end here tells an attacker nothing; with auth none there is
-	// nothing to protect.
+	// The padding check need not take constant time. The HMAC was verified before, so an early return tells an attacker
+	// nothing. With auth none there is nothing to protect.
 	pad := int(text[len(text)-1])
 	if pad == 0 || pad > b.block {
 		return nil, ReasonDecrypt
@@ -284,18 +287,18 @@ func (b *cbcBox) decrypt(rest []byte) ([]byte, error) {
 	return text[:len(text)-pad], nil
 }
 
-// aeadBox is both directions of the AEAD packet format of TLS mode:
+// aeadCodec is the sealer or the opener for the AEAD packet format of TLS mode:
 //
 //	header (1 or 4) | id (4) | tag (16) | ciphertext
 //
 // The nonce is the id and the first 8 bytes of the sender's HMAC slot. The
 // additional data is the id, with P_DATA_V2 the header before it as well.
-type aeadBox struct {
+type aeadCodec struct {
 	header []byte // op/key, with P_DATA_V2 also the peer id
 	aead   cipher.AEAD
 	nonce  [12]byte
-	id     uint32
-	blocks uint64 // of 16 bytes, sealed or opened
+	id     uint32 // the last packet id that was given out
+	blocks uint64 // the blocks of 16 bytes that were sealed or opened, for nearLimit
 }
 
 const (
@@ -304,41 +307,41 @@ const (
 	dataV2Size = 4 // header of P_DATA_V2
 )
 
-func newAEAD(spec cipherSpec, half keyHalf) (*aeadBox, error) {
+func newAEAD(spec cipherSpec, half keyHalf) (*aeadCodec, error) {
 	aead, err := spec.newAEAD(half.cipher[:spec.keySize])
 	if err != nil {
 		return nil, err
 	}
-	b := &aeadBox{aead: aead}
+	b := &aeadCodec{aead: aead}
 	copy(b.nonce[4:], half.hmac[:8])
 	return b, nil
 }
 
-func (b *aeadBox) sealedSize(n int) int { return len(b.header) + 4 + aeadTag + n }
+func (b *aeadCodec) sealedSize(n int) int { return len(b.header) + 4 + aeadTag + n }
 
-func (b *aeadBox) used() uint32 { return b.id }
+func (b *aeadCodec) lastID() uint32 { return b.id }
 
-func (b *aeadBox) seal(dst []byte, p *plaintext) ([]byte, error) {
-	s, err := b.take(1)
+func (b *aeadCodec) seal(dst []byte, p *plaintext) ([]byte, error) {
+	s, err := b.reserveIDs(1)
 	if err != nil {
 		return dst, err
 	}
 	return b.sealAs(dst, p, s), nil
 }
 
-func (b *aeadBox) take(n int) (stamp, error) {
+func (b *aeadCodec) reserveIDs(n int) (packetID, error) {
 	if maxPacketID-b.id < uint32(n) {
-		return stamp{}, errIDsUsed
+		return packetID{}, errIDsUsed
 	}
-	s := stamp{id: b.id + 1}
+	s := packetID{id: b.id + 1}
 	b.id += uint32(n)
 	return s, nil
 }
 
-// twin returns nil: these ciphers take less time than waking a goroutine.
-func (b *aeadBox) twin() sealer { return nil }
+// clone returns nil: these ciphers take less time than waking a goroutine.
+func (b *aeadCodec) clone() sealer { return nil }
 
-func (b *aeadBox) sealAs(dst []byte, p *plaintext, s stamp) []byte {
+func (b *aeadCodec) sealAs(dst []byte, p *plaintext, s packetID) []byte {
 	// The library puts the tag last, the format puts it first.
 	dst = slices.Grow(dst, b.sealedSize(p.size())+aeadTag)
 	start := len(dst)
@@ -355,21 +358,22 @@ func (b *aeadBox) sealAs(dst []byte, p *plaintext, s stamp) []byte {
 	return dst
 }
 
-// additional returns the additional data out of header and id.
-func (b *aeadBox) additional(headerAndID []byte) []byte {
+// additional returns the part of a packet's header and id that is the additional data.
+func (b *aeadCodec) additional(headerAndID []byte) []byte {
 	if len(b.header) == dataV2Size {
 		return headerAndID
 	}
 	return headerAndID[len(b.header):]
 }
 
-func (b *aeadBox) open(packet []byte) (opened, error) {
+func (b *aeadCodec) open(packet []byte) (opened, error) {
 	idAt := len(b.header)
 	tagAt := idAt + 4
 	if len(packet) < tagAt+aeadTag {
 		return opened{}, ReasonShort
 	}
 	id := binary.BigEndian.Uint32(packet[idAt:])
+	// Move the tag behind the ciphertext, where the library expects it.
 	var tag [aeadTag]byte
 	copy(tag[:], packet[tagAt:])
 	text := packet[tagAt:]
@@ -392,6 +396,6 @@ const gcmLimit = 1<<36 - 1
 // blocksOf counts the blocks of AES that a text takes.
 func blocksOf(n int) uint64 { return uint64(n+15) / 16 }
 
-// nearLimit reports whether so much passed under the key that there should be a
-// new one: blocks and packets together, of which there are as many as ids.
-func (b *aeadBox) nearLimit(id uint32) bool { return b.blocks+uint64(id) >= gcmLimit }
+// nearLimit reports whether the blocks and the packets under this key together have reached gcmLimit.
+// id is the highest packet id, which stands for the number of packets.
+func (b *aeadCodec) nearLimit(id uint32) bool { return b.blocks+uint64(id) >= gcmLimit }

@@ -46,12 +46,14 @@ func (p Pool) Validate() error {
 // CheckClient returns an error if the addresses or prefixes of a client do not fit a valid pool.
 func (p Pool) CheckClient(c ClientConfig) error {
 	if a := c.Address; a.IsValid() {
+		isNet30Host := low64(a)%4 == 1 || low64(a)%4 == 2
+		isSubnetHost := p.Subnet.Contains(a.Prev()) && p.Subnet.Contains(a.Next()) // neither the first nor the last address
 		switch {
 		case !a.Is4() || !a.IsGlobalUnicast() || slices.Contains(p.Local(), a):
 			return fmt.Errorf("%v is not an IPv4 address for a client", a)
-		case p.Net30 && low64(a)%4 != 1 && low64(a)%4 != 2:
+		case p.Net30 && !isNet30Host:
 			return fmt.Errorf("%v is not a host address of a /30", a)
-		case !p.Net30 && (!p.Subnet.Contains(a.Prev()) || !p.Subnet.Contains(a.Next())):
+		case !p.Net30 && !isSubnetHost:
 			return fmt.Errorf("%v is not a host address of %v", a, p.Subnet)
 		}
 	}
@@ -91,9 +93,11 @@ func (p Pool) Range() []netip.Prefix {
 	return append(rangePrefixes(p.First, p.Last), rangePrefixes(p.address6(first), p.address6(last))...)
 }
 
+// rangePrefixes returns the fewest prefixes that cover exactly the addresses from first to last.
 func rangePrefixes(first, last netip.Addr) (out []netip.Prefix) {
 	for first.IsValid() && !last.Less(first) {
 		hostBits := 0
+		// Double the prefix while it still begins at first and does not reach beyond last.
 		for low64(first)>>hostBits&1 == 0 && low64(last)-low64(first) >= 2<<hostBits-1 {
 			hostBits++
 		}
@@ -103,9 +107,11 @@ func rangePrefixes(first, last netip.Addr) (out []netip.Prefix) {
 	return out
 }
 
-// slots returns the numbers of the first and the last dynamic address.
+// slots returns the first and the last slot of the dynamic range. A slot is the number of a client's place in the pool,
+// and stands for an IPv4 address, or a /30 with Net30, and for an IPv6 address. Slot 0 is the first place after the server's.
 func (p Pool) slots() (first, last int) {
-	last = p.slotOf(addTo(p.Subnet.Addr(), 1<<(32-p.Subnet.Bits())-2))
+	lastHost := addTo(p.Subnet.Addr(), 1<<(32-p.Subnet.Bits())-2)
+	last = p.slotOf(lastHost)
 	if p.First.IsValid() {
 		first = max(0, p.slotOf(p.First))
 		if p.address(first).Less(p.First) {
@@ -116,7 +122,7 @@ func (p Pool) slots() (first, last int) {
 			last--
 		}
 	}
-	if p.Subnet6.Bits() >= 112 {
+	if p.Subnet6.Bits() >= 112 { // a small IPv6 subnet may have fewer addresses than the IPv4 range
 		size := 1 << (128 - p.Subnet6.Bits())
 		if p.First6.IsValid() {
 			return first, min(last, first+size-1-int(low64(p.First6)-low64(p.Subnet6.Addr())))
@@ -126,7 +132,7 @@ func (p Pool) slots() (first, last int) {
 	return first, last
 }
 
-// slotOf returns the number of an address of either family. The number is negative for an address that is never dynamic.
+// slotOf returns the slot of an address of either family. The result is negative for an address that is never dynamic.
 func (p Pool) slotOf(a netip.Addr) int {
 	offset := int(low64(a) - low64(p.Subnet.Addr()))
 	switch {
@@ -140,6 +146,8 @@ func (p Pool) slotOf(a netip.Addr) int {
 	return offset - 2
 }
 
+// address returns the client's IPv4 address in a slot. With Net30, that is the second host of the slot's /30, and the
+// server has the first /30.
 func (p Pool) address(slot int) netip.Addr {
 	if p.Net30 {
 		return addTo(p.Subnet.Addr(), 4*slot+6)
@@ -147,6 +155,7 @@ func (p Pool) address(slot int) netip.Addr {
 	return addTo(p.Subnet.Addr(), slot+2)
 }
 
+// address6 returns the IPv6 address of a slot. The address is invalid if the pool has no IPv6.
 func (p Pool) address6(slot int) netip.Addr {
 	switch {
 	case !p.Subnet6.IsValid():
@@ -160,11 +169,13 @@ func (p Pool) address6(slot int) netip.Addr {
 	return addTo(p.Subnet6.Addr(), slot+2)
 }
 
+// low64 returns the last 64 bits of an address, for arithmetic within a subnet.
 func low64(a netip.Addr) uint64 {
 	b := a.As16()
 	return binary.BigEndian.Uint64(b[8:])
 }
 
+// addTo returns the address n places after a.
 func addTo(a netip.Addr, n int) netip.Addr {
 	b := a.As16()
 	binary.BigEndian.PutUint64(b[8:], low64(a)+uint64(n))
@@ -181,6 +192,7 @@ func hostPrefixes(addrs ...netip.Addr) (out []netip.Prefix) {
 	return out
 }
 
+// coveredBy reports whether a prefix of the list contains all of p.
 func coveredBy(p netip.Prefix, list []netip.Prefix) bool {
 	return slices.ContainsFunc(list, func(q netip.Prefix) bool { return q.Bits() <= p.Bits() && q.Contains(p.Addr()) })
 }

@@ -33,36 +33,40 @@ func CheckPush(option string) error {
 // assignment is what a client gets when it connects.
 type assignment struct {
 	config            ClientConfig
-	slot              int // of the lease; -1 with a fixed address
+	slot              int // the slot of the lease; -1 with a fixed address
 	address, address6 netip.Addr
 	sources           []netip.Prefix // the addresses and config.Prefixes
 }
 
+// withholds reports whether ClientConfig.PushRemove keeps an option from the client.
 func (a *assignment) withholds(option string) bool {
 	return slices.ContainsFunc(a.config.PushRemove, func(start string) bool { return strings.HasPrefix(option, start) })
 }
 
-// configuredOptions returns the options of the settings that apply to the client.
+// configuredOptions returns the options of Settings.Push that are not withheld, and the client's own options.
+// It leaves out routes to the prefixes behind the client.
 func (a *assignment) configuredOptions(s *Settings) []string {
-	options := append(slices.DeleteFunc(slices.Clone(s.Push), a.withholds), a.config.Push...)
-	return slices.DeleteFunc(options, func(option string) bool {
-		return slices.ContainsFunc(RoutesOf(option), func(p netip.Prefix) bool { return coveredBy(p, a.config.Prefixes) })
-	})
+	isBehindClient := func(p netip.Prefix) bool { return coveredBy(p, a.config.Prefixes) }
+	routesToClient := func(option string) bool { return slices.ContainsFunc(RoutesOf(option), isBehindClient) }
+	shared := slices.DeleteFunc(slices.Clone(s.Push), a.withholds)
+	return slices.DeleteFunc(append(shared, a.config.Push...), routesToClient)
 }
 
 // missingRoutes returns an option for each of the routes that the options in pushed do not cover. outer is the address
 // at which the client reaches the server: a route for that address would loop, unless the address is behind a NAT.
+// With namesGateway6, an IPv6 route names the server as its gateway, and can then have a metric.
 func (a *assignment) missingRoutes(routes []netip.Prefix, pushed []string, pool Pool, outer netip.Addr, namesGateway6 bool) (out []string) {
 	covered := slices.Concat(a.config.Prefixes, pool.Subnets())
 	for _, option := range pushed {
 		covered = append(covered, RoutesOf(option)...)
 	}
 	for _, p := range routes {
+		wouldLoop := p.Contains(outer) && !outer.IsPrivate()
 		switch {
-		case coveredBy(p, covered) || p.Contains(outer) && !outer.IsPrivate():
+		case coveredBy(p, covered) || wouldLoop: // no option
 		case p.Addr().Is4():
 			out = append(out, fmt.Sprintf("route %v %v vpn_gateway %d", p.Addr(), netmask(p), routeMetric))
-		case !a.address6.IsValid():
+		case !a.address6.IsValid(): // the client has no IPv6
 		case namesGateway6:
 			out = append(out, fmt.Sprintf("route-ipv6 %v %v %d", p, pool.Subnet6.Addr().Next(), routeMetric))
 		default: // Linux gives such a route the metric 1024
@@ -78,14 +82,14 @@ func RoutesOf(option string) []netip.Prefix {
 	switch {
 	case len(words) > 0 && words[0] == "redirect-gateway" && !slices.Contains(words, "!ipv4"):
 		return []netip.Prefix{netip.PrefixFrom(netip.IPv4Unspecified(), 0)}
-	case len(words) < 2:
+	case len(words) < 2: // no destination
 	case words[0] == "route-ipv6":
 		if p, err := netip.ParsePrefix(words[1]); err == nil {
 			return []netip.Prefix{p}
 		}
 	case words[0] == "route":
-		words = append(words, "255.255.255.255")
-		addr, _ := netip.ParseAddr(words[1])
+		words = append(words, "255.255.255.255") // the default netmask
+		addr, _ := netip.ParseAddr(words[1])     // a name gives an invalid address, which fails Is4
 		if bits, size := net.IPMask(net.ParseIP(words[2]).To4()).Size(); addr.Is4() && size > 0 {
 			return []netip.Prefix{netip.PrefixFrom(addr, bits)}
 		}
@@ -132,24 +136,27 @@ func (a *assignment) interfaceOptions(cfg *ServerConfig) (out []string) {
 func agreeWithClient(cfg *Config, r *Replacement, theirs *keyMessage, peerID uint32) (a agreement, options []string, err error) {
 	info := parsePeerInfo(theirs.peerInfo)
 	offered := info.ciphers
-	if len(offered) == 0 {
+	if len(offered) == 0 { // without IV_CIPHERS, the client offers what IV_NCP=2 implies, and its configured cipher
 		if theirs.announces("IV_NCP=2") {
 			info.ciphers = []Cipher{CipherAES256GCM, CipherAES128GCM}
 		}
 		offered = append(slices.Clone(info.ciphers), Cipher(theirs.option("cipher")))
 	}
+	negotiatesCipher := len(info.ciphers) > 0
 	fallback := cfg.TLS.Fallback
-	if len(info.ciphers) > 0 && !slices.Contains(offered, fallback) {
+	if negotiatesCipher && !slices.Contains(offered, fallback) {
 		fallback = ""
 	}
 	ours := peerInfo{cfg.TLS.Ciphers, protoSupported}
-	if r != nil && (len(info.ciphers) > 0 || theirs.option("cipher") != "") { // multi_client_set_protocol_options
+	// A Replacement uses the fallback only for a client that names no cipher at all (multi_client_set_protocol_options).
+	if r != nil && (negotiatesCipher || theirs.option("cipher") != "") {
 		fallback = ""
 	}
 	hasFlags := r == nil || !r.NoProtocolFlags
 	if !hasFlags {
 		ours.proto = protoDataV2 | protoP2P
 	}
+	// agree chooses formats only if both sides have protoP2P, which a client of a server need not announce.
 	a, err = agree(TLSServer, ours, peerInfo{offered, info.proto | protoP2P}, fallback)
 	if err != nil {
 		return a, nil, fmt.Errorf("%w: the client offers only %.200q", err, fmt.Sprint(offered))
@@ -157,9 +164,18 @@ func agreeWithClient(cfg *Config, r *Replacement, theirs *keyMessage, peerID uin
 	if a.dataV2 {
 		options = append(options, fmt.Sprint("peer-id ", peerID))
 	}
-	if len(info.ciphers) > 0 && (r == nil || !r.NoCipherPush) {
+	if negotiatesCipher && (r == nil || !r.NoCipherPush) {
 		options = append(options, "cipher "+string(a.cipher.name))
 	}
+	options = append(options, a.flagOptions()...)
+	if hasFlags && theirs.announces("IV_MTU=") {
+		options = append(options, fmt.Sprint("tun-mtu ", cfg.MTU))
+	}
+	return a, options, theirs.checkOptions(info, a.cipher, cfg.Digest)
+}
+
+// flagOptions returns the options that tell a client the agreed exit notification, key derivation and dynamic tls-crypt.
+func (a agreement) flagOptions() (options []string) {
 	var flags string
 	if a.exit {
 		flags += " cc-exit"
@@ -175,10 +191,7 @@ func agreeWithClient(cfg *Config, r *Replacement, theirs *keyMessage, peerID uin
 	if flags != "" {
 		options = append(options, "protocol-flags"+flags)
 	}
-	if hasFlags && theirs.announces("IV_MTU=") {
-		options = append(options, fmt.Sprint("tun-mtu ", cfg.MTU))
-	}
-	return a, options, theirs.checkOptions(info, a.cipher, cfg.Digest)
+	return options
 }
 
 // announces reports whether a line of the peer info begins with a text.
@@ -186,7 +199,7 @@ func (m *keyMessage) announces(start string) bool {
 	return strings.Contains("\n"+m.peerInfo, "\n"+start)
 }
 
-// pushLimit keeps a text with a further comma and its continuation shorter than maxText.
+// pushLimit is the limit for pushReplies. It leaves room within maxText for a comma and the push-continuation option.
 const pushLimit = maxText - len(",,push-continuation 2")
 
 // pushReplies packs options into control texts. A text ends when it would reach the limit together with the next option.

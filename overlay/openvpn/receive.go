@@ -5,74 +5,78 @@ import (
 	"time"
 )
 
-// linkReceiver is the receiving end of a link for one goroutine of the transport.
+// linkReceiver is the receive path of a link for one goroutine of the transport. packet authenticates and unpacks each
+// packet of a batch. flush then writes the inner packets to the Device and updates the counters, once for the batch.
 type linkReceiver struct {
-	l       *link
+	link    *link
 	out     [][]byte // inner packets that wait for flush
 	scratch []byte   // for decompression
-	heard   bool
-	packets uint64
-	bytes   uint64
+	heard   bool     // a packet of this batch has proved that the peer is alive
+	packets uint64   // the outer packets of this batch
+	bytes   uint64   // the size of those packets
 }
 
 func (l *link) newReceiver() receiver {
-	r := &linkReceiver{l: l}
-	if l.e.cfg.Framing != FramingNone {
-		r.scratch = make([]byte, 0, l.e.cfg.MTU+mtuSlack)
+	r := &linkReceiver{link: l}
+	if l.endpoint.cfg.Framing != FramingNone {
+		r.scratch = make([]byte, 0, l.endpoint.cfg.MTU+mtuSlack)
 	}
 	return r
 }
 
-func (r *linkReceiver) drop(reason Reason) { r.l.e.dropped(reason, path{}) }
+func (r *linkReceiver) drop(reason Reason) { r.link.endpoint.countDrop(reason, path{}) }
 
 func (r *linkReceiver) packet(from path, p []byte) {
-	l := r.l
+	l := r.link
 	r.packets++
 	r.bytes += uint64(len(p))
-	if l.fixed.IsValid() && from.addr != l.fixed {
-		l.e.dropped(ReasonAddress, from)
+	if l.fixedPeer.IsValid() && from.addr != l.fixedPeer {
+		l.endpoint.countDrop(ReasonAddress, from)
 		return
 	}
-	payload, heard, err := l.ch.receive(from, p)
+	payload, heard, err := l.channel.receive(from, p)
 	r.heard = r.heard || heard
 	if err != nil {
-		l.e.dropped(reasonOf(err), from)
-		if hostile(reasonOf(err)) {
-			l.tr.reject(from)
+		l.endpoint.countDrop(reasonOf(err), from)
+		if isProtocolViolation(reasonOf(err)) {
+			l.transport.reject(from)
 		}
 		return
 	}
-	if payload == nil {
+	if payload == nil { // a control packet
 		return
 	}
 	err = r.unpack(payload)
 	if err != nil {
-		l.e.dropped(reasonOf(err), from)
+		l.endpoint.countDrop(reasonOf(err), from)
 	}
 	if !l.readable.Load() {
 		l.noteFraming(err == nil || errors.Is(err, ReasonOversize))
 	}
 }
 
-// noteFraming keeps a connection from being up while no authenticated payload of the peer can be read.
+// noteFraming records whether an authenticated payload had the configured framing. It is called until a payload matches.
+// While no payload has matched, the status shows the connection as connecting, with errFraming.
 func (l *link) noteFraming(matches bool) {
 	l.readable.Store(matches)
-	if l.unreadable.Swap(!matches) != matches {
+	unreadable := !matches
+	wasUnreadable := l.unreadable.Swap(unreadable)
+	if unreadable == wasUnreadable {
 		return
 	}
-	l.e.update(func(s *Status) {
+	l.endpoint.updateStatus(func(s *Status) {
 		s.State = StateUp
 		s.LastError = ""
-		if !matches {
+		if unreadable {
 			s.State = StateConnecting
 			s.LastError = errFraming.Error()
 		}
 	})
 }
 
-// hostile tells reasons that end a TCP connection: over a stream, no honest peer
-// gives cause for them. The others come of packets that crossed a restart.
-func hostile(r Reason) bool {
+// isProtocolViolation reports whether a drop ends a TCP connection. Over TCP, a conforming peer never causes these
+// reasons. The other reasons can come from packets that were in flight during a restart.
+func isProtocolViolation(r Reason) bool {
 	switch r {
 	case ReasonShort, ReasonMalformed, ReasonAuth, ReasonDecrypt, ReasonReplay:
 		return true
@@ -80,35 +84,37 @@ func hostile(r Reason) bool {
 	return false
 }
 
-// unpack undoes fragments and framing and acts on the payload.
+// unpack reassembles fragments and removes the compression framing. It then queues an inner packet for the Device, or
+// handles an OCC message. Pings and empty payloads need no action.
 func (r *linkReceiver) unpack(payload []byte) error {
-	l := r.l
-	if l.e.cfg.Fragment != 0 {
+	l := r.link
+	if l.endpoint.cfg.Fragment != 0 {
 		l.fragMu.Lock()
 		whole, err := l.frags.add(payload, time.Now())
 		lost := l.frags.lost
 		l.frags.lost = 0
 		l.fragMu.Unlock()
-		l.e.count.dropped[ReasonFragment].Add(lost)
+		l.endpoint.count.dropped[ReasonFragment].Add(lost)
 		if err != nil || whole == nil {
 			return err
 		}
 		payload = whole
 	}
-	inner, err := l.e.cfg.Framing.unframe(payload, r.scratch)
+	inner, err := l.endpoint.cfg.Framing.unframe(payload, r.scratch)
 	if err != nil {
 		return err
 	}
 	switch classify(inner) {
 	case payloadOCC:
-		l.occ(inner)
+		l.handleOCC(inner)
 	case payloadIP:
-		if len(inner) > l.e.cfg.MTU+mtuSlack {
+		if len(inner) > l.endpoint.cfg.MTU+mtuSlack {
 			return ReasonOversize
 		}
 		r.out = append(r.out, inner)
-		if cap(r.scratch) > 0 && cap(inner) > 0 && &inner[:1][0] == &r.scratch[:1][0] {
-			r.deliver() // the scratch memory is for one packet
+		inScratch := cap(r.scratch) > 0 && cap(inner) > 0 && &inner[:1][0] == &r.scratch[:1][0]
+		if inScratch {
+			r.deliver() // the next decompression overwrites the scratch memory
 		}
 	case payloadUnknown:
 		return ReasonPayload
@@ -117,15 +123,15 @@ func (r *linkReceiver) unpack(payload []byte) error {
 }
 
 func (r *linkReceiver) flush() {
-	l := r.l
-	l.e.count.receivedPackets.Add(r.packets)
-	l.e.count.receivedBytes.Add(r.bytes)
+	l := r.link
+	l.endpoint.count.receivedPackets.Add(r.packets)
+	l.endpoint.count.receivedBytes.Add(r.bytes)
 	r.packets, r.bytes = 0, 0
 	if r.heard {
 		r.heard = false
-		l.heard.Store(l.now())
+		l.lastReceived.Store(l.elapsed())
 		if l.up.Load() {
-			l.e.hear()
+			l.endpoint.recordHeard()
 		}
 	}
 	r.deliver()
@@ -136,7 +142,7 @@ func (r *linkReceiver) deliver() {
 	if len(r.out) == 0 {
 		return
 	}
-	e, bytes := r.l.e, 0
+	e, bytes := r.link.endpoint, 0
 	for _, p := range r.out {
 		bytes += len(p)
 	}
@@ -150,12 +156,12 @@ func (r *linkReceiver) deliver() {
 	r.out = r.out[:0]
 }
 
-// occ acts on an authentic options consistency message.
-func (l *link) occ(msg []byte) {
+// handleOCC acts on an authentic message of OpenVPN's options consistency check (OCC).
+func (l *link) handleOCC(msg []byte) {
 	switch msg[len(occMagic)] {
 	case occRequest:
-		if s, ok := l.ch.(*staticChannel); ok {
-			l.say(occMessage(occReply, s.options))
+		if s, ok := l.channel.(*staticChannel); ok {
+			l.queueMessage(occMessage(occReply, s.options))
 		}
 	case occExit:
 		l.end(errPeerExit)

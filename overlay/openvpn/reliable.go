@@ -5,47 +5,47 @@ import (
 	"time"
 )
 
-// reliable makes a byte stream out of the control packets of one key: it numbers
-// and repeats what is sent, and orders and acknowledges what arrives. It does no
-// I/O and is not safe for concurrent use.
+// reliable is OpenVPN's reliability layer, which makes a byte stream out of the control packets of one key. It numbers
+// and retransmits outgoing messages, and orders and acknowledges incoming messages. It does no I/O and is not safe for
+// concurrent use.
 type reliable struct {
-	nextID   uint32
-	inFlight []*message // not acknowledged, by id
+	nextID   uint32     // the id of the next outgoing message
+	inFlight []*message // the messages that the peer has not acknowledged, ascending by id
 
-	expect  uint32            // the id that is delivered next
-	early   map[uint32][]byte // arrived before their turn
-	unacked []uint32          // arrived and not yet acknowledged by us
+	expect     uint32            // the id of the incoming message that is delivered next
+	outOfOrder map[uint32][]byte // the payloads that wait for an earlier message, by id
+	unacked    []uint32          // the ids that have arrived, and that this side has not acknowledged yet
 }
 
 // message is an outgoing control message.
 type message struct {
-	id       uint32
-	op       uint8
-	payload  []byte
-	due      time.Time
-	interval time.Duration
-	overtook int // acknowledgements of later messages since the last sending
+	id        uint32
+	op        uint8
+	payload   []byte
+	due       time.Time     // when the message is sent next
+	interval  time.Duration // the retransmission timeout after that
+	laterAcks int           // acknowledgements of later messages since the last transmission
 }
 
 const (
-	// sendWindow fits the receive buffer of every version of real peers.
+	// sendWindow fits the receive buffer of every version of OpenVPN.
 	sendWindow = 4
-	// receiveWindow is how far ahead of its turn a message may come.
+	// receiveWindow is how far ahead of the expected id a message may be.
 	receiveWindow = 12
-	// firstRetry doubles up to maxRetry. Real peers begin with 2 s and have no
-	// limit; at 10 % loss these values halve the time of a handshake.
+	// firstRetry is the first retransmission timeout, which doubles up to maxRetry. OpenVPN begins with 2 s and has no
+	// limit. At 10 % loss, these values halve the time of a handshake.
 	firstRetry = time.Second
 	maxRetry   = 4 * time.Second
-	// earlyRetry is after how many later acknowledgements a message is repeated.
-	earlyRetry = 3
+	// fastRetransmitAcks is how many acknowledgements of later messages cause an immediate retransmission.
+	fastRetransmitAcks = 3
 	// maxAckBacklog bounds unacked; a peer has no more than its window in flight.
 	maxAckBacklog = 64
-	// acksPerMessage is how many acknowledgements ride on a message.
+	// acksPerMessage is how many acknowledgements are piggybacked on a message.
 	acksPerMessage = 4
 )
 
-// room reports whether another message may be sent.
-func (r *reliable) room() bool { return len(r.inFlight) < sendWindow }
+// hasRoom reports whether another message may be sent.
+func (r *reliable) hasRoom() bool { return len(r.inFlight) < sendWindow }
 
 // idle reports whether everything sent was acknowledged.
 func (r *reliable) idle() bool { return len(r.inFlight) == 0 }
@@ -63,7 +63,8 @@ func (r *reliable) acked(id uint32, now time.Time) bool {
 		return false
 	}
 	for _, m := range r.inFlight[:at] {
-		if m.overtook++; m.overtook == earlyRetry {
+		m.laterAcks++
+		if m.laterAcks == fastRetransmitAcks {
 			m.due = now
 		}
 	}
@@ -78,34 +79,37 @@ func (r *reliable) repeatNow(now time.Time) {
 	}
 }
 
-// receive takes a message. It returns the payloads whose turn has come, whether the message was new,
-// and false at the end if it is too far ahead, in which case it must not be acknowledged.
-func (r *reliable) receive(id uint32, payload []byte) (ready [][]byte, news, ok bool) {
-	if ahead := id - r.expect; int32(ahead) < 0 {
-		r.acknowledge(id) // the acknowledgement was lost
+// receive takes an incoming message. ready has the payloads that can be delivered in order, and isNew is false for a
+// duplicate. ok is false if the message is beyond the receive window; such a message is not acknowledged.
+func (r *reliable) receive(id uint32, payload []byte) (ready [][]byte, isNew, ok bool) {
+	ahead := id - r.expect
+	if int32(ahead) < 0 { // the message was delivered before, so its acknowledgement was lost
+		r.acknowledge(id)
 		return nil, false, true
-	} else if ahead >= receiveWindow {
+	}
+	if ahead >= receiveWindow {
 		return nil, false, false
 	}
 	r.acknowledge(id)
-	if _, dup := r.early[id]; dup {
+	if _, dup := r.outOfOrder[id]; dup {
 		return nil, false, true
 	}
-	if r.early == nil {
-		r.early = map[uint32][]byte{}
+	if r.outOfOrder == nil {
+		r.outOfOrder = map[uint32][]byte{}
 	}
-	r.early[id] = append([]byte(nil), payload...)
+	r.outOfOrder[id] = append([]byte(nil), payload...)
 	for {
-		p, here := r.early[r.expect]
+		p, here := r.outOfOrder[r.expect]
 		if !here {
 			return ready, true, true
 		}
-		delete(r.early, r.expect)
+		delete(r.outOfOrder, r.expect)
 		r.expect++
 		ready = append(ready, p)
 	}
 }
 
+// acknowledge queues the acknowledgement of an incoming message for takeAcks.
 func (r *reliable) acknowledge(id uint32) {
 	if !slices.Contains(r.unacked, id) && len(r.unacked) < maxAckBacklog {
 		r.unacked = append(r.unacked, id)
@@ -120,7 +124,7 @@ func (r *reliable) takeAcks(n int) []uint32 {
 	return acks
 }
 
-// takeDue returns the messages to send now and sets their next time.
+// takeDue returns the messages to send now, and schedules their retransmission.
 func (r *reliable) takeDue(now time.Time) []*message {
 	var due []*message
 	for _, m := range r.inFlight {
@@ -129,13 +133,13 @@ func (r *reliable) takeDue(now time.Time) []*message {
 		}
 		m.due = now.Add(m.interval)
 		m.interval = min(2*m.interval, maxRetry)
-		m.overtook = 0
+		m.laterAcks = 0
 		due = append(due, m)
 	}
 	return due
 }
 
-// nextDue returns when takeDue has something next, zero for never.
+// nextDue returns when the next message is due, or the zero time if no message is in flight.
 func (r *reliable) nextDue() time.Time {
 	var next time.Time
 	for _, m := range r.inFlight {

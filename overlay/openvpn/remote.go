@@ -10,18 +10,18 @@ import (
 const (
 	// resolveTimeout bounds one name lookup.
 	resolveTimeout = 10 * time.Second
-	// resolveAgain bounds it where an address is known from the one before: the
-	// resolver may be behind the line that is down, and the peer where it was.
-	resolveAgain = 2 * time.Second
+	// resolveAgainTimeout bounds a lookup if an earlier lookup has found an address. The resolver may be reachable only
+	// through the connection that is down, and the peer may still have that address.
+	resolveAgainTimeout = 2 * time.Second
 )
 
-// remote finds the peer of a configuration. One goroutine at a time uses it.
+// remote resolves Config.Remote. One goroutine at a time uses it.
 type remote struct {
-	known []netip.Addr // of the last lookup that found some
+	known []netip.Addr // the result of the last successful lookup
 }
 
-// named reports whether the peer must be looked up.
-func (c *Config) named() bool {
+// remoteIsName reports whether Remote is a host name that must be resolved.
+func (c *Config) remoteIsName() bool {
 	if c.Remote == "" || c.transport != nil {
 		return false
 	}
@@ -33,8 +33,8 @@ func (c *Config) named() bool {
 	return err != nil
 }
 
-// find returns the peer's address, or an invalid one if none is configured. Of
-// several addresses, each attempt takes the next.
+// find returns the peer's address, or an invalid address if none is configured. If a name has several addresses, each
+// attempt takes the next address. If the lookup fails, find uses the addresses of the last successful lookup.
 func (r *remote) find(ctx context.Context, c *Config, attempt int) (netip.AddrPort, error) {
 	if c.Remote == "" {
 		return netip.AddrPort{}, nil
@@ -48,7 +48,7 @@ func (r *remote) find(ctx context.Context, c *Config, attempt int) (netip.AddrPo
 	}
 	timeout := resolveTimeout
 	if len(r.known) > 0 {
-		timeout = resolveAgain
+		timeout = resolveAgainTimeout
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -72,7 +72,7 @@ func (r *remote) find(ctx context.Context, c *Config, attempt int) (netip.AddrPo
 	return netip.AddrPortFrom(r.known[attempt%len(r.known)].Unmap(), port), nil
 }
 
-// tryLocal reports what keeps the local address from being used.
+// tryLocal binds the local address and closes the socket again, to find out whether the address can be used.
 func tryLocal(ctx context.Context, c *Config) error {
 	t, err := openTransport(ctx, c, netip.AddrPort{})
 	if err == nil {

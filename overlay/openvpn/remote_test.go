@@ -77,8 +77,8 @@ func TestNameIsLookedUpAnewAndItsAddressOutlivesTheResolver(t *testing.T) {
 		c.lookup = hang
 		begun := time.Now()
 		find(2, "192.0.2.7:1194")
-		if took := time.Since(begun); took > resolveAgain {
-			t.Errorf("the address that is known was used after %v, want %v", took, resolveAgain)
+		if took := time.Since(begun); took > resolveAgainTimeout {
+			t.Errorf("the address that is known was used after %v, want %v", took, resolveAgainTimeout)
 		}
 		r = remote{}
 		if _, err := r.find(t.Context(), &c, 0); !errors.Is(err, context.DeadlineExceeded) {

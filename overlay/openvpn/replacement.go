@@ -59,8 +59,8 @@ var ErrRevoked = errors.New("revoked")
 // pushBundle is safe_cap in send_push_reply of OpenVPN. A client reopens its interface if the texts are split elsewhere.
 const pushBundle = 1024 - 84
 
-// never converts a timer of a Replacement to a timer of a Config.
-func never(d time.Duration) time.Duration {
+// zeroAsNever converts a timer of a Replacement, where zero means never, to a timer of a Config, where negative means never.
+func zeroAsNever(d time.Duration) time.Duration {
 	if d == 0 {
 		return -1
 	}
@@ -83,9 +83,11 @@ func (a *assignment) addressOptions(pool Pool) (out []string) {
 	return out
 }
 
+// sendBuffers has the scratch memory of forwardToClients, which runs in all receiving goroutines.
 var sendBuffers = sync.Pool{New: func() any { return new(sendBuffer) }}
 
 // forwardToClients sends the packets of a client that are for other clients, and returns the packets for the Device.
+// A multicast packet goes to the other clients and to the Device. The result reuses the memory of packets.
 func (c *client) forwardToClients(packets [][]byte) (rest [][]byte) {
 	s := c.server
 	out := sendBuffers.Get().(*sendBuffer)
@@ -110,6 +112,7 @@ func (c *client) forwardToClients(packets [][]byte) (rest [][]byte) {
 	return rest
 }
 
+// isDirect reports whether packets between two addresses of clients may bypass the Device.
 func (s *Server) isDirect(a, b netip.Addr) bool {
 	return s.cfg.Replacement.Direct == nil || s.cfg.Replacement.Direct(a, b)
 }

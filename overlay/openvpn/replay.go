@@ -12,11 +12,11 @@ import "slices"
 //	same time, 0–63 behind      accepted once
 //	same time, 64 or more       refused
 //
-// The width is that of real peers (measured: 63 behind passes, 64 does not).
+// The width is that of OpenVPN (measured: 63 behind passes, 64 does not).
 type replayWindow struct {
-	time uint32
-	max  uint32
-	seen uint64 // bit d: id max-d was seen
+	time uint32 // the sender's start time; 0 in formats without a time
+	max  uint32 // the highest id; 0 if nothing was seen
+	seen uint64 // bit d is set if id max-d was seen
 }
 
 const replayWidth = 64
@@ -49,50 +49,52 @@ func (w *replayWindow) accept(t, id uint32) bool {
 	return true
 }
 
-// replayGuard is a replayWindow that outlives restarts of the connection. Real
-// peers forget everything at a restart, so that a sender whose clock was set
-// back is heard again, and so are recorded packets. The guard keeps the windows
-// of former times: after relax an older time is accepted once more, but no id
-// that it had before.
-type replayGuard struct {
-	replayWindow
-	former  []replayWindow // windows of other times, oldest first
-	relaxed bool
+// replayHistory is a replayWindow that outlives restarts of the connection, for static key mode.
+// OpenVPN forgets its replay state at a restart. It then accepts a sender whose clock was set back, but also recorded
+// packets. replayHistory keeps the windows of former start times instead. After allowOlderTime it accepts an older time
+// again, but no id that it has already seen with that time.
+type replayHistory struct {
+	replayWindow                    // the window of the current start time
+	former           []replayWindow // the windows of other start times, oldest first
+	olderTimeAllowed bool           // set by allowOlderTime, and cleared by the next accepted packet
 }
 
-// maxFormer bounds the memory of a guard. Only a holder of the key can make it
-// forget, by sending that many times.
+// maxFormer bounds replayHistory.former. Only a holder of the key can evict a window, by sending that many start times.
 const maxFormer = 32
 
-// relax lets the next authentic packet carry any time. It is called when the
-// peer was silent for the whole of the restart timeout.
-func (g *replayGuard) relax() { g.relaxed = true }
+// allowOlderTime lets the next authentic packet carry any time. It is called when the peer was silent for the whole
+// restart timeout.
+func (h *replayHistory) allowOlderTime() { h.olderTimeAllowed = true }
 
-// accept is replayWindow.accept with the memory of former times.
-func (g *replayGuard) accept(t, id uint32) bool {
-	if t == g.time || g.max == 0 || id == 0 {
-		ok := g.replayWindow.accept(t, id)
-		g.relaxed = g.relaxed && !ok
+// accept reports whether an authentic packet is new, and remembers it. A packet with another start time is checked
+// against the former window of that time, if there is one. That window then becomes the current window.
+func (h *replayHistory) accept(t, id uint32) bool {
+	if t == h.time || h.max == 0 || id == 0 { // the current window decides alone
+		ok := h.replayWindow.accept(t, id)
+		if ok {
+			h.olderTimeAllowed = false
+		}
 		return ok
 	}
-	if t < g.time && !g.relaxed {
+	if t < h.time && !h.olderTimeAllowed {
 		return false
 	}
 	next := replayWindow{}
-	at := slices.IndexFunc(g.former, func(w replayWindow) bool { return w.time == t })
+	at := slices.IndexFunc(h.former, func(w replayWindow) bool { return w.time == t })
 	if at >= 0 {
-		next = g.former[at]
+		next = h.former[at]
 	}
 	if !next.accept(t, id) {
 		return false
 	}
 	if at >= 0 {
-		g.former = slices.Delete(g.former, at, at+1)
+		h.former = slices.Delete(h.former, at, at+1)
 	}
-	if len(g.former) == maxFormer {
-		g.former = slices.Delete(g.former, 0, 1)
+	if len(h.former) == maxFormer {
+		h.former = slices.Delete(h.former, 0, 1)
 	}
-	g.former = append(g.former, g.replayWindow)
-	g.replayWindow, g.relaxed = next, false
+	h.former = append(h.former, h.replayWindow)
+	h.replayWindow = next
+	h.olderTimeAllowed = false
 	return true
 }

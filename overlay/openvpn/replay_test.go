@@ -19,7 +19,7 @@ func TestReplayWindowFollowsTheTableOfVerdicts(t *testing.T) {
 		"end of the ids":     {{5, 1<<32 - 1, true}, {5, 1<<32 - 1, false}, {5, 1<<32 - 64, true}, {6, 1, true}},
 	} {
 		var w replayWindow
-		var g replayGuard
+		var g replayHistory
 		for i, s := range steps {
 			if got := w.accept(s.time, s.id); got != s.want {
 				t.Errorf("%s, step %d: window accept(%d, %d) = %v", name, i, s.time, s.id, got)
@@ -32,11 +32,11 @@ func TestReplayWindowFollowsTheTableOfVerdicts(t *testing.T) {
 }
 
 func TestReplayGuardRefusesRecordedPacketsAfterARestart(t *testing.T) {
-	var g replayGuard
+	var g replayHistory
 	for _, p := range [][2]uint32{{100, 1}, {100, 2}, {200, 1}, {200, 2}} {
 		g.accept(p[0], p[1])
 	}
-	g.relax()
+	g.allowOlderTime()
 	for _, p := range [][2]uint32{{200, 1}, {200, 2}, {100, 1}, {100, 2}} {
 		if g.accept(p[0], p[1]) {
 			t.Errorf("replayed time %d id %d accepted after a restart", p[0], p[1])
@@ -45,12 +45,12 @@ func TestReplayGuardRefusesRecordedPacketsAfterARestart(t *testing.T) {
 }
 
 func TestReplayGuardHearsAPeerWhoseClockWentBack(t *testing.T) {
-	var g replayGuard
+	var g replayHistory
 	g.accept(1000, 7)
 	if g.accept(900, 1) {
 		t.Fatal("older time accepted while the peer was heard")
 	}
-	g.relax()
+	g.allowOlderTime()
 	for id := uint32(1); id < 4; id++ {
 		if !g.accept(900, id) {
 			t.Fatalf("id %d of the older time refused after silence", id)
@@ -68,7 +68,7 @@ func TestReplayGuardHearsAPeerWhoseClockWentBack(t *testing.T) {
 }
 
 func TestReplayGuardMemoryIsBounded(t *testing.T) {
-	var g replayGuard
+	var g replayHistory
 	for i := range uint32(1000) {
 		g.accept(i+1, 1)
 	}

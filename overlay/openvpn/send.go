@@ -5,8 +5,8 @@ import (
 	"sync"
 )
 
-// outlet is a destination and key for payloads. It does not change.
-type outlet struct {
+// sendTarget is the path and the key with which a link sends data packets. A sendTarget is replaced, and never modified.
+type sendTarget struct {
 	to    path
 	key   *sendKey
 	keyID uint8 // in TLS mode
@@ -14,44 +14,44 @@ type outlet struct {
 
 // sendKey is a sealer that several goroutines share.
 type sendKey struct {
-	mu  sync.Mutex
-	box sealer // guarded by mu
+	mu     sync.Mutex
+	sealer sealer // guarded by mu
 }
 
-// maxSaid bounds the payloads that wait while a peer takes nothing.
-const maxSaid = 8
+// maxQueuedMessages bounds link.messages, which grows while a TCP peer does not read.
+const maxQueuedMessages = 8
 
-// say sends one payload that is no inner packet, without waiting for room. If
-// others are being sent, it goes out after them.
-func (l *link) say(payload []byte) {
-	l.saidMu.Lock()
-	if len(l.said) < maxSaid {
-		l.said = append(l.said, payload)
-		l.saying.Store(true)
+// queueMessage sends a ping or an OCC message without blocking. If another goroutine is sending, the message goes out
+// after that goroutine's packets. If the queue is full, the message is dropped.
+func (l *link) queueMessage(payload []byte) {
+	l.messagesMu.Lock()
+	if len(l.messages) < maxQueuedMessages {
+		l.messages = append(l.messages, payload)
+		l.hasMessages.Store(true)
 	}
-	l.saidMu.Unlock()
-	l.speak()
+	l.messagesMu.Unlock()
+	l.flushMessages()
 }
 
-// speak sends what was said, unless another goroutine holds sendMu: that one does
-// it afterwards.
-func (l *link) speak() {
-	for l.saying.Load() && l.sendMu.TryLock() {
-		l.saidMu.Lock()
-		said := l.said
-		l.said = nil
-		l.saying.Store(false)
-		l.saidMu.Unlock()
-		l.transmitLocked(&l.reply, said, false)
+// flushMessages sends the queued messages, unless another goroutine holds sendMu. That goroutine calls flushMessages
+// after it has unlocked.
+func (l *link) flushMessages() {
+	for l.hasMessages.Load() && l.sendMu.TryLock() {
+		l.messagesMu.Lock()
+		messages := l.messages
+		l.messages = nil
+		l.hasMessages.Store(false)
+		l.messagesMu.Unlock()
+		l.transmitLocked(&l.messageBuffer, messages, false)
 		l.sendMu.Unlock()
 	}
 }
 
 // sendBuffer is the scratch memory of one sending goroutine.
 type sendBuffer struct {
-	packets [][]byte
-	framed  []byte
-	plain   plaintext // here, because seal is behind an interface and would move it to the heap
+	packets [][]byte  // the sealed packets of a batch; see slot
+	framed  []byte    // a framed payload that is being fragmented
+	plain   plaintext // a local variable would escape to the heap, because seal is called through an interface
 }
 
 // slot returns the memory for the n-th packet of a batch.
@@ -62,45 +62,47 @@ func (b *sendBuffer) slot(n int) []byte {
 	return b.packets[n][:0]
 }
 
-// transmit sends payloads, waiting for room, and returns how many of them, and
-// of their bytes, were taken.
+// transmit encrypts and sends payloads, and blocks while the transport's queue is full. It returns the number and the
+// total size of the payloads that the transport has taken.
 func (l *link) transmit(b *sendBuffer, payloads [][]byte) (count, bytes int) {
 	l.sendMu.Lock()
 	count, bytes = l.transmitLocked(b, payloads, true)
 	l.sendMu.Unlock()
-	l.speak()
+	l.flushMessages()
 	return count, bytes
 }
 
+// transmitLocked is transmit for a caller that holds sendMu. Without wait, packets that do not fit the queue are dropped.
 func (l *link) transmitLocked(b *sendBuffer, payloads [][]byte, wait bool) (count, bytes int) {
-	out, ok := l.ch.outlet()
+	target, ok := l.channel.sendTarget()
 	if !ok {
-		l.e.count.dropped[ReasonNoPeer].Add(uint64(len(payloads)))
+		l.endpoint.count.dropped[ReasonNoPeer].Add(uint64(len(payloads)))
 		return 0, 0
 	}
-	n, count, bytes := l.sealAll(b, out.key, payloads)
+	n, count, bytes := l.sealAll(b, target.key, payloads)
 	if n == 0 {
 		return 0, 0
 	}
-	taken, err := l.tr.send(out.to, b.packets[:n], wait)
+	taken, err := l.transport.send(target.to, b.packets[:n], wait)
 	size := 0
 	for _, p := range b.packets[:taken] {
 		size += len(p)
 	}
-	l.e.count.sentPackets.Add(uint64(taken))
-	l.e.count.sentBytes.Add(uint64(size))
+	l.endpoint.count.sentPackets.Add(uint64(taken))
+	l.endpoint.count.sentBytes.Add(uint64(size))
 	if taken > 0 {
-		l.sent.Store(l.now())
+		l.lastSent.Store(l.elapsed())
 	}
 	if err != nil {
-		l.e.count.dropped[ReasonSend].Add(uint64(n - taken))
+		l.endpoint.count.dropped[ReasonSend].Add(uint64(n - taken))
+		// Packets do not map to payloads one to one, so the results are estimated from the share that was taken.
 		count, bytes = count*taken/n, bytes*taken/n
 	}
 	return count, bytes
 }
 
-// sealAll makes packets out of payloads, in order. It returns how many packets,
-// and of how many payloads and bytes.
+// sealAll encrypts payloads into b.packets, in order. n is the number of packets, including fragments.
+// count and bytes are the number and the total size of the payloads in those packets.
 func (l *link) sealAll(b *sendBuffer, key *sendKey, payloads [][]byte) (n, count, bytes int) {
 	key.mu.Lock()
 	defer key.mu.Unlock()
@@ -111,9 +113,9 @@ func (l *link) sealAll(b *sendBuffer, key *sendKey, payloads [][]byte) (n, count
 		return len(payloads), len(payloads), bytes
 	}
 	for _, payload := range payloads {
-		made, err := l.pack(b, n, key.box, payload)
+		made, err := l.pack(b, n, key.sealer, payload)
 		if err != nil {
-			l.e.count.dropped[reasonOf(err)].Add(1)
+			l.endpoint.count.dropped[reasonOf(err)].Add(1)
 			continue
 		}
 		n += made
@@ -131,33 +133,34 @@ func reasonOf(err error) Reason {
 	return ReasonSend
 }
 
-// pack frames, fragments and seals one payload into the slots from n on, and
-// returns how many packets that made.
-func (l *link) pack(b *sendBuffer, n int, box sealer, payload []byte) (int, error) {
+// pack frames, fragments and seals one payload into the slots of b from n on. It returns the number of packets.
+func (l *link) pack(b *sendBuffer, n int, codec sealer, payload []byte) (int, error) {
 	p := &b.plain
 	*p = plaintext{body: payload}
-	l.e.cfg.Framing.frame(p)
-	if l.e.cfg.Fragment == 0 {
-		sealed, err := box.seal(b.slot(n), p)
+	l.endpoint.cfg.Framing.frame(p)
+	if l.endpoint.cfg.Fragment == 0 {
+		sealed, err := codec.seal(b.slot(n), p)
 		b.packets[n] = sealed
 		return 1, err
 	}
-	most := l.e.cfg.Fragment - box.sealedSize(0)
-	for most > 0 && box.sealedSize(most+fragmentHeaderSize) > l.e.cfg.Fragment {
-		most--
+	// maxBody becomes the largest body that fits into Config.Fragment with its fragment header and its padding.
+	maxBody := l.endpoint.cfg.Fragment - codec.sealedSize(0)
+	for maxBody > 0 && codec.sealedSize(maxBody+fragmentHeaderSize) > l.endpoint.cfg.Fragment {
+		maxBody--
 	}
-	if p.size() <= most {
-		p.pushHead(0, 0, 0, 0)
-		sealed, err := box.seal(b.slot(n), p)
+	if p.size() <= maxBody {
+		p.pushHead(0, 0, 0, 0) // the fragment header of a whole payload
+		sealed, err := codec.seal(b.slot(n), p)
 		b.packets[n] = sealed
 		return 1, err
 	}
 	b.framed = p.appendTo(b.framed[:0])
-	return l.packFragments(b, n, box, fragmentSize(len(b.framed), most))
+	return l.packFragments(b, n, codec, fragmentSize(len(b.framed), maxBody))
 }
 
-// packFragments seals the framed payload in fragments of that size.
-func (l *link) packFragments(b *sendBuffer, n int, box sealer, size int) (int, error) {
+// packFragments seals b.framed in fragments of size bytes into the slots from n on, and returns the number of packets.
+// A size of 0 means that the payload needs too many fragments.
+func (l *link) packFragments(b *sendBuffer, n int, codec sealer, size int) (int, error) {
 	if size == 0 {
 		return 0, ReasonOversize
 	}
@@ -176,7 +179,7 @@ func (l *link) packFragments(b *sendBuffer, n int, box sealer, size int) (int, e
 		header := h.encode()
 		b.plain = plaintext{body: part}
 		b.plain.pushHead(header[:]...)
-		sealed, err := box.seal(b.slot(n+made), &b.plain)
+		sealed, err := codec.seal(b.slot(n+made), &b.plain)
 		if err != nil {
 			return made, err
 		}

@@ -15,21 +15,21 @@ import (
 // one Device, and each client may send only from its own addresses and prefixes. All methods are safe for concurrent use.
 type Server struct {
 	cfg        ServerConfig
-	connection Config // the template for each client
-	tr         transport
-	admission  *admission
-	handshakes *handshakeLimiter
-	attempts   handshakeLog
+	connection Config // the template for the Endpoint of each client
+	transport  transport
+	admission  *admission        // validates the addresses of new clients with cookies
+	handshakes *handshakeLimiter // limits the CPU time of TLS handshakes
+	attempts   handshakeLog      // the source of ServerStatus.Unfinished
 	clients    *clientTable
 	settings   atomic.Pointer[Settings]
-	count      counters // of packets that belong to no client
+	count      counters // counts the packets that belong to no client
 
-	updateMu sync.Mutex
-	stop     context.CancelCauseFunc
-	running  sync.WaitGroup // one for each client
-	done     chan struct{}
-	cause    error // valid when done is closed
-	closeErr error // valid when done is closed
+	updateMu sync.Mutex              // serialises apply
+	stop     context.CancelCauseFunc // makes run shut the server down
+	running  sync.WaitGroup          // one for each client
+	done     chan struct{}           // closed when run has returned
+	cause    error                   // why the server has ended; valid when done is closed
+	closeErr error                   // valid when done is closed
 }
 
 // ServerStatus is a snapshot of a Server.
@@ -94,7 +94,7 @@ func Listen(ctx context.Context, cfg ServerConfig) (*Server, error) {
 	}
 	run, stop := context.WithCancelCause(context.Background())
 	s := &Server{
-		cfg: cfg, connection: connection, tr: tr, stop: stop, done: make(chan struct{}),
+		cfg: cfg, connection: connection, transport: tr, stop: stop, done: make(chan struct{}),
 		admission: newAdmission(&connection, cfg.CryptV2Key), handshakes: newHandshakeLimiter(), clients: newClientTable(&cfg),
 	}
 	s.apply(cfg.Settings)
@@ -102,18 +102,19 @@ func Listen(ctx context.Context, cfg ServerConfig) (*Server, error) {
 	return s, nil
 }
 
+// run reads the transport and the Device until ctx ends. It then ends all clients, and closes the transport and the Device.
 func (s *Server) run(ctx context.Context) {
 	defer close(s.done)
 	var wg sync.WaitGroup
-	wg.Go(func() { s.stop(s.tr.serve(ctx, s.newReceiver)) }) // ends with the transport
-	wg.Go(func() { s.stop(s.readDevice()) })                 // ends with the device
+	wg.Go(func() { s.stop(s.transport.serve(ctx, s.newReceiver)) }) // ends with the transport
+	wg.Go(func() { s.stop(s.readDevice()) })                        // ends with the device
 	<-ctx.Done()
 	s.cause = context.Cause(ctx)
 	for _, c := range s.clients.close() {
 		c.link.end(errServerStops)
 	}
 	s.running.Wait() // the transport still receives the acknowledgements of RESTART
-	s.tr.close()
+	s.transport.close()
 	s.closeErr = s.cfg.Device.Close()
 	wg.Wait()
 }
@@ -143,6 +144,7 @@ func (s *Server) Update(settings Settings) error {
 	return nil
 }
 
+// apply stores validated settings, and makes each client check itself against them.
 func (s *Server) apply(settings Settings) {
 	s.updateMu.Lock()
 	defer s.updateMu.Unlock()
@@ -174,14 +176,15 @@ func (s *Server) Leases() []Lease { return s.clients.listLeases() }
 // Status returns a snapshot, which the caller owns.
 func (s *Server) Status() ServerStatus {
 	status := s.clients.status()
-	status.Local = s.tr.local()
+	status.Local = s.transport.local()
 	status.Unfinished = s.attempts.snapshot()
 	status.Counters.add(s.count.snapshot())
 	slices.SortFunc(status.Clients, func(a, b ClientStatus) int { return cmp.Or(cmp.Compare(a.Name, b.Name), a.Address.Compare(b.Address)) })
 	return status
 }
 
-// accept handles a control packet of an unknown session. It returns a new client if the packet has a valid cookie.
+// accept handles a control packet of an unknown session. It answers a reset with a cookie, and then returns no client.
+// It returns a new client if the packet has a valid cookie.
 func (s *Server) accept(from path, p []byte) (*client, error) {
 	if s.clients.isClosed() { // a client with a cookie of this process would wait for its handshake timeout
 		return nil, ReasonLimit
@@ -195,7 +198,7 @@ func (s *Server) accept(from path, p []byte) (*client, error) {
 		s.attempts.failUnreadable(from.addr, sessionID(p[1:controlHeader]))
 	}
 	if reply != nil {
-		_, err = s.tr.send(from, [][]byte{reply}, false)
+		_, err = s.transport.send(from, [][]byte{reply}, false)
 	}
 	if validated == nil {
 		return nil, err

@@ -15,7 +15,7 @@ import (
 type admission struct {
 	cfg      *Config
 	cryptV2  CryptV2Key
-	wrapTime uint32
+	wrapTime uint32 // the start time in the tls-auth and tls-crypt packets of this server
 
 	mu      sync.Mutex
 	cookies *cookieCheck // guarded by mu; limits the replies to each address
@@ -64,8 +64,8 @@ func (a *admission) check(from path, p []byte, now time.Time) (reply []byte, _ *
 		return nil, nil, ReasonMalformed
 	}
 	if packet.op == opControl || packet.op == opAck {
-		// A late packet of an ended session acknowledges more than the reset.
-		if !a.cookies.returned(from, &packet, now) || slices.Max(packet.acks) > 0 {
+		// The packet must acknowledge only the reset, which is message 0. A late packet of an ended session acknowledges more.
+		if !a.cookies.hasValidCookie(from, &packet, now) || slices.Max(packet.acks) > 0 {
 			return nil, nil, ReasonSession
 		}
 		if !a.sessions.takeFor(from, sessionCost, now) {
@@ -74,6 +74,7 @@ func (a *admission) check(from path, p []byte, now time.Time) (reply []byte, _ *
 		delete(a.clientKeys, packet.sid)
 		return nil, &validatedSession{t, packet}, nil
 	}
+	// The packet is a reset of the client. The reply carries the cookie.
 	if !a.cookies.takeFor(from, sessionCost, now) {
 		return nil, nil, ReasonLimit
 	}
@@ -90,14 +91,14 @@ func (a *admission) check(from path, p []byte, now time.Time) (reply []byte, _ *
 func (a *admission) protectionLocked(p []byte) (_ *TLS, packet []byte, err error) {
 	key, known := a.clientKeys[sessionID(p[1:controlHeader])]
 	switch op := p[0] >> 3; {
-	case p[0]&maxKeyID != 0 || op == opSoftReset:
+	case p[0]&maxKeyID != 0 || op == opSoftReset: // a renegotiation needs an existing session
 		return nil, nil, ReasonSession
 	case op == opResetWKc || op == opControlWKc:
 		if p, key, err = a.cryptV2.unwrap(p); err != nil {
 			return nil, nil, err
 		}
-	case known:
-	case !a.cryptV2.IsZero() && a.cfg.TLS.Wrap == WrapNone:
+	case known: // the client has sent its tls-crypt-v2 key with its reset
+	case !a.cryptV2.IsZero() && a.cfg.TLS.Wrap == WrapNone: // the server accepts only tls-crypt-v2
 		return nil, nil, ReasonAuth
 	default:
 		return a.cfg.TLS, p, nil
@@ -108,6 +109,7 @@ func (a *admission) protectionLocked(p []byte) (_ *TLS, packet []byte, err error
 	return &t, p, nil
 }
 
+// rememberLocked stores the tls-crypt-v2 key of a session. If the map is full, it evicts an arbitrary other entry.
 func (a *admission) rememberLocked(sid sessionID, key StaticKey) {
 	a.clientKeys[sid] = key
 	for other := range a.clientKeys {
@@ -128,8 +130,8 @@ type handshakeLimiter struct {
 }
 
 const (
-	handshakeShare = 4 // a quarter
-	handshakeBurst = 2 * time.Second
+	handshakeShare = 4               // handshakes get a quarter of one CPU
+	handshakeBurst = 2 * time.Second // the computing time that handshakes may use without a pause
 )
 
 func newHandshakeLimiter() *handshakeLimiter {
@@ -150,6 +152,7 @@ func (l *handshakeLimiter) acquire(ctx context.Context) (release func()) {
 		_ = sleep.For(ctx, wait) // the handshake ends with ctx too
 	}
 	start := time.Now()
+	// Each second of computing moves next forward by handshakeShare seconds. Idle time earns credit for at most one burst.
 	if full := start.Add(-handshakeShare * handshakeBurst); next.Before(full) {
 		next = full
 	}
@@ -164,7 +167,8 @@ type hookedConn struct {
 
 func (c *hookedConn) Read(b []byte) (int, error) { return c.read(b) }
 
-// limit returns a stream whose reader holds the limiter between its reads, until the reader calls done.
+// limit wraps the stream of a TLS handshake. The handshake computes between two reads, so the wrapper acquires the limiter
+// after each read and releases it before the next read. done releases the limiter and ends the limiting.
 func (l *handshakeLimiter) limit(ctx context.Context, stream net.Conn) (_ net.Conn, done func()) {
 	release := func() {}
 	conn := &hookedConn{stream, func(b []byte) (int, error) {

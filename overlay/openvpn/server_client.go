@@ -26,26 +26,26 @@ type client struct {
 	link     *link
 	channel  *tlsChannel
 	session  sessionID // chosen by the client
-	peerID   uint32
-	id       uint64
+	peerID   uint32    // identifies the client in P_DATA_V2 packets
+	id       uint64    // ClientStatus.ID
 
 	// The goroutine of the first key writes these fields before it notifies pulled.
-	pullsAtOnce     bool
-	protocolOptions []string
+	pullsAtOnce     bool     // the client accepts its options without sending a PUSH_REQUEST
+	protocolOptions []string // the pushed options that announce the cipher and the formats
 	isOpenVPN3      bool
-	mss             int // of inner IPv4 packets; 0 means any
+	mss             int // the MSS limit for inner IPv4 packets; 0 means no limit
 
 	pulled  chan struct{} // capacity 1: the client waits for its options
 	updated chan struct{} // capacity 1: the settings have changed
 	rekeyed chan struct{} // capacity 1: a renegotiation has succeeded
 
-	outer      atomic.Pointer[path]
-	identity   atomic.Pointer[identity]
-	assignment atomic.Pointer[assignment]
-	pushed     atomic.Pointer[[]string]
-	forwards   atomic.Bool // the assignment is in effect
-	admitted   atomic.Bool // ServerConfig.Admit has returned
-	connected  atomic.Bool // the client has acknowledged its options
+	outer      atomic.Pointer[path]       // the client's current outer address
+	identity   atomic.Pointer[identity]   // nil until the first TLS handshake has succeeded
+	assignment atomic.Pointer[assignment] // nil until the client has its addresses
+	pushed     atomic.Pointer[[]string]   // the options for the client; nil until they are chosen
+	forwards   atomic.Bool                // the assignment is in effect
+	admitted   atomic.Bool                // ServerConfig.Admit has returned
+	connected  atomic.Bool                // the client has acknowledged its options
 }
 
 // identity is a verified certificate.
@@ -64,6 +64,7 @@ var (
 	errNoPull         = errors.New(`the client has not pulled its options; it needs "client" or "pull"`)
 )
 
+// newClient builds the client of a session that has returned its cookie. The session begins in the state after both resets.
 func newClient(s *Server, from path, v *validatedSession) *client {
 	c := &client{server: s, session: v.packet.sid, pulled: make(chan struct{}, 1), updated: make(chan struct{}, 1)}
 	c.rekeyed = make(chan struct{}, 1)
@@ -73,33 +74,36 @@ func newClient(s *Server, from path, v *validatedSession) *client {
 	cfg.Device = clientDevice{s.cfg.Device, c}
 	status := Status{Mode: TLSServer.option(), Transport: cfg.Transport.String(), Peer: from.addr}
 	c.endpoint = &Endpoint{cfg: cfg, log: cfg.Logger, status: status}
-	c.link = c.endpoint.linkOver(clientTransport{s.tr, c})
+	c.link = c.endpoint.linkOver(clientTransport{s.transport, c})
 	c.channel = newTLSChannel(c.link, c, nil, s.admission.wrapTime)
-	c.channel.wrapID = 1 // that of the reset
+	c.channel.wrapID = 1 // admission.check has sent the server's reset with this packet ID
 	now := time.Now()
-	c.channel.admitCookie(from, &v.packet, now).negotiating.rel.acked(0, now)
-	c.link.ch = c.channel
+	session := c.channel.admitCookie(from, &v.packet, now)
+	session.negotiating.reliable.acked(0, now) // the client has acknowledged that reset
+	c.link.channel = c.channel
 	c.endpoint.link.Store(c.link)
 	return c
 }
 
 func (c *client) path() path { return *c.outer.Load() }
 
+// run serves the client until its connection ends. It then tells the client why, releases the client's resources, and
+// reports the event.
 func (c *client) run() {
 	ctx, cancel := context.WithCancel(context.Background())
 	var helpers sync.WaitGroup
-	helpers.Go(func() { c.link.timers(ctx) }) // ends with ctx
+	helpers.Go(func() { c.link.runTimers(ctx) }) // ends with ctx
 	err := c.serve(ctx, &helpers)
 	c.server.clients.unassign(c)
 	if text := exitText(err); text != "" {
 		if k := c.currentKey(); k != nil {
-			_ = k.sendText(text, firstRetry+leaveTime/4) // one retransmission; otherwise the client times out
+			_ = k.sendText(text, firstRetry+exitTimeout/4) // one retransmission; otherwise the client times out
 		}
 	}
 	cancel()
 	c.channel.stop()
 	helpers.Wait()
-	c.link.tr.close()
+	c.link.transport.close()
 	c.server.clients.remove(c)
 	if c.connected.Load() {
 		c.report(ClientDisconnected, err)
@@ -112,9 +116,9 @@ func (c *client) run() {
 // exitText returns the control text that tells a client why its connection ends, or "".
 func exitText(err error) string {
 	switch {
-	case errors.Is(err, errSuperseded): // two hosts with one certificate would replace each other without a pause
+	case errors.Is(err, errSuperseded): // after RESTART, two hosts with one certificate would replace each other without a pause
 		return ""
-	case errors.Is(err, errSilent), errors.Is(err, errPeerExit), errors.Is(err, errHangup):
+	case errors.Is(err, errSilent), errors.Is(err, errPeerExit), errors.Is(err, errHangup): // the client is gone
 		return ""
 	case errors.Is(err, errDisabled):
 		return "AUTH_FAILED"
@@ -124,12 +128,13 @@ func exitText(err error) string {
 	return "RESTART,[N]" // with the next remote of the client's configuration
 }
 
-// serve returns why the connection ends.
+// serve waits until the client pulls its options, authorises the client, assigns its addresses, and starts the push in
+// helpers. It then watches the settings, and returns why the connection ends.
 func (c *client) serve(ctx context.Context, helpers *sync.WaitGroup) error {
 	select {
 	case err := <-c.link.ended:
 		return err
-	case <-time.After(c.channel.t.HandshakeTimeout + time.Second): // an unfinished handshake has failed by then
+	case <-time.After(c.channel.cfg.HandshakeTimeout + time.Second): // an unfinished handshake has failed by then
 		return errNoPull
 	case <-c.pulled:
 	}
@@ -144,7 +149,7 @@ func (c *client) serve(ctx context.Context, helpers *sync.WaitGroup) error {
 	if err := c.server.clients.assign(c, config); err != nil {
 		return err
 	}
-	c.server.tr.adopt(c.path())
+	c.server.transport.adopt(c.path())
 	options := c.options(settings)
 	c.pushed.Store(&options)
 	helpers.Go(func() { // ends with ctx and the channel
@@ -155,15 +160,15 @@ func (c *client) serve(ctx context.Context, helpers *sync.WaitGroup) error {
 		c.push(options)
 	})
 	if c.server.cfg.Replacement != nil {
-		return c.followReplacement()
+		return c.watchReplacement()
 	}
-	return c.followSettings(settings)
+	return c.watchSettings(settings)
 }
 
-// admit lets the packets of an assigned client pass.
+// admit calls ServerConfig.Admit, and then lets the packets of an assigned client pass.
 func (c *client) admit(ctx context.Context) error {
 	if admit := c.server.cfg.Admit; admit != nil {
-		ctx, cancel := context.WithTimeout(ctx, c.channel.t.HandshakeTimeout)
+		ctx, cancel := context.WithTimeout(ctx, c.channel.cfg.HandshakeTimeout)
 		defer cancel()
 		if err := admit(ctx); err != nil {
 			return err
@@ -173,6 +178,7 @@ func (c *client) admit(ctx context.Context) error {
 	return nil
 }
 
+// config returns the settings for the client's name. With a Replacement, settings is not used and may be nil.
 func (c *client) config(settings *Settings) (ClientConfig, error) {
 	name := c.identity.Load().name
 	if r := c.server.cfg.Replacement; r != nil {
@@ -192,8 +198,9 @@ func (c *client) options(settings *Settings) []string {
 	return slices.Concat(configured, c.missingRoutes(settings.Routes, configured), a.interfaceOptions(cfg), c.protocolOptions)
 }
 
-// followSettings returns why the connection ends. first are the settings with which the client has connected.
-func (c *client) followSettings(first *Settings) error {
+// watchSettings checks the client after each Server.Update, and returns why the connection ends. The client must reconnect
+// if its addresses or options change. first are the settings with which the client has connected.
+func (c *client) watchSettings(first *Settings) error {
 	a := c.assignment.Load()
 	for {
 		select {
@@ -206,15 +213,18 @@ func (c *client) followSettings(first *Settings) error {
 		if err := c.authorize(settings, next.config); err != nil {
 			return err
 		}
-		if !slices.Equal(a.config.Fixed(), next.config.Fixed()) || !slices.Equal(a.config.PushRemove, next.config.PushRemove) ||
-			!slices.Equal(a.configuredOptions(first), next.configuredOptions(settings)) {
+		unchanged := slices.Equal(a.config.Fixed(), next.config.Fixed()) &&
+			slices.Equal(a.config.PushRemove, next.config.PushRemove) &&
+			slices.Equal(a.configuredOptions(first), next.configuredOptions(settings))
+		if !unchanged {
 			return errNewSettings
 		}
 	}
 }
 
-// followReplacement is followSettings for a client that keeps its settings until it reconnects.
-func (c *client) followReplacement() error {
+// watchReplacement is watchSettings for a Replacement, whose clients keep their settings until they reconnect.
+// It checks the certificate after each update and each renegotiation, and ClientConfig.Disabled after each renegotiation.
+func (c *client) watchReplacement() error {
 	for {
 		var config ClientConfig
 		select {
@@ -222,7 +232,7 @@ func (c *client) followReplacement() error {
 			return err
 		case <-c.updated:
 		case <-c.rekeyed:
-			config, _ = c.config(nil) // an error is about settings that the client does not get now
+			config, _ = c.config(nil) // an error concerns settings that a connected client does not get
 		}
 		if err := c.authorize(c.server.settings.Load(), config); err != nil {
 			return err
@@ -241,26 +251,29 @@ func (c *client) authorize(settings *Settings, config ClientConfig) error {
 	return nil
 }
 
+// tlsSettings returns a copy of the client's TLS configuration with the CRLs of settings.
 func (c *client) tlsSettings(settings *Settings) *TLS {
-	t := *c.channel.t
+	t := *c.channel.cfg
 	t.CRLs = settings.CRLs
 	return &t
 }
 
+// missingRoutes returns the route options that the client needs in addition to the options in pushed.
 func (c *client) missingRoutes(routes []netip.Prefix, pushed []string) []string {
-	// OpenVPN 3 skips a route whose gateway is an address (route_target in tunprop.hpp). The other clients of a server that
-	// is no Replacement keep their text, because a client without root exits when the text changes.
+	// OpenVPN 3 skips a route whose gateway is an address (route_target in tunprop.hpp). Without a Replacement, the other
+	// clients get the form with the gateway. That form must stay, because a client without root exits when its options change.
 	namesGateway6 := c.server.cfg.Replacement == nil && !c.isOpenVPN3
 	return c.assignment.Load().missingRoutes(routes, pushed, c.server.cfg.Pool, c.path().local, namesGateway6)
 }
 
-// push sends the options, each text after the client has acknowledged all before.
+// push sends the options, and then reports the client as connected. Each control text waits until the client has
+// acknowledged all earlier data. An error ends the connection.
 func (c *client) push(options []string) {
 	k := c.currentKey()
 	if k == nil {
 		return // the connection has ended
 	}
-	timeout := c.channel.t.HandshakeTimeout
+	timeout := c.channel.cfg.HandshakeTimeout
 	err := k.awaitAcks(timeout)
 	limit := pushLimit
 	if c.server.cfg.Replacement != nil {
@@ -280,6 +293,7 @@ func (c *client) push(options []string) {
 	c.report(ClientConnected, nil)
 }
 
+// currentKey returns the primary key of the active session, or nil if there is no active session.
 func (c *client) currentKey() *key {
 	c.channel.mu.Lock()
 	defer c.channel.mu.Unlock()
@@ -309,7 +323,8 @@ func (c *client) status() ClientStatus {
 	return s
 }
 
-// handshake implements negotiator.
+// handshake implements negotiator. The first handshake sets the client's identity, and a renegotiation must present the
+// same certificate.
 func (c *client) handshake(ctx context.Context, stream net.Conn) (*tls.Conn, error) {
 	stream, done := c.server.handshakes.limit(ctx, stream)
 	defer done()
@@ -332,18 +347,21 @@ func (c *client) handshake(ctx context.Context, stream net.Conn) (*tls.Conn, err
 	if name == "" {
 		return nil, &certificateError{errors.New("it has no common name")}
 	}
-	if !c.identity.CompareAndSwap(nil, &identity{name, chain}) && !c.identity.Load().chain[0].Equal(chain[0]) {
+	isFirst := c.identity.CompareAndSwap(nil, &identity{name, chain})
+	if !isFirst && !c.identity.Load().chain[0].Equal(chain[0]) {
 		return nil, &certificateError{errors.New("it has changed within the session")}
 	}
 	return conn, nil
 }
 
-// verify checks the chain of a handshake.
+// verify checks the chain of a handshake. Replacement.Verify also sees a revoked certificate, because it may load a newer
+// CRL through Server.Update. The chain is then checked again.
 func (c *client) verify(chain []*x509.Certificate) error {
 	settings := c.server.settings.Load()
 	err := verifyPeer(c.tlsSettings(settings), chain, c.endpoint.cfg.Now())
 	r := c.server.cfg.Replacement
-	if err != nil && !errors.Is(err, ErrRevoked) || r == nil || r.Verify == nil {
+	invalid := err != nil && !errors.Is(err, ErrRevoked)
+	if invalid || r == nil || r.Verify == nil {
 		return err
 	}
 	if err := r.Verify(chain); err != nil {
@@ -359,7 +377,8 @@ func (c *client) verify(chain []*x509.Certificate) error {
 // it returns the name that OpenVPN shows (string_mod_remap_name).
 func clientName(commonName string, keepSlash bool) string {
 	return strings.Map(func(r rune) rune {
-		if r == '/' && !keepSlash || unicode.IsControl(r) {
+		replacesSlash := r == '/' && !keepSlash
+		if replacesSlash || unicode.IsControl(r) {
 			return '_'
 		}
 		return r

@@ -107,6 +107,7 @@ func (c ClientConfig) Fixed() []netip.Prefix {
 	return append(hostPrefixes(c.Address, c.Address6), c.Prefixes...)
 }
 
+// client returns the settings for a name: its entry in Clients, or else Others.
 func (s *Settings) client(name string) ClientConfig {
 	if c, found := s.Clients[name]; found {
 		return c
@@ -120,8 +121,8 @@ func (c ServerConfig) connection() Config {
 	c.TLS.silent = true // a server pushes its choices
 	pingRestart := 2 * c.PingRestart
 	if r := c.Replacement; r != nil {
-		c.Ping = never(r.Ping)
-		pingRestart = never(r.PingRestart)
+		c.Ping = zeroAsNever(r.Ping)
+		pingRestart = zeroAsNever(r.PingRestart)
 	}
 	return Config{
 		Transport: c.Transport, Local: c.Local, TLS: &c.TLS, Digest: c.Digest, Framing: c.Framing, Fragment: c.Fragment, MTU: c.MTU,
@@ -130,9 +131,9 @@ func (c ServerConfig) connection() Config {
 }
 
 func (c ServerConfig) withDefaults() ServerConfig {
-	def(&c.Ping, defaultPing)
-	def(&c.PingRestart, defaultPingRestart)
-	def(&c.MaxClients, DefaultMaxClients)
+	setDefault(&c.Ping, defaultPing)
+	setDefault(&c.PingRestart, defaultPingRestart)
+	setDefault(&c.MaxClients, DefaultMaxClients)
 	return c
 }
 
@@ -185,6 +186,7 @@ func (s *Settings) Validate(pool Pool) error {
 			}
 		}
 	}
+	// If any prefixes overlap, two neighbours in the sorted list overlap.
 	slices.SortStableFunc(fixed, func(a, b owned) int { return a.prefix.Compare(b.prefix) })
 	for i := 1; i < len(fixed); i++ {
 		if a, b := fixed[i-1], fixed[i]; a.prefix.Overlaps(b.prefix) {

@@ -11,7 +11,7 @@ import (
 type serverReceiver struct {
 	server  *Server
 	batch   []linkReceiver // one for each client since the last flush
-	last    *link          // of the last packet
+	last    *link          // the link of the last packet; over TCP, the link of the connection
 	scratch []byte         // for decompression
 }
 
@@ -28,7 +28,7 @@ func (r *serverReceiver) drop(reason Reason) { r.server.count.dropped[reason].Ad
 func (r *serverReceiver) flush() {
 	for i := range r.batch {
 		r.batch[i].flush()
-		r.batch[i].l = nil
+		r.batch[i].link = nil
 	}
 	r.batch = r.batch[:0]
 }
@@ -36,13 +36,13 @@ func (r *serverReceiver) flush() {
 // receiverOf returns the receiver of a link in the current batch. The result is valid until the next call.
 func (r *serverReceiver) receiverOf(l *link) *linkReceiver {
 	for i := range r.batch {
-		if r.batch[i].l == l {
+		if r.batch[i].link == l {
 			return &r.batch[i]
 		}
 	}
 	n := len(r.batch)
 	r.batch = slices.Grow(r.batch, 1)[:n+1] // reuses the memory of earlier batches
-	r.batch[n].l = l
+	r.batch[n].link = l
 	r.batch[n].scratch = r.scratch
 	return &r.batch[n]
 }
@@ -57,12 +57,13 @@ func (r *serverReceiver) hangUp() {
 func (r *serverReceiver) packet(from path, p []byte) {
 	if err := r.dispatch(from, p); err != nil {
 		r.drop(reasonOf(err))
-		if hostile(reasonOf(err)) {
-			r.server.tr.reject(from)
+		if isProtocolViolation(reasonOf(err)) {
+			r.server.transport.reject(from)
 		}
 	}
 }
 
+// dispatch passes a packet to the link of its client. It first removes a wrapped client key of tls-crypt-v2.
 func (r *serverReceiver) dispatch(from path, p []byte) error {
 	c, err := r.clientOf(from, p)
 	if c == nil {
@@ -80,6 +81,8 @@ func (r *serverReceiver) dispatch(from path, p []byte) error {
 	return err
 }
 
+// clientOf finds the client of a packet: by peer ID or path for a data packet, and by session ID for a control packet.
+// A control packet of an unknown session goes to Server.accept, which may create the client.
 // clientOf returns neither a client nor an error for a reset that needs no further handling.
 func (r *serverReceiver) clientOf(from path, p []byte) (*client, error) {
 	if len(p) < controlHeader { // data packets are longer too
@@ -120,7 +123,8 @@ type clientDevice struct {
 	client *client
 }
 
-// WritePackets reorders packets, which linkReceiver permits.
+// WritePackets filters and clamps the packets of the client, and passes them to the Device or to other clients.
+// It modifies the slice, which linkReceiver permits. An error of the Device stops the whole server, and is not returned.
 func (d clientDevice) WritePackets(packets [][]byte) error {
 	c := d.client
 	var verified netip.Addr
@@ -150,7 +154,8 @@ func (c *client) filter(p []byte, verified *netip.Addr) Reason {
 		return ReasonNoPeer
 	}
 	source, destination := addressesOf(p)
-	if !source.IsValid() || source != *verified && c.server.clients.ofAddress(source) != c {
+	ownsSource := source.IsValid() && (source == *verified || c.server.clients.ofAddress(source) == c)
+	if !ownsSource {
 		if source.Is6() && (source.IsLinkLocalUnicast() || source.IsUnspecified()) {
 			return ReasonLinkLocal
 		}
@@ -173,6 +178,7 @@ func (c *client) clamp(packets [][]byte) {
 	}
 }
 
+// send sends inner packets to the client. It drops the packets while the client is not admitted.
 func (c *client) send(out *sendBuffer, packets [][]byte) {
 	if !c.admitted.Load() {
 		c.endpoint.count.dropped[ReasonNoPeer].Add(uint64(len(packets)))
@@ -182,7 +188,8 @@ func (c *client) send(out *sendBuffer, packets [][]byte) {
 	c.endpoint.forward(out, packets)
 }
 
-// isForClient also covers the clients of another server that has the same subnets.
+// isForClient reports whether an inner address belongs to a client. Every address of the pool's subnets but the server's
+// counts, which also covers the clients of another server that has the same subnets.
 func (s *Server) isForClient(a netip.Addr) bool {
 	for _, subnet := range [...]netip.Prefix{s.cfg.Pool.Subnet, s.cfg.Pool.Subnet6} {
 		if subnet.Contains(a) {

@@ -14,16 +14,16 @@ type clientTable struct {
 
 	mu        sync.RWMutex // guards all below
 	closed    bool
-	bySession map[sessionID]*client // all clients
-	byPeerID  map[uint32]*client    // all clients
-	added     uint64                // clients since the start
-	pending   []*client             // without an assignment, oldest first
-	assigned  map[*client]bool
-	byPath    map[path]*client // assigned clients, for packets without a peer ID
-	routes    map[netip.Prefix]*client
-	lengths   []int // of the prefixes that routes has ever had, descending
+	bySession map[sessionID]*client    // all clients
+	byPeerID  map[uint32]*client       // all clients
+	added     uint64                   // the number of clients since the start
+	pending   []*client                // the clients without an assignment, oldest first
+	assigned  map[*client]bool         // the clients that have their addresses
+	byPath    map[path]*client         // assigned clients, for packets without a peer ID
+	routes    map[netip.Prefix]*client // the inner addresses and prefixes of the assigned clients
+	lengths   []int                    // all prefix lengths that routes has ever had, descending, for the longest match
 	leases    *leases
-	ended     Counters // of removed clients
+	ended     Counters // the totals of the removed clients
 }
 
 // noPeerID is the peer ID that means none.
@@ -44,7 +44,8 @@ func newClientTable(cfg *ServerConfig) *clientTable {
 	return t
 }
 
-// add gives a client its peer ID and runs the client in a group, unless the table is closed.
+// add gives a client its peer ID and runs the client in group. If too many clients are pending, add evicts one of them.
+// It returns false if the table is closed or already has the session.
 func (t *clientTable) add(c *client, group *sync.WaitGroup) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -70,12 +71,13 @@ func (t *clientTable) add(c *client, group *sync.WaitGroup) bool {
 	return true
 }
 
-// oldestOfBusiestSource returns the index of the entry to evict from a full list, so that a flood evicts its own entries.
+// oldestOfBusiestSource returns the index of the oldest entry of the source that has the most entries. list is sorted
+// oldest first. Callers evict that entry from a full list, so that a flood evicts only its own entries.
 func oldestOfBusiestSource[T any](list []T, pathOf func(T) path) int {
 	counts := make(map[netip.Prefix]int)
 	var most, index int
 	for i, entry := range slices.Backward(list) {
-		source := origin(pathOf(entry))
+		source := sourcePrefix(pathOf(entry))
 		counts[source]++
 		if counts[source] >= most {
 			most = counts[source]
@@ -89,19 +91,8 @@ func oldestOfBusiestSource[T any](list []T, pathOf func(T) path) int {
 func (t *clientTable) assign(c *client, config ClientConfig) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	fixed := config.Fixed() // what no other client may have
-	if t.cfg.Replacement != nil {
-		fixed = nil
-	}
-	overlaps := func(p netip.Prefix) bool { return slices.ContainsFunc(fixed, p.Overlaps) }
 	name := c.identity.Load().name
-	for other := range t.assigned {
-		sameName := other.identity.Load().name == name && (!t.cfg.DuplicateCN || len(fixed) > 0)
-		if sameName || other.path() == c.path() || slices.ContainsFunc(other.assignment.Load().sources, overlaps) {
-			t.unassignLocked(other)
-			other.link.end(errSuperseded)
-		}
-	}
+	t.endSupersededLocked(c, name, config)
 	if len(t.assigned) >= t.cfg.MaxClients {
 		return errTooManyClients
 	}
@@ -134,6 +125,24 @@ func (t *clientTable) assign(c *client, config ClientConfig) error {
 	c.assignment.Store(a)
 	c.forwards.Store(true)
 	return nil
+}
+
+// endSupersededLocked ends the assigned clients that c replaces. Such a client has the same name, the same outer path, or
+// an address or prefix that overlaps the fixed addresses and prefixes of c.
+func (t *clientTable) endSupersededLocked(c *client, name string, config ClientConfig) {
+	exclusive := config.Fixed()
+	if t.cfg.Replacement != nil {
+		exclusive = nil // the last client gets the routes, and the earlier client stays connected
+	}
+	overlaps := func(p netip.Prefix) bool { return slices.ContainsFunc(exclusive, p.Overlaps) }
+	uniqueName := !t.cfg.DuplicateCN || len(exclusive) > 0
+	for other := range t.assigned {
+		sameName := other.identity.Load().name == name && uniqueName
+		if sameName || other.path() == c.path() || slices.ContainsFunc(other.assignment.Load().sources, overlaps) {
+			t.unassignLocked(other)
+			other.link.end(errSuperseded)
+		}
+	}
 }
 
 // unassign stops the packets of a client, and releases its addresses.
@@ -187,6 +196,7 @@ func (t *clientTable) ofSession(sid sessionID) *client {
 	return t.bySession[sid]
 }
 
+// ofData returns the client of a data packet, or nil. Over TCP and without a peer ID, the path identifies the client.
 func (t *clientTable) ofData(from path, peerID uint32) *client {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
@@ -263,7 +273,7 @@ func (t *clientTable) status() ServerStatus {
 	clients := slices.Collect(maps.Values(t.bySession))
 	t.mu.RUnlock()
 	for _, c := range clients {
-		assigned := c.forwards.Load() // before the status, which then has the assignment
+		assigned := c.forwards.Load() // read first, so that the status of an assigned client has its addresses
 		status := c.status()
 		s.Counters.add(status.Counters)
 		if !assigned {
@@ -279,6 +289,7 @@ func (t *clientTable) status() ServerStatus {
 	return s
 }
 
+// routesOf returns the addresses and prefixes of an assigned client that no later client has taken over.
 func (t *clientTable) routesOf(c *client) []netip.Prefix {
 	t.mu.RLock()
 	defer t.mu.RUnlock()

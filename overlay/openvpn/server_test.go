@@ -108,7 +108,7 @@ func (m *memServer) connect(cert *testCert) *Endpoint {
 
 func pull(e *Endpoint) *Endpoint {
 	synctest.Wait()
-	if k := (&client{channel: e.link.Load().ch.(*tlsChannel)}).currentKey(); k != nil {
+	if k := (&client{channel: e.link.Load().channel.(*tlsChannel)}).currentKey(); k != nil {
 		_ = k.sendText("PUSH_REQUEST", time.Second)
 	}
 	synctest.Wait()
@@ -196,7 +196,7 @@ func TestServerRefusesClients(t *testing.T) {
 
 func TestCertificateCannotChangeWithinASession(t *testing.T) {
 	withServer(t, func(c *ServerConfig) { c.TLS.RenegInterval = time.Minute }, func(_ *testing.T, m *memServer) {
-		channel := m.connect(m.issue("anna")).link.Load().ch.(*tlsChannel)
+		channel := m.connect(m.issue("anna")).link.Load().channel.(*tlsChannel)
 		channel.mu.Lock()
 		channel.negotiator.(pointToPoint).tls.Certificates = []tls.Certificate{m.issue("ben").chain()}
 		channel.mu.Unlock()
@@ -440,7 +440,7 @@ func TestClientPassesNothingBeforeItIsAdmitted(t *testing.T) {
 
 		verdicts <- errors.New("no rules")
 		m.connect(m.issue("bob"))
-		time.Sleep(leaveTime)
+		time.Sleep(exitTimeout)
 		m.wantEvent(ClientRefused, "no rules")
 	})
 }

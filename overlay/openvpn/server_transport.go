@@ -38,14 +38,15 @@ func (t clientTransport) send(to path, packets [][]byte, _ bool) (int, error) {
 
 func (t clientTransport) adopt(to path) { t.client.server.clients.move(t.client, to) }
 
-// close gives a TCP connection the time to send a TLS alert.
+// close leaves the shared transport open. A client's TCP connection ends after exitTimeout, so that a TLS alert can still be sent.
 func (t clientTransport) close() {
 	if stream := t.client.path().conn; stream != nil {
-		_ = stream.conn.SetReadDeadline(time.Now().Add(leaveTime))
+		_ = stream.conn.SetReadDeadline(time.Now().Add(exitTimeout))
 	}
 }
 
-// serverUDP has the local address in each path, so it keeps nothing for an unauthenticated sender.
+// serverUDP is the UDP transport of a Server. Each path has the local address to reply from, so the transport keeps no
+// state for an unauthenticated sender.
 type serverUDP struct {
 	*udpTransport
 	endpoints map[path]*udp.Endpoint // guarded by mu; a cache, because an endpoint remembers refused send options
@@ -64,7 +65,7 @@ func (t *serverUDP) send(to path, packets [][]byte, _ bool) (int, error) {
 		if len(t.endpoints) == 2*MaxClients {
 			clear(t.endpoints)
 		}
-		if packets[0][0]>>3 != opResetServer {
+		if packets[0][0]>>3 != opResetServer { // a reset goes to an address that is not validated yet
 			t.endpoints[to] = e
 		}
 	}
@@ -72,12 +73,14 @@ func (t *serverUDP) send(to path, packets [][]byte, _ bool) (int, error) {
 	return t.conn.Send(packets, e)
 }
 
-// serverTCP keeps every authenticated connection. Its candidates are the other connections.
+// serverTCP is the TCP transport of a Server. It keeps every authenticated connection. The other connections are candidates.
 type serverTCP struct {
 	*tcpTransport
-	timeout time.Duration // of a candidate
+	timeout time.Duration // how long a candidate may take to authenticate
 }
 
+// serve accepts connections until the listener is closed. The connections outlive ctx, so that a server that stops can
+// still tell its clients to reconnect.
 func (t *serverTCP) serve(ctx context.Context, newReceiver func() receiver) error {
 	defer t.wg.Wait()
 	listening, cancel := context.WithCancel(context.WithoutCancel(ctx))
@@ -98,7 +101,7 @@ func (t *serverTCP) serve(ctx context.Context, newReceiver func() receiver) erro
 		t.wg.Go(stream.write) // ends with the stream, as does the reader
 		t.wg.Go(func() {
 			defer context.AfterFunc(listening, stream.close)()
-			if reason := stream.read(t.max, r); reason != 0 {
+			if reason := stream.read(t.maxPacket, r); reason != 0 {
 				r.drop(reason)
 			}
 			r.hangUp()
@@ -107,6 +110,8 @@ func (t *serverTCP) serve(ctx context.Context, newReceiver func() receiver) erro
 	}
 }
 
+// addCandidate starts the timeout of a new connection. If there are too many candidates, it closes the oldest candidate of
+// the busiest source.
 func (t *serverTCP) addCandidate(stream *streamConn, r receiver) {
 	_ = stream.conn.SetReadDeadline(time.Now().Add(t.timeout))
 	t.mu.Lock()
@@ -120,6 +125,7 @@ func (t *serverTCP) addCandidate(stream *streamConn, r receiver) {
 	t.candidates = append(t.candidates, stream)
 }
 
+// adopt marks a connection as authenticated: the connection loses its timeout and cannot be evicted.
 func (t *serverTCP) adopt(p path) {
 	_ = p.conn.conn.SetReadDeadline(time.Time{})
 	t.mu.Lock()

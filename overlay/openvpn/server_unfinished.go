@@ -72,6 +72,8 @@ func (l *handshakeLog) succeed() {
 	l.unfinished = Unfinished{}
 }
 
+// fail records why a handshake has failed. A revoked or disabled client is refused on purpose, so fail removes its
+// handshake from the count.
 func (l *handshakeLog) fail(peer netip.AddrPort, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -82,6 +84,7 @@ func (l *handshakeLog) fail(peer netip.AddrPort, err error) {
 	}
 }
 
+// snapshot returns the zero value if no handshake has begun within unfinishedMemory.
 func (l *handshakeLog) snapshot() Unfinished {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -15,63 +15,65 @@ import (
 type session struct {
 	local  sessionID
 	remote sessionID
-	bound  bool // remote is known
+	bound  bool // the peer has sent its session id, so remote is valid
 	path   path
 
-	seen    replayWindow
-	dynWrap wrapping // protection of key ids from 1 on, nil: the configured one
-	dynID   uint32
-	dynSeen replayWindow
+	seen    replayWindow // for control packets under the configured wrapping
+	dynWrap wrapping     // dynamic tls-crypt, which protects the key ids from 1 on; nil means the configured wrapping
+	dynID   uint32       // the last packet id that was sent under dynWrap
+	dynSeen replayWindow // for control packets under dynWrap
 
 	agreed      agreement
 	peerID      uint32
-	primary     *key // sends, or will after switchAt
-	old         *key // still receives
-	negotiating *key
-	renegAt     time.Time // when to negotiate the next key of our own accord, zero: never
-	switchAt    time.Time // when primary takes over from old for sending, zero: it did
+	primary     *key      // the newest negotiated key; it sends, or will send after switchAt
+	old         *key      // the key before primary; it still receives
+	negotiating *key      // the key under negotiation, or nil
+	renegAt     time.Time // when this side starts the next renegotiation; zero means never
+	switchAt    time.Time // when primary replaces old for sending; zero means that primary sends already
 }
 
 // renegRetry is the pause after a failed renegotiation.
 const renegRetry = 10 * time.Second
 
-// key is one negotiation and the keys that come of it.
+// key is one key negotiation and the data key that results from it. A key is also the net.Conn over which its TLS
+// connection runs: Write and Read use the streams out and in, which the reliability layer carries in control packets.
+// The lock of the channel guards the fields that change.
 type key struct {
-	c        *tlsChannel
+	channel  *tlsChannel
 	id       uint8
-	rel      reliable
-	deadline time.Time
-	started  bool
-	conn     *tls.Conn
+	reliable reliable
+	deadline time.Time // when the negotiation times out
+	started  bool      // the goroutine of tlsChannel.negotiate was started
+	conn     *tls.Conn // set together with data
 
-	cond   sync.Cond // on the lock of the channel
-	in     []byte    // stream from the peer that TLS has not read
-	out    []byte    // stream to the peer that is not in messages
-	closed bool
-	reason error // why it was closed, if that is worth telling
-	behind bool  // TLS has read something that it may not have acted on
+	cond       sync.Cond // on the lock of the channel; signals new input, acknowledgements and closing
+	in         []byte    // the bytes from the peer that TLS has not read yet
+	out        []byte    // the bytes for the peer that are not in messages yet
+	closed     bool
+	reason     error // why the key was closed; nil if the closing is no failure to report
+	processing bool  // TLS has read bytes that it may not have acted on yet
 
-	data *dataKey
-	born time.Time // when the data key was made
+	data        *dataKey // nil until the key messages are exchanged
+	activatedAt time.Time
 }
 
 // maxStream bounds the stream that waits for TLS. A whole handshake with a chain
 // of large certificates has less.
 const maxStream = 64 << 10
 
-// bind learns the peer's session id from its first packet.
+// bind records the peer's session id from its first packet. Our reset is sent again at once, and can then acknowledge that packet.
 func (s *session) bind(remote sessionID, now time.Time) {
 	s.remote, s.bound = remote, true
-	s.negotiating.rel.repeatNow(now)
+	s.negotiating.reliable.repeatNow(now)
 }
 
-// keys returns the keys that there are.
+// keys returns those of the session's three keys that exist.
 func (s *session) keys() []*key {
 	return slices.DeleteFunc([]*key{s.negotiating, s.primary, s.old}, func(k *key) bool { return k == nil })
 }
 
 func (s *session) newKey(c *tlsChannel, id uint8, now time.Time) *key {
-	k := &key{c: c, id: id, deadline: now.Add(c.t.HandshakeTimeout)}
+	k := &key{channel: c, id: id, deadline: now.Add(c.cfg.HandshakeTimeout)}
 	k.cond.L = &c.mu
 	return k
 }
@@ -79,13 +81,14 @@ func (s *session) newKey(c *tlsChannel, id uint8, now time.Time) *key {
 // nextKeyID is the id of the next renegotiation.
 func (s *session) nextKeyID() uint8 { return s.primary.id%maxKeyID + 1 }
 
-// handle takes a control packet of this session and reports whether it brought
-// anything new.
-func (s *session) handle(c *tlsChannel, p *controlPacket, now time.Time) (news bool, err error) {
+// handle processes a control packet of this session: it applies the acknowledgements, and adds the payload to the stream
+// of the packet's key. progress reports whether the packet had a new acknowledgement or a new message.
+func (s *session) handle(c *tlsChannel, p *controlPacket, now time.Time) (progress bool, err error) {
 	if len(p.acks) > 0 && p.ackSID != s.local {
 		return false, ReasonSession
 	}
-	if p.op == opSoftReset && s.negotiating == nil && s.primary != nil && p.keyID == s.nextKeyID() && p.id == 0 {
+	canRenegotiate := s.negotiating == nil && s.primary != nil
+	if p.op == opSoftReset && canRenegotiate && p.keyID == s.nextKeyID() && p.id == 0 {
 		s.renegotiate(c, now)
 	}
 	at := slices.IndexFunc(s.keys(), func(k *key) bool { return k.id == p.keyID })
@@ -94,42 +97,45 @@ func (s *session) handle(c *tlsChannel, p *controlPacket, now time.Time) (news b
 	}
 	k := s.keys()[at]
 	for _, id := range p.acks {
-		news = k.rel.acked(id, now) || news
+		if k.reliable.acked(id, now) {
+			progress = true
+		}
 	}
-	if news {
+	if progress {
 		k.cond.Broadcast()
 	}
-	if p.op == opAck || p.op != opControl && p.id != 0 {
-		// 2.6.14 as tcp-server now and then numbers a second reset 1 and then gives
-		// the same number to its first TLS bytes (measured). A reset is always 0:
-		// taking this one would swallow them.
-		return news, nil
+	// A reset always has message id 0. OpenVPN 2.6.14 as tcp-server sometimes sends a second reset with id 1, and then
+	// gives the same id to its first TLS bytes (measured). Accepting that reset would discard those bytes as a duplicate.
+	misnumberedReset := p.op != opControl && p.id != 0
+	if p.op == opAck || misnumberedReset {
+		return progress, nil
 	}
 	if len(k.in)+len(p.payload) > maxStream {
-		return news, ReasonLimit // not acknowledged: it comes again
+		return progress, ReasonLimit // the message is not acknowledged, so the peer retransmits it
 	}
-	ready, fresh, ok := k.rel.receive(p.id, p.payload)
+	ready, isNew, ok := k.reliable.receive(p.id, p.payload)
 	if !ok {
-		return news, ReasonMalformed
+		return progress, ReasonMalformed
 	}
 	for _, payload := range ready {
 		k.in = append(k.in, payload...)
 	}
 	k.cond.Broadcast()
-	return news || fresh, nil
+	return progress || isNew, nil
 }
 
-// renegotiate begins the next key with our soft reset. A real peer now forgets
-// the key before the current one.
+// renegotiate starts the negotiation of the next key with our soft reset. OpenVPN then forgets the key before the current
+// key, so a pending switch to the current key happens first.
 func (s *session) renegotiate(c *tlsChannel, now time.Time) {
 	if !s.switchAt.IsZero() {
 		s.switchLocked(c)
 	}
 	s.negotiating = s.newKey(c, s.nextKeyID(), now)
-	s.negotiating.rel.push(opSoftReset, nil, now)
+	s.negotiating.reliable.push(opSoftReset, nil, now)
 }
 
-// tickLocked does what is due in this session and returns the next time.
+// tickLocked runs the timers of the session: the handshake timeout, the expiry of the old key, the switch to the primary
+// key, and renegotiation. It returns the time of the next call, or the zero time if the session is not active.
 func (s *session) tickLocked(c *tlsChannel, now time.Time) time.Time {
 	if k := s.negotiating; k != nil && !now.Before(k.deadline) {
 		c.expireLocked(s, k, now)
@@ -137,19 +143,22 @@ func (s *session) tickLocked(c *tlsChannel, now time.Time) time.Time {
 	if s != c.active {
 		return time.Time{}
 	}
-	if s.old != nil && now.Sub(s.primary.born) > oldKeyLife {
+	if s.old != nil && now.Sub(s.primary.activatedAt) > oldKeyLife {
 		s.retireOld(c)
 	}
-	if !s.switchAt.IsZero() && !now.Before(s.switchAt) && s.primary.settled() {
+	switchDue := !s.switchAt.IsZero() && !now.Before(s.switchAt)
+	if switchDue && s.primary.settled() {
 		s.switchLocked(c)
 	}
-	if s.negotiating == nil && (!s.renegAt.IsZero() && !now.Before(s.renegAt) || s.primary.data.exhausted()) {
+	renegDue := !s.renegAt.IsZero() && !now.Before(s.renegAt)
+	if s.negotiating == nil && (renegDue || s.primary.data.exhausted()) {
 		s.renegotiate(c, now)
 	}
-	next := now.Add(s.primary.data.checkAgain())
+	next := now.Add(s.primary.data.checkInterval())
+	// An overdue switch needs no timer. It waits for the peer, whose next control packet wakes the timers.
 	if now.Before(s.switchAt) {
 		next = earlier(next, s.switchAt)
-	} // otherwise it waits for the peer, whose next packet brings us here
+	}
 	if s.negotiating == nil {
 		next = earlier(next, s.renegAt)
 	}
@@ -162,14 +171,15 @@ func (c *tlsChannel) expireLocked(s *session, k *key, now time.Time) {
 	started := k.started
 	k.closeLocked()
 	if started {
-		return // its goroutine reports it
+		return // the goroutine of the negotiation reports the failure
 	}
 	if s == c.active {
-		s.negotiating, s.renegAt = nil, now.Add(renegRetry)
+		s.negotiating = nil
+		s.renegAt = now.Add(renegRetry)
 	} else {
 		c.abandonLocked(s, now)
 	}
-	c.l.e.count.dropped[ReasonTLS].Add(1)
+	c.link.endpoint.count.dropped[ReasonTLS].Add(1)
 	c.negotiator.negotiated(errHandshakeTimeout)
 }
 
@@ -178,7 +188,7 @@ var errHandshakeTimeout = errors.New("the peer did not finish in time")
 // switchLocked begins to send with the newest key.
 func (s *session) switchLocked(c *tlsChannel) {
 	s.switchAt = time.Time{}
-	c.out.Store(&outlet{to: s.path, key: &s.primary.data.send, keyID: s.primary.id})
+	c.target.Store(&sendTarget{to: s.path, key: &s.primary.data.send, keyID: s.primary.id})
 }
 
 // retireOld forgets the key before the current one.
@@ -188,7 +198,7 @@ func (s *session) retireOld(c *tlsChannel) {
 	c.publishLocked(s)
 }
 
-// publishLocked makes the data keys of the session those of the channel.
+// publishLocked makes the data keys of the session available to receiveData.
 func (c *tlsChannel) publishLocked(s *session) {
 	var keys [maxKeyID + 1]*dataKey
 	for _, k := range s.keys() {
@@ -199,7 +209,7 @@ func (c *tlsChannel) publishLocked(s *session) {
 	c.data.set(&keys)
 }
 
-// wrapFor returns the protection of a key id and the id for its next packet.
+// wrapFor returns the wrapping of a key id, and uses up the next packet id of that wrapping.
 func (s *session) wrapFor(c *tlsChannel, keyID uint8) (wrapping, uint32) {
 	if keyID > 0 && s.dynWrap != nil {
 		s.dynID++
@@ -219,48 +229,49 @@ func (k *key) emit(c *tlsChannel, s *session, p controlPacket) {
 	c.outbox = append(c.outbox, outgoing{s.path, w.seal(p.first(), p.sid, id, c.wrapTime, p.body())})
 }
 
-// pumpLocked cuts the stream into messages and sends what is due.
+// pumpLocked cuts the outgoing stream into messages, and puts the due messages and acknowledgements into the outbox.
 func (k *key) pumpLocked(c *tlsChannel, s *session, now time.Time) {
 	w := c.wrap
 	if k.id > 0 && s.dynWrap != nil {
 		w = s.dynWrap
 	}
+	// The last four terms are the fields of the body: the count, the acknowledgements, their session id and the message id.
 	limit := controlLimit - controlHeader - w.overhead() - 1 - 4*acksPerMessage - len(s.remote) - 4
-	for len(k.out) > 0 && k.rel.room() {
+	for len(k.out) > 0 && k.reliable.hasRoom() {
 		n := min(limit, len(k.out))
-		k.rel.push(opControl, slices.Clone(k.out[:n]), now)
+		k.reliable.push(opControl, slices.Clone(k.out[:n]), now)
 		k.out = k.out[n:]
 	}
-	for _, m := range k.rel.takeDue(now) {
+	for _, m := range k.reliable.takeDue(now) {
 		p := controlPacket{op: m.op, id: m.id, payload: m.payload}
 		if s.bound && k.caughtUp() {
-			p.acks = k.rel.takeAcks(acksPerMessage)
+			p.acks = k.reliable.takeAcks(acksPerMessage)
 		}
 		k.emit(c, s, p)
 	}
-	for s.bound && k.caughtUp() && len(k.rel.unacked) > 0 {
-		k.emit(c, s, controlPacket{op: opAck, acks: k.rel.takeAcks(maxAcks)})
+	for s.bound && k.caughtUp() && len(k.reliable.unacked) > 0 {
+		k.emit(c, s, controlPacket{op: opAck, acks: k.reliable.takeAcks(maxAcks)})
 	}
 }
 
-// caughtUp reports whether TLS has acted on all of the peer's stream, so that it
-// may be acknowledged: a real peer sends under the new key as soon as its last
-// message is, and by then we must be able to receive.
-func (k *key) caughtUp() bool { return len(k.in) == 0 && !k.behind }
+// caughtUp reports whether TLS has acted on all bytes from the peer. Only then may this side acknowledge them.
+// OpenVPN sends under the new key as soon as its last message is acknowledged, so that key must be installed by then.
+func (k *key) caughtUp() bool { return len(k.in) == 0 && !k.processing }
 
-// settled reports whether both sides can receive under this key. The peer can
-// when it has all our messages; as server it also waits for the acknowledgement
-// of its last one, which then is on its way before our first packet.
-func (k *key) settled() bool { return k.rel.idle() && len(k.rel.unacked) == 0 }
+// settled reports whether both sides can receive under this key. The peer can receive when it has all our messages.
+// A peer that is the TLS server also waits for the acknowledgement of its last message. If no acknowledgement is queued,
+// that acknowledgement was sent before our first data packet.
+func (k *key) settled() bool { return k.reliable.idle() && len(k.reliable.unacked) == 0 }
 
 func (k *key) closeLocked() {
 	k.closed = true
 	k.cond.Broadcast()
 }
 
+// wake wakes the goroutines that wait on the key, so that awaitAcks notices its timeout.
 func (k *key) wake() {
-	k.c.mu.Lock()
-	defer k.c.mu.Unlock()
+	k.channel.mu.Lock()
+	defer k.channel.mu.Unlock()
 	k.cond.Broadcast()
 }
 
@@ -277,9 +288,9 @@ func (k *key) awaitAcks(timeout time.Duration) error {
 	until := time.Now().Add(timeout)
 	deadline := time.AfterFunc(timeout, k.wake)
 	defer deadline.Stop()
-	k.c.mu.Lock()
-	defer k.c.mu.Unlock()
-	for !k.rel.idle() {
+	k.channel.mu.Lock()
+	defer k.channel.mu.Unlock()
+	for !k.reliable.idle() {
 		if k.closed || !time.Now().Before(until) {
 			return errHandshakeTimeout
 		}
@@ -288,17 +299,18 @@ func (k *key) awaitAcks(timeout time.Duration) error {
 	return nil
 }
 
-// Read gives the TLS library what came from the peer.
+// Read gives the TLS library the bytes from the peer. A Read that finds no bytes shows that TLS has acted on the earlier
+// bytes, so Read sends the withheld acknowledgements before it blocks.
 func (k *key) Read(b []byte) (int, error) {
-	k.c.mu.Lock()
-	defer k.c.mu.Unlock()
+	k.channel.mu.Lock()
+	defer k.channel.mu.Unlock()
 	for len(k.in) == 0 && !k.closed {
-		if k.behind {
-			k.behind = false
-			k.c.pumpLocked(time.Now())
-			k.c.unlockAndSend()
-			k.c.l.kick()
-			k.c.mu.Lock()
+		if k.processing {
+			k.processing = false
+			k.channel.pumpLocked(time.Now())
+			k.channel.unlockAndSend()
+			k.channel.link.wakeTimers()
+			k.channel.mu.Lock()
 			continue
 		}
 		k.cond.Wait()
@@ -307,29 +319,30 @@ func (k *key) Read(b []byte) (int, error) {
 		return 0, net.ErrClosed
 	}
 	n := copy(b, k.in)
-	k.in, k.behind = k.in[n:], true
+	k.in = k.in[n:]
+	k.processing = true
 	return n, nil
 }
 
-// Write takes what the TLS library has for the peer.
+// Write queues the bytes of the TLS library for the peer, and sends as many as the send window permits. It does not block.
 func (k *key) Write(b []byte) (int, error) {
-	k.c.mu.Lock()
+	k.channel.mu.Lock()
 	if k.closed {
-		k.c.mu.Unlock()
+		k.channel.mu.Unlock()
 		return 0, net.ErrClosed
 	}
 	k.out = append(k.out, b...)
-	k.behind = k.behind && len(k.in) > 0 // what TLS writes answers what it has read
-	k.c.pumpLocked(time.Now())
-	k.c.unlockAndSend()
-	k.c.l.kick()
+	k.processing = k.processing && len(k.in) > 0 // what TLS writes answers what it has read
+	k.channel.pumpLocked(time.Now())
+	k.channel.unlockAndSend()
+	k.channel.link.wakeTimers()
 	return len(b), nil
 }
 
 // Close ends the stream.
 func (k *key) Close() error {
-	k.c.mu.Lock()
-	defer k.c.mu.Unlock()
+	k.channel.mu.Lock()
+	defer k.channel.mu.Unlock()
 	k.closeLocked()
 	return nil
 }
@@ -358,20 +371,20 @@ func (c *tlsChannel) negotiate(s *session, k *key) {
 	if err == nil {
 		c.negotiator.negotiated(nil)
 		err = c.readTexts(conn)
-		c.l.e.log.Debug("control channel of a key ended", "err", err)
+		c.link.endpoint.log.Debug("control channel of a key ended", "err", err)
 		return
 	}
 	c.failed(s, k, err)
 }
 
-// exchange sends and reads the key messages, and installs the keys.
+// exchange sends and reads the key messages, and installs the keys. The TLS client sends first.
 func (c *tlsChannel) exchange(s *session, k *key, conn *tls.Conn) error {
 	info := ""
-	if !c.t.silent {
+	if !c.cfg.silent {
 		info = c.ours.encode()
 	}
 	ours := newKeyMessage(c.options, info)
-	if c.t.Role == TLSClient {
+	if c.cfg.Role == TLSClient {
 		if _, err := conn.Write(ours.encode(TLSClient)); err != nil {
 			return err
 		}
@@ -390,15 +403,20 @@ func (c *tlsChannel) exchange(s *session, k *key, conn *tls.Conn) error {
 		return err
 	}
 	err = c.install(s, k, conn, &ours, &theirs, answer)
-	if refusal, ok := errors.AsType[*statedRefusal](err); ok && answer() == nil && k.awaitAcks(leaveTime) == nil {
-		_, _ = conn.Write([]byte(refusal.text + "\x00")) // without the text, the peer times out
-		_ = k.awaitAcks(leaveTime)
+	refusal, isStated := errors.AsType[*statedRefusal](err)
+	if !isStated {
+		return err
+	}
+	// The text of the refusal must come after our key message. If sending fails, the peer times out.
+	if answer() == nil && k.awaitAcks(exitTimeout) == nil {
+		_, _ = conn.Write([]byte(refusal.text + "\x00"))
+		_ = k.awaitAcks(exitTimeout)
 	}
 	return err
 }
 
-// readKeyMessage reads until the message is whole. Nothing of a well-behaved
-// peer follows it at once.
+// readKeyMessage reads the key message of a sender in that role. It discards any further bytes of the last read, because
+// a conforming peer sends nothing directly after the message.
 func readKeyMessage(conn *tls.Conn, role Role) (keyMessage, error) {
 	buf := make([]byte, 0, maxKeyMessage)
 	for {
@@ -429,7 +447,7 @@ func (c *tlsChannel) readTexts(conn *tls.Conn) error {
 		for _, text := range texts.read(buf[:n]) {
 			switch text {
 			case "EXIT":
-				c.l.end(errPeerExit)
+				c.link.end(errPeerExit)
 			case "PUSH_REQUEST":
 				c.negotiator.pushRequested()
 			}
@@ -443,8 +461,8 @@ func (c *tlsChannel) readTexts(conn *tls.Conn) error {
 // textReader finds control texts in a stream; each ends with a NUL. What is
 // longer than maxText is skipped.
 type textReader struct {
-	text []byte
-	skip bool
+	text []byte // the current text so far
+	skip bool   // the current text is too long
 }
 
 // read takes a part of the stream and returns the texts that end in that part.
@@ -465,7 +483,7 @@ func (r *textReader) read(part []byte) (found []string) {
 	return found
 }
 
-// attemptReason sorts the error of an attempt.
+// attemptReason returns the Reason under which a failed negotiation is counted.
 func attemptReason(err error) Reason {
 	if r := Reason(0); errors.As(err, &r) {
 		return r
@@ -477,9 +495,8 @@ func attemptReason(err error) Reason {
 	return ReasonTLS
 }
 
-// certificateAlert tells the alerts (RFC 8446, section 6) of a peer that refuses
-// our certificate: 42 to 46, 48 and 116. The TLS library keeps their type to
-// itself, but not that it is a number.
+// certificateAlert reports whether err is a TLS alert with which the peer refuses our certificate (RFC 8446, section 6).
+// crypto/tls does not export the type of alerts, so the number is read by reflection.
 func certificateAlert(err error) bool {
 	var op *net.OpError
 	if !errors.As(err, &op) || op.Op != "remote error" {
@@ -490,5 +507,7 @@ func certificateAlert(err error) bool {
 		return false
 	}
 	n := alert.Uint()
-	return n >= 42 && n <= 46 || n == 48 || n == 116
+	const badCertificate, certificateUnknown, unknownCA, certificateRequired = 42, 46, 48, 116
+	aboutCertificate := n >= badCertificate && n <= certificateUnknown // also unsupported, revoked and expired
+	return aboutCertificate || n == unknownCA || n == certificateRequired
 }

@@ -450,7 +450,7 @@ func TestStaticPeerWhoseClockWentBack(t *testing.T) {
 	p := s.openvpn(args...)
 	s.checkTraffic()
 	p.stop(syscall.SIGKILL)
-	box, _, err := newStaticBoxes(s.cfg.Static, s.cfg.Digest)
+	box, _, err := newStaticCodecs(s.cfg.Static, s.cfg.Digest)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -14,7 +14,7 @@ import (
 // StaticKey is the 2048 bit key of an OpenVPN static key file. The same kind
 // of file keys static key mode, tls-auth and tls-crypt. It prints as
 // [redacted]. The zero value is no key and is refused by [Config.Validate].
-type StaticKey struct{ b [staticKeySize]byte }
+type StaticKey struct{ raw [staticKeySize]byte }
 
 const (
 	staticKeySize = 256
@@ -28,7 +28,7 @@ const (
 )
 
 // Direction tells which halves of a static key protect which direction of
-// traffic. The two sides must use DirectionNone both, or 0 and 1.
+// traffic. Either both sides use DirectionNone, or one side uses Direction0 and the other Direction1.
 type Direction uint8
 
 const (
@@ -74,8 +74,8 @@ func ParseStaticKey(text []byte) (StaticKey, error) {
 	if len(digits) != 2*staticKeySize {
 		return k, fmt.Errorf("parse static key: %d hexadecimal digits, want %d", len(digits), 2*staticKeySize)
 	}
-	if _, err := hex.Decode(k.b[:], digits); err != nil {
-		// The error of hex names a byte of the key: it stays here.
+	if _, err := hex.Decode(k.raw[:], digits); err != nil {
+		// The error of package hex would reveal a byte of the key, so it is not wrapped.
 		return StaticKey{}, errors.New("parse static key: a character is not a hexadecimal digit")
 	}
 	if k.IsZero() {
@@ -87,7 +87,7 @@ func ParseStaticKey(text []byte) (StaticKey, error) {
 // GenerateStaticKey returns a fresh random key.
 func GenerateStaticKey() StaticKey {
 	var k StaticKey
-	rand.Read(k.b[:]) // never fails: crypto/rand ends the process instead
+	rand.Read(k.raw[:]) // never fails: crypto/rand ends the process instead
 	return k
 }
 
@@ -97,7 +97,7 @@ func (k StaticKey) Encode() []byte {
 	var out bytes.Buffer
 	out.WriteString("#\n# 2048 bit OpenVPN static key\n#\n" + keyBegin + "\n")
 	for i := 0; i < staticKeySize; i += 16 {
-		out.WriteString(hex.EncodeToString(k.b[i:i+16]) + "\n")
+		out.WriteString(hex.EncodeToString(k.raw[i:i+16]) + "\n")
 	}
 	out.WriteString(keyEnd + "\n")
 	return out.Bytes()
@@ -112,8 +112,8 @@ func (k StaticKey) Format(f fmt.State, _ rune) { io.WriteString(f, "[redacted]")
 // LogValue returns [redacted].
 func (k StaticKey) LogValue() slog.Value { return slog.StringValue("[redacted]") }
 
-// keyHalf is one of the two halves of 256 bytes of key material: a slot for
-// the cipher and one for the HMAC, of which the first bytes are used as they are.
+// keyHalf is one half of 256 bytes of key material: a slot for the cipher key and a slot for the HMAC key.
+// Each key is the first bytes of its slot, without further derivation.
 type keyHalf struct {
 	cipher [slotSize]byte
 	hmac   [slotSize]byte
@@ -122,10 +122,10 @@ type keyHalf struct {
 // halves cuts 256 bytes into cipher and HMAC slots: A.cipher, A.hmac,
 // B.cipher, B.hmac, 64 bytes each.
 func (k *StaticKey) halves() (a, b keyHalf) {
-	copy(a.cipher[:], k.b[0:64])
-	copy(a.hmac[:], k.b[64:128])
-	copy(b.cipher[:], k.b[128:192])
-	copy(b.hmac[:], k.b[192:256])
+	copy(a.cipher[:], k.raw[0:64])
+	copy(a.hmac[:], k.raw[64:128])
+	copy(b.cipher[:], k.raw[128:192])
+	copy(b.hmac[:], k.raw[192:256])
 	return a, b
 }
 
@@ -144,8 +144,8 @@ func (k *StaticKey) directed(d Direction) (send, recv keyHalf) {
 
 // xor returns the two keys combined byte by byte.
 func (k StaticKey) xor(o StaticKey) StaticKey {
-	for i := range k.b {
-		k.b[i] ^= o.b[i]
+	for i := range k.raw {
+		k.raw[i] ^= o.raw[i]
 	}
 	return k
 }

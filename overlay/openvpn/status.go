@@ -38,7 +38,7 @@ func (s State) MarshalText() ([]byte, error) { return []byte(s.String()), nil }
 
 // Status is a snapshot of an endpoint.
 type Status struct {
-	// State and the wall clock time since which it holds.
+	// State is the connection state, and Since is the wall clock time of its last change.
 	State State     `json:"state"`
 	Since time.Time `json:"since"`
 	// Mode is "static", "tls-client" or "tls-server".
@@ -56,15 +56,15 @@ type Status struct {
 	// agreed on since Open.
 	KeyID uint8  `json:"keyId"`
 	Keys  uint64 `json:"keys"`
-	// TLSVersion is that of the current key, "" in static key mode.
+	// TLSVersion is the TLS version of the current key, or "" in static key mode.
 	TLSVersion string `json:"tlsVersion,omitempty"`
-	// DataV2 says that packets carry a peer id; PeerID is it.
+	// DataV2 says that data packets carry a peer id, which is PeerID.
 	DataV2 bool   `json:"dataV2,omitempty"`
 	PeerID uint32 `json:"peerId,omitempty"`
 	// PeerOptions is the options string of the peer in TLS mode.
 	PeerOptions string `json:"peerOptions,omitempty"`
-	// Restarts counts the connections that ended since Open, LastError says why
-	// the last one did or a negotiation failed, "" if none did.
+	// Restarts counts the connections that have ended since Open. LastError says why the last connection ended or the
+	// last negotiation failed. It is "" if neither has happened.
 	Restarts  uint64 `json:"restarts"`
 	LastError string `json:"lastError,omitempty"`
 	// Heard is when the last authenticated packet arrived, zero if none did.

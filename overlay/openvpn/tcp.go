@@ -12,20 +12,20 @@ import (
 	"time"
 )
 
-// tcpTransport is the connections of one endpoint over TCP: the one that it
-// made, or those that a listener took. Among the latter, one is the peer's, and
-// a few are candidates that have not yet sent an authentic packet.
+// tcpTransport is the TCP transport of a link. With TCPConnect it has one connection, which is active from the start.
+// With TCPListen, an accepted connection is a candidate until it has authenticated, and adopt then makes it the active
+// connection. The transport ends when the active connection ends.
 type tcpTransport struct {
-	listener net.Listener   // nil when connecting
-	own      netip.AddrPort // the address in use
-	remote   netip.AddrPort
-	max      int
+	listener  net.Listener // nil with TCPConnect
+	localAddr netip.AddrPort
+	remote    netip.AddrPort // the configured peer; if it is valid, a listener accepts only its IP address
+	maxPacket int            // the size of the largest packet that is accepted
 
 	mu         sync.Mutex
 	active     *streamConn   // guarded by mu
 	candidates []*streamConn // guarded by mu, oldest first
 	closed     bool          // guarded by mu
-	lost       chan struct{} // closed when the active connection ended
+	lost       chan struct{} // closed when the active connection has ended, or the transport is closed
 	wg         sync.WaitGroup
 }
 
@@ -35,7 +35,7 @@ const (
 	candidateLife = 30 * time.Second
 	// connectTimeout bounds one attempt to connect.
 	connectTimeout = 10 * time.Second
-	// frameHeaderSize is the length that stands before every packet.
+	// frameHeaderSize is the size of the length field before every packet.
 	frameHeaderSize = 2
 	// acceptPause keeps a listener without file descriptors from spinning.
 	acceptPause = 100 * time.Millisecond
@@ -47,7 +47,9 @@ func listenTCP(ctx context.Context, c *Config, remote netip.AddrPort) (transport
 	if err != nil {
 		return nil, fmt.Errorf("listen on tcp %s: %w", hostOf(c.Local), err)
 	}
-	return &tcpTransport{listener: l, own: addrPortOf(l.Addr()), remote: remote, max: c.maxPacket(), lost: make(chan struct{})}, nil
+	return &tcpTransport{
+		listener: l, localAddr: addrPortOf(l.Addr()), remote: remote, maxPacket: c.maxPacket(), lost: make(chan struct{}),
+	}, nil
 }
 
 func connectTCP(ctx context.Context, c *Config, remote netip.AddrPort) (transport, error) {
@@ -59,7 +61,7 @@ func connectTCP(ctx context.Context, c *Config, remote netip.AddrPort) (transpor
 	if err != nil {
 		return nil, fmt.Errorf("connect to %s: %w", remote, err)
 	}
-	t := &tcpTransport{own: addrPortOf(conn.LocalAddr()), remote: remote, max: c.maxPacket(), lost: make(chan struct{})}
+	t := &tcpTransport{localAddr: addrPortOf(conn.LocalAddr()), remote: remote, maxPacket: c.maxPacket(), lost: make(chan struct{})}
 	t.active = newStreamConn(conn)
 	return t, nil
 }
@@ -73,9 +75,9 @@ func (t *tcpTransport) peer() path {
 	return path{addr: t.active.remote, conn: t.active}
 }
 
-func (t *tcpTransport) local() netip.AddrPort { return t.own }
+func (t *tcpTransport) local() netip.AddrPort { return t.localAddr }
 
-// addrPortOf is the address of a socket of ours.
+// addrPortOf converts the address of a TCP socket.
 func addrPortOf(a net.Addr) netip.AddrPort { return a.(*net.TCPAddr).AddrPort() }
 
 func (t *tcpTransport) serve(_ context.Context, newReceiver func() receiver) error {
@@ -128,7 +130,7 @@ func (t *tcpTransport) accept(newReceiver func() receiver) error {
 	}
 }
 
-// admit makes a connection a candidate; the oldest one goes if there are too many.
+// admit makes a connection a candidate, and starts to read from it. If there are too many candidates, it closes the oldest.
 func (t *tcpTransport) admit(s *streamConn, r receiver) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -150,7 +152,7 @@ func (t *tcpTransport) admit(s *streamConn, r receiver) {
 func (t *tcpTransport) start(s *streamConn, r receiver) {
 	t.wg.Go(s.write)
 	t.wg.Go(func() {
-		reason := s.read(t.max, r)
+		reason := s.read(t.maxPacket, r)
 		if reason != 0 {
 			r.drop(reason)
 		}
@@ -158,7 +160,7 @@ func (t *tcpTransport) start(s *streamConn, r receiver) {
 	})
 }
 
-// forget closes a connection; if it was the peer's, the transport ends.
+// forget closes and removes a connection. If that connection was active, the transport ends.
 func (t *tcpTransport) forget(s *streamConn) {
 	s.close()
 	t.mu.Lock()
@@ -166,11 +168,12 @@ func (t *tcpTransport) forget(s *streamConn) {
 	t.candidates = slices.DeleteFunc(t.candidates, func(c *streamConn) bool { return c == s })
 	if t.active == s {
 		t.active = nil
-		t.loseLocked()
+		t.markLostLocked()
 	}
 }
 
-func (t *tcpTransport) loseLocked() {
+// markLostLocked closes t.lost, which makes serve return. It is idempotent.
+func (t *tcpTransport) markLostLocked() {
 	select {
 	case <-t.lost:
 	default:
@@ -178,6 +181,7 @@ func (t *tcpTransport) loseLocked() {
 	}
 }
 
+// adopt makes a candidate the active connection, and closes the previous active connection.
 func (t *tcpTransport) adopt(p path) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -219,7 +223,7 @@ func (t *tcpTransport) close() {
 	if t.active != nil {
 		t.active.close()
 	}
-	t.loseLocked()
+	t.markLostLocked()
 }
 
 // streamConn is one TCP connection with frames:
@@ -227,7 +231,7 @@ func (t *tcpTransport) close() {
 //	length (2, not counting itself) | packet
 type streamConn struct {
 	conn   net.Conn
-	local  netip.Addr // path.local
+	local  netip.Addr // the value of path.local; only a Server sets it
 	remote netip.AddrPort
 
 	mu     sync.Mutex
@@ -240,7 +244,7 @@ type streamConn struct {
 const (
 	// maxQueue is how many bytes of frames wait for a connection.
 	maxQueue = 256 << 10
-	// writeTimeout ends a connection whose peer takes nothing.
+	// writeTimeout ends a connection whose peer does not read.
 	writeTimeout = 30 * time.Second
 	// readChunk is the size of the receive buffer: many frames per system call.
 	readChunk = 64 << 10
@@ -255,7 +259,8 @@ func newStreamConn(conn net.Conn) *streamConn {
 	return s
 }
 
-// enqueue puts packets into the queue and returns how many.
+// enqueue queues packets as frames, and returns how many it has queued. If the queue is full, enqueue blocks with wait,
+// and returns an error without wait.
 func (s *streamConn) enqueue(packets [][]byte, wait bool) (int, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -288,7 +293,7 @@ func (s *streamConn) write() {
 			s.mu.Unlock()
 			return
 		}
-		batch, s.out = s.out, batch[:0]
+		batch, s.out = s.out, batch[:0] // the two buffers take turns
 		s.room.Broadcast()
 		s.mu.Unlock()
 		_ = s.conn.SetWriteDeadline(time.Now().Add(writeTimeout))
@@ -303,7 +308,7 @@ func (s *streamConn) write() {
 // if a frame was the cause, 0 otherwise.
 func (s *streamConn) read(limit int, r receiver) Reason {
 	buf := make([]byte, frameHeaderSize+limit) // grows when a read fills it, so that an idle connection is cheap
-	have := 0
+	have := 0                                  // the bytes of an incomplete frame at the start of buf
 	for {
 		n, err := s.conn.Read(buf[have:])
 		if err != nil {
@@ -322,7 +327,8 @@ func (s *streamConn) read(limit int, r receiver) Reason {
 	}
 }
 
-// frames hands on the whole frames at the start of buf and returns their length.
+// frames passes the complete frames at the start of buf to r, and returns their total length.
+// bad is ReasonFraming if a frame is empty or longer than limit, and 0 otherwise.
 func (s *streamConn) frames(buf []byte, limit int, r receiver) (used int, bad Reason) {
 	for {
 		rest := buf[used:]
@@ -341,8 +347,7 @@ func (s *streamConn) frames(buf []byte, limit int, r receiver) (used int, bad Re
 	}
 }
 
-// close ends both goroutines. What is queued is still written if the kernel
-// takes it at once.
+// close closes the socket, which ends both goroutines. Frames that are still queued may be lost.
 func (s *streamConn) close() {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -145,7 +145,7 @@ func TestNewConnectionOfThePeerReplacesAHalfOpenOne(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer func() { _ = dead.Close() }()
-	send, _ := mustStaticBoxes(t, *b.Static, b.Digest)
+	send, _ := mustStaticCodecs(t, *b.Static, b.Digest)
 	send.time = uint32(time.Now().Unix()) - 100
 	ping, _ := send.seal(nil, &plaintext{body: pingMagic[:]})
 	if _, err := dead.Write(append([]byte{0, byte(len(ping))}, ping...)); err != nil {

@@ -170,7 +170,7 @@ func TestRenegotiationLosesNoPacketAndKeyIDsComeRound(t *testing.T) {
 				if st := es.Status(); st.Restarts != 0 || len(st.Counters.Dropped) > 1 {
 					t.Errorf("server %+v", st)
 				}
-				if l := ec.link.Load().ch.(*tlsChannel); len(l.sessions) != 1 {
+				if l := ec.link.Load().channel.(*tlsChannel); len(l.sessions) != 1 {
 					t.Errorf("%d sessions", len(l.sessions))
 				}
 			})
@@ -208,7 +208,7 @@ func TestLastMessageIsAcknowledgedWhenTheKeyIsInstalled(t *testing.T) {
 				}
 				for _, n := range packet.acks {
 					if _, again := first[id][n]; !again {
-						first[id][n] = e.link.Load().ch.(*tlsChannel).data.get(id) != nil
+						first[id][n] = e.link.Load().channel.(*tlsChannel).data.get(id) != nil
 					}
 				}
 				return [][]byte{p}
@@ -524,7 +524,7 @@ func TestForgedResetsDisturbNothingAndStayFew(t *testing.T) {
 					}
 				}
 				synctest.Wait()
-				ch := es.link.Load().ch.(*tlsChannel)
+				ch := es.link.Load().channel.(*tlsChannel)
 				ch.mu.Lock()
 				sessions := len(ch.sessions)
 				ch.mu.Unlock()

@@ -117,8 +117,8 @@ func TestKeyMethod2VectorsGiveTheKeyBlock(t *testing.T) {
 			t.Errorf("%d: master %x, want %x", i, master, row.Master)
 		}
 		block := prfKeys(&client, &server, sessionID(row.ClientSID), sessionID(row.ServerSID))
-		if !bytes.Equal(block.b[:], row.KeyBlock) {
-			t.Errorf("%d: key block %x, want %x", i, block.b, row.KeyBlock)
+		if !bytes.Equal(block.raw[:], row.KeyBlock) {
+			t.Errorf("%d: key block %x, want %x", i, block.raw, row.KeyBlock)
 		}
 	}
 	if len(v.Vectors) != 2 {
@@ -170,18 +170,18 @@ func TestTLSDataVectorsDecodeAndEncode(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		switch box := from.send.box.(type) {
-		case *aeadBox:
+		switch box := from.send.sealer.(type) {
+		case *aeadCodec:
 			box.id = row.PacketID - 1
-		case *cbcBox:
+		case *cbcCodec:
 			box.id = row.PacketID - 1
 			box.fillIV = func(b []byte) { copy(b, row.IV) }
 		}
-		packet, err := from.send.box.seal(nil, &plaintext{body: row.Inner})
+		packet, err := from.send.sealer.seal(nil, &plaintext{body: row.Inner})
 		if err != nil || !bytes.Equal(packet, row.Packet) {
 			t.Errorf("%s: seal = %x, %v; want %x", row.ID, packet, err, row.Packet)
 		}
-		if n := from.send.box.sealedSize(len(row.Inner)); n != len(row.Packet) {
+		if n := from.send.sealer.sealedSize(len(row.Inner)); n != len(row.Packet) {
 			t.Errorf("%s: sealedSize = %d, want %d", row.ID, n, len(row.Packet))
 		}
 		header := dataV1Size
@@ -317,8 +317,8 @@ func TestReliableDeliversInOrderOnce(t *testing.T) {
 	if want := []uint32{2, 0, 1, 4, 3, 15}; !slices.Equal(r.takeAcks(100), want) {
 		t.Errorf("acknowledgements, want %v", want)
 	}
-	if len(r.early) > receiveWindow {
-		t.Errorf("%d messages kept", len(r.early))
+	if len(r.outOfOrder) > receiveWindow {
+		t.Errorf("%d messages kept", len(r.outOfOrder))
 	}
 }
 
@@ -402,7 +402,7 @@ func FuzzOpenStatic(f *testing.F) {
 		if err != nil || err2 != nil || spec.aead {
 			return
 		}
-		_, recv := mustStaticBoxes(t, Static{Key: key, Cipher: c, BlowfishBits: 128}, d)
+		_, recv := mustStaticCodecs(t, Static{Key: key, Cipher: c, BlowfishBits: 128}, d)
 		o, err := recv.open(bytes.Clone(p))
 		if err == nil {
 			classify(o.payload)

@@ -8,44 +8,45 @@ import (
 	"time"
 )
 
-// tlsChannel is TLS mode. It holds a few sessions: the active one, whose keys
-// carry the packets, and attempts at a next one, which touch nothing until they
-// have succeeded.
+// tlsChannel is the channel of TLS mode. It holds a few sessions. The keys of the active session carry the data packets.
+// The other sessions are attempts, which do not affect the active session until they have succeeded.
 //
-// A session has up to three keys: the one to send with, the one before it, which
-// is still good for receiving, and one under negotiation. Each negotiation is a
-// TLS connection in a goroutine of its own over a reliable stream of control
+// A session has up to three keys: the primary key for sending, the old key, which still receives, and a key under
+// negotiation. Each negotiation is a TLS connection in its own goroutine, over a reliable stream of control packets.
+// That goroutine blocks in key.Read, and ends when the key is closed.
+//
+// Methods do not send while they hold mu. They put packets into the outbox, and unlockAndSend sends them.
 // packets; that goroutine blocks in key.Read and is ended by closing the key.
 type tlsChannel struct {
-	l          *link
-	t          *TLS
-	wrap       wrapping
+	link       *link
+	cfg        *TLS
+	wrap       wrapping // the configured protection of control packets
 	negotiator negotiator
-	options    string
-	ours       peerInfo
-	wrapTime   uint32
+	options    string          // this side's options string
+	ours       peerInfo        // the ciphers and formats that this side announces
+	wrapTime   uint32          // the start time in packets under tls-auth or tls-crypt
 	ctx        context.Context // ends with stop; only for handshakes
 	cancel     context.CancelFunc
 	wg         sync.WaitGroup // one per negotiation
 
-	out  atomic.Pointer[outlet]
-	data dataKeys
+	target atomic.Pointer[sendTarget] // nil while no key can send
+	data   dataKeys
 
 	mu          sync.Mutex
 	sessions    []*session   // guarded by mu, oldest first
 	active      *session     // guarded by mu, one of sessions
-	retryAt     time.Time    // guarded by mu: when to try again of our own accord
+	retryAt     time.Time    // guarded by mu: when this side may start its next attempt
 	failures    uint         // guarded by mu: attempts that failed in a row
 	cookieCheck *cookieCheck // guarded by mu
 	outbox      []outgoing   // guarded by mu: what to send after unlocking
-	wrapID      uint32       // guarded by mu: last id of the configured protection
+	wrapID      uint32       // guarded by mu: the last packet id that was sent under wrap
 	stopped     bool         // guarded by mu
 }
 
 // outgoing is a packet that waits to be sent.
 type outgoing struct {
-	to path
-	p  []byte
+	to     path
+	packet []byte
 }
 
 const (
@@ -53,30 +54,29 @@ const (
 	maxSessions  = 4
 	attemptBurst = 8
 	attemptRate  = 1 // per second
-	// retryPause is the pause after a failed attempt of ours; it doubles up to
-	// maxRetryPause. Attempts of the peer are taken up at once in any case.
+	// retryPause is the pause after a failed attempt before this side starts the next attempt. It doubles up to
+	// maxRetryPause. The pause does not delay attempts of the peer.
 	retryPause    = 2 * time.Second
 	maxRetryPause = 16 * time.Second
-	// controlLimit is the largest control packet that is sent, that of 2.6.
+	// controlLimit is the size of the largest control packet that is sent, as in OpenVPN 2.6.
 	controlLimit = 1250
-	// maxKeyIDBeforeReneg is the packet id at which a key is replaced.
-	maxKeyIDBeforeReneg = 0xff000000
-	// smallBlockLimit is how many bytes pass under a key of a cipher with 64 bit
-	// blocks, as in real peers.
+	// renegPacketID is the packet id at which a key is replaced.
+	renegPacketID = 0xff000000
+	// smallBlockLimit is how many bytes may pass under one key of a cipher with 64 bit blocks, as in OpenVPN.
 	smallBlockLimit = 64 << 20
 	// oldKeyLife is how long an old key is good for receiving (tran-window).
 	oldKeyLife = time.Hour
-	// switchAfter is how long after a renegotiation the old key sends, if the peer
-	// does not use the new one before. Real peers may need a second to install it.
+	// switchAfter is how long this side keeps sending with the old key after a renegotiation, unless the peer uses the
+	// new key earlier. OpenVPN may need a second to install the new key.
 	switchAfter = 2 * time.Second
 )
 
 // newTLSChannel returns a channel without sessions. With a nil cookieCheck, the peer cannot start a session.
 func newTLSChannel(l *link, n negotiator, cookies *cookieCheck, wrapTime uint32) *tlsChannel {
-	cfg := &l.e.cfg
+	cfg := &l.endpoint.cfg
 	t := cfg.TLS
 	c := &tlsChannel{
-		l: l, t: t, wrap: newWrapping(t, cfg.Digest), negotiator: n, wrapTime: wrapTime,
+		link: l, cfg: t, wrap: newWrapping(t, cfg.Digest), negotiator: n, wrapTime: wrapTime,
 		ours: peerInfo{ciphers: t.Ciphers, proto: protoSupported &^ t.protoMask}, cookieCheck: cookies,
 	}
 	if t.silent {
@@ -85,7 +85,7 @@ func newTLSChannel(l *link, n negotiator, cookies *cookieCheck, wrapTime uint32)
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	spec, known := cipherSpecOf(t.Fallback)
 	if !known {
-		spec, _ = cipherSpecOf(CipherBlowfishCBC) // what real peers announce then
+		spec, _ = cipherSpecOf(CipherBlowfishCBC) // OpenVPN announces this cipher if none is configured
 	}
 	facts := optionFacts{
 		transport: cfg.Transport, mtu: cfg.MTU, local: cfg.Address, remote: cfg.PeerAddress, ipv6: cfg.IPv6,
@@ -99,9 +99,9 @@ func newTLSChannel(l *link, n negotiator, cookies *cookieCheck, wrapTime uint32)
 	return c
 }
 
-func (c *tlsChannel) outlet() (*outlet, bool) {
-	out := c.out.Load()
-	return out, out != nil
+func (c *tlsChannel) sendTarget() (*sendTarget, bool) {
+	target := c.target.Load()
+	return target, target != nil
 }
 
 func (c *tlsChannel) receive(from path, p []byte) ([]byte, bool, error) {
@@ -115,34 +115,36 @@ func (c *tlsChannel) receive(from path, p []byte) ([]byte, bool, error) {
 	return nil, false, ReasonOpcode
 }
 
+// receiveControl handles a control packet and sends the replies. It reports whether the packet proves that the peer is alive.
 func (c *tlsChannel) receiveControl(from path, p []byte) (bool, error) {
 	now := time.Now()
 	c.mu.Lock()
-	heard, err := c.control(from, p, now)
+	heard, err := c.handleControlLocked(from, p, now)
 	c.pumpLocked(now)
 	c.unlockAndSend()
-	c.l.kick()
+	c.link.wakeTimers()
 	return heard, err
 }
 
 // unlockAndSend sends what was put into the outbox, after unlocking.
 func (c *tlsChannel) unlockAndSend() {
-	box := c.outbox
+	outbox := c.outbox
 	c.outbox = nil
 	c.mu.Unlock()
-	for _, m := range box {
-		n, err := c.l.tr.send(m.to, [][]byte{m.p}, false)
+	for _, m := range outbox {
+		n, err := c.link.transport.send(m.to, [][]byte{m.packet}, false)
 		if err != nil {
-			c.l.e.count.dropped[ReasonSend].Add(1)
+			c.link.endpoint.count.dropped[ReasonSend].Add(1)
 			continue
 		}
-		c.l.e.count.sentPackets.Add(uint64(n))
-		c.l.e.count.sentBytes.Add(uint64(len(m.p)))
+		c.link.endpoint.count.sentPackets.Add(uint64(n))
+		c.link.endpoint.count.sentBytes.Add(uint64(len(m.packet)))
 	}
 }
 
-// control handles one control packet. Locked.
-func (c *tlsChannel) control(from path, p []byte, now time.Time) (heard bool, err error) {
+// handleControlLocked checks and unwraps one control packet, finds or starts its session, and passes the packet to that
+// session. heard is true if the packet advances the active session, or any session while none is active.
+func (c *tlsChannel) handleControlLocked(from path, p []byte, now time.Time) (heard bool, err error) {
 	if len(p) < controlHeader {
 		return false, ReasonShort
 	}
@@ -154,12 +156,16 @@ func (c *tlsChannel) control(from path, p []byte, now time.Time) (heard bool, er
 	if reset && keyID != 0 {
 		return false, ReasonMalformed
 	}
-	if op == opResetClient && c.t.Role == TLSClient || op == opResetServer && c.t.Role == TLSServer {
+	if reset && op == c.resetOp() { // the peer has the same TLS role as this side
 		return false, ReasonRole
 	}
 	s := c.find(sid)
-	if s == nil && (c.cookieCheck == nil || !reset && !c.underLoad(from, now)) {
-		return false, ReasonSession
+	if s == nil {
+		// Only a reset, or under load a packet that may return a cookie, can start a session.
+		mayStart := c.cookieCheck != nil && (reset || c.underLoad(from, now))
+		if !mayStart {
+			return false, ReasonSession
+		}
 	}
 	wrap := c.wrap
 	if s != nil && keyID > 0 && s.dynWrap != nil {
@@ -174,7 +180,7 @@ func (c *tlsChannel) control(from path, p []byte, now time.Time) (heard bool, er
 		return false, err
 	}
 	if s == nil {
-		admit := c.sendCookie
+		admit := c.acceptReset
 		if !reset {
 			admit = c.verifyCookie
 		}
@@ -192,18 +198,19 @@ func (c *tlsChannel) control(from path, p []byte, now time.Time) (heard bool, er
 		}
 	}
 	if from != s.path {
-		if !c.wrapped(wrap) || c.l.fixed.IsValid() {
+		if !c.wrapped(wrap) || c.link.fixedPeer.IsValid() {
 			return false, ReasonAddress
 		}
 		s.path = from // the packet is authentic
 	}
-	news, err := s.handle(c, &packet, now)
-	return news && (s == c.active || c.active == nil), err
+	progress, err := s.handle(c, &packet, now)
+	return progress && (s == c.active || c.active == nil), err
 }
 
+// wrapped reports whether w authenticates packets, as tls-auth and tls-crypt do.
 func (c *tlsChannel) wrapped(w wrapping) bool { return w.overhead() > 0 }
 
-// find returns the session of a peer's session id. Locked.
+// find returns the session with the peer's session id, or nil. The caller holds mu.
 func (c *tlsChannel) find(remote sessionID) *session {
 	at := slices.IndexFunc(c.sessions, func(s *session) bool { return s.bound && s.remote == remote })
 	if at < 0 {
@@ -216,14 +223,14 @@ func (c *tlsChannel) find(remote sessionID) *session {
 func (c *tlsChannel) startLocked(to path, now time.Time) *session {
 	s := &session{local: newSessionID(), path: to}
 	s.negotiating = s.newKey(c, 0, now)
-	s.negotiating.rel.push(c.resetOp(), nil, now)
+	s.negotiating.reliable.push(c.resetOp(), nil, now)
 	c.sessions = append(c.sessions, s)
 	return s
 }
 
-// resetOp is that of our hard reset.
+// resetOp returns the opcode of this side's hard reset.
 func (c *tlsChannel) resetOp() uint8 {
-	if c.t.Role == TLSServer {
+	if c.cfg.Role == TLSServer {
 		return opResetServer
 	}
 	return opResetClient
@@ -245,7 +252,9 @@ func (c *tlsChannel) dropLocked(s *session) {
 func (c *tlsChannel) pumpLocked(now time.Time) {
 	for _, s := range c.sessions {
 		for _, k := range s.keys() {
-			if k == s.negotiating && !k.started && s.bound && k.rel.idle() && k.rel.expect > 0 && !c.stopped {
+			waiting := k == s.negotiating && !k.started
+			resetsExchanged := s.bound && k.reliable.idle() && k.reliable.expect > 0
+			if waiting && resetsExchanged && !c.stopped {
 				k.started = true
 				c.wg.Go(func() { c.negotiate(s, k) }) // ends when k is closed
 			}
@@ -254,6 +263,8 @@ func (c *tlsChannel) pumpLocked(now time.Time) {
 	}
 }
 
+// tick implements channel. It runs the timers of the sessions, and retransmits control packets. If the peer's address is
+// known, and there is neither an active session nor an attempt to that address, tick starts an attempt.
 func (c *tlsChannel) tick(now time.Time) time.Time {
 	c.mu.Lock()
 	if c.stopped {
@@ -264,9 +275,9 @@ func (c *tlsChannel) tick(now time.Time) time.Time {
 	for _, s := range slices.Clone(c.sessions) {
 		next = earlier(next, s.tickLocked(c, now))
 	}
-	to := c.l.peer()
-	trying := c.active != nil || slices.ContainsFunc(c.sessions, func(s *session) bool { return s.path == to })
-	if to.valid() && !trying {
+	to := c.link.peer()
+	hasSession := c.active != nil || slices.ContainsFunc(c.sessions, func(s *session) bool { return s.path == to })
+	if to.valid() && !hasSession {
 		if !now.Before(c.retryAt) {
 			c.startLocked(to, now)
 		} else {
@@ -276,7 +287,7 @@ func (c *tlsChannel) tick(now time.Time) time.Time {
 	c.pumpLocked(now)
 	for _, s := range c.sessions {
 		for _, k := range s.keys() {
-			next = earlier(next, k.rel.nextDue())
+			next = earlier(next, k.reliable.nextDue())
 			if k == s.negotiating {
 				next = earlier(next, k.deadline)
 			}
@@ -293,10 +304,12 @@ func (c *tlsChannel) abandonLocked(s *session, now time.Time) {
 	c.failures++
 }
 
-// failed counts and records an attempt that did not succeed, and forgets it.
+// failed ends and reports a negotiation that did not succeed. After a failed renegotiation the session stays active and
+// tries again later. Any other session is dropped.
 func (c *tlsChannel) failed(s *session, k *key, err error) {
 	c.mu.Lock()
-	if c.stopped || k.closed && k.reason == nil {
+	closedOnPurpose := k.closed && k.reason == nil
+	if c.stopped || closedOnPurpose {
 		c.mu.Unlock()
 		return
 	}
@@ -304,10 +317,10 @@ func (c *tlsChannel) failed(s *session, k *key, err error) {
 		err = k.reason
 	}
 	now := time.Now()
-	c.pumpLocked(now) // the TLS alert, once
+	c.pumpLocked(now) // sends the TLS alert, which is not retransmitted
 	k.closeLocked()
 	switch {
-	case s.negotiating != k: // an old key
+	case s.negotiating != k: // the session is not negotiating this key
 	case s == c.active:
 		s.negotiating = nil
 		s.renegAt = now.Add(renegRetry)
@@ -317,27 +330,28 @@ func (c *tlsChannel) failed(s *session, k *key, err error) {
 	peer := s.path
 	c.unlockAndSend()
 	reason := attemptReason(err)
-	c.l.e.dropped(reason, peer)
-	c.l.e.log.Debug("negotiation ended", "peer", peer.addr, "reason", reason.String(), "err", err)
-	c.l.e.update(func(st *Status) { st.LastError = "negotiation: " + err.Error() })
+	c.link.endpoint.countDrop(reason, peer)
+	c.link.endpoint.log.Debug("negotiation ended", "peer", peer.addr, "reason", reason.String(), "err", err)
+	c.link.endpoint.updateStatus(func(st *Status) { st.LastError = "negotiation: " + err.Error() })
 	c.negotiator.negotiated(err)
-	c.l.kick()
+	c.link.wakeTimers()
 }
 
-// leave says goodbye over the control channel if that was agreed on. A peer that
-// did not agree is older than 2.6, and what static key mode sends would end its
-// process for good (process_received_occ_msg in occ.c of 2.5).
-func (c *tlsChannel) leave() {
+// notifyExit sends EXIT over the control channel, if both sides have agreed on that. Any other peer is older than
+// OpenVPN 2.6, and gets no notification: the OCC message of static key mode would make its process exit
+// (process_received_occ_msg in occ.c of 2.5).
+func (c *tlsChannel) notifyExit() {
 	c.mu.Lock()
 	s := c.active
 	if s == nil {
 		c.mu.Unlock()
 		return
 	}
-	k, byControl := s.primary, s.agreed.exit
+	k := s.primary
+	understandsExit := s.agreed.exit
 	c.mu.Unlock()
-	if byControl {
-		_ = k.sendText("EXIT", leaveTime) // otherwise the peer times out
+	if understandsExit {
+		_ = k.sendText("EXIT", exitTimeout) // otherwise the peer times out
 	}
 }
 
@@ -348,7 +362,7 @@ func (c *tlsChannel) stop() {
 	for _, s := range slices.Clone(c.sessions) {
 		c.dropLocked(s)
 	}
-	c.out.Store(nil)
+	c.target.Store(nil)
 	c.data.set(nil)
 	c.mu.Unlock()
 	c.wg.Wait()

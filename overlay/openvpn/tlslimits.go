@@ -42,7 +42,8 @@ func (l TLSLimits) restrict(config *tls.Config) {
 // check applies the limits for which crypto/tls has no setting.
 func (l TLSLimits) check(state tls.ConnectionState, offered []uint16) error {
 	if state.Version == tls.VersionTLS13 {
-		if l.Suites13 != nil && !slices.ContainsFunc(l.Suites13, func(id uint16) bool { return slices.Contains(offered, id) }) {
+		isOffered := func(id uint16) bool { return slices.Contains(offered, id) }
+		if l.Suites13 != nil && !slices.ContainsFunc(l.Suites13, isOffered) {
 			return errors.New("the client offers no cipher suite of tls-ciphersuites")
 		}
 		return nil

@@ -41,12 +41,12 @@ type path struct {
 
 func (p path) valid() bool { return p.addr.IsValid() }
 
-// transport is the outside of one connection, between two restarts.
+// transport carries the outer packets of one link, or of a whole Server.
 type transport interface {
 	// serve hands every packet to a receiver of newReceiver, one per goroutine,
 	// until the transport is closed or ctx ends, and returns why.
 	serve(ctx context.Context, newReceiver func() receiver) error
-	// peer is the path to speak to first, the zero path if it must be learnt.
+	// peer returns the path to contact first, or the zero path if the peer's address must be learnt.
 	peer() path
 	// local is the address in use.
 	local() netip.AddrPort
@@ -57,25 +57,25 @@ type transport interface {
 	// reject closes the path's connection after a packet that no conforming peer sends. It does
 	// nothing over UDP.
 	reject(p path)
-	// adopt makes the path the peer's, and lets go of the others.
+	// adopt tells the transport that the peer has authenticated on this path. Over TCP, the connection replaces the peer's
+	// previous connection.
 	adopt(p path)
 	// close ends serve and send. It is idempotent.
 	close()
 }
 
-// receiver takes packets in.
+// receiver processes the packets that one goroutine of a transport reads, in batches.
 type receiver interface {
 	// packet takes one packet, which it may overwrite and keeps until flush.
 	packet(from path, p []byte)
 	// drop counts a packet that the transport refused.
 	drop(r Reason)
-	// flush passes on what the packets since the last flush gave.
+	// flush ends a batch, and delivers the inner packets of that batch.
 	flush()
 }
 
-// maxPacket is the largest packet that is taken in: the inner limit and more
-// than any header, HMAC, IV and padding need. Control packets of real peers
-// have up to 2048 bytes.
+// maxPacket returns the size of the largest outer packet that is accepted: the limit for inner packets, plus more than any
+// header, HMAC, IV and padding need. Control packets of OpenVPN have up to 2048 bytes.
 func (c *Config) maxPacket() int { return max(2048, c.MTU+mtuSlack+256) }
 
 // openTransport opens the sockets of one connection. Over TCPConnect it

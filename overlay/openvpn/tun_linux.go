@@ -27,10 +27,10 @@ const (
 	// cloneDevice is opened to get a TUN interface (Documentation/networking/tuntap.rst
 	// of Linux).
 	cloneDevice = "/dev/net/tun"
-	// tunBatch is more than the packets of 64 KiB with segments of the least
-	// size that senders use (536 bytes, RFC 9293).
+	// tunBatch is more than the number of packets in 64 KiB, at the smallest segment size that senders use (536 bytes,
+	// RFC 9293).
 	tunBatch = 128
-	// tunPacket is the longest packet there is, and what joined ones may become.
+	// tunPacket is the size of the largest IP packet, which coalesced packets may reach.
 	tunPacket = 65535
 )
 
@@ -58,7 +58,7 @@ func OpenTUN(name string, mtu int) (*TUN, error) {
 	// Link up and down events are not needed here.
 	dev, given, err := tun.CreateUnmonitoredTUNFromFD(fd)
 	if err != nil {
-		return fail(err) // the descriptor is the os.File's by now
+		return fail(err) // an os.File owns the descriptor, so it is not closed here
 	}
 	if err := setMTU(given, mtu); err != nil {
 		return fail(errors.Join(err, dev.Close()))
@@ -104,12 +104,11 @@ func setMTU(name string, mtu int) error {
 	return errors.Join(err, unix.Close(fd))
 }
 
-// Name returns the name of the interface. If OpenTUN got none or one with %d,
-// the kernel has chosen it.
+// Name returns the name of the interface. If the name given to OpenTUN was empty or had %d, the kernel has chosen the name.
 func (t *TUN) Name() string { return t.name }
 
-// Refused returns how many packets of the peer the kernel refused, for example because the interface
-// was down, and how many of the kernel could not be read.
+// Refused returns the number of the peer's packets that the kernel has refused, for example because the interface was
+// down, plus the number of the kernel's packets that could not be read.
 func (t *TUN) Refused() uint64 { return t.dev.Refused() }
 
 // Batch returns what ReadPackets needs to hold everything that one read gives.

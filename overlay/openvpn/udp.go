@@ -15,27 +15,27 @@ import (
 
 // udpTransport is one UDP port.
 type udpTransport struct {
-	conn   *udp.Conn
-	remote netip.AddrPort
-	max    int
+	conn      *udp.Conn
+	remote    netip.AddrPort // the configured peer; may be invalid
+	maxPacket int            // the size of the largest packet that is accepted
 
-	mu    sync.Mutex
-	asked map[netip.AddrPort]askedAt // guarded by mu
+	mu           sync.Mutex
+	replySources map[netip.AddrPort]replySource // guarded by mu; by remote address
 }
 
-// askedAt is the local address that a remote host sends to: a peer that was configured with one
-// address accepts no replies from another.
-type askedAt struct {
-	from *udp.Endpoint
-	at   time.Time // of the last packet there
+// replySource is the local address to which a remote host sends. Replies must come from that address, because a peer that
+// is configured with one address accepts no replies from another.
+type replySource struct {
+	endpoint *udp.Endpoint // the remote address, with the local address as its source
+	at       time.Time     // when the last packet arrived at that local address
 }
 
 const (
-	// maxAsked bounds the remembered sources, which may be unauthenticated.
-	maxAsked = 64
-	// askedFor is how long an address of ours is silent before another one takes
-	// its place. Until then a forged packet to that one moves nothing.
-	askedFor = 5 * time.Second
+	// maxReplySources bounds the remembered sources, which may be unauthenticated.
+	maxReplySources = 64
+	// replySourceHold is how long a local address must receive nothing from a host before another local address replaces
+	// it. Until then, a spoofed packet to another local address does not change the source of the replies.
+	replySourceHold = 5 * time.Second
 	// readPause is the pause after an error of reading.
 	readPause = 50 * time.Millisecond
 )
@@ -45,7 +45,7 @@ func listenUDP(_ context.Context, c *Config, remote netip.AddrPort) (transport, 
 	if err != nil {
 		return nil, fmt.Errorf("listen on udp %s: %w", hostOf(c.Local), err)
 	}
-	return &udpTransport{conn: conn, remote: remote, max: c.maxPacket(), asked: make(map[netip.AddrPort]askedAt)}, nil
+	return &udpTransport{conn: conn, remote: remote, maxPacket: c.maxPacket(), replySources: make(map[netip.AddrPort]replySource)}, nil
 }
 
 func (t *udpTransport) peer() path { return path{addr: t.remote} }
@@ -54,12 +54,13 @@ func (t *udpTransport) local() netip.AddrPort { return t.conn.LocalAddr() }
 
 func (t *udpTransport) serve(ctx context.Context, newReceiver func() receiver) error {
 	return t.serveWith(ctx, newReceiver, func(e *udp.Endpoint) path {
-		t.note(e, time.Now())
+		t.recordReplySource(e, time.Now())
 		return path{addr: e.AddrPort()}
 	})
 }
 
-// serveWith calls pathOf once for the consecutive datagrams of one sender.
+// serveWith runs a goroutine for each reader of the port until the port is closed. It calls pathOf once for the
+// consecutive datagrams of one sender.
 func (t *udpTransport) serveWith(ctx context.Context, newReceiver func() receiver, pathOf func(*udp.Endpoint) path) error {
 	var readers sync.WaitGroup
 	for _, r := range t.conn.Readers() {
@@ -69,9 +70,10 @@ func (t *udpTransport) serveWith(ctx context.Context, newReceiver func() receive
 	return fmt.Errorf("receive: %w", net.ErrClosed)
 }
 
+// read passes the datagrams of one reader to r, and flushes r after each batch. It ignores empty datagrams.
 func (t *udpTransport) read(ctx context.Context, from *udp.Reader, r receiver, pathOf func(*udp.Endpoint) path) {
 	var sender path
-	var last *udp.Endpoint // of this batch
+	var last *udp.Endpoint // the endpoint of sender; nil at the start of a batch
 	for {
 		p, e, err := from.Next()
 		switch {
@@ -80,7 +82,7 @@ func (t *udpTransport) read(ctx context.Context, from *udp.Reader, r receiver, p
 		case err != nil:
 			_ = sleep.For(ctx, readPause)
 			continue
-		case len(p) > t.max:
+		case len(p) > t.maxPacket:
 			r.drop(ReasonOversize)
 		case len(p) > 0:
 			if e != last {
@@ -96,31 +98,32 @@ func (t *udpTransport) read(ctx context.Context, from *udp.Reader, r receiver, p
 	}
 }
 
-// note remembers which address of ours a packet came to.
-func (t *udpTransport) note(e *udp.Endpoint, now time.Time) {
+// recordReplySource records at which local address a packet from a remote host has arrived.
+func (t *udpTransport) recordReplySource(e *udp.Endpoint, now time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	before, known := t.asked[e.AddrPort()]
-	if known && before.from.SrcIP() != e.SrcIP() && now.Sub(before.at) < askedFor {
+	before, known := t.replySources[e.AddrPort()]
+	if known && before.endpoint.SrcIP() != e.SrcIP() && now.Sub(before.at) < replySourceHold {
 		return
 	}
-	if !known && len(t.asked) == maxAsked {
-		clear(t.asked)
+	if !known && len(t.replySources) == maxReplySources {
+		clear(t.replySources)
 	}
-	t.asked[e.AddrPort()] = askedAt{e, now}
+	t.replySources[e.AddrPort()] = replySource{e, now}
 }
 
 func (t *udpTransport) send(to path, packets [][]byte, _ bool) (int, error) {
 	t.mu.Lock()
-	asked, known := t.asked[to.addr]
+	source, known := t.replySources[to.addr]
 	if !known {
-		asked.from = udp.EndpointOf(to.addr)
+		source.endpoint = udp.EndpointOf(to.addr)
 		if to.addr == t.remote {
-			t.asked[to.addr] = asked // until it writes: see udp.Endpoint
+			// Reuse this endpoint until the peer sends, because an endpoint remembers which send options the kernel refused.
+			t.replySources[to.addr] = source
 		}
 	}
 	t.mu.Unlock()
-	return t.conn.Send(packets, asked.from)
+	return t.conn.Send(packets, source.endpoint)
 }
 
 func (t *udpTransport) reject(path) {}

@@ -37,8 +37,8 @@ func TestUDPAnswersFromTheAddressThatWasAsked(t *testing.T) {
 	ask("127.0.0.8") // as a forged one would
 	answered("127.0.0.7")
 	b.mu.Lock()
-	before := b.asked[a.local()]
-	b.asked[a.local()] = askedAt{before.from, before.at.Add(-askedFor)}
+	before := b.replySources[a.local()]
+	b.replySources[a.local()] = replySource{before.endpoint, before.at.Add(-replySourceHold)}
 	b.mu.Unlock()
 	ask("127.0.0.8")
 	answered("127.0.0.8")

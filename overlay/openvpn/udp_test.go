@@ -86,10 +86,10 @@ func TestUDPBatchesKeepPacketsWhole(t *testing.T) {
 func TestUDPRemembersFew(t *testing.T) {
 	b := mustUDP(t, "127.0.0.1:0")
 	for i := range 1000 {
-		b.note(udp.EndpointOf(netip.AddrPortFrom(netip.MustParseAddr("192.0.2.1"), uint16(i+1))), time.Now())
+		b.recordReplySource(udp.EndpointOf(netip.AddrPortFrom(netip.MustParseAddr("192.0.2.1"), uint16(i+1))), time.Now())
 	}
-	if len(b.asked) > maxAsked {
-		t.Errorf("%d strangers are remembered", len(b.asked))
+	if len(b.replySources) > maxReplySources {
+		t.Errorf("%d strangers are remembered", len(b.replySources))
 	}
 }
 
@@ -97,7 +97,7 @@ func TestUDPOversizeIsCountedAndTheRestPasses(t *testing.T) {
 	a, b := mustUDP(t, "127.0.0.1:0"), mustUDP(t, "127.0.0.1:0")
 	got := newCollector()
 	go func() { _ = b.serve(t.Context(), func() receiver { return got }) }() // ends with b
-	large := make([]byte, b.max+1)
+	large := make([]byte, b.maxPacket+1)
 	batch := [][]byte{large, large, {1}, {}, {2}}
 	if n, err := a.send(path{addr: b.local()}, batch, true); n != len(batch) || err != nil {
 		t.Fatalf("sent %d, %v", n, err)

@@ -65,9 +65,9 @@ func mustStaticVectors(t testing.TB) (v staticVectors, key StaticKey) {
 	return v, key
 }
 
-func mustStaticBoxes(t testing.TB, s Static, d Digest) (send, recv *cbcBox) {
+func mustStaticCodecs(t testing.TB, s Static, d Digest) (send, recv *cbcCodec) {
 	t.Helper()
-	send, recv, err := newStaticBoxes(&s, d)
+	send, recv, err := newStaticCodecs(&s, d)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -94,8 +94,8 @@ func mustDigest(t testing.TB, name string) Digest {
 
 func TestStaticVectorsDecodeAndEncode(t *testing.T) {
 	v, key := mustStaticVectors(t)
-	if !bytes.Equal(key.b[:], v.KeyHex) {
-		t.Fatalf("key file parsed to %x, want %x", key.b, v.KeyHex)
+	if !bytes.Equal(key.raw[:], v.KeyHex) {
+		t.Fatalf("key file parsed to %x, want %x", key.raw, v.KeyHex)
 	}
 	if len(v.Vectors) != 26 {
 		t.Fatalf("%d vectors, want 26", len(v.Vectors))
@@ -111,8 +111,8 @@ func TestStaticVectorsDecodeAndEncode(t *testing.T) {
 					s.Direction, peer.Direction = Direction1, Direction0
 				}
 			}
-			send, _ := mustStaticBoxes(t, s, d)
-			_, recv := mustStaticBoxes(t, peer, d)
+			send, _ := mustStaticCodecs(t, s, d)
+			_, recv := mustStaticCodecs(t, peer, d)
 			send.id, send.time = row.PacketID-1, row.NetTime
 			send.fillIV = func(b []byte) { copy(b, row.IV) }
 			packet, err := send.seal(nil, &plaintext{body: row.Inner})
@@ -165,8 +165,8 @@ func TestBadInputGetsTheVerdictOfTheRealPeer(t *testing.T) {
 	var v badInputVectors
 	mustVectors(t, "static-key-bad-input.json", &v)
 	_, key := mustStaticVectors(t)
-	send, recv := mustStaticBoxes(t, Static{Key: key, Cipher: mustCipher(t, v.Cipher)}, mustDigest(t, v.Auth))
-	var guard replayGuard
+	send, recv := mustStaticCodecs(t, Static{Key: key, Cipher: mustCipher(t, v.Cipher)}, mustDigest(t, v.Auth))
+	var guard replayHistory
 	if len(v.Steps) != 28 {
 		t.Fatalf("%d steps, want 28", len(v.Steps))
 	}
@@ -244,7 +244,7 @@ func TestFramingVectorsDecode(t *testing.T) {
 	reassemblers := map[string]*reassembler{}
 	whole := 0
 	for _, row := range v.Vectors {
-		_, recv := mustStaticBoxes(t, Static{Key: key, Cipher: mustCipher(t, row.Cipher)}, mustDigest(t, row.Auth))
+		_, recv := mustStaticCodecs(t, Static{Key: key, Cipher: mustCipher(t, row.Cipher)}, mustDigest(t, row.Auth))
 		o, err := recv.open(bytes.Clone(row.Packet))
 		if err != nil || o.id != row.PacketID || !bytes.Equal(o.payload, row.Payload) {
 			t.Errorf("%s: open = %d %x, %v; want %d %x", row.ID, o.id, o.payload, err, row.PacketID, row.Payload)
@@ -311,7 +311,7 @@ func TestOCCVectorsDecodeAndEncode(t *testing.T) {
 	mustVectors(t, "occ.json", &v)
 	_, key := mustStaticVectors(t)
 	for _, row := range v.Vectors {
-		send, recv := mustStaticBoxes(t, Static{Key: key, Cipher: mustCipher(t, row.Cipher)}, mustDigest(t, row.Auth))
+		send, recv := mustStaticCodecs(t, Static{Key: key, Cipher: mustCipher(t, row.Cipher)}, mustDigest(t, row.Auth))
 		o, err := recv.open(bytes.Clone(row.Packet))
 		if err != nil || !bytes.Equal(o.payload, row.Inner) || classify(o.payload) != payloadOCC {
 			t.Errorf("%s: open = %x, %v", row.ID, o.payload, err)

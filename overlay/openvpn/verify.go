@@ -17,8 +17,8 @@ type certificateError struct{ err error }
 func (e *certificateError) Error() string { return "peer certificate: " + e.err.Error() }
 func (e *certificateError) Unwrap() error { return e.err }
 
-// tlsConfig builds the configuration of the TLS library. Verification is ours,
-// because OpenVPN peers have no names that a library could check.
+// tlsConfig builds the configuration for crypto/tls. verifyPeer replaces the library's verification, because OpenVPN peers
+// have no host names that the library could check.
 func tlsConfig(t *TLS, now func() time.Time) *tls.Config {
 	c := &tls.Config{
 		Certificates:           []tls.Certificate{t.Certificate},
@@ -35,7 +35,7 @@ func tlsConfig(t *TLS, now func() time.Time) *tls.Config {
 			return nil
 		},
 	}
-	if t.RSAKeyExchange {
+	if t.RSAKeyExchange { // offer all suites of the library but those with RC4
 		for _, s := range append(tls.CipherSuites(), tls.InsecureCipherSuites()...) {
 			if s.ID != tls.TLS_RSA_WITH_RC4_128_SHA && s.ID != tls.TLS_ECDHE_RSA_WITH_RC4_128_SHA && s.ID != tls.TLS_ECDHE_ECDSA_WITH_RC4_128_SHA {
 				c.CipherSuites = append(c.CipherSuites, s.ID)
@@ -83,6 +83,7 @@ func peerUsage(ours Role) x509.ExtKeyUsage {
 	return x509.ExtKeyUsageServerAuth
 }
 
+// verifyChain checks that the peer's certificate has a chain to one of the CAs in which no certificate is revoked.
 func verifyChain(t *TLS, chain []*x509.Certificate, now time.Time) error {
 	opts := x509.VerifyOptions{
 		Roots: t.CAs, Intermediates: x509.NewCertPool(), CurrentTime: now,
@@ -103,7 +104,7 @@ func verifyChain(t *TLS, chain []*x509.Certificate, now time.Time) error {
 	return err
 }
 
-// revoked looks every certificate of a chain up in the lists of its issuer.
+// revoked returns an error that wraps ErrRevoked if a certificate of the chain is in a CRL of its issuer.
 func revoked(lists []*x509.RevocationList, chain []*x509.Certificate) error {
 	for _, c := range chain {
 		for _, list := range lists {
@@ -120,7 +121,7 @@ func revoked(lists []*x509.RevocationList, chain []*x509.Certificate) error {
 	return nil
 }
 
-// verifyUsage demands the usages that remote-cert-tls demands.
+// verifyUsage checks the key usage and the extended key usage, as --remote-cert-tls does.
 func verifyUsage(ours Role, leaf *x509.Certificate) error {
 	const signs = x509.KeyUsageDigitalSignature | x509.KeyUsageKeyAgreement | x509.KeyUsageKeyEncipherment
 	if leaf.KeyUsage&signs == 0 {

@@ -14,28 +14,27 @@ type workerPool struct {
 	wake    chan struct{} // one value for each worker to wake
 
 	mu   sync.Mutex
-	idle sync.Cond // working became 0
-	// The batch. All but next is written under mu while open is false and no worker is active, and
-	// read by the workers.
-	open     bool
-	working  int      // workers at work
-	twins    []sealer // not in use
-	first    stamp
+	idle sync.Cond // signals that working has become 0
+	// These fields describe the current batch. seal writes first, payloads and packets under mu while no worker is
+	// active, so the workers read them without the lock.
+	open     bool     // workers may join the batch
+	working  int      // the number of workers that have joined and not finished
+	sealers  []sealer // the clones of the key's sealer that no worker is using
+	first    packetID // the ID of the first packet
 	payloads [][]byte
 	packets  [][]byte
-	next     atomic.Int64 // the first payload that no worker has taken
+	next     atomic.Int64 // the index of the first payload that no goroutine has taken
 
-	key *sendKey // that twins are of
+	key *sendKey // the key from which sealers were cloned
 }
 
 const (
-	// poolWorkers bounds the goroutines beside the one with the batch: for more,
-	// one batch is not long enough.
+	// poolWorkers bounds the goroutines that help the owner of a batch. A batch is too short to keep more of them busy.
 	poolWorkers = 3
-	// poolMinBatch is the shortest batch that is worth waking them.
+	// poolMinBatch is the shortest batch for which waking the workers pays off.
 	poolMinBatch = 16
-	// poolShare is how many packets one takes at a time.
-	poolShare = 4
+	// poolChunk is how many packets a goroutine takes at a time.
+	poolChunk = 4
 )
 
 // newWorkerPool returns nil if there is only one CPU.
@@ -60,7 +59,7 @@ func (c *workerPool) run(ctx context.Context) {
 				case <-ctx.Done():
 					return
 				case <-c.wake:
-					c.help(&p)
+					c.joinBatch(&p)
 				}
 			}
 		})
@@ -68,54 +67,55 @@ func (c *workerPool) run(ctx context.Context) {
 	wg.Wait()
 }
 
-// help takes part in the batch, if there is still something to do.
-func (c *workerPool) help(p *plaintext) {
+// joinBatch makes a worker seal packets of the current batch, unless the batch has ended. p is the worker's scratch memory.
+func (c *workerPool) joinBatch(p *plaintext) {
 	c.mu.Lock()
-	if !c.open || len(c.twins) == 0 {
+	if !c.open || len(c.sealers) == 0 {
 		c.mu.Unlock()
 		return
 	}
-	box := c.twins[len(c.twins)-1]
-	c.twins = c.twins[:len(c.twins)-1]
+	codec := c.sealers[len(c.sealers)-1]
+	c.sealers = c.sealers[:len(c.sealers)-1]
 	c.working++
 	c.mu.Unlock()
-	c.work(box, p)
+	c.work(codec, p)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.twins = append(c.twins, box)
-	if c.working--; c.working == 0 {
+	c.sealers = append(c.sealers, codec)
+	c.working--
+	if c.working == 0 {
 		c.idle.Signal()
 	}
 }
 
-// work seals shares until none is left.
-func (c *workerPool) work(box sealer, p *plaintext) {
+// work takes chunks of the batch and seals them, until no payload is left.
+func (c *workerPool) work(codec sealer, p *plaintext) {
 	for {
-		to := int(c.next.Add(poolShare))
-		from := to - poolShare
+		to := int(c.next.Add(poolChunk))
+		from := to - poolChunk
 		if from >= len(c.payloads) {
 			return
 		}
 		for i := from; i < min(to, len(c.payloads)); i++ {
 			*p = plaintext{body: c.payloads[i]}
 			c.framing.frame(p)
-			c.packets[i] = box.sealAs(c.packets[i][:0], p, c.first.plus(i))
+			c.packets[i] = codec.sealAs(c.packets[i][:0], p, c.first.plus(i))
 		}
 	}
 }
 
-// seal seals all payloads into the first slots of b and reports whether it did:
-// otherwise the batch is too short, the cipher too quick, or ids run out. The
-// caller holds the lock of the key. One goroutine at a time calls it.
+// seal seals all payloads in parallel into the first slots of b. It seals nothing and returns false if c is nil, the batch
+// is too short, the cipher is too fast to gain from workers, or the packet ids run out.
+// The caller holds the lock of the key. One goroutine at a time calls seal.
 func (c *workerPool) seal(b *sendBuffer, key *sendKey, payloads [][]byte) bool {
-	if c == nil || len(payloads) < poolMinBatch || !c.adopt(key) {
+	if c == nil || len(payloads) < poolMinBatch || !c.prepareSealers(key) {
 		return false
 	}
-	first, err := key.box.take(len(payloads))
+	first, err := key.sealer.reserveIDs(len(payloads))
 	if err != nil {
-		return false // one by one they get new ids, or the error
+		return false // the caller seals each packet alone, which renews the ids or reports the error
 	}
-	b.slot(len(payloads) - 1)
+	b.slot(len(payloads) - 1) // grows b.packets
 	c.mu.Lock()
 	c.first, c.payloads, c.packets = first, payloads, b.packets
 	c.next.Store(0)
@@ -127,7 +127,7 @@ func (c *workerPool) seal(b *sendBuffer, key *sendKey, payloads [][]byte) bool {
 		default:
 		}
 	}
-	c.work(key.box, &b.plain)
+	c.work(key.sealer, &b.plain)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.open = false
@@ -138,18 +138,18 @@ func (c *workerPool) seal(b *sendBuffer, key *sendKey, payloads [][]byte) bool {
 	return true
 }
 
-// adopt makes twins of the key, and reports whether it has any.
-func (c *workerPool) adopt(key *sendKey) bool {
+// prepareSealers clones the sealer of a new key for each worker. It reports whether the key has clones.
+func (c *workerPool) prepareSealers(key *sendKey) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.key == key {
-		return len(c.twins) > 0
+		return len(c.sealers) > 0
 	}
-	c.key, c.twins = key, c.twins[:0]
+	c.key, c.sealers = key, c.sealers[:0]
 	for range cap(c.wake) {
-		if t := key.box.twin(); t != nil {
-			c.twins = append(c.twins, t)
+		if t := key.sealer.clone(); t != nil {
+			c.sealers = append(c.sealers, t)
 		}
 	}
-	return len(c.twins) > 0
+	return len(c.sealers) > 0
 }

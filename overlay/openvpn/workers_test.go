@@ -10,7 +10,7 @@ import (
 // newPoolLink is a link that seals with a worker pool and sends nowhere.
 func newPoolLink(t *testing.T, f Framing) *link {
 	t.Helper()
-	l := &link{e: &Endpoint{cfg: Config{Framing: f}}, tr: discardTransport{}, workers: newWorkerPool(f, poolWorkers+1)}
+	l := &link{endpoint: &Endpoint{cfg: Config{Framing: f}}, transport: discardTransport{}, workers: newWorkerPool(f, poolWorkers+1)}
 	ctx, cancel := context.WithCancel(t.Context())
 	var wg sync.WaitGroup
 	wg.Go(func() { l.workers.run(ctx) })
@@ -26,8 +26,8 @@ func TestWorkerPoolSealsWhatOneWouldInItsOrder(t *testing.T) {
 		l := newPoolLink(t, f)
 		var out sendBuffer
 		for round := range 3 { // each with another key
-			send, recv := mustStaticBoxes(t, Static{Key: GenerateStaticKey(), Cipher: CipherAES256CBC}, DigestSHA256)
-			l.ch = fixedChannel{out: &outlet{to: path{addr: addrA}, key: &sendKey{box: send}}}
+			send, recv := mustStaticCodecs(t, Static{Key: GenerateStaticKey(), Cipher: CipherAES256CBC}, DigestSHA256)
+			l.channel = sendOnly{out: &sendTarget{to: path{addr: addrA}, key: &sendKey{sealer: send}}}
 			var seen replayWindow
 			for size := range 100 {
 				batch := make([][]byte, size)
@@ -63,10 +63,10 @@ func TestWorkerPoolLeavesTheLastIDsToOne(t *testing.T) {
 	for i := range batch {
 		batch[i] = innerPacket(1, 100)
 	}
-	send, recv := mustStaticBoxes(t, Static{Key: GenerateStaticKey(), Cipher: CipherAES256CBC}, DigestSHA256)
+	send, recv := mustStaticCodecs(t, Static{Key: GenerateStaticKey(), Cipher: CipherAES256CBC}, DigestSHA256)
 	send.time, send.id = 7, maxPacketID-5
 	send.renew = func() (uint32, error) { return 9, nil }
-	l.ch = fixedChannel{out: &outlet{to: path{addr: addrA}, key: &sendKey{box: send}}}
+	l.channel = sendOnly{out: &sendTarget{to: path{addr: addrA}, key: &sendKey{sealer: send}}}
 	var out sendBuffer
 	if count, _ := l.transmit(&out, batch); count != len(batch) {
 		t.Errorf("%d packets taken", count)
@@ -85,15 +85,15 @@ func TestWorkerPoolLeavesTheLastIDsToOne(t *testing.T) {
 	if count, _ := l.transmit(&out, batch); count != 5 {
 		t.Errorf("%d packets with 5 ids", count)
 	}
-	if n := l.e.count.dropped[ReasonSend].Load(); n != uint64(len(batch)-5) {
+	if n := l.endpoint.count.dropped[ReasonSend].Load(); n != uint64(len(batch)-5) {
 		t.Errorf("%d packets counted as dropped", n)
 	}
 }
 
 func TestWorkerPoolAllocatesNothing(t *testing.T) {
 	l := newPoolLink(t, FramingNone)
-	send, _ := mustStaticBoxes(t, Static{Key: GenerateStaticKey(), Cipher: CipherAES256CBC}, DigestSHA256)
-	l.ch = fixedChannel{out: &outlet{to: path{addr: addrA}, key: &sendKey{box: send}}}
+	send, _ := mustStaticCodecs(t, Static{Key: GenerateStaticKey(), Cipher: CipherAES256CBC}, DigestSHA256)
+	l.channel = sendOnly{out: &sendTarget{to: path{addr: addrA}, key: &sendKey{sealer: send}}}
 	batch := make([][]byte, 64)
 	for i := range batch {
 		batch[i] = innerPacket(1, 1400)
@@ -115,14 +115,14 @@ func BenchmarkTransmit(b *testing.B) {
 		cpus int
 	}{{"alone", 1}, {"pool", poolWorkers + 1}} {
 		b.Run(c.name, func(b *testing.B) {
-			l := &link{e: &Endpoint{}, tr: discardTransport{}, workers: newWorkerPool(FramingNone, c.cpus)}
+			l := &link{endpoint: &Endpoint{}, transport: discardTransport{}, workers: newWorkerPool(FramingNone, c.cpus)}
 			ctx, cancel := context.WithCancel(b.Context())
 			var wg sync.WaitGroup
 			if l.workers != nil {
 				wg.Go(func() { l.workers.run(ctx) })
 			}
-			send, _ := mustStaticBoxes(b, Static{Key: GenerateStaticKey(), Cipher: CipherAES256CBC}, DigestSHA256)
-			l.ch = fixedChannel{out: &outlet{to: path{addr: addrA}, key: &sendKey{box: send}}}
+			send, _ := mustStaticCodecs(b, Static{Key: GenerateStaticKey(), Cipher: CipherAES256CBC}, DigestSHA256)
+			l.channel = sendOnly{out: &sendTarget{to: path{addr: addrA}, key: &sendKey{sealer: send}}}
 			batch := make([][]byte, 47) // 64 KiB of TCP
 			for i := range batch {
 				batch[i] = innerPacket(1, 1400)
