@@ -11,18 +11,19 @@ type tcpListener interface {
 	SetDeadline(time.Time) error
 }
 
-// listener has the methods of tcpListener. Its Addr is that on the current stack.
+// listener is a tcpListener that moves from stack to stack. Addr returns its address on the current stack.
 type listener struct{ socket[tcpListener] }
 
 // Listen is Stack.Listen for a listener that moves with the set. Between two stacks, its Accept waits.
 func (s *Set) Listen(network, address string) (net.Listener, error) {
-	l := &listener{socket[tcpListener]{set: s, network: network, bind: func(stack Stack, address string) (tcpListener, net.Addr, error) {
-		l, err := stack.Listen(network, address)
+	bind := func(stack Stack, address string) (tcpListener, net.Addr, error) {
+		bound, err := stack.Listen(network, address)
 		if err != nil {
 			return nil, nil, err
 		}
-		return l.(tcpListener), l.Addr(), nil
-	}}}
+		return bound.(tcpListener), bound.Addr(), nil
+	}
+	l := &listener{socket[tcpListener]{set: s, network: network, bind: bind}}
 	if err := l.open(address); err != nil {
 		return nil, err
 	}

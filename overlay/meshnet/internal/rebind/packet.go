@@ -21,19 +21,20 @@ type udpConn interface {
 	SetWriteBuffer(int) error
 }
 
-// packetConn has the methods of udpConn. Its LocalAddr is that on the current stack.
+// packetConn is a udpConn that moves from stack to stack. LocalAddr returns its address on the current stack.
 type packetConn struct{ socket[udpConn] }
 
 // ListenPacket is Stack.ListenPacket for a socket that moves with the set. Between two stacks, its reads wait, and its
 // writes fail with ENETUNREACH, as on a host whose link is down.
 func (s *Set) ListenPacket(network, address string) (net.PacketConn, error) {
-	c := &packetConn{socket[udpConn]{set: s, network: network, bind: func(stack Stack, address string) (udpConn, net.Addr, error) {
-		c, err := stack.ListenPacket(network, address)
+	bind := func(stack Stack, address string) (udpConn, net.Addr, error) {
+		bound, err := stack.ListenPacket(network, address)
 		if err != nil {
 			return nil, nil, err
 		}
-		return c.(udpConn), c.LocalAddr(), nil
-	}}}
+		return bound.(udpConn), bound.LocalAddr(), nil
+	}
+	c := &packetConn{socket[udpConn]{set: s, network: network, bind: bind}}
 	if err := c.open(address); err != nil {
 		return nil, err
 	}
@@ -50,6 +51,7 @@ func readFrom[A any](c *packetConn, b []byte, read func(udpConn, []byte) (int, A
 }
 
 // writeTo calls one of the methods of udpConn that take a destination.
+// If the stack has ended, the error is ENETUNREACH, unless the socket has ended permanently.
 func writeTo[A any](c *packetConn, b []byte, to A, write func(udpConn, []byte, A) (int, error)) (int, error) {
 	before := c.state()
 	n, err := write(before.current, b, to)

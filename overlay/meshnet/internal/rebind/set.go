@@ -20,12 +20,12 @@ type Stack interface {
 	Addrs() []netip.Addr
 }
 
-// Set is the sockets of one member. Safe for concurrent use.
+// Set has the sockets of one member, and moves them to each new stack. It is safe for concurrent use.
 type Set struct {
 	mu      sync.Mutex // guards the rest, and the fields of the sockets; no call under it blocks
 	stack   Stack
-	sockets map[mover]struct{} // those that are open
-	err     error              // of End
+	sockets map[mover]struct{} // the open sockets
+	err     error              // the cause given to End; nil before that call
 }
 
 // mover is a socket of any kind. The caller holds Set.mu.
@@ -48,7 +48,7 @@ func (s *Set) Move(next Stack) {
 	s.stack = next
 }
 
-// End says that no stack follows the present one. When that has ended, calls on the sockets return cause.
+// End records that no further stack will come. Once the current stack has ended, calls on the sockets return cause.
 func (s *Set) End(cause error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -64,20 +64,21 @@ type stackSocket interface {
 	io.Closer
 }
 
-// socket is what listeners and UDP sockets have in common.
+// socket is what listeners and UDP sockets have in common. It wraps a socket of the current stack, and remembers the
+// address and the options, to create an equal socket on the next stack.
 type socket[T stackSocket] struct {
 	set     *Set
 	network string
 	bind    func(stack Stack, address string) (T, net.Addr, error)
 
-	current  T
-	local    net.Addr
-	wildcard string                   // the host of the address if anyHost is true
-	anyHost  bool                     // it is bound to all addresses
-	options  map[string]func(T) error // by name; each next socket gets them too
-	deadline time.Time                // for reading
+	current  T                        // the socket on the current stack
+	local    net.Addr                 // the address of current
+	wildcard string                   // if anyHost is true, the host as the caller wrote it, such as "" or "0.0.0.0"
+	anyHost  bool                     // the socket is bound to all addresses
+	options  map[string]func(T) error // the setters of the options, by name; they are applied to each new socket
+	deadline time.Time                // the read deadline
 	changed  chan struct{}            // closed and replaced when current, deadline or err changes
-	err      error                    // why no socket follows current
+	err      error                    // why the socket has ended permanently; nil while it can move
 }
 
 // open binds the first socket.
@@ -92,14 +93,17 @@ func (s *socket[T]) open(address string) (err error) {
 	}
 	s.wildcard, _, _ = net.SplitHostPort(address) // bind accepts the empty address too
 	s.anyHost = s.wildcard == "" || net.ParseIP(s.wildcard).IsUnspecified()
-	s.options, s.changed = make(map[string]func(T) error), make(chan struct{})
+	s.options = make(map[string]func(T) error)
+	s.changed = make(chan struct{})
 	s.set.sockets[s] = struct{}{}
 	return nil
 }
 
+// moveLocked replaces the current socket by a socket with the same port and options on the next stack. See Set.Move.
 func (s *socket[T]) moveLocked(from, to Stack) {
-	host, port, _ := net.SplitHostPort(s.local.String())
-	i, addrs := slices.IndexFunc(from.Addrs(), func(a netip.Addr) bool { return a.String() == host }), to.Addrs()
+	host, port, _ := net.SplitHostPort(s.local.String()) // the address of a bound socket has both parts
+	i := slices.IndexFunc(from.Addrs(), func(a netip.Addr) bool { return a.String() == host })
+	addrs := to.Addrs()
 	if s.anyHost {
 		host = s.wildcard
 	} else if i >= 0 && i < len(addrs) {
@@ -118,6 +122,7 @@ func (s *socket[T]) moveLocked(from, to Stack) {
 	s.wakeLocked()
 }
 
+// endLocked removes the socket from the set, so that it does not move again, and makes waiting calls return cause.
 func (s *socket[T]) endLocked(cause error) {
 	s.err = cause
 	delete(s.set.sockets, s)
@@ -136,7 +141,8 @@ func (s *socket[T]) state() socket[T] {
 	return *s
 }
 
-// read calls f with the current socket. If the stack of that has ended, it waits for the next socket or the deadline.
+// read calls f with the current socket. If that socket's stack has ended, read waits for the next socket and calls f again.
+// The read deadline ends the wait.
 func (s *socket[T]) read(op string, f func(T) error) error {
 	for {
 		before := s.state()
@@ -170,7 +176,7 @@ func (s *socket[T]) setOption(name string, apply func(T) error) error {
 	return nil
 }
 
-// setReadDeadline also ends the wait for the next socket at t.
+// setReadDeadline sets the read deadline of the current socket and of later sockets. The deadline also ends the wait in read.
 func (s *socket[T]) setReadDeadline(t time.Time, set func(T, time.Time) error) error {
 	s.set.mu.Lock()
 	s.deadline = t
@@ -183,7 +189,7 @@ func (s *socket[T]) opError(op string, err error) error {
 	return &net.OpError{Op: op, Net: s.network, Addr: s.local, Err: err}
 }
 
-// Close ends the calls that wait.
+// Close closes the socket permanently, and makes waiting calls return net.ErrClosed.
 func (s *socket[T]) Close() error {
 	s.set.mu.Lock()
 	defer s.set.mu.Unlock()
