@@ -47,6 +47,7 @@ func Found(ctx context.Context, cfg Config, req overlay.InitRequest) (_ *Gateway
 		req.Now = c.Now
 	}
 	created, err := overlay.Init(c.Store, req)
+	// Existing state is no error here. The check after Start refuses the state of another mesh or site.
 	if err != nil && !errors.Is(err, overlay.ErrStateExists) {
 		return nil, created.Recovery, err
 	}

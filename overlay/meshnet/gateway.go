@@ -17,8 +17,8 @@ import (
 // Gateway is a program's membership in a mesh. Its methods are safe for concurrent use.
 type Gateway struct {
 	state     atomic.Pointer[state]
-	wanted    chan struct{} // capacity 1: a call waits for the next mesh
-	sockets   *rebind.Set   // nil unless the member is ephemeral
+	wanted    chan struct{} // capacity 1: a call waits for the next mesh, which shortens the pause between two joins
+	sockets   *rebind.Set   // moves listeners and UDP sockets to the next mesh; nil unless the member is ephemeral
 	transport *http.Transport
 
 	stop    *context.CancelFunc // ends run; a pointer keeps Gateway comparable
@@ -26,14 +26,16 @@ type Gateway struct {
 	failure error               // why the member could not join again; valid once done is closed
 }
 
-// state is the last mesh that a Gateway has opened. A state is replaced, and never changed.
+// state is the last mesh that a Gateway has opened. An ephemeral member opens a new mesh each time it joins again; see
+// Gateway.run. A state is replaced, and never changed.
 type state struct {
 	mesh     *overlay.Mesh
-	err      error         // why no other mesh has followed one that has ended
+	err      error         // set if mesh has ended: why there is no next mesh, or none yet
 	replaced chan struct{} // closed when the next state is stored; nil if there will be none
 }
 
-// newGateway takes only the values of ctx.
+// newGateway wraps an open mesh. reusable is the ticket with which an ephemeral member can join again, or nil.
+// The gateway keeps the values of ctx, but does not end with ctx.
 func newGateway(ctx context.Context, mesh *overlay.Mesh, c overlay.Config, reusable *overlay.Ticket) *Gateway {
 	g := &Gateway{stop: new(context.CancelFunc), done: make(chan struct{}), wanted: make(chan struct{}, 1)}
 	first := &state{mesh: mesh}
@@ -89,7 +91,7 @@ func (g *Gateway) ListenPacket(network, address string) (net.PacketConn, error) 
 	return conn, opError("listen", network, err)
 }
 
-// opError wraps an error as package net does, unless it is nil or wrapped.
+// opError wraps an error in a *net.OpError, as package net does. It returns nil and a *net.OpError unchanged.
 func opError(op, network string, err error) error {
 	if _, wrapped := err.(*net.OpError); wrapped || err == nil {
 		return err
@@ -125,8 +127,8 @@ type Caller struct {
 	Gateway string
 	// Site is the site of that gateway.
 	Site string
-	// Organisation is the owner of that site. The founder's has the name of the mesh. Check it together with Site
-	// or Gateway: each organisation chooses its own names.
+	// Organisation is the owner of that site. The founder's organisation has the name of the mesh. Check Organisation
+	// together with Site or Gateway, because each organisation chooses its own names.
 	Organisation string
 	// LAN is true for an address in a prefix that the gateway announces, which may be any host behind it. It is
 	// false for the gateway's overlay address.
@@ -153,8 +155,8 @@ func (g *Gateway) WhoIs(remoteAddr string) (Caller, error) {
 	return Caller(caller), err
 }
 
-// Mesh returns the gateway beneath, for everything that this package leaves out. An ephemeral member that has joined
-// again has a new one, with the settings of Config.Overlay and the rules of [overlay.Mesh.SetACL].
+// Mesh returns the underlying mesh, for everything that this package leaves out. An ephemeral member that has joined
+// again has a new mesh, with the settings of Config.Overlay and the rules of [overlay.Mesh.SetACL].
 func (g *Gateway) Mesh() *overlay.Mesh { return g.state.Load().mesh }
 
 // Wait blocks until the gateway has ended and will not join again, and returns why: [ErrClosed] after Close,
@@ -174,6 +176,7 @@ func (g *Gateway) Shutdown(ctx context.Context) error {
 	return g.close(func(mesh *overlay.Mesh) error { return mesh.Shutdown(ctx) })
 }
 
+// close first stops run, so that no new mesh is opened, and then closes the current mesh with closeMesh.
 func (g *Gateway) close(closeMesh func(*overlay.Mesh) error) error {
 	(*g.stop)()
 	<-g.done

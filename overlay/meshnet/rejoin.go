@@ -15,9 +15,9 @@ import (
 )
 
 const (
-	// rejoinPause is the mean time after a join that has failed. It varies, because all members of a ticket expire together.
+	// rejoinPause is the mean random pause after a failed join. It is random, because all members of a ticket expire together.
 	rejoinPause = 10 * time.Second
-	// minRejoinPause applies while a call waits for the join.
+	// minRejoinPause comes before the random pause. It is the whole pause while a call waits for the join.
 	minRejoinPause = time.Second
 	// rejoinWait is how long a call waits for a join, which is as long as a dial waits for a path.
 	rejoinWait = 10 * time.Second
@@ -64,6 +64,7 @@ func (g *Gateway) replace(next state) {
 // for another reason. A revoked member does not join again: an operator has removed it. ticket is nil unless it is reusable.
 func (g *Gateway) run(ctx context.Context, c overlay.Config, ticket *overlay.Ticket) {
 	defer close(g.done)
+	// The final state has no channel, which tells the waiting calls that no further mesh will come.
 	defer func() { g.replace(state{mesh: g.Mesh(), err: g.state.Load().err}) }()
 	for {
 		last := g.Mesh()
@@ -74,7 +75,8 @@ func (g *Gateway) run(ctx context.Context, c overlay.Config, ticket *overlay.Tic
 		case <-last.Done():
 		}
 		cause := last.Wait()
-		if ticket == nil || !errors.Is(cause, overlay.ErrEphemeralEnded) || last.Self().Excluded == overlay.ExcludedRemoved {
+		mayRejoin := ticket != nil && errors.Is(cause, overlay.ErrEphemeralEnded) && last.Self().Excluded != overlay.ExcludedRemoved
+		if !mayRejoin {
 			g.endSockets(closedBy(cause))
 			return
 		}
@@ -94,23 +96,26 @@ func (g *Gateway) run(ctx context.Context, c overlay.Config, ticket *overlay.Tic
 	}
 }
 
-// rejoin joins at once, and again while no issuer answers, the pool is exhausted, or a system call fails, as with EMFILE.
+// rejoin joins the mesh again and opens it. cause is why the last mesh has ended. rejoin retries while no issuer answers,
+// the pool is exhausted, or a system call fails, as with EMFILE. Meanwhile, calls that time out return the last error.
 func (g *Gateway) rejoin(ctx context.Context, c overlay.Config, ticket overlay.Ticket, cause error) (*overlay.Mesh, error) {
 	logger(c).Warn("joining again", "err", cause)
-	failed := func(err error) {
+	publishError := func(err error) {
 		g.replace(state{mesh: g.Mesh(), err: fmt.Errorf("%w; joining again: %w", cause, err), replaced: make(chan struct{})})
 	}
-	failed(fmt.Errorf("no issuer has answered yet: %w", ErrNoPath))
+	publishError(fmt.Errorf("no issuer has answered yet: %w", ErrNoPath))
 	for {
 		var mesh *overlay.Mesh
 		err := join(ctx, c, ticket)
 		if err == nil {
 			mesh, err = overlay.Open(ctx, c)
 		}
-		if _, local := errors.AsType[syscall.Errno](err); !local && !errors.Is(err, ErrNoPath) && !errors.Is(err, ErrPoolExhausted) {
+		_, isErrno := errors.AsType[syscall.Errno](err)
+		retry := isErrno || errors.Is(err, ErrNoPath) || errors.Is(err, ErrPoolExhausted)
+		if !retry {
 			return mesh, err
 		}
-		failed(err)
+		publishError(err)
 		if err := g.pause(ctx); err != nil {
 			return nil, err
 		}

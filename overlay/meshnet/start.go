@@ -69,7 +69,7 @@ func Start(ctx context.Context, cfg Config) (*Gateway, error) {
 	switch {
 	case err != nil:
 		return nil, err
-	case c.Store != nil:
+	case c.Store != nil: // the ticket matters only if the store has no state; open decides that
 	case ticketErr == nil && ticket.Ephemeral():
 		c.Store = new(overlay.MemStore)
 	case ticketErr != nil && cfg.Ticket != "":
@@ -87,7 +87,8 @@ func Start(ctx context.Context, cfg Config) (*Gateway, error) {
 	if err != nil {
 		return nil, err
 	}
-	if ticketErr != nil || !ticket.Ephemeral() || ticket.Uses() == 1 {
+	reusable := ticketErr == nil && ticket.Ephemeral() && ticket.Uses() != 1
+	if !reusable {
 		return newGateway(ctx, mesh, c, nil), nil
 	}
 	return newGateway(ctx, mesh, c, &ticket), nil
@@ -97,6 +98,7 @@ func Start(ctx context.Context, cfg Config) (*Gateway, error) {
 func (cfg Config) overlay() (overlay.Config, error) {
 	c := cfg.Overlay
 	var errs []error
+	// either records an error if a setting is made in both places.
 	either := func(first, second string, both bool) {
 		if both {
 			errs = append(errs, fmt.Errorf("meshnet: set Config.%s or Config.%s, not both", first, second))
@@ -128,9 +130,12 @@ func (cfg Config) overlay() (overlay.Config, error) {
 
 var errNoTicket = errors.New("meshnet: the first start needs Config.Ticket, which an issuer of the mesh makes")
 
-// open joins if that is needed, and opens the mesh. ticketErr says why there is no ticket.
+// open opens the mesh, and joins first if there is no state. It refuses the state of another mesh than the ticket's, and
+// the state of an excluded member. ticketErr says why there is no usable ticket, and matters only if there is no state.
 func open(ctx context.Context, c overlay.Config, ticket overlay.Ticket, ticketErr error) (*overlay.Mesh, error) {
-	if ticketErr == nil && ticket.Ephemeral() { // Join keeps a member of this ticket, and replaces one of another
+	// An ephemeral ticket is tried even if there is state. Join keeps a member that has joined with this ticket, and
+	// replaces an ephemeral member that has joined with another ticket.
+	if ticketErr == nil && ticket.Ephemeral() {
 		if err := join(ctx, c, ticket); errors.Is(err, overlay.ErrStateExists) {
 			logger(c).Warn("the ticket is not used", "err", err)
 		} else if err != nil {
@@ -145,7 +150,7 @@ func open(ctx context.Context, c overlay.Config, ticket overlay.Ticket, ticketEr
 	case err == nil && mesh.Self().Excluded != "":
 		err = fmt.Errorf("meshnet: this member was %s; to join again, use a new ticket and an empty directory: %w", mesh.Self().Excluded, overlay.ErrStateExists)
 		return nil, errors.Join(err, mesh.Close())
-	case !errors.Is(err, overlay.ErrNoState):
+	case !errors.Is(err, overlay.ErrNoState): // success, or an error that a join cannot fix
 		return mesh, err
 	case errors.Is(ticketErr, errNoTicket):
 		return nil, fmt.Errorf("%w: %w", ticketErr, err)
@@ -158,6 +163,7 @@ func open(ctx context.Context, c overlay.Config, ticket overlay.Ticket, ticketEr
 	return overlay.Open(ctx, c)
 }
 
+// join redeems the ticket and stores the new member's state in c.Store.
 func join(ctx context.Context, c overlay.Config, ticket overlay.Ticket) error {
 	if _, ok := ctx.Deadline(); !ok {
 		var cancel context.CancelFunc
