@@ -13,10 +13,10 @@ import (
 // Each run of a member has its own Disk. After the run, all methods return [ErrCrashed] or [ErrStopped].
 type Disk struct {
 	mu         sync.Mutex        // guards all below
-	files      map[string][]byte // the bytes within the length of a slice never change
-	flushed    map[string][]byte
-	err        error
-	beforeSync func() // of a crash that InjectFaults has prepared; nil: none
+	files      map[string][]byte // the visible content; bytes within a slice's length never change, so flushed can share them
+	flushed    map[string][]byte // the content that survives a crash
+	err        error             // ErrCrashed or ErrStopped after the run has ended
+	beforeSync func()            // crashes the member at the start of Sync; nil unless InjectFaults has prepared that
 }
 
 func newDisk(files map[string][]byte) *Disk {
@@ -68,6 +68,7 @@ func (d *Disk) Sync() error {
 	return d.change(func() { d.flushed = maps.Clone(d.files) })
 }
 
+// change calls f under the lock, unless the run has ended. It returns d.err.
 func (d *Disk) change(f func()) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -83,10 +84,11 @@ func (d *Disk) setBeforeSync(f func()) {
 	d.beforeSync = f
 }
 
-// crash loses the changes that are not flushed. It calls others first, and no call of the program returns in between.
-func (d *Disk) crash(others func()) {
-	_ = d.change(func() { // the first crash counts
-		others()
+// crash makes all later calls return ErrCrashed, so the changes that are not flushed are lost. It first calls crashRest
+// under the lock, so that no call of the Disk returns while the rest of the member crashes.
+func (d *Disk) crash(crashRest func()) {
+	_ = d.change(func() { // does nothing if the run has ended already
+		crashRest()
 		d.err = ErrCrashed
 	})
 }
@@ -99,7 +101,7 @@ func (d *Disk) hasCrashed() bool {
 
 // close flushes all changes, as the kernel does after a program has exited.
 func (d *Disk) close() {
-	_ = d.change(func() { // a crash stays a crash
+	_ = d.change(func() { // does nothing after a crash
 		d.flushed = d.files
 		d.err = ErrStopped
 	})

@@ -38,14 +38,15 @@ var faultKinds = []faultKind{partition, partition, partition, crash, crash, cras
 
 // step is the beginning or the end of a fault.
 type step struct {
-	at time.Duration
+	at time.Duration // since injection.began
 	do func()
 }
 
-// injection is one call of InjectFaults.
+// injection is one call of InjectFaults. The call first plans all faults as steps, and then runs the steps in the order
+// of their times.
 type injection struct {
-	p       *Planet
-	restart func(member string)
+	planet  *Planet
+	restart func(member string) // the argument of InjectFaults; may be nil
 	began   time.Time
 	steps   []step
 
@@ -66,15 +67,19 @@ type injection struct {
 func (p *Planet) InjectFaults(d time.Duration, restart func(member string)) {
 	p.t.Helper()
 	running := slices.DeleteFunc(slices.Clone(p.machines), func(m *machine) bool { return !m.running })
-	mortal := slices.DeleteFunc(slices.Clone(running), func(m *machine) bool { return restart == nil && len(m.programs) == 0 })
-	kinds := slices.DeleteFunc(slices.Clone(faultKinds), func(k faultKind) bool {
-		return k == partition && len(running) < 2 || k != partition && len(mortal) == 0
-	})
+	crashable := slices.DeleteFunc(slices.Clone(running), func(m *machine) bool { return restart == nil && len(m.programs) == 0 })
+	impossible := func(k faultKind) bool {
+		if k == partition {
+			return len(running) < 2
+		}
+		return len(crashable) == 0
+	}
+	kinds := slices.DeleteFunc(slices.Clone(faultKinds), impossible)
 	if len(kinds) == 0 {
 		p.t.Fatal("meshtest: InjectFaults needs two running members, or a running member with a program")
 	}
 	in := &injection{
-		p:          p,
+		planet:     p,
 		restart:    restart,
 		began:      time.Now(),
 		partitions: make(map[int][]*machine),
@@ -88,14 +93,14 @@ func (p *Planet) InjectFaults(d time.Duration, restart func(member string)) {
 		case partition:
 			in.planPartition(number, in.choose(running, len(running)/2), at, min(at+length, d))
 		case stop:
-			in.planOutage(kind, in.choose(mortal, 1), at, min(at+length, d))
+			in.planOutage(kind, in.choose(crashable, 1), at, min(at+length, d))
 		case crash:
-			in.planOutage(kind, in.choose(mortal, len(mortal)), at, min(at+length, d))
+			in.planOutage(kind, in.choose(crashable, len(crashable)), at, min(at+length, d))
 		case crashInSync:
-			in.planOutage(kind, in.choose(mortal, len(mortal)), at, min(at+syncWait+length, d))
+			in.planOutage(kind, in.choose(crashable, len(crashable)), at, min(at+syncWait+length, d))
 		}
 	}
-	in.steps = append(in.steps, step{d, func() {}})
+	in.steps = append(in.steps, step{d, func() {}}) // the call lasts for all of d
 	slices.SortStableFunc(in.steps, func(a, b step) int { return cmp.Compare(a.at, b.at) })
 	for _, s := range in.steps {
 		in.waitUntil(s.at)
@@ -103,9 +108,11 @@ func (p *Planet) InjectFaults(d time.Duration, restart func(member string)) {
 	}
 }
 
-// choose returns from 1 to most random members.
-func (in *injection) choose(from []*machine, most int) (chosen []*machine) {
-	order := in.p.random.Perm(len(from))[:1+in.p.random.IntN(most)]
+// choose returns a random selection of at least one member and at most limit members, in their original order.
+func (in *injection) choose(from []*machine, limit int) (chosen []*machine) {
+	shuffled := in.planet.random.Perm(len(from))
+	count := 1 + in.planet.random.IntN(limit)
+	order := shuffled[:count]
 	slices.Sort(order)
 	for _, i := range order {
 		chosen = append(chosen, from[i])
@@ -114,18 +121,19 @@ func (in *injection) choose(from []*machine, most int) (chosen []*machine) {
 }
 
 func (in *injection) log(event string, members ...*machine) {
-	in.p.t.Logf("meshtest: %v: %s %v", time.Since(in.began).Round(time.Millisecond), event, namesOf(members))
+	in.planet.t.Logf("meshtest: %v: %s %v", time.Since(in.began).Round(time.Millisecond), event, namesOf(members))
 }
 
-// waitUntil completes the crashes in Disk.Sync that occur before a time.
+// waitUntil waits until the time of a step. If a member crashes in Disk.Sync meanwhile, waitUntil completes that crash.
 func (in *injection) waitUntil(at time.Duration) {
-	for over := time.After(at - time.Since(in.began)); ; {
+	over := time.After(at - time.Since(in.began))
+	for {
 		select {
 		case <-over:
 			return
 		case <-in.syncing:
 			time.Sleep(sendTime)
-			for _, m := range in.p.machines {
+			for _, m := range in.planet.machines {
 				if m.run.disk.hasCrashed() {
 					in.crash(m)
 				}
@@ -134,6 +142,7 @@ func (in *injection) waitUntil(at time.Duration) {
 	}
 }
 
+// planPartition plans the steps that cut off minority and heal the partition. number identifies the fault.
 func (in *injection) planPartition(number int, minority []*machine, from, until time.Duration) {
 	begin := func() {
 		in.log("partition", minority...)
@@ -158,18 +167,18 @@ func (in *injection) applyPartitions() {
 		}
 		return true
 	}
-	groups := make([][]string, len(in.p.machines))
-	for _, m := range in.p.machines {
-		first := slices.IndexFunc(in.p.machines, func(other *machine) bool { return together(m, other) })
+	groups := make([][]string, len(in.planet.machines))
+	for _, m := range in.planet.machines {
+		first := slices.IndexFunc(in.planet.machines, func(other *machine) bool { return together(m, other) })
 		groups[first] = append(groups[first], m.name)
 	}
-	in.p.Partition(groups...)
+	in.planet.Partition(groups...)
 }
 
 // planOutage plans a crash or a stop, and the start after it. It spares a member that an earlier fault holds.
 func (in *injection) planOutage(kind faultKind, members []*machine, from, until time.Duration) {
-	var hit []*machine
-	take := func() {
+	var hit []*machine // known only when the outage begins
+	claim := func() {
 		hit = slices.DeleteFunc(members, func(m *machine) bool { return in.held[m] })
 		for _, m := range hit {
 			in.held[m] = true
@@ -182,7 +191,7 @@ func (in *injection) planOutage(kind faultKind, members []*machine, from, until 
 			}
 		}
 	}
-	in.steps = append(in.steps, step{from, take})
+	in.steps = append(in.steps, step{from, claim})
 	switch kind {
 	case stop:
 		in.steps = append(in.steps, step{from, each(in.stop)})
@@ -196,10 +205,11 @@ func (in *injection) planOutage(kind faultKind, members []*machine, from, until 
 
 func (in *injection) stop(m *machine) {
 	in.log("stop", m)
-	_ = in.p.Stop(m.name) // data stays undelivered during a partition
+	_ = in.planet.Stop(m.name) // data stays undelivered during a partition
 }
 
-// crashAtNextSync finds a program that answers first and flushes at the same instant, which no other crash can separate.
+// crashAtNextSync makes the member crash in its next call of Disk.Sync. That exposes a program that answers first and
+// flushes afterwards. Both happen at one instant of virtual time, so no timed crash can come between them.
 func (in *injection) crashAtNextSync(m *machine) {
 	r := m.run
 	r.disk.setBeforeSync(func() {
@@ -209,7 +219,7 @@ func (in *injection) crashAtNextSync(m *machine) {
 	})
 }
 
-// crash does nothing if the member has crashed in Disk.Sync already.
+// crash crashes a member, or completes its crash in Disk.Sync. It does nothing if waitUntil has completed that crash already.
 func (in *injection) crash(m *machine) {
 	if !m.running {
 		return
@@ -219,13 +229,13 @@ func (in *injection) crash(m *machine) {
 	} else {
 		in.log("crash", m)
 	}
-	in.p.crash(m)
+	in.planet.crash(m)
 }
 
 func (in *injection) start(m *machine) {
 	in.log("start", m)
 	delete(in.held, m)
-	in.p.Start(m.name)
+	in.planet.Start(m.name)
 	if in.restart != nil {
 		in.restart(m.name)
 	}

@@ -11,7 +11,8 @@ import (
 func awaitIdle() {
 	bubble := parseStacks(stacks(false))[0].bubble
 	busy := func(g goroutine) bool {
-		return g.bubble == bubble && !g.durable() && g.works() && !strings.Contains(g.stack, "meshtest.awaitIdle(")
+		isCaller := strings.Contains(g.stack, "meshtest.awaitIdle(") // this goroutine, or another that waits here
+		return g.bubble == bubble && !g.durable() && g.mayProgress() && !isCaller
 	}
 	for bubble != "" && slices.ContainsFunc(parseStacks(stacks(true)), busy) {
 		runtime.Gosched()

@@ -20,7 +20,7 @@ import (
 
 // Member is what one run of a program has: from a start until the next crash or stop.
 type Member struct {
-	// Name is that of the member, and Site is that of its site.
+	// Name is the name of the member, and Site is the name of its site.
 	Name, Site string
 	// Gateway has the sockets of this run.
 	Gateway *meshnet.Gateway
@@ -46,39 +46,40 @@ var (
 // returnTimeout is how long a Program may take to return after its context has ended.
 const returnTimeout = time.Minute
 
-// machine is what the runs of a member share.
+// machine is the part of a member that survives crashes and stops: its host, its mesh state and its programs.
 type machine struct {
 	name, site string
 	host       *overlaytest.Host
 	store      *overlay.MemStore
 	programs   []Program
-	run        *run // the last one
+	run        *run // the current run, or the last run if the member is not running
 	running    bool
 	debounce   time.Duration // differs between members, so that their WireGuard handshakes never cross
 
 	id     overlay.GatewayID
-	inside simhook.Inside // nil unless it is running
+	inside simhook.Inside // the internals of the gateway; nil unless the member is running
 
-	seed   uint64
+	seed   uint64     // for the generators that shuffle makes
 	mu     sync.Mutex // guards random
 	random *rand.Rand // chooses among replicas
 }
 
-// run is one run of a member.
+// run is the life of a member from one start to the next crash or stop.
 type run struct {
 	gateway  *meshnet.Gateway
 	disk     *Disk
 	inside   simhook.Inside
-	launch   func(Program)
-	cancel   context.CancelCauseFunc
-	returned []chan struct{} // of each Program
+	launch   func(Program)           // starts a Program in its own goroutine
+	cancel   context.CancelCauseFunc // cancels the context of the programs
+	returned []chan struct{}         // one for each Program; closed when the Program has returned
 }
 
 func newMachine(name, site string, host *overlaytest.Host) *machine {
 	return &machine{name: name, site: site, host: host, store: new(overlay.MemStore), run: &run{disk: newDisk(nil)}}
 }
 
-// shuffle orders replicas. The lookups that have waited for a path wake at one instant, in the order of the scheduler.
+// shuffle orders the replicas for a lookup that was called at began, in a way that the seed determines.
+// The lookups that have waited for a path wake at one instant, in the order of the scheduler.
 // Each of those lookups therefore draws from a generator of its own, which depends on the time of its call.
 func (m *machine) shuffle(began time.Time, n int, swap func(i, j int)) {
 	if time.Now().After(began) {
@@ -105,7 +106,7 @@ func (p *Planet) Go(name string, program Program) {
 // Gateway returns the gateway of a running member.
 func (p *Planet) Gateway(member string) *meshnet.Gateway {
 	p.t.Helper()
-	return p.inState(p.one(member).name, true)[0].run.gateway
+	return p.inState(p.singleMember(member).name, true)[0].run.gateway
 }
 
 // inState returns the members of a name that are running, or those that are not. It ends the test if there is none.
@@ -113,7 +114,7 @@ func (p *Planet) inState(name string, running bool) []*machine {
 	p.t.Helper()
 	found := slices.DeleteFunc(p.named(name), func(m *machine) bool { return m.running != running })
 	switch {
-	case len(found) > 0:
+	case len(found) > 0: // no failure
 	case running:
 		p.t.Fatalf("meshtest: the gateway of %s is stopped; call Start first", name)
 	default:
@@ -149,18 +150,20 @@ func (p *Planet) Crash(name string) {
 	}
 }
 
+// crash cuts the member off the network, kills its run, and closes its gateway in the background.
 func (p *Planet) crash(m *machine) {
 	m.host.Crash()
-	m.store = m.store.Clone()
+	m.store = m.store.Clone() // the next run must not see what the closing gateway still writes
 	r := m.run
 	r.kill()
 	ended, cancel := context.WithCancel(context.Background())
 	cancel()
-	p.running.Go(func() { _ = r.gateway.Shutdown(ended) }) // it cannot deliver written data
+	p.running.Go(func() { _ = r.gateway.Shutdown(ended) }) // does not wait, because written data cannot be delivered
 	p.setRunning(m, false)
 }
 
-// kill takes from the programs all that they could affect. Any goroutine may call it, also several times.
+// kill makes the sockets and the disk of a run fail, and cancels its programs, so that the programs have no further effect.
+// Any goroutine may call kill, also several times.
 func (r *run) kill() {
 	r.disk.crash(func() {
 		r.inside.Crash(fmt.Errorf("%w: %w", ErrCrashed, overlay.ErrClosed))
@@ -183,6 +186,8 @@ func (p *Planet) Start(name string) *meshnet.Gateway {
 	return stopped[0].run.gateway
 }
 
+// start begins a new run: it starts the member's gateway, with the hooks that make a run repeatable, and launches the
+// programs. ticket is empty unless the member joins.
 func (p *Planet) start(m *machine, ticket string) {
 	p.t.Helper()
 	r := &run{disk: m.run.disk.next()}
@@ -210,7 +215,8 @@ func (p *Planet) start(m *machine, ticket string) {
 		Debounce: m.debounce,
 		Resolved: dialInTurn,
 		OneFlow:  !p.options.RealTime,
-		// The exchange after a restart has a random time, and its two instant handshakes would drop the packets in flight.
+		// After a restart, the exchange of preshared keys would come at a random time, and its two instant handshakes
+		// would drop the packets in flight.
 		NoPresharedKeys: m.run.gateway != nil,
 		Settle:          func() { time.Sleep(time.Microsecond) }, // in a bubble, all other goroutines then wait
 		Opened:          func(i simhook.Inside) { r.inside = i },
@@ -248,23 +254,31 @@ func dialInTurn(waited, limit time.Duration) {
 	}
 }
 
-// call reports how a program fails. After a crash a real program would not run, so nothing counts that it does then.
+// call runs a program, and fails the test if the program panics or returns an unexpected error.
+// After a crash a real program would not run at all, so call ignores what the program does then.
 func (p *Planet) call(ctx context.Context, program Program, m *Member) {
 	defer func() {
 		if value := recover(); value != nil && !m.Disk.hasCrashed() {
 			p.t.Errorf("meshtest: the program of %s has panicked: %v\n%s", m.Name, value, debug.Stack())
 		}
 	}()
-	if err := program(ctx, m); err != nil && !m.Disk.hasCrashed() && (ctx.Err() == nil || !reportsStop(err)) {
+	err := program(ctx, m)
+	if err == nil || m.Disk.hasCrashed() {
+		return
+	}
+	stoppedCleanly := ctx.Err() != nil && reportsStop(err)
+	if !stoppedCleanly {
 		p.t.Errorf("meshtest: the program of %s has failed: %v", m.Name, err)
 	}
 }
 
+// reportsStop reports whether err only says that the program was stopped. See Program.
 func reportsStop(err error) bool {
 	expected := []error{ErrStopped, context.Canceled, net.ErrClosed, http.ErrServerClosed}
 	return slices.ContainsFunc(expected, func(target error) bool { return errors.Is(err, target) })
 }
 
+// setRunning records that a member has started or ended, and makes the other members notice the change.
 func (p *Planet) setRunning(m *machine, running bool) {
 	m.running = running
 	p.mu.Lock()
@@ -274,10 +288,11 @@ func (p *Planet) setRunning(m *machine, running bool) {
 		m.inside = m.run.inside
 	}
 	p.mu.Unlock()
-	p.noticeChanges()
+	p.reprobeChanged()
 }
 
-// awaitReturn waits for the programs of a run that was cancelled, and fails the test if one does not return.
+// awaitReturn waits for the programs of a cancelled run. If a program does not return in time, awaitReturn fails the test
+// and returns false.
 func (p *Planet) awaitReturn(m *machine) bool {
 	timeout := time.After(returnTimeout)
 	programs := m.run.returned

@@ -26,11 +26,11 @@ type Planet struct {
 	network  *overlaytest.Network
 	machines []*machine
 	hosts    map[string][]netip.Addr // by site
-	random   *rand.Rand              // of InjectFaults
+	random   *rand.Rand              // chooses the faults of InjectFaults
 	running  sync.WaitGroup          // the replay of the file, and gateways that are closing
 
 	mu        sync.Mutex           // guards all below and machine.inside, which the replay of the file uses too
-	links     planet.Table         // in effect
+	links     planet.Table         // the links that are in effect
 	connected map[[2]*machine]bool // whether probes passed between two members at the last change
 }
 
@@ -96,6 +96,7 @@ func RunWith(t *testing.T, o Options, test func(*testing.T, *Planet)) {
 	}
 }
 
+// newPlanet creates the members and their mesh, and returns when all members reach each other.
 func newPlanet(t testing.TB, o Options) *Planet {
 	if o.Planet == nil || len(o.Planet.Sites) == 0 {
 		t.Fatal("meshtest: want a planet with at least one site")
@@ -131,6 +132,7 @@ func newPlanet(t testing.TB, o Options) *Planet {
 	return p
 }
 
+// addMachines checks Options.Members, and creates a machine for each member of each site.
 func (p *Planet) addMachines() error {
 	for site, n := range p.options.Members {
 		if !slices.Contains(p.Sites(), site) {
@@ -161,7 +163,7 @@ func (p *Planet) addMachines() error {
 	return nil
 }
 
-// begin starts the timeline of the file.
+// begin starts the timeline of the file. In virtual time, it first waits for at least settleTime.
 func (p *Planet) begin() {
 	if !p.options.RealTime {
 		time.Sleep(time.Until(time.Now().Truncate(settleTime).Add(2 * settleTime)))
@@ -180,6 +182,7 @@ func (p *Planet) begin() {
 	}
 }
 
+// setLinks applies links to the emulated network.
 func (p *Planet) setLinks(links planet.Table) error {
 	if err := p.network.SetDistances(links, p.hosts); err != nil {
 		return err
@@ -187,7 +190,7 @@ func (p *Planet) setLinks(links planet.Table) error {
 	p.mu.Lock()
 	maps.Copy(p.links, links)
 	p.mu.Unlock()
-	p.noticeChanges()
+	p.reprobeChanged()
 	return nil
 }
 
@@ -259,18 +262,18 @@ func (p *Planet) Partition(groups ...[]string) {
 		}
 	}
 	p.network.Partition(hosts...)
-	p.noticeChanges()
+	p.reprobeChanged()
 }
 
 // Heal ends the partition. The members reach each other again after a round trip.
 func (p *Planet) Heal() {
 	p.network.Heal()
-	p.noticeChanges()
+	p.reprobeChanged()
 }
 
-// noticeChanges makes two members notice after a fixed time that they have lost or found each other.
-// Their own probes have random intervals.
-func (p *Planet) noticeChanges() {
+// reprobeChanged restarts the probing between two members whose connectivity has changed. The members then notice the
+// change after a fixed time. Their regular probes have random intervals, which would make a run unrepeatable.
+func (p *Planet) reprobeChanged() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	passes := func(from, to *machine) bool {
@@ -279,7 +282,8 @@ func (p *Planet) noticeChanges() {
 	}
 	for _, a := range p.machines {
 		for _, b := range p.machines {
-			pair, connected := [2]*machine{a, b}, passes(a, b) && passes(b, a)
+			pair := [2]*machine{a, b}
+			connected := passes(a, b) && passes(b, a)
 			if connected != p.connected[pair] && a.inside != nil {
 				a.inside.ProbeAfresh(b.id)
 			}
@@ -298,8 +302,8 @@ func (p *Planet) named(name string) []*machine {
 	return found
 }
 
-// one is named for a method that needs a single member.
-func (p *Planet) one(name string) *machine {
+// singleMember returns the single member that a name stands for. It ends the test if the name is a site with several members.
+func (p *Planet) singleMember(name string) *machine {
 	p.t.Helper()
 	found := p.named(name)
 	if len(found) > 1 {

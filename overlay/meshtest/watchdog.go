@@ -68,18 +68,20 @@ func runInBubble(t *testing.T, seed uint64, test func(*testing.T)) {
 	}
 }
 
-// watchdog observes a bubble from outside.
+// watchdog observes a bubble from outside, in real time. A goroutine in the bubble counts the virtual seconds. While that
+// count stands still, check looks at the stacks of the bubble's goroutines.
 type watchdog struct {
-	bubble atomic.Pointer[string]
-	beats  atomic.Uint64 // virtual seconds
+	bubble atomic.Pointer[string] // the ID of the bubble, as stack traces show it
+	beats  atomic.Uint64          // the virtual seconds that have passed
 
 	// Only check uses the rest.
 	lastBeats uint64
 	stalled   int      // checks since the last beat
 	blocked   []string // the goroutines that stopped the clock at the last check
-	frozen    int      // checks in a row that have found them
+	frozen    int      // checks in a row that have found the same goroutines blocked
 }
 
+// beat runs in the bubble, and counts virtual seconds until done is closed.
 func (w *watchdog) beat(done <-chan struct{}) {
 	ticker := time.NewTicker(time.Second)
 	defer ticker.Stop()
@@ -112,7 +114,7 @@ func (w *watchdog) check(test string) (waiting []goroutine) {
 	for _, g := range awake {
 		blocked = append(blocked, g.id+g.state)
 	}
-	if !slices.Equal(blocked, w.blocked) || slices.ContainsFunc(awake, goroutine.works) {
+	if !slices.Equal(blocked, w.blocked) || slices.ContainsFunc(awake, goroutine.mayProgress) {
 		w.frozen = 0
 	}
 	w.blocked = blocked
@@ -123,7 +125,7 @@ func (w *watchdog) check(test string) (waiting []goroutine) {
 	return slices.DeleteFunc(awake, func(g goroutine) bool { return !g.waitsForMutex() })
 }
 
-// goroutines returns those of the bubble.
+// goroutines returns the goroutines of the bubble.
 func (w *watchdog) goroutines() []goroutine {
 	bubble := w.bubble.Load()
 	return slices.DeleteFunc(parseStacks(stacks(true)), func(g goroutine) bool { return bubble == nil || g.bubble != *bubble })
@@ -135,17 +137,19 @@ type goroutine struct {
 	stack             string
 }
 
+// durable reports whether the goroutine is durably blocked, so that it does not keep the virtual clock from advancing.
 // The states are waitReasonStrings of runtime/runtime2.go, to which goroutineheader in runtime/traceback.go adds "(durable)".
 func (g goroutine) durable() bool { return strings.Contains(g.state, "(durable)") }
 
 func (g goroutine) waitsForMutex() bool { return strings.Contains(g.state, "Mutex.") }
 
-// works reports whether a goroutine may still release a mutex: it runs, or waits for the kernel or the collector.
-func (g goroutine) works() bool {
+// mayProgress reports whether a goroutine may still release a mutex: it runs, or waits for the kernel or the collector.
+func (g goroutine) mayProgress() bool {
 	waits := func(prefix string) bool { return strings.HasPrefix(g.state, prefix) }
 	return !slices.ContainsFunc([]string{"sync.", "chan ", "select"}, waits)
 }
 
+// stacks returns the stack trace of the calling goroutine, or with all set, the traces of all goroutines.
 func stacks(all bool) string {
 	for size := 1 << 16; ; size *= 4 {
 		b := make([]byte, size)
@@ -171,7 +175,7 @@ func parseStacks(text string) (list []goroutine) {
 	return list
 }
 
-// parseFrames leaves out the frames of the runtime and of package sync.
+// parseFrames returns the function and the position of each frame in a stack trace, except for the runtime and package sync.
 func parseFrames(entry string) (frames []string) {
 	for _, frame := range framePattern.FindAllStringSubmatch(entry, -1) {
 		pkg, _, _ := strings.Cut(frame[1], ".")
@@ -182,6 +186,7 @@ func parseFrames(entry string) (frames []string) {
 	return frames
 }
 
+// describe formats the top frames of the first few goroutines for a message.
 func describe(list []goroutine) string {
 	var text strings.Builder
 	for _, g := range list[:min(len(list), shownGoroutines)] {
