@@ -13,8 +13,8 @@ import (
 const fileAudit = "audit"
 
 const (
-	auditKept = 300 // events of each kind, so that a flood of one kind evicts no other
-	auditText = 300 // characters
+	auditKept = 300 // how many events of each kind are kept, so that a flood of one kind evicts no other kind
+	auditText = 300 // the longest text of an event, in characters
 	// At most auditBurst refusals are logged within auditWindow. The counters have all of them.
 	auditWindow, auditBurst = time.Minute, 20
 )
@@ -22,20 +22,20 @@ const (
 // audit is the persistent log of trust decisions.
 type audit struct {
 	store state.Store
-	dirty loop.Trigger
-	stale loop.Trigger // fired for a refusal, of which a peer can cause many
+	dirty loop.Trigger // asks the Saver for a prompt write
+	stale loop.Trigger // asks for a rate-limited write; fired for refusals, of which a peer can cause many
 
 	mu      sync.Mutex // guards all below
-	events  []Event
-	unsaved bool
+	events  []Event    // oldest first
+	unsaved bool       // events has changed since the last write
 }
 
-// Audit logs a trust decision. Watchers are not sent it; they see its effects.
+// Audit adds a trust decision to the audit log. Watchers do not receive the event; they see the effects of the decision.
 func (r *Reporter) Audit(kind Kind, gateway, site, format string, args ...any) {
 	r.record(Event{Time: r.now(), Kind: kind, Gateway: gateway, Site: site, Text: fmt.Sprintf(format, args...)})
 }
 
-// record adds an event to the audit log. The event also goes to the log, which outlasts a restore of the state.
+// record offers an event to the audit log. A kept event also goes to r.Log, which outlasts a restore of the state.
 func (r *Reporter) record(e Event) {
 	e.Text = fmt.Sprintf("%.*s", auditText, e.Text)
 	if !r.audit.add(e) {
@@ -60,7 +60,8 @@ func (r *Reporter) AuditSince(t time.Time) []Event {
 	return slices.DeleteFunc(append([]Event{}, r.audit.events...), func(e Event) bool { return e.Time.Before(t) })
 }
 
-// AuditSaver stores the audit log. It has a loop of its own, so that no record waits for the pause after an event.
+// AuditSaver returns the Saver that stores the audit log. The audit log has its own Saver, so that the pause after
+// writing an event does not delay the writing of gateway records.
 func (r *Reporter) AuditSaver() state.Saver {
 	return state.Saver{
 		Dirty: r.audit.dirty, Stale: r.audit.stale, Save: r.saveAudit, Pause: func() time.Duration { return state.SavePause },
@@ -68,6 +69,7 @@ func (r *Reporter) AuditSaver() state.Saver {
 	}
 }
 
+// saveAudit writes the audit log if it has changed. After a failure, the log still counts as changed.
 func (r *Reporter) saveAudit() error {
 	if !r.audit.setUnsaved(false) {
 		return nil
@@ -79,6 +81,7 @@ func (r *Reporter) saveAudit() error {
 	return err
 }
 
+// setUnsaved sets a.unsaved, and returns the previous value.
 func (a *audit) setUnsaved(unsaved bool) (was bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -86,7 +89,8 @@ func (a *audit) setUnsaved(unsaved bool) (was bool) {
 	return was
 }
 
-// add reports whether the audit log keeps the event.
+// add appends an event, and reports whether the audit log keeps it. The log keeps no events about connectivity, and
+// suppresses repeated refusals. If the log has auditKept events of that kind, add evicts the oldest of them.
 func (a *audit) add(e Event) bool {
 	switch e.Kind {
 	case PeerUp, PeerDown, PathChanged, PeerRestart, RouteAdded, RouteRemoved, RouteMoved:
@@ -94,31 +98,49 @@ func (a *audit) add(e Event) bool {
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	kept, recent, oldest := 0, 0, 0
-	for i, before := range slices.Backward(a.events) {
-		if before.Kind != e.Kind {
-			continue
-		}
-		kept, oldest = kept+1, i
-		if age := e.Time.Sub(before.Time).Abs(); e.Kind == Refused && age < time.Hour {
-			if age < auditWindow {
-				recent++
-			}
-			if before.Time = e.Time; before == e || recent >= auditBurst {
-				return false
-			}
+	if e.Kind == Refused && a.suppressesLocked(e) {
+		return false
+	}
+	sameKind, oldest := 0, 0
+	for i, earlier := range slices.Backward(a.events) {
+		if earlier.Kind == e.Kind {
+			sameKind++
+			oldest = i
 		}
 	}
-	if kept >= auditKept {
+	if sameKind >= auditKept {
 		a.events = slices.Delete(a.events, oldest, oldest+1)
 	}
-	a.events, a.unsaved = append(a.events, e), true
+	a.events = append(a.events, e)
+	a.unsaved = true
 	if e.Kind == Refused {
 		a.stale.Fire()
 	} else {
 		a.dirty.Fire()
 	}
 	return true
+}
+
+// suppressesLocked reports whether the log has the same refusal within an hour, or auditBurst refusals within auditWindow.
+func (a *audit) suppressesLocked(refusal Event) bool {
+	recent := 0
+	for _, earlier := range slices.Backward(a.events) {
+		if earlier.Kind != Refused {
+			continue
+		}
+		age := refusal.Time.Sub(earlier.Time).Abs()
+		if age >= time.Hour {
+			continue
+		}
+		if age < auditWindow {
+			recent++
+		}
+		earlier.Time = refusal.Time // the comparison ignores the time
+		if earlier == refusal || recent >= auditBurst {
+			return true
+		}
+	}
+	return false
 }
 
 // floods are the counters of streams and gossip for drops that are too frequent to audit one by one.
@@ -128,7 +150,8 @@ var floods = [...]struct{ counter, what string }{
 	{"dropped_source", "gossip messages with a spoofed sender"},
 }
 
-// AuditFloods logs by how much those counters have grown since the values in last, and updates last.
+// AuditFloods logs one refusal for each counter in floods that has grown since its value in last, and updates last.
+// streams and gossip are the current counters of those two components.
 func (r *Reporter) AuditFloods(last, streams, gossip map[string]uint64) {
 	for _, f := range floods {
 		if n := streams[f.counter] + gossip[f.counter]; n > last[f.counter] {

@@ -61,8 +61,9 @@ const watchBuffer = 256
 // counterLost counts the events that slow watchers lost.
 const counterLost = "events.lost"
 
+// watcher is the channel of one call of Watch, without its element type.
 type watcher struct {
-	send  func(Event) bool // false: the buffer is full
+	send  func(Event) bool // does not block; returns false if the buffer is full
 	close func()
 }
 

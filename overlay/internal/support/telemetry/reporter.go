@@ -25,7 +25,7 @@ type Reporter struct {
 	mu           sync.Mutex                   // guards all below
 	counters     map[string]uint64            // refusals and drops, by reason
 	findings     map[string][]finding.Finding // by cause
-	acknowledged []string
+	acknowledged []string                     // see Acknowledge
 	watchers     map[*watcher]struct{}
 	closed       bool
 }
@@ -53,13 +53,14 @@ func (r *Reporter) Add(name string, n uint64) {
 	r.counters[name] += n
 }
 
-// Set replaces the findings of a cause, and logs the warnings among them that are new. Their Check is the cause up to
-// a "/", after which it may name a peer, with "-" for spaces. Checks are stable names.
+// Set replaces the findings of a cause, and logs the new warnings among them. A cause may name a peer after a "/".
+// Set derives each finding's Check from the part before the "/", with "-" in place of spaces. Checks are stable names.
 func (r *Reporter) Set(cause string, findings ...finding.Finding) {
 	check, _, _ := strings.Cut(strings.ReplaceAll(cause, " ", "-"), "/")
 	findings = slices.Clone(findings)
 	for i, f := range findings {
-		findings[i].Check, findings[i].Cause = check, strings.ReplaceAll(f.Cause, "\n", "; ") // one line, also for errors.Join
+		findings[i].Check = check
+		findings[i].Cause = strings.ReplaceAll(f.Cause, "\n", "; ") // one line, also for errors.Join
 	}
 	r.mu.Lock()
 	old := r.findings[cause]
