@@ -21,7 +21,8 @@ import (
 // Store is a state.Store in memory whose disk can fill up. The zero value is empty.
 type Store struct {
 	Full atomic.Bool // Save fails with ENOSPC
-	// Fail is asked before each Save and Delete, and fails it with ENOSPC; nil fails none. Set it while nothing writes.
+	// Fail is called before each Save and Delete. If it returns true, the write fails with ENOSPC. Fail may be nil.
+	// Set it only while nothing writes.
 	Fail  func() bool
 	files sync.Map
 	lock  sync.Mutex
@@ -37,7 +38,7 @@ func (s *Store) Load(name string) ([]byte, error) {
 
 // Save implements state.Store.
 func (s *Store) Save(name string, b []byte) error {
-	if s.Full.Load() || s.Fail != nil && s.Fail() {
+	if s.Full.Load() || s.injectsFailure() {
 		return syscall.ENOSPC
 	}
 	s.files.Store(name, string(b))
@@ -46,12 +47,14 @@ func (s *Store) Save(name string, b []byte) error {
 
 // Delete implements state.Store.
 func (s *Store) Delete(name string) error {
-	if s.Fail != nil && s.Fail() {
+	if s.injectsFailure() {
 		return syscall.ENOSPC
 	}
 	s.files.Delete(name)
 	return nil
 }
+
+func (s *Store) injectsFailure() bool { return s.Fail != nil && s.Fail() }
 
 // Lock implements state.Store.
 func (s *Store) Lock() (func() error, error) {
@@ -72,9 +75,9 @@ func Must[T any](v T, err error) T {
 // CA is the root CA of a mesh named "planet", with one intermediate CA that signs whatever a test asks for.
 type CA struct {
 	Root                         *trust.Root
-	Authority, Recovery, Issuing ed25519.PrivateKey
-	Delegation                   *trust.Delegation
-	grants                       uint64
+	Authority, Recovery, Issuing ed25519.PrivateKey // the keys of the root CA, of its recovery, and of the intermediate CA
+	Delegation                   *trust.Delegation  // the certificate of the intermediate CA
+	grants                       uint64             // the number of the last grant
 }
 
 // NewCA makes a new mesh.
@@ -86,6 +89,7 @@ func NewCA() *CA {
 	return c
 }
 
+// delegate creates a new intermediate CA for the founder's organisation, which may grant any prefix.
 func (c *CA) delegate() {
 	c.Issuing = state.NewSigningKey()
 	c.Delegation = Must(trust.Delegation{
@@ -95,16 +99,17 @@ func (c *CA) delegate() {
 	}.Sign(c.Root.ID(), c.Authority))
 }
 
-// Organisation replaces the intermediate CA by that of an organisation, without limits. "" is the founder's.
+// Organisation replaces the intermediate CA by an unrestricted CA of the named organisation. "" is the founder's organisation.
 func (c *CA) Organisation(name string) {
-	if c.delegate(); name != "" {
+	c.delegate()
+	if name != "" {
 		d := *c.Delegation
 		d.Kind, d.Number, d.Organisation = trust.KindOrganisation, trust.NumberOf(name), name
 		c.Delegation = Must(d.Sign(c.Root.ID(), c.Authority))
 	}
 }
 
-// Rotate replaces the keys of both CAs and returns the signed epoch that announces it.
+// Rotate replaces the keys of both CAs, and returns the signed epoch that announces the new root key.
 func (c *CA) Rotate() []byte {
 	recovery := c.Recovery
 	c.Authority, c.Recovery = state.NewSigningKey(), state.NewSigningKey()
@@ -124,12 +129,12 @@ func (c *CA) Revoke(g *Gateway, until time.Time) []byte {
 	}.Sign(c.Root.ID(), c.Authority))
 }
 
-// Gateway is keys and a certificate.
+// Gateway is a test gateway that does not run. It has keys and a certificate, and can sign records.
 type Gateway struct {
 	Keys     state.Keys
 	Chain    trust.Chain
 	ID       trust.GatewayID
-	Sequence uint64 // of the last record
+	Sequence uint64 // the sequence number of the last record
 	ca       *CA
 }
 
@@ -141,15 +146,18 @@ func (c *CA) Gateway(name, site string, prefixes ...string) *Gateway {
 		c.grants++
 		cert.Grants = append(cert.Grants, trust.Grant{Prefix: netip.MustParsePrefix(p), Number: c.grants})
 	}
-	g.Chain.Certificate, g.ID = &cert, trust.IDOf(c.Root.ID(), cert.Identity)
+	g.Chain.Certificate = &cert
+	g.ID = trust.IDOf(c.Root.ID(), cert.Identity)
 	g.Renew()
 	return g
 }
 
 // Renew replaces Chain by a certificate of the next generation, after the given changes to it.
 func (g *Gateway) Renew(changes ...func(*trust.Certificate)) trust.Chain {
-	cert, now := *g.Chain.Certificate, time.Now().Truncate(time.Second)
-	cert.Generation, cert.NotBefore, cert.NotAfter = cert.Generation+1, now.Add(-24*time.Hour), now.AddDate(0, 0, 30)
+	cert := *g.Chain.Certificate
+	now := time.Now().Truncate(time.Second)
+	cert.Generation++
+	cert.NotBefore, cert.NotAfter = now.Add(-24*time.Hour), now.AddDate(0, 0, 30)
 	Must(rand.Read(cert.Serial[:]))
 	for _, change := range changes {
 		change(&cert)
