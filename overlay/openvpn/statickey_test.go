@@ -45,7 +45,8 @@ func TestStaticKeyIsNeverPrinted(t *testing.T) {
 	var log strings.Builder
 	slog.New(slog.NewTextHandler(&log, nil)).Info("x", "key", key, "config", Static{Key: key})
 	out := fmt.Sprintf("%v %+v %#v %s %x %v %v", key, key, key, key, key, Static{Key: key}, &Static{Key: key}) + log.String()
-	if strings.Contains(out, secret) || strings.Contains(out, fmt.Sprint(key.raw[0], " ", key.raw[1])) || !strings.Contains(out, "[redacted]") {
+	showsKey := strings.Contains(out, secret) || strings.Contains(out, fmt.Sprint(key.raw[0], " ", key.raw[1]))
+	if showsKey || !strings.Contains(out, "[redacted]") {
 		t.Errorf("key is in %q", out)
 	}
 }
