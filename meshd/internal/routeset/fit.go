@@ -10,11 +10,10 @@ import (
 
 // Constraints are the conditions that route sets must be compatible with.
 type Constraints struct {
-	Granted   []netip.Prefix
-	Announced []netip.Prefix // without any set, and without attached routers
+	Granted   []netip.Prefix // the prefixes that the gateway is allowed to announce
+	Announced []netip.Prefix // what the configuration announces, without the sets and the attached routers
 	Attached  []Attached
-	// NoLAN says why this gateway routes nothing through hosts of LANs; empty
-	// means that it does.
+	// NoLAN is the reason why this gateway cannot route through hosts of its LANs. It is empty if the gateway can.
 	NoLAN string
 }
 
@@ -24,8 +23,8 @@ type Attached struct {
 	Prefixes []netip.Prefix
 }
 
-// Fit returns the sets that are compatible with the constraints and with each other, and an
-// *Error for each of the rest, by name. Of two conflicting sets the earlier one wins.
+// Fit returns the sets that are compatible with the constraints and with each other. problems has an *Error for each
+// other set, by the name of the set. Of two conflicting sets, the earlier set wins.
 func Fit(sets []Set, a Constraints) (fitting []Set, problems map[string]error) {
 	fitting, problems = slices.Clone(sets), make(map[string]error)
 	for {
@@ -34,20 +33,23 @@ func Fit(sets []Set, a Constraints) (fitting []Set, problems map[string]error) {
 			return fitting, problems
 		}
 		problems[fitting[i].Name] = &Error{fitting[i].Name, err}
-		fitting = slices.Delete(fitting, i, i+1) // others may depend on it
+		// Check all sets again, because a LAN route of another set may rely on a prefix that the removed set announced.
+		fitting = slices.Delete(fitting, i, i+1)
 	}
 }
 
-// firstConflict returns the first set that does not fit, and why.
+// firstConflict returns the index of the first set that does not fit, and the reason. The error is nil if all sets fit.
+// It checks the announcements of all sets first, because a LAN route may lie within a prefix that any set announces.
 func (a Constraints) firstConflict(sets []Set) (int, error) {
 	announced := slices.Clone(a.Announced)
-	lan := 0
+	lanRoutes := 0
 	for i, s := range sets {
 		if err := a.checkAnnounce(s); err != nil {
 			return i, err
 		}
 		announced = append(announced, s.Announce...)
-		if lan += len(s.LAN); i >= MaxSets || lan > MaxAllLAN {
+		lanRoutes += len(s.LAN)
+		if i >= MaxSets || lanRoutes > MaxAllLAN {
 			return i, fmt.Errorf("want at most %d sets with at most %d routes in all", MaxSets, MaxAllLAN)
 		}
 	}
@@ -61,6 +63,8 @@ func (a Constraints) firstConflict(sets []Set) (int, error) {
 	return 0, nil
 }
 
+// checkAnnounce refuses a prefix that is not granted, that overlaps the prefixes of an attached router, or that contains
+// a more specific prefix of the configuration.
 func (a Constraints) checkAnnounce(s Set) error {
 	for _, p := range s.Announce {
 		if !covered(p, a.Granted) {
@@ -78,6 +82,8 @@ func (a Constraints) checkAnnounce(s Set) error {
 	return nil
 }
 
+// checkLAN checks one LAN route. announced has the prefixes of the configuration and of all sets. before has the earlier
+// sets, which must not route the same prefix through another next hop.
 func (a Constraints) checkLAN(r overlay.LANRoute, announced []netip.Prefix, before []Set) error {
 	if a.NoLAN != "" {
 		return fmt.Errorf("lan %v via %v: %s", r.Prefix, r.Via, a.NoLAN)
@@ -101,8 +107,8 @@ func (a Constraints) checkLAN(r overlay.LANRoute, announced []netip.Prefix, befo
 	return nil
 }
 
-// checkAttached refuses a prefix behind an attached router: that is announced only while the
-// router is up, and routed to it.
+// checkAttached refuses a prefix that overlaps a prefix of an attached router. The gateway announces the router's
+// prefixes only while the router is up, and routes them to the router.
 func (a Constraints) checkAttached(p netip.Prefix) error {
 	for _, o := range a.Attached {
 		for _, q := range o.Prefixes {
@@ -114,13 +120,13 @@ func (a Constraints) checkAttached(p netip.Prefix) error {
 	return nil
 }
 
-// Merge adds what sets announce to routes, without what is covered already.
+// Merge returns routes plus the prefixes that the sets announce. It leaves out a prefix that another route covers.
 func Merge(routes []overlay.Route, sets []Set) []overlay.Route {
 	var more []netip.Prefix
 	for _, s := range sets {
 		more = append(more, s.Announce...)
 	}
-	// The shortest first: it may cover others.
+	// Add the shortest prefixes first, because they may cover longer prefixes.
 	slices.SortStableFunc(more, func(a, b netip.Prefix) int { return a.Bits() - b.Bits() })
 	out := slices.Clone(routes)
 	for _, p := range more {
@@ -136,7 +142,8 @@ func Merge(routes []overlay.Route, sets []Set) []overlay.Route {
 // priority of the route that contains the next hop, and any other prefix the best priority of routes.
 func priority(p netip.Prefix, routes []overlay.Route, lan []overlay.LANRoute) uint16 {
 	for _, l := range lan {
-		if at := slices.IndexFunc(routes, func(r overlay.Route) bool { return r.Prefix.Contains(l.Via) }); at >= 0 && p.Overlaps(l.Prefix) {
+		at := slices.IndexFunc(routes, func(r overlay.Route) bool { return r.Prefix.Contains(l.Via) })
+		if at >= 0 && p.Overlaps(l.Prefix) {
 			return routes[at].Priority
 		}
 	}
@@ -159,6 +166,7 @@ func LAN(sets []Set) []overlay.LANRoute {
 	return out
 }
 
+// covered reports whether p lies within one of the prefixes in by.
 func covered(p netip.Prefix, by []netip.Prefix) bool {
 	return slices.ContainsFunc(by, func(q netip.Prefix) bool { return covers(q, p) })
 }

@@ -3,9 +3,8 @@
 // add while meshd runs. They are merged with what the configuration and
 // attached routers announce, and persist across restarts.
 //
-// Parse reads a set as it arrives; Fit says which sets are compatible with each
-// other and with the configuration; Load and Save keep them. All of it is
-// without effect on the mesh and the host.
+// [Parse] reads and validates one set. [Fit] selects the sets that are compatible with each other and with the
+// configuration. [Load] and [Save] read and write the state file. No function changes the mesh or the host's routes.
 package routeset
 
 import (
@@ -27,14 +26,13 @@ type Set struct {
 	// Name has 1 to 63 lower-case letters, digits, dots and hyphens, with a
 	// letter or digit at both ends.
 	Name string `json:"name"`
-	// Announce are prefixes to announce, in ascending order; none overlaps
-	// another one.
+	// Announce are the prefixes to announce, in ascending order. They do not overlap.
 	Announce []netip.Prefix `json:"announce"`
 	// LAN are routes through hosts of the LANs, ascending by prefix.
 	LAN []overlay.LANRoute `json:"lan"`
 }
 
-// Equal reports whether two sets say the same.
+// Equal reports whether two sets have the same name, prefixes and routes.
 func (s Set) Equal(o Set) bool {
 	return s.Name == o.Name && slices.Equal(s.Announce, o.Announce) && slices.Equal(s.LAN, o.LAN)
 }
@@ -42,17 +40,16 @@ func (s Set) Equal(o Set) bool {
 // Status is a set and whether it is in effect.
 type Status struct {
 	Set
-	// Problem says why it is not; empty means that it is.
+	// Problem is the reason why the set is not in effect. It is empty while the set is in effect.
 	Problem string `json:"problem,omitempty"`
 }
 
-// Bounds. A record announces 64 prefixes, so no set needs more; a LAN has
-// seldom more than 256 hosts.
+// The limits of route sets.
 const (
 	MaxSets     = 32
-	MaxAnnounce = 64
-	MaxLAN      = 256
-	MaxAllLAN   = 1024 // of all sets, overlay's bound
+	MaxAnnounce = 64   // in one set; a gateway's record has room for 64 prefixes, so no set needs more
+	MaxLAN      = 256  // in one set; a LAN seldom has more than 256 hosts
+	MaxAllLAN   = 1024 // in all sets together; this is the limit of package overlay
 	maxName     = 63
 )
 
@@ -80,8 +77,8 @@ func (e *Error) Unwrap() error { return e.Err }
 // ErrUnknown says that there is no set of that name.
 var ErrUnknown = errors.New("no such route set")
 
-// content is the JSON form of a set without its name. The words are read as
-// text, so that what is wrong with them can be told.
+// content is the JSON form of a set without its name. Prefixes and addresses are decoded as strings, so that an error
+// can say what is wrong with each value.
 type content struct {
 	Announce []string `json:"announce"`
 	LAN      []struct {
@@ -94,7 +91,7 @@ type content struct {
 //
 //	{"announce": ["10.128.0.0/18"], "lan": [{"prefix": "10.128.1.0/24", "via": "192.168.10.101"}]}
 //
-// A set that is not exactly so is a *Fault.
+// If the name or the input is invalid, the error is a *Fault.
 func Parse(name string, b []byte) (Set, error) {
 	if err := CheckName(name); err != nil {
 		return Set{}, err
@@ -106,25 +103,26 @@ func Parse(name string, b []byte) (Set, error) {
 	if err := json.Unmarshal(b, &c); err != nil {
 		return Set{}, &Fault{name, inputerr.JSON(err).Error()}
 	}
-	s, faults := c.set(name)
+	s, faults := c.toSet(name)
 	if len(faults) > 0 {
 		return Set{}, &Fault{name, strings.Join(faults, "; ")}
 	}
 	return s, nil
 }
 
-// CheckName says what is wrong with the name of a set, as a *Fault.
+// CheckName returns a *Fault if name is not a valid name of a set.
 func CheckName(name string) error {
-	alnum := func(r rune) bool { return r >= 'a' && r <= 'z' || r >= '0' && r <= '9' }
-	ends := name != "" && alnum(rune(name[0])) && alnum(rune(name[len(name)-1]))
-	if !ends || len(name) > maxName || strings.ContainsFunc(name, func(r rune) bool { return !alnum(r) && r != '.' && r != '-' }) {
+	alnum := func(r rune) bool { return (r >= 'a' && r <= 'z') || (r >= '0' && r <= '9') }
+	forbidden := func(r rune) bool { return !alnum(r) && r != '.' && r != '-' }
+	validEnds := name != "" && alnum(rune(name[0])) && alnum(rune(name[len(name)-1]))
+	if !validEnds || len(name) > maxName || strings.ContainsFunc(name, forbidden) {
 		return &Fault{name, fmt.Sprintf("not a name; want 1 to %d lower-case letters, digits, dots and hyphens", maxName)}
 	}
 	return nil
 }
 
-// set reads the words of c. It goes on after faults.
-func (c content) set(name string) (Set, []string) {
+// toSet parses the values of c into a sorted Set. It continues after an invalid value, and returns all faults.
+func (c content) toSet(name string) (Set, []string) {
 	var faults []string
 	fault := func(format string, args ...any) { faults = append(faults, fmt.Sprintf(format, args...)) }
 	switch n, m := len(c.Announce), len(c.LAN); {
@@ -183,6 +181,7 @@ func parsePrefix(word string) (netip.Prefix, error) {
 	return p, nil
 }
 
+// parseVia parses the next hop of the route to p.
 func parseVia(word string, p netip.Prefix) (netip.Addr, error) {
 	via, err := netip.ParseAddr(word)
 	switch {
@@ -196,11 +195,11 @@ func parseVia(word string, p netip.Prefix) (netip.Addr, error) {
 	return via, nil
 }
 
-// knownKeys are the keys of each object, by its depth.
+// knownKeys are the valid keys of a JSON object, by its depth: 0 is the set, and 1 is a LAN route.
 var knownKeys = [][]string{{"announce", "lan"}, {"prefix", "via"}}
 
-// checkKeys refuses what encoding/json accepts: keys that are written in
-// another way or twice, and anything after the one value.
+// checkKeys refuses input that encoding/json would accept: unknown keys, keys in another case, and duplicate keys.
+// It also refuses data after the object.
 func checkKeys(b []byte) error {
 	dec := json.NewDecoder(bytes.NewReader(b))
 	if t, err := dec.Token(); err != nil || t != json.Delim('{') {
@@ -215,7 +214,7 @@ func checkKeys(b []byte) error {
 	return nil
 }
 
-// checkObject reads the rest of an object.
+// checkObject checks the keys and values of an object whose opening brace has been read, and reads the closing brace.
 func checkObject(dec *json.Decoder, depth int) error {
 	seen := make(map[string]bool)
 	for dec.More() {
@@ -239,7 +238,7 @@ func checkObject(dec *json.Decoder, depth int) error {
 	return err
 }
 
-// checkValue reads a value with all that is in it.
+// checkValue reads one value, and checks the objects in it. depth is the depth of those objects.
 func checkValue(dec *json.Decoder, depth int) error {
 	t, err := dec.Token()
 	switch {
@@ -247,7 +246,7 @@ func checkValue(dec *json.Decoder, depth int) error {
 		return err
 	case t == json.Delim('{'):
 		return checkObject(dec, depth)
-	case t != json.Delim('['):
+	case t != json.Delim('['): // a scalar
 		return nil
 	}
 	for dec.More() {
@@ -255,7 +254,7 @@ func checkValue(dec *json.Decoder, depth int) error {
 			return err
 		}
 	}
-	_, err = dec.Token()
+	_, err = dec.Token() // the closing bracket
 	return err
 }
 

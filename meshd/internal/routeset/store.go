@@ -14,7 +14,7 @@ import (
 // File is the name of the state file with all sets.
 const File = "routesets"
 
-// stored is what is in the file.
+// stored is the JSON form of the state file.
 type stored struct {
 	Version int   `json:"version"`
 	Sets    []Set `json:"sets"`
@@ -22,8 +22,8 @@ type stored struct {
 
 const storedVersion = 1
 
-// Load reads the sets that Save stored, in the order of their names. A file
-// that is not what Save writes is overlay.ErrStateCorrupt.
+// Load reads the sets that Save stored, in the order of their names. Without a file, there are no sets.
+// The error for a file with invalid content wraps overlay.ErrStateCorrupt.
 func Load(store overlay.Store) ([]Set, error) {
 	b, err := store.Load(File)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -39,7 +39,8 @@ func Load(store overlay.Store) ([]Set, error) {
 	return sets, nil
 }
 
-// decode reads a file. Every set in it must be one that Parse accepts.
+// decode parses the state file. It encodes each set again and passes it to Parse, so that a stored set gets the same
+// checks as a new set.
 func decode(b []byte) ([]Set, error) {
 	var s stored
 	if err := json.Unmarshal(b, &s); err != nil {
@@ -66,12 +67,12 @@ func decode(b []byte) ([]Set, error) {
 	return s.Sets, nil
 }
 
-// contentOf is the form that Parse reads.
+// contentOf returns a value whose JSON encoding Parse reads.
 func contentOf(s Set) map[string]any {
 	return map[string]any{"announce": s.Announce, "lan": s.LAN}
 }
 
-// Save stores all sets, on disk before it returns.
+// Save stores all sets. They are on disk when Save returns.
 func Save(store overlay.Store, sets []Set) error {
 	sorted := slices.SortedFunc(slices.Values(sets), byName)
 	b, err := json.MarshalIndent(stored{storedVersion, sorted}, "", "  ")
