@@ -19,11 +19,12 @@ const (
 	topologyP2P    = "p2p"
 )
 
+// topology returns the topology in effect. The default is net30, but subnet for the option "server" of OpenVPN 2.7.
 func (r *reader) topology() string {
 	switch o := r.last("topology", "ifconfig-pool-linear"); {
 	case o.Name == "topology":
 		return o.Args[0]
-	case o.isSet():
+	case o.isSet(): // ifconfig-pool-linear
 		return topologyP2P
 	case r.server.Version >= V27 && r.has("server"):
 		return topologySubnet
@@ -31,10 +32,12 @@ func (r *reader) topology() string {
 	return topologyNet30
 }
 
+// readAddresses reads the server's addresses, the pools and the routes. It stops early after a refusal, because the
+// later steps need valid addresses.
 func (r *reader) readAddresses() {
-	r.only("topology", topologySubnet, topologyNet30, topologyP2P)
+	r.allowOnly("topology", topologySubnet, topologyNet30, topologyP2P)
 	refusals := len(r.Refusals)
-	origin := r.last("server")
+	origin := r.last("server") // the option that gives the server its IPv4 address
 	switch {
 	case origin.isSet():
 		r.readServer(origin)
@@ -54,6 +57,8 @@ func (r *reader) readAddresses() {
 	}
 }
 
+// readServer expands "server NETWORK NETMASK [nopool]". The server takes the first host address of the subnet.
+// With the topologies net30 and p2p, the pool excludes the first /30 and, in a subnet larger than /29, the last /30.
 func (r *reader) readServer(o Option) {
 	s := r.server
 	subnet, err := parseNetwork(o.Args[0], o.Args[1])
@@ -85,7 +90,8 @@ func (r *reader) readServer(o Option) {
 	}
 }
 
-// readIfconfig reads a server that spells out what the option "server" stands for.
+// readIfconfig reads the address of a server that has "mode server" and "ifconfig" instead of the option "server".
+// Such a server has no pool unless readPool finds ifconfig-pool.
 func (r *reader) readIfconfig(o Option) {
 	s := r.server
 	s.noPool = true
@@ -98,10 +104,12 @@ func (r *reader) readIfconfig(o Option) {
 		s.Interface.Peer = r.address(o, 1)
 	}
 	own := s.Interface.Addresses[0]
+	// openvpn.Pool needs a subnet of /16 to /29 even if the server assigns no dynamic addresses.
 	s.Pool.Subnet = netip.PrefixFrom(own.Addr(), min(max(own.Bits(), 16), 29)).Masked()
 }
 
-// readPool follows ifconfig_pool_init and multi_select_virtual_addr.
+// readPool sets the netmask or remote address that clients get, and applies the option ifconfig-pool. origin is the
+// option "server" or "ifconfig". readPool follows ifconfig_pool_init and multi_select_virtual_addr.
 func (r *reader) readPool(origin Option) {
 	s := r.server
 	own := s.Interface.Addresses[0]
@@ -128,12 +136,13 @@ func (r *reader) readPool(origin Option) {
 	if !first.IsValid() || !last.IsValid() {
 		return
 	}
-	reserved := 2 // the addresses at the start of a subnet that package openvpn never assigns
-	if s.Pool.Net30 {
+	reserved := 2     // the addresses at the start of a subnet that package openvpn never assigns
+	if s.Pool.Net30 { // round the range outwards to whole /30 blocks
 		first = netip.PrefixFrom(first, 30).Masked().Addr()
 		last = offset(netip.PrefixFrom(last, 30).Masked().Addr(), 3)
 		reserved = 4
 	}
+	// Widen the subnet until it contains the whole range after its reserved addresses.
 	for bits := s.Pool.Subnet.Bits(); bits >= 16; bits-- {
 		subnet := netip.PrefixFrom(first, bits).Masked()
 		if subnet.Contains(last) && !first.Less(offset(subnet.Addr(), reserved)) {
@@ -147,13 +156,14 @@ func (r *reader) readPool(origin Option) {
 	r.refuse(o, fmt.Sprintf("meshd needs a pool within one /16, without the first %d addresses", reserved), "")
 }
 
+// readAddresses6 reads the server's IPv6 address and pool, from server-ipv6 or else from ifconfig-ipv6 and ifconfig-ipv6-pool.
 func (r *reader) readAddresses6() {
 	s := r.server
-	var own, pool netip.Prefix
+	var own, pool netip.Prefix // the address of pool is the first dynamic address
 	if o := r.last("server-ipv6"); o.isSet() {
 		subnet, err := parseNetwork6(o.Args[0])
 		r.check(o, err)
-		first := 0x1000
+		first := 0x1000 // the offset of the pool in the subnet
 		if subnet.Bits() >= 112 && s.Version > V24 {
 			first = 2
 		}
@@ -167,7 +177,7 @@ func (r *reader) readAddresses6() {
 			pool, err = parseNetwork6(o.Args[0])
 			r.check(o, err)
 			hostPart := netip.PrefixFrom(pool.Addr(), max(pool.Bits(), 96))
-			if hostPart == hostPart.Masked() && s.Version > V24 { // the anycast address of the subnet
+			if hostPart == hostPart.Masked() && s.Version > V24 { // skip the anycast address of the subnet
 				pool = netip.PrefixFrom(pool.Addr().Next(), pool.Bits())
 			}
 		}
@@ -181,7 +191,7 @@ func (r *reader) readAddresses6() {
 	}
 }
 
-// readRoutes follows do_init_route_list and init_route. It skips the routes that the kernel refuses to OpenVPN too.
+// readRoutes reads the routes that the host gets through the tunnel. It follows do_init_route_list and init_route.
 func (r *reader) readRoutes() {
 	s := r.server
 	gateway := s.Interface.Peer
@@ -192,33 +202,13 @@ func (r *reader) readRoutes() {
 	}
 	metric := r.number(r.last("route-metric"), 0, 0, 0, maxNumber)
 	routes := r.all("route")
+	// With the topologies net30 and p2p, "server NETWORK NETMASK" implies "route NETWORK NETMASK".
 	if server := r.last("server"); server.isSet() && s.Interface.Peer.IsValid() {
 		server.Args = server.Args[:2]
 		routes = append(routes, server)
 	}
 	for _, o := range routes {
-		route := overlay.TunnelRoute{Via: gateway, Metric: metric}
-		var err error
-		route.Prefix, err = parseNetwork(o.Args[0], o.arg(1))
-		hasGateway := !slices.Contains([]string{"", "default", "vpn_gateway"}, o.arg(2))
-		if hasGateway {
-			route.Via, _ = parseAddress4(o.arg(2))
-		}
-		if o.arg(3) != "default" {
-			route.Metric = r.number(o, 3, metric, 0, maxNumber)
-		}
-		onLink := route.Via.IsValid() && (route.Via == s.Interface.Peer || s.Interface.Addresses[0].Contains(route.Via))
-		switch {
-		case !r.check(o, err):
-		case !hasGateway && !gateway.IsValid():
-			r.warn(o, "the route has no gateway, so OpenVPN skips it too", "add route-gateway")
-		case !onLink && !s.Pool.Subnet.Contains(route.Via):
-			r.refuse(o, "meshd adds only routes through the tunnel", "move the route to the network configuration of the host")
-		case !onLink || route.Prefix != route.Prefix.Masked():
-			r.warn(o, "the kernel refuses this route, also to OpenVPN", "correct the network or the gateway")
-		default:
-			s.Interface.Routes = append(s.Interface.Routes, route)
-		}
+		r.readRoute4(o, gateway, metric)
 	}
 	for _, o := range r.all("route-ipv6") { // a route through a TUN interface has no gateway (add_route_ipv6)
 		prefix, err := parseNetwork6(o.Args[0])
@@ -229,7 +219,38 @@ func (r *reader) readRoutes() {
 	}
 }
 
-// readPush builds the list in the order of options_postprocess_mutate: the lines of the file, and then the expansions.
+// readRoute4 adds the route of "route NETWORK [NETMASK [GATEWAY [METRIC]]]". gateway and metric are the defaults.
+// It skips, with a warning, a route that OpenVPN cannot add either.
+func (r *reader) readRoute4(o Option, gateway netip.Addr, metric int) {
+	s := r.server
+	route := overlay.TunnelRoute{Via: gateway, Metric: metric}
+	var err error
+	route.Prefix, err = parseNetwork(o.Args[0], o.arg(1))
+	hasGateway := !slices.Contains([]string{"", "default", "vpn_gateway"}, o.arg(2))
+	if hasGateway {
+		route.Via, _ = parseAddress4(o.arg(2)) // a gateway that is no address is refused below, as outside the tunnel
+	}
+	if o.arg(3) != "default" {
+		route.Metric = r.number(o, 3, metric, 0, maxNumber)
+	}
+	if !r.check(o, err) {
+		return
+	}
+	onLink := route.Via.IsValid() && (route.Via == s.Interface.Peer || s.Interface.Addresses[0].Contains(route.Via))
+	switch {
+	case !hasGateway && !gateway.IsValid():
+		r.warn(o, "the route has no gateway, so OpenVPN skips it too", "add route-gateway")
+	case !onLink && !s.Pool.Subnet.Contains(route.Via):
+		r.refuse(o, "meshd adds only routes through the tunnel", "move the route to the network configuration of the host")
+	case !onLink || route.Prefix != route.Prefix.Masked():
+		r.warn(o, "the kernel refuses this route, also to OpenVPN", "correct the network or the gateway")
+	default:
+		s.Interface.Routes = append(s.Interface.Routes, route)
+	}
+}
+
+// readPush builds the list of pushed options in the order of options_postprocess_mutate: first the "push" lines, and then
+// the options that server-ipv6, server, keepalive and tcp-nodelay imply. It also sets the server's own ping timers.
 func (r *reader) readPush() {
 	s := r.server
 	push := func(format string, args ...any) {
@@ -273,7 +294,7 @@ func (r *reader) readPush() {
 
 func netmask(p netip.Prefix) netip.Addr { return netip.AddrFrom4([4]byte(net.CIDRMask(p.Bits(), 32))) }
 
-// offset adds to an address of either family.
+// offset returns the address n positions after a, for IPv4 and IPv6. n may be negative.
 func offset(a netip.Addr, n int) netip.Addr {
 	if !a.IsValid() {
 		return a

@@ -18,9 +18,9 @@ import (
 // clientDir is the client-config-dir.
 type clientDir struct {
 	path      string // empty without the option
-	exclusive bool
+	exclusive bool   // ccd-exclusive: only a client with its own file may connect
 	jail      string // the directory of chroot, or empty
-	// OpenVPN looks the directory up from base, as user and group.
+	// OpenVPN's lookup of path begins at the directory base, and runs with the permissions of user and group.
 	base, user, group string
 }
 
@@ -30,11 +30,12 @@ const defaultClient = "DEFAULT"
 // FileName returns the name of a client's file (platform_gen_path).
 func FileName(commonName string) string { return strings.ReplaceAll(commonName, "/", "_") }
 
-// Client reads the settings of a common name from the client-config-dir. It is openvpn.Replacement.Client.
+// Client reads the settings of a common name from the client-config-dir. It serves as openvpn.Replacement.Client.
 func (s *Server) Client(name string) (openvpn.ClientConfig, error) {
-	c, own, err := s.readClient(FileName(name))
+	c, hasFile, err := s.readClient(FileName(name))
+	excluded := s.clientDir.exclusive && err == nil && (!hasFile || name == defaultClient)
 	switch {
-	case s.clientDir.exclusive && err == nil && (!own || name == defaultClient), c.config.Disabled:
+	case excluded || c.config.Disabled:
 		return openvpn.ClientConfig{Disabled: true}, nil
 	case err != nil:
 		return openvpn.ClientConfig{}, err
@@ -46,8 +47,9 @@ func (s *Server) Client(name string) (openvpn.ClientConfig, error) {
 	return c.finish(), nil
 }
 
-// readClient follows multi_client_connect_source_ccd. own says that the client has a file.
-func (s *Server) readClient(name string) (c *clientReader, own bool, _ error) {
+// readClient applies the file with a name, or else the file DEFAULT, to the server's defaults. hasFile reports that the
+// file with that name exists. c is never nil. readClient follows multi_client_connect_source_ccd.
+func (s *Server) readClient(name string) (c *clientReader, hasFile bool, _ error) {
 	c = s.newClientReader()
 	if s.clientDir.path == "" {
 		return c, false, nil
@@ -64,7 +66,8 @@ func (s *Server) readClient(name string) (c *clientReader, own bool, _ error) {
 		c.addText(path, string(text))
 		return c, file == name, err
 	}
-	_, err := os.Stat(s.clientDir.path) // without the directory, a disabled client would connect
+	// A missing directory is an error. Otherwise a client that its file disables could connect.
+	_, err := os.Stat(s.clientDir.path)
 	return c, false, err
 }
 
@@ -86,9 +89,9 @@ func (s *Server) ReadClients() Clients {
 		all.Refusals = append(all.Refusals, inputerr.Error{Problem: err.Error()})
 	}
 	for _, entry := range entries {
-		c, own, err := s.readClient(entry.Name())
+		c, hasFile, err := s.readClient(entry.Name())
 		switch {
-		case errors.Is(err, errNotRegular), err == nil && !own, c.config.Disabled:
+		case errors.Is(err, errNotRegular), err == nil && !hasFile, c.config.Disabled: // the entry is no file of an enabled client
 		case err != nil:
 			all.Refusals = append(all.Refusals, inputerr.Error{Problem: err.Error()})
 		default:
@@ -109,7 +112,7 @@ func (s *Server) ClientsChanged() time.Time {
 	return info.ModTime()
 }
 
-// CheckClient returns the refusals and the warnings about the options of a client that are in no file.
+// CheckClient checks options as if a client's file had them, and returns the refusals and the warnings.
 func (s *Server) CheckClient(options []Option) (refusals, warnings inputerr.List) {
 	c := s.newClientReader()
 	for _, o := range options {
@@ -140,8 +143,8 @@ func (c *clientReader) addText(file, text string) {
 	}
 }
 
-// clientArgs has the least and the most arguments of the options that OpenVPN applies in a client's file
-// (CLIENT_CONNECT_OPT_MASK in multi.c). OpenVPN logs every other line, and skips it.
+// clientArgs has the minimum and maximum number of arguments of each option that OpenVPN applies in a client's file
+// (CLIENT_CONNECT_OPT_MASK in multi.c). OpenVPN logs and skips any other line.
 var clientArgs = map[string][2]int{
 	"auth-token": {1, 1}, "auth-token-user": {1, 1}, "bind-dev": {1, 1}, "cipher": {1, 1}, "comp-lzo": {0, 1}, "comp-noadapt": {0, 0},
 	"compress": {0, 1}, "config": {1, 1}, "data-ciphers": {1, 1}, "data-ciphers-fallback": {1, 1}, "disable": {0, 0}, "echo": {0, 16},
@@ -150,6 +153,8 @@ var clientArgs = map[string][2]int{
 	"push-remove": {1, 1}, "push-reset": {0, 0}, "session-timeout": {1, 1}, "socket-flags": {0, 16}, "vlan-pvid": {1, 1},
 }
 
+// add applies one line of a client's file. A line that OpenVPN skips gives a warning, and a line that only OpenVPN can
+// apply gives a refusal.
 func (c *clientReader) add(o Option) {
 	o, _ = withoutSetenvOpt(o)
 	args, applies := clientArgs[o.Name]
@@ -171,7 +176,8 @@ func (c *clientReader) skip(o Option, cause error) {
 
 var errNotForOneClient = errors.New("meshd has no such setting for a single client")
 
-// apply returns an error for a line that OpenVPN would apply, and that meshd cannot apply.
+// apply changes the client's configuration according to an option. It returns an error for a line that OpenVPN would
+// apply, and that meshd cannot apply.
 func (c *clientReader) apply(o Option) error {
 	config := &c.config
 	switch o.Name {
@@ -185,7 +191,7 @@ func (c *clientReader) apply(o Option) error {
 		}
 	case "push-reset":
 		config.Push = nil
-		config.PushRemove = append(config.PushRemove, "route") // those of the mesh
+		config.PushRemove = append(config.PushRemove, "route") // also withhold the routes of the mesh
 	case "push-remove":
 		start := o.Args[0]
 		config.PushRemove = append(config.PushRemove, start)
@@ -210,6 +216,7 @@ func (c *clientReader) apply(o Option) error {
 	return nil
 }
 
+// addPrefix applies iroute or iroute-ipv6, which name a prefix behind the client.
 func (c *clientReader) addPrefix(o Option) error {
 	if o.Name == "iroute-ipv6" {
 		if p, err := parseNetwork6(o.Args[0]); err != nil {
@@ -231,7 +238,7 @@ func (c *clientReader) addPrefix(o Option) error {
 	return nil
 }
 
-// setAddress refuses host names, which OpenVPN would resolve.
+// setAddress applies "ifconfig-push ADDRESS REMOTE". It refuses host names, which OpenVPN would resolve.
 func (c *clientReader) setAddress(o Option) error {
 	address, badAddress := parseAddress4(o.Args[0])
 	remote, badRemote := parseAddress4(o.Args[1])
@@ -248,6 +255,8 @@ func (c *clientReader) setAddress(o Option) error {
 	return nil
 }
 
+// setAddress6 applies "ifconfig-ipv6-push ADDRESS/BITS [REMOTE]". REMOTE defaults to the server's IPv6 address, and is
+// required if the server has none.
 func (c *clientReader) setAddress6(o Option) {
 	own, err := parseNetwork6(o.Args[0])
 	remote := netip.PrefixFrom(c.server.defaults.Remote6, 128)
@@ -277,21 +286,27 @@ func (c *clientReader) include(o Option) error {
 	return err
 }
 
-// finish removes the routes that are equal to a prefix of the client (remove_iroutes_from_push_route_list).
+// finish returns the client's configuration without the pushed routes that equal a prefix behind the client
+// (remove_iroutes_from_push_route_list).
 func (c *clientReader) finish() openvpn.ClientConfig {
 	config := c.config
 	config.Push = slices.DeleteFunc(config.Push, func(option string) bool {
-		words, _ := splitLine(option)
-		var route netip.Prefix
-		switch {
-		case len(words) == 2 && words[0] == "route-ipv6" && c.server.Version >= V26:
-			route, _ = parseNetwork6(words[1])
-		case (len(words) == 2 || len(words) == 3) && words[0] == "route":
-			route, _ = parseNetwork(words[1], strings.Join(words[2:], ""))
-		}
-		return slices.Contains(config.Prefixes, route)
+		return slices.Contains(config.Prefixes, c.pushedRoute(option))
 	})
 	return config
+}
+
+// pushedRoute returns the prefix of a pushed route that has no gateway or metric. For any other option, and for an option
+// that does not parse, the result is not a valid prefix. IPv6 routes count only from OpenVPN 2.6 on.
+func (c *clientReader) pushedRoute(option string) (route netip.Prefix) {
+	words, _ := splitLine(option)
+	switch {
+	case len(words) == 2 && words[0] == "route-ipv6" && c.server.Version >= V26:
+		route, _ = parseNetwork6(words[1])
+	case (len(words) == 2 || len(words) == 3) && words[0] == "route":
+		route, _ = parseNetwork(words[1], strings.Join(words[2:], ""))
+	}
+	return route
 }
 
 // AddressOption returns the option of a client's file that gives the client a fixed address of either family.

@@ -12,7 +12,8 @@ import (
 
 // This file reads the options of TLS and of the data channel.
 
-// readCiphers follows options_postprocess_cipher and options_set_backwards_compatible_options of each version.
+// readCiphers sets the ciphers and the digest of the data channel. It follows options_postprocess_cipher and
+// options_set_backwards_compatible_options of each version.
 func (r *reader) readCiphers() {
 	s := r.server
 	defaults := "AES-256-GCM:AES-128-GCM"
@@ -21,12 +22,27 @@ func (r *reader) readCiphers() {
 	}
 	list := r.last("data-ciphers", "ncp-ciphers")
 	for name := range strings.SplitSeq(strings.ReplaceAll(cmp.Or(list.arg(0), defaults), "DEFAULT", defaults), ":") {
-		name, optional := strings.CutPrefix(name, "?")
+		name, optional := strings.CutPrefix(name, "?") // "?NAME" is skipped if the cipher is unknown
 		if _, err := openvpn.ParseCipher(name); err == nil || !optional {
 			r.offer(r.cipher(list, name))
 		}
 	}
 
+	r.readFallbackCipher()
+	if len(s.Ciphers) == 0 {
+		r.refuse(list, "meshd has none of these ciphers", "")
+	}
+	if slices.Contains(s.Ciphers, openvpn.CipherBlowfishCBC) { // the other ciphers have one key size
+		r.allowOnly("keysize", "128")
+	}
+	r.allowOnly("key-method", "2")
+	r.readDigest()
+}
+
+// readFallbackCipher sets the cipher for clients that do not negotiate. The meaning of "cipher" depends on the version:
+// 2.4 defaults to BF-CBC, 2.4 and 2.5 also offer the cipher in the negotiation, and later versions ignore the option.
+func (r *reader) readFallbackCipher() {
+	s := r.server
 	behavesLike := s.Version
 	if o := r.last("compat-mode"); o.isSet() {
 		var minor Version
@@ -41,9 +57,9 @@ func (r *reader) readCiphers() {
 	if name == "" && behavesLike <= V24 {
 		name = string(openvpn.CipherBlowfishCBC)
 	}
-	switch noNCP := r.has("ncp-disable") && s.Version < V26; {
-	case name == "":
-	case noNCP:
+	switch negotiationOff := r.has("ncp-disable") && s.Version < V26; {
+	case name == "": // the server has no fallback cipher
+	case negotiationOff:
 		s.Fallback = r.cipher(own, name)
 		s.Ciphers = []openvpn.Cipher{s.Fallback}
 		s.NoCipherPush = s.Version == V24
@@ -53,16 +69,9 @@ func (r *reader) readCiphers() {
 		s.Fallback = r.cipher(own, name)
 		r.offer(s.Fallback)
 	}
-	if len(s.Ciphers) == 0 {
-		r.refuse(list, "meshd has none of these ciphers", "")
-	}
-	if slices.Contains(s.Ciphers, openvpn.CipherBlowfishCBC) { // the other ciphers have one key size
-		r.only("keysize", "128")
-	}
-	r.only("key-method", "2")
-	r.readDigest()
 }
 
+// cipher returns the cipher with a name. It refuses o if the cipher is unknown or "none".
 func (r *reader) cipher(o Option, name string) openvpn.Cipher {
 	c, err := openvpn.ParseCipher(name)
 	if err != nil || c == openvpn.CipherNone {
@@ -71,13 +80,15 @@ func (r *reader) cipher(o Option, name string) openvpn.Cipher {
 	return c
 }
 
+// offer adds a cipher to those that the server negotiates, unless the list has it already.
 func (r *reader) offer(c openvpn.Cipher) {
 	if !slices.Contains(r.server.Ciphers, c) {
 		r.server.Ciphers = append(r.server.Ciphers, c)
 	}
 }
 
-// readDigest accepts any digest where no packet has an HMAC.
+// readDigest reads the option "auth". Only tls-auth and the CBC ciphers use the HMAC digest, so readDigest refuses an
+// unsupported digest only if the server has one of them.
 func (r *reader) readDigest() {
 	s := r.server
 	s.Digest = openvpn.DigestSHA1
@@ -94,12 +105,13 @@ func (r *reader) readDigest() {
 	}
 }
 
+// readTLS reads the timers, versions, cipher suites and groups of TLS.
 func (r *reader) readTLS() {
 	s := r.server
 	s.Renegotiate = r.seconds(r.last("reneg-sec"), 0, 3600)
 	s.HandshakeTimeout = r.seconds(r.last("hand-window"), 0, 60)
-	r.only("tls-version-min", "1.0", "1.1", "1.2", "1.3")
-	r.only("tls-version-max", "1.2", "1.3")
+	r.allowOnly("tls-version-min", "1.0", "1.1", "1.2", "1.3")
+	r.allowOnly("tls-version-max", "1.2", "1.3")
 	s.MinTLS = tls.VersionTLS12
 	switch o := r.last("tls-version-min"); o.arg(0) {
 	case "1.0", "1.1":
@@ -118,6 +130,7 @@ func (r *reader) readTLS() {
 // KeyOptions are the names in Report.Keys.
 var KeyOptions = []string{"ca", "cert", "extra-certs", "key", "tls-auth", "tls-crypt", "tls-crypt-v2"}
 
+// readKeys fills in Report.Keys, and reads how the control channel is protected and where the CRL is. It opens no file.
 func (r *reader) readKeys() {
 	s := r.server
 	r.Keys = make(map[string]Option)
@@ -145,13 +158,14 @@ func (r *reader) readKeys() {
 	case o.Inline != "":
 		s.InlineCRL = o.Inline
 	case o.arg(1) == "dir":
-		s.peers.revokedDir, _ = r.laterPath(o)
+		s.peers.revokedDir, _ = r.pathAfterChroot(o)
 	case o.isSet():
-		s.CRL, _ = r.laterPath(o)
+		s.CRL, _ = r.pathAfterChroot(o)
 	}
 }
 
-// readDirection takes the last direction. An inline key keeps the direction of an earlier line.
+// readDirection sets the key direction of tls-auth from the last line that has a direction. An inline key has no
+// direction of its own, and keeps the direction of an earlier line.
 func (r *reader) readDirection() {
 	for _, o := range r.all("tls-auth", "key-direction") {
 		word := o.arg(0)
@@ -159,7 +173,7 @@ func (r *reader) readDirection() {
 			word = o.arg(1)
 		}
 		switch word {
-		case "":
+		case "": // the line has no direction
 		case "0":
 			r.server.WrapDirection = openvpn.Direction0
 		case "1":

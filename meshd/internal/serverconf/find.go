@@ -21,8 +21,9 @@ type Instance struct {
 	Device string
 }
 
-// Find returns the running servers that use a file, or else the server that a systemd unit would start, or else the file
-// alone. Source.Version is zero if no OpenVPN program is found. root is "/" except in tests, and file is absolute.
+// Find finds the command lines with which OpenVPN uses a configuration file. It returns the running servers that use the
+// file. If none runs, it returns the server that a systemd unit would start, or else an Instance with only the file.
+// Source.Version is zero if no OpenVPN program is found. root is "/" except in tests, and file is absolute.
 func Find(root, file string) ([]Instance, error) {
 	found, err := findProcesses(root, file)
 	if err != nil || len(found) > 0 {
@@ -31,13 +32,14 @@ func Find(root, file string) ([]Instance, error) {
 	instance, err := findUnit(root, file)
 	if instance.Origin == "" {
 		instance.Source.File = file
-		program, _ := exec.LookPath("openvpn")
+		program, _ := exec.LookPath("openvpn") // without a program, the version is zero
 		instance.Source.Version = versionOf(program)
 	}
 	return []Instance{instance}, err
 }
 
-// parseArguments follows parse_argv in options.c.
+// parseArguments groups the arguments of a command line into options (parse_argv in options.c). A single argument
+// without dashes names the configuration file.
 func parseArguments(args []string) (options []Option) {
 	if len(args) == 1 && !strings.HasPrefix(args[0], "--") {
 		return []Option{{Name: "config", Args: args}}
@@ -56,18 +58,19 @@ func parseArguments(args []string) (options []Option) {
 // errNoFile says that a command line names a configuration file that does not exist.
 var errNoFile = errors.New("no such configuration file")
 
-// sourceOf splits a command line at the option that names a file. The process has started in dir, and sees the file system
-// below root. Source.File is empty if the command line names other files.
+// sourceOf splits a command line into the options before and after the --config that names file. The process has started
+// in dir, and sees the file system below root. Source.File is empty if the command line names only other files.
 func sourceOf(options []Option, root, dir, file string) (source Source, err error) {
 	wanted, err := os.Stat(file)
 	if err != nil {
 		return source, err
 	}
-	lines := &source.Before
+	lines := &source.Before // where the next option goes
 	for _, o := range options {
-		isBefore := source.File == "" && len(o.Args) > 0
+		isBefore := source.File == "" && len(o.Args) > 0 // o precedes the --config of file, and has an argument
 		switch {
 		case hasNoEffect(o.Name) && o.Name != "setenv" && o.Name != "management":
+			// Drop the option. The reader needs setenv for "opt" and FORWARD_COMPATIBLE, and warns about management.
 		case isBefore && o.Name == "cd":
 			dir = resolve(dir, o.Args[0])
 		case isBefore && o.Name == "config":
@@ -92,7 +95,7 @@ func sourceOf(options []Option, root, dir, file string) (source Source, err erro
 	return source, nil
 }
 
-// title is title_string of options.c.
+// title matches the version banner in an OpenVPN binary (title_string of options.c).
 var title = regexp.MustCompile(`OpenVPN 2\.(\d{1,2})[^\x00]{0,160}\[SSL`)
 
 // versionOf reads the version of a program without running it. The result is zero if the version is unknown.
@@ -103,7 +106,7 @@ func versionOf(program string) Version {
 		return 0
 	}
 	defer f.Close()
-	code, _ := io.ReadAll(io.LimitReader(f, maxProgram))
+	code, _ := io.ReadAll(io.LimitReader(f, maxProgram)) // after a read error, search the part that was read
 	m := title.FindSubmatch(code)
 	if m == nil {
 		return 0
@@ -112,7 +115,7 @@ func versionOf(program string) Version {
 	return min(max(Version(minor), V24), V27)
 }
 
-// process is a directory of /proc.
+// process is the path of a process's directory in /proc. Its methods treat a file that cannot be read as empty.
 type process string
 
 func (p process) read(name string) string {
@@ -125,10 +128,12 @@ func (p process) link(name string) string {
 	return target
 }
 
+// findProcesses returns the OpenVPN servers that run with a file in this network namespace. If there is no such server,
+// the error names a process that may use the file but cannot be imported.
 func findProcesses(root, file string) (found []Instance, _ error) {
 	self := process(filepath.Join(root, "proc/self"))
 	dirs, _ := filepath.Glob(filepath.Join(root, "proc/[0-9]*")) // the pattern is valid
-	var elsewhere error
+	var unusable error
 	for _, dir := range dirs {
 		p := process(dir)
 		args := strings.Split(strings.TrimSuffix(p.read("cmdline"), "\x00"), "\x00")
@@ -140,17 +145,18 @@ func findProcesses(root, file string) (found []Instance, _ error) {
 		switch namespace := p.link("ns/net"); {
 		case namespace == "": // only root may look at the process
 			if p.source(options, root, file).File != "" {
-				elsewhere = fmt.Errorf("%s may serve this file, and only root can read its options", origin)
+				unusable = fmt.Errorf("%s may serve this file, and only root can read its options", origin)
 			}
 		case namespace != self.link("ns/net"):
 			if p.source(options, filepath.Join(dir, "root"), file).File != "" {
-				elsewhere = fmt.Errorf("%s serves this file in another network namespace, with other routes and another firewall", origin)
+				unusable = fmt.Errorf("%s serves this file in another network namespace, with other routes and another firewall", origin)
 			}
 		default:
 			source := p.source(options, root, file)
 			device := p.device()
-			// Any user can start a program of that name, and must not choose the options of meshd's server.
-			if source.File != "" && (device != "" || p.link("ns/user") == self.link("ns/user") && p.hasNetAdmin()) {
+			// Any user can start a program with the name openvpn, and must not choose the options of meshd's server.
+			// So the process counts only if it holds a TUN interface or has CAP_NET_ADMIN.
+			if source.File != "" && (device != "" || p.hasNetAdminLike(self)) {
 				source.Version = versionOf(filepath.Join(dir, "exe"))
 				found = append(found, Instance{Source: source, Origin: origin, Device: device})
 			}
@@ -159,10 +165,12 @@ func findProcesses(root, file string) (found []Instance, _ error) {
 	if len(found) > 0 {
 		return found, nil
 	}
-	return nil, elsewhere
+	return nil, unusable
 }
 
-// source tries the directories in which the process may have started. The options daemon, chroot and cd leave that directory.
+// source returns the Source that the process's command line gives for file, or a Source without File.
+// A relative --config depends on the directory in which the process started, and the options daemon, chroot and cd leave
+// that directory. So source tries the current directory, then $PWD of the process, and then the directory of file.
 func (p process) source(options []Option, root, file string) Source {
 	var dirs []string
 	if cwd := p.link("cwd"); cwd != p.link("root") {
@@ -195,6 +203,11 @@ func (p process) device() string {
 		}
 	}
 	return ""
+}
+
+// hasNetAdminLike reports whether the process has CAP_NET_ADMIN, and is in the same user namespace as self.
+func (p process) hasNetAdminLike(self process) bool {
+	return p.link("ns/user") == self.link("ns/user") && p.hasNetAdmin()
 }
 
 func (p process) hasNetAdmin() bool {

@@ -15,7 +15,8 @@ var unitDirs = []string{
 	"etc/systemd/system", "run/systemd/system", "usr/local/lib/systemd/system", "usr/lib/systemd/system", "lib/systemd/system",
 }
 
-// findUnit returns the zero Instance if no unit starts OpenVPN with the file. It tries a template with the name of the file.
+// findUnit returns the server of the first systemd unit that starts OpenVPN with the file, or else the zero Instance.
+// For a template such as openvpn@.service, it tries the instance that is named after the file.
 func findUnit(root, file string) (Instance, error) {
 	stem := strings.TrimSuffix(filepath.Base(file), filepath.Ext(file))
 	var units []string
@@ -27,6 +28,7 @@ func findUnit(root, file string) (Instance, error) {
 	}
 	for _, unit := range units {
 		dir, command := readUnit(root, unit)
+		// ExecStart may begin with prefix characters (systemd.service(5)). A line that does not parse has no words.
 		words, _ := splitLine(strings.TrimLeft(command, "-+!:"))
 		if len(words) == 0 || !strings.HasPrefix(filepath.Base(words[0]), "openvpn") {
 			continue
@@ -44,12 +46,13 @@ func findUnit(root, file string) (Instance, error) {
 	return Instance{}, nil
 }
 
-// readUnit returns WorkingDirectory and ExecStart of a unit with its drop-ins.
-func readUnit(root, unit string) (dir, command string) {
-	prefix, instance, _ := strings.Cut(strings.TrimSuffix(unit, ".service"), "@")
+// unitFiles returns the file of a unit, followed by its drop-ins in the order in which they apply. Of files with the
+// same name, it takes the first in unitDirs, and prefers those of the unit to those of its template.
+// The first path is empty if the unit has no file.
+func unitFiles(root, unit, template string) []string {
 	var main string
 	dropIns := make(map[string]string) // by file name
-	for _, name := range []string{unit, prefix + "@.service"} {
+	for _, name := range []string{unit, template} {
 		for _, dir := range unitDirs {
 			path := filepath.Join(root, dir, name)
 			if _, err := os.Stat(path); err == nil {
@@ -65,9 +68,15 @@ func readUnit(root, unit string) (dir, command string) {
 	for _, name := range slices.Sorted(maps.Keys(dropIns)) {
 		paths = append(paths, dropIns[name])
 	}
+	return paths
+}
+
+// readUnit returns WorkingDirectory and ExecStart of a unit, after its drop-ins and with the common specifiers expanded.
+func readUnit(root, unit string) (dir, command string) {
+	prefix, instance, _ := strings.Cut(strings.TrimSuffix(unit, ".service"), "@")
 	specifiers := strings.NewReplacer("%%", "%", "%i", instance, "%I", strings.ReplaceAll(instance, "-", "/"), "%p", prefix,
 		"%t", "/run", "%E", "/etc", "%L", "/var/log", "%S", "/var/lib")
-	for _, path := range paths {
+	for _, path := range unitFiles(root, unit, prefix+"@.service") {
 		text, _ := ReadFile(path) // a masked unit is no regular file
 		for line := range strings.Lines(strings.ReplaceAll(string(text), "\\\n", " ")) {
 			key, value, _ := strings.Cut(line, "=")

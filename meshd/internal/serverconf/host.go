@@ -10,10 +10,11 @@ import (
 	"github.com/planetmesh/planetmesh/internal/diagnostics/inputerr"
 )
 
-// CheckHost returns the refusals that follow from the host on which OpenVPN has run. device is the name of the interface.
+// CheckHost inspects the host on which OpenVPN has run. It refuses a persistent TUN interface, and the files of clients
+// that OpenVPN cannot read but meshd would apply. device is the name of the interface.
 func (s *Server) CheckHost(device string) (refusals inputerr.List) {
-	const persistent = 0x800 // IFF_PERSIST in linux/if_tun.h
-	text, _ := os.ReadFile(filepath.Join("/sys/class/net", device, "tun_flags"))
+	const persistent = 0x800                                                     // IFF_PERSIST in linux/if_tun.h
+	text, _ := os.ReadFile(filepath.Join("/sys/class/net", device, "tun_flags")) // the interface may not exist
 	if flags, _ := strconv.ParseUint(strings.TrimSpace(string(text)), 0, 32); flags&persistent != 0 {
 		refusals = append(refusals, inputerr.Error{
 			Problem: "the interface " + device + " is persistent, and meshd takes no interface that another program has created",
@@ -40,7 +41,8 @@ func (d clientDir) unreadable() (paths []string) {
 	if group, err := user.LookupGroup(d.group); err == nil {
 		gid = group.Gid
 	}
-	const read, search = 4, 1
+	const read, search = 4, 1 // the permission bits r and x
+	// OpenVPN needs the search permission on every directory from base down to path.
 	reachable := permits(d.base, account.Uid, gid, search)
 	for dir := d.path; strings.HasPrefix(dir, d.base) && dir != d.base; dir = filepath.Dir(dir) {
 		reachable = reachable && permits(dir, account.Uid, gid, search)

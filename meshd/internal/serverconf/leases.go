@@ -10,17 +10,17 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
-// LeaseFile is ifconfig-pool-persist.
+// LeaseFile is the file of ifconfig-pool-persist, which records the dynamic address of each client.
 type LeaseFile struct {
 	Path string // empty without the option
 	// Fixed says that the interval is 0: the file is only read, and its addresses go to no other client.
 	Fixed bool
 }
 
-// With duplicate-cn, OpenVPN keeps no names.
+// writesLeases reports whether the server writes the lease file. With duplicate-cn, OpenVPN records no client names.
 func (s *Server) writesLeases() bool { return s.Leases.Path != "" && !s.Leases.Fixed && !s.DuplicateCN }
 
-// ReadLeases reads the file, if there is one.
+// ReadLeases reads the lease file. Without the option or the file, there are no leases.
 func (s *Server) ReadLeases() ([]openvpn.Lease, error) {
 	if s.Leases.Path == "" {
 		return nil, nil
@@ -32,7 +32,7 @@ func (s *Server) ReadLeases() ([]openvpn.Lease, error) {
 	return parseLeases(string(text)), err
 }
 
-// parseLeases skips the lines without an IPv4 address, like ifconfig_pool_read in pool.c.
+// parseLeases parses lines of the form NAME,ADDRESS. It skips lines without an IPv4 address, like ifconfig_pool_read in pool.c.
 func parseLeases(text string) (leases []openvpn.Lease) {
 	for line := range strings.Lines(text) {
 		fields := strings.Split(strings.TrimRight(line, "\r\n"), ",")
@@ -46,7 +46,7 @@ func parseLeases(text string) (leases []openvpn.Lease) {
 	return leases
 }
 
-// WriteLeases writes the file if OpenVPN would.
+// WriteLeases writes the lease file if OpenVPN would write it.
 func (s *Server) WriteLeases(leases []openvpn.Lease) error {
 	if !s.writesLeases() {
 		return nil

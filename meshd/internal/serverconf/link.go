@@ -13,12 +13,13 @@ import (
 
 // This file reads the options of the socket, the interface and the packet format.
 
+// readSocket reads the transport, the address and the port on which the server listens.
 func (r *reader) readSocket() {
 	s := r.server
-	r.only("mode", "server")
-	r.only("bind")
+	r.allowOnly("mode", "server")
+	r.allowOnly("bind") // accepted only without arguments
 	proto := r.last("proto")
-	family := ""
+	family := "" // "4" or "6" if proto names a family
 	if m := protocol.FindStringSubmatch(proto.arg(0)); m != nil {
 		family = m[2]
 		if m[1] == "tcp" {
@@ -31,12 +32,14 @@ func (r *reader) readSocket() {
 	var addr netip.Addr
 	if o := r.last("local"); o.isSet() {
 		addr, _ = netip.ParseAddr(o.Args[0])
-		if !addr.IsValid() || len(o.Args) > 1 || s.Version >= V27 && len(r.all("local")) > 1 {
+		severalSockets := s.Version >= V27 && len(r.all("local")) > 1
+		if !addr.IsValid() || len(o.Args) > 1 || severalSockets {
 			r.refuse(o, "meshd listens on one IP address or on all addresses, with one port", "name one address")
 		}
 	}
 	// Before 2.7, a socket without a family gets the first result of getaddrinfo(3), which is 0.0.0.0.
-	s.IPv4Only = family == "4" || addr.Is4() || family == "" && !addr.IsValid() && s.Version < V27
+	defaultsToIPv4 := family == "" && !addr.IsValid() && s.Version < V27
+	s.IPv4Only = family == "4" || addr.Is4() || defaultsToIPv4
 	if addr.IsUnspecified() {
 		addr = netip.Addr{}
 	}
@@ -49,7 +52,7 @@ var (
 )
 
 func (r *reader) readDevice() {
-	r.only("dev-node", "/dev/net/tun")
+	r.allowOnly("dev-node", "/dev/net/tun")
 	r.server.Interface.QueueLength = r.number(r.last("txqueuelen"), 0, 0, 0, maxNumber)
 	dev := r.last("dev")
 	kind := r.last("dev-type")
@@ -81,6 +84,7 @@ const (
 	udpHeaders = 20 + 8
 )
 
+// readPackets reads the MTU, the compression framing, the fragment size and mssfix.
 func (r *reader) readPackets() {
 	s := r.server
 	least := minMTU
@@ -97,11 +101,13 @@ func (r *reader) readPackets() {
 		}
 	}
 	r.readMSSFix()
+	// In "fragment SIZE mtu", SIZE includes the outer headers. readMSSFix needs SIZE as it is written.
 	if fragment.arg(1) == "mtu" && s.Fragment > 0 {
 		s.Fragment -= udpHeaders
 	}
 }
 
+// readMSSFix reads mssfix. Without a size, the default depends on the option fragment, the version and the MTU.
 // readMSSFix follows options_postprocess_mutate_ce.
 func (r *reader) readMSSFix() {
 	s := r.server
@@ -117,7 +123,8 @@ func (r *reader) readMSSFix() {
 	default:
 		s.MSSFix = openvpn.MSSFix{Size: s.MTU, Fixed: true}
 	}
-	if extra := r.number(r.last("tun-mtu-extra"), 0, 0, 0, maxMTU); s.MSSFix.Size > extra && !s.MSSFix.Fixed {
+	extra := r.number(r.last("tun-mtu-extra"), 0, 0, 0, maxMTU)
+	if s.MSSFix.Size > extra && !s.MSSFix.Fixed {
 		s.MSSFix.Size -= extra
 	}
 }
@@ -132,7 +139,7 @@ func (r *reader) readCompression() {
 	r.server.Framing = framing
 }
 
-// framingOf reads comp-lzo or compress.
+// framingOf returns the compression framing that the option comp-lzo or compress selects.
 func framingOf(o Option) (openvpn.Framing, error) {
 	if o.Name == "comp-lzo" {
 		return openvpn.FramingLZO, nil

@@ -13,25 +13,28 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
-// reader collects the supported options in their order, and then derives a Server from them.
+// reader turns options into a Report in two steps. First, add classifies each option by its rule in table.go, and keeps
+// the supported options. Then finish calls the read methods, which look the options up and fill in the Server.
+// A read method returns no error: it adds a refusal to the Report and continues.
 type reader struct {
 	Report
-	server *Server
-	file   string
+	server *Server // the Server under construction; finish publishes it as Report.Server if there is no refusal
+	file   string  // the main file, which a refusal names if its option has no file
 
-	options       []Option
-	includes      int
-	unknownIgnore []string // the names of ignore-unknown-option
-	ignoresAll    bool     // FORWARD_COMPATIBLE is set
+	options       []Option // the supported options, in their order
+	includes      int      // the number of files that "config" has included
+	unknownIgnore []string // the arguments of ignore-unknown-option
+	ignoresAll    bool     // "setenv FORWARD_COMPATIBLE 1" is set, so all unknown options are ignored
 }
 
-// maxIncludes also ends a file that includes itself.
+// maxIncludes limits the number of included files. The limit also stops a file that includes itself.
 const maxIncludes = 32
 
 func newReader(file, dir string, version Version) *reader {
 	return &reader{server: &Server{Version: cmp.Or(version, DefaultVersion), dir: dir}, file: file}
 }
 
+// addLines adds options of the command line, which have no line numbers.
 func (r *reader) addLines(lines []string) {
 	for _, line := range lines {
 		options, faults := parseText(commandLine, line)
@@ -51,7 +54,8 @@ func (r *reader) addText(file, text string) {
 	}
 }
 
-// withoutSetenvOpt returns the option that "setenv opt" makes optional.
+// withoutSetenvOpt turns "setenv opt NAME ARGS" into the option "NAME ARGS". optional reports that o had this form,
+// in which OpenVPN ignores an unknown NAME.
 func withoutSetenvOpt(o Option) (_ Option, optional bool) {
 	if o.Name != "setenv" || o.arg(0) != "opt" || len(o.Args) < 2 {
 		return o, false
@@ -61,12 +65,15 @@ func withoutSetenvOpt(o Option) (_ Option, optional bool) {
 	return o, true
 }
 
+// add applies the rule of an option. It handles config, cd and ignore-unknown-option at once, because they affect the
+// options that follow. It keeps the other supported options for finish.
 func (r *reader) add(o Option) {
 	o, optional := withoutSetenvOpt(o)
 	if o.Name == "setenv" && slices.Equal(o.Args, []string{"FORWARD_COMPATIBLE", "1"}) {
 		r.ignoresAll = true
 	}
-	if o.Name == "server" || o.Name == "server-bridge" || o.Name == "server-ipv6" || o.Name == "mode" && o.arg(0) == "server" {
+	isModeServer := o.Name == "mode" && o.arg(0) == "server"
+	if o.Name == "server" || o.Name == "server-bridge" || o.Name == "server-ipv6" || isModeServer {
 		r.IsServer = true
 	}
 	switch rule := ruleOf()[o.Name]; {
@@ -113,6 +120,7 @@ func resolve(dir, name string) string {
 	return filepath.Join(dir, name)
 }
 
+// inJail returns the host's path of a file that a process names after its chroot to jail.
 func inJail(jail, name string) string { return filepath.Join(jail, filepath.Join("/", name)) }
 
 // path returns the file that an option names, or "" without the option.
@@ -123,8 +131,9 @@ func (r *reader) path(o Option) string {
 	return resolve(r.server.dir, o.Args[0])
 }
 
-// laterPath is path for a file that OpenVPN opens after its chroot. base is the directory at which the lookup begins.
-func (r *reader) laterPath(o Option) (path, base string) {
+// pathAfterChroot is like path, but for a file that OpenVPN opens after its chroot. base is the directory at which
+// OpenVPN's lookup of the file begins.
+func (r *reader) pathAfterChroot(o Option) (path, base string) {
 	switch jail := r.path(r.last("chroot")); {
 	case jail != "":
 		return inJail(jail, o.Args[0]), jail
@@ -134,6 +143,8 @@ func (r *reader) laterPath(o Option) (path, base string) {
 	return r.path(o), r.server.dir
 }
 
+// finish derives the Server from the collected options, unless an option was refused already. The order of the calls
+// matters, because a read method may use the fields that an earlier method has set.
 func (r *reader) finish() Report {
 	if len(r.Refusals) == 0 {
 		r.readSocket()
@@ -153,6 +164,7 @@ func (r *reader) finish() Report {
 	return r.Report
 }
 
+// refuse adds a refusal of an option. The message offers RunBeside after the given fix, which may be empty.
 func (r *reader) refuse(o Option, problem, fix string) {
 	if fix != "" {
 		fix += ", or "
@@ -165,7 +177,7 @@ func (r *reader) warn(o Option, problem, fix string) {
 	r.Warnings = append(r.Warnings, o.Message(problem, fix))
 }
 
-// check refuses an option with an error, and reports whether there was none.
+// check refuses o if err is not nil. It reports whether err is nil.
 func (r *reader) check(o Option, err error) bool {
 	if err != nil {
 		r.refuse(o, err.Error(), "")
@@ -178,7 +190,8 @@ func (r *reader) all(names ...string) []Option {
 	return slices.DeleteFunc(slices.Clone(r.options), func(o Option) bool { return !slices.Contains(names, o.Name) })
 }
 
-// last returns the option that decides, or the zero Option.
+// last returns the last option with one of the names, because a later option overrides an earlier option.
+// Without such an option, it returns the zero Option.
 func (r *reader) last(names ...string) Option {
 	for _, o := range slices.Backward(r.options) {
 		if slices.Contains(names, o.Name) {
@@ -190,8 +203,9 @@ func (r *reader) last(names ...string) Option {
 
 func (r *reader) has(name string) bool { return r.last(name).isSet() }
 
-// only refuses an option unless its first argument is one of some values.
-func (r *reader) only(name string, values ...string) {
+// allowOnly refuses the last option with a name unless its first argument is one of the values. It accepts a missing
+// option, and an option without arguments.
+func (r *reader) allowOnly(name string, values ...string) {
 	if o := r.last(name); len(o.Args) > 0 && !slices.Contains(values, o.Args[0]) {
 		r.refuseValue(o, o.Args[0])
 	}
@@ -201,7 +215,8 @@ func (r *reader) refuseValue(o Option, value string) {
 	r.refuse(o, fmt.Sprintf("meshd does not support %.60q", value), "")
 }
 
-// number returns an argument within bounds, or else fallback.
+// number returns argument i of o, or fallback if o has no such argument. If the argument is not a number from least to
+// most, number refuses o and returns fallback.
 func (r *reader) number(o Option, i, fallback, least, most int) int {
 	if i >= len(o.Args) {
 		return fallback
@@ -216,11 +231,12 @@ func (r *reader) number(o Option, i, fallback, least, most int) int {
 
 const maxNumber = 1<<31 - 1
 
+// seconds is like number, for a duration in seconds.
 func (r *reader) seconds(o Option, i, fallback int) time.Duration {
 	return time.Duration(r.number(o, i, fallback, 0, maxNumber)) * time.Second
 }
 
-// address returns the zero address after a refusal.
+// address returns argument i of o as an IPv4 address. For any other text, it refuses o and returns the zero address.
 func (r *reader) address(o Option, i int) netip.Addr {
 	a, err := parseAddress4(o.arg(i))
 	r.check(o, err)
@@ -235,13 +251,13 @@ func parseAddress4(text string) (netip.Addr, error) {
 	return a, nil
 }
 
-// parseNetwork reads an address and a netmask, which may be empty. The result keeps the host bits.
+// parseNetwork parses an IPv4 address and a netmask. An empty netmask and "default" mean /32. The result keeps the host bits.
 func parseNetwork(address, netmask string) (netip.Prefix, error) {
 	a, err := parseAddress4(address)
 	if err != nil || netmask == "" || netmask == "default" {
 		return netip.PrefixFrom(a, 32), err
 	}
-	mask, _ := parseAddress4(netmask)
+	mask, _ := parseAddress4(netmask) // an invalid mask has size 0
 	bits, size := net.IPMask(mask.AsSlice()).Size()
 	if size == 0 {
 		return netip.Prefix{}, fmt.Errorf("%.60q is not a netmask", netmask)
@@ -249,7 +265,7 @@ func parseNetwork(address, netmask string) (netip.Prefix, error) {
 	return netip.PrefixFrom(a, bits), nil
 }
 
-// parseNetwork6 reads ADDRESS[/BITS] as get_ipv6_addr does. The result keeps the host bits.
+// parseNetwork6 parses ADDRESS[/BITS] as get_ipv6_addr does. The default length is 64. The result keeps the host bits.
 func parseNetwork6(text string) (netip.Prefix, error) {
 	p, err := netip.ParsePrefix(text)
 	if err != nil {
@@ -261,6 +277,7 @@ func parseNetwork6(text string) (netip.Prefix, error) {
 	return p, nil
 }
 
+// readFiles reads the options of the status file and of the lease file.
 func (r *reader) readFiles() {
 	s := r.server
 	s.Status = StatusFile{Path: r.path(r.last("status")), Version: r.number(r.last("status-version"), 0, 1, 1, 3), Interval: time.Minute}
@@ -271,6 +288,7 @@ func (r *reader) readFiles() {
 	s.Leases = LeaseFile{Path: r.path(persist), Fixed: r.seconds(persist, 1, 1) == 0}
 }
 
+// readClients reads the options that apply to all clients, and the location of the client-config-dir.
 func (r *reader) readClients() {
 	s := r.server
 	s.ClientToClient = r.has("client-to-client")
@@ -286,7 +304,7 @@ func (r *reader) readClients() {
 	}
 	s.clientDir = clientDir{exclusive: r.has("ccd-exclusive"), user: r.last("user").arg(0), group: r.last("group").arg(0)}
 	if o := r.last("client-config-dir"); o.isSet() {
-		s.clientDir.path, s.clientDir.base = r.laterPath(o)
+		s.clientDir.path, s.clientDir.base = r.pathAfterChroot(o)
 		s.clientDir.jail = r.path(r.last("chroot"))
 	} else if s.clientDir.exclusive {
 		r.refuse(r.last("ccd-exclusive"), "client-config-dir is missing", "add that line")

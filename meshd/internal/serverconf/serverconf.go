@@ -51,7 +51,8 @@ type Source struct {
 	Version       Version
 }
 
-// Server is the meaning of the options. It has no secrets and no line numbers, so equal servers behave alike.
+// Server is the configuration that results from the options. It has no secrets and no line numbers, so two equal values
+// describe servers that behave alike.
 type Server struct {
 	Version   Version
 	Transport openvpn.Transport
@@ -72,9 +73,9 @@ type Server struct {
 	DuplicateCN    bool
 	MaxClients     int
 
-	Ciphers          []openvpn.Cipher
-	Fallback         openvpn.Cipher
-	NoCipherPush     bool
+	Ciphers          []openvpn.Cipher // the ciphers that the server negotiates
+	Fallback         openvpn.Cipher   // the cipher for clients that do not negotiate; empty refuses such clients
+	NoCipherPush     bool             // the server does not push the cipher, like OpenVPN 2.4 with ncp-disable
 	Digest           openvpn.Digest
 	MinTLS, MaxTLS   uint16
 	TLSLimits        openvpn.TLSLimits
@@ -89,8 +90,8 @@ type Server struct {
 	PingRestart      time.Duration // 0 means never
 
 	dir       string               // the working directory
-	defaults  openvpn.ClientConfig // of a client without a file
-	noPool    bool
+	defaults  openvpn.ClientConfig // the settings of every client, before its file in the client-config-dir applies
+	noPool    bool                 // the server assigns no dynamic addresses, so each client needs ifconfig-push
 	clientDir clientDir
 	peers     peerChecks
 }
@@ -101,13 +102,13 @@ const DynamicDevice = "tun%d"
 // Report is the result of reading. Server is nil if there are refusals.
 type Report struct {
 	Server *Server
-	// Keys are the options that name a file with certificates or a key, by their names. The path is absolute.
+	// Keys are the options that name a file with certificates or a key, by option name. The only argument is an absolute path.
 	Keys map[string]Option
 	// IsServer says that an option selects the server mode.
 	IsServer bool
 	// Refusals are the options that keep meshd from behaving like OpenVPN.
 	Refusals inputerr.List
-	// Warnings are about differences for the administrator, or for clients with unusual settings.
+	// Warnings describe differences from OpenVPN that affect only the administrator, or clients with unusual settings.
 	Warnings inputerr.List
 	// Ignored are the options without effect.
 	Ignored []Option
@@ -148,12 +149,12 @@ func Interpret(options []Option, version Version) Report {
 	return r.finish()
 }
 
-// maxFile is the size of the largest file, which is a CRL. A revoked certificate takes about 50 bytes.
+// maxFile limits the size of a file. The largest file is a CRL, in which a revoked certificate takes about 50 bytes.
 const maxFile = 8 << 20
 
 var errNotRegular = fmt.Errorf("not a regular file of at most %d bytes", maxFile)
 
-// ReadFile reads a file that a server names.
+// ReadFile reads a file that a server's options name. The file must be a regular file of at most maxFile bytes.
 func ReadFile(path string) ([]byte, error) {
 	if info, err := os.Stat(path); err == nil && (!info.Mode().IsRegular() || info.Size() > maxFile) {
 		return nil, &fs.PathError{Op: "read", Path: path, Err: errNotRegular}
@@ -168,6 +169,7 @@ func overwrite(path string, text []byte) error {
 		return err
 	}
 	_, err = f.Write(text)
+	// Cut off the rest of a longer old content. Only a regular file can be truncated.
 	if info, statErr := f.Stat(); err == nil && statErr == nil && info.Mode().IsRegular() {
 		err = f.Truncate(int64(len(text)))
 	}
@@ -185,7 +187,7 @@ func (s *Server) Written() (paths []string) {
 	return paths
 }
 
-// Local returns the addresses of the server.
+// Local returns the server's own addresses in the tunnel.
 func (s *Server) Local() (addrs []netip.Addr) {
 	for _, p := range s.Interface.Addresses {
 		addrs = append(addrs, p.Addr())
@@ -193,7 +195,7 @@ func (s *Server) Local() (addrs []netip.Addr) {
 	return addrs
 }
 
-// Prefixes returns what the host routes to the interface. They may overlap.
+// Prefixes returns the prefixes that the host routes to the server's interface. They may overlap.
 func (s *Server) Prefixes() (prefixes []netip.Prefix) {
 	for _, p := range s.Interface.Addresses {
 		prefixes = append(prefixes, p.Masked())

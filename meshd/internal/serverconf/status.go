@@ -32,7 +32,7 @@ func (s *Server) WriteStatus(clients []openvpn.ClientStatus, now time.Time) erro
 	return overwrite(s.Status.Path, w.text)
 }
 
-// statusWriter follows multi_print_status in multi.c.
+// statusWriter builds the text of the status file, as multi_print_status in multi.c does.
 type statusWriter struct {
 	server *Server
 	text   []byte
@@ -70,7 +70,7 @@ func (w *statusWriter) version1(clients []openvpn.ClientStatus, now time.Time) {
 func (w *statusWriter) version2(clients []openvpn.ClientStatus, now time.Time) {
 	version := w.server.Version
 	clientRow := func(fields ...string) {
-		if version == V24 { // it has no column for the cipher
+		if version == V24 { // OpenVPN 2.4 lacks the last column, the cipher
 			fields = fields[:len(fields)-1]
 		}
 		w.row(fields...)
@@ -100,7 +100,7 @@ func decimal(n uint64) string { return strconv.FormatUint(n, 10) }
 
 func unixTime(t time.Time) string { return strconv.FormatInt(t.Unix(), 10) }
 
-// time follows time_string in otime.c.
+// time formats a time as time_string in otime.c does.
 func (w *statusWriter) time(t time.Time) string {
 	if w.server.Version == V24 {
 		return t.Local().Format(time.ANSIC)
@@ -115,7 +115,8 @@ func lastHeard(c openvpn.ClientStatus) time.Time {
 	return c.Heard
 }
 
-// realAddress follows mroute_addr_print_ex.
+// realAddress formats the outer address of a client as mroute_addr_print_ex does. Before 2.7, an IPv6 address has no
+// port. From 2.7 on, the address follows the protocol of the server's socket.
 func (w *statusWriter) realAddress(c openvpn.ClientStatus) string {
 	s := w.server
 	peer := netip.AddrPortFrom(c.Peer.Addr().Unmap().WithZone(""), c.Peer.Port())

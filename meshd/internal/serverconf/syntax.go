@@ -21,13 +21,13 @@ type Option struct {
 
 const (
 	inlineTag = "[inline]"
-	// maxWord is below OPTION_PARM_SIZE.
+	// maxWord is the length of the longest word of a line. It is below OpenVPN's OPTION_PARM_SIZE.
 	maxWord = 255
 	// commandLine is Option.File of an option that is in no file.
 	commandLine = "the command line"
 )
 
-// InlineOption returns an option whose file is a text.
+// InlineOption returns the option that a block <name>text</name> stands for.
 func InlineOption(name, text string) Option {
 	return Option{Name: name, Args: []string{inlineTag}, Inline: text}
 }
@@ -51,10 +51,11 @@ func quote(word string) string {
 	return `"` + strings.NewReplacer(`\`, `\\`, `"`, `\"`).Replace(word) + `"`
 }
 
-// plainName does not match the lines of a key, which a damaged file may have outside their block.
+// plainName matches the option names that a message may quote. It does not match the lines of a key, which a damaged
+// file may have outside their block: a name needs lower case, and a character that is not a hexadecimal digit.
 var plainName = regexp.MustCompile(`^[a-z0-9_-]{0,20}[g-z_-][a-z0-9_-]{0,20}$`)
 
-// Message returns a problem of the option, with its place.
+// Message returns an error about the option, with its file and line.
 func (o Option) Message(problem, fix string) inputerr.Error {
 	if plainName.MatchString(o.Name) {
 		problem = o.Name + ": " + problem
@@ -86,7 +87,8 @@ func parseText(file, text string) (options []Option, faults inputerr.List) {
 		}
 		o.Name = strings.TrimPrefix(words[0], "--")
 		o.Args = words[1:]
-		if len(words) == 1 && strings.HasPrefix(o.Name, "<") && strings.HasSuffix(o.Name, ">") {
+		startsInlineBlock := len(words) == 1 && strings.HasPrefix(o.Name, "<") && strings.HasSuffix(o.Name, ">")
+		if startsInlineBlock {
 			o.Name = o.Name[1 : len(o.Name)-1]
 			end := i + 1
 			for end < len(lines) && !strings.HasPrefix(strings.TrimLeft(lines[end], spaces), "</"+o.Name+">") {
@@ -130,6 +132,8 @@ func splitLine(line string) (words []string, _ error) {
 
 var errOpenQuote = errors.New("a quotation mark is not closed")
 
+// cutWord cuts the first word off a line. Between single quotes, every character is literal. In any other word,
+// a backslash escapes a backslash, a double quote or a space.
 func cutWord(line string) (word, rest string, _ error) {
 	if single, found := strings.CutPrefix(line, "'"); found {
 		word, rest, closed := strings.Cut(single, "'")
@@ -144,7 +148,8 @@ func cutWord(line string) (word, rest string, _ error) {
 		switch c := line[i]; {
 		case c == '\\':
 			i++
-			if i == len(line) || line[i] != '\\' && line[i] != '"' && !isSpace(line[i]) {
+			validEscape := i < len(line) && (line[i] == '\\' || line[i] == '"' || isSpace(line[i]))
+			if !validEscape {
 				return "", "", errors.New("a backslash must come before a backslash, a quotation mark or a space")
 			}
 		case quoted && c == '"', !quoted && isSpace(c):

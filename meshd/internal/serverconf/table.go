@@ -8,14 +8,15 @@ import (
 // RunBeside is the fix for a server that meshd cannot replace.
 const RunBeside = "run meshd beside the unchanged server: docs/migrate-from-openvpn.md"
 
-// rule classes some options. An option without a class has no effect that a client, a host or a script could see.
+// rule says how meshd treats a group of options: it supports them, warns about them, or refuses them.
+// If a rule does none of these, its options are ignored: they have no effect that a client, a host or a script could see.
 type rule struct {
-	names     string
+	names     string // the names of the options, separated by spaces
 	supported bool
-	least     int    // arguments of a supported option
-	warning   string // what differs for the administrator alone
-	refusal   string
-	fix       string // of a warning or a refusal; RunBeside is always a further fix of a refusal
+	least     int    // the minimum number of arguments of a supported option
+	warning   string // a difference that affects only the administrator
+	refusal   string // why meshd cannot replace a server with this option
+	fix       string // the fix for the warning or the refusal; a refusal also offers RunBeside
 }
 
 // rules has every option of OpenVPN 2.4 to 2.7 (add_option in options.c), for the main file of a server.
@@ -112,7 +113,7 @@ var rules = []rule{
 	},
 }
 
-// ruleOf finds the rule of an option.
+// ruleOf returns the rules by option name.
 var ruleOf = sync.OnceValue(func() map[string]*rule {
 	all := make(map[string]*rule)
 	for i := range rules {
@@ -123,7 +124,7 @@ var ruleOf = sync.OnceValue(func() map[string]*rule {
 	return all
 })
 
-// hasNoEffect is false for an unknown option.
+// hasNoEffect reports whether meshd ignores an option, with or without a warning. It is false for an unknown option.
 func hasNoEffect(name string) bool {
 	r := ruleOf()[name]
 	return r != nil && !r.supported && r.refusal == ""

@@ -26,7 +26,8 @@ var suites12 = map[string]uint16{
 	"ECDHE-RSA-AES128-SHA256":       tls.TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA256,
 }
 
-// suite12 also takes the IANA name with hyphens (tls_cipher_name_translation_table in ssl.c).
+// suite12 looks up a cipher suite of TLS 1.2 by its OpenSSL name, or by its IANA name with hyphens
+// (tls_cipher_name_translation_table in ssl.c).
 func suite12(name string) (uint16, bool) {
 	for openSSLName, id := range suites12 {
 		if name == openSSLName || name == strings.ReplaceAll(tls.CipherSuiteName(id), "_", "-") {
@@ -36,7 +37,8 @@ func suite12(name string) (uint16, bool) {
 	return 0, false
 }
 
-// suite13 takes hyphens too (convert_tls13_list_to_openssl in ssl_openssl.c).
+// suite13 looks up a cipher suite of TLS 1.3 by its IANA name, with underscores or hyphens
+// (convert_tls13_list_to_openssl in ssl_openssl.c).
 func suite13(name string) (uint16, bool) {
 	for _, id := range all13 {
 		if strings.ReplaceAll(name, "-", "_") == tls.CipherSuiteName(id) {
@@ -48,7 +50,7 @@ func suite13(name string) (uint16, bool) {
 
 var all13 = []uint16{tls.TLS_AES_128_GCM_SHA256, tls.TLS_AES_256_GCM_SHA384, tls.TLS_CHACHA20_POLY1305_SHA256}
 
-// group takes the names of SSL_CTX_set1_groups_list(3), in any case.
+// group looks up a key exchange group by one of its names in SSL_CTX_set1_groups_list(3), in any case.
 func group(name string) (tls.CurveID, bool) {
 	id, found := map[string]tls.CurveID{
 		"x25519": tls.X25519, "x25519mlkem768": tls.X25519MLKEM768,
@@ -61,11 +63,11 @@ func group(name string) (tls.CurveID, bool) {
 var (
 	// oneSuite matches the name of a single suite, and no keyword or operator of OpenSSL's cipher lists.
 	oneSuite = regexp.MustCompile(`^[A-Z0-9]+(-[A-Z0-9_]+)+$`)
-	// exchangeOnly matches the groups that no certificate can have.
+	// exchangeOnly matches the groups that serve only for key exchange, so that no certificate's key can use them.
 	exchangeOnly = regexp.MustCompile(`(?i)^(x448|ffdhe\d+|\w*mlkem\d+)$`)
 )
 
-// lookUp splits the list of an option into what meshd has, and the names of the rest.
+// lookUp splits the colon-separated list of an option into the IDs that find knows, and the names that it does not know.
 func lookUp[T uint16 | tls.CurveID](o Option, find func(string) (T, bool)) (found []T, lacking []string) {
 	for name := range strings.SplitSeq(o.Args[0], ":") {
 		if id, ok := find(name); ok {
@@ -84,6 +86,8 @@ func (r *reader) warnOfLacking(o Option, lacking []string) {
 	}
 }
 
+// readSuites12 reads tls-cipher, which limits the cipher suites of TLS 1.2. If meshd has none of the listed suites, the
+// server falls back to TLS 1.3 alone where that is possible.
 func (r *reader) readSuites12() {
 	s := r.server
 	o := r.last("tls-cipher")
@@ -99,7 +103,7 @@ func (r *reader) readSuites12() {
 	}
 	const addSuite = "add a suite with ECDHE and AES-GCM, also at the clients"
 	switch {
-	case s.MinTLS == tls.VersionTLS13:
+	case s.MinTLS == tls.VersionTLS13: // the list does not apply to TLS 1.3
 	case len(suites) > 0:
 		s.TLSLimits.Suites12 = suites
 		r.warnOfLacking(o, lacking)
@@ -111,6 +115,7 @@ func (r *reader) readSuites12() {
 	}
 }
 
+// readSuites13 reads tls-ciphersuites, which limits the cipher suites of TLS 1.3.
 func (r *reader) readSuites13() {
 	o := r.last("tls-ciphersuites")
 	if !o.isSet() || r.server.MaxTLS == tls.VersionTLS12 {
@@ -129,6 +134,7 @@ func (r *reader) readSuites13() {
 	}
 }
 
+// readGroups reads tls-groups. It refuses a curve that meshd lacks if a client's certificate could use that curve.
 func (r *reader) readGroups() {
 	o := r.last("tls-groups")
 	if !o.isSet() {
@@ -150,8 +156,8 @@ func (r *reader) readGroups() {
 	r.warnOfLacking(o, lacking)
 }
 
-// UnstatedLimits returns the clients that OpenVPN admits by default, and meshd does not. No file of the server shows
-// whether such a client exists.
+// UnstatedLimits describes the kinds of clients that OpenVPN admits by default, and that meshd does not admit.
+// No file of the server shows whether such a client exists.
 func (s *Server) UnstatedLimits() (clients []string) {
 	if s.MinTLS < tls.VersionTLS13 && s.TLSLimits.Suites12 == nil {
 		clients = append(clients, "a client with TLS 1.2 whose tls-cipher has only suites with DHE, CCM, CBC-SHA256 or CBC-SHA384")

@@ -18,24 +18,27 @@ import (
 
 // peerChecks are the demands on the certificate of a client, besides its chain and the CRL.
 type peerChecks struct {
-	name, namePrefix string
-	keyUsages        []uint8 // each has the bits in the order of the certificate; one of them must be complete
-	clientAuth       bool
-	minRSABits       int
-	revokedDir       string // has a file for each revoked serial number
+	name, namePrefix string // verify-x509-name: the common name, or its beginning; empty accepts any name
+	// keyUsages are the masks of remote-cert-ku, with the bits in the order of the certificate's encoding.
+	// The certificate must have all bits of one mask.
+	keyUsages  []uint8
+	clientAuth bool   // remote-cert-eku: the certificate needs the extended key usage clientAuth
+	minRSABits int    // tls-cert-profile: the smallest RSA key in the chain
+	revokedDir string // "crl-verify DIR dir": a directory with a file for each revoked serial number
 }
 
+// readPeerChecks reads the options that restrict the certificates of clients. Verify applies them.
 func (r *reader) readPeerChecks() {
 	p := &r.server.peers
-	r.only("verify-client-cert", "require")
-	r.only("ns-cert-type", "client") // the TLS library of OpenVPN checks that purpose anyway
-	r.only("remote-cert-tls", "client")
-	r.only("remote-cert-eku", "TLS Web Client Authentication", "1.3.6.1.5.5.7.3.2")
+	r.allowOnly("verify-client-cert", "require")
+	r.allowOnly("ns-cert-type", "client") // the TLS library of OpenVPN checks that purpose anyway
+	r.allowOnly("remote-cert-tls", "client")
+	r.allowOnly("remote-cert-eku", "TLS Web Client Authentication", "1.3.6.1.5.5.7.3.2")
 	if o := r.last("tls-cert-profile"); o.arg(0) == "insecure" {
 		r.refuse(o, "this profile admits certificates that are signed with SHA-1 or MD5, which meshd cannot verify",
 			"sign those certificates again with SHA-256 and remove the line")
 	} else {
-		r.only("tls-cert-profile", "legacy", "preferred")
+		r.allowOnly("tls-cert-profile", "legacy", "preferred")
 	}
 	if o := r.last("x509-username-field"); o.isSet() && !strings.EqualFold(strings.Join(o.Args, " "), "CN") {
 		r.refuse(o, "meshd names a client only by its common name", "")
@@ -54,11 +57,11 @@ func (r *reader) readPeerChecks() {
 			p.keyUsages = append(p.keyUsages, uint8(usage))
 		}
 		if len(o.Args) == 0 {
-			p.keyUsages = []uint8{0}
+			p.keyUsages = []uint8{0} // the certificate must have a key usage, but any usage will do
 		}
 	}
 	switch o := r.last("verify-x509-name"); {
-	case !o.isSet():
+	case !o.isSet(): // any name is accepted
 	case o.arg(1) == "name" && o.Args[0] != "":
 		p.name = o.Args[0]
 	case o.arg(1) == "name-prefix":
@@ -73,7 +76,7 @@ func (s *Server) Verify(chain []*x509.Certificate) error {
 	p := s.peers
 	leaf := chain[0]
 	name := leaf.Subject.CommonName
-	usage := bits.Reverse8(uint8(leaf.KeyUsage))
+	usage := bits.Reverse8(uint8(leaf.KeyUsage)) // crypto/x509 numbers the bits in the opposite order
 	hasUsage := func(wanted uint8) bool { return usage != 0 && usage&wanted == wanted }
 	switch {
 	case p.name != "" && name != p.name, !strings.HasPrefix(name, p.namePrefix):
@@ -94,7 +97,8 @@ func (s *Server) Verify(chain []*x509.Certificate) error {
 	return nil
 }
 
-// checkSerial follows verify_check_crl_dir. Unlike OpenVPN, it admits no client while the directory cannot be read.
+// checkSerial returns an error if revokedDir has a file for the certificate's serial number (verify_check_crl_dir).
+// Unlike OpenVPN, it admits no client while the directory cannot be read.
 func (p peerChecks) checkSerial(c *x509.Certificate) error {
 	if p.revokedDir == "" {
 		return nil
