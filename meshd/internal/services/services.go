@@ -50,6 +50,7 @@ func Of(s overlay.Status) []Service {
 	return slices.Concat(exit(s), exitNodes(s), snat(s), domains(s.Self))
 }
 
+// exit returns the exit that this gateway offers, if it offers one.
 func exit(s overlay.Status) []Service {
 	if !s.Self.OffersExit {
 		return nil
@@ -66,13 +67,15 @@ func exit(s overlay.Status) []Service {
 	return []Service{{Exit, s.Self.Site, state, fmt.Sprintf("this gateway, for %s; %s", families(s.Self), users)}}
 }
 
+// exitNodes returns one service for each configured exit site, in the order of preference. The sites before the site in
+// use are unavailable, and the sites after it are fallbacks whose state is unknown.
 func exitNodes(s overlay.Status) (all []Service) {
 	self := s.Self
 	sites := self.ExitNodes
 	if len(sites) == 0 && self.ExitNode != "" { // the daemon is of release 0.4.0
 		sites = []string{self.ExitNode}
 	}
-	inUse := len(sites)
+	inUse := len(sites) // past the end while no site is in use, so that all sites are unavailable
 	if self.ExitGateway != "" && self.ExitProblem == "" {
 		inUse = slices.Index(sites, self.ExitNode)
 	}
@@ -84,7 +87,7 @@ func exitNodes(s overlay.Status) (all []Service) {
 		case i > inUse:
 			node.State = Unknown
 			node.Detail = "fallback, not in use"
-		case i == 0:
+		case i == 0: // ExitProblem describes only the first site
 			node.Detail = self.ExitProblem
 		}
 		all = append(all, node)
@@ -103,6 +106,7 @@ func exitNodeInUse(s overlay.Status) Service {
 	return node
 }
 
+// snat returns one service for each prefix that the gateway masquerades.
 func snat(s overlay.Status) (all []Service) {
 	for _, prefix := range s.Self.SNAT {
 		service := Service{SNAT, prefix.String(), Unknown, "no translated connection seen"}
@@ -118,7 +122,8 @@ func snat(s overlay.Status) (all []Service) {
 	return all
 }
 
-// domains includes the site's zone in the mesh, if the DNS servers are probed for that zone.
+// domains returns one service for each domain of this gateway, and for each other zone that DNS servers are probed for.
+// Such a zone is the site's own zone in the mesh.
 func domains(self overlay.SelfStatus) (all []Service) {
 	zones := slices.Clone(self.Domains)
 	for _, server := range self.DNSServers {
@@ -131,6 +136,7 @@ func domains(self overlay.SelfStatus) (all []Service) {
 	return all
 }
 
+// domain derives the state of a zone from the probes of its DNS servers.
 func domain(zone string, servers []overlay.DNSServerStatus) Service {
 	var details []string
 	var up, failed int
@@ -142,7 +148,7 @@ func domain(zone string, servers []overlay.DNSServerStatus) Service {
 		switch server.State {
 		case "up":
 			up++
-		case "unknown":
+		case "unknown": // counts as neither up nor failed
 		default:
 			failed++
 		}
