@@ -6,10 +6,10 @@ import (
 	"strings"
 )
 
-// filter is what the viewer typed: words, each a part of a name or an IP address. One of them must match.
+// filter is the search text that the viewer typed. Each word is a part of a name, or an IP address.
 type filter struct {
-	words []string
-	addrs []netip.Addr
+	words []string     // in lower case
+	addrs []netip.Addr // the words that are IP addresses
 }
 
 // maxFilterWords bounds the CPU time of a request.
@@ -20,7 +20,7 @@ func newFilter(text string) (f filter) {
 		if len(f.words) == maxFilterWords {
 			break
 		}
-		f.words = append(f.words, strings.ToLower(word)) // as names are
+		f.words = append(f.words, strings.ToLower(word)) // names are in lower case
 		if addr, err := netip.ParseAddr(word); err == nil {
 			f.addrs = append(f.addrs, addr)
 		}
@@ -28,11 +28,16 @@ func newFilter(text string) (f filter) {
 	return f
 }
 
+// matches reports whether prefix contains one of the filter's addresses, or a name contains one of its words.
+// An empty filter matches everything.
 func (f filter) matches(prefix netip.Prefix, names ...string) bool {
 	if len(f.words) == 0 || slices.ContainsFunc(f.addrs, prefix.Contains) {
 		return true
 	}
-	return slices.ContainsFunc(f.words, func(word string) bool {
-		return slices.ContainsFunc(names, func(name string) bool { return strings.Contains(name, word) })
-	})
+	for _, word := range f.words {
+		if slices.ContainsFunc(names, func(name string) bool { return strings.Contains(name, word) }) {
+			return true
+		}
+	}
+	return false
 }

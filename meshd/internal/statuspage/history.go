@@ -14,11 +14,11 @@ const (
 	maxEvents      = 200
 )
 
-// sample describes one interval, for one peer or for all. With 1,000 peers, an hour of them takes 8 MB.
+// sample describes one interval, for one peer or for all peers. With 1,000 peers, the samples of an hour take 8 MB.
 type sample struct {
-	Time  int64   `json:"time"`  // Unix time of its end
-	Up    uint16  `json:"up"`    // peers that were up all the time
-	Peers uint16  `json:"peers"` // members
+	Time  int64   `json:"time"`  // the end of the interval, as Unix time
+	Up    uint16  `json:"up"`    // the number of peers that were up during the whole interval
+	Peers uint16  `json:"peers"` // the number of peers that are members
 	RTT   float32 `json:"rtt"`   // mean of the peers that are up, in milliseconds; negative if there are none
 	Loss  float32 `json:"loss"`  // likewise, in percent
 	Rx    float32 `json:"rx"`    // in bits per second
@@ -28,7 +28,7 @@ type sample struct {
 // series is a ring buffer of the last hour's samples.
 type series struct {
 	samples []sample
-	oldest  int
+	oldest  int // the index of the oldest sample
 }
 
 func (s *series) add(next sample) {
@@ -36,9 +36,11 @@ func (s *series) add(next sample) {
 		s.samples = append(s.samples, next)
 		return
 	}
-	s.samples[s.oldest], s.oldest = next, (s.oldest+1)%maxSamples
+	s.samples[s.oldest] = next
+	s.oldest = (s.oldest + 1) % maxSamples
 }
 
+// all returns a copy of the samples, oldest first.
 func (s *series) all() []sample { return slices.Concat(s.samples[s.oldest:], s.samples[:s.oldest]) }
 
 type peerSeries struct {
@@ -49,7 +51,7 @@ type peerSeries struct {
 // history keeps an hour of samples and the last events, in memory. The zero value is empty. Safe for concurrent use.
 type history struct {
 	mu      sync.Mutex // guards all below
-	sampled time.Time
+	sampled time.Time  // when the last sample was taken; zero before the first call of sample
 	total   series
 	peers   map[string]*peerSeries // by ID
 	failed  map[[2]string]bool     // gateway and site of the peers that went down since the last sample
@@ -66,13 +68,15 @@ func (h *history) record(e overlay.Event) {
 	}
 }
 
-// sample adds a sample for each member and for their total, and forgets peers that are no members any more. The
-// first call only reads the counters: no peer is up that soon after the start.
+// sample adds a sample for each member and a sample for their total, and forgets the peers that are not members.
+// The first call only reads the counters, because no peer is up that soon after the start.
 func (h *history) sample(s overlay.Status) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	first, seconds := h.sampled.IsZero(), time.Since(h.sampled).Seconds()
-	total, measured := sample{Time: s.Time.Unix()}, float32(0)
+	first := h.sampled.IsZero()
+	seconds := time.Since(h.sampled).Seconds()
+	total := sample{Time: s.Time.Unix()}
+	var measured float32 // the number of peers that are up, and so have an RTT and a loss
 	peers := make(map[string]*peerSeries, len(s.Peers))
 	for _, p := range s.Peers {
 		if !isMember(p) {
@@ -82,10 +86,16 @@ func (h *history) sample(s overlay.Status) {
 		if past == nil { // there is no rate before the second reading of its counters
 			past = &peerSeries{rx: p.RxBytes, tx: p.TxBytes}
 		}
-		next := sample{Time: total.Time, Peers: 1, RTT: -1, Loss: -1, Rx: bitRate(past.rx, p.RxBytes, seconds), Tx: bitRate(past.tx, p.TxBytes, seconds)}
+		next := sample{
+			Time: total.Time, Peers: 1, RTT: -1, Loss: -1,
+			Rx: bitRate(past.rx, p.RxBytes, seconds), Tx: bitRate(past.tx, p.TxBytes, seconds),
+		}
 		if p.State == overlay.PeerUp {
-			next.RTT, next.Loss = float32(p.RTT.Seconds()*1000), float32(p.Loss*100)
-			total.RTT, total.Loss, measured = total.RTT+next.RTT, total.Loss+next.Loss, measured+1
+			next.RTT = float32(p.RTT.Seconds() * 1000)
+			next.Loss = float32(p.Loss * 100)
+			total.RTT += next.RTT
+			total.Loss += next.Loss
+			measured++
 			if !h.failed[[2]string{p.Gateway, p.Site}] {
 				next.Up = 1
 			}
@@ -93,21 +103,28 @@ func (h *history) sample(s overlay.Status) {
 		if !first {
 			past.add(next)
 		}
-		past.rx, past.tx, peers[p.ID] = p.RxBytes, p.TxBytes, past
-		total.Up, total.Peers, total.Rx, total.Tx = total.Up+next.Up, total.Peers+1, total.Rx+next.Rx, total.Tx+next.Tx
+		past.rx, past.tx = p.RxBytes, p.TxBytes
+		peers[p.ID] = past
+		total.Up += next.Up
+		total.Peers++
+		total.Rx += next.Rx
+		total.Tx += next.Tx
 	}
 	if measured > 0 {
-		total.RTT, total.Loss = total.RTT/measured, total.Loss/measured
+		total.RTT /= measured
+		total.Loss /= measured
 	} else {
 		total.RTT, total.Loss = -1, -1
 	}
 	if !first {
 		h.total.add(total)
 	}
-	h.sampled, h.peers, h.failed = time.Now(), peers, make(map[[2]string]bool)
+	h.sampled = time.Now()
+	h.peers = peers
+	h.failed = make(map[[2]string]bool)
 }
 
-// bitRate is 0 for a counter that was reset.
+// bitRate returns the bits per second between two readings of a byte counter, or 0 if the counter was reset.
 func bitRate(before, now uint64, seconds float64) float32 {
 	if now <= before || seconds <= 0 {
 		return 0
@@ -115,7 +132,7 @@ func bitRate(before, now uint64, seconds float64) float32 {
 	return float32(float64(now-before) * 8 / seconds)
 }
 
-// samples returns those of the peer with an ID, or the total if the ID is empty.
+// samples returns the samples of the peer with the given ID, or the samples of the total if the ID is empty.
 func (h *history) samples(peer string) []sample {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -19,8 +19,8 @@ import (
 const (
 	cellsPerSecond = 300
 	requestCells   = 100                                        // what a request costs apart from its cells, mostly the QUIC handshake
-	burstCells     = maxGateways * (maxGateways + requestCells) // the first view of a mesh that fits the page is complete
-	maxRequests    = 16                                         // at a time
+	burstCells     = maxGateways * (maxGateways + requestCells) // enough for the whole first view of a mesh that fits the page
+	maxRequests    = 16                                         // concurrent requests to peers
 
 	minRowAge = 4 * time.Second  // a younger row is not requested again
 	maxRowAge = 10 * time.Minute // an older row is deleted; with the rate limit, this bounds the memory
@@ -35,17 +35,17 @@ const (
 	cellSelf    = 's'
 )
 
-// cell is a path. It has no pointers, so that the garbage collector skips the rows.
+// cell describes the path from one gateway to another. It has no pointers, so that the garbage collector skips the rows.
 type cell struct {
 	state byte
 	loss  int16 // per mille; negative if the peer does not report it
 	rtt   int32 // in microseconds
 }
 
-// newCell brings what a peer reports into range.
+// newCell converts a cell that a peer has reported, and clamps the RTT and the loss to valid ranges.
 func newCell(c overlay.MatrixCell) cell {
 	switch c.State {
-	case overlay.CellUp:
+	case overlay.CellUp: // only this state has measurements; see below
 	case overlay.CellDown:
 		return cell{state: cellDown}
 	default:
@@ -61,7 +61,7 @@ func newCell(c overlay.MatrixCell) cell {
 	return out
 }
 
-// row is the last answer of a peer. It does not change.
+// row is the last answer of a peer: its paths to the other gateways. A stored row is never modified.
 type row struct {
 	requested time.Time
 	cells     map[overlay.GatewayID]cell // empty if the peer did not answer
@@ -70,7 +70,7 @@ type row struct {
 // rowRequest names the peers whose rows a page shows.
 type rowRequest struct {
 	peers    []overlay.GatewayID
-	meshSize int
+	meshSize int // the number of peers, which estimates the cells of one row
 }
 
 // rowCache fetches rows of the matrix in the background, oldest first. Safe for concurrent use.
@@ -90,7 +90,8 @@ func newRowCache(mesh Mesh) *rowCache {
 	}
 }
 
-// request has rows refreshed as far as the rate limit allows. It does not wait; the page asks again at its next poll.
+// request asks run to refresh some rows. It does not block, and drops the request if another request is queued.
+// The page asks again at its next poll.
 func (c *rowCache) request(r rowRequest) {
 	select {
 	case c.requests <- r:
@@ -98,14 +99,14 @@ func (c *rowCache) request(r rowRequest) {
 	}
 }
 
-// get returns the zero row if there is none.
+// get returns the cached row of a peer, or the zero row.
 func (c *rowCache) get(peer overlay.GatewayID) row {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.rows[peer]
 }
 
-// run serves requests until ctx ends.
+// run serves requests and deletes expired rows until ctx ends.
 func (c *rowCache) run(ctx context.Context) {
 	tick := time.NewTicker(time.Minute)
 	defer tick.Stop()
@@ -123,12 +124,16 @@ func (c *rowCache) run(ctx context.Context) {
 	}
 }
 
+// refresh fetches the requested rows, oldest first, and waits for the answers. It stops at the first row that is
+// younger than minRowAge, or when the rate limit is reached.
 func (c *rowCache) refresh(ctx context.Context, r rowRequest) {
 	slices.SortStableFunc(r.peers, func(a, b overlay.GatewayID) int { return c.get(a).requested.Compare(c.get(b).requested) })
 	var g errgroup.Group
 	g.SetLimit(maxRequests)
+	cost := min(r.meshSize+requestCells, burstCells)
 	for _, peer := range r.peers {
-		if time.Since(c.get(peer).requested) < minRowAge || !c.limiter.AllowN(time.Now(), min(r.meshSize+requestCells, burstCells)) {
+		isFresh := time.Since(c.get(peer).requested) < minRowAge
+		if isFresh || !c.limiter.AllowN(time.Now(), cost) {
 			break
 		}
 		g.Go(func() error {

@@ -35,7 +35,7 @@ type Mesh interface {
 	Watch(context.Context) <-chan overlay.Event
 }
 
-// Page is an http.Handler. It has a history and a matrix while Run runs.
+// Page is the http.Handler of the status page. The history and the peers' rows of the matrix are updated only by Run.
 type Page struct {
 	mesh    Mesh
 	status  func() ctl.Status
@@ -47,7 +47,7 @@ type Page struct {
 	expires time.Time
 }
 
-// New returns a Page. status returns what the control socket does, and must be safe for concurrent use.
+// New returns a Page. status returns the same status as the control socket, and must be safe for concurrent use.
 func New(mesh Mesh, status func() ctl.Status) *Page {
 	return &Page{mesh: mesh, status: status, rows: newRowCache(mesh)}
 }
@@ -57,7 +57,8 @@ func (p *Page) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() { p.rows.run(ctx) })
-	events, tick := p.mesh.Watch(ctx), time.NewTicker(sampleInterval)
+	events := p.mesh.Watch(ctx)
+	tick := time.NewTicker(sampleInterval)
 	defer tick.Stop()
 	p.history.sample(p.mesh.Status())
 	for {

@@ -14,7 +14,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// A view has at most this many gateways and routes. The filter selects others.
+// A view has at most this many gateways and routes. The viewer uses the filter to see the others.
 const (
 	maxGateways = 128
 	maxRoutes   = 256
@@ -30,8 +30,8 @@ type view struct {
 	Warnings []string           `json:"warnings,omitempty"`
 	Services []services.Service `json:"services,omitempty"`
 
-	Gateways []gateway   `json:"gateways"` // this one and the selected peers, by site and name
-	Matrix   []matrixRow `json:"matrix"`   // rows and columns as Gateways
+	Gateways []gateway   `json:"gateways"` // this gateway and the selected peers, sorted by site and name
+	Matrix   []matrixRow `json:"matrix"`   // rows and columns are in the order of Gateways
 
 	Routes      []route                  `json:"routes,omitempty"`
 	Conflicts   []overlay.ConflictStatus `json:"conflicts,omitempty"`
@@ -42,7 +42,7 @@ type view struct {
 	Events  []overlay.Event `json:"events,omitempty"`
 }
 
-// counts are about the whole mesh, except the last two.
+// counts describe the whole mesh. Only MatchingPeers and MatchingRoutes depend on the filter.
 type counts struct {
 	Peers   int `json:"peers"` // members
 	Up      int `json:"up"`
@@ -78,16 +78,20 @@ func isMember(p overlay.PeerStatus) bool {
 	return p.State != overlay.PeerLeft && p.State != overlay.PeerRevoked
 }
 
-// view returns what matches a filter, with the history of the peer that has an ID.
-func (p *Page) view(text, peer string) view {
-	s, f := p.recentStatus(), newFilter(text)
+// view returns the gateways, routes and events that match the filter text. peerID selects the history of one peer,
+// and an empty peerID selects the history of the total.
+func (p *Page) view(text, peerID string) view {
+	s := p.recentStatus()
+	f := newFilter(text)
 	v := view{
-		Time: s.Time, Refresh: refreshInterval(len(s.Peers)).Milliseconds(), Mesh: s.Mesh.Name, Self: s.Self, Counts: count(s), Warnings: s.Warnings,
+		Time: s.Time, Refresh: refreshInterval(len(s.Peers)).Milliseconds(), Mesh: s.Mesh.Name, Self: s.Self,
+		Counts: count(s), Warnings: s.Warnings,
 		Conflicts: s.Conflicts, Refused: s.Refused[:min(len(s.Refused), maxRoutes)], Attachments: s.Attachments,
 		Services: services.Of(s.Status),
-		History:  p.history.samples(peer),
+		History:  p.history.samples(peerID),
 		Events:   slices.DeleteFunc(p.history.recentEvents(), func(e overlay.Event) bool { return !f.matches(e.Prefix, e.Gateway, e.Site) }),
 	}
+	// All viewers share s.Warnings. slices.Clip makes append copy the slice.
 	for _, g := range s.PeerFindings {
 		for _, found := range g.Findings {
 			if !found.Note {
@@ -105,12 +109,14 @@ func (p *Page) view(text, peer string) view {
 }
 
 func count(s ctl.Status) counts {
-	c, sites := counts{Routes: len(s.Routes)}, map[string]bool{s.Self.Site: true}
+	c := counts{Routes: len(s.Routes)}
+	sites := map[string]bool{s.Self.Site: true}
 	for _, p := range s.Peers {
 		if !isMember(p) {
 			continue
 		}
-		c.Peers, sites[p.Site] = c.Peers+1, true
+		c.Peers++
+		sites[p.Site] = true
 		if p.State == overlay.PeerUp {
 			c.Up++
 			if p.Relayed {
@@ -127,26 +133,27 @@ func count(s ctl.Status) counts {
 	return c
 }
 
-// selectGateways returns this gateway and the peers that match. If there are too many, it prefers members that are
-// not up, then relayed ones, and puts former members last.
+// selectGateways returns this gateway and the peers that match, at most maxGateways in all. If too many peers match, it
+// prefers members that are not up, then relayed peers, and puts former members last. matching counts all matching peers.
 func selectGateways(s ctl.Status, f filter) (out []gateway, matching int) {
-	var ranked [4][]int
+	var notUp, relayed, direct, former []int // indexes into s.Peers
 	for i, p := range s.Peers {
 		if !f.matches(netip.PrefixFrom(p.Overlay, 128), p.Gateway, p.Site, p.Organisation) {
 			continue
 		}
-		rank := 2
 		switch {
 		case !isMember(p):
-			rank = 3
+			former = append(former, i)
 		case p.State != overlay.PeerUp:
-			rank = 0
+			notUp = append(notUp, i)
 		case p.Relayed:
-			rank = 1
+			relayed = append(relayed, i)
+		default:
+			direct = append(direct, i)
 		}
-		ranked[rank] = append(ranked[rank], i)
 	}
-	all, self := slices.Concat(ranked[:]...), s.Self
+	all := slices.Concat(notUp, relayed, direct, former)
+	self := s.Self
 	out = []gateway{{Self: true, PeerStatus: overlay.PeerStatus{
 		Gateway: self.Gateway, Site: self.Site, ID: self.ID, Overlay: self.Overlay, Organisation: self.Organisation, State: overlay.PeerUp,
 	}}}
@@ -157,7 +164,8 @@ func selectGateways(s ctl.Status, f filter) (out []gateway, matching int) {
 	return out, len(all)
 }
 
-// selectRoutes returns the routes that match, those that are down first.
+// selectRoutes returns at most maxRoutes of the routes that match. Routes whose gateway is not up come first.
+// matching counts all matching routes.
 func selectRoutes(s ctl.Status, f filter) (out []route, matching int) {
 	up := make(map[[2]string]bool, len(s.Peers))
 	for _, p := range s.Peers {
@@ -181,25 +189,28 @@ func selectRoutes(s ctl.Status, f filter) (out []route, matching int) {
 	return out[:min(len(out), maxRoutes)], matching
 }
 
-// matrix returns the rows that are known, and requests newer ones. This gateway's own row comes from the status. That
-// of a peer that is not up is unknown, and is not requested.
+// matrix returns one row for each gateway, and asks the cache to refresh the rows of the peers that are up.
+// This gateway's own row comes from the status. The row of a peer that is not up is unknown.
 func (p *Page) matrix(gateways []gateway, meshSize int) []matrixRow {
-	ids, own := make([]overlay.GatewayID, len(gateways)), row{time.Now(), make(map[overlay.GatewayID]cell)}
+	ids := make([]overlay.GatewayID, len(gateways))
+	own := row{requested: time.Now(), cells: make(map[overlay.GatewayID]cell)}
 	for i, g := range gateways {
-		id, _ := hex.DecodeString(g.ID) // overlay wrote it
+		id, _ := hex.DecodeString(g.ID) // package overlay has encoded the ID, so it is valid
 		copy(ids[i][:], id)
 		own.cells[ids[i]] = cell{state: cellDown}
 		if g.State == overlay.PeerUp {
 			own.cells[ids[i]] = newCell(overlay.MatrixCell{State: overlay.CellUp, RTT: g.RTT, Relayed: g.Relayed, Loss: &g.Loss})
 		}
 	}
-	out, wanted := make([]matrixRow, len(gateways)), rowRequest{meshSize: meshSize}
+	out := make([]matrixRow, len(gateways))
+	wanted := rowRequest{meshSize: meshSize}
 	for i, g := range gateways {
 		var r row
 		if g.Self {
 			r = own
 		} else if g.State == overlay.PeerUp {
-			r, wanted.peers = p.rows.get(ids[i]), append(wanted.peers, ids[i])
+			r = p.rows.get(ids[i])
+			wanted.peers = append(wanted.peers, ids[i])
 		}
 		out[i] = newMatrixRow(r, ids, i)
 	}
@@ -207,14 +218,19 @@ func (p *Page) matrix(gateways []gateway, meshSize int) []matrixRow {
 	return out
 }
 
+// newMatrixRow arranges the cells of r in the order of columns. self is the column of the gateway that r belongs to.
 func newMatrixRow(r row, columns []overlay.GatewayID, self int) matrixRow {
-	out, states := matrixRow{RTT: make([]int32, len(columns)), Loss: make([]int16, len(columns))}, make([]byte, len(columns))
+	out := matrixRow{RTT: make([]int32, len(columns)), Loss: make([]int16, len(columns))}
+	states := make([]byte, len(columns))
 	for i, id := range columns {
 		c := r.cells[id]
-		states[i], out.RTT[i], out.Loss[i] = cmp.Or(c.state, cellUnknown), c.rtt, c.loss
+		states[i] = cmp.Or(c.state, cellUnknown)
+		out.RTT[i] = c.rtt
+		out.Loss[i] = c.loss
 	}
 	states[self] = cellSelf
-	if out.States = string(states); len(r.cells) > 0 {
+	out.States = string(states)
+	if len(r.cells) > 0 {
 		out.Age = int(time.Since(r.requested).Seconds())
 	}
 	return out
