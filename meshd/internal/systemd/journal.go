@@ -19,7 +19,7 @@ func LogHandler(w io.Writer, newHandler func(io.Writer) slog.Handler) slog.Handl
 	return journalHandler{newHandler(out), out}
 }
 
-// journal gets each line in one write.
+// journal is a writer that puts a syslog priority before each line. Each call of Write must pass one whole line.
 type journal struct {
 	w io.Writer
 
@@ -32,6 +32,7 @@ func (j *journal) Write(line []byte) (int, error) {
 	return len(line), err
 }
 
+// journalHandler wraps a handler that writes to out. It sets the priority of out before the handler writes a record.
 type journalHandler struct {
 	slog.Handler
 	out *journal

@@ -10,8 +10,8 @@ import (
 // shutdownQueryLimit is how long systemd may take to report its state.
 const shutdownQueryLimit = 5 * time.Second
 
-// ShuttingDown reports whether systemd is shutting the machine down. A service gets the same signal then as for
-// systemctl stop.
+// ShuttingDown reports whether systemd is shutting the machine down. The signal does not tell, because a service gets
+// the same signal at a shutdown as for systemctl stop.
 func ShuttingDown() bool {
 	ctx, cancel := context.WithTimeout(context.Background(), shutdownQueryLimit)
 	defer cancel()

@@ -16,23 +16,25 @@ import (
 
 // Service is the connection to the service manager. A nil Service, as without systemd, does nothing.
 type Service struct {
-	address   *net.UnixAddr
-	watchdog  time.Duration
-	inherited map[string]*os.File
-	stale     []string // names of inherited descriptors that the store may still have
+	address   *net.UnixAddr       // $NOTIFY_SOCKET
+	watchdog  time.Duration       // WatchdogSec=, or 0 without a watchdog
+	inherited map[string]*os.File // the descriptors that the previous process stored, by name, until Inherited returns them
+	stale     []string            // the names of inherited descriptors that the manager's store may still have
 }
 
 const (
 	firstFD = 3 // SD_LISTEN_FDS_START
 
-	// A manager that is busy, as during a daemon-reload, answers late. A gateway that starts or runs goes on without it.
+	// runTimeout limits the wait for the manager while the gateway starts or runs. A busy manager answers late, for
+	// example during a daemon-reload, and the gateway then continues without the answer.
 	runTimeout = time.Second
-	// One that stops has nothing else to do: DefaultTimeoutStopSec of systemd-system.conf(5).
+	// stopTimeout limits the wait while the gateway stops and has nothing else to do. The value is DefaultTimeoutStopSec
+	// of systemd-system.conf(5).
 	stopTimeout = 90 * time.Second
 )
 
-// Connect returns the Service of this process, or nil if no manager listens. It takes the descriptors of the previous
-// process out of the store, so that they end with this one. Call it once.
+// Connect returns the Service of this process, or nil if no manager listens. It removes the descriptors of the previous
+// process from the manager's store, so that they are closed when this process ends. Call Connect only once.
 func Connect() *Service {
 	address := os.Getenv("NOTIFY_SOCKET")
 	if !strings.HasPrefix(address, "/") && !strings.HasPrefix(address, "@") { // empty, or vsock
@@ -46,12 +48,18 @@ func Connect() *Service {
 }
 
 func newService(address string, watchdog time.Duration, inherited map[string]*os.File, timeout time.Duration) *Service {
-	s := &Service{address: &net.UnixAddr{Name: address, Net: "unixgram"}, watchdog: watchdog, inherited: inherited, stale: slices.Sorted(maps.Keys(inherited))}
+	s := &Service{
+		address:   &net.UnixAddr{Name: address, Net: "unixgram"},
+		watchdog:  watchdog,
+		inherited: inherited,
+		stale:     slices.Sorted(maps.Keys(inherited)),
+	}
 	_ = s.removeStale(time.Now().Add(timeout)) // Store and Close try again
 	return s
 }
 
-// removeStale has the manager close its copies of the inherited descriptors, unless it has confirmed that already.
+// removeStale asks the manager to close its copies of the inherited descriptors, and waits for the confirmation.
+// After a confirmation, further calls do nothing.
 func (s *Service) removeStale(deadline time.Time) error {
 	if s == nil || len(s.stale) == 0 {
 		return nil
@@ -80,13 +88,15 @@ func listenNames(getenv func(string) string, pid int) []string {
 // watchdogOf returns WatchdogSec=, or 0 if there is none for this process (sd_watchdog_enabled(3)).
 func watchdogOf(getenv func(string) string, pid int) time.Duration {
 	usec, err := strconv.ParseUint(getenv("WATCHDOG_USEC"), 10, 48)
-	if owner := getenv("WATCHDOG_PID"); err != nil || owner != "" && owner != strconv.Itoa(pid) {
+	owner := getenv("WATCHDOG_PID")
+	forOtherProcess := owner != "" && owner != strconv.Itoa(pid)
+	if err != nil || forOtherProcess {
 		return 0
 	}
 	return time.Duration(usec) * time.Microsecond
 }
 
-// Inherited returns the descriptors that the previous process stored, once. The caller closes them.
+// Inherited returns the descriptors that the previous process stored. Later calls return nil. The caller closes the files.
 func (s *Service) Inherited() (files map[string]*os.File) {
 	if s != nil {
 		files, s.inherited = s.inherited, nil
@@ -97,7 +107,7 @@ func (s *Service) Inherited() (files map[string]*os.File) {
 // Ready reports that the service has started. It waits for a busy manager, which would otherwise stop the service.
 func (s *Service) Ready() error { return s.send("READY=1", nil, time.Now().Add(stopTimeout)) }
 
-// Watchdog returns the ticks at which Alive is due; nil without a watchdog.
+// Watchdog returns a channel that ticks whenever the caller must call Alive. The channel is nil without a watchdog.
 func (s *Service) Watchdog() <-chan time.Time {
 	if s == nil {
 		return nil
@@ -119,7 +129,7 @@ func (s *Service) Store(files map[string]*os.File) error {
 		err = errors.Join(err, s.send("FDSTORE=1\nFDPOLL=0\nFDNAME="+name, files[name], deadline), files[name].Close())
 	}
 	if err == nil && len(files) > 0 {
-		err = s.barrier(deadline) // systemd ignores the messages of a process that it has seen end
+		err = s.barrier(deadline) // systemd ignores queued messages once it has seen their sender exit
 	}
 	if err != nil {
 		return fmt.Errorf("pass descriptors to systemd: %w", err)
@@ -127,7 +137,8 @@ func (s *Service) Store(files map[string]*os.File) error {
 	return nil
 }
 
-// barrier returns when the manager has handled all earlier messages (sd_notify_barrier(3)).
+// barrier returns when the manager has handled all earlier messages (sd_notify_barrier(3)). It sends the write end of
+// a pipe, which the manager closes when it reaches that message. The read then ends with EOF.
 func (s *Service) barrier(deadline time.Time) error {
 	r, w, err := os.Pipe()
 	if err != nil {
@@ -143,7 +154,7 @@ func (s *Service) barrier(deadline time.Time) error {
 	return nil
 }
 
-// send sends a message, with a file unless that is nil.
+// send sends a notification to the manager. If f is not nil, the notification carries its descriptor.
 func (s *Service) send(message string, f *os.File, deadline time.Time) error {
 	if s == nil {
 		return nil
