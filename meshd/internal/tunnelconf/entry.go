@@ -14,21 +14,21 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
-// given is a value of the router and its line; line 0 means that the router
-// says nothing.
+// given is a value from the router's configuration, with the line that sets it. Line 0 means that no line sets the value.
 type given[T any] struct {
-	v    T
-	line int
+	value T
+	line  int
 }
 
+// or returns the value if a line sets it, and otherwise the argument.
 func (g given[T]) or(otherwise T) T {
 	if g.line == 0 {
 		return otherwise
 	}
-	return g.v
+	return g.value
 }
 
-// put sets a value, and reports the line that it overrides.
+// put sets a field to a value from the option s. If another line has set the field, put records that line as without effect.
 func put[T any](e *Entry, field *given[T], v T, s Option) {
 	if field.line > 0 && field.line != s.Line {
 		e.Pass(field.line, s.Source+" is set again")
@@ -36,43 +36,49 @@ func put[T any](e *Entry, field *given[T], v T, s Option) {
 	*field = given[T]{v, s.Line}
 }
 
-// Entry is one tunnel of a router while it is read: first what the router's
-// openvpn is told, then what the gateway's end has to be.
+// The indexes of Entry.addrs: first the family, and then the end of the tunnel.
+const (
+	ipv4, ipv6            = 0, 1
+	routerEnd, gatewayEnd = 0, 1
+)
+
+// Entry converts one tunnel of a router into an entry of meshd.yaml. Apply collects the router's options in the fields of
+// the router's end (take.go). Finish derives the gateway's end from those fields (gateway.go), and YAML prints it.
 type Entry struct {
 	// Name is the name of the attachment. It is the name of the interface unless the caller changes it before Finish.
 	Name string
 
 	router Router
 	out    *imported.Result // gets the messages
-	iface  string
-	line   int
+	iface  string           // the name of the tunnel on the router
+	line   int              // the first line of the tunnel's settings
 
-	// The router's end.
-	protocol   given[string] // udp, tcp-client or tcp-server
-	localHost  given[string]
-	localPort  given[uint16]
-	remotePort given[uint16]
-	unbound    given[string] // what makes the router send from any port
-	remotes    []given[string]
-	addrs      [2][2]given[netip.Addr] // IPv4 and IPv6, each local and remote
-	cipherSaid given[openvpn.Cipher]
-	offered    given[[]openvpn.Cipher]
-	keySize    given[int]
-	digest     given[openvpn.Digest]
-	ping       given[int] // seconds
-	restart    given[int]
-	static     given[secret]
-	direction  given[openvpn.Direction]
-	role       given[string] // tls-client or tls-server
-	wrap       given[secret]
-	wrapKind   openvpn.Wrap
-	authority  given[secret]
-	ownCert    given[secret]
-	prints     given[string]
-	usage      given[string]
-	persistent bool
+	// The router's end. "Local" and "remote" are as the router sees them.
+	protocol          given[string] // udp, tcp-client or tcp-server
+	localHost         given[string]
+	localPort         given[uint16]
+	remotePort        given[uint16]
+	unbound           given[string]           // the setting, such as nobind, that makes the router send from any port
+	remotes           []given[string]         // the hosts of the "remote" options
+	addrs             [2][2]given[netip.Addr] // the addresses in the tunnel, by family and by end
+	routerCipher      given[openvpn.Cipher]   // cipher or data-ciphers-fallback
+	offeredCiphers    given[[]openvpn.Cipher] // data-ciphers
+	keySize           given[int]
+	digest            given[openvpn.Digest]
+	routerPing        given[int] // seconds
+	routerPingRestart given[int] // seconds
+	staticKey         given[secret]
+	direction         given[openvpn.Direction] // of the static key or the tls-auth key
+	role              given[string]            // tls-client or tls-server
+	wrap              given[secret]            // the key of tls-auth or tls-crypt
+	wrapKind          openvpn.Wrap
+	routerCA          given[secret]
+	routerCert        given[secret]
+	peerFingerprint   given[string] // peer-fingerprint; only the line is used
+	demandedUsage     given[string] // client or server: the usage that the router demands of the gateway's certificate
+	persistent        bool          // persist-tun
 
-	// What needs no second look.
+	// Settings that the gateway's end takes over unchanged.
 	framing  openvpn.Framing
 	fragment int
 	mtu      int
@@ -81,16 +87,15 @@ type Entry struct {
 	// The gateway's end.
 	gateway
 
-	files   []imported.File
-	missing []imported.Missing
-	failed  bool
+	files   []imported.File    // the files whose content is in the router's configuration
+	missing []imported.Missing // the files that the operator must supply
+	failed  bool               // Refuse was called
 }
 
-// secret is a file of the router: its text if the configuration has it, else
-// its name.
+// secret is a key or certificate file of the router. One of the fields is set.
 type secret struct {
-	text string
-	from string
+	text string // the content, if the configuration has it inline
+	from string // the file's path on the router, or an object of VyOS such as "pki ca NAME"
 }
 
 // Warn adds a warning about the tunnel. Line 0 stands for the tunnel's first line.
@@ -101,31 +106,31 @@ func (e *Entry) Warn(line int, fix, format string, args ...any) {
 	e.out.Warn(line, fix, "%s: %s", e.iface, fmt.Sprintf(format, args...))
 }
 
-// Refuse says why the tunnel cannot be imported.
+// Refuse adds a warning that says why the tunnel cannot be imported, and makes Finish return false.
 func (e *Entry) Refuse(line int, fix, format string, args ...any) {
 	e.failed = true
 	e.Warn(line, fix, format+"; not imported", args...)
 }
 
-// Pass notes a line that concerns only the router.
+// Pass records a line that has no effect on the gateway's end. said describes the line.
 func (e *Entry) Pass(line int, said string) {
 	e.out.Pass(line, said)
 }
 
-func count(n int) string {
+func countValues(n int) string {
 	return textfmt.Plural(n, "one value", strconv.Itoa(n)+" values")
 }
 
-// Finish makes the gateway's end of what was read, and reports whether the tunnel can be imported.
+// Finish derives the gateway's end from the applied options, and reports whether the tunnel can be imported.
 func (e *Entry) Finish() bool {
 	if e.failed {
-		return false // the rest would follow from it
+		return false // further messages would only be consequences of the refusal
 	}
-	e.addresses()
-	e.transports()
-	e.secrets()
-	e.ciphers()
-	e.keepalive()
+	e.deriveAddresses()
+	e.deriveTransport()
+	e.deriveAuthentication()
+	e.deriveCiphers()
+	e.deriveKeepalive()
 	e.checkPersistence()
 	if len(e.router.Prefixes) == 0 {
 		e.Refuse(0, "--prefix CIDR", "nothing says what is behind the router")
@@ -141,31 +146,33 @@ func (e *Entry) Finish() bool {
 
 // IsName reports whether s can be the name of an attachment.
 func IsName(s string) bool {
-	foreign := func(r rune) bool {
-		return (r < '0' || r > '9') && (r < 'A' || r > 'Z') && (r < 'a' || r > 'z') && !strings.ContainsRune("._-", r)
-	}
-	return s != "" && len(s) <= 15 && !strings.ContainsFunc(s, foreign) && s != "." && s != ".."
+	forbidden := func(r rune) bool { return !isLetter(r) && !isDigit(r) && !strings.ContainsRune("._-", r) }
+	return s != "" && len(s) <= 15 && !strings.ContainsFunc(s, forbidden) && s != "." && s != ".."
 }
+
+func isLetter(r rune) bool { return (r >= 'a' && r <= 'z') || (r >= 'A' && r <= 'Z') }
+
+func isDigit(r rune) bool { return r >= '0' && r <= '9' }
 
 // gateway is the other end of a router's tunnel, as meshd.yaml has it.
 type gateway struct {
 	mode         conf.Mode
 	transport    string
 	listen       uint16
-	remote       string // empty means to learn it
+	remote       string // the router's HOST:PORT; if it is empty, the gateway learns the address from the router's packets
 	tunnel       conf.Tunnel
 	cipher       openvpn.Cipher
 	dataCiphers  []openvpn.Cipher
 	auth         openvpn.Digest
-	pingEvery    int // seconds
-	pingRestart  int
+	pingInterval int // seconds
+	pingRestart  int // seconds
 	keyDirection openvpn.Direction
-	wrapKey      string
-	ca           bool
+	wrapKey      string // the name of the file with the tls-auth or tls-crypt key, or empty
+	ca           bool   // the gateway verifies the router's certificate against a CA
 	fingerprints []string
 }
 
-// faults are what conf says about the entry alone.
+// faults returns the errors that package conf finds in a meshd.yaml with only this entry.
 func (e *Entry) faults() conf.Faults {
 	_, err := conf.Parse("meshd.yaml", []byte("openvpn:\n"+e.YAML()))
 	faults, _ := errors.AsType[conf.Faults](err)
@@ -187,10 +194,12 @@ func (e *Entry) Files() ([]imported.File, []imported.Missing) { return e.files, 
 func (e *Entry) Interface() string { return e.iface }
 
 // Ping returns the router's ping interval in seconds, and the line that sets the interval, or 0.
-func (e *Entry) Ping() (seconds, line int) { return e.ping.v, e.ping.line }
+func (e *Entry) Ping() (seconds, line int) { return e.routerPing.value, e.routerPing.line }
 
 // PingRestart returns the router's ping timeout in seconds, and the line that sets the timeout, or 0.
-func (e *Entry) PingRestart() (seconds, line int) { return e.restart.v, e.restart.line }
+func (e *Entry) PingRestart() (seconds, line int) {
+	return e.routerPingRestart.value, e.routerPingRestart.line
+}
 
 // CA returns the CA certificates if they are inline, and the line that sets the CA, or 0.
-func (e *Entry) CA() (text string, line int) { return e.authority.v.text, e.authority.line }
+func (e *Entry) CA() (text string, line int) { return e.routerCA.value.text, e.routerCA.line }

@@ -19,34 +19,40 @@ import (
 
 // This file derives the gateway's end of a tunnel from the router's.
 
-// addresses gives the gateway the router's remote ones.
-func (e *Entry) addresses() {
-	if six := e.addrs[1]; six[0].v.IsLinkLocalUnicast() || six[1].v.IsLinkLocalUnicast() {
-		line := max(six[0].line, six[1].line)
-		if e.addrs[0][0].line == 0 {
+// deriveAddresses sets the addresses in the tunnel: the router's remote address is the gateway's local address.
+// It leaves out link-local IPv6 addresses, and refuses the tunnel if it has no IPv4 address besides them.
+func (e *Entry) deriveAddresses() {
+	if v6 := e.addrs[ipv6]; v6[routerEnd].value.IsLinkLocalUnicast() || v6[gatewayEnd].value.IsLinkLocalUnicast() {
+		line := max(v6[routerEnd].line, v6[gatewayEnd].line)
+		if e.addrs[ipv4][routerEnd].line == 0 {
 			e.Refuse(line, "other addresses on both ends, such as fd90::2 and fd90::1",
 				"the addresses in the tunnel are link-local (fe80::), which the gateway cannot route to")
 			return
 		}
 		e.Warn(line, "other addresses on both ends, such as fd90::2 and fd90::1, if the tunnel is to carry IPv6",
 			"the IPv6 addresses in the tunnel are link-local (fe80::) and left out; IPv4 works")
-		e.addrs[1] = [2]given[netip.Addr]{}
+		e.addrs[ipv6] = [2]given[netip.Addr]{}
 	}
-	e.tunnel = conf.Tunnel{Local: e.addrs[0][1].v, Peer: e.addrs[0][0].v, Local6: e.addrs[1][1].v, Peer6: e.addrs[1][0].v, MTU: e.mtu}
+	e.tunnel = conf.Tunnel{
+		Local: e.addrs[ipv4][gatewayEnd].value, Peer: e.addrs[ipv4][routerEnd].value,
+		Local6: e.addrs[ipv6][gatewayEnd].value, Peer6: e.addrs[ipv6][routerEnd].value,
+		MTU: e.mtu,
+	}
 }
 
-// transports decides who begins, and where the other end is.
-func (e *Entry) transports() {
+// deriveTransport sets the gateway's transport and port, and the router's address if the gateway can send to it.
+// It refuses a tunnel in which neither end knows the address of the other end.
+func (e *Entry) deriveTransport() {
 	protocol := e.protocol.or("udp")
 	e.transport = map[string]string{"udp": "udp", "tcp-client": "tcp-listen", "tcp-server": "tcp-connect"}[protocol]
 	e.listen = e.remotePort.or(DefaultPort)
 	host := given[string]{e.router.Address, 0}
-	if host.v == "" {
-		host = e.ownHost()
+	if host.value == "" {
+		host = e.routerHost()
 	}
 	for _, r := range e.remotes {
-		if _, err := netip.ParseAddr(r.v); err != nil {
-			e.Warn(r.line, "the address, if it does not change", "the name %s is looked up at a restart only", imported.Quote(r.v))
+		if _, err := netip.ParseAddr(r.value); err != nil {
+			e.Warn(r.line, "the address, if it does not change", "the name %s is looked up at a restart only", imported.Quote(r.value))
 		}
 	}
 	switch {
@@ -55,13 +61,14 @@ func (e *Entry) transports() {
 			e.Refuse(e.protocol.line, "remote-host with the gateway's address on the router",
 				"the router connects to the gateway, and nothing here says where to")
 		}
-	case protocol == "udp" && len(e.remotes) == 0 && (host.v == "" || e.unbound.line > 0):
+	case protocol == "udp" && len(e.remotes) == 0 && (host.value == "" || e.unbound.line > 0):
 		e.Refuse(0, "remote-host with the gateway's address on the router, or --router ADDRESS here",
 			"without remote-host the router waits for the gateway, and nothing here says where the router is: neither end would start the tunnel")
 	case protocol == "udp" && e.unbound.line > 0:
-		e.Warn(e.unbound.line, "", "%s: the router sends from another port each time; the gateway learns it from the first packet", e.unbound.v)
-	case host.v != "":
-		e.takeHost(host)
+		e.Warn(e.unbound.line, "",
+			"%s: the router sends from another port each time; the gateway learns it from the first packet", e.unbound.value)
+	case host.value != "":
+		e.setRemote(host)
 	case protocol == "tcp-server":
 		e.Refuse(e.protocol.line, "--router ADDRESS", "the router listens for the gateway, and nothing here says under which address")
 	}
@@ -70,12 +77,13 @@ func (e *Entry) transports() {
 	}
 }
 
-// ownHost is the address that the router sends from, if the gateway sees the
-// same one. Behind a private one there may be a NAT, so that it is better learnt.
-func (e *Entry) ownHost() given[string] {
-	addr, err := netip.ParseAddr(e.localHost.v)
+// routerHost returns the router's address from its option "local", if the gateway will see the same address.
+// Otherwise the result is empty. A router with a private address may be behind NAT. If that router sends first,
+// the gateway had better learn the address from the packets.
+func (e *Entry) routerHost() given[string] {
+	addr, err := netip.ParseAddr(e.localHost.value)
 	switch {
-	case e.localHost.line == 0:
+	case e.localHost.line == 0: // the router has no option "local"
 	case err == nil && (addr.IsUnspecified() || addr.IsLoopback()):
 		e.Pass(e.localHost.line, "the router's own address")
 	case err == nil && addr.IsPrivate() && len(e.remotes) > 0:
@@ -87,40 +95,41 @@ func (e *Entry) ownHost() given[string] {
 	return given[string]{}
 }
 
-// takeHost is for a router whose packets come from an address that is known.
-func (e *Entry) takeHost(host given[string]) {
-	e.remote = host.v
-	if addr, err := netip.ParseAddr(host.v); err == nil && addr.Is6() {
-		e.remote = "[" + host.v + "]"
+// setRemote sets the gateway's remote to the router's host and port.
+func (e *Entry) setRemote(host given[string]) {
+	e.remote = host.value
+	if addr, err := netip.ParseAddr(host.value); err == nil && addr.Is6() {
+		e.remote = "[" + host.value + "]"
 	}
 	e.remote += ":" + strconv.Itoa(int(e.localPort.or(DefaultPort)))
 }
 
 func (e *Entry) keyName() string { return e.Name + ".key" }
 
-// keep makes a file of a secret, or says where it is.
-func (e *Entry) keep(name string, s given[secret]) {
-	if s.v.text == "" {
-		from := "the router has it in " + s.v.from
-		if strings.HasPrefix(s.v.from, "pki ") {
-			from = s.v.from + " of the router"
+// addKeyFile adds a static key of the router as a file with the given name. If the configuration only names the key,
+// addKeyFile records the file as missing, and where the operator finds the key.
+func (e *Entry) addKeyFile(name string, s given[secret]) {
+	if s.value.text == "" {
+		from := "the router has it in " + s.value.from
+		if strings.HasPrefix(s.value.from, "pki ") {
+			from = s.value.from + " of the router"
 		}
-		if imported.HasKey(from) {
+		if imported.HasKey(from) { // the message about the missing file would print the key
 			e.Refuse(s.line, "the name of a file", "a key is given instead of its file name")
 			return
 		}
 		e.missing = append(e.missing, imported.Missing{Name: name, From: from})
 		return
 	}
-	key, err := openvpn.ParseStaticKey([]byte(s.v.text))
-	if err != nil { // the error could quote the secret
+	key, err := openvpn.ParseStaticKey([]byte(s.value.text))
+	if err != nil { // the error is not shown, because it could quote the secret
 		e.Refuse(s.line, "the whole key, from BEGIN to END", "this is not a static key")
 		return
 	}
 	e.files = append(e.files, imported.File{Name: name, Data: key.Encode()})
 }
 
-// opposite is the direction of a key at the other end.
+// opposite returns the key direction that the other end must use.
 func opposite(d openvpn.Direction) openvpn.Direction {
 	switch d {
 	case openvpn.Direction0:
@@ -131,25 +140,25 @@ func opposite(d openvpn.Direction) openvpn.Direction {
 	return openvpn.DirectionNone
 }
 
-// secrets decides how the two ends authenticate each other.
-func (e *Entry) secrets() {
+// deriveAuthentication sets the gateway's mode: a static key, or TLS in the role opposite to the router's role.
+func (e *Entry) deriveAuthentication() {
 	switch {
-	case e.static.line > 0 && e.tlsLine() > 0:
+	case e.staticKey.line > 0 && e.tlsLine() > 0:
 		e.Refuse(e.tlsLine(), "one of them on the router", "has a static key and settings of tls, and openvpn starts with one of them only")
-	case e.static.line > 0:
+	case e.staticKey.line > 0:
 		e.mode = conf.ModeStatic
-		e.keyDirection = opposite(e.direction.v)
-		e.keep(e.keyName(), e.static)
+		e.keyDirection = opposite(e.direction.value)
+		e.addKeyFile(e.keyName(), e.staticKey)
 		if e.router.OpenVPN == serverconf.V27 {
 			e.Warn(0, "docs/openvpn.md says how to move to TLS with fingerprints",
 				"openvpn 2.7 starts with static keys only if told so (--allow-deprecated-insecure-static-crypto), and 2.8 will not have them")
 		}
 	case e.role.line > 0:
 		e.mode = conf.ModeTLSServer
-		if e.role.v == "tls-server" {
+		if e.role.value == "tls-server" {
 			e.mode = conf.ModeTLSClient
 		}
-		e.tls()
+		e.deriveTLS()
 	case e.tlsLine() > 0:
 		e.Refuse(e.tlsLine(), "tls role active on the router (tls-client)",
 			"tls without a role; one end must be active and the other one passive")
@@ -158,53 +167,59 @@ func (e *Entry) secrets() {
 	}
 }
 
-// tlsLine is a line that only a tunnel with certificates has, or 0.
+// tlsLine returns the number of a line with a TLS setting, or 0 if the tunnel has no such setting.
 func (e *Entry) tlsLine() int {
-	return max(e.role.line, e.authority.line, e.ownCert.line, e.wrap.line, e.prints.line)
+	return max(e.role.line, e.routerCA.line, e.routerCert.line, e.wrap.line, e.peerFingerprint.line)
 }
 
-func (e *Entry) tls() {
+// deriveTLS decides how the gateway verifies the router, and lists the files that the gateway needs.
+// The gateway pins the fingerprint of the router's certificate if the certificate is inline, and there is no CA or the
+// certificate lacks the usages for a CA check. Otherwise the gateway verifies the certificate against the router's CA.
+func (e *Entry) deriveTLS() {
 	if e.wrap.line > 0 {
 		e.wrapKey = e.Name + "-crypt.key"
 		if e.wrapKind == openvpn.WrapAuth {
 			e.wrapKey = e.Name + "-auth.key"
 		}
-		e.keep(e.wrapKey, e.wrap)
+		e.addKeyFile(e.wrapKey, e.wrap)
 	}
-	own := e.Name + ".crt and " + e.Name + ".pem"
-	const until = "certificate and key of the gateway: those of the router's peer until now, or new ones "
-	byPrint := e.ownCert.v.text != "" && (e.authority.line == 0 || e.namesNoUsage())
-	e.expiry(byPrint)
+	gatewayFiles := e.Name + ".crt and " + e.Name + ".pem"
+	const advice = "certificate and key of the gateway: those of the router's peer until now, or new ones "
+	byFingerprint := false
+	if e.routerCert.value.text != "" {
+		byFingerprint = e.routerCA.line == 0 || e.warnIfUsageMissing()
+	}
+	e.warnIfExpired(byFingerprint)
 	switch {
-	case byPrint:
-		block, _ := pem.Decode([]byte(e.ownCert.v.text))
+	case byFingerprint:
+		block, _ := pem.Decode([]byte(e.routerCert.value.text))
 		if block == nil || block.Type != "CERTIFICATE" {
-			e.Refuse(e.ownCert.line, "the whole certificate, from BEGIN to END", "the router's certificate is invalid")
+			e.Refuse(e.routerCert.line, "the whole certificate, from BEGIN to END", "the router's certificate is invalid")
 			return
 		}
 		e.fingerprints = []string{openvpn.Fingerprint(sha256.Sum256(block.Bytes)).String()}
-		what := "whose fingerprint the router gets (openssl x509 -in " + e.Name + ".crt -noout -fingerprint -sha256)"
-		if e.authority.line > 0 {
-			what = "from the router's CA"
+		whichCert := "whose fingerprint the router gets (openssl x509 -in " + e.Name + ".crt -noout -fingerprint -sha256)"
+		if e.routerCA.line > 0 {
+			whichCert = "from the router's CA"
 		}
-		e.missing = append(e.missing, imported.Missing{Name: own, From: until + what + e.forUsage()})
-	case e.authority.v.text != "":
-		if block, _ := pem.Decode([]byte(e.authority.v.text)); block == nil || block.Type != "CERTIFICATE" {
-			e.Refuse(e.authority.line, "the whole certificate, from BEGIN to END", "the CA has no certificate")
+		e.missing = append(e.missing, imported.Missing{Name: gatewayFiles, From: advice + whichCert + e.usageAdvice()})
+	case e.routerCA.value.text != "": // the CA is inline
+		if block, _ := pem.Decode([]byte(e.routerCA.value.text)); block == nil || block.Type != "CERTIFICATE" {
+			e.Refuse(e.routerCA.line, "the whole certificate, from BEGIN to END", "the CA has no certificate")
 			return
 		}
 		e.ca = true
-		e.files = append(e.files, imported.File{Name: e.Name + "-ca.crt", Data: []byte(e.authority.v.text)})
-		e.missing = append(e.missing, imported.Missing{Name: own, From: until + "from that CA" + e.forUsage()})
-		if e.prints.line > 0 {
-			e.Warn(e.prints.line, "set … tls peer-fingerprint with the gateway's",
+		e.files = append(e.files, imported.File{Name: e.Name + "-ca.crt", Data: []byte(e.routerCA.value.text)})
+		e.missing = append(e.missing, imported.Missing{Name: gatewayFiles, From: advice + "from that CA" + e.usageAdvice()})
+		if e.peerFingerprint.line > 0 {
+			e.Warn(e.peerFingerprint.line, "set … tls peer-fingerprint with the gateway's",
 				"the router also wants the fingerprint of its peer's certificate; a new certificate of the gateway has another one")
 		}
-	case e.authority.line > 0 && !strings.HasPrefix(e.authority.v.from, "pki "):
+	case e.routerCA.line > 0 && !strings.HasPrefix(e.routerCA.value.from, "pki "): // the CA is a file on the router
 		e.ca = true
-		e.missing = append(e.missing, imported.Missing{Name: e.Name + "-ca.crt", From: "the router has it in " + e.authority.v.from},
-			imported.Missing{Name: own, From: until + "from that CA" + e.forUsage()})
-		e.Warn(e.authority.line, "peerFingerprints with that of the router's certificate in place of ca, if it names none",
+		e.missing = append(e.missing, imported.Missing{Name: e.Name + "-ca.crt", From: "the router has it in " + e.routerCA.value.from},
+			imported.Missing{Name: gatewayFiles, From: advice + "from that CA" + e.usageAdvice()})
+		e.Warn(e.routerCA.line, "peerFingerprints with that of the router's certificate in place of ca, if it names none",
 			"the gateway wants the usage %sAuth in the router's certificate, which is not here to look at", e.routerUsage())
 	default:
 		e.Refuse(0,
@@ -214,20 +229,20 @@ func (e *Entry) tls() {
 	}
 }
 
-// forUsage is what the router wants to see in the gateway's certificate. One
-// that names usages must have that of its role in any case.
-func (e *Entry) forUsage() string {
+// usageAdvice returns the end of a message: the extended key usage that the router demands of the gateway's certificate.
+// Even without remote-cert-tls, a certificate that lists usages must list the usage of the gateway's role.
+func (e *Entry) usageAdvice() string {
 	usage := "server"
 	if e.mode == conf.ModeTLSClient {
 		usage = "client"
 	}
-	if e.usage.line > 0 {
-		return "; it must name the usage " + e.usage.v + "Auth"
+	if e.demandedUsage.line > 0 {
+		return "; it must name the usage " + e.demandedUsage.value + "Auth"
 	}
 	return "; if it names usages, " + usage + "Auth must be among them"
 }
 
-// routerUsage is the one that the router's certificate should name.
+// routerUsage returns the extended key usage that the router's certificate needs for its TLS role: server or client.
 func (e *Entry) routerUsage() string {
 	if e.mode == conf.ModeTLSClient {
 		return "server"
@@ -235,11 +250,11 @@ func (e *Entry) routerUsage() string {
 	return "client"
 }
 
-// namesNoUsage reports whether the gateway would refuse the router's certificate
-// for want of the usages that package openvpn demands beside an authority.
-// Fingerprints need none.
-func (e *Entry) namesNoUsage() bool {
-	block, _ := pem.Decode([]byte(e.ownCert.v.text))
+// warnIfUsageMissing reports whether the router's certificate lacks the usages that package openvpn demands when it
+// verifies against a CA, and then also warns. Verification by fingerprint needs no usage.
+// The result is false for a certificate that cannot be parsed.
+func (e *Entry) warnIfUsageMissing() bool {
+	block, _ := pem.Decode([]byte(e.routerCert.value.text))
 	if block == nil {
 		return false
 	}
@@ -251,18 +266,18 @@ func (e *Entry) namesNoUsage() bool {
 	if e.routerUsage() == "server" {
 		want = x509.ExtKeyUsageServerAuth
 	}
-	const signs = x509.KeyUsageDigitalSignature | x509.KeyUsageKeyAgreement | x509.KeyUsageKeyEncipherment
-	if cert.KeyUsage&signs != 0 && slices.Contains(cert.ExtKeyUsage, want) {
+	const tlsKeyUsages = x509.KeyUsageDigitalSignature | x509.KeyUsageKeyAgreement | x509.KeyUsageKeyEncipherment
+	if cert.KeyUsage&tlsKeyUsages != 0 && slices.Contains(cert.ExtKeyUsage, want) {
 		return false
 	}
-	e.Warn(e.ownCert.line, "a certificate of the router with that usage, to verify it against the CA",
+	e.Warn(e.routerCert.line, "a certificate of the router with that usage, to verify it against the CA",
 		"the router's certificate does not name the usage %sAuth, so the gateway verifies its fingerprint and not its CA", e.routerUsage())
 	return true
 }
 
-// expiry warns if the router's certificate is over.
-func (e *Entry) expiry(byPrint bool) {
-	block, _ := pem.Decode([]byte(e.ownCert.v.text))
+// warnIfExpired warns if the router's inline certificate has expired. The expiry matters only to a check against a CA.
+func (e *Entry) warnIfExpired(byFingerprint bool) {
+	block, _ := pem.Decode([]byte(e.routerCert.value.text))
 	if block == nil || e.router.Now.IsZero() {
 		return
 	}
@@ -271,19 +286,22 @@ func (e *Entry) expiry(byPrint bool) {
 		return
 	}
 	end := cert.NotAfter.UTC().Format(time.DateOnly)
-	if !byPrint {
-		e.Warn(e.ownCert.line, "a new certificate for the router",
+	if !byFingerprint {
+		e.Warn(e.routerCert.line, "a new certificate for the router",
 			"its certificate expired on %s; the gateway refuses it, because it verifies it against the CA", end)
 	} else {
-		e.Warn(e.ownCert.line, "a new certificate when convenient", "its certificate expired on %s; with fingerprints that does not matter", end)
+		e.Warn(e.routerCert.line, "a new certificate when convenient",
+			"its certificate expired on %s; with fingerprints that does not matter", end)
 	}
 }
 
-// ciphers finds cipher and digest, with the defaults of what the router runs.
-func (e *Entry) ciphers() {
+// deriveCiphers sets the gateway's cipher, data ciphers and digest. If the router sets no cipher (line is 0), the default
+// of its OpenVPN version applies. deriveCiphers warns of a weak cipher, and refuses a cipher that cannot work.
+func (e *Entry) deriveCiphers() {
 	e.auth = e.digest.or(openvpn.DigestSHA1)
-	e.cipher = e.cipherSaid.v
-	line, version := e.cipherSaid.line, e.router.OpenVPN
+	e.cipher = e.routerCipher.value
+	line := e.routerCipher.line
+	version := e.router.OpenVPN
 	static := e.mode == conf.ModeStatic
 	switch {
 	case line == 0 && static && version == serverconf.V27:
@@ -294,51 +312,52 @@ func (e *Entry) ciphers() {
 	case line == 0 && version == 0:
 		e.Warn(0, "a cipher on both ends, such as AES-256-CBC",
 			"has no cipher: openvpn 2.6 and later negotiates one, an older one has BF-CBC and is not understood")
-	case line == 0: // negotiated
+	case line == 0: // the two ends negotiate the cipher
 	case static && (IsGCM(e.cipher) || e.cipher == openvpn.CipherChaCha20Poly1305):
 		e.Refuse(line, "AES-256-CBC (aes256)", "cipher %s does not work with a static key", e.cipher)
 	case e.cipher == openvpn.CipherNone:
 		e.Warn(line, "AES-256-CBC (aes256) on both ends", "cipher none sends everything in clear")
 	case e.cipher == openvpn.CipherBlowfishCBC, e.cipher == openvpn.CipherTripleDESCBC:
 		e.Warn(line, "AES-256-CBC (aes256) on both ends", "cipher %s is breakable after some gigabytes", e.cipher)
-	case !static && version >= serverconf.V26 && !IsGCM(e.cipher) && e.offered.line == 0:
+	case !static && version >= serverconf.V26 && !IsGCM(e.cipher) && e.offeredCiphers.line == 0:
 		e.Warn(line, "", "with tls this version negotiates: the data goes with AES-256-GCM, and %s is for old peers", e.cipher)
 	}
-	if e.keySize.line > 0 && (e.cipher != openvpn.CipherBlowfishCBC || e.keySize.v != 128) {
+	if e.keySize.line > 0 && (e.cipher != openvpn.CipherBlowfishCBC || e.keySize.value != 128) {
 		e.Refuse(e.keySize.line, "AES-256-CBC without keysize", "the gateway has every cipher with one size of keys, Blowfish with 128 bits")
 	}
-	if e.offered.line == 0 || static {
+	if e.offeredCiphers.line == 0 || static {
 		return
 	}
-	for _, c := range e.offered.v {
+	for _, c := range e.offeredCiphers.value {
 		if !slices.Contains(e.dataCiphers, c) {
 			e.dataCiphers = append(e.dataCiphers, c)
 		}
 	}
 }
 
-// The gateway's timers in seconds, where those of the router do not fit.
+// The gateway's timers in seconds, for a router whose own timers are missing or unsuitable.
 const (
 	defaultInterval = 10
 	defaultRestart  = 60
-	never           = 24 * 60 * 60 // the longest pingRestart of conf
+	never           = 24 * 60 * 60 // the longest pingRestart that package conf accepts
 )
 
-// keepalive derives the gateway's timers from the router's: its pings must arrive well within
-// the router's timeout, and its own timeout must span several of the router's pings, because
-// an idle router sends nothing else.
-func (e *Entry) keepalive() {
-	interval, patience := e.ping.or(e.router.Ping), e.restart.or(e.router.PingRestart)
-	line := max(e.ping.line, e.restart.line)
-	e.pingEvery = interval
-	if interval == 0 || patience > 0 && patience < 2*interval {
-		e.pingEvery = defaultInterval
-		if patience > 0 {
-			e.pingEvery = max(1, min(defaultInterval, patience/3))
+// deriveKeepalive derives the gateway's timers from the router's timers. The gateway's pings must arrive well within the
+// router's timeout. The gateway's timeout must span several of the router's pings, because an idle router sends nothing else.
+func (e *Entry) deriveKeepalive() {
+	interval := e.routerPing.or(e.router.Ping)              // 0 means that the router never pings
+	timeout := e.routerPingRestart.or(e.router.PingRestart) // 0 means that the router never restarts
+	line := max(e.routerPing.line, e.routerPingRestart.line)
+	e.pingInterval = interval
+	timeoutTooShort := timeout > 0 && timeout < 2*interval
+	if interval == 0 || timeoutTooShort {
+		e.pingInterval = defaultInterval
+		if timeout > 0 {
+			e.pingInterval = max(1, min(defaultInterval, timeout/3))
 		}
 	}
-	e.pingRestart = patience
-	if patience < 3*interval {
+	e.pingRestart = timeout
+	if timeout < 3*interval {
 		e.pingRestart = max(defaultRestart, 3*interval)
 	}
 	switch {
@@ -346,7 +365,7 @@ func (e *Entry) keepalive() {
 		e.pingRestart = never
 		e.Warn(line, "keep-alive interval 10 (ping 10) on the router, and import again",
 			"the router never pings, so that the gateway cannot tell a dead one from an idle one: its prefixes stay announced for a day")
-	case patience == 0:
+	case timeout == 0:
 		e.Warn(line, "keep-alive failure-count 60 (ping-restart 60) on the router",
 			"the router does not notice a dead gateway, and does not look up its name again")
 	}

@@ -14,23 +14,23 @@ type Option struct {
 	Args   []string
 	Inline string // text of a file that is inline in the configuration
 	Line   int
-	Source string // how the router says it, for messages
+	Source string // the setting as the router's configuration names it, for messages
 }
 
-// optionRule is what options mean for the other end of the tunnel. An option
-// without take, refuse and warn concerns only the router.
+// optionRule says what a group of options means for the gateway's end of the tunnel. At most one of take, refuse and
+// warn is set. If none is set, the options concern only the router.
 type optionRule struct {
-	names  string // of all that the rule holds for
-	least  int    // arguments; checked only with take
-	most   int
-	take   func(*Entry, Option)
-	refuse string // why there is no far end for it
-	warn   string // what will happen
-	fix    string
+	names  string               // the names of the options, separated by spaces
+	least  int                  // the minimum number of arguments; checked only with take
+	most   int                  // the maximum number of arguments; checked only with take
+	take   func(*Entry, Option) // records the option in the Entry
+	refuse string               // why the gateway cannot be the other end of such a tunnel
+	warn   string               // what the option will cause
+	fix    string               // the fix for refuse or warn
 }
 
-// options are all options of OpenVPN 2.3 to 2.7 (options.c of these branches,
-// add_option). What an option does to packets is what counts, not who may use it.
+// options has a rule for every option of OpenVPN 2.3 to 2.7 (add_option in options.c of these branches).
+// A rule follows from what the option does to packets, not from who may use the option.
 var options = []optionRule{
 	{names: "dev", least: 1, most: 1, take: (*Entry).takeDevice},
 	{names: "dev-type", least: 1, most: 1, take: (*Entry).takeDeviceType},
@@ -106,6 +106,7 @@ var options = []optionRule{
 	{names: "replay-window", warn: "is for the router's own receiving; the gateway has 64 packets"},
 	{names: "ifconfig-noexec", warn: "leaves the addresses to a script; they are taken as they are written here"},
 
+	// The remaining options concern only the router: its process, its socket, its routes, and its keys and TLS sessions.
 	{names: "verb mute log log-append syslog daemon status status-version writepid machine-readable-output errors-to-stderr suppress-timestamps echo parameter mute-replay-warnings memstats " +
 		"user group chroot cd nice mlock setcon tmp-dir script-security setenv setenv-safe up down up-delay up-restart down-pre route-up route-pre-down ipchange " +
 		"management management-client management-client-auth management-client-group management-client-pf management-client-user management-external-cert management-external-key " +
@@ -120,7 +121,7 @@ var options = []optionRule{
 		"compat-names no-name-remapping allow-compression comp-noadapt ncp-disable disable-occ allow-deprecated-insecure-static-crypto ignore-unknown-option"},
 }
 
-// optionRules finds a rule by the name of an option.
+// optionRules returns the rules by option name.
 var optionRules = sync.OnceValue(func() map[string]*optionRule {
 	all := make(map[string]*optionRule)
 	for i := range options {
@@ -131,7 +132,8 @@ var optionRules = sync.OnceValue(func() map[string]*optionRule {
 	return all
 })
 
-// Report warns of, or refuses, a setting that is not imported.
+// Report handles a setting that is not imported. It refuses the tunnel if refuse is not empty, or else warns if warn is
+// not empty. Otherwise it records the line as without effect.
 func (e *Entry) Report(s Option, refuse, warn, fix string) {
 	switch {
 	case refuse != "":
@@ -143,9 +145,9 @@ func (e *Entry) Report(s Option, refuse, warn, fix string) {
 	}
 }
 
-// Apply imports one option, or says why not.
+// Apply records one option of the router, or adds a message that says why the option is not imported.
 func (e *Entry) Apply(s Option) {
-	if s.Name == "setenv" && len(s.Args) > 1 && s.Args[0] == "opt" { // "setenv opt x" is x where openvpn knows it
+	if s.Name == "setenv" && len(s.Args) > 1 && s.Args[0] == "opt" { // "setenv opt NAME" means NAME if OpenVPN knows that option
 		s.Name, s.Args = s.Args[1], s.Args[2:]
 	}
 	rule := optionRules()[s.Name]
@@ -162,18 +164,19 @@ func (e *Entry) Apply(s Option) {
 	}
 }
 
+// wantsCount returns the part of a message that says how many arguments an option takes.
 func wantsCount(rule *optionRule) string {
 	switch {
 	case rule.most == 0:
 		return "it takes none"
 	case rule.least == rule.most:
-		return "it takes " + count(rule.least)
+		return "it takes " + countValues(rule.least)
 	}
-	return "it takes " + count(rule.least) + " to " + count(rule.most)
+	return "it takes " + countValues(rule.least) + " to " + countValues(rule.most)
 }
 
-// ParseArguments cuts what a router hands to openvpn as it is: one option or more,
-// with or without dashes before the first one.
+// ParseArguments splits a text that a router passes to OpenVPN verbatim into options. Each word with the prefix "--"
+// begins an option, and the first option may lack the dashes. problem says why the text cannot be split, or is empty.
 func ParseArguments(text string) (list []Option, problem string) {
 	words, problem := imported.Split(text)
 	for i, w := range words {

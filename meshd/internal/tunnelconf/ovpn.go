@@ -8,16 +8,15 @@ import (
 	"github.com/planetmesh/planetmesh/internal/diagnostics/inputerr"
 )
 
-// ParseFile reads the file of an openvpn: a line has one option, and files may
-// stand in it between <name> and </name>. Lines of a script that starts openvpn
-// are read as well. The faults are the lines that could not be read.
+// ParseFile reads an OpenVPN configuration file: one option in each line, and inline files between <name> and </name>.
+// It also reads the lines of a shell script that starts openvpn. The faults are the lines that could not be read.
 func ParseFile(lines []string) (list []Option, faults inputerr.List) {
 	p := &fileParser{lines: lines}
 	list = p.options()
 	return list, p.faults
 }
 
-// NameOfFile returns the name for the tunnel in a file.
+// NameOfFile derives the name of a tunnel from the name of its file. The result is "router" if that gives no valid name.
 func NameOfFile(file string) string {
 	name := strings.TrimSuffix(filepath.Base(file), filepath.Ext(file))
 	if !IsName(name) {
@@ -29,7 +28,7 @@ func NameOfFile(file string) string {
 // fileParser is the state of ParseFile.
 type fileParser struct {
 	lines  []string
-	next   int // of lines
+	next   int // the index of the next line to read
 	faults inputerr.List
 }
 
@@ -55,6 +54,7 @@ func (p *fileParser) options() []Option {
 			list = append(list, p.block(strings.TrimSuffix(name, ">"), number)...)
 			continue
 		}
+		// Remove what a shell script has around the options: the command, and the backslash that continues the line.
 		line = strings.TrimSpace(strings.TrimSuffix(strings.TrimPrefix(strings.TrimPrefix(line, "sudo "), "openvpn "), "\\"))
 		options, problem := ParseArguments(withoutComment(line))
 		if problem != "" {
@@ -68,14 +68,14 @@ func (p *fileParser) options() []Option {
 	return list
 }
 
-// withoutComment cuts at a semicolon that begins a word; imported.Split does so at "#".
+// withoutComment removes a comment that begins with ";". imported.Split removes a comment that begins with "#".
 func withoutComment(line string) string {
 	line, _, _ = strings.Cut(line, " ;")
 	return line
 }
 
-// block reads the lines up to </name>. A connection has options in it, and
-// everything else is the text of a file.
+// block reads the lines up to </name>. number is the line of <name>. For a <connection> block, it returns the options in
+// the block. Any other block is an inline file, and gives one option.
 func (p *fileParser) block(name string, number int) []Option {
 	begin := p.next
 	for p.next < len(p.lines) {
@@ -100,8 +100,8 @@ func (p *fileParser) block(name string, number int) []Option {
 	return nil
 }
 
-// IsFile reports whether a text is the file of an openvpn: some line of it
-// begins with an option that every such file has.
+// IsFile reports whether a text is an OpenVPN configuration file: some line begins with an option that is typical of such
+// a file, or with the command openvpn.
 func IsFile(lines []string) bool {
 	for _, line := range lines {
 		word, _, _ := strings.Cut(strings.TrimLeft(strings.TrimSpace(line), "-"), " ")

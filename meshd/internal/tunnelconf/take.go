@@ -9,7 +9,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
-// This file has what options of OpenVPN say about the router's end.
+// This file has the take functions of the rules in options.go. Each function checks one option, and records it in the
+// router's end of the Entry, or refuses it. Apply has checked the number of arguments, unless the option is inline.
 
 func (e *Entry) takeDevice(s Option) {
 	if strings.HasPrefix(s.Args[0], "tap") {
@@ -28,6 +29,7 @@ func (e *Entry) takeDeviceType(s Option) {
 	}
 }
 
+// takeProtocol records the protocol without its address family: udp4 and udp6 both become udp.
 func (e *Entry) takeProtocol(s Option) {
 	switch word := strings.NewReplacer("4", "", "6", "").Replace(s.Args[0]); word {
 	case "udp", "tcp-client", "tcp-server":
@@ -39,6 +41,7 @@ func (e *Entry) takeProtocol(s Option) {
 
 func (e *Entry) takeLocal(s Option) { put(e, &e.localHost, s.Args[0], s) }
 
+// takeRemote records "remote HOST [PORT [PROTO]]". All remotes must have the same port, because the gateway listens on one.
 func (e *Entry) takeRemote(s Option) {
 	e.remotes = append(e.remotes, given[string]{s.Args[0], s.Line})
 	if len(s.Args) > 1 {
@@ -53,6 +56,7 @@ func (e *Entry) takeRemote(s Option) {
 	}
 }
 
+// takePort records lport (the router's port), rport (the gateway's port) or port (both). "lport 0" means any port.
 func (e *Entry) takePort(s Option) {
 	n, err := strconv.ParseUint(s.Args[0], 10, 16)
 	if err == nil && n == 0 && s.Name == "lport" {
@@ -73,30 +77,32 @@ func (e *Entry) takePort(s Option) {
 
 func (e *Entry) takeUnbound(s Option) { put(e, &e.unbound, s.Source, s) }
 
+// takeAddresses records "ifconfig LOCAL REMOTE" or ifconfig-ipv6.
 func (e *Entry) takeAddresses(s Option) {
 	for i, text := range s.Args {
 		e.TakeAddress(i, Option{Args: []string{text}, Line: s.Line, Source: s.Source})
 	}
 }
 
-// TakeAddress takes the local (0) or the remote (1) address in the tunnel. It reports whether the line of the option
-// has set an IPv6 address.
+// TakeAddress records an address in the tunnel: that of the router if end is 0, and that of the gateway if end is 1.
+// It reports whether the line of the option has set the IPv6 address of that end.
 func (e *Entry) TakeAddress(end int, s Option) (isIPv6 bool) {
-	text, _, masked := strings.Cut(s.Args[0], "/")
+	text, _, hasLength := strings.Cut(s.Args[0], "/")
 	addr, err := netip.ParseAddr(text)
 	switch {
-	case err != nil || addr.Zone() != "" || masked && addr.Is4():
+	case err != nil, addr.Zone() != "", hasLength && addr.Is4():
 		e.Refuse(s.Line, "the address of that end, such as 10.90.0.2", "%s: %s is not an address", s.Source, imported.Quote(s.Args[0]))
-	case end == 1 && strings.HasPrefix(text, "255."):
+	case end == gatewayEnd && strings.HasPrefix(text, "255."):
 		e.Refuse(s.Line, "the addresses of both ends: ifconfig LOCAL REMOTE", "%s has a mask where the gateway's address belongs", s.Source)
 	case addr.Is4():
-		put(e, &e.addrs[0][end], addr, s)
+		put(e, &e.addrs[ipv4][end], addr, s)
 	default:
-		put(e, &e.addrs[1][end], addr, s)
+		put(e, &e.addrs[ipv6][end], addr, s)
 	}
-	return e.addrs[1][end].line == s.Line
+	return e.addrs[ipv6][end].line == s.Line
 }
 
+// secret returns the file of an option: its inline text, or else the name in its first argument.
 func (o Option) secret() secret {
 	if o.Inline != "" {
 		return secret{text: o.Inline}
@@ -105,7 +111,7 @@ func (o Option) secret() secret {
 }
 
 func (e *Entry) takeSecret(s Option) {
-	put(e, &e.static, s.secret(), s)
+	put(e, &e.staticKey, s.secret(), s)
 	if len(s.Args) > 1 {
 		e.takeDirection(Option{Args: s.Args[1:], Line: s.Line, Source: s.Source})
 	}
@@ -142,11 +148,11 @@ func (e *Entry) takeCipher(s Option) {
 			"%s: the gateway has no cipher %s", s.Source, imported.Quote(s.Args[0]))
 		return
 	}
-	put(e, &e.cipherSaid, c, s)
+	put(e, &e.routerCipher, c, s)
 }
 
-// takeDataCiphers reads a list with colons; a question mark is before what an
-// openvpn may lack.
+// takeDataCiphers records the ciphers of a colon-separated list that the gateway has, and warns of the others.
+// A leading question mark marks a cipher that OpenVPN may lack.
 func (e *Entry) takeDataCiphers(s Option) {
 	var known []openvpn.Cipher
 	for name := range strings.SplitSeq(s.Args[0], ":") {
@@ -164,7 +170,7 @@ func (e *Entry) takeDataCiphers(s Option) {
 		e.Refuse(s.Line, "AES-256-GCM in the list", "%s has no cipher that the gateway has", s.Source)
 		return
 	}
-	put(e, &e.offered, known, s)
+	put(e, &e.offeredCiphers, known, s)
 }
 
 func (e *Entry) takeKeySize(s Option) {
@@ -176,6 +182,7 @@ func (e *Entry) takeKeySize(s Option) {
 	put(e, &e.keySize, n, s)
 }
 
+// takeDigest records the option "auth". It accepts the aliases of OpenSSL, such as RSA-SHA256, SHA2-256 and SHA-256.
 func (e *Entry) takeDigest(s Option) {
 	name := strings.TrimPrefix(strings.ToUpper(s.Args[0]), "RSA-")
 	name = strings.Replace(strings.Replace(name, "SHA2-", "SHA", 1), "SHA-", "SHA", 1)
@@ -187,9 +194,8 @@ func (e *Entry) takeDigest(s Option) {
 	put(e, &e.digest, d, s)
 }
 
-// takeCompression finds the framing. OpenVPN makes that of lzo for every
-// comp-lzo, "no" included, and none at all for "compress migrate" between two
-// ends (options.c and comp.c of 2.4 to 2.7).
+// takeCompression records the compression framing. OpenVPN uses the LZO framing for every value of comp-lzo, even "no".
+// In a point-to-point tunnel, "compress migrate" means no framing (options.c and comp.c of 2.4 to 2.7).
 func (e *Entry) takeCompression(s Option) {
 	word := ""
 	if len(s.Args) > 0 {
@@ -216,10 +222,11 @@ func (e *Entry) takeCompression(s Option) {
 		"compression %v: the gateway understands it and sends nothing compressed; remove it on both ends at once, or neither", framing)
 }
 
-// maxInner is the largest MTU that conf takes.
+// maxInner is the largest MTU that package conf accepts.
 const maxInner = 65000
 
-func (e *Entry) size(s Option, out *int) bool {
+// takeSize stores the first argument, a number of bytes, in out. It refuses any other argument, and then returns false.
+func (e *Entry) takeSize(s Option, out *int) bool {
 	n, err := strconv.Atoi(s.Args[0])
 	if err != nil || n < 1 || n > maxInner {
 		e.Refuse(s.Line, "a number of bytes, such as 1300", "%s %s is not a number", s.Source, imported.Quote(s.Args[0]))
@@ -234,15 +241,16 @@ func (e *Entry) takeFragment(s Option) {
 		e.Refuse(s.Line, e.router.CopyFix, "%s: %s after the number is unknown", s.Source, imported.Quote(s.Args[1]))
 		return
 	}
-	e.size(s, &e.fragment)
+	e.takeSize(s, &e.fragment)
 }
 
 func (e *Entry) takeMTU(s Option) {
-	if e.size(s, &e.mtu) && e.mtu != DefaultMTU {
+	if e.takeSize(s, &e.mtu) && e.mtu != DefaultMTU {
 		e.Warn(s.Line, "", "tun-mtu %d: both ends must have it, or only warn", e.mtu)
 	}
 }
 
+// takePing records ping, ping-restart or ping-exit. For the gateway's timers, ping-exit counts as ping-restart.
 func (e *Entry) takePing(s Option) {
 	n, err := strconv.Atoi(s.Args[0])
 	if err != nil || n < 0 {
@@ -251,12 +259,12 @@ func (e *Entry) takePing(s Option) {
 	}
 	switch s.Name {
 	case "ping":
-		put(e, &e.ping, n, s)
+		put(e, &e.routerPing, n, s)
 	case "ping-exit":
 		e.Warn(s.Line, "ping-restart in its place", "%s ends the router's openvpn when the gateway is silent for %d s", s.Source, n)
 		fallthrough
 	default:
-		put(e, &e.restart, n, s)
+		put(e, &e.routerPingRestart, n, s)
 	}
 }
 
@@ -267,14 +275,15 @@ func (e *Entry) takeKeepalive(s Option) {
 
 func (e *Entry) takeRole(s Option) { put(e, &e.role, s.Name, s) }
 
-func (e *Entry) takeAuthority(s Option) { put(e, &e.authority, s.secret(), s) }
+func (e *Entry) takeAuthority(s Option) { put(e, &e.routerCA, s.secret(), s) }
 
-func (e *Entry) takeCertificate(s Option) { put(e, &e.ownCert, s.secret(), s) }
+func (e *Entry) takeCertificate(s Option) { put(e, &e.routerCert, s.secret(), s) }
 
 func (e *Entry) takeFingerprint(s Option) {
-	put(e, &e.prints, "the router wants the fingerprint of the gateway's certificate", s)
+	put(e, &e.peerFingerprint, "the router wants the fingerprint of the gateway's certificate", s)
 }
 
+// takeWrap records "tls-auth FILE [DIRECTION]" or "tls-crypt FILE", which protect the control channel.
 func (e *Entry) takeWrap(s Option) {
 	put(e, &e.wrap, s.secret(), s)
 	e.wrapKind = openvpn.WrapCrypt
@@ -286,26 +295,34 @@ func (e *Entry) takeWrap(s Option) {
 	}
 }
 
+// takeTLSVersion checks tls-version-min or tls-version-max against the gateway's minimum of TLS 1.2.
+// It records only a minimum of 1.3.
 func (e *Entry) takeTLSVersion(s Option) {
-	version, low := s.Args[0], s.Name == "tls-version-min"
+	version := s.Args[0]
+	isMin := s.Name == "tls-version-min"
+	knownVersion := version == "1.0" || version == "1.1" || version == "1.2" || version == "1.3"
+	unknownFlag := len(s.Args) > 1 && s.Args[1] != "or-highest"
 	switch {
-	case len(s.Args) > 1 && s.Args[1] != "or-highest" || version != "1.0" && version != "1.1" && version != "1.2" && version != "1.3":
+	case unknownFlag || !knownVersion:
 		e.Refuse(s.Line, "1.2 or 1.3", "%s %s is not a TLS version", s.Source, imported.Quote(strings.Join(s.Args, " ")))
-	case !low && version < "1.2":
+	case !isMin && version < "1.2":
 		e.Refuse(s.Line, "1.2 or higher", "%s %s: the gateway wants TLS 1.2 at least", s.Source, version)
-	case low && version < "1.2":
+	case isMin && version < "1.2":
 		e.Warn(s.Line, "", "tls %s is permitted on the router; the gateway wants 1.2 at least", version)
-	case low && version == "1.3":
+	case isMin && version == "1.3":
 		e.tlsMin = version
 	default:
 		e.Pass(s.Line, s.Source)
 	}
 }
 
-// takeSuites looks for a suite that Go has too: those of TLS 1.2 with ECDHE.
+// takeSuites refuses a tls-cipher list without an ECDHE suite, because the gateway has no other suites of TLS 1.2.
+// It accepts, without evaluating it, a list with OpenSSL's operators or the keyword DEFAULT.
 func (e *Entry) takeSuites(s Option) {
-	if strings.Contains(strings.ToUpper(s.Args[0]), "ECDHE") || strings.ContainsAny(s.Args[0], "!@+") || strings.HasPrefix(s.Args[0],
-		"DEFAULT") {
+	list := s.Args[0]
+	hasECDHE := strings.Contains(strings.ToUpper(list), "ECDHE")
+	isExpression := strings.ContainsAny(list, "!@+") || strings.HasPrefix(list, "DEFAULT")
+	if hasECDHE || isExpression {
 		e.Pass(s.Line, s.Source)
 		return
 	}
@@ -318,7 +335,7 @@ func (e *Entry) takePeerUsage(s Option) {
 		e.Refuse(s.Line, "client or server", "%s %s is unknown", s.Source, imported.Quote(s.Args[0]))
 		return
 	}
-	put(e, &e.usage, s.Args[0], s)
+	put(e, &e.demandedUsage, s.Args[0], s)
 	e.Warn(s.Line, "-addext keyUsage=digitalSignature -addext extendedKeyUsage="+s.Args[0]+"Auth when openssl makes it",
 		"%s: the gateway's certificate must be one for a %s, or the router refuses it", s.Source, s.Args[0])
 }

@@ -22,7 +22,7 @@ const (
 	DefaultMTU  = 1500 // tun-mtu
 )
 
-// Negotiated is what OpenVPN 2.6 offers without data-ciphers.
+// Negotiated are the ciphers that OpenVPN 2.6 offers without the option data-ciphers.
 var Negotiated = []openvpn.Cipher{openvpn.CipherAES256GCM, openvpn.CipherAES128GCM, openvpn.CipherChaCha20Poly1305}
 
 // IsGCM reports whether a cipher is AES-GCM.
@@ -39,11 +39,13 @@ func JoinCiphers(list []openvpn.Cipher) string {
 	return strings.Join(words, ", ")
 }
 
-// Router is what the options of a tunnel do not say about the router.
+// Router holds the facts about the router that the options of a tunnel do not contain.
 type Router struct {
-	Address  string         // or name, as the gateway reaches the router; empty means what the options say, or to learn it
-	Prefixes []netip.Prefix // behind the router
-	Now      time.Time      // when certificates are judged; zero means not to
+	// Address is the address or name at which the gateway reaches the router. If it is empty, the address comes from the
+	// options, or the gateway learns it from the router's packets.
+	Address  string
+	Prefixes []netip.Prefix // the networks behind the router
+	Now      time.Time      // the time for the expiry check of certificates; zero skips the check
 
 	OpenVPN serverconf.Version // 0 if unknown
 	System  string             // names the router's software in messages, such as "vyos 1.5"
@@ -56,7 +58,8 @@ type Router struct {
 	PersistSetting, PersistFix string
 }
 
-// NewEntry begins the tunnel of an interface, whose settings start in a line. The entry adds its messages to out.
+// NewEntry returns an empty Entry for the router's interface iface, whose settings start in the given line.
+// The entry adds its messages to out.
 func NewEntry(router Router, iface string, line int, out *imported.Result) *Entry {
 	return &Entry{Name: iface, router: router, out: out, iface: iface, line: line}
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
-// YAML is the entry as text of meshd.yaml, indented below openvpn.
+// YAML returns the gateway's end as a list item of meshd.yaml, indented to follow the key "openvpn:". Call Finish first.
 func (e *Entry) YAML() string {
 	var b strings.Builder
 	line := func(key string, value any) { fmt.Fprintf(&b, "    %s: %v\n", key, value) }
@@ -42,7 +42,7 @@ func (e *Entry) YAML() string {
 	if e.fragment != 0 {
 		line("fragment", e.fragment)
 	}
-	line("ping", fmt.Sprintf("%ds", e.pingEvery))
+	line("ping", fmt.Sprintf("%ds", e.pingInterval))
 	line("pingRestart", fmt.Sprintf("%ds", e.pingRestart))
 	b.WriteString("    prefixes:\n")
 	for _, p := range e.router.Prefixes {
@@ -51,6 +51,7 @@ func (e *Entry) YAML() string {
 	return b.String()
 }
 
+// yamlKeys writes the keys, the ciphers and the TLS settings. line writes one key with its value to b.
 func (e *Entry) yamlKeys(line func(string, any), b *strings.Builder) {
 	if e.mode == conf.ModeStatic {
 		line("key", quote(e.keyName()))
@@ -83,7 +84,7 @@ func (e *Entry) yamlKeys(line func(string, any), b *strings.Builder) {
 	if e.wrapKey != "" {
 		line("  wrap", e.wrapKind)
 		line("  wrapKey", quote(e.wrapKey))
-		if d := opposite(e.direction.v); e.wrapKind == openvpn.WrapAuth && d != openvpn.DirectionNone {
+		if d := opposite(e.direction.value); e.wrapKind == openvpn.WrapAuth && d != openvpn.DirectionNone {
 			line("  wrapDirection", d)
 		}
 	}
@@ -92,15 +93,13 @@ func (e *Entry) yamlKeys(line func(string, any), b *strings.Builder) {
 	}
 }
 
-// quote is a YAML scalar. Words that could be read as something else, or that
-// come from elsewhere, are quoted; Go's escapes of printable text are YAML's.
+// quote returns s as a YAML scalar. It leaves s unquoted only if YAML is sure to read s as a string: s is a simple word
+// that begins with a letter, or an IPv4 address or prefix. Go's escapes of printable text are valid in YAML too.
 func quote(s string) string {
-	plain := func(r rune) bool {
-		return r >= '0' && r <= '9' || r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || strings.ContainsRune("._/-", r)
-	}
-	letter := s != "" && (s[0] >= 'a' && s[0] <= 'z' || s[0] >= 'A' && s[0] <= 'Z')
-	digitsAndDots := s != "" && strings.Count(s, ".") == 3 && strings.Trim(s, "0123456789./") == ""
-	if !strings.ContainsFunc(s, func(r rune) bool { return !plain(r) }) && (letter && !isReserved(s) || digitsAndDots) {
+	special := func(r rune) bool { return !isLetter(r) && !isDigit(r) && !strings.ContainsRune("._/-", r) }
+	isWord := s != "" && isLetter(rune(s[0])) && !isReserved(s)
+	isIPv4 := s != "" && strings.Count(s, ".") == 3 && strings.Trim(s, "0123456789./") == ""
+	if !strings.ContainsFunc(s, special) && (isWord || isIPv4) {
 		return s
 	}
 	return strconv.QuoteToASCII(s)
