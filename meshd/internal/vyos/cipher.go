@@ -8,12 +8,14 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
-// ciphers are the words of VyOS for ciphers. Some versions have fewer, see
-// cipherWord.
-var ciphers = []struct {
+// cipherName is the word of VyOS for a cipher.
+type cipherName struct {
 	word   string
 	cipher openvpn.Cipher
-}{
+}
+
+// ciphers are the ciphers that VyOS can set. Some versions have fewer; see cipherWord.
+var ciphers = []cipherName{
 	{"aes128", openvpn.CipherAES128CBC},
 	{"aes192", openvpn.CipherAES192CBC},
 	{"aes256", openvpn.CipherAES256CBC},
@@ -25,14 +27,9 @@ var ciphers = []struct {
 	{"none", openvpn.CipherNone},
 }
 
-// cipherWord is what a version calls a cipher, or what to do instead.
+// cipherWord returns the word of a VyOS version for a cipher. If the version lacks the cipher, it returns a problem and a fix.
 func cipherWord(v Version, c openvpn.Cipher) (word, problem, fix string) {
-	i := slices.IndexFunc(ciphers, func(e struct {
-		word   string
-		cipher openvpn.Cipher
-	}) bool {
-		return e.cipher == c
-	})
+	i := slices.IndexFunc(ciphers, func(e cipherName) bool { return e.cipher == c })
 	const useAES = "\"cipher: AES-256-CBC\" here, and the commands of this command on the router"
 	switch {
 	case i < 0:
@@ -42,8 +39,8 @@ func cipherWord(v Version, c openvpn.Cipher) (word, problem, fix string) {
 	case v == V12 && c == openvpn.CipherNone:
 		return "", "vyos 1.2 cannot do without a cipher", useAES
 	case v == V14 && c == openvpn.CipherBlowfishCBC:
-		// bf128 renders "keysize", which OpenVPN 2.6 refuses; the same cipher is
-		// the default of static keys if the word is left out.
+		// For bf128, VyOS writes the option "keysize", which OpenVPN 2.6 refuses. A tunnel with a static key still gets BF-CBC,
+		// as the default, if the commands set no cipher.
 		return "", "openvpn on vyos 1.4 does not start with \"encryption cipher bf128\"", useAES
 	case v == V15 && c == openvpn.CipherBlowfishCBC:
 		return "", "vyos 1.5 has no cipher BF-CBC", useAES
@@ -51,7 +48,7 @@ func cipherWord(v Version, c openvpn.Cipher) (word, problem, fix string) {
 	return ciphers[i].word, "", ""
 }
 
-// cipherNamed is the cipher behind a word of any version.
+// cipherNamed returns the cipher that a word of any VyOS version stands for, and reports whether the word is known.
 func cipherNamed(word string) (openvpn.Cipher, bool) {
 	for _, e := range ciphers {
 		if e.word == word {
@@ -73,6 +70,7 @@ var digests = []struct {
 	{"sha512", openvpn.DigestSHA512},
 }
 
+// digestWord is like cipherWord, for a digest.
 func digestWord(v Version, d openvpn.Digest) (word, problem, fix string) {
 	for _, e := range digests {
 		if e.digest != d {

@@ -11,15 +11,14 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
-// Distances of the static routes of two tunnels. 1 is what VyOS has without
-// one; the other is below every routing protocol's.
+// The administrative distances of the static routes of two tunnels. 1 is the default of VyOS. The standby's distance is
+// still lower than that of every routing protocol.
 const (
 	preferredDistance = 1
 	standbyDistance   = 10
 )
 
-// Where the check script and key files are on the router. What is below
-// /config survives an update of the image.
+// The paths and names that the commands use on the router. An upgrade of the image keeps the files below /config.
 const (
 	scriptPath = "/config/scripts/meshd-check"
 	authDir    = "/config/auth/"
@@ -31,14 +30,13 @@ const (
 // description of its interface, where Import finds it again.
 const descriptionPrefix = "meshd "
 
-// Commands are the commands for the router's configuration mode, with
-// comments. A router with two tunnels gets the task for the check script too,
-// unless BFD is set. The error is an inputerr.List.
+// Commands returns the commands for the router's configuration mode, with comments. A router with two tunnels also gets a
+// scheduled task for the check script, unless BFD is set. The error is an inputerr.List.
 func (r *Router) Commands() (string, error) {
 	if found := r.validate(); len(found) > 0 {
 		return "", found
 	}
-	p := &printer{r: r}
+	p := &printer{router: r}
 	p.note("VyOS %v, the router's end of %s.", r.Version, r.names())
 	p.note("To be pasted in configuration mode (configure); then: compare, commit-confirm 10, confirm, save.")
 	for i := range r.Tunnels {
@@ -49,7 +47,7 @@ func (r *Router) Commands() (string, error) {
 		p.task()
 	}
 	p.hints()
-	return p.b.String(), nil
+	return p.out.String(), nil
 }
 
 func (r *Router) names() string {
@@ -62,37 +60,38 @@ func (r *Router) names() string {
 
 // printer writes commands.
 type printer struct {
-	r *Router
-	b strings.Builder
+	router *Router
+	out    strings.Builder
 }
 
-func (p *printer) note(format string, args ...any) { fmt.Fprintf(&p.b, "# "+format+"\n", args...) }
+func (p *printer) note(format string, args ...any) { fmt.Fprintf(&p.out, "# "+format+"\n", args...) }
 
-func (p *printer) head(format string, args ...any) {
-	p.b.WriteByte('\n')
+// heading writes a comment after an empty line.
+func (p *printer) heading(format string, args ...any) {
+	p.out.WriteByte('\n')
 	p.note(format, args...)
 }
 
-// set writes a command; the last word is a value and quoted as the router
-// itself does, unless it is empty.
+// set writes the command "set PATH VALUE". It quotes the value as the router does, and omits an empty value.
 func (p *printer) set(path, value string) {
 	if value == "" {
-		fmt.Fprintf(&p.b, "set %s\n", path)
+		fmt.Fprintf(&p.out, "set %s\n", path)
 		return
 	}
-	fmt.Fprintf(&p.b, "set %s %s\n", path, textfmt.ShellQuote(value))
+	fmt.Fprintf(&p.out, "set %s %s\n", path, textfmt.ShellQuote(value))
 }
 
-// tunnel writes the interface.
+// tunnel writes the keys and the interface of tunnel i.
 func (p *printer) tunnel(i int) {
-	t := &p.r.Tunnels[i]
+	t := &p.router.Tunnels[i]
 	base := "interfaces openvpn " + t.Interface
-	p.head("%s: %s", t.Name, p.what(t))
+	p.heading("%s: %s", t.Name, p.summary(t))
 	p.keys(t)
 	p.set(base+" description", descriptionPrefix+t.Name)
 	p.set(base+" mode", "site-to-site")
 	p.transport(i, base)
 	p.set(base+" persistent-tunnel", "")
+	// Each pair is the router's and the gateway's address of one family.
 	for _, pair := range [][2]netip.Addr{{t.Tunnel.Peer, t.Tunnel.Local}, {t.Tunnel.Peer6, t.Tunnel.Local6}} {
 		if pair[0].IsValid() {
 			p.set(fmt.Sprintf("%s local-address %v", base, pair[0]), "")
@@ -104,11 +103,12 @@ func (p *printer) tunnel(i int) {
 		p.tls(t, base)
 	}
 	p.set(base+" keep-alive interval", fmt.Sprint(int(t.Ping.Seconds())))
-	p.set(base+" keep-alive failure-count", fmt.Sprint(t.failureCount(p.r.Version)))
+	p.set(base+" keep-alive failure-count", fmt.Sprint(t.failureCount(p.router.Version)))
 	p.options(t, base)
 }
 
-func (p *printer) what(t *Tunnel) string {
+// summary describes a tunnel's mode and gateway, for its heading.
+func (p *printer) summary(t *Tunnel) string {
 	kind := map[conf.Mode]string{conf.ModeStatic: "static key", conf.ModeTLSServer: "TLS, the router is client", conf.ModeTLSClient: "TLS, the router is server"}[t.Mode]
 	where := "gateway " + t.Gateway
 	if t.Gateway == "" {
@@ -117,32 +117,32 @@ func (p *printer) what(t *Tunnel) string {
 	return kind + ", " + where
 }
 
+// transport writes the protocol, the ports and the gateway's address of tunnel i. base is the path of the interface.
 func (p *printer) transport(i int, base string) {
-	t := &p.r.Tunnels[i]
-	port, remotePort := p.r.localPort(i), t.Listen.Port()
+	t := &p.router.Tunnels[i]
+	port, remotePort := p.router.localPort(i), t.Listen.Port()
 	protocol := "udp"
 	switch t.Transport {
 	case openvpn.TCPListen:
 		protocol = "tcp-active"
 	case openvpn.TCPConnect:
-		protocol, remotePort = "tcp-passive", 0 // the gateway's port is a free one
+		protocol, remotePort = "tcp-passive", 0 // the gateway connects from any free port
 	}
 	p.set(base+" protocol", protocol)
 	if port != 0 {
 		p.set(base+" local-port", fmt.Sprint(port))
 	}
 	if t.Transport == openvpn.TCPConnect {
-		return // every source may connect; the key decides
+		return // the router accepts a connection from any address, and the key authenticates the gateway
 	}
 	p.set(base+" remote-host", t.Gateway)
 	p.set(base+" remote-port", fmt.Sprint(remotePort))
 }
 
-// encryption writes cipher and digest. Their places differ most between the
-// versions.
+// encryption writes the cipher and the digest. The path of the cipher's setting differs between the versions.
 func (p *printer) encryption(t *Tunnel, base string) {
-	v := p.r.Version
-	word, _, _ := cipherWord(v, t.Cipher) // validated
+	v := p.router.Version
+	word, _, _ := cipherWord(v, t.Cipher) // validate has reported any problem; word is empty if no cipher is to be set
 	node := base + " encryption cipher"
 	switch {
 	case v == V12:
@@ -160,29 +160,29 @@ func (p *printer) encryption(t *Tunnel, base string) {
 	case word != "":
 		p.set(node, word)
 	}
-	digest, _, _ := digestWord(v, t.Auth)
+	digest, _, _ := digestWord(v, t.Auth) // validate has reported any problem
 	p.set(base+" hash", digest)
 }
 
-// options writes what has no command of its own. VyOS puts it at the end of
-// openvpn's command line, where it wins over the rest.
+// options writes the compression, and the options of OpenVPN for which VyOS has no command. VyOS puts each openvpn-option
+// at the end of OpenVPN's command line, where it overrides the other settings.
 func (p *printer) options(t *Tunnel, base string) {
-	if p.r.Version == V15 {
+	if p.router.Version == V15 {
 		p.note("Builds of 1.5 differ in whether failure-count is seconds or a number of pings; this is in seconds for all.")
 		p.set(base+" openvpn-option", fmt.Sprintf("--ping-restart %d", int(t.PingRestart.Seconds())))
 	}
-	if p.r.Version == V15 && t.Mode == conf.ModeStatic {
+	if p.router.Version == V15 && t.Mode == conf.ModeStatic {
 		p.note("OpenVPN 2.7, in builds of 1.5 since September 2026, starts with a static key only if told so; 2.6 passes over the next line.")
 		p.set(base+" openvpn-option", "--setenv opt allow-deprecated-insecure-static-crypto")
 	}
-	if p.r.Version == V12 && t.Mode != conf.ModeStatic {
+	if p.router.Version == V12 && t.Mode != conf.ModeStatic {
 		p.note("OpenVPN 2.3, which a router of 1.2 may have, does not go beyond TLS 1.0 without the next line.")
 		p.set(base+" openvpn-option", "--tls-version-min 1.2")
 	}
 	switch t.Compression {
 	case openvpn.FramingLZO:
 		p.set(base+" use-lzo-compression", "")
-	case openvpn.FramingNone:
+	case openvpn.FramingNone: // the default needs no command
 	default:
 		p.set(base+" openvpn-option", fmt.Sprintf("--compress %v", t.Compression))
 	}

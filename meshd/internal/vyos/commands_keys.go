@@ -11,7 +11,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
-// routerUsage is the certificate type that the router's role needs.
+// routerUsage returns the certificate type that the router's TLS role needs.
 func (t *Tunnel) routerUsage() string {
 	if t.Mode == conf.ModeTLSClient {
 		return "server"
@@ -19,10 +19,10 @@ func (t *Tunnel) routerUsage() string {
 	return "client"
 }
 
-// object is what keys of a tunnel are called on the router.
-func (t *Tunnel) object(suffix string) string { return "meshd-" + t.Interface + suffix }
+// objectName returns the name of one of the tunnel's keys or certificates on the router, as a pki object or as a file.
+func (t *Tunnel) objectName(suffix string) string { return "meshd-" + t.Interface + suffix }
 
-// keys says how shared keys get on the router. A secret is printed only if
+// keys writes the commands that install the static key or the tls-crypt key on the router. A key is printed only if
 // Secrets has it.
 func (p *printer) keys(t *Tunnel) {
 	if t.Mode == conf.ModeStatic {
@@ -32,10 +32,10 @@ func (p *printer) keys(t *Tunnel) {
 		}
 		p.sharedKey(t, key, t.Key, "")
 		base := "interfaces openvpn " + t.Interface
-		if p.r.Version.hasPKI() {
-			p.set(base+" shared-secret-key", t.object(""))
+		if p.router.Version.hasPKI() {
+			p.set(base+" shared-secret-key", t.objectName(""))
 		} else {
-			p.set(base+" shared-secret-key-file", authDir+t.object(".key"))
+			p.set(base+" shared-secret-key-file", authDir+t.objectName(".key"))
 		}
 	}
 	if t.TLS != nil && t.TLS.Wrap == openvpn.WrapCrypt {
@@ -47,15 +47,17 @@ func (p *printer) keys(t *Tunnel) {
 	}
 }
 
+// sharedKey installs one key: in the section pki, or in a file before VyOS 1.4. If key is zero, sharedKey writes comments
+// that say how to copy the key from the gateway's file at path.
 func (p *printer) sharedKey(t *Tunnel, key openvpn.StaticKey, path, suffix string) {
-	name := t.object(suffix)
+	name := t.objectName(suffix)
 	switch {
-	case p.r.Version.hasPKI() && key.IsZero():
+	case p.router.Version.hasPKI() && key.IsZero():
 		p.note("The key is not shown. --show-key prints it in the next command, in place of KEY; the gateway has it in %s.", path)
 		p.note("set pki openvpn shared-secret %s key 'KEY'", name)
 		p.set("pki openvpn shared-secret "+name+" version", "1")
-	case p.r.Version.hasPKI():
-		p.set("pki openvpn shared-secret "+name+" key", digits(key))
+	case p.router.Version.hasPKI():
+		p.set("pki openvpn shared-secret "+name+" key", hexDigits(key))
 		p.set("pki openvpn shared-secret "+name+" version", "1")
 	case key.IsZero():
 		p.note("The key is not shown. Copy %s of the gateway to the router as %s%s.key:", path, authDir, name)
@@ -63,12 +65,12 @@ func (p *printer) sharedKey(t *Tunnel, key openvpn.StaticKey, path, suffix strin
 		p.note("  sudo install -m 600 /tmp/%s.key %s%s.key && rm /tmp/%s.key    (on the router)", name, authDir, name, name)
 	default:
 		p.note("The next command writes the key to %s%s.key.", authDir, name)
-		fmt.Fprintf(&p.b, "sudo sh -c 'umask 077; cat >%s%s.key' <<'END'\n%sEND\n", authDir, name, key.Encode())
+		fmt.Fprintf(&p.out, "sudo sh -c 'umask 077; cat >%s%s.key' <<'END'\n%sEND\n", authDir, name, key.Encode())
 	}
 }
 
-// digits are the 512 digits of a key without its frame.
-func digits(key openvpn.StaticKey) string {
+// hexDigits returns the 512 hexadecimal digits of a key in one line, without the comments and the BEGIN and END lines.
+func hexDigits(key openvpn.StaticKey) string {
 	var b strings.Builder
 	for line := range strings.Lines(string(key.Encode())) {
 		if line = strings.TrimSpace(line); line != "" && !strings.ContainsAny(line[:1], "-#") {
@@ -78,22 +80,23 @@ func digits(key openvpn.StaticKey) string {
 	return b.String()
 }
 
+// tls writes the router's TLS role and its certificates. base is the path of the interface.
 func (p *printer) tls(t *Tunnel, base string) {
 	role := "active"
 	if t.Mode == conf.ModeTLSClient {
 		role = "passive"
 	}
 	p.set(base+" tls role", role)
-	if p.r.Version.hasPKI() {
+	if p.router.Version.hasPKI() {
 		p.tlsObjects(t, base)
 	} else {
 		p.tlsFiles(t, base, role)
 	}
 }
 
-// tlsObjects is for versions with certificates in the configuration.
+// tlsObjects writes the TLS settings of VyOS 1.4 and later, which keep certificates in the section pki.
 func (p *printer) tlsObjects(t *Tunnel, base string) {
-	name := t.object("")
+	name := t.objectName("")
 	p.note("The router's certificate. If it has none yet (private key of type ec, not encrypted):")
 	if t.TLS.CA != "" {
 		p.note("  The certificate type must be %s, which is not what the command offers first (this end looks at it).", t.routerUsage())
@@ -113,7 +116,7 @@ func (p *printer) tlsObjects(t *Tunnel, base string) {
 		p.fingerprint(t, base)
 	}
 	if t.TLS.Wrap == openvpn.WrapCrypt {
-		p.set(base+" tls crypt-key", t.object("-crypt"))
+		p.set(base+" tls crypt-key", t.objectName("-crypt"))
 	}
 	if t.TLS.MinVersion >= tls.VersionTLS13 {
 		p.set(base+" tls tls-version-min", "1.3")
@@ -130,8 +133,8 @@ func (p *printer) fingerprint(t *Tunnel, base string) {
 	p.note("set %s tls peer-fingerprint FINGERPRINT", base)
 }
 
-// authority writes the certificates that the gateway's comes from: one in an
-// object, as VyOS has them.
+// authority writes the CA certificate that issued the gateway's certificate, as the pki object with the given name.
+// An object of VyOS holds one certificate, so authority takes the first certificate of the file.
 func (p *printer) authority(t *Tunnel, name string) {
 	block, _ := pem.Decode(t.CA)
 	if block == nil {
@@ -139,12 +142,13 @@ func (p *printer) authority(t *Tunnel, name string) {
 		p.note("set pki ca %s certificate CERTIFICATE", name)
 		return
 	}
-	if certificates(t.CA) > 1 {
+	if countCertificates(t.CA) > 1 {
 		p.note("%s has more than one certificate; this is the first. It must be the one that signed the gateway's.", t.TLS.CA)
 	}
 	p.set("pki ca "+name+" certificate", base64Of(block.Bytes))
 }
 
+// base64Of returns a certificate as the section pki has it: the PEM body in one line.
 func base64Of(der []byte) string {
 	var b strings.Builder
 	for line := range strings.Lines(string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}))) {
@@ -155,10 +159,10 @@ func base64Of(der []byte) string {
 	return b.String()
 }
 
-// tlsFiles is for versions with certificates in files. They cannot know a peer
-// by its fingerprint: a certificate that signed itself is its own authority.
+// tlsFiles writes the TLS settings of VyOS 1.2 and 1.3, which keep certificates in files. These versions cannot verify a
+// peer by its fingerprint, so a self-signed certificate of the gateway serves as the router's CA.
 func (p *printer) tlsFiles(t *Tunnel, base, role string) {
-	file := authDir + t.object("")
+	file := authDir + t.objectName("")
 	authority, what := t.TLS.CA, "the CA of the gateway's certificate"
 	if authority == "" {
 		authority, what = t.TLS.Cert, "the gateway's certificate if it signed itself, else that of its CA"
@@ -177,11 +181,11 @@ func (p *printer) tlsFiles(t *Tunnel, base, role string) {
 		p.set(base+" tls dh-file", file+"-dh.pem")
 	}
 	if t.TLS.Wrap == openvpn.WrapCrypt {
-		p.set(base+" tls crypt-file", authDir+t.object("-crypt.key"))
+		p.set(base+" tls crypt-file", authDir+t.objectName("-crypt.key"))
 	}
 }
 
-// certificates counts the certificates of a PEM text.
-func certificates(text []byte) int {
+// countCertificates counts the certificates of a PEM text.
+func countCertificates(text []byte) int {
 	return bytes.Count(text, []byte("-----BEGIN CERTIFICATE-----"))
 }

@@ -8,20 +8,20 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
-// routes writes the static routes. With two tunnels those of the second one
-// are worse; they matter until the check script ran, and if it is taken away.
+// routes writes the static routes to the mesh. With two tunnels, the routes of the second tunnel have a higher distance.
+// The distances decide until the check script has run, and after the script is removed.
 func (p *printer) routes() {
-	through, not := p.r.routed()
-	p.head("Routes to the mesh.")
-	for _, prefix := range not {
+	through, leftOut := p.router.splitPrefixes()
+	p.heading("Routes to the mesh.")
+	for _, prefix := range leftOut {
 		p.note("%v is left out: the tunnel has no %s addresses.", prefix, ipVersion(prefix))
 	}
-	if p.r.BFD {
+	if p.router.BFD {
 		p.set("protocols bfd profile "+bfdProfile+" interval receive", "1000")
 		p.set("protocols bfd profile "+bfdProfile+" interval transmit", "1000")
 		p.set("protocols bfd profile "+bfdProfile+" interval multiplier", "3")
 	}
-	for i := range p.r.Tunnels {
+	for i := range p.router.Tunnels {
 		for _, prefix := range through {
 			p.route(i, prefix)
 		}
@@ -35,18 +35,19 @@ func ipVersion(p netip.Prefix) string {
 	return "IPv4"
 }
 
+// route writes the static route to a prefix through tunnel i.
 func (p *printer) route(i int, prefix netip.Prefix) {
-	t := &p.r.Tunnels[i]
+	t := &p.router.Tunnels[i]
 	six, hop := "", t.Tunnel.Local
 	if prefix.Addr().Is6() {
 		six, hop = "6", t.Tunnel.Local6
 	}
 	var path string
 	switch {
-	case p.r.BFD:
+	case p.router.BFD:
 		path = fmt.Sprintf("protocols static route%s %v next-hop %v", six, prefix, hop)
 		p.set(path+" bfd profile", bfdProfile)
-	case p.r.Version.hasPKI():
+	case p.router.Version.hasPKI():
 		path = fmt.Sprintf("protocols static route%s %v interface %s", six, prefix, t.Interface)
 	default:
 		path = fmt.Sprintf("protocols static interface-route%s %v next-hop-interface %s", six, prefix, t.Interface)
@@ -54,18 +55,18 @@ func (p *printer) route(i int, prefix netip.Prefix) {
 	switch {
 	case i > 0:
 		p.set(path+" distance", fmt.Sprint(standbyDistance))
-	case len(p.r.Tunnels) > 1:
+	case len(p.router.Tunnels) > 1:
 		p.set(path+" distance", fmt.Sprint(preferredDistance))
-	case !p.r.BFD:
+	case !p.router.BFD: // with BFD, the command for the profile has created the route
 		p.set(path, "")
 	}
 }
 
 // task writes the schedule of the check script.
 func (p *printer) task() {
-	p.head("Static routes alone stay on a dead tunnel, whose interface remains. A script tests both and moves the routes.")
+	p.heading("Static routes alone stay on a dead tunnel, whose interface remains. A script tests both and moves the routes.")
 	p.note("It must be on the router before the commit. The command that printed this prints it with --check-script in addition:")
-	p.note("  meshd vyos %s (the same flags) --check-script >meshd-check", strings.ReplaceAll(p.r.names(), " and ", " "))
+	p.note("  meshd vyos %s (the same flags) --check-script >meshd-check", strings.ReplaceAll(p.router.names(), " and ", " "))
 	p.note("  scp meshd-check vyos@ROUTER:/tmp/")
 	p.note("  sudo install -m 755 /tmp/meshd-check %s    (on the router)", scriptPath)
 	base := "system task-scheduler task " + taskName
@@ -74,34 +75,34 @@ func (p *printer) task() {
 	p.set(base+" executable arguments", scheduledArguments)
 }
 
-// scheduledArguments make a run of the script last most of the minute that is
-// the shortest interval of the scheduler, and end before the next one: the
-// last check begins within 50 s and takes 6 s at most (two dead tunnels).
+// scheduledArguments make one run of the script last most of a minute, which is the scheduler's shortest interval.
+// The run ends before the next run starts: the last check begins within 50 s, and takes at most 6 s (with two dead tunnels).
 const scheduledArguments = "-t 50 -s 3"
 
-// hints are comments about what this package cannot know.
+// hints writes comments on the settings that depend on facts that this package lacks: the firewall, MSS clamping and BFD.
 func (p *printer) hints() {
-	v := p.r.Version
-	p.head("Hints.")
-	for i := range p.r.Tunnels {
+	v := p.router.Version
+	p.heading("Hints.")
+	for i := range p.router.Tunnels {
 		p.firewall(i)
 	}
 	p.note("TCP adapts its segments by itself (mssfix of OpenVPN). If large transfers hang all the same:")
-	for _, t := range p.r.Tunnels {
+	for _, t := range p.router.Tunnels {
 		if v.hasPKI() {
 			p.note("  set interfaces openvpn %s ip adjust-mss 1300", t.Interface)
 		} else {
 			p.note("  set firewall options interface %s adjust-mss 1300", t.Interface)
 		}
 	}
-	if p.r.BFD {
+	if p.router.BFD {
 		p.bfd()
 	}
 }
 
+// firewall writes, as comments, the firewall rule that lets the gateway reach the router's port of tunnel i.
 func (p *printer) firewall(i int) {
-	t := &p.r.Tunnels[i]
-	port := p.r.localPort(i)
+	t := &p.router.Tunnels[i]
+	port := p.router.localPort(i)
 	if port == 0 {
 		return // the router connects
 	}
@@ -110,26 +111,27 @@ func (p *printer) firewall(i int) {
 		protocol = "tcp"
 	}
 	base := fmt.Sprintf("set firewall name WAN-LOCAL rule %d", 100+i)
-	if p.r.Version.hasPKI() {
+	if p.router.Version.hasPKI() {
 		base = fmt.Sprintf("set firewall ipv4 input filter rule %d", 100+i)
 	}
 	source, err := netip.ParseAddr(t.Gateway)
-	if err == nil && source.Is6() {
+	hasSource := err == nil // Gateway may be a name, or empty
+	if hasSource && source.Is6() {
 		base = strings.NewReplacer("firewall name", "firewall ipv6-name", "firewall ipv4", "firewall ipv6").Replace(base)
 	}
 	p.note("If a firewall guards the router itself, let %s in (names and numbers are yours):", t.Name)
 	p.note("  %s action accept", base)
 	p.note("  %s protocol %s", base, protocol)
 	p.note("  %s destination port %d", base, port)
-	if err == nil {
+	if hasSource {
 		p.note("  %s source address %v", base, source)
 	}
 }
 
-// bfd says what the far ends need.
+// bfd writes, as comments, the BFD peers that the gateways need.
 func (p *printer) bfd() {
 	p.note("BFD needs a peer on each gateway, which meshd is not: without it these routes never appear. With FRR's bfdd there:")
-	for _, t := range p.r.Tunnels {
+	for _, t := range p.router.Tunnels {
 		for _, pair := range [][2]netip.Addr{{t.Tunnel.Peer, t.Tunnel.Local}, {t.Tunnel.Peer6, t.Tunnel.Local6}} {
 			if pair[0].IsValid() {
 				p.note("  %s: bfd, peer %v local-address %v interface %s", t.Name, pair[0], pair[1], t.Device)

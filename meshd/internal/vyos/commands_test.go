@@ -312,7 +312,7 @@ func TestSecretsAreShownOnlyOnDemand(t *testing.T) {
 		tunnel := newTunnel(conf.ModeStatic)
 		r := Router{Version: v, Tunnels: []Tunnel{tunnel}, Prefixes: meshPrefixes()}
 		key := testKey(t, 9)
-		secret := digits(key)
+		secret := hexDigits(key)
 		if len(secret) != 512 {
 			t.Fatalf("%d digits", len(secret))
 		}

@@ -6,21 +6,21 @@ import (
 	"strings"
 )
 
-// Bounds of what Import reads. A router's whole configuration has some
-// thousand lines; the longest hold certificates.
+// The limits of what Import reads. A router's whole configuration has some thousand lines, and the longest lines hold
+// certificates.
 const (
 	maxDepth = 24 // of braces; VyOS has no more than 12
 	maxLines = 100_000
 )
 
-// node is a level of a router's configuration: what follows a word, and the
-// line that set it.
+// node is one word in the tree of a router's configuration. The command "set a b c" gives the path a, b, c from the root,
+// so a value is a node too. The methods that only read accept a nil node.
 type node struct {
-	children map[string]*node
-	line     int
+	children map[string]*node // by the word that follows
+	line     int              // the line that set the node
 }
 
-// get follows words; nil if they are not there.
+// get returns the node at a path below n, or nil.
 func (n *node) get(words ...string) *node {
 	for _, w := range words {
 		if n == nil {
@@ -31,7 +31,7 @@ func (n *node) get(words ...string) *node {
 	return n
 }
 
-// values are the words that follow, in order of their lines.
+// values returns the words of n's children, in the order of their lines.
 func (n *node) values() []string {
 	if n == nil {
 		return nil
@@ -44,26 +44,27 @@ func (n *node) values() []string {
 	})
 }
 
-// value is the only word that follows, or empty. The line is where it stands.
+// value returns the value of the setting at a path below n, and the line of the value. Without a value, it returns "" and 0.
 func (n *node) value(words ...string) (string, int) {
 	n = n.get(words...)
 	all := n.values()
 	if len(all) == 0 {
 		return "", 0
 	}
-	last := all[len(all)-1] // as a router takes a value that is set twice
+	last := all[len(all)-1] // if a value is set twice, a router keeps the last value
 	return last, n.children[last].line
 }
 
-func (n *node) at(words ...string) int {
+// lineOf returns the line of the node at a path below n, or 0.
+func (n *node) lineOf(words ...string) int {
 	if n = n.get(words...); n != nil {
 		return n.line
 	}
 	return 0
 }
 
-// add adds a line's words. The last one gets the line even if it is there: of
-// two values the one that was set last holds.
+// add creates the nodes of a path below n. The last node gets the line even if that node exists already, so that the
+// value that was set last wins.
 func (n *node) add(words []string, line int) {
 	for i, w := range words {
 		next := n.children[w]
@@ -74,18 +75,20 @@ func (n *node) add(words []string, line int) {
 			next = &node{line: line}
 			n.children[w] = next
 		}
-		if n = next; i == len(words)-1 {
+		n = next
+		if i == len(words)-1 {
 			n.line = line
 		}
 	}
 }
 
-// remove takes out what the words lead to, and reports whether it was there.
+// remove deletes the node at a path below n, and reports whether the node existed.
 func (n *node) remove(words []string) bool {
 	last := len(words) - 1
-	if n = n.get(words[:last]...); n == nil || n.children[words[last]] == nil {
+	parent := n.get(words[:last]...)
+	if parent == nil || parent.children[words[last]] == nil {
 		return false
 	}
-	delete(n.children, words[last])
+	delete(parent.children, words[last])
 	return true
 }

@@ -9,27 +9,27 @@ import (
 	"github.com/planetmesh/planetmesh/meshd/internal/tunnelconf"
 )
 
-// Keepalive of VyOS if nothing is said: 10 s, and a restart after 60 s, which
-// 1.2 has as six pings.
+// The default keepalive of VyOS in seconds: a ping every 10 s, and a restart after 60 s. VyOS 1.2 counts that as six pings.
 const (
 	defaultInterval = 10
 	defaultRestart  = 60
 )
 
-func seconds60(interval int) string { return strconv.Itoa(max(defaultRestart, 3*interval)) }
+// suggestedFailureCount returns a failure-count in seconds that suits a ping interval, for a message.
+func suggestedFailureCount(interval int) string { return strconv.Itoa(max(defaultRestart, 3*interval)) }
 
-// entry is a site-to-site interface while its settings become options of OpenVPN.
+// entry translates the settings of one site-to-site interface into options of OpenVPN, and applies them to the Entry.
 type entry struct {
 	*tunnelconf.Entry
 	im   *importer
-	node *node
+	node *node // "interfaces openvpn vtunN"
 }
 
 // router describes the router to package tunnelconf.
 func (im *importer) router() tunnelconf.Router {
 	r := tunnelconf.Router{Address: im.options.Router, Prefixes: im.prefixes, Now: im.options.Now, CopyFix: pasteAgain}
 	if version := im.out.Version; version != 0 {
-		r.OpenVPN = serverconf.V24 + serverconf.Version(version-V12)
+		r.OpenVPN = serverconf.V24 + serverconf.Version(version-V12) // VyOS 1.2 to 1.5 map to OpenVPN 2.4 to 2.7
 		r.System = "vyos " + version.String()
 	}
 	return r
@@ -62,7 +62,7 @@ func (e *entry) readNode() bool {
 		e.Warn(line, "meshd openvpn --import reads a server", "mode %q is not site-to-site; skipped", mode)
 		return false
 	case e.node.get("disable") != nil:
-		e.Warn(e.node.at("disable"), "", "is disabled; skipped")
+		e.Warn(e.node.lineOf("disable"), "", "is disabled; skipped")
 		return false
 	case mode == "":
 		e.Refuse(0, "set interfaces openvpn "+e.Interface()+" mode site-to-site, if lines are missing here", "has no mode")
@@ -71,13 +71,13 @@ func (e *entry) readNode() bool {
 		e.Refuse(line, "site-to-site", "mode %s is unknown", imported.Quote(mode))
 		return false
 	}
-	e.identity()
-	e.settings()
+	e.readName()
+	e.applySettings()
 	return e.Finish()
 }
 
-// identity is the name: that in the description if Commands wrote it.
-func (e *entry) identity() {
+// readName takes the name of the attachment from the interface's description, if Commands wrote that description.
+func (e *entry) readName() {
 	text, _ := e.node.value("description")
 	name, ours := strings.CutPrefix(strings.Join(strings.Fields(text), " "), descriptionPrefix)
 	if ours && tunnelconf.IsName(name) {
@@ -85,8 +85,8 @@ func (e *entry) identity() {
 	}
 }
 
-// optionFile reads the tunnel of an OpenVPN file, which the import accepts in place of a router's configuration.
-func (im *importer) optionFile() {
+// readOpenVPNFile reads the tunnel of an OpenVPN file, which the import accepts in place of a router's configuration.
+func (im *importer) readOpenVPNFile() {
 	name := tunnelconf.NameOfFile(im.options.File)
 	options, faults := tunnelconf.ParseFile(im.lines)
 	for _, f := range faults {
@@ -96,8 +96,8 @@ func (im *importer) optionFile() {
 	for _, o := range options {
 		e.Apply(o)
 	}
-	broken := im.reportFaults(name)
-	if e.Finish() && !broken {
+	hasUnreadLine := im.reportFaults(name)
+	if e.Finish() && !hasUnreadLine {
 		im.entries = append(im.entries, e)
 		im.out.Tunnels = append(im.out.Tunnels, name)
 	}

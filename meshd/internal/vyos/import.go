@@ -13,18 +13,20 @@ import (
 	"github.com/planetmesh/planetmesh/meshd/internal/tunnelconf"
 )
 
-// ImportOptions is what a router's configuration does not say.
+// ImportOptions are the inputs of an import besides the router's configuration.
 type ImportOptions struct {
-	Version   Version        // 0 means to detect it from the commands
-	Interface string         // vtunN of the tunnel to take; empty means the first
-	Router    string         // address or name of the router, as the gateway reaches it; empty means what the router says, or to learn it
-	Prefixes  []netip.Prefix // behind the router; empty means to guess them from its interfaces
-	Now       time.Time      // when certificates are judged; zero means not to
-	File      string         // name of the text, for the tunnel of an openvpn, which has none
+	Version   Version // 0 means to detect the version from the commands
+	Interface string  // the vtunN to import; empty means all, with the first tunnel in force
+	// Router is the address or name at which the gateway reaches the router. If it is empty, the address comes from the
+	// configuration, or the gateway learns it from the router's packets.
+	Router   string
+	Prefixes []netip.Prefix // the networks behind the router; empty means to guess them from the router's interfaces
+	Now      time.Time      // the time for the expiry check of certificates; zero skips the check
+	File     string         // the name of the input file; it names the tunnel of an OpenVPN file, which has no interface name
 }
 
-// Imported is a router's site-to-site tunnels as attachments. One tunnel of Config is in force; other tunnels of the
-// same router are comments, because each belongs to another gateway.
+// Imported is the result of Import: a router's site-to-site tunnels as attachments. Only the first tunnel in Config is in
+// force. The router's other tunnels are comments, because each of them belongs to another gateway.
 type Imported struct {
 	imported.Result
 	Version Version
@@ -39,27 +41,26 @@ var ErrNoTunnels = errors.New("no site-to-site tunnel to import")
 // ErrNoCommands says that a text is no configuration of a router.
 var ErrNoCommands = errors.New("not a router configuration")
 
-// Import reads what a router has: the output of "show configuration commands",
-// a configuration with braces such as config.boot, commands typed in
-// configuration mode, or the file of an openvpn. The error is ErrNoCommands or
-// ErrNoTunnels; the result has the warnings all the same. Secrets are in Files
-// alone.
+// Import converts the site-to-site tunnels of a router into attachments. text is the output of "show configuration
+// commands", a configuration with braces such as config.boot, commands typed in configuration mode, or an OpenVPN file.
+// The error is ErrNoCommands or ErrNoTunnels, and the result has the warnings even then. Only Files contains secrets.
 func Import(text string, o ImportOptions) (*Imported, error) {
 	im := &importer{out: new(Imported), options: o, reader: newReader(text)}
 	im.read()
 	switch {
 	case im.commands > 0:
-		im.version()
+		im.detectVersion()
 		im.findPrefixes()
-		im.tunnels()
+		im.readTunnels()
 	case tunnelconf.IsFile(im.lines):
-		im.out.Version, im.prefixes = o.Version, o.Prefixes
-		im.optionFile()
+		im.out.Version = o.Version
+		im.prefixes = o.Prefixes
+		im.readOpenVPNFile()
 	default:
 		im.reportFaults("")
 		return im.out, ErrNoCommands
 	}
-	im.write()
+	im.writeConfig()
 	slices.SortStableFunc(im.out.Warnings, func(a, b inputerr.Error) int { return a.Line - b.Line })
 	slices.SortStableFunc(im.out.Passed, func(a, b imported.Passed) int { return a.Line - b.Line })
 	if len(im.out.Tunnels) == 0 {
@@ -73,13 +74,13 @@ type importer struct {
 	*reader
 	options  ImportOptions
 	out      *Imported
-	prefixes []netip.Prefix
-	guessed  string // where prefixes are from; empty if they were given
-	entries  []*tunnelconf.Entry
+	prefixes []netip.Prefix      // the networks behind the router
+	guessed  string              // the interfaces from which prefixes were guessed; empty if the options gave the prefixes
+	entries  []*tunnelconf.Entry // the tunnels that can be imported
 }
 
-// reportFaults names the lines that could not be read, and reports whether one
-// of them may change the tunnel.
+// reportFaults warns, once each, of the lines that could not be read. It reports whether such a line may affect the
+// interface iface.
 func (im *importer) reportFaults(iface string) bool {
 	concerned := false
 	for i := range im.faults {
@@ -87,16 +88,17 @@ func (im *importer) reportFaults(iface string) bool {
 		if f.concerns(iface, im.guessed != "") {
 			concerned = true
 		}
-		if !f.told {
-			f.told = true
+		if !f.reported {
+			f.reported = true
 			im.out.Warn(f.line, f.fix, "%s", f.text)
 		}
 	}
 	return concerned
 }
 
-// version detects the VyOS release from commands that only some releases have.
-func (im *importer) version() {
+// detectVersion sets the VyOS release of the result. It takes the release from the options, or else from the comment at
+// the end of config.boot, or else infers it from the commands.
+func (im *importer) detectVersion() {
 	im.out.Version = im.options.Version
 	if im.out.Version != 0 {
 		return
@@ -105,17 +107,41 @@ func (im *importer) version() {
 		im.out.Version = v
 		return
 	}
-	lowest, highest, line := V12, V15, 0
-	found := func(n *node, low, high Version) {
+	lowest, highest, line := im.versionRange()
+	switch {
+	case lowest > highest:
+		im.out.Warn(line, "--vyos-version", "this line and others are of different vyos versions; assuming %v", lowest)
+		im.out.Version = lowest
+	case lowest == highest:
+		im.out.Version = lowest
+	case highest == V13:
+		// Assume 1.3, because that is the release whose failure-count is misread: it is seconds, not a number of pings.
+		im.out.Warn(0, "--vyos-version 1.2 or 1.3", "vyos 1.2 and 1.3 look the same here; assuming 1.3, whose failure-count is in seconds")
+		im.out.Version = V13
+	case lowest == V14:
+		im.out.Version = V14
+	default:
+		im.out.Warn(0, "--vyos-version 1.2, 1.3, 1.4 or 1.5", "nothing here tells the version of vyos; assuming 1.4")
+		im.out.Version = V14
+	}
+}
+
+// versionRange returns the range of releases that have all commands of the configuration. lowest is above highest if the
+// commands contradict each other. line is the line of the last checked command that only some releases have.
+func (im *importer) versionRange() (lowest, highest Version, line int) {
+	lowest, highest = V12, V15
+	found := func(n *node, low, high Version) { // only the releases from low to high have the setting n
 		if n != nil {
-			lowest, highest, line = max(lowest, low), min(highest, high), n.line
+			lowest = max(lowest, low)
+			highest = min(highest, high)
+			line = n.line
 		}
 	}
 	all := im.root.get("interfaces", "openvpn")
 	for _, name := range all.values() {
 		t := all.get(name)
 		for _, word := range t.get("encryption").values() {
-			if _, is := cipherNamed(word); is || word == "des" || word == "bf256" {
+			if _, isCipher := cipherNamed(word); isCipher || word == "des" || word == "bf256" {
 				found(t.get("encryption"), V12, V12)
 			}
 		}
@@ -133,27 +159,12 @@ func (im *importer) version() {
 	found(im.root.get("protocols", "static", "interface-route"), V12, V13)
 	found(im.root.get("protocols", "static", "interface-route6"), V12, V13)
 	found(im.root.get("firewall", "ipv4"), V14, V15)
-	switch {
-	case lowest > highest:
-		im.out.Warn(line, "--vyos-version", "this line and others are of different vyos versions; assuming %v", lowest)
-		im.out.Version = lowest
-	case lowest == highest:
-		im.out.Version = lowest
-	case highest == V13:
-		// Of the two, 1.3 is the one whose keepalive counts are misread.
-		im.out.Warn(0, "--vyos-version 1.2 or 1.3", "vyos 1.2 and 1.3 look the same here; assuming 1.3, whose failure-count is in seconds")
-		im.out.Version = V13
-	case lowest == V14:
-		im.out.Version = V14
-	default:
-		im.out.Warn(0, "--vyos-version 1.2, 1.3, 1.4 or 1.5", "nothing here tells the version of vyos; assuming 1.4")
-		im.out.Version = V14
-	}
+	return lowest, highest, line
 }
 
-// releaseOf reads the last line of a config.boot: 1.2.6, 1.4-rolling-202306080317,
-// 2025.09.10-0018-rolling, or v2.0.9 of EdgeOS, whose openvpn is set up as by
-// VyOS 1.2: both come from Vyatta.
+// releaseOf returns the release line of the version in the last line of a config.boot, and reports whether it is known.
+// Examples are 1.2.6, 1.4-rolling-202306080317 and 2025.09.10-0018-rolling. A version of EdgeOS, such as v2.0.9, counts
+// as 1.2: both systems come from Vyatta, and set up OpenVPN alike.
 func releaseOf(text string) (Version, bool) {
 	if strings.HasPrefix(text, "v1.") || strings.HasPrefix(text, "v2.") || strings.HasPrefix(text, "v3.") {
 		return V12, true
@@ -169,8 +180,8 @@ func releaseOf(text string) (Version, bool) {
 	return 0, false
 }
 
-// findPrefixes finds what is behind the router: the private networks of its
-// other interfaces.
+// findPrefixes sets the networks behind the router. Unless the options name them, it guesses them: they are the private
+// networks of the router's interfaces, except for tunnels, virtual interfaces and uplinks.
 func (im *importer) findPrefixes() {
 	im.prefixes = im.options.Prefixes
 	if len(im.prefixes) > 0 {
@@ -185,7 +196,10 @@ func (im *importer) findPrefixes() {
 		all := im.root.get("interfaces", kind)
 		for _, name := range all.values() {
 			for _, found := range lans(all.get(name)) {
-				if !im.isUplink(found) && im.addPrefix(found) {
+				if im.isUplink(found) {
+					continue
+				}
+				if im.addPrefix(found) {
 					names = append(names, name)
 				}
 			}
@@ -198,28 +212,28 @@ func (im *importer) findPrefixes() {
 	}
 }
 
-// isUplink reports whether p is an uplink network: the default gateway is in it,
-// or the address that tunnels begin at.
+// isUplink reports whether p is an uplink network: p contains the router's default gateway, or the outer address of one of
+// its tunnels.
 func (im *importer) isUplink(p netip.Prefix) bool {
-	var out []string
+	var uplinkAddrs []string
 	for _, route := range []*node{
 		im.root.get("protocols", "static", "route", "0.0.0.0/0", "next-hop"),
 		im.root.get("protocols", "static", "route6", "::/0", "next-hop"),
-		im.root.get("system", "gateway-address"), // of 1.2
+		im.root.get("system", "gateway-address"), // VyOS 1.2
 	} {
-		out = append(out, route.values()...)
+		uplinkAddrs = append(uplinkAddrs, route.values()...)
 	}
 	all := im.root.get("interfaces", "openvpn")
 	for _, name := range all.values() {
-		out = append(out, all.get(name, "local-host").values()...)
+		uplinkAddrs = append(uplinkAddrs, all.get(name, "local-host").values()...)
 	}
-	return slices.ContainsFunc(out, func(word string) bool {
+	return slices.ContainsFunc(uplinkAddrs, func(word string) bool {
 		addr, err := netip.ParseAddr(word)
 		return err == nil && p.Contains(addr)
 	})
 }
 
-// addPrefix adds p unless it is in what is there or around it.
+// addPrefix adds p to the prefixes unless p overlaps one of them. It reports whether p was added.
 func (im *importer) addPrefix(p netip.Prefix) bool {
 	for _, other := range im.prefixes {
 		if other.Overlaps(p) {
@@ -230,13 +244,13 @@ func (im *importer) addPrefix(p netip.Prefix) bool {
 	return true
 }
 
-// lans are the private networks of an interface and its VLANs.
+// lans returns the private networks of an interface and its VLANs, without host prefixes.
 func lans(n *node) []netip.Prefix {
 	var out []netip.Prefix
 	for _, word := range n.get("address").values() {
 		p, err := netip.ParsePrefix(word)
-		single := err != nil || p.Bits() == p.Addr().BitLen()
-		if !single && p.Addr().IsPrivate() && !p.Addr().Is4In6() {
+		isNetwork := err == nil && p.Bits() != p.Addr().BitLen()
+		if isNetwork && p.Addr().IsPrivate() && !p.Addr().Is4In6() {
 			out = append(out, p.Masked())
 		}
 	}
@@ -249,8 +263,8 @@ func lans(n *node) []netip.Prefix {
 	return out
 }
 
-// tunnels reads every interface.
-func (im *importer) tunnels() {
+// readTunnels reads each OpenVPN interface, or only the interface that the options name, and keeps the importable tunnels.
+func (im *importer) readTunnels() {
 	all := im.root.get("interfaces", "openvpn")
 	names := all.values()
 	if im.options.Interface != "" && !slices.Contains(names, im.options.Interface) {
@@ -261,12 +275,12 @@ func (im *importer) tunnels() {
 			continue
 		}
 		e := im.newEntry(name, all.get(name))
-		broken := im.reportFaults(name)
-		taken := e.readNode()
-		if taken && broken {
-			e.Refuse(0, "fix the lines that are reported here", "a line that could not be read may be about this tunnel")
+		hasUnreadLine := im.reportFaults(name)
+		if !e.readNode() {
+			continue
 		}
-		if !taken || broken {
+		if hasUnreadLine {
+			e.Refuse(0, "fix the lines that are reported here", "a line that could not be read may be about this tunnel")
 			continue
 		}
 		im.listReferences(name, e.Networks())
@@ -277,12 +291,12 @@ func (im *importer) tunnels() {
 	for _, line := range im.passed {
 		im.out.Pass(line, "no command")
 	}
-	im.shared(all)
+	im.warnOfSharedKeysAndPorts(all)
 }
 
-// shared warns about tunnels with one key or one port.
-func (im *importer) shared(all *node) {
-	keys, ports := make(map[string]string), make(map[string]string)
+// warnOfSharedKeysAndPorts warns of tunnels that have the same static key, or the same protocol and local port.
+func (im *importer) warnOfSharedKeysAndPorts(all *node) {
+	keys, ports := make(map[string]string), make(map[string]string) // the values are interface names
 	for _, name := range all.values() {
 		t := all.get(name)
 		for _, word := range []string{"shared-secret-key", "shared-secret-key-file"} {
@@ -301,8 +315,8 @@ func (im *importer) shared(all *node) {
 	}
 }
 
-// write makes the configuration file.
-func (im *importer) write() {
+// writeConfig sets the text of meshd.yaml, and the files of the first tunnel. The other tunnels become comments.
+func (im *importer) writeConfig() {
 	var b strings.Builder
 	switch {
 	case im.commands == 0:

@@ -239,7 +239,7 @@ func TestEveryPitfallIsNamed(t *testing.T) {
 	certificate := func(der []byte) string {
 		return "set pki certificate r certificate '" + base64.StdEncoding.EncodeToString(der) + "'"
 	}
-	key := "set pki openvpn shared-secret k key '" + digits(testKey(t, 1)) + "'"
+	key := "set pki openvpn shared-secret k key '" + hexDigits(testKey(t, 1)) + "'"
 	tests := []struct {
 		name    string
 		version Version
@@ -377,7 +377,7 @@ func TestPrefixesAreGuessedFromPrivateNetworksBehind(t *testing.T) {
 }
 
 func TestSecretsStandInFilesAlone(t *testing.T) {
-	secret := digits(testKey(t, 1))
+	secret := hexDigits(testKey(t, 1))
 	for _, key := range []string{secret, secret[:300]} {
 		im, _ := Import(text(base(), "set pki openvpn shared-secret k key "+key, "set interfaces openvpn vtun1 openvpn-option '--secret "+key+"'"), ImportOptions{Version: V14, Prefixes: meshPrefixes()[:1]})
 		if all := report(im) + fmt.Sprintf("%v %+v", *im, im.Files); strings.Contains(all, secret[:20]) {
@@ -400,7 +400,7 @@ func TestTextWithoutTunnelsIsRefused(t *testing.T) {
 func TestHostileNamesStayInTheirPlace(t *testing.T) {
 	settings := base()
 	settings["description"] = "'meshd ../../etc/x'"
-	got, im := importOne(t, text(settings, "set pki openvpn shared-secret k key "+digits(testKey(t, 1)),
+	got, im := importOne(t, text(settings, "set pki openvpn shared-secret k key "+hexDigits(testKey(t, 1)),
 		`set interfaces openvpn "vtun2\n- name: evil" mode site-to-site`, "set interfaces openvpn ../../tmp/x mode site-to-site"), ImportOptions{Version: V14, Prefixes: meshPrefixes()[:1]})
 	if got.Name != "vtun1" || len(im.Files) != 1 || im.Files[0].Name != "vtun1.key" {
 		t.Errorf("name %q, files %v", got.Name, im.Files)
@@ -415,7 +415,7 @@ func FuzzImport(f *testing.F) {
 		}
 		f.Add(string(text))
 	}
-	f.Add(text(base(), "set pki openvpn shared-secret k key "+digits(testKey(f, 1))))
+	f.Add(text(base(), "set pki openvpn shared-secret k key "+hexDigits(testKey(f, 1))))
 	for _, lines := range commandFiles(f) {
 		f.Add(strings.Join(braces(nil, lines), "\n"))
 		f.Add(strings.Join(edited(rand2.New(rand2.NewPCG(1, 1)), lines), "\n"))

@@ -9,32 +9,31 @@ import (
 	"github.com/planetmesh/planetmesh/meshd/internal/tunnelconf"
 )
 
-// kind is what follows the words of a node.
+// kind says what follows the name of a setting.
 type kind uint8
 
 const (
 	noValue   kind = iota
-	oneValue       // and of two the last
-	anyValues      // one or more
-	subtree        // more nodes, none of which matter one by one
+	oneValue       // if several values are set, the last value wins
+	anyValues      // one or more values
+	subtree        // further settings, which the import does not look at one by one
 )
 
-// nodeRule is what a setting of an interface openvpn means. VyOS makes options
-// of openvpn of most of them, and so do we.
+// nodeRule says how the import treats one setting of an OpenVPN interface. VyOS turns most settings into options of
+// OpenVPN, and the import does the same. A setting without as, take, refuse and warn has no effect on the gateway's end.
 type nodeRule struct {
-	path   string
+	path   string // the words of the setting below "interfaces openvpn vtunN"
 	kind   kind
-	as     string                          // the option that it becomes
-	take   func(*entry, tunnelconf.Option) // for what is more than a name for an option
-	refuse string
+	as     string                          // the option of OpenVPN that the setting becomes, with the same value
+	take   func(*entry, tunnelconf.Option) // translates a setting that needs more than another name (take.go)
+	refuse string                          // why a tunnel with this setting cannot be imported
 	warn   string
-	fix    string
+	fix    string // the fix for refuse or warn
 }
 
-// nodes are the settings below "interfaces openvpn vtunN" of VyOS 1.2 to 1.5
-// (interfaces_openvpn.xml.in; vyatta-openvpn for 1.2) and of EdgeOS, in the
-// order in which VyOS hands them to openvpn: of two that contradict each other
-// the last one holds.
+// nodes are the settings below "interfaces openvpn vtunN" of VyOS 1.2 to 1.5 (interfaces_openvpn.xml.in; vyatta-openvpn
+// for 1.2) and of EdgeOS. They are in the order in which VyOS passes them to OpenVPN, because the later of two
+// contradicting options wins.
 var nodes = []nodeRule{
 	{path: "mode", kind: oneValue},
 	{path: "description", kind: oneValue},
@@ -109,8 +108,8 @@ func nodeRuleOf(path string) *nodeRule {
 	return &nodes[i]
 }
 
-// following are the words that may follow a path below the interface.
-func following(path string) []string {
+// nextWords returns the words that may follow a path below the interface, according to nodes.
+func nextWords(path string) []string {
 	if path != "" {
 		path += " "
 	}
@@ -126,8 +125,8 @@ func following(path string) []string {
 	return words
 }
 
-// Words that lead to a tunnel, and their neighbours, so that short forms are
-// told apart as a router does.
+// topWords are the first words of a command, and interfaceWords are the words after "interfaces". The lists also have the
+// words that lead to no tunnel, so that expand finds the same abbreviations ambiguous as a router does.
 var (
 	topWords = []string{
 		"cluster", "container", "custom-attribute", "firewall", "high-availability", "interfaces", "load-balancing", "nat", "nat66", "netns", "pki", "policy",
@@ -139,13 +138,17 @@ var (
 	}
 )
 
-// expand writes short forms out ("set int openvpn vtun1 enc ciph aes256"), as
-// far as they lead to a tunnel.
+// expand completes the abbreviated words of a path, as in "set int openvpn vtun1 enc ciph aes256". It stops at the first
+// word that does not lead to a setting of a tunnel. problem describes an ambiguous abbreviation, or is empty.
 func expand(path []string) (full []string, problem string) {
 	full = slices.Clone(path)
-	word := func(i int, known []string) bool {
-		if problem != "" || i >= len(full) || slices.Contains(known, full[i]) {
-			return problem == "" && i < len(full)
+	// complete expands full[i] to one of the known words, and reports whether full[i] is then such a word.
+	complete := func(i int, known []string) bool {
+		if problem != "" || i >= len(full) {
+			return false
+		}
+		if slices.Contains(known, full[i]) {
+			return true
 		}
 		var fit []string
 		for _, k := range known {
@@ -163,32 +166,39 @@ func expand(path []string) (full []string, problem string) {
 		problem = fmt.Sprintf("%s may be short for %s", imported.Quote(full[i]), strings.Join(fit, ", "))
 		return false
 	}
-	if !word(0, topWords) || full[0] != "interfaces" || !word(1, interfaceWords) || full[1] != "openvpn" {
+	if !complete(0, topWords) || full[0] != "interfaces" {
 		return full, problem
 	}
+	if !complete(1, interfaceWords) || full[1] != "openvpn" {
+		return full, problem
+	}
+	// full[2] is the name of the interface. The name of a setting follows, and has at most two words.
 	for i := 3; i < len(full) && i < 5; i++ {
-		path := strings.Join(full[3:i], " ")
-		if rule := nodeRuleOf(path); rule != nil && len(following(path)) == 0 {
+		setting := strings.Join(full[3:i], " ")
+		if nodeRuleOf(setting) != nil && len(nextWords(setting)) == 0 { // full[i] is a value
 			break
 		}
-		if !word(i, following(path)) {
+		if !complete(i, nextWords(setting)) {
 			break
 		}
 	}
 	return full, problem
 }
 
-// misplaced reports whether a path speaks of a tunnel where VyOS has none, because
-// a word before it is missing or one too many.
+// misplaced reports whether a path names a tunnel at a place where VyOS has none. That happens if a word at the start of
+// the path is missing, or is one too many.
 func misplaced(path []string) bool {
-	if len(path) == 0 || slices.Contains(topWords, path[0]) && (path[0] != "interfaces" || len(path) < 2 || slices.Contains(interfaceWords, path[1])) {
+	if len(path) == 0 {
+		return false
+	}
+	unknownInterfaceKind := path[0] == "interfaces" && len(path) >= 2 && !slices.Contains(interfaceWords, path[1])
+	if slices.Contains(topWords, path[0]) && !unknownInterfaceKind {
 		return false
 	}
 	return slices.ContainsFunc(path, func(w string) bool { return w == "openvpn" || isInterface(w) })
 }
 
-// wantsValue reports whether a setting of a tunnel ends where its value should
-// begin.
+// wantsValue reports whether a path ends with the name of a tunnel's setting that needs a value.
 func wantsValue(path []string) bool {
 	if len(path) < 4 || path[0] != "interfaces" || path[1] != "openvpn" {
 		return false
@@ -197,16 +207,19 @@ func wantsValue(path []string) bool {
 	return rule != nil && (rule.kind == oneValue || rule.kind == anyValues)
 }
 
-// visit finds the settings of the interface, by their rules, and refuses what
-// has none.
-func (e *entry) visit(path string, n *node, found map[*nodeRule][]tunnelconf.Option) {
+// collectSettings adds the settings below n to found, by their rules. path is the path from the interface to n.
+// collectSettings refuses a setting that has no rule.
+func (e *entry) collectSettings(path string, n *node, found map[*nodeRule][]tunnelconf.Option) {
 	for _, word := range n.values() {
-		child, name := n.children[word], strings.TrimSpace(path+" "+word)
+		child := n.children[word]
+		name := strings.TrimSpace(path + " " + word)
 		rule := nodeRuleOf(name)
+		hasSubsettings := len(nextWords(name)) > 0 && len(child.children) > 0
 		switch {
-		case rule == nil && len(following(name)) > 0 && len(child.children) > 0:
-			e.visit(name, child, found)
-		case rule == nil && nodeRuleOf(path) != nil && len(child.children) == 0: // the value of a node that has others below it
+		case rule == nil && hasSubsettings:
+			e.collectSettings(name, child, found)
+		case rule == nil && nodeRuleOf(path) != nil && len(child.children) == 0:
+			// word is the value of a setting that may also have settings below it, as in "encryption aes256".
 			found[nodeRuleOf(path)] = append(found[nodeRuleOf(path)],
 				tunnelconf.Option{Name: path, Args: []string{word}, Line: child.line, Source: path})
 		case rule == nil:
@@ -214,51 +227,52 @@ func (e *entry) visit(path string, n *node, found map[*nodeRule][]tunnelconf.Opt
 				"%s is not a known tunnel setting", imported.Quote(name))
 		case rule.kind == subtree:
 			found[rule] = append(found[rule], tunnelconf.Option{Name: name, Line: child.line, Source: name})
-		case len(following(name)) > 0 && len(child.children) > 0:
-			e.visit(name, child, found)
+		case hasSubsettings:
+			e.collectSettings(name, child, found)
 		default:
 			found[rule] = append(found[rule], e.valuesOf(rule, child)...)
 		}
 	}
 }
 
-// valuesOf are the values of a node, each as a setting.
+// valuesOf returns one option for each value of the setting n, or only for the last value if the rule allows one value.
+// It refuses a setting whose values do not fit the rule.
 func (e *entry) valuesOf(rule *nodeRule, n *node) []tunnelconf.Option {
-	said := rule.path
+	name := rule.path
 	if rule.kind == noValue {
 		if len(n.children) > 0 {
-			e.Refuse(n.line, pasteAgain, "%s takes no value", said)
+			e.Refuse(n.line, pasteAgain, "%s takes no value", name)
 		}
-		return []tunnelconf.Option{{Name: said, Line: n.line, Source: said}}
+		return []tunnelconf.Option{{Name: name, Line: n.line, Source: name}}
 	}
 	var list []tunnelconf.Option
 	for _, text := range n.values() {
 		v := n.children[text]
 		switch more := v.values(); {
-		case len(more) == 0:
+		case len(more) == 0: // nothing follows the value, as usual
 		case rule.path == "local-address" && more[0] == "subnet-mask":
 			e.Pass(v.children[more[0]].line, "subnet-mask of a tap device")
 		default:
-			e.Refuse(v.line, pasteAgain, "%s takes one value, and has %s", said, imported.Quote(text+" "+more[0]))
+			e.Refuse(v.line, pasteAgain, "%s takes one value, and has %s", name, imported.Quote(text+" "+more[0]))
 		}
-		list = append(list, tunnelconf.Option{Name: said, Args: []string{text}, Line: v.line, Source: said})
+		list = append(list, tunnelconf.Option{Name: name, Args: []string{text}, Line: v.line, Source: name})
 	}
 	switch {
 	case len(list) == 0:
-		e.Refuse(n.line, pasteAgain, "%s ends without a value", said)
+		e.Refuse(n.line, pasteAgain, "%s ends without a value", name)
 	case rule.kind == oneValue:
 		for _, old := range list[:len(list)-1] {
-			e.Pass(old.Line, said+" is set again")
+			e.Pass(old.Line, name+" is set again")
 		}
 		return list[len(list)-1:]
 	}
 	return list
 }
 
-// settings imports all that the router's configuration says of the tunnel.
-func (e *entry) settings() {
+// applySettings applies all settings of the interface, in the order of nodes.
+func (e *entry) applySettings() {
 	found := make(map[*nodeRule][]tunnelconf.Option)
-	e.visit("", e.node, found)
+	e.collectSettings("", e.node, found)
 	for i := range nodes {
 		rule := &nodes[i]
 		for _, s := range found[rule] {
@@ -268,7 +282,7 @@ func (e *entry) settings() {
 				e.Apply(s)
 			case rule.take != nil:
 				rule.take(e, s)
-			case rule.path != "mode" && rule.path != "description":
+			case rule.path != "mode" && rule.path != "description": // readNode and readName have used these two
 				e.Report(s, rule.refuse, rule.warn, rule.fix)
 			}
 		}

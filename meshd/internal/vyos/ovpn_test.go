@@ -69,7 +69,7 @@ func TestFilesOfOpenVPNWithoutAFarEndAreRefused(t *testing.T) {
 		{"a broken key", office + "<secret>\nabc\n</secret>\n", "is not a static key", 7},
 		{"two ports", office + "secret k\nremote a.example.org 1300\n", "more than one port", 8},
 		{"no suite", office + "tls-client\nca c\ntls-cipher TLS-DHE-RSA-WITH-AES-256-CBC-SHA\n", "no suite with ECDHE", 9},
-		{"a key in place of a file", office + "secret " + digits(testKey(t, 1)) + "\n", "a key is given instead of its file name", 7},
+		{"a key in place of a file", office + "secret " + hexDigits(testKey(t, 1)) + "\n", "a key is given instead of its file name", 7},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {

@@ -41,7 +41,10 @@ func (s *referenceSearch) visit(n *node, parent []string, named bool) {
 	for _, word := range n.values() {
 		child := n.children[word]
 		path := append(slices.Clip(parent), word)
-		if word == "description" && !named || slices.Equal(path, []string{"pki"}) || slices.Equal(path, []string{"interfaces", "openvpn", s.iface}) {
+		isFreeText := word == "description" && !named
+		isPKI := slices.Equal(path, []string{"pki"})
+		isTunnelItself := slices.Equal(path, []string{"interfaces", "openvpn", s.iface})
+		if isFreeText || isPKI || isTunnelItself {
 			continue
 		}
 		found := named || s.namesInterface(word) || s.namesAddress(word) || enablesAllNetworks(path)
@@ -59,14 +62,16 @@ func (s *referenceSearch) add(section string, line int) {
 	s.lines[section] = append(s.lines[section], line)
 }
 
-// namesInterface also matches a negation, and the wildcards of nftables and iptables.
+// namesInterface reports whether a word names the tunnel's interface, also after a "!" or by a wildcard of nftables or iptables.
 func (s *referenceSearch) namesInterface(word string) bool {
 	word = strings.TrimPrefix(word, "!")
 	stem := strings.TrimRight(word, "*+")
-	return word == s.iface || stem != word && stem != "" && strings.HasPrefix(s.iface, stem)
+	isWildcard := stem != word && stem != ""
+	return word == s.iface || (isWildcard && strings.HasPrefix(s.iface, stem))
 }
 
-// namesAddress matches an address with or without a port, a range, and a prefix other than the default route.
+// namesAddress reports whether a word overlaps the tunnel's networks. The word may be an address with or without a port,
+// a range of addresses, or a prefix other than the default route.
 func (s *referenceSearch) namesAddress(word string) bool {
 	word = strings.TrimPrefix(word, "!")
 	if prefix, err := netip.ParsePrefix(word); err == nil {
@@ -81,8 +86,12 @@ func (s *referenceSearch) namesAddress(word string) bool {
 	}
 	first, errFirst := netip.ParseAddr(from)
 	last, errLast := netip.ParseAddr(to)
-	return errFirst == nil && errLast == nil && slices.ContainsFunc(s.networks, func(p netip.Prefix) bool {
-		return p.Contains(first) || first.Less(p.Addr()) && !last.Less(p.Addr())
+	if errFirst != nil || errLast != nil {
+		return false
+	}
+	return slices.ContainsFunc(s.networks, func(p netip.Prefix) bool {
+		startsInRange := first.Less(p.Addr()) && !last.Less(p.Addr())
+		return p.Contains(first) || startsInRange
 	})
 }
 

@@ -21,13 +21,14 @@ import (
 type Router struct {
 	Version  Version
 	Tunnels  []Tunnel       // the preferred one first
-	Prefixes []netip.Prefix // of the mesh, without those behind the router
-	// BFD asks for routes that a BFD session watches (1.4 and 1.5) in place of
-	// the check script. The gateways need a BFD daemon for it; meshd has none.
+	Prefixes []netip.Prefix // the prefixes of the mesh, without those behind the router
+	// BFD selects static routes that a BFD session monitors (VyOS 1.4 and 1.5), in place of the check script.
+	// The gateways then need a BFD daemon, because meshd does not speak BFD.
 	BFD bool
 }
 
-// Tunnel is an attachment with what the router must know besides.
+// Tunnel is an attachment of meshd.yaml, plus the further facts that the router's commands need.
+// The embedded settings describe the gateway's end: Tunnel.Local is the gateway's address, and Tunnel.Peer is the router's.
 type Tunnel struct {
 	conf.OpenVPN
 	// Gateway is the address or name under which the router reaches the gateway.
@@ -35,12 +36,11 @@ type Tunnel struct {
 	Gateway string
 	// Interface is vtunN.
 	Interface string
-	// Fingerprint is that of the gateway's certificate, CA the authority that
-	// both certificates come from, in PEM form. Empty means that they are not at
-	// hand: the commands then name what to fill in. TLS modes only.
+	// Fingerprint is the fingerprint of the gateway's certificate. CA is the PEM certificate of the CA that issued the
+	// certificates of both ends. If a value is empty, the commands say what to fill in. Only the TLS modes use them.
 	Fingerprint string
 	CA          []byte
-	// Secrets are printed in full. Without them the commands name what to fill in.
+	// Secrets are printed in full. If Secrets is nil, the commands say what to fill in.
 	Secrets *Secrets
 }
 
@@ -66,15 +66,16 @@ func (r *Router) validate() inputerr.List {
 		all = append(all, refusal("", fmt.Sprintf("vyos %v has no static routes with bfd", r.Version), "leave --bfd out: the check script does the same everywhere"))
 	}
 	for i := range r.Tunnels {
-		c := check{r: r, t: &r.Tunnels[i]}
-		c.tunnel()
+		c := tunnelCheck{router: r, tunnel: &r.Tunnels[i]}
+		c.checkAll()
 		all = append(all, c.found...)
 	}
-	return append(all, r.choice()...)
+	return append(all, r.conflicts()...)
 }
 
-// choice finds what keeps a router from having all its tunnels.
-func (r *Router) choice() inputerr.List {
+// conflicts returns the problems that do not depend on the VyOS version: an invalid interface name, a conflict between
+// two tunnels, and a prefix of the mesh that lies behind the router itself.
+func (r *Router) conflicts() inputerr.List {
 	var all inputerr.List
 	for i := range r.Tunnels {
 		t := &r.Tunnels[i]
@@ -82,7 +83,7 @@ func (r *Router) choice() inputerr.List {
 			all = append(all, refusal(t.Name, fmt.Sprintf("%q is not the name of an openvpn interface on vyos", t.Interface), "--interface vtun1 or another number"))
 		}
 		for j := range i {
-			all = append(all, r.together(j, i)...)
+			all = append(all, r.pairConflicts(j, i)...)
 		}
 		for _, own := range t.Prefixes {
 			for _, p := range r.Prefixes {
@@ -95,19 +96,20 @@ func (r *Router) choice() inputerr.List {
 	return all
 }
 
-// check collects what is wrong with one tunnel.
-type check struct {
-	r     *Router
-	t     *Tunnel
-	found inputerr.List
+// tunnelCheck collects in found the reasons why the router cannot be the other end of one tunnel.
+type tunnelCheck struct {
+	router *Router
+	tunnel *Tunnel
+	found  inputerr.List
 }
 
-func (c *check) refuse(fix, format string, args ...any) {
-	c.found = append(c.found, refusal(c.t.Name, fmt.Sprintf(format, args...), fix))
+func (c *tunnelCheck) refuse(fix, format string, args ...any) {
+	c.found = append(c.found, refusal(c.tunnel.Name, fmt.Sprintf(format, args...), fix))
 }
 
-func (c *check) tunnel() {
-	t, v := c.t, c.r.Version
+// checkAll runs all checks of the tunnel.
+func (c *tunnelCheck) checkAll() {
+	t, v := c.tunnel, c.router.Version
 	if _, problem, fix := digestWord(v, t.Auth); problem != "" {
 		c.refuse(fix, "%s", problem)
 	}
@@ -117,25 +119,24 @@ func (c *check) tunnel() {
 	if v == V12 && t.Compression != openvpn.FramingNone && t.Compression != openvpn.FramingLZO {
 		c.refuse("\"compression: none\", or \"compression: lzo\"", "openvpn of vyos 1.2 may be older than compression %v", t.Compression)
 	}
-	c.gateway()
-	c.keepalive()
+	c.checkGateway()
+	c.checkKeepalive()
 	if t.Mode == conf.ModeStatic {
-		c.static()
+		c.checkStaticKey()
 	} else {
-		c.tls()
+		c.checkTLS()
 	}
 }
 
-// isInterface reports whether name is vtun and a number, at most as long as
-// Linux has names of interfaces (IFNAMSIZ).
+// isInterface reports whether name is "vtun" and a number, and fits the length of a Linux interface name (IFNAMSIZ).
 func isInterface(name string) bool {
 	number, ok := strings.CutPrefix(name, "vtun")
 	return ok && number != "" && len(name) <= 15 && strings.Trim(number, "0123456789") == ""
 }
 
-// gateway checks the address that the router sends to.
-func (c *check) gateway() {
-	t := c.t
+// checkGateway checks the gateway's address, to which the router sends.
+func (c *tunnelCheck) checkGateway() {
+	t := c.tunnel
 	if t.Gateway == "" {
 		if t.Transport != openvpn.TCPConnect {
 			c.refuse("--gateway ADDRESS, as the router reaches this gateway", "the configuration does not say at which address the router reaches the gateway (listen: %s)", listenText(t.Listen))
@@ -146,34 +147,34 @@ func (c *check) gateway() {
 	if err != nil {
 		return // a name
 	}
-	if addr.Is6() && c.r.Version == V12 {
+	if addr.Is6() && c.router.Version == V12 {
 		c.refuse("--gateway with the ipv4 address", "vyos 1.2 has no tunnel over ipv6")
 	}
 	if addr == t.Tunnel.Local || addr == t.Tunnel.Local6 {
 		c.refuse("--gateway with the address outside of the tunnel", "%v is the address inside the tunnel", addr)
 	}
-	for _, p := range c.r.Prefixes {
+	for _, p := range c.router.Prefixes {
 		if p.Contains(addr) {
 			c.refuse("another --gateway address, or remove that prefix (--prefix)", "the gateway's address %v lies in %v, which the router would send into the tunnel: a routing loop", addr, p)
 		}
 	}
 }
 
-func (c *check) keepalive() {
-	t := c.t
+func (c *tunnelCheck) checkKeepalive() {
+	t := c.tunnel
 	if t.Ping > maxInterval {
 		c.refuse("\"ping: 10s\"", "ping %v is longer than vyos can have it (%v)", t.Ping, maxInterval)
 	}
 	if t.PingRestart < 2*t.Ping {
 		c.refuse(fmt.Sprintf("\"pingRestart: %v\" or more", max(time.Minute, 3*t.Ping)), "pingRestart %v leaves no room for a lost ping (ping: %v): the tunnel would restart again and again", t.PingRestart, t.Ping)
 	}
-	if t.failureCount(c.r.Version) > maxFailureCount {
-		c.refuse("a shorter pingRestart", "pingRestart %v is longer than vyos %v can have it", t.PingRestart, c.r.Version)
+	if t.failureCount(c.router.Version) > maxFailureCount {
+		c.refuse("a shorter pingRestart", "pingRestart %v is longer than vyos %v can have it", t.PingRestart, c.router.Version)
 	}
 }
 
-// failureCount is "keep-alive failure-count": 1.2 multiplies it with the
-// interval, all others take it as seconds.
+// failureCount returns the value of "keep-alive failure-count" that gives the tunnel's PingRestart. VyOS 1.2 multiplies
+// the value by the ping interval, and later releases take it as seconds.
 func (t *Tunnel) failureCount(v Version) int {
 	if v == V12 {
 		return int(math.Ceil(t.PingRestart.Seconds() / t.Ping.Seconds()))
@@ -181,20 +182,22 @@ func (t *Tunnel) failureCount(v Version) int {
 	return int(t.PingRestart.Seconds())
 }
 
-func (c *check) static() {
-	if c.t.KeyDirection != openvpn.DirectionNone {
-		c.refuse("\"keyDirection: none\"", "vyos uses static keys without direction, and this end has direction %v: neither would understand the other", c.t.KeyDirection)
+func (c *tunnelCheck) checkStaticKey() {
+	if c.tunnel.KeyDirection != openvpn.DirectionNone {
+		c.refuse("\"keyDirection: none\"",
+			"vyos uses static keys without direction, and this end has direction %v: neither would understand the other",
+			c.tunnel.KeyDirection)
 	}
-	if c.t.Cipher == openvpn.CipherBlowfishCBC && c.r.Version == V14 {
-		return // what 1.4 does if the cipher is left out
+	if c.tunnel.Cipher == openvpn.CipherBlowfishCBC && c.router.Version == V14 {
+		return // the commands set no cipher, and VyOS 1.4 then uses BF-CBC
 	}
-	if _, problem, fix := cipherWord(c.r.Version, c.t.Cipher); problem != "" {
+	if _, problem, fix := cipherWord(c.router.Version, c.tunnel.Cipher); problem != "" {
 		c.refuse(fix, "%s", problem)
 	}
 }
 
-func (c *check) tls() {
-	t, v := c.t, c.r.Version
+func (c *tunnelCheck) checkTLS() {
+	t, v := c.tunnel, c.router.Version
 	switch {
 	case t.Mode == conf.ModeTLSServer && t.Transport == openvpn.TCPConnect:
 		c.refuse("\"transport: tcp-listen\", or \"mode: tls-client\"", "vyos takes \"tls role active\" over tcp only if the router connects")
@@ -214,11 +217,13 @@ func (c *check) tls() {
 	if t.TLS.MinVersion >= tls.VersionTLS13 && v == V12 {
 		c.refuse("\"minVersion: 1.2\"", "vyos 1.2 has no tls 1.3")
 	}
-	c.tlsCipher()
+	c.checkTLSCipher()
 }
 
-func (c *check) tlsCipher() {
-	t, v := c.t, c.r.Version
+// checkTLSCipher checks that the router has the tunnel's cipher. If the tunnel names no cipher, the router must be able
+// to negotiate one of the gateway's data ciphers.
+func (c *tunnelCheck) checkTLSCipher() {
+	t, v := c.tunnel, c.router.Version
 	if t.Cipher != "" {
 		if _, problem, fix := cipherWord(v, t.Cipher); problem != "" {
 			c.refuse(fix, "%s", problem)
@@ -236,8 +241,8 @@ func (c *check) tlsCipher() {
 	}
 }
 
-// together finds what two tunnels on one router cannot both have.
-func (r *Router) together(i, j int) inputerr.List {
+// pairConflicts returns the settings that tunnels i and j have in common, but must not share on one router.
+func (r *Router) pairConflicts(i, j int) inputerr.List {
 	var all inputerr.List
 	a, b := &r.Tunnels[i], &r.Tunnels[j]
 	add := func(fix, format string, args ...any) {
@@ -246,13 +251,15 @@ func (r *Router) together(i, j int) inputerr.List {
 	if a.Interface == b.Interface {
 		add("--interface vtunN for each", "both tunnels are %s on the router", a.Interface)
 	}
-	if p := r.localPort(i); p != 0 && p == r.localPort(j) && (a.Transport == openvpn.UDP) == (b.Transport == openvpn.UDP) {
+	sameProtocol := (a.Transport == openvpn.UDP) == (b.Transport == openvpn.UDP)
+	if p := r.localPort(i); p != 0 && p == r.localPort(j) && sameProtocol {
 		add("another port in \"remote:\" of one of them", "both tunnels use port %d of the router; each needs its own", p)
 	}
-	if a.Tunnel.Peer.IsValid() && a.Tunnel.Peer == b.Tunnel.Peer || a.Tunnel.Peer6.IsValid() && a.Tunnel.Peer6 == b.Tunnel.Peer6 {
+	sameAddr := func(x, y netip.Addr) bool { return x.IsValid() && x == y }
+	if sameAddr(a.Tunnel.Peer, b.Tunnel.Peer) || sameAddr(a.Tunnel.Peer6, b.Tunnel.Peer6) {
 		add("other addresses in \"tunnel:\" of one of them", "both tunnels have the same address on the router")
 	}
-	if a.Tunnel.Local.IsValid() && a.Tunnel.Local == b.Tunnel.Local || a.Tunnel.Local6.IsValid() && a.Tunnel.Local6 == b.Tunnel.Local6 {
+	if sameAddr(a.Tunnel.Local, b.Tunnel.Local) || sameAddr(a.Tunnel.Local6, b.Tunnel.Local6) {
 		add("other addresses in \"tunnel:\" of one of them", "both tunnels have the same far address, so that no check can tell them apart")
 	}
 	if a.Secrets != nil && b.Secrets != nil && !a.Secrets.Static.IsZero() && a.Secrets.Static == b.Secrets.Static {
@@ -261,9 +268,9 @@ func (r *Router) together(i, j int) inputerr.List {
 	return all
 }
 
-// localPort is the port of the router in a tunnel, or 0 if it takes any. A
-// gateway that learns its peer takes every port: then it is the gateway's own,
-// or the next one that no tunnel before has.
+// localPort returns the router's port in tunnel i, or 0 if the router connects from any port.
+// A gateway without "remote:" learns the router's address, and accepts any port. The router then gets the gateway's
+// port number, incremented for an earlier tunnel that has that port.
 func (r *Router) localPort(i int) uint16 {
 	t := &r.Tunnels[i]
 	switch {
@@ -282,7 +289,7 @@ func (r *Router) localPort(i int) uint16 {
 	return port
 }
 
-// splitHost cuts what conf has checked already: HOST, HOST:PORT, ADDRESS.
+// splitHost splits a "remote:" that package conf has validated: HOST, HOST:PORT or ADDRESS. The default port is OpenVPN's.
 func splitHost(remote string) (host string, port uint16) {
 	if addr, err := netip.ParseAddr(strings.Trim(remote, "[]")); err == nil {
 		return addr.String(), tunnelconf.DefaultPort
@@ -313,7 +320,7 @@ func listenText(a netip.AddrPort) string {
 	return a.String()
 }
 
-// Warnings is what works but should not stay, or may surprise.
+// Warnings describes the settings that work, but are weak, obsolete or surprising.
 func (r *Router) Warnings() []string {
 	var all []string
 	for _, t := range r.Tunnels {
@@ -347,6 +354,7 @@ func (r *Router) Warnings() []string {
 	return all
 }
 
+// pairWarnings warns if the priorities or prefixes of a router's two tunnels do not suit a failover. The router prefers a.
 func pairWarnings(a, b *Tunnel) []string {
 	var all []string
 	switch {
@@ -368,23 +376,21 @@ func sameSet(a, b []netip.Prefix) bool {
 	return slices.Equal(order(a), order(b))
 }
 
-// routed are the prefixes that go through the tunnels, and those that cannot
-// because the router or a tunnel does not have their IP version.
-func (r *Router) routed() (through, not []netip.Prefix) {
+// splitPrefixes splits the prefixes of the mesh into those that the router can route through its tunnels, and those that
+// are left out, because some tunnel has no address of their family.
+func (r *Router) splitPrefixes() (through, leftOut []netip.Prefix) {
 	for _, p := range r.Prefixes {
-		able := true
-		for _, t := range r.Tunnels {
-			has := t.Tunnel.Local.IsValid()
+		lacksFamily := func(t Tunnel) bool {
 			if p.Addr().Is6() {
-				has = t.Tunnel.Local6.IsValid()
+				return !t.Tunnel.Local6.IsValid()
 			}
-			able = able && has
+			return !t.Tunnel.Local.IsValid()
 		}
-		if able {
-			through = append(through, p)
+		if slices.ContainsFunc(r.Tunnels, lacksFamily) {
+			leftOut = append(leftOut, p)
 		} else {
-			not = append(not, p)
+			through = append(through, p)
 		}
 	}
-	return through, not
+	return through, leftOut
 }

@@ -8,24 +8,24 @@ import (
 	"github.com/planetmesh/planetmesh/meshd/internal/checkscript"
 )
 
-// CheckScript is a POSIX shell script for the router that tests the tunnels
-// and moves the routes to the first one that works. It runs on any Linux with
-// ip and ping, so that Version does not matter. The error is an inputerr.List.
+// CheckScript returns a POSIX shell script for the router, which tests the tunnels and moves the routes to the first
+// tunnel that works. The script runs on any Linux with ip and ping, so Version does not matter. The error is an inputerr.List.
 func (r *Router) CheckScript() (string, error) {
-	found := r.choice()
+	found := r.conflicts()
 	if len(r.Tunnels) < 2 {
 		found = append(found, refusal("", "the check script needs two tunnels, but only one is given", "name a second attachment"))
 	}
-	through, not := r.routed()
-	if len(through) == 0 && len(not) > 0 {
-		found = append(found, refusal("", fmt.Sprintf("no prefix of the mesh fits the addresses of both tunnels (%s)", joinPrefixes(not)), "\"local6:\" and \"peer6:\" for IPv6 prefixes, \"local:\" and \"peer:\" for IPv4"))
+	through, leftOut := r.splitPrefixes()
+	if len(through) == 0 && len(leftOut) > 0 {
+		found = append(found, refusal("", fmt.Sprintf("no prefix of the mesh fits the addresses of both tunnels (%s)", joinPrefixes(leftOut)),
+			"\"local6:\" and \"peer6:\" for IPv6 prefixes, \"local:\" and \"peer:\" for IPv4"))
 	}
 	if len(found) > 0 {
 		return "", found
 	}
 	var tunnels []checkscript.Tunnel
 	for _, t := range r.Tunnels {
-		far := t.Tunnel.Local
+		far := t.Tunnel.Local // the script pings the gateway's address in the tunnel
 		if !far.IsValid() {
 			far = t.Tunnel.Local6
 		}

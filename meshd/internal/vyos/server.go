@@ -19,7 +19,7 @@ import (
 type ImportedServers struct {
 	Imported
 	Servers []ImportedServer
-	// Refusals are the causes of serverconf.ErrRefused.
+	// Refusals are the reasons for the error serverconf.ErrRefused.
 	Refusals inputerr.List
 }
 
@@ -29,7 +29,7 @@ type ImportedServer struct {
 	Version    serverconf.Version
 }
 
-// IsRouter reports whether a text is the configuration of a router, and not the file of an OpenVPN.
+// IsRouter reports whether a text is the configuration of a router, and not an OpenVPN file.
 func IsRouter(text string) bool {
 	r := newReader(text)
 	r.read()
@@ -43,8 +43,8 @@ func ImportServers(text string, o ImportOptions) (*ImportedServers, error) {
 	out := new(ImportedServers)
 	im := &importer{out: &out.Imported, options: o, reader: newReader(text)}
 	im.read()
-	im.version()
-	out.Warnings = nil // they are about point-to-point tunnels
+	im.detectVersion()
+	out.Warnings = nil // the warnings of detectVersion matter only to point-to-point tunnels
 	servers := im.vyosServers()
 	for _, s := range servers {
 		out.Refusals = append(out.Refusals, s.refusals...)
@@ -62,16 +62,17 @@ func ImportServers(text string, o ImportOptions) (*ImportedServers, error) {
 	return out, nil
 }
 
-// server is an OpenVPN server of a router while its options are collected.
+// server collects the OpenVPN options of one server of a router. server_nodes.go supplies the options, and finish checks
+// them and writes the files.
 type server struct {
 	im       *importer
-	name     string
+	name     string // the name of the interface
 	refusals inputerr.List
-	options  []serverconf.Option
-	clients  map[string][]tunnelconf.Option
+	options  []serverconf.Option            // the lines of server.conf
+	clients  map[string][]tunnelconf.Option // the lines of each file of the client-config-dir, by common name
 }
 
-// version is that of the OpenVPN in the release of VyOS.
+// version returns the version of OpenVPN in the router's release of VyOS. For VyOS 1.5, it assumes 2.6.
 func (s *server) version() serverconf.Version {
 	return min(serverconf.V24+serverconf.Version(s.im.out.Version-V12), serverconf.V26)
 }
@@ -97,7 +98,7 @@ func (s *server) refuse(o tunnelconf.Option, problem, fix string) {
 	s.refusals = append(s.refusals, message(o, problem, fix))
 }
 
-// check refuses an option with an error, and reports whether there was none.
+// check refuses o if err is not nil. It reports whether err is nil.
 func (s *server) check(o tunnelconf.Option, err error) bool {
 	if err != nil {
 		s.refuse(o, err.Error(), "")
@@ -107,22 +108,26 @@ func (s *server) check(o tunnelconf.Option, err error) bool {
 
 func (s *server) pass(o tunnelconf.Option) { s.im.out.Pass(o.Line, o.Source) }
 
-// localSuffix ends the names of the files that must be copied from the router.
+// localSuffix has the options that name a file to copy from the router. The copy is named after the interface, with this suffix.
 var localSuffix = map[string]string{
 	"ca": "-ca.crt", "cert": ".crt", "extra-certs": "-chain.crt", "key": ".key", "crl-verify": "-crl.pem",
 	"tls-auth": "-auth.key", "tls-crypt": "-crypt.key", "tls-crypt-v2": "-crypt-v2.key", "ifconfig-pool-persist": "-ipp.txt",
 }
 
-// option adds an option, with local names in place of the paths on the router.
-func (s *server) option(o tunnelconf.Option) {
+// addOption adds an option to server.conf. It replaces the path of a file on the router by a local name, and records the
+// file as missing. It drops the options that concern only the router's process, and refuses those that name further
+// configuration on the router.
+func (s *server) addOption(o tunnelconf.Option) {
 	if o.Name == "setenv" && len(o.Args) > 1 && o.Args[0] == "opt" {
 		o.Name = o.Args[1]
 		o.Args = o.Args[2:]
 	}
-	switch suffix := localSuffix[o.Name]; {
-	case !s.isPrintable(o):
+	if !s.checkPrintable(o) {
 		return
-	case o.Name == "config" || o.Name == "client-config-dir" || o.Name == "crl-verify" && len(o.Args) > 1:
+	}
+	isCRLDir := o.Name == "crl-verify" && len(o.Args) > 1
+	switch suffix := localSuffix[o.Name]; {
+	case o.Name == "config" || o.Name == "client-config-dir" || isCRLDir:
 		s.refuse(o, "the files are on the router and may restrict clients",
 			"copy them together with the generated server.conf, and import that file")
 		return
@@ -136,8 +141,9 @@ func (s *server) option(o tunnelconf.Option) {
 	s.options = append(s.options, serverOption(o))
 }
 
-// isPrintable refuses an option that would not be one line of a file.
-func (s *server) isPrintable(o tunnelconf.Option) bool {
+// checkPrintable refuses an option with a control character, which could break its line in the file.
+// It reports whether the option is acceptable.
+func (s *server) checkPrintable(o tunnelconf.Option) bool {
 	printable := !strings.ContainsFunc(o.Name+strings.Join(o.Args, ""), unicode.IsControl)
 	if !printable {
 		s.refuse(o, "a value has a control character", pasteAgain)
@@ -145,7 +151,8 @@ func (s *server) isPrintable(o tunnelconf.Option) bool {
 	return printable
 }
 
-// finish checks the options, and adds the files. The result is nil after a refusal.
+// finish has package serverconf interpret the options, and adds server.conf and the clients' files to the result.
+// It returns nil if serverconf refuses the options of the server.
 func (s *server) finish() *serverconf.Server {
 	dir := s.name + "-ccd"
 	exclusive := slices.ContainsFunc(s.options, func(o serverconf.Option) bool { return o.Name == "ccd-exclusive" })
@@ -169,7 +176,7 @@ func (s *server) finish() *serverconf.Server {
 	for _, name := range slices.Sorted(maps.Keys(s.clients)) {
 		var options []serverconf.Option
 		for _, o := range s.clients[name] {
-			if s.isPrintable(o) {
+			if s.checkPrintable(o) {
 				options = append(options, withRemote(serverOption(o), report.Server))
 			}
 		}
@@ -183,7 +190,8 @@ func (s *server) finish() *serverconf.Server {
 	return report.Server
 }
 
-// withRemote completes the fixed address of a client.
+// withRemote completes "ifconfig-push ADDRESS" by the netmask or remote address that the server's topology needs.
+// For an IPv6 address, it returns ifconfig-ipv6-push. Other options stay unchanged.
 func withRemote(o serverconf.Option, server *serverconf.Server) serverconf.Option {
 	if o.Name != "ifconfig-push" || len(o.Args) != 1 {
 		return o

@@ -24,7 +24,7 @@ func (im *importer) vyosServers() (servers []*server) {
 		n := all.get(name)
 		mode, line := n.value("mode")
 		switch {
-		case im.options.Interface != "" && im.options.Interface != name:
+		case im.options.Interface != "" && im.options.Interface != name: // the options select another interface
 		case mode != "server" || n.get("disable") != nil || !isInterface(name):
 			im.out.Warn(line, "meshd vyos --import reads site-to-site tunnels", "%s is not an enabled server; skipped", imported.Quote(name))
 		default:
@@ -43,9 +43,11 @@ func (im *importer) vyosServers() (servers []*server) {
 	return servers
 }
 
+// vyosServer translates the settings of one interface into the options of a server.
+// In its methods, the parameter "at" is an Option that supplies the line and the name of the setting, for messages.
 type vyosServer struct {
 	*server
-	node *node
+	node *node // "interfaces openvpn vtunN"
 }
 
 // serverNodes are the settings whose value becomes the last word of an option.
@@ -59,33 +61,35 @@ var serverNodes = map[string]string{
 	"tls auth-file": "tls-auth", "tls tls-version-min": "tls-version-min", "tls dh-file": "dh", "tls dh-params": "dh", "tls role": "tls-server",
 }
 
+// read adds the options that VyOS always sets, then those of the settings, and last those of openvpn-option.
 func (v vyosServer) read() {
-	whole := tunnelconf.Option{Source: v.name}
-	v.give(whole, "dev", v.name)
-	v.give(whole, "dev-type tun")
-	v.give(whole, "key-direction 0")
+	iface := tunnelconf.Option{Source: v.name}
+	v.emit(iface, "dev", v.name)
+	v.emit(iface, "dev-type tun")
+	v.emit(iface, "key-direction 0")
 	v.readKeepalive()
 	v.walk(v.node, nil)
 	raw := v.node.get("openvpn-option") // last, as on the router
 	for _, text := range raw.values() {
-		at := tunnelconf.Option{Line: raw.at(text), Source: "openvpn-option"}
+		at := tunnelconf.Option{Line: raw.lineOf(text), Source: "openvpn-option"}
 		list, problem := tunnelconf.ParseArguments(strings.ReplaceAll(text, "&quot;", `"`))
 		if problem != "" {
 			v.refuse(at, problem, pasteAgain)
 		}
 		for _, o := range list {
 			at.Source = "openvpn-option " + o.Name
-			v.give(at, o.Name, o.Args...)
+			v.emit(at, o.Name, o.Args...)
 		}
 	}
 }
 
-// give passes on an option. words are its name and first arguments.
-func (v vyosServer) give(at tunnelconf.Option, words string, args ...string) {
-	v.option(asOption(at, words, args...))
+// emit adds an option to the server. words has the option's name and its first arguments, and args has the rest.
+func (v vyosServer) emit(at tunnelconf.Option, words string, args ...string) {
+	v.addOption(asOption(at, words, args...))
 }
 
-// asOption returns an option with the line and the source of o. words are its name and first arguments.
+// asOption returns an option with the line and the source of o. words has the name and the first arguments, and args has
+// the rest. The arguments of "push" are joined into one, the pushed option.
 func asOption(o tunnelconf.Option, words string, args ...string) tunnelconf.Option {
 	name, first, _ := strings.Cut(words, " ")
 	o.Name = name
@@ -96,7 +100,8 @@ func asOption(o tunnelconf.Option, words string, args ...string) tunnelconf.Opti
 	return o
 }
 
-// readKeepalive multiplies, because failure-count is a number of pings in mode server.
+// readKeepalive adds the option keepalive. In mode server, failure-count is a number of pings, so the timeout is the
+// product of interval and failure-count.
 func (v vyosServer) readKeepalive() {
 	interval, intervalLine := v.node.value("keep-alive", "interval")
 	failures, failuresLine := v.node.value("keep-alive", "failure-count")
@@ -104,40 +109,43 @@ func (v vyosServer) readKeepalive() {
 	seconds, badInterval := strconv.Atoi(cmp.Or(interval, "10"))
 	pings, badCount := strconv.Atoi(cmp.Or(failures, "60"))
 	if v.check(at, cmp.Or(badInterval, badCount)) {
-		v.give(at, "keepalive", strconv.Itoa(seconds), strconv.Itoa(seconds*pings))
+		v.emit(at, "keepalive", strconv.Itoa(seconds), strconv.Itoa(seconds*pings))
 	}
 }
 
+// walk translates the settings below parent. above is the path from the interface to parent.
 func (v vyosServer) walk(parent *node, above []string) {
 	for _, word := range parent.values() {
 		n := parent.get(word)
 		path := append(slices.Clip(above), word)
 		at := tunnelconf.Option{Line: n.line, Source: strings.Join(path, " ")}
-		option, plain := serverNodes[at.Source]
+		option, isSimple := serverNodes[at.Source]
 		switch {
 		case at.Source == "server" || at.Source == "tls" || at.Source == "encryption":
 			v.walk(n, path)
 		case path[0] == "encryption":
 			v.readCiphers(at, word, n.values())
-		case !plain:
+		case !isSimple:
 			v.readNode(at, n)
 		case len(n.children) == 0:
-			v.give(at, option)
+			v.emit(at, option)
 		default:
 			for _, value := range n.values() {
-				at.Line = n.at(value)
+				at.Line = n.lineOf(value)
 				if option == "proto" && value == "tcp-passive" {
 					value = "tcp-server"
 				}
-				v.give(at, option, value)
+				v.emit(at, option, value)
 			}
 		}
 	}
 }
 
+// readCiphers translates the setting "encryption OPTION", whose values are words. The setting has the same name as the
+// option of OpenVPN, except for disable-ncp.
 func (v vyosServer) readCiphers(at tunnelconf.Option, option string, words []string) {
 	if option == "disable-ncp" {
-		v.give(at, "ncp-disable")
+		v.emit(at, "ncp-disable")
 		return
 	}
 	if len(words) == 0 { // "encryption aes256" of 1.2 and EdgeOS
@@ -145,17 +153,17 @@ func (v vyosServer) readCiphers(at tunnelconf.Option, option string, words []str
 		option = "cipher"
 	}
 	for i, word := range words {
-		cipher, _ := cipherNamed(word)
+		cipher, _ := cipherNamed(word) // an unknown word is passed on, for package serverconf to check
 		words[i] = cmp.Or(string(cipher), word)
 	}
-	v.give(at, option, strings.Join(words, ":"))
+	v.emit(at, option, strings.Join(words, ":"))
 }
 
 // readNode handles the settings that are more than another name for an option.
 func (v vyosServer) readNode(at tunnelconf.Option, n *node) {
 	value, _ := n.value()
 	switch at.Source {
-	case "keep-alive", "openvpn-option": // see read
+	case "keep-alive", "openvpn-option": // read handles these
 	case "description", "ip-version", "offload":
 		v.pass(at)
 	case "firewall", "ip", "ipv6", "policy", "traffic-policy", "mirror", "redirect", "vrf":
@@ -166,60 +174,62 @@ func (v vyosServer) readNode(at tunnelconf.Option, n *node) {
 			if o.Name == "server" && pool != nil && pool.get("disable") == nil {
 				o.Args = append(o.Args, "nopool")
 			}
-			v.option(o)
+			v.addOption(o)
 		}
 	case "server push-route":
 		for _, o := range networkOptions(at, n, "push route") {
-			v.option(o)
+			v.addOption(o)
 		}
 	case "server client-ip-pool":
 		if n.get("disable") == nil {
 			first, _ := n.value("start")
 			last, _ := n.value("stop")
-			v.give(at, "ifconfig-pool", first, last)
+			v.emit(at, "ifconfig-pool", first, last)
 		}
 	case "server client":
 		for _, name := range n.values() {
 			v.clients[name] = clientOptions(n.get(name))
-			for _, o := range networkOptions(at, n.get(name, "subnet"), "route") { // a static route on the router
-				v.option(o)
+			for _, o := range networkOptions(at, n.get(name, "subnet"), "route") { // replaces the router's static route to the subnet
+				v.addOption(o)
 			}
 		}
 	case "tls ca-certificate":
-		var certificates, lists []string
+		var certificates, crls []string
 		for _, name := range n.values() {
 			certificate, _ := v.im.root.value("pki", "ca", name, "certificate")
 			certificates = append(certificates, certificate)
-			lists = append(lists, v.im.root.get("pki", "ca", name, "crl").values()...)
+			crls = append(crls, v.im.root.get("pki", "ca", name, "crl").values()...)
 		}
-		v.givePEM(at, "ca", "CERTIFICATE", certificates...)
-		if len(lists) > 0 {
-			v.givePEM(at, "crl-verify", "X509 CRL", lists...)
+		v.emitPEM(at, "ca", "CERTIFICATE", certificates...)
+		if len(crls) > 0 {
+			v.emitPEM(at, "crl-verify", "X509 CRL", crls...)
 		}
 	case "tls certificate":
 		certificate, _ := v.im.root.value("pki", "certificate", value, "certificate")
 		key, _ := v.im.root.value("pki", "certificate", value, "private", "key")
-		v.givePEM(at, "cert", "CERTIFICATE", certificate)
-		v.givePEM(at, "key", "PRIVATE KEY", key)
+		v.emitPEM(at, "cert", "CERTIFICATE", certificate)
+		v.emitPEM(at, "key", "PRIVATE KEY", key)
 	case "tls auth-key", "tls crypt-key":
 		key, _ := v.im.root.value("pki", "openvpn", "shared-secret", value, "key")
 		if isHidden(key) {
 			v.refuse(at, pkiMissing, pkiFix)
 		}
 		at.Inline = "-----BEGIN OpenVPN Static key V1-----\n" + key + "\n-----END OpenVPN Static key V1-----\n"
-		v.give(at, strings.NewReplacer(" ", "-", "-key", "").Replace(at.Source))
+		v.emit(at, strings.NewReplacer(" ", "-", "-key", "").Replace(at.Source)) // tls-auth or tls-crypt
 	default:
 		v.refuse(at, "meshd has no such setting for a server", serverconf.RunBeside)
 	}
 }
 
-// Without the section pki, the import could not even see that a CRL exists.
+// The refusal of a key or certificate that the section pki lacks. The import does not leave such a file to the operator,
+// because without the section it cannot even see whether a CRL exists.
 const (
 	pkiMissing = "its entry in the section pki is missing, hidden or damaged"
 	pkiFix     = "import a copy of /config/config.boot"
 )
 
-func (v vyosServer) givePEM(at tunnelconf.Option, option, kind string, values ...string) {
+// emitPEM adds an option with an inline file, which has one PEM block of the given kind for each base64 value.
+func (v vyosServer) emitPEM(at tunnelconf.Option, option, kind string, values ...string) {
 	var file []byte
 	for _, value := range values {
 		der, err := base64.StdEncoding.DecodeString(strings.Join(strings.Fields(value), ""))
@@ -229,13 +239,13 @@ func (v vyosServer) givePEM(at tunnelconf.Option, option, kind string, values ..
 		file = append(file, pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der})...)
 	}
 	at.Inline = string(file)
-	v.give(at, option)
+	v.emit(at, option)
 }
 
-// networkOptions returns an option for each prefix below n, with "-ipv6" or with a netmask.
+// networkOptions returns an option for each prefix below n: "OPTION ADDRESS NETMASK" for IPv4, or else "OPTION-ipv6 PREFIX".
 func networkOptions(at tunnelconf.Option, n *node, option string) (out []tunnelconf.Option) {
 	for _, value := range n.values() {
-		at.Line = n.at(value)
+		at.Line = n.lineOf(value)
 		o := asOption(at, option+"-ipv6", value)
 		if p, _ := netip.ParsePrefix(value); p.Addr().Is4() {
 			o = asOption(at, fmt.Sprint(option, " ", p.Addr(), " ", net.IP(net.CIDRMask(p.Bits(), 32))))
@@ -248,6 +258,7 @@ func networkOptions(at tunnelconf.Option, n *node, option string) (out []tunnelc
 	return out
 }
 
+// clientOptions translates the settings below "server client NAME" into the options of that client's file.
 func clientOptions(client *node) (out []tunnelconf.Option) {
 	for _, word := range client.values() {
 		n := client.get(word)

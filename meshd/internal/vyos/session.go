@@ -10,32 +10,32 @@ import (
 	"github.com/planetmesh/planetmesh/meshd/internal/imported"
 )
 
-// reader collects what a text says about a router. The text may be the output
-// of "show configuration commands", commands typed or pasted in
-// configuration mode, a configuration with braces, or a mix of them.
+// reader parses a text into the tree of a router's configuration. The text may be the output of "show configuration
+// commands", commands typed or pasted in configuration mode, a configuration with braces (tree.go), or a mix of them.
+// The reader tolerates prompts and wrapped lines, and records a fault for a line that may hold a setting but is unreadable.
 type reader struct {
 	lines []string
-	next  int // of lines
+	next  int // the index of the next line to read
 
 	root     *node
-	commands int      // settings that were read
-	level    []string // where "edit" went
+	commands int      // the number of settings that were read
+	level    []string // the path that "edit" has entered; commands are relative to it
 	faults   []fault
-	passed   []int // lines that say nothing
-	release  string
+	passed   []int  // the numbers of the lines without effect
+	release  string // the version in the comment at the end of config.boot, or empty
 }
 
-// fault is a line that may say something and could not be read.
+// fault is a line that may hold a setting, and that could not be read.
 type fault struct {
-	line  int
-	about []string // the setting that it is about, as far as that is known
-	text  string
-	fix   string
-	told  bool
+	line     int
+	about    []string // the path of the setting, as far as it is known
+	text     string
+	fix      string
+	reported bool // reportFaults has warned of the fault
 }
 
-// concerns reports whether the fault may change what a tunnel does. Other
-// interfaces matter only to who guesses prefixes from them.
+// concerns reports whether the fault may affect the tunnel iface. A fault about an interface other than OpenVPN matters
+// only if guessing is set, which says that the import guesses the prefixes from those interfaces.
 func (f *fault) concerns(iface string, guessing bool) bool {
 	switch {
 	case len(f.about) == 0 || f.about[0] == "pki":
@@ -48,7 +48,7 @@ func (f *fault) concerns(iface string, guessing bool) bool {
 	return len(f.about) < 3 || f.about[2] == iface
 }
 
-// newReader takes a text as people save and paste it.
+// newReader returns a reader for a text. It first undoes the changes that terminals and editors make to a copied text.
 func newReader(text string) *reader {
 	r := &reader{root: new(node), lines: strings.Split(plaintext.Typed(plaintext.Unescape(text)), "\n")}
 	if len(r.lines) > maxLines {
@@ -56,18 +56,19 @@ func newReader(text string) *reader {
 		r.lines = r.lines[:maxLines]
 	}
 	for i, line := range r.lines {
-		r.lines[i] = dashes(line)
+		r.lines[i] = restoreHyphens(line)
 	}
 	return r
 }
 
-// wordDash and joinDash are dashes that a word processor made of "--" and "-".
+// wordDash and joinDash match the en and em dashes into which autocorrection turns "--" before a word, and "-" within a word.
 var (
 	wordDash = regexp.MustCompile(`(^|[\s'"])[\x{2013}\x{2014}]([a-z])`)
 	joinDash = regexp.MustCompile(`([0-9A-Za-z])[\x{2013}\x{2014}]([0-9A-Za-z])`)
 )
 
-func dashes(line string) string {
+// restoreHyphens turns the dashes of autocorrection back into hyphens.
+func restoreHyphens(line string) string {
 	if !strings.ContainsAny(line, "\u2013\u2014") {
 		return line
 	}
@@ -78,69 +79,72 @@ func dashes(line string) string {
 	return line
 }
 
-// maxFaults is how many lines are named one by one.
+// maxFaults is the number of faults that are reported one by one.
 const maxFaults = 50
 
+// fault records an unreadable line. After maxFaults faults, it records one summary that concerns every tunnel, and no more.
 func (r *reader) fault(line int, about []string, fix, format string, args ...any) {
 	switch {
 	case len(r.faults) > maxFaults:
 		return
 	case len(r.faults) == maxFaults:
-		about, fix, format, args = nil, "", "from here on there are more lines that could not be read", nil
+		about = nil
+		fix = ""
+		format, args = "from here on there are more lines that could not be read", nil
 	}
 	r.faults = append(r.faults, fault{line: line, about: slices.Clone(about), text: fmt.Sprintf(format, args...), fix: fix})
 }
 
-// take is the next line and its number.
-func (r *reader) take() (string, int) {
+// nextLine consumes the next line, and returns it with its number.
+func (r *reader) nextLine() (string, int) {
 	r.next++
 	return r.lines[r.next-1], r.next
 }
 
-// command is a line of configuration mode, behind what a prompt, a mail, a list
-// or a script have in front of it. Telephones write the first word with a
-// capital.
+// command matches a command of configuration mode, and captures the verb and the rest of the line. It skips what
+// may precede the command: a prompt, the quoting of a mail, a bullet or number of a list, or the wrapper in a script.
+// The verb may be in any case, because phones capitalise the first word.
 var command = regexp.MustCompile(`^(?:\s+|[\w.-]+@[\w.-]+(?::[^\s#$>]*)?[#$>]|[$>+*|\x{2022}\x{b7}]\s|\d{1,6}[:.)]?\s|\S*(?:vyatta-cfg-cmd-wrapper|/my_set|/my_delete)\s)*` +
 	`(?i:(set|delete|edit|top|up|exit|quit|configure|commit|commit-confirm|confirm|save|compare|show|run|comment|discard|load|merge|rename|copy|rollback))(?:\s+(.*))?$`)
 
-// removed is a line of a diff, or of a list.
-var removed = regexp.MustCompile(`^\s*-\s*(?:set|delete)\s`)
+// removedCommand matches a command after a minus, which is either a deleted line of a diff or the bullet of a list.
+var removedCommand = regexp.MustCompile(`^\s*-\s*(?:set|delete)\s`)
 
-// hidden is a command in a line that does not begin with it.
-var hidden = regexp.MustCompile(`\b(?:set|delete)\s+(?:int|pki|o)[a-z]*\s|\bvtun\d+\s+\S`)
+// embeddedCommand matches a line that seems to have a command after other text.
+var embeddedCommand = regexp.MustCompile(`\b(?:set|delete)\s+(?:int|pki|o)[a-z]*\s|\bvtun\d+\s+\S`)
 
-// noise is what a session has between commands, or a comment.
+// noise matches an empty line, a comment, and the output of a terminal session between the commands.
 var noise = regexp.MustCompile("^\\s*(?:$|#|//|/\\*.*\\*/$|!|```|\\[edit|[\\w.-]+@[\\w.-]+(?::[^\\s#$>]*)?[#$>]|Connection to \\S+ closed|logout|Last login|Welcome to |\\(END\\)|:$|--More--)")
 
 const pasteAgain = "copy it as one line: ssh vyos@ROUTER /opt/vyatta/bin/vyatta-op-cmd-wrapper show configuration commands > FILE"
 
-// read goes through the whole text.
+// read parses the whole text into r.root.
 func (r *reader) read() {
 	if first := strings.TrimSpace(strings.Join(r.lines[:min(3, len(r.lines))], "")); strings.HasPrefix(first, "{") {
 		r.fault(1, nil, "the output of: show configuration commands", "this is JSON, which is not read")
 		return
 	}
-	var last []string // the setting of the line before
+	var last []string // the path of the previous command, whose end may have been wrapped into this line
 	for r.next < len(r.lines) {
-		line, number := r.take()
+		line, number := r.nextLine()
 		if m := command.FindStringSubmatch(line); m != nil && !strings.HasSuffix(strings.TrimSpace(line), "{") {
-			last = r.command(strings.ToLower(m[1]), m[2], number)
+			last = r.runCommand(strings.ToLower(m[1]), m[2], number)
 			continue
 		}
 		switch trimmed := strings.TrimSpace(line); {
 		case strings.HasPrefix(trimmed, "[edit "):
 			r.level = strings.Fields(strings.Trim(trimmed, "[]"))[1:]
-		case r.isRelease(line), noise.MatchString(line):
+		case r.recordRelease(line), noise.MatchString(line): // the line has no setting
 		case strings.Contains(line, "{"):
-			r.next--
-			r.tree()
+			r.next-- // readBraces reads this line again
+			r.readBraces()
 			last = nil
-		case removed.MatchString(line):
+		case removedCommand.MatchString(line):
 			r.fault(number, nil, "remove the minus or the line", "the minus may mark a line that was deleted")
 		case last != nil:
 			r.fault(number, last, pasteAgain, "this is not a command; it may be the end of the line before, which a terminal or a mail program broke")
 			last = nil
-		case hidden.MatchString(line):
+		case embeddedCommand.MatchString(line):
 			r.fault(number, nil, "the line with nothing but the command, or without it", "this looks like a command with something before it")
 		default:
 			r.passed = append(r.passed, number)
@@ -148,16 +152,16 @@ func (r *reader) read() {
 	}
 }
 
-// command handles a command and returns the setting that it is about.
-func (r *reader) command(verb, rest string, number int) []string {
+// runCommand runs a command of configuration mode on the tree or on the level. For set, delete and edit, it returns the path.
+func (r *reader) runCommand(verb, rest string, number int) []string {
 	switch verb {
 	case "set", "delete", "edit":
-		return r.setting(verb, rest, number)
+		return r.runPathCommand(verb, rest, number)
 	case "top", "exit", "quit":
 		r.level = nil
 	case "up":
 		up := 1
-		if endsWithName(r.level) { // which goes with the kind before it (Cstore::getEditUpEnv of vyatta-cfg)
+		if endsWithName(r.level) { // "up" leaves a name together with the word before it (Cstore::getEditUpEnv of vyatta-cfg)
 			up = 2
 		}
 		r.level = r.level[:max(0, len(r.level)-up)]
@@ -172,15 +176,16 @@ func (r *reader) command(verb, rest string, number int) []string {
 func endsWithName(level []string) bool {
 	switch len(level) {
 	case 3:
-		return level[0] == "interfaces" || level[0] == "pki" && level[1] != "openvpn"
+		return level[0] == "interfaces" || (level[0] == "pki" && level[1] != "openvpn")
 	case 4:
 		return level[0] == "pki"
 	}
 	return false
 }
 
-func (r *reader) setting(verb, rest string, number int) []string {
-	words, problem := r.whole(rest, number)
+// runPathCommand runs set, delete or edit, or records a fault. It returns the full path as far as that could be read.
+func (r *reader) runPathCommand(verb, rest string, number int) []string {
+	words, problem := r.readWords(rest, number)
 	path := append(slices.Clone(r.level), words...)
 	if problem == "" && len(words) == 0 && verb != "edit" {
 		problem = "nothing follows " + verb
@@ -215,27 +220,27 @@ func (r *reader) setting(verb, rest string, number int) []string {
 	return path
 }
 
-// maxWrapped bounds the lines that one value may be broken over: a chain of
-// certificates in a narrow terminal.
+// maxWrapped is the number of lines over which one value may be wrapped. It allows for a certificate chain in a narrow terminal.
 const maxWrapped = 256
 
-// whole reads the words of a command and goes on in the next lines as long as a
-// quote is open or the value is missing.
-func (r *reader) whole(rest string, number int) (words []string, problem string) {
+// readWords splits the text after a command's verb into words. It continues in the following lines while a quote is open,
+// or if the command lacks its value. With a problem, words has at most three words, to show what the command is about.
+func (r *reader) readWords(rest string, number int) (words []string, problem string) {
 	words, problem = imported.Split(rest)
 	for end := number + maxWrapped; problem == imported.OpenQuote && r.next < min(end, len(r.lines)); {
 		if command.MatchString(r.lines[r.next]) {
 			break
 		}
-		line, _ := r.take()
+		line, _ := r.nextLine()
 		rest += "\n" + line
 		words, problem = imported.Split(rest)
 	}
 	if problem != "" {
+		// Split the first line without its quotes. The words only locate the fault, so a further problem does not matter.
 		words, _ = imported.Split(strings.NewReplacer("'", " ", `"`, " ").Replace(firstLine(rest)))
 		return words[:min(len(words), 3)], problem
 	}
-	path, _ := expand(append(slices.Clone(r.level), words...))
+	path, _ := expand(append(slices.Clone(r.level), words...)) // the caller reports an ambiguous abbreviation
 	if wantsValue(path) && r.next < len(r.lines) {
 		line := r.lines[r.next]
 		value, trouble := imported.Split(line)
@@ -252,11 +257,12 @@ func firstLine(s string) string {
 	return s
 }
 
-// release is the comment at the end of a saved configuration.
-var release = regexp.MustCompile(`Release version: (?:VyOS )?(\S+)`)
+// releaseComment matches the comment at the end of a saved configuration, and captures the version.
+var releaseComment = regexp.MustCompile(`Release version: (?:VyOS )?(\S+)`)
 
-func (r *reader) isRelease(line string) bool {
-	m := release.FindStringSubmatch(line)
+// recordRelease reports whether a line is the comment with the version, and then stores the version in r.release.
+func (r *reader) recordRelease(line string) bool {
+	m := releaseComment.FindStringSubmatch(line)
 	if m != nil {
 		r.release = m[1]
 	}

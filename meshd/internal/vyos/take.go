@@ -12,8 +12,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
-// This file has what settings of VyOS say that are not simply another name for
-// an option of OpenVPN.
+// This file has the take functions of the rules in nodes.go. They translate the settings of VyOS that are not simply
+// another name for an option of OpenVPN.
 
 // applyAs applies the option of OpenVPN that a setting stands for.
 func (e *entry) applyAs(s tunnelconf.Option, name string, args ...string) {
@@ -38,6 +38,7 @@ func (e *entry) vyosProtocol(s tunnelconf.Option) {
 	e.applyAs(s, "proto", word)
 }
 
+// vyosAddress applies local-address, the router's address in the tunnel, or remote-address, the gateway's address.
 func (e *entry) vyosAddress(s tunnelconf.Option) {
 	end := 0
 	if s.Name == "remote-address" {
@@ -58,8 +59,8 @@ func (e *entry) vyosHash(s tunnelconf.Option) {
 	e.applyAs(s, "auth", string(digest))
 }
 
-// vyosInterval is how often the router pings. 1.2 takes its defaults for both
-// numbers unless both are set (Config.pm of vyatta-openvpn, get_command).
+// vyosInterval applies "keep-alive interval", the seconds between the router's pings. VyOS 1.2 uses its defaults for both
+// interval and failure-count unless both are set (Config.pm of vyatta-openvpn, get_command).
 func (e *entry) vyosInterval(s tunnelconf.Option) {
 	e.applyAs(s, "ping", s.Args[0])
 	interval, _ := e.Ping()
@@ -70,11 +71,13 @@ func (e *entry) vyosInterval(s tunnelconf.Option) {
 	}
 }
 
-// vyosFailureCount is a number of pings in 1.2 and seconds since.
+// vyosFailureCount applies "keep-alive failure-count" as ping-restart. The value is a number of pings in VyOS 1.2, and a
+// number of seconds in later releases.
 func (e *entry) vyosFailureCount(s tunnelconf.Option) {
 	e.applyAs(s, "ping-restart", s.Args[0])
-	seconds, line := e.PingRestart()
-	if line != s.Line || seconds > maxFailureCount {
+	count, line := e.PingRestart()
+	accepted := line == s.Line // Apply records the line only for a valid number
+	if !accepted || count > maxFailureCount {
 		e.Refuse(s.Line, "60", "failure-count %s is not a number from 0 to %d", imported.Quote(s.Args[0]), maxFailureCount)
 		return
 	}
@@ -83,12 +86,13 @@ func (e *entry) vyosFailureCount(s tunnelconf.Option) {
 		interval = defaultInterval
 	}
 	switch {
-	case e.im.out.Version == V12 && (seconds == 0 || intervalLine == 0):
+	case e.im.out.Version == V12 && (count == 0 || intervalLine == 0):
 		e.applyAs(s, "ping-restart", strconv.Itoa(defaultRestart))
 	case e.im.out.Version == V12:
-		e.applyAs(s, "ping-restart", strconv.Itoa(seconds*interval))
-	case seconds > 0 && seconds < 2*interval:
-		e.Warn(s.Line, "keep-alive failure-count "+seconds60(interval)+" on the router",
+		e.applyAs(s, "ping-restart", strconv.Itoa(count*interval))
+	case count > 0 && count < 2*interval:
+		seconds := count
+		e.Warn(s.Line, "keep-alive failure-count "+suggestedFailureCount(interval)+" on the router",
 			"failure-count is in seconds since vyos 1.3: the router restarts after %d s without a packet and pings every %d s, so that an idle tunnel flaps; the gateway pings more often to keep it up", seconds, interval)
 	}
 }
@@ -128,7 +132,7 @@ func (e *entry) vyosCipher(s tunnelconf.Option) {
 	}
 }
 
-// vyosOption reads what goes to openvpn as it is.
+// vyosOption applies the options in openvpn-option, which VyOS passes to OpenVPN verbatim.
 func (e *entry) vyosOption(s tunnelconf.Option) {
 	if e.im.out.Version <= V13 {
 		e.Warn(s.Line, "reset openvpn interface "+e.Interface(), "a changed openvpn-option may need a restart by hand on this version")
@@ -139,7 +143,8 @@ func (e *entry) vyosOption(s tunnelconf.Option) {
 		return
 	}
 	for _, o := range list {
-		o.Line, o.Source = s.Line, "openvpn-option "+o.Name
+		o.Line = s.Line
+		o.Source = "openvpn-option " + o.Name
 		e.Apply(o)
 	}
 }
@@ -149,7 +154,8 @@ func (e *entry) vyosSecret(s tunnelconf.Option) { e.sharedSecret(s, "secret") }
 
 func (e *entry) vyosCryptKey(s tunnelconf.Option) { e.sharedSecret(s, "tls-crypt") }
 
-// sharedSecret applies an option with a key of the section pki as its file.
+// sharedSecret applies an option whose key is in the section pki, under the name in the setting's value.
+// If the configuration hides the key, the option gets the name of the object instead, and the operator supplies the file.
 func (e *entry) sharedSecret(s tunnelconf.Option, option string) {
 	object := s.Args[0]
 	text, line := e.im.root.value("pki", "openvpn", "shared-secret", object, "key")
@@ -159,16 +165,18 @@ func (e *entry) sharedSecret(s tunnelconf.Option, option string) {
 		return
 	}
 	text = "-----BEGIN OpenVPN Static key V1-----\n" + text + "\n-----END OpenVPN Static key V1-----\n"
-	if _, err := openvpn.ParseStaticKey([]byte(text)); err != nil { // the error could quote the secret
+	if _, err := openvpn.ParseStaticKey([]byte(text)); err != nil { // the error is not shown, because it could quote the secret
 		e.Refuse(line, "512 hexadecimal digits, in one line", "pki openvpn shared-secret %s is not a static key", object)
 		return
 	}
 	e.applyInline(s, option, text)
 }
 
-// isHidden reports whether a router left a secret out or put stars in its place.
+// isHidden reports whether a secret is missing, or was replaced by stars or by the letter x.
 func isHidden(text string) bool { return strings.Trim(text, "*xX") == "" }
 
+// vyosAuthority applies one value of "tls ca-certificate", and appends its certificate to those of earlier values.
+// If the certificate is not available and no CA is set yet, the option gets the name of the object instead.
 func (e *entry) vyosAuthority(s tunnelconf.Option) {
 	earlier, line := e.CA()
 	if der := e.certificate(s.Line, "ca", s.Args[0]); der != nil {
@@ -184,7 +192,8 @@ func (e *entry) vyosCertificate(s tunnelconf.Option) {
 	}
 }
 
-// certificate is pki KIND NAME certificate in DER form.
+// certificate returns the DER form of "pki KIND NAME certificate". line is the line that refers to the certificate.
+// The result is nil after a warning if the certificate is missing, and after a refusal if it is invalid.
 func (e *entry) certificate(line int, kind, name string) []byte {
 	text, at := e.im.root.value("pki", kind, name, "certificate")
 	if isHidden(text) {

@@ -7,21 +7,21 @@ import (
 	"github.com/planetmesh/planetmesh/meshd/internal/imported"
 )
 
-// tree reads a configuration with braces, as config.boot and "show
-// configuration" have it, up to the brace that closes the first one.
-func (r *reader) tree() {
+// readBraces reads a configuration with braces, the format of config.boot and of "show configuration".
+// It returns after the first line at whose end no brace is open.
+func (r *reader) readBraces() {
 	var stack [][]string // the words before each open brace
 	path := func(words []string) []string { return append(slices.Concat(stack...), words...) }
 	begin := r.next + 1
 	for r.next < len(r.lines) {
-		line, number := r.take()
-		line = r.changed(line, number)
-		if r.isRelease(line) || isComment(line) {
+		line, number := r.nextLine()
+		line = r.withoutChangeMark(line, number)
+		if r.recordRelease(line) || isComment(line) {
 			continue
 		}
 		statements, problem := r.statements(line, number)
 		if problem != "" {
-			about, _ := expand(outer(path(nil)))
+			about, _ := expand(withInterfacesLevel(path(nil))) // the path only says which settings the fault concerns
 			r.fault(number, about, "the file as it is on the router, /config/config.boot", "%s", problem)
 			continue
 		}
@@ -32,7 +32,7 @@ func (r *reader) tree() {
 			case s.end:
 				stack = stack[:len(stack)-1]
 			default:
-				r.leaf(path(s.words), number)
+				r.addPath(path(s.words), number)
 				if s.open {
 					stack = append(stack, s.words)
 				}
@@ -50,17 +50,19 @@ func (r *reader) tree() {
 	r.fault(begin, nil, "the whole file", "%d braces are not closed: the end is missing", len(stack))
 }
 
-// outer puts a tunnel that stands for itself where it belongs: "show" within a
-// level leaves the levels above out.
-func outer(path []string) []string {
+// withInterfacesLevel puts "interfaces" before a path that begins with "openvpn". The output of "show" within a level
+// lacks the levels above.
+func withInterfacesLevel(path []string) []string {
 	if len(path) > 0 && path[0] == "openvpn" {
 		return append([]string{"interfaces"}, path...)
 	}
 	return path
 }
 
-func (r *reader) leaf(path []string, number int) {
-	if path = outer(path); len(path) == 0 {
+// addPath adds the path of one statement to the tree. number is its line.
+func (r *reader) addPath(path []string, number int) {
+	path = withInterfacesLevel(path)
+	if len(path) == 0 {
 		return
 	}
 	r.commands++
@@ -71,10 +73,11 @@ func (r *reader) leaf(path []string, number int) {
 	}
 }
 
-// changed takes off the mark that configuration mode puts before settings that
-// are not committed yet.
-func (r *reader) changed(line string, number int) string {
-	if len(line) < 2 || line[1] != ' ' && line[1] != '\t' {
+// withoutChangeMark removes the "+" or ">" that configuration mode puts before an uncommitted setting.
+// A "-" marks an uncommitted deletion, and gives a fault.
+func (r *reader) withoutChangeMark(line string, number int) string {
+	mayHaveMark := len(line) >= 2 && (line[1] == ' ' || line[1] == '\t')
+	if !mayHaveMark {
 		return line
 	}
 	switch line[0] {
@@ -91,28 +94,31 @@ func isComment(line string) bool {
 	return strings.HasPrefix(line, "//") || strings.HasPrefix(line, "/*")
 }
 
-// statement is what stands between ends of lines and braces.
+// statement is either the words up to the next brace or the end of the line, or a closing brace.
 type statement struct {
 	words []string
 	open  bool // an opening brace follows
-	end   bool // it is a closing brace
+	end   bool // the statement is a closing brace
 }
 
-// statements cuts a line, or more where a quoted value goes on in the next ones.
+// statements splits a line into statements. While a quoted value is open, it appends the following lines, at most
+// maxWrapped. The second result says why the line cannot be split, or is empty.
 func (r *reader) statements(line string, number int) ([]statement, string) {
 	for end := number + maxWrapped; ; {
 		found, problem := cutStatements(line)
 		if problem != imported.OpenQuote || r.next >= min(end, len(r.lines)) {
 			return found, problem
 		}
-		next, _ := r.take()
+		next, _ := r.nextLine()
 		line += "\n" + next
 	}
 }
 
+// cutStatements splits a text at the braces outside quotes. The second result says why it cannot, or is empty.
 func cutStatements(line string) ([]statement, string) {
 	var found []statement
-	begin, quote := 0, byte(0)
+	begin := 0     // where the current statement begins
+	var quote byte // the quotation mark that is open, or 0
 	flush := func(end int, open bool) string {
 		words, problem := imported.SplitWithoutComments(line[begin:end])
 		if problem == "" && (len(words) > 0 || open) {

@@ -4,9 +4,12 @@
 // into options of OpenVPN. Package tunnelconf interprets the options of a
 // site-to-site tunnel, and package serverconf those of a server.
 //
-// What each version makes of its commands is said where it matters. Versions
-// are 1.2 (OpenVPN 2.3 or 2.4), 1.3 (2.5), 1.4 (2.6) and 1.5 (2.6, and 2.7
-// since September 2026).
+// [Router.Commands] prints commands (commands*.go), after router.go has checked that the router can do what they ask.
+// [Import] and [ImportServers] first parse the text into a tree of nodes (session.go, tree.go), and then translate the
+// nodes of each interface (nodes.go for tunnels, server_nodes.go for servers).
+//
+// The releases of VyOS differ in their commands and in their OpenVPN: 1.2 has OpenVPN 2.3 or 2.4, 1.3 has 2.5, 1.4 has 2.6,
+// and 1.5 has 2.6, or 2.7 since September 2026. Comments name the other differences where they matter.
 package vyos
 
 import (
@@ -16,7 +19,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/diagnostics/inputerr"
 )
 
-// Version is a release line of VyOS. The zero value is none.
+// Version is a release line of VyOS. The zero value means that the version is unknown.
 type Version uint8
 
 // The release lines.
@@ -40,11 +43,12 @@ func ParseVersion(s string) (Version, error) {
 // String is the number, such as 1.4.
 func (v Version) String() string { return fmt.Sprintf("1.%d", v+1) }
 
-// hasPKI reports whether keys are in the configuration itself (pki …), and
-// not in files that it names.
+// hasPKI reports whether the version keeps keys in the section "pki" of its configuration, and not in separate files.
+// The same versions, 1.4 and later, also have the newer syntax for static routes and for the firewall.
 func (v Version) hasPKI() bool { return v >= V14 }
 
-// refusal says why no commands of a router can do what an attachment asks for. An empty name means all attachments.
+// refusal returns an error that says why a router cannot do what an attachment needs. If attachment is empty, the error
+// concerns all attachments.
 func refusal(attachment, problem, fix string) inputerr.Error {
 	return inputerr.Error{Field: attachment, Problem: problem, Fix: fix}
 }
