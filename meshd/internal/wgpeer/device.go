@@ -11,22 +11,25 @@ var privateRanges = []netip.Prefix{
 }
 
 // Summarise replaces Prefixes by the private ranges, so that the file of a phone also covers the sites that join later.
-// It leaves out a range of a family in which the phone has no address, and the range of the tunnel's own endpoint.
+// It skips a range if the phone has no address of that family, or if the range contains the gateway's endpoint.
+// A prefix stays in the list unless it lies within an added range.
 func (o *Remote) Summarise() {
 	endpoint, _ := netip.ParseAddr(o.Gateway) // a name is in no range
 	for _, r := range privateRanges {
 		if o.HasFamilyOf(r.Addr()) && !r.Contains(endpoint) {
-			o.Prefixes = append(slices.DeleteFunc(o.Prefixes, func(p netip.Prefix) bool { return p.Bits() >= r.Bits() && r.Overlaps(p) }), r)
+			withinRange := func(p netip.Prefix) bool { return p.Bits() >= r.Bits() && r.Overlaps(p) }
+			o.Prefixes = append(slices.DeleteFunc(o.Prefixes, withinRange), r)
 		}
 	}
 	slices.SortFunc(o.Prefixes, netip.Prefix.Compare)
 }
 
-// SendAll sends all packets into the tunnel, also those of a family in which the phone has no address there. Otherwise
-// that family would bypass the tunnel.
+// SendAll makes the remote end route all IPv4 and IPv6 packets into the tunnel. That includes a family in which the remote
+// end has no tunnel address, because the packets of that family would otherwise bypass the tunnel.
 func (o *Remote) SendAll() {
-	o.Far, o.Prefixes = nil, []netip.Prefix{netip.PrefixFrom(netip.IPv4Unspecified(), 0), netip.PrefixFrom(netip.IPv6Unspecified(), 0)}
+	o.Far = nil
+	o.Prefixes = []netip.Prefix{netip.PrefixFrom(netip.IPv4Unspecified(), 0), netip.PrefixFrom(netip.IPv6Unspecified(), 0)}
 }
 
-// HasFamilyOf reports whether the other end can send to an address.
-func (o *Remote) HasFamilyOf(a netip.Addr) bool { return first(o.Addresses, a.Is6()).IsValid() }
+// HasFamilyOf reports whether the remote end has a tunnel address of the same family as a, and so can send to a.
+func (o *Remote) HasFamilyOf(a netip.Addr) bool { return firstOfFamily(o.Addresses, a.Is6()).IsValid() }

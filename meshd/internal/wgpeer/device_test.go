@@ -18,7 +18,7 @@ func TestRoutesOfAPhone(t *testing.T) {
 			Prefixes: []netip.Prefix{netip.MustParsePrefix("192.168.1.0/24"), netip.MustParsePrefix("198.51.100.0/24")},
 		}
 		change(o)
-		if got := strings.Join(o.allowed(), " "); got != want {
+		if got := strings.Join(o.allowedIPs(), " "); got != want {
 			t.Errorf("AllowedIPs = %s, want %s", got, want)
 		}
 	}

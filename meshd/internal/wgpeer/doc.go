@@ -1,4 +1,4 @@
-// Package wgpeer handles the configuration formats of plain WireGuard peers: it prints
-// what the other end of a tunnel is given, and reads the files of wg-quick. Everything
-// in it is a function of its arguments; no file is read and no daemon asked.
+// Package wgpeer handles the configuration formats of plain WireGuard peers. [Remote.Print] prints the configuration for
+// the remote end of a tunnel, such as a router or a phone. [Import] converts a wg-quick file into entries of meshd.yaml.
+// The package reads no file and contacts no daemon.
 package wgpeer

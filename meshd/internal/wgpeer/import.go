@@ -11,30 +11,30 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/wireguard"
 )
 
-// Options are what the file does not say.
+// Options are the inputs of Import besides the text of the file.
 type Options struct {
-	File     string         // its name
-	Prefixes []netip.Prefix // behind the only peer, in place of its AllowedIPs
+	File     string         // the name of the file, from which the names of the key files are derived
+	Prefixes []netip.Prefix // the networks behind the file's only peer; they replace its AllowedIPs
 }
 
-// Imported is the configuration that a file became.
+// Imported is the result of Import.
 type Imported struct {
-	Config []byte
-	Keys   []KeyFile     // that Config names
-	Notes  inputerr.List // lines that change nothing in the tunnel
+	Config []byte        // the text for meshd.yaml
+	Keys   []KeyFile     // the files that Config names
+	Notes  inputerr.List // remarks that do not prevent the import, such as lines that are not imported
 }
 
-// KeyFile is a file with a secret. It does not print it.
+// KeyFile is a file with a private or preshared key. The key is unexported, and Data returns it.
 type KeyFile struct {
 	Name string
 	key  wireguard.Secret
 }
 
-// Data is the content.
+// Data returns the content of the file.
 func (k KeyFile) Data() []byte { return []byte(k.key.Reveal() + "\n") }
 
-// Import turns the file of this machine's WireGuard into the list wireguard of a
-// configuration. The error is an inputerr.List.
+// Import converts the wg-quick file of this machine into the list "wireguard:" of meshd.yaml, with one entry for each peer.
+// The error is an inputerr.List.
 func Import(text string, o Options) (*Imported, error) {
 	f := read(text)
 	if len(o.Prefixes) > 0 && len(f.peers) > 1 {
@@ -51,21 +51,22 @@ func Import(text string, o Options) (*Imported, error) {
 	if !f.key.IsZero() {
 		im.Keys = append(im.Keys, KeyFile{base + ".key", f.key})
 	}
-	names := map[string]bool{"list": true} // "meshd wireguard list" could not print that peer
+	// The names in use, in lower case. "list" is reserved, because "meshd wireguard list" could not print such a peer.
+	taken := map[string]bool{"list": true}
 	for i, p := range f.peers {
-		first := cmp.Or(p.comment.name, fmt.Sprintf("%.20s-peer%d", base, i+1))
-		name := first
-		for n := i + 1; names[strings.ToLower(name)]; n++ {
-			name = fmt.Sprintf("%.24s-%d", first, n)
+		wanted := cmp.Or(p.comment.name, fmt.Sprintf("%.20s-peer%d", base, i+1))
+		name := wanted
+		for n := i + 1; taken[strings.ToLower(name)]; n++ {
+			name = fmt.Sprintf("%.24s-%d", wanted, n)
 		}
-		names[strings.ToLower(name)] = true
+		taken[strings.ToLower(name)] = true
 		if text := p.comment.text; text != "" && !sameLetters(text, name) {
 			im.Notes = append(im.Notes, inputerr.At(
 				p.line, fmt.Sprintf("the peer %q is imported as %s", short(text), name),
 				fmt.Sprintf(`names are unique, and have up to %d ASCII letters, digits, ".", "_" or "-"; edit "name:" in the result to choose another`, maxName),
 			))
 		}
-		f.write(&b, im, p, name, base, o.Prefixes)
+		f.writePeer(&b, im, p, name, base, o.Prefixes)
 	}
 	im.Notes = append(im.Notes, f.losses()...)
 	if len(f.faults) > 0 {
@@ -78,13 +79,17 @@ func Import(text string, o Options) (*Imported, error) {
 
 // losses returns notes on what works with wg-quick and not with the imported configuration.
 func (f *file) losses() (notes inputerr.List) {
-	kept, devices := make(map[netip.Addr]bool), false
+	kept := make(map[netip.Addr]bool) // the addresses of this machine that some entry has as its tunnel address
+	hasDevices := false               // some peer has no network behind it, like a phone or a laptop
 	for _, p := range f.peers {
 		behind, tunnel := f.splitAllowedIPs(p)
 		for _, far := range tunnel {
 			kept[f.localFor(far)] = true
 		}
-		devices = devices || !slices.ContainsFunc(behind, func(p netip.Prefix) bool { return !p.IsSingleIP() })
+		isNetwork := func(prefix netip.Prefix) bool { return !prefix.IsSingleIP() }
+		if !slices.ContainsFunc(behind, isNetwork) {
+			hasDevices = true
+		}
 	}
 	for i, own := range f.addresses {
 		if !kept[own.Addr()] {
@@ -94,16 +99,18 @@ func (f *file) losses() (notes inputerr.List) {
 			))
 		}
 	}
-	if devices && !f.masquerades { // the host's firewall may do it, as with PiVPN
+	// Without a hook, the host's firewall may masquerade the devices, as with PiVPN. With a hook, read has added a note already.
+	if hasDevices && !f.masquerades {
 		notes = append(notes, inputerr.At(0, "a full tunnel needs an exit", noInternet))
 	}
 	return notes
 }
 
-// write adds an entry.
-func (f *file) write(b *strings.Builder, im *Imported, p *filePeer, name, base string, given []netip.Prefix) {
+// writePeer writes the entry of one peer to b, and adds the peer's preshared key to im.Keys. base is the stem of the key
+// files' names. given is Options.Prefixes. writePeer adds a fault to f if the peer has no usable prefixes.
+func (f *file) writePeer(b *strings.Builder, im *Imported, p *filePeer, name, base string, given []netip.Prefix) {
 	line := func(key, format string, args ...any) { fmt.Fprintf(b, "    "+key+": "+format+"\n", args...) }
-	if strings.EqualFold(name, "null") { // a word of YAML
+	if strings.EqualFold(name, "null") { // without quotes, YAML would read no name
 		fmt.Fprintf(b, "  - name: %q\n", name)
 	} else {
 		fmt.Fprintf(b, "  - name: %s\n", name)
@@ -130,14 +137,14 @@ func (f *file) write(b *strings.Builder, im *Imported, p *filePeer, name, base s
 	if len(given) > 0 {
 		behind = given
 	}
-	if words := f.tunnel(tunnel); len(words) > 0 {
+	if words := f.tunnelFields(tunnel); len(words) > 0 {
 		line("tunnel", "{%s}", strings.Join(words, ", "))
 	}
 	if f.mtu != 0 {
 		line("mtu", "%d", f.mtu)
 	}
 	switch {
-	case len(f.faults) > 0: // what is missing may be what is wrong
+	case len(f.faults) > 0: // the prefixes may be missing only because of an earlier fault, so add no further fault
 	case len(behind) == 0:
 		f.faults = append(f.faults, inputerr.At(p.line, name+" has no AllowedIPs", "--prefix CIDR with what is behind it"))
 	case slices.ContainsFunc(behind, func(p netip.Prefix) bool { return p.Bits() == 0 }):
@@ -150,16 +157,20 @@ func (f *file) write(b *strings.Builder, im *Imported, p *filePeer, name, base s
 	line("prefixes", "[%s]", strings.Join(words, ", "))
 }
 
-// splitAllowedIPs separates the networks behind a peer from its tunnel addresses, one of each family at most. For a
-// peer without such networks, its addresses are what the mesh routes to.
+// splitAllowedIPs separates the AllowedIPs of a peer into the networks behind the peer, and the peer's addresses in the
+// tunnel, at most one of each family. If the peer has no such networks, behind has its own addresses, so that the mesh
+// routes to them.
 func (f *file) splitAllowedIPs(p *filePeer) (behind []netip.Prefix, tunnel []netip.Addr) {
+	// The candidates for the tunnel address. inside has the addresses within a network of [Interface] Address.
+	// outside has the other host addresses, which are the only candidates if Address has no prefix length.
 	var inside, outside []netip.Addr
 	for _, a := range p.allowed {
 		if far := f.farEnd(a); far.IsValid() {
 			inside = append(inside, far)
 			continue
 		}
-		if behind = append(behind, a); a.IsSingleIP() { // the only choice if Address has no prefix length
+		behind = append(behind, a)
+		if a.IsSingleIP() {
 			outside = append(outside, a.Addr())
 		}
 	}
@@ -169,7 +180,7 @@ func (f *file) splitAllowedIPs(p *filePeer) (behind []netip.Prefix, tunnel []net
 		}
 	}
 	for _, six := range []bool{false, true} {
-		far := first(slices.Concat(inside, outside), six)
+		far := firstOfFamily(slices.Concat(inside, outside), six)
 		if local := f.localFor(far); far.IsValid() && local.IsValid() && local != far {
 			tunnel = append(tunnel, far)
 		}
@@ -177,17 +188,20 @@ func (f *file) splitAllowedIPs(p *filePeer) (behind []netip.Prefix, tunnel []net
 	return behind, tunnel
 }
 
-// farEnd returns the peer's address if allowed is a host in a network of this machine, or such a network with two hosts.
+// farEnd returns the peer's tunnel address that an entry of AllowedIPs implies, or the zero address. The entry is either
+// a host in a network of this machine, or the whole of such a network with two hosts (/30, /31, /126 or /127).
+// In the second case, the peer has the host address that this machine does not have.
 func (f *file) farEnd(allowed netip.Prefix) netip.Addr {
 	for _, own := range f.addresses {
-		low, hostBits := own.Masked().Addr(), own.Addr().BitLen()-own.Bits()
+		hostBits := own.Addr().BitLen() - own.Bits()
+		low := own.Masked().Addr() // the lower of the two host addresses
 		if hostBits == 2 {
-			low = low.Next() // after the network's address
+			low = low.Next() // skip the network's address
 		}
 		switch {
 		case allowed.IsSingleIP() && own.Contains(allowed.Addr()):
 			return allowed.Addr()
-		case allowed != own.Masked() || hostBits > 2:
+		case allowed != own.Masked() || hostBits > 2: // try the next address of this machine
 		case own.Addr() == low:
 			return low.Next()
 		default:
@@ -197,7 +211,7 @@ func (f *file) farEnd(allowed netip.Prefix) netip.Addr {
 	return netip.Addr{}
 }
 
-// localFor returns the address of this machine in the network of far, or else its first one of that family.
+// localFor returns the address of this machine whose network contains far, or else its first address of the same family.
 func (f *file) localFor(far netip.Addr) (local netip.Addr) {
 	for _, own := range f.addresses {
 		if own.Contains(far) {
@@ -210,8 +224,8 @@ func (f *file) localFor(far netip.Addr) (local netip.Addr) {
 	return local
 }
 
-// tunnel returns the addresses of both ends, as the configuration has them.
-func (f *file) tunnel(peer []netip.Addr) (words []string) {
+// tunnelFields returns the YAML fields of "tunnel:" for the peer's tunnel addresses: "local" and "peer" for each family.
+func (f *file) tunnelFields(peer []netip.Addr) (words []string) {
 	for _, far := range peer {
 		words = append(words, fmt.Sprintf("local%[1]s: %[2]q, peer%[1]s: %[3]q", familySuffix(far), f.localFor(far), far))
 	}
@@ -225,7 +239,7 @@ func familySuffix(a netip.Addr) string {
 	return ""
 }
 
-// keyBase is the name of the interface that a file is for.
+// keyBase derives the name of the WireGuard interface from the path of its file. The names of the key files begin with it.
 func keyBase(name string) string {
 	name = name[strings.LastIndexAny(name, `/\`)+1:]
 	name = strings.TrimSuffix(strings.TrimSuffix(name, ".txt"), ".conf")
@@ -235,7 +249,7 @@ func keyBase(name string) string {
 	return name
 }
 
-// oneLine keeps a name within its comment.
+// oneLine replaces control characters and Unicode line breaks by "?", so that a file name cannot end a YAML comment.
 func oneLine(s string) string {
 	return strings.Map(func(r rune) rune {
 		if r < ' ' || r == 0x7f || r == 0x85 || r == 0x2028 || r == 0x2029 {

@@ -6,7 +6,7 @@ import (
 	"unicode"
 )
 
-// WireGuard has no names, so generators write them in comments:
+// This file finds the names of peers. WireGuard has no such names, so the tools that generate files write them in comments:
 //
 //	### begin anna ###     above [Peer]   PiVPN; "### end anna ###" follows the section
 //	# BEGIN_PEER anna      above          Nyr's wireguard-install; "# END_PEER anna" follows
@@ -16,7 +16,7 @@ import (
 //	# peer_anna            below [Peer]   linuxserver's image
 //	# friendly_name = anna below          for the Prometheus exporter
 
-// nameRank orders the comments of one peer; the highest gives the name.
+// nameRank orders the comments of one peer. The comment with the highest rank gives the name.
 type nameRank int
 
 const (
@@ -28,57 +28,63 @@ const (
 	rankNamed             // "Name: anna"
 )
 
+// candidate is a possible name of a peer, taken from a comment.
 type candidate struct {
-	name string
+	name string // reduced to a valid name
 	text string // as the comment has it
 	rank nameRank
 }
 
-// namer gives each comment to one peer at most.
+// namer assigns each comment to at most one peer. The reader reports each line to it, by the kind of the line.
+// A comment after a setting may belong to the current section or to the next, so it stays pending until a later line decides.
 type namer struct {
-	peer     *candidate  // of the current section; nil in [Interface]
-	settings bool        // the section has had a setting
-	detached bool        // an empty line has followed its last setting
-	pending  []candidate // the comments since that setting
+	peer       *candidate  // the best name of the current [Peer] so far; nil in [Interface]
+	hadSetting bool        // the current section has had a setting
+	detached   bool        // an empty line has followed the section's last setting
+	pending    []candidate // the comments that are not assigned yet
 }
 
-// section begins a section. peer is nil for [Interface].
+// section begins a section, and assigns the pending comments to it. peer is nil for [Interface].
 func (n *namer) section(peer *candidate) {
-	n.peer, n.settings, n.detached = peer, false, false
+	n.peer = peer
+	n.hadSetting = false
+	n.detached = false
 	n.flush(rankAbove)
 }
 
-// setting notes a setting: the comments before it were within the section.
+// setting handles a line with a setting. The pending comments were within the current section.
 func (n *namer) setting() {
 	n.flush(rankWithin)
-	n.settings, n.detached = true, false
+	n.hadSetting = true
+	n.detached = false
 }
 
-// empty notes an empty line, or the end: comments that directly follow a section are a part of it.
+// empty handles an empty line, or the end of the file. Comments that directly follow a peer's settings belong to that peer.
 func (n *namer) empty() {
-	if n.settings && !n.detached && n.peer != nil {
+	if n.hadSetting && !n.detached && n.peer != nil {
 		n.flush(rankWithin)
 	}
 	n.detached = true
 }
 
-// comment takes what follows "#" in a line.
+// comment handles the text after a "#". afterSetting says that the same line has a setting before the comment.
 func (n *namer) comment(text string, afterSetting bool) {
 	text = strings.Trim(text, "# \t\r\n")
 	c := nameIn(text)
 	switch {
 	case endOfPeer.MatchString(text): // the comments so far were about a disabled peer
 		n.pending = nil
-	case !strings.ContainsFunc(c.text, isAlphanumeric):
+	case !strings.ContainsFunc(c.text, isAlphanumeric): // the comment has no name
 	case afterSetting:
 		n.offer(c, rankWithin)
-	case n.peer != nil && !n.settings:
+	case n.peer != nil && !n.hadSetting:
 		n.offer(c, rankBelow)
 	default:
 		n.pending = append(n.pending, c)
 	}
 }
 
+// flush offers the pending comments to the current peer, with the rank of their place.
 func (n *namer) flush(place nameRank) {
 	for _, c := range n.pending {
 		n.offer(c, place)
@@ -86,31 +92,40 @@ func (n *namer) flush(place nameRank) {
 	n.pending = nil
 }
 
-// offer names the current peer unless it has a better name. Of equal ones, that nearest to [Peer] stays.
+// offer makes c the name of the current peer unless the peer has a better name. Of two names with the same rank, the name
+// nearest to the line [Peer] wins: the later name above that line, and the earlier name below it.
 func (n *namer) offer(c candidate, place nameRank) {
+	if n.peer == nil {
+		return
+	}
 	c.rank = max(c.rank, place)
-	if n.peer != nil && (c.rank > n.peer.rank || c.rank == n.peer.rank && place == rankAbove) {
+	isNearer := c.rank == n.peer.rank && place == rankAbove
+	if c.rank > n.peer.rank || isNearer {
 		*n.peer = c
 	}
 }
 
 var (
+	// endOfPeer matches a commented-out line of a peer, and a marker such as "END_PEER anna".
 	endOfPeer = regexp.MustCompile(`(?i)^(\[disabled\][# ]*)?(\[peer\]|(publickey|presharedkey|allowedips)\s*=|end(_peer)?(\s|$))`)
-	named     = regexp.MustCompile(`(?i)^(?:-WGP- |_)?(?:(?:friendly|display|client|peer|user|device)[_ ]?)?name#?(?:\s*[:=]\s*|\s+)(.*)`)
-	jsonName  = regexp.MustCompile(`^friendly_json\s*=.*"(?:user_?)?name"\s*:\s*"([^"]*)"`)
-	labelled  = regexp.MustCompile(`(?i)^(?:begin(?:_peer)?|client|peer|user|device)(?:\s*[:=]\s*|\s+)(.*)`)
-	// details follow a name: an ID in parentheses, or an address and dates after a slash.
+	// named, jsonName and labelled capture the name in "Name: anna", in the exporter's friendly_json, and in "Client anna".
+	named    = regexp.MustCompile(`(?i)^(?:-WGP- |_)?(?:(?:friendly|display|client|peer|user|device)[_ ]?)?name#?(?:\s*[:=]\s*|\s+)(.*)`)
+	jsonName = regexp.MustCompile(`^friendly_json\s*=.*"(?:user_?)?name"\s*:\s*"([^"]*)"`)
+	labelled = regexp.MustCompile(`(?i)^(?:begin(?:_peer)?|client|peer|user|device)(?:\s*[:=]\s*|\s+)(.*)`)
+	// details matches what may follow a name: an ID in parentheses, or an address and dates after a slash.
 	details = regexp.MustCompile(`\s+(\([^()]*\)$|/ .*)`)
 )
 
-// nameIn returns the name in a comment, with a rank if the comment says that it is one.
+// nameIn returns the name in a comment, or the zero candidate. The candidate has a rank only if a keyword marks the name.
 func nameIn(comment string) candidate {
 	comment = details.ReplaceAllString(comment, "")
 	for _, form := range []struct {
 		pattern *regexp.Regexp
 		rank    nameRank
 	}{{jsonName, rankNamed}, {named, rankNamed}, {labelled, rankLabelled}} {
-		if m := form.pattern.FindStringSubmatch(comment); m != nil && (strings.ContainsAny(comment, ":=") || isShort(m[1])) {
+		m := form.pattern.FindStringSubmatch(comment)
+		// Without ":" or "=", the keyword may be the first word of a sentence, so the name must be short.
+		if m != nil && (strings.ContainsAny(comment, ":=") || isShort(m[1])) {
 			return candidate{label(m[1]), strings.TrimSpace(m[1]), form.rank}
 		}
 	}
@@ -132,10 +147,10 @@ func sameLetters(a, b string) bool {
 	return letters(a) == letters(b)
 }
 
-// maxName is the longest name that a configuration takes.
+// maxName is the length of the longest peer name in meshd.yaml.
 const maxName = 32
 
-// label reduces text to what a configuration takes as a name.
+// label reduces text to a valid name for meshd.yaml. Spaces and "@" become hyphens, and other invalid characters are dropped.
 func label(text string) string {
 	name := strings.Map(func(r rune) rune {
 		switch {

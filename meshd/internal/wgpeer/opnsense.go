@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// opnsense writes what to fill into the forms of OPNsense
+// opnsense writes the values to enter in the web forms of OPNsense
 // (docs.opnsense.org, WireGuard site-to-site setup).
 func (o *Remote) opnsense(p *printer) {
 	key, psk := o.secrets()
@@ -22,7 +22,7 @@ func (o *Remote) opnsense(p *printer) {
 	if o.HasPSK {
 		field("Pre-shared key", psk)
 	}
-	field("Allowed IPs", strings.Join(o.allowed(), ", "))
+	field("Allowed IPs", strings.Join(o.allowedIPs(), ", "))
 	field("Endpoint address", o.Gateway)
 	if o.Gateway != "" {
 		field("Endpoint port", fmt.Sprint(o.Port))
@@ -38,7 +38,7 @@ func (o *Remote) opnsense(p *printer) {
 	}
 	field("Listen port", fmt.Sprint(o.Listen))
 	field("MTU", fmt.Sprint(o.MTU))
-	field("Tunnel address", strings.Join(singles(o.Addresses), ", "))
+	field("Tunnel address", strings.Join(hostPrefixes(o.Addresses), ", "))
 	field("Peers", "planetmesh")
 	if o.Rank != Alone {
 		field("Disable routes", "yes")
@@ -56,11 +56,12 @@ func (o *Remote) opnsense(p *printer) {
 		p.line("  Interfaces > Assignments: assign the instance, and enable it.")
 		p.line("  System > Gateways > Configuration, +: that interface, IP address and Monitor IP %v, Far Gateway.", o.far4())
 		p.line("  System > Gateways > Group: both, this one as Tier %s.", tier)
-		p.line("  Firewall > Rules > LAN: destination %s, Gateway: that group.", joined(o))
+		p.line("  Firewall > Rules > LAN: destination %s, Gateway: that group.", prefixList(o))
 	}
 }
 
-func joined(o *Remote) string {
+// prefixList returns the prefixes of the mesh, separated by commas.
+func prefixList(o *Remote) string {
 	words := make([]string, len(o.Prefixes))
 	for i, prefix := range o.Prefixes {
 		words[i] = prefix.String()

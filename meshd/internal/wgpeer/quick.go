@@ -2,8 +2,8 @@ package wgpeer
 
 import "strings"
 
-// Metrics of the routes of two tunnels. The script that chooses sets its own with 1,
-// and says so if one without a metric outranks them.
+// The metrics of the routes of a router with two tunnels. The check script, which selects the working tunnel, adds its
+// own routes with metric 1. The script warns if a route without a metric outranks them.
 const (
 	preferredMetric = 20
 	standbyMetric   = 30
@@ -18,7 +18,7 @@ func (o *Remote) quick(p *printer) {
 		p.note("--show-key prints a key that the gateway stores; for your own key from wg genkey, set publicKey of %s at the gateway", o.Name)
 	}
 	p.line("PrivateKey = %s", key)
-	p.line("Address = %s", strings.Join(singles(o.Addresses), ", "))
+	p.line("Address = %s", strings.Join(hostPrefixes(o.Addresses), ", "))
 	if o.DNS.IsValid() {
 		p.line("DNS = %v", o.DNS)
 	}
@@ -40,11 +40,12 @@ func (o *Remote) quick(p *printer) {
 	if o.Gateway != "" {
 		p.line("Endpoint = %s", o.endpoint())
 	}
-	p.line("AllowedIPs = %s", strings.Join(o.allowed(), ", "))
+	p.line("AllowedIPs = %s", strings.Join(o.allowedIPs(), ", "))
 	p.line("PersistentKeepalive = %d", keepalive)
 }
 
-// quickRoutes writes the routes of one of two tunnels, where those of wg-quick would conflict.
+// quickRoutes writes the routes of one of a router's two tunnels, with a metric. It turns wg-quick's own routes off,
+// because those of the two tunnels would conflict.
 func (o *Remote) quickRoutes(p *printer) {
 	metric := preferredMetric
 	if o.Rank == Standby {
@@ -52,7 +53,7 @@ func (o *Remote) quickRoutes(p *printer) {
 	}
 	p.line("Table = off")
 	for _, a := range o.Far {
-		p.line("PostUp = ip route replace %s dev %%i", single(a))
+		p.line("PostUp = ip route replace %s dev %%i", hostPrefix(a))
 	}
 	for _, prefix := range o.Prefixes {
 		p.line("PostUp = ip route add %v dev %%i metric %d", prefix, metric)

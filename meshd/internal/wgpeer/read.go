@@ -12,27 +12,27 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/wireguard"
 )
 
-// MaxSize is the size of the largest file in bytes that is read: 256 peers with every
-// line there is have about 100 KB.
+// MaxSize is the size in bytes of the largest file to import. A file with 256 peers that use every setting has about 100 KB.
 const MaxSize = 1 << 20
 
-// file is a wg-quick file that was read.
+// file is a parsed wg-quick file.
 type file struct {
-	line         int // of [Interface]
+	line         int // the line of [Interface], or 0
 	key          wireguard.Secret
 	port         uint16
 	mtu          int
 	addresses    []netip.Prefix // with host bits
-	addressLines []int          // of each address
+	addressLines []int          // the line of each entry of addresses
 	masquerades  bool           // a hook sets up source NAT
 	peers        []*filePeer
-	faults       inputerr.List // for which nothing can be made of the file
-	notes        inputerr.List // that change nothing in the tunnel
+	faults       inputerr.List // errors that prevent the import
+	notes        inputerr.List // remarks that do not prevent the import
 }
 
+// filePeer is a [Peer] section.
 type filePeer struct {
 	line      int
-	comment   candidate
+	comment   candidate // the name that the comments give the peer
 	key       wireguard.PublicKey
 	psk       wireguard.Secret
 	endpoint  string
@@ -57,17 +57,17 @@ var sourceNAT = regexp.MustCompile(`(?i)masquerade|\bsnat\b`)
 
 const noInternet = "the peers reach the mesh, but not the internet, until this gateway is an exit: add \"offerExit: true\", and run meshd grants add GATEWAY --exit on an issuer (docs/migrate-tunnels.md)"
 
-// read takes a file apart as wg(8) and wg-quick(8) do: sections and keys in any case,
-// "#" begins a comment anywhere, and lists may be in several lines.
+// read parses a file as wg(8) and wg-quick(8) do: sections and keys may be in any case, "#" begins a comment anywhere,
+// and a list may be spread over several lines with the same key.
 func read(text string) *file {
 	f := new(file)
 	r := reader{file: f}
 	n := 0
 	for line := range strings.Lines(text) {
 		n++
-		r.take(n, plaintext.Spaces(line))
+		r.readLine(n, plaintext.Spaces(line))
 	}
-	r.names.empty()
+	r.names.empty() // the end of the file
 	switch {
 	case f.line == 0:
 		f.faults = append(f.faults, inputerr.At(0, "has no [Interface]", "the file of wg-quick, such as /etc/wireguard/wg0.conf"))
@@ -84,30 +84,34 @@ func read(text string) *file {
 
 // reader tracks the current section of a file.
 type reader struct {
-	file  *file
-	peer  *filePeer
-	in    bool // in [Interface]
-	names namer
+	file        *file
+	peer        *filePeer // the current [Peer], or nil
+	inInterface bool      // the current section is [Interface]
+	names       namer
 }
 
-func (r *reader) take(n int, line string) {
+// readLine parses the line with number n.
+func (r *reader) readLine(n int, line string) {
 	setting, comment, commented := strings.Cut(line, "#")
 	setting = strings.TrimSpace(setting)
-	if commented { // after the switch, in the section that this line begins
+	if commented { // deferred, so that a comment after "[Peer]" belongs to the section that this line begins
 		defer r.names.comment(comment, strings.Contains(setting, "="))
 	}
 	switch {
-	case setting == "" && commented:
+	case setting == "" && commented: // a line with only a comment does not count as an empty line
 	case setting == "":
 		r.names.empty()
 	case strings.EqualFold(setting, "[interface]"):
 		if r.file.line != 0 {
 			r.fault(n, "a second [Interface]", "one file for each interface")
 		}
-		r.in, r.peer, r.file.line = true, nil, n
+		r.inInterface = true
+		r.peer = nil
+		r.file.line = n
 		r.names.section(nil)
 	case strings.EqualFold(setting, "[peer]"):
-		r.in, r.peer = false, &filePeer{line: n}
+		r.inInterface = false
+		r.peer = &filePeer{line: n}
 		r.file.peers = append(r.file.peers, r.peer)
 		r.names.section(&r.peer.comment)
 	default:
@@ -117,7 +121,7 @@ func (r *reader) take(n int, line string) {
 		switch {
 		case !ok:
 			r.fault(n, fmt.Sprintf("%q is not a setting", short(setting)), "NAME = VALUE, or a comment after #")
-		case r.in:
+		case r.inInterface:
 			r.interfaceLine(n, key, value)
 		case r.peer != nil:
 			r.peerLine(n, key, value)
@@ -142,13 +146,14 @@ func (r *reader) interfaceLine(n int, key, value string) {
 		f.mtu = r.number(n, "MTU", value, 65535)
 	case "address":
 		for _, a := range r.prefixes(n, "Address", value) {
-			f.addresses, f.addressLines = append(f.addresses, a), append(f.addressLines, n)
+			f.addresses = append(f.addresses, a)
+			f.addressLines = append(f.addressLines, n)
 		}
 	default:
 		switch why, known := ignoredSettings[key]; {
 		case !known:
 			r.fault(n, fmt.Sprintf("%q is not known in [Interface]", short(key)), "remove the line if the tunnel works without it")
-		case value == "":
+		case value == "": // an empty setting needs no note
 		case sourceNAT.MatchString(value) && !f.masquerades:
 			f.masquerades = true
 			f.notes = append(f.notes, inputerr.At(n, key+" is not imported, and masquerading ends", noInternet))
@@ -165,7 +170,7 @@ func (r *reader) peerLine(n int, key, value string) {
 		public, err := wireguard.ParsePublicKey(value)
 		if err != nil {
 			r.fault(n, "PublicKey: "+err.Error(), "the complete key, as wg show prints it")
-			public = wireguard.PublicKey{1} // is a fault already
+			public = wireguard.PublicKey{1} // not zero, so that read does not also report a missing key
 		}
 		p.key = public
 	case "presharedkey":
@@ -187,7 +192,7 @@ func (r *reader) peerLine(n int, key, value string) {
 
 func (r *reader) secret(n int, name, value string) wireguard.Secret {
 	s, err := wireguard.ParseSecret(value)
-	if err != nil { // the value may be nearly right: it is not shown
+	if err != nil { // the message omits the value, which may be almost the real key
 		r.fault(n, name+": "+err.Error(), "the complete key, from a copy of the file that is not redacted")
 	}
 	return s
@@ -202,7 +207,7 @@ func (r *reader) number(n int, name, value string, most int) int {
 	return v
 }
 
-// prefixes reads a list in which an address alone means itself.
+// prefixes parses a comma-separated list of prefixes. An address without a length is a host prefix.
 func (r *reader) prefixes(n int, name, value string) []netip.Prefix {
 	var out []netip.Prefix
 	for word := range strings.SplitSeq(value, ",") {
@@ -222,7 +227,7 @@ func (r *reader) prefixes(n int, name, value string) []netip.Prefix {
 	return out
 }
 
-// short is a word of a file as an error shows it.
+// short cuts a text from the file to 40 characters, for a message.
 func short(s string) string {
 	if r := []rune(s); len(r) > 40 {
 		return string(r[:40]) + "…"

@@ -10,26 +10,26 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/wireguard"
 )
 
-// Remote is the configuration of the remote end of a tunnel.
+// Remote is the configuration of the remote end of a tunnel to this gateway: a router, a host or a phone.
 type Remote struct {
-	Name      string           // of the peer, as the gateway calls it
-	Interface string           // on the other end
-	Key       wireguard.Secret // of the other end; zero: it is not here, or not to be shown
-	Preshared wireguard.Secret // zero under the same conditions
-	HasPSK    bool             // there is a preshared key
-	Addresses []netip.Addr     // of the other end inside the tunnel; at least one
-	Listen    uint16           // port that the gateway connects to; 0: it does not connect
-	MTU       int              // of the tunnel
-	Gateway   string           // address or name of the gateway
-	Port      uint16           // of the gateway
-	PublicKey wireguard.PublicKey
-	Far       []netip.Addr   // of the gateway inside the tunnel
-	Prefixes  []netip.Prefix // of the mesh
+	Name      string              // the gateway's name for the peer
+	Interface string              // the name of the interface on the remote end
+	Key       wireguard.Secret    // the remote end's private key; zero if the gateway lacks it, or must not show it
+	Preshared wireguard.Secret    // zero under the same conditions
+	HasPSK    bool                // the tunnel has a preshared key, even if Preshared is zero
+	Addresses []netip.Addr        // the remote end's addresses inside the tunnel; at least one
+	Listen    uint16              // the remote end's port; 0 if the gateway does not connect to the remote end
+	MTU       int                 // the MTU of the tunnel
+	Gateway   string              // the gateway's outer address or name
+	Port      uint16              // the gateway's port
+	PublicKey wireguard.PublicKey // the gateway's public key
+	Far       []netip.Addr        // the gateway's addresses inside the tunnel
+	Prefixes  []netip.Prefix      // the prefixes of the mesh, which the remote end routes into the tunnel
 	Rank      Rank
-	DNS       netip.Addr // the DNS server of a phone or laptop; zero: none
+	DNS       netip.Addr // the DNS server for a phone or laptop, or zero
 }
 
-// Rank is the place of a tunnel among those of one router to two gateways.
+// Rank says whether a tunnel is a router's only tunnel, or the preferred or the standby of its two tunnels to two gateways.
 type Rank int
 
 // The ranks.
@@ -55,12 +55,12 @@ const (
 // Formats are all formats.
 var Formats = []Format{Quick, VyOS13, VyOS14, VyOS15, RouterOS, OPNsense}
 
-// keepalive is how often the other end sends at least: the value that wg(8) recommends
-// for peers behind NAT, and how the gateway sees that it is up.
+// keepalive is the remote end's PersistentKeepalive in seconds, as wg(8) recommends for peers behind NAT.
+// The keepalives also show the gateway that the remote end is up.
 const keepalive = 25
 
-// hidden is the placeholder for a key that is not shown.
-const hidden = "PRIVATE-KEY"
+// hiddenKey is the placeholder for a private key that is not shown.
+const hiddenKey = "PRIVATE-KEY"
 
 // hiddenPSK is the placeholder for the preshared key.
 const hiddenPSK = "PRESHARED-KEY"
@@ -97,11 +97,12 @@ type printer struct{ strings.Builder }
 func (p *printer) line(format string, args ...any) { fmt.Fprintf(p, format+"\n", args...) }
 func (p *printer) note(format string, args ...any) { fmt.Fprintf(p, "# "+format+"\n", args...) }
 
-// far4 is the gateway's IPv4 address inside, if there is one.
-func (o *Remote) far4() netip.Addr { return first(o.Far, false) }
+// far4 returns the gateway's IPv4 address inside the tunnel, or the zero address.
+func (o *Remote) far4() netip.Addr { return firstOfFamily(o.Far, false) }
 
-// first is the first address of a family, or none.
-func first(list []netip.Addr, six bool) netip.Addr {
+// firstOfFamily returns the first IPv6 address of list if six is set, and else the first IPv4 address.
+// Without such an address, the result is zero.
+func firstOfFamily(list []netip.Addr, six bool) netip.Addr {
 	i := slices.IndexFunc(list, func(a netip.Addr) bool { return a.Is6() == six })
 	if i < 0 {
 		return netip.Addr{}
@@ -109,14 +110,15 @@ func first(list []netip.Addr, six bool) netip.Addr {
 	return list[i]
 }
 
-// allowed is all that the other end sends through the tunnel.
-func (o *Remote) allowed() []string {
+// allowedIPs returns the remote end's AllowedIPs: the gateway's tunnel addresses, the DNS server, and the prefixes of the mesh.
+func (o *Remote) allowedIPs() []string {
 	var out []string
 	for _, a := range o.Far {
-		out = append(out, single(a))
+		out = append(out, hostPrefix(a))
 	}
-	if o.DNS.IsValid() && !slices.Contains(o.Far, o.DNS) && !slices.ContainsFunc(o.Prefixes, func(p netip.Prefix) bool { return p.Contains(o.DNS) }) {
-		out = append(out, single(o.DNS))
+	dnsCovered := slices.Contains(o.Far, o.DNS) || slices.ContainsFunc(o.Prefixes, func(p netip.Prefix) bool { return p.Contains(o.DNS) })
+	if o.DNS.IsValid() && !dnsCovered {
+		out = append(out, hostPrefix(o.DNS))
 	}
 	for _, p := range o.Prefixes {
 		out = append(out, p.String())
@@ -124,17 +126,17 @@ func (o *Remote) allowed() []string {
 	return out
 }
 
-func single(a netip.Addr) string { return netip.PrefixFrom(a, a.BitLen()).String() }
+func hostPrefix(a netip.Addr) string { return netip.PrefixFrom(a, a.BitLen()).String() }
 
-func singles(list []netip.Addr) []string {
+func hostPrefixes(list []netip.Addr) []string {
 	out := make([]string, len(list))
 	for i, a := range list {
-		out[i] = single(a)
+		out[i] = hostPrefix(a)
 	}
 	return out
 }
 
-// endpoint is where the gateway is.
+// endpoint returns the gateway's HOST:PORT.
 func (o *Remote) endpoint() string {
 	if addr, err := netip.ParseAddr(o.Gateway); err == nil {
 		return netip.AddrPortFrom(addr, o.Port).String()
@@ -142,9 +144,9 @@ func (o *Remote) endpoint() string {
 	return fmt.Sprintf("%s:%d", o.Gateway, o.Port)
 }
 
-// secrets are the keys as they are printed.
+// secrets returns the private key and the preshared key for printing, with a placeholder for a key that is zero.
 func (o *Remote) secrets() (key, psk string) {
-	key, psk = hidden, hiddenPSK
+	key, psk = hiddenKey, hiddenPSK
 	if !o.Key.IsZero() {
 		key = o.Key.Reveal()
 	}

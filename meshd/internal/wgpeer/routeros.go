@@ -33,26 +33,26 @@ func (o *Remote) routerOS(p *printer) {
 	if o.Gateway != "" {
 		peer += fmt.Sprintf(" endpoint-address=%s endpoint-port=%d", o.Gateway, o.Port)
 	}
-	p.line("%s persistent-keepalive=%ds allowed-address=%s", peer, keepalive, strings.Join(o.allowed(), ","))
+	p.line("%s persistent-keepalive=%ds allowed-address=%s", peer, keepalive, strings.Join(o.allowedIPs(), ","))
 	for _, a := range o.Addresses {
-		p.line("%s/address/add address=%s interface=%s", tree(a), single(a), o.Interface)
+		p.line("%s/address/add address=%s interface=%s", routerOSMenu(a), hostPrefix(a), o.Interface)
 	}
 	p.note("Routes to the mesh.")
 	for _, a := range o.Far {
-		// With the scope of a connected route others can go by it (IP Routing, Nexthop lookup).
-		p.line("%s/route/add dst-address=%s gateway=%s scope=10", tree(a), single(a), o.Interface)
+		// Scope 10 is that of a connected route, so other routes can use this address as next hop (IP Routing, Nexthop lookup).
+		p.line("%s/route/add dst-address=%s gateway=%s scope=10", routerOSMenu(a), hostPrefix(a), o.Interface)
 	}
 	for _, prefix := range o.Prefixes {
-		p.line("%s/route/add dst-address=%v %s", tree(prefix.Addr()), prefix, o.routerOSNextHop(prefix))
+		p.line("%s/route/add dst-address=%v %s", routerOSMenu(prefix.Addr()), prefix, o.routerOSNextHop(prefix))
 	}
 	p.note("If the firewall drops what it does not know, let the mesh in before that rule:")
 	p.note("  /ip/firewall/filter/add chain=forward in-interface=%s action=accept place-before=0", o.Interface)
 }
 
-// routerOSNextHop is the gateway of a route. Of two, RouterOS uses the one with the lower
-// distance that answers pings.
+// routerOSNextHop returns the gateway arguments of the route to a prefix. With two tunnels, RouterOS uses the route with
+// the lowest distance whose next hop answers pings.
 func (o *Remote) routerOSNextHop(prefix netip.Prefix) string {
-	far := first(o.Far, prefix.Addr().Is6())
+	far := firstOfFamily(o.Far, prefix.Addr().Is6())
 	if o.Rank == Alone || !far.IsValid() {
 		return "gateway=" + o.Interface
 	}
@@ -63,8 +63,8 @@ func (o *Remote) routerOSNextHop(prefix netip.Prefix) string {
 	return fmt.Sprintf("gateway=%v check-gateway=ping distance=%d", far, distance)
 }
 
-// tree is the part of RouterOS's menu for a family.
-func tree(a netip.Addr) string {
+// routerOSMenu returns the menu of RouterOS for the family of an address.
+func routerOSMenu(a netip.Addr) string {
 	if a.Is6() {
 		return "/ipv6"
 	}

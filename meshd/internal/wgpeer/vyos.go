@@ -8,22 +8,21 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/wireguard"
 )
 
-// Distances of the static routes of two tunnels, as with those of OpenVPN.
+// The distances of the static routes of a router with two tunnels. Package vyos uses the same values for OpenVPN.
 const (
 	preferredDistance = 1
 	standbyDistance   = 10
 )
 
-// vyos writes commands for configuration mode. They are those of
-// docs/configuration/interfaces/wireguard.rst of each version: 1.3 has its keys in
-// files, and calls the public one pubkey.
+// vyos writes commands for the configuration mode of VyOS, as in docs/configuration/interfaces/wireguard.rst of each
+// version. VyOS 1.3 keeps its keys in files, and calls a peer's public key "pubkey".
 func (o *Remote) vyos(p *printer, f Format) error {
-	old := f == VyOS13
+	is13 := f == VyOS13
 	gateway, err := netip.ParseAddr(o.Gateway)
 	if err != nil && o.Gateway != "" {
 		return fmt.Errorf("vyos takes the gateway's address, and not a name such as %s", o.Gateway)
 	}
-	if old && !o.Key.IsZero() {
+	if is13 && !o.Key.IsZero() {
 		return fmt.Errorf("vyos 1.3 makes the keys itself: on the router, generate wireguard named-keypairs %s, and what show wireguard keypairs pubkey %s prints is \"publicKey:\" of %s", o.Interface, o.Interface, o.Name)
 	}
 	key, psk := o.secrets()
@@ -33,7 +32,7 @@ func (o *Remote) vyos(p *printer, f Format) error {
 	p.note("VyOS %s, the router's end of %s.", strings.TrimPrefix(string(f), "vyos-"), o.Name)
 	p.note("To be pasted in configuration mode (configure); then: compare, commit-confirm 10, confirm, save.")
 	switch {
-	case old:
+	case is13:
 		p.note("The router's key: run generate wireguard named-keypairs %s", o.Interface)
 		p.note("Its public key, for publicKey at the gateway: run show wireguard keypairs pubkey %s", o.Interface)
 		set(base+" private-key", o.Interface)
@@ -44,7 +43,7 @@ func (o *Remote) vyos(p *printer, f Format) error {
 		set(base+" private-key", key)
 	}
 	set(base+" description", "meshd "+o.Name)
-	for _, a := range singles(o.Addresses) {
+	for _, a := range hostPrefixes(o.Addresses) {
 		set(base+" address", a)
 	}
 	if o.Listen != 0 {
@@ -53,11 +52,12 @@ func (o *Remote) vyos(p *printer, f Format) error {
 	if o.MTU != 0 && o.MTU != wireguard.DefaultMTU {
 		set(base+" mtu", fmt.Sprint(o.MTU))
 	}
-	peer, public := base+" peer planetmesh", "public-key"
-	if old {
-		public = "pubkey"
+	peer := base + " peer planetmesh"
+	publicKeyNode := "public-key"
+	if is13 {
+		publicKeyNode = "pubkey"
 	}
-	set(peer+" "+public, o.PublicKey.String())
+	set(peer+" "+publicKeyNode, o.PublicKey.String())
 	if o.HasPSK {
 		if o.Preshared.IsZero() {
 			p.note("The preshared key is not shown; --show-key prints it in place of %s.", hiddenPSK)
@@ -68,16 +68,16 @@ func (o *Remote) vyos(p *printer, f Format) error {
 		set(peer+" address", gateway.String())
 		set(peer+" port", fmt.Sprint(o.Port))
 	}
-	for _, a := range o.allowed() {
+	for _, a := range o.allowedIPs() {
 		set(peer+" allowed-ips", a)
 	}
 	set(peer+" persistent-keepalive", fmt.Sprint(keepalive))
 	p.note("Routes to the mesh.")
 	for _, a := range o.Far {
-		p.line("set %s", vyosRoute(old, netip.PrefixFrom(a, a.BitLen()), o.Interface))
+		p.line("set %s", vyosRoute(is13, netip.PrefixFrom(a, a.BitLen()), o.Interface))
 	}
 	for _, prefix := range o.Prefixes {
-		route := vyosRoute(old, prefix, o.Interface)
+		route := vyosRoute(is13, prefix, o.Interface)
 		switch o.Rank {
 		case Alone:
 			p.line("set %s", route)
@@ -93,12 +93,13 @@ func (o *Remote) vyos(p *printer, f Format) error {
 	return nil
 }
 
-func vyosRoute(old bool, prefix netip.Prefix, device string) string {
+// vyosRoute returns the configuration path of a static route through an interface.
+func vyosRoute(is13 bool, prefix netip.Prefix, device string) string {
 	six := ""
 	if prefix.Addr().Is6() {
 		six = "6"
 	}
-	if old {
+	if is13 {
 		return fmt.Sprintf("protocols static interface-route%s %v next-hop-interface %s", six, prefix, device)
 	}
 	return fmt.Sprintf("protocols static route%s %v interface %s", six, prefix, device)
