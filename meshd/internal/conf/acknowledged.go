@@ -12,6 +12,7 @@ import (
 	"github.com/planetmesh/planetmesh/meshd/internal/checks"
 )
 
+// acknowledgement matches an entry of the key acknowledged: the name of a check, optionally followed by words of its cause.
 var acknowledgement = regexp.MustCompile(`^[a-z][a-z0-9-]*( \S.*)?$`)
 
 // acknowledged reads the findings that the operator has accepted.
@@ -27,7 +28,8 @@ func (p *parser) acknowledged(out *[]string) yamldoc.Read {
 	}
 }
 
-// warnOfUnknownCheck does not report a fault, because a file that an earlier release has accepted must still start a gateway.
+// warnOfUnknownCheck warns if an entry names a check that this release does not have. That is no fault, because a file
+// that an earlier release has accepted must still start a gateway.
 func (p *parser) warnOfUnknownCheck(entry, field string) {
 	name, _, _ := strings.Cut(entry, " ")
 	known := checks.Catalogue().Names()

@@ -10,12 +10,14 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// acl reads the local rules.
+// acl reads the local ACL rules. It first checks each rule alone, so that a fault names the line of that rule. If all
+// rules are valid, it checks the whole list against the size limit.
 func (p *parser) acl(out *[]string) yamldoc.Read {
 	return func(n *yaml.Node, field string) {
 		valid := true
 		check := func(field string, rules ...string) {
-			if err := overlay.CheckACL(rules); err != nil { // the field replaces the number of the rule
+			if err := overlay.CheckACL(rules); err != nil {
+				// Split drops the number of the rule from the message, because the fault names the field.
 				problem, want := inputerr.Split(err)
 				p.Fault(field, cmp.Or(problem, "too many rules"), want)
 				valid = false

@@ -17,8 +17,12 @@ func AddPeer(text []byte, entry string) ([]byte, error) {
 	return AddEntries(text, "wireguard:\n  - "+entry+"\n")
 }
 
-// AddEntries is like AddPeer for a section: a line with the key of a list, and then entries that are indented by two spaces.
+// AddEntries puts entries at the start of a top-level list of a valid configuration file, and adds the list if it is
+// missing. section is a line with the key of the list, followed by entries that are indented by two spaces.
 // An empty file also gets the comment that names its schema.
+//
+// In block style, AddEntries inserts text, so that all other lines stay as they are. In flow style, it has to change
+// the YAML tree and encode the whole file again.
 func AddEntries(text []byte, section string) ([]byte, error) {
 	if len(text) == 0 {
 		text = []byte(yamldoc.Modeline("meshd"))
@@ -40,21 +44,23 @@ func AddEntries(text []byte, section string) ([]byte, error) {
 		}
 	}
 	lines := strings.SplitAfter(strings.TrimSuffix(string(text), "\n")+"\n", "\n")
-	switch pair := added.Content[0].Content; {
+	addedPair := added.Content[0].Content // the key and the list of section
+	switch {
 	case list == nil && root.Style != yaml.FlowStyle:
 		return []byte(strings.Join(lines, "") + section), nil
 	case list == nil:
-		root.Content = append(root.Content, pair...)
+		root.Content = append(root.Content, addedPair...)
 	case list.Kind == yaml.SequenceNode && list.Style != yaml.FlowStyle:
+		// Insert the entries below the line of the key, with the indentation of the existing entries.
 		var indented []string
 		for line := range strings.Lines(entries) {
 			indented = append(indented, strings.Repeat(" ", list.Column-1)+strings.TrimPrefix(line, "  "))
 		}
 		return []byte(strings.Join(slices.Insert(lines, min(key.Line, len(lines)), indented...), "")), nil
-	default:
-		*list = yaml.Node{Kind: yaml.SequenceNode, Content: append(pair[1].Content, list.Content...)}
+	default: // the list is in flow style, or the key has no value
+		*list = yaml.Node{Kind: yaml.SequenceNode, Content: append(addedPair[1].Content, list.Content...)}
 	}
-	root.Style = 0
+	root.Style = 0 // block style
 	var out bytes.Buffer
 	encoder := yaml.NewEncoder(&out)
 	encoder.SetIndent(2)

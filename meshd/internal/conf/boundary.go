@@ -13,9 +13,11 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
+// This file reads the keys that limit what a gateway accepts from other members: trustEphemeral, accept and policySigners.
+
 var (
 	organisationName = regexp.MustCompile(`^[a-z0-9][a-z0-9.-]{0,62}$`)
-	// qualifiedSite is the name of a site, optionally after that of its organisation.
+	// qualifiedSite matches SITE or ORGANISATION/SITE.
 	qualifiedSite = regexp.MustCompile(`^([a-z0-9][a-z0-9.-]{0,62}/)?[a-z0-9][a-z0-9.-]{0,62}$`)
 	gatewayID     = regexp.MustCompile(`^[0-9a-f]{32}$`)
 )
@@ -30,9 +32,10 @@ func (p *parser) trustEphemeral(out *[]string) yamldoc.Read {
 	}
 }
 
+// accept reads the gateway's own import filter.
 func (p *parser) accept(n *yaml.Node, field string) []overlay.Import {
 	imports := ReadImports(&p.Reader, n, field)
-	// Empty means "all" to package overlay, which is not what [] suggests.
+	// Package overlay imports everything if the list is empty. That is not what [] suggests, so an empty list is a fault.
 	p.notEmpty(n, field, "prefixes that may be installed; without this line all authorised ones may")
 	return imports
 }
@@ -44,6 +47,7 @@ func ReadImports(p *yamldoc.Reader, n *yaml.Node, field string) (out []overlay.I
 		var entry overlay.Import
 		prefix := func(n *yaml.Node, f string) { entry.Prefix, _ = p.Prefix(n, f) }
 		if n.Kind == yaml.MappingNode {
+			// The mapping needs either "prefix:" or "domain:". Variant adds the second form to the JSON schema.
 			p.Variant("{domain: corp.example}")
 			subject := yamldoc.Required("prefix", "\"prefix:\" with "+yamldoc.WantPrefix+", or \"domain:\"", prefix)
 			for pair := range slices.Chunk(n.Content, 2) {
@@ -58,14 +62,16 @@ func ReadImports(p *yamldoc.Reader, n *yaml.Node, field string) (out []overlay.I
 		} else {
 			prefix(n, field)
 		}
-		key := strings.TrimSuffix(cmp.Or(entry.Domain, entry.Prefix.String())+" from "+entry.From, " from ")
-		if (entry.Prefix.IsValid() || entry.Domain != "") && p.Unique(first, key, field, "each prefix once") {
+		key := strings.TrimSuffix(cmp.Or(entry.Domain, entry.Prefix.String())+" from "+entry.From, " from ") // SUBJECT [from ORGANISATION]
+		hasSubject := entry.Prefix.IsValid() || entry.Domain != ""
+		if hasSubject && p.Unique(first, key, field, "each prefix once") {
 			out = append(out, entry)
 		}
 	})
 	return out
 }
 
+// policySigners reads the IDs of the issuers that may sign the ACL.
 func (p *parser) policySigners(out *[]overlay.GatewayID) yamldoc.Read {
 	return func(n *yaml.Node, field string) {
 		p.List(n, field, "a list of gateway IDs", maxAccept, func(n *yaml.Node, field string) {

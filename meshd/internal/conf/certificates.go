@@ -9,8 +9,11 @@ import (
 	"time"
 )
 
-// completeChain adds to the own certificate the intermediate CAs of the authorities, as OpenSSL does for OpenVPN. It returns
-// an error if package x509 cannot verify a signature of the chain, because the same CA has then signed for the peers.
+// completeChain builds k.chain, from the gateway's own certificate up to the root CA or to the last issuer that the files
+// have. It adds missing intermediate CAs from the CA file to the certificates that TLS sends, as OpenSSL does for OpenVPN.
+//
+// It returns an error if package x509 refuses a signature algorithm of the chain as insecure. The same CA has signed
+// the certificates of the peers, so their verification would fail too.
 func (k *Keys) completeChain() error {
 	k.chain = nil
 	for _, der := range k.Certificate.Certificate {
@@ -21,7 +24,7 @@ func (k *Keys) completeChain() error {
 	if len(k.chain) == 0 {
 		return nil
 	}
-	sent := k.chain
+	sent := k.chain // the content of the certificate file, with the gateway's own certificate first
 	k.chain = []*x509.Certificate{sent[0]}
 	for last := sent[0]; !isSelfIssued(last); {
 		issuer, err := findIssuer(last, slices.Concat(sent[1:], k.authorities))
@@ -30,7 +33,7 @@ func (k *Keys) completeChain() error {
 		}
 		k.chainError = err
 		if issuer == nil || slices.ContainsFunc(k.chain, issuer.Equal) {
-			break
+			break // the issuer is unknown, or the CAs have signed each other
 		}
 		if !isSelfIssued(issuer) && !slices.ContainsFunc(sent, issuer.Equal) {
 			k.Certificate.Certificate = append(k.Certificate.Certificate, issuer.Raw)
@@ -43,8 +46,8 @@ func (k *Keys) completeChain() error {
 
 func isSelfIssued(c *x509.Certificate) bool { return bytes.Equal(c.RawIssuer, c.RawSubject) }
 
-// findIssuer returns the CA that has signed a certificate and expires last. Without such a CA, the error is that of a CA
-// with the issuer's name, if there is one.
+// findIssuer returns the candidate that has signed c. Of several such CAs, it returns the CA that expires last.
+// If no candidate has signed c but a candidate has the issuer's name, mismatch says why that signature check failed.
 func findIssuer(c *x509.Certificate, candidates []*x509.Certificate) (issuer *x509.Certificate, mismatch error) {
 	for _, ca := range candidates {
 		if !bytes.Equal(ca.RawSubject, c.RawIssuer) {
@@ -74,28 +77,30 @@ const expiryWarning = 28 * 24 * time.Hour
 
 // CertificateHealth is what a peer would find in the certificates of an entry.
 type CertificateHealth struct {
-	// Expires has the first expiry of each kind.
+	// Expires has the earliest expiry of each kind. Its keys are the Expiry constants.
 	Expires map[string]time.Time
 	// Fault says why no peer that verifies certificates can connect, or is empty.
 	Fault string
-	// Warnings are about expiries that are near, and about those that concern only some peers.
+	// Warnings are about expiries that are near, and about past expiries that lock out only some peers.
 	Warnings []string
 	// Note says that the chain cannot be verified here, or is empty.
 	Note string
 }
 
-// CheckCertificates verifies the own certificate as a peer would, and looks at the dates of the CAs and of some CRLs.
+// CheckCertificates verifies the gateway's own certificate as a peer would, and checks the dates of the CAs and of crls.
 func (o *OpenVPN) CheckCertificates(crls []*x509.RevocationList, now time.Time) CertificateHealth {
 	k := o.Keys
 	if len(k.chain) == 0 {
 		return CertificateHealth{}
 	}
 	h := CertificateHealth{Expires: make(map[string]time.Time)}
+	// fail records a fault. Only the first fault is kept.
 	fail := func(format string, args ...any) {
 		if h.Fault == "" {
 			h.Fault = fmt.Sprintf(format, args...)
 		}
 	}
+	// check records an expiry. A past expiry is a fault if all peers depend on the item (essential), and otherwise a warning.
 	check := func(kind, what string, end time.Time, essential bool) {
 		if first, known := h.Expires[kind]; !known || end.Before(first) {
 			h.Expires[kind] = end
@@ -114,6 +119,7 @@ func (o *OpenVPN) CheckCertificates(crls []*x509.RevocationList, now time.Time) 
 	for _, ca := range k.chain[1:] {
 		check(ExpiryCA, fmt.Sprintf("the CA %q", ca.Subject), ca.NotAfter, true)
 	}
+	// The other CAs verify only peers. A CA that the file also has in a renewed version needs no check.
 	for _, ca := range k.authorities {
 		isRenewal := func(c *x509.Certificate) bool {
 			return bytes.Equal(c.RawSubject, ca.RawSubject) && c.NotAfter.After(ca.NotAfter)
@@ -137,7 +143,7 @@ func (o *OpenVPN) CheckCertificates(crls []*x509.RevocationList, now time.Time) 
 		usage = x509.ExtKeyUsageClientAuth
 	}
 	switch top := k.chain[len(k.chain)-1]; {
-	case k.CAs == nil: // a peer with a fingerprint looks at neither the chain nor the usage
+	case k.CAs == nil: // the ends use fingerprints, and such a peer checks neither the chain nor the key usage
 	case k.chainError != nil:
 		fail("%v", k.chainError)
 	case len(leaf.ExtKeyUsage) > 0 && !slices.Contains(leaf.ExtKeyUsage, usage):

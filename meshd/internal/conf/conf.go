@@ -1,6 +1,13 @@
 // Package conf reads meshd.yaml, the configuration of a gateway, and checks it
 // as a whole: all errors are reported at once, and each names its line.
 //
+// schema.go lists the top-level keys with their readers. A reader is a method of parser that is named after its key.
+// The reader stores the value in a field of Config, and reports a wrong value as a fault instead of returning an error.
+// After all keys are read, parser.config calls the check methods, which compare keys with each other.
+//
+// In all readers, field is the path of a value, such as openvpn[1].tls.ca, and want tells the user what to write.
+// A fault refuses the file, and a warning does not.
+//
 // docs/reference/configuration.md is the reference of the format.
 package conf
 
@@ -83,8 +90,9 @@ func Default() *Config {
 // Faults if the file could be read but says something wrong.
 func Load(path string) (*Config, error) { return load(path, DefaultState, allFiles) }
 
-// LoadWithState is Load with another default for the key state, and without the CRLs and leases of OpenVPN servers.
-// Other programs write those files, and a damaged file must stop only its server. So does a server.conf: see Server.Fault.
+// LoadWithState is Load with another default for the key state. It does not read the CRLs and leases of OpenVPN servers:
+// other programs write those files, and a damaged file must stop only its server. For the same reason, a faulty
+// server.conf is no error here, and sets Server.Fault.
 func LoadWithState(path, state string) (*Config, error) { return load(path, state, keyFiles) }
 
 func load(path, state string, files fileScope) (*Config, error) {
@@ -100,7 +108,8 @@ func load(path, state string, files fileScope) (*Config, error) {
 	return parse(path, b, state, files)
 }
 
-// Read is Load for a text that is in no file. Relative paths of key files start at the working directory.
+// Read is Load for a text that is in no file. Faults call the text name, and relative paths of key files start at the
+// working directory.
 func Read(name string, text []byte) (*Config, error) {
 	return parse(name, text, DefaultState, allFiles)
 }

@@ -17,14 +17,14 @@ import (
 // DNS is the key dns. The zero value publishes nothing and does not listen.
 type DNS struct {
 	Auto      bool               // listen on DNSPort of this host's addresses in the LANs and in the mesh
-	Listen    []netip.AddrPort   // or on these
+	Listen    []netip.AddrPort   // the addresses to listen on, if Auto is false
 	Resolved  bool               // configure split DNS in systemd-resolved
-	Hosts     []overlay.HostName // published
-	HostsFile string             // has further ones
-	Servers   []netip.AddrPort   // answer for the site's other names and for its domains
+	Hosts     []overlay.HostName // the names that this gateway publishes
+	HostsFile string             // the path of a hosts file with further names to publish
+	Servers   []netip.AddrPort   // the DNS servers that answer for the site's other names and for its domains
 	Domains   []string           // the granted domains that other sites may query
-	Upstream  []netip.AddrPort   // resolve all other names
-	Explicit  bool               // the file has the key listen
+	Upstream  []netip.AddrPort   // the resolvers for all other names
+	Explicit  bool               // the file has the key listen, so Auto is not just the default
 }
 
 // DNSPort is the port of DNS (RFC 1035, section 4.2).
@@ -32,14 +32,14 @@ const DNSPort = 53
 
 const (
 	maxDNSListen   = 16
-	maxDNSServers  = 3 // a query is sent to no more, as with MAXNS in resolv.conf(5)
+	maxDNSServers  = 3 // a query is sent to at most three servers, as with MAXNS in resolv.conf(5)
 	wantDomain     = "a domain in lower case, such as corp.example"
 	wantDNSAddress = "ADDRESS or ADDRESS:PORT, such as 192.168.10.1 or 127.0.0.1:1053"
 )
 
 func (p *parser) dns(out *DNS) yamldoc.Read {
 	return func(n *yaml.Node, field string) {
-		out.Auto = true
+		out.Auto = true // the default of listen, as soon as the file has the key dns
 		p.Mapping(n, field, `settings below it, such as "listen: auto"`,
 			yamldoc.Optional("listen", p.dnsListen(out)),
 			yamldoc.Optional("resolved", p.Bool(&out.Resolved)),
@@ -78,12 +78,14 @@ func readDomain(p *yamldoc.Reader, out *string) yamldoc.Read {
 	return p.Matched(out, wantDomain, func(text string) bool { return overlay.CheckDomain(text) == nil })
 }
 
+// dnsAddresses reads one address, or a list of up to most distinct addresses.
 func (p *parser) dnsAddresses(out *[]netip.AddrPort, want string, most int) yamldoc.Read {
 	return func(n *yaml.Node, field string) {
 		first := map[string]string{}
 		p.oneOrList(n, field, want, most, func(n *yaml.Node, field string) {
 			var at netip.AddrPort
-			if yamldoc.Parsed(&p.Reader, &at, want, parseDNSAddress)(n, field); at.IsValid() && p.Unique(first, at.String(), field, "each address once") {
+			yamldoc.Parsed(&p.Reader, &at, want, parseDNSAddress)(n, field)
+			if at.IsValid() && p.Unique(first, at.String(), field, "each address once") {
 				*out = append(*out, at)
 			}
 		})
@@ -105,14 +107,14 @@ func parseDNSAddress(text string) (netip.AddrPort, error) {
 	if addr, err := netip.ParseAddr(text); err == nil {
 		text = netip.AddrPortFrom(addr, DNSPort).String()
 	}
-	at, name, problem := endpoint(text)
+	at, name, problem := parseEndpoint(text)
 	if name != "" || problem != "" {
 		return netip.AddrPort{}, os.ErrInvalid
 	}
 	return at, nil
 }
 
-// pairs calls read for each entry of a mapping whose keys are data.
+// pairs calls read for each entry of a mapping whose keys the user chooses, such as host names.
 func (p *parser) pairs(n *yaml.Node, field, want string, read func(key, value *yaml.Node, field string)) {
 	if !p.IsFreeMapping(n, want) {
 		p.Fault(field, yamldoc.Describe(n), want)
@@ -125,6 +127,7 @@ func (p *parser) pairs(n *yaml.Node, field, want string, read func(key, value *y
 	}
 }
 
+// hostNames reads dns.hosts, which maps each name to one address or to a list. out gets an entry for each address.
 func (p *parser) hostNames(out *[]overlay.HostName) yamldoc.Read {
 	const want = "an address of this site, or a list of them"
 	return func(n *yaml.Node, field string) {
@@ -138,7 +141,8 @@ func (p *parser) hostNames(out *[]overlay.HostName) yamldoc.Read {
 			lines[name] = key.Line
 			p.oneOrList(value, field, want, overlay.MaxNames, func(n *yaml.Node, field string) {
 				h := overlay.HostName{Name: name}
-				if yamldoc.Parsed(&p.Reader, &h.Addr, want, netip.ParseAddr)(n, field); !h.Addr.IsValid() {
+				yamldoc.Parsed(&p.Reader, &h.Addr, want, netip.ParseAddr)(n, field)
+				if !h.Addr.IsValid() {
 					return
 				}
 				if err := h.Validate(); err != nil {
@@ -154,6 +158,7 @@ func (p *parser) hostNames(out *[]overlay.HostName) yamldoc.Read {
 	}
 }
 
+// checkDNS reports split DNS without a listener for it, and servers that would send meshd's queries back to meshd.
 func (p *parser) checkDNS(c *Config) {
 	if c.DNS.Resolved && (c.Device != overlay.DeviceTUN || !c.DNS.Auto) {
 		p.Fault("dns.resolved", "needs a listener on the interface of the mesh", `"device: tun" and "listen: auto"`)

@@ -12,6 +12,8 @@ import (
 // maxExitNodes bounds the list of exitNode.
 const maxExitNodes = 8
 
+// exitNodes reads exitNode: one site, or a list of sites in the order of preference. The preferred site goes to first,
+// and the other sites go to fallbacks.
 func (p *parser) exitNodes(first *string, fallbacks *[]string) yamldoc.Read {
 	const want = "SITE or ORGANISATION/SITE in lower case"
 	seen := make(map[string]string)
@@ -19,7 +21,7 @@ func (p *parser) exitNodes(first *string, fallbacks *[]string) yamldoc.Read {
 		var name string
 		p.Matched(&name, want, qualifiedSite.MatchString)(n, field)
 		switch {
-		case name == "" || !p.Unique(seen, name, field, "each site once"):
+		case name == "" || !p.Unique(seen, name, field, "each site once"): // Matched or Unique has reported the fault
 		case *first == "":
 			*first = name
 		default:
@@ -52,6 +54,7 @@ func (p *parser) nonEmptyList(n *yaml.Node, field, want string, most int, read y
 	p.List(n, field, want, most, read)
 }
 
+// checkExit reports conflicts of offerExit, exitNode and exitNetworks with each other and with the device.
 func (p *parser) checkExit(c *Config) {
 	if c.OfferExit {
 		p.needTable(c, "offerExit")
@@ -62,7 +65,7 @@ func (p *parser) checkExit(c *Config) {
 	switch {
 	case c.ExitNode == "" && len(c.ExitNetworks) > 0 && !p.Broken("exitNode"):
 		p.Fault("exitNetworks", "has no effect without exitNode", `"exitNode: SITE"`)
-	case c.ExitNode == "":
+	case c.ExitNode == "": // the other cases are about exitNode
 	case c.OfferExit:
 		p.Fault("exitNode", "does not work with offerExit, because an exit sends through its own uplink", "only one of the two keys")
 	case c.Device != overlay.DeviceNetstack:

@@ -17,16 +17,16 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// Bounds of values. Those of lists are the limits of a record
-// (docs/dev/protocol.md, section 2), the others those of Linux and package overlay.
+// Bounds of values. The bounds of lists are the limits of a record (docs/dev/protocol.md, section 2).
+// The other bounds come from Linux and package overlay.
 const (
 	minMTU       = 1280 // RFC 8200, section 5
 	maxMTU       = 65455
-	maxName      = 15 // of an interface: IFNAMSIZ − 1
+	maxName      = 15 // the length of an interface name: IFNAMSIZ − 1
 	maxEndpoints = 8
 	maxRoutes    = 64
 	maxSeeds     = 64
-	maxAccept    = 1024
+	maxAccept    = 1024 // the length of accept, and of other long lists such as acl
 )
 
 const (
@@ -34,7 +34,7 @@ const (
 	wantAnnounce = "a list of prefixes; [] announces none, and without this line all granted ones are announced"
 )
 
-// config reads the whole file into c.
+// config reads the whole file into c. It then checks the keys against each other, and reads the key files.
 func (p *parser) config(c *Config, root *yaml.Node) {
 	p.section("", "", p.schema(c)...).read(root, "")
 	if c.Datapath == overlay.DatapathKernel && c.Device != overlay.DeviceTUN {
@@ -67,12 +67,14 @@ func (p *parser) config(c *Config, root *yaml.Node) {
 	p.checkRouting(c)
 }
 
-// openvpnEntries reads into the parser: config fills the field after it has checked the entries against other keys.
+// openvpnEntries reads the list openvpn into p.attachments, and ignores its argument. The method config fills
+// Config.OpenVPN later, after it has checked the entries against the other keys.
 func (p *parser) openvpnEntries(*[]OpenVPN) yamldoc.Read { return resultOf(p.openvpn)(&p.attachments) }
 
-// wireguardEntries is like openvpnEntries.
+// wireguardEntries reads the list wireguard into p.peers, for the same reason as openvpnEntries.
 func (p *parser) wireguardEntries(*[]WireGuard) yamldoc.Read { return resultOf(p.wireguard)(&p.peers) }
 
+// relayOff reads the key relay: "off" sets out, and "auto" clears it.
 func (p *parser) relayOff(out *bool) yamldoc.Read {
 	names := map[bool]string{false: "auto", true: "off"}
 	return yamldoc.Choice(&p.Reader, out, func(off bool) string { return names[off] }, false, true)
@@ -121,19 +123,23 @@ func (p *parser) state(out *string) yamldoc.Read {
 	})
 }
 
-// interfaceName checks what Linux demands of a name (dev_valid_name in
-// net/core/dev.c), and refuses "%", which would make a pattern of it.
+// interfaceName reads a name that Linux accepts for an interface (dev_valid_name in net/core/dev.c).
+// It also refuses "%", with which Linux would take the name for a pattern.
 func (p *parser) interfaceName(out *string) yamldoc.Read {
 	want := fmt.Sprintf("1 to %d letters, digits, \".\", \"_\" or \"-\", such as %s", maxName, overlay.DefaultInterface)
 	return p.Matched(out, want, func(text string) bool {
-		foreign := strings.ContainsFunc(text, func(r rune) bool {
-			return (r < '0' || r > '9') && (r < 'A' || r > 'Z') && (r < 'a' || r > 'z') && !strings.ContainsRune("._-", r)
-		})
-		return len(text) <= maxName && !foreign && text != "." && text != ".."
+		return len(text) <= maxName && hasOnlyNameCharacters(text) && text != "." && text != ".."
 	})
 }
 
-// organisation is a name as certificates have it, or the sign for all.
+// hasOnlyNameCharacters reports whether text consists of ASCII letters, digits, ".", "_" and "-".
+func hasOnlyNameCharacters(text string) bool {
+	return !strings.ContainsFunc(text, func(r rune) bool {
+		return (r < '0' || r > '9') && (r < 'A' || r > 'Z') && (r < 'a' || r > 'z') && !strings.ContainsRune("._-", r)
+	})
+}
+
+// organisation matches the name of an organisation as certificates have it, or "*" for all organisations.
 var organisation = regexp.MustCompile(`^(\*|[a-z0-9][a-z0-9.-]{0,62})$`)
 
 func (p *parser) organisations(out *[]string) yamldoc.Read {
@@ -154,7 +160,7 @@ func (p *parser) seeds(addrs *[]netip.AddrPort, names *[]string) yamldoc.Read {
 	return p.endpoints(addrs, names, maxSeeds)
 }
 
-// endpoints reads underlay addresses and host names, each with a port.
+// endpoints reads a list of up to most endpoints. ADDRESS:PORT goes to addrs, and NAME:PORT goes to names.
 func (p *parser) endpoints(addrs *[]netip.AddrPort, names *[]string, most int) yamldoc.Read {
 	return func(n *yaml.Node, field string) {
 		*addrs = []netip.AddrPort{}
@@ -164,11 +170,11 @@ func (p *parser) endpoints(addrs *[]netip.AddrPort, names *[]string, most int) y
 			if !ok {
 				return
 			}
-			addr, name, problem := endpoint(text)
+			addr, name, problem := parseEndpoint(text)
 			switch {
 			case problem != "":
 				p.Fault(field, problem, wantEndpoint)
-			case !p.Unique(first, cmp.Or(name, addr.String()), field, "each address once"):
+			case !p.Unique(first, cmp.Or(name, addr.String()), field, "each address once"): // Unique has reported the duplicate
 			case name != "":
 				*names = append(*names, name)
 			default:
@@ -178,9 +184,9 @@ func (p *parser) endpoints(addrs *[]netip.AddrPort, names *[]string, most int) y
 	}
 }
 
-// endpoint reads the underlay address of one host, or its name in lower case
-// with a port, or says what is wrong.
-func endpoint(text string) (addr netip.AddrPort, name, problem string) {
+// parseEndpoint reads ADDRESS:PORT of one host into addr, or NAME:PORT into name, in lower case.
+// If text is neither, problem says what is wrong.
+func parseEndpoint(text string) (addr netip.AddrPort, name, problem string) {
 	addr, err := netip.ParseAddrPort(text)
 	if err != nil {
 		if _, err := netip.ParseAddr(text); err == nil {
@@ -201,11 +207,11 @@ func endpoint(text string) (addr netip.AddrPort, name, problem string) {
 	return addr, "", ""
 }
 
-// routes reads the prefixes to announce: text, or a mapping with a priority.
+// routes reads the key announce. An item is a prefix, or a mapping with a prefix and a priority.
 // The result is not nil, because nil would announce everything.
 func (p *parser) routes(n *yaml.Node, field string) []overlay.Route {
 	out := []overlay.Route{}
-	var seen []lan
+	var seen []seenLAN
 	p.List(n, field, wantAnnounce, maxRoutes, func(n *yaml.Node, field string) {
 		var route overlay.Route
 		prefix := func(n *yaml.Node, f string) { route.Prefix, _ = p.Prefix(n, f) }
@@ -217,23 +223,23 @@ func (p *parser) routes(n *yaml.Node, field string) []overlay.Route {
 		} else {
 			prefix(n, field)
 		}
-		if route.Prefix.IsValid() && p.lan(&seen, field, route.Prefix) {
+		if route.Prefix.IsValid() && p.checkLAN(&seen, field, route.Prefix) {
 			out = append(out, route)
 		}
 	})
 	return out
 }
 
-// lan is a prefix of a list and its line.
-type lan struct {
+// seenLAN is a prefix that checkLAN has accepted, with its line in the file.
+type seenLAN struct {
 	prefix netip.Prefix
 	line   int
 }
 
-// lan notes a prefix that overlaps one that was seen, or that no certificate can
-// grant (docs/dev/protocol.md, section 2, Gateway certificate). The certificate
-// itself is not known here.
-func (p *parser) lan(seen *[]lan, field string, prefix netip.Prefix) bool {
+// checkLAN reports whether prefix can be announced as a LAN, and then adds it to seen. It records a fault for a prefix
+// that overlaps a prefix in seen, or that no certificate can grant (docs/dev/protocol.md, section 2, Gateway certificate).
+// The gateway's actual certificate is not known here.
+func (p *parser) checkLAN(seen *[]seenLAN, field string, prefix netip.Prefix) bool {
 	least := 8
 	if prefix.Addr().Is6() {
 		least = 16
@@ -253,10 +259,11 @@ func (p *parser) lan(seen *[]lan, field string, prefix netip.Prefix) bool {
 			return false
 		}
 	}
-	*seen = append(*seen, lan{prefix, p.Line(field)})
+	*seen = append(*seen, seenLAN{prefix, p.Line(field)})
 	return true
 }
 
+// notEmpty records a fault if n is an empty list.
 func (p *parser) notEmpty(n *yaml.Node, field, want string) {
 	if n.Kind == yaml.SequenceNode && len(n.Content) == 0 {
 		p.Fault(field, "an empty list", want)

@@ -9,8 +9,11 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
-// checkAttachment notes what is missing in an entry and what does not fit
-// together in it.
+// This file checks that the keys of the openvpn entries fit together: within an entry, between two entries, and with the
+// rest of the configuration.
+
+// checkAttachment reports the keys that an entry lacks for its mode and transport, and the keys that contradict each
+// other. It also sets the default name of the interface.
 func (p *parser) checkAttachment(a *attachment) {
 	need := func(key, want string) {
 		if !p.Written(a.at(key)) {
@@ -46,6 +49,7 @@ func (p *parser) checkAttachment(a *attachment) {
 	}
 }
 
+// checkStatic checks an entry in mode static. need reports a key if it is missing.
 func (p *parser) checkStatic(a *attachment, need func(key, want string)) {
 	need("key", "\"key:\" with the path of the static key file")
 	need("cipher", "\"cipher:\" as the router has it, such as AES-256-CBC")
@@ -59,6 +63,7 @@ func (p *parser) checkStatic(a *attachment, need func(key, want string)) {
 	}
 }
 
+// checkTLS checks an entry in a mode that uses TLS. need reports a key if it is missing.
 func (p *parser) checkTLS(a *attachment, need func(key, want string)) {
 	need("tls", "\"tls:\" with cert, key, and ca or peerFingerprints")
 	for _, key := range []string{"key", "keyDirection"} {
@@ -68,8 +73,8 @@ func (p *parser) checkTLS(a *attachment, need func(key, want string)) {
 	}
 }
 
-// checkTogether notes what two entries cannot both have.
-func (p *parser) checkTogether(list []*attachment) {
+// checkAttachmentPairs calls checkPair for every two entries.
+func (p *parser) checkAttachmentPairs(list []*attachment) {
 	for i, a := range list {
 		for _, b := range list[:i] {
 			p.checkPair(a, b)
@@ -77,6 +82,7 @@ func (p *parser) checkTogether(list []*attachment) {
 	}
 }
 
+// checkPair reports a name, an interface, a socket, a peer address or a prefix that a shares with the earlier entry b.
 func (p *parser) checkPair(a, b *attachment) {
 	twice := func(key, value string) {
 		p.Fault(a.at(key), fmt.Sprintf("%s is already in line %d", value, p.Line(b.at(key))), "each "+key+" once")
@@ -87,7 +93,7 @@ func (p *parser) checkPair(a, b *attachment) {
 	case a.Device != "" && a.Device == b.Device && a.Device != serverconf.DynamicDevice:
 		p.Fault(a.at("device"), fmt.Sprintf("%s is the interface of %s too", a.Device, b.path), "\"device:\" with another name")
 	}
-	if clash(a, b) {
+	if wantSameSocket(a, b) {
 		listen := a.Listen.String()
 		if !a.Listen.Addr().IsValid() {
 			listen = fmt.Sprintf(":%d", a.Listen.Port())
@@ -102,17 +108,20 @@ func (p *parser) checkPair(a, b *attachment) {
 	p.checkOverlap(a.at("prefixes"), a.notSharedWith(b), b.at("prefixes"), b.Prefixes)
 }
 
-// clash reports whether two entries ask for the same socket.
-func clash(a, b *attachment) bool {
+// wantSameSocket reports whether two entries listen on the same protocol, port and address.
+func wantSameSocket(a, b *attachment) bool {
 	x, y := a.Listen, b.Listen
-	if (a.Transport == openvpn.UDP) != (b.Transport == openvpn.UDP) || x.Port() == 0 || x.Port() != y.Port() {
+	sameProtocol := (a.Transport == openvpn.UDP) == (b.Transport == openvpn.UDP)
+	samePort := x.Port() != 0 && x.Port() == y.Port()
+	if !sameProtocol || !samePort {
 		return false
 	}
-	everywhere := func(addr netip.Addr) bool { return !addr.IsValid() || addr.IsUnspecified() }
-	return x.Addr() == y.Addr() || everywhere(x.Addr()) || everywhere(y.Addr())
+	isWildcard := func(addr netip.Addr) bool { return !addr.IsValid() || addr.IsUnspecified() }
+	return x.Addr() == y.Addr() || isWildcard(x.Addr()) || isWildcard(y.Addr())
 }
 
-// checkAnnounced notes prefixes that are both in announce and behind a router.
+// checkAnnounced reports prefixes that are both in announce and behind a router, and a total of more than maxRoutes
+// prefixes. It also completes the prefixes of the servers in place; see announceInPlace.
 func (p *parser) checkAnnounced(c *Config, list []*attachment) {
 	routes := len(c.Routes)
 	for _, a := range list {
@@ -136,7 +145,7 @@ func (p *parser) checkAnnounced(c *Config, list []*attachment) {
 	}
 }
 
-// checkDevices notes what an attachment needs of the gateway.
+// checkDevices reports an entry that takes the mesh's interface, and entries on a gateway without a TUN device.
 func (p *parser) checkDevices(c *Config, list []*attachment) {
 	for _, a := range list {
 		if a.Device == c.Interface {

@@ -22,16 +22,16 @@ import (
 // Keys is the content of the key files of an attachment, as Load found it. It
 // prints as [redacted].
 type Keys struct {
-	Static      openvpn.StaticKey
-	Certificate tls.Certificate
-	CAs         *x509.CertPool
-	Wrap        openvpn.StaticKey
-	CryptV2     openvpn.CryptV2Key
+	Static      openvpn.StaticKey  // the shared key of mode static
+	Certificate tls.Certificate    // the gateway's certificate and private key for this attachment
+	CAs         *x509.CertPool     // the CAs that verify peers; nil if the entry has only fingerprints
+	Wrap        openvpn.StaticKey  // the key of tls-auth or tls-crypt
+	CryptV2     openvpn.CryptV2Key // the server key of tls-crypt-v2
 
-	authorities []*x509.Certificate // those of CAs
-	chain       []*x509.Certificate // the own certificate and its issuers, as far as they are known
-	chainError  error               // a CA has the name of an issuer, and another key
-	// sum changes with the content of any of the files.
+	authorities []*x509.Certificate // the certificates in CAs
+	chain       []*x509.Certificate // the gateway's certificate and its issuers, as far as they are known
+	chainError  error               // set if a CA has the name of an issuer in chain, but has not made the signature
+	// sum is a digest of all key files. It changes with the content of any of them.
 	sum [sha256.Size]byte
 }
 
@@ -41,16 +41,16 @@ func (k Keys) Format(f fmt.State, _ rune) { io.WriteString(f, "[redacted]") }
 // Equal reports whether both came from files of the same content.
 func (k Keys) Equal(other Keys) bool { return k.sum == other.sum }
 
-// maxKeyFile is the size of the largest key file in bytes: that of package
-// openvpn, and room for a chain of certificates.
+// maxKeyFile is the size of the largest key file in bytes. It covers the limit of package openvpn, and has room for a
+// chain of certificates.
 const maxKeyFile = 64 << 10
 
-// readKeys reads the key files of an entry and notes what is wrong with them.
+// readKeys reads the key files of an entry into a.Keys, and reports what is wrong with them.
 func (p *parser) readKeys(a *attachment) {
-	if a.InPlace() { // its keys are read with its options
+	if a.InPlace() { // TakeServerFile has read the keys that the server.conf names
 		return
 	}
-	var all bytes.Buffer
+	var all bytes.Buffer // keyFile appends each file, as the input of Keys.sum
 	if a.Mode == ModeStatic {
 		a.Keys.Static = p.staticKey(a, "key", a.Key, &all)
 	}
@@ -59,7 +59,9 @@ func (p *parser) readKeys(a *attachment) {
 		if t.CA != "" {
 			p.authorities(a, &all)
 		}
-		_ = a.Keys.completeChain() // the peers may have stronger signatures, or be known by their fingerprints
+		// A weak signature in the own chain is no fault here: the peers may have stronger signatures, or be known by
+		// their fingerprints.
+		_ = a.Keys.completeChain()
 		if t.WrapKey != "" {
 			a.Keys.Wrap = p.staticKey(a, "tls.wrapKey", t.WrapKey, &all)
 		}
@@ -70,6 +72,7 @@ func (p *parser) readKeys(a *attachment) {
 	a.Keys.sum = sha256.Sum256(all.Bytes())
 }
 
+// staticKey reads an OpenVPN static key. The parameters are those of keyFile.
 func (p *parser) staticKey(a *attachment, key, path string, all *bytes.Buffer) openvpn.StaticKey {
 	text, ok := p.keyFile(a, key, path, true, all)
 	if !ok {
@@ -82,13 +85,14 @@ func (p *parser) staticKey(a *attachment, key, path string, all *bytes.Buffer) o
 	return k
 }
 
+// certificate reads the files of tls.cert and tls.key into a.Keys.
 func (p *parser) certificate(a *attachment, all *bytes.Buffer) {
 	cert, certRead := p.keyFile(a, "tls.cert", a.TLS.Cert, false, all)
 	key, keyRead := p.keyFile(a, "tls.key", a.TLS.Key, true, all)
 	if !certRead || !keyRead {
 		return
 	}
-	if passphrase(key) {
+	if isEncrypted(key) {
 		p.Fault(a.at("tls.key"), a.TLS.Key+": "+errEncrypted.Error(),
 			"an unencrypted key: openssl pkey -in "+filepath.Base(a.TLS.Key)+" -out NEW")
 		return
@@ -111,6 +115,7 @@ func (k *Keys) setCertificate(cert, key []byte) error {
 	return nil
 }
 
+// authorities reads the file of tls.ca into a.Keys.
 func (p *parser) authorities(a *attachment, all *bytes.Buffer) {
 	text, ok := p.keyFile(a, "tls.ca", a.TLS.CA, false, all)
 	if !ok {
@@ -134,7 +139,7 @@ func (k *Keys) setAuthorities(text []byte) error {
 	return nil
 }
 
-// parseAuthorities takes every certificate of the text or none.
+// parseAuthorities returns the certificates of a PEM text. It fails if any certificate is invalid, or if there is none.
 func parseAuthorities(text []byte) (certs []*x509.Certificate, _ error) {
 	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
 		if block.Type != "CERTIFICATE" {
@@ -152,10 +157,11 @@ func parseAuthorities(text []byte) (certs []*x509.Certificate, _ error) {
 	return certs, nil
 }
 
-// keyFile reads one file. A secret one must be readable by its owner only.
+// keyFile reads the file at path, which the YAML key named key of the entry gives, and appends the content to all.
+// If the file cannot be read, keyFile records a fault and returns false. It also returns false for an empty path.
 func (p *parser) keyFile(a *attachment, key, path string, secret bool, all *bytes.Buffer) ([]byte, bool) {
 	if path == "" {
-		return nil, false // is a fault already
+		return nil, false // the key is optional, or its absence is a fault already
 	}
 	text, problem, want := readFile(path, secret)
 	if problem != "" {
@@ -167,17 +173,19 @@ func (p *parser) keyFile(a *attachment, key, path string, secret bool, all *byte
 	return text, true
 }
 
+// readFile reads a small text file, such as a key, and normalises its encoding and its lines. If secret is set, only the
+// owner may have access to the file. After a failure, problem and want are the two parts of a fault.
 func readFile(path string, secret bool) (text []byte, problem, want string) {
 	want = "the path of a file, absolute or from the directory of this configuration"
 	f, err := os.Open(path)
 	if err != nil {
-		return nil, reason(err), want
+		return nil, withoutPath(err), want
 	}
 	defer f.Close()
 	info, err := f.Stat()
 	switch {
 	case err != nil:
-		return nil, reason(err), want
+		return nil, withoutPath(err), want
 	case !info.Mode().IsRegular():
 		return nil, "is not a regular file", want
 	case secret && info.Mode().Perm()&0o077 != 0:
@@ -186,7 +194,7 @@ func readFile(path string, secret bool) (text []byte, problem, want string) {
 	raw, err := io.ReadAll(io.LimitReader(f, maxKeyFile+1))
 	switch {
 	case err != nil:
-		return nil, reason(err), want
+		return nil, withoutPath(err), want
 	case len(raw) > maxKeyFile:
 		return nil, fmt.Sprintf("is larger than %d bytes", maxKeyFile), "a key file"
 	}
@@ -200,8 +208,8 @@ func readFile(path string, secret bool) (text []byte, problem, want string) {
 	return nil, "is binary (DER or PKCS#12), not text", "PEM; convert it with openssl x509, openssl pkey or openssl pkcs12"
 }
 
-// pemLines is text without what pasting puts around its lines: the boundaries
-// of PEM have to begin a line and to end it (RFC 7468, section 3).
+// pemLines removes the white space that pasting puts around the lines of text. The boundaries of PEM have to begin a
+// line and to end it (RFC 7468, section 3).
 func pemLines(text []byte) []byte {
 	var b bytes.Buffer
 	for line := range strings.Lines(plaintext.Spaces(string(text))) {
@@ -210,9 +218,9 @@ func pemLines(text []byte) []byte {
 	return b.Bytes()
 }
 
-// passphrase reports whether a private key can be read only with a passphrase:
-// PKCS #8 says so in its type, OpenSSL's older form in a header.
-func passphrase(key []byte) bool {
+// isEncrypted reports whether a private key can be read only with a passphrase.
+// PKCS #8 says so in the type of the PEM block, and OpenSSL's older form in a header.
+func isEncrypted(key []byte) bool {
 	for block, rest := pem.Decode(key); block != nil; block, rest = pem.Decode(rest) {
 		if block.Type == "ENCRYPTED PRIVATE KEY" || strings.Contains(block.Headers["Proc-Type"], "ENCRYPTED") {
 			return true
@@ -221,16 +229,16 @@ func passphrase(key []byte) bool {
 	return false
 }
 
-// reason is err without the path, which the fault names already.
-func reason(err error) string {
+// withoutPath returns the message of err without the path, which the fault names already.
+func withoutPath(err error) string {
 	if pathErr, ok := errors.AsType[*fs.PathError](err); ok {
 		return pathErr.Err.Error()
 	}
 	return err.Error()
 }
 
-// Endpoint is the part of o that package openvpn knows: without Device, Times
-// and Logger. It needs the Keys that Load read.
+// Endpoint converts o to the configuration of package openvpn. The caller adds Device, Times and Logger.
+// Endpoint needs the Keys that Load has read.
 func (o *OpenVPN) Endpoint() openvpn.Config {
 	c := openvpn.Config{
 		Name:        o.Name,
@@ -254,7 +262,9 @@ func (o *OpenVPN) Endpoint() openvpn.Config {
 		c.Static = &openvpn.Static{Key: o.Keys.Static, Direction: o.KeyDirection, Cipher: o.Cipher}
 		return c
 	}
-	c.ExitNotify = !o.NoExitNotify // only for a peer that has offered cc-exit, from OpenVPN 2.6 on, which restarts and does not exit
+	// The TLS modes notify by default. The notification goes only to a peer that has offered cc-exit, as OpenVPN 2.6 and
+	// later do. Such a peer restarts and does not exit.
+	c.ExitNotify = !o.NoExitNotify
 	c.TLS = o.endpointTLS()
 	for _, cipher := range o.DataCiphers {
 		c.Insecure = c.Insecure || cipher == openvpn.CipherNone
@@ -282,6 +292,7 @@ func (o *OpenVPN) endpointTLS() *openvpn.TLS {
 	if o.Renegotiate == 0 {
 		t.RenegInterval = -time.Second // never
 	}
+	// A subject that is only CN=NAME is compared with the peer's common name, and any other with the whole subject.
 	if name, ok := strings.CutPrefix(o.TLS.Subject, "CN="); ok && !strings.ContainsAny(name, ",+=\\") {
 		t.PeerName = name
 	} else {

@@ -9,7 +9,7 @@ import (
 
 // Metrics is where the Prometheus metrics and the status page are served. The zero value means nowhere.
 type Metrics struct {
-	Loopback netip.Addr // not valid: the overlay address
+	Loopback netip.Addr // the address of the listener; the zero value means the overlay address
 	Port     uint16
 }
 

@@ -23,15 +23,15 @@ type OpenVPN struct {
 	Mode      Mode
 	Transport openvpn.Transport
 	Listen    netip.AddrPort // an invalid address means every address; port 0 only with TCPConnect
-	Remote    string         // HOST or HOST:PORT; empty means to learn it from the first authentic packet
-	Float     bool
-	Device    string // name of the interface
+	Remote    string         // HOST or HOST:PORT; if empty, the first authentic packet gives the router's address
+	Float     bool           // accept authentic packets from other addresses than Remote
+	Device    string         // name of the interface
 	Tunnel    Tunnel
 
 	Key          string // static: path of the key file
 	KeyDirection openvpn.Direction
-	Cipher       openvpn.Cipher   // static: the cipher; tls: that for peers that do not negotiate, empty means none
-	DataCiphers  []openvpn.Cipher // tls: nil means the default of package openvpn
+	Cipher       openvpn.Cipher   // static: the cipher; tls: the fallback for peers that do not negotiate, or empty
+	DataCiphers  []openvpn.Cipher // tls: the ciphers to negotiate; nil means the default of package openvpn
 	Auth         openvpn.Digest
 	Compression  openvpn.Framing
 	Fragment     int     // bytes; 0 means off
@@ -41,11 +41,11 @@ type OpenVPN struct {
 	Ping         time.Duration
 	PingRestart  time.Duration
 	Renegotiate  time.Duration // 0 means never
-	ExitNotify   bool
-	NoExitNotify bool // the file says false; without the key, only the TLS modes notify
+	ExitNotify   bool          // the file has "exitNotify: true"
+	NoExitNotify bool          // the file has "exitNotify: false"; if neither field is set, only the TLS modes notify
 
-	Prefixes []netip.Prefix // behind the router; those of a server include Server.Prefixes, unless it is InPlace
-	Priority uint16         // of their routes
+	Prefixes []netip.Prefix // the networks behind the router; for a server that is not InPlace, also Server.Prefixes
+	Priority uint16         // the priority of the routes for Prefixes
 
 	Keys Keys
 }
@@ -69,24 +69,24 @@ type Tunnel struct {
 	MTU           int
 }
 
-// Ours are the addresses of the gateway.
-func (t Tunnel) Ours() []netip.Addr { return valid(t.Local, t.Local6) }
+// Ours returns the gateway's addresses in the tunnel.
+func (t Tunnel) Ours() []netip.Addr { return validAddrs(t.Local, t.Local6) }
 
-// Theirs are those of the other end.
-func (t Tunnel) Theirs() []netip.Addr { return valid(t.Peer, t.Peer6) }
+// Theirs returns the other end's addresses in the tunnel.
+func (t Tunnel) Theirs() []netip.Addr { return validAddrs(t.Peer, t.Peer6) }
 
-func valid(addrs ...netip.Addr) []netip.Addr {
+func validAddrs(addrs ...netip.Addr) []netip.Addr {
 	return slices.DeleteFunc(addrs, func(a netip.Addr) bool { return !a.IsValid() })
 }
 
-// TLS is what the TLS modes need besides.
+// TLS is the key "tls" of an entry, which all modes but static need.
 type TLS struct {
 	Cert, Key        string // paths
 	CA               string // path; empty with fingerprints alone
 	PeerFingerprints []openvpn.Fingerprint
-	Subject          string // CN=NAME alone is compared with the common name, anything else with the whole subject
-	Wrap             openvpn.Wrap
-	WrapKey          string // path
+	Subject          string       // CN=NAME alone is compared with the common name, anything else with the whole subject
+	Wrap             openvpn.Wrap // the protection of the control channel: none, tls-auth or tls-crypt
+	WrapKey          string       // path
 	WrapDirection    openvpn.Direction
 	MinVersion       uint16 // as in crypto/tls
 }
@@ -112,22 +112,26 @@ const (
 	maxHost         = 253 // RFC 1035, section 2.3.4, without the length bytes at both ends
 )
 
-// attachment is an entry while it is read.
+// attachment is an entry of the list openvpn while the parser reads and checks it.
 type attachment struct {
 	OpenVPN
-	path string // such as openvpn[1]
+	path string // the field of the entry, such as openvpn[1]
 }
 
+// at returns the field of one of the entry's keys, such as openvpn[1].listen.
 func (a *attachment) at(key string) string { return a.path + "." + key }
 
-// openvpn reads the list.
+// openvpn reads the list openvpn. An entry either names a server.conf (see inPlace) or has all its settings in YAML.
 func (p *parser) openvpn(n *yaml.Node, field string) []*attachment {
 	var list []*attachment
 	p.List(n, field, "a list of attachments, each with \"name:\" and \"mode:\"", MaxAttachments, func(n *yaml.Node, field string) {
 		a := &attachment{path: field}
-		a.Tunnel.MTU, a.Auth = defaultTunnelMTU, openvpn.DigestSHA1
-		a.Ping, a.PingRestart, a.Renegotiate = defaultPing, defaultPingRestart, defaultRenegotiate
-		p.Variant("{server: {config: server.conf}}")
+		a.Tunnel.MTU = defaultTunnelMTU
+		a.Auth = openvpn.DigestSHA1
+		a.Ping = defaultPing
+		a.PingRestart = defaultPingRestart
+		a.Renegotiate = defaultRenegotiate
+		p.Variant("{server: {config: server.conf}}") // adds that form to the JSON schema
 		if namesServerFile(n) {
 			p.inPlace(a, n)
 			list = append(list, a)
@@ -139,16 +143,17 @@ func (p *parser) openvpn(n *yaml.Node, field string) []*attachment {
 			list = append(list, a)
 		}
 	})
-	p.checkTogether(list)
+	p.checkAttachmentPairs(list)
 	return list
 }
 
-// attachment reads the keys of one entry, each for itself.
+// attachment reads the keys of one entry. checkAttachment later checks that the keys fit together.
 func (p *parser) attachment(a *attachment, n *yaml.Node) {
 	r := &p.Reader
 	p.Variant("{mode: server}")
 	mode := valueOf(n, "mode")
 	isServer := mode != nil && mode.Value == string(ModeServer)
+	// requiredOfTunnel declares a key that a point-to-point tunnel needs, and that a server may leave out.
 	requiredOfTunnel := func(name, want string, read yamldoc.Read) yamldoc.Key {
 		if isServer {
 			return yamldoc.Optional(name, read)
@@ -211,6 +216,7 @@ func (p *parser) tunnel(t *Tunnel, n *yaml.Node, field string) {
 	)
 }
 
+// checkTunnel reports a point-to-point tunnel that lacks addresses, or whose MTU is too small for IPv6.
 func (p *parser) checkTunnel(t *Tunnel, field string) {
 	if p.Broken(field) {
 		return
@@ -218,14 +224,15 @@ func (p *parser) checkTunnel(t *Tunnel, field string) {
 	if !t.Local.IsValid() && !t.Peer.IsValid() && !t.Local6.IsValid() && !t.Peer6.IsValid() {
 		p.Fault(field, "has no addresses", "those of both ends, such as local: 10.90.0.1 and peer: 10.90.0.2")
 	}
-	p.addrPair(field, "local", "peer", t.Local, t.Peer)
-	p.addrPair(field, "local6", "peer6", t.Local6, t.Peer6)
+	p.checkAddrPair(field, "local", "peer", t.Local, t.Peer)
+	p.checkAddrPair(field, "local6", "peer6", t.Local6, t.Peer6)
 	if t.Local6.IsValid() && t.MTU < minMTU {
 		p.Fault(field+".mtu", fmt.Sprint(t.MTU), fmt.Sprintf("at least %d with IPv6 addresses", minMTU))
 	}
 }
 
-func (p *parser) addrPair(field, localKey, peerKey string, local, peer netip.Addr) {
+// checkAddrPair checks the tunnel addresses of one address family: both ends have distinct addresses, or neither has one.
+func (p *parser) checkAddrPair(field, localKey, peerKey string, local, peer netip.Addr) {
 	switch {
 	case local.IsValid() && !peer.IsValid():
 		p.Fault(field, "has "+localKey+" without "+peerKey, "both or none")
@@ -236,9 +243,10 @@ func (p *parser) addrPair(field, localKey, peerKey string, local, peer netip.Add
 	}
 }
 
-// tls returns nil for what is no mapping.
+// tls reads and checks the key "tls" of an entry. It returns nil if n is not a mapping.
 func (p *parser) tls(n *yaml.Node, field string) *TLS {
-	r, t := &p.Reader, &TLS{MinVersion: tls.VersionTLS12}
+	r := &p.Reader
+	t := &TLS{MinVersion: tls.VersionTLS12}
 	p.Mapping(n, field, "\"cert:\", \"key:\" and \"ca:\" or \"peerFingerprints:\" below it",
 		yamldoc.Required("cert", "\"cert:\" with the path of this gateway's certificate for the router", p.Path(&t.Cert)),
 		yamldoc.Required("key", "\"key:\" with the path of its private key", p.Path(&t.Key)),

@@ -39,6 +39,7 @@ func ReadClientDir(path string) (ClientDir, error) {
 	return ClientDir{path, hex.EncodeToString(sum.Sum(nil)[:6])}, nil
 }
 
+// clientDir reads the key server.imported.
 func (p *parser) clientDir(out *ClientDir) yamldoc.Read {
 	const want = `"dir:" and "digest:", as meshd 0.5.0 wrote them`
 	return func(n *yaml.Node, field string) {

@@ -34,7 +34,7 @@ func (o *OpenVPN) ReadCRLs() ([]*x509.RevocationList, error) {
 	return lists, nil
 }
 
-// parseCRLs takes every list of the text or none. One of the authorities must have signed each list.
+// parseCRLs returns the CRLs of a PEM text. It fails unless each CRL is complete and signed by one of the authorities.
 func parseCRLs(text []byte, authorities []*x509.Certificate) (lists []*x509.RevocationList, _ error) {
 	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
 		list, err := parseCRL(block.Bytes)
@@ -49,6 +49,7 @@ func parseCRLs(text []byte, authorities []*x509.Certificate) (lists []*x509.Revo
 		}
 		lists = append(lists, list)
 	}
+	// pem.Decode skips a damaged or truncated block, so the number of CRLs must equal the number of BEGIN lines.
 	if len(lists) == 0 || len(lists) != bytes.Count(text, []byte("-----BEGIN")) {
 		return nil, errors.New("not a complete CRL in PEM form")
 	}
@@ -61,14 +62,18 @@ type signedCRL struct{ TBS, Algorithm, Signature asn1.RawValue }
 // crlVersion2 is the first field of a TBSCertList in DER. Version 1 lacks the field.
 const crlVersion2 = "\x02\x01\x01"
 
-// parseCRL also reads version 1, which openssl ca makes without extensions and which package x509 refuses.
+// parseCRL is x509.ParseRevocationList, but also reads version 1. openssl ca makes that version if a CRL has no
+// extensions, and package x509 refuses it. parseCRL therefore inserts the version field and parses the result.
+// It then restores the original bytes, because the signature covers those.
 func parseCRL(der []byte) (*x509.RevocationList, error) {
 	var crl signedCRL
-	if _, err := asn1.Unmarshal(der, &crl); err != nil || bytes.HasPrefix(crl.TBS.Bytes, []byte{asn1.TagInteger}) {
+	_, err := asn1.Unmarshal(der, &crl)
+	hasVersion := bytes.HasPrefix(crl.TBS.Bytes, []byte{asn1.TagInteger})
+	if err != nil || hasVersion {
 		return x509.ParseRevocationList(der)
 	}
 	signed := crl.TBS.FullBytes
-	crl.TBS.FullBytes = nil
+	crl.TBS.FullBytes = nil // Marshal then encodes Bytes
 	crl.TBS.Bytes = append([]byte(crlVersion2), crl.TBS.Bytes...)
 	converted, err := asn1.Marshal(crl)
 	if err != nil {
@@ -83,7 +88,7 @@ func parseCRL(der []byte) (*x509.RevocationList, error) {
 	return list, nil
 }
 
-// ReadLeases reads the addresses that OpenVPN has given to the clients. As for OpenVPN, a missing file has none.
+// ReadLeases reads the addresses that OpenVPN has given to the clients. As in OpenVPN, a missing file means no leases.
 func (s *Server) ReadLeases() (map[string]netip.Addr, error) {
 	text, err := serverconf.ReadFile(s.Leases)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -101,15 +106,16 @@ func ParseLeases(file, text string) (map[string]netip.Addr, error) {
 			continue
 		}
 		fields := strings.Split(line, ",")
-		last := len(fields) - 1
-		if last > 1 && !strings.Contains(fields[last], ".") {
-			last--
+		ipv4At := len(fields) - 1 // the fields before the IPv4 address are the name
+		if ipv4At > 1 && !strings.Contains(fields[ipv4At], ".") {
+			ipv4At-- // the last field is IPV6
 		}
-		addr, _ := netip.ParseAddr(strings.TrimSpace(fields[last]))
-		if last == 0 || !addr.Is4() {
+		addr, _ := netip.ParseAddr(strings.TrimSpace(fields[ipv4At])) // an error gives an address that is not Is4
+		if ipv4At == 0 || !addr.Is4() {
 			return nil, fmt.Errorf("%s:%d: not NAME,ADDRESS", file, i+1)
 		}
-		leases[strings.ReplaceAll(strings.Join(fields[:last], ","), "/", "_")] = addr
+		name := strings.ReplaceAll(strings.Join(fields[:ipv4At], ","), "/", "_") // as the key "name" of a client has it
+		leases[name] = addr
 	}
 	return leases, nil
 }

@@ -18,7 +18,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
-// This file reads the entries that name a server.conf, into the same OpenVPN as the entries that spell a server out.
+// This file reads the entries of a "server in place": an OpenVPN server whose settings stay in its server.conf, which the
+// key server.config names. The result is the same type OpenVPN as for a server whose settings are in meshd.yaml.
 
 // InPlace reports whether the entry names a server.conf. Such a server behaves like OpenVPN, and needs no grant.
 func (o *OpenVPN) InPlace() bool { return o.Server != nil && o.Server.Source.File != "" }
@@ -31,18 +32,26 @@ func (o *OpenVPN) Routed() []netip.Prefix {
 	if o.Server == nil || o.Server.File == nil {
 		return nil
 	}
-	isTooWide := func(p netip.Prefix) bool { return p.Bits() < 8 || p.Addr().Is6() && p.Bits() < 16 } // for a grant
+	isTooWide := func(p netip.Prefix) bool { // no certificate can grant such a prefix
+		if p.Addr().Is6() {
+			return p.Bits() < 16
+		}
+		return p.Bits() < 8
+	}
 	return Outermost(slices.DeleteFunc(o.Server.File.Prefixes(), isTooWide))
 }
 
-// MeshRoutes returns the part of the mesh's prefixes that a server pushes.
+// MeshRoutes returns the routes that a server pushes to its clients, out of known, the prefixes of the mesh.
 func (o *OpenVPN) MeshRoutes(known []netip.Prefix) []netip.Prefix {
 	if !o.JoinsMesh() {
 		return nil
 	}
 	own := append(o.Routed(), o.Prefixes...)
-	pushesOwn := o.Server.Settings.ClientToClient && !o.InPlace() // otherwise the file says which clients reach each other
-	return Outermost(slices.DeleteFunc(slices.Clone(known), func(p netip.Prefix) bool { return !pushesOwn && Covers(own, p) }))
+	// The server's own prefixes are pushed only with clientToClient. For a server in place, the server.conf alone says
+	// which clients reach each other.
+	pushesOwn := o.Server.Settings.ClientToClient && !o.InPlace()
+	isLeftOut := func(p netip.Prefix) bool { return !pushesOwn && Covers(own, p) }
+	return Outermost(slices.DeleteFunc(slices.Clone(known), isLeftOut))
 }
 
 // namesServerFile reports whether the mapping of an entry has the key server.config.
@@ -51,6 +60,7 @@ func namesServerFile(n *yaml.Node) bool {
 	return server != nil && valueOf(server, "config") != nil
 }
 
+// valueOf returns the value of a key in the mapping n. It returns nil if n is no mapping or lacks the key.
 func valueOf(n *yaml.Node, key string) *yaml.Node {
 	for i := 1; i < len(n.Content) && n.Kind == yaml.MappingNode; i += 2 {
 		if n.Content[i-1].Value == key {
@@ -60,7 +70,7 @@ func valueOf(n *yaml.Node, key string) *yaml.Node {
 	return nil
 }
 
-// inPlace reads such an entry and its files.
+// inPlace reads an entry that names a server.conf. Unless p.files is noFiles, it also reads the server.conf and its keys.
 func (p *parser) inPlace(a *attachment, n *yaml.Node) {
 	s := &Server{Source: serverconf.Source{Version: serverconf.DefaultVersion}}
 	a.Server = s
@@ -91,6 +101,7 @@ func (p *parser) inPlace(a *attachment, n *yaml.Node) {
 	if p.files == allFiles && len(refusals) == 0 {
 		refusals, _ = a.CheckServerFiles()
 	}
+	// With allFiles, a refusal is a fault of the whole configuration. With keyFiles, a refusal stops only this server.
 	for _, refusal := range refusals {
 		text := refusal.Error()
 		if refusal.Fix != "" {
@@ -106,6 +117,7 @@ func (p *parser) inPlace(a *attachment, n *yaml.Node) {
 	}
 }
 
+// optionLines reads a list of lines in the syntax of a server.conf.
 func (p *parser) optionLines(out *[]string) yamldoc.Read {
 	const want = `a line of an OpenVPN file, such as "crl-verify crl.pem"`
 	return func(n *yaml.Node, field string) {
@@ -117,12 +129,13 @@ func (p *parser) optionLines(out *[]string) yamldoc.Read {
 }
 
 // TakeServerFile fills an entry from the options of its server.conf, and reads the keys. The entry needs Server.Source.
+// The refusals say why the server cannot run.
 func (o *OpenVPN) TakeServerFile(report serverconf.Report) (refusals inputerr.List) {
 	f := report.Server
 	if f == nil {
 		return report.Refusals
 	}
-	o.Keys, refusals = readServerKeys(report.Keys)
+	o.Keys, refusals = readInPlaceKeys(report.Keys)
 	if len(refusals) > 0 {
 		return refusals
 	}
@@ -148,7 +161,7 @@ func (o *OpenVPN) TakeServerFile(report serverconf.Report) (refusals inputerr.Li
 	return nil
 }
 
-// CheckServerFiles reads the files that a server in place reads while it runs.
+// CheckServerFiles checks the files that a server in place reads while it runs: the clients' files, the CRLs and the leases.
 func (o *OpenVPN) CheckServerFiles() (refusals, warnings inputerr.List) {
 	clients := o.Server.File.ReadClients()
 	refusals = clients.Refusals
@@ -161,13 +174,14 @@ func (o *OpenVPN) CheckServerFiles() (refusals, warnings inputerr.List) {
 	return refusals, clients.Warnings
 }
 
-// readServerKeys accepts keys that other users can read, as OpenVPN does.
-func readServerKeys(options map[string]serverconf.Option) (k Keys, refusals inputerr.List) {
+// readInPlaceKeys reads the keys and certificates of a server.conf. options has the options that name them or have them
+// inline, by name. As OpenVPN does, readInPlaceKeys accepts key files that other users can read.
+func readInPlaceKeys(options map[string]serverconf.Option) (k Keys, refusals inputerr.List) {
 	refuse := func(name, problem, want string) {
 		refusals = append(refusals, options[name].Message(problem, "name "+want))
 	}
 	texts := make(map[string][]byte)
-	var all bytes.Buffer
+	var all bytes.Buffer // the input of Keys.sum
 	for _, name := range serverconf.KeyOptions {
 		o, found := options[name]
 		if !found {
@@ -176,7 +190,8 @@ func readServerKeys(options map[string]serverconf.Option) (k Keys, refusals inpu
 		text := pemLines([]byte(o.Inline))
 		if o.Inline == "" {
 			var problem string
-			if text, problem, _ = readFile(o.Args[0], false); problem != "" {
+			text, problem, _ = readFile(o.Args[0], false)
+			if problem != "" {
 				refuse(name, o.Args[0]+": "+problem, "a readable file in PEM form")
 			}
 		}
@@ -187,7 +202,7 @@ func readServerKeys(options map[string]serverconf.Option) (k Keys, refusals inpu
 		return k, refusals
 	}
 	k.sum = sha256.Sum256(all.Bytes())
-	if passphrase(texts["key"]) {
+	if isEncrypted(texts["key"]) {
 		refuse("key", errEncrypted.Error(), "an unencrypted copy: openssl pkey -in KEY -out NEW")
 	} else if err := k.setCertificate(slices.Concat(texts["cert"], texts["extra-certs"]), texts["key"]); err != nil {
 		refuse("cert", err.Error(), wantKeyPair)
@@ -199,7 +214,7 @@ func readServerKeys(options map[string]serverconf.Option) (k Keys, refusals inpu
 		var err error
 		if name == "tls-crypt-v2" {
 			k.CryptV2, err = openvpn.ParseCryptV2Key(text)
-		} else if strings.HasPrefix(name, "tls-") {
+		} else if strings.HasPrefix(name, "tls-") { // tls-auth or tls-crypt
 			k.Wrap, err = openvpn.ParseStaticKey(text)
 		}
 		if err != nil {
@@ -221,7 +236,7 @@ func replacement(f *serverconf.Server) *openvpn.Replacement {
 	}
 }
 
-// announceInPlace adds to a server in place the parts of its prefixes that the key announce has.
+// announceInPlace adds to a.Prefixes each prefix of the key announce that lies within the networks of a, a server in place.
 func announceInPlace(c *Config, a *attachment) {
 	for _, r := range c.Routes {
 		if Covers(a.Routed(), r.Prefix) && !Covers(a.Prefixes, r.Prefix) {

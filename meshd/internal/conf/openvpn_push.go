@@ -8,7 +8,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
-// pushed returns the options that any client gets.
+// pushed returns every option that the server pushes to at least one client.
 func (s *Server) pushed() []string {
 	options := slices.Concat(s.Settings.Push, s.Settings.Others.Push)
 	for _, c := range s.Settings.Clients {
@@ -19,8 +19,8 @@ func (s *Server) pushed() []string {
 	return options
 }
 
-// PushedRoutes returns the prefixes that pushed options route into the tunnel, ascending. Default routes and their
-// substitutes, such as 0.0.0.0/1 and 2000::/3, only set internet.
+// PushedRoutes returns the prefixes that pushed options route into the tunnel, ascending. It leaves out default routes
+// and their substitutes, such as 0.0.0.0/1 and 2000::/3. internet reports whether the server pushes such a route.
 func (s *Server) PushedRoutes() (routes []netip.Prefix, internet bool) {
 	for _, option := range s.pushed() {
 		for _, p := range openvpn.RoutesOf(option) {
@@ -40,11 +40,12 @@ func (s *Server) PushedRoutes() (routes []netip.Prefix, internet bool) {
 // PushedAsDNS returns the server's own addresses that clients get as their DNS server.
 func (s *Server) PushedAsDNS() (addrs []netip.Addr) {
 	for _, subnet := range s.Pool.Subnets() {
-		own := subnet.Addr().Next()
-		if slices.ContainsFunc(s.pushed(), func(option string) bool {
+		own := subnet.Addr().Next() // the server has the first address of each subnet
+		namesOwnAsDNS := func(option string) bool {
 			isDNS := strings.HasPrefix(option, "dhcp-option DNS") || strings.HasPrefix(option, "dns server ")
 			return isDNS && slices.Contains(strings.Fields(option), own.String())
-		}) {
+		}
+		if slices.ContainsFunc(s.pushed(), namesOwnAsDNS) {
 			addrs = append(addrs, own)
 		}
 	}

@@ -22,15 +22,15 @@ import (
 type Server struct {
 	Reloadable
 
-	Pool          openvpn.Pool
-	CryptV2Key    string // path, or empty
-	Leases        string // path of OpenVPN's ifconfig-pool-persist file, or empty
-	RemoteCertTLS bool
-	DuplicateCN   bool
+	Pool          openvpn.Pool // the addresses for clients
+	CryptV2Key    string       // path, or empty
+	Leases        string       // path of OpenVPN's ifconfig-pool-persist file, or empty
+	RemoteCertTLS bool         // a client's certificate must have the key usage of a client
+	DuplicateCN   bool         // several clients with one common name may be connected at once
 	MaxClients    int
 
-	// Source names the server.conf of a server in place. File is its content, unless Fault says why the server cannot run or
-	// the configuration was read without its files.
+	// These fields are only for a server in place; see OpenVPN.InPlace. Source names the server.conf, and File is its content.
+	// Fault says why the server cannot run. File is nil if the server.conf or its keys were refused, or were not read.
 	Source serverconf.Source
 	File   *serverconf.Server
 	Fault  string
@@ -48,19 +48,19 @@ type Reloadable struct {
 
 const maxPushOptions = 256
 
-// server returns nil for what is no mapping.
+// server reads the key "server" of an entry that has its settings in YAML. It returns nil if n is not a mapping.
 func (p *parser) server(n *yaml.Node, field string) *Server {
 	s := &Server{Reloadable: Reloadable{MeshRoutes: true}, MaxClients: openvpn.DefaultMaxClients}
 	var topology string
 	subnet := func(out *netip.Prefix) yamldoc.Read {
 		return func(n *yaml.Node, field string) {
-			if prefix, ok := p.Prefix(n, field); ok && p.lan(new([]lan), field, prefix) {
+			if prefix, ok := p.Prefix(n, field); ok && p.checkLAN(new([]seenLAN), field, prefix) {
 				*out = prefix
 			}
 		}
 	}
-	var dynamic [2]netip.Addr
-	fields := make(map[string]string) // of the clients, by name
+	var dynamic [2]netip.Addr         // the first and the last address of "range"
+	fields := make(map[string]string) // the field of each client, by its name
 	p.Mapping(n, field, `"subnet:" below it`,
 		yamldoc.Required("subnet", `"config:" with a server.conf, or "subnet:" with the addresses for clients, such as 10.8.0.0/24`,
 			subnet(&s.Pool.Subnet)),
@@ -96,19 +96,21 @@ func (p *parser) server(n *yaml.Node, field string) *Server {
 	return s
 }
 
+// checkAddresses checks the pool, and the fixed addresses and prefixes of the clients. Those of the enabled clients must
+// not overlap. clients has the field of each client, by its name.
 func (p *parser) checkAddresses(s *Server, field string, clients map[string]string) {
 	if err := s.Pool.Validate(); err != nil {
 		p.Fault(field, err.Error(), "such as subnet: 10.8.0.0/24, subnet6: fd08::/64 and range: 10.8.0.128-10.8.0.191")
 		return
 	}
-	var seen []lan
+	var seen []seenLAN
 	for _, name := range slices.Sorted(maps.Keys(clients)) {
 		c := s.Settings.Clients[name]
 		if err := s.Pool.CheckClient(c); err != nil {
 			p.Fault(clients[name], err.Error(), "addresses within the subnets of the server, and prefixes outside them")
 		} else if !c.Disabled {
 			for _, prefix := range c.Fixed() {
-				p.lan(&seen, clients[name], prefix)
+				p.checkLAN(&seen, clients[name], prefix)
 			}
 		}
 	}
@@ -121,6 +123,7 @@ func parseAddressRange(text string) ([2]netip.Addr, error) {
 	return [2]netip.Addr{first, last}, errors.Join(badFirst, badLast)
 }
 
+// clients reads the list server.clients into a map by name. It records the field of each client in fields.
 func (p *parser) clients(n *yaml.Node, field string, fields map[string]string) map[string]openvpn.ClientConfig {
 	const wantName = `the common name of the client's certificate, with "_" in place of "/"`
 	isName := func(text string) bool {
@@ -143,7 +146,7 @@ func (p *parser) clients(n *yaml.Node, field string, fields map[string]string) m
 	return clients
 }
 
-// clientKeys are the keys that otherClients has too.
+// clientKeys returns the keys that an item of "clients" and "otherClients" have in common.
 func (p *parser) clientKeys(c *openvpn.ClientConfig) []yamldoc.Key {
 	return []yamldoc.Key{
 		yamldoc.Optional("disable", p.Bool(&c.Disabled)),
@@ -165,7 +168,8 @@ func (p *parser) pushOptions(out *[]string) yamldoc.Read {
 	}
 }
 
-// checkServer also completes the prefixes of the entry.
+// checkServer checks an entry in mode server, and adds Server.Prefixes to the prefixes of the entry.
+// need reports a key if it is missing.
 func (p *parser) checkServer(a *attachment, need func(key, want string)) {
 	need("server", `"server:" with "subnet:" below it`)
 	for _, key := range []string{"remote", "float", "exitNotify", "tunnel.local", "tunnel.peer", "tunnel.local6", "tunnel.peer6"} {
@@ -205,6 +209,7 @@ func (s *Server) Prefixes() []netip.Prefix {
 
 // Outermost returns the prefixes that no other prefix of the list covers, ascending.
 func Outermost(list []netip.Prefix) (out []netip.Prefix) {
+	// In this order, a prefix comes before all prefixes that it covers.
 	for _, p := range slices.SortedFunc(slices.Values(list), netip.Prefix.Compare) {
 		if len(out) == 0 || !out[len(out)-1].Overlaps(p) {
 			out = append(out, p)
@@ -220,10 +225,11 @@ func (a *attachment) notSharedWith(b *attachment) []netip.Prefix {
 		return a.Prefixes
 	}
 	subnets := append(a.Server.Pool.Subnets(), b.Server.Pool.Subnets()...)
-	return slices.DeleteFunc(slices.Clone(a.Prefixes), func(p netip.Prefix) bool { return slices.Contains(b.Prefixes, p) && !slices.Contains(subnets, p) })
+	isShared := func(p netip.Prefix) bool { return slices.Contains(b.Prefixes, p) && !slices.Contains(subnets, p) }
+	return slices.DeleteFunc(slices.Clone(a.Prefixes), isShared)
 }
 
-// readServerKeys reads the files that only a server has.
+// readInPlaceKeys reads the tls-crypt-v2 key of a server. With allFiles, it also checks the CRLs and the leases.
 func (p *parser) readServerKeys(a *attachment, all *bytes.Buffer) {
 	var err error
 	if text, ok := p.keyFile(a, "server.cryptV2Key", a.Server.CryptV2Key, true, all); ok {
@@ -235,6 +241,7 @@ func (p *parser) readServerKeys(a *attachment, all *bytes.Buffer) {
 	if p.files != allFiles {
 		return
 	}
+	// Without CAs no CRL can be verified, and the missing CAs are a fault already.
 	if _, err := a.ReadCRLs(); err != nil && a.Keys.CAs != nil {
 		p.Fault(a.at("server.crl"), err.Error(), "the file that easyrsa gen-crl or openssl ca -gencrl makes")
 	}

@@ -16,12 +16,12 @@ type Faults = yamldoc.Faults
 type fileScope int
 
 const (
-	noFiles fileScope = iota
-	keyFiles
-	allFiles // also the CRLs and leases, which a running OpenVPN server reads itself
+	noFiles  fileScope = iota // only the text of the configuration is checked
+	keyFiles                  // keys, certificates, the file of proxyAuth, and each server.conf
+	allFiles                  // also the CRLs and leases, which a running OpenVPN server reads itself
 )
 
-// parser reads the nodes of a file.
+// parser reads the YAML nodes of one file. The embedded Reader collects the faults and warnings.
 type parser struct {
 	yamldoc.Reader
 	files       fileScope
@@ -36,10 +36,12 @@ func Parse(name string, b []byte) (*Config, error) {
 	return parse(name, b, DefaultState, noFiles)
 }
 
+// parse implements Parse, Load and their variants. state is the default of the key state.
 func parse(name string, b []byte, state string, files fileScope) (*Config, error) {
 	p := &parser{Reader: yamldoc.Reader{Report: yamldoc.Report{File: name}, Meant: synonyms}, files: files}
 	c := Default()
-	c.File, c.State = name, state
+	c.File = name
+	c.State = state
 	if len(b) > MaxSize {
 		p.Fault("", fmt.Sprintf("larger than %d bytes", MaxSize), "a configuration of a few kilobytes")
 	} else if root := p.Document(b, "lines such as \"port: 17946\""); root != nil {

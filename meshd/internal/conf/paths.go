@@ -26,7 +26,7 @@ func (p *parser) paths(n *yaml.Node, field string) (out []overlay.PathRule) {
 			yamldoc.Optional("via", p.Matched(&rule.Via, "the name of a gateway in lower case", gatewayName.MatchString)),
 		)
 		switch {
-		case rule.To == "" || rule.Use == "":
+		case rule.To == "" || rule.Use == "": // Mapping has reported the missing or invalid key
 		case rule.Via != "" && rule.Use != overlay.PathUseRelay:
 			p.Fault(field+".via", "names a relay, but the rule has use: "+string(rule.Use), `"use: relay", or no "via:"`)
 		case rule.Via == rule.To:

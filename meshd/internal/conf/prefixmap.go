@@ -11,17 +11,22 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
+// prefixMap reads the key map, which gives LANs other prefixes in the mesh.
 func (p *parser) prefixMap(out *overlay.PrefixMap) yamldoc.Read {
 	const want = `lines such as "192.168.1.0/24: 10.200.7.0/24": a LAN, and a prefix of the same length for it in the mesh`
 	return func(n *yaml.Node, field string) {
-		if len(n.Content) > 2*maxRoutes {
+		if len(n.Content) > 2*maxRoutes { // Content has a key and a value for each entry
 			p.Fault(field, fmt.Sprintf("%d entries", len(n.Content)/2), fmt.Sprintf("at most %d", maxRoutes))
 			return
 		}
 		p.pairs(n, field, want, func(key, value *yaml.Node, field string) {
 			from, okFrom := p.Prefix(key, field)
 			to, okTo := p.Prefix(value, field)
-			if !okFrom || !okTo || !p.lan(new([]lan), field, from) || !p.lan(new([]lan), field, to) {
+			if !okFrom || !okTo {
+				return
+			}
+			// Each prefix is checked alone, with an empty list. Validate compares the entries with each other.
+			if !p.checkLAN(new([]seenLAN), field, from) || !p.checkLAN(new([]seenLAN), field, to) {
 				return
 			}
 			next := append(slices.Clip(*out), overlay.PrefixMapping{LAN: from, Mesh: to})
@@ -34,11 +39,13 @@ func (p *parser) prefixMap(out *overlay.PrefixMap) yamldoc.Read {
 	}
 }
 
+// checkMap reports a mapped LAN that announce lists by its local prefix, and mappings that overlap the prefixes of an
+// attached router or peer.
 func (p *parser) checkMap(c *Config) {
 	if len(c.Map) > 0 {
 		p.needTable(c, "map")
 	}
-	attached := func(m overlay.PrefixMapping, name string, prefixes []netip.Prefix) {
+	checkAttached := func(m overlay.PrefixMapping, name string, prefixes []netip.Prefix) {
 		if slices.ContainsFunc(prefixes, m.LAN.Overlaps) || slices.ContainsFunc(prefixes, m.Mesh.Overlaps) {
 			p.Fault("map", fmt.Sprintf("%v: %v overlaps the prefixes of %s", m.LAN, m.Mesh, name), "attached routers and peers outside of mapped prefixes")
 		}
@@ -48,10 +55,10 @@ func (p *parser) checkMap(c *Config) {
 			p.Fault("announce", fmt.Sprintf("%v is mapped", m.LAN), m.Mesh.String()+", its prefix in the mesh")
 		}
 		for _, o := range c.OpenVPN {
-			attached(m, o.Name, o.Prefixes)
+			checkAttached(m, o.Name, o.Prefixes)
 		}
 		for _, w := range c.WireGuard {
-			attached(m, w.Name, w.Prefixes)
+			checkAttached(m, w.Name, w.Prefixes)
 		}
 	}
 }

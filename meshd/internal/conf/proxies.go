@@ -19,11 +19,11 @@ import (
 
 // Proxies are the keys that connect a gateway with device netstack to its host.
 type Proxies struct {
-	Listen  netip.AddrPort // of the SOCKS5 and HTTP proxy; not valid: none
+	Listen  netip.AddrPort // the address of the SOCKS5 and HTTP proxy; the zero value means no proxy
 	Auth    ProxyAuth
 	Forward []Forward
 	Expose  []Expose
-	LAN     []netip.Prefix // what is served through sockets of the host
+	LAN     []netip.Prefix // the networks that other sites reach through sockets of the host
 }
 
 // IsZero reports whether none of the keys is set.
@@ -33,8 +33,8 @@ func (p Proxies) IsZero() bool {
 
 // ProxyAuth is the user name and password that the proxy requires. The zero value requires none.
 type ProxyAuth struct {
-	File   string
-	Digest [sha256.Size]byte // of USER:PASSWORD, as Load found it
+	File   string            // the path of a file with USER:PASSWORD
+	Digest [sha256.Size]byte // the digest of USER:PASSWORD, as Load found it
 }
 
 // Required reports whether clients must authenticate.
@@ -97,9 +97,9 @@ func ParseListen(text string) (netip.AddrPort, error) {
 func (p *parser) proxyAuth(out *ProxyAuth) yamldoc.Read { return p.Path(&out.File) }
 
 func (p *parser) proxyLAN(n *yaml.Node, field string) (list []netip.Prefix) {
-	var seen []lan
+	var seen []seenLAN
 	p.List(n, field, "a list of prefixes", maxRoutes, func(n *yaml.Node, field string) {
-		if prefix, ok := p.Prefix(n, field); ok && p.lan(&seen, field, prefix) {
+		if prefix, ok := p.Prefix(n, field); ok && p.checkLAN(&seen, field, prefix) {
 			list = append(list, prefix)
 		}
 	})
@@ -142,17 +142,20 @@ func (p *parser) exposed(n *yaml.Node, field string) (list []Expose) {
 func (p *parser) target(out *string, want string) yamldoc.Read {
 	return p.Matched(out, want, func(text string) bool {
 		host, port, err := net.SplitHostPort(text)
-		if _, portErr := portNumber(port); err != nil || portErr != nil {
+		_, portErr := portNumber(port)
+		if err != nil || portErr != nil {
 			return false
 		}
 		if addr, err := netip.ParseAddr(host); err == nil {
 			return !addr.IsUnspecified() && !addr.IsMulticast()
 		}
-		return host != "" && len(host) <= maxHost && strings.Trim(strings.ToLower(host), "abcdefghijklmnopqrstuvwxyz0123456789.-_") == ""
+		onlyNameCharacters := strings.Trim(strings.ToLower(host), "abcdefghijklmnopqrstuvwxyz0123456789.-_") == ""
+		return host != "" && len(host) <= maxHost && onlyNameCharacters
 	})
 }
 
-// checkProxies reports conflicts with the rest of the configuration.
+// checkProxies reports proxy keys on a gateway without device netstack, and listeners that share an address.
+// It also reads the file of proxyAuth.
 func (p *parser) checkProxies(c *Config) {
 	for _, key := range []string{"proxy", "proxyAuth", "forward", "expose", "proxyLAN"} {
 		if p.Written(key) && c.Device != overlay.DeviceNetstack {

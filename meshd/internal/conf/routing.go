@@ -7,6 +7,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
+// routing reads the key routing, which configures the exchange of routes with FRR or BIRD.
 func (p *parser) routing(out *overlay.Routing) yamldoc.Read {
 	return func(n *yaml.Node, field string) {
 		var distance int
@@ -20,6 +21,7 @@ func (p *parser) routing(out *overlay.Routing) yamldoc.Read {
 	}
 }
 
+// checkRouting reports settings below routing that would have no effect.
 func (p *parser) checkRouting(c *Config) {
 	switch r := c.Routing; {
 	case r != overlay.Routing{} && c.Device != overlay.DeviceTUN:

@@ -92,9 +92,9 @@ const (
 type setting struct {
 	name     string
 	effect   effect
-	fields   []reflect.Value
+	fields   []reflect.Value // the fields that the key sets; Reload compares and copies them
 	read     yamldoc.Read
-	children []setting // of a section, which has no effect and no fields
+	children []setting // the keys of a section; a section itself has no effect and no fields
 }
 
 // declare declares a key that sets one field.
@@ -119,9 +119,10 @@ func (p *parser) section(name, want string, children ...setting) setting {
 	return setting{name: name, read: read, children: children}
 }
 
-// settings returns the schema of c with the keys of each section in place of the section.
+// settings returns a flat list of all keys, bound to the fields of c. The order is the same for every Config.
 func (c *Config) settings() []setting { return flatten("", new(parser).schema(c)) }
 
+// flatten replaces each section with its keys, which get names such as "log.level".
 func flatten(parent string, settings []setting) (flat []setting) {
 	for _, s := range settings {
 		s.name = yamldoc.Join(parent, s.name)

@@ -17,7 +17,7 @@ const (
 	wantRate   = "a rate from 64kbit to 1000gbit, such as 2mbit"
 )
 
-// shaping reads the key of that name.
+// shaping reads the key shaping. The reader of "upload" overwrites all of out, so the minimum is stored afterwards.
 func (p *parser) shaping(out *overlay.Shaping) yamldoc.Read {
 	return func(n *yaml.Node, field string) {
 		var minimum int64
@@ -29,13 +29,15 @@ func (p *parser) shaping(out *overlay.Shaping) yamldoc.Read {
 }
 
 func parseUpload(text string) (overlay.Shaping, error) {
-	if text = strings.ToLower(strings.TrimSpace(text)); text == "auto" || text == "off" {
+	text = strings.ToLower(strings.TrimSpace(text))
+	if text == "auto" || text == "off" {
 		return overlay.Shaping{Auto: text == "auto"}, nil
 	}
 	rate, err := parseRate(text)
 	return overlay.Shaping{Upload: rate}, err
 }
 
+// parseRate reads a rate such as 2mbit, and returns bits a second.
 func parseRate(text string) (int64, error) {
 	rate, ok := planet.ParseRate(strings.ToLower(strings.ReplaceAll(text, " ", "")))
 	if !ok || rate < overlay.MinUpload {
@@ -53,7 +55,7 @@ func parseByteRate(text string) (int64, error) {
 // checkShaping refuses shaping where it would have no effect.
 func (p *parser) checkShaping(c *Config) {
 	switch {
-	case c.Shaping == overlay.Shaping{}:
+	case c.Shaping == overlay.Shaping{}: // shaping is off
 	case c.Shaping.Minimum != 0 && !c.Shaping.Auto:
 		p.Fault("shaping.minimum", "has no effect with upload: "+c.Shaping.String(), "upload: auto, or no minimum")
 	case c.Device == overlay.DeviceNone && c.Shaping.Auto:

@@ -11,6 +11,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
+// snat reads the key snat. "true" becomes 0.0.0.0/0 and ::/0, and "false" leaves out empty.
 func (p *parser) snat(out *[]netip.Prefix) yamldoc.Read {
 	const want = "true, false, or a list of announced prefixes"
 	return func(n *yaml.Node, field string) {
@@ -27,6 +28,7 @@ func (p *parser) snat(out *[]netip.Prefix) yamldoc.Read {
 	}
 }
 
+// checkSNAT reports snat without the nftables table, and a mapped LAN that snat lists by its local prefix.
 func (p *parser) checkSNAT(c *Config) {
 	if len(c.SNAT) > 0 {
 		p.needTable(c, "snat")

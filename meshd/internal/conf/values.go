@@ -18,14 +18,19 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
+// This file has the readers of single values, most of them for the entries of openvpn and wireguard. At its end are the
+// adapters that give a reader the signature that declare needs.
+
+// direction reads OpenVPN's key direction.
 func (p *parser) direction(out *openvpn.Direction) yamldoc.Read {
 	return yamldoc.Choice(&p.Reader, out, openvpn.Direction.String, openvpn.DirectionNone, openvpn.Direction0, openvpn.Direction1)
 }
 
+// listen reads ADDRESS:PORT, or :PORT for every address. In the second form, the address of out is the zero value.
 func (p *parser) listen(out *netip.AddrPort) yamldoc.Read {
 	const want = "ADDRESS:PORT or :PORT, such as 203.0.113.7:1195, [2001:db8::7]:1195 or :1195"
 	return yamldoc.Parsed(&p.Reader, out, want, func(text string) (netip.AddrPort, error) {
-		if port, every := strings.CutPrefix(text, ":"); every {
+		if port, anyAddress := strings.CutPrefix(text, ":"); anyAddress {
 			v, err := portNumber(port)
 			return netip.AddrPortFrom(netip.Addr{}, v), err
 		}
@@ -37,6 +42,7 @@ func (p *parser) listen(out *netip.AddrPort) yamldoc.Read {
 	})
 }
 
+// portNumber reads a port from 1 to 65535.
 func portNumber(text string) (uint16, error) {
 	v, err := strconv.ParseUint(text, 10, 16)
 	if v == 0 {
@@ -47,35 +53,50 @@ func portNumber(text string) (uint16, error) {
 
 // remote reads HOST, HOST:PORT or an address with or without port.
 func (p *parser) remote(out *string) yamldoc.Read {
-	return p.Matched(out, "HOST:PORT, such as 203.0.113.7:1195 or router30.example.org:1195", func(host string) bool {
-		if _, err := netip.ParseAddr(strings.Trim(host, "[]")); err != nil && strings.Contains(host, ":") {
-			name, port, err := net.SplitHostPort(host)
-			if _, portErr := portNumber(port); err != nil || portErr != nil {
-				return false
-			}
-			host = name
-		}
-		foreign := strings.ContainsFunc(host, func(r rune) bool { return r <= ' ' || r > '~' || strings.ContainsRune(`/\@,;"'`, r) })
-		addr, err := netip.ParseAddr(host)
-		return host != "" && len(host) <= maxHost && !foreign && (err != nil || !addr.IsUnspecified() && !addr.IsMulticast())
-	})
+	return p.Matched(out, "HOST:PORT, such as 203.0.113.7:1195 or router30.example.org:1195", isValidRemote)
 }
 
-// hostAddr reads the address of one end of a tunnel.
-func (p *parser) hostAddr(out *netip.Addr, six bool) yamldoc.Read {
+// isValidRemote reports whether text is a host name or the address of one host, with an optional port.
+func isValidRemote(text string) bool {
+	host := text
+	_, addrErr := netip.ParseAddr(strings.Trim(text, "[]"))
+	hasPort := addrErr != nil && strings.Contains(text, ":") // the colons of a bare IPv6 address do not count
+	if hasPort {
+		name, port, err := net.SplitHostPort(text)
+		_, portErr := portNumber(port)
+		if err != nil || portErr != nil {
+			return false
+		}
+		host = name
+	}
+	isForbidden := func(r rune) bool { return r <= ' ' || r > '~' || strings.ContainsRune(`/\@,;"'`, r) }
+	if host == "" || len(host) > maxHost || strings.ContainsFunc(host, isForbidden) {
+		return false
+	}
+	if addr, err := netip.ParseAddr(host); err == nil {
+		return !addr.IsUnspecified() && !addr.IsMulticast()
+	}
+	return true
+}
+
+// hostAddr reads the address of one end of a tunnel: an IPv6 address if ipv6 is set, and otherwise an IPv4 address.
+func (p *parser) hostAddr(out *netip.Addr, ipv6 bool) yamldoc.Read {
 	want := "an IPv4 address, such as 10.90.0.1"
-	if six {
+	if ipv6 {
 		want = "an IPv6 address, such as fd90::1"
 	}
 	read := yamldoc.Parsed(&p.Reader, out, want, func(text string) (netip.Addr, error) {
 		addr, err := netip.ParseAddr(text)
-		if addr.Zone() != "" || addr.Is4() == six || addr.Is4In6() || addr.IsUnspecified() || addr.IsMulticast() || addr.IsLoopback() || addr.IsLinkLocalUnicast() {
+		wrongFamily := addr.Is4() == ipv6 || addr.Is4In6()
+		unroutable := addr.Zone() != "" || addr.IsUnspecified() || addr.IsMulticast() || addr.IsLoopback() || addr.IsLinkLocalUnicast()
+		if wrongFamily || unroutable {
 			err = os.ErrInvalid
 		}
 		return addr, err
 	})
 	return func(n *yaml.Node, field string) {
-		if addr, err := netip.ParseAddr(n.Value); err == nil && six && addr.IsLinkLocalUnicast() {
+		// read refuses a link-local address too, but its fault does not give the reason.
+		if addr, err := netip.ParseAddr(n.Value); err == nil && ipv6 && addr.IsLinkLocalUnicast() {
 			p.Fault(field, yamldoc.Short(n.Value)+" is link-local, and nothing can be routed to it", "another IPv6 address on both ends, such as fd90::1")
 			return
 		}
@@ -119,7 +140,9 @@ func (p *parser) fragment(out *int) yamldoc.Read {
 			return
 		}
 		v, err := strconv.Atoi(text)
-		if err != nil || v != 0 && (v < minFragmentSize || v > maxTunnelMTU) {
+		inRange := v >= minFragmentSize && v <= maxTunnelMTU
+		allowed := v == 0 || inRange
+		if err != nil || !allowed {
 			p.Fault(field, yamldoc.Short(text), want)
 			return
 		}
@@ -139,11 +162,12 @@ func (p *parser) duration(out *time.Duration, low, high time.Duration) yamldoc.R
 	})
 }
 
+// attachedPrefixes reads the networks behind a router, a peer or a client: at least one prefix, and no overlaps.
 func (p *parser) attachedPrefixes(n *yaml.Node, field string) (out []netip.Prefix) {
 	const want = "what is behind the router, such as 192.168.30.0/24"
-	var seen []lan
+	var seen []seenLAN
 	p.List(n, field, "a list of prefixes: "+want, maxRoutes, func(n *yaml.Node, field string) {
-		if prefix, ok := p.Prefix(n, field); ok && p.lan(&seen, field, prefix) {
+		if prefix, ok := p.Prefix(n, field); ok && p.checkLAN(&seen, field, prefix) {
 			out = append(out, prefix)
 		}
 	})
@@ -161,7 +185,7 @@ func oneOf[T ~string](p *parser, words ...T) func(*T) yamldoc.Read {
 	return func(out *T) yamldoc.Read { return yamldoc.Word(&p.Reader, out, words...) }
 }
 
-// compatibility is not oneOf, which would take an unknown release for a misspelt release.
+// compatibility reads a release. It does not use oneOf, whose fault would take an unknown release for a misspelt release.
 func (p *parser) compatibility(out *overlay.Compatibility) yamldoc.Read {
 	return yamldoc.ExactWord(&p.Reader, out, overlay.Compatibility04, overlay.Compatibility05)
 }

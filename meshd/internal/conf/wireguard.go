@@ -8,7 +8,6 @@ import (
 	"math"
 	"net/netip"
 	"slices"
-	"strings"
 	"time"
 
 	"go.yaml.in/yaml/v3"
@@ -25,15 +24,15 @@ import (
 type WireGuard struct {
 	Name         string
 	Port         uint16
-	Key          string              // path of this end's private key; empty: meshd keeps one
-	PublicKey    wireguard.PublicKey // zero: meshd keeps the keys of the peer too
+	Key          string              // the path of the gateway's private key; if empty, meshd generates and stores a key
+	PublicKey    wireguard.PublicKey // the peer's key; if zero, meshd generates and stores the peer's keys too
 	PresharedKey string              // path; empty: none
 	Endpoint     string              // HOST:PORT; empty: the peer initiates
 	Keepalive    time.Duration
-	Tunnel       Tunnel // its addresses may be missing
-	Prefixes     []netip.Prefix
-	Priority     uint16
-	Until        time.Time // when its access ends; zero: never
+	Tunnel       Tunnel         // unlike for OpenVPN, the addresses are optional
+	Prefixes     []netip.Prefix // the peer's own addresses, or the networks behind the peer
+	Priority     uint16         // the priority of the routes for Prefixes
+	Until        time.Time      // when the peer's access ends; zero: never
 
 	Keys WireGuardKeys
 }
@@ -49,8 +48,7 @@ const DefaultWireGuardPort = 51820
 // Device is the name of the interface of a port.
 func (w *WireGuard) Device() string { return fmt.Sprintf("wg-%d", w.Port) }
 
-// Hosts are the prefixes of the peer that are a single address: its own, as a phone has
-// it.
+// Hosts returns the prefixes of the peer that are single addresses. These are the peer's own addresses, as a phone has them.
 func (w *WireGuard) Hosts() []netip.Addr {
 	var out []netip.Addr
 	for _, p := range w.Prefixes {
@@ -62,10 +60,10 @@ func (w *WireGuard) Hosts() []netip.Addr {
 }
 
 const (
-	maxLabel      = 32
-	maxKeepalive  = 3600 * time.Second
-	callKeepalive = 25 * time.Second // wg(8), PersistentKeepalive: most NATs and firewalls remember that long
-	wantPublicKey = "what wg pubkey prints on the other side: 44 characters of base64"
+	maxLabel         = 32
+	maxKeepalive     = 3600 * time.Second
+	defaultKeepalive = 25 * time.Second // for a peer with an endpoint; most NATs and firewalls keep state that long (wg(8))
+	wantPublicKey    = "what wg pubkey prints on the other side: 44 characters of base64"
 )
 
 // WantUntil describes what ParseUntil reads.
@@ -83,26 +81,28 @@ func ParseUntil(text string) (time.Time, error) {
 	return end.UTC(), nil
 }
 
-// wireguardPeer is an entry while it is read.
+// wireguardPeer is an entry of the list wireguard while the parser reads and checks it.
 type wireguardPeer struct {
 	WireGuard
-	path string // such as wireguard[1]
+	path string // the field of the entry, such as wireguard[1]
 }
 
+// at returns the field of one of the entry's keys, such as wireguard[1].port.
 func (w *wireguardPeer) at(key string) string { return w.path + "." + key }
 
-// wireguard reads the list.
+// wireguard reads the list wireguard, and checks its entries against each other.
 func (p *parser) wireguard(n *yaml.Node, field string) []*wireguardPeer {
 	var list []*wireguardPeer
 	p.List(n, field, "a list of peers, each with \"name:\" and \"prefixes:\"", wireguard.MaxPeers, func(n *yaml.Node, field string) {
 		w := &wireguardPeer{path: field}
-		w.Port, w.Tunnel.MTU = DefaultWireGuardPort, wireguard.DefaultMTU
+		w.Port = DefaultWireGuardPort
+		w.Tunnel.MTU = wireguard.DefaultMTU
 		p.wireguardPeer(w, n)
 		if n.Kind != yaml.MappingNode {
 			return
 		}
 		if w.Endpoint != "" && !p.Written(w.at("keepalive")) {
-			w.Keepalive = callKeepalive
+			w.Keepalive = defaultKeepalive
 		}
 		list = append(list, w)
 	})
@@ -121,14 +121,14 @@ func (p *parser) wireguardPeer(w *wireguardPeer, n *yaml.Node) {
 		yamldoc.Optional("publicKey", yamldoc.Parsed(r, &w.PublicKey, wantPublicKey, wireguard.ParsePublicKey)),
 		yamldoc.Optional("presharedKey", p.Path(&w.PresharedKey)),
 		yamldoc.Optional("endpoint", p.Matched(&w.Endpoint, "HOST:PORT, such as 203.0.113.7:51820 or router30.example.org:51820", func(text string) bool {
-			addr, name, problem := endpoint(text)
+			addr, name, problem := parseEndpoint(text)
 			return problem == "" && (addr.IsValid() || name != "")
 		})),
 		yamldoc.Optional("keepalive", p.duration(&w.Keepalive, 0, maxKeepalive)),
 		yamldoc.Optional("until", yamldoc.Parsed(r, &w.Until, WantUntil, ParseUntil)),
 		yamldoc.Optional("port", yamldoc.Number(r, &w.Port, 1, math.MaxUint16)),
 		yamldoc.Optional("key", p.Path(&w.Key)),
-		yamldoc.Optional("tunnel", func(n *yaml.Node, f string) { p.ends(&w.Tunnel, n, f) }),
+		yamldoc.Optional("tunnel", func(n *yaml.Node, f string) { p.tunnelEnds(&w.Tunnel, n, f) }),
 		yamldoc.Optional("mtu", yamldoc.Number(r, &w.Tunnel.MTU, minMTU, maxMTU)),
 		yamldoc.Required("prefixes", "\"prefixes:\" with the peer's own address or what is behind it, such as 192.168.30.0/24",
 			func(n *yaml.Node, f string) { w.Prefixes = p.attachedPrefixes(n, f) }),
@@ -136,8 +136,8 @@ func (p *parser) wireguardPeer(w *wireguardPeer, n *yaml.Node) {
 	)
 }
 
-// ends reads the addresses of both ends inside a tunnel.
-func (p *parser) ends(t *Tunnel, n *yaml.Node, field string) {
+// tunnelEnds reads the addresses of both ends inside a WireGuard tunnel.
+func (p *parser) tunnelEnds(t *Tunnel, n *yaml.Node, field string) {
 	p.Mapping(n, field, "\"local:\" and \"peer:\" below it",
 		yamldoc.Optional("local", p.hostAddr(&t.Local, false)),
 		yamldoc.Optional("peer", p.hostAddr(&t.Peer, false)),
@@ -145,23 +145,21 @@ func (p *parser) ends(t *Tunnel, n *yaml.Node, field string) {
 		yamldoc.Optional("peer6", p.hostAddr(&t.Peer6, true)),
 	)
 	if !p.Broken(field) {
-		p.addrPair(field, "local", "peer", t.Local, t.Peer)
-		p.addrPair(field, "local6", "peer6", t.Local6, t.Peer6)
+		p.checkAddrPair(field, "local", "peer", t.Local, t.Peer)
+		p.checkAddrPair(field, "local6", "peer6", t.Local6, t.Peer6)
 	}
 }
 
-// label reads a name that goes into file names and commands.
+// label reads the name of a peer. The name goes into file names and commands, so it must not begin with "." or "-".
 func (p *parser) label(out *string) yamldoc.Read {
 	want := fmt.Sprintf("1 to %d letters, digits, \".\", \"_\" or \"-\", such as phone-anna", maxLabel)
 	return p.Matched(out, want, func(text string) bool {
-		foreign := strings.ContainsFunc(text, func(r rune) bool {
-			return (r < '0' || r > '9') && (r < 'A' || r > 'Z') && (r < 'a' || r > 'z') && !strings.ContainsRune("._-", r)
-		})
-		return text != "" && len(text) <= maxLabel && !foreign && text[0] != '.' && text[0] != '-'
+		return text != "" && len(text) <= maxLabel && hasOnlyNameCharacters(text) && text[0] != '.' && text[0] != '-'
 	})
 }
 
-// checkPeers notes what two entries cannot both have.
+// checkPeers reports a name, a key, an address or a prefix that a shares with the earlier entry b. Entries with the same
+// port share an interface, so they must have the same private key and MTU.
 func (p *parser) checkPeers(a, b *wireguardPeer) {
 	twice := func(key, value string) {
 		p.Fault(a.at(key), fmt.Sprintf("%s is already in line %d", value, p.Line(b.at(key))), "each "+key+" once")
@@ -182,21 +180,22 @@ func (p *parser) checkPeers(a, b *wireguardPeer) {
 	}
 	for _, x := range a.Tunnel.Theirs() {
 		if slices.Contains(b.Tunnel.Theirs(), x) {
-			p.Fault(cmp.Or(given(p, a.at("tunnel")), a.at("prefixes")), fmt.Sprintf("%v is an address of %s too", x, b.path), "an address of its own for each peer")
+			field := cmp.Or(fieldIfWritten(p, a.at("tunnel")), a.at("prefixes"))
+			p.Fault(field, fmt.Sprintf("%v is an address of %s too", x, b.path), "an address of its own for each peer")
 		}
 	}
 	p.checkOverlap(a.at("prefixes"), a.Prefixes, b.at("prefixes"), b.Prefixes)
 }
 
-// given is the field if it is written.
-func given(p *parser, field string) string {
+// fieldIfWritten returns field if the file has that field, and otherwise "".
+func fieldIfWritten(p *parser, field string) string {
 	if p.Written(field) {
 		return field
 	}
 	return ""
 }
 
-// checkOverlap notes prefixes that are behind two entries.
+// checkOverlap reports at field each of prefixes that overlaps one of others. other is the field that lists others.
 func (p *parser) checkOverlap(field string, prefixes []netip.Prefix, other string, others []netip.Prefix) {
 	for _, x := range prefixes {
 		for _, y := range others {
@@ -207,7 +206,8 @@ func (p *parser) checkOverlap(field string, prefixes []netip.Prefix, other strin
 	}
 }
 
-// checkWireGuard reports conflicts with the rest of the configuration.
+// checkWireGuard reports conflicts of the peers with the mesh's device, port and interface, with the OpenVPN entries
+// (routers), and with announce.
 func (p *parser) checkWireGuard(c *Config, list []*wireguardPeer, routers []*attachment) {
 	if len(list) == 0 {
 		return
@@ -216,7 +216,7 @@ func (p *parser) checkWireGuard(c *Config, list []*wireguardPeer, routers []*att
 		p.Fault("wireguard", fmt.Sprintf("does not work with device: %s", c.Device), "device: tun, or no peers")
 	}
 	for _, w := range list {
-		at := cmp.Or(given(p, w.at("port")), w.path)
+		at := cmp.Or(fieldIfWritten(p, w.at("port")), w.path)
 		if w.Port == cmp.Or(c.Port, overlay.DefaultPort) {
 			p.Fault(at, fmt.Sprintf("port %d is used by the mesh", w.Port), "another port, such as 51820")
 		}
