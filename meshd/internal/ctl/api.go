@@ -10,7 +10,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// Mesh is what the socket needs of a mesh; *overlay.Mesh is one. All methods
+// Mesh is the part of *overlay.Mesh that the server uses. All methods
 // must be safe for concurrent use.
 type Mesh interface {
 	Status() overlay.Status
@@ -41,7 +41,8 @@ type About struct {
 	Embedded bool      `json:"embedded,omitempty"` // a Go program answers, and State is empty
 }
 
-// Mismatch returns a warning if the daemon is not that software, as after an upgrade without a restart; else "".
+// Mismatch returns a warning if the daemon's version differs from software, as after an upgrade without a restart.
+// Otherwise it returns "".
 func (a About) Mismatch(software string) string {
 	if a.Software == software || a.Embedded {
 		return ""
@@ -59,9 +60,8 @@ type Reloaded struct {
 	Restart []string `json:"restart,omitempty"` // keys that have changed and take effect at the next start
 }
 
-// Status is overlay.Status, the routers that are attached to this gateway, and
-// its route sets. In the routes, Why of those that are announced here says what
-// they come from.
+// Status is overlay.Status with the routers that are attached to this gateway, and with its route sets.
+// For a route that this gateway announces, the field Why also names the setting that causes the announcement.
 type Status struct {
 	overlay.Status
 	Attachments []attach.Status   `json:"attachments,omitempty"` // in the order of the configuration
@@ -88,8 +88,7 @@ type RouteSets struct {
 	RouteSets []routeset.Status `json:"routeSets"`
 }
 
-// RouteSet is one route set. Changed answers PUT: whether the set differs
-// from the stored one.
+// RouteSet is one route set. Only the answer to PUT has Changed, which says whether the set differs from the stored set.
 type RouteSet struct {
 	Version int `json:"version"`
 	routeset.Status
@@ -104,7 +103,7 @@ type GrantRequest struct {
 	Roles    overlay.Roles  `json:"roles,omitzero"`
 }
 
-// Overlay is the request of package overlay.
+// Overlay converts r to the request of package overlay.
 func (r GrantRequest) Overlay() overlay.WidenRequest { return overlay.WidenRequest(r) }
 
 // Grant is what a member may announce now; see overlay.Widened.
@@ -114,7 +113,7 @@ type Grant struct {
 	Site     string         `json:"site"`
 	Prefixes []netip.Prefix `json:"prefixes"`
 	Added    []netip.Prefix `json:"added"`
-	Pending  string         `json:"pending,omitempty"` // why it does not have the certificate yet
+	Pending  string         `json:"pending,omitempty"` // why the member does not have its new certificate yet
 
 	Roles        overlay.Roles `json:"roles,omitzero"`
 	ChangedRoles overlay.Roles `json:"changedRoles,omitzero"`
@@ -150,11 +149,11 @@ type HostsRequest struct {
 	Hosts []netip.Addr `json:"hosts"` // 1 to MaxHosts
 }
 
-// MaxHosts is how many hosts fit in one request: as many as a gateway measures
-// to for another one (overlay.Mesh.MatrixHosts).
+// MaxHosts is the most hosts in one request. A gateway measures to no more hosts on behalf of another gateway
+// (overlay.Mesh.MatrixHosts).
 const MaxHosts = 256
 
-// MaxPingTimeout is how long an answer can be waited for at most: less than a request may take.
+// MaxPingTimeout is the longest wait for the answer to a probe. It is shorter than the timeout of a request.
 const MaxPingTimeout = 10 * time.Second
 
 // PingRequest names a site, a gateway or a gateway ID.
@@ -165,13 +164,13 @@ type PingRequest struct {
 	Timeout time.Duration `json:"timeoutNanos,omitempty"`
 }
 
-// Ping is one probe to each gateway that was meant.
+// Ping is the answer to a PingRequest: one probe for each gateway that PingRequest.To names.
 type Ping struct {
 	Version int     `json:"version"`
 	Probes  []Probe `json:"probes"`
 }
 
-// Probe is what came of one probe. Error is empty if it was answered.
+// Probe is the result of one probe. Error is empty if the gateway has answered.
 type Probe struct {
 	overlay.PingResult
 	Error  string `json:"error,omitempty"`
@@ -187,7 +186,7 @@ type TicketRequest struct {
 	Relay    bool           `json:"relay,omitempty"`
 	For      string         `json:"for,omitempty"`
 
-	SitePrefix string `json:"sitePrefix,omitempty"` // Site is an organisation
+	SitePrefix string `json:"sitePrefix,omitempty"` // if set, Site names an organisation
 
 	Uses      int          `json:"uses,omitempty"`
 	Ephemeral bool         `json:"ephemeral,omitempty"`
@@ -198,12 +197,12 @@ type TicketRequest struct {
 	Domains []string `json:"domains,omitempty"`
 }
 
-// Overlay is the request as package overlay has it.
+// Overlay converts r to the request of package overlay.
 func (r TicketRequest) Overlay() overlay.TicketRequest {
 	return overlay.TicketRequest(r)
 }
 
-// Ticket is a ticket and what it says. Text is a secret.
+// Ticket is the text of a ticket, which is a secret, and the values that the text contains.
 type Ticket struct {
 	Version  int              `json:"version"`
 	Text     string           `json:"text"`
@@ -214,7 +213,7 @@ type Ticket struct {
 	Seeds    []netip.AddrPort `json:"seeds"`
 
 	ID        string           `json:"id"`
-	Uses      int              `json:"uses,omitempty"` // missing for one
+	Uses      int              `json:"uses,omitempty"` // missing for a single-use ticket
 	Ephemeral bool             `json:"ephemeral,omitempty"`
 	Pooled    bool             `json:"pooled,omitempty"`
 	Leaf      bool             `json:"leaf,omitempty"`
@@ -240,7 +239,7 @@ func TicketOf(t overlay.Ticket) Ticket {
 	return out
 }
 
-// failure is the body of an error.
+// failure is the JSON body of every response with an error status.
 type failure struct {
 	Error string `json:"error"`
 	Hint  string `json:"hint,omitempty"`

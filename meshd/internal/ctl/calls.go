@@ -10,7 +10,7 @@ import (
 // Call is a route of the control socket with the types of its request and its response. The request is sent as the JSON
 // body, unless *In implements wireRequest.
 type Call[In, Out any] struct {
-	pattern string // of http.ServeMux
+	pattern string // "METHOD PATH", as http.ServeMux takes it
 	answer  answerFunc[In, Out]
 	bounds  bounds
 }
@@ -22,7 +22,7 @@ func newCall[In, Out any](pattern string, answer answerFunc[In, Out]) Call[In, O
 	return Call[In, Out]{pattern: pattern, answer: answer, bounds: bounds{maxBody, requestTimeout}}
 }
 
-// within replaces the default bounds.
+// within returns c with other bounds for the size of the body and the time of the answer.
 func (c Call[In, Out]) within(b bounds) Call[In, Out] {
 	c.bounds = b
 	return c
@@ -39,7 +39,7 @@ func (c Call[In, Out]) Do(ctx context.Context, client *Client, in In) (Out, erro
 	return out, err
 }
 
-// route is a Call of any types, as the server sees it.
+// route is a Call without its type parameters, so that the server can keep all calls in one list.
 type route interface {
 	muxPattern() string
 	serve(*Server, http.ResponseWriter, *http.Request)
@@ -47,6 +47,7 @@ type route interface {
 
 func (c Call[In, Out]) muxPattern() string { return c.pattern }
 
+// serve is the server's side of Do: it decodes the request, calls the answer method, and writes the result or the error.
 func (c Call[In, Out]) serve(s *Server, w http.ResponseWriter, r *http.Request) {
 	ctx, cancel := context.WithTimeout(r.Context(), c.bounds.time)
 	defer cancel()
@@ -71,7 +72,8 @@ type wireRequest interface {
 	decode(*http.Request) error
 }
 
-// wireFormat finds these implementations at run time, so the compiler checks their methods here.
+// wireFormat finds these implementations by a type assertion, which would silently miss a wrong method. This line makes
+// the compiler check the methods.
 var _ = []wireRequest{new(Name), new(StatusRequest), new(AuditRequest), new(PeerKeyRequest), new(RouteSetRequest)}
 
 // wireFormat returns the format of the request to which in points.
@@ -82,6 +84,7 @@ func wireFormat(in any) wireRequest {
 	return jsonBody{in}
 }
 
+// jsonBody is the default wireRequest: the whole request is the JSON body.
 type jsonBody struct{ value any }
 
 func (b jsonBody) encode(path string) (string, any) { return path, b.value }
@@ -103,6 +106,7 @@ func (n *Name) decode(r *http.Request) error {
 	return nil
 }
 
+// withName fills in the parameter {name} of a path.
 func withName(path, name string) string {
 	return strings.Replace(path, "{name}", url.PathEscape(name), 1)
 }

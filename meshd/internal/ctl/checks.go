@@ -9,14 +9,15 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// The checks in this file say from a Status whether its gateway can do something. Commands call them before they ask
-// for confirmation, and the server before it acts. Each returns nil or an *Error with a hint.
+// The checks in this file decide from a Status whether its gateway may perform an operation. Commands call them before
+// they ask for confirmation, and the server calls them before it acts. Each returns nil or an *Error with a hint.
 
-// membersOnly makes an excluded gateway refuse a call, because peers would ignore what the gateway signs. Recovery is
-// not restricted, because an attacker with an issuing key may have revoked every gateway.
+// membersOnly wraps an answer method, so that a gateway that was removed or replaced refuses the call. Peers would ignore
+// what such a gateway signs. The call Recover is not wrapped, because an attacker with an issuing key may have revoked
+// every gateway.
 func membersOnly[In, Out any](answer answerFunc[In, Out]) answerFunc[In, Out] {
 	return func(s *Server, ctx context.Context, in In) (none Out, _ error) {
-		if err := s.standing().CheckMember(); err != nil {
+		if err := s.trustStatus().CheckMember(); err != nil {
 			return none, err
 		}
 		return answer(s, ctx, in)
@@ -46,8 +47,11 @@ func (s Status) Decommission() string {
 
 // CheckIssuer refuses a gateway that is not an issuer.
 func (s Status) CheckIssuer() error {
-	if err := s.CheckMember(); err != nil || s.Self.Issuer {
+	if err := s.CheckMember(); err != nil {
 		return err
+	}
+	if s.Self.Issuer {
+		return nil
 	}
 	return &Error{Status: http.StatusForbidden, Message: overlay.ErrNotIssuer.Error(), Hint: s.issuerHint()}
 }
@@ -62,9 +66,11 @@ func (s Status) issuerHint() string {
 // MultiParty reports whether the root CA has several keys, and so no recovery secret.
 func (s Status) MultiParty() bool { return s.RootCA != nil && s.RootCA.Parties > 0 }
 
-// CheckRootKey refuses a gateway without the root CA key. offline is what to do if no gateway has that key.
+// CheckRootKey refuses a gateway without the root CA key. offline is the advice in the hint for the case that no gateway
+// has that key.
 func (s Status) CheckRootKey(offline string) error {
-	if s.RootCA == nil || s.RootCA.KeyHere { // a daemon of an earlier release does not say, and refuses later
+	// A daemon of an earlier release sends no RootCA. That daemon refuses the request itself if it lacks the key.
+	if s.RootCA == nil || s.RootCA.KeyHere {
 		return nil
 	}
 	return &Error{Status: http.StatusForbidden, Message: overlay.ErrNoAuthority.Error(), Hint: s.rootKeyHint(offline)}

@@ -35,7 +35,7 @@ const maxAnswer = 32 << 20
 
 // Error is what the daemon answered instead of a result.
 type Error struct {
-	Status  int    // of HTTP
+	Status  int    // the HTTP status code
 	Message string // the error line
 	Hint    string // what to type or do next; empty means none
 }
@@ -43,9 +43,8 @@ type Error struct {
 // Error is the message.
 func (e *Error) Error() string { return e.Message }
 
-// Client asks the daemon that has a run directory. Methods return
-// ErrNotRunning, fs.ErrPermission, *Error, or a transport error. It
-// is safe for concurrent use.
+// Client sends requests to the daemon of one run directory. Its methods return ErrNotRunning, ErrOldDaemon,
+// fs.ErrPermission, *Error, or a transport error. It is safe for concurrent use.
 type Client struct {
 	path string
 	http *http.Client
@@ -61,8 +60,8 @@ func NewClient(dir string) *Client {
 	}}}
 }
 
-// startGrace is how long a client waits for a daemon that is starting: a command pasted after
-// "meshd run &" gives it no time. The daemon listens before it does anything else.
+// startGrace is how long a client waits for a daemon that is starting. A command that is pasted right after "meshd run &"
+// would otherwise find no socket. A short wait suffices, because the daemon listens before it does anything else.
 const startGrace = time.Second
 
 // dial connects to the socket, and tries again while a daemon may be starting.
@@ -100,14 +99,15 @@ func (c *Client) Diagnose(ctx context.Context, req DiagnoseRequest) (overlay.Dia
 	return Diagnose.Do(ctx, c, req)
 }
 
-// HasSocket reports whether a daemon may run. Unlike a request, it does not wait for one that is starting.
+// HasSocket reports whether the socket exists, so that a daemon may be running. Unlike a request, it does not wait for
+// a daemon that is starting.
 func (c *Client) HasSocket() bool {
 	_, err := os.Lstat(c.path)
 	return err == nil
 }
 
-// Events calls f with every event from now on, until ctx ends, f returns an
-// error, or the daemon stops, which is nil.
+// Events calls f with every future event, until ctx ends, f returns an error, or the daemon stops.
+// It returns nil if the daemon stops.
 func (c *Client) Events(ctx context.Context, f func(overlay.Event) error) error {
 	resp, err := c.send(ctx, http.MethodGet, "/v1/events", nil)
 	if err != nil {
@@ -170,8 +170,9 @@ func (c *Client) send(ctx context.Context, method, path string, in any) (*http.R
 	if err := json.NewDecoder(io.LimitReader(resp.Body, maxBody)).Decode(&f); err != nil || f.Error == "" {
 		f.Error = "meshd answered " + resp.Status
 	}
-	if resp.StatusCode == http.StatusNotFound && strings.HasPrefix(f.Error, noSuchRequest) ||
-		resp.StatusCode == http.StatusBadRequest && strings.HasPrefix(f.Error, noSuchField) {
+	unknownRoute := resp.StatusCode == http.StatusNotFound && strings.HasPrefix(f.Error, noSuchRequest)
+	unknownField := resp.StatusCode == http.StatusBadRequest && strings.HasPrefix(f.Error, noSuchField)
+	if unknownRoute || unknownField {
 		return nil, fmt.Errorf("%w (%s)", ErrOldDaemon, f.Error)
 	}
 	return nil, &Error{Status: resp.StatusCode, Message: f.Error, Hint: f.Hint}

@@ -8,7 +8,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// Diagnoser is the part of overlay.Mesh that checks on request.
+// Diagnoser is the part of overlay.Mesh that runs the checks of meshd doctor.
 type Diagnoser interface {
 	Diagnose(context.Context) overlay.Diagnosis
 	TraceFlow(context.Context, overlay.TraceRequest) (overlay.Diagnosis, error)
@@ -17,8 +17,8 @@ type Diagnoser interface {
 // DiagnoseRequest asks for overlay.Mesh.TraceFlow or, without a destination, for overlay.Mesh.Diagnose.
 type DiagnoseRequest struct {
 	To   string     `json:"to,omitempty"`   // an address, a gateway or a site
-	Port uint16     `json:"port,omitempty"` // of TCP; 0 means a ping
-	UDP  bool       `json:"udp,omitempty"`  // the port is one of UDP
+	Port uint16     `json:"port,omitempty"` // the destination's TCP port; 0 means a ping
+	UDP  bool       `json:"udp,omitempty"`  // Port is a UDP port
 	From netip.Addr `json:"from,omitzero"`  // the source
 }
 

@@ -22,7 +22,8 @@ func (s *Server) planDocument(ctx context.Context, in NewDocument) (overlay.Docu
 	return plan, refusedDocument(err)
 }
 
-// refusedDocument makes a bad request of every error that is not about this gateway.
+// refusedDocument turns the error of a plan into a bad request, because the submitted document or file is at fault.
+// The errors that say that this gateway is no signer or no issuer keep their own HTTP status and hint.
 func refusedDocument(err error) error {
 	if errors.Is(err, overlay.ErrNotSigner) || errors.Is(err, overlay.ErrNotIssuer) {
 		return err

@@ -16,7 +16,8 @@ var ErrEmbedded = &Error{
 	Hint:    "change the program's meshnet.Config, and restart the program",
 }
 
-// NewServer returns a server for all that a mesh can answer by itself. The daemon adds its own parts.
+// NewServer returns a server for the requests that a mesh can answer by itself. A Go program that embeds a mesh uses the
+// server as it is. The daemon then sets the fields for reloads, route sets, attachments and peer keys.
 func NewServer(mesh *overlay.Mesh, about About) *Server {
 	return &Server{
 		Mesh:      mesh,

@@ -8,10 +8,12 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
+// This file serves meshd export, plan and apply, which work on the organisation file (docs/reference/organisation-file.md).
+
 // ExportedFile is the answer to ExportFile.
 type ExportedFile struct {
 	overlay.OrganisationFile
-	Outside []string `json:"outside,omitempty"` // overlay.Trust.OutsideFile
+	Outside []string `json:"outside,omitempty"` // the settings that no file sets; see overlay.Trust.OutsideFile
 }
 
 // NewFile is the request of PlanFile and ApplyFile.
@@ -23,7 +25,7 @@ type NewFile struct {
 // FilePlan is the answer to PlanFile.
 type FilePlan struct {
 	overlay.FilePlan
-	Outside []string `json:"outside,omitempty"`
+	Outside []string `json:"outside,omitempty"` // as in ExportedFile
 }
 
 // AppliedFile is the answer to ApplyFile.

@@ -8,13 +8,13 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// Overview is the part of overlay.Mesh that asks the gateways of the organisation.
+// Overview is the part of overlay.Mesh that asks the gateways of the organisation for their findings.
 type Overview interface {
 	AllFindings(context.Context) []overlay.GatewayFindings
 	PeerFindings(context.Context) []overlay.GatewayFindings
 }
 
-// Findings are those of every permanent member of the organisation.
+// Findings is the answer to GetFindings: the findings of every permanent member of the organisation.
 type Findings struct {
 	Version  int                       `json:"version"`
 	Gateways []overlay.GatewayFindings `json:"gateways"`

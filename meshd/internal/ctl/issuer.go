@@ -6,14 +6,15 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// Listing are members and tickets of an issuer: all of a kind, or those that a request is about.
+// Listing has members and tickets of an issuer: either all members or all tickets, or those that a request affects.
 type Listing struct {
 	Version int                    `json:"version"`
 	Members []overlay.Member       `json:"members,omitzero"`
 	Tickets []overlay.TicketStatus `json:"tickets,omitzero"`
 }
 
-// listing answers a call that only an issuer serves.
+// listing calls list with the issuer of this gateway, and returns the result as a Listing. It fails on a gateway that is no
+// issuer. overlay.Removal serves only as a pair of members and tickets here, also for calls that remove nothing.
 func (s *Server) listing(list func(*overlay.Issuer) (overlay.Removal, error)) (Listing, error) {
 	issuer, err := s.Issuer()
 	if err != nil {
@@ -31,6 +32,7 @@ func (s *Server) listTickets(_ context.Context, _ None) (Listing, error) {
 	return s.listing(func(i *overlay.Issuer) (overlay.Removal, error) { return overlay.Removal{Tickets: i.Tickets()}, nil })
 }
 
+// listAllTickets is listTickets with the open single-use tickets of the other issuers.
 func (s *Server) listAllTickets(_ context.Context, _ None) (Listing, error) {
 	return s.listing(func(i *overlay.Issuer) (overlay.Removal, error) {
 		return overlay.Removal{Tickets: append(i.Tickets(), i.OtherTickets()...)}, nil

@@ -10,7 +10,7 @@ import (
 type Names struct {
 	Version int                 `json:"version"`
 	Sites   []overlay.SiteNames `json:"sites"`         // ascending by zone
-	Map     overlay.PrefixMap   `json:"map,omitempty"` // of this gateway
+	Map     overlay.PrefixMap   `json:"map,omitempty"` // the mapped LANs of this gateway
 }
 
 func (s *Server) names(ctx context.Context, _ None) (Names, error) {

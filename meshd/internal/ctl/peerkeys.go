@@ -13,7 +13,7 @@ import (
 // PeerKeyStore keeps the keys that meshd generates for WireGuard peers. All methods must be safe for concurrent use.
 type PeerKeyStore interface {
 	PeerKeys() PeerKeys
-	// ReplacePeerKey gives a peer a new key or, with restore, its retired one, and puts that into effect.
+	// ReplacePeerKey gives a peer a new key, and puts the key into effect. With restore, the peer gets its retired key back.
 	ReplacePeerKey(ctx context.Context, name string, restore bool) error
 }
 
@@ -24,7 +24,7 @@ type PeerKeys struct {
 	Retired   []attach.Retired `json:"retired"`
 }
 
-// PeerKeyRequest asks for a new key, or for the retired one.
+// PeerKeyRequest asks for a new key for a peer or, with Restore, for the peer's retired key.
 type PeerKeyRequest struct {
 	Name    string `json:"-"` // of the peer; sent in the path
 	Restore bool   `json:"restore,omitempty"`
@@ -37,7 +37,7 @@ func (q *PeerKeyRequest) decode(r *http.Request) error {
 	return readBody(r, q)
 }
 
-// Check returns the *Error with which the daemon would refuse to replace a key.
+// Check returns the *Error with which the daemon would refuse to replace or restore the key of a peer, or nil.
 func (k PeerKeys) Check(name string, restore bool) error {
 	restorable := func(r attach.Retired) bool { return r.Name == name && time.Since(r.Time) <= attach.KeepRetired }
 	switch {

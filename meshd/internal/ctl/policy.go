@@ -10,16 +10,17 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// NewPolicy is the request of SetPolicy.
+// NewPolicy is the request of SetPolicy. A policy is the text of the organisation's ACL.
 type NewPolicy struct {
 	Text
-	ConfirmWithin time.Duration `json:"confirmWithinNanos,omitempty"` // 0 means that it needs no confirmation
+	// ConfirmWithin is the time after which the issuer rolls the ACL back, unless ConfirmPolicy is called.
+	ConfirmWithin time.Duration `json:"confirmWithinNanos,omitempty"` // 0 means that the ACL needs no confirmation
 }
 
 // FlowTest asks for the verdict on a flow.
 type FlowTest struct {
 	overlay.Flow
-	Policy *Text `json:"policy,omitempty"` // to use in place of the one in effect
+	Policy *Text `json:"policy,omitempty"` // an ACL to try; nil means the ACL in effect
 }
 
 // Hits is the answer to PolicyHits.
@@ -42,6 +43,7 @@ func (s *Server) checkPolicy(ctx context.Context, in Text) ([]string, error) {
 	return warnings, badRequest(err)
 }
 
+// setPolicy checks the text first, so that an error in the ACL is a bad request and names the client's file.
 func (s *Server) setPolicy(ctx context.Context, in NewPolicy) (None, error) {
 	if _, err := s.Trust.CheckPolicyContext(ctx, cmp.Or(in.File, "policy"), in.Text.Text); err != nil {
 		return None{}, badRequest(err)
@@ -66,7 +68,7 @@ func (s *Server) testPolicy(ctx context.Context, in FlowTest) (overlay.Verdict, 
 	}
 	verdict, err := s.Trust.TryPolicy(cmp.Or(in.Policy.File, "policy"), in.Policy.Text, in.Flow)
 	if errors.Is(err, overlay.ErrUnknownGateway) {
-		return verdict, err
+		return verdict, err // keeps the status "not found"
 	}
 	return verdict, badRequest(err)
 }

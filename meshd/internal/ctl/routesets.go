@@ -45,6 +45,7 @@ func (s *Server) putSet(ctx context.Context, req RouteSetRequest) (RouteSet, err
 	return RouteSet{Version: Version, Status: routeset.Status{Set: set}, Changed: &changed}, err
 }
 
+// deleteSet deletes a route set, and answers with its last content.
 func (s *Server) deleteSet(ctx context.Context, name Name) (RouteSet, error) {
 	was, err := s.getSet(ctx, name)
 	if err != nil {

@@ -19,8 +19,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// Bounds of one request. The slowest answer is that of the matrix, which
-// waits 2 s for gateways, and that of a ping.
+// Default bounds of one request. The slowest answers are those of the matrix, which waits 2 s for gateways, and of a ping.
 const (
 	maxBody        = 64 << 10
 	maxHeader      = 16 << 10
@@ -31,27 +30,27 @@ const (
 	shutdownGrace  = time.Second
 )
 
-// bounds are those of one kind of request.
+// bounds are the limits of one kind of request.
 type bounds struct {
-	body int64
-	time time.Duration
+	body int64         // the largest request body, in bytes
+	time time.Duration // the longest time for the answer
 }
 
 var (
-	surveyBounds = bounds{64 << 20, 2 * requestTimeout}                  // all pairs of sites, and the time of a survey
-	policyBounds = bounds{6*overlay.MaxPolicy + maxBody, requestTimeout} // a character is up to six in JSON
-	fileBounds   = bounds{8 << 20, 3 * time.Minute}                      // thousands of sites, on a small router
+	surveyBounds = bounds{64 << 20, 2 * requestTimeout}                  // the body lists all pairs of sites, and a survey takes time
+	policyBounds = bounds{6*overlay.MaxPolicy + maxBody, requestTimeout} // JSON escapes a character with up to six bytes
+	fileBounds   = bounds{8 << 20, 3 * time.Minute}                      // enough for thousands of sites on a small router
 )
 
 // Server answers requests about one mesh. A field is required unless its comment says what nil means.
 type Server struct {
 	Mesh   Mesh
-	About  About                  // Version is filled in
+	About  About                  // the server fills in Version
 	Hint   func(err error) string // what to do about an error; nil means no hints
 	Logger *slog.Logger           // nil means nothing is logged
 	Known  func() []netip.Prefix  // overlay.Mesh.KnownPrefixes; may be nil
 
-	// Attachments is what the attached routers do; nil means that there are none.
+	// Attachments returns the status of the attached routers and peers; nil means that there are none.
 	Attachments func() []attach.Status
 	// RouteSets keeps the route sets.
 	RouteSets RouteSetStore
@@ -62,7 +61,7 @@ type Server struct {
 	Origin func(netip.Prefix) string
 	// Issuer is overlay.Mesh.Issuer.
 	Issuer func() (*overlay.Issuer, error)
-	// Trust is that of the mesh.
+	// Trust is overlay.Mesh.Trust, which manages the CAs, the issuers and the ACL.
 	Trust *overlay.Trust
 	// WANEmu is the WAN emulation of the mesh.
 	WANEmu *overlay.TestBed
@@ -74,17 +73,18 @@ type Server struct {
 	Drain func(ctx context.Context, drained bool) error
 	// Reload applies the configuration file.
 	Reload func() (Reloaded, error)
-	// Diagnoser is the mesh.
+	// Diagnoser runs the checks of meshd doctor.
 	Diagnoser Diagnoser
 	// Overview asks the gateways of the organisation for their findings.
 	Overview Overview
-	// Warnings is what is degraded beside the mesh; nil means nothing.
+	// Warnings returns the findings that the status has in addition to those of the mesh; nil means none.
 	Warnings func() []overlay.Finding
 }
 
 // Serve answers requests on l until ctx ends, closes l, and returns nil then.
 // Event streams end at once, other requests have a second to finish.
 func (s *Server) Serve(ctx context.Context, l net.Listener) error {
+	// The context of the requests outlives ctx, so that they can finish during shutdownGrace.
 	requests, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
 	logger := s.Logger
@@ -131,7 +131,8 @@ func (s *Server) handler(ctx context.Context, routes []route) http.Handler {
 	return mux
 }
 
-// These begin the errors for an unknown route and an unknown field, in every release.
+// These texts begin the errors for an unknown route and an unknown field. They are the same in every release, because
+// a client recognises an older daemon by them; see ErrOldDaemon.
 const (
 	noSuchRequest = "no such request"
 	noSuchField   = "request: json: unknown field"
@@ -149,8 +150,8 @@ func (s *Server) matrix(ctx context.Context, _ None) (overlay.Matrix, error) {
 	return s.Mesh.Matrix(ctx), nil
 }
 
-// standing is the part of the status that the checks need.
-func (s *Server) standing() Status {
+// trustStatus returns the status of the mesh with the root CA, which is all that the checks in checks.go need.
+func (s *Server) trustStatus() Status {
 	out := Status{Status: s.Mesh.Status()}
 	if s.Trust != nil {
 		out.RootCA = new(s.Trust.RootCA())
@@ -158,16 +159,19 @@ func (s *Server) standing() Status {
 	return out
 }
 
+// status returns the whole status: trustStatus with the origins of routes, the route sets, the attachments and s.Warnings.
 func (s *Server) status() Status {
-	out := s.standing()
-	out.Routes = s.explained(out.Routes)
+	out := s.trustStatus()
+	out.Routes = s.annotateRoutes(out.Routes)
 	out.RouteSets = s.RouteSets.List()
 	if s.Attachments != nil {
 		out.Attachments = s.Attachments()
 	}
 	if s.Warnings != nil {
 		more := s.Warnings()
-		out.Findings, out.Warnings = slices.Concat(out.Findings, more), slices.Clone(out.Warnings) // snapshots are shared and must not be changed
+		// The mesh shares its snapshots between callers, so both slices are copied before they grow.
+		out.Findings = slices.Concat(out.Findings, more)
+		out.Warnings = slices.Clone(out.Warnings)
 		for _, f := range more {
 			if !f.Note {
 				out.Warnings = append(out.Warnings, f.String())
@@ -182,9 +186,9 @@ func (s *Server) Status() Status { return s.status() }
 
 func (s *Server) routes(context.Context, None) (Routes, error) {
 	status := s.Mesh.Status()
-	routes := s.explained(status.Routes)
+	routes := s.annotateRoutes(status.Routes)
 	if routes == nil {
-		routes = []overlay.RouteStatus{}
+		routes = []overlay.RouteStatus{} // [] in JSON, and not null
 	}
 	out := Routes{Version: Version, Routes: routes, Conflicts: status.Conflicts, Refused: status.Refused, Unreachable: status.Unreachable, Pools: status.Pools}
 	if s.Known != nil {
@@ -193,24 +197,24 @@ func (s *Server) routes(context.Context, None) (Routes, error) {
 	return out, nil
 }
 
-// carrier is a Mesh that knows the active gateway of each local prefix.
+// carrier is a Mesh that knows which gateway of this site is active for each prefix that this gateway announces.
 type carrier interface{ Carrier(netip.Prefix) string }
 
-// explained adds the active gateway to each route and, to a local one, its origin.
-func (s *Server) explained(routes []overlay.RouteStatus) []overlay.RouteStatus {
-	mesh, knows := s.Mesh.(carrier)
-	if s.Origin == nil && !knows {
+// annotateRoutes returns routes with the active gateway in Carrier. For a local route, it also appends the origin to Why.
+func (s *Server) annotateRoutes(routes []overlay.RouteStatus) []overlay.RouteStatus {
+	mesh, knowsCarrier := s.Mesh.(carrier)
+	if s.Origin == nil && !knowsCarrier {
 		return routes
 	}
 	out := slices.Clone(routes) // snapshots are shared and must not be changed
 	for i, r := range out {
-		if knows {
+		if knowsCarrier {
 			out[i].Carrier = r.Gateway
 		}
 		if !r.Local {
 			continue
 		}
-		if knows {
+		if knowsCarrier {
 			out[i].Carrier = mesh.Carrier(r.Prefix)
 		}
 		if s.Origin == nil {
@@ -235,7 +239,7 @@ func (s *Server) hosts(ctx context.Context, req HostsRequest) (overlay.HostMatri
 	return s.Mesh.MatrixHosts(ctx, req.Hosts)
 }
 
-// ping probes all matching gateways in parallel, so that an unresponsive one delays no other.
+// ping probes all matching gateways in parallel, so that an unresponsive gateway does not delay the others.
 func (s *Server) ping(ctx context.Context, req PingRequest) (Ping, error) {
 	if req.Timeout == 0 {
 		req.Timeout = probeTimeout
@@ -249,8 +253,8 @@ func (s *Server) ping(ctx context.Context, req PingRequest) (Ping, error) {
 	}
 	out := Ping{Version: Version, Probes: make([]Probe, len(ids))}
 	type indexed struct {
-		i int
-		p Probe
+		index int
+		probe Probe
 	}
 	probes := make(chan indexed, len(ids))
 	for i, id := range ids {
@@ -258,7 +262,7 @@ func (s *Server) ping(ctx context.Context, req PingRequest) (Ping, error) {
 	}
 	for range ids {
 		p := <-probes
-		out.Probes[p.i] = p.p
+		out.Probes[p.index] = p.probe
 	}
 	return out, nil
 }
@@ -299,12 +303,12 @@ func (s *Server) grant(ctx context.Context, req GrantRequest) (Grant, error) {
 	return grantIn(s.Mesh.Status(), w), nil
 }
 
-// grantIn is GrantOf with Grant.Strict.
+// grantIn is GrantOf, and also sets Grant.Strict if status says that the member is a strict gateway.
 func grantIn(status overlay.Status, w overlay.Widened) Grant {
 	g := GrantOf(w)
-	g.Strict = status.Self.Gateway == g.Gateway && status.Self.Strict || slices.ContainsFunc(status.Peers, func(p overlay.PeerStatus) bool {
-		return p.Gateway == g.Gateway && p.Site == g.Site && p.Strict
-	})
+	isStrictSelf := status.Self.Gateway == g.Gateway && status.Self.Strict
+	isStrictPeer := func(p overlay.PeerStatus) bool { return p.Gateway == g.Gateway && p.Site == g.Site && p.Strict }
+	g.Strict = isStrictSelf || slices.ContainsFunc(status.Peers, isStrictPeer)
 	return g
 }
 
@@ -318,13 +322,13 @@ func (s *Server) undrain(ctx context.Context, _ None) (Status, error) {
 	return s.status(), err
 }
 
-// events streams until the client, the mesh or ctx ends.
+// events streams the events of the mesh as JSON lines, until the client disconnects, the mesh closes or ctx ends.
 func (s *Server) events(ctx context.Context, w http.ResponseWriter, r *http.Request) {
 	watched, cancel := context.WithCancel(r.Context())
 	defer cancel()
 	defer context.AfterFunc(ctx, cancel)()
 	control := http.NewResponseController(w)
-	_ = control.SetReadDeadline(time.Time{}) // the bound of a request is not that of a stream
+	_ = control.SetReadDeadline(time.Time{}) // readTimeout must not end a stream
 	events := s.Mesh.Watch(watched)
 	w.Header().Set("Content-Type", "application/jsonl")
 	w.WriteHeader(http.StatusOK)
@@ -333,7 +337,7 @@ func (s *Server) events(ctx context.Context, w http.ResponseWriter, r *http.Requ
 	}
 	encoder := json.NewEncoder(w)
 	for e := range events {
-		// A reader that stopped reading must not hold its events for ever.
+		// The deadline ends the stream of a client that has stopped reading.
 		_ = control.SetWriteDeadline(time.Now().Add(requestTimeout))
 		if encoder.Encode(e) != nil || control.Flush() != nil {
 			return
@@ -341,7 +345,7 @@ func (s *Server) events(ctx context.Context, w http.ResponseWriter, r *http.Requ
 	}
 }
 
-// requestError is a request that is wrong in itself.
+// requestError is an error in a request, with the HTTP status code of its response.
 type requestError struct {
 	code int
 	text string
@@ -349,6 +353,7 @@ type requestError struct {
 
 func (e *requestError) Error() string { return e.text }
 
+// badRequest gives err the status 400. It returns nil for nil.
 func badRequest(err error) error {
 	if err == nil {
 		return nil
@@ -356,18 +361,19 @@ func badRequest(err error) error {
 	return &requestError{http.StatusBadRequest, err.Error()}
 }
 
-// readBody decodes the one JSON value of a request.
+// readBody decodes the body of a request into v. It refuses unknown fields, and any data after the first JSON value.
 func readBody(r *http.Request, v any) error {
 	dec := json.NewDecoder(r.Body)
 	dec.DisallowUnknownFields()
-	err := dec.Decode(v)
+	if err := dec.Decode(v); err != nil {
+		return bodyError(err)
+	}
+	_, err := dec.Token()
+	if errors.Is(err, io.EOF) {
+		return nil
+	}
 	if err == nil {
-		if _, err = dec.Token(); errors.Is(err, io.EOF) {
-			return nil
-		}
-		if err == nil {
-			err = errors.New("trailing data after the JSON value")
-		}
+		err = errors.New("trailing data after the JSON value")
 	}
 	return bodyError(err)
 }
@@ -380,23 +386,23 @@ func bodyError(err error) error {
 	return &requestError{http.StatusBadRequest, fmt.Sprintf("request: %v", inputerr.JSON(err))}
 }
 
-// fail answers with an error.
+// fail answers with an error and a hint. The hint comes from s.Hint, unless this package knows a more specific hint.
 func (s *Server) fail(w http.ResponseWriter, err error) {
 	body := failure{Error: err.Error()}
 	if s.Hint != nil {
 		body.Hint = s.Hint(err)
 	}
-	switch refused, checked := errors.AsType[*Error](err); {
-	case checked:
-		body.Hint = refused.Hint
+	switch refusal, hasOwnHint := errors.AsType[*Error](err); {
+	case hasOwnHint:
+		body.Hint = refusal.Hint
 	case errors.Is(err, overlay.ErrNotIssuer):
-		if now := s.standing(); len(now.Self.Issuers) > 0 {
-			body.Hint = now.issuerHint()
+		if status := s.trustStatus(); len(status.Self.Issuers) > 0 {
+			body.Hint = status.issuerHint()
 		}
 	case errors.Is(err, overlay.ErrNotSigner):
 		body.Hint = "run this on a signer, which meshd policy show names, or run meshd issuer add GATEWAY there; if all signers are lost: docs/reference/overrides.md"
 	case errors.Is(err, overlay.ErrNoAuthority):
-		body.Hint = s.standing().rootKeyHint("meshd certificate request --help")
+		body.Hint = s.trustStatus().rootKeyHint("meshd certificate request --help")
 	}
 	s.write(w, statusOf(err), body)
 }
@@ -439,7 +445,8 @@ func statusOf(err error) int {
 func (s *Server) write(w http.ResponseWriter, code int, v any) {
 	b, err := json.Marshal(v)
 	if err != nil {
-		code, b = http.StatusInternalServerError, []byte(`{"error":"answer cannot be encoded"}`)
+		code = http.StatusInternalServerError
+		b = []byte(`{"error":"answer cannot be encoded"}`)
 		if s.Logger != nil {
 			s.Logger.Error("control answer cannot be encoded", "err", err)
 		}

@@ -29,11 +29,9 @@ var ErrInUse = errors.New("run directory is in use by another meshd")
 // ErrExposed says that other users could access the socket.
 var ErrExposed = errors.New("run directory is open to other users")
 
-// Listen makes the run directory dir (mode 0700) and the socket in it (0600),
-// which exists until the listener is closed. A socket that a killed daemon
-// left behind is replaced; one that a process listens on is ErrInUse. A
-// directory that others may enter is ErrExposed. Requests are kept waiting
-// until the listener is served.
+// Listen makes the run directory dir (mode 0700) and the socket in it (0600), which exists until the listener is closed.
+// It replaces a socket that a killed daemon has left behind. It returns ErrInUse if a process listens on the socket, and
+// ErrExposed if other users may enter the directory. Requests wait until the caller serves the listener.
 func Listen(dir string) (net.Listener, error) {
 	path := filepath.Join(dir, socketName)
 	if len(path) > maxPath {
@@ -46,7 +44,8 @@ func Listen(dir string) (net.Listener, error) {
 	if err != nil {
 		return nil, fmt.Errorf("run directory: %w", err)
 	}
-	if perm := info.Mode().Perm(); perm&0o077 != 0 && runtime.GOOS != "windows" { // there the user's profile has an ACL instead
+	// Windows has no such mode bits. The ACL of the user's profile protects the directory there.
+	if perm := info.Mode().Perm(); perm&0o077 != 0 && runtime.GOOS != "windows" {
 		return nil, fmt.Errorf("%s has mode %04o, want 0700: %w", dir, perm, ErrExposed)
 	}
 	// Reuse the lock of a state directory: it is released when the process ends, so two daemons
@@ -72,7 +71,7 @@ func listen(path string) (net.Listener, error) {
 	}
 	info, err := os.Lstat(path)
 	switch {
-	case errors.Is(err, fs.ErrNotExist):
+	case errors.Is(err, fs.ErrNotExist): // there is no stale socket
 	case err != nil:
 		return nil, fmt.Errorf("control socket: %w", err)
 	case info.Mode().Type() != fs.ModeSocket:
@@ -92,8 +91,7 @@ func listen(path string) (net.Listener, error) {
 	return l, nil
 }
 
-// listener gives the run directory back when it is closed. Closing removes the
-// socket.
+// listener holds the lock of the run directory. Close removes the socket and releases the lock.
 type listener struct {
 	net.Listener
 	unlock func() error

@@ -64,25 +64,29 @@ func (s *Server) audit(_ context.Context, req AuditRequest) (Audit, error) {
 	return Audit{Version, s.Trust.Events(req.Since)}, nil
 }
 
-// Text is a policy, a signing request, a name, or the root CA key.
+// Text is a request or an answer that consists of one text: a policy, a signing request, a name, or the root CA key.
 type Text struct {
 	Text string `json:"text"`
-	File string `json:"file,omitempty"` // for messages about a policy
+	File string `json:"file,omitempty"` // the file name that messages about a policy use
 }
 
+// exportAuthority answers with the root CA key, unencrypted.
 func (s *Server) exportAuthority(_ context.Context, _ None) (Text, error) {
 	key, err := s.Trust.Authority()
 	return Text{Text: key.Reveal()}, err
 }
 
+// importAuthority stores the root CA key in the state of this gateway.
 func (s *Server) importAuthority(_ context.Context, in Text) (None, error) {
 	return None{}, s.Trust.KeepAuthority(overlay.AuthorityKeyOf(in.Text), true)
 }
 
+// deleteAuthority deletes the root CA key from the state. The request contains the key, as proof that a copy exists.
 func (s *Server) deleteAuthority(_ context.Context, in Text) (None, error) {
 	return None{}, s.Trust.KeepAuthority(overlay.AuthorityKeyOf(in.Text), false)
 }
 
+// signingRequest creates a request that is to be signed with the root CA key. Package overlay calls it a paper.
 func (s *Server) signingRequest(_ context.Context, in overlay.PaperRequest) (Text, error) {
 	p, err := s.Trust.Request(in)
 	if err != nil {
@@ -91,6 +95,7 @@ func (s *Server) signingRequest(_ context.Context, in overlay.PaperRequest) (Tex
 	return Text{Text: p.Text()}, nil
 }
 
+// install puts a request of signingRequest into effect after it has been signed.
 func (s *Server) install(ctx context.Context, in Text) (None, error) {
 	p, err := overlay.ParsePaper(in.Text)
 	if err != nil {

@@ -8,7 +8,7 @@ import (
 	"github.com/planetmesh/planetmesh/planet"
 )
 
-// Impaired are the answers of the gateways that were asked.
+// Impaired is the answer to Impair: the reply of each gateway that was asked to emulate a WAN link.
 type Impaired struct {
 	Version  int                `json:"version"`
 	Gateways []overlay.Impaired `json:"gateways"`
