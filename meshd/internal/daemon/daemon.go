@@ -34,10 +34,9 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// ErrRestart is the cause with which to cancel the context of Run to stop the gateway for a
-// restart: packets for other sites are rejected until it runs again, instead of leaving
-// unencrypted by the default route. See overlay.Mesh.CloseToRestart. With Config.Service the
-// next process takes over instead.
+// ErrRestart is the cause with which to cancel the context of Run to stop the gateway for a restart. The host then rejects
+// packets for other sites until the gateway runs again, so that they do not leave unencrypted by the default route.
+// See overlay.Mesh.CloseToRestart. With Config.Service, the next process takes over the interface instead.
 var ErrRestart = errors.New("restart")
 
 // Config holds the dependencies of a Daemon. All fields but Service are required.
@@ -57,19 +56,19 @@ type Config struct {
 	Hint func(error) string
 	// Log receives the log, in the format and at the level of the configuration.
 	Log io.Writer
-	// Service is systemd; nil without it.
+	// Service is the connection to systemd; nil if systemd has not started the process.
 	Service *systemd.Service
 }
 
 // Daemon runs a gateway and its control socket.
 type Daemon struct {
 	cfg   Config
-	level *slog.LevelVar
+	level *slog.LevelVar // the level of log, which a reload changes
 	log   *slog.Logger
 
-	reloading     sync.Mutex             // held from reading the configuration until it is applied
-	reloadWarning atomic.Pointer[string] // why the last reload failed; nil if it succeeded
-	loaded        atomic.Pointer[loadedFile]
+	reloading     sync.Mutex                 // held from reading the configuration until it is applied
+	reloadWarning atomic.Pointer[string]     // why the last reload failed; nil if it succeeded
+	loaded        atomic.Pointer[loadedFile] // the configuration of the start or of the last successful reload
 }
 
 // New returns a Daemon. It starts nothing.
@@ -91,9 +90,11 @@ func New(cfg Config) *Daemon {
 // Run runs the gateway until ctx ends, which returns nil, or until the mesh or the control
 // socket fails. Each value from reload makes it reload the configuration. Call it once.
 func (d *Daemon) Run(ctx context.Context, reload <-chan os.Signal) error {
-	for c := d.cfg.Initial; ; {
+	c := d.cfg.Initial
+	for {
 		var err error
-		if c, err = d.runGateway(ctx, c, reload); !errors.Is(err, overlay.ErrRotated) {
+		c, err = d.runGateway(ctx, c, reload)
+		if !errors.Is(err, overlay.ErrRotated) {
 			return err
 		}
 		d.log.Info("gateway restarts with its new keys")
@@ -109,13 +110,15 @@ func (d *Daemon) runGateway(ctx context.Context, c *conf.Config, reload <-chan o
 	}
 	defer socket.Close() // serve closes it too; this is for a gateway that does not open
 
-	mesh := c.Config
-	mesh.Store, mesh.Logger, mesh.Software = d.cfg.Store, d.log, d.cfg.Software
-	mesh.Takeover = d.cfg.Service.Inherited()
-	g, err := openGateway(ctx, c, mesh)
+	meshConfig := c.Config
+	meshConfig.Store = d.cfg.Store
+	meshConfig.Logger = d.log
+	meshConfig.Software = d.cfg.Software
+	meshConfig.Takeover = d.cfg.Service.Inherited()
+	g, err := openGateway(ctx, c, meshConfig)
 	if err != nil {
 		if ctx.Err() != nil && errors.Is(err, context.Canceled) {
-			return c, nil
+			return c, nil // a stop during the start is no failure
 		}
 		return c, err
 	}
@@ -128,7 +131,7 @@ func (d *Daemon) runGateway(ctx context.Context, c *conf.Config, reload <-chan o
 		d.log.Info("gateway stops", "cause", cause.Error())
 	}
 	if closeErr := d.closeGateway(ctx, g); err == nil {
-		err = closeErr // otherwise it repeats the error of serve, or follows from it
+		err = closeErr // after an error of serve, closeErr only repeats that error or follows from it
 	}
 	if err == nil {
 		d.log.Info("gateway stopped")
@@ -136,10 +139,12 @@ func (d *Daemon) runGateway(ctx context.Context, c *conf.Config, reload <-chan o
 	return g.current.Load().conf, err
 }
 
-// serve handles requests, reloads and changes of the grant until ctx ends, which returns
-// nil, or until the mesh or the control socket ends.
-func (d *Daemon) serve(ctx context.Context, g *gateway, socket net.Listener, reload <-chan os.Signal) error {
-	server := ctl.NewServer(g.mesh, ctl.About{Software: d.cfg.Software, PID: os.Getpid(), State: d.cfg.Initial.State, Config: absolute(d.cfg.Initial.File), Started: time.Now()})
+// newControlServer returns the server of the control socket, with the parts that only the daemon has.
+// It also gives the mesh the descriptions of the attachments, and the findings to share with its peers.
+func (d *Daemon) newControlServer(ctx context.Context, g *gateway) *ctl.Server {
+	server := ctl.NewServer(g.mesh, ctl.About{
+		Software: d.cfg.Software, PID: os.Getpid(), State: d.cfg.Initial.State, Config: absolute(d.cfg.Initial.File), Started: time.Now(),
+	})
 	server.Hint = d.cfg.Hint
 	server.Logger = d.log
 	server.Attachments = g.attachments.Status
@@ -153,11 +158,16 @@ func (d *Daemon) serve(ctx context.Context, g *gateway, socket net.Listener, rel
 	g.mesh.ShareFindings(func() []overlay.Finding {
 		s := server.Status()
 		derived := doctor.OfStatus(s)
-		for i, f := range derived {
-			derived[i] = overlay.Finding(finding.Finding(f).Acknowledged(g.current.Load().conf.Acknowledged))
-		}
+		g.acknowledge(derived)
 		return slices.Concat(s.Findings, derived)
 	})
+	return server
+}
+
+// serve handles requests, reloads and changes of the grant until ctx ends, which returns
+// nil, or until the mesh or the control socket ends.
+func (d *Daemon) serve(ctx context.Context, g *gateway, socket net.Listener, reload <-chan os.Signal) error {
+	server := d.newControlServer(ctx, g)
 	monitoring, err := d.startMonitoring(g, server)
 	if err != nil {
 		return err
@@ -167,10 +177,10 @@ func (d *Daemon) serve(ctx context.Context, g *gateway, socket net.Listener, rel
 	defer stop()
 	g.auditConfiguration(d.loaded.Load())
 	events := g.mesh.Watch(serving)
-	g.followGrant(ctx) // it may have changed before Watch
+	g.followGrant(ctx) // the grant may have changed before Watch
 	ended := make(chan error, 1)
 	go func() { ended <- server.Serve(serving, socket) }() // ends with serving
-	d.notify(d.cfg.Service.Ready())
+	d.logNotifyError(d.cfg.Service.Ready())
 	watchdog := d.cfg.Service.Watchdog()
 	for {
 		select {
@@ -179,7 +189,7 @@ func (d *Daemon) serve(ctx context.Context, g *gateway, socket net.Listener, rel
 		case <-watchdog:
 			d.resetWatchdog(g)
 		case <-reload:
-			_, _ = d.reload(ctx, g) // it logs its error, and the status warns
+			_, _ = d.reload(ctx, g) // reload logs its error, and the status warns
 		case e, open := <-events:
 			switch {
 			case !open:
@@ -198,7 +208,8 @@ func (d *Daemon) serve(ctx context.Context, g *gateway, socket net.Listener, rel
 	}
 }
 
-// warnings are added to those of the mesh in the status.
+// warnings returns the findings that the status has in addition to those of the mesh: a failed reload, the warnings of
+// the gateway, and problems with the systemd units.
 func (d *Daemon) warnings(g *gateway) []overlay.Finding {
 	found := g.warnings()
 	if d.cfg.Service != nil && systemd.RunsDisabled(os.DirFS("/"), meshunit.Name) {
@@ -216,10 +227,15 @@ func (d *Daemon) warnings(g *gateway) []overlay.Finding {
 	if warning := d.reloadWarning.Load(); warning != nil {
 		found = append(findings("reload", *warning), found...)
 	}
+	g.acknowledge(found)
+	return found
+}
+
+// acknowledge turns the findings that the key acknowledged lists into notes. It changes found in place.
+func (g *gateway) acknowledge(found []overlay.Finding) {
 	for i, f := range found {
 		found[i] = overlay.Finding(finding.Finding(f).Acknowledged(g.current.Load().conf.Acknowledged))
 	}
-	return found
 }
 
 // absolute returns the absolute path of a file, and "" for "".

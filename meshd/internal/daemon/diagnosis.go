@@ -27,11 +27,11 @@ func (d diagnoser) Diagnose(ctx context.Context) overlay.Diagnosis {
 	result := d.Mesh.Diagnose(ctx)
 	result.Findings = append(result.Findings, d.DiagnoseListeners(listeners(d.gateway.current.Load().conf, d.Self().Overlay))...)
 	result.Findings = append(result.Findings, d.gateway.current.Load().serverFindings(d.Self(), d.KnownPrefixes())...)
-	result.Findings = append(result.Findings, d.daemon.pending()...)
+	result.Findings = append(result.Findings, d.daemon.pendingChanges()...)
 	return result
 }
 
-// listeners returns the ports that a configuration opens, besides the mesh's own and those on loopback.
+// listeners returns the ports of a configuration that other hosts must be able to reach, besides the mesh's own port.
 func listeners(c *conf.Config, overlayAddr netip.Addr) (all []overlay.Listener) {
 	add := func(l overlay.Listener) {
 		if l.Addr.Port() != 0 && !slices.Contains(all, l) {
@@ -41,7 +41,9 @@ func listeners(c *conf.Config, overlayAddr netip.Addr) (all []overlay.Listener) 
 	anyAddr := func(port uint16) netip.AddrPort { return netip.AddrPortFrom(netip.Addr{}, port) }
 	add(overlay.Listener{Name: "relayTLS", Addr: anyAddr(c.Relaying.TLS), TCP: true, Public: true})
 	for _, o := range c.OpenVPN {
-		if o.Transport != openvpn.TCPConnect && o.Remote == "" { // else this end sends first, and a stateful firewall passes the replies
+		// If this end sends first, a stateful firewall passes the replies, and the port need not be open.
+		sendsFirst := o.Transport == openvpn.TCPConnect || o.Remote != ""
+		if !sendsFirst {
 			add(overlay.Listener{Name: "router " + o.Name, Addr: o.Listen, TCP: o.Transport == openvpn.TCPListen, Public: true})
 		}
 	}
@@ -69,15 +71,15 @@ type loadedFile struct {
 }
 
 func newLoadedFile(c *conf.Config) *loadedFile {
-	text, _ := os.ReadFile(c.File) // there may be none
+	text, _ := os.ReadFile(c.File) // a gateway may run without a file
 	return &loadedFile{c, text}
 }
 
-// pending returns a warning if the configuration file has settings that are not in effect. Doctor reports a faulty file.
-func (d *Daemon) pending() []overlay.Finding {
+// pendingChanges returns a warning if the configuration file has settings that wait for a restart or a reload.
+func (d *Daemon) pendingChanges() []overlay.Finding {
 	next, err := d.cfg.Load()
 	if err != nil {
-		return nil
+		return nil // meshd doctor reports a faulty file itself
 	}
 	if _, keys := d.cfg.Initial.Reload(next); len(keys) > 0 {
 		return []overlay.Finding{{
@@ -86,9 +88,10 @@ func (d *Daemon) pending() []overlay.Finding {
 	}
 	last := d.loaded.Load()
 	if d.reloadWarning.Load() != nil {
-		return nil
+		return nil // the status already warns of the failed reload
 	}
-	if bytes.Equal(last.text, newLoadedFile(next).text) || reflect.DeepEqual(last.conf, next) {
+	unchanged := bytes.Equal(last.text, newLoadedFile(next).text) || reflect.DeepEqual(last.conf, next)
+	if unchanged {
 		return changedServerFiles(last.conf, next)
 	}
 	return []overlay.Finding{{Check: "reload-pending", Cause: next.File + " has changed since meshd has read it", Fix: "reload the configuration"}}
@@ -96,15 +99,15 @@ func (d *Daemon) pending() []overlay.Finding {
 
 // changedServerFiles warns of the servers in place whose options or keys have changed. OpenVPN too reads them only at its start.
 func changedServerFiles(last, next *conf.Config) (found []overlay.Finding) {
-	for _, now := range next.OpenVPN {
-		i := slices.IndexFunc(last.OpenVPN, func(o conf.OpenVPN) bool { return o.Name == now.Name && o.InPlace() })
-		if i < 0 || !now.InPlace() {
+	for _, after := range next.OpenVPN {
+		i := slices.IndexFunc(last.OpenVPN, func(o conf.OpenVPN) bool { return o.Name == after.Name && o.InPlace() })
+		if i < 0 || !after.InPlace() {
 			continue
 		}
-		if before := last.OpenVPN[i]; !before.Keys.Equal(now.Keys) || !reflect.DeepEqual(before.Server.File, now.Server.File) {
+		if before := last.OpenVPN[i]; !before.Keys.Equal(after.Keys) || !reflect.DeepEqual(before.Server.File, after.Server.File) {
 			found = append(found, overlay.Finding{
-				Check: "reload-pending", Cause: now.Server.Source.File + " or one of its keys has changed since meshd has read it",
-				Fix: cmp.Or(now.Server.Fault, "reload the configuration"),
+				Check: "reload-pending", Cause: after.Server.Source.File + " or one of its keys has changed since meshd has read it",
+				Fix: cmp.Or(after.Server.Fault, "reload the configuration"),
 			})
 		}
 	}

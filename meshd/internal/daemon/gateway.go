@@ -24,18 +24,18 @@ import (
 // gateway is an open mesh with its attachments and route sets. It is safe for concurrent use.
 type gateway struct {
 	mesh        *overlay.Mesh
-	attachments *attach.Set
-	admissions  *attach.Admissions
+	attachments *attach.Set        // runs the OpenVPN routers and WireGuard peers, and sets the announced routes
+	admissions  *attach.Admissions // decides which WireGuard peers have access
 	proxies     *proxy.Set
 	dns         *dnsd.Server
 	store       overlay.Store
-	peerKeys    attach.PeerKeys
+	peerKeys    attach.PeerKeys // the keys that meshd generates for WireGuard peers
 	log         *slog.Logger
 	set         setters
 
-	changing chan struct{}            // semaphore of one: its holder may replace current
-	current  atomic.Pointer[plan]     // in effect; readers need no lock
-	keyState atomic.Pointer[keyState] // never nil
+	changing chan struct{}            // a lock that a context can interrupt; only its holder may replace current
+	current  atomic.Pointer[plan]     // the plan in effect; readers need no lock
+	keyState atomic.Pointer[keyState] // the result of the last syncKeys; never nil
 	lostSets atomic.Pointer[error]    // why the stored route sets were not read; nil after the next change of a set
 }
 
@@ -46,8 +46,10 @@ func openGateway(ctx context.Context, c *conf.Config, config overlay.Config) (*g
 	config.Names = dnsd.Initial(c.DNS)
 	mesh, err := overlay.Open(ctx, config)
 	if refused, ok := errors.AsType[*overlay.GrantError](err); ok {
+		// The key announce has a prefix that is not granted. The gateway starts without that prefix; see ungranted.go.
 		usable, _ := grantedPart(c, refused.Granted)
-		config.Routes, config.Takeover = usable.Announce, nil // Open has closed the files
+		config.Routes = usable.Announce
+		config.Takeover = nil // the first Open has closed the files
 		mesh, err = overlay.Open(ctx, config)
 	}
 	if err != nil {
@@ -78,7 +80,7 @@ func openGateway(ctx context.Context, c *conf.Config, config overlay.Config) (*g
 	}
 	g.set = newSetters(g)
 	g.keyState.Store(new(keyState))
-	_ = g.syncKeys(c) // the status warns
+	_ = g.syncKeys(c) // the status warns of the error
 	g.admissions.Update(c)
 	sets, err := routeset.Load(g.store)
 	if err != nil {
@@ -91,17 +93,19 @@ func openGateway(ctx context.Context, c *conf.Config, config overlay.Config) (*g
 	return g, nil
 }
 
-// close stops the proxies, the attachments and the mesh; for a restart if ErrRestart cancelled ctx.
+// close stops the proxies, the DNS server, the attachments and the mesh. If ErrRestart has cancelled ctx, it closes the
+// mesh for a restart.
 func (g *gateway) close(ctx context.Context) error {
 	g.proxies.Close()
 	g.dns.Close()
 	return errors.Join(g.attachments.Close(), closeMesh(ctx, g.mesh))
 }
 
-// closeMesh ends the kill switch of an exit node only if the operator has stopped the gateway. After a failure and
-// during a shutdown, the host still forwards.
+// closeMesh closes the mesh, or leaves the host prepared for a restart. A gateway that uses an exit node keeps its kill
+// switch unless the operator has stopped the gateway: after a failure and during a shutdown, the host still forwards.
 func closeMesh(ctx context.Context, mesh *overlay.Mesh) error {
-	keepsKillSwitch := mesh.Self().ExitNode != "" && (ctx.Err() == nil || systemd.ShuttingDown())
+	stoppedByOperator := func() bool { return ctx.Err() != nil && !systemd.ShuttingDown() }
+	keepsKillSwitch := mesh.Self().ExitNode != "" && !stoppedByOperator()
 	if keepsKillSwitch || errors.Is(context.Cause(ctx), ErrRestart) {
 		return mesh.CloseToRestart()
 	}
@@ -159,42 +163,46 @@ func (g *gateway) followGrant(ctx context.Context) {
 	}
 }
 
-// origin names what makes this gateway announce prefix.
+// origin names the settings that make this gateway announce prefix.
 func (g *gateway) origin(prefix netip.Prefix) string {
 	p := g.current.Load()
-	return p.origin(prefix, p.granted) // a status for each prefix would cost milliseconds in a large mesh
+	return p.origin(prefix, p.granted) // to ask the mesh for the grant would cost milliseconds for each prefix in a large mesh
 }
 
-// warnings reports ungranted prefixes, retired keys, and announced prefixes that the host has no route to or no proxy serves.
+// warnings reports ungranted prefixes, the keys of WireGuard peers, later grants, DNS and lost route sets. It also
+// reports announced prefixes that the host has no route to, or that no proxy serves.
 func (g *gateway) warnings() []overlay.Finding {
-	p, self := g.current.Load(), g.mesh.Self()
-	if self.Excluded != "" { // none of their fixes would help
+	p := g.current.Load()
+	self := g.mesh.Self()
+	if self.Excluded != "" { // no fix would help a gateway that is not a member
 		return nil
 	}
-	lines := append(p.warnings(self), findings("wireguard-keys", g.keyState.Load().warnings(time.Now())...)...)
-	lines = append(lines, findings("wireguard-keys", g.admissions.Warnings()...)...)
-	lines = append(lines, p.laterGrants()...)
-	lines = append(lines, g.dns.Warnings()...)
+	found := append(p.warnings(self), findings("wireguard-keys", g.keyState.Load().warnings(time.Now())...)...)
+	found = append(found, findings("wireguard-keys", g.admissions.Warnings()...)...)
+	found = append(found, p.laterGrants()...)
+	found = append(found, g.dns.Warnings()...)
 	if err := g.lostSets.Load(); err != nil {
-		lines = append(lines, overlay.Finding{
+		found = append(found, overlay.Finding{
 			Check: "state-damaged",
 			Cause: fmt.Sprintf("this gateway has started without its route sets: %v", *err),
 			Fix:   "check the disk, and apply the route sets again",
 		})
 	}
 	if p.conf.Device == overlay.DeviceNetstack {
-		return append(lines, findings("proxy", proxy.Warnings(p.conf, prefixesOf(self.Routes))...)...)
+		return append(found, findings("proxy", proxy.Warnings(p.conf, prefixesOf(self.Routes))...)...)
 	}
 	if p.conf.Device != overlay.DeviceTUN {
-		return lines
+		return found
 	}
-	lans := slices.DeleteFunc(prefixesOf(self.Routes), func(lan netip.Prefix) bool {
-		return lan.IsSingleIP() && lan.Addr() == self.Address || p.isForPeers(lan)
-	})
-	return append(lines, findings("prefix-not-routed", lancheck.Warnings(self.Map.Behind(lans), self.Interface, self.Gateway)...)...)
+	needsNoRoute := func(prefix netip.Prefix) bool {
+		isOwnAddress := prefix.IsSingleIP() && prefix.Addr() == self.Address
+		return isOwnAddress || p.isForPeers(prefix)
+	}
+	lans := slices.DeleteFunc(prefixesOf(self.Routes), needsNoRoute)
+	return append(found, findings("prefix-not-routed", lancheck.Warnings(self.Map.Behind(lans), self.Interface, self.Gateway)...)...)
 }
 
-// findings returns a finding for each warning that contains its own fix.
+// findings turns warnings into findings of one check. The findings have no Fix, because each text contains its own fix.
 func findings(check string, warnings ...string) (out []overlay.Finding) {
 	for _, w := range warnings {
 		out = append(out, overlay.Finding{Check: check, Cause: w})

@@ -9,22 +9,26 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// laterGrants returns a note on the grants that an issuer has added, if no setting of this gateway mentions them. The
-// default announces such a grant, and strict does not.
+// laterGrants returns a note on the prefixes that an issuer has added to this gateway's initial grants, if no setting of
+// this gateway mentions them. By default the gateway announces such a prefix, and with strict it does not.
 func (p *plan) laterGrants() []overlay.Finding {
 	if p.conf.Routes != nil {
-		return nil
+		return nil // the key announce decides
 	}
 	byDefault := p.usable
-	byDefault.Announce = nil
-	later := slices.DeleteFunc(prefixesOf(byDefault.Base(p.granted)), func(g netip.Prefix) bool {
+	byDefault.Announce = nil // Base then returns the granted prefixes that are not behind an attachment
+	isExpected := func(granted netip.Prefix) bool {
 		for _, s := range p.accepted {
-			if slices.ContainsFunc(s.Announce, g.Overlaps) {
+			if slices.ContainsFunc(s.Announce, granted.Overlaps) {
 				return true
 			}
 		}
-		return slices.ContainsFunc(p.initial, func(i netip.Prefix) bool { return i.Bits() <= g.Bits() && i.Contains(g.Addr()) })
-	})
+		covers := func(initial netip.Prefix) bool {
+			return initial.Bits() <= granted.Bits() && initial.Contains(granted.Addr())
+		}
+		return slices.ContainsFunc(p.initial, covers)
+	}
+	later := slices.DeleteFunc(prefixesOf(byDefault.Base(p.granted)), isExpected)
 	f := overlay.Finding{Check: "later-grant", Note: true}
 	listed := textfmt.List(later, len(later))
 	switch {

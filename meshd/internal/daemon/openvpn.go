@@ -27,6 +27,8 @@ func (p *plan) serverFindings(self overlay.SelfStatus, known []netip.Prefix) (fo
 	return found
 }
 
+// unreachablePushes reports the routes that a server pushes although this gateway cannot forward to their networks.
+// Here and in the functions below, a cause has no subject, because serverFindings puts the server's name before it.
 func unreachablePushes(s *conf.Server, self overlay.SelfStatus, reachable []netip.Prefix) (found []overlay.Finding) {
 	hasExit := self.OffersExit || self.ExitNode != ""
 	routes, internet := s.PushedRoutes()
@@ -37,7 +39,8 @@ func unreachablePushes(s *conf.Server, self overlay.SelfStatus, reachable []neti
 		})
 	}
 	for _, route := range routes {
-		if conf.Covers(reachable, route) || hasExit && !route.Addr().IsPrivate() {
+		viaExit := hasExit && !route.Addr().IsPrivate()
+		if conf.Covers(reachable, route) || viaExit {
 			continue
 		}
 		f := overlay.Finding{
@@ -56,7 +59,8 @@ func unreachablePushes(s *conf.Server, self overlay.SelfStatus, reachable []neti
 	return found
 }
 
-// unansweredDNS returns notes, because another DNS server of the host may answer.
+// unansweredDNS reports the server's own addresses that it pushes as DNS servers although meshd does not listen there.
+// The findings are only notes, because another DNS server of the host may answer.
 func unansweredDNS(s *conf.Server, dns conf.DNS) (found []overlay.Finding) {
 	for _, addr := range s.PushedAsDNS() {
 		if !dns.Auto && !slices.Contains(dns.Listen, netip.AddrPortFrom(addr, conf.DNSPort)) {
@@ -69,10 +73,12 @@ func unansweredDNS(s *conf.Server, dns conf.DNS) (found []overlay.Finding) {
 	return found
 }
 
+// editedClientDir warns if OpenVPN's client-config-dir has changed since the import, because meshd does not apply that
+// directory. A directory that is gone, or an entry that was not imported, gets no warning.
 func editedClientDir(imported conf.ClientDir) []overlay.Finding {
-	now, err := conf.ReadClientDir(imported.Path)
+	current, err := conf.ReadClientDir(imported.Path)
 	switch {
-	case now == imported || errors.Is(err, fs.ErrNotExist):
+	case current == imported || errors.Is(err, fs.ErrNotExist):
 		return nil
 	case err != nil:
 		return []overlay.Finding{{
@@ -82,6 +88,6 @@ func editedClientDir(imported conf.ClientDir) []overlay.Finding {
 	}
 	return []overlay.Finding{{
 		Check: "openvpn-clients", Cause: fmt.Sprintf("does not apply %s, which has changed since the import", imported.Path),
-		Fix: fmt.Sprintf(`make the same change in "clients", set the digest of "imported" to %q, and reload`, now.Digest),
+		Fix: fmt.Sprintf(`make the same change in "clients", set the digest of "imported" to %q, and reload`, current.Digest),
 	}}
 }

@@ -34,19 +34,21 @@ func (g *gateway) syncKeys(c *conf.Config) error {
 		g.log.Error("keys of WireGuard peers are not up to date", "err", err)
 	}
 	for _, r := range retired {
-		if r.Time.Equal(now) {
+		if r.Time.Equal(now) { // this call has retired the key
 			g.log.Warn("key of a WireGuard peer was retired with its entry", "peer", r.Name)
 		}
 	}
 	return err
 }
 
-// checkKeysRetired refuses to add a peer while the key of a removed one could still pass for its key.
+// checkKeysRetired refuses a reload that adds a peer with a generated key while the key of a removed peer may still be
+// stored. The new peer could otherwise get that old key. This can happen only if the last syncKeys has failed, so
+// checkKeysRetired tries syncKeys again and returns its error.
 func (g *gateway) checkKeysRetired(old, next *conf.Config) error {
-	added := func(w conf.WireGuard) bool {
+	needsNewKey := func(w conf.WireGuard) bool {
 		return w.PublicKey.IsZero() && !attach.HasGeneratedKey(old.WireGuard, w.Name)
 	}
-	if g.keyState.Load().err == nil || !slices.ContainsFunc(next.WireGuard, added) {
+	if g.keyState.Load().err == nil || !slices.ContainsFunc(next.WireGuard, needsNewKey) {
 		return nil
 	}
 	return g.syncKeys(old)
@@ -77,8 +79,8 @@ func (g *gateway) ReplacePeerKey(ctx context.Context, name string, restore bool)
 	if err := g.peerKeys.Replace(name, restore, time.Now()); err != nil {
 		return err
 	}
-	if g.admissions.Update(p.conf) {
-		defer g.mesh.Trust().AwaitPeerKeys()
+	if revoked := g.admissions.Update(p.conf); revoked {
+		defer g.mesh.Trust().AwaitPeerKeys() // so that another gateway has the revocation before the command returns
 	}
 	if err := g.attachments.Apply(context.WithoutCancel(ctx), p.desired()); err != nil {
 		return fmt.Errorf("the key is stored, and takes effect at the next reload: %w", err)
@@ -86,7 +88,8 @@ func (g *gateway) ReplacePeerKey(ctx context.Context, name string, restore bool)
 	return g.syncKeys(p.conf)
 }
 
-// followAdmissions disconnects the WireGuard peers whose access has ended, or whose revocation another gateway has returned.
+// followAdmissions applies the current plan again if the access of a WireGuard peer has changed. That disconnects a peer
+// whose access has ended, or whose key this gateway has learned from another gateway to be revoked.
 func (g *gateway) followAdmissions(ctx context.Context) {
 	if !g.admissions.Stale() {
 		return
@@ -104,6 +107,7 @@ func (g *gateway) followAdmissions(ctx context.Context) {
 	g.admissions.Update(p.conf)
 }
 
+// warnings reports a failed syncKeys, or else that keys were retired within warnRetired.
 func (k *keyState) warnings(now time.Time) []string {
 	if k.err != nil {
 		return []string{fmt.Sprintf("the keys of removed WireGuard peers may still be stored: %v; fix that, and reload", k.err)}

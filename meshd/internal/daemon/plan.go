@@ -16,17 +16,17 @@ import (
 // plan is the desired state of a gateway. It is immutable.
 type plan struct {
 	conf      *conf.Config
-	granted   []netip.Prefix
-	initial   []netip.Prefix // overlay.Mesh.InitialGrants
-	usable    attach.Desired // conf without the ungranted prefixes
-	ungranted []ungranted
+	granted   []netip.Prefix   // the prefixes that the gateway's certificate grants
+	initial   []netip.Prefix   // the grants that a strict gateway announces by default; see overlay.Mesh.InitialGrants
+	usable    attach.Desired   // conf without the ungranted prefixes
+	ungranted []ungranted      // the prefixes that usable leaves out
 	sets      []routeset.Set   // all stored sets, sorted by name
-	accepted  []routeset.Set   // those that are in effect, sorted by name
-	refused   map[string]error // why each of the others is not
+	accepted  []routeset.Set   // the sets that are in effect, sorted by name
+	refused   map[string]error // why each of the other sets is not in effect, by name
 }
 
 // newPlan decides which route sets are compatible with the configuration, the grant and
-// each other. The set named last loses every conflict with another set.
+// each other. last is the name of the set that is being changed, or "". That set loses every conflict with another set.
 func newPlan(c *conf.Config, granted, initial []netip.Prefix, sets []routeset.Set, last string) *plan {
 	p := &plan{conf: c, granted: granted, initial: initial, sets: sets}
 	p.usable, p.ungranted = grantedPart(c, granted)
@@ -43,6 +43,7 @@ func newPlan(c *conf.Config, granted, initial []netip.Prefix, sets []routeset.Se
 	if c.Device != overlay.DeviceTUN {
 		limits.NoLAN = fmt.Sprintf("this gateway has no network interface to route from (device: %s)", c.Device)
 	}
+	// Fit prefers the earlier sets, so the set named last moves to the end.
 	order := slices.Clone(sets)
 	if i, found := findSet(sets, last); found {
 		order = append(slices.Delete(order, i, i+1), sets[i])
@@ -52,10 +53,11 @@ func newPlan(c *conf.Config, granted, initial []netip.Prefix, sets []routeset.Se
 	return p
 }
 
-// desired is the part of the plan that package attach applies.
+// desired returns the part of the plan that package attach applies. An attachment that cannot start is no error.
 func (p *plan) desired() attach.Desired {
 	d := p.usable
-	d.Sets, d.BestEffort = p.accepted, true
+	d.Sets = p.accepted
+	d.BestEffort = true
 	return d
 }
 
@@ -98,9 +100,15 @@ func (p *plan) origin(prefix netip.Prefix, granted []netip.Prefix) string {
 	return strings.Join(words, ", ")
 }
 
-// isForPeers reports whether a prefix has addresses of plain WireGuard peers. They are routed only while they are connected.
+// isForPeers reports whether a prefix has addresses of plain WireGuard peers. The host has a route for such
+// addresses only while their peer is connected.
 func (p *plan) isForPeers(prefix netip.Prefix) bool {
-	return slices.ContainsFunc(p.conf.WireGuard, func(w conf.WireGuard) bool { return slices.ContainsFunc(w.Prefixes, prefix.Overlaps) })
+	for _, w := range p.conf.WireGuard {
+		if slices.ContainsFunc(w.Prefixes, prefix.Overlaps) {
+			return true
+		}
+	}
+	return false
 }
 
 // findSet searches sets that are sorted by name, like slices.BinarySearch.

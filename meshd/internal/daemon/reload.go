@@ -38,6 +38,7 @@ func (d *Daemon) reload(ctx context.Context, g *gateway) (ctl.Reloaded, error) {
 	return result, err
 }
 
+// loadAndApply does the work of reload, and logs the outcome.
 func (d *Daemon) loadAndApply(ctx context.Context, g *gateway) (none ctl.Reloaded, _ error) {
 	next, err := d.cfg.Load()
 	if faults, ok := errors.AsType[conf.Faults](err); ok {
@@ -58,7 +59,7 @@ func (d *Daemon) loadAndApply(ctx context.Context, g *gateway) (none ctl.Reloade
 	loaded := newLoadedFile(next)
 	d.loaded.Store(loaded)
 	g.auditConfiguration(loaded)
-	_, restart := d.cfg.Initial.Reload(next)
+	_, restart := d.cfg.Initial.Reload(next) // the keys that need a restart still have the values of the start
 	for _, key := range restart {
 		d.log.Warn("changed setting takes effect at the next start", "key", key)
 	}
@@ -66,11 +67,11 @@ func (d *Daemon) loadAndApply(ctx context.Context, g *gateway) (none ctl.Reloade
 	return ctl.Reloaded{Version: ctl.Version, File: next.File, Restart: restart}, nil
 }
 
-// auditConfiguration records a configuration file, unless that file is the last in the audit log.
+// auditConfiguration records the digest of a configuration file in the audit log, unless the last recorded digest is the same.
 func (g *gateway) auditConfiguration(f *loadedFile) {
 	const intro = "configuration with SHA-256 "
 	describe := func(text []byte) string { return fmt.Sprintf("%s%x", intro, sha256.Sum256(text)) }
-	last := describe(nil)
+	last := describe(nil) // so a gateway that has never had a file records nothing
 	for _, e := range g.mesh.Trust().Events(time.Time{}) {
 		if e.Kind == overlay.EventConfigured && strings.HasPrefix(e.Text, intro) {
 			last = e.Text
@@ -90,7 +91,7 @@ func (g *gateway) reconfigure(ctx context.Context, loaded *conf.Config) error {
 	}
 	defer unlock()
 	old := g.current.Load()
-	c, _ := old.conf.Reload(loaded)
+	c, _ := old.conf.Reload(loaded) // loadAndApply reports the keys that need a restart
 	next := g.plan(c, old.sets, "")
 	if err := cmp.Or(next.addsUngranted(old), next.breaks(old), g.checkKeysRetired(old.conf, c), g.mesh.CheckShaping(c.Shaping)); err != nil {
 		return err
@@ -100,53 +101,68 @@ func (g *gateway) reconfigure(ctx context.Context, loaded *conf.Config) error {
 	if err := g.changeAccess(ctx, old, c, want); err != nil {
 		return err
 	}
+	// From here on, no step can refuse the reload.
 	g.set.ImpairAllow(c.ImpairAllow)
-	_ = g.set.Shaping(c.Shaping) // checked above
+	_ = g.set.Shaping(c.Shaping) // CheckShaping has accepted the value
 	g.set.Acknowledged(c.Acknowledged)
-	_ = g.set.SNAT(c.SNAT) // waits for the settings above too; fails only if the mesh is closed
+	_ = g.set.SNAT(c.SNAT) // also waits until the host has the settings above; fails only if the mesh is closed
 	g.set.DNS(c.DNS)
 	g.current.Store(next)
-	_ = g.syncKeys(c) // the status warns; a removed peer has lost its access all the same
-	if g.admissions.Update(c) {
-		defer g.mesh.Trust().AwaitPeerKeys()
+	_ = g.syncKeys(c) // the status warns of the error; a removed peer has lost its access all the same
+	if revoked := g.admissions.Update(c); revoked {
+		defer g.mesh.Trust().AwaitPeerKeys() // so that another gateway has the revocation before the reload returns
 	}
 	return nil
 }
 
-// changeAccess changes the attached peers, the imports, the paths and the local rules, or none of them. If the rules
-// change, the deny rules of both configurations hold meanwhile, so that no packet passes that both configurations deny.
-func (g *gateway) changeAccess(ctx context.Context, old *plan, c *conf.Config, attached attach.Desired) (err error) {
-	rules := c.ACL
-	awaitPass := func() { _ = g.set.SNAT(old.conf.SNAT) } // fails only if the mesh is closed
+// changeAccess changes the attached peers, the imports, the paths and the local ACL rules, or none of them.
+//
+// These changes are not atomic. If both the rules and the sources of packets change, the old rules could let a new source
+// pass, or the new rules an old source. So during such a change the deny rules of both configurations apply, and no
+// packet passes that both configurations deny.
+func (g *gateway) changeAccess(ctx context.Context, old *plan, c *conf.Config, attached attach.Desired) error {
+	// SetSNAT waits until the host has all current settings, so a call with the unchanged value only waits.
+	// It fails only if the mesh is closed.
+	waitForHost := func() { _ = g.set.SNAT(old.conf.SNAT) }
+	setACL := func(rules []string) { _ = g.set.ACL(rules) } // package conf has checked the rules
+
 	sameSources := reflect.DeepEqual(old.conf.Imports, c.Imports) && reflect.DeepEqual(old.conf.OpenVPN, c.OpenVPN) &&
 		reflect.DeepEqual(old.conf.WireGuard, c.WireGuard) && reflect.DeepEqual(old.conf.Routes, c.Routes)
-	closesFirst := !sameSources && !slices.Equal(old.conf.ACL, c.ACL)
-	if closesFirst {
-		_ = g.set.ACL(denyRules(slices.Concat(old.conf.ACL, c.ACL))) // package conf has checked the rules
-		awaitPass()
+	needsInterimRules := !sameSources && !slices.Equal(old.conf.ACL, c.ACL)
+	if needsInterimRules {
+		setACL(denyRules(slices.Concat(old.conf.ACL, c.ACL)))
+		waitForHost()
 	}
-	if err = g.set.Attachments(ctx, attached); err == nil {
-		if err = errors.Join(g.set.Imports(c.Imports), g.set.Paths(c.Paths)); err != nil {
-			err = errors.Join(err, g.set.Attachments(ctx, old.desired()))
-		}
+	err := g.changeSources(ctx, old, c, attached)
+	if needsInterimRules {
+		waitForHost()
 	}
-	if err != nil {
-		rules = old.conf.ACL
-	}
-	if closesFirst {
-		awaitPass()
-	}
-	if err == nil || closesFirst {
-		_ = g.set.ACL(rules)
+	switch {
+	case err == nil:
+		setACL(c.ACL)
+	case needsInterimRules:
+		setACL(old.conf.ACL)
 	}
 	return err
+}
+
+// changeSources applies the attachments, the imports and the paths. If the imports or the paths fail, it restores the
+// attachments of old.
+func (g *gateway) changeSources(ctx context.Context, old *plan, c *conf.Config, attached attach.Desired) error {
+	if err := g.set.Attachments(ctx, attached); err != nil {
+		return err
+	}
+	if err := errors.Join(g.set.Imports(c.Imports), g.set.Paths(c.Paths)); err != nil {
+		return errors.Join(err, g.set.Attachments(ctx, old.desired()))
+	}
+	return nil
 }
 
 // denyRules returns the local rules without those that allow.
 func denyRules(rules []string) []string {
 	return slices.DeleteFunc(slices.Clone(rules), func(rule string) bool {
 		words := strings.Fields(strings.ToLower(rule))
-		return slices.Contains(words[:min(len(words), 2)], "allow")
+		return slices.Contains(words[:min(len(words), 2)], "allow") // the verdict is the first or the second word
 	})
 }
 

@@ -10,6 +10,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
+// This file implements ctl.RouteSetStore.
+
 // Put stores a route set under its name and applies it, completely or not at all. It
 // reports whether that changed anything.
 func (g *gateway) Put(ctx context.Context, set routeset.Set) (changed bool, err error) {
@@ -21,7 +23,7 @@ func (g *gateway) Put(ctx context.Context, set routeset.Set) (changed bool, err 
 	old := g.current.Load()
 	i, found := findSet(old.sets, set.Name)
 	if found && old.sets[i].Equal(set) && old.refused[set.Name] == nil {
-		return false, nil
+		return false, nil // the same set is stored and in effect
 	}
 	sets := slices.Clone(old.sets)
 	if found {
@@ -33,6 +35,7 @@ func (g *gateway) Put(ctx context.Context, set routeset.Set) (changed bool, err 
 	if err := errors.Join(next.refused[set.Name], next.breaks(old)); err != nil {
 		return false, err
 	}
+	// The mesh checks only the LAN routes that are not installed yet.
 	installed := routeset.LAN(old.accepted)
 	added := slices.DeleteFunc(slices.Clone(set.LAN), func(r overlay.LANRoute) bool { return slices.Contains(installed, r) })
 	if err := g.mesh.CheckLANRoutes(added); err != nil {
@@ -73,7 +76,8 @@ func (g *gateway) List() []routeset.Status {
 	return out
 }
 
-// commitLocked applies next and stores its route sets on disk, or rolls back to old.
+// commitLocked applies next, stores its route sets on disk, and writes event to the audit log. If the sets cannot be
+// stored, it rolls back to old. The caller holds the lock of g.
 func (g *gateway) commitLocked(ctx context.Context, old, next *plan, event string) error {
 	ctx = context.WithoutCancel(ctx) // a client that disconnects must not leave a partial change
 	if err := g.attachments.Apply(ctx, next.desired()); err != nil {

@@ -11,18 +11,19 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// A gateway must run to receive a wider grant, and a grant can shrink while it runs. So a configured prefix that is
-// not granted does not stop it: the prefix is left out, with a warning, until the grant covers it.
+// A gateway must run to receive a wider grant, and a grant can shrink while the gateway runs. So a configured prefix that is
+// not granted does not stop the gateway: the prefix is left out, with a warning, until the grant covers it.
 
 // ungranted is a prefix of the configuration that the certificate does not grant.
 type ungranted struct {
 	prefix     netip.Prefix
-	list, name string // the attachment that has it; empty for "announce"
+	list, name string // the list (openvpn or wireguard) and the name of the attachment with the prefix; empty for "announce"
 }
 
-// grantedPart returns the routes and attachments of c without the prefixes that are not granted. An attachment that
-// has no other prefix is left out, except for a server in place.
+// grantedPart returns the routes and attachments of c without the prefixes that are not granted, and in left those prefixes.
+// An attachment that loses all its prefixes is left out, except for a server in place.
 func grantedPart(c *conf.Config, granted []netip.Prefix) (d attach.Desired, left []ungranted) {
+	// leaveOut reports whether p is not granted, and then adds p to left.
 	leaveOut := func(p netip.Prefix, list, name string) bool {
 		covered := conf.Covers(granted, p)
 		if !covered {
@@ -30,26 +31,30 @@ func grantedPart(c *conf.Config, granted []netip.Prefix) (d attach.Desired, left
 		}
 		return !covered
 	}
-	usable := func(prefixes *[]netip.Prefix, list, name string) bool {
-		n := len(*prefixes)
+	// keepGranted replaces prefixes with the granted part, and reports whether their attachment is still usable.
+	keepGranted := func(prefixes *[]netip.Prefix, list, name string) bool {
+		hadNone := len(*prefixes) == 0
 		*prefixes = slices.DeleteFunc(slices.Clone(*prefixes), func(p netip.Prefix) bool { return leaveOut(p, list, name) })
-		return n == 0 || len(*prefixes) > 0
+		return hadNone || len(*prefixes) > 0
 	}
 	d.Announce = slices.DeleteFunc(slices.Clone(c.Routes), func(r overlay.Route) bool { return leaveOut(r.Prefix, "", "") })
 	for _, o := range c.OpenVPN {
-		if usable(&o.Prefixes, "openvpn", o.Name) || o.InPlace() {
+		usable := keepGranted(&o.Prefixes, "openvpn", o.Name)
+		if usable || o.InPlace() {
 			d.OpenVPN = append(d.OpenVPN, o)
 		}
 	}
 	for _, w := range c.WireGuard {
-		if usable(&w.Prefixes, "wireguard", w.Name) {
+		usable := keepGranted(&w.Prefixes, "wireguard", w.Name)
+		if usable {
 			d.WireGuard = append(d.WireGuard, w)
 		}
 	}
 	return d, left
 }
 
-// addsUngranted refuses a reload that brings a prefix without a grant: it may be a typo for one that is announced.
+// addsUngranted returns an error if p has an ungranted prefix that old does not have. A reload is refused for that,
+// because the prefix may be a typo that would replace an announced prefix.
 func (p *plan) addsUngranted(old *plan) error {
 	for _, u := range p.ungranted {
 		if !slices.ContainsFunc(old.ungranted, func(o ungranted) bool { return o.prefix == u.prefix }) {
@@ -67,10 +72,11 @@ func (u ungranted) err(granted []netip.Prefix) error {
 	return &attach.Error{List: u.list, Name: u.name, Err: err}
 }
 
+// warnings returns a warning for each ungranted prefix, with the command that grants the prefix.
 func (p *plan) warnings(self overlay.SelfStatus) (found []overlay.Finding) {
-	issuer := "an issuer"
+	issuer := "an issuer" // where to run the command
 	if self.Issuer {
-		issuer = ""
+		issuer = "" // on this host
 	} else if len(self.Issuers) > 0 {
 		issuer = self.Issuers[0]
 	}
