@@ -1,8 +1,8 @@
 // Package dnsd puts the key dns of meshd.yaml into effect: it publishes the configured names and those of a hosts
 // file, listens for DNS queries, and configures split DNS in systemd-resolved (docs/dns.md).
 //
-// Hosts files and addresses change while meshd runs, so one loop compares them with what is in effect. What fails is
-// a warning and is tried again: names never keep a gateway from forwarding.
+// Hosts files and addresses change while meshd runs, so one loop compares them with what is in effect. A step that fails
+// becomes a warning and is tried again: DNS never keeps a gateway from forwarding.
 package dnsd
 
 import (
@@ -19,7 +19,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// interval is the time between two comparisons.
+// interval is the time between two passes of the loop.
 const interval = 2 * time.Second
 
 // Mesh is the part of overlay.DNS that a Server uses.
@@ -39,21 +39,22 @@ type Server struct {
 	mesh     Mesh
 	link     string // the interface of the mesh; empty if it has none
 	log      *slog.Logger
-	changes  chan change
+	changes  chan change // from Set to run
 	stop     context.CancelFunc
 	stopped  <-chan struct{}
 	running  sync.WaitGroup
-	warnings atomic.Pointer[[]overlay.Finding]
+	warnings atomic.Pointer[[]overlay.Finding] // the result of the last pass
 
-	// Used by run only.
+	// Only the goroutine of run uses these fields.
 	hosts       hostsFile
-	published   overlay.Names
+	published   overlay.Names                // the names that the mesh has accepted last
 	listeners   map[netip.AddrPort]*listener // by the address that clients use
 	redirection redirection
-	occupied    map[netip.AddrPort]bool // another DNS server has had these addresses since the last Set
+	occupied    map[netip.AddrPort]bool // the addresses on which another DNS server was seen since the last Set
 	resolved    resolved
 }
 
+// change is a new configuration. run closes applied after the first pass with that configuration.
 type change struct {
 	conf    conf.DNS
 	applied chan struct{}
@@ -61,11 +62,11 @@ type change struct {
 
 // Initial returns the names for overlay.Config, so that no record of a restarted gateway lacks them.
 func Initial(c conf.DNS) overlay.Names {
-	names, _ := new(hostsFile).names(c) // Start warns
+	names, _ := new(hostsFile).names(c) // Start finds the same problems, and warns of them
 	return names
 }
 
-// Start returns when c is in effect as far as it can be. link is the interface of the mesh, or empty.
+// Start starts the loop, and returns after its first pass with c. link is the interface of the mesh, or empty.
 func Start(mesh Mesh, c conf.DNS, link string, log *slog.Logger) *Server {
 	ctx, stop := context.WithCancel(context.Background())
 	s := &Server{mesh: mesh, link: link, log: log, changes: make(chan change), stop: stop, stopped: ctx.Done(), listeners: make(map[netip.AddrPort]*listener)}
@@ -76,7 +77,7 @@ func Start(mesh Mesh, c conf.DNS, link string, log *slog.Logger) *Server {
 	return s
 }
 
-// Set replaces the configuration, and returns when it is in effect as far as it can be.
+// Set replaces the configuration, and returns after the first pass with c. Warnings then has what has failed.
 func (s *Server) Set(c conf.DNS) {
 	applied := make(chan struct{})
 	select {
@@ -95,24 +96,26 @@ func (s *Server) Close() {
 	s.running.Wait()
 }
 
+// run is the loop. It calls apply after each Set, and also periodically and after changes of the host if the
+// configuration depends on the host's state.
 func (s *Server) run(ctx context.Context) {
 	defer s.redirection.close()
 	var c conf.DNS
 	for {
-		var moved <-chan struct{} // so that a VRRP address has a listener as soon as it arrives
+		var hostChanged <-chan struct{} // so that a VRRP address has a listener as soon as it arrives
 		if c.Auto && s.link != "" {
-			moved = s.mesh.HostChanged()
+			hostChanged = s.mesh.HostChanged()
 		}
-		var again <-chan time.Time
+		var nextPass <-chan time.Time
 		if c.Auto || len(c.Listen) > 0 || c.HostsFile != "" {
-			again = time.After(interval)
+			nextPass = time.After(interval)
 		}
 		select {
 		case <-ctx.Done():
 			return
-		case <-again:
+		case <-nextPass:
 			s.apply(ctx, c, false)
-		case <-moved:
+		case <-hostChanged:
 			s.apply(ctx, c, false)
 		case next := <-s.changes:
 			clear(s.occupied)
@@ -123,9 +126,12 @@ func (s *Server) run(ctx context.Context) {
 	}
 }
 
+// apply is one pass: it publishes the names, adjusts the listeners and systemd-resolved, and logs the new warnings.
+// changed says that Set has just delivered c.
 func (s *Server) apply(ctx context.Context, c conf.DNS, changed bool) {
 	if changed {
-		s.hosts.read, s.resolved.next = nil, time.Time{}
+		s.hosts.read = nil            // read the hosts file again
+		s.resolved.next = time.Time{} // end the pause after a failure
 	}
 	names, found := s.hosts.names(c)
 	if changed || !slices.Equal(names.Hosts, s.published.Hosts) {

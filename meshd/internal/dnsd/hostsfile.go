@@ -17,23 +17,24 @@ import (
 const (
 	// maxHostsFile is the size limit of a hosts file in bytes.
 	maxHostsFile = 1 << 20
-	// maxProblems is how many bad lines of one are named.
+	// maxProblems is how many bad lines of a hosts file get a warning.
 	maxProblems = 5
 )
 
 // hostsFile is the last usable content of a hosts file.
 type hostsFile struct {
 	path     string
-	read     fs.FileInfo // at that time; nil: read it again
+	read     fs.FileInfo // the state of the file when it was read; nil forces the next update to read the file
 	hosts    []overlay.HostName
-	problems []string
+	problems []string // a message for each bad line
 }
 
-// names returns what to publish. While the file is unreadable or too long, its last usable names stay.
+// names returns the names to publish, from c and from the hosts file, and the warnings about that file.
+// While the file is unreadable or too long, its last usable names stay.
 func (f *hostsFile) names(c conf.DNS) (names overlay.Names, found []overlay.Finding) {
 	room := overlay.MaxNames - len(c.Hosts)
 	if f.path != c.HostsFile || len(f.hosts) > room {
-		*f = hostsFile{path: c.HostsFile}
+		*f = hostsFile{path: c.HostsFile} // the old content is of another file, or does not fit beside c.Hosts
 	}
 	if err := f.update(room); err != nil {
 		found = append(found, overlay.Finding{Check: "hosts-file", Cause: "the hosts file is not read: " + err.Error(), Fix: "correct the file, or dns.hostsFile"})
@@ -43,11 +44,13 @@ func (f *hostsFile) names(c conf.DNS) (names overlay.Names, found []overlay.Find
 	}
 	names = overlay.Names{Hosts: slices.Concat(c.Hosts, f.hosts), Gateway: c.Auto || c.Explicit, Domains: c.Domains, Upstream: c.Upstream}
 	if len(c.Servers) > 0 {
-		names.Server, names.BackupServers = c.Servers[0], c.Servers[1:]
+		names.Server = c.Servers[0]
+		names.BackupServers = c.Servers[1:]
 	}
 	return names, found
 }
 
+// update reads the file if it has changed. room is the most names that the file may have. After an error, f is unchanged.
 func (f *hostsFile) update(room int) error {
 	if f.path == "" {
 		return nil
@@ -59,7 +62,7 @@ func (f *hostsFile) update(room int) error {
 	case !info.Mode().IsRegular() || info.Size() > maxHostsFile:
 		return fmt.Errorf("%s: want a regular file of at most %d bytes", f.path, maxHostsFile)
 	case f.read != nil && os.SameFile(f.read, info) && info.ModTime().Equal(f.read.ModTime()) && info.Size() == f.read.Size():
-		return nil
+		return nil // the file has not changed
 	}
 	file, err := os.Open(f.path)
 	if err != nil {
@@ -84,14 +87,14 @@ var lineEnds = strings.NewReplacer("\r\n", "\n", "\r", "\n")
 // parseHosts reads the format of hosts(5). It skips the loopback, link-local and multicast addresses that every such
 // file has.
 func parseHosts(file, text string) (hosts []overlay.HostName, problems []string) {
-	n := 0
+	lineNumber := 0
 	problem := func(err error) {
 		if len(problems) < maxProblems {
-			problems = append(problems, fmt.Sprintf("%s:%d: %v", file, n, err))
+			problems = append(problems, fmt.Sprintf("%s:%d: %v", file, lineNumber, err))
 		}
 	}
 	for line := range strings.Lines(lineEnds.Replace(strings.TrimPrefix(text, "\ufeff"))) {
-		n++
+		lineNumber++
 		line, _, _ = strings.Cut(line, "#")
 		words := strings.Fields(strings.ToLower(line))
 		if len(words) == 0 {

@@ -17,9 +17,9 @@ import (
 
 // listener serves UDP and TCP on one address.
 type listener struct {
-	bound netip.AddrPort // has another port than clients use, if queries are redirected
+	bound netip.AddrPort // the address of the sockets; with redirection, its port differs from the port that clients use
 	stop  context.CancelFunc
-	done  chan struct{}
+	done  chan struct{} // closed when the listener has ended
 }
 
 var (
@@ -27,28 +27,45 @@ var (
 	errReserved = errors.New("the port is left to another DNS server of this host, which had it and may be restarting")
 )
 
-// listen opens and closes listeners until they are those of c.
+// listen opens and closes listeners until they match c, and returns warnings about the addresses that it cannot serve.
 //
 // A free port 53 may belong to a DNS server that starts later. So with "listen: auto" the listeners have other ports,
-// and get the queries by redirection. meshd binds port 53 only if the configuration asks for a listener.
+// and get the queries by redirection. If the host cannot redirect, meshd binds port 53 only if the configuration asks
+// for a listener, with the key listen or resolved.
 func (s *Server) listen(ctx context.Context, c conf.DNS) (found []overlay.Finding) {
-	want, redirected := c.Listen, false
+	want := c.Listen
+	redirected := false
 	if c.Auto && s.link != "" {
 		addrs, err := net.InterfaceAddrs()
 		if err != nil { // keep the listeners
 			return []overlay.Finding{{Check: "dns-listen", Cause: "the addresses for DNS are not known: " + err.Error()}}
 		}
-		err = s.redirection.set(s.mesh, s.redirection.to)
-		if redirected = err == nil; redirected || c.Explicit || c.Resolved {
+		err = s.redirection.set(s.mesh, s.redirection.to) // with unchanged targets, this only tests whether the host can redirect
+		redirected = err == nil
+		if redirected || c.Explicit || c.Resolved {
 			want = s.local(addrs)
 		} else {
 			found = append(found, notRedirected(err))
 		}
 	}
 	s.closeListeners(func(at netip.AddrPort, l *listener) bool {
-		return !slices.Contains(want, at) || (l.bound != at) != redirected
+		isRedirected := l.bound != at
+		return !slices.Contains(want, at) || isRedirected != redirected
 	})
-	var busy []netip.AddrPort
+	busy := s.yieldToOtherServers(want, redirected)
+	targets, failures := s.openListeners(ctx, c, want, redirected, busy)
+	found = append(found, failures...)
+	if !redirected {
+		s.redirection.close()
+	} else if err := s.redirection.set(s.mesh, targets); err != nil {
+		found = append(found, notRedirected(err))
+	}
+	return found
+}
+
+// yieldToOtherServers closes the listeners for the addresses on which another DNS server was seen. It returns the addresses
+// of want that have a socket on port 53, for open. With redirection, meshd has no such socket, so these addresses become occupied.
+func (s *Server) yieldToOtherServers(want []netip.AddrPort, redirected bool) (busy []netip.AddrPort) {
 	if redirected || len(s.occupied) > 0 {
 		busy = inUse(want)
 	}
@@ -58,13 +75,23 @@ func (s *Server) listen(ctx context.Context, c conf.DNS) (found []overlay.Findin
 		}
 	}
 	s.closeListeners(func(at netip.AddrPort, _ *listener) bool { return s.occupied[at] })
-	var targets []netip.AddrPort
+	return busy
+}
+
+// openListeners calls open for each address of want. It returns the bound addresses of the listeners, and one warning
+// for each cause of failure.
+func (s *Server) openListeners(
+	ctx context.Context, c conf.DNS, want []netip.AddrPort, redirected bool, busy []netip.AddrPort,
+) (targets []netip.AddrPort, found []overlay.Finding) {
 	failed := make(map[string][]string) // addresses, by cause
 	for _, at := range want {
-		// An IPv6 address is not available during duplicate address detection.
-		if err := s.open(ctx, at, redirected, busy); err == nil {
+		err := s.open(ctx, at, redirected, busy)
+		switch {
+		case err == nil:
 			targets = append(targets, s.listeners[at].bound)
-		} else if !c.Auto || !errors.Is(err, syscall.EADDRNOTAVAIL) {
+		case c.Auto && errors.Is(err, syscall.EADDRNOTAVAIL):
+			// An IPv6 address is not available during duplicate address detection. The next pass tries again.
+		default:
 			failed[err.Error()] = append(failed[err.Error()], at.String())
 		}
 	}
@@ -75,19 +102,14 @@ func (s *Server) listen(ctx context.Context, c conf.DNS) (found []overlay.Findin
 				"if that server is gone, run meshd reload",
 		})
 	}
-	if !redirected {
-		s.redirection.close()
-	} else if err := s.redirection.set(s.mesh, targets); err != nil {
-		found = append(found, notRedirected(err))
-	}
-	return found
+	return targets, found
 }
 
 // closeListeners closes the listeners that have failed or are unwanted.
 func (s *Server) closeListeners(unwanted func(netip.AddrPort, *listener) bool) {
 	for at, l := range s.listeners {
 		select {
-		case <-l.done:
+		case <-l.done: // the listener has failed
 		default:
 			if !unwanted(at, l) {
 				continue
@@ -99,7 +121,7 @@ func (s *Server) closeListeners(unwanted func(netip.AddrPort, *listener) bool) {
 	}
 }
 
-// local returns the DNS port of those addresses of this host that are in its LANs or in the mesh.
+// local returns, with port 53, each of addrs that is in the gateway's LANs or in the mesh.
 func (s *Server) local(addrs []net.Addr) (out []netip.AddrPort) {
 	for _, a := range addrs {
 		if p, err := netip.ParsePrefix(a.String()); err == nil && s.mesh.IsLocal(p.Addr()) {
@@ -109,8 +131,8 @@ func (s *Server) local(addrs []net.Addr) (out []netip.AddrPort) {
 	return out
 }
 
-// open makes sure that queries to an address have a listener. Port 53 stays with a server that has had it, because that
-// server may only be restarting. busy are the addresses that have a socket now.
+// open makes sure that queries to at have a listener. It leaves port 53 to another server that has had the port, because
+// that server may only be restarting. busy are the addresses that have a socket at present.
 func (s *Server) open(ctx context.Context, at netip.AddrPort, redirected bool, busy []netip.AddrPort) error {
 	if s.listeners[at] != nil {
 		return nil
@@ -127,13 +149,15 @@ func (s *Server) open(ctx context.Context, at netip.AddrPort, redirected bool, b
 	}
 	udp, tcp, err := bind(local)
 	if local.Port() == conf.DNSPort && errors.Is(err, syscall.EADDRINUSE) {
-		s.occupied[at], err = true, errOccupied
+		s.occupied[at] = true
+		err = errOccupied
 	}
 	if err != nil {
 		return err
 	}
 	ctx, stop := context.WithCancel(ctx)
-	l := &listener{netip.AddrPortFrom(at.Addr(), uint16(tcp.Addr().(*net.TCPAddr).Port)), stop, make(chan struct{})}
+	port := uint16(tcp.Addr().(*net.TCPAddr).Port)
+	l := &listener{bound: netip.AddrPortFrom(at.Addr(), port), stop: stop, done: make(chan struct{})}
 	s.listeners[at] = l
 	s.log.Info("DNS server listens", "listen", at)
 	s.running.Go(func() {

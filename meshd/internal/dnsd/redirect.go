@@ -13,13 +13,14 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// redirection is the state of Mesh.Redirect.
+// redirection is the state of Mesh.Redirect, which passes the queries for port 53 to listeners on other ports.
 type redirection struct {
-	to   []netip.AddrPort
-	stop func() error // nil while nothing is redirected
+	to   []netip.AddrPort // the bound addresses of the listeners
+	stop func() error     // nil while nothing is redirected
 }
 
-// set redirects to these listeners. Without listeners it finds out whether the host can redirect.
+// set redirects port 53 to the listeners in to, unless that redirection is in effect already.
+// With no listeners, its error still says whether the host can redirect.
 func (r *redirection) set(mesh Mesh, to []netip.AddrPort) (err error) {
 	if r.stop == nil || !slices.Equal(r.to, to) {
 		r.close()
@@ -43,21 +44,24 @@ func notRedirected(err error) overlay.Finding {
 	}
 }
 
-// inUse returns those of the addresses with port 53 for which a UDP socket receives. A trial bind could make a DNS
-// server fail that starts at the same moment, so inUse reads the kernel's tables (proc_net(5)).
+// inUse returns those of addrs on whose port 53 a UDP socket receives. A trial bind could make a DNS server fail that
+// starts at the same moment, so inUse reads the kernel's tables (proc_net(5)).
 func inUse(addrs []netip.AddrPort) (found []netip.AddrPort) {
 	port := fmt.Sprintf(":%04X", conf.DNSPort)
 	for _, table := range []string{"udp", "udp6"} {
-		text, _ := os.ReadFile("/proc/self/net/" + table) // the other server gets its queries in any case
+		text, _ := os.ReadFile("/proc/self/net/" + table) // if the table is unreadable, the other server still gets its queries
 		for line := range strings.Lines(string(text)) {
-			_, rest, _ := strings.Cut(line, ": ")
+			_, rest, _ := strings.Cut(line, ": ") // a line begins with "SLOT: ADDRESS:PORT ", in hexadecimal
 			local, _, _ := strings.Cut(rest, " ")
-			if digits, ok := strings.CutSuffix(local, port); ok {
-				bound := procAddr(digits)
-				for _, at := range addrs {
-					if bound == at.Addr() || bound.IsUnspecified() && (bound.Is6() || at.Addr().Is4()) {
-						found = append(found, at)
-					}
+			digits, isDNSPort := strings.CutSuffix(local, port)
+			if !isDNSPort {
+				continue
+			}
+			bound := procAddr(digits)
+			for _, at := range addrs {
+				byWildcard := bound.IsUnspecified() && (bound.Is6() || at.Addr().Is4()) // a socket on :: counts for IPv4 too
+				if bound == at.Addr() || byWildcard {
+					found = append(found, at)
 				}
 			}
 		}

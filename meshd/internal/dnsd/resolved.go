@@ -22,14 +22,16 @@ const (
 	resolvedTimeout = 5 * time.Second
 )
 
-// resolved is what systemd-resolved was told. It keeps the settings of a link over its own restarts.
+// resolved is what meshd has told systemd-resolved. systemd-resolved keeps the settings of a link over its own restarts,
+// so meshd does not repeat commands that have succeeded.
 type resolved struct {
-	applied [][]string // the arguments of resolvectl
-	err     error
-	next    time.Time // no attempt before
+	applied [][]string // the arguments of each resolvectl command of the last attempt, even if that attempt has failed
+	err     error      // why the settings are not in effect
+	next    time.Time  // the earliest time for the next attempt
 }
 
-// splitDNS makes systemd-resolved send the queries for the mesh and the granted domains, and no others, to the listener on the mesh's interface.
+// splitDNS makes systemd-resolved send the queries for the mesh and the granted domains, and no others, to the listener on
+// the mesh's interface. If c does not ask for that, splitDNS reverts the earlier settings.
 func (s *Server) splitDNS(ctx context.Context, c conf.DNS) []overlay.Finding {
 	r := &s.resolved
 	if !c.Resolved {
@@ -42,13 +44,7 @@ func (s *Server) splitDNS(ctx context.Context, c conf.DNS) []overlay.Finding {
 		return nil
 	}
 	if !time.Now().Before(r.next) {
-		want, err := s.resolvedCommands()
-		if err == nil && (r.err != nil || !slices.EqualFunc(want, r.applied, slices.Equal)) {
-			if r.applied, err = want, resolvectl(ctx, want); err != nil {
-				r.next = time.Now().Add(resolvedRetry)
-			}
-		}
-		r.err = err
+		r.err = s.updateResolved(ctx)
 	}
 	if r.err == nil {
 		return nil
@@ -58,7 +54,26 @@ func (s *Server) splitDNS(ctx context.Context, c conf.DNS) []overlay.Finding {
 	}}
 }
 
-// resolvedCommands set the server last: a link with a server and no routing domain would get all queries.
+// updateResolved runs the resolvectl commands if they have changed, or if the last attempt has failed.
+func (s *Server) updateResolved(ctx context.Context) error {
+	r := &s.resolved
+	want, err := s.resolvedCommands()
+	if err != nil {
+		return err
+	}
+	if r.err == nil && slices.EqualFunc(want, r.applied, slices.Equal) {
+		return nil
+	}
+	err = resolvectl(ctx, want)
+	r.applied = want
+	if err != nil {
+		r.next = time.Now().Add(resolvedRetry)
+	}
+	return err
+}
+
+// resolvedCommands returns the arguments of the resolvectl commands for split DNS. The server is set last, because a link
+// with a server and no routing domain would get all queries.
 func (s *Server) resolvedCommands() ([][]string, error) {
 	link, err := net.InterfaceByName(s.link)
 	if err != nil {
@@ -68,7 +83,7 @@ func (s *Server) resolvedCommands() ([][]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	domains := []string{"domain", s.link, "~" + s.mesh.Domain()}
+	domains := []string{"domain", s.link, "~" + s.mesh.Domain()} // "~" marks a routing domain, which is no search domain
 	granted := s.mesh.GrantedDomains()
 	if len(granted) > maxDomains {
 		return nil, fmt.Errorf("the other sites have %d domains, and an interface takes %d; list those that this host needs in accept", len(granted), maxDomains)
@@ -84,6 +99,7 @@ func (s *Server) resolvedCommands() ([][]string, error) {
 	return nil, errors.New("meshd does not listen on an address of " + s.link)
 }
 
+// resolvectl runs the commands in order, and stops at the first failure.
 func resolvectl(ctx context.Context, commands [][]string) error {
 	ctx, cancel := context.WithTimeout(ctx, resolvedTimeout)
 	defer cancel()
