@@ -23,19 +23,21 @@ func (r *Report) addAttachedEnds(s ctl.Status) {
 	}
 	for _, addr := range ends {
 		a, prefix := attachmentOf(s.Attachments, addr)
-		inPool := a.Mode == attach.ModeServer
 		if !prefix.IsValid() || hasOtherRoute(s.Routes, addr, prefix) {
 			continue
 		}
+		// If the best match is an OpenVPN server itself, none of its connected clients has the address.
+		inPool := a.Mode == attach.ModeServer
 		if inPool && slices.Contains(openvpn.Pool{Subnet: prefix}.Local(), addr) {
-			continue
+			continue // the server's own address
 		}
 		if inPool || a.State != attach.StateUp {
 			r.addNoSession(noSession(s, a, addr), addr)
 		} else if addr == r.Flow.To {
 			r.addLastPacket(a)
 		}
-		if inPool || a.Mode == attach.ModeClient && prefix.IsSingleIP() {
+		isClientAddress := a.Mode == attach.ModeClient && prefix.IsSingleIP()
+		if inPool || isClientAddress {
 			r.recommendCertificate(s.Self.Site, a, addr)
 		}
 	}
@@ -45,7 +47,9 @@ func (r *Report) addAttachedEnds(s ctl.Status) {
 func attachmentOf(attachments []attach.Status, addr netip.Addr) (best attach.Status, prefix netip.Prefix) {
 	for _, a := range attachments {
 		for _, p := range a.Prefixes {
-			if p.Contains(addr) && (p.Bits() > prefix.Bits() || p == prefix && a.State == attach.StateUp) {
+			longer := p.Bits() > prefix.Bits()
+			equalAndUp := p == prefix && a.State == attach.StateUp
+			if p.Contains(addr) && (longer || equalAndUp) {
 				best = a
 				prefix = p
 			}
@@ -59,10 +63,13 @@ func attachmentOf(attachments []attach.Status, addr netip.Addr) (best attach.Sta
 func hasOtherRoute(routes []overlay.RouteStatus, addr netip.Addr, attached netip.Prefix) bool {
 	return slices.ContainsFunc(routes, func(r overlay.RouteStatus) bool {
 		longer := r.Prefix.Bits() > attached.Bits() && r.Prefix.Contains(addr)
-		return longer || r.Prefix == attached && !r.Local
+		toOtherGateway := r.Prefix == attached && !r.Local
+		return longer || toOtherGateway
 	})
 }
 
+// noSession returns the finding that the peer with addr is not connected to attachment a. The finding is only a note if
+// the flow may work all the same.
 func noSession(s ctl.Status, a attach.Status, addr netip.Addr) overlay.Finding {
 	f := overlay.Finding{
 		Check: "attachment-down",
@@ -74,14 +81,15 @@ func noSession(s ctl.Status, a attach.Status, addr netip.Addr) overlay.Finding {
 		f.Cause = fmt.Sprintf("no connected client of the OpenVPN server %s on %s has the address %v", a.Name, s.Self.Gateway, addr)
 	}
 	sameSite := func(p overlay.PeerStatus) bool { return p.Site == s.Self.Site && p.Organisation == s.Self.Organisation }
-	if len(up(s, sameSite)) > 0 {
+	if len(peersUp(s, sameSite)) > 0 {
 		f.Cause += "; the peer may be connected to another gateway of this site"
 		f.Note = true
 	}
 	return f
 }
 
-// addNoSession puts the finding for an absent peer first. An absent destination is the cause of a missing answer.
+// addNoSession puts the finding for an absent peer first. If that peer is the destination and the finding is a warning, it
+// replaces the finding "no-answer", because it names the cause.
 func (r *Report) addNoSession(absent overlay.Finding, addr netip.Addr) {
 	if addr == r.Flow.To && !absent.Note {
 		r.Findings = slices.DeleteFunc(r.Findings, func(f overlay.Finding) bool { return f.Check == "no-answer" })
@@ -103,7 +111,8 @@ func (r *Report) addLastPacket(a attach.Status) {
 	}
 }
 
-// recommendCertificate extends the fix of a denial, because a rule for a leased address also admits the next client.
+// recommendCertificate extends the fix of "acl-denied": an ACL rule should name an OpenVPN client by its certificate,
+// because a rule for a leased address also admits the next client with that address.
 func (r *Report) recommendCertificate(site string, client attach.Status, addr netip.Addr) {
 	_, name, _ := strings.Cut(client.Name, "/") // SERVER/COMMON-NAME, and /ADDRESS with duplicate names
 	name, _, _ = strings.Cut(name, "/")

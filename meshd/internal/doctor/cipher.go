@@ -7,7 +7,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// slowCiphers says what each slow value of SelfStatus.Cipher lacks.
+// slowCiphers maps each slow implementation in SelfStatus.Cipher to the CPU feature that the implementation does not use.
 var slowCiphers = map[string]string{
 	"ssse3":   "AVX2",
 	"scalar":  "NEON",

@@ -19,8 +19,8 @@ func checkDisk(dir string) []overlay.Finding {
 	if unix.Statfs(dir, &stat) != nil {
 		return nil // the start reports a directory that is missing
 	}
-	need := uint64(128 << 10)
-	entries, _ := os.ReadDir(dir)
+	need := uint64(128 << 10)     // a margin on top of the sizes of the files
+	entries, _ := os.ReadDir(dir) // an unreadable directory leaves only the margin
 	for _, e := range entries {
 		if info, err := e.Info(); err == nil && info.Mode().IsRegular() {
 			need += uint64(info.Size())
@@ -29,13 +29,16 @@ func checkDisk(dir string) []overlay.Finding {
 	return diskFindings(dir, mountPoint(dir), stat, need)
 }
 
+// diskFindings warns if the file system at mount is read-only, has no free inode, or has less than need bytes free.
 func diskFindings(dir, mount string, stat unix.Statfs_t, need uint64) []overlay.Finding {
 	f := overlay.Finding{Check: "disk", Fix: "free space; this shows what takes it: " + finding.Command("du", "-xh", "-d", "2", mount) + " | sort -h | tail"}
 	switch block := uint64(stat.Bsize); {
 	case stat.Flags&unix.ST_RDONLY != 0:
-		f.Cause, f.Fix = "the file system of "+dir+" is read-only", "look for disk errors in dmesg, repair it, and mount it writable"
-	case stat.Files > 0 && stat.Ffree == 0:
-		f.Cause, f.Fix = "the file system of "+dir+" has no free inode", "delete files in "+mount
+		f.Cause = "the file system of " + dir + " is read-only"
+		f.Fix = "look for disk errors in dmesg, repair it, and mount it writable"
+	case stat.Files > 0 && stat.Ffree == 0: // a file system without a limit of inodes reports 0 for both
+		f.Cause = "the file system of " + dir + " has no free inode"
+		f.Fix = "delete files in " + mount
 	case stat.Blocks > 0 && stat.Bavail*block < need:
 		f.Cause = fmt.Sprintf("the file system of %s is full: %d kB are free, and meshd needs %d kB", dir, stat.Bavail*block/1000, need/1000)
 		if stat.Type == unix.TMPFS_MAGIC {
@@ -53,9 +56,17 @@ func mountPoint(dir string) string {
 	if target, err := filepath.EvalSymlinks(dir); err == nil {
 		dir = target
 	}
-	var here, above unix.Stat_t
-	for parent := filepath.Dir(dir); parent != dir && unix.Stat(dir, &here) == nil && unix.Stat(parent, &above) == nil && here.Dev == above.Dev; parent = filepath.Dir(dir) {
+	for {
+		parent := filepath.Dir(dir)
+		if parent == dir || !onSameDevice(dir, parent) {
+			return dir
+		}
 		dir = parent
 	}
-	return dir
+}
+
+// onSameDevice reports whether both paths exist and are on the same device.
+func onSameDevice(a, b string) bool {
+	var statA, statB unix.Stat_t
+	return unix.Stat(a, &statA) == nil && unix.Stat(b, &statB) == nil && statA.Dev == statB.Dev
 }

@@ -31,13 +31,14 @@ type Doctor struct {
 	Daemon Daemon
 	// Software is the name and version of this program, as its daemon would give them.
 	Software string
-	// Load reads the configuration. file is that of the running daemon; "" if it has none or does not run.
+	// Load reads the configuration. file is the configuration file of the running daemon. It is "" if that daemon has no
+	// file, or if no daemon runs.
 	Load func(file string) (*conf.Config, error)
 	// Hint returns what to do about an error of the start, or "".
 	Hint func(error) string
 	// Start and Restart are shell commands for the daemon. Restart is empty without a service manager.
 	Start, Restart string
-	// Reload is the shell command that reloads its configuration.
+	// Reload is the shell command that reloads the daemon's configuration.
 	Reload string
 }
 
@@ -49,7 +50,7 @@ type Report struct {
 	overlay.Diagnosis
 }
 
-// Warnings returns how many findings are no notes.
+// Warnings returns the number of findings that are warnings and not notes.
 func (r Report) Warnings() (n int) {
 	for _, f := range r.Findings {
 		if !f.Note {
@@ -61,23 +62,25 @@ func (r Report) Warnings() (n int) {
 
 func (r *Report) add(f ...overlay.Finding) { r.Findings = append(r.Findings, f...) }
 
+// skip records a check that was not made, with the reason.
 func (r *Report) skip(format string, args ...any) {
 	r.Skipped = append(r.Skipped, fmt.Sprintf(format, args...))
 }
 
-// patience is how long the daemon has for a request that takes no work.
-const patience = 5 * time.Second
+// aboutTimeout is how long the daemon has to answer About, a request that takes no work.
+const aboutTimeout = 5 * time.Second
 
-// Examine checks the gateway or, if req has a destination, follows that. The error says why it could not.
+// Examine checks the gateway or, if req has a destination, traces a flow to that destination.
+// The error says why the examination itself has failed.
 func (d Doctor) Examine(ctx context.Context, req ctl.DiagnoseRequest) (Report, error) {
 	r := Report{Version: ctl.Version}
-	asking, cancel := context.WithTimeout(ctx, patience)
+	aboutCtx, cancel := context.WithTimeout(ctx, aboutTimeout)
 	defer cancel()
-	about, err := d.Daemon.About(asking)
+	about, err := d.Daemon.About(aboutCtx)
 	switch {
 	case errors.Is(err, ctl.ErrNotRunning):
-		err = d.stopped(ctx, &r)
-	case err != nil && ctx.Err() == nil && asking.Err() != nil:
+		err = d.examineStopped(ctx, &r)
+	case err != nil && ctx.Err() == nil && aboutCtx.Err() != nil: // the daemon has not answered within aboutTimeout
 		r.add(overlay.Finding{
 			Check: "not-responding", Cause: err.Error(), Command: d.Restart,
 			Fix: "restart it; SIGQUIT ends it with a stack trace in its log, for a bug report",
@@ -86,13 +89,14 @@ func (d Doctor) Examine(ctx context.Context, req ctl.DiagnoseRequest) (Report, e
 		err = nil
 	case err == nil:
 		r.Running = true
-		err = d.running(ctx, &r, about, req)
+		err = d.examineRunning(ctx, &r, about, req)
 	}
 	slices.SortStableFunc(r.Findings, func(a, b overlay.Finding) int { return cmp.Compare(rank(a), rank(b)) })
 	return r, err
 }
 
-// rank puts what can be fixed here before the missing peers that it may explain, and notes last.
+// rank orders the findings of a report. The warnings that can be fixed on this host come first, because they may explain
+// the warnings about missing peers, which follow. Notes come last.
 func rank(f overlay.Finding) int {
 	switch {
 	case f.Note:
@@ -103,51 +107,38 @@ func rank(f overlay.Finding) int {
 	return 0
 }
 
-func (d Doctor) running(ctx context.Context, r *Report, about ctl.About, req ctl.DiagnoseRequest) error {
+// examineRunning fills r for a daemon that answers: with the daemon's own diagnosis, and with what follows from its status.
+func (d Doctor) examineRunning(ctx context.Context, r *Report, about ctl.About, req ctl.DiagnoseRequest) error {
 	diagnosis, err := d.Daemon.Diagnose(ctx, req)
-	old := errors.Is(err, ctl.ErrOldDaemon)
-	if err != nil && !old {
+	lacksDiagnose := errors.Is(err, ctl.ErrOldDaemon)
+	if err != nil && !lacksDiagnose {
 		return err
 	}
-	s, err := d.Daemon.Status(ctx) // afterwards, so that it has the new results of the host's checks
+	s, err := d.Daemon.Status(ctx) // after Diagnose, so that the status has the new results of the host's checks
 	if err != nil {
 		return err
 	}
-	r.Gateway, r.Diagnosis = s.Self.Gateway, diagnosis
+	r.Gateway = s.Self.Gateway
+	r.Diagnosis = diagnosis
 	if about.Embedded { // the unit and the configuration file of this host belong to another gateway
 		d.Restart = ""
 		d.Load = func(string) (*conf.Config, error) { return new(conf.Config), nil }
 		r.skip("the configuration and the state directory: %s is a Go program, whose settings are in meshnet.Config and not in meshd.yaml", about.Software)
 	}
-	if old || about.Mismatch(d.Software) != "" {
+	if lacksDiagnose || about.Mismatch(d.Software) != "" {
 		r.add(overlay.Finding{
 			Check: "old-daemon", Cause: "the running daemon is " + about.Software + ", and this command is " + d.Software, Fix: "restart meshd", Command: d.Restart,
 		})
 	}
-	if old {
+	if lacksDiagnose {
 		r.skip("forwarding, rp_filter, conntrack, clocks, MTU, LAN hosts and --to: the running meshd does not have these checks")
 		for _, w := range s.Warnings {
 			r.add(overlay.Finding{Check: "warning", Cause: w})
 		}
 	}
-	var acknowledged []string // a flow that fails does so whatever the operator has accepted
+	var acknowledged []string // stays empty for a trace, because a flow fails whatever the operator has acknowledged
 	if req.To == "" {
-		r.Findings = slices.Concat(s.Findings, r.Findings, OfStatus(s), notes(s), ofDrops(s.Counters))
-		if len(silent(s)) > 0 && len(Missing(s)) == 0 && s.Self.Excluded == "" {
-			r.skip("%d peers have not answered yet: meshd has just started", len(silent(s)))
-		}
-		if c, err := d.Load(about.Config); err == nil {
-			acknowledged = c.Acknowledged
-			if len(c.Tolerated) > 0 {
-				r.add(d.badConfig("", c.Tolerated)...)
-			}
-		} else if errors.Is(err, fs.ErrPermission) {
-			r.skip("the configuration: %v", err)
-		} else {
-			r.add(d.badConfig("the next start or reload will fail: ", err)...)
-		}
-		r.add(exposedKeys(about.State)...)
-		r.add(checkDisk(about.State)...)
+		acknowledged = d.checkGateway(r, s, about)
 	} else {
 		r.addAttachedEnds(s)
 	}
@@ -156,6 +147,30 @@ func (d Doctor) running(ctx context.Context, r *Report, about ctl.About, req ctl
 	}
 	r.acknowledge(acknowledged)
 	return nil
+}
+
+// checkGateway adds the findings about a running gateway as a whole: those of its status, its configuration file and its
+// state directory. It returns the entries of the key acknowledged, if the file can be loaded.
+func (d Doctor) checkGateway(r *Report, s ctl.Status, about ctl.About) (acknowledged []string) {
+	r.Findings = slices.Concat(s.Findings, r.Findings, OfStatus(s), notes(s), ofDrops(s.Counters))
+	if len(silent(s)) > 0 && len(Missing(s)) == 0 && s.Self.Excluded == "" {
+		r.skip("%d peers have not answered yet: meshd has just started", len(silent(s)))
+	}
+	c, err := d.Load(about.Config)
+	switch {
+	case err == nil:
+		acknowledged = c.Acknowledged
+		if len(c.Tolerated) > 0 {
+			r.add(d.badConfig("", c.Tolerated)...)
+		}
+	case errors.Is(err, fs.ErrPermission):
+		r.skip("the configuration: %v", err)
+	default:
+		r.add(d.badConfig("the next start or reload will fail: ", err)...)
+	}
+	r.add(exposedKeys(about.State)...)
+	r.add(checkDisk(about.State)...)
+	return acknowledged
 }
 
 // acknowledge turns the findings that the operator has accepted into notes, and names the entries that match none.
@@ -170,14 +185,17 @@ func (r *Report) acknowledge(entries []string) {
 	}
 }
 
-// complete adds what only the whole status, or this command, knows about a finding.
+// complete adjusts the severity, the fix and the command of a finding. The component that has made the finding does not
+// know the whole status, nor the shell commands of this host. mtu is the MTU that the diagnosis recommends, or 0.
 func (d Doctor) complete(f *overlay.Finding, s ctl.Status, about ctl.About, mtu int) {
 	switch f.Check {
-	case "udp-port-filtered", "uplink-down", "rp-filter": // harmless while all peers have direct paths
-		avoided := f.Check == "udp-port-filtered" && len(up(s, usesSecondPort)) > 0
-		f.Note = f.Note && len(Missing(s)) == 0 && len(indirect(s)) == 0 && !avoided
-	case "ipv6":
-		f.Note = !slices.ContainsFunc(s.Routes, func(r overlay.RouteStatus) bool { return r.Prefix.Addr().Is6() && !r.Prefix.IsSingleIP() })
+	case "udp-port-filtered", "uplink-down", "rp-filter": // such a note stays a note only while all peers have direct paths
+		allDirect := len(Missing(s)) == 0 && len(indirect(s)) == 0
+		needsSecondPort := f.Check == "udp-port-filtered" && len(peersUp(s, usesSecondPort)) > 0
+		f.Note = f.Note && allDirect && !needsSecondPort
+	case "ipv6": // a warning only if the mesh has an IPv6 network
+		isIPv6Network := func(r overlay.RouteStatus) bool { return r.Prefix.Addr().Is6() && !r.Prefix.IsSingleIP() }
+		f.Note = !slices.ContainsFunc(s.Routes, isIPv6Network)
 	case "foreign-firewall":
 		if f.Command != "" {
 			const caution = "the command accepts all packets of the interface, so first copy any rules that restricted an earlier tunnel, and keep them above the new rule"
@@ -201,7 +219,8 @@ func (d Doctor) complete(f *overlay.Finding, s ctl.Status, about ctl.About, mtu 
 	}
 }
 
-// setMTUCommand edits a configuration file, or creates the default one.
+// setMTUCommand returns the shell command that sets the key mtu in a configuration file. If file is "", the command
+// creates the default file.
 func setMTUCommand(file string, mtu int) string {
 	if file == "" {
 		return fmt.Sprintf("mkdir -p /etc/meshd && echo 'mtu: %d' >>%s", mtu, conf.DefaultFile)
@@ -209,7 +228,7 @@ func setMTUCommand(file string, mtu int) string {
 	return fmt.Sprintf(`sed -i '/^mtu:/d' %s && printf '\nmtu: %d\n' >>%[1]s`, finding.Command(file), mtu)
 }
 
-// fixes has the fix of those warnings of the daemon that do not say it.
+// fixes has a fix for each check whose warnings come from the daemon without a fix.
 var fixes = map[string]string{
 	"duplicate-identity": "stop the copy; the warning ends within five minutes. If the copy is not yours: meshd remove --stolen on an issuer, and rejoin",
 	"renew":              "bring an issuer back and check both clocks; if all issuers are lost: meshd recover",

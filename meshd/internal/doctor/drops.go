@@ -11,8 +11,8 @@ import (
 // manyDrops is the count from which drops are worth a note. A few occur whenever routes or keys change.
 const manyDrops = 100
 
-// dropCauses has what the counters of dropped user traffic mean, and what to do.
-var dropCauses = map[string][2]string{
+// dropCauses explains the counters of dropped user traffic. cause continues "has dropped N packets", and fix says what to do.
+var dropCauses = map[string]struct{ cause, fix string }{
 	"datapath.source_not_allowed": {"from sources that their site does not announce", "run meshd doctor on the sending gateways; if this gateway refuses their prefix, see \"accept:\""},
 	"datapath.authentication":     {"that were damaged on their way", "look for a faulty link or driver, and try the switches under \"offload:\""},
 	"datapath.interface_write":    {"that the kernel did not take from the tunnel", "check that the mesh's interface is up"},
@@ -27,8 +27,8 @@ func ofDrops(counters map[string]uint64) (found []overlay.Finding) {
 	for _, name := range slices.Sorted(maps.Keys(dropCauses)) {
 		if n := counters[name]; n >= manyDrops {
 			found = append(found, overlay.Finding{
-				Check: "packet-drops", Note: true, Fix: "if the count still rises, " + dropCauses[name][1],
-				Cause: fmt.Sprintf("since its start, this gateway has dropped %d packets %s (%s)", n, dropCauses[name][0], name),
+				Check: "packet-drops", Note: true, Fix: "if the count still rises, " + dropCauses[name].fix,
+				Cause: fmt.Sprintf("since its start, this gateway has dropped %d packets %s (%s)", n, dropCauses[name].cause, name),
 			})
 		}
 	}

@@ -29,8 +29,8 @@ type copyOnWrite struct {
 	overlay.MemStore
 	disk overlay.Store
 
-	mu      sync.Mutex // guards all below
-	changed map[string]bool
+	mu      sync.Mutex      // guards all below
+	changed map[string]bool // the names that were saved or deleted; Load takes them from memory
 }
 
 func (s *copyOnWrite) Load(name string) ([]byte, error) {
@@ -56,7 +56,8 @@ func (s *copyOnWrite) Delete(name string) error {
 	return s.MemStore.Delete(name)
 }
 
-// unplugged is a socket that discards what is sent and receives nothing: one end of a pipe that is never written to.
+// unplugged is a socket that discards what is sent and receives nothing. Conn is one end of a pipe that is never written
+// to, so a read blocks until its deadline or until Close.
 type unplugged struct{ net.Conn }
 
 func listenUnplugged(context.Context, uint16) (net.PacketConn, error) {

@@ -29,16 +29,18 @@ func notes(s ctl.Status) (found []overlay.Finding) {
 		note("no-direct-path", "at one of the two sites, allow UDP in both directions, or "+forward,
 			"no direct UDP path leads to %s: packets go through a relay or over TLS, with more latency", names(peers))
 	}
-	if peers := up(s, func(p overlay.PeerStatus) bool { return !p.Relayed && p.MTU > 0 && p.MTU < s.Self.MTU }); len(peers) > 0 {
+	hasSmallMTU := func(p overlay.PeerStatus) bool { return !p.Relayed && p.MTU > 0 && p.MTU < s.Self.MTU }
+	if peers := peersUp(s, hasSmallMTU); len(peers) > 0 {
 		smallest := slices.MinFunc(peers, func(a, b overlay.PeerStatus) int { return a.MTU - b.MTU })
 		note("path-mtu", "none is needed, unless keepHost keeps meshd from clamping the TCP MSS",
 			"the path MTU to %s is below %d, down to %d; meshd has adapted the routes", names(peers), s.Self.MTU, smallest.MTU)
 	}
-	if peers := up(s, func(p overlay.PeerStatus) bool { return p.HasWarnings }); len(peers) > 0 {
+	if peers := peersUp(s, func(p overlay.PeerStatus) bool { return p.HasWarnings }); len(peers) > 0 {
 		note("peer-warnings", "meshd doctor --all shows them", "there are warnings at %s", names(peers))
 	}
 	if n := len(s.Unreachable); n > 0 {
-		u, more := s.Unreachable[0], ""
+		u := s.Unreachable[0]
+		more := ""
 		if n > 1 {
 			more = fmt.Sprintf("; meshd routes lists %d more", n-1)
 		}
@@ -49,18 +51,19 @@ func notes(s ctl.Status) (found []overlay.Finding) {
 		note("compatibility", "none is needed; docs/upgrading.md lists what \"compatibility: 0.5\" opens and closes",
 			"this gateway keeps the defaults of 0.4.0 for exits, attached routers, DNS and imports")
 	}
-	_, relays := ofRelays(s)
-	return slices.Concat(found, ofIssuers(s), relays, ofCipher(s.Self, runtime.GOARCH))
+	_, relayNotes := ofRelays(s) // OfStatus has the warnings
+	return slices.Concat(found, ofIssuers(s), relayNotes, ofCipher(s.Self, runtime.GOARCH))
 }
 
-// up returns the peers that answer and fit.
-func up(s ctl.Status, fits func(overlay.PeerStatus) bool) []overlay.PeerStatus {
-	return slices.DeleteFunc(slices.Clone(s.Peers), func(p overlay.PeerStatus) bool { return p.State != overlay.PeerUp || !fits(p) })
+// peersUp returns the peers that are up and for which fits is true.
+func peersUp(s ctl.Status, fits func(overlay.PeerStatus) bool) []overlay.PeerStatus {
+	isLeftOut := func(p overlay.PeerStatus) bool { return p.State != overlay.PeerUp || !fits(p) }
+	return slices.DeleteFunc(slices.Clone(s.Peers), isLeftOut)
 }
 
 // indirect returns the permanent members that are reached through a relay or over TLS.
 func indirect(s ctl.Status) []overlay.PeerStatus {
-	return up(s, func(p overlay.PeerStatus) bool { return !p.Ephemeral && (p.Relayed || p.TLS) })
+	return peersUp(s, func(p overlay.PeerStatus) bool { return !p.Ephemeral && (p.Relayed || p.TLS) })
 }
 
 // usesSecondPort reports whether a permanent member is reached from the second source port.
@@ -68,26 +71,31 @@ func usesSecondPort(p overlay.PeerStatus) bool {
 	return !p.Ephemeral && slices.ContainsFunc(p.Paths, func(path overlay.PathStatus) bool { return path.InUse && path.Kind == "second-port" })
 }
 
+// names lists the first maxListed peers for a message, and counts the rest.
 func names(peers []overlay.PeerStatus) string {
 	var words []string
-	for _, p := range peers[:min(len(peers), maxMissing)] {
+	for _, p := range peers[:min(len(peers), maxListed)] {
 		words = append(words, p.Gateway)
 	}
 	return textfmt.Partial(words, len(peers), ", ", ", ")
 }
 
-// ofIssuers says if no issuer answers, or if there is only one although another gateway could be one.
+// ofIssuers returns a warning if no issuer answers. It returns a note if the organisation has a single issuer, unless this
+// gateway is that issuer and no other gateway is up that could be an issuer too.
 func ofIssuers(s ctl.Status) []overlay.Finding {
 	sameOrganisation := func(p overlay.PeerStatus) bool { return p.Organisation == s.Self.Organisation && !p.Ephemeral }
 	issuers := s.Self.Issuers
-	if !s.Self.Issuer && len(issuers) > 0 && len(Missing(s)) > 0 && len(up(s, func(p overlay.PeerStatus) bool { return sameOrganisation(p) && p.Issuer })) == 0 {
+	needsOtherIssuer := !s.Self.Issuer && len(issuers) > 0
+	issuersUp := peersUp(s, func(p overlay.PeerStatus) bool { return sameOrganisation(p) && p.Issuer })
+	if needsOtherIssuer && len(issuersUp) == 0 && len(Missing(s)) > 0 { // Missing is empty while this gateway is starting
 		return []overlay.Finding{{
 			Check: "issuer-down", Cause: "no issuer answers (" + strings.Join(issuers, ", ") + "): no certificate is renewed, and no site can join",
 			Fix: "bring one back; if all are lost, see Recovery in docs/trust.md",
 		}}
 	}
-	others := up(s, func(p overlay.PeerStatus) bool { return sameOrganisation(p) && !p.Issuer })
-	if len(issuers) != 1 || s.Self.Issuer && len(others) == 0 {
+	candidates := peersUp(s, func(p overlay.PeerStatus) bool { return sameOrganisation(p) && !p.Issuer })
+	hasNoCandidate := s.Self.Issuer && len(candidates) == 0
+	if len(issuers) != 1 || hasNoCandidate {
 		return nil
 	}
 	f := overlay.Finding{
@@ -95,8 +103,10 @@ func ofIssuers(s ctl.Status) []overlay.Finding {
 		Fix: "make a trusted gateway at another site an issuer too: meshd issuer add where the root CA key is, or meshd certificate request",
 	}
 	elsewhere := func(p overlay.PeerStatus) bool { return p.Site != s.Self.Site }
-	if at := slices.IndexFunc(others, elsewhere); at >= 0 && s.Self.Issuer && s.RootCA != nil && s.RootCA.KeyHere {
-		f.Fix, f.Command = "make a trusted gateway at another site an issuer too, for example", finding.Command("meshd", "issuer", "add", others[at].Gateway)
+	canAddIssuer := s.Self.Issuer && s.RootCA != nil && s.RootCA.KeyHere
+	if at := slices.IndexFunc(candidates, elsewhere); at >= 0 && canAddIssuer {
+		f.Fix = "make a trusted gateway at another site an issuer too, for example"
+		f.Command = finding.Command("meshd", "issuer", "add", candidates[at].Gateway)
 	}
 	return []overlay.Finding{f}
 }

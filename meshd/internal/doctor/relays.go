@@ -20,28 +20,32 @@ func Relays(s ctl.Status) (relays []string) {
 	return relays
 }
 
+// permanent returns the peers that are not ephemeral and that have not left, been revoked or expired.
 func permanent(s ctl.Status) []overlay.PeerStatus {
 	return slices.DeleteFunc(slices.Clone(s.Peers), func(p overlay.PeerStatus) bool {
 		return p.Ephemeral || slices.Contains([]overlay.PeerState{overlay.PeerLeft, overlay.PeerRevoked, overlay.PeerExpired}, p.State)
 	})
 }
 
-// ofRelays returns the warning, or else the note, that a mesh has fewer than two relays. It is a warning while this
-// gateway depends on the only relay. It takes three sites for a relay to be of use.
+// ofRelays reports that a mesh has fewer than two relays. The finding is a warning while this gateway depends on the only
+// relay, and otherwise a note. A mesh of fewer than three sites gets no finding, because a relay is of no use there.
 func ofRelays(s ctl.Status) (warnings, notes []overlay.Finding) {
-	sites, relays := map[string]bool{s.Self.Site: true}, Relays(s)
+	relays := Relays(s)
+	sites := map[string]bool{s.Self.Site: true}
 	for _, p := range permanent(s) {
 		sites[p.Site] = true
 	}
-	relayed := up(s, func(p overlay.PeerStatus) bool { // a new session may begin on a relay
-		return p.Relayed && !p.Ephemeral && !p.Intermittent && !p.Leaf && s.Time.Sub(p.Since) >= settling
+	relayed := peersUp(s, func(p overlay.PeerStatus) bool {
+		settled := s.Time.Sub(p.Since) >= settling // a new session may begin on a relay
+		return p.Relayed && settled && !p.Ephemeral && !p.Intermittent && !p.Leaf
 	})
 	f := overlay.Finding{Check: "single-relay", Fix: "let another gateway with a public address relay; on an issuer: meshd grants add GATEWAY --relay"}
 	switch {
 	case len(relays) > 1 || len(sites) < 3 || s.Self.Leaf: // a leaf does not list all gateways
 		return nil, nil
 	case len(relays) == 0:
-		f.Check, f.Cause = "no-relay", "no gateway relays: sites without a direct path are disconnected"
+		f.Check = "no-relay"
+		f.Cause = "no gateway relays: sites without a direct path are disconnected"
 	case len(relayed) > 0:
 		f.Cause = "only " + relays[0] + " relays: while it is down, this gateway cannot reach " + names(relayed)
 		return []overlay.Finding{f}, nil

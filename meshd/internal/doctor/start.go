@@ -19,8 +19,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// stopped finds what keeps a daemon that does not run from starting.
-func (d Doctor) stopped(ctx context.Context, r *Report) error {
+// examineStopped fills r for a daemon that does not run. It looks for what would keep the daemon from starting.
+func (d Doctor) examineStopped(ctx context.Context, r *Report) error {
 	c, err := d.Load("")
 	if errors.Is(err, fs.ErrPermission) {
 		return err
@@ -40,7 +40,8 @@ func (d Doctor) stopped(ctx context.Context, r *Report) error {
 		exposed := exposedKeys(c.State)
 		r.add(exposed...)
 		s, err := StoredStatus(ctx, c.State)
-		switch r.Gateway = s.Self.Gateway; {
+		r.Gateway = s.Self.Gateway
+		switch {
 		case errors.Is(err, fs.ErrPermission), ctx.Err() != nil:
 			return cmp.Or(ctx.Err(), err)
 		case errors.Is(err, overlay.ErrNoState):
@@ -51,7 +52,7 @@ func (d Doctor) stopped(ctx context.Context, r *Report) error {
 				Check: "membership", Cause: "this gateway was " + string(s.Self.Excluded) + ", and would announce nothing",
 				Fix: "start it: meshd status then says what to save before you delete its state; to rejoin, get a new ticket",
 			})
-		case errors.Is(err, overlay.ErrStateExposed) && len(exposed) > 0:
+		case errors.Is(err, overlay.ErrStateExposed) && len(exposed) > 0: // exposedKeys has reported the cause
 		case err != nil:
 			r.add(overlay.Finding{Check: "state", Cause: err.Error(), Fix: d.Hint(err)})
 		}
@@ -64,20 +65,21 @@ func (d Doctor) stopped(ctx context.Context, r *Report) error {
 		r.add(d.checkHost(c, s.Self.Overlay)...)
 	}
 	f := overlay.Finding{Check: "not-running", Cause: "meshd is not running", Command: d.Start}
-	if f.Fix = "start it; if it stops again, its log says why (journalctl -u meshd)"; len(r.Findings) > 0 {
+	f.Fix = "start it; if it stops again, its log says why (journalctl -u meshd)"
+	if len(r.Findings) > 0 {
 		f.Fix = "start it after the fixes above"
 	}
 	r.add(f)
 	return nil
 }
 
-// badConfig returns a finding for each error in a configuration.
+// badConfig returns a finding for each error in a configuration, up to maxListed. effect begins the cause of each finding.
 func (d Doctor) badConfig(effect string, err error) (found []overlay.Finding) {
 	faults, ok := errors.AsType[conf.Faults](err)
 	if !ok {
 		return []overlay.Finding{{Check: "configuration", Cause: effect + err.Error(), Fix: d.Hint(err)}}
 	}
-	for _, fault := range faults[:min(len(faults), maxMissing)] {
+	for _, fault := range faults[:min(len(faults), maxListed)] {
 		found = append(found, overlay.Finding{Check: "configuration", Cause: effect + fault.Error(), Fix: "edit that line; " + d.Hint(err) + " lists all errors"})
 	}
 	return found
@@ -90,14 +92,14 @@ func locked(dir string) bool {
 	}
 	unlock, err := overlay.OpenDir(dir).Lock()
 	if err == nil {
-		_ = unlock() // the end of this process would too
+		_ = unlock() // if this fails, the end of this process releases the lock
 	}
 	return errors.Is(err, overlay.ErrStateInUse)
 }
 
-// exposedKeys names the keys for which a start is refused.
+// exposedKeys warns of the keys in a state directory that other users can read. meshd refuses to start with such keys.
 func exposedKeys(dir string) []overlay.Finding {
-	entries, _ := os.ReadDir(dir) // dryStart reports a directory that cannot be read
+	entries, _ := os.ReadDir(dir) // StoredStatus reports a directory that cannot be read
 	var files []string
 	for _, e := range entries {
 		if strings.HasSuffix(e.Name(), ".key") {
@@ -116,12 +118,14 @@ func exposedKeys(dir string) []overlay.Finding {
 	}}
 }
 
-// checkHost tries the UDP port, and looks for what the TUN device needs.
+// checkHost checks that the UDP port is free and, for device tun, that the interface can be created.
+// own is the gateway's overlay address, if the state can be read.
 func (d Doctor) checkHost(c *conf.Config, own netip.Addr) (found []overlay.Finding) {
-	port, tun := c.Port, c.Device == overlay.DeviceTUN && runtime.GOOS == "linux"
+	port := c.Port
+	tun := c.Device == overlay.DeviceTUN && runtime.GOOS == "linux"
 	existing, _ := net.InterfaceByName(c.Interface) // nil if there is none
 	if tun && existing != nil && isLeftForRestart(existing, own) {
-		return nil
+		return nil // the next start takes over the interface and the port
 	}
 	if port == 0 && tun {
 		port = overlay.DefaultPort
@@ -151,15 +155,25 @@ func (d Doctor) checkHost(c *conf.Config, own netip.Addr) (found []overlay.Findi
 	return found
 }
 
-// isLeftForRestart reports whether an interface waits for the next start: the kernel data path leaves it, and systemd
-// holds a TUN device, together with the port, between two runs. own is the overlay address, if the state can be read.
+// isLeftForRestart reports whether an interface is meshd's own and waits for the next start. Between two runs, the kernel
+// data path leaves its interface in place, and systemd holds a TUN device together with the port.
+// own is the overlay address, if the state can be read.
 func isLeftForRestart(i *net.Interface, own netip.Addr) bool {
-	if group, _ := os.ReadFile(filepath.Join("/sys/class/net", i.Name, "netdev_group")); strings.TrimSpace(string(group)) == "109" {
+	// meshd puts its kernel WireGuard interface into this interface group.
+	const kernelDatapathGroup = "109"
+	group, _ := os.ReadFile(filepath.Join("/sys/class/net", i.Name, "netdev_group")) // after an error, the addresses decide
+	if strings.TrimSpace(string(group)) == kernelDatapathGroup {
 		return true
 	}
-	addrs, _ := i.Addrs()
+	addrs, _ := i.Addrs() // an error counts as no address
 	return slices.ContainsFunc(addrs, func(a net.Addr) bool {
 		p, err := netip.ParsePrefix(a.String())
-		return err == nil && (p.Addr() == own || !own.IsValid() && p.Bits() == 128 && p.Addr().IsPrivate())
+		if err != nil {
+			return false
+		}
+		if own.IsValid() {
+			return p.Addr() == own
+		}
+		return p.Bits() == 128 && p.Addr().IsPrivate() // the form of an overlay address
 	})
 }

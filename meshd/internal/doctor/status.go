@@ -13,10 +13,10 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// Bounds of what is said about missing gateways.
+// Bounds of what is reported.
 const (
-	maxMissing = 8                // the status has the rest
-	settling   = 10 * time.Second // after a start, peers that have not answered yet are not reported
+	maxListed = 8                // the most gateways or faults that a report lists one by one
+	settling  = 10 * time.Second // after a start, peers that have not answered yet are not reported
 )
 
 // OfStatus returns the warnings that follow from a status and are not among its Warnings: colliding routes, missing
@@ -49,11 +49,13 @@ func OfRoutes(conflicts []overlay.ConflictStatus, refused []overlay.RefusedStatu
 			Fix: "renumber one of the networks, or let its site announce another prefix with \"map:\" (docs/overlapping-lans.md); " +
 				"if that prefix is not needed here, leave it out of \"accept:\"",
 		}
-		f.Note = r.Filtered || r.Reason == "not within the accept list" // on purpose; a daemon of 0.3.0 says only the latter
+		// A route that the import filter refuses is missing on purpose. A daemon of 0.3.0 says that only in Reason.
+		f.Note = r.Filtered || r.Reason == "not within the accept list"
 		if f.Note {
 			f.Fix = "if it is needed here, list it in \"accept:\", together with all other prefixes that this site needs"
 		} else if r.Command != "" {
-			f.Fix, f.Command = "delete the route of this host, unless that prefix is meant to be reached without the mesh", r.Command
+			f.Fix = "delete the route of this host, unless that prefix is meant to be reached without the mesh"
+			f.Command = r.Command
 		}
 		found = append(found, f)
 	}
@@ -71,14 +73,16 @@ func Missing(s ctl.Status) []overlay.PeerStatus {
 // Starting reports whether peers may not have had the time to answer.
 func Starting(s ctl.Status) bool { return s.Time.Sub(s.Self.Started) < settling }
 
+// silent returns the peers that do not answer although they should. Ephemeral and intermittent members may be down.
 func silent(s ctl.Status) []overlay.PeerStatus {
 	return slices.DeleteFunc(slices.Clone(s.Peers), func(p overlay.PeerStatus) bool {
-		return p.Ephemeral || p.Intermittent || p.State != overlay.PeerKnown && p.State != overlay.PeerUnreachable && p.State != overlay.PeerExpired
+		isDown := p.State == overlay.PeerKnown || p.State == overlay.PeerUnreachable || p.State == overlay.PeerExpired
+		return !isDown || p.Ephemeral || p.Intermittent
 	})
 }
 
-// Isolation returns the warning that names a cause at this site, if no peer answers: a fault of the uplink, lost
-// revocations, or why TLS does not work either.
+// Isolation looks for a cause at this site if no peer is up. It returns the first warning of the status about a fault of
+// the uplink, lost revocations, or a reason why the fallback to TLS does not work either.
 func Isolation(s ctl.Status) (_ overlay.Finding, found bool) {
 	if slices.ContainsFunc(s.Peers, func(p overlay.PeerStatus) bool { return p.State == overlay.PeerUp }) {
 		return overlay.Finding{}, false
@@ -91,9 +95,10 @@ func Isolation(s ctl.Status) (_ overlay.Finding, found bool) {
 	return overlay.Finding{}, false
 }
 
+// ofPeers returns a warning for each missing peer, up to maxListed. If the cause may be at this site, the fix says so.
 func ofPeers(s ctl.Status) (found []overlay.Finding) {
 	missing := Missing(s)
-	for _, p := range missing[:min(len(missing), maxMissing)] {
+	for _, p := range missing[:min(len(missing), maxListed)] {
 		f := overlay.Finding{
 			Check: "peer-down", Cause: fmt.Sprintf("gateway %s of site %s: %s", p.Gateway, p.Site, p.Trouble(s.Time)),
 			Fix: "check that meshd runs there, and that UDP passes in both directions", Command: "meshd doctor", Host: p.Gateway,
@@ -115,23 +120,27 @@ func ofPeers(s ctl.Status) (found []overlay.Finding) {
 			f.Fix = "change or remove the rule under \"paths:\" on this gateway; or " + f.Fix
 		}
 		if p.State == overlay.PeerExpired {
-			f.Check, f.Fix = "peer-expired", "start meshd there, and check its clock"
+			f.Check = "peer-expired"
+			f.Fix = "start meshd there, and check its clock"
 			f.Cause += "; if it does not renew when it runs again, it needs a new ticket: " + finding.Command("meshd", "replace", p.Gateway)
 		}
 		found = append(found, f)
 	}
-	if more := len(missing) - maxMissing; more > 0 {
+	if more := len(missing) - maxListed; more > 0 {
 		found = append(found, overlay.Finding{Check: "peer-down", Cause: fmt.Sprintf("%d more gateways are missing: meshd status --json has them", more)})
 	}
 	return found
 }
 
-// ofAttachments warns of attachments that are down or send from forbidden sources.
+// ofAttachments returns the attachments' own findings, and warns of attachments that are down or send from forbidden sources.
 func ofAttachments(attachments []attach.Status) (found []overlay.Finding) {
 	for _, a := range attachments {
-		kind, sender := "router", fmt.Sprintf("router %s sent %%d packets from sources that are not among its prefixes", a.Name)
+		kind := "router"
+		// dropFormat is itself a format, with %d for the number of packets.
+		dropFormat := fmt.Sprintf("router %s sent %%d packets from sources that are not among its prefixes", a.Name)
 		if a.Mode == attach.ModeWireGuard {
-			kind, sender = "peer", fmt.Sprintf("peers at %s sent %%d packets from sources that are not among their prefixes", a.Interface)
+			kind = "peer"
+			dropFormat = fmt.Sprintf("peers at %s sent %%d packets from sources that are not among their prefixes", a.Interface)
 		}
 		if a.Mode == attach.ModeServer {
 			kind = "OpenVPN server"
@@ -159,13 +168,17 @@ func ofAttachments(attachments []attach.Status) (found []overlay.Finding) {
 			}
 			found = append(found, f)
 		}
-		if n := a.Dropped[attach.DropSource]; n > 0 && (a.Mode != attach.ModeClient || !isMobile(a)) { // laptops leak the addresses of their other interfaces
-			found = append(found, overlay.Finding{Check: "attachment-source", Cause: fmt.Sprintf(sender, n) + "; add them to \"prefixes\", or find the sender"})
+		isLaptop := a.Mode == attach.ModeClient && isMobile(a) // laptops leak the addresses of their other interfaces
+		if n := a.Dropped[attach.DropSource]; n > 0 && !isLaptop {
+			found = append(found, overlay.Finding{
+				Check: "attachment-source", Cause: fmt.Sprintf(dropFormat, n) + "; add them to \"prefixes\", or find the sender",
+			})
 		}
 	}
 	return found
 }
 
+// ofServer warns of an OpenVPN server that has an error.
 func ofServer(a attach.Status) []overlay.Finding {
 	if a.LastError == "" {
 		return nil
@@ -173,11 +186,12 @@ func ofServer(a attach.Status) []overlay.Finding {
 	return []overlay.Finding{{Check: "openvpn-server", Cause: fmt.Sprintf("OpenVPN server %s is %s: %s", a.Name, a.State, a.LastError)}}
 }
 
-// isMobile reports whether an attachment is expected to be down at times: phones and laptops
-// sleep. One with an error is not.
+// isMobile reports whether an attachment is expected to be down at times, because phones and laptops sleep. That holds for
+// a WireGuard peer or an OpenVPN client that has only single addresses and no error.
 func isMobile(a attach.Status) bool {
-	network := func(p netip.Prefix) bool { return !p.IsSingleIP() }
-	return (a.Mode == attach.ModeWireGuard || a.Mode == attach.ModeClient) && a.LastError == "" && !slices.ContainsFunc(a.Prefixes, network)
+	isNetwork := func(p netip.Prefix) bool { return !p.IsSingleIP() }
+	isPeerOrClient := a.Mode == attach.ModeWireGuard || a.Mode == attach.ModeClient
+	return isPeerOrClient && a.LastError == "" && !slices.ContainsFunc(a.Prefixes, isNetwork)
 }
 
 // OfRouteSets returns a warning for each set that is not in effect.
