@@ -21,7 +21,7 @@ type Result struct {
 	Missing []Missing
 	// Warnings are about lines of the input.
 	Warnings inputerr.List
-	// Passed are all other lines about the tunnels that Config has nothing of.
+	// Passed are the other lines about the tunnels that have no counterpart in Config.
 	Passed []Passed
 }
 
@@ -30,7 +30,7 @@ func (r *Result) Warn(line int, fix, format string, args ...any) {
 	r.Warnings = append(r.Warnings, inputerr.At(line, fmt.Sprintf(format, args...), fix))
 }
 
-// Pass notes a line that changes nothing at the gateway's end.
+// Pass records a line of the input that needs no setting at the gateway's end.
 func (r *Result) Pass(line int, what string) { r.Passed = append(r.Passed, Passed{line, what}) }
 
 // File is a file beside meshd.yaml, readable by its owner only.
@@ -39,18 +39,18 @@ type File struct {
 	Data []byte
 }
 
-// Format writes the name only.
+// Format writes only the name, so that a key in Data is never printed.
 func (f File) Format(s fmt.State, _ rune) { fmt.Fprint(s, f.Name) }
 
 // Missing is a file that the operator has to supply.
 type Missing struct {
 	Name string
-	From string // where it is or how to make it
+	From string // where to get the file, or how to make it
 }
 
 // Passed is a line that was understood and changes nothing at the gateway's
 // end.
 type Passed struct {
 	Line int
-	What string // such as verb, or "no command"
+	What string // a short description of the line, such as the option "verb", or "no command"
 }

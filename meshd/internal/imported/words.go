@@ -9,17 +9,19 @@ import (
 // maxWords limits the words of a line.
 const maxWords = 32
 
-// Split cuts a line into words as a shell does: single quotes keep everything,
-// double quotes all but the backslash, and # at the beginning of a word ends
-// the line.
+// Split cuts a line into words as a shell does. Within single quotes every character is literal, and within double
+// quotes every character but the backslash. A # at the beginning of a word starts a comment.
+// If the line cannot be split, problem says why.
 func Split(line string) (words []string, problem string) { return cut(line, true) }
 
 // SplitWithoutComments is [Split] for a text in which # is an ordinary character.
 func SplitWithoutComments(line string) (words []string, problem string) { return cut(line, false) }
 
+// cut implements Split. comments says whether # can start a comment.
 func cut(line string, comments bool) (words []string, problem string) {
 	var word strings.Builder
-	inside, quote := false, byte(0)
+	inWord := false // a word has begun; it may still be empty, as after ""
+	var quote byte  // the open quote character, or 0
 	for i := 0; i < len(line); i++ {
 		c := line[i]
 		switch {
@@ -28,22 +30,23 @@ func cut(line string, comments bool) (words []string, problem string) {
 		case c == '\\' && quote != '\'' && i+1 < len(line):
 			i++
 			word.WriteByte(line[i])
-			inside = true
+			inWord = true
 		case quote != 0:
 			word.WriteByte(c)
 		case c == '\'' || c == '"':
-			quote, inside = c, true
-		case c == '#' && !inside && comments:
+			quote = c
+			inWord = true
+		case c == '#' && !inWord && comments:
 			return words, ""
 		case c == ' ' || c == '\t' || c == '\n':
-			if inside {
+			if inWord {
 				words = append(words, word.String())
 				word.Reset()
-				inside = false
+				inWord = false
 			}
 		default:
 			word.WriteByte(c)
-			inside = true
+			inWord = true
 		}
 		if len(words) > maxWords {
 			return nil, "the line has more words than any command"
@@ -52,13 +55,13 @@ func cut(line string, comments bool) (words []string, problem string) {
 	if quote != 0 {
 		return nil, OpenQuote
 	}
-	if inside {
+	if inWord {
 		words = append(words, word.String())
 	}
 	return words, ""
 }
 
-// OpenQuote is the problem of a line that goes on in the next one.
+// OpenQuote is the problem that Split returns for an unclosed quote. The quoted text may continue in the next line.
 const OpenQuote = "a quote is not closed"
 
 // hexKey matches a key given in place of a file name, which must not appear in a message.
