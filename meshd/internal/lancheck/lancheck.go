@@ -1,6 +1,8 @@
 // Package lancheck finds announced prefixes that this host has no route to. Without the
 // check, a gateway with a mistyped LAN prefix looks healthy although none of its hosts is
-// reachable.
+// reachable. The package also has the warnings of meshd check about what an upgrade changes for the LANs of this host.
+//
+// In all functions, the parameter mesh is the name of the mesh's interface.
 package lancheck
 
 import (
@@ -22,7 +24,7 @@ import (
 // a route of this host, and nil otherwise. The interface named mesh does not count.
 // gateway is the name of this gateway, for the suggested command.
 func Warnings(prefixes []netip.Prefix, mesh, gateway string) []string {
-	connected := lans(mesh)
+	connected := connectedNetworks(mesh)
 	unrouted := unroutedOf(prefixes, connected, mesh)
 	if len(unrouted) == 0 {
 		return nil
@@ -36,9 +38,10 @@ func unroutedOf(prefixes []netip.Prefix, connected []network, mesh string) []net
 	if len(unrouted) == 0 {
 		return nil
 	}
-	return without(unrouted, routed(mesh))
+	return without(unrouted, hostRoutes(mesh))
 }
 
+// warning returns the text of Warnings, which lists the possible causes with their fixes.
 func warning(unrouted []netip.Prefix, connected []network, gateway string) string {
 	var prefixes, networks []string
 	for _, p := range unrouted {
@@ -62,14 +65,14 @@ type network struct {
 	reject bool // an unreachable or prohibit route
 }
 
-// leadsTo reports whether n overlaps p. A reject route counts only if it lies within p,
-// where it reserves the range of future pods; a shorter one is a catch-all.
+// leadsTo reports whether n overlaps p. A reject route counts only if it lies within p, where it reserves the range of
+// future pods. A reject route with a shorter prefix is a catch-all, and says nothing about p.
 func (n network) leadsTo(p netip.Prefix) bool {
 	return n.prefix.Overlaps(p) && (!n.reject || n.prefix.Bits() >= p.Bits())
 }
 
-// lans returns the networks and host addresses of all interfaces except the mesh's.
-func lans(mesh string) []network {
+// connectedNetworks returns the networks and host addresses of all interfaces except the mesh's.
+func connectedNetworks(mesh string) []network {
 	var out []network
 	interfaces, _ := net.Interfaces() // without them there is nothing to compare with
 	for _, i := range interfaces {
@@ -86,9 +89,9 @@ func lans(mesh string) []network {
 	return out
 }
 
-// routed yields the main routing table without default routes and those of the mesh. It is
+// hostRoutes yields the main routing table without default routes and without the routes of the mesh. It is
 // an iterator because the table may have a million routes.
-func routed(mesh string) iter.Seq[network] {
+func hostRoutes(mesh string) iter.Seq[network] {
 	return func(yield func(network) bool) {
 		if routesOf("/proc/net/route", route4, mesh, yield) {
 			routesOf("/proc/net/ipv6_route", route6, mesh, yield)
@@ -96,7 +99,8 @@ func routed(mesh string) iter.Seq[network] {
 	}
 }
 
-// routesOf yields the routes in file, and reports whether yield wants more.
+// routesOf yields the routes in a file of /proc/net, whose lines read parses. It leaves out default routes, the routes of
+// the mesh, and the routes on lo that do not reject. It reports whether yield wants more.
 func routesOf(file string, read func(fields []string) (network, bool), mesh string, yield func(network) bool) bool {
 	f, err := os.Open(file)
 	if err != nil {
@@ -105,7 +109,11 @@ func routesOf(file string, read func(fields []string) (network, bool), mesh stri
 	defer f.Close()
 	for lines := bufio.NewScanner(f); lines.Scan(); {
 		n, ok := read(strings.Fields(lines.Text()))
-		if ok && n.device != mesh && (n.device != "lo" || n.reject) && n.prefix.Bits() > 0 && !yield(n) {
+		isLoopback := n.device == "lo" && !n.reject
+		if !ok || n.device == mesh || isLoopback || n.prefix.Bits() <= 0 {
+			continue
+		}
+		if !yield(n) {
 			return false
 		}
 	}
@@ -127,7 +135,7 @@ func route4(f []string) (network, bool) {
 	if err1 != nil || err2 != nil || err3 != nil {
 		return network{}, false
 	}
-	// Both are in network byte order, printed as a number in host byte order.
+	// The destination and the mask are in network byte order, and each is printed as a number in host byte order.
 	var raw [4]byte
 	for i := range raw {
 		raw[i] = byte(destination >> (8 * i))
@@ -151,7 +159,7 @@ func route6(f []string) (network, bool) {
 	return network{netip.PrefixFrom(addr, int(length)), f[9], flags&rtfReject != 0}, true
 }
 
-// without returns the prefixes that overlap with none of the networks.
+// without returns the prefixes to which no network in have leads; see leadsTo.
 func without(prefixes []netip.Prefix, have iter.Seq[network]) []netip.Prefix {
 	left := slices.Clone(prefixes)
 	for n := range have {

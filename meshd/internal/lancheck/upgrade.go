@@ -9,16 +9,25 @@ import (
 	"strings"
 )
 
+// This file has warnings for the time before an upgrade. Each names traffic that the running gateway forwards, and that
+// this release may drop after the restart.
+
 // PartlyRoutedWarnings names the announced prefixes of which a part has only the default route. A gateway up to 0.5.0
-// sent the packets for that part to its uplink. A gateway that has only its uplink stands beside its router, and gets no warning.
+// sent the packets for that part to its uplink. A host with only an uplink gets no warning, because such a gateway is in
+// the same network as its router.
 func PartlyRoutedWarnings(announced []netip.Prefix, mesh string) []string {
 	uplinks := uplinkDevices()
-	if len(uplinks) == 0 || !mayHaveLAN(announced, uplinks, slices.Values(lans(mesh)), routed(mesh)) && !hasSpareCard(uplinks) {
+	if len(uplinks) == 0 {
+		return nil
+	}
+	hasLANInterface := mayHaveLAN(announced, uplinks, slices.Values(connectedNetworks(mesh)), hostRoutes(mesh)) || hasSpareCard(uplinks)
+	if !hasLANInterface {
 		return nil
 	}
 	partly := slices.Clone(announced)
-	for n := range routed(mesh) {
-		partly = slices.DeleteFunc(partly, func(p netip.Prefix) bool { return n.prefix.Bits() <= p.Bits() && n.prefix.Overlaps(p) })
+	for n := range hostRoutes(mesh) {
+		isCovered := func(p netip.Prefix) bool { return n.prefix.Bits() <= p.Bits() && n.prefix.Overlaps(p) }
+		partly = slices.DeleteFunc(partly, isCovered)
 	}
 	if len(partly) == 0 {
 		return nil
@@ -46,25 +55,25 @@ func hasSpareCard(uplinks []string) bool {
 		if i.Flags&net.FlagRunning == 0 || i.Flags&net.FlagLoopback != 0 || slices.Contains(uplinks, i.Name) {
 			return false
 		}
-		addrs, _ := i.Addrs()
+		addrs, _ := i.Addrs() // an error counts as no address
 		hasAddress := slices.ContainsFunc(addrs, func(a net.Addr) bool {
 			p, err := netip.ParsePrefix(a.String())
 			return err == nil && p.Addr().IsGlobalUnicast()
 		})
-		return !hasAddress && !isPort(i.Index) && (isVeth(i.Name) || slices.Contains(cardKinds, linkKind(i.Index)))
+		return !hasAddress && !isPort(i.Index) && (isVethCard(i.Name) || slices.Contains(cardKinds, linkKind(i.Index)))
 	})
 }
 
-// cardKinds are network cards and what is made of them, as ip -d link names them.
+// cardKinds are the kinds of network cards and of the interfaces that are built on cards, as ip -d link names them.
 var cardKinds = []string{"device", "vlan", "bond", "bridge", "macvlan"}
 
-// NestedLANWarnings names the unannounced networks on the interfaces that a container has in place of network cards.
-// A gateway up to 0.4.0 took such a network for its own containers.
+// NestedLANWarnings is for a gateway that runs in a container, where veth interfaces stand in for network cards. It names
+// the unannounced networks on those interfaces. A gateway up to 0.4.0 took such a network for that of its own containers.
 func NestedLANWarnings(announced []netip.Prefix, mesh string) []string {
 	uplinks := uplinkDevices()
 	var nested []netip.Prefix
-	for _, n := range lans(mesh) {
-		if isVeth(n.device) && !slices.Contains(uplinks, n.device) && !slices.ContainsFunc(announced, n.prefix.Overlaps) {
+	for _, n := range connectedNetworks(mesh) {
+		if isVethCard(n.device) && !slices.Contains(uplinks, n.device) && !slices.ContainsFunc(announced, n.prefix.Overlaps) {
 			nested = append(nested, n.prefix)
 		}
 	}
@@ -85,6 +94,8 @@ func join(prefixes []netip.Prefix) string {
 
 // uplinkDevices returns the interfaces with a default route.
 func uplinkDevices() (devices []string) {
+	// routesOf never yields a default route. So onlyDefault wraps the parser of a line and collects those routes itself.
+	// It then rejects every line, and routesOf never calls its nil yield function.
 	onlyDefault := func(read func([]string) (network, bool)) func([]string) (network, bool) {
 		return func(fields []string) (network, bool) {
 			if n, ok := read(fields); ok && n.prefix.Bits() == 0 && !n.reject {
@@ -98,8 +109,8 @@ func uplinkDevices() (devices []string) {
 	return devices
 }
 
-// isVeth reports whether an interface has the name of a network card, and its other end in another network namespace.
-func isVeth(device string) bool {
+// isVethCard reports whether an interface is a veth with the name of a network card, as a container has it.
+func isVethCard(device string) bool {
 	i, err := net.InterfaceByName(device)
 	return err == nil && strings.HasPrefix(device, "eth") && linkKind(i.Index) == "veth"
 }
