@@ -6,8 +6,8 @@ import (
 	"strings"
 )
 
-// operations are the counters of overlay.Status that count normal work, by component. Every other counter is a drop,
-// a refusal or an error, so a new one of those is exported without a change here.
+// operations are the counters of overlay.Status that count normal work, by component. Every other counter is exported as
+// a drop, a refusal or an error, so a new counter of that kind needs no change here.
 var operations = map[string][]string{
 	"datapath":     {"offload_refused"},
 	"enrol":        {"forwarded", "judged"},
@@ -26,9 +26,10 @@ var operations = map[string][]string{
 	"suspicion": {"news", "witness"},
 }
 
-// equivocating is the one entry of the counters that can fall.
+// equivocating is the only entry of the counters that can fall, so it is exported as a gauge.
 const equivocating = "record.equivocating-gateways"
 
+// addCounters exports the counters of the status, whose keys have the form COMPONENT.NAME.
 func (fs *families) addCounters(counters map[string]uint64) {
 	dropped := fs.counter("dropped", "Packets, messages and requests that were dropped, refused or failed, by component and reason.")
 	done := fs.counter("operations", "Normal work of the control plane and the relay, by component and operation.")

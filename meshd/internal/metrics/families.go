@@ -14,7 +14,7 @@ import (
 // slice of labels, and the callers keep label sets unique.
 type families []*dto.MetricFamily
 
-// family is one metric name.
+// family is a metric name with its samples.
 type family struct{ *dto.MetricFamily }
 
 // gauge adds a family, with the prefix meshd_.
@@ -31,12 +31,12 @@ func (fs *families) add(kind dto.MetricType, name, help string) family {
 	return family{f}
 }
 
-// nonEmpty returns the families that have samples; the encoders refuse others.
+// nonEmpty returns the families that have samples. Prometheus's encoders refuse an empty family.
 func (fs *families) nonEmpty() []*dto.MetricFamily {
 	return slices.DeleteFunc(*fs, func(f *dto.MetricFamily) bool { return len(f.Metric) == 0 })
 }
 
-// set adds a sample. It keeps labels.
+// set adds a sample. The sample refers to the slice labels, and does not copy it.
 func (f family) set(value float64, labels ...*dto.LabelPair) {
 	m := &dto.Metric{Label: labels}
 	if f.GetType() == dto.MetricType_COUNTER {
@@ -47,22 +47,22 @@ func (f family) set(value float64, labels ...*dto.LabelPair) {
 	f.Metric = append(f.Metric, m)
 }
 
-// setEach adds a sample for each key of values, which becomes the label named by.
+// setEach adds a sample for each entry of values. The sample has the labels others, and the entry's key as the label named by.
 func (f family) setEach(values map[string]uint64, by string, others ...*dto.LabelPair) {
 	for _, key := range slices.Sorted(maps.Keys(values)) {
 		f.set(float64(values[key]), with(others, by, key)...)
 	}
 }
 
-// labels takes names and values in turn. It leaves out empty values, which Prometheus treats as absent.
+// labels makes labels from alternating names and values. It leaves out empty values, which Prometheus treats as absent.
 func labels(pairs ...string) []*dto.LabelPair { return with(nil, pairs...) }
 
-// with returns a copy of base with more labels.
+// with returns a copy of base with more labels. pairs are as for labels.
 func with(base []*dto.LabelPair, pairs ...string) []*dto.LabelPair {
 	out := append(make([]*dto.LabelPair, 0, len(base)+len(pairs)/2), base...)
 	for i := 0; i < len(pairs); i += 2 {
 		if pairs[i+1] != "" {
-			pairs[i+1] = strings.ToValidUTF8(pairs[i+1], "?") // Prometheus would discard the whole scrape
+			pairs[i+1] = strings.ToValidUTF8(pairs[i+1], "?") // for invalid UTF-8, Prometheus would discard the whole scrape
 			out = append(out, &dto.LabelPair{Name: &pairs[i], Value: &pairs[i+1]})
 		}
 	}

@@ -8,14 +8,16 @@ import (
 	"sync"
 )
 
-// compressed uses gzip's fastest level. That of promhttp is fixed, and slow for the lines of a thousand peers.
+// compressed compresses the responses of next with gzip's fastest level, if the client accepts gzip. The compression of
+// promhttp has a fixed level, which is slow for the lines of a thousand peers.
 func compressed(next http.Handler) http.Handler {
 	writers := sync.Pool{New: func() any {
 		z, _ := gzip.NewWriterLevel(nil, gzip.BestSpeed) // the level is valid
 		return z
 	}}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if !slices.Contains(strings.Split(strings.ReplaceAll(r.Header.Get("Accept-Encoding"), " ", ""), ","), "gzip") {
+		accepted := strings.Split(strings.ReplaceAll(r.Header.Get("Accept-Encoding"), " ", ""), ",")
+		if !slices.Contains(accepted, "gzip") {
 			next.ServeHTTP(w, r)
 			return
 		}
@@ -27,7 +29,8 @@ func compressed(next http.Handler) http.Handler {
 	})
 }
 
-// gzipResponse sets the header at each call, because promhttp deletes it before it writes an error.
+// gzipResponse compresses the body of a response. It sets Content-Encoding at each call, because promhttp deletes that
+// header before it writes an error.
 type gzipResponse struct {
 	http.ResponseWriter
 	z *gzip.Writer

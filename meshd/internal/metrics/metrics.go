@@ -34,7 +34,7 @@ const maxScrapes = 4
 func Handler(source Source, software string) http.Handler {
 	process := prometheus.NewRegistry()
 	process.MustRegister(collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}), collectors.NewGoCollector())
-	return compressed(promhttp.HandlerFor(prometheus.GathererFunc(func() ([]*dto.MetricFamily, error) {
+	gather := func() ([]*dto.MetricFamily, error) {
 		var fs families
 		s := source.Status()
 		fs.addSelf(s, software)
@@ -46,7 +46,9 @@ func Handler(source Source, software string) http.Handler {
 		fs.addLimits(source.Limits())
 		rest, err := process.Gather()
 		return append(fs.nonEmpty(), rest...), err
-	}), promhttp.HandlerOpts{MaxRequestsInFlight: maxScrapes, DisableCompression: true}))
+	}
+	options := promhttp.HandlerOpts{MaxRequestsInFlight: maxScrapes, DisableCompression: true}
+	return compressed(promhttp.HandlerFor(prometheus.GathererFunc(gather), options))
 }
 
 func (fs *families) addSelf(s ctl.Status, software string) {
@@ -63,7 +65,7 @@ func (fs *families) addSelf(s ctl.Status, software string) {
 		}
 	}
 	if len(byCheck) == 0 {
-		byCheck[""] = 0
+		byCheck[""] = 0 // an empty value gives a sample without the label
 	}
 	fs.gauge("warnings", "Number of warnings in meshd status, by check; 0 without the label if there is none.").setEach(byCheck, "check")
 	fs.gauge("issuers", "Gateways that can renew the certificate of this gateway.").set(float64(len(self.Issuers)))
@@ -77,9 +79,12 @@ func (fs *families) addSelf(s ctl.Status, software string) {
 	}
 }
 
+// addRoutes counts the routes by the state of the gateway that they lead to, and says for each local prefix whether this
+// gateway is active for it.
 func (fs *families) addRoutes(s ctl.Status) {
 	type gateway struct{ name, site string }
-	up, intermittent := make(map[gateway]bool, len(s.Peers)), make(map[gateway]bool)
+	up := make(map[gateway]bool, len(s.Peers))
+	intermittent := make(map[gateway]bool) // the intermittent members that are not up
 	for _, p := range s.Peers {
 		if p.State == overlay.PeerUp {
 			up[gateway{p.Gateway, p.Site}] = true
@@ -148,7 +153,8 @@ func (fs *families) addAttachments(attachments []attach.Status, now time.Time) {
 }
 
 func (fs *families) addLimits(limits []overlay.Limit) {
-	used, most := fs.gauge("limit_used", "Current use of a size limit."), fs.gauge("limit_max", "Value of a size limit.")
+	used := fs.gauge("limit_used", "Current use of a size limit.")
+	most := fs.gauge("limit_max", "Value of a size limit.")
 	for _, limit := range limits {
 		l := labels("limit", limit.Name)
 		used.set(float64(limit.Used), l...)

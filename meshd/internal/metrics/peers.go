@@ -27,6 +27,7 @@ func pathOf(p overlay.PeerStatus) string {
 	return pathDirect
 }
 
+// addPeers exports the numbers of peers, and the series of each peer and of its paths.
 func (fs *families) addPeers(s ctl.Status) {
 	fs.addPeerCounts(s.Peers)
 	var (
@@ -53,14 +54,15 @@ func (fs *families) addPeers(s ctl.Status) {
 			loss.set(p.Loss, l...)
 		}
 		for i, path := range p.Paths {
-			alike := func(q overlay.PathStatus) bool {
+			// Two samples must not have the same labels, so only the first of such paths is exported.
+			sameLabels := func(q overlay.PathStatus) bool {
 				return q.Kind == path.Kind && q.Address == path.Address && q.Relay == path.Relay
 			}
-			if len(p.Paths) > 1 && !slices.ContainsFunc(p.Paths[:i], alike) {
+			if len(p.Paths) > 1 && !slices.ContainsFunc(p.Paths[:i], sameLabels) {
 				address, _ := path.Address.MarshalText() // never fails; empty without an address
-				l := with(l, "kind", path.Kind, "address", string(address), "relay", path.Relay)
-				pathRTT.set(path.RTT.Seconds(), l...)
-				pathLoss.set(path.Loss, l...)
+				pathLabels := with(l, "kind", path.Kind, "address", string(address), "relay", path.Relay)
+				pathRTT.set(path.RTT.Seconds(), pathLabels...)
+				pathLoss.set(path.Loss, pathLabels...)
 			}
 		}
 		received.set(float64(p.RxBytes), l...)
@@ -95,17 +97,19 @@ func (fs *families) addPeerCounts(peers []overlay.PeerStatus) {
 	}
 }
 
-// members returns the peers that get series of their own: not those that have left or were revoked, and one for each
-// name. Of two machines with one name, as after a replacement, it prefers one that is up.
+// members returns the peers that get series of their own. It leaves out the peers that have left or were revoked.
+// Labels must be unique, so of two machines with the same name, as after a replacement, it returns only one, and prefers
+// the machine that is up.
 func members(peers []overlay.PeerStatus) (out []*overlay.PeerStatus) {
-	index := make(map[[3]string]int, len(peers))
+	index := make(map[[3]string]int, len(peers)) // the position of each name in out
 	for i := range peers {
 		p := &peers[i]
 		name := [3]string{p.Gateway, p.Site, p.Organisation}
 		switch at, seen := index[name]; {
-		case p.State == overlay.PeerLeft || p.State == overlay.PeerRevoked:
+		case p.State == overlay.PeerLeft || p.State == overlay.PeerRevoked: // not a member
 		case !seen:
-			index[name], out = len(out), append(out, p)
+			index[name] = len(out)
+			out = append(out, p)
 		case p.State == overlay.PeerUp:
 			out[at] = p
 		}
