@@ -21,7 +21,7 @@ type addressOwner interface {
 
 // access refuses requests from other organisations and with a foreign Host header, and passes the others on.
 type access struct {
-	addr netip.AddrPort // of the listener
+	addr netip.AddrPort // the address of the listener
 	mesh addressOwner
 	next http.Handler
 }
@@ -42,11 +42,13 @@ func (a access) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// allowsClient keeps warnings, events and attached routers from members that could not see them with their own meshd.
-// The source address identifies a member, because WireGuard accepts from a peer only its own addresses.
+// allowsClient reports whether a client is on this host or belongs to this gateway's organisation. Other members must not
+// see warnings, events and attached routers, which their own meshd would not show them.
+// The source address identifies a member, because WireGuard accepts from a peer only that peer's addresses.
 func (a access) allowsClient(remote string) bool {
 	client, err := netip.ParseAddrPort(remote)
-	if a.addr.Addr().IsLoopback() || client.Addr() == a.addr.Addr() || client.Addr().IsLoopback() {
+	onThisHost := a.addr.Addr().IsLoopback() || client.Addr() == a.addr.Addr() || client.Addr().IsLoopback()
+	if onThisHost {
 		return err == nil
 	}
 	caller, err := a.mesh.WhoIs(client.Addr())
@@ -54,10 +56,14 @@ func (a access) allowsClient(remote string) bool {
 	return err == nil && selfErr == nil && caller.Organisation == self.Organisation
 }
 
-// allowsHost prevents DNS rebinding, in which a web site reads the page through a name of its own that resolves to
-// the listener. Loopback names and any port are allowed, for ssh -L.
+// allowsHost reports whether a Host header names the listener's address or loopback. That prevents DNS rebinding, in which
+// a web site reads the page through a name of its own that resolves to the listener. Loopback names and any port are
+// allowed, for ssh -L.
 func (a access) allowsHost(header string) bool {
 	host := (&url.URL{Host: header}).Hostname()
+	if strings.EqualFold(host, "localhost") {
+		return true
+	}
 	addr, err := netip.ParseAddr(host)
-	return strings.EqualFold(host, "localhost") || err == nil && (addr.IsLoopback() || addr == a.addr.Addr())
+	return err == nil && (addr.IsLoopback() || addr == a.addr.Addr())
 }

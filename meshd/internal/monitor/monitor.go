@@ -26,7 +26,7 @@ import (
 )
 
 const (
-	maxConns    = 128 // further ones wait in the backlog; a browser opens up to six
+	maxConns    = 128 // further connections wait in the backlog; a browser opens up to six
 	maxHeader   = 64 << 10
 	ioTimeout   = 30 * time.Second
 	idleTimeout = 90 * time.Second // longer than Prometheus's default scrape interval
@@ -63,7 +63,7 @@ func Start(cfg Config) (*Server, error) {
 	if cfg.Listen.OnOverlay() {
 		addr = netip.AddrPortFrom(cfg.Mesh.Addrs()[0], cfg.Listen.Port)
 		if cfg.Device == overlay.DeviceNetstack {
-			listen = cfg.Mesh.Listen
+			listen = cfg.Mesh.Listen // the host does not have the overlay address
 		}
 	}
 	l, err := listen("tcp", addr.String())
@@ -86,13 +86,14 @@ func Start(cfg Config) (*Server, error) {
 	}
 	s.running.Go(func() { page.Run(ctx) })
 	s.running.Go(func() {
-		if err := server.Serve(netutil.LimitListener(l, maxConns)); !errors.Is(err, http.ErrServerClosed) && !errors.Is(err, net.ErrClosed) {
+		err := server.Serve(netutil.LimitListener(l, maxConns))
+		if !errors.Is(err, http.ErrServerClosed) && !errors.Is(err, net.ErrClosed) {
 			cfg.Log.Error("metrics listener failed", "err", err)
 		}
 	})
 	s.running.Go(func() {
 		<-ctx.Done()
-		_ = server.Close() // clients only read, and ask again
+		_ = server.Close() // no graceful shutdown is needed: clients only read, and ask again
 	})
 	cfg.Log.Info("metrics and status page are served", "url", "http://"+addr.String()+"/")
 	return s, nil

@@ -8,8 +8,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// targets is Prometheus's HTTP service discovery (http_sd_configs). It lists the permanent gateways of this
-// organisation at their overlay addresses, which change with their keys, and assumes that all use one port.
+// targets serves Prometheus's HTTP service discovery (http_sd_configs). It lists the permanent gateways of this
+// organisation at their overlay addresses, which change with their keys. It assumes that all gateways use the same port.
 type targets struct {
 	mesh interface{ Status() overlay.Status }
 	port uint16
@@ -24,8 +24,9 @@ func (t targets) ServeHTTP(w http.ResponseWriter, _ *http.Request) {
 	s := t.mesh.Status()
 	groups := []targetGroup{t.group(s.Self.Overlay, s.Self.Gateway)}
 	for _, p := range s.Peers {
-		away := p.Intermittent && p.State != overlay.PeerUp
-		if p.Organisation == s.Self.Organisation && !p.Ephemeral && !away && p.State != overlay.PeerLeft && p.State != overlay.PeerRevoked {
+		inOrganisation := p.Organisation == s.Self.Organisation && p.State != overlay.PeerLeft && p.State != overlay.PeerRevoked
+		expectedDown := p.Intermittent && p.State != overlay.PeerUp
+		if inOrganisation && !p.Ephemeral && !expectedDown {
 			groups = append(groups, t.group(p.Overlay, p.Gateway))
 		}
 	}
