@@ -16,7 +16,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// File is an organisation file, with the places for messages about its ACL.
+// File is an organisation file. Source has the file's name and the first line of its ACL, for messages about the ACL.
 type File struct {
 	overlay.OrganisationFile
 	Source overlay.FileSource
@@ -37,14 +37,16 @@ var (
 	keyPattern  = regexp.MustCompile(`^[0-9a-f]{32}$`)
 )
 
+// parser reads the YAML nodes of one file. The embedded Reader collects the faults.
 type parser struct {
 	yamldoc.Reader
-	names  map[string]string // the field that first has each site, gateway and pool
-	grants []grant
+	names  map[string]string // maps "site NAME" and "gateway NAME" to the field that first has the name
+	grants []grant           // the prefixes of all gateways and pools that were read so far
 }
 
+// grant is a prefix that the file gives to a site.
 type grant struct {
-	site   string // its field
+	site   string // the field of the site, such as sites[2]
 	prefix netip.Prefix
 }
 
@@ -59,9 +61,12 @@ func Parse(name string, text []byte) (File, error) {
 	} else if p.Err() == nil {
 		p.Fault("", "the file is empty", wantFile)
 	}
-	for n, i := range f.Issuers {
-		if f.Sites != nil && i.Gateway != "" && i.Key == "" && p.names["gateway "+i.Gateway] == "" {
-			p.Fault(fmt.Sprintf("issuers[%d]", n), i.Gateway+" is in no site", "a gateway that sites lists")
+	// If the file lists the sites, an issuer that it names without a key must be a gateway of one of these sites.
+	for i, issuer := range f.Issuers {
+		byNameOnly := issuer.Gateway != "" && issuer.Key == ""
+		inSite := p.names["gateway "+issuer.Gateway] != ""
+		if f.Sites != nil && byNameOnly && !inSite {
+			p.Fault(fmt.Sprintf("issuers[%d]", i), issuer.Gateway+" is in no site", "a gateway that sites lists")
 		}
 	}
 	if err := p.Err(); err != nil {
@@ -85,24 +90,25 @@ func (p *parser) file(f *File, root *yaml.Node) {
 		yamldoc.Required("issuers", `"issuers:" with a list of gateways`, list(p, &f.Issuers, maxEntries, p.issuer)),
 		yamldoc.Required("default", `"default: deny" or "default: allow"`, yamldoc.Choice(&p.Reader, &f.DefaultDeny, Verdict, true, false)),
 		yamldoc.Optional("imports", func(n *yaml.Node, field string) {
-			f.Imports = append([]overlay.Import{}, conf.ReadImports(&p.Reader, n, field)...)
+			f.Imports = append([]overlay.Import{}, conf.ReadImports(&p.Reader, n, field)...) // not nil, which means that the key is missing
 		}),
 		yamldoc.Optional("acl", func(n *yaml.Node, field string) {
 			f.ACL, _ = p.Scalar(n, field, `"acl: |" and the rules in the next lines`)
 			if n.Style == yaml.LiteralStyle {
-				f.Source.ACLLine = n.Line + 1
+				f.Source.ACLLine = n.Line + 1 // the rules begin below "acl: |"
 			}
 		}),
 		yamldoc.Optional("sites", list(p, &f.Sites, maxEntries, p.site)),
 	)
 }
 
-// basePrefix begins the line with the base. The base is a comment, so that an issuer of 0.5.0 can apply the file too.
+// basePrefix begins the line with the base. The base names the version of the organisation at the export, so that an issuer
+// can refuse a stale file. It is a YAML comment, so that an issuer of 0.5.0 can apply the file too.
 const basePrefix = "# meshd base: "
 
 var basePattern = regexp.MustCompile(`^[1-9][0-9]{0,11}-[0-9a-f]{8}$`)
 
-// BaseLine returns the line of a file that has a base.
+// BaseLine returns the comment line that gives a file this base.
 func BaseLine(base string) string { return basePrefix + base }
 
 // readBase returns the base of a file, or "".
@@ -111,7 +117,7 @@ func readBase(name string, text []byte) (base string, _ error) {
 		value, found := strings.CutPrefix(line, strings.TrimSpace(basePrefix))
 		value = strings.TrimSpace(value)
 		switch {
-		case !found:
+		case !found: // any other line
 		case base != "":
 			return "", fmt.Errorf("%s:%d: a second base: want one base, which is the earlier one after a merge", name, n+1)
 		case !basePattern.MatchString(value):
@@ -123,7 +129,7 @@ func readBase(name string, text []byte) (base string, _ error) {
 	return base, nil
 }
 
-// Verdict is the value of the key default.
+// Verdict returns the value of the key "default" for an ACL that denies or allows by default.
 func Verdict(deny bool) string {
 	if deny {
 		return "deny"
@@ -143,6 +149,7 @@ func (p *parser) name(out *string) yamldoc.Read {
 	return p.Matched(out, "a name of up to 63 lower-case letters, digits, hyphens and dots", namePattern.MatchString)
 }
 
+// uniqueName declares the key "name" of a site or a gateway, as kind says. No two of one kind may have the same name.
 func (p *parser) uniqueName(kind string, out *string) yamldoc.Key {
 	return yamldoc.Required("name", `"name:" with the name of the `+kind, func(n *yaml.Node, field string) {
 		p.name(out)(n, field)
@@ -152,6 +159,7 @@ func (p *parser) uniqueName(kind string, out *string) yamldoc.Key {
 	})
 }
 
+// issuer reads an item of "issuers": the name of a gateway, or a mapping with the name and the key.
 func (p *parser) issuer(n *yaml.Node, field string) (s overlay.Signer) {
 	if n.Kind != yaml.MappingNode {
 		p.name(&s.Gateway)(n, field)
@@ -164,6 +172,8 @@ func (p *parser) issuer(n *yaml.Node, field string) (s overlay.Signer) {
 	return s
 }
 
+// site reads an item of "sites". Here and below, the parameter site is the field of that item. A pool without a name
+// gets the site's name.
 func (p *parser) site(n *yaml.Node, site string) (s overlay.DeclaredSite) {
 	p.Mapping(n, site, `"name:" with "gateways:" or "pools:"`,
 		p.uniqueName("site", &s.Name),
@@ -204,14 +214,15 @@ func (p *parser) pool(n *yaml.Node, field, site string) (pool overlay.DeclaredPo
 		yamldoc.Optional("ephemeral", p.Bool(&pool.Ephemeral)),
 		yamldoc.Optional("leaf", p.Bool(&pool.Leaf)),
 	)
-	pool.Ephemeral = pool.Ephemeral || pool.Leaf
+	pool.Ephemeral = pool.Ephemeral || pool.Leaf // leaf implies ephemeral
 	return pool
 }
 
 // grant reads a prefix that no other site of the file may overlap.
 func (p *parser) grant(n *yaml.Node, field, site string) netip.Prefix {
-	prefix, _ := p.Prefix(n, field)
-	if i := slices.IndexFunc(p.grants, func(g grant) bool { return g.site != site && g.prefix.Overlaps(prefix) }); i >= 0 {
+	prefix, _ := p.Prefix(n, field) // after a fault, the prefix is invalid and overlaps nothing
+	overlapsInOtherSite := func(g grant) bool { return g.site != site && g.prefix.Overlaps(prefix) }
+	if i := slices.IndexFunc(p.grants, overlapsInOtherSite); i >= 0 {
 		p.Fault(field, fmt.Sprintf("%v overlaps %v of %s", prefix, p.grants[i].prefix, p.grants[i].site), "each address in one site")
 	}
 	p.grants = append(p.grants, grant{site, prefix})

@@ -12,13 +12,14 @@ import (
 )
 
 // Format returns the text that Parse reads. Each issuer, import, gateway and pool has one line, for short diffs.
-// The lines of outside become comments at the top, where they stay out of the way of a script that appends a site.
+// outside describes the settings that no file sets. Its lines become comments at the top, where they stay out of the way
+// of a script that appends a site.
 func Format(f overlay.OrganisationFile, outside []string) string {
 	var b strings.Builder
 	if f.Base != "" {
 		fmt.Fprintln(&b, BaseLine(f.Base))
 	}
-	b.WriteString(yamldoc.Modeline("organisation")) // scripts expect the base in the first line
+	b.WriteString(yamldoc.Modeline("organisation")) // after the base, which scripts expect in the first line
 	if len(outside) > 0 {
 		b.WriteString("# No file sets these:\n")
 	}
@@ -27,7 +28,7 @@ func Format(f overlay.OrganisationFile, outside []string) string {
 	}
 	fmt.Fprintf(&b, "organisation: %s\nissuers:\n", scalar(f.Organisation))
 	for _, i := range f.Issuers {
-		fmt.Fprintf(&b, "  - %s\n", mapping(text("gateway", i.Gateway), text("key", i.Key)))
+		fmt.Fprintf(&b, "  - %s\n", mapping(textPair("gateway", i.Gateway), textPair("key", i.Key)))
 	}
 	fmt.Fprintf(&b, "default: %s\n", Verdict(f.DefaultDeny))
 	b.WriteString(FormatImports(f.Imports))
@@ -43,6 +44,7 @@ func Format(f overlay.OrganisationFile, outside []string) string {
 	return b.String()
 }
 
+// writeList writes a key of a site with one line for each entry. It writes nothing for an empty list.
 func writeList[T any](b *strings.Builder, key string, entries []T, format func(T) string) {
 	if len(entries) > 0 {
 		fmt.Fprintf(b, "    %s:\n", key)
@@ -63,16 +65,17 @@ func FormatImports(imports []overlay.Import) string {
 	var b strings.Builder
 	b.WriteString("imports:\n")
 	for _, i := range imports {
-		subject := text("domain", i.Domain)
+		subject := textPair("domain", i.Domain)
 		if i.Prefix.IsValid() {
-			subject = text("prefix", i.Prefix.String())
+			subject = textPair("prefix", i.Prefix.String())
 		}
-		fmt.Fprintf(&b, "  - %s\n", mapping(subject, text("from", i.From)))
+		fmt.Fprintf(&b, "  - %s\n", mapping(subject, textPair("from", i.From)))
 	}
 	return b.String()
 }
 
-// formatACL writes a literal block if that keeps every byte, and else a quoted string.
+// formatACL returns the lines of the key acl. It tries the headers of a literal block until YAML reads back exactly the
+// same text. If no header does that, it uses a quoted string.
 func formatACL(acl string) string {
 	if acl == "" {
 		return ""
@@ -89,7 +92,8 @@ func formatACL(acl string) string {
 }
 
 func formatGateway(g overlay.DeclaredGateway) string {
-	return mapping(text("name", g.Name), sequence("prefixes", g.Prefixes), flag("relay", g.Relay), flag("exit", g.Exit), sequence("domains", g.Domains))
+	return mapping(textPair("name", g.Name), listPair("prefixes", g.Prefixes),
+		flagPair("relay", g.Relay), flagPair("exit", g.Exit), listPair("domains", g.Domains))
 }
 
 func formatPool(p overlay.DeclaredPool) string {
@@ -97,29 +101,30 @@ func formatPool(p overlay.DeclaredPool) string {
 	if p.Prefix.IsValid() {
 		prefix = p.Prefix.String()
 	}
-	return mapping(text("name", p.Name), text("prefix", prefix), flag("ephemeral", p.Ephemeral), flag("leaf", p.Leaf))
+	return mapping(textPair("name", p.Name), textPair("prefix", prefix), flagPair("ephemeral", p.Ephemeral), flagPair("leaf", p.Leaf))
 }
 
-// mapping joins the results of text, flag and sequence, which are empty for a zero value.
+// mapping returns a YAML mapping in flow style. Each pair is a result of textPair, flagPair or listPair: ", KEY: VALUE"
+// with a leading comma, or "" for a zero value.
 func mapping(pairs ...string) string {
 	return "{" + strings.TrimPrefix(strings.Join(pairs, ""), ", ") + "}"
 }
 
-func text(key, value string) string {
+func textPair(key, value string) string {
 	if value == "" {
 		return ""
 	}
 	return ", " + key + ": " + scalar(value)
 }
 
-func flag(key string, set bool) string {
+func flagPair(key string, set bool) string {
 	if !set {
 		return ""
 	}
 	return ", " + key + ": true"
 }
 
-func sequence[T any](key string, values []T) string {
+func listPair[T any](key string, values []T) string {
 	if len(values) == 0 {
 		return ""
 	}
