@@ -14,11 +14,11 @@ import (
 )
 
 const (
-	// maxConns bounds the TCP connections of one listener; further ones wait in its backlog.
+	// maxConns bounds the TCP connections of one listener; further connections wait in its backlog.
 	maxConns = 4096
-	// maxFlows bounds the UDP flows of one port; a further one replaces the least recently used.
+	// maxFlows bounds the UDP flows of one port; a further flow replaces the least recently used flow.
 	maxFlows = 512
-	// flowQueue is how many datagrams of a flow wait while it is dialled.
+	// flowQueue is how many datagrams of a flow can wait, as they do while its destination is dialled.
 	flowQueue = 64
 	// retryPause follows an error of a listener, such as too many open files.
 	retryPause = 100 * time.Millisecond
@@ -30,7 +30,7 @@ type side interface {
 	ListenPacket(network, address string) (net.PacketConn, error)
 }
 
-// forward listens at an address of one side, and passes everything on to an address that dial reaches.
+// forward listens at address on the side from, and passes each TCP connection or UDP flow on to the address to, through dial.
 func (s *Set) forward(ctx context.Context, from side, network, address string, dial dialFunc, to string) error {
 	connect := func(ctx context.Context) (net.Conn, error) { return dial(ctx, network, to) }
 	if network == "udp" {
@@ -62,7 +62,8 @@ func (s *Set) forward(ctx context.Context, from side, network, address string, d
 func (s *Set) accept(ctx context.Context, l net.Listener, handle func(net.Conn)) {
 	s.closeAtEnd(ctx, l)
 	s.running.Go(func() {
-		slots, failures := make(chan struct{}, maxConns), newFailureLog(s.log)
+		slots := make(chan struct{}, maxConns) // has a value for each open connection
+		failures := newFailureLog(s.log)
 		for {
 			conn, err := l.Accept()
 			if errors.Is(err, net.ErrClosed) {
@@ -82,7 +83,8 @@ func (s *Set) accept(ctx context.Context, l net.Listener, handle func(net.Conn))
 	})
 }
 
-// forwardUDP gives each source address of a port a connection of its own, so that replies find their client.
+// forwardUDP reads the datagrams of a port until the port is closed. Each source address gets a flow with its own
+// connection to the destination, so that replies find their client.
 func (s *Set) forwardUDP(ctx context.Context, port net.PacketConn, connect func(context.Context) (net.Conn, error)) {
 	flows := make(map[string]*udpFlow)
 	buf := make([]byte, netcopy.MaxDatagram)
@@ -105,7 +107,7 @@ func (s *Set) forwardUDP(ctx context.Context, port net.PacketConn, connect func(
 		f.lastUsed = count
 		select {
 		case f.queue <- bytes.Clone(buf[:n]):
-		default: // as in a full socket buffer
+		default: // the queue is full: drop the datagram, as a full socket buffer does
 		}
 	}
 }
@@ -116,23 +118,25 @@ func evictOldest(flows map[string]*udpFlow) {
 	delete(flows, oldest.client.String())
 }
 
-// udpFlow is the datagrams of one client at a port.
+// udpFlow is the traffic of one client at a forwarded port, as a connection for netcopy.UDP. Read returns the client's
+// datagrams, and Write sends a reply to the client.
 type udpFlow struct {
 	port     net.PacketConn
 	client   net.Addr
-	queue    chan []byte
+	queue    chan []byte // the datagrams from the client
 	closed   <-chan struct{}
 	cancel   context.CancelFunc
-	lastUsed uint64 // only forwardUDP uses it
+	lastUsed uint64 // the port's count of datagrams at the client's last datagram; only forwardUDP uses it
 }
 
+// startFlow returns a new flow at once. A goroutine connects to the destination, and copies in both directions.
 func (s *Set) startFlow(ctx context.Context, port net.PacketConn, client net.Addr, connect func(context.Context) (net.Conn, error)) *udpFlow {
 	ctx, cancel := context.WithCancel(ctx)
 	f := &udpFlow{port: port, client: client, queue: make(chan []byte, flowQueue), closed: ctx.Done(), cancel: cancel}
 	s.running.Go(func() {
 		defer cancel()
 		if server, err := connect(ctx); err == nil {
-			_ = netcopy.UDP(ctx, f, server) // the next datagram starts a new flow
+			_ = netcopy.UDP(ctx, f, server) // after an error, the client's next datagram starts a new flow
 		}
 	})
 	return f

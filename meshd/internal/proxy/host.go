@@ -23,7 +23,8 @@ func (host) ListenPacket(network, address string) (net.PacketConn, error) {
 	return new(net.ListenConfig).ListenPacket(context.Background(), family(network, address), address)
 }
 
-// family keeps 0.0.0.0 from meaning IPv6 too, as it does in package net.
+// family returns "tcp4" or "udp4" for an IPv4 address, and otherwise network. With plain "tcp" or "udp", package net
+// would listen on IPv6 too for 0.0.0.0.
 func family(network, address string) string {
 	if at, err := netip.ParseAddrPort(address); err == nil && at.Addr().Is4() {
 		return network + "4"
@@ -33,7 +34,8 @@ func family(network, address string) string {
 
 var errOwnListener = errors.New("this is a listener of meshd, through which another site would use the identity of this gateway")
 
-// refuseOwnListeners returns the net.Dialer.Control of proxyLAN. It refuses the proxy, the forwarded ports and broadcasts.
+// refuseOwnListeners returns the net.Dialer.Control of proxyLAN. That function refuses connections to meshd's own proxy and
+// forwarded ports, through which another site could act as this gateway. It also refuses broadcasts.
 func refuseOwnListeners(c conf.Proxies) func(network, address string, socket syscall.RawConn) error {
 	listeners := append([]conf.Forward{{Protocol: "tcp", Listen: c.Listen}}, c.Forward...)
 	return func(network, address string, socket syscall.RawConn) error {
@@ -42,8 +44,8 @@ func refuseOwnListeners(c conf.Proxies) func(network, address string, socket sys
 			return err
 		}
 		for _, l := range listeners {
-			at := l.Listen.Addr()
-			if l.Listen.Port() == to.Port() && strings.HasPrefix(network, l.Protocol) && (at == to.Addr() || at.IsUnspecified() && mayBeOwn(to.Addr())) {
+			samePort := l.Listen.Port() == to.Port() && strings.HasPrefix(network, l.Protocol) // network is such as "tcp4"
+			if samePort && receivesFor(l.Listen.Addr(), to.Addr()) {
 				return errOwnListener
 			}
 		}
@@ -51,10 +53,21 @@ func refuseOwnListeners(c conf.Proxies) func(network, address string, socket sys
 	}
 }
 
+// receivesFor reports whether a socket of this host that is bound to the address bound may get the packets for to.
+func receivesFor(bound, to netip.Addr) bool {
+	if bound == to {
+		return true
+	}
+	return bound.IsUnspecified() && mayBeOwn(to)
+}
+
 // mayBeOwn reports whether an address belongs to this host. It is true if the addresses cannot be read.
 func mayBeOwn(addr netip.Addr) bool {
 	list, err := net.InterfaceAddrs()
-	return err != nil || addr.IsLoopback() || addr.IsUnspecified() || slices.ContainsFunc(list, func(a net.Addr) bool {
+	if err != nil || addr.IsLoopback() || addr.IsUnspecified() {
+		return true
+	}
+	return slices.ContainsFunc(list, func(a net.Addr) bool {
 		p, err := netip.ParsePrefix(a.String())
 		return err == nil && p.Addr() == addr
 	})

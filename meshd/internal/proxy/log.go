@@ -7,8 +7,8 @@ import (
 	"golang.org/x/time/rate"
 )
 
-// failureLog reports why connections fail, which SOCKS5 and a forwarded port cannot tell the client. A port scan
-// does not flood it.
+// failureLog logs why connections fail, because SOCKS5 and a forwarded port cannot tell the client.
+// It has a rate limit, so that a port scan does not flood the log.
 type failureLog struct {
 	log   *slog.Logger
 	limit *rate.Limiter

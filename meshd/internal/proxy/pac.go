@@ -44,11 +44,12 @@ type pacTable struct {
 	Exit    bool           `json:"exit,omitempty"` // the proxy has an exit node
 }
 
-// servePAC serves a file that sends a browser's requests for the mesh to the proxy, and all others directly or, with
-// an exit node, to the proxy too.
+// servePAC serves a file that sends a browser's requests for the mesh to the proxy. Other requests go directly to their
+// servers, unless the gateway has an exit node: then they go to the proxy too.
 //
-// Web pages must not read the file. The content type keeps them from loading it as a script, and the check of the
-// host from DNS rebinding. Browsers fetch the file without a password, so with proxyAuth it has only MESH.internal.
+// Web pages must not read the file. The content type keeps a page from loading the file as a script. The Host header must
+// be an address or localhost, which prevents DNS rebinding. Browsers fetch the file without a password, so with proxyAuth
+// the file names only the domain MESH.internal.
 func (s *Set) servePAC(w http.ResponseWriter, r *http.Request) {
 	at, err := netip.ParseAddrPort(strings.Replace(r.Host, "localhost:", "127.0.0.1:", 1))
 	if err != nil {
@@ -56,7 +57,13 @@ func (s *Set) servePAC(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	d := s.destinations()
-	table := pacTable{"PROXY " + at.String(), d.Domains[:1], []string{}, [][2]string{}, []netip.Prefix{}, d.Default}
+	table := pacTable{
+		Proxy:   "PROXY " + at.String(),
+		Domains: d.Domains[:1], // MESH.internal
+		Exit:    d.Default,
+		// The script needs empty arrays, and nil would be encoded as null.
+		Names: []string{}, IPv4: [][2]string{}, IPv6: []netip.Prefix{},
+	}
 	if !s.auth.Required() {
 		table.add(d)
 	}
@@ -67,10 +74,12 @@ func (s *Set) servePAC(w http.ResponseWriter, r *http.Request) {
 	fmt.Fprintf(w, pacScript, text)
 }
 
-// add leaves out the names with a dot. With such a name, a member could attract the requests for a host of the internet.
+// add puts all destinations of the mesh into t. It leaves out localhost and the names with a dot. With such a name,
+// a member could attract the requests for a host of the internet.
 func (t *pacTable) add(d overlay.Destinations) {
 	t.Domains = d.Domains
-	t.Names = slices.DeleteFunc(append(t.Names, d.Names...), func(name string) bool { return name == "localhost" || strings.Contains(name, ".") })
+	isUnsafe := func(name string) bool { return name == "localhost" || strings.Contains(name, ".") }
+	t.Names = slices.DeleteFunc(append(t.Names, d.Names...), isUnsafe)
 	for _, p := range d.Prefixes {
 		if p.Addr().Is4() {
 			t.IPv4 = append(t.IPv4, [2]string{p.Addr().String(), net.IP(net.CIDRMask(p.Bits(), 32)).String()})

@@ -55,7 +55,7 @@ type Set struct {
 	running      sync.WaitGroup
 }
 
-// Start opens all listeners of c, or none and returns an *Error. They run until Close.
+// Start opens all listeners of c, which run until Close. If a listener fails, Start closes the others and returns an *Error.
 func Start(mesh Mesh, c conf.Proxies, log *slog.Logger) (*Set, error) {
 	ctx, stop := context.WithCancel(context.Background())
 	s := &Set{log: log, auth: c.Auth, destinations: mesh.Destinations, stop: stop}
@@ -73,7 +73,8 @@ func (s *Set) Close() {
 }
 
 func (s *Set) start(ctx context.Context, mesh Mesh, c conf.Proxies) error {
-	toMesh, toHost := s.dialer(mesh.DialContext), s.dialer((&net.Dialer{Control: refuseBroadcast}).DialContext)
+	toMesh := s.dialer(mesh.DialContext)
+	toHost := s.dialer((&net.Dialer{Control: refuseBroadcast}).DialContext)
 	if c.Listen.IsValid() {
 		l, err := host{}.Listen("tcp", c.Listen.String())
 		if err != nil {
@@ -88,7 +89,7 @@ func (s *Set) start(ctx context.Context, mesh Mesh, c conf.Proxies) error {
 		}
 	}
 	for i, e := range c.Expose {
-		for _, addr := range ownHosts(mesh.Addrs(), c.LAN) {
+		for _, addr := range exposeAddrs(mesh.Addrs(), c.LAN) {
 			if err := s.forward(ctx, mesh, e.Protocol, net.JoinHostPort(addr, strconv.Itoa(int(e.Port))), toHost, e.To); err != nil {
 				return &Error{fmt.Sprintf("expose[%d]", i), err}
 			}
@@ -105,11 +106,12 @@ func (s *Set) start(ctx context.Context, mesh Mesh, c conf.Proxies) error {
 	return nil
 }
 
-// ownHosts returns the hosts on which to listen in the mesh. The wildcard would take a port from every host of a
-// proxied LAN.
-func ownHosts(addrs []netip.Addr, lan []netip.Prefix) (hosts []string) {
+// exposeAddrs returns the addresses on which an exposed port listens in the mesh. Without a proxied LAN, that is the
+// wildcard. With a proxied LAN, the wildcard would take the port from every host of the LAN, so the result has the
+// gateway's addresses outside that LAN.
+func exposeAddrs(addrs []netip.Addr, lan []netip.Prefix) (hosts []string) {
 	if len(lan) == 0 {
-		return []string{""}
+		return []string{""} // the wildcard
 	}
 	for _, a := range addrs {
 		if !slices.ContainsFunc(lan, func(p netip.Prefix) bool { return p.Contains(a) }) {
@@ -119,7 +121,7 @@ func ownHosts(addrs []netip.Addr, lan []netip.Prefix) (hosts []string) {
 	return hosts
 }
 
-// dialer adds the timeout and the log to dial.
+// dialer wraps dial, so that each attempt ends after dialTimeout and each failure is logged.
 func (s *Set) dialer(dial dialFunc) dialFunc {
 	failures := newFailureLog(s.log)
 	return func(ctx context.Context, network, address string) (net.Conn, error) {

@@ -16,13 +16,14 @@ import (
 )
 
 const (
-	// requestTimeout is for a client to send its request.
+	// requestTimeout is the time that a client has to send its request.
 	requestTimeout = 30 * time.Second
 	// idleTimeout closes unused HTTP connections, as http.DefaultTransport does.
 	idleTimeout = 90 * time.Second
 )
 
-// serveProxy serves SOCKS5 and HTTP on one listener. The first byte tells them apart.
+// serveProxy serves SOCKS5 and HTTP on one listener. The first byte of a connection tells the protocols apart.
+// HTTP connections reach an http.Server through a connQueue.
 func (s *Set) serveProxy(ctx context.Context, l net.Listener, dial dialFunc) {
 	httpClients := &connQueue{Listener: l, conns: make(chan net.Conn), closed: ctx.Done()}
 	transport := &http.Transport{DialContext: dial, DisableCompression: true, IdleConnTimeout: idleTimeout}
@@ -42,7 +43,8 @@ func (s *Set) serveProxy(ctx context.Context, l net.Listener, dial dialFunc) {
 		defer context.AfterFunc(ctx, func() { netcopy.Reset(conn) })()
 		_ = conn.SetReadDeadline(time.Now().Add(requestTimeout))
 		switch first, err := r.Peek(1); {
-		case err != nil || first[0] < socksVersion: // SOCKS4 would wait for an answer, and HTTP for the end of a line
+		case err != nil || first[0] < socksVersion:
+			// Close at once. A SOCKS4 client would wait for an answer, while the HTTP server would wait for the end of a line.
 		case first[0] == socksVersion:
 			if target, err := socksConnect(ctx, r, conn, s.auth, dial); err == nil {
 				_ = conn.SetReadDeadline(time.Time{})
@@ -51,7 +53,7 @@ func (s *Set) serveProxy(ctx context.Context, l net.Listener, dial dialFunc) {
 		default:
 			select {
 			case httpClients.conns <- client:
-				return
+				return // the HTTP server owns the connection
 			case <-ctx.Done():
 			}
 		}
@@ -66,7 +68,8 @@ func (s *Set) httpHandler(ctx context.Context, transport http.RoundTripper, dial
 		http.Error(w, "meshd: "+err.Error(), http.StatusBadGateway)
 	}
 	plain := &httputil.ReverseProxy{
-		Rewrite:   func(r *httputil.ProxyRequest) { r.Out.URL.RawQuery = r.In.URL.RawQuery }, // also what Go cannot parse
+		// ReverseProxy drops the query parameters that Go cannot parse, so Rewrite restores the original query.
+		Rewrite:   func(r *httputil.ProxyRequest) { r.Out.URL.RawQuery = r.In.URL.RawQuery },
 		Transport: transport, FlushInterval: -1, ErrorHandler: badGateway,
 		ErrorLog: slog.NewLogLogger(s.log.Handler(), slog.LevelDebug),
 	}
@@ -78,7 +81,7 @@ func (s *Set) httpHandler(ctx context.Context, transport http.RoundTripper, dial
 			w.Header().Set("Proxy-Authenticate", `Basic realm="meshd"`)
 			http.Error(w, "meshd: this proxy needs a user name and a password", http.StatusProxyAuthRequired)
 		case r.Method == http.MethodConnect:
-			target, err := dial(ctx, "tcp", r.URL.Host) // the request's context ends if the client half-closes
+			target, err := dial(ctx, "tcp", r.URL.Host) // not r.Context(), which ends if the client half-closes
 			if err != nil {
 				badGateway(w, r, err)
 				return
@@ -88,9 +91,12 @@ func (s *Set) httpHandler(ctx context.Context, transport http.RoundTripper, dial
 				netcopy.Reset(target)
 				return
 			}
-			_, _ = io.WriteString(conn, "HTTP/1.1 200 Connection established\r\n\r\n") // the copy sees an error too
+			_, _ = io.WriteString(conn, "HTTP/1.1 200 Connection established\r\n\r\n") // if this write fails, the copy below fails too
+			// The client may have sent data right after its request. The copy reads those bytes from the HTTP server's
+			// buffer, and then continues with conn. The struct hides the WriteTo method of conn, which would bypass its buffer.
 			early := io.LimitReader(buffered, int64(buffered.Reader.Buffered()))
-			netcopy.TCP(ctx, bufferedConn{conn.(bufferedConn).TCPConn, io.MultiReader(early, struct{ io.Reader }{conn})}, target)
+			fromClient := io.MultiReader(early, struct{ io.Reader }{conn})
+			netcopy.TCP(ctx, bufferedConn{conn.(bufferedConn).TCPConn, fromClient}, target)
 		case r.URL.Scheme == "http" && r.URL.Host != "":
 			plain.ServeHTTP(w, r)
 		default:
@@ -109,7 +115,7 @@ func basicCredentials(header string) []byte {
 	return credentials
 }
 
-// bufferedConn is a connection whose first bytes are in a buffer.
+// bufferedConn is a connection whose first bytes were already read into a buffer. reader returns those bytes and then the rest.
 type bufferedConn struct {
 	*net.TCPConn
 	reader io.Reader

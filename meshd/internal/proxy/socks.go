@@ -62,16 +62,21 @@ func socksConnect(ctx context.Context, r *bufio.Reader, w io.Writer, auth conf.P
 	return server, err
 }
 
-// readSOCKSRequest negotiates the method and returns the HOST:PORT of a CONNECT. It answers any other request.
+// readSOCKSRequest negotiates the method, checks the password, and returns the HOST:PORT of a CONNECT request.
+// It refuses any other request with the reply that the RFCs prescribe.
 func readSOCKSRequest(r *bufio.Reader, w io.Writer, auth conf.ProxyAuth) (target string, err error) {
-	read := func(n int) []byte { // after an error it gives zeros
+	// read returns the next n bytes. The first error stays in err, and from then on read returns zeros.
+	read := func(n int) []byte {
 		b := make([]byte, n)
 		if err == nil {
 			_, err = io.ReadFull(r, b)
 		}
 		return b
 	}
-	methods := read(int(read(2)[1]))
+	readWithLength := func() []byte { return read(int(read(1)[0])) } // a length byte, and then that many bytes
+
+	greeting := read(2) // version, number of methods
+	methods := read(int(greeting[1]))
 	if err != nil {
 		return "", err
 	}
@@ -80,13 +85,14 @@ func readSOCKSRequest(r *bufio.Reader, w io.Writer, auth conf.ProxyAuth) (target
 		method = methodPassword
 	}
 	if !slices.Contains(methods, method) {
-		_, _ = w.Write([]byte{socksVersion, methodUnacceptable})
+		_, _ = w.Write([]byte{socksVersion, methodUnacceptable}) // the caller closes the connection in any case
 		return "", errSOCKSRequest
 	}
 	_, err = w.Write([]byte{socksVersion, method})
 	if auth.Required() {
-		user := read(int(read(2)[1])) // after the version
-		password := read(int(read(1)[0]))
+		authHead := read(2) // version, length of the user name
+		user := read(int(authHead[1]))
+		password := readWithLength()
 		if err != nil || !auth.Accepts(slices.Concat(user, []byte(":"), password)) {
 			_, _ = w.Write([]byte{passwordVersion, passwordRefused})
 			return "", errSOCKSRequest
@@ -104,7 +110,7 @@ func readSOCKSRequest(r *bufio.Reader, w io.Writer, auth conf.ProxyAuth) (target
 	case head[3] == addressIPv6:
 		host = netip.AddrFrom16([16]byte(read(16))).String()
 	case head[3] == addressName:
-		host = string(read(int(read(1)[0])))
+		host = string(readWithLength())
 	default:
 		socksReply(w, replyAddressUnsupported)
 		return "", errSOCKSRequest
@@ -120,7 +126,8 @@ func readSOCKSRequest(r *bufio.Reader, w io.Writer, auth conf.ProxyAuth) (target
 	return net.JoinHostPort(host, strconv.Itoa(int(port))), nil
 }
 
-// socksReply gives 0.0.0.0:0 as the bound address, which only BIND needs. If the write fails, so does the next read.
+// socksReply writes the reply to a request. It gives 0.0.0.0:0 as the bound address, which only BIND needs.
+// It ignores an error, because the next read fails too.
 func socksReply(w io.Writer, code byte) {
 	_, _ = w.Write([]byte{socksVersion, code, 0, addressIPv4, 0, 0, 0, 0, 0, 0})
 }

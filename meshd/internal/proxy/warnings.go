@@ -8,7 +8,8 @@ import (
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 )
 
-// Warnings returns what an operator should know about a gateway with device netstack that announces some prefixes.
+// Warnings returns the warnings for a gateway with device netstack: a proxy that other hosts can use without a password,
+// announced networks that proxyLAN does not serve, and networks of proxyLAN that are not announced.
 func Warnings(c *conf.Config, announced []netip.Prefix) (warnings []string) {
 	if at := c.Proxies.Listen; at.IsValid() && !at.Addr().IsLoopback() && !c.Proxies.Auth.Required() {
 		warnings = append(warnings, fmt.Sprintf("the proxy on %v has no authentication: every host that reaches it can use the mesh as this gateway; set \"proxyAuth:\"", at))
