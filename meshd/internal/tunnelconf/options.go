@@ -121,6 +121,10 @@ var options = []optionRule{
 		"compat-names no-name-remapping allow-compression comp-noadapt ncp-disable disable-occ allow-deprecated-insecure-static-crypto ignore-unknown-option"},
 }
 
+// inlineOptions are the options with take whose value may be a block ("INLINE FILE SUPPORT" in openvpn(8)).
+// The take functions of the other options rely on their arguments.
+var inlineOptions = []string{"secret", "ca", "pkcs12", "cert", "tls-auth", "tls-crypt", "peer-fingerprint", "verify-hash"}
+
 // optionRules returns the rules by option name.
 var optionRules = sync.OnceValue(func() map[string]*optionRule {
 	all := make(map[string]*optionRule)
@@ -155,6 +159,8 @@ func (e *Entry) Apply(s Option) {
 	case rule == nil:
 		e.Refuse(s.Line, "compare with the manual of openvpn; remove it if the tunnel works without it",
 			"%s: openvpn 2.3 to 2.7 has no option %s", s.Source, imported.Quote(s.Name))
+	case rule.take != nil && s.Inline != "" && !slices.Contains(inlineOptions, s.Name):
+		e.Refuse(s.Line, "write the option as one line", "%s cannot be a block, because that option takes no file", imported.Quote(s.Name))
 	case rule.take != nil && s.Inline == "" && (len(s.Args) < rule.least || len(s.Args) > rule.most):
 		e.Refuse(s.Line, e.router.CopyFix, "%s has %d values after it; %s", s.Source, len(s.Args), wantsCount(rule))
 	case rule.take != nil:

@@ -87,6 +87,15 @@ func TestFilesOfOpenVPNWithoutAFarEndAreRefused(t *testing.T) {
 	}
 }
 
+func TestBlockOfAnOptionWithoutAFileIsRefused(t *testing.T) {
+	for _, name := range []string{"dev", "remote", "cipher", "ifconfig", "keepalive", "tls-version-min", "mode", "key-method"} {
+		im, _ := importFile(office + "secret k\n<" + name + ">\ntext\n</" + name + ">\n")
+		if !strings.Contains(report(im), "cannot be a block") {
+			t.Errorf("<%s> is not refused:\n%s", name, report(im))
+		}
+	}
+}
+
 // TestRoutersAreReadAlikeWhereverAnOptionStands writes the same options into the
 // file of an openvpn and into openvpn-option of VyOS.
 func TestRoutersAreReadAlikeWhereverAnOptionStands(t *testing.T) {
