@@ -3,6 +3,7 @@ package wgpeer
 import (
 	"cmp"
 	"fmt"
+	"io"
 	"net/netip"
 	"slices"
 	"strings"
@@ -29,6 +30,9 @@ type KeyFile struct {
 	Name string
 	key  wireguard.Secret
 }
+
+// Format prints only the name. Package fmt would print the bytes of the unexported key, without its own Format method.
+func (k KeyFile) Format(f fmt.State, _ rune) { _, _ = io.WriteString(f, k.Name) }
 
 // Data returns the content of the file.
 func (k KeyFile) Data() []byte { return []byte(k.key.Reveal() + "\n") }

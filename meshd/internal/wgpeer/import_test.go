@@ -87,8 +87,8 @@ func TestImportOfAnOffice(t *testing.T) {
 			if len(im.Keys) != 2 || im.Keys[0].Name != "wg0.key" || string(im.Keys[0].Data()) != keyA+"\n" {
 				t.Errorf("keys %v", im.Keys)
 			}
-			if text := fmt.Sprintf("%v %+v", im.Keys, im); strings.Contains(text, keyA) {
-				t.Error("a secret is printed")
+			if text := fmt.Sprintf("%v %+v", im.Keys, im); strings.Contains(text, keyA) || !strings.HasPrefix(text, "[wg0.key ") {
+				t.Errorf("want only the names of the keys in %s", text)
 			}
 			if len(im.Notes) != 2 {
 				t.Errorf("notes %v, want those about PostUp and DNS", im.Notes)
