@@ -8,6 +8,7 @@ package lancheck
 import (
 	"bufio"
 	"cmp"
+	"encoding/binary"
 	"encoding/hex"
 	"fmt"
 	"iter"
@@ -137,9 +138,7 @@ func route4(f []string) (network, bool) {
 	}
 	// The destination and the mask are in network byte order, and each is printed as a number in host byte order.
 	var raw [4]byte
-	for i := range raw {
-		raw[i] = byte(destination >> (8 * i))
-	}
+	binary.NativeEndian.PutUint32(raw[:], uint32(destination))
 	return network{netip.PrefixFrom(netip.AddrFrom4(raw), bits.OnesCount64(mask)), f[0], flags&rtfReject != 0}, true
 }
 
