@@ -136,11 +136,8 @@ func ofPeers(s ctl.Status) (found []overlay.Finding) {
 func ofAttachments(attachments []attach.Status) (found []overlay.Finding) {
 	for _, a := range attachments {
 		kind := "router"
-		// dropFormat is itself a format, with %d for the number of packets.
-		dropFormat := fmt.Sprintf("router %s sent %%d packets from sources that are not among its prefixes", a.Name)
 		if a.Mode == attach.ModeWireGuard {
 			kind = "peer"
-			dropFormat = fmt.Sprintf("peers at %s sent %%d packets from sources that are not among their prefixes", a.Interface)
 		}
 		if a.Mode == attach.ModeServer {
 			kind = "OpenVPN server"
@@ -170,9 +167,11 @@ func ofAttachments(attachments []attach.Status) (found []overlay.Finding) {
 		}
 		isLaptop := a.Mode == attach.ModeClient && isMobile(a) // laptops leak the addresses of their other interfaces
 		if n := a.Dropped[attach.DropSource]; n > 0 && !isLaptop {
-			found = append(found, overlay.Finding{
-				Check: "attachment-source", Cause: fmt.Sprintf(dropFormat, n) + "; add them to \"prefixes\", or find the sender",
-			})
+			cause := fmt.Sprintf("router %s sent %d packets from sources that are not among its prefixes", a.Name, n)
+			if a.Mode == attach.ModeWireGuard {
+				cause = fmt.Sprintf("peers at %s sent %d packets from sources that are not among their prefixes", a.Interface, n)
+			}
+			found = append(found, overlay.Finding{Check: "attachment-source", Cause: cause + `; add them to "prefixes", or find the sender`})
 		}
 	}
 	return found
