@@ -17,6 +17,7 @@ import (
 
 // newAgentTenants returns the commands that run on the nodes of a test bed.
 func newAgentTenants() *cobra.Command {
+	// onNode returns a command that reads the node's isolation settings, and passes them to run with the node's nftables table.
 	onNode := func(use, short string, run func(*cobra.Command, isolation.Config, *isolation.Table) error) *cobra.Command {
 		return &cobra.Command{Use: use, Short: short, Args: cobra.NoArgs, RunE: func(cmd *cobra.Command, _ []string) error {
 			c, err := isolation.ReadConfig(isolation.ConfigFile)

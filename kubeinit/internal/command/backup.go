@@ -8,6 +8,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/cluster"
 )
 
+// newAgentBackup returns the hidden command that the backup timer runs on a control plane.
 func newAgentBackup() *cobra.Command {
 	return &cobra.Command{
 		Use: "backup FILE", Short: "Save a scheduled backup of this control plane if a backup is due", Args: cobra.ExactArgs(1),

@@ -72,6 +72,7 @@ dependencies, are installed on nodes that have no version of them.`,
 	return cmd
 }
 
+// createBundle runs bundle create. It logs the progress to standard error, and prints the result even if Create also fails.
 func createBundle(cmd *cobra.Command, c *bundle.Creator, caFile string) (err error) {
 	if err := c.Check(); err != nil {
 		return cli.Usage(err)
@@ -88,6 +89,7 @@ func createBundle(cmd *cobra.Command, c *bundle.Creator, caFile string) (err err
 	return err
 }
 
+// printCreated summarises a new bundle, and lists the CNI plug-ins and the images that the bundle lacks.
 func printCreated(out io.Writer, file string, r *bundle.Result) {
 	fmt.Fprintf(out, "%s: %s\n", file, summary(&r.Manifest))
 	if len(r.MissingPlugins) > 0 {
@@ -143,14 +145,14 @@ Standard tools can do the same: tar -xf FILE && sha256sum -c SHA256SUMS.`,
 				return textfmt.PrintJSON(out, b.Manifest)
 			}
 			fmt.Fprintf(out, "%s: %s, whole\n\n", args[0], summary(&b.Manifest))
-			return table(out, &b.Manifest)
+			return printManifest(out, &b.Manifest)
 		},
 	}
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print the manifest as JSON")
 	return cmd
 }
 
-// summary is a bundle on one line.
+// summary describes a bundle in one line.
 func summary(m *bundle.Manifest) string {
 	text := fmt.Sprintf("Kubernetes %s for %s", m.Kubernetes, m.Arch)
 	if m.Containerd != "" {
@@ -170,8 +172,8 @@ func formatSize(n int64) string {
 	return fmt.Sprintf("%d MiB", n>>20)
 }
 
-// table shows files and images.
-func table(out io.Writer, m *bundle.Manifest) error {
+// printManifest prints a table of the bundle's files, and then the images in its archives.
+func printManifest(out io.Writer, m *bundle.Manifest) error {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "KIND\tNAME\tSIZE\tSHA-256")
 	for _, k := range bundle.Kinds {

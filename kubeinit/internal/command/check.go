@@ -16,8 +16,8 @@ import (
 
 func newCheck() *cobra.Command {
 	var (
-		file, kind string
-		asJSON     bool
+		file, firewallKind string
+		asJSON             bool
 	)
 	cmd := &cobra.Command{
 		Use:   "check [-f FILE]",
@@ -34,15 +34,17 @@ With --firewall it contacts no host, and prints the firewall rules that the clus
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			std := cli.StdOf(cmd)
 			inv, err := cluster.ReadInventory(file)
-			if found, ok := errors.AsType[inventory.Faults](err); ok && asJSON && kind == "" {
+			wantsJSONReport := asJSON && firewallKind == ""
+			if faults, ok := errors.AsType[inventory.Faults](err); ok && wantsJSONReport {
+				// An invalid inventory also gives a JSON report, whose findings are the faults of the inventory.
 				r := preflight.Report{Version: preflight.ReportVersion}
-				return errors.Join(preflight.RenderJSON(std.Out, &r, preflight.InventoryFindings(found)), err)
+				return errors.Join(preflight.RenderJSON(std.Out, &r, preflight.InventoryFindings(faults)), err)
 			}
 			if err != nil {
 				return err
 			}
-			if kind != "" {
-				return printRules(std.Out, inv, firewall.Kind(kind))
+			if firewallKind != "" {
+				return printRules(std.Out, inv, firewall.Kind(firewallKind))
 			}
 			return cluster.Check(cmd.Context(), console(cmd), inv, func(r *preflight.Report, more []preflight.Finding) error {
 				return printFindings(std.Out, inv, r, more, asJSON)
@@ -51,10 +53,11 @@ With --firewall it contacts no host, and prints the firewall rules that the clus
 	}
 	addInventory(cmd, &file)
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
-	cmd.Flags().StringVar(&kind, "firewall", "", "print rules for `KIND`: nft, ufw, firewalld or vyos")
+	cmd.Flags().StringVar(&firewallKind, "firewall", "", "print rules for `KIND`: nft, ufw, firewalld or vyos")
 	return cmd
 }
 
+// printRules prints the firewall rules that the cluster needs, for one kind of firewall.
 func printRules(out io.Writer, inv *inventory.Inventory, kind firewall.Kind) error {
 	rules, err := firewall.Render(inv, kind)
 	if err != nil {

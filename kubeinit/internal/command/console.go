@@ -35,7 +35,7 @@ func console(cmd *cobra.Command) cluster.Console {
 	}
 }
 
-// newView shows events on standard output.
+// newView returns the view that shows the events of a run on standard output.
 func newView(std cli.Std, inv *inventory.Inventory, asJSON bool) *ui.View {
 	o := ui.For(std.Out, std.Env, asJSON)
 	for _, h := range inv.Hosts {
@@ -61,6 +61,7 @@ func askYes(cmd *cobra.Command, question, hint string) error {
 	return nil
 }
 
+// orDash returns the text of a table cell: a dash for an empty s, and otherwise s with its control characters replaced.
 func orDash(s string) string {
 	if s == "" {
 		return "–"

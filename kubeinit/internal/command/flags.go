@@ -17,19 +17,21 @@ import (
 // defaultInventory is the file that init writes.
 const defaultInventory = "cluster.yaml"
 
-// firstCommands read defaultInventory without the flag. The other commands have no default, so that none of them removes or
-// replaces something in the cluster of the current directory by accident.
-var firstCommands = []string{"check", "plan", "apply", "status", "kubeconfig"}
+// commandsWithDefaultInventory read defaultInventory if the flag --file is absent. The other commands have no default, so
+// that none of them removes or replaces something in the cluster of the current directory by accident.
+var commandsWithDefaultInventory = []string{"check", "plan", "apply", "status", "kubeconfig"}
 
-// addInventory adds the flag that names the inventory.
+// addInventory adds the flag --file, which names the inventory. It also sets the command's PreRunE, which handles a
+// missing flag: PreRunE chooses defaultInventory or, for a command without a default, makes the flag required.
 func addInventory(cmd *cobra.Command, file *string) {
-	usage := fmt.Sprintf("inventory `FILE`; required, but %s default to %s", textfmt.Enumerate(firstCommands, "and"), defaultInventory)
+	usage := fmt.Sprintf("inventory `FILE`; required, but %s default to %s",
+		textfmt.Enumerate(commandsWithDefaultInventory, "and"), defaultInventory)
 	cmd.Flags().StringVarP(file, "file", "f", "", usage)
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error {
 		if cmd.Flags().Changed("file") {
 			return nil
 		}
-		if !slices.Contains(firstCommands, cmd.Name()) {
+		if !slices.Contains(commandsWithDefaultInventory, cmd.Name()) {
 			return cmd.MarkFlagRequired("file") // cobra then names all missing flags at once
 		}
 		if _, err := os.Stat(defaultInventory); errors.Is(err, fs.ErrNotExist) {
@@ -41,15 +43,16 @@ func addInventory(cmd *cobra.Command, file *string) {
 	}
 }
 
-func addSelection(cmd *cobra.Command, l *cluster.Selection) {
+// addSelection adds the flags that choose the hosts of a run, and --ignore.
+func addSelection(cmd *cobra.Command, selection *cluster.Selection) {
 	flags := cmd.Flags()
-	flags.StringSliceVar(&l.Limit, "limit", nil, "change only these `HOSTS` or sites, separated by commas")
-	flags.BoolVar(&l.SkipUnreachable, "skip-unreachable", false, "leave out hosts that are unreachable over SSH")
-	addIgnore(cmd, l)
+	flags.StringSliceVar(&selection.Limit, "limit", nil, "change only these `HOSTS` or sites, separated by commas")
+	flags.BoolVar(&selection.SkipUnreachable, "skip-unreachable", false, "leave out hosts that are unreachable over SSH")
+	addIgnore(cmd, selection)
 }
 
-func addIgnore(cmd *cobra.Command, l *cluster.Selection) {
-	cmd.Flags().StringSliceVar(&l.Ignore, "ignore", nil, "treat the preflight error `FINDING-ID` as a warning; may be repeated")
+func addIgnore(cmd *cobra.Command, selection *cluster.Selection) {
+	cmd.Flags().StringSliceVar(&selection.Ignore, "ignore", nil, "treat the preflight error `FINDING-ID` as a warning; may be repeated")
 }
 
 // addDestructiveFlags adds the flags of a command whose plan may destroy data.

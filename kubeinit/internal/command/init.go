@@ -23,14 +23,14 @@ Init never replaces a file.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			o.Targets = args
 			return o.Run(cmd.Context(), console(cmd), func(text []byte) {
-				file := ""
+				fileFlag := ""
 				if o.File != defaultInventory {
-					file = " -f " + host.Quote(o.File)
+					fileFlag = " -f " + host.Quote(o.File)
 				}
 				out := cmd.OutOrStdout()
 				fmt.Fprintf(out, "%s\nwrote %s; read it, and then run:\n", text, o.File)
-				fmt.Fprintf(out, "  kubeinit apply%s\n", file)
-				fmt.Fprintf(out, "  kubeinit kubeconfig%s --out ~/.kube/config\n", file)
+				fmt.Fprintf(out, "  kubeinit apply%s\n", fileFlag)
+				fmt.Fprintf(out, "  kubeinit kubeconfig%s --out ~/.kube/config\n", fileFlag)
 			})
 		},
 	}

@@ -39,7 +39,8 @@ needs no hosts; the server joins the mesh itself.`,
   kubeinit invite create lagos1 -f cluster.yaml --site lagos --ttl 7d --out lagos1.invitation`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
-			if i.Name = args[0]; address != "" {
+			i.Name = args[0]
+			if address != "" {
 				if i.Address, err = netip.ParseAddr(address); err != nil {
 					return cli.Usage(fmt.Errorf("--address %q: want an IP address", address))
 				}
@@ -87,29 +88,34 @@ redeemed, but without a Node.`,
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return cluster.ListInvitations(cmd.Context(), console(cmd), file, func(records []lent.Record) error {
-				all := []listedInvitation{}
-				for _, r := range records {
-					all = append(all, listedInvitation{r.Config.Name, r.Config.Node(), r.State, r.Expires})
-				}
-				if asJSON {
-					return textfmt.PrintJSON(cmd.OutOrStdout(), invitationList{1, all})
-				}
-				w := tabwriter.NewWriter(cmd.OutOrStdout(), 0, 8, 2, ' ', 0)
-				fmt.Fprintln(w, "NAME\tSTATE\tSITE\tADDRESS\tPODS\tEXPIRES")
-				for _, i := range all {
-					expires := ""
-					if i.State != lent.Joined {
-						expires = i.Expires.Local().Format(cli.TimeLayout)
-					}
-					fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\n", i.Name, i.State, orDash(i.Site), i.Address, i.Pods, orDash(expires))
-				}
-				return w.Flush()
+				return printInvitations(cmd, records, asJSON)
 			})
 		},
 	}
 	addInventory(cmd, &file)
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
 	return cmd
+}
+
+// printInvitations prints the records as a table or as JSON.
+func printInvitations(cmd *cobra.Command, records []lent.Record, asJSON bool) error {
+	all := []listedInvitation{} // an empty list is [] in JSON, not null
+	for _, r := range records {
+		all = append(all, listedInvitation{r.Config.Name, r.Config.Node(), r.State, r.Expires})
+	}
+	if asJSON {
+		return textfmt.PrintJSON(cmd.OutOrStdout(), invitationList{Version: 1, Invitations: all})
+	}
+	w := tabwriter.NewWriter(cmd.OutOrStdout(), 0, 8, 2, ' ', 0)
+	fmt.Fprintln(w, "NAME\tSTATE\tSITE\tADDRESS\tPODS\tEXPIRES")
+	for _, i := range all {
+		expires := ""
+		if i.State != lent.Joined {
+			expires = i.Expires.Local().Format(cli.TimeLayout)
+		}
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\n", i.Name, i.State, orDash(i.Site), i.Address, i.Pods, orDash(expires))
+	}
+	return w.Flush()
 }
 
 func newInviteRevoke() *cobra.Command {

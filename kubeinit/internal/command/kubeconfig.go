@@ -27,9 +27,9 @@ which only the nodes resolve. --server names another address, which must be in t
 		Example: "  kubeinit kubeconfig --out ~/.kube/config",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			merged, err := cluster.IssueKubeconfig(cmd.Context(), console(cmd), file, out, o)
-			if err == nil && merged != "" {
-				fmt.Fprintf(cmd.ErrOrStderr(), "merged into %s; its current context is now %s\n", out, merged)
+			mergedContext, err := cluster.IssueKubeconfig(cmd.Context(), console(cmd), file, out, o)
+			if err == nil && mergedContext != "" {
+				fmt.Fprintf(cmd.ErrOrStderr(), "merged into %s; its current context is now %s\n", out, mergedContext)
 			}
 			return err
 		},

@@ -51,6 +51,7 @@ The cluster's administrators can run privileged pods, and so become root on this
 	return cmd
 }
 
+// readInvitation reads and decodes an invitation file. The name "-" means standard input.
 func readInvitation(cmd *cobra.Command, file string) (*lent.Invitation, error) {
 	const want = "a file written by kubeinit invite create"
 	var (
@@ -59,6 +60,7 @@ func readInvitation(cmd *cobra.Command, file string) (*lent.Invitation, error) {
 	)
 	if file == "-" {
 		file = "standard input"
+		// The extra byte lets DecodeInvitation notice an input that is too large.
 		text, err = io.ReadAll(io.LimitReader(cmd.InOrStdin(), lent.MaxInvitation+1))
 	} else {
 		text, err = cluster.ReadText(file, lent.MaxInvitation, want)
@@ -133,6 +135,7 @@ journal. It needs no action by the operator. Repeat the command to resume an int
 	return cmd
 }
 
+// addNodeFlags adds the flags that all node commands have.
 func addNodeFlags(cmd *cobra.Command, o *cluster.LentServer) {
 	cmd.Flags().BoolVar(&o.Yes, "yes", false, "do not ask for confirmation")
 	cmd.Flags().BoolVar(&o.DryRun, "dry-run", false, "show what would be changed, and change nothing")
@@ -144,6 +147,7 @@ func addLimitFlags(cmd *cobra.Command, o *cluster.LentServer) {
 	cmd.Flags().StringVar(&o.Memory, "memory", "", "`SIZE` of the memory that all pods together may use, such as 4Gi")
 }
 
+// addInstallFlags adds the flags of the node commands that install software: join and upgrade.
 func addInstallFlags(cmd *cobra.Command, o *cluster.LentServer) {
 	cmd.Flags().StringVar(&o.Bundle, "bundle", "", "the cluster's bundle `FILE`, if it is installed from one")
 	cmd.Flags().StringSliceVar(&o.Ignore, "ignore", nil, "treat the preflight error `FINDING-ID` as a warning; may be repeated")

@@ -14,11 +14,11 @@ import (
 
 func newReport() *cobra.Command { return newReportWith(console) }
 
-// newReportWith lets tests replace the hosts.
+// newReportWith returns the command report. Tests pass their own console, to replace the hosts.
 func newReportWith(console func(*cobra.Command) cluster.Console) *cobra.Command {
 	var (
-		file, run string
-		asJSON    bool
+		file, runFlag string
+		asJSON        bool
 	)
 	cmd := &cobra.Command{
 		Use:   "report -f FILE [--run N]",
@@ -28,10 +28,10 @@ of phases and hosts, versions, decisions, network measurements, failures, and th
 reachable control plane will do. The last 20 runs are kept; runs that changed nothing are dropped first.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) (err error) {
-			number := 0
-			if run != "last" {
-				if number, err = strconv.Atoi(run); err != nil || number < 1 {
-					return cli.Usage(fmt.Errorf("--run %s: want the number of a run, or last", run))
+			number := 0 // cluster.Report takes 0 as the last run
+			if runFlag != "last" {
+				if number, err = strconv.Atoi(runFlag); err != nil || number < 1 {
+					return cli.Usage(fmt.Errorf("--run %s: want the number of a run, or last", runFlag))
 				}
 			}
 			return cluster.Report(cmd.Context(), console(cmd), file, number, func(all *report.File, run *report.Run) error {
@@ -44,7 +44,7 @@ reachable control plane will do. The last 20 runs are kept; runs that changed no
 	}
 	flags := cmd.Flags()
 	addInventory(cmd, &file)
-	flags.StringVar(&run, "run", "last", "`NUMBER` of a run, or last")
+	flags.StringVar(&runFlag, "run", "last", "`NUMBER` of a run, or last")
 	flags.BoolVar(&asJSON, "json", false, "print JSON")
 	return cmd
 }

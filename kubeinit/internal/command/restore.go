@@ -22,11 +22,11 @@ backup. A snapshot has no keys, so it cannot rebuild a cluster that has lost all
 	return cmd
 }
 
-// addRestoreFlags adds the flags that both restore commands have. from describes --from.
-func addRestoreFlags(cmd *cobra.Command, r *cluster.Restore, from string) {
+// addRestoreFlags adds the flags that both restore commands have. fromUsage is the help text of --from.
+func addRestoreFlags(cmd *cobra.Command, r *cluster.Restore, fromUsage string) {
 	flags := cmd.Flags()
 	addInventory(cmd, &r.File)
-	flags.StringVar(&r.From, "from", "", from)
+	flags.StringVar(&r.From, "from", "", fromUsage)
 	flags.StringSliceVar(&r.Dead, "dead", nil, "control planes (`HOST`,...) that are unreachable and will not come back with their data")
 	flags.BoolVar(&r.Yes, "yes", false, "do not ask for confirmation")
 	flags.Bool("json", false, "print JSON lines")

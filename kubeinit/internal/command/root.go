@@ -1,4 +1,6 @@
 // Package command is the command line of kubeinit: flags, prompts and output. Each command is in the file of its name.
+// Most commands only fill in the options of an operation of package cluster, and run the operation with the Console
+// that the function console returns.
 package command
 
 import (
@@ -22,12 +24,12 @@ func Main() {
 	os.Exit(run(ctx, os.Args[1:], os.Environ(), os.Stdin, os.Stdout, os.Stderr))
 }
 
-// run is the whole program without its process. It returns the exit code.
+// run runs the program with the given arguments, environment and streams, and returns the exit code.
 func run(ctx context.Context, args, env []string, stdin io.Reader, stdout, stderr io.Writer) int {
 	return cli.Main(ctx, newRoot(), args, cli.Std{In: stdin, Out: stdout, Err: stderr, Env: env})
 }
 
-// readWait passes KUBEINIT_WAIT to the command's waits for Kubernetes.
+// readWait reads the variable KUBEINIT_WAIT, which sets the minimum timeout of the command's waits for Kubernetes.
 func readWait(cmd *cobra.Command, _ []string) error {
 	text := cli.StdOf(cmd).Getenv("KUBEINIT_WAIT")
 	if text == "" {

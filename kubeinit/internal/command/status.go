@@ -40,16 +40,7 @@ each finding with a fix. It changes nothing. Errors give exit code 3; warnings d
 				} else {
 					printStatus(cmd, s)
 				}
-				var findings []error
-				for _, f := range s.Findings {
-					text := fmt.Sprintf("%s [%s]", report.New(f.Text), f.ID)
-					if f.Severity == preflight.SeverityError {
-						findings = append(findings, cli.Hint(errors.New(text), f.Fix))
-					} else {
-						console(cmd).Warn(text + "; " + f.Fix)
-					}
-				}
-				return cli.Faults(errors.Join(findings...))
+				return reportFindings(cmd, s)
 			})
 		},
 	}
@@ -59,8 +50,22 @@ each finding with a fix. It changes nothing. Errors give exit code 3; warnings d
 	return cmd
 }
 
+// reportFindings prints the findings that are warnings, and returns the findings that are errors, each with its fix.
+func reportFindings(cmd *cobra.Command, s status.Cluster) error {
+	var errs []error
+	for _, f := range s.Findings {
+		text := fmt.Sprintf("%s [%s]", report.New(f.Text), f.ID)
+		if f.Severity == preflight.SeverityError {
+			errs = append(errs, cli.Hint(errors.New(text), f.Fix))
+		} else {
+			console(cmd).Warn(text + "; " + f.Fix)
+		}
+	}
+	return cli.Faults(errors.Join(errs...))
+}
+
 // printStatus prints the state of a cluster. Nodes and etcd members supply some of the text, so control characters
-// are replaced.
+// are replaced, by report.New and orDash.
 func printStatus(cmd *cobra.Command, s status.Cluster) {
 	w := tabwriter.NewWriter(cmd.OutOrStdout(), 0, 8, 2, ' ', 0)
 	fmt.Fprintln(w, "NODE\tSTATE\tADDRESS\tKUBELET\tAPI\tCERTIFICATES")
@@ -75,14 +80,14 @@ func printStatus(cmd *cobra.Command, s status.Cluster) {
 		if n.Lent {
 			state += ", lent"
 		}
-		api, end := "–", "–"
+		apiLatency, expiry := "–", "–"
 		if n.Endpoint > 0 {
-			api = n.Endpoint.Round(time.Millisecond).String()
+			apiLatency = n.Endpoint.Round(time.Millisecond).String()
 		}
 		if !n.Certificate.IsZero() {
-			end = validUntil(n.Certificate)
+			expiry = validUntil(n.Certificate)
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\n", report.New(n.Name), state, orDash(n.Address), orDash(n.Kubelet), api, end)
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\n", report.New(n.Name), state, orDash(n.Address), orDash(n.Kubelet), apiLatency, expiry)
 	}
 	fmt.Fprintln(w, "\nETCD MEMBER\tID\tROLE\tDATABASE")
 	for _, m := range s.Members {
@@ -106,6 +111,7 @@ func printStatus(cmd *cobra.Command, s status.Cluster) {
 	}
 }
 
+// validUntil formats the expiry date of a certificate, with the number of days that are left.
 func validUntil(end time.Time) string {
 	return fmt.Sprintf("until %s (%d days)", end.Format(time.DateOnly), int(time.Until(end).Hours()/24))
 }

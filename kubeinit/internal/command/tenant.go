@@ -26,6 +26,7 @@ func newTenant() *cobra.Command {
 	return cmd
 }
 
+// addGrantFlags adds the flags of tenant add and tenant update. The defaults of --pods, --storage and --ttl come from g.
 func addGrantFlags(cmd *cobra.Command, g *cluster.TenantGrant) {
 	addInventory(cmd, &g.File)
 	flags := cmd.Flags()
@@ -49,12 +50,13 @@ func checkGrantFlags(cmd *cobra.Command, g *cluster.TenantGrant, name string) er
 	if cmd.Flag("ttl").Changed && (g.TTL < tenant.MinTTL || g.TTL > tenant.MaxTTL) {
 		errs = append(errs, fmt.Errorf("--ttl %v: want 10m to 3650d", g.TTL))
 	}
-	if g.TTL != 0 {
+	if g.TTL != 0 { // a kubeconfig is written only with a new lifetime
 		errs = append(errs, g.CheckOut(tenant.Tenant{Name: name}))
 	}
 	return cli.Usage(errors.Join(errs...))
 }
 
+// printGranted returns the callback that prints the result of tenant add or tenant update.
 func printGranted(cmd *cobra.Command) func(cluster.Granted) {
 	return func(g cluster.Granted) {
 		out := cmd.OutOrStdout()
@@ -71,6 +73,7 @@ func printTenant(w io.Writer, t tenant.Tenant) {
 		t.Name, t.Namespace(), t.Limits.CPU, t.Limits.Memory, t.Limits.Pods, t.Limits.Storage, t.Expires.UTC().Format(time.RFC3339))
 }
 
+// printTenantNetwork prints the destinations to which the pods of a tenant can connect.
 func printTenantNetwork(w io.Writer, inv *inventory.Inventory) {
 	fmt.Fprint(w, "  network:    its pods can connect only to each other, cluster DNS and the API")
 	for _, s := range inv.Sites {
@@ -125,7 +128,9 @@ tenant has expired. Earlier kubeconfigs end when they would have, or with the te
 			if err := checkGrantFlags(cmd, &g, args[0]); err != nil {
 				return err
 			}
-			if g.TTL == 0 && (g.Limits == tenant.Amounts{} || g.Out != "" || g.Server != "") {
+			noLimitGiven := g.Limits == tenant.Amounts{}
+			kubeconfigFlagGiven := g.Out != "" || g.Server != ""
+			if g.TTL == 0 && (noLimitGiven || kubeconfigFlagGiven) {
 				return cli.Usage(errors.New("want a limit to change, or --ttl for a new lifetime and kubeconfig; --out and --server need --ttl"))
 			}
 			return g.Update(cmd.Context(), console(cmd), args[0], printGranted(cmd))
@@ -165,14 +170,16 @@ type tenantList struct {
 
 func printTenants(out io.Writer, all []tenant.Status, asJSON bool) error {
 	if asJSON {
-		return textfmt.PrintJSON(out, tenantList{1, append([]tenant.Status{}, all...)})
+		// The copy is never nil, so an empty list is [] in JSON, not null.
+		return textfmt.PrintJSON(out, tenantList{Version: 1, Tenants: append([]tenant.Status{}, all...)})
 	}
 	w := tabwriter.NewWriter(out, 0, 8, 2, ' ', 0)
 	fmt.Fprintln(w, "TENANT\tNAMESPACE\tSTATE\tCPU\tMEMORY\tPODS\tEXPIRES")
-	of := func(used, limit string) string { return cli.Plain(cmp.Or(used, "?") + "/" + limit) }
+	usage := func(used, limit string) string { return cli.Plain(cmp.Or(used, "?") + "/" + limit) }
 	for _, t := range all {
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n", t.Name, t.Namespace, t.State,
-			of(t.Used.CPU, t.Limits.CPU), of(t.Used.Memory, t.Limits.Memory), of(t.Used.Pods, t.Limits.Pods), t.Expires.UTC().Format(time.RFC3339))
+			usage(t.Used.CPU, t.Limits.CPU), usage(t.Used.Memory, t.Limits.Memory), usage(t.Used.Pods, t.Limits.Pods),
+			t.Expires.UTC().Format(time.RFC3339))
 	}
 	return w.Flush()
 }
