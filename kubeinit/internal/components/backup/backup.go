@@ -44,8 +44,8 @@ var PKI = []string{
 	kube.Dir + "/pki/sa.pub", kube.Dir + "/pki/sa.key",
 }
 
-// files are all files of a backup. Only encryption.File is optional.
-var files = append([]string{kube.DecisionsFile, encryption.File}, PKI...)
+// controlPlaneFiles are the files that a backup copies from a control plane. Only encryption.File is optional.
+var controlPlaneFiles = append([]string{kube.DecisionsFile, encryption.File}, PKI...)
 
 // Info describes a backup.
 type Info struct {
@@ -55,22 +55,21 @@ type Info struct {
 	Time    time.Time `json:"time"`
 	// MeshSecrets are the recovery secrets of a mesh that kubeinit has founded, oldest first.
 	MeshSecrets []string `json:"meshSecrets,omitempty"`
-	// EncryptedMeshSecrets come from the control planes. Open adds their plaintext to MeshSecrets.
+	// EncryptedMeshSecrets are the recovery secrets that the control planes store. Open adds their plaintext to MeshSecrets.
 	EncryptedMeshSecrets []EncryptedSecret `json:"encryptedMeshSecrets,omitempty"`
 
-	cas []string // the hashes of the CA, set by Write
+	caHashes []string // the hashes of the cluster's CA, set by Write
 }
 
 // ErrNoData means that there is nothing to back up.
 var ErrNoData = errors.New("no control plane has etcd data")
 
-// Write writes a backup to w, for at least one recipient. It needs neither the API nor quorum.
+// Write writes a backup to w. d must have at least one recipient. Write needs neither the API nor quorum.
 // After an error, the data written to w is unusable.
 func Write(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, w io.Writer, d Destination) (Info, error) {
-	to := d.Recipients
 	info := Info{Format: format, Cluster: inv.Cluster.Name, Time: time.Now().UTC().Truncate(time.Second), MeshSecrets: d.MeshSecrets}
 	info.EncryptedMeshSecrets = d.EncryptedMeshSecrets
-	members, err := withData(ctx, inv, hosts)
+	members, err := planesWithData(ctx, inv, hosts)
 	if err != nil {
 		return info, err
 	}
@@ -78,15 +77,18 @@ func Write(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.
 		encrypted io.WriteCloser
 		archive   *tar.Writer
 	)
-	// The files are read between saving and downloading the snapshot, so that the encryption
-	// keys are those of its moment.
+	// StreamSnapshot calls this function between saving and downloading the snapshot. The files are read here, so that
+	// the encryption keys match the time of the snapshot.
 	snapshot, err := etcd.StreamSnapshot(ctx, inv, members, func(plane host.Host, size int64) (io.Writer, error) {
 		ca, err := plane.ReadFile(ctx, ownership.CAFile)
 		if err != nil {
 			return nil, fmt.Errorf("a backup needs %s: %w", ownership.CAFile, err)
 		}
-		info.Host, info.cas = plane.Name(), ownership.Hashes(ca)
-		if encrypted, err = age.Encrypt(w, append([]age.Recipient{withOrigin{to[0], info.cas, d.series()}}, to[1:]...)...); err != nil {
+		info.Host = plane.Name()
+		info.caHashes = ownership.Hashes(ca)
+		first := withOrigin{d.Recipients[0], info.caHashes, d.series()}
+		recipients := append([]age.Recipient{first}, d.Recipients[1:]...)
+		if encrypted, err = age.Encrypt(w, recipients...); err != nil {
 			return nil, err
 		}
 		archive = tar.NewWriter(encrypted)
@@ -104,8 +106,8 @@ func Write(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.
 	return info, errors.Join(archive.Close(), encrypted.Close())
 }
 
-// withData returns the reachable control planes that have an etcd database.
-func withData(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host) (map[string]host.Host, error) {
+// planesWithData returns the reachable control planes that have an etcd database. It fails only if it finds none.
+func planesWithData(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host) (map[string]host.Host, error) {
 	members := map[string]host.Host{}
 	var errs []error
 	for _, h := range kube.NewClient(inv, hosts, "").Hosts() {
@@ -124,6 +126,7 @@ func withData(ctx context.Context, inv *inventory.Inventory, hosts map[string]ho
 	return nil, ErrNoData
 }
 
+// addFiles writes backup.json and the files of a control plane to the archive.
 func addFiles(ctx context.Context, archive *tar.Writer, plane host.Host, info Info) error {
 	add := func(name string, text []byte) error {
 		if err := archive.WriteHeader(&tar.Header{Name: name, Size: int64(len(text)), Mode: 0o600, ModTime: info.Time}); err != nil {
@@ -139,7 +142,7 @@ func addFiles(ctx context.Context, archive *tar.Writer, plane host.Host, info In
 	if err := add(infoName, text); err != nil {
 		return err
 	}
-	for _, file := range files {
+	for _, file := range controlPlaneFiles {
 		text, err := plane.ReadFile(ctx, file)
 		if file == encryption.File && errors.Is(err, fs.ErrNotExist) {
 			continue
@@ -147,7 +150,7 @@ func addFiles(ctx context.Context, archive *tar.Writer, plane host.Host, info In
 		if err != nil {
 			return fmt.Errorf("a backup needs %s: %w", file, err)
 		}
-		if err := add(file[1:], text); err != nil {
+		if err := add(file[1:], text); err != nil { // names in the archive have no leading slash
 			return err
 		}
 	}

@@ -26,7 +26,7 @@ func running(t *testing.T) (kubetest.Cluster, *hosttest.Fake, []byte) {
 	c, f := kubetest.Reference(t, nil), kubetest.NewPlane(t, "master02")
 	c.Hosts[f.Name()] = f
 	decisions, err := c.Decisions.Encode()
-	for _, file := range append([]string{etcd.Database}, files...) {
+	for _, file := range append([]string{etcd.Database}, controlPlaneFiles...) {
 		err = errors.Join(err, f.WriteFile(t.Context(), file, []byte("content of "+file), 0o600))
 	}
 	if err := errors.Join(err, f.WriteFile(t.Context(), kube.DecisionsFile, decisions, 0o600)); err != nil {

@@ -26,8 +26,8 @@ func ReadKeys(file string) ([]age.Identity, error) {
 	return keys, nil
 }
 
-// RecipientOf returns the public key of the first identity in a file. If there is no such
-// file, it generates one, and reports that.
+// RecipientOf returns the public key of the first identity in a file. If the file does not exist, RecipientOf creates it
+// with a new identity, and created is true.
 func RecipientOf(file string) (to age.Recipient, created bool, err error) {
 	keys, err := ReadKeys(file)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -46,7 +46,8 @@ func RecipientOf(file string) (to age.Recipient, created bool, err error) {
 	return nil, false, fmt.Errorf("%s: unsupported type of key", file)
 }
 
-// generate never replaces a file: earlier backups would become unreadable.
+// generate writes a new identity to a file, and returns the public key. It never replaces a file, because earlier backups
+// would become unreadable.
 func generate(file string) (age.Recipient, error) {
 	key, err := age.GenerateX25519Identity()
 	if err != nil {

@@ -22,49 +22,51 @@ import (
 type Backup struct {
 	Info
 	Decisions *plan.Decisions
-	// Files are PKI and, if Secrets are encrypted, encryption.File, by their path on a host.
+	// Files are PKI and, if Secrets are encrypted, encryption.File, by their path on a host. The map also has
+	// kube.DecisionsFile and "/backup.json", from which Decisions and Info come.
 	Files map[string][]byte
 	// Snapshot decrypts the file again for each reader: no plaintext is written to the
 	// workstation's disk.
 	Snapshot action.Content
 
-	file string
-	keys []age.Identity
+	file string         // the path of the encrypted backup
+	keys []age.Identity // the keys that Open got
 }
 
 // Open reads a whole backup and verifies it.
 func Open(file string, keys ...age.Identity) (*Backup, error) {
-	snapshot, small, err := seekSnapshot(file, keys)
+	snapshot, contents, err := openSnapshot(file, keys)
 	if err != nil {
 		return nil, err
 	}
 	if err := snapshot.Close(); err != nil {
 		return nil, err
 	}
-	b := &Backup{Files: small, file: file, keys: keys}
-	if err := json.Unmarshal(small["/"+infoName], &b.Info); err != nil {
+	b := &Backup{Files: contents, file: file, keys: keys}
+	if err := json.Unmarshal(contents["/"+infoName], &b.Info); err != nil {
 		return nil, fmt.Errorf("not a backup of kubeinit: %s: %w", infoName, err)
 	}
 	if b.Format != format {
 		return nil, fmt.Errorf("the backup has format %d; this kubeinit knows format %d", b.Format, format)
 	}
 	b.decryptSecrets(keys)
-	for _, name := range files {
-		if len(small[name]) == 0 && name != encryption.File {
+	for _, name := range controlPlaneFiles {
+		if len(contents[name]) == 0 && name != encryption.File {
 			return nil, fmt.Errorf("the backup has no %s", name)
 		}
 	}
-	if b.Decisions, err = plan.DecodeDecisions(small[kube.DecisionsFile]); err != nil {
+	if b.Decisions, err = plan.DecodeDecisions(contents[kube.DecisionsFile]); err != nil {
 		return nil, err
 	}
 	b.Snapshot, err = etcd.CheckSnapshot(func() (io.ReadCloser, error) {
-		r, _, err := seekSnapshot(file, keys)
+		r, _, err := openSnapshot(file, keys)
 		return r, err
 	})
 	return b, err
 }
 
-// Contents describes the cluster in the backup's snapshot.
+// Contents describes the cluster in the backup's snapshot. etcd.ReadContents needs random access, so Contents finds the
+// offset of the snapshot in the archive, and decrypts the parts that are read.
 func (b *Backup) Contents() (c etcd.Contents, err error) {
 	f, err := os.Open(b.file)
 	if err != nil {
@@ -92,29 +94,32 @@ func (b *Backup) Contents() (c etcd.Contents, err error) {
 	}
 }
 
-// seekSnapshot returns a reader of the snapshot, and the known files before it.
-func seekSnapshot(file string, keys []age.Identity) (_ io.ReadCloser, small map[string][]byte, err error) {
+// openSnapshot opens a backup. It returns a reader of the snapshot, which the caller must close, and the contents of the
+// files before the snapshot, as readFiles does.
+func openSnapshot(file string, keys []age.Identity) (_ io.ReadCloser, contents map[string][]byte, err error) {
 	f, err := os.Open(file)
 	if err != nil {
 		return nil, nil, err
 	}
-	snapshot, small, err := readFiles(f, keys)
+	snapshot, contents, err := readFiles(f, keys)
 	if err != nil {
 		return nil, nil, errors.Join(err, f.Close())
 	}
 	return struct {
 		io.Reader
 		io.Closer
-	}{snapshot, f}, small, nil
+	}{snapshot, f}, contents, nil
 }
 
-// readFiles decrypts a backup up to the start of the snapshot.
-func readFiles(r io.Reader, keys []age.Identity) (snapshot io.Reader, small map[string][]byte, err error) {
+// readFiles decrypts a backup up to the start of the snapshot. contents has backup.json and the controlPlaneFiles, by their
+// names with a leading slash. Unknown files are skipped.
+func readFiles(r io.Reader, keys []age.Identity) (snapshot io.Reader, contents map[string][]byte, err error) {
 	plain, err := age.Decrypt(r, keys...)
 	if err != nil {
 		return nil, nil, err
 	}
-	archive, small := tar.NewReader(plain), map[string][]byte{}
+	archive := tar.NewReader(plain)
+	contents = map[string][]byte{}
 	for {
 		header, err := archive.Next()
 		if err != nil {
@@ -122,9 +127,9 @@ func readFiles(r io.Reader, keys []age.Identity) (snapshot io.Reader, small map[
 		}
 		switch name := "/" + header.Name; {
 		case header.Name == snapshotName:
-			return archive, small, nil
-		case header.Name == infoName || slices.Contains(files, name):
-			if small[name], err = io.ReadAll(io.LimitReader(archive, plan.MaxSize)); err != nil {
+			return archive, contents, nil
+		case header.Name == infoName || slices.Contains(controlPlaneFiles, name):
+			if contents[name], err = io.ReadAll(io.LimitReader(archive, plan.MaxSize)); err != nil {
 				return nil, nil, fmt.Errorf("damaged: %s: %w", header.Name, err)
 			}
 		}

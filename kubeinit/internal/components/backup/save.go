@@ -19,12 +19,12 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
 
-// stanzaType names the stanza of the age header that holds the hashes of the cluster's CA. A host without the private
+// caStanza names the stanza of the age header that holds the hashes of the cluster's CA. A host without the private
 // key can read the stanza, and age ignores stanzas of unknown types (c2sp.org/age).
-const stanzaType = "kubeinit-ca"
+const caStanza = "kubeinit-ca"
 
-// recipientsStanza names the stanza that holds the result of Destination.series.
-const recipientsStanza = "kubeinit-recipients"
+// seriesStanza names the stanza that holds the result of Destination.series.
+const seriesStanza = "kubeinit-recipients"
 
 // previousVersions is the number of earlier backups or snapshots that stay beside a file that is written again and again.
 const previousVersions = 7
@@ -39,11 +39,11 @@ func hashRecipients(to []age.Recipient) string {
 	return fmt.Sprintf("%x", sha256.Sum256([]byte(strings.Join(slices.Compact(keys), " "))))
 }
 
-// withOrigin is a recipient that adds both stanzas to its own stanzas.
+// withOrigin wraps a recipient, and adds caStanza and seriesStanza to the stanzas of that recipient.
 type withOrigin struct {
 	age.Recipient
-	cas        []string
-	recipients []string
+	caHashes []string
+	series   []string
 }
 
 // WrapWithLabels implements age.RecipientWithLabels, so that a post-quantum recipient keeps its label.
@@ -53,26 +53,26 @@ func (r withOrigin) WrapWithLabels(fileKey []byte) (stanzas []*age.Stanza, label
 	} else {
 		stanzas, err = r.Wrap(fileKey)
 	}
-	return append(stanzas, &age.Stanza{Type: stanzaType, Args: r.cas}, &age.Stanza{Type: recipientsStanza, Args: r.recipients}), labels, err
+	return append(stanzas, &age.Stanza{Type: caStanza, Args: r.caHashes}, &age.Stanza{Type: seriesStanza, Args: r.series}), labels, err
 }
 
-// originReader is an identity that reads the stanza and decrypts nothing.
-type originReader struct{ cas, recipients []string }
+// originReader is an identity that decrypts nothing. It only records the arguments of caStanza and seriesStanza.
+type originReader struct{ caHashes, series []string }
 
 // Unwrap implements age.Identity.
 func (r *originReader) Unwrap(stanzas []*age.Stanza) ([]byte, error) {
 	for _, s := range stanzas {
 		switch s.Type {
-		case stanzaType:
-			r.cas = s.Args
-		case recipientsStanza:
-			r.recipients = s.Args
+		case caStanza:
+			r.caHashes = s.Args
+		case seriesStanza:
+			r.series = s.Args
 		}
 	}
 	return nil, age.ErrIncorrectIdentity
 }
 
-// readHeader returns the stanzas of a backup. They are empty for any other file.
+// readHeader returns the arguments of a backup's caStanza and seriesStanza. They are empty for any other file.
 func readHeader(file string) originReader {
 	var header originReader
 	if f, err := os.Open(file); err == nil {
@@ -84,16 +84,17 @@ func readHeader(file string) originReader {
 
 var errUnknownOrigin = errors.New("is encrypted to another key, so it is not known to be a backup of this cluster")
 
-// readOrigin returns the hashes of a backup's CA. Backups of 0.3.0 lack the stanza, and need one of keys.
+// readOrigin returns the hashes of a backup's CA. It takes the CA from the archive if one of keys decrypts the backup, and
+// otherwise from caStanza. Backups of 0.3.0 lack that stanza, so without their key the error is errUnknownOrigin.
 func readOrigin(r io.Reader, keys []age.Identity) ([]string, error) {
 	var header originReader
-	_, small, err := readFiles(r, append(slices.Clip(keys), &header))
+	_, contents, err := readFiles(r, append(slices.Clip(keys), &header))
 	_, noKey := errors.AsType[*age.NoIdentityMatchError](err)
 	switch {
-	case err == nil && small["/"+infoName] != nil:
-		return ownership.Hashes(small[ownership.CAFile]), nil
-	case len(header.cas) > 0:
-		return header.cas, nil
+	case err == nil && contents["/"+infoName] != nil:
+		return ownership.Hashes(contents[ownership.CAFile]), nil
+	case len(header.caHashes) > 0:
+		return header.caHashes, nil
 	case noKey:
 		return nil, errUnknownOrigin
 	}
@@ -118,8 +119,9 @@ type Destination struct {
 	AllowEmpty bool
 }
 
-// series names the sets of backups that a backup joins. A job that has a new key in every run thereby uses bounded disk
-// space, and never deletes the backups for a key that was kept.
+// series returns the names of the series to which a new backup belongs. Save prunes only backups that share a series with
+// the new backup. Backups for the same recipients form a series, and so do all backups with KeyWasMissing.
+// A job that has a new key in every run thereby uses bounded disk space, and never deletes the backups for a key that was kept.
 func (d Destination) series() []string {
 	names := []string{hashRecipients(d.Recipients)}
 	if d.KeyWasMissing {
@@ -132,21 +134,23 @@ func (d Destination) series() []string {
 // version. Only newer backups of the same series supersede a previous version.
 func Save(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, d Destination) (info Info, err error) {
 	written := false
-	err = outfile.Write(d.File, 0o600, func(old io.Reader) error {
-		cas, err := readOrigin(old, d.Keys)
-		keep := errors.Is(err, errUnknownOrigin) && d.KeepUnknown != nil
+	// outfile.Write calls this guard for an existing file twice: before the backup is written, and just before the replacement.
+	guard := func(old io.Reader) error {
+		oldHashes, err := readOrigin(old, d.Keys)
+		keepUnknown := errors.Is(err, errUnknownOrigin) && d.KeepUnknown != nil
 		switch {
-		case err != nil && !keep:
+		case err != nil && !keepUnknown:
 			return err
-		case !written:
+		case !written: // the cluster's CA is not known yet
 			return nil
-		case keep:
+		case keepUnknown:
 			return d.renameUnknown()
-		case !ownership.SameCA(cas, info.cas):
+		case !ownership.SameCA(oldHashes, info.caHashes):
 			return errors.New("is the backup of a cluster with another CA")
 		}
 		return outfile.KeepPrevious(d.File)
-	}, func(w io.Writer) (err error) {
+	}
+	err = outfile.Write(d.File, 0o600, guard, func(w io.Writer) (err error) {
 		info, err = Write(ctx, inv, hosts, w, d)
 		written = true
 		return err
@@ -156,10 +160,12 @@ func Save(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.H
 	}
 	return info, outfile.PrunePrevious(d.File, previousVersions, func(previous string) bool {
 		header := readHeader(previous)
-		return ownership.SameCA(header.cas, info.cas) && slices.ContainsFunc(d.series(), func(name string) bool { return slices.Contains(header.recipients, name) })
+		inSeries := func(name string) bool { return slices.Contains(header.series, name) }
+		return ownership.SameCA(header.caHashes, info.caHashes) && slices.ContainsFunc(d.series(), inSeries)
 	})
 }
 
+// renameUnknown moves the existing file to a random name beside it, and passes that name to KeepUnknown.
 func (d Destination) renameUnknown() error {
 	name := d.File + ".old-" + strings.ToLower(rand.Text()[:8])
 	if err := os.Rename(d.File, name); err != nil {

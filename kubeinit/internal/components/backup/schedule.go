@@ -64,13 +64,14 @@ func ReadSchedule(file string) (s Schedule, err error) {
 	return s, nil
 }
 
-// slack keeps the random delay of the hourly timer from postponing a backup by an hour.
+// slack is how much earlier than Every a backup is due. Without it, the random delay of the hourly timer could postpone
+// a backup by an hour.
 const slack = 30 * time.Minute
 
-// Run saves a backup of this machine, which h is, if the backup that the LastFile last names is old, is damaged or had
-// other settings. Run then deletes the oldest backups. It needs the API, so that backups of a broken cluster never replace good backups.
-func (s Schedule) Run(ctx context.Context, h host.Host, last string, out io.Writer) error {
-	if info, err := os.Stat(last); err == nil && info.ModTime().After(s.changed) && time.Since(info.ModTime()).Abs() < s.Every-slack && isIntact(last) {
+// Run saves a backup if one is due, and then deletes the oldest backups. h is the local machine, and lastFile is the path
+// of its LastFile. Run needs a ready API server, so that backups of a broken cluster never replace good backups.
+func (s Schedule) Run(ctx context.Context, h host.Host, lastFile string, out io.Writer) error {
+	if !s.isDue(lastFile) {
 		return nil
 	}
 	inv := &inventory.Inventory{
@@ -78,8 +79,9 @@ func (s Schedule) Run(ctx context.Context, h host.Host, last string, out io.Writ
 		Hosts:   []inventory.Host{{Name: s.Host, NodeIP: s.Address, Roles: []inventory.Role{inventory.ControlPlane}}},
 	}
 	hosts := map[string]host.Host{s.Host: h}
-	to, err := age.ParseRecipients(strings.NewReader(strings.Join(s.Recipients, "\n")))
-	if err := errors.Join(err, kube.WaitReady(ctx, time.Minute, &inv.Hosts[0], h), os.MkdirAll(s.Directory, 0o700)); err != nil {
+	to, parseErr := age.ParseRecipients(strings.NewReader(strings.Join(s.Recipients, "\n")))
+	apiErr := kube.WaitReady(ctx, time.Minute, &inv.Hosts[0], h)
+	if err := errors.Join(parseErr, apiErr, os.MkdirAll(s.Directory, 0o700)); err != nil {
 		return err
 	}
 	file := filepath.Join(s.Directory, fmt.Sprintf("%s-%s-%s.age", s.Cluster, s.Host, time.Now().UTC().Format(TimeLayout)))
@@ -88,15 +90,27 @@ func (s Schedule) Run(ctx context.Context, h host.Host, last string, out io.Writ
 		return err
 	}
 	fmt.Fprintln(out, "saved", file)
-	line, err := describe(file)
+	line, err := lastFileContent(file)
 	if err == nil {
-		err = outfile.Replace(last, line, 0o600, func(io.Reader) error { return nil })
+		alwaysReplace := func(io.Reader) error { return nil }
+		err = outfile.Replace(lastFile, line, 0o600, alwaysReplace)
 	}
-	return errors.Join(err, s.prune(filepath.Base(file), info.cas, out))
+	return errors.Join(err, s.prune(filepath.Base(file), info.caHashes, out))
 }
 
-// describe returns the content of LastFile for a backup.
-func describe(file string) ([]byte, error) {
+// isDue reports whether the last backup is missing, was saved with other settings, is old or is damaged.
+func (s Schedule) isDue(lastFile string) bool {
+	info, err := os.Stat(lastFile)
+	if err != nil {
+		return true
+	}
+	sameSettings := info.ModTime().After(s.changed)
+	recent := time.Since(info.ModTime()).Abs() < s.Every-slack
+	return !sameSettings || !recent || !isIntact(lastFile)
+}
+
+// lastFileContent returns the content of LastFile for a backup.
+func lastFileContent(file string) ([]byte, error) {
 	info, err := os.Stat(file)
 	if err != nil {
 		return nil, err
@@ -104,26 +118,29 @@ func describe(file string) ([]byte, error) {
 	return fmt.Appendln(nil, info.Size(), file), nil
 }
 
-// isIntact is LastIsIntact.
-func isIntact(last string) bool {
-	noted, _ := os.ReadFile(last) // an empty text names no file
+// isIntact reports whether the backup that lastFile names exists, and has the noted size. LastIsIntact is the same check
+// for a shell.
+func isIntact(lastFile string) bool {
+	noted, _ := os.ReadFile(lastFile) // after an error the text is empty, and names no file
 	_, file, _ := strings.Cut(strings.TrimSpace(string(noted)), " ")
-	now, err := describe(file)
-	return err == nil && bytes.Equal(now, noted)
+	actual, err := lastFileContent(file)
+	return err == nil && bytes.Equal(actual, noted)
 }
 
-// prune keeps the backup that was just saved, and the newest of the others. It deletes only files that have this host's
-// name, and this cluster's CA in their header: the directory may be shared.
-func (s Schedule) prune(saved string, cas []string, out io.Writer) error {
+// prune deletes all but s.Keep backups. It keeps the backup with the file name saved, and the newest of the others.
+// The directory may be shared, so prune deletes only files that have this host's name, and this cluster's CA in their header.
+func (s Schedule) prune(saved string, caHashes []string, out io.Writer) error {
 	form := regexp.MustCompile(`^` + regexp.QuoteMeta(s.Cluster+"-"+s.Host) + `-\d{8}T\d{6}Z\.age$`)
 	entries, err := os.ReadDir(s.Directory)
-	kept := 1
-	for _, e := range slices.Backward(entries) {
+	count := 1                                   // the backup that was just saved
+	for _, e := range slices.Backward(entries) { // the names sort by time, so the newest comes first
 		file := filepath.Join(s.Directory, e.Name())
-		if e.Name() == saved || !e.Type().IsRegular() || !form.MatchString(e.Name()) || !ownership.SameCA(readHeader(file).cas, cas) {
+		isOtherBackup := e.Name() != saved && e.Type().IsRegular() && form.MatchString(e.Name())
+		if !isOtherBackup || !ownership.SameCA(readHeader(file).caHashes, caHashes) {
 			continue
 		}
-		if kept++; kept > s.Keep {
+		count++
+		if count > s.Keep {
 			fmt.Fprintln(out, "deleting", file)
 			err = errors.Join(err, os.Remove(file))
 		}

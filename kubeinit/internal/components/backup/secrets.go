@@ -21,7 +21,7 @@ import (
 type EncryptedSecret struct {
 	ID         string `json:"id"`         // a hash of the secret, which has 256 random bits
 	Recipients string `json:"recipients"` // the result of hashRecipients
-	Age        []byte `json:"age"`
+	Age        []byte `json:"age"`        // the secret, encrypted with age
 }
 
 // StoredSecrets returns the secrets in the schedules of the control planes that answer.
@@ -46,15 +46,16 @@ func indexOf(all []EncryptedSecret, id string) int {
 	return slices.IndexFunc(all, func(s EncryptedSecret) bool { return s.ID == id })
 }
 
-// EncryptSecrets adds secrets to stored, and encrypts a secret again only for other recipients. All stored secrets stay,
-// because another workstation may have added a newer secret. readable reports whether the recipients can read the last secret.
+// EncryptSecrets encrypts secrets for the recipients, and returns them together with the stored secrets. A secret that is
+// stored already is encrypted again only if the recipients have changed. All stored secrets stay, because another
+// workstation may have added a newer secret. readable reports whether the recipients can read the last secret.
 func EncryptSecrets(stored []EncryptedSecret, secrets, recipients []string) (all []EncryptedSecret, readable bool, err error) {
 	to, err := age.ParseRecipients(strings.NewReader(strings.Join(recipients, "\n")))
 	if err != nil {
 		return nil, false, err
 	}
 	all = slices.Clone(stored)
-	readers := hashRecipients(to)
+	recipientsHash := hashRecipients(to)
 	for _, secret := range secrets {
 		id := fmt.Sprintf("%.16x", sha256.Sum256([]byte("kubeinit backup "+secret)))
 		at := indexOf(all, id)
@@ -62,7 +63,7 @@ func EncryptSecrets(stored []EncryptedSecret, secrets, recipients []string) (all
 			at = len(all)
 			all = append(all, EncryptedSecret{})
 		}
-		if all[at].Recipients == readers {
+		if all[at].Recipients == recipientsHash {
 			continue
 		}
 		var encrypted bytes.Buffer
@@ -74,9 +75,10 @@ func EncryptSecrets(stored []EncryptedSecret, secrets, recipients []string) (all
 		if err := errors.Join(err, w.Close()); err != nil {
 			return nil, false, err
 		}
-		all[at] = EncryptedSecret{ID: id, Recipients: readers, Age: encrypted.Bytes()}
+		all[at] = EncryptedSecret{ID: id, Recipients: recipientsHash, Age: encrypted.Bytes()}
 	}
-	return all, len(all) > 0 && all[len(all)-1].Recipients == readers, nil
+	readable = len(all) > 0 && all[len(all)-1].Recipients == recipientsHash
+	return all, readable, nil
 }
 
 // decryptSecrets adds the encrypted secrets that keys can read to MeshSecrets. A restore works without the other secrets.

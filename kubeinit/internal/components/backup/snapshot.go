@@ -16,12 +16,13 @@ import (
 // SaveSnapshot writes an unencrypted etcd snapshot to a file. An existing file must be a snapshot of a cluster with the same
 // CA, and stays as a previous version.
 func SaveSnapshot(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, file string) (s etcd.Snapshot, err error) {
-	var cas []string // set once an existing file has been compared
-	isOurs := func(name string) bool {
+	var caHashes []string // the hashes of the cluster's CA; nil unless an existing file has been compared with them
+	isOfThisCluster := func(name string) bool {
 		c, err := etcd.FileContents(name)
-		return err == nil && ownership.SameCA(ownership.Hashes(c.CA), cas)
+		return err == nil && ownership.SameCA(ownership.Hashes(c.CA), caHashes)
 	}
-	err = outfile.Write(file, 0o600, func(old io.Reader) error {
+	// outfile.Write calls this guard for an existing file twice: before the snapshot is taken, and just before the replacement.
+	guard := func(old io.Reader) error {
 		if _, err := etcd.CheckSnapshot(func() (io.ReadCloser, error) { return io.NopCloser(old), nil }); err != nil {
 			return errors.New("is not an intact etcd snapshot")
 		}
@@ -32,20 +33,21 @@ func SaveSnapshot(ctx context.Context, inv *inventory.Inventory, hosts map[strin
 		if err != nil {
 			return fmt.Errorf("cannot be compared with the cluster's CA: %w", err)
 		}
-		cas = ownership.Hashes(ca)
-		if !isOurs(file) {
+		caHashes = ownership.Hashes(ca)
+		if !isOfThisCluster(file) {
 			return errors.New("is the snapshot of a cluster with another CA")
 		}
 		return outfile.KeepPrevious(file)
-	}, func(w io.Writer) (err error) {
+	}
+	err = outfile.Write(file, 0o600, guard, func(w io.Writer) (err error) {
 		s, err = etcd.TakeSnapshot(ctx, inv, hosts, w)
 		if err == nil && s.Empty {
 			return etcd.ErrEmpty
 		}
 		return err
 	})
-	if err != nil || cas == nil {
+	if err != nil || caHashes == nil {
 		return s, err
 	}
-	return s, outfile.PrunePrevious(file, previousVersions, isOurs)
+	return s, outfile.PrunePrevious(file, previousVersions, isOfThisCluster)
 }
