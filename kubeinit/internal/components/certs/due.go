@@ -30,27 +30,31 @@ type Due struct {
 // the hosts that could not be read.
 func FindDue(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host) (due Due, err error) {
 	nodes := inv.Nodes()
-	all, errs := make([]Expiries, len(nodes)), make([]error, len(nodes))
+	expiries, errs := make([]Expiries, len(nodes)), make([]error, len(nodes))
 	var wg sync.WaitGroup
 	for i, n := range nodes {
 		if h := hosts[n.Name]; h != nil {
-			wg.Go(func() { all[i], errs[i] = ReadExpiries(ctx, h) })
+			wg.Go(func() { expiries[i], errs[i] = ReadExpiries(ctx, h) })
 		}
 	}
 	wg.Wait()
-	for i, e := range all {
+	for i, e := range expiries {
 		name := nodes[i].Name
 		if e.EndsWithin(KubeletClient, renewBefore) {
-			due.Kubelets, due.Reasons = append(due.Kubelets, name), append(due.Reasons, fmt.Sprintf("%s: %s", name, e.First[KubeletClient]))
+			due.Kubelets = append(due.Kubelets, name)
+			due.Reasons = append(due.Reasons, fmt.Sprintf("%s: %s", name, e.First[KubeletClient]))
 		}
 		switch {
-		case !nodes[i].Is(inventory.ControlPlane):
+		case !nodes[i].Is(inventory.ControlPlane): // a worker has no control-plane certificates
 		case e.EndsWithin(ControlPlane, renewBefore):
-			due.Planes, due.Reasons = append(due.Planes, name), append(due.Reasons, fmt.Sprintf("%s: %s", name, e.First[ControlPlane]))
+			due.Planes = append(due.Planes, name)
+			due.Reasons = append(due.Reasons, fmt.Sprintf("%s: %s", name, e.First[ControlPlane]))
 		case e.Interrupted:
-			due.Planes, due.Reasons = append(due.Planes, name), append(due.Reasons, name+": a renewal of certificates is unfinished")
+			due.Planes = append(due.Planes, name)
+			due.Reasons = append(due.Reasons, name+": a renewal of certificates is unfinished")
 		}
-		due.Broken = due.Broken || e.Interrupted || e.EndsWithin(ControlPlane, 0)
+		expired := e.EndsWithin(ControlPlane, 0)
+		due.Broken = due.Broken || e.Interrupted || expired
 	}
 	return due, errors.Join(errs...)
 }
@@ -71,8 +75,9 @@ func (d Due) Renew(ctx context.Context, inv *inventory.Inventory, hosts map[stri
 	return errors.Join(errs...)
 }
 
-// replaceClientScript puts the certificate on standard input in front of the kubelet's key, in the file that the link
-// $1 names. The kubelet replaces the link itself when it rotates.
+// replaceClientScript replaces the certificate in the kubelet's client PEM file by the certificate on standard input, keeps
+// the key, and restarts the kubelet. $1 is the symbolic link to that file. The script edits the link's target, because the
+// kubelet replaces the link itself when it rotates the certificate.
 const replaceClientScript = `set -eu
 umask 077
 file=$(readlink -f "$1")
@@ -89,21 +94,25 @@ func renewKubeletClient(ctx context.Context, planes []host.Host, h host.Host) er
 		return err
 	}
 	old, found := e.First[KubeletClient]
-	template := Kubelet{Node: &inventory.Host{Name: h.Name()}}.template
+	kubelet := Kubelet{Node: &inventory.Host{Name: h.Name()}}
+	// These errors are the result only if no control plane signs.
 	errs := []error{fmt.Errorf("no control plane has the CA that signed %s for the node %s", kubeletClient, h.Name())}
 	for _, plane := range planes {
 		ca, err := readCAOn(ctx, plane)
-		if errs = append(errs, err); err != nil || !found || old.CheckSignatureFrom(ca.Leaf) != nil {
+		errs = append(errs, err)
+		if err != nil || !found || old.CheckSignatureFrom(ca.Leaf) != nil {
 			continue
 		}
-		t := template(ca.Leaf)
-		if t.Subject.CommonName != old.Subject.CommonName {
-			break
+		template := kubelet.template(ca.Leaf)
+		if template.Subject.CommonName != old.Subject.CommonName {
+			break // the old certificate is of another node
 		}
+		// A client certificate differs from the serving certificate in its names, its usage and its lifetime.
+		template.DNSNames, template.IPAddresses = nil, nil
+		template.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}
 		// The kubelet rotates a certificate late in its lifetime, so NotBefore must be recent.
-		t.DNSNames, t.IPAddresses, t.NotBefore, t.NotAfter = nil, nil, time.Now().Add(-time.Hour), time.Now().Add(year)
-		t.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}
-		text, err := sign(ca, t, old.PublicKey)
+		template.NotBefore, template.NotAfter = time.Now().Add(-time.Hour), time.Now().Add(year)
+		text, err := sign(ca, template, old.PublicKey)
 		if err != nil {
 			return err
 		}

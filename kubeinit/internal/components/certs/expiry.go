@@ -31,8 +31,8 @@ const (
 	renewingFile = kube.Dir + "/pki/kubeinit-renewing"
 )
 
-// kinds has the files with certificates. Those of the kind ControlPlane are what kubeadm certs renew all renews.
-var kinds = map[string]Kind{
+// kindByFile lists the files with certificates. "kubeadm certs renew all" renews the files of the kind ControlPlane.
+var kindByFile = map[string]Kind{
 	caCertificate:                                  CA,
 	kube.Dir + "/pki/front-proxy-ca.crt":           CA,
 	kube.Dir + "/pki/etcd/ca.crt":                  CA,
@@ -56,8 +56,9 @@ type Expiry struct {
 	File string
 }
 
-// Expiries are the certificates of a host.
+// Expiries says when the certificates of a host expire.
 type Expiries struct {
+	// First has the certificate that expires first, for each kind that the host has.
 	First map[Kind]Expiry
 	// Interrupted says that components may still use the certificates from before the last renewal.
 	Interrupted bool
@@ -74,38 +75,47 @@ done`
 // ErrDamaged is in the error for a file that must have a certificate, and has none.
 var ErrDamaged = errors.New("is missing or has no valid certificate")
 
-// ReadExpiries reads the certificates of a host. With ErrDamaged, the result has the other certificates.
+// ReadExpiries reads the certificates of a host. If the error matches ErrDamaged, the result still has the intact certificates.
 func ReadExpiries(ctx context.Context, h host.Host) (Expiries, error) {
 	e := Expiries{First: map[Kind]Expiry{}}
-	out, err := h.Run(ctx, host.Command{Args: append([]string{"sh", "-c", listScript, "kubeinit-certificates", renewingFile}, slices.Sorted(maps.Keys(kinds))...)})
+	files := slices.Sorted(maps.Keys(kindByFile))
+	out, err := h.Run(ctx, host.Command{Args: append([]string{"sh", "-c", listScript, "kubeinit-certificates", renewingFile}, files...)})
 	if err != nil {
 		return e, err
 	}
-	texts := map[string]string{}
+	texts := map[string]string{} // the certificates in PEM, for each file that exists
 	for _, part := range strings.Split("\n"+out.Stdout, "\nfile ")[1:] {
 		file, text, _ := strings.Cut(part, "\n")
 		texts[file] = strings.TrimSpace(text)
 	}
 	_, e.Interrupted = texts[renewingFile]
-	_, plane := texts[kube.AdminConf]
+	_, isControlPlane := texts[kube.AdminConf]
 	var errs []error
-	for _, file := range slices.Sorted(maps.Keys(kinds)) {
+	for _, file := range files {
 		text, exists := texts[file]
-		needed := exists || plane && strings.HasPrefix(file, kube.Dir)
-		if !needed || text == "" && strings.HasSuffix(file, ".conf") { // a kubeconfig may have other credentials
+		required := isControlPlane && strings.HasPrefix(file, kube.Dir)
+		if !exists && !required {
 			continue
 		}
-		if cert, err := parseCertificate([]byte(text)); err != nil {
+		if text == "" && strings.HasSuffix(file, ".conf") { // a kubeconfig may have other credentials
+			continue
+		}
+		cert, err := parseCertificate([]byte(text))
+		if err != nil {
 			errs = append(errs, fmt.Errorf("%s: %s %w", h.Name(), file, ErrDamaged))
-		} else if first, found := e.First[kinds[file]]; !found || cert.NotAfter.Before(first.NotAfter) {
-			e.First[kinds[file]] = Expiry{cert, file}
+			continue
+		}
+		kind := kindByFile[file]
+		if first, found := e.First[kind]; !found || cert.NotAfter.Before(first.NotAfter) {
+			e.First[kind] = Expiry{cert, file}
 		}
 	}
 	return e, errors.Join(errs...)
 }
 
 // EndsWithin reports whether a certificate of a kind expires within d. A kubelet replaces its client certificate after at
-// most 90 % of the lifetime (client-go, util/certificate, jitteryDuration), so that kind counts only afterwards.
+// most 90 % of the lifetime (client-go, util/certificate, jitteryDuration). For that kind, d is therefore at most a tenth of
+// the lifetime.
 func (e Expiries) EndsWithin(kind Kind, d time.Duration) bool {
 	c, found := e.First[kind]
 	if found && kind == KubeletClient {

@@ -34,8 +34,8 @@ import (
 type KubeconfigOptions struct {
 	// User is the certificate's common name, which appears in the audit log.
 	User string
-	// Server is a name or an address of the API, with or without a port; empty is the endpoint. It
-	// must be in the API server's certificate.
+	// Server is a name or an address of the API, with or without a port. It must be in the API server's certificate.
+	// An empty Server means the cluster's endpoint.
 	Server string
 	// TTL is the lifetime of the client certificate, at least MinTTL.
 	TTL time.Duration
@@ -90,7 +90,7 @@ func Kubeconfig(ctx context.Context, inv *inventory.Inventory, hosts map[string]
 	return kubeconfig(inv.Cluster.Name, o.User, "https://"+server, ca, cert, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: private})), nil
 }
 
-// Server returns the URL of the API under a name, as in KubeconfigOptions, and the CA of its certificate in PEM.
+// Server returns the URL of the API, and the CA of the API's certificate in PEM. name has the form of KubeconfigOptions.Server.
 func Server(ctx context.Context, inv *inventory.Inventory, api *kube.Client, name string) (url string, ca []byte, err error) {
 	server, err := serverOf(inv, name)
 	if err != nil {
@@ -104,7 +104,7 @@ func Server(ctx context.Context, inv *inventory.Inventory, api *kube.Client, nam
 	return "https://" + server, ca, err
 }
 
-// serverCA returns the cluster's CA, if a client that trusts it accepts the API at NAME:PORT.
+// serverCA returns the cluster's CA in PEM. It fails if the API server's certificate lacks the name in server, which is NAME:PORT.
 func serverCA(ctx context.Context, plane host.Host, server string) ([]byte, error) {
 	if err := checkServerName(ctx, plane, server); err != nil {
 		return nil, err
@@ -112,7 +112,7 @@ func serverCA(ctx context.Context, plane host.Host, server string) ([]byte, erro
 	return plane.ReadFile(ctx, "/etc/kubernetes/pki/ca.crt")
 }
 
-// serverOf returns NAME:PORT of the API.
+// serverOf completes a value of KubeconfigOptions.Server to NAME:PORT.
 func serverOf(inv *inventory.Inventory, name string) (string, error) {
 	name = cmp.Or(name, inv.Cluster.EndpointName())
 	port := portOf(inv, strings.Trim(name, "[]"))
@@ -122,8 +122,11 @@ func serverOf(inv *inventory.Inventory, name string) (string, error) {
 	if !strings.Contains(name, ":") {
 		name = net.JoinHostPort(name, strconv.Itoa(int(port)))
 	}
-	bare, given, err := net.SplitHostPort(name)
-	if n, portErr := strconv.ParseUint(given, 10, 16); err != nil || portErr != nil || n == 0 || bare == "" || strings.ContainsAny(bare, "/@ ") {
+	hostName, portText, splitErr := net.SplitHostPort(name)
+	givenPort, portErr := strconv.ParseUint(portText, 10, 16)
+	validName := splitErr == nil && hostName != "" && !strings.ContainsAny(hostName, "/@ ")
+	validPort := portErr == nil && givenPort != 0
+	if !validName || !validPort {
 		return "", cli.Usage(fmt.Errorf("server %q: want a name or an address, with or without a port", name))
 	}
 	return name, nil
@@ -133,7 +136,7 @@ func serverOf(inv *inventory.Inventory, name string) (string, error) {
 // nodes, and on load balancers. Any other address is that of an API server.
 func portOf(inv *inventory.Inventory, name string) uint16 {
 	address, _ := netip.ParseAddr(name) // invalid for a name
-	isHost := func(h *inventory.Host) bool {
+	matchesName := func(h *inventory.Host) bool {
 		if address.IsValid() && (address == h.NodeIP || address == h.SecondIP) {
 			return true
 		}
@@ -144,7 +147,7 @@ func portOf(inv *inventory.Inventory, name string) uint16 {
 		return plan.HAProxyPort
 	case name == inv.Cluster.EndpointName(), name == "localhost", address.IsLoopback():
 		return plan.ProxyPort
-	case len(inv.With(inventory.LoadBalancer)) == 0, slices.ContainsFunc(inv.With(inventory.ControlPlane), isHost):
+	case len(inv.With(inventory.LoadBalancer)) == 0, slices.ContainsFunc(inv.With(inventory.ControlPlane), matchesName):
 		return kubeadm.APIPort
 	}
 	return plan.ProxyPort
@@ -173,7 +176,7 @@ const (
 	signPause = 500 * time.Millisecond
 )
 
-// requestCertificate submits and approves a CSR, and deletes it afterwards.
+// requestCertificate submits and approves a CSR for key, and returns the issued certificate in PEM. It always deletes the CSR.
 func requestCertificate(ctx context.Context, plane host.Host, key *ecdsa.PrivateKey, o KubeconfigOptions) (cert []byte, err error) {
 	der, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{
 		Subject: pkix.Name{CommonName: o.User, Organization: []string{administrators}},
@@ -194,8 +197,8 @@ func requestCertificate(ctx context.Context, plane host.Host, key *ecdsa.Private
 		},
 	}))
 	defer func() {
-		_, gone := plane.Run(context.WithoutCancel(ctx), kube.Kubectl("delete", "csr", name, "--ignore-not-found"))
-		err = errors.Join(err, gone)
+		_, deleteErr := plane.Run(context.WithoutCancel(ctx), kube.Kubectl("delete", "csr", name, "--ignore-not-found"))
+		err = errors.Join(err, deleteErr)
 	}()
 	if _, err := plane.Run(ctx, create); err != nil {
 		return nil, err
@@ -258,7 +261,7 @@ func checkIssued(text, ca []byte, key *ecdsa.PrivateKey) error {
 	return err
 }
 
-// kubeconfig writes the file. JSON strings are YAML strings.
+// kubeconfig returns the text of a kubeconfig. It quotes names as JSON strings, which are also valid in YAML.
 func kubeconfig(cluster, user, server string, ca, cert, key []byte) []byte {
 	quote := func(s string) string {
 		text, err := json.Marshal(s)

@@ -28,7 +28,7 @@ import (
 // ReloadKubeletServerCertificateFile, on since 1.31).
 const (
 	kubeletCertificate = "/var/lib/kubelet/pki/kubelet.crt"
-	// selfSigned is in the issuer's name of the kubelet's own (client-go, GenerateSelfSignedCertKey).
+	// selfSigned is part of the issuer's name in a kubelet's self-signed certificate (client-go, GenerateSelfSignedCertKey).
 	selfSigned = "-ca@"
 
 	caCertificate = kube.Dir + "/pki/ca.crt"
@@ -50,7 +50,7 @@ const (
 type Kubelet struct {
 	API  *kube.Client
 	Node *inventory.Host
-	// Joins says that the host may have yet to become a node.
+	// Joins says that the host may join the cluster in this run, and so may lack a kubelet until then.
 	Joins bool
 }
 
@@ -65,15 +65,17 @@ func (k Kubelet) addresses() []net.IP {
 	return all
 }
 
-// Observe reads the certificate. One that an administrator configured or signed is left alone.
+// Observe reports a change if the certificate is self-signed, is due for renewal or lacks an address of the node.
+// It leaves a certificate alone that an administrator has configured or signed.
 func (k Kubelet) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
 	change := []phase.Change{{What: k.String(), To: "signed by the cluster's CA"}}
 	cert, err := readCertificate(ctx, h, kubeletCertificate)
 	if errors.Is(err, fs.ErrNotExist) {
-		if _, err := h.Stat(ctx, kube.Dir+"/kubelet.conf"); !k.Joins || !errors.Is(err, fs.ErrNotExist) {
-			return nil, nil
+		_, err := h.Stat(ctx, kube.Dir+"/kubelet.conf")
+		if k.Joins && errors.Is(err, fs.ErrNotExist) {
+			return change, nil // the kubelet will generate a self-signed certificate when the host joins
 		}
-		return change, nil
+		return nil, nil
 	}
 	if err != nil {
 		return nil, err
@@ -85,8 +87,9 @@ func (k Kubelet) Observe(ctx context.Context, h host.Host) ([]phase.Change, erro
 	if err != nil {
 		return nil, err
 	}
-	ours := cert.CheckSignatureFrom(ca) == nil
-	if ours && (servingDue(cert, ca) || slices.ContainsFunc(k.addresses(), func(a net.IP) bool { return cert.VerifyHostname(a.String()) != nil })) {
+	signedByCluster := cert.CheckSignatureFrom(ca) == nil
+	isMissing := func(a net.IP) bool { return cert.VerifyHostname(a.String()) != nil }
+	if signedByCluster && (servingDue(cert, ca) || slices.ContainsFunc(k.addresses(), isMissing)) {
 		return change, nil
 	}
 	return nil, nil
@@ -109,14 +112,14 @@ func (k Kubelet) Apply(ctx context.Context, h host.Host, _ func(string)) error {
 	return h.WriteFile(ctx, kubeletCertificate, text, 0o644)
 }
 
-// sign returns a certificate in PEM.
+// sign has the CA issue a certificate for a public key, and returns the certificate in PEM.
 func sign(ca tls.Certificate, template *x509.Certificate, key crypto.PublicKey) ([]byte, error) {
 	der, err := x509.CreateCertificate(rand.Reader, template, ca.Leaf, key, ca.PrivateKey)
-	return encode(der), err
+	return encodePEM(der), err
 }
 
-// encode converts a certificate from DER to PEM.
-func encode(der []byte) []byte {
+// encodePEM converts a certificate from DER to PEM.
+func encodePEM(der []byte) []byte {
 	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})
 }
 
@@ -142,13 +145,14 @@ func readCAOn(ctx context.Context, plane host.Host) (tls.Certificate, error) {
 	return ca, nil
 }
 
-// template describes the serving certificate.
+// template returns the template of the kubelet's serving certificate, which does not outlast the CA.
 func (k Kubelet) template(ca *x509.Certificate) *x509.Certificate {
 	template := &x509.Certificate{
 		Subject:  pkix.Name{CommonName: "system:node:" + k.Node.Name, Organization: []string{"system:nodes"}},
 		DNSNames: []string{k.Node.Name}, IPAddresses: k.addresses(),
-		NotBefore: ca.NotBefore, NotAfter: time.Now().Add(kubeletLifetime), // the workstation's clock may be ahead
-		KeyUsage: x509.KeyUsageDigitalSignature | x509.KeyUsageKeyEncipherment, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
+		NotBefore: ca.NotBefore, // not the present time, because the workstation's clock may be ahead
+		NotAfter:  time.Now().Add(kubeletLifetime),
+		KeyUsage:  x509.KeyUsageDigitalSignature | x509.KeyUsageKeyEncipherment, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
 		BasicConstraintsValid: true,
 	}
 	if template.NotAfter.After(ca.NotAfter) {
@@ -164,7 +168,7 @@ func (k Kubelet) Verify(ctx context.Context, h host.Host) error { return action.
 func (Kubelet) Undo(context.Context, host.Host) error { return nil }
 
 // RenewKubelets renews the serving certificates of the named nodes (all if names is empty) that
-// have less than a year left. It goes on after a node that fails.
+// have less than a year left. If a node fails, RenewKubelets logs a warning and goes on.
 func RenewKubelets(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, names []string, log func(line string)) {
 	api := kube.NewClient(inv, hosts, "")
 	for _, n := range inv.Nodes() {

@@ -15,8 +15,8 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
 
-// NodePairs returns the two key pairs of a node that kubeinit cannot log in to. client identifies its
-// kubelet, and no other, until the given time; the kubelet replaces it with a key of its own when it starts.
+// NodePairs generates the two key pairs for the kubelet of a node that kubeinit cannot log in to. The pair client identifies
+// only that kubelet, and expires at until. When the kubelet starts, it replaces that pair with a key of its own.
 func NodePairs(ctx context.Context, api *kube.Client, node *inventory.Host, until time.Time) (client, serving kubeadm.KeyPair, err error) {
 	ca, err := readCA(ctx, api)
 	if err != nil {
@@ -27,12 +27,14 @@ func NodePairs(ctx context.Context, api *kube.Client, node *inventory.Host, unti
 		return client, serving, err
 	}
 	template := k.template(ca.Leaf)
-	template.DNSNames, template.IPAddresses, template.NotAfter = nil, nil, until
+	template.DNSNames, template.IPAddresses = nil, nil
+	template.NotAfter = until
 	template.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}
 	client, err = newPair(ca, template)
 	return client, serving, err
 }
 
+// newPair generates a key, and has the CA issue a certificate for that key.
 func newPair(ca tls.Certificate, template *x509.Certificate) (kubeadm.KeyPair, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {

@@ -20,9 +20,8 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/plan"
 )
 
-// apiNames adds external names (SANs) to an API server's certificate. Renewing does not add
-// any: kubeadm takes them from the old one (cmd/kubeadm/app/phases/certs/renewal,
-// certToConfig).
+// apiNames is the action that adds external names (SANs) to an API server's certificate. A renewal does not add names,
+// because kubeadm copies them from the old certificate (cmd/kubeadm/app/phases/certs/renewal, certToConfig).
 type apiNames struct {
 	cluster kubeadm.Cluster
 	node    kubeadm.Node
@@ -37,7 +36,7 @@ func AddNames(c kubeadm.Cluster, n kubeadm.Node, wanted []string) phase.Action {
 // String is the title of the step.
 func (*apiNames) String() string { return "names in the API server's certificate" }
 
-// missingNames are those that a control plane's certificate does not have.
+// missingNames returns the wanted names that the API server's certificate on a control plane lacks.
 func missingNames(ctx context.Context, h host.Host, wanted []string) ([]string, error) {
 	cert, err := readCertificate(ctx, h, apiCertificate)
 	if err != nil {
@@ -52,8 +51,8 @@ func missingNames(ctx context.Context, h host.Host, wanted []string) ([]string, 
 	return missing, nil
 }
 
-// Observe reads the certificate. A control plane that joins in this run gets its own from the
-// ConfigMap kubeadm-config.
+// Observe reports the names that the certificate lacks. A control plane without a certificate needs no change: it joins
+// in this run, and gets its names from the ConfigMap kubeadm-config.
 func (n *apiNames) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
 	missing, err := missingNames(ctx, h, n.wanted)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -80,14 +79,14 @@ mv -f "$dir/apiserver.key" "$dir/apiserver.crt" "$pki"
 
 const reissueDir = "/etc/kubernetes/kubeinit-names"
 
-// reissue gives a control plane a certificate with its current names, the cluster's names and
-// more.
-func reissue(ctx context.Context, h host.Host, c kubeadm.Cluster, n kubeadm.Node, more []string) error {
+// reissue gives the API server of a control plane a new key and certificate. The certificate has the names of the
+// old certificate, the cluster's names and extraNames.
+func reissue(ctx context.Context, h host.Host, c kubeadm.Cluster, n kubeadm.Node, extraNames []string) error {
 	old, err := readCertificate(ctx, h, apiCertificate)
 	if err != nil {
 		return err
 	}
-	names := append(append([]string{}, c.CertSANs...), more...)
+	names := append(append([]string{}, c.CertSANs...), extraNames...)
 	names = append(names, old.DNSNames...)
 	for _, ip := range old.IPAddresses {
 		names = append(names, ip.String())
@@ -100,7 +99,7 @@ func reissue(ctx context.Context, h host.Host, c kubeadm.Cluster, n kubeadm.Node
 	return kube.WithConfig(ctx, h, "names", text, func(file string) error {
 		_, err := h.Run(ctx, host.Command{Args: []string{"sh", "-c", reissueScript, "kubeinit-names", file, reissueDir}})
 		if err != nil {
-			return cli.Hint(fmt.Errorf("issue a certificate with %s: %w", strings.Join(more, ", "), err),
+			return cli.Hint(fmt.Errorf("issue a certificate with %s: %w", strings.Join(extraNames, ", "), err),
 				"if the CA key is kept elsewhere: sign "+apiCertificate+" there, with these names")
 		}
 		return nil
@@ -141,31 +140,32 @@ func (n *apiNames) Verify(ctx context.Context, h host.Host) error {
 // Undo does nothing: more names do no harm.
 func (*apiNames) Undo(context.Context, host.Host) error { return nil }
 
-// addNames adds the names that the inventory has and the certificate of a control plane
-// lacks.
-func (r *renewal) addNames(ctx context.Context, h *inventory.Host, m host.Host) error {
+// addNames adds the inventory's external names that the API server's certificate on h lacks. entry is the inventory entry of h.
+func (r *renewal) addNames(ctx context.Context, entry *inventory.Host, h host.Host) error {
 	if len(r.inv.Cluster.ExternalNames) == 0 {
 		return nil
 	}
-	missing, err := missingNames(ctx, m, r.inv.Cluster.ExternalNames)
+	missing, err := missingNames(ctx, h, r.inv.Cluster.ExternalNames)
 	if err != nil || len(missing) == 0 {
 		return err
 	}
-	text, err := m.ReadFile(ctx, kube.DecisionsFile)
+	text, err := h.ReadFile(ctx, kube.DecisionsFile)
 	if err != nil {
 		return err
 	}
 	d, err := plan.DecodeDecisions(text)
 	if err != nil {
-		return fmt.Errorf("%s: %s: %w", m.Name(), kube.DecisionsFile, err)
+		return fmt.Errorf("%s: %s: %w", h.Name(), kube.DecisionsFile, err)
 	}
 	c, err := kubeadm.ClusterOf(r.inv, *d)
 	if err != nil {
 		return err
 	}
-	if err := reissue(ctx, m, c, kubeadm.Node{Name: h.Name, Address: h.NodeIP, Second: h.SecondIP, ControlPlane: true, Worker: true}, missing); err != nil {
+	node := kubeadm.Node{Name: entry.Name, Address: entry.NodeIP, Second: entry.SecondIP, ControlPlane: true, Worker: true}
+	if err := reissue(ctx, h, c, node, missing); err != nil {
 		return err
 	}
-	r.log(fmt.Sprintf("%s: added %s to the API server's certificate; kubeinit apply records this for future control planes", h.Name, strings.Join(missing, ", ")))
+	r.log(fmt.Sprintf("%s: added %s to the API server's certificate; kubeinit apply records this for future control planes",
+		entry.Name, strings.Join(missing, ", ")))
 	return nil
 }

@@ -36,8 +36,8 @@ func Renew(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.
 	if errors.Is(err, kube.ErrNoCluster) || ctx.Err() != nil {
 		return err
 	}
-	r := &renewal{api: api, inv: inv, log: log, up: err == nil}
-	if !r.up {
+	r := &renewal{api: api, inv: inv, log: log, apiWasUp: err == nil}
+	if !r.apiWasUp {
 		log("no API answers: " + err.Error())
 	}
 	for _, h := range planes {
@@ -45,7 +45,7 @@ func Renew(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.
 			return fmt.Errorf("renew certificates of %s: %w", h.Name, err)
 		}
 	}
-	if r.up {
+	if r.apiWasUp {
 		return nil
 	}
 	for _, h := range planes {
@@ -56,45 +56,50 @@ func Renew(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.
 	return nil
 }
 
-func (r *renewal) renew(ctx context.Context, h *inventory.Host, m host.Host) error {
-	if r.up {
+// renew renews the certificates of the control plane h, and restarts its static pods. entry is the inventory entry of h.
+// renewingFile exists meanwhile, so that FindDue notices an interrupted renewal.
+func (r *renewal) renew(ctx context.Context, entry *inventory.Host, h host.Host) error {
+	if r.apiWasUp {
 		if err := r.api.CheckEtcd(ctx); err != nil {
 			return err
 		}
 	}
-	if err := r.addNames(ctx, h, m); err != nil {
+	if err := r.addNames(ctx, entry, h); err != nil {
 		return err
 	}
-	old, err := readCertificate(ctx, m, etcdCertificate)
+	// etcd's certificate serves as the sample that shows whether kubeadm has renewed anything.
+	old, err := readCertificate(ctx, h, etcdCertificate)
 	if err != nil {
 		return err
 	}
-	if err := m.WriteFile(ctx, renewingFile, nil, 0o600); err != nil {
+	if err := h.WriteFile(ctx, renewingFile, nil, 0o600); err != nil {
 		return err
 	}
-	if _, err := m.Run(ctx, host.Command{Args: []string{"kubeadm", "certs", "renew", "all"}}); err != nil {
+	if _, err := h.Run(ctx, host.Command{Args: []string{"kubeadm", "certs", "renew", "all"}}); err != nil {
 		return err
 	}
-	cert, err := readCertificate(ctx, m, etcdCertificate)
+	cert, err := readCertificate(ctx, h, etcdCertificate)
 	if err != nil {
 		return err
 	}
 	if cert.Equal(old) {
 		return fmt.Errorf("%s was not renewed: it is the same as before", etcdCertificate)
 	}
-	r.log(fmt.Sprintf("%s: renewed until %s", h.Name, cert.NotAfter.Format(time.DateOnly)))
+	r.log(fmt.Sprintf("%s: renewed until %s", entry.Name, cert.NotAfter.Format(time.DateOnly)))
 	for _, p := range kube.StaticPods {
-		if err := r.restart(ctx, h, m, p, cert.SerialNumber.Text(16)); err != nil {
+		if err := r.restart(ctx, entry, h, p, cert.SerialNumber.Text(16)); err != nil {
 			return fmt.Errorf("restart %s: %w", p.Name, err)
 		}
-		r.log(fmt.Sprintf("%s: %s restarted", h.Name, p.Name))
+		r.log(fmt.Sprintf("%s: %s restarted", entry.Name, p.Name))
 	}
-	return m.Remove(ctx, renewingFile)
+	return h.Remove(ctx, renewingFile)
 }
 
 // restartScript moves a static pod's manifest away until its port is closed, and always moves
 // it back. The manifest is parked on disk, because a copy that is lost in a reboot would
-// remove the pod for good. If the script is killed, the next run picks up the parked manifest.
+// remove the pod permanently. If the script is killed, the next run picks up the parked manifest.
+//
+// $1 is kubeadm's directory, $2 the name of the pod, $3 its port and $4 the timeout in seconds.
 const restartScript = kube.ListensFunc + `set -u
 from=$1/manifests/$2.yaml aside=$1/kubeinit-$2.yaml left=$4
 [ -e "$from" ] || [ -e "$aside" ] || { echo "$from is missing" >&2; exit 1; }
@@ -108,22 +113,23 @@ while listens "$3"; do
 done
 `
 
-// restart runs the script as a unit, which outlives the connection. mark differs for each
-// renewal, so that the unit is not mistaken for an earlier one.
-func (r *renewal) restart(ctx context.Context, h *inventory.Host, m host.Host, p kube.StaticPod, mark string) error {
-	_, err := host.RunUnit(ctx, m, "renew-"+p.Name, host.Command{Args: []string{
-		"sh", "-c", restartScript, "kubeinit-renew", "/etc/kubernetes", p.Name, strconv.Itoa(p.Port), strconv.Itoa(kube.StopSeconds), mark,
+// restart restarts a static pod and, if the API was up at the start of the renewal, waits for the pod. restartScript runs
+// as a systemd unit, which outlives the connection. The script ignores renewalID. That argument differs for each renewal,
+// so that host.RunUnit does not mistake the unit of an earlier renewal for this unit.
+func (r *renewal) restart(ctx context.Context, entry *inventory.Host, h host.Host, p kube.StaticPod, renewalID string) error {
+	_, err := host.RunUnit(ctx, h, "renew-"+p.Name, host.Command{Args: []string{
+		"sh", "-c", restartScript, "kubeinit-renew", "/etc/kubernetes", p.Name, strconv.Itoa(p.Port), strconv.Itoa(kube.StopSeconds), renewalID,
 	}})
-	if err != nil || !r.up {
+	if err != nil || !r.apiWasUp {
 		return err
 	}
-	return p.Wait(ctx, h, m)
+	return p.Wait(ctx, entry, h)
 }
 
 // renewal is one run of Renew.
 type renewal struct {
-	api *kube.Client
-	inv *inventory.Inventory
-	log func(string)
-	up  bool // the API responded at the start
+	api      *kube.Client
+	inv      *inventory.Inventory
+	log      func(string)
+	apiWasUp bool // the API responded at the start
 }

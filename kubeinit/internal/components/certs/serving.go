@@ -17,13 +17,16 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
 
-// servingAnnotation is the annotation of a Node through which the kubelet's serving certificate is renewed. The node puts
-// its certificate there, a control plane replaces the certificate by a newer one for the same key and names, and the node
-// installs the newer one. No side needs SSH or a new right, and a node whose Node was deleted gets nothing. The value is
-// PEM in base64.
+// servingAnnotation is the annotation of a Node through which the kubelet's serving certificate is renewed:
+//
+//  1. The node puts its certificate into the annotation (exchangeServing).
+//  2. A control plane replaces the annotation by a newer certificate for the same key and names (signServing).
+//  3. The node installs the newer certificate (exchangeServing).
+//
+// No side needs SSH or a new right, and a node whose Node was deleted gets nothing. The value is PEM in base64.
 const servingAnnotation = "kubeinit/serving-certificate"
 
-// servingDue reports whether a renewal is due and would extend a certificate.
+// servingDue reports whether a certificate has less than a year left, and a renewal would extend it. No certificate outlasts the CA.
 func servingDue(cert, ca *x509.Certificate) bool {
 	return time.Until(cert.NotAfter) < year && cert.NotAfter.Before(ca.NotAfter)
 }
@@ -34,8 +37,8 @@ func isServing(cert, ca *x509.Certificate, node string) bool {
 		slices.Equal(cert.ExtKeyUsage, []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth})
 }
 
-// annotated returns the valid serving certificate in a Node's annotation, or nil.
-func annotated(n *kubeobj.Node, ca *x509.Certificate) *x509.Certificate {
+// annotatedCertificate returns the valid serving certificate in a Node's annotation, or nil.
+func annotatedCertificate(n *kubeobj.Node, ca *x509.Certificate) *x509.Certificate {
 	text, _ := base64.StdEncoding.DecodeString(n.Metadata.Annotations[servingAnnotation]) // damaged text is no certificate
 	cert, err := parseCertificate(text)
 	if err != nil || !isServing(cert, ca, n.Metadata.Name) {
@@ -49,36 +52,42 @@ func annotate(ctx context.Context, api *kube.Client, node string, certificate []
 	return err
 }
 
-// exchangeServing is the node's part. It uses the API only while a renewal is due.
+// exchangeServing does the node's part of a renewal: it asks for a new certificate, or installs the answer.
+// It uses the API only while a renewal is due.
 func exchangeServing(ctx context.Context, h host.Host, log func(line string)) error {
 	own, ownErr := readCertificate(ctx, h, kubeletCertificate)
 	if errors.Is(ownErr, fs.ErrNotExist) { // an administrator has configured another file
 		return nil
 	}
-	ca, err := readCertificate(ctx, h, caCertificate)
-	if err := errors.Join(ownErr, err); err != nil || !isServing(own, ca, h.Name()) || !servingDue(own, ca) {
+	ca, caErr := readCertificate(ctx, h, caCertificate)
+	if err := errors.Join(ownErr, caErr); err != nil {
 		return err
+	}
+	if !isServing(own, ca, h.Name()) || !servingDue(own, ca) {
+		return nil
 	}
 	api := kube.NodeClient(h)
 	node, err := kube.Get[kubeobj.Node](ctx, api, "node", h.Name())
 	if node == nil {
 		return errors.Join(fmt.Errorf("cannot read the Node %s", h.Name()), err)
 	}
-	switch found := annotated(node, ca); {
+	switch found := annotatedCertificate(node, ca); {
 	case found != nil && found.Equal(own):
-		return nil
+		return nil // no control plane has answered the request yet
 	case found != nil && found.NotAfter.After(own.NotAfter) && bytes.Equal(found.RawSubjectPublicKeyInfo, own.RawSubjectPublicKeyInfo):
 		log("installing the kubelet's serving certificate until " + found.NotAfter.Format(time.DateOnly))
-		return h.WriteFile(ctx, kubeletCertificate, encode(found.Raw), 0o644)
+		return h.WriteFile(ctx, kubeletCertificate, encodePEM(found.Raw), 0o644)
 	}
 	log("asking the control planes to renew the kubelet's serving certificate")
-	return annotate(ctx, api, h.Name(), encode(own.Raw))
+	return annotate(ctx, api, h.Name(), encodePEM(own.Raw))
 }
 
-// signServing is the control plane's part. It grants no name or address that the CA has not granted to that node before.
+// signServing does the control plane's part of a renewal: it renews each certificate in an annotation that is due.
+// It grants no name or address that the CA has not granted to that node before.
 func signServing(ctx context.Context, api *kube.Client, log func(line string)) error {
 	nodes, err := kube.List[kubeobj.Node](ctx, api, "nodes")
-	if err != nil || !slices.ContainsFunc(nodes, func(n kubeobj.Node) bool { return n.Metadata.Annotations[servingAnnotation] != "" }) {
+	hasAnnotation := func(n kubeobj.Node) bool { return n.Metadata.Annotations[servingAnnotation] != "" }
+	if err != nil || !slices.ContainsFunc(nodes, hasAnnotation) {
 		return err
 	}
 	ca, err := readCA(ctx, api)
@@ -87,7 +96,7 @@ func signServing(ctx context.Context, api *kube.Client, log func(line string)) e
 	}
 	var errs []error
 	for _, n := range nodes {
-		old := annotated(&n, ca.Leaf)
+		old := annotatedCertificate(&n, ca.Leaf)
 		if old == nil || !servingDue(old, ca.Leaf) {
 			continue
 		}

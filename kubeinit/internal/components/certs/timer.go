@@ -16,18 +16,24 @@ import (
 // Unit names the systemd service and the timer that renew certificates.
 const Unit = "kubeinit-certs"
 
-// RenewOwn is one run of the timer on the node h. A control plane renews its own certificates, and signs the serving
-// certificates of kubelets.
+// RenewOwn is one run of the timer on the node h. Every node does its part in the renewal of its kubelet's serving
+// certificate; see servingAnnotation. A control plane also renews its own certificates, and signs the serving
+// certificates of all kubelets.
 func RenewOwn(ctx context.Context, cluster string, h host.Host, address netip.Addr, log func(line string)) error {
 	if _, err := h.Stat(ctx, kube.AdminConf); errors.Is(err, fs.ErrNotExist) {
 		return exchangeServing(ctx, h, log)
 	}
 	inv := &inventory.Inventory{Hosts: []inventory.Host{{Name: h.Name(), NodeIP: address, Roles: []inventory.Role{inventory.ControlPlane}}}}
 	api := kube.NewClient(inv, map[string]host.Host{h.Name(): h}, "")
-	return errors.Join(renewPlane(ctx, cluster, inv, h, log), exchangeServing(ctx, h, log), signServing(ctx, api, log), exchangeServing(ctx, h, log))
+	return errors.Join(
+		renewPlane(ctx, cluster, inv, h, log),
+		exchangeServing(ctx, h, log), // asks for the renewal of this node's own serving certificate
+		signServing(ctx, api, log),
+		exchangeServing(ctx, h, log), // installs that certificate in the same run
+	)
 }
 
-// renewPlane renews what is due on the control plane h, which is the only host of inv.
+// renewPlane renews what is due on the control plane h, which is the only host of inv. It holds the cluster lock meanwhile.
 func renewPlane(ctx context.Context, cluster string, inv *inventory.Inventory, h host.Host, log func(line string)) (err error) {
 	hosts := map[string]host.Host{h.Name(): h}
 	due, err := FindDue(ctx, inv, hosts)
