@@ -21,30 +21,32 @@ func (*installRing) String() string { return "file " + File }
 // Observe checks that the file exists with mode 0600.
 func (*installRing) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
 	info, err := h.Stat(ctx, File)
-	if errors.Is(err, fs.ErrNotExist) || err == nil && info.Mode.Perm() != 0o600 {
+	wrongMode := err == nil && info.Mode.Perm() != 0o600
+	if errors.Is(err, fs.ErrNotExist) || wrongMode {
 		return []phase.Change{{What: "file " + File, To: phase.Secret}}, nil
 	}
 	return nil, err
 }
 
-// Apply writes the file. The journal keeps no previous content: keys are stored nowhere else.
+// Apply writes the file. The journal records the file as absent instead of keeping its previous content, because the keys
+// must be stored nowhere else.
 func (o *installRing) Apply(ctx context.Context, h host.Host, _ func(string)) error {
 	intent, err := journal.From(ctx)
 	if err != nil {
 		return err
 	}
-	made, err := journal.Missing(ctx, h, File)
+	missingDirs, err := journal.Missing(ctx, h, File)
 	if err != nil {
 		return err
 	}
-	if err := intent.Keep(ctx, journal.Before{Type: journal.TypeFile, Name: File, Absent: true, Made: made}); err != nil {
+	if err := intent.Keep(ctx, journal.Before{Type: journal.TypeFile, Name: File, Absent: true, Made: missingDirs}); err != nil {
 		return err
 	}
-	one, err := o.rings.forNew(ctx)
+	keys, err := o.rings.ringToInstall(ctx)
 	if err != nil {
 		return err
 	}
-	text, err := one.encode()
+	text, err := keys.encode()
 	if err != nil {
 		return err
 	}
@@ -60,7 +62,7 @@ func (o *installRing) Verify(ctx context.Context, h host.Host) error {
 	return err
 }
 
-// Undo removes it.
+// Undo removes the file.
 func (*installRing) Undo(ctx context.Context, _ host.Host) error {
 	intent, err := journal.From(ctx)
 	if err != nil {
@@ -75,20 +77,20 @@ type rewriteSecrets struct{ rings *Rings }
 // String is the title of the step.
 func (*rewriteSecrets) String() string { return "encrypted Secrets" }
 
-// Observe reads the ring's stage. A new cluster starts at the last stage; a running cluster
-// without a ring starts at the first.
+// Observe reports a change unless the ring is at its last stage. Without a ring, only a running cluster needs the change:
+// its ring will start at the first stage, whereas the ring of a new cluster starts at the last stage.
 func (e *rewriteSecrets) Observe(ctx context.Context, _ host.Host) ([]phase.Change, error) {
-	one, err := e.rings.latest(ctx)
+	latest, err := e.rings.latest(ctx)
 	if err != nil {
 		return nil, err
 	}
-	runs := false
-	if one == nil {
-		if runs, err = e.rings.api.InitialisedElsewhere(ctx, ""); err != nil {
-			return nil, err
-		}
+	var pending bool
+	if latest != nil {
+		pending = !latest.isFinal()
+	} else if pending, err = e.rings.api.InitialisedElsewhere(ctx, ""); err != nil { // the empty name excludes no control plane
+		return nil, err
 	}
-	if runs || one != nil && one.next().stage() > one.stage() {
+	if pending {
 		return []phase.Change{{What: e.String(), To: "all, rewritten"}}, nil
 	}
 	return nil, nil
@@ -99,11 +101,11 @@ func (e *rewriteSecrets) Apply(ctx context.Context, _ host.Host, log func(string
 	if _, err := journal.From(ctx); err != nil {
 		return err
 	}
-	one, err := e.rings.latest(ctx)
-	if err != nil || one == nil {
+	latest, err := e.rings.latest(ctx)
+	if err != nil || latest == nil {
 		return errors.Join(err, errors.New("no control plane has "+File))
 	}
-	return e.rings.finish(ctx, *one, log)
+	return e.rings.finish(ctx, *latest, log)
 }
 
 // Verify observes again.

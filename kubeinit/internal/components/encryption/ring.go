@@ -13,13 +13,18 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/config/kubeadm"
 )
 
-// ring holds the keys with which API servers encrypt Secrets in etcd. Each control plane has
-// it in a file that only root can read. Every API server must know a key before one of them
-// writes with it, so a ring changes in stages, and a stage begins when all API servers have
-// loaded the previous one.
+// ring holds the keys with which API servers encrypt Secrets in etcd. Each control plane has the ring in a file that only
+// root can read. Every API server must know a key before any API server writes with that key. So a ring changes in
+// stages, and a stage begins when all API servers have loaded the previous stage.
+//
+// A new key goes through three stages:
+//
+//  1. The key is loaded but not used: it is the second of Keys, or Plain is set.
+//  2. The key is the first of Keys, and encrypts all writes. Old is set until every Secret has been rewritten.
+//  3. The key is the only key.
 type ring struct {
-	Keys []ringKey // the first one writes, unless Plain is set
-	// Plain writes without encryption, and reads both.
+	Keys []ringKey // the first key encrypts, unless Plain is set
+	// Plain makes the API servers write Secrets in plaintext. They still read encrypted Secrets.
 	Plain bool
 	// Old is set while some Secrets are not yet encrypted with the first key.
 	Old bool
@@ -34,10 +39,11 @@ type ringKey struct {
 // File is the EncryptionConfiguration on a control plane.
 const File = kubeadm.OptionDir + "/encryption.yaml"
 
+// oldNote is the comment in File that records ring.Old.
 const oldNote = "# Secrets are left that the first key has not written\n"
 
-// The part of apiserver.config.k8s.io/v1 that a ring has. secretbox needs no rotation
-// after a number of writes, as aesgcm does ("Encrypting Confidential Data at Rest" of
+// encryptionConfiguration is the part of apiserver.config.k8s.io/v1 that a ring needs. A ring uses the provider secretbox.
+// Unlike aesgcm, secretbox needs no rotation after a number of writes ("Encrypting Confidential Data at Rest" in
 // Kubernetes' documentation).
 type encryptionConfiguration struct {
 	APIVersion string               `yaml:"apiVersion"`
@@ -58,7 +64,7 @@ func (r ring) encode() ([]byte, error) {
 	}
 	providers := []map[string]any{{"secretbox": map[string]any{"keys": keys}}, {"identity": map[string]any{}}}
 	if r.Plain {
-		slices.Reverse(providers)
+		slices.Reverse(providers) // the API server writes with the first provider
 	}
 	text, err := yaml.Marshal(encryptionConfiguration{"apiserver.config.k8s.io/v1", "EncryptionConfiguration", []encryptedResources{{[]string{"secrets"}, providers}}})
 	if r.Old {
@@ -69,7 +75,7 @@ func (r ring) encode() ([]byte, error) {
 
 // decodeRing parses File. Errors never quote its content.
 func decodeRing(text []byte) (r ring, err error) {
-	wrong := errors.New("the file was not written by kubeinit")
+	errForeign := errors.New("the file was not written by kubeinit")
 	var c struct {
 		Resources []struct {
 			Providers []struct {
@@ -81,32 +87,32 @@ func decodeRing(text []byte) (r ring, err error) {
 		}
 	}
 	if yaml.Unmarshal(text, &c) != nil || len(c.Resources) != 1 || len(c.Resources[0].Providers) != 2 {
-		return r, wrong
+		return r, errForeign
 	}
 	for i, p := range c.Resources[0].Providers {
 		if p.Secretbox == nil {
-			r.Plain = i == 0
+			r.Plain = i == 0 // the provider identity comes first
 			continue
 		}
 		for _, k := range p.Secretbox.Keys {
 			key := ringKey{secret: k.Secret}
 			if n, err := fmt.Sscanf(k.Name, "key%d", &key.Number); n != 1 || err != nil || k.Secret == "" {
-				return r, wrong
+				return r, errForeign
 			}
 			r.Keys = append(r.Keys, key)
 		}
 	}
 	r.Old = bytes.Contains(text, []byte(oldNote))
 	if len(r.Keys) == 0 || len(r.Keys) > 2 {
-		return r, wrong
+		return r, errForeign
 	}
 	return r, nil
 }
 
-// Format prints nothing of the keys.
+// Format implements fmt.Formatter, so that no log or error can show the keys.
 func (r ring) Format(s fmt.State, _ rune) { fmt.Fprintf(s, "%d keys", len(r.Keys)) }
 
-// stage orders rings: the higher stage is the later ring.
+// stage returns a number that orders rings: a later ring has a higher number. Each key takes three numbers, one for each stage.
 func (r ring) stage() int {
 	newest := 0
 	for _, k := range r.Keys {
@@ -116,15 +122,18 @@ func (r ring) stage() int {
 	switch {
 	case r.Plain: // the key is loaded but not used
 	case len(r.Keys) == 2 && r.Keys[0].Number < newest: // the new key is loaded but not used
-	case r.Old:
+	case r.Old: // the newest key is used, but some Secrets have yet to be rewritten
 		step = 1
-	default:
+	default: // the newest key has encrypted all Secrets
 		step = 2
 	}
 	return newest*3 + step
 }
 
-// next returns the following stage. The last stage returns itself.
+// isFinal reports whether the ring is at its last stage.
+func (r ring) isFinal() bool { return r.next().stage() <= r.stage() }
+
+// next returns the ring of the following stage. At the last stage, the result equals r.
 func (r ring) next() ring {
 	switch {
 	case r.Plain:

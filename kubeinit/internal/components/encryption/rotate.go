@@ -25,8 +25,8 @@ type Rings struct {
 	inv    *inventory.Inventory
 	random io.Reader
 
-	mu   sync.Mutex
-	made *ring // by this run, for a cluster that had none
+	mu        sync.Mutex // guards generated
+	generated *ring      // the ring that this run has generated for a cluster without a ring; all control planes get this ring
 }
 
 // NewRings returns the key rings of the control planes of inv. New keys are read from random.
@@ -34,13 +34,13 @@ func NewRings(api *kube.Client, inv *inventory.Inventory, random io.Reader) *Rin
 	return &Rings{api: api, inv: inv, random: random}
 }
 
-// Install returns the action that writes the key ring to a control plane that has none.
+// Install returns the action that writes the key ring to a control plane that lacks the ring.
 func (r *Rings) Install() phase.Action { return &installRing{r} }
 
 // Rewrite returns the action that encrypts the Secrets that are still stored in plaintext.
 func (r *Rings) Rewrite() phase.Action { return &rewriteSecrets{r} }
 
-// latest returns the ring with the highest stage, or nil if no control plane has one.
+// latest returns the ring with the highest stage, or nil if no control plane has a ring.
 func (r *Rings) latest(ctx context.Context) (*ring, error) {
 	var found *ring
 	for _, h := range r.api.Hosts() {
@@ -51,20 +51,20 @@ func (r *Rings) latest(ctx context.Context) (*ring, error) {
 		if err != nil {
 			return nil, err
 		}
-		one, err := decodeRing(text)
+		stored, err := decodeRing(text)
 		if err != nil {
 			return nil, cli.Hint(fmt.Errorf("%s: %s: %w", h.Name(), File, err), "copy the file from another control plane")
 		}
-		if found == nil || one.stage() > found.stage() {
-			found = &one
+		if found == nil || stored.stage() > found.stage() {
+			found = &stored
 		}
 	}
 	return found, nil
 }
 
-// forNew returns the ring for a control plane that has none: that of the others, or a new one.
-// A running cluster keeps writing plaintext at first.
-func (r *Rings) forNew(ctx context.Context) (ring, error) {
+// ringToInstall returns the ring for a control plane that lacks the file: the latest ring of the other control planes, or else
+// a new ring. With a new ring, a cluster that already runs keeps writing plaintext at first.
+func (r *Rings) ringToInstall(ctx context.Context) (ring, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	found, err := r.latest(ctx)
@@ -74,24 +74,23 @@ func (r *Rings) forNew(ctx context.Context) (ring, error) {
 	if found != nil {
 		return *found, nil
 	}
-	if r.made == nil {
+	if r.generated == nil {
 		key, err := newKey(r.random, 1)
 		if err != nil {
 			return ring{}, err
 		}
-		runs, err := r.api.InitialisedElsewhere(ctx, "")
+		clusterExists, err := r.api.InitialisedElsewhere(ctx, "") // the empty name excludes no control plane
 		if err != nil {
 			return ring{}, err
 		}
-		r.made = &ring{Keys: []ringKey{key}, Plain: runs}
+		r.generated = &ring{Keys: []ringKey{key}, Plain: clusterExists}
 	}
-	return *r.made, nil
+	return *r.generated, nil
 }
 
-// distribute puts a ring on every control plane, and waits until every API server has loaded
-// it.
-func (r *Rings) distribute(ctx context.Context, one ring, log func(string)) error {
-	text, err := one.encode()
+// distribute puts a ring on every control plane, and waits until every API server has loaded the ring.
+func (r *Rings) distribute(ctx context.Context, keys ring, log func(string)) error {
+	text, err := keys.encode()
 	if err != nil {
 		return err
 	}
@@ -104,7 +103,7 @@ func (r *Rings) distribute(ctx context.Context, one ring, log func(string)) erro
 		}
 	}
 	for _, h := range r.api.Hosts() {
-		if err := kube.Poll(ctx, kube.ReadyTimeout, func() error { return r.loaded(ctx, h, text) }); err != nil {
+		if err := kube.Poll(ctx, kube.ReadyTimeout, func() error { return r.checkLoaded(ctx, h, text) }); err != nil {
 			return err
 		}
 		log(h.Name() + " has loaded the keys")
@@ -117,7 +116,8 @@ func (r *Rings) distribute(ctx context.Context, one ring, log func(string)) erro
 const loadedScript = `kubectl --kubeconfig "$1" --server "$2" --request-timeout 15s get --raw /metrics |
 grep '^apiserver_encryption_config_controller_last_config_info{' | grep -qF ",hash=\"sha256:$3\""`
 
-func (r *Rings) loaded(ctx context.Context, h host.Host, text []byte) error {
+// checkLoaded returns an error unless the API server on h has loaded the configuration text.
+func (r *Rings) checkLoaded(ctx context.Context, h host.Host, text []byte) error {
 	server := "https://" + netip.AddrPortFrom(r.inv.Host(h.Name()).NodeIP, kubeadm.APIPort).String()
 	_, err := h.Run(ctx, host.Command{Args: []string{"sh", "-c", loadedScript, "kubeinit-loaded", kube.AdminConf, server, fmt.Sprintf("%x", sha256.Sum256(text))}})
 	if _, ran := errors.AsType[*host.ExitError](err); ran {
@@ -134,25 +134,26 @@ kubectl --kubeconfig "$1" --request-timeout 0 get secrets --all-namespaces -o js
 // rewriteTries limits retries after a Secret was changed or deleted concurrently.
 const rewriteTries = 10
 
-// finish advances a ring from any stage to the last.
-func (r *Rings) finish(ctx context.Context, one ring, log func(string)) error {
+// finish advances a ring from any stage to the last, and distributes each stage. It rewrites all Secrets before it leaves
+// the stage with Old.
+func (r *Rings) finish(ctx context.Context, current ring, log func(string)) error {
 	for {
-		if err := r.distribute(ctx, one, log); err != nil {
+		if err := r.distribute(ctx, current, log); err != nil {
 			return err
 		}
-		after := one.next()
-		if after.stage() <= one.stage() {
+		if current.isFinal() {
 			return nil
 		}
-		if one.Old {
+		if current.Old {
 			if err := r.rewrite(ctx, log); err != nil {
 				return err
 			}
 		}
-		one = after
+		current = current.next()
 	}
 }
 
+// rewrite has the API servers store every Secret again, which encrypts the Secret with the first key. It retries a failed script.
 func (r *Rings) rewrite(ctx context.Context, log func(string)) error {
 	log("rewriting all Secrets")
 	for try := range kube.Attempts(ctx, kube.RetryInterval) {
@@ -171,24 +172,24 @@ func (r *Rings) rewrite(ctx context.Context, log func(string)) error {
 // Rotate gives the API servers a new key, rewrites all Secrets with it and drops the old key.
 // An interrupted rotation resumes.
 func Rotate(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, random io.Reader, log func(string)) error {
-	a := kube.NewClient(inv, hosts, "")
-	r := NewRings(a, inv, random)
-	if _, err := a.Plane(ctx); err != nil {
+	api := kube.NewClient(inv, hosts, "")
+	r := NewRings(api, inv, random)
+	if _, err := api.Plane(ctx); err != nil {
 		return err
 	}
-	one, err := r.latest(ctx)
+	current, err := r.latest(ctx)
 	if err != nil {
 		return err
 	}
-	if one == nil {
+	if current == nil {
 		return cli.Hint(errors.New("secrets are not encrypted"), "set encryptSecrets: true in the inventory, then run kubeinit apply")
 	}
-	if one.next().stage() <= one.stage() { // otherwise the previous rotation resumes
-		key, err := newKey(random, one.Keys[0].Number+1)
+	if current.isFinal() { // otherwise the previous rotation resumes
+		key, err := newKey(random, current.Keys[0].Number+1)
 		if err != nil {
 			return err
 		}
-		one = &ring{Keys: []ringKey{one.Keys[0], key}}
+		current = &ring{Keys: []ringKey{current.Keys[0], key}}
 	}
-	return r.finish(ctx, *one, log)
+	return r.finish(ctx, *current, log)
 }

@@ -11,16 +11,18 @@ import (
 	"strconv"
 )
 
-// An API server prefixes an encrypted value with provider and key name (k8s.io/apiserver,
-// pkg/server/options/encryptionconfig). etcd stores the value after its key, and some numbers.
+// valuePrefix begins an encrypted value, and is followed by the number of the key. An API server prefixes such a value with
+// the provider and the key name (k8s.io/apiserver, pkg/server/options/encryptionconfig).
 const valuePrefix = "k8s:enc:secretbox:v1:key"
 
+// encryptedSecret matches a Secret in etcd's database, and captures the number of its encryption key. etcd stores the path of
+// the Secret, then some numbers, and then the value.
 var encryptedSecret = regexp.MustCompile(`(?s)/registry/secrets/[a-z0-9./-]+.{0,40}?` + valuePrefix + `([0-9]{1,9}):`)
 
 // NewestKey returns the number of the newest key that has encrypted a Secret in an etcd
-// snapshot, or 0. Older keys say nothing: a snapshot also holds superseded revisions.
+// snapshot, or 0. An older key in a snapshot may not be needed, because a snapshot also holds superseded revisions.
 func NewestKey(snapshot io.Reader) (int, error) {
-	const chunk, overlap = 1 << 20, 512 // a match is shorter than overlap
+	const chunk, overlap = 1 << 20, 512 // a match is shorter than overlap, so some chunk has the whole match
 	r, newest := bufio.NewReaderSize(snapshot, chunk), 0
 	for {
 		data, err := r.Peek(chunk)
@@ -33,7 +35,7 @@ func NewestKey(snapshot io.Reader) (int, error) {
 				newest = max(newest, n)
 			}
 		}
-		if err != nil {
+		if err != nil { // io.EOF: this was the last chunk
 			return newest, nil
 		}
 		if _, err := r.Discard(chunk - overlap); err != nil {
