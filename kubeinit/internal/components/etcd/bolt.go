@@ -34,24 +34,27 @@ var (
 type boltFile struct {
 	r        io.ReaderAt
 	pageSize int64
-	left     int64 // the bytes that may still be read; a sound database needs each page once
+	left     int64 // the bytes that may still be read; an intact database needs each page once, so this ends cycles of pages
 }
 
 // walkBucket calls visit for each key of a top-level bucket, in the order of the keys.
 func walkBucket(db *io.SectionReader, bucket string, visit func(key, value []byte)) error {
-	var first, second [72]byte
-	if _, err := db.ReadAt(first[:], 0); err != nil || boltOrder.Uint32(first[16:]) != boltMagic {
+	// Pages 0 and 1 are meta pages. The meta page of the later transaction is the current one.
+	const magicAt, pageSizeAt, rootPageAt, transactionAt = 16, 24, 32, 64
+	var meta, otherMeta [72]byte
+	if _, err := db.ReadAt(meta[:], 0); err != nil || boltOrder.Uint32(meta[magicAt:]) != boltMagic {
 		return errNoDatabase
 	}
-	f := &boltFile{r: db, pageSize: int64(boltOrder.Uint32(first[24:])), left: db.Size()}
-	if _, err := db.ReadAt(second[:], f.pageSize); err != nil || f.pageSize < int64(len(first)) {
+	f := &boltFile{r: db, pageSize: int64(boltOrder.Uint32(meta[pageSizeAt:])), left: db.Size()}
+	if _, err := db.ReadAt(otherMeta[:], f.pageSize); err != nil || f.pageSize < int64(len(meta)) {
 		return errNoDatabase
 	}
-	if boltOrder.Uint64(second[64:]) > boltOrder.Uint64(first[64:]) {
-		first = second
+	if boltOrder.Uint64(otherMeta[transactionAt:]) > boltOrder.Uint64(meta[transactionAt:]) {
+		meta = otherMeta
 	}
+	// The tree below the root page maps the name of each top-level bucket to the bucket's header.
 	var header []byte
-	err := f.walk(boltOrder.Uint64(first[32:]), 0, func(key, value []byte) {
+	err := f.walk(boltOrder.Uint64(meta[rootPageAt:]), 0, func(key, value []byte) {
 		if string(key) == bucket {
 			header = value
 		}
@@ -61,20 +64,20 @@ func walkBucket(db *io.SectionReader, bucket string, visit func(key, value []byt
 		return err
 	case len(header) < boltHeader:
 		return errNoDatabase
-	case boltOrder.Uint64(header) == 0:
+	case boltOrder.Uint64(header) == 0: // the bucket's only page follows its header
 		return f.walkPage(header[boltHeader:], 0, visit)
 	}
 	return f.walk(boltOrder.Uint64(header), 0, visit)
 }
 
-// walk visits the keys below the page with an ID.
+// walk reads the page with an ID, with its overflow pages, and visits the keys below that page.
 func (f *boltFile) walk(id uint64, depth int, visit func(key, value []byte)) error {
 	var header [boltHeader]byte
 	offset := int64(id) * f.pageSize
 	if _, err := f.r.ReadAt(header[:], offset); err != nil {
 		return errors.Join(errNoDatabase, err)
 	}
-	pages := int64(boltOrder.Uint32(header[12:])) + 1
+	pages := int64(boltOrder.Uint32(header[12:])) + 1 // the overflow pages, and the page itself
 	if depth > maxBoltDepth || pages > min(f.left, maxBoltPage)/f.pageSize {
 		return errNoDatabase
 	}
@@ -86,25 +89,31 @@ func (f *boltFile) walk(id uint64, depth int, visit func(key, value []byte)) err
 	return f.walkPage(page, depth, visit)
 }
 
+// walkPage visits the keys of a leaf page, or walks the children of a branch page.
 func (f *boltFile) walkPage(page []byte, depth int, visit func(key, value []byte)) error {
-	if len(page) < boltHeader || len(page) < boltHeader*(1+int(boltOrder.Uint16(page[10:]))) {
+	if len(page) < boltHeader {
 		return errNoDatabase
 	}
-	for i := range int(boltOrder.Uint16(page[10:])) {
-		element := page[boltHeader*(1+i):]
-		switch boltOrder.Uint16(page[8:]) {
+	flags := boltOrder.Uint16(page[8:])
+	count := int(boltOrder.Uint16(page[10:]))
+	if len(page) < boltHeader*(1+count) {
+		return errNoDatabase
+	}
+	for i := range count {
+		element := page[boltHeader*(1+i):] // up to the end of the page, because offsets count from the element
+		switch flags {
 		case boltBranch:
 			if err := f.walk(boltOrder.Uint64(element[8:]), depth+1, visit); err != nil {
 				return err
 			}
 		case boltLeaf:
-			key := int64(boltOrder.Uint32(element[4:]))
-			value := key + int64(boltOrder.Uint32(element[8:]))
-			end := value + int64(boltOrder.Uint32(element[12:]))
+			keyAt := int64(boltOrder.Uint32(element[4:]))
+			valueAt := keyAt + int64(boltOrder.Uint32(element[8:]))
+			end := valueAt + int64(boltOrder.Uint32(element[12:]))
 			if end > int64(len(element)) {
 				return errNoDatabase
 			}
-			visit(element[key:value], element[value:end])
+			visit(element[keyAt:valueAt], element[valueAt:end])
 		default:
 			return errNoDatabase
 		}

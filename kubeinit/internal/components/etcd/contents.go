@@ -14,7 +14,7 @@ import (
 // Contents describes the cluster that a snapshot holds.
 type Contents struct {
 	CA                []byte   // in PEM; nil if the snapshot is not of Kubernetes
-	Version           string   // of Kubernetes, such as 1.34.4; empty if unknown
+	Version           string   // the Kubernetes version, such as 1.34.4; empty if unknown
 	Nodes, Namespaces []string // sorted
 	Empty             bool     // the snapshot lacks the cluster's objects; see ErrEmpty
 }
@@ -33,16 +33,19 @@ var (
 	storedVersion = regexp.MustCompile(`(?m)^kubernetesVersion: v?([0-9]+\.[0-9]+\.[0-9]+)`)
 )
 
-// ReadContents reads the newest revision of a snapshot.
+// ReadContents replays all revisions of a snapshot, and describes the cluster at the newest revision.
 //
 // The bucket "key" maps revisions to messages of the type mvccpb.KeyValue, whose first field is the key. The revision of
 // a deletion has one more byte (etcd, server/storage/mvcc/revision.go).
 func ReadContents(snapshot *io.SectionReader) (c Contents, err error) {
-	const deletionSize = 18
+	const (
+		deletionSize = 18   // the size of the revision of a deletion
+		keyFieldTag  = 0x0a // protobuf's tag of field 1, which a length follows
+	)
 	c.Empty = true
-	live := map[string]bool{}
+	live := map[string]bool{} // the keys of the Nodes and namespaces that have not been deleted
 	err = walkBucket(snapshot, "key", func(revision, message []byte) {
-		field := bytes.TrimPrefix(message, []byte{0x0a})
+		field := bytes.TrimPrefix(message, []byte{keyFieldTag})
 		size, n := binary.Uvarint(field)
 		if n <= 0 || size > uint64(len(field)-n) {
 			return

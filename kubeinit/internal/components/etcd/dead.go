@@ -33,10 +33,11 @@ func CheckDead(ctx context.Context, a *kube.Client, names []string) error {
 			return alive(name, "its etcd member answers")
 		}
 	}
-	first := map[string]string{}
+	// Watch the Leases of the Nodes that are not down, for at most heartbeatWait.
+	renewTimes := map[string]string{}
 	began := time.Now()
 	for range kube.Attempts(ctx, heartbeatWait/5) {
-		ready := false
+		anyNodeUp := false
 		for _, name := range names {
 			node, err := kube.Get[kubeobj.Node](ctx, a, "node", name)
 			if err != nil {
@@ -49,12 +50,13 @@ func CheckDead(ctx context.Context, a *kube.Client, names []string) error {
 			if err != nil {
 				return err
 			}
-			if earlier, seen := first[name]; seen && earlier != renewed {
+			if earlier, seen := renewTimes[name]; seen && earlier != renewed {
 				return alive(name, "its kubelet renews its Lease")
 			}
-			first[name], ready = renewed, true
+			renewTimes[name] = renewed
+			anyNodeUp = true
 		}
-		if !ready || time.Since(began) > heartbeatWait {
+		if !anyNodeUp || time.Since(began) > heartbeatWait {
 			return nil
 		}
 	}

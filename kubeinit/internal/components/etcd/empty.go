@@ -16,8 +16,8 @@ var ErrEmpty = cli.Hint(errors.New("the etcd snapshot lacks the cluster's object
 // namespaces, Nodes and the ConfigMap of the CA again, but none of these objects.
 var installationKeys = []string{kubeadmKey, "/registry/clusterrolebindings/kubeadm:kubelet-bootstrap"}
 
-// keyScanner searches a stream for installationKeys. ReadContents needs random access, and kubeinit may lack the private key
-// to read a backup again.
+// keyScanner searches a snapshot for installationKeys while the snapshot is downloaded. ReadContents cannot be used there:
+// it needs random access, and kubeinit may lack the private key to read a backup again.
 type keyScanner struct {
 	tail  []byte // the end of the previous write, where a key may begin
 	found bool

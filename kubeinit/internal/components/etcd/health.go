@@ -21,13 +21,13 @@ type Member struct {
 	Name    string `json:"name"`
 	Learner bool   `json:"learner,omitempty"`
 	Answers bool   `json:"answers"`
-	// Alarms are as etcd words them. Each member reports the alarms of all members.
+	// Alarms are in etcd's own wording. Each member reports the alarms of all members.
 	Alarms []string `json:"alarms,omitempty"`
 	Size   int64    `json:"size,omitempty"`
 	InUse  int64    `json:"inUse,omitempty"`
 	Quota  int64    `json:"quota,omitempty"`
 
-	state memberState
+	state memberState // zero unless Answers is set
 }
 
 // NoSpace is in the alarm of a member that has reached its quota. etcd then refuses all writes.
@@ -47,7 +47,10 @@ func ReadMembers(ctx context.Context, a *kube.Client, plane host.Host) ([]Member
 		m := Member{ID: strconv.FormatUint(info.ID, 16), Name: info.Name, Learner: info.IsLearner}
 		if at := slices.IndexFunc(e.statuses, func(s memberState) bool { return s.ID == info.ID }); at >= 0 {
 			s := e.statuses[at]
-			m.Answers, m.Alarms, m.Size, m.InUse, m.Quota, m.state = true, s.Alarms, s.Size, s.InUse, s.Quota, s
+			m.Answers = true
+			m.state = s
+			m.Alarms = s.Alarms
+			m.Size, m.InUse, m.Quota = s.Size, s.InUse, s.Quota
 			if m.Quota <= 0 {
 				m.Quota = defaultQuota
 			}
@@ -58,10 +61,13 @@ func ReadMembers(ctx context.Context, a *kube.Client, plane host.Host) ([]Member
 	return all, nil
 }
 
-// Defragment returns the free pages of each member's database to its file system, one member at a time and the leader
-// last. If etcd has reached its quota, Defragment first compacts the history, which the API server cannot do then, and
-// finally clears the alarm (etcd, Maintenance, Space quota). It also sets the inventory's quota then, because apply needs
-// an etcd that accepts writes.
+// Defragment returns the free pages of each member's database to its file system, one member at a time and the leader last.
+//
+// If etcd has reached its quota, Defragment does three more things (etcd, Maintenance, Space quota):
+//
+//   - It first compacts the history, which the API server cannot do then.
+//   - It sets the inventory's quota, because apply needs an etcd that accepts writes.
+//   - It finally clears the alarm, if every database is smaller than its quota.
 func Defragment(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, log func(line string)) error {
 	a := kube.NewClient(inv, hosts, "")
 	plane, err := a.Plane(ctx)
@@ -72,13 +78,9 @@ func Defragment(ctx context.Context, inv *inventory.Inventory, hosts map[string]
 	if err != nil {
 		return err
 	}
-	full := false
-	for _, m := range members {
-		// A member serves no request while it is defragmented, and "alarm disarm" would also clear CORRUPT.
-		if !m.Answers || slices.ContainsFunc(m.Alarms, func(alarm string) bool { return !strings.Contains(alarm, NoSpace) }) {
-			return cli.Hint(fmt.Errorf("the etcd member %s is not healthy; nothing was changed", m.Name), "kubeinit status names the cause")
-		}
-		full = full || len(m.Alarms) > 0
+	full, err := checkDefragmentable(members)
+	if err != nil {
+		return err
 	}
 	etcdctl := func(m Member, args ...string) error {
 		_, err := plane.Run(ctx, withoutTimeout(a.EtcdctlCommandOn(m.Name, append([]string{"--command-timeout=10m"}, args...)...)))
@@ -101,12 +103,8 @@ func Defragment(ctx context.Context, inv *inventory.Inventory, hosts map[string]
 		}
 	}
 	if full && inv.Cluster.Etcd.Quota > 0 {
-		flags := kubeadm.Cluster{EtcdQuota: inv.Cluster.Etcd.Quota}.EtcdFlags()
-		for _, of := range inv.With(inventory.ControlPlane) {
-			log(fmt.Sprintf("%s: restarting etcd unless it has the quota of %d MiB", of.Name, inv.Cluster.Etcd.Quota>>20))
-			if err := (&etcdTimers{of: of, flags: flags}).set(ctx, hosts[of.Name]); err != nil {
-				return err
-			}
+		if err := setQuota(ctx, inv, hosts, log); err != nil {
+			return err
 		}
 	}
 	// The API learns of a restarted pod some seconds after the member serves again.
@@ -127,4 +125,29 @@ func Defragment(ctx context.Context, inv *inventory.Inventory, hosts map[string]
 		return errors.Join(errs...)
 	}
 	return kube.Poll(ctx, kube.ReadyTimeout, func() error { return etcdctl(members[0], "alarm", "disarm") })
+}
+
+// checkDefragmentable returns an error if a member does not answer, or has another alarm than NoSpace. A member serves no request
+// while it is defragmented, and "alarm disarm" would also clear CORRUPT. full reports whether etcd has reached its quota.
+func checkDefragmentable(members []Member) (full bool, err error) {
+	isOtherAlarm := func(alarm string) bool { return !strings.Contains(alarm, NoSpace) }
+	for _, m := range members {
+		if !m.Answers || slices.ContainsFunc(m.Alarms, isOtherAlarm) {
+			return false, cli.Hint(fmt.Errorf("the etcd member %s is not healthy; nothing was changed", m.Name), "kubeinit status names the cause")
+		}
+		full = full || len(m.Alarms) > 0
+	}
+	return full, nil
+}
+
+// setQuota gives one member after another the inventory's quota. A member with another quota restarts.
+func setQuota(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, log func(line string)) error {
+	flags := kubeadm.Cluster{EtcdQuota: inv.Cluster.Etcd.Quota}.EtcdFlags()
+	for _, entry := range inv.With(inventory.ControlPlane) {
+		log(fmt.Sprintf("%s: restarting etcd unless it has the quota of %d MiB", entry.Name, inv.Cluster.Etcd.Quota>>20))
+		if err := (&etcdTimers{entry: entry, flags: flags}).set(ctx, hosts[entry.Name]); err != nil {
+			return err
+		}
+	}
+	return nil
 }

@@ -16,13 +16,12 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
 )
 
-// leader moves etcd's leadership to the chosen member: the one with the lowest latency to the
-// others, because a write takes a round trip from the leader to its nearest follower. This is
-// a preference: if the member cannot lead, the step only warns. After an election, the next
-// run moves leadership back.
+// leader is the action that moves etcd's leadership to the chosen member. That member has the lowest latency to the
+// others, because a write takes a round trip from the leader to its nearest follower. The choice is only
+// a preference: if the member cannot lead, the step only warns. After an election, the next run moves leadership back.
 type leader struct {
 	api    *kube.Client
-	wanted string // host
+	wanted string // the host of the chosen member
 	warn   func(string)
 
 	mu          sync.Mutex // guards lastWarning
@@ -44,7 +43,8 @@ const (
 // String is the title of the step.
 func (l *leader) String() string { return "etcd leader" }
 
-// Observe reads the current leader.
+// Observe reports a change if the chosen member does not lead. If that member cannot lead, and does not join in this
+// run either, Observe only warns.
 func (l *leader) Observe(ctx context.Context, _ host.Host) ([]phase.Change, error) {
 	plane, err := l.api.Plane(ctx)
 	if errors.Is(err, kube.ErrNoCluster) {
@@ -56,22 +56,22 @@ func (l *leader) Observe(ctx context.Context, _ host.Host) ([]phase.Change, erro
 	if err != nil {
 		return nil, err
 	}
-	e, err := readClusterState(ctx, l.api, plane)
+	state, err := readClusterState(ctx, l.api, plane)
 	if err != nil {
 		return nil, err
 	}
-	if reason := e.cannotLead(l.wanted); reason != "" {
-		if yet, err := l.joinPending(ctx); err != nil || !yet {
+	if reason := state.cannotLead(l.wanted); reason != "" {
+		if pending, err := l.joinPending(ctx); err != nil || !pending {
 			fix := "kubeinit status"
-			if e.id(l.wanted) == 0 {
+			if state.id(l.wanted) == 0 {
 				fix = "kubeinit apply --redecide chooses another"
 			}
 			l.warnOnce(fmt.Sprintf("%s should be the etcd leader but is not: %s; %s", l.wanted, reason, fix))
 			return nil, err
 		}
 	}
-	if leads := e.leader(); leads != l.wanted {
-		return []phase.Change{{What: l.String(), From: leads, To: l.wanted}}, nil
+	if current := state.leader(); current != l.wanted {
+		return []phase.Change{{What: l.String(), From: current, To: l.wanted}}, nil
 	}
 	return nil, nil
 }
@@ -89,7 +89,7 @@ func (l *leader) joinPending(ctx context.Context) (bool, error) {
 	return false, err
 }
 
-// warnOnce does not repeat the previous warning.
+// warnOnce warns, unless text equals the previous warning.
 func (l *leader) warnOnce(text string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -122,28 +122,29 @@ func (l *leader) Apply(ctx context.Context, _ host.Host, log func(string)) error
 	return ctx.Err()
 }
 
-// transfer makes one attempt. refusal is the leader's reason if it declined.
+// transfer asks the current leader once to hand over to the chosen member. refusal is a failure that is worth a retry: etcd
+// has no leader, or the leader has declined. Both results are also nil if the chosen member leads already, or cannot lead.
 func (l *leader) transfer(ctx context.Context, plane host.Host, log func(string)) (refusal, err error) {
-	e, err := readClusterState(ctx, l.api, plane)
+	state, err := readClusterState(ctx, l.api, plane)
 	if err != nil {
 		return nil, err
 	}
-	leads := e.leader()
+	current := state.leader()
 	switch {
-	case leads == "":
+	case current == "":
 		return errors.New("etcd has no leader now"), nil
-	case leads == l.wanted || e.cannotLead(l.wanted) != "":
+	case current == l.wanted || state.cannotLead(l.wanted) != "":
 		return nil, nil
 	}
-	log(fmt.Sprintf("transferring leadership from %s to %s", leads, l.wanted))
-	_, err = plane.Run(ctx, l.api.EtcdctlCommandOn(leads, "move-leader", strconv.FormatUint(e.id(l.wanted), 16)))
+	log(fmt.Sprintf("transferring leadership from %s to %s", current, l.wanted))
+	_, err = plane.Run(ctx, l.api.EtcdctlCommandOn(current, "move-leader", strconv.FormatUint(state.id(l.wanted), 16)))
 	if exit, ran := errors.AsType[*host.ExitError](err); ran {
 		return exit, nil
 	}
 	return nil, err
 }
 
-// Verify waits until the member leads, or cannot.
+// Verify waits until the chosen member leads, or cannot lead. If another member still leads after leaderWait, Verify only warns.
 func (l *leader) Verify(ctx context.Context, h host.Host) error {
 	began := time.Now()
 	for range kube.Attempts(ctx, leaderPause) {

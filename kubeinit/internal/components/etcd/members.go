@@ -22,7 +22,7 @@ func PeerURL(address netip.Addr) string {
 // clusterState is the state that the etcd members report.
 type clusterState struct {
 	members  []memberInfo
-	statuses []memberState // of the members that respond
+	statuses []memberState // only the members that respond have a status
 }
 
 // memberInfo is an entry of the member list.
@@ -34,12 +34,12 @@ type memberInfo struct {
 
 // memberState is the status of one member.
 type memberState struct {
-	ID     uint64   // of the member
-	Leader uint64   // 0: none
-	Term   uint64   // the latest Raft term that it knows
+	ID     uint64
+	Leader uint64   // the ID of the leader, or 0 if the member knows no leader
+	Term   uint64   // the latest Raft term that the member knows
 	Alarms []string // such as NOSPACE
 
-	Size, InUse, Quota int64 // of the database, in bytes; etcd 3.5 reports no quota
+	Size, InUse, Quota int64 // the sizes of the database, in bytes; etcd 3.5 reports no quota
 	Revision           int64
 }
 
@@ -53,10 +53,12 @@ func readClusterState(ctx context.Context, a *kube.Client, plane host.Host) (e c
 		return e, fmt.Errorf("%s: etcdctl member list: %w", plane.Name(), err)
 	}
 	out, err = a.Etcdctl(ctx, plane, "endpoint", "status", "--cluster", "-w", "json")
-	if exit, ran := errors.AsType[*host.ExitError](err); err != nil && (!ran || exit.Code != 1 || strings.TrimSpace(out.Stdout) == "") {
+	// If some members do not respond, etcdctl exits with status 1 and still prints the other members.
+	exit, ran := errors.AsType[*host.ExitError](err)
+	partialAnswer := ran && exit.Code == 1 && strings.TrimSpace(out.Stdout) != ""
+	if err != nil && !partialAnswer {
 		return e, err
 	}
-	// Exit status 1 with output: some members did not respond.
 	if e.statuses, err = parseStatuses([]byte(out.Stdout)); err != nil {
 		return e, fmt.Errorf("%s: etcdctl endpoint status: %w", plane.Name(), err)
 	}
@@ -76,7 +78,8 @@ func parseMembers(text []byte) ([]memberInfo, error) {
 	ids, names := map[uint64]bool{}, map[string]bool{}
 	for _, m := range list.Members {
 		// A member that was added and has not started has no name.
-		if m.ID == 0 || ids[m.ID] || m.Name != "" && names[m.Name] {
+		duplicateName := m.Name != "" && names[m.Name]
+		if m.ID == 0 || ids[m.ID] || duplicateName {
 			return nil, fmt.Errorf("member %x %q is a duplicate or has no ID", m.ID, m.Name)
 		}
 		ids[m.ID], names[m.Name] = true, true
@@ -125,7 +128,7 @@ func (e clusterState) id(name string) uint64 {
 	return 0
 }
 
-// cannotLead says why a member cannot lead; empty if it can.
+// cannotLead returns the reason why the named member cannot lead, or "" if it can lead.
 func (e clusterState) cannotLead(name string) string {
 	at := slices.IndexFunc(e.members, func(m memberInfo) bool { return m.Name == name })
 	if at < 0 {
@@ -136,7 +139,7 @@ func (e clusterState) cannotLead(name string) string {
 	}
 	for _, s := range e.statuses {
 		switch {
-		case s.ID != e.members[at].ID:
+		case s.ID != e.members[at].ID: // the status of another member
 		case len(s.Alarms) > 0:
 			return "it reports " + strings.Join(s.Alarms, ", ")
 		default:

@@ -40,8 +40,6 @@ func RemoveMember(ctx context.Context, a *kube.Client, name string, address neti
 	if _, err := others.Plane(ctx); err != nil {
 		return err
 	}
-	// A member that was added and has not started has no name.
-	peer := ", " + PeerURL(address) + ", "
 	err := kube.Poll(ctx, removeWait, func() error {
 		plane, err := others.Plane(ctx)
 		if err != nil {
@@ -53,8 +51,8 @@ func RemoveMember(ctx context.Context, a *kube.Client, name string, address neti
 			return err
 		}
 		for _, line := range members {
-			if fields := strings.Split(line, ", "); len(fields) > 2 && (fields[2] == name || fields[2] == "" && strings.Contains(line, peer)) {
-				_, err = others.Etcdctl(ctx, plane, "member", "remove", fields[0])
+			if id, matches := matchMemberLine(line, name, address); matches {
+				_, err = others.Etcdctl(ctx, plane, "member", "remove", id)
 			}
 		}
 		return err
@@ -63,6 +61,18 @@ func RemoveMember(ctx context.Context, a *kube.Client, name string, address neti
 		return fmt.Errorf("remove etcd member %s: %w", name, err)
 	}
 	return nil
+}
+
+// matchMemberLine reports whether a line of "etcdctl member list" describes the host with a name and an address, and returns
+// the member's ID. A line begins with the ID, the status, the name and the peer URL.
+func matchMemberLine(line, name string, address netip.Addr) (id string, matches bool) {
+	fields := strings.Split(line, ", ")
+	if len(fields) <= 2 {
+		return "", false
+	}
+	// A member that was added and has not started has no name, so only its peer URL identifies it.
+	unstarted := fields[2] == "" && strings.Contains(line, ", "+PeerURL(address)+", ")
+	return fields[0], fields[2] == name || unstarted
 }
 
 // IsMember reports whether a host is a member of the etcd cluster that serves the API.

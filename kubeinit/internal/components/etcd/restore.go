@@ -31,33 +31,34 @@ type Restore struct {
 	Inventory *inventory.Inventory
 	// Hosts are the reachable hosts, including every control plane that is not dead.
 	Hosts map[string]host.Host
-	// Dead are control planes that will not come back as they are.
+	// Dead are control planes that will not come back with their data.
 	Dead []string
 	// Snapshot is what CheckSnapshot returned.
 	Snapshot action.Content
-	// Keys is the snapshot's encryption.File. With nil, the control planes keep theirs.
+	// Keys is the encryption.File that belongs to the snapshot. If Keys is nil, the control planes keep their own file.
 	Keys []byte
 }
 
-// restoreRun is a Restore in progress. A host's progress is recorded by a directory in etcd's
-// data directory, named after snapshot and members: it holds the new data, then is empty, and
-// is finally removed.
+// restoreRun is a Restore in progress. This file plans its steps, and restore_host.go has what each step does on a host.
+//
+// The directory kubeinit-restore-ID in etcd's data directory records the progress of a host. It first holds the new
+// data (restorePrepared), is empty once the new data is in place (restoreSwitched), and is finally removed (restoreNone).
 type restoreRun struct {
 	Restore
-	id      string
-	cluster string // --initial-cluster
-	members []restoreMember
-	api     *kube.Client
+	id             string // a hash of the snapshot and the members, so that only the same restore resumes
+	initialCluster string // the value of etcd's --initial-cluster
+	members        []restoreMember
+	api            *kube.Client
 	// revision is approximately the first revision of the new etcd.
 	revision int64
 }
 
 // restoreMember is a member of the new etcd.
 type restoreMember struct {
-	of         *inventory.Host
-	h          host.Host
-	name, peer string // as its manifest has them
-	finished   bool   // an earlier run did everything here
+	entry      *inventory.Host
+	host       host.Host
+	name, peer string // the member's name and peer URL, from its manifest
+	finished   bool   // an earlier run has completed all steps on this host
 }
 
 var (
@@ -68,34 +69,36 @@ var (
 // Steps inspects the control planes and returns the steps. An interrupted restore of the same
 // snapshot on the same members resumes.
 func (r Restore) Steps(ctx context.Context) ([]phase.Step, error) {
-	x := &restoreRun{Restore: r, api: kube.NewClient(r.Inventory, r.Hosts, "")}
+	run := &restoreRun{Restore: r, api: kube.NewClient(r.Inventory, r.Hosts, "")}
 	var peers []string
-	for _, of := range r.Inventory.With(inventory.ControlPlane) {
-		h := r.Hosts[of.Name]
-		if h == nil || slices.Contains(r.Dead, of.Name) {
+	for _, entry := range r.Inventory.With(inventory.ControlPlane) {
+		h := r.Hosts[entry.Name]
+		if h == nil || slices.Contains(r.Dead, entry.Name) {
 			continue
 		}
-		m, err := readRestoreMember(ctx, of, h)
+		m, err := readRestoreMember(ctx, entry, h)
 		if errors.Is(err, fs.ErrNotExist) {
-			continue // it has yet to join
+			continue // this control plane has yet to join
 		}
 		if err != nil {
 			return nil, err
 		}
-		x.members, peers = append(x.members, m), append(peers, m.name+"="+m.peer)
+		run.members = append(run.members, m)
+		peers = append(peers, m.name+"="+m.peer)
 	}
-	if len(x.members) == 0 {
-		return nil, cli.Hint(errors.New("no reachable control plane has an etcd member"), "kubeinit restore rebuilds a control plane from a file of kubeinit backup")
+	if len(run.members) == 0 {
+		return nil, cli.Hint(errors.New("no reachable control plane has an etcd member"),
+			"kubeinit restore rebuilds a control plane from a file of kubeinit backup")
 	}
-	if err := x.checkKeys(ctx); err != nil {
+	if err := run.checkKeys(ctx); err != nil {
 		return nil, err
 	}
-	x.cluster = strings.Join(peers, ",")
-	x.id = fmt.Sprintf("%.12x", sha256.Sum256([]byte(r.Snapshot.SHA256+" "+x.cluster)))
-	if err := x.findFinished(ctx); err != nil {
+	run.initialCluster = strings.Join(peers, ",")
+	run.id = fmt.Sprintf("%.12x", sha256.Sum256([]byte(r.Snapshot.SHA256+" "+run.initialCluster)))
+	if err := run.readProgress(ctx); err != nil {
 		return nil, err
 	}
-	return x.steps(), nil
+	return run.steps(), nil
 }
 
 // checkKeys refuses a snapshot whose Secrets an API server could not decrypt.
@@ -106,26 +109,31 @@ func (r *restoreRun) checkKeys(ctx context.Context) error {
 	}
 	defer from.Close()
 	key, err := encryption.NewestKey(from)
-	if err != nil || key == 0 && r.Keys == nil {
+	unencrypted := key == 0 && r.Keys == nil
+	if err != nil || unencrypted {
 		return err
 	}
 	for _, m := range r.members {
-		text, err := m.h.ReadFile(ctx, encryption.File)
+		text, err := m.host.ReadFile(ctx, encryption.File)
 		if errors.Is(err, fs.ErrNotExist) {
-			return cli.Hint(fmt.Errorf("the snapshot's Secrets are encrypted, and %s has no %s", m.of.Name, encryption.File),
+			return cli.Hint(fmt.Errorf("the snapshot's Secrets are encrypted, and %s has no %s", m.entry.Name, encryption.File),
 				"set encryptSecrets: true in the inventory, run kubeinit apply, then kubeinit restore with a file of kubeinit backup")
 		}
 		if err != nil {
 			return err
 		}
+		// The host's own keys matter only if r.Keys does not replace them.
 		if err := encryption.CheckKey(text, key); err != nil && r.Keys == nil {
-			return cli.Hint(fmt.Errorf("%s: %w", m.of.Name, err), "the key was rotated; use kubeinit restore with a file of kubeinit backup, which holds its own keys")
+			return cli.Hint(fmt.Errorf("%s: %w", m.entry.Name, err),
+				"the key was rotated; use kubeinit restore with a file of kubeinit backup, which holds its own keys")
 		}
 	}
 	return nil
 }
 
-func readRestoreMember(ctx context.Context, of *inventory.Host, h host.Host) (restoreMember, error) {
+// readRestoreMember reads the name and the peer URL of a member from its manifest, which an interrupted restore may have
+// parked. The error matches fs.ErrNotExist if the host has no member.
+func readRestoreMember(ctx context.Context, entry *inventory.Host, h host.Host) (restoreMember, error) {
 	text, err := h.ReadFile(ctx, manifestFile)
 	if errors.Is(err, fs.ErrNotExist) {
 		text, err = h.ReadFile(ctx, parkedManifest("etcd"))
@@ -137,7 +145,7 @@ func readRestoreMember(ctx context.Context, of *inventory.Host, h host.Host) (re
 	if name == nil || peer == nil {
 		return restoreMember{}, fmt.Errorf("%s: %s is not as kubeadm writes it: it has no --name or --initial-advertise-peer-urls", h.Name(), manifestFile)
 	}
-	return restoreMember{of: of, h: h, name: string(name[1]), peer: string(peer[1])}, nil
+	return restoreMember{entry: entry, host: h, name: string(name[1]), peer: string(peer[1])}, nil
 }
 
 // parkedManifest is where the manifest of a stopped static pod is kept. Certificate renewal
@@ -151,8 +159,8 @@ const (
 	restoreSwitched = "switched" // the new data is in its place
 )
 
-// stateScript prints a host's progress, which of the two manifests are in place, and whether a
-// pod without one has yet to exit.
+// stateScript prints a host's progress. For etcd and the API server, it then prints the pod's name if the manifest is in
+// place, or "stopping" if the manifest is gone and the process has yet to exit. Last, it prints the recorded revision, if any.
 const stateScript = kube.ProcessesFunc + `dir=$2/kubeinit-restore-$3
 if [ ! -d "$dir" ]; then echo none; elif [ -e "$dir/member" ]; then echo prepared; else echo switched; fi
 for p in etcd kube-apiserver; do
@@ -160,19 +168,21 @@ for p in etcd kube-apiserver; do
 done
 [ ! -e "$dir.revision" ] || cat "$dir.revision"`
 
-// script returns a shell command with the control plane's directories and the restore's ID as
-// arguments.
+// script returns the command that runs a shell script. The script gets kubeadm's directory as $1, etcd's data directory
+// as $2, the ID of the restore as $3, and then the arguments in more.
 func (r *restoreRun) script(name, text string, more ...string) host.Command {
 	return host.Command{Args: append([]string{"sh", "-c", text, "kubeinit-" + name, kube.Dir, kube.EtcdData, r.id}, more...)}
 }
 
-func (r *restoreRun) state(ctx context.Context, h host.Host) (state string, runs []string, err error) {
-	state, runs, _, err = r.look(ctx, h)
-	return state, runs, err
+// state is stateAndRevision without the revision.
+func (r *restoreRun) state(ctx context.Context, h host.Host) (state string, activePods []string, err error) {
+	state, activePods, _, err = r.stateAndRevision(ctx, h)
+	return state, activePods, err
 }
 
-// look also returns the revision that an earlier run has chosen, 0 if there is none.
-func (r *restoreRun) look(ctx context.Context, h host.Host) (state string, runs []string, revision int64, err error) {
+// stateAndRevision runs stateScript on a host. state is restoreNone, restorePrepared or restoreSwitched. activePods has the
+// script's word for each pod that has not stopped. revision is the revision that an earlier run has chosen, or 0.
+func (r *restoreRun) stateAndRevision(ctx context.Context, h host.Host) (state string, activePods []string, revision int64, err error) {
 	out, err := h.Run(ctx, r.script("restore-state", stateScript))
 	words := strings.Fields(out.Stdout)
 	if err != nil || len(words) == 0 {
@@ -183,39 +193,45 @@ func (r *restoreRun) look(ctx context.Context, h host.Host) (state string, runs 
 			revision = n
 			continue
 		}
-		runs = append(runs, w)
+		activePods = append(activePods, w)
 	}
-	return words[0], runs, revision, nil
+	return words[0], activePods, revision, nil
 }
 
-// findFinished marks the members that an earlier run completed. No member switches before all
-// are prepared, so if one has switched and none is still prepared, those in neither state have
-// finished.
-func (r *restoreRun) findFinished(ctx context.Context) error {
+// readProgress reads how far an earlier run has come. It chooses the revision, and marks the members that the earlier run
+// has completed.
+//
+// restoreNone means either "not started" or "finished". No member switches before all members are prepared. So if some member
+// has switched and no member is still prepared, the members in restoreNone have finished.
+func (r *restoreRun) readProgress(ctx context.Context) error {
 	states, revisions := make([]string, len(r.members)), make([]int64, len(r.members))
 	for i, m := range r.members {
 		var err error
-		if states[i], _, revisions[i], err = r.look(ctx, m.h); err != nil {
+		if states[i], _, revisions[i], err = r.stateAndRevision(ctx, m.host); err != nil {
 			return err
 		}
 	}
-	r.chooseRevision(slices.ContainsFunc(states, func(s string) bool { return s != restoreNone }), revisions)
+	begun := slices.ContainsFunc(states, func(s string) bool { return s != restoreNone })
+	r.chooseRevision(begun, revisions)
+	allSwitched := slices.Contains(states, restoreSwitched) && !slices.Contains(states, restorePrepared)
 	for i := range r.members {
-		r.members[i].finished = states[i] == restoreNone && slices.Contains(states, restoreSwitched) && !slices.Contains(states, restorePrepared)
+		r.members[i].finished = allSwitched && states[i] == restoreNone
 	}
 	return nil
 }
 
-// steps returns the steps in dependency order.
+// steps returns the steps in dependency order. Each stage waits until the previous stage is complete on all hosts.
 func (r *restoreRun) steps() []phase.Step {
 	var out []phase.Step
+	// add appends a step for one host, and returns the ID of the step.
 	add := func(m restoreMember, name string, a *restoreStep, needs []string) string {
-		a.r, a.of = r, m
-		s := phase.Step{ID: fmt.Sprintf("%s/%s/%s", phase.Restore, m.of.Name, name), Phase: phase.Restore, Host: m.of.Name, Action: a, Needs: needs}
-		out = append(out, s)
-		return s.ID
+		a.run, a.member = r, m
+		id := fmt.Sprintf("%s/%s/%s", phase.Restore, m.entry.Name, name)
+		out = append(out, phase.Step{ID: id, Phase: phase.Restore, Host: m.entry.Name, Action: a, Needs: needs})
+		return id
 	}
-	each := func(name string, a restoreStep, needs []string) (ids []string) {
+	// addForMembers appends a copy of a step for each member, and returns the IDs of the steps.
+	addForMembers := func(name string, a restoreStep, needs []string) (ids []string) {
 		for _, m := range r.members {
 			own := a
 			ids = append(ids, add(m, name, &own, needs))
@@ -223,49 +239,60 @@ func (r *restoreRun) steps() []phase.Step {
 		return ids
 	}
 	content := fmt.Sprintf("from a snapshot of %d bytes, sha256 %.16s…", r.Snapshot.Size, r.Snapshot.SHA256)
-	last := each("data", restoreStep{what: "new etcd data", to: content, done: r.prepared, do: r.prepare}, nil)
-	last = each("stop", restoreStep{what: "API server and etcd", from: "running", to: "stopped", done: r.stopped, do: r.stop}, last)
-	last = each("switch", restoreStep{what: "etcd data", destroys: "all API changes made after the snapshot", to: "restored; the old data is kept in " + beforeDir, done: r.switched, do: r.exchange}, last)
-	last = each("etcd", restoreStep{what: "etcd", to: "a new cluster of " + r.names(), done: r.runs("etcd"), do: r.start("etcd")}, last)
-	last = each("api", restoreStep{what: "API server", to: "running", done: r.runs("kube-apiserver"), do: r.serve}, last)
+	last := addForMembers("data", restoreStep{what: "new etcd data", to: content, done: r.prepared, do: r.prepare}, nil)
+	last = addForMembers("stop", restoreStep{what: "API server and etcd", from: "running", to: "stopped", done: r.stopped, do: r.stop}, last)
+	last = addForMembers("switch", restoreStep{
+		what: "etcd data", destroys: "all API changes made after the snapshot", to: "restored; the old data is kept in " + beforeDir,
+		done: r.switched, do: r.switchData,
+	}, last)
+	last = addForMembers("etcd", restoreStep{
+		what: "etcd", to: "a new cluster of " + r.memberNames(), done: r.started("etcd"), do: r.start("etcd"),
+	}, last)
+	last = addForMembers("api", restoreStep{what: "API server", to: "running", done: r.started("kube-apiserver"), do: r.startAPIServer}, last)
+	apiSteps := last
 	for _, h := range r.Inventory.Nodes() {
 		if r.Hosts[h.Name] != nil && !slices.Contains(r.Dead, h.Name) {
-			last = append(last, add(restoreMember{of: h, h: r.Hosts[h.Name]}, "kubelet", &restoreStep{what: "kubelet", to: "restarted", do: kube.RestartKubelet}, last[:len(r.members)]))
+			node := restoreMember{entry: h, host: r.Hosts[h.Name]}
+			last = append(last, add(node, "kubelet", &restoreStep{what: "kubelet", to: "restarted", do: kube.RestartKubelet}, apiSteps))
 		}
 	}
-	nodes := restoreStep{what: "control-plane nodes", to: r.names(), do: r.updateNodes}
+	nodes := restoreStep{what: "control-plane nodes", to: r.memberNames(), do: r.updateNodes}
 	if len(r.Dead) > 0 {
 		nodes.to += ", without " + strings.Join(r.Dead, " and ")
 	}
 	last = []string{add(r.members[0], "nodes", &nodes, last)}
-	each("end", restoreStep{what: "restore", to: "finished", do: r.end}, last)
+	addForMembers("end", restoreStep{what: "restore", to: "finished", do: r.end}, last)
 	return out
 }
 
-func (r *restoreRun) names() string {
+// memberNames returns the host names of the members, separated by commas.
+func (r *restoreRun) memberNames() string {
 	var names []string
 	for _, m := range r.members {
-		names = append(names, m.of.Name)
+		names = append(names, m.entry.Name)
 	}
 	return strings.Join(names, ", ")
 }
 
-// restoreStep is one step of a restore.
+// restoreStep is the action for one step of a restore on one host.
 type restoreStep struct {
-	r              *restoreRun
-	of             restoreMember
+	run    *restoreRun
+	member restoreMember
+	// what, from, to and destroys are the fields of the phase.Change that Observe reports.
 	what, from, to string
 	destroys       string
-	done           func(ctx context.Context, h host.Host) (bool, error) // nil: pending until the restore has finished
-	do             func(ctx context.Context, h host.Host, log func(string)) error
+	// done reports whether the host has completed the step. If done is nil, the step is pending until the restore has finished.
+	done func(ctx context.Context, h host.Host) (bool, error)
+	// do carries out the step.
+	do func(ctx context.Context, h host.Host, log func(string)) error
 }
 
 // String names what changes.
 func (s *restoreStep) String() string { return s.what }
 
-// Observe says what is left to do.
+// Observe reports the step's change, unless the host has completed the step.
 func (s *restoreStep) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
-	if s.of.finished {
+	if s.member.finished {
 		return nil, nil
 	}
 	if s.done != nil {
@@ -276,7 +303,7 @@ func (s *restoreStep) Observe(ctx context.Context, h host.Host) ([]phase.Change,
 	return []phase.Change{{What: s.what, From: s.from, To: s.to, Destroys: s.destroys}}, nil
 }
 
-// Apply does it.
+// Apply carries out the step. An error without a hint gets the hint that the restore can be resumed.
 func (s *restoreStep) Apply(ctx context.Context, h host.Host, log func(string)) error {
 	if _, err := journal.From(ctx); err != nil {
 		return err
@@ -297,7 +324,7 @@ func scriptError(err error) error {
 	return err
 }
 
-// Verify observes again.
+// Verify observes again. A step without done cannot be verified.
 func (s *restoreStep) Verify(ctx context.Context, h host.Host) error {
 	if s.done == nil {
 		return nil

@@ -16,16 +16,18 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
 
+// prepared reports whether a host has the new data, beside the old data or in its place.
 func (r *restoreRun) prepared(ctx context.Context, h host.Host) (bool, error) {
 	state, _, err := r.state(ctx, h)
 	return state == restorePrepared || state == restoreSwitched, err
 }
 
-// minRevisionBump is the minimum by which the new etcd's revision exceeds the snapshot's, so
-// that API watchers notice the change. Kubernetes' documentation advises this value (Operating
-// etcd clusters, Restoring); it is more than a cluster writes in a month. It is not enough if
-// an older snapshot is restored after a newer one: a watcher such as kube-proxy has seen a
-// higher revision and stalls until etcd reaches it. Revisions therefore start at the current
+// minRevisionBump is the minimum by which the new etcd's revision exceeds the snapshot's, so that API watchers notice
+// the change. Kubernetes' documentation advises this value (Operating etcd clusters, Restoring); it is more than a
+// cluster writes in a month.
+//
+// The bump alone is not enough if an older snapshot is restored after a newer snapshot: a watcher such as kube-proxy has
+// seen a higher revision, and stalls until etcd reaches that revision. Revisions therefore start at the current
 // time in milliseconds, which grows faster than any cluster writes.
 const minRevisionBump = 1_000_000_000
 
@@ -33,8 +35,9 @@ const minRevisionBump = 1_000_000_000
 // prepared yet.
 const revisionTTL = time.Hour
 
-// chooseRevision takes the revision that an earlier run began with: it has to be the same on
-// all members.
+// chooseRevision sets r.revision, which has to be the same on all members. earlier has the revisions that an interrupted run
+// has recorded on the members, with 0 for none. Such a revision is reused if it is younger than revisionTTL, or if begun
+// says that a member is prepared or has switched. Otherwise the revision is the current time in milliseconds.
 func (r *restoreRun) chooseRevision(begun bool, earlier []int64) {
 	now := time.Now().UnixMilli()
 	r.revision = now
@@ -46,7 +49,8 @@ func (r *restoreRun) chooseRevision(begun bool, earlier []int64) {
 	}
 }
 
-// prepareScript unpacks the snapshot for one member, and removes what abandoned restores left.
+// prepareScript unpacks the snapshot for one member, and removes what abandoned restores left. After the arguments of
+// restoreRun.script, $4 is the member's name, $5 its peer URL, $6 the initial cluster, $7 the revision and $8 minRevisionBump.
 const prepareScript = etcdTools + `set -eu
 dir=$2/kubeinit-restore-$3 new=$2/kubeinit-new
 umask 077
@@ -63,8 +67,9 @@ sync
 mv "$new" "$dir"
 `
 
+// prepare records the revision on a host, uploads the snapshot, and unpacks it beside the data of the running etcd.
 func (r *restoreRun) prepare(ctx context.Context, h host.Host, log func(string)) error {
-	m := r.members[slices.IndexFunc(r.members, func(m restoreMember) bool { return m.h == h })]
+	m := r.members[slices.IndexFunc(r.members, func(m restoreMember) bool { return m.host == h })]
 	// Check the tool before an upload that may take minutes.
 	if _, err := h.Run(ctx, r.script("restore-tool", etcdTools+"trap unmount EXIT\ntool etcdutl")); err != nil {
 		return err
@@ -75,21 +80,23 @@ func (r *restoreRun) prepare(ctx context.Context, h host.Host, log func(string))
 	if err := r.upload(ctx, h, r.Snapshot); err != nil {
 		return err
 	}
-	c := r.script("restore", prepareScript, m.name, m.peer, r.cluster, strconv.FormatInt(r.revision, 10), strconv.Itoa(minRevisionBump))
+	c := r.script("restore", prepareScript, m.name, m.peer, r.initialCluster, strconv.FormatInt(r.revision, 10), strconv.Itoa(minRevisionBump))
 	c.Output = log
 	_, err := host.RunUnit(ctx, h, "restore", c)
 	return err
 }
 
-// stopped is also true once the new data is in place, when the pods run again or are about to.
+// stopped reports whether etcd and the API server have stopped on a host. The result is also true once the new data is
+// in place, because the pods then run again or are about to.
 func (r *restoreRun) stopped(ctx context.Context, h host.Host) (bool, error) {
-	state, runs, err := r.state(ctx, h)
-	return state == restoreSwitched || len(runs) == 0, err
+	state, activePods, err := r.state(ctx, h)
+	return state == restoreSwitched || len(activePods) == 0, err
 }
 
 // stopScript parks the manifests and waits until the processes have exited: they close their
 // ports before they have flushed everything. A process must stay away for three polls: the kubelet
 // still restarts a container that it was killing for a failed liveness probe.
+// $4 is the timeout in seconds, and the further arguments name the pods.
 const stopScript = kube.ProcessesFunc + `set -u
 etc=$1 left=$4
 shift 4
@@ -109,7 +116,7 @@ for p; do
 done
 `
 
-// stop stops the API server first, because it would keep writing until etcd is gone.
+// stop stops the API server and then etcd. The API server comes first, because it would keep writing until etcd is gone.
 func (r *restoreRun) stop(ctx context.Context, h host.Host, log func(string)) error {
 	intent, err := journal.From(ctx)
 	if err != nil {
@@ -126,6 +133,7 @@ func (r *restoreRun) stop(ctx context.Context, h host.Host, log func(string)) er
 	return err
 }
 
+// switched reports whether the new data is in place on a host.
 func (r *restoreRun) switched(ctx context.Context, h host.Host) (bool, error) {
 	state, _, err := r.state(ctx, h)
 	return state == restoreSwitched, err
@@ -134,9 +142,9 @@ func (r *restoreRun) switched(ctx context.Context, h host.Host) (bool, error) {
 // beforeDir is where a member's old data is kept; the name ends with a timestamp.
 const beforeDir = kube.EtcdData + "/kubeinit-before-…"
 
-// exchangeScript can be killed at any point: it moves the old data only while the new data is
-// present.
-const exchangeScript = `set -eu
+// switchScript moves the old data aside, and puts the new data in its place. The script can be killed at any point: it
+// moves the old data only while the new data is present.
+const switchScript = `set -eu
 dir=$2/kubeinit-restore-$3
 [ -e "$dir/member" ] || exit 0
 if [ -e "$2/member" ]; then
@@ -149,19 +157,20 @@ mv "$dir/member" "$2/member"
 sync
 `
 
-func (r *restoreRun) exchange(ctx context.Context, h host.Host, log func(string)) error {
+// switchData installs the snapshot's encryption keys, if there are any, and replaces the old data by the new data.
+func (r *restoreRun) switchData(ctx context.Context, h host.Host, log func(string)) error {
 	if r.Keys != nil {
 		if err := r.replaceKeys(ctx, h); err != nil {
 			return err
 		}
 	}
-	c := r.script("restore-switch", exchangeScript)
+	c := r.script("restore-switch", switchScript)
 	c.Output = log
 	_, err := h.Run(ctx, c)
 	return err
 }
 
-// replaceKeys installs the snapshot's encryption keys. The current ones stay beside the old data,
+// replaceKeys installs the snapshot's encryption keys. The current keys stay beside the old data,
 // which is unreadable without them.
 func (r *restoreRun) replaceKeys(ctx context.Context, h host.Host) error {
 	old, err := h.ReadFile(ctx, encryption.File)
@@ -175,14 +184,15 @@ func (r *restoreRun) replaceKeys(ctx context.Context, h host.Host) error {
 	return h.WriteFile(ctx, encryption.File, r.Keys, 0o600)
 }
 
-// runs says whether the manifest of a pod is back in its place.
-func (r *restoreRun) runs(pod string) func(context.Context, host.Host) (bool, error) {
+// started returns the check whether a pod's manifest is back in its place after the switch to the new data.
+func (r *restoreRun) started(pod string) func(context.Context, host.Host) (bool, error) {
 	return func(ctx context.Context, h host.Host) (bool, error) {
-		state, runs, err := r.state(ctx, h)
-		return state == restoreSwitched && slices.Contains(runs, pod), err
+		state, activePods, err := r.state(ctx, h)
+		return state == restoreSwitched && slices.Contains(activePods, pod), err
 	}
 }
 
+// start returns the function that moves a pod's parked manifest back, so that the kubelet starts the pod.
 func (r *restoreRun) start(pod string) func(context.Context, host.Host, func(string)) error {
 	return func(ctx context.Context, h host.Host, _ func(string)) error {
 		_, err := h.Run(ctx, host.Command{Args: []string{"mv", "-f", parkedManifest(pod), path.Join(kube.Dir, "manifests", pod+".yaml")}})
@@ -190,19 +200,19 @@ func (r *restoreRun) start(pod string) func(context.Context, host.Host, func(str
 	}
 }
 
-func (r *restoreRun) serve(ctx context.Context, h host.Host, log func(string)) error {
+// startAPIServer starts the API server of a host, and waits until it is ready.
+func (r *restoreRun) startAPIServer(ctx context.Context, h host.Host, log func(string)) error {
 	if err := r.start("kube-apiserver")(ctx, h, log); err != nil {
 		return err
 	}
 	return kube.WaitReady(ctx, kube.ReadyTimeout, r.Inventory.Host(h.Name()), h)
 }
 
-// updateNodes removes the nodes that are dead, and gives members that the snapshot does not
-// know as control planes the labels and taint that kubeadm gives them
-// (cmd/kubeadm/app/phases/markcontrolplane).
+// updateNodes deletes the Nodes of the dead hosts. It also gives each member the labels and the taint that kubeadm gives a
+// control plane (cmd/kubeadm/app/phases/markcontrolplane), because the snapshot may not know a member as a control plane.
 func (r *restoreRun) updateNodes(ctx context.Context, h host.Host, log func(string)) error {
 	for _, m := range r.members {
-		if err := kube.WaitReady(ctx, kube.ReadyTimeout, m.of, m.h); err != nil {
+		if err := kube.WaitReady(ctx, kube.ReadyTimeout, m.entry, m.host); err != nil {
 			return err
 		}
 	}
@@ -213,15 +223,16 @@ func (r *restoreRun) updateNodes(ctx context.Context, h host.Host, log func(stri
 	}
 	for _, m := range r.members {
 		if err := kube.Poll(ctx, kube.ReadyTimeout, func() error {
-			_, err := h.Run(ctx, kube.Kubectl("label", "--overwrite", "node", m.of.Name, kubeadm.ControlPlaneTaint+"=", "node.kubernetes.io/exclude-from-external-load-balancers="))
+			_, err := h.Run(ctx, kube.Kubectl("label", "--overwrite", "node", m.entry.Name,
+				kubeadm.ControlPlaneTaint+"=", "node.kubernetes.io/exclude-from-external-load-balancers="))
 			return err
 		}); err != nil {
 			return err
 		}
-		if m.of.Is(inventory.Worker) {
+		if m.entry.Is(inventory.Worker) {
 			continue
 		}
-		if _, err := h.Run(ctx, kube.Kubectl("taint", "--overwrite", "node", m.of.Name, kubeadm.ControlPlaneTaint+":NoSchedule")); err != nil {
+		if _, err := h.Run(ctx, kube.Kubectl("taint", "--overwrite", "node", m.entry.Name, kubeadm.ControlPlaneTaint+":NoSchedule")); err != nil {
 			return err
 		}
 	}

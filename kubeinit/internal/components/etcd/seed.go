@@ -11,7 +11,8 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 )
 
-// seedScript is prepareScript for a host without a member, with the tools of the image $9.
+// seedScript runs prepareScript on a host without etcd data, and moves the new data into place. It takes etcd's tools from
+// the image $9.
 const seedScript = `image=$9
 [ ! -e "$2/member" ] || { echo "$2/member exists" >&2; exit 1; }
 ` + prepareScript + `mv "$dir/member" "$2/member"

@@ -22,16 +22,16 @@ import (
 
 // Snapshot describes a saved etcd snapshot.
 type Snapshot struct {
-	Host   string // where it was made
+	Host   string // the control plane that saved the snapshot
 	Size   int64  // in bytes
-	SHA256 string // of all of it, in hexadecimal
+	SHA256 string // the hash of the whole file, in hexadecimal
 	Empty  bool   // the snapshot lacks the cluster's objects; see ErrEmpty
 }
 
-// A snapshot is downloaded in chunks of 8 MiB, as dd blocks.
+// A snapshot is downloaded with dd, in chunks of 8 MiB.
 const (
-	snapshotUnit  = 1 << 20
-	snapshotUnits = 8
+	ddBlockSize    = 1 << 20
+	blocksPerChunk = 8
 )
 
 // TakeSnapshot has an etcd member save a snapshot and copies it to w. The snapshot holds all
@@ -48,10 +48,10 @@ func TakeSnapshot(ctx context.Context, inv *inventory.Inventory, hosts map[strin
 const Database = kube.EtcdData + "/member/snap/db"
 
 // StreamSnapshot is TakeSnapshot for a caller that needs to know the snapshot's host and size
-// before the download. begin returns the writer.
+// before the download. It passes both to begin, which returns the writer for the snapshot.
 func StreamSnapshot(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, begin func(plane host.Host, size int64) (io.Writer, error)) (s Snapshot, err error) {
 	a := kube.NewClient(inv, hosts, "")
-	// A directory with the same path in the pod and on the host.
+	// etcd's data directory has the same path in the pod and on the host.
 	file := path.Join(kube.EtcdData, "kubeinit-"+strings.ToLower(rand.Text())+".db")
 	plane, err := a.FindPlane(ctx)
 	if err == nil {
@@ -89,7 +89,7 @@ func withoutTimeout(c host.Command) host.Command {
 	return c
 }
 
-// fetch copies a snapshot from a host, and checks it.
+// fetch copies a snapshot from a host to the writer that begin returns, and checks the digest. It sets Size, Empty and SHA256.
 func (s *Snapshot) fetch(ctx context.Context, plane host.Host, file string, begin func(host.Host, int64) (io.Writer, error)) error {
 	info, err := plane.Stat(ctx, file)
 	if err != nil {
@@ -103,8 +103,11 @@ func (s *Snapshot) fetch(ctx context.Context, plane host.Host, file string, begi
 	sum := newDigestWriter(io.MultiWriter(w, &keys))
 	for n := 0; s.Size < info.Size; n++ {
 		c := host.Command{
-			Args:   []string{"dd", "if=" + file, "bs=" + strconv.Itoa(snapshotUnit), "count=" + strconv.Itoa(snapshotUnits), "skip=" + strconv.Itoa(n*snapshotUnits), "status=none"},
-			Limit:  snapshotUnit * snapshotUnits,
+			Args: []string{
+				"dd", "if=" + file, "bs=" + strconv.Itoa(ddBlockSize),
+				"count=" + strconv.Itoa(blocksPerChunk), "skip=" + strconv.Itoa(n*blocksPerChunk), "status=none",
+			},
+			Limit:  ddBlockSize * blocksPerChunk,
 			Secret: true,
 		}
 		out, err := plane.Run(ctx, c)
@@ -127,9 +130,9 @@ func (s *Snapshot) fetch(ctx context.Context, plane host.Host, file string, begi
 	return nil
 }
 
-// etcdTools are shell functions that find etcd's tools without a running pod, in the image of
-// the host's own member, or in $image. tool prints the path of one. Images include etcdutl since Kubernetes
-// uses etcd's own releases: registry.k8s.io/etcd:3.6.5-0.
+// etcdTools defines shell functions that find etcd's tools without a running pod. "tool NAME" mounts $image, or else the image
+// of the host's own member, and prints the path of the tool in that image or on the host. "unmount" removes the mount.
+// Images include etcdutl since Kubernetes uses etcd's own releases: registry.k8s.io/etcd:3.6.5-0.
 const etcdTools = `etc=$1 data=$2 mnt=/run/kubeinit/etcd-image
 unmount() { ctr -n k8s.io images unmount --rm "$mnt" >/dev/null 2>&1 || true; rmdir "$mnt" 2>/dev/null || true; }
 manifest() { for m in "$etc/manifests/etcd.yaml" "$etc/kubeinit-etcd.yaml"; do [ ! -e "$m" ] || { echo "$m"; return; }; done; echo "$etc/manifests/etcd.yaml is missing" >&2; return 1; }
@@ -171,11 +174,11 @@ utl=$(tool etcdutl)
 "$utl" snapshot status -w fields "$3" | sed -n 's/^"Revision" : //p'
 `
 
-// saveWithoutAPI has every reachable control plane save its own member, and returns the one
-// with the highest revision. why is the API's error.
-func saveWithoutAPI(ctx context.Context, planes []host.Host, file string, why error) (best host.Host, err error) {
-	most := int64(-1)
-	errs := []error{why}
+// saveWithoutAPI has every reachable control plane save its own member to file, and returns the control plane with the
+// highest revision. It removes the file from the other control planes. apiErr is why saving through the API has failed.
+func saveWithoutAPI(ctx context.Context, planes []host.Host, file string, apiErr error) (best host.Host, err error) {
+	bestRevision := int64(-1)
+	errs := []error{apiErr}
 	for _, h := range planes {
 		out, err := h.Run(ctx, host.Command{Args: []string{"sh", "-c", saveWithoutAPIScript, "kubeinit-alone", kube.Dir, kube.EtcdData, file}})
 		revision := int64(-1)
@@ -185,14 +188,15 @@ func saveWithoutAPI(ctx context.Context, planes []host.Host, file string, why er
 				err = fmt.Errorf("the etcd database of %s is damaged: etcdutl cannot read its revision", h.Name())
 			}
 		}
-		worse := h
+		discarded := h // the host whose copy is not needed, or nil
 		if err != nil {
 			errs = append(errs, fmt.Errorf("etcd without the API: %w", scriptError(err)))
-		} else if revision > most {
-			worse, best, most = best, h, revision
+		} else if revision > bestRevision {
+			discarded = best
+			best, bestRevision = h, revision
 		}
-		if worse != nil && !errors.Is(err, host.ErrLost) {
-			_ = removeSnapshot(ctx, worse, file) // an unreachable host keeps its copy
+		if discarded != nil && !errors.Is(err, host.ErrLost) {
+			_ = removeSnapshot(ctx, discarded, file) // an unreachable host keeps its copy
 		}
 	}
 	if best == nil {

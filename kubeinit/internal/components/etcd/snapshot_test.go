@@ -47,7 +47,7 @@ func withDigest(db []byte) []byte {
 
 // database is what looks like one that is larger than what comes at a time.
 func database() []byte {
-	db := make([]byte, snapshotUnit*snapshotUnits+5*4096)
+	db := make([]byte, ddBlockSize*blocksPerChunk+5*4096)
 	for i := range db {
 		db[i] = byte(i) ^ byte(i>>8) ^ byte(i>>16)
 	}
@@ -55,7 +55,7 @@ func database() []byte {
 }
 
 func TestSnapshotIsWhatEtcdWroteAndLeavesNothing(t *testing.T) {
-	for _, db := range [][]byte{database(), make([]byte, snapshotUnit*snapshotUnits-sha256.Size), {}} {
+	for _, db := range [][]byte{database(), make([]byte, ddBlockSize*blocksPerChunk-sha256.Size), {}} {
 		want := withDigest(db)
 		f := keeping(t, want)
 		before := f.Files()

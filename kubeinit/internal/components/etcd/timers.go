@@ -20,16 +20,16 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
 
-// SetTimers returns the action that sets flags of the etcd member on a control plane.
-func SetTimers(api *kube.Client, of *inventory.Host, flags map[string]string) phase.Action {
-	return &etcdTimers{api: api, of: of, flags: flags}
+// SetTimers returns the action that sets flags, such as the timers and the quota, of the etcd member on the control plane entry.
+func SetTimers(api *kube.Client, entry *inventory.Host, flags map[string]string) phase.Action {
+	return &etcdTimers{api: api, entry: entry, flags: flags}
 }
 
-// etcdTimers sets flags of a running etcd member, which restarts it.
+// etcdTimers is the action that sets flags in the manifest of a running etcd member. The kubelet then restarts the member.
 type etcdTimers struct {
 	api   *kube.Client
-	of    *inventory.Host
-	flags map[string]string
+	entry *inventory.Host
+	flags map[string]string // the wanted values, by the flag's name without dashes in front
 }
 
 // String is the title of the step.
@@ -40,7 +40,7 @@ func (e *etcdTimers) String() string {
 	return "etcd timers"
 }
 
-// checkQuota refuses a new quota that would leave the member's database less than a tenth to grow.
+// checkQuota refuses a change of the quota if the member's database fills more than 90 % of the new quota.
 func (e *etcdTimers) checkQuota(ctx context.Context, h host.Host, changes []phase.Change) error {
 	if !slices.ContainsFunc(changes, func(c phase.Change) bool { return c.What == "etcd "+kubeadm.EtcdQuotaFlag }) {
 		return nil
@@ -56,14 +56,14 @@ func (e *etcdTimers) checkQuota(ctx context.Context, h host.Host, changes []phas
 
 const (
 	manifestFile = "/etc/kubernetes/manifests/etcd.yaml"
-	// newManifest is outside the manifest directory, where the kubelet would run it too.
+	// newManifest is the temporary file for a changed manifest. In the manifest directory, the kubelet would run this file too.
 	newManifest = "/etc/kubernetes/kubeinit-etcd-new.yaml"
 )
 
 // etcdCommand is where the manifest that kubeadm writes begins to list the flags.
 var etcdCommand = regexp.MustCompile(`(?m)^( *)- etcd$`)
 
-// amended returns the manifest with the wanted flags.
+// amended returns the manifest with the wanted flags, and a change for each flag that differs.
 func (e *etcdTimers) amended(manifest string) (string, []phase.Change, error) {
 	var changes []phase.Change
 	for _, name := range slices.Sorted(maps.Keys(e.flags)) {
@@ -89,8 +89,8 @@ func (e *etcdTimers) amended(manifest string) (string, []phase.Change, error) {
 	return manifest, changes, nil
 }
 
-// Observe reads the manifest. A control plane that joins in this run gets its own from the
-// ConfigMap kubeadm-config.
+// Observe reports the flags that differ in the manifest. A control plane without a manifest needs no change: it joins in
+// this run, and gets its flags from the ConfigMap kubeadm-config.
 func (e *etcdTimers) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
 	text, err := h.ReadFile(ctx, manifestFile)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -115,7 +115,7 @@ func (e *etcdTimers) Apply(ctx context.Context, h host.Host, log func(string)) e
 	return e.set(ctx, h)
 }
 
-// set is Apply for a caller that knows that the member may restart.
+// set is Apply without the health check, for a caller that knows that the member may restart.
 func (e *etcdTimers) set(ctx context.Context, h host.Host) error {
 	text, err := h.ReadFile(ctx, manifestFile)
 	if err != nil {
@@ -132,16 +132,16 @@ func (e *etcdTimers) set(ctx context.Context, h host.Host) error {
 		return err
 	}
 	for name, value := range e.flags {
-		if err := kube.Poll(ctx, kube.ReadyTimeout, func() error { return runsWith(ctx, h, name, value) }); err != nil {
+		if err := kube.Poll(ctx, kube.ReadyTimeout, func() error { return checkRunsWith(ctx, h, name, value) }); err != nil {
 			return err
 		}
 	}
-	return kube.WaitReady(ctx, kube.ReadyTimeout, e.of, h)
+	return kube.WaitReady(ctx, kube.ReadyTimeout, e.entry, h)
 }
 
-// runsWith looks for a process with a flag. Name and value are separate arguments, so that the
-// shell does not find itself.
-func runsWith(ctx context.Context, h host.Host, name, value string) error {
+// checkRunsWith returns an error unless a process on h has the argument --name=value. The script gets name and value as
+// separate arguments, so that the shell does not find itself.
+func checkRunsWith(ctx context.Context, h host.Host, name, value string) error {
 	const script = `for f in /proc/[0-9]*/cmdline; do tr '\0' '\n' 2>/dev/null <"$f" | grep -qxF -e "--$1=$2" && exit 0; done; exit 1`
 	_, err := h.Run(ctx, host.Command{Args: []string{"sh", "-c", script, "kubeinit-runs", name, value}})
 	if _, ran := errors.AsType[*host.ExitError](err); ran {

@@ -14,7 +14,7 @@ import (
 
 func timers(f *hosttest.Fake) *etcdTimers {
 	in := kube.NewClient(kubetest.Planes(f))
-	return &etcdTimers{api: in, of: nil, flags: map[string]string{"heartbeat-interval": "250", "election-timeout": "2500"}}
+	return &etcdTimers{api: in, entry: nil, flags: map[string]string{"heartbeat-interval": "250", "election-timeout": "2500"}}
 }
 
 func TestTimersOfEtcdAreThoseDecidedNow(t *testing.T) {
