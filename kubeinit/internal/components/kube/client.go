@@ -21,15 +21,15 @@ import (
 // Client runs kubectl and etcdctl on whichever control plane responds. Its methods are
 // safe for concurrent use.
 type Client struct {
-	planes  []host.Host                 // the first control plane first
+	planes  []host.Host                 // the connected control planes, in the order in which the client tries them
 	ipv6    bool                        // etcd members have IPv6 addresses
 	servers map[string]string           // URL of each control plane's API server, by host name
-	kubelet bool                        // it has the credentials of a kubelet, not admin.conf
-	last    atomic.Pointer[cachedPlane] // nil: none is known
+	kubelet bool                        // the client uses the credentials of a kubelet, not admin.conf
+	last    atomic.Pointer[cachedPlane] // the control plane that responded last, or nil
 }
 
-// NewClient returns a client for the control planes of inv that are in hosts. It tries the
-// one named first before the others; first may be empty.
+// NewClient returns a client for the control planes of inv that are in hosts. The client tries the control plane with
+// the name first before the others; first may be empty.
 func NewClient(inv *inventory.Inventory, hosts map[string]host.Host, first string) *Client {
 	a := &Client{servers: map[string]string{}}
 	for _, h := range ControlPlanes(inv, first) {
@@ -46,6 +46,7 @@ func NewClient(inv *inventory.Inventory, hosts map[string]host.Host, first strin
 // with ErrNoCluster until the node has joined.
 func NodeClient(h host.Host) *Client { return &Client{planes: []host.Host{h}, kubelet: true} }
 
+// kubeconfig returns the path of the file with the client's credentials.
 func (a *Client) kubeconfig() string {
 	if a.kubelet {
 		return KubeletConf
@@ -53,7 +54,8 @@ func (a *Client) kubeconfig() string {
 	return AdminConf
 }
 
-// runOn runs a command that Kubectl made, with the client's credentials.
+// runOn runs a command that the function Kubectl made, and replaces admin.conf in it by the client's kubeconfig.
+// If kubectl fails, the error matches the kubeobj.Reason of the API server.
 func (a *Client) runOn(ctx context.Context, h host.Host, c host.Command) (host.Output, error) {
 	if at := slices.Index(c.Args, AdminConf); at >= 0 {
 		c.Args = slices.Replace(slices.Clone(c.Args), at, at+1, a.kubeconfig())
@@ -65,7 +67,7 @@ func (a *Client) runOn(ctx context.Context, h host.Host, c host.Command) (host.O
 	return out, err
 }
 
-// ControlPlanes returns the control planes of inv, beginning with the one named first.
+// ControlPlanes returns the control planes of inv, and moves the control plane with the name first to the front.
 func ControlPlanes(inv *inventory.Inventory, first string) []*inventory.Host {
 	all := inv.With(inventory.ControlPlane)
 	if at := slices.IndexFunc(all, func(h *inventory.Host) bool { return h.Name == first }); at > 0 {
@@ -86,7 +88,7 @@ func (a *Client) Without(name string) *Client {
 // cachedPlane is a control plane whose API responded.
 type cachedPlane struct {
 	plane host.Host
-	at    time.Time
+	at    time.Time // when the API responded
 }
 
 // cacheTTL is how long a successful readiness probe is reused: kubectl costs 0.2 s of CPU
@@ -95,8 +97,8 @@ const cacheTTL = 10 * time.Second
 
 // cached returns the control plane that responded within cacheTTL, or nil.
 func (a *Client) cached() host.Host {
-	if g := a.last.Load(); g != nil && time.Since(g.at) < cacheTTL {
-		return g.plane
+	if last := a.last.Load(); last != nil && time.Since(last.at) < cacheTTL {
+		return last.plane
 	}
 	return nil
 }
@@ -104,14 +106,14 @@ func (a *Client) cached() host.Host {
 // ErrNoCluster is the error of a cluster that does not exist yet.
 var ErrNoCluster = errors.New("no control plane has been initialised")
 
-// Retries of an API that does not respond: it may have just been restarted.
+// The number of attempts and the pause between them, for an API that does not respond: it may have just been restarted.
 const (
 	planeTries    = 5
 	RetryInterval = 2 * time.Second
 )
 
-// Plane returns a control plane that has admin.conf and reaches a ready API. The error is
-// ErrNoCluster if none has been initialised, or kubeadm is still running.
+// Plane returns a control plane that has admin.conf and reaches a ready API. It reuses a recent result, and retries a
+// failed search. The error is ErrNoCluster if no control plane has been initialised, or kubeadm is still running.
 func (a *Client) Plane(ctx context.Context) (host.Host, error) {
 	if h := a.cached(); h != nil {
 		return h, nil
@@ -132,7 +134,7 @@ func (a *Client) Plane(ctx context.Context) (host.Host, error) {
 // removed, and etcdctl runs in that member's pod.
 func (a *Client) FindPlane(ctx context.Context) (host.Host, error) {
 	var errs []error
-	var other host.Host
+	var fallback host.Host // the first control plane that reaches the API although its own API server is not ready
 	for _, h := range a.planes {
 		_, err := h.Stat(ctx, a.kubeconfig())
 		if errors.Is(err, fs.ErrNotExist) {
@@ -143,8 +145,8 @@ func (a *Client) FindPlane(ctx context.Context) (host.Host, error) {
 		}
 		if err == nil && len(a.planes) > 1 {
 			if _, ownErr := h.Run(ctx, Kubectl("get", "--raw", "/readyz", "--server", a.servers[h.Name()])); ownErr != nil {
-				if other == nil {
-					other = h
+				if fallback == nil {
+					fallback = h
 				}
 				continue
 			}
@@ -154,12 +156,12 @@ func (a *Client) FindPlane(ctx context.Context) (host.Host, error) {
 			return h, nil
 		}
 		if running, unitErr := KubeadmActive(ctx, h); unitErr == nil && running {
-			continue
+			continue // kubeadm is still installing this control plane
 		}
 		errs = append(errs, err)
 	}
-	if other != nil {
-		return other, nil
+	if fallback != nil {
+		return fallback, nil
 	}
 	if len(errs) == 0 {
 		return nil, ErrNoCluster
@@ -192,11 +194,17 @@ var transientErrors = []string{
 	"etcdserver: leader changed", "etcdserver: request timed out", "TLS handshake timeout", "unexpected EOF", "failed to download openapi",
 }
 
+// outputContains reports whether the last output of a failed command contains one of the messages.
+func outputContains(exit *host.ExitError, messages []string) bool {
+	output := strings.Join(exit.Tail, "\n")
+	return slices.ContainsFunc(messages, func(message string) bool { return strings.Contains(output, message) })
+}
+
 // Run runs a kubectl command on a control plane and retries transient errors. command is
 // called for each attempt; it must be idempotent. The error matches the kubeobj.Reason of the API server.
 func (a *Client) Run(ctx context.Context, command func() host.Command) (host.Output, error) {
 	for try := 1; ; try++ {
-		known := a.cached()
+		wasCached := a.cached() != nil
 		h, err := a.Plane(ctx)
 		if err != nil {
 			return host.Output{}, err
@@ -208,19 +216,18 @@ func (a *Client) Run(ctx context.Context, command func() host.Command) (host.Out
 		}
 		a.last.Store(nil)
 		exit, ran := errors.AsType[*host.ExitError](err)
-		if known != nil {
-			// The cached control plane may have failed; probe again.
-			now, err := a.Plane(ctx)
+		if wasCached {
+			// The cached control plane may have failed. If a new probe chooses another control plane, retry there at once.
+			probed, err := a.Plane(ctx)
 			if err != nil {
 				return out, err
 			}
-			if now != h && try < planeTries {
+			if probed != h && try < planeTries {
 				continue
 			}
 		}
-		if !ran || try >= planeTries || !slices.ContainsFunc(transientErrors, func(words string) bool {
-			return strings.Contains(strings.Join(exit.Tail, "\n"), words)
-		}) {
+		transient := ran && outputContains(exit, transientErrors)
+		if !transient || try >= planeTries {
 			return out, err
 		}
 		if sleep.For(ctx, RetryInterval) != nil {

@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
-	"strings"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
@@ -34,12 +32,12 @@ func (a *Client) EtcdctlCommandOn(member string, args ...string) host.Command {
 // podUnavailable are kubectl's messages for a pod that cannot run a command now.
 var podUnavailable = []string{"(NotFound)", "container not found", "unable to upgrade connection", "error dialing backend", "cannot exec in a stopped"}
 
-// Etcdctl runs etcdctl in the pod of the member on a control plane, and in that of another one
-// if there is none: a member that has just joined has no pod in the API for some seconds.
+// Etcdctl runs etcdctl in the etcd pod of a control plane. If that pod is unavailable, Etcdctl tries the pods of the other
+// control planes: a member that has just joined has no pod in the API for some seconds. kubectl always runs on plane.
 func (a *Client) Etcdctl(ctx context.Context, plane host.Host, args ...string) (host.Output, error) {
 	out, err := plane.Run(ctx, a.EtcdctlCommand(plane, args...))
 	exit, ran := errors.AsType[*host.ExitError](err)
-	if !ran || !slices.ContainsFunc(podUnavailable, func(words string) bool { return strings.Contains(strings.Join(exit.Tail, "\n"), words) }) {
+	if !ran || !outputContains(exit, podUnavailable) {
 		return out, err
 	}
 	for _, other := range a.planes {
@@ -53,7 +51,7 @@ func (a *Client) Etcdctl(ctx context.Context, plane host.Host, args ...string) (
 	return out, err
 }
 
-// CheckEtcd returns an error unless all etcd members are healthy, so that one may restart.
+// CheckEtcd returns an error unless all etcd members are healthy. Callers check this before they restart a member.
 func (a *Client) CheckEtcd(ctx context.Context) error {
 	plane, err := a.Plane(ctx)
 	if err != nil {

@@ -20,7 +20,8 @@ func KubeadmActive(ctx context.Context, h host.Host) (bool, error) {
 // ConfigFile is the path of a temporary kubeadm configuration file on a host.
 func ConfigFile(name string) string { return host.UnitDir + "/kubeadm-" + name + ".yaml" }
 
-// WithConfig keeps a file with secrets on a host while use runs.
+// WithConfig writes a kubeadm configuration to ConfigFile(name) on a host, calls use with that path, and then removes the
+// file, because text contains secrets.
 func WithConfig(ctx context.Context, h host.Host, name string, text []byte, use func(file string) error) error {
 	file := ConfigFile(name)
 	if err := h.WriteFile(ctx, file, text, 0o600); err != nil {
@@ -51,9 +52,9 @@ const ListensFunc = `listens() { cat /proc/net/tcp /proc/net/tcp6 2>/dev/null | 
 const ProcessesFunc = `processes() { for c in $(grep -lsx -e "$1" /proc/[0-9]*/comm); do d=${c%/comm}; if [ "$d/ns/net" -ef /proc/self/ns/net ] && grep -qsaF -e "$2" "$d/cmdline"; then echo "${d##*/}"; fi; done; }
 `
 
-// StopSeconds is how long a static pod may take to stop, in seconds. It has a grace period of
-// 30 by default (terminationGracePeriodSeconds), and the kubelet polls its directory every 20
-// if it gets no notification (fileCheckFrequency).
+// StopSeconds is how long a static pod may take to stop, in seconds. A pod has a grace period of 30 s by default
+// (terminationGracePeriodSeconds). A kubelet that gets no notification polls the manifest directory every 20 s
+// (fileCheckFrequency).
 const StopSeconds = 120
 
 // restartKubeletScript restarts the kubelet and kube-proxy, and deletes kube-proxy's tables:

@@ -2,7 +2,7 @@ package kube
 
 import "encoding/json"
 
-// JSON is the JSON form of an object of the API, which kubectl reads.
+// JSON encodes an API object as input for kubectl.
 func JSON(o map[string]any) []byte {
 	text, err := json.Marshal(o)
 	if err != nil {

@@ -27,7 +27,7 @@ type DaemonSet struct {
 	}
 }
 
-// Get reads an object, or a list of them, with kubectl get. It returns nil if there is none.
+// Get reads an object, or a list of objects, with kubectl get. The result is nil if the object does not exist, and with an error.
 func Get[T any](ctx context.Context, a *Client, args ...string) (*T, error) {
 	out, err := a.Run(ctx, func() host.Command {
 		c := Kubectl(slices.Concat([]string{"get"}, args, []string{"--ignore-not-found", "-o", "json"})...)
@@ -53,8 +53,8 @@ func List[T any](ctx context.Context, a *Client, args ...string) ([]T, error) {
 	return list.Items, nil
 }
 
-// Removed reports whether the API says that an object of kube-system, such as
-// "daemonset/kube-proxy", does not exist. An administrator removed it, so it stays removed.
+// Removed reports whether the API confirms that an object of kube-system, such as "daemonset/kube-proxy", does not exist.
+// An administrator has then removed the object, and kubeinit must not create it again. Any error gives false.
 func (a *Client) Removed(ctx context.Context, object string) bool {
 	out, err := a.Kubectl(ctx, "-n", "kube-system", "get", object, "--ignore-not-found", "-o", "name")
 	return err == nil && strings.TrimSpace(out) == ""
@@ -69,14 +69,16 @@ const (
 
 // Rollout is the state of a DaemonSet's rolling update.
 type Rollout struct {
-	// Outdated is set while a node that is up has an old pod; Updated counts the new pods.
+	// Outdated is set while a node that is up has an old pod.
 	Outdated bool
-	Updated  int
-	// Starting counts the unavailable pods on nodes that are up, and Down the other nodes.
+	// Updated counts the new pods.
+	Updated int
+	// Starting counts the unavailable pods on nodes that are up. Down counts the nodes that the rollout does not wait
+	// for; see countDown.
 	Starting, Down int
 }
 
-// Rollout reads the state of a DaemonSet in kube-system. One that does not exist is complete.
+// Rollout reads the state of a DaemonSet in kube-system. A DaemonSet that does not exist counts as completely rolled out.
 func (a *Client) Rollout(ctx context.Context, name string) (Rollout, error) {
 	s, err := Get[DaemonSet](ctx, a, "daemonset", name, "-n", "kube-system")
 	if s == nil {
@@ -91,12 +93,13 @@ func (a *Client) Rollout(ctx context.Context, name string) (Rollout, error) {
 			return r, err
 		}
 	}
-	r.Outdated, r.Starting = r.Updated < s.Status.DesiredNumberScheduled-r.Down, max(0, s.Status.NumberUnavailable-r.Down)
+	r.Outdated = r.Updated < s.Status.DesiredNumberScheduled-r.Down
+	r.Starting = max(0, s.Status.NumberUnavailable-r.Down)
 	return r, nil
 }
 
-// countDown counts the nodes that a rollout does not wait for: those that are down, and lent nodes without a
-// ready pod. Only its owner can give such a node an image that is in no registry.
+// countDown counts the nodes that the rollout of the named DaemonSet does not wait for: nodes that are down, and lent nodes
+// without a ready pod. If the image is in no registry, only the owner of a lent node can provide the image.
 func (a *Client) countDown(ctx context.Context, name string) (down int, err error) {
 	nodes, err := List[kubeobj.Node](ctx, a, "nodes")
 	var pods []kubeobj.Pod
@@ -104,7 +107,9 @@ func (a *Client) countDown(ctx context.Context, name string) (down int, err erro
 		pods, err = List[kubeobj.Pod](ctx, a, "pods", "-n", "kube-system", "-l", "k8s-app="+name)
 	}
 	for _, n := range nodes {
-		if n.Down() || n.Lent() && !slices.ContainsFunc(pods, func(p kubeobj.Pod) bool { return p.Spec.NodeName == n.Metadata.Name && p.Status.Conditions.Ready() }) {
+		isReadyOnNode := func(p kubeobj.Pod) bool { return p.Spec.NodeName == n.Metadata.Name && p.Status.Conditions.Ready() }
+		lentWithoutPod := n.Lent() && !slices.ContainsFunc(pods, isReadyOnNode)
+		if n.Down() || lentWithoutPod {
 			down++
 		}
 	}
@@ -115,30 +120,32 @@ func (a *Client) countDown(ctx context.Context, name string) (down int, err erro
 // as long as the rollout makes progress.
 //
 // A node that is down counts against maxUnavailable, which is 1, and would stop the rollout
-// (rollingUpdate in pkg/controller/daemon/update.go); the limit is raised by their number meanwhile.
+// (rollingUpdate in pkg/controller/daemon/update.go). WaitRollout therefore raises maxUnavailable by the number of
+// such nodes while it waits, and restores the limit afterwards.
 func (a *Client) WaitRollout(ctx context.Context, name string) error {
-	raised := 0
-	allow := func(ctx context.Context, down int) error {
-		if down == raised {
+	raisedBy := 0
+	raiseMaxUnavailable := func(ctx context.Context, down int) error {
+		if down == raisedBy {
 			return nil
 		}
 		_, err := a.Kubectl(ctx, "patch", "daemonset", name, "-n", "kube-system", "-p",
 			fmt.Sprintf(`{"spec":{"updateStrategy":{"rollingUpdate":{"maxUnavailable":%d}}}}`, down+1))
 		if err == nil {
-			raised = down
+			raisedBy = down
 		}
 		return err
 	}
 	err := Poll(ctx, ReadyTimeout, func() error {
 		r, err := a.Rollout(ctx, name)
-		if err != nil || !r.Outdated && r.Starting == 0 {
+		complete := !r.Outdated && r.Starting == 0
+		if err != nil || complete {
 			return err
 		}
-		if err := allow(ctx, max(raised, r.Down)); err != nil {
+		if err := raiseMaxUnavailable(ctx, max(raisedBy, r.Down)); err != nil {
 			return err
 		}
 		return Progress(r.Updated, cli.Hint(fmt.Errorf("%s is updated on %d nodes, and unavailable on %d that are up", name, r.Updated, r.Starting),
 			"kubectl -n kube-system describe daemonset "+name))
 	})
-	return errors.Join(err, allow(context.WithoutCancel(ctx), 0))
+	return errors.Join(err, raiseMaxUnavailable(context.WithoutCancel(ctx), 0))
 }

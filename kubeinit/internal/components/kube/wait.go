@@ -31,7 +31,8 @@ type progressError struct {
 // Unwrap gives the cause.
 func (e *progressError) Unwrap() error { return e.error }
 
-// Progress marks the error of a check with how much is done, such as a number of pods.
+// Progress wraps the error of an unfinished check with the amount that is done, such as a number of pods.
+// A [Deadline] starts again whenever that amount reaches a new maximum.
 func Progress(done int, err error) error { return &progressError{err, done} }
 
 // Deadline ends a wait that has made no progress for its timeout. The wait begins at the first call
@@ -39,8 +40,8 @@ func Progress(done int, err error) error { return &progressError{err, done} }
 type Deadline struct {
 	timeout time.Duration
 
-	since time.Time
-	most  int // only a new maximum is progress: a pod in a crash loop must not extend the wait
+	since    time.Time // the start of the wait, or the time of the last progress
+	mostDone int       // the highest amount of Progress; only a new maximum counts, so that a pod in a crash loop cannot extend the wait
 }
 
 type minTimeoutKey struct{}
@@ -56,16 +57,16 @@ func NewDeadline(ctx context.Context, timeout time.Duration) *Deadline {
 	return &Deadline{timeout: max(timeout, least)}
 }
 
-// Check takes the error of an attempt. It returns nil while the wait may go on.
+// Check takes the error of a failed attempt. It returns nil while the wait may go on, and wraps err after the timeout.
 func (d *Deadline) Check(err error) error {
-	if p, ok := errors.AsType[*progressError](err); ok && p.done > d.most {
-		d.most, d.since = p.done, time.Now()
+	if p, ok := errors.AsType[*progressError](err); ok && p.done > d.mostDone {
+		d.mostDone, d.since = p.done, time.Now()
 	}
 	switch {
 	case d.since.IsZero():
 		d.since = time.Now()
-	case time.Since(d.since) < d.timeout:
-	case d.most > 0:
+	case time.Since(d.since) < d.timeout: // the wait goes on
+	case d.mostDone > 0:
 		return fmt.Errorf("no progress for %v: %w", d.timeout, err)
 	default:
 		return fmt.Errorf("not within %v: %w", d.timeout, err)
@@ -116,12 +117,12 @@ var StaticPods = []StaticPod{
 	{"kube-scheduler", 10259, []string{"control-plane", "scheduler"}},
 }
 
-// Wait waits until the pod listens, and the API server of its host is ready.
-func (p StaticPod) Wait(ctx context.Context, of *inventory.Host, h host.Host) error {
+// Wait waits until the pod listens, and the API server of its host is ready. entry is the inventory entry of h.
+func (p StaticPod) Wait(ctx context.Context, entry *inventory.Host, h host.Host) error {
 	if err := WaitListening(ctx, ReadyTimeout, h, p.Port); err != nil {
 		return cli.Hint(err, "on "+h.Name()+": journalctl -u kubelet")
 	}
-	return WaitReady(ctx, ReadyTimeout, of, h)
+	return WaitReady(ctx, ReadyTimeout, entry, h)
 }
 
 // WaitListening waits until a process listens on a TCP port.
@@ -144,15 +145,15 @@ func Listens(ctx context.Context, h host.Host, port int) (bool, error) {
 	return err == nil, err
 }
 
-// WaitReady waits until the API server on the control plane h is ready, and with it its
-// etcd member. of is the inventory entry of h.
-func WaitReady(ctx context.Context, timeout time.Duration, of *inventory.Host, h host.Host) error {
-	return Poll(ctx, timeout, func() error { return Ready(ctx, of, h) })
+// WaitReady waits until the API server on the control plane h is ready, which also needs a working etcd member on h.
+// entry is the inventory entry of h.
+func WaitReady(ctx context.Context, timeout time.Duration, entry *inventory.Host, h host.Host) error {
+	return Poll(ctx, timeout, func() error { return Ready(ctx, entry, h) })
 }
 
 // Ready is one attempt of WaitReady.
-func Ready(ctx context.Context, of *inventory.Host, h host.Host) error {
-	server := netip.AddrPortFrom(of.NodeIP, kubeadm.APIPort).String()
+func Ready(ctx context.Context, entry *inventory.Host, h host.Host) error {
+	server := netip.AddrPortFrom(entry.NodeIP, kubeadm.APIPort).String()
 	_, err := h.Run(ctx, Kubectl("--server", "https://"+server, "get", "--raw", "/readyz"))
 	return err
 }
