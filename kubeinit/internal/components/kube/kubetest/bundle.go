@@ -10,7 +10,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/config/bundle"
 )
 
-// NewBundle is a bundle with a file of each kind, and all of the runtime.
+// NewBundle returns a bundle with a file of each kind, and with all binaries of the container runtime.
 func NewBundle(t *testing.T) *bundle.Bundle {
 	t.Helper()
 	var images bytes.Buffer

@@ -13,7 +13,7 @@ import (
 	"time"
 )
 
-// CA signs for tests.
+// CA is a certificate authority for tests. Its methods fail the test on any error.
 type CA struct {
 	t    *testing.T
 	Key  *ecdsa.PrivateKey
@@ -42,7 +42,7 @@ func NewCAFor(t *testing.T, lifetime time.Duration) *CA {
 	return a
 }
 
-// Sign returns a certificate in PEM.
+// Sign issues a certificate for a public key from the template c, and returns the certificate in PEM.
 func (a *CA) Sign(c *x509.Certificate, public any) []byte {
 	a.t.Helper()
 	der, err := x509.CreateCertificate(rand.Reader, c, a.cert, public, a.Key)
@@ -67,7 +67,8 @@ func (a *CA) PEM() []byte {
 	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: a.cert.Raw})
 }
 
-// Server is a certificate of a server with a serial number.
+// Server returns a server certificate in PEM, for fixed names and the CA's own key. The certificate expires serial hours
+// after the CA, so a higher serial number looks like a renewal.
 func (a *CA) Server(serial int64) []byte {
 	return a.Sign(&x509.Certificate{
 		SerialNumber: big.NewInt(serial), NotBefore: a.cert.NotBefore, NotAfter: a.cert.NotAfter.Add(time.Duration(serial) * time.Hour),

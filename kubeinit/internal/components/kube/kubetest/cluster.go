@@ -86,7 +86,7 @@ func (c Cluster) Containerd() map[string]semver.Version {
 	return all
 }
 
-// Program stands for the kubeinit binary.
+// Program returns a stand-in for the kubeinit binary.
 func Program() action.Content {
 	return action.Content{SHA256: strings.Repeat("ab", 32), Size: 3, Open: func() (io.ReadCloser, error) {
 		return io.NopCloser(strings.NewReader("abc")), nil
@@ -100,12 +100,13 @@ func Planes(planes ...host.Host) (inv *inventory.Inventory, hosts map[string]hos
 	address := netip.MustParseAddr("192.0.2.1")
 	for _, h := range planes {
 		inv.Hosts = append(inv.Hosts, inventory.Host{Name: h.Name(), NodeIP: address, Roles: []inventory.Role{inventory.ControlPlane}})
-		hosts[h.Name()], address = h, address.Next()
+		hosts[h.Name()] = h
+		address = address.Next()
 	}
 	return inv, hosts, ""
 }
 
-// NewPlane is a control plane whose API answers.
+// NewPlane returns a fake control plane that has admin.conf, and whose API is ready.
 func NewPlane(t *testing.T, name string) *hosttest.Fake {
 	t.Helper()
 	h := hosttest.NewFake(name)
@@ -123,7 +124,7 @@ func Exits(code int, text string) func(context.Context, hosttest.Call) hosttest.
 	}
 }
 
-// Calls counts the commands of kubectl that a host got.
+// Calls counts the kubectl commands on a host that contain words.
 func Calls(h *hosttest.Fake, words string) (n int) {
 	for _, c := range h.Calls() {
 		if strings.HasPrefix(c, "kubectl") && strings.Contains(c, words) {
@@ -155,7 +156,7 @@ func WithIntent(t *testing.T) context.Context {
 	return journal.With(t.Context(), &journal.Intent{})
 }
 
-// CompareSteps compares steps with a file of testdata, which UPDATE writes.
+// CompareSteps compares steps with testdata/NAME.txt. If the variable UPDATE is set, it writes that file first.
 func CompareSteps(t *testing.T, name string, all []phase.Step) {
 	t.Helper()
 	var got bytes.Buffer
@@ -184,7 +185,7 @@ func CompareSteps(t *testing.T, name string, all []phase.Step) {
 	}
 }
 
-// BehindOpenVPN makes site 30 of the reference deployment one whose router is attached to gw10.
+// BehindOpenVPN replaces the gateway of site30 in the reference inventory by an OpenVPN router that is attached to gw10.
 func BehindOpenVPN(i *inventory.Inventory) {
 	s := i.Site("site30")
 	s.Mesh, s.Gateways, s.Via = inventory.MeshOpenVPN, nil, "gw10"
