@@ -31,7 +31,7 @@ type config struct {
 	document yaml.Node // the whole file, with its comments and unknown fields
 }
 
-// entry is an item of one of the three lists.
+// entry is an item of the list of clusters, users or contexts. Only the field for its own list is set.
 type entry struct {
 	Name    string
 	Cluster struct {
@@ -46,13 +46,21 @@ type entry struct {
 // errNotKubeconfig hides the parser's message, which could quote a secret.
 var errNotKubeconfig = errors.New("is not a kubeconfig")
 
+// parse reads a kubeconfig, which must be a single YAML document of less than maxSize bytes.
 func parse(r io.Reader) (*config, error) {
-	c, limited := &config{}, &io.LimitedReader{R: r, N: maxSize}
+	c := &config{}
+	limited := &io.LimitedReader{R: r, N: maxSize}
 	d := yaml.NewDecoder(limited)
-	if d.Decode(&c.document) != nil || c.document.Decode(c) != nil || !errors.Is(d.Decode(new(yaml.Node)), io.EOF) || limited.N == 0 {
+	if d.Decode(&c.document) != nil || c.document.Decode(c) != nil {
 		return nil, errNotKubeconfig
 	}
-	if c.Kind != "Config" && (c.Kind != "" || len(c.Contexts) == 0) { // kubectl does not require the kind
+	hasMoreText := !errors.Is(d.Decode(new(yaml.Node)), io.EOF)
+	tooLarge := limited.N == 0
+	if hasMoreText || tooLarge {
+		return nil, errNotKubeconfig
+	}
+	omitsKind := c.Kind == "" && len(c.Contexts) > 0 // kubectl does not require the kind
+	if c.Kind != "Config" && !omitsKind {
 		return nil, errNotKubeconfig
 	}
 	return c, nil
@@ -66,7 +74,8 @@ func Check(file string) error {
 	})
 }
 
-// MakeDefaultDirectory creates kubectl's directory .kube for a file in it. A workstation lacks that directory before its first cluster.
+// MakeDefaultDirectory creates the directory of a file if that directory is kubectl's .kube. A workstation lacks that
+// directory before its first cluster.
 func MakeDefaultDirectory(file string) error {
 	dir := filepath.Dir(file)
 	if filepath.Base(dir) != ".kube" {
@@ -79,11 +88,13 @@ func MakeDefaultDirectory(file string) error {
 }
 
 // Save writes issued, a kubeconfig with one cluster, user and context, to a file. If the file is a kubeconfig already,
-// Save merges the two and returns the name of the context that has become the current context.
+// Save merges the two and returns the name of the context that has become the current context. Otherwise that name is empty.
+// Save fails if another program changes the file meanwhile.
 func Save(file string, issued []byte) (context string, err error) {
 	file = outfile.Resolve(file)
-	var seen []byte
+	var seen []byte // the content of the existing file at the time of the merge
 	text := issued
+	// Check calls this guard only for an existing file that is not empty.
 	err = outfile.Check(file, func(old io.Reader) (err error) {
 		if seen, err = io.ReadAll(io.LimitReader(old, maxSize)); err == nil {
 			text, context, err = merge(seen, issued)
@@ -101,13 +112,13 @@ func Save(file string, issued []byte) (context string, err error) {
 	})
 }
 
-// TenantGuard accepts only an earlier kubeconfig of one tenant. A tenant's file is handed out, so it is never merged.
+// TenantGuard returns a guard that lets only an earlier kubeconfig of the same tenant be replaced. A tenant's file is
+// handed out, so it is never merged.
 // ca is the cluster's CA in PEM, or nil while the CA is not known.
 func TenantGuard(tenant, namespace string, ca []byte) outfile.Guard {
 	return func(old io.Reader) error {
 		c, err := parse(old)
-		if err != nil || len(c.Clusters) != 1 || len(c.Users) != 1 || len(c.Contexts) != 1 ||
-			c.Contexts[0].Context.Namespace != namespace || c.Users[0].Name != namespace {
+		if err != nil || !c.isOnlyFor(namespace) {
 			return fmt.Errorf("is not a kubeconfig of tenant %s alone", tenant)
 		}
 		if ca != nil && !c.Clusters[0].trusts(ca) {
@@ -117,25 +128,38 @@ func TenantGuard(tenant, namespace string, ca []byte) outfile.Guard {
 	}
 }
 
+// isOnlyFor reports whether the file has a single cluster, user and context, and these belong to a tenant's namespace.
+func (c *config) isOnlyFor(namespace string) bool {
+	if len(c.Clusters) != 1 || len(c.Users) != 1 || len(c.Contexts) != 1 {
+		return false
+	}
+	return c.Contexts[0].Context.Namespace == namespace && c.Users[0].Name == namespace
+}
+
 // trusts reports whether a cluster entry has the CA.
 func (e entry) trusts(ca []byte) bool {
-	return ownership.SameCA(ownership.Hashes(decode(e.Cluster.CA)), ownership.Hashes(ca))
+	return ownership.SameCA(ownership.Hashes(decodeBase64(e.Cluster.CA)), ownership.Hashes(ca))
 }
 
 // subject returns the subject of a user entry's certificate if the CA has signed the certificate, and otherwise "".
 func (e entry) subject(ca []byte) string {
-	chain := certificates(decode(e.User.Certificate))
-	if len(chain) == 0 || !slices.ContainsFunc(certificates(ca), func(c *x509.Certificate) bool { return chain[0].CheckSignatureFrom(c) == nil }) {
+	chain := certificates(decodeBase64(e.User.Certificate))
+	if len(chain) == 0 {
+		return ""
+	}
+	isSigner := func(c *x509.Certificate) bool { return chain[0].CheckSignatureFrom(c) == nil }
+	if !slices.ContainsFunc(certificates(ca), isSigner) {
 		return ""
 	}
 	return chain[0].Subject.String()
 }
 
-func decode(data string) []byte {
+func decodeBase64(data string) []byte {
 	text, _ := base64.StdEncoding.DecodeString(data) // damaged data matches no CA
 	return text
 }
 
+// certificates returns the certificates in a PEM text, and skips all other blocks.
 func certificates(text []byte) (all []*x509.Certificate) {
 	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
 		if c, err := x509.ParseCertificate(block.Bytes); err == nil {
