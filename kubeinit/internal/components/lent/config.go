@@ -1,5 +1,5 @@
-// Package lent is about nodes that their owners install themselves, without giving SSH access to the
-// cluster's operator: the invitation, what the cluster stores about such a node, and the owner's limits.
+// Package lent handles lent nodes, which their owners install themselves, without giving SSH access to the cluster's
+// operator. It has the invitation, the record that the cluster stores about such a node, and the owner's limits.
 //
 // An installation is split in two. The operator reserves a pod range, sets the routes and stores a Config
 // in the cluster. The owner runs kubeinit's usual steps on the server, from that Config.
@@ -34,7 +34,7 @@ type Config struct {
 	Decisions plan.Decisions      `json:"decisions"`
 }
 
-// NewConfig returns the Config of a node of d.Lent, whose site must be in inv.
+// NewConfig returns the Config of the named node of d.Lent. The node's site must be in inv.
 func NewConfig(inv *inventory.Inventory, d plan.Decisions, name string) Config {
 	n := d.Lent[name]
 	site := inv.Site(n.Site)
@@ -42,13 +42,19 @@ func NewConfig(inv *inventory.Inventory, d plan.Decisions, name string) Config {
 	labels := plan.SiteLabels(site)
 	labels[Label] = "true"
 
+	// view is the reduced inventory. It has the ranges of all sites, but the other settings only of the node's own site.
 	view := inventory.Inventory{Cluster: inv.Cluster}
-	view.Cluster.APIServer, view.Cluster.Kubelet, view.Cluster.Bundle, view.Cluster.ExternalNames, view.Cluster.Backup = nil, nil, "", nil, nil
-	blocks, ranges := maps.Clone(d.PodBlocks), map[string]netip.Prefix{name: n.Pods}
+	view.Cluster.APIServer = nil
+	view.Cluster.Kubelet = nil
+	view.Cluster.Bundle = ""
+	view.Cluster.ExternalNames = nil
+	view.Cluster.Backup = nil
+	blocks := maps.Clone(d.PodBlocks)
+	ranges := map[string]netip.Prefix{name: n.Pods}
 	for _, s := range inv.Sites {
 		view.Sites = append(view.Sites, inventory.Site{Name: s.Name, Prefixes: s.Prefixes, Mesh: s.Mesh})
 	}
-	if n.InMesh() { // a site of its own, whose block is its range
+	if n.InMesh() { // the node forms a site of its own, whose pod block is the node's pod range
 		self.Site = "lent/" + name
 		view.Sites = append(view.Sites, inventory.Site{Name: self.Site, Mesh: inventory.MeshNode})
 		blocks[self.Site] = n.Pods
@@ -58,9 +64,11 @@ func NewConfig(inv *inventory.Inventory, d plan.Decisions, name string) Config {
 	if !n.InMesh() {
 		own.Gateways, own.NextHop = site.Gateways, site.NextHop
 	}
+	// The node needs to know neither the workers nor the gateways of other sites.
 	for _, h := range inv.Hosts {
 		roles := slices.DeleteFunc(slices.Clone(h.Roles), func(r inventory.Role) bool {
-			return r == inventory.Worker || r == inventory.Gateway && !slices.Contains(own.Gateways, h.Name)
+			foreignGateway := r == inventory.Gateway && !slices.Contains(own.Gateways, h.Name)
+			return r == inventory.Worker || foreignGateway
 		})
 		if len(roles) > 0 {
 			view.Hosts = append(view.Hosts, inventory.Host{Name: h.Name, Site: h.Site, NodeIP: h.NodeIP, Roles: roles})
@@ -71,9 +79,12 @@ func NewConfig(inv *inventory.Inventory, d plan.Decisions, name string) Config {
 	}
 	view.Hosts = append(view.Hosts, self)
 
-	d.InventoryHash, d.CertSANs, d.NodeAddresses, d.MemberRanges = "", nil, nil, nil
+	// d is a copy, so this reduces the decisions only for the Config.
+	d.InventoryHash = ""
+	d.CertSANs, d.NodeAddresses, d.MemberRanges = nil, nil, nil
 	d.PodBlocks, d.NodeRanges = blocks, ranges
-	d.Lent, d.Labels = map[string]plan.LentNode{name: n}, map[string]map[string]string{name: labels}
+	d.Lent = map[string]plan.LentNode{name: n}
+	d.Labels = map[string]map[string]string{name: labels}
 	return Config{Format: format, Name: name, Inventory: view, Decisions: d}
 }
 
@@ -102,8 +113,9 @@ func (c *Config) check() error {
 		return err
 	}
 	inv, self := &c.Inventory, c.Host()
+	hasAddress := self != nil && self.NodeIP.IsValid() && self.NodeIP == c.Node().Address
 	switch {
-	case self == nil || !self.NodeIP.IsValid() || self.NodeIP != c.Node().Address || !slices.Equal(self.Roles, []inventory.Role{inventory.Worker}):
+	case !hasAddress || !slices.Equal(self.Roles, []inventory.Role{inventory.Worker}):
 		return fmt.Errorf("%s is not described as a lent worker", c.Name)
 	case !nameForm.MatchString(inv.Cluster.Name) || len(inv.With(inventory.ControlPlane)) == 0:
 		return errors.New("the cluster's name or its control planes are missing")
@@ -118,8 +130,8 @@ func (c *Config) check() error {
 	return nil
 }
 
-// decode reads JSON into v and checks the Config in it. Unknown fields are ignored: the owner's kubeinit
-// may be older than the operator's.
+// decode parses JSON as a T, and checks the Config that config selects from the result. Unknown fields are ignored: the
+// owner's kubeinit may be older than the operator's.
 func decode[T any](text []byte, config func(*T) *Config) (*T, error) {
 	v := new(T)
 	if err := json.Unmarshal(text, v); err != nil {

@@ -25,15 +25,15 @@ import (
 // certificate for another node, as kubeadm's tokens can.
 type Invitation struct {
 	Expires time.Time `json:"expires"`
-	// CA is the cluster's CA certificate in PEM. The token goes only to a server that it has signed.
+	// CA is the cluster's CA certificate in PEM. The token is sent only to an API server whose certificate this CA has signed.
 	CA    []byte `json:"ca"`
 	Token string `json:"token"`
-	// Ticket is for the mesh; it is empty for a server in the LAN of a site.
+	// Ticket lets the server join the mesh. It is empty for a server in the LAN of a site.
 	Ticket string `json:"ticket,omitempty"`
 	Config Config `json:"config"`
 }
 
-// MaxInvitation is the size of the largest invitation, in bytes: that of a ConfigMap.
+// MaxInvitation is the size limit of an invitation, in bytes. It equals the limit of a ConfigMap.
 const MaxInvitation = 1 << 20
 
 var tokenForm = regexp.MustCompile(`^[a-z0-9]{6}\.[a-z0-9]{16}$`)
@@ -47,7 +47,9 @@ func DecodeInvitation(text []byte) (*Invitation, error) {
 	if err != nil {
 		return nil, err
 	}
-	if !tokenForm.MatchString(i.Token) || i.Config.Node().InMesh() != (i.Ticket != "") {
+	needsTicket := i.Config.Node().InMesh()
+	hasTicket := i.Ticket != ""
+	if !tokenForm.MatchString(i.Token) || hasTicket != needsTicket {
 		return nil, errors.New("its token or its ticket is damaged")
 	}
 	if _, err := kubeadm.Authority(i.CA); err != nil {
@@ -134,13 +136,13 @@ func (r *Redeemer) Fetch(ctx context.Context) (c Credentials, err error) {
 	return c, nil
 }
 
-// Spend deletes the token. Of several servers with the same invitation, it succeeds on one.
+// Spend deletes the token, which invalidates the invitation. If several servers use the same invitation, Spend succeeds on only one.
 func (r *Redeemer) Spend(ctx context.Context) error {
 	_, err := r.request(ctx, http.MethodDelete)
 	return err
 }
 
-// request tries one API server after another.
+// request sends a request for the token's Secret to one API server after another, until a server accepts or refuses the token.
 func (r *Redeemer) request(ctx context.Context, method string) ([]byte, error) {
 	var errs []error
 	for _, server := range r.servers {
@@ -154,6 +156,7 @@ func (r *Redeemer) request(ctx context.Context, method string) ([]byte, error) {
 		fmt.Sprintf("this server needs a route to the control planes, and TCP port %d open on them", kubeadm.APIPort))
 }
 
+// requestTo sends a request for the token's Secret to one API server, and returns the body of the answer.
 func (r *Redeemer) requestTo(ctx context.Context, method string, server netip.AddrPort) ([]byte, error) {
 	url := "https://" + server.String() + "/api/v1/namespaces/kube-system/secrets/" + secretName(r.invitation.ID())
 	req, err := http.NewRequestWithContext(ctx, method, url, nil)
@@ -169,7 +172,8 @@ func (r *Redeemer) requestTo(ctx context.Context, method string, server netip.Ad
 	switch resp.StatusCode {
 	case http.StatusOK:
 		return io.ReadAll(io.LimitReader(resp.Body, MaxInvitation))
-	case http.StatusUnauthorized, http.StatusForbidden, http.StatusNotFound: // the server caches a token for 10 s
+	case http.StatusUnauthorized, http.StatusForbidden, http.StatusNotFound:
+		// The API server caches a token for 10 s, so a deleted token may still authenticate, and then gets 403 or 404.
 		return nil, Refused("it was used or revoked, or has expired")
 	}
 	return nil, fmt.Errorf("%s: %s", server, resp.Status)

@@ -12,7 +12,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 )
 
-// recreated reports whether the pod would come back at once: that of a DaemonSet, or a static pod.
+// recreated reports whether a deleted pod would come back at once: the pod of a DaemonSet, or a static pod, which its Node owns.
 func recreated(p kubeobj.Pod) bool {
 	return slices.ContainsFunc(p.Metadata.OwnerReferences, func(o kubeobj.OwnerReference) bool { return o.Kind == "DaemonSet" || o.Kind == "Node" })
 }
@@ -21,12 +21,13 @@ func podsOn(ctx context.Context, api *kube.Client, node string) ([]kubeobj.Pod, 
 	return kube.List[kubeobj.Pod](ctx, api, "pods", "--all-namespaces", "--field-selector", "spec.nodeName="+node)
 }
 
+// deletePods deletes pods without waiting for them. options are further flags of kubectl delete.
 func deletePods(ctx context.Context, api *kube.Client, pods []kubeobj.Pod, options ...string) error {
-	names := map[string][]string{}
+	byNamespace := map[string][]string{}
 	for _, p := range pods {
-		names[p.Metadata.Namespace] = append(names[p.Metadata.Namespace], p.Metadata.Name)
+		byNamespace[p.Metadata.Namespace] = append(byNamespace[p.Metadata.Namespace], p.Metadata.Name)
 	}
-	for namespace, names := range names {
+	for namespace, names := range byNamespace {
 		args := slices.Concat([]string{"delete", "pods", "-n", namespace, "--ignore-not-found", "--wait=false"}, options, names)
 		if _, err := api.Kubectl(ctx, args...); err != nil {
 			return err
@@ -38,12 +39,13 @@ func deletePods(ctx context.Context, api *kube.Client, pods []kubeobj.Pod, optio
 // drainWait is how long pods have to terminate.
 const drainWait = 2 * time.Minute
 
-// Drain deletes the pods of a cordoned node, except those of DaemonSets, and waits until they have
-// terminated or drainWait has passed. A kubelet may do this; kubectl drain needs more rights.
-// PodDisruptionBudgets are not consulted: a tenant cannot hold the owner's server.
+// Drain deletes the pods of a cordoned node, except static pods and the pods of DaemonSets, and waits until they have
+// terminated or drainWait has passed. A kubelet has the rights for this; kubectl drain needs more rights.
+// Drain ignores PodDisruptionBudgets, so that a tenant cannot keep the owner from getting the server back.
 func Drain(ctx context.Context, api *kube.Client, node string, log func(string)) error {
 	pods, err := podsOn(ctx, api, node)
-	if pods = slices.DeleteFunc(pods, recreated); err != nil || len(pods) == 0 {
+	pods = slices.DeleteFunc(pods, recreated)
+	if err != nil || len(pods) == 0 {
 		return err
 	}
 	log(fmt.Sprintf("stopping %d pods", len(pods)))
@@ -52,7 +54,8 @@ func Drain(ctx context.Context, api *kube.Client, node string, log func(string))
 	}
 	if err := kube.Poll(ctx, drainWait, func() error {
 		pods, err := podsOn(ctx, api, node)
-		if pods = slices.DeleteFunc(pods, recreated); len(pods) > 0 {
+		pods = slices.DeleteFunc(pods, recreated)
+		if len(pods) > 0 {
 			return fmt.Errorf("%d pods have not terminated", len(pods))
 		}
 		return err
@@ -62,7 +65,7 @@ func Drain(ctx context.Context, api *kube.Client, node string, log func(string))
 	return context.Cause(ctx)
 }
 
-// Vacate cordons and drains a node whose kubelet is Ready. Others cannot stop their pods.
+// Vacate cordons and drains a node. It does nothing if the Node is missing or not Ready, because no kubelet would stop the pods.
 func Vacate(ctx context.Context, api *kube.Client, node string, log func(string)) error {
 	n, err := kube.Get[kubeobj.Node](ctx, api, "node", node)
 	if n == nil || !n.Status.Conditions.Ready() {
@@ -101,7 +104,8 @@ func Leave(ctx context.Context, h host.Host, log func(string)) error {
 		_, err = api.Kubectl(ctx, "delete", "clusterrole", objectName(node), "--ignore-not-found", "--wait=false")
 	}
 	if errors.Is(err, kubeobj.ErrForbidden) {
-		// The rights went with the record, in an earlier attempt or by a revocation.
+		// An earlier attempt or a revocation has deleted the record, and with it the kubelet's rights. That is a success
+		// if the Node is gone too.
 		if n, getErr := kube.Get[kubeobj.Node](ctx, api, "node", node); n == nil {
 			return getErr
 		}

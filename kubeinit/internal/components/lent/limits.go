@@ -40,8 +40,8 @@ var (
 	memoryUnits  = map[string]float64{"M": 1e6, "G": 1e9, "Mi": 1 << 20, "Gi": 1 << 30}
 )
 
-// quantity returns 0 for a text that is none.
-func quantity(text string, units map[string]float64) int64 {
+// parseQuantity converts a number with one of the units to the base unit. It returns 0 for an invalid text or an unknown unit.
+func parseQuantity(text string, units map[string]float64) int64 {
 	m := quantityForm.FindStringSubmatch(text)
 	if m == nil {
 		return 0
@@ -50,16 +50,18 @@ func quantity(text string, units map[string]float64) int64 {
 	return int64(math.Round(n * units[m[2]]))
 }
 
-// With returns r with the limits that are not empty, given as in Kubernetes. CPU is rounded down to 10m,
-// the step of systemd's CPUQuota, and memory to whole MiB.
+// With returns r with new limits, which are in the notation of Kubernetes. An empty argument keeps that limit of r.
+// CPU is rounded down to 10m, the step of systemd's CPUQuota, and memory to whole MiB.
 func (r Resources) With(cpu, memory string) (Resources, error) {
 	if cpu != "" {
-		if r.MilliCPU = quantity(cpu, cpuUnits) / 10 * 10; r.MilliCPU < minMilliCPU {
+		r.MilliCPU = parseQuantity(cpu, cpuUnits) / 10 * 10
+		if r.MilliCPU < minMilliCPU {
 			return r, fmt.Errorf("--cpu %q: want a number of CPUs such as 2, 1.5 or 500m, at least %dm", cpu, minMilliCPU)
 		}
 	}
 	if memory != "" {
-		if r.Memory = quantity(memory, memoryUnits) >> 20 << 20; r.Memory < minMemory {
+		r.Memory = parseQuantity(memory, memoryUnits) >> 20 << 20
+		if r.Memory < minMemory {
 			return r, fmt.Errorf("--memory %q: want a size such as 4Gi or 512Mi, at least %dMi", memory, minMemory>>20)
 		}
 	}
@@ -72,14 +74,14 @@ const (
 	KubeletConfigDir = "/etc/kubeinit/kubelet.d"
 	kubeletLimits    = KubeletConfigDir + "/limits.conf"
 	sliceDropIn      = "/etc/systemd/system/kubepods.slice.d/99-kubeinit-limits.conf"
-	appliedFile      = stateDir + "/limits-applied"
+	appliedFile      = stateDir + "/limits-applied" // records the limits that enforcement has put into effect
 )
 
-// LimitSteps returns the steps that limit the pods of a node: files, which come before the kubelet
-// starts, and a last step that needs a running kubelet.
+// LimitSteps returns the steps that limit the pods of a node. capacity is what the server has. Two steps write files before
+// the kubelet starts. The last step needs a running kubelet, and waits for the steps with the IDs in after.
 //
-// systemReserved tells the scheduler and the eviction manager. It does not cap CPU time, since the kubelet
-// sets only a weight for it (pkg/kubelet/cm/node_container_manager_linux.go); the slice's quota does.
+// The kubelet's systemReserved makes the limits known to the scheduler and the eviction manager. It does not cap CPU time,
+// because the kubelet sets only a CPU weight (pkg/kubelet/cm/node_container_manager_linux.go). The slice's quota is the cap.
 func LimitSteps(node string, limits, capacity Resources, after ...string) (phase.List, error) {
 	if limits.MilliCPU > capacity.MilliCPU || limits.Memory > capacity.Memory {
 		return nil, cli.Usage(cli.Hint(fmt.Errorf("the limits are %s, but this server has %s", limits, capacity), "choose a smaller --cpu or --memory"))
@@ -105,33 +107,35 @@ func (enforcement) String() string { return "limits of all pods together" }
 const cgroupScript = `cd /sys/fs/cgroup && { cat kubepods.slice/cpu.max kubepods.slice/memory.max 2>/dev/null ||
 cat cpu/kubepods.slice/cpu.cfs_quota_us cpu/kubepods.slice/cpu.cfs_period_us memory/kubepods.slice/memory.limit_in_bytes; }`
 
-// inKernel fails unless the cgroup has the limits.
-func (e enforcement) inKernel(ctx context.Context, h host.Host) error {
+// checkCgroup fails unless the cgroup of all pods has the limits.
+func (e enforcement) checkCgroup(ctx context.Context, h host.Host) error {
 	out, err := h.Run(ctx, host.Command{Args: []string{"sh", "-c", cgroupScript}})
 	if err != nil {
 		return err
 	}
 	var quota, period, memory int64
-	if _, err := fmt.Sscan(out.Stdout, &quota, &period, &memory); err != nil || period <= 0 || (Resources{quota * 1000 / period, memory}) != e.limits {
+	_, err = fmt.Sscan(out.Stdout, &quota, &period, &memory)
+	valid := err == nil && period > 0
+	if !valid || (Resources{MilliCPU: quota * 1000 / period, Memory: memory}) != e.limits {
 		return fmt.Errorf("the cgroup kubepods.slice has the CPU quota, period and memory limit %q, want %s", out.Stdout, e.limits)
 	}
 	return nil
 }
 
-// Observe compares the kernel's limits, and those with which the kubelet was started.
+// Observe reports a change unless the kernel has the limits, and appliedFile says that the kubelet was started with them.
 func (e enforcement) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
 	applied, err := h.ReadFile(ctx, appliedFile)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
-	if string(applied) == e.limits.String() && e.inKernel(ctx, h) == nil {
+	if string(applied) == e.limits.String() && e.checkCgroup(ctx, h) == nil {
 		return nil, nil
 	}
 	return []phase.Change{{What: e.String(), From: string(applied), To: e.limits.String()}}, nil
 }
 
-// reloadScript restarts the kubelet, unless that has just joined with these limits: a restart would
-// interrupt its first pods.
+// reloadScript reloads systemd and restarts the kubelet. It skips the restart if the kubelet has just joined with these limits,
+// because a restart would interrupt the first pods. That is so if appliedFile is missing, and the limits are older than kubelet.conf.
 const reloadScript = "systemctl daemon-reload && { [ ! -e " + appliedFile + " ] && [ " + kubeletLimits + " -ot " + kube.KubeletConf + " ] || systemctl restart kubelet.service; }"
 
 // Apply has systemd and the kubelet read the limits; pods keep running.
@@ -139,14 +143,14 @@ func (e enforcement) Apply(ctx context.Context, h host.Host, _ func(string)) err
 	if _, err := h.Run(ctx, host.Command{Args: []string{"sh", "-c", reloadScript}}); err != nil {
 		return err
 	}
-	if err := kube.Poll(ctx, time.Minute, func() error { return e.inKernel(ctx, h) }); err != nil {
+	if err := kube.Poll(ctx, time.Minute, func() error { return e.checkCgroup(ctx, h) }); err != nil {
 		return cli.Hint(fmt.Errorf("the limits are not in effect: %w", err), "systemctl status kubepods.slice; containerd must use the systemd cgroup driver")
 	}
 	return h.WriteFile(ctx, appliedFile, []byte(e.limits.String()), 0o644)
 }
 
 // Verify reads the cgroup again.
-func (e enforcement) Verify(ctx context.Context, h host.Host) error { return e.inKernel(ctx, h) }
+func (e enforcement) Verify(ctx context.Context, h host.Host) error { return e.checkCgroup(ctx, h) }
 
 // Undo does nothing: the slice is removed with the node.
 func (enforcement) Undo(context.Context, host.Host) error { return nil }

@@ -16,15 +16,15 @@ import (
 
 // Record is what the cluster stores about a lent node, from its invitation until it leaves or is revoked.
 //
-// All API objects of a record are called kubeinit-lent-NAME. A ClusterRole owns the others, so that the
-// node removes them all with one request. That role adds three rights to those of every kubelet: to
+// The API objects of a record are called kubeinit-lent-NAME, except the Secret of the token. A ClusterRole owns the other
+// objects, so that the node removes them all with one request. That role adds three rights to those of every kubelet: to
 // read its Config, to delete its Node, and to delete the role.
 type Record struct {
-	Config  Config
-	Expires time.Time // of the invitation
-	State   State
-	tokenID string
-	owner   string // UID of the ClusterRole
+	Config   Config
+	Expires  time.Time // of the invitation
+	State    State
+	tokenID  string
+	ownerUID string // UID of the ClusterRole
 }
 
 // State says how far a lent node has come.
@@ -50,15 +50,15 @@ func kubeletUser(node string) string { return "system:node:" + node }
 // object is a Kubernetes object in JSON.
 type object = map[string]any
 
-// stored is the part of a ConfigMap, a Secret or a ClusterRole that is read.
-type stored struct {
+// storedObject has the fields that this package reads from a ConfigMap, a Secret or a ClusterRole.
+type storedObject struct {
 	Metadata kubeobj.Metadata
 	Data     map[string]string
 }
 
 // List returns the records by name, with their state at now.
 func List(ctx context.Context, api *kube.Client, now time.Time) ([]Record, error) {
-	configs, err := kube.List[stored](ctx, api, "configmaps", "-n", "kube-system", "-l", Label)
+	configs, err := kube.List[storedObject](ctx, api, "configmaps", "-n", "kube-system", "-l", Label)
 	if err != nil || len(configs) == 0 {
 		return nil, err
 	}
@@ -66,7 +66,7 @@ func List(ctx context.Context, api *kube.Client, now time.Time) ([]Record, error
 	if err != nil {
 		return nil, err
 	}
-	exists := strings.Fields(out)
+	existing := strings.Fields(out) // "node/NAME" and "secret/NAME"
 	var all []Record
 	for _, m := range configs {
 		c, err := decodeConfig(m.Data[configKey])
@@ -76,14 +76,14 @@ func List(ctx context.Context, api *kube.Client, now time.Time) ([]Record, error
 		}
 		r := Record{Config: *c, Expires: expires, State: Used, tokenID: m.Data["token-id"]}
 		for _, o := range m.Metadata.OwnerReferences {
-			r.owner = o.UID
+			r.ownerUID = o.UID
 		}
 		switch {
-		case slices.Contains(exists, "node/"+c.Name):
+		case slices.Contains(existing, "node/"+c.Name):
 			r.State = Joined
 		case !now.Before(expires):
 			r.State = Expired
-		case slices.Contains(exists, "secret/"+secretName(r.tokenID)):
+		case slices.Contains(existing, "secret/"+secretName(r.tokenID)):
 			r.State = Open
 		}
 		all = append(all, r)
@@ -91,11 +91,12 @@ func List(ctx context.Context, api *kube.Client, now time.Time) ([]Record, error
 	return all, nil
 }
 
-// owned returns an object that is deleted with the record. Only ClusterRoleBindings have no namespace.
+// owned returns an object that the record's ClusterRole owns, so that both are deleted together. The object is in
+// kube-system, unless it is a ClusterRoleBinding.
 func (r *Record) owned(version, kind, name string, fields object) object {
 	metadata := object{
 		"name": name, "labels": object{Label: "true"},
-		"ownerReferences": []object{{"apiVersion": rbac + "/v1", "kind": "ClusterRole", "name": objectName(r.Config.Name), "uid": r.owner}},
+		"ownerReferences": []object{{"apiVersion": rbac + "/v1", "kind": "ClusterRole", "name": objectName(r.Config.Name), "uid": r.ownerUID}},
 	}
 	if kind != "ClusterRoleBinding" {
 		metadata["namespace"] = "kube-system"
@@ -114,10 +115,12 @@ func (r *Record) configMap() object {
 // ConfigMap returns the object from which the node's owner upgrades, in JSON.
 func (r *Record) ConfigMap() []byte { return kube.JSON(r.configMap()) }
 
+// rule returns an RBAC rule that allows verbs on a single named object.
 func rule(group, resource, name string, verbs ...string) object {
 	return object{"apiGroups": []string{group}, "resources": []string{resource}, "resourceNames": []string{name}, "verbs": verbs}
 }
 
+// binding returns the fields that bind a user to a role. kind is "Role" or "ClusterRole".
 func binding(kind, role, user string) object {
 	return object{
 		"roleRef":  object{"apiGroup": rbac, "kind": kind, "name": role},
@@ -132,17 +135,18 @@ func list(items ...object) []byte {
 // Create stores the record of a new invitation, and lifts an earlier revocation of its name.
 func Create(ctx context.Context, api *kube.Client, c Config, token kubeadm.Token, expires time.Time, credentials Credentials) error {
 	name := objectName(c.Name)
+	// The ClusterRole comes first, because the other objects name its UID as their owner.
 	if err := api.Apply(ctx, kube.JSON(object{
 		"apiVersion": rbac + "/v1", "kind": "ClusterRole", "metadata": object{"name": name, "labels": object{Label: "true"}},
 		"rules": []object{rule("", "configmaps", name, "get"), rule("", "nodes", c.Name, "delete"), rule(rbac, "clusterroles", name, "delete")},
 	})); err != nil {
 		return err
 	}
-	role, err := kube.Get[stored](ctx, api, "clusterrole", name)
+	role, err := kube.Get[storedObject](ctx, api, "clusterrole", name)
 	if role == nil {
 		return errors.Join(fmt.Errorf("cannot read the ClusterRole %s", name), err)
 	}
-	r := &Record{Config: c, Expires: expires, tokenID: token.ID(), owner: role.Metadata.UID}
+	r := &Record{Config: c, Expires: expires, tokenID: token.ID(), ownerUID: role.Metadata.UID}
 	_, secret, _ := strings.Cut(token.Secret(), ".")
 	if err := api.Apply(ctx, list(
 		r.configMap(),
@@ -161,8 +165,8 @@ func Create(ctx context.Context, api *kube.Client, c Config, token kubeadm.Token
 	return err
 }
 
-// Block invalidates the invitation and deletes the Node. Kubernetes cannot revoke a certificate, so an
-// admission policy keeps the kubelet from registering again and from renewing its certificate.
+// Block invalidates the invitation and deletes the Node. Kubernetes cannot revoke a certificate, so Block also creates an
+// admission policy, which keeps the kubelet from registering again and from renewing its certificate.
 func (r *Record) Block(ctx context.Context, api *kube.Client) error {
 	const version = "admissionregistration.k8s.io/v1"
 	node := r.Config.Name
@@ -189,15 +193,15 @@ func (r *Record) Block(ctx context.Context, api *kube.Client) error {
 	return deleteNode(ctx, api, node)
 }
 
-// Delete removes the record of a node. The garbage collector would do most of it, but later.
+// Delete removes the record of a node. It names the objects, because the garbage collector would delete them only later.
 func Delete(ctx context.Context, api *kube.Client, node string) error {
 	_, err := api.Kubectl(ctx, "delete", "rolebinding,role,clusterrolebinding,clusterrole,configmap", objectName(node), "-n", "kube-system", "--ignore-not-found")
 	return err
 }
 
-// ReadConfig returns a node's current Config. The node's kubelet may call it.
+// ReadConfig returns a node's current Config from the cluster. The credentials of the node's kubelet are enough for this.
 func ReadConfig(ctx context.Context, api *kube.Client, node string) (*Config, error) {
-	m, err := kube.Get[stored](ctx, api, "configmap", objectName(node), "-n", "kube-system")
+	m, err := kube.Get[storedObject](ctx, api, "configmap", objectName(node), "-n", "kube-system")
 	if m == nil {
 		return nil, errors.Join(fmt.Errorf("cannot read the configuration of %s from the cluster", node), err)
 	}

@@ -29,7 +29,7 @@ type Settings struct {
 	// Invitation is the ID of the invitation that the server joined with.
 	Invitation string    `json:"invitation"`
 	Limits     Resources `json:"limits"`
-	// Bundle is the absolute path of the bundle, if the cluster's source is one.
+	// Bundle is the absolute path of the bundle, if the cluster is installed from a bundle.
 	Bundle string `json:"bundle,omitempty"`
 	// KeepContainerd leaves containerd's configuration to the owner.
 	KeepContainerd bool `json:"keepContainerd,omitempty"`
@@ -37,11 +37,11 @@ type Settings struct {
 	Left bool `json:"left,omitempty"`
 }
 
-// ReadSettings returns nil if the server is not lent.
+// ReadSettings reads the settings of a lent server. It returns nil if the server is not lent.
 func ReadSettings(ctx context.Context, h host.Host) (*Settings, error) {
 	text, err := h.ReadFile(ctx, settingsFile)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, nil // there are none
+		return nil, nil
 	}
 	if err != nil {
 		return nil, err
@@ -53,7 +53,7 @@ func ReadSettings(ctx context.Context, h host.Host) (*Settings, error) {
 	return s, nil
 }
 
-// Write stores the settings. A site's HTTP proxy may have a password.
+// Write stores the settings with mode 0600, because the site's HTTP proxy in the Config may have a password.
 func (s *Settings) Write(ctx context.Context, h host.Host) error {
 	return h.WriteFile(ctx, settingsFile, encode(s), 0o600)
 }
@@ -68,10 +68,10 @@ func ReadCredentials(ctx context.Context, h host.Host) (c Credentials, err error
 	return c, err
 }
 
-// ForgetCredentials removes the credentials once the kubelet has its own.
+// ForgetCredentials removes the invitation's credentials from the server. They are not needed once the kubelet has its own.
 func ForgetCredentials(ctx context.Context, h host.Host) error { return h.Remove(ctx, credentialsFile) }
 
-// Redeemed reports whether the server has credentials, of its invitation or of its kubelet.
+// Redeemed reports whether the server has credentials: either those of its invitation, or the kubelet's own.
 func Redeemed(ctx context.Context, h host.Host) (bool, error) {
 	for _, file := range []string{credentialsFile, ownership.KubeletConf} {
 		if _, err := h.Stat(ctx, file); !errors.Is(err, fs.ErrNotExist) {
@@ -98,17 +98,21 @@ func (r Redemption) Observe(ctx context.Context, h host.Host) ([]phase.Change, e
 // reachWait is how long the API may be unreachable: meshd may have just started.
 const reachWait = 45 * time.Second
 
-// Apply stores the credentials before it spends the token, so that a crash cannot lose them.
+// Apply fetches and stores the credentials, and then spends the token. In this order, a crash cannot lose the credentials.
+// If the token cannot be spent, Apply removes the credentials again.
 func (r Redemption) Apply(ctx context.Context, h host.Host, _ func(string)) error {
 	var c Credentials
 	var refusal error
-	if err := kube.Poll(ctx, reachWait, func() (err error) {
-		if c, err = r.Fetch(ctx); errors.Is(err, ErrRefused) {
-			refusal, err = err, nil
+	pollErr := kube.Poll(ctx, reachWait, func() (err error) {
+		c, err = r.Fetch(ctx)
+		if errors.Is(err, ErrRefused) { // a refusal is final, so it ends the polling
+			refusal = err
+			return nil
 		}
 		return err
-	}); err != nil || refusal != nil {
-		return errors.Join(err, refusal)
+	})
+	if pollErr != nil || refusal != nil {
+		return errors.Join(pollErr, refusal)
 	}
 	if err := h.WriteFile(ctx, credentialsFile, encode(c), 0o600); err != nil {
 		return err
