@@ -37,11 +37,11 @@ func addressesOf(inv *inventory.Inventory, h *inventory.Host) addresses {
 		a.endpoint = own
 	}
 	members := inv.Members()
-	for _, controlPlanes := range []bool{true, false} {
+	for _, wantControlPlane := range []bool{true, false} {
 		for _, other := range members {
 			seed, _ := underlayOf(other)
 			isNew := seed != "" && seed != own && !slices.Contains(a.seeds, seed)
-			if other.IsControlPlane() == controlPlanes && isNew && len(a.seeds) < maxSeeds {
+			if other.IsControlPlane() == wantControlPlane && isNew && len(a.seeds) < maxSeeds {
 				a.seeds = append(a.seeds, seed)
 			}
 		}
@@ -55,7 +55,8 @@ var dnsName = regexp.MustCompile(`^([a-z0-9_]([a-z0-9_-]{0,61}[a-z0-9_])?\.)+[a-
 // cgnatRange is the shared address space of carrier-grade NAT (RFC 6598), which some VPNs use too.
 var cgnatRange = netip.MustParsePrefix("100.64.0.0/10")
 
-// underlayOf returns where other machines may reach a member's meshd, or "". public says that all machines do.
+// underlayOf derives from the SSH address of a member where other machines may reach its meshd. endpoint is "" if the SSH
+// address is of no use for that. public says that the endpoint is a DNS name or a public address, without a jump host.
 func underlayOf(h *inventory.Host) (endpoint string, public bool) {
 	direct := h.SSH.Jump == ""
 	a, err := netip.ParseAddr(h.SSH.Address)
@@ -73,25 +74,26 @@ func underlayOf(h *inventory.Host) (endpoint string, public bool) {
 	return netip.AddrPortFrom(a, meshPort).String(), direct && !a.IsPrivate() && !cgnatRange.Contains(a)
 }
 
-// addressMark names kubeinit's block in meshd.yaml. The rest of the file is the administrator's.
+// addressMark names kubeinit's block in meshd.yaml. The rest of the file belongs to the administrator.
 const addressMark = "the addresses of the inventory"
 
 // oldEndpoint matches the lines with which releases up to 0.5.0 began the file. The administrator may have edited the address.
 var oldEndpoint = regexp.MustCompile(`\A# written by kubeinit, and left alone from now on\nendpoints:\n  - "([^"\n]*)"\n`)
 
-// configEdit is how a meshd.yaml gets the addresses of the inventory.
+// configEdit is the planned change that gives a meshd.yaml the addresses of the inventory.
 type configEdit struct {
-	block       action.Block
-	dropsOld    bool   // the block replaces the lines of oldEndpoint
-	changes     bool   // the file differs
-	newEndpoint bool   // the file has other endpoints afterwards
-	problem     string // why the file does not get all addresses; empty if it does, or if the administrator has set the key
-	fix         string // what to do about the problem; empty if the form of the file is the problem
+	block            action.Block // kubeinit's block, with its new text
+	dropsOld         bool         // the block replaces the lines that oldEndpoint matches
+	changesFile      bool         // the edit changes the file
+	changesEndpoints bool         // the edit changes the endpoints
+	problem          string       // why the file does not get all addresses; empty if it does, or if the administrator has set the key
+	fix              string       // what to do about the problem; empty if the form of the file is the problem
 }
 
 // underlayKeys are the keys of meshd.yaml that the block can have. A key that the file lacks is zero.
 type underlayKeys struct{ Endpoints, Seeds yaml.Node }
 
+// parseKeys reads the underlayKeys of a meshd.yaml. ok is false if the text does not parse.
 func parseKeys(text string) (keys underlayKeys, ok bool) {
 	err := yaml.Unmarshal([]byte(text), &keys)
 	return keys, err == nil
@@ -105,17 +107,19 @@ func (k *underlayKeys) endpoints() []string {
 	return all
 }
 
-// edit plans the change of a file. A key that the administrator has set outside the block holds.
+// edit plans the change of a meshd.yaml with this text. The block leaves out each key that the administrator has set
+// outside the block.
 func (a addresses) edit(text string) configEdit {
 	e := configEdit{block: action.Block{Path: meshConfig, Mark: addressMark}}
-	unchanged := configEdit{problem: "is not a YAML mapping to which kubeinit can append"}
-	before, _ := parseKeys(text)
-	rest, _ := journal.PutBlock(text, addressMark, "")
-	theirs, ok := parseKeys(rest)
+	notEditable := configEdit{problem: "is not a YAML mapping to which kubeinit can append"}
+	before, _ := parseKeys(text) // the block may be damaged; only the rest of the file must parse
+	withoutBlock, _ := journal.PutBlock(text, addressMark, "")
+	outside, ok := parseKeys(withoutBlock)
 	if !ok {
-		return unchanged
+		return notEditable
 	}
-	if old := oldEndpoint.FindStringSubmatch(text); old != nil && len(theirs.endpoints()) == 1 {
+	// An endpoint that an old release wrote moves into the block, unless it differs from the inventory.
+	if old := oldEndpoint.FindStringSubmatch(text); old != nil && len(outside.endpoints()) == 1 {
 		e.dropsOld = strings.EqualFold(old[1], a.endpoint)
 		if !e.dropsOld {
 			e.problem = "has the endpoint " + old[1] + ", which is not the address in the inventory"
@@ -125,12 +129,12 @@ func (a addresses) edit(text string) configEdit {
 	if e.dropsOld {
 		text = oldEndpoint.ReplaceAllString(text, "")
 	}
-	hasEndpoint := a.endpoint != "" && (e.dropsOld || theirs.Endpoints.IsZero())
-	if hasEndpoint {
+	setsEndpoint := a.endpoint != "" && (e.dropsOld || outside.Endpoints.IsZero())
+	if setsEndpoint {
 		e.block.Text = fmt.Sprintf("endpoints:\n  - %q\n", a.endpoint)
 	}
-	hasSeeds := len(a.seeds) > 0 && theirs.Seeds.IsZero()
-	if hasSeeds {
+	setsSeeds := len(a.seeds) > 0 && outside.Seeds.IsZero()
+	if setsSeeds {
 		e.block.Text += "seeds:\n"
 		for _, seed := range a.seeds {
 			e.block.Text += fmt.Sprintf("  - %q\n", seed)
@@ -140,17 +144,20 @@ func (a addresses) edit(text string) configEdit {
 	if e.block.Text != "" {
 		block = journal.Block(addressMark, e.block.Text)
 	}
+	// Parse the result, to check that the keys of the block take effect in this file.
 	edited, _ := journal.PutBlock(text, addressMark, block)
 	after, ok := parseKeys(edited)
-	if !ok || hasEndpoint && len(after.endpoints()) != 1 || hasSeeds && len(after.Seeds.Content) != len(a.seeds) {
-		return unchanged
+	endpointLost := setsEndpoint && len(after.endpoints()) != 1
+	seedsLost := setsSeeds && len(after.Seeds.Content) != len(a.seeds)
+	if !ok || endpointLost || seedsLost {
+		return notEditable
 	}
-	e.changes = e.dropsOld || edited != text
-	e.newEndpoint = !slices.EqualFunc(before.endpoints(), after.endpoints(), strings.EqualFold)
+	e.changesFile = e.dropsOld || edited != text
+	e.changesEndpoints = !slices.EqualFunc(before.endpoints(), after.endpoints(), strings.EqualFold)
 	return e
 }
 
-// readEdit plans the change of a host's file, and returns its text.
+// readEdit reads the meshd.yaml of a host. It returns the planned change, and the present text of the file.
 func (a addresses) readEdit(ctx context.Context, h host.Host) (configEdit, string, error) {
 	info, err := h.Stat(ctx, meshConfig)
 	switch {

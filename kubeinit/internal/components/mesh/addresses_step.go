@@ -17,49 +17,53 @@ import (
 // restartPending marks a member whose meshd must restart, so that an interrupted run is resumed.
 const restartPending = meshState + "/kubeinit-restart"
 
-// restartChange is the change of a meshd that gets new addresses while it runs.
+// restartChange is the change in a plan for a running meshd that must restart to use its new addresses.
 var restartChange = phase.Change{What: "meshd", To: "restarted, to use the new addresses"}
 
-// addressConfig keeps a member's addresses in meshd.yaml. meshd reads them only when it starts. A member that reaches its peers
-// needs no seeds, so a new seed alone restarts no meshd.
+// addressConfig is the action that keeps a member's addresses in meshd.yaml. meshd reads them only when it starts.
+// A member that reaches its peers needs no seeds, so a new seed alone does not restart its meshd.
 type addressConfig struct {
 	wanted addresses
-	runs   bool // meshd runs
-	cutOff bool // meshd lacks the path to a member that runs
+	runs   bool // the member's meshd answers
+	cutOff bool // the member's meshd has no path to some other running member
 }
 
-func newAddressConfig(inv *inventory.Inventory, h *inventory.Host, looks []*hostState) *addressConfig {
+func newAddressConfig(inv *inventory.Inventory, h *inventory.Host, states []*hostState) *addressConfig {
 	c := &addressConfig{wanted: addressesOf(inv, h)}
-	at := slices.IndexFunc(looks, func(l *hostState) bool { return l.host.Name == h.Name })
-	if at < 0 || looks[at].mesh == nil {
+	at := slices.IndexFunc(states, func(hs *hostState) bool { return hs.host.Name == h.Name })
+	if at < 0 || states[at].status == nil {
 		return c
 	}
-	own := looks[at]
+	own := states[at]
 	c.runs = true
-	c.cutOff = slices.ContainsFunc(looks, func(l *hostState) bool { return l != own && l.member && l.mesh != nil && !own.reaches(l) })
+	c.cutOff = slices.ContainsFunc(states, func(other *hostState) bool {
+		isRunningMember := other.member && other.status != nil
+		return other != own && isRunningMember && !own.reaches(other)
+	})
 	return c
 }
 
 // String is the title of the step.
 func (*addressConfig) String() string { return "endpoint and seeds in " + meshConfig }
 
+// needsRestart reports whether a running meshd must restart: because of the edit, or because an earlier run was interrupted.
 func (c *addressConfig) needsRestart(ctx context.Context, h host.Host, e configEdit) (bool, error) {
 	if !c.runs {
 		return false, nil
 	}
-	if e.changes && (e.newEndpoint || c.cutOff) {
+	if e.changesFile && (e.changesEndpoints || c.cutOff) {
 		return true, nil
 	}
 	return fileExists(ctx, h, restartPending)
 }
 
-// Observe compares the file.
+// Observe reports the change of the file, and the restart if meshd needs one.
 func (c *addressConfig) Observe(ctx context.Context, h host.Host) (changes []phase.Change, err error) {
 	e, _, err := c.wanted.readEdit(ctx, h)
 	if err != nil {
 		return nil, err
 	}
-	if e.changes {
+	if e.changesFile {
 		if changes, err = e.block.Observe(ctx, h); err != nil {
 			return nil, err
 		}
@@ -84,7 +88,7 @@ func (c *addressConfig) Apply(ctx context.Context, h host.Host, log func(string)
 	if err == nil && e.dropsOld {
 		err = dropOldEndpoint(ctx, h, text)
 	}
-	if err == nil && e.changes {
+	if err == nil && e.changesFile {
 		err = e.block.Apply(ctx, h, log)
 	}
 	if err != nil || !restart {
@@ -96,6 +100,7 @@ func (c *addressConfig) Apply(ctx context.Context, h host.Host, log func(string)
 	return h.Remove(ctx, restartPending)
 }
 
+// dropOldEndpoint saves meshd.yaml in the journal, and removes the lines that oldEndpoint matches. text is the file's content.
 func dropOldEndpoint(ctx context.Context, h host.Host, text string) error {
 	intent, err := journal.From(ctx)
 	if err != nil {
@@ -118,48 +123,50 @@ func (*addressConfig) Undo(ctx context.Context, h host.Host) error {
 }
 
 // AddressSteps returns the steps that give the running members the addresses of the inventory. They need no path between the
-// members, so they can heal a mesh whose members have all moved.
+// members, so they can repair a mesh whose members have all moved. There are no steps if the hosts are in different meshes.
 func (s State) AddressSteps() phase.List {
 	var steps phase.List
-	if checkSameMesh(s.looks) != nil {
+	if checkSameMesh(s.seen) != nil {
 		return nil
 	}
-	for _, l := range s.running() {
-		if l.member && l.placed {
-			steps.Add(phase.Mesh, l.host.Name, "meshd.yaml", newAddressConfig(s.inv, l.host, s.looks))
+	for _, hs := range s.running() {
+		if hs.member && hs.hasAddress {
+			steps.Add(phase.Mesh, hs.host.Name, "meshd.yaml", newAddressConfig(s.inv, hs.host, s.seen))
 		}
 	}
 	return steps
 }
 
-// Restarts reports whether a plan of AddressSteps restarts a meshd. Otherwise its changes can wait for the steps of Steps.
+// Restarts reports whether a plan of AddressSteps restarts a meshd. If it does not, the caller can leave the changes to [Steps].
 func Restarts(p phase.Plan) bool {
 	return slices.ContainsFunc(p.Steps, func(step phase.PlanStep) bool { return slices.Contains(step.Changes, restartChange) })
 }
 
-// AddressProblems compares the meshd.yaml of each running member with the inventory. apply is the command line that corrects it.
+// AddressProblems compares the meshd.yaml of each running member with the inventory. apply is the command line that
+// corrects the file.
 func (s State) AddressProblems(ctx context.Context, apply string) []Problem {
 	running := s.running()
 	problems := make([]Problem, len(running))
 	var wg sync.WaitGroup
-	for i, l := range running {
-		if !l.member {
+	for i, hs := range running {
+		if !hs.member {
 			continue
 		}
 		wg.Go(func() {
-			name := l.host.Name
+			name := hs.host.Name
 			p := Problem{ID: "mesh-addresses", Host: name, Text: meshConfig + " on " + name + " ", Fix: apply}
-			switch e, _, err := addressesOf(s.inv, l.host).readEdit(ctx, s.hosts[name]); {
+			e, _, err := addressesOf(s.inv, hs.host).readEdit(ctx, s.hosts[name])
+			switch {
 			case err != nil:
 				p.ID = "not-checked"
 				p.Text += "is unknown: " + err.Error()
-			case e.changes:
+			case e.changesFile:
 				p.Text += "lacks the present addresses of the inventory"
 			case e.problem != "":
 				p.Text += e.problem
 				p.Fix = cmp.Or(e.fix, "make it a plain file with one key in a line") + ", then " + apply
 			default:
-				return
+				return // the entry in problems stays zero, and is dropped below
 			}
 			problems[i] = p
 		})

@@ -64,7 +64,7 @@ func TestAddressesNeverDamageTheConfiguration(t *testing.T) {
 			seeds:    []string{"192.0.2.1:17946"}[:r.IntN(2)],
 		}
 		e := a.edit(text)
-		if !e.changes {
+		if !e.changesFile {
 			continue
 		}
 		kept := text
@@ -78,7 +78,7 @@ func TestAddressesNeverDamageTheConfiguration(t *testing.T) {
 		edited, _ := journal.PutBlock(kept, addressMark, block)
 		after, valid := parseKeys(edited)
 		switch {
-		case !valid, a.edit(edited).changes:
+		case !valid, a.edit(edited).changesFile:
 			t.Errorf("seed %d: %q becomes %q, which is invalid or not final", seed, text, edited)
 		case e.dropsOld && !slices.Equal(after.endpoints(), []string{"203.0.113.10:17946"}):
 			t.Errorf("seed %d: %q becomes %q, with other endpoints", seed, text, edited)

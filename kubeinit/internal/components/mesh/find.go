@@ -19,16 +19,16 @@ import (
 
 // hostState is the mesh state of a host that runs meshd or will run it.
 type hostState struct {
-	host    *inventory.Host
-	member  bool // of sites without a gateway
-	state   bool // it is in some mesh
-	issuer  bool
-	root    bool // it has the root CA key
-	hadRoot bool // kubeinit has created a root CA on it
-	begun   bool // it is founding a mesh
-	placed  bool // it has its address
-	mesh    *meshstatus.Status
-	err     error // why mesh is unexpectedly nil
+	host        *inventory.Host
+	member      bool               // the host is in a site without a gateway; otherwise it is a gateway
+	inMesh      bool               // the host has the certificate of some mesh
+	issuer      bool               // meshd says that the host is an issuer or, without a status, the host has an issuer's key
+	hasRootKey  bool               // the host has the root CA key
+	createdRoot bool               // kubeinit has created a root CA on the host
+	founding    bool               // kubeinit has begun to found a mesh on the host, and has not finished; see meshFounded
+	hasAddress  bool               // the host's NodeIP is on one of its interfaces
+	status      *meshstatus.Status // the answer of meshd status; nil if meshd was not asked or did not answer
+	err         error              // why the inspection has failed
 }
 
 // inspectScript prints a member's state without using meshd.
@@ -41,27 +41,35 @@ const inspectScript = `state=$1 address=$2 founded=$3
 ip -o address show to "$address" 2>/dev/null | grep -q . && echo address
 true`
 
-func (l *hostState) inspect(ctx context.Context, h host.Host) {
-	if l.member {
-		out, err := h.Run(ctx, host.Command{Args: []string{"sh", "-c", inspectScript, "kubeinit-look", meshState, l.host.NodeIP.String(), meshFounded}})
+// inspect fills in the state from the host. For a member it first looks at the files, and asks meshd only if the member has
+// joined or founded a mesh. For a gateway it only asks meshd.
+func (hs *hostState) inspect(ctx context.Context, h host.Host) {
+	if hs.member {
+		args := []string{"sh", "-c", inspectScript, "kubeinit-look", meshState, hs.host.NodeIP.String(), meshFounded}
+		out, err := h.Run(ctx, host.Command{Args: args})
 		if err != nil {
-			l.err = err
+			hs.err = err
 			return
 		}
-		said := strings.Fields(out.Stdout)
-		l.state, l.issuer, l.placed = slices.Contains(said, "state"), slices.Contains(said, "issuer"), slices.Contains(said, "address")
-		l.root = slices.Contains(said, "root")
-		l.hadRoot = slices.Contains(said, "had-root")
-		if l.begun = slices.Contains(said, "begun"); l.begun || !l.state {
+		words := strings.Fields(out.Stdout)
+		hs.inMesh = slices.Contains(words, "state")
+		hs.issuer = slices.Contains(words, "issuer")
+		hs.hasAddress = slices.Contains(words, "address")
+		hs.hasRootKey = slices.Contains(words, "root")
+		hs.createdRoot = slices.Contains(words, "had-root")
+		hs.founding = slices.Contains(words, "begun")
+		if hs.founding || !hs.inMesh {
 			return
 		}
 	}
 	s, err := readStatus(ctx, h)
 	if err != nil {
-		l.err = err
+		hs.err = err
 		return
 	}
-	l.mesh, l.state, l.issuer = &s, true, s.Self.Issuer
+	hs.status = &s
+	hs.inMesh = true
+	hs.issuer = s.Self.Issuer
 }
 
 // Find determines which hosts of sites without a gateway are in the mesh, and which host
@@ -69,105 +77,125 @@ func (l *hostState) inspect(ctx context.Context, h host.Host) {
 // sets Program and Recovery. The errors name what keeps hosts from joining.
 func Find(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host) (*Config, error) {
 	if len(inv.Members()) == 0 {
-		return nil, nil // there are none
+		return nil, nil
 	}
-	looks := inspectAll(ctx, inv, hosts)
+	states := inspectAll(ctx, inv, hosts)
 	if ctx.Err() != nil {
 		return nil, context.Cause(ctx)
 	}
-	for _, l := range looks {
-		if l.member && !l.state && l.err != nil {
-			return nil, l.err // the unreachable host may be the issuer
+	for _, hs := range states {
+		if hs.member && !hs.inMesh && hs.err != nil {
+			return nil, hs.err // the unreachable host may be the issuer
 		}
 	}
-	if err := checkSameMesh(looks); err != nil {
+	if err := checkSameMesh(states); err != nil {
 		return nil, err
 	}
-	m := &Config{looks: looks}
-	for _, l := range looks {
-		if l.member && (l.mesh == nil || !l.placed) {
-			m.Outside = append(m.Outside, l.host.Name)
+	m := &Config{states: states}
+	for _, hs := range states {
+		if hs.member && (hs.status == nil || !hs.hasAddress) {
+			m.Outside = append(m.Outside, hs.host.Name)
 		}
 	}
-	is := func(f func(*hostState) bool) int { return slices.IndexFunc(looks, f) }
-	// Prefer a running issuer to a stopped one.
-	at := is(func(l *hostState) bool { return l.issuer && l.mesh != nil })
-	if at < 0 {
-		at = is(func(l *hostState) bool { return l.issuer })
-	}
-	begun := is(func(l *hostState) bool { return l.begun })
-	switch {
-	case begun >= 0:
-		m.Issuer, m.Founds = looks[begun].host.Name, true
-	case at >= 0:
-		m.Issuer = looks[at].host.Name
-	case len(looks) > 0 && !hasGateways(inv) && is(func(l *hostState) bool { return l.state }) < 0:
-		plane := is(func(l *hostState) bool { return l.host.IsControlPlane() })
-		m.Issuer, m.Founds = looks[max(plane, 0)].host.Name, true
-	case is(func(l *hostState) bool { return l.member && !l.state }) >= 0:
-		return nil, noIssuer(inv, looks)
+	if err := m.chooseIssuer(inv); err != nil {
+		return nil, err
 	}
 	founder := ""
 	if m.Founds {
 		founder = m.Issuer
 	}
-	m.enrolments = newEnrolments(looks, hosts, founder)
-	if at := is(func(l *hostState) bool { return l.root }); at >= 0 {
-		m.Founder, m.SecondIssuer = looks[at].host.Name, secondIssuer(inv, looks, looks[at])
+	m.enrolments = newEnrolments(states, hosts, founder)
+	if at := slices.IndexFunc(states, func(hs *hostState) bool { return hs.hasRootKey }); at >= 0 {
+		m.Founder = states[at].host.Name
+		m.SecondIssuer = secondIssuer(inv, states, states[at])
 	}
 	return m, nil
 }
 
-// inspectAll inspects gateways and members, in this order.
+// chooseIssuer sets Issuer and Founds from the states of the hosts. Without an issuer, it fails only if a member has yet to join.
+func (m *Config) chooseIssuer(inv *inventory.Inventory) error {
+	first := func(match func(*hostState) bool) *hostState {
+		if at := slices.IndexFunc(m.states, match); at >= 0 {
+			return m.states[at]
+		}
+		return nil
+	}
+	founding := first(func(hs *hostState) bool { return hs.founding })
+	runningIssuer := first(func(hs *hostState) bool { return hs.issuer && hs.status != nil })
+	anyIssuer := first(func(hs *hostState) bool { return hs.issuer })
+	meshExists := hasGateways(inv) || slices.ContainsFunc(m.states, func(hs *hostState) bool { return hs.inMesh })
+	memberMustJoin := slices.ContainsFunc(m.states, func(hs *hostState) bool { return hs.member && !hs.inMesh })
+	switch {
+	case founding != nil: // an interrupted foundation resumes
+		m.Issuer, m.Founds = founding.host.Name, true
+	case runningIssuer != nil:
+		m.Issuer = runningIssuer.host.Name
+	case anyIssuer != nil:
+		m.Issuer = anyIssuer.host.Name
+	case !meshExists && len(m.states) > 0:
+		founder := first(func(hs *hostState) bool { return hs.host.IsControlPlane() })
+		if founder == nil {
+			founder = m.states[0]
+		}
+		m.Issuer, m.Founds = founder.host.Name, true
+	case memberMustJoin:
+		return noIssuer(inv, m.states)
+	}
+	return nil
+}
+
+// inspectAll inspects the connected gateways and members in parallel. The gateways come first in the result.
 func inspectAll(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host) []*hostState {
-	var looks []*hostState
+	var states []*hostState
 	for _, s := range inv.Sites {
 		for _, name := range s.Gateways {
 			if h := inv.Host(name); h != nil && s.Mesh == inventory.MeshMeshd {
-				looks = append(looks, &hostState{host: h})
+				states = append(states, &hostState{host: h})
 			}
 		}
 	}
 	for _, h := range inv.Members() {
-		looks = append(looks, &hostState{host: h, member: true})
+		states = append(states, &hostState{host: h, member: true})
 	}
-	looks = slices.DeleteFunc(looks, func(l *hostState) bool { return hosts[l.host.Name] == nil })
+	states = slices.DeleteFunc(states, func(hs *hostState) bool { return hosts[hs.host.Name] == nil })
 	var wg sync.WaitGroup
-	for _, l := range looks {
-		wg.Go(func() { l.inspect(ctx, hosts[l.host.Name]) })
+	for _, hs := range states {
+		wg.Go(func() { hs.inspect(ctx, hosts[hs.host.Name]) })
 	}
 	wg.Wait()
-	return looks
+	return states
 }
 
 // checkSameMesh rejects hosts of different meshes. The first host that responds is the
 // reference; gateways come before members.
-func checkSameMesh(looks []*hostState) error {
+func checkSameMesh(states []*hostState) error {
 	var first *hostState
 	var errs []error
-	for _, l := range looks {
+	for _, hs := range states {
 		switch {
-		case l.mesh == nil:
+		case hs.status == nil: // without a status, the host's mesh is unknown
 		case first == nil:
-			first = l
-		case l.mesh.Mesh.ID != first.mesh.Mesh.ID:
-			fix := "on " + l.host.Name + ", if that mesh is no longer needed: systemctl disable --now meshd; mv " + meshState + " " + meshState + ".old"
+			first = hs
+		case hs.status.Mesh.ID != first.status.Mesh.ID:
+			fix := "on " + hs.host.Name + ", if that mesh is no longer needed: systemctl disable --now meshd; mv " +
+				meshState + " " + meshState + ".old"
 			errs = append(errs, cli.Hint(fmt.Errorf("%s is a member of another mesh already: %s (%.10s), and %s is in %s (%.10s)",
-				l.host.Name, l.mesh.Mesh.Name, l.mesh.Mesh.ID, first.host.Name, first.mesh.Mesh.Name, first.mesh.Mesh.ID), fix))
+				hs.host.Name, hs.status.Mesh.Name, hs.status.Mesh.ID, first.host.Name, first.status.Mesh.Name, first.status.Mesh.ID), fix))
 		}
 	}
 	return errors.Join(errs...)
 }
 
-// noIssuer explains why no host can join.
-func noIssuer(inv *inventory.Inventory, looks []*hostState) error {
-	var silent []string
-	for _, l := range looks {
-		if !l.member && l.mesh == nil {
-			silent = append(silent, l.host.Name)
+// noIssuer returns the error for a mesh without an issuer in the inventory, which no host can join.
+func noIssuer(inv *inventory.Inventory, states []*hostState) error {
+	var silent []string // the gateways whose meshd does not answer
+	for _, hs := range states {
+		if !hs.member && hs.status == nil {
+			silent = append(silent, hs.host.Name)
 		}
 	}
-	if fix := refoundHint(looks); fix != "" && !hasGateways(inv) && len(looks) == len(inv.Members()) {
+	allMembersInspected := !hasGateways(inv) && len(states) == len(inv.Members())
+	if fix := refoundHint(states); fix != "" && allMembersInspected {
 		return cli.Hint(errors.New("the host that founded the mesh is gone, and there is no other issuer"), fix)
 	}
 	if len(silent) > 0 {
@@ -179,15 +207,15 @@ func noIssuer(inv *inventory.Inventory, looks []*hostState) error {
 }
 
 // refoundHint explains how to move hosts to a new mesh after the issuer is lost. It is empty
-// if the mesh has gateways, since the issuer may be one outside the inventory.
-func refoundHint(looks []*hostState) string {
+// if the mesh has gateways, since the issuer may then be a gateway outside the inventory.
+func refoundHint(states []*hostState) string {
 	var names []string
-	for _, l := range looks {
-		if !l.member {
+	for _, hs := range states {
+		if !hs.member {
 			return ""
 		}
-		if l.state {
-			names = append(names, l.host.Name)
+		if hs.inMesh {
+			names = append(names, hs.host.Name)
 		}
 	}
 	return fmt.Sprintf("on %s: systemctl stop meshd; mv %s %s.old   # then kubeinit apply founds a new mesh: addresses stay, and the cluster pauses for some seconds",
@@ -201,7 +229,7 @@ const (
 	reachPause = 500 * time.Millisecond
 )
 
-// Await waits until every member of the mesh reaches every other one and the gateways, so that
+// Await waits until every member of the mesh reaches every other member and the gateways, so that
 // the following measurements do not include connection setup.
 func Await(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host) error {
 	limited, cancel := context.WithTimeout(ctx, reachWait)
@@ -216,28 +244,36 @@ func Await(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.
 	return errors.Join(context.Cause(ctx), err)
 }
 
-// unreachablePairs returns an error for each pair without a path, and each member whose meshd
-// does not respond.
-func unreachablePairs(looks []*hostState) error {
+// unreachablePairs returns an error for each member whose meshd does not respond, and for each pair of hosts that lacks a path
+// in either direction. It does not check pairs of two gateways.
+func unreachablePairs(states []*hostState) error {
 	var errs []error
-	for i, l := range looks {
-		if l.mesh == nil {
-			if l.member {
-				errs = append(errs, cli.Hint(fmt.Errorf("meshd does not answer on %s: %w", l.host.Name, l.err), "on "+l.host.Name+": journalctl -u meshd -n 20"))
+	for i, hs := range states {
+		if hs.status == nil {
+			if hs.member {
+				errs = append(errs, cli.Hint(fmt.Errorf("meshd does not answer on %s: %w", hs.host.Name, hs.err),
+					"on "+hs.host.Name+": journalctl -u meshd -n 20"))
 			}
 			continue
 		}
-		for _, o := range looks[i+1:] {
-			if o.mesh == nil || !l.member && !o.member || l.reaches(o) && o.reaches(l) {
+		for _, other := range states[i+1:] {
+			bothGateways := !hs.member && !other.member
+			if other.status == nil || bothGateways {
 				continue
 			}
-			errs = append(errs, cli.Hint(fmt.Errorf("%s and %s do not reach each other on UDP port %d", l.host.Name, o.host.Name, meshPort),
-				fmt.Sprintf("allow inbound UDP port %d on one of them, also in its provider's firewall; then, on %s: meshd ping %s", meshPort, l.host.Name, o.mesh.Self.Gateway)))
+			if hs.reaches(other) && other.reaches(hs) {
+				continue
+			}
+			errs = append(errs, cli.Hint(fmt.Errorf("%s and %s do not reach each other on UDP port %d", hs.host.Name, other.host.Name, meshPort),
+				fmt.Sprintf("allow inbound UDP port %d on one of them, also in its provider's firewall; then, on %s: meshd ping %s",
+					meshPort, hs.host.Name, other.status.Self.Gateway)))
 		}
 	}
 	return errors.Join(errs...)
 }
 
-func (l *hostState) reaches(o *hostState) bool {
-	return slices.ContainsFunc(l.mesh.Peers, func(p meshstatus.Peer) bool { return p.Gateway == o.mesh.Self.Gateway && p.State == "up" })
+// reaches reports whether this host's meshd lists the other host as a peer that is up. Both hosts must have a status.
+func (hs *hostState) reaches(other *hostState) bool {
+	name := other.status.Self.Gateway
+	return slices.ContainsFunc(hs.status.Peers, func(p meshstatus.Peer) bool { return p.Gateway == name && p.State == "up" })
 }

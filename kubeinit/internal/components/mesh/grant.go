@@ -14,11 +14,11 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
 )
 
-// grant permits a gateway to announce the pod range of its site. It is not rolled back: it
-// changes no host, and a gateway without pods does not use it.
+// grant is the action that permits a gateway to announce a prefix, such as the pod range of its site. A grant is not rolled
+// back: it changes no host, and a gateway without pods does not use the grant.
 type grant struct {
 	block    netip.Prefix
-	gateways []host.Host // all with meshd, one of which may be the issuer
+	gateways []host.Host // the hosts with meshd, among which Apply looks for an issuer
 }
 
 // String names the prefix.
@@ -36,7 +36,7 @@ func (g *grant) Observe(ctx context.Context, h host.Host) ([]phase.Change, error
 	return []phase.Change{{What: g.String(), To: s.Self.Gateway}}, nil
 }
 
-// Apply asks the issuer, if it is one of the hosts.
+// Apply has the first running issuer grant the prefix. If no host is an issuer, the error has the command for the administrator.
 func (g *grant) Apply(ctx context.Context, h host.Host, log func(string)) error {
 	s, err := readStatus(ctx, h)
 	if err != nil {
@@ -58,7 +58,7 @@ func (g *grant) Apply(ctx context.Context, h host.Host, log func(string)) error 
 // grantWait is how long a new certificate may take to arrive.
 const grantWait = 30 * time.Second
 
-// Verify waits for the certificate.
+// Verify waits until the gateway has received its new certificate, which has the prefix.
 func (g *grant) Verify(ctx context.Context, h host.Host) error {
 	ctx, cancel := context.WithTimeout(ctx, grantWait)
 	defer cancel()

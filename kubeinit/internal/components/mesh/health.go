@@ -14,7 +14,7 @@ import (
 type State struct {
 	inv   *inventory.Inventory
 	hosts map[string]host.Host
-	looks []*hostState
+	seen  []*hostState // the connected gateways and members
 	// restoring says that the hosts that were not inspected are workers, without which a restore must succeed.
 	restoring bool
 }
@@ -23,12 +23,13 @@ type State struct {
 func Inspect(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host) State {
 	s := State{inv: inv, hosts: hosts}
 	if len(inv.Members()) > 0 {
-		s.looks = inspectAll(ctx, inv, hosts)
+		s.seen = inspectAll(ctx, inv, hosts)
 	}
 	return s
 }
 
-// ForRestore returns the state for a run that rebuilds all control planes, and to which an unreachable issuer is of no use.
+// ForRestore returns the state for a restore that rebuilds all control planes. Such a run cannot use an issuer that
+// kubeinit does not reach, so Issuers leaves out such members, and NewRootHost does not wait for them.
 func (s State) ForRestore() State {
 	s.restoring = true
 	return s
@@ -36,31 +37,33 @@ func (s State) ForRestore() State {
 
 // running returns the hosts whose meshd answers.
 func (s State) running() []*hostState {
-	return slices.DeleteFunc(slices.Clone(s.looks), func(l *hostState) bool { return l.mesh == nil })
+	return slices.DeleteFunc(slices.Clone(s.seen), func(hs *hostState) bool { return hs.status == nil })
 }
 
 // Name returns the name and the short ID of a mesh that kubeinit has founded, as Config.Recovery gets them. The result is
 // empty for another mesh, and if no meshd answers.
 func (s State) Name() string {
 	running := s.running()
-	if len(running) == 0 || hasGateways(s.inv) || running[0].mesh.Mesh.Name != s.inv.Cluster.Name {
+	if len(running) == 0 || hasGateways(s.inv) || running[0].status.Mesh.Name != s.inv.Cluster.Name {
 		return ""
 	}
-	return fmt.Sprintf("%s-%.16s", s.inv.Cluster.Name, running[0].mesh.Mesh.ID)
+	return fmt.Sprintf("%s-%.16s", s.inv.Cluster.Name, running[0].status.Mesh.ID)
 }
 
-// Issuers returns the issuers that run. For a gateway that kubeinit cannot ask, the status of its peers counts.
+// Issuers returns the sorted names of the running issuers. An issuer that kubeinit could not inspect counts if another
+// host reports it as up.
 func (s State) Issuers() []string {
 	running := s.running()
 	var names []string
-	for _, l := range running {
-		if l.issuer && l.mesh.Self.Excluded == "" {
-			names = append(names, l.mesh.Self.Gateway)
+	for _, hs := range running {
+		if hs.issuer && hs.status.Self.Excluded == "" {
+			names = append(names, hs.status.Self.Gateway)
 		}
-		for _, p := range l.mesh.Peers {
-			asked := slices.ContainsFunc(s.looks, func(o *hostState) bool { return o.host.Name == p.Gateway && o.err == nil })
-			useless := s.restoring && isMember(s.inv, s.inv.Host(p.Gateway))
-			if !asked && !useless && p.State == "up" && slices.Contains(l.mesh.Self.Issuers, p.Gateway) {
+		for _, p := range hs.status.Peers {
+			inspected := slices.ContainsFunc(s.seen, func(o *hostState) bool { return o.host.Name == p.Gateway && o.err == nil })
+			unusableInRestore := s.restoring && isMember(s.inv, s.inv.Host(p.Gateway))
+			isRunningIssuer := p.State == "up" && slices.Contains(hs.status.Self.Issuers, p.Gateway)
+			if isRunningIssuer && !inspected && !unusableInRestore {
 				names = append(names, p.Gateway)
 			}
 		}
@@ -69,12 +72,12 @@ func (s State) Issuers() []string {
 	return slices.Compact(names)
 }
 
-// Expiry returns when the first certificate of a host expires; zero if no meshd answers.
+// Expiry returns the earliest expiry among the mesh certificates of the hosts, or zero if no meshd answers.
 func (s State) Expiry() time.Time {
 	var first time.Time
-	for _, l := range s.running() {
-		if first.IsZero() || l.mesh.Self.NotAfter.Before(first) {
-			first = l.mesh.Self.NotAfter
+	for _, hs := range s.running() {
+		if first.IsZero() || hs.status.Self.NotAfter.Before(first) {
+			first = hs.status.Self.NotAfter
 		}
 	}
 	return first
@@ -93,13 +96,13 @@ const expiryNotice = 10 * 24 * time.Hour
 // Problems returns IssuerProblems, and the problems of each member.
 func (s State) Problems(now time.Time) []Problem {
 	problems := s.IssuerProblems()
-	for _, l := range s.running() {
-		if !l.member {
+	for _, hs := range s.running() {
+		if !hs.member {
 			continue
 		}
-		name := l.host.Name
+		name := hs.host.Name
 		doctor := "on " + name + ": meshd doctor"
-		switch self := l.mesh.Self; {
+		switch self := hs.status.Self; {
 		case self.Excluded != "":
 			problems = append(problems, Problem{ID: "mesh-certificate", Host: name, Error: true,
 				Text: name + " is no longer a member of the mesh: " + self.Excluded, Fix: "kubeinit reset " + name + ", then kubeinit apply"})
@@ -107,7 +110,7 @@ func (s State) Problems(now time.Time) []Problem {
 			problems = append(problems, Problem{ID: "mesh-certificate", Host: name, Error: true,
 				Text: "the mesh certificate of " + name + " was not renewed, and is valid until " + self.NotAfter.UTC().Format(time.DateOnly), Fix: doctor})
 		}
-		for _, text := range l.mesh.Warnings {
+		for _, text := range hs.status.Warnings {
 			problems = append(problems, Problem{ID: "mesh-warning", Host: name, Text: "meshd on " + name + ": " + text, Fix: doctor})
 		}
 	}
@@ -117,44 +120,46 @@ func (s State) Problems(now time.Time) []Problem {
 // IssuerProblems returns an error if no issuer runs, and a warning if kubeinit's own mesh depends on a single issuer or site.
 func (s State) IssuerProblems() []Problem {
 	p := Problem{ID: "mesh-issuer", Fix: "start meshd on an issuer that is down"}
-	if s.Name() != "" {
+	foundedByKubeinit := s.Name() != ""
+	if foundedByKubeinit {
 		p.Fix += "; or run kubeinit apply, which needs " + s.Name() + ".recovery beside the inventory if the root CA key is lost"
 	}
 	switch issuers := s.Issuers(); {
 	case len(issuers) == 0 && len(s.running()) > 0:
 		p.Error = true
 		p.Text = "the certificates of the mesh start to expire on " + s.Expiry().UTC().Format(time.DateOnly) + ", and no issuer renews them"
-		if s.Name() != "" && len(s.looks) == len(s.inv.Members()) {
-			p.Fix += "; without that file, " + refoundHint(s.looks)
+		allMembersInspected := len(s.seen) == len(s.inv.Members())
+		if foundedByKubeinit && allMembersInspected {
+			p.Fix += "; without that file, " + refoundHint(s.seen)
 		}
-	case len(issuers) == 1 && len(s.inv.Members()) > 1 && s.Name() != "":
+	case len(issuers) == 1 && len(s.inv.Members()) > 1 && foundedByKubeinit:
 		p.Text = issuers[0] + " is the only running issuer of the mesh"
 	default:
-		return s.sharedSite()
+		return s.singleSiteProblems()
 	}
 	return []Problem{p}
 }
 
-// sharedSite warns if all issuers of kubeinit's own mesh are in one site, although the mesh has another site.
-func (s State) sharedSite() []Problem {
+// singleSiteProblems warns if all issuers of kubeinit's own mesh are in one site, although the mesh has another site.
+func (s State) singleSiteProblems() []Problem {
 	issuers := s.Issuers()
 	if s.Name() == "" || len(issuers) == 0 || s.inv.Host(issuers[0]) == nil {
 		return nil
 	}
 	site := s.inv.Host(issuers[0]).Site
 	elsewhere := func(name string) bool { return s.inv.Host(name) == nil || s.inv.Host(name).Site != site }
-	at := slices.IndexFunc(s.inv.Members(), func(h *inventory.Host) bool { return h.Site != site })
-	if at < 0 || slices.ContainsFunc(issuers, elsewhere) {
+	candidate := slices.IndexFunc(s.inv.Members(), func(h *inventory.Host) bool { return h.Site != site })
+	if candidate < 0 || slices.ContainsFunc(issuers, elsewhere) {
 		return nil
 	}
 	return []Problem{{
 		ID:   "mesh-issuer",
 		Text: "all running issuers of the mesh are in site " + site,
-		Fix:  "on the host with the root CA key: meshd issuer add " + s.inv.Members()[at].Name + "   # or another host that you trust",
+		Fix:  "on the host with the root CA key: meshd issuer add " + s.inv.Members()[candidate].Name + "   # or another host that you trust",
 	}}
 }
 
-// Losses returns what the mesh loses with the named hosts.
+// Losses describes, for the user, the memberships and the keys that are lost if the named hosts are reset.
 func (s State) Losses(names []string) []string {
 	var losses []string
 	for _, name := range names {
@@ -163,15 +168,15 @@ func (s State) Losses(names []string) []string {
 		}
 	}
 	issuerStays := slices.ContainsFunc(s.Issuers(), func(name string) bool { return !slices.Contains(names, name) })
-	for _, l := range s.looks {
-		if !l.member || !slices.Contains(names, l.host.Name) {
+	for _, hs := range s.seen {
+		if !hs.member || !slices.Contains(names, hs.host.Name) {
 			continue
 		}
-		if l.root {
-			losses = append(losses, "the root CA key of the mesh on "+l.host.Name+"; a new issuer then needs the recovery secret")
+		if hs.hasRootKey {
+			losses = append(losses, "the root CA key of the mesh on "+hs.host.Name+"; a new issuer then needs the recovery secret")
 		}
-		if l.issuer {
-			loss := "the issuer's key on " + l.host.Name
+		if hs.issuer {
+			loss := "the issuer's key on " + hs.host.Name
 			if !issuerStays {
 				loss += "; no other issuer renews the certificates of the mesh"
 			}

@@ -19,43 +19,47 @@ import (
 // still renewed when the founder or its site is lost. It returns "" if no further issuer is needed, and for other meshes,
 // whose owners choose their issuers.
 //
-// Another site than the founder's is preferred, and then a control plane: an issuer can admit and revoke any member, and control
-// planes are trusted with the cluster anyway. For that reason, only a control plane becomes a third issuer.
-func secondIssuer(inv *inventory.Inventory, looks []*hostState, founder *hostState) string {
-	if hasGateways(inv) || founder.mesh != nil && (founder.mesh.Mesh.Name != inv.Cluster.Name || founder.knowsAbsentIssuer(inv, looks)) {
+// A host in another site than the founder's is preferred, and then a control plane: an issuer can admit and revoke any member,
+// and control planes are trusted with the cluster anyway. If the founder's site has a second issuer already, only a control
+// plane in another site becomes a third issuer.
+func secondIssuer(inv *inventory.Inventory, states []*hostState, founder *hostState) string {
+	if hasGateways(inv) {
 		return ""
 	}
-	const controlPlane, otherSite = 1, 2
+	if founder.status != nil && (founder.status.Mesh.Name != inv.Cluster.Name || founder.knowsAbsentIssuer(inv, states)) {
+		return ""
+	}
+	const controlPlane, otherSite = 1, 2 // what each property adds to the rank of a host
 	best, bestRank := "", -1
-	least := 0
-	for _, l := range looks {
+	minRank := 0
+	for _, hs := range states {
 		rank := 0
-		if l.host.Is(inventory.ControlPlane) {
+		if hs.host.Is(inventory.ControlPlane) {
 			rank += controlPlane
 		}
-		if l.host.Site != founder.host.Site {
+		if hs.host.Site != founder.host.Site {
 			rank += otherSite
 		}
 		switch {
-		case l == founder:
-		case l.issuer && rank >= otherSite:
+		case hs == founder: // not a candidate
+		case hs.issuer && rank >= otherSite: // another site has an issuer already
 			return ""
-		case l.issuer:
-			least = otherSite + controlPlane
+		case hs.issuer: // the founder's site has a second issuer
+			minRank = otherSite + controlPlane
 		case rank > bestRank:
-			best, bestRank = l.host.Name, rank
+			best, bestRank = hs.host.Name, rank
 		}
 	}
-	if bestRank < least {
+	if bestRank < minRank {
 		return ""
 	}
 	return best
 }
 
-// knowsAbsentIssuer reports whether a host of the inventory that this run leaves out is an issuer.
-func (l *hostState) knowsAbsentIssuer(inv *inventory.Inventory, looks []*hostState) bool {
-	return slices.ContainsFunc(l.mesh.Self.Issuers, func(name string) bool {
-		return inv.Host(name) != nil && !slices.ContainsFunc(looks, func(o *hostState) bool { return o.host.Name == name })
+// knowsAbsentIssuer reports whether this host's meshd knows an issuer that is in the inventory, and that this run has not inspected.
+func (hs *hostState) knowsAbsentIssuer(inv *inventory.Inventory, states []*hostState) bool {
+	return slices.ContainsFunc(hs.status.Self.Issuers, func(name string) bool {
+		return inv.Host(name) != nil && !slices.ContainsFunc(states, func(o *hostState) bool { return o.host.Name == name })
 	})
 }
 
@@ -67,14 +71,15 @@ func hasGateways(inv *inventory.Inventory) bool {
 // IsIssuer reports whether a member is an issuer. A recovery leaves the keys of former issuers on disk, so the file counts
 // only if meshd does not answer.
 func IsIssuer(ctx context.Context, h host.Host) (bool, error) {
-	if there, err := fileExists(ctx, h, meshState+"/issuer.key"); err != nil || !there {
+	if hasKey, err := fileExists(ctx, h, meshState+"/issuer.key"); err != nil || !hasKey {
 		return false, err
 	}
 	s, err := readStatus(ctx, h)
 	return err != nil || s.Self.Issuer, nil
 }
 
-// appointment makes a member an issuer. Its key goes away with its membership.
+// appointment is the action with which the founder makes a member an issuer. It needs no rollback, because the issuer's key
+// is removed with the membership.
 type appointment struct{ founder host.Host }
 
 // String is the title of the step.
@@ -82,13 +87,14 @@ func (*appointment) String() string { return "second issuer of the mesh" }
 
 // Observe asks the member.
 func (a *appointment) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
-	if is, err := IsIssuer(ctx, h); is || err != nil {
+	if isIssuer, err := IsIssuer(ctx, h); isIssuer || err != nil {
 		return nil, err
 	}
 	return []phase.Change{{What: a.String(), To: h.Name() + " may admit, renew and revoke members"}}, nil
 }
 
-// Apply asks the founder, which needs a moment to reach a member whose meshd has just started.
+// Apply runs meshd issuer add on the founder. It retries for reachWait, because the founder needs a moment to reach a member
+// whose meshd has just started.
 func (a *appointment) Apply(ctx context.Context, h host.Host, _ func(string)) error {
 	began := time.Now()
 	for range kube.Attempts(ctx, reachPause) {

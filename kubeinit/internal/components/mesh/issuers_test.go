@@ -26,32 +26,32 @@ func randomMesh(r *rand.Rand) State {
 	}
 	s := State{inv: inv}
 	for i := range inv.Hosts {
-		l := &hostState{host: &inv.Hosts[i], member: true, state: true, mesh: &meshstatus.Status{}}
-		l.mesh.Mesh.Name = "lab"
-		l.mesh.Self.Gateway = l.host.Name
+		l := &hostState{host: &inv.Hosts[i], member: true, inMesh: true, status: &meshstatus.Status{}}
+		l.status.Mesh.Name = "lab"
+		l.status.Self.Gateway = l.host.Name
 		for _, peer := range inv.Hosts {
-			l.mesh.Peers = append(l.mesh.Peers, meshstatus.Peer{Gateway: peer.Name, State: "unreachable"})
+			l.status.Peers = append(l.status.Peers, meshstatus.Peer{Gateway: peer.Name, State: "unreachable"})
 		}
-		s.looks = append(s.looks, l)
+		s.seen = append(s.seen, l)
 	}
 	s.appoint("h0")
-	s.looks[0].root = true
+	s.seen[0].hasRootKey = true
 	return s
 }
 
 func (s State) appoint(name string) {
-	for _, l := range s.looks {
+	for _, l := range s.seen {
 		l.issuer = l.issuer || l.host.Name == name
-		l.mesh.Self.Issuers = append(l.mesh.Self.Issuers, name)
+		l.status.Self.Issuers = append(l.status.Self.Issuers, name)
 	}
 }
 
 func TestIssuersShareNoSiteIfAnotherSiteExists(t *testing.T) {
 	for seed := range uint64(300) {
 		s := randomMesh(rand.New(rand.NewPCG(seed, 0)))
-		s.appoint(secondIssuer(s.inv, s.looks, s.looks[0]))
+		s.appoint(secondIssuer(s.inv, s.seen, s.seen[0]))
 		issuers := s.Issuers()
-		if len(issuers) != 2 || secondIssuer(s.inv, s.looks, s.looks[0]) != "" || len(s.IssuerProblems()) > 0 {
+		if len(issuers) != 2 || secondIssuer(s.inv, s.seen, s.seen[0]) != "" || len(s.IssuerProblems()) > 0 {
 			t.Fatalf("seed %d: issuers %q, problems %v", seed, issuers, s.IssuerProblems())
 		}
 		site := s.inv.Hosts[0].Site
@@ -76,7 +76,7 @@ func TestOnlyAControlPlaneBecomesAThirdIssuer(t *testing.T) {
 		if at := slices.IndexFunc(s.inv.Hosts, func(h inventory.Host) bool { return h.Site != site && h.IsControlPlane() }); at >= 0 {
 			want = s.inv.Hosts[at].Name
 		}
-		if got := secondIssuer(s.inv, s.looks, s.looks[0]); got != want {
+		if got := secondIssuer(s.inv, s.seen, s.seen[0]); got != want {
 			t.Errorf("seed %d: got %q, want %q", seed, got, want)
 		}
 	}
@@ -87,11 +87,11 @@ func TestWorkersThatAreDownStopNoRestore(t *testing.T) {
 	for seed := range uint64(1000) {
 		r := rand.New(rand.NewPCG(seed, 0))
 		s := randomMesh(r)
-		second := secondIssuer(s.inv, s.looks, s.looks[0])
+		second := secondIssuer(s.inv, s.seen, s.seen[0])
 		s.appoint(second)
 		issuerDown := false
 		var down []string
-		s.looks = slices.DeleteFunc(s.looks, func(l *hostState) bool {
+		s.seen = slices.DeleteFunc(s.seen, func(l *hostState) bool {
 			if l.host.IsControlPlane() {
 				*l = hostState{host: l.host, member: true}
 			} else if r.IntN(2) == 0 {
@@ -104,9 +104,9 @@ func TestWorkersThatAreDownStopNoRestore(t *testing.T) {
 			continue // Find founds a new mesh
 		}
 		if r.IntN(2) == 0 {
-			for i, p := range s.running()[0].mesh.Peers {
+			for i, p := range s.running()[0].status.Peers {
 				if slices.Contains(down, p.Gateway) {
-					s.running()[0].mesh.Peers[i].State = "up"
+					s.running()[0].status.Peers[i].State = "up"
 				}
 			}
 		}

@@ -23,7 +23,7 @@ type Issuers []host.Host
 
 // FindIssuers returns the running issuers among the connected hosts.
 func FindIssuers(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host) (Issuers, error) {
-	found := slices.DeleteFunc(issuers(inv, hosts), func(h host.Host) bool {
+	found := slices.DeleteFunc(issuerCandidates(inv, hosts), func(h host.Host) bool {
 		s, err := readStatus(ctx, h)
 		return err != nil || !s.Self.Issuer
 	})
@@ -34,16 +34,17 @@ func FindIssuers(ctx context.Context, inv *inventory.Inventory, hosts map[string
 	return found, nil
 }
 
-// holder is a member or a ticket, as meshd lists them.
-type holder struct {
+// ledgerEntry is a member or a ticket, as meshd lists them.
+type ledgerEntry struct {
 	ID, Gateway, Site string
 	Prefixes          []netip.Prefix
 	Expiry, Used      time.Time
 }
 
 // ledger is the output of meshd grants and meshd tickets.
-type ledger struct{ Members, Tickets []holder }
+type ledger struct{ Members, Tickets []ledgerEntry }
 
+// readLedger runs a listing command on an issuer: "grants" fills in Members, and "tickets" fills in Tickets.
 func readLedger(ctx context.Context, issuer host.Host, command string) (l ledger, err error) {
 	out, err := issuer.Run(ctx, host.Command{Args: []string{"meshd", command, "--json"}, Limit: 8 << 20})
 	if err != nil {
@@ -55,10 +56,10 @@ func readLedger(ctx context.Context, issuer host.Host, command string) (l ledger
 	return l, nil
 }
 
-// CheckName refuses a name that the mesh has: a ticket for it would replace that member.
+// CheckName refuses a name that a gateway or a site of the mesh has: a ticket for that name would replace the member.
 func (is Issuers) CheckName(ctx context.Context, name string) error {
 	l, err := readLedger(ctx, is[0], "grants")
-	if err == nil && slices.ContainsFunc(l.Members, func(m holder) bool { return m.Gateway == name || m.Site == name }) {
+	if err == nil && slices.ContainsFunc(l.Members, func(m ledgerEntry) bool { return m.Gateway == name || m.Site == name }) {
 		return cli.Hint(fmt.Errorf("the mesh has a gateway or a site named %s", name), "choose another name; meshd grants on "+is[0].Name()+" lists the members")
 	}
 	return err
@@ -74,17 +75,17 @@ func (is Issuers) Ticket(ctx context.Context, name string, pods netip.Prefix, tt
 	return strings.TrimSpace(out.Stdout), err
 }
 
-// Revoke cancels the open tickets of a lent node and revokes its membership. The pod range proves that
-// they are this node's.
+// Revoke cancels the open tickets of a lent node and revokes its membership. A ticket or a member must have both the name and
+// the pod range, which proves that it belongs to this node.
 func (is Issuers) Revoke(ctx context.Context, name string, pods netip.Prefix) error {
-	ours := func(h holder) bool { return h.Gateway == name && slices.Contains(h.Prefixes, pods) }
-	for _, issuer := range is { // each lists only its own tickets
+	isOfNode := func(e ledgerEntry) bool { return e.Gateway == name && slices.Contains(e.Prefixes, pods) }
+	for _, issuer := range is { // each issuer lists only its own tickets
 		l, err := readLedger(ctx, issuer, "tickets")
 		if err != nil {
 			return err
 		}
 		for _, t := range l.Tickets {
-			if ours(t) && t.Used.IsZero() && time.Now().Before(t.Expiry) {
+			if isOfNode(t) && t.Used.IsZero() && time.Now().Before(t.Expiry) {
 				if _, err := issuer.Run(ctx, host.Command{Args: []string{"meshd", "tickets", "cancel", t.ID}}); err != nil {
 					return err
 				}
@@ -92,7 +93,7 @@ func (is Issuers) Revoke(ctx context.Context, name string, pods netip.Prefix) er
 		}
 	}
 	l, err := readLedger(ctx, is[0], "grants")
-	if err == nil && slices.ContainsFunc(l.Members, ours) {
+	if err == nil && slices.ContainsFunc(l.Members, isOfNode) {
 		_, err = is[0].Run(ctx, host.Command{Args: []string{"meshd", "remove", "--yes", name}})
 	}
 	return err
@@ -102,14 +103,14 @@ func (is Issuers) Revoke(ctx context.Context, name string, pods netip.Prefix) er
 // range, and may be empty once the node has joined.
 func JoinWithTicket(inv *inventory.Inventory, h *inventory.Host, program action.Content, ticket string) phase.List {
 	b := &builder{inv: inv}
-	b.member(&Config{Ticket: ticket, lent: true, Program: func(string) action.Content { return program }}, h)
+	b.addMember(&Config{Ticket: ticket, lent: true, Program: func(string) action.Content { return program }}, h)
 	return b.steps.Without(func(s phase.Step) bool { return strings.HasSuffix(s.ID, "/grant") })
 }
 
 // joinWithTicket redeems the ticket of an invitation.
 func (m *membership) joinWithTicket(ctx context.Context, h host.Host) error {
-	out, err := h.Run(ctx, host.Command{Args: []string{"meshd", "join", "-"}, Stdin: strings.NewReader(m.mesh.Ticket)})
-	if _, ended := errors.AsType[*host.ExitError](err); !ended {
+	out, err := h.Run(ctx, host.Command{Args: []string{"meshd", "join", "-"}, Stdin: strings.NewReader(m.config.Ticket)})
+	if _, failed := errors.AsType[*host.ExitError](err); !failed {
 		return err
 	}
 	switch {
@@ -126,9 +127,9 @@ func IsMember(ctx context.Context, h host.Host) (bool, error) {
 	return fileExists(ctx, h, meshState+"/certificate")
 }
 
-// Leave has an issuer revoke a member, which frees its name and prefixes.
+// Leave runs meshd leave on a member. An issuer then revokes the member, which frees its name and prefixes.
 func Leave(ctx context.Context, h host.Host) error {
-	if is, err := IsMember(ctx, h); err != nil || !is {
+	if joined, err := IsMember(ctx, h); err != nil || !joined {
 		return err
 	}
 	_, err := h.Run(ctx, host.Command{Args: []string{"meshd", "leave", "--yes"}})

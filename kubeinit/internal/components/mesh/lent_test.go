@@ -37,7 +37,7 @@ func TestRevokeRemovesOnlyWhatHasTheNodesPodRange(t *testing.T) {
 func TestRefusedTicketRefusesTheInvitation(t *testing.T) {
 	h := hosttest.NewFake("lagos1")
 	h.On("meshd join -", kubetest.Exits(1, "error: ticket was refused: the issuer does not know this ticket"))
-	if err := (&membership{mesh: &Config{Ticket: "pm1-x"}}).joinWithTicket(t.Context(), h); !errors.Is(err, lent.ErrRefused) {
+	if err := (&membership{config: &Config{Ticket: "pm1-x"}}).joinWithTicket(t.Context(), h); !errors.Is(err, lent.ErrRefused) {
 		t.Errorf("error %v, want %v", err, lent.ErrRefused)
 	}
 }

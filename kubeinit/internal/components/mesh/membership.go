@@ -17,20 +17,20 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
 
-// membership makes a host its own gateway. It founds the mesh, or joins with a ticket that
-// kubeinit passes on from the issuer and never stores.
+// membership is the action that makes a host its own gateway. The host founds the mesh, or joins with a ticket.
+// kubeinit passes that ticket on from the issuer or from an invitation, and never stores the ticket.
 type membership struct {
-	mesh   *Config
-	host   *inventory.Host
-	name   string // of a mesh that is founded
-	issuer host.Host
+	config   *Config
+	host     *inventory.Host
+	meshName string    // the name of the mesh, if the host founds it
+	issuer   host.Host // nil for a lent node
 }
 
 // meshFounded holds the output of meshd init, with the recovery secret, until the workstation
 // has stored that secret.
 const meshFounded = journal.Dir + "/mesh-founded"
 
-// foundation begins the title of the step that founds a mesh.
+// foundation begins the title of the step that founds a mesh. inspectScript searches the journal for this text.
 const foundation = "foundation of mesh "
 
 // wireGuardSockets is shared with other WireGuard programs; meshd does not remove it.
@@ -39,23 +39,24 @@ const wireGuardSockets = "/run/wireguard"
 // String says what the host becomes.
 func (m *membership) String() string {
 	if m.founds() {
-		return foundation + m.name
+		return foundation + m.meshName
 	}
 	return "membership in the mesh"
 }
 
-func (m *membership) founds() bool { return m.mesh.Founds && m.mesh.Issuer == m.host.Name }
+// founds reports whether this host founds the mesh.
+func (m *membership) founds() bool { return m.config.Founds && m.config.Issuer == m.host.Name }
 
-// Observe checks that meshd has state. Find has checked that it belongs to the right mesh.
+// Observe reports a change unless the host has a mesh certificate. Find has checked that the certificate is of the right mesh.
 func (m *membership) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
 	change := []phase.Change{{What: m.String(), To: m.host.NodeIP.String()}}
 	if m.founds() {
-		if there, err := fileExists(ctx, h, meshFounded); err != nil || there {
-			return change, err // the secret is not safe yet
+		if unfinished, err := fileExists(ctx, h, meshFounded); err != nil || unfinished {
+			return change, err // the workstation has not stored the recovery secret yet
 		}
 	}
-	there, err := fileExists(ctx, h, meshState+"/certificate")
-	if err != nil || there {
+	joined, err := fileExists(ctx, h, meshState+"/certificate")
+	if err != nil || joined {
 		return nil, err
 	}
 	return change, nil
@@ -72,26 +73,15 @@ func fileExists(ctx context.Context, h host.Host, file string) (bool, error) {
 // meshRun holds the control socket of meshd.
 const meshRun = "/run/meshd"
 
-// Apply founds or joins.
+// Apply records its rollback in the journal, and then founds or joins the mesh.
 func (m *membership) Apply(ctx context.Context, h host.Host, log func(string)) error {
 	intent, err := journal.From(ctx)
 	if err != nil {
 		return err
 	}
-	remove := []string{"rm", "-rf", "--one-file-system", "--", meshState}
-	if there, err := fileExists(ctx, h, meshState); err != nil {
+	commands, err := rollbackCommands(ctx, h)
+	if err != nil {
 		return err
-	} else if there { // without a gateway in it
-		remove = []string{"find", meshState, "-mindepth", "1", "-delete"}
-	}
-	commands := [][]string{ // the unit preserves its runtime directories
-		remove, {"rm", "-f", "--", meshFounded, meshRun + "/lock", meshRun + "/meshd.sock"},
-		{"find", "/run", "-maxdepth", "1", "-path", meshRun, "-empty", "-delete"},
-	}
-	if there, err := fileExists(ctx, h, wireGuardSockets); err != nil {
-		return err
-	} else if !there {
-		commands = append(commands, []string{"find", "/run", "-maxdepth", "1", "-path", wireGuardSockets, "-empty", "-delete"})
 	}
 	if err := intent.Keep(ctx, journal.Before{Type: journal.TypeCommand, Name: m.String(), Commands: commands}); err != nil {
 		return err
@@ -99,14 +89,41 @@ func (m *membership) Apply(ctx context.Context, h host.Host, log func(string)) e
 	if m.founds() {
 		return m.found(ctx, h)
 	}
-	if m.mesh.Issuer == "" {
+	if m.config.Issuer == "" { // a lent node has the ticket of its invitation
 		return m.joinWithTicket(ctx, h)
 	}
 	return m.join(ctx, h, log)
 }
 
-// foundScript saves the output of meshd init in a file that only root can read. If an earlier
-// attempt printed no recovery secret, it starts again: no host can have joined.
+// rollbackCommands returns the commands that remove meshd's state and runtime files. They keep the state directory and
+// wireGuardSockets if these exist before the host joins.
+func rollbackCommands(ctx context.Context, h host.Host) ([][]string, error) {
+	stateDirExists, err := fileExists(ctx, h, meshState)
+	if err != nil {
+		return nil, err
+	}
+	removeState := []string{"rm", "-rf", "--one-file-system", "--", meshState}
+	if stateDirExists { // the directory does not hold a gateway yet
+		removeState = []string{"find", meshState, "-mindepth", "1", "-delete"}
+	}
+	commands := [][]string{
+		removeState,
+		// meshd's systemd unit preserves its runtime directories, so the rollback must remove them.
+		{"rm", "-f", "--", meshFounded, meshRun + "/lock", meshRun + "/meshd.sock"},
+		{"find", "/run", "-maxdepth", "1", "-path", meshRun, "-empty", "-delete"},
+	}
+	socketDirExists, err := fileExists(ctx, h, wireGuardSockets)
+	if err != nil {
+		return nil, err
+	}
+	if !socketDirExists {
+		commands = append(commands, []string{"find", "/run", "-maxdepth", "1", "-path", wireGuardSockets, "-empty", "-delete"})
+	}
+	return commands, nil
+}
+
+// foundScript runs meshd init, and saves the output in a file that only root can read. If an earlier attempt printed no
+// recovery secret, the script deletes the state and starts again: no host can have joined that mesh.
 const foundScript = `set -eu
 umask 077
 said=$1 state=$2
@@ -118,11 +135,12 @@ if [ -e "$said" ] && ! grep -q '^RECOVERY SECRET' "$said"; then rm -rf --one-fil
 // recoverySecret is the secret in the output of meshd init: 32 bytes (overlay.Init).
 var recoverySecret = regexp.MustCompile(`(?m)^  ([A-Za-z0-9_-]{43})$`)
 
-// meshIDForm is the ID in the same text.
+// meshIDForm matches the ID of the mesh in the output of meshd init.
 var meshIDForm = regexp.MustCompile(`(?m)^  mesh ID +([0-9a-f]{16})`)
 
+// found founds the mesh on h, and passes the recovery secret to Config.Recovery. Only then does it remove meshFounded.
 func (m *membership) found(ctx context.Context, h host.Host) error {
-	args := append([]string{"sh", "-c", foundScript, "kubeinit-found", meshFounded, meshState, "--mesh", m.name}, m.args()...)
+	args := append([]string{"sh", "-c", foundScript, "kubeinit-found", meshFounded, meshState, "--mesh", m.meshName}, m.identityArgs()...)
 	if _, err := h.Run(ctx, host.Command{Args: args}); err != nil {
 		return err
 	}
@@ -134,29 +152,31 @@ func (m *membership) found(ctx context.Context, h host.Host) error {
 	if secret == nil || id == nil {
 		return fmt.Errorf("%s: meshd init printed no recovery secret; its output is in %s", h.Name(), meshFounded)
 	}
-	if err := m.mesh.Recovery(m.name+"-"+string(id[1]), string(secret[1])); err != nil {
+	if err := m.config.Recovery(m.meshName+"-"+string(id[1]), string(secret[1])); err != nil {
 		return fmt.Errorf("save the recovery secret of the mesh: %w", err)
 	}
 	return h.Remove(ctx, meshFounded)
 }
 
-// args make the host a site of its own, since gateways of one site share their prefixes and do
-// not route them to each other.
-func (m *membership) args() []string {
+// identityArgs returns the flags of meshd init and meshd ticket that name the host and its address. They make the host a site
+// of its own, since gateways of one site share their prefixes and do not route them to each other.
+func (m *membership) identityArgs() []string {
 	return []string{"--site", m.host.Name, "--gateway", m.host.Name, "--prefix", hostPrefix(m.host.NodeIP).String()}
 }
 
 // ticketTTL is the lifetime of a ticket, which is used at once.
 const ticketTTL = "10m"
 
+// join checks that the host's name is free, records the enrolment, gets a ticket from the issuer, and redeems the ticket on h.
 func (m *membership) join(ctx context.Context, h host.Host, log func(string)) error {
 	if err := m.checkNameFree(ctx, time.Now().Add(downWait)); err != nil {
 		return err
 	}
-	if err := m.mesh.enrolments.add(ctx, m.host); err != nil {
+	if err := m.config.enrolments.add(ctx, m.host); err != nil {
 		return err
 	}
-	out, err := m.issuer.Run(ctx, host.Command{Args: append([]string{"meshd", "ticket", "--ttl", ticketTTL}, m.args()...), Secret: true})
+	args := append([]string{"meshd", "ticket", "--ttl", ticketTTL}, m.identityArgs()...)
+	out, err := m.issuer.Run(ctx, host.Command{Args: args, Secret: true})
 	if _, refused := errors.AsType[*host.ExitError](err); refused {
 		return m.refusal(out.Stderr)
 	}
@@ -165,7 +185,7 @@ func (m *membership) join(ctx context.Context, h host.Host, log func(string)) er
 	}
 	log("ticket issued by " + m.issuer.Name())
 	out, err = h.Run(ctx, host.Command{Args: []string{"meshd", "join", "-"}, Stdin: strings.NewReader(out.Stdout), Output: log})
-	if _, ended := errors.AsType[*host.ExitError](err); ended && issuerUnreachable.MatchString(out.Stderr) {
+	if _, failed := errors.AsType[*host.ExitError](err); failed && issuerUnreachable.MatchString(out.Stderr) {
 		return cli.Hint(fmt.Errorf("%s does not reach its issuer %s on UDP port %d: %w", h.Name(), m.issuer.Name(), meshPort, err),
 			fmt.Sprintf("allow inbound UDP port %d on %s, also in its provider's firewall", meshPort, m.issuer.Name()))
 	}
@@ -177,12 +197,12 @@ var issuerUnreachable = regexp.MustCompile(`(?m)^error: .*(no path|deadline exce
 
 // refusal explains why the issuer refused a ticket. stderr contains no secret.
 func (m *membership) refusal(stderr string) error {
-	said := strings.TrimPrefix(firstLine(stderr), "error: ")
+	reason := strings.TrimPrefix(firstLine(stderr), "error: ")
 	hint := "on " + m.issuer.Name() + ": meshd status"
-	if strings.Contains(said, " overlaps ") {
+	if strings.Contains(reason, " overlaps ") {
 		hint = fmt.Sprintf("another nodeIP for %s in the inventory; an address stays with the member that had it first, until meshd remove on %s revokes that member", m.host.Name, m.issuer.Name())
 	}
-	return cli.Hint(fmt.Errorf("%s issues no ticket for %s: %s", m.issuer.Name(), m.host.Name, said), hint)
+	return cli.Hint(fmt.Errorf("%s issues no ticket for %s: %s", m.issuer.Name(), m.host.Name, reason), hint)
 }
 
 func firstLine(s string) string {
@@ -190,12 +210,13 @@ func firstLine(s string) string {
 	return line
 }
 
-// downWait is how long the issuer may still report a member as up that was just reset. Its
+// downWait is how long the issuer may still report a member as up after that member was reset. The issuer's
 // probes need about four seconds to fail (docs/decisions/0004-path-probes.md).
 const downWait = 15 * time.Second
 
-// checkNameFree fails if another member has the host's name. A member that also has its
-// address is this host before a reinstall; the ticket replaces it unless it is still up at the deadline.
+// checkNameFree fails if another machine has the host's name in the mesh. A member with both the host's name and its address
+// is taken to be this host before a reinstallation, and a ticket may replace that member. checkNameFree waits until such
+// a member is down, and fails if the member is still up at the deadline.
 func (m *membership) checkNameFree(ctx context.Context, deadline time.Time) error {
 	s, err := readStatus(ctx, m.issuer)
 	if err != nil {
@@ -207,15 +228,19 @@ func (m *membership) checkNameFree(ctx context.Context, deadline time.Time) erro
 		return err
 	}
 	name := m.host.Name
-	itself := l.hasHost(m.host)
+	sameAddress := l.hasHost(m.host)
 	taken := s.Self.Gateway == name || s.Self.Site == name
 	up := false
 	for _, p := range s.Peers {
-		switch {
-		case p.Gateway != name && p.Site != name, p.State == "left", p.State == "expired", p.State == "revoked":
-		case !itself || p.Gateway != p.Site:
+		hasName := p.Gateway == name || p.Site == name
+		gone := p.State == "left" || p.State == "expired" || p.State == "revoked"
+		if !hasName || gone {
+			continue
+		}
+		isThisHost := sameAddress && p.Gateway == p.Site
+		if !isThisHost {
 			taken = true
-		case p.State == "up":
+		} else if p.State == "up" {
 			up = true
 		}
 	}
@@ -250,13 +275,13 @@ func (m *membership) Undo(ctx context.Context, _ host.Host) error {
 	return intent.Restore(ctx)
 }
 
-// memberGrant grants a member its own address. kubeinit's tickets include it; a host that
-// joined with another ticket may lack it.
+// memberGrant grants a member its own address. kubeinit's tickets include that address; a host that
+// joined with another ticket may lack the grant.
 type memberGrant struct{ grant }
 
 // Observe reports no change for a host that has not joined yet.
 func (g *memberGrant) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
-	if there, err := fileExists(ctx, h, meshState+"/certificate"); err != nil || !there {
+	if joined, err := fileExists(ctx, h, meshState+"/certificate"); err != nil || !joined {
 		return nil, err
 	}
 	return g.grant.Observe(ctx, h)

@@ -241,7 +241,7 @@ func (c *cloud) moveAllHosts(e *phase.Executor) {
 			c.on(h.Name, "systemctl", "start", "meshd.service")
 		}
 		split := Inspect(ctx, c.inv, c.hosts)
-		if unreachablePairs(split.looks) == nil || len(split.AddressProblems(ctx, "apply")) != 3 {
+		if unreachablePairs(split.seen) == nil || len(split.AddressProblems(ctx, "apply")) != 3 {
 			c.t.Fatalf("%s: the mesh is whole, or status says %v", network, split.AddressProblems(ctx, "apply"))
 		}
 		p, err := e.Plan(ctx, split.AddressSteps())
@@ -389,7 +389,7 @@ func (c *cloud) givePods(e *phase.Executor) {
 	d.MTU = 1420
 	b := &builder{inv: c.inv, hosts: c.hosts}
 	for _, s := range c.inv.Sites {
-		b.memberRanges(s, d)
+		b.addMemberRouteSets(s, d)
 	}
 	if r, err := e.Apply(c.t.Context(), b.steps); err != nil || len(r.Changes()) != 6 {
 		c.t.Fatalf("announce pods: %v, %v", r.Changes(), err)

@@ -20,7 +20,7 @@ import (
 // kubeinit does not write meshd's configuration, and cannot log in to the router.
 type ManualSteps struct {
 	Site    string `json:"site"`
-	Gateway string `json:"gateway"` // that the router is attached to
+	Gateway string `json:"gateway"` // the gateway that the router is attached to
 	// Missing describes what is known to be missing. It omits what cannot be checked, such as the
 	// router's routes before any pod network exists.
 	Missing []string `json:"missing,omitempty"`
@@ -43,73 +43,80 @@ func ReadManualSteps(ctx context.Context, inv *inventory.Inventory, d plan.Decis
 		if !isAttached(inv, s) || !block.IsValid() {
 			continue
 		}
-		l := openVPNSite{inv: inv, network: n, site: s, block: block, hosts: hosts}
-		l.at = podnet.OpenVPN{Gateway: s.Via, Host: s.Via, Interface: s.Router.Interface}
-		l.gateway(ctx)
-		l.router(ctx)
-		text, err := podnet.Instructions(n, s.Name, l.at)
+		o := openVPNSite{inv: inv, network: n, site: s, block: block, hosts: hosts}
+		o.found = podnet.OpenVPN{Gateway: s.Via, Host: s.Via, Interface: s.Router.Interface}
+		o.checkGateway(ctx)
+		o.checkRouter(ctx)
+		text, err := podnet.Instructions(n, s.Name, o.found)
 		if err != nil {
 			return nil, err
 		}
 		if text != "" {
-			out = append(out, ManualSteps{Site: s.Name, Gateway: l.at.Host, Missing: l.missing, Text: text})
+			out = append(out, ManualSteps{Site: s.Name, Gateway: o.found.Host, Missing: o.missing, Text: text})
 		}
 	}
 	return out, nil
 }
 
-// isAttached reports whether the pods of a site need manual steps.
+// isAttached reports whether a site has nodes behind an OpenVPN router that is attached to a gateway, and the pod network
+// uses routes. The pods of such a site need manual steps.
 func isAttached(inv *inventory.Inventory, s inventory.Site) bool {
 	return s.Mesh == inventory.MeshOpenVPN && s.Via != "" && inv.Cluster.CNI.Mode == inventory.CNIRoutes &&
 		slices.ContainsFunc(inv.Nodes(), func(h *inventory.Host) bool { return h.Site == s.Name })
 }
 
-// openVPNSite collects the state of one site.
+// openVPNSite collects what is configured, and what is missing, for the pods of one site behind an OpenVPN router.
 type openVPNSite struct {
 	inv     *inventory.Inventory
 	network podnet.Network
 	site    inventory.Site
-	block   netip.Prefix
+	block   netip.Prefix // the pod block of the site
 	hosts   map[string]host.Host
-	at      podnet.OpenVPN
-	missing []string
+	found   podnet.OpenVPN // what the checks have found, from which podnet.Instructions derives the commands
+	missing []string       // becomes ManualSteps.Missing
 }
 
-func (l *openVPNSite) miss(format string, args ...any) {
-	l.missing = append(l.missing, fmt.Sprintf(format, args...))
+func (o *openVPNSite) addMissing(format string, args ...any) {
+	o.missing = append(o.missing, fmt.Sprintf(format, args...))
 }
 
-// gateway asks the meshd at the other end of the tunnel, if that is a host.
-func (l *openVPNSite) gateway(ctx context.Context) {
-	h := l.hosts[l.site.Via]
+// checkGateway checks that the gateway at the other end of the tunnel may announce the pod block, and that the router's
+// attachment has the block. It does nothing if the gateway is not a connected host.
+func (o *openVPNSite) checkGateway(ctx context.Context) {
+	h := o.hosts[o.site.Via]
 	if h == nil {
 		return
 	}
 	s, err := readStatus(ctx, h)
 	if err != nil {
-		l.miss("%v", err)
+		o.addMissing("%v", err)
 		return
 	}
 	if isName(s.Self.Gateway) {
-		l.at.Gateway = s.Self.Gateway
+		o.found.Gateway = s.Self.Gateway
 	}
-	if l.at.Granted = covers(s.Self.Granted, l.block); !l.at.Granted {
-		l.miss("%s may not announce %s", l.at.Host, l.block)
+	o.found.Granted = covers(s.Self.Granted, o.block)
+	if !o.found.Granted {
+		o.addMissing("%s may not announce %s", o.found.Host, o.block)
 	}
-	i := slices.IndexFunc(s.Attachments, func(a meshstatus.Attachment) bool {
-		return slices.ContainsFunc(l.site.Prefixes, func(p netip.Prefix) bool { return covers(a.Prefixes, p) })
-	})
+	i := slices.IndexFunc(s.Attachments, o.isSiteAttachment)
 	if i < 0 {
-		l.miss("no attachment of %s has %s", l.at.Host, l.site.Prefixes[0])
+		o.addMissing("no attachment of %s has %s", o.found.Host, o.site.Prefixes[0])
 		return
 	}
 	a := s.Attachments[i]
 	if isName(a.Name) {
-		l.at.Attachment, l.at.Prefixes = a.Name, a.Prefixes
+		o.found.Attachment, o.found.Prefixes = a.Name, a.Prefixes
 	}
-	if l.at.Attached = covers(a.Prefixes, l.block); !l.at.Attached {
-		l.miss("the attachment %s of %s does not have %s", l.at.Attachment, l.at.Host, l.block)
+	o.found.Attached = covers(a.Prefixes, o.block)
+	if !o.found.Attached {
+		o.addMissing("the attachment %s of %s does not have %s", o.found.Attachment, o.found.Host, o.block)
 	}
+}
+
+// isSiteAttachment reports whether an attachment of the gateway covers one of the site's prefixes.
+func (o *openVPNSite) isSiteAttachment(a meshstatus.Attachment) bool {
+	return slices.ContainsFunc(o.site.Prefixes, func(p netip.Prefix) bool { return covers(a.Prefixes, p) })
 }
 
 // nameForm restricts names that appear in commands for the operator, so that a host cannot
@@ -123,48 +130,50 @@ func covers(prefixes []netip.Prefix, p netip.Prefix) bool {
 	return slices.ContainsFunc(prefixes, func(q netip.Prefix) bool { return q.Bits() <= p.Bits() && q.Contains(p.Addr()) })
 }
 
-// router checks that the router forwards between each node's pods and other sites. Nodes
+// checkRouter checks that the router forwards between each node's pods and other sites. Nodes
 // without a pod network cannot be checked.
-func (l *openVPNSite) router(ctx context.Context) {
-	if len(l.missing) > 0 { // nothing passes, whatever the router does
+func (o *openVPNSite) checkRouter(ctx context.Context) {
+	if len(o.missing) > 0 { // the gateway passes no traffic of the pods, whatever the router does
 		return
 	}
 	var nodes []podnet.Node
-	for _, n := range l.network.Nodes {
-		if n.Site == l.site.Name && l.inv.Host(n.Name) != nil {
+	for _, n := range o.network.Nodes {
+		if n.Site == o.site.Name && o.inv.Host(n.Name) != nil {
 			nodes = append(nodes, n)
 		}
 	}
-	from, source := l.pingSource(ctx)
+	from, source := o.pingSource(ctx)
 	if from == nil {
 		return
 	}
-	reached, known := make([]bool, len(nodes)), make([]bool, len(nodes))
+	reached, checked := make([]bool, len(nodes)), make([]bool, len(nodes))
 	var wg sync.WaitGroup
 	for i, n := range nodes {
 		wg.Go(func() {
-			if known[i] = hasPodNetwork(ctx, l.hosts[n.Name]); known[i] {
+			checked[i] = hasPodNetwork(ctx, o.hosts[n.Name])
+			if checked[i] {
 				reached[i] = podsReachable(ctx, from, source, n)
 			}
 		})
 	}
 	wg.Wait()
 	for i, n := range nodes {
-		if known[i] && !reached[i] {
-			l.miss("no reply from the pods of %s (%s) to %s: check the router's routes", n.Name, n.Range, from.Name())
+		if checked[i] && !reached[i] {
+			o.addMissing("no reply from the pods of %s (%s) to %s: check the router's routes", n.Name, n.Range, from.Name())
 		}
 	}
-	if !slices.Contains(known, false) && !slices.Contains(reached, false) { // then the whole path is configured
-		l.at.Granted, l.at.Attached, l.at.Routed = true, true, true
+	allReached := !slices.Contains(checked, false) && !slices.Contains(reached, false)
+	if allReached { // the whole path is configured
+		o.found.Granted, o.found.Attached, o.found.Routed = true, true, true
 	}
 }
 
-// pingSource picks a node of another site, preferably one with pods. In that case source is
-// its bridge address, which also tests the return path to pods.
-func (l *openVPNSite) pingSource(ctx context.Context) (from host.Host, source netip.Addr) {
-	for _, n := range l.network.Nodes {
-		h := l.hosts[n.Name]
-		if n.Site == l.site.Name || !hasPodNetwork(ctx, h) {
+// pingSource picks a node of another site that has a pod network, or nil. It prefers a node whose pod bridge exists. source is
+// then the address of that bridge, so that the ping also tests the return path to pods. Otherwise source is invalid.
+func (o *openVPNSite) pingSource(ctx context.Context) (from host.Host, source netip.Addr) {
+	for _, n := range o.network.Nodes {
+		h := o.hosts[n.Name]
+		if n.Site == o.site.Name || !hasPodNetwork(ctx, h) {
 			continue
 		}
 		bridge := n.Range.Addr().Next()
@@ -179,6 +188,7 @@ func (l *openVPNSite) pingSource(ctx context.Context) (from host.Host, source ne
 	return from, netip.Addr{}
 }
 
+// hasPodNetwork reports whether the script of the pod network passes its check on a host. h may be nil.
 func hasPodNetwork(ctx context.Context, h host.Host) bool {
 	if h == nil {
 		return false

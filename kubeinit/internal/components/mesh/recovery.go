@@ -22,31 +22,34 @@ const (
 	rootCreated = meshState + "/kubeinit-root-ca"
 )
 
-// NewRootHost returns the host that must create a new root CA, because kubeinit's own mesh lacks an issuer and has lost the
-// key that appoints issuers. The result is empty unless that loss is proven. A control plane is preferred.
+// NewRootHost returns the host that must create a new root CA, or "". A new root CA is needed if a mesh that kubeinit has
+// founded has too few running issuers, and has lost the root CA key, which appoints issuers. The result is "" unless
+// that loss is proven. A control plane is preferred.
 func (s State) NewRootHost() string {
 	issuers := s.Issuers()
-	if s.Name() == "" || len(issuers) >= min(2, len(s.inv.Members())) || checkSameMesh(s.looks) != nil {
+	enoughIssuers := len(issuers) >= min(2, len(s.inv.Members()))
+	if s.Name() == "" || enoughIssuers || checkSameMesh(s.seen) != nil {
 		return ""
 	}
-	// Without an issuer no control plane can join, so a restore cannot wait for a worker. That worker follows the new root CA.
+	// Without an issuer no control plane can join, so a restore cannot wait for an unreachable worker that may have the key.
+	// That worker later follows the new root CA.
 	urgent := s.restoring && len(issuers) == 0
 	if !urgent && slices.ContainsFunc(s.inv.Members(), s.mayHideRoot) {
 		return ""
 	}
 	if len(issuers) > 0 && s.inv.Host(issuers[0]) == nil {
-		return "" // that gateway may have the key
+		return "" // that issuer is not in the inventory, and may have the key
 	}
 	var best *inventory.Host
-	for _, l := range s.looks {
+	for _, hs := range s.seen {
 		switch {
-		case l.root, l.begun, l.err != nil:
-			return ""
-		case l.hadRoot && l.issuer:
+		case hs.hasRootKey, hs.founding, hs.err != nil:
+			return "" // the host has the key, or may have it
+		case hs.createdRoot && hs.issuer:
 			return "" // the administrator has moved the key offline
-		case l.mesh == nil || l.mesh.Self.Excluded != "":
-		case best == nil || l.host.IsControlPlane() && !best.IsControlPlane():
-			best = l.host
+		case hs.status == nil || hs.status.Self.Excluded != "": // not a working member, and so not a candidate
+		case best == nil, hs.host.IsControlPlane() && !best.IsControlPlane():
+			best = hs.host
 		}
 	}
 	if best == nil {
@@ -58,24 +61,24 @@ func (s State) NewRootHost() string {
 // mayHideRoot reports whether a host that was not inspected may have the root CA key. Only an issuer has that key, so the
 // other members can prove that a host lacks the key.
 func (s State) mayHideRoot(h *inventory.Host) bool {
-	if slices.ContainsFunc(s.looks, func(l *hostState) bool { return l.host.Name == h.Name }) {
+	if slices.ContainsFunc(s.seen, func(hs *hostState) bool { return hs.host.Name == h.Name }) {
 		return false
 	}
-	known := false
-	for _, l := range s.running() {
-		if slices.Contains(l.mesh.Self.Issuers, h.Name) {
+	known := false // some running host knows h as a peer, and so knows whether h is an issuer
+	for _, hs := range s.running() {
+		if slices.Contains(hs.status.Self.Issuers, h.Name) {
 			return true
 		}
-		known = known || slices.ContainsFunc(l.mesh.Peers, func(p meshstatus.Peer) bool { return p.Gateway == h.Name })
+		known = known || slices.ContainsFunc(hs.status.Peers, func(p meshstatus.Peer) bool { return p.Gateway == h.Name })
 	}
 	return !known
 }
 
-// recoverScript appends to the output of earlier attempts, any of which may have taken effect.
+// recoverScript runs meshd recover. It appends to the output of earlier attempts, because any of them may have taken effect.
 const recoverScript = `umask 077; meshd recover --yes >>` + recoveryOutput + ` && : >` + rootCreated
 
-// Recover creates a new root CA on a host, which becomes the only issuer. It tries the secrets from the last to the first.
-// The next secret stays on the host until CollectSecrets runs.
+// Recover creates a new root CA on the named host, which becomes the only issuer, and waits until the hosts use that CA.
+// It tries the secrets from the last to the first. The next recovery secret stays on the host until CollectSecrets runs.
 func (s State) Recover(ctx context.Context, name string, secrets []string) error {
 	err := errors.New("no recovery secret")
 	for _, secret := range slices.Backward(secrets) {
@@ -97,13 +100,13 @@ func (s State) Recover(ctx context.Context, name string, secrets []string) error
 	return fmt.Errorf("wait until the hosts use the new root CA of %s: %w", name, context.Cause(ctx))
 }
 
-// CollectSecrets passes the secrets that Recover has left on the hosts to store, and then deletes them from the hosts.
+// CollectSecrets calls store for each recovery secret that Recover has left on a host, and then deletes the secrets from that host.
 func (s State) CollectSecrets(ctx context.Context, store func(mesh, secret string) error) error {
-	if s.Name() == "" || checkSameMesh(s.looks) != nil {
+	if s.Name() == "" || checkSameMesh(s.seen) != nil {
 		return nil
 	}
-	for _, l := range s.running() {
-		h := s.hosts[l.host.Name]
+	for _, hs := range s.running() {
+		h := s.hosts[hs.host.Name]
 		text, err := h.ReadFile(ctx, recoveryOutput)
 		if errors.Is(err, fs.ErrNotExist) {
 			continue

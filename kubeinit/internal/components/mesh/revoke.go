@@ -13,7 +13,7 @@ import (
 
 // hasHost reports whether a member has both the name and the address of a host.
 func (l ledger) hasHost(h *inventory.Host) bool {
-	return slices.ContainsFunc(l.Members, func(m holder) bool {
+	return slices.ContainsFunc(l.Members, func(m ledgerEntry) bool {
 		return m.Gateway == h.Name && m.Site == h.Name && slices.Contains(m.Prefixes, hostPrefix(h.NodeIP))
 	})
 }
@@ -22,7 +22,8 @@ func (l ledger) hasHost(h *inventory.Host) bool {
 // member that is still up. It does nothing if no host of the mesh is left.
 func RevokeHosts(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, names []string) error {
 	leaving := slices.DeleteFunc(slices.Clone(inv.Members()), func(h *inventory.Host) bool { return !slices.Contains(names, h.Name) })
-	if len(leaving) == 0 || len(leaving) == len(inv.Members()) && !hasGateways(inv) {
+	wholeMeshLeaves := len(leaving) == len(inv.Members()) && !hasGateways(inv)
+	if len(leaving) == 0 || wholeMeshLeaves {
 		return nil
 	}
 	return RevokeMembers(ctx, inv, hosts, leaving)
@@ -44,6 +45,7 @@ func RevokeMembers(ctx context.Context, inv *inventory.Inventory, hosts map[stri
 		if !l.hasHost(h) {
 			continue
 		}
+		// checkNameFree waits until the member is down, and fails if it stays up.
 		err := (&membership{host: h, issuer: issuer}).checkNameFree(ctx, time.Now().Add(downWait))
 		if err == nil {
 			err = revoke(ctx, inv, hosts, issuer, h.Name)

@@ -21,7 +21,7 @@ import (
 )
 
 // PodRoutes returns the steps with which gateways and members announce the pod ranges of
-// their sites.
+// their sites. second is the pod network of the second address family, if the cluster has one.
 func PodRoutes(inv *inventory.Inventory, hosts map[string]host.Host, d plan.Decisions, network podnet.Network, second ...podnet.Network) (phase.List, error) {
 	b := &builder{inv: inv, hosts: hosts}
 	var errs []error
@@ -29,18 +29,19 @@ func PodRoutes(inv *inventory.Inventory, hosts map[string]host.Host, d plan.Deci
 		switch s.Mesh {
 		case inventory.MeshMeshd:
 			if d.PodBlocks[s.Name].IsValid() { // a site that never had a node has no block
-				errs = append(errs, b.routeSets(s, network, second))
+				errs = append(errs, b.addGatewayRouteSets(s, network, second))
 			}
 		case inventory.MeshNode:
-			b.memberRanges(s, d)
+			b.addMemberRouteSets(s, d)
 		case inventory.MeshOpenVPN:
-			b.attached(s, d)
+			b.addAttachmentGrant(s, d)
 		}
 	}
 	return b.steps, errors.Join(errs...)
 }
 
-func (b *builder) routeSets(s inventory.Site, network podnet.Network, second []podnet.Network) error {
+// addGatewayRouteSets has each gateway of a site announce the site's pod blocks: it adds a grant for each block, and the route set.
+func (b *builder) addGatewayRouteSets(s inventory.Site, network podnet.Network, second []podnet.Network) error {
 	set, err := podnet.RouteSetOf(network, s.Name, second...)
 	if err != nil {
 		return err
@@ -51,38 +52,39 @@ func (b *builder) routeSets(s inventory.Site, network podnet.Network, second []p
 			if i > 0 {
 				name = "second-grant"
 			}
-			b.steps.Add(phase.PodNet, gateway, name, &grant{block: block, gateways: issuers(b.inv, b.hosts)})
+			b.steps.Add(phase.PodNet, gateway, name, &grant{block: block, gateways: issuerCandidates(b.inv, b.hosts)})
 		}
 		b.steps.Add(phase.PodNet, gateway, "routeset", &routeSet{name: podnet.RouteSetName(network.Cluster), set: set})
 	}
 	return nil
 }
 
-// memberRanges has each node of a site without a gateway announce its own pods.
-func (b *builder) memberRanges(s inventory.Site, d plan.Decisions) {
+// addMemberRouteSets has each node of a site without a gateway announce its own pods.
+func (b *builder) addMemberRouteSets(s inventory.Site, d plan.Decisions) {
 	for _, h := range b.inv.Nodes() {
 		pods := d.NodeRanges[h.Name]
 		if h.Site != s.Name || !pods.IsValid() {
 			continue
 		}
-		b.steps.Add(phase.PodNet, h.Name, "grant", &grant{block: pods, gateways: issuers(b.inv, b.hosts)})
+		b.steps.Add(phase.PodNet, h.Name, "grant", &grant{block: pods, gateways: issuerCandidates(b.inv, b.hosts)})
 		b.steps.Add(phase.PodNet, h.Name, "routeset", &routeSet{
 			name: podnet.RouteSetName(d.Cluster), set: podnet.RouteSet{Announce: []netip.Prefix{pods}, LAN: []podnet.LANRoute{}},
 		})
 	}
 }
 
-// attached adds what kubeinit does by itself for a site behind an OpenVPN router:
-// the grant of the gateway at the other end.
-func (b *builder) attached(s inventory.Site, d plan.Decisions) {
+// addAttachmentGrant adds the only step that kubeinit can do for a site behind an OpenVPN router:
+// it grants the site's pod block to the gateway at the other end of the tunnel.
+func (b *builder) addAttachmentGrant(s inventory.Site, d plan.Decisions) {
 	block := d.PodBlocks[s.Name]
 	if isAttached(b.inv, s) && b.inv.Host(s.Via) != nil && block.IsValid() {
-		b.steps.Add(phase.PodNet, s.Via, "grant-"+s.Name, &grant{block: block, gateways: issuers(b.inv, b.hosts)})
+		b.steps.Add(phase.PodNet, s.Via, "grant-"+s.Name, &grant{block: block, gateways: issuerCandidates(b.inv, b.hosts)})
 	}
 }
 
-// issuers are the hosts with meshd, of which one may make tickets and grants.
-func issuers(inv *inventory.Inventory, hosts map[string]host.Host) (all []host.Host) {
+// issuerCandidates returns the connected hosts that run meshd. Any of them may be an issuer.
+// For a site with MeshNode, the inventory lists the members as the site's Gateways.
+func issuerCandidates(inv *inventory.Inventory, hosts map[string]host.Host) (all []host.Host) {
 	for _, s := range inv.Sites {
 		for _, name := range s.Gateways {
 			if h := hosts[name]; h != nil && (s.Mesh == inventory.MeshMeshd || s.Mesh == inventory.MeshNode) {
@@ -93,7 +95,7 @@ func issuers(inv *inventory.Inventory, hosts map[string]host.Host) (all []host.H
 	return all
 }
 
-// routeSet is a named route set of the meshd on a gateway.
+// routeSet is the action that keeps a named route set in the meshd of a gateway.
 type routeSet struct {
 	name string
 	set  podnet.RouteSet
@@ -111,7 +113,7 @@ func OfOtherClusters(cluster string) func(journal.Transaction) bool {
 	return func(d journal.Transaction) bool { return strings.HasPrefix(d.Action, routeSetTitle) && d.Action != own }
 }
 
-// Observe compares the set.
+// Observe compares the wanted route set with the set of that name in meshd.
 func (r *routeSet) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
 	out, err := h.Run(ctx, host.Command{Args: []string{"meshd", "routeset", "list", "--json"}})
 	if err != nil {
@@ -139,6 +141,7 @@ func (r *routeSet) Observe(ctx context.Context, h host.Host) ([]phase.Change, er
 	return []phase.Change{change}, nil
 }
 
+// command returns the action that puts the route set. Its rollback deletes the set, and also succeeds if the set is gone.
 func (r *routeSet) command() action.Command {
 	return action.Command{
 		Name:     r.String(),
@@ -162,5 +165,5 @@ func (r *routeSet) Verify(ctx context.Context, h host.Host) error {
 	return err
 }
 
-// Undo deletes it.
+// Undo deletes the route set.
 func (r *routeSet) Undo(ctx context.Context, h host.Host) error { return r.command().Undo(ctx, h) }

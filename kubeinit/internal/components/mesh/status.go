@@ -8,6 +8,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 )
 
+// readStatus asks the meshd on a host for its status.
 func readStatus(ctx context.Context, h host.Host) (meshstatus.Status, error) {
 	out, err := h.Run(ctx, host.Command{Args: []string{"meshd", "status", "--json"}, Limit: 8 << 20})
 	if err != nil {

@@ -16,11 +16,11 @@ import (
 type Config struct {
 	// Issuer is the host that issues tickets, or that will found the mesh.
 	Issuer string
-	// Ticket is that of an invitation, with which a lent node joins; Issuer is empty then.
+	// Ticket is the ticket from the invitation of a lent node. Issuer is empty then.
 	Ticket string
-	// Founds says that there is no mesh yet.
+	// Founds says that Issuer must found the mesh.
 	Founds bool
-	// Founder has the root CA key, and makes SecondIssuer an issuer unless that is empty.
+	// Founder is the host with the root CA key. If SecondIssuer is not empty, Founder makes that host an issuer.
 	Founder, SecondIssuer string
 	// Outside are the members that are not in the mesh yet, in the order of the
 	// inventory: nothing can be measured to and from them.
@@ -28,11 +28,11 @@ type Config struct {
 	// Program returns meshd for a host's CPU architecture.
 	Program func(host string) action.Content
 	// Recovery stores the recovery secret of a new mesh, the only means to replace lost CA keys.
-	// The secret must be stored durably when it returns.
+	// The secret must be stored durably when the function returns.
 	Recovery func(mesh, secret string) error
 
-	looks      []*hostState // of Find
-	enrolments *enrolments  // of Find
+	states     []*hostState // set by Find
+	enrolments *enrolments  // set by Find
 	lent       bool         // the host joins with Ticket, or has joined with a ticket
 }
 
@@ -53,9 +53,10 @@ const meshPort = 17946
 // back, except the issuer: other hosts may have joined by then.
 func Join(inv *inventory.Inventory, hosts map[string]host.Host, m *Config) phase.List {
 	b := &builder{inv: inv, hosts: hosts}
-	b.members(m)
+	b.addMembers(m)
 	for i := range b.steps {
-		b.steps[i].UndoOnFailure, b.steps[i].Stays = true, b.steps[i].Host == m.Issuer
+		b.steps[i].UndoOnFailure = true
+		b.steps[i].Stays = b.steps[i].Host == m.Issuer
 	}
 	return b.steps
 }
@@ -64,11 +65,12 @@ func Join(inv *inventory.Inventory, hosts map[string]host.Host, m *Config) phase
 // without a gateway are members. m is nil if there are no such hosts.
 func Steps(inv *inventory.Inventory, hosts map[string]host.Host, m *Config) phase.List {
 	b := &builder{inv: inv, hosts: hosts}
-	b.gateways()
-	b.members(m)
+	b.addGatewayChecks()
+	b.addMembers(m)
 	if m != nil && m.SecondIssuer != "" { // not in Join, which ends before the hosts reach each other
-		runs := func(name string) string { return fmt.Sprintf("%s/%s/meshd", phase.Mesh, name) }
-		b.steps.Add(phase.Mesh, m.SecondIssuer, "issuer", &appointment{founder: hosts[m.Founder]}, runs(m.Founder), runs(m.SecondIssuer))
+		meshdStep := func(name string) string { return fmt.Sprintf("%s/%s/meshd", phase.Mesh, name) }
+		b.steps.Add(phase.Mesh, m.SecondIssuer, "issuer", &appointment{founder: hosts[m.Founder]},
+			meshdStep(m.Founder), meshdStep(m.SecondIssuer))
 	}
 	return b.steps
 }
@@ -80,50 +82,53 @@ type builder struct {
 	steps phase.List
 }
 
-// members makes the hosts of sites without a gateway members of the mesh.
-func (b *builder) members(m *Config) {
+// addMembers adds the steps that make the hosts of sites without a gateway members of the mesh.
+func (b *builder) addMembers(m *Config) {
 	if m == nil {
 		return
 	}
 	for _, h := range b.inv.Members() {
-		b.member(m, h)
+		b.addMember(m, h)
 	}
 }
 
-func (b *builder) member(m *Config, h *inventory.Host) {
+// addMember adds the steps for one member. They install meshd, give the host its address, found or join the mesh,
+// write meshd.yaml, start meshd, and grant the host its address.
+func (b *builder) addMember(m *Config, h *inventory.Host) {
 	add := func(name string, a phase.Action, needs ...string) string {
 		return b.steps.Add(phase.Mesh, h.Name, name, a, needs...)
 	}
 	program := m.Program(h.Name)
 	add("program", action.Upload{Path: meshunit.Program, SHA256: program.SHA256, Size: program.Size, Open: program.Open})
-	address := action.File{Path: unitDir + addressUnit, Content: addressText(h.NodeIP), Unit: addressUnit}
+	address := action.File{Path: unitDir + addressUnit, Content: addressUnitText(h.NodeIP), Unit: addressUnit}
 	add("address.service", address)
 	add("address", action.Unit{Name: addressUnit, Files: []action.File{address}, Enabled: action.Yes, Active: action.Yes})
 	unit := action.File{Path: unitDir + meshunit.Name, Content: []byte(meshunit.Text(meshunit.Program)), Unit: meshunit.Name}
 	add("meshd.service", unit)
-	var issuer []string
-	if i := b.inv.Host(m.Issuer); h.Name != m.Issuer && isMember(b.inv, i) {
-		issuer = []string{fmt.Sprintf("%s/%s/meshd", phase.Mesh, i.Name)}
+	var issuerSteps []string // if the issuer is another member, its meshd must run before this host joins
+	if issuer := b.inv.Host(m.Issuer); h.Name != m.Issuer && isMember(b.inv, issuer) {
+		issuerSteps = []string{fmt.Sprintf("%s/%s/meshd", phase.Mesh, issuer.Name)}
 	}
-	joined := add("membership", &membership{mesh: m, host: h, name: b.inv.Cluster.Name, issuer: b.hosts[m.Issuer]}, issuer...)
+	last := add("membership", &membership{config: m, host: h, meshName: b.inv.Cluster.Name, issuer: b.hosts[m.Issuer]}, issuerSteps...)
 	if !m.lent { // the owner of a lent node configures its addresses
-		joined = add("meshd.yaml", newAddressConfig(b.inv, h, m.looks), joined) // after the join, which would try the seeds too
+		last = add("meshd.yaml", newAddressConfig(b.inv, h, m.states), last) // after the join, which would try the seeds too
 	}
-	runs := add("meshd", action.Unit{
+	last = add("meshd", action.Unit{
 		Name: meshunit.Name, Files: []action.File{unit}, Version: program.SHA256, Enabled: action.Yes, Active: action.Yes,
-	}, joined)
-	add("grant", &memberGrant{grant{block: hostPrefix(h.NodeIP), gateways: issuers(b.inv, b.hosts)}}, runs)
+	}, last)
+	add("grant", &memberGrant{grant{block: hostPrefix(h.NodeIP), gateways: issuerCandidates(b.inv, b.hosts)}}, last)
 }
 
+// isMember reports whether a host is in a site without a gateway, and so runs meshd itself. h may be nil.
 func isMember(inv *inventory.Inventory, h *inventory.Host) bool {
 	return h != nil && inv.Site(h.Site) != nil && inv.Site(h.Site).Mesh == inventory.MeshNode
 }
 
 func hostPrefix(a netip.Addr) netip.Prefix { return netip.PrefixFrom(a, a.BitLen()) }
 
-// addressText is a unit that puts the host's mesh address on the loopback interface. meshd's
+// addressUnitText returns a systemd unit that puts the host's mesh address on the loopback interface. meshd's
 // own interface disappears when meshd exits, which would break connections.
-func addressText(a netip.Addr) []byte {
+func addressUnitText(a netip.Addr) []byte {
 	return fmt.Appendf(nil, `# written by kubeinit; changes are overwritten
 [Unit]
 Description=Address of this host in the mesh
@@ -140,8 +145,8 @@ WantedBy=multi-user.target
 `, meshunit.Name, hostPrefix(a))
 }
 
-// gateways checks that meshd is installed on the gateways.
-func (b *builder) gateways() {
+// addGatewayChecks adds the steps that check that meshd is installed on the gateways.
+func (b *builder) addGatewayChecks() {
 	for _, s := range b.inv.Sites {
 		if s.Mesh != inventory.MeshMeshd {
 			continue

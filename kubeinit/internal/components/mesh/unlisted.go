@@ -17,7 +17,8 @@ import (
 )
 
 // enrolledFile has a line "NAME ADDRESS" for each host that kubeinit has asked a ticket for, until kubeinit revokes that host.
-// The members that were issuers or control planes at that time have the line.
+// The line is on the members that were issuers or control planes at the time of the ticket. With this record, FindUnlisted
+// tells former hosts of the cluster from members that other administrators have enrolled.
 const enrolledFile = meshState + "/kubeinit-members"
 
 func enrolledLine(name string, address netip.Addr) string { return name + " " + address.String() }
@@ -34,25 +35,26 @@ func writeEnrolled(ctx context.Context, h host.Host, lines []string) error {
 	return h.WriteFile(ctx, enrolledFile, []byte(strings.Join(lines, "\n")+"\n"), 0o600)
 }
 
-// enrolments records the hosts of one run, which join in parallel.
+// enrolments writes the hosts that join in one run to enrolledFile. The hosts join in parallel.
 type enrolments struct {
-	mu      sync.Mutex // held while the files change
-	keepers []host.Host
+	mu      sync.Mutex  // held while the files change
+	keepers []host.Host // the members that store the file
 }
 
 // newEnrolments chooses the members that keep the record. founder is the host that founds the mesh in this run, or "".
-func newEnrolments(looks []*hostState, hosts map[string]host.Host, founder string) *enrolments {
+func newEnrolments(states []*hostState, hosts map[string]host.Host, founder string) *enrolments {
 	e := &enrolments{}
-	for _, l := range looks {
-		trusted := l.issuer || l.host.IsControlPlane()
-		if l.host.Name == founder || l.member && l.state && trusted {
-			e.keepers = append(e.keepers, hosts[l.host.Name])
+	for _, hs := range states {
+		trusted := hs.issuer || hs.host.IsControlPlane()
+		isJoinedMember := hs.member && hs.inMesh
+		if hs.host.Name == founder || (isJoinedMember && trusted) {
+			e.keepers = append(e.keepers, hosts[hs.host.Name])
 		}
 	}
 	return e
 }
 
-// add precedes the ticket, so that no member exists without its record.
+// add records a host on all keepers. It must run before the ticket is issued, so that no member exists without its record.
 func (e *enrolments) add(ctx context.Context, h *inventory.Host) error {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -83,7 +85,8 @@ func onMembers(inv *inventory.Inventory, hosts map[string]host.Host, do func(hos
 	return errors.Join(errs...)
 }
 
-// revoke revokes a member, and deletes its record: another administrator may use the name and the address next.
+// revoke revokes a member, and deletes its line from enrolledFile on the connected members: another administrator may use
+// the name and the address next.
 func revoke(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, issuer host.Host, name string) error {
 	if _, err := issuer.Run(ctx, host.Command{Args: []string{"meshd", "remove", "--yes", name}}); err != nil {
 		return err
@@ -119,59 +122,73 @@ func (u Unlisted) Revoke(ctx context.Context, inv *inventory.Inventory, hosts ma
 	return nil
 }
 
-// FindUnlisted compares the members of the mesh with the inventory. d are the cluster's decisions, or nil. Lent nodes and the
-// members that others have enrolled are not in the result.
-func FindUnlisted(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, d *plan.Decisions) ([]Unlisted, error) {
-	if d == nil {
-		d = &plan.Decisions{}
-	}
+// readAllEnrolled returns the lines of enrolledFile from all connected members.
+func readAllEnrolled(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host) ([]string, error) {
 	var (
 		mu       sync.Mutex // guards recorded
 		recorded []string
 	)
-	if err := onMembers(inv, hosts, func(h host.Host) error {
+	err := onMembers(inv, hosts, func(h host.Host) error {
 		lines, err := readEnrolled(ctx, h)
 		mu.Lock()
 		defer mu.Unlock()
 		recorded = append(recorded, lines...)
 		return err
-	}); err != nil {
-		return nil, err
-	}
-	former := slices.Collect(maps.Keys(d.MemberRanges))
+	})
+	return recorded, err
+}
+
+// formerHosts returns the names in the decisions or in the lines of enrolledFile that are neither in the inventory nor lent nodes.
+func formerHosts(inv *inventory.Inventory, d *plan.Decisions, recorded []string) []string {
+	names := slices.Collect(maps.Keys(d.MemberRanges))
 	for _, line := range recorded {
 		name, _, _ := strings.Cut(line, " ")
-		former = append(former, name)
+		names = append(names, name)
 	}
-	former = slices.DeleteFunc(former, func(name string) bool {
+	return slices.DeleteFunc(names, func(name string) bool {
 		_, lent := d.Lent[name]
 		return lent || inv.Host(name) != nil
 	})
+}
+
+// FindUnlisted returns the members of the mesh that were hosts of the cluster, and that the inventory lacks. d are the cluster's
+// decisions, or nil. Lent nodes and the members that others have enrolled are not in the result.
+func FindUnlisted(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, d *plan.Decisions) ([]Unlisted, error) {
+	if d == nil {
+		d = &plan.Decisions{}
+	}
+	recorded, err := readAllEnrolled(ctx, inv, hosts)
+	if err != nil {
+		return nil, err
+	}
+	former := formerHosts(inv, d, recorded)
 	if len(former) == 0 {
 		return nil, nil
 	}
-	looks := inspectAll(ctx, inv, hosts)
-	at := slices.IndexFunc(looks, func(l *hostState) bool { return l.issuer && l.mesh != nil })
+	states := inspectAll(ctx, inv, hosts)
+	at := slices.IndexFunc(states, func(hs *hostState) bool { return hs.issuer && hs.status != nil })
 	if at < 0 {
 		return nil, errors.New("no reachable host of the inventory is a running issuer")
 	}
-	if err := checkSameMesh(looks); err != nil {
+	if err := checkSameMesh(states); err != nil {
 		return nil, err
 	}
-	issuer := looks[at].host.Name
-	l, err := readLedger(ctx, hosts[issuer], "grants")
+	issuer := states[at].host.Name
+	grants, err := readLedger(ctx, hosts[issuer], "grants")
 	var found []Unlisted
-	for _, m := range l.Members {
-		if m.Site != m.Gateway || !slices.Contains(former, m.Gateway) {
+	for _, m := range grants.Members {
+		ownSite := m.Site == m.Gateway // kubeinit makes each member a site of its own
+		if !ownSite || !slices.Contains(former, m.Gateway) {
 			continue
 		}
-		pods, decided := d.MemberRanges[m.Gateway]
+		pods, hasPodRange := d.MemberRanges[m.Gateway]
 		proven := slices.ContainsFunc(m.Prefixes, func(p netip.Prefix) bool {
 			isRecorded := p.IsSingleIP() && slices.Contains(recorded, enrolledLine(m.Gateway, p.Addr()))
 			return isRecorded || p == pods
 		})
 		onlyAddress := len(m.Prefixes) == 1 && m.Prefixes[0].IsSingleIP()
-		if proven || decided && onlyAddress {
+		nameMatchesOnly := hasPodRange && onlyAddress // see Unlisted.Proven
+		if proven || nameMatchesOnly {
 			found = append(found, Unlisted{Name: m.Gateway, Proven: proven, Issuer: issuer})
 		}
 	}
