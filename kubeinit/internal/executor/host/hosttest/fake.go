@@ -20,20 +20,19 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 )
 
-// Fake is a machine in memory, for tests. It has files and directories, and
-// runs commands that were scripted with On; others end as if there were no such
-// program. It is safe for concurrent use.
+// Fake is a machine in memory, for tests. It has files and directories, and runs the commands that were scripted with
+// On. Any other command fails as if the program did not exist. A Fake is safe for concurrent use.
 type Fake struct {
 	name string
 
-	mu       sync.Mutex // guards all below, and is not held while a script runs
-	files    map[string]fakeFile
-	scripts  []fakeScript
-	calls    []host.Command
-	breaks   func(op, what string) error
-	units    map[string]*fakeUnit
-	closed   bool
-	canceled chan struct{} // closed with the machine
+	mu          sync.Mutex                  // guards all below, and is not held while a script runs
+	files       map[string]fakeFile         // by path, including directories and symbolic links
+	scripts     []fakeScript                // the oldest first
+	calls       []host.Command              // the commands that were run
+	injectFault func(op, what string) error // the fault injection; see Break
+	units       map[string]*fakeUnit        // running, or finished with a result that RunUnit has not returned yet
+	closed      bool
+	canceled    chan struct{} // closed by Close
 }
 
 type fakeFile struct {
@@ -41,6 +40,7 @@ type fakeFile struct {
 	info host.Info
 }
 
+// fakeScript handles the commands that match pattern.
 type fakeScript struct {
 	pattern string
 	run     func(context.Context, Call) Result
@@ -59,7 +59,7 @@ type Call struct {
 type Result struct {
 	Stdout, Stderr string
 	Code           int
-	// Err is returned by Run as it is, such as ErrLost.
+	// Err makes Run fail with this error instead of an exit status, for example with host.ErrLost.
 	Err error
 }
 
@@ -72,9 +72,8 @@ func NewFake(name string) *Fake {
 	return f
 }
 
-// On scripts commands whose arguments, joined by spaces, are pattern, in which
-// "*" stands for anything. The script that was added last wins. It must end when
-// its context does.
+// On registers script for the commands whose arguments, joined by spaces, match pattern. A "*" in pattern matches any
+// text. If several patterns match, the script that was added last runs. A script must return when its context ends.
 func (f *Fake) On(pattern string, script func(context.Context, Call) Result) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -94,16 +93,16 @@ func (f *Fake) OnLines(pattern string, start func() (reply func(line string) str
 	f.scripts = append(f.scripts, fakeScript{pattern: pattern, start: start})
 }
 
-// Break makes every call that begins ask whether it fails. op is "run", "read", "stat", "write" or "remove"; what
-// is the command or the path. A nil function ends the fault injection.
+// Break injects faults. Every operation first calls fails, and fails with the error that it returns. op is "run", "read",
+// "stat", "write" or "remove"; what is the command or the path. A nil function ends the fault injection.
 func (f *Fake) Break(fails func(op, what string) error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.breaks = fails
+	f.injectFault = fails
 }
 
-// Calls returns the commands that were run, in their order, with their
-// arguments joined by spaces. Units are among them.
+// Calls returns the commands that were run, in order, with their arguments joined by spaces. It includes the commands
+// that were run as units.
 func (f *Fake) Calls() []string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -146,7 +145,7 @@ func (f *Fake) Run(ctx context.Context, c host.Command) (host.Output, error) {
 	if err := f.begin(ctx, "run", strings.Join(c.Args, " ")); err != nil {
 		return host.Output{}, err
 	}
-	script := f.script(c)
+	script := f.recordCall(c)
 	if script.start != nil {
 		reply := script.start()
 		for lines := bufio.NewScanner(c.Stdin); lines.Scan(); {
@@ -161,14 +160,14 @@ func (f *Fake) Run(ctx context.Context, c host.Command) (host.Output, error) {
 			return host.Output{}, fmt.Errorf("%s: %s: standard input: %w", f.name, c.Args[0], err)
 		}
 	}
-	ctx, stop := f.bounded(ctx)
+	ctx, stop := f.untilClosed(ctx)
 	defer stop()
 	r := script.run(ctx, Call{Host: f, Args: slices.Clone(c.Args), Env: slices.Clone(c.Env), Stdin: string(stdin)})
 	return f.result(ctx, c, r)
 }
 
-// bounded ends with ctx or with the machine.
-func (f *Fake) bounded(ctx context.Context) (context.Context, func()) {
+// untilClosed returns a context that ends with ctx, or when the Fake is closed.
+func (f *Fake) untilClosed(ctx context.Context) (context.Context, func()) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	go func() { // ends with the call
 		select {
@@ -186,7 +185,8 @@ const (
 	tailLines    = 20
 )
 
-// result passes output on as a real machine would.
+// result converts a script's Result to what a real host returns for c. It streams the lines to c.Output, truncates the
+// output at the limit, and turns an exit status other than 0 into a host.ExitError.
 func (f *Fake) result(ctx context.Context, c host.Command, r Result) (host.Output, error) {
 	var out host.Output
 	var lines []string
@@ -219,7 +219,8 @@ func (f *Fake) result(ctx context.Context, c host.Command, r Result) (host.Outpu
 	return out, nil
 }
 
-func (f *Fake) script(c host.Command) fakeScript {
+// recordCall adds c to the list of calls, and returns the script for c. The default script fails like a missing program.
+func (f *Fake) recordCall(c host.Command) fakeScript {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.calls = append(f.calls, c)
@@ -234,7 +235,7 @@ func (f *Fake) script(c host.Command) fakeScript {
 	}}
 }
 
-// matches says whether text is pattern, in which "*" stands for anything.
+// matches reports whether text matches pattern, in which "*" stands for any text.
 func matches(pattern, text string) bool {
 	parts := strings.Split(pattern, "*")
 	if len(parts) == 1 {
@@ -255,10 +256,10 @@ func matches(pattern, text string) bool {
 	return strings.HasSuffix(text, last)
 }
 
-// begin is the start of every call.
+// begin is called at the start of every operation. It fails if the Fake is closed, ctx has ended, or Break injects a fault.
 func (f *Fake) begin(ctx context.Context, op, what string) error {
 	f.mu.Lock()
-	breaks, closed := f.breaks, f.closed
+	breaks, closed := f.injectFault, f.closed
 	f.mu.Unlock()
 	if closed {
 		return fmt.Errorf("%s: %w", f.name, net.ErrClosed)
@@ -280,7 +281,7 @@ func (f *Fake) fileError(op, name string, err error) error {
 
 // ReadFile reads a file, and follows symbolic links.
 func (f *Fake) ReadFile(ctx context.Context, name string) ([]byte, error) {
-	if err := f.file(ctx, "read", name); err != nil {
+	if err := f.beginFileOp(ctx, "read", name); err != nil {
 		return nil, err
 	}
 	f.mu.Lock()
@@ -292,8 +293,10 @@ func (f *Fake) ReadFile(ctx context.Context, name string) ([]byte, error) {
 		case !ok:
 			return nil, f.fileError("read", name, fs.ErrNotExist)
 		case file.info.Mode&fs.ModeSymlink != 0:
-			if at = path.Join(path.Dir(at), file.info.Link); path.IsAbs(file.info.Link) {
+			if path.IsAbs(file.info.Link) {
 				at = path.Clean(file.info.Link)
+			} else {
+				at = path.Join(path.Dir(at), file.info.Link)
 			}
 		case file.info.Mode.IsDir():
 			return nil, f.fileError("read", name, syscall.EISDIR)
@@ -306,7 +309,8 @@ func (f *Fake) ReadFile(ctx context.Context, name string) ([]byte, error) {
 	return nil, f.fileError("read", name, fs.ErrNotExist)
 }
 
-func (f *Fake) file(ctx context.Context, op, name string) error {
+// beginFileOp is begin for an operation on a file. It validates the path first.
+func (f *Fake) beginFileOp(ctx context.Context, op, name string) error {
 	if err := host.CheckPath(f, op, name); err != nil {
 		return err
 	}
@@ -315,7 +319,7 @@ func (f *Fake) file(ctx context.Context, op, name string) error {
 
 // Stat describes a file.
 func (f *Fake) Stat(ctx context.Context, name string) (host.Info, error) {
-	if err := f.file(ctx, "stat", name); err != nil {
+	if err := f.beginFileOp(ctx, "stat", name); err != nil {
 		return host.Info{}, err
 	}
 	f.mu.Lock()
@@ -332,9 +336,9 @@ func (f *Fake) WriteFile(ctx context.Context, name string, data []byte, mode fs.
 	return f.Upload(ctx, name, bytes.NewReader(data), int64(len(data)), mode)
 }
 
-// Upload replaces a file with what r gives.
+// Upload replaces a file with the content of r, which must have exactly size bytes.
 func (f *Fake) Upload(ctx context.Context, name string, r io.Reader, size int64, mode fs.FileMode) error {
-	if err := f.file(ctx, "write", name); err != nil {
+	if err := f.beginFileOp(ctx, "write", name); err != nil {
 		return err
 	}
 	data, err := io.ReadAll(r)
@@ -356,8 +360,7 @@ func (f *Fake) Upload(ctx context.Context, name string, r io.Reader, size int64,
 	return nil
 }
 
-// mkdir makes a directory and those above. It reports false if one of them is
-// something else.
+// mkdir creates a directory and its parents. It reports false if one of these paths exists and is not a directory.
 func (f *Fake) mkdir(name string) bool {
 	for ; ; name = path.Dir(name) {
 		if file, ok := f.files[name]; ok {
@@ -372,7 +375,7 @@ func (f *Fake) mkdir(name string) bool {
 
 // Remove removes a file, symbolic link or empty directory.
 func (f *Fake) Remove(ctx context.Context, name string) error {
-	if err := f.file(ctx, "remove", name); err != nil {
+	if err := f.beginFileOp(ctx, "remove", name); err != nil {
 		return err
 	}
 	f.mu.Lock()
@@ -397,17 +400,17 @@ func (f *Fake) Close() error {
 	return nil
 }
 
-// fakeUnit is a unit of a Fake.
+// fakeUnit stands for a transient systemd unit: a script that runs independently of the call that started it.
 type fakeUnit struct {
-	program string
+	program string // the arguments and the environment, which identify the command
 	stop    context.CancelFunc
-	done    chan struct{} // closed when result is there
+	done    chan struct{} // closed when result is set
 	result  Result
 }
 
-// RunUnit is called by host.RunUnit. The scripted command runs on when ctx ends.
+// RunUnit implements host.RunUnit. The scripted command keeps running when ctx ends.
 func (f *Fake) RunUnit(ctx context.Context, unit string, c host.Command) (host.Output, error) {
-	u, err := f.unit(ctx, unit, c)
+	u, err := f.ensureUnit(ctx, unit, c)
 	if err != nil {
 		return host.Output{}, err
 	}
@@ -422,12 +425,13 @@ func (f *Fake) RunUnit(ctx context.Context, unit string, c host.Command) (host.O
 	}
 	f.mu.Unlock()
 	r := u.result
-	r.Stdout, r.Stderr = r.Stdout+r.Stderr, ""
+	r.Stdout, r.Stderr = r.Stdout+r.Stderr, "" // a unit has only one output stream
 	return f.result(ctx, c, r)
 }
 
-// unit returns the unit that runs c, or starts it.
-func (f *Fake) unit(ctx context.Context, unit string, c host.Command) (*fakeUnit, error) {
+// ensureUnit returns the existing unit if that unit is running c or has completed c successfully. It fails if the unit
+// is running another command. Otherwise it starts c as a new unit.
+func (f *Fake) ensureUnit(ctx context.Context, unit string, c host.Command) (*fakeUnit, error) {
 	if err := f.begin(ctx, "run", strings.Join(c.Args, " ")); err != nil {
 		return nil, err
 	}
@@ -442,10 +446,11 @@ func (f *Fake) unit(ctx context.Context, unit string, c host.Command) (*fakeUnit
 			running = false
 		default:
 		}
+		succeeded := !running && old.result.Code == 0 && old.result.Err == nil
 		switch {
 		case running && old.program != program:
 			return nil, fmt.Errorf("%s: unit kubeinit-%s: %w", f.name, unit, host.ErrUnitBusy)
-		case old.program == program && (running || old.result.Code == 0 && old.result.Err == nil):
+		case old.program == program && (running || succeeded):
 			return old, nil
 		}
 	}
@@ -460,7 +465,7 @@ func (f *Fake) unit(ctx context.Context, unit string, c host.Command) (*fakeUnit
 	f.mu.Lock()
 	f.units[unit] = u
 	f.mu.Unlock()
-	run := f.script(c).run
+	run := f.recordCall(c).run
 	go func() { // ends with the script, which StopUnit can end
 		defer close(u.done)
 		defer stop()
