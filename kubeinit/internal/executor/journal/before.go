@@ -13,7 +13,7 @@ type Before struct {
 	Type Type `json:"type"`
 	// Name is a path, the name of a unit, or words that describe commands.
 	Name string `json:"name"`
-	// Mark tells several blocks of a file, or commands of one name, apart.
+	// Mark distinguishes several blocks in one file, or several sets of commands with the same Name.
 	Mark string `json:"mark,omitempty"`
 
 	// Absent means that the file did not exist.
@@ -31,7 +31,7 @@ type Before struct {
 	Text string `json:"text,omitempty"`
 	// At is where the former block began, in bytes.
 	At int `json:"at,omitempty"`
-	// Glued says that the file did not end in a newline before the block.
+	// Glued means that the file lacked its final newline, which PutBlock added in front of the block.
 	Glued bool `json:"glued,omitempty"`
 
 	// Enabled is the output of systemctl is-enabled for a unit, and Active says whether the unit ran.
@@ -54,10 +54,10 @@ const (
 	TypeBlock Type = "block"
 	// TypeUnit is the state of a systemd unit. It is saved before the unit's files, and so restored after them.
 	TypeUnit Type = "unit"
-	// TypeStop stops a unit, and disables it if it was not enabled. It is kept
-	// after the unit's files.
+	// TypeStop makes a rollback stop a unit, and disable the unit if it was not enabled before. It is saved after the
+	// unit's files, so the unit stops before its files are restored.
 	TypeStop Type = "stop"
-	// TypeCommand is anything else.
+	// TypeCommand is any other state. Before.Commands restore it.
 	TypeCommand Type = "command"
 )
 

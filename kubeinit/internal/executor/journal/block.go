@@ -8,7 +8,7 @@ import "strings"
 func blockBegin(mark string) string { return "# begin of " + mark + ", written by kubeinit\n" }
 func blockEnd(mark string) string   { return "# end of " + mark + "\n" }
 
-// Block returns the text of a block with its marks. Lines end in a newline.
+// Block returns lines between the two marker lines of mark. It adds a missing final newline to lines.
 func Block(mark, lines string) string {
 	if lines != "" && !strings.HasSuffix(lines, "\n") {
 		lines += "\n"
@@ -16,9 +16,9 @@ func Block(mark, lines string) string {
 	return blockBegin(mark) + lines + blockEnd(mark)
 }
 
-// FindBlock returns the block of a mark in text, with its marks, or nothing. A
-// block whose end is missing is only its first line, so that foreign lines
-// below it are never taken for ours.
+// FindBlock returns the block of mark in text, including the marker lines, or "" if text has no such block.
+// If the end marker is missing, the block consists of its begin marker alone, so that the lines of other programs
+// below the marker are never treated as kubeinit's.
 func FindBlock(text, mark string) string {
 	before, rest, found := cutLine(text, blockBegin(mark))
 	if !found {
@@ -26,13 +26,14 @@ func FindBlock(text, mark string) string {
 	}
 	_, after, ended := cutLine(rest, blockEnd(mark))
 	if !ended {
+		// At the end of text, the marker may lack its newline.
 		return blockBegin(mark)[:min(len(blockBegin(mark)), len(text)-len(before))]
 	}
 	return text[len(before) : len(text)-len(after)]
 }
 
-// cutLine cuts text around the first line that is line, which may lack its
-// newline at the end of text.
+// cutLine is like strings.Cut, but matches only a whole line. line ends in a newline, which the last line of text may
+// lack.
 func cutLine(text, line string) (before, after string, found bool) {
 	for at := 0; at < len(text); {
 		rest := text[at:]
@@ -51,9 +52,9 @@ func cutLine(text, line string) (before, after string, found bool) {
 	return text, "", false
 }
 
-// PutBlock returns text with block, as Block makes it, in the place of the old
-// one or at its end. An empty block removes the old one. glued says that text
-// did not end in a newline and had to get one.
+// PutBlock replaces the block of mark in text with block, which is a result of Block. If text has no such block,
+// PutBlock appends block. An empty block removes the old block.
+// glued reports that text lacked its final newline, and that PutBlock added a newline in front of the block.
 func PutBlock(text, mark, block string) (out string, glued bool) {
 	if old := FindBlock(text, mark); old != "" {
 		at := BlockAt(text, mark)
@@ -68,8 +69,7 @@ func PutBlock(text, mark, block string) (out string, glued bool) {
 	return text + block, false
 }
 
-// BlockAt returns where the block of a mark begins, or the length of text if there
-// is none.
+// BlockAt returns the offset at which the block of mark begins, or the length of text if text has no such block.
 func BlockAt(text, mark string) int {
 	before, _, _ := cutLine(text, blockBegin(mark))
 	return len(before)

@@ -11,6 +11,9 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 )
 
+// Other programs, such as Docker, may have begun to use the containerd that kubeinit installed. The code in this file
+// keeps a rollback from stopping that containerd, and from deleting its programs and data.
+
 const (
 	containerdSocket   = "/run/containerd/containerd.sock"
 	containerdDatabase = "/var/lib/containerd/io.containerd.metadata.v1.bolt/meta.db"
@@ -33,14 +36,15 @@ var (
 
 // containerdUse says who uses containerd beside the kubelet. The zero value proves that the kubelet is the only user.
 type containerdUse struct {
-	other   string // for example "Docker uses it"
+	other   string // describes another user, for example "Docker uses it"; empty if none was found
 	unknown bool   // containerd has data, and cannot be queried
-	queried bool
+	queried bool   // containerd was asked for its namespaces
 }
 
-// readContainerdUse changes nothing. Each client of containerd has a namespace of its own, and k8s.io is the kubelet's
-// (containerd, Namespaces and Multi-Tenancy).
+// readContainerdUse finds out who uses containerd, and changes nothing. Each client of containerd has a namespace of
+// its own, and k8s.io is the kubelet's (containerd, Namespaces and Multi-Tenancy).
 func readContainerdUse(ctx context.Context, h host.Host) (use containerdUse, err error) {
+	// exists collects unexpected errors in the result err.
 	exists := func(name string) bool {
 		_, statErr := h.Stat(ctx, name)
 		if !errors.Is(statErr, fs.ErrNotExist) {
@@ -53,7 +57,8 @@ func readContainerdUse(ctx context.Context, h host.Host) (use containerdUse, err
 	}
 	if exists(containerdSocket) {
 		out, runErr := output(ctx, h, "ctr", "--connect-timeout", "10s", "namespaces", "list", "--quiet")
-		if _, ran := errors.AsType[*host.ExitError](runErr); !ran {
+		// If ctr exits with an error, containerd does not answer, and the files decide below.
+		if _, ctrFailed := errors.AsType[*host.ExitError](runErr); !ctrFailed {
 			if others := slices.DeleteFunc(strings.Fields(out), func(name string) bool { return name == "k8s.io" }); len(others) > 0 {
 				use.other = "it has the namespace " + strings.Join(others, ", ")
 			}
@@ -67,11 +72,12 @@ func readContainerdUse(ctx context.Context, h host.Host) (use containerdUse, err
 
 // ofContainerd reports whether restoring a saved state can stop containerd, or remove its programs or data.
 func (b *Before) ofContainerd() bool {
-	return slices.Contains(containerdData, b.Name) || slices.Contains(containerdFiles, path.Base(b.Name)) && !strings.HasPrefix(b.Name, Dir+"/")
+	isContainerdFile := slices.Contains(containerdFiles, path.Base(b.Name)) && !strings.HasPrefix(b.Name, Dir+"/")
+	return isContainerdFile || slices.Contains(containerdData, b.Name)
 }
 
-// keeps returns the reason why a saved state of containerd is not restored, or an empty string.
-func (u containerdUse) keeps(b Before) string {
+// reasonToKeep returns the reason why a saved state of containerd must not be restored, or "" if it may be restored.
+func (u containerdUse) reasonToKeep(b Before) string {
 	if u.unknown && slices.Contains(containerdData, b.Name) {
 		return "containerd does not answer, so other programs may have data there"
 	}
@@ -79,31 +85,36 @@ func (u containerdUse) keeps(b Before) string {
 }
 
 // spareContainerd reports whether a saved state must not be restored, because other programs may use containerd.
+// Such a state concerns containerd itself, or the IP forwarding that its containers need. spareContainerd also acts:
+//   - If containerd has no other user, it writes unsharedMark. The rollback is about to stop containerd, and cannot
+//     query it afterwards.
+//   - If containerd has another user, it warns. For a state of containerd itself, it also removes unsharedMark, and starts
+//     the unit if the unit was active when the state was saved.
 func (in *Intent) spareContainerd(ctx context.Context, b Before) (bool, error) {
-	forwards := b.Type == TypeCommand && slices.Contains(forwarding, b.Mark)
-	h := in.log.h
+	isForwarding := b.Type == TypeCommand && slices.Contains(forwarding, b.Mark)
+	h := in.log.host
 	if slices.Contains(containerdData, b.Name) || b.Name == CNIConfigDir {
 		// A package that the rollback has kept still needs its directories.
 		if _, err := h.Stat(ctx, packagedContainerd); !errors.Is(err, fs.ErrNotExist) {
 			return true, err
 		}
 	}
-	if !b.ofContainerd() && !forwards {
+	if !b.ofContainerd() && !isForwarding {
 		return false, nil
 	}
 	use, err := readContainerdUse(ctx, h)
-	reason := use.keeps(b)
+	reason := use.reasonToKeep(b)
 	switch {
 	case err != nil:
 		return false, err
-	case reason == "" && use.queried && !forwards:
+	case reason == "" && use.queried && !isForwarding:
 		return false, h.WriteFile(ctx, unsharedMark, nil, 0o600)
 	case reason == "":
 		return false, nil
-	case forwards:
+	case isForwarding:
 		in.warn(h.Name() + " keeps " + b.Mark + " on for the containers of containerd: " + reason)
 		return true, nil
-	case b.Type != TypeStop: // the state of TypeUnit has the same name
+	case b.Type != TypeStop: // the unit's TypeUnit state has the same name, and one warning is enough
 		in.warn(h.Name() + " keeps containerd as it is (" + b.Name + "): " + reason)
 	}
 	if b.Type == TypeUnit && b.Active { // start does nothing to a running unit
@@ -121,7 +132,7 @@ func (tx *Transaction) Losses(ctx context.Context, h host.Host) ([]string, error
 			if err != nil {
 				return nil, err
 			}
-			if use.keeps(b) != "" {
+			if use.reasonToKeep(b) != "" {
 				continue
 			}
 		}

@@ -57,9 +57,9 @@ func (tx *Transaction) Host() string {
 	return ""
 }
 
-// decode reads the lines of a journal. A last line that was not written to its
-// end is left out, and torn says so: it is the only damage that a crash can do.
-// The line after such a line says that it knows; other damage is an error.
+// decode parses the lines of a journal. The only damage that a crash can do is a torn line, which was not written to
+// its end. decode skips a line that does not parse if that line is the last, or if the next entry acknowledges the
+// damage with Entry.Torn. Other damage is an error. The result torn reports that the file ends in a torn line.
 func decode(data []byte) (entries []Entry, torn bool, err error) {
 	lines := bytes.Split(data, []byte("\n"))
 	for n, line := range lines {
@@ -70,9 +70,10 @@ func decode(data []byte) (entries []Entry, torn bool, err error) {
 		var e Entry
 		parseErr := json.Unmarshal(line, &e)
 		if torn && parseErr == nil && !e.Torn {
-			return nil, false, fmt.Errorf("line %d is damaged", n)
+			return nil, false, fmt.Errorf("line %d is damaged", n) // n counts from 0, so this names the previous line
 		}
-		if torn = parseErr != nil; !torn {
+		torn = parseErr != nil
+		if !torn {
 			entries = append(entries, e)
 		}
 	}
@@ -85,13 +86,17 @@ func fold(entries []Entry) ([]Transaction, error) {
 	var transactions []Transaction
 	for _, e := range entries {
 		if e.Kind == Intended {
-			if n := len(transactions); e.Seq < 1 || n > 0 && e.Seq <= transactions[n-1].Seq {
+			n := len(transactions)
+			repeatsNumber := n > 0 && e.Seq <= transactions[n-1].Seq
+			if e.Seq < 1 || repeatsNumber {
 				return nil, fmt.Errorf("entry %d begins out of order", e.Seq)
 			}
 			transactions = append(transactions, Transaction{Seq: e.Seq, Time: e.Time, Step: e.Step, Action: e.Action, Changes: e.Changes, State: Intended})
 			continue
 		}
-		i, found := slices.BinarySearchFunc(transactions, e.Seq, func(tx Transaction, seq int64) int { return int(min(max(tx.Seq-seq, -1), 1)) })
+		i, found := slices.BinarySearchFunc(transactions, e.Seq, func(tx Transaction, seq int64) int {
+			return int(min(max(tx.Seq-seq, -1), 1)) // the sign of the difference
+		})
 		if !found {
 			return nil, fmt.Errorf("entry %d was never begun", e.Seq)
 		}

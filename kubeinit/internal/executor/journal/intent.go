@@ -15,11 +15,11 @@ import (
 // Intent is the handle with which an action saves and restores the previous state in a transaction. It is safe for
 // concurrent use.
 type Intent struct {
-	// Warn is told what Restore leaves in place on purpose. It may be nil.
+	// Warn receives a message for each thing that Restore deliberately leaves in place. It may be nil.
 	Warn func(string)
 
 	log *Log
-	seq int64
+	seq int64 // the number of the transaction
 	// covered means that older transactions have saved the original state; see Below.
 	covered bool
 }
@@ -84,9 +84,9 @@ func (in *Intent) Keep(ctx context.Context, before ...Before) error {
 	return l.append(ctx, entries...)
 }
 
-// KeepFile keeps a file, symbolic link or the absence of either, with mode, owner
-// and content, and which directories above it are missing. Of a directory it
-// keeps mode and owner.
+// KeepFile saves the state of a path before the path is changed: the mode, the owner, and the content of a file or the
+// target of a symbolic link. For a directory it saves only the mode and the owner. For a path that does not exist, it
+// saves that fact and the parent directories that are missing too.
 func (in *Intent) KeepFile(ctx context.Context, name string) error {
 	if in.covered {
 		return nil
@@ -99,11 +99,11 @@ func (in *Intent) KeepFile(ctx context.Context, name string) error {
 	if tx.has(b) {
 		return nil
 	}
-	info, err := in.log.h.Stat(ctx, name)
+	info, err := in.log.host.Stat(ctx, name)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		b.Absent = true
-		if b.Made, err = Missing(ctx, in.log.h, name); err != nil {
+		if b.Made, err = Missing(ctx, in.log.host, name); err != nil {
 			return err
 		}
 	case err != nil:
@@ -112,7 +112,7 @@ func (in *Intent) KeepFile(ctx context.Context, name string) error {
 		b.Mode, b.UID, b.GID, b.Link = info.Mode, info.UID, info.GID, info.Link
 	}
 	if info.Size > maxKept && info.Mode.IsRegular() {
-		return cli.Hint(fmt.Errorf("%s: %s has %d bytes, too many to keep a copy", in.log.h.Name(), name, info.Size), "move it away")
+		return cli.Hint(fmt.Errorf("%s: %s has %d bytes, too many to keep a copy", in.log.host.Name(), name, info.Size), "move it away")
 	}
 	if !b.Absent && info.Mode.IsRegular() {
 		b.Copy = strconv.FormatInt(in.seq, 10) + "-" + strconv.Itoa(len(tx.Before))
@@ -123,14 +123,14 @@ func (in *Intent) KeepFile(ctx context.Context, name string) error {
 	return in.Keep(ctx, b)
 }
 
-// copyFile keeps the content of a file, unseen by anyone but root.
+// copyFile copies the file name to the file copied in BeforeDir, and syncs the copy. Only root can read the copy.
 func (in *Intent) copyFile(ctx context.Context, name, copied string) error {
 	to := path.Join(BeforeDir, copied)
 	for _, args := range [][]string{
 		{"install", "-m", "0600", "-T", "--", name, to},
 		{"sync", "--", to},
 	} {
-		if _, err := in.log.h.Run(ctx, host.Command{Args: args}); err != nil {
+		if _, err := in.log.host.Run(ctx, host.Command{Args: args}); err != nil {
 			return fmt.Errorf("save %s: %w", name, err)
 		}
 	}
@@ -176,6 +176,7 @@ func (in *Intent) Undone(ctx context.Context) error {
 	return nil
 }
 
+// end appends the transaction's Done or Undone line.
 func (in *Intent) end(ctx context.Context, kind Kind) error {
 	in.log.mu.Lock()
 	defer in.log.mu.Unlock()

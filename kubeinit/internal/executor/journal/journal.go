@@ -23,8 +23,8 @@ const (
 	BeforeDir = Dir + "/before" // mode 0700, its files 0600
 )
 
-// Bounds of a journal. host.Host reads files of at most 16 MiB, and a cluster's
-// host has some fifty steps of a few hundred bytes each.
+// These are the limits of a journal. host.Host reads files of at most 16 MiB, and a cluster's host has some fifty steps
+// of a few hundred bytes each.
 const (
 	compactAt = 1 << 20 // bytes; a larger file is compacted
 	maxFile   = 8 << 20 // bytes; a bigger one is refused
@@ -36,35 +36,34 @@ const (
 // Log is the journal of one host. It is safe for concurrent use within one process; the cluster lock excludes other
 // processes.
 type Log struct {
-	h   host.Host
-	now func() time.Time
+	host host.Host
+	now  func() time.Time
 
-	mu           sync.Mutex
+	mu           sync.Mutex // guards the fields below
 	transactions []Transaction
-	size         int
+	size         int  // of the file, in bytes
 	torn         bool // the file does not end in a newline
 	ready        bool // the file and the directories exist
-	lost         bool // a write may have failed, so the file must be read again
+	stale        bool // a write may have failed, so the file must be read again
 }
 
-// Open reads the journal of a host, and changes nothing. A host without one has
-// an empty journal.
+// Open reads the journal of a host, and changes nothing. A host without the file has an empty journal.
 func Open(ctx context.Context, h host.Host) (*Log, error) {
-	l := &Log{h: h, now: time.Now}
+	l := &Log{host: h, now: time.Now}
 	if err := l.load(ctx); err != nil {
 		return nil, err
 	}
 	return l, nil
 }
 
-// load reads the file. The caller holds mu or has the log for itself.
+// load replaces the state in memory with the content of the file. The caller holds mu or is the only user of the Log.
 func (l *Log) load(ctx context.Context) error {
-	data, err := l.h.ReadFile(ctx, File)
+	data, err := l.host.ReadFile(ctx, File)
 	if errors.Is(err, fs.ErrNotExist) {
 		data, err = nil, nil
 	}
 	if err != nil {
-		return fmt.Errorf("%s: read journal: %w", l.h.Name(), err)
+		return fmt.Errorf("%s: read journal: %w", l.host.Name(), err)
 	}
 	entries, torn, err := decode(data)
 	var transactions []Transaction
@@ -72,16 +71,16 @@ func (l *Log) load(ctx context.Context) error {
 		transactions, err = fold(entries)
 	}
 	if err != nil {
-		return cli.Hint(fmt.Errorf("%s: journal %s: %w", l.h.Name(), File, err),
+		return cli.Hint(fmt.Errorf("%s: journal %s: %w", l.host.Name(), File, err),
 			"inspect the file; without it kubeinit cannot roll back its changes on this host")
 	}
-	l.transactions, l.size, l.torn, l.lost = transactions, len(data), torn, false
+	l.transactions, l.size, l.torn, l.stale = transactions, len(data), torn, false
 	return nil
 }
 
 // reload reads the file again after a write whose outcome is unknown. The caller holds mu.
 func (l *Log) reload(ctx context.Context) error {
-	if !l.lost {
+	if !l.stale {
 		return nil
 	}
 	return l.load(ctx)
@@ -162,36 +161,36 @@ func shorten(changes []string) []string {
 	return out
 }
 
-// prepare makes the file and the directories, and the file smaller if it is too
-// big. The caller holds mu.
+// prepare creates the directories and the file before the first write, and compacts a file that is larger than
+// compactAt. The caller holds mu.
 func (l *Log) prepare(ctx context.Context) error {
 	if l.ready {
 		return nil
 	}
-	if _, err := l.h.Run(ctx, host.Command{Args: []string{"install", "-d", "-m", "0755", "--", Dir}}); err != nil {
+	if _, err := l.host.Run(ctx, host.Command{Args: []string{"install", "-d", "-m", "0755", "--", Dir}}); err != nil {
 		return fmt.Errorf("prepare journal: %w", err)
 	}
-	if _, err := l.h.Run(ctx, host.Command{Args: []string{"install", "-d", "-m", "0700", "--", BeforeDir}}); err != nil {
+	if _, err := l.host.Run(ctx, host.Command{Args: []string{"install", "-d", "-m", "0700", "--", BeforeDir}}); err != nil {
 		return fmt.Errorf("prepare journal: %w", err)
 	}
-	_, err := l.h.Stat(ctx, File)
+	_, err := l.host.Stat(ctx, File)
 	if errors.Is(err, fs.ErrNotExist) {
-		err = l.h.WriteFile(ctx, File, nil, 0o600)
+		err = l.host.WriteFile(ctx, File, nil, 0o600)
 	}
 	if err == nil && l.size > compactAt {
 		err = l.compact(ctx)
 	}
 	if err != nil {
-		return fmt.Errorf("%s: prepare journal: %w", l.h.Name(), err)
+		return fmt.Errorf("%s: prepare journal: %w", l.host.Name(), err)
 	}
 	l.ready = true
 	return nil
 }
 
-// appendScript adds its input of $2 bytes to the file $1, and has it on the disk
-// when it ends. It writes nothing if the input is shorter: a script whose
-// connection broke may find that out late, when others have written already. The
-// status is EX_IOERR of sysexits.h then.
+// appendScript appends $2 bytes from its standard input to the file $1, and syncs the file to the disk.
+// If the input is shorter, the script writes nothing and exits with 74 (EX_IOERR of sysexits.h). A script may notice
+// its broken connection late, when other scripts have already appended their lines.
+// The dot keeps the command substitution from stripping the final newline.
 const appendScript = `set -e
 data=$(cat; echo .)
 [ "${#data}" -eq "$(($2 + 1))" ] || exit 74
@@ -216,14 +215,14 @@ func (l *Log) append(ctx context.Context, entries ...Entry) error {
 		data = append([]byte{'\n'}, data...)
 	}
 	if l.size+len(data) > maxFile {
-		return cli.Hint(fmt.Errorf("%s: journal %s is full", l.h.Name(), File), "kubeinit reset "+l.h.Name())
+		return cli.Hint(fmt.Errorf("%s: journal %s is full", l.host.Name(), File), "kubeinit reset "+l.host.Name())
 	}
-	_, err = l.h.Run(ctx, host.Command{
+	_, err = l.host.Run(ctx, host.Command{
 		Args:  []string{"sh", "-c", appendScript, "kubeinit-journal", File, strconv.Itoa(len(data))},
 		Stdin: bytes.NewReader(data),
 	})
 	if err != nil {
-		l.lost = true
+		l.stale = true
 		return fmt.Errorf("write journal: %w", err)
 	}
 	l.size += len(data)
@@ -253,13 +252,14 @@ func (l *Log) apply(entries []Entry) error {
 	return nil
 }
 
+// find returns the transaction with the number seq. The caller holds mu.
 func (l *Log) find(seq int64) (*Transaction, error) {
 	for i := range l.transactions {
 		if l.transactions[i].Seq == seq {
 			return &l.transactions[i], nil
 		}
 	}
-	return nil, fmt.Errorf("%s: journal has no entry %d", l.h.Name(), seq)
+	return nil, fmt.Errorf("%s: journal has no entry %d", l.host.Name(), seq)
 }
 
 // compact rewrites the file without the transactions that were rolled back, and keeps only the oldest copy of each
@@ -275,7 +275,7 @@ func (l *Log) compact(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := l.h.WriteFile(ctx, File, data, 0o600); err != nil {
+	if err := l.host.WriteFile(ctx, File, data, 0o600); err != nil {
 		return err
 	}
 	l.transactions, l.size, l.torn = kept, len(data), false
@@ -287,10 +287,12 @@ func (l *Log) compact(ctx context.Context) error {
 	return nil
 }
 
-// squash selects the transactions and the saved states that compact keeps.
+// squash selects what compact keeps. It drops the transactions that were rolled back. From a completed transaction it
+// drops each state that an older run of the same step has saved too, and then the transaction if no state is left.
+// An interrupted transaction stays whole. dropped lists the saved states whose copies can be removed.
 func squash(transactions []Transaction) (kept []Transaction, dropped []Before) {
-	oldest := map[[4]string]bool{}
-	known := map[string]bool{}
+	saved := map[[4]string]bool{} // by step and resource
+	seenSteps := map[string]bool{}
 	for _, tx := range transactions {
 		if tx.State == Undone {
 			dropped = append(dropped, tx.Before...)
@@ -299,18 +301,20 @@ func squash(transactions []Transaction) (kept []Transaction, dropped []Before) {
 		var before []Before
 		for _, b := range tx.Before {
 			key := [4]string{tx.Step, string(b.Type), b.Name, b.Mark}
-			if tx.State == Done && oldest[key] {
+			if tx.State == Done && saved[key] {
 				dropped = append(dropped, b)
 				continue
 			}
-			before, oldest[key] = append(before, b), true
+			before = append(before, b)
+			saved[key] = true
 		}
 		// A step that saves no state may still need one rollback.
-		if tx.State == Intended || len(before) > 0 || len(tx.Before) == 0 && !known[tx.Step] {
+		isFirstStateless := len(tx.Before) == 0 && !seenSteps[tx.Step]
+		if tx.State == Intended || len(before) > 0 || isFirstStateless {
 			tx.Before = before
 			kept = append(kept, tx)
 		}
-		known[tx.Step] = true
+		seenSteps[tx.Step] = true
 	}
 	return kept, dropped
 }
@@ -327,11 +331,12 @@ func (tx *Transaction) entries() []Entry {
 	return out
 }
 
+// dropCopy removes the copy under BeforeDir that belongs to a saved state, if the state has a copy.
 func (l *Log) dropCopy(ctx context.Context, b Before) error {
 	if b.Copy == "" {
 		return nil
 	}
-	return l.h.Remove(ctx, path.Join(BeforeDir, b.Copy))
+	return l.host.Remove(ctx, path.Join(BeforeDir, b.Copy))
 }
 
 // ErrNotUndone is returned by End while a transaction is not rolled back.
@@ -341,12 +346,12 @@ var ErrNotUndone = errors.New("the rollback is incomplete")
 // transaction is not rolled back.
 func (l *Log) End(ctx context.Context, force bool) error {
 	if left := l.ToUndo(); len(left) > 0 && !force {
-		return fmt.Errorf("%s: %w: %d steps are left, the last is %s", l.h.Name(), ErrNotUndone, len(left), left[0].Step)
+		return fmt.Errorf("%s: %w: %d steps are left, the last is %s", l.host.Name(), ErrNotUndone, len(left), left[0].Step)
 	}
-	if err := CheckUnmounted(ctx, l.h, Dir+"/*"); err != nil {
+	if err := CheckUnmounted(ctx, l.host, Dir+"/*"); err != nil {
 		return err
 	}
-	if _, err := l.h.Run(ctx, host.Command{Args: []string{"rm", "-rf", "--one-file-system", "--", Dir}}); err != nil {
+	if _, err := l.host.Run(ctx, host.Command{Args: []string{"rm", "-rf", "--one-file-system", "--", Dir}}); err != nil {
 		return fmt.Errorf("remove journal: %w", err)
 	}
 	l.mu.Lock()

@@ -14,9 +14,8 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 )
 
-// recursiveDelete matches the two forms in which rollback commands delete directories, and
-// captures the paths. The commands are the declaration, so that those that older releases stored
-// are covered too.
+// recursiveDelete matches the two forms in which rollback commands delete directories, and captures the paths.
+// The paths are taken from the commands, not from a separate field, so that journals of older releases are covered too.
 var recursiveDelete = regexp.MustCompile(`\brm -rf(?: --[a-z-]*)*((?: /[^\s;&|]+)+)|\bfind (/\S+) -mindepth 1 -delete`)
 
 // Deletes returns the paths and shell patterns that the rollback of the transaction deletes recursively.
@@ -35,9 +34,9 @@ func (tx *Transaction) Deletes() []string {
 // mountEscapes are the characters that /proc/mounts writes in octal (fstab(5)).
 var mountEscapes = strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`)
 
-// Mounts returns the mount points that deleting the paths would cross, the newest first. The
-// last element of a path may be a shell pattern. Symbolic links above it are resolved, and so is
-// a path without a pattern, because kubeadm follows it.
+// Mounts returns the mount points that deleting the paths would cross, the newest first. The last element of a path
+// may be a shell pattern. Mounts resolves the symbolic links in the directory above a pattern. In a path without a
+// pattern it also resolves the last element, because kubeadm follows such a link.
 func Mounts(ctx context.Context, h host.Host, paths ...string) ([]string, error) {
 	if len(paths) == 0 {
 		return nil, nil
@@ -52,14 +51,16 @@ func Mounts(ctx context.Context, h host.Host, paths ...string) ([]string, error)
 	dirs, patterns := slices.Clone(paths), make([]string, len(paths))
 	for i, p := range paths {
 		if strings.ContainsAny(path.Base(p), "*?[") {
-			dirs[i], patterns[i] = path.Dir(p), strings.ReplaceAll(path.Base(p), "[!", "[^")
+			dirs[i] = path.Dir(p)
+			patterns[i] = strings.ReplaceAll(path.Base(p), "[!", "[^") // path.Match negates with ^, and the shell with !
 		}
 	}
 	out, err := h.Run(ctx, host.Command{Args: append([]string{"realpath", "-m", "-z", "--"}, dirs...)})
 	if err != nil {
 		return nil, fmt.Errorf("list mounts: %w", err)
 	}
-	if dirs = strings.Split(strings.TrimSuffix(out.Stdout, "\x00"), "\x00"); len(dirs) != len(paths) {
+	dirs = strings.Split(strings.TrimSuffix(out.Stdout, "\x00"), "\x00")
+	if len(dirs) != len(paths) {
 		return nil, fmt.Errorf("%s: realpath printed %d paths, want %d", h.Name(), len(dirs), len(paths))
 	}
 	var mounts []string
@@ -74,13 +75,21 @@ func Mounts(ctx context.Context, h host.Host, paths ...string) ([]string, error)
 	return mounts, nil
 }
 
-// crosses reports whether a mount point is at or below one of the directories or, where that has
-// a pattern, one of its matching entries.
+// crosses reports whether a mount point is at or below one of dirs. If patterns[i] is set, only the entries of dirs[i]
+// that match the pattern count.
 func crosses(point string, dirs, patterns []string) bool {
 	for i, dir := range dirs {
 		rest, below := strings.CutPrefix(point+"/", dir+"/")
-		entry, _, _ := strings.Cut(rest, "/")
-		if matches, err := path.Match(patterns[i], entry); below && (patterns[i] == "" || entry != "" && (matches || err != nil)) {
+		if !below {
+			continue
+		}
+		if patterns[i] == "" {
+			return true
+		}
+		entry, _, _ := strings.Cut(rest, "/") // empty if the mount point is dir itself
+		matches, err := path.Match(patterns[i], entry)
+		mayMatch := matches || err != nil // a malformed pattern counts as a match
+		if entry != "" && mayMatch {
 			return true
 		}
 	}

@@ -26,7 +26,8 @@ func (in *Intent) Claim(ctx context.Context, o Owner) error {
 	return in.Keep(ctx, Before{Type: TypeCommand, Name: ownerPrefix + o.Cluster, Mark: o.CA})
 }
 
-// Owner returns the newest claim that was not rolled back.
+// Owner returns the newest claim that was not rolled back. A journal without a claim yields only the cluster's name,
+// from the marker of the block in /etc/hosts.
 func (l *Log) Owner() Owner {
 	var o Owner
 	for _, tx := range l.ToUndo() {

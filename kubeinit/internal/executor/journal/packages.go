@@ -53,9 +53,11 @@ type packageCommand struct {
 	operands []string // NAME, or NAME=VERSION for a downgrade
 }
 
-// parsePackageCommand recognises the commands that package action stores, in all releases. "dnf install" is not among
-// them, because it removes nothing without --allowerasing. apt replaces the "dpkg --purge --" of 0.3.0 and earlier.
+// parsePackageCommand recognises the rollback commands that the package "action" stores, in all releases. "dnf install"
+// is not among them, because it removes nothing without --allowerasing. Releases up to 0.3.0 stored "dpkg --purge --",
+// which is converted to the equivalent apt command.
 func parsePackageCommand(args []string) (packageCommand, bool) {
+	// last is the argument in front of the operands.
 	for _, form := range []struct{ program, last, verb string }{
 		{"apt-get", "purge", "purge"}, {"apt-get", "install", "install"}, {"dpkg", "--", "purge"}, {"dnf", "remove", "remove"},
 	} {
@@ -73,41 +75,9 @@ func parsePackageCommand(args []string) (packageCommand, bool) {
 
 // run rolls back as many operands as possible, and warns of the others. title is the name of the saved state.
 func (c packageCommand) run(ctx context.Context, h host.Host, title string, warn func(string)) error {
-	installed, err := Packages(ctx, h, c.verb == "remove")
+	operands, kept, err := c.candidates(ctx, h, title)
 	if err != nil {
 		return err
-	}
-	var manual string
-	requested, fromRepository := strings.CutPrefix(title, "packages ")
-	if fromRepository && c.verb == "purge" {
-		if manual, err = output(ctx, h, "apt-mark", "showmanual"); err != nil {
-			return err
-		}
-	}
-	var operands []string
-	kept := map[string]string{} // the reason for each operand that stays
-	for _, operand := range c.operands {
-		name, _, _ := strings.Cut(packageName(operand), ":") // the architecture follows the colon
-		p, found := installed[name]
-		if !found {
-			continue
-		}
-		operand = p.Name + operand[len(name):]
-		var use containerdUse
-		// A program can use containerd without a package that depends on containerd.
-		if strings.TrimSuffix(name, ".io") == "containerd" {
-			if use, err = readContainerdUse(ctx, h); err != nil {
-				return err
-			}
-		}
-		switch {
-		case use.other != "":
-			kept[operand] = use.other
-		case slices.Contains(strings.Fields(manual), operand) && !slices.Contains(strings.Fields(requested), operand):
-			kept[operand] = "it is marked as manually installed"
-		default:
-			operands = append(operands, operand)
-		}
 	}
 	safe, err := safeSubset(operands, kept, func(subset []string) (string, error) { return c.simulate(ctx, h, subset, operands) })
 	if err != nil {
@@ -122,6 +92,49 @@ func (c packageCommand) run(ctx context.Context, h host.Host, title string, warn
 	return run(ctx, h, slices.Concat(c.args, safe)...)
 }
 
+// candidates returns the installed operands that the rollback may change. kept maps each other installed operand to
+// the reason why it stays: another program uses containerd, or a dependency has been marked as manually installed.
+func (c packageCommand) candidates(ctx context.Context, h host.Host, title string) (operands []string, kept map[string]string, err error) {
+	installed, err := Packages(ctx, h, c.verb == "remove")
+	if err != nil {
+		return nil, nil, err
+	}
+	// The title of an installation from a repository lists the packages that kubeinit requested. The other operands
+	// came as their dependencies.
+	requested, fromRepository := strings.CutPrefix(title, "packages ")
+	var manual string
+	if fromRepository && c.verb == "purge" {
+		if manual, err = output(ctx, h, "apt-mark", "showmanual"); err != nil {
+			return nil, nil, err
+		}
+	}
+	kept = map[string]string{}
+	for _, operand := range c.operands {
+		name, _, _ := strings.Cut(packageName(operand), ":") // the architecture follows the colon
+		p, found := installed[name]
+		if !found {
+			continue
+		}
+		operand = p.Name + operand[len(name):] // the installed package may have another name; see Packages
+		var use containerdUse
+		// A program can use containerd without a package that depends on containerd.
+		if strings.TrimSuffix(name, ".io") == "containerd" {
+			if use, err = readContainerdUse(ctx, h); err != nil {
+				return nil, nil, err
+			}
+		}
+		switch {
+		case use.other != "":
+			kept[operand] = use.other
+		case slices.Contains(strings.Fields(manual), operand) && !slices.Contains(strings.Fields(requested), operand):
+			kept[operand] = "it is marked as manually installed"
+		default:
+			operands = append(operands, operand)
+		}
+	}
+	return operands, kept, nil
+}
+
 // safeSubset returns operands for which simulate, given all of them together, finds no conflict. It adds the
 // conflicts of the other operands to kept.
 func safeSubset(operands []string, kept map[string]string, simulate func([]string) (conflict string, err error)) (safe []string, err error) {
@@ -131,9 +144,9 @@ func safeSubset(operands []string, kept map[string]string, simulate func([]strin
 	if conflict, err := simulate(operands); err != nil || conflict == "" {
 		return operands, err
 	}
-	// An operand can become safe once the operands that depend on it are in the subset.
-	for size := -1; size < len(safe); {
-		size = len(safe)
+	// An operand can become safe once the operands that depend on it are in the subset. So repeat until a pass adds nothing.
+	for grown := true; grown; {
+		grown = false
 		for _, operand := range operands {
 			if slices.Contains(safe, operand) {
 				continue
@@ -144,6 +157,7 @@ func safeSubset(operands []string, kept map[string]string, simulate func([]strin
 			if kept[operand] == "" {
 				safe = append(safe, operand)
 				delete(kept, operand)
+				grown = true
 			}
 		}
 	}
@@ -155,7 +169,8 @@ func packageName(operand string) string {
 	return name
 }
 
-// simulate reports a conflict if rolling back subset would change a package that is not in all.
+// simulate describes the conflict that rolling back subset would cause, or returns "". For apt, a conflict is a change
+// to a package that is not in all, or a change of the wrong kind, such as a removal during a downgrade.
 func (c packageCommand) simulate(ctx context.Context, h host.Host, subset, all []string) (conflict string, err error) {
 	if c.verb == "remove" {
 		return simulateRPM(ctx, h, subset)
@@ -173,7 +188,8 @@ func (c packageCommand) simulate(ctx context.Context, h host.Host, subset, all [
 			continue
 		}
 		ours := slices.ContainsFunc(all, func(operand string) bool { return packageName(operand) == f[1] })
-		if !ours || (f[0] == "Inst") != (c.verb == "install") {
+		wrongKind := (f[0] == "Inst") != (c.verb == "install")
+		if !ours || wrongKind {
 			others = append(others, f[1])
 		}
 	}

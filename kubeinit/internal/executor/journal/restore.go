@@ -26,8 +26,8 @@ func (in *Intent) Restore(ctx context.Context) error {
 			errs = append(errs, err)
 			continue
 		}
-		// Checked here, because an earlier command may have stopped the service that had the mounts.
-		if err := CheckUnmounted(ctx, in.log.h, (&Transaction{Before: []Before{b}}).Deletes()...); err != nil {
+		// Mounts are checked for each state, because an earlier command may have stopped the service that had the mounts.
+		if err := CheckUnmounted(ctx, in.log.host, (&Transaction{Before: []Before{b}}).Deletes()...); err != nil {
 			errs = append(errs, err)
 			continue
 		}
@@ -48,10 +48,10 @@ func (in *Intent) RestoreDeleted(ctx context.Context, log func(string)) error {
 		if b.Type != TypeFile || b.Absent {
 			continue
 		}
-		_, err := in.log.h.Stat(ctx, b.Name)
+		_, err := in.log.host.Stat(ctx, b.Name)
 		if errors.Is(err, fs.ErrNotExist) {
 			log("restoring the saved copy of " + b.Name)
-			err = restoreFile(ctx, in.log.h, b)
+			err = restoreFile(ctx, in.log.host, b)
 		}
 		if err != nil {
 			return fmt.Errorf("restore %s: %w", b.Name, err)
@@ -74,8 +74,9 @@ func (b Before) Unchanged(ctx context.Context, h host.Host) (bool, error) {
 	return saved == found, errors.Join(errSaved, err)
 }
 
+// restore restores one saved state.
 func (in *Intent) restore(ctx context.Context, b Before) error {
-	h := in.log.h
+	h := in.log.host
 	switch b.Type {
 	case TypeFile:
 		return restoreFile(ctx, h, b)
@@ -97,6 +98,8 @@ func (in *Intent) warn(text string) {
 	}
 }
 
+// restoreByCommands runs all rollback commands of b, also after an error. A command that removes or downgrades packages
+// runs through packageCommand, which spares the packages that are still needed.
 func restoreByCommands(ctx context.Context, h host.Host, b Before, warn func(string)) error {
 	var errs []error
 	for _, args := range b.Commands {
@@ -113,6 +116,7 @@ func restoreByCommands(ctx context.Context, h host.Host, b Before, warn func(str
 	return errors.Join(errs...)
 }
 
+// restoreFile restores what KeepFile saved: the absence of the path, a directory, a symbolic link or a regular file.
 func restoreFile(ctx context.Context, h host.Host, b Before) error {
 	owner := fmt.Sprintf("%d:%d", b.UID, b.GID)
 	switch {
@@ -154,7 +158,7 @@ func removeWithParents(ctx context.Context, h host.Host, b Before) error {
 		switch {
 		case errors.Is(err, fs.ErrNotExist):
 			continue
-		case err != nil:
+		case err != nil: // returned below
 		case info.Mode.IsDir():
 			err = run(ctx, h, "rmdir", "--ignore-fail-on-non-empty", "--", name)
 		case name == b.Name:
@@ -167,7 +171,10 @@ func removeWithParents(ctx context.Context, h host.Host, b Before) error {
 	return nil
 }
 
+// restoreBlock puts the former block back into a file, or removes the block if the file had none. The other lines of
+// the file stay. A file that the step created is removed if nothing is left in it.
 func restoreBlock(ctx context.Context, h host.Host, b Before) error {
+	// An interrupted Rewrite may have left its temporary file.
 	if err := h.Remove(ctx, b.Name+freshSuffix); err != nil {
 		return err
 	}
@@ -178,15 +185,7 @@ func restoreBlock(ctx context.Context, h host.Host, b Before) error {
 	if err != nil {
 		return err
 	}
-	text := string(data)
-	if b.Glued && FindBlock(text, b.Mark) != "" && strings.HasSuffix(text, "\n"+FindBlock(text, b.Mark)) {
-		text = text[:BlockAt(text, b.Mark)-1]
-	}
-	if at := b.At; FindBlock(text, b.Mark) == "" && at >= 0 && at < len(text) && (at == 0 || text[at-1] == '\n') {
-		text = text[:at] + b.Text + text[at:]
-	} else {
-		text, _ = PutBlock(text, b.Mark, b.Text)
-	}
+	text := withFormerBlock(string(data), b)
 	switch {
 	case text == string(data):
 		return nil
@@ -194,6 +193,24 @@ func restoreBlock(ctx context.Context, h host.Host, b Before) error {
 		return removeWithParents(ctx, h, b)
 	}
 	return Rewrite(ctx, h, b.Name, []byte(text))
+}
+
+// withFormerBlock returns text with the block that b saved in place of the current block.
+func withFormerBlock(text string, b Before) string {
+	if b.Glued {
+		// If the block still ends the file, remove the block together with the newline that PutBlock added.
+		if block := FindBlock(text, b.Mark); block != "" && strings.HasSuffix(text, "\n"+block) {
+			text = text[:BlockAt(text, b.Mark)-1]
+		}
+	}
+	// A block that was removed returns to its former offset, if a line begins there.
+	isInText := b.At >= 0 && b.At < len(text)
+	isLineStart := isInText && (b.At == 0 || text[b.At-1] == '\n')
+	if isLineStart && FindBlock(text, b.Mark) == "" {
+		return text[:b.At] + b.Text + text[b.At:]
+	}
+	text, _ = PutBlock(text, b.Mark, b.Text)
+	return text
 }
 
 // freshSuffix ends the name of a file that is about to replace another.
@@ -222,7 +239,7 @@ func Rewrite(ctx context.Context, h host.Host, name string, data []byte) error {
 	return nil
 }
 
-// stopUnit stops a unit whose files are about to change back.
+// stopUnit stops a unit whose files are about to be restored, and disables the unit unless it was enabled before.
 func stopUnit(ctx context.Context, h host.Host, b Before) error {
 	enabled, active, err := UnitState(ctx, h, b.Name)
 	if err != nil {
@@ -238,8 +255,7 @@ func stopUnit(ctx context.Context, h host.Host, b Before) error {
 	return errors.Join(errs...)
 }
 
-// restoreUnit brings a unit to its former state, after its files are as they
-// were.
+// restoreUnit enables or disables a unit, and starts or stops it, as b recorded. The unit's files are already restored.
 func restoreUnit(ctx context.Context, h host.Host, b Before) error {
 	if err := run(ctx, h, "systemctl", "daemon-reload"); err != nil {
 		return err
