@@ -61,8 +61,9 @@ func (e *Executor) PlanUndo(ctx context.Context, steps []Step, hosts []string) (
 				return p, err
 			}
 			loss := strings.Join(paths, ", ")
-			// A step that ran twice destroys the same things.
-			if loss == "" || slices.ContainsFunc(p.Steps, func(s PlanStep) bool { return s.ID == tx.Step }) {
+			// A step that ran twice destroys the same things, and is listed once.
+			isListed := slices.ContainsFunc(p.Steps, func(s PlanStep) bool { return s.ID == tx.Step })
+			if loss == "" || isListed {
 				others++
 				continue
 			}
@@ -71,9 +72,10 @@ func (e *Executor) PlanUndo(ctx context.Context, steps []Step, hosts []string) (
 					loss = a.UndoDestroys()
 				}
 			}
-			of, _, _ := strings.Cut(tx.Step, "/")
+			phase, _, _ := strings.Cut(tx.Step, "/")
 			p.Steps = append(p.Steps, PlanStep{
-				ID: tx.Step, Phase: Name(of), Host: name, Action: tx.Action, Changes: []Change{{What: "roll back " + tx.Action, Destroys: loss}},
+				ID: tx.Step, Phase: Name(phase), Host: name, Action: tx.Action,
+				Changes: []Change{{What: "roll back " + tx.Action, Destroys: loss}},
 			})
 		}
 		if others > 0 {

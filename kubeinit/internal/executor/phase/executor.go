@@ -19,7 +19,7 @@ type Executor struct {
 	Hosts map[string]host.Host
 	// Events receives the events one at a time, from several goroutines, and must not block for long. It may be nil.
 	Events func(Event)
-	// Warn is told what a rollback leaves in place on purpose, from any goroutine. May be nil.
+	// Warn receives a message for each thing that a rollback deliberately leaves in place, from any goroutine. It may be nil.
 	Warn func(string)
 	// Parallel is how many hosts work at the same time; 0 means 16.
 	Parallel int
@@ -31,13 +31,13 @@ type Executor struct {
 	Foreign func(journal.Transaction) bool
 
 	approved []string   // IDs of the steps that may destroy data
-	mu       sync.Mutex // one event at a time
+	mu       sync.Mutex // serialises the calls of Events, and guards attempt.tail
 }
 
-// The backoff between two attempts of a step grows by waitStep, up to waitMost.
+// The backoff between two tries of a step grows by backoffStep, up to maxBackoff.
 const (
-	waitStep = 2 * time.Second
-	waitMost = 15 * time.Second
+	backoffStep = 2 * time.Second
+	maxBackoff  = 15 * time.Second
 )
 
 func (e *Executor) parallel() int {
@@ -70,8 +70,10 @@ func (e *Executor) Apply(ctx context.Context, steps []Step) (Result, error) {
 		return Result{}, err
 	}
 	r := newRun(e, g)
-	for r.start(ctx); r.running > 0; r.start(ctx) {
+	r.start(ctx)
+	for r.running > 0 {
 		r.settle(ctx, <-r.outcomes)
+		r.start(ctx)
 	}
 	r.finish(ctx)
 	if ctx.Err() != nil {
@@ -80,15 +82,15 @@ func (e *Executor) Apply(ctx context.Context, steps []Step) (Result, error) {
 	return r.result, r.result.Err()
 }
 
-// attempt is the work on one step, in a goroutine of its own.
+// attempt executes one step, including its retries, in a goroutine of its own.
 type attempt struct {
-	e     *Executor
-	step  Step
-	lock  *stepLock   // of the run
-	out   *StepResult // owned by this attempt until it ends
-	log   *journal.Log
-	tail  []string // last lines of output
-	began bool     // the journal has an intent
+	executor *Executor
+	step     Step
+	lock     *stepLock    // shared by all steps of the run
+	result   *StepResult  // owned by this attempt until it ends
+	journal  *journal.Log // the host's journal; nil until a step of that host opens it
+	tail     []string     // last lines of output
+	began    bool         // this attempt has recorded its intent in the journal
 }
 
 // lostTries is the number of retries after a lost connection, and lostWait is the first backoff. host.RunUnit has
@@ -110,21 +112,22 @@ func retryIfLost(ctx context.Context, do func() error) error {
 	return do()
 }
 
-// execute does one step on its host. It returns why the step is not done.
+// execute runs the step on its host, and starts over after a lost connection.
 func (a *attempt) execute(ctx context.Context) error {
 	a.lock.share()
 	defer a.lock.release()
-	a.out.Began = time.Now()
-	defer func() { a.out.Duration = time.Since(a.out.Began) }()
-	a.e.emit(a.step, Event{Kind: Started, Text: a.step.Action.String()})
-	return retryIfLost(ctx, func() error { return a.once(ctx) })
+	a.result.Began = time.Now()
+	defer func() { a.result.Duration = time.Since(a.result.Began) }()
+	a.executor.emit(a.step, Event{Kind: Started, Text: a.step.Action.String()})
+	return retryIfLost(ctx, func() error { return a.converge(ctx) })
 }
 
-// once inspects the host and makes the step's changes.
-func (a *attempt) once(ctx context.Context) (err error) {
-	h, action := a.e.Hosts[a.step.Host], a.step.Action
-	if a.log == nil {
-		if a.log, err = journal.Open(ctx, h); err != nil {
+// converge inspects the host, and makes the step's changes in a transaction of the journal. It is called again after a
+// lost connection.
+func (a *attempt) converge(ctx context.Context) (err error) {
+	h, action := a.executor.Hosts[a.step.Host], a.step.Action
+	if a.journal == nil {
+		if a.journal, err = journal.Open(ctx, h); err != nil {
 			return err
 		}
 	}
@@ -133,14 +136,14 @@ func (a *attempt) once(ctx context.Context) (err error) {
 		return fmt.Errorf("inspect %s: %w", action, err)
 	}
 	if len(changes) == 0 {
-		a.out.State = StateUnchanged
-		if a.began { // before the connection broke
-			a.out.State = StateDone
+		a.result.State = StateUnchanged
+		if a.began { // this attempt made the changes before the connection broke
+			a.result.State = StateDone
 		}
 		return a.endInterrupted(ctx)
 	}
 	if !a.began { // after a lost connection, the step destroys only its own partial work
-		if err := a.e.checkApproved(a.step, changes); err != nil {
+		if err := a.executor.checkApproved(a.step, changes); err != nil {
 			return err
 		}
 	}
@@ -151,34 +154,44 @@ func (a *attempt) once(ctx context.Context) (err error) {
 			return err
 		}
 	}
-	if a.out.Changes == nil {
-		a.out.Changes = changes
+	if a.result.Changes == nil {
+		a.result.Changes = changes
 	}
-	intent, err := a.log.Begin(ctx, a.step.ID, action.String(), texts(changes))
+	intent, err := a.journal.Begin(ctx, a.step.ID, action.String(), texts(changes))
 	if err != nil {
 		return err
 	}
 	a.began = true
 	ctx = journal.With(ctx, intent)
-	for {
-		a.out.Tries++
-		if err = a.try(ctx, h); err == nil || a.out.Tries > a.step.Retry || ctx.Err() != nil || errors.Is(err, host.ErrLost) {
-			break
-		}
-		a.line(fmt.Sprintf("try %d of %d: %v", a.out.Tries, a.step.Retry+1, err))
-		if sleep.For(ctx, min(time.Duration(a.out.Tries)*waitStep, waitMost)) != nil {
-			break
-		}
-	}
-	if err != nil {
+	if err := a.tryWithBackoff(ctx, h); err != nil {
 		return err
 	}
-	a.out.State = StateDone
+	a.result.State = StateDone
 	return intent.Done(ctx)
 }
 
+// tryWithBackoff calls try until it succeeds or the step's retries are used up, and returns the last error. It returns
+// at once after a lost connection, which execute handles.
+func (a *attempt) tryWithBackoff(ctx context.Context, h host.Host) error {
+	for {
+		a.result.Tries++
+		err := a.try(ctx, h)
+		if err == nil {
+			return nil
+		}
+		if a.result.Tries > a.step.Retry || ctx.Err() != nil || errors.Is(err, host.ErrLost) {
+			return err
+		}
+		a.logLine(fmt.Sprintf("try %d of %d: %v", a.result.Tries, a.step.Retry+1, err))
+		if sleep.For(ctx, min(time.Duration(a.result.Tries)*backoffStep, maxBackoff)) != nil {
+			return err
+		}
+	}
+}
+
+// try applies the action once, and verifies the result.
 func (a *attempt) try(ctx context.Context, h host.Host) error {
-	if err := a.step.Action.Apply(ctx, h, a.line); err != nil {
+	if err := a.step.Action.Apply(ctx, h, a.logLine); err != nil {
 		return fmt.Errorf("%s: %w", a.step.Action, err)
 	}
 	if err := a.step.Action.Verify(ctx, h); err != nil {
@@ -187,31 +200,32 @@ func (a *attempt) try(ctx context.Context, h host.Host) error {
 	return nil
 }
 
-// endInterrupted ends the intent of an earlier run that did everything but say so.
+// endInterrupted completes the step's open transaction, if there is one. A run leaves such a transaction when it is
+// interrupted after its last change, but before it has written the done line.
 func (a *attempt) endInterrupted(ctx context.Context) error {
-	if !a.log.Interrupted(a.step.ID) {
+	if !a.journal.Interrupted(a.step.ID) {
 		return nil
 	}
-	intent, err := a.log.Begin(ctx, a.step.ID, "", nil)
+	intent, err := a.journal.Begin(ctx, a.step.ID, "", nil)
 	if err != nil {
 		return err
 	}
 	return intent.Done(ctx)
 }
 
-// line takes a line of output.
-func (a *attempt) line(text string) {
-	a.e.mu.Lock()
+// logLine emits a line of the step's output as an event, and keeps the last lines for the report of a failure.
+func (a *attempt) logLine(text string) {
+	a.executor.mu.Lock()
 	a.tail = append(a.tail, text)
 	a.tail = a.tail[max(0, len(a.tail)-tailLines):]
-	a.e.mu.Unlock()
-	a.e.emit(a.step, Event{Kind: Line, Text: text})
+	a.executor.mu.Unlock()
+	a.executor.emit(a.step, Event{Kind: Line, Text: text})
 }
 
 // lastLines returns the last lines of output.
 func (a *attempt) lastLines() []string {
-	a.e.mu.Lock()
-	defer a.e.mu.Unlock()
+	a.executor.mu.Lock()
+	defer a.executor.mu.Unlock()
 	return a.tail
 }
 

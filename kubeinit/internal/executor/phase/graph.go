@@ -13,24 +13,24 @@ import (
 // cycle.
 type graph struct {
 	steps []Step
-	needs [][]int // for each step, the places of those it needs
+	needs [][]int // for each step, the indexes of the steps that it depends on
 }
 
 // newGraph validates the steps and reports all errors.
 func newGraph(steps []Step, hosts map[string]host.Host) (*graph, error) {
 	g := &graph{steps: steps, needs: make([][]int, len(steps))}
 	var errs []error
-	place := map[string]int{}
+	indexByID := map[string]int{}
 	for i, s := range steps {
-		if _, twice := place[s.ID]; twice {
+		if _, twice := indexByID[s.ID]; twice {
 			errs = append(errs, fmt.Errorf("step %s appears twice", s.ID))
 		}
-		place[s.ID] = i
+		indexByID[s.ID] = i
 		errs = append(errs, checkStep(s, hosts))
 	}
 	for i, s := range steps {
 		for _, need := range s.Needs {
-			found, err := g.resolve(place, i, need)
+			found, err := g.resolve(indexByID, i, need)
 			errs = append(errs, err)
 			g.needs[i] = append(g.needs[i], found...)
 		}
@@ -40,7 +40,7 @@ func newGraph(steps []Step, hosts map[string]host.Host) (*graph, error) {
 	if err := errors.Join(errs...); err != nil {
 		return nil, err
 	}
-	return g, g.checkOrder()
+	return g, g.checkAcyclic()
 }
 
 func checkStep(s Step, hosts map[string]host.Host) error {
@@ -58,10 +58,10 @@ func checkStep(s Step, hosts map[string]host.Host) error {
 	return nil
 }
 
-// resolve returns the steps that a dependency of step i matches.
-func (g *graph) resolve(place map[string]int, i int, need string) ([]int, error) {
+// resolve returns the indexes of the steps that a dependency of step i matches; see Step.Needs.
+func (g *graph) resolve(indexByID map[string]int, i int, need string) ([]int, error) {
 	if !strings.HasSuffix(need, "/") {
-		j, found := place[need]
+		j, found := indexByID[need]
 		if !found {
 			return nil, fmt.Errorf("step %s needs %s, which does not exist", g.steps[i].ID, need)
 		}
@@ -79,12 +79,12 @@ func (g *graph) resolve(place map[string]int, i int, need string) ([]int, error)
 	return found, nil
 }
 
-// checkOrder finds steps that need each other.
-func (g *graph) checkOrder() error {
+// checkAcyclic returns an error for the first dependency cycle that a depth-first search finds.
+func (g *graph) checkAcyclic() error {
 	const (
 		unseen = iota
-		open
-		closed
+		open   // on the current path of the search
+		closed // visited, and not part of a cycle
 	)
 	state := make([]int, len(g.steps))
 	var path []int
@@ -94,7 +94,7 @@ func (g *graph) checkOrder() error {
 		path = append(path, i)
 		for _, j := range g.needs[i] {
 			if state[j] == open {
-				return g.cycle(append(path[slices.Index(path, j):], j))
+				return g.cycleError(append(path[slices.Index(path, j):], j))
 			}
 			if state[j] == unseen {
 				if err := visit(j); err != nil {
@@ -116,7 +116,7 @@ func (g *graph) checkOrder() error {
 	return nil
 }
 
-func (g *graph) cycle(path []int) error {
+func (g *graph) cycleError(path []int) error {
 	var ids []string
 	for _, i := range path {
 		ids = append(ids, g.steps[i].ID)

@@ -15,8 +15,8 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 )
 
-// Lock keeps others from changing the same cluster. It is a file on the first
-// control plane, in a directory that a reboot empties:
+// Lock keeps other kubeinit runs from changing the same cluster. It is a file on the first control plane, in a
+// directory that a reboot empties:
 //
 //	LEASE TOKEN SINCE HOLDER
 //	60 C3UTRW… 2026-11-23T02:00:00Z alice@laptop
@@ -25,9 +25,9 @@ import (
 // killed process, and is taken over. Only the host's clock is used. Every access runs under flock(1) on the
 // directory, so that only one of two takeovers succeeds, and a killed process blocks no other process.
 type Lock struct {
-	h     host.Host
+	host  host.Host
 	path  string
-	token string
+	token string // random; identifies this run as the holder
 	lease time.Duration
 }
 
@@ -52,8 +52,8 @@ const defaultLease = time.Minute
 // LockedError means that another run holds the cluster lock.
 type LockedError struct {
 	Host, Holder string
-	Since        string        // when they began, as they wrote it
-	Age          time.Duration // since they last said that they are alive
+	Since        string        // when the holder took the lock, as written in the file
+	Age          time.Duration // the time since the holder last renewed the lock
 	Lease        time.Duration
 }
 
@@ -67,6 +67,10 @@ var ErrLockLost = errors.New("another kubeinit run took the cluster lock")
 
 // The scripts get the file's name as $1 and the token as $2. Exit status 75 (EX_TEMPFAIL of sysexits.h) means that
 // another run holds the lock.
+//
+// lockScript reads the content of the new file from its standard input, and takes the lock by force if $3 is "break".
+// If another run has the lock, lockScript prints the file's age and content for parseLock. touchScript renews the lock
+// and unlockScript removes it, both only if the file has the token.
 const (
 	lockedCode = 75
 
@@ -99,7 +103,7 @@ func Acquire(ctx context.Context, h host.Host, o LockOptions) (l *Lock, warning 
 		o.Lease = defaultLease
 	}
 	seconds := (o.Lease + time.Second - 1) / time.Second
-	l = &Lock{h: h, path: path.Join(cmp.Or(o.Dir, "/run"), "kubeinit-"+o.Cluster+".lock"), token: rand.Text(), lease: seconds * time.Second}
+	l = &Lock{host: h, path: path.Join(cmp.Or(o.Dir, "/run"), "kubeinit-"+o.Cluster+".lock"), token: rand.Text(), lease: seconds * time.Second}
 	if strings.ContainsAny(o.Cluster, "/\x00") {
 		return nil, "", fmt.Errorf("%q cannot be the name of a cluster", o.Cluster)
 	}
@@ -128,10 +132,11 @@ func Acquire(ctx context.Context, h host.Host, o LockOptions) (l *Lock, warning 
 	return l, warning, nil
 }
 
-// script runs a script under flock(1).
+// script runs a script under flock(1), and returns its standard output. If the script fails without any, script returns
+// the last lines of the error.
 func (l *Lock) script(ctx context.Context, script, stdin string, more ...string) (string, error) {
 	args := []string{"flock", "-w", "30", path.Dir(l.path), "sh", "-c", script, "kubeinit-lock", l.path, l.token}
-	out, err := l.h.Run(ctx, host.Command{Args: append(args, more...), Stdin: strings.NewReader(stdin)})
+	out, err := l.host.Run(ctx, host.Command{Args: append(args, more...), Stdin: strings.NewReader(stdin)})
 	if exit, ran := errors.AsType[*host.ExitError](err); ran && out.Stdout == "" {
 		return strings.Join(exit.Tail, "\n"), err
 	}
@@ -148,7 +153,7 @@ func parseLock(name, text string) *LockedError {
 	e := &LockedError{Host: name, Holder: "an unknown user", Since: "an unknown time"}
 	for i, to := range []*time.Duration{&e.Age, &e.Lease} {
 		if len(fields) > i {
-			n, _ := strconv.ParseInt(fields[i], 10, 32) // rubbish counts as 0
+			n, _ := strconv.ParseInt(fields[i], 10, 32) // a field that is not a number counts as 0
 			*to = time.Duration(n) * time.Second
 		}
 	}
@@ -158,6 +163,7 @@ func parseLock(name, text string) *LockedError {
 	return e
 }
 
+// isLocked reports whether a script failed because another run holds the lock.
 func isLocked(err error) bool {
 	exit, ran := errors.AsType[*host.ExitError](err)
 	return ran && exit.Code == lockedCode
@@ -171,7 +177,7 @@ func (l *Lock) Hold(ctx context.Context) (held context.Context, release func() e
 	stop := make(chan struct{})
 	go func() { // ends with release or with held
 		defer close(done)
-		l.touch(held, stop, cancel)
+		l.renew(held, stop, cancel)
 	}()
 	return held, func() error {
 		close(stop)
@@ -181,8 +187,9 @@ func (l *Lock) Hold(ctx context.Context) (held context.Context, release func() e
 	}
 }
 
-// touch says again and again that the holder is alive.
-func (l *Lock) touch(ctx context.Context, stop <-chan struct{}, lost context.CancelCauseFunc) {
+// renew touches the lock file three times per lease, until ctx ends or stop is closed. It calls lost if another run has
+// taken the lock, or if no renewal has succeeded for a whole lease.
+func (l *Lock) renew(ctx context.Context, stop <-chan struct{}, lost context.CancelCauseFunc) {
 	tick := time.NewTicker(l.lease / 3)
 	defer tick.Stop()
 	for last := time.Now(); ; {

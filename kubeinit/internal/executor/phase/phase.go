@@ -23,7 +23,7 @@ const (
 	Init    Name = "init"
 	JoinCP  Name = "join-cp"
 	Join    Name = "join"
-	Backup  Name = "backup"        // these three are those of an upgrade
+	Backup  Name = "backup"        // Backup, Planes and Nodes belong to an upgrade
 	Planes  Name = "control-plane" // API servers and the other control-plane components
 	Nodes   Name = "nodes"         // kubelets
 	PodNet  Name = "podnet"
@@ -44,12 +44,12 @@ type Change struct {
 	What string `json:"what"` // "file /etc/hosts"
 	From string `json:"from,omitempty"`
 	To   string `json:"to,omitempty"`
-	// Destroys says what is lost for good. Every change that runs kubeadm reset, deletes a
-	// directory or replaces etcd's data sets it; see Executor.Approve.
+	// Destroys says what is lost permanently. Every change that runs kubeadm reset, deletes a directory or replaces
+	// etcd's data sets this field; see Executor.Approve.
 	Destroys string `json:"destroys,omitempty"`
 }
 
-// String is the change on one line, unless its values have more.
+// String returns the change as "what: from -> to". The text is one line, unless a value contains a newline.
 func (c Change) String() string {
 	switch {
 	case c.From == "" && c.To == "":
@@ -79,9 +79,9 @@ type Action interface {
 	Undo(ctx context.Context, h host.Host) error
 }
 
-// Step is an action at its place.
+// Step is an action on one host in one phase, with its dependencies.
 type Step struct {
-	// ID is phase/host/name, once in a plan.
+	// ID has the form phase/host/name, and is unique in a plan.
 	ID     string
 	Phase  Name
 	Host   string // name in the inventory
@@ -95,7 +95,7 @@ type Step struct {
 	// UndoOnFailure rolls the step back if it fails, or if a later step of the same host and run fails. The changes
 	// of other steps stay, and the next run resumes from them.
 	UndoOnFailure bool
-	// Stays keeps a step with UndoOnFailure once it is done, whatever fails later.
+	// Stays limits UndoOnFailure to the step's own failure: once the step is done, later failures do not roll it back.
 	Stays bool
 	// Exclusive makes the step's changes while no other step runs. Steps that restart etcd or
 	// an API server set it: with fewer than three control planes, the API is down meanwhile.

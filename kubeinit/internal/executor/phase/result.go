@@ -20,8 +20,8 @@ const (
 	StateDone        State = "done"
 	StateUnchanged   State = "unchanged"
 	StateFailed      State = "failed"
-	StateBlocked     State = "blocked"     // not begun, because of another one
-	StateInterrupted State = "interrupted" // the run was ended meanwhile
+	StateBlocked     State = "blocked"     // not begun, because a dependency did not complete or the host stopped
+	StateInterrupted State = "interrupted" // the run was cancelled before the step completed
 	StateUndone      State = "undone"      // the step was rolled back
 	StateUndoFailed  State = "undo-failed" // the rollback is incomplete
 )
@@ -66,7 +66,7 @@ type Failure struct {
 	Step  string `json:"step"`
 	Host  string `json:"host"`
 	Error string `json:"error"`
-	// Command and Code are of the command that did not succeed, if it was one.
+	// Command and Code are the failed command and its exit status, if a command caused the failure.
 	Command string `json:"command,omitempty"`
 	Code    int    `json:"code,omitempty"`
 	// Tail are the last lines that were written, at most 20.
@@ -103,8 +103,7 @@ func (r *Result) Changes() map[string][]Change {
 	return out
 }
 
-// Err is nil if nothing failed. It names the failed steps, and carries the first
-// one's hint.
+// Err returns nil if nothing failed. Otherwise the error names the failed steps, and carries the hint of the first failure.
 func (r *Result) Err() error {
 	if len(r.Failures) == 0 {
 		return nil
@@ -137,11 +136,11 @@ func (e *Executor) newFailure(s Step, err error, lines []string) Failure {
 func hint(err error) string {
 	for {
 		e, found := errors.AsType[*cli.Error](err)
-		if !found || e.Hint != "" {
-			if found {
-				return e.Hint
-			}
+		if !found {
 			return ""
+		}
+		if e.Hint != "" {
+			return e.Hint
 		}
 		err = e.Err
 	}

@@ -9,48 +9,53 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/journal"
 )
 
-// run is one execution. Its fields belong to the goroutine of Apply; steps work in
-// goroutines of their own and send their outcomes.
+// run is the scheduler of one call of Apply. Only the goroutine of Apply changes its fields.
+//
+// Apply alternates between start, which starts a goroutine for each step that is ready, and settle, which handles the
+// next outcome of such a goroutine. After a failure, the host's rollback also runs in a goroutine and sends an outcome.
+// Steps are identified by their index, which is the same in graph.steps and in result.Steps. The State of a step is
+// empty until the step is settled.
 type run struct {
-	e        *Executor
-	g        *graph
+	executor *Executor
+	graph    *graph
 	result   Result
 	hosts    map[string]*hostRun
 	phases   map[Name]*phaseRun
-	running  int
+	running  int // the number of steps and rollbacks whose outcome is outstanding
 	lock     *stepLock
 	outcomes chan outcome
 }
 
 // hostRun is a host during an execution.
 type hostRun struct {
-	log     *journal.Log // nil until the first step
-	busy    bool
-	stopped string // the step that failed
-	done    []int  // the steps that changed the host, in order
+	journal *journal.Log // nil until the first step
+	busy    bool         // a step or a rollback is running on the host
+	stopped string       // the ID of the step that failed; empty if none did
+	done    []int        // the steps that changed the host, in order
 }
 
 // phaseRun is a phase during an execution.
 type phaseRun struct {
 	left  int // steps that are not settled
-	place int // in Result.Phases, -1 until it begins
+	index int // the index in Result.Phases; -1 until the phase begins
 }
 
 // outcome reports the end of a step, or the end of a host's rollback.
 type outcome struct {
+	// step is the step that ended, or the step whose failure caused the rollback.
 	step    int
 	attempt *attempt
 	err     error
-	log     *journal.Log
+	journal *journal.Log
 
-	undone  bool     // the step's host has finished its rollback
-	failure *Failure // includes the steps that were rolled back
-	left    []int    // steps for which that went wrong
+	isRollback bool     // this is the outcome of a rollback, and the fields below apply
+	failure    *Failure // includes the steps that were rolled back
+	notUndone  []int    // the steps whose rollback failed
 }
 
 func newRun(e *Executor, g *graph) *run {
 	r := &run{
-		e: e, g: g, lock: newStepLock(), hosts: map[string]*hostRun{}, phases: map[Name]*phaseRun{},
+		executor: e, graph: g, lock: newStepLock(), hosts: map[string]*hostRun{}, phases: map[Name]*phaseRun{},
 		outcomes: make(chan outcome), result: Result{Began: time.Now(), Steps: make([]StepResult, len(g.steps))},
 	}
 	for i, s := range g.steps {
@@ -59,7 +64,7 @@ func newRun(e *Executor, g *graph) *run {
 			r.hosts[s.Host] = &hostRun{}
 		}
 		if r.phases[s.Phase] == nil {
-			r.phases[s.Phase] = &phaseRun{place: -1}
+			r.phases[s.Phase] = &phaseRun{index: -1}
 		}
 		r.phases[s.Phase].left++
 	}
@@ -71,13 +76,15 @@ func (r *run) start(ctx context.Context) {
 	if ctx.Err() != nil {
 		return
 	}
-	r.block()
-	for i, s := range r.g.steps {
+	r.markBlocked()
+	for i, s := range r.graph.steps {
 		h := r.hosts[s.Host]
-		if r.running >= r.e.parallel() {
+		if r.running >= r.executor.parallel() {
 			return
 		}
-		if r.result.Steps[i].State != "" || h.busy || h.stopped != "" || !r.ready(i) {
+		isSettled := r.result.Steps[i].State != ""
+		hostAvailable := !h.busy && h.stopped == ""
+		if isSettled || !hostAvailable || !r.ready(i) {
 			continue
 		}
 		r.begin(ctx, i)
@@ -86,7 +93,7 @@ func (r *run) start(ctx context.Context) {
 
 // ready reports whether all dependencies of a step are met.
 func (r *run) ready(i int) bool {
-	for _, n := range r.g.needs[i] {
+	for _, n := range r.graph.needs[i] {
 		if s := r.result.Steps[n].State; s != StateDone && s != StateUnchanged {
 			return false
 		}
@@ -99,80 +106,80 @@ type applyingKey struct{}
 // Applying reports whether an action is called by Apply, and not for a plan.
 func Applying(ctx context.Context) bool { return ctx.Value(applyingKey{}) != nil }
 
-// begin starts a step in a goroutine, which ends with the step; Apply waits for
-// its outcome.
+// begin runs step i in a goroutine, which sends the outcome to Apply and ends.
 func (r *run) begin(ctx context.Context, i int) {
-	s := r.g.steps[i]
+	s := r.graph.steps[i]
 	h := r.hosts[s.Host]
 	h.busy = true
 	r.running++
 	p := r.phases[s.Phase]
-	if p.place < 0 {
-		p.place = len(r.result.Phases)
+	if p.index < 0 {
+		p.index = len(r.result.Phases)
 		r.result.Phases = append(r.result.Phases, Timing{Phase: s.Phase, Began: time.Now(), Steps: map[State]int{}})
 	}
 	out := r.result.Steps[i]
-	a := &attempt{e: r.e, step: s, lock: r.lock, out: &out, log: h.log}
+	a := &attempt{executor: r.executor, step: s, lock: r.lock, result: &out, journal: h.journal}
 	go func() {
 		err := a.execute(context.WithValue(ctx, applyingKey{}, true))
-		r.outcomes <- outcome{step: i, attempt: a, err: err, log: a.log}
+		r.outcomes <- outcome{step: i, attempt: a, err: err, journal: a.journal}
 	}()
 }
 
 // settle records an outcome and handles its consequences.
 func (r *run) settle(ctx context.Context, o outcome) {
 	r.running--
-	s := r.g.steps[o.step]
+	s := r.graph.steps[o.step]
 	h := r.hosts[s.Host]
 	h.busy = false
-	if o.undone {
+	if o.isRollback {
 		r.rolledBack(o)
 		return
 	}
-	h.log = o.log
-	out := *o.attempt.out
+	h.journal = o.journal
+	out := *o.attempt.result
 	switch {
 	case o.err == nil:
 		r.succeed(o.step, out)
 	case ctx.Err() != nil:
 		out.State, out.Reason = StateInterrupted, o.err.Error()
-		r.leave(o.step, out)
+		r.record(o.step, out)
 	default:
 		out.State, out.Reason = StateFailed, o.err.Error()
 		h.stopped = s.ID
-		r.e.emit(s, Event{Kind: Failed, Text: o.err.Error(), Duration: out.Duration})
-		r.leave(o.step, out)
+		r.executor.emit(s, Event{Kind: Failed, Text: o.err.Error(), Duration: out.Duration})
+		r.record(o.step, out)
 		r.rollBack(ctx, o)
 	}
 }
 
+// succeed records a step that is done or had nothing to change.
 func (r *run) succeed(i int, out StepResult) {
-	s := r.g.steps[i]
+	s := r.graph.steps[i]
 	kind := Unchanged
 	if out.State == StateDone {
 		kind = Done
 		h := r.hosts[s.Host]
 		h.done = append(h.done, i)
 	}
-	r.e.emit(s, Event{Kind: kind, Changes: out.Changes, Duration: out.Duration})
-	r.leave(i, out)
+	r.executor.emit(s, Event{Kind: kind, Changes: out.Changes, Duration: out.Duration})
+	r.record(i, out)
 }
 
-// leave settles a step, and its phase if it was the last.
-func (r *run) leave(i int, out StepResult) {
+// record stores the result of step i. After the last step of a phase that has begun, it emits PhaseDone.
+func (r *run) record(i int, out StepResult) {
 	r.result.Steps[i] = out
 	p := r.phases[out.Phase]
 	p.left--
-	if p.place < 0 {
+	if p.index < 0 {
 		return
 	}
-	res := &r.result.Phases[p.place]
+	res := &r.result.Phases[p.index]
 	res.Duration = time.Since(res.Began)
 	if p.left > 0 {
 		return
 	}
 	r.count(res)
-	r.e.emit(Step{Phase: out.Phase}, Event{Kind: PhaseDone, Text: res.text(), Duration: res.Duration})
+	r.executor.emit(Step{Phase: out.Phase}, Event{Kind: PhaseDone, Text: res.text(), Duration: res.Duration})
 }
 
 // count counts the steps of a phase by their states.
@@ -203,19 +210,19 @@ func (p *Timing) text() string {
 // rollBack rolls back this run's steps with UndoOnFailure on the host of a failed step, the newest first. The host
 // is busy meanwhile.
 func (r *run) rollBack(ctx context.Context, o outcome) {
-	s := r.g.steps[o.step]
+	s := r.graph.steps[o.step]
 	h := r.hosts[s.Host]
-	f := r.e.newFailure(s, o.err, o.attempt.lastLines())
+	f := r.executor.newFailure(s, o.err, o.attempt.lastLines())
 	var undo []int
 	if o.attempt.began {
 		undo = append(undo, o.step)
 	}
 	for _, i := range slices.Backward(h.done) {
-		if !r.g.steps[i].Stays {
+		if !r.graph.steps[i].Stays {
 			undo = append(undo, i)
 		}
 	}
-	undo = slices.DeleteFunc(undo, func(i int) bool { return !r.g.steps[i].UndoOnFailure })
+	undo = slices.DeleteFunc(undo, func(i int) bool { return !r.graph.steps[i].UndoOnFailure })
 	if len(undo) == 0 {
 		r.result.Failures = append(r.result.Failures, f)
 		return
@@ -227,61 +234,61 @@ func (r *run) rollBack(ctx context.Context, o outcome) {
 	}
 	h.busy = true
 	r.running++
-	log := h.log
+	log := h.journal
 	go func() { // ends when everything is tried; Apply waits for its outcome
 		r.lock.share()
 		defer r.lock.release()
-		over := outcome{step: o.step, undone: true, failure: &f}
+		rollback := outcome{step: o.step, isRollback: true, failure: &f}
 		for _, i := range undo {
-			step := r.g.steps[i]
-			if err := r.e.undoStep(ctx, log, step); err != nil {
+			step := r.graph.steps[i]
+			if err := r.executor.undoStep(ctx, log, step); err != nil {
 				f.NotUndone = append(f.NotUndone, step.ID+": "+err.Error())
-				over.left = append(over.left, i)
+				rollback.notUndone = append(rollback.notUndone, i)
 				continue
 			}
 			f.Undone = append(f.Undone, step.ID)
 		}
-		r.outcomes <- over
+		r.outcomes <- rollback
 	}()
 }
 
-// rolledBack takes the outcome of rollBack.
+// rolledBack records the outcome of rollBack. The step that caused the rollback keeps the state StateFailed.
 func (r *run) rolledBack(o outcome) {
 	r.result.Failures = append(r.result.Failures, *o.failure)
-	for _, i := range o.left {
+	for _, i := range o.notUndone {
 		if i != o.step {
 			r.result.Steps[i].State = StateUndoFailed
 		}
 	}
 }
 
-// block settles the steps that cannot begin any more.
-func (r *run) block() {
+// markBlocked settles the steps that can never begin. It repeats, because a blocked step blocks its dependents.
+func (r *run) markBlocked() {
 	for again := true; again; {
 		again = false
-		for i, s := range r.g.steps {
-			reason := r.blocked(i)
+		for i, s := range r.graph.steps {
+			reason := r.blockReason(i)
 			if r.result.Steps[i].State != "" || reason == "" {
 				continue
 			}
 			again = true
 			out := r.result.Steps[i]
 			out.State, out.Reason = StateBlocked, reason
-			r.e.emit(s, Event{Kind: Blocked, Text: reason})
-			r.leave(i, out)
+			r.executor.emit(s, Event{Kind: Blocked, Text: reason})
+			r.record(i, out)
 		}
 	}
 }
 
-// blocked says why a step can never begin.
-func (r *run) blocked(i int) string {
-	for _, n := range r.g.needs[i] {
+// blockReason returns the reason why step i can never begin, or "" if the step may still run.
+func (r *run) blockReason(i int) string {
+	for _, n := range r.graph.needs[i] {
 		switch need := r.result.Steps[n]; need.State {
 		case StateFailed, StateBlocked, StateUndone, StateUndoFailed, StateInterrupted:
 			return "needs " + need.ID
 		}
 	}
-	if stopped := r.hosts[r.g.steps[i].Host].stopped; stopped != "" {
+	if stopped := r.hosts[r.graph.steps[i].Host].stopped; stopped != "" {
 		return "the host stopped at " + stopped
 	}
 	return ""
@@ -289,11 +296,11 @@ func (r *run) blocked(i int) string {
 
 // finish settles the remaining steps when no step runs any more.
 func (r *run) finish(ctx context.Context) {
-	r.block()
+	r.markBlocked()
 	for i := range r.result.Steps {
 		if out := r.result.Steps[i]; out.State == "" {
 			out.State, out.Reason = StateInterrupted, fmt.Sprint("not started: ", context.Cause(ctx))
-			r.leave(i, out)
+			r.record(i, out)
 		}
 	}
 	for i := range r.result.Phases {

@@ -94,7 +94,8 @@ func (e *Executor) openForUndo(ctx context.Context, h host.Host) (*journal.Log, 
 		return nil, err
 	}
 	transactions := slices.DeleteFunc(e.toUndo(log), func(tx journal.Transaction) bool { return tx.Host() == "" })
-	if len(transactions) > 0 && !slices.ContainsFunc(transactions, func(tx journal.Transaction) bool { return tx.Host() == h.Name() }) {
+	hasOwnName := slices.ContainsFunc(transactions, func(tx journal.Transaction) bool { return tx.Host() == h.Name() })
+	if len(transactions) > 0 && !hasOwnName {
 		return nil, cli.Faults(cli.Hint(fmt.Errorf("%s leads to the machine that kubeinit set up as %s", h.Name(), transactions[0].Host()),
 			fmt.Sprintf("correct the SSH address of %s in the inventory; if the host was renamed, reset it under the name %s", h.Name(), transactions[0].Host())))
 	}
@@ -118,6 +119,7 @@ func (e *Executor) undoStep(ctx context.Context, log *journal.Log, s Step) error
 	return nil
 }
 
+// undoNewest is undoStep without the events.
 func (e *Executor) undoNewest(ctx context.Context, log *journal.Log, s Step) error {
 	for _, tx := range e.toUndo(log) {
 		if tx.Step != s.ID {

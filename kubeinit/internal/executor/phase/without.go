@@ -17,28 +17,45 @@ func (l List) Without(drop func(Step) bool) List {
 		if dropped[i] {
 			continue
 		}
-		open, seen := slices.Clone(s.Needs), map[string]bool{}
-		s.Needs = nil
-		for ; len(open) > 0; open = open[1:] {
-			need, remains := open[0], false
-			if seen[need] {
-				continue
-			}
-			seen[need] = true
-			for j, other := range l {
-				switch {
-				case j == i, other.ID != need && !(strings.HasSuffix(need, "/") && strings.HasPrefix(other.ID, need)):
-				case dropped[j]:
-					open = append(open, other.Needs...)
-				default:
-					remains = true
-				}
-			}
-			if remains {
-				s.Needs = append(s.Needs, need)
-			}
-		}
+		s.Needs = l.remainingNeeds(i, dropped)
 		out = append(out, s)
 	}
 	return out
+}
+
+// remainingNeeds returns the dependencies that step i has once the dropped steps are gone. It follows the dependencies
+// of dropped steps breadth first.
+func (l List) remainingNeeds(i int, dropped []bool) []string {
+	var needs []string
+	seen := map[string]bool{}
+	for queue := slices.Clone(l[i].Needs); len(queue) > 0; queue = queue[1:] {
+		need := queue[0]
+		if seen[need] {
+			continue
+		}
+		seen[need] = true
+		remains := false
+		for j, other := range l {
+			if j == i || !matchesNeed(other.ID, need) {
+				continue
+			}
+			if dropped[j] {
+				queue = append(queue, other.Needs...)
+			} else {
+				remains = true
+			}
+		}
+		if remains {
+			needs = append(needs, need)
+		}
+	}
+	return needs
+}
+
+// matchesNeed reports whether an entry of Step.Needs refers to the step with the given ID.
+func matchesNeed(id, need string) bool {
+	if strings.HasSuffix(need, "/") {
+		return strings.HasPrefix(id, need)
+	}
+	return id == need
 }
