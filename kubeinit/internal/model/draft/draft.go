@@ -12,7 +12,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
 
-// Machine is a future host.
+// Machine is what was observed on a future host.
 type Machine struct {
 	SSH      inventory.SSH
 	Hostname string
@@ -73,7 +73,8 @@ func prefixes(texts ...string) (all []netip.Prefix) {
 // free returns the first range that overlaps no network of a machine.
 func free(what string, ranges []netip.Prefix, machines []Machine) (netip.Prefix, error) {
 	for _, p := range ranges {
-		if !slices.ContainsFunc(machines, func(m Machine) bool { return slices.ContainsFunc(m.Networks, p.Overlaps) }) {
+		usesRange := func(m Machine) bool { return slices.ContainsFunc(m.Networks, p.Overlaps) }
+		if !slices.ContainsFunc(machines, usesRange) {
 			return p, nil
 		}
 	}
@@ -152,7 +153,8 @@ func hostNames(machines []Machine) []string {
 	for i, m := range machines {
 		numbered = append(numbered, fmt.Sprint("node", i+1))
 		name, _, _ := strings.Cut(strings.ToLower(m.Hostname), ".")
-		if label.MatchString(name) && !slices.Contains(own, name) && !slices.Contains([]string{"localhost", "null"}, name) {
+		isReserved := slices.Contains([]string{"localhost", "null"}, name) // YAML does not read null as text
+		if label.MatchString(name) && !slices.Contains(own, name) && !isReserved {
 			own = append(own, name)
 		}
 	}
