@@ -39,7 +39,7 @@ func TestTimersAreWhatEtcdAccepts(t *testing.T) {
 	for p50 := time.Duration(0); p50 < 20*time.Second; p50 += 137*ms + 1 {
 		for _, p99 := range []time.Duration{0, p50, 2 * p50, 9 * p50} {
 			h, e := Timers(p50, p99)
-			if h < MinHeartbeat || e < 5*h || e > MaxElection || h%step != 0 || e%step != 0 {
+			if h < MinHeartbeat || e < 5*h || e > MaxElection || h%timerStep != 0 || e%timerStep != 0 {
 				t.Fatalf("Timers(%v, %v) = %v, %v", p50, p99, h, e)
 			}
 		}

@@ -8,14 +8,14 @@ import (
 	"time"
 )
 
-// Limits of the verdict, from what others have run: up to 50 ms stretched etcd
-// behaves, to 100 ms writes are slow but elections are calm, above that a write
-// that crosses twice takes longer than clients of the API expect.
+// These are the thresholds of the verdicts. The round-trip times come from the experience of other operators. Up to
+// 50 ms, etcd works well across sites. Up to 100 ms, writes are slow but elections are rare. Above that, a write that
+// crosses the slow path twice takes longer than clients of the API expect.
 const (
 	GoodRTT   = 50 * time.Millisecond
 	MaxRTT    = 100 * time.Millisecond
 	MaxFsync  = 10 * time.Millisecond // 99th percentile; the limit of etcd's own documentation
-	MinProbes = 200                   // for a 99th percentile that stands on two values
+	MinProbes = 200                   // so that the slowest 1% of the samples are two values
 )
 
 // Member is a control plane that will run an etcd member.
@@ -27,8 +27,8 @@ type Member struct {
 	Fsync time.Duration
 }
 
-// Pair is what was measured between two members. The order of A and B means
-// nothing; if both orders are given, the worse one counts.
+// Pair is the round-trip time between two members, as its median and 99th percentile. The order of A and B does not
+// matter. If both directions are given, the worse value counts.
 type Pair struct {
 	A, B     string
 	P50, P99 time.Duration
@@ -39,7 +39,7 @@ type Pair struct {
 type Input struct {
 	Members []Member
 	Pairs   []Pair
-	// Heartbeat and Election are wanted by a person; 0: from the measurement.
+	// Heartbeat and Election are the timers that the operator has set. A timer that is 0 is derived from the measurement.
 	Heartbeat, Election time.Duration
 	// AcceptSlow turns the refusal of slow round trips into a warning.
 	AcceptSlow bool
@@ -47,10 +47,10 @@ type Input struct {
 	Running bool
 }
 
-// Level says how much a verdict weighs.
+// Level is the severity of a verdict.
 type Level int
 
-// The levels, from light to heavy.
+// The levels, in order of increasing severity.
 const (
 	Good Level = iota
 	Warn
@@ -72,11 +72,10 @@ type Result struct {
 	Worst Pair
 	// P99 is the largest 99th percentile of all pairs.
 	P99 time.Duration
-	// Leader is the member with the least sum of medians to the others, where
-	// leadership costs least. It is also the best first host. The first in the
-	// order of Input.Members wins a draw. Empty without members.
+	// Leader is the member with the smallest sum of median round-trip times to the others, and so the best place for
+	// etcd's leader and the best first host. In a tie, the earlier of Input.Members wins. It is empty without members.
 	Leader string
-	// Verdicts has at least one element, heaviest first.
+	// Verdicts has at least one element, the most severe first.
 	Verdicts []Verdict
 }
 
@@ -87,7 +86,7 @@ func Evaluate(in Input) Result {
 	r.Heartbeat, r.Election = Timers(m.worst.P50, m.p99)
 	if in.Heartbeat > 0 {
 		r.Heartbeat = in.Heartbeat
-		r.Election = max(r.Election, min(trips*in.Heartbeat, MaxElection))
+		r.Election = max(r.Election, min(electionRTTs*in.Heartbeat, MaxElection))
 	}
 	if in.Election > 0 {
 		r.Election = in.Election
@@ -100,13 +99,14 @@ func Evaluate(in Input) Result {
 		checkDisks(in.Members),
 	)
 	if len(r.Verdicts) == 0 {
-		r.Verdicts = []Verdict{{Level: Good, Reason: praise(in.Members, m.worst)}}
+		r.Verdicts = []Verdict{{Level: Good, Reason: goodReason(in.Members, m.worst)}}
 	}
 	slices.SortStableFunc(r.Verdicts, func(a, b Verdict) int { return cmp.Compare(b.Level, a.Level) })
 	return r
 }
 
-func praise(members []Member, worst Pair) string {
+// goodReason returns the reason for the verdict Good, which Evaluate gives if no check objects.
+func goodReason(members []Member, worst Pair) string {
 	if len(members) < 2 {
 		return "etcd has one member, so latency does not matter"
 	}
@@ -116,9 +116,10 @@ func praise(members []Member, worst Pair) string {
 // checkLayout checks the number of members and their sites. It needs no measurement.
 func checkLayout(members []Member) []Verdict {
 	var sites []string
-	at := map[string]int{}
+	perSite := map[string]int{}
 	for _, m := range members {
-		if at[m.Site]++; at[m.Site] == 1 {
+		perSite[m.Site]++
+		if perSite[m.Site] == 1 {
 			sites = append(sites, m.Site)
 		}
 	}
@@ -136,15 +137,16 @@ func checkLayout(members []Member) []Verdict {
 			"use an odd number of control planes"})
 	}
 	for _, s := range sites {
-		if len(sites) > 1 && len(members)-at[s] < majority {
+		if len(sites) > 1 && len(members)-perSite[s] < majority {
 			out = append(out, Verdict{Warn,
-				fmt.Sprintf("site %s has %d of %d members: without it etcd has no quorum", s, at[s], len(members)),
+				fmt.Sprintf("site %s has %d of %d members: without it etcd has no quorum", s, perSite[s], len(members)),
 				"spread the control planes more evenly over the sites"})
 		}
 	}
 	return out
 }
 
+// checkMeasurement refuses a measurement that lacks a pair of members, and warns if a pair has too few samples.
 func checkMeasurement(members []Member, m measurement) []Verdict {
 	var out []Verdict
 	if len(m.missing) > 0 {
@@ -152,14 +154,15 @@ func checkMeasurement(members []Member, m measurement) []Verdict {
 			"no round trip was measured between " + strings.Join(m.missing, ", "),
 			"check these hosts in the matrix of kubeinit check"})
 	}
-	if len(members) > 1 && len(m.missing) == 0 && m.fewest < MinProbes {
+	if len(members) > 1 && len(m.missing) == 0 && m.fewestProbes < MinProbes {
 		out = append(out, Verdict{Warn,
-			fmt.Sprintf("a pair has only %d answered probes, and %d are needed for a 99th percentile", m.fewest, MinProbes),
+			fmt.Sprintf("a pair has only %d answered probes, and %d are needed for a 99th percentile", m.fewestProbes, MinProbes),
 			"measure again; if it persists, look for packet loss between the sites"})
 	}
 	return out
 }
 
+// checkLatency compares the median round-trip time of the slowest pair with GoodRTT and MaxRTT.
 func checkLatency(worst Pair, in Input) []Verdict {
 	text := fmt.Sprintf("the round trip between %s and %s is %s", worst.A, worst.B, worst.P50)
 	const oneSite = "put all control planes into one site: workers tolerate high latency better than etcd does"
@@ -184,11 +187,11 @@ func checkTimers(heartbeat, election time.Duration, m measurement) []Verdict {
 	switch {
 	case heartbeat%time.Millisecond != 0 || election%time.Millisecond != 0:
 		return []Verdict{{Refuse, "etcd accepts whole milliseconds only", fix}}
-	case election < heartbeats*heartbeat:
+	case election < minHeartbeats*heartbeat:
 		return []Verdict{{Refuse, fmt.Sprintf("etcd needs an election timeout of at least five heartbeats, and %s is less than 5 × %s", election, heartbeat), fix}}
 	case election > MaxElection:
 		return []Verdict{{Refuse, fmt.Sprintf("etcd accepts no election timeout above %s", MaxElection), fix}}
-	case election < trips*m.p99:
+	case election < electionRTTs*m.p99:
 		return []Verdict{{Warn, fmt.Sprintf("an election timeout of %s is less than ten slow round trips of %s: expect spurious elections", election, m.p99), fix}}
 	case heartbeat < m.worst.P50:
 		return []Verdict{{Warn, fmt.Sprintf("a heartbeat of %s is shorter than the round trip of %s", heartbeat, m.worst.P50), fix}}
@@ -208,25 +211,26 @@ func checkDisks(members []Member) []Verdict {
 	return out
 }
 
-// measurement is what the pairs say about the members; pairs of other hosts are
-// left out.
+// measurement summarises the round-trip times between the members.
 type measurement struct {
-	median  map[[2]string]time.Duration // by both orders
-	worst   Pair
-	p99     time.Duration
-	fewest  int
-	missing []string
+	median       map[[2]string]time.Duration // by the names of two hosts, in both orders
+	worst        Pair                        // the pair with the largest median
+	p99          time.Duration               // the largest 99th percentile
+	fewestProbes int                         // the smallest number of answered probes of a pair, at most MinProbes
+	missing      []string                    // "A and B" for each pair of members without an answered probe
 }
 
+// measure summarises in.Pairs. It ignores hosts that are not members, and merges both directions of a pair into the
+// worse values.
 func measure(in Input) measurement {
-	best := map[[2]string]Pair{} // by the order of Input.Members
-	place := map[string]int{}
+	merged := map[[2]string]Pair{} // the two names of a key are in the order of Input.Members
+	index := map[string]int{}
 	for i, m := range in.Members {
-		place[m.Host] = i
+		index[m.Host] = i
 	}
 	for _, p := range in.Pairs {
-		a, okA := place[p.A]
-		b, okB := place[p.B]
+		a, okA := index[p.A]
+		b, okB := index[p.B]
 		if !okA || !okB || a == b {
 			continue
 		}
@@ -234,15 +238,15 @@ func measure(in Input) measurement {
 			p.A, p.B = p.B, p.A
 		}
 		key := [2]string{p.A, p.B}
-		if old, ok := best[key]; ok {
+		if old, ok := merged[key]; ok {
 			p.P50, p.P99, p.Probes = max(p.P50, old.P50), max(p.P99, old.P99), min(p.Probes, old.Probes)
 		}
-		best[key] = p
+		merged[key] = p
 	}
-	m := measurement{median: map[[2]string]time.Duration{}, fewest: MinProbes}
+	m := measurement{median: map[[2]string]time.Duration{}, fewestProbes: MinProbes}
 	for i, a := range in.Members {
 		for _, b := range in.Members[i+1:] {
-			p, ok := best[[2]string{a.Host, b.Host}]
+			p, ok := merged[[2]string{a.Host, b.Host}]
 			if !ok || p.Probes <= 0 {
 				m.missing = append(m.missing, a.Host+" and "+b.Host)
 				continue
@@ -256,14 +260,14 @@ func measure(in Input) measurement {
 func (m *measurement) add(p Pair) {
 	m.median[[2]string{p.A, p.B}], m.median[[2]string{p.B, p.A}] = p.P50, p.P50
 	m.p99 = max(m.p99, p.P99, p.P50)
-	m.fewest = min(m.fewest, p.Probes)
+	m.fewestProbes = min(m.fewestProbes, p.Probes)
 	if m.worst.A == "" || p.P50 > m.worst.P50 {
 		m.worst = p
 	}
 }
 
-// leader returns the member with the least sum. A pair that was not measured
-// counts as an hour, so that a host that cannot be reached is not chosen.
+// leader returns the member with the smallest sum of median round-trip times to the others. A pair that was not
+// measured counts as an hour, so that an unreachable host is not chosen.
 func (m measurement) leader(members []Member) string {
 	var name string
 	var least time.Duration

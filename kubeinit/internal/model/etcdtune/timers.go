@@ -1,25 +1,23 @@
-// Package etcdtune turns measured round trips between control planes into the
-// timers of etcd, and into a verdict on whether etcd should be stretched over
-// these hosts at all. It is a set of pure functions.
+// Package etcdtune derives etcd's timers from the measured round-trip times between the control planes. It also judges
+// whether etcd should span these hosts at all. All its functions are pure.
 package etcdtune
 
 import "time"
 
-// Bounds of the timers. The lower ones are etcd's own defaults, below which
-// nothing is gained; the upper one is what etcd refuses to exceed
-// (--election-timeout, at most 50 s and at least five heartbeats).
+// These are the bounds of the timers. The lower bounds are etcd's own defaults, below which nothing is gained. The upper
+// bound is etcd's limit: --election-timeout must be at most 50 s, and at least five heartbeats.
 const (
 	MinHeartbeat = 100 * time.Millisecond
 	MinElection  = time.Second
 	MaxElection  = 50 * time.Second
 
-	// heartbeats is how many heartbeats etcd wants in an election timeout.
-	heartbeats = 5
-	// trips is how many round trips etcd's tuning guide wants in one.
-	trips = 10
-	// step is what timers are rounded up to, so that two measurements of the
-	// same network tend to give the same figure.
-	step = 10 * time.Millisecond
+	// minHeartbeats is the number of heartbeat intervals that etcd requires in an election timeout.
+	minHeartbeats = 5
+	// electionRTTs is the number of round trips that etcd's tuning guide recommends for an election timeout.
+	electionRTTs = 10
+	// timerStep is the multiple to which timers are rounded up, so that two measurements of the same network tend to give
+	// the same timers.
+	timerStep = 10 * time.Millisecond
 )
 
 // Timers returns the heartbeat interval and the election timeout for members
@@ -31,11 +29,11 @@ const (
 func Timers(p50, p99 time.Duration) (heartbeat, election time.Duration) {
 	p50 = min(max(p50, 0), MaxElection)
 	p99 = min(max(p99, 0), MaxElection)
-	heartbeat = min(max(MinHeartbeat, roundUp(p50+p50/2)), MaxElection/heartbeats)
-	election = max(MinElection, trips*max(heartbeat, roundUp(p99)), heartbeats*heartbeat)
+	heartbeat = min(max(MinHeartbeat, roundUp(p50+p50/2)), MaxElection/minHeartbeats)
+	election = max(MinElection, electionRTTs*max(heartbeat, roundUp(p99)), minHeartbeats*heartbeat)
 	return heartbeat, min(election, MaxElection)
 }
 
 func roundUp(d time.Duration) time.Duration {
-	return (d + step - 1) / step * step
+	return (d + timerStep - 1) / timerStep * timerStep
 }
