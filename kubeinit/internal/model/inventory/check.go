@@ -9,17 +9,22 @@ import (
 	"github.com/planetmesh/planetmesh/internal/text/yamldoc"
 )
 
-// checker looks at how the parts of an inventory fit together.
+// checker validates the relations between the values of an inventory, and adds faults and warnings to the Report.
+//
+// A field is named by its path in the file, such as "hosts[2].ssh.jump". One mistake should cause one fault, so a check
+// is skipped if a field that it reads already has a fault. These methods of the Report tell:
+//   - Wrong(field): the field itself has a fault.
+//   - Broken(field): the field, a part of the field, or one of its parents has a fault.
+//   - Written(field): the field is in the file, and is not a default.
 type checker struct {
 	*yamldoc.Report
 	inv   *Inventory
-	sites map[string]*Site
-	hosts map[string]int // index by name
+	sites map[string]*Site // by name
+	hosts map[string]int   // the index in inv.Hosts, by name
 }
 
-// Validate checks how the parts of an inventory fit together, for one that was
-// not read from a file or was changed. Parse has done the same. The error is a
-// Faults whose file is "inventory"; Warnings are replaced.
+// Validate fills in the defaults and checks the relations between the values, as Parse does. It is meant for an
+// inventory that was built or changed in code. The error is a Faults whose file is "inventory". Validate replaces Warnings.
 func (i *Inventory) Validate() error {
 	r := &yamldoc.Report{File: "inventory"}
 	for n, s := range i.Sites {
@@ -28,17 +33,17 @@ func (i *Inventory) Validate() error {
 	for n, h := range i.Hosts {
 		r.Place(fmt.Sprintf("hosts[%d]", n), h.Line)
 	}
-	fill(i)
+	fillDefaults(i)
 	check(i, r)
 	i.Warnings = r.Warnings()
 	return r.Err()
 }
 
-// check looks at everything that no single value can tell. Fields that have a
-// fault already are left out.
+// check runs all checks that involve more than one value. The order matters, because a check skips the fields in
+// which an earlier check has found a fault.
 func check(inv *Inventory, r *yamldoc.Report) {
 	c := &checker{Report: r, inv: inv, sites: map[string]*Site{}, hosts: map[string]int{}}
-	c.names()
+	c.indexNames()
 	c.cluster()
 	c.etcd()
 	c.members()
@@ -57,8 +62,8 @@ func check(inv *Inventory, r *yamldoc.Report) {
 	c.loadBalancers()
 }
 
-// names collects the names of sites and hosts, and notes the doubles.
-func (c *checker) names() {
+// indexNames fills c.sites and c.hosts, and reports duplicate names and empty lists.
+func (c *checker) indexNames() {
 	firstSite := map[string]string{}
 	for i := range c.inv.Sites {
 		name, field := c.inv.Sites[i].Name, fmt.Sprintf("sites[%d].name", i)
@@ -77,7 +82,8 @@ func (c *checker) names() {
 	c.atLeastOne("hosts", len(c.inv.Hosts), "at least one host")
 }
 
-// unique notes a value that an earlier field has. first is kept by the caller.
+// unique reports whether value is usable and occurs for the first time, and adds a fault for a duplicate. The caller
+// passes the same map first, initially empty, for all values that must differ.
 func (c *checker) unique(first map[string]string, value, field, want string) bool {
 	if value == "" || c.Broken(field) {
 		return false
@@ -85,29 +91,30 @@ func (c *checker) unique(first map[string]string, value, field, want string) boo
 	return c.Unique(first, value, field, want)
 }
 
+// atLeastOne adds a fault if the list in field, which has n elements, is empty.
 func (c *checker) atLeastOne(field string, n int, want string) {
 	if n == 0 && !c.Broken(field) {
 		c.Fault(field, "empty", want)
 	}
 }
 
-// written returns the first of two fields that is set in the file, so that an error does not point at a default.
-func (c *checker) written(field, other string) string {
+// writtenOr returns field if that field is set in the file, and otherwise other, so that a fault does not point at a default.
+func (c *checker) writtenOr(field, other string) string {
 	if c.Written(field) {
 		return field
 	}
 	return other
 }
 
-// noHost notes a name that no host has, unless there is a host whose name could
-// not be read.
-func (c *checker) noHost(name, field string) {
+// unknownHost adds a fault for a field that names a host which does not exist. It adds none if the name of some host
+// could not be parsed, because the field may refer to that host.
+func (c *checker) unknownHost(name, field string) {
 	if !c.Wrong("hosts") && find(c.inv.Hosts, func(h *Host) bool { return h.Name == "" }) == nil {
 		c.Fault(field, fmt.Sprintf("there is no host %s", name), c.suggest(name, slices.Sorted(maps.Keys(c.hosts)), "the name of a host"))
 	}
 }
 
-// brokenHosts says whether a key has a fault at any host.
+// brokenHosts reports whether the list of hosts has a fault, or the given key of any host.
 func (c *checker) brokenHosts(key string) bool {
 	for i := range c.inv.Hosts {
 		if c.Broken(fmt.Sprintf("hosts[%d].%s", i, key)) {
@@ -117,6 +124,8 @@ func (c *checker) brokenHosts(key string) bool {
 	return c.Wrong("hosts")
 }
 
+// suggest returns the advice for an unknown name: a similar name from among, or else all of among if that list is
+// short, or else want.
 func (c *checker) suggest(name string, among []string, want string) string {
 	if near := yamldoc.Nearest(name, among, otherWords); near != "" {
 		return near

@@ -8,11 +8,11 @@ import (
 	"time"
 )
 
-// cluster checks settings that mean something only together.
+// cluster checks the cluster's settings that depend on each other.
 func (c *checker) cluster() {
 	k := &c.inv.Cluster
 	switch {
-	case c.Broken("cluster.bundle") || c.Broken("cluster.source"):
+	case c.Broken("cluster.bundle") || c.Broken("cluster.source"): // already reported
 	case k.Source == SourceBundle && k.Bundle == "":
 		c.Fault("cluster.source", "bundle without its file", "\"bundle: FILE\", made by kubeinit bundle create")
 	case k.Source != SourceBundle && k.Bundle != "":
@@ -32,19 +32,22 @@ func (c *checker) cluster() {
 		c.Warn("cluster.containerd.extraToml", "is not used, because every node has containerd: existing", "no extraToml")
 	}
 	c.families()
-	c.serviceSize()
-	c.second()
+	c.subnetSizes()
+	c.secondFamily()
 }
 
-// families: Kubernetes gives a node with one address pods and services of that
-// address's family.
+// families checks that the pod supernet and the service subnet have the same address family. Kubernetes gives a node
+// with one address only pods and services of that address's family.
 func (c *checker) families() {
 	k := &c.inv.Cluster
 	if c.Broken("cluster.podSupernet") || c.Broken("cluster.serviceSubnet") {
 		return
 	}
 	if k.PodSupernet.Addr().Is4() != k.ServiceSubnet.Addr().Is4() {
-		c.Fault(c.written("cluster.serviceSubnet", "cluster.podSupernet"), fmt.Sprintf("%s is %s and podSupernet %s is %s", k.ServiceSubnet, family(k.ServiceSubnet.Addr()), k.PodSupernet, family(k.PodSupernet.Addr())), "both of one family")
+		c.Fault(c.writtenOr("cluster.serviceSubnet", "cluster.podSupernet"),
+			fmt.Sprintf("%s is %s and podSupernet %s is %s",
+				k.ServiceSubnet, family(k.ServiceSubnet.Addr()), k.PodSupernet, family(k.PodSupernet.Addr())),
+			"both of one family")
 	}
 }
 
@@ -55,12 +58,15 @@ func family(a netip.Addr) string {
 	return "IPv6"
 }
 
-// serviceSize: kube-apiserver refuses service prefixes of more than 20 bits for hosts in IPv6
-// (--service-cluster-ip-range: at most /108) and kubeadm less than 8; more than 20 bits in IPv4 are almost
+// subnetSizes checks the sizes of the service subnet and of the pod supernet.
+//
+// The service subnet must have 8 to 20 host bits. kube-apiserver refuses more than 20 in IPv6
+// (--service-cluster-ip-range: at most /108), and kubeadm refuses fewer than 8. More than 20 in IPv4 are almost
 // certainly a mistake.
-func (c *checker) serviceSize() {
+func (c *checker) subnetSizes() {
 	p := c.inv.Cluster.ServiceSubnet
-	if free := p.Addr().BitLen() - p.Bits(); !c.Broken("cluster.serviceSubnet") && (free > 20 || free < 8) {
+	hostBits := p.Addr().BitLen() - p.Bits()
+	if !c.Broken("cluster.serviceSubnet") && (hostBits > 20 || hostBits < 8) {
 		c.Fault("cluster.serviceSubnet", fmt.Sprintf("%s is not a prefix that the API server accepts", p),
 			fmt.Sprintf("a length from /%d to /%d", p.Addr().BitLen()-20, p.Addr().BitLen()-8))
 	}
@@ -74,9 +80,10 @@ func (c *checker) serviceSize() {
 const (
 	minHeartbeat = 10 * time.Millisecond
 	maxElection  = 50 * time.Second
-	heartbeats   = 5
+	heartbeats   = 5 // the minimum number of heartbeat intervals in an election timeout
 )
 
+// etcd checks the timers that the file sets against etcd's limits and against each other.
 func (c *checker) etcd() {
 	e := c.inv.Cluster.Etcd
 	if e.Heartbeat > 0 && (e.Heartbeat < minHeartbeat || e.Heartbeat > maxElection/heartbeats) {
@@ -87,7 +94,7 @@ func (c *checker) etcd() {
 	}
 	heartbeat := e.Heartbeat
 	if heartbeat == 0 {
-		heartbeat = 100 * time.Millisecond // the least that is chosen
+		heartbeat = 100 * time.Millisecond // the shortest heartbeat that kubeinit derives from a measurement
 	}
 	switch {
 	case e.Election > maxElection:
@@ -99,13 +106,14 @@ func (c *checker) etcd() {
 	}
 }
 
-// network is a prefix of the file with what it is.
+// network is a prefix of the inventory that must not overlap the others.
 type network struct {
 	prefix      netip.Prefix
-	field, what string
-	block       bool // lies in the pod supernet
+	field, what string // the path in the file, and a description for messages
+	block       bool   // a site's pod block, which belongs inside the pod supernet
 }
 
+// networks returns the valid prefixes of the inventory, beginning with the pod supernet.
 func (c *checker) networks() []network {
 	k := &c.inv.Cluster
 	all := []network{
@@ -116,7 +124,7 @@ func (c *checker) networks() []network {
 	for i, s := range c.inv.Sites {
 		for j, p := range s.Prefixes {
 			if s.Mesh == MeshNode {
-				break
+				break // memberAddresses has listed these prefixes
 			}
 			all = append(all, network{p, fmt.Sprintf("sites[%d].prefixes[%d]", i, j), "a LAN of site " + s.Name, false})
 		}
@@ -127,7 +135,7 @@ func (c *checker) networks() []network {
 	return slices.DeleteFunc(all, func(n network) bool { return !n.prefix.IsValid() || c.Broken(n.field) })
 }
 
-// overlaps notes prefixes that share addresses, once for each of them.
+// overlaps adds one fault for each prefix that overlaps an earlier prefix of networks.
 func (c *checker) overlaps() {
 	all := c.networks()
 	for i, n := range all {
@@ -136,7 +144,8 @@ func (c *checker) overlaps() {
 			if !n.prefix.Overlaps(other.prefix) || inSupernet {
 				continue
 			}
-			if j == 0 && c.written(n.field, other.field) == other.field {
+			// The fault should not point at a default, so a default that overlaps the pod supernet is reported there.
+			if j == 0 && c.writtenOr(n.field, other.field) == other.field {
 				n, other = other, n
 			}
 			where := ", the default"
@@ -149,8 +158,7 @@ func (c *checker) overlaps() {
 	}
 }
 
-// blocks checks that the explicit pod blocks lie where they must and hold a
-// range for every node of their site.
+// blocks checks that each pod block in the file is inside the pod supernet, and holds a range for every node of its site.
 func (c *checker) blocks() {
 	nodes := map[string]int{}
 	for i, h := range c.inv.Hosts {
@@ -165,11 +173,13 @@ func (c *checker) blocks() {
 			continue
 		}
 		bits := NodeBits(s.PodBlock)
+		isInSupernet := s.PodBlock.Addr().Is4() == super.Addr().Is4() && s.PodBlock.Bits() >= super.Bits() &&
+			super.Contains(s.PodBlock.Addr())
 		switch {
-		case s.PodBlock.Addr().Is4() != super.Addr().Is4() || s.PodBlock.Bits() < super.Bits() || !super.Contains(s.PodBlock.Addr()):
+		case !isInSupernet:
 			c.Fault(field, fmt.Sprintf("%s is not inside podSupernet %s", s.PodBlock, super), "a block inside it, or none: kubeinit then chooses one")
 		case s.PodBlock.Bits() > bits || ranges(s.PodBlock) < nodes[s.Name]:
-			need := bits
+			need := bits // becomes the longest prefix length that is sufficient
 			for 1<<(bits-need) < nodes[s.Name] {
 				need--
 			}
@@ -178,7 +188,7 @@ func (c *checker) blocks() {
 	}
 }
 
-// ranges is how many nodes have room in a block; at most 2^20.
+// ranges returns the number of node ranges in a block, capped at 2^20.
 func ranges(block netip.Prefix) int {
 	free := NodeBits(block) - block.Bits()
 	if free < 0 {
@@ -187,7 +197,8 @@ func ranges(block netip.Prefix) int {
 	return 1 << min(free, 20)
 }
 
-// controlPlanes checks how many there are. Package preflight judges their sites, because that depends on whether the cluster exists.
+// controlPlanes checks the number of control planes. Package preflight checks their sites, because that check depends
+// on whether the cluster exists.
 func (c *checker) controlPlanes() {
 	planes := c.inv.With(ControlPlane)
 	unclear := len(c.inv.Hosts) == 0 || c.brokenHosts("roles")
@@ -203,6 +214,7 @@ func (c *checker) controlPlanes() {
 	}
 }
 
+// loadBalancers checks that a cluster with EndpointHAProxy has exactly one load balancer.
 func (c *checker) loadBalancers() {
 	if c.inv.Cluster.Endpoint != EndpointHAProxy || c.Broken("cluster.endpoint") || len(c.inv.Hosts) == 0 {
 		return

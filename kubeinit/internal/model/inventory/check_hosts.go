@@ -8,6 +8,7 @@ import (
 	"strings"
 )
 
+// host checks the roles, site, address, labels, taints and SSH user of one host.
 func (c *checker) host(h *Host, field string) {
 	first := map[string]string{}
 	for i, r := range h.Roles {
@@ -16,8 +17,8 @@ func (c *checker) host(h *Host, field string) {
 	if !c.Broken(field + ".roles") {
 		c.roles(h, field+".roles")
 	}
-	c.place(h, field)
-	c.reserved(h, field)
+	c.siteAndAddress(h, field)
+	c.hostLabels(h, field)
 	taints := map[string]string{}
 	for i, t := range h.Taints {
 		c.unique(taints, t.Key+":"+t.Effect, fmt.Sprintf("%s.taints[%d]", field, i), "each key and effect once")
@@ -30,6 +31,7 @@ func (c *checker) host(h *Host, field string) {
 	}
 }
 
+// roles checks that a host has roles that can be combined, and that a gateway is listed at its site.
 func (c *checker) roles(h *Host, field string) {
 	c.atLeastOne(field, len(h.Roles), "control-plane, worker, loadbalancer or gateway")
 	if h.Is(LoadBalancer) && h.Is(ControlPlane) {
@@ -40,13 +42,15 @@ func (c *checker) roles(h *Host, field string) {
 	}
 }
 
-// place checks site and address of a host.
-func (c *checker) place(h *Host, field string) {
+// siteAndAddress checks that a host's site exists, and that its nodeIP is a usable address in a prefix of that site.
+// The nodeIP of a node must also have the address family of the pods.
+func (c *checker) siteAndAddress(h *Host, field string) {
 	if c.Broken(field + ".site") {
 		return
 	}
 	site := c.sites[h.Site]
 	if site == nil {
+		// If the name of some site could not be parsed, the host may refer to that site.
 		if !c.Wrong("sites") && find(c.inv.Sites, func(s *Site) bool { return s.Name == "" }) == nil {
 			c.Fault(field+".site", fmt.Sprintf("there is no site %s", h.Site), c.suggest(h.Site, slices.Sorted(maps.Keys(c.sites)), "the name of a site"))
 		}
@@ -57,7 +61,7 @@ func (c *checker) place(h *Host, field string) {
 	}
 	i := slices.IndexFunc(site.Prefixes, func(p netip.Prefix) bool { return p.Contains(h.NodeIP) })
 	if i < 0 {
-		if !slices.Contains(site.Prefixes, netip.Prefix{}) { // what could not be read might have held it
+		if !slices.Contains(site.Prefixes, netip.Prefix{}) { // a prefix that could not be parsed may contain the address
 			c.Fault(field+".nodeIP", fmt.Sprintf("%s is in no prefix of site %s", h.NodeIP, site.Name), "an address in "+list(site.Prefixes))
 		}
 		return
@@ -65,11 +69,14 @@ func (c *checker) place(h *Host, field string) {
 	if p := site.Prefixes[i]; IsNetworkOrBroadcast(h.NodeIP, p) {
 		c.Fault(field+".nodeIP", fmt.Sprintf("%s is the first or last address of %s, which no host can have", h.NodeIP, p), "one between them")
 	}
-	if pods := c.inv.Cluster.PodSupernet; h.IsNode() && !c.Broken("cluster.podSupernet") && !c.Broken("cluster.serviceSubnet") && h.NodeIP.Is4() != pods.Addr().Is4() {
+	pods := c.inv.Cluster.PodSupernet
+	familyKnown := !c.Broken("cluster.podSupernet") && !c.Broken("cluster.serviceSubnet")
+	if h.IsNode() && familyKnown && h.NodeIP.Is4() != pods.Addr().Is4() {
 		c.Fault(field+".nodeIP", fmt.Sprintf("%s is %s, and podSupernet %s is %s", h.NodeIP, family(h.NodeIP), pods, family(pods.Addr())), "both of one family")
 	}
 }
 
+// list joins prefixes with "or", for a message.
 func list(prefixes []netip.Prefix) string {
 	out := make([]string, len(prefixes))
 	for i, p := range prefixes {
@@ -92,8 +99,8 @@ func broadcast(p netip.Prefix) netip.Addr {
 	return netip.AddrFrom4(b)
 }
 
-// fromElsewhere are the labels that a node gets from another source.
-var fromElsewhere = map[string]string{
+// reservedLabels are the labels that a node gets from another source. The values are the advice for the operator.
+var reservedLabels = map[string]string{
 	"topology.kubernetes.io/region": "\"region:\" at the site",
 	"topology.kubernetes.io/zone":   "\"zone:\" at the site",
 	"kubernetes.io/hostname":        "nothing: the kubelet sets it",
@@ -101,9 +108,10 @@ var fromElsewhere = map[string]string{
 	"kubernetes.io/os":              "nothing: the kubelet sets it",
 }
 
-func (c *checker) reserved(h *Host, field string) {
+// hostLabels refuses the reservedLabels on a host.
+func (c *checker) hostLabels(h *Host, field string) {
 	for _, k := range slices.Sorted(maps.Keys(h.Labels)) {
-		if want, ok := fromElsewhere[k]; ok {
+		if want, ok := reservedLabels[k]; ok {
 			c.Fault(field+".labels["+k+"]", "this label cannot be set on a host", want)
 		}
 	}
@@ -129,7 +137,8 @@ func (c *checker) addresses() {
 	}
 }
 
-// jumps follows the jump hosts of each host.
+// jumps follows each host's chain of SSH jump hosts, and reports unknown hosts and loops. A chain ends at a host that
+// is reached directly, or at a jump host of the form user@address.
 func (c *checker) jumps() {
 	for i := range c.inv.Hosts {
 		h, field := &c.inv.Hosts[i], fmt.Sprintf("hosts[%d].ssh.jump", i)
@@ -141,7 +150,7 @@ func (c *checker) jumps() {
 			j, ok := c.hosts[next]
 			if !ok {
 				if len(chain) == 1 { // otherwise it is the fault of another host
-					c.noHost(next, field)
+					c.unknownHost(next, field)
 				}
 				break
 			}
@@ -150,7 +159,7 @@ func (c *checker) jumps() {
 				c.Fault(field, "forms a loop: "+strings.Join(chain, ", "), "a chain of hosts that begins with one that is reached directly")
 				break
 			}
-			if len(chain) > len(c.inv.Hosts) { // a circle of others
+			if len(chain) > len(c.inv.Hosts) { // a loop without h, which is reported at the hosts in the loop
 				break
 			}
 			next = c.inv.Hosts[j].SSH.Jump

@@ -6,12 +6,13 @@ import (
 	"slices"
 )
 
+// site runs the checks of one site. With MeshNode, fillMembers generates the prefixes and gateways, so they need no check.
 func (c *checker) site(s *Site, field string) {
 	c.geography(field)
 	c.tenantAccess(s, field)
 	c.nextHop(s, field)
 	if s.Mesh == MeshNode {
-		c.attachment(s, field)
+		c.openVPN(s, field)
 		return
 	}
 	c.atLeastOne(field+".prefixes", len(s.Prefixes), "at least one prefix")
@@ -22,26 +23,29 @@ func (c *checker) site(s *Site, field string) {
 			c.gateway(s, g, f)
 		}
 	}
-	c.attachment(s, field)
-	if s.Mesh == MeshMeshd && len(c.inv.Sites) > 1 && len(s.Gateways) == 0 && !c.Broken(field+".gateways") && !c.Broken(field+".mesh") {
+	c.openVPN(s, field)
+	needsGateway := s.Mesh == MeshMeshd && len(c.inv.Sites) > 1
+	if needsGateway && len(s.Gateways) == 0 && !c.Broken(field+".gateways") && !c.Broken(field+".mesh") {
 		c.Fault(field, fmt.Sprintf("site %s has no gateways, and its mesh is meshd", s.Name), "\"gateways:\" with a host of role gateway, or mesh: node, openvpn or none")
 	}
 }
 
-// nextHop checks that the nodes of a site with several gateways do not depend on one of these gateways.
+// nextHop checks a site's next hop. Without a next hop, it warns if the site has several gateways, because the nodes
+// then depend on the first gateway. site is the path of the site in the file.
 func (c *checker) nextHop(s *Site, site string) {
 	const want = "the gateways' virtual address, or a router that learns its routes from them"
-	field, pods := site+".nextHop", c.inv.Cluster.PodSupernet.Addr()
+	field := site + ".nextHop"
 	hasNodes := slices.ContainsFunc(c.inv.Hosts, func(h Host) bool { return h.Site == s.Name && h.IsNode() })
 	switch {
-	case c.Broken(field) || c.Broken(site+".mesh") || c.Broken(site+".prefixes") || c.Broken("cluster.podSupernet"):
+	case c.Broken(field) || c.Broken(site+".mesh") || c.Broken(site+".prefixes") || c.Broken("cluster.podSupernet"): // already reported
 	case !s.NextHop.IsValid():
-		if s.Mesh == MeshMeshd && len(s.Gateways) > 1 && hasNodes && !c.Broken(site+".gateways") && s.Gateways[0] != s.Gateways[1] {
+		hasSeveralGateways := len(s.Gateways) > 1 && s.Gateways[0] != s.Gateways[1]
+		if s.Mesh == MeshMeshd && hasSeveralGateways && hasNodes && !c.Broken(site+".gateways") {
 			c.Warn(site, fmt.Sprintf("the nodes of site %s route through %s, and lose the other sites when it fails", s.Name, s.Gateways[0]), "\"nextHop:\" with "+want)
 		}
 	case s.Mesh != MeshMeshd:
 		c.Fault(field, "is for sites with mesh: meshd", "mesh: meshd, or no nextHop")
-	case s.NextHop.Is4() != pods.Is4() || s.SecondNextHop.IsValid() != c.inv.dual() || s.SecondNextHop.IsValid() && s.SecondNextHop.Is4() == pods.Is4():
+	case !c.nextHopFamiliesMatch(s):
 		c.Fault(field, "does not have the address families of podSupernet", "one address for each family, in the same order")
 	default:
 		for _, a := range []netip.Addr{s.NextHop, s.SecondNextHop} {
@@ -57,21 +61,38 @@ func (c *checker) nextHop(s *Site, site string) {
 	}
 }
 
+// nextHopFamiliesMatch reports whether a site has one next hop for each address family of the pods, in the same order.
+func (c *checker) nextHopFamiliesMatch(s *Site) bool {
+	podsAre4 := c.inv.Cluster.PodSupernet.Addr().Is4()
+	if s.NextHop.Is4() != podsAre4 {
+		return false
+	}
+	if !c.inv.isDualStack() {
+		return !s.SecondNextHop.IsValid()
+	}
+	return s.SecondNextHop.IsValid() && s.SecondNextHop.Is4() != podsAre4
+}
+
 // tenantAccess checks that a site opens only its own LANs to tenants.
 func (c *checker) tenantAccess(s *Site, field string) {
 	if (len(s.TenantPrefixes) > 0 || s.TenantInternet) && !c.inv.Cluster.Testbed && !c.Broken("cluster.testbed") {
 		c.Warn(field, fmt.Sprintf("site %s has settings for tenants, and the cluster has no test bed", s.Name), "testbed: true under cluster")
 	}
 	for i, p := range s.TenantPrefixes {
-		inside := func(lan netip.Prefix) bool { return !lan.IsValid() || lan.Bits() <= p.Bits() && lan.Contains(p.Addr()) }
+		inside := func(lan netip.Prefix) bool {
+			if !lan.IsValid() {
+				return true // a prefix that could not be parsed may contain p
+			}
+			return lan.Bits() <= p.Bits() && lan.Contains(p.Addr())
+		}
 		if p.IsValid() && !slices.ContainsFunc(s.Prefixes, inside) && !c.Broken(field+".prefixes") {
 			c.Fault(fmt.Sprintf("%s.tenantPrefixes[%d]", field, i), fmt.Sprintf("%s is in no prefix of site %s", p, s.Name), "a part of the site's own prefixes")
 		}
 	}
 }
 
-// attachment checks how the router of a site is attached.
-func (c *checker) attachment(s *Site, field string) {
+// openVPN checks the keys via and router. A site with MeshOpenVPN needs both and has no gateways; other sites have neither key.
+func (c *checker) openVPN(s *Site, field string) {
 	if c.Broken(field + ".mesh") {
 		return
 	}
@@ -94,21 +115,23 @@ func (c *checker) attachment(s *Site, field string) {
 	c.router(s, field+".router")
 }
 
+// via checks that the router of a site is attached to a meshd gateway. A name that is not in the inventory causes only
+// a warning, because the mesh may have further gateways.
 func (c *checker) via(s *Site, field string) {
 	i, ok := c.hosts[s.Via]
 	switch {
-	case s.Via == "" || c.Broken(field):
+	case s.Via == "" || c.Broken(field): // already reported
 	case !ok:
 		if !c.Wrong("hosts") {
 			c.Warn(field, fmt.Sprintf("there is no host %s: its manual steps are printed but not checked", s.Via), c.suggest(s.Via, c.meshGateways(), "a host of role gateway"))
 		}
-	case c.Broken(fmt.Sprintf("hosts[%d]", i)):
+	case c.Broken(fmt.Sprintf("hosts[%d]", i)): // already reported at that host
 	case !slices.Contains(c.meshGateways(), s.Via):
 		c.Fault(field, fmt.Sprintf("%s is not a gateway of a site with mesh: meshd (line %d)", s.Via, c.inv.Hosts[i].Line), c.suggest(s.Via, c.meshGateways(), "a host of role gateway"))
 	}
 }
 
-// meshGateways are the names of the gateways with meshd, in order.
+// meshGateways returns the sorted names of the gateways of all sites with MeshMeshd.
 func (c *checker) meshGateways() []string {
 	var names []string
 	for _, s := range c.inv.Sites {
@@ -120,6 +143,7 @@ func (c *checker) meshGateways() []string {
 	return slices.Compact(names)
 }
 
+// router checks that the OpenVPN router of a site has an address in a LAN of the site, and that no host has that address.
 func (c *checker) router(s *Site, field string) {
 	a := s.Router.Address
 	if c.Broken(field) {
@@ -136,15 +160,16 @@ func (c *checker) router(s *Site, field string) {
 	}
 }
 
+// gateway checks that an entry in a site's list of gateways names a host of that site with the role Gateway.
 func (c *checker) gateway(s *Site, name, field string) {
 	i, ok := c.hosts[name]
 	if !ok {
-		c.noHost(name, field)
+		c.unknownHost(name, field)
 		return
 	}
 	h := &c.inv.Hosts[i]
 	switch {
-	case c.Broken(fmt.Sprintf("hosts[%d]", i)):
+	case c.Broken(fmt.Sprintf("hosts[%d]", i)): // already reported at that host
 	case !h.Is(Gateway):
 		c.Fault(field, fmt.Sprintf("%s does not have the role gateway (line %d)", name, h.Line), "roles: [gateway] at that host")
 	case h.Site != s.Name:

@@ -5,33 +5,31 @@ import (
 	"net/netip"
 )
 
-// The versions of Kubernetes 1 that are supported.
+// MinMinor and MaxMinor are the oldest and the newest minor version of Kubernetes 1 that kubeinit supports.
 const (
 	MinMinor = 34
 	MaxMinor = 37
 )
 
-// What is not written in a file.
+// These are the defaults of keys that the file omits.
 const (
 	DefaultVersion   = "1.37"
 	DefaultDNSDomain = "cluster.local" // kubeadm's
 	DefaultSSHPort   = 22
 	DefaultUser      = "root"
-	DefaultTunnel    = "vtun0" // the first that VyOS makes
+	DefaultTunnel    = "vtun0" // the first OpenVPN interface of VyOS
 )
 
-// DefaultPodSupernet has room for 16 sites of 64 nodes each. It is a /14 and no
-// wider one, because whatever it covers cannot be reached as a LAN from a pod.
-// It lies apart from the usual choices of others: 10.0.0.0/16, 10.96.0.0/12 of
-// kubeadm's services, 10.244.0.0/16 of flannel, 10.42.0.0/15 of k3s.
+// DefaultPodSupernet has room for 16 sites of 64 nodes each. It is no wider than a /14, because pods cannot reach a
+// LAN that the supernet covers. It avoids the common ranges 10.0.0.0/16, 10.96.0.0/12 (kubeadm's services),
+// 10.244.0.0/16 (flannel) and 10.42.0.0/15 (k3s).
 func DefaultPodSupernet() netip.Prefix { return netip.MustParsePrefix("10.128.0.0/14") }
 
-// DefaultServiceSubnet lies in the prefix that kubeadm takes, and is as wide as
-// the addresses of 65 thousand services.
+// DefaultServiceSubnet is a part of kubeadm's default range, and has room for 65 thousand services.
 func DefaultServiceSubnet() netip.Prefix { return netip.MustParsePrefix("10.96.0.0/16") }
 
-// fill puts defaults where the file has nothing.
-func fill(inv *Inventory) {
+// fillDefaults sets the values that the file omits.
+func fillDefaults(inv *Inventory) {
 	c := &inv.Cluster
 	c.Version = cmp.Or(c.Version, DefaultVersion)
 	c.Endpoint = cmp.Or(c.Endpoint, EndpointProxy)

@@ -58,6 +58,7 @@ func (c *Cluster) ExternalName() string {
 	return ""
 }
 
+// exposure reads cluster.expose. The result is never nil, so that an empty list differs from a missing key.
 func (p *parser) exposure(n *yaml.Node, field string) Exposure {
 	exposed := Exposure{}
 	seen := map[string]string{}
@@ -71,7 +72,7 @@ func (p *parser) exposure(n *yaml.Node, field string) Exposure {
 	return exposed
 }
 
-// exposure warns of a key that closes no port.
+// exposure warns if cluster.expose is set but has no effect, because no host is a member of the mesh.
 func (c *checker) exposure() {
 	if c.inv.Cluster.Expose != nil && len(c.inv.Members()) == 0 {
 		c.Warn("cluster.expose", "no site has mesh: node, and nodes behind a gateway always answer in their LAN", "no expose")

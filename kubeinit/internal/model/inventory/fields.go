@@ -41,6 +41,8 @@ var (
 	noProxyForm   = regexp.MustCompile(`^[A-Za-z0-9.:/-]+$`)
 )
 
+// inventory reads the top level of the file. Like the other methods in this file, it lists the keys of one mapping
+// together with their readers. A reader gets the YAML node n of the value, and the path f of the field for faults.
 func (p *parser) inventory(inv *Inventory, root *yaml.Node) {
 	p.Mapping(root, "", "",
 		yamldoc.Required("cluster", "\"cluster:\" with at least a name", func(n *yaml.Node, f string) { p.cluster(n, f, &inv.Cluster) }),
@@ -102,10 +104,10 @@ func (p *parser) cluster(n *yaml.Node, field string, c *Cluster) {
 		yamldoc.Optional("apiServer", p.options(apiServerOptions, &c.APIServer)),
 		yamldoc.Optional("kubelet", p.options(kubeletOptions, &c.Kubelet)),
 	)
-	p.optionsFit(c, field)
+	p.checkOptions(c, field)
 }
 
-// backup fills in the defaults.
+// backup reads cluster.backup, and fills in its defaults.
 func (p *parser) backup(n *yaml.Node, field string) *Backup {
 	b := &Backup{Every: 24 * time.Hour, Keep: 14, Directory: "/var/backups/kubeinit"}
 	p.Mapping(n, field, "\"recipients:\" below it",
@@ -187,10 +189,11 @@ func (p *parser) site(n *yaml.Node, field string) (s Site) {
 			)
 		}),
 	)
+	// Whether the key prefixes is required depends on the key mesh.
 	switch {
-	case p.Written(field+".prefixes") || s.Mesh == MeshNode || n.Kind != yaml.MappingNode:
+	case p.Written(field+".prefixes") || s.Mesh == MeshNode || n.Kind != yaml.MappingNode: // present, not needed, or already reported
 	case p.Broken(field + ".mesh"):
-		p.Distrust(field + ".prefixes") // who knows whether it needs any
+		p.Distrust(field + ".prefixes") // the site may not need prefixes, so later checks must skip them
 	default:
 		p.Missing(field, "prefixes", "the prefixes of its LANs, such as [192.168.10.0/24]")
 	}

@@ -40,7 +40,8 @@ func (g Geography) Labels() map[string]string {
 	return labels
 }
 
-// withHemisphere rounds to six decimals, so that the value fits a label.
+// withHemisphere formats a coordinate with a letter in place of the sign, such as "n47.38". It rounds to six decimals,
+// so that the value fits a label.
 func withHemisphere(degrees float64, positive, negative string) string {
 	digits := strconv.FormatFloat(math.Round(math.Abs(degrees)*1e6)/1e6, 'f', -1, 64)
 	if degrees < 0 {
@@ -58,6 +59,7 @@ func (p *parser) country(out *string) yamldoc.Read {
 	})
 }
 
+// degrees reads a coordinate from -most to most.
 func (p *parser) degrees(out **float64, most float64, want string) yamldoc.Read {
 	return yamldoc.Parsed(&p.Reader, out, want, func(text string) (*float64, error) {
 		v, err := strconv.ParseFloat(text, 64)
@@ -68,6 +70,7 @@ func (p *parser) degrees(out **float64, most float64, want string) yamldoc.Read 
 	})
 }
 
+// geography checks that a site has both coordinates or neither.
 func (c *checker) geography(field string) {
 	switch latitude, longitude := c.Written(field+".latitude"), c.Written(field+".longitude"); {
 	case latitude && !longitude:

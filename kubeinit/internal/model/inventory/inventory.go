@@ -1,9 +1,8 @@
-// Package inventory is the YAML file in which a person describes a cluster:
-// sites, hosts and what the cluster shall be.
+// Package inventory reads the YAML file in which an operator describes a cluster: its sites, hosts and settings.
 //
-// Parse reads a file and checks it as a whole. Every fault is found at once,
-// and each names its line, its field, what is wrong and what would be right.
-// testdata/reference.yaml is a file with all of it explained.
+// Parse works in three stages. The parser reads and validates each value by itself, fillDefaults adds the defaults, and
+// the checker validates the relations between the values. Parse reports all faults at once. Each fault names its line,
+// its field, what is wrong and what would be right. testdata/reference.yaml explains every key.
 package inventory
 
 import (
@@ -21,11 +20,11 @@ type Inventory struct {
 	Cluster Cluster
 	Sites   []Site // in the order of the file
 	Hosts   []Host // in the order of the file
-	// Warnings are what is allowed and still worth a second thought, by line.
+	// Warnings are the settings that are valid but inadvisable, ordered by line.
 	Warnings Faults `json:"-"`
 }
 
-// Cluster is what the cluster shall be.
+// Cluster holds the settings of the whole cluster.
 type Cluster struct {
 	// Name is a DNS label. The API's endpoint is api.<name>.
 	Name string
@@ -42,16 +41,16 @@ type Cluster struct {
 	// /24 in IPv4 and a /64 in IPv6.
 	PodSupernet   netip.Prefix
 	ServiceSubnet netip.Prefix
-	// SecondPods and SecondServices are the same in the other family of addresses, for
-	// clusters with both; see Second.
+	// SecondPods and SecondServices are PodSupernet and ServiceSubnet in the second address family of a dual-stack
+	// cluster; see Inventory.Second.
 	SecondPods     netip.Prefix `json:",omitzero"`
 	SecondServices netip.Prefix `json:",omitzero"`
 	DNSDomain      string
 	// Source says where packages come from; Bundle is the file for SourceBundle.
 	Source Source
 	Bundle string
-	// PackageRepository is the base URL of the Kubernetes package repositories that kubeinit
-	// sets up; empty if the hosts have theirs.
+	// PackageRepository is the base URL of the Kubernetes package repositories that kubeinit sets up. It is empty if the
+	// hosts already have such repositories.
 	PackageRepository string `json:",omitzero"`
 	// ImageRepository is empty for kubeadm's default.
 	ImageRepository string
@@ -61,15 +60,15 @@ type Cluster struct {
 	// AllowCgroupV1 makes hosts with cgroup v1 acceptable.
 	AllowCgroupV1 bool
 	KubeProxy     KubeProxy
-	// WorkerLatency makes the cluster more patient with workers: empty,
-	// "medium" or "low".
+	// WorkerLatency selects a profile of timeouts for workers: "default", or "medium" or "low", with which the cluster
+	// waits longer for an unresponsive worker. It may be empty.
 	WorkerLatency string
-	// APIServer are flags of kube-apiserver, and Kubelet fields of the configuration of
-	// all kubelets. Nil leaves what is there alone.
+	// APIServer holds flags of kube-apiserver, and Kubelet holds fields of the configuration of all kubelets. Nil leaves
+	// the cluster's current options unchanged.
 	APIServer, Kubelet Options
-	// NetworkPolicy has NetworkPolicies enforced on the pod network of CNIRoutes.
+	// NetworkPolicy enables the enforcement of NetworkPolicies on the pod network of CNIRoutes.
 	NetworkPolicy bool
-	// EncryptSecrets has API servers encrypt Secrets before etcd gets them.
+	// EncryptSecrets makes the API servers encrypt Secrets before they store them in etcd.
 	EncryptSecrets bool
 	// Testbed installs the Planet resource and the isolation of tenants.
 	Testbed bool `json:",omitzero"`
@@ -129,7 +128,7 @@ type Containerd struct {
 
 // The modes of the pod network.
 const (
-	CNIRoutes   = "routes"   // ours: plain routes, no second encapsulation
+	CNIRoutes   = "routes"   // kubeinit's own pod network: plain routes, no second encapsulation
 	CNINone     = "none"     // the user installs a CNI plug-in
 	CNIManifest = "manifest" // a file that is applied
 )
@@ -142,10 +141,10 @@ type CNI struct {
 	Manifest string
 }
 
-// Etcd are settings of etcd. Zero durations mean: from measured round trips.
+// Etcd holds the settings of etcd. A timer that is 0 is derived from the measured round-trip times.
 type Etcd struct {
 	Heartbeat, Election time.Duration // whole milliseconds
-	// AcceptSlow accepts round trips that etcd should not be stretched over.
+	// AcceptSlow accepts control planes whose round-trip times are too high for etcd.
 	AcceptSlow bool
 	// Quota is the size in bytes at which a database refuses writes; 0 leaves the quota unchanged.
 	Quota int64 `json:",omitzero"`
@@ -164,12 +163,12 @@ type KubeProxy struct {
 	ConntrackMaxPerCore, ConntrackMin *int
 }
 
-// What joins a site to the others.
+// The values of Site.Mesh, which say what connects a site to the other sites.
 const (
-	MeshMeshd   = "meshd"   // gateways of ours
+	MeshMeshd   = "meshd"   // gateways that run meshd
 	MeshNode    = "node"    // no gateway: each host is a member of the mesh
-	MeshOpenVPN = "openvpn" // a router that is attached to a gateway of ours
-	MeshNone    = "none"    // something else
+	MeshOpenVPN = "openvpn" // an OpenVPN router that is attached to a meshd gateway
+	MeshNone    = "none"    // a network that kubeinit does not manage
 )
 
 // Site is a place with LANs of its own.
@@ -179,10 +178,9 @@ type Site struct {
 	// are the name of the site.
 	Region, Zone string
 	Geography    Geography `json:",omitzero"` // becomes labels too
-	// Prefixes are the LANs; with MeshNode the addresses of the hosts, which only the
-	// mesh knows.
+	// Prefixes are the site's LANs. With MeshNode they are the hosts' addresses, which exist only in the mesh.
 	Prefixes []netip.Prefix
-	// PodBlock is chosen if it is the zero Prefix.
+	// PodBlock is the site's part of the pod supernet. If it is the zero Prefix, kubeinit chooses a block.
 	PodBlock    netip.Prefix
 	SecondBlock netip.Prefix `json:",omitzero"` // in the other family
 	// Gateways are hosts with the role gateway; with MeshNode all hosts of the site.
@@ -231,7 +229,7 @@ type Host struct {
 	Name   string // a DNS label; the name of the Node as well
 	Site   string
 	NodeIP netip.Addr
-	// SecondIP is the one of the other family, in clusters with both.
+	// SecondIP is the host's address in the second address family of a dual-stack cluster.
 	SecondIP netip.Addr `json:",omitzero"`
 	Roles    []Role
 	SSH      SSH
@@ -273,6 +271,7 @@ func (i *Inventory) Site(name string) *Site {
 	return find(i.Sites, func(s *Site) bool { return s.Name == name })
 }
 
+// find returns a pointer to the first element of list that satisfies is, or nil.
 func find[T any](list []T, is func(*T) bool) *T {
 	for n := range list {
 		if is(&list[n]) {

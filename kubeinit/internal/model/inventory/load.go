@@ -7,8 +7,8 @@ import (
 	"github.com/planetmesh/planetmesh/internal/text/plaintext"
 )
 
-// Load reads and checks the inventory in a file, and not more of the file than
-// an inventory can have. The error is a Faults if the file could be read.
+// Load reads and checks the inventory in a file. It refuses a file of more than MaxSize bytes without reading all of
+// the file. The error is a Faults if the file could be read.
 func Load(file string) (*Inventory, error) {
 	text, err := plaintext.ReadFile(file, MaxSize)
 	if _, ok := errors.AsType[*plaintext.SizeError](err); ok {

@@ -6,8 +6,8 @@ import (
 	"slices"
 )
 
-// fillMembers says of sites without gateways that each of their hosts is one: of
-// itself alone, with its own address.
+// fillMembers generates Gateways and Prefixes for each site with MeshNode. Every host of such a site is its own
+// gateway, and its nodeIP is a prefix of one address.
 func (i *Inventory) fillMembers() {
 	for n := range i.Sites {
 		s := &i.Sites[n]
@@ -55,13 +55,14 @@ func (c *checker) members() {
 			c.Fault(field+".roles", fmt.Sprintf("site %s has mesh: node, and no gateway: %s is a member of the mesh without that role", h.Site, h.Name), "the other roles")
 		}
 		if h.SSH.Address == h.NodeIP.String() && !c.Broken(field+".ssh") && !c.Broken(field+".nodeIP") {
-			c.Fault(c.written(field+".ssh.address", field), fmt.Sprintf("%s gets %s from the mesh, but must be reachable before it joins", h.Name, h.NodeIP),
+			c.Fault(c.writtenOr(field+".ssh.address", field),
+				fmt.Sprintf("%s gets %s from the mesh, but must be reachable before it joins", h.Name, h.NodeIP),
 				"\"ssh: {address: ADDRESS}\" with an address that it already has; nodeIP can be any unused address")
 		}
 	}
 }
 
-// memberAddresses are those of hosts that are members of the mesh themselves.
+// memberAddresses returns the nodeIP of each host that is itself a member of the mesh, as a prefix of one address.
 func (c *checker) memberAddresses() []network {
 	var all []network
 	for _, h := range c.inv.Members() {

@@ -18,22 +18,22 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/semver"
 )
 
-// Options are settings of a part of Kubernetes by the names that it has for them: flags
-// of kube-apiserver, or fields of KubeletConfiguration. Values are strings, whole numbers,
-// booleans, lists of strings, and mappings of strings to strings.
+// Options are settings of a Kubernetes component under the component's own names: flags of kube-apiserver, or fields
+// of KubeletConfiguration. Values are strings, whole numbers, booleans, lists of strings, and mappings of strings to
+// strings.
 type Options map[string]any
 
-// kind says what the value of an option looks like.
-type kind struct {
-	want string
-	read func(n *yaml.Node) (any, bool)
+// valueKind is the type of an option's value.
+type valueKind struct {
+	want string                         // describes a valid value, for faults and for the JSON schema
+	read func(n *yaml.Node) (any, bool) // returns the value, and whether it is valid
 }
 
-// option is a setting that users may choose.
+// option is a setting that the inventory may contain. The tables apiServerOptions and kubeletOptions list all of them.
 type option struct {
 	name string
-	kind kind
-	// since is the minor version that brought it, if that is younger than MinMinor.
+	kind valueKind
+	// since is the minor version of Kubernetes that introduced the option; 0 if MinMinor already has the option.
 	since int
 }
 
@@ -46,9 +46,9 @@ var (
 	httpsForm     = regexp.MustCompile(`^https://[^\s/]+(/\S*)?$`)
 )
 
-// scalarOf is a kind of single values.
-func scalarOf(want string, read func(text string) (any, bool)) kind {
-	return kind{want, func(n *yaml.Node) (any, bool) {
+// scalarOf returns the kind of a YAML scalar whose text read converts and validates.
+func scalarOf(want string, read func(text string) (any, bool)) valueKind {
+	return valueKind{want, func(n *yaml.Node) (any, bool) {
 		if n.Kind != yaml.ScalarNode || yamldoc.IsNull(n) {
 			return nil, false
 		}
@@ -56,11 +56,13 @@ func scalarOf(want string, read func(text string) (any, bool)) kind {
 	}}
 }
 
-func formed(want string, form *regexp.Regexp) kind {
+// stringMatching returns the kind of a string that matches form.
+func stringMatching(want string, form *regexp.Regexp) valueKind {
 	return scalarOf(want, func(text string) (any, bool) { return text, form.MatchString(text) })
 }
 
-func wholes(want string, form *regexp.Regexp) kind {
+// intMatching returns the kind of an integer whose text matches form.
+func intMatching(want string, form *regexp.Regexp) valueKind {
 	return scalarOf(want, func(text string) (any, bool) {
 		n, err := strconv.Atoi(text)
 		return n, err == nil && form.MatchString(text)
@@ -77,17 +79,18 @@ func kubernetesDuration(text string) (string, bool) {
 	return text, err == nil && d >= 0
 }
 
+// matching returns a reader for mapOf that accepts the values which match form.
 func matching(form *regexp.Regexp) func(text string) (string, bool) {
 	return func(text string) (string, bool) { return text, form.MatchString(text) }
 }
 
-func oneOf(words ...string) kind {
+func oneOf(words ...string) valueKind {
 	return scalarOf(strings.Join(words, " or "), func(text string) (any, bool) { return text, slices.Contains(words, text) })
 }
 
-// mapOf is a mapping whose keys are known, with values of one form.
-func mapOf(want string, read func(text string) (string, bool), keys ...string) kind {
-	return kind{"a mapping of " + strings.Join(keys, ", ") + " to " + want, func(n *yaml.Node) (any, bool) {
+// mapOf returns the kind of a non-empty mapping. Each key must be one of keys, and read must accept each value.
+func mapOf(want string, read func(text string) (string, bool), keys ...string) valueKind {
+	return valueKind{"a mapping of " + strings.Join(keys, ", ") + " to " + want, func(n *yaml.Node) (any, bool) {
 		out := map[string]string{}
 		if n.Kind != yaml.MappingNode || len(n.Content) == 0 {
 			return nil, false
@@ -104,18 +107,19 @@ func mapOf(want string, read func(text string) (string, bool), keys ...string) k
 	}}
 }
 
+// These are the kinds that the tables of options use.
 var (
-	words   = formed("a single-line string", plainForm)
-	https   = formed("a URL that begins with https://", httpsForm)
-	count   = wholes("a whole number", numberForm)
-	percent = wholes("a whole number from 0 to 100", percentForm)
-	span    = scalarOf("a duration with its unit, such as 10m", func(text string) (any, bool) { return kubernetesDuration(text) })
-	amount  = formed("a quantity, such as 50Mi", quantityForm)
-	onOff   = scalarOf("true or false", func(text string) (any, bool) { return text == "true", text == "true" || text == "false" })
-	// files are read where kubeinit runs, and lie on every control plane.
-	files = scalarOf("the path of a local file", func(text string) (any, bool) { return text, plainForm.MatchString(text) })
-	// texts are several values, of which there may be one.
-	texts = kind{"a list of strings", func(n *yaml.Node) (any, bool) {
+	stringKind   = stringMatching("a single-line string", plainForm)
+	urlKind      = stringMatching("a URL that begins with https://", httpsForm)
+	intKind      = intMatching("a whole number", numberForm)
+	percentKind  = intMatching("a whole number from 0 to 100", percentForm)
+	durationKind = scalarOf("a duration with its unit, such as 10m", func(text string) (any, bool) { return kubernetesDuration(text) })
+	quantityKind = stringMatching("a quantity, such as 50Mi", quantityForm)
+	boolKind     = scalarOf("true or false", func(text string) (any, bool) { return text == "true", text == "true" || text == "false" })
+	// fileKind is a file that kubeinit reads on the workstation and copies to every control plane.
+	fileKind = scalarOf("the path of a local file", func(text string) (any, bool) { return text, plainForm.MatchString(text) })
+	// stringListKind is a list of strings. A single string counts as a list of one.
+	stringListKind = valueKind{"a list of strings", func(n *yaml.Node) (any, bool) {
 		all := n.Content
 		if n.Kind == yaml.ScalarNode && !yamldoc.IsNull(n) {
 			all = []*yaml.Node{n}
@@ -129,52 +133,96 @@ var (
 		}
 		return out, n.Kind != yaml.MappingNode && len(out) > 0
 	}}
-	reserved   = mapOf("quantities", matching(quantityForm), "cpu", "memory", "ephemeral-storage", "pid")
-	signals    = []string{"memory.available", "nodefs.available", "nodefs.inodesFree", "imagefs.available", "imagefs.inodesFree", "containerfs.available", "containerfs.inodesFree", "pid.available"}
-	thresholds = mapOf("quantities or percentages", matching(thresholdForm), signals...)
-	spans      = mapOf("durations", kubernetesDuration, signals...)
+	resourcesKind   = mapOf("quantities", matching(quantityForm), "cpu", "memory", "ephemeral-storage", "pid")
+	evictionSignals = []string{
+		"memory.available", "nodefs.available", "nodefs.inodesFree", "imagefs.available", "imagefs.inodesFree",
+		"containerfs.available", "containerfs.inodesFree", "pid.available",
+	}
+	thresholdsKind   = mapOf("quantities or percentages", matching(thresholdForm), evictionSignals...)
+	gracePeriodsKind = mapOf("durations", kubernetesDuration, evictionSignals...)
 )
 
 // apiServerOptions are flags of kube-apiserver (k8s.io/apiserver/pkg/server/options and pkg/kubeapiserver/options)
 // that neither kubeadm nor other inventory keys set. They are the same from 1.34 to 1.37, but for those with a
 // version.
 var apiServerOptions = []option{
-	{name: "oidc-issuer-url", kind: https}, {name: "oidc-client-id", kind: words}, {name: "oidc-ca-file", kind: files},
-	{name: "oidc-username-claim", kind: words}, {name: "oidc-username-prefix", kind: words}, {name: "oidc-groups-claim", kind: words},
-	{name: "oidc-groups-prefix", kind: words}, {name: "oidc-required-claim", kind: texts}, {name: "oidc-signing-algs", kind: words},
-	{name: "authentication-config", kind: files}, {name: "authentication-token-webhook-config-file", kind: files},
-	{name: "audit-policy-file", kind: files}, {name: "audit-log-maxage", kind: count}, {name: "audit-log-maxbackup", kind: count},
-	{name: "audit-log-maxsize", kind: count}, {name: "audit-log-format", kind: oneOf("json", "legacy")}, {name: "audit-log-compress", kind: onOff},
-	{name: "audit-webhook-config-file", kind: files},
-	{name: "admission-control-config-file", kind: files}, {name: "enable-admission-plugins", kind: words}, {name: "disable-admission-plugins", kind: words},
-	{name: "event-ttl", kind: span}, {name: "request-timeout", kind: span}, {name: "goaway-chance", kind: words},
-	{name: "max-requests-inflight", kind: count}, {name: "max-mutating-requests-inflight", kind: count},
-	{name: "service-node-port-range", kind: words}, {name: "service-account-max-token-expiration", kind: span},
-	{name: "tls-min-version", kind: oneOf("VersionTLS12", "VersionTLS13")}, {name: "tls-cipher-suites", kind: words}, {name: "tls-curve-preferences", kind: words, since: 36},
-	{name: "feature-gates", kind: words}, {name: "runtime-config", kind: words}, {name: "profiling", kind: onOff},
+	{name: "oidc-issuer-url", kind: urlKind},
+	{name: "oidc-client-id", kind: stringKind},
+	{name: "oidc-ca-file", kind: fileKind},
+	{name: "oidc-username-claim", kind: stringKind},
+	{name: "oidc-username-prefix", kind: stringKind},
+	{name: "oidc-groups-claim", kind: stringKind},
+	{name: "oidc-groups-prefix", kind: stringKind},
+	{name: "oidc-required-claim", kind: stringListKind},
+	{name: "oidc-signing-algs", kind: stringKind},
+	{name: "authentication-config", kind: fileKind},
+	{name: "authentication-token-webhook-config-file", kind: fileKind},
+	{name: "audit-policy-file", kind: fileKind},
+	{name: "audit-log-maxage", kind: intKind},
+	{name: "audit-log-maxbackup", kind: intKind},
+	{name: "audit-log-maxsize", kind: intKind},
+	{name: "audit-log-format", kind: oneOf("json", "legacy")},
+	{name: "audit-log-compress", kind: boolKind},
+	{name: "audit-webhook-config-file", kind: fileKind},
+	{name: "admission-control-config-file", kind: fileKind},
+	{name: "enable-admission-plugins", kind: stringKind},
+	{name: "disable-admission-plugins", kind: stringKind},
+	{name: "event-ttl", kind: durationKind},
+	{name: "request-timeout", kind: durationKind},
+	{name: "goaway-chance", kind: stringKind},
+	{name: "max-requests-inflight", kind: intKind},
+	{name: "max-mutating-requests-inflight", kind: intKind},
+	{name: "service-node-port-range", kind: stringKind},
+	{name: "service-account-max-token-expiration", kind: durationKind},
+	{name: "tls-min-version", kind: oneOf("VersionTLS12", "VersionTLS13")},
+	{name: "tls-cipher-suites", kind: stringKind},
+	{name: "tls-curve-preferences", kind: stringKind, since: 36},
+	{name: "feature-gates", kind: stringKind},
+	{name: "runtime-config", kind: stringKind},
+	{name: "profiling", kind: boolKind},
 }
 
 // kubeletOptions are fields of KubeletConfiguration (k8s.io/kubelet/config/v1beta1) that a
 // node takes over by a restart of its kubelet, with its pods running on.
 var kubeletOptions = []option{
-	{name: "maxPods", kind: count}, {name: "podsPerCore", kind: count}, {name: "podPidsLimit", kind: count},
-	{name: "evictionHard", kind: thresholds}, {name: "evictionSoft", kind: thresholds}, {name: "evictionSoftGracePeriod", kind: spans},
-	{name: "evictionMinimumReclaim", kind: thresholds}, {name: "evictionMaxPodGracePeriod", kind: count}, {name: "evictionPressureTransitionPeriod", kind: span},
-	{name: "mergeDefaultEvictionSettings", kind: onOff},
-	{name: "systemReserved", kind: reserved}, {name: "kubeReserved", kind: reserved},
-	{name: "imageGCHighThresholdPercent", kind: percent}, {name: "imageGCLowThresholdPercent", kind: percent},
-	{name: "imageMinimumGCAge", kind: span}, {name: "imageMaximumGCAge", kind: span},
-	{name: "containerLogMaxSize", kind: amount}, {name: "containerLogMaxFiles", kind: count},
-	{name: "serializeImagePulls", kind: onOff}, {name: "maxParallelImagePulls", kind: count}, {name: "registryPullQPS", kind: count}, {name: "registryBurst", kind: count},
-	{name: "shutdownGracePeriod", kind: span}, {name: "shutdownGracePeriodCriticalPods", kind: span},
-	{name: "allowedUnsafeSysctls", kind: texts}, {name: "protectKernelDefaults", kind: onOff}, {name: "seccompDefault", kind: onOff},
-	{name: "eventRecordQPS", kind: count}, {name: "eventBurst", kind: count}, {name: "kubeAPIQPS", kind: count}, {name: "kubeAPIBurst", kind: count},
-	{name: "streamingConnectionIdleTimeout", kind: span}, {name: "tlsMinVersion", kind: oneOf("VersionTLS12", "VersionTLS13")},
-	{name: "tlsCurvePreferences", kind: texts, since: 36},
+	{name: "maxPods", kind: intKind},
+	{name: "podsPerCore", kind: intKind},
+	{name: "podPidsLimit", kind: intKind},
+	{name: "evictionHard", kind: thresholdsKind},
+	{name: "evictionSoft", kind: thresholdsKind},
+	{name: "evictionSoftGracePeriod", kind: gracePeriodsKind},
+	{name: "evictionMinimumReclaim", kind: thresholdsKind},
+	{name: "evictionMaxPodGracePeriod", kind: intKind},
+	{name: "evictionPressureTransitionPeriod", kind: durationKind},
+	{name: "mergeDefaultEvictionSettings", kind: boolKind},
+	{name: "systemReserved", kind: resourcesKind},
+	{name: "kubeReserved", kind: resourcesKind},
+	{name: "imageGCHighThresholdPercent", kind: percentKind},
+	{name: "imageGCLowThresholdPercent", kind: percentKind},
+	{name: "imageMinimumGCAge", kind: durationKind},
+	{name: "imageMaximumGCAge", kind: durationKind},
+	{name: "containerLogMaxSize", kind: quantityKind},
+	{name: "containerLogMaxFiles", kind: intKind},
+	{name: "serializeImagePulls", kind: boolKind},
+	{name: "maxParallelImagePulls", kind: intKind},
+	{name: "registryPullQPS", kind: intKind},
+	{name: "registryBurst", kind: intKind},
+	{name: "shutdownGracePeriod", kind: durationKind},
+	{name: "shutdownGracePeriodCriticalPods", kind: durationKind},
+	{name: "allowedUnsafeSysctls", kind: stringListKind},
+	{name: "protectKernelDefaults", kind: boolKind},
+	{name: "seccompDefault", kind: boolKind},
+	{name: "eventRecordQPS", kind: intKind},
+	{name: "eventBurst", kind: intKind},
+	{name: "kubeAPIQPS", kind: intKind},
+	{name: "kubeAPIBurst", kind: intKind},
+	{name: "streamingConnectionIdleTimeout", kind: durationKind},
+	{name: "tlsMinVersion", kind: oneOf("VersionTLS12", "VersionTLS13")},
+	{name: "tlsCurvePreferences", kind: stringListKind, since: 36},
 }
 
-// elsewhere maps settings that users may look for here to the alternative.
-var elsewhere = map[string]string{
+// alternatives maps settings that are not accepted as options to the advice for an operator who tries them.
+var alternatives = map[string]string{
 	"default-not-ready-toleration-seconds": "workerLatency", "default-unreachable-toleration-seconds": "workerLatency",
 	"service-cluster-ip-range": "serviceSubnet", "audit-log-path": "nothing: it is " + AuditLog, "anonymous-auth": "authentication-config with a file that sets it",
 	"encryption-provider-config": "encryptSecrets: true beside apiServer", "authorization-mode": "nothing: kubeadm sets Node,RBAC",
@@ -189,21 +237,21 @@ var elsewhere = map[string]string{
 	"dynamicKubeletConfigDir": "nothing: Kubernetes 1.24 removed it", "nodeLabels": "labels at the host", "registerWithTaints": "taints at the host",
 }
 
-// AuditLog is where API servers write what the audit policy wants, on each control plane.
+// AuditLog is the path of the API server's audit log on each control plane.
 const AuditLog = "/var/log/kubernetes/audit/audit.log"
 
-// APIServerFile says whether an option of an API server is a file that is read here.
+// APIServerFile reports whether the value of an API server option is the path of a file on the workstation.
 func APIServerFile(name string) bool { return isFile(apiServerOptions, name) }
 
+// isFile reports whether the named option has fileKind. It compares the descriptions, because a valueKind is not comparable.
 func isFile(table []option, name string) bool {
-	return slices.ContainsFunc(table, func(o option) bool { return o.name == name && o.kind.want == files.want })
+	return slices.ContainsFunc(table, func(o option) bool { return o.name == name && o.kind.want == fileKind.want })
 }
 
-// APIServerOptions are the names of all flags that Cluster.APIServer may have, and
-// KubeletOptions those of all fields of Cluster.Kubelet.
+// APIServerOptions returns the names of all flags that Cluster.APIServer may have.
 func APIServerOptions() []string { return optionNames(apiServerOptions) }
 
-// KubeletOptions is like APIServerOptions.
+// KubeletOptions returns the names of all fields that Cluster.Kubelet may have.
 func KubeletOptions() []string { return optionNames(kubeletOptions) }
 
 func optionNames(table []option) []string {
@@ -214,8 +262,9 @@ func optionNames(table []option) []string {
 	return out
 }
 
-// options reads a mapping of options. What it returns is never nil: an empty one takes
-// all of them back.
+// options reads a mapping of the options in table. The relative path of a file is resolved against the inventory's
+// directory. The stored Options are never nil: an empty mapping removes all options from the cluster, whereas nil
+// leaves them unchanged.
 func (p *parser) options(table []option, out *Options) yamldoc.Read {
 	return func(n *yaml.Node, field string) {
 		p.Declare(func() *yamldoc.Schema { return optionsSchema(table) })
@@ -231,7 +280,8 @@ func (p *parser) options(table []option, out *Options) yamldoc.Read {
 			p.Place(path, k.Line)
 			at := slices.IndexFunc(table, func(o option) bool { return o.name == k.Value })
 			if at < 0 {
-				want := cmp.Or(elsewhere[k.Value], yamldoc.Nearest(k.Value, optionNames(table), otherWords), "one of "+strings.Join(optionNames(table), ", "))
+				want := cmp.Or(alternatives[k.Value], yamldoc.Nearest(k.Value, optionNames(table), otherWords),
+					"one of "+strings.Join(optionNames(table), ", "))
 				p.Fault(path, "cannot be set here", want)
 				continue
 			}
@@ -251,13 +301,14 @@ func (p *parser) options(table []option, out *Options) yamldoc.Read {
 	}
 }
 
-// nodeAddresses is how many pods can have one in a node's range of IPv4, a /24: its first
-// address, its last one and the bridge's are none.
-const nodeAddresses = 253
+// podsPerNodeRange is the number of pod addresses in a node's IPv4 range, a /24. The first address, the last address and
+// the address of the bridge are not available to pods.
+const podsPerNodeRange = 253
 
-// optionsFit checks options against the version, which may stand below them, and
-// against each other, as their programs would when they start.
-func (p *parser) optionsFit(c *Cluster, field string) {
+// checkOptions checks the options against the version and against each other, as the components would when they start.
+// It also checks the settings that depend on the pod network. It runs after the whole cluster section is read, because
+// the version may follow the options in the file.
+func (p *parser) checkOptions(c *Cluster, field string) {
 	minor := semver.Minor(cmp.Or(c.Version, DefaultVersion))
 	for _, t := range []struct {
 		key     string
@@ -271,21 +322,25 @@ func (p *parser) optionsFit(c *Cluster, field string) {
 			}
 		}
 	}
-	if mode := cmp.Or(c.CNI.Mode, CNIRoutes); c.NetworkPolicy && mode != CNIRoutes {
+	mode := cmp.Or(c.CNI.Mode, CNIRoutes)
+	if c.NetworkPolicy && mode != CNIRoutes {
 		p.Fault(yamldoc.Join(field, "networkPolicy"), "is for cni: routes, and the pod network here is "+mode, "the engine that comes with that pod network, and no networkPolicy")
 	}
-	if mode := cmp.Or(c.CNI.Mode, CNIRoutes); c.Testbed && mode != CNIRoutes {
+	if c.Testbed && mode != CNIRoutes {
 		p.Fault(yamldoc.Join(field, "testbed"), "isolates tenants with cni: routes, and the pod network here is "+mode, "cni: routes, or no testbed")
 	}
-	six := c.PodSupernet.IsValid() && c.PodSupernet.Addr().Is6()
-	if n, _ := c.Kubelet["maxPods"].(int); n > nodeAddresses && !six && cmp.Or(c.CNI.Mode, CNIRoutes) == CNIRoutes {
-		p.Warn(yamldoc.Join(field, "kubelet.maxPods"), fmt.Sprintf("%d pods, and a node has %d addresses for them", n, nodeAddresses), fmt.Sprintf("%d or less", nodeAddresses))
+	isIPv6 := c.PodSupernet.IsValid() && c.PodSupernet.Addr().Is6()
+	if n, _ := c.Kubelet["maxPods"].(int); n > podsPerNodeRange && !isIPv6 && mode == CNIRoutes {
+		p.Warn(yamldoc.Join(field, "kubelet.maxPods"), fmt.Sprintf("%d pods, and a node has %d addresses for them", n, podsPerNodeRange),
+			fmt.Sprintf("%d or less", podsPerNodeRange))
 	}
-	p.apiServerFits(c.APIServer, yamldoc.Join(field, "apiServer"))
-	p.kubeletFits(c.Kubelet, yamldoc.Join(field, "kubelet"))
+	p.checkAPIServerOptions(c.APIServer, yamldoc.Join(field, "apiServer"))
+	p.checkKubeletOptions(c.Kubelet, yamldoc.Join(field, "kubelet"))
 }
 
-func (p *parser) apiServerFits(o Options, field string) {
+// checkAPIServerOptions checks the flags that require or exclude each other, and reports only the first such conflict.
+// It also requires the admission plug-in NodeRestriction.
+func (p *parser) checkAPIServerOptions(o Options, field string) {
 	oidc := func(name string) bool { return strings.HasPrefix(name, "oidc-") }
 	for _, name := range slices.Sorted(maps.Keys(o)) {
 		path := yamldoc.Join(field, name)
@@ -306,7 +361,8 @@ func (p *parser) apiServerFits(o Options, field string) {
 	}
 }
 
-func (p *parser) kubeletFits(o Options, field string) {
+// checkKubeletOptions checks the fields that depend on each other. An omitted field counts with the kubelet's default.
+func (p *parser) checkKubeletOptions(o Options, field string) {
 	number := func(name string, otherwise int) int {
 		if n, ok := o[name].(int); ok {
 			return n

@@ -6,8 +6,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/text/yamldoc"
 )
 
-// MaxSize is the size of the largest inventory in bytes. A host needs about a
-// hundred.
+// MaxSize is the maximum size of an inventory in bytes. One host takes about a hundred bytes.
 const MaxSize = 512 << 10
 
 // Fault is one thing that is wrong in an inventory.
@@ -16,12 +15,13 @@ type Fault = yamldoc.Fault
 // Faults is everything that is wrong in an inventory, by line.
 type Faults = yamldoc.Faults
 
-// parser reads the nodes of a file.
+// parser reads the YAML nodes of a file into an Inventory, and validates each value by itself. It records faults in the
+// Reader's report and continues. A method that takes a pointer and returns a yamldoc.Read builds the reader of one key,
+// which stores the value through that pointer. The parameter want is the text with which a fault says what is expected.
 type parser struct{ yamldoc.Reader }
 
-// Parse reads and checks an inventory. name is what faults call the file, and
-// relative paths in the file begin in its directory; no other file is read. The
-// error is always a Faults.
+// Parse reads and checks an inventory. name is the file's name in faults, and relative paths in the file are resolved
+// against the directory of name. Parse reads no other file. The error is always a Faults.
 func Parse(name string, data []byte) (*Inventory, error) {
 	const want = "\"cluster:\", \"sites:\" and \"hosts:\""
 	p := &parser{yamldoc.Reader{Report: yamldoc.Report{File: name}, Meant: otherWords}}
@@ -30,7 +30,7 @@ func Parse(name string, data []byte) (*Inventory, error) {
 		p.Fault("", fmt.Sprintf("larger than %d bytes", MaxSize), "an inventory of some kilobytes")
 	} else if root := p.Document(data, want); root != nil {
 		p.inventory(inv, root)
-		fill(inv)
+		fillDefaults(inv)
 		check(inv, &p.Report)
 	} else if p.Err() == nil {
 		p.Fault("", "the file is empty", want)

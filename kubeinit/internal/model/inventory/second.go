@@ -10,16 +10,17 @@ import (
 	"github.com/planetmesh/planetmesh/internal/text/yamldoc"
 )
 
-// Second returns the inventory as it is in the other family of addresses: its ranges, blocks, LANs, and what hosts
-// are called there. It is nil for a cluster of one family. A host that is not a node may have no address of that
-// family.
+// Second returns a view of a dual-stack inventory in its second address family, or nil for a single-stack cluster.
+// In the view, the pod supernet, service subnet, pod blocks, next hops, LANs and node addresses are those of the second
+// family. A host that is not a node may have no address there.
 func (i *Inventory) Second() *Inventory {
-	if !i.dual() {
+	if !i.isDualStack() {
 		return nil
 	}
 	out := *i
 	c := &out.Cluster
-	c.PodSupernet, c.ServiceSubnet, c.SecondPods, c.SecondServices = c.SecondPods, c.SecondServices, netip.Prefix{}, netip.Prefix{}
+	c.PodSupernet, c.SecondPods = c.SecondPods, netip.Prefix{}
+	c.ServiceSubnet, c.SecondServices = c.SecondServices, netip.Prefix{}
 	out.Sites = slices.Clone(i.Sites)
 	for n := range out.Sites {
 		s := &out.Sites[n]
@@ -34,7 +35,7 @@ func (i *Inventory) Second() *Inventory {
 	return &out
 }
 
-// families reads one value, or a list with one of each family of addresses.
+// families reads one value with first, or a list with one value for each address family with first and second.
 func (p *parser) families(first, second yamldoc.Read) yamldoc.Read {
 	return func(n *yaml.Node, field string) {
 		if n.Kind != yaml.SequenceNode {
@@ -52,15 +53,16 @@ func (p *parser) families(first, second yamldoc.Read) yamldoc.Read {
 	}
 }
 
-// dual says whether anything of a second family stands in the inventory.
-func (i *Inventory) dual() bool {
+// isDualStack reports whether the inventory has a range, a node address or a pod block of a second address family.
+func (i *Inventory) isDualStack() bool {
 	return i.Cluster.SecondPods.IsValid() || i.Cluster.SecondServices.IsValid() ||
 		slices.ContainsFunc(i.Hosts, func(h Host) bool { return h.SecondIP.IsValid() }) ||
 		slices.ContainsFunc(i.Sites, func(s Site) bool { return s.SecondBlock.IsValid() })
 }
 
-// second checks that the other family is there as a whole, and fits as the first does.
-func (c *checker) second() {
+// secondFamily checks that a dual-stack inventory has a value of the second address family wherever one is needed.
+// If none is missing, it checks these values by the rules of the first family.
+func (c *checker) secondFamily() {
 	k, s := &c.inv.Cluster, c.inv.Second()
 	if s == nil || c.Broken("cluster.podSupernet") || c.Broken("cluster.serviceSubnet") {
 		return
@@ -69,20 +71,23 @@ func (c *checker) second() {
 	if k.PodSupernet.Addr().Is6() {
 		other = "IPv4"
 	}
-	whole := true
-	need := func(field string, first, second fmt.Stringer, there, fits bool) {
+	complete := true
+	// need adds a fault unless the second value of a field is present, and of another family than the first value.
+	need := func(field string, first, second fmt.Stringer, isPresent, isOtherFamily bool) {
 		switch {
-		case !there:
+		case !isPresent:
 			c.Fault(field, fmt.Sprintf("has only %s, but the cluster is dual-stack", first), fmt.Sprintf("[%s, and one of %s], or one family everywhere", first, other))
-		case !fits:
+		case !isOtherFamily:
 			c.Fault(field, fmt.Sprintf("%s and %s are of one family", first, second), fmt.Sprintf("[%s, and one of %s]", first, other))
 		default:
 			return
 		}
-		whole = false
+		complete = false
 	}
-	need(c.written("cluster.podSupernet", "cluster.serviceSubnet"), k.PodSupernet, k.SecondPods, k.SecondPods.IsValid(), k.SecondPods.Addr().Is4() != k.PodSupernet.Addr().Is4())
-	need(c.written("cluster.serviceSubnet", "cluster.podSupernet"), k.ServiceSubnet, k.SecondServices, k.SecondServices.IsValid(), k.SecondServices.Addr().Is4() != k.ServiceSubnet.Addr().Is4())
+	need(c.writtenOr("cluster.podSupernet", "cluster.serviceSubnet"), k.PodSupernet, k.SecondPods,
+		k.SecondPods.IsValid(), k.SecondPods.Addr().Is4() != k.PodSupernet.Addr().Is4())
+	need(c.writtenOr("cluster.serviceSubnet", "cluster.podSupernet"), k.ServiceSubnet, k.SecondServices,
+		k.SecondServices.IsValid(), k.SecondServices.Addr().Is4() != k.ServiceSubnet.Addr().Is4())
 	for i := range c.inv.Hosts {
 		h, field := &c.inv.Hosts[i], fmt.Sprintf("hosts[%d].nodeIP", i)
 		if (h.IsNode() || h.Is(Gateway)) && !c.Broken(field) {
@@ -92,29 +97,29 @@ func (c *checker) second() {
 	for i, site := range c.inv.Sites {
 		if len(s.Sites[i].Prefixes) == 0 && site.Mesh != MeshNode && !c.Broken(fmt.Sprintf("sites[%d].prefixes", i)) {
 			c.Fault(fmt.Sprintf("sites[%d].prefixes", i), fmt.Sprintf("site %s has no LAN of %s, but the cluster is dual-stack", site.Name, other), "one more prefix, or one family everywhere")
-			whole = false
+			complete = false
 		}
 		if site.Mesh == MeshNode || site.Mesh == MeshOpenVPN {
 			c.Fault(fmt.Sprintf("sites[%d]", i), fmt.Sprintf("site %s has mesh: %s, which does not support dual-stack clusters", site.Name, site.Mesh), "mesh: meshd with a gateway, or one family everywhere")
-			whole = false
+			complete = false
 		}
 	}
-	if whole {
+	if complete {
 		c.asFirst(s)
 	}
 }
 
-// asFirst looks at the second family as if it were the only one.
+// asFirst applies the address checks of the first family to s, the view that Inventory.Second returns.
 func (c *checker) asFirst(s *Inventory) {
 	d := &checker{Report: c.Report, inv: s, sites: map[string]*Site{}, hosts: c.hosts}
 	for i := range s.Sites {
 		d.sites[s.Sites[i].Name] = &s.Sites[i]
 	}
-	d.serviceSize()
+	d.subnetSizes()
 	d.overlaps()
 	for i := range s.Hosts {
 		if h := &s.Hosts[i]; d.sites[h.Site] != nil && h.NodeIP.IsValid() {
-			d.place(h, fmt.Sprintf("hosts[%d]", i))
+			d.siteAndAddress(h, fmt.Sprintf("hosts[%d]", i))
 		}
 	}
 	for i := range s.Hosts {

@@ -16,8 +16,8 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/semver"
 )
 
-// Forms of what Kubernetes and DNS accept (RFC 1123, section 2.1; labels:
-// "Labels and Selectors" in Kubernetes' documentation).
+// These patterns match the names that Kubernetes and DNS accept (RFC 1123, section 2.1; for labels, "Labels and
+// Selectors" in the documentation of Kubernetes).
 var (
 	nameForm       = regexp.MustCompile(`^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$`)
 	domainForm     = regexp.MustCompile(`^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?(\.[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?)*$`)
@@ -53,7 +53,7 @@ func (p *parser) text(out *string, want string) yamldoc.Read {
 	return p.Matched(out, want, func(string) bool { return true })
 }
 
-// path reads the path of a file. One that begins with ~/ is for who opens it.
+// path reads the path of a file. A path that begins with ~/ is not resolved; the code that opens the file expands it.
 func (p *parser) path(out *string) yamldoc.Read {
 	read := p.Path(out)
 	return func(n *yaml.Node, field string) {
@@ -64,7 +64,7 @@ func (p *parser) path(out *string) yamldoc.Read {
 	}
 }
 
-// version reads a version that kubeinit builds.
+// version reads a version of Kubernetes that kubeinit supports.
 func (p *parser) version(out *string) yamldoc.Read {
 	form := regexp.MustCompile(`^1\.([0-9]{1,3})(\.(0|[1-9][0-9]{0,2}))?$`)
 	return func(n *yaml.Node, field string) {
@@ -95,19 +95,20 @@ func isBackupDirectory(text string) bool {
 	return directoryForm.MatchString(text) && !volatileForm.MatchString(text)
 }
 
-// parseQuota returns bytes. A new cluster has a database of about 5 MiB.
+// parseQuota converts a size from 16Mi to 100Gi to bytes. A new cluster has a database of about 5 MiB.
 func parseQuota(text string) (int64, error) {
 	if m := quotaForm.FindStringSubmatch(text); m != nil {
 		n, _ := strconv.ParseInt(m[1], 10, 64) // the form has only digits
-		if n <<= map[string]int{"M": 20, "G": 30}[m[2]]; n >= 16<<20 && n <= 100<<30 {
+		n <<= map[string]int{"M": 20, "G": 30}[m[2]]
+		if n >= 16<<20 && n <= 100<<30 {
 			return n, nil
 		}
 	}
 	return 0, strconv.ErrRange
 }
 
-// count reads a number of connections. 0 means something to kube-proxy: leave
-// the kernel's value alone.
+// count reads a number of conntrack entries. It stores a pointer, because 0 differs from a missing key: 0 tells
+// kube-proxy to leave the kernel's value unchanged.
 func (p *parser) count(out **int) yamldoc.Read {
 	return func(n *yaml.Node, field string) {
 		*out = new(int)
@@ -115,18 +116,18 @@ func (p *parser) count(out **int) yamldoc.Read {
 	}
 }
 
-// duration reads whole milliseconds with a unit.
-func (p *parser) duration(out *time.Duration, such string) yamldoc.Read {
-	want := "a duration with its unit, such as " + such
+// duration reads a positive duration with a unit, which must be a whole number of milliseconds.
+func (p *parser) duration(out *time.Duration, example string) yamldoc.Read {
+	want := "a duration with its unit, such as " + example
 	return func(n *yaml.Node, field string) {
 		text, ok := p.Scalar(n, field, want)
 		if !ok {
 			return
 		}
 		d, err := textfmt.ParseDuration(text)
-		_, bare := strconv.Atoi(text)
+		_, numberErr := strconv.Atoi(text)
 		switch {
-		case bare == nil:
+		case numberErr == nil:
 			p.Fault(field, yamldoc.Short(text)+" has no unit", want)
 		case err != nil, d <= 0:
 			p.Fault(field, yamldoc.Quote(text), want)
@@ -138,6 +139,7 @@ func (p *parser) duration(out *time.Duration, such string) yamldoc.Read {
 	}
 }
 
+// address reads an IP address that a host in a LAN can have.
 func (p *parser) address(out *netip.Addr) yamldoc.Read {
 	return func(n *yaml.Node, field string) {
 		text, ok := p.Scalar(n, field, wantAddress)
@@ -161,7 +163,7 @@ func (p *parser) address(out *netip.Addr) yamldoc.Read {
 	}
 }
 
-// unusable says why an address cannot be that of a host in a LAN.
+// unusable returns the reason why a host in a LAN cannot have the address, or "" if the address is usable.
 func unusable(a netip.Addr) string {
 	switch {
 	case a.Is4In6():
@@ -179,7 +181,7 @@ func (p *parser) prefix(out *netip.Prefix) yamldoc.Read {
 	return func(n *yaml.Node, field string) {
 		prefix, ok := p.Prefix(n, field)
 		switch {
-		case !ok:
+		case !ok: // already reported
 		case prefix.Bits() < 8:
 			p.Fault(field, n.Value+" is too wide", yamldoc.WantPrefix)
 		case prefix.Addr().IsLoopback(), prefix.Addr().IsLinkLocalUnicast(), prefix.Addr().IsMulticast():
@@ -190,6 +192,7 @@ func (p *parser) prefix(out *netip.Prefix) yamldoc.Read {
 	}
 }
 
+// externalNames reads a list of IP addresses and DNS names, which may be wildcards. It normalises the addresses.
 func (p *parser) externalNames(n *yaml.Node, field string) []string {
 	const want = "DNS names or addresses, such as api.example.org or 203.0.113.7"
 	var out []string
@@ -198,7 +201,8 @@ func (p *parser) externalNames(n *yaml.Node, field string) []string {
 		var name string
 		p.Matched(&name, want, func(text string) bool {
 			addr, err := netip.ParseAddr(text)
-			return err == nil && addr.Zone() == "" || isDomain(strings.TrimPrefix(text, "*."))
+			isAddress := err == nil && addr.Zone() == ""
+			return isAddress || isDomain(strings.TrimPrefix(text, "*."))
 		})(n, f)
 		if addr, err := netip.ParseAddr(name); err == nil {
 			name = addr.String()
@@ -210,6 +214,7 @@ func (p *parser) externalNames(n *yaml.Node, field string) []string {
 	return out
 }
 
+// isHostAddress reports whether text can be the destination of SSH: an IP address, a DNS name or an alias of ssh_config.
 func isHostAddress(text string) bool {
 	if addr, err := netip.ParseAddr(text); err == nil {
 		return !addr.IsUnspecified() && !addr.IsMulticast()
@@ -234,8 +239,8 @@ func (p *parser) jump(out *string) yamldoc.Read {
 // IsName reports whether a text can be the name of a cluster, a site or a host.
 func IsName(text string) bool { return nameForm.MatchString(text) }
 
-// ParseJump reads user@address:port. The port may be left out, and is 22 then;
-// an IPv6 address with a port stands in brackets.
+// ParseJump parses user@address:port, and reports whether text is valid. The port is optional and defaults to 22.
+// An IPv6 address with a port must be in brackets.
 func ParseJump(text string) (SSH, bool) {
 	user, where, ok := strings.Cut(text, "@")
 	if !ok || !userForm.MatchString(user) {
@@ -278,12 +283,13 @@ func (p *parser) labels(n *yaml.Node, field string) map[string]string {
 		path := field + "[" + yamldoc.Short(k.Value) + "]"
 		p.Place(path, k.Line)
 		_, twice := out[k.Value]
+		isValidValue := v.Kind == yaml.ScalarNode && (yamldoc.IsNull(v) || valueForm.MatchString(v.Value))
 		switch {
 		case k.Kind != yaml.ScalarNode || !isLabelKey(k.Value):
 			p.Fault(path, "not a valid label name", "letters, digits, \"-\", \"_\" or \".\", at most 63, with or without a DNS name and \"/\" before it, such as example.org/disk")
 		case twice:
 			p.Fault(path, "appears twice", "each label once")
-		case v.Kind != yaml.ScalarNode || !yamldoc.IsNull(v) && !valueForm.MatchString(v.Value):
+		case !isValidValue:
 			p.Fault(path, yamldoc.Describe(v), "at most 63 letters, digits, \"-\", \"_\" or \".\"")
 		case yamldoc.IsNull(v):
 			out[k.Value] = ""
