@@ -19,20 +19,19 @@ const (
 type Need struct {
 	Kind Kind
 	Name string
-	// Package is the one of Debian that has the program.
+	// Package is the Debian package that contains the program.
 	Package string
 	// Least is the oldest version that works; empty if all do.
 	Least string
-	// From and Until are the first and the last minor version of Kubernetes that ask
-	// for it; 0 stands for all before, and for all later.
+	// From and Until are the first and the last minor version of Kubernetes that have this need. 0 means no bound.
 	From, Until int
-	// Advice says that Kubernetes runs without it, and what speaks for it is said.
+	// Advice marks a recommendation: Kubernetes also runs if the need is not met.
 	Advice bool
-	// NFTables: only a kube-proxy in this mode asks for it.
+	// NFTables means that the need applies only if kube-proxy runs in nftables mode.
 	NFTables bool
-	// Why says who needs it, to an operator who lacks it.
+	// Why explains the need to an operator whose host does not meet it.
 	Why string
-	// Source is where that is written down.
+	// Source is the upstream file, page or issue that states the need.
 	Source string
 }
 
@@ -41,15 +40,17 @@ type Need struct {
 func Of(minor int, nftables bool) []Need {
 	var asked []Need
 	for _, n := range table {
-		if n.From > minor || n.Until != 0 && n.Until < minor || n.NFTables && !nftables {
-			continue
+		hasBegun := n.From <= minor
+		hasEnded := n.Until != 0 && n.Until < minor
+		fitsProxyMode := nftables || !n.NFTables
+		if hasBegun && !hasEnded && fitsProxyMode {
+			asked = append(asked, n)
 		}
-		asked = append(asked, n)
 	}
 	return asked
 }
 
-// Names returns the names of a kind, in the order of the table.
+// Names returns the names of the needs of kind k, in order. It skips the entries that state a minimum version.
 func Names(all []Need, k Kind) []string {
 	var names []string
 	for _, n := range all {
@@ -60,8 +61,8 @@ func Names(all []Need, k Kind) []string {
 	return names
 }
 
-// Older says whether a version such as "5.10.0-28-amd64" is before another. One
-// that is not understood is not.
+// Older reports whether a version such as "5.10.0-28-amd64" has a lower major and minor number than least. It reports
+// false if either version cannot be parsed.
 func Older(version, least string) bool {
 	a, okA := semver.Parse(version)
 	b, okB := semver.Parse(least)

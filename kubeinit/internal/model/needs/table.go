@@ -1,16 +1,15 @@
 package needs
 
-// Where kubeadm and kube-proxy write down what they ask for.
+// These are the source files in which kubeadm and kube-proxy state their requirements.
 const (
 	kubeadmPrograms = "kubernetes cmd/kubeadm/app/preflight/checks_linux.go, addExecChecks"
 	kubeadmSystem   = "kubernetes/system-validators validators/types_unix.go, DefaultSysSpec"
 	proxyKernel     = "kubernetes pkg/proxy/nftables/supported.go, NFTablesKubeProxyKernelVersion"
 )
 
-// table is what every release from 1.34 on asks for. conntrack is not in it:
-// kube-proxy speaks to the kernel itself since 1.32 (kubernetes#126952). Nor are
-// ip, iptables, ethtool, socat, ebtables and tc, which kubeadm asked for until 1.32
-// (kubernetes#129131).
+// table lists the needs of all releases from 1.34 on. It omits the program conntrack, because kube-proxy talks to the
+// kernel directly since 1.32 (kubernetes#126952). It also omits ip, iptables, ethtool, socat, ebtables and tc, which
+// kubeadm required until 1.32 (kubernetes#129131).
 var table = []Need{
 	{Kind: Program, Name: "containerd", Package: "containerd", Why: "kubelet runs containers with it", Source: "kubernetes.io/docs/setup/production-environment/container-runtimes"},
 	{Kind: Program, Name: "containerd", Package: "containerd", Least: "1.6", Why: "kubelet needs CRI v1, which older versions lack", Source: "kubernetes#110618"},
