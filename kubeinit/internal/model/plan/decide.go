@@ -13,13 +13,13 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/semver"
 )
 
-// Bounds of the MTU in bytes: what IPv6 needs (RFC 8200, section 5), and the
-// length of the longest IPv4 packet.
+// These are the bounds of the MTU in bytes: the minimum of IPv6 (RFC 8200, section 5), and the size of the largest
+// IPv4 packet.
 const (
 	MinMTU = 1280
 	maxMTU = 65535
-	// plainMTU is that of Ethernet, for a cluster of one node.
-	plainMTU = 1500
+	// ethernetMTU is the fallback if neither a path nor a link gives an MTU.
+	ethernetMTU = 1500
 )
 
 // Measured timers may be a quarter longer than the decided ones, or half as long, without a warning. The round-trip
@@ -33,7 +33,7 @@ const (
 type Observed struct {
 	Hosts map[string]HostFacts
 	Pairs []Pair
-	// Running is what the cluster runs, if there is one.
+	// Running holds the versions that the cluster runs, if the cluster exists.
 	Running Running
 	// Offered is the version of Kubernetes that a bundle or the package archive
 	// has, such as "1.37.2"; empty if that is not known.
@@ -55,8 +55,7 @@ type HostFacts struct {
 	Routers []netip.Addr
 }
 
-// Pair is what was measured from one host to another. Where both directions
-// were measured, the worse one counts.
+// Pair is the measurement of the path from one host to another. If both directions were measured, the worse value counts.
 type Pair struct {
 	From, To string
 	P50, P99 time.Duration
@@ -67,46 +66,45 @@ type Pair struct {
 // Verdict is the result of one check.
 type Verdict = etcdtune.Verdict
 
-// Options are wishes beside the inventory.
+// Options are the operator's choices that are not in the inventory.
 type Options struct {
-	// Redecide takes over what is measured now: timers, MTU, round trip, leader
-	// and version. Addresses, names and the first host stay in any case.
+	// Redecide replaces the earlier timers, MTU, round-trip time, leader and version with what is observed now.
+	// Addresses, names and the first host stay in any case.
 	Redecide bool
-	// Upgrade lets the version be another one than that of the cluster: what is offered,
-	// or installed, is where it leads.
+	// Upgrade allows a version other than the cluster's. The target is the version that is offered or installed.
 	Upgrade bool
 }
 
-// Decide decides. inv is valid. earlier are the decisions of the cluster that
-// exists; nil if there is none. Nothing that is passed is changed. The verdicts
-// are in the order of the heaviest first; if one is etcdtune.Refuse, nothing
-// must be built on the decisions.
+// Decide derives the Decisions from a valid inventory and the observations, and does not modify its arguments.
+// earlier holds the decisions of the existing cluster, and is nil for a new cluster.
+// The verdicts are sorted, the most severe first. If one has the level etcdtune.Refuse, the decisions must not be applied.
 func Decide(inv *inventory.Inventory, o Observed, earlier *Decisions, opt Options) (Decisions, []Verdict) {
-	d := &decider{inv: inv, seen: o, earlier: earlier, redecide: opt.Redecide, upgrade: opt.Upgrade}
+	d := &decider{inv: inv, observed: o, earlier: earlier, redecide: opt.Redecide, upgrade: opt.Upgrade}
 	d.out = Decisions{Format: Format, Cluster: inv.Cluster.Name, InventoryHash: Hash(inv)}
 	d.addresses()
 	d.keepLent()
 	d.blocks()
 	d.second()
-	d.names()
+	d.certSANs()
 	d.exposure()
 	d.labels()
 	d.versions()
 	d.etcd()
 	d.paths()
-	d.foreign()
+	d.warnOfManualRoutes()
 	d.routedSites()
 	slices.SortStableFunc(d.verdicts, func(a, b Verdict) int { return int(b.Level) - int(a.Level) })
 	return d.out, d.verdicts
 }
 
-// decider makes one set of decisions.
+// decider holds the inputs and results of one call of Decide. Each of the methods that Decide calls fills a part of out,
+// and may read the parts that earlier methods have filled. A refusal adds a verdict and does not stop the other methods.
 type decider struct {
 	inv      *inventory.Inventory
-	seen     Observed
-	earlier  *Decisions
-	redecide bool
-	upgrade  bool
+	observed Observed
+	earlier  *Decisions // nil for a new cluster
+	redecide bool       // Options.Redecide
+	upgrade  bool       // Options.Upgrade
 	out      Decisions
 	verdicts []Verdict
 }
@@ -119,8 +117,9 @@ func (d *decider) warn(reason, fix string) {
 	d.verdicts = append(d.verdicts, Verdict{Level: etcdtune.Warn, Reason: reason, Fix: fix})
 }
 
-// kept refuses another value than the one that the cluster was built with.
-func kept[T comparable](d *decider, what string, old, wanted T) T {
+// immutable returns the value of a setting that cannot change once the cluster is built. If the inventory wants another
+// value than the cluster has, immutable adds a refusal and returns the old value.
+func immutable[T comparable](d *decider, what string, old, wanted T) T {
 	if d.earlier == nil || old == wanted {
 		return wanted
 	}
@@ -128,7 +127,8 @@ func kept[T comparable](d *decider, what string, old, wanted T) T {
 	return old
 }
 
-// addresses takes what the inventory says, once and for all.
+// addresses copies the endpoint, the address ranges and the DNS domain from the inventory. Neither they nor the
+// cluster's name can change later.
 func (d *decider) addresses() {
 	c := &d.inv.Cluster
 	var old Decisions
@@ -139,17 +139,16 @@ func (d *decider) addresses() {
 	if c.Endpoint == inventory.EndpointHAProxy {
 		port = HAProxyPort
 	}
-	kept(d, "the name", old.Cluster, c.Name)
-	d.out.Endpoint = kept(d, "the endpoint", old.Endpoint, Endpoint{c.EndpointName(), port})
-	d.out.PodSupernet = kept(d, "podSupernet", old.PodSupernet, c.PodSupernet)
-	d.out.ServiceSubnet = kept(d, "serviceSubnet", old.ServiceSubnet, c.ServiceSubnet)
-	d.out.DNSDomain = kept(d, "dnsDomain", old.DNSDomain, c.DNSDomain)
-	d.out.DNSService = tenth(d.out.ServiceSubnet)
+	immutable(d, "the name", old.Cluster, c.Name)
+	d.out.Endpoint = immutable(d, "the endpoint", old.Endpoint, Endpoint{c.EndpointName(), port})
+	d.out.PodSupernet = immutable(d, "podSupernet", old.PodSupernet, c.PodSupernet)
+	d.out.ServiceSubnet = immutable(d, "serviceSubnet", old.ServiceSubnet, c.ServiceSubnet)
+	d.out.DNSDomain = immutable(d, "dnsDomain", old.DNSDomain, c.DNSDomain)
+	d.out.DNSService = dnsAddress(d.out.ServiceSubnet)
 }
 
-// names collects what certificates of API servers are to be valid for. Names
-// that they have already stay.
-func (d *decider) names() {
+// certSANs collects the names and addresses for the certificates of the API servers. Earlier entries are never removed.
+func (d *decider) certSANs() {
 	sans := []string{d.out.Endpoint.Name, "localhost", "127.0.0.1", "::1"}
 	for _, h := range d.inv.Hosts {
 		if h.Is(inventory.ControlPlane) || h.Is(inventory.LoadBalancer) {
@@ -170,10 +169,11 @@ func (d *decider) names() {
 // exposure follows the inventory. A cluster that was built without a filter gets the filter only with the key expose, because
 // clients may depend on its open ports.
 func (d *decider) exposure() {
-	isNew := d.earlier == nil && len(d.seen.Running.Kubelets) == 0
+	isNew := d.earlier == nil && len(d.observed.Running.Kubelets) == 0
 	isFiltered := d.earlier != nil && d.earlier.Exposed != nil
 	hasKey := d.inv.Cluster.Expose != nil
-	if isFiltered || hasKey || isNew && len(d.inv.Members()) > 0 {
+	isNewWithMembers := isNew && len(d.inv.Members()) > 0
+	if isFiltered || hasKey || isNewWithMembers {
 		d.out.Exposed = d.inv.Cluster.Exposure()
 	}
 }
@@ -202,6 +202,7 @@ func SiteLabels(s *inventory.Site) map[string]string {
 	return labels
 }
 
+// labels gives each node the labels of its site and its own labels.
 func (d *decider) labels() {
 	d.out.Labels = map[string]map[string]string{}
 	for _, h := range d.inv.Nodes() {
@@ -209,24 +210,26 @@ func (d *decider) labels() {
 		if s := d.inv.Site(h.Site); s != nil {
 			labels = SiteLabels(s)
 		}
-		maps.Copy(labels, h.Labels) // may replace the geography; region and zone are refused there
+		maps.Copy(labels, h.Labels) // may replace the geography; the inventory refuses region and zone on a host
 		d.out.Labels[h.Name] = labels
 	}
 }
 
-// etcd decides the timers, the first host and the leader.
+// etcd decides the timers, the first host and the leader. An existing cluster keeps its first host, and without
+// redecide also its timers and its leader. A host that has left the control planes is replaced in either role.
 func (d *decider) etcd() {
 	in := etcdtune.Input{Heartbeat: d.inv.Cluster.Etcd.Heartbeat, Election: d.inv.Cluster.Etcd.Election, AcceptSlow: d.inv.Cluster.Etcd.AcceptSlow}
 	for _, h := range d.inv.With(inventory.ControlPlane) {
-		in.Members = append(in.Members, etcdtune.Member{Host: h.Name, Site: h.Site, Fsync: d.seen.Hosts[h.Name].Fsync})
+		in.Members = append(in.Members, etcdtune.Member{Host: h.Name, Site: h.Site, Fsync: d.observed.Hosts[h.Name].Fsync})
 		d.out.ControlPlanes = append(d.out.ControlPlanes, h.Name)
 	}
-	for _, p := range d.seen.Pairs {
+	for _, p := range d.observed.Pairs {
 		in.Pairs = append(in.Pairs, etcdtune.Pair{A: p.From, B: p.To, P50: p.P50, P99: p.P99, Probes: p.Probes})
 	}
 	in.Running = !d.addsControlPlane()
 	r := etcdtune.Evaluate(in)
-	d.out.EtcdHeartbeat, d.out.EtcdElection, d.out.First, d.out.Leader = r.Heartbeat, r.Election, r.Leader, r.Leader
+	d.out.EtcdHeartbeat, d.out.EtcdElection = r.Heartbeat, r.Election
+	d.out.First, d.out.Leader = r.Leader, r.Leader
 	d.checkEtcd(r)
 	if d.earlier == nil {
 		return
@@ -251,47 +254,51 @@ func (d *decider) addsControlPlane() bool {
 	return slices.ContainsFunc(d.out.ControlPlanes, func(name string) bool { return !slices.Contains(d.earlier.ControlPlanes, name) })
 }
 
-// checkEtcd passes on the verdicts of etcdtune. New measurements never cause an existing cluster to be refused,
-// because that cluster runs in any case.
+// checkEtcd adds the verdicts of etcdtune. If etcd stays as it is, a refusal becomes a warning, because the existing
+// cluster runs regardless of a new measurement.
 func (d *decider) checkEtcd(r etcdtune.Result) {
-	exists := !d.redecide && !d.addsControlPlane()
-	if exists && len(d.seen.Pairs) == 0 {
-		return // nothing was measured, and nothing has to be
+	unchanged := !d.redecide && !d.addsControlPlane()
+	if unchanged && len(d.observed.Pairs) == 0 {
+		return // nothing was measured, and no measurement is needed
 	}
 	for _, v := range r.Verdicts {
-		if exists {
+		if unchanged {
 			v.Level = min(v.Level, etcdtune.Warn)
 		}
 		d.verdicts = append(d.verdicts, v)
 	}
 }
 
-// keepTimers takes the earlier timers, and says if they do not fit any more.
+// keepTimers keeps the earlier timers. It warns if the inventory sets other timers, or if the timers that follow from
+// the measurement r have drifted from the earlier timers.
 func (d *decider) keepTimers(r etcdtune.Result) {
 	old := d.earlier
 	d.out.EtcdHeartbeat, d.out.EtcdElection = old.EtcdHeartbeat, old.EtcdElection
 	wanted := d.inv.Cluster.Etcd
-	wish := wanted.Heartbeat > 0 && wanted.Heartbeat != old.EtcdHeartbeat || wanted.Election > 0 && wanted.Election != old.EtcdElection
+	wantsOtherHeartbeat := wanted.Heartbeat > 0 && wanted.Heartbeat != old.EtcdHeartbeat
+	wantsOtherElection := wanted.Election > 0 && wanted.Election != old.EtcdElection
 	measured := r.Worst.A != ""
-	if wish || measured && (left(old.EtcdHeartbeat, r.Heartbeat) || left(old.EtcdElection, r.Election)) {
+	drifted := measured && (hasDrifted(old.EtcdHeartbeat, r.Heartbeat) || hasDrifted(old.EtcdElection, r.Election))
+	if wantsOtherHeartbeat || wantsOtherElection || drifted {
 		d.warn(fmt.Sprintf("etcd has a heartbeat of %s and an election timeout of %s, and now %s and %s would be chosen", old.EtcdHeartbeat, old.EtcdElection, r.Heartbeat, r.Election),
 			"kubeinit apply --redecide")
 	}
 }
 
-// left says whether a value has left the tolerance around the decided one.
-func left(decided, now time.Duration) bool {
+// hasDrifted reports whether the timer now is outside the tolerance around the decided timer.
+func hasDrifted(decided, now time.Duration) bool {
 	return float64(now) > longer*float64(decided) || float64(now) < shorter*float64(decided)
 }
 
-// paths makes the decisions that depend on the paths between nodes.
+// paths decides the MTU and the round-trip time from the paths between the nodes. An existing cluster keeps both values
+// unless redecide is set.
 func (d *decider) paths() {
 	node := map[string]bool{}
 	for _, h := range d.inv.Nodes() {
 		node[h.Name] = true
 	}
 	lowest := Pair{}
-	for _, p := range d.seen.Pairs {
+	for _, p := range d.observed.Pairs {
 		if !node[p.From] || !node[p.To] || p.From == p.To {
 			continue
 		}
@@ -308,6 +315,8 @@ func (d *decider) paths() {
 	}
 }
 
+// mtu decides the MTU of the pods. lowest is the path with the smallest MTU, or the zero Pair if no path MTU was
+// measured. A cluster of one node has no path, and uses the MTU of that node's link.
 func (d *decider) mtu(lowest Pair, nodes int) {
 	keep := d.earlier != nil && !d.redecide
 	switch {
@@ -316,11 +325,11 @@ func (d *decider) mtu(lowest Pair, nodes int) {
 	case keep:
 		d.out.MTU = d.earlier.MTU
 	case nodes > 1:
-		d.out.MTU = plainMTU
+		d.out.MTU = ethernetMTU
 		d.refuse("no path MTU was measured between nodes", "check these nodes in the matrix of kubeinit check")
 	default:
-		d.out.MTU = plainMTU
-		if link := d.seen.Hosts[d.inv.Nodes()[0].Name].LinkMTU; link >= MinMTU && link <= maxMTU {
+		d.out.MTU = ethernetMTU
+		if link := d.observed.Hosts[d.inv.Nodes()[0].Name].LinkMTU; link >= MinMTU && link <= maxMTU {
 			d.out.MTU = link
 		}
 	}
@@ -337,30 +346,39 @@ func (d *decider) mtu(lowest Pair, nodes int) {
 	d.out.MTU = d.earlier.MTU
 }
 
-// versions decides the version of Kubernetes.
+// versions decides the version of Kubernetes. The inventory's version may lack the patch, which the installed or the
+// offered programs then supply. During an upgrade, Rollout checks the change of version. Otherwise a change is refused.
 func (d *decider) versions() {
 	wanted := d.inv.Cluster.Version
 	d.out.Versions.Kubernetes = wanted
 	if d.inv.Cluster.Source == inventory.SourcePreinstalled {
-		d.installed(wanted)
-	} else if d.seen.Offered != "" {
-		d.offered(wanted)
+		d.useInstalled(wanted)
+	} else if d.observed.Offered != "" {
+		d.useOffered(wanted)
 	}
 	if d.upgrade {
-		if v := Rollout(d.inv, d.seen.Running, d.out.Versions.Kubernetes); v != nil {
+		if v := Rollout(d.inv, d.observed.Running, d.out.Versions.Kubernetes); v != nil {
 			d.verdicts = append(d.verdicts, *v)
 		}
 		return
 	}
-	v := Upgrade(d.inv, d.seen.Running, d.earlier, d.redecide)
-	if v == nil && d.earlier != nil && matches(d.seen.Offered, wanted) {
-		v = upgradeTo(d.seen.Offered, d.inv, d.seen.Running, d.earlier, d.redecide)
+	v := Upgrade(d.inv, d.observed.Running, d.earlier, d.redecide)
+	if v == nil && d.earlier != nil && matches(d.observed.Offered, wanted) {
+		// The inventory's version fits the cluster, but the source may offer another patch than the cluster runs.
+		v = checkOffered(d.observed.Offered, d.inv, d.observed.Running, d.earlier, d.redecide)
 	}
 	if v != nil {
 		d.verdicts = append(d.verdicts, *v)
 	}
-	running := d.seen.Running.of(d.inv)
-	runs := running.control()
+	d.keepVersion(wanted)
+}
+
+// keepVersion sets the version of a run that is not an upgrade. With redecide, it records the version that the API
+// servers run, if that version matches wanted. Otherwise it keeps an earlier version that has a patch, and warns if the
+// hosts have another version.
+func (d *decider) keepVersion(wanted string) {
+	running := d.observed.Running.onlyInventory(d.inv)
+	runs := running.apiServerVersion()
 	if d.redecide && matches(runs, wanted) {
 		d.out.Versions.Kubernetes = runs
 	}
@@ -371,31 +389,33 @@ func (d *decider) versions() {
 	if runs != "" {
 		now = runs
 	}
-	if fits(old, wanted) && fixed(old) && fixed(now) && now != old {
+	if sameVersion(old, wanted) && hasPatch(old) && hasPatch(now) && now != old {
 		d.warn(fmt.Sprintf("the cluster was built with Kubernetes %s, but the hosts now have %s", old, now), "kubeinit apply --redecide, if it was upgraded")
 	}
-	if fixed(old) {
+	if hasPatch(old) {
 		d.out.Versions.Kubernetes = old
 	}
 }
 
-func (d *decider) offered(wanted string) {
-	if !matches(d.seen.Offered, wanted) {
-		d.refuse(fmt.Sprintf("source %s has Kubernetes %s, and the inventory wants %s", d.inv.Cluster.Source, d.seen.Offered, wanted), "a bundle or package repository with that version, or another version")
+// useOffered takes the version of the bundle or package repository, which must match wanted.
+func (d *decider) useOffered(wanted string) {
+	if !matches(d.observed.Offered, wanted) {
+		d.refuse(fmt.Sprintf("source %s has Kubernetes %s, and the inventory wants %s", d.inv.Cluster.Source, d.observed.Offered, wanted),
+			"a bundle or package repository with that version, or another version")
 		return
 	}
-	d.out.Versions.Kubernetes = d.seen.Offered
+	d.out.Versions.Kubernetes = d.observed.Offered
 }
 
-// installed takes the version that the control planes have: it must be one and
-// the same, and no node may have a newer one.
-func (d *decider) installed(wanted string) {
+// useInstalled takes the version that is preinstalled on the control planes. All control planes must have the same
+// version, which must match wanted, and no worker may have a newer version.
+func (d *decider) useInstalled(wanted string) {
 	version, from := "", ""
 	for _, h := range d.inv.With(inventory.ControlPlane) {
-		v := d.seen.Hosts[h.Name].Kubernetes
+		v := d.observed.Hosts[h.Name].Kubernetes
 		switch {
 		case v == "":
-			d.missing(h.Name)
+			d.refuseNoKubeadm(h.Name)
 		case !matches(v, wanted):
 			d.refuse(fmt.Sprintf("%s has Kubernetes %s, and the inventory wants %s", h.Name, v, wanted), "install that version there, or another version in the inventory")
 		case version == "":
@@ -409,11 +429,11 @@ func (d *decider) installed(wanted string) {
 	}
 	d.out.Versions.Kubernetes = version
 	for _, h := range d.inv.Nodes() {
-		v := d.seen.Hosts[h.Name].Kubernetes
+		v := d.observed.Hosts[h.Name].Kubernetes
 		switch {
-		case h.Is(inventory.ControlPlane):
+		case h.Is(inventory.ControlPlane): // checked above
 		case v == "":
-			d.missing(h.Name)
+			d.refuseNoKubeadm(h.Name)
 		case compare(v, version) > 0:
 			d.refuse(fmt.Sprintf("%s has Kubernetes %s, and no node may be newer than the control planes with %s", h.Name, v, version), "install "+version+" there")
 		case v != version:
@@ -422,29 +442,31 @@ func (d *decider) installed(wanted string) {
 	}
 }
 
-// missing refuses a host without kubeadm, unless nothing is known about any.
-func (d *decider) missing(host string) {
-	if _, seen := d.seen.Hosts[host]; seen {
+// refuseNoKubeadm refuses a host without kubeadm, unless the facts of that host were not gathered.
+func (d *decider) refuseNoKubeadm(host string) {
+	if _, seen := d.observed.Hosts[host]; seen {
 		d.refuse(host+" has no kubeadm, and source is preinstalled", "install it there, or source: bundle or apt")
 	}
 }
 
-// matches says whether a version is the wanted one, which may lack the patch.
+// matches reports whether version is the wanted version. If wanted has no patch, every patch of it matches.
 func matches(version, wanted string) bool {
-	return version == wanted || !fixed(wanted) && minor(version) == wanted
+	if version == wanted {
+		return true
+	}
+	return !hasPatch(wanted) && minor(version) == wanted
 }
 
-// fixed says whether a version has a patch.
-func fixed(version string) bool { return strings.Count(version, ".") >= 2 }
+// hasPatch reports whether a version has a patch number.
+func hasPatch(version string) bool { return strings.Count(version, ".") >= 2 }
 
-// minor is "1.37" of "1.37.2".
+// minor returns "1.37" for "1.37.2".
 func minor(version string) string {
 	parts := strings.SplitN(version, ".", 3)
 	return strings.Join(parts[:min(2, len(parts))], ".")
 }
 
-// compare orders versions by their numbers; what follows a number, as in
-// "2-rc.1", does not count.
+// compare orders versions by their numbers. It ignores a suffix such as "-rc.1". An invalid version counts as 0.0.0.
 func compare(a, b string) int {
 	first, _ := semver.Parse(a)
 	second, _ := semver.Parse(b)

@@ -1,10 +1,11 @@
-// Package plan decides what follows from an inventory and what was measured,
-// and knows the file in which a plan is kept.
+// Package plan derives a cluster's parameters, the Decisions, from an inventory and from measurements. It also defines
+// the file in which a plan is saved.
 //
-// Decisions are made once. They are an input of the next Decide, which keeps
-// them, adds what new hosts need, and warns where a new measurement has left
-// them behind. All of it is a pure function of its input: no clock, no files, no
-// network.
+// Decisions are made once, and are an input of the next Decide. That call keeps them, adds what new hosts need, and
+// warns if a new measurement contradicts them. All functions are pure: they use no clock, no files and no network.
+//
+// Pod addresses have three levels: the cluster's pod supernet holds a block for each site, and a block holds a range
+// for each node.
 package plan
 
 import (
@@ -23,15 +24,14 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/strictjson"
 )
 
-// Format is the version of the JSON forms of Decisions and File. It changes when
-// an older kubeinit would understand something wrong.
+// Format is the version of the JSON forms of Decisions and File. It changes when an older kubeinit would misread them.
 const Format = 1
 
 // Decisions are what a cluster is built with.
 type Decisions struct {
 	Format  int    `json:"format"`
 	Cluster string `json:"cluster"` // its name
-	// InventoryHash is Hash of the inventory that was decided on last.
+	// InventoryHash is the Hash of the inventory that the latest Decide used.
 	InventoryHash string   `json:"inventoryHash"`
 	Versions      Versions `json:"versions"`
 
@@ -61,13 +61,12 @@ type Decisions struct {
 	Exposed inventory.Exposure `json:"exposed,omitzero"`
 
 	PodSupernet netip.Prefix `json:"podSupernet"`
-	// PodBlocks has the pods of each site, and NodeRanges those of each node:
-	// also of sites and hosts that the inventory does not have any more, because
-	// they may still be there. Forget ends that.
+	// PodBlocks has the pod block of each site, and NodeRanges the pod range of each node. Both keep the sites and hosts
+	// that have left the inventory, because those may still be running. Forget removes such entries.
 	PodBlocks  map[string]netip.Prefix `json:"podBlocks"`
 	NodeRanges map[string]netip.Prefix `json:"nodeRanges"`
-	// NodeAddresses are those of the hosts with ranges, for routes to them; of
-	// hosts that an earlier kubeinit decided for they may be missing.
+	// NodeAddresses are the addresses of the hosts in NodeRanges, for the routes to their ranges. Decisions of an older
+	// kubeinit may lack some of these hosts.
 	NodeAddresses map[string]netip.Addr `json:"nodeAddresses,omitempty"`
 	// MemberRanges are the ranges of hosts that are or were members of the mesh themselves. The mesh reserves each
 	// range for its host's name, so no other host can get the range, even after that host is removed.
@@ -79,7 +78,7 @@ type Decisions struct {
 	DNSDomain  string     `json:"dnsDomain"`
 	// RoutedSites are the sites whose LAN hosts have a route to the pods. Pods reach other LANs with their node's address.
 	RoutedSites []string `json:"routedSites,omitempty"`
-	// Second are the ranges of the other family of addresses; nil if there is one.
+	// Second holds the ranges of the second address family; nil in a single-stack cluster.
 	Second *Ranges `json:"second,omitempty"`
 
 	// Lent are the invited and the joined lent nodes, by name.
@@ -89,8 +88,7 @@ type Decisions struct {
 	Labels map[string]map[string]string `json:"labels"`
 }
 
-// Ranges are what a cluster has in a family of addresses. The fields are those of
-// Decisions.
+// Ranges are a cluster's address ranges in one address family. The fields mean the same as in Decisions.
 type Ranges struct {
 	PodSupernet   netip.Prefix            `json:"podSupernet"`
 	PodBlocks     map[string]netip.Prefix `json:"podBlocks"`
@@ -99,7 +97,7 @@ type Ranges struct {
 	ServiceSubnet netip.Prefix            `json:"serviceSubnet"`
 }
 
-// String is one line, and empty for nil.
+// String returns the ranges on one line, or "" for nil.
 func (r *Ranges) String() string {
 	if r == nil {
 		return ""
@@ -107,13 +105,13 @@ func (r *Ranges) String() string {
 	return fmt.Sprint(*r)
 }
 
-// InSecond returns the decisions as they are in the other family of addresses: with its
-// ranges. Second must not be nil.
+// InSecond returns a copy of the decisions in which the ranges of the second address family replace those of the first.
+// The copy shares its maps with d. Second must not be nil.
 func (d *Decisions) InSecond() Decisions {
 	out, r := *d, d.Second
 	out.PodSupernet, out.PodBlocks, out.NodeRanges, out.NodeAddresses = r.PodSupernet, r.PodBlocks, r.NodeRanges, r.NodeAddresses
-	out.Lent = nil
-	out.MemberRanges, out.ServiceSubnet, out.DNSService, out.Second = nil, r.ServiceSubnet, tenth(r.ServiceSubnet), nil
+	out.ServiceSubnet, out.DNSService = r.ServiceSubnet, dnsAddress(r.ServiceSubnet)
+	out.Lent, out.MemberRanges, out.Second = nil, nil, nil
 	return out
 }
 
@@ -133,8 +131,8 @@ type Endpoint struct {
 // String is NAME:PORT.
 func (e Endpoint) String() string { return fmt.Sprintf("%s:%d", e.Name, e.Port) }
 
-// Ports of the endpoint. HAProxy has the usual one of the API; the proxy has
-// another, because on control planes it runs beside an API server.
+// These are the ports of the endpoint. HAProxy uses the API's usual port. The proxy needs another port, because on a
+// control plane it runs beside an API server.
 const (
 	ProxyPort   = 7443
 	HAProxyPort = 6443
@@ -144,8 +142,8 @@ const (
 // read, in bytes.
 const MaxSize = 16 << 20
 
-// Hash is a fingerprint of what an inventory says. Comments, the order of keys
-// and line numbers do not count; the order of hosts does.
+// Hash returns a fingerprint of an inventory's content. Comments, line numbers and the order of keys do not affect the
+// fingerprint, but the order of hosts does.
 func Hash(inv *inventory.Inventory) string {
 	b, err := json.Marshal(inv)
 	if err != nil {
@@ -166,8 +164,7 @@ func encode(v any) ([]byte, error) {
 	return b.Bytes(), nil
 }
 
-// DecodeDecisions reads what Encode wrote, and refuses what could not have been
-// decided.
+// DecodeDecisions reads what Encode wrote, and validates the decisions with Check.
 func DecodeDecisions(b []byte) (*Decisions, error) {
 	d := new(Decisions)
 	if err := decode(b, d); err != nil {
@@ -179,8 +176,8 @@ func DecodeDecisions(b []byte) (*Decisions, error) {
 	return d, nil
 }
 
-// decode reads one JSON value. The format comes first, so that a file of a later
-// version is called that, and not a faulty one.
+// decode reads one JSON value strictly. It checks the format first, so that a file of a later kubeinit is reported as
+// such, and not as a file with unknown fields.
 func decode(b []byte, v any) error {
 	if len(b) > MaxSize {
 		return fmt.Errorf("larger than %d bytes", MaxSize)
@@ -197,7 +194,7 @@ func decode(b []byte, v any) error {
 	return strictjson.Decode(b, MaxSize, v)
 }
 
-// Check refuses decisions that later ones could not be built on.
+// Check returns an error if the decisions are incomplete or inconsistent, so that Decide could not build on them.
 func (d *Decisions) Check() error {
 	switch {
 	case d.Cluster == "" || d.First == "" || d.Endpoint.Name == "" || d.Endpoint.Port == 0:
@@ -229,8 +226,11 @@ func (d *Decisions) Check() error {
 			return fmt.Errorf("address %s of %s is invalid or has no pod range", a, host)
 		}
 	}
-	if err := errors.Join(distinct(d.PodBlocks), d.checkLent()); err != nil || d.Second == nil {
+	if err := errors.Join(checkDisjoint(d.PodBlocks), d.checkLent()); err != nil {
 		return err
+	}
+	if d.Second == nil {
+		return nil
 	}
 	if d.Second.PodSupernet.Addr().Is4() == d.PodSupernet.Addr().Is4() {
 		return fmt.Errorf("pods have %s and %s, which are of one family", d.PodSupernet, d.Second.PodSupernet)
@@ -239,11 +239,11 @@ func (d *Decisions) Check() error {
 	return other.Check()
 }
 
-// Forget gives up the range of a host that is gone for good, and the blocks of
-// sites that no range lies in and keep does not have.
+// Forget releases the pod range of a host that is permanently gone. It also releases the block of each site that is
+// not in the inventory keep, if that block holds no node's range.
 func (d *Decisions) Forget(host string, keep *inventory.Inventory) {
 	if d.Second != nil {
-		other := d.InSecond() // has the same maps
+		other := d.InSecond() // shares the maps of d.Second
 		other.Forget(host, keep)
 	}
 	delete(d.NodeRanges, host)

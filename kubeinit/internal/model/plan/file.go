@@ -6,13 +6,12 @@ import (
 	"slices"
 )
 
-// Change is one difference between what is and what shall be, as package phase
-// has it. Secrets are written as "(secret)".
+// Change is one difference between the current and the desired state, like phase.Change. Secrets are written as "(secret)".
 type Change struct {
 	What string `json:"what"`
 	From string `json:"from,omitempty"`
 	To   string `json:"to,omitempty"`
-	// Destroys says what is lost for good.
+	// Destroys says what is lost permanently.
 	Destroys string `json:"destroys,omitempty"`
 }
 
@@ -22,7 +21,7 @@ type Step struct {
 	Changes []Change `json:"changes,omitempty"`
 }
 
-// File is a plan that is kept, so that what is applied is what was looked at.
+// File is a saved plan. It lets kubeinit verify that it applies exactly what the operator has reviewed.
 type File struct {
 	Format        int       `json:"format"`
 	InventoryHash string    `json:"inventoryHash"`
@@ -77,8 +76,7 @@ func DecodeFile(b []byte) (*File, error) {
 type Difference struct {
 	// Where is "inventory", "decisions", or the ID of a step.
 	Where string
-	// Was and Is are what the kept plan has and what would be done now; one of
-	// them is empty if only the other plan has it.
+	// Was is the value in the saved plan, and Is the value in the current plan. A value is empty if its plan lacks the item.
 	Was, Is string
 }
 
@@ -93,24 +91,24 @@ func (d Difference) String() string {
 	return fmt.Sprintf("%s: the plan has %s, now it is %s", d.Where, d.Was, d.Is)
 }
 
-// Compare returns in what a kept plan differs from what would be done now;
-// nothing if applying it does what it says. Steps without changes do not count.
+// Compare returns the differences between the saved plan kept and the current plan now. The result is empty if a run
+// would do exactly what the saved plan says. Steps without changes do not count.
 func Compare(kept, now *File) []Difference {
 	var out []Difference
 	if kept.InventoryHash != now.InventoryHash {
 		out = append(out, Difference{"inventory", kept.InventoryHash, now.InventoryHash})
 	}
 	out = append(out, compareDecisions(&kept.Decisions, &now.Decisions)...)
-	then, after := kept.byID(), now.byID()
+	keptSteps, currentSteps := kept.byID(), now.byID()
 	for _, s := range kept.Steps {
-		if other, ok := after[s.ID]; ok {
+		if other, ok := currentSteps[s.ID]; ok {
 			out = append(out, compareChanges(s.ID, s.Changes, other.Changes)...)
 		} else {
 			out = append(out, compareChanges(s.ID, s.Changes, nil)...)
 		}
 	}
 	for _, s := range now.Steps {
-		if _, ok := then[s.ID]; !ok {
+		if _, ok := keptSteps[s.ID]; !ok {
 			out = append(out, compareChanges(s.ID, nil, s.Changes)...)
 		}
 	}
@@ -125,7 +123,8 @@ func (f *File) byID() map[string]Step {
 	return out
 }
 
-// compareChanges pairs changes by what they change.
+// compareChanges returns the differences between the saved and the current changes of the step id. It pairs each saved
+// change with an equal current change, or else with a current change that has the same What.
 func compareChanges(id string, was, is []Change) []Difference {
 	var out []Difference
 	rest := slices.Clone(is)
@@ -153,8 +152,8 @@ func (c Change) text() string {
 	return fmt.Sprintf("%s: %q to %q", c.What, c.From, c.To)
 }
 
-// compareOrder looks at the order of the steps that both plans have with
-// changes.
+// compareOrder reports the first step that has moved in front of its predecessor in the saved plan. It considers only
+// the steps that have changes in both plans.
 func compareOrder(kept, now *File) []Difference {
 	after := now.byID()
 	place := map[string]int{}
@@ -189,7 +188,7 @@ func compareDecisions(kept, now *Decisions) []Difference {
 
 type fieldText struct{ name, text string }
 
-// fields are the decisions one by one. Maps print in the order of their keys.
+// fields returns the name and the text of each decision. The texts are deterministic, because fmt sorts the keys of maps.
 func (d *Decisions) fields() []fieldText {
 	return []fieldText{
 		{"cluster", d.Cluster},

@@ -9,16 +9,16 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
 
-// foreign lists the routes that unmanaged routers need. If neither meshd nor OpenVPN connects a site, only the
-// administrator of the routers can add these routes. Without them the installation completes, and then the smoke
-// test fails.
-func (d *decider) foreign() {
+// warnOfManualRoutes warns of the routes that unmanaged routers need, for each such site that has new nodes. If neither
+// meshd nor OpenVPN connects a site, only the administrator of the routers can add these routes. Without them the
+// installation completes, and then the smoke test fails.
+func (d *decider) warnOfManualRoutes() {
 	if d.inv.Cluster.CNI.Mode != inventory.CNIRoutes || len(d.out.PodBlocks) < 2 {
 		return
 	}
 	for _, s := range d.inv.Sites {
-		block, pods := d.out.PodBlocks[s.Name]
-		if s.Mesh != inventory.MeshNone || !pods {
+		block, hasBlock := d.out.PodBlocks[s.Name]
+		if s.Mesh != inventory.MeshNone || !hasBlock {
 			continue
 		}
 		var routes []string
@@ -45,8 +45,8 @@ func (d *decider) foreign() {
 }
 
 // routedSites decides which LANs can answer a pod's own address. That is so if the site's gateway is the default router
-// of its hosts, and if the administrator routes the pod ranges, as foreign demands. A site of which no host was read
-// keeps its earlier decision.
+// of its hosts, or if the administrator routes the pod ranges, as warnOfManualRoutes demands. A site whose default routes
+// are not known keeps its earlier decision.
 func (d *decider) routedSites() {
 	for _, s := range d.inv.Sites {
 		known, routed := d.gatewayIsRouter(s)
@@ -62,9 +62,10 @@ func (d *decider) routedSites() {
 	}
 }
 
-// gatewayIsRouter reports whether no host of a site has a default route to another router in the site's LANs. The
-// result is known if the default routes of all hosts of the site were read, or if one host has such a route.
-func (d *decider) gatewayIsRouter(s inventory.Site) (known, is bool) {
+// gatewayIsRouter reports whether the hosts of a site use the site's gateway as their default router. isRouter is false
+// if a host has a default route to another router in the site's LANs, and that result is always known. Otherwise the
+// result is known only if a default route was seen and, in an existing cluster, the facts of all the site's hosts were read.
+func (d *decider) gatewayIsRouter(s inventory.Site) (known, isRouter bool) {
 	ours := []netip.Addr{s.Router.Address, s.NextHop, s.SecondNextHop}
 	for _, name := range s.Gateways {
 		ours = append(ours, d.inv.Host(name).NodeIP, d.inv.Host(name).SecondIP)
@@ -74,10 +75,11 @@ func (d *decider) gatewayIsRouter(s inventory.Site) (known, is bool) {
 		if h.Site != s.Name {
 			continue
 		}
-		facts, read := d.seen.Hosts[h.Name]
+		facts, read := d.observed.Hosts[h.Name]
 		skipped = skipped || !read
 		for _, router := range facts.Routers {
-			if !slices.Contains(ours, router) && slices.ContainsFunc(s.Prefixes, func(p netip.Prefix) bool { return p.Contains(router) }) {
+			isInLAN := slices.ContainsFunc(s.Prefixes, func(p netip.Prefix) bool { return p.Contains(router) })
+			if isInLAN && !slices.Contains(ours, router) {
 				return true, false
 			}
 			known = true

@@ -24,23 +24,24 @@ func (n LentNode) InMesh() bool { return n.Pods.Contains(n.Address) }
 // Lend reserves a pod range for a lent node. address is its address in a LAN of the site, or the zero
 // Addr for a node that is its own gateway.
 func (d *Decisions) Lend(inv *inventory.Inventory, name, site string, address netip.Addr) error {
-	c := &decider{inv: inv, out: *d}
-	used := slices.AppendSeq(c.taken(""), maps.Values(d.NodeRanges))
+	c := &decider{inv: inv, out: *d} // shares the map PodBlocks, so chooseBlock adds a missing block to d
+	used := slices.AppendSeq(c.reservedRanges(""), maps.Values(d.NodeRanges))
 	bits := inventory.NodeBits(d.PodSupernet)
 	n := LentNode{Site: site, Address: address}
 	if address.IsValid() {
-		if c.chooseBlock(site, 1); len(c.verdicts) > 0 {
+		c.chooseBlock(site, 1)
+		if len(c.verdicts) > 0 {
 			return errors.New(c.verdicts[0].Reason)
 		}
 		var ok bool
-		if n.Pods, ok = free(d.PodBlocks[site], bits, used); !ok {
+		if n.Pods, ok = freeSubnet(d.PodBlocks[site], bits, used); !ok {
 			return fmt.Errorf("pod block %s of site %s has no range left for %s", d.PodBlocks[site], site, name)
 		}
 	} else {
-		// From the end of the supernet, so that whole blocks stay free for sites.
+		// The range is taken from the end of the supernet, so that whole blocks stay free for sites.
 		used = slices.AppendSeq(used, maps.Values(d.PodBlocks))
-		for i := parts(d.PodSupernet, bits) - 1; i >= 0 && !n.Pods.IsValid(); i-- {
-			if p := part(d.PodSupernet, bits, i); !slices.ContainsFunc(used, p.Overlaps) {
+		for i := subnetCount(d.PodSupernet, bits) - 1; i >= 0 && !n.Pods.IsValid(); i-- {
+			if p := nthSubnet(d.PodSupernet, bits, i); !slices.ContainsFunc(used, p.Overlaps) {
 				n.Pods, n.Address = p, p.Addr().Next()
 			}
 		}
@@ -55,14 +56,15 @@ func (d *Decisions) Lend(inv *inventory.Inventory, name, site string, address ne
 	return nil
 }
 
-// keepLent carries the lent nodes over, and refuses an inventory that conflicts with one.
+// keepLent copies the lent nodes from the earlier decisions, and refuses an inventory that conflicts with a lent node.
 func (d *decider) keepLent() {
 	if d.earlier == nil || len(d.earlier.Lent) == 0 {
 		return
 	}
 	d.out.Lent = maps.Clone(d.earlier.Lent)
 	for _, name := range slices.Sorted(maps.Keys(d.out.Lent)) {
-		n, revoke := d.out.Lent[name], ", or first: kubeinit invite revoke -f FILE "+name
+		n := d.out.Lent[name]
+		revoke := ", or first: kubeinit invite revoke -f FILE " + name
 		for _, h := range d.inv.Hosts {
 			if h.Name == name || h.NodeIP == n.Address {
 				d.refuse(fmt.Sprintf("host %s of the inventory has the name or the address of the lent node %s", h.Name, name), "remove the host from the inventory"+revoke)
@@ -72,23 +74,26 @@ func (d *decider) keepLent() {
 			d.refuse(fmt.Sprintf("the lent node %s is in site %s, which is not in the inventory", name, n.Site), "add the site again"+revoke)
 		}
 		for _, s := range d.inv.Sites {
-			own := s.Name == n.Site && !n.InMesh()
-			if s.PodBlock.IsValid() && own != s.PodBlock.Overlaps(n.Pods) {
+			// The range of a node in a site's LAN must be in that site's block. Every other block must avoid the range.
+			belongsInBlock := s.Name == n.Site && !n.InMesh()
+			if s.PodBlock.IsValid() && belongsInBlock != s.PodBlock.Overlaps(n.Pods) {
 				d.refuse(fmt.Sprintf("the pod block %s of site %s conflicts with the pod range %s of the lent node %s", s.PodBlock, s.Name, n.Pods, name), "another podBlock"+revoke)
 			}
 		}
 	}
 }
 
-// checkLent refuses lent nodes that Lend could not have made.
+// checkLent validates the addresses and ranges of the lent nodes, and checks that the ranges of all nodes are disjoint.
 func (d *Decisions) checkLent() error {
 	ranges := map[string]netip.Prefix{}
 	maps.Copy(ranges, d.NodeRanges)
 	for name, n := range d.Lent {
-		if !masked(n.Pods) || !within(n.Pods, d.PodSupernet) || n.Pods.Bits() != inventory.NodeBits(d.PodSupernet) || !n.Address.IsValid() || n.Address.Zone() != "" {
+		validRange := masked(n.Pods) && within(n.Pods, d.PodSupernet) && n.Pods.Bits() == inventory.NodeBits(d.PodSupernet)
+		validAddress := n.Address.IsValid() && n.Address.Zone() == ""
+		if !validRange || !validAddress {
 			return fmt.Errorf("lent node %s: address %s or pod range %s is invalid", name, n.Address, n.Pods)
 		}
 		ranges[name] = n.Pods
 	}
-	return distinct(ranges)
+	return checkDisjoint(ranges)
 }

@@ -617,7 +617,7 @@ func FuzzDecode(f *testing.F) {
 				t.Errorf("range %s outside of %s", r, next.PodSupernet)
 			}
 		}
-		if err := distinct(next.NodeRanges); err != nil {
+		if err := checkDisjoint(next.NodeRanges); err != nil {
 			t.Error(err)
 		}
 		if _, err := json.Marshal(next); err != nil {

@@ -8,22 +8,22 @@ import (
 	"slices"
 )
 
-// masked says whether p is a prefix without host bits.
+// masked reports whether p is a valid prefix without host bits, and not an IPv4-mapped IPv6 prefix.
 func masked(p netip.Prefix) bool { return p.IsValid() && p == p.Masked() && !p.Addr().Is4In6() }
 
-// within says whether all of p lies in of.
-func within(p, of netip.Prefix) bool {
-	return p.Bits() >= of.Bits() && of.Contains(p.Addr())
+// within reports whether outer contains all of p.
+func within(p, outer netip.Prefix) bool {
+	return p.Bits() >= outer.Bits() && outer.Contains(p.Addr())
 }
 
-// distinct refuses prefixes that overlap.
-func distinct(prefixes map[string]netip.Prefix) error {
+// checkDisjoint returns an error if two of the named prefixes overlap.
+func checkDisjoint(prefixes map[string]netip.Prefix) error {
 	names := slices.SortedFunc(maps.Keys(prefixes), func(a, b string) int {
 		return cmp.Or(prefixes[a].Addr().Compare(prefixes[b].Addr()), cmp.Compare(a, b))
 	})
 	for i := 1; i < len(names); i++ {
-		// Masked prefixes overlap only if one holds the other, and then they are
-		// neighbours in this order, or a smaller one between them overlaps as well.
+		// Comparing neighbours is enough. Two masked prefixes overlap only if one contains the other. In this order, every
+		// prefix between the two then overlaps the larger prefix as well.
 		if a, b := prefixes[names[i-1]], prefixes[names[i]]; a.Overlaps(b) {
 			return fmt.Errorf("%s of %s overlaps %s of %s", b, names[i], a, names[i-1])
 		}
@@ -31,12 +31,14 @@ func distinct(prefixes map[string]netip.Prefix) error {
 	return nil
 }
 
-// part returns the n-th prefix of a length in p. n is small enough to be in it.
-func part(p netip.Prefix, bits, n int) netip.Prefix {
+// nthSubnet returns subnet number n, counted from 0, of the subnets of p that have the prefix length bits. n must be
+// less than subnetCount(p, bits).
+func nthSubnet(p netip.Prefix, bits, n int) netip.Prefix {
 	b := p.Addr().AsSlice()
 	width := 8 * len(b)
-	// n is added from the bit at which the prefix ends, upwards.
-	for i, carry := (bits-1)/8, uint64(n)<<((width-bits)%8); i >= 0 && carry > 0; i-- {
+	// Add n to the address, with the lowest bit of n at the last bit of the new prefix, and carry towards the first byte.
+	carry := uint64(n) << ((width - bits) % 8)
+	for i := (bits - 1) / 8; i >= 0 && carry > 0; i-- {
 		carry += uint64(b[i])
 		b[i] = byte(carry)
 		carry >>= 8
@@ -45,18 +47,18 @@ func part(p netip.Prefix, bits, n int) netip.Prefix {
 	return netip.PrefixFrom(a, bits)
 }
 
-// parts is how many prefixes of a length p has; at most 2^20.
-func parts(p netip.Prefix, bits int) int {
+// subnetCount returns the number of subnets of p that have the prefix length bits, capped at 2^20.
+func subnetCount(p netip.Prefix, bits int) int {
 	if bits < p.Bits() {
 		return 0
 	}
 	return 1 << min(bits-p.Bits(), 20)
 }
 
-// free returns the first prefix of a length in p that no prefix in use overlaps.
-func free(p netip.Prefix, bits int, used []netip.Prefix) (netip.Prefix, bool) {
-	for n := range parts(p, bits) {
-		candidate := part(p, bits, n)
+// freeSubnet returns the first subnet of p with the prefix length bits that overlaps none of used, and whether one exists.
+func freeSubnet(p netip.Prefix, bits int, used []netip.Prefix) (netip.Prefix, bool) {
+	for n := range subnetCount(p, bits) {
+		candidate := nthSubnet(p, bits, n)
 		if !slices.ContainsFunc(used, candidate.Overlaps) {
 			return candidate, true
 		}
@@ -64,8 +66,8 @@ func free(p netip.Prefix, bits int, used []netip.Prefix) (netip.Prefix, bool) {
 	return netip.Prefix{}, false
 }
 
-// tenth is the address that kubeadm gives to the cluster's DNS.
-func tenth(p netip.Prefix) netip.Addr {
+// dnsAddress returns the tenth address of the service subnet p, which kubeadm gives to the cluster's DNS.
+func dnsAddress(p netip.Prefix) netip.Addr {
 	a := p.Addr()
 	for range 10 {
 		a = a.Next()

@@ -13,7 +13,8 @@ import (
 // sites.
 const siteBits = 4
 
-// blocks gives every site that has nodes a block, and every node a range.
+// blocks gives every site that has nodes a pod block, and every node a pod range. It starts from the earlier decisions,
+// and places the blocks that the inventory sets before it chooses the other blocks.
 func (d *decider) blocks() {
 	d.out.PodBlocks, d.out.NodeRanges = map[string]netip.Prefix{}, map[string]netip.Prefix{}
 	d.out.NodeAddresses = map[string]netip.Addr{}
@@ -67,8 +68,9 @@ func (d *decider) followRename(h *inventory.Host) {
 	}
 }
 
-// taken are the ranges that the mesh keeps for other members than a host, and those of lent nodes.
-func (d *decider) taken(host string) []netip.Prefix {
+// reservedRanges returns the ranges that are not available to host: those of the lent nodes, and those that the mesh
+// reserves for other members. An empty host selects the ranges of all members.
+func (d *decider) reservedRanges(host string) []netip.Prefix {
 	var out []netip.Prefix
 	for _, n := range d.out.Lent {
 		out = append(out, n.Pods)
@@ -81,15 +83,15 @@ func (d *decider) taken(host string) []netip.Prefix {
 	return out
 }
 
-// explicitBlock takes the block that the inventory gives a site, unless its nodes
-// have ranges in another one already.
+// explicitBlock takes the pod block that the inventory sets for a site. It refuses a block that omits ranges of the site's
+// earlier block, is outside the supernet, or overlaps the block of another site.
 func (d *decider) explicitBlock(s inventory.Site) {
 	if !s.PodBlock.IsValid() {
 		return
 	}
 	old, decided := d.out.PodBlocks[s.Name]
 	switch {
-	case decided && old != s.PodBlock && !d.holdsRangesOf(old, s.PodBlock):
+	case decided && old != s.PodBlock && !d.canReplaceBlock(old, s.PodBlock):
 		d.refuse(fmt.Sprintf("the pod block of site %s is %s, its nodes have addresses in it, and the inventory wants %s", s.Name, old, s.PodBlock),
 			fmt.Sprintf("podBlock: %s, or reset the nodes of the site first", old))
 		return
@@ -106,9 +108,9 @@ func (d *decider) explicitBlock(s inventory.Site) {
 	d.out.PodBlocks[s.Name] = s.PodBlock
 }
 
-// holdsRangesOf says whether every range in the old block lies in the wanted one
-// as well, so that it can take its place: one that only grows, or an empty one.
-func (d *decider) holdsRangesOf(old, wanted netip.Prefix) bool {
+// canReplaceBlock reports whether every node range in the block old is also in the block wanted. That is so, for example,
+// if the block only grows, or if old holds no range.
+func (d *decider) canReplaceBlock(old, wanted netip.Prefix) bool {
 	for _, r := range d.out.NodeRanges {
 		if old.Overlaps(r) && !within(r, wanted) {
 			return false
@@ -117,25 +119,29 @@ func (d *decider) holdsRangesOf(old, wanted netip.Prefix) bool {
 	return true
 }
 
-// chooseBlock gives a site the first block that is free. It is a sixteenth of
-// the supernet, more if its nodes would fill more than half of that, and less if
-// there are many sites or little is left.
+// chooseBlock gives the first free block to a site that has none yet. The default size is a sixteenth of the supernet.
 func (d *decider) chooseBlock(site string, nodes int) {
 	if _, ok := d.out.PodBlocks[site]; ok {
 		return
 	}
-	super, node := d.out.PodSupernet, inventory.NodeBits(d.out.PodSupernet)
-	used := append(slices.Collect(maps.Values(d.out.PodBlocks)), d.taken("")...)
-	wanted := siteBits
-	for 1<<wanted < len(d.inv.Sites) {
-		wanted++
+	super := d.out.PodSupernet
+	nodeBits := inventory.NodeBits(super)
+	used := append(slices.Collect(maps.Values(d.out.PodBlocks)), d.reservedRanges("")...)
+	// capacity returns the number of node ranges in a block with the prefix length bits.
+	capacity := func(bits int) int { return subnetCount(netip.PrefixFrom(super.Addr(), bits), nodeBits) }
+	// With more than 16 sites, the blocks are smaller, so that each site can get a block.
+	extraBits := siteBits
+	for 1<<extraBits < len(d.inv.Sites) {
+		extraBits++
 	}
-	bits := min(super.Bits()+wanted, node)
-	for bits > super.Bits() && parts(netip.PrefixFrom(super.Addr(), bits), node) < 2*nodes {
+	// The block grows until the site's nodes fill at most half of it.
+	bits := min(super.Bits()+extraBits, nodeBits)
+	for bits > super.Bits() && capacity(bits) < 2*nodes {
 		bits--
 	}
-	for ; bits <= node && parts(netip.PrefixFrom(super.Addr(), bits), node) >= nodes; bits++ {
-		if p, ok := free(super, bits, used); ok {
+	// If no block of that size is free, try smaller blocks that still hold the nodes.
+	for ; bits <= nodeBits && capacity(bits) >= nodes; bits++ {
+		if p, ok := freeSubnet(super, bits, used); ok {
 			d.out.PodBlocks[site] = p
 			return
 		}
@@ -144,7 +150,8 @@ func (d *decider) chooseBlock(site string, nodes int) {
 		"a wider podSupernet before the cluster is built, or smaller podBlocks")
 }
 
-// chooseRange gives a node the first range that is free in its site's block.
+// chooseRange gives the first free range of its site's block to a node that has none yet. It refuses a node whose
+// earlier range is outside that block.
 func (d *decider) chooseRange(h *inventory.Host) {
 	block, ok := d.out.PodBlocks[h.Site]
 	if !ok {
@@ -158,11 +165,11 @@ func (d *decider) chooseRange(h *inventory.Host) {
 		return
 	}
 	if old := d.out.MemberRanges[h.Name]; old.IsValid() && within(old, block) {
-		d.out.NodeRanges[h.Name] = old // it comes back
+		d.out.NodeRanges[h.Name] = old // a former member of the mesh gets the range that the mesh reserves for it
 		return
 	}
-	used := append(slices.Collect(maps.Values(d.out.NodeRanges)), d.taken(h.Name)...)
-	p, ok := free(block, inventory.NodeBits(block), used)
+	used := append(slices.Collect(maps.Values(d.out.NodeRanges)), d.reservedRanges(h.Name)...)
+	p, ok := freeSubnet(block, inventory.NodeBits(block), used)
 	if !ok {
 		d.refuse(fmt.Sprintf("pod block %s of site %s has no range left for %s", block, h.Site, h.Name), "a wider podBlock that holds this one, or another site")
 		return

@@ -17,13 +17,12 @@ const (
 	kubeletSkew = 3 // minor versions by which a kubelet may be older than an API server
 )
 
-// Rollout refuses an upgrade of the cluster that Kubernetes refuses, and one that could
-// not come to its end; it is nil if there is nothing against it. to is the new version,
-// which may lack its patch. Other than for Upgrade, nodes that are not in the inventory
-// count: they stay as they are.
+// Rollout checks an upgrade of the cluster to the version to, which may lack its patch. It refuses an upgrade that
+// Kubernetes does not support or that could not complete, and otherwise returns nil. Unlike Upgrade, Rollout also
+// considers the nodes that are not in the inventory, because those nodes keep their versions.
 func Rollout(inv *inventory.Inventory, now Running, to string) *Verdict {
 	r := &rollout{inv: inv, now: now, to: to}
-	for _, check := range []func() *Verdict{r.exists, r.complete, r.servers, r.kubelets} {
+	for _, check := range []func() *Verdict{r.checkExists, r.checkMembership, r.checkAPIServers, r.checkKubelets} {
 		if v := check(); v != nil {
 			return v
 		}
@@ -31,24 +30,24 @@ func Rollout(inv *inventory.Inventory, now Running, to string) *Verdict {
 	return nil
 }
 
-// rollout checks one upgrade.
+// rollout holds the arguments of Rollout. Each of its checks returns a refusal or nil.
 type rollout struct {
 	inv *inventory.Inventory
-	now Running
-	to  string
+	now Running // the versions that run now
+	to  string  // the target version
 }
 
-// exists wants a cluster that says what it runs.
-func (r *rollout) exists() *Verdict {
+// checkExists refuses the upgrade unless the cluster has reported the versions of its API servers and kubelets.
+func (r *rollout) checkExists() *Verdict {
 	if len(r.now.APIServers) > 0 && len(r.now.Kubelets) > 0 {
 		return nil
 	}
 	return refusal("kubeinit status shows what is wrong; kubeinit apply builds a cluster", "no control plane of the inventory reports the cluster's version, so nothing can be upgraded")
 }
 
-// complete wants inventory and cluster to have the same nodes, as far as the upgrade
-// would not come to its end.
-func (r *rollout) complete() *Verdict {
+// checkMembership refuses the differences between the inventory and the cluster that would keep the upgrade from
+// completing: a node of the inventory that has not joined, or a control plane that is not in the inventory.
+func (r *rollout) checkMembership() *Verdict {
 	var missing []string
 	for _, h := range r.inv.Nodes() {
 		if r.now.Kubelets[h.Name] == "" && !r.now.Skipped[h.Name] {
@@ -67,34 +66,37 @@ func (r *rollout) complete() *Verdict {
 	return nil
 }
 
-// servers checks the upgrade path of the API servers.
-func (r *rollout) servers() *Verdict {
+// checkAPIServers refuses a downgrade, and more than serverSkew minor versions between the oldest API server and the
+// newest API server or the target.
+func (r *rollout) checkAPIServers() *Verdict {
 	first, last := oldest(r.now.APIServers), newest(r.now.APIServers)
 	switch {
-	case !fits(last, r.to) && compare(r.to, last) < 0:
+	case !sameVersion(last, r.to) && compare(r.to, last) < 0:
 		return refusal(fmt.Sprintf("version: %q in the inventory", minor(last)), "the cluster has Kubernetes %s, and %s is older: downgrades are not supported", last, r.to)
 	case semver.Minor(last)-semver.Minor(first) > serverSkew:
 		return refusal("kubeadm upgrade apply on those that are behind, one minor version after another",
 			"API servers run Kubernetes %s and %s, but the version skew policy allows one minor version between them", first, last)
 	case semver.Minor(r.to)-semver.Minor(first) > serverSkew:
-		return refusal(stepwise(nextMinor(first), r.to), "the cluster has Kubernetes %s, and the inventory wants %s; %s", first, r.to, skipsNone)
+		return refusal(stepwise(nextMinor(first), r.to),
+			"the cluster has Kubernetes %s, and the inventory wants %s; %s", first, r.to, noSkippedMinor)
 	}
 	return nil
 }
 
-// kubelets finds nodes whose kubelet is too old for API servers of the new version.
-func (r *rollout) kubelets() *Verdict {
-	var old, strange, lent, ahead []string
+// checkKubelets refuses kubelets of a newer minor version than the target, and kubelets that are too old for API servers
+// of the target version. The advice for an old kubelet depends on who can upgrade that node.
+func (r *rollout) checkKubelets() *Verdict {
+	var old, unlisted, lent, ahead []string
 	for _, name := range slices.Sorted(maps.Keys(r.now.Kubelets)) {
 		v := r.now.Kubelets[name]
 		switch {
-		case !fits(v, r.to) && semver.Minor(v) > semver.Minor(r.to):
+		case !sameVersion(v, r.to) && semver.Minor(v) > semver.Minor(r.to):
 			ahead = append(ahead, name)
-		case semver.Minor(r.to)-semver.Minor(v) <= kubeletSkew:
+		case semver.Minor(r.to)-semver.Minor(v) <= kubeletSkew: // within the supported skew
 		case r.now.Lent[name].Pods.IsValid():
 			lent = append(lent, name)
 		case r.inv.Host(name) == nil:
-			strange = append(strange, name)
+			unlisted = append(unlisted, name)
 		default:
 			old = append(old, name)
 		}
@@ -107,21 +109,24 @@ func (r *rollout) kubelets() *Verdict {
 	case len(lent) > 0:
 		return refusal("their owners run kubeinit node upgrade; or for each: kubeinit invite revoke -f FILE NAME",
 			"%s lent, and too old for API servers of Kubernetes %s: their kubelets may be %d minor versions behind", isAre(lent), r.to, kubeletSkew)
-	case len(strange) > 0:
-		return refusal(fmt.Sprintf("put %s into the inventory, or kubectl delete node %s", strings.Join(strange, ", "), strings.Join(strange, " ")),
-			"%s not in the inventory, and too old for API servers of Kubernetes %s: their kubelets may be %d minor versions behind", isAre(strange), r.to, kubeletSkew)
+	case len(unlisted) > 0:
+		return refusal(
+			fmt.Sprintf("put %s into the inventory, or kubectl delete node %s", strings.Join(unlisted, ", "), strings.Join(unlisted, " ")),
+			"%s not in the inventory, and too old for API servers of Kubernetes %s: their kubelets may be %d minor versions behind",
+			isAre(unlisted), r.to, kubeletSkew)
 	case len(old) > 0:
-		return refusal(fmt.Sprintf("%s, which upgrades the kubelets; then the same for %s", upgradeIn(servers), r.to),
+		return refusal(fmt.Sprintf("%s, which upgrades the kubelets; then the same for %s", upgradeAdvice(servers), r.to),
 			"the kubelets of %s are too old for API servers of Kubernetes %s: they may be %d minor versions behind", strings.Join(old, ", "), r.to, kubeletSkew)
 	}
 	return nil
 }
 
-// oldest and newest are versions among those that run.
+// oldest returns the oldest version in running, which must not be empty.
 func oldest(running map[string]string) string {
 	return slices.MinFunc(slices.Collect(maps.Values(running)), compare)
 }
 
+// newest returns the newest version in running, which must not be empty.
 func newest(running map[string]string) string {
 	return slices.MaxFunc(slices.Collect(maps.Values(running)), compare)
 }

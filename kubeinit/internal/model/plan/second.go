@@ -30,7 +30,7 @@ func (d *decider) second() {
 	other.addresses()
 	other.blocks()
 	for _, v := range other.verdicts {
-		if !slices.Contains(d.verdicts, v) { // what is wrong in both
+		if !slices.Contains(d.verdicts, v) { // a fault that both families have is reported once
 			d.verdicts = append(d.verdicts, v)
 		}
 	}

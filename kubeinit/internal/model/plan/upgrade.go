@@ -11,8 +11,8 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/semver"
 )
 
-// Running is what the nodes of a cluster run now, as its API says. The zero value
-// says that there is no cluster, or that no API answered.
+// Running holds the versions that the nodes of a cluster run now, as the cluster's API reports them. The zero value
+// means that there is no cluster, or that no API server answered.
 type Running struct {
 	// APIServers and Kubelets are versions such as "1.37.2", by the name of the node.
 	APIServers, Kubelets map[string]string
@@ -22,8 +22,8 @@ type Running struct {
 	Lent map[string]LentNode
 }
 
-// of is what runs on hosts of an inventory.
-func (r *Running) of(inv *inventory.Inventory) Running {
+// onlyInventory returns the versions of the hosts that are in the inventory, without the kubelets of skipped hosts.
+func (r *Running) onlyInventory(inv *inventory.Inventory) Running {
 	pick := func(from map[string]string) map[string]string {
 		out := map[string]string{}
 		for name, v := range from {
@@ -38,7 +38,7 @@ func (r *Running) of(inv *inventory.Inventory) Running {
 	return Running{APIServers: pick(r.APIServers), Kubelets: kubelets}
 }
 
-// versions are all that run, each once.
+// versions returns the distinct versions of all API servers and kubelets, the oldest first.
 func (r *Running) versions() []string {
 	all := slices.AppendSeq(slices.Collect(maps.Values(r.APIServers)), maps.Values(r.Kubelets))
 	slices.SortFunc(all, func(a, b string) int {
@@ -50,9 +50,8 @@ func (r *Running) versions() []string {
 	return slices.Compact(all)
 }
 
-// control is the version of all API servers, empty if they differ or if it is not
-// known.
-func (r *Running) control() string {
+// apiServerVersion returns the version that all API servers run, or "" if their versions differ or are not known.
+func (r *Running) apiServerVersion() string {
 	version := ""
 	for _, v := range r.APIServers {
 		if version != "" && v != version {
@@ -63,24 +62,28 @@ func (r *Running) control() string {
 	return version
 }
 
-// Upgrade refuses a version of Kubernetes that is not the one of the cluster that
-// exists: what builds a cluster changes no versions, and kubeinit upgrade does. It is
-// nil where nothing is to be upgraded, and after an upgrade by hand with redecide.
+// Upgrade refuses an inventory whose version of Kubernetes differs from that of the existing cluster. The commands that
+// build a cluster never change versions; only kubeinit upgrade does. Upgrade returns nil if the versions agree. After an
+// upgrade by hand, it returns nil only with redecide.
 //
 // Nodes that are not in the inventory do not count: they may be gone. earlier are the decisions of the cluster, nil
 // if there are none. If the running versions are unknown, redecide accepts the wanted version.
 func Upgrade(inv *inventory.Inventory, now Running, earlier *Decisions, redecide bool) *Verdict {
-	u := &upgrade{inv: inv, now: now.of(inv), wanted: inv.Cluster.Version, wants: "the inventory wants"}
+	u := &upgrade{inv: inv, now: now.onlyInventory(inv), wanted: inv.Cluster.Version, wants: "the inventory wants"}
 	return u.verdict(earlier, redecide)
 }
 
-// upgradeTo is Upgrade for the patch that a bundle or an archive has: its programs
-// would take the place of those that run.
-func upgradeTo(offered string, inv *inventory.Inventory, now Running, earlier *Decisions, redecide bool) *Verdict {
-	u := &upgrade{inv: inv, now: now.of(inv), wanted: offered, wants: fmt.Sprintf("source %s has", inv.Cluster.Source), offered: true}
+// checkOffered is like Upgrade, but compares the cluster with the version that a bundle or a package repository offers.
+// The offered programs would replace the programs that run.
+func checkOffered(offered string, inv *inventory.Inventory, now Running, earlier *Decisions, redecide bool) *Verdict {
+	u := &upgrade{
+		inv: inv, now: now.onlyInventory(inv), wanted: offered, wants: fmt.Sprintf("source %s has", inv.Cluster.Source), offered: true,
+	}
 	return u.verdict(earlier, redecide)
 }
 
+// verdict compares the wanted version with the running versions. If those are unknown, it compares the wanted version
+// with the version that the cluster was built with.
 func (u *upgrade) verdict(earlier *Decisions, redecide bool) *Verdict {
 	if earlier != nil {
 		u.built = earlier.Versions.Kubernetes
@@ -89,71 +92,74 @@ func (u *upgrade) verdict(earlier *Decisions, redecide bool) *Verdict {
 	if len(all) > 0 {
 		return u.compare(all, redecide)
 	}
-	if u.built == "" || redecide || fits(u.built, u.wanted) {
+	if u.built == "" || redecide || sameVersion(u.built, u.wanted) {
 		return nil
 	}
 	return u.compare([]string{u.built}, false)
 }
 
-// fits says whether two versions are the same, of which either may lack the patch.
-func fits(a, b string) bool { return matches(a, b) || matches(b, a) }
+// sameVersion reports whether two versions are the same. Either version may lack the patch.
+func sameVersion(a, b string) bool { return matches(a, b) || matches(b, a) }
 
-// upgrade checks one change of version.
+// upgrade compares a wanted version with the versions of an existing cluster, for Upgrade and checkOffered.
 type upgrade struct {
 	inv    *inventory.Inventory
 	now    Running
-	wanted string // by the inventory, or what is offered
-	wants  string // who wants it, and that
-	built  string // decided, empty if that is not known
+	wanted string // the inventory's version, or the offered version
+	wants  string // the words that introduce wanted in a message, such as "the inventory wants"
+	built  string // the version in the earlier decisions; empty if there are none
 
-	offered bool // wanted is what is offered
+	offered bool // wanted is the offered version
 }
 
 // compare compares the running versions, oldest first, with the wanted version.
 func (u *upgrade) compare(all []string, redecide bool) *Verdict {
 	oldest, newest := all[0], all[len(all)-1]
 	switch {
-	case !fits(newest, u.wanted) && compare(u.wanted, newest) < 0:
-		return u.backwards(oldest, newest)
-	case !fits(oldest, u.wanted):
-		return u.forwards(oldest, redecide)
-	case u.built != "" && !fits(u.built, u.wanted) && !redecide:
-		return refusal(upgrading,
+	case !sameVersion(newest, u.wanted) && compare(u.wanted, newest) < 0:
+		return u.refuseOlder(oldest, newest)
+	case !sameVersion(oldest, u.wanted):
+		return u.refuseNewer(oldest, redecide)
+	case u.built != "" && !sameVersion(u.built, u.wanted) && !redecide:
+		return refusal(upgradeCommand,
 			"the cluster was built with Kubernetes %s, and its nodes run %s now, and %s that too: the upgrade is not recorded yet", u.built, newest, u.wants)
 	}
 	return nil
 }
 
-// forwards is about a wish for a newer version than the oldest that runs.
-func (u *upgrade) forwards(oldest string, redecide bool) *Verdict {
+// refuseNewer returns the refusal of a wanted version that is newer than the oldest running version.
+func (u *upgrade) refuseNewer(oldest string, redecide bool) *Verdict {
 	reason := fmt.Sprintf("the cluster has Kubernetes %s, and %s %s", oldest, u.wants, u.wanted)
 	if behind := u.behind(u.wanted); redecide && len(behind) > 0 {
 		reason += fmt.Sprintf("; --redecide is for afterwards, and %s not upgraded yet", isAre(behind))
 	}
 	if next := nextMinor(oldest); next != "" && compare(minor(u.wanted), next) > 0 {
-		return refusal(stepwise(next, u.wanted), "%s; %s", reason, skipsNone)
+		return refusal(stepwise(next, u.wanted), "%s; %s", reason, noSkippedMinor)
 	}
-	return refusal(upgrading, "%s", reason)
+	return refusal(upgradeCommand, "%s", reason)
 }
 
-// upgrading is the command that changes versions.
-const upgrading = "kubeinit upgrade"
+// upgradeCommand is the command that changes versions.
+const upgradeCommand = "kubeinit upgrade"
 
-// skipsNone is MaximumAllowedMinorVersionUpgradeSkew of kubeadm (phases/upgrade/policy.go).
-const skipsNone = "Kubernetes upgrades cannot skip a minor version"
+// noSkippedMinor states the rule MaximumAllowedMinorVersionUpgradeSkew of kubeadm (phases/upgrade/policy.go).
+const noSkippedMinor = "Kubernetes upgrades cannot skip a minor version"
 
 // stepwise describes the upgrade path to a version that is more than one minor version ahead.
 func stepwise(next, to string) string {
-	return fmt.Sprintf("%s, and the same for each minor version until it is %s", upgradeIn(next), minor(to))
+	return fmt.Sprintf("%s, and the same for each minor version until it is %s", upgradeAdvice(next), minor(to))
 }
 
-// backwards is about a wish for an older version than the newest that runs.
-func (u *upgrade) backwards(oldest, newest string) *Verdict {
+// refuseOlder returns the refusal of a wanted version that is older than the newest running version. The cause is an
+// unfinished upgrade, an upgrade that the inventory does not reflect, or an attempted downgrade.
+func (u *upgrade) refuseOlder(oldest, newest string) *Verdict {
 	switch {
-	case fits(oldest, u.wanted):
-		return refusal(upgradeIn(newest), "%s Kubernetes %s, and a part of the cluster runs %s already: an upgrade has begun and is not finished", u.wants, u.wanted, newest)
-	case u.built != "" && fits(u.built, u.wanted) && oldest == newest:
-		return refusal(upgradeIn(newest), "the cluster was built with Kubernetes %s, and its nodes run %s now, while %s %s", u.built, newest, u.wants, u.wanted)
+	case sameVersion(oldest, u.wanted):
+		return refusal(upgradeAdvice(newest),
+			"%s Kubernetes %s, and a part of the cluster runs %s already: an upgrade has begun and is not finished", u.wants, u.wanted, newest)
+	case u.built != "" && sameVersion(u.built, u.wanted) && oldest == newest:
+		return refusal(upgradeAdvice(newest),
+			"the cluster was built with Kubernetes %s, and its nodes run %s now, while %s %s", u.built, newest, u.wants, u.wanted)
 	}
 	fix := fmt.Sprintf("version: %q in the inventory, or kubeinit reset and a new cluster", minor(newest))
 	if u.offered {
@@ -162,22 +168,22 @@ func (u *upgrade) backwards(oldest, newest string) *Verdict {
 	return refusal(fix, "the cluster has Kubernetes %s, and %s %s, which is older: downgrades are not supported", newest, u.wants, u.wanted)
 }
 
+// refusal returns a verdict of the level Refuse. fix is the advice, and format and args give the reason.
 func refusal(fix, format string, args ...any) *Verdict {
 	return &Verdict{Level: etcdtune.Refuse, Reason: fmt.Sprintf(format, args...), Fix: fix}
 }
 
-// upgradeIn is what to do when the inventory has not heard of a version that runs.
-func upgradeIn(version string) string {
-	return fmt.Sprintf("version: %q in the inventory, then %s", minor(version), upgrading)
+// upgradeAdvice tells the operator to put the minor version of version into the inventory, and to run the upgrade.
+func upgradeAdvice(version string) string {
+	return fmt.Sprintf("version: %q in the inventory, then %s", minor(version), upgradeCommand)
 }
 
-// behind are the hosts of which a part is not of a version, in the order of the
-// inventory.
+// behind returns the nodes whose API server or kubelet does not run version, in the order of the inventory.
 func (u *upgrade) behind(version string) []string {
 	var names []string
 	for _, h := range u.inv.Nodes() {
 		for _, running := range []map[string]string{u.now.APIServers, u.now.Kubelets} {
-			if v, runs := running[h.Name]; runs && !fits(v, version) && !slices.Contains(names, h.Name) {
+			if v, runs := running[h.Name]; runs && !sameVersion(v, version) && !slices.Contains(names, h.Name) {
 				names = append(names, h.Name)
 			}
 		}
