@@ -32,18 +32,17 @@ type Config struct {
 	// Learned is a file with further API servers, see Learned; empty or missing:
 	// none.
 	Learned string `json:"learned,omitempty"`
-	// CA is the file of the cluster's authority. It may come later.
+	// CA is the path of the cluster's CA certificate. The file need not exist yet.
 	CA string `json:"ca,omitempty"`
-	// Endpoint is what clients call the API, NAME:PORT, and Identity the file with
-	// the certificate and key by which the cluster knows this node. They are for
-	// Learn; the proxy itself does not use them. Empty: nothing is learned.
+	// Endpoint is the NAME:PORT under which clients reach the API. Identity is the file with this node's client
+	// certificate and key. Only Learn uses these two fields, and it requires both.
 	Endpoint string `json:"endpoint,omitempty"`
 	Identity string `json:"identity,omitempty"`
 	// Status is the path of a Unix socket that writes a Status to each client and closes the connection. Empty means no
 	// socket.
 	Status string `json:"status,omitempty"`
-	// MaxConnections are at once; 0: 4096. MaxPerSource are those of one address
-	// other than loopback; 0: 512.
+	// MaxConnections limits the concurrent connections; 0 means 4096. MaxPerSource limits the concurrent connections from
+	// one source address other than loopback; 0 means 512.
 	MaxConnections int `json:"maxConnections,omitempty"`
 	MaxPerSource   int `json:"maxPerSource,omitempty"`
 }
@@ -53,14 +52,13 @@ type Upstream struct {
 	Address netip.AddrPort `json:"address"`
 	// Name is shown in the log and in the status.
 	Name string `json:"name,omitempty"`
-	// OwnHost and OwnSite say how near it is. OwnHost implies OwnSite.
+	// OwnHost and OwnSite say that the server is on the proxy's host or in the proxy's site. OwnHost implies OwnSite.
 	OwnHost bool `json:"ownHost,omitempty"`
 	OwnSite bool `json:"ownSite,omitempty"`
 }
 
-// Learned is the second file: the API servers that the cluster itself names
-// behind the Service kubernetes, as Learn writes it. They are used beside those of the
-// inventory, whose entry counts where both name one.
+// Learned is the content of the file that Learn writes: the API servers behind the cluster's Service kubernetes.
+// The proxy uses them in addition to Config.Upstreams. If both lists have an address, the configured entry wins.
 type Learned struct {
 	Upstreams []Upstream `json:"upstreams"`
 }
@@ -101,12 +99,13 @@ func (c Config) JSON() []byte { return indented(c) }
 // JSON is the file that ParseLearned reads.
 func (l Learned) JSON() []byte { return indented(l) }
 
-// indented writes values of this package, all of which can be written.
+// indented returns a value of this package as indented JSON.
 func indented(v any) []byte {
-	b, _ := json.MarshalIndent(v, "", "  ")
+	b, _ := json.MarshalIndent(v, "", "  ") // all types of this package have a JSON form
 	return append(b, '\n')
 }
 
+// check validates the configuration, and returns all faults.
 func (c Config) check() error {
 	var errs []error
 	if n := len(c.Listen); n < 1 || n > maxListen {
@@ -131,7 +130,7 @@ func (c Config) check() error {
 			errs = append(errs, fmt.Errorf("file %q: want an absolute path", p))
 		}
 	}
-	if host, port, err := net.SplitHostPort(c.Endpoint); c.Endpoint != "" && (err != nil || host == "" || port == "" || strings.ContainsAny(c.Endpoint, "/?#@ ")) {
+	if c.Endpoint != "" && !isEndpoint(c.Endpoint) {
 		errs = append(errs, fmt.Errorf("endpoint %q: want NAME:PORT", c.Endpoint))
 	}
 	if c.MaxConnections < 0 || c.MaxPerSource < 0 {
@@ -140,6 +139,13 @@ func (c Config) check() error {
 	return errors.Join(errs...)
 }
 
+// isEndpoint reports whether text has the form NAME:PORT, without any other part of a URL.
+func isEndpoint(text string) bool {
+	host, port, err := net.SplitHostPort(text)
+	return err == nil && host != "" && port != "" && !strings.ContainsAny(text, "/?#@ ")
+}
+
+// checkUpstreams checks the length of a list of servers, and that each address can be dialled and occurs once.
 func checkUpstreams(list []Upstream) error {
 	var errs []error
 	if len(list) > maxUpstreams {
@@ -156,7 +162,8 @@ func checkUpstreams(list []Upstream) error {
 	return errors.Join(errs...)
 }
 
-// merged are the servers of both lists, at most maxUpstreams.
+// merged returns the configured servers followed by the learned servers, at most maxUpstreams. It skips a learned
+// address that is already in the list, or on which the proxy itself listens.
 func (c Config) merged(l Learned) []Upstream {
 	out := slices.Clone(c.Upstreams)
 	for _, u := range l.Upstreams {

@@ -4,38 +4,32 @@
 //
 // # What it does
 //
-// A new connection goes to the best API server: one that says it is ready,
-// before others that only answer; among these the one on the own host, then one
-// in the own site, then the one with the shortest round trip. If a dial fails or
-// takes long, the next one is tried while the client waits, side by side with
-// the first: within five seconds there is a connection or there is no API
-// server. TLS is not opened, so clients verify the API server themselves, and
-// nothing here is secret.
+// A new connection goes to the best API server. A server that reports ready ranks above a server that only answers.
+// Within each group, the server on this host comes first, then the servers in this site, then the server with the
+// shortest round-trip time. If a dial fails or is slow, the proxy also dials the next server while the client waits.
+// Within five seconds the client has a connection, or no API server is reachable. The proxy does not terminate TLS, so
+// clients verify the API server themselves, and the proxy holds no secret.
 //
-// Connections that exist stay where they are, even if a better server comes
-// back. They are closed when their server cannot be connected to any more and
-// another one answers; the clients then come back through the other one. A
-// server that answers and is not ready keeps its connections for ten seconds,
-// and longer only if no other one is ready.
+// An established connection stays with its server, even if a better server returns. The proxy closes the connection
+// when its server is unreachable and another server answers; the client then reconnects to that other server. A server
+// that answers but is not ready keeps its connections for ten seconds, and longer only if no other server is ready.
 //
 // # How health is known
 //
-// Each server is asked for /readyz over TLS, on a connection that is kept and
-// renewed every now and then: every second while connections go through it or
-// would go to it, or it is not ready, otherwise every three. Status 200 is ready; 401 and 403 count
-// as ready, too, because a server without anonymous access says nothing else;
-// any other answer is live, which is still better than none. The certificate
-// must come from the cluster's authority as soon as the host has its ca.crt. Its
-// names are not compared: which of them a server carries is not this proxy's
-// business, and clients compare the one they asked for. Before that, on a host
-// that has not joined, any certificate will do: joining pins the authority by
-// itself.
+// The proxy probes /readyz of each server over a persistent TLS connection, which it renews periodically. It probes every
+// second if the server carries connections, is the best server, or is not ready, and otherwise every three seconds.
+// Status 200 means ready. 401 and 403 also count as ready, because a server without anonymous access gives no other
+// answer. Any other status means live, which ranks above no answer.
+//
+// Once the host has the cluster's ca.crt, the server's certificate must come from that CA. The proxy does not check the
+// names in the certificate, because each client checks the name that it asked for. On a host that has not joined yet, the
+// proxy accepts any certificate; the join pins the CA by itself.
 //
 // # Which servers there are
 //
-// The configuration names those of the inventory. On nodes Learn adds those that the cluster has beside them, once
-// a minute and in a process of its own, so that an old configuration, or one of which all servers have been
-// replaced, still leads somewhere. They are kept in a file over restarts. A host that is not a node has no
+// The configuration lists the servers of the inventory. On nodes, Learn adds the cluster's other servers, once a minute
+// and in a separate process. The proxy therefore keeps working with an old configuration, even if all servers in it have
+// been replaced. The learned servers are stored in a file, and survive a restart. A host that is not a node has no
 // credentials for the API. It uses only its configuration, which kubeinit rewrites on every host when the inventory
 // changes.
 //
@@ -43,7 +37,7 @@
 //
 //	Run ──┬── accept, one per listener ── serve, one per connection ── dial, copy
 //	      ├── watch, one per server
-//	      └── answer, on the status socket
+//	      └── serveStatus, on the status socket
 //
 // All of them end before Run returns. The configuration file, the list of
 // learned servers and ca.crt are read again every two seconds; inotify is not

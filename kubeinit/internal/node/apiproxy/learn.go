@@ -28,9 +28,8 @@ import (
 // It runs as a separate process, because the API requires authentication. Only root can read the kubelet's
 // certificate, and the proxy, which serves unauthenticated clients, must not have access to that certificate.
 //
-// It asks for the Endpoints of the Service kubernetes, which hold the same as its
-// EndpointSlice and are written by the same part of the API servers: nodes may
-// get the one, and may not read the other (role system:node, 1.34 to 1.37).
+// It reads the Endpoints of the Service kubernetes and not the EndpointSlice, because the role system:node may get only
+// the former (1.34 to 1.37). Both objects have the same content, and the same part of the API servers writes them.
 type learner struct {
 	log    *slog.Logger
 	timing timing
@@ -40,20 +39,17 @@ type learner struct {
 // learnLimit is how long the cluster may take to answer.
 const learnLimit = 10 * time.Second
 
-// endpointsPath is what is asked for.
+// endpointsPath is the API path of the Endpoints that list the API servers.
 const endpointsPath = "/api/v1/namespaces/default/endpoints/kubernetes"
 
-// Learn asks the cluster which API servers it has, by the configuration in a
-// file, and writes those that the configuration does not name into the file of
-// learned servers. A nil logger logs nothing.
+// Learn asks the cluster for its API servers, and writes the servers that are not configured to the file of learned
+// servers. path is the proxy's configuration file. A nil logger logs nothing.
 //
-// A new server counts once it has shown a certificate of the cluster's authority.
-// One that the cluster does not name any more stays as long as it says that it is
-// ready, and one that is only silent stays as long as the cluster names it.
+// A new server is added once it has answered with a certificate of the cluster's CA. A server that the cluster has stopped
+// listing stays as long as it reports ready. A server that does not answer stays as long as the cluster lists it.
 //
-// The error says that the configuration is not usable or the file cannot be
-// written. If the cluster does not answer, or something that cannot be, that is
-// logged, and the file stays as it is.
+// Learn returns an error if the configuration is unusable or the file cannot be written. If the cluster gives no answer or
+// an invalid answer, Learn logs that and leaves the file unchanged.
 func Learn(ctx context.Context, path string, logger *slog.Logger) error {
 	if logger == nil {
 		logger = slog.New(slog.DiscardHandler)
@@ -82,7 +78,7 @@ func (l *learner) run(ctx context.Context, path string) error {
 	if err != nil {
 		return err
 	}
-	named, err := l.ask(ctx, c)
+	named, err := l.fetchEndpoints(ctx, c)
 	if err != nil {
 		l.log.Warn("cannot read the api servers from the cluster", "err", brief(err))
 		return nil
@@ -102,8 +98,9 @@ func readRoots(path string) (*x509.CertPool, error) {
 	return roots, nil
 }
 
-// ask asks through the proxy, for the name that clients ask for.
-func (l *learner) ask(ctx context.Context, c Config) ([]netip.AddrPort, error) {
+// fetchEndpoints returns the API servers that the cluster lists. It connects through the local proxy, and uses the same
+// endpoint name as other clients.
+func (l *learner) fetchEndpoints(ctx context.Context, c Config) ([]netip.AddrPort, error) {
 	client := kubehttp.New(kubehttp.Config{
 		Endpoint: c.Endpoint, CAFile: c.CA, IdentityFile: c.Identity, UserAgent: "kubeinit-apiproxy",
 		Dial: func(ctx context.Context, network, _ string) (net.Conn, error) {
@@ -125,8 +122,8 @@ func (l *learner) ask(ctx context.Context, c Config) ([]netip.AddrPort, error) {
 	return parseEndpoints(body)
 }
 
-// parseEndpoints reads an Endpoints object of the API. What cannot be a server is
-// left out; what cannot be the answer is an error.
+// parseEndpoints returns the sorted addresses in the Endpoints of the Service kubernetes. It skips addresses that no API
+// server can have. Any other object, or an answer that is too large, is an error.
 func parseEndpoints(text []byte) ([]netip.AddrPort, error) {
 	if len(text) > maxFile {
 		return nil, fmt.Errorf("an answer of more than %d bytes", maxFile)
@@ -163,7 +160,8 @@ func parseEndpoints(text []byte) ([]netip.AddrPort, error) {
 		}
 	}
 	slices.SortFunc(out, netip.AddrPort.Compare)
-	if out = slices.Compact(out); len(out) > maxUpstreams {
+	out = slices.Compact(out)
+	if len(out) > maxUpstreams {
 		return nil, fmt.Errorf("%d API servers: want at most %d", len(out), maxUpstreams)
 	}
 	return out, nil
@@ -173,7 +171,7 @@ func parseEndpoints(text []byte) ([]netip.AddrPort, error) {
 // multicast, broadcast or link-local one.
 func isServer(a netip.Addr) bool { return a.IsGlobalUnicast() && !a.Is4In6() && a.Zone() == "" }
 
-// known are the servers that were learned before.
+// known returns the servers in the file of learned servers. An unreadable or invalid file counts as empty.
 func (l *learner) known(c Config) []netip.AddrPort {
 	raw, err := readFile(c.Learned)
 	if err != nil || len(raw) == 0 {
@@ -193,30 +191,32 @@ func (l *learner) known(c Config) []netip.AddrPort {
 	return out
 }
 
-// selectServers returns the servers to use in addition to the configured ones. A server is probed if the lists do
-// not determine its state.
+// selectServers returns the servers to use in addition to the configured servers. known are the servers that were learned
+// before, and named are the servers that the cluster lists. A server that is in both lists stays. A server that is in only
+// one list is probed: a new server must answer, and a server that the cluster has stopped listing must be ready.
 func (l *learner) selectServers(ctx context.Context, c Config, known, named []netip.AddrPort, roots *x509.CertPool) Learned {
 	all := slices.Concat(known, named)
 	slices.SortFunc(all, netip.AddrPort.Compare)
 	all = slices.DeleteFunc(slices.Compact(all), func(a netip.AddrPort) bool {
-		return slices.Contains(c.Listen, a) || slices.ContainsFunc(c.Upstreams, func(u Upstream) bool { return u.Address == a })
+		isConfigured := slices.ContainsFunc(c.Upstreams, func(u Upstream) bool { return u.Address == a })
+		return isConfigured || slices.Contains(c.Listen, a)
 	})
 	good := make([]bool, len(all))
 	var wg sync.WaitGroup
 	for i, a := range all {
-		was, is := slices.Contains(known, a), slices.Contains(named, a)
-		if was && is {
+		isKnown, isNamed := slices.Contains(known, a), slices.Contains(named, a)
+		if isKnown && isNamed {
 			good[i] = true
 			continue
 		}
-		worst := Ready
-		if is {
-			worst = Live
+		worstAllowed := Ready
+		if isNamed {
+			worstAllowed = Live
 		}
 		wg.Go(func() {
 			q := &probe{address: a, dial: l.dial, timing: l.timing}
 			defer q.close()
-			good[i] = q.ask(ctx, roots).state <= worst
+			good[i] = q.check(ctx, roots).state <= worstAllowed
 		})
 	}
 	wg.Wait()
@@ -229,11 +229,13 @@ func (l *learner) selectServers(ctx context.Context, c Config, known, named []ne
 	return out
 }
 
-// update writes the file, as a whole or not at all, if it says something else.
+// update replaces the file of learned servers atomically if the list has changed. It creates no file for an empty list.
 func (l *learner) update(path string, list Learned) error {
 	text := list.JSON()
 	old, err := readFile(path)
-	if err == nil && bytes.Equal(old, text) || len(list.Upstreams) == 0 && len(old) == 0 {
+	unchanged := err == nil && bytes.Equal(old, text)
+	staysEmpty := len(list.Upstreams) == 0 && len(old) == 0
+	if unchanged || staysEmpty {
 		return nil
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {

@@ -35,9 +35,9 @@ import (
 // patient looks often, and waits long for what must not depend on the speed of
 // the machine.
 var patient = timing{
-	poll: 10 * time.Millisecond, busy: 10 * time.Millisecond, idle: 20 * time.Millisecond,
-	kept: 20 * time.Second, fresh: 20 * time.Second, dial: 20 * time.Second, total: 40 * time.Second,
-	stagger: 20 * time.Second, hung: time.Hour, half: 20 * time.Second, drain: 50 * time.Millisecond,
+	poll: 10 * time.Millisecond, busyInterval: 10 * time.Millisecond, idleInterval: 20 * time.Millisecond,
+	probeTimeout: 20 * time.Second, connectTimeout: 20 * time.Second, dial: 20 * time.Second, allDials: 40 * time.Second,
+	stagger: 20 * time.Second, hung: time.Hour, halfClosed: 20 * time.Second, drain: 50 * time.Millisecond,
 }
 
 // authority issues certificates.

@@ -20,9 +20,9 @@ type State int
 
 // The states.
 const (
-	Ready   State = iota // says that it is ready
-	Live                 // answers something else
-	Unknown              // not asked yet
+	Ready   State = iota // /readyz answers 200, 401 or 403
+	Live                 // /readyz answers with another status
+	Unknown              // not probed yet
 	Silent               // can be connected to, but does not answer as an API server of this cluster
 	Down                 // cannot be connected to
 )
@@ -46,34 +46,34 @@ func (s *State) UnmarshalText(text []byte) error {
 	return fmt.Errorf("state %.20q: want ready, live, unknown, silent or down", text)
 }
 
-// keep is how many questions one connection carries. A new one measures the
-// round trip again and looks at the certificate again.
-const keep = 30
+// maxRequests is the number of probes that one connection carries. A new connection measures the round-trip time and
+// verifies the certificate again.
+const maxRequests = 30
 
-// probe asks one API server how it is. It is used by one goroutine.
+// probe checks /readyz of one API server over a persistent connection. Only one goroutine may use a probe.
 type probe struct {
 	address netip.AddrPort
 	dial    func(ctx context.Context, network, address string) (net.Conn, error)
 	timing  timing
 
-	conn  *tls.Conn // nil: none is kept
-	in    *bufio.Reader
-	left  int            // bytes that the answer may still have
-	roots *x509.CertPool // with which conn was made
-	asked int
+	conn     *tls.Conn      // nil if no connection is open
+	in       *bufio.Reader  // reads conn through probe.Read
+	left     int            // the number of bytes that the current response may still have
+	roots    *x509.CertPool // the CA with which conn was verified
+	requests int            // the number of requests on conn
 }
 
-// result is an answer. rtt is 0 if no connection was made for it.
+// result is the outcome of one check. rtt is the time of the TCP handshake, or 0 if the check made no new connection.
 type result struct {
 	state State
 	rtt   time.Duration
 	err   error
 }
 
-// maxError is the length in bytes of the errors that are kept. They may quote
-// what a server says, and are logged.
+// maxError limits the length in bytes of the errors that are stored and logged, because they may quote a server's answer.
 const maxError = 200
 
+// brief truncates the text of an error to maxError bytes.
 func brief(err error) error {
 	if err == nil || len(err.Error()) <= maxError {
 		return err
@@ -81,20 +81,22 @@ func brief(err error) error {
 	return errors.New(strings.ToValidUTF8(err.Error()[:maxError], "") + "...")
 }
 
-// ask asks over the connection that is kept, and over a new one if there is
-// none or no answer. roots is nil as long as the authority is not known.
-func (p *probe) ask(ctx context.Context, roots *x509.CertPool) result {
-	if p.conn != nil && p.roots == roots && p.asked < keep {
-		if state, err := p.question(ctx, time.Now().Add(p.timing.kept)); err == nil {
+// check finds out the server's state. It uses the open connection, unless that connection has carried maxRequests or was
+// verified with another CA. Otherwise, or if the request fails, check makes a new connection. roots is nil while the
+// cluster's CA is not known.
+func (p *probe) check(ctx context.Context, roots *x509.CertPool) result {
+	if p.conn != nil && p.roots == roots && p.requests < maxRequests {
+		if state, err := p.getReadyz(ctx, time.Now().Add(p.timing.probeTimeout)); err == nil {
 			return result{state: state}
 		}
 	}
 	p.close()
-	return p.fresh(ctx, roots)
+	return p.connectAndCheck(ctx, roots)
 }
 
-func (p *probe) fresh(ctx context.Context, roots *x509.CertPool) result {
-	limit := time.Now().Add(p.timing.fresh)
+// connectAndCheck opens a new connection and sends the first request. It keeps the connection if the server answers.
+func (p *probe) connectAndCheck(ctx context.Context, roots *x509.CertPool) result {
+	limit := time.Now().Add(p.timing.connectTimeout)
 	dialing, cancel := context.WithDeadline(ctx, limit)
 	defer cancel()
 	start := time.Now()
@@ -102,26 +104,28 @@ func (p *probe) fresh(ctx context.Context, roots *x509.CertPool) result {
 	if err != nil {
 		return result{state: Down, err: brief(err)}
 	}
-	rtt := max(time.Since(start), 1)
-	// What is connected to is there. It gets time to answer, a loaded machine
-	// too, because nothing hangs on Silent but the order.
-	limit = limit.Add(p.timing.fresh)
-	p.conn, p.roots, p.asked = tls.Client(conn, verifying(roots)), roots, 0
+	rtt := max(time.Since(start), 1) // 0 would mean that nothing was measured
+	// A server that accepts the connection is up, and gets more time to answer, in case its machine is loaded. The wait
+	// costs little, because at first the state Silent affects only the order of the servers.
+	limit = limit.Add(p.timing.connectTimeout)
+	p.conn = tls.Client(conn, probeTLSConfig(roots))
+	p.roots = roots
+	p.requests = 0
 	p.in = bufio.NewReader(p)
-	state, err := p.question(ctx, limit)
+	state, err := p.getReadyz(ctx, limit)
 	if err != nil {
 		p.close()
 	}
 	return result{state, rtt, brief(err)}
 }
 
-// question is one request and its answer, after the handshake if there was
-// none.
-func (p *probe) question(ctx context.Context, limit time.Time) (State, error) {
+// getReadyz sends one request for /readyz, and maps the response to a State. The first request on a connection includes
+// the TLS handshake. limit is the deadline of the whole exchange.
+func (p *probe) getReadyz(ctx context.Context, limit time.Time) (State, error) {
 	raw := p.conn.NetConn()
 	stop := context.AfterFunc(ctx, func() { _ = raw.Close() })
 	defer stop()
-	p.asked++
+	p.requests++
 	p.left = maxFile
 	if err := p.conn.SetDeadline(limit); err != nil {
 		return Silent, err
@@ -136,7 +140,7 @@ func (p *probe) question(ctx context.Context, limit time.Time) (State, error) {
 	}
 	defer res.Body.Close()
 	if _, err := io.Copy(io.Discard, res.Body); err != nil || res.Close {
-		p.asked = keep // the connection is in the middle of something
+		p.requests = maxRequests // the connection cannot carry another request, so the next check reconnects
 	}
 	switch res.StatusCode {
 	case http.StatusOK, http.StatusUnauthorized, http.StatusForbidden:
@@ -145,7 +149,7 @@ func (p *probe) question(ctx context.Context, limit time.Time) (State, error) {
 	return Live, nil
 }
 
-// Read reads from the connection as much as an answer may have.
+// Read reads from the connection, and fails once the current response has reached maxFile bytes.
 func (p *probe) Read(b []byte) (int, error) {
 	if p.left <= 0 {
 		return 0, errors.New("the answer is truncated")
@@ -157,17 +161,17 @@ func (p *probe) Read(b []byte) (int, error) {
 
 func (p *probe) close() {
 	if p.conn != nil {
-		_ = p.conn.NetConn().Close() // without a farewell: it could block
+		_ = p.conn.NetConn().Close() // skips the TLS close_notify, whose write could block
 		p.conn = nil
 	}
 }
 
-// verifying accepts certificates of the cluster's authority, whatever their
-// names, and any certificate while the authority is not known.
-func verifying(roots *x509.CertPool) *tls.Config {
+// probeTLSConfig returns a configuration that accepts the certificates of the CA in roots, whatever their names. If roots
+// is nil, the configuration accepts any certificate.
+func probeTLSConfig(roots *x509.CertPool) *tls.Config {
 	return &tls.Config{
 		MinVersion:         tls.VersionTLS12,
-		InsecureSkipVerify: true, // VerifyConnection does it, without names
+		InsecureSkipVerify: true, // VerifyConnection verifies the chain, without the names
 		VerifyConnection: func(cs tls.ConnectionState) error {
 			if roots == nil {
 				return nil
@@ -175,11 +179,11 @@ func verifying(roots *x509.CertPool) *tls.Config {
 			if len(cs.PeerCertificates) == 0 {
 				return errors.New("no certificate")
 			}
-			between := x509.NewCertPool()
+			intermediates := x509.NewCertPool()
 			for _, c := range cs.PeerCertificates[1:] {
-				between.AddCert(c)
+				intermediates.AddCert(c)
 			}
-			_, err := cs.PeerCertificates[0].Verify(x509.VerifyOptions{Roots: roots, Intermediates: between})
+			_, err := cs.PeerCertificates[0].Verify(x509.VerifyOptions{Roots: roots, Intermediates: intermediates})
 			return err
 		},
 	}

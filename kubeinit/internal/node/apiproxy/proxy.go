@@ -17,62 +17,70 @@ import (
 	"time"
 )
 
-// timing is every duration, so that tests can have shorter ones.
+// timing holds the proxy's intervals and timeouts, so that tests can shorten them.
 type timing struct {
-	poll    time.Duration // between looks at files
-	busy    time.Duration // between questions to a server in use or not ready
-	idle    time.Duration // between questions to others
-	kept    time.Duration // for an answer on a connection that is kept
-	fresh   time.Duration // for a new connection, and as long again for its first answer
-	dial    time.Duration // for one dial for a client
-	total   time.Duration // for all dials for a client
-	stagger time.Duration // at least, before the next server is tried beside one that is slow
-	hung    time.Duration // after which a server that only accepts, or is not ready, loses its connections
-	half    time.Duration // that a connection may stay open in one direction only
-	drain   time.Duration // that connections have to end by themselves when Run stops
+	poll           time.Duration // between two reads of the files
+	busyInterval   time.Duration // between probes of a server that is in use, is the best, or is not ready
+	idleInterval   time.Duration // between probes of the other servers
+	probeTimeout   time.Duration // for the answer to a probe on an existing connection
+	connectTimeout time.Duration // for a probe's new connection, and as long again for its first answer
+	dial           time.Duration // for one dial for a client
+	allDials       time.Duration // for all dials for a client
+	stagger        time.Duration // the minimum wait for a dial before the next server is dialled too
+	hung           time.Duration // after which a server that is silent or not ready loses its connections
+	halfClosed     time.Duration // how long a connection may stay half-closed
+	drain          time.Duration // how long connections get to end by themselves when Run stops
 }
 
-// A failed server is detected after at most busy + kept + fresh = 3.7 s. fresh allows for one lost SYN, which is
-// retransmitted after a second.
+// defaults is the timing outside tests. A failed server is detected after at most busyInterval + probeTimeout +
+// connectTimeout = 3.7 s. connectTimeout allows for one lost SYN, which is retransmitted after a second.
 var defaults = timing{
-	poll: 2 * time.Second, busy: time.Second, idle: 3 * time.Second,
-	kept: 1200 * time.Millisecond, fresh: 1500 * time.Millisecond,
-	dial: 2200 * time.Millisecond, total: 4500 * time.Millisecond, stagger: 250 * time.Millisecond,
-	hung: 10 * time.Second, half: 5 * time.Minute, drain: 2 * time.Second,
+	poll: 2 * time.Second, busyInterval: time.Second, idleInterval: 3 * time.Second,
+	probeTimeout: 1200 * time.Millisecond, connectTimeout: 1500 * time.Millisecond,
+	dial: 2200 * time.Millisecond, allDials: 4500 * time.Millisecond, stagger: 250 * time.Millisecond,
+	hung: 10 * time.Second, halfClosed: 5 * time.Minute, drain: 2 * time.Second,
 }
 
 // keepAlive finds peers that are gone after about half a minute of silence.
 var keepAlive = net.KeepAliveConfig{Enable: true, Idle: 15 * time.Second, Interval: 5 * time.Second, Count: 3}
 
-// proxy is what Run runs.
+// proxy is the state of one call of Run. This file loads and applies the configuration, serve.go forwards the clients'
+// connections, and upstream.go ranks the servers by the results of their probes.
 type proxy struct {
 	path   string // of the configuration
 	log    *slog.Logger
 	timing timing
 	dial   func(ctx context.Context, network, address string) (net.Conn, error)
 
-	group    sync.WaitGroup                // everything that Run waits for
-	order    atomic.Pointer[[]*upstream]   // best first; immutable once published
-	roots    atomic.Pointer[x509.CertPool] // nil: the authority is not known
-	accepted atomic.Int64
-	refused  atomic.Int64 // by limits
-	failed   atomic.Int64 // no server could be connected to
+	group    sync.WaitGroup                // the goroutines that Run waits for
+	order    atomic.Pointer[[]*upstream]   // the servers, best first; immutable once published
+	roots    atomic.Pointer[x509.CertPool] // the cluster's CA; nil while it is not known
+	accepted atomic.Int64                  // connections that were admitted
+	refused  atomic.Int64                  // connections that exceeded a limit
+	failed   atomic.Int64                  // connections for which no server was reachable
 
-	mu        sync.Mutex // guards what follows and the fields of upstreams
-	config    Config     // written by the goroutine of Run only, which reads it without mu
-	badFile   error      // why the file as it is now is not in use
-	badListen error      // why addresses are not listened on
-	upstreams []*upstream
+	mu        sync.Mutex  // guards what follows and the fields of upstreams
+	config    Config      // written by the goroutine of Run only, which reads it without mu
+	configErr error       // why the current configuration file is not in use
+	listenErr error       // why some listeners could not be opened
+	upstreams []*upstream // the configured servers, then the learned servers
 	listeners map[netip.AddrPort]net.Listener
 	clients   map[*session]struct{}
-	sources   map[netip.Addr]int
-	// complained is when the log said last that there are too many.
-	complained time.Time
+	sources   map[netip.Addr]int // the number of sessions from each source address
+	// lastLimitWarning is when the proxy last logged that it refuses connections.
+	lastLimitWarning time.Time
 
 	// Only the goroutine of Run uses these.
-	raw    [3][]byte // the files as they were read last
-	loaded bool
+	raw    [3][]byte // the content of each file when it was last loaded; see rawConfig
+	loaded bool      // a valid configuration has been loaded
 }
+
+// These are the indexes of proxy.raw.
+const (
+	rawConfig = iota
+	rawLearned
+	rawCA
+)
 
 // Run serves until ctx ends, then closes everything and returns nil. It returns an error if it cannot start,
 // because the file is invalid or it can listen on none of the addresses. Later errors are logged and shown in the
@@ -94,7 +102,7 @@ func newProxy(path string, logger *slog.Logger) *proxy {
 	}
 }
 
-// run is Run; ready is called when clients can connect.
+// run implements Run. It calls ready as soon as clients can connect.
 func (p *proxy) run(ctx context.Context, ready func()) error {
 	inner, cancel := context.WithCancel(ctx)
 	defer p.stop(cancel)
@@ -102,7 +110,7 @@ func (p *proxy) run(ctx context.Context, ready func()) error {
 		if !p.listening() {
 			return err
 		}
-		// Such as ::1 on a host without IPv6: the rest is worth having.
+		// Some addresses failed, such as ::1 on a host without IPv6. The proxy is still useful on the other addresses.
 		p.log.Error("part of the configuration is invalid", "err", err)
 	}
 	status, err := p.listenStatus()
@@ -110,7 +118,7 @@ func (p *proxy) run(ctx context.Context, ready func()) error {
 		return err
 	}
 	if status != nil {
-		p.group.Go(func() { p.answer(status) })
+		p.group.Go(func() { p.serveStatus(status) })
 		defer status.Close()
 	}
 	ready()
@@ -128,8 +136,8 @@ func (p *proxy) run(ctx context.Context, ready func()) error {
 	}
 }
 
-// stop ends everything that load began. Listeners first, then connections that
-// have not ended by themselves.
+// stop closes the listeners, and gives the connections timing.drain to end by themselves. It then cancels the
+// goroutines, closes the remaining connections, and waits for the goroutines.
 func (p *proxy) stop(cancel context.CancelFunc) {
 	p.mu.Lock()
 	for _, l := range p.listeners {
@@ -162,41 +170,42 @@ func (p *proxy) connections() int {
 	return len(p.clients)
 }
 
-// load reads the three files and makes it so. What is wrong is returned once,
-// until it is another fault.
+// load reads the configuration, the learned servers and the CA, and applies them. An error that persists is returned
+// only the first time, so that it is logged once.
 func (p *proxy) load(ctx context.Context) error {
 	config, changed, err := p.loadConfig()
 	if err != nil && !p.loaded {
 		return err
 	}
-	err = p.fault(&p.badFile, err)
-	learned, newer := p.loadLearned(config.Learned)
+	err = p.recordFault(&p.configErr, err)
+	learned, learnedChanged := p.loadLearned(config.Learned)
 	p.loadCA(config.CA)
-	if changed || newer {
+	if changed || learnedChanged {
 		p.apply(ctx, config, learned)
 	}
 	p.loaded = true
-	return errors.Join(err, p.fault(&p.badListen, p.listen(ctx, config.Listen)))
+	return errors.Join(err, p.recordFault(&p.listenErr, p.listen(ctx, config.Listen)))
 }
 
-// loadConfig returns what is to be in use: what was, if the file is bad.
+// loadConfig returns the configuration to use, and whether it has changed. If the file is unreadable or invalid,
+// loadConfig returns the previous configuration together with the error.
 func (p *proxy) loadConfig() (c Config, changed bool, err error) {
 	raw, err := readFile(p.path)
 	if err != nil {
 		return p.config, false, fmt.Errorf("read configuration: %w", err)
 	}
-	if p.loaded && bytes.Equal(raw, p.raw[0]) {
+	if p.loaded && bytes.Equal(raw, p.raw[rawConfig]) {
 		return p.config, false, nil
 	}
 	if c, err = ParseConfig(raw); err != nil {
 		return p.config, false, fmt.Errorf("%s: %w", p.path, err)
 	}
-	p.raw[0] = raw
+	p.raw[rawConfig] = raw
 	return c, true, nil
 }
 
-// fault keeps an error for the status and returns it if it was another before.
-func (p *proxy) fault(kept *error, err error) error {
+// recordFault stores err in *kept for the status. It returns err, or nil if err repeats the error that was stored before.
+func (p *proxy) recordFault(kept *error, err error) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	old := *kept
@@ -207,18 +216,20 @@ func (p *proxy) fault(kept *error, err error) error {
 	return err
 }
 
-// loadLearned returns what the second file says; what cannot be read is nothing,
-// because the inventory's servers are there in any case.
+// loadLearned returns the learned servers, and whether their file has changed. An unreadable or invalid file counts as
+// empty, because the configured servers are available in any case.
 func (p *proxy) loadLearned(path string) (l Learned, changed bool) {
 	var raw []byte
 	if path != "" {
 		var err error
-		if raw, err = readFile(path); err != nil && !errors.Is(err, fs.ErrNotExist) && p.raw[1] != nil {
+		raw, err = readFile(path)
+		wasReadable := p.raw[rawLearned] != nil
+		if err != nil && !errors.Is(err, fs.ErrNotExist) && wasReadable {
 			p.log.Warn("learned servers cannot be read", "err", err)
 		}
 	}
-	changed = !bytes.Equal(raw, p.raw[1])
-	p.raw[1] = raw
+	changed = !bytes.Equal(raw, p.raw[rawLearned])
+	p.raw[rawLearned] = raw
 	if len(raw) == 0 {
 		return Learned{}, changed
 	}
@@ -229,16 +240,16 @@ func (p *proxy) loadLearned(path string) (l Learned, changed bool) {
 	return l, changed
 }
 
-// loadCA takes the authority when its file comes, changes or goes.
+// loadCA updates p.roots when the CA file appears, changes or disappears.
 func (p *proxy) loadCA(path string) {
 	var raw []byte
 	if path != "" {
-		raw, _ = readFile(path) // not there yet: any certificate will do
+		raw, _ = readFile(path) // the file may not exist yet; probes then accept any certificate
 	}
-	if bytes.Equal(raw, p.raw[2]) {
+	if bytes.Equal(raw, p.raw[rawCA]) {
 		return
 	}
-	p.raw[2] = raw
+	p.raw[rawCA] = raw
 	roots := x509.NewCertPool()
 	if !roots.AppendCertsFromPEM(raw) {
 		if len(raw) > 0 {
@@ -249,7 +260,7 @@ func (p *proxy) loadCA(path string) {
 	p.roots.Store(roots)
 }
 
-// readFile reads a small file.
+// readFile reads a file of at most maxFile bytes.
 func readFile(path string) ([]byte, error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -263,8 +274,8 @@ func readFile(path string) ([]byte, error) {
 	return b, err
 }
 
-// apply makes the servers be those of both lists. Those that stay keep what is
-// known of them; connections of those that go are closed.
+// apply replaces the list of servers with the configured and the learned servers. A server that stays keeps its state,
+// and a new server gets a goroutine that probes it. The connections to a removed server are closed.
 func (p *proxy) apply(ctx context.Context, c Config, l Learned) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -277,7 +288,9 @@ func (p *proxy) apply(ctx context.Context, c Config, l Learned) {
 	for _, v := range c.merged(l) {
 		u, ok := old[v.Address]
 		if !ok {
-			u = &upstream{address: v.Address, kick: make(chan struct{}, 1), state: Unknown, since: time.Now(), sessions: map[*session]struct{}{}}
+			u = &upstream{
+				address: v.Address, wake: make(chan struct{}, 1), state: Unknown, since: time.Now(), sessions: map[*session]struct{}{},
+			}
 			watching, cancel := context.WithCancel(ctx)
 			u.cancel = cancel
 			p.group.Go(func() { p.watch(watching, u) })
@@ -296,8 +309,8 @@ func (p *proxy) apply(ctx context.Context, c Config, l Learned) {
 	p.orderLocked()
 }
 
-// listen opens and closes listeners. Connections that came through one that is
-// closed stay. What cannot be opened is tried again with the next look.
+// listen opens the listeners for want, and closes all others. The connections of a closed listener stay open. The next
+// call of load retries an address that could not be opened.
 func (p *proxy) listen(ctx context.Context, want []netip.AddrPort) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -169,7 +169,7 @@ func TestAHungServerLosesItsConnections(t *testing.T) {
 	ca, servers, list := three(t)
 	list[0].OwnHost, list[1].OwnSite = true, true
 	r := start(t, list, func(p *proxy, _ *Config) {
-		p.timing.kept, p.timing.fresh, p.timing.hung = 2*time.Second, 2*time.Second, 10*time.Millisecond
+		p.timing.probeTimeout, p.timing.connectTimeout, p.timing.hung = 2*time.Second, 2*time.Second, 10*time.Millisecond
 	})
 	r.expectOrder("a:ready", "b:ready", "c:ready")
 	old := r.expectNew(ca, "a")
@@ -339,7 +339,7 @@ func TestEitherEndMayFinishFirst(t *testing.T) {
 func TestAnEndThatNeverComesIsNotWaitedFor(t *testing.T) {
 	t.Parallel()
 	address, conns := newPipe(t)
-	r := start(t, []Upstream{{Address: address}}, func(p *proxy, _ *Config) { p.timing.half = 20 * time.Millisecond })
+	r := start(t, []Upstream{{Address: address}}, func(p *proxy, _ *Config) { p.timing.halfClosed = 20 * time.Millisecond })
 	near, far := through(t, r, conns)
 	_ = near.CloseWrite()
 	if b, err := io.ReadAll(far); len(b) != 0 {

@@ -21,7 +21,7 @@ type session struct {
 	upstream *upstream
 }
 
-// close ends the session from outside; proxy.mu is held. Closing a socket does
+// close closes both connections of the session. The caller holds proxy.mu, which is safe because closing a socket does
 // not block.
 func (s *session) close() {
 	_ = s.client.Close()
@@ -39,10 +39,10 @@ func (p *proxy) accept(ctx context.Context, l net.Listener) {
 		case errors.Is(err, net.ErrClosed):
 			return
 		case err != nil:
-			// Out of file descriptors, most likely: more of the same does not help.
+			// The likely cause is a lack of file descriptors, so an immediate retry would fail too.
 			wait = min(max(2*wait, 10*time.Millisecond), time.Second)
 			p.log.Warn("connection not accepted", "err", err, "wait", wait)
-			_ = sleep.For(ctx, wait)
+			_ = sleep.For(ctx, wait) // at shutdown, the closed listener ends the loop
 			continue
 		}
 		wait = 0
@@ -58,18 +58,18 @@ func (p *proxy) accept(ctx context.Context, l net.Listener) {
 }
 
 func sourceOf(c net.Conn) netip.Addr {
-	a, _ := netip.ParseAddrPort(c.RemoteAddr().String()) // of a TCP connection it always is one
+	a, _ := netip.ParseAddrPort(c.RemoteAddr().String()) // the remote address of a TCP connection always parses
 	return a.Addr().Unmap().WithZone("")
 }
 
-// admit counts a session, if the limits and ctx allow it.
+// admit registers a new session. It reports false if a connection limit is reached or ctx has ended.
 func (p *proxy) admit(ctx context.Context, s *session) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	full := len(p.clients) >= p.config.MaxConnections ||
-		!s.source.IsLoopback() && p.sources[s.source] >= p.config.MaxPerSource
-	if full && time.Since(p.complained) > time.Minute {
-		p.complained = time.Now()
+	sourceFull := !s.source.IsLoopback() && p.sources[s.source] >= p.config.MaxPerSource
+	full := len(p.clients) >= p.config.MaxConnections || sourceFull
+	if full && time.Since(p.lastLimitWarning) > time.Minute {
+		p.lastLimitWarning = time.Now()
 		p.log.Warn("too many connections, further ones are refused", "endpoint", s.source, "count", len(p.clients))
 	}
 	if full || ctx.Err() != nil {
@@ -80,13 +80,14 @@ func (p *proxy) admit(ctx context.Context, s *session) bool {
 	return true
 }
 
-// release undoes admit and attach.
+// release closes a session, and undoes admit and attach.
 func (p *proxy) release(s *session) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	s.close()
 	delete(p.clients, s)
-	if p.sources[s.source]--; p.sources[s.source] == 0 {
+	p.sources[s.source]--
+	if p.sources[s.source] == 0 {
 		delete(p.sources, s.source)
 	}
 	if s.upstream != nil {
@@ -94,7 +95,7 @@ func (p *proxy) release(s *session) {
 	}
 }
 
-// attach gives a session its server, if both are still wanted.
+// attach registers a session with its server. It reports false if ctx has ended or the server was removed during the dial.
 func (p *proxy) attach(ctx context.Context, s *session, u *upstream, server *net.TCPConn) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -107,7 +108,7 @@ func (p *proxy) attach(ctx context.Context, s *session, u *upstream, server *net
 	return true
 }
 
-// serve is the life of one session.
+// serve connects a client to a server, and forwards data in both directions until both have ended.
 func (p *proxy) serve(ctx context.Context, s *session) {
 	defer p.release(s)
 	u, server := p.connect(ctx)
@@ -127,8 +128,8 @@ func (p *proxy) serve(ctx context.Context, s *session) {
 	up.Wait()
 }
 
-// copy passes on what from sends, and that it has ended. The other direction
-// may go on for a while then. After an error nothing goes on.
+// copy forwards one direction of a session. At the end of the stream it half-closes the receiver, and gives the opposite
+// direction timing.halfClosed to finish. After an error it closes both connections.
 //
 // io.Copy between two TCP connections happens in the kernel on Linux.
 func (p *proxy) copy(to, from *net.TCPConn) {
@@ -137,7 +138,7 @@ func (p *proxy) copy(to, from *net.TCPConn) {
 		err = to.CloseWrite()
 	}
 	if err == nil {
-		err = to.SetReadDeadline(time.Now().Add(p.timing.half))
+		err = to.SetReadDeadline(time.Now().Add(p.timing.halfClosed))
 	}
 	if err != nil {
 		_ = to.Close()
@@ -147,24 +148,24 @@ func (p *proxy) copy(to, from *net.TCPConn) {
 
 // reset closes a connection so that the client notices at once.
 func reset(c *net.TCPConn) {
-	_ = c.SetLinger(0) // otherwise it is a polite end, which will do
+	_ = c.SetLinger(0) // makes Close send an RST; if this fails, a FIN is good enough
 	_ = c.Close()
 }
 
-// attempt is a dial that has ended.
-type attempt struct {
-	u    *upstream
-	conn net.Conn
+// dialResult is the outcome of one dial for a client.
+type dialResult struct {
+	upstream *upstream
+	conn     net.Conn // nil if the dial failed
 }
 
-// connect dials servers, best first, until one takes the connection or time is
-// up; then it returns nil. The next one is tried as soon as one has failed, or
-// beside it when it takes longer than its round trip explains.
+// connect dials the servers, best first, and returns the first connection that succeeds. It dials the next server as soon
+// as a dial fails, or in parallel once a dial has taken longer than staggerDelay. connect returns nil if all dials fail or
+// timing.allDials has passed.
 func (p *proxy) connect(ctx context.Context) (*upstream, *net.TCPConn) {
-	ctx, cancel := context.WithTimeout(ctx, p.timing.total)
+	ctx, cancel := context.WithTimeout(ctx, p.timing.allDials)
 	defer cancel()
 	order := *p.order.Load()
-	ended := make(chan attempt)
+	ended := make(chan dialResult)
 	pending := 0
 	next := time.NewTimer(0)
 	defer next.Stop()
@@ -178,7 +179,7 @@ func (p *proxy) connect(ctx context.Context) (*upstream, *net.TCPConn) {
 		case a := <-ended:
 			pending--
 			if a.conn != nil {
-				return a.u, a.conn.(*net.TCPConn)
+				return a.upstream, a.conn.(*net.TCPConn)
 			}
 			next.Reset(0)
 		case <-next.C:
@@ -188,32 +189,31 @@ func (p *proxy) connect(ctx context.Context) (*upstream, *net.TCPConn) {
 			u := order[0]
 			order = order[1:]
 			pending++
-			next.Reset(p.patience(u))
-			p.group.Go(func() { p.try(ctx, u, ended) })
+			next.Reset(p.staggerDelay(u))
+			p.group.Go(func() { p.dialUpstream(ctx, u, ended) })
 		}
 	}
 }
 
-// patience is how long to wait for a server before the next one is tried too:
-// three round trips, within bounds.
-func (p *proxy) patience(u *upstream) time.Duration {
+// staggerDelay returns how long connect waits for the dial to u before it also dials the next server: three round-trip
+// times, bounded by one and four times timing.stagger.
+func (p *proxy) staggerDelay(u *upstream) time.Duration {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return min(max(p.timing.stagger, 3*u.rtt), 4*p.timing.stagger)
+	return min(max(p.timing.stagger, 3*u.rankRTT), 4*p.timing.stagger)
 }
 
-// try dials one server. It ends with ctx at the latest; a connection that comes
-// too late is closed.
-func (p *proxy) try(ctx context.Context, u *upstream, ended chan<- attempt) {
+// dialUpstream dials one server and sends the result to ended. If ctx ends first, it closes the unused connection.
+func (p *proxy) dialUpstream(ctx context.Context, u *upstream, ended chan<- dialResult) {
 	dialing, cancel := context.WithTimeout(ctx, p.timing.dial)
 	defer cancel()
 	conn, err := p.dial(dialing, "tcp", u.address.String())
 	if err != nil {
-		p.missed(ctx, u)
+		p.recordDialFailure(ctx, u)
 		conn = nil
 	}
 	select {
-	case ended <- attempt{u, conn}:
+	case ended <- dialResult{u, conn}:
 	case <-ctx.Done():
 		if conn != nil {
 			_ = conn.Close()
@@ -221,9 +221,9 @@ func (p *proxy) try(ctx context.Context, u *upstream, ended chan<- attempt) {
 	}
 }
 
-// missed counts a dial that failed and has the server asked at once. A dial that
-// was given up because another was faster says nothing.
-func (p *proxy) missed(ctx context.Context, u *upstream) {
+// recordDialFailure counts a failed dial, and triggers an immediate probe of the server. It ignores a dial that ended with
+// ctx, for example because another dial was faster: such a dial says nothing about the server.
+func (p *proxy) recordDialFailure(ctx context.Context, u *upstream) {
 	if ctx.Err() != nil {
 		return
 	}
@@ -231,7 +231,7 @@ func (p *proxy) missed(ctx context.Context, u *upstream) {
 	u.failed++
 	p.mu.Unlock()
 	select {
-	case u.kick <- struct{}{}:
-	default:
+	case u.wake <- struct{}{}:
+	default: // a probe is already requested
 	}
 }

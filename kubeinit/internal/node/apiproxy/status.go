@@ -14,7 +14,7 @@ import (
 	"time"
 )
 
-// Status is what the proxy says of itself.
+// Status is the report that the proxy writes to its status socket.
 type Status struct {
 	Version     int              `json:"version"` // of this form: 1
 	Listen      []netip.AddrPort `json:"listen"`
@@ -24,12 +24,11 @@ type Status struct {
 	Accepted    int64            `json:"accepted"`    // since the start, as the next two
 	Refused     int64            `json:"refused"`     // because of the limits
 	Failed      int64            `json:"failed"`      // no server could be connected to
-	// Faults are why the configuration as it is now is not in use.
+	// Faults are the reasons why the current configuration file is not in use, or only in part.
 	Faults []string `json:"faults,omitempty"`
 }
 
-// UpstreamStatus is a server, and what is known of it. They are in the order in
-// which new connections would try them.
+// UpstreamStatus is the state of one server. Status lists the servers in the order in which new connections try them.
 type UpstreamStatus struct {
 	Upstream
 	State       State     `json:"state"`
@@ -74,7 +73,7 @@ func ParseStatus(b []byte) (Status, error) {
 	return s, nil
 }
 
-// status is how it is now.
+// status returns a snapshot of the proxy's state.
 func (p *proxy) status() Status {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -88,7 +87,7 @@ func (p *proxy) status() Status {
 	slices.SortFunc(s.Listen, netip.AddrPort.Compare)
 	for _, u := range *p.order.Load() {
 		v := UpstreamStatus{
-			Upstream: u.Upstream, State: u.state, Since: u.since, RTTMicros: u.smooth.Microseconds(),
+			Upstream: u.Upstream, State: u.state, Since: u.since, RTTMicros: u.smoothedRTT.Microseconds(),
 			Connections: len(u.sessions), Total: u.total, Failed: u.failed,
 		}
 		if u.err != nil {
@@ -96,7 +95,7 @@ func (p *proxy) status() Status {
 		}
 		s.Upstreams = append(s.Upstreams, v)
 	}
-	for _, err := range []error{p.badFile, p.badListen} {
+	for _, err := range []error{p.configErr, p.listenErr} {
 		if err != nil {
 			s.Faults = append(s.Faults, err.Error())
 		}
@@ -104,9 +103,8 @@ func (p *proxy) status() Status {
 	return s
 }
 
-// listenStatus opens the status socket, for root and the proxy's user only. It
-// takes the place of one that a killed proxy left. Without a path it returns
-// nil.
+// listenStatus opens the status socket, for root and the proxy's user only. It replaces a socket that a killed proxy has
+// left behind. It returns nil if no socket is configured.
 func (p *proxy) listenStatus() (net.Listener, error) {
 	path := p.config.Status
 	if path == "" {
@@ -128,8 +126,8 @@ func (p *proxy) listenStatus() (net.Listener, error) {
 	return l, nil
 }
 
-// answer writes the status to one client after another, until the listener is closed.
-func (p *proxy) answer(l net.Listener) {
+// serveStatus writes the status to one client after another, until the listener is closed.
+func (p *proxy) serveStatus(l net.Listener) {
 	for {
 		c, err := l.Accept()
 		if err != nil {
@@ -144,8 +142,8 @@ func (p *proxy) answer(l net.Listener) {
 	}
 }
 
-// notify tells systemd that clients can connect, as sd_notify(3) does. Without
-// a socket it does nothing; if systemd does not listen, it will see for itself.
+// notify tells systemd that clients can connect, as sd_notify(3) does. It does nothing if socket is empty. It ignores
+// errors, because systemd notices a missing notification by itself.
 func notify(socket string) {
 	if socket == "" {
 		return

@@ -10,7 +10,7 @@ import (
 	"strings"
 )
 
-// Where things are on a host.
+// These are the proxy's unit, files and port on a host.
 const (
 	UnitName     = "kubeinit-apiproxy.service"
 	UnitFile     = "/etc/systemd/system/" + UnitName
@@ -22,7 +22,8 @@ const (
 	Port = 7443
 )
 
-// What both units are kept from, in two parts between which they differ.
+// These are the hardening directives that the proxy's unit and the learner's unit share. Each unit puts directives of its
+// own between the two parts.
 const (
 	sandbox = `NoNewPrivileges=yes
 LockPersonality=yes
@@ -46,7 +47,7 @@ SystemCallFilter=~@privileged @resources
 `
 )
 
-// checkProgram refuses paths that cannot stand in a unit.
+// checkProgram refuses a path that is relative, or that would need quoting in a unit file.
 func checkProgram(binary string) error {
 	if !filepath.IsAbs(binary) || strings.ContainsAny(binary, " \t\n\"'\\%$;") {
 		return fmt.Errorf("program %q: want an absolute path without special characters", binary)
@@ -54,12 +55,12 @@ func checkProgram(binary string) error {
 	return nil
 }
 
-// Unit returns the text of the unit that runs "binary agent apiproxy
-// ConfigFile". The error says that a path cannot stand in a unit.
+// Unit returns the text of the systemd unit that runs "binary agent apiproxy ConfigFile". It fails if the path binary
+// cannot be written in a unit file.
 //
 // The proxy has no privileges and writes nothing but its status socket. The binary and ConfigFile must be
-// world-readable. Everything here is understood by systemd 252. StartLimitIntervalSec=0: whatever goes wrong, the
-// host is never without a proxy for longer than it takes.
+// world-readable. systemd 252 supports all directives of the unit. With StartLimitIntervalSec=0, systemd never stops
+// restarting the proxy, so a host lacks its proxy only as long as a fault lasts.
 func Unit(binary string) (string, error) {
 	if err := checkProgram(binary); err != nil {
 		return "", err
@@ -98,7 +99,7 @@ WantedBy=multi-user.target
 `, binary, ConfigFile, filepath.Base(filepath.Dir(StatusSocket))), nil
 }
 
-// Where the units are that learn.
+// These are the names and files of the units that run Learn.
 const (
 	LearnService     = "kubeinit-apiproxy-learn.service"
 	LearnServiceFile = "/etc/systemd/system/" + LearnService
@@ -106,12 +107,11 @@ const (
 	LearnTimerFile   = "/etc/systemd/system/" + LearnTimer
 )
 
-// LearnUnits returns the texts of the unit that runs "binary agent apiproxy learn
-// ConfigFile" and of its timer. The error says that a path cannot stand in a unit.
+// LearnUnits returns the texts of the unit that runs "binary agent apiproxy learn ConfigFile", and of its timer. It fails
+// if the path binary cannot be written in a unit file.
 //
-// It is root's, to read the kubelet's certificate, without any further privilege,
-// and can write only beside ConfigFile. What is started every minute stays out of
-// the log unless something is remarkable.
+// The service runs as root, so that it can read the kubelet's certificate. It has no capabilities, and can write only in
+// the directory of ConfigFile. Because the service starts every minute, its routine messages are kept out of the log.
 func LearnUnits(binary string) (service, timer string, err error) {
 	if err := checkProgram(binary); err != nil {
 		return "", "", err
@@ -151,9 +151,13 @@ WantedBy=timers.target
 	return service, timer, nil
 }
 
-// Main is "kubeinit agent apiproxy FILE", which serves until ctx ends, "kubeinit
-// agent apiproxy learn FILE", which is Learn, and "kubeinit agent apiproxy status
-// SOCKET", which prints the status as JSON. It logs to stderr, as the journal has the time already without it.
+// Main implements the subcommands of "kubeinit agent apiproxy":
+//
+//	FILE            serves until ctx ends; see Run
+//	learn FILE      updates the learned servers; see Learn
+//	status SOCKET   prints the status as JSON
+//
+// Main logs to stderr without timestamps, because the systemd journal adds them.
 func Main(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	switch {
 	case len(args) == 1:

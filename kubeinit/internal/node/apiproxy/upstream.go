@@ -9,55 +9,58 @@ import (
 	"time"
 )
 
-// upstream is an API server while Run runs. The first three fields do not
-// change, the rest is guarded by proxy.mu.
+// upstream is the proxy's state of one API server. The first three fields never change; proxy.mu guards the others.
 type upstream struct {
 	address netip.AddrPort
 	cancel  context.CancelFunc // ends watch
-	kick    chan struct{}      // capacity 1: ask now
+	wake    chan struct{}      // capacity 1; makes watch probe at once
 
-	Upstream      // as it is in the lists
-	removed  bool // is in no list any more
-	state    State
-	since    time.Time     // of state
-	err      error         // of the last question, nil if it was answered
-	smooth   time.Duration // of round trips; 0: none yet
-	rtt      time.Duration // what the order goes by: smooth, when it moved enough
-	sessions map[*session]struct{}
-	total    int64 // connections that were made
-	failed   int64 // dials for clients that failed
+	Upstream         // the entry in the configuration or in the learned list
+	removed     bool // the server has left both lists
+	state       State
+	since       time.Time     // when state last changed
+	err         error         // of the last probe; nil if the server answered
+	smoothedRTT time.Duration // the moving average of the round-trip time; 0 before the first sample
+	rankRTT     time.Duration // the value by which servers are ranked; follows smoothedRTT with hysteresis
+	sessions    map[*session]struct{}
+	total       int64 // connections that were made
+	failed      int64 // dials for clients that failed
 }
 
-// Round trips move the order only by a fifth and by two milliseconds, as paths
-// of the mesh do; otherwise two equal servers would take turns.
+// A server's rank follows its round-trip time only after a change of more than a fifth and more than two milliseconds,
+// like the choice of paths in the mesh. Otherwise two equal servers would take turns.
 const (
 	smoothing = 4 // a new value counts a quarter
 	rttFactor = 5
 	rttStep   = 2 * time.Millisecond
 )
 
-// measured takes a new round trip.
-func (u *upstream) measured(rtt time.Duration) {
-	if u.smooth == 0 {
-		u.smooth = rtt
+// addRTTSample adds a measured round-trip time to the average, and updates rankRTT if the average has moved enough.
+func (u *upstream) addRTTSample(rtt time.Duration) {
+	if u.smoothedRTT == 0 {
+		u.smoothedRTT = rtt
 	} else {
-		u.smooth += (rtt - u.smooth) / smoothing
+		u.smoothedRTT += (rtt - u.smoothedRTT) / smoothing
 	}
-	if moved := (u.smooth - u.rtt).Abs(); u.rtt == 0 || moved > rttStep && moved > u.rtt/rttFactor {
-		u.rtt = u.smooth
+	moved := (u.smoothedRTT - u.rankRTT).Abs()
+	isSignificant := moved > rttStep && moved > u.rankRTT/rttFactor
+	if u.rankRTT == 0 || isSignificant {
+		u.rankRTT = u.smoothedRTT
 	}
 }
 
-// better orders servers. Equal ones stay in the order of the configuration.
-func better(a, b *upstream) int {
+// compareUpstreams orders servers from best to worst: by state, then this host first, then this site first, then by
+// round-trip time. The sort is stable, so equal servers stay in the order of the configuration.
+func compareUpstreams(a, b *upstream) int {
 	return cmp.Or(
 		cmp.Compare(a.state, b.state),
 		-compareBool(a.OwnHost, b.OwnHost),
 		-compareBool(a.OwnHost || a.OwnSite, b.OwnHost || b.OwnSite),
-		cmp.Compare(a.rtt, b.rtt),
+		cmp.Compare(a.rankRTT, b.rankRTT),
 	)
 }
 
+// compareBool orders false before true.
 func compareBool(a, b bool) int {
 	switch {
 	case a == b:
@@ -68,7 +71,7 @@ func compareBool(a, b bool) int {
 	return -1
 }
 
-// watch asks a server until ctx ends.
+// watch probes a server periodically, and on each signal of u.wake, until ctx ends.
 func (p *proxy) watch(ctx context.Context, u *upstream) {
 	q := &probe{address: u.address, dial: p.dial, timing: p.timing}
 	defer q.close()
@@ -79,9 +82,9 @@ func (p *proxy) watch(ctx context.Context, u *upstream) {
 		case <-ctx.Done():
 			return
 		case <-timer.C:
-		case <-u.kick:
+		case <-u.wake:
 		}
-		r := q.ask(ctx, p.roots.Load())
+		r := q.check(ctx, p.roots.Load())
 		if ctx.Err() != nil {
 			return
 		}
@@ -89,16 +92,17 @@ func (p *proxy) watch(ctx context.Context, u *upstream) {
 	}
 }
 
-// observe takes an answer and returns when to ask again.
+// observe records the result of a probe, ranks the servers again, and closes the connections of lost servers. It returns
+// the delay until the next probe of u.
 func (p *proxy) observe(u *upstream, r result) time.Duration {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if r.rtt > 0 {
-		u.measured(r.rtt)
+		u.addRTTSample(r.rtt)
 	}
 	u.err = r.err
 	if u.state != r.state {
-		attrs := []any{"endpoint", u.Address, "name", u.Name, "state", r.state, "was", u.state, "rtt", u.smooth}
+		attrs := []any{"endpoint", u.Address, "name", u.Name, "state", r.state, "was", u.state, "rtt", u.smoothedRTT}
 		if r.err != nil {
 			attrs = append(attrs, "err", r.err)
 		}
@@ -106,38 +110,45 @@ func (p *proxy) observe(u *upstream, r result) time.Duration {
 		u.state, u.since = r.state, time.Now()
 	}
 	p.orderLocked()
-	p.dropLocked()
-	wait := p.timing.idle
-	if len(u.sessions) > 0 || u.state != Ready || u == (*p.order.Load())[0] {
-		wait = p.timing.busy
+	p.closeLostSessionsLocked()
+	wait := p.timing.idleInterval
+	isBest := u == (*p.order.Load())[0]
+	if len(u.sessions) > 0 || u.state != Ready || isBest {
+		wait = p.timing.busyInterval
 	}
-	return wait - wait/10 + rand.N(wait/5+1)
+	return wait - wait/10 + rand.N(wait/5+1) // with a jitter of 10% either way
 }
 
-// orderLocked publishes the order for new connections.
+// orderLocked ranks the servers, and publishes the order for new connections. The caller holds p.mu.
 func (p *proxy) orderLocked() {
 	order := slices.Clone(p.upstreams)
-	slices.SortStableFunc(order, better)
-	if old := p.order.Load(); len(order) > 0 && (old == nil || len(*old) == 0 || (*old)[0] != order[0]) {
+	slices.SortStableFunc(order, compareUpstreams)
+	old := p.order.Load()
+	isFirstOrder := old == nil || len(*old) == 0
+	if len(order) > 0 && (isFirstOrder || (*old)[0] != order[0]) {
 		p.log.Info("connections go to another api server", "endpoint", order[0].Address, "name", order[0].Name, "state", order[0].state)
 	}
 	p.order.Store(&order)
 }
 
-// dropLocked closes the connections of servers that are gone, if there is one
-// that answers: without one, a client that comes back gains nothing, and the
-// fault may be on this host. A server that stays not ready counts as gone beside
-// one that is ready: without its member of etcd it lets requests hang, kubelets
-// lose their leases, and Services all pods of those nodes.
-func (p *proxy) dropLocked() {
+// closeLostSessionsLocked closes the connections of the servers that are lost. The caller holds p.mu.
+//
+// A server is lost if it is down, or has been silent for timing.hung. It is also lost if it has not been ready for that
+// time while another server is ready. A server without its etcd member lets requests hang, so kubelets lose their leases,
+// and Services lose all pods of those nodes.
+//
+// Nothing is closed unless some server answers: a client would gain nothing by reconnecting, and the fault may be on this host.
+func (p *proxy) closeLostSessionsLocked() {
 	answers := func(u *upstream) bool { return u.state <= Live }
 	if !slices.ContainsFunc(p.upstreams, answers) {
 		return
 	}
-	ready := slices.ContainsFunc(p.upstreams, func(u *upstream) bool { return u.state == Ready })
+	anyReady := slices.ContainsFunc(p.upstreams, func(u *upstream) bool { return u.state == Ready })
 	for _, u := range p.upstreams {
-		useless := u.state == Silent || u.state == Live && ready
-		gone := u.state == Down || useless && time.Since(u.since) > p.timing.hung
+		hasReadyAlternative := u.state == Live && anyReady
+		useless := u.state == Silent || hasReadyAlternative
+		hung := useless && time.Since(u.since) > p.timing.hung
+		gone := u.state == Down || hung
 		if gone && len(u.sessions) > 0 {
 			p.log.Info("connections of a lost api server are closed", "endpoint", u.Address, "name", u.Name, "count", len(u.sessions))
 			for s := range u.sessions {

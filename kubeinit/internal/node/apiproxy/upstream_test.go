@@ -31,17 +31,17 @@ func TestRoundTripsMoveTheOrderOnlyWhenTheyDiffer(t *testing.T) {
 	} {
 		u := &upstream{}
 		for _, d := range tt.trips {
-			u.measured(d)
+			u.addRTTSample(d)
 		}
-		if (u.rtt - tt.want).Abs() > ms {
-			t.Errorf("%s: %v (smooth %v), want %v", tt.name, u.rtt, u.smooth, tt.want)
+		if (u.rankRTT - tt.want).Abs() > ms {
+			t.Errorf("%s: %v (smooth %v), want %v", tt.name, u.rankRTT, u.smoothedRTT, tt.want)
 		}
 	}
 }
 
 func TestOrder(t *testing.T) {
 	mk := func(name string, s State, host, site bool, rtt time.Duration) *upstream {
-		return &upstream{Upstream: Upstream{Name: name, OwnHost: host, OwnSite: site}, state: s, rtt: rtt}
+		return &upstream{Upstream: Upstream{Name: name, OwnHost: host, OwnSite: site}, state: s, rankRTT: rtt}
 	}
 	list := []*upstream{
 		mk("own host, down", Down, true, true, 1),
@@ -55,7 +55,7 @@ func TestOrder(t *testing.T) {
 		mk("silent", Silent, false, true, 1),
 	}
 	want := []string{"own host", "own site", "near", "as near", "far", "own host, live", "unknown", "silent", "own host, down"}
-	slices.SortStableFunc(list, better)
+	slices.SortStableFunc(list, compareUpstreams)
 	for i, u := range list {
 		if u.Name != want[i] {
 			t.Errorf("place %d: %s, want %s", i, u.Name, want[i])
@@ -123,7 +123,7 @@ func TestAnswersOfHostileServers(t *testing.T) {
 		"a server's error":   func(c net.Conn) { _, _ = io.WriteString(c, "HTTP/1.1 503 No\r\nContent-Length: 0\r\n\r\n") },
 	} {
 		p := &probe{address: newHostile(t, a, answer), dial: (&net.Dialer{}).DialContext, timing: patient}
-		if r := p.ask(t.Context(), roots(a)); r.state < Live || r.err != nil && len(r.err.Error()) > maxError+3 {
+		if r := p.check(t.Context(), roots(a)); r.state < Live || r.err != nil && len(r.err.Error()) > maxError+3 {
 			t.Errorf("%s: %+v", name, r)
 		}
 		p.close()
@@ -140,7 +140,7 @@ func TestAnAnswerWithoutEndIsCutOff(t *testing.T) {
 			sent += n
 		}
 	})}
-	if r := p.ask(t.Context(), roots(a)); r.state != Silent || r.err == nil || !strings.Contains(r.err.Error(), "truncated") {
+	if r := p.check(t.Context(), roots(a)); r.state != Silent || r.err == nil || !strings.Contains(r.err.Error(), "truncated") {
 		t.Errorf("%+v", r)
 	}
 }
@@ -154,7 +154,7 @@ func TestAnEndlessBodyIsNotReadTwice(t *testing.T) {
 	})}
 	defer p.close()
 	for range 2 {
-		if r := p.ask(t.Context(), roots(a)); r.err != nil || r.rtt == 0 {
+		if r := p.check(t.Context(), roots(a)); r.err != nil || r.rtt == 0 {
 			t.Errorf("%+v: want a new connection each time", r)
 		}
 	}
@@ -170,20 +170,20 @@ func TestQuestionsShareAConnection(t *testing.T) {
 	}}
 	defer p.close()
 	pool := roots(a)
-	for range 2 * keep {
-		if r := p.ask(t.Context(), pool); r.state != Ready {
+	for range 2 * maxRequests {
+		if r := p.check(t.Context(), pool); r.state != Ready {
 			t.Fatalf("%+v", r)
 		}
 	}
 	if dials != 2 {
-		t.Errorf("%d dials for %d questions", dials, 2*keep)
+		t.Errorf("%d dials for %d questions", dials, 2*maxRequests)
 	}
-	if p.ask(t.Context(), roots(a)); dials != 3 {
+	if p.check(t.Context(), roots(a)); dials != 3 {
 		t.Errorf("another authority does not look at the certificate again: %d dials", dials)
 	}
 	// A connection that the server closed says nothing about the server.
 	s.CloseClientConnections()
-	if r := p.ask(t.Context(), p.roots); r.state != Ready || dials != 4 {
+	if r := p.check(t.Context(), p.roots); r.state != Ready || dials != 4 {
 		t.Errorf("%+v after %d dials", r, dials)
 	}
 }
@@ -207,7 +207,7 @@ func TestClientCertificateIsNotAServerCertificate(t *testing.T) {
 		}
 	}()
 	p := &probe{address: netip.MustParseAddrPort(l.Addr().String()), dial: (&net.Dialer{}).DialContext, timing: patient}
-	if r := p.ask(t.Context(), roots(a)); r.state != Silent || r.err == nil {
+	if r := p.check(t.Context(), roots(a)); r.state != Silent || r.err == nil {
 		t.Errorf("a node's own certificate passes for an API server: %+v", r)
 	}
 }
