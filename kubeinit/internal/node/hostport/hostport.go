@@ -41,6 +41,7 @@ func Restore(ctx context.Context, cacheDir, plugin string) error {
 	return errors.Join(errs...)
 }
 
+// restore repeats portmap's call for the pod of one cache file. It skips a pod that has ended or maps no port.
 func restore(ctx context.Context, file, plugin string) error {
 	text, err := os.ReadFile(file)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -50,8 +51,11 @@ func restore(ctx context.Context, file, plugin string) error {
 		return err
 	}
 	var a attachment
-	if err := json.Unmarshal(text, &a); err != nil || len(a.CapabilityArgs.PortMappings) == 0 {
+	if err := json.Unmarshal(text, &a); err != nil {
 		return err
+	}
+	if len(a.CapabilityArgs.PortMappings) == 0 {
+		return nil
 	}
 	namespace := a.namespace()
 	if namespace == "" {
@@ -59,7 +63,7 @@ func restore(ctx context.Context, file, plugin string) error {
 	}
 	request, err := a.request()
 	if request == nil {
-		return err
+		return err // nil if the pod's network does not use portmap
 	}
 	for _, command := range []string{"DEL", "ADD"} { // the specification forbids two ADDs without a DEL between them
 		c := exec.CommandContext(ctx, plugin)
