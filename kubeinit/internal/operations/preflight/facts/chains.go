@@ -6,36 +6,38 @@ import (
 	"strings"
 )
 
-// chainReader reads listings of firewall chains, line by line.
+// chainReader parses listings of firewall chains, line by line, and remembers the chain that the lines belong to.
+// It fills Facts.ForwardDrops, Facts.InputFilters and Facts.ForwardAccepts.
 type chainReader struct {
-	chain  Chain
-	hook   string // of a base chain
-	closed bool   // an earlier rule of the chain drops packets
+	chain     Chain  // the current chain
+	hook      string // the netfilter hook, such as input or forward, if the current chain is a base chain
+	afterDrop bool   // an earlier rule of the chain drops packets, so a later accept rule may never apply
 }
 
-// nft reads a line of "nft list chains" or "nft list chain". Of accept rules it understands only
-// those with one address match and no other condition:
+// parseNFT parses a line of "nft list chains" or "nft list chain". It recognises an accept rule only if the rule has
+// one address match and no other condition:
 //
 //	ip saddr { 10.128.0.0/14, 192.168.20.0/24 } counter packets 0 bytes 0 accept comment "from pods"
-func (r *chainReader) nft(f *Facts, line string) {
+func (r *chainReader) parseNFT(f *Facts, line string) {
 	rule, _, _ := strings.Cut(line, " comment ")
 	fields := strings.FieldsFunc(rule, func(r rune) bool { return strings.ContainsRune(" \t{},", r) })
 	switch {
-	case len(fields) == 0:
+	case len(fields) == 0: // an empty line or a closing brace
 	case len(fields) >= 3 && fields[0] == "table":
 		*r = chainReader{chain: Chain{Family: safeName(fields[1]), Table: safeName(fields[2])}}
 	case len(fields) >= 2 && fields[0] == "chain":
 		*r = chainReader{chain: Chain{r.chain.Family, r.chain.Table, safeName(fields[1])}}
-	case len(fields) >= 4 && fields[0] == "type":
-		if r.hook = fields[3]; strings.Contains(line, "policy drop") {
-			r.drops(f, true)
+	case len(fields) >= 4 && fields[0] == "type": // type filter hook forward priority filter; policy drop;
+		r.hook = fields[3]
+		if strings.Contains(line, "policy drop") {
+			r.recordDrop(f, true)
 		}
 	default:
-		r.rule(f, fields)
+		r.parseRule(f, fields)
 	}
 }
 
-// safeName returns a name that is safe in a command, or else nothing.
+// safeName returns word if it is safe in a shell command, and otherwise "".
 func safeName(word string) string {
 	if !isName(word) {
 		return ""
@@ -43,7 +45,9 @@ func safeName(word string) string {
 	return word
 }
 
-func (r *chainReader) rule(f *Facts, fields []string) {
+// parseRule records what a rule of the current chain drops or accepts. fields are the words of the rule in nft's syntax.
+func (r *chainReader) parseRule(f *Facts, fields []string) {
+	// The five words "counter packets N bytes N" do not affect which packets match.
 	if i := slices.Index(fields, "counter"); i >= 0 && i+4 < len(fields) && fields[i+1] == "packets" {
 		fields = slices.Delete(fields, i, i+5)
 	}
@@ -52,22 +56,40 @@ func (r *chainReader) rule(f *Facts, fields []string) {
 		return s == "drop" || s == "reject" || s == `"REJECT"` || s == "xt_REJECT"
 	})
 	if verdict >= 0 {
-		r.closed = true
-		r.drops(f, verdict == 0 || slices.Contains([]string{"log", "xt", "#", "counter"}, fields[0]) && !slices.Contains(fields, "match"))
+		r.afterDrop = true
+		// The rule drops all packets if it has no condition: it begins with the verdict, or with a statement such as log,
+		// and has no iptables match ("xt match").
+		beginsWithStatement := slices.Contains([]string{"log", "xt", "#", "counter"}, fields[0])
+		onlyStatements := beginsWithStatement && !slices.Contains(fields, "match")
+		r.recordDrop(f, verdict == 0 || onlyStatements)
 		return
 	}
-	n := len(fields) - 1
-	if n < 3 || r.closed || r.hook == "input" || fields[n] != "accept" || fields[0] != "ip" && fields[0] != "ip6" || fields[1] != "saddr" && fields[1] != "daddr" {
+	if r.afterDrop || r.hook == "input" {
+		return
+	}
+	r.recordAccept(f, fields)
+}
+
+// recordAccept adds a rule of the form "ip|ip6 saddr|daddr ADDRESS... accept" to Facts.ForwardAccepts, with an entry for
+// each address. It ignores all other rules.
+func (r *chainReader) recordAccept(f *Facts, fields []string) {
+	last := len(fields) - 1
+	if last < 3 || fields[last] != "accept" {
+		return
+	}
+	matchesIP := fields[0] == "ip" || fields[0] == "ip6"
+	matchesAddress := fields[1] == "saddr" || fields[1] == "daddr"
+	if !matchesIP || !matchesAddress {
 		return
 	}
 	var accepts []ForwardAccept
-	for _, word := range fields[2:n] {
+	for _, word := range fields[2:last] {
 		prefix, err := netip.ParsePrefix(word)
 		if a, addrErr := netip.ParseAddr(word); addrErr == nil {
 			prefix, err = netip.PrefixFrom(a, a.BitLen()), nil
 		}
 		if err != nil {
-			return // a further condition
+			return // The word is not an address, so the rule has a further condition.
 		}
 		accepts = append(accepts, ForwardAccept{baseOf(r.chain), fields[1] == "saddr", prefix})
 	}
@@ -76,8 +98,8 @@ func (r *chainReader) rule(f *Facts, fields []string) {
 	}
 }
 
-// baseOf returns the base chain that jumps to a chain of ufw or firewalld, and any other
-// chain itself.
+// baseOf maps the chains in which ufw and firewalld keep the administrator's forward rules to the base chain that leads
+// to them. It returns any other chain unchanged.
 func baseOf(c Chain) Chain {
 	switch c.Chain {
 	case "ufw-user-forward", "ufw6-user-forward":
@@ -88,13 +110,16 @@ func baseOf(c Chain) Chain {
 	return c
 }
 
-// drops records that the chain drops some packets, or all that reach this point.
-func (r *chainReader) drops(f *Facts, all bool) {
-	list := &f.InputFilters
+// recordDrop records that the current chain drops some packets, or, if all is set, every packet that reaches this point.
+// Any drop counts in an input chain, but only a drop of all packets counts in a forward chain.
+func (r *chainReader) recordDrop(f *Facts, all bool) {
+	var list *[]Chain
 	switch {
 	case r.hook == "forward" && all:
 		list = &f.ForwardDrops
-	case r.hook != "input":
+	case r.hook == "input":
+		list = &f.InputFilters
+	default:
 		return
 	}
 	if !slices.Contains(*list, r.chain) && len(*list) < maxEntry {
@@ -102,30 +127,40 @@ func (r *chainReader) drops(f *Facts, all bool) {
 	}
 }
 
-// legacyWords translates the options of iptables that rule understands.
+// legacyWords translates options of iptables into the words of nft that parseRule recognises.
 var legacyWords = strings.NewReplacer(" -s ", " ip saddr ", " -d ", " ip daddr ", " -j ACCEPT", " accept", " -j DROP", " drop", " -j REJECT", " reject")
 
-// legacy reads a line of "iptables-legacy -S": "-P FORWARD DROP" or "-A FORWARD -s 10.0.0.0/8 -j ACCEPT".
-func (r *chainReader) legacy(f *Facts, line string) {
+// parseLegacy parses a line of "iptables-legacy -S": the policy of a chain, as in "-P FORWARD DROP", or a rule, as in
+// "-A FORWARD -s 10.0.0.0/8 -j ACCEPT".
+func (r *chainReader) parseLegacy(f *Facts, line string) {
 	fields := strings.Fields(legacyWords.Replace(line))
 	if len(fields) < 3 {
 		return
 	}
-	if c := (Chain{"ip", "filter", safeName(fields[1])}); c != r.chain || fields[0] == "-P" {
+	isPolicy := fields[0] == "-P"
+	if c := (Chain{"ip", "filter", safeName(fields[1])}); c != r.chain || isPolicy {
 		*r = chainReader{chain: c, hook: strings.ToLower(c.Chain)}
 	}
 	switch {
-	case fields[0] != "-P":
-		r.rule(f, fields[2:])
+	case !isPolicy:
+		r.parseRule(f, fields[2:])
 	case fields[2] == "DROP":
-		r.drops(f, true)
+		r.recordDrop(f, true)
 	default:
-		return // an empty table, as after any call of iptables-legacy
+		return // The policy ACCEPT does not show that the table is in use: any call of iptables-legacy creates an empty table.
 	}
 	f.IPTablesLegacy = true
 }
 
-// Filters says whether packets of an address pass the chain.
+// Filters reports whether the chain handles packets of the address family of a.
 func (c Chain) Filters(a netip.Addr) bool {
-	return c.Family == "inet" || c.Family == "ip" && a.Is4() || c.Family == "ip6" && a.Is6()
+	switch c.Family {
+	case "inet":
+		return true
+	case "ip":
+		return a.Is4()
+	case "ip6":
+		return a.Is6()
+	}
+	return false
 }

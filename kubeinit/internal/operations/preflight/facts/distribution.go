@@ -8,6 +8,7 @@ import (
 	"strings"
 )
 
+// rpmName matches Facts.OS of the distributions in the RHEL family.
 var rpmName = regexp.MustCompile(`^(Red Hat|Rocky|Alma|CentOS|Oracle Linux|Fedora)`)
 
 // RPM says whether the host is of the RHEL family, and installs packages with dnf.
@@ -27,8 +28,8 @@ func (f *Facts) InstallCommand(name string) string {
 	return "apt-get install " + name
 }
 
-// InstallVersionCommand is the command that installs a Kubernetes package of version 1.37 or 1.37.3.
-// The package's own version is like 1.37.3-1.1.
+// InstallVersionCommand returns the command that installs a Kubernetes package. version is a minor version, such as 1.37,
+// or a patch version, such as 1.37.3. The command uses a pattern, because a package has a version such as 1.37.3-1.1.
 func (f *Facts) InstallVersionCommand(name, version string) string {
 	pattern := version + ".*"
 	if strings.Count(version, ".") > 1 {
@@ -40,8 +41,8 @@ func (f *Facts) InstallVersionCommand(name, version string) string {
 	return fmt.Sprintf("apt-get install %s=%s --allow-downgrades --allow-change-held-packages", name, pattern)
 }
 
-// InstallPlugins is the command that provides the missing CNI plug-ins from the distribution's
-// package, which installs them elsewhere.
+// InstallPlugins returns the command that provides the missing CNI plug-ins. The distribution's package installs them
+// in another directory, so the command also links them into /opt/cni/bin.
 func (f *Facts) InstallPlugins() string {
 	dir := "/usr/lib/cni/"
 	if f.RPM() {

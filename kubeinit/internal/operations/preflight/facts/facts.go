@@ -15,15 +15,15 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 )
 
-// Facts are what a host says about itself.
+// Facts are the state of a host, as facts.sh reports it.
 type Facts struct {
 	Hostname  string `json:"hostname"`
-	OS        string `json:"os"` // as the distribution names it
+	OS        string `json:"os"` // PRETTY_NAME in os-release(5)
 	Kernel    string `json:"kernel"`
-	Arch      string `json:"arch"` // as uname -m says it
+	Arch      string `json:"arch"` // the output of uname -m
 	PID1      string `json:"pid1"` // name of the first process
 	MachineID string `json:"machineID,omitempty"`
-	UUID      string `json:"uuid,omitempty"` // of the hardware; empty if it has none
+	UUID      string `json:"uuid,omitempty"` // the product UUID of the hardware; empty if the hardware has none
 
 	// OSLike are the IDs of the distribution and of those that it derives from (os-release(5)).
 	OSLike []string `json:"osLike,omitempty"`
@@ -40,10 +40,10 @@ type Facts struct {
 	// MissingPlugins are the CNI plug-ins of the pod network that /opt/cni/bin lacks.
 	MissingPlugins []string `json:"missingPlugins,omitempty"`
 
-	CgroupVersion int      `json:"cgroupVersion"` // 1 or 2
-	Controllers   []string `json:"controllers,omitempty"`
-	Swap          []string `json:"swap,omitempty"` // devices and files
-	// SwapUnits are the units of systemd that switch them on.
+	CgroupVersion int      `json:"cgroupVersion"`         // 1 or 2
+	Controllers   []string `json:"controllers,omitempty"` // the available cgroup controllers
+	Swap          []string `json:"swap,omitempty"`        // the active swap devices and files
+	// SwapUnits are the active swap units of systemd.
 	SwapUnits []SwapUnit `json:"swapUnits,omitempty"`
 	// SwapAtBoot are the devices and files that /etc/fstab turns on at the next boot.
 	SwapAtBoot []string `json:"swapAtBoot,omitempty"`
@@ -51,26 +51,26 @@ type Facts struct {
 	BootFile string `json:"bootFile,omitempty"`
 	// RAInterfaces are the interfaces that take routes from router advertisements.
 	RAInterfaces []string `json:"hears,omitempty"`
-	// Memory, MemoryAvailable, Disk and DiskFree are bytes; the disk is that of /var/lib.
+	// Memory, MemoryAvailable, Disk and DiskFree are in bytes. The disk is the filesystem of /var/lib.
 	Memory          int64 `json:"memory"`
 	MemoryAvailable int64 `json:"memoryAvailable"`
 	Disk            int64 `json:"disk"`
 	DiskFree        int64 `json:"diskFree"`
 	CPUs            int   `json:"cpus"`
-	// Filesystems are those below /var/lib that have one of their own.
+	// Filesystems are the data directories of etcd, containerd and the kubelet that are not on the filesystem of /var/lib.
 	Filesystems []Filesystem `json:"filesystems,omitempty"`
 
 	Addresses []Address `json:"addresses,omitempty"`
 	// MACs are the hardware addresses by interface.
 	MACs        map[string]string `json:"macs,omitempty"`
 	Routes      []Route           `json:"routes,omitempty"`
-	Forwarding  bool              `json:"forwarding"`
-	Nameservers []string          `json:"nameservers,omitempty"`
-	Keepalived  bool              `json:"keepalived,omitempty"` // runs
+	Forwarding  bool              `json:"forwarding"`            // IPv4 forwarding is on
+	Nameservers []string          `json:"nameservers,omitempty"` // from /etc/resolv.conf
+	Keepalived  bool              `json:"keepalived,omitempty"`  // keepalived is running
 	// Upstreams are the name servers behind systemd-resolved.
 	Upstreams []string `json:"upstreams,omitempty"`
 
-	// Listening is what has TCP ports open.
+	// Listening are the TCP sockets that listen.
 	Listening []Listener `json:"listening,omitempty"`
 	// ForwardDrops are forward chains that drop or reject by default, by policy or with a last rule.
 	ForwardDrops []Chain `json:"forwardDrops,omitempty"`
@@ -80,21 +80,21 @@ type Facts struct {
 	IPTablesLegacy bool `json:"iptablesLegacy,omitempty"`
 	// IPTablesFiles are the files from which iptables rules are loaded at boot.
 	IPTablesFiles []string `json:"iptablesFiles,omitempty"`
-	// KeptTables are those of /etc/nftables.conf, such as "inet filter".
+	// KeptTables are the tables that /etc/nftables.conf defines, such as "inet filter".
 	KeptTables []string `json:"keptTables,omitempty"`
-	// ForwardAccepts are those of their rules that accept whole ranges.
+	// ForwardAccepts are the rules of forward chains that accept all packets from or to a prefix.
 	ForwardAccepts []ForwardAccept `json:"forwardAccepts,omitempty"`
 	// Firewalls are firewalld and ufw, where active.
 	Firewalls []string `json:"firewalls,omitempty"`
 
-	// Versions are what programs say of themselves; a program that is missing is
-	// not there.
+	// Versions are the versions that programs report, by program name. A program that is not installed has no entry.
 	Versions map[string]string `json:"versions,omitempty"`
-	Modules  map[string]string `json:"modules,omitempty"` // present, loadable, missing
-	Units    map[string]Unit   `json:"units,omitempty"`
+	Modules  map[string]string `json:"modules,omitempty"` // the state of kernel modules: present, loadable or missing
+	Units    map[string]Unit   `json:"units,omitempty"`   // by name, without ".service"
 
-	// Leftovers are files of a cluster; Ours says that kubeinit has worked here, if only to
-	// add the host to the mesh, and Member that it has run kubeadm here.
+	// Leftovers are the files of a Kubernetes cluster that exist on the host.
+	// Ours says that the host has a journal of kubeinit, even if kubeinit has only added the host to the mesh.
+	// Member says that kubeinit has run kubeadm on the host.
 	Leftovers []string `json:"leftovers,omitempty"`
 	Ours      bool     `json:"ours,omitempty"`
 	Member    bool     `json:"member,omitempty"`
@@ -111,10 +111,10 @@ type Containerd struct {
 	PluginDirs  []string `json:"pluginDirs,omitempty"`
 	// HasPlugins says that one of PluginDirs has the CNI plug-ins of the pod network.
 	HasPlugins bool   `json:"hasPlugins,omitempty"`
-	ConfigDir  string `json:"configDir,omitempty"` // of CNI
+	ConfigDir  string `json:"configDir,omitempty"` // the directory of the CNI configuration
 }
 
-// Filesystem is where a directory of the cluster is, if not on that of /var/lib.
+// Filesystem has the size of the filesystem of a data directory that is not on the filesystem of /var/lib.
 type Filesystem struct {
 	Path string `json:"path"`
 	Size int64  `json:"size"` // bytes
@@ -127,15 +127,15 @@ type SwapUnit struct {
 	File string `json:"file,omitempty"`
 }
 
-// swapUnit is the name of one, as systemctl prints it: what other characters a path
-// has is written as \x2d.
+// swapUnit matches the name of a swap unit as systemctl prints it. systemd writes all other characters of a path as
+// escape sequences, such as \x2d.
 var swapUnit = regexp.MustCompile(`^[A-Za-z0-9:_.\\@-]{1,255}\.swap$`)
 
 // Address is an address of an interface.
 type Address struct {
 	Interface string       `json:"interface"`
 	Prefix    netip.Prefix `json:"prefix"`
-	// Refused says that the kernel found another machine with it (IPv6).
+	// Refused says that IPv6 duplicate address detection has found another machine with this address.
 	Refused bool `json:"refused,omitempty"`
 }
 
@@ -144,32 +144,32 @@ type Route struct {
 	Prefix netip.Prefix `json:"prefix"` // of length 0 for a default route
 	Via    netip.Addr   `json:"via,omitzero"`
 	Device string       `json:"device,omitempty"`
-	// Protocol is who made it: kernel, static, bird or a number.
+	// Protocol is the origin of the route: kernel, static, bird or a number.
 	Protocol string `json:"protocol,omitempty"`
 }
 
 // Listener is an open TCP port.
 type Listener struct {
-	Addr    netip.Addr `json:"addr"` // unspecified for all
+	Addr    netip.Addr `json:"addr"` // unspecified if the socket listens on all addresses
 	Port    uint16     `json:"port"`
 	Process string     `json:"process,omitempty"` // empty if not known
 }
 
-// Chain is a base chain of nftables, or of the old iptables.
+// Chain is a base chain of nftables or of iptables-legacy.
 type Chain struct {
 	Family string `json:"family"`
 	Table  string `json:"table"`
 	Chain  string `json:"chain"`
 }
 
-// ForwardAccept is a rule that lets pass what comes from a range, or goes there.
+// ForwardAccept is a rule that accepts the forwarded packets from Prefix if Source is set, and otherwise those to Prefix.
 type ForwardAccept struct {
 	Chain  Chain        `json:"chain"`
 	Source bool         `json:"source"`
 	Prefix netip.Prefix `json:"prefix"`
 }
 
-// Unit is a unit of systemd.
+// Unit is the state of a systemd unit: its ActiveState and its UnitFileState.
 type Unit struct {
 	Active  string `json:"active"`
 	Enabled string `json:"enabled"`
@@ -190,9 +190,8 @@ func (e *ParseError) Error() string {
 	return fmt.Sprintf("facts of %s: %s", e.Host, textfmt.Abbreviate(e.Problems, shown, "; ", "; and "))
 }
 
-// Gather reads the facts of a host with one shell script, which changes nothing. The
-// error is *ParseError if parts were not understood; the rest of the facts is returned
-// with it. With any other error there are no facts.
+// Gather reads the facts of a host with one shell script, which changes nothing. If parts of the output are malformed,
+// Gather returns the other facts together with a *ParseError. With any other error, it returns no facts.
 func Gather(ctx context.Context, h host.Host) (*Facts, error) {
 	out, err := h.Run(ctx, host.Command{Args: []string{"sh", "-s"}, Stdin: strings.NewReader(script), Limit: maxFacts})
 	if err != nil {
@@ -205,45 +204,49 @@ func Gather(ctx context.Context, h host.Host) (*Facts, error) {
 	return f, nil
 }
 
-// Bounds of what a host may say.
+// Limits on the output of a host.
 const (
-	maxFacts    = 4 << 20 // bytes
-	maxEntry    = 4096    // of a list
-	maxValue    = 4096    // bytes of one value, but for that of meshd
-	MaxProblems = 100
+	maxFacts    = 4 << 20 // bytes of the whole output
+	maxEntry    = 4096    // entries of one list
+	maxValue    = 4096    // bytes of one value, except for the status of meshd
+	MaxProblems = 100     // malformed lines that Parse reports
 )
 
-// parser reads the output of the script.
+// parser reads the output of facts.sh. Each line has a key, a tab and a value. The first line has the key "facts", and
+// the last line has the key "end".
 type parser struct {
-	f        *Facts
+	facts    *Facts
 	problems []string
 	chain    chainReader
-	entry    int
+	lines    int // the number of lines with a key so far
 }
 
 // Parse parses the output of facts.sh. It returns the facts of the valid lines, and the problems of the others.
 func Parse(text string) (*Facts, []string) {
 	p := &parser{
-		f: &Facts{Versions: map[string]string{}, Modules: map[string]string{}, Units: map[string]Unit{}, MACs: map[string]string{}},
+		facts: &Facts{Versions: map[string]string{}, Modules: map[string]string{}, Units: map[string]Unit{}, MACs: map[string]string{}},
 	}
 	var last string
 	for n, line := range strings.Split(strings.TrimSuffix(text, "\n"), "\n") {
-		key, value, ok := strings.Cut(line, "\t")
-		if n == 0 && line != "facts\t1" {
-			p.problem(n, "want facts 1")
-		}
-		if last = line; n == 0 {
+		last = line
+		if n == 0 {
+			if line != "facts\t1" {
+				p.problem(n, "want facts 1")
+			}
 			continue
 		}
-		if !ok || len(value) > maxValue && key != "mesh" {
+		key, value, ok := strings.Cut(line, "\t")
+		tooLong := len(value) > maxValue && key != "mesh"
+		if !ok || tooLong {
 			p.problem(n, "no key, or a value of more than 4096 bytes: %.80q", line)
 			continue
 		}
-		if p.entry++; p.entry > 20*maxEntry {
+		p.lines++
+		if p.lines > 20*maxEntry {
 			p.problem(n, "too many lines")
 			break
 		}
-		if err := p.line(key, value); err != nil {
+		if err := p.parseLine(key, value); err != nil {
 			p.problem(n, "%s: %w", key, err)
 		}
 	}
@@ -251,25 +254,27 @@ func Parse(text string) (*Facts, []string) {
 		p.problems = append(p.problems, "the end is missing")
 	}
 	p.finish()
-	return p.f, p.problems
+	return p.facts, p.problems
 }
 
+// problem records that a line is malformed. line counts from 0.
 func (p *parser) problem(line int, format string, args ...any) {
 	if len(p.problems) < MaxProblems {
 		p.problems = append(p.problems, fmt.Errorf("line %d: "+format, append([]any{line + 1}, args...)...).Error())
 	}
 }
 
-// finish makes what needs all lines.
+// finish derives the facts that depend on several lines.
 func (p *parser) finish() {
-	if p.f.Units["firewalld"].Active == "active" || slices.ContainsFunc(p.f.InputFilters, func(c Chain) bool { return c.Table == "firewalld" }) {
-		p.f.Firewalls = append(p.f.Firewalls, "firewalld")
+	hasFirewalldChain := slices.ContainsFunc(p.facts.InputFilters, func(c Chain) bool { return c.Table == "firewalld" })
+	if p.facts.Units["firewalld"].Active == "active" || hasFirewalldChain {
+		p.facts.Firewalls = append(p.facts.Firewalls, "firewalld")
 	}
 }
 
-// line takes one fact.
-func (p *parser) line(key, value string) (err error) {
-	f := p.f
+// parseLine stores the fact of one line. facts.sh shows which command or file provides the value of each key.
+func (p *parser) parseLine(key, value string) (err error) {
+	f := p.facts
 	switch key {
 	case "hostname":
 		f.Hostname = value
@@ -312,7 +317,11 @@ func (p *parser) line(key, value string) (err error) {
 		if !isName(strings.ReplaceAll(value, "/", "")) {
 			return fmt.Errorf("%.80q is not a file name", value)
 		}
-		err = add(map[string]*[]string{"noplugin": &f.MissingPlugins, "iptableskept": &f.IPTablesFiles}[key], value)
+		list := &f.MissingPlugins
+		if key == "iptableskept" {
+			list = &f.IPTablesFiles
+		}
+		err = add(list, value)
 	case "pid1":
 		f.PID1 = value
 	case "machineid":
@@ -339,9 +348,9 @@ func (p *parser) line(key, value string) (err error) {
 	case "boot":
 		f.BootFile = value
 	case "memory", "cpus", "disk", "filesystem":
-		err = p.amount(key, value)
+		err = p.parseAmount(key, value)
 	case "address", "link", "route", "route6", "listen", "nft", "nftdrop", "legacy":
-		err = p.network(key, value)
+		err = p.parseNetwork(key, value)
 	case "hears":
 		if !interfaceName.MatchString(value) {
 			return fmt.Errorf("%.80q is not an interface", value)
@@ -350,9 +359,9 @@ func (p *parser) line(key, value string) (err error) {
 	case "forward":
 		f.Forwarding = value == "1"
 	case "resolv", "upstream":
-		err = p.nameserver(key, value)
+		err = p.parseNameserver(key, value)
 	case "version", "module", "unit":
-		err = p.software(key, value)
+		err = p.parseSoftware(key, value)
 	case "ufw":
 		err = add(&f.Firewalls, "ufw")
 	case "leftover":
@@ -365,10 +374,10 @@ func (p *parser) line(key, value string) (err error) {
 		f.Member = true
 	case "mesh":
 		f.Mesh, err = parseMesh([]byte(value))
-	case "nftrun":
+	case "nftrun": // nft is installed; the script does not ask for its version.
 		f.Versions["nft"] = ""
-	case "end":
-	case "missing":
+	case "end": // Parse checks the last line.
+	case "missing": // The script lacks a program that it needs.
 		err = fmt.Errorf("%.40q is not installed", value)
 	default:
 		err = fmt.Errorf("unknown key")
@@ -376,6 +385,7 @@ func (p *parser) line(key, value string) (err error) {
 	return err
 }
 
+// add appends value to a list, unless the list already has maxEntry entries.
 func add(list *[]string, value string) error {
 	if len(*list) >= maxEntry {
 		return fmt.Errorf("more than %d entries", maxEntry)
@@ -384,7 +394,13 @@ func add(list *[]string, value string) error {
 	return nil
 }
 
-func (p *parser) amount(key, value string) error {
+// parseAmount parses the number of CPUs, or a line with sizes in KiB:
+//
+//	cpus        4
+//	disk        SIZE FREE
+//	filesystem  /var/lib/etcd SIZE FREE
+//	memory      MemTotal: 8100000 kB
+func (p *parser) parseAmount(key, value string) error {
 	fields := strings.Fields(value)
 	numbers := make([]int64, 0, 2)
 	for _, field := range fields {
@@ -392,13 +408,14 @@ func (p *parser) amount(key, value string) error {
 			numbers = append(numbers, n)
 		}
 	}
-	f := p.f
+	f := p.facts
 	switch {
 	case key == "cpus" && len(numbers) == 1 && numbers[0] < 1<<20:
 		f.CPUs = int(numbers[0])
 	case key == "disk" && len(numbers) == 2:
 		f.Disk, f.DiskFree = numbers[0]<<10, numbers[1]<<10
-	case key == "filesystem" && len(numbers) == 2 && len(fields) == 3 && strings.HasPrefix(fields[0], "/var/lib/") && len(f.Filesystems) < maxEntry:
+	case key == "filesystem" && len(numbers) == 2 && len(fields) == 3 &&
+		strings.HasPrefix(fields[0], "/var/lib/") && len(f.Filesystems) < maxEntry:
 		f.Filesystems = append(f.Filesystems, Filesystem{fields[0], numbers[0] << 10, numbers[1] << 10})
 	case key == "memory" && len(numbers) == 1 && fields[0] == "MemTotal:":
 		f.Memory = numbers[0] << 10
@@ -410,20 +427,22 @@ func (p *parser) amount(key, value string) error {
 	return nil
 }
 
-func (p *parser) nameserver(key, value string) error {
+// parseNameserver parses a line "nameserver ADDRESS" of /etc/resolv.conf (key "resolv") or of systemd-resolved.
+func (p *parser) parseNameserver(key, value string) error {
 	fields := strings.Fields(value)
 	if len(fields) < 2 {
 		return fmt.Errorf("%.80q names no server", value)
 	}
 	if key == "resolv" {
-		return add(&p.f.Nameservers, fields[1])
+		return add(&p.facts.Nameservers, fields[1])
 	}
-	return add(&p.f.Upstreams, fields[1])
+	return add(&p.facts.Upstreams, fields[1])
 }
 
-func (p *parser) software(key, value string) error {
+// parseSoftware parses the version of a program, or the state of a kernel module or a unit. value begins with the name.
+func (p *parser) parseSoftware(key, value string) error {
 	name, rest, _ := strings.Cut(value, " ")
-	f := p.f
+	f := p.facts
 	if len(f.Versions)+len(f.Modules)+len(f.Units) > maxEntry {
 		return fmt.Errorf("more than %d entries", maxEntry)
 	}

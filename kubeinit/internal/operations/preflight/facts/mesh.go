@@ -38,6 +38,7 @@ type MeshPeer struct {
 	RTT     time.Duration `json:"rttNanos,omitempty"`
 }
 
+// parseMesh parses the output of "meshd status --json".
 func parseMesh(data []byte) (*Mesh, error) {
 	s, err := meshstatus.Decode(data)
 	if err != nil {

@@ -8,9 +8,9 @@ import (
 	"strings"
 )
 
-// network takes a line of ip, ss or nft.
-func (p *parser) network(key, value string) error {
-	f := p.f
+// parseNetwork parses a line of ip, ss, nft or iptables-legacy. It drops the entries beyond maxEntry without an error.
+func (p *parser) parseNetwork(key, value string) error {
+	f := p.facts
 	switch key {
 	case "address":
 		a, err := parseAddress(value)
@@ -36,9 +36,9 @@ func (p *parser) network(key, value string) error {
 		}
 		f.Listening = append(f.Listening, l)
 	case "nft", "nftdrop":
-		p.chain.nft(f, value)
+		p.chain.parseNFT(f, value)
 	case "legacy":
-		p.chain.legacy(f, value)
+		p.chain.parseLegacy(f, value)
 	}
 	return nil
 }
@@ -48,11 +48,11 @@ func (p *parser) network(key, value string) error {
 //	2: eth0    inet 10.0.0.1/24 brd 10.0.0.255 scope global eth0\ valid_lft ...
 func parseAddress(line string) (Address, error) {
 	fields := strings.Fields(line)
-	if len(fields) < 4 || fields[2] != "inet" && fields[2] != "inet6" {
+	if len(fields) < 4 || (fields[2] != "inet" && fields[2] != "inet6") {
 		return Address{}, fmt.Errorf("%.80q is not an address", line)
 	}
 	text := fields[3]
-	if len(fields) > 5 && fields[4] == "peer" { // point to point: the prefix stands with the peer
+	if len(fields) > 5 && fields[4] == "peer" { // On a point-to-point link, the prefix length follows the peer's address.
 		if _, bits, ok := strings.Cut(fields[5], "/"); ok && !strings.Contains(text, "/") {
 			text += "/" + bits
 		}
@@ -70,8 +70,8 @@ func parseAddress(line string) (Address, error) {
 	return Address{Interface: fields[1], Prefix: prefix, Refused: strings.Contains(line, " dadfailed ")}, nil
 }
 
-// isName says whether a word can stand in a command as it is: names of
-// interfaces, tables and chains do, and what a hostile host says may not.
+// isName reports whether a word is safe in a shell command without quoting. The usual names of interfaces, tables and
+// chains are safe, but a hostile host may report any text.
 func isName(word string) bool {
 	return word != "" && len(word) <= 64 && !strings.HasPrefix(word, "-") && strings.Trim(word, nameLetters) == ""
 }
@@ -85,7 +85,7 @@ func parseLink(line string) (name, mac string) {
 	if len(fields) < 2 {
 		return "", ""
 	}
-	name, _, _ = strings.Cut(strings.TrimSuffix(fields[1], ":"), "@") // what follows is the other end
+	name, _, _ = strings.Cut(strings.TrimSuffix(fields[1], ":"), "@") // In "eth0@if7", if7 is the other end of the link.
 	for i, field := range fields[:len(fields)-1] {
 		if field == "link/ether" {
 			return name, fields[i+1]
@@ -94,8 +94,8 @@ func parseLink(line string) (name, mac string) {
 	return name, ""
 }
 
-// parseRoute reads a line of "ip route". Lines that name no unicast route, such as
-// further next hops, are not ok.
+// parseRoute reads a line of "ip route". ok is false if the line is not a unicast route, for example if it is a next hop
+// of a multipath route.
 func parseRoute(line string, ipv6 bool) (r Route, ok bool, err error) {
 	fields := strings.Fields(line)
 	if len(fields) == 0 || fields[0] == "nexthop" {
@@ -117,7 +117,7 @@ func parseRoute(line string, ipv6 bool) (r Route, ok bool, err error) {
 		switch field {
 		case "via":
 			next := fields[i+1]
-			if next == "inet6" && i+2 < len(fields) {
+			if next == "inet6" && i+2 < len(fields) { // an IPv4 route with an IPv6 next hop
 				next = fields[i+2]
 			}
 			if r.Via, err = netip.ParseAddr(next); err != nil {
@@ -132,6 +132,7 @@ func parseRoute(line string, ipv6 bool) (r Route, ok bool, err error) {
 	return r, true, nil
 }
 
+// parseDestination parses the destination of a route: "default", an address or a prefix. ipv6 selects the family of "default".
 func parseDestination(text string, ipv6 bool) (netip.Prefix, error) {
 	if text == "default" {
 		if ipv6 {
@@ -167,7 +168,8 @@ func parseListener(line string) (Listener, error) {
 	}
 	l := Listener{Port: uint16(port), Addr: netip.IPv6Unspecified()}
 	text, _, _ := strings.Cut(strings.Trim(fields[3][:colon], "[]"), "%")
-	if text = strings.Trim(text, "[]"); text != "*" {
+	text = strings.Trim(text, "[]") // In "[fe80::1]%eth0", the closing bracket precedes the interface.
+	if text != "*" {
 		if l.Addr, err = netip.ParseAddr(text); err != nil {
 			return Listener{}, fmt.Errorf("%.80q has no address", line)
 		}
@@ -178,8 +180,8 @@ func parseListener(line string) (Listener, error) {
 	return l, nil
 }
 
-// ResolvConf is the file with the name servers that pods can ask: with systemd-resolved,
-// /etc/resolv.conf names the host's own loopback.
+// ResolvConf returns the path of the file with the name servers that pods can query. With systemd-resolved,
+// /etc/resolv.conf is not that file, because it names a loopback address of the host.
 func (f *Facts) ResolvConf() string {
 	if f.Units["systemd-resolved"].Active == "active" {
 		return "/run/systemd/resolve/resolv.conf"
