@@ -10,13 +10,13 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/facts"
 )
 
-// renderCommands are the commands for each host that runs ufw or firewalld.
+// renderCommands returns a section of shell commands for each host. kind is UFW or Firewalld.
 func renderCommands(inv *inventory.Inventory, kind Kind) string {
 	var b strings.Builder
 	b.WriteString("# Run each section as root on its host. The rules persist across reboots.\n")
 	for i := range inv.Hosts {
 		h := &inv.Hosts[i]
-		// Both accept ICMP by default.
+		// ufw and firewalld accept ICMP by default.
 		rules := slices.DeleteFunc(rulesOf(inv, h), func(r Rule) bool { return r.Protocol == "icmp" })
 		commands := ufwCommands
 		if kind == Firewalld {
@@ -29,7 +29,7 @@ func renderCommands(inv *inventory.Inventory, kind Kind) string {
 
 // match is one address condition of a rule. The zero value matches all packets.
 type match struct {
-	source bool
+	source bool // prefix applies to the source address, and not to the destination address
 	prefix netip.Prefix
 }
 
@@ -48,22 +48,22 @@ func (r Rule) matches() []match {
 	return all
 }
 
-// pick returns the word for a source or for a destination, followed by the address.
-func (m match) pick(source, destination string) string {
+// format returns the prefix of the match after one of the two keywords, depending on which address the match tests.
+func (m match) format(source, destination string) string {
 	if m.source {
 		return source + FormatPrefixes([]netip.Prefix{m.prefix})[0]
 	}
 	return destination + FormatPrefixes([]netip.Prefix{m.prefix})[0]
 }
 
-// ufwCommands prepend the rules, so that they win over deny rules (ufw(8)).
+// ufwCommands returns the commands that add rules to ufw. They prepend the rules, which thus win over deny rules (ufw(8)).
 func ufwCommands(rules []Rule) []string {
 	var commands []string
 	for _, r := range rules {
 		switch {
 		case r.Forward:
 			for _, m := range r.matches() {
-				commands = append(commands, "ufw route prepend allow "+m.pick("from ", "to "))
+				commands = append(commands, "ufw route prepend allow "+m.format("from ", "to "))
 			}
 		case r.From == nil:
 			commands = append(commands, fmt.Sprintf("ufw prepend allow %d/%s", r.Port, r.Protocol))
@@ -75,14 +75,15 @@ func ufwCommands(rules []Rule) []string {
 	return commands
 }
 
-// firewalldCommands put the rules into two policies, which apply before any zone, whichever
-// zone an interface is in (firewalld.policies(5)).
+// firewalldCommands returns the commands that add rules to firewalld: one policy gets the input rules, and another policy
+// gets the forward rules. Policies apply before any zone, whichever zone an interface is in (firewalld.policies(5)).
 func firewalldCommands(rules []Rule) []string {
 	var commands []string
 	for _, policy := range []struct{ name, egress string }{{"kubeinit-in", "HOST"}, {"kubeinit", "ANY"}} {
+		policyForwards := policy.egress == "ANY"
 		var options []string
 		for _, r := range rules {
-			if r.Forward != (policy.egress == "ANY") {
+			if r.Forward != policyForwards {
 				continue
 			}
 			for _, m := range r.matches() {
@@ -104,7 +105,11 @@ func firewalldCommands(rules []Rule) []string {
 func richRule(r Rule, m match) string {
 	text := "rule"
 	if m.prefix.IsValid() {
-		text += " family=" + map[bool]string{true: "ipv4", false: "ipv6"}[m.prefix.Addr().Is4()] + m.pick(" source address=", " destination address=")
+		family := "ipv6"
+		if m.prefix.Addr().Is4() {
+			family = "ipv4"
+		}
+		text += " family=" + family + m.format(" source address=", " destination address=")
 	}
 	if !r.Forward {
 		text += fmt.Sprintf(" port port=%d protocol=%s", r.Port, r.Protocol)
@@ -112,40 +117,45 @@ func richRule(r Rule, m match) string {
 	return text + " accept"
 }
 
-// iptablesCommands insert the rules into a chain, and into the file that is loaded at boot.
+// iptablesCommands returns the commands that insert rules into a chain, and into the files that are loaded at boot.
 func iptablesCommands(f *facts.Facts, c facts.Chain, rules []Rule) []string {
 	program := c.Family + "tables"
 	if f.IPTablesLegacy {
 		program += "-legacy"
 	}
 	var commands []string
-	var lines string
+	var lines string // the same rules for the files, as replacement text of sed
 	for _, r := range rules {
 		for _, m := range r.matches() {
 			args := "-I " + c.Chain
 			if m.prefix.IsValid() {
-				args += m.pick(" -s ", " -d ")
+				args += m.format(" -s ", " -d ")
 			}
 			if !r.Forward {
 				args += fmt.Sprintf(" -p %s --dport %d", r.Protocol, r.Port)
 			}
-			commands, lines = append(commands, program+" "+args+" -j ACCEPT"), lines+args+` -j ACCEPT\n`
+			commands = append(commands, program+" "+args+" -j ACCEPT")
+			lines += args + ` -j ACCEPT\n`
 		}
 	}
 	for _, file := range f.IPTablesFiles {
-		if strings.Contains(file, "6") == (c.Family == "ip6") {
+		fileIsIPv6 := strings.Contains(file, "6") // rules.v6 or ip6tables
+		if fileIsIPv6 == (c.Family == "ip6") {
+			// sed inserts the rules before the COMMIT of the table filter.
 			commands = append(commands, `sed -i '/^\*filter/,/^COMMIT/s,^COMMIT,`+lines+`&,' `+file)
 		}
 	}
 	return commands
 }
 
-// nftCommands insert the rules into a chain, and into /etc/nftables.conf if that has its table.
+// nftCommands returns the commands that insert rules into a chain. If /etc/nftables.conf defines the table of the chain,
+// the commands also append the rules to that file.
 func nftCommands(f *facts.Facts, c facts.Chain, rules []Rule) []string {
 	var lines []string
 	for _, r := range rules {
 		for _, condition := range nftMatches(r) {
-			if !strings.Contains(condition, ",") && r.Forward {
+			singlePrefix := !strings.Contains(condition, ",")
+			if singlePrefix && r.Forward { // A single prefix needs no braces.
 				condition = strings.NewReplacer("{ ", "", " }", "").Replace(condition)
 			}
 			lines = append(lines, fmt.Sprintf("insert rule %s %s %s %saccept", c.Family, c.Table, c.Chain, condition))
@@ -157,9 +167,9 @@ func nftCommands(f *facts.Facts, c facts.Chain, rules []Rule) []string {
 	return []string{"nft " + strings.Join(lines, " && nft ")}
 }
 
-// AcceptIn is the command that adds rules to a chain, through the program that owns the chain:
-// ufw and firewalld discard the rules of others when they reload, and iptables refuses a table
-// with rules that it cannot read.
+// AcceptIn returns the command that adds rules to a chain. The command uses the program that owns the chain: ufw and
+// firewalld discard the rules of other programs when they reload, and iptables refuses a table with rules that it cannot
+// read. If the name of the table or the chain is unknown, the command only lists the chains.
 func AcceptIn(f *facts.Facts, c facts.Chain, rules []Rule) string {
 	iptables := c.Family != "inet" && c.Table == "filter" && (c.Chain == "INPUT" || c.Chain == "FORWARD")
 	var commands []string

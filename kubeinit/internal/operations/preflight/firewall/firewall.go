@@ -20,12 +20,14 @@ const (
 	Firewalld Kind = "firewalld"
 )
 
-// Render returns, for each host of the inventory, the rules that let in what the
-// cluster needs, and forward what pods and sites exchange. They accept and drop nothing, so
-// that they fit before any other rules. nft rules are for the hosts and go into a table
-// inet filter with the chains input and forward; vyos prints commands for the router of
-// each site, VyOS 1.4 or later, which let the same through to the hosts behind
-// it. ufw and firewalld are commands for the hosts. The error names an unknown kind.
+// Render returns, for each host of the inventory, the rules that let in what the cluster needs, and that forward the
+// traffic of pods and sites. The rules only accept packets, so they fit before any other rules. The kinds are:
+//
+//   - NFT: rules for the hosts, in a table inet filter with the chains input and forward
+//   - UFW and Firewalld: commands for the hosts
+//   - VyOS: commands for the router of each site (VyOS 1.4 or later), which forward the same traffic to its hosts
+//
+// Render fails only for an unknown kind.
 func Render(inv *inventory.Inventory, kind Kind) (string, error) {
 	switch kind {
 	case NFT:
@@ -40,49 +42,25 @@ func Render(inv *inventory.Inventory, kind Kind) (string, error) {
 
 // Rule accepts packets. Empty fields mean any.
 type Rule struct {
-	Forward  bool // through the host; otherwise to it
+	Forward  bool // the rule is for packets that the host forwards, and not for packets to the host
 	comment  string
 	Protocol string // tcp, udp or icmp
 	Port     uint16
 	From, To []netip.Prefix
 }
 
-// listeners are the values of cluster.expose that open a port. Connections to NodePorts are forwarded to pods.
+// listeners maps a port to the value of cluster.expose that opens it. NodePorts need no entry, because connections to
+// them are forwarded to pods.
 var listeners = map[uint16]inventory.Listener{
 	APIPort:       inventory.ExposeAPI,
 	KubeletPort:   inventory.ExposeKubelet,
 	kubeProxyPort: inventory.ExposeNodePorts,
 }
 
-// rulesOf are the rules of one host. Sources are addresses of hosts, not whole LANs.
+// rulesOf returns all rules of one host. Other hosts appear as sources with their own addresses, not with their whole LANs.
 func rulesOf(inv *inventory.Inventory, h *inventory.Host) []Rule {
-	var rules []Rule
 	pods := PodRanges(inv)
-	isMember := slices.Contains(inv.Members(), h)
-	for _, s := range Services() {
-		if isMember && s.Serves(inv, h) && inv.Cluster.Expose.Has(listeners[s.Port]) {
-			rules = append(rules, Rule{comment: s.Name + ", which the inventory exposes", Protocol: "tcp", Port: s.Port})
-			continue
-		}
-		if s.neededBy == nil || !s.Serves(inv, h) {
-			continue
-		}
-		r := Rule{comment: s.Name, Protocol: "tcp", Port: s.Port}
-		for i := range inv.Hosts {
-			if o := &inv.Hosts[i]; o.Name != h.Name && o.InCluster() && s.neededBy(o) {
-				r.From = append(r.From, netip.PrefixFrom(o.NodeIP, o.NodeIP.BitLen()))
-			}
-		}
-		if s.pods {
-			r.From = append(r.From, pods...)
-		}
-		if h.Is(inventory.LoadBalancer) && !h.IsNode() {
-			r.comment, r.From = s.Name+", also for clients outside of the cluster", nil
-		}
-		if len(r.From) > 0 || h.Is(inventory.LoadBalancer) {
-			rules = append(rules, r)
-		}
-	}
+	rules := serviceRules(inv, h, pods)
 	if h.InCluster() {
 		others := otherHosts(inv, h)
 		if len(others) > 0 {
@@ -105,7 +83,43 @@ func rulesOf(inv *inventory.Inventory, h *inventory.Host) []Rule {
 	return Merge(rules)
 }
 
-// gatewayRules let a site reach the others.
+// serviceRules returns the rules that open the TCP ports of the Services that a host serves. pods are the pod supernets.
+func serviceRules(inv *inventory.Inventory, h *inventory.Host, pods []netip.Prefix) []Rule {
+	var rules []Rule
+	isMeshMember := slices.Contains(inv.Members(), h)
+	for _, s := range Services() {
+		if !s.Serves(inv, h) {
+			continue
+		}
+		if isMeshMember && inv.Cluster.Expose.Has(listeners[s.Port]) {
+			rules = append(rules, Rule{comment: s.Name + ", which the inventory exposes", Protocol: "tcp", Port: s.Port})
+			continue
+		}
+		if s.neededBy == nil {
+			continue
+		}
+		r := Rule{comment: s.Name, Protocol: "tcp", Port: s.Port}
+		for i := range inv.Hosts {
+			if o := &inv.Hosts[i]; o.Name != h.Name && o.InCluster() && s.neededBy(o) {
+				r.From = append(r.From, netip.PrefixFrom(o.NodeIP, o.NodeIP.BitLen()))
+			}
+		}
+		if s.pods {
+			r.From = append(r.From, pods...)
+		}
+		if h.Is(inventory.LoadBalancer) && !h.IsNode() {
+			r.comment = s.Name + ", also for clients outside of the cluster"
+			r.From = nil
+		}
+		// A rule without sources accepts any source, which only a load balancer may do.
+		if len(r.From) > 0 || h.Is(inventory.LoadBalancer) {
+			rules = append(rules, r)
+		}
+	}
+	return rules
+}
+
+// gatewayRules returns the rules with which a gateway connects its site to the other sites.
 func gatewayRules(inv *inventory.Inventory, h *inventory.Host) []Rule {
 	site := inv.Site(h.Site)
 	if site == nil {
@@ -126,7 +140,7 @@ func MeshRule() Rule {
 	return Rule{comment: "the mesh, if meshd.yaml names no other port", Protocol: "udp", Port: MeshPort}
 }
 
-// PodRanges returns the pod supernets, unless another CNI plug-in routes them.
+// PodRanges returns the pod supernet of each address family, or nil if kubeinit installs no pod network.
 func PodRanges(inv *inventory.Inventory) []netip.Prefix {
 	if inv.Cluster.CNI.Mode == inventory.CNINone {
 		return nil
@@ -134,6 +148,7 @@ func PodRanges(inv *inventory.Inventory) []netip.Prefix {
 	return slices.DeleteFunc([]netip.Prefix{inv.Cluster.PodSupernet, inv.Cluster.SecondPods}, func(p netip.Prefix) bool { return !p.IsValid() })
 }
 
+// otherHosts returns the addresses of all nodes and load balancers except h, as prefixes of full length.
 func otherHosts(inv *inventory.Inventory, h *inventory.Host) []netip.Prefix {
 	var others []netip.Prefix
 	for i := range inv.Hosts {
@@ -144,18 +159,19 @@ func otherHosts(inv *inventory.Inventory, h *inventory.Host) []netip.Prefix {
 	return others
 }
 
-// Merge drops rules for a port that an earlier, wider one has opened, and puts sources in order.
+// Merge drops each rule for a port that an earlier rule has opened to any source. It also sorts the sources of each rule
+// in place, and removes duplicate sources.
 func Merge(rules []Rule) []Rule {
 	var out []Rule
 	for _, r := range rules {
 		slices.SortFunc(r.From, netip.Prefix.Compare)
 		r.From = slices.Compact(r.From)
-		if slices.ContainsFunc(out, func(o Rule) bool {
-			return o.Protocol == r.Protocol && o.Port == r.Port && o.Port != 0 && o.From == nil
-		}) {
-			continue
+		alreadyOpen := slices.ContainsFunc(out, func(earlier Rule) bool {
+			return earlier.Protocol == r.Protocol && earlier.Port == r.Port && earlier.Port != 0 && earlier.From == nil
+		})
+		if !alreadyOpen {
+			out = append(out, r)
 		}
-		out = append(out, r)
 	}
 	return out
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
 
+// renderNFT returns a section of input for "nft -f" for each host.
 func renderNFT(inv *inventory.Inventory) string {
 	var b strings.Builder
 	b.WriteString("# Accept rules. If another table drops the same packets, change that table too.\n")
@@ -23,6 +24,7 @@ func renderNFT(inv *inventory.Inventory) string {
 	return b.String()
 }
 
+// writeNFT writes the table and the chains of one host, a rule for replies in each chain, and the given rules.
 func writeNFT(b *strings.Builder, rules []Rule) {
 	b.WriteString("add table inet filter\n")
 	b.WriteString("add chain inet filter input { type filter hook input priority filter; }\n")
@@ -45,7 +47,8 @@ func writeNFT(b *strings.Builder, rules []Rule) {
 	}
 }
 
-// nftMatches are the conditions of a rule, one for each family, with a space behind.
+// nftMatches returns the conditions of a rule in nft's syntax. The source and the destination prefixes of each address
+// family need an nft rule of their own, and so get a separate string. Each condition ends with a space.
 func nftMatches(r Rule) []string {
 	port := ""
 	switch r.Protocol {
@@ -67,11 +70,11 @@ func nftMatches(r Rule) []string {
 			matches = append(matches, fmt.Sprintf("ip6 %s { %s } %s", field, strings.Join(FormatPrefixes(v6), ", "), port))
 		}
 	}
-	slices.Sort(matches)
+	slices.Sort(matches) // The order of the map is random.
 	return matches
 }
 
-// families splits ranges by family; a rule has one.
+// families splits prefixes by address family.
 func families(list []netip.Prefix) (v4, v6 []netip.Prefix) {
 	for _, p := range list {
 		if p.Addr().Is4() {

@@ -19,24 +19,25 @@ const (
 	schedulerPort  = 10259
 )
 
-// ProbePort is the UDP port of agents: that of the API proxy, which
-// uses TCP, so that no further number has to be known in firewalls.
+// ProbePort is the UDP port of the probe agents. It has the number of the API proxy's TCP port, so that firewalls need
+// no further port number.
 const ProbePort = ProxyPort
 
 // MeshPort is the UDP port of gateways (overlay.DefaultPort).
 const MeshPort = 17946
 
-// Service is a TCP port that hosts of some roles serve for those of others.
+// Service is a TCP port of the cluster, with the hosts that serve it and the hosts that connect to it.
 type Service struct {
 	Port uint16
 	Name string
-	// processes are those that may hold the port, by the beginnings of their names:
-	// the kernel keeps 15 bytes, and kubeinit's binary has a hash behind it.
+	// processes are prefixes of the names of the processes that may hold the port. A full name would not match: the kernel
+	// keeps only 15 bytes of a name, and the name of kubeinit's binary ends with a hash.
 	processes []string
-	Serves    func(*inventory.Inventory, *inventory.Host) bool
-	// neededBy is nil for a port that only the host itself uses.
+	// Serves reports whether a host listens on the port.
+	Serves func(*inventory.Inventory, *inventory.Host) bool
+	// neededBy reports whether a host connects to the port on other hosts. It is nil for a port that is only used locally.
 	neededBy func(*inventory.Host) bool
-	// pods says that pods ask too, with addresses of their own.
+	// pods says that pods also connect to the port, from their own addresses.
 	pods bool
 }
 
@@ -44,13 +45,15 @@ func controlPlaneServes(_ *inventory.Inventory, h *inventory.Host) bool { return
 
 func nodeServes(_ *inventory.Inventory, h *inventory.Host) bool { return h.IsNode() }
 
-// balances says whether a host serves the API's endpoint for others by mode.
+// balances returns a Service.Serves function for the API endpoint. The function selects the load balancers that are not
+// control planes, if the cluster's endpoint has the given mode.
 func balances(mode inventory.Endpoint) func(*inventory.Inventory, *inventory.Host) bool {
 	return func(i *inventory.Inventory, h *inventory.Host) bool {
 		return h.Is(inventory.LoadBalancer) && !h.IsControlPlane() && endpoint(i) == mode
 	}
 }
 
+// endpoint returns the mode of the cluster's API endpoint. Every value other than HAProxy means kubeinit's own proxy.
 func endpoint(i *inventory.Inventory) inventory.Endpoint {
 	if i.Cluster.Endpoint == inventory.EndpointHAProxy {
 		return inventory.EndpointHAProxy
@@ -75,7 +78,7 @@ func Services() []Service {
 	}
 }
 
-// MayHold says whether a process is the one that is to serve the port.
+// MayHold reports whether a process of this name is the expected listener on the port.
 func (s *Service) MayHold(process string) bool {
 	return slices.ContainsFunc(s.processes, func(p string) bool { return strings.HasPrefix(process, p) })
 }
@@ -83,7 +86,7 @@ func (s *Service) MayHold(process string) bool {
 // ListenPorts are the ports of a host that other hosts need, ascending.
 func ListenPorts(i *inventory.Inventory, h *inventory.Host) []uint16 { return DialPorts(i, nil, h) }
 
-// DialPorts are the ports of to that from needs, ascending. A nil from stands for all other hosts.
+// DialPorts returns the ports on which the host from connects to the host to, ascending. A nil from stands for all other hosts.
 func DialPorts(i *inventory.Inventory, from, to *inventory.Host) []uint16 {
 	var ports []uint16
 	for _, s := range Services() {

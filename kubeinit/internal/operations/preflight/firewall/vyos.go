@@ -8,80 +8,84 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
 
-// vyosFirst is the number of the first rule: before what routers usually have.
+// vyosFirst is the number of the first rule. It is lower than the numbers that the existing rules of a router usually have.
 const vyosFirst = 100
 
-// The groups of source addresses, for each family.
+// The names of the groups of source addresses. Both address families use the same names.
 const (
 	vyosHosts         = "kubeinit-hosts"
 	vyosControlPlanes = "kubeinit-control-planes"
 )
 
-// renderVyOS writes what the routers of the sites shall forward to the hosts
-// behind them.
+// renderVyOS returns the commands with which the router of each site forwards the cluster's traffic to its hosts. The
+// address groups, which every router needs, come first.
 func renderVyOS(inv *inventory.Inventory) string {
 	v := &vyosWriter{inv: inv}
-	v.b.WriteString("# Accept rules for VyOS 1.4 and later. If rules with lower numbers or zones drop the same packets, change them too.\n")
-	v.b.WriteString("\n# the router of every site\n")
+	v.out.WriteString("# Accept rules for VyOS 1.4 and later. If rules with lower numbers or zones drop the same packets, change them too.\n")
+	v.out.WriteString("\n# the router of every site\n")
 	for i := range inv.Hosts {
 		if h := &inv.Hosts[i]; h.InCluster() {
-			v.member(vyosHosts, h.NodeIP)
+			v.addToGroup(vyosHosts, h.NodeIP)
 			if h.IsControlPlane() {
-				v.member(vyosControlPlanes, h.NodeIP)
+				v.addToGroup(vyosControlPlanes, h.NodeIP)
 			}
 		}
 	}
 	for i := range inv.Sites {
-		v.site(&inv.Sites[i])
+		v.writeSite(&inv.Sites[i])
 	}
-	return v.b.String()
+	return v.out.String()
 }
 
+// vyosWriter collects the commands of renderVyOS.
 type vyosWriter struct {
-	inv    *inventory.Inventory
-	b      strings.Builder
-	number map[string]int // of the next rule, by chain
+	inv       *inventory.Inventory
+	out       strings.Builder
+	ruleCount map[string]int // how many rules the current router has so far, by address family and chain
 }
 
-func (v *vyosWriter) member(group string, a netip.Addr) {
+// addToGroup writes the command that adds an address to a group.
+func (v *vyosWriter) addToGroup(group string, a netip.Addr) {
 	kind := "address-group"
 	if a.Is6() {
 		kind = "ipv6-address-group"
 	}
-	fmt.Fprintf(&v.b, "set firewall group %s %s address %s\n", kind, group, a)
+	fmt.Fprintf(&v.out, "set firewall group %s %s address %s\n", kind, group, a)
 }
 
-// site writes the rules of one router, host by host.
-func (v *vyosWriter) site(s *inventory.Site) {
-	v.number = make(map[string]int)
-	fmt.Fprintf(&v.b, "\n# the router of site %s\n", s.Name)
+// writeSite writes the rules of one router: first those for the whole site, and then those for each host.
+func (v *vyosWriter) writeSite(s *inventory.Site) {
+	v.ruleCount = make(map[string]int)
+	fmt.Fprintf(&v.out, "\n# the router of site %s\n", s.Name)
 	for _, family := range v.families(s) {
-		v.rule(family, "forward", "answers", "state established", "state related")
+		v.writeRule(family, "forward", "answers", "state established", "state related")
 		for _, p := range PodRanges(v.inv) {
 			if p.Addr().Is4() == (family == "ipv4") {
-				v.rule(family, "forward", "from pods", "source address "+p.String())
-				v.rule(family, "forward", "to pods", "destination address "+p.String())
+				v.writeRule(family, "forward", "from pods", "source address "+p.String())
+				v.writeRule(family, "forward", "to pods", "destination address "+p.String())
 			}
 		}
 		if s.Mesh == inventory.MeshMeshd {
-			v.rule(family, "input", "the mesh, where this router runs meshd", "protocol udp", fmt.Sprintf("destination port %d", MeshPort))
-			v.rule(family, "forward", "the mesh, where a host behind this router runs meshd", "protocol udp", fmt.Sprintf("destination port %d", MeshPort))
+			v.writeRule(family, "input", "the mesh, where this router runs meshd", "protocol udp", fmt.Sprintf("destination port %d", MeshPort))
+			v.writeRule(family, "forward", "the mesh, where a host behind this router runs meshd",
+				"protocol udp", fmt.Sprintf("destination port %d", MeshPort))
 		}
 	}
 	for i := range v.inv.Hosts {
 		if h := &v.inv.Hosts[i]; h.Site == s.Name && h.InCluster() {
-			fmt.Fprintf(&v.b, "\n# %s (%s, site %s)\n", h.Name, h.NodeIP, h.Site)
-			v.host(h)
+			fmt.Fprintf(&v.out, "\n# %s (%s, site %s)\n", h.Name, h.NodeIP, h.Site)
+			v.writeHost(h)
 		}
 	}
 }
 
-// families are those that hosts of the site have.
+// families returns the address families of the hosts in a site, as VyOS names them.
 func (v *vyosWriter) families(s *inventory.Site) []string {
 	var v4, v6 bool
 	for i := range v.inv.Hosts {
 		if h := &v.inv.Hosts[i]; h.Site == s.Name {
-			v4, v6 = v4 || h.NodeIP.Is4(), v6 || h.NodeIP.Is6()
+			v4 = v4 || h.NodeIP.Is4()
+			v6 = v6 || h.NodeIP.Is6()
 		}
 	}
 	var families []string
@@ -94,8 +98,10 @@ func (v *vyosWriter) families(s *inventory.Site) []string {
 	return families
 }
 
-func (v *vyosWriter) host(h *inventory.Host) {
-	family, group, icmp := "ipv4", "source group address-group ", "protocol icmp"
+// writeHost writes the rules that forward the cluster's traffic to one host.
+func (v *vyosWriter) writeHost(h *inventory.Host) {
+	const group = "source group address-group "
+	family, icmp := "ipv4", "protocol icmp"
 	if h.NodeIP.Is6() {
 		family, icmp = "ipv6", "protocol ipv6-icmp"
 	}
@@ -105,25 +111,27 @@ func (v *vyosWriter) host(h *inventory.Host) {
 			continue
 		}
 		match := []string{to, "protocol tcp", fmt.Sprintf("destination port %d", s.Port)}
+		workersNeedPort := s.neededBy(&inventory.Host{Roles: []inventory.Role{inventory.Worker}})
 		switch {
 		case h.Is(inventory.LoadBalancer) && !h.IsNode():
-			v.rule(family, "forward", s.Name+", also for clients outside of the cluster", match...)
-		case s.neededBy(&inventory.Host{Roles: []inventory.Role{inventory.Worker}}):
-			v.rule(family, "forward", s.Name, append(match, group+vyosHosts)...)
+			v.writeRule(family, "forward", s.Name+", also for clients outside of the cluster", match...)
+		case workersNeedPort:
+			v.writeRule(family, "forward", s.Name, append(match, group+vyosHosts)...)
 		default:
-			v.rule(family, "forward", s.Name, append(match, group+vyosControlPlanes)...)
+			v.writeRule(family, "forward", s.Name, append(match, group+vyosControlPlanes)...)
 		}
 	}
-	v.rule(family, "forward", "measurements of kubeinit check", to, "protocol udp", fmt.Sprintf("destination port %d", ProbePort), group+vyosHosts)
-	v.rule(family, "forward", "errors that path MTU discovery needs, and ping", to, icmp)
+	v.writeRule(family, "forward", "measurements of kubeinit check",
+		to, "protocol udp", fmt.Sprintf("destination port %d", ProbePort), group+vyosHosts)
+	v.writeRule(family, "forward", "errors that path MTU discovery needs, and ping", to, icmp)
 }
 
-// rule writes one rule.
-func (v *vyosWriter) rule(family, chain, comment string, matches ...string) {
-	path := fmt.Sprintf("set firewall %s %s filter rule %d", family, chain, vyosFirst+v.number[family+chain])
-	v.number[family+chain]++
-	fmt.Fprintf(&v.b, "%s action accept\n%s description '%s'\n", path, path, comment)
+// writeRule writes an accept rule with the next free number of a chain.
+func (v *vyosWriter) writeRule(family, chain, comment string, matches ...string) {
+	path := fmt.Sprintf("set firewall %s %s filter rule %d", family, chain, vyosFirst+v.ruleCount[family+chain])
+	v.ruleCount[family+chain]++
+	fmt.Fprintf(&v.out, "%s action accept\n%s description '%s'\n", path, path, comment)
 	for _, m := range matches {
-		fmt.Fprintf(&v.b, "%s %s\n", path, m)
+		fmt.Fprintf(&v.out, "%s %s\n", path, m)
 	}
 }
