@@ -102,12 +102,13 @@ func Agent(change func(probe.Request, *probe.Reply)) func() func(line string) st
 	return func() func(string) string { return agentRun(change) }
 }
 
-// agentRun answers the requests of one run of the agent.
+// agentRun returns the function that answers the requests of one agent process. Each reply has all the results that a
+// test needs, whatever the request was.
 func agentRun(change func(probe.Request, *probe.Reply)) func(line string) string {
-	var own netip.Addr
+	var own netip.Addr // the agent's address, which echo results report as the source address that the peer saw
 	return func(line string) string {
 		var r probe.Request
-		_ = json.Unmarshal([]byte(line), &r) // the coordinator wrote it
+		_ = json.Unmarshal([]byte(line), &r) // The line comes from probe.Group, and is always valid.
 		if r.Setup != nil {
 			own = r.Setup.Addr
 		}
