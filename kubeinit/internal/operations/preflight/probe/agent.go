@@ -14,67 +14,71 @@ import (
 
 // Limits of an agent. They ensure that an agent never has to be stopped manually.
 const (
-	maxLife     = 15 * time.Minute // of an agent; 50 hosts take half a minute
+	maxLife     = 15 * time.Minute // lifetime of an agent; measuring 50 hosts takes half a minute
 	maxReplies  = 20_000           // answers per second
-	maxInbound  = 4096             // runs of which an agent counts what it received
+	maxInbound  = 4096             // echo runs of peers for which an agent counts the requests
 	maxClients  = 64               // TCP connections at once per port
-	clientLimit = 5 * time.Second  // for one TCP connection
+	clientLimit = 5 * time.Second  // lifetime of an accepted TCP connection
 )
 
-// agent measures between its host and others.
+// agent measures the paths between its host and its peers.
+//
+// Each request of the coordinator runs in a goroutine of its own. A run is the series of datagrams of one EchoJob or
+// SizeJob. The goroutine receive reads all datagrams: it answers the requests of peers, and passes their replies to the
+// run that waits for them.
 type agent struct {
-	out  *lineWriter
-	work sync.WaitGroup // everything that Serve waits for
+	out  *lineWriter    // takes the replies to the coordinator
+	work sync.WaitGroup // the goroutines that Serve waits for
 
-	ready chan struct{} // closed when setup is done
-	self  uint16
-	addr  netip.Addr
-	sock  *socket
+	ready chan struct{} // closed when setup has set the three fields below
+	self  uint16        // the index of this agent
+	addr  netip.Addr    // the address that all sockets bind to
+	sock  *socket       // the probe port
 
-	mu      sync.Mutex // guards the rest
-	peers   map[uint16]*peerState
-	runs    map[uint64]*echoRun
-	sizes   map[uint64]*sizeRun
-	inbound map[inboundKey]*inboundRun
-	// budget is how many answers may still be sent in the second window.
-	budget int
-	window int64
+	mu           sync.Mutex                 // guards the rest
+	peers        map[uint16]*peerState      // by index
+	echoRuns     map[uint64]*echoRun        // the active echo runs of this agent, by ID
+	sizeRuns     map[uint64]*sizeRun        // the active path MTU searches of this agent, by ID
+	inbound      map[inboundKey]*inboundRun // the echo runs of peers
+	budget       int                        // how many answers may still be sent in budgetSecond
+	budgetSecond int64                      // the Unix time of the second to which budget applies
 }
 
+// peerState has the address of a peer's probe port, and the key that the agent shares with that peer.
 type peerState struct {
 	addr netip.AddrPort
 	key  *pairKey
 }
 
+// inboundKey identifies an echo run of a peer.
 type inboundKey struct {
-	from uint16
+	from uint16 // the index of the peer
 	run  uint64
 }
 
-// inboundRun is what arrived of a run that a peer began.
+// inboundRun counts the echo requests that have arrived in one run of a peer.
 type inboundRun struct {
-	count     int
-	reordered int
-	highest   uint32
-	seen      map[uint32]struct{} // at most MaxProbes
-	from      netip.Addr
+	count     int                 // requests, without duplicates
+	reordered int                 // requests that arrived after a request with a higher sequence number
+	highest   uint32              // the highest sequence number so far
+	seen      map[uint32]struct{} // the sequence numbers so far, at most MaxProbes
+	from      netip.Addr          // the source address of the latest request
 }
 
-// Serve is the agent: it obeys the requests that come on in and answers on out,
-// until in ends, ctx is done or fifteen minutes are over. All that it has opened is closed
-// when it returns; a request that is being worked on is given up. The error says what
-// was wrong with a line or with out; the end of in is none.
+// Serve runs the agent. It reads requests from in and writes replies to out, until in ends, ctx is done or fifteen
+// minutes have passed. Before Serve returns, it cancels the running requests and closes all sockets. The error is that of
+// a malformed line, of reading from in, or of the context. The end of in is not an error.
 func Serve(ctx context.Context, in io.Reader, out io.Writer) error {
 	ctx, cancel := context.WithTimeout(ctx, maxLife)
 	defer cancel()
 	a := &agent{
 		out: &lineWriter{w: out}, ready: make(chan struct{}), peers: make(map[uint16]*peerState),
-		runs: make(map[uint64]*echoRun), sizes: make(map[uint64]*sizeRun), inbound: make(map[inboundKey]*inboundRun),
+		echoRuns: make(map[uint64]*echoRun), sizeRuns: make(map[uint64]*sizeRun), inbound: make(map[inboundKey]*inboundRun),
 	}
 	defer a.work.Wait()
-	defer cancel()
+	defer cancel() // This call runs before Wait, and ends the goroutines.
 	requests, ended := make(chan Request), make(chan error, 1)
-	// Ends with in; where in never ends, with the process.
+	// Serve does not wait for this goroutine: if in never ends, the goroutine stays blocked until the process exits.
 	go func() {
 		ended <- readLines(in, func(line []byte) error {
 			r, err := parseRequest(line)
@@ -89,10 +93,11 @@ func Serve(ctx context.Context, in io.Reader, out io.Writer) error {
 			}
 		})
 	}()
-	for slots := make(chan struct{}, maxRunning); ; {
+	slots := make(chan struct{}, maxRunning)
+	for {
 		select {
 		case r := <-requests:
-			slots <- struct{}{} // a running request ends with ctx at the latest
+			slots <- struct{}{} // This cannot block forever, because running requests end with ctx.
 			a.work.Go(func() {
 				defer func() { <-slots }()
 				a.serve(ctx, r)
@@ -105,21 +110,22 @@ func Serve(ctx context.Context, in io.Reader, out io.Writer) error {
 	}
 }
 
-// own closes a socket when the agent ends.
-func (a *agent) own(ctx context.Context, c io.Closer) {
+// closeOnExit closes a socket when ctx, the context of the agent, ends.
+func (a *agent) closeOnExit(ctx context.Context, c io.Closer) {
 	a.work.Go(func() {
 		<-ctx.Done()
 		c.Close() //nolint:errcheck // nothing is buffered
 	})
 }
 
-// serve does one request. What out does not take is lost with the session.
+// serve handles one request and writes its reply. A write fails only if the session has ended, and the reply is then lost.
 func (a *agent) serve(ctx context.Context, r Request) {
 	answer, err := a.answer(ctx, r)
 	answer.Version, answer.ID, answer.Error = protocolVersion, r.ID, describe(err)
 	a.out.write(answer) //nolint:errcheck // the reader has gone, so in ends too
 }
 
+// answer runs the job of a request and returns its result. All jobs except a ServicesJob need a finished setup.
 func (a *agent) answer(ctx context.Context, r Request) (Reply, error) {
 	if r.Setup != nil {
 		ready, err := a.setup(ctx, r.Setup)
@@ -151,7 +157,7 @@ func (a *agent) answer(ctx context.Context, r Request) (Reply, error) {
 	return Reply{}, errors.New("empty request")
 }
 
-// setup opens sockets and tries what concerns the host alone.
+// setup opens the sockets, and runs the checks that need no peer.
 func (a *agent) setup(ctx context.Context, s *Setup) (*Ready, error) {
 	select {
 	case <-a.ready:
@@ -167,12 +173,12 @@ func (a *agent) setup(ctx context.Context, s *Setup) (*Ready, error) {
 		return nil, err
 	}
 	a.sock = sock
-	a.own(ctx, sock)
+	a.closeOnExit(ctx, sock)
 	r := &Ready{ProbePort: sock.port()}
 	if !s.Pods {
 		a.inspect(ctx, s, r)
 	}
-	a.work.Go(a.receive) // ends when own closes the socket
+	a.work.Go(a.receive) // ends when closeOnExit closes the socket
 	close(a.ready)
 	return r, nil
 }
@@ -184,13 +190,14 @@ func (a *agent) inspect(ctx context.Context, s *Setup, r *Ready) {
 	}
 	r.Duplicates = findDuplicates(ctx, s.Addr)
 	ahead, err := clockAhead(ctx)
-	r.ClockNanos, r.ClockError = int64(ahead), describe(err)
+	r.ClockNanos = int64(ahead)
+	r.ClockError = describe(err)
 	if s.FsyncDir != "" {
-		r.FsyncError = describe(tryFsync(ctx, s.FsyncDir, r))
+		r.FsyncError = describe(measureFsync(ctx, s.FsyncDir, r))
 	}
 }
 
-// open listens on a port, or records why it cannot.
+// open listens on a TCP port, and records the outcome in r.
 func (a *agent) open(ctx context.Context, port uint16, r *Ready) {
 	l, err := new(net.ListenConfig).Listen(ctx, "tcp", netip.AddrPortFrom(a.addr, port).String())
 	switch {
@@ -199,9 +206,9 @@ func (a *agent) open(ctx context.Context, port uint16, r *Ready) {
 	case err != nil:
 		r.Failed = append(r.Failed, fmt.Sprintf("port %d: %v", port, err))
 	default:
-		a.own(ctx, l)
+		a.closeOnExit(ctx, l)
 		r.Listening = append(r.Listening, port)
-		a.work.Go(func() { a.accept(ctx, l) }) // ends when own closes l
+		a.work.Go(func() { a.accept(ctx, l) }) // ends when closeOnExit closes l
 	}
 }
 
@@ -231,7 +238,7 @@ func (a *agent) peer(index uint16) (*peerState, error) {
 	return nil, fmt.Errorf("no peer %d", index)
 }
 
-// key returns nil for an unknown peer.
+// key returns the key that the agent shares with a peer, or nil for an unknown peer.
 func (a *agent) key(index uint16) *pairKey {
 	if p, err := a.peer(index); err == nil {
 		return p.key
@@ -242,7 +249,7 @@ func (a *agent) key(index uint16) *pairKey {
 // receive handles datagrams until the socket is closed.
 func (a *agent) receive() {
 	buf := make([]byte, 65536)
-	out := make([]byte, 0, packetLen)
+	out := make([]byte, 0, packetLen) // the buffer for replies
 	for {
 		d, err := a.sock.read(buf)
 		if errors.Is(err, net.ErrClosed) {
@@ -262,28 +269,29 @@ func (a *agent) receive() {
 			a.handleSize(p, d, out)
 		case kindEchoReply:
 			a.mu.Lock()
-			run := a.runs[p.run]
+			run := a.echoRuns[p.run]
 			a.mu.Unlock()
 			if run != nil {
-				run.answered(p, d)
+				run.recordReply(p, d)
 			}
 		case kindSizeAck:
 			a.mu.Lock()
-			run := a.sizes[p.run]
+			run := a.sizeRuns[p.run]
 			a.mu.Unlock()
 			if run != nil {
-				run.arrived(p)
+				run.recordAck(p)
 			}
 		}
 	}
 }
 
-// mayAnswer says whether one more datagram may be sent in answer.
+// mayAnswer counts one answer against the limit of maxReplies per second, and reports whether the answer may be sent.
 func (a *agent) mayAnswer() bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if now := time.Now().Unix(); now != a.window {
-		a.window, a.budget = now, maxReplies
+	if now := time.Now().Unix(); now != a.budgetSecond {
+		a.budgetSecond = now
+		a.budget = maxReplies
 	}
 	a.budget--
 	return a.budget >= 0
@@ -294,15 +302,15 @@ func (a *agent) mayAnswer() bool {
 func (a *agent) handleEcho(p packet, d datagram, out []byte) {
 	a.mu.Lock()
 	k := inboundKey{p.from, p.run}
-	h := a.inbound[k]
-	if h == nil && len(a.inbound) < maxInbound {
-		h = &inboundRun{seen: make(map[uint32]struct{})}
-		a.inbound[k] = h
+	run := a.inbound[k]
+	if run == nil && len(a.inbound) < maxInbound {
+		run = &inboundRun{seen: make(map[uint32]struct{})}
+		a.inbound[k] = run
 	}
-	fresh := h != nil && h.add(p.seq, d.from.Addr())
-	count := 0
-	if h != nil {
-		count = h.count
+	fresh, count := false, 0
+	if run != nil {
+		fresh = run.add(p.seq, d.from.Addr())
+		count = run.count
 	}
 	a.mu.Unlock()
 	if !fresh || !a.mayAnswer() {
@@ -315,26 +323,30 @@ func (a *agent) handleEcho(p packet, d datagram, out []byte) {
 	a.send(&back, d.from, out)
 }
 
-// add returns false for a datagram that was there before.
-func (h *inboundRun) add(seq uint32, from netip.Addr) bool {
-	if _, again := h.seen[seq]; again || len(h.seen) >= MaxProbes {
+// add counts an echo request. It returns false, and counts nothing, for a duplicate or after MaxProbes requests.
+func (r *inboundRun) add(seq uint32, from netip.Addr) bool {
+	if _, duplicate := r.seen[seq]; duplicate || len(r.seen) >= MaxProbes {
 		return false
 	}
-	h.seen[seq] = struct{}{}
-	if h.count > 0 && seq < h.highest {
-		h.reordered++
+	r.seen[seq] = struct{}{}
+	if r.count > 0 && seq < r.highest {
+		r.reordered++
 	}
-	h.highest = max(h.highest, seq)
-	h.count++
-	h.from = from
+	r.highest = max(r.highest, seq)
+	r.count++
+	r.from = from
 	return true
 }
 
+// handleSize acknowledges a path MTU probe. The acknowledgement has no padding, so only the forward path is measured.
 func (a *agent) handleSize(p packet, d datagram, out []byte) {
 	if !a.mayAnswer() {
 		return
 	}
-	back := packet{kind: kindSizeAck, ttl: d.ttl, from: a.self, to: p.from, size: p.size, run: p.run, seq: p.seq, sent: p.sent, arrived: d.at, seen: d.from.Addr()}
+	back := packet{
+		kind: kindSizeAck, ttl: d.ttl, from: a.self, to: p.from, size: p.size, run: p.run, seq: p.seq,
+		sent: p.sent, arrived: d.at, seen: d.from.Addr(),
+	}
 	a.send(&back, d.from, out)
 }
 
@@ -348,17 +360,18 @@ func (a *agent) send(p *packet, to netip.AddrPort, buf []byte) {
 	a.sock.write(p.append(buf[:0], key), to) //nolint:errcheck // counted as lost by the peer
 }
 
+// countOf answers a CountJob. All counts are zero if no request of the run has arrived.
 func (a *agent) countOf(c *CountJob) *CountResult {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	h := a.inbound[inboundKey{c.Peer, c.Run}]
-	if h == nil {
+	run := a.inbound[inboundKey{c.Peer, c.Run}]
+	if run == nil {
 		return &CountResult{}
 	}
-	return &CountResult{Received: h.count, Reordered: h.reordered, From: h.from}
+	return &CountResult{Received: run.count, Reordered: run.reordered, From: run.from}
 }
 
-// quantiles sorts values and describes them; of none it returns the zero value.
+// quantiles sorts values in place and returns their quantiles. Without values, it returns the zero value.
 func quantiles(values []int64) Quantiles {
 	if len(values) == 0 {
 		return Quantiles{}

@@ -18,7 +18,7 @@ type capture struct {
 	rest []byte         // the payload that read has not returned yet, in the reader's buffer
 }
 
-// read is for one goroutine, which passes the same buffer each time.
+// read returns the next datagram. Only one goroutine may call read, and must pass the same buffer each time.
 //
 // GRO and GSO coalesce the datagrams of a flow under one header, and a packet socket sees them before UDP segments
 // them again (udp_queue_rcv_skb in net/ipv4/udp.c). So read cuts each datagram at the length that it declares.
@@ -33,8 +33,10 @@ func (c *capture) read(buf []byte) (datagram, error) {
 		}
 		c.from, c.rest = parseUDP(buf[:n], c.addr)
 	}
-	n, now := min(packetLen+int(binary.BigEndian.Uint16(c.rest[paddingOffset:])), len(c.rest)), time.Now()
-	d := datagram{payload: c.rest[:n], from: c.from, at: now.UnixNano(), read: now}
+	padding := int(binary.BigEndian.Uint16(c.rest[paddingOffset:]))
+	n := min(packetLen+padding, len(c.rest))
+	now := time.Now()
+	d := datagram{payload: c.rest[:n], from: c.from, at: now.UnixNano(), readAt: now}
 	c.rest = c.rest[n:]
 	return d, nil
 }
@@ -42,13 +44,15 @@ func (c *capture) read(buf []byte) (datagram, error) {
 // parseUDP returns the source and the payload of a UDP packet for the address to. The payload is nil for another
 // destination, and for IPv4 options. The payload of a first fragment is incomplete, and so fails authentication.
 func parseUDP(b []byte, to netip.Addr) (from netip.AddrPort, payload []byte) {
-	headers, size := headersFor(to), to.BitLen()/8
-	if len(b) < headers || to.Is4() && b[0] != 0x45 {
+	const ipv4WithoutOptions = 0x45 // the first byte of the header: version 4, and a length of 5 words
+	headers := headersFor(to)
+	if len(b) < headers || (to.Is4() && b[0] != ipv4WithoutOptions) {
 		return netip.AddrPort{}, nil
 	}
-	udp := headers - udpHeader // both IP headers end with the source and the destination address
-	source, _ := netip.AddrFromSlice(b[udp-2*size : udp-size])
-	if destination, _ := netip.AddrFromSlice(b[udp-size : udp]); destination != to {
+	addrLen := to.BitLen() / 8
+	udp := headers - udpHeader // Both IP headers end at this offset, with the source and the destination address.
+	source, _ := netip.AddrFromSlice(b[udp-2*addrLen : udp-addrLen])
+	if destination, _ := netip.AddrFromSlice(b[udp-addrLen : udp]); destination != to {
 		return netip.AddrPort{}, nil
 	}
 	return netip.AddrPortFrom(source, binary.BigEndian.Uint16(b[udp:])), b[headers:]

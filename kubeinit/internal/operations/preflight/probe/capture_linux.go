@@ -11,6 +11,8 @@ import (
 
 // openCapture captures the datagrams for an address and a port, on all interfaces.
 func openCapture(addr netip.AddrPort) (*capture, error) {
+	// The BPF filter accepts UDP packets for the port, and parseUDP checks the address. protocolAt and portAt are the offsets
+	// of the IP protocol number and of the UDP destination port, from the start of the IP header.
 	protocol, protocolAt := uint16(unix.ETH_P_IP), uint32(9)
 	if addr.Addr().Is6() {
 		protocol, protocolAt = unix.ETH_P_IPV6, 6

@@ -16,8 +16,12 @@ func PortInUse(text string) bool { return strings.Contains(text, "address alread
 // hold the port on some hosts, so measure must stop its agents before it returns, and the backoff is random.
 func RetryCollisions(ctx context.Context, measure func() (collided bool)) {
 	const retries = 8
-	for n := 1; measure() && n <= retries; n++ {
-		if sleep.For(ctx, time.Second+rand.N(time.Duration(n)*2*time.Second)) != nil {
+	for attempt := 1; ; attempt++ {
+		collided := measure()
+		if !collided || attempt > retries {
+			return
+		}
+		if sleep.For(ctx, time.Second+rand.N(time.Duration(attempt)*2*time.Second)) != nil {
 			return
 		}
 	}

@@ -15,7 +15,7 @@ import (
 	"time"
 )
 
-// PortState is what came of an attempt to connect to a TCP port.
+// PortState is the outcome of an attempt to connect to a TCP port.
 type PortState string
 
 // The states of ports.
@@ -28,12 +28,12 @@ const (
 	PortSilent      PortState = "silent"      // the connection opens, and no answer arrives in time
 )
 
-// PortCheck is one attempt.
+// PortCheck is the result for one port of a ConnectJob.
 type PortCheck struct {
 	Port  uint16    `json:"port"`
 	State PortState `json:"state"`
-	// Agent says that the host's agent held the port; otherwise it was a service
-	// of which no more than the connection is known.
+	// Agent says that the peer's agent was listening on the port. Otherwise the port belongs to a service, and the check
+	// only shows whether the connection opens.
 	Agent bool `json:"agent,omitempty"`
 	// SeenAs is the source address that the agent saw.
 	SeenAs netip.Addr `json:"seenAs,omitzero"`
@@ -43,7 +43,7 @@ func (s PortState) known() bool {
 	return slices.Contains([]PortState{PortOpen, PortRefused, PortFiltered, PortUnreachable, PortForeign, PortSilent}, s)
 }
 
-// connect tries all ports at once.
+// connect runs a ConnectJob. It tries all ports in parallel.
 func (a *agent) connect(ctx context.Context, job *ConnectJob) ([]PortCheck, error) {
 	p, err := a.peer(job.Peer)
 	if err != nil {
@@ -63,12 +63,12 @@ func (a *agent) connect(ctx context.Context, job *ConnectJob) ([]PortCheck, erro
 	return checks, ctx.Err()
 }
 
+// connectPort connects to one port of a peer. If hello is set, it also checks that the peer's agent is what answers.
 func (a *agent) connectPort(ctx context.Context, p *peerState, job *ConnectJob, port uint16, hello bool) PortCheck {
 	check := PortCheck{Port: port, Agent: hello}
 	ctx, cancel := context.WithTimeout(ctx, time.Duration(job.Wait))
 	defer cancel()
-	// From the node address, as the services will: an answer then comes to where
-	// answers to them will come.
+	// The source is the node address, as it will be for the cluster's services. The replies thus take the same path.
 	d := net.Dialer{LocalAddr: &net.TCPAddr{IP: a.addr.AsSlice(), Zone: a.addr.Zone()}}
 	c, err := d.DialContext(ctx, "tcp", netip.AddrPortFrom(p.addr.Addr(), port).String())
 	check.State = portState(err)
@@ -81,20 +81,22 @@ func (a *agent) connectPort(ctx context.Context, p *peerState, job *ConnectJob, 
 	}
 	deadline, _ := ctx.Deadline()
 	c.SetDeadline(deadline) //nolint:errcheck // c is open
-	switch check.SeenAs, err = sendHello(c, p.key, a.self, job.Peer, port); {
+	check.SeenAs, err = sendHello(c, p.key, a.self, job.Peer, port)
+	switch {
 	case errors.Is(err, os.ErrDeadlineExceeded):
 		check.State = PortSilent
 	case err != nil:
-		check.State = PortForeign // connected, and then not the agent's answer
+		check.State = PortForeign // The connection opened, but the answer is not that of the agent.
 	}
 	return check
 }
 
-// A hello is what one agent says to another on TCP, and its answer:
+// On a TCP connection, the client agent sends a hello (left), and the server agent answers (right). The columns are the
+// offset and the length in bytes:
 //
 //	0  4  magic "kih1"                 0  4  magic "kih2"
-//	4  2  index of the caller          4 16  address of the caller as seen
-//	6  2  index of the called         20 16  MAC over this and the whole hello
+//	4  2  index of the client          4 16  address of the client, as the server sees it
+//	6  2  index of the server         20 16  MAC over the above and the whole hello
 //	8  2  port
 //	10 16 random
 //	26 16 MAC over the above
@@ -105,6 +107,8 @@ const (
 	answerLen   = 20 + macLen
 )
 
+// sendHello sends a hello to the agent with the index to, and returns the source address that the peer saw. The error
+// is errForeign if the answer fails authentication.
 func sendHello(c net.Conn, key *pairKey, self, to, port uint16) (netip.Addr, error) {
 	hello := append(make([]byte, 0, helloLen), helloMagic...)
 	hello = binary.BigEndian.AppendUint16(hello, self)
@@ -134,9 +138,11 @@ func (a *agent) answerHello(c net.Conn, port uint16) error {
 	if _, err := io.ReadFull(c, hello); err != nil {
 		return err
 	}
-	from, to, at := binary.BigEndian.Uint16(hello[4:]), binary.BigEndian.Uint16(hello[6:]), binary.BigEndian.Uint16(hello[8:])
+	from := binary.BigEndian.Uint16(hello[4:])
+	to := binary.BigEndian.Uint16(hello[6:])
+	dialedPort := binary.BigEndian.Uint16(hello[8:])
 	key := a.key(from)
-	if string(hello[:4]) != helloMagic || to != a.self || at != port || key == nil {
+	if string(hello[:4]) != helloMagic || to != a.self || dialedPort != port || key == nil {
 		return errForeign
 	}
 	tag := key.tag(hello[:26])
@@ -150,8 +156,7 @@ func (a *agent) answerHello(c net.Conn, port uint16) error {
 	return err
 }
 
-// accept answers hellos until l is closed. More than maxClients at once are
-// turned away.
+// accept answers hellos until l is closed. While maxClients connections are open, it closes further connections at once.
 func (a *agent) accept(ctx context.Context, l net.Listener) {
 	port := l.Addr().(*net.TCPAddr).AddrPort().Port()
 	slots := make(chan struct{}, maxClients)
@@ -161,7 +166,7 @@ func (a *agent) accept(ctx context.Context, l net.Listener) {
 			return
 		}
 		if err != nil {
-			time.Sleep(10 * time.Millisecond) // out of file descriptors: the others go away within clientLimit
+			time.Sleep(10 * time.Millisecond) // The process is out of file descriptors. Open connections end within clientLimit.
 			continue
 		}
 		select {

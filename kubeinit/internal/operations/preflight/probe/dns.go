@@ -33,7 +33,8 @@ var errMismatch = errors.New("the response does not match the query")
 // send returns the first response other than SERVFAIL, or the error of the last try.
 func (q query) send(ctx context.Context, server netip.AddrPort) (r response, err error) {
 	for range q.tries {
-		if r, err = q.try(ctx, server); err == nil && r.code == dnsmessage.RCodeServerFailure {
+		r, err = q.try(ctx, server)
+		if err == nil && r.code == dnsmessage.RCodeServerFailure {
 			err = errors.New("the server returns SERVFAIL")
 		}
 		if err == nil {
@@ -43,6 +44,7 @@ func (q query) send(ctx context.Context, server netip.AddrPort) (r response, err
 	return r, err
 }
 
+// try sends the query once, on a new connection, and waits for the matching response for at most q.timeout.
 func (q query) try(ctx context.Context, server netip.AddrPort) (response, error) {
 	name, err := dnsmessage.NewName(q.name)
 	if err != nil {
@@ -63,10 +65,13 @@ func (q query) try(ctx context.Context, server netip.AddrPort) (response, error)
 		return response{}, err
 	}
 	defer c.Close()
+	// When ctx ends, a deadline in the past interrupts a blocked read or write.
 	defer context.AfterFunc(ctx, func() { _ = c.SetDeadline(time.Unix(1, 0)) })()
 	read := readDatagram
 	if q.network == "tcp" {
-		b, read = append(binary.BigEndian.AppendUint16(nil, uint16(len(b))), b...), readFramed // RFC 1035, section 4.2.2
+		// Over TCP, the length precedes each message (RFC 1035, section 4.2.2).
+		b = append(binary.BigEndian.AppendUint16(nil, uint16(len(b))), b...)
+		read = readFramed
 	}
 	if _, err := c.Write(b); err != nil {
 		return response{}, err
@@ -88,6 +93,7 @@ func readDatagram(c net.Conn) ([]byte, error) {
 	return b[:n], err
 }
 
+// readFramed reads a DNS message that follows its length, as on TCP.
 func readFramed(c net.Conn) ([]byte, error) {
 	var length [2]byte
 	if _, err := io.ReadFull(c, length[:]); err != nil {
@@ -106,7 +112,7 @@ func parseResponse(b []byte, id uint16) (response, error) {
 		return response{}, errMismatch
 	}
 	r := response{code: h.RCode}
-	_ = p.SkipAllQuestions() // after an error there are no answers
+	_ = p.SkipAllQuestions() // After an error here or in the next call, answers is empty.
 	answers, _ := p.AllAnswers()
 	for _, a := range answers {
 		switch body := a.Body.(type) {

@@ -11,17 +11,20 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// How findDuplicates asks: as RFC 5227, section 2.1.1, but faster, because the
-// address has been in use for long.
+// The timing of findDuplicates. It probes as in RFC 5227, section 2.1.1, but faster, because the address has been in use
+// for a long time.
 const (
 	arpProbes = 3
-	arpGap    = 100 * time.Millisecond
-	arpWait   = 400 * time.Millisecond
+	arpGap    = 100 * time.Millisecond // between two probes
+	arpWait   = 400 * time.Millisecond // the additional wait for late replies
 )
 
-// findDuplicates returns the hardware addresses of other machines on the
-// link that answer for addr. It finds none for IPv6, where the kernel itself does
-// so when it gets an address, nor where it may not ask.
+// maxClaims limits the ARP packets of other machines that findDuplicates records.
+const maxClaims = 8
+
+// findDuplicates sends ARP probes, and returns the hardware addresses of other machines on the link that claim addr.
+// It returns nil for IPv6, where the kernel detects duplicates when an address is added. It also returns nil if it cannot
+// send probes, for example without the permission to open a packet socket.
 func findDuplicates(ctx context.Context, addr netip.Addr) []string {
 	if !addr.Is4() || addr.IsLoopback() || addr.IsUnspecified() {
 		return nil
@@ -53,9 +56,11 @@ func findDuplicates(ctx context.Context, addr netip.Addr) []string {
 		buf := make([]byte, 128)
 		n, _, err := unix.Recvfrom(fd, buf, 0)
 		if err != nil {
-			continue // nothing came for a while
+			continue // No packet has arrived within arpGap.
 		}
-		if hardware := arpOwner(buf[:n], addr); hardware != nil && !slices.Equal(hardware, link.HardwareAddr) && len(found) < 8 {
+		hardware := arpOwner(buf[:n], addr)
+		claimedByOther := hardware != nil && !slices.Equal(hardware, link.HardwareAddr)
+		if claimedByOther && len(found) < maxClaims {
 			found = append(found, hardware.String())
 		}
 	}
@@ -66,13 +71,14 @@ func findDuplicates(ctx context.Context, addr netip.Addr) []string {
 // arpProbe returns an ARP probe for addr. Its sender address is zero, so that no ARP cache changes (RFC 5227).
 func arpProbe(hardware net.HardwareAddr, addr netip.Addr) []byte {
 	b := []byte{0, 1, 8, 0, 6, 4, 0, 1} // Ethernet, IPv4, lengths, request
-	b = append(b, hardware...)
-	b = append(b, 0, 0, 0, 0)
-	b = append(b, 0, 0, 0, 0, 0, 0)
-	return append(b, addr.AsSlice()...)
+	b = append(b, hardware...)          // sender hardware address
+	b = append(b, 0, 0, 0, 0)           // sender IP address
+	b = append(b, 0, 0, 0, 0, 0, 0)     // target hardware address
+	return append(b, addr.AsSlice()...) // target IP address
 }
 
-// arpOwner returns the MAC address that claims addr in an ARP packet, or nil.
+// arpOwner returns the sender hardware address of an ARP packet whose sender IP address is addr, and otherwise nil.
+// arpProbe shows the layout of the packet.
 func arpOwner(b []byte, addr netip.Addr) net.HardwareAddr {
 	if len(b) < 28 || !slices.Equal(b[:6], []byte{0, 1, 8, 0, 6, 4}) || !slices.Equal(b[14:18], addr.AsSlice()) {
 		return nil
@@ -80,6 +86,7 @@ func arpOwner(b []byte, addr netip.Addr) net.HardwareAddr {
 	return slices.Clone(net.HardwareAddr(b[8:14]))
 }
 
+// networkOrder converts n to network byte order, like htons(3).
 func networkOrder(n uint16) uint16 {
 	return binary.NativeEndian.Uint16(binary.BigEndian.AppendUint16(nil, n))
 }

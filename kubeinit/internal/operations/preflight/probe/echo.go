@@ -9,40 +9,40 @@ import (
 	"time"
 )
 
-// echoRun is a series of datagrams that a peer returns.
+// echoRun is the state of one EchoJob. sendEchoes records the requests, and the goroutine agent.receive records the replies.
 type echoRun struct {
 	peer *peerState
 
-	mu        sync.Mutex // guards the rest
-	sent      []time.Time
-	replied   []bool
-	rtts      []int64
-	highest   uint32 // count of the answers so far
-	reordered int
-	best      int64 // fastest exchange, from which the offset is
-	offset    int64
-	hopsOut   int
-	hopsBack  int
-	seen      netip.Addr
-	from      netip.Addr
-	enough    int           // answers
-	all       chan struct{} // closed when there are enough
+	mu          sync.Mutex    // guards the rest
+	sent        []time.Time   // when each request was sent, by sequence number; zero until then
+	replied     []bool        // by sequence number
+	rtts        []int64       // the round-trip time of each reply, in nanoseconds
+	highest     uint32        // the highest packet.count so far, which shows the order in which the peer sent its replies
+	reordered   int           // replies that arrived after a reply that the peer sent later
+	bestRTT     int64         // the shortest round-trip time; -1 before the first reply
+	offset      int64         // how far the peer's clock is ahead, from the exchange with bestRTT
+	hopsOut     int           // routers on the way to the peer
+	hopsBack    int           // routers on the way back
+	seenAs      netip.Addr    // the source address that the peer saw in the requests
+	from        netip.Addr    // the source address of the replies
+	wantReplies int           // the number of replies that ends the run
+	done        chan struct{} // closed when wantReplies replies have arrived
 }
 
-// warmRun marks the runs that come before those that are measured.
+// warmRun is the bit that distinguishes the ID of a warm-up run from the ID of the measured run that follows.
 const warmRun = 1 << 62
 
-// echo sends job.Probes datagrams, one each job.Interval, and waits for the last answers.
+// echo runs an EchoJob after a warm-up.
 //
-// It first sends a few short datagrams until one is answered, for a second at most: until the hardware address of the
-// next hop is known, and until a mesh has a path, datagrams are lost that would not be lost later.
+// The warm-up sends short datagrams until the peer answers, for at most a second. Until the hardware address of the next
+// hop is known, and until a mesh has a path, datagrams are lost that would not be lost later.
 func (a *agent) echo(ctx context.Context, job *EchoJob) (*EchoResult, error) {
 	const tries, gap = 10, 100 * time.Millisecond
-	warm, err := a.echoes(ctx, &EchoJob{Peer: job.Peer, Run: job.Run | warmRun, Probes: tries, Interval: int64(gap), First: true})
+	warm, err := a.runEcho(ctx, &EchoJob{Peer: job.Peer, Run: job.Run | warmRun, Probes: tries, Interval: int64(gap), First: true})
 	if err != nil {
 		return nil, err
 	}
-	e, err := a.echoes(ctx, job)
+	e, err := a.runEcho(ctx, job)
 	if err != nil {
 		return nil, err
 	}
@@ -50,26 +50,32 @@ func (a *agent) echo(ctx context.Context, job *EchoJob) (*EchoResult, error) {
 	return e, nil
 }
 
-func (a *agent) echoes(ctx context.Context, job *EchoJob) (*EchoResult, error) {
+// runEcho sends job.Probes datagrams, one each job.Interval, and waits for the last replies.
+func (a *agent) runEcho(ctx context.Context, job *EchoJob) (*EchoResult, error) {
 	p, err := a.peer(job.Peer)
 	if err != nil {
 		return nil, err
 	}
-	if job.Probes < 1 || job.Probes > MaxProbes || job.Interval < int64(100*time.Microsecond) || job.Interval > int64(time.Second) ||
-		job.Linger < 0 || job.Linger > int64(30*time.Second) {
+	validProbes := 1 <= job.Probes && job.Probes <= MaxProbes
+	validInterval := int64(100*time.Microsecond) <= job.Interval && job.Interval <= int64(time.Second)
+	validLinger := 0 <= job.Linger && job.Linger <= int64(30*time.Second)
+	if !validProbes || !validInterval || !validLinger {
 		return nil, errors.New("number or times of probes are out of range")
 	}
-	run := &echoRun{peer: p, sent: make([]time.Time, job.Probes), replied: make([]bool, job.Probes), best: -1, enough: job.Probes, all: make(chan struct{})}
+	run := &echoRun{
+		peer: p, sent: make([]time.Time, job.Probes), replied: make([]bool, job.Probes),
+		bestRTT: -1, wantReplies: job.Probes, done: make(chan struct{}),
+	}
 	if job.First {
-		run.enough = 1
+		run.wantReplies = 1
 	}
 	a.mu.Lock()
-	a.runs[job.Run] = run
+	a.echoRuns[job.Run] = run
 	a.mu.Unlock()
 	defer func() {
 		a.mu.Lock()
 		defer a.mu.Unlock()
-		delete(a.runs, job.Run)
+		delete(a.echoRuns, job.Run)
 	}()
 	refused, err := a.sendEchoes(ctx, job, run)
 	if err != nil {
@@ -78,7 +84,7 @@ func (a *agent) echoes(ctx context.Context, job *EchoJob) (*EchoResult, error) {
 	linger := time.NewTimer(max(time.Duration(job.Linger), 3*run.slowest()))
 	defer linger.Stop()
 	select {
-	case <-run.all:
+	case <-run.done:
 	case <-linger.C:
 	case <-ctx.Done():
 		return nil, ctx.Err()
@@ -90,7 +96,8 @@ func (a *agent) echoes(ctx context.Context, job *EchoJob) (*EchoResult, error) {
 	return e, nil
 }
 
-// sendEchoes returns why the kernel refused to send some, which are lost too.
+// sendEchoes sends the requests of a job, and stops early if the run has enough replies. refused is the last error with
+// which the kernel refused a request; such a request counts as lost. err is set only if ctx has ended.
 func (a *agent) sendEchoes(ctx context.Context, job *EchoJob, run *echoRun) (refused, err error) {
 	tick := time.NewTicker(time.Duration(job.Interval))
 	defer tick.Stop()
@@ -108,7 +115,7 @@ func (a *agent) sendEchoes(ctx context.Context, job *EchoJob, run *echoRun) (ref
 		}
 		select {
 		case <-tick.C:
-		case <-run.all:
+		case <-run.done:
 			return refused, nil
 		case <-ctx.Done():
 			return nil, ctx.Err()
@@ -117,7 +124,7 @@ func (a *agent) sendEchoes(ctx context.Context, job *EchoJob, run *echoRun) (ref
 	return refused, nil
 }
 
-// errorText is the system's own text where there is one, without addresses.
+// errorText returns the text of the errno in err, which has no addresses. Without an errno, it returns the whole text.
 func errorText(err error) string {
 	if number, ok := errors.AsType[syscall.Errno](err); ok {
 		return number.Error()
@@ -125,6 +132,7 @@ func errorText(err error) string {
 	return err.Error()
 }
 
+// slowest returns the longest round-trip time so far, but at most 10 seconds.
 func (r *echoRun) slowest() time.Duration {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -135,8 +143,8 @@ func (r *echoRun) slowest() time.Duration {
 	return min(time.Duration(slowest), 10*time.Second)
 }
 
-// answered takes an answer. A second one to the same request does not count.
-func (r *echoRun) answered(p packet, d datagram) {
+// recordReply records an echo reply. It ignores a duplicate, and a reply to a request that was not sent.
+func (r *echoRun) recordReply(p packet, d datagram) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if int(p.seq) >= len(r.sent) || r.sent[p.seq].IsZero() || r.replied[p.seq] {
@@ -144,41 +152,46 @@ func (r *echoRun) answered(p packet, d datagram) {
 	}
 	r.replied[p.seq] = true
 	sent := r.sent[p.seq]
-	rtt := roundTrip(sent.UnixNano(), p.arrived, p.answered, d.at, int64(d.read.Sub(sent)))
+	rtt := roundTrip(sent.UnixNano(), p.arrived, p.answered, d.at, int64(d.readAt.Sub(sent)))
 	r.rtts = append(r.rtts, rtt)
 	if p.count < r.highest {
 		r.reordered++
 	}
 	r.highest = max(r.highest, p.count)
-	if r.best < 0 || rtt < r.best {
-		r.best = rtt
+	if r.bestRTT < 0 || rtt < r.bestRTT {
+		r.bestRTT = rtt
 		r.offset = ((p.arrived - sent.UnixNano()) + (p.answered - d.at)) / 2 // RFC 5905, section 8
 	}
-	r.hopsOut, r.hopsBack = hops(p.ttl), hops(d.ttl)
-	r.seen, r.from = p.seen, d.from.Addr()
-	if len(r.rtts) == r.enough {
-		close(r.all)
+	r.hopsOut = hops(p.ttl)
+	r.hopsBack = hops(d.ttl)
+	r.seenAs = p.seen
+	r.from = d.from.Addr()
+	if len(r.rtts) == r.wantReplies {
+		close(r.done)
 	}
 }
 
 // roundTrip computes the round-trip time from kernel timestamps, without the peer's processing time. If a clock was
 // stepped in between, the timestamps are inconsistent, and roundTrip returns the time measured in user space.
-func roundTrip(sent, arrived, answered, back, seen int64) int64 {
+//
+// sent and back are the local times of the request and the reply. arrived and answered are the peer's times.
+func roundTrip(sent, arrived, answered, back, userSpaceRTT int64) int64 {
 	rtt := (back - sent) - (answered - arrived)
-	if rtt < 0 || rtt > seen || answered < arrived {
-		return max(seen, 0)
+	if rtt < 0 || rtt > userSpaceRTT || answered < arrived {
+		return max(userSpaceRTT, 0)
 	}
 	return rtt
 }
 
 const (
-	// probeTTL is the TTL of datagrams between hosts, so that what is missing on arrival was taken by routers.
+	// probeTTL is the initial TTL of datagrams between hosts. It is fixed, so that the TTL on arrival shows the number of routers.
 	probeTTL = 64
 	// podTTL is the TTL between pod ranges. It suffices for two sites and the mesh. A node without a pod bridge routes
 	// a datagram back to its gateway, and the TTL ends that loop.
 	podTTL = 16
 )
 
+// hops returns how many routers have forwarded a datagram that arrived with this TTL.
 func hops(ttl uint8) int { return max(probeTTL-int(ttl), 0) }
 
 func (r *echoRun) result() *EchoResult {
@@ -186,10 +199,10 @@ func (r *echoRun) result() *EchoResult {
 	defer r.mu.Unlock()
 	e := &EchoResult{
 		Sent: len(r.sent), Answered: len(r.rtts), Reordered: r.reordered, RTTs: quantiles(r.rtts),
-		HopsOut: r.hopsOut, HopsBack: r.hopsBack, SeenAs: r.seen, AnsweredBy: r.from,
+		HopsOut: r.hopsOut, HopsBack: r.hopsBack, SeenAs: r.seenAs, AnsweredBy: r.from,
 	}
-	if r.best >= 0 {
-		e.OffsetNanos, e.OffsetErrorNanos = r.offset, r.best/2
+	if r.bestRTT >= 0 {
+		e.OffsetNanos, e.OffsetErrorNanos = r.offset, r.bestRTT/2
 	}
 	return e
 }

@@ -15,12 +15,12 @@ import (
 // agent can send. All calls of Start must return before the first call of another method; apart from that, a Group is
 // safe for concurrent use.
 type Group struct {
-	secret  []byte
-	timeout time.Duration
-	members []member
+	secret  []byte        // the source of the keys of all pairs; no agent learns it
+	timeout time.Duration // for each request
+	members []member      // by index
 }
 
-// member is the place of one host in a Group.
+// member is the state of one agent in a Group.
 type member struct {
 	session *session       // nil: no agent was started
 	addr    netip.AddrPort // where peers reach the agent; invalid unless its setup has succeeded
@@ -33,10 +33,11 @@ func NewGroup(size int, timeout time.Duration) *Group {
 
 var errUnexpectedReply = errors.New("unexpected answer from the agent")
 
-func (g *Group) call(ctx context.Context, on int, r Request) (Reply, error) {
+// call sends a request to the agent with an index, and waits for the reply for at most g.timeout.
+func (g *Group) call(ctx context.Context, index int, r Request) (Reply, error) {
 	ctx, cancel := context.WithTimeout(ctx, g.timeout)
 	defer cancel()
-	return g.members[on].session.call(ctx, r)
+	return g.members[index].session.call(ctx, r)
 }
 
 // Start runs args on a host, as the agent with the index s.Self. Its peers reach it at addr.
@@ -63,23 +64,25 @@ func (g *Group) Introduce(ctx context.Context, i int) error {
 	p := &Peers{}
 	for j, m := range g.members {
 		if j != i && g.Started(j) {
-			p.Peers = append(p.Peers, Peer{Index: uint16(j), Addr: m.addr.Addr(), ProbePort: m.addr.Port(), Key: derivePairKey(g.secret, uint16(i), uint16(j))})
+			key := derivePairKey(g.secret, uint16(i), uint16(j))
+			p.Peers = append(p.Peers, Peer{Index: uint16(j), Addr: m.addr.Addr(), ProbePort: m.addr.Port(), Key: key})
 		}
 	}
 	_, err := g.call(ctx, i, Request{Peers: p})
 	return err
 }
 
-// Connect has the agent from connect to TCP ports, and returns the results in the order of job.Ports.
+// Connect runs a ConnectJob on the agent with the index from, and returns the results in the order of job.Ports.
 func (g *Group) Connect(ctx context.Context, from int, job ConnectJob) ([]PortCheck, error) {
 	got, err := g.call(ctx, from, Request{Connect: &job})
-	if err == nil && !slices.EqualFunc(got.Ports, job.Ports, func(c PortCheck, port uint16) bool { return c.Port == port && c.State.known() }) {
+	validResult := func(c PortCheck, port uint16) bool { return c.Port == port && c.State.known() }
+	if err == nil && !slices.EqualFunc(got.Ports, job.Ports, validResult) {
 		return nil, errUnexpectedReply
 	}
 	return got.Ports, err
 }
 
-// Echo has the agent from send echo requests.
+// Echo runs an EchoJob on the agent with the index from.
 func (g *Group) Echo(ctx context.Context, from int, job EchoJob) (*EchoResult, error) {
 	got, err := g.call(ctx, from, Request{Echo: &job})
 	if err != nil {
@@ -88,7 +91,8 @@ func (g *Group) Echo(ctx context.Context, from int, job EchoJob) (*EchoResult, e
 	return got.Echo, got.Echo.Validate(job.Probes)
 }
 
-// Count returns how many requests of a job of the agent from have reached the peer. sent is the result of that job.
+// Count asks the peer of a finished EchoJob how many requests it has received. from and job are the arguments of the
+// call of Echo, and sent is its result.
 func (g *Group) Count(ctx context.Context, from int, job EchoJob, sent *EchoResult) (*CountResult, error) {
 	got, err := g.call(ctx, int(job.Peer), Request{Count: &CountJob{Peer: uint16(from), Run: job.Run}})
 	if err != nil {
@@ -100,7 +104,7 @@ func (g *Group) Count(ctx context.Context, from int, job EchoJob, sent *EchoResu
 	return got.Count, got.Count.Validate(sent.Sent)
 }
 
-// Size has the agent from measure a path MTU.
+// Size measures a path MTU, with a SizeJob on the agent with the index from.
 func (g *Group) Size(ctx context.Context, from int, job SizeJob) (*SizeResult, error) {
 	got, err := g.call(ctx, from, Request{Size: &job})
 	if err != nil {

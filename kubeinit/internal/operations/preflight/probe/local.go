@@ -13,19 +13,21 @@ import (
 	"time"
 )
 
-// What an agent tries on its own host.
+// Parameters of the clock and disk measurements, which an agent makes on its own host.
 const (
 	clockTries  = 5
 	fsyncWrites = 128
-	fsyncBytes  = 2300            // what etcd's documentation has fio write
-	fsyncLimit  = 3 * time.Second // for all of them
+	fsyncBytes  = 2300            // the block size of the fio benchmark in etcd's documentation
+	fsyncLimit  = 3 * time.Second // for all writes together
 )
 
-// clockAhead returns how far what the host's date command says is ahead of
-// the kernel's clock. Usually that is nothing; where it is something, programs
-// of the host are told another time than the kernel's, and that time counts.
+// clockAhead returns how far the time of the host's date command is ahead of the kernel's clock. Usually the result is 0.
+// Otherwise the host's programs get another time than the kernel's, and their time is what matters.
+//
+// clockAhead runs date several times, and uses the fastest call, which has the smallest error.
 func clockAhead(ctx context.Context) (time.Duration, error) {
-	var best, window time.Duration = 0, -1
+	var ahead time.Duration
+	fastest := time.Duration(-1) // -1 before the first call
 	for range clockTries {
 		began := time.Now()
 		out, err := exec.CommandContext(ctx, "date", "+%s.%N").Output()
@@ -37,14 +39,15 @@ func clockAhead(ctx context.Context) (time.Duration, error) {
 		if err != nil {
 			return 0, err
 		}
-		if window < 0 || took < window {
-			window, best = took, reported.Sub(began.Add(took/2))
+		if fastest < 0 || took < fastest {
+			fastest = took
+			ahead = reported.Sub(began.Add(took / 2))
 		}
 	}
-	if best.Abs() <= window { // no more than the measurement is worth
+	if ahead.Abs() <= fastest { // The difference is within the error of the measurement.
 		return 0, nil
 	}
-	return best, nil
+	return ahead, nil
 }
 
 // parseDate reads "1763864096.123456789".
@@ -64,11 +67,10 @@ func parseDate(text string) (time.Time, error) {
 	return time.Unix(s, int64(n)), nil
 }
 
-// tryFsync writes to a file in dir, or where that is missing in the nearest
-// directory above, as etcd writes to its log. The file has no name for
-// longer than it takes to open it.
-func tryFsync(ctx context.Context, dir string, r *Ready) error {
-	f, err := os.CreateTemp(existing(dir), ".kubeinit-probe-*")
+// measureFsync measures the latency of fdatasync, and stores the result in r. It appends to a file as etcd appends to its
+// log. The file is in dir, or in the nearest parent directory that exists, and is unlinked as soon as it is open.
+func measureFsync(ctx context.Context, dir string, r *Ready) error {
+	f, err := os.CreateTemp(nearestExistingDir(dir), ".kubeinit-probe-*")
 	if err != nil {
 		return err
 	}
@@ -82,21 +84,22 @@ func tryFsync(ctx context.Context, dir string, r *Ready) error {
 		if _, err := f.Write(data); err != nil {
 			return err
 		}
-		one := time.Now()
+		syncBegan := time.Now()
 		if err := fdatasync(int(f.Fd())); err != nil {
 			return fmt.Errorf("fdatasync in %s: %w", dir, err)
 		}
-		took = append(took, int64(time.Since(one)))
+		took = append(took, int64(time.Since(syncBegan)))
 	}
 	if len(took) == 0 {
 		return errors.New("no write was tried")
 	}
-	r.FsyncNanos, r.FsyncCount = quantiles(slices.Clone(took)).P99, len(took)
+	r.FsyncNanos = quantiles(slices.Clone(took)).P99
+	r.FsyncCount = len(took)
 	return nil
 }
 
-// existing returns the nearest directory of dir and those above that exists.
-func existing(dir string) string {
+// nearestExistingDir returns dir if it exists, and otherwise the nearest parent directory that exists.
+func nearestExistingDir(dir string) string {
 	for ; dir != "/" && dir != "."; dir = filepath.Dir(dir) {
 		if info, err := os.Stat(dir); err == nil && info.IsDir() {
 			return dir

@@ -10,15 +10,15 @@ import (
 	"sync"
 )
 
-// A datagram between agents, numbers in network order:
+// packet is a datagram between agents. The columns are the offset and the length in bytes, and numbers are in network order:
 //
 //	 0  4  magic "kip1"
 //	 4  1  kind
 //	 5  1  TTL with which the request arrived (answers)
 //	 6  2  index of the sender
 //	 8  2  index of the receiver
-//	10  2  length of the IP packet that is tried (size, sizeAck)
-//	12  8  run
+//	10  2  length of the IP packet that is tested (kindSize, kindSizeAck)
+//	12  8  ID of the run
 //	20  4  sequence number of the request
 //	24  4  how many requests of the run had arrived (answers)
 //	28  8  clock of the asking host when it sent the request
@@ -27,7 +27,7 @@ import (
 //	52 16  source address of the request (answers)
 //	68  2  length of the padding
 //	70  2  zero
-//	72 16  HMAC-SHA256 of all the rest with the pair's key, its first half
+//	72 16  first half of the HMAC-SHA256 of all other bytes, with the pair's key
 //	88  …  padding: zeros
 //
 // Clocks are the kernels' CLOCK_REALTIME in nanoseconds. Sender, receiver and kind are authenticated, so a datagram
@@ -39,12 +39,12 @@ type packet struct {
 	size     uint16
 	run      uint64
 	seq      uint32
-	count    uint32
-	sent     int64
-	arrived  int64
-	answered int64
-	seen     netip.Addr
-	padding  int // bytes after the MAC
+	count    uint32     // how many requests of the run had arrived
+	sent     int64      // when the request was sent
+	arrived  int64      // when the request arrived
+	answered int64      // when the answer was sent
+	seen     netip.Addr // the source address of the request
+	padding  int        // bytes after the MAC
 }
 
 type packetKind uint8
@@ -52,7 +52,7 @@ type packetKind uint8
 const (
 	kindEcho packetKind = 1 + iota
 	kindEchoReply
-	kindSize
+	kindSize // a path MTU probe
 	kindSizeAck
 )
 
@@ -96,8 +96,7 @@ func (k *pairKey) tag(parts ...[]byte) (tag [macLen]byte) {
 	return tag
 }
 
-// derivePairKey makes the key of two hosts out of the secret of the run, the same in
-// either order.
+// derivePairKey derives the key of two agents from the secret of their Group. The order of the indexes does not matter.
 func derivePairKey(secret []byte, a, b uint16) []byte {
 	mac := hmac.New(sha256.New, secret)
 	mac.Write([]byte("kubeinit probe pair"))
@@ -106,7 +105,7 @@ func derivePairKey(secret []byte, a, b uint16) []byte {
 	return mac.Sum(nil)
 }
 
-// append writes the datagram behind b.
+// append appends the encoded datagram, with its MAC and its padding, to b.
 func (p *packet) append(b []byte, key *pairKey) []byte {
 	start := len(b)
 	b = append(b, packetMagic...)
@@ -128,17 +127,16 @@ func (p *packet) append(b []byte, key *pairKey) []byte {
 	b = binary.BigEndian.AppendUint16(b, uint16(p.padding))
 	b = append(b, 0, 0)
 	b = append(b, make([]byte, macLen+p.padding)...)
-	own := b[start:]
-	tag := key.tag(own[:macOffset], own[packetLen:])
-	copy(own[macOffset:], tag[:])
+	encoded := b[start:]
+	tag := key.tag(encoded[:macOffset], encoded[packetLen:])
+	copy(encoded[macOffset:], tag[:])
 	return b
 }
 
 var errForeign = errors.New("not a datagram of this run")
 
-// parsePacket reads a datagram and checks that it is for the host with
-// index self and comes from one whose key keys knows. The error is errForeign
-// in all cases.
+// parsePacket decodes and authenticates a datagram for the agent with the index self. keys returns the key for a sender,
+// or nil if the sender is unknown. The only error is errForeign.
 func parsePacket(b []byte, self uint16, keys func(from uint16) *pairKey) (packet, error) {
 	if len(b) < packetLen || string(b[:4]) != packetMagic {
 		return packet{}, errForeign

@@ -12,17 +12,16 @@ import (
 	"time"
 )
 
-// protocolVersion is in every line. Both ends are the same binary, so there is
-// never a reason to speak an older one.
+// protocolVersion is part of every request and reply. Both ends are the same binary, so neither supports an older version.
 const protocolVersion = 1
 
-// Bounds of what one side accepts from the other.
+// Limits on what the agent and the coordinator accept from each other.
 const (
 	MaxLine    = 256 << 10 // bytes of a line; 512 peers need 60 KiB
-	MaxPeers   = 512
-	maxPorts   = 64
-	MaxProbes  = 10_000
-	maxRunning = 32 // commands at once in one agent
+	MaxPeers   = 512       // peers of one agent
+	maxPorts   = 64        // TCP ports in one request
+	MaxProbes  = 10_000    // datagrams of one EchoJob
+	maxRunning = 32        // requests that one agent handles at once
 )
 
 // Request is a line from the coordinator. Exactly one of the pointers is set.
@@ -38,7 +37,7 @@ type Request struct {
 	Services *ServicesJob `json:"services,omitempty"`
 }
 
-// Reply is a line from the agent. Error says why there is no answer.
+// Reply is a line from the agent. It has the ID of its request. Error is set if the request has failed.
 type Reply struct {
 	Version  int             `json:"v"`
 	ID       uint64          `json:"id"`
@@ -51,13 +50,13 @@ type Reply struct {
 	Services *ServicesResult `json:"services,omitempty"`
 }
 
-// Setup is the first request: who the agent is and what it opens.
+// Setup is the first request. It gives the agent its index and its address, and the ports to open.
 type Setup struct {
 	Self      uint16     `json:"self"` // index of the host
 	Addr      netip.Addr `json:"addr"` // node address
 	ProbePort uint16     `json:"probePort"`
 	Ports     []uint16   `json:"ports"` // TCP
-	// FsyncDir is where the disk is tried; empty: not at all.
+	// FsyncDir is the directory in which the agent measures the latency of the disk. Empty means no measurement.
 	FsyncDir string `json:"fsyncDir,omitempty"`
 	// Pods says that Addr is in the node's pod range instead. No interface has to have that address, so a node
 	// needs no pod bridge yet. The agent then opens only the probe port, and does not inspect the host.
@@ -69,16 +68,16 @@ type Ready struct {
 	ProbePort uint16   `json:"probePort"`
 	Listening []uint16 `json:"listening,omitempty"` // opened by the agent
 	Busy      []uint16 `json:"busy,omitempty"`      // used by another process
-	// Failed says why the others could not be opened.
+	// Failed has the errors of the ports that are neither in Listening nor in Busy.
 	Failed []string `json:"failed,omitempty"`
 	// Duplicates are the hardware addresses of other machines that have the
 	// node address too.
 	Duplicates []string `json:"duplicates,omitempty"`
-	// ClockNanos is what the host's date command is ahead of its kernel's
-	// clock; ClockError says why it is not known.
+	// ClockNanos is how far the time of the host's date command is ahead of the kernel's clock. ClockError is set if that
+	// measurement has failed.
 	ClockNanos int64  `json:"clockNanos"`
 	ClockError string `json:"clockError,omitempty"`
-	// FsyncNanos is the 99th percentile of FsyncCount writes.
+	// FsyncNanos is the 99th percentile of the duration of fdatasync, over FsyncCount writes.
 	FsyncNanos int64  `json:"fsyncNanos,omitempty"`
 	FsyncCount int    `json:"fsyncCount,omitempty"`
 	FsyncError string `json:"fsyncError,omitempty"`
@@ -94,7 +93,7 @@ type Peer struct {
 	Index     uint16     `json:"index"`
 	Addr      netip.Addr `json:"addr"`
 	ProbePort uint16     `json:"probePort"`
-	Key       []byte     `json:"key"` // of this pair alone
+	Key       []byte     `json:"key"` // known only to this peer and to the agent that gets the request
 }
 
 // ConnectJob connects to TCP ports of a peer. The peer's agent listens on the ports in Hello, and must authenticate
@@ -109,10 +108,10 @@ type ConnectJob struct {
 // EchoJob sends datagrams that the peer's agent returns.
 type EchoJob struct {
 	Peer     uint16 `json:"peer"`
-	Run      uint64 `json:"run"` // chosen by the coordinator, unique
+	Run      uint64 `json:"run"` // the unique ID of this series of datagrams, chosen by the coordinator
 	Probes   int    `json:"probes"`
 	Interval int64  `json:"intervalNanos"`
-	Linger   int64  `json:"lingerNanos"` // wait for the last answers
+	Linger   int64  `json:"lingerNanos"` // the minimum time to wait for missing answers after the last datagram
 	// Size is the length of the IP packets in both directions, in bytes; 0 means the shortest possible.
 	Size uint16 `json:"size,omitempty"`
 	// First ends the job at the first answer.
@@ -125,19 +124,18 @@ type EchoResult struct {
 	Answered  int       `json:"answered"`
 	Reordered int       `json:"reordered"` // replies that arrived out of order
 	RTTs      Quantiles `json:"rtt"`
-	// OffsetNanos is what the peer's kernel clock is ahead of the own one, from the
-	// fastest exchange; it is wrong by OffsetErrorNanos at most.
+	// OffsetNanos is how far the peer's kernel clock is ahead of the local kernel clock. It is computed from the fastest
+	// exchange, and is wrong by at most OffsetErrorNanos.
 	OffsetNanos      int64 `json:"offsetNanos"`
 	OffsetErrorNanos int64 `json:"offsetErrorNanos"`
 	HopsOut          int   `json:"hopsOut"` // routers on the forward path
 	HopsBack         int   `json:"hopsBack"`
-	// SeenAs is the source address that the peer saw; AnsweredBy is the one
-	// that answers came from.
+	// SeenAs is the source address that the peer saw in the requests. AnsweredBy is the source address of the answers.
 	SeenAs     netip.Addr `json:"seenAs,omitzero"`
 	AnsweredBy netip.Addr `json:"answeredBy,omitzero"`
-	// SendError is why the own kernel refused to send.
+	// SendError is the error with which the local kernel refused to send a datagram.
 	SendError string `json:"sendError,omitempty"`
-	// Cold says that the run began although none of the short datagrams before it was answered.
+	// Cold says that the peer answered none of the warm-up datagrams before the run.
 	Cold bool `json:"cold,omitempty"`
 }
 
@@ -150,7 +148,7 @@ type Quantiles struct {
 	Max int64 `json:"max"`
 }
 
-// CountJob asks what was received in a run that the peer began.
+// CountJob asks an agent how many datagrams it has received of an EchoJob that Peer ran.
 type CountJob struct {
 	Peer uint16 `json:"peer"`
 	Run  uint64 `json:"run"`
@@ -167,12 +165,13 @@ type CountResult struct {
 type SizeJob struct {
 	Peer uint16 `json:"peer"`
 	Run  uint64 `json:"run"`
-	Wait int64  `json:"waitNanos"` // for the answer to one size
+	Wait int64  `json:"waitNanos"` // how long to wait for the acknowledgement of one size
 }
 
-// SizeResult is the reply to a SizeJob. MTU is the length of the largest IP packet that arrived, 0 if not even
-// the smallest did. Assumed is what the own kernel takes the path's MTU
-// for afterwards; Link is the MTU of the interface.
+// SizeResult is the reply to a SizeJob.
+//
+// MTU is the length of the largest IP packet that arrived, or 0 if not even the smallest packet arrived.
+// Assumed is the path MTU that the local kernel assumes after the search. Link is the MTU of the outgoing interface.
 type SizeResult struct {
 	MTU     int `json:"mtu"`
 	Assumed int `json:"assumed"`
@@ -206,8 +205,9 @@ func (e *EchoResult) Validate(probes int) error {
 	}
 	q := e.RTTs
 	ordered := 0 <= q.Min && q.Min <= q.P50 && q.P50 <= q.P90 && q.P90 <= q.P99 && q.P99 <= q.Max && q.Max <= int64(time.Minute)
+	countsAgree := 0 <= e.Reordered && e.Reordered <= e.Answered && e.Answered <= e.Sent && e.Sent <= probes
 	switch {
-	case e.Sent < 0 || e.Sent > probes || e.Answered < 0 || e.Answered > e.Sent || e.Reordered < 0 || e.Reordered > e.Answered:
+	case !countsAgree:
 		return errors.New("counts of probes contradict each other")
 	case !ordered:
 		return errors.New("round trips are not in order")
@@ -236,7 +236,7 @@ func (s *SizeResult) Validate() error {
 		return errUnexpectedReply
 	}
 	for _, n := range []int{s.MTU, s.Assumed, s.Link} {
-		if n < 0 || n > 65535+40 { // the payload of IPv6 is 65535
+		if n < 0 || n > 65535+40 { // the largest IPv6 payload and the IPv6 header
 			return errors.New("a packet length is out of range")
 		}
 	}

@@ -34,8 +34,9 @@ func (j *ServicesJob) run(ctx context.Context) *ServicesResult {
 	wg.Go(func() { r.API = describe(j.checkAPI(ctx)) })
 	wg.Go(func() { r.TCP = describe(j.checkName(ctx, "tcp", 1, tcpTimeout)) })
 	wg.Go(func() {
+		r.UDP = describe(j.checkName(ctx, "udp", udpTries, udpTimeout))
 		// If the DNS Service does not work, external names are not a second finding.
-		if r.UDP = describe(j.checkName(ctx, "udp", udpTries, udpTimeout)); r.UDP == "" {
+		if r.UDP == "" {
 			r.Upstream = describe(j.checkUpstream(ctx, nameservers(j.ResolvConfs)))
 		}
 	})
@@ -43,6 +44,7 @@ func (j *ServicesJob) run(ctx context.Context) *ServicesResult {
 	return &r
 }
 
+// describe returns the text of an error, or "" for nil.
 func describe(err error) string {
 	if err == nil {
 		return ""
@@ -82,7 +84,8 @@ func (j *ServicesJob) checkAPI(ctx context.Context) error {
 
 // checkName checks that the DNS Service resolves the name of the API Service to its address.
 func (j *ServicesJob) checkName(ctx context.Context, network string, tries int, timeout time.Duration) error {
-	q, want := query{network: network, name: j.Name, kind: dnsmessage.TypeA, tries: tries, timeout: timeout}, j.API.Addr()
+	want := j.API.Addr()
+	q := query{network: network, name: j.Name, kind: dnsmessage.TypeA, tries: tries, timeout: timeout}
 	if want.Is6() {
 		q.kind = dnsmessage.TypeAAAA
 	}
@@ -98,8 +101,8 @@ func (j *ServicesJob) checkName(ctx context.Context, network string, tries int, 
 	return nil
 }
 
-// checkUpstream checks that the DNS Service answers an external query if one of the node's resolvers does. An air-gapped
-// site has no such resolver.
+// checkUpstream checks that the DNS Service answers a query for an external name. The check passes if none of the node's
+// own resolvers answers that query either, as in an air-gapped site.
 func (j *ServicesJob) checkUpstream(ctx context.Context, resolvers []netip.AddrPort) error {
 	q := query{network: "udp", name: ".", kind: dnsmessage.TypeNS, tries: 1, timeout: udpTimeout}
 	answers := make([]bool, len(resolvers))

@@ -12,17 +12,17 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 )
 
-// session is the coordinator's end of one agent. Nothing that the agent does or
-// leaves undone keeps a caller longer than its context says.
+// session is the coordinator's connection to one agent. It matches replies to requests by their IDs. Whatever the agent
+// does or fails to do, a call returns when its context ends.
 type session struct {
 	*host.Coprocess
 
-	mu      sync.Mutex // guards the rest
-	next    uint64
-	waiting map[uint64]chan Reply
-	err     error // why the coordinator has stopped the agent
-	noises  int
-	last    string // the last line that was not a reply
+	mu            sync.Mutex            // guards the rest
+	lastID        uint64                // the ID of the latest request
+	waiting       map[uint64]chan Reply // the pending requests, by ID
+	err           error                 // why the coordinator has stopped the agent
+	otherLines    int                   // the number of lines that were not replies
+	lastOtherLine string                // the last line that was not a reply
 }
 
 // startSession runs the agent on a host, until Stop is called.
@@ -30,14 +30,13 @@ func startSession(ctx context.Context, h host.Host, args []string) *session {
 	s := &session{waiting: make(map[uint64]chan Reply)}
 	s.mu.Lock() // handleLine may stop the coprocess
 	defer s.mu.Unlock()
-	// Little is kept of the output: it comes line by line.
+	// The limit on the stored output is low, because handleLine gets every line anyway.
 	s.Coprocess = host.StartCoprocess(context.WithoutCancel(ctx), h, host.Command{Args: args, Output: s.handleLine, Limit: 4096})
 	return s
 }
 
-// maxNoise is how many lines may come beside the replies, such as the
-// warnings of sudo.
-const maxNoise = 100
+// maxOtherLines limits the output lines that are not replies, such as the warnings of sudo.
+const maxOtherLines = 100
 
 // handleLine processes an output line of the agent or of its login shell. A malformed reply ends the session, and
 // so do too many other lines. A reply without a pending request is dropped.
@@ -45,15 +44,17 @@ func (s *session) handleLine(line string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !strings.HasPrefix(line, "{") && len(line) <= MaxLine {
-		s.last = fmt.Sprintf("%.200s", line)
-		if s.noises++; s.noises <= maxNoise {
+		s.lastOtherLine = fmt.Sprintf("%.200s", line)
+		s.otherLines++
+		if s.otherLines <= maxOtherLines {
 			return
 		}
+		// Beyond the limit, the line counts as a malformed reply.
 	}
 	r, err := parseReply([]byte(line))
 	if c := s.waiting[r.ID]; c != nil {
 		delete(s.waiting, r.ID)
-		c <- r // has room for one
+		c <- r // The channel has room for one reply, so this does not block.
 	}
 	if err != nil && s.err == nil {
 		s.err = fmt.Errorf("%w: %.80q", err, line)
@@ -65,15 +66,15 @@ func (s *session) handleLine(line string) {
 func (s *session) call(ctx context.Context, r Request) (Reply, error) {
 	answer := make(chan Reply, 1)
 	s.mu.Lock()
-	s.next++
-	r.Version, r.ID = protocolVersion, s.next
+	s.lastID++
+	r.Version, r.ID = protocolVersion, s.lastID
 	s.waiting[r.ID] = answer
 	s.mu.Unlock()
 	line, err := json.Marshal(r)
 	if err != nil {
 		return Reply{}, err
 	}
-	_ = s.Send(ctx, line) // the causes of its errors also end the wait below
+	_ = s.Send(ctx, line) // Send fails if the agent or ctx has ended, and the select below reports both cases.
 	select {
 	case got := <-answer:
 		if got.Error != "" {
@@ -87,12 +88,14 @@ func (s *session) call(ctx context.Context, r Request) (Reply, error) {
 	}
 }
 
-// explain returns why a request got no reply, with the last other output of the host.
+// explain returns why a request got no reply: the reason for which the coordinator stopped the agent, or else err. It
+// adds the last output line that was not a reply.
 func (s *session) explain(err error) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if err = cmp.Or(s.err, err); s.last != "" {
-		return fmt.Errorf("%w; the host reports %q", err, s.last)
+	err = cmp.Or(s.err, err)
+	if s.lastOtherLine != "" {
+		return fmt.Errorf("%w; the host reports %q", err, s.lastOtherLine)
 	}
 	return err
 }

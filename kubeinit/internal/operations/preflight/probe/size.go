@@ -9,25 +9,29 @@ import (
 	"time"
 )
 
-// Lengths of IP packets.
+// This file measures a path MTU. searchMTU is a binary search over the packet size. sizeSearch.try tests one size, and
+// distinguishes an MTU limit from congestion. sizeSearch.mtu repeats the search until its result is confirmed.
+
+// Parameters of the search. Sizes are lengths of IP packets.
 const (
-	MinMTU  = 576  // RFC 791: every host takes it
-	meshMTU = 1420 // inside a WireGuard path of 1500, the likely one between sites
-	copies  = 3    // of each size, so that a bit of loss does not look like a limit
+	MinMTU  = 576  // every host must accept this size (RFC 791)
+	meshMTU = 1420 // the MTU of WireGuard over a path of 1500 bytes, and so the likely MTU between sites
+	copies  = 3    // packets of each size, so that a little loss does not look like a limit
 )
 
-// confirmations is how many times the next size must be lost, one wait apart, before a silent limit counts.
+// confirmations is how often the next larger size must be lost, one wait apart, to confirm a limit that no router has reported.
 const confirmations = 4
 
 // maxStall is how long one search waits for a path that passes nothing.
 const maxStall = 10 * time.Second
 
-// sizeRun waits for the acknowledgements of sizes.
+// sizeRun passes the acknowledgements of one SizeJob from the goroutine agent.receive to the search.
 type sizeRun struct {
-	mu   sync.Mutex // guards acks
-	acks map[uint32]chan struct{}
+	mu   sync.Mutex               // guards acks
+	acks map[uint32]chan struct{} // the probes without an acknowledgement, by sequence number
 }
 
+// expect returns a channel that is closed when the probe with a sequence number is acknowledged.
 func (r *sizeRun) expect(seq uint32) <-chan struct{} {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -36,16 +40,17 @@ func (r *sizeRun) expect(seq uint32) <-chan struct{} {
 	return c
 }
 
-func (r *sizeRun) arrived(p packet) {
+// recordAck closes the channel of the probe that p acknowledges.
+func (r *sizeRun) recordAck(p packet) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if c := r.acks[p.seq]; c != nil {
 		close(c)
-		delete(r.acks, p.seq) // copies are acknowledged too
+		delete(r.acks, p.seq) // The peer acknowledges each copy of the probe, and the channel must be closed only once.
 	}
 }
 
-// size searches the largest packet that the peer receives.
+// size runs a SizeJob: it searches for the largest packet that the peer receives.
 func (a *agent) size(ctx context.Context, job *SizeJob) (*SizeResult, error) {
 	p, err := a.peer(job.Peer)
 	if err != nil {
@@ -56,12 +61,12 @@ func (a *agent) size(ctx context.Context, job *SizeJob) (*SizeResult, error) {
 	}
 	run := &sizeRun{acks: make(map[uint32]chan struct{})}
 	a.mu.Lock()
-	a.sizes[job.Run] = run
+	a.sizeRuns[job.Run] = run
 	a.mu.Unlock()
 	defer func() {
 		a.mu.Lock()
 		defer a.mu.Unlock()
-		delete(a.sizes, job.Run)
+		delete(a.sizeRuns, job.Run)
 	}()
 	link, err := linkMTU(p.addr)
 	if err != nil {
@@ -72,28 +77,28 @@ func (a *agent) size(ctx context.Context, job *SizeJob) (*SizeResult, error) {
 	if err != nil {
 		return nil, err
 	}
-	assumed, err := pathMTU(p.addr) // after the search: now the kernel has seen what routers say
+	assumed, err := pathMTU(p.addr) // This follows the search, during which the kernel has seen the ICMP errors of routers.
 	if err != nil {
 		return nil, err
 	}
 	return &SizeResult{MTU: mtu, Assumed: assumed, Link: link}, nil
 }
 
-// sizeSearch is one search.
+// sizeSearch is the state of one SizeJob. Only the goroutine of that job uses it.
 type sizeSearch struct {
 	a       *agent
 	job     *SizeJob
 	run     *sizeRun
 	peer    *peerState
-	seq     uint32
-	wait    time.Duration
+	seq     uint32        // the sequence number of the latest probe
+	wait    time.Duration // how long to wait for the acknowledgement of one size
 	link    int           // MTU of the interface
 	passed  int           // the largest size that was acknowledged
 	stalled time.Duration // the sum of the waits in which no packet was acknowledged
 }
 
-// reportedMTU returns the path MTU if a router has said it, now or in the last minutes, else 0.
-// The kernel sends no longer packets then, so that there is nothing to be waited for.
+// reportedMTU returns the path MTU that a router has reported by ICMP, during this search or in the last minutes, or else 0.
+// The kernel then does not send larger packets, so the search need not wait for their acknowledgements.
 func (s *sizeSearch) reportedMTU() int {
 	if mtu, err := pathMTU(s.peer.addr); err == nil && mtu < s.link {
 		return mtu
@@ -101,12 +106,15 @@ func (s *sizeSearch) reportedMTU() int {
 	return 0
 }
 
-// mtu searches up to the MTU of the link. A limit that no router has reported needs confirmation, because a congested
-// queue also drops long packets and lets short packets pass.
-func (s *sizeSearch) mtu(ctx context.Context, link int) (int, error) {
+// mtu returns the path MTU, which is at most upper. A limit that no router has reported needs confirmation, because a
+// congested queue also drops long packets and lets short packets pass. If a longer packet passes during the confirmation,
+// the search continues from that size.
+func (s *sizeSearch) mtu(ctx context.Context, upper int) (int, error) {
 	for {
-		mtu, err := searchMTU(max(s.passed, MinMTU), link, s.reportedMTU, func(size int) (bool, error) { return s.try(ctx, size) })
-		if reported := s.reportedMTU(); err != nil || mtu == link || reported != 0 && mtu >= reported {
+		mtu, err := searchMTU(max(s.passed, MinMTU), upper, s.reportedMTU, func(size int) (bool, error) { return s.try(ctx, size) })
+		reported := s.reportedMTU()
+		confirmedByRouter := reported != 0 && mtu >= reported
+		if err != nil || mtu == upper || confirmedByRouter {
 			return mtu, err
 		}
 		longer := false
@@ -119,26 +127,32 @@ func (s *sizeSearch) mtu(ctx context.Context, link int) (int, error) {
 	}
 }
 
-// try says whether a packet of so many bytes arrives. Each copy is followed by a control packet of the largest size that
-// has passed, and the size counts as lost only if the control packet is acknowledged: otherwise the path is congested, or
-// the peer is stalled. Until the peer answers again, try sends only short packets. Long packets would fill the peer's socket
-// buffer, and its other measurements would show loss.
+// try reports whether a packet of size bytes reaches the peer.
+//
+// Each copy of the packet is followed by a control packet of the largest size that has passed. The size counts as lost
+// only if the peer acknowledges the control packet. If the peer acknowledges neither packet, the path is congested or the
+// peer is stalled. Until the peer answers again, try then sends only short control packets: long packets would fill the
+// peer's socket buffer, and the peer's other measurements would show loss.
 func (s *sizeSearch) try(ctx context.Context, size int) (bool, error) {
 	if size <= s.passed {
 		return true, nil
 	}
 	long, longAck := s.probe(size)
-	for stalled := false; ; {
+	stalled := false // the previous round got no acknowledgement
+	for {
 		controlSize := s.passed
 		if stalled {
-			controlSize = 0
+			controlSize = 0 // the shortest packet
 		}
 		control, controlAck := s.probe(controlSize)
 		limit := time.Now().Add(s.wait)
 		for sent := 0; time.Now().Before(limit); sent++ {
 			if sent < copies {
-				if !stalled && errors.Is(s.a.sock.write(long, s.peer.addr), syscall.EMSGSIZE) {
-					return false, nil
+				if !stalled {
+					err := s.a.sock.write(long, s.peer.addr)
+					if errors.Is(err, syscall.EMSGSIZE) { // Any other error is the same as a loss.
+						return false, nil
+					}
 				}
 				s.a.sock.write(control, s.peer.addr) //nolint:errcheck // the same as a loss
 			}
@@ -155,10 +169,12 @@ func (s *sizeSearch) try(ctx context.Context, size int) (bool, error) {
 			}
 		}
 		answered := closed(controlAck)
+		// In a stalled round, the long packet was not sent, so an answer only ends the stall.
 		if answered && !stalled && !closed(longAck) {
 			return false, nil
 		}
-		if stalled = !answered; stalled {
+		stalled = !answered
+		if stalled {
 			s.stalled += s.wait
 		}
 		if s.stalled > maxStall {
@@ -167,12 +183,16 @@ func (s *sizeSearch) try(ctx context.Context, size int) (bool, error) {
 	}
 }
 
-// probe returns an IP packet of size bytes, or the shortest there is, and a channel that its acknowledgement closes.
+// probe returns the UDP payload for an IP packet of size bytes, and a channel that is closed when the peer acknowledges
+// the packet. A size below the length of the headers gives the shortest possible packet.
 func (s *sizeSearch) probe(size int) ([]byte, <-chan struct{}) {
 	s.seq++
 	header := headersFor(s.peer.addr.Addr())
 	size = max(size, header+packetLen)
-	d := packet{kind: kindSize, from: s.a.self, to: s.job.Peer, size: uint16(size), run: s.job.Run, seq: s.seq, padding: size - header - packetLen}
+	d := packet{
+		kind: kindSize, from: s.a.self, to: s.job.Peer, size: uint16(size), run: s.job.Run, seq: s.seq,
+		padding: size - header - packetLen,
+	}
 	return d.append(make([]byte, 0, size), s.peer.key), s.run.expect(s.seq)
 }
 
@@ -185,9 +205,8 @@ func closed(c <-chan struct{}) bool {
 	}
 }
 
-// searchMTU returns the largest size from low to high that passes, 0 if not even low
-// does. It tries what is likely first, then halves. reportedMTU returns what a router
-// has reported meanwhile, or 0.
+// searchMTU returns the largest size from low to high that passes, or 0 if not even low passes. It tries both bounds and
+// the likely sizes first, and then does a binary search. reportedMTU returns the MTU that a router has reported, or 0.
 func searchMTU(low, high int, reportedMTU func() int, passes func(size int) (bool, error)) (int, error) {
 	if high < low {
 		return 0, nil

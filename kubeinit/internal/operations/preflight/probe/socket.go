@@ -13,22 +13,21 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// socket is the UDP socket of an agent. Datagrams are never fragmented, not
-// even where the kernel knows of a smaller path MTU, leave with a fixed TTL,
-// and arrive with the time at which the kernel received them.
+// socket is the UDP socket of an agent. Its datagrams leave with a fixed TTL, and are never fragmented, even if the kernel
+// knows of a smaller path MTU. Each received datagram has the time at which the kernel received it.
 type socket struct {
 	conn    *net.UDPConn
-	oob     []byte   // of the one reader
-	capture *capture // receives instead of conn, in a pod range
+	oob     []byte   // the buffer of read for control messages
+	capture *capture // nil unless the address is in a pod range; read then uses the capture instead of conn
 }
 
-// datagram is what was received.
+// datagram is a received UDP datagram.
 type datagram struct {
 	payload []byte // in the reader's buffer
 	from    netip.AddrPort
 	ttl     uint8
 	at      int64     // CLOCK_REALTIME of the reception, in nanoseconds
-	read    time.Time // when the program had it
+	readAt  time.Time // when the agent read the datagram in user space
 }
 
 // socketBuffer holds the datagrams that arrive while the agent waits for a CPU: one second of probes from a dozen
@@ -73,7 +72,7 @@ func (s *socket) write(b []byte, to netip.AddrPort) error {
 	return err
 }
 
-// read is for one goroutine.
+// read returns the next datagram, whose payload is in buf. Only one goroutine may call read.
 func (s *socket) read(buf []byte) (datagram, error) {
 	if s.capture != nil {
 		return s.capture.read(buf)
@@ -83,20 +82,20 @@ func (s *socket) read(buf []byte) (datagram, error) {
 		return datagram{}, err
 	}
 	now := time.Now()
-	d := datagram{payload: buf[:n], from: netip.AddrPortFrom(from.Addr().Unmap(), from.Port()), at: now.UnixNano(), read: now}
+	d := datagram{payload: buf[:n], from: netip.AddrPortFrom(from.Addr().Unmap(), from.Port()), at: now.UnixNano(), readAt: now}
 	messages, err := unix.ParseSocketControlMessage(s.oob[:oobn])
 	if err != nil {
-		return d, nil // then without time and TTL of the kernel
+		return d, nil // The datagram is usable without the kernel's timestamp and the TTL.
 	}
 	for _, m := range messages {
-		d.control(m)
+		d.applyControlMessage(m)
 	}
 	return d, nil
 }
 
-// linkMTU is the MTU of the interface that packets to addr leave by: the one with
-// the address that the kernel would choose as their source. A member of the mesh has its
-// address on the loopback interface, by which nothing leaves: there the route tells.
+// linkMTU returns the MTU of the outgoing interface for addr, which is the interface with the source address that the
+// kernel chooses. A member of the mesh has that address on the loopback interface, through which no packet leaves. In that
+// case, linkMTU returns the MTU of the route.
 func linkMTU(addr netip.AddrPort) (int, error) {
 	c, err := net.Dial("udp", addr.String())
 	if err != nil {
@@ -114,7 +113,7 @@ func linkMTU(addr netip.AddrPort) (int, error) {
 	return link.MTU, nil
 }
 
-// linkOf is the interface that has an address.
+// linkOf returns the interface that has an address. A loopback address only needs to be within a prefix of the interface.
 func linkOf(addr netip.Addr) (*net.Interface, error) {
 	links, err := net.Interfaces()
 	if err != nil {
@@ -127,7 +126,12 @@ func linkOf(addr netip.Addr) (*net.Interface, error) {
 		}
 		for _, a := range addrs {
 			p, err := netip.ParsePrefix(a.String())
-			if err == nil && (p.Addr().Unmap().WithZone("") == addr || addr.IsLoopback() && p.Contains(addr)) {
+			if err != nil {
+				continue
+			}
+			assigned := p.Addr().Unmap().WithZone("") == addr
+			inLoopbackPrefix := addr.IsLoopback() && p.Contains(addr)
+			if assigned || inLoopbackPrefix {
 				return &l, nil
 			}
 		}
@@ -137,7 +141,7 @@ func linkOf(addr netip.Addr) (*net.Interface, error) {
 
 func isInUse(err error) bool { return errors.Is(err, unix.EADDRINUSE) }
 
-// portState names what a connection attempt came to.
+// portState classifies the result of dialling a TCP port.
 func portState(err error) PortState {
 	switch {
 	case err == nil:

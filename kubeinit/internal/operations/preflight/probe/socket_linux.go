@@ -11,14 +11,23 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// setProbeOptions sets the options of the probe socket. pods is Setup.Pods.
 func setProbeOptions(fd int, ipv4, pods bool) error {
 	type option struct{ level, name, value int }
-	level, discover, receiveTTL, ttl, transparent := unix.IPPROTO_IP, unix.IP_MTU_DISCOVER, unix.IP_RECVTTL, unix.IP_TTL, unix.IP_TRANSPARENT
+	level := unix.IPPROTO_IP
+	discover, transparent := unix.IP_MTU_DISCOVER, unix.IP_TRANSPARENT
+	receiveTTL, ttl := unix.IP_RECVTTL, unix.IP_TTL
 	if !ipv4 {
-		level, discover, receiveTTL, ttl, transparent = unix.IPPROTO_IPV6, unix.IPV6_MTU_DISCOVER, unix.IPV6_RECVHOPLIMIT, unix.IPV6_UNICAST_HOPS, unix.IPV6_TRANSPARENT
+		level = unix.IPPROTO_IPV6
+		discover, transparent = unix.IPV6_MTU_DISCOVER, unix.IPV6_TRANSPARENT
+		receiveTTL, ttl = unix.IPV6_RECVHOPLIMIT, unix.IPV6_UNICAST_HOPS
 	}
-	// IP_PMTUDISC_PROBE has the same value as IPV6_PMTUDISC_PROBE.
-	options := []option{{unix.SOL_SOCKET, unix.SO_TIMESTAMPNS, 1}, {level, discover, unix.IP_PMTUDISC_PROBE}, {level, receiveTTL, 1}, {level, ttl, probeTTL}}
+	options := []option{
+		{unix.SOL_SOCKET, unix.SO_TIMESTAMPNS, 1}, // The kernel reports when it received each datagram.
+		{level, discover, unix.IP_PMTUDISC_PROBE}, // The kernel never fragments. IPV6_PMTUDISC_PROBE has the same value.
+		{level, receiveTTL, 1},
+		{level, ttl, probeTTL},
+	}
 	if pods {
 		// The source address need not be local, and the agents of two runs can share the port.
 		options = append(options, option{level, transparent, 1}, option{unix.SOL_SOCKET, unix.SO_REUSEADDR, 1}, option{level, ttl, podTTL})
@@ -31,7 +40,8 @@ func setProbeOptions(fd int, ipv4, pods bool) error {
 	return nil
 }
 
-func (d *datagram) control(m unix.SocketControlMessage) {
+// applyControlMessage copies the kernel's timestamp or the TTL from a control message into d.
+func (d *datagram) applyControlMessage(m unix.SocketControlMessage) {
 	switch {
 	case m.Header.Level == unix.SOL_SOCKET && m.Header.Type == unix.SO_TIMESTAMPNS && len(m.Data) >= 16:
 		sec, nsec := int64(binary.NativeEndian.Uint64(m.Data)), int64(binary.NativeEndian.Uint64(m.Data[8:]))
@@ -42,8 +52,8 @@ func (d *datagram) control(m unix.SocketControlMessage) {
 	}
 }
 
-// pathMTU is what the kernel assumes for the path, and so what TCP begins with. It asks a connected UDP socket, which
-// sends nothing.
+// pathMTU returns the path MTU that the kernel assumes for addr, which is also what a TCP connection begins with. It reads
+// the value from a connected UDP socket, and sends nothing.
 func pathMTU(addr netip.AddrPort) (mtu int, err error) {
 	c, err := net.DialUDP("udp", nil, net.UDPAddrFromAddrPort(addr))
 	if err != nil {

@@ -16,7 +16,7 @@ func setProbeOptions(int, bool, bool) error { return errors.ErrUnsupported }
 
 func openCapture(netip.AddrPort) (*capture, error) { return nil, errors.ErrUnsupported }
 
-func (*datagram) control(unix.SocketControlMessage) {}
+func (*datagram) applyControlMessage(unix.SocketControlMessage) {}
 
 func pathMTU(netip.AddrPort) (int, error) { return 0, errors.ErrUnsupported }
 
