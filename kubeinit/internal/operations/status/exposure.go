@@ -10,24 +10,27 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
 
-// exposure names what answers outside the mesh although the inventory does not expose it. outputs are those of hostScript, by host.
-func (k *checker) exposure(outputs map[string]string) {
+// checkExposure adds one finding for all ports that answer outside the mesh although the inventory does not expose them.
+// It concerns the nodes that are members of the mesh themselves. outputs has the output of hostScript, by host.
+func (k *checker) checkExposure(outputs map[string]string) {
 	cluster := &k.Inventory.Cluster
 	wanted := cluster.Exposure()
 	severity := fault
 	fix := k.kubeinit("apply")
 	neverFiltered := k.Decisions == nil || k.Decisions.Exposed == nil
+	// If kubeinit has never filtered this cluster, and the inventory does not ask for it, open ports are only a warning.
 	if neverFiltered && cluster.Expose == nil {
 		severity = warning
 		fix = fmt.Sprintf("add the line \"expose: %s\" under cluster: in %s, then %s", wanted, k.File, fix)
 	}
-	open := map[inventory.Listener][]string{}
+	open := map[inventory.Listener][]string{} // the hosts on which each listener is wrongly open
 	var hosts []string
 	for _, h := range k.Inventory.Members() {
 		if !slices.Contains(strings.Split(outputs[h.Name], "\n"), "joined") {
 			continue
 		}
-		for _, l := range slices.DeleteFunc(podnet.Unfiltered(outputs[h.Name], h.IsControlPlane()), wanted.Has) {
+		unfiltered := podnet.Unfiltered(outputs[h.Name], h.IsControlPlane())
+		for _, l := range slices.DeleteFunc(unfiltered, wanted.Has) {
 			open[l] = append(open[l], h.Name)
 			hosts = append(hosts, h.Name)
 		}
@@ -40,7 +43,8 @@ func (k *checker) exposure(outputs map[string]string) {
 		inventory.ExposeKubelet:   "the kubelet (TCP 10250)",
 		inventory.ExposeNodePorts: "NodePorts and kube-proxy's health port (TCP 10256)",
 	}
-	if neverFiltered && cluster.KubeProxy.Mode == inventory.KubeProxyNFTables { // that mode has NodePorts only at nodeIP by default
+	// By default, kube-proxy in nftables mode serves NodePorts only at nodeIP.
+	if neverFiltered && cluster.KubeProxy.Mode == inventory.KubeProxyNFTables {
 		names[inventory.ExposeNodePorts] = "kube-proxy's health port (TCP 10256)"
 	}
 	var parts []string

@@ -27,7 +27,7 @@ hosts: [{name: m1, site: a, nodeIP: 10.77.0.1, roles: [control-plane, worker], s
 		"not installed":   {api, "", ""},
 	} {
 		k := &checker{Config: Config{File: "cluster.yaml", Inventory: inv, Decisions: &plan.Decisions{Exposed: tt.decided}}}
-		k.exposure(map[string]string{"m1": tt.output})
+		k.checkExposure(map[string]string{"m1": tt.output})
 		got := ""
 		for _, f := range k.findings {
 			got = fmt.Sprint(f.Severity, " ", f.Fix)

@@ -30,13 +30,13 @@ const (
 	fault   = preflight.SeverityError
 	warning = preflight.SeverityWarning
 
-	// expiryNotice is half of the time for which the renewal has been due when a certificate gets a finding.
+	// expiryNotice is the remaining lifetime below which a certificate gets a finding. The renewal is due at twice that time.
 	expiryNotice = 30 * 24 * time.Hour
 	// quotaNotice is the part of etcd's quota, in percent, above which a member gets a warning.
 	quotaNotice = 80
 )
 
-// checker turns the state of a cluster into findings.
+// checker turns the state of a cluster into findings. Catalogue explains the ID of each finding.
 type checker struct {
 	Config
 	api   *kube.Client
@@ -52,12 +52,12 @@ func findings(ctx context.Context, c Config, api *kube.Client, s *Cluster) []pre
 	if moved, ok := errors.AsType[*cli.Error](kube.CheckAddresses(ctx, c.Inventory, c.Hosts, c.File)); ok {
 		k.add("address-changed", fault, "", moved.Error(), moved.Hint)
 	}
-	k.hosts(ctx)
-	k.preflight(ctx)
-	k.mesh(ctx)
+	k.checkHosts(ctx)
+	k.checkPreflight(ctx)
+	k.checkMesh(ctx)
 	for _, n := range s.Nodes {
-		k.certificates(n)
-		k.node(n)
+		k.checkCertificates(n)
+		k.checkNode(n)
 	}
 	for _, m := range s.Manual {
 		if len(m.Missing) > 0 {
@@ -69,16 +69,17 @@ func findings(ctx context.Context, c Config, api *kube.Client, s *Cluster) []pre
 			"; after a loss of etcd's quorum: kubeinit backup, then restore --dead")
 		return k.findings
 	}
-	k.etcd()
-	k.addons(ctx)
-	k.network(ctx)
+	k.checkEtcd()
+	k.checkAddons(ctx)
+	k.checkNetwork(ctx)
 	return k.findings
 }
 
-func (k *checker) add(id string, severity preflight.Severity, name, text, fix string) {
+// add records a finding. hosts has the names of the affected hosts, separated by spaces, and may be empty.
+func (k *checker) add(id string, severity preflight.Severity, hosts, text, fix string) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	k.findings = append(k.findings, preflight.Finding{ID: id, Severity: severity, Hosts: strings.Fields(name), Text: text, Fix: fix})
+	k.findings = append(k.findings, preflight.Finding{ID: id, Severity: severity, Hosts: strings.Fields(hosts), Text: text, Fix: fix})
 }
 
 // kubeinit returns a command line for this cluster.
@@ -86,11 +87,11 @@ func (k *checker) kubeinit(command string) string {
 	return "kubeinit " + command + " -f " + host.Quote(k.File)
 }
 
-// comment precedes advice at the end of a fix, so that a shell can run the whole line.
-const comment = "   # "
+// shellComment precedes advice at the end of a fix, so that a shell can run the whole line.
+const shellComment = "   # "
 
-// mesh checks the hosts that are their own gateways.
-func (k *checker) mesh(ctx context.Context) {
+// checkMesh checks the hosts that are members of the mesh themselves. It also sets the mesh fields of the cluster's state.
+func (k *checker) checkMesh(ctx context.Context) {
 	state := mesh.Inspect(ctx, k.Inventory, k.Hosts)
 	k.state.MeshIssuers = state.Issuers()
 	k.state.MeshCertificate = state.Expiry()
@@ -103,7 +104,8 @@ func (k *checker) mesh(ctx context.Context) {
 	}
 }
 
-// unlistedMembers names the former hosts that are still in the mesh. A Node has a finding of its own.
+// unlistedMembers returns a problem for each former host that is still in the mesh. It skips a host that is still a node,
+// because checkNode reports that host.
 func (k *checker) unlistedMembers(ctx context.Context) (problems []mesh.Problem) {
 	unlisted, err := mesh.FindUnlisted(ctx, k.Inventory, k.Hosts, k.Decisions)
 	if err != nil {
@@ -117,12 +119,14 @@ func (k *checker) unlistedMembers(ctx context.Context) (problems []mesh.Problem)
 	return problems
 }
 
-func (k *checker) certificates(n Node) {
-	if n.unread != nil {
-		if errors.Is(n.unread, certs.ErrDamaged) {
-			k.add("certificate-damaged", fault, n.Name, n.unread.Error(), "restore the file; or, unless this is the only control plane: "+k.kubeinit("reset")+" "+n.Name+", then apply")
+// checkCertificates adds the findings for a node's certificates that are damaged or expire soon.
+func (k *checker) checkCertificates(n Node) {
+	if n.expiriesErr != nil {
+		if errors.Is(n.expiriesErr, certs.ErrDamaged) {
+			k.add("certificate-damaged", fault, n.Name, n.expiriesErr.Error(),
+				"restore the file; or, unless this is the only control plane: "+k.kubeinit("reset")+" "+n.Name+", then apply")
 		} else {
-			k.add("not-checked", warning, n.Name, fmt.Sprintf("the expiry of the certificates is unknown: %v", n.unread), k.kubeinit("status"))
+			k.add("not-checked", warning, n.Name, fmt.Sprintf("the expiry of the certificates is unknown: %v", n.expiriesErr), k.kubeinit("status"))
 		}
 	}
 	if n.expiries.Interrupted {
@@ -136,16 +140,18 @@ func (k *checker) certificates(n Node) {
 		switch kind {
 		case certs.CA:
 			fix = "follow Kubernetes' guide Manual Rotation of CA Certificates"
-		case certs.KubeletServing: // the kubelet may have been given another file
+		case certs.KubeletServing: // The kubelet may be configured to use another file.
 			severity = warning
 		}
 		k.add("certificate-expires", severity, n.Name, fmt.Sprintf("%s: the %s certificate %s", n.Name, kind, n.expiries.First[kind]), fix)
 	}
 }
 
-func (k *checker) node(n Node) {
+// checkNode adds the findings for one node: its membership, its readiness, and its control-plane components. If the host
+// is unreachable or was reinstalled, checkNode reports only that cause.
+func (k *checker) checkNode(n Node) {
 	switch {
-	case n.Lent: // its owner may switch it off
+	case n.Lent: // The owner of a lent node may switch it off at any time.
 		return
 	case !n.Listed:
 		k.add("node-unlisted", fault, n.Name, fmt.Sprintf("node %s is not in the inventory", n.Name), "add it to "+k.File+"; to remove it then: "+k.kubeinit("reset")+" "+n.Name)
@@ -154,11 +160,12 @@ func (k *checker) node(n Node) {
 	case n.Joined && !n.Ready && k.Hosts[n.Name] == nil:
 		k.add("node-not-ready", fault, n.Name, fmt.Sprintf("node %s is not ready, and unreachable over SSH", n.Name), k.kubeinit("check"))
 		return
-	case n.Joined && !n.Ready && n.blank:
+	case n.Joined && !n.Ready && n.noKubeconfig:
 		k.add("node-not-ready", fault, n.Name, fmt.Sprintf("node %s is not ready, and its host has no kubelet.conf, as after a reinstallation", n.Name), k.kubeinit("apply"))
 		return
 	case n.Joined && !n.Ready:
-		k.add("node-not-ready", fault, n.Name, fmt.Sprintf("node %s is not ready", n.Name), "on "+n.Name+": systemctl restart containerd kubelet"+comment+"if that fails: journalctl -u kubelet -n 20")
+		k.add("node-not-ready", fault, n.Name, fmt.Sprintf("node %s is not ready", n.Name),
+			"on "+n.Name+": systemctl restart containerd kubelet"+shellComment+"if that fails: journalctl -u kubelet -n 20")
 	}
 	if n.EndpointError != "" && n.Joined {
 		k.add("api-unreachable", fault, n.Name, fmt.Sprintf("the API does not answer on %s: %.300s", n.Name, n.EndpointError), k.kubeinit("check"))
@@ -166,7 +173,7 @@ func (k *checker) node(n Node) {
 	for _, p := range n.pressures {
 		k.add("node-pressure", fault, n.Name, fmt.Sprintf("node %s has the condition %s, and evicts pods", n.Name, p), "free that resource on "+n.Name+": kubectl describe node "+n.Name)
 	}
-	if n.etcdDown && k.state.Problem != "" { // otherwise the API reports the member
+	if n.etcdDown && k.state.Problem != "" { // While the API answers, checkEtcd reports the member.
 		k.add("etcd-member", fault, n.Name, "etcd does not run on "+n.Name+", so its API server cannot start",
 			k.repairPod(n.Name, "etcd")+"; if that log shows a damaged database: "+k.kubeinit("restore")+" --from BACKUP, with --no-backup if no database can be saved")
 	}
@@ -177,10 +184,12 @@ func (k *checker) node(n Node) {
 
 // repairPod is the fix for a static pod that does not run.
 func (k *checker) repairPod(name, pod string) string {
-	return k.kubeinit("apply") + comment + fmt.Sprintf("restores a missing manifest and the inventory's flags; other causes are in /var/log/pods/kube-system_%s-* on %s", pod, name)
+	return k.kubeinit("apply") + shellComment + fmt.Sprintf(
+		"restores a missing manifest and the inventory's flags; other causes are in /var/log/pods/kube-system_%s-* on %s", pod, name)
 }
 
-func (k *checker) etcd() {
+// checkEtcd checks the health, the database size and the alarms of each etcd member, and that each control plane is a member.
+func (k *checker) checkEtcd() {
 	var alarms []string
 	for _, m := range k.state.Members {
 		alarms = append(alarms, m.Alarms...)
@@ -192,7 +201,7 @@ func (k *checker) etcd() {
 				k.repairPod(m.Name, "etcd")+"; if the host is lost: "+k.kubeinit("reset")+" --dead "+m.Name)
 		case m.Size > m.Quota/100*quotaNotice:
 			k.add("etcd-size", warning, m.Name, fmt.Sprintf("the etcd database of %s has %d bytes, of which %d are in use, and a quota of %d", m.Name, m.Size, m.InUse, m.Quota),
-				k.kubeinit("etcd defrag")+comment+"if most of the database is in use, raise etcd.quota in the inventory")
+				k.kubeinit("etcd defrag")+shellComment+"if most of the database is in use, raise etcd.quota in the inventory")
 		}
 	}
 	slices.Sort(alarms)
@@ -201,22 +210,25 @@ func (k *checker) etcd() {
 		if strings.Contains(alarm, etcd.NoSpace) {
 			fix = k.kubeinit("etcd defrag")
 		}
-		for _, m := range k.state.Members { // etcd names a member by its decimal ID
-			id, _ := strconv.ParseUint(m.ID, 16, 64)
+		// The alarm names the member by its ID in decimal, and the finding shows the member's name instead.
+		for _, m := range k.state.Members {
+			id, _ := strconv.ParseUint(m.ID, 16, 64) // A malformed ID only leaves the number in the text.
 			alarm = strings.Replace(alarm, fmt.Sprint("memberID:", id, " "), m.Name+" has ", 1)
 		}
 		k.add("etcd-alarm", fault, "", "etcd refuses writes: "+strings.Join(strings.Fields(alarm), " "), fix)
 	}
 	for _, h := range k.Inventory.With(inventory.ControlPlane) {
 		joined := slices.ContainsFunc(k.state.Nodes, func(n Node) bool { return n.Name == h.Name && n.Joined })
-		if joined && !slices.ContainsFunc(k.state.Members, func(m etcd.Member) bool { return m.Name == h.Name }) {
+		isMember := slices.ContainsFunc(k.state.Members, func(m etcd.Member) bool { return m.Name == h.Name })
+		if joined && !isMember {
 			k.add("etcd-member", fault, h.Name, "the control plane "+h.Name+" is not an etcd member", k.kubeinit("reset")+" "+h.Name+" && "+k.kubeinit("apply"))
 		}
 	}
 }
 
-// addons checks the DaemonSets of kube-proxy and of the NetworkPolicy engine.
-func (k *checker) addons(ctx context.Context) {
+// checkAddons checks the DaemonSets of kube-proxy and of the NetworkPolicy engine. If kubeinit's pod network has no such
+// engine, checkAddons also checks whether the inventory or a NetworkPolicy of the cluster needs the engine.
+func (k *checker) checkAddons(ctx context.Context) {
 	for _, name := range []string{"kube-proxy", steps.PolicyEngine} {
 		if r, err := k.api.Rollout(ctx, name); err != nil {
 			k.add("not-checked", warning, "", fmt.Sprintf("the state of %s is unknown: %v", name, err), k.kubeinit("status"))
@@ -234,16 +246,16 @@ func (k *checker) addons(ctx context.Context) {
 		k.add("policy-unenforced", fault, "", "the inventory has networkPolicy: true, but "+steps.PolicyEngine+" is not installed", k.kubeinit("apply"))
 	case err != nil:
 		k.add("not-checked", warning, "", fmt.Sprintf("the NetworkPolicies are unknown: %v", err), k.kubeinit("status"))
-	case len(policies) > 0: // the administrator may run another engine
+	case len(policies) > 0: // This is only a warning, because the administrator may run another engine.
 		first := policies[0].Metadata
 		k.add("policy-unenforced", warning, "", fmt.Sprintf("kubeinit's pod network does not enforce the cluster's NetworkPolicies, such as %s/%s", first.Namespace, first.Name),
 			"set networkPolicy: true in "+k.File+", then "+k.kubeinit("apply"))
 	}
 }
 
-// provide returns the path of a program on a host. If apply has not installed the program, provide uploads a copy under a
-// name of its own, on which no concurrent apply can come to depend.
-func provide(ctx context.Context, h host.Host, p steps.Program) (string, error) {
+// ensureProgram returns the path of kubeinit on a host. If apply has not installed this build, ensureProgram uploads a
+// copy, which the caller must remove. The copy has a random name, so that a concurrent apply cannot come to depend on it.
+func ensureProgram(ctx context.Context, h host.Host, p steps.Program) (string, error) {
 	if p.Open == nil {
 		return "", errors.New("this workstation has no kubeinit for the node's CPU architecture")
 	}
@@ -259,31 +271,34 @@ func provide(ctx context.Context, h host.Host, p steps.Program) (string, error) 
 	return file, h.Upload(ctx, file, content, p.Size, 0o700)
 }
 
-// network runs the network tests of apply between the nodes that are ready.
-func (k *checker) network(ctx context.Context) {
+// checkNetwork runs the network tests of apply between the nodes that are ready.
+func (k *checker) checkNetwork(ctx context.Context) {
 	if k.Decisions == nil {
 		const text = "the pod network and DNS were not tested: no control plane has a readable " + kube.DecisionsFile
 		k.add("not-checked", warning, "", text, k.kubeinit("apply"))
 		return
 	}
-	programs := map[string]string{}
+	programs := map[string]string{} // the path of kubeinit on each node that takes part in the tests
 	for _, n := range k.state.Nodes {
 		switch {
-		case !n.Ready || !n.Listed || n.EndpointError != "":
+		case !n.Ready || !n.Listed || n.EndpointError != "": // The node is left out; checkNode reports the faults among these cases.
 		case !k.Decisions.NodeRanges[n.Name].IsValid():
 			k.add("not-checked", warning, n.Name, "the pod network and DNS were not tested on "+n.Name+", which apply has not finished", k.kubeinit("apply"))
 		default:
 			h := k.Hosts[n.Name]
-			file, err := provide(ctx, h, k.Programs[n.Name])
+			file, err := ensureProgram(ctx, h, k.Programs[n.Name])
 			if err != nil {
 				k.add("not-checked", warning, n.Name, fmt.Sprintf("the pod network and DNS were not tested on %s: %v", n.Name, err), k.kubeinit("apply"))
 				continue
 			}
-			if programs[n.Name] = file; file != k.Programs[n.Name].Path() {
+			programs[n.Name] = file
+			isTemporaryCopy := file != k.Programs[n.Name].Path()
+			if isTemporaryCopy {
 				defer h.Remove(context.WithoutCancel(ctx), file) //nolint:errcheck // reset removes a copy that stays
 			}
 		}
 	}
+	// The tests get an inventory without the nodes that do not take part.
 	inv := *k.Inventory
 	inv.Hosts = slices.DeleteFunc(slices.Clone(inv.Hosts), func(h inventory.Host) bool { return h.IsNode() && programs[h.Name] == "" })
 	pods, services := verify.Once(ctx, verify.Config{
@@ -301,7 +316,7 @@ func (k *checker) addErrors(id string, err error) {
 			k.addErrors(id, one)
 		}
 	} else if hinted, ok := errors.AsType[*cli.Error](err); ok {
-		k.add(id, fault, "", err.Error(), k.kubeinit("apply")+comment+"if that fails: "+hinted.Hint)
+		k.add(id, fault, "", err.Error(), k.kubeinit("apply")+shellComment+"if that fails: "+hinted.Hint)
 	} else if err != nil {
 		k.add(id, fault, "", err.Error(), k.kubeinit("apply"))
 	}

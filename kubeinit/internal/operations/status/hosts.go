@@ -19,9 +19,17 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight"
 )
 
-// hostScript prints a line for each unit that must run and does not, for each timer whose last run failed, and for missing
-// parts of the pod network. It also prints the age in seconds and the path of the last scheduled backup, whether the host has
-// joined, and the rules that close its ports. The arguments are further units.
+// hostScript inspects the systemd units and the pod network of a host. Its arguments are further units that must run.
+// $family is the path of the forwarding switch below /proc/sys/net. The first word of each output line gives its meaning:
+//
+//	missing PATH      a unit of kubeinit starts a program that does not exist
+//	stopped UNIT      a unit that must run does not run
+//	disabled UNIT     a unit that must run does not start at boot
+//	failed UNIT       the last run of a timer's service has failed
+//	network TEXT      a part of the pod network is missing
+//	joined            the host has joined the cluster
+//	filter LINE       a line of the nftables chain that closes the host's ports
+//	backup AGE PATH   the last scheduled backup is intact, and AGE seconds old
 const hostScript = `[ ! -e ` + kube.KubeletConf + ` ] || set -- "$@" containerd.service kubelet.service
 for f in /etc/systemd/system/kubeinit-*.timer /etc/systemd/system/kubeinit-*.service; do
 	if grep -qs '^WantedBy=' "$f" && ! grep -q '^Type=oneshot' "$f"; then set -- "$@" "${f##*/}"; fi
@@ -37,109 +45,127 @@ for u in ` + certs.Unit + `.service ` + backup.Unit + `.service; do ! systemctl 
 PATH=$PATH:/usr/sbin nft list chain inet ` + podnet.Table + ` ` + podnet.FilterChain + ` 2>/dev/null | sed 's/^/filter /'
 if ` + backup.LastIsIntact + `; then echo "backup $(($(date +%s) - $(stat -c %Y ` + backup.LastFile + `))) $file"; fi`
 
-// hosts checks the services of nodes and load balancers. The API shows a stopped kubelet only after a minute, and a stopped
-// timer only when a certificate has expired.
-func (k *checker) hosts(ctx context.Context) {
+// checkHosts runs hostScript on all nodes and load balancers in parallel, and adds the findings. The API alone is not
+// enough: it shows a stopped kubelet only after a minute, and a stopped timer only when a certificate has expired.
+func (k *checker) checkHosts(ctx context.Context) {
 	outputs, errs := make([]host.Output, len(k.Inventory.Hosts)), make([]error, len(k.Inventory.Hosts))
 	var wg sync.WaitGroup
-	for i, of := range k.Inventory.Hosts {
+	for i, listed := range k.Inventory.Hosts {
 		c := host.Command{Args: []string{"sh", "-c", hostScript, "kubeinit-status"}, Env: []string{"family=ipv4/ip_forward"}}
-		if of.NodeIP.Is6() {
+		if listed.NodeIP.Is6() {
 			c.Env = []string{"family=ipv6/conf/all/forwarding"}
 		}
-		if of.Is(inventory.LoadBalancer) && k.Inventory.Cluster.Endpoint == inventory.EndpointHAProxy {
+		if listed.Is(inventory.LoadBalancer) && k.Inventory.Cluster.Endpoint == inventory.EndpointHAProxy {
 			c.Args = append(c.Args, "haproxy.service")
 		}
-		if h := k.Hosts[of.Name]; h != nil && of.InCluster() {
+		if h := k.Hosts[listed.Name]; h != nil && listed.InCluster() {
 			wg.Go(func() { outputs[i], errs[i] = h.Run(ctx, c) })
 		}
 	}
 	wg.Wait()
 	answers := map[string]string{}
-	for i, of := range k.Inventory.Hosts {
+	for i, h := range k.Inventory.Hosts {
 		switch {
 		case errs[i] != nil:
-			k.add("not-checked", warning, of.Name, fmt.Sprintf("the services of %s are unknown: %v", of.Name, errs[i]), k.kubeinit("status"))
-		case k.Hosts[of.Name] != nil:
-			k.host(&of, outputs[i].Stdout)
-			answers[of.Name] = outputs[i].Stdout
-		case !of.IsNode():
-			k.add("host-unreachable", fault, of.Name, of.Name+" is unreachable over SSH", "switch "+of.Name+" on, or correct its address in "+k.File)
+			k.add("not-checked", warning, h.Name, fmt.Sprintf("the services of %s are unknown: %v", h.Name, errs[i]), k.kubeinit("status"))
+		case k.Hosts[h.Name] != nil:
+			k.checkHostOutput(&h, outputs[i].Stdout)
+			answers[h.Name] = outputs[i].Stdout
+		case !h.IsNode(): // checkNode reports an unreachable node.
+			k.add("host-unreachable", fault, h.Name, h.Name+" is unreachable over SSH",
+				"switch "+h.Name+" on, or correct its address in "+k.File)
 		}
 	}
-	k.exposure(answers)
+	k.checkExposure(answers)
 }
 
-// host judges the output of hostScript.
-func (k *checker) host(of *inventory.Host, output string) {
-	on, age := "on "+of.Name+": ", time.Duration(-1)
-	b, seen := k.Inventory.Cluster.Backup, map[string]bool{}
+// checkHostOutput turns the output of hostScript on one host into findings.
+func (k *checker) checkHostOutput(h *inventory.Host, output string) {
+	onHost := "on " + h.Name + ": "
+	schedule := k.Inventory.Cluster.Backup // nil without scheduled backups
+	backupAge := time.Duration(-1)         // stays negative unless the scheduled directory has an intact backup
+	seen := map[string]bool{}
 	for line := range strings.Lines(output) {
-		if seen[line] { // several units run one program
+		if seen[line] { // If several units start the same missing program, its line is repeated.
 			continue
 		}
 		seen[line] = true
 		switch kind, what, _ := strings.Cut(strings.TrimSpace(line), " "); kind {
 		case "missing":
-			k.add("unit-down", fault, of.Name, fmt.Sprintf("%s lacks %s, which its units start", of.Name, what), k.kubeinit("apply"))
+			k.add("unit-down", fault, h.Name, fmt.Sprintf("%s lacks %s, which its units start", h.Name, what), k.kubeinit("apply"))
 		case "stopped", "disabled":
-			k.add("unit-down", fault, of.Name, fmt.Sprintf("%s on %s is %s", what, of.Name, kind), on+"systemctl enable --now "+host.Quote(what))
+			k.add("unit-down", fault, h.Name, fmt.Sprintf("%s on %s is %s", what, h.Name, kind),
+				onHost+"systemctl enable --now "+host.Quote(what))
 		case "failed":
-			k.add("unit-down", warning, of.Name, fmt.Sprintf("the last run of %s on %s failed", what, of.Name), on+startUnit(what))
+			k.add("unit-down", warning, h.Name, fmt.Sprintf("the last run of %s on %s failed", what, h.Name), onHost+startUnit(what))
 		case "network":
-			k.add("pod-network", fault, of.Name, fmt.Sprintf("node %s: %s", of.Name, what), k.kubeinit("apply"))
+			k.add("pod-network", fault, h.Name, fmt.Sprintf("node %s: %s", h.Name, what), k.kubeinit("apply"))
 		case "backup":
 			number, file, _ := strings.Cut(what, " ")
-			if seconds, err := strconv.Atoi(number); err == nil && b != nil && path.Dir(file) == b.Directory {
-				age = time.Duration(max(0, seconds)) * time.Second
+			if seconds, err := strconv.Atoi(number); err == nil && schedule != nil && path.Dir(file) == schedule.Directory {
+				backupAge = time.Duration(max(0, seconds)) * time.Second
 			}
 		}
 	}
 	switch {
-	case b == nil || !of.IsControlPlane():
-	case age < 0:
-		k.add("backup-overdue", fault, of.Name, "the last backup of "+of.Name+" in "+b.Directory+" is missing or truncated", k.kubeinit("apply"))
-	case age > b.Every+backupNotice:
-		k.add("backup-overdue", fault, of.Name, fmt.Sprintf("the last backup of %s is %.0f hours old", of.Name, age.Hours()), on+startUnit(backup.Unit))
+	case schedule == nil || !h.IsControlPlane(): // The host makes no scheduled backups.
+	case backupAge < 0:
+		k.add("backup-overdue", fault, h.Name, "the last backup of "+h.Name+" in "+schedule.Directory+" is missing or truncated",
+			k.kubeinit("apply"))
+	case backupAge > schedule.Every+backupNotice:
+		k.add("backup-overdue", fault, h.Name, fmt.Sprintf("the last backup of %s is %.0f hours old", h.Name, backupAge.Hours()),
+			onHost+startUnit(backup.Unit))
 	}
 }
 
-// lasting are the findings of kubeinit check that concern a running cluster too, with their severity in a status.
-var lasting = map[string]preflight.Severity{
+// preflightSeverity selects the findings of kubeinit check that also concern a running cluster, and gives the severity that
+// each has in kubeinit status.
+var preflightSeverity = map[string]preflight.Severity{
 	"address-not-announced": fault, "containerd-config": fault, "firewall-forward-drop": fault, "mesh-down": fault,
 	"mesh-no-route": fault, "module-missing": fault, "next-hop": fault, "package-missing": fault, "standby-without-vrrp": fault, "swap-at-boot": warning,
 	"swap-on": fault, preflight.TwoSites: warning,
 }
 
-// preflight runs the checks of kubeinit check that send no probes. They find faults that the network tests cannot see: in the
-// forwarding path of a node, on a standby gateway, and in what the next start of a pod or a host needs.
-func (k *checker) preflight(ctx context.Context) {
+// checkPreflight runs the checks of kubeinit check that send no probes. They find faults that the network tests cannot see:
+// in the forwarding path of a node, on a standby gateway, and in what the next start of a pod or a host needs.
+func (k *checker) checkPreflight(ctx context.Context) {
 	r, err := preflight.Run(ctx, k.Inventory, k.Hosts, preflight.Options{})
 	if err != nil {
 		k.add("not-checked", warning, "", fmt.Sprintf("the hosts were not inspected: %v", err), k.kubeinit("check"))
 		return
 	}
 	for _, f := range preflight.Findings(&r, k.Inventory) {
-		if f.Severity = lasting[f.ID]; f.Severity != "" {
+		f.Severity = preflightSeverity[f.ID]
+		if f.Severity != "" {
 			k.findings = append(k.findings, f)
 		}
 	}
+	k.checkGatewayRoutes(&r)
+}
+
+// checkGatewayRoutes adds a finding for each gateway whose running meshd lacks the route set for the pods of its site.
+func (k *checker) checkGatewayRoutes(r *preflight.Report) {
 	if k.Decisions == nil || k.Inventory.Cluster.CNI.Mode != inventory.CNIRoutes {
 		return
 	}
 	for _, s := range k.Inventory.Sites {
+		if s.Mesh != inventory.MeshMeshd || !k.Decisions.PodBlocks[s.Name].IsValid() {
+			continue
+		}
 		for _, name := range s.Gateways {
-			if h := r.Host(name); s.Mesh == inventory.MeshMeshd && k.Decisions.PodBlocks[s.Name].IsValid() && h != nil && h.Facts != nil && h.Facts.Mesh != nil &&
-				!slices.Contains(h.Facts.RouteSets, podnet.RouteSetName(k.Inventory.Cluster.Name)) {
+			h := r.Host(name)
+			runsMeshd := h != nil && h.Facts != nil && h.Facts.Mesh != nil
+			if runsMeshd && !slices.Contains(h.Facts.RouteSets, podnet.RouteSetName(k.Inventory.Cluster.Name)) {
 				k.add("pod-network", fault, name, "the gateway "+name+" has no routes to the pods of its site", k.kubeinit("apply"))
 			}
 		}
 	}
 }
 
-// backupNotice allows for two failed attempts of the hourly timer.
+// backupNotice is how late a backup may be without a finding. It allows for two failed attempts of the hourly timer.
 const backupNotice = 3 * time.Hour
 
+// startUnit returns the fix that starts a systemd unit.
 func startUnit(name string) string {
-	return "systemctl start " + host.Quote(name) + comment + "if that fails: journalctl -u " + name
+	return "systemctl start " + host.Quote(name) + shellComment + "if that fails: journalctl -u " + name
 }

@@ -46,29 +46,28 @@ type Cluster struct {
 	Findings []preflight.Finding `json:"faults"`
 }
 
-// Node is a host that is a node, or should be, or is one without being in
-// the inventory.
+// Node is the state of a node of the inventory, which may not have joined yet, or of a node that only the cluster knows.
 type Node struct {
 	Name    string `json:"name"`
 	Listed  bool   `json:"listed"`         // in the inventory
 	Lent    bool   `json:"lent,omitempty"` // installed by its owner, with an invitation
-	Joined  bool   `json:"joined"`
+	Joined  bool   `json:"joined"`         // the API has a Node object of this name
 	Ready   bool   `json:"ready"`
 	Address string `json:"address,omitempty"` // InternalIP
 	Kubelet string `json:"kubelet,omitempty"` // version
-	// Endpoint is the API's response time from this node, in nanoseconds; 0 if it failed with
-	// EndpointError.
+	// Endpoint is the API's response time from this node, in nanoseconds. If the request has failed, Endpoint is 0 and
+	// EndpointError is set.
 	Endpoint      time.Duration `json:"endpointNanos,omitempty"`
 	EndpointError string        `json:"endpointError,omitempty"`
 	// Certificate is the earliest expiry of the host's certificates; zero if unknown.
 	Certificate time.Time `json:"certificate,omitzero"`
 
-	expiries  certs.Expiries
-	unread    error    // why expiries are incomplete
-	down      []string // the control-plane components that are not healthy
-	etcdDown  bool     // nothing listens on etcd's client port
-	blank     bool     // the kubelet has no kubeconfig
-	pressures []string // conditions such as DiskPressure
+	expiries     certs.Expiries
+	expiriesErr  error    // why expiries is incomplete
+	down         []string // the control-plane components that are not healthy
+	etcdDown     bool     // nothing listens on etcd's client port
+	noKubeconfig bool     // the kubelet has no kubeconfig
+	pressures    []string // conditions such as DiskPressure
 }
 
 // Config names the cluster to read.
@@ -81,9 +80,10 @@ type Config struct {
 	Programs map[string]steps.Program
 }
 
-// Read queries the hosts and the API. A node that lacks this kubeinit gets a copy for the time of the network tests.
+// Read queries the hosts and the API, and returns the state of the cluster with its findings. A failure of the API is not
+// an error, but sets Cluster.Problem. A node that lacks this build of kubeinit gets a temporary copy for the network tests.
 func Read(ctx context.Context, c Config) (s Cluster, err error) {
-	a := kube.NewClient(c.Inventory, c.Hosts, "")
+	api := kube.NewClient(c.Inventory, c.Hosts, "")
 	s = Cluster{Version: Version, Nodes: []Node{}, Members: []etcd.Member{}}
 	for _, h := range c.Inventory.Nodes() {
 		s.Nodes = append(s.Nodes, Node{Name: h.Name, Listed: true})
@@ -93,9 +93,9 @@ func Read(ctx context.Context, c Config) (s Cluster, err error) {
 		wg.Go(func() { s.Nodes[i].inspect(ctx, h, c.Hosts[h.Name]) })
 	}
 	wg.Wait()
-	plane, err := a.Plane(ctx)
+	plane, err := api.Plane(ctx)
 	if err == nil {
-		s.Members, err = etcd.ReadMembers(ctx, a, plane)
+		s.Members, err = etcd.ReadMembers(ctx, api, plane)
 		err = errors.Join(err, s.readNodes(ctx, plane))
 	}
 	if err != nil {
@@ -106,12 +106,12 @@ func Read(ctx context.Context, c Config) (s Cluster, err error) {
 			return s, err
 		}
 	}
-	s.Findings = findings(ctx, c, a, &s)
+	s.Findings = findings(ctx, c, api, &s)
 	return s, nil
 }
 
-// UnlistedNodes are the nodes of the cluster that are not in the inventory,
-// ascending. There are none while there is no cluster.
+// UnlistedNodes returns the sorted names of the cluster's nodes that are not in the inventory. If there is no cluster yet,
+// it returns no names and no error.
 func UnlistedNodes(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host) ([]string, error) {
 	a := kube.NewClient(inv, hosts, "")
 	out, err := a.Kubectl(ctx, "get", "nodes", "-o", `jsonpath={range .items[*]}{.metadata.name}{"\n"}{end}`)
@@ -126,11 +126,12 @@ func UnlistedNodes(ctx context.Context, inv *inventory.Inventory, hosts map[stri
 	return names, nil
 }
 
-// healthURLs are where the components beside the API server report their health. kubeadm binds them to this address.
+// healthURLs are the health endpoints of the controller manager and the scheduler. kubeadm binds both to the loopback address.
 var healthURLs = map[string]string{"kube-controller-manager": "https://127.0.0.1:10257", "kube-scheduler": "https://127.0.0.1:10259"}
 
-// inspect asks the host itself.
-func (n *Node) inspect(ctx context.Context, of *inventory.Host, h host.Host) {
+// inspect fills in what only the host itself can tell: whether it reaches the API, when its certificates expire, and
+// which control-plane components are down. h is the connection to the host listed, and is nil if that host is unreachable.
+func (n *Node) inspect(ctx context.Context, listed *inventory.Host, h host.Host) {
 	if h == nil {
 		n.EndpointError = "the host is unreachable over SSH"
 		return
@@ -140,31 +141,39 @@ func (n *Node) inspect(ctx context.Context, of *inventory.Host, h host.Host) {
 	if err != nil {
 		n.EndpointError = err.Error()
 		_, err = h.Stat(ctx, ownership.KubeletConf)
-		n.blank = errors.Is(err, fs.ErrNotExist)
+		n.noKubeconfig = errors.Is(err, fs.ErrNotExist)
 	} else {
 		n.Endpoint = time.Since(began)
 	}
-	n.expiries, n.unread = certs.ReadExpiries(ctx, h)
+	n.expiries, n.expiriesErr = certs.ReadExpiries(ctx, h)
 	for _, c := range n.expiries.First {
 		if n.Certificate.IsZero() || c.NotAfter.Before(n.Certificate) {
 			n.Certificate = c.NotAfter
 		}
 	}
-	if _, err := h.Stat(ctx, kube.AdminConf); err != nil || !of.Is(inventory.ControlPlane) {
-		return
+	_, err = h.Stat(ctx, kube.AdminConf)
+	if err == nil && listed.Is(inventory.ControlPlane) {
+		n.inspectControlPlane(ctx, listed, h)
 	}
-	if kube.Ready(ctx, of, h) != nil {
+}
+
+// inspectControlPlane records which components of an installed control plane are not healthy.
+func (n *Node) inspectControlPlane(ctx context.Context, listed *inventory.Host, h host.Host) {
+	if kube.Ready(ctx, listed, h) != nil {
 		n.down = append(n.down, "kube-apiserver")
 		out, err := h.Run(ctx, host.Command{Args: []string{"sh", "-c", kube.ListensFunc + "listens 2379 || echo down", "kubeinit-etcd"}})
 		n.etcdDown = err == nil && out.Stdout != ""
 	}
-	for _, name := range slices.Sorted(maps.Keys(healthURLs)) { // their serving certificates are self-signed
+	// The serving certificates of these components are self-signed, so kubectl cannot verify them.
+	for _, name := range slices.Sorted(maps.Keys(healthURLs)) {
 		if _, err := h.Run(ctx, kube.Kubectl("--server", healthURLs[name], "--insecure-skip-tls-verify", "get", "--raw", "/healthz")); err != nil {
 			n.down = append(n.down, name)
 		}
 	}
 }
 
+// readNodes lists the Node objects through a control plane, and merges them into s.Nodes. It appends the nodes that the
+// inventory lacks.
 func (s *Cluster) readNodes(ctx context.Context, plane host.Host) error {
 	c := kube.Kubectl("get", "nodes", "-o", "json")
 	c.Limit = 16 << 20
@@ -184,7 +193,9 @@ func (s *Cluster) readNodes(ctx context.Context, plane host.Host) error {
 		}
 		n := &s.Nodes[at]
 		n.Lent = !n.Listed && item.Metadata.Labels[lent.Label] == "true"
-		n.Joined, n.Kubelet, n.Ready = true, item.Status.NodeInfo.KubeletVersion, item.Status.Conditions.Ready()
+		n.Joined = true
+		n.Kubelet = item.Status.NodeInfo.KubeletVersion
+		n.Ready = item.Status.Conditions.Ready()
 		for _, c := range item.Status.Conditions {
 			if strings.HasSuffix(c.Type, "Pressure") && c.Status == "True" {
 				n.pressures = append(n.pressures, c.Type)
