@@ -8,14 +8,21 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 )
 
-// madeDirs are directories that kubeadm, the kubelet, containerd and the plug-ins
-// make, the innermost first.
+// This file generates the shell script that rolls kubeadm back. Before kubeadm runs, observeScript records the state of
+// the host. cleanScript turns that record into a script, which member.recordCleanup stores in the journal.
+
+// madeDirs are the directories that kubeadm, the kubelet, containerd and the CNI plug-ins create. A directory precedes its
+// parent, so that rmdir can remove both.
 const madeDirs = "/etc/kubernetes /var/lib/kubelet /var/lib/etcd /var/lib/cni /etc/cni/net.d /etc/cni /opt/cni" +
 	" /run/containerd/runc/k8s.io /run/containerd/runc /run/containerd/s /run/netns /run/nri /run/kubernetes /run/systemd/transient /run/systemd/system.control"
 
-// observeScript prints what cleanScript must not remove or has to restore: nftables tables,
-// network links, directories, and kernel parameters that kubelet and kube-proxy set; and the
-// data that it would delete. A line is a kind and a value.
+// observeScript prints the state that a rollback must keep or restore. Each line has a kind and a value:
+//
+//	nft, link, dir   an nftables table, a network link, or a directory or lock file that exists
+//	sys              a kernel parameter that the kubelet or kube-proxy sets, with its current value
+//	data             a file that the rollback would delete
+//	active           the kubelet is running
+//	online           network-online.target is active
 const observeScript = `
 nft list tables 2>/dev/null | sed 's/^/nft /'
 ls /sys/class/net | sed 's/^/link /'
@@ -42,8 +49,9 @@ const cleanTable = `clean_table() {
 }
 `
 
-// cleanNetwork removes the links and tables of the pod network, of kubelet and kube-proxy that
-// were not there before. Those of other programs stay, even if they were created later.
+// cleanNetwork returns the commands that remove the links and tables of the pod network, the kubelet and kube-proxy.
+// links and tables existed before kubeadm ran: they stay, and such a table only loses the chains of Kubernetes. The links
+// and tables of other programs stay too, even if they were created later.
 func cleanNetwork(links, tables []string) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "for l in $(cd /sys/class/net && ls cni0/brif pmpods0/brif 2>/dev/null | grep ^veth) cni0 pmpods0 kube-bridge kube-ipvs0 nodelocaldns flannel.1; do\n"+
@@ -59,11 +67,11 @@ esac; done
 	return b.String()
 }
 
-// cleanScript rolls back kubeadm's changes. seen is the output of observeScript from before
-// them. The script is idempotent and tolerates a partial run of kubeadm. It must not run while
-// volumes are mounted: see releaseVolumes and journal.CheckUnmounted.
+// cleanScript returns the script that rolls back kubeadm's changes. seen is the output of observeScript from before those
+// changes. The script is idempotent and tolerates a partial run of kubeadm. It must not run while volumes are mounted:
+// see releaseVolumes and journal.CheckUnmounted.
 func cleanScript(seen string, controlPlane bool) string {
-	kept := map[string][]string{}
+	kept := map[string][]string{} // the values in seen, by kind
 	for line := range strings.Lines(seen) {
 		kind, value, ok := strings.Cut(strings.TrimSpace(line), " ")
 		if ok {
@@ -75,19 +83,20 @@ func cleanScript(seen string, controlPlane bool) string {
 	` + strings.Join(resetCommand(controlPlane), " ") + ` --cleanup-tmp-dir >/dev/null 2>&1
 fi
 `)
-	if len(kept["active"]) == 0 {
+	kubeletWasActive := len(kept["active"]) > 0
+	if !kubeletWasActive {
 		b.WriteString("systemctl stop kubelet 2>/dev/null; systemctl reset-failed kubelet 2>/dev/null\n")
 	}
-	if len(kept["online"]) == 0 { // the kubelet's unit wants it, and starts it along
+	targetWasActive := len(kept["online"]) > 0
+	if !targetWasActive { // The kubelet's unit wants network-online.target, and so has started it.
 		b.WriteString("systemctl stop network-online.target 2>/dev/null\n")
 	}
 	b.WriteString(`for m in $(awk '$2 ~ "^/run/netns/cni-|^/var/run/netns/cni-" {print $2}' /proc/mounts | sort -r); do umount "$m" 2>/dev/null || umount -l "$m"; done
 for n in /run/netns/cni-*; do [ -e "$n" ] && ip netns delete "${n##*/}" 2>/dev/null; done
 `)
 	b.WriteString(cleanNetwork(kept["link"], kept["nft"]))
-	// The kubelet's slices are transient units: they go when they stop. What it
-	// made in hierarchies of cgroup v1 that systemd does not use stays, and so do
-	// the properties that it sets after a boot.
+	// The kubelet's slices are transient units, which disappear when they stop. Two things would stay, and are removed here:
+	// the properties that the kubelet sets after a boot, and its cgroups in the v1 hierarchies that systemd does not use.
 	b.WriteString(`systemctl stop kubepods.slice 2>/dev/null
 ls -d /run/systemd/system.control/kubepods*.d >/dev/null 2>&1 && rm -rf /run/systemd/system.control/kubepods*.d && systemctl daemon-reload
 for g in /sys/fs/cgroup/kubepods.slice /sys/fs/cgroup/*/kubepods.slice; do [ ! -d "$g" ] || find "$g" -depth -type d -exec rmdir {} + 2>/dev/null; done
@@ -110,6 +119,7 @@ for g in /sys/fs/cgroup/kubepods.slice /sys/fs/cgroup/*/kubepods.slice; do [ ! -
 			fmt.Fprintf(&b, "[ \"$(cat /proc/sys/%s)\" = %s ] || echo %s > /proc/sys/%s\n", file, host.Quote(value), host.Quote(value), file)
 		}
 	}
+	// The last command gives the exit status: the rollback has failed if the kubelet still has its kubeconfig.
 	b.WriteString("[ ! -e /etc/kubernetes/kubelet.conf ]\n")
 	return b.String()
 }

@@ -17,9 +17,8 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
 )
 
-// ZoneLocalDNS sends DNS queries to a CoreDNS replica in the client's zone, if there is one.
-// PreferSameZone and PreferClose mean the same; the first is always available from 1.35 on,
-// and behind a feature gate before.
+// ZoneLocalDNS returns the action that sends DNS queries to a CoreDNS replica in the client's zone, if the zone has a
+// replica. PreferSameZone and PreferClose mean the same. Before Kubernetes 1.35, PreferSameZone needs a feature gate.
 func (b *Builder) ZoneLocalDNS() phase.Action {
 	near := "PreferSameZone"
 	if b.cluster.Version.Minor < 35 {
@@ -32,16 +31,16 @@ func (b *Builder) ZoneLocalDNS() phase.Action {
 	})}
 }
 
-// CoreDNS asks for as many replicas as there are sites, at least two, spread over the zones. The
-// constraint is a preference, so that the replica of a site that is down runs elsewhere. No replica runs on a
-// lent node, whose owner could then answer the queries of other nodes.
+// CoreDNS returns the action that runs a CoreDNS replica for each site, but at least two, and spreads them over the zones.
+// The spread is only a preference, so that the replica of a site that is down runs elsewhere. No replica runs on a lent
+// node, whose owner could then answer the queries of other nodes.
 func (b *Builder) CoreDNS() phase.Action {
 	sites := map[string]bool{}
 	for _, h := range b.in.Inventory.Nodes() {
 		sites[h.Site] = true
 	}
-	// The pods that a rollout replaces must not count, neither here nor in kubeadm's anti-affinity:
-	// they are on the first control plane, and would keep new ones out of its site.
+	// sameRevision keeps the pods that a rollout replaces from counting, in the spread and in kubeadm's anti-affinity. Those
+	// pods are on the first control plane, and would keep the new pods out of its site.
 	selector := map[string]any{"matchLabels": map[string]any{"k8s-app": "kube-dns"}}
 	sameRevision := []string{"pod-template-hash"}
 	notLent := map[string]any{"requiredDuringSchedulingIgnoredDuringExecution": map[string]any{"nodeSelectorTerms": []any{
@@ -70,15 +69,15 @@ func (b *Builder) CoreDNS() phase.Action {
 type whenZonesReady struct {
 	phase.Action
 	api *kube.Client
-	// changes is set once the action was seen to have changes.
-	changes *atomic.Bool
+	// dnsReplaced points to Builder.dnsReplaced. Observe sets the flag if the action has changes.
+	dnsReplaced *atomic.Bool
 }
 
 // Observe returns the changes of the action. If there are any, Observe tells dnsSpread that this run replaces the replicas.
 func (w *whenZonesReady) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
 	changes, err := w.Action.Observe(ctx, h)
 	if len(changes) > 0 {
-		w.changes.Store(true)
+		w.dnsReplaced.Store(true)
 	}
 	return changes, err
 }
@@ -112,15 +111,15 @@ func (w *whenZonesReady) Apply(ctx context.Context, h host.Host, log func(string
 	return w.Action.Apply(ctx, h, log)
 }
 
-// hasReadyNode reports whether a zone has a node that is ready, and no longer has the taint not-ready.
+// hasReadyNode reports whether a zone has a node that is ready and does not have the taint not-ready.
 func hasReadyNode(nodes []kubeobj.Node, zone string) bool {
 	return slices.ContainsFunc(nodes, func(n kubeobj.Node) bool {
 		return n.Metadata.Labels[kubeadm.ZoneLabel] == zone && n.Status.Conditions.Ready() && !justReady(n)
 	})
 }
 
-// dnsSpread moves CoreDNS replicas to zones that have none. The scheduler never moves a pod, so
-// without it a site that joins later, was down or was drained would stay without one.
+// dnsSpread is the action that moves CoreDNS replicas to zones that have none. The scheduler never moves a pod, so a site
+// that joins later, was down or was drained would otherwise stay without a replica.
 type dnsSpread struct {
 	api  *kube.Client
 	warn func(string) // may be nil
@@ -136,7 +135,7 @@ func (*dnsSpread) String() string { return "placement of CoreDNS" }
 // dnsPlacement is where the replicas run.
 type dnsPlacement struct {
 	missing []string // zones that could run a replica and have none
-	surplus []string // pods whose zone has another one
+	surplus []string // ready pods whose zone already has a ready replica
 	settled bool     // all pods are ready
 }
 
@@ -155,9 +154,9 @@ func takesDNS(n kubeobj.Node) bool {
 	return true
 }
 
-// nodes lists the nodes when none has just become ready. A replica that is deleted earlier would be scheduled in its
-// old zone again. A taint that outlasts zoneWait causes a warning and ends all waiting.
-func (s *dnsSpread) nodes(ctx context.Context) ([]kubeobj.Node, error) {
+// settledNodes lists the nodes, after waiting until no ready node has the taint not-ready. A replica that is deleted earlier
+// would be scheduled in its old zone again. If the taint outlasts zoneWait, settledNodes warns, and later calls do not wait.
+func (s *dnsSpread) settledNodes(ctx context.Context) ([]kubeobj.Node, error) {
 	end := time.Now().Add(zoneWait)
 	for range kube.Attempts(ctx, time.Second) {
 		nodes, err := kube.List[kubeobj.Node](ctx, s.api, "nodes")
@@ -177,10 +176,11 @@ func (s *dnsSpread) nodes(ctx context.Context) ([]kubeobj.Node, error) {
 	return nil, context.Cause(ctx)
 }
 
-// read lists the pods last, because a replica can fail during the wait for the nodes.
+// read returns the current placement of the replicas. It lists the pods last, because a replica can fail during the wait
+// for the nodes.
 func (s *dnsSpread) read(ctx context.Context) (dnsPlacement, error) {
 	p := dnsPlacement{settled: true}
-	nodes, err := s.nodes(ctx)
+	nodes, err := s.settledNodes(ctx)
 	if err != nil {
 		return p, err
 	}
@@ -232,10 +232,10 @@ func (s *dnsSpread) Observe(ctx context.Context, _ host.Host) ([]phase.Change, e
 	return []phase.Change{{What: s.String(), To: "a replica in " + strings.Join(p.missing, ", ")}}, nil
 }
 
-// Apply deletes surplus replicas, one at a time, and has the scheduler place their successors. A
-// zone that the scheduler does not choose, as for lack of memory, is only a warning.
+// Apply deletes surplus replicas, one at a time, and lets the scheduler place their successors. If the scheduler does not
+// choose a zone without a replica, for example for lack of memory, Apply only warns.
 func (s *dnsSpread) Apply(ctx context.Context, _ host.Host, log func(string)) error {
-	const spareTries = 2
+	const spareTries = 2 // deletions beyond one for each zone without a replica
 	p, err := s.read(ctx)
 	for left := len(p.missing) + spareTries; err == nil && len(p.missing) > 0 && len(p.surplus) > 0; left-- {
 		if left == 0 {
@@ -248,7 +248,7 @@ func (s *dnsSpread) Apply(ctx context.Context, _ host.Host, log func(string)) er
 		if _, err := s.api.Kubectl(ctx, "-n", "kube-system", "delete", "pod", p.surplus[0], "--ignore-not-found", "--wait=false"); err != nil {
 			return err
 		}
-		if err := sleep.For(ctx, time.Second); err != nil { // for its successor to be created
+		if err := sleep.For(ctx, time.Second); err != nil { // The ReplicaSet needs a moment to create the successor.
 			return err
 		}
 		err = kube.Poll(ctx, kube.ReadyTimeout, func() (err error) {

@@ -20,7 +20,7 @@ type credentials struct {
 	cluster kubeadm.Cluster
 	node    kubeadm.Node // the first control plane
 	random  io.Reader
-	// invited, unless nil, returns what a lent node joins with; nothing else is used then.
+	// invited is set only on a lent node. It returns the credentials of the invitation, which replace the token and the key.
 	invited func(context.Context) (kubeadm.Discovery, error)
 
 	mu    sync.Mutex // guards all below
@@ -30,8 +30,8 @@ type credentials struct {
 	ready *kubeadm.Discovery // nil until hosts can join
 }
 
-// secrets generates the token and the key on first use. The caller holds mu.
-func (c *credentials) secrets() error {
+// generateSecrets generates the token and the key on first use. The caller holds mu.
+func (c *credentials) generateSecrets() error {
 	if c.token.Secret() != "" {
 		return nil
 	}
@@ -43,18 +43,18 @@ func (c *credentials) secrets() error {
 	return err
 }
 
-// config is the configuration with which a cluster is initialised.
+// config returns the configuration of kubeadm init for a node, with the token and the key of this run.
 func (c *credentials) config(n kubeadm.Node) ([]byte, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if err := c.secrets(); err != nil {
+	if err := c.generateSecrets(); err != nil {
 		return nil, err
 	}
 	return kubeadm.Init(c.cluster, n, c.token, c.key)
 }
 
-// discovery makes a token and the certificates known to the cluster, once in
-// this run, and returns what hosts need to join.
+// discovery returns what a host needs to join. Unless kubeadm init has done so in this run, the first call publishes the
+// token and uploads the certificates.
 func (c *credentials) discovery(ctx context.Context) (kubeadm.Discovery, error) {
 	if c.invited != nil {
 		return c.invited(ctx)
@@ -64,7 +64,7 @@ func (c *credentials) discovery(ctx context.Context) (kubeadm.Discovery, error) 
 	if c.ready != nil {
 		return *c.ready, nil
 	}
-	if err := c.secrets(); err != nil {
+	if err := c.generateSecrets(); err != nil {
 		return kubeadm.Discovery{}, err
 	}
 	h, err := c.api.Plane(ctx)
@@ -87,8 +87,8 @@ func (c *credentials) discovery(ctx context.Context) (kubeadm.Discovery, error) 
 	return *c.ready, nil
 }
 
-// initialised notes that the cluster was made with the secrets of this run.
-func (c *credentials) initialised() {
+// markInitialised records that kubeadm init has run with the token and the key of this run, so they need no publishing.
+func (c *credentials) markInitialised() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.known = true

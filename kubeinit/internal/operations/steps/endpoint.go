@@ -25,19 +25,21 @@ const (
 	hostsDropInText = generated + "[Service]\nExecStartPre=-/bin/sh " + hostsScript + "\n"
 )
 
-// proxy makes the endpoint's name resolve to an API server, before there is one.
+// proxy adds the steps of phase.Proxy for a host. They run before any API server exists: they put the name of the API
+// endpoint into /etc/hosts, and start the proxy behind that name. The proxy is kubeinit's own on each host, or HAProxy on
+// the load balancer.
 func (b *Builder) proxy(h *inventory.Host) {
 	balancer := h.Is(inventory.LoadBalancer)
 	if !h.IsNode() && !balancer {
 		return
 	}
-	at := loopback
+	proxyAddr := loopback
 	if b.in.Inventory.Cluster.Endpoint == inventory.EndpointHAProxy {
-		at = b.in.Inventory.With(inventory.LoadBalancer)[0].NodeIP
+		proxyAddr = b.in.Inventory.With(inventory.LoadBalancer)[0].NodeIP
 	}
 	hosts := action.Hosts{
 		Mark:    "kubeinit " + b.in.Decisions.Cluster,
-		Entries: []action.HostsEntry{{Addr: at, Names: []string{b.in.Decisions.Endpoint.Name}}},
+		Entries: []action.HostsEntry{{Addr: proxyAddr, Names: []string{b.in.Decisions.Endpoint.Name}}},
 	}
 	b.steps.Add(phase.Proxy, h.Name, "hosts", hosts)
 	if h.IsNode() {
@@ -52,8 +54,8 @@ func (b *Builder) proxy(h *inventory.Host) {
 	}
 }
 
-// ownProxy runs kubeinit's proxy on a host; on a load balancer also for clients
-// in its LAN.
+// ownProxy adds the steps that run kubeinit's API proxy on a host. On a load balancer, the proxy also listens on the node
+// address, for the clients in its LAN.
 func (b *Builder) ownProxy(h *inventory.Host, balancer bool) {
 	add := func(name string, a phase.Action) { b.steps.Add(phase.Proxy, h.Name, name, a) }
 	p := b.in.Program(h.Name)
@@ -74,7 +76,8 @@ func (b *Builder) ownProxy(h *inventory.Host, balancer bool) {
 		})
 	}
 	if h.IsNode() {
-		c.Endpoint, c.Identity = b.in.Decisions.Endpoint.String(), apiproxy.IdentityFile
+		c.Endpoint = b.in.Decisions.Endpoint.String()
+		c.Identity = apiproxy.IdentityFile
 	}
 	config := action.File{Path: apiproxy.ConfigFile, Content: c.JSON()}
 	if h.IsNode() {
@@ -85,22 +88,22 @@ func (b *Builder) ownProxy(h *inventory.Host, balancer bool) {
 	b.fail(err)
 	unit := action.File{Path: apiproxy.UnitFile, Content: []byte(text), Unit: apiproxy.UnitName}
 	add("apiproxy.service", unit)
-	// systemd makes this for units with a dynamic user.
+	// systemd creates this directory for units with a dynamic user. With a step of its own, the journal records the directory.
 	add("dynamic-uid", action.Directory{Path: "/run/systemd/dynamic-uid"})
-	// The proxy sees by itself that the upstreams changed.
+	// The proxy notices changed upstreams without a restart, so they are left out of the unit's Version.
 	c.Upstreams = nil
 	add("apiproxy", action.Unit{
 		Name: apiproxy.UnitName, Files: []action.File{unit}, Version: string(c.JSON()),
 		Enabled: action.Yes, Active: action.Yes,
 	})
 	if h.IsNode() { // other hosts have no client certificate for the API
-		b.learning(h, config)
+		b.learnTimer(h, config)
 	}
 }
 
-// learning has a node ask every minute which API servers there are beside those
-// of the inventory.
-func (b *Builder) learning(h *inventory.Host, config action.File) {
+// learnTimer adds the steps for the timer with which a node asks every minute for API servers that the inventory lacks.
+// config is the proxy's configuration file.
+func (b *Builder) learnTimer(h *inventory.Host, config action.File) {
 	add := func(name string, a phase.Action) { b.steps.Add(phase.Proxy, h.Name, name, a) }
 	service, timer, err := apiproxy.LearnUnits(b.in.Program(h.Name).Path())
 	b.fail(err)
@@ -108,7 +111,7 @@ func (b *Builder) learning(h *inventory.Host, config action.File) {
 		Name:   "file of learned API servers",
 		Unless: []string{"test", "-e", apiproxy.LearnedFile},
 		Do:     [][]string{{"install", "-m", "0644", "/dev/null", apiproxy.LearnedFile}},
-		// The unit file is gone by then, but the service may still be running.
+		// At the time of the rollback, the unit file is gone, but the service may still be running.
 		Rollback: [][]string{{"sh", "-c", "systemctl stop " + apiproxy.LearnService + " 2>/dev/null; rm -f " + apiproxy.LearnedFile + " " + apiproxy.LearnedFile + ".new"}},
 	})
 	files := []action.File{
@@ -134,7 +137,8 @@ func (b *Builder) haproxy(h *inventory.Host) {
 	file := action.File{Path: haproxy.File, Content: text, Validate: haproxy.Validate(), Unit: haproxyUnit}
 	b.steps.Add(phase.Proxy, h.Name, "program", action.Preinstalled(action.Program{Args: []string{"haproxy", "-v"}, Want: "HAProxy"}))
 	b.steps.Add(phase.Proxy, h.Name, "haproxy.cfg", file)
-	// What HAProxy leaves when it stops, and the target that it wants.
+	// HAProxy leaves files behind when it stops, and its unit starts network-online.target. This step records which of the
+	// two units were already active, so that its rollback cleans up only after the units that kubeinit has started.
 	const before = journal.Dir + "/haproxy-before"
 	b.steps.Add(phase.Proxy, h.Name, "traces", action.Command{
 		Name:   "what HAProxy leaves",

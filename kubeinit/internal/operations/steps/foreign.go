@@ -14,6 +14,8 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/journal"
 )
 
+// This file protects the files that kubeinit has not created from kubeadm reset and from the rollback script.
+
 // observeHost returns the output of observeScript. It fails if a rollback would delete a file for which foreign returns
 // true, which means that kubeinit has not created the file.
 func observeHost(ctx context.Context, h host.Host, foreign func(file string) bool) (string, error) {
@@ -28,7 +30,7 @@ func observeHost(ctx context.Context, h host.Host, foreign func(file string) boo
 	return out.Stdout, nil
 }
 
-// dataFiles selects among the files that a rollback would delete. seen is the output of observeScript.
+// dataFiles returns the files that a rollback would delete and for which selected is true. seen is the output of observeScript.
 func dataFiles(seen string, selected func(file string) bool) []string {
 	var files []string
 	for line := range strings.Lines(seen) {
@@ -39,7 +41,7 @@ func dataFiles(seen string, selected func(file string) bool) []string {
 	return files
 }
 
-// resetDeletes reports whether kubeadm reset deletes a file that observeScript lists.
+// resetDeletes reports whether kubeadm reset deletes a file that observeScript lists. On a worker, it leaves etcd's data alone.
 func (m *member) resetDeletes(file string) bool {
 	return m.node.ControlPlane || !strings.HasPrefix(file, kube.EtcdData)
 }
@@ -51,7 +53,8 @@ func (m *member) resetLosses(ctx context.Context, h host.Host, s ownership.State
 	if err != nil {
 		return nil, err
 	}
-	others, err := otherFiles(ctx, h)
+	others, err := otherFiles(ctx, h) // The last statement returns this error.
+	// A file is lost unless the journal has a copy, and the file has not changed since.
 	lost := map[string]bool{}
 	for _, file := range others {
 		lost[file] = true
@@ -65,7 +68,10 @@ func (m *member) resetLosses(ctx context.Context, h host.Host, s ownership.State
 			lost[b.Name] = !unchanged
 		}
 	}
-	others = slices.DeleteFunc(others, func(file string) bool { return !lost[file] || lost[path.Dir(file)] })
+	others = slices.DeleteFunc(others, func(file string) bool {
+		coveredByDirectory := lost[path.Dir(file)]
+		return !lost[file] || coveredByDirectory
+	})
 	slices.Sort(others)
 	return append(dataFiles(out.Stdout, m.resetDeletes), others...), err
 }

@@ -85,14 +85,16 @@ func (b *Builder) joined(h *inventory.Host) string {
 	return fmt.Sprintf("%s/%s/kubeadm", p, h.Name)
 }
 
-// member runs kubeadm init or kubeadm join on one host. The first host joins too if a cluster
-// exists, as when it was lost and has come back.
+// member is the action that runs kubeadm init or kubeadm join on one host. The first control plane joins too if a cluster
+// exists, as when that host was lost and has come back.
+//
+// Observe and Apply begin with inspect, which finds out how far an earlier run has come. reset.go has the rollback.
 type member struct {
 	api         *kube.Client
 	credentials *credentials // nil if the action is only undone
-	cluster     string       // its name
+	cluster     string       // the name of the cluster
 	node        kubeadm.Node
-	first       bool
+	first       bool           // the host is the first control plane
 	backup      *backup.Backup // what init restores; nil for a new cluster
 	failed      bool           // kubeadm failed in this run
 }
@@ -120,14 +122,14 @@ func (m *member) verb(ctx context.Context) (string, error) {
 // kubeadm by this name.
 func unitOf(verb string) string { return "kubeadm-" + verb }
 
-// progress is how far a host has come.
+// progress is how far the installation of a host has come.
 type progress int
 
 const (
-	empty       progress = iota // it has no files of a cluster, except for an unused CA
-	installing                  // kubeadm runs
+	empty       progress = iota // the host has no files of a cluster, except for an unused CA
+	installing                  // kubeadm is still running
 	interrupted                 // the journal says that kubeadm was interrupted, and the API agrees
-	joined
+	joined                      // kubeadm has finished
 )
 
 // inspect decides from the journal how far the host has come. The API is asked only whether an
@@ -152,6 +154,7 @@ func (m *member) inspect(ctx context.Context, h host.Host) (progress, ownership.
 	case s.Interrupted == "":
 		return joined, s, nil
 	case !s.Has(ownership.KubeletConf):
+		// kubeadm was interrupted early. The host counts as empty if a reset would delete nothing that matters.
 		files, err := m.resetLosses(ctx, h, s)
 		files = slices.Compact(slices.Sorted(slices.Values(append(files, s.Files...))))
 		hasOnlyUnusedCA := m.first && slices.Equal(files, unusedCA)
@@ -196,7 +199,7 @@ func (m *member) Observe(ctx context.Context, h host.Host) ([]phase.Change, erro
 			reset.Destroys += "; " + listByDirectory(files)
 		}
 		return []phase.Change{reset, install}, err
-	case joined:
+	case joined: // The code below looks for what a joined host may need repaired.
 	}
 	if s.Interrupted != "" {
 		// The executor now ends that transaction. A repair must not continue the transaction: if the repair failed,
@@ -228,8 +231,8 @@ func (m *member) resetDestroys() string {
 	return node
 }
 
-// checkJoined reports whether a host that has joined still has its Node. The error is a
-// difference that apply does not repair.
+// checkJoined reports whether a host that has joined still has its Node object. It fails if the host differs from the
+// inventory in a way that apply does not repair.
 func (m *member) checkJoined(ctx context.Context, s ownership.State) (bool, error) {
 	name := m.node.Name
 	rejoin := fmt.Sprintf("kubeinit reset -f FILE %s, then apply", name)
@@ -240,7 +243,7 @@ func (m *member) checkJoined(ctx context.Context, s ownership.State) (bool, erro
 	if m.node.ControlPlane && !s.Has(kube.AdminConf) && !s.Has(ownership.EtcdMember) {
 		return false, cli.Hint(fmt.Errorf("%s joined as a worker, but the inventory makes it a control plane", name), rejoin)
 	}
-	address, _, err := m.registered(ctx)
+	address, _, err := m.readNode(ctx)
 	switch {
 	case errors.Is(err, kube.ErrNoCluster) && m.node.ControlPlane:
 		return false, cli.Hint(fmt.Errorf("%s is a control plane, but %s is missing", name, kube.AdminConf),
@@ -256,28 +259,31 @@ func (m *member) checkJoined(ctx context.Context, s ownership.State) (bool, erro
 			"correct nodeIP in the inventory; or, unless this is the only control plane: "+rejoin)
 	case m.node.ControlPlane && len(m.api.Hosts()) > 1:
 		// Unlike a deleted Node, a removed etcd member cannot come back with its data.
-		if is, err := etcd.IsMember(ctx, m.api, name); err == nil && !is {
+		if isMember, err := etcd.IsMember(ctx, m.api, name); err == nil && !isMember {
 			return false, cli.Hint(fmt.Errorf("%s was removed from etcd, and still has its old data", name), rejoin)
 		}
 	}
 	return address != "", nil
 }
 
-// registered returns the node's InternalIP (two, separated by a space, with dual-stack), or ""
-// if it has no Node, and the Node's labels as JSON.
-func (m *member) registered(ctx context.Context) (address, labels string, err error) {
+// readNode returns the InternalIP and the labels, as JSON, of the host's Node object. With dual-stack, address has two
+// addresses, separated by a space. address is "" if there is no Node.
+func (m *member) readNode(ctx context.Context) (address, labels string, err error) {
 	const form = `{.status.addresses[?(@.type=="InternalIP")].address}{" "}{.metadata.labels}`
 	out, err := m.api.Kubectl(ctx, "get", "node", m.node.Name, "--ignore-not-found", "-o", "jsonpath="+form)
 	address, _, _ = strings.Cut(out, "{")
 	return strings.TrimSpace(address), out[len(address):], err
 }
 
-// finished reports whether an interrupted kubeadm reached its last phase: the Node of a worker,
-// the role label of a control plane, the add-ons of init.
+// finished reports whether an interrupted kubeadm reached its last phase. The evidence is the Node object for a worker,
+// the role label for a control plane that joins, and the add-ons for kubeadm init.
 func (m *member) finished(ctx context.Context) (bool, error) {
-	address, text, err := m.registered(ctx)
-	if err != nil || address == "" || !m.node.ControlPlane {
-		return err == nil && address != "", err
+	address, text, err := m.readNode(ctx)
+	if err != nil || address == "" {
+		return false, err
+	}
+	if !m.node.ControlPlane {
+		return true, nil
 	}
 	var labels map[string]string
 	if err := json.Unmarshal([]byte(text), &labels); err != nil {
@@ -286,14 +292,19 @@ func (m *member) finished(ctx context.Context) (bool, error) {
 	if _, marked := labels[kubeadm.ControlPlaneTaint]; !marked {
 		return false, nil
 	}
-	if verb, err := m.verb(ctx); err != nil || verb == "join" {
-		return err == nil, err
+	verb, err := m.verb(ctx)
+	if err != nil {
+		return false, err
+	}
+	if verb == "join" {
+		return true, nil
 	}
 	out, err := m.api.Kubectl(ctx, "-n", "kube-system", "get", "daemonset/kube-proxy", "deployment/coredns", "--ignore-not-found", "-o", "name")
 	return err == nil && len(strings.Fields(out)) == 2, err
 }
 
-// Apply runs kubeadm as a unit that outlives the connection, or repairs a host that has joined.
+// Apply runs kubeadm in a systemd unit that outlives the connection, after resetting an earlier attempt that did not
+// finish. If the host has already joined, Apply only repairs it.
 func (m *member) Apply(ctx context.Context, h host.Host, log func(string)) error {
 	intent, err := journal.From(ctx)
 	if err != nil {
@@ -303,7 +314,7 @@ func (m *member) Apply(ctx context.Context, h host.Host, log func(string)) error
 	if err != nil {
 		return err
 	}
-	if err := removeResetNetwork(ctx, h); err != nil { // a killed rollback leaves that file
+	if err := removeResetNetwork(ctx, h); err != nil { // A rollback that was killed leaves its CNI configuration behind.
 		return err
 	}
 	// A retry does not trust a kubeadm that has just failed, however far it came.
@@ -314,7 +325,7 @@ func (m *member) Apply(ctx context.Context, h host.Host, log func(string)) error
 		if err := intent.RestoreDeleted(ctx, log); err != nil { // an earlier run may have been killed after kubeadm reset
 			return err
 		}
-		if err := m.awaitName(ctx, log); err != nil {
+		if err := m.waitNameFree(ctx, log); err != nil {
 			return err
 		}
 	}
@@ -340,11 +351,10 @@ func (m *member) Apply(ctx context.Context, h host.Host, log func(string)) error
 	return err
 }
 
-// awaitName waits until no Ready Node has the name of an empty host, which kubeadm join would
-// refuse. The Node of a host that was just reset or reinstalled stays Ready for 50 s
-// (kube-controller-manager's --node-monitor-grace-period). One that stays Ready is another
-// machine's, and must not be deleted by a rollback.
-func (m *member) awaitName(ctx context.Context, log func(string)) error {
+// waitNameFree waits until no Ready Node has the name of this host, because kubeadm join would refuse that name.
+// The Node of a host that was just reset or reinstalled stays Ready for 50 s (kube-controller-manager's
+// --node-monitor-grace-period). A Node that stays Ready longer belongs to another machine, and a rollback must not delete it.
+func (m *member) waitNameFree(ctx context.Context, log func(string)) error {
 	began := time.Now()
 	for try := range kube.Attempts(ctx, 3*memberPause) {
 		ready, err := nodeReady(ctx, m.api, m.node.Name)
@@ -368,8 +378,8 @@ func nodeReady(ctx context.Context, api *kube.Client, name string) (bool, error)
 	return status == "True", err
 }
 
-// repair records the owner of a host that an older release installed, and registers a deleted
-// Node again: a kubelet registers only when it starts. Pods keep running.
+// repair records the owner in the journal of a host that an older release installed. If the Node object was deleted, repair
+// restarts the kubelet, because a kubelet registers only when it starts. Pods keep running.
 func (m *member) repair(ctx context.Context, h host.Host, intent *journal.Intent, s ownership.State) error {
 	if s.Owner.CA == "" && len(s.CAs) > 0 {
 		if err := intent.Claim(ctx, journal.Owner{Cluster: m.cluster, CA: s.CAs[0]}); err != nil {
@@ -392,8 +402,8 @@ func (m *member) claim(ctx context.Context, intent *journal.Intent, ca []byte) e
 	return intent.Claim(ctx, journal.Owner{Cluster: m.cluster, CA: hashes[0]})
 }
 
-// init creates the cluster. The CA is made first, so that the journal names it before there is
-// any data. running says that the unit of an earlier run is still at work.
+// init creates the cluster. It creates the CA first, so that the journal names the CA before there is any data.
+// running says that the kubeadm unit of an earlier run is still active.
 func (m *member) init(ctx context.Context, h host.Host, intent *journal.Intent, running bool, log func(string)) error {
 	text, err := m.credentials.config(m.node)
 	if err != nil {
@@ -403,7 +413,7 @@ func (m *member) init(ctx context.Context, h host.Host, intent *journal.Intent, 
 	if m.backup != nil {
 		options = restoreOptions
 	}
-	if running { // with the secrets of that run
+	if running { // That unit has the secrets of the earlier run, so the credentials of this run do not count as published.
 		return m.run(ctx, h, "init", text, log, options...)
 	}
 	if err := kube.WithConfig(ctx, h, "ca", text, func(file string) error {
@@ -425,10 +435,11 @@ func (m *member) init(ctx context.Context, h host.Host, intent *journal.Intent, 
 	if err := m.run(ctx, h, "init", text, log, options...); err != nil {
 		return err
 	}
-	m.credentials.initialised()
+	m.credentials.markInitialised()
 	return nil
 }
 
+// initOptions make kubeadm init upload the certificates for the other control planes, and keep its secrets out of the log.
 var initOptions = []string{"--upload-certs", "--skip-token-print", "--skip-certificate-key-print"}
 
 // join adds the host to the cluster.
@@ -451,7 +462,7 @@ func (m *member) join(ctx context.Context, h host.Host, intent *journal.Intent, 
 	return kube.WithConfig(ctx, h, "discovery", config, func(string) error { return m.run(ctx, h, "join", text, log) })
 }
 
-// run runs a command of kubeadm with its configuration.
+// run runs "kubeadm VERB" in its systemd unit, with text as the configuration file.
 func (m *member) run(ctx context.Context, h host.Host, verb string, text []byte, log func(string), options ...string) error {
 	// The file name is part of the command, so that a running unit is recognised and followed.
 	return kube.WithConfig(ctx, h, verb, text, func(file string) error {
@@ -476,7 +487,7 @@ func (m *member) Verify(ctx context.Context, h host.Host) error {
 	defer cancel()
 	var lastErr error
 	for range kube.Attempts(ctx, memberPause) {
-		address, _, err := m.registered(ctx)
+		address, _, err := m.readNode(ctx)
 		switch {
 		case err == nil && address == m.node.Addresses():
 			return nil

@@ -87,7 +87,7 @@ func TestHostsJoinWithSecretsThatTheClusterKnows(t *testing.T) {
 			t.Fatal(err)
 		}
 		if initialised {
-			a.initialised()
+			a.markInitialised()
 		}
 		for range 2 {
 			d, err := a.discovery(t.Context())

@@ -27,7 +27,7 @@ type Owner struct {
 	Capacity lent.Resources
 	// Invitation is nil once the server has joined.
 	Invitation *lent.Invitation
-	// Meshd is for a node that is its own gateway.
+	// Meshd is the meshd binary, for a node that is a member of the mesh itself.
 	Meshd action.Content
 }
 
@@ -80,7 +80,7 @@ type servingPair struct{}
 // String is the title of the step.
 func (servingPair) String() string { return "serving certificate of the kubelet" }
 
-// Observe reports a change until the invitation's credentials are gone.
+// Observe reports a change until the invitation is redeemed and Apply has deleted its credentials from the host.
 func (s servingPair) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
 	redeemed, err := lent.Redeemed(ctx, h)
 	if err != nil {
@@ -111,8 +111,8 @@ func (s servingPair) Verify(ctx context.Context, h host.Host) error { return act
 // Undo does nothing: the files are removed with the node.
 func (servingPair) Undo(context.Context, host.Host) error { return nil }
 
-// Reservation returns the operator's steps after d.Lent has changed in a site: they store the decisions,
-// and set the routes of that site's gateways.
+// Reservation returns the steps that the operator runs after a change of d.Lent in a site. They store the decisions, and
+// set the routes on the reachable gateways of that site.
 func Reservation(inv *inventory.Inventory, hosts map[string]host.Host, d plan.Decisions, site string) ([]phase.Step, error) {
 	b := &Builder{in: Input{Inventory: inv, Decisions: d, Hosts: hosts}, api: kube.NewClient(inv, hosts, d.First)}
 	text := b.Decisions()
@@ -123,13 +123,16 @@ func Reservation(inv *inventory.Inventory, hosts map[string]host.Host, d plan.De
 	if s := inv.Site(site); s != nil && s.Mesh == inventory.MeshMeshd {
 		routes, err := mesh.PodRoutes(inv, hosts, d, podnet.NetworkOf(inv, d))
 		b.fail(err)
-		b.steps = append(b.steps, routes.Without(func(step phase.Step) bool { return !slices.Contains(s.Gateways, step.Host) || hosts[step.Host] == nil })...)
+		b.steps = append(b.steps, routes.Without(func(step phase.Step) bool {
+			onReachableGateway := slices.Contains(s.Gateways, step.Host) && hosts[step.Host] != nil
+			return !onReachableGateway
+		})...)
 	}
 	return b.steps, b.Err()
 }
 
-// WithLentNodes returns list followed by the steps that keep the records and the labels of lent nodes
-// current. They use only the API. A new version is published last: no kubelet may be newer than an API server.
+// WithLentNodes returns list followed by the steps that update the records and the labels of lent nodes. These steps use
+// only the API. They run last, because a record publishes the Kubernetes version, and no kubelet may be newer than an API server.
 func (b *Builder) WithLentNodes(list phase.List) phase.List {
 	for _, r := range b.in.Lent {
 		name := r.Config.Name

@@ -30,10 +30,10 @@ func (b *Builder) repairManifests(secrets *credentials) (last string) {
 	return last
 }
 
-// manifests has kubeadm write the manifests of static pods that a control plane has lost.
+// manifests is the action that has kubeadm write the lost static pod manifests of a control plane again.
 type manifests struct {
 	secrets *credentials
-	of      *inventory.Host
+	of      *inventory.Host // the control plane
 	node    kubeadm.Node
 }
 
@@ -43,6 +43,7 @@ func (*manifests) String() string { return "manifests of the control plane" }
 // missing returns the static pods whose manifests are lost. A manifest does not count as lost if the host has not joined,
 // or if a certificate renewal or a restore has moved the manifest aside.
 func (*manifests) missing(ctx context.Context, h host.Host) (pods []kube.StaticPod, err error) {
+	// lacks reports whether a file is known not to exist. It collects all other errors in err.
 	lacks := func(file string) bool {
 		_, statErr := h.Stat(ctx, file)
 		if !errors.Is(statErr, fs.ErrNotExist) {
@@ -58,7 +59,7 @@ func (*manifests) missing(ctx context.Context, h host.Host) (pods []kube.StaticP
 			pods = append(pods, p)
 		}
 	}
-	// Without its log, the member would found a new etcd cluster. With its log, the member ignores --initial-cluster.
+	// Without its write-ahead log, the etcd member would start a new cluster. With the log, it ignores --initial-cluster.
 	if len(pods) > 0 && pods[0].Name == "etcd" && lacks(kube.EtcdData+"/member/wal") {
 		return nil, cli.Hint(fmt.Errorf("%s has neither a manifest nor data of etcd", h.Name()), "kubeinit reset -f FILE "+h.Name()+", then apply")
 	}

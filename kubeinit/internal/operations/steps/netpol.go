@@ -15,14 +15,13 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
 
-// NetworkPolicies are enforced by kube-network-policies of kubernetes-sigs. It evaluates the
-// first packet of each connection after routing and before SNAT (hook postrouting, priority
-// 95), and so needs no pod network of its own: br_netfilter passes it the bridged packets
-// between pods of one node, and all others are routed.
+// NetworkPolicies are enforced by kube-network-policies of kubernetes-sigs, here called the engine. The engine evaluates
+// the first packet of each connection after routing and before SNAT (hook postrouting, priority 95). It therefore needs no
+// pod network of its own: br_netfilter passes it the bridged packets between pods of one node, and all others are routed.
 const (
 	engine    = "kube-network-policies"
 	engineTag = "v1.1.1"
-	// engineDigest is that of the release: kubernetes/k8s.io,
+	// engineDigest is the image digest of that release, from kubernetes/k8s.io,
 	// registry.k8s.io/images/k8s-staging-networking/images.yaml.
 	engineDigest = "sha256:fa4a8a823da474dd6efa3bb80347b5ac58376370e1c179c5d3fa462e14b0e465"
 )
@@ -30,8 +29,8 @@ const (
 // PolicyEngine is the name of the DaemonSet that enforces NetworkPolicies.
 const PolicyEngine = engine
 
-// engineImage returns the image reference. Only the original registry is sure to have the
-// release's digest: a copy made with pull, tag and push has that of one platform.
+// engineImage returns the engine's image reference. The reference has the digest only for the original registry, because
+// a copy made with pull, tag and push has the digest of a single platform.
 func engineImage(c *inventory.Cluster) string {
 	image := "registry.k8s.io/networking/" + engine
 	if c.ImageRepository != "" {
@@ -44,7 +43,7 @@ func engineImage(c *inventory.Cluster) string {
 	return image
 }
 
-// networkPolicy installs or removes the engine.
+// networkPolicy adds the steps that install or remove the engine. after is the ID of the step that they wait for.
 func (b *Builder) networkPolicy(after string) {
 	first := b.controlPlanes()[0].Name
 	if !b.in.Inventory.Cluster.NetworkPolicy {
@@ -140,16 +139,17 @@ type noEngine struct{ api *kube.Client }
 // String is the title of the step.
 func (*noEngine) String() string { return "no NetworkPolicy engine" }
 
-// Observe checks whether it is installed.
+// Observe reports a change if the engine's DaemonSet exists and has kubeinit's label.
 func (n *noEngine) Observe(ctx context.Context, _ host.Host) ([]phase.Change, error) {
 	out, err := n.api.Kubectl(ctx, "-n", "kube-system", "get", "daemonset", "-l", managedBy+"=kubeinit", "--field-selector", "metadata.name="+engine, "-o", "name")
-	if errors.Is(err, kube.ErrNoCluster) || err == nil && strings.TrimSpace(out) == "" {
+	notInstalled := err == nil && strings.TrimSpace(out) == ""
+	if notInstalled || errors.Is(err, kube.ErrNoCluster) {
 		return nil, nil
 	}
 	return []phase.Change{{What: "NetworkPolicy engine", From: "installed", To: "removed"}}, err
 }
 
-// Apply removes it. What its pods leave in nftables lets everything pass without them.
+// Apply deletes the engine's objects. The nftables rules of its pods stay, but accept all packets when no engine runs.
 func (n *noEngine) Apply(ctx context.Context, _ host.Host, _ func(string)) error {
 	if err := requireJournal(ctx); err != nil {
 		return err

@@ -16,8 +16,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
 
-// podNetwork gives the nodes their pod network, and the gateways what they must
-// know about it.
+// podNetwork adds the steps that set up the pod network on the nodes, and the routes to the pods on the gateways.
 func (b *Builder) podNetwork() {
 	if b.in.Inventory.Cluster.CNI.Mode != inventory.CNIRoutes {
 		b.otherNetwork()
@@ -40,14 +39,14 @@ func (b *Builder) otherNetwork() {
 	}
 	for _, h := range b.in.Inventory.Nodes() {
 		filter := podnet.FilterOf(b.in.Inventory, b.in.Decisions, h)
-		hasNFT := !b.in.NoNFT[h.Name] || cluster.Source.Packaged()
+		hasNFT := !b.in.NoNFT[h.Name] || cluster.Source.Packaged() // With packages, this run installs a missing nft.
 		switch {
 		case hasNFT && !b.in.FormerPodNetwork[h.Name]:
 			b.networkFiles(h, podnet.FilesForOtherCNI(h.Name, b.in.Program(h.Name).Path(), filter))
 		case filter.IsZero(): // The node needs no packet filter, so nothing is missing.
 		case !hasNFT:
 			b.fail(cli.Hint(fmt.Errorf("%s has no nft, which closes its ports outside the mesh", h.Name), "install nftables on "+h.Name))
-		case b.in.Warn != nil:
+		case b.in.Warn != nil: // The node has the former pod network, whose files must stay as they are.
 			b.in.Warn(h.Name + " keeps the rules of kubeinit's former pod network, whatever cluster.expose says; reset the host, and apply")
 		}
 	}
@@ -83,12 +82,12 @@ func (b *Builder) nodeNetwork(h *inventory.Host) {
 // networkFiles adds the steps that install the files and units of a node's pod network. A node runs most of these steps
 // while it waits for its turn to join. The first control plane runs them after kubeadm init, because all other nodes wait for init.
 func (b *Builder) networkFiles(h *inventory.Host, files []podnet.File) {
-	before := hostPrepared(h.Name)
+	needs := hostPrepared(h.Name)
 	joined := b.joined(h)
 	if h.Name == b.controlPlanes()[0].Name {
-		before = []string{joined}
+		needs = []string{joined}
 	}
-	add := func(name string, a phase.Action) { b.steps.Add(phase.PodNet, h.Name, name, a, before...) }
+	add := func(name string, a phase.Action) { b.steps.Add(phase.PodNet, h.Name, name, a, needs...) }
 	var others []action.File
 	var conflist action.File
 	for _, f := range files {
@@ -109,22 +108,24 @@ func (b *Builder) networkFiles(h *inventory.Host, files []podnet.File) {
 	}})
 	add("service", action.Unit{Name: podnet.Service, Enabled: action.Yes})
 	timer := action.Unit{Name: podnet.Timer, Files: others, Enabled: action.Yes, Active: action.Yes}
-	if conflist.Path == "" {
+	if conflist.Path == "" { // Another CNI provides the configuration.
 		b.steps.Add(phase.PodNet, h.Name, "timer", timer, joined)
 		return
 	}
-	// The node becomes Ready when it has the CNI configuration. The timer, which only repairs, starts
-	// network-online.target, whose previous state the kubeadm rollback must have recorded by then.
+	// The CNI configuration comes after the network is up, because it makes the node Ready.
 	up := fmt.Sprintf("%s/%s/up", phase.PodNet, h.Name)
-	configured := b.steps.Add(phase.PodNet, h.Name, path.Base(conflist.Path), conflist, append([]string{joined, up}, b.tenantPlugin(h, before)...)...)
+	conflistNeeds := append([]string{joined, up}, b.tenantPlugin(h, needs)...)
+	configured := b.steps.Add(phase.PodNet, h.Name, path.Base(conflist.Path), conflist, conflistNeeds...)
+	// The timer only repairs the network. It waits for the join, because it starts network-online.target, and the rollback
+	// of kubeadm must have recorded the previous state of that target by then.
 	b.steps.Add(phase.PodNet, h.Name, "timer", timer, joined)
 	b.tenantUnits(h, configured)
 }
 
-// networkUp puts routes and SNAT of a node into the kernel.
+// networkUp is the action that runs the pod network's script, which installs the routes and the SNAT rules of a node.
 type networkUp struct {
 	action.Command
-	files []action.File // that the script reads
+	files []action.File // the files that the script reads
 }
 
 // Observe checks the files first: if they change, the script must run.

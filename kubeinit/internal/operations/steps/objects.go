@@ -13,11 +13,11 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
 )
 
-// objects applies the fields in text to API objects, and leaves other fields alone.
+// objects is the action that sets the fields in text on API objects, by server-side apply. It leaves other fields alone.
 type objects struct {
 	api  *kube.Client
-	name string
-	text []byte
+	name string // the title of the step
+	text []byte // the objects, as JSON or YAML
 	// amends names the object of kube-system that text only adds to. If an administrator has removed that object, the
 	// action does nothing.
 	amends string
@@ -35,7 +35,8 @@ func (o *objects) Observe(ctx context.Context, h host.Host) ([]phase.Change, err
 		if errors.Is(err, kube.ErrNoCluster) {
 			return []phase.Change{{What: o.name}}, nil
 		}
-		if (err != nil || differs) && o.amends != "" && o.api.Removed(ctx, o.amends) {
+		mayNeedChange := err != nil || differs
+		if mayNeedChange && o.amends != "" && o.api.Removed(ctx, o.amends) {
 			return nil, nil
 		}
 		if err != nil || !differs {
@@ -54,8 +55,8 @@ const (
 	diffPause = 500 * time.Millisecond
 )
 
-// concurrentWriteLine is in the difference if another client wrote the object between the two responses:
-// a dry run keeps its version (DryRunnableStorage in k8s.io/apiserver,
+// concurrentWriteLine appears in the output of kubectl diff if another client wrote the object between the two responses.
+// The dry run itself does not change the resourceVersion (DryRunnableStorage in k8s.io/apiserver,
 // pkg/registry/generic/registry/dryrun.go).
 const concurrentWriteLine = "\n-  resourceVersion: "
 

@@ -23,19 +23,18 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
 
-// maxOptionFile is the size of the largest file that an option names: an audit policy
-// has some kilobytes.
+// maxOptionFile limits the size of a file that an option names. An audit policy, for example, has a few kilobytes.
 const maxOptionFile = 1 << 20
 
 // options adds the options of the inventory to the cluster, and puts the files that the options name on every control
 // plane before its API server starts. An API server reads most of these files only at its start. The name of each file
 // therefore contains a hash of its content: new content changes a flag, which restarts the API server.
 func (b *Builder) options() {
-	k := b.in.Inventory.Cluster
+	settings := b.in.Inventory.Cluster
 	files := map[string]string{}    // the path on the hosts, by flag
 	contents := map[string][]byte{} // by that path
-	for _, name := range slices.Sorted(maps.Keys(k.APIServer)) {
-		from, isText := k.APIServer[name].(string)
+	for _, name := range slices.Sorted(maps.Keys(settings.APIServer)) {
+		from, isText := settings.APIServer[name].(string)
 		if !isText || !inventory.APIServerFile(name) {
 			continue
 		}
@@ -47,15 +46,15 @@ func (b *Builder) options() {
 		files[name] = fmt.Sprintf("%s/%s-%.8x", kubeadm.OptionDir, name, sha256.Sum256(text))
 		contents[files[name]] = text
 	}
-	b.cluster.APIServer = kubeadm.Flags(k.APIServer, files)
-	b.cluster.Kubelet = k.Kubelet
+	b.cluster.APIServer = kubeadm.Flags(settings.APIServer, files)
+	b.cluster.Kubelet = settings.Kubelet
 	b.encryption()
 	for _, h := range b.in.Inventory.With(inventory.ControlPlane) {
 		for _, file := range slices.Sorted(maps.Keys(contents)) {
 			write := action.File{Path: file, Content: contents[file], Secret: true}
 			b.steps.Add(phase.Decide, h.Name, path.Base(file), write, hostPrepared(h.Name)...)
 		}
-		if k.APIServer["audit-policy-file"] != nil {
+		if settings.APIServer["audit-policy-file"] != nil {
 			dir := path.Dir(inventory.AuditLog)
 			b.steps.Add(phase.Decide, h.Name, "audit", action.Command{
 				Name:     "directory of the audit log",
@@ -67,27 +66,28 @@ func (b *Builder) options() {
 	}
 }
 
-// reconfigureOptions applies the inventory's current options to running components, one host
-// at a time, each after the previous one is ready. It returns the last step that restarts a
-// control-plane component.
+// reconfigureOptions adds the steps that apply the inventory's options to running components. The steps change one host at
+// a time, each after the previous host is ready, and begin after the step with the ID last. The result is the ID of the last
+// step that restarts a control-plane component.
 func (b *Builder) reconfigureOptions(last string) string {
 	first := b.controlPlanes()[0].Name
 	for _, h := range b.controlPlanes() {
-		for _, of := range []kubeadm.Component{kubeadm.APIServer, kubeadm.ControllerManager} {
-			last = b.steps.Add(phase.Policy, h.Name, "options-"+string(of), &podOptions{api: b.api, cluster: b.cluster, of: h, component: of}, last)
-			b.steps.Last().Exclusive = of == kubeadm.APIServer
+		for _, component := range []kubeadm.Component{kubeadm.APIServer, kubeadm.ControllerManager} {
+			flags := &podOptions{api: b.api, cluster: b.cluster, of: h, component: component}
+			last = b.steps.Add(phase.Policy, h.Name, "options-"+string(component), flags, last)
+			b.steps.Last().Exclusive = component == kubeadm.APIServer
 		}
 	}
-	if k := b.in.Inventory.Cluster; k.EncryptSecrets { // every API server knows the key by now
+	if b.in.Inventory.Cluster.EncryptSecrets { // After the steps above, every API server has the key.
 		last = b.steps.Add(phase.Policy, first, "encrypted", encryption.NewRings(b.api, b.in.Inventory, b.in.Random).Rewrite(), last)
 	}
 	kubelets := b.steps.Add(phase.Policy, first, "options-kubelets", &configMap{
 		api: b.api, name: "kubelet-config", key: "kubelet", amend: b.cluster.AmendKubelet,
 	}, last)
 	// A queue orders these steps instead of Needs, so that a node that fails to join does not block the other nodes.
-	turn := newQueue()
+	oneAtATime := newQueue()
 	for _, h := range b.in.Inventory.Nodes() {
-		b.steps.Add(phase.Policy, h.Name, "options-kubelet", &kubeletOptions{cluster: b.cluster, queue: turn}, kubelets, b.joined(h))
+		b.steps.Add(phase.Policy, h.Name, "options-kubelet", &kubeletOptions{cluster: b.cluster, queue: oneAtATime}, kubelets, b.joined(h))
 	}
 	b.steps.Add(phase.Policy, first, "options-kube-proxy", &configMap{
 		api: b.api, name: "kube-proxy", key: "config.conf", amend: b.cluster.AmendProxy, daemons: "kube-proxy",
@@ -106,7 +106,7 @@ func changesOf(diffs []kubeadm.Difference) []phase.Change {
 // podOptions sets the flags of a running control-plane component.
 type podOptions struct {
 	api       *kube.Client
-	of        *inventory.Host
+	of        *inventory.Host // the control plane
 	cluster   kubeadm.Cluster
 	component kubeadm.Component
 }
@@ -163,6 +163,7 @@ func (o *podOptions) Apply(ctx context.Context, h host.Host, log func(string)) e
 	if err == nil || ctx.Err() != nil {
 		return err
 	}
+	// The component does not serve with the new flags. Its log is read before the rollback starts another container.
 	logLine := lastLogLine(ctx, h, string(o.component))
 	log(o.String() + " are rolled back")
 	if undoErr := o.replace(ctx, h, old); undoErr != nil {
@@ -199,7 +200,7 @@ func (o *podOptions) waitServing(ctx context.Context, h host.Host, command, earl
 			return err
 		}
 		if err := kube.Ready(ctx, o.of, h); err != nil {
-			return kube.Progress(1, err)
+			return kube.Progress(1, err) // The process runs with the new flags, which counts as progress for Poll.
 		}
 		return nil
 	})
@@ -227,7 +228,7 @@ func (o *podOptions) replace(ctx context.Context, h host.Host, text []byte) erro
 	return err
 }
 
-// runsAs looks for a process with exactly this command.
+// runsAs fails unless the host has a process with exactly this command line.
 func runsAs(ctx context.Context, h host.Host, command []string) error {
 	const script = `want=$(cat); for f in /proc/[0-9]*/cmdline; do [ "$(tr '\0' '\n' 2>/dev/null <"$f")" != "$want" ] || exit 0; done; exit 1`
 	_, err := h.Run(ctx, host.Command{Args: []string{"sh", "-c", script, "kubeinit-runs-as"}, Stdin: strings.NewReader(strings.Join(command, "\n"))})
@@ -253,7 +254,7 @@ func (o *podOptions) Verify(ctx context.Context, h host.Host) error { return act
 // Undo does nothing: the change is removed with the cluster.
 func (*podOptions) Undo(context.Context, host.Host) error { return nil }
 
-// encryption installs the key rings for Secrets before the API servers start.
+// encryption adds the steps that install the key rings for Secrets before the API servers start.
 func (b *Builder) encryption() {
 	if b.backup != nil {
 		b.restoreKeys()

@@ -21,7 +21,7 @@ import (
 // kubeletConfig is what a kubelet reads when it starts.
 const kubeletConfig = "/var/lib/kubelet/config.yaml"
 
-// queue changes one host at a time, and stops after the first failure.
+// queue lets one host at a time make a change. After the first failure, it refuses the changes of all other hosts.
 type queue struct {
 	lock   chan struct{} // holds an element while a host is being changed
 	failed string        // the name of the host that has failed; guarded by lock
@@ -29,8 +29,8 @@ type queue struct {
 
 func newQueue() *queue { return &queue{lock: make(chan struct{}, 1)} }
 
-// take runs change when it is the host's turn.
-func (q *queue) take(ctx context.Context, host string, change func() error) error {
+// run waits until no other host is being changed, and then calls change, unless an earlier change has failed.
+func (q *queue) run(ctx context.Context, host string, change func() error) error {
 	select {
 	case q.lock <- struct{}{}:
 	case <-ctx.Done():
@@ -47,7 +47,7 @@ func (q *queue) take(ctx context.Context, host string, change func() error) erro
 	return err
 }
 
-// kubeletOptions are fields of the configuration of a node's kubelet.
+// kubeletOptions is the action that applies the inventory's options to the configuration file of a node's kubelet.
 type kubeletOptions struct {
 	cluster kubeadm.Cluster
 	queue   *queue
@@ -56,7 +56,8 @@ type kubeletOptions struct {
 // String is the title of the step.
 func (*kubeletOptions) String() string { return "kubelet configuration" }
 
-// Observe reads the file. A node that joins in this run gets it from the cluster.
+// Observe compares the file with the inventory. A host without the file needs no change: a node that joins in this run
+// gets its configuration from the cluster.
 func (k *kubeletOptions) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
 	text, err := h.ReadFile(ctx, kubeletConfig)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -82,9 +83,11 @@ func (k *kubeletOptions) Apply(ctx context.Context, h host.Host, log func(string
 	if err := requireJournal(ctx); err != nil {
 		return err
 	}
-	return k.queue.take(ctx, h.Name(), func() error { return k.change(ctx, h, log) })
+	return k.queue.run(ctx, h.Name(), func() error { return k.change(ctx, h, log) })
 }
 
+// change restarts the kubelet with the new configuration. If that fails, change restores the old configuration, and returns
+// an error with the last error line of the kubelet's log.
 func (k *kubeletOptions) change(ctx context.Context, h host.Host, log func(string)) error {
 	old, err := h.ReadFile(ctx, kubeletConfig)
 	if err != nil {
@@ -113,7 +116,7 @@ func (k *kubeletOptions) change(ctx context.Context, h host.Host, log func(strin
 		"correct cluster.kubelet in the inventory, then apply")
 }
 
-// restartWith restarts a kubelet and waits until it is healthy.
+// restartWith writes the kubelet's configuration, restarts the kubelet, and waits until its health port listens.
 func restartWith(ctx context.Context, h host.Host, config []byte) error {
 	if err := h.WriteFile(ctx, kubeletConfig, config, 0o644); err != nil {
 		return err
@@ -129,21 +132,23 @@ func (k *kubeletOptions) Verify(ctx context.Context, h host.Host) error {
 	return action.Verify(ctx, h, k)
 }
 
-// Undo does nothing: the file goes with the node.
+// Undo does nothing: the file is removed with the node.
 func (*kubeletOptions) Undo(context.Context, host.Host) error { return nil }
 
-// configMap is a configuration that the cluster keeps in kube-system.
+// configMap is the action that applies the inventory's options to one key of a ConfigMap in kube-system.
 type configMap struct {
 	api       *kube.Client
 	name, key string
-	amend     func([]byte) ([]byte, []kubeadm.Difference, error)
-	// daemons names the DaemonSet whose pods read it at start; empty: none.
+	// amend takes the current value of the key, and returns the wanted value and the differences.
+	amend func([]byte) ([]byte, []kubeadm.Difference, error)
+	// daemons names the DaemonSet whose pods read the ConfigMap when they start. It is empty if there is none.
 	daemons string
 }
 
 // String is the title of the step.
 func (c *configMap) String() string { return "ConfigMap " + c.name }
 
+// amended reads the key from the cluster, and returns its wanted value and the differences.
 func (c *configMap) amended(ctx context.Context) ([]byte, []kubeadm.Difference, error) {
 	text, err := c.api.Kubectl(ctx, "-n", "kube-system", "get", "configmap", c.name, "-o", "jsonpath={.data."+strings.ReplaceAll(c.key, ".", `\.`)+"}")
 	if err != nil {
@@ -157,7 +162,9 @@ func (c *configMap) amended(ctx context.Context) ([]byte, []kubeadm.Difference, 
 func (c *configMap) Observe(ctx context.Context, _ host.Host) ([]phase.Change, error) {
 	_, diffs, err := c.amended(ctx)
 	switch {
-	case errors.Is(err, kube.ErrNoCluster), err != nil && c.api.Removed(ctx, "configmap/"+c.name):
+	case errors.Is(err, kube.ErrNoCluster):
+		return nil, nil
+	case err != nil && c.api.Removed(ctx, "configmap/"+c.name):
 		return nil, nil
 	case len(diffs) > 0 && c.daemons != "" && c.api.Removed(ctx, "daemonset/"+c.daemons):
 		return nil, nil

@@ -32,7 +32,7 @@ func (b *Builder) packages(h *inventory.Host) {
 	}
 }
 
-// Installed checks that programs of Kubernetes are there in a version.
+// Installed returns a check that the named Kubernetes programs are installed, and that their output has the text version.
 func Installed(version string, names ...string) action.Check {
 	arguments := map[string][]string{
 		"kubeadm": {"kubeadm", "version", "-o", "short"},
@@ -46,8 +46,8 @@ func Installed(version string, names ...string) action.Check {
 	return action.Preinstalled(all...)
 }
 
-// fromPackages installs packages of the decided version, whatever their build, and
-// holds them. containerd, nft and the CNI plug-ins come along where they are missing.
+// fromPackages adds the step that installs and holds the packages of the decided version, in any package revision. The step
+// also installs containerd, nft and the CNI plug-ins where they are missing.
 func (b *Builder) fromPackages(h *inventory.Host) {
 	versions := map[string]string{}
 	for _, name := range Programs {
@@ -133,6 +133,7 @@ var (
 	unitDirs    = []string{"/etc/systemd/system", "/usr/local/lib/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"}
 )
 
+// pathsIn returns the path of name in each of the directories.
 func pathsIn(dirs []string, name string) []string {
 	var all []string
 	for _, d := range dirs {
@@ -159,12 +160,12 @@ func (b *Builder) fromBundle(h *inventory.Host) {
 		b.steps.Add(phase.Prepare, h.Name, strings.ReplaceAll(f.Path, "/", "-"), b.Upload(f, pluginBin+"/"+f.Name()))
 	}
 	for _, f := range b.in.Bundle.Of(bundle.Binary) {
-		if a := b.program(h, f); a != nil {
+		if a := b.programAction(h, f); a != nil {
 			b.steps.Add(phase.Prepare, h.Name, strings.ReplaceAll(f.Path, "/", "-"), a)
 		}
 	}
 	for _, f := range b.in.Bundle.Of(bundle.Unit) {
-		if a := b.unit(h, f); a != nil {
+		if a := b.unitAction(h, f); a != nil {
 			b.steps.Add(phase.Prepare, h.Name, strings.ReplaceAll(f.Path, "/", "-"), a)
 		}
 	}
@@ -178,13 +179,14 @@ func (b *Builder) Upload(f bundle.File, to string) action.Upload {
 	}
 }
 
-// installsRuntime says whether the bundle's containerd is for hosts without one.
+// installsRuntime reports whether a host gets the bundle's containerd if it has no containerd of its own.
 func (b *Builder) installsRuntime(h *inventory.Host) bool {
 	return b.in.Bundle.Containerd != "" && b.in.Inventory.ContainerdMode(h) != inventory.ContainerdExisting
 }
 
-// program is the action that puts a program in its place; nil if it is not wanted.
-func (b *Builder) program(h *inventory.Host, f bundle.File) phase.Action {
+// programAction returns the action that installs a binary of the bundle, or nil if the host must not get that binary.
+// The Kubernetes binaries are always installed. Any other binary is installed only if the host does not have it elsewhere.
+func (b *Builder) programAction(h *inventory.Host, f bundle.File) phase.Action {
 	name := f.Name()
 	switch name {
 	case "kubeadm", "kubectl", "kubelet":
@@ -201,9 +203,9 @@ func (b *Builder) program(h *inventory.Host, f bundle.File) phase.Action {
 	return a
 }
 
-// unit is the action that puts a file of a unit in its place; nil if it is not
-// wanted.
-func (b *Builder) unit(h *inventory.Host, f bundle.File) phase.Action {
+// unitAction returns the action that installs a unit file of the bundle, unless the host has that file elsewhere. It returns
+// nil if the host must not get the file.
+func (b *Builder) unitAction(h *inventory.Host, f bundle.File) phase.Action {
 	switch f.Name() {
 	case bundle.KubeletUnit:
 		return action.Fallback{Upload: b.Upload(f, kubeletUnit), Elsewhere: pathsIn(unitDirs, bundle.KubeletUnit), Unit: bundle.KubeletUnit}
@@ -213,14 +215,14 @@ func (b *Builder) unit(h *inventory.Host, f bundle.File) phase.Action {
 	case bundle.ContainerdUnit:
 		if b.installsRuntime(h) {
 			// The unit starts the bundle's containerd, so a host that has another containerd does not get the unit.
-			theirs := append(pathsIn(unitDirs, bundle.ContainerdUnit), "/usr/sbin/containerd", "/usr/bin/containerd")
-			return action.Fallback{Upload: b.Upload(f, runtimeUnit), Elsewhere: theirs, Unit: bundle.ContainerdUnit}
+			existing := append(pathsIn(unitDirs, bundle.ContainerdUnit), "/usr/sbin/containerd", "/usr/bin/containerd")
+			return action.Fallback{Upload: b.Upload(f, runtimeUnit), Elsewhere: existing, Unit: bundle.ContainerdUnit}
 		}
 	}
 	return nil
 }
 
-// images has containerd import the images of the bundle. containerd runs by then.
+// images adds the steps that import the images of the bundle. The caller must add the steps that start containerd first.
 func (b *Builder) images(h *inventory.Host) {
 	if b.in.Inventory.Cluster.Source != inventory.SourceBundle || b.in.BundleMissing {
 		return

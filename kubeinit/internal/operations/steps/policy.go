@@ -92,7 +92,7 @@ func (b *Builder) configureCoreDNS(firstPlane string, nodeSteps []string) {
 	dns := b.CoreDNS()
 	installsPodNetwork := b.in.Inventory.Cluster.CNI.Mode != inventory.CNINone
 	if installsPodNetwork { // Otherwise the nodes may not become Ready during this run.
-		dns = &whenZonesReady{Action: dns, api: b.api, changes: &b.dnsReplaced}
+		dns = &whenZonesReady{Action: dns, api: b.api, dnsReplaced: &b.dnsReplaced}
 	}
 	b.steps.Add(phase.Policy, firstPlane, "coredns", dns, append(nodeSteps, allStepsOf(phase.PodNet))...)
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
 
-// prepare makes a host fit for the kubelet.
+// prepare adds the steps of phase.Prepare for a node: the kernel settings, the programs and the images that a kubelet needs.
 func (b *Builder) prepare(h *inventory.Host) {
 	if !h.IsNode() {
 		return
@@ -23,7 +23,8 @@ func (b *Builder) prepare(h *inventory.Host) {
 	add("br_netfilter", action.Module{Name: "br_netfilter", Sign: "/proc/sys/net/bridge", Stays: true})
 	// With IPv6 forwarding, the kernel ignores router advertisements by default. The step that keeps them must come first.
 	var beforeForwarding []string
-	if values := b.in.AcceptRA[h.Name]; (h.NodeIP.Is6() || h.SecondIP.Is6()) && len(values) > 0 {
+	usesIPv6 := h.NodeIP.Is6() || h.SecondIP.Is6()
+	if values := b.in.AcceptRA[h.Name]; usesIPv6 && len(values) > 0 {
 		id := b.steps.Add(phase.Prepare, h.Name, "advertisements", action.Sysctl{Name: "advertisements", Values: values})
 		beforeForwarding = append(beforeForwarding, id)
 	}
@@ -38,14 +39,14 @@ func (b *Builder) prepare(h *inventory.Host) {
 }
 
 // inotifyLimits count for each user (inotify(7)), so the kubelet, containerd's shims and all containers that run as root share
-// them. The kernel's 128 instances are about one for each of a node's 110 pods. The number of watches is that of kind's
-// known issues, "Pod errors due to too many open files".
+// them. The kernel's default of 128 instances is about one for each of a node's 110 pods. The number of watches is from the
+// known issues of the kind project, "Pod errors due to too many open files".
 var inotifyLimits = map[string]int{"fs.inotify.max_user_instances": 8192, "fs.inotify.max_user_watches": 524288}
 
-// forwarding are the kernel parameters that pods need.
-func forwarding(of ...netip.Addr) map[string]string {
+// forwarding returns the kernel parameters that pods need for the address families of addrs. It ignores invalid addresses.
+func forwarding(addrs ...netip.Addr) map[string]string {
 	values := map[string]string{}
-	for _, a := range of {
+	for _, a := range addrs {
 		switch {
 		case a.Is6():
 			values["net.ipv6.conf.all.forwarding"] = "1"
@@ -61,6 +62,8 @@ func forwarding(of ...netip.Addr) map[string]string {
 // proxyDropIn gives containerd the HTTP proxy of its site.
 const proxyDropIn = "/etc/systemd/system/containerd.service.d/kubeinit-proxy.conf"
 
+// containerd adds the steps that configure and start containerd. With inventory.ContainerdExisting, the host keeps its own
+// configuration file.
 func (b *Builder) containerd(h *inventory.Host) {
 	unit := action.Unit{Name: "containerd.service", Enabled: action.Yes, Active: action.Yes}
 	version := b.in.Containerd[h.Name]
@@ -68,11 +71,11 @@ func (b *Builder) containerd(h *inventory.Host) {
 		b.fail(fmt.Errorf("%s: %w", h.Name, err))
 		return
 	}
-	if c := b.in.Inventory.Cluster.Containerd; b.in.Inventory.ContainerdMode(h) != inventory.ContainerdExisting {
+	if b.in.Inventory.ContainerdMode(h) != inventory.ContainerdExisting {
 		text, err := containerd.Render(containerd.Config{
 			Version:   version,
 			Sandbox:   kubeadm.PauseImage(b.cluster.Version, b.cluster.ImageRepository),
-			ExtraTOML: c.ExtraTOML,
+			ExtraTOML: b.in.Inventory.Cluster.Containerd.ExtraTOML,
 		})
 		if err != nil {
 			b.fail(fmt.Errorf("%s: %w", h.Name, err))
@@ -88,7 +91,7 @@ func (b *Builder) containerd(h *inventory.Host) {
 	} else {
 		b.steps.Add(phase.Prepare, h.Name, "containerd-proxy", action.Absent{Path: proxyDropIn})
 	}
-	// containerd makes these when it serves kubelets.
+	// containerd creates these directories when it serves a kubelet. With steps of their own, the journal records them.
 	for _, d := range []string{"/opt/containerd", "/opt/containerd/bin", "/opt/containerd/lib"} {
 		b.steps.Add(phase.Prepare, h.Name, strings.ReplaceAll(d[1:], "/", "-"), action.Directory{Path: d, Mode: 0o711})
 	}

@@ -28,6 +28,7 @@ func (b *Builder) KubeadmConfig() phase.Action {
 // String is the title of the step.
 func (*kubeadmConfig) String() string { return "ConfigMap kubeadm-config" }
 
+// amended reads the ClusterConfiguration from the cluster, and returns its wanted text and the differences.
 func (r *kubeadmConfig) amended(ctx context.Context) ([]byte, []kubeadm.Difference, error) {
 	text, err := r.api.Kubectl(ctx, "-n", "kube-system", "get", "configmap", "kubeadm-config", "-o", "jsonpath={.data.ClusterConfiguration}")
 	if err != nil {
@@ -91,7 +92,7 @@ func (b *Builder) reconfigure(last string) string {
 	return last
 }
 
-// leader adds the step that places etcd's leader. A single member needs none.
+// leader adds the step that moves etcd's leadership to the decided member. A cluster with one member needs no such step.
 func (b *Builder) leader(after string) {
 	planes := b.controlPlanes()
 	if len(planes) < 2 {

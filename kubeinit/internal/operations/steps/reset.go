@@ -26,8 +26,8 @@ const (
 	etcdFiles    = kube.EtcdData + "/*"
 )
 
-// resetCommand is kubeadm reset. Its phase remove-etcd-member empties /var/lib/etcd also on a
-// worker, where that is another program's (kubeadm 1.34, phases/reset/removeetcdmember.go).
+// resetCommand returns the command line of kubeadm reset. On a worker, it skips the phase remove-etcd-member. That phase would
+// empty /var/lib/etcd, which on a worker belongs to another program (kubeadm 1.34, phases/reset/removeetcdmember.go).
 func resetCommand(controlPlane bool) []string {
 	if controlPlane {
 		return []string{"kubeadm", "reset", "--force"}
@@ -50,9 +50,9 @@ func (m *member) reset(ctx context.Context, h host.Host, intent *journal.Intent,
 	return errors.Join(err, intent.RestoreDeleted(ctx, log))
 }
 
-// leaveEtcd removes a control plane from etcd before its data is deleted. kubeadm reset only warns
-// if it cannot do that, and deletes the data anyway (kubeadm 1.34, phases/reset/removeetcdmember.go),
-// which costs a cluster of two its quorum. Without admin.conf it does not try.
+// leaveEtcd removes a control plane from etcd before its data is deleted. If kubeadm reset cannot remove the member, it only
+// warns, and deletes the data anyway (kubeadm 1.34, phases/reset/removeetcdmember.go). A cluster of two would lose its quorum.
+// leaveEtcd then deletes admin.conf, without which kubeadm reset does not try to remove the member again.
 func (m *member) leaveEtcd(ctx context.Context, h host.Host) error {
 	if !m.node.ControlPlane {
 		return nil
@@ -66,6 +66,7 @@ func (m *member) leaveEtcd(ctx context.Context, h host.Host) error {
 	return h.Remove(ctx, kube.AdminConf)
 }
 
+// deleteNode deletes the host's Node object through another control plane. If there is no such control plane, it does nothing.
 func (m *member) deleteNode(ctx context.Context) error {
 	_, err := m.api.Without(m.node.Name).Kubectl(ctx, "delete", "node", m.node.Name, "--ignore-not-found")
 	if err != nil && !errors.Is(err, kube.ErrNoCluster) {
@@ -74,18 +75,19 @@ func (m *member) deleteNode(ctx context.Context) error {
 	return nil
 }
 
-// unmountScript detaches a busy mount lazily, which also takes its files out of the directory.
-// What stays mounted is found afterwards.
+// unmountScript unmounts its arguments. It detaches a busy mount lazily, which also takes its files out of the directory.
+// The script never fails: releaseVolumes checks afterwards whether a mount is left.
 const unmountScript = `for m; do umount -- "$m" 2>/dev/null || umount -l -- "$m"; done; true`
 
-// releaseVolumes stops the kubelet and unmounts the volumes of its pods, so that the paths can be
-// deleted. It fails if a mount is left in them, and stops nothing if that mount is not a pod's.
+// releaseVolumes stops the kubelet and unmounts the volumes of its pods, so that the paths can be deleted. It fails if a
+// mount is left under the paths. A mount outside /var/lib/kubelet is not a pod's volume, and causes that failure before
+// the kubelet is stopped.
 func releaseVolumes(ctx context.Context, h host.Host, paths ...string) error {
 	others := slices.DeleteFunc(slices.Clone(paths), func(p string) bool { return strings.HasPrefix(p, "/var/lib/kubelet/") })
 	if err := journal.CheckUnmounted(ctx, h, others...); err != nil {
 		return err
 	}
-	// A kubelet without a configuration mounts nothing. One with it would mount the volumes again.
+	// A kubelet with a configuration would mount the volumes again. Without a configuration, it mounts nothing.
 	if _, err := h.Run(ctx, host.Command{Args: []string{"sh", "-c", "[ ! -e /var/lib/kubelet/config.yaml ] || ! systemctl cat kubelet.service >/dev/null 2>&1 || systemctl stop kubelet.service"}}); err != nil {
 		return err
 	}
@@ -134,7 +136,8 @@ func (m *member) Undo(ctx context.Context, h host.Host) error {
 	return m.deleteNode(ctx)
 }
 
-// containerd uses the first file of the directory, so the configuration of another pod network has priority over this file.
+// The CNI configuration that withResetNetwork provides. Its name sorts last on purpose:
+// containerd uses the first file of the directory, so the configuration of another pod network has priority.
 const (
 	resetConflistFile = containerd.CNIConfigs + "/zz-kubeinit-reset.conflist"
 	resetConflist     = `{"cniVersion": "0.3.1", "name": "kubeinit-reset", "plugins": [{"type": "loopback"}]}` + "\n"
@@ -175,12 +178,13 @@ func removeResetNetwork(ctx context.Context, h host.Host) error {
 	return h.Remove(ctx, resetConflistFile)
 }
 
-// recordCleanup stores the rollback script in the journal. It removes what kubeadm, the
-// kubelet, pods and kube-proxy add to the host's current state, so the directories that it
-// empties must be empty now, or the journal must have their files.
+// recordCleanup stores the rollback script in the journal. The script removes what kubeadm, the kubelet, pods and kube-proxy
+// add to the host's current state. The directories that the script empties must therefore be empty now, or the journal must
+// have copies of their files. After an interrupted kubeadm, that was checked by the earlier run.
 func (m *member) recordCleanup(ctx context.Context, h host.Host, intent *journal.Intent, s ownership.State) error {
-	seen, err := observeHost(ctx, h, func(file string) bool { return s.Interrupted == "" && m.resetDeletes(file) })
-	if err == nil && s.Interrupted == "" {
+	firstAttempt := s.Interrupted == ""
+	seen, err := observeHost(ctx, h, func(file string) bool { return firstAttempt && m.resetDeletes(file) })
+	if err == nil && firstAttempt {
 		err = keepOtherFiles(ctx, h, intent)
 	}
 	if err != nil {
@@ -211,9 +215,9 @@ func Drain(ctx context.Context, left *inventory.Inventory, hosts map[string]host
 	return nil
 }
 
-// ResetSteps returns the steps with which hosts leave a cluster whose decisions are unknown.
-// They are only for phase.Executor.Undo and PlanUndo. Nodes and etcd members are removed through
-// hosts, which is nil if the whole cluster goes: then no API is needed.
+// ResetSteps returns the steps with which hosts leave a cluster whose decisions are unknown. The steps are only for
+// phase.Executor.Undo and PlanUndo. They remove Node objects and etcd members through the control planes in hosts. If the
+// whole cluster is reset, hosts is nil, and the steps need no API.
 func ResetSteps(inv *inventory.Inventory, hosts map[string]host.Host) []phase.Step {
 	a := kube.NewClient(inv, hosts, "")
 	var out []phase.Step

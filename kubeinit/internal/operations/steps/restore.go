@@ -47,7 +47,8 @@ func Restore(in Input, from *backup.Backup) ([]phase.Step, error) {
 	b.steps.Add(phase.Decide, first.Name, "restoring", marker, hostPrepared(first.Name)...)
 	b.decide()
 	b.initialise()
-	lost := b.steps.Add(phase.Restore, first.Name, "lost-nodes", restoreAction{"Nodes of the lost control planes", "deleted", b.deleteLost}, b.joined(first))
+	deleteNodes := restoreAction{"Nodes of the lost control planes", "deleted", b.deleteLost}
+	lost := b.steps.Add(phase.Restore, first.Name, "lost-nodes", deleteNodes, b.joined(first))
 	for _, h := range in.Inventory.Nodes() {
 		if !h.Is(inventory.ControlPlane) && !in.Skipped[h.Name] {
 			restart := restoreAction{"kubelet", "restarted; pods keep running", reconnect}
@@ -61,7 +62,7 @@ func Restore(in Input, from *backup.Backup) ([]phase.Step, error) {
 	return b.withoutSkipped(b.steps), b.Err()
 }
 
-// restoreKeys installs the encryption keys of the backup. If it has none, the steps of All
+// restoreKeys adds the step that installs the encryption keys of the backup. If the backup has no keys, the steps of All
 // encrypt the Secrets afterwards, as in any running cluster.
 func (b *Builder) restoreKeys() {
 	if keys := b.backup.Files[encryption.File]; keys != nil {
@@ -134,9 +135,9 @@ func reconnect(ctx context.Context, h host.Host, log func(string)) error {
 	return kube.RestartKubelet(ctx, h, log)
 }
 
-// restoreAction is an idempotent command that is pending until the restore has finished.
+// restoreAction is an action that always reports a change, and so runs in every attempt of a restore. do must be idempotent.
 type restoreAction struct {
-	what, to string
+	what, to string // the fields of the phase.Change
 	do       func(context.Context, host.Host, func(string)) error
 }
 

@@ -42,7 +42,7 @@ func (b *Builder) ContainerdSteps(h *inventory.Host) []phase.Step {
 	return b.collect(b.containerd, h)
 }
 
-// collect returns the steps that add makes for a host, without keeping them.
+// collect calls add for a host, and returns the steps that add has appended. It removes those steps from the builder again.
 func (b *Builder) collect(add func(*inventory.Host), h *inventory.Host) []phase.Step {
 	n := len(b.steps)
 	add(h)
@@ -55,7 +55,7 @@ func (b *Builder) collect(add func(*inventory.Host), h *inventory.Host) []phase.
 // last, because a node that has just joined is known to be Ready only after the verification.
 func (b *Builder) WithVerification(list phase.List) phase.List {
 	list = verify.Append(list, verify.Config{
-		Inventory: b.verified(), Decisions: b.in.Decisions, Hosts: b.in.Hosts, API: b.api, Warn: b.in.Warn,
+		Inventory: b.inventoryToVerify(), Decisions: b.in.Decisions, Hosts: b.in.Hosts, API: b.api, Warn: b.in.Warn,
 		Program:    func(host string) string { return b.in.Program(host).Path() },
 		PauseImage: kubeadm.PauseImage(b.cluster.Version, b.cluster.ImageRepository),
 	})

@@ -87,12 +87,13 @@ func storesDecisions(s phase.Step) bool {
 	return writesFile || writesConfigMap
 }
 
-// verified is the inventory without the skipped nodes, except the control plane that runs the
-// checks of the whole cluster.
-func (b *Builder) verified() *inventory.Inventory {
-	inv, api := *b.in.Inventory, b.apiPlane()
+// inventoryToVerify returns the inventory without the skipped nodes. It keeps the control plane that runs the checks of the
+// whole cluster, even if that host is skipped.
+func (b *Builder) inventoryToVerify() *inventory.Inventory {
+	inv := *b.in.Inventory
+	apiPlane := b.apiPlane()
 	inv.Hosts = slices.DeleteFunc(slices.Clone(inv.Hosts), func(h inventory.Host) bool {
-		return b.in.Skipped[h.Name] && h.IsNode() && h.Name != api
+		return b.in.Skipped[h.Name] && h.IsNode() && h.Name != apiPlane
 	})
 	return &inv
 }

@@ -33,25 +33,25 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/semver"
 )
 
-// Input is what the steps follow from. The same Input gives the same steps.
+// Input has everything from which the steps are built. The same Input gives the same steps. Maps with string keys are
+// indexed by host name.
 type Input struct {
 	Inventory *inventory.Inventory
 	Decisions plan.Decisions
 	// Containerd is the version on each node.
 	Containerd map[string]semver.Version
-	// NoContainerd are the nodes that have none yet: Containerd is the version that
-	// they are going to have.
+	// NoContainerd are the nodes that do not have containerd yet. For them, Containerd is the version that will be installed.
 	NoContainerd map[string]bool
 	// RPM are the nodes with dnf, and NoNFT those without the program nft.
 	RPM, NoNFT map[string]bool
 	// NoPlugins are the nodes that lack CNI plug-ins of the pod network.
 	NoPlugins map[string]bool
-	// RepositoryKeys are the signing keys of Cluster.PackageRepository, by the value of RPM. Without a key, the nodes
-	// keep the key that they have.
+	// RepositoryKeys are the signing keys of Cluster.PackageRepository: true selects the key for RPM, and false the key for
+	// apt. Without a key, the nodes keep the key that they have.
 	RepositoryKeys map[bool][]byte
 	// ResolvConf is the resolver file for the pods of each node.
 	ResolvConf map[string]string
-	// AcceptRA are the kernel parameters that keep each node's routes of IPv6.
+	// AcceptRA are the kernel parameters with which each node keeps its routes from IPv6 router advertisements.
 	AcceptRA map[string]map[string]string
 	// Bundle is what inventory.SourceBundle takes programs and images from.
 	Bundle *bundle.Bundle
@@ -61,7 +61,7 @@ type Input struct {
 	Program func(host string) Program
 	// Agent is the image of planet-agent for each node of a test bed.
 	Agent map[string]action.Images
-	// Mesh is about hosts that are members of the mesh themselves; nil if there are none.
+	// Mesh configures the hosts that are members of the mesh themselves; nil if there are none.
 	Mesh *mesh.Config
 	// MeshSecrets go into the scheduled backups.
 	MeshSecrets []backup.EncryptedSecret
@@ -69,8 +69,7 @@ type Input struct {
 	FormerPodNetwork map[string]bool
 	// Manifest is the content of the file of Cluster.CNI.
 	Manifest []byte
-	// Hosts are the connected machines, for steps of one host that ask another
-	// one.
+	// Hosts are the connections to the hosts. A step uses them if it must query another host than its own.
 	Hosts map[string]host.Host
 	// Skipped are the hosts that this run does not change. Hosts may lack them.
 	Skipped map[string]bool
@@ -103,12 +102,12 @@ type Builder struct {
 	second  []podnet.Network // the other address family, with dual-stack
 	api     *kube.Client
 	backup  *backup.Backup // nil unless the cluster is restored
-	steps   phase.List
-	errs    []error
+	steps   phase.List     // the steps so far
+	errs    []error        // the errors so far, which Err returns
 	// reconfigured is the ID of the last step that restarts a control-plane component.
 	reconfigured string
 
-	dnsReplaced atomic.Bool // see dnsSpread
+	dnsReplaced atomic.Bool // this run replaces the CoreDNS replicas; whenZonesReady sets the flag, and dnsSpread reads it
 }
 
 // All returns the steps that install the cluster. They are idempotent.
@@ -168,7 +167,7 @@ func (b *Builder) fail(err error) {
 	}
 }
 
-// node is a host as kubeadm knows it.
+// node returns the description of a host for kubeadm's configuration.
 func (b *Builder) node(h *inventory.Host) kubeadm.Node {
 	labels, _ := kubeadm.KubeletLabels(b.in.Decisions.Labels[h.Name])
 	return kubeadm.Node{

@@ -19,7 +19,8 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/node/isolation"
 )
 
-// testbed installs or removes the API objects of the test bed. testbed_node.go has the part of each node.
+// testbed adds the steps that install or remove the API objects of the test bed. They wait for the step with the ID joined.
+// testbed_node.go has the steps for each node.
 func (b *Builder) testbed(joined string) {
 	first := b.controlPlanes()[0].Name
 	after := []string{joined}
@@ -51,6 +52,8 @@ func (*testbedReady) String() string { return "test bed" }
 const samplePlanet = `{"apiVersion":"planetmesh.io/v1alpha1","kind":"Planet","metadata":{"generateName":"kubeinit-","namespace":"` + planetapi.Namespace + `"},
 "spec":{"sites":[{"name":"a"},{"name":"b"}],"links":[{"from":"a","to":"b","delay":"1ms"}]}}`
 
+// check succeeds if planet-agent is ready on each node of this run, those nodes isolate tenants, and the controller's
+// webhook accepts a Planet.
 func (t *testbedReady) check(ctx context.Context) error {
 	hint := "kubectl -n " + planetapi.Namespace + " describe pods"
 	pods, err := kube.List[kubeobj.Pod](ctx, t.api, "pods", "-n", planetapi.Namespace, "-l", "app.kubernetes.io/name="+planetapi.Agent)
@@ -62,12 +65,13 @@ func (t *testbedReady) check(ctx context.Context) error {
 			return kube.Progress(done, cli.Hint(fmt.Errorf("%s is not ready on %s", planetapi.Agent, node), hint))
 		}
 	}
-	open, err := tenant.Unisolated(ctx, t.api)
+	unisolated, err := tenant.Unisolated(ctx, t.api)
 	if err != nil {
 		return err
 	}
-	if open = slices.DeleteFunc(open, func(node string) bool { return !slices.Contains(t.nodes, node) }); len(open) > 0 {
-		return tenant.UnisolatedError(open)
+	unisolated = slices.DeleteFunc(unisolated, func(node string) bool { return !slices.Contains(t.nodes, node) })
+	if len(unisolated) > 0 {
+		return tenant.UnisolatedError(unisolated)
 	}
 	return cli.Hint(t.api.Input(ctx, []byte(samplePlanet), "create", "--dry-run=server", "--validate=false"), hint)
 }
@@ -80,7 +84,7 @@ func (t *testbedReady) Observe(ctx context.Context, _ host.Host) ([]phase.Change
 	return []phase.Change{{What: t.String(), To: "running on every node"}}, ctx.Err()
 }
 
-// Apply waits.
+// Apply changes nothing, and waits until check succeeds.
 func (t *testbedReady) Apply(ctx context.Context, _ host.Host, _ func(string)) error {
 	return kube.Poll(ctx, kube.ReadyTimeout, func() error { return t.check(ctx) })
 }
@@ -114,7 +118,7 @@ type noTestbed struct{ api *kube.Client }
 // String is the title of the step.
 func (*noTestbed) String() string { return "no test bed" }
 
-// Observe fails while there are tenants or Planets, which would be lost.
+// Observe reports a change if the test bed is installed. It fails while there are tenants or Planets, which would be lost.
 func (n *noTestbed) Observe(ctx context.Context, _ host.Host) ([]phase.Change, error) {
 	installed, err := tenant.Installed(ctx, n.api)
 	if errors.Is(err, kube.ErrNoCluster) {
@@ -127,8 +131,9 @@ func (n *noTestbed) Observe(ctx context.Context, _ host.Host) ([]phase.Change, e
 		return nil, err
 	}
 	const resource = "planets.planetmesh.io"
-	planets, err := n.api.Kubectl(ctx, "get", "crd", resource, "--ignore-not-found", "-o", "name")
-	if planets != "" {
+	crd, err := n.api.Kubectl(ctx, "get", "crd", resource, "--ignore-not-found", "-o", "name")
+	var planets string
+	if crd != "" {
 		planets, err = n.api.Kubectl(ctx, "get", resource, "--all-namespaces", "-o", `jsonpath={range .items[*]} {.metadata.namespace}/{.metadata.name}{end}`)
 	}
 	if planets != "" {
@@ -138,7 +143,8 @@ func (n *noTestbed) Observe(ctx context.Context, _ host.Host) ([]phase.Change, e
 	return []phase.Change{{What: "test bed: Planet resource, namespace " + planetapi.Namespace + ", roles and policies for tenants", From: "installed", To: "removed"}}, err
 }
 
-// Apply deletes the objects. The one that Observe looks for goes last.
+// Apply deletes the objects. tenant.Policy goes last, because Observe detects the test bed by one of its objects. An
+// interrupted removal is thus repeated.
 func (n *noTestbed) Apply(ctx context.Context, _ host.Host, _ func(string)) error {
 	remove := []string{"delete", "--ignore-not-found", "--wait=false"}
 	if err := n.api.Input(ctx, planetapi.Manifest(AgentImage), remove...); err != nil {

@@ -60,18 +60,21 @@ func NewAgentArchive(p Program) (action.Images, error) {
 	}, err
 }
 
+// The shell scripts that manage the images of planet-agent on a node.
 const (
+	// ctrFunc defines the shell function c, which runs ctr in the containerd namespace of Kubernetes.
 	ctrFunc = `c() { ctr -n k8s.io "$@"; }; `
 	// removeImages removes the tags of planet-agent, except those that match the pattern $keep.
 	removeImages = `for i in $(c images ls -q | grep '^` + agentRepository + `:' | grep -vxE "$keep"); do c images rm "$i"; done`
 	// retagScript points AgentImage to the image $1, and stops the containers of the previous build; the kubelet starts them
-	// again. The label comes last, and says that all this was done.
+	// again. The script sets the label planetmesh.io/build last, so the label shows that the script has finished.
 	retagScript = ctrFunc + `set -e; c images tag --force "$1" ` + AgentImage + `
 for id in $(c containers ls -q 'labels."io.kubernetes.pod.namespace"==` + planetapi.Namespace + `,labels."io.cri-containerd.kind"==container'); do
 	c tasks kill "$id" 2>/dev/null || true
 done
 keep="$1|` + AgentImage + `"; ` + removeImages + `
 c images label ` + AgentImage + ` io.cri-containerd.pinned=pinned planetmesh.io/build="${1##*:}"`
+	// taggedScript succeeds if retagScript has finished for the image $1.
 	taggedScript = ctrFunc + `c images ls -q "name==` + AgentImage + `,labels.\"planetmesh.io/build\"==${1##*:}" | grep -q .`
 )
 
@@ -95,7 +98,8 @@ func (b *Builder) agentImage(h *inventory.Host) {
 	})
 }
 
-// tenantPlugin installs the CNI plug-in that isolates tenants. It returns the steps that the CNI configuration needs.
+// tenantPlugin adds the steps that install the CNI plug-in that isolates tenants. They wait for the steps in before.
+// The result has the IDs that the step of the CNI configuration must wait for.
 func (b *Builder) tenantPlugin(h *inventory.Host, before []string) []string {
 	if !b.in.Inventory.Cluster.Testbed {
 		return nil
@@ -107,14 +111,16 @@ func (b *Builder) tenantPlugin(h *inventory.Host, before []string) []string {
 	return []string{b.steps.Add(phase.PodNet, h.Name, "tenant-plugin", plugin, config)}
 }
 
+// tenantConfig returns the configuration file of a node's tenant isolation.
 func (b *Builder) tenantConfig(h *inventory.Host) action.File {
 	return action.File{Path: isolation.ConfigFile, Content: isolation.ConfigOf(b.in.Inventory, b.in.Decisions, h).JSON(), Unit: isolation.Unit}
 }
 
-// tenantConfig is the file without which neither plug-in nor daemon runs. The step that creates it has reset remove their tables.
+// tenantConfig is the action that writes the configuration file, without which neither the plug-in nor the daemon runs.
 type tenantConfig struct{ action.File }
 
-// Apply writes the file.
+// Apply writes the file. If the file is new, Apply first records a rollback command in the journal, so that a reset removes
+// the nftables tables of the plug-in and the daemon.
 func (t tenantConfig) Apply(ctx context.Context, h host.Host, log func(string)) error {
 	intent, err := journal.From(ctx)
 	if err != nil {
@@ -129,8 +135,9 @@ func (t tenantConfig) Apply(ctx context.Context, h host.Host, log func(string)) 
 	return t.File.Apply(ctx, h, log)
 }
 
-// tenantUnits starts the daemon of a node and the expiry timer of a control plane, or removes the test bed from a node.
-// conflist is the step of the CNI configuration.
+// tenantUnits adds the steps that start the isolation daemon of a node, and the timer that expires tenants on a control plane.
+// Without a test bed, it adds the step that removes the test bed from the node. conflist is the ID of the step that writes
+// the CNI configuration.
 func (b *Builder) tenantUnits(h *inventory.Host, conflist string) {
 	if !b.in.Inventory.Cluster.Testbed {
 		b.steps.Add(phase.PodNet, h.Name, "testbed", &noTestbedNode{api: b.api, lent: b.in.Owner != nil, Command: action.Command{
@@ -140,6 +147,7 @@ func (b *Builder) tenantUnits(h *inventory.Host, conflist string) {
 		}}, conflist)
 		return
 	}
+	// start adds the steps that write the files of a unit and start the unit. A change of config restarts the unit.
 	start := func(name string, config []byte, files ...action.File) {
 		needs := []string{conflist}
 		for i := range files {
@@ -147,7 +155,8 @@ func (b *Builder) tenantUnits(h *inventory.Host, conflist string) {
 			needs = append(needs, b.steps.Add(phase.PodNet, h.Name, path.Base(files[i].Path), files[i], conflist))
 		}
 		unit := action.Unit{Name: name, Files: files, Version: string(config), Enabled: action.Yes, Active: action.Yes}
-		b.steps.Add(phase.PodNet, h.Name, strings.TrimPrefix(strings.TrimSuffix(name, path.Ext(name)), "kubeinit-"), unit, needs...)
+		shortName := strings.TrimPrefix(strings.TrimSuffix(name, path.Ext(name)), "kubeinit-")
+		b.steps.Add(phase.PodNet, h.Name, shortName, unit, needs...)
 	}
 	program := b.in.Program(h.Name).Path()
 	start(isolation.Unit, b.tenantConfig(h).Content, action.File{Path: isolation.UnitFile, Content: isolation.UnitText(program)})
@@ -157,7 +166,8 @@ func (b *Builder) tenantUnits(h *inventory.Host, conflist string) {
 	}
 }
 
-// removeTestbedScript removes the configuration last, so that an interrupted run is repeated.
+// removeTestbedScript removes the test bed from a node. It removes the configuration file last, so that an interrupted
+// run is repeated.
 const removeTestbedScript = ctrFunc + `for u in ` + isolation.Unit + ` ` + tenant.ExpiryTimer + ` ` + tenant.ExpiryService + `; do systemctl disable --now $u 2>/dev/null; done
 set -e
 rm -f ` + isolation.PluginFile + ` ` + isolation.UnitFile + ` ` + tenant.ExpiryTimerFile + ` ` + tenant.ExpiryServiceFile + `
@@ -170,7 +180,7 @@ rm ` + isolation.ConfigFile
 type noTestbedNode struct {
 	action.Command
 	api  *kube.Client
-	lent bool // it cannot list tenants; the operator's run has checked that there are none
+	lent bool // the node is lent and cannot list tenants; the operator's run has checked that there are none
 }
 
 // Observe fails while there are tenants. A plan therefore fails before any node loses its plug-in.

@@ -13,14 +13,17 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
 
-// hourly is for services that themselves decide whether their work is due, so that they catch up after downtime.
+// hourly is the schedule of the services that decide for themselves whether their work is due, and so catch up after downtime.
 const hourly = "OnCalendar=hourly\nRandomizedDelaySec=20min"
 
-// timers lets a node renew its certificates, and a control plane save backups, without the workstation.
+// timers adds the steps for the systemd timers with which a node renews its certificates, and a control plane saves
+// backups, without the workstation.
 func (b *Builder) timers(h *inventory.Host) {
 	p := b.in.Program(h.Name)
 	last := b.joined(h) // Each step that add makes waits for the previous step.
 	add := func(name string, a phase.Action) { last = b.steps.Add(phase.Policy, h.Name, name, a, last) }
+	// timer adds the steps that install and start a timer whose service runs "kubeinit agent ARGUMENTS". conditions are
+	// further lines for the service's section [Unit], and when has the lines for the section [Timer].
 	timer := func(name, description, conditions, when, arguments string) {
 		header := generated + "[Unit]\nDescription=" + description + "\n"
 		files := []action.File{
