@@ -7,22 +7,23 @@ import (
 	"time"
 )
 
-// Status has the fields that kubeinit uses.
+// Status is the status of one gateway. It has only the fields that kubeinit uses.
 type Status struct {
 	Version int `json:"version"`
 	Mesh    struct {
 		Name string `json:"name"`
 		ID   string `json:"id"`
 	} `json:"mesh"`
+	// Self describes the gateway that printed the status.
 	Self struct {
 		Gateway string         `json:"gateway"`
 		Site    string         `json:"site"`
 		MTU     int            `json:"mtu"`
 		Routes  []Route        `json:"routes"`
-		Granted []netip.Prefix `json:"granted"`
-		Issuer  bool           `json:"issuer"`
-		Issuers []string       `json:"issuers"`
-		// NotAfter is when its certificate expires.
+		Granted []netip.Prefix `json:"granted"` // the prefixes that the gateway may announce
+		Issuer  bool           `json:"issuer"`  // the gateway holds an intermediate CA key
+		Issuers []string       `json:"issuers"` // the gateways that can renew this gateway's certificate
+		// NotAfter is when the gateway's certificate expires.
 		NotAfter time.Time `json:"notAfter"`
 		// Excluded says why the gateway is no longer a member; it is empty for a member.
 		Excluded string `json:"excluded"`
