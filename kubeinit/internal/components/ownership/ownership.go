@@ -32,10 +32,10 @@ const (
 // State is what a host's journal and files say about its cluster.
 type State struct {
 	Host  string
-	Owner journal.Owner
-	// Started says that kubeinit ran kubeadm here and has not rolled that back. Interrupted is the
-	// ID of that step if it never ended.
-	Started     bool
+	Owner journal.Owner // the cluster and the CA that the journal records
+	// Started reports that kubeinit ran kubeadm on the host and has not rolled that step back.
+	Started bool
+	// Interrupted is the ID of the step that ran kubeadm, if that step never ended.
 	Interrupted string
 	// Saved are the files that the interrupted step saved in the journal.
 	Saved []journal.Before
@@ -43,7 +43,7 @@ type State struct {
 	Node string
 	// Files are those of CAFile, KubeletConf, kube.AdminConf and EtcdMember that exist.
 	Files []string
-	// CAs are the hashes of the public keys in CAFile; it has several during a CA rotation.
+	// CAs are the hashes of the public keys in CAFile. The file has several certificates during a CA rotation.
 	CAs []string
 }
 
@@ -61,10 +61,12 @@ func Read(ctx context.Context, h host.Host) (State, error) {
 	s := State{Host: h.Name(), Owner: log.Owner()}
 	transactions := log.ToUndo()
 	if i := slices.IndexFunc(transactions, RanKubeadm); i >= 0 {
-		s.Started, s.Node = true, transactions[i].Host()
-		if transactions[i].State == journal.Intended {
-			s.Interrupted = transactions[i].Step
-			s.Saved = slices.DeleteFunc(transactions[i].Before, func(b journal.Before) bool { return b.Type != journal.TypeFile })
+		tx := transactions[i]
+		s.Started = true
+		s.Node = tx.Host()
+		if tx.State == journal.Intended {
+			s.Interrupted = tx.Step
+			s.Saved = slices.DeleteFunc(tx.Before, func(b journal.Before) bool { return b.Type != journal.TypeFile })
 		}
 	}
 	for _, file := range []string{KubeletConf, kube.AdminConf, EtcdMember, CAFile} {
@@ -99,12 +101,14 @@ func Hashes(text []byte) []string {
 // Has reports whether the host has one of the files that Read looks for.
 func (s State) Has(file string) bool { return slices.Contains(s.Files, file) }
 
-// Conflict is a host that is not proven to belong to the cluster.
+// Conflict describes a host that is not proven to belong to the cluster. Text states the problem, and Fix tells the
+// operator what to do.
 type Conflict struct{ Host, Text, Fix string }
 
 // Err returns the conflict as an error with a hint.
 func (c *Conflict) Err() error { return cli.Hint(errors.New(c.Text), c.Fix) }
 
+// conflict returns a Conflict whose text is the host's name and the message. Its Fix suits a host of another cluster.
 func (s State) conflict(format string, args ...any) *Conflict {
 	return &Conflict{
 		Host: s.Host, Text: s.Host + " " + fmt.Sprintf(format, args...),
@@ -112,9 +116,11 @@ func (s State) conflict(format string, args ...any) *Conflict {
 	}
 }
 
-// Conflict compares a host with its own journal. It returns nil if the host is empty, or is the
-// node of its name in a cluster of this name.
+// Conflict compares a host with its own journal. It returns nil if the host is empty, or if the host has joined the
+// named cluster under the name that the inventory gives it.
 func (s State) Conflict(cluster string) *Conflict {
+	joinedUnderOtherName := s.Node != "" && s.Node != s.Host
+	mayBeNode := len(s.Files) > 0 || s.Interrupted != ""
 	switch {
 	case s.Owner.Cluster != "" && s.Owner.Cluster != cluster:
 		c := s.conflict("belongs to the cluster %s, not to %s", s.Owner.Cluster, cluster)
@@ -126,7 +132,7 @@ func (s State) Conflict(cluster string) *Conflict {
 		c := s.conflict("has another CA in %s than the one that kubeinit installed it with (%.19s)", CAFile, s.Owner.CA)
 		c.Fix += fmt.Sprintf(`. If you rotated the CA, on %s: sed -i '/"name":"cluster %s"/d' %s`, s.Host, cluster, journal.File)
 		return c
-	case s.Node != "" && s.Node != s.Host && (len(s.Files) > 0 || s.Interrupted != ""):
+	case joinedUnderOtherName && mayBeNode:
 		c := s.conflict("leads to the machine that joined the cluster as the node %s", s.Node)
 		c.Fix = fmt.Sprintf("correct the SSH address of %s in the inventory. To rename a node, reset it under its old name %s first", s.Host, s.Node)
 		return c
@@ -136,9 +142,9 @@ func (s State) Conflict(cluster string) *Conflict {
 
 // Cluster is the state of the nodes and load balancers of an inventory, control planes first.
 type Cluster struct {
-	name   string
-	states []State
-	planes int
+	name       string
+	states     []State
+	planeCount int // the number of control planes at the start of states
 }
 
 // Inspect reads the state of those hosts of inv that are in hosts. Gateways are left out: they
@@ -147,7 +153,7 @@ func Inspect(ctx context.Context, inv *inventory.Inventory, hosts map[string]hos
 	var planes, others []host.Host
 	for _, h := range inv.Hosts {
 		switch {
-		case hosts[h.Name] == nil:
+		case hosts[h.Name] == nil: // the caller did not ask for this host
 		case h.Is(inventory.ControlPlane):
 			planes = append(planes, hosts[h.Name])
 		case h.IsNode() || h.Is(inventory.LoadBalancer):
@@ -155,7 +161,7 @@ func Inspect(ctx context.Context, inv *inventory.Inventory, hosts map[string]hos
 		}
 	}
 	all := slices.Concat(planes, others)
-	c := Cluster{name: inv.Cluster.Name, states: make([]State, len(all)), planes: len(planes)}
+	c := Cluster{name: inv.Cluster.Name, states: make([]State, len(all)), planeCount: len(planes)}
 	errs := make([]error, len(all))
 	var wg sync.WaitGroup
 	for i, h := range all {
@@ -165,43 +171,55 @@ func Inspect(ctx context.Context, inv *inventory.Inventory, hosts map[string]hos
 	return c, errors.Join(errs...)
 }
 
-// DataHosts returns the hosts that hold the cluster's etcd data, also those whose role was changed
-// in the inventory since.
+// DataHosts returns the hosts that hold the cluster's etcd data. That includes a former control plane that has
+// another role in the inventory; its admin.conf identifies such a host.
 func (c Cluster) DataHosts() []string {
 	var names []string
 	for i, s := range c.states {
-		if s.Has(EtcdMember) && (i < c.planes || s.Has(kube.AdminConf)) {
+		isOrWasControlPlane := i < c.planeCount || s.Has(kube.AdminConf)
+		if s.Has(EtcdMember) && isOrWasControlPlane {
 			names = append(names, s.Host)
 		}
 	}
 	return names
 }
 
-// Conflicts returns the hosts that their journals do not prove to be ours, and those that have
-// another CA than the cluster. The cluster's CA is that of the control plane with which most
-// hosts agree.
+// Conflicts returns a Conflict for each host that conflicts with its own journal, or that has another CA than the
+// cluster. The cluster's CA is the CA of the reference control plane.
 func (c Cluster) Conflicts() []*Conflict {
-	var reference State
-	most := 0
-	for _, plane := range c.states[:c.planes] {
-		agree := len(slices.DeleteFunc(slices.Clone(c.states), func(s State) bool { return !s.sharesCA(plane) }))
-		if agree > most && plane.Conflict(c.name) == nil {
-			reference, most = plane, agree
-		}
-	}
+	reference, hasReference := c.referenceControlPlane()
 	var conflicts []*Conflict
 	for _, s := range c.states {
 		if own := s.Conflict(c.name); own != nil {
 			conflicts = append(conflicts, own)
-		} else if most > 0 && s.Has(CAFile) && !s.sharesCA(reference) {
+		} else if hasReference && s.Has(CAFile) && !s.sharesCA(reference) {
 			conflicts = append(conflicts, s.conflict("belongs to another cluster named %s: its CA differs from that of %s", c.name, reference.Host))
 		}
 	}
 	return conflicts
 }
 
-// CheckGateway returns an error if rolling back a gateway's journal would remove it from a
-// cluster: the inventory does not list it as a node, so that is another cluster, or a mistake.
+// referenceControlPlane returns the control plane whose CA the most hosts share. It skips control planes that
+// conflict with their own journals. found is false if none of the other control planes has a CA.
+func (c Cluster) referenceControlPlane() (reference State, found bool) {
+	most := 0
+	for _, plane := range c.states[:c.planeCount] {
+		sharing := 0
+		for _, s := range c.states {
+			if s.sharesCA(plane) {
+				sharing++
+			}
+		}
+		if sharing > most && plane.Conflict(c.name) == nil {
+			reference, most = plane, sharing
+		}
+	}
+	return reference, most > 0
+}
+
+// CheckGateway returns an error if a rollback of a gateway's journal would remove the host from a cluster. The caller
+// passes a host that the inventory does not list as a node. If kubeadm ran there, the host therefore belongs to another
+// cluster, or the inventory has a mistake.
 func CheckGateway(ctx context.Context, h host.Host) error {
 	s, err := Read(ctx, h)
 	if err != nil || !s.Started {
