@@ -17,7 +17,8 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/node/isolation"
 )
 
-// CheckNew refuses a tenant whose namespace exists, and a cluster that would not isolate it.
+// CheckNew returns an error if t cannot be added: the cluster has no test bed, a node does not isolate tenants, or the
+// tenant's namespace exists.
 func CheckNew(ctx context.Context, api API, t Tenant) error {
 	installed, err := Installed(ctx, api)
 	if err != nil {
@@ -43,13 +44,13 @@ func CheckNew(ctx context.Context, api API, t Tenant) error {
 	return cli.Hint(fmt.Errorf("namespace %s exists, and is not a tenant's", t.Namespace()), "choose another name")
 }
 
-// UnisolatedError is the error for the result of Unisolated.
+// UnisolatedError returns the error, with a hint, for the nodes that Unisolated has found.
 func UnisolatedError(nodes []string) error {
 	return cli.Hint(fmt.Errorf("these nodes do not isolate tenants: %s", strings.Join(nodes, ", ")),
 		"run kubeinit apply without skipping them; on a lent server, its owner runs kubeinit node upgrade; on the node: journalctl -u "+isolation.Unit)
 }
 
-// quotaTimeout covers the quota controller, which looks for new kinds of objects every 30 s.
+// quotaTimeout is how long Put waits for the quota controller, which looks for new kinds of objects every 30 s.
 const quotaTimeout = 2 * time.Minute
 
 // Put creates or updates the objects of a tenant, and waits until its quota is in effect. It is idempotent.
@@ -73,7 +74,7 @@ func Put(ctx context.Context, api API, t Tenant) error {
 		return err
 	}
 	return kube.Poll(ctx, quotaTimeout, func() error {
-		quotas, err := list(ctx, api, "resourcequotas", "-n", t.Namespace(), named(own))
+		quotas, err := list(ctx, api, "resourcequotas", "-n", t.Namespace(), named(objectName))
 		switch {
 		case err != nil:
 			return err
@@ -82,15 +83,19 @@ func Put(ctx context.Context, api API, t Tenant) error {
 		case quotas[0].Status.Used[planetCount] != "":
 			return nil
 		}
-		// The controller does not know Planets yet, and the API refuses what it cannot count. The controller counts again
-		// when a limit changes, and otherwise only after five minutes.
-		return errors.Join(errors.New("the quota does not count Planets yet"), limit(ctx, api, t, planetCount), apply())
+		// The quota controller does not know the kind Planet yet, and the API server refuses objects that it cannot count.
+		// The controller counts again when a limit changes, and otherwise only after five minutes. To trigger a count,
+		// set the limit for Planets to 0 and restore it. The error makes Poll check again.
+		zeroErr := setLimitToZero(ctx, api, t, planetCount)
+		restoreErr := apply()
+		return errors.Join(errors.New("the quota does not count Planets yet"), zeroErr, restoreErr)
 	})
 }
 
-// limit sets one limit of the quota to 0.
-func limit(ctx context.Context, api API, t Tenant, resource string) error {
-	_, err := kubectl(ctx, api, "patch", "resourcequota", own, "-n", t.Namespace(), "--type=merge", "-p", `{"spec":{"hard":{"`+resource+`":"0"}}}`)
+// setLimitToZero sets the limit for one resource in the tenant's quota to 0.
+func setLimitToZero(ctx context.Context, api API, t Tenant, resource string) error {
+	patch := `{"spec":{"hard":{"` + resource + `":"0"}}}`
+	_, err := kubectl(ctx, api, "patch", "resourcequota", objectName, "-n", t.Namespace(), "--type=merge", "-p", patch)
 	return err
 }
 
@@ -100,10 +105,10 @@ type Token struct {
 	Expires time.Time `json:"expirationTimestamp"`
 }
 
-// NewToken has the API issue a token. The API server may shorten its lifetime.
+// NewToken asks the API server for a token of the tenant's ServiceAccount. The server may choose a shorter lifetime than ttl.
 func NewToken(ctx context.Context, api API, t Tenant, ttl time.Duration) (Token, error) {
 	out, err := api.Run(ctx, func() host.Command {
-		c := kube.Kubectl("create", "token", own, "-n", t.Namespace(), "--duration", ttl.Round(time.Second).String(), "-o", "json")
+		c := kube.Kubectl("create", "token", objectName, "-n", t.Namespace(), "--duration", ttl.Round(time.Second).String(), "-o", "json")
 		c.Secret = true
 		return c
 	})
@@ -117,7 +122,7 @@ func NewToken(ctx context.Context, api API, t Tenant, ttl time.Duration) (Token,
 	return request.Status, nil
 }
 
-// Kubeconfig returns the file for a tenant. server is a URL, and ca the cluster's CA in PEM.
+// Kubeconfig returns the tenant's kubeconfig file. server is a URL, and ca is the cluster's CA certificate in PEM.
 func (t Tenant) Kubeconfig(cluster, server string, ca []byte, token Token) []byte {
 	return fmt.Appendf(nil, `# written by kubeinit for the tenant %[1]s; a secret until %[6]s
 apiVersion: v1

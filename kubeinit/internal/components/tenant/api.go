@@ -12,12 +12,12 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 )
 
-// API runs kubectl on a control plane, as kube.Client does.
+// API runs kubectl on a control plane, as kube.Client does. Run may retry, and calls command for each attempt.
 type API interface {
 	Run(ctx context.Context, command func() host.Command) (host.Output, error)
 }
 
-// Plane is the API of one control plane.
+// Plane is an API that runs each command once, on one fixed control plane.
 type Plane struct{ Host host.Host }
 
 // Run implements API.
@@ -25,6 +25,7 @@ func (p Plane) Run(ctx context.Context, command func() host.Command) (host.Outpu
 	return p.Host.Run(ctx, command())
 }
 
+// kubectl runs kubectl with args, and returns its standard output.
 func kubectl(ctx context.Context, api API, args ...string) (string, error) {
 	out, err := api.Run(ctx, func() host.Command {
 		c := kube.Kubectl(args...)
@@ -34,13 +35,14 @@ func kubectl(ctx context.Context, api API, args ...string) (string, error) {
 	return out.Stdout, err
 }
 
-// object is what is read of a Namespace, ResourceQuota or Node.
+// object has the fields that this package reads from a Namespace, ResourceQuota or Node.
 type object struct {
 	Metadata kubeobj.Metadata
-	Spec     struct{ Hard map[string]string }
-	Status   struct{ Hard, Used map[string]string }
+	Spec     struct{ Hard map[string]string }       // a quota's requested limits
+	Status   struct{ Hard, Used map[string]string } // a quota's enforced limits, and the usage
 }
 
+// list runs "kubectl get" with args, and returns the objects.
 func list(ctx context.Context, api API, args ...string) ([]object, error) {
 	out, err := kubectl(ctx, api, slices.Concat([]string{"get"}, args, []string{"-o", "json"})...)
 	if err != nil {
@@ -53,4 +55,5 @@ func list(ctx context.Context, api API, args ...string) ([]object, error) {
 	return all.Items, nil
 }
 
+// named returns the argument that selects an object by name. With it, a missing object is an empty list and not an error.
 func named(name string) string { return "--field-selector=metadata.name=" + name }

@@ -10,7 +10,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
 )
 
-// Units on a control plane. They run Expire, so that no pod needs the right to stop tenants.
+// The systemd units that run Expire on a control plane. Because the host runs it, no pod needs the right to stop tenants.
 const (
 	ExpiryTimer       = "kubeinit-tenant-expiry.timer"
 	ExpiryService     = "kubeinit-tenant-expiry.service"
@@ -18,7 +18,7 @@ const (
 	ExpiryServiceFile = "/etc/systemd/system/" + ExpiryService
 )
 
-// ExpiryUnits returns the contents of the two files. program is the path of kubeinit on the host.
+// ExpiryUnits returns the contents of ExpiryServiceFile and ExpiryTimerFile. program is the path of kubeinit on the host.
 func ExpiryUnits(program string) (service, timer []byte) {
 	const header = "# written by kubeinit; changes are overwritten\n[Unit]\nDescription=Stop the pods of tenants whose lifetime has ended\n\n"
 	return []byte(header + "[Service]\nType=oneshot\nExecStart=" + program + " agent tenants expire\nTimeoutStartSec=10min\nSyslogLevel=warning\nLogLevelMax=notice\n"),
@@ -42,19 +42,21 @@ func Expire(ctx context.Context, api API, now time.Time) (names []string, err er
 	return names, errors.Join(errs...)
 }
 
-// suspend revokes a tenant's tokens and stops its pods. It is idempotent. The RoleBinding goes first: with it, the tenant
-// could create the ServiceAccount again.
+// suspend revokes a tenant's tokens and stops its pods. It is idempotent. It deletes the RoleBinding first, because
+// the RoleBinding would let the tenant create the ServiceAccount again.
 func suspend(ctx context.Context, api API, s Status) error {
 	if _, err := kubectl(ctx, api, "delete", "-n", s.Namespace, "--ignore-not-found", "--wait=false",
-		"rolebinding/"+own, "serviceaccount/"+own, "clusterrolebinding/kubeinit-"+s.Namespace); err != nil {
+		"rolebinding/"+objectName, "serviceaccount/"+objectName, "clusterrolebinding/kubeinit-"+s.Namespace); err != nil {
 		return err
 	}
-	if s.Objects != nil { // there is a quota
-		if err := limit(ctx, api, s.Tenant, "pods"); err != nil {
+	if hasQuota := s.Objects != nil; hasQuota {
+		// The limit keeps the tenant's controllers from replacing the deleted pods.
+		if err := setLimitToZero(ctx, api, s.Tenant, "pods"); err != nil {
 			return err
 		}
 	}
-	// The flag overrides terminationGracePeriodSeconds, which a tenant could set to years. Finished pods keep their logs.
+	// --grace-period overrides terminationGracePeriodSeconds, which a tenant could set to years.
+	// The selector spares finished pods, so that they keep their logs.
 	_, err := kubectl(ctx, api, "delete", "pods", "-n", s.Namespace, "--field-selector=status.phase!=Succeeded,status.phase!=Failed", "--grace-period=30", "--wait=false")
 	return err
 }

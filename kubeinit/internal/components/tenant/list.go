@@ -13,24 +13,24 @@ import (
 // State is the state of a tenant.
 type State string
 
-// The states.
+// The states of a tenant.
 const (
 	Active     State = "active"
 	Incomplete State = "incomplete" // add was interrupted, or an administrator removed a part
 	Expiring   State = "expiring"   // the lifetime has ended, and the pods are not stopped yet
-	Expired    State = "expired"
-	Removing   State = "removing"
+	Expired    State = "expired"    // the lifetime has ended, and the pods are stopped
+	Removing   State = "removing"   // the namespace is being deleted
 )
 
-// Status is a tenant as it is now.
+// Status is a tenant with its current state and usage.
 type Status struct {
 	Tenant
 	Namespace string  `json:"namespace"`
 	State     State   `json:"state"`
 	Used      Amounts `json:"used"`
-	// Objects are the numbers of objects that the quota counts, by the quota's names.
+	// Objects is the usage that the quota reports, by resource name. It is nil without a quota.
 	Objects map[string]string `json:"-"`
-	UID     string            `json:"-"` // of the namespace
+	UID     string            `json:"-"` // the namespace's UID
 }
 
 // List returns all tenants, ordered by name.
@@ -39,14 +39,14 @@ func List(ctx context.Context, api API, now time.Time) ([]Status, error) {
 	if err != nil || len(namespaces) == 0 {
 		return nil, err
 	}
-	quotas, err := list(ctx, api, "resourcequotas", "--all-namespaces", named(own))
+	quotas, err := list(ctx, api, "resourcequotas", "--all-namespaces", named(objectName))
 	if err != nil {
 		return nil, err
 	}
 	var all []Status
 	for _, n := range namespaces {
 		if n.Metadata.Name != isolation.NamespacePrefix+n.Metadata.Labels[Label] {
-			continue // not made by Add
+			continue // Put has not created this namespace
 		}
 		var quota object
 		if at := slices.IndexFunc(quotas, func(q object) bool { return q.Metadata.Namespace == n.Metadata.Name }); at >= 0 {
@@ -57,17 +57,26 @@ func List(ctx context.Context, api API, now time.Time) ([]Status, error) {
 	return all, nil
 }
 
+// statusOf derives a tenant's status from its namespace and its quota. quota is the zero object if the namespace has none.
 func statusOf(namespace, quota object, now time.Time) Status {
-	note := func(key string) string { return namespace.Metadata.Annotations["planetmesh.io/"+key] }
+	annotation := func(key string) string { return namespace.Metadata.Annotations["planetmesh.io/"+key] }
 	used := quota.Status.Used
 	s := Status{
-		Tenant:    Tenant{Name: namespace.Metadata.Labels[Label], Limits: Amounts{note("cpu"), note("memory"), note("pods"), note("storage")}},
-		Namespace: namespace.Metadata.Name, Objects: used, UID: namespace.Metadata.UID,
-		Used: Amounts{used["limits.cpu"], used["limits.memory"], used["pods"], used["requests.storage"]},
+		Tenant: Tenant{
+			Name:   namespace.Metadata.Labels[Label],
+			Limits: Amounts{annotation("cpu"), annotation("memory"), annotation("pods"), annotation("storage")},
+		},
+		Namespace: namespace.Metadata.Name,
+		Objects:   used,
+		UID:       namespace.Metadata.UID,
+		Used:      Amounts{used["limits.cpu"], used["limits.memory"], used["pods"], used["requests.storage"]},
 	}
 	var err error
-	s.Expires, err = time.Parse(time.RFC3339, note("expires"))
-	ended, suspended := err == nil && !now.Before(s.Expires), quota.Spec.Hard["pods"] == "0"
+	s.Expires, err = time.Parse(time.RFC3339, annotation("expires"))
+	hasExpiry := err == nil
+	hasQuota := len(quota.Spec.Hard) > 0
+	ended := hasExpiry && !now.Before(s.Expires)
+	suspended := quota.Spec.Hard["pods"] == "0" // suspend sets this limit
 	switch {
 	case namespace.Metadata.Terminating():
 		s.State = Removing
@@ -75,7 +84,7 @@ func statusOf(namespace, quota object, now time.Time) Status {
 		s.State = Expired
 	case ended:
 		s.State = Expiring
-	case err != nil || suspended || len(quota.Spec.Hard) == 0:
+	case !hasExpiry || !hasQuota || suspended:
 		s.State = Incomplete
 	default:
 		s.State = Active
@@ -108,7 +117,7 @@ func Unisolated(ctx context.Context, api API) ([]string, error) {
 	return names, err
 }
 
-// Installed reports whether the cluster has Policy.
+// Installed reports whether the objects of Policy are installed in the cluster. It looks only for Role.
 func Installed(ctx context.Context, api API) (bool, error) {
 	roles, err := list(ctx, api, "clusterroles", named(Role))
 	return len(roles) > 0, err

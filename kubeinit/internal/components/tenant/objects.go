@@ -6,7 +6,7 @@ import (
 	"text/template"
 )
 
-// Policy are the objects that all tenants share, as YAML documents.
+// Policy has the objects that all tenants share, as YAML documents.
 //
 //go:embed policy.yaml
 var Policy []byte
@@ -15,16 +15,18 @@ var Policy []byte
 const (
 	// Role is the ClusterRole of Policy that tenants are bound to.
 	Role = "kubeinit-tenant"
-	// Label of a namespace has the name of its tenant.
+	// Label is the key of the namespace label whose value is the tenant's name.
 	Label = "planetmesh.io/tenant"
 
-	// own is the name of the ServiceAccount, RoleBinding, ResourceQuota and LimitRange in a tenant's namespace.
-	own         = "tenant"
+	// objectName is the name of the ServiceAccount, RoleBinding, ResourceQuota and LimitRange in a tenant's namespace.
+	objectName = "tenant"
+	// planetCount is the quota's resource name for the number of Planets.
 	planetCount = "count/planets.planetmesh.io"
 )
 
-// objectsOf lists the limits before the rights, so that an interrupted apply grants nothing unlimited. The counts protect etcd.
-var objectsOf = template.Must(template.New("").Parse(`apiVersion: v1
+// objectsTemplate renders the objects of a Tenant. The limits come before the rights, so that an interrupted apply
+// grants no rights without limits. The limits on the numbers of objects protect etcd.
+var objectsTemplate = template.Must(template.New("").Parse(`apiVersion: v1
 kind: Namespace
 metadata:
   name: {{.Namespace}}
@@ -93,9 +95,9 @@ roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: kubeinit
 subjects: [{kind: ServiceAccount, name: tenant, namespace: {{.Namespace}}}]
 `))
 
-// objects returns the objects of a tenant whose name and limits have been checked.
+// objects returns the tenant's objects as YAML. The template escapes nothing, so the caller must check the name and the limits.
 func (t Tenant) objects() ([]byte, error) {
 	var b bytes.Buffer
-	err := objectsOf.Execute(&b, t)
+	err := objectsTemplate.Execute(&b, t)
 	return b.Bytes(), err
 }

@@ -51,7 +51,7 @@ func CheckName(name string) error {
 	return nil
 }
 
-// Check refuses malformed amounts, and names their flags. Empty ones pass.
+// Check refuses malformed amounts. The error names the command-line flag of each such amount. An empty amount is valid.
 func (a Amounts) Check() error {
 	var errs []error
 	check := func(flag, value string, ok bool, want string) {
