@@ -16,12 +16,11 @@ import (
 	"os"
 )
 
-// Bundle is a file that was read from beginning to end and found whole. It is not
-// changed, and safe for concurrent use.
+// Bundle is a bundle that has been read and verified completely. It is immutable and safe for concurrent use.
 type Bundle struct {
 	Manifest
-	offsets map[string]int64 // by path
-	section func(offset, size int64) (io.ReadCloser, error)
+	offsets map[string]int64                                // where the content of each file begins, by path
+	section func(offset, size int64) (io.ReadCloser, error) // opens a byte range of the bundle
 }
 
 // Open reads and verifies a whole bundle. The error names the damaged part. Each call of Content opens the file
@@ -46,7 +45,7 @@ func Open(name string) (*Bundle, error) {
 	return b, nil
 }
 
-// New is Open for a bundle of size bytes that is not a file by itself.
+// New is like Open, but reads a bundle of size bytes from r.
 func New(r io.ReaderAt, size int64) (*Bundle, error) {
 	b, err := read(io.NewSectionReader(r, 0, size))
 	if err != nil {
@@ -58,7 +57,7 @@ func New(r io.ReaderAt, size int64) (*Bundle, error) {
 	return b, nil
 }
 
-// section is a part of a file.
+// section reads a byte range of a bundle. Its Closer closes the file, if one was opened for the range.
 type section struct {
 	*io.SectionReader
 	io.Closer

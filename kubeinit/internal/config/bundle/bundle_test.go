@@ -50,7 +50,7 @@ func sources(t testing.TB) []Source {
 		source(Unit, KubeletUnit, Units[KubeletUnit]),
 		source(Image, "base.tar", archive(t, member{"c.json", "{}"}, member{"manifest.json", dockerIndex})),
 		source(Binary, "kubelet", "the kubelet"),
-		source(Binary, "kubectl", strings.Repeat("k", 2*block)),
+		source(Binary, "kubectl", strings.Repeat("k", 2*blockSize)),
 		source(Binary, "kubeadm", ""),
 		source(Plugin, "bridge", "a bridge"),
 		source(Deb, "conntrack_1%3a1.4.7-1+b2_amd64.deb", "!<arch>"),
@@ -185,7 +185,7 @@ func TestFileThatChangesWhileItIsBundledIsRefused(t *testing.T) {
 func forge(t testing.TB, text []byte, members ...*tar.Header) []byte {
 	t.Helper()
 	var b bytes.Buffer
-	if err := put(&b, manifest, int64(len(text)), 0o644, bytes.NewReader(text)); err != nil {
+	if err := writeEntry(&b, manifestFile, int64(len(text)), 0o644, bytes.NewReader(text)); err != nil {
 		t.Fatal(err)
 	}
 	for _, h := range members {
@@ -205,18 +205,18 @@ func forge(t testing.TB, text []byte, members ...*tar.Header) []byte {
 	}
 	if m, err := decodeManifest(text); err == nil {
 		sums := m.sums(text)
-		if err := put(&b, sumsFile, int64(len(sums)), 0o644, bytes.NewReader(sums)); err != nil {
+		if err := writeEntry(&b, sumsFile, int64(len(sums)), 0o644, bytes.NewReader(sums)); err != nil {
 			t.Fatal(err)
 		}
 	}
-	b.Write(make([]byte, end))
+	b.Write(make([]byte, endMarkerSize))
 	return b.Bytes()
 }
 
 // three is a manifest of the least that a bundle has, each file being "x".
 func three() Manifest {
 	sum := sha256.Sum256([]byte("x"))
-	m := Manifest{Format: format, Kubernetes: "v1.34.4", Arch: "amd64"}
+	m := Manifest{Format: formatVersion, Kubernetes: "v1.34.4", Arch: "amd64"}
 	for _, name := range Required {
 		m.Files = append(m.Files, File{Path: "bin/" + name, Kind: Binary, Size: 1, SHA256: hex.EncodeToString(sum[:]), Mode: 0o755})
 	}
@@ -390,7 +390,7 @@ func FuzzBundle(f *testing.F) {
 	f.Add(mustWrite(f, about, sources(f)))
 	f.Add(forge(f, mustEncode(f, three()), entry("bin/kubeadm"), entry("bin/kubectl"), entry("bin/kubelet")))
 	f.Add(forge(f, mustEncode(f, three()), entry("bin/kubeadm"), entry("../x"), entry("bin/kubelet")))
-	f.Add([]byte(archive(f, member{manifest, "{}"})))
+	f.Add([]byte(archive(f, member{manifestFile, "{}"})))
 	f.Add([]byte{})
 	f.Fuzz(func(t *testing.T, data []byte) {
 		b, err := open(data)

@@ -29,11 +29,11 @@ import (
 
 // Creator collects the files of a bundle on the workstation, and writes the bundle.
 type Creator struct {
-	Version, Arch   string // of Kubernetes, with the patch level; as in GOARCH
+	Version, Arch   string // the Kubernetes version with its patch level, and a GOARCH value
 	Out             string // the file of the bundle
 	From            string // the base URL of Kubernetes releases
 	ImageRepository string // empty means kubeadm's default
-	Containerd      string // containerd's version; empty runs its binary to find out
+	Containerd      string // containerd's version; if it is empty, Create asks the binary
 
 	Binaries   []string // directories with binaries, CNI plug-ins and units
 	Images     []string // image archives, or directories of archives
@@ -44,9 +44,9 @@ type Creator struct {
 	Client *http.Client
 	Logf   func(format string, args ...any) // receives the progress
 
-	scratch string // the directory for downloads
-	about   Manifest
-	sources []Source
+	scratch string            // the directory for downloads
+	about   Manifest          // the versions and the architecture, without files
+	sources []Source          // the files collected so far
 	files   map[string]string // local paths by KIND/NAME
 }
 
@@ -72,9 +72,7 @@ func (c *Creator) Create(ctx context.Context) (_ *Result, err error) {
 	if err := c.collect(ctx); err != nil {
 		return nil, err
 	}
-	r := &Result{MissingPlugins: slices.DeleteFunc(slices.Clone(podNetworkPlugins), func(name string) bool {
-		return c.files[string(Plugin)+"/"+name] != ""
-	})}
+	r := &Result{MissingPlugins: c.missingPlugins()}
 	if err := outfile.Write(c.Out, 0o644, replaceable, func(w io.Writer) (err error) {
 		r.Manifest, err = Write(w, c.about, c.sources)
 		return err
@@ -84,12 +82,18 @@ func (c *Creator) Create(ctx context.Context) (_ *Result, err error) {
 	return r, c.findMissingImages(ctx, r)
 }
 
+// missingPlugins returns the podNetworkPlugins that have not been collected.
+func (c *Creator) missingPlugins() []string {
+	collected := func(name string) bool { return c.files[string(Plugin)+"/"+name] != "" }
+	return slices.DeleteFunc(slices.Clone(podNetworkPlugins), collected)
+}
+
 // elfMachines maps the supported GOARCH values to ELF machine types.
 var elfMachines = map[string]elf.Machine{
 	"amd64": elf.EM_X86_64, "arm64": elf.EM_AARCH64, "ppc64le": elf.EM_PPC64, "s390x": elf.EM_S390, "riscv64": elf.EM_RISCV,
 }
 
-// Check validates the version, the architecture and the URL.
+// Check validates the version, the architecture and the URL. It also records the versions and the architecture for the manifest.
 func (c *Creator) Check() error {
 	v, err := kubeadm.ParseVersion("v" + strings.TrimPrefix(c.Version, "v"))
 	if err != nil {
@@ -106,25 +110,25 @@ func (c *Creator) Check() error {
 	return err
 }
 
-// runnable says whether programs of the bundle run on this machine.
-func (c *Creator) runnable() bool { return runtime.GOOS == "linux" && runtime.GOARCH == c.Arch }
+// canRunPrograms reports whether the programs of the bundle can run on this workstation.
+func (c *Creator) canRunPrograms() bool { return runtime.GOOS == "linux" && runtime.GOARCH == c.Arch }
 
 // collect finds or downloads everything that goes into the bundle.
 func (c *Creator) collect(ctx context.Context) error {
 	c.files = map[string]string{}
 	for _, dir := range c.Binaries {
-		if err := c.directory(dir); err != nil {
+		if err := c.addDirectory(dir); err != nil {
 			return err
 		}
 	}
-	if err := c.download(ctx); err != nil {
+	if err := c.downloadRequired(ctx); err != nil {
 		return err
 	}
-	if err := errors.Join(c.versions(ctx), c.runtime(ctx)); err != nil {
+	if err := errors.Join(c.checkVersions(ctx), c.checkRuntime(ctx)); err != nil {
 		return err
 	}
-	c.units()
-	if err := errors.Join(c.archives(), c.packages()); err != nil {
+	c.addDefaultUnits()
+	if err := errors.Join(c.addImageArchives(), c.addDebs()); err != nil {
 		return err
 	}
 	return c.pullImages(ctx)
@@ -133,16 +137,17 @@ func (c *Creator) collect(ctx context.Context) error {
 // podNetworkPlugins are the CNI plug-ins that kubeinit's pod network runs.
 var podNetworkPlugins = []string{"bridge", "host-local", "loopback", "portmap"}
 
-// plugins are the plug-ins for pod networks that the project of that name releases
-// (github.com/containernetworking/plugins), by which they are known beside programs.
-var plugins = []string{
+// referencePlugins are the CNI plug-ins that github.com/containernetworking/plugins releases. addDirectory uses the
+// names to tell plug-ins from the other programs of a directory.
+var referencePlugins = []string{
 	"bandwidth", "bridge", "dhcp", "dummy", "firewall", "host-device", "host-local", "ipvlan", "loopback", "macvlan",
 	"portmap", "ptp", "sbr", "static", "tap", "tuning", "vlan", "vrf",
 }
 
-// directory adds the known files of a directory, and logs the names of the other files.
-func (c *Creator) directory(dir string) error {
-	names, err := regular(dir)
+// addDirectory adds the known binaries, units and CNI plug-ins in dir, and logs the names of the other files. It also
+// adds every file in dir/cni as a plug-in.
+func (c *Creator) addDirectory(dir string) error {
+	names, err := regularFiles(dir)
 	if err != nil {
 		return err
 	}
@@ -153,7 +158,7 @@ func (c *Creator) directory(dir string) error {
 			err = c.add(Binary, name, file)
 		case slices.Contains(Names(Unit), name):
 			err = c.add(Unit, name, file)
-		case slices.Contains(plugins, name):
+		case slices.Contains(referencePlugins, name):
 			err = c.add(Plugin, name, file)
 		default:
 			c.Logf("left out: %s", file)
@@ -162,7 +167,7 @@ func (c *Creator) directory(dir string) error {
 			return err
 		}
 	}
-	names, err = regular(filepath.Join(dir, "cni"))
+	names, err = regularFiles(filepath.Join(dir, "cni"))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
@@ -172,8 +177,8 @@ func (c *Creator) directory(dir string) error {
 	return err
 }
 
-// regular are the names of the files in a directory, sorted. Links are followed.
-func regular(dir string) ([]string, error) {
+// regularFiles returns the sorted names of the regular files in a directory. It follows symbolic links.
+func regularFiles(dir string) ([]string, error) {
 	entries, err := os.ReadDir(dir)
 	if err != nil {
 		return nil, err
@@ -191,7 +196,7 @@ func regular(dir string) ([]string, error) {
 	return names, nil
 }
 
-// add adds a file. A binary must match the bundle's CPU architecture.
+// add records a local file as a source of the bundle. A binary or plug-in must match the bundle's CPU architecture.
 func (c *Creator) add(k Kind, name, file string) error {
 	info, err := os.Stat(file)
 	if err != nil {
@@ -216,7 +221,9 @@ func (c *Creator) add(k Kind, name, file string) error {
 // checkArch checks the CPU architecture of an ELF file. Other files pass, because they may be scripts.
 func (c *Creator) checkArch(file string) error {
 	f, err := elf.Open(file)
-	if _, other := errors.AsType[*elf.FormatError](err); other || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
+	_, malformed := errors.AsType[*elf.FormatError](err)
+	tooShort := errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)
+	if malformed || tooShort {
 		return nil
 	}
 	if err != nil {
@@ -229,13 +236,13 @@ func (c *Creator) checkArch(file string) error {
 	return nil
 }
 
-// program is where a program of the bundle is; empty if it has none.
-func (c *Creator) program(name string) string { return c.files[string(Binary)+"/"+name] }
+// programPath returns the local path of a collected program, or "" if the program has not been collected.
+func (c *Creator) programPath(name string) string { return c.files[string(Binary)+"/"+name] }
 
-// download fetches the programs that every bundle has and no directory had.
-func (c *Creator) download(ctx context.Context) error {
+// downloadRequired downloads and adds the Required programs that were in none of the directories.
+func (c *Creator) downloadRequired(ctx context.Context) error {
 	for _, name := range Required {
-		if c.program(name) != "" {
+		if c.programPath(name) != "" {
 			continue
 		}
 		file, err := c.fetch(ctx, c.Arch, name)
@@ -249,7 +256,7 @@ func (c *Creator) download(ctx context.Context) error {
 	return nil
 }
 
-// fetch downloads a program of the release, and returns its file.
+// fetch downloads a program of the Kubernetes release, and returns its local path.
 func (c *Creator) fetch(ctx context.Context, arch, name string) (string, error) {
 	r := Release{Base: c.From, Client: c.Client}
 	address, err := r.URL(c.about.Kubernetes, arch, name)
@@ -264,7 +271,8 @@ func (c *Creator) fetch(ctx context.Context, arch, name string) (string, error) 
 func (c *Creator) save(ctx context.Context, name string, download func(io.Writer) error) (string, error) {
 	file := filepath.Join(c.scratch, name)
 	return file, Retry(ctx, c.Logf, func() error {
-		f, err := os.OpenFile(file, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o700) // may be a program, which is asked for its version
+		// The file is executable, because it may be a program that checkVersions runs.
+		f, err := os.OpenFile(file, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o700)
 		if err != nil {
 			return err
 		}
@@ -285,7 +293,7 @@ func (c *Creator) pullImages(ctx context.Context) error {
 	slices.Sort(refs)
 	p := Puller{Arch: c.Arch, Client: c.Client, Logf: c.Logf}
 	for _, ref := range slices.Compact(refs) {
-		// A bundle's file names are short, and stay the same for the same image.
+		// File names in a bundle must be short. The hash gives each image a name of its own that does not change.
 		base, _, _ := strings.Cut(path.Base(ref), ":")
 		name := fmt.Sprintf("%.40s-%.4x.tar", base, sha256.Sum256([]byte(ref)))
 		file, err := c.save(ctx, name, func(w io.Writer) error { return p.Pull(ctx, w, ref) })
@@ -301,11 +309,12 @@ func (c *Creator) pullImages(ctx context.Context) error {
 
 // kubeadmImages asks kubeadm which images it needs. The list is the same for all architectures.
 func (c *Creator) kubeadmImages(ctx context.Context) ([]string, error) {
-	kubeadm := c.program("kubeadm")
+	kubeadm := c.programPath("kubeadm")
 	if runtime.GOOS != "linux" {
 		return nil, errors.New("cannot determine which images kubeadm needs: it runs only on Linux")
 	}
-	if !c.runnable() {
+	// If the bundle's kubeadm cannot run here, download kubeadm for the workstation's architecture.
+	if !c.canRunPrograms() {
 		var err error
 		if kubeadm, err = c.fetch(ctx, runtime.GOARCH, "kubeadm"); err != nil {
 			return nil, err
@@ -319,9 +328,9 @@ func (c *Creator) kubeadmImages(ctx context.Context) ([]string, error) {
 	return strings.Fields(text), err
 }
 
-// versions checks the versions of the Kubernetes binaries, if they can run on this workstation.
-func (c *Creator) versions(ctx context.Context) error {
-	if !c.runnable() {
+// checkVersions checks the versions of the Kubernetes binaries, if they can run on this workstation.
+func (c *Creator) checkVersions(ctx context.Context) error {
+	if !c.canRunPrograms() {
 		return nil
 	}
 	var errs []error
@@ -329,7 +338,7 @@ func (c *Creator) versions(ctx context.Context) error {
 		out, err := c.runProgram(ctx, args...)
 		line, _, _ := strings.Cut(out, "\n")
 		if err == nil && !slices.Contains(strings.Fields(line), c.about.Kubernetes) {
-			err = fmt.Errorf("%s reports version %q, but the bundle is for %s", c.program(args[0]), line, c.about.Kubernetes)
+			err = fmt.Errorf("%s reports version %q, but the bundle is for %s", c.programPath(args[0]), line, c.about.Kubernetes)
 		}
 		errs = append(errs, err)
 	}
@@ -338,25 +347,27 @@ func (c *Creator) versions(ctx context.Context) error {
 
 // runProgram runs a program of the bundle and returns what it prints.
 func (c *Creator) runProgram(ctx context.Context, args ...string) (string, error) {
-	return output(ctx, c.program(args[0]), args[1:]...)
+	return output(ctx, c.programPath(args[0]), args[1:]...)
 }
 
+// output runs a program and returns its standard output. The error includes the standard error.
 func output(ctx context.Context, program string, args ...string) (string, error) {
 	cmd := exec.CommandContext(ctx, program, args...)
-	var out, problem bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &out, &problem
+	var stdout, stderr bytes.Buffer
+	cmd.Stdout, cmd.Stderr = &stdout, &stderr
 	if err := cmd.Run(); err != nil {
-		return "", fmt.Errorf("%s: %w: %s", strings.Join(cmd.Args, " "), err, strings.TrimSpace(problem.String()))
+		return "", fmt.Errorf("%s: %w: %s", strings.Join(cmd.Args, " "), err, strings.TrimSpace(stderr.String()))
 	}
-	return out.String(), nil
+	return stdout.String(), nil
 }
 
-// runtime checks that the container runtime is complete or absent, and finds its version.
-func (c *Creator) runtime(ctx context.Context) error {
+// checkRuntime checks that the bundle has all programs of the container runtime or none. It records containerd's
+// version for the manifest, unless the operator has given the version.
+func (c *Creator) checkRuntime(ctx context.Context) error {
 	var missing []string
 	names := []string{"containerd", "containerd-shim-runc-v2", "ctr", "runc"}
 	for _, name := range names {
-		if c.program(name) == "" {
+		if c.programPath(name) == "" {
 			missing = append(missing, name)
 		}
 	}
@@ -370,7 +381,7 @@ func (c *Creator) runtime(ctx context.Context) error {
 		return fmt.Errorf("the container runtime lacks %s", strings.Join(missing, ", "))
 	case c.Containerd != "":
 		return nil
-	case !c.runnable():
+	case !c.canRunPrograms():
 		return cli.Hint(errors.New("cannot determine containerd's version: the binary does not run on this workstation"), "--containerd-version 2.3.7")
 	}
 	out, err := c.runProgram(ctx, "containerd", "--version")
@@ -382,10 +393,13 @@ func (c *Creator) runtime(ctx context.Context) error {
 	return err
 }
 
-// units adds kubeinit's own units where none were given.
-func (c *Creator) units() {
+// addDefaultUnits adds kubeinit's default for each unit that was in none of the directories. A bundle without
+// containerd gets no default unit for containerd.
+func (c *Creator) addDefaultUnits() {
 	for _, name := range Names(Unit) {
-		if c.files[string(Unit)+"/"+name] != "" || name == ContainerdUnit && c.about.Containerd == "" {
+		given := c.files[string(Unit)+"/"+name] != ""
+		unneeded := name == ContainerdUnit && c.about.Containerd == ""
+		if given || unneeded {
 			continue
 		}
 		c.sources = append(c.sources, Source{Kind: Unit, Name: name, Open: func() (io.ReadCloser, error) {
@@ -394,8 +408,8 @@ func (c *Creator) units() {
 	}
 }
 
-// archives adds archives of images, also all of a directory.
-func (c *Creator) archives() error {
+// addImageArchives adds the archives in c.Images. For a directory, it adds every regular file in the directory.
+func (c *Creator) addImageArchives() error {
 	var errs []error
 	for _, name := range c.Images {
 		info, err := os.Stat(name)
@@ -407,7 +421,7 @@ func (c *Creator) archives() error {
 			errs = append(errs, c.add(Image, filepath.Base(name), name))
 			continue
 		}
-		files, err := regular(name)
+		files, err := regularFiles(name)
 		errs = append(errs, err)
 		for _, f := range files {
 			errs = append(errs, c.add(Image, f, filepath.Join(name, f)))
@@ -416,12 +430,12 @@ func (c *Creator) archives() error {
 	return errors.Join(errs...)
 }
 
-// debForm is the name that dpkg gives the file of a package: name, version and
-// architecture (deb-control(5)).
+// debForm matches the file name that dpkg gives a package: name, version and architecture (deb-control(5)). It
+// captures the architecture.
 var debForm = regexp.MustCompile(`^[a-z0-9][a-z0-9+.-]+_[A-Za-z0-9.+~%:-]+_([a-z0-9-]+)\.deb$`)
 
-// packages adds packages of Debian.
-func (c *Creator) packages() error {
+// addDebs adds the Debian packages. Each file name must show the bundle's architecture or "all".
+func (c *Creator) addDebs() error {
 	var errs []error
 	for _, file := range c.Debs {
 		name := filepath.Base(file)
@@ -437,12 +451,13 @@ func (c *Creator) packages() error {
 	return errors.Join(errs...)
 }
 
-// findMissingImages lists the images that kubeadm needs and no archive has.
+// findMissingImages records in r the images that kubeadm needs and no archive has. It skips the check if the bundle's
+// kubeadm cannot run on this workstation.
 func (c *Creator) findMissingImages(ctx context.Context, r *Result) error {
-	if !c.runnable() && c.Pull {
-		return nil
+	if !c.canRunPrograms() && c.Pull {
+		return nil // pullImages has added all of kubeadm's images
 	}
-	if !c.runnable() {
+	if !c.canRunPrograms() {
 		c.Logf("cannot determine on this workstation which images kubeadm needs; run kubeadm config images list on a machine of architecture %s", c.Arch)
 		return nil
 	}
@@ -450,11 +465,11 @@ func (c *Creator) findMissingImages(ctx context.Context, r *Result) error {
 	if err != nil {
 		return err
 	}
-	var has []string
+	var bundled []string
 	for _, f := range r.Manifest.Of(Image) {
-		has = append(has, f.Images...)
+		bundled = append(bundled, f.Images...)
 	}
-	r.MissingImages = slices.DeleteFunc(needed, func(ref string) bool { return slices.Contains(has, ref) })
+	r.MissingImages = slices.DeleteFunc(needed, func(ref string) bool { return slices.Contains(bundled, ref) })
 	r.ImagesChecked = true
 	return nil
 }

@@ -15,13 +15,13 @@ import (
 	"time"
 )
 
-// Release is where the programs of Kubernetes are published: a directory per
-// version, and beside each program a file with its SHA-256.
+// Release is a server that publishes the Kubernetes programs. It has a directory for each version, and beside each
+// program a file with the program's SHA-256.
 type Release struct {
 	// Base is the URL above the version directories, such as DefaultRelease. It must use HTTPS, because the digests
 	// come from the same server.
 	Base string
-	// Client does the work; nil means one of this package.
+	// Client sends the requests. nil means NewClient(nil).
 	Client *http.Client
 }
 
@@ -54,7 +54,7 @@ func NewClient(roots *x509.CertPool) *http.Client {
 	}}
 }
 
-// URL is that of a program: version is "v1.37.2".
+// URL returns the URL of a program. version has the form "v1.37.2".
 func (r Release) URL(version, arch, name string) (string, error) {
 	u, err := url.Parse(r.Base)
 	if err != nil {
@@ -84,13 +84,13 @@ func (r Release) Fetch(ctx context.Context, w io.Writer, version, arch, name str
 	if err := r.get(ctx, io.MultiWriter(w, sum), address, maxProgram); err != nil {
 		return err
 	}
-	if is := hex.EncodeToString(sum.Sum(nil)); is != strings.ToLower(want) {
-		return unfit(fmt.Errorf("%s has sha256 %s, but the published one is %s", address, is, want))
+	if got := hex.EncodeToString(sum.Sum(nil)); got != strings.ToLower(want) {
+		return markPermanent(fmt.Errorf("%s has sha256 %s, but the published one is %s", address, got, want))
 	}
 	return nil
 }
 
-// get writes the answer to a request, of at most so many bytes.
+// get downloads address and writes the body to w. It fails if the body has more than limit bytes.
 func (r Release) get(ctx context.Context, w io.Writer, address string, limit int64) error {
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, address, nil)
 	if err != nil {
@@ -100,15 +100,15 @@ func (r Release) get(ctx context.Context, w io.Writer, address string, limit int
 	if client == nil {
 		client = NewClient(nil)
 	}
-	answer, err := client.Do(request)
+	response, err := client.Do(request)
 	if err != nil {
 		return err
 	}
-	defer answer.Body.Close()
-	if answer.StatusCode != http.StatusOK {
-		return statusError{fmt.Errorf("%s: %s", address, answer.Status), answer.StatusCode}
+	defer response.Body.Close()
+	if response.StatusCode != http.StatusOK {
+		return statusError{fmt.Errorf("%s: %s", address, response.Status), response.StatusCode}
 	}
-	n, err := io.Copy(w, io.LimitReader(answer.Body, limit+1))
+	n, err := io.Copy(w, io.LimitReader(response.Body, limit+1))
 	if err == nil && n > limit {
 		err = fmt.Errorf("more than %d bytes", limit)
 	}

@@ -13,14 +13,13 @@ import (
 	"strings"
 )
 
-// ArchiveImages returns the full names of the images in an archive, sorted. It
-// knows what "docker save" writes (manifest.json) and the layout of the OCI
-// (index.json), which "ctr images export" writes, either also compressed by gzip.
-// Where an archive has both, the second one counts, as for ctr images import.
+// ArchiveImages returns the sorted full names of the images in an archive. It reads two formats, plain or compressed
+// with gzip: the format of "docker save" (manifest.json), and the OCI layout of "ctr images export" (index.json).
+// If an archive has both files, index.json takes precedence, as in "ctr images import".
 func ArchiveImages(r io.Reader) ([]string, error) { return archiveImages(r, "") }
 
-// archiveImages also refuses an archive whose images are all for other CPU architectures than
-// arch, unless that is empty.
+// archiveImages implements ArchiveImages. If arch is not empty, it also refuses an archive whose images are all for
+// other CPU architectures.
 func archiveImages(r io.Reader, arch string) ([]string, error) {
 	in := bufio.NewReader(r)
 	var archive io.Reader = in
@@ -32,7 +31,7 @@ func archiveImages(r io.Reader, arch string) ([]string, error) {
 		defer z.Close()
 		archive = z
 	}
-	docker, layout, archs, err := indexes(archive)
+	docker, layout, archs, err := scanArchive(archive)
 	if err != nil {
 		return nil, fmt.Errorf("not an image archive: %w", err)
 	}
@@ -64,16 +63,15 @@ func archiveImages(r io.Reader, arch string) ([]string, error) {
 	return names, nil
 }
 
-// Bounds of an archive: entries, and bytes of an index, of which a kilobyte per
-// image is plenty.
+// Limits for an image archive.
 const (
-	maxEntries = 1 << 16
-	maxIndex   = 4 << 20
+	maxEntries = 1 << 16 // tar entries
+	maxIndex   = 4 << 20 // bytes of an index; a kilobyte for each image is plenty
 )
 
-// indexes finds the two kinds of indexes, nil for one that is not there, and the architectures
-// in the images' configurations (image-spec, config.md).
-func indexes(r io.Reader) (docker, layout []byte, archs []string, err error) {
+// scanArchive reads an image archive. docker is the content of manifest.json, and layout is the content of index.json;
+// each is nil if the file is missing. archs are the architectures in the images' configurations (image-spec, config.md).
+func scanArchive(r io.Reader) (docker, layout []byte, archs []string, err error) {
 	t := tar.NewReader(r)
 	for range maxEntries {
 		h, err := t.Next()
@@ -94,21 +92,35 @@ func indexes(r io.Reader) (docker, layout []byte, archs []string, err error) {
 		if err != nil {
 			return nil, nil, nil, err
 		}
-		var config struct {
-			Architecture string `json:"architecture"`
-		}
-		switch {
-		case name == "manifest.json":
+		switch name {
+		case "manifest.json":
 			docker = text
-		case name == "index.json":
+		case "index.json":
 			layout = text
-		case json.Unmarshal(text, &config) == nil && config.Architecture != "" && config.Architecture != "unknown": // unknown: an attestation
-			archs = append(archs, config.Architecture)
+		default:
+			if arch := configArchitecture(text); arch != "" {
+				archs = append(archs, arch)
+			}
 		}
 	}
 	return nil, nil, nil, fmt.Errorf("more than %d entries", maxEntries)
 }
 
+// configArchitecture returns the CPU architecture if text is an image's configuration, and otherwise "".
+func configArchitecture(text []byte) string {
+	var config struct {
+		Architecture string `json:"architecture"`
+	}
+	if json.Unmarshal(text, &config) != nil {
+		return "" // another file, such as a small layer
+	}
+	if config.Architecture == "unknown" {
+		return "" // an attestation
+	}
+	return config.Architecture
+}
+
+// dockerNames returns the full image names in the manifest.json of "docker save".
 func dockerNames(text []byte) ([]string, error) {
 	var images []struct {
 		RepoTags []string `json:"RepoTags"`
@@ -125,13 +137,14 @@ func dockerNames(text []byte) ([]string, error) {
 	return names, nil
 }
 
-// Annotations of an image in an index: the first is containerd's, the second one
-// the OCI's (image-spec, annotations.md), which may be a tag alone.
+// The annotations that name an image in index.json. containerdName is containerd's annotation. layoutName is the OCI's
+// (image-spec, annotations.md), and its value may be only a tag.
 const (
 	containerdName = "io.containerd.image.name"
 	layoutName     = "org.opencontainers.image.ref.name"
 )
 
+// layoutNames returns the image names in the index.json of an OCI layout. It skips images that have only a tag.
 func layoutNames(text []byte) ([]string, error) {
 	var index struct {
 		Manifests []struct {
@@ -154,14 +167,17 @@ func layoutNames(text []byte) ([]string, error) {
 
 // fullName adds the default registry and tag to an image name, as Docker does.
 func fullName(ref string) string {
-	first, _, deep := strings.Cut(ref, "/")
+	first, _, hasSlash := strings.Cut(ref, "/")
+	firstIsRegistry := strings.ContainsAny(first, ".:") || first == "localhost"
 	switch {
-	case !deep:
+	case !hasSlash:
 		ref = "docker.io/library/" + ref
-	case !strings.ContainsAny(first, ".:") && first != "localhost":
+	case !firstIsRegistry:
 		ref = "docker.io/" + ref
 	}
-	if !strings.Contains(ref[strings.LastIndexByte(ref, '/'):], ":") && !strings.Contains(ref, "@") {
+	hasTag := strings.Contains(ref[strings.LastIndexByte(ref, '/'):], ":")
+	hasDigest := strings.Contains(ref, "@")
+	if !hasTag && !hasDigest {
 		ref += ":latest"
 	}
 	return ref

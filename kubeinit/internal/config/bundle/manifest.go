@@ -23,8 +23,7 @@ type Manifest struct {
 	Kubernetes string `json:"kubernetes"`
 	// Arch is the CPU architecture as a GOARCH value, such as "amd64".
 	Arch string `json:"arch"`
-	// Containerd is the version of the containerd in it, such as "2.3.7"; empty if
-	// there is none.
+	// Containerd is the version of the bundle's containerd, such as "2.3.7". It is empty if the bundle has no containerd.
 	Containerd string `json:"containerd,omitempty"`
 	// Files are in the order of their paths, which is their order in the bundle.
 	Files []File `json:"files"`
@@ -38,14 +37,14 @@ type File struct {
 	Size int64  `json:"size"` // in bytes
 	// SHA256 is the digest of the content, in hexadecimal and lower case.
 	SHA256 string `json:"sha256"`
-	// Mode are the permission bits, those of the kind.
+	// Mode has the permission bits. All files of a kind have the same mode.
 	Mode fs.FileMode `json:"mode"`
 	// Images are the names of the images in an archive, sorted, as ctr images ls
 	// prints them.
 	Images []string `json:"images,omitempty"`
 }
 
-// Name is the name of the file alone.
+// Name returns the file's name without its folder.
 func (f File) Name() string { return f.Path[strings.LastIndexByte(f.Path, '/')+1:] }
 
 // Kind is the purpose of a file.
@@ -60,14 +59,14 @@ const (
 	Deb    Kind = "deb"    // a package of Debian
 )
 
-// Kinds are all of them, in the order in which they are shown.
+// Kinds lists all kinds, in display order.
 var Kinds = []Kind{Binary, Plugin, Unit, Image, Deb}
 
-// traits are the properties of all files of a kind. nil names allow any name.
+// traits are the properties that all files of a kind share.
 type traits struct {
 	folder string
 	mode   fs.FileMode
-	names  []string
+	names  []string // the allowed file names; nil allows any name
 }
 
 var kinds = map[Kind]traits{
@@ -86,18 +85,18 @@ func Names(k Kind) []string { return slices.Clone(kinds[k].names) }
 
 // These limits bound a bundle. A cluster needs about twenty files, of which the largest has about 100 MB.
 const (
-	maxManifest = 1 << 20       // bytes
-	maxFiles    = 512           // of one bundle
-	maxImages   = 256           // names in one archive
-	maxSize     = 8<<30 - 1     // bytes of one file: eleven octal digits in the header (POSIX ustar)
-	maxPath     = 100           // bytes: as long as the name field of the header (POSIX ustar)
-	digestChars = 2 * 256 / 8   // of a SHA-256
-	format      = 1             // the only one
-	manifest    = "bundle.json" // name of the manifest in the bundle
-	sumsFile    = "SHA256SUMS"  // the last file, for sha256sum -c
+	maxManifest   = 1 << 20       // bytes
+	maxFiles      = 512           // files in one bundle
+	maxImages     = 256           // names in one archive
+	maxSize       = 8<<30 - 1     // bytes of one file: eleven octal digits in the header (POSIX ustar)
+	maxPath       = 100           // bytes: as long as the name field of the header (POSIX ustar)
+	digestChars   = 2 * 256 / 8   // hexadecimal digits of a SHA-256
+	formatVersion = 1             // the only value of Manifest.Format
+	manifestFile  = "bundle.json" // name of the manifest in the bundle
+	sumsFile      = "SHA256SUMS"  // the last file, for sha256sum -c
 )
 
-// nameForm keeps a name from being a path, an option or anything for a shell.
+// nameForm matches names that cannot be taken for a path, a command-line option or shell syntax.
 var nameForm = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._+~%@:-]*$`)
 
 // imageForm is a full name of an image, with registry and tag or digest.
@@ -133,7 +132,9 @@ func (m *Manifest) check() error {
 			errs = append(errs, fmt.Errorf("no %s", name))
 		}
 	}
-	if _, ok := m.Find(Binary, "containerd"); ok != (m.Containerd != "") {
+	_, hasContainerd := m.Find(Binary, "containerd")
+	hasVersion := m.Containerd != ""
+	if hasContainerd != hasVersion {
 		errs = append(errs, errors.New("containerd without its version, or a version without containerd"))
 	}
 	return errors.Join(errs...)
@@ -163,12 +164,17 @@ func (f File) check() error {
 	return f.checkImages()
 }
 
+// checkImages checks that a file lists image names if and only if it is an image archive. The names must be full
+// names, sorted, and without duplicates.
 func (f File) checkImages() error {
-	if (f.Kind == Image) != (len(f.Images) > 0) || len(f.Images) > maxImages {
+	isArchive := f.Kind == Image
+	hasNames := len(f.Images) > 0
+	if isArchive != hasNames || len(f.Images) > maxImages {
 		return fmt.Errorf("%d names of images", len(f.Images))
 	}
 	for i, ref := range f.Images {
-		if !imageForm.MatchString(ref) || i > 0 && ref <= f.Images[i-1] {
+		outOfOrder := i > 0 && ref <= f.Images[i-1]
+		if !imageForm.MatchString(ref) || outOfOrder {
 			return fmt.Errorf("image %.80q: not a full name, or out of order", ref)
 		}
 	}
@@ -189,7 +195,7 @@ func (m *Manifest) Of(k Kind) []File {
 	return slices.DeleteFunc(slices.Clone(m.Files), func(f File) bool { return f.Kind != k })
 }
 
-// Size is that of all files together, in bytes.
+// Size returns the total size of all files, in bytes.
 func (m *Manifest) Size() int64 {
 	var n int64
 	for _, f := range m.Files {
@@ -204,11 +210,11 @@ func (m *Manifest) encode() ([]byte, error) {
 	return append(text, '\n'), err
 }
 
-// sums returns the digests of the manifest and of all files, so that tar and sha256sum can verify a bundle. No other
-// digest covers the manifest.
+// sums returns the content of sumsFile, with which tar and sha256sum can verify a bundle. It lists the digests of all
+// files and of text, which is the encoded manifest. No other digest covers the manifest.
 func (m *Manifest) sums(text []byte) []byte {
 	var b bytes.Buffer
-	fmt.Fprintf(&b, "%x  %s\n", sha256.Sum256(text), manifest)
+	fmt.Fprintf(&b, "%x  %s\n", sha256.Sum256(text), manifestFile)
 	for _, f := range m.Files {
 		fmt.Fprintf(&b, "%s  %s\n", f.SHA256, f.Path)
 	}
@@ -224,8 +230,8 @@ func decodeManifest(text []byte) (Manifest, error) {
 	if err := json.Unmarshal(text, &head); err != nil {
 		return Manifest{}, fmt.Errorf("manifest: %w", err)
 	}
-	if head.Format != format {
-		return Manifest{}, fmt.Errorf("manifest: format %d: this kubeinit reads %d", head.Format, format)
+	if head.Format != formatVersion {
+		return Manifest{}, fmt.Errorf("manifest: format %d: this kubeinit reads %d", head.Format, formatVersion)
 	}
 	var m Manifest
 	if err := json.Unmarshal(text, &m); err != nil {

@@ -26,13 +26,15 @@ type tarFile struct {
 	data []byte
 }
 
+// tarOf returns a tar archive of the files, which all get the same mode.
 func tarOf(mode int64, files ...tarFile) ([]byte, error) {
 	var b bytes.Buffer
 	w := tar.NewWriter(&b)
 	for _, f := range files {
 		headerErr := w.WriteHeader(&tar.Header{Name: f.name, Mode: mode, Size: int64(len(f.data))})
-		if _, err := w.Write(f.data); headerErr != nil || err != nil {
-			return nil, errors.Join(headerErr, err)
+		_, writeErr := w.Write(f.data)
+		if err := errors.Join(headerErr, writeErr); err != nil {
+			return nil, err
 		}
 	}
 	err := w.Close()

@@ -26,7 +26,7 @@ type Puller struct {
 
 // Pull writes an image as an archive in the OCI layout (image-spec, image-layout.md). Like "ctr
 // images export", it keeps a multi-platform index unchanged and adds only the blobs of one
-// platform, so the image keeps its digest. After an error what was written is of no use.
+// platform, so the image keeps its digest. After an error, the data written to w is unusable.
 func (p Puller) Pull(ctx context.Context, w io.Writer, ref string) error {
 	err := p.pull(ctx, w, fullName(ref))
 	if refused, ok := errors.AsType[*transport.Error](err); ok {
@@ -38,14 +38,16 @@ func (p Puller) Pull(ctx context.Context, w io.Writer, ref string) error {
 	return nil
 }
 
-// unfit marks an error that a retry cannot fix.
-func unfit(err error) error { return statusError{err, http.StatusNotFound} }
+// markPermanent marks an error that a retry cannot fix. It gives the error the status 404, which Retry does not retry.
+func markPermanent(err error) error { return statusError{err, http.StatusNotFound} }
 
+// pull implements Pull for a full image name.
 func (p Puller) pull(ctx context.Context, w io.Writer, ref string) error {
 	parsed, err := name.ParseReference(ref)
 	if err != nil {
-		return unfit(err)
+		return markPermanent(err)
 	}
+	// top is what the name refers to: a multi-platform index, or the manifest of a single image.
 	top, err := remote.Get(parsed, remote.WithContext(ctx), remote.WithTransport(p.Client.Transport),
 		remote.WithAuthFromKeychain(authn.DefaultKeychain), remote.WithPlatform(v1.Platform{OS: "linux", Architecture: p.Arch}))
 	if err != nil {
@@ -60,19 +62,24 @@ func (p Puller) pull(ctx context.Context, w io.Writer, ref string) error {
 		return err
 	}
 	if config.Architecture != p.Arch {
-		return unfit(fmt.Errorf("the image is for %s, but the bundle for %s", config.Architecture, p.Arch))
+		return markPermanent(fmt.Errorf("the image is for %s, but the bundle for %s", config.Architecture, p.Arch))
 	}
 	entry := v1.Descriptor{MediaType: top.MediaType, Size: top.Size, Digest: top.Digest, Annotations: map[string]string{containerdName: ref}}
-	index, err1 := json.Marshal(v1.IndexManifest{SchemaVersion: 2, Manifests: []v1.Descriptor{entry}})
-	rawManifest, err2 := image.RawManifest()
-	rawConfig, err3 := image.RawConfigFile()
-	layers, err4 := image.Layers()
-	if err := errors.Join(err1, err2, err3, err4); err != nil {
+	index, indexErr := json.Marshal(v1.IndexManifest{SchemaVersion: 2, Manifests: []v1.Descriptor{entry}})
+	rawManifest, manifestErr := image.RawManifest()
+	rawConfig, configErr := image.RawConfigFile()
+	layers, layersErr := image.Layers()
+	if err := errors.Join(indexErr, manifestErr, configErr, layersErr); err != nil {
 		return err
 	}
-	a := layout{w: w, written: map[v1.Hash]bool{}}
-	if err := errors.Join(a.file("oci-layout", []byte(`{"imageLayoutVersion":"1.0.0"}`)), a.file("index.json", index),
-		a.blob(top.Manifest), a.blob(rawManifest), a.blob(rawConfig)); err != nil {
+	archive := layoutWriter{w: w, written: map[v1.Hash]bool{}}
+	if err := errors.Join(
+		archive.writeFile("oci-layout", []byte(`{"imageLayoutVersion":"1.0.0"}`)),
+		archive.writeFile("index.json", index),
+		archive.writeBlob(top.Manifest),
+		archive.writeBlob(rawManifest),
+		archive.writeBlob(rawConfig),
+	); err != nil {
 		return err
 	}
 	for i, layer := range layers {
@@ -81,34 +88,34 @@ func (p Puller) pull(ctx context.Context, w io.Writer, ref string) error {
 			return err
 		}
 		p.Logf("pulling %s: layer %d of %d, %.1f MiB", ref, i+1, len(layers), float64(size)/(1<<20))
-		if err := a.layer(layer, size); err != nil {
+		if err := archive.writeLayer(layer, size); err != nil {
 			return err
 		}
 	}
-	_, err = w.Write(make([]byte, end))
+	_, err = w.Write(make([]byte, endMarkerSize))
 	return err
 }
 
-// layout writes the files of an image archive, each blob once.
-type layout struct {
+// layoutWriter writes the files of an image archive in the OCI layout. It writes each blob only once.
+type layoutWriter struct {
 	w       io.Writer
 	written map[v1.Hash]bool
 }
 
-func (a layout) file(path string, content []byte) error {
-	return put(a.w, path, int64(len(content)), 0o644, bytes.NewReader(content))
+func (a layoutWriter) writeFile(path string, content []byte) error {
+	return writeEntry(a.w, path, int64(len(content)), 0o644, bytes.NewReader(content))
 }
 
-func (a layout) blob(content []byte) error {
+func (a layoutWriter) writeBlob(content []byte) error {
 	digest, _, err := v1.SHA256(bytes.NewReader(content))
 	if err != nil || a.written[digest] {
 		return err
 	}
 	a.written[digest] = true
-	return a.file("blobs/sha256/"+digest.Hex, content)
+	return a.writeFile("blobs/sha256/"+digest.Hex, content)
 }
 
-func (a layout) layer(l v1.Layer, size int64) error {
+func (a layoutWriter) writeLayer(l v1.Layer, size int64) error {
 	digest, err := l.Digest()
 	if err != nil || a.written[digest] {
 		return err
@@ -119,7 +126,7 @@ func (a layout) layer(l v1.Layer, size int64) error {
 		return err
 	}
 	defer r.Close()
-	if err := put(a.w, "blobs/"+digest.Algorithm+"/"+digest.Hex, size, 0o644, r); err != nil {
+	if err := writeEntry(a.w, "blobs/"+digest.Algorithm+"/"+digest.Hex, size, 0o644, r); err != nil {
 		return err
 	}
 	_, err = io.Copy(io.Discard, r) // the reader verifies the digest when it reaches the end

@@ -10,14 +10,14 @@ import (
 	"io"
 )
 
-// block is the block size of a tar archive, and end is the size of its end marker (POSIX, pax Interchange Format,
-// ustar).
+// blockSize is the block size of a tar archive, and endMarkerSize is the size of the zeros that end the archive (POSIX,
+// pax Interchange Format, ustar).
 const (
-	block = 512
-	end   = 2 * block
+	blockSize     = 512
+	endMarkerSize = 2 * blockSize
 )
 
-// reader reads a bundle and counts.
+// reader reads a bundle from start to end. offset is the number of bytes read so far.
 type reader struct {
 	r      io.Reader
 	offset int64
@@ -35,18 +35,18 @@ func read(r io.Reader) (*Bundle, error) {
 		return nil, err
 	}
 	for _, f := range b.Files {
-		if err := in.header(f); err != nil {
+		if err := in.verifyHeader(f); err != nil {
 			return nil, err
 		}
 		b.offsets[f.Path] = in.offset
-		if err := in.content(f); err != nil {
+		if err := in.verifyContent(f); err != nil {
 			return nil, fmt.Errorf("%s: %w", f.Path, err)
 		}
 	}
 	return b, in.finish(b.sums(text))
 }
 
-// fill fills p or says that the bundle ends too early.
+// fill reads len(p) bytes. It reports an early end of the input as a truncated bundle.
 func (r *reader) fill(p []byte) error {
 	n, err := io.ReadFull(r.r, p)
 	r.offset += int64(n)
@@ -58,18 +58,18 @@ func (r *reader) fill(p []byte) error {
 
 // manifest reads the manifest and its header.
 func (r *reader) manifest() ([]byte, error) {
-	head := make([]byte, block)
+	head := make([]byte, blockSize)
 	if err := r.fill(head); err != nil {
 		return nil, fmt.Errorf("manifest: %w", err)
 	}
 	h := parseHeader(head)
-	if h == nil || h.Name != manifest || h.Size < 0 {
-		return nil, errors.New("not a bundle: it does not begin with " + manifest)
+	if h == nil || h.Name != manifestFile || h.Size < 0 {
+		return nil, errors.New("not a bundle: it does not begin with " + manifestFile)
 	}
 	if h.Size > maxManifest {
 		return nil, fmt.Errorf("manifest: %d bytes: want at most %d", h.Size, maxManifest)
 	}
-	if want, err := header(manifest, h.Size, 0o644); err != nil || !bytes.Equal(head, want) {
+	if want, err := header(manifestFile, h.Size, 0o644); err != nil || !bytes.Equal(head, want) {
 		return nil, errors.New("manifest: its header is not as kubeinit bundle create writes it")
 	}
 	text := make([]byte, h.Size)
@@ -82,9 +82,9 @@ func (r *reader) manifest() ([]byte, error) {
 	return text, nil
 }
 
-// header compares the next header with what the manifest says.
-func (r *reader) header(f File) error {
-	head := make([]byte, block)
+// verifyHeader reads the next tar header, and checks that it is exactly the header for f.
+func (r *reader) verifyHeader(f File) error {
+	head := make([]byte, blockSize)
 	if err := r.fill(head); err != nil {
 		return fmt.Errorf("%s: %w", f.Path, err)
 	}
@@ -92,6 +92,7 @@ func (r *reader) header(f File) error {
 	if err != nil || bytes.Equal(head, want) {
 		return err
 	}
+	// The header is wrong. Parse it only to say what differs.
 	h := parseHeader(head)
 	switch {
 	case h == nil:
@@ -106,8 +107,8 @@ func (r *reader) header(f File) error {
 	return fmt.Errorf("%s: its header is not as kubeinit bundle create writes it", f.Path)
 }
 
-// content reads the content of a file and compares its digest.
-func (r *reader) content(f File) error {
+// verifyContent reads the content and the padding of f, and compares the digest with the manifest.
+func (r *reader) verifyContent(f File) error {
 	sum := sha256.New()
 	n, err := io.Copy(sum, io.LimitReader(r.r, f.Size))
 	r.offset += n
@@ -138,20 +139,21 @@ func (r *reader) padding(size int64) error {
 // finish reads the checksums and the end of the archive, and refuses trailing data.
 func (r *reader) finish(sums []byte) error {
 	var want bytes.Buffer
-	if err := put(&want, sumsFile, int64(len(sums)), 0o644, bytes.NewReader(sums)); err != nil {
+	if err := writeEntry(&want, sumsFile, int64(len(sums)), 0o644, bytes.NewReader(sums)); err != nil {
 		return err
 	}
-	want.Write(make([]byte, end))
+	want.Write(make([]byte, endMarkerSize))
 	p := make([]byte, want.Len())
 	if err := r.fill(p); err != nil {
 		return err
 	}
 	if !bytes.Equal(p, want.Bytes()) {
-		if h := parseHeader(p[:block]); h != nil && h.Name != sumsFile {
+		if h := parseHeader(p[:blockSize]); h != nil && h.Name != sumsFile {
 			return fmt.Errorf("%.120q is not in the manifest", h.Name)
 		}
 		return fmt.Errorf("%s does not match the manifest", sumsFile)
 	}
+	// The input must end here, so reading one more byte must fail with io.EOF.
 	switch _, err := io.ReadFull(r.r, p[:1]); {
 	case err == nil:
 		return errors.New("unexpected data after the end of the archive")
@@ -171,9 +173,10 @@ func parseHeader(head []byte) *tar.Header {
 }
 
 // padded rounds a size up to whole blocks.
-func padded(size int64) int64 { return (size + block - 1) / block * block }
+func padded(size int64) int64 { return (size + blockSize - 1) / blockSize * blockSize }
 
-// replaceable lets a new bundle replace a file that begins with a bundle's manifest, even if the rest is damaged.
+// replaceable is the outfile.Guard for bundles. A new bundle may replace a file that begins with a bundle's manifest,
+// even if the rest of that file is damaged.
 func replaceable(old io.Reader) error {
 	text, err := (&reader{r: old}).manifest()
 	if err == nil {

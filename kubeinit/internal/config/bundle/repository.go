@@ -12,12 +12,12 @@ import (
 // layout of pkgs.k8s.io (kubernetes.io/docs/setup/production-environment/tools/kubeadm/install-kubeadm).
 type Repository struct {
 	Base  string // https://pkgs.k8s.io, or a mirror
-	Minor int
-	// Client does the work; nil means one of this package.
+	Minor int    // the minor version of Kubernetes 1
+	// Client sends the requests. nil means NewClient(nil).
 	Client *http.Client
 }
 
-// URL is that of the deb or the RPM repository, with a slash at the end.
+// URL returns the URL of the deb or the RPM repository, with a slash at the end.
 func (r Repository) URL(rpm bool) string {
 	format := "deb"
 	if rpm {
@@ -29,6 +29,7 @@ func (r Repository) URL(rpm bool) string {
 // maxIndexFile bounds a key and a list of packages; the list of a minor version has some 100 kB.
 const maxIndexFile = 16 << 20
 
+// read downloads a text file of the repository, with retries.
 func (r Repository) read(ctx context.Context, address string) (string, error) {
 	var text strings.Builder
 	err := Retry(ctx, nil, func() error {
@@ -51,15 +52,19 @@ func (r Repository) Key(ctx context.Context, rpm bool) ([]byte, error) {
 	return []byte(key), err
 }
 
-// Patches are the patch levels of kubeadm that the deb repository lists. Both repositories are
-// published together.
+// Patches returns the patch levels of kubeadm that the deb repository lists. The result also holds for the RPM
+// repository, because both are published together.
 func (r Repository) Patches(ctx context.Context) ([]int, error) {
 	index, err := r.read(ctx, r.URL(false)+"Packages")
 	var patches []int
 	for stanza := range strings.SplitSeq(index, "\n\n") {
+		if !strings.Contains("\n"+stanza, "\nPackage: kubeadm\n") {
+			continue
+		}
+		// The line has the form "Version: 1.MINOR.PATCH-REVISION".
 		_, rest, _ := strings.Cut(stanza, fmt.Sprintf("\nVersion: 1.%d.", r.Minor))
 		patch, _, _ := strings.Cut(rest, "-")
-		if n, err := strconv.Atoi(patch); err == nil && strings.Contains("\n"+stanza, "\nPackage: kubeadm\n") {
+		if n, err := strconv.Atoi(patch); err == nil {
 			patches = append(patches, n)
 		}
 	}

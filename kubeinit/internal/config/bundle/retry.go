@@ -12,18 +12,19 @@ import (
 	"github.com/planetmesh/planetmesh/internal/system/sleep"
 )
 
-// statusError is an HTTP response other than 200.
+// statusError is a failed download with its HTTP status code, from which Retry decides whether to try again.
 type statusError struct {
 	error
 	code int
 }
 
 // Retry calls download until it succeeds, four times at most, unless the failure is permanent.
-// say, which may be nil, reports each failure that is retried.
+// logf, which may be nil, reports each failure that is retried.
 func Retry(ctx context.Context, logf func(format string, args ...any), download func() error) error {
 	for pause := time.Second; ; pause *= 2 {
 		err := download()
-		if err == nil || pause > 4*time.Second || permanent(err) {
+		lastAttempt := pause > 4*time.Second // the pauses were 1, 2 and 4 s
+		if err == nil || lastAttempt || isPermanent(err) {
 			return err
 		}
 		if logf != nil {
@@ -35,7 +36,9 @@ func Retry(ctx context.Context, logf func(format string, args ...any), download 
 	}
 }
 
-func permanent(err error) bool {
+// isPermanent reports whether a retry cannot fix err. That holds for an untrusted certificate, and for an HTTP status
+// below 500 other than 408 and 429.
+func isPermanent(err error) bool {
 	if s, ok := errors.AsType[statusError](err); ok {
 		return s.code < http.StatusInternalServerError && s.code != http.StatusTooManyRequests && s.code != http.StatusRequestTimeout
 	}
@@ -46,7 +49,7 @@ func permanent(err error) bool {
 // stallLimit is how long a response may deliver nothing. A slow download may take any time.
 const stallLimit = time.Minute
 
-// watchdog is a transport that ends responses which stall.
+// watchdog is a transport that cancels a request when the body of its response stalls for stallLimit.
 type watchdog struct{ http.RoundTripper }
 
 // RoundTrip implements http.RoundTripper.
@@ -61,6 +64,7 @@ func (w watchdog) RoundTrip(r *http.Request) (*http.Response, error) {
 	return response, nil
 }
 
+// watchedBody is a response body that cancels its request when a Read blocks for stallLimit.
 type watchedBody struct {
 	io.ReadCloser
 	cancel context.CancelCauseFunc
@@ -70,7 +74,7 @@ func (b *watchedBody) Read(p []byte) (int, error) {
 	stalled := func() error { return fmt.Errorf("no data for %s", stallLimit) }
 	timer := time.AfterFunc(stallLimit, func() { b.cancel(stalled()) })
 	n, err := b.ReadCloser.Read(p)
-	if !timer.Stop() {
+	if fired := !timer.Stop(); fired {
 		err = stalled()
 	}
 	return n, err

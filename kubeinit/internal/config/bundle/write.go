@@ -25,7 +25,7 @@ type Source struct {
 // sources does not matter. Write checks all sources before it writes; after a later error, the data written to w is
 // unusable.
 func Write(w io.Writer, about Manifest, sources []Source) (Manifest, error) {
-	about.Format = format
+	about.Format = formatVersion
 	about.Files = make([]File, len(sources))
 	open := map[string]func() (io.ReadCloser, error){}
 	for i, s := range sources {
@@ -33,7 +33,8 @@ func Write(w io.Writer, about Manifest, sources []Source) (Manifest, error) {
 		if err != nil {
 			return Manifest{}, fmt.Errorf("%s %s: %w", s.Kind, s.Name, err)
 		}
-		about.Files[i], open[f.Path] = f, s.Open
+		about.Files[i] = f
+		open[f.Path] = s.Open
 	}
 	slices.SortFunc(about.Files, func(a, b File) int { return cmp.Compare(a.Path, b.Path) })
 	if err := about.check(); err != nil {
@@ -46,7 +47,7 @@ func Write(w io.Writer, about Manifest, sources []Source) (Manifest, error) {
 	if len(text) > maxManifest {
 		return Manifest{}, fmt.Errorf("manifest: %d bytes: want at most %d", len(text), maxManifest)
 	}
-	if err := put(w, manifest, int64(len(text)), 0o644, bytes.NewReader(text)); err != nil {
+	if err := writeEntry(w, manifestFile, int64(len(text)), 0o644, bytes.NewReader(text)); err != nil {
 		return Manifest{}, err
 	}
 	for _, f := range about.Files {
@@ -55,10 +56,10 @@ func Write(w io.Writer, about Manifest, sources []Source) (Manifest, error) {
 		}
 	}
 	sums := about.sums(text)
-	if err := put(w, sumsFile, int64(len(sums)), 0o644, bytes.NewReader(sums)); err != nil {
+	if err := writeEntry(w, sumsFile, int64(len(sums)), 0o644, bytes.NewReader(sums)); err != nil {
 		return Manifest{}, err
 	}
-	_, err = w.Write(make([]byte, end))
+	_, err = w.Write(make([]byte, endMarkerSize))
 	return about, err
 }
 
@@ -99,7 +100,7 @@ func (f File) write(w io.Writer, open func() (io.ReadCloser, error)) error {
 	}
 	defer r.Close()
 	sum := sha256.New()
-	if err := put(w, f.Path, f.Size, int64(f.Mode), io.TeeReader(r, sum)); err != nil {
+	if err := writeEntry(w, f.Path, f.Size, int64(f.Mode), io.TeeReader(r, sum)); err != nil {
 		return err
 	}
 	if hex.EncodeToString(sum.Sum(nil)) != f.SHA256 {
@@ -108,8 +109,8 @@ func (f File) write(w io.Writer, open func() (io.ReadCloser, error)) error {
 	return nil
 }
 
-// put writes a header, size bytes of r, and the padding.
-func put(w io.Writer, name string, size, mode int64, r io.Reader) error {
+// writeEntry writes one tar entry: a header, size bytes of r, and the padding.
+func writeEntry(w io.Writer, name string, size, mode int64, r io.Reader) error {
 	head, err := header(name, size, mode)
 	if err != nil {
 		return err
@@ -128,7 +129,7 @@ func put(w io.Writer, name string, size, mode int64, r io.Reader) error {
 	return err
 }
 
-// header returns the only header that is accepted for a file.
+// header returns the tar header for a file. The reader accepts no other header for that file.
 func header(name string, size, mode int64) ([]byte, error) {
 	var b bytes.Buffer
 	err := tar.NewWriter(&b).WriteHeader(&tar.Header{
