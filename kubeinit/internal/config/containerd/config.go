@@ -1,6 +1,5 @@
-// Package containerd writes containerd's config.toml in a schema that its
-// version reads, and knows which version of Kubernetes runs on which containerd. It
-// runs nothing and opens nothing.
+// Package containerd generates containerd's config.toml, in a schema that the installed containerd reads. It also
+// knows which versions of containerd each version of Kubernetes needs. The package runs no program and opens no file.
 package containerd
 
 import (
@@ -12,7 +11,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/semver"
 )
 
-// Where things are; containerd's own defaults.
+// Paths on a host. They are containerd's defaults.
 const (
 	File       = "/etc/containerd/config.toml"
 	CNIPlugins = "/opt/cni/bin"
@@ -21,15 +20,13 @@ const (
 
 const header = "# written by kubeinit; changes are overwritten\n"
 
-// Config is what goes into config.toml. Everything else stays as containerd has
-// it by default.
+// Config has the settings for config.toml. All other settings keep containerd's defaults.
 type Config struct {
-	Version semver.Version
-	// Sandbox is the image of the container that holds a pod together, as
-	// kubeadm.PauseImage returns it.
+	Version semver.Version // containerd's version
+	// Sandbox is the pause image, as kubeadm.PauseImage returns it.
 	Sandbox string
-	// ExtraTOML is merged into the file, without its comments. It may not set what kubeinit sets. The names of
-	// its tables choose the schema of the file.
+	// ExtraTOML has the operator's settings. Render merges them into the file and drops the comments. ExtraTOML may not
+	// set a key that kubeinit sets. The names of its tables decide the schema of the file.
 	ExtraTOML string
 }
 
@@ -67,9 +64,12 @@ SystemdCgroup = true
 `
 )
 
-// registry names the directory of mirrors and CAs. No version has a usable default: from 2.1 on, the CRI pulls through
-// the transfer service, which takes one directory and gets none or a list (containerd#12415, #12636). The key conflicts
-// with the older registry settings (containerd's hosts.md).
+// registry is the format of the table that names the directory of registry mirrors and CAs. No version of containerd
+// has a usable default. From 2.1 on, the CRI pulls through the transfer service. That service takes one directory, but
+// by default it gets none or a list (containerd#12415, #12636).
+//
+// config_path conflicts with the older registry settings (containerd's hosts.md), so Render omits the table if
+// ExtraTOML has registry settings.
 const registry = `
 [plugins.%q.registry]
 config_path = "/etc/containerd/certs.d"
@@ -78,7 +78,7 @@ config_path = "/etc/containerd/certs.d"
 // registryKey matches a table or a key named registry, but no comment or value.
 var registryKey = regexp.MustCompile(`(?m)^[^#=\n]*\bregistry\b`)
 
-// Render returns the file. The error names every invalid field, or what is wrong with ExtraTOML.
+// Render returns the content of config.toml. The error names every invalid field, or what is wrong with ExtraTOML.
 func Render(c Config) ([]byte, error) {
 	if err := c.check(); err != nil {
 		return nil, err
@@ -87,18 +87,19 @@ func Render(c Config) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	number, err := chooseSchema(c.Version, extra)
+	schema, err := chooseSchema(c.Version, extra)
 	if err != nil {
 		return nil, err
 	}
-	schema, imagePlugin, binaries := schema2, criTable, `bin_dir = "`+CNIPlugins+`"`
-	if number == 3 {
-		schema, imagePlugin = schema3, imagesTable
+	format, imagePlugin := schema2, criTable
+	cniSetting := `bin_dir = "` + CNIPlugins + `"`
+	if schema == 3 {
+		format, imagePlugin = schema3, imagesTable
 		if c.Version.Minor > 0 {
-			binaries = `bin_dirs = ["` + CNIPlugins + `"]` // since 2.1, where bin_dir is deprecated
+			cniSetting = `bin_dirs = ["` + CNIPlugins + `"]` // since 2.1, where bin_dir is deprecated
 		}
 	}
-	text := fmt.Sprintf(schema, c.Sandbox, binaries)
+	text := fmt.Sprintf(format, c.Sandbox, cniSetting)
 	if !registryKey.MatchString(c.ExtraTOML) {
 		text += fmt.Sprintf(registry, imagePlugin)
 	}

@@ -32,7 +32,7 @@ func parseExtra(text string) (table, error) {
 	return extra, nil
 }
 
-// merge returns one TOML document with the keys of both documents. It refuses an extra key that own has too.
+// merge returns one TOML document with the keys of kubeinit's own document and of extra. It refuses a value that both set.
 func merge(own string, extra table) ([]byte, error) {
 	var all table
 	if err := toml.Unmarshal([]byte(own), &all); err != nil {
@@ -44,7 +44,7 @@ func merge(own string, extra table) ([]byte, error) {
 	return toml.Marshal(all)
 }
 
-// mergeTable adds the keys of from to into. prefix is the path of both tables.
+// mergeTable adds the keys of from to into, recursively. prefix is the path of both tables, for error messages.
 func mergeTable(into, from table, prefix string) error {
 	var errs []error
 	for _, key := range slices.Sorted(maps.Keys(from)) {

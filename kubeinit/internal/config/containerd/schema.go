@@ -9,8 +9,9 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/semver"
 )
 
-// The tables of the CRI plug-in. Schema 3 has split the table of schema 2. containerd ignores the tables of the schema that the
-// file does not declare, but containerd 2 migrates a file of schema 2 (configMigration in containerd 2.3.7, plugins/cri).
+// The tables of the CRI plug-in. Schema 2 has only criTable. Schema 3 moves most settings to the other two tables.
+// containerd ignores the tables of the schema that the file does not declare. containerd 2 can read a file of schema 2,
+// because it migrates the file (configMigration in containerd 2.3.7, plugins/cri).
 const (
 	criTable     = "io.containerd.grpc.v1.cri"
 	runtimeTable = "io.containerd.cri.v1.runtime"
@@ -23,8 +24,8 @@ var serverKeys = []string{
 	"stream_server_address", "stream_server_port", "x509_key_pair_streaming",
 }
 
-// chooseSchema returns a schema in which containerd reads every setting of extra. It prefers the program's own schema.
-// A text for hosts of both versions can have each setting in the tables of both schemas.
+// chooseSchema returns the schema, 2 or 3, in which containerd v reads every setting of extra. It prefers the native
+// schema of v. An operator with hosts of both versions can repeat each setting in the tables of both schemas.
 func chooseSchema(v semver.Version, extra table) (int, error) {
 	plugins, _ := extra["plugins"].(table)
 	cri, _ := plugins[criTable].(table)
@@ -32,21 +33,21 @@ func chooseSchema(v semver.Version, extra table) (int, error) {
 	maps.DeleteFunc(cri, func(key string, _ any) bool { return slices.Contains(serverKeys, key) })
 	runtime, _ := plugins[runtimeTable].(table)
 	images, _ := plugins[imagesTable].(table)
-	in2 := settings(cri)
-	in3 := slices.Concat(settings(runtime), settings(images))
-	only2 := missingFrom(in3, in2)
-	only3 := missingFrom(in2, in3)
+	inSchema2 := settings(cri)
+	inSchema3 := slices.Concat(settings(runtime), settings(images))
+	onlyInSchema2 := missingFrom(inSchema3, inSchema2)
+	onlyInSchema3 := missingFrom(inSchema2, inSchema3)
 	switch {
-	case schemaOf(v) == 3 && len(only2) == 0:
+	case schemaOf(v) == 3 && len(onlyInSchema2) == 0:
 		return 3, nil
-	case len(only3) == 0:
+	case len(onlyInSchema3) == 0:
 		return 2, nil
 	case schemaOf(v) == 3:
 		return 0, fmt.Errorf("extraToml: containerd %s would ignore %s, because other settings have the tables of containerd 2; "+
-			"move the settings of [plugins.%q] to %q or %q", v, strings.Join(only2, ", "), criTable, runtimeTable, imagesTable)
+			"move the settings of [plugins.%q] to %q or %q", v, strings.Join(onlyInSchema2, ", "), criTable, runtimeTable, imagesTable)
 	}
 	return 0, fmt.Errorf("extraToml: containerd %s would ignore %s in the tables of containerd 2; use [plugins.%q], which all versions read",
-		v, strings.Join(only3, ", "), criTable)
+		v, strings.Join(onlyInSchema3, ", "), criTable)
 }
 
 // settings returns the keys of the values in a table and in the tables below it. The keys have no paths, because schema 3 has
@@ -63,7 +64,7 @@ func settings(t table) []string {
 	return keys
 }
 
-// missingFrom returns the wanted keys that have no counterpart in has. Each key of has is the counterpart of one key.
+// missingFrom returns the wanted keys that are not in has. Repetitions count: a key that is wanted twice must be in has twice.
 func missingFrom(has, wanted []string) []string {
 	has = slices.Clone(has)
 	var missing []string
