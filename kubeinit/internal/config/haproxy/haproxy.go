@@ -1,5 +1,5 @@
 // Package haproxy writes haproxy.cfg for a load-balancer host in front of the
-// API servers. It runs nothing and opens nothing.
+// API servers. It runs no program and opens no file.
 package haproxy
 
 import (
@@ -17,15 +17,15 @@ const File = "/etc/haproxy/haproxy.cfg"
 // into a pipe, because a socket cannot be opened as /dev/stdin.
 func Validate() []string { return []string{"sh", "-c", "cat | haproxy -c -f /dev/stdin"} }
 
-// DefaultPort is the port of the API, in front of HAProxy and behind it.
+// DefaultPort is the default for the port on which HAProxy listens, and for the port of the API servers.
 const DefaultPort = 6443
 
 // Config is what goes into haproxy.cfg.
 type Config struct {
-	// Listen are addresses of this host.
+	// Listen are the addresses on which HAProxy listens.
 	Listen []netip.Addr
 	Port   uint16 // 0: DefaultPort
-	// Servers are the control planes, in the order in which they take turns.
+	// Servers are the control planes, in round-robin order.
 	Servers []Server
 }
 
@@ -38,21 +38,20 @@ type Server struct {
 
 var nameForm = regexp.MustCompile(`^[A-Za-z0-9_.:-]{1,64}$`)
 
-// Render returns the file. The error names every fault.
+// Render returns the content of haproxy.cfg. The error names every invalid field.
 //
-// The health check asks for /readyz over TLS and wants status 200, so an API server
-// that starts or stops gets no connections. The certificate is not looked at,
-// because nothing secret is sent; clients verify it end to end.
+// The health check requests /readyz over TLS and expects status 200, so an API server that is starting or stopping
+// gets no connections. The check does not verify the certificate, because it sends nothing secret. Clients verify the
+// certificate end to end.
 //
-// Watches of the API are silent for as long as nothing happens. The API server
-// ends them after at most ten minutes and HTTP/2 clients ping every 30 s, so the
-// idle limits of 15 minutes catch only the dead; TCP keepalives find those
-// behind a broken path sooner. When a server goes down its connections are
-// closed, so that clients come back through another one.
+// A watch of the API sends no data while nothing changes. The API server ends a watch after at most ten minutes, and
+// HTTP/2 clients ping every 30 s. The idle timeouts of 15 minutes therefore close only dead connections. TCP keepalives
+// detect a broken path sooner. When a server goes down, HAProxy closes its connections, so that the clients reconnect
+// through another server.
 //
-// A server that does not answer at all is down after 3.2 s: a check begins within
-// a second, waits a second for a connection, and so does the next one 200 ms
-// later. Until then connections that are led there go to another after a second.
+// HAProxy marks a server that does not answer at all as down after 3.2 s. The first check begins within a second and
+// waits a second for a connection. The second check begins 200 ms later and also waits a second. Until then, HAProxy
+// redispatches each new connection for that server to another server after a second.
 func Render(c Config) ([]byte, error) {
 	if c.Port == 0 {
 		c.Port = DefaultPort
@@ -111,25 +110,27 @@ func (s Server) addrPort() netip.AddrPort {
 
 func (c Config) check() error {
 	var errs []error
-	add := func(ok bool, format string, args ...any) {
+	require := func(ok bool, format string, args ...any) {
 		if !ok {
 			errs = append(errs, fmt.Errorf(format, args...))
 		}
 	}
-	add(len(c.Servers) > 0, "no control plane to balance over")
+	require(len(c.Servers) > 0, "no control plane to balance over")
 	for _, a := range c.Listen {
-		add(a.IsValid() && a.Zone() == "", "listen address %s: want an address without a zone", a)
+		require(a.IsValid() && a.Zone() == "", "listen address %s: want an address without a zone", a)
 	}
 	names, addrs := map[string]bool{}, map[netip.AddrPort]bool{}
 	for _, s := range c.Servers {
-		add(nameForm.MatchString(s.Name), "server name %q: want letters, digits, . _ : -", s.Name)
-		add(s.Address.IsValid() && !s.Address.IsUnspecified() && s.Address.Zone() == "", "server %q: address %s: want one to connect to", s.Name, s.Address)
-		add(!names[s.Name], "server %q: appears twice", s.Name)
-		add(!addrs[s.addrPort()], "server %q: another one has %s", s.Name, s.addrPort())
-		names[s.Name], addrs[s.addrPort()] = true, true
-		// Otherwise HAProxy would connect to itself.
+		require(nameForm.MatchString(s.Name), "server name %q: want letters, digits, . _ : -", s.Name)
+		connectable := s.Address.IsValid() && !s.Address.IsUnspecified() && s.Address.Zone() == ""
+		require(connectable, "server %q: address %s: want one to connect to", s.Name, s.Address)
+		require(!names[s.Name], "server %q: appears twice", s.Name)
+		require(!addrs[s.addrPort()], "server %q: another one has %s", s.Name, s.addrPort())
+		names[s.Name] = true
+		addrs[s.addrPort()] = true
+		// HAProxy must not connect to itself.
 		for _, a := range c.Listen {
-			add(s.addrPort() != netip.AddrPortFrom(a, c.Port), "server %q: %s is where HAProxy itself listens", s.Name, s.addrPort())
+			require(s.addrPort() != netip.AddrPortFrom(a, c.Port), "server %q: %s is where HAProxy itself listens", s.Name, s.addrPort())
 		}
 	}
 	return errors.Join(errs...)
