@@ -7,23 +7,25 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
 
-// Latency is how patient the cluster is with nodes behind slow or flapping
-// links.
+// Latency names a profile of timers that decide how long the control plane waits for nodes behind slow or flapping links.
 type Latency string
 
-// The profiles. Kubernetes' own values suit links that are slow but steady; the
-// others are for links that are away for tens of seconds now and then. Their
-// figures are those of OpenShift's worker latency profiles.
+// The profiles. The defaults of Kubernetes suit links that are slow but steady. The other profiles are for links that
+// sometimes fail for tens of seconds, and have the values of OpenShift's worker latency profiles. The three values in
+// each comment are the fields of profile.
 const (
-	LatencyDefault Latency = ""        // Kubernetes' own: 10 s, 50 s, 300 s; or what is there
+	LatencyDefault Latency = ""        // a running cluster keeps its values; a new cluster gets the defaults: 10 s, 50 s, 300 s
 	LatencyMedium  Latency = "medium"  // 20 s, 2 m, 60 s
 	LatencyLow     Latency = "low"     // 1 m, 5 m, 60 s
-	LatencyUsual   Latency = "default" // Kubernetes' own, also where it was another
+	LatencyUsual   Latency = "default" // the defaults of Kubernetes, even in a running cluster that has other values
 )
 
-// profile has how often kubelets report, after which silence a node is
-// unreachable, and how long pods stay bound to it then. 0 leaves the default.
-type profile struct{ report, grace, tolerate time.Duration }
+// profile has the timers of a Latency. 0 keeps the default of Kubernetes.
+type profile struct {
+	report   time.Duration // how often a kubelet reports its node's status
+	grace    time.Duration // how long a node may be silent before it counts as unreachable
+	tolerate time.Duration // how long pods stay bound to an unreachable node
+}
 
 var profiles = map[Latency]profile{
 	LatencyDefault: {},
@@ -37,9 +39,10 @@ type kubeletConfiguration struct {
 	CgroupDriver string         `yaml:"cgroupDriver"`
 	FailCgroupV1 *bool          `yaml:"failCgroupV1,omitempty"`
 	ResolvConf   string         `yaml:"resolvConf,omitempty"`
-	Fields       map[string]any `yaml:",inline"` // which the cluster decides about
+	Fields       map[string]any `yaml:",inline"` // the fields of kubeletFields that have a value
 }
 
+// kubelet returns the KubeletConfiguration of a new cluster.
 func (c Cluster) kubelet() kubeletConfiguration {
 	out := kubeletConfiguration{
 		head:         head{"kubelet.config.k8s.io/v1beta1", "KubeletConfiguration"},
@@ -68,8 +71,8 @@ type conntrack struct {
 	Min        *int `yaml:"min,omitempty"`
 }
 
-// kubeProxy tells local from foreign traffic by the range of all pods: pods of
-// other sites are none to be masqueraded either.
+// kubeProxy returns the KubeProxyConfiguration. kube-proxy recognises local traffic by the subnet of all pods and not
+// by the node's range, because it must not masquerade pods of other sites either.
 func (c Cluster) kubeProxy() kubeProxyConfiguration {
 	mode := c.KubeProxy.Mode
 	if mode == "" {
@@ -79,14 +82,15 @@ func (c Cluster) kubeProxy() kubeProxyConfiguration {
 		head:              head{"kubeproxy.config.k8s.io/v1alpha1", "KubeProxyConfiguration"},
 		Mode:              mode,
 		DetectLocalMode:   "ClusterCIDR",
-		ClusterCIDR:       both(c.PodSubnet, c.SecondPods),
+		ClusterCIDR:       dualStack(c.PodSubnet, c.SecondPods),
 		Conntrack:         conntrack{c.KubeProxy.ConntrackMaxPerCore, c.KubeProxy.ConntrackMin},
 		NodePortAddresses: c.nodePortAddresses(),
 	}
 }
 
-// nodePortAddresses makes both modes of kube-proxy alike. By default, NodePorts answer at all addresses in the mode iptables, and
-// at the node's address in the mode nftables (kubernetes.io, "Virtual IPs and Service Proxies").
+// nodePortAddresses returns the addresses at which NodePorts answer, or nil for kube-proxy's default. Explicit values make
+// both modes of kube-proxy behave alike. By default, NodePorts answer at all addresses in iptables mode, and at the
+// node's address in nftables mode (kubernetes.io, "Virtual IPs and Service Proxies").
 func (c Cluster) nodePortAddresses() []string {
 	switch {
 	case c.Exposed == nil:
@@ -97,17 +101,16 @@ func (c Cluster) nodePortAddresses() []string {
 	return []string{"primary"}
 }
 
-// Bases of the time-outs: kubeadm's own, but for etcd calls, where the
-// promotion of a learner was seen to take 135 s over a WAN while kubeadm waits
-// two minutes.
+// The time-outs before scaling. They are kubeadm's defaults, except for etcd calls. kubeadm waits two minutes for those,
+// but the promotion of a learner was seen to take 135 s over a WAN.
 const (
 	healthBase    = 4 * time.Minute
 	apiCallBase   = time.Minute
 	etcdCallBase  = 4 * time.Minute
 	bootstrapBase = 5 * time.Minute
 
-	// rttUnit is the round trip that doubles the time-outs, maxScale what they
-	// grow to at most: beyond it a longer wait only hides a fault.
+	// rttUnit is the round-trip time that doubles the time-outs. maxScale is the largest factor, because a longer wait
+	// only hides a fault.
 	rttUnit  = 100 * time.Millisecond
 	maxScale = 4
 )
@@ -131,9 +134,11 @@ func initTimeouts(rtt time.Duration) timeouts {
 	return t
 }
 
-// scaled is a time-out for a cluster with such round trips.
+// scaled formats the time-out base * (1 + rtt/rttUnit). It limits the factor to maxScale, and rounds up to 10 s.
 func scaled(base, rtt time.Duration) string {
+	const step = 10 * time.Second
 	rtt = min(max(rtt, 0), (maxScale-1)*rttUnit)
-	d := base + base/time.Second*rtt*(time.Second/rttUnit)
-	return ((d + 10*time.Second - 1) / (10 * time.Second) * (10 * time.Second)).String()
+	extra := base / time.Second * rtt * (time.Second / rttUnit) // base * rtt / rttUnit, without an overflow
+	roundedUp := (base + extra + step - 1) / step * step
+	return roundedUp.String()
 }

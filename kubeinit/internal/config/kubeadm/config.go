@@ -1,11 +1,10 @@
-// Package kubeadm writes the configuration that real kubeadm reads, with small
-// types of its own for the API version kubeadm.k8s.io/v1beta4, which kubeadm
-// 1.34 to 1.37 share. It runs nothing and opens nothing.
+// Package kubeadm generates the configuration files for kubeadm. It has small types of its own for the API version
+// kubeadm.k8s.io/v1beta4, which kubeadm 1.34 to 1.37 share. Its Amend methods update the configuration of a running
+// cluster. The package runs no program and opens no file.
 //
-// Secrets, that is bootstrap tokens and the certificate key, travel in these
-// files and never in arguments: "kubeadm init", "kubeadm join", "kubeadm token
-// create" and "kubeadm init phase upload-certs --upload-certs" all take them
-// with --config.
+// The secrets, which are bootstrap tokens and the certificate key, are passed in these files and never as arguments.
+// "kubeadm init", "kubeadm join", "kubeadm token create" and "kubeadm init phase upload-certs --upload-certs" all read
+// them with --config.
 package kubeadm
 
 import (
@@ -45,25 +44,21 @@ const header = "# written by kubeinit; changes are overwritten\n"
 type Cluster struct {
 	Name    string
 	Version semver.Version
-	// Endpoint is name:port, the same on every host. It is never an address,
-	// because kubeadm does not support that it changes later.
+	// Endpoint is the control plane endpoint as name:port, the same on every host. It is never an IP address, because
+	// kubeadm does not support a later change of the endpoint.
 	Endpoint string
-	// CertSANs are names and addresses in the certificate of each API server,
-	// beside those that kubeadm adds.
+	// CertSANs are the names and addresses in the certificate of each API server, in addition to those that kubeadm adds.
 	CertSANs []string
-	// PodSubnet covers the pods of all sites. kubeadm's own division of it among
-	// the nodes is off.
+	// PodSubnet covers the pods of all sites. kubeinit assigns the ranges of the nodes, so allocate-node-cidrs is off.
 	PodSubnet     netip.Prefix
 	ServiceSubnet netip.Prefix
-	// SecondPods and SecondServices are those of the other family of addresses, in a
-	// cluster with both.
+	// SecondPods and SecondServices are the subnets of the second address family in a dual-stack cluster.
 	SecondPods, SecondServices netip.Prefix
 
 	DNSDomain string // empty: cluster.local
 	// ImageRepository is empty for kubeadm's default.
 	ImageRepository string
-	// Heartbeat and Election are the timers of etcd, in whole milliseconds; 0
-	// leaves etcd's own.
+	// Heartbeat and Election are the timers of etcd, in whole milliseconds. 0 keeps etcd's default.
 	Heartbeat, Election time.Duration
 	// EtcdQuota is in bytes; 0 leaves the quota unchanged.
 	EtcdQuota int64
@@ -76,50 +71,49 @@ type Cluster struct {
 	AllowCgroupV1 bool
 	KubeProxy     inventory.KubeProxy
 	Exposed       inventory.Exposure // nil leaves the addresses of NodePorts to kube-proxy
-	// WorkerLatency is how patient the cluster is with its nodes.
+	// WorkerLatency selects how long the control plane waits for nodes that do not report.
 	WorkerLatency Latency
-	// APIServer are further flags of API servers; nil leaves those of one that runs.
+	// APIServer has additional flags for the API servers. With nil, a running API server keeps its flags.
 	APIServer []Flag
-	// Encryption is the file, on control planes, with the keys for Secrets; empty: what is
-	// there stays.
+	// Encryption is the path, on control planes, of the file with the keys that encrypt Secrets. If it is empty, a
+	// running API server keeps its setting.
 	Encryption string
-	// Kubelet are further fields of the configuration of all kubelets; nil likewise.
+	// Kubelet has additional fields for the configuration of all kubelets. With nil, running kubelets keep their fields.
 	Kubelet inventory.Options
-	// ResolvConf is the resolver file that pods inherit, on every host. Empty
-	// lets each kubelet choose: that of systemd-resolved where it runs.
+	// ResolvConf is the resolver file that pods inherit, on every host. If it is empty, each kubelet chooses the file,
+	// and uses the file of systemd-resolved where that service runs.
 	ResolvConf string
 }
 
 // Node is a host that becomes a node.
 type Node struct {
 	Name string
-	// Address is the one that the others reach it at: InternalIP, and on control
-	// planes also what its API server and etcd advertise.
+	// Address is the node's InternalIP, at which the other nodes reach it. On a control plane, the API server and etcd
+	// also advertise this address.
 	Address netip.Addr
-	// Second is the one of the other family, in a cluster with both. Only pods and
-	// Services use it: API servers and etcd have one address.
+	// Second is the address of the second family in a dual-stack cluster. Only pods and Services use it, because API
+	// servers and etcd have one address.
 	Second netip.Addr
-	// Labels must be ones that a kubelet may set itself, see KubeletLabels.
+	// Labels may hold only labels that a kubelet may set itself; see KubeletLabels.
 	Labels map[string]string
 	Taints []inventory.Taint
-	// ControlPlane says what it runs; Worker that ordinary pods may come, which
-	// on a control plane leaves out ControlPlaneTaint.
+	// ControlPlane is set if the node runs the control plane, and Worker is set if it runs ordinary pods. A node with
+	// both roles does not get ControlPlaneTaint.
 	ControlPlane, Worker bool
-	// ResolvConf is the file with the name servers for its pods. Empty: the one that
-	// kubeadm chose on the first control plane, for all nodes.
+	// ResolvConf is the file with the name servers for the node's pods. If it is empty, the node uses the path that
+	// kubeadm chose for all nodes on the first control plane.
 	ResolvConf string
-	// InPodRange says that Address is the first of the node's own pod range, which no pod gets.
+	// InPodRange says that Address is the first address of the node's own pod range. No pod gets that address.
 	InPodRange bool
 	// ConfigDir is a directory of files that override the kubelet's configuration; empty: none.
 	ConfigDir string
 }
 
-// Addresses are what the API lists as InternalIP, with a space between two.
-func (n Node) Addresses() string { return strings.Replace(both(n.Address, n.Second), ",", " ", 1) }
+// Addresses returns the node's InternalIP addresses, separated by a space.
+func (n Node) Addresses() string { return strings.Replace(dualStack(n.Address, n.Second), ",", " ", 1) }
 
-// Init returns the configuration of "kubeadm init" on the first control plane.
-// It holds the two secrets and belongs into a file with mode 0600. The same
-// file is what "kubeadm token create" and the phase upload-certs want later.
+// Init returns the configuration of "kubeadm init" on the first control plane. The configuration holds the token and
+// the key, so its file must have mode 0600. "kubeadm token create" and the phase upload-certs read the same file later.
 func Init(c Cluster, n Node, token Token, key CertificateKey) ([]byte, error) {
 	err := errors.Join(c.check(), n.check(c), token.check(), key.check())
 	if !n.ControlPlane {
@@ -159,30 +153,30 @@ func Certificates(c Cluster, n Node, dir string) ([]byte, error) {
 	}, cluster)
 }
 
-// Discovery is what a host needs to join. It knows the cluster by the certificate
-// of its authority: by a token alone it would have to wait until the cluster has
-// signed its address with that, which takes seconds after init, and kubeadm looks
-// every 5 s only (DiscoveryRetryInterval).
+// Discovery is what a host needs to join. The host authenticates the cluster by the CA certificate, because discovery
+// by token is slow. With only a token, the host must wait until the cluster has signed its cluster-info with that token.
+// That takes seconds after init, and kubeadm checks only every 5 s (DiscoveryRetryInterval).
 type Discovery struct {
 	Token Token
 	// CA is what Authority returns for the cluster's ca.crt.
 	CA []byte
-	// File is where what Kubeconfig returns lies on the host.
+	// File is the path on the host of the file that Kubeconfig returns.
 	File string
 	// Key is needed by control planes only.
 	Key CertificateKey
-	// Client, unless empty, takes the place of Token.
+	// Client, unless it is empty, is a client certificate with which the host authenticates instead of Token.
 	Client KeyPair
 }
 
-// Kubeconfig describes how to connect to the cluster. Its only secret is Client.
+// Kubeconfig returns the discovery file, which tells kubeadm how to connect to the cluster. Its only secret is d.Client.
 func (d Discovery) Kubeconfig(c Cluster) ([]byte, error) {
 	k := kubeconfig{APIVersion: "v1", Kind: "Config", Clusters: []namedCluster{{Cluster: clusterAccess{
 		Server: "https://" + c.Endpoint, CertificateAuthorityData: base64.StdEncoding.EncodeToString(d.CA),
 	}}}}
 	if len(d.Client.Key) > 0 {
 		const name = "join"
-		k.Clusters[0].Name, k.CurrentContext = name, name
+		k.Clusters[0].Name = name
+		k.CurrentContext = name
 		k.Contexts = []namedContext{{name, map[string]string{"cluster": name, "user": name}}}
 		k.Users = []namedUser{{name, map[string]string{
 			"client-certificate-data": base64.StdEncoding.EncodeToString(d.Client.Certificate),
@@ -193,7 +187,7 @@ func (d Discovery) Kubeconfig(c Cluster) ([]byte, error) {
 }
 
 // Join returns the configuration of "kubeadm join" for a control plane or a
-// worker. It holds secrets and belongs into a file with mode 0600.
+// worker. The configuration holds secrets, so its file must have mode 0600.
 func Join(c Cluster, n Node, d Discovery) ([]byte, error) {
 	err := errors.Join(c.check(), n.check(c))
 	if len(d.Client.Key) == 0 {
@@ -223,9 +217,8 @@ func Join(c Cluster, n Node, d Discovery) ([]byte, error) {
 	return documents(j)
 }
 
-// IgnoredPreflightErrors returns the checks of kubeadm that are not to stop it,
-// by the minor version. From 1.35 on SystemVerification refuses cgroup v1 even
-// if the kubelet is told to accept it; 1.34 warns.
+// IgnoredPreflightErrors returns the preflight checks whose failure kubeadm v must ignore. From 1.35 on,
+// SystemVerification refuses cgroup v1 even if the kubelet is configured to accept it. kubeadm 1.34 only warns.
 func IgnoredPreflightErrors(v semver.Version, allowCgroupV1 bool) []string {
 	if allowCgroupV1 && v.Minor >= 35 {
 		return []string{"SystemVerification"}
@@ -233,6 +226,7 @@ func IgnoredPreflightErrors(v semver.Version, allowCgroupV1 bool) []string {
 	return nil
 }
 
+// configuration returns kubeadm's ClusterConfiguration.
 func (c Cluster) configuration() clusterConfiguration {
 	out := clusterConfiguration{
 		head:                 head{v1beta4, "ClusterConfiguration"},
@@ -240,7 +234,7 @@ func (c Cluster) configuration() clusterConfiguration {
 		KubernetesVersion:    c.Version.Tag(),
 		ControlPlaneEndpoint: c.Endpoint,
 		ImageRepository:      c.ImageRepository,
-		Networking:           networking{both(c.PodSubnet, c.SecondPods), both(c.ServiceSubnet, c.SecondServices), c.DNSDomain},
+		Networking:           networking{dualStack(c.PodSubnet, c.SecondPods), dualStack(c.ServiceSubnet, c.SecondServices), c.DNSDomain},
 		APIServer:            apiServer{CertSANs: distinct(c.CertSANs)},
 		// The ranges of the nodes come from the plan, not from the controller.
 		ControllerManager: component{ExtraArgs: []arg{{"allocate-node-cidrs", "false"}}},
@@ -249,16 +243,17 @@ func (c Cluster) configuration() clusterConfiguration {
 		sans := distinct(c.EtcdSANs)
 		out.Etcd = &etcd{Local: localEtcd{ExtraArgs: c.etcdArgs(), ServerCertSANs: sans, PeerCertSANs: sans}}
 	}
-	for _, f := range c.args(ControllerManager) {
+	for _, f := range c.componentFlags(ControllerManager) {
 		out.ControllerManager.ExtraArgs = append(out.ControllerManager.ExtraArgs, arg(f))
 	}
-	for _, f := range c.args(APIServer) {
+	for _, f := range c.componentFlags(APIServer) {
 		out.APIServer.ExtraArgs = append(out.APIServer.ExtraArgs, arg(f))
 	}
 	out.APIServer.ExtraVolumes = c.volumes()
 	return out
 }
 
+// etcdArgs returns the flags for those of etcd's timers and quota that c sets.
 func (c Cluster) etcdArgs() []arg {
 	var out []arg
 	if c.Heartbeat > 0 {
@@ -273,8 +268,8 @@ func (c Cluster) etcdArgs() []arg {
 	return out
 }
 
-// registration is about one node. Taints are always written, because kubeadm
-// takes their absence for a wish.
+// registration returns the nodeRegistration section for n. The list of taints is never nil, because kubeadm applies
+// its default taints if the list is missing.
 func (c Cluster) registration(n Node) nodeRegistration {
 	serial := false
 	taints := []taint{}
@@ -284,11 +279,11 @@ func (c Cluster) registration(n Node) nodeRegistration {
 	for _, t := range n.Taints {
 		taints = append(taints, taint(t))
 	}
-	args := []arg{{"node-ip", both(n.Address, n.Second)}}
+	args := []arg{{"node-ip", dualStack(n.Address, n.Second)}}
 	if len(n.Labels) > 0 {
 		args = append(args, arg{"node-labels", joinLabels(n.Labels)})
 	}
-	if n.ResolvConf != "" { // deprecated in favour of the file that all nodes share
+	if n.ResolvConf != "" { // the flag is deprecated, but its replacement is in the configuration file that all nodes share
 		args = append(args, arg{"resolv-conf", n.ResolvConf})
 	}
 	if n.ConfigDir != "" {
@@ -305,9 +300,9 @@ func (c Cluster) registration(n Node) nodeRegistration {
 	}
 }
 
-// both writes one or two values as kubeadm and kubelet take those of two families
-// (kubernetes.io, "Dual-stack support with kubeadm").
-func both[T interface {
+// dualStack formats a value, followed by a comma and the value of the second address family if that is valid. kubeadm
+// and the kubelet take this form (kubernetes.io, "Dual-stack support with kubeadm").
+func dualStack[T interface {
 	fmt.Stringer
 	IsValid() bool
 }](first, second T) string {
@@ -317,7 +312,7 @@ func both[T interface {
 	return first.String() + "," + second.String()
 }
 
-// distinct leaves out repetitions and keeps the order.
+// distinct returns list without duplicates, in the same order.
 func distinct(list []string) []string {
 	var out []string
 	for _, s := range list {
@@ -328,7 +323,7 @@ func distinct(list []string) []string {
 	return out
 }
 
-// documents writes several YAML documents under the usual first line.
+// documents encodes docs as one YAML stream that begins with header.
 func documents(docs ...any) ([]byte, error) {
 	b := bytes.NewBufferString(header)
 	e := yaml.NewEncoder(b)
@@ -344,6 +339,7 @@ func documents(docs ...any) ([]byte, error) {
 	return b.Bytes(), nil
 }
 
+// joinLabels formats labels as a sorted list for --node-labels.
 func joinLabels(labels map[string]string) string {
 	var out []string
 	for k, v := range labels {

@@ -7,7 +7,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/plan"
 )
 
-// ClusterOf is the cluster that was decided on, as kubeadm knows it.
+// ClusterOf returns the Cluster for an inventory and the decisions of its plan.
 func ClusterOf(inv *inventory.Inventory, d plan.Decisions) (Cluster, error) {
 	version, err := ParseVersion("v" + d.Versions.Kubernetes)
 	if err != nil {

@@ -12,9 +12,9 @@ const (
 	ZoneLabel   = "topology.kubernetes.io/zone"
 )
 
-// kubeletMay are the labels under kubernetes.io and k8s.io that a kubelet
-// accepts in --node-labels, beside all of the two namespaces below.
-var kubeletMay = []string{
+// kubeletAllowedLabels are the labels under kubernetes.io and k8s.io that a kubelet accepts in --node-labels. It also
+// accepts all labels under kubeletNamespaces.
+var kubeletAllowedLabels = []string{
 	"kubernetes.io/hostname", "kubernetes.io/arch", "kubernetes.io/os",
 	"beta.kubernetes.io/arch", "beta.kubernetes.io/os", "beta.kubernetes.io/instance-type",
 	"node.kubernetes.io/instance-type", RegionLabel, ZoneLabel,
@@ -29,7 +29,7 @@ var kubeletNamespaces = []string{"kubelet.kubernetes.io", "node.kubernetes.io"}
 func KubeletLabels(labels map[string]string) (kubelet, administrator map[string]string) {
 	kubelet, administrator = map[string]string{}, map[string]string{}
 	for _, k := range slices.Sorted(maps.Keys(labels)) {
-		if mayKubelet(k) {
+		if kubeletMaySet(k) {
 			kubelet[k] = labels[k]
 		} else {
 			administrator[k] = labels[k]
@@ -38,18 +38,20 @@ func KubeletLabels(labels map[string]string) (kubelet, administrator map[string]
 	return kubelet, administrator
 }
 
-func mayKubelet(label string) bool {
-	space, _, ok := strings.Cut(label, "/")
-	if !ok || !within(space, "kubernetes.io") && !within(space, "k8s.io") {
+// kubeletMaySet reports whether a kubelet may set a label on its own node.
+func kubeletMaySet(label string) bool {
+	namespace, _, hasNamespace := strings.Cut(label, "/")
+	reserved := within(namespace, "kubernetes.io") || within(namespace, "k8s.io")
+	if !hasNamespace || !reserved {
 		return true
 	}
-	if slices.Contains(kubeletMay, label) {
+	if slices.Contains(kubeletAllowedLabels, label) {
 		return true
 	}
-	return slices.ContainsFunc(kubeletNamespaces, func(n string) bool { return within(space, n) })
+	return slices.ContainsFunc(kubeletNamespaces, func(n string) bool { return within(namespace, n) })
 }
 
-// within says whether a DNS name is another or lies below it.
-func within(name, of string) bool {
-	return name == of || strings.HasSuffix(name, "."+of)
+// within reports whether a DNS name is domain or a subdomain of it.
+func within(name, domain string) bool {
+	return name == domain || strings.HasSuffix(name, "."+domain)
 }

@@ -1,5 +1,9 @@
 package kubeadm
 
+// This file applies the inventory's options to the components of a cluster. A new cluster gets the options through
+// kubeadm's configuration. For a running cluster, the Amend methods edit the existing YAML. They change only the
+// settings that kubeinit manages, keep all other settings, and report each change as a Difference.
+
 import (
 	"errors"
 	"fmt"
@@ -18,20 +22,20 @@ import (
 // Component is a program of the control plane, as kubeadm names it.
 type Component string
 
-// The programs whose flags follow from a Cluster.
+// The components whose flags kubeinit derives from a Cluster.
 const (
 	APIServer         Component = "kube-apiserver"
 	ControllerManager Component = "kube-controller-manager"
 )
 
-// OptionDir has the files that flags of API servers name, on each control plane.
+// OptionDir is the directory, on each control plane, of the files that the API server's flags refer to.
 const OptionDir = "/etc/kubernetes/kubeinit"
 
 // Flag is an argument of a program. A name may come more than once.
 type Flag struct{ Name, Value string }
 
-// Flags are the options of an API server as its arguments. files are the places, on
-// control planes, of the files that they name. Nil options have none: nil.
+// Flags converts the inventory's API server options to flags, sorted by name. For each option that names a file, files
+// has the path of that file on the control planes. The result is nil only if o is nil.
 func Flags(o inventory.Options, files map[string]string) []Flag {
 	if o == nil {
 		return nil
@@ -39,7 +43,7 @@ func Flags(o inventory.Options, files map[string]string) []Flag {
 	out := []Flag{}
 	for _, name := range inventory.APIServerOptions() {
 		switch v := o[name].(type) {
-		case nil:
+		case nil: // the option is not set
 		case []string:
 			for _, text := range v {
 				out = append(out, Flag{name, text})
@@ -54,7 +58,7 @@ func Flags(o inventory.Options, files map[string]string) []Flag {
 	if o["audit-policy-file"] != nil {
 		out = append(out, Flag{"audit-log-path", inventory.AuditLog})
 		for name, value := range map[string]string{"audit-log-maxage": "30", "audit-log-maxbackup": "10", "audit-log-maxsize": "100"} {
-			if o[name] == nil { // without them one file grows until the disk is full
+			if o[name] == nil { // without these limits, the audit log grows until the disk is full
 				out = append(out, Flag{name, value})
 			}
 		}
@@ -63,15 +67,14 @@ func Flags(o inventory.Options, files map[string]string) []Flag {
 	return out
 }
 
-// args are the arguments of a component that follow from the cluster, beside those that
-// never change.
-func (c Cluster) args(of Component) []Flag {
+// componentFlags returns the flags of a component that depend on c. It omits the flags that are the same in every cluster.
+func (c Cluster) componentFlags(comp Component) []Flag {
 	p := profiles[c.WorkerLatency]
 	var out []Flag
 	switch {
-	case of == ControllerManager && p.grace > 0:
+	case comp == ControllerManager && p.grace > 0:
 		out = append(out, Flag{"node-monitor-grace-period", p.grace.String()})
-	case of == APIServer:
+	case comp == APIServer:
 		if p.tolerate > 0 {
 			seconds := strconv.Itoa(int(p.tolerate / time.Second))
 			out = append(out, Flag{"default-not-ready-toleration-seconds", seconds}, Flag{"default-unreachable-toleration-seconds", seconds})
@@ -86,71 +89,85 @@ func (c Cluster) args(of Component) []Flag {
 
 const encryptionFlag = "encryption-provider-config"
 
-// owned says whether the cluster decides about an argument, or leaves what is there.
-func (c Cluster) owned(of Component, name string) bool {
-	switch {
-	case name == "node-monitor-grace-period" && of == ControllerManager,
-		(name == "default-not-ready-toleration-seconds" || name == "default-unreachable-toleration-seconds") && of == APIServer:
-		return c.WorkerLatency != ""
-	case of == APIServer && strings.HasPrefix(name, encryptionFlag):
-		return c.Encryption != ""
-	case of == APIServer && (name == "audit-log-path" || slices.Contains(inventory.APIServerOptions(), name)):
-		return c.APIServer != nil
+// managesFlag reports whether kubeinit manages a flag of a component. kubeinit manages a flag only if the corresponding
+// field of c is set. Any other flag keeps the value that it has in the running cluster.
+func (c Cluster) managesFlag(comp Component, name string) bool {
+	switch comp {
+	case ControllerManager:
+		return name == "node-monitor-grace-period" && c.WorkerLatency != ""
+	case APIServer:
+		switch {
+		case name == "default-not-ready-toleration-seconds", name == "default-unreachable-toleration-seconds":
+			return c.WorkerLatency != ""
+		case strings.HasPrefix(name, encryptionFlag):
+			return c.Encryption != ""
+		case name == "audit-log-path", slices.Contains(inventory.APIServerOptions(), name):
+			return c.APIServer != nil
+		}
 	}
 	return false
 }
 
-// settled is a list of arguments as it shall be. Others' arguments stay, in their order.
-func (c Cluster) settled(of Component, have []Flag, defaults map[string]string) ([]Flag, []Difference) {
-	want := c.args(of)
+// amendFlags returns the flags that a component should have, and how they differ from its current flags in have.
+// The flags that kubeinit does not manage come first, in their current order. defaults has values for managed flags
+// that c does not set; a managed flag without any value is removed.
+func (c Cluster) amendFlags(comp Component, have []Flag, defaults map[string]string) ([]Flag, []Difference) {
+	want := c.componentFlags(comp)
 	for name, value := range defaults {
-		if c.owned(of, name) && !slices.ContainsFunc(want, func(f Flag) bool { return f.Name == name }) {
+		if c.managesFlag(comp, name) && !hasFlag(want, name) {
 			want = append(want, Flag{name, value})
 		}
 	}
-	values := func(list []Flag, name string) string {
-		var all []string
-		for _, f := range list {
-			if f.Name == name {
-				all = append(all, f.Value)
-			}
-		}
-		return strings.Join(all, " ")
-	}
-	out := slices.DeleteFunc(slices.Clone(have), func(f Flag) bool { return c.owned(of, f.Name) })
-	out = append(out, want...)
+	amended := slices.DeleteFunc(slices.Clone(have), func(f Flag) bool { return c.managesFlag(comp, f.Name) })
+	amended = append(amended, want...)
 	var diffs []Difference
 	seen := map[string]bool{}
 	for _, f := range slices.Concat(have, want) {
-		from, to := values(have, f.Name), values(out, f.Name)
+		from, to := flagValues(have, f.Name), flagValues(amended, f.Name)
 		if !seen[f.Name] && from != to {
-			diffs = append(diffs, Difference{What: string(of) + " " + f.Name, From: from, To: to})
+			diffs = append(diffs, Difference{What: string(comp) + " " + f.Name, From: from, To: to})
 		}
 		seen[f.Name] = true
 	}
-	return out, diffs
+	return amended, diffs
 }
 
-// volumes are what the API server needs of its host for its options.
+func hasFlag(flags []Flag, name string) bool {
+	return slices.ContainsFunc(flags, func(f Flag) bool { return f.Name == name })
+}
+
+// flagValues returns all values of the named flag, separated by spaces.
+func flagValues(flags []Flag, name string) string {
+	var values []string
+	for _, f := range flags {
+		if f.Name == name {
+			values = append(values, f.Value)
+		}
+	}
+	return strings.Join(values, " ")
+}
+
+// volumes returns the host directories that the API server must mount for its flags.
 func (c Cluster) volumes() []hostPathMount {
 	var out []hostPathMount
-	if slices.ContainsFunc(c.args(APIServer), func(f Flag) bool { return strings.HasPrefix(f.Value, OptionDir+"/") }) {
+	if slices.ContainsFunc(c.componentFlags(APIServer), func(f Flag) bool { return strings.HasPrefix(f.Value, OptionDir+"/") }) {
 		out = append(out, hostPathMount{Name: "kubeinit", HostPath: OptionDir, MountPath: OptionDir, ReadOnly: true, PathType: "DirectoryOrCreate"})
 	}
-	if slices.ContainsFunc(c.APIServer, func(f Flag) bool { return f.Name == "audit-log-path" }) {
+	if hasFlag(c.APIServer, "audit-log-path") {
 		dir := path.Dir(inventory.AuditLog)
 		out = append(out, hostPathMount{Name: "kubeinit-audit", HostPath: dir, MountPath: dir, PathType: "DirectoryOrCreate"})
 	}
 	return out
 }
 
-// amendOptions brings flags and volumes in kubeadm's record to what is decided.
-func (c Cluster) amendOptions(all map[string]any) ([]Difference, error) {
+// amendOptions updates, in a decoded ClusterConfiguration, the flags of the API server and the controller manager,
+// and the volumes of the API server.
+func (c Cluster) amendOptions(config map[string]any) ([]Difference, error) {
 	var diffs []Difference
-	for key, of := range map[string]Component{"apiServer": APIServer, "controllerManager": ControllerManager} {
-		part, okPart := section(all, key)
-		args, okArgs := list(part, "extraArgs")
-		volumes, okVolumes := list(part, "extraVolumes")
+	for key, comp := range map[string]Component{"apiServer": APIServer, "controllerManager": ControllerManager} {
+		part, okPart := ensureMapping(config, key)
+		args, okArgs := listAt(part, "extraArgs")
+		volumes, okVolumes := listAt(part, "extraVolumes")
 		if !okPart || !okArgs || !okVolumes {
 			return nil, fmt.Errorf("ClusterConfiguration: %s is not what kubeadm writes", key)
 		}
@@ -162,13 +179,13 @@ func (c Cluster) amendOptions(all map[string]any) ([]Difference, error) {
 			}
 			have = append(have, Flag{fmt.Sprint(m["name"]), fmt.Sprint(m["value"])})
 		}
-		now, d := c.settled(of, have, nil)
-		if len(d) == 0 {
+		amended, changes := c.amendFlags(comp, have, nil)
+		if len(changes) == 0 {
 			continue
 		}
-		diffs = append(diffs, d...)
-		part["extraArgs"] = anyFlags(now)
-		if of == APIServer {
+		diffs = append(diffs, changes...)
+		part["extraArgs"] = toExtraArgs(amended)
+		if comp == APIServer {
 			for _, v := range c.volumes() {
 				if !hasNamed(volumes, v.Name) {
 					volumes = append(volumes, v)
@@ -181,7 +198,8 @@ func (c Cluster) amendOptions(all map[string]any) ([]Difference, error) {
 	return diffs, nil
 }
 
-func anyFlags(flags []Flag) []any {
+// toExtraArgs converts flags to the decoded YAML form of kubeadm's extraArgs.
+func toExtraArgs(flags []Flag) []any {
 	out := make([]any, len(flags))
 	for i, f := range flags {
 		out[i] = map[string]any{"name": f.Name, "value": f.Value}
@@ -189,6 +207,7 @@ func anyFlags(flags []Flag) []any {
 	return out
 }
 
+// hasNamed reports whether a decoded YAML list has a mapping whose field "name" is name.
 func hasNamed(list []any, name string) bool {
 	return slices.ContainsFunc(list, func(v any) bool {
 		m, ok := v.(map[string]any)
@@ -196,45 +215,37 @@ func hasNamed(list []any, name string) bool {
 	})
 }
 
-// AmendPod brings the manifest of a component that runs to what is decided, and leaves
-// whatever others have changed in it. command is what its program then runs with.
-func (c Cluster) AmendPod(of Component, manifest []byte) (text []byte, command []string, diffs []Difference, err error) {
+// AmendPod updates the static pod manifest of a running component to match c, and keeps all settings that kubeinit
+// does not manage. It returns the new manifest, the command line in that manifest, and the flags that have changed.
+func (c Cluster) AmendPod(comp Component, manifest []byte) (text []byte, command []string, diffs []Difference, err error) {
 	var pod map[string]any
 	if err := yaml.Unmarshal(manifest, &pod); err != nil {
-		return nil, nil, nil, fmt.Errorf("manifest of %s: %w", of, err)
+		return nil, nil, nil, fmt.Errorf("manifest of %s: %w", comp, err)
 	}
-	spec, okSpec := section(pod, "spec")
-	containers, okAll := list(spec, "containers")
-	if !okSpec || !okAll || len(containers) != 1 {
-		return nil, nil, nil, fmt.Errorf("manifest of %s: want one container, as kubeadm writes it", of)
+	spec, okSpec := ensureMapping(pod, "spec")
+	containers, okContainers := listAt(spec, "containers")
+	if !okSpec || !okContainers || len(containers) != 1 {
+		return nil, nil, nil, fmt.Errorf("manifest of %s: want one container, as kubeadm writes it", comp)
 	}
+	// A value of the wrong type leaves words empty, which parseCommand refuses.
 	container, _ := containers[0].(map[string]any)
-	words, _ := list(container, "command")
-	var have []Flag
-	for i, w := range words {
-		name, value, ok := strings.Cut(strings.TrimPrefix(fmt.Sprint(w), "--"), "=")
-		if i == 0 && name != string(of) || i > 0 && !ok {
-			return nil, nil, nil, fmt.Errorf("manifest of %s: the command is not as kubeadm writes it: %v", of, w)
-		}
-		if i > 0 {
-			have = append(have, Flag{name, value})
-		}
-	}
-	if len(words) == 0 {
-		return nil, nil, nil, fmt.Errorf("manifest of %s: no command", of)
+	words, _ := listAt(container, "command")
+	have, err := parseCommand(comp, words)
+	if err != nil {
+		return nil, nil, nil, err
 	}
 	var defaults map[string]string
-	if of == APIServer { // cmd/kubeadm/app/phases/controlplane, getAPIServerCommand
+	if comp == APIServer { // kubeadm's default (cmd/kubeadm/app/phases/controlplane, getAPIServerCommand)
 		defaults = map[string]string{"enable-admission-plugins": "NodeRestriction"}
 	}
-	now, diffs := c.settled(of, have, defaults)
-	command = []string{string(of)}
-	for _, f := range now {
+	amended, diffs := c.amendFlags(comp, have, defaults)
+	command = []string{string(comp)}
+	for _, f := range amended {
 		command = append(command, "--"+f.Name+"="+f.Value)
 	}
 	container["command"] = command
-	if of == APIServer {
-		if err := c.mount(spec, container); err != nil {
+	if comp == APIServer {
+		if err := c.addVolumes(spec, container); err != nil {
 			return nil, nil, nil, err
 		}
 	}
@@ -242,10 +253,30 @@ func (c Cluster) AmendPod(of Component, manifest []byte) (text []byte, command [
 	return text, command, diffs, err
 }
 
-// mount gives the pod the volumes that it lacks.
-func (c Cluster) mount(spec, container map[string]any) error {
-	volumes, okVolumes := list(spec, "volumes")
-	mounts, okMounts := list(container, "volumeMounts")
+// parseCommand returns the flags in a container's command. The command must be as kubeadm writes it: the component's
+// name, and then words of the form --name=value.
+func parseCommand(comp Component, words []any) ([]Flag, error) {
+	if len(words) == 0 {
+		return nil, fmt.Errorf("manifest of %s: no command", comp)
+	}
+	var flags []Flag
+	for i, word := range words {
+		name, value, hasValue := strings.Cut(strings.TrimPrefix(fmt.Sprint(word), "--"), "=")
+		switch {
+		case i == 0 && name == string(comp): // the program
+		case i > 0 && hasValue:
+			flags = append(flags, Flag{name, value})
+		default:
+			return nil, fmt.Errorf("manifest of %s: the command is not as kubeadm writes it: %v", comp, word)
+		}
+	}
+	return flags, nil
+}
+
+// addVolumes adds the missing volumes to the spec of the API server's pod, and mounts them in its container.
+func (c Cluster) addVolumes(spec, container map[string]any) error {
+	volumes, okVolumes := listAt(spec, "volumes")
+	mounts, okMounts := listAt(container, "volumeMounts")
 	if !okVolumes || !okMounts {
 		return errors.New("manifest of kube-apiserver: volumes are not as kubeadm writes them")
 	}
@@ -263,8 +294,8 @@ func (c Cluster) mount(spec, container map[string]any) error {
 	return nil
 }
 
-// kubeletFields are fields of KubeletConfiguration that the cluster decides about; nil
-// values are those that it does not want.
+// kubeletFields returns the fields of KubeletConfiguration that kubeinit manages. A nil value means that the field
+// must be absent.
 func (c Cluster) kubeletFields() map[string]any {
 	out := map[string]any{}
 	if c.Kubelet != nil {
@@ -272,7 +303,7 @@ func (c Cluster) kubeletFields() map[string]any {
 			out[name] = c.Kubelet[name]
 		}
 		if c.Kubelet["evictionHard"] != nil && c.Kubelet["mergeDefaultEvictionSettings"] == nil {
-			out["mergeDefaultEvictionSettings"] = true // else signals that are not named are off
+			out["mergeDefaultEvictionSettings"] = true // otherwise the kubelet ignores the signals that evictionHard omits
 		}
 	}
 	if c.WorkerLatency != "" {
@@ -284,32 +315,30 @@ func (c Cluster) kubeletFields() map[string]any {
 	return out
 }
 
-// AmendKubelet brings a KubeletConfiguration to what is decided, that of the cluster or
-// of a node. Fields of others stay.
+// AmendKubelet updates the KubeletConfiguration of the cluster or of a node to match c. It keeps the fields that
+// kubeinit does not manage.
 func (c Cluster) AmendKubelet(config []byte) ([]byte, []Difference, error) {
 	return amendFields("kubelet", "KubeletConfiguration", config, c.kubeletFields())
 }
 
-// AmendProxy does the same with the KubeProxyConfiguration of the cluster.
+// AmendProxy updates the cluster's KubeProxyConfiguration to match c. It keeps the fields that kubeinit does not manage.
 func (c Cluster) AmendProxy(config []byte) ([]byte, []Difference, error) {
 	want := c.kubeProxy()
-	track := map[string]any{} // what the inventory does not say stays
+	limits := map[string]any{} // a limit that the inventory does not set keeps its value
 	if want.Conntrack.MaxPerCore != nil {
-		track["maxPerCore"] = *want.Conntrack.MaxPerCore
+		limits["maxPerCore"] = *want.Conntrack.MaxPerCore
 	}
 	if want.Conntrack.Min != nil {
-		track["min"] = *want.Conntrack.Min
+		limits["min"] = *want.Conntrack.Min
 	}
-	fields := map[string]any{"mode": want.Mode, "conntrack": track}
+	fields := map[string]any{"mode": want.Mode, "conntrack": limits}
 	if want.NodePortAddresses != nil {
 		fields["nodePortAddresses"] = want.NodePortAddresses
 	}
 	return amendFields("kube-proxy", "KubeProxyConfiguration", config, fields)
 }
 
-// amendFields sets fields of a configuration, and removes those that are nil. A mapping
-// within is gone through in the same way where the configuration has one, unless all its
-// values are texts: such a field is set as a whole.
+// amendFields applies setFields to a YAML document of the given kind. If nothing differs, it returns config unchanged.
 func amendFields(what, kind string, config []byte, want map[string]any) ([]byte, []Difference, error) {
 	var all map[string]any
 	if err := yaml.Unmarshal(config, &all); err != nil {
@@ -326,35 +355,41 @@ func amendFields(what, kind string, config []byte, want map[string]any) ([]byte,
 	return text, diffs, err
 }
 
+// setFields sets the fields of want in the mapping in, and removes the fields whose wanted value is nil. It merges a
+// map[string]any recursively, and sets any other value, including a map[string]string, as a whole. what is the prefix
+// of each Difference.What.
 func setFields(what string, in, want map[string]any) []Difference {
 	var diffs []Difference
 	for name, value := range want {
 		if inner, ok := value.(map[string]any); ok {
-			part, ok := section(in, name)
-			if !ok {
+			part, ok := ensureMapping(in, name)
+			if !ok { // the field has another type, so replace it
 				part = map[string]any{}
 				in[name] = part
 			}
 			diffs = append(diffs, setFields(what+" "+name, part, inner)...)
 			continue
 		}
-		from, to := shownField(in[name]), shownField(value)
+		from, to := formatField(in[name]), formatField(value)
 		if from == to {
 			continue
 		}
 		diffs = append(diffs, Difference{What: what + " " + name, From: from, To: to})
-		if in[name] = value; value == nil {
+		if value == nil {
 			delete(in, name)
+		} else {
+			in[name] = value
 		}
 	}
 	slices.SortFunc(diffs, func(a, b Difference) int { return strings.Compare(a.What, b.What) })
 	return diffs
 }
 
-// shownField formats a value for display and for comparison. kubeadm writes an unset duration as 0s, and other
-// unset fields as null.
-func shownField(v any) string {
-	if v == nil || v == "0s" || reflect.ValueOf(v).Kind() == reflect.Map && reflect.ValueOf(v).Len() == 0 {
+// formatField formats a value for display and for comparison, and returns "" for an unset field. kubeadm writes an
+// unset duration as 0s, and other unset fields as null.
+func formatField(v any) string {
+	isEmptyMap := reflect.ValueOf(v).Kind() == reflect.Map && reflect.ValueOf(v).Len() == 0
+	if v == nil || v == "0s" || isEmptyMap {
 		return ""
 	}
 	text, err := yaml.Marshal(v)

@@ -9,7 +9,8 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// Difference is a setting that a cluster's record has otherwise than is decided.
+// Difference describes a setting of a running cluster that must change. What names the setting, From is its current
+// value, and To is its wanted value.
 type Difference struct{ What, From, To string }
 
 // EtcdFlags are the flags of etcd's timers and quota, with their values.
@@ -21,9 +22,9 @@ func (c Cluster) EtcdFlags() map[string]string {
 	return flags
 }
 
-// Amend brings the ClusterConfiguration that kubeadm keeps in its ConfigMap, and from
-// which it makes what control planes that join later run, to what is decided: names in
-// certificates, the timers of etcd and flags. Names and settings of others stay.
+// Amend updates the ClusterConfiguration that kubeadm keeps in its ConfigMap. kubeadm configures control planes that
+// join later from that record. Amend adds the missing names for certificates, and sets the flags of etcd and of the
+// other components. It keeps the names and settings that kubeinit does not manage.
 func (c Cluster) Amend(record []byte) ([]byte, []Difference, error) {
 	var all map[string]any
 	if err := yaml.Unmarshal(record, &all); err != nil {
@@ -32,11 +33,11 @@ func (c Cluster) Amend(record []byte) ([]byte, []Difference, error) {
 	if all["kind"] != "ClusterConfiguration" || all["apiVersion"] != v1beta4 {
 		return nil, nil, fmt.Errorf("ClusterConfiguration: want one of %s", v1beta4)
 	}
-	api, okAPI := section(all, "apiServer")
-	etcd, okEtcd := section(all, "etcd")
-	local, okLocal := section(etcd, "local")
-	names, okNames := list(api, "certSANs")
-	args, okArgs := list(local, "extraArgs")
+	api, okAPI := ensureMapping(all, "apiServer")
+	etcd, okEtcd := ensureMapping(all, "etcd")
+	local, okLocal := ensureMapping(etcd, "local")
+	names, okNames := listAt(api, "certSANs")
+	args, okArgs := listAt(local, "extraArgs")
 	if !okAPI || !okEtcd || !okLocal || !okNames || !okArgs {
 		return nil, nil, errors.New("ClusterConfiguration: apiServer.certSANs or etcd.local.extraArgs are not what kubeadm writes")
 	}
@@ -44,13 +45,29 @@ func (c Cluster) Amend(record []byte) ([]byte, []Difference, error) {
 	var missing []string
 	for _, n := range distinct(c.CertSANs) {
 		if !slices.Contains(names, any(n)) {
-			names, missing = append(names, n), append(missing, n)
+			names = append(names, n)
+			missing = append(missing, n)
 		}
 	}
 	if len(missing) > 0 {
 		api["certSANs"] = names
 		diffs = append(diffs, Difference{What: "names in certificates", To: "+" + strings.Join(missing, " +")})
 	}
+	args, etcdDiffs := c.amendEtcdArgs(args)
+	local["extraArgs"] = args
+	diffs = append(diffs, etcdDiffs...)
+	optionDiffs, err := c.amendOptions(all)
+	if err != nil {
+		return nil, nil, err
+	}
+	diffs = append(diffs, optionDiffs...)
+	text, err := yaml.Marshal(all)
+	return text, diffs, err
+}
+
+// amendEtcdArgs sets the flags of etcdArgs in etcd's decoded extraArgs, and returns the updated list.
+func (c Cluster) amendEtcdArgs(args []any) ([]any, []Difference) {
+	var diffs []Difference
 	for _, want := range c.etcdArgs() {
 		at := slices.IndexFunc(args, func(a any) bool {
 			m, ok := a.(map[string]any)
@@ -61,25 +78,20 @@ func (c Cluster) Amend(record []byte) ([]byte, []Difference, error) {
 			args = append(args, map[string]any{"name": want.Name, "value": want.Value})
 		} else {
 			m := args[at].(map[string]any)
-			if d.From = fmt.Sprint(m["value"]); d.From == want.Value {
+			d.From = fmt.Sprint(m["value"])
+			if d.From == want.Value {
 				continue
 			}
 			m["value"] = want.Value
 		}
 		diffs = append(diffs, d)
 	}
-	local["extraArgs"] = args
-	more, err := c.amendOptions(all)
-	if err != nil {
-		return nil, nil, err
-	}
-	diffs = append(diffs, more...)
-	text, err := yaml.Marshal(all)
-	return text, diffs, err
+	return args, diffs
 }
 
-// section is a mapping in another, made if it is missing.
-func section(in map[string]any, key string) (map[string]any, bool) {
+// ensureMapping returns the mapping at in[key], and creates it if it is missing. The bool is false if in is nil or the
+// value has another type.
+func ensureMapping(in map[string]any, key string) (map[string]any, bool) {
 	if in == nil {
 		return nil, false
 	}
@@ -90,9 +102,13 @@ func section(in map[string]any, key string) (map[string]any, bool) {
 	return m, ok
 }
 
-func list(in map[string]any, key string) ([]any, bool) {
-	if in == nil || in[key] == nil {
-		return nil, in != nil
+// listAt returns the list at in[key]; a missing list is empty. The bool is false if in is nil or the value has another type.
+func listAt(in map[string]any, key string) ([]any, bool) {
+	if in == nil {
+		return nil, false
+	}
+	if in[key] == nil {
+		return nil, true
 	}
 	l, ok := in[key].([]any)
 	return l, ok

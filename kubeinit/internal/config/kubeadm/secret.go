@@ -12,15 +12,14 @@ import (
 	"time"
 )
 
-// tokenTTL is how long a bootstrap token works. It covers one run; later runs
-// make new ones. The certificates that init uploads live as long (kubeadm's
-// constant), so one does not outlast the other.
+// tokenTTL is the lifetime of a bootstrap token. It covers one run of kubeinit, and later runs create new tokens.
+// The certificates that init uploads have the same lifetime (a constant of kubeadm), so both expire together.
 const tokenTTL = 2 * time.Hour
 
 const redacted = "[redacted]"
 
 // Token is a bootstrap token, with which a host may ask to become a node.
-// Printing or logging one shows nothing of it. The zero Token is none.
+// Printing or logging a Token does not reveal it. The zero Token means no token.
 type Token struct{ text string }
 
 var tokenForm = regexp.MustCompile(`^[a-z0-9]{6}\.[a-z0-9]{16}$`)
@@ -29,19 +28,21 @@ const tokenAlphabet = "0123456789abcdefghijklmnopqrstuvwxyz"
 
 // NewToken makes a token from a source of randomness such as crypto/rand.Reader.
 func NewToken(random io.Reader) (Token, error) {
-	out := make([]byte, 0, 23)
-	one := make([]byte, 1)
+	const idLength, secretLength = 6, 16 // a dot separates the two parts
+	out := make([]byte, 0, idLength+1+secretLength)
+	b := make([]byte, 1)
 	for len(out) < cap(out) {
-		if len(out) == 6 {
+		if len(out) == idLength {
 			out = append(out, '.')
 			continue
 		}
-		if _, err := io.ReadFull(random, one); err != nil {
+		if _, err := io.ReadFull(random, b); err != nil {
 			return Token{}, fmt.Errorf("generate a bootstrap token: %w", err)
 		}
-		// 252 is the largest multiple of 36: no character is likelier than another.
-		if one[0] < 252 {
-			out = append(out, tokenAlphabet[one[0]%36])
+		// 252 is the largest multiple of 36 that fits in a byte. Skipping the values from 252 on makes all 36 characters
+		// equally likely.
+		if b[0] < 252 {
+			out = append(out, tokenAlphabet[b[0]%36])
 		}
 	}
 	return Token{string(out)}, nil
@@ -73,8 +74,7 @@ func (Token) Format(s fmt.State, _ rune) { io.WriteString(s, redacted) }
 func (Token) LogValue() slog.Value { return slog.StringValue(redacted) }
 
 // CertificateKey encrypts the certificates that init uploads for the other
-// control planes. Printing or logging one shows nothing of it. The zero value
-// is none.
+// control planes. Printing or logging a CertificateKey does not reveal it. The zero value means no key.
 type CertificateKey struct{ text string }
 
 // NewCertificateKey makes a key from a source of randomness such as
@@ -103,7 +103,7 @@ func (CertificateKey) Format(s fmt.State, _ rune) { io.WriteString(s, redacted) 
 // LogValue logs [redacted].
 func (CertificateKey) LogValue() slog.Value { return slog.StringValue(redacted) }
 
-// KeyPair is a certificate and its private key, in PEM. Printing one shows nothing of it.
+// KeyPair is a certificate and its private key, in PEM. Printing a KeyPair does not reveal it.
 type KeyPair struct {
 	Certificate []byte `json:"certificate"`
 	Key         []byte `json:"key"`
@@ -112,8 +112,8 @@ type KeyPair struct {
 // Format prints [redacted].
 func (KeyPair) Format(s fmt.State, _ rune) { io.WriteString(s, redacted) }
 
-// Authority returns what a joining host recognises the cluster by: the first
-// certificate of the file ca.crt, in PEM.
+// Authority returns the first certificate in the content of ca.crt, in PEM. A joining host authenticates the cluster by
+// this certificate, which must be a CA certificate.
 func Authority(caCrt []byte) ([]byte, error) {
 	for {
 		block, rest := pem.Decode(caCrt)

@@ -5,6 +5,7 @@ package kubeadm
 
 const v1beta4 = "kubeadm.k8s.io/v1beta4"
 
+// head has the two fields with which every Kubernetes document begins.
 type head struct {
 	APIVersion string `yaml:"apiVersion"`
 	Kind       string `yaml:"kind"`

@@ -29,34 +29,33 @@ type upgradeTimeouts struct {
 	UpgradeManifests string `yaml:"upgradeManifests"`
 }
 
-// manifestBase is how long kubeadm waits for a part of the control plane that it has
-// replaced: kubeadm's own.
+// manifestBase is how long kubeadm waits for a control plane component whose manifest it has replaced, before scaling.
+// It is kubeadm's default.
 const manifestBase = 5 * time.Minute
 
 // Upgrade returns the configuration of "kubeadm upgrade apply" and "kubeadm upgrade
-// node", which is the same for all hosts and holds no secrets. c has the version to
-// which they lead.
+// node", which is the same for all hosts and holds no secrets. c.Version is the target of the upgrade.
 func Upgrade(c Cluster) ([]byte, error) {
 	if err := c.check(); err != nil {
 		return nil, err
 	}
-	pull := upgradeNode{IgnorePreflightErrors: IgnoredPreflightErrors(c.Version, c.AllowCgroupV1), ImagePullPolicy: "IfNotPresent"}
+	common := upgradeNode{IgnorePreflightErrors: IgnoredPreflightErrors(c.Version, c.AllowCgroupV1), ImagePullPolicy: "IfNotPresent"}
 	return documents(upgradeConfiguration{
 		head:     head{v1beta4, "UpgradeConfiguration"},
-		Apply:    upgradeApply{KubernetesVersion: c.Version.Tag(), upgradeNode: pull},
-		Node:     pull,
+		Apply:    upgradeApply{KubernetesVersion: c.Version.Tag(), upgradeNode: common},
+		Node:     common,
 		Timeouts: upgradeTimeouts{timeouts: scaledTimeouts(c.RTT), UpgradeManifests: scaled(manifestBase, c.RTT)},
 	})
 }
 
-// ManifestVersion is the version of the image in the manifest of a part of the control
-// plane that has the version of Kubernetes, such as "v1.37.2"; empty if there is none.
+// ManifestVersion returns the Kubernetes version, such as "v1.37.2", from the tag of the kube-* image in a static pod
+// manifest. It returns "" if the manifest has no such image.
 func ManifestVersion(manifest []byte) string {
 	m := manifestImage.FindSubmatch(manifest)
 	if m == nil {
 		return ""
 	}
-	return strings.ReplaceAll(string(m[1]), "_", "+") // tags have no plus
+	return strings.ReplaceAll(string(m[1]), "_", "+") // a tag cannot contain "+", so it has "_" instead
 }
 
 var manifestImage = regexp.MustCompile(`(?m)^ *(?:- )?image: *"?[^ "]*/kube-[a-z-]+:(v[0-9][0-9A-Za-z._-]*)"?(?:@[^ ]*)? *$`)

@@ -8,7 +8,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/semver"
 )
 
-// The minor versions of Kubernetes 1 that kubeinit builds.
+// The oldest and the newest minor version of Kubernetes 1 that kubeinit installs.
 const (
 	MinMinor = 34
 	MaxMinor = 37
@@ -34,9 +34,8 @@ func checkVersion(v semver.Version) error {
 	return nil
 }
 
-// PauseImage returns the image of the container that holds a pod together, as
-// kubeadm of this version would pull it. repository is empty for kubeadm's
-// default.
+// PauseImage returns the name of the pause image (the pod sandbox) that kubeadm v would pull. An empty repository means
+// kubeadm's default.
 func PauseImage(v semver.Version, repository string) string {
 	if repository == "" {
 		repository = "registry.k8s.io"
