@@ -8,7 +8,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/plan"
 )
 
-// NetworkOf is the pod network that was decided on.
+// NetworkOf returns the pod network for an inventory and the decisions of its plan.
 func NetworkOf(inv *inventory.Inventory, d plan.Decisions) Network {
 	n := Network{Cluster: d.Cluster, Supernet: d.PodSupernet, Services: d.ServiceSubnet, MTU: d.MTU, Lent: map[string]bool{}, Tenants: inv.Cluster.Testbed}
 	for _, s := range inv.Sites {
@@ -32,14 +32,17 @@ func NetworkOf(inv *inventory.Inventory, d plan.Decisions) Network {
 	}
 	for _, name := range slices.Sorted(maps.Keys(d.Lent)) {
 		n.Lent[name] = true
-		if l := d.Lent[name]; !l.InMesh() && inv.Host(name) == nil { // its own inventory has it
+		// The other nodes already route the range of a lent node into the mesh if that node is its own gateway.
+		// A lent node's own inventory lists that node, so the loop above has added it.
+		if l := d.Lent[name]; !l.InMesh() && inv.Host(name) == nil {
 			n.Nodes = append(n.Nodes, Node{Name: name, Site: l.Site, Address: l.Address, Range: l.Pods})
 		}
 	}
-	// Nodes that the inventory does not have any more keep their routes.
+	// A node that was removed from the inventory keeps its routes. Its range shows to which site it belongs.
 	for _, name := range slices.Sorted(maps.Keys(d.NodeAddresses)) {
+		removed := inv.Host(name) == nil
 		at := slices.IndexFunc(n.Sites, func(s Site) bool { return s.Block.IsValid() && s.Block.Overlaps(d.NodeRanges[name]) })
-		if at >= 0 && !n.Sites[at].Members && inv.Host(name) == nil {
+		if removed && at >= 0 && !n.Sites[at].Members {
 			n.Nodes = append(n.Nodes, Node{Name: name, Site: n.Sites[at].Name, Address: d.NodeAddresses[name], Range: d.NodeRanges[name]})
 		}
 	}

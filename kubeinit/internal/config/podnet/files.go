@@ -12,10 +12,10 @@ import (
 
 const header = "# written by kubeinit; changes are overwritten\n"
 
-// conflist is the CNI configuration: the reference plugins bridge, host-local
-// and portmap, without any NAT of theirs for what pods send.
+// conflist returns the CNI configuration, which uses the reference plug-ins bridge, host-local and portmap. The
+// plug-ins do not masquerade what pods send. pods has the node's range of each address family.
 func conflist(pods []netip.Prefix, n Network) []byte {
-	var ranges []any // of each a pod gets an address
+	var ranges []any // a pod gets one address from each range
 	for _, p := range pods {
 		ranges = append(ranges, []any{map[string]any{"subnet": p.String()}})
 	}
@@ -42,25 +42,24 @@ func conflist(pods []netip.Prefix, n Network) []byte {
 	if n.Tenants {
 		plugins = append(plugins, map[string]any{"type": TenantPlugin})
 	}
-	return indented(map[string]any{"cniVersion": "1.0.0", "name": "planetmesh", "plugins": plugins})
+	return indentedJSON(map[string]any{"cniVersion": "1.0.0", "name": "planetmesh", "plugins": plugins})
 }
 
-// indented is JSON with its keys in order. The values are ours and can always
-// be written.
-func indented(v any) []byte {
+// indentedJSON encodes v as indented JSON with sorted map keys. It ignores the error, because this package passes only
+// values that can be encoded.
+func indentedJSON(v any) []byte {
 	b, _ := json.MarshalIndent(v, "", "  ")
 	return append(b, '\n')
 }
 
-// table is the node's own table in nftables, in the form that "nft -f" takes
-// again and again. Its comment is mark, by which the script sees whether this
-// very table and these very routes are loaded.
+// renderTable returns the node's nftables table as a file that "nft -f" can load repeatedly. mark is a hash of the rules
+// and the routes, and becomes the table's comment. The script looks for mark to see whether this version of the table
+// and the routes is loaded.
 //
-// It has no named set. What a new nft writes beside one makes an old nft crash
-// that lists it, and the images of kube-proxy up to 1.34.5 and 1.35.3 have one of
-// 2023 (1.0.6): there would be no Services on this node. Old programs read an
-// anonymous set.
-func table(rules []string, filter string, routes []byte) (file []byte, mark string) {
+// The table must have no named set. A new nft stores data with a named set that crashes an old nft when it lists the
+// set. The images of kube-proxy up to 1.34.5 and 1.35.3 have such an old nft (1.0.6, of 2023), so Services would not work
+// on the node. An old nft can read an anonymous set.
+func renderTable(rules []string, filter string, routes []byte) (file []byte, mark string) {
 	nat := "\tchain postrouting {\n\t\ttype nat hook postrouting priority srcnat; policy accept;\n" + strings.Join(rules, "") + "\t}\n"
 	body := nat + filter + "}\n"
 	sum := sha256.Sum256(append([]byte(body), routes...))
@@ -70,14 +69,14 @@ func table(rules []string, filter string, routes []byte) (file []byte, mark stri
 	return b.Bytes(), mark
 }
 
-// rule gives pods the node's address for what they send to the outside.
-func (n Network) rule(me Node) string {
+// masqueradeRule returns the nftables rule that gives pods the node's address for traffic that leaves the mesh.
+func (n Network) masqueradeRule(me Node) string {
 	family := "ip"
 	if me.Range.Addr().Is6() {
 		family = "ip6"
 	}
 	var inside []string
-	for _, p := range n.inside(me) {
+	for _, p := range n.noNATDestinations(me) {
 		if p.Addr().Is4() == me.Range.Addr().Is4() {
 			inside = append(inside, p.String())
 		}
@@ -86,9 +85,10 @@ func (n Network) rule(me Node) string {
 		family, me.Range, family, strings.Join(inside, ", "))
 }
 
-// inside is everything that the pods of a node talk to with their own addresses, without what lies in another prefix of
-// the list. Of a LAN with Masquerade, only the nodes of the same site have a route back that does not depend on the router.
-func (n Network) inside(me Node) []netip.Prefix {
+// noNATDestinations returns the prefixes towards which the pods of node me keep their own addresses. It omits a prefix
+// that lies within another prefix of the result. In a LAN with Masquerade, only the nodes of the same site have a route
+// back that does not depend on the router.
+func (n Network) noNATDestinations(me Node) []netip.Prefix {
 	all := []netip.Prefix{n.Supernet, n.Services}
 	for _, s := range n.Sites {
 		if !s.Masquerade {
@@ -96,11 +96,11 @@ func (n Network) inside(me Node) []netip.Prefix {
 		}
 	}
 	for _, h := range n.Nodes {
-		if h.Site == me.Site && !n.Lent[h.Name] && !n.Lent[me.Name] {
+		if n.areDirectNeighbours(h, me) {
 			all = append(all, netip.PrefixFrom(h.Address, h.Address.BitLen()))
 		}
 	}
-	slices.SortFunc(all, byPrefix) // the larger one of two that begin alike comes first
+	slices.SortFunc(all, byPrefix) // each prefix comes before the prefixes that it contains
 	var out []netip.Prefix
 	for _, p := range all {
 		if len(out) == 0 || !contains(out[len(out)-1], p) {
@@ -110,10 +110,9 @@ func (n Network) inside(me Node) []netip.Prefix {
 	return out
 }
 
-// script brings the routes and the table up, as often as one likes, checks them
-// or takes everything away that the pod network left in the kernel and under
-// /var/lib/cni. It changes nothing where nothing has to change: replacing a
-// route would forget what path MTU discovery has learnt for it.
+// script returns the content of ScriptFile. Its command "up" installs the routes and the table, and is idempotent.
+// "check" verifies them. "down" removes everything that the pod network left in the kernel and under /var/lib/cni.
+// "up" leaves correct routes alone, because replacing a route would discard the path MTU that the kernel has learnt.
 func script(mark, node, program string) []byte {
 	r := strings.NewReplacer("MARK", mark, "NODE", node, "PROGRAM", program, "TABLE", Table, "BRIDGE", Bridge, "PROTOCOL", fmt.Sprint(RouteProtocol))
 	return []byte(r.Replace(`#!/bin/sh
@@ -200,10 +199,9 @@ esac
 `))
 }
 
-// service runs the script before the kubelet starts, and again when timer says
-// so: a restart of the host's network or of its firewall takes our routes or our
-// table away, and then pods are cut off while the node looks Ready. What starts
-// four times a minute stays out of the log.
+// service is the unit that runs the script before the kubelet starts, and again whenever the timer fires. The timer is
+// needed because a restart of the host's network or firewall removes the routes or the table. Pods are then cut off
+// while the node looks Ready. The unit starts four times a minute, so LogLevelMax keeps its starts out of the log.
 const service = header + `[Unit]
 Description=Routes to the pods of other nodes, SNAT for what leaves the mesh
 Wants=network-online.target

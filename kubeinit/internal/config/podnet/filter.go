@@ -17,10 +17,10 @@ const FilterChain = "underlay"
 // Bind addresses would not do: Linux accepts packets for the node's address on every interface, so any machine in the provider's
 // LAN could connect. A filter also changes without a restart of a component. The zero Filter has no rules.
 type Filter struct {
-	Address        netip.Addr // of the node, in the mesh
+	Address        netip.Addr // the node's address in the mesh
 	Pods, Services netip.Prefix
 	ControlPlane   bool
-	Exposed        inventory.Exposure
+	Exposed        inventory.Exposure // the listeners that stay open to connections from outside the mesh
 }
 
 // FilterOf returns the filter of a node.
@@ -42,9 +42,9 @@ const (
 	kubeProxyHealthPort = "10256"
 )
 
-// chain returns FilterChain. The chain follows destination NAT, whose priority is -100, so that it can tell a Service from another
-// program of the host, such as an sshd in the range of NodePorts. kube-proxy itself limits NodePorts to the node's address.
-// ownCNI says that all pods are behind Bridge.
+// chain returns the text of FilterChain, or "" for the zero Filter. The chain runs after destination NAT, whose priority
+// is -100. It can therefore tell a Service from another program of the host, such as an sshd in the range of NodePorts.
+// kube-proxy itself limits NodePorts to the node's address. ownCNI says that all pods are behind Bridge.
 func (f Filter) chain(ownCNI bool) string {
 	if f.IsZero() {
 		return ""
@@ -56,7 +56,8 @@ func (f Filter) chain(ownCNI bool) string {
 	toCluster := fmt.Sprintf("ct original %s daddr { %s, %s }", family, f.Address, f.Services)
 	rules := []string{
 		"type filter hook prerouting priority -90; policy accept;",
-		"ct direction reply accept", // not the state established: a port also closes for the connections that it has
+		// The rule matches the direction and not the state "established", so that closing a port also cuts its open connections.
+		"ct direction reply accept",
 		`iifname "lo" accept`,
 	}
 	if ownCNI {
@@ -84,7 +85,7 @@ func (f Filter) chain(ownCNI bool) string {
 	return "\tchain " + FilterChain + " {\n\t\t" + strings.Join(rules, "\n\t\t") + "\n\t}\n"
 }
 
-// closedMark ends the rule that closes a listener.
+// closedMark returns the end of the rule that closes a listener. Unfiltered finds the rule by this text.
 func closedMark(l inventory.Listener) string { return fmt.Sprintf("drop comment %q", l) }
 
 // Unfiltered returns the listeners of a node for which nft's listing of FilterChain has no rule.

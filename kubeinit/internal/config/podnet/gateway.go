@@ -11,9 +11,9 @@ import (
 // RouteSet is what a gateway with meshd must know about the pods of its site:
 // the body of PUT /v1/routesets/NAME on its control socket.
 type RouteSet struct {
-	// Announce goes to the other sites.
+	// Announce has the prefixes that the gateway announces to the other sites.
 	Announce []netip.Prefix `json:"announce"`
-	// LAN are routes of the gateway itself.
+	// LAN has the routes that the gateway installs on its own host.
 	LAN []LANRoute `json:"lan"`
 }
 
@@ -26,20 +26,22 @@ type LANRoute struct {
 // RouteSetName is the NAME of the route set of a cluster.
 func RouteSetName(cluster string) string { return "kubeinit-" + cluster }
 
-// RouteSetOf returns the route set for the gateways of a site. Without the LAN
-// routes requests from other sites would end at the gateway. A node that is the
-// gateway itself has its pods on a bridge and needs none.
+// RouteSetOf returns the route set for the gateways of a site. Without the LAN routes, packets from other sites would
+// get no further than the gateway. A node that is itself the gateway has its pods on a bridge, and needs no LAN route.
+// In a dual-stack cluster, second is the network of the second address family.
 func RouteSetOf(n Network, site string, second ...Network) (RouteSet, error) {
 	out, err := n.routeSet(site)
-	for _, n := range second {
-		more, moreErr := n.routeSet(site)
+	for _, family := range second {
+		more, moreErr := family.routeSet(site)
 		err = errors.Join(err, moreErr)
-		out.Announce, out.LAN = append(out.Announce, more.Announce...), append(out.LAN, more.LAN...)
+		out.Announce = append(out.Announce, more.Announce...)
+		out.LAN = append(out.LAN, more.LAN...)
 	}
 	slices.SortFunc(out.LAN, func(a, b LANRoute) int { return byPrefix(a.Prefix, b.Prefix) })
 	return out, err
 }
 
+// routeSet returns a site's route set for one address family.
 func (n Network) routeSet(site string) (RouteSet, error) {
 	if err := n.Check(); err != nil {
 		return RouteSet{}, err
@@ -57,42 +59,40 @@ func (n Network) routeSet(site string) (RouteSet, error) {
 	return out, nil
 }
 
-// JSON is the body as it is sent.
-func (r RouteSet) JSON() []byte { return indented(r) }
+// JSON returns the route set as the body of the request.
+func (r RouteSet) JSON() []byte { return indentedJSON(r) }
 
-// OpenVPN says how a site whose router speaks OpenVPN is attached, and what is
-// there already.
+// OpenVPN describes how a site with an OpenVPN router is attached to the mesh, and which parts are already set up.
 type OpenVPN struct {
-	// Gateway is what the gateway with meshd at the other end is called in the mesh,
-	// Host what that machine is called.
+	// Gateway is the name in the mesh of the gateway to which the router connects. Host is the name of that machine.
 	Gateway, Host string
-	// Attachment is the name of the entry in its meshd.yaml, Prefixes are those that
-	// stand there; both are empty where that is not known.
+	// Attachment is the name of the router's entry in the gateway's meshd.yaml, and Prefixes are the prefixes of that
+	// entry. Both are empty if the entry is not known.
 	Attachment string
 	Prefixes   []netip.Prefix
 	// Interface is the tunnel's name on the router, such as vtun0.
 	Interface string
-	// Granted, Attached and Routed say that the gateway may announce the pods of the
-	// site, that the entry has them, and that the router leads to them.
+	// Granted says that the gateway may announce the site's pod block. Attached says that the entry in meshd.yaml lists
+	// the block. Routed says that the router has the routes to the pods.
 	Granted, Attached, Routed bool
 }
 
 // Instructions returns the commands that make the pods of a site behind an OpenVPN router reachable: the wider
 // grant, the line in meshd.yaml, and static routes for VyOS and for other routers. The result is empty if nothing
-// is missing. Packets for unallocated addresses of the site's block must not loop back into the tunnel.
+// is missing. The blackhole route keeps packets for unallocated addresses of the block from looping back into the tunnel.
 func Instructions(n Network, site string, o OpenVPN) (string, error) {
 	set, err := RouteSetOf(n, site)
 	if err != nil {
 		return "", err
 	}
-	s, _ := n.site(site)
+	s, _ := n.site(site) // RouteSetOf has checked that the site exists
 	var b strings.Builder
 	if !o.Granted {
 		fmt.Fprintf(&b, "# on an issuer: let %s announce the pods of %s\n", o.Host, site)
 		fmt.Fprintf(&b, "meshd grants add %s %s\n", o.Gateway, s.Block)
 	}
 	if !o.Attached {
-		b.WriteString(o.entry(s))
+		b.WriteString(o.attachmentInstructions(s))
 	}
 	if o.Routed {
 		return b.String(), nil
@@ -114,8 +114,8 @@ func Instructions(n Network, site string, o OpenVPN) (string, error) {
 	return b.String(), nil
 }
 
-// entry is the line of the attachment with the pods of the site.
-func (o OpenVPN) entry(s Site) string {
+// attachmentInstructions returns the instructions that add the site's pod block to the router's entry in meshd.yaml.
+func (o OpenVPN) attachmentInstructions(s Site) string {
 	entry, have := "the entry "+o.Attachment, o.Prefixes
 	if o.Attachment == "" {
 		entry, have = "the entry for the router of "+s.Name, s.LANs
@@ -131,6 +131,7 @@ func (o OpenVPN) entry(s Site) string {
 		fmt.Sprintf("# then, on %s\nkill -HUP $(pidof meshd)\n", o.Host)
 }
 
+// vyosRoute returns the VyOS command for a static route. to has the words of the route's target.
 func vyosRoute(p netip.Prefix, to ...string) string {
 	six := ""
 	if p.Addr().Is6() {

@@ -1,18 +1,16 @@
-// Package podnet writes what the pod network of a node consists of when there
-// is no second encapsulation: a CNI configuration, routes to the pods of the
-// other nodes, and source NAT for what leaves the mesh. It also writes what the
-// gateway of a site must know, or the operator of its router.
+// Package podnet generates the files of a pod network that needs no second encapsulation on top of the mesh. A node
+// gets a CNI configuration, routes to the pods of the other nodes, and source NAT for traffic that leaves the mesh.
+// The package also generates the routes for a site's gateway, and instructions for the operator of a site's router.
 //
-// A pod keeps its address towards all pods, and towards LANs that can route it. A node reaches the pods of its
-// own site directly over the LAN, all others through the site's gateway, which
-// announces one block of pods for the whole site. A node that is not known yet
-// is reached through the gateway, too. A node that is a member of the mesh itself
-// announces its own pods, and has a [Filter].
+// A pod keeps its source address towards all pods, and towards LANs that have a route back. A node reaches the pods of
+// its own site directly over the LAN. It reaches all other pods through the site's gateway, which announces one block
+// of pod addresses for the whole site. Traffic to a node that the sender does not know yet also goes through the
+// gateway. A node that is itself a member of the mesh announces its own pods, and has a [Filter].
 //
 //	pod ── pmpods0 (bridge) ── node ──┬── LAN ── node of the same site
 //	                                  └── gateway of the site ═ mesh ═ gateway ── node
 //
-// The package runs nothing and opens nothing.
+// The package runs no program and opens no file.
 package podnet
 
 import (
@@ -25,15 +23,14 @@ import (
 	"slices"
 )
 
-// Names in the kernel, and marks by which kubeinit knows its own.
+// The names and marks by which kubeinit recognises its objects in the kernel.
 const (
 	Bridge = "pmpods0"
 	Table  = "kubeinit-podnet" // nftables, family inet
-	// RouteProtocol marks the routes (rtm_protocol). 110 is assigned by none of
-	// the kernel, iproute2 and FRRouting, and is the one after meshd's.
+	// RouteProtocol marks the routes (rtm_protocol). The kernel, iproute2 and FRRouting do not assign 110, and it
+	// follows meshd's number.
 	RouteProtocol = 110
-	// RouteMetric lets an operator's own routes win, and those of a meshd on the
-	// same host (2048).
+	// RouteMetric gives precedence to an operator's own routes, and to the routes of a meshd on the same host (2048).
 	RouteMetric = 2050
 )
 
@@ -50,8 +47,7 @@ const (
 	TimerFile    = "/etc/systemd/system/" + Timer
 )
 
-// Units on a node. Both are to be enabled, and started when the files are there
-// or have changed.
+// The systemd units on a node. The caller must enable both, and start them after it has written or changed the files.
 const (
 	Service = "kubeinit-podnet.service"
 	Timer   = "kubeinit-podnet.timer"
@@ -61,21 +57,20 @@ const (
 type Network struct {
 	// Cluster names the route sets on the gateways.
 	Cluster string
-	// Supernet covers the blocks of all sites; Services are the addresses of
-	// Services.
+	// Supernet covers the pod blocks of all sites, and Services is the subnet of the Services.
 	Supernet, Services netip.Prefix
 	// MTU is the largest packet that fits through the mesh, in bytes.
 	MTU   int
 	Sites []Site
 	Nodes []Node
-	// Lent names the nodes that their owners install. Between such a node and the others of its site, pod
-	// traffic goes through the gateway, so that no node changes when another joins or leaves.
+	// Lent names the nodes that their owners install. Pod traffic between a lent node and the other nodes of its site
+	// goes through the gateway, so that no node needs new routes when another node joins or leaves.
 	Lent map[string]bool
 	// Tenants adds TenantPlugin to the CNI configuration.
 	Tenants bool
 	// Program is the path of kubeinit on the node whose files are written.
 	Program string
-	// Filter is that of the node whose files are written.
+	// Filter is the filter of the node whose files are written.
 	Filter Filter
 }
 
@@ -85,15 +80,15 @@ type Site struct {
 	LANs []netip.Prefix
 	// Block holds the ranges of all nodes of the site.
 	Block netip.Prefix
-	// Gateway is the address in the LAN of what carries packets into the mesh:
-	// a host with meshd, or a router. The zero Addr if there is no mesh.
+	// Gateway is the LAN address of the host with meshd, or of the router, that forwards packets into the mesh. It is
+	// the zero Addr if there is no mesh.
 	Gateway netip.Addr
-	// Members says that each node of the site is in the mesh itself: its meshd leads to
-	// the pods of all others, and there is no gateway.
+	// Members says that each node of the site is itself a member of the mesh. The site then has no gateway, and each
+	// node's meshd routes to the pods of all other nodes.
 	Members bool
-	// NextHop replaces Gateway in the routes of nodes, unless it is the zero Addr. Gateways are the addresses of all hosts
-	// with meshd, which need no such routes.
-	NextHop  netip.Addr
+	// NextHop replaces Gateway in the routes of nodes, unless it is the zero Addr.
+	NextHop netip.Addr
+	// Gateways are the addresses of all of the site's gateways with meshd. These hosts need no routes through NextHop.
 	Gateways []netip.Addr
 	// Masquerade says that the LANs' router may have no route to the pods, so pods reach the LANs with their node's address.
 	Masquerade bool
@@ -104,7 +99,7 @@ type Node struct {
 	Name    string
 	Site    string
 	Address netip.Addr
-	// Range are the addresses of its pods, a part of the site's block.
+	// Range has the addresses of the node's pods. It is a part of the site's block.
 	Range netip.Prefix
 }
 
@@ -115,87 +110,101 @@ type File struct {
 	Mode fs.FileMode
 }
 
-// Files returns what belongs on a node, in the order in which it is to be
-// written. The CNI configuration is the last, because the node becomes Ready
-// with it. A cluster with two families of addresses has one more network.
+// Files returns the files of a node, in the order in which the caller must write them. The CNI configuration is last,
+// because it makes the node Ready. In a dual-stack cluster, second is the network of the second address family.
 func Files(n Network, node string, second ...Network) ([]File, error) {
 	var (
 		routes []Route
 		rules  []string
 		pods   []netip.Prefix
 	)
-	for _, n := range append([]Network{n}, second...) {
-		more, err := Routes(n, node)
+	for _, family := range append([]Network{n}, second...) {
+		familyRoutes, err := Routes(family, node)
 		if err != nil {
 			return nil, err
 		}
-		me, _ := n.node(node)
-		routes, rules, pods = append(routes, more...), append(rules, n.rule(me)), append(pods, me.Range)
+		me, _ := family.node(node) // Routes has checked that the node exists
+		routes = append(routes, familyRoutes...)
+		rules = append(rules, family.masqueradeRule(me))
+		pods = append(pods, me.Range)
 	}
-	return append(unitFiles(node, n.Program, routes, rules, n.Filter.chain(true)), File{ConflistFile, conflist(pods, n), 0o644}), nil
+	const ownCNI = true
+	files := unitFiles(node, n.Program, routes, rules, n.Filter.chain(ownCNI))
+	return append(files, File{ConflistFile, conflist(pods, n), 0o644}), nil
 }
 
-// FilesForOtherCNI are [Files] without routes, source NAT and a CNI configuration. Even an empty table shows a flush of the ruleset.
+// FilesForOtherCNI is like [Files] for a node with another pod network. It omits the routes, the source NAT and the CNI
+// configuration. The node gets the table even without rules, because a missing table shows that the ruleset was flushed.
 func FilesForOtherCNI(node, program string, filter Filter) []File {
-	return unitFiles(node, program, nil, nil, filter.chain(false))
+	const ownCNI = false
+	return unitFiles(node, program, nil, nil, filter.chain(ownCNI))
 }
 
-// HasRules reports whether the content of a TableFile is from [Files].
+// HasRules reports whether the content of a TableFile has source NAT rules, which [Files] writes and [FilesForOtherCNI] omits.
 func HasRules(table []byte) bool { return bytes.Contains(table, []byte(" masquerade ")) }
 
-// unitFiles are the service, its timer and what the service reads.
-func unitFiles(node, program string, routes []Route, rules []string, filter string) []File {
+// unitFiles returns the service, its timer, the script that the service runs, and the two files that the script loads.
+func unitFiles(node, program string, routes []Route, natRules []string, filterChain string) []File {
 	batch := renderRoutes(routes)
-	table, mark := table(rules, filter, batch)
+	ruleset, mark := renderTable(natRules, filterChain, batch)
 	return []File{
 		{RoutesFile, batch, 0o644},
-		{TableFile, table, 0o644},
+		{TableFile, ruleset, 0o644},
 		{ScriptFile, script(mark, node, program), 0o755},
 		{ServiceFile, []byte(service), 0o644},
 		{TimerFile, []byte(timer), 0o644},
 	}
 }
 
-// Check returns every fault of the network: ranges outside of their block, any
-// two prefixes that overlap, an address that is in no LAN of its site.
+// Check returns every fault of the network, such as a range outside its block, overlapping prefixes, or an address
+// that is in no LAN of its site.
 func (n Network) Check() error {
 	var errs []error
-	add := func(ok bool, format string, args ...any) {
+	require := func(ok bool, format string, args ...any) {
 		if !ok {
 			errs = append(errs, fmt.Errorf(format, args...))
 		}
 	}
-	add(usable(n.Supernet), "pod supernet %s: want a prefix without host bits", n.Supernet)
-	add(usable(n.Services), "service subnet %s: want a prefix without host bits", n.Services)
-	// 576 is the least of IPv4 (RFC 791), 65535 the most of it.
-	add(n.MTU >= 576 && n.MTU <= 65535, "mtu %d: want 576 to 65535", n.MTU)
+	require(isSubnet(n.Supernet), "pod supernet %s: want a prefix without host bits", n.Supernet)
+	require(isSubnet(n.Services), "service subnet %s: want a prefix without host bits", n.Services)
+	// Every IPv4 host accepts packets of 576 bytes (RFC 791), and no IPv4 packet has more than 65535.
+	require(n.MTU >= 576 && n.MTU <= 65535, "mtu %d: want 576 to 65535", n.MTU)
 	for _, s := range n.Sites {
-		empty := s.Block == netip.Prefix{} && !slices.ContainsFunc(n.Nodes, func(h Node) bool { return h.Site == s.Name })
-		add(empty || usable(s.Block) && contains(n.Supernet, s.Block), "site %s: pod block %s is not inside %s", s.Name, s.Block, n.Supernet)
-		add(!s.Gateway.IsValid() || s.inLAN(s.Gateway), "site %s: gateway %s is in none of its LANs", s.Name, s.Gateway)
+		hasNodes := slices.ContainsFunc(n.Nodes, func(h Node) bool { return h.Site == s.Name })
+		withoutPods := s.Block == netip.Prefix{} && !hasNodes
+		validBlock := isSubnet(s.Block) && contains(n.Supernet, s.Block)
+		require(withoutPods || validBlock, "site %s: pod block %s is not inside %s", s.Name, s.Block, n.Supernet)
+		require(!s.Gateway.IsValid() || s.inLAN(s.Gateway), "site %s: gateway %s is in none of its LANs", s.Name, s.Gateway)
 		for _, p := range s.LANs {
-			add(usable(p), "site %s: %s: want a prefix without host bits", s.Name, p)
+			require(isSubnet(p), "site %s: %s: want a prefix without host bits", s.Name, p)
 		}
 	}
 	names := map[string]bool{}
 	for _, h := range n.Nodes {
-		add(!names[h.Name], "node %s: appears twice", h.Name)
+		require(!names[h.Name], "node %s: appears twice", h.Name)
 		names[h.Name] = true
-		s, ok := n.site(h.Site)
-		add(ok, "node %s: there is no site %q", h.Name, h.Site)
-		add(!ok || s.inLAN(h.Address) || n.Lent[h.Name] && s.Members, "node %s: address %s is in no LAN of site %s", h.Name, h.Address, h.Site)
+		s, hasSite := n.site(h.Site)
+		require(hasSite, "node %s: there is no site %q", h.Name, h.Site)
+		if hasSite {
+			isLentMember := n.Lent[h.Name] && s.Members
+			require(s.inLAN(h.Address) || isLentMember, "node %s: address %s is in no LAN of site %s", h.Name, h.Address, h.Site)
+		}
 		// host-local needs a network, a gateway, a pod and a broadcast address.
-		add(usable(h.Range) && h.Range.Bits() <= h.Range.Addr().BitLen()-2, "node %s: range %s: want room for pods", h.Name, h.Range)
-		add(!ok || contains(s.Block, h.Range), "node %s: range %s is not inside %s of site %s", h.Name, h.Range, s.Block, h.Site)
+		hasFourAddresses := h.Range.Bits() <= h.Range.Addr().BitLen()-2
+		require(isSubnet(h.Range) && hasFourAddresses, "node %s: range %s: want room for pods", h.Name, h.Range)
+		if hasSite {
+			require(contains(s.Block, h.Range), "node %s: range %s is not inside %s of site %s", h.Name, h.Range, s.Block, h.Site)
+		}
 	}
 	return errors.Join(append(errs, n.overlaps()...)...)
 }
 
-// overlaps compares what must be apart.
+// overlaps returns an error for each pair of overlapping prefixes within three groups: the top-level networks (the pod
+// supernet, the service subnet and the LANs), the blocks of the sites, and the ranges of the nodes.
 func (n Network) overlaps() []error {
 	type named struct {
-		what string
-		p    netip.Prefix
+		what   string
+		prefix netip.Prefix
 	}
 	top := []named{{"the pod supernet", n.Supernet}, {"the service subnet", n.Services}}
 	var blocks, ranges []named
@@ -212,8 +221,8 @@ func (n Network) overlaps() []error {
 	for _, list := range [][]named{top, blocks, ranges} {
 		for i, a := range list {
 			for _, b := range list[i+1:] {
-				if a.p.Overlaps(b.p) {
-					errs = append(errs, fmt.Errorf("%s and %s overlap: %s, %s", a.what, b.what, a.p, b.p))
+				if a.prefix.Overlaps(b.prefix) {
+					errs = append(errs, fmt.Errorf("%s and %s overlap: %s, %s", a.what, b.what, a.prefix, b.prefix))
 				}
 			}
 		}
@@ -221,7 +230,8 @@ func (n Network) overlaps() []error {
 	return errs
 }
 
-func usable(p netip.Prefix) bool { return p.IsValid() && p == p.Masked() && !p.Addr().Is4In6() }
+// isSubnet reports whether p is a valid prefix that has no host bits and is not IPv4-mapped.
+func isSubnet(p netip.Prefix) bool { return p.IsValid() && p == p.Masked() && !p.Addr().Is4In6() }
 
 func contains(outer, inner netip.Prefix) bool {
 	return outer.Overlaps(inner) && outer.Bits() <= inner.Bits()
@@ -247,6 +257,12 @@ func (n Network) node(name string) (Node, bool) {
 	return n.Nodes[i], true
 }
 
+// areDirectNeighbours reports whether pod traffic between two nodes goes directly over the LAN of their site.
+func (n Network) areDirectNeighbours(a, b Node) bool {
+	return a.Site == b.Site && !n.Lent[a.Name] && !n.Lent[b.Name]
+}
+
+// byPrefix orders prefixes by address. Of two prefixes with the same address, the wider prefix comes first.
 func byPrefix(a, b netip.Prefix) int {
 	return cmp.Or(a.Addr().Compare(b.Addr()), cmp.Compare(a.Bits(), b.Bits()))
 }

@@ -12,17 +12,15 @@ type Route struct {
 	Prefix netip.Prefix
 	// Via is the next hop. The zero Addr makes the prefix unreachable.
 	Via netip.Addr
-	// MTU is that of the mesh for what goes through it, and otherwise 0: the LAN
-	// of the node has a larger one, by which connections of the node itself
-	// would size their segments.
+	// MTU is the MTU of the mesh for a route through the mesh, and otherwise 0. Without it, the node's own connections
+	// would size their segments by the larger MTU of the LAN.
 	MTU int
 }
 
 // Routes returns the routes of a node, ordered by prefix.
 //
-// Its own range is unreachable until the bridge is there, whose route has the
-// better metric; otherwise a packet for a pod that is gone would go to the
-// gateway and come back.
+// The node's own range gets an unreachable route. Once the bridge exists, the bridge's route wins by its better metric.
+// Without the unreachable route, a packet for a pod that is gone would go to the gateway and come back.
 func Routes(n Network, node string) ([]Route, error) {
 	if err := n.Check(); err != nil {
 		return nil, err
@@ -31,23 +29,27 @@ func Routes(n Network, node string) ([]Route, error) {
 	if !ok {
 		return nil, fmt.Errorf("node %s: is not in the pod network", node)
 	}
-	site, _ := n.site(me.Site)
+	site, _ := n.site(me.Site) // Check has verified that the site exists
 	out := []Route{{Prefix: me.Range}}
-	if site.Members { // packets for unallocated addresses must not leave unencrypted
+	if site.Members {
+		// meshd installs the routes to other nodes. The rest of the supernet is unreachable, so that packets for
+		// unallocated addresses do not leave unencrypted.
 		return append([]Route{{Prefix: n.Supernet}}, out...), nil
 	}
 	for _, h := range n.Nodes {
-		if h.Site == me.Site && h.Name != me.Name && !n.Lent[h.Name] && !n.Lent[me.Name] && sameFamily(h.Range, h.Address) {
+		if h.Name != me.Name && n.areDirectNeighbours(h, me) && sameFamily(h.Range, h.Address) {
 			out = append(out, Route{Prefix: h.Range, Via: h.Address})
 		}
 	}
-	// On the gateway itself meshd makes the routes to the other sites.
-	via, isGateway := site.Gateway, site.Gateway == me.Address
+	via := site.Gateway
+	isGateway := site.Gateway == me.Address
 	if site.NextHop.IsValid() {
-		via, isGateway = site.NextHop, slices.Contains(site.Gateways, me.Address)
+		via = site.NextHop
+		isGateway = slices.Contains(site.Gateways, me.Address)
 	}
+	// On a gateway, meshd installs the routes to the other sites.
 	if via.IsValid() && !isGateway {
-		for _, p := range n.beyond(site) {
+		for _, p := range n.remotePrefixes(site) {
 			if sameFamily(p, via) {
 				out = append(out, Route{Prefix: p, Via: via, MTU: n.MTU})
 			}
@@ -57,9 +59,9 @@ func Routes(n Network, node string) ([]Route, error) {
 	return out, nil
 }
 
-// beyond is what lies behind the gateway of a site, without repetitions and
-// without what is the site's own.
-func (n Network) beyond(site Site) []netip.Prefix {
+// remotePrefixes returns the prefixes that a site reaches through its gateway: the pod supernet and the LANs of the
+// other sites. It omits duplicates and the site's own LANs.
+func (n Network) remotePrefixes(site Site) []netip.Prefix {
 	out := []netip.Prefix{n.Supernet}
 	for _, s := range n.Sites {
 		if s.Name != site.Name {
