@@ -19,14 +19,14 @@ import (
 // action nor its rollback changes the rest of the file.
 type Block struct {
 	Path string
-	// Mark names the block; there is one of each name in a file.
+	// Mark names the block. A file has at most one block of each name.
 	Mark string
-	// Text are the lines; without any, the block shall not be there.
+	// Text has the lines of the block. If Text is empty, the action removes the block.
 	Text string
 }
 
-// block is the text with its marks.
-func (b Block) block() string {
+// markedText returns Text between its marker lines, or "" if Text is empty.
+func (b Block) markedText() string {
 	if b.Text == "" {
 		return ""
 	}
@@ -43,16 +43,25 @@ func (b Block) Observe(ctx context.Context, h host.Host) ([]phase.Change, error)
 		return nil, err
 	}
 	old := journal.FindBlock(text, b.Mark)
-	if old == b.block() {
+	if old == b.markedText() {
 		return nil, nil
 	}
-	return []phase.Change{{What: b.String(), To: diff([]byte(old), []byte(b.block()))}}, nil
+	return []phase.Change{{What: b.String(), To: diff([]byte(old), []byte(b.markedText()))}}, nil
 }
 
-// read returns the file, which may be absent, and checks that the block can be in
-// it.
+// hasValidMark reports whether the marker lines can delimit the block. Mark must be one line without surrounding space,
+// and Text must not contain the end marker.
+func (b Block) hasValidMark() bool {
+	if b.Mark == "" || strings.TrimSpace(b.Mark) != b.Mark || strings.ContainsAny(b.Mark, "\n\r") {
+		return false
+	}
+	return b.Text == "" || journal.FindBlock(b.markedText(), b.Mark) == b.markedText()
+}
+
+// read returns the content of the whole file, which may be absent. It fails if the mark is invalid or the file is not
+// a regular file.
 func (b Block) read(ctx context.Context, h host.Host) (text string, absent bool, err error) {
-	if strings.TrimSpace(b.Mark) != b.Mark || b.Mark == "" || strings.ContainsAny(b.Mark, "\n\r") || b.Text != "" && journal.FindBlock(b.block(), b.Mark) != b.block() {
+	if !b.hasValidMark() {
 		return "", false, fmt.Errorf("%q is not a valid marker for this block", b.Mark)
 	}
 	info, err := h.Stat(ctx, b.Path)
@@ -74,9 +83,9 @@ func (b Block) Apply(ctx context.Context, h host.Host, _ func(string)) error {
 	if err != nil {
 		return err
 	}
-	fresh, glued := journal.PutBlock(text, b.Mark, b.block())
+	updated, addedNewline := journal.PutBlock(text, b.Mark, b.markedText())
 	before := journal.Before{
-		Type: journal.TypeBlock, Name: b.Path, Mark: b.Mark, Absent: absent, Glued: glued, Text: journal.FindBlock(text, b.Mark),
+		Type: journal.TypeBlock, Name: b.Path, Mark: b.Mark, Absent: absent, Glued: addedNewline, Text: journal.FindBlock(text, b.Mark),
 	}
 	if before.Text != "" {
 		before.At = journal.BlockAt(text, b.Mark)
@@ -90,9 +99,9 @@ func (b Block) Apply(ctx context.Context, h host.Host, _ func(string)) error {
 		return err
 	}
 	if absent {
-		return h.WriteFile(ctx, b.Path, []byte(fresh), 0o644)
+		return h.WriteFile(ctx, b.Path, []byte(updated), 0o644)
 	}
-	return journal.Rewrite(ctx, h, b.Path, []byte(fresh))
+	return journal.Rewrite(ctx, h, b.Path, []byte(updated))
 }
 
 // Verify inspects the host again.
@@ -110,7 +119,7 @@ type HostsEntry struct {
 	Names []string
 }
 
-// Hosts are names in /etc/hosts, and in the template from which cloud-init rewrites it.
+// Hosts is a block of entries in /etc/hosts, and in the template from which cloud-init rewrites that file.
 type Hosts struct {
 	// Mark names the block; see Block.
 	Mark    string
@@ -126,11 +135,12 @@ func (e Hosts) block() Block {
 }
 
 // cloudInitTemplates are the files from which cloud-init writes /etc/hosts at each boot if
-// manage_etc_hosts is true. Their header, and so that of /etc/hosts, names this setting
+// manage_etc_hosts is true. The header of each template names this setting, so the generated /etc/hosts names it too
 // (cloud-init, config/cc_update_etc_hosts.py and templates/).
 var cloudInitTemplates = []string{"/etc/cloud/templates/hosts.debian.tmpl", "/etc/cloud/templates/hosts.redhat.tmpl"}
 
-// blocks are the block of /etc/hosts, whose content is text, and those of its templates.
+// blocks returns the block for /etc/hosts. If text, the content of that file, shows that cloud-init manages the file,
+// blocks also returns a block for each template that exists.
 func (e Hosts) blocks(ctx context.Context, h host.Host, text string) ([]Block, error) {
 	all := []Block{e.block()}
 	if !strings.Contains(text, "manage_etc_hosts") {
@@ -147,9 +157,9 @@ func (e Hosts) blocks(ctx context.Context, h host.Host, text string) ([]Block, e
 	return all, nil
 }
 
-// RestoreScript is a shell script that appends the block if the file has lost it.
+// RestoreScript returns a shell script that appends the block to /etc/hosts if the file has lost the block.
 func (e Hosts) RestoreScript() string {
-	block := e.block().block()
+	block := e.block().markedText()
 	begin, _, _ := strings.Cut(block, "\n")
 	return fmt.Sprintf(`# written by kubeinit; changes are overwritten
 grep -qsxF %[2]s %[1]s && exit
@@ -169,11 +179,14 @@ func (e Hosts) Observe(ctx context.Context, h host.Host) ([]phase.Change, error)
 	if err != nil {
 		return nil, err
 	}
-	foreign, _ := journal.PutBlock(text, b.Mark, "")
-	if err := e.contradicted(h.Name(), foreign); err != nil {
+	withoutBlock, _ := journal.PutBlock(text, b.Mark, "")
+	if err := e.checkConflicts(h.Name(), withoutBlock); err != nil {
 		return nil, err
 	}
 	blocks, err := e.blocks(ctx, h, text)
+	if err != nil {
+		return nil, err
+	}
 	var changes []phase.Change
 	for _, b := range blocks {
 		c, err := b.Observe(ctx, h)
@@ -182,12 +195,11 @@ func (e Hosts) Observe(ctx context.Context, h host.Host) ([]phase.Change, error)
 		}
 		changes = append(changes, c...)
 	}
-	return changes, err
+	return changes, nil
 }
 
-// contradicted finds lines of others that give a name another address of the same
-// family.
-func (e Hosts) contradicted(name, text string) error {
+// checkConflicts returns an error if a line of text maps a name of e to another address of the same family.
+func (e Hosts) checkConflicts(hostName, text string) error {
 	for line := range strings.Lines(text) {
 		line, _, _ = strings.Cut(line, "#")
 		fields := strings.Fields(line)
@@ -199,10 +211,11 @@ func (e Hosts) contradicted(name, text string) error {
 			continue // a malformed line that kubeinit did not write
 		}
 		for _, entry := range e.Entries {
+			isOtherAddress := entry.Addr != addr && entry.Addr.Is4() == addr.Is4()
 			for _, n := range entry.Names {
-				if entry.Addr != addr && entry.Addr.Is4() == addr.Is4() && slices.Contains(fields[1:], n) {
-					return cli.Hint(fmt.Errorf("%s: %s gives %s the address %v instead of %v", name, hostsFile, n, addr, entry.Addr),
-						fmt.Sprintf("remove the line %q from %s of %s", strings.TrimSpace(line), hostsFile, name))
+				if isOtherAddress && slices.Contains(fields[1:], n) {
+					return cli.Hint(fmt.Errorf("%s: %s gives %s the address %v instead of %v", hostName, hostsFile, n, addr, entry.Addr),
+						fmt.Sprintf("remove the line %q from %s of %s", strings.TrimSpace(line), hostsFile, hostName))
 				}
 			}
 		}
@@ -217,12 +230,15 @@ func (e Hosts) Apply(ctx context.Context, h host.Host, log func(string)) error {
 		return err
 	}
 	blocks, err := e.blocks(ctx, h, text)
+	if err != nil {
+		return err
+	}
 	for _, b := range blocks {
 		if err := b.Apply(ctx, h, log); err != nil {
 			return err
 		}
 	}
-	return err
+	return nil
 }
 
 // Verify inspects the host again.

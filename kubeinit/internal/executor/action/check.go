@@ -11,7 +11,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 )
 
-// NoSwap checks that the host does not swap, which the kubelet refuses by default.
+// NoSwap checks that the host has no active swap. By default, the kubelet refuses to run with swap.
 func NoSwap() Check {
 	return Check{Name: "no swap", Test: func(ctx context.Context, h host.Host) error {
 		data, err := h.ReadFile(ctx, "/proc/swaps")
@@ -22,7 +22,7 @@ func NoSwap() Check {
 			return err
 		}
 		lines := strings.Split(strings.TrimSpace(string(data)), "\n")
-		if len(lines) < 2 {
+		if len(lines) < 2 { // only the line with the column titles
 			return nil
 		}
 		var where []string
@@ -36,9 +36,9 @@ func NoSwap() Check {
 	}}
 }
 
-// Program is an installed program of which the version matters.
+// Program is a program that must be installed in a certain version.
 type Program struct {
-	// Args print the version: kubelet --version.
+	// Args is the command that prints the version, such as kubelet --version.
 	Args []string
 	// Want is what the first line of the output must contain: "v1.37.".
 	Want string
@@ -59,9 +59,10 @@ func Preinstalled(programs ...Program) Check {
 	}}
 }
 
+// inspect returns an error, with a hint, if the program is missing or has another version.
 func (p Program) inspect(ctx context.Context, h host.Host) error {
 	out, err := h.Run(ctx, host.Command{Args: p.Args})
-	if exit, ran := errors.AsType[*host.ExitError](err); ran && exit.Code == 127 {
+	if exit, ran := errors.AsType[*host.ExitError](err); ran && exit.Code == 127 { // the shell's "command not found"
 		return cli.Hint(fmt.Errorf("%s: %s is not installed", h.Name(), p.Args[0]),
 			fmt.Sprintf("install %s %s on %s, or set source to apt or bundle in the inventory", p.Args[0], p.Want, h.Name()))
 	}

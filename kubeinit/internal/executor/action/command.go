@@ -15,21 +15,20 @@ import (
 type Command struct {
 	// Name is shown in plans, such as "kubeadm init".
 	Name string
-	// Unless ends with status 0 if there is nothing to do, and with another one if
-	// there is, also if the program is not installed yet.
+	// Unless is a command that exits with status 0 if there is nothing to do. Any other status means that Do must run,
+	// including the status of a program that is not installed yet.
 	Unless []string
 	// Do lists the commands that make the change, in order.
 	Do [][]string
 	// Rollback lists the commands that revert Do, even after a partial run. They are stored in the journal, so they
 	// must be self-contained. Use sh -c for a command that needs a shell.
 	Rollback [][]string
-	// Stdin is the standard input of the last command of Do, which may be secret.
-	// May be nil.
+	// Stdin, which may be nil, returns the standard input for the last command of Do. The input may be secret.
 	Stdin func() io.Reader
 	// Secret hides the output.
 	Secret bool
-	// Unit, if not empty, has Do run as the transient unit kubeinit-UNIT, to
-	// outlive the connection and kubeinit. Do has one command then.
+	// Unit, if not empty, runs Do as the transient systemd unit kubeinit-UNIT, which outlives the connection and
+	// kubeinit. Do must then have exactly one command.
 	Unit string
 	// Env is the environment of Do, as KEY=value. No secrets.
 	Env []string
@@ -87,7 +86,7 @@ func (c Command) Verify(ctx context.Context, h host.Host) error {
 	return err
 }
 
-// Undo runs Back.
+// Undo runs Rollback.
 func (c Command) Undo(ctx context.Context, _ host.Host) error { return undo(ctx) }
 
 // Check is a precondition that kubeinit verifies and never changes.

@@ -11,8 +11,8 @@ import (
 
 // These limits bound the diff that a plan shows.
 const (
-	diffLines   = 40   // shown
-	diffCompare = 1000 // of each side, compared line by line
+	diffLines   = 40   // the most lines that are shown
+	diffCompare = 1000 // the most lines of a file that is compared line by line
 	diffAround  = 2    // unchanged lines around changes
 )
 
@@ -31,13 +31,14 @@ func diff(old, fresh []byte) string {
 	if len(a) > diffCompare || len(b) > diffCompare {
 		return fmt.Sprintf("%d lines instead of %d, sha256 %x", len(b), len(a), sha256.Sum256(fresh))
 	}
-	lines := excerpt(compare(a, b))
+	lines := excerpt(diffByLine(a, b))
 	if more := len(lines) - diffLines; more > 0 {
 		lines = append(lines[:diffLines], fmt.Sprintf("… %d more lines", more))
 	}
 	return strings.Join(lines, "\n")
 }
 
+// splitLines returns the lines of text without their newlines. It adds a remark to a last line that has no newline.
 func splitLines(text []byte) []string {
 	lines := strings.SplitAfter(string(text), "\n")
 	if last := len(lines) - 1; lines[last] == "" {
@@ -51,10 +52,11 @@ func splitLines(text []byte) []string {
 	return lines
 }
 
-// compare marks lines that are in both, only in a, or only in b, so that as many
-// as possible are in both.
-func compare(a, b []string) []string {
-	common := make([][]int, len(a)+1) // the length of the longest common subsequence of the suffixes
+// diffByLine returns a minimal diff. Each line has the prefix " " if it is in both inputs, "-" if it is only in a, and
+// "+" if it is only in b.
+func diffByLine(a, b []string) []string {
+	// common[i][j] is the length of the longest common subsequence of a[i:] and b[j:].
+	common := make([][]int, len(a)+1)
 	for i := range common {
 		common[i] = make([]int, len(b)+1)
 	}
@@ -85,7 +87,7 @@ func compare(a, b []string) []string {
 	return out
 }
 
-// excerpt leaves out unchanged lines that are far from a change.
+// excerpt replaces each run of unchanged lines that are far from a change with one "…".
 func excerpt(lines []string) []string {
 	near := make([]bool, len(lines))
 	for i, line := range lines {

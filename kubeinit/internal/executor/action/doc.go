@@ -24,7 +24,7 @@ var _ = []phase.Action{
 	Fallback{}, Debs{}, RPMs{}, Verified{},
 }
 
-// keep saves states in the journal of the step.
+// keep saves previous states in the journal of the running step, which ctx carries.
 func keep(ctx context.Context, before ...journal.Before) error {
 	intent, err := journal.From(ctx)
 	if err != nil {

@@ -13,7 +13,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
 )
 
-// File is a regular file as a whole.
+// File is a regular file whose whole content, mode and owner kubeinit sets.
 type File struct {
 	Path    string // absolute
 	Content []byte
@@ -49,11 +49,11 @@ func (f File) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) 
 	info, err := h.Stat(ctx, f.Path)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		return []phase.Change{{What: f.String(), To: f.shown(nil)}}, nil
+		return []phase.Change{{What: f.String(), To: f.planText(nil)}}, nil
 	case err != nil:
 		return nil, err
 	case info.Mode&fs.ModeSymlink != 0:
-		return []phase.Change{{What: f.String(), From: "symbolic link to " + info.Link, To: f.shown(nil)}}, nil
+		return []phase.Change{{What: f.String(), From: "symbolic link to " + info.Link, To: f.planText(nil)}}, nil
 	case !info.Mode.IsRegular():
 		return nil, fmt.Errorf("%s: %s exists and is not a regular file (%v)", h.Name(), f.Path, info.Mode)
 	}
@@ -68,31 +68,31 @@ func (f File) compare(ctx context.Context, h host.Host, info host.Info) ([]phase
 	}
 	var changes []phase.Change
 	if !bytes.Equal(data, f.Content) {
-		c := phase.Change{What: f.String(), To: f.shown(data)}
+		c := phase.Change{What: f.String(), To: f.planText(data)}
 		if f.Secret {
 			c.From = phase.Secret
 		}
 		changes = append(changes, c)
 	}
-	return append(changes, differences(f.Path, info, f.mode(), f.UID, f.GID)...), nil
+	return append(changes, modeAndOwnerChanges(f.Path, info, f.mode(), f.UID, f.GID)...), nil
 }
 
-// differences returns the changes of mode and owner.
-func differences(name string, info host.Info, mode fs.FileMode, uid, gid int) []phase.Change {
+// modeAndOwnerChanges returns the changes that give a file the wanted mode and owner.
+func modeAndOwnerChanges(name string, info host.Info, mode fs.FileMode, uid, gid int) []phase.Change {
 	var changes []phase.Change
-	if is, shall := host.Octal(info.Mode), host.Octal(mode); is != shall {
-		changes = append(changes, phase.Change{What: "mode of " + name, From: is, To: shall})
+	if have, want := host.Octal(info.Mode), host.Octal(mode); have != want {
+		changes = append(changes, phase.Change{What: "mode of " + name, From: have, To: want})
 	}
-	if is, shall := owner(info.UID, info.GID), owner(uid, gid); is != shall {
-		changes = append(changes, phase.Change{What: "owner of " + name, From: is, To: shall})
+	if have, want := owner(info.UID, info.GID), owner(uid, gid); have != want {
+		changes = append(changes, phase.Change{What: "owner of " + name, From: have, To: want})
 	}
 	return changes
 }
 
 func owner(uid, gid int) string { return strconv.Itoa(uid) + ":" + strconv.Itoa(gid) }
 
-// shown returns the new content as a plan shows it.
-func (f File) shown(old []byte) string {
+// planText returns what a plan shows for the new content: a diff against old, or a placeholder for a secret.
+func (f File) planText(old []byte) string {
 	if f.Secret {
 		return phase.Secret
 	}
@@ -106,8 +106,8 @@ func (f File) Apply(ctx context.Context, h host.Host, _ func(string)) error {
 		return err
 	}
 	if f.Unit != "" {
-		// Before the file changes, so that it is known after a kill as well.
-		if err := forgetStart(ctx, h, intent, f.Unit); err != nil {
+		// Remove the unit's stamp first. The unit is then restarted even if kubeinit is killed right after the write.
+		if err := removeStamp(ctx, h, intent, f.Unit); err != nil {
 			return err
 		}
 	}
@@ -117,7 +117,7 @@ func (f File) Apply(ctx context.Context, h host.Host, _ func(string)) error {
 	return f.write(ctx, h)
 }
 
-// write writes the file, whose former state is kept.
+// write validates and writes the file. The caller has saved the file's previous state in the journal.
 func (f File) write(ctx context.Context, h host.Host) error {
 	if len(f.Validate) > 0 {
 		if _, err := h.Run(ctx, host.Command{Args: f.Validate, Stdin: bytes.NewReader(f.Content)}); err != nil {
@@ -143,7 +143,7 @@ func (f File) Verify(ctx context.Context, h host.Host) error { return Verify(ctx
 // Undo restores the file that was there, or its absence.
 func (f File) Undo(ctx context.Context, _ host.Host) error { return undo(ctx) }
 
-// Absent is a file or symbolic link that shall not be there.
+// Absent is a file or symbolic link that must not exist.
 type Absent struct{ Path string }
 
 // String names the file.
@@ -165,7 +165,7 @@ func (a Absent) Observe(ctx context.Context, h host.Host) ([]phase.Change, error
 	return []phase.Change{{What: "file " + a.Path, From: fmt.Sprintf("%d bytes", info.Size)}}, nil
 }
 
-// Apply removes it.
+// Apply removes the file.
 func (a Absent) Apply(ctx context.Context, h host.Host, _ func(string)) error {
 	intent, err := journal.From(ctx)
 	if err != nil {
@@ -183,8 +183,7 @@ func (a Absent) Verify(ctx context.Context, h host.Host) error { return Verify(c
 // Undo restores the file.
 func (a Absent) Undo(ctx context.Context, _ host.Host) error { return undo(ctx) }
 
-// Directory is a directory with its mode and owner. Those above it are made with
-// mode 0755.
+// Directory is a directory with its mode and owner. Missing parent directories are created with mode 0755.
 type Directory struct {
 	Path string
 	// Mode are the permission bits; 0 means 0755.
@@ -213,7 +212,7 @@ func (d Directory) Observe(ctx context.Context, h host.Host) ([]phase.Change, er
 	case !info.Mode.IsDir():
 		return nil, fmt.Errorf("%s: %s exists and is not a directory (%v)", h.Name(), d.Path, info.Mode)
 	}
-	return differences(d.Path, info, d.mode(), d.UID, d.GID), nil
+	return modeAndOwnerChanges(d.Path, info, d.mode(), d.UID, d.GID), nil
 }
 
 // Apply makes the directory, or changes its mode and owner.

@@ -20,25 +20,25 @@ type Images struct {
 	Name   string
 	SHA256 string // of the archive, in hexadecimal, lower case
 	Size   int64
-	// Open opens the archive. It is called only if an image is missing, and twice
-	// then: nothing is sent before the digest is right.
+	// Open opens the archive. It is called only if an image is missing, and then twice: first to verify the digest, and
+	// then to send the archive.
 	Open func() (io.ReadCloser, error)
 	// Refs are the names of the images, as ctr images ls prints them.
 	Refs []string
 }
 
-// ctr begins every command; the namespace is the one of the kubelet.
+// ctr begins every command. The kubelet's images are in containerd's namespace k8s.io.
 var ctr = []string{"ctr", "-n", "k8s.io", "images"}
 
 // String names the archive.
 func (i Images) String() string { return "images of " + i.Name }
 
-// pinned is the label that keeps the kubelet's garbage collection from an image, which a site
-// without internet access could not pull again (containerd, pkg/cri/labels; 1.6.20 ignores it).
+// pinnedKey and pinned are the label that protects an image from the kubelet's garbage collection. A site without
+// internet access could not pull the image again (containerd, pkg/cri/labels; 1.6.20 ignores the label).
 const pinnedKey, pinned = "io.cri-containerd.pinned", "pinned"
 
-// missing returns the images that containerd does not list with these filters: all, as long as it
-// does not run.
+// missing returns the Refs that containerd does not list with the given filters. If ctr fails, as it does before
+// containerd runs, all Refs count as missing.
 func (i Images) missing(ctx context.Context, h host.Host, filters ...string) ([]string, error) {
 	out, err := h.Run(ctx, host.Command{Args: slices.Concat(ctr, []string{"ls", "-q"}, filters), Limit: 8 << 20})
 	if _, ran := errors.AsType[*host.ExitError](err); ran {
@@ -72,17 +72,23 @@ func (i Images) Observe(ctx context.Context, h host.Host) ([]phase.Change, error
 // Apply imports the archive if an image is missing, and pins the images.
 func (i Images) Apply(ctx context.Context, h host.Host, log func(string)) error {
 	missing, err := i.missing(ctx, h)
-	if err == nil && len(missing) > 0 {
-		err = i.load(ctx, h, log, missing)
+	if err != nil {
+		return err
 	}
-	for _, ref := range i.Refs {
-		if err == nil {
-			err = run(ctx, h, nil, append(slices.Clip(ctr), "label", ref, pinnedKey+"="+pinned)...)
+	if len(missing) > 0 {
+		if err := i.load(ctx, h, log, missing); err != nil {
+			return err
 		}
 	}
-	return err
+	for _, ref := range i.Refs {
+		if err := run(ctx, h, nil, append(slices.Clip(ctr), "label", ref, pinnedKey+"="+pinned)...); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
+// load verifies the archive and streams it to containerd. A rollback removes only the images in missing.
 func (i Images) load(ctx context.Context, h host.Host, log func(string), missing []string) error {
 	if err := checkContent(i.Name, i.SHA256, i.Size, i.Open); err != nil {
 		return err

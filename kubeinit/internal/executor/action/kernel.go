@@ -17,22 +17,21 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
 )
 
-// ours begins every generated file that may have comments.
-const ours = "# written by kubeinit; changes are overwritten\n"
+// generatedHeader begins every generated file whose format allows comments.
+const generatedHeader = "# written by kubeinit; changes are overwritten\n"
 
-// Sysctl are kernel parameters, now and after a restart.
+// Sysctl sets kernel parameters, both in the running kernel and for the next boot.
 type Sysctl struct {
-	// Name names the file /etc/sysctl.d/zz-kubeinit-NAME.conf, which is read after
-	// all that distributions have there.
+	// Name names the file /etc/sysctl.d/zz-kubeinit-NAME.conf, which is read after the files of the distributions.
 	Name   string
 	Values map[string]string
 
-	prefix string // replaces zz
+	prefix string // if not empty, replaces "zz" in the file's name
 }
 
 func (s Sysctl) file() File {
 	var text strings.Builder
-	text.WriteString(ours)
+	text.WriteString(generatedHeader)
 	for _, key := range slices.Sorted(maps.Keys(s.Values)) {
 		text.WriteString(key + " = " + s.Values[key] + "\n")
 	}
@@ -42,28 +41,27 @@ func (s Sysctl) file() File {
 // String names the file.
 func (s Sysctl) String() string { return "kernel parameters " + s.Name }
 
-// Observe compares the file and, if it is as it shall be, the live values. If it
-// is not, all parameters count as to be set: which values they have may depend on
-// a module that an earlier step loads.
+// Observe compares the file, and compares the live values only if the file is correct. Before the file is written, the
+// live values may depend on a module that an earlier step loads, so the file's change stands for all parameters.
 func (s Sysctl) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
 	changes, err := s.file().Observe(ctx, h)
 	if err != nil || len(changes) > 0 {
 		return changes, err
 	}
-	live, err := s.live(ctx, h)
+	live, err := s.liveValues(ctx, h)
 	if err != nil {
 		return nil, err
 	}
 	for _, key := range slices.Sorted(maps.Keys(s.Values)) {
-		if live[key] != words(s.Values[key]) {
+		if live[key] != normaliseSpace(s.Values[key]) {
 			changes = append(changes, phase.Change{What: "kernel parameter " + key, From: live[key], To: s.Values[key]})
 		}
 	}
 	return changes, nil
 }
 
-// live reads the values of those parameters that exist.
-func (s Sysctl) live(ctx context.Context, h host.Host) (map[string]string, error) {
+// liveValues reads the parameters from the running kernel. It omits the parameters that the kernel lacks.
+func (s Sysctl) liveValues(ctx context.Context, h host.Host) (map[string]string, error) {
 	args := append([]string{"sysctl", "-e", "--"}, slices.Sorted(maps.Keys(s.Values))...)
 	out, err := h.Run(ctx, host.Command{Args: args})
 	if err != nil {
@@ -72,18 +70,18 @@ func (s Sysctl) live(ctx context.Context, h host.Host) (map[string]string, error
 	values := map[string]string{}
 	for line := range strings.Lines(out.Stdout) {
 		if key, value, ok := strings.Cut(line, "="); ok {
-			values[strings.TrimSpace(key)] = words(value)
+			values[strings.TrimSpace(key)] = normaliseSpace(value)
 		}
 	}
 	return values, nil
 }
 
-// words brings values with several numbers into one form.
-func words(s string) string { return strings.Join(strings.Fields(s), " ") }
+// normaliseSpace separates the numbers of a value by single spaces, so that values can be compared.
+func normaliseSpace(s string) string { return strings.Join(strings.Fields(s), " ") }
 
 // Apply writes the file and sets the live values.
 func (s Sysctl) Apply(ctx context.Context, h host.Host, log func(string)) error {
-	live, err := s.live(ctx, h)
+	live, err := s.liveValues(ctx, h)
 	if err != nil {
 		return err
 	}
@@ -94,7 +92,7 @@ func (s Sysctl) Apply(ctx context.Context, h host.Host, log func(string)) error 
 		if !found {
 			return cli.Hint(fmt.Errorf("%s: the kernel has no parameter %s", h.Name(), key), "load the module it belongs to")
 		}
-		if old == words(s.Values[key]) {
+		if old == normaliseSpace(s.Values[key]) {
 			continue
 		}
 		before = append(before, journal.Before{
@@ -122,8 +120,8 @@ func (s Sysctl) Verify(ctx context.Context, h host.Host) error { return Verify(c
 // Undo restores the file and the live values.
 func (s Sysctl) Undo(ctx context.Context, _ host.Host) error { return undo(ctx) }
 
-// SysctlMinimum raises numeric kernel parameters, now and after a restart, and lowers none. It leaves out a parameter that the
-// host cannot set, as in a container, where the limits belong to the container's host.
+// SysctlMinimum raises numeric kernel parameters, both in the running kernel and for the next boot. It lowers no value.
+// It skips a parameter that the host cannot set, as in a container, where the limits belong to the container's host.
 type SysctlMinimum struct {
 	// Name names the file /etc/sysctl.d/10-kubeinit-NAME.conf, which is read before the files of administrators.
 	Name   string
@@ -139,13 +137,14 @@ func (s SysctlMinimum) Observe(ctx context.Context, h host.Host) ([]phase.Change
 	return changes, err
 }
 
-// raised returns the values that the host shall have, and how they differ from the live values.
+// raised returns a Sysctl with the larger of the minimum and the live value for each parameter, and the changes that
+// raise the live values. It omits a parameter that the kernel lacks, or that is too low and read-only.
 func (s SysctlMinimum) raised(ctx context.Context, h host.Host) (Sysctl, []phase.Change, error) {
 	wanted := Sysctl{Name: s.Name, Values: map[string]string{}, prefix: "10"}
 	for key, least := range s.Values {
 		wanted.Values[key] = strconv.Itoa(least)
 	}
-	live, err := wanted.live(ctx, h)
+	live, err := wanted.liveValues(ctx, h)
 	if err != nil {
 		return wanted, nil, err
 	}
@@ -188,12 +187,11 @@ func (s SysctlMinimum) Verify(ctx context.Context, h host.Host) error { return V
 // Undo restores the file and the live values.
 func (s SysctlMinimum) Undo(ctx context.Context, _ host.Host) error { return undo(ctx) }
 
-// Module is a module of the kernel, now and after a restart. It may as well be
-// built in.
+// Module loads a kernel module, both in the running kernel and at each boot. A built-in module counts as loaded.
 type Module struct {
 	Name string
-	// Sign is a path that exists if the module's work is done by whatever, such as
-	// /proc/sys/net/bridge: on hosts without files of modules. May be empty.
+	// Sign is an optional path that exists if the kernel provides the module's feature, such as /proc/sys/net/bridge.
+	// It lets the action succeed on hosts that have no module files.
 	Sign string
 	// Stays keeps the module loaded after a rollback, for hosts that share a kernel.
 	Stays bool
@@ -202,9 +200,9 @@ type Module struct {
 // String names the module.
 func (m Module) String() string { return "kernel module " + m.Name }
 
-// file has the module loaded when the host starts.
+// file returns the file that makes systemd load the module at boot.
 func (m Module) file() File {
-	return File{Path: "/etc/modules-load.d/kubeinit-" + m.Name + ".conf", Content: []byte(ours + m.Name + "\n")}
+	return File{Path: "/etc/modules-load.d/kubeinit-" + m.Name + ".conf", Content: []byte(generatedHeader + m.Name + "\n")}
 }
 
 // state reports whether the module is loaded, and whether modprobe knows the module.
@@ -220,15 +218,16 @@ func (m Module) state(ctx context.Context, h host.Host) (loaded, known bool, err
 		loaded = loaded || err == nil
 	}
 	out, err := h.Run(ctx, host.Command{Args: []string{"modprobe", "-n", "-v", "--", m.Name}})
-	if _, ran := errors.AsType[*host.ExitError](err); ran && loaded {
-		return true, false, nil
+	if _, failed := errors.AsType[*host.ExitError](err); failed && loaded {
+		return true, false, nil // the kernel has the feature, but the host has no module file
 	}
 	if err != nil {
 		return false, false, cli.Hint(fmt.Errorf("%s: the kernel has no module %s: %w", h.Name(), m.Name, err),
 			"install the modules of the running kernel on "+h.Name()+" (Debian: linux-image, Ubuntu: linux-modules-extra), or reboot into the newest one")
 	}
-	// A built-in module without parameters is not listed anywhere, and needs no loading.
-	return loaded || !strings.Contains(out.Stdout, "insmod"), true, nil
+	// A built-in module without parameters is not listed anywhere, but modprobe would run no insmod for it.
+	needsLoading := strings.Contains(out.Stdout, "insmod")
+	return loaded || !needsLoading, true, nil
 }
 
 // Observe checks that the module is loaded, and that it will be loaded at boot.
@@ -248,7 +247,7 @@ func (m Module) Observe(ctx context.Context, h host.Host) ([]phase.Change, error
 	return append(changes, file...), err
 }
 
-// Apply loads the module and has it loaded when the host starts.
+// Apply loads the module, and writes the file that loads the module at boot.
 func (m Module) Apply(ctx context.Context, h host.Host, log func(string)) error {
 	intent, err := journal.From(ctx)
 	if err != nil {

@@ -24,23 +24,26 @@ type Packages struct {
 	// Versions maps package names to dpkg versions, such as "kubelet": "1.37.1-1.1". A trailing * matches any
 	// suffix.
 	Versions map[string]string
-	// Upgrade requires that the packages are installed, and a rollback keeps their new versions and dependencies.
-	// Repositories drop old versions, and a node needs its programs until it has left the cluster.
+	// Upgrade requires that the packages are already installed. A rollback then keeps their new versions and
+	// dependencies, because repositories drop old versions, and a node needs its programs until it has left the cluster.
 	Upgrade bool
 	// Env is the environment of the commands that download, as KEY=value.
 	Env []string
 }
 
-// holds says whether a package is held. Only Kubernetes needs an ordered upgrade; the runtime and
+// needsHold reports whether kubeinit holds a package. Only Kubernetes needs an ordered upgrade; the runtime and
 // other tools must get their security updates.
-func holds(name string) bool {
+func needsHold(name string) bool {
 	return name != "containerd" && name != "nftables" && name != "kubernetes-cni"
 }
 
-// is reports whether a version matches the pattern want.
-func is(version, want string) bool {
-	start, open := strings.CutSuffix(want, "*")
-	return version == want || open && version != "" && strings.HasPrefix(version, start)
+// versionMatches reports whether a version matches the pattern want. The empty version of a missing package matches no wildcard.
+func versionMatches(version, want string) bool {
+	if version == want {
+		return true
+	}
+	prefix, hasWildcard := strings.CutSuffix(want, "*")
+	return hasWildcard && version != "" && strings.HasPrefix(version, prefix)
 }
 
 func (p Packages) names() []string { return slices.Sorted(maps.Keys(p.Versions)) }
@@ -50,7 +53,7 @@ func (p Packages) specs(in installed) []string {
 	var specs []string
 	for _, n := range p.names() {
 		switch want := p.Versions[n]; {
-		case is(in[n].version, want):
+		case versionMatches(in[n].version, want):
 			specs = append(specs, n+"="+in[n].version)
 		case want == "*":
 			specs = append(specs, n)
@@ -64,28 +67,29 @@ func (p Packages) specs(in installed) []string {
 // String names the packages.
 func (p Packages) String() string { return "packages " + strings.Join(p.names(), " ") }
 
-// installed are the packages that are completely installed on a host, by name.
+// installed has the state of a host's packages, by name.
 type installed map[string]packageState
 
 type packageState struct {
-	version string
+	version string // empty unless the package is completely installed
 	held    bool
 }
 
-// inspect asks dpkg or rpm. All RPMs count as held, because their repository excludes them from upgrades.
-func inspect(ctx context.Context, h host.Host, rpm bool) (installed, error) {
+// listInstalled asks dpkg or rpm for the installed packages. All RPMs count as held, because their repository excludes
+// them from upgrades.
+func listInstalled(ctx context.Context, h host.Host, rpm bool) (installed, error) {
 	all, err := journal.Packages(ctx, h, rpm)
-	var holds host.Output
+	var showhold host.Output
 	if err == nil && !rpm {
-		holds, err = h.Run(ctx, host.Command{Args: []string{"apt-mark", "showhold"}})
+		showhold, err = h.Run(ctx, host.Command{Args: []string{"apt-mark", "showhold"}})
 	}
 	in := installed{}
-	for name := range strings.FieldsSeq(holds.Stdout) {
+	for name := range strings.FieldsSeq(showhold.Stdout) {
 		in[name] = packageState{held: true}
 	}
 	for name, p := range all {
 		if p.Complete {
-			in[name] = packageState{p.Version, rpm || in[name].held}
+			in[name] = packageState{version: p.Version, held: rpm || in[name].held}
 		}
 	}
 	return in, err
@@ -93,11 +97,18 @@ func inspect(ctx context.Context, h host.Host, rpm bool) (installed, error) {
 
 // Observe compares versions and holds.
 func (p Packages) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
-	return p.changes(ctx, h, false)
+	return p.changes(ctx, h, useDpkg)
 }
 
+// Values for the parameter rpm, which selects the package manager.
+const (
+	useDpkg = false
+	useRPM  = true
+)
+
+// changes implements Observe for both package managers.
 func (p Packages) changes(ctx context.Context, h host.Host, rpm bool) ([]phase.Change, error) {
-	in, err := inspect(ctx, h, rpm)
+	in, err := listInstalled(ctx, h, rpm)
 	if err != nil {
 		return nil, err
 	}
@@ -107,9 +118,10 @@ func (p Packages) changes(ctx context.Context, h host.Host, rpm bool) ([]phase.C
 			return nil, cli.Hint(fmt.Errorf("%s: %s is not installed as a package, and cannot be upgraded as one", h.Name(), n),
 				"set source: in the inventory to how the program was installed: bundle or preinstalled")
 		}
-		if !is(in[n].version, p.Versions[n]) || holds(n) && !in[n].held {
+		lacksHold := needsHold(n) && !in[n].held
+		if !versionMatches(in[n].version, p.Versions[n]) || lacksHold {
 			to := p.Versions[n]
-			if holds(n) {
+			if needsHold(n) {
 				to += ", held"
 			}
 			changes = append(changes, phase.Change{What: "package " + n, From: in[n].version, To: to})
@@ -118,15 +130,16 @@ func (p Packages) changes(ctx context.Context, h host.Host, rpm bool) ([]phase.C
 	return changes, nil
 }
 
-// installing and purging begin the commands that install exact versions, and that remove packages.
+// aptInstall begins the command that installs exact versions, and aptPurge begins the command that removes packages.
 var (
-	installing = append(slices.Clip(journal.AptGet), "--no-install-recommends", "--allow-downgrades", "--allow-change-held-packages", "install")
-	purging    = append(slices.Clip(journal.AptGet), "--allow-change-held-packages", "purge")
+	aptInstall = append(slices.Clip(journal.AptGet),
+		"--no-install-recommends", "--allow-downgrades", "--allow-change-held-packages", "install")
+	aptPurge = append(slices.Clip(journal.AptGet), "--allow-change-held-packages", "purge")
 )
 
-// prepare inspects the host before an installation. It records in the journal that transientDir is absent, unless
-// the directory exists.
-func prepare(ctx context.Context, h host.Host, rpm bool) (installed, error) {
+// prepareInstall returns the installed packages before an installation. The installation runs as a transient unit,
+// which creates transientDir. If that directory is absent, prepareInstall therefore records its absence in the journal.
+func prepareInstall(ctx context.Context, h host.Host, rpm bool) (installed, error) {
 	_, err := h.Stat(ctx, transientDir)
 	if errors.Is(err, fs.ErrNotExist) {
 		err = keep(ctx, journal.Before{Type: journal.TypeFile, Name: transientDir, Absent: true})
@@ -134,7 +147,7 @@ func prepare(ctx context.Context, h host.Host, rpm bool) (installed, error) {
 	if err != nil {
 		return nil, err
 	}
-	return inspect(ctx, h, rpm)
+	return listInstalled(ctx, h, rpm)
 }
 
 // keepDirectories saves the directories that the removal of the named packages would not restore. It must precede
@@ -159,10 +172,10 @@ func keepDirectories(ctx context.Context, h host.Host, in installed, names []str
 	return keepDataDirs(ctx, h, ContainerdDirs)
 }
 
-// rollbackCommand is the beginning of a command, and its operands.
+// rollbackCommand is a command of a rollback. args is the program with its options, and operands are the packages.
 type rollbackCommand struct{ args, operands []string }
 
-// keepRollback saves the commands that have operands in the journal.
+// keepRollback saves rollback commands in the journal. It skips a command without operands.
 func keepRollback(ctx context.Context, a phase.Action, commands ...rollbackCommand) error {
 	before := journal.Before{Type: journal.TypeCommand, Name: a.String()}
 	for _, c := range commands {
@@ -173,9 +186,9 @@ func keepRollback(ctx context.Context, a phase.Action, commands ...rollbackComma
 	return keep(ctx, before)
 }
 
-// Apply installs and holds.
+// Apply installs the packages and holds them. It simulates the installation first, to learn what a rollback must revert.
 func (p Packages) Apply(ctx context.Context, h host.Host, log func(string)) error {
-	in, err := prepare(ctx, h, false)
+	in, err := prepareInstall(ctx, h, useDpkg)
 	if err != nil {
 		return err
 	}
@@ -189,19 +202,19 @@ func (p Packages) Apply(ctx context.Context, h host.Host, log func(string)) erro
 	if err := keepRollback(ctx, p, p.rollback(in, touched)...); err != nil {
 		return err
 	}
-	install := append(slices.Clip(installing), p.specs(in)...)
+	install := append(slices.Clip(aptInstall), p.specs(in)...)
 	if _, err := host.RunUnit(ctx, h, "apt", host.Command{Args: install, Env: p.Env, Output: log}); err != nil {
 		return err
 	}
-	held := slices.DeleteFunc(p.names(), func(n string) bool { return !holds(n) })
+	held := slices.DeleteFunc(p.names(), func(n string) bool { return !needsHold(n) })
 	if len(held) == 0 {
 		return nil
 	}
 	return run(ctx, h, log, append([]string{"apt-mark", "hold"}, held...)...)
 }
 
-// update refreshes apt's lists. DPkg::Lock::Timeout does not cover their lock (docker/docker-install#366),
-// which apt's daily run holds, so update waits for it as long.
+// update refreshes apt's lists. DPkg::Lock::Timeout does not cover the lock of the lists (docker/docker-install#366),
+// which apt's daily run holds. update therefore retries for as long as apt waits for the dpkg lock.
 func (p Packages) update(ctx context.Context, h host.Host, log func(string)) error {
 	const pause, tries = 5 * time.Second, 60
 	for try := 1; ; try++ {
@@ -209,7 +222,8 @@ func (p Packages) update(ctx context.Context, h host.Host, log func(string)) err
 			Args: append(slices.Clip(journal.AptGet), "update"), Env: append([]string{"LC_ALL=C"}, p.Env...), Output: log,
 		})
 		exit, ran := errors.AsType[*host.ExitError](err)
-		if !ran || try == tries || !strings.Contains(strings.Join(exit.Tail, "\n"), "Could not get lock") {
+		locked := ran && strings.Contains(strings.Join(exit.Tail, "\n"), "Could not get lock")
+		if !locked || try == tries {
 			return err
 		}
 		if err := sleep.For(ctx, pause); err != nil {
@@ -218,10 +232,10 @@ func (p Packages) update(ctx context.Context, h host.Host, log func(string)) err
 	}
 }
 
-// simulate asks apt which packages it would install, and brings its lists up to
-// date if it does not know the versions.
+// simulate returns the packages that apt would install or change, including dependencies. If apt fails, it may not know
+// the versions yet, so simulate updates the lists and tries again. It refuses an installation that removes a package.
 func (p Packages) simulate(ctx context.Context, h host.Host, log func(string), in installed) ([]string, error) {
-	args := append(append(slices.Clip(installing), "--simulate"), p.specs(in)...)
+	args := append(append(slices.Clip(aptInstall), "--simulate"), p.specs(in)...)
 	out, err := h.Run(ctx, host.Command{Args: args})
 	if _, ran := errors.AsType[*host.ExitError](err); ran {
 		if err := p.update(ctx, h, log); err != nil {
@@ -245,19 +259,19 @@ func (p Packages) simulate(ctx context.Context, h host.Host, log func(string), i
 	return touched, nil
 }
 
-// rollback are the commands that restore former packages, versions and holds.
+// rollback returns the commands that restore the former packages, versions and holds. touched is the result of simulate.
 func (p Packages) rollback(in installed, touched []string) []rollbackCommand {
 	var unhold, purge, downgrade, hold []string
 	for _, n := range p.names() {
 		if in[n].held {
 			hold = append(hold, n)
-		} else if holds(n) {
+		} else if needsHold(n) {
 			unhold = append(unhold, n)
 		}
 	}
 	for _, n := range touched {
 		switch v := in[n].version; {
-		case p.Upgrade:
+		case p.Upgrade: // the new versions stay
 		case v == "":
 			purge = append(purge, n)
 		default:
@@ -266,8 +280,8 @@ func (p Packages) rollback(in installed, touched []string) []rollbackCommand {
 	}
 	return []rollbackCommand{
 		{[]string{"apt-mark", "unhold"}, unhold},
-		{purging, purge},
-		{installing, downgrade},
+		{aptPurge, purge},
+		{aptInstall, downgrade},
 		{[]string{"apt-mark", "hold"}, hold},
 	}
 }
@@ -279,12 +293,12 @@ func (p Packages) Verify(ctx context.Context, h host.Host) error { return Verify
 // holds.
 func (p Packages) Undo(ctx context.Context, _ host.Host) error { return undo(ctx) }
 
-// transientDir is where systemd writes units that live in memory, such as those of
-// long commands; it makes it for the first one (systemd.unit(5)).
+// transientDir is where systemd writes transient units, such as the units of long commands. systemd creates the
+// directory for the first such unit (systemd.unit(5)).
 const transientDir = "/run/systemd/transient"
 
-// Debs are Debian packages out of files, for hosts that have no version of them.
-// The files are on the host only as long as that takes.
+// Debs installs Debian packages from files. It skips a package of which the host has any version. The files stay on
+// the host only during the installation.
 type Debs struct {
 	// Files are uploaded to DebDir. Their names have dpkg's form NAME_VERSION_ARCHITECTURE.deb.
 	Files []Upload
@@ -297,7 +311,7 @@ const DebDir = journal.Dir + "/debs"
 // files.
 var noArchives = []string{"-o", "Dir::Etc::SourceList=/dev/null", "-o", "Dir::Etc::SourceParts=/dev/null"}
 
-// packageOf is the name of the package in a file.
+// packageOf returns the name of the package, from the name of its file.
 func packageOf(file string) string {
 	name, _, _ := strings.Cut(path.Base(file), "_")
 	return name
@@ -312,14 +326,14 @@ func (d Debs) String() string {
 	return "package files of " + strings.Join(names, " ")
 }
 
-// missing are the files whose package is not installed.
+// missing returns the files whose package is not installed.
 func (d Debs) missing(in installed) []Upload {
 	return slices.DeleteFunc(slices.Clone(d.Files), func(f Upload) bool { return in[packageOf(f.Path)].version != "" })
 }
 
 // Observe finds the packages that are not installed.
 func (d Debs) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
-	in, err := inspect(ctx, h, false)
+	in, err := listInstalled(ctx, h, useDpkg)
 	if err != nil {
 		return nil, err
 	}
@@ -328,7 +342,7 @@ func (d Debs) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) 
 		changes = append(changes, phase.Change{What: "package " + packageOf(f.Path), To: path.Base(f.Path)})
 	}
 	switch _, err := h.Stat(ctx, DebDir); {
-	case err == nil: // an earlier try ended before its end
+	case err == nil: // an interrupted run left the files behind
 		changes = append(changes, phase.Change{What: "directory " + DebDir, From: "files that are installed"})
 	case !errors.Is(err, fs.ErrNotExist):
 		return nil, err
@@ -336,9 +350,9 @@ func (d Debs) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) 
 	return changes, nil
 }
 
-// Apply sends the files and installs them, with nothing from anywhere else.
+// Apply uploads the files, installs them without using any repository, and removes the files.
 func (d Debs) Apply(ctx context.Context, h host.Host, log func(string)) error {
-	in, err := prepare(ctx, h, false)
+	in, err := prepareInstall(ctx, h, useDpkg)
 	if err != nil {
 		return err
 	}
@@ -350,16 +364,18 @@ func (d Debs) Apply(ctx context.Context, h host.Host, log func(string)) error {
 	return run(ctx, h, log, "rm", "-rf", "--", DebDir)
 }
 
+// install saves the rollback in the journal, and then uploads and installs the missing packages.
 func (d Debs) install(ctx context.Context, h host.Host, log func(string), missing []Upload) error {
-	var purge []string
-	install := slices.Concat(installing, noArchives, []string{"--no-remove"})
+	var names []string
+	install := slices.Concat(aptInstall, noArchives, []string{"--no-remove"})
 	for _, f := range missing {
-		purge, install = append(purge, packageOf(f.Path)), append(install, f.Path)
+		names = append(names, packageOf(f.Path))
+		install = append(install, f.Path)
 	}
-	if err := keepDirectories(ctx, h, nil, purge); err != nil {
+	if err := keepDirectories(ctx, h, nil, names); err != nil { // nil: none of the packages is installed
 		return err
 	}
-	if err := keepRollback(ctx, d, rollbackCommand{purging, purge}); err != nil {
+	if err := keepRollback(ctx, d, rollbackCommand{aptPurge, names}); err != nil {
 		return err
 	}
 	for _, f := range missing {
@@ -383,7 +399,7 @@ type Verified struct {
 	Check Check
 }
 
-// Verify asks both.
+// Verify verifies the action, and then tests the postcondition.
 func (v Verified) Verify(ctx context.Context, h host.Host) error {
 	if err := v.Action.Verify(ctx, h); err != nil {
 		return err

@@ -10,11 +10,11 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
 )
 
-// RPMs are Packages for hosts with dnf. dnf has no holds without a plug-in: the exclude line of
-// the Kubernetes repository keeps "dnf upgrade" from them, as in kubeadm's installation guide.
+// RPMs is Packages for hosts with dnf. dnf cannot hold a package without a plug-in. Instead, the exclude line of the
+// Kubernetes repository keeps "dnf upgrade" from changing the packages, as in kubeadm's installation guide.
 type RPMs Packages
 
-// dnf begins every command. It waits for its locks by itself (dnf.conf(5), exit_on_lock).
+// dnf begins every command. dnf waits for its locks by itself (dnf.conf(5), exit_on_lock).
 var dnf = []string{"dnf", "-y", "--disableexcludes=all", "--setopt=install_weak_deps=False"}
 
 // String names the packages.
@@ -22,20 +22,24 @@ func (r RPMs) String() string { return Packages(r).String() }
 
 // Observe compares versions.
 func (r RPMs) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
-	return Packages(r).changes(ctx, h, true)
+	return Packages(r).changes(ctx, h, useRPM)
 }
 
 // Apply installs, upgrades or downgrades: "dnf install" does all three for a given version.
 func (r RPMs) Apply(ctx context.Context, h host.Host, log func(string)) error {
-	in, err := prepare(ctx, h, true)
+	in, err := prepareInstall(ctx, h, useRPM)
 	if err != nil {
 		return err
 	}
-	var specs, added, former []string
+	var (
+		specs  []string // the operands of dnf install
+		added  []string // the packages that a rollback removes
+		former []string // the versions that a rollback installs again
+	)
 	for _, n := range Packages(r).names() {
 		have, want := in[n].version, r.Versions[n]
 		switch {
-		case is(have, want):
+		case versionMatches(have, want):
 			continue
 		case have == "":
 			added = append(added, n)
@@ -45,13 +49,15 @@ func (r RPMs) Apply(ctx context.Context, h host.Host, log func(string)) error {
 		if n == "containerd" && have != "" {
 			n += "*" // containerd or containerd.io
 		}
+		// For the version "*", the operand is only the name.
 		specs = append(specs, strings.TrimSuffix(n+"-"+want, "-*"))
 	}
 	if err := keepDirectories(ctx, h, in, added); err != nil {
 		return err
 	}
 	// dnf also removes the unused dependencies of the added packages (clean_requirements_on_remove).
-	remove, install := append(slices.Clip(dnf), "remove"), append(slices.Clip(dnf), "install")
+	remove := append(slices.Clip(dnf), "remove")
+	install := append(slices.Clip(dnf), "install")
 	if err := keepRollback(ctx, r, rollbackCommand{remove, added}, rollbackCommand{install, former}); err != nil {
 		return err
 	}

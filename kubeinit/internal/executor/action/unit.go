@@ -20,9 +20,9 @@ import (
 // Unit is a systemd unit with the files that it depends on. The files have steps of their own, which show their
 // changes; see File.Unit.
 //
-// A file on the host records the digest of the files with which the unit was last started, and is removed before any
-// change. The unit is therefore restarted exactly when necessary, even if kubeinit is killed in between. A unit that
-// kubeinit has never handled is restarted once.
+// The unit's stamp is a file on the host with the digest of the inputs with which the unit was last started. kubeinit
+// removes the stamp before any change. The unit is therefore restarted exactly when necessary, even if kubeinit is
+// killed between the change and the restart. A unit that kubeinit has never handled is restarted once.
 type Unit struct {
 	// Name is the unit's name with its suffix: "containerd.service".
 	Name string
@@ -32,10 +32,9 @@ type Unit struct {
 	// Version identifies other inputs of the unit, such as the digest of its program. The unit is restarted when
 	// Version changes.
 	Version string
-	// Reloads says that the unit takes changed files over while it runs: it is
-	// reloaded instead of restarted.
+	// Reloads says that the running unit can reload changed files. The unit is then reloaded instead of restarted.
 	Reloads bool
-	// Enabled and Active say whether it shall start with the host, and run now.
+	// Enabled says whether the unit starts at boot, and Active says whether it runs now.
 	Enabled, Active Setting
 }
 
@@ -55,11 +54,12 @@ const stampDir = journal.Dir + "/units"
 // String names the unit.
 func (u Unit) String() string { return "unit " + u.Name }
 
-func (u Unit) stamp() string { return stampDir + "/" + u.Name }
+// stampPath returns the path of the unit's stamp.
+func (u Unit) stampPath() string { return stampDir + "/" + u.Name }
 
-// forgetStart removes a unit's stamp, so that the unit's step restarts the unit.
-func forgetStart(ctx context.Context, h host.Host, intent *journal.Intent, unit string) error {
-	stamp := Unit{Name: unit}.stamp()
+// removeStamp removes a unit's stamp, so that the unit's step restarts the unit.
+func removeStamp(ctx context.Context, h host.Host, intent *journal.Intent, unit string) error {
+	stamp := Unit{Name: unit}.stampPath()
 	if _, err := h.Stat(ctx, stamp); errors.Is(err, fs.ErrNotExist) {
 		return nil // kubeinit has not started it yet
 	}
@@ -72,32 +72,34 @@ func forgetStart(ctx context.Context, h host.Host, intent *journal.Intent, unit 
 // digest hashes all inputs of the unit.
 func (u Unit) digest() string {
 	sum := sha256.New()
-	field(sum, u.Version)
+	hashField(sum, u.Version)
 	for _, f := range u.Files {
-		field(sum, f.Path)
-		field(sum, string(f.Content))
+		hashField(sum, f.Path)
+		hashField(sum, string(f.Content))
 	}
 	return hex.EncodeToString(sum.Sum(nil)) + "\n"
 }
 
-func field(sum hash.Hash, s string) {
-	fmt.Fprintf(sum, "%d:", len(s)) // a hash takes everything
+// hashField adds s to the hash with its length, so that the boundaries between fields are unambiguous.
+func hashField(sum hash.Hash, s string) {
+	fmt.Fprintf(sum, "%d:", len(s)) // writing to a hash never fails
 	sum.Write([]byte(s))
 }
 
 // wanted describes the desired state of the unit.
 func (u Unit) wanted() string {
 	var words []string
-	for _, w := range []struct {
-		setting Setting
-		yes, no string
-	}{{u.Enabled, "enabled", "disabled"}, {u.Active, "running with these settings", "stopped"}} {
-		switch w.setting {
-		case Yes:
-			words = append(words, w.yes)
-		case No:
-			words = append(words, w.no)
-		}
+	switch u.Enabled {
+	case Yes:
+		words = append(words, "enabled")
+	case No:
+		words = append(words, "disabled")
+	}
+	switch u.Active {
+	case Yes:
+		words = append(words, "running with these settings")
+	case No:
+		words = append(words, "stopped")
 	}
 	return strings.Join(words, ", ")
 }
@@ -108,7 +110,7 @@ func (u Unit) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) 
 	if err != nil {
 		return nil, err
 	}
-	stamp, err := h.ReadFile(ctx, u.stamp())
+	stamp, err := h.ReadFile(ctx, u.stampPath())
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
@@ -119,9 +121,10 @@ func (u Unit) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) 
 	if enabled == "masked" && (u.Enabled == Yes || u.Active == Yes) {
 		return nil, cli.Hint(fmt.Errorf("%s: unit %s is masked", h.Name(), u.Name), "systemctl unmask "+u.Name+" on "+h.Name())
 	}
-	// An unknown unit is to be handled, whatever its state: it may not even be
-	// installed yet, and be started by its installation.
-	if differs || string(stamp) != u.digest() || !u.enabledAs(enabled) || !u.activeAs(active) {
+	// A unit without a stamp needs a change, whatever its state. The unit may not be installed yet, and its
+	// installation may start it.
+	stampIsCurrent := string(stamp) == u.digest()
+	if differs || !stampIsCurrent || !u.enabledMatches(enabled) || !u.activeMatches(active) {
 		return []phase.Change{{What: u.String(), To: u.wanted()}}, nil
 	}
 	return nil, nil
@@ -136,19 +139,26 @@ func (u Unit) filesDiffer(ctx context.Context, h host.Host) (bool, error) {
 	return false, nil
 }
 
-// enabledAs reports whether the state from systemctl matches the setting. Static and similar units cannot be
+// enabledMatches reports whether the state from systemctl matches u.Enabled. Static and similar units cannot be
 // enabled, and need not be.
-func (u Unit) enabledAs(is string) bool {
+func (u Unit) enabledMatches(state string) bool {
 	switch u.Enabled {
 	case Yes:
-		return slices.Contains([]string{"enabled", "static", "alias", "generated", "linked"}, is)
+		return slices.Contains([]string{"enabled", "static", "alias", "generated", "linked"}, state)
 	case No:
-		return is != "enabled"
+		return state != "enabled"
 	}
 	return true
 }
 
-func (u Unit) activeAs(is bool) bool { return u.Active == Leave || is == (u.Active == Yes) }
+// activeMatches reports whether the state from systemctl matches u.Active.
+func (u Unit) activeMatches(active bool) bool {
+	if u.Active == Leave {
+		return true
+	}
+	wantActive := u.Active == Yes
+	return active == wantActive
+}
 
 // Apply writes the files and brings the unit into its state.
 func (u Unit) Apply(ctx context.Context, h host.Host, log func(string)) error {
@@ -159,21 +169,21 @@ func (u Unit) Apply(ctx context.Context, h host.Host, log func(string)) error {
 	if err := u.keep(ctx, enabled, active); err != nil {
 		return err
 	}
-	if err := h.Remove(ctx, u.stamp()); err != nil {
+	if err := h.Remove(ctx, u.stampPath()); err != nil {
 		return err
 	}
 	if err := u.writeFiles(ctx, h); err != nil {
 		return err
 	}
-	if err := u.set(ctx, h, log, enabled, active); err != nil {
+	if err := u.applyState(ctx, h, log, enabled, active); err != nil {
 		u.showLog(ctx, h, log)
 		return err
 	}
-	return h.WriteFile(ctx, u.stamp(), []byte(u.digest()), 0o600)
+	return h.WriteFile(ctx, u.stampPath(), []byte(u.digest()), 0o600)
 }
 
-// keep saves the unit's state in the journal. The rollback stops the unit, restores its files, and then restores its
-// state.
+// keep saves the unit's state and files in the journal. A rollback restores the entries in reverse order: it stops the
+// unit, restores the files, and then restores the unit's state.
 func (u Unit) keep(ctx context.Context, enabled string, active bool) error {
 	intent, err := journal.From(ctx)
 	if err != nil {
@@ -187,12 +197,13 @@ func (u Unit) keep(ctx context.Context, enabled string, active bool) error {
 			return err
 		}
 	}
-	if err := intent.KeepFile(ctx, u.stamp()); err != nil {
+	if err := intent.KeepFile(ctx, u.stampPath()); err != nil {
 		return err
 	}
 	return intent.Keep(ctx, journal.Before{Type: journal.TypeStop, Name: u.Name, Enabled: enabled, Active: active})
 }
 
+// writeFiles writes those of the unit's files that differ from the files on the host.
 func (u Unit) writeFiles(ctx context.Context, h host.Host) error {
 	for _, f := range u.Files {
 		changes, err := f.Observe(ctx, h)
@@ -209,13 +220,14 @@ func (u Unit) writeFiles(ctx context.Context, h host.Host) error {
 	return nil
 }
 
-// set enables, disables, starts, restarts and stops.
-func (u Unit) set(ctx context.Context, h host.Host, log func(string), enabled string, active bool) error {
+// applyState runs the systemctl commands that take the unit from its current state, enabled and active, to the wanted
+// state. A unit that runs and must keep running is restarted or reloaded.
+func (u Unit) applyState(ctx context.Context, h host.Host, log func(string), enabled string, active bool) error {
 	if err := run(ctx, h, log, "systemctl", "daemon-reload"); err != nil {
 		return err
 	}
 	var verbs []string
-	if !u.enabledAs(enabled) {
+	if !u.enabledMatches(enabled) {
 		verbs = append(verbs, map[Setting]string{Yes: "enable", No: "disable"}[u.Enabled])
 	}
 	switch {

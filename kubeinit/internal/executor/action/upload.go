@@ -14,16 +14,15 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
 )
 
-// Upload is a big file, such as a program or an archive of images, that is known
-// by its digest. It belongs to root.
+// Upload is a large file, such as a program or an archive of images, that is compared by its digest. It belongs to root.
 type Upload struct {
 	Path   string
 	SHA256 string // in hexadecimal, lower case
 	Size   int64
 	// Mode are the permission bits; 0 means 0755, as for a program.
 	Mode fs.FileMode
-	// Open opens the content. It is called only if the host has another file, and
-	// twice then: nothing is sent before the digest is right.
+	// Open opens the content. It is called only if the file must change, and then twice: first to verify the digest, and
+	// then to send the content.
 	Open func() (io.ReadCloser, error)
 	// Once skips saving the previous file. It is for files in kubeinit's own directory that are named by their
 	// digest.
@@ -42,30 +41,30 @@ func (u Upload) String() string { return "file " + u.Path }
 
 // Observe compares digest, mode and owner.
 func (u Upload) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
-	fresh := phase.Change{What: u.String(), To: fmt.Sprintf("%d bytes, sha256 %.16s…", u.Size, u.SHA256)}
+	content := phase.Change{What: u.String(), To: fmt.Sprintf("%d bytes, sha256 %.16s…", u.Size, u.SHA256)}
 	info, err := h.Stat(ctx, u.Path)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		return []phase.Change{fresh}, nil
+		return []phase.Change{content}, nil
 	case err != nil:
 		return nil, err
 	case info.Mode&fs.ModeSymlink != 0:
-		fresh.From = "symbolic link to " + info.Link
-		return []phase.Change{fresh}, nil
+		content.From = "symbolic link to " + info.Link
+		return []phase.Change{content}, nil
 	case !info.Mode.IsRegular():
 		return nil, fmt.Errorf("%s: %s exists and is not a regular file (%v)", h.Name(), u.Path, info.Mode)
 	}
 	var changes []phase.Change
 	if info.Size != u.Size {
-		fresh.From = fmt.Sprintf("%d bytes", info.Size)
-		changes = append(changes, fresh)
+		content.From = fmt.Sprintf("%d bytes", info.Size)
+		changes = append(changes, content)
 	} else if digest, err := host.Digest(ctx, h, u.Path); err != nil {
 		return nil, err
 	} else if digest != u.SHA256 {
-		fresh.From = fmt.Sprintf("%d bytes, sha256 %.16s…", info.Size, digest)
-		changes = append(changes, fresh)
+		content.From = fmt.Sprintf("%d bytes, sha256 %.16s…", info.Size, digest)
+		changes = append(changes, content)
 	}
-	return append(changes, differences(u.Path, info, u.mode(), 0, 0)...), nil
+	return append(changes, modeAndOwnerChanges(u.Path, info, u.mode(), 0, 0)...), nil
 }
 
 // Apply sends the file.
@@ -93,10 +92,10 @@ func (u Upload) Apply(ctx context.Context, h host.Host, _ func(string)) error {
 	return h.Upload(ctx, u.Path, r, u.Size, u.mode())
 }
 
-// check compares the content at hand with the digest.
+// check verifies the local content before it is sent.
 func (u Upload) check() error { return checkContent(u.Path, u.SHA256, u.Size, u.Open) }
 
-// checkContent reads a content and compares it with its digest.
+// checkContent reads what open returns, and verifies its size and its SHA-256 digest. name is for error messages.
 func checkContent(name, digest string, size int64, open func() (io.ReadCloser, error)) error {
 	r, err := open()
 	if err != nil {
@@ -108,8 +107,8 @@ func checkContent(name, digest string, size int64, open func() (io.ReadCloser, e
 	if err != nil {
 		return fmt.Errorf("read the content of %s: %w", name, err)
 	}
-	if is := hex.EncodeToString(sum.Sum(nil)); n != size || is != digest {
-		return fmt.Errorf("the content of %s has %d bytes and sha256 %s instead of %d and %s", name, n, is, size, digest)
+	if got := hex.EncodeToString(sum.Sum(nil)); n != size || got != digest {
+		return fmt.Errorf("the content of %s has %d bytes and sha256 %s instead of %d and %s", name, n, got, size, digest)
 	}
 	return nil
 }
@@ -125,8 +124,7 @@ type Fallback struct {
 	Upload
 	// Elsewhere lists the paths at which other installers put the file.
 	Elsewhere []string
-	// Unit is the unit of systemd of which it is a file; empty: of none. It is
-	// stopped before the file goes.
+	// Unit optionally names the systemd unit to which the file belongs. A rollback stops the unit before it removes the file.
 	Unit string
 	// Fills lists the program's data directories. A rollback deletes the directories that did not exist before.
 	Fills []string
@@ -149,8 +147,10 @@ func exists(ctx context.Context, h host.Host, name string) (bool, error) {
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		return false, nil
-	case err != nil || info.Mode&fs.ModeSymlink == 0:
-		return err == nil, err
+	case err != nil:
+		return false, err
+	case info.Mode&fs.ModeSymlink == 0:
+		return true, nil
 	}
 	_, err = h.Run(ctx, host.Command{Args: []string{"test", "-e", name}})
 	if _, ran := errors.AsType[*host.ExitError](err); ran {
@@ -193,7 +193,8 @@ func keepDataDirs(ctx context.Context, h host.Host, dirs []string) error {
 	return nil
 }
 
-// keep saves the unit's state, and the absence of the program's directories.
+// keep saves the absence of the program's directories, and the unit's state. A rollback restores the entries in reverse
+// order, so it stops the unit before it restores the file.
 func (f Fallback) keep(ctx context.Context, h host.Host, intent *journal.Intent) error {
 	if err := keepDataDirs(ctx, h, f.Fills); err != nil || f.Unit == "" {
 		return err
