@@ -1,6 +1,5 @@
-// Package actiontest has a machine that exists only in memory and understands
-// the few commands that actions use. Tests change it by actions, kill it between
-// any two calls, and compare what it was with what it is.
+// Package actiontest has an in-memory machine that simulates the few commands that actions use. Tests apply actions to
+// the machine, kill it between any two calls, and compare snapshots from before and after.
 package actiontest
 
 import (
@@ -23,41 +22,43 @@ import (
 type Machine struct {
 	name string
 
-	mu       sync.Mutex
-	files    map[string]node
+	mu       sync.Mutex      // guards the fields below
+	files    map[string]node // by absolute path
 	sysctls  map[string]string
-	modules  map[string]bool
+	modules  map[string]bool // the modules that modprobe has loaded
 	units    map[string]unit
-	packages map[string]string // installed versions
-	held     map[string]bool
-	archive  map[string][]string // what apt could install: name -> versions
-	depends  map[string][]string
-	images   map[string]bool
-	commands map[string]Program
-	calls    []string
-	left     int // calls until the machine dies; negative: never
-	cut      Cut
-	blip     bool // it lives again after that
+	packages map[string]string   // installed versions
+	held     map[string]bool     // the packages that apt-mark holds
+	archive  map[string][]string // the versions that apt can install, by package
+	depends  map[string][]string // the dependencies of each package
+	images   map[string]bool     // containerd's images; the value says whether the image is pinned
+	commands map[string]Program  // the programs that Handle has added
+	calls    []string            // the log that Calls returns
+
+	// The simulated failure, which KillAfter or LoseAfter sets.
+	callsLeft int  // the remaining calls, including the call that fails; 0: the machine is dead; negative: no failure
+	cut       Cut  // how much of the failing call takes effect
+	recovers  bool // the machine works again after the failing call
 }
 
-// Cut says how much of a call is done whose answer never comes.
+// Cut says how much of a call takes effect when its reply is lost.
 type Cut int
 
-// The cuts. Torn is half a line where something is added to the journal, and
-// otherwise the same as After: no other call can be done by half.
+// The points at which a call can be cut.
 const (
-	Before Cut = iota
-	Torn
-	After
+	Before Cut = iota // the call has no effect
+	Torn              // an append to the journal writes half of its data; all other calls are atomic, and behave as with After
+	After             // the call takes full effect
 )
 
-// Cuts are all of them.
+// Cuts lists every Cut.
 var Cuts = []Cut{Before, Torn, After}
 
-// Program is what a command does: it gets its arguments without its name and its
-// standard input, and returns its output and exit status.
+// Program simulates a command. It gets the arguments, without the command's name, and the standard input. It returns
+// the output and the exit status.
 type Program func(args []string, stdin []byte) (stdout string, code int)
 
+// node is a file, a directory or a symbolic link.
 type node struct {
 	mode     fs.FileMode
 	uid, gid int
@@ -65,6 +66,7 @@ type node struct {
 	data     string
 }
 
+// unit is the state of a systemd unit.
 type unit struct {
 	enabled bool
 	active  bool
@@ -81,7 +83,7 @@ func New(name string) *Machine {
 	m := &Machine{
 		name: name, files: map[string]node{}, sysctls: map[string]string{}, modules: map[string]bool{},
 		units: map[string]unit{}, packages: map[string]string{}, held: map[string]bool{}, archive: map[string][]string{},
-		depends: map[string][]string{}, images: map[string]bool{}, commands: map[string]Program{}, left: -1,
+		depends: map[string][]string{}, images: map[string]bool{}, commands: map[string]Program{}, callsLeft: -1,
 	}
 	for _, dir := range []string{"/", "/etc", "/var", "/var/lib", "/usr", "/usr/local", "/usr/local/bin", "/run", "/tmp", "/etc/systemd", "/etc/systemd/system", "/sys", "/sys/module"} {
 		m.files[dir] = node{mode: fs.ModeDir | 0o755}
@@ -106,7 +108,7 @@ func (m *Machine) Handle(name string, p Program) {
 func (m *Machine) Put(name, data string, mode fs.FileMode, uid, gid int) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.parents(name)
+	m.makeParents(name)
 	m.files[name] = node{mode: mode, uid: uid, gid: gid, data: data}
 }
 
@@ -114,7 +116,7 @@ func (m *Machine) Put(name, data string, mode fs.FileMode, uid, gid int) {
 func (m *Machine) PutLink(name, target string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.parents(name)
+	m.makeParents(name)
 	m.files[name] = node{mode: fs.ModeSymlink | 0o777, link: target}
 }
 
@@ -155,35 +157,35 @@ func (m *Machine) Install(name, version string) {
 	m.packages[name] = version
 }
 
-// KillAfter lets the machine do n more calls. The one after them is done as far as
-// cut says, but never answered, and the machine answers no more. A negative n
-// revives it.
+// KillAfter lets the machine answer n more calls. The next call takes effect as far as cut says, and fails with ErrDead.
+// All later calls fail without any effect. A negative n revives the machine.
 func (m *Machine) KillAfter(n int, cut Cut) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.left, m.cut, m.blip = n, cut, false
+	m.callsLeft = n
+	m.cut = cut
+	m.recovers = false
 	if n >= 0 {
-		m.left++
+		m.callsLeft++ // the call that fails
 	}
 }
 
-// LoseAfter lets the connection break once, at the call after n more, which is done
-// as far as cut says.
+// LoseAfter is like KillAfter, but only the connection breaks. One call fails with host.ErrLost, and later calls work.
 func (m *Machine) LoseAfter(n int, cut Cut) {
 	m.KillAfter(n, cut)
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.blip = true
+	m.recovers = true
 }
 
 // Dead tells whether the machine was killed.
 func (m *Machine) Dead() bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.left == 0
+	return m.callsLeft == 0
 }
 
-// Calls returns what was asked of the machine, one line each, and forgets it.
+// Calls returns the log of the calls, with one line for each call, and clears the log.
 func (m *Machine) Calls() []string {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -192,8 +194,8 @@ func (m *Machine) Calls() []string {
 	return calls
 }
 
-// Snapshot describes the machine, except what is below one of the paths in
-// without. Two machines with the same description are alike.
+// Snapshot describes the state of the machine as text, except for the files at or below the paths in without. Machines
+// with equal snapshots are in the same state.
 func (m *Machine) Snapshot(without ...string) string {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -227,26 +229,28 @@ func (m *Machine) Snapshot(without ...string) string {
 	return b.String()
 }
 
-// call counts a call and does it, unless the machine is dead. The caller holds mu.
+// call logs a call as what, and runs do unless a simulated failure prevents that. The caller holds mu.
 func (m *Machine) call(ctx context.Context, what string, do func() error) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
 	m.calls = append(m.calls, what)
-	if m.left < 0 {
+	if m.callsLeft < 0 {
 		return do()
 	}
-	if m.left == 0 {
+	if m.callsLeft == 0 {
 		return ErrDead
 	}
-	if m.left--; m.left > 0 {
+	m.callsLeft--
+	if m.callsLeft > 0 {
 		return do()
 	}
+	// This is the call that fails.
 	if m.cut != Before {
 		_ = do() // the call is completed, but its reply is lost
 	}
-	if m.blip {
-		m.left = -1
+	if m.recovers {
+		m.callsLeft = -1
 		return fmt.Errorf("%s: %s: %w", m.name, what, host.ErrLost)
 	}
 	return ErrDead
@@ -258,7 +262,7 @@ func (m *Machine) ReadFile(ctx context.Context, name string) (data []byte, err e
 	defer m.mu.Unlock()
 	err = m.call(ctx, "read "+name, func() error {
 		n, found := m.files[name]
-		for range 8 {
+		for range 8 { // follow a bounded number of symbolic links
 			if n.link == "" {
 				break
 			}
@@ -337,17 +341,18 @@ func (m *Machine) Run(ctx context.Context, c host.Command) (out host.Output, err
 	defer m.mu.Unlock()
 	err = m.call(ctx, "run "+strings.Join(c.Args, " "), func() error {
 		args := c.Args
+		// Skip a leading "env KEY=value ...".
 		for args[0] == "env" || strings.Contains(args[0], "=") {
 			args = args[1:]
 		}
 		program, found := m.program(args[0])
 		if !found {
-			return m.exit(c, "command not found", 127)
+			return m.exitError(c, "command not found", 127)
 		}
 		stdout, code := program(args[1:], stdin)
 		out.Stdout = stdout
 		if code != 0 {
-			return m.exit(c, stdout, code)
+			return m.exitError(c, stdout, code)
 		}
 		return nil
 	})
@@ -364,7 +369,8 @@ func (m *Machine) RunUnit(ctx context.Context, _ string, c host.Command) (host.O
 	return m.Run(ctx, c)
 }
 
-func (m *Machine) exit(c host.Command, text string, code int) error {
+// exitError returns the error of a command that printed text and exited with code.
+func (m *Machine) exitError(c host.Command, text string, code int) error {
 	e := &host.ExitError{Host: m.name, Args: c.Args, Code: code}
 	if text != "" && !c.Secret {
 		lines := strings.Split(strings.TrimSpace(text), "\n")
@@ -377,12 +383,13 @@ func (m *Machine) write(name, data string, mode fs.FileMode) error {
 	if m.files[name].mode.IsDir() {
 		return &fs.PathError{Op: "write", Path: name, Err: errors.New("is a directory")}
 	}
-	m.parents(name)
+	m.makeParents(name)
 	m.files[name] = node{mode: mode, data: data}
 	return nil
 }
 
-func (m *Machine) parents(name string) {
+// makeParents creates the missing directories above name.
+func (m *Machine) makeParents(name string) {
 	for dir := path.Dir(name); dir != "/"; dir = path.Dir(dir) {
 		if _, found := m.files[dir]; found {
 			return
@@ -391,6 +398,7 @@ func (m *Machine) parents(name string) {
 	}
 }
 
+// below returns the paths of everything below dir, at any depth.
 func (m *Machine) below(dir string) []string {
 	var names []string
 	for name := range m.files {
@@ -401,10 +409,10 @@ func (m *Machine) below(dir string) []string {
 	return names
 }
 
-// append adds to a file, half of it if the machine dies meanwhile.
+// append appends data to a file. It appends only half of the data if the current call fails with the cut Torn.
 func (m *Machine) append(name string, data []byte) {
 	n := m.files[name]
-	if m.left == 0 && m.cut == Torn {
+	if m.callsLeft == 0 && m.cut == Torn {
 		data = data[:len(data)/2]
 	}
 	n.data += string(bytes.Clone(data))

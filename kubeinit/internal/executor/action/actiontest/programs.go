@@ -12,7 +12,8 @@ import (
 	"strings"
 )
 
-// program finds what a command does. Commands of Handle come first.
+// program returns the simulation of a command. A program from Handle takes precedence over the built-in programs, which
+// are the methods of this file. They support only the arguments that kubeinit passes, and run with mu held.
 func (m *Machine) program(name string) (Program, bool) {
 	if p, found := m.commands[name]; found {
 		return p, true
@@ -26,11 +27,12 @@ func (m *Machine) program(name string) (Program, bool) {
 	return p, found
 }
 
+// quiet is a Program that succeeds without any output or effect.
 func quiet([]string, []byte) (string, int) { return "", 0 }
 
-// options parts arguments into flags, with the values of those that take one,
-// and the rest.
-func options(args []string, valued string) (flags map[string]string, rest []string) {
+// parseArgs splits arguments into flags with their values, and operands. valued has the letters of the short flags that
+// take the next argument as their value.
+func parseArgs(args []string, valued string) (flags map[string]string, rest []string) {
 	flags = map[string]string{}
 	for i := 0; i < len(args); i++ {
 		a := args[i]
@@ -52,6 +54,7 @@ func options(args []string, valued string) (flags map[string]string, rest []stri
 	return flags, rest
 }
 
+// octal parses a mode as chmod takes it. An invalid mode is 0.
 func octal(s string) fs.FileMode {
 	n, _ := strconv.ParseUint(s, 8, 32)
 	mode := fs.FileMode(n & 0o777)
@@ -63,14 +66,15 @@ func octal(s string) fs.FileMode {
 	return mode
 }
 
+// install simulates install(1). With -d it creates directories, and otherwise it copies one file.
 func (m *Machine) install(args []string, _ []byte) (string, int) {
-	flags, rest := options(args, "mog")
+	flags, rest := parseArgs(args, "mog")
 	uid, _ := strconv.Atoi(flags["-o"])
 	gid, _ := strconv.Atoi(flags["-g"])
 	mode := octal(flags["-m"])
 	if _, dir := flags["-d"]; dir {
 		for _, d := range rest {
-			m.parents(d)
+			m.makeParents(d)
 			if n, found := m.files[d]; found && !n.mode.IsDir() {
 				return "install: not a directory", 1
 			}
@@ -86,13 +90,13 @@ func (m *Machine) install(args []string, _ []byte) (string, int) {
 		if _, makes := flags["-D"]; !makes {
 			return "install: cannot create " + rest[1], 1
 		}
-		m.parents(rest[1])
+		m.makeParents(rest[1])
 	}
 	m.files[rest[1]] = node{mode: mode, uid: uid, gid: gid, data: from.data}
 	return "", 0
 }
 
-// sh knows only the script that adds to the journal.
+// sh simulates only the script that appends to the journal. The script's arguments are the path and the length of the input.
 func (m *Machine) sh(args []string, stdin []byte) (string, int) {
 	if len(args) != 5 || args[2] != "kubeinit-journal" {
 		return "sh: unknown script", 127
@@ -105,7 +109,7 @@ func (m *Machine) sh(args []string, stdin []byte) (string, int) {
 }
 
 func (m *Machine) ln(args []string, _ []byte) (string, int) {
-	flags, rest := options(args, "")
+	flags, rest := parseArgs(args, "")
 	if _, symbolic := flags["-s"]; !symbolic {
 		return "ln: no hard links here", 1
 	}
@@ -114,7 +118,7 @@ func (m *Machine) ln(args []string, _ []byte) (string, int) {
 }
 
 func (m *Machine) mv(args []string, _ []byte) (string, int) {
-	_, rest := options(args, "")
+	_, rest := parseArgs(args, "")
 	n, found := m.files[rest[0]]
 	if !found {
 		return "mv: cannot stat " + rest[0], 1
@@ -125,7 +129,7 @@ func (m *Machine) mv(args []string, _ []byte) (string, int) {
 }
 
 func (m *Machine) rm(args []string, _ []byte) (string, int) {
-	_, rest := options(args, "")
+	_, rest := parseArgs(args, "")
 	for _, name := range rest {
 		for _, b := range m.below(name) {
 			delete(m.files, b)
@@ -136,7 +140,7 @@ func (m *Machine) rm(args []string, _ []byte) (string, int) {
 }
 
 func (m *Machine) rmdir(args []string, _ []byte) (string, int) {
-	_, rest := options(args, "")
+	_, rest := parseArgs(args, "")
 	for _, name := range rest {
 		if n, found := m.files[name]; !found || !n.mode.IsDir() {
 			return "rmdir: no directory " + name, 1
@@ -149,7 +153,7 @@ func (m *Machine) rmdir(args []string, _ []byte) (string, int) {
 }
 
 func (m *Machine) chmod(args []string, _ []byte) (string, int) {
-	_, rest := options(args, "")
+	_, rest := parseArgs(args, "")
 	n, found := m.files[rest[1]]
 	if !found {
 		return "chmod: cannot access " + rest[1], 1
@@ -160,7 +164,7 @@ func (m *Machine) chmod(args []string, _ []byte) (string, int) {
 }
 
 func (m *Machine) chown(args []string, _ []byte) (string, int) {
-	_, rest := options(args, "")
+	_, rest := parseArgs(args, "")
 	n, found := m.files[rest[1]]
 	if !found {
 		return "chown: cannot access " + rest[1], 1
@@ -173,7 +177,7 @@ func (m *Machine) chown(args []string, _ []byte) (string, int) {
 }
 
 func (m *Machine) sha256sum(args []string, _ []byte) (string, int) {
-	_, rest := options(args, "")
+	_, rest := parseArgs(args, "")
 	n, found := m.files[rest[0]]
 	if !found {
 		return "sha256sum: " + rest[0] + ": No such file or directory", 1
@@ -183,7 +187,7 @@ func (m *Machine) sha256sum(args []string, _ []byte) (string, int) {
 }
 
 func (m *Machine) sysctl(args []string, _ []byte) (string, int) {
-	flags, rest := options(args, "")
+	flags, rest := parseArgs(args, "")
 	_, ignores := flags["-e"]
 	_, writes := flags["-w"]
 	var out strings.Builder
@@ -191,7 +195,7 @@ func (m *Machine) sysctl(args []string, _ []byte) (string, int) {
 		key, value, _ := strings.Cut(arg, "=")
 		old, found := m.sysctls[key]
 		switch {
-		case !found && ignores:
+		case !found && ignores: // -e skips an unknown key
 		case !found:
 			return "sysctl: cannot stat /proc/sys/" + strings.ReplaceAll(key, ".", "/"), 255
 		case writes:
@@ -203,10 +207,11 @@ func (m *Machine) sysctl(args []string, _ []byte) (string, int) {
 	return out.String(), 0
 }
 
+// modprobe knows every module except "nonexistent". The module "silent" is built in, and has no entry in /sys/module.
 func (m *Machine) modprobe(args []string, _ []byte) (string, int) {
-	flags, rest := options(args, "")
+	flags, rest := parseArgs(args, "")
 	name := strings.ReplaceAll(rest[0], "-", "_")
-	_, looks := flags["-n"]
+	_, dryRun := flags["-n"]
 	if _, removes := flags["-r"]; removes {
 		delete(m.modules, name)
 		delete(m.files, "/sys/module/"+name)
@@ -216,10 +221,10 @@ func (m *Machine) modprobe(args []string, _ []byte) (string, int) {
 		return "modprobe: FATAL: Module nonexistent not found in directory /lib/modules/6.12", 1
 	}
 	_, loaded := m.files["/sys/module/"+name]
-	if looks && !loaded && name != "silent" { // silent is built in and shows nowhere
+	if dryRun && !loaded && name != "silent" {
 		return "insmod /lib/modules/6.12/" + name + ".ko\n", 0
 	}
-	if !looks && !loaded {
+	if !dryRun && !loaded {
 		m.modules[name] = true
 		m.files["/sys/module/"+name] = node{mode: fs.ModeDir | 0o755}
 	}
@@ -227,7 +232,7 @@ func (m *Machine) modprobe(args []string, _ []byte) (string, int) {
 }
 
 func (m *Machine) systemctl(args []string, _ []byte) (string, int) {
-	_, rest := options(args, "")
+	_, rest := parseArgs(args, "")
 	verb := rest[0]
 	if verb == "daemon-reload" {
 		for name, u := range m.units {
@@ -252,6 +257,7 @@ func (m *Machine) systemctl(args []string, _ []byte) (string, int) {
 	return "", 0
 }
 
+// showUnit returns the output of "systemctl show". found says whether the unit file exists.
 func showUnit(u unit, found bool) string {
 	load, file, active := "not-found", "", "inactive"
 	if found {
@@ -269,7 +275,8 @@ func showUnit(u unit, found bool) string {
 	return fmt.Sprintf("LoadState=%s\nActiveState=%s\nUnitFileState=%s\n", load, active, file)
 }
 
-// do runs a systemctl verb. A unit whose file contains "broken" does not start.
+// do runs a systemctl verb, and returns the exit status. file is the content of the unit file. A unit whose file
+// contains "broken" does not start.
 func (u *unit) do(verb, file string) int {
 	switch verb {
 	case "enable", "disable":
@@ -298,8 +305,10 @@ func (u *unit) do(verb, file string) int {
 	return 0
 }
 
+// aptGet simulates "apt-get purge" and "apt-get install". An operand of install is NAME, NAME=VERSION with an optional
+// wildcard, or the path of a package file. A verb without operands, such as update, does nothing.
 func (m *Machine) aptGet(args []string, _ []byte) (string, int) {
-	flags, rest := options(args, "o")
+	flags, rest := parseArgs(args, "o")
 	_, simulate := flags["--simulate"]
 	var out strings.Builder
 	for _, spec := range rest[min(1, len(rest)):] {
@@ -310,21 +319,25 @@ func (m *Machine) aptGet(args []string, _ []byte) (string, int) {
 		}
 		if _, found := m.files[spec]; found && path.IsAbs(spec) {
 			parts := strings.Split(path.Base(spec), "_")
-			m.inst(&out, parts[0], parts[1], simulate)
+			m.installPackage(&out, parts[0], parts[1], simulate)
 			continue
 		}
-		if i := slices.IndexFunc(m.archive[name], func(v string) bool { ok, _ := path.Match(version, v); return ok || !pinned }); i >= 0 {
+		matches := func(offered string) bool {
+			ok, _ := path.Match(version, offered) // a malformed pattern matches nothing
+			return ok || !pinned
+		}
+		if i := slices.IndexFunc(m.archive[name], matches); i >= 0 {
 			version = m.archive[name][i]
 		}
 		if !slices.Contains(m.archive[name], version) && m.packages[name] != version {
 			return "E: Version '" + version + "' for '" + name + "' was not found", 100
 		}
 		if m.packages[name] != version {
-			m.inst(&out, name, version, simulate)
+			m.installPackage(&out, name, version, simulate)
 		}
 		for _, d := range m.depends[name] {
 			if m.packages[d] == "" {
-				m.inst(&out, d, m.archive[d][0], simulate)
+				m.installPackage(&out, d, m.archive[d][0], simulate)
 			}
 		}
 	}
@@ -344,7 +357,8 @@ func (m *Machine) purge(out *strings.Builder, name string, simulate bool) {
 	}
 }
 
-func (m *Machine) inst(out *strings.Builder, name, version string, simulate bool) {
+// installPackage prints apt's line for the installation of a package, and installs the package unless simulate is set.
+func (m *Machine) installPackage(out *strings.Builder, name, version string, simulate bool) {
 	old := ""
 	if v := m.packages[name]; v != "" {
 		old = "[" + v + "] "
@@ -395,7 +409,7 @@ func (m *Machine) test(args []string, _ []byte) (string, int) {
 }
 
 func (m *Machine) dpkgQuery(args []string, _ []byte) (string, int) {
-	_, rest := options(args, "f")
+	_, rest := parseArgs(args, "f")
 	if len(rest) == 0 {
 		rest = slices.Sorted(maps.Keys(m.packages))
 	}
@@ -413,8 +427,9 @@ func (m *Machine) dpkgQuery(args []string, _ []byte) (string, int) {
 	return out.String(), code
 }
 
+// ctr simulates "ctr images". A simulated image archive is a list of image names, separated by white space.
 func (m *Machine) ctr(args []string, stdin []byte) (string, int) {
-	_, rest := options(args, "n")
+	_, rest := parseArgs(args, "n")
 	switch strings.Join(rest[:2], " ") {
 	case "images ls":
 		var out strings.Builder

@@ -13,8 +13,9 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 )
 
-// enterScratchRoot runs a command in a copy-on-write view of this machine that lives in memory,
-// with loopback as its only network.
+// enterScratchRoot is a script that runs a test binary in a scratch root. That is a copy-on-write view of this machine
+// in memory, with loopback as its only network. $0 is an empty directory, $1 is the test binary, and $2 is the result of
+// modelDir. The other arguments go to the test binary.
 const enterScratchRoot = `mount -t tmpfs none "$0"; cd "$0"; mkdir up work root
 mount -t overlay overlay -o lowerdir=/,upperdir=up,workdir=work root
 mount --rbind /dev root/dev; mount -t proc proc root/proc; mount -t tmpfs none root/run; mount -t tmpfs none root/tmp
@@ -31,14 +32,15 @@ func InScratchRoot(t *testing.T) bool {
 	if _, err := os.Stat(scratchMark); err == nil && os.Getpid() == 1 {
 		return true
 	}
-	self, err1 := os.Executable()
-	data, err2 := modelDir() // for kubetest.Reference
-	if err := errors.Join(err1, err2); err != nil {
+	self, selfErr := os.Executable()
+	data, dataErr := modelDir() // for kubetest.Reference
+	if err := errors.Join(selfErr, dataErr); err != nil {
 		t.Fatal(err)
 	}
 	out, err := exec.CommandContext(t.Context(), "unshare", "--mount", "--net", "--pid", "--fork", "--kill-child",
 		"sh", "-ec", enterScratchRoot, t.TempDir(), self, data, "-test.v", "-test.run=^"+t.Name()+"$").CombinedOutput()
-	if t.Logf("%s", out); err != nil {
+	t.Logf("%s", out)
+	if err != nil {
 		t.Fatal(err)
 	}
 	return false
