@@ -18,12 +18,12 @@ import (
 // the underlying Host, as does everything after the agent has exited.
 type Agent struct {
 	files
-	direct  Host
-	process *Coprocess
+	direct  Host       // the underlying Host
+	process *Coprocess // runs ServeAgent on the host
 
-	mu      sync.Mutex // guards the rest
-	next    uint64
-	waiting map[uint64]*task
+	mu      sync.Mutex                 // guards the rest
+	lastID  uint64                     // the ID of the latest request
+	waiting map[uint64]*pendingRequest // the requests that have not ended, by ID
 }
 
 // maxAgentPayload is how large an input may be to go through Agent, in bytes.
@@ -50,21 +50,21 @@ type agentReply struct {
 	Code int    `json:"code,omitempty"`
 }
 
-// task is a command in progress.
-type task struct {
+// pendingRequest collects the replies to one request.
+type pendingRequest struct {
 	*capture
-	code chan int
+	code chan int // receives the exit status
 }
 
 // StartAgent runs args, which must call ServeAgent, and returns the host with its agent. If
 // the agent does not start, it returns h. Close stops the agent.
 func StartAgent(ctx context.Context, h Host, args []string) Host {
-	a := &Agent{direct: h, waiting: map[uint64]*task{}}
+	a := &Agent{direct: h, waiting: map[uint64]*pendingRequest{}}
 	a.files = files{h.Name(), a.runIdempotent}
 	a.process = StartCoprocess(context.WithoutCancel(ctx), h, Command{Args: args, Output: a.handleLine, Secret: true, Limit: 1})
 	ctx, cancel := context.WithTimeout(ctx, agentStartTimeout)
 	defer cancel()
-	// The agent also answers a cancellation for which it has no command.
+	// An empty request tests the agent, which also answers a cancellation for which it has no command.
 	if _, err := a.call(ctx, agentRequest{}, newCapture(Command{}, "")); err != nil {
 		a.process.Stop()
 		return h
@@ -72,7 +72,7 @@ func StartAgent(ctx context.Context, h Host, args []string) Host {
 	return a
 }
 
-// handleLine handles a line from the agent.
+// handleLine passes a reply from the agent to the request with the same ID.
 func (a *Agent) handleLine(line string) {
 	var r agentReply
 	if json.Unmarshal([]byte(line), &r) != nil {
@@ -90,16 +90,16 @@ func (a *Agent) handleLine(line string) {
 	_, _ = t.stdout.Write(r.Out) // never fails
 	_, _ = t.stderr.Write(r.Err)
 	if r.End {
-		t.code <- r.Code // has room for one
+		t.code <- r.Code // does not block, because the channel has room for one value
 	}
 }
 
 // call sends a request, and returns the exit status of its command.
 func (a *Agent) call(ctx context.Context, r agentRequest, output *capture) (code int, err error) {
-	t := &task{output, make(chan int, 1)}
+	t := &pendingRequest{output, make(chan int, 1)}
 	a.mu.Lock()
-	a.next++
-	r.ID = a.next
+	a.lastID++
+	r.ID = a.lastID
 	a.waiting[r.ID] = t
 	a.mu.Unlock()
 	if err := a.send(ctx, r); err != nil {
@@ -143,9 +143,10 @@ func (a *Agent) Run(ctx context.Context, c Command) (Output, error) {
 	if !isSmall(c.Stdin) || c.Validate() != nil || ctx.Err() != nil {
 		return a.direct.Run(ctx, c)
 	}
-	r, output := agentRequest{Args: c.Args, Env: c.Env}, newCapture(c, "")
+	r := agentRequest{Args: c.Args, Env: c.Env}
+	output := newCapture(c, "")
 	if c.Stdin != nil {
-		r.Stdin, _ = io.ReadAll(c.Stdin) // it is in memory
+		r.Stdin, _ = io.ReadAll(c.Stdin) // cannot fail, because the input is in memory
 	}
 	code, err := a.call(ctx, r, output)
 	out, _ := output.end()
@@ -158,11 +159,13 @@ func (a *Agent) Run(ctx context.Context, c Command) (Output, error) {
 	return out, output.exitError(a.Name(), code)
 }
 
-// runIdempotent is Run for the scripts of files. If the connection breaks, it repeats the script over a new connection.
+// runIdempotent is Run for the scripts of the file operations, which are safe to repeat. If the connection breaks, it
+// repeats the script over a new connection, unless the input cannot be read again.
 func (a *Agent) runIdempotent(ctx context.Context, c Command) (Output, error) {
 	out, err := a.Run(ctx, c)
 	input, inMemory := c.Stdin.(*bytes.Reader)
-	if !errors.Is(err, ErrLost) || c.Stdin != nil && !inMemory {
+	canRepeat := c.Stdin == nil || inMemory
+	if !errors.Is(err, ErrLost) || !canRepeat {
 		return out, err
 	}
 	if inMemory {

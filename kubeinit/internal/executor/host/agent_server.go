@@ -25,19 +25,7 @@ func ServeAgent(in io.Reader, out io.Writer) error {
 		if err := json.Unmarshal(lines.Bytes(), &r); err != nil {
 			return fmt.Errorf("request: %w", err)
 		}
-		s.mu.Lock()
-		cancel := s.running[r.ID]
-		if len(r.Args) > 0 {
-			var ctx context.Context
-			ctx, s.running[r.ID] = context.WithCancel(context.Background())
-			go s.run(ctx, r) // ends with the command; the process may end before
-		}
-		s.mu.Unlock()
-		if cancel != nil {
-			cancel()
-		} else if len(r.Args) == 0 {
-			s.reply(agentReply{ID: r.ID, End: true})
-		}
+		s.handle(r)
 	}
 	return lines.Err()
 }
@@ -46,9 +34,29 @@ func ServeAgent(in io.Reader, out io.Writer) error {
 type agentServer struct {
 	mu      sync.Mutex // guards the rest
 	out     io.Writer
-	running map[uint64]context.CancelFunc
+	running map[uint64]context.CancelFunc // kills each running command, by the ID of its request
 }
 
+// handle starts the command of a request. A request without a command cancels the running command that has its ID.
+// If no such command runs, the request gets its final reply at once.
+func (s *agentServer) handle(r agentRequest) {
+	hasCommand := len(r.Args) > 0
+	s.mu.Lock()
+	cancel := s.running[r.ID]
+	if hasCommand {
+		var ctx context.Context
+		ctx, s.running[r.ID] = context.WithCancel(context.Background())
+		go s.run(ctx, r) // ends with the command, unless the agent's process exits first
+	}
+	s.mu.Unlock()
+	if cancel != nil {
+		cancel()
+	} else if !hasCommand {
+		s.reply(agentReply{ID: r.ID, End: true})
+	}
+}
+
+// reply writes r as one line. After the final reply of a command, it forgets that command.
 func (s *agentServer) reply(r agentReply) {
 	line, err := json.Marshal(r)
 	if err != nil {
@@ -62,11 +70,11 @@ func (s *agentServer) reply(r agentReply) {
 	s.out.Write(append(line, '\n')) //nolint:errcheck // the reader has gone, so in ends too
 }
 
-// agentOutput sends output in chunks that fit into a line.
+// agentOutput sends one output of a command as replies. It splits the output so that each encoded reply stays below maxLine.
 type agentOutput struct {
-	s   *agentServer
-	id  uint64
-	err bool
+	server   *agentServer
+	id       uint64
+	isStderr bool
 }
 
 // Write never fails: the command must not notice that the reader is gone.
@@ -75,10 +83,10 @@ func (o agentOutput) Write(p []byte) (int, error) {
 		part := rest[:min(len(rest), maxLine/2)]
 		rest = rest[len(part):]
 		r := agentReply{ID: o.id, Out: part}
-		if o.err {
+		if o.isStderr {
 			r = agentReply{ID: o.id, Err: part}
 		}
-		o.s.reply(r)
+		o.server.reply(r)
 	}
 	return len(p), nil
 }
@@ -87,15 +95,20 @@ func (o agentOutput) Write(p []byte) (int, error) {
 func (s *agentServer) run(ctx context.Context, r agentRequest) {
 	c := exec.Command(r.Args[0], r.Args[1:]...)
 	c.Env = append(os.Environ(), r.Env...)
-	c.Stdout, c.Stderr = agentOutput{s, r.ID, false}, agentOutput{s, r.ID, true}
+	c.Stdout = agentOutput{server: s, id: r.ID}
+	c.Stderr = agentOutput{server: s, id: r.ID, isStderr: true}
 	end := agentReply{ID: r.ID, End: true}
-	switch err := runProcess(ctx, nil, c, bytes.NewReader(r.Stdin)); {
+	err := runProcess(ctx, nil, c, bytes.NewReader(r.Stdin))
+	// A command that did not start gets the exit status that a shell would give it.
+	switch {
 	case c.ProcessState != nil:
 		end.Code = exitCode(c.ProcessState)
 	case errors.Is(err, exec.ErrNotFound), errors.Is(err, fs.ErrNotExist):
-		end.Code, end.Err = 127, fmt.Appendf(nil, "%s: not found\n", r.Args[0]) // as in a shell
+		end.Code = 127
+		end.Err = fmt.Appendf(nil, "%s: not found\n", r.Args[0])
 	default:
-		end.Code, end.Err = 126, fmt.Appendln(nil, err)
+		end.Code = 126
+		end.Err = fmt.Appendln(nil, err)
 	}
 	s.reply(end)
 }

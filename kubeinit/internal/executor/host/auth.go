@@ -17,11 +17,11 @@ import (
 	"github.com/planetmesh/planetmesh/internal/text/plaintext"
 )
 
-// usualKeys are the files of keys in ~/.ssh that are tried without a setting.
-var usualKeys = []string{"id_ed25519", "id_ecdsa", "id_rsa"}
+// defaultKeyFiles are the key files in ~/.ssh that are tried if Config.Key is empty.
+var defaultKeyFiles = []string{"id_ed25519", "id_ecdsa", "id_rsa"}
 
-// clientConfig gathers what a handshake needs. release ends the connection to
-// the agent, which signs during the handshake.
+// clientConfig returns the configuration for a handshake of the built-in client. The SSH agent signs during the
+// handshake, so the caller must call release, which closes the connection to the agent, only afterwards.
 func (h *SSH) clientConfig(ctx context.Context) (config *ssh.ClientConfig, release func(), err error) {
 	keys, err := h.knownHosts()
 	if err != nil {
@@ -39,32 +39,33 @@ func (h *SSH) clientConfig(ctx context.Context) (config *ssh.ClientConfig, relea
 	}, release, nil
 }
 
-// signers returns the keys to offer: that of Config.Key, or those of the agent
-// and the usual files. There is at least one.
+// signers returns at least one key to offer. If Config.Key is set, it returns only that key. Otherwise it returns the
+// keys of the SSH agent and of defaultKeyFiles. A failure of the agent is an error only if no key is left.
 func (h *SSH) signers(ctx context.Context) (keys []ssh.Signer, release func(), err error) {
-	held, release, agentErr := h.agentSigners(ctx)
+	agentKeys, release, agentErr := h.agentSigners(ctx)
 	defer func() {
 		if err != nil {
 			release()
 		}
 	}()
 	if h.config.Key != "" {
-		key, err := h.keyFile(h.path(h.config.Key), held)
+		key, err := h.loadKey(h.expandHome(h.config.Key), agentKeys)
 		if err != nil {
 			return nil, release, err
 		}
 		return []ssh.Signer{key}, release, nil
 	}
-	keys = held
+	keys = agentKeys
 	var encrypted []string
-	for _, name := range usualKeys {
-		name = h.path(filepath.Join("~/.ssh", name))
-		key, err := h.keyFile(name, held)
-		switch missing, locked := errors.AsType[*encryptedError](err); {
+	for _, name := range defaultKeyFiles {
+		name = h.expandHome(filepath.Join("~/.ssh", name))
+		key, err := h.loadKey(name, agentKeys)
+		encryptedErr, isEncrypted := errors.AsType[*encryptedError](err)
+		switch {
 		case err == nil:
 			keys = append(keys, key)
-		case locked:
-			encrypted = append(encrypted, missing.file)
+		case isEncrypted:
+			encrypted = append(encrypted, encryptedErr.file)
 		case !errors.Is(err, fs.ErrNotExist):
 			return nil, release, err
 		}
@@ -78,10 +79,11 @@ func (h *SSH) signers(ctx context.Context) (keys []ssh.Signer, release func(), e
 		return nil, release, &encryptedError{encrypted[0]}
 	}
 	return nil, release, fmt.Errorf("no SSH key: the agent has none, and there is none of %s in %s; give one as ssh.key, or type: ssh-add",
-		strings.Join(usualKeys, ", "), h.path("~/.ssh"))
+		strings.Join(defaultKeyFiles, ", "), h.expandHome("~/.ssh"))
 }
 
-// agentSigners returns the keys of the agent; none if there is no agent.
+// agentSigners returns the keys of the SSH agent, or no keys if there is no agent. The returned function closes the
+// connection to the agent, and is never nil.
 func (h *SSH) agentSigners(ctx context.Context) ([]ssh.Signer, func(), error) {
 	if h.config.AgentSocket == "" {
 		return nil, func() {}, nil
@@ -105,7 +107,7 @@ func (h *SSH) agentSigners(ctx context.Context) ([]ssh.Signer, func(), error) {
 // encryptedError reports a key file with a passphrase. The built-in client does not prompt for passphrases.
 type encryptedError struct{ file string }
 
-// Error says what to do about it.
+// Error names the file, and the command that adds the key to the agent.
 func (e *encryptedError) Error() string {
 	return fmt.Sprintf("key %s has a passphrase, and the SSH agent does not hold it; type: ssh-add %s", e.file, Quote(e.file))
 }
@@ -114,8 +116,9 @@ func (e *encryptedError) Error() string {
 // for RSA of 16,384 bits.
 const maxKeyFile = 64 << 10
 
-// keyFile reads a private key. One with a passphrase is taken from the agent.
-func (h *SSH) keyFile(name string, held []ssh.Signer) (ssh.Signer, error) {
+// loadKey reads a private key. If the key has a passphrase, loadKey returns the same key from agentKeys, or an
+// *encryptedError if the agent does not hold it.
+func (h *SSH) loadKey(name string, agentKeys []ssh.Signer) (ssh.Signer, error) {
 	b, err := plaintext.ReadFile(name, maxKeyFile)
 	_, binary := errors.AsType[*plaintext.EncodingError](err)
 	_, large := errors.AsType[*plaintext.SizeError](err)
@@ -126,26 +129,30 @@ func (h *SSH) keyFile(name string, held []ssh.Signer) (ssh.Signer, error) {
 		return nil, fmt.Errorf("SSH key: %w", err)
 	}
 	key, err := ssh.ParsePrivateKey(b)
-	missing, encrypted := errors.AsType[*ssh.PassphraseMissingError](err)
-	if !encrypted {
-		if bytes.HasPrefix(b, []byte("PuTTY-User-Key-File-")) {
-			return nil, fmt.Errorf("SSH key %s: is in PuTTY format; type: puttygen %s -O private-openssh -o NEW", name, Quote(name))
-		}
-		if _, _, _, _, publicErr := ssh.ParseAuthorizedKey(b); publicErr == nil {
-			return nil, fmt.Errorf("SSH key %s: is a public key; want the private one, which has the same name without .pub", name)
-		}
-		if err != nil {
-			return nil, fmt.Errorf("SSH key %s: %w", name, err)
-		}
-		return key, nil
+	if missing, encrypted := errors.AsType[*ssh.PassphraseMissingError](err); encrypted {
+		return findInAgent(name, missing.PublicKey, agentKeys)
 	}
-	public := missing.PublicKey // old formats do not have it in the clear
+	if bytes.HasPrefix(b, []byte("PuTTY-User-Key-File-")) {
+		return nil, fmt.Errorf("SSH key %s: is in PuTTY format; type: puttygen %s -O private-openssh -o NEW", name, Quote(name))
+	}
+	if _, _, _, _, publicErr := ssh.ParseAuthorizedKey(b); publicErr == nil {
+		return nil, fmt.Errorf("SSH key %s: is a public key; want the private one, which has the same name without .pub", name)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("SSH key %s: %w", name, err)
+	}
+	return key, nil
+}
+
+// findInAgent returns the agent's key for the encrypted key file name. public is the public key from that file. It is
+// nil for old formats, which do not store the public key in the clear; findInAgent then reads name.pub.
+func findInAgent(name string, public ssh.PublicKey, agentKeys []ssh.Signer) (ssh.Signer, error) {
 	if public == nil {
 		if b, err := os.ReadFile(name + ".pub"); err == nil {
-			public, _, _, _, _ = ssh.ParseAuthorizedKey(b) // without it the key is not found, which is said
+			public, _, _, _, _ = ssh.ParseAuthorizedKey(b) // after an error, public is nil and the result is an encryptedError
 		}
 	}
-	for _, k := range held {
+	for _, k := range agentKeys {
 		if public != nil && bytes.Equal(k.PublicKey().Marshal(), public.Marshal()) {
 			return k, nil
 		}
@@ -153,15 +160,15 @@ func (h *SSH) keyFile(name string, held []ssh.Signer) (ssh.Signer, error) {
 	return nil, &encryptedError{name}
 }
 
-// path expands ~/.
-func (h *SSH) path(name string) string {
+// expandHome replaces a leading ~/ with the user's home directory.
+func (h *SSH) expandHome(name string) string {
 	if rest, ok := strings.CutPrefix(name, "~/"); ok {
 		return filepath.Join(h.config.Home, rest)
 	}
 	return name
 }
 
-// handshakeError explains why no connection came to be.
+// handshakeError turns a failed handshake of the built-in client into an error for the user.
 func (h *SSH) handshakeError(err error) error {
 	if key, ok := errors.AsType[*KeyError](err); ok {
 		return key

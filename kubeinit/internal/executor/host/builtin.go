@@ -10,7 +10,7 @@ import (
 	"golang.org/x/crypto/ssh"
 )
 
-// dialBuiltin makes one attempt with the built-in client.
+// dialBuiltin makes one login attempt with the built-in client. via is the connection to the jump host, or nil.
 func (h *SSH) dialBuiltin(parent context.Context, via *connection) (*connection, error) {
 	timeout := h.loginTimeout(0)
 	ctx, cancel := context.WithTimeoutCause(parent, timeout, fmt.Errorf("no answer in %s", timeout))
@@ -22,13 +22,14 @@ func (h *SSH) dialBuiltin(parent context.Context, via *connection) (*connection,
 	defer release()
 	tcp, err := h.dialTCP(ctx, via)
 	if err != nil {
-		return nil, h.errorf("connect to %s: %w", h.address(), because(ctx, err))
+		return nil, h.errorf("connect to %s: %w", h.address(), causeOr(ctx, err))
 	}
-	conn := &handshake{Conn: tcp}
+	conn := &handshakeConn{Conn: tcp}
 	config.HostKeyCallback = conn.watchHostKey(config.HostKeyCallback)
-	stop := context.AfterFunc(ctx, func() { _ = conn.Close() }) // the handshake knows no context
+	stop := context.AfterFunc(ctx, func() { _ = conn.Close() }) // NewClientConn takes no context
 	c, chans, requests, err := ssh.NewClientConn(conn, h.address(), config)
-	if !stop() && err == nil {
+	closedByContext := !stop()
+	if closedByContext && err == nil {
 		_ = c.Close() // the connection was never used
 		err = context.Cause(ctx)
 	}
@@ -38,14 +39,15 @@ func (h *SSH) dialBuiltin(parent context.Context, via *connection) (*connection,
 	_ = conn.Close() // it may be closed already
 	timedOut := ctx.Err() != nil && parent.Err() == nil
 	switch {
-	case timedOut && conn.gotVersion.Load() && !conn.gotHostKey.Load():
+	case timedOut && conn.gotVersion.Load() && !conn.gotHostKey.Load(): // the key exchange began and did not finish
 		return nil, h.errorf("%w", ErrStalled)
-	case ctx.Err() == nil && conn.failed.Load() && !conn.gotVersion.Load():
+	case ctx.Err() == nil && conn.failed.Load() && !conn.gotVersion.Load(): // the connection closed before the server's version
 		err = fmt.Errorf("%w: %w", errDropped, err)
 	}
-	return nil, h.errorf("%w", h.handshakeError(because(ctx, err)))
+	return nil, h.errorf("%w", h.handshakeError(causeOr(ctx, err)))
 }
 
+// dialTCP connects to the SSH port, directly if via is nil, and otherwise through the jump host.
 func (h *SSH) dialTCP(ctx context.Context, via *connection) (net.Conn, error) {
 	if via == nil {
 		return new(net.Dialer).DialContext(ctx, "tcp", h.address())
@@ -57,8 +59,8 @@ func (h *SSH) dialTCP(ctx context.Context, via *connection) (net.Conn, error) {
 	return conn, nil
 }
 
-// handshake is a connection that notes how far the SSH handshake has come, as the log of OpenSSH does.
-type handshake struct {
+// handshakeConn is a connection that records how far the SSH handshake has come. With OpenSSH, the log has these facts.
+type handshakeConn struct {
 	net.Conn
 	gotVersion, gotHostKey atomic.Bool
 	failed                 atomic.Bool // a read or a write has failed
@@ -67,7 +69,7 @@ type handshake struct {
 }
 
 // Read looks for the line with the server's version, which other lines may precede (RFC 4253, section 4.2).
-func (c *handshake) Read(p []byte) (int, error) {
+func (c *handshakeConn) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
 	if !c.gotVersion.Load() {
 		c.banner = append(c.banner, p[:n]...)
@@ -80,7 +82,7 @@ func (c *handshake) Read(p []byte) (int, error) {
 }
 
 // Write notes a failure.
-func (c *handshake) Write(p []byte) (int, error) {
+func (c *handshakeConn) Write(p []byte) (int, error) {
 	n, err := c.Conn.Write(p)
 	if err != nil {
 		c.failed.Store(true)
@@ -88,7 +90,8 @@ func (c *handshake) Write(p []byte) (int, error) {
 	return n, err
 }
 
-func (c *handshake) watchHostKey(check ssh.HostKeyCallback) ssh.HostKeyCallback {
+// watchHostKey wraps check, and records that the server has sent its host key.
+func (c *handshakeConn) watchHostKey(check ssh.HostKeyCallback) ssh.HostKeyCallback {
 	return func(name string, remote net.Addr, key ssh.PublicKey) error {
 		c.gotHostKey.Store(true)
 		return check(name, remote, key)

@@ -9,7 +9,7 @@ import (
 // Coprocess is a long-running command that reads requests from its standard input, one per line. Its replies go to
 // Command.Output. It is safe for concurrent use.
 type Coprocess struct {
-	lines chan []byte
+	lines chan []byte // from Send to the goroutine that writes the standard input
 	stop  context.CancelFunc
 	done  chan struct{}
 	err   error // set before done is closed
@@ -38,7 +38,8 @@ func StartCoprocess(ctx context.Context, h Host, c Command) *Coprocess {
 	go func() { // ends with the command
 		defer close(p.done)
 		defer stop()
-		if _, p.err = h.Run(ctx, c); p.err == nil {
+		_, p.err = h.Run(ctx, c)
+		if p.err == nil {
 			p.err = ErrExited
 		}
 	}()

@@ -15,9 +15,8 @@ import (
 // MaxFileSize is the size of the largest file that ReadFile reads, in bytes.
 const MaxFileSize = 16 << 20
 
-// absent is the exit status of our scripts if there is no such file. No program
-// that they call uses it.
-const absent = 200
+// exitNotExist is the exit status of the scripts below if the file does not exist. No program that they call uses it.
+const exitNotExist = 200
 
 // The scripts need a POSIX shell and coreutils; BusyBox has enough of them. The
 // path is their first argument; it is absolute, so it never looks like an
@@ -30,8 +29,8 @@ exec head -c "$2" -- "$1"`
 stat -c '%f %s %u %g' -- "$1" || exit
 [ ! -L "$1" ] || exec readlink -n -- "$1"`
 
-	// The size is checked, because a broken connection looks like the end of
-	// the data. Without "sync FILE" (old BusyBox) everything is written out.
+	// writeScript takes the path, its directory, the mode and the size. It checks the size, because a broken connection
+	// looks like the end of the input. An old BusyBox lacks "sync FILE", so the script then syncs all file systems.
 	writeScript = `set -eu
 umask 022
 if [ -d "$1" ] && [ ! -L "$1" ]; then echo "$1: is a directory" >&2; exit 1; fi
@@ -52,7 +51,7 @@ sync "$2" 2>/dev/null || sync`
 exec rm -f -- "$1"`
 )
 
-// files implements the file operations of Host with shell scripts.
+// files implements the file operations of Host with shell scripts. name is the host's name, and run runs a script there.
 type files struct {
 	name string
 	run  func(context.Context, Command) (Output, error)
@@ -61,6 +60,7 @@ type files struct {
 // Name implements Host.
 func (f files) Name() string { return f.name }
 
+// script returns the arguments of a command that runs a shell script, with args as $1, $2 and so on.
 func script(text string, args ...string) []string {
 	return append([]string{"sh", "-c", text, "kubeinit"}, args...)
 }
@@ -71,30 +71,35 @@ func (f files) do(ctx context.Context, op, name string, c Command) (stdout strin
 		return "", err
 	}
 	out, err := f.run(ctx, c)
-	exit, ok := errors.AsType[*ExitError](err)
-	said := strings.TrimSpace(out.Stderr)
+	exit, exited := errors.AsType[*ExitError](err)
+	stderr := strings.TrimSpace(out.Stderr)
 	switch {
 	case err == nil:
 		return out.Stdout, nil
-	case !ok:
-		return "", fmt.Errorf("%s %s: %w", op, name, err) // names the host already
-	case exit.Code == absent:
+	case !exited:
+		return "", fmt.Errorf("%s %s: %w", op, name, err) // err names the host already
+	case exit.Code == exitNotExist:
 		err = fs.ErrNotExist
-	case said != "":
-		err = errors.New(said[strings.LastIndexByte(said, '\n')+1:])
+	case stderr != "":
+		err = errors.New(lastLine(stderr))
 	default:
 		err = fmt.Errorf("exit status %d", exit.Code)
 	}
 	return "", f.pathError(op, name, err)
 }
 
+// lastLine returns the part of text after its last newline.
+func lastLine(text string) string { return text[strings.LastIndexByte(text, '\n')+1:] }
+
 func (f files) pathError(op, name string, err error) error {
 	return fmt.Errorf("%s: %w", f.name, &fs.PathError{Op: op, Path: name, Err: err})
 }
 
-// CheckPath rejects a path that is not absolute and clean. op names the operation.
+// CheckPath rejects a path that is not absolute and clean. op names the operation; only "stat" may use the root directory.
 func CheckPath(h interface{ Name() string }, op, name string) error {
-	if !path.IsAbs(name) || path.Clean(name) != name || strings.ContainsRune(name, 0) || name == "/" && op != "stat" {
+	wellFormed := path.IsAbs(name) && path.Clean(name) == name && !strings.ContainsRune(name, 0)
+	forbiddenRoot := name == "/" && op != "stat"
+	if !wellFormed || forbiddenRoot {
 		return fmt.Errorf("%s: %w", h.Name(), &fs.PathError{Op: op, Path: name, Err: fs.ErrInvalid})
 	}
 	return nil
@@ -125,19 +130,19 @@ func (f files) Stat(ctx context.Context, name string) (Info, error) {
 	return info, nil
 }
 
-// parseStat reads a line "MODE SIZE UID GID" with the mode as the kernel's
-// hexadecimal number, and after it what a symbolic link points to.
+// parseStat parses the output of statScript. The first line is "MODE SIZE UID GID", with st_mode in hexadecimal.
+// For a symbolic link, the link's target follows.
 func parseStat(text string) (Info, error) {
 	line, link, _ := strings.Cut(text, "\n")
 	fields := strings.Fields(line)
 	if len(fields) != 4 {
 		return Info{}, fmt.Errorf("stat printed %.80q", line)
 	}
-	raw, err1 := strconv.ParseUint(fields[0], 16, 32)
-	size, err2 := strconv.ParseInt(fields[1], 10, 64)
-	uid, err3 := strconv.ParseUint(fields[2], 10, 32)
-	gid, err4 := strconv.ParseUint(fields[3], 10, 32)
-	if err := errors.Join(err1, err2, err3, err4); err != nil || size < 0 {
+	raw, modeErr := strconv.ParseUint(fields[0], 16, 32)
+	size, sizeErr := strconv.ParseInt(fields[1], 10, 64)
+	uid, uidErr := strconv.ParseUint(fields[2], 10, 32)
+	gid, gidErr := strconv.ParseUint(fields[3], 10, 32)
+	if err := errors.Join(modeErr, sizeErr, uidErr, gidErr); err != nil || size < 0 {
 		return Info{}, fmt.Errorf("stat printed %.80q", line)
 	}
 	return Info{Mode: fileMode(uint32(raw)), Size: size, UID: int(uid), GID: int(gid), Link: link}, nil
@@ -157,6 +162,7 @@ const (
 	bitSticky = 0o1000
 )
 
+// fileMode converts the kernel's st_mode to an fs.FileMode.
 func fileMode(raw uint32) fs.FileMode {
 	m := fs.FileMode(raw & 0o777)
 	switch raw & kindMask {
@@ -216,5 +222,5 @@ func Digest(ctx context.Context, h Host, name string) (string, error) {
 		return "", err
 	}
 	digest, _, _ := strings.Cut(out.Stdout, " ")
-	return strings.TrimPrefix(digest, `\`), nil // a backslash comes before odd file names
+	return strings.TrimPrefix(digest, `\`), nil // sha256sum begins the line with a backslash if it escapes the file's name
 }

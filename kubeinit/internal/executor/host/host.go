@@ -1,10 +1,13 @@
-// Package host works on remote machines: it runs commands and reads and writes
-// files.
+// Package host runs commands on the machines of a cluster, and reads and writes their files.
 //
-// SSH is a machine that is reached with the user's OpenSSH client, or with a built-in one.
-// It needs nothing there but sh and coreutils: no SFTP server, no agent. Agent speeds it up with a
-// long-running helper process. Package hosttest has a machine in memory. All pass the same contract test. RunUnit runs long commands as
-// units of systemd, which outlive the connection.
+// The interface Host has these implementations, which all pass the same contract test:
+//   - SSH reaches a machine with the user's OpenSSH client, or with a built-in client. The machine needs only sh and
+//     coreutils, and no SFTP server or agent.
+//   - Agent speeds up another Host with a long-running helper process.
+//   - Local is the machine on which kubeinit runs.
+//   - Package hosttest has an in-memory machine.
+//
+// RunUnit runs a long command as a systemd unit, which outlives the connection.
 package host
 
 import (
@@ -16,16 +19,13 @@ import (
 	"strings"
 )
 
-// Host is a machine that is worked on as root. All methods are safe for
-// concurrent use.
+// Host is a machine on which kubeinit works as root. All methods are safe for concurrent use.
 type Host interface {
 	// Name is the host's name in the inventory.
 	Name() string
-	// Run runs a command to its end. The error is *ExitError if it ended with
-	// another status than 0; what it wrote is returned then as well. The error
-	// matches ErrLost if the connection broke, and the command may still run
-	// then. If ctx ends, so does the command: it gets SIGTERM, and SIGKILL
-	// three seconds later, with all that it has started in its process group.
+	// Run runs a command and waits for it. If the exit status is not 0, Run returns the output and an *ExitError.
+	// If the connection broke, the error matches ErrLost, and the command may still be running.
+	// If ctx ends, the command's process group gets SIGTERM, and SIGKILL three seconds later.
 	Run(ctx context.Context, c Command) (Output, error)
 	// ReadFile reads a file of at most 16 MiB. The error matches
 	// fs.ErrNotExist if there is none.
@@ -33,12 +33,10 @@ type Host interface {
 	// Stat describes a file and does not follow a symbolic link. The error
 	// matches fs.ErrNotExist if there is none.
 	Stat(ctx context.Context, path string) (Info, error)
-	// WriteFile replaces a file, or a symbolic link, as a whole or not at all,
-	// and makes the directories that it needs, with mode 0755. The file belongs
-	// to root, and has exactly this mode.
+	// WriteFile atomically replaces a file or a symbolic link, and creates missing parent directories with mode 0755.
+	// The file belongs to root, and has exactly the given mode.
 	WriteFile(ctx context.Context, path string, data []byte, mode fs.FileMode) error
-	// Upload does the same for a big file of which the size is known. If r
-	// gives another number of bytes, nothing is replaced.
+	// Upload is WriteFile for a large file of a known size. If r yields another number of bytes, nothing is replaced.
 	Upload(ctx context.Context, path string, r io.Reader, size int64, mode fs.FileMode) error
 	// Remove removes a file, symbolic link or empty directory. A missing file is not an error.
 	Remove(ctx context.Context, path string) error
@@ -52,15 +50,13 @@ type Command struct {
 	// shell interprets them. They never hold a secret, because
 	// every user of the host can see them.
 	Args []string
-	// Env is added to the environment, as KEY=value; no secrets either. LC_ALL
-	// is C if it does not say otherwise.
+	// Env is added to the environment, as KEY=value. It holds no secrets either. LC_ALL is C unless Env sets it.
 	Env []string
-	// Stdin may hold secrets. Nil is an empty one. If the command ends before it has read everything, a Read may still
+	// Stdin may hold secrets. nil is an empty input. If the command ends before it has read everything, a Read may still
 	// be in progress when Run returns.
 	Stdin io.Reader
-	// Output gets each line of both outputs as it comes, in one goroutine at a
-	// time. May be nil.
-	// Bytes that are not UTF-8 are replaced, and lines end after 64 KiB.
+	// Output, which may be nil, gets each line of standard output and standard error as it arrives. Its calls do not
+	// overlap. Bytes that are not UTF-8 are replaced, and a line is split after 64 KiB.
 	Output func(line string)
 	// Secret keeps the output out of logs and errors: ExitError.Tail is empty.
 	Secret bool
@@ -91,14 +87,13 @@ var ErrLost = errors.New("connection lost")
 type ExitError struct {
 	Host string
 	Args []string
-	// Code is the exit status, or 128 and the number of the signal that ended
-	// the command.
+	// Code is the exit status, or 128 plus the number of the signal that ended the command.
 	Code int
 	// Tail are the last lines, at most 20, of both outputs.
 	Tail []string
 }
 
-// Error names the command and its last words.
+// Error names the host, the command, its exit status and the last line of its output.
 func (e *ExitError) Error() string {
 	text := fmt.Sprintf("%s: %s: exit status %d", e.Host, strings.Join(e.Args, " "), e.Code)
 	if len(e.Tail) > 0 {

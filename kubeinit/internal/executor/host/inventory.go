@@ -14,7 +14,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
 
-// User is who runs kubeinit.
+// User describes the person who runs kubeinit.
 type User struct {
 	Home        string    // home directory
 	AgentSocket string    // empty: no agent
@@ -22,8 +22,8 @@ type User struct {
 	Prompter    *Prompter // nil: the user cannot be asked
 }
 
-// UserOf returns the user of a command. Prompts need a terminal as standard input, or for
-// those of ssh a program in SSH_ASKPASS.
+// UserOf derives the User from the environment and the streams of the process. With a terminal as standard input,
+// kubeinit and ssh can both prompt. With only a program in SSH_ASKPASS, only ssh can prompt.
 func UserOf(std cli.Std) User {
 	var u User
 	for _, e := range std.Env {
@@ -61,11 +61,10 @@ func ClusterAddresses(inv *inventory.Inventory) []string {
 	return all
 }
 
-// FromInventory returns all hosts of a valid inventory, by name. Nothing is
-// connected yet. Hosts that are reached through the same machine share one
-// connection to it. closeAll closes everything.
+// FromInventory returns all hosts of a valid inventory, by name. It opens no connection. Hosts with the same jump host
+// share one connection to that jump host. closeAll closes all hosts and jump hosts.
 func FromInventory(inv *inventory.Inventory, u User) (hosts map[string]Host, closeAll func() error, err error) {
-	f := &fleet{inv: inv, user: u, made: map[string]*SSH{}}
+	f := &sshBuilder{inv: inv, user: u, byName: map[string]*SSH{}}
 	hosts = map[string]Host{}
 	for i := range inv.Hosts {
 		h, err := f.host(&inv.Hosts[i], 0)
@@ -77,24 +76,27 @@ func FromInventory(inv *inventory.Inventory, u User) (hosts map[string]Host, clo
 	return hosts, f.close, nil
 }
 
-// fleet makes each machine once. Machines that the inventory does not have are
-// kept under user@address:port, which no host's name can be.
-type fleet struct {
-	inv   *inventory.Inventory
-	user  User
-	made  map[string]*SSH
-	order []*SSH
+// sshBuilder creates one SSH for each host and jump host of an inventory.
+type sshBuilder struct {
+	inv  *inventory.Inventory
+	user User
+	// byName has the SSH values created so far. The name of a jump host outside the inventory is user@address:port,
+	// which is not a valid name for a host.
+	byName map[string]*SSH
+	order  []*SSH // in the order of creation, so a jump host precedes the hosts behind it
 }
 
-func (f *fleet) host(h *inventory.Host, depth int) (*SSH, error) {
+// host returns the SSH for a host of the inventory. depth counts the jump hosts followed so far, to detect a loop.
+func (f *sshBuilder) host(h *inventory.Host, depth int) (*SSH, error) {
 	if depth > len(f.inv.Hosts) {
 		return nil, fmt.Errorf("%s: the jump hosts form a loop", h.Name)
 	}
-	return f.machine(h.Name, h.SSH, cmp.Or(h.SSH.Address, h.NodeIP.String()), depth)
+	return f.getOrCreate(h.Name, h.SSH, cmp.Or(h.SSH.Address, h.NodeIP.String()), depth)
 }
 
-func (f *fleet) machine(name string, s inventory.SSH, address string, depth int) (*SSH, error) {
-	if m, ok := f.made[name]; ok {
+// getOrCreate returns the SSH of that name. If there is none yet, it creates the SSH and its jump host.
+func (f *sshBuilder) getOrCreate(name string, s inventory.SSH, address string, depth int) (*SSH, error) {
+	if m, ok := f.byName[name]; ok {
 		return m, nil
 	}
 	c := Config{
@@ -102,6 +104,7 @@ func (f *fleet) machine(name string, s inventory.SSH, address string, depth int)
 		Key: s.Key, KnownHosts: s.KnownHosts, Home: f.user.Home, AgentSocket: f.user.AgentSocket,
 		Builtin: f.user.Builtin, Prompter: f.user.Prompter, NoProxy: ClusterAddresses(f.inv),
 	}
+	// ssh_config may supply a setting that the inventory omits.
 	if s.PortOmitted {
 		c.Port = 0
 	}
@@ -109,21 +112,21 @@ func (f *fleet) machine(name string, s inventory.SSH, address string, depth int)
 		c.User = ""
 	}
 	if s.Jump != "" {
-		via, err := f.jump(name, s, depth)
+		via, err := f.jumpHost(name, s, depth)
 		if err != nil {
 			return nil, err
 		}
 		c.Via = via
 	}
 	m := NewSSH(c)
-	f.made[name] = m
+	f.byName[name] = m
 	f.order = append(f.order, m)
 	return m, nil
 }
 
-// jump returns the machine before another one. One that is not a host of the
-// inventory uses the key and the known hosts of the host behind it.
-func (f *fleet) jump(name string, s inventory.SSH, depth int) (*SSH, error) {
+// jumpHost returns the jump host of the named machine. A jump host outside the inventory uses the key and the
+// known_hosts file of the machine behind it.
+func (f *sshBuilder) jumpHost(name string, s inventory.SSH, depth int) (*SSH, error) {
 	if h := f.inv.Host(s.Jump); h != nil {
 		return f.host(h, depth+1)
 	}
@@ -133,11 +136,11 @@ func (f *fleet) jump(name string, s inventory.SSH, depth int) (*SSH, error) {
 	}
 	j.Key, j.KnownHosts = s.Key, s.KnownHosts
 	j.PortOmitted = s.Jump == j.User+"@"+j.Address
-	return f.machine(fmt.Sprintf("%s@%s:%d", j.User, j.Address, j.Port), j, j.Address, depth+1)
+	return f.getOrCreate(fmt.Sprintf("%s@%s:%d", j.User, j.Address, j.Port), j, j.Address, depth+1)
 }
 
-// close closes what was made last first: it may be reached through the others.
-func (f *fleet) close() error {
+// close closes the machines in reverse order of creation, so that each machine is closed before its jump host.
+func (f *sshBuilder) close() error {
 	var errs []error
 	for _, m := range slices.Backward(f.order) {
 		errs = append(errs, m.Close())

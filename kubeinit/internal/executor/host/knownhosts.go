@@ -17,19 +17,18 @@ import (
 
 // KeyError reports a host key that is unknown, changed or revoked.
 type KeyError struct {
-	Address     string // as known_hosts has it: with a port if that is not 22
-	Fingerprint string // of the key that it showed, with its type
-	// Known is where another key of the same address stands, as FILE:LINE. It is
-	// empty if none is known.
+	Address     string // in the form of known_hosts, which has a port only if the port is not 22
+	Fingerprint string // the type and the fingerprint of the key that the server presented
+	// Known is the FILE:LINE of a different key for the same address. It is empty if no such key is known.
 	Known string
-	// Revoked says that exactly this key is marked as one not to be trusted.
+	// Revoked says that known_hosts marks the presented key as revoked.
 	Revoked bool
-	Fix     string // what to type, after comparing fingerprints
+	Fix     string // the command that the user runs after comparing the fingerprints
 	// Damaged are the lines, as FILE:LINE, that cannot be parsed and might have held this key.
 	Damaged []string
 }
 
-// Changed says that another key than before was shown.
+// Changed reports whether the server presented a key that differs from its known key.
 func (e *KeyError) Changed() bool { return e.Known != "" }
 
 // Error says what is wrong and what to type.
@@ -47,27 +46,29 @@ func (e *KeyError) Error() string {
 	return fmt.Sprintf("host key of %s is not known: it shows %s. Compare this on the machine, then: %s", e.Address, e.Fingerprint, e.Fix)
 }
 
-// hostKeys are the known keys of hosts.
+// hostKeys verifies a server's key for the built-in client.
 type hostKeys struct {
-	known       ssh.HostKeyCallback
-	file        string // where new keys belong
-	authorities bool   // some lines are those of certificate authorities
-	damaged     []string
-	add         string // the command that adds the key of the machine
+	known          ssh.HostKeyCallback // checks a key against the known_hosts files
+	file           string              // the file to which new keys are added
+	hasAuthorities bool                // the files have @cert-authority lines
+	damaged        []string            // FILE:LINE of each malformed line
+	addCommand     string              // the shell command that adds the machine's key to file
 }
 
 const globalKnownHosts = "/etc/ssh/ssh_known_hosts"
 
-// knownHosts reads the files of known keys. One that is not there is empty.
+// knownHosts reads the known_hosts files. A missing file counts as empty.
 func (h *SSH) knownHosts() (*hostKeys, error) {
-	k := &hostKeys{file: h.path(h.config.KnownHosts)}
+	k := &hostKeys{file: h.expandHome(h.config.KnownHosts)}
 	files := []string{k.file}
 	if k.file == "" {
-		k.file = h.path("~/.ssh/known_hosts")
+		k.file = h.expandHome("~/.ssh/known_hosts")
 		files = []string{k.file, globalKnownHosts}
 	}
-	_, port, _ := net.SplitHostPort(h.address()) // it was just joined
-	k.add = h.addKeyCommand(target{user: h.user(), hostname: h.config.Address, port: port, knownHosts: k.file, indirect: h.config.Via != nil})
+	_, port, _ := net.SplitHostPort(h.address()) // cannot fail, because address uses JoinHostPort
+	k.addCommand = h.addKeyCommand(target{
+		user: h.user(), hostname: h.config.Address, port: port, knownHosts: k.file, indirect: h.config.Via != nil,
+	})
 	var present []string
 	var texts [][]byte
 	for _, f := range files {
@@ -78,21 +79,23 @@ func (h *SSH) knownHosts() (*hostKeys, error) {
 		if err != nil {
 			return nil, fmt.Errorf("known host keys: %w", err)
 		}
-		if text, err := plaintext.Decode(b); err == nil { // otherwise a comment contains binary data
+		if text, err := plaintext.Decode(b); err == nil { // a file with binary data in a comment is used as it is
 			b = text
 		}
-		k.authorities = k.authorities || bytes.Contains(b, []byte("@cert-authority"))
-		present, texts = append(present, f), append(texts, b)
+		k.hasAuthorities = k.hasAuthorities || bytes.Contains(b, []byte("@cert-authority"))
+		present = append(present, f)
+		texts = append(texts, b)
 	}
 	lines, err := readKnownLines(present, texts)
 	if err != nil {
 		return nil, fmt.Errorf("known host keys: %w", err)
 	}
-	k.known, k.damaged = lines.check(), lines.damaged
+	k.known = lines.callback()
+	k.damaged = lines.damaged
 	return k, nil
 }
 
-// check is the callback of the handshake.
+// check is the ssh.HostKeyCallback. It returns a *KeyError for a key that is unknown, changed or revoked.
 func (k *hostKeys) check(address string, remote net.Addr, key ssh.PublicKey) error {
 	err := k.known(address, remote, key)
 	if err == nil {
@@ -103,21 +106,22 @@ func (k *hostKeys) check(address string, remote net.Addr, key ssh.PublicKey) err
 		e.Revoked = true
 		return e
 	}
-	other, ok := errors.AsType[*knownhosts.KeyError](err)
+	mismatch, ok := errors.AsType[*knownhosts.KeyError](err)
 	if !ok {
 		return fmt.Errorf("host key of %s: %w", e.Address, err)
 	}
-	e.Fix, e.Damaged = k.add, k.damaged
-	if len(other.Want) > 0 {
-		e.Known = fmt.Sprintf("%s:%d", other.Want[0].Filename, other.Want[0].Line)
-		e.Fix = Quote("ssh-keygen", "-f", other.Want[0].Filename, "-R", e.Address) + " && " + e.Fix
+	e.Fix = k.addCommand
+	e.Damaged = k.damaged
+	if len(mismatch.Want) > 0 { // the address has another known key, which the user must remove first
+		old := mismatch.Want[0]
+		e.Known = fmt.Sprintf("%s:%d", old.Filename, old.Line)
+		e.Fix = Quote("ssh-keygen", "-f", old.Filename, "-R", e.Address) + " && " + e.Fix
 	}
 	return e
 }
 
-// algorithms are those that a known key of the address can answer. Without them
-// a server would choose, and could show a key that is not the one we know. It is
-// empty, which means all, if no key is known.
+// algorithms returns the host key algorithms that fit the known keys of the address. Without this limit, the server
+// could present a key of another type than the known key. If no key is known, the result is empty, which allows all.
 func (k *hostKeys) algorithms(address string) []string {
 	probe, ok := errors.AsType[*knownhosts.KeyError](k.known(address, &net.TCPAddr{IP: net.IPv4zero}, noKey{}))
 	if !ok {
@@ -131,7 +135,7 @@ func (k *hostKeys) algorithms(address string) []string {
 			}
 		}
 	}
-	if k.authorities && len(plain) > 0 {
+	if k.hasAuthorities && len(plain) > 0 {
 		certified = []string{
 			ssh.CertAlgoED25519v01, ssh.CertAlgoECDSA256v01, ssh.CertAlgoECDSA384v01, ssh.CertAlgoECDSA521v01,
 			ssh.CertAlgoRSASHA512v01, ssh.CertAlgoRSASHA256v01,

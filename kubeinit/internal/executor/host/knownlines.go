@@ -18,16 +18,17 @@ import (
 // because a truncated line says nothing about other hosts. Package knownhosts rejects the whole file instead.
 type knownLines struct {
 	match   ssh.HostKeyCallback
-	names   map[string]string // of the files, by those of our copies
-	damaged []string          // FILE:LINE of what was passed over
+	names   map[string]string // the paths of the original files, by the paths of their copies
+	damaged []string          // FILE:LINE of each skipped line
 }
 
 const (
 	maxKnownLine = 32 << 10 // longer than any key; the scanner of package knownhosts takes 64 KiB
-	maxDamaged   = 1000     // lines of one file that only package knownhosts can tell
+	maxDamaged   = 1000     // bounds the lines of one file that pass ssh.ParseKnownHosts but that package knownhosts refuses
 )
 
-// readKnownLines reads texts by the names of their files.
+// readKnownLines parses known_hosts files; texts[i] is the content of files[i]. Package knownhosts reads only from
+// files, so readKnownLines gives it temporary copies without the malformed lines.
 func readKnownLines(files []string, texts [][]byte) (*knownLines, error) {
 	k := &knownLines{names: make(map[string]string)}
 	dir, err := os.MkdirTemp("", "kubeinit-known-")
@@ -38,7 +39,7 @@ func readKnownLines(files []string, texts [][]byte) (*knownLines, error) {
 	var copies []string
 	for i, text := range texts {
 		name := fmt.Sprintf("%s/%d", dir, i)
-		if err := k.copy(name, files[i], text); err != nil {
+		if err := k.writeCleanCopy(name, files[i], text); err != nil {
 			return nil, fmt.Errorf("%s: %w", files[i], err)
 		}
 		k.names[name] = files[i]
@@ -48,11 +49,12 @@ func readKnownLines(files []string, texts [][]byte) (*knownLines, error) {
 	return k, err
 }
 
-// refusedLine is where package knownhosts says which line it does not understand.
+// refusedLine captures the line number in a parse error of package knownhosts.
 var refusedLine = regexp.MustCompile(`^knownhosts: .*/[0-9]+:([0-9]+): `)
 
-// copy writes the good lines of a text, each where it was, so that numbers hold.
-func (k *knownLines) copy(name, file string, text []byte) error {
+// writeCleanCopy writes text, the content of file, to the path name. It empties each malformed line instead of removing
+// it, so that the line numbers stay the same.
+func (k *knownLines) writeCleanCopy(name, file string, text []byte) error {
 	lines := bytes.Split(text, []byte("\n"))
 	drop := func(i int) {
 		lines[i] = nil
@@ -67,6 +69,8 @@ func (k *knownLines) copy(name, file string, text []byte) error {
 			drop(i)
 		}
 	}
+	// Package knownhosts refuses more lines than ParseKnownHosts does, and reports only the first such line. Drop these
+	// lines one by one.
 	for range maxDamaged {
 		if err := os.WriteFile(name, bytes.Join(lines, []byte("\n")), 0o600); err != nil {
 			return err
@@ -79,7 +83,7 @@ func (k *knownLines) copy(name, file string, text []byte) error {
 		if at == nil {
 			return err
 		}
-		n, _ := strconv.Atoi(at[1])
+		n, _ := strconv.Atoi(at[1]) // the range check below covers an overflow
 		if n < 1 || n > len(lines) || lines[n-1] == nil {
 			return err
 		}
@@ -88,8 +92,8 @@ func (k *knownLines) copy(name, file string, text []byte) error {
 	return errors.New("too many lines are not host keys")
 }
 
-// check is a host key callback whose errors name the user's original files.
-func (k *knownLines) check() ssh.HostKeyCallback {
+// callback returns a host key callback whose errors name the user's original files instead of the copies.
+func (k *knownLines) callback() ssh.HostKeyCallback {
 	return func(address string, remote net.Addr, key ssh.PublicKey) error {
 		err := k.match(address, remote, key)
 		if other, ok := errors.AsType[*knownhosts.KeyError](err); ok {

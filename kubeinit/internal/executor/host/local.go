@@ -18,8 +18,8 @@ import (
 type Local struct {
 	files
 	noProxy []string
-	done    <-chan struct{}
-	close   context.CancelFunc
+	done    <-chan struct{}    // closed by Close
+	close   context.CancelFunc // closes done
 }
 
 var _ Host = (*Local)(nil)
@@ -35,11 +35,11 @@ func NewLocal(name string, noProxy []string) *Local {
 // Run implements Host.
 func (l *Local) Run(ctx context.Context, c Command) (Output, error) {
 	mark := "kubeinit-" + rand.Text()
-	line, err := c.line(mark, nil, l.noProxy)
+	line, err := c.shellLine(mark, nil, l.noProxy)
 	select {
 	case <-l.done:
 		err = net.ErrClosed
-	default:
+	default: // the host is open
 	}
 	if err = errors.Join(err, context.Cause(ctx)); err != nil {
 		return Output{}, fmt.Errorf("%s: %w", l.name, err)
@@ -58,10 +58,12 @@ func (l *Local) Run(ctx context.Context, c Command) (Output, error) {
 // lateOutput is how long a command's children may keep its outputs open.
 const lateOutput = 3 * time.Second
 
-// runProcess runs cmd in a process group of its own, which it kills when ctx ends or closed is closed. Its error says
-// why the command's exit status means nothing.
+// runProcess runs cmd in a new process group, and kills the group when ctx ends or the channel closed is closed.
+// A nil error means that cmd.ProcessState has the command's result. Any other error says why the command did not
+// start, did not get its input, or was killed.
 func runProcess(ctx context.Context, closed <-chan struct{}, cmd *exec.Cmd, input io.Reader) error {
-	cmd.SysProcAttr, cmd.WaitDelay = &syscall.SysProcAttr{Setpgid: true}, lateOutput
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	cmd.WaitDelay = lateOutput
 	stdin, err := cmd.StdinPipe()
 	if err != nil {
 		return err
@@ -75,8 +77,10 @@ func runProcess(ctx context.Context, closed <-chan struct{}, cmd *exec.Cmd, inpu
 		if input == nil {
 			return
 		}
-		// A command need not read everything.
-		if _, err := io.Copy(stdin, input); err != nil && !errors.Is(err, syscall.EPIPE) && !errors.Is(err, fs.ErrClosed) {
+		_, err := io.Copy(stdin, input)
+		// A command need not read all of its input.
+		stoppedReading := errors.Is(err, syscall.EPIPE) || errors.Is(err, fs.ErrClosed)
+		if err != nil && !stoppedReading {
 			inputErr <- fmt.Errorf("standard input: %w", err)
 		}
 	}()
@@ -89,7 +93,7 @@ func runProcess(ctx context.Context, closed <-chan struct{}, cmd *exec.Cmd, inpu
 	case <-ended:
 		select {
 		case err = <-inputErr:
-		default:
+		default: // the input has not failed
 		}
 		return err
 	case <-closed:
@@ -107,7 +111,7 @@ func runProcess(ctx context.Context, closed <-chan struct{}, cmd *exec.Cmd, inpu
 	return err
 }
 
-// exitCode is ExitError.Code of a process.
+// exitCode returns the value of ExitError.Code for a process that has ended.
 func exitCode(p *os.ProcessState) int {
 	if w, ok := p.Sys().(syscall.WaitStatus); ok && w.Signaled() {
 		return 128 + int(w.Signal())

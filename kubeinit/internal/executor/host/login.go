@@ -60,9 +60,9 @@ func (h *SSH) promptForSudo(ctx context.Context) error {
 
 // loginQueue connects to each host once, and to a jump host before the hosts behind the jump host.
 type loginQueue struct {
-	slots     chan struct{} // holds one value for each login that counts towards parallelLogins
-	slowSlots chan struct{} // holds one value for each other login
-	added     map[*SSH]func() error
+	slots     chan struct{}         // holds one value for each login that counts towards parallelLogins
+	slowSlots chan struct{}         // holds one value for each other login
+	added     map[*SSH]func() error // the result of add for each host
 }
 
 // add returns the function that connects to h. That function is safe for concurrent use, but add is not.

@@ -25,10 +25,9 @@ import (
 // (ssh(1), -M). kubeinit opens its sessions through the control socket in proxy mode
 // (PROTOCOL.mux in OpenSSH 7.4 and later), so a command costs no local process.
 
-// masterScript runs ssh until its own standard input ends, which also happens if kubeinit is
-// killed, and then removes the directory $1. Ctrl-C must not end the connection: kubeinit
-// still needs it to stop commands and to release its lock. SIGTERM is repeated, because
-// OpenSSH 9.2 misses one that arrives just before it polls.
+// masterScript runs ssh until the script's own standard input ends, which also happens if kubeinit is killed. The script
+// then removes the directory $1. It ignores Ctrl-C, because kubeinit still needs the connection to stop commands and to
+// release its lock. It repeats SIGTERM, because OpenSSH 9.2 misses a signal that arrives just before it polls.
 const masterScript = `trap '' INT
 trap : HUP
 dir=$1
@@ -49,7 +48,7 @@ wait
 rm -rf -- "$dir"`
 
 const (
-	// masterExit is how long ssh is waited for; it may block on a connection that is stalled.
+	// masterExit is how long kubeinit waits for ssh to exit. ssh may block on a stalled connection.
 	masterExit = 2 * time.Second
 	// socketPoll is how often the control socket is tried while ssh logs in.
 	socketPoll = 5 * time.Millisecond
@@ -57,16 +56,18 @@ const (
 	keysPerLogin = 5
 )
 
-// attempt is one run of ssh.
+// attempt has the settings for one run of ssh.
 type attempt struct {
-	program     string
+	program     string          // the path of ssh
 	control     string          // control socket of the jump host; empty: none
 	interactive bool            // ssh may prompt
-	keys        []ssh.PublicKey // keys of the SSH agent to offer, instead of all
+	keys        []ssh.PublicKey // if not empty, the only keys of the SSH agent that ssh offers
 }
 
-// dialOpenSSH logs in without prompts, which works for many hosts in parallel. If that is
-// not enough and a user is there, ssh runs again and may prompt, for one host at a time.
+// dialOpenSSH logs in with the user's OpenSSH client, in up to three stages:
+//  1. ssh runs without prompts, which works for many hosts in parallel.
+//  2. If the server disconnected after too many keys, ssh offers the remaining keys of the SSH agent in small groups.
+//  3. If a prompt might help and a user is present, ssh runs again and may prompt, for one host at a time.
 func (h *SSH) dialOpenSSH(ctx context.Context, program string, via *connection) (*connection, error) {
 	a := attempt{program: program}
 	if via != nil {
@@ -74,15 +75,17 @@ func (h *SSH) dialOpenSSH(ctx context.Context, program string, via *connection) 
 	}
 	c, err := h.login(ctx, a)
 	if errors.Is(err, errTooManyKeys) && h.config.Key == "" {
-		for keys := range slices.Chunk(h.laterAgentKeys(ctx), keysPerLogin) {
+		for keys := range slices.Chunk(h.remainingAgentKeys(ctx), keysPerLogin) {
 			a.keys = keys
-			if c, err = h.login(ctx, a); !errors.Is(err, errLoginRefused) {
+			c, err = h.login(ctx, a)
+			if !errors.Is(err, errLoginRefused) {
 				return c, err
 			}
 		}
 		a.keys = nil
 	}
-	if _, maybe := errors.AsType[promptError](err); !maybe || h.config.Prompter == nil || ctx.Err() != nil {
+	_, promptMayHelp := errors.AsType[promptError](err)
+	if !promptMayHelp || h.config.Prompter == nil || ctx.Err() != nil {
 		return c, err
 	}
 	release, waitErr := h.config.Prompter.acquire(ctx)
@@ -92,15 +95,16 @@ func (h *SSH) dialOpenSSH(ctx context.Context, program string, via *connection) 
 	defer release()
 	fmt.Fprintf(h.config.Prompter.out, "Logging in to %s\n", h.Name())
 	a.interactive = true
-	if c, again := h.login(ctx, a); again == nil {
+	if c, interactiveErr := h.login(ctx, a); interactiveErr == nil {
 		return c, nil
 	}
-	return nil, err // of the first attempt, whose log was kept
+	return nil, err // the earlier error says more, because only a login without prompts has a log
 }
 
-// laterAgentKeys returns the keys of the SSH agent that a server disconnects before.
-func (h *SSH) laterAgentKeys(ctx context.Context) []ssh.PublicKey {
-	signers, release, _ := h.agentSigners(ctx) // without them, the first error stands
+// remainingAgentKeys returns the keys of the SSH agent after the first keysPerLogin. A server may disconnect before
+// ssh has offered these keys.
+func (h *SSH) remainingAgentKeys(ctx context.Context) []ssh.PublicKey {
+	signers, release, _ := h.agentSigners(ctx) // if the agent fails, the caller reports the error of the first login
 	defer release()
 	var keys []ssh.PublicKey
 	for _, s := range signers[min(keysPerLogin, len(signers)):] {
@@ -114,14 +118,15 @@ func (h *SSH) login(ctx context.Context, a attempt) (*connection, error) {
 	return h.retryDropped(ctx, func() (*connection, error) { return h.loginOnce(ctx, a) })
 }
 
-// loginOnce runs ssh once, and connects to its control socket.
+// loginOnce starts ssh as a control master, and connects to its control socket. If the user already runs a control
+// master for the host, loginOnce uses that master instead.
 func (h *SSH) loginOnce(ctx context.Context, a attempt) (c *connection, err error) {
 	dir, err := socketDir()
 	if err != nil {
 		return nil, h.errorf("%w", err)
 	}
 	defer func() {
-		if c == nil || c.stop == nil { // otherwise masterScript removes it
+		if c == nil || c.stop == nil { // if kubeinit's master is running, masterScript removes the directory later
 			_ = os.RemoveAll(dir)
 		}
 	}()
@@ -134,8 +139,10 @@ func (h *SSH) loginOnce(ctx context.Context, a attempt) (c *connection, err erro
 		return nil, err
 	}
 	timeout := h.loginTimeout(to.connectTimeout)
-	// A master of the user's own has logged in already, perhaps with a second factor.
-	if to.control != "" && h.config.Via == nil && h.config.KnownHosts == "" {
+	// The user's own master has logged in already, perhaps with a second factor. That master knows nothing of a jump host
+	// or a known_hosts file in the inventory.
+	mayUseUsersMaster := to.control != "" && h.config.Via == nil && h.config.KnownHosts == ""
+	if mayUseUsersMaster {
 		if client, err := dialControl(ctx, to.control); err == nil {
 			return &connection{client: client, user: to.user, control: to.control, timeout: timeout}, nil
 		}
@@ -159,35 +166,39 @@ func (h *SSH) loginOnce(ctx context.Context, a attempt) (c *connection, err erro
 	return &connection{client: client, user: to.user, control: control, stop: m.stop, timeout: timeout}, nil
 }
 
-// socketDir makes a private directory. The path of a socket has at most 104 bytes on macOS,
-// of which ssh needs 17 for a temporary suffix, and it appears in a ProxyCommand.
+// socketDir makes a private directory for a control socket. It falls back to /tmp if the usual temporary directory has
+// an unsuitable path. The path of a socket has at most 104 bytes on macOS, of which ssh needs 17 for a temporary suffix.
+// The path also appears in a ProxyCommand, where the shell and ssh interpret special characters.
 func socketDir() (string, error) {
 	parent := os.TempDir()
-	if len(parent) > 60 || Quote(parent) != parent || strings.Contains(parent, "%") {
+	hasSpecialCharacters := Quote(parent) != parent || strings.Contains(parent, "%")
+	if len(parent) > 60 || hasSpecialCharacters {
 		parent = "/tmp"
 	}
 	return os.MkdirTemp(parent, "kubeinit-")
 }
 
-// sshArgs writes the configuration file of an attempt, and returns the options of ssh. The
-// first value of an option counts (ssh_config(5)): the inventory's are on the command line,
-// then come the user's and the system's files, and kubeinit's defaults last.
-func (h *SSH) sshArgs(dir string, a attempt) ([]string, error) {
+// sshConfig returns the ssh_config file of an attempt. The first value of an option counts (ssh_config(5)), so the
+// file includes the user's and the system's files before it sets kubeinit's defaults.
+func (h *SSH) sshConfig(a attempt) string {
 	c := h.config
 	var b strings.Builder
 	if !a.interactive {
 		b.WriteString("BatchMode yes\n") // in the file, so that it reaches a ProxyJump too
 	}
 	if c.Home != "" {
-		fmt.Fprintf(&b, "Include %s\n", configWord(h.path("~/.ssh/config")))
+		fmt.Fprintf(&b, "Include %s\n", configWord(h.expandHome("~/.ssh/config")))
 	}
 	fmt.Fprintf(&b, "Include /etc/ssh/ssh_config\nHost %s\nUser %s\nHost *\n", c.Address, inventory.DefaultUser)
-	fmt.Fprintf(&b, "StrictHostKeyChecking yes\nUpdateHostKeys no\nServerAliveInterval %d\nServerAliveCountMax %d\n", max(1, int(c.KeepAlive.Seconds())), missedAlive)
-	// ssh takes the home directory from the user database; kubeinit has always used $HOME.
-	if u, err := user.Current(); c.Home != "" && (err != nil || u.HomeDir != c.Home) {
-		fmt.Fprintf(&b, "UserKnownHostsFile %s\n", configPath(h.path("~/.ssh/known_hosts")))
-		for _, name := range usualKeys {
-			name = h.path("~/.ssh/" + name)
+	fmt.Fprintf(&b, "StrictHostKeyChecking yes\nUpdateHostKeys no\nServerAliveInterval %d\nServerAliveCountMax %d\n",
+		max(1, int(c.KeepAlive.Seconds())), maxMissedKeepAlives)
+	// ssh takes the home directory from the user database, but kubeinit uses $HOME. If they differ, name the files.
+	u, err := user.Current()
+	homeDiffers := err != nil || u.HomeDir != c.Home
+	if c.Home != "" && homeDiffers {
+		fmt.Fprintf(&b, "UserKnownHostsFile %s\n", configPath(h.expandHome("~/.ssh/known_hosts")))
+		for _, name := range defaultKeyFiles {
+			name = h.expandHome("~/.ssh/" + name)
 			if _, err := os.Stat(name); err == nil && c.Key == "" {
 				fmt.Fprintf(&b, "IdentityFile %s\n", configPath(name))
 			}
@@ -198,6 +209,14 @@ func (h *SSH) sshArgs(dir string, a attempt) ([]string, error) {
 	if !a.interactive {
 		fmt.Fprintf(&b, "Host * !%s\nConnectTimeout %d\n", c.Address, max(1, int(c.ConnectTimeout.Seconds())-1))
 	}
+	return b.String()
+}
+
+// sshArgs writes the files of an attempt to dir, and returns the options of ssh. The inventory's settings go on the
+// command line, where they take precedence over all configuration files.
+func (h *SSH) sshArgs(dir string, a attempt) ([]string, error) {
+	c := h.config
+	config := h.sshConfig(a)
 	file := filepath.Join(dir, "config")
 	args := []string{"-F", file}
 	if c.Port != 0 {
@@ -207,7 +226,7 @@ func (h *SSH) sshArgs(dir string, a attempt) ([]string, error) {
 		args = append(args, "-l", c.User)
 	}
 	if c.Key != "" {
-		args = append(args, "-oIdentitiesOnly=yes", "-oIdentityFile="+configPath(h.path(c.Key)))
+		args = append(args, "-oIdentitiesOnly=yes", "-oIdentityFile="+configPath(h.expandHome(c.Key)))
 	}
 	for i, key := range a.keys {
 		name := filepath.Join(dir, strconv.Itoa(i)+".pub")
@@ -217,13 +236,16 @@ func (h *SSH) sshArgs(dir string, a attempt) ([]string, error) {
 		args = append(args, "-oIdentitiesOnly=yes", "-i", name)
 	}
 	if c.KnownHosts != "" {
-		args = append(args, "-oUserKnownHostsFile="+configPath(h.path(c.KnownHosts)), "-oGlobalKnownHostsFile=/dev/null", "-oStrictHostKeyChecking=yes")
+		args = append(args, "-oUserKnownHostsFile="+configPath(h.expandHome(c.KnownHosts)),
+			"-oGlobalKnownHostsFile=/dev/null", "-oStrictHostKeyChecking=yes")
 	}
-	if a.control != "" { // the inner ProxyCommand keeps ssh from opening a new connection if the socket is gone
+	if a.control != "" {
+		// Reach the host through the control socket of the jump host. The inner ProxyCommand keeps ssh from opening a new
+		// connection if that socket is gone.
 		via := Quote(a.program, "-F", "/dev/null", "-oProxyCommand=false", "-S", a.control)
 		args = append(args, "-oProxyCommand="+strings.ReplaceAll(via, "%", "%%")+" -W '[%h]:%p' jump")
 	}
-	return args, os.WriteFile(file, []byte(b.String()), 0o600)
+	return args, os.WriteFile(file, []byte(config), 0o600)
 }
 
 // configWord quotes an argument for ssh_config.
@@ -237,7 +259,7 @@ type target struct {
 	user, hostname, port string
 	knownHosts           string // the file to which new keys are added
 	control              string // the user's ControlPath; empty: none
-	indirect             bool   // ssh-keyscan cannot get its key: there is a proxy or a HostKeyAlias
+	indirect             bool   // there is a proxy or a HostKeyAlias, so ssh-keyscan cannot get the host's key
 
 	connectTimeout time.Duration // 0: ssh_config has none
 }
@@ -246,31 +268,39 @@ func (t target) address() string { return net.JoinHostPort(t.hostname, t.port) }
 
 // resolve evaluates the configuration with ssh -G.
 func (h *SSH) resolve(ctx context.Context, program string, args []string) (target, error) {
-	var said bytes.Buffer
+	var stderr bytes.Buffer
 	cmd := exec.CommandContext(ctx, program, append(slices.Clone(args), "-G", "--", h.config.Address)...)
-	cmd.Stderr, cmd.Env = &said, h.sshEnv()
+	cmd.Stderr = &stderr
+	cmd.Env = h.sshEnv()
 	out, err := cmd.Output()
 	if err != nil {
-		return target{}, h.errorf("ssh -G %s: %w: %s", h.config.Address, because(ctx, err), strings.Join(messages(said.String()), "; "))
+		return target{}, h.errorf("ssh -G %s: %w: %s", h.config.Address, causeOr(ctx, err), strings.Join(lastMessages(stderr.String()), "; "))
 	}
 	o := map[string]string{}
 	for line := range strings.Lines(string(out)) {
 		key, value, _ := strings.Cut(strings.TrimSpace(line), " ")
 		o[key] = value
 	}
-	t := target{user: o["user"], hostname: o["hostname"], port: o["port"], control: o["controlpath"], knownHosts: h.path(h.config.KnownHosts)}
-	t.indirect = o["proxyjump"]+o["proxycommand"]+o["hostkeyalias"] != ""
+	t := target{
+		user: o["user"], hostname: o["hostname"], port: o["port"], control: o["controlpath"],
+		knownHosts: h.expandHome(h.config.KnownHosts),
+	}
+	t.indirect = o["proxyjump"] != "" || o["proxycommand"] != "" || o["hostkeyalias"] != ""
 	if seconds, err := strconv.Atoi(o["connecttimeout"]); err == nil { // the default is "none"
 		t.connectTimeout = time.Duration(seconds) * time.Second
 	}
-	if t.knownHosts == "" { // a list of absolute paths, which may contain spaces
+	if t.knownHosts == "" {
+		// Take the first path of the list. A path may contain spaces, so only " /" or " ~/" begins the next path.
 		first, _, _ := strings.Cut(strings.ReplaceAll(o["userknownhostsfile"], " ~/", " /"), " /")
-		t.knownHosts = h.path(first)
+		t.knownHosts = h.expandHome(first)
 	}
 	// An inventory without ssh.user means root, whatever "Host *" says, unless the address
 	// is an alias or ssh.sudo expects another user.
-	if h.config.User == "" && !h.config.Sudo && strings.EqualFold(t.hostname, h.config.Address) && t.user != inventory.DefaultUser {
-		t.user, t.control = inventory.DefaultUser, ""
+	isAlias := !strings.EqualFold(t.hostname, h.config.Address)
+	mustBeRoot := h.config.User == "" && !h.config.Sudo && !isAlias
+	if mustBeRoot && t.user != inventory.DefaultUser {
+		t.user = inventory.DefaultUser
+		t.control = "" // the user's master would be logged in as the other user
 	}
 	return t, nil
 }
@@ -279,22 +309,27 @@ func (h *SSH) sshEnv() []string {
 	return append(os.Environ(), "SSH_AUTH_SOCK="+h.config.AgentSocket)
 }
 
-// master is a running ssh.
+// master is an ssh process that kubeinit runs as a control master.
 type master struct {
-	log   *sshLog
-	ended chan struct{}
-	stop  func()
+	log   *sshLog       // stays empty in an interactive login
+	ended chan struct{} // closed when the process has ended
+	stop  func()        // ends the process, and waits for at most masterExit
 }
 
+// startMaster starts ssh with args under masterScript. It does not wait for the login.
 func (h *SSH) startMaster(a attempt, dir string, args []string) (*master, error) {
 	m := &master{log: &sshLog{}, ended: make(chan struct{})}
-	cmd := exec.Command("/bin/sh", append([]string{"-c", masterScript, "kubeinit-ssh", dir, a.program}, args...)...) // it outlives the login
-	cmd.Env, cmd.WaitDelay = h.sshEnv(), masterExit
+	// The command has no context, because it outlives the login.
+	cmd := exec.Command("/bin/sh", append([]string{"-c", masterScript, "kubeinit-ssh", dir, a.program}, args...)...)
+	cmd.Env = h.sshEnv()
+	cmd.WaitDelay = masterExit
 	if a.interactive {
 		cmd.Stderr = h.config.Prompter.out
-	} else { // without a terminal, a ProxyCommand cannot prompt either
+	} else {
 		cmd.Args = append(cmd.Args, "-oLogLevel=DEBUG1")
-		cmd.Stderr, cmd.SysProcAttr = m.log, &syscall.SysProcAttr{Setsid: true}
+		cmd.Stderr = m.log
+		// A new session has no terminal, so a ProxyCommand cannot prompt either.
+		cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	}
 	cmd.Args = append(cmd.Args, "--", h.config.Address)
 	in, err := cmd.StdinPipe()
@@ -318,8 +353,8 @@ func (h *SSH) startMaster(a attempt, dir string, args []string) (*master, error)
 	return m, nil
 }
 
-// errExited means that ssh ended before it had logged in.
-var errExited = errors.New("ssh exited")
+// errSSHExited means that ssh ended before it had logged in.
+var errSSHExited = errors.New("ssh exited")
 
 // await waits until ssh has logged in, which is when it creates the control socket. The timeout does not apply to
 // an interactive login.
@@ -337,7 +372,7 @@ func (m *master) await(ctx context.Context, control string, interactive bool, ti
 		case <-ctx.Done():
 			return nil, context.Cause(ctx)
 		case <-m.ended:
-			return nil, errExited
+			return nil, errSSHExited
 		case <-tick.C:
 		}
 	}
@@ -349,7 +384,7 @@ func dialControl(ctx context.Context, socket string) (*ssh.Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	stop := context.AfterFunc(ctx, func() { _ = conn.Close() }) // the handshake knows no context
+	stop := context.AfterFunc(ctx, func() { _ = conn.Close() }) // NewControlClientConn takes no context
 	defer stop()
 	c, channels, requests, err := ssh.NewControlClientConn(conn)
 	if err != nil {

@@ -58,30 +58,37 @@ func (l *sshLog) String() string {
 	return string(l.text)
 }
 
-// messages returns the last lines of a log that ssh would print without debugging.
-func messages(log string) []string {
-	lines := slices.DeleteFunc(strings.FieldsFunc(log, func(r rune) bool { return r == '\r' || r == '\n' }), func(l string) bool {
-		return strings.HasPrefix(l, "debug") || strings.HasPrefix(l, "OpenSSH_")
-	})
+// lastMessages returns the last three lines of a log that are not debug output.
+func lastMessages(log string) []string {
+	lines := strings.FieldsFunc(log, func(r rune) bool { return r == '\r' || r == '\n' })
+	lines = slices.DeleteFunc(lines, func(l string) bool { return strings.HasPrefix(l, "debug") || strings.HasPrefix(l, "OpenSSH_") })
 	return lines[max(0, len(lines)-3):]
 }
 
 // wasDropped reports whether a log says only that the connection closed before the server sent its version.
 func wasDropped(log string) bool {
-	said := messages(log)
-	other := slices.ContainsFunc(said, func(line string) bool { return !logDropped.MatchString(line) })
-	return len(said) > 0 && !other && !logVersion.MatchString(log)
+	lines := lastMessages(log)
+	for _, line := range lines {
+		if !logDropped.MatchString(line) {
+			return false
+		}
+	}
+	return len(lines) > 0 && !logVersion.MatchString(log)
 }
 
-// loginError explains from its log why ssh did not log in. cause is why the wait ended.
+// loginError derives from the log of ssh why the login failed. cause is the error of master.await. The result is a
+// promptError if another attempt with prompts may succeed.
 func (h *SSH) loginError(to target, log string, cause error) error {
-	shown := logHostKey.FindStringSubmatch(log)
-	if shown != nil && strings.Contains(log, "Host key verification failed") {
-		if e := h.keyError(to, log, shown[1]); e != nil {
+	hostKey := logHostKey.FindStringSubmatch(log)
+	gotHostKey := hostKey != nil
+	keyRejected := strings.Contains(log, "Host key verification failed")
+	if gotHostKey && keyRejected {
+		if e := h.keyError(to, log, hostKey[1]); e != nil {
 			return e
 		}
 	}
-	said, where := strings.Join(messages(log), "; "), to.address()
+	message := strings.Join(lastMessages(log), "; ")
+	where := to.address()
 	if h.config.Via != nil {
 		where += " through " + h.config.Via.Name()
 	}
@@ -89,28 +96,33 @@ func (h *SSH) loginError(to target, log string, cause error) error {
 		if unusable := logBadKey.FindString(log); unusable != "" {
 			err = fmt.Errorf("%w (%s)", err, unusable)
 		}
-		return promptError{fmt.Errorf("user %s at %s %w; add one to its authorized_keys, name another as ssh.key, or unlock one with ssh-add: %s", to.user, where, err, said)}
+		return promptError{fmt.Errorf(
+			"user %s at %s %w; add one to its authorized_keys, name another as ssh.key, or unlock one with ssh-add: %s",
+			to.user, where, err, message)}
 	}
-	// ssh ends a silent connection itself, after ServerAliveCountMax times ServerAliveInterval.
-	timedOut := !errors.Is(cause, errExited) || strings.Contains(said, "timed out")
+	// Either kubeinit stopped waiting, or ssh ended a silent connection after ServerAliveCountMax times ServerAliveInterval.
+	stoppedWaiting := !errors.Is(cause, errSSHExited)
+	timedOut := stoppedWaiting || strings.Contains(message, "timed out")
 	switch {
-	case timedOut && shown == nil && logVersion.MatchString(log):
+	case timedOut && !gotHostKey && logVersion.MatchString(log):
 		return ErrStalled
-	case shown == nil && strings.Contains(log, "Host key verification failed"): // said by the ssh that is the proxy
+	case !gotHostKey && keyRejected: // the message comes from the ssh that acts as the proxy
 		return fmt.Errorf("the host key of a jump host in ssh_config is unknown or has changed; ssh names the host and shows the key: %s", Quote("ssh", h.config.Address, "true"))
-	case shown != nil && strings.Contains(log, "Too many authentication failures"):
+	case gotHostKey && strings.Contains(log, "Too many authentication failures"):
 		return refused(errTooManyKeys)
-	case shown != nil && strings.Contains(log, "Permission denied ("):
+	case gotHostKey && strings.Contains(log, "Permission denied ("):
 		return refused(errLoginRefused)
-	case !errors.Is(cause, errExited):
-		said = strings.TrimSuffix(cause.Error()+"; "+said, "; ")
+	case stoppedWaiting:
+		message = strings.TrimSuffix(cause.Error()+"; "+message, "; ")
 	}
-	err := fmt.Errorf("connect to %s: %s", where, cmp.Or(said, cause.Error()))
+	err := fmt.Errorf("connect to %s: %s", where, cmp.Or(message, cause.Error()))
 	if wasDropped(log) {
-		err = fmt.Errorf("connect to %s: %w: %s", where, errDropped, said)
+		err = fmt.Errorf("connect to %s: %w: %s", where, errDropped, message)
 	}
-	// A security key may wait for a touch, and a proxy for a login of its own.
-	if (shown != nil || to.indirect && h.config.Via == nil) && !logNetwork.MatchString(log) {
+	// After the key exchange, a security key may wait for a touch. A proxy from ssh_config may wait for its own login.
+	hasConfiguredProxy := to.indirect && h.config.Via == nil
+	mayWaitForUser := gotHostKey || hasConfiguredProxy
+	if mayWaitForUser && !logNetwork.MatchString(log) {
 		return promptError{err}
 	}
 	return err
@@ -126,12 +138,15 @@ func (h *SSH) keyError(to target, log, fingerprint string) *KeyError {
 		e.Address = m[1]
 		return e
 	}
-	m, at := logChanged.FindStringSubmatch(log), logOffending.FindStringSubmatch(log)
-	if m == nil || at == nil {
+	changed := logChanged.FindStringSubmatch(log)
+	offending := logOffending.FindStringSubmatch(log)
+	if changed == nil || offending == nil {
 		return nil
 	}
-	e.Address, e.Known = m[1], at[1]+":"+at[2]
-	e.Fix = Quote("ssh-keygen", "-f", at[1], "-R", e.Address) + " && " + e.Fix
+	file, line := offending[1], offending[2]
+	e.Address = changed[1]
+	e.Known = file + ":" + line
+	e.Fix = Quote("ssh-keygen", "-f", file, "-R", e.Address) + " && " + e.Fix
 	return e
 }
 

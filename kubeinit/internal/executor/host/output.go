@@ -8,31 +8,34 @@ import (
 )
 
 const (
-	defaultLimit = 1 << 20 // bytes of output kept
-	maxLine      = 64 << 10
-	tailLines    = 20
+	defaultLimit = 1 << 20  // bytes of output kept
+	maxLine      = 64 << 10 // bytes after which an unfinished line is delivered
+	tailLines    = 20       // lines in ExitError.Tail
 )
 
-// capture makes the result of Host.Run from the outputs of a command.
+// capture builds the result of Host.Run from the two outputs of a command. Each output is a stream, which drops
+// everything up to the line that the preamble prints, stores the rest up to a limit, and splits it into lines. The
+// streams share a collector, which keeps the last lines and passes every line to Command.Output.
 type capture struct {
 	*collector
-	c              Command
+	command        Command
 	stdout, stderr *stream
 }
 
-// newCapture returns the capture of a command. mark is the word of its preamble; empty: it has no preamble.
+// newCapture returns the capture for a command. mark is the random word that the preamble prints, or "" if the command
+// runs without the preamble.
 func newCapture(c Command, mark string) *capture {
 	lines := newCollector(c.Output)
 	return &capture{lines, c, lines.stream(mark, c.Limit), lines.stream(mark, c.Limit)}
 }
 
-// end returns the outputs, and whether the preamble arrived.
+// end stops the capture and returns the outputs. began reports whether the preamble's line arrived on either output.
 func (p *capture) end() (out Output, began bool) {
-	var first, second bool
-	out.Stdout, first = p.stdout.end()
-	out.Stderr, second = p.stderr.end()
-	out.Truncated = p.stdout.cut || p.stderr.cut
-	return out, first || second
+	var stdoutBegan, stderrBegan bool
+	out.Stdout, stdoutBegan = p.stdout.end()
+	out.Stderr, stderrBegan = p.stderr.end()
+	out.Truncated = p.stdout.truncated || p.stderr.truncated
+	return out, stdoutBegan || stderrBegan
 }
 
 // exitError returns the *ExitError of an exit status, or nil for the status 0. The caller has called end.
@@ -40,19 +43,19 @@ func (p *capture) exitError(host string, code int) error {
 	if code == 0 {
 		return nil
 	}
-	e := &ExitError{Host: host, Args: p.c.Args, Code: code}
-	if !p.c.Secret {
+	e := &ExitError{Host: host, Args: p.command.Args, Code: code}
+	if !p.command.Secret {
 		e.Tail = p.tail
 	}
 	return e
 }
 
-// collector gets both outputs of a command.
+// collector has the state that the two streams of a command share.
 type collector struct {
-	mu     sync.Mutex // guards all below, and the calls of output
-	output func(string)
-	tail   []string
-	group  int           // process group; 0 until the preamble came
+	mu     sync.Mutex    // guards the fields below, both streams, and the calls of output
+	output func(string)  // Command.Output
+	tail   []string      // the last tailLines lines
+	group  int           // the command's process group; 0 until the preamble's line has arrived
 	began  chan struct{} // closed when group is known
 }
 
@@ -62,45 +65,45 @@ func newCollector(output func(string)) *collector {
 
 // stream is one of the two outputs. It is an io.Writer.
 type stream struct {
-	c       *collector
-	mark    string // empty: the preamble has passed, or there is none
-	limit   int
-	kept    bytes.Buffer
-	cut     bool
-	partial []byte // a line without its end
-	ended   bool   // what comes now comes too late
+	shared    *collector
+	mark      string       // the word of the preamble; empty once its line has arrived, or if there is no preamble
+	limit     int          // the most bytes in kept
+	kept      bytes.Buffer // the beginning of the output
+	truncated bool         // the output was longer than limit
+	partial   []byte       // the unfinished line; while mark is set, the text that is searched for mark
+	ended     bool         // end was called, so Write discards its input
 }
 
 func (c *collector) stream(mark string, limit int) *stream {
 	if limit <= 0 {
 		limit = defaultLimit
 	}
-	return &stream{c: c, mark: mark, limit: limit}
+	return &stream{shared: c, mark: mark, limit: limit}
 }
 
 // Write never fails.
 func (s *stream) Write(p []byte) (int, error) {
-	s.c.mu.Lock()
-	defer s.c.mu.Unlock()
+	s.shared.mu.Lock()
+	defer s.shared.mu.Unlock()
 	n := len(p)
 	if s.ended {
 		return n, nil
 	}
 	if s.mark != "" {
-		p = s.skip(p)
+		p = s.skipPreamble(p)
 	}
 	s.keep(p)
 	return n, nil
 }
 
-// skip drops what stands before and on the line of the preamble, and returns
-// the rest.
-func (s *stream) skip(p []byte) []byte {
+// skipPreamble looks for the preamble's line "MARK GROUP". Until that line is complete, it buffers p and returns nil.
+// It then records the process group, and returns the bytes after the line.
+func (s *stream) skipPreamble(p []byte) []byte {
 	s.partial = append(s.partial, p...)
 	_, rest, ok := bytes.Cut(s.partial, []byte(s.mark+" "))
 	if !ok {
-		if most := maxLine; len(s.partial) > most {
-			s.partial = append(s.partial[:0], s.partial[len(s.partial)-most:]...)
+		if len(s.partial) > maxLine {
+			s.partial = append(s.partial[:0], s.partial[len(s.partial)-maxLine:]...)
 		}
 		return nil
 	}
@@ -108,18 +111,19 @@ func (s *stream) skip(p []byte) []byte {
 	if !ok {
 		return nil
 	}
-	if s.c.group == 0 {
-		s.c.group, _ = strconv.Atoi(string(number))
-		close(s.c.began)
+	if s.shared.group == 0 {
+		s.shared.group, _ = strconv.Atoi(string(number)) // a malformed number gives 0, which kill does not signal
+		close(s.shared.began)
 	}
 	s.mark, s.partial = "", nil
 	return rest
 }
 
+// keep stores p up to the limit, and delivers each line that p completes.
 func (s *stream) keep(p []byte) {
 	if room := s.limit - s.kept.Len(); len(p) > room {
 		s.kept.Write(p[:room])
-		s.cut = true
+		s.truncated = true
 	} else {
 		s.kept.Write(p)
 	}
@@ -137,20 +141,20 @@ func (s *stream) keep(p []byte) {
 func (s *stream) flush() {
 	line := strings.ToValidUTF8(strings.TrimSuffix(string(s.partial), "\r"), "\ufffd")
 	s.partial = s.partial[:0]
-	s.c.tail = append(s.c.tail, line)
-	if n := len(s.c.tail); n > tailLines {
-		s.c.tail = append(s.c.tail[:0], s.c.tail[n-tailLines:]...)
+	s.shared.tail = append(s.shared.tail, line)
+	if n := len(s.shared.tail); n > tailLines {
+		s.shared.tail = append(s.shared.tail[:0], s.shared.tail[n-tailLines:]...)
 	}
-	if s.c.output != nil {
-		s.c.output(line)
+	if s.shared.output != nil {
+		s.shared.output(line)
 	}
 }
 
 // end delivers an unterminated last line and returns the stored output. began is false if the preamble never
 // arrived. The output is then the text that arrived instead.
 func (s *stream) end() (text string, began bool) {
-	s.c.mu.Lock()
-	defer s.c.mu.Unlock()
+	s.shared.mu.Lock()
+	defer s.shared.mu.Unlock()
 	began = s.mark == ""
 	if !began {
 		p := s.partial

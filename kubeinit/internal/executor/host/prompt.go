@@ -23,6 +23,7 @@ func NewPrompter(out io.Writer, read func(context.Context) (string, error)) *Pro
 	return &Prompter{out: out, read: read, turn: make(chan struct{}, 1)}
 }
 
+// acquire waits until no other host prompts the user. The caller calls release after its prompt.
 func (p *Prompter) acquire(ctx context.Context) (release func(), err error) {
 	select {
 	case p.turn <- struct{}{}:
@@ -32,14 +33,15 @@ func (p *Prompter) acquire(ctx context.Context) (release func(), err error) {
 	}
 }
 
-// sudoPassword returns the password that was typed last. It prompts if there is none, or
-// if that is the one that this host has refused.
+// sudoPassword returns the password that was typed last. refused is the password that this host has just refused, or nil.
+// sudoPassword prompts if no password has been typed yet, or if the last password is the refused password.
 func (p *Prompter) sudoPassword(ctx context.Context, login string, refused *string) (*string, error) {
 	release, err := p.acquire(ctx)
 	if err != nil {
 		return nil, err
 	}
 	defer release()
+	// The comparison is of pointers, so it shows whether the user has typed a password since refused was returned.
 	if p.password != refused {
 		return p.password, nil
 	}

@@ -10,9 +10,8 @@ import (
 	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 )
 
-// Quote writes words so that a POSIX shell reads exactly these words, whatever
-// is in them. A shell's word cannot hold the byte 0; Quote leaves it in, and
-// commands that have one are refused before.
+// Quote quotes and joins words, so that a POSIX shell reads exactly these words, whatever they contain. The exception is
+// the NUL byte, which no shell word can hold. Quote keeps that byte, and Command.Validate refuses a command that has one.
 func Quote(words ...string) string {
 	return textfmt.ShellWords(safePunctuation, words...)
 }
@@ -21,14 +20,13 @@ func Quote(words ...string) string {
 // The character "=" is not safe, because "=" can begin an assignment.
 const safePunctuation = "_./:@%,-"
 
-// maxCommand is the length of the longest command line in bytes. A server hands
-// it to the shell as one argument, and Linux takes no longer one than 128 KiB
-// (MAX_ARG_STRLEN).
+// maxCommand is the length of the longest command line in bytes. An SSH server passes the line to the shell as one
+// argument, and Linux limits an argument to 128 KiB (MAX_ARG_STRLEN).
 const maxCommand = 128<<10 - 1
 
 var envForm = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_]*=`)
 
-// Validate refuses commands that no host could run as they are meant.
+// Validate refuses a command that no host could run as intended.
 func (c Command) Validate() error {
 	if len(c.Args) == 0 || c.Args[0] == "" {
 		return errors.New("a command without a program")
@@ -49,9 +47,9 @@ func (c Command) Validate() error {
 	return nil
 }
 
-// preamble begins every command on a host. It prints a random word on both outputs, to mark
-// where the command's output begins, and the process group that has to be signalled to end
-// it. What came before, such as greetings of the user's start-up files, is not the command's.
+// preamble is the start of the script around each command. It prints the line "MARK GROUP" on both outputs. MARK is the
+// random word in $1, and shows where the command's output begins. Earlier output, such as a greeting from the user's
+// start-up files, is not the command's. GROUP is the process group that must be signalled to end the command.
 //
 // pam_env gives logins the HTTP proxy of /etc/environment. Package managers need it; kubectl
 // and kubeadm must bypass it for the names in $2, and Go prefers NO_PROXY to no_proxy.
@@ -64,13 +62,13 @@ PATH=$PATH:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin LC_ALL=C
 export PATH LC_ALL
 `
 
-// line is the command line that a server gets for c. mark is the word of the preamble, and
-// sudo are the words that make it run as root.
+// shellLine returns the command line that an SSH server gets for c. mark is the random word for the preamble, and sudo
+// are the words that make the command run as root.
 //
 // The login shell may be tcsh or fish, which quote differently from a POSIX shell. So the
 // line has only plain words and single quotes around text that all shells leave alone, and
 // sh decodes the script from that.
-func (c Command) line(mark string, sudo, noProxy []string) (string, error) {
+func (c Command) shellLine(mark string, sudo, noProxy []string) (string, error) {
 	if err := c.Validate(); err != nil {
 		return "", err
 	}
@@ -89,8 +87,8 @@ func (c Command) line(mark string, sudo, noProxy []string) (string, error) {
 	return text, nil
 }
 
-// escape writes what is special between single quotes in some shell, and all that is not
-// printable ASCII, as escapes of printf's %b.
+// escape encodes a script for printf's %b. It escapes each byte that is not printable ASCII, or that some shell treats
+// specially between single quotes.
 func escape(script string) string {
 	var b strings.Builder
 	for _, c := range []byte(script) {

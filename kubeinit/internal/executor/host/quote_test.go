@@ -57,7 +57,7 @@ func FuzzCommandLine(f *testing.F) {
 	f.Add("\xff", "`id`", "!\r\n")
 	f.Fuzz(func(t *testing.T, a, b, v string) {
 		c := Command{Args: []string{"sh", "-c", `printf '%s\0' "$1" "$2" "$V"`, "sh", a, b}, Env: []string{"V=" + v}}
-		line, err := c.line("mark", nil, nil)
+		line, err := c.shellLine("mark", nil, nil)
 		if strings.ContainsRune(a+b+v, 0) || len(line) > maxCommand {
 			if err == nil {
 				t.Fatal("accepted a byte 0 or a long line")

@@ -9,11 +9,11 @@ import (
 	"github.com/planetmesh/planetmesh/internal/system/sleep"
 )
 
-// This file is the policy for timeouts and retries. OpenSSH and the built-in client each make one attempt within
-// loginTimeout, and name a failure with one of these errors if it fits.
+// This file has the policy for login timeouts and retries. OpenSSH and the built-in client each make one attempt within
+// loginTimeout. Both report the following two failures with these errors.
 var (
-	// ErrStalled is the cause if a server sends its version and the key exchange then stops. Its
-	// messages are the first that fill a packet, so a path MTU black hole has this effect, and so has a lack of CPU.
+	// ErrStalled is the cause if a server sends its version and the key exchange then stops. The messages of the key
+	// exchange are the first that fill a packet, so a path MTU black hole has this effect. So does a lack of CPU.
 	ErrStalled = errors.New("the SSH key exchange stalls: the path drops large packets, or the host is overloaded")
 	// errDropped is the cause if the connection closes before the server has sent its version.
 	errDropped = errors.New("the server or a jump host closes the connection before the key exchange; check MaxStartups in its sshd_config")

@@ -26,21 +26,22 @@ func (h *SSH) Run(ctx context.Context, c Command) (Output, error) {
 		return Output{}, h.errorf("%w", err)
 	}
 	if err := h.loginErr.Swap(nil); err != nil {
-		return Output{}, *err
+		return Output{}, *err // report a failure of Login once, instead of trying the same login again
 	}
-	session, conn, err := h.session(ctx)
+	session, conn, err := h.openSession(ctx)
 	if err != nil {
 		return Output{}, err
 	}
 	defer session.Close()
-	r := newRun(h, conn, c)
-	return r.to(ctx, session, r.kill)
+	r := newExecution(h, conn, c)
+	return r.run(ctx, session, r.kill)
 }
 
-// session opens a session, and reconnects if the existing connection is broken. No command has started at that
-// point, so no command runs twice.
-func (h *SSH) session(ctx context.Context) (*ssh.Session, *connection, error) {
-	began, lost := time.Now(), false
+// openSession opens a session. If the server refuses the session, openSession retries for sessionPatience. If the
+// connection is broken, it reconnects once. No command has started at that point, so no command runs twice.
+func (h *SSH) openSession(ctx context.Context) (*ssh.Session, *connection, error) {
+	began := time.Now()
+	reconnected := false
 	for {
 		c, err := h.connected(ctx)
 		if err != nil {
@@ -55,7 +56,7 @@ func (h *SSH) session(ctx context.Context) (*ssh.Session, *connection, error) {
 				return nil, nil, h.errorf("the server allows no further session (MaxSessions in sshd_config): %w", refused)
 			}
 			select {
-			case <-ctx.Done():
+			case <-ctx.Done(): // reported below
 			case <-time.After(sessionPause):
 				continue
 			}
@@ -63,10 +64,10 @@ func (h *SSH) session(ctx context.Context) (*ssh.Session, *connection, error) {
 		if ctx.Err() != nil {
 			return nil, nil, h.errorf("%w", context.Cause(ctx))
 		}
-		if lost {
+		if reconnected {
 			return nil, nil, h.errorf("%w: %w", ErrLost, err)
 		}
-		lost = true
+		reconnected = true
 		c.discard()
 	}
 }
@@ -89,7 +90,7 @@ func (c *connection) newSession(ctx context.Context) (*ssh.Session, error) {
 	case <-c.gone:
 		return nil, net.ErrClosed
 	case <-ctx.Done():
-		go func() { // ends as the one before
+		go func() { // ends when NewSession returns
 			if o := <-done; o.err == nil {
 				_ = o.session.Close() // the caller has returned
 			}
@@ -98,48 +99,54 @@ func (c *connection) newSession(ctx context.Context) (*ssh.Session, error) {
 	}
 }
 
-// run is one command that runs.
-type run struct {
-	h       *SSH
-	c       Command
+// execution is one command in one SSH session.
+type execution struct {
+	host    *SSH
+	command Command
 	out     *capture
 	conn    *connection
-	mark    string
-	prompts *promptWatcher
+	mark    string         // the random word for the preamble
+	prompts *promptWatcher // detects sudo's password prompts
 
 	mu       sync.Mutex // guards inputErr
-	inputErr error      // of c.Stdin
+	inputErr error      // the error from reading the command's Stdin
 }
 
-func newRun(h *SSH, conn *connection, c Command) *run {
+func newExecution(h *SSH, conn *connection, c Command) *execution {
 	mark := "kubeinit-" + rand.Text()
-	return &run{
-		h: h, c: c, conn: conn, mark: mark, out: newCapture(c, mark),
+	return &execution{
+		host: h, command: c, conn: conn, mark: mark, out: newCapture(c, mark),
 		prompts: &promptWatcher{prompt: []byte("password-" + rand.Text()), seen: make(chan struct{}, 1)},
 	}
 }
 
-// to runs the command to its end, or to that of ctx, after which it calls cancelled.
-func (r *run) to(ctx context.Context, session *ssh.Session, cancelled func(*ssh.Session, <-chan struct{})) (Output, error) {
-	line, err := r.c.line(r.mark, r.h.sudoArgs(r.conn, string(r.prompts.prompt)), r.h.config.NoProxy)
+// run starts the command in session, and waits for its end. If ctx ends first, run calls onCancel with the session and
+// a channel that is closed when the session ends.
+func (r *execution) run(ctx context.Context, session *ssh.Session, onCancel func(*ssh.Session, <-chan struct{})) (Output, error) {
+	line, err := r.command.shellLine(r.mark, r.host.sudoArgs(r.conn, string(r.prompts.prompt)), r.host.config.NoProxy)
 	if err != nil {
-		return Output{}, r.h.errorf("%w", err)
+		return Output{}, r.host.errorf("%w", err)
 	}
 	session.Stdout, session.Stderr = r.out.stdout, r.out.stderr
-	mayPrompt := r.h.usesSudo(r.conn) && r.h.canPrompt()
+	mayPrompt := r.host.usesSudo(r.conn) && r.host.canPrompt()
 	if mayPrompt {
 		session.Stderr = io.MultiWriter(r.out.stderr, r.prompts)
 	}
 	stdin, err := session.StdinPipe()
 	if err != nil {
-		return Output{}, r.h.errorf("%w", err)
+		return Output{}, r.host.errorf("%w", err)
 	}
 	if err := session.Start(line); err != nil {
-		return Output{}, r.h.errorf("%w: %w", ErrLost, err)
+		return Output{}, r.host.errorf("%w: %w", ErrLost, err)
 	}
 	ended := make(chan struct{})
-	go func() { // ends with c.Stdin, or with the session at the next write
-		if !mayPrompt || r.answerSudo(ctx, stdin, ended) {
+	go func() { // ends with the command's Stdin, or at the next write after the session has ended
+		// sudo reads a password from the same input, so the command's input must wait until sudo has started the command.
+		ready := true
+		if mayPrompt {
+			ready = r.answerSudo(ctx, stdin, ended)
+		}
+		if ready {
 			r.feed(stdin)
 		}
 		_ = stdin.Close() // the session may have ended already
@@ -151,78 +158,80 @@ func (r *run) to(ctx context.Context, session *ssh.Session, cancelled func(*ssh.
 	select {
 	case <-ended:
 	case <-ctx.Done():
-		cancelled(session, ended)
+		onCancel(session, ended)
 		out, _ := r.out.end()
-		return out, r.h.errorf("%s: %w", r.c.Args[0], context.Cause(ctx))
+		return out, r.host.errorf("%s: %w", r.command.Args[0], context.Cause(ctx))
 	}
 	out, began := r.out.end()
-	return out, r.explain(err, began, out)
+	return out, r.sessionError(err, began, out)
 }
 
-func (r *run) feed(stdin io.Writer) {
-	if r.c.Stdin != nil {
+// feed copies the command's Stdin to the session.
+func (r *execution) feed(stdin io.Writer) {
+	if r.command.Stdin != nil {
 		// A write error is ignored, because a command need not read all of its input.
-		_, _ = io.Copy(stdin, watched{r.c.Stdin, r})
+		_, _ = io.Copy(stdin, inputReader{r.command.Stdin, r})
 	}
 }
 
-// watched notes the error of a reader.
-type watched struct {
+// inputReader records a read error in execution.inputErr. The error of io.Copy would not tell it from a write error.
+type inputReader struct {
 	io.Reader
-	r *run
+	execution *execution
 }
 
-func (w watched) Read(p []byte) (int, error) {
+func (w inputReader) Read(p []byte) (int, error) {
 	n, err := w.Reader.Read(p)
 	if err != nil && !errors.Is(err, io.EOF) {
-		w.r.mu.Lock()
-		w.r.inputErr = err
-		w.r.mu.Unlock()
+		w.execution.mu.Lock()
+		w.execution.inputErr = err
+		w.execution.mu.Unlock()
 	}
 	return n, err
 }
 
-// explain turns the end of a session into the error of Run.
-func (r *run) explain(err error, began bool, out Output) error {
+// sessionError converts err, the result of session.Wait, to the error of Run. began says whether the preamble ran.
+func (r *execution) sessionError(err error, began bool, out Output) error {
 	r.mu.Lock()
 	inputErr := r.inputErr
 	r.mu.Unlock()
 	if inputErr != nil {
-		return r.h.errorf("%s: standard input: %w", r.c.Args[0], inputErr)
+		return r.host.errorf("%s: standard input: %w", r.command.Args[0], inputErr)
 	}
 	if err == nil {
 		return nil
 	}
 	exit, ok := errors.AsType[*ssh.ExitError](err)
 	if !ok {
-		return r.h.errorf("%s: %w", r.c.Args[0], ErrLost)
+		return r.host.errorf("%s: %w", r.command.Args[0], ErrLost)
 	}
 	if !began {
-		return r.h.notBegun(r.conn, strings.TrimSpace(strings.ReplaceAll(out.Stdout+out.Stderr, string(r.prompts.prompt), "")))
+		withoutPrompts := strings.ReplaceAll(out.Stdout+out.Stderr, string(r.prompts.prompt), "")
+		return r.host.startError(r.conn, strings.TrimSpace(withoutPrompts))
 	}
-	return r.out.exitError(r.h.Name(), exit.ExitStatus())
+	return r.out.exitError(r.host.Name(), exit.ExitStatus())
 }
 
-// kill ends the command on the host. Closing the session would not: a server
-// only closes the command's input and output then. SSH has a request for
-// signals, which a server may refuse, and which would not reach what sudo runs.
-func (r *run) kill(session *ssh.Session, ended <-chan struct{}) {
+// kill ends the command on the host, by sending SIGTERM and then SIGKILL to its process group from another session.
+// Closing the session is not enough, because the server then only closes the command's input and output. SSH has a
+// request for signals, but a server may refuse it, and the signal would not reach a command that sudo runs.
+func (r *execution) kill(session *ssh.Session, ended <-chan struct{}) {
 	ctx, cancel := context.WithTimeout(context.Background(), killTimeout)
 	defer cancel()
 	defer session.Close()
 	select {
-	case <-r.out.began:
+	case <-r.out.began: // the process group is known
 	case <-ended:
 		return
 	case <-r.conn.gone:
 		return
-	case <-time.After(time.Second): // the shell did not begin; without its outputs it will not
+	case <-time.After(time.Second): // the preamble has not run, and it will fail once the session's outputs are closed
 		return
 	}
 	r.out.mu.Lock()
 	group := r.out.group
 	r.out.mu.Unlock()
-	if group <= 1 {
+	if group <= 1 { // for kill(1), -0 and -1 do not name the command's group
 		return
 	}
 	for _, signal := range []string{"TERM", "KILL"} {
@@ -239,21 +248,22 @@ func (r *run) kill(session *ssh.Session, ended <-chan struct{}) {
 	}
 }
 
-// signal sends a signal to the process group of the command, in a session
-// beside the eight, of which there is one at a time.
-func (r *run) signal(ctx context.Context, name string, group int) {
+// signal sends a signal to the process group of the command. It uses a session that does not count towards maxSessions,
+// and a host has only one such session at a time.
+func (r *execution) signal(ctx context.Context, name string, group int) {
 	select {
-	case r.h.killing <- struct{}{}:
-		defer func() { <-r.h.killing }()
+	case r.host.killing <- struct{}{}:
+		defer func() { <-r.host.killing }()
 	case <-ctx.Done():
 		return
 	}
-	// Errors are dropped: the caller reports that its context ended.
+	// Errors are ignored, because the caller reports that its context ended.
 	session, err := r.conn.newSession(ctx)
 	if err != nil {
 		return
 	}
 	defer session.Close()
 	c := Command{Args: script(`kill -s "$1" -- "-$2"`, name, strconv.Itoa(group))}
-	_, _ = newRun(r.h, r.conn, c).to(ctx, session, func(*ssh.Session, <-chan struct{}) {})
+	leaveRunning := func(*ssh.Session, <-chan struct{}) {} // if ctx ends, the kill command is not killed in turn
+	_, _ = newExecution(r.host, r.conn, c).run(ctx, session, leaveRunning)
 }

@@ -22,8 +22,8 @@ import (
 type Config struct {
 	Name    string // in the inventory
 	Address string // a name, an alias of ssh_config or an address, without a port
-	Port    uint16 // 0: that of ssh_config, or 22
-	User    string // empty: root, or that of ssh_config for an alias or with Sudo
+	Port    uint16 // 0: the port of ssh_config, or 22
+	User    string // empty: root; or the user of ssh_config if Address is an alias or Sudo is set
 	// Sudo runs every command through sudo.
 	Sudo bool
 	// Key is the file of a private key. Empty: the keys of the agent, then
@@ -36,11 +36,10 @@ type Config struct {
 	Home string
 	// AgentSocket is where an SSH agent listens; empty: there is none.
 	AgentSocket string
-	// Via is the machine through which this one is reached; nil: directly. It
-	// is not closed with this one.
+	// Via is the jump host, or nil for a direct connection. Close does not close the jump host.
 	Via *SSH
-	// KeepAlive is how often a sign of life is asked for; three without an answer
-	// end the connection. 0 means 15 seconds.
+	// KeepAlive is the interval of keepalive requests. Three intervals without a reply end the connection. 0 means
+	// 15 seconds.
 	KeepAlive time.Duration
 	// ConnectTimeout bounds a login without prompts; 0 means 15 seconds. A longer ConnectTimeout in ssh_config
 	// takes precedence.
@@ -54,19 +53,18 @@ type Config struct {
 }
 
 const (
-	keepAlive   = 15 * time.Second
-	missedAlive = 3
+	keepAlive           = 15 * time.Second
+	maxMissedKeepAlives = 3
 
 	// maxSessions leaves two of the ten sessions that sshd allows on a connection
 	// (MaxSessions in sshd_config(5)): one to end commands, and one to spare.
 	maxSessions = 8
-	// A busy server may count sessions that have ended here already: one that
-	// refuses another is asked again after sessionPause, for sessionPatience.
+	// A busy server may still count sessions that the client has ended. If the server refuses a session, the client
+	// therefore retries every sessionPause, for at most sessionPatience.
 	sessionPause    = 100 * time.Millisecond
 	sessionPatience = 10 * time.Second
 
-	// killGrace is how long a command has after SIGTERM, and killTimeout how
-	// long the end of one is waited for.
+	// killGrace is the time between SIGTERM and SIGKILL. killTimeout bounds the whole wait for a cancelled command.
 	killGrace   = 3 * time.Second
 	killTimeout = 10 * time.Second
 )
@@ -77,12 +75,12 @@ type SSH struct {
 	files
 	config   Config
 	sessions chan struct{} // holds one value for each session in use
-	killing  chan struct{} // holds one while a command is being ended
+	killing  chan struct{} // holds a value while the extra session for signals is in use
 
-	dialing sync.Mutex // held while a connection is made, so that there is one
+	dialing sync.Mutex // held while a connection is made, so that concurrent calls share one connection
 
-	loginErr atomic.Pointer[error]  // of Login, for the next command
-	password atomic.Pointer[string] // the one that sudo accepted
+	loginErr atomic.Pointer[error]  // the error of Login, which the next command returns
+	password atomic.Pointer[string] // the password that sudo accepted
 
 	mu     sync.Mutex // guards what follows
 	conn   *connection
@@ -92,11 +90,11 @@ type SSH struct {
 // connection is a login on a machine.
 type connection struct {
 	client  *ssh.Client
-	user    string
+	user    string        // the user who is logged in
 	control string        // OpenSSH's control socket; empty with the built-in client
-	stop    func()        // ends the ssh process; nil if there is none of ours
-	timeout time.Duration // of the login
-	gone    chan struct{} // closed when client is
+	stop    func()        // ends the ssh process; nil if kubeinit has started no process
+	timeout time.Duration // the login's timeout, which also bounds isBroken
+	gone    chan struct{} // closed when the connection has ended
 }
 
 var _ Host = (*SSH)(nil)
@@ -118,13 +116,13 @@ func (h *SSH) address() string {
 
 func (h *SSH) user() string { return cmp.Or(h.config.User, inventory.DefaultUser) }
 
+// errorf is fmt.Errorf with the host's name as a prefix.
 func (h *SSH) errorf(format string, args ...any) error {
 	return fmt.Errorf("%s: %w", h.config.Name, fmt.Errorf(format, args...))
 }
 
-// Connect connects, if there is no connection. Other methods do so themselves;
-// Connect tells whether the machine can be reached. The error can be a
-// *KeyError.
+// Connect opens a connection if there is none, and so shows whether the machine can be reached. The other methods
+// connect by themselves. The error can be a *KeyError.
 func (h *SSH) Connect(ctx context.Context) error {
 	_, err := h.connected(ctx)
 	return err
@@ -142,7 +140,7 @@ func (h *SSH) connected(ctx context.Context) (*connection, error) {
 		return nil, h.errorf("%w", net.ErrClosed)
 	case c != nil:
 		select {
-		case <-c.gone:
+		case <-c.gone: // reconnect below
 		default:
 			return c, nil
 		}
@@ -153,7 +151,7 @@ func (h *SSH) connected(ctx context.Context) (*connection, error) {
 	}
 	c.gone = make(chan struct{})
 	go func() { // ends with the connection
-		_ = c.client.Wait() // why it ended is what its users report
+		_ = c.client.Wait() // the calls that use the connection report why it ended
 		close(c.gone)
 		if c.stop != nil {
 			c.stop()
@@ -178,21 +176,22 @@ func (h *SSH) dial(ctx context.Context) (*connection, error) {
 	if h.config.Via == nil {
 		return h.dialVia(ctx, nil)
 	}
-	for again := false; ; again = true {
+	for retried := false; ; retried = true {
 		via, err := h.config.Via.connected(ctx)
 		if err != nil {
 			return nil, err
 		}
 		c, err := h.dialVia(ctx, via)
-		if err == nil || again || !via.broken(ctx) {
+		if err == nil || retried || !via.isBroken(ctx) {
 			return c, err
 		}
 		via.discard()
 	}
 }
 
-// broken tests the connection by opening a session. A refusal shows that it works.
-func (c *connection) broken(ctx context.Context) bool {
+// isBroken tests the connection by opening a session. A refusal by the server shows that the connection works.
+// A timeout does not count as broken either.
+func (c *connection) isBroken(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
 	session, err := c.newSession(ctx)
@@ -210,8 +209,8 @@ func (c *connection) discard() {
 	<-c.gone
 }
 
-// dialVia connects through via, or directly if that is nil: with the user's OpenSSH client, if
-// there is one.
+// dialVia connects through via, or directly if via is nil. It uses the user's OpenSSH client, unless there is none or
+// Config.Builtin is set.
 func (h *SSH) dialVia(ctx context.Context, via *connection) (*connection, error) {
 	if program, err := exec.LookPath("ssh"); err == nil && !h.config.Builtin {
 		return h.dialOpenSSH(ctx, program, via)
@@ -219,15 +218,16 @@ func (h *SSH) dialVia(ctx context.Context, via *connection) (*connection, error)
 	return h.retryDropped(ctx, func() (*connection, error) { return h.dialBuiltin(ctx, via) })
 }
 
-// because puts the reason why ctx ended in the place of what followed from it.
-func because(ctx context.Context, err error) error {
+// causeOr returns the cause of ctx if ctx has ended, because err is then only a consequence. Otherwise it returns err.
+func causeOr(ctx context.Context, err error) error {
 	if cause := context.Cause(ctx); cause != nil {
 		return cause
 	}
 	return err
 }
 
-// keepAlive asks for signs of life, and closes a connection without them.
+// keepAlive sends keepalive requests, one at a time. It closes the connection if a request has no reply for
+// maxMissedKeepAlives intervals.
 func (h *SSH) keepAlive(client *ssh.Client, gone <-chan struct{}) {
 	tick := time.NewTicker(h.config.KeepAlive)
 	defer tick.Stop()
@@ -241,7 +241,8 @@ func (h *SSH) keepAlive(client *ssh.Client, gone <-chan struct{}) {
 			waiting, missed = false, 0
 		case <-tick.C:
 			if waiting {
-				if missed++; missed >= missedAlive {
+				missed++
+				if missed >= maxMissedKeepAlives {
 					_ = client.Close() // running calls get the error
 					return
 				}
@@ -249,7 +250,7 @@ func (h *SSH) keepAlive(client *ssh.Client, gone <-chan struct{}) {
 			}
 			waiting = true
 			go func() { // ends with the answer, or the connection
-				// Any answer will do, and an error is the end of the connection.
+				// Even a negative reply shows that the server is alive. An error means that the connection has ended.
 				if _, _, err := client.SendRequest("keepalive@openssh.com", true, nil); err == nil {
 					answers <- struct{}{}
 				}
@@ -262,7 +263,8 @@ func (h *SSH) keepAlive(client *ssh.Client, gone <-chan struct{}) {
 func (h *SSH) Close() error {
 	h.mu.Lock()
 	c := h.conn
-	h.closed, h.conn = true, nil
+	h.closed = true
+	h.conn = nil
 	h.mu.Unlock()
 	if c == nil {
 		return nil

@@ -10,8 +10,8 @@ import (
 // sudoTries is how many passwords a host gets, as many as sudo's own passwd_tries.
 const sudoTries = 3
 
-// sudoArgs are the words before a command that make it run as root; none for root itself.
-// If a user can be asked, sudo reads a password from standard input after printing prompt.
+// sudoArgs returns the words before a command that make it run as root, or nil if the connection needs no sudo.
+// If a user can be asked, sudo prints prompt and reads a password from standard input.
 func (h *SSH) sudoArgs(c *connection, prompt string) []string {
 	switch {
 	case !h.usesSudo(c):
@@ -22,18 +22,21 @@ func (h *SSH) sudoArgs(c *connection, prompt string) []string {
 	return []string{"sudo", "-n", "--"}
 }
 
-// usesSudo is also true for a user that ssh_config chose, of which the inventory cannot know.
+// usesSudo reports whether commands run through sudo. Without Config.Sudo, that is the case if ssh_config chose a user
+// other than root, because the inventory cannot know about that choice.
 func (h *SSH) usesSudo(c *connection) bool {
-	return h.config.Sudo || h.config.User == "" && c.user != "root"
+	sshConfigChoseOtherUser := h.config.User == "" && c.user != "root"
+	return h.config.Sudo || sshConfigChoseOtherUser
 }
 
+// canPrompt reports whether kubeinit can ask the user for the password of sudo.
 func (h *SSH) canPrompt() bool { return h.config.Prompter != nil && h.config.Prompter.read != nil }
 
-// promptWatcher signals each of sudo's prompts in what is written to it.
+// promptWatcher gets a command's standard error, and detects sudo's password prompts in it.
 type promptWatcher struct {
-	prompt []byte
-	rest   []byte // may be the beginning of a prompt
-	seen   chan struct{}
+	prompt []byte        // the random text that sudo prints as its prompt
+	rest   []byte        // the end of the output so far, which may be the beginning of a prompt
+	seen   chan struct{} // gets a value after a prompt
 }
 
 // Write never fails.
@@ -43,22 +46,22 @@ func (w *promptWatcher) Write(p []byte) (int, error) {
 		w.rest = nil
 		select {
 		case w.seen <- struct{}{}:
-		default:
+		default: // an earlier prompt is still pending
 		}
 	}
 	w.rest = w.rest[max(0, len(w.rest)-len(w.prompt)):]
 	return len(p), nil
 }
 
-// answerSudo answers sudo's prompts until the command begins, and reports whether it did. The
-// password is sent only after a prompt, so the command never reads it.
-func (r *run) answerSudo(ctx context.Context, stdin io.Writer, ended <-chan struct{}) bool {
+// answerSudo answers sudo's password prompts until the command begins, and reports whether the command has begun.
+// It sends a password only after a prompt, so the command never reads the password.
+func (r *execution) answerSudo(ctx context.Context, stdin io.Writer, ended <-chan struct{}) bool {
 	var sent *string
 	for try := 0; ; try++ {
 		select {
 		case <-r.out.began:
 			if sent != nil {
-				r.h.password.Store(sent)
+				r.host.password.Store(sent)
 			}
 			return true
 		case <-ended:
@@ -68,10 +71,12 @@ func (r *run) answerSudo(ctx context.Context, stdin io.Writer, ended <-chan stru
 		if try == sudoTries {
 			return false
 		}
-		next := r.h.password.Load()
+		// First try the password that this host has accepted before.
+		next := r.host.password.Load()
 		if next == nil || try > 0 {
 			var err error
-			if next, err = r.h.config.Prompter.sudoPassword(ctx, r.conn.user+"@"+r.h.Name(), sent); err != nil {
+			next, err = r.host.config.Prompter.sudoPassword(ctx, r.conn.user+"@"+r.host.Name(), sent)
+			if err != nil {
 				return false
 			}
 		}
@@ -82,16 +87,16 @@ func (r *run) answerSudo(ctx context.Context, stdin io.Writer, ended <-chan stru
 	}
 }
 
-// notBegun explains why not even our shell was run.
-func (h *SSH) notBegun(c *connection, output string) error {
-	said := output[strings.LastIndexByte(output, '\n')+1:]
+// startError explains why a session ended before the preamble ran. output is what the login shell or sudo printed.
+func (h *SSH) startError(c *connection, output string) error {
+	message := lastLine(output)
 	switch {
 	case !h.usesSudo(c):
-		return h.errorf("the login shell of user %s runs no commands: %s", c.user, said)
-	case strings.Contains(said, "must have a tty"):
+		return h.errorf("the login shell of user %s runs no commands: %s", c.user, message)
+	case strings.Contains(message, "must have a tty"):
 		return h.errorf("sudo requires a terminal of user %s; allow it without one: Defaults:%[1]s !requiretty in /etc/sudoers.d/kubeinit", c.user)
-	case strings.Contains(said, "password") && !h.canPrompt():
+	case strings.Contains(message, "password") && !h.canPrompt():
 		return h.errorf("sudo asks user %s for a password; run kubeinit in a terminal, or allow it without one: %[1]s ALL=(ALL) NOPASSWD: ALL in /etc/sudoers.d/kubeinit", c.user)
 	}
-	return h.errorf("sudo as user %s: %s", c.user, said)
+	return h.errorf("sudo as user %s: %s", c.user, message)
 }

@@ -15,20 +15,21 @@ import (
 	"github.com/planetmesh/planetmesh/internal/system/sleep"
 )
 
-// UnitDir is the directory of the files of units. It is in memory: after a
-// restart of the machine no unit has run.
+// UnitDir is the directory for the files of RunUnit. It is in memory, so a reboot erases all results of units.
 const UnitDir = "/run/kubeinit"
 
 // ErrUnitBusy is the cause if a unit of that name runs another command.
 var ErrUnitBusy = errors.New("it runs another command")
 
-// RunUnit runs a long command as the transient unit kubeinit-<unit> of systemd, and follows it to its end. Both
-// outputs come as Output.Stdout. A unit outlives the connection and kubeinit itself: if the same command (arguments
-// and environment) runs already, RunUnit follows that one; if it succeeded while kubeinit was disconnected, RunUnit
-// returns what it wrote then. What failed unseen is run again.
+// RunUnit runs a long command as the transient systemd unit kubeinit-<unit>, and waits for its end. Output.Stdout has
+// both outputs of the command.
 //
-// If ctx ends, RunUnit returns and the unit goes on; StopUnit ends it. RunUnit reconnects a few times if the
-// connection breaks. c.Stdin travels in a file of mode 0600 that the unit removes when it begins.
+// A unit outlives the connection and kubeinit itself. If the unit already runs the same command, with the same arguments
+// and environment, RunUnit waits for that run. If the command succeeded while kubeinit was disconnected, RunUnit returns
+// the output of that run. If the command failed while kubeinit was disconnected, RunUnit runs it again.
+//
+// If ctx ends, RunUnit returns and the unit keeps running; StopUnit ends it. RunUnit reconnects a few times if the
+// connection breaks. c.Stdin is passed in a file of mode 0600, which the unit removes when it begins.
 func RunUnit(ctx context.Context, h Host, unit string, c Command) (Output, error) {
 	if !unitForm.MatchString(unit) {
 		return Output{}, fmt.Errorf("%s: unit %q: want letters, digits, \"-\", \"_\" and \".\"", h.Name(), unit)
@@ -39,7 +40,7 @@ func RunUnit(ctx context.Context, h Host, unit string, c Command) (Output, error
 	if r, ok := h.(unitRunner); ok {
 		return r.RunUnit(ctx, unit, c)
 	}
-	u := &unitRun{h: h, name: unit, dir: UnitDir, c: c, pause: time.Second}
+	u := &unitRun{host: h, name: unit, dir: UnitDir, command: c, pause: time.Second}
 	return u.run(ctx)
 }
 
@@ -61,26 +62,30 @@ func StopUnit(ctx context.Context, h Host, unit string) error {
 	if s, ok := h.(unitStopper); ok {
 		return s.StopUnit(ctx, unit)
 	}
-	u := &unitRun{h: h, name: unit, dir: UnitDir}
+	u := &unitRun{host: h, name: unit, dir: UnitDir}
 	return u.stop(ctx)
 }
 
 var unitForm = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_.-]{0,99}$`)
 
-// unitRun is one call of RunUnit.
+// unitRun is one call of RunUnit or StopUnit. It communicates with the unit through these files in dir:
+//
+//	NAME.sh      the script that the unit runs
+//	NAME.in      the command's standard input
+//	NAME.out     both outputs of the command
+//	NAME.status  the exit status, once the command has ended
 type unitRun struct {
-	h     Host
-	name  string
-	dir   string
-	c     Command
-	pause time.Duration // between looks
+	host    Host
+	name    string
+	dir     string
+	command Command
+	pause   time.Duration // between two polls
 }
 
 func (u *unitRun) file(ext string) string { return path.Join(u.dir, u.name+"."+ext) }
 
-// program is the shell script that the unit runs. The command stands in it
-// because systemd would expand "$" in arguments. The exit status is written to
-// its file last, and at once.
+// program returns the shell script that the unit runs. The command is part of the script, because systemd would expand
+// "$" in arguments. The script writes the exit status last, and atomically.
 func (u *unitRun) program() string {
 	var b strings.Builder
 	b.WriteString("# written by kubeinit; changes are overwritten\n")
@@ -88,20 +93,20 @@ func (u *unitRun) program() string {
 	fmt.Fprintf(&b, "in=%s status=%s\n", Quote(u.file("in")), Quote(u.file("status")))
 	b.WriteString("if [ -e \"$in\" ]; then exec <\"$in\"; rm -f \"$in\"; fi\n")
 	b.WriteString("umask 022\nexport HOME=/root LC_ALL=C PATH=\"$PATH:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin\"\n")
-	for _, e := range u.c.Env {
+	for _, e := range u.command.Env {
 		key, value, _ := strings.Cut(e, "=")
 		b.WriteString("export " + key + "=" + Quote(value) + "\n")
 	}
-	b.WriteString("set -- " + Quote(u.c.Args...) + "\n\"$@\"\n")
+	b.WriteString("set -- " + Quote(u.command.Args...) + "\n\"$@\"\n")
 	b.WriteString("s=$?\necho \"$s\" >\"$status.new\" && mv -f \"$status.new\" \"$status\"\nexit \"$s\"\n")
 	return b.String()
 }
 
-// The scripts around a unit; $1 is the path of its files without extension, $2
-// its name. lookScript prints the state first and reads the status after it, so
-// that a unit that has ended is never seen without its status.
+// The scripts that manage a unit. $1 is the path of the unit's files without an extension, and $2 is the unit's name.
+// pollScript prints a line with the unit's state and exit status, and then at most $4 bytes of output from position $3.
+// It reads the state before the status, so that a unit that has ended is never seen without its status.
 const (
-	lookScript = `a=$(systemctl show --property=ActiveState --value "$2.service") || exit
+	pollScript = `a=$(systemctl show --property=ActiveState --value "$2.service") || exit
 s=
 [ ! -e "$1.status" ] || s=$(cat "$1.status")
 printf '%s %s\n' "$a" "$s"
@@ -118,47 +123,49 @@ exec systemd-run --quiet --collect --unit="$2.service" --description="kubeinit $
 ` + cleanScript
 )
 
+// script returns the command that runs one of these scripts, with more as the arguments from $3 on.
 func (u *unitRun) script(text string, more ...string) Command {
 	args := append([]string{path.Join(u.dir, u.name), "kubeinit-" + u.name}, more...)
-	return Command{Args: script(text, args...), Secret: u.c.Secret}
+	return Command{Args: script(text, args...), Secret: u.command.Secret}
 }
 
-// chunk is how much output is fetched at a time.
-const chunk = 256 << 10
+// chunkSize is how many bytes of output one poll fetches.
+const chunkSize = 256 << 10
 
-// look is the state of a unit.
-type look struct {
+// unitStatus is the result of one poll.
+type unitStatus struct {
 	running bool
-	code    int // -1: no status
-	output  string
+	code    int    // the exit status; -1 if the unit has written none
+	output  string // at most chunkSize bytes from the requested offset
 }
 
-// look asks for the state and for output from an offset on.
-func (u *unitRun) look(ctx context.Context, offset int) (look, error) {
-	c := u.script(lookScript, strconv.Itoa(offset+1), strconv.Itoa(chunk))
-	c.Limit = chunk + 1024
-	out, err := u.h.Run(ctx, c)
+// poll fetches the unit's state, and its output from offset on.
+func (u *unitRun) poll(ctx context.Context, offset int) (unitStatus, error) {
+	c := u.script(pollScript, strconv.Itoa(offset+1), strconv.Itoa(chunkSize))
+	c.Limit = chunkSize + 1024 // with room for the first line
+	out, err := u.host.Run(ctx, c)
 	if err != nil {
-		return look{}, fmt.Errorf("unit kubeinit-%s: %w", u.name, err)
+		return unitStatus{}, fmt.Errorf("unit kubeinit-%s: %w", u.name, err)
 	}
 	line, text, ok := strings.Cut(out.Stdout, "\n")
 	state, code, _ := strings.Cut(line, " ")
-	l := look{running: state != "inactive" && state != "failed", code: -1, output: text}
+	l := unitStatus{running: state != "inactive" && state != "failed", code: -1, output: text}
 	if n, err := strconv.Atoi(code); err == nil {
 		l.code = n
 	}
 	if !ok || state == "" {
-		return look{}, fmt.Errorf("%s: unit kubeinit-%s: systemctl printed %.80q", u.h.Name(), u.name, line)
+		return unitStatus{}, fmt.Errorf("%s: unit kubeinit-%s: systemctl printed %.80q", u.host.Name(), u.name, line)
 	}
 	return l, nil
 }
 
+// run starts the unit unless the same command has been started before, and waits for the result.
 func (u *unitRun) run(ctx context.Context) (Output, error) {
-	follow, err := u.found(ctx)
+	started, err := u.alreadyStarted(ctx)
 	if err != nil {
 		return Output{}, err
 	}
-	if !follow {
+	if !started {
 		if err := u.start(ctx); err != nil {
 			return Output{}, err
 		}
@@ -166,86 +173,88 @@ func (u *unitRun) run(ctx context.Context) (Output, error) {
 	return u.follow(ctx)
 }
 
-// found says whether the unit runs this command, or has succeeded with it.
-func (u *unitRun) found(ctx context.Context) (bool, error) {
-	l, err := u.look(ctx, 0)
+// alreadyStarted reports whether the unit is running this command, or has succeeded with it. The error matches
+// ErrUnitBusy if the unit is running another command.
+func (u *unitRun) alreadyStarted(ctx context.Context) (bool, error) {
+	l, err := u.poll(ctx, 0)
 	if err != nil {
 		return false, err
 	}
 	if !l.running && l.code != 0 {
-		return false, nil
+		return false, nil // the unit has not run, or has failed
 	}
-	program, err := u.h.ReadFile(ctx, u.file("sh"))
+	program, err := u.host.ReadFile(ctx, u.file("sh"))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return false, fmt.Errorf("unit kubeinit-%s: %w", u.name, err)
 	}
 	same := string(program) == u.program()
 	if l.running && !same {
-		return false, fmt.Errorf("%s: unit kubeinit-%s: %w", u.h.Name(), u.name, ErrUnitBusy)
+		return false, fmt.Errorf("%s: unit kubeinit-%s: %w", u.host.Name(), u.name, ErrUnitBusy)
 	}
 	return same, nil
 }
 
-// start starts the unit. What an earlier one left is removed before the new
-// program is written: an old status beside it would look like its own.
+// start starts the unit. It removes the files of an earlier run before it writes the new script, because an old status
+// beside the new script would look like the result of that script.
 func (u *unitRun) start(ctx context.Context) error {
-	if _, err := u.h.Run(ctx, u.script(cleanScript)); err != nil {
+	if _, err := u.host.Run(ctx, u.script(cleanScript)); err != nil {
 		return fmt.Errorf("unit kubeinit-%s: %w", u.name, err)
 	}
-	if _, err := u.h.Run(ctx, Command{Args: []string{"mkdir", "-p", "-m", "0700", u.dir}}); err != nil {
+	if _, err := u.host.Run(ctx, Command{Args: []string{"mkdir", "-p", "-m", "0700", u.dir}}); err != nil {
 		return fmt.Errorf("unit kubeinit-%s: %w", u.name, err)
 	}
-	if u.c.Stdin != nil {
-		in, err := io.ReadAll(u.c.Stdin)
+	if u.command.Stdin != nil {
+		in, err := io.ReadAll(u.command.Stdin)
 		if err != nil {
 			return fmt.Errorf("unit kubeinit-%s: standard input: %w", u.name, err)
 		}
-		if err := u.h.WriteFile(ctx, u.file("in"), in, 0o600); err != nil {
+		if err := u.host.WriteFile(ctx, u.file("in"), in, 0o600); err != nil {
 			return err
 		}
 	}
-	err := u.h.WriteFile(ctx, u.file("sh"), []byte(u.program()), 0o600)
+	err := u.host.WriteFile(ctx, u.file("sh"), []byte(u.program()), 0o600)
 	if err == nil {
-		_, err = u.h.Run(ctx, u.script(startScript))
+		_, err = u.host.Run(ctx, u.script(startScript))
 	}
-	if err == nil || errors.Is(err, ErrLost) { // it may have been started
+	if err == nil || errors.Is(err, ErrLost) { // after ErrLost, the unit may have started and may need its input
 		return err
 	}
-	// The secret must not stay behind.
-	removeErr := u.h.Remove(context.WithoutCancel(ctx), u.file("in"))
+	// The input may be secret, so it must not stay on the host.
+	removeErr := u.host.Remove(context.WithoutCancel(ctx), u.file("in"))
 	return errors.Join(fmt.Errorf("unit kubeinit-%s: %w", u.name, err), removeErr)
 }
 
-// lostLooks is how many looks in a row may fail for a broken connection. With
-// the pauses between them, which double, that is about a minute.
-const lostLooks = 6
+// maxFailedPolls is how many polls in a row may fail because of a broken connection. The pauses between them double,
+// and add up to about a minute.
+const maxFailedPolls = 6
 
 // follow collects output until the unit has ended.
 func (u *unitRun) follow(ctx context.Context) (Output, error) {
-	output := newCapture(u.c, "")
-	offset, lost := 0, 0
+	output := newCapture(u.command, "")
+	offset, failures := 0, 0
 	for {
-		l, err := u.look(ctx, offset)
+		status, err := u.poll(ctx, offset)
 		switch {
 		case err == nil:
-			lost = 0
-		case ctx.Err() == nil && !isExit(err) && lost < lostLooks:
-			lost++
-		case ctx.Err() == nil:
+			failures = 0
+		case ctx.Err() != nil: // sleep.For reports the end of ctx below
+		case !isExit(err) && failures < maxFailedPolls: // the connection may come back
+			failures++
+		default:
 			out, _ := output.end()
 			return out, err
 		}
-		offset += len(l.output)
-		_, _ = io.WriteString(output.stdout, l.output) // never fails
+		offset += len(status.output)
+		_, _ = io.WriteString(output.stdout, status.output) // never fails
 		switch {
-		case err == nil && len(l.output) == chunk: // there is more
+		case err == nil && len(status.output) == chunkSize: // more output may be waiting
 			continue
-		case err == nil && !l.running:
-			return u.ended(ctx, l, output)
+		case err == nil && !status.running:
+			return u.finish(ctx, status, output)
 		}
-		if err := sleep.For(ctx, u.pause<<max(lost-1, 0)); err != nil {
+		if err := sleep.For(ctx, u.pause<<max(failures-1, 0)); err != nil {
 			out, _ := output.end()
-			return out, fmt.Errorf("%s: unit kubeinit-%s is still running on the host: %w", u.h.Name(), u.name, err)
+			return out, fmt.Errorf("%s: unit kubeinit-%s is still running on the host: %w", u.host.Name(), u.name, err)
 		}
 	}
 }
@@ -255,20 +264,20 @@ func isExit(err error) bool {
 	return ok
 }
 
-// ended removes the files, so that the result is given once, and returns it.
-func (u *unitRun) ended(ctx context.Context, l look, output *capture) (Output, error) {
+// finish returns the result of a unit that has ended. It removes the unit's files, so that no later call gets the same result.
+func (u *unitRun) finish(ctx context.Context, l unitStatus, output *capture) (Output, error) {
 	out, _ := output.end()
-	if _, err := u.h.Run(ctx, u.script(cleanScript)); err != nil {
+	if _, err := u.host.Run(ctx, u.script(cleanScript)); err != nil {
 		return out, fmt.Errorf("unit kubeinit-%s: %w", u.name, err)
 	}
 	if l.code < 0 {
-		return out, fmt.Errorf("%s: unit kubeinit-%s was stopped by another process: see systemctl status or journalctl", u.h.Name(), u.name)
+		return out, fmt.Errorf("%s: unit kubeinit-%s was stopped by another process: see systemctl status or journalctl", u.host.Name(), u.name)
 	}
-	return out, output.exitError(u.h.Name(), l.code)
+	return out, output.exitError(u.host.Name(), l.code)
 }
 
 func (u *unitRun) stop(ctx context.Context) error {
-	if _, err := u.h.Run(ctx, u.script(stopScript)); err != nil {
+	if _, err := u.host.Run(ctx, u.script(stopScript)); err != nil {
 		return fmt.Errorf("stop unit kubeinit-%s: %w", u.name, err)
 	}
 	return nil

@@ -51,7 +51,7 @@ func newUnitSite(t *testing.T) *unitSite {
 }
 
 func (s *unitSite) run(h Host, c Command) *unitRun {
-	return &unitRun{h: h, name: "job", dir: s.dir, c: c, pause: 20 * time.Millisecond}
+	return &unitRun{host: h, name: "job", dir: s.dir, command: c, pause: 20 * time.Millisecond}
 }
 
 func (s *unitSite) started(t *testing.T) int {
@@ -181,7 +181,7 @@ func TestUnseenSuccessIsGivenOnceAndUnseenFailureIsRunAgain(t *testing.T) {
 			t.Fatal(err)
 		}
 		for {
-			if l, err := u.look(t.Context(), 0); err != nil {
+			if l, err := u.poll(t.Context(), 0); err != nil {
 				t.Fatal(err)
 			} else if !l.running {
 				break
