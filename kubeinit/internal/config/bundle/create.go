@@ -437,12 +437,13 @@ var debForm = regexp.MustCompile(`^[a-z0-9][a-z0-9+.-]+_[A-Za-z0-9.+~%:-]+_([a-z
 // addDebs adds the Debian packages. Each file name must show the bundle's architecture or "all".
 func (c *Creator) addDebs() error {
 	var errs []error
+	debianArch := strings.Replace(c.Arch, "ppc64le", "ppc64el", 1) // dpkg-architecture(1); the other names are those of Go
 	for _, file := range c.Debs {
 		name := filepath.Base(file)
 		switch m := debForm.FindStringSubmatch(name); {
 		case m == nil:
 			errs = append(errs, fmt.Errorf("%s: want a name as dpkg gives it: NAME_VERSION_ARCHITECTURE.deb", file))
-		case m[1] != c.Arch && m[1] != "all":
+		case m[1] != debianArch && m[1] != "all":
 			errs = append(errs, fmt.Errorf("%s is for %s, but the bundle for %s", file, m[1], c.Arch))
 		default:
 			errs = append(errs, c.add(Deb, name, file))

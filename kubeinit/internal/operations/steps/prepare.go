@@ -79,6 +79,7 @@ func (b *Builder) containerd(h *inventory.Host) {
 		})
 		if err != nil {
 			b.fail(fmt.Errorf("%s: %w", h.Name, err))
+			return
 		}
 		file := action.File{Path: containerd.File, Content: text, Unit: unit.Name}
 		b.steps.Add(phase.Prepare, h.Name, "containerd.toml", file)
