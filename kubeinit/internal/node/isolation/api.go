@@ -33,11 +33,11 @@ const (
 	asMetadataList = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1"
 )
 
-// metadata is what is read of a Node or of a list.
+// metadata holds the fields that this package decodes from a Node, a list of Nodes, or a Status.
 type metadata struct {
 	Metadata kubeobj.Metadata
-	Items    []metadata
-	Message  string // of a Status
+	Items    []metadata // the Nodes of a list
+	Message  string     // the error text of a Status
 }
 
 func (a *API) list(ctx context.Context) (list metadata, err error) {
@@ -52,7 +52,8 @@ func (a *API) list(ctx context.Context) (list metadata, err error) {
 	return list, err
 }
 
-// Watch implements Nodes. It returns nil when the API server ends the watch, as it does about twice an hour.
+// Watch implements Nodes. It lists the Nodes, and then follows their changes. It returns nil when the API server ends the
+// watch, which happens about twice an hour.
 func (a *API) Watch(ctx context.Context, changed func(map[string]string)) error {
 	defer a.client.CloseIdleConnections() // the next connection has the current certificate
 	list, err := a.list(ctx)
@@ -69,7 +70,8 @@ func (a *API) Watch(ctx context.Context, changed func(map[string]string)) error 
 		return err
 	}
 	defer body.Close()
-	for events := json.NewDecoder(body); ; changed(all) {
+	events := json.NewDecoder(body)
+	for {
 		var e struct {
 			Type   string
 			Object metadata
@@ -86,6 +88,7 @@ func (a *API) Watch(ctx context.Context, changed func(map[string]string)) error 
 		default:
 			all[e.Object.Metadata.Name] = e.Object.Metadata.Annotations[Annotation]
 		}
+		changed(all)
 	}
 }
 

@@ -10,17 +10,18 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/plan"
 )
 
-// NamespacePrefix begins the namespace of every tenant. The name is all that a CNI plug-in learns of a namespace.
+// NamespacePrefix begins the name of every tenant's namespace. A CNI plug-in learns only the name of a pod's namespace, so
+// the name must identify a tenant.
 const NamespacePrefix = "tenant-"
 
 // Config is the content of ConfigFile.
 type Config struct {
-	Node     string `json:"node"`
+	Node     string `json:"node"`     // the name of this node
 	Endpoint string `json:"endpoint"` // NAME:PORT of the API
-	// Pods and Services are the cluster's ranges, those of the primary address family first.
+	// Pods and Services are the cluster's ranges. The range of the primary address family comes first.
 	Pods     []netip.Prefix `json:"pods"`
 	Services []netip.Prefix `json:"services"`
-	// LANs are those of all sites. Tenants can reach the parts that are in Allowed.
+	// LANs are the prefixes of all sites. Tenants can reach only the parts that are in Allowed.
 	LANs    []netip.Prefix `json:"lans,omitempty"`
 	Allowed []netip.Prefix `json:"allowed,omitempty"`
 	// Internet lets tenants reach public addresses that are neither in LANs nor on a link of this node.
@@ -34,10 +35,12 @@ func ConfigOf(inv *inventory.Inventory, d plan.Decisions, node *inventory.Host) 
 		Internet: inv.Site(node.Site).TenantInternet,
 	}
 	if d.Second != nil {
-		c.Pods, c.Services = append(c.Pods, d.Second.PodSupernet), append(c.Services, d.Second.ServiceSubnet)
+		c.Pods = append(c.Pods, d.Second.PodSupernet)
+		c.Services = append(c.Services, d.Second.ServiceSubnet)
 	}
 	for _, s := range inv.Sites {
-		c.LANs, c.Allowed = append(c.LANs, s.Prefixes...), append(c.Allowed, s.TenantPrefixes...)
+		c.LANs = append(c.LANs, s.Prefixes...)
+		c.Allowed = append(c.Allowed, s.TenantPrefixes...)
 	}
 	return c
 }

@@ -8,10 +8,10 @@ const (
 	PluginFile = "/opt/cni/bin/" + podnet.TenantPlugin
 	Unit       = "kubeinit-tenants.service"
 	UnitFile   = "/etc/systemd/system/" + Unit
-	// StateDir is empty after a reboot, as the node is of pods.
+	// StateDir holds the state of the Table. It is empty after a reboot, when the node has no pods either.
 	StateDir = "/run/" + tableName
 
-	tableName = "kubeinit-tenants" // nftables, families inet and bridge
+	tableName = "kubeinit-tenants" // the name of both nftables tables, in the families inet and bridge
 )
 
 const header = "# written by kubeinit; changes are overwritten\n"
@@ -21,7 +21,7 @@ func PluginScript(program string) []byte {
 	return []byte("#!/bin/sh\n" + header + "PATH=/usr/sbin:/usr/bin:/sbin:/bin exec " + program + " agent tenants cni\n")
 }
 
-// UnitText returns the content of UnitFile. The daemon is root's, to read the kubelet's certificate.
+// UnitText returns the content of UnitFile. The daemon runs as root, because it reads the kubelet's certificate.
 func UnitText(program string) []byte {
 	return []byte(header + `[Unit]
 Description=Network isolation of tenants
@@ -42,6 +42,6 @@ WantedBy=multi-user.target
 `)
 }
 
-// CleanScript removes the tables and the state, when neither plug-in nor daemon is left.
+// CleanScript removes the tables and the state. It must run after the plug-in and the daemon have been removed.
 const CleanScript = "for f in inet bridge; do nft delete table $f " + tableName + " 2>/dev/null; done; " +
 	"rm -f " + StateDir + "/*; [ ! -d " + StateDir + " ] || rmdir " + StateDir

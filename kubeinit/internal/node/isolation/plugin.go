@@ -17,7 +17,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/config/podnet"
 )
 
-// cniVersion is that of the pod network's configuration.
+// cniVersion is the CNI version of the pod network's configuration.
 const cniVersion = "1.0.0"
 
 // maxRequest bounds the configuration on standard input, which has about a kilobyte.
@@ -29,6 +29,7 @@ func Plugin(ctx context.Context, t *Table, getenv func(string) string, in io.Rea
 	result, err := t.serve(ctx, getenv, in)
 	if err != nil {
 		const internalError = 999 // from 100 on, codes are the plug-in's own
+		// A struct of strings and an integer always marshals.
 		result, _ = json.Marshal(struct {
 			Version string `json:"cniVersion"`
 			Code    int    `json:"code"`
@@ -39,6 +40,7 @@ func Plugin(ctx context.Context, t *Table, getenv func(string) string, in io.Rea
 	return errors.Join(err, writeErr)
 }
 
+// serve runs the CNI command in the environment, and returns its result. ADD returns the previous plug-in's result unchanged.
 func (t *Table) serve(ctx context.Context, getenv func(string) string, in io.Reader) ([]byte, error) {
 	switch command, id := getenv("CNI_COMMAND"), getenv("CNI_CONTAINERID"); command {
 	case "VERSION":
@@ -58,6 +60,8 @@ func (t *Table) serve(ctx context.Context, getenv func(string) string, in io.Rea
 	}
 }
 
+// add records the pod of a new sandbox and loads its rules, if the pod belongs to a tenant. For any pod, add forgets the
+// earlier pods that had one of its addresses. args is CNI_ARGS, and previous is the result of the previous plug-in.
 func (t *Table) add(ctx context.Context, id, args string, previous []byte) error {
 	pod, err := parsePod(previous)
 	if err != nil {
@@ -72,26 +76,27 @@ func (t *Table) add(ctx context.Context, id, args string, previous []byte) error
 	if pod.Namespace == "" {
 		return errors.New("CNI_ARGS has no K8S_POD_NAMESPACE")
 	}
-	// The runtime may have lost a sandbox without DEL. Its address is another pod's now.
+	// The runtime may have lost a sandbox without calling DEL. The address of that sandbox may then belong to the new pod.
 	replaced := func(_ string, old Pod) bool {
 		return slices.ContainsFunc(old.Addresses, func(a netip.Addr) bool { return slices.Contains(pod.Addresses, a) })
 	}
 	if !strings.HasPrefix(pod.Namespace, NamespacePrefix) {
 		return t.removeFunc(ctx, replaced)
 	}
-	return t.change(ctx, func(s *state) {
+	return t.updateAndNotify(ctx, func(s *state) {
 		maps.DeleteFunc(s.Pods, replaced)
 		s.Pods[id] = pod
-		s.Loaded = "" // the pod must not start on rules that only seem to be loaded
+		s.Loaded = "" // forces a load: the pod must not start if another program has removed the rules
 	})
 }
 
-// remove forgets a sandbox. Its processes have ended by now.
+// remove forgets a sandbox and removes its rules. That is safe, because the sandbox's processes have ended before DEL.
 func (t *Table) remove(ctx context.Context, id string) error {
 	return t.removeFunc(ctx, func(other string, _ Pod) bool { return other == id })
 }
 
-// removeFunc does not touch the kernel if no pod matches, so that pods outside tenants start and stop without nft.
+// removeFunc forgets the pods that match. It does not touch the kernel if no pod matches, so that pods outside tenants
+// start and stop without nft.
 func (t *Table) removeFunc(ctx context.Context, match func(id string, p Pod) bool) error {
 	s, err := t.read()
 	if err != nil {
@@ -99,14 +104,15 @@ func (t *Table) removeFunc(ctx context.Context, match func(id string, p Pod) boo
 	}
 	for id, p := range s.Pods {
 		if match(id, p) {
-			return t.change(ctx, func(s *state) { maps.DeleteFunc(s.Pods, match) })
+			return t.updateAndNotify(ctx, func(s *state) { maps.DeleteFunc(s.Pods, match) })
 		}
 	}
 	return nil
 }
 
-// change updates the table and tells the daemon. A daemon that misses this looks again within repairInterval.
-func (t *Table) change(ctx context.Context, change func(*state)) error {
+// updateAndNotify updates the table, and then wakes the daemon with a datagram. Errors of that notification are ignored,
+// because the daemon reads the state again within repairInterval.
+func (t *Table) updateAndNotify(ctx context.Context, change func(*state)) error {
 	_, err := t.update(ctx, change)
 	if conn, err := new(net.Dialer).DialContext(ctx, "unixgram", t.socket()); err == nil {
 		_ = conn.SetDeadline(time.Now().Add(100 * time.Millisecond))
@@ -116,10 +122,11 @@ func (t *Table) change(ctx context.Context, change func(*state)) error {
 	return err
 }
 
-// portForm are the interface names that need no escaping in a rule.
+// portForm matches the interface names that need no escaping in a rule.
 var portForm = regexp.MustCompile(`^[A-Za-z0-9_.-]{1,15}$`)
 
-// parsePod reads the result of the plug-in bridge. Its interfaces are the bridge and both ends of the veth pair.
+// parsePod reads a pod's veth pair and addresses from the result of the CNI plug-in "bridge". That result lists three
+// interfaces: the bridge, and both ends of the veth pair.
 func parsePod(result []byte) (Pod, error) {
 	var r struct {
 		Interfaces []struct{ Name, MAC, Sandbox string }
@@ -130,10 +137,10 @@ func parsePod(result []byte) (Pod, error) {
 		return p, fmt.Errorf("read prevResult: %w", err)
 	}
 	for _, i := range r.Interfaces {
-		switch mac, _ := net.ParseMAC(i.MAC); {
-		case i.Sandbox != "" && len(mac) == 6:
+		switch mac, _ := net.ParseMAC(i.MAC); { // an invalid MAC address has the length 0
+		case i.Sandbox != "" && len(mac) == 6: // the pod's end
 			p.MAC = mac.String()
-		case i.Sandbox == "" && i.Name != podnet.Bridge:
+		case i.Sandbox == "" && i.Name != podnet.Bridge: // the node's end
 			p.Port = i.Name
 		}
 	}

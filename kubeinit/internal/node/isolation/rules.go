@@ -38,17 +38,20 @@ var notPublic = []string{
 	"198.18.0.0/15", "224.0.0.0/3",
 }
 
-// ruleset is the input of nft -f under construction. It has no named set: see podnet's table.
+// ruleset is the input of nft -f under construction. It uses only anonymous sets, as package podnet does: a named set from a
+// new nft crashes the old nft in some images of kube-proxy.
 type ruleset struct{ strings.Builder }
 
-// table empties a table, and keeps its chains: removing a base chain drops the packets that wait in any NFQUEUE of the
-// node (nf_queue_nf_hook_drop in net/netfilter/core.c).
+// table writes the commands that create a table, flush it, and fill it with what chains writes. The table is flushed and not
+// deleted, because removing a base chain drops the packets that wait in any NFQUEUE of the node (nf_queue_nf_hook_drop in
+// net/netfilter/core.c).
 func (r *ruleset) table(family string, chains func()) {
 	fmt.Fprintf(r, "table %[1]s %[2]s\nflush table %[1]s %[2]s\ntable %[1]s %[2]s {\n", family, tableName)
 	chains()
 	r.WriteString("}\n")
 }
 
+// chain writes a chain, and leaves out the rules that are empty strings.
 func (r *ruleset) chain(name string, rules ...string) {
 	fmt.Fprintf(r, "\tchain %s {\n", name)
 	for _, rule := range rules {
@@ -59,7 +62,7 @@ func (r *ruleset) chain(name string, rules ...string) {
 	r.WriteString("\t}\n")
 }
 
-// rule puts each list into format as an anonymous set. With an empty list nothing could match, and there is no rule.
+// rule formats a rule, with each list as an anonymous set. If a list is empty, the rule could match nothing, and the result is "".
 func rule(format string, lists ...[]string) string {
 	var sets []any
 	for _, list := range lists {
@@ -71,7 +74,7 @@ func rule(format string, lists ...[]string) string {
 	return fmt.Sprintf(format, sets...)
 }
 
-// family is "ip" or "ip6", as nft calls them.
+// family returns nft's name for the family of an address: "ip" or "ip6".
 func family(a netip.Addr) string {
 	if a.Is4() {
 		return "ip"
@@ -79,26 +82,28 @@ func family(a netip.Addr) string {
 	return "ip6"
 }
 
-func addresses(of string, all []netip.Addr) (list []string) {
+// addresses returns the addresses of one family, "ip" or "ip6", as text.
+func addresses(wantFamily string, all []netip.Addr) (list []string) {
 	for _, a := range all {
-		if family(a) == of {
+		if family(a) == wantFamily {
 			list = append(list, a.String())
 		}
 	}
 	return list
 }
 
-func prefixes(of string, all []netip.Prefix) (list []string) {
+// prefixes returns the prefixes of one family, "ip" or "ip6", as text without host bits.
+func prefixes(wantFamily string, all []netip.Prefix) (list []string) {
 	for _, p := range all {
-		if family(p.Addr()) == of {
+		if family(p.Addr()) == wantFamily {
 			list = append(list, p.Masked().String())
 		}
 	}
 	return list
 }
 
-// linkLocal is the address that the pod's kernel derives from its MAC address (RFC 4291, appendix A). It is the source
-// of the pod's neighbour unreachability detection.
+// linkLocal returns the link-local address that the pod's kernel derives from its MAC address (RFC 4291, appendix A), or nil
+// for a pod without IPv6. The pod's neighbour unreachability detection uses that address as its source.
 func (p Pod) linkLocal() []netip.Addr {
 	m, err := net.ParseMAC(p.MAC)
 	if err != nil || len(addresses("ip6", p.Addresses)) == 0 {
@@ -112,19 +117,25 @@ func (p Pod) linkLocal() []netip.Addr {
 func render(c Config, pods []Pod, remote Members, links []netip.Prefix) string {
 	pods = slices.SortedFunc(slices.Values(pods), func(a, b Pod) int { return cmp.Compare(a.Port, b.Port) })
 	var r ruleset
-	r.table("bridge", func() { r.sources(pods) })
-	r.table("inet", func() { r.destinations(c, pods, remote, links) })
+	r.table("bridge", func() { r.sourceChains(pods) })
+	r.table("inet", func() { r.destinationChains(c, pods, remote, links) })
 	return r.String()
 }
 
-// sources binds each bridge port to its pod's addresses. Pods have CAP_NET_RAW by default, and all pods of a node are on
-// one bridge. The chain comes before br_netfilter, which has priority 0.
-func (r *ruleset) sources(pods []Pod) {
+// sourceChains writes the chains of the bridge table, which prevent spoofing. Pods have CAP_NET_RAW by default, and all pods
+// of a node are on one bridge. The chains therefore bind each bridge port to its pod's addresses:
+//
+//   - prerouting sends the frames of tenants' ports to source. It runs before br_netfilter, which has priority 0.
+//   - source accepts only IPv4, ARP and IPv6 with the pod's own MAC and IP addresses.
+//   - ipv6 drops router advertisements and redirects.
+//   - advertisement accepts a neighbour advertisement only for an address of the pod.
+func (r *ruleset) sourceChains(pods []Pod) {
 	var ports, macs, advertisements []string
 	sources := map[string][]string{}
 	for _, p := range pods {
 		port := fmt.Sprintf("%q", p.Port)
-		ports, macs = append(ports, port), append(macs, port+" . "+p.MAC)
+		ports = append(ports, port)
+		macs = append(macs, port+" . "+p.MAC)
 		for _, a := range slices.Concat(p.Addresses, p.linkLocal()) {
 			sources[family(a)] = append(sources[family(a)], port+" . "+a.String())
 			if a.Is6() { // the target address follows 8 bytes of header (RFC 4861, 4.4)
@@ -144,9 +155,14 @@ func (r *ruleset) sources(pods []Pod) {
 	r.chain("prerouting", "type filter hook prerouting priority -300; policy accept;", rule("iifname %s goto source", ports))
 }
 
-// destinations filters what the pods send, after kube-proxy's DNAT: a Service leads to no pod that the tenant could not
-// reach directly.
-func (r *ruleset) destinations(c Config, pods []Pod, remote Members, links []netip.Prefix) {
+// destinationChains writes the chains of the inet table, which limit the destinations of tenants' pods. The chains run after
+// kube-proxy's DNAT, so a Service leads to no pod that the tenant could not reach directly.
+//
+//   - forward sends the packets of tenants' pods to outbound, and input sends them to node.
+//   - allowed accepts replies, neighbour discovery, the DNS and API Services, the pods of the same namespace, and c.Allowed.
+//   - outbound accepts what allowed accepts and, with c.Internet, public addresses. It drops the rest.
+//   - node accepts only what allowed accepts.
+func (r *ruleset) destinationChains(c Config, pods []Pod, remote Members, links []netip.Prefix) {
 	// kubeadm gives the first address of the range to the API and the tenth to DNS (GetAPIServerVirtualIP, GetDNSIP).
 	api := c.Services[0].Addr().Next()
 	dns := api
@@ -161,7 +177,7 @@ func (r *ruleset) destinations(c Config, pods []Pod, remote Members, links []net
 		service + dns.String() + " meta l4proto tcp ct original proto-dst 53 accept",
 		service + api.String() + " meta l4proto tcp ct original proto-dst 443 accept",
 	}
-	var own []netip.Addr
+	var own []netip.Addr // the addresses of all tenants' pods on this node
 	for _, p := range pods {
 		own = slices.Concat(own, p.Addresses, p.linkLocal())
 	}

@@ -20,7 +20,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/system/atomicfile"
 )
 
-// Kernel is the network of the node.
+// Kernel gives access to the nftables rules and the interfaces of the node.
 type Kernel interface {
 	// Load applies the input of nft -f, as a whole or not at all.
 	Load(ctx context.Context, rules string) error
@@ -30,7 +30,8 @@ type Kernel interface {
 	Links() ([]netip.Prefix, error)
 }
 
-// Table is the state of a node, in a directory that plug-in and daemon share, and the rules that follow from it.
+// Table keeps the state of a node in a directory that the plug-in and the daemon share. It loads the nftables rules that follow
+// from that state.
 type Table struct {
 	config Config
 	dir    string
@@ -40,12 +41,14 @@ type Table struct {
 // NewTable returns the table whose state is in dir.
 func NewTable(c Config, dir string, k Kernel) *Table { return &Table{config: c, dir: dir, kernel: k} }
 
+// state is the content of state.json in the table's directory.
 type state struct {
-	Pods   map[string]Pod `json:"pods"` // by the ID of the sandbox
-	Remote Members        `json:"remote"`
-	Loaded string         `json:"loaded"` // digest of the rules in the kernel
+	Pods   map[string]Pod `json:"pods"`   // the tenants' pods on this node, by the ID of the sandbox
+	Remote Members        `json:"remote"` // the tenants' pods on other nodes
+	Loaded string         `json:"loaded"` // the digest of the rules in the kernel; empty makes update load the rules
 }
 
+// read returns the stored state, or an empty state if the file does not exist.
 func (t *Table) read() (*state, error) {
 	s := &state{Pods: map[string]Pod{}}
 	file := filepath.Join(t.dir, "state.json")
@@ -70,7 +73,8 @@ func (t *Table) write(s *state) error {
 	return atomicfile.WriteSole(filepath.Join(t.dir, "state.json"), text, 0o600)
 }
 
-// update changes the state and brings the kernel up to date, under a lock. It returns the pods of this node.
+// update applies change to the stored state, and loads the rules if they differ from the loaded rules. A lock on the directory
+// serialises the plug-in's processes and the daemon. update returns the tenants' pods on this node.
 func (t *Table) update(ctx context.Context, change func(*state)) (Members, error) {
 	if err := os.MkdirAll(t.dir, 0o700); err != nil {
 		return nil, err
@@ -95,7 +99,7 @@ func (t *Table) update(ctx context.Context, change func(*state)) (Members, error
 	pods := slices.Collect(maps.Values(s.Pods))
 	rules := render(t.config, pods, s.Remote, links)
 	if digest := fmt.Sprintf("%x", sha256.Sum256([]byte(rules))); digest != s.Loaded {
-		s.Loaded = "" // if this process is killed, the next one loads again
+		s.Loaded = "" // stored before the load, so that the next process loads the rules again if this process is killed
 		if err := t.write(s); err != nil {
 			return nil, err
 		}
@@ -107,10 +111,10 @@ func (t *Table) update(ctx context.Context, change func(*state)) (Members, error
 	return membersOf(pods), t.write(s)
 }
 
-// socket is where the daemon learns that the pods of this node have changed.
+// socket returns the path of the Unix socket on which the plug-in tells the daemon that the pods of this node have changed.
 func (t *Table) socket() string { return filepath.Join(t.dir, "changed") }
 
-// NFT is the Kernel of this process, through the program nft.
+// NFT implements Kernel for the network namespace of this process, with the program nft.
 type NFT struct{}
 
 // Load implements Kernel.
@@ -123,7 +127,7 @@ func (NFT) Load(ctx context.Context, rules string) error {
 	return nil
 }
 
-// Filters implements Kernel.
+// Filters implements Kernel. The base chains of both tables have a goto rule only while the rules for pods are loaded.
 func (NFT) Filters(ctx context.Context) bool {
 	for family, chain := range map[string]string{"inet": "forward", "bridge": "prerouting"} {
 		out, err := exec.CommandContext(ctx, "nft", "list", "chain", family, tableName, chain).Output()
