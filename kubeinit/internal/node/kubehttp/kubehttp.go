@@ -16,7 +16,7 @@ import (
 	"time"
 )
 
-// connectionTimeout bounds the setup of a connection, and its silence.
+// connectionTimeout bounds the setup of a connection. It is also the idle time before an HTTP/2 ping, and the timeout of that ping.
 const connectionTimeout = 15 * time.Second
 
 // Config describes the API server and the credentials.
@@ -80,6 +80,7 @@ func (c *Client) do(ctx context.Context, method, path, accept string, patch []by
 	return res.Body, nil
 }
 
+// dialTLS reads the CA and the client certificate from their files, and opens a TLS connection with them.
 func (c Config) dialTLS(ctx context.Context, network, address string) (net.Conn, error) {
 	ca, err := os.ReadFile(c.CAFile)
 	if err != nil {
