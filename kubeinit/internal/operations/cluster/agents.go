@@ -20,7 +20,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/probe"
 )
 
-// parallelUploads is how many hosts get the program at the same time.
+// parallelUploads is the number of hosts to which kubeinit is uploaded at the same time.
 const parallelUploads = 4
 
 // uploadAgents uploads kubeinit to the hosts that lack it, and returns a function that removes those uploads.
@@ -75,7 +75,7 @@ func uploadAgents(ctx context.Context, hosts map[string]host.Host, agents progra
 }
 
 // observe gathers the facts of the hosts and probes the paths between them. It first starts the uploaded agents,
-// which also run all later commands.
+// which also run all later commands. A host of the inventory that is missing in hosts is reported as skipped.
 func observe(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, agents programs, progress func(done, all int)) (preflight.Report, error) {
 	startAgents(ctx, hosts, agents)
 	skipped := map[string]error{}
@@ -84,7 +84,7 @@ func observe(ctx context.Context, inv *inventory.Inventory, hosts map[string]hos
 			skipped[h.Name] = preflight.ErrSkipped
 		}
 	}
-	return runPreflight(ctx, inv, hosts, agents, preflight.Options{Away: skipped, Agent: agents.probe, Progress: progress})
+	return runPreflight(ctx, inv, hosts, agents, preflight.Options{Away: skipped, Agent: agents.probeCommand, Progress: progress})
 }
 
 // observed converts a preflight report to the input of plan.Decide.
@@ -97,9 +97,10 @@ func observed(r *preflight.Report) plan.Observed {
 		var f plan.HostFacts
 		if h.Facts != nil {
 			f.Kubernetes = strings.TrimPrefix(h.Facts.Versions["kubeadm"], "v")
-			for _, r := range h.Facts.Routes {
-				if r.Prefix.Bits() == 0 && r.Via.IsValid() {
-					f.Routers = append(f.Routers, r.Via)
+			for _, route := range h.Facts.Routes {
+				isDefault := route.Prefix.Bits() == 0
+				if isDefault && route.Via.IsValid() {
+					f.Routers = append(f.Routers, route.Via)
 				}
 			}
 		}
@@ -118,8 +119,9 @@ func observed(r *preflight.Report) plan.Observed {
 	return o
 }
 
-// startAgents starts the uploaded kubeinit binary as an agent on each host. Inspecting a
-// cluster takes hundreds of commands per host, and installing it thousands.
+// startAgents starts the uploaded kubeinit binary as an agent on each host, and replaces the entry in hosts by a Host that
+// sends commands through that agent. This saves time: inspecting a cluster takes hundreds of commands per host, and
+// installing a cluster takes thousands.
 func startAgents(ctx context.Context, hosts map[string]host.Host, agents programs) {
 	var (
 		wg      sync.WaitGroup
@@ -142,8 +144,9 @@ func startAgents(ctx context.Context, hosts map[string]host.Host, agents program
 	maps.Copy(hosts, started)
 }
 
-// runPreflight is preflight.Run beside other runs of kubeinit. Such a run holds the probe ports for some seconds, and then removes
-// the program if that run has uploaded it.
+// runPreflight calls preflight.Run, and repeats the call if another run of kubeinit has interfered. The other run may hold
+// the probe ports for some seconds. The other run also removes the kubeinit binary that it has uploaded, which this run may
+// have relied on. runPreflight then uploads the binary again, and removes that upload before it returns.
 func runPreflight(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, agents programs, o preflight.Options) (r preflight.Report, err error) {
 	var cleanup cleanups
 	probe.RetryCollisions(ctx, func() (collided bool) {
@@ -154,14 +157,19 @@ func runPreflight(ctx context.Context, inv *inventory.Inventory, hosts map[strin
 		for _, h := range r.Hosts {
 			collided = collided || h.Collided()
 			p, found := agents[h.Name]
-			if !found || h.AgentError == "" || h.NoAgent {
+			agentFailed := h.AgentError != "" && !h.NoAgent
+			if !found || !agentFailed {
 				continue
 			}
-			if _, err := hosts[h.Name].Stat(ctx, p.Path()); errors.Is(err, fs.ErrNotExist) && uploadAgent(ctx, hosts[h.Name], p, &cleanup) == nil {
+			if _, err := hosts[h.Name].Stat(ctx, p.Path()); !errors.Is(err, fs.ErrNotExist) {
+				continue
+			}
+			// The binary has disappeared. If the new upload fails too, the report keeps the agent's error.
+			if err := uploadAgent(ctx, hosts[h.Name], p, &cleanup); err == nil {
 				collided = true
 			}
 		}
 		return collided
 	})
-	return r, errors.Join(cmp.Or(err, ctx.Err()), cleanup.all(context.WithoutCancel(ctx)))
+	return r, errors.Join(cmp.Or(err, ctx.Err()), cleanup.run(context.WithoutCancel(ctx)))
 }

@@ -22,7 +22,7 @@ type Apply struct {
 
 // Run plans the changes, asks for confirmation and makes the changes.
 func (a *Apply) Run(ctx context.Context, c Console) error {
-	return a.sessionWithSelection().use(ctx, c, func(ctx context.Context, s *session) error {
+	return a.sessionWithSelection().withSession(ctx, c, func(ctx context.Context, s *session) error {
 		if err := s.checkAddresses(ctx); err != nil {
 			return err
 		}
@@ -33,13 +33,14 @@ func (a *Apply) Run(ctx context.Context, c Console) error {
 	})
 }
 
-// converge plans a build, asks for confirmation and runs the steps.
+// converge brings the mesh and then the cluster to the state of the inventory. It plans the steps, has the plan confirmed,
+// runs the steps and saves a report. With a saved plan, a comparison with that plan replaces the confirmation.
 func (a *Apply) converge(ctx context.Context, s *session, o buildOptions) error {
 	if err := a.convergeMesh(ctx, s, o.restore); err != nil {
 		return err
 	}
 	s.watch.lap(phase.Mesh)
-	planned, err := a.planned()
+	planned, err := a.readSavedPlan()
 	if err != nil {
 		return err
 	}
@@ -53,15 +54,15 @@ func (a *Apply) converge(ctx context.Context, s *session, o buildOptions) error 
 			b.steps[i].UndoOnFailure = false
 		}
 	}
-	r, began, err := s.change(ctx, &phase.Executor{Hosts: s.hosts, Parallel: a.Parallel}, b.steps, func(p phase.Plan) error {
-		if err := b.showManualSteps(ctx, false); err != nil {
+	r, began, err := s.planAndApply(ctx, &phase.Executor{Hosts: s.hosts, Parallel: a.Parallel}, b.steps, func(p phase.Plan) error {
+		if err := b.showManualSteps(ctx, beforeRun); err != nil {
 			return err
 		}
 		if planned != nil {
 			if len(p.Destructive()) > 0 {
 				s.view.Destructive(p)
 			}
-			return a.compare(planned, b.planFile(p))
+			return a.checkPlanUnchanged(planned, b.planFile(p))
 		}
 		return a.confirmInstallation(s, p, false)
 	})
@@ -72,27 +73,27 @@ func (a *Apply) converge(ctx context.Context, s *session, o buildOptions) error 
 	if ctx.Err() != nil {
 		return err
 	}
-	return errors.Join(err, b.showManualSteps(ctx, true)) // which may be why it failed
+	return errors.Join(err, b.showManualSteps(ctx, afterRun)) // a missing manual step may be the cause of a failure
 }
 
-// planned is the plan that was kept, nil if none was named.
-func (a *Apply) planned() (*plan.File, error) {
+// readSavedPlan reads the file that --plan names. It returns nil without that flag.
+func (a *Apply) readSavedPlan() (*plan.File, error) {
 	if a.Plan == "" {
-		return nil, nil // there is none
+		return nil, nil
 	}
 	text, err := ReadText(a.Plan, maxPlanFile, "a plan written by kubeinit plan -o")
 	if err != nil {
 		return nil, err
 	}
-	kept, err := plan.DecodeFile(text)
+	saved, err := plan.DecodeFile(text)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", a.Plan, err)
 	}
-	return kept, nil
+	return saved, nil
 }
 
-// compare refuses a plan that differs from the saved plan.
-func (a *Apply) compare(planned, now *plan.File) error {
+// checkPlanUnchanged refuses the present plan, now, if it differs from the saved plan.
+func (a *Apply) checkPlanUnchanged(planned, now *plan.File) error {
 	d := plan.Compare(planned, now)
 	if len(d) == 0 {
 		return nil
@@ -104,4 +105,5 @@ func (a *Apply) compare(planned, now *plan.File) error {
 	return cli.Hint(fmt.Errorf("plan %s is out of date:\n%s", a.Plan, strings.Join(lines, "\n")), "kubeinit plan -f "+a.File+" -o "+a.Plan)
 }
 
+// applyHint says what to type if apply needs a confirmation and has no terminal.
 const applyHint = "kubeinit apply --yes, or kubeinit plan -o PLAN and apply --plan PLAN"

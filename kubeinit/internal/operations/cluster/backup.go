@@ -22,8 +22,8 @@ import (
 
 // Backup saves an encrypted backup of a cluster.
 type Backup struct {
-	File       string // the path of the inventory
-	Out        string
+	File       string   // the path of the inventory
+	Out        string   // the path of the backup
 	Identity   string   // the key file; empty means the default
 	Recipients []string // age public keys to encrypt to instead of Identity
 }
@@ -40,7 +40,7 @@ func (b *Backup) Run(ctx context.Context, c Console) error {
 		}
 		return nil
 	}}
-	return o.use(ctx, c, func(ctx context.Context, s *session) error {
+	return o.withSession(ctx, c, func(ctx context.Context, s *session) error {
 		info, err := s.saveBackup(ctx, backup.Destination{File: b.Out, Recipients: to}, b.Identity)
 		if errors.Is(err, backup.ErrNoData) {
 			return cli.Hint(err, "kubeinit apply builds a cluster; kubeinit restore rebuilds one from a backup")
@@ -54,7 +54,7 @@ func (b *Backup) Run(ctx context.Context, c Console) error {
 
 // SaveSnapshot writes an etcd snapshot to out, and passes its description to show.
 func SaveSnapshot(ctx context.Context, c Console, file, out string, show func(etcd.Snapshot)) error {
-	return sessionConfig{file: file}.use(ctx, c, func(ctx context.Context, s *session) error {
+	return sessionConfig{file: file}.withSession(ctx, c, func(ctx context.Context, s *session) error {
 		snapshot, err := backup.SaveSnapshot(ctx, s.inv, s.hosts, out)
 		if err == nil {
 			show(snapshot)
@@ -63,7 +63,7 @@ func SaveSnapshot(ctx context.Context, c Console, file, out string, show func(et
 	})
 }
 
-// identityFile is the file that --identity names, or its default.
+// identityFile returns the path of the backup key: the file that --identity names, or else the default file.
 func identityFile(env []string, named string) (string, error) {
 	if named != "" {
 		return named, nil
@@ -71,20 +71,21 @@ func identityFile(env []string, named string) (string, error) {
 	return userFile(env, "XDG_CONFIG_HOME", ".config", "backup.key")
 }
 
-// userFile is the path of a file of kubeinit in an XDG base directory. inHome is the
-// directory's default.
+// userFile returns the path of kubeinit's file name in the XDG base directory that an environment variable names.
+// If that variable is not set, the base directory is inHome below HOME.
 func userFile(env []string, variable, inHome, name string) (string, error) {
-	for _, try := range [][2]string{{variable, ""}, {"HOME", inHome}} {
-		for _, entry := range slices.Backward(env) {
-			if dir, ok := strings.CutPrefix(entry, try[0]+"="); ok && dir != "" {
-				return filepath.Join(dir, try[1], "kubeinit", name), nil
+	for _, base := range []struct{ variable, subdir string }{{variable, ""}, {"HOME", inHome}} {
+		for _, entry := range slices.Backward(env) { // the last entry of a variable counts
+			if dir, ok := strings.CutPrefix(entry, base.variable+"="); ok && dir != "" {
+				return filepath.Join(dir, base.subdir, "kubeinit", name), nil
 			}
 		}
 	}
 	return "", cli.Hint(fmt.Errorf("no directory for %s: neither %s nor HOME is set", name, variable), "set HOME")
 }
 
-// saveBackup writes a backup for the recipients of d or, without any, for the default recipients.
+// saveBackup writes a backup that is encrypted to the recipients of d or, if d has none, to the default recipients.
+// identity is the key file; empty means the default. The backup includes the recovery secrets of the mesh.
 func (s *session) saveBackup(ctx context.Context, d backup.Destination, identity string) (_ backup.Info, err error) {
 	explicit := len(d.Recipients) > 0
 	if !explicit {
@@ -98,26 +99,29 @@ func (s *session) saveBackup(ctx context.Context, d backup.Destination, identity
 			s.warn(d.File + " exists, and its key may not open the new backup; to use one key in every run, pass --identity or --recipient, or set cluster.backup.recipients")
 		}
 	}
+	// With the private keys, backup.Save can decrypt an existing d.File and check that it is a backup of this cluster.
 	if file, err := identityFile(s.console.Env, identity); err == nil {
 		d.Keys, _ = backup.ReadKeys(file) // the key is optional with recipients
 	}
 	if explicit || len(d.Keys) == 0 {
-		// A scheduled job without the private key cannot identify its own backup of 0.3.0, and must not fail.
+		// A scheduled job without the private key cannot identify its own backup of release 0.3.0, and must not fail.
 		d.KeepUnknown = func(name string) {
 			s.warn(fmt.Sprintf("%s is not known to be a backup of this cluster; it is kept as %s", d.File, name))
 		}
 	}
 	d.EncryptedMeshSecrets = backup.StoredSecrets(ctx, controlPlanes(s.inv, s.hosts))
-	var missing string
-	d.MeshSecrets, missing = s.meshSecretsForBackup(ctx)
-	if missing != "" && (explicit || len(d.EncryptedMeshSecrets) == 0) {
-		s.warn("the backup lacks the recovery secret of the mesh, " + missing)
+	var whyMissing string
+	d.MeshSecrets, whyMissing = s.meshSecretsForBackup(ctx)
+	// The secrets that the control planes store are encrypted to the inventory's recipients, and not to explicit recipients.
+	if whyMissing != "" && (explicit || len(d.EncryptedMeshSecrets) == 0) {
+		s.warn("the backup lacks the recovery secret of the mesh, " + whyMissing)
 	}
 	return backup.Save(ctx, s.inv, s.hosts, d)
 }
 
-// defaultRecipients returns the inventory's recipients and a key file, which is identity or the workstation's key. It
-// generates a missing key only if identity names the key, or if there is no other recipient.
+// defaultRecipients returns the inventory's recipients and the public key of a key file. That file is identity or, if
+// identity is empty, the workstation's default key. A missing key file is generated only if identity names it, or if
+// there is no other recipient. generated reports that the result has such a new key.
 func (s *session) defaultRecipients(identity string) (to []age.Recipient, generated bool, err error) {
 	if b := s.inv.Cluster.Backup; b != nil {
 		to, err = age.ParseRecipients(strings.NewReader(strings.Join(b.Recipients, "\n")))
@@ -129,7 +133,8 @@ func (s *session) defaultRecipients(identity string) (to []age.Recipient, genera
 	if err != nil && len(to) == 0 {
 		return nil, false, err
 	}
-	if _, err := os.Stat(file); errors.Is(err, fs.ErrNotExist) && len(to) > 0 && identity == "" {
+	keyIsOptional := len(to) > 0 && identity == ""
+	if _, err := os.Stat(file); errors.Is(err, fs.ErrNotExist) && keyIsOptional {
 		return to, false, nil
 	}
 	own, generated, err := backup.RecipientOf(file)
@@ -142,7 +147,8 @@ func (s *session) defaultRecipients(identity string) (to []age.Recipient, genera
 		s.warn("generated the backup key " + file + "; keep a copy on another machine: no backup can be read without it")
 	}
 	all := append(slices.Clip(to), own)
-	if _, err := age.Encrypt(io.Discard, all...); err != nil && len(to) > 0 { // age does not mix post-quantum and other keys
+	// age does not mix post-quantum keys with other keys. A trial encryption shows whether the recipients fit together.
+	if _, err := age.Encrypt(io.Discard, all...); err != nil && len(to) > 0 {
 		if identity != "" {
 			s.warn(fmt.Sprintf("only %s can read the backup, and the inventory's recipients cannot: %v", file, err))
 			return []age.Recipient{own}, generated, nil
@@ -153,9 +159,9 @@ func (s *session) defaultRecipients(identity string) (to []age.Recipient, genera
 	return all, generated, nil
 }
 
-// backupFirst saves a backup before a destructive action or after an upgrade, and returns its path. The path is
-// empty if no control plane holds data.
-func (s *session) backupFirst(ctx context.Context) (string, error) {
+// saveAutomaticBackup saves a backup in the user's state directory, and returns the path. It runs before a destructive
+// action and after an upgrade. The path is empty if no control plane holds data.
+func (s *session) saveAutomaticBackup(ctx context.Context) (string, error) {
 	name := fmt.Sprintf("backups/%s-%s.age", s.inv.Cluster.Name, time.Now().UTC().Format(backup.TimeLayout))
 	file, err := userFile(s.console.Env, "XDG_STATE_HOME", ".local/state", name)
 	if err != nil {

@@ -53,7 +53,7 @@ func TestRestoreFindsItsTarget(t *testing.T) {
 		s := &session{hosts: map[string]host.Host{"m": m, "w": w}, inv: &inventory.Inventory{Hosts: []inventory.Host{
 			{Name: "m", Roles: []inventory.Role{inventory.ControlPlane}}, {Name: "w", Roles: []inventory.Role{inventory.Worker}},
 		}}}
-		inPlace, err := restoreTarget(t.Context(), s, &backup.Backup{
+		inPlace, err := chooseRestoreMode(t.Context(), s, &backup.Backup{
 			Decisions: &plan.Decisions{}, Files: map[string][]byte{ownership.CAFile: []byte(ours)}, Snapshot: action.Content{SHA256: "digest"},
 		})
 		if inPlace != tt.inPlace || slices.Contains(s.consent.Reset, "m") != tt.resets || (err == nil) != (tt.want == "") || err != nil && !strings.Contains(err.Error(), tt.want) {

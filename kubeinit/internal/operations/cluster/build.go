@@ -27,18 +27,18 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/upgrade"
 )
 
-// build holds the measurements, decisions and steps of one run.
+// build holds the measurements, decisions and steps of one run of plan, apply, upgrade or restore. newBuild fills it in.
 type build struct {
 	*session
-	report    preflight.Report
-	runs      plan.Running
-	decisions plan.Decisions
-	verdicts  []plan.Verdict
-	steps     []phase.Step
-	lent      []lent.Record
-	kept      bool // an earlier run decided
-	upgrades  bool // it is brought to another version, instead of built
-	// removeAgents removes the program from the hosts, if nothing is built.
+	report             preflight.Report // the facts of the hosts, and the measurements between them
+	running            plan.Running     // the versions that the cluster runs before this run
+	decisions          plan.Decisions
+	verdicts           []plan.Verdict // the warnings and refusals of plan.Decide
+	steps              []phase.Step
+	lent               []lent.Record // the lent nodes and the invitations
+	hasStoredDecisions bool          // an earlier run has stored decisions, and this run starts from them
+	isUpgrade          bool          // the run is an upgrade to another version
+	// removeAgents removes the kubeinit binaries that the preflight checks have uploaded. It is nil before the upload.
 	removeAgents func(context.Context) error
 }
 
@@ -46,21 +46,20 @@ type build struct {
 type buildOptions struct {
 	// redecide recomputes the decisions from the new measurements.
 	redecide bool
-	// upgrade brings the cluster to the version of the inventory; nil builds.
+	// upgrade, if not nil, makes the run upgrade the cluster to the version of the inventory.
 	upgrade *upgrade.Options
 	// planned is the saved plan, or nil. Its decisions apply unless the cluster has stored decisions.
 	planned *plan.File
-	// restore rebuilds the first control plane from a backup; nil builds.
+	// restore, if not nil, makes the run rebuild the first control plane from this backup.
 	restore *backup.Backup
 }
 
 // newBuild runs the preflight checks, makes the decisions and builds the steps. Findings that prevent the run are
 // returned as an error that cli.Faults marks.
 func newBuild(ctx context.Context, s *session, o buildOptions) (_ *build, err error) {
-	b := &build{session: s, upgrades: o.upgrade != nil}
+	b := &build{session: s, isUpgrade: o.upgrade != nil}
 	inv, hosts := s.inv, s.hosts
-	var errs []error
-	earlier, err := o.decided(ctx, s)
+	earlier, err := o.earlierDecisions(ctx, s)
 	if err != nil {
 		return nil, err
 	}
@@ -69,12 +68,12 @@ func newBuild(ctx context.Context, s *session, o buildOptions) (_ *build, err er
 			s.warn("no API server is ready, so this may take minutes and fail; kubeinit status names the cause; after a loss of etcd's quorum, use kubeinit restore")
 		}
 	}
-	runs := running(ctx, inv, hosts)
+	runs := runningVersions(ctx, inv, hosts)
 	runs.Skipped = s.skipped
 	if earlier != nil {
 		runs.Lent = earlier.Lent
 	}
-	if v := o.version(inv, runs, earlier); v != nil {
+	if v := o.checkVersion(inv, runs, earlier); v != nil {
 		return nil, cli.Faults(cli.Hint(errors.New(v.Reason), v.Fix))
 	}
 	s.watch.lap(phase.Decide)
@@ -83,58 +82,73 @@ func newBuild(ctx context.Context, s *session, o buildOptions) (_ *build, err er
 			err = errors.Join(err, b.removeAgents(context.WithoutCancel(ctx)))
 		}
 	}()
-	src, program, err := b.preflight(ctx)
+	src, agents, err := b.preflight(ctx)
 	if err != nil {
 		return nil, err
 	}
-	if b.kept = earlier != nil; !b.kept && o.planned != nil {
-		earlier = &o.planned.Decisions
+	if err := b.decide(ctx, src, runs, earlier, o); err != nil {
+		return nil, err
 	}
-	if b.kept {
+	defer s.watch.lap(phase.Decide)
+	return b, b.makeSteps(ctx, src, agents, o)
+}
+
+// decide sets b.decisions from the preflight report and from the earlier decisions, which are nil for a new cluster.
+// It prints the warnings of plan.Decide, and returns the refusals as an error.
+func (b *build) decide(ctx context.Context, src *packageSource, runs plan.Running, earlier *plan.Decisions, o buildOptions) (err error) {
+	b.hasStoredDecisions = earlier != nil
+	if b.hasStoredDecisions {
 		b.checkUnlistedNodes(ctx, earlier)
-		earlier.ForgetMoved(inv, func(name string) bool {
+		// A host was reset if it has no installation, and the API lists Nodes but none for that host.
+		wasReset := func(name string) bool {
 			h := b.report.Host(name)
-			return h != nil && h.Facts != nil && !h.Facts.Member && len(runs.Kubelets) > 0 && runs.Kubelets[name] == ""
-		})
+			notInstalled := h != nil && h.Facts != nil && !h.Facts.Member
+			return notInstalled && len(runs.Kubelets) > 0 && runs.Kubelets[name] == ""
+		}
+		earlier.ForgetMoved(b.inv, wasReset)
+	} else if o.planned != nil {
+		earlier = &o.planned.Decisions
 	}
 	seen := observed(&b.report)
 	decided := earlier
-	if b.upgrades {
-		decided = nil // on another version
+	if b.isUpgrade {
+		decided = nil // the earlier decisions name the old version, so the source must be asked for the new version
 	}
 	if seen.Offered, err = src.offered(ctx, decided); err != nil {
-		return nil, err
+		return err
 	}
-	seen.Running, b.runs = runs, runs
-	b.decisions, b.verdicts = plan.Decide(inv, seen, earlier, plan.Options{Redecide: o.redecide, Upgrade: b.upgrades})
-	if b.upgrades {
-		if err := s.checkUpgrade(runs, b.decisions.Versions.Kubernetes); err != nil {
-			return nil, err
+	seen.Running = runs
+	b.running = runs
+	b.decisions, b.verdicts = plan.Decide(b.inv, seen, earlier, plan.Options{Redecide: o.redecide, Upgrade: b.isUpgrade})
+	if b.isUpgrade {
+		if err := b.checkUpgrade(runs, b.decisions.Versions.Kubernetes); err != nil {
+			return err
 		}
 	}
+	var errs []error
 	for _, v := range b.verdicts {
 		switch v.Level {
 		case etcdtune.Refuse:
 			errs = append(errs, cli.Hint(errors.New(v.Reason), v.Fix))
 		case etcdtune.Warn:
-			s.warn(v.Reason + "; " + v.Fix)
+			b.warn(v.Reason + "; " + v.Fix)
 		}
 	}
 	if len(errs) > 0 {
-		return nil, cli.Faults(errors.Join(errs...))
+		return cli.Faults(errors.Join(errs...))
 	}
-	defer s.watch.lap(phase.Decide)
-	return b, b.makeSteps(ctx, src, program, o)
+	return nil
 }
 
-// preflight checks the hosts and the network, and sets b.report. It writes only the program that
-// measures; b.removeAgents, unless nil, removes that again.
+// preflight checks the hosts and the network, and sets b.report. It returns the source of the packages, and the kubeinit
+// binary for each host. Its only change on the hosts is the upload of that binary, which b.removeAgents undoes.
+// b.removeAgents stays nil if preflight fails before the upload is complete.
 func (b *build) preflight(ctx context.Context) (src *packageSource, program programs, err error) {
 	inv, hosts := b.inv, b.hosts
 	if err := containerd.CheckSyntax(inv.Cluster.Containerd.ExtraTOML); err != nil { // before a host joins the mesh
 		return nil, program, cli.Hint(err, "correct cluster.containerd.extraToml in "+b.file)
 	}
-	if b.upgrades {
+	if b.isUpgrade {
 		src, err = newPackageSource(inv, hosts)
 	} else {
 		src, err = optionalPackageSource(inv, hosts)
@@ -146,7 +160,7 @@ func (b *build) preflight(ctx context.Context) (src *packageSource, program prog
 	if err != nil {
 		return nil, program, err
 	}
-	program, missing := w.agents(ctx, inv, hosts)
+	program, missing := w.findAgents(ctx, inv, hosts)
 	if len(missing) > 0 {
 		return nil, program, joinByHost(missing)
 	}
@@ -158,7 +172,7 @@ func (b *build) preflight(ctx context.Context) (src *packageSource, program prog
 	}
 	b.watch.lap(phase.Matrix)
 	findings := append(preflight.Findings(&b.report, inv), src.findings(&b.report)...)
-	if b.upgrades {
+	if b.isUpgrade {
 		findings = upgradeFindings(findings)
 	}
 	return src, program, b.reportFindings(findings)
@@ -167,7 +181,7 @@ func (b *build) preflight(ctx context.Context) (src *packageSource, program prog
 // reportFindings prints the warnings among the findings, and returns the errors.
 func (s *session) reportFindings(findings []preflight.Finding) error {
 	var errs []error
-	for _, f := range s.tolerate(findings) {
+	for _, f := range s.downgradeErrors(findings) {
 		if f.Severity != preflight.SeverityError {
 			s.warn(f.Text + "; " + f.Fix)
 			continue
@@ -181,8 +195,9 @@ func (s *session) reportFindings(findings []preflight.Finding) error {
 	return cli.Faults(errors.Join(errs...))
 }
 
-// decided returns the decisions that the cluster was built with, nil if there is none.
-func (o *buildOptions) decided(ctx context.Context, s *session) (*plan.Decisions, error) {
+// earlierDecisions returns the decisions that the cluster was built with, or nil if there are none. A restore takes the
+// decisions from the backup.
+func (o *buildOptions) earlierDecisions(ctx context.Context, s *session) (*plan.Decisions, error) {
 	if o.restore != nil {
 		return o.restore.Decisions, nil
 	}
@@ -192,11 +207,15 @@ func (o *buildOptions) decided(ctx context.Context, s *session) (*plan.Decisions
 	return readDecisions(ctx, s.inv, s.hosts)
 }
 
-// version refuses an inventory whose version is incompatible with the running version.
-func (o *buildOptions) version(inv *inventory.Inventory, runs plan.Running, earlier *plan.Decisions) *plan.Verdict {
+// checkVersion returns a refusal if the inventory's version does not fit the running version, and otherwise nil.
+// An upgrade is also refused if the cluster has no stored decisions.
+func (o *buildOptions) checkVersion(inv *inventory.Inventory, runs plan.Running, earlier *plan.Decisions) *plan.Verdict {
 	if o.upgrade != nil {
-		if v := plan.Rollout(inv, runs, inv.Cluster.Version); v != nil || earlier != nil {
+		if v := plan.Rollout(inv, runs, inv.Cluster.Version); v != nil {
 			return v
+		}
+		if earlier != nil {
+			return nil
 		}
 		return &plan.Verdict{
 			Reason: "no control plane has " + kube.DecisionsFile + ", so it is not known how the cluster was built",
@@ -206,8 +225,8 @@ func (o *buildOptions) version(inv *inventory.Inventory, runs plan.Running, earl
 	return plan.Upgrade(inv, runs, earlier, o.redecide)
 }
 
-// checkUnlistedNodes warns of Nodes that are neither in the inventory nor lent. It also drops the decisions for
-// hosts that have left both the inventory and the cluster. If the API does not answer, a later step reports that.
+// checkUnlistedNodes warns of Nodes that are neither in the inventory nor lent, and sets b.lent. It also removes from earlier
+// the hosts that have left both the inventory and the cluster. If the API does not answer, a later step reports that.
 func (b *build) checkUnlistedNodes(ctx context.Context, earlier *plan.Decisions) {
 	names, err := status.UnlistedNodes(ctx, b.inv, b.hosts)
 	if err != nil {
@@ -230,9 +249,11 @@ func (b *build) checkUnlistedNodes(ctx context.Context, earlier *plan.Decisions)
 	}
 }
 
+// makeSteps collects the input of the steps, and sets b.steps to the steps of a restore, an upgrade or an installation.
+// program has the kubeinit binary for each host.
 func (b *build) makeSteps(ctx context.Context, src *packageSource, program programs, options buildOptions) error {
 	in := steps.Input{
-		Inventory: b.inv, Decisions: b.decisions, Program: program.of, Hosts: b.hosts, Skipped: b.skipped,
+		Inventory: b.inv, Decisions: b.decisions, Program: program.forHost, Hosts: b.hosts, Skipped: b.skipped,
 		Random: rand.Reader, Warn: b.warn, Lent: b.lent,
 	}
 	if c := b.inv.Cluster.CNI; c.Mode == inventory.CNIManifest {
@@ -241,7 +262,7 @@ func (b *build) makeSteps(ctx context.Context, src *packageSource, program progr
 			return err
 		}
 	}
-	if err := src.runtimes(ctx, &b.report, &in); err != nil {
+	if err := src.fillInput(ctx, &b.report, &in); err != nil {
 		return err
 	}
 	if options.upgrade == nil { // an upgrade leaves the test bed as it is
@@ -250,7 +271,7 @@ func (b *build) makeSteps(ctx context.Context, src *packageSource, program progr
 		}
 	}
 	var err error
-	if in.Mesh, err = meshOf(ctx, b.session, ""); err != nil {
+	if in.Mesh, err = meshConfig(ctx, b.session, ""); err != nil {
 		return err
 	}
 	in.MeshSecrets, err = b.meshSecretsForSchedule(ctx)
@@ -265,9 +286,10 @@ func (b *build) makeSteps(ctx context.Context, src *packageSource, program progr
 	case options.restore != nil:
 		b.steps, err = steps.Restore(in, options.restore)
 	case options.upgrade != nil:
-		if err := src.checkInstallable(ctx, b.decisions.Versions.Kubernetes, func(name string) bool {
-			return b.skipped[name] || b.runs.Kubelets[name] == b.decisions.Versions.Kubernetes
-		}); err != nil {
+		needsNoPackages := func(name string) bool {
+			return b.skipped[name] || b.running.Kubelets[name] == b.decisions.Versions.Kubernetes
+		}
+		if err := src.checkInstallable(ctx, b.decisions.Versions.Kubernetes, needsNoPackages); err != nil {
 			return cli.Faults(err)
 		}
 		o := *options.upgrade
@@ -291,10 +313,13 @@ func readDecisions(ctx context.Context, inv *inventory.Inventory, hosts map[stri
 	for _, cp := range controlPlanes(inv, hosts) {
 		text, err := cp.ReadFile(ctx, kube.DecisionsFile)
 		switch {
-		case errors.Is(err, fs.ErrNotExist):
+		case errors.Is(err, fs.ErrNotExist): // this control plane has no decisions
 		case err != nil && from == nil:
 			return nil, err
-		case err == nil && (from == nil || !bytes.Equal(text, newest) && decidedAt(ctx, cp) > decidedAt(ctx, from)):
+		case err != nil: // the file of an earlier control plane is enough
+		case from == nil:
+			from, newest = cp, text
+		case !bytes.Equal(text, newest) && decidedAt(ctx, cp) > decidedAt(ctx, from):
 			from, newest = cp, text
 		}
 	}
@@ -308,7 +333,7 @@ func readDecisions(ctx context.Context, inv *inventory.Inventory, hosts map[stri
 	return d, nil
 }
 
-// decidedAt is when a host's decisions were written, in Unix seconds; 0 if that is not known.
+// decidedAt returns when a host's decisions were written, in Unix seconds. Any failure gives 0, the oldest time.
 func decidedAt(ctx context.Context, h host.Host) int64 {
 	out, _ := h.Run(ctx, host.Command{Args: []string{"stat", "-c", "%Y", kube.DecisionsFile}})
 	at, _ := strconv.ParseInt(strings.TrimSpace(out.Stdout), 10, 64)

@@ -29,19 +29,21 @@ func Check(ctx context.Context, c Console, inv *inventory.Inventory, show func(*
 	if err != nil {
 		return err
 	}
+	// o.Away collects the errors of the unreachable hosts, and o.NoAgent those of the hosts that cannot get an agent.
 	o := preflight.Options{Away: map[string]error{}}
 	eachHost(inv, len(inv.Hosts), func(h *inventory.Host) error { return preflight.Reach(ctx, hosts[h.Name]) }, o.Away)
 	for name := range o.Away {
 		delete(hosts, name)
 	}
-	agents, missing := w.agents(ctx, inv, hosts)
-	o.Agent, o.NoAgent = agents.probe, map[string]error{}
+	agents, missing := w.findAgents(ctx, inv, hosts)
+	o.Agent, o.NoAgent = agents.probeCommand, map[string]error{}
 	var cleanup cleanups
-	defer func() { err = errors.Join(err, cleanup.all(context.WithoutCancel(ctx))) }()
+	defer func() { err = errors.Join(err, cleanup.run(context.WithoutCancel(ctx))) }()
 	eachHost(inv, parallelUploads, func(h *inventory.Host) error {
-		if hosts[h.Name] == nil || !h.IsNode() && !h.Is(inventory.LoadBalancer) {
-			return nil // gateways are only asked
+		if hosts[h.Name] == nil || !h.InCluster() {
+			return nil // a host that is only a gateway needs no agent, because only its facts are read
 		}
+		// The report stores only the text of an error, so the hint becomes a part of that text.
 		if err := missing[h.Name]; hintOf(err) != "" {
 			return fmt.Errorf("%w%s%s", err, preflight.FixFollows, hintOf(err))
 		} else if err != nil {
@@ -79,7 +81,8 @@ func (t *cleanups) add(undo func(context.Context) error) {
 // cleanupTimeout bounds the removal of the agents. A host that has become unreachable keeps its agent.
 const cleanupTimeout = 20 * time.Second
 
-func (t *cleanups) all(ctx context.Context) error {
+// run calls all collected functions at the same time, and joins their errors.
+func (t *cleanups) run(ctx context.Context) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, cleanupTimeout, fmt.Errorf("remove the uploaded binary: no answer in %s", cleanupTimeout))
 	defer cancel()
 	errs := make([]error, len(t.undos))
@@ -98,7 +101,7 @@ const (
 	minUploadBytes = 256 << 10
 )
 
-// uploadAgent is uploadAgents for one host, and cancels an upload that stalls.
+// uploadAgent is uploadAgents for one host, and cancels an upload that stalls. It adds the removal of the upload to cleanup.
 func uploadAgent(ctx context.Context, h host.Host, p steps.Program, cleanup *cleanups) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -127,11 +130,11 @@ func uploadAgent(ctx context.Context, h host.Host, p steps.Program, cleanup *cle
 type watchedFile struct {
 	io.ReadCloser
 	mu   sync.Mutex // guards the rest
-	read int
-	done bool
+	read int        // bytes
+	done bool       // a read has returned io.EOF or another error
 }
 
-// Read counts.
+// Read reads from the file, and records the progress for watch.
 func (w *watchedFile) Read(p []byte) (int, error) {
 	n, err := w.ReadCloser.Read(p)
 	w.mu.Lock()
@@ -145,7 +148,8 @@ func (w *watchedFile) Read(p []byte) (int, error) {
 func (w *watchedFile) watch(ctx context.Context, cancel context.CancelCauseFunc) {
 	tick := time.NewTicker(uploadWindow)
 	defer tick.Stop()
-	before, ended := 0, false
+	before := 0      // the value of w.read at the previous tick
+	wasDone := false // the value of w.done at the previous tick
 	for {
 		select {
 		case <-ctx.Done():
@@ -156,10 +160,12 @@ func (w *watchedFile) watch(ctx context.Context, cancel context.CancelCauseFunc)
 		n, done := w.read-before, w.done
 		before = w.read
 		w.mu.Unlock()
-		if !done && n < minUploadBytes || done && ended {
+		tooSlow := !done && n < minUploadBytes
+		stuckAtEnd := done && wasDone
+		if tooSlow || stuckAtEnd {
 			cancel(fmt.Errorf("%d KiB transferred in the last %s", n>>10, uploadWindow))
 			return
 		}
-		ended = done
+		wasDone = done
 	}
 }

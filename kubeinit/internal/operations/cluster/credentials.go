@@ -31,8 +31,8 @@ func IssueKubeconfig(ctx context.Context, c Console, file, out string, o certs.K
 		}
 		return kubeconfig.Check(out)
 	}
-	err = sessionConfig{file: file, check: check}.use(ctx, c, func(ctx context.Context, s *session) error {
-		o.User = holder()
+	err = sessionConfig{file: file, check: check}.withSession(ctx, c, func(ctx context.Context, s *session) error {
+		o.User = userAtHost()
 		text, err := certs.Kubeconfig(ctx, s.inv, s.hosts, o)
 		if err != nil {
 			return err
@@ -48,14 +48,15 @@ func IssueKubeconfig(ctx context.Context, c Console, file, out string, o certs.K
 	return merged, err
 }
 
-// warnOfClosedAPI warns of a kubeconfig that does not work outside the mesh. server is as in certs.KubeconfigOptions.
+// warnOfClosedAPI warns if a kubeconfig does not work outside the mesh. server is the address of the API in the kubeconfig,
+// as in certs.KubeconfigOptions. The warning applies only if a control plane is a member of the mesh.
 func (s *session) warnOfClosedAPI(server string) {
-	planes := slices.DeleteFunc(s.inv.Members(), func(h *inventory.Host) bool { return !h.IsControlPlane() })
+	hasMemberPlane := slices.ContainsFunc(s.inv.Members(), (*inventory.Host).IsControlPlane)
 	isMeshAddress := slices.ContainsFunc(s.inv.Members(), func(h *inventory.Host) bool { return h.NodeIP.String() == server })
 	expose := s.inv.Cluster.Expose
 	fix := "for other machines, set expose: [api] and externalNames: [ADDRESS] in " + s.file + ", and run kubeinit apply"
 	switch {
-	case len(planes) == 0:
+	case !hasMemberPlane: // no warning
 	case server == "":
 		s.warn("this kubeconfig works only on the nodes; " + fix)
 	case isMeshAddress, expose != nil && !expose.Has(inventory.ExposeAPI):
@@ -65,19 +66,20 @@ func (s *session) warnOfClosedAPI(server string) {
 
 // RenewCertificates renews the certificates of the named control planes, or of all if there are no names.
 func RenewCertificates(ctx context.Context, c Console, file string, names []string, breakLock bool) error {
-	o := sessionConfig{file: file, locked: true, breakLock: breakLock, check: func(inv *inventory.Inventory) error { return areControlPlanes(inv, names, file) }}
-	return o.use(ctx, c, func(ctx context.Context, s *session) error {
+	check := func(inv *inventory.Inventory) error { return checkControlPlaneNames(inv, names, file) }
+	o := sessionConfig{file: file, locked: true, breakLock: breakLock, check: check}
+	return o.withSession(ctx, c, func(ctx context.Context, s *session) error {
 		if err := s.checkAddresses(ctx); err != nil {
 			return err
 		}
 		due := s.dueCertificates(ctx, func(name string) bool { return len(names) == 0 || slices.Contains(names, name) })
-		due.Planes = nil // all are renewed next
-		kubelets := due.Renew(ctx, s.inv, s.hosts, c.println)
+		due.Planes = nil // certs.Renew below renews the control planes, whether they are due or not
+		kubeletErr := due.Renew(ctx, s.inv, s.hosts, c.println)
 		if err := certs.Renew(ctx, s.inv, s.hosts, names, c.println); err != nil {
-			return errors.Join(kubelets, err)
+			return errors.Join(kubeletErr, err)
 		}
 		certs.RenewKubelets(ctx, s.inv, s.hosts, names, c.println)
-		return kubelets
+		return kubeletErr
 	})
 }
 
@@ -97,7 +99,7 @@ func (s *session) dueCertificates(ctx context.Context, chosen func(name string) 
 
 func everyHost(string) bool { return true }
 
-// warnOfCertificates is for the runs that renew nothing.
+// warnOfCertificates names the certificates that are due, in a run that does not renew them.
 func (s *session) warnOfCertificates(ctx context.Context) {
 	if len(s.dueCertificates(ctx, everyHost).Reasons) > 0 {
 		s.warn("kubeinit apply renews these certificates first, unless it has --plan")
@@ -128,8 +130,8 @@ func (a *Apply) renewCertificates(ctx context.Context, s *session) error {
 
 // RotateSecrets encrypts all Secrets with a new key.
 func RotateSecrets(ctx context.Context, c Console, o Options) error {
-	return sessionConfig{file: o.File, locked: true, breakLock: o.BreakLock}.use(ctx, c, func(ctx context.Context, s *session) error {
-		if err := s.guard(ctx, phase.Plan{}, func() error {
+	return sessionConfig{file: o.File, locked: true, breakLock: o.BreakLock}.withSession(ctx, c, func(ctx context.Context, s *session) error {
+		if err := s.confirmDestructive(ctx, phase.Plan{}, func() error {
 			return s.confirmLosses(o.Yes, "Replace the key?", "the present key of the Secrets, which older etcd snapshots need")
 		}); err != nil {
 			return err

@@ -77,7 +77,7 @@ func TestDestructiveStepNeedsConsentAndABackup(t *testing.T) {
 			on.fakes[tt.host].OnOutput("*", "") // of the journal
 			s, out := on.session(tt.consent)
 			steps := []phase.Step{{ID: string(tt.phase) + "/" + tt.host + "/wipe", Phase: tt.phase, Host: tt.host, Action: wipe{}}}
-			_, _, err := s.change(t.Context(), &phase.Executor{Hosts: s.hosts}, steps, func(p phase.Plan) error {
+			_, _, err := s.planAndApply(t.Context(), &phase.Executor{Hosts: s.hosts}, steps, func(p phase.Plan) error {
 				return (&Options{Yes: true}).confirmPlan(s, p, "")
 			})
 			_, made := on.fakes[tt.host].Files()["/mark"]
@@ -182,13 +182,13 @@ func TestCommandsThatTolerateDeadHostsCheckOwnership(t *testing.T) {
 	on.installed("m1")
 	on.write(kube.AdminConf, "x", "m2") // without a journal
 	s := &session{inv: on.inv, hosts: on.hosts, warn: func(string) {}}
-	if err := refuse(s.conflicts(t.Context(), s.inv)); err == nil || !strings.Contains(err.Error(), "m2 has files of another cluster") {
+	if err := conflictsError(s.conflicts(t.Context(), s.inv)); err == nil || !strings.Contains(err.Error(), "m2 has files of another cluster") {
 		t.Errorf("a command that changes hosts: %v", err)
 	}
 	if s.skipForeignPlanes(t.Context()); s.inv.Host("m2") != nil || s.inv.Host("m1") == nil {
 		t.Errorf("a read-only command uses %v", s.inv.Hosts)
 	}
-	s.inv = without(on.inv, []string{"m1", "m3"})
+	s.inv = withoutHosts(on.inv, []string{"m1", "m3"})
 	if s.skipForeignPlanes(t.Context()); s.inv.Host("m2") == nil {
 		t.Error("the only control plane cannot be backed up without its journal")
 	}
@@ -198,10 +198,10 @@ func TestGuardProvesOwnershipAfterTheAnswer(t *testing.T) {
 	on := newSite(t, "1.36")
 	on.installed("m1")
 	s, _ := on.session(Consent{})
-	if err := s.guard(t.Context(), phase.Plan{}, func() error { return nil }); err != nil {
+	if err := s.confirmDestructive(t.Context(), phase.Plan{}, func() error { return nil }); err != nil {
 		t.Errorf("our own hosts: %v", err)
 	}
-	err := s.guard(t.Context(), phase.Plan{}, func() error {
+	err := s.confirmDestructive(t.Context(), phase.Plan{}, func() error {
 		on.write(kube.AdminConf, "x", "m2") // another cluster is installed while the question waits
 		return nil
 	})
@@ -209,7 +209,7 @@ func TestGuardProvesOwnershipAfterTheAnswer(t *testing.T) {
 		t.Errorf("a host that changed meanwhile: %v", err)
 	}
 	s.console.Command = "kubeinit shred"
-	if err := s.guard(t.Context(), phase.Plan{}, func() error { return nil }); err == nil || !strings.Contains(err.Error(), "not listed") {
+	if err := s.confirmDestructive(t.Context(), phase.Plan{}, func() error { return nil }); err == nil || !strings.Contains(err.Error(), "not listed") {
 		t.Errorf("a command that is not listed: %v", err)
 	}
 }
@@ -237,10 +237,10 @@ func TestHostThatIsNotNeededMayBeDown(t *testing.T) {
 		})
 	}
 	s := &session{inv: on.inv, hosts: on.hosts, warn: func(string) {}}
-	if err := requireAll(t.Context(), s); err == nil {
+	if err := requireAllHosts(t.Context(), s); err == nil {
 		t.Error("a needed host is down, and the command goes on")
 	}
-	if err := s.require(t.Context(), func(h *inventory.Host) bool { return h.Name == "m1" }); err != nil || s.hosts["n1"] != nil {
+	if err := s.requireHosts(t.Context(), func(h *inventory.Host) bool { return h.Name == "m1" }); err != nil || s.hosts["n1"] != nil {
 		t.Errorf("%v; hosts %v", err, s.hosts)
 	}
 }

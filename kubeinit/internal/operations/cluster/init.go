@@ -108,7 +108,8 @@ func withLoginHint(err error) error {
 	return cli.Hint(err, "name the machine as [USER@]ADDRESS[:PORT]; ssh must log in there as root, or as a user with sudo")
 }
 
-// inspectMachines reads the facts of the machines, in the order of logins.
+// inspectMachines reads the facts of the machines, in the order of logins. It fails if a machine is unreachable, or is a
+// node of a cluster already.
 func inspectMachines(ctx context.Context, logins *inventory.Inventory, hosts map[string]host.Host) ([]draft.Machine, error) {
 	var mu sync.Mutex // guards gathered
 	gathered, errs := map[string]*facts.Facts{}, map[string]error{}

@@ -19,16 +19,17 @@ import (
 // siteRTT is the highest RTT inside a site: that of about 500 km of fibre.
 const siteRTT = 5 * time.Millisecond
 
-// findSites numbers the sites, in the order of logins. The first machine without a site begins the next site, and the machines
-// that are close to it join that site. The probes therefore grow with the number of sites, and not with that of all pairs.
+// findSites returns the number of each machine's site, in the order of logins. The first machine without a site begins the
+// next site, and the machines within siteRTT of that machine join the site. The number of probes therefore grows with the
+// number of sites, and not with the number of all pairs.
 func findSites(ctx context.Context, logins *inventory.Inventory, hosts map[string]host.Host, warn func(string)) []int {
 	var mu sync.Mutex // guards sites
 	sites := map[string]int{}
-	left := logins
+	left := logins // the machines that have no site yet
 	for site := 1; len(left.Hosts) > 0 && ctx.Err() == nil; site++ {
 		first := left.Hosts[0]
 		sites[first.Name] = site
-		left = without(left, []string{first.Name})
+		left = withoutHosts(left, []string{first.Name})
 		unknown := map[string]error{}
 		eachHost(left, parallelInspections, func(h *inventory.Host) error {
 			rtt, err := measureRTT(ctx, hosts[h.Name], first.SSH)
@@ -47,7 +48,7 @@ func findSites(ctx context.Context, logins *inventory.Inventory, hosts map[strin
 			warn(fmt.Sprintf("the RTT between %s and %s is unknown, so they are in different sites", first.Name, others) +
 				"; correct the sites in the inventory, or let ping or SSH pass between the machines")
 		}
-		left = without(left, slices.Collect(maps.Keys(sites)))
+		left = withoutHosts(left, slices.Collect(maps.Keys(sites)))
 	}
 	numbers := make([]int, len(logins.Hosts))
 	for i, h := range logins.Hosts {

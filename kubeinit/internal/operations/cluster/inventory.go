@@ -29,14 +29,14 @@ func warnOfInventory(inv *inventory.Inventory, warn func(string)) {
 	}
 }
 
-// without is the inventory without some hosts.
-func without(inv *inventory.Inventory, names []string) *inventory.Inventory {
+// withoutHosts returns a shallow copy of the inventory that lacks the named hosts.
+func withoutHosts(inv *inventory.Inventory, names []string) *inventory.Inventory {
 	out := *inv
 	out.Hosts = slices.DeleteFunc(slices.Clone(inv.Hosts), func(h inventory.Host) bool { return slices.Contains(names, h.Name) })
 	return &out
 }
 
-// controlPlanes are the control planes, in the order of the inventory.
+// controlPlanes returns the connections to those control planes that are in hosts, in the order of the inventory.
 func controlPlanes(inv *inventory.Inventory, hosts map[string]host.Host) []host.Host {
 	var out []host.Host
 	for _, cp := range inv.With(inventory.ControlPlane) {
@@ -47,8 +47,8 @@ func controlPlanes(inv *inventory.Inventory, hosts map[string]host.Host) []host.
 	return out
 }
 
-// areControlPlanes refuses names on the command line that are none in the inventory.
-func areControlPlanes(inv *inventory.Inventory, names []string, file string) error {
+// checkControlPlaneNames returns a usage error if one of the names is not a control plane of the inventory.
+func checkControlPlaneNames(inv *inventory.Inventory, names []string, file string) error {
 	for _, name := range names {
 		if h := inv.Host(name); h == nil || !h.Is(inventory.ControlPlane) {
 			return cli.Usage(fmt.Errorf("%s is not a control plane in %s", name, file))
@@ -57,7 +57,8 @@ func areControlPlanes(inv *inventory.Inventory, names []string, file string) err
 	return nil
 }
 
-// eachHost calls do for all hosts, so many at a time, and collects the errors by name.
+// eachHost calls do for all hosts of the inventory, with at most parallel calls at a time. It waits for the calls, and
+// stores their errors in errs by host name.
 func eachHost(inv *inventory.Inventory, parallel int, do func(*inventory.Host) error, errs map[string]error) {
 	var (
 		wg    sync.WaitGroup

@@ -35,13 +35,13 @@ func TestResetEndsWithLoadBalancersAndGateways(t *testing.T) {
 	want := [][]string{
 		{"node01", "node02", "node03", "node04"}, {"master03"}, {"master02"}, {"master01"}, {"lb", "gw10", "gw20", "gw30"},
 	}
-	got := groups(inv, nil)
+	got := resetOrder(inv, nil)
 	slices.Sort(got[len(got)-1])
 	slices.Sort(want[len(want)-1])
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Errorf("groups: -want +got:\n%s", diff)
 	}
-	if diff := cmp.Diff([][]string{{"node02"}, {"master02"}}, groups(inv, []string{"master02", "node02"})); diff != "" {
+	if diff := cmp.Diff([][]string{{"node02"}, {"master02"}}, resetOrder(inv, []string{"master02", "node02"})); diff != "" {
 		t.Errorf("of two: -want +got:\n%s", diff)
 	}
 }

@@ -26,28 +26,30 @@ import (
 
 // Invite creates the invitation with which an owner lends a server.
 type Invite struct {
-	File       string     // the path of the inventory
-	Name, Site string     // of the node
-	Address    netip.Addr // in the site's LAN; invalid for a site with mesh: node
-	Out        string
-	TTL        time.Duration
+	File       string        // the path of the inventory
+	Name, Site string        // of the node
+	Address    netip.Addr    // in the site's LAN; invalid for a site with mesh: node
+	Out        string        // the file of the invitation, which must not exist
+	TTL        time.Duration // how long the invitation is valid
 	BreakLock  bool
 }
 
 // Run reserves the node's name and pod range, and writes the invitation.
 func (i *Invite) Run(ctx context.Context, c Console) error {
+	// A server in a site's LAN needs routes on the gateways of that site, so those gateways must be reachable.
 	reach := func(ctx context.Context, s *session) error {
-		return s.require(ctx, func(h *inventory.Host) bool {
+		return s.requireHosts(ctx, func(h *inventory.Host) bool {
 			return i.Address.IsValid() && slices.Contains(s.inv.Site(i.Site).Gateways, h.Name)
 		})
 	}
 	check := func(inv *inventory.Inventory) error { return cli.Usage(i.check(inv)) }
-	return sessionConfig{file: i.File, check: check, reach: reach, locked: true, breakLock: i.BreakLock}.use(ctx, c, func(ctx context.Context, s *session) error {
+	config := sessionConfig{file: i.File, check: check, selectHosts: reach, locked: true, breakLock: i.BreakLock}
+	return config.withSession(ctx, c, func(ctx context.Context, s *session) error {
 		return i.create(ctx, c.Out, s)
 	})
 }
 
-// Bounds of an invitation's lifetime, and how long after it an interrupted join can be resumed.
+// The first two constants bound an invitation's lifetime. An interrupted join can be resumed for resumeTTL after the expiry.
 const (
 	minInvitationTTL = time.Second
 	maxInvitationTTL = 30 * 24 * time.Hour
@@ -73,8 +75,13 @@ func (i *Invite) check(inv *inventory.Inventory) error {
 	return errors.Join(lent.CheckName(i.Name), i.checkAddress(inv, site))
 }
 
+// checkAddress validates --address. A site with mesh: node takes no address. Any other site needs a gateway with meshd,
+// and an address in its LAN that no host of the inventory has.
 func (i *Invite) checkAddress(inv *inventory.Inventory, site *inventory.Site) error {
 	taken := slices.IndexFunc(inv.Hosts, func(h inventory.Host) bool { return h.NodeIP == i.Address })
+	isHostAddressIn := func(p netip.Prefix) bool {
+		return p.Contains(i.Address) && !inventory.IsNetworkOrBroadcast(i.Address, p)
+	}
 	switch {
 	case site.Mesh == inventory.MeshNode && i.Address.IsValid():
 		return fmt.Errorf("--address: site %s has mesh: node, so the server gets its address from the mesh", site.Name)
@@ -82,9 +89,7 @@ func (i *Invite) checkAddress(inv *inventory.Inventory, site *inventory.Site) er
 		return nil
 	case site.Mesh != inventory.MeshMeshd || len(site.Gateways) == 0:
 		return fmt.Errorf("site %s has no gateway with meshd, so kubeinit cannot route a pod range there", site.Name)
-	case !slices.ContainsFunc(site.Prefixes, func(p netip.Prefix) bool {
-		return p.Contains(i.Address) && !inventory.IsNetworkOrBroadcast(i.Address, p)
-	}):
+	case !slices.ContainsFunc(site.Prefixes, isHostAddressIn):
 		lans := textfmt.List(site.Prefixes, len(site.Prefixes))
 		return cli.Hint(fmt.Errorf("--address: want the server's address in %s, the LAN of site %s", lans, site.Name),
 			"for a server elsewhere, name a site with mesh: node")
@@ -94,7 +99,7 @@ func (i *Invite) checkAddress(inv *inventory.Inventory, site *inventory.Site) er
 	return nil
 }
 
-// checkFree refuses a name or an address that the cluster has.
+// checkFree refuses a name or an address that another invitation has, and a name that a Node has.
 func (i *Invite) checkFree(ctx context.Context, l *lending) error {
 	for _, r := range l.records {
 		if r.Config.Name == i.Name || r.Config.Node().Address == i.Address {
@@ -109,6 +114,8 @@ func (i *Invite) checkFree(ctx context.Context, l *lending) error {
 	return err
 }
 
+// create reserves the node's name and pod range, writes the invitation to i.Out, and prints the next steps to w.
+// If the invitation cannot be issued, create releases the reservation.
 func (i *Invite) create(ctx context.Context, w io.Writer, s *session) error {
 	l, err := openLending(ctx, s)
 	if err != nil {
@@ -118,7 +125,7 @@ func (i *Invite) create(ctx context.Context, w io.Writer, s *session) error {
 		return err
 	}
 	var issuers mesh.Issuers
-	if !i.Address.IsValid() {
+	if !i.Address.IsValid() { // the server becomes a member of the mesh, and needs a ticket from an issuer
 		if issuers, err = mesh.FindIssuers(ctx, s.inv, s.hosts); err != nil {
 			return err
 		}
@@ -130,7 +137,7 @@ func (i *Invite) create(ctx context.Context, w io.Writer, s *session) error {
 		return err
 	}
 	var invitation *lent.Invitation
-	// The file comes first, so that a path that cannot be written changes nothing.
+	// The file is opened first, so that a path that cannot be written changes nothing in the cluster.
 	if err := outfile.Write(i.Out, 0o600, outfile.Never, func(file io.Writer) (err error) {
 		if invitation, err = i.issue(ctx, l, issuers); err == nil {
 			_, err = file.Write(invitation.Encode())
@@ -149,7 +156,9 @@ func (i *Invite) create(ctx context.Context, w io.Writer, s *session) error {
 	return nil
 }
 
-// issue makes the cluster ready for the node. The ticket comes last, when the record says what to revoke.
+// issue prepares the cluster for the node, and returns the invitation. It stores the reservation, and creates the bootstrap
+// token, the node's certificates and the record of the invitation. If issuers is not nil, issue also gets a ticket for the mesh.
+// The ticket comes last, so that no ticket exists without a record that says what to revoke.
 func (i *Invite) issue(ctx context.Context, l *lending, issuers mesh.Issuers) (*lent.Invitation, error) {
 	if err := l.store(ctx, i.Site); err != nil {
 		return nil, err

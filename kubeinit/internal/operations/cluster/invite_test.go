@@ -55,7 +55,7 @@ hosts:
 
 func TestRevocationDoesNotWaitForNodesThatAreNotInstalled(t *testing.T) {
 	on := newSite(t, "1.36")
-	on.inv = without(on.inv, []string{"n1"}) // the file still has n1
+	on.inv = withoutHosts(on.inv, []string{"n1"}) // the file still has n1
 	writeDecisions(t, on, "m1", 1420)
 	on.installed("m1")
 	for _, f := range on.fakes {

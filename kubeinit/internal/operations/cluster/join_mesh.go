@@ -16,9 +16,10 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
 
-// meshOf inspects the hosts that are their own gateways, and finds meshd for them. It returns nil if the inventory
-// has no such hosts. The recovery secret of a new mesh is saved beside the inventory.
-func meshOf(ctx context.Context, s *session, file string) (*mesh.Config, error) {
+// meshConfig inspects the hosts that are their own gateways, and finds the meshd binary for each of them. It returns nil
+// if the inventory has no such hosts. If the run founds a new mesh, the recovery secret is saved in the directory of file,
+// which is the path of the inventory.
+func meshConfig(ctx context.Context, s *session, file string) (*mesh.Config, error) {
 	m, err := mesh.Find(ctx, s.inv, s.hosts)
 	if m == nil || err != nil {
 		return nil, err
@@ -31,29 +32,30 @@ func meshOf(ctx context.Context, s *session, file string) (*mesh.Config, error) 
 	for _, h := range s.inv.Members() {
 		members.Hosts = append(members.Hosts, *h)
 	}
-	meshd, errs := w.programs(ctx, "meshd", members, s.hosts)
+	meshd, errs := w.findPrograms(ctx, "meshd", members, s.hosts)
 	if len(errs) > 0 {
 		return nil, joinByHost(errs)
 	}
 	m.Program = func(name string) action.Content { return action.Content(meshd[name]) }
 	m.Recovery = func(mesh, secret string) error {
-		kept, err := saveRecoverySecret(file, mesh, secret)
+		path, err := saveRecoverySecret(file, mesh, secret)
 		if err != nil {
 			return err
 		}
-		s.warn(fmt.Sprintf("%s has the only copy of the new mesh's recovery secret; store it safely, away from the hosts", kept))
+		s.warn(fmt.Sprintf("%s has the only copy of the new mesh's recovery secret; store it safely, away from the hosts", path))
 		return nil
 	}
 	return m, nil
 }
 
-// saveRecoverySecret writes the secret into a new file beside an inventory, for its owner alone. mesh has the mesh's ID.
+// saveRecoverySecret writes the secret into a new file beside the inventory file, and returns the path. Only the file's
+// owner can read it. mesh is the name of the mesh, which includes the mesh's ID.
 func saveRecoverySecret(inventory, mesh, secret string) (string, error) {
 	file := recoveryFile(inventory, mesh)
 	return file, outfile.Create(file, fmt.Appendf(nil, "Recovery secret of the mesh %s. It alone can replace its root CA keys if they are lost or stolen.\n\n%s\n", mesh, secret), 0o600)
 }
 
-// meshJoin is how hosts get into the mesh before anything is measured.
+// meshJoin holds the steps that add hosts to the mesh. These steps run before the paths between the hosts are measured.
 type meshJoin struct {
 	mesh  *mesh.Config
 	steps []phase.Step
@@ -62,62 +64,66 @@ type meshJoin struct {
 
 // planMeshJoin plans the steps for the hosts that are not in the mesh yet. It returns nil if all hosts have joined.
 func planMeshJoin(ctx context.Context, s *session) (*meshJoin, error) {
-	m, err := meshOf(ctx, s, s.file)
+	m, err := meshConfig(ctx, s, s.file)
 	if err != nil || m == nil {
 		return nil, err
 	}
-	if m.Outside = slices.DeleteFunc(m.Outside, func(name string) bool { return s.skipped[name] }); len(m.Outside) == 0 {
-		return nil, nil // none has to join
+	m.Outside = slices.DeleteFunc(m.Outside, func(name string) bool { return s.skipped[name] })
+	if len(m.Outside) == 0 {
+		return nil, nil // no host has to join
 	}
 	j := &meshJoin{mesh: m, steps: mesh.Join(s.inv, s.hosts, m).Without(func(step phase.Step) bool { return s.skipped[step.Host] })}
 	j.plan, err = (&phase.Executor{Hosts: s.hosts}).Plan(ctx, j.steps)
 	return j, err
 }
 
-// first explains why the plan ends after the hosts have joined the mesh.
-func (j *meshJoin) first() string {
+// reason returns the sentence that explains why the plan ends after the hosts have joined the mesh.
+func (j *meshJoin) reason() string {
 	verb := textfmt.Plural(len(j.mesh.Outside), "is", "are")
 	return fmt.Sprintf("%s %s not in the mesh yet and must join first: the rest of the plan depends on measurements between the hosts", strings.Join(j.mesh.Outside, ", "), verb)
 }
 
 // showMeshJoin shows the plan for the hosts that must join the mesh first, and reports whether the plan ends there.
-func (s *session) showMeshJoin(ctx context.Context, out string) (bool, error) {
+// out is the file for a saved plan, or empty. Such a partial plan cannot be saved.
+func (s *session) showMeshJoin(ctx context.Context, out string) (planEnds bool, err error) {
 	j, err := planMeshJoin(ctx, s)
 	if j == nil || err != nil {
 		return err != nil, err
 	}
 	if out != "" {
-		return true, cli.Hint(fmt.Errorf("cannot save a plan: %s", j.first()), "kubeinit apply -f "+s.file)
+		return true, cli.Hint(fmt.Errorf("cannot save a plan: %s", j.reason()), "kubeinit apply -f "+s.file)
 	}
 	b := &build{session: s}
-	if _, _, err = b.preflight(ctx); b.removeAgents != nil {
+	_, _, err = b.preflight(ctx)
+	if b.removeAgents != nil {
 		err = errors.Join(err, b.removeAgents(context.WithoutCancel(ctx)))
 	}
 	if err != nil {
 		return true, err
 	}
 	s.view.Plan(j.plan)
-	s.warn(j.first())
+	s.warn(j.reason())
 	return true, nil
 }
 
-// join asks for confirmation, adds the new hosts to the mesh, and waits until the hosts reach each other.
-func (a *Apply) join(ctx context.Context, s *session) error {
+// joinMesh asks for confirmation, adds the new hosts to the mesh, and waits until the hosts reach each other.
+func (a *Apply) joinMesh(ctx context.Context, s *session) error {
 	j, err := planMeshJoin(ctx, s)
 	if j == nil || err != nil {
 		return err
 	}
 	if a.Plan != "" {
-		return cli.Hint(fmt.Errorf("plan %s is out of date: %s", a.Plan, j.first()), "kubeinit apply -f "+a.File)
+		return cli.Hint(fmt.Errorf("plan %s is out of date: %s", a.Plan, j.reason()), "kubeinit apply -f "+a.File)
 	}
-	// Joining changes a host, so it has to pass preflight first. The second run, which also
-	// measures the new paths, prints the warnings.
+	// Joining changes a host, so the host has to pass the preflight checks first. This first pass is silent: newBuild repeats
+	// the checks, also measures the new paths, and prints the warnings.
 	quiet := *s
 	quiet.warn = func(string) {}
 	b := &build{session: &quiet}
-	if _, _, err = b.preflight(ctx); err == nil {
+	_, _, err = b.preflight(ctx)
+	if err == nil {
 		if !a.Yes && !a.asksOnce(s) {
-			s.warn(j.first())
+			s.warn(j.reason())
 		}
 		err = a.confirmInstallation(s, j.plan, true)
 	}

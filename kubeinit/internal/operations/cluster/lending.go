@@ -19,15 +19,17 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/steps"
 )
 
-// lentNodes returns the records of the lent nodes, and removes from d those that have left: their owners
-// cannot write the decisions. nodes are the names of the cluster's Nodes, at least the lent ones.
+// lentNodes returns the records of the invitations and lent nodes. It also removes from d the lent nodes that have neither a
+// Node nor a record. Such a node has left, and its owner cannot write the decisions. nodes has the names of the cluster's
+// Nodes, or at least those of the lent Nodes.
 func lentNodes(ctx context.Context, api *kube.Client, d *plan.Decisions, nodes []string) ([]lent.Record, error) {
 	records, err := lent.List(ctx, api, time.Now())
 	if err != nil {
 		return nil, err
 	}
 	maps.DeleteFunc(d.Lent, func(name string, _ plan.LentNode) bool {
-		return !slices.Contains(nodes, name) && !slices.ContainsFunc(records, func(r lent.Record) bool { return r.Config.Name == name })
+		hasRecord := slices.ContainsFunc(records, func(r lent.Record) bool { return r.Config.Name == name })
+		return !hasRecord && !slices.Contains(nodes, name)
 	})
 	return records, nil
 }
@@ -40,12 +42,15 @@ type lending struct {
 	records   []lent.Record
 }
 
+// openLending reads the decisions and the records of the lent nodes. It fails unless every node of the inventory has its
+// pod range.
 func openLending(ctx context.Context, s *session) (l *lending, err error) {
 	l = &lending{session: s, api: kube.NewClient(s.inv, s.hosts, "")}
 	if l.decisions, err = readDecisions(ctx, s.inv, s.hosts); err != nil {
 		return nil, err
 	}
-	if l.decisions == nil || slices.ContainsFunc(s.inv.Nodes(), func(h *inventory.Host) bool { return !l.decisions.NodeRanges[h.Name].IsValid() }) {
+	lacksPodRange := func(h *inventory.Host) bool { return !l.decisions.NodeRanges[h.Name].IsValid() }
+	if l.decisions == nil || slices.ContainsFunc(s.inv.Nodes(), lacksPodRange) {
 		return nil, cli.Hint(errors.New("the inventory has nodes that are not installed yet"), "kubeinit apply -f "+s.file)
 	}
 	nodes, err := status.UnlistedNodes(ctx, s.inv, s.hosts)
@@ -56,7 +61,7 @@ func openLending(ctx context.Context, s *session) (l *lending, err error) {
 	return l, err
 }
 
-// store writes the decisions, and the routes of a site.
+// store writes the decisions to the control planes, and updates the routes on the gateways of a site.
 func (l *lending) store(ctx context.Context, site string) error {
 	all, err := steps.Reservation(l.inv, l.hosts, *l.decisions, site)
 	if err == nil {
@@ -78,8 +83,8 @@ func (l *lending) release(ctx context.Context, name string) error {
 	return l.store(ctx, n.Site)
 }
 
-// revokeLentMembers comes before the cluster is destroyed. The mesh may outlive it, and must not keep the
-// lent nodes. It needs no API.
+// revokeLentMembers removes all lent nodes from the mesh before the cluster is destroyed, because the mesh may outlive the
+// cluster. It does not need the Kubernetes API, and a failure is only a warning.
 func (s *session) revokeLentMembers(ctx context.Context) {
 	d, err := readDecisions(ctx, s.inv, s.hosts)
 	if err != nil || d == nil {
@@ -93,7 +98,7 @@ func (s *session) revokeLentMembers(ctx context.Context) {
 	}
 }
 
-// revokeMember removes a lent node from the mesh, if it is its own gateway.
+// revokeMember removes a lent node from the mesh. It does nothing for a node behind a site's gateway.
 func (s *session) revokeMember(ctx context.Context, name string, n plan.LentNode) error {
 	if !n.InMesh() {
 		return nil
@@ -105,13 +110,15 @@ func (s *session) revokeMember(ctx context.Context, name string, n plan.LentNode
 	return issuers.Revoke(ctx, name, n.Pods)
 }
 
+// revoke asks for confirmation, drains the named node if it has joined, invalidates its invitation, and frees its name and
+// pod range. yes skips the question.
 func (l *lending) revoke(ctx context.Context, name string, yes bool) error {
 	at := slices.IndexFunc(l.records, func(r lent.Record) bool { return r.Config.Name == name })
 	if at < 0 {
 		return cli.Hint(fmt.Errorf("there is no invitation for %s", name), "kubeinit invite list -f "+l.file)
 	}
 	r, w := l.records[at], l.console.Out
-	if err := l.guard(ctx, phase.Plan{}, func() error {
+	if err := l.confirmDestructive(ctx, phase.Plan{}, func() error {
 		if r.State != lent.Joined {
 			return l.confirmLosses(yes, "Revoke the invitation?", "the invitation of "+name)
 		}
@@ -140,7 +147,7 @@ func (l *lending) revoke(ctx context.Context, name string, yes bool) error {
 
 // ListInvitations passes the records of all invitations and lent nodes to show.
 func ListInvitations(ctx context.Context, c Console, file string, show func([]lent.Record) error) error {
-	return sessionConfig{file: file}.use(ctx, c, func(ctx context.Context, s *session) error {
+	return sessionConfig{file: file}.withSession(ctx, c, func(ctx context.Context, s *session) error {
 		records, err := lent.List(ctx, kube.NewClient(s.inv, s.hosts, ""), time.Now())
 		if err != nil {
 			return err
@@ -151,10 +158,8 @@ func ListInvitations(ctx context.Context, c Console, file string, show func([]le
 
 // RevokeInvitation invalidates an invitation, and removes its node from the cluster.
 func RevokeInvitation(ctx context.Context, c Console, o Options, name string) error {
-	reach := func(ctx context.Context, s *session) error {
-		return s.require(ctx, func(*inventory.Host) bool { return false })
-	}
-	return sessionConfig{file: o.File, reach: reach, locked: true, breakLock: o.BreakLock}.use(ctx, c, func(ctx context.Context, s *session) error {
+	config := sessionConfig{file: o.File, selectHosts: requireAnyControlPlane, locked: true, breakLock: o.BreakLock}
+	return config.withSession(ctx, c, func(ctx context.Context, s *session) error {
 		if err := s.dropUninstalledNodes(ctx); err != nil {
 			return err
 		}
@@ -166,8 +171,8 @@ func RevokeInvitation(ctx context.Context, c Console, o Options, name string) er
 	})
 }
 
-// dropUninstalledNodes leaves out the nodes that have no pod range yet. A new invitation must wait for their ranges, but a
-// revocation need not.
+// dropUninstalledNodes removes from s.inv the nodes that have no pod range yet, so that openLending accepts the inventory.
+// A new invitation must wait for the ranges of those nodes, but a revocation need not.
 func (s *session) dropUninstalledNodes(ctx context.Context) error {
 	d, err := readDecisions(ctx, s.inv, s.hosts)
 	if err != nil || d == nil {
@@ -175,7 +180,7 @@ func (s *session) dropUninstalledNodes(ctx context.Context) error {
 	}
 	for _, h := range s.inv.Nodes() {
 		if !d.NodeRanges[h.Name].IsValid() {
-			s.inv = without(s.inv, []string{h.Name})
+			s.inv = withoutHosts(s.inv, []string{h.Name})
 		}
 	}
 	return nil

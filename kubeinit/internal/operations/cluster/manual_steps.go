@@ -14,6 +14,12 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight"
 )
 
+// beforeRun and afterRun are the values of the parameter after of showManualSteps.
+const (
+	beforeRun = false
+	afterRun  = true
+)
+
 // showManualSteps shows the manual steps for sites behind OpenVPN routers. After a run, it shows only the sites
 // whose configuration is known to be incomplete.
 func (b *build) showManualSteps(ctx context.Context, after bool) error {
@@ -45,14 +51,14 @@ func manualStepFindings(ctx context.Context, inv *inventory.Inventory, hosts map
 	for _, h := range controlPlanes(inv, hosts) {
 		text, err := h.ReadFile(ctx, kube.DecisionsFile)
 		if err != nil {
-			continue // there are none yet, or another one has them
+			continue // the cluster has no decisions yet, or another control plane has them
 		}
 		if earlier, err = plan.DecodeDecisions(text); err != nil {
 			return nil, fmt.Errorf("%s: %s: %w", h.Name(), kube.DecisionsFile, err)
 		}
 		break
 	}
-	d, _ := plan.Decide(inv, observed(r), earlier, plan.Options{})
+	d, _ := plan.Decide(inv, observed(r), earlier, plan.Options{}) // the manual steps depend only on the decisions
 	all, err := mesh.ReadManualSteps(ctx, inv, d, hosts)
 	if err != nil {
 		return nil, nil // an incomplete report has findings of its own

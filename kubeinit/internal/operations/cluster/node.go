@@ -32,10 +32,13 @@ type LentServer struct {
 	BreakLock   bool
 }
 
-// choose copies the owner's options into the settings.
-func (o *LentServer) choose(s *lent.Settings) (err error) {
-	if s.Limits, err = s.Limits.With(o.CPU, o.Memory); err != nil || o.Bundle == "" {
+// applyOptions copies the owner's limits and the path of the bundle into the settings.
+func (o *LentServer) applyOptions(s *lent.Settings) (err error) {
+	if s.Limits, err = s.Limits.With(o.CPU, o.Memory); err != nil {
 		return cli.Usage(err)
+	}
+	if o.Bundle == "" {
+		return nil
 	}
 	if source := s.Config.Inventory.Cluster.Source; source != inventory.SourceBundle {
 		return cli.Usage(fmt.Errorf("--bundle: the cluster is not installed from a bundle; its source is %s", source))
@@ -44,15 +47,16 @@ func (o *LentServer) choose(s *lent.Settings) (err error) {
 	return err
 }
 
-// server is this machine as a lent node. Its session has no other host.
+// server is this machine as a lent node, during one operation of LentServer. Its session has no other host.
 type server struct {
 	*session
 	*LentServer
-	host     host.Host
-	settings *lent.Settings
+	host     host.Host      // runs commands on this machine
+	settings *lent.Settings // the cluster's configuration and the owner's choices, as stored on this machine
 }
 
-// readSettings returns nil if this server is not lent.
+// readSettings reads the settings that a join has stored on this server, or returns nil if this server is not lent.
+// It fails unless the process runs as root.
 func readSettings(ctx context.Context) (*lent.Settings, error) {
 	if os.Geteuid() != 0 {
 		return nil, cli.Hint(errors.New("this command needs root"), "repeat it with sudo")
@@ -60,7 +64,7 @@ func readSettings(ctx context.Context) (*lent.Settings, error) {
 	return lent.ReadSettings(ctx, host.NewLocal("this server", nil))
 }
 
-// onLentServer is use for a server that has begun to join.
+// onLentServer calls withServer with the stored settings. It fails on a server that has not begun to join.
 func (o *LentServer) onLentServer(ctx context.Context, c Console, work func(context.Context, *server) error) error {
 	settings, err := readSettings(ctx)
 	if err != nil {
@@ -69,12 +73,15 @@ func (o *LentServer) onLentServer(ctx context.Context, c Console, work func(cont
 	if settings == nil {
 		return cli.Hint(errors.New("this server is not lent to a cluster"), "run this on a server that has joined with kubeinit node join")
 	}
-	return o.use(ctx, c, settings, work)
+	return o.withServer(ctx, c, settings, work)
 }
 
-// use runs work on this machine, while no other kubeinit does.
-func (o *LentServer) use(ctx context.Context, c Console, settings *lent.Settings, work func(context.Context, *server) error) (err error) {
-	if err := o.choose(settings); err != nil {
+// withServer opens a session for this machine alone, and calls work. It holds a lock, so that no other kubeinit changes this
+// machine meanwhile.
+func (o *LentServer) withServer(
+	ctx context.Context, c Console, settings *lent.Settings, work func(context.Context, *server) error,
+) (err error) {
+	if err := o.applyOptions(settings); err != nil {
 		return err
 	}
 	name := settings.Config.Name
@@ -91,7 +98,7 @@ func (o *LentServer) use(ctx context.Context, c Console, settings *lent.Settings
 	}}
 	defer s.view.Close()
 	s.warn = s.view.Warn
-	lock, warning, err := phase.Acquire(ctx, h, phase.LockOptions{Cluster: "lent-node", Holder: holder(), Break: o.BreakLock})
+	lock, warning, err := phase.Acquire(ctx, h, phase.LockOptions{Cluster: "lent-node", Holder: userAtHost(), Break: o.BreakLock})
 	if err != nil {
 		return err
 	}
@@ -107,11 +114,14 @@ func capacityOf(f *facts.Facts) lent.Resources {
 	return lent.Resources{MilliCPU: int64(f.CPUs) * 1000, Memory: f.Memory}
 }
 
-// inspect runs the preflight checks of one host, and returns the input of its steps. It writes nothing.
+// inspect runs the preflight checks of this server, and returns the input of its steps and the source of its packages.
+// It writes nothing.
 func (s *server) inspect(ctx context.Context, upgrading bool) (in steps.Input, _ *packageSource, err error) {
 	c := &s.settings.Config
+	// The steps get the whole inventory with the owner's choices, and skip all other hosts. The checks get this server alone.
 	whole := c.Inventory
-	whole.Hosts, whole.Cluster.Bundle = slices.Clone(whole.Hosts), s.settings.Bundle
+	whole.Hosts = slices.Clone(whole.Hosts)
+	whole.Cluster.Bundle = s.settings.Bundle
 	if s.settings.KeepContainerd {
 		whole.Host(c.Name).Containerd = inventory.ContainerdExisting
 	}
@@ -149,27 +159,28 @@ func (s *server) inspect(ctx context.Context, upgrading bool) (in steps.Input, _
 	for _, h := range whole.Hosts {
 		in.Skipped[h.Name] = h.Name != c.Name
 	}
-	return in, src, errors.Join(src.runtimes(ctx, &report, &in), s.findPrograms(ctx, &alone, &in))
+	return in, src, errors.Join(src.fillInput(ctx, &report, &in), s.findPrograms(ctx, &alone, &in))
 }
 
-// findPrograms looks for the programs that are installed on the server.
+// findPrograms finds the local binaries that the steps install, and puts them into in: kubeinit, meshd for a member of the
+// mesh, and planet-agent for a test bed. alone is an inventory with only this server.
 func (s *server) findPrograms(ctx context.Context, alone *inventory.Inventory, in *steps.Input) error {
 	w, err := thisWorkstation()
 	if err != nil {
 		return err
 	}
-	own, errs := w.agents(ctx, alone, s.hosts)
-	in.Program = own.of
+	own, errs := w.findAgents(ctx, alone, s.hosts)
+	in.Program = own.forHost
 	if len(errs) == 0 && s.settings.Config.Node().InMesh() {
 		var meshd programs
-		meshd, errs = w.programs(ctx, "meshd", alone, s.hosts)
+		meshd, errs = w.findPrograms(ctx, "meshd", alone, s.hosts)
 		in.Owner.Meshd = action.Content(meshd[s.host.Name()])
 	}
 	return errors.Join(joinByHost(errs), addAgentImages(ctx, alone, s.hosts, in))
 }
 
 // execute shows the plan and intro, asks for confirmation, stores the settings and runs the steps. It reports
-// whether the run began.
+// whether the run began, which it does not with --dry-run.
 func (s *server) execute(ctx context.Context, all []phase.Step, intro string) (began bool, err error) {
 	e := &phase.Executor{Hosts: s.hosts, Command: s.console.Command, Rollback: "kubeinit node leave"}
 	p, err := e.Plan(ctx, all)
@@ -181,7 +192,7 @@ func (s *server) execute(ctx context.Context, all []phase.Step, intro string) (b
 		if intro != "" {
 			s.view.Tell("Before you agree", intro)
 		}
-		err = s.guard(ctx, p, func() error {
+		err = s.confirmDestructive(ctx, p, func() error {
 			return s.console.confirmUnless(s.Yes || s.DryRun, fmt.Sprintf("Make these %d changes on this server?", p.Changes()))
 		})
 	}
@@ -202,20 +213,22 @@ func (s *server) execute(ctx context.Context, all []phase.Step, intro string) (b
 	return true, err
 }
 
-// awaitReady waits until the cluster has the node, with the owner's limits.
+// awaitReady waits until the Node is Ready and offers the owner's CPU limit, and then prints the result.
 func (s *server) awaitReady(ctx context.Context) error {
 	c, limits, api := &s.settings.Config, s.settings.Limits, kube.NodeClient(s.host)
 	var version string
 	if err := kube.Poll(ctx, kube.ReadyTimeout, func() error {
 		out, err := api.Kubectl(ctx, "get", "node", c.Name, "-o",
 			`jsonpath={.status.conditions[?(@.type=="Ready")].status} {.status.allocatable.cpu} {.status.nodeInfo.kubeletVersion}`)
-		fields := strings.Fields(out)
+		fields := strings.Fields(out) // the Ready condition, the allocatable CPUs, and the kubelet's version
 		if err != nil || len(fields) != 3 || fields[0] != "True" {
 			return errors.Join(fmt.Errorf("node %s is not Ready", c.Name), err)
 		}
+		cpus := fields[1]
 		version = fields[2]
-		if offered, err := limits.With(fields[1], ""); err != nil || offered != limits {
-			return fmt.Errorf("node %s offers %s CPUs, want %dm", c.Name, fields[1], limits.MilliCPU)
+		// With parses the quantity. The result equals limits only if the Node offers exactly the CPU limit.
+		if offered, err := limits.With(cpus, ""); err != nil || offered != limits {
+			return fmt.Errorf("node %s offers %s CPUs, want %dm", c.Name, cpus, limits.MilliCPU)
 		}
 		return nil
 	}); err != nil {
@@ -226,7 +239,7 @@ func (s *server) awaitReady(ctx context.Context) error {
 	return nil
 }
 
-// checkOwner refuses a server whose Kubernetes files are not proven to be of its cluster.
+// checkOwner refuses a server whose Kubernetes files are not proven to belong to the cluster in its settings.
 func (s *server) checkOwner(ctx context.Context) (ownership.State, error) {
 	state, err := ownership.Read(ctx, s.host)
 	if err != nil {

@@ -30,7 +30,7 @@ func (o *LentServer) Join(ctx context.Context, c Console, invitation *lent.Invit
 			"kubeinit node leave, then repeat the command")
 	}
 	settings.KeepContainerd = settings.KeepContainerd || keepContainerd
-	return o.use(ctx, c, settings, func(ctx context.Context, s *server) error {
+	return o.withServer(ctx, c, settings, func(ctx context.Context, s *server) error {
 		if !resumes {
 			if err := s.checkFirstJoin(ctx, invitation); err != nil {
 				return err
@@ -40,8 +40,8 @@ func (o *LentServer) Join(ctx context.Context, c Console, invitation *lent.Invit
 	})
 }
 
-// checkFirstJoin refuses an invitation that is known to be invalid, and a server on which leave would roll
-// back or remove something that join did not make.
+// checkFirstJoin refuses an invitation that is known to be invalid. It also refuses a server that has a journal or a mesh
+// membership already, because "kubeinit node leave" would later roll back or remove what the join did not create.
 func (s *server) checkFirstJoin(ctx context.Context, i *lent.Invitation) error {
 	if err := i.CheckExpiry(time.Now()); err != nil {
 		return err
@@ -54,7 +54,8 @@ func (s *server) checkFirstJoin(ctx context.Context, i *lent.Invitation) error {
 		return cli.Faults(cli.Hint(fmt.Errorf("this server is a host of an inventory: %s records changes by kubeinit apply", journal.File),
 			"that cluster's operator first runs: kubeinit reset -f FILE HOST"))
 	}
-	if !i.Config.Node().InMesh() { // others reach the API only when they have joined the mesh
+	// A server in a site's LAN can test the invitation at the API now. A future member of the mesh cannot reach the API yet.
+	if !i.Config.Node().InMesh() {
 		_, err := lent.NewRedeemer(i, i.Config.Servers()).Fetch(ctx)
 		return err
 	}
@@ -65,6 +66,8 @@ func (s *server) checkFirstJoin(ctx context.Context, i *lent.Invitation) error {
 	return err
 }
 
+// join plans and runs the steps that make this server a node. After a failure, join rolls the server back if the cluster has
+// refused the invitation, or if the invitation is still unused. Otherwise the changes stay, so that the join can be resumed.
 func (s *server) join(ctx context.Context, i *lent.Invitation) error {
 	if _, err := s.checkOwner(ctx); err != nil {
 		return err
@@ -91,11 +94,15 @@ func (s *server) join(ctx context.Context, i *lent.Invitation) error {
 	return err
 }
 
-// invitationUsed reports whether the server may have redeemed its single-use credentials.
+// invitationUsed reports whether the server may have redeemed its single-use credentials: those for the cluster, or the ticket
+// for the mesh. An error counts as a use.
 func (s *server) invitationUsed(ctx context.Context) bool {
 	redeemed, err := lent.Redeemed(ctx, s.host)
-	if redeemed || err != nil || !s.settings.Config.Node().InMesh() {
-		return redeemed || err != nil
+	if redeemed || err != nil {
+		return true
+	}
+	if !s.settings.Config.Node().InMesh() {
+		return false
 	}
 	member, err := mesh.IsMember(ctx, s.host)
 	return member || err != nil
@@ -103,7 +110,8 @@ func (s *server) invitationUsed(ctx context.Context) bool {
 
 // terms explains the consequences of joining that the plan does not show.
 func (s *server) terms() string {
-	c, network := &s.settings.Config, "in its LAN"
+	c := &s.settings.Config
+	network := "in its LAN"
 	if c.Node().InMesh() {
 		network = "as a gateway of the cluster's mesh VPN"
 	}

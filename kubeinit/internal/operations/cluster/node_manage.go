@@ -95,6 +95,8 @@ func (s *server) addAPIServer(ctx context.Context, address netip.Addr) error {
 	return nil
 }
 
+// upgrade fetches this node's configuration from the cluster. It upgrades the kubelet if that runs another version than the
+// cluster, or if an earlier upgrade is unfinished. It then applies the rest of the configuration.
 func (s *server) upgrade(ctx context.Context) error {
 	api, name := kube.NodeClient(s.host), s.host.Name()
 	config, err := lent.ReadConfig(ctx, api, name)
@@ -107,8 +109,8 @@ func (s *server) upgrade(ctx context.Context) error {
 		return err
 	}
 	running, unfinished, _ := strings.Cut(state, " ")
-	behind := running != "" && running != "v"+config.Decisions.Versions.Kubernetes || unfinished != ""
-	if behind {
+	otherVersion := running != "" && running != "v"+config.Decisions.Versions.Kubernetes
+	if otherVersion || unfinished != "" {
 		if began, err := s.upgradeKubelet(ctx); err != nil || !began {
 			return err
 		}
@@ -127,15 +129,16 @@ func (s *server) upgrade(ctx context.Context) error {
 	return s.awaitReady(ctx)
 }
 
-// upgradeKubelet reports whether it began.
-func (s *server) upgradeKubelet(ctx context.Context) (bool, error) {
+// upgradeKubelet upgrades the Kubernetes programs of this server, and containerd if that is too old. began is as for execute.
+func (s *server) upgradeKubelet(ctx context.Context) (began bool, err error) {
 	in, src, err := s.inspect(ctx, true)
 	if err != nil {
 		return false, err
 	}
 	var o upgrade.Options
 	o.Runtimes, err = src.runtimeUpgrades(ctx, &in, in.Inventory.MinorVersion())
-	if err := errors.Join(err, src.checkInstallable(ctx, in.Decisions.Versions.Kubernetes, func(string) bool { return false })); err != nil {
+	skipNoNode := func(string) bool { return false }
+	if err := errors.Join(err, src.checkInstallable(ctx, in.Decisions.Versions.Kubernetes, skipNoNode)); err != nil {
 		return false, cli.Faults(err)
 	}
 	all, err := upgrade.LentNode(in, o)
@@ -166,10 +169,11 @@ func (s *server) leave(ctx context.Context, offline bool) error {
 	if s.DryRun {
 		return nil
 	}
-	if err := s.guard(ctx, p, func() error { return s.console.confirmUnless(s.Yes, "Leave cluster "+cluster+"?") }); err != nil {
+	if err := s.confirmDestructive(ctx, p, func() error { return s.console.confirmUnless(s.Yes, "Leave cluster "+cluster+"?") }); err != nil {
 		return err
 	}
-	if !offline && !s.settings.Left && state.Has(ownership.KubeletConf) {
+	inCluster := !s.settings.Left && state.Has(ownership.KubeletConf)
+	if !offline && inCluster {
 		if err := s.leaveCluster(ctx); err != nil {
 			return cli.Hint(fmt.Errorf("remove %s from the cluster: %w", c.Name, err), "repeat the command; or restore this server without the cluster: kubeinit node leave --offline")
 		}
@@ -185,7 +189,8 @@ func (s *server) leave(ctx context.Context, offline bool) error {
 	return nil
 }
 
-// leaveCluster removes the node from the API, and then from the mesh that leads there.
+// leaveCluster removes the node from the API and then from the mesh, and records that in the settings. The mesh comes last,
+// because a member reaches the API through the mesh.
 func (s *server) leaveCluster(ctx context.Context) error {
 	if err := lent.Leave(ctx, s.host, s.warn); err != nil {
 		return err
@@ -203,7 +208,7 @@ func (s *server) resetSteps() []phase.Step {
 	return steps.ResetSteps(&s.settings.Config.Inventory, map[string]host.Host{})
 }
 
-// rollBack restores the server from its journal, and removes that.
+// rollBack undoes the changes in the server's journal, and removes the journal.
 func (s *server) rollBack(ctx context.Context) error {
 	e := &phase.Executor{Hosts: s.hosts, Events: s.view.Event, Warn: s.warn, Command: "kubeinit node leave", Rollback: "kubeinit node leave --offline"}
 	return rollBackHosts(ctx, e, s.resetSteps(), [][]string{{s.host.Name()}})

@@ -51,17 +51,18 @@ type Options struct {
 
 // sessionConfig configures a session that requires all hosts and takes the cluster lock.
 func (o *Options) sessionConfig() sessionConfig {
-	return sessionConfig{file: o.File, reach: requireAll, shown: true, locked: true, breakLock: o.BreakLock, consent: o.Consent}
+	return sessionConfig{file: o.File, selectHosts: requireAllHosts, withView: true, locked: true, breakLock: o.BreakLock, consent: o.Consent}
 }
 
 // sessionWithSelection is sessionConfig for the operations that can leave out hosts.
 func (o *Options) sessionWithSelection() sessionConfig {
 	config := o.sessionConfig()
-	config.check, config.reach = o.Selection.check, o.Selection.reach
+	config.check, config.selectHosts = o.Selection.check, o.Selection.selectHosts
 	return config
 }
 
-// confirmPlan asks for confirmation of a plan that has changes. hint says what to type if there is no terminal.
+// confirmPlan asks for confirmation of a plan that has changes. With --yes, it only shows the destructive steps.
+// hint says what to type if there is no terminal.
 func (o *Options) confirmPlan(s *session, p phase.Plan, hint string) error {
 	if p.Changes() == 0 || o.Yes {
 		if len(p.Destructive()) > 0 {

@@ -128,7 +128,7 @@ func installAndUpgrade(t *testing.T, repositories, distribution, upgradeAll, lis
 		in := steps.Input{Inventory: c.Inventory, Decisions: c.Decisions, Hosts: c.Hosts, Random: rand.Reader}
 		in.Program = func(string) steps.Program { return steps.Program(kubetest.Program()) }
 		gathered := &facts.Facts{OSLike: []string{distribution}, Versions: map[string]string{"nft": ""}}
-		if err := s.runtimes(t.Context(), &preflight.Report{Hosts: []preflight.HostReport{{Name: "node01", Facts: gathered}}}, &in); err != nil {
+		if err := s.fillInput(t.Context(), &preflight.Report{Hosts: []preflight.HostReport{{Name: "node01", Facts: gathered}}}, &in); err != nil {
 			t.Fatal(err)
 		}
 		if v := in.Containerd["node01"].String(); v != "1.7.24" {

@@ -21,9 +21,11 @@ type Plan struct {
 	Selection Selection
 }
 
-// Run inspects the hosts and shows the plan.
+// Run inspects the hosts and shows the plan. If members need new addresses, or hosts must join the mesh, Run shows only those
+// steps, because the rest of the plan depends on measurements through the mesh.
 func (o *Plan) Run(ctx context.Context, c Console) error {
-	return sessionConfig{file: o.File, check: o.Selection.check, reach: o.Selection.reach, shown: true}.use(ctx, c, func(ctx context.Context, s *session) (err error) {
+	config := sessionConfig{file: o.File, check: o.Selection.check, selectHosts: o.Selection.selectHosts, withView: true}
+	return config.withSession(ctx, c, func(ctx context.Context, s *session) (err error) {
 		if err := s.checkAddresses(ctx); err != nil {
 			return err
 		}
@@ -31,10 +33,10 @@ func (o *Plan) Run(ctx context.Context, c Console) error {
 		state := mesh.Inspect(ctx, s.inv, s.hosts)
 		s.warnOfLostRoot(state)
 		s.warnOfUnlistedMembers(ctx)
-		if all, err := s.showReconnect(ctx, state, o.Out); all || err != nil {
+		if planEnds, err := s.showReconnect(ctx, state, o.Out); planEnds || err != nil {
 			return err
 		}
-		if all, err := s.showMeshJoin(ctx, o.Out); all || err != nil {
+		if planEnds, err := s.showMeshJoin(ctx, o.Out); planEnds || err != nil {
 			return err
 		}
 		b, err := newBuild(ctx, s, buildOptions{redecide: o.Redecide})
@@ -44,7 +46,7 @@ func (o *Plan) Run(ctx context.Context, c Console) error {
 		defer func() { err = errors.Join(err, b.removeAgents(context.WithoutCancel(ctx))) }()
 		p, err := (&phase.Executor{Hosts: s.hosts}).Plan(ctx, b.steps)
 		s.view.Plan(p)
-		err = errors.Join(err, s.checkSkipped(p), b.showManualSteps(ctx, false))
+		err = errors.Join(err, s.checkSkipped(p), b.showManualSteps(ctx, beforeRun))
 		if err != nil || o.Out == "" {
 			return err
 		}
@@ -52,16 +54,16 @@ func (o *Plan) Run(ctx context.Context, c Console) error {
 	})
 }
 
-// planFile is the form in which a plan is kept.
+// planFile converts a plan and the decisions to the form that savePlan writes.
 func (b *build) planFile(p phase.Plan) *plan.File {
-	kept := make([]plan.Step, len(p.Steps))
+	saved := make([]plan.Step, len(p.Steps))
 	for i, s := range p.Steps {
-		kept[i].ID = s.ID
+		saved[i].ID = s.ID
 		for _, c := range s.Changes {
-			kept[i].Changes = append(kept[i].Changes, plan.Change(c))
+			saved[i].Changes = append(saved[i].Changes, plan.Change(c))
 		}
 	}
-	return plan.NewFile(b.decisions, kept)
+	return plan.NewFile(b.decisions, saved)
 }
 
 // savePlan writes a plan to a file. It replaces only a plan for a cluster of the same name.
@@ -72,7 +74,9 @@ func savePlan(file string, p *plan.File) error {
 	}
 	return outfile.Replace(outfile.Resolve(file), text, 0o600, func(r io.Reader) error {
 		var old plan.File
-		if json.NewDecoder(io.LimitReader(r, maxPlanFile)).Decode(&old) != nil || old.Format == 0 || old.Decisions.Cluster != p.Decisions.Cluster {
+		err := json.NewDecoder(io.LimitReader(r, maxPlanFile)).Decode(&old)
+		isPlan := err == nil && old.Format != 0
+		if !isPlan || old.Decisions.Cluster != p.Decisions.Cluster {
 			return fmt.Errorf("is not a plan for the cluster %s", p.Decisions.Cluster)
 		}
 		return nil

@@ -23,19 +23,22 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/steps"
 )
 
-// programs are the builds of one program for the hosts' CPU architectures, by host name.
+// programs maps the name of a host to the executable of one program, such as kubeinit or meshd, that was built for the
+// host's CPU architecture. The executables are files on the workstation.
 type programs map[string]steps.Program
 
-// of returns a host's build.
-func (p programs) of(name string) steps.Program { return p[name] }
+// forHost returns the build for the named host.
+func (p programs) forHost(name string) steps.Program { return p[name] }
 
-// probe is the command that runs the preflight agent on a host.
-func (p programs) probe(name string) []string { return []string{p[name].Path(), "agent", "probe"} }
+// probeCommand returns the command that runs the preflight agent on the named host.
+func (p programs) probeCommand(name string) []string {
+	return []string{p[name].Path(), "agent", "probe"}
+}
 
 // workstation is the machine on which kubeinit runs and finds the builds for the hosts.
 type workstation struct {
-	executable string // this program
-	platform   string // its GOOS-GOARCH
+	executable string // the path of the running kubeinit
+	platform   string // the GOOS-GOARCH of the running kubeinit
 }
 
 func thisWorkstation() (workstation, error) {
@@ -46,19 +49,24 @@ func thisWorkstation() (workstation, error) {
 	return workstation{executable: own, platform: runtime.GOOS + "-" + runtime.GOARCH}, err
 }
 
-// agents finds kubeinit for each host. errs has the hosts that need it and lack it: gateways
-// are only slower without it.
-func (w workstation) agents(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host) (found programs, errs map[string]error) {
-	found, errs = w.programs(ctx, "kubeinit", inv, hosts)
+// findAgents finds the kubeinit binary for each host. errs has the error of each node or load balancer that lacks a
+// binary. A host that is only a gateway gets no error, because commands on that host are merely slower without an agent.
+func (w workstation) findAgents(
+	ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host,
+) (found programs, errs map[string]error) {
+	found, errs = w.findPrograms(ctx, "kubeinit", inv, hosts)
 	maps.DeleteFunc(errs, func(name string, _ error) bool {
 		return !inv.Host(name).IsNode() && !inv.Host(name).Is(inventory.LoadBalancer)
 	})
 	return found, errs
 }
 
-// programs reads the CPU architecture of each host, and finds the matching build of the named program.
-func (w workstation) programs(ctx context.Context, name string, inv *inventory.Inventory, hosts map[string]host.Host) (found programs, errs map[string]error) {
-	var mu sync.Mutex
+// findPrograms reads the CPU architecture of each connected host, and finds the matching build of the named program.
+// Both results are keyed by host name.
+func (w workstation) findPrograms(
+	ctx context.Context, name string, inv *inventory.Inventory, hosts map[string]host.Host,
+) (found programs, errs map[string]error) {
+	var mu sync.Mutex // guards found and byArch
 	found, errs = programs{}, map[string]error{}
 	byArch := map[string]steps.Program{}
 	eachHost(inv, len(inv.Hosts), func(h *inventory.Host) error {
@@ -77,7 +85,7 @@ func (w workstation) programs(ctx context.Context, name string, inv *inventory.I
 		defer mu.Unlock()
 		p, known := byArch[arch]
 		if !known {
-			if p, err = w.find(name, arch); err != nil {
+			if p, err = w.findBuild(name, arch); err != nil {
 				return fmt.Errorf("%s: %w", h.Name, err)
 			}
 		}
@@ -89,7 +97,7 @@ func (w workstation) programs(ctx context.Context, name string, inv *inventory.I
 
 // goArch converts the output of uname -m to a GOARCH value. It returns "" for an unsupported architecture.
 func goArch(machine string) string {
-	for arch, m := range machines {
+	for arch, m := range unameMachines {
 		if m == machine {
 			return arch
 		}
@@ -97,14 +105,15 @@ func goArch(machine string) string {
 	return ""
 }
 
-// find looks for a Linux build beside this program, then in PATH. Builds for another platform
-// than the workstation's are called NAME-linux-ARCH, as make agents writes them.
-func (w workstation) find(name, arch string) (steps.Program, error) {
-	target := "build"
+// findBuild looks for a Linux build of the named program in the directory of the running kubeinit, and then in PATH.
+// A build for another platform than the workstation's is called NAME-linux-ARCH, as "make agents" writes it.
+func (w workstation) findBuild(name, arch string) (steps.Program, error) {
+	makeTarget := "build" // for the hint, if the build is missing
 	switch platform := "linux-" + arch; {
 	case platform != w.platform:
-		if target = "agents AGENTS=" + arch; name == planetapi.Agent {
-			target = "planet-" + target
+		makeTarget = "agents AGENTS=" + arch
+		if name == planetapi.Agent {
+			makeTarget = "planet-" + makeTarget
 		}
 		name += "-" + platform
 	case name == "kubeinit":
@@ -118,10 +127,10 @@ func (w workstation) find(name, arch string) (steps.Program, error) {
 		return programAt(file)
 	}
 	return steps.Program{}, cli.Hint(fmt.Errorf("needs %s, which is neither in %s nor in PATH", name, dir),
-		fmt.Sprintf("in the source tree: make %s, then copy bin/%s to %s", target, name, dir))
+		fmt.Sprintf("in the source tree: make %s, then copy bin/%s to %s", makeTarget, name, dir))
 }
 
-// programAt is a program of this machine, for the hosts.
+// programAt hashes an executable file of the workstation, and describes that file for an upload.
 func programAt(file string) (steps.Program, error) {
 	open := func() (io.ReadCloser, error) { return os.Open(file) }
 	f, err := open()

@@ -31,7 +31,7 @@ func TestEachHostGetsTheBuildForItsArchitecture(t *testing.T) {
 		}
 	}
 	w := workstation{executable: filepath.Join(dir, "kubeinit"), platform: "linux-amd64"}
-	found, errs := w.agents(t.Context(), inv, hosts)
+	found, errs := w.findAgents(t.Context(), inv, hosts)
 	if len(errs) > 0 {
 		t.Fatal(errs)
 	}
@@ -40,12 +40,12 @@ func TestEachHostGetsTheBuildForItsArchitecture(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, want := range map[string]string{"pc": "kubeinit", "pi": "kubeinit-linux-arm64"} {
-		if got, err := hosts[name].ReadFile(t.Context(), found.probe(name)[0]); string(got) != want {
+		if got, err := hosts[name].ReadFile(t.Context(), found.probeCommand(name)[0]); string(got) != want {
 			t.Errorf("%s has %q, %v; want %s", name, got, err, want)
 		}
 	}
 
-	found, errs = w.programs(t.Context(), "meshd", inv, hosts)
+	found, errs = w.findPrograms(t.Context(), "meshd", inv, hosts)
 	f, err := found["pc"].Open()
 	if err != nil {
 		t.Fatal(err)
@@ -56,7 +56,7 @@ func TestEachHostGetsTheBuildForItsArchitecture(t *testing.T) {
 	}
 
 	w.platform = "darwin-amd64" // which is no build for Linux
-	if _, errs = w.agents(t.Context(), inv, hosts); len(errs) != 1 || !strings.Contains(hintOf(errs["pc"]), "make agents AGENTS=amd64") {
+	if _, errs = w.findAgents(t.Context(), inv, hosts); len(errs) != 1 || !strings.Contains(hintOf(errs["pc"]), "make agents AGENTS=amd64") {
 		t.Errorf("on macOS: %v", errs)
 	}
 }

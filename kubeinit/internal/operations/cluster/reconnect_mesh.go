@@ -14,7 +14,8 @@ import (
 const reconnectFirst = "hosts have new addresses, which the mesh needs first: " +
 	"the rest of the plan depends on measurements between the hosts"
 
-// planReconnect plans the steps for members that need the inventory's addresses now. It returns no steps if no member does.
+// planReconnect plans the steps that give the members of the mesh the addresses of the inventory. It returns no steps unless
+// the plan restarts a meshd, because other changes can wait for the main plan.
 func (s *session) planReconnect(ctx context.Context, state mesh.State) (phase.List, phase.Plan, error) {
 	steps := state.AddressSteps().Without(func(step phase.Step) bool { return s.skipped[step.Host] })
 	if len(steps) == 0 {
@@ -28,7 +29,8 @@ func (s *session) planReconnect(ctx context.Context, state mesh.State) (phase.Li
 }
 
 // showReconnect shows the plan for members with new addresses, and reports whether the plan ends there.
-func (s *session) showReconnect(ctx context.Context, state mesh.State, out string) (bool, error) {
+// out is the file for a saved plan, or empty. Such a partial plan cannot be saved.
+func (s *session) showReconnect(ctx context.Context, state mesh.State, out string) (planEnds bool, err error) {
 	steps, p, err := s.planReconnect(ctx, state)
 	if len(steps) == 0 {
 		return err != nil, err

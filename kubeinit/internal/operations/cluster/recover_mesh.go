@@ -21,12 +21,13 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/plan"
 )
 
-// recoveryFile is the file with the recovery secrets of a mesh. name has the mesh's ID.
+// recoveryFile returns the path of the file with the recovery secrets of a mesh. The file is beside the inventory file.
+// name is the name of the mesh, which includes the mesh's ID. Only a recovery secret can replace a lost root CA of the mesh.
 func recoveryFile(inventory, name string) string {
 	return filepath.Join(filepath.Dir(inventory), name+".recovery")
 }
 
-// secretLine matches a recovery secret in that file.
+// secretLine matches a line of the recovery file that holds a secret.
 var secretLine = regexp.MustCompile(`(?m)^\s*([A-Za-z0-9_-]{43})\s*$`)
 
 // readRecoverySecrets returns the secrets of a mesh, oldest first. It warns of a file that exists and cannot be read.
@@ -42,7 +43,8 @@ func (s *session) readRecoverySecrets(name string) []string {
 	return secrets
 }
 
-// addRecoverySecret appends a secret to the file. The earlier secrets stay, because an interrupted recovery may not have used them.
+// addRecoverySecret appends a secret to the recovery file of the named mesh. The earlier secrets stay in the file, because an
+// interrupted recovery may not have used them.
 func (s *session) addRecoverySecret(name, secret string) error {
 	file := recoveryFile(s.file, name)
 	text, err := os.ReadFile(file)
@@ -58,7 +60,8 @@ func (s *session) addRecoverySecret(name, secret string) error {
 	return err
 }
 
-// meshSecretsForBackup returns the recovery secrets of a mesh that kubeinit has founded, or says why they are missing.
+// meshSecretsForBackup returns the recovery secrets of a mesh that kubeinit has founded. If the secrets should exist and
+// are not found, missing is the end of a sentence that says why. Both results are empty for any other mesh.
 func (s *session) meshSecretsForBackup(ctx context.Context) (secrets []string, missing string) {
 	planes := map[string]host.Host{}
 	for _, h := range controlPlanes(s.inv, s.hosts) {
@@ -67,7 +70,9 @@ func (s *session) meshSecretsForBackup(ctx context.Context) (secrets []string, m
 	state := mesh.Inspect(ctx, s.inv, planes)
 	name := state.Name()
 	if name == "" {
-		if len(s.inv.Members()) == len(s.inv.Hosts) && state.Expiry().IsZero() {
+		allHostsAreMembers := len(s.inv.Members()) == len(s.inv.Hosts)
+		noMeshdAnswers := state.Expiry().IsZero()
+		if allHostsAreMembers && noMeshdAnswers {
 			return nil, "because meshd answers on no control plane"
 		}
 		return nil, ""
@@ -79,7 +84,8 @@ func (s *session) meshSecretsForBackup(ctx context.Context) (secrets []string, m
 	return secrets, ""
 }
 
-// meshSecretsForSchedule returns the recovery secrets for the scheduled backups, if the inventory has a schedule.
+// meshSecretsForSchedule returns the encrypted recovery secrets that the control planes put into scheduled backups.
+// It returns nil if the inventory has no backup settings.
 func (s *session) meshSecretsForSchedule(ctx context.Context) ([]backup.EncryptedSecret, error) {
 	settings := s.inv.Cluster.Backup
 	if settings == nil {
@@ -98,6 +104,8 @@ func (s *session) meshSecretsForSchedule(ctx context.Context) ([]backup.Encrypte
 
 // convergeMesh gives the members their addresses, revokes former hosts, adds the new hosts, and replaces a lost root CA.
 // from is the backup that is being restored, or nil.
+//
+// If the mesh has no issuer, the root CA is replaced first, because no host can join without an issuer.
 // While an issuer is left, the hosts join first, so that a new control plane can get the root CA key.
 func (a *Apply) convergeMesh(ctx context.Context, s *session, from *backup.Backup) error {
 	if err := a.reconnect(ctx, s, s.inspectMesh(ctx)); err != nil {
@@ -107,6 +115,7 @@ func (a *Apply) convergeMesh(ctx context.Context, s *session, from *backup.Backu
 		return err
 	}
 	state := s.inspectMesh(ctx)
+	// An interrupted recovery may have left a new secret on a host.
 	if err := state.CollectSecrets(ctx, s.addRecoverySecret); err != nil {
 		return err
 	}
@@ -115,7 +124,8 @@ func (a *Apply) convergeMesh(ctx context.Context, s *session, from *backup.Backu
 		return err
 	}
 	var lost []*inventory.Host
-	if from != nil && !state.Expiry().IsZero() {
+	meshdAnswers := !state.Expiry().IsZero()
+	if from != nil && meshdAnswers {
 		lost = lostMembers(s.inv, from.Decisions)
 	}
 	if err := a.confirmRevocation(ctx, s, lost); err != nil {
@@ -132,11 +142,15 @@ func (a *Apply) convergeMesh(ctx context.Context, s *session, from *backup.Backu
 			s.warn(fmt.Sprintf("%v; on an issuer, meshd remove NAME revokes a former control plane", err))
 		}
 	}
-	if err := a.join(ctx, s); err != nil || noIssuer {
+	if err := a.joinMesh(ctx, s); err != nil {
 		return err
 	}
+	if noIssuer {
+		return nil // replaceRoot has run above
+	}
 	joined := s.inspectMesh(ctx)
-	if state.NewRootHost() == "" { // the loss may be proven only now, because join starts a meshd that was stopped
+	// A loss of the root CA key that was not proven above may be proven now, because joinMesh starts a meshd that was stopped.
+	if state.NewRootHost() == "" {
 		if secrets, err = a.confirmNewRoot(ctx, s, joined, from); err != nil {
 			return err
 		}
@@ -154,12 +168,15 @@ func (s *session) inspectMesh(ctx context.Context) mesh.State {
 }
 
 // lostMembers returns the control planes of a backup that were members of the mesh, and that do not return under the
-// same name and address.
-func lostMembers(inv *inventory.Inventory, then *plan.Decisions) []*inventory.Host {
+// same name and address. backedUp are the decisions in the backup.
+func lostMembers(inv *inventory.Inventory, backedUp *plan.Decisions) []*inventory.Host {
 	var lost []*inventory.Host
-	for _, name := range then.ControlPlanes {
-		address := then.NodeAddresses[name]
-		if now := inv.Host(name); then.MemberRanges[name].IsValid() && (now == nil || now.NodeIP != address) {
+	for _, name := range backedUp.ControlPlanes {
+		address := backedUp.NodeAddresses[name]
+		wasMember := backedUp.MemberRanges[name].IsValid()
+		h := inv.Host(name)
+		returns := h != nil && h.NodeIP == address
+		if wasMember && !returns {
 			lost = append(lost, &inventory.Host{Name: name, NodeIP: address})
 		}
 	}
@@ -171,7 +188,7 @@ func (a *Apply) confirmRevocation(ctx context.Context, s *session, lost []*inven
 	if len(lost) == 0 {
 		return nil
 	}
-	return s.guard(ctx, phase.Plan{}, func() error {
+	return s.confirmDestructive(ctx, phase.Plan{}, func() error {
 		for _, h := range lost {
 			s.warn(fmt.Sprintf("will be lost: the membership of the former control plane %s (%v) in the mesh", h.Name, h.NodeIP))
 		}
@@ -183,7 +200,7 @@ func (a *Apply) confirmRevocation(ctx context.Context, s *session, lost []*inven
 // A missing secret is only a warning, because it must not stop a restore.
 func (a *Apply) confirmNewRoot(ctx context.Context, s *session, state mesh.State, from *backup.Backup) ([]string, error) {
 	if state.NewRootHost() == "" {
-		return nil, nil
+		return nil, nil // the root CA key is not proven to be lost
 	}
 	secrets := s.readRecoverySecrets(state.Name())
 	if from != nil {
@@ -193,7 +210,7 @@ func (a *Apply) confirmNewRoot(ctx context.Context, s *session, state mesh.State
 		s.warnOfLostRoot(state)
 		return nil, nil
 	}
-	return secrets, s.guard(ctx, phase.Plan{}, func() error {
+	return secrets, s.confirmDestructive(ctx, phase.Plan{}, func() error {
 		s.warn("the mesh has lost its root CA key, and gets a new root CA; will be lost: the present recovery secret, and unused tickets and invitations")
 		return s.console.confirmUnless(a.Yes, "Replace the root CA of the mesh?")
 	})
@@ -212,7 +229,7 @@ func (s *session) replaceRoot(ctx context.Context, state mesh.State, secrets []s
 	return state.CollectSecrets(ctx, s.addRecoverySecret)
 }
 
-// warnOfLostRoot is for the runs that do not replace a lost root CA.
+// warnOfLostRoot warns if the mesh has lost its root CA key, in a run that does not replace the root CA.
 func (s *session) warnOfLostRoot(state mesh.State) {
 	if state.NewRootHost() != "" {
 		s.warn("the mesh lacks an issuer, and has lost its root CA key; " +

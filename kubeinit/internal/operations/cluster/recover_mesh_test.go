@@ -82,7 +82,7 @@ func TestRestoreRevokesOnlyControlPlanesThatDoNotReturn(t *testing.T) {
 	on := newSite(t, "1.36")
 	then := on.decide()
 	on.inv.Host("m2").NodeIP = on.inv.Host("n1").NodeIP
-	now := without(on.inv, []string{"m3", "n1"})
+	now := withoutHosts(on.inv, []string{"m3", "n1"})
 	if lost := lostMembers(now, &then); len(lost) > 0 {
 		t.Errorf("hosts that were never members: %v", lost)
 	}

@@ -23,7 +23,8 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/output/ui"
 )
 
-// Report reads the stored reports, and passes them to show with the run of a number. The number 0 means the last run.
+// Report reads the reports that the control planes store, and passes to show all reports and the run with the given number.
+// The number 0 means the last run.
 func Report(ctx context.Context, c Console, inventoryFile string, number int, show func(*report.File, *report.Run) error) (err error) {
 	inv, err := ReadInventory(inventoryFile)
 	if err != nil {
@@ -35,8 +36,8 @@ func Report(ctx context.Context, c Console, inventoryFile string, number int, sh
 	}
 	defer func() { err = errors.Join(err, closeAll()) }()
 	host.Login(ctx, slices.Values(controlPlanes(inv, hosts)))
-	kept, errs := readReports(ctx, controlPlanes(inv, hosts))
-	file := report.Merge(kept...)
+	stored, errs := readReports(ctx, controlPlanes(inv, hosts))
+	file := report.Merge(stored...)
 	run := file.Last()
 	if run == nil {
 		return noReport(inventoryFile, errs)
@@ -54,7 +55,7 @@ func Report(ctx context.Context, c Console, inventoryFile string, number int, sh
 	return show(file, run)
 }
 
-// noReport says why there is nothing to show. errs are those of the control planes.
+// noReport returns the error that says why there is no report. errs has the read errors of the control planes.
 func noReport(file string, errs []error) error {
 	if err := errors.Join(errs...); err != nil {
 		return err
@@ -62,8 +63,8 @@ func noReport(file string, errs []error) error {
 	return cli.Hint(errors.New("no control plane has a report: no apply has changed one yet"), "kubeinit apply -f "+file)
 }
 
-// reportFile is where runs are kept on control planes. The end of the journal removes
-// it, with all of journal.Dir.
+// reportFile is the file in which each control plane stores the reports of the runs. A reset that ends the journal removes
+// this file, with all of journal.Dir.
 const reportFile = journal.Dir + "/report.json"
 
 // These timeouts bound the saving of a report and the reading of a report from one control plane.
@@ -72,8 +73,8 @@ const (
 	readWait   = 20 * time.Second
 )
 
-// readReports reads the reports of hosts, and says for each why it has none. Both are
-// nil where none was ever written.
+// readReports reads the report file of each host. Both results have one entry for each host, in the order of hosts.
+// A host that has never had a report has a nil file and a nil error.
 func readReports(ctx context.Context, hosts []host.Host) ([]*report.File, []error) {
 	ctx, cancel := context.WithTimeout(ctx, readWait)
 	defer cancel()
@@ -97,10 +98,10 @@ func readReports(ctx context.Context, hosts []host.Host) ([]*report.File, []erro
 	return files, errs
 }
 
-// runOutcome is a run that has ended.
+// runOutcome is what phase.Executor.Apply has returned for a run.
 type runOutcome struct {
 	result phase.Result
-	err    error // of the run
+	err    error
 }
 
 // finish saves the report of a run, and shows the result and the report.
@@ -117,22 +118,23 @@ func (b *build) saveReport(ctx context.Context, o runOutcome) (show func()) {
 		return func() {}
 	}
 	began := time.Now()
-	lost := errors.Is(context.Cause(ctx), phase.ErrLockLost)
-	run := b.run(ctx, o)
+	lockLost := errors.Is(context.Cause(ctx), phase.ErrLockLost)
+	run := b.runReport(ctx, o)
+	// The report of an interrupted run is saved too.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), reportWait)
 	defer cancel()
 	var names []string
-	if lost {
+	if lockLost {
 		b.warn("the report was not saved: " + phase.ErrLockLost.Error())
 	} else {
-		b.complete(ctx, &run)
+		b.refreshVersions(ctx, &run)
 		names = appendReport(ctx, controlPlanes(b.inv, b.hosts), &run, b.warn)
 	}
 	text := report.Summary(&run)
 	if len(names) > 0 {
-		on := "on " + strings.Join(names, ", ")
-		b.view.Event(phase.Event{Time: time.Now(), Phase: phase.Report, Kind: phase.PhaseDone, Text: on, Duration: time.Since(began)})
-		text += fmt.Sprintf("  more:  kubeinit report -f %s   # kept %s\n", host.Quote(path.Clean(b.file)), on)
+		where := "on " + strings.Join(names, ", ")
+		b.view.Event(phase.Event{Time: time.Now(), Phase: phase.Report, Kind: phase.PhaseDone, Text: where, Duration: time.Since(began)})
+		text += fmt.Sprintf("  more:  kubeinit report -f %s   # kept %s\n", host.Quote(path.Clean(b.file)), where)
 	}
 	return func() { b.view.Report(text, &run) }
 }
@@ -150,12 +152,13 @@ func appendReport(ctx context.Context, controlPlanes []host.Host, run *report.Ru
 	files, errs := readReports(ctx, ours)
 	all := report.Merge(files...)
 	all.Add(*run)
-	*run = *all.Last()
+	*run = *all.Last() // the stored run has its number
 	text, err := all.Encode()
 	if err != nil {
 		warn(err.Error())
 		return nil
 	}
+	// errs holds the read errors so far. Each write replaces the read error of its host by its own result.
 	var wg sync.WaitGroup
 	for i, h := range ours {
 		switch {
@@ -179,13 +182,14 @@ func appendReport(ctx context.Context, controlPlanes []host.Host, run *report.Ru
 	return names
 }
 
-// run builds the report of a run. The report holds no secrets.
-func (b *build) run(ctx context.Context, o runOutcome) report.Run {
+// runReport builds the report of a run. The report holds no secrets.
+func (b *build) runReport(ctx context.Context, o runOutcome) report.Run {
 	r := ui.Masked(o.result)
 	run := report.Run{
 		Cluster: report.New(b.inv.Cluster.Name), Began: b.watch.began.UTC().Round(0), Took: time.Since(b.watch.began),
-		Who: report.New(holder()), Kubeinit: report.New(version.String()), Result: report.Done,
-		Kubernetes: report.New(b.decisions.Versions.Kubernetes), Phases: b.watch.phases(&r), Decisions: b.decided(), Pairs: pairs(&b.report),
+		Who: report.New(userAtHost()), Kubeinit: report.New(version.String()), Result: report.Done,
+		Kubernetes: report.New(b.decisions.Versions.Kubernetes), Phases: b.watch.phases(&r),
+		Decisions: b.reportDecisions(), Pairs: reportPairs(&b.report),
 	}
 	switch {
 	case ctx.Err() != nil:
@@ -195,8 +199,9 @@ func (b *build) run(ctx context.Context, o runOutcome) report.Run {
 	}
 	reset := "kubeinit reset -f " + host.Quote(path.Clean(b.file))
 	for _, h := range b.inv.Hosts {
-		x := b.host(&h, &r)
-		run.Hosts, run.Changes = append(run.Hosts, x), run.Changes+x.Changes
+		x := b.hostReport(&h, &r)
+		run.Hosts = append(run.Hosts, x)
+		run.Changes += x.Changes
 		run.Undo = append(run.Undo, report.Undo{Host: x.Name, Command: report.New(reset + " " + h.Name)})
 	}
 	run.Undo = append(run.Undo, report.Undo{Command: report.New(reset + " --yes")})
@@ -209,11 +214,12 @@ func (b *build) run(ctx context.Context, o runOutcome) report.Run {
 	return run
 }
 
-// host is one host of a run.
-func (b *build) host(h *inventory.Host, r *phase.Result) report.Host {
+// hostReport returns one host's part of the report: its versions, its number of changes, and its times. Worked is the sum
+// of the durations of its steps, and Took the time from the start of the first step to the end of the last step.
+func (b *build) hostReport(h *inventory.Host, r *phase.Result) report.Host {
 	x := report.Host{Name: report.New(h.Name), Site: report.New(h.Site), Roles: report.News(h.Roles)}
 	if seen := b.report.Host(h.Name); seen != nil && seen.Facts != nil {
-		describe(&x, seen.Facts, h.IsNode())
+		setVersions(&x, seen.Facts, h.IsNode())
 	}
 	var first, last time.Time
 	for _, s := range r.Steps {
@@ -235,37 +241,42 @@ func (b *build) host(h *inventory.Host, r *phase.Result) report.Host {
 	return x
 }
 
-// describe notes versions.
-func describe(x *report.Host, f *facts.Facts, node bool) {
+// setVersions copies the versions of the kernel and the OS from f to x. For a node, it adds those of kubelet and containerd.
+func setVersions(x *report.Host, f *facts.Facts, node bool) {
 	x.Kernel, x.OS = report.New(f.Kernel), report.New(f.OS)
 	if node {
 		x.Kubernetes, x.Containerd = report.New(f.Versions["kubelet"]), report.New(f.Versions["containerd"])
 	}
 }
 
-// complete reads the versions from the nodes on which the run has installed or upgraded programs.
-func (b *build) complete(ctx context.Context, run *report.Run) {
+// refreshVersions reads the versions again from the nodes on which the run has installed or upgraded programs.
+func (b *build) refreshVersions(ctx context.Context, run *report.Run) {
 	var wg sync.WaitGroup
 	for i := range run.Hosts {
 		x := &run.Hosts[i]
 		h := b.inv.Host(string(x.Name))
-		if h == nil || !h.IsNode() || b.skipped[h.Name] || !b.upgrades && x.Kubernetes != "" && x.Containerd != "" {
+		if h == nil || !h.IsNode() || b.skipped[h.Name] {
+			continue
+		}
+		wasInstalled := x.Kubernetes != "" && x.Containerd != ""
+		if wasInstalled && !b.isUpgrade {
 			continue
 		}
 		wg.Go(func() {
 			if gathered, _ := facts.Gather(ctx, b.hosts[h.Name]); gathered != nil { // unknown versions stay empty
-				describe(x, gathered, true)
+				setVersions(x, gathered, true)
 			}
 		})
 	}
 	wg.Wait()
 }
 
-// decided converts the decisions for the report.
-func (b *build) decided() report.Decisions {
+// reportDecisions converts the decisions for the report.
+func (b *build) reportDecisions() report.Decisions {
 	d := &b.decisions
 	out := report.Decisions{
-		Kept: b.kept, First: report.New(d.First), Leader: report.New(d.Leader), Heartbeat: d.EtcdHeartbeat, Election: d.EtcdElection, RTT: d.RTT, MTU: d.MTU,
+		Kept: b.hasStoredDecisions, First: report.New(d.First), Leader: report.New(d.Leader),
+		Heartbeat: d.EtcdHeartbeat, Election: d.EtcdElection, RTT: d.RTT, MTU: d.MTU,
 		Endpoint: report.New(d.Endpoint.String()), ServiceSubnet: report.New(d.ServiceSubnet.String()), PodSupernet: report.New(d.PodSupernet.String()),
 	}
 	for _, s := range b.inv.Sites {
@@ -281,8 +292,8 @@ func (b *build) decided() report.Decisions {
 	return out
 }
 
-// pairs converts the network measurements for the report.
-func pairs(r *preflight.Report) []report.Pair {
+// reportPairs converts the network measurements for the report.
+func reportPairs(r *preflight.Report) []report.Pair {
 	out := make([]report.Pair, 0, len(r.Pairs))
 	for _, p := range r.Pairs {
 		x := report.Pair{From: report.New(p.From), To: report.New(p.To), Sent: p.Sent, Received: p.Received, MTU: p.MTU, Offset: p.Offset}

@@ -29,28 +29,29 @@ type Reset struct {
 	DryRun   bool // only show what would be lost
 }
 
-// Run shows what will be lost and resets the hosts.
+// Run shows what will be lost, resets the hosts, and revokes their membership in the mesh.
 func (r *Reset) Run(ctx context.Context, c Console) error {
 	o := r.sessionConfig()
 	o.check = func(inv *inventory.Inventory) error { return r.check(inv, c.Terminal) }
 	o.locked = !r.DryRun
-	leave := func(s *session) {
+	dropNamedHosts := func(s *session) {
 		for _, name := range r.Hosts {
 			delete(s.hosts, name)
 		}
 	}
-	o.reach = func(ctx context.Context, s *session) error {
+	o.selectHosts = func(ctx context.Context, s *session) error {
 		if r.Dead {
-			leave(s)
+			dropNamedHosts(s)
 		}
-		// Only all control planes together show where the data is.
-		plane := slices.ContainsFunc(r.Hosts, func(name string) bool { return s.inv.Host(name).Is(inventory.ControlPlane) })
-		return s.require(ctx, func(h *inventory.Host) bool {
-			return len(r.Hosts) == 0 || slices.Contains(r.Hosts, h.Name) || plane && h.Is(inventory.ControlPlane)
+		// The reset of a control plane needs all control planes, because only all of them together show where etcd's data is.
+		resetsPlane := slices.ContainsFunc(r.Hosts, func(name string) bool { return s.inv.Host(name).Is(inventory.ControlPlane) })
+		return s.requireHosts(ctx, func(h *inventory.Host) bool {
+			isReset := len(r.Hosts) == 0 || slices.Contains(r.Hosts, h.Name)
+			return isReset || (resetsPlane && h.Is(inventory.ControlPlane))
 		})
 	}
-	return o.use(ctx, c, func(ctx context.Context, s *session) error {
-		left := without(s.inv, r.Hosts)
+	return o.withSession(ctx, c, func(ctx context.Context, s *session) error {
+		remaining := withoutHosts(s.inv, r.Hosts)
 		var err error
 		if r.Dead {
 			err = r.removeDead(ctx, s)
@@ -60,12 +61,12 @@ func (r *Reset) Run(ctx context.Context, c Console) error {
 		if err != nil || r.DryRun {
 			return err
 		}
-		if err := mesh.RevokeHosts(ctx, s.inv, s.hosts, slices.Concat(groups(s.inv, r.Hosts)...)); err != nil {
+		if err := mesh.RevokeHosts(ctx, s.inv, s.hosts, slices.Concat(resetOrder(s.inv, r.Hosts)...)); err != nil {
 			s.warn(fmt.Sprintf("%v; repeat the command to free the name and the address in the mesh", err))
 		}
-		if len(r.Hosts) > 0 {
-			leave(s)
-			for _, p := range mesh.Inspect(ctx, left, s.hosts).IssuerProblems() {
+		if len(r.Hosts) > 0 { // the remaining hosts may have lost an issuer of the mesh
+			dropNamedHosts(s)
+			for _, p := range mesh.Inspect(ctx, remaining, s.hosts).IssuerProblems() {
 				s.warn(p.Text + "; " + p.Fix)
 			}
 		}
@@ -77,7 +78,7 @@ func (r *Reset) Run(ctx context.Context, c Console) error {
 func (r *Reset) removeDead(ctx context.Context, s *session) error {
 	names := strings.Join(r.Hosts, ", ")
 	losses := append([]string{"the Node, the pods and any etcd member of " + names}, s.lossesOfHosts(ctx, r.Hosts)...)
-	if err := s.guard(ctx, phase.Plan{}, func() error {
+	if err := s.confirmDestructive(ctx, phase.Plan{}, func() error {
 		if err := s.confirmLosses(r.Yes, "Remove "+names+" from the cluster?", losses...); err != nil {
 			return err
 		}
@@ -96,8 +97,9 @@ func (s *session) lossesOfHosts(ctx context.Context, names []string) []string {
 	losses := mesh.Inspect(ctx, s.inv, s.hosts).Losses(names)
 	plane, err := kube.NewClient(s.inv, s.hosts, "").FindPlane(ctx)
 	if err != nil {
-		return losses // the pods are lost all the same, as the caller says
+		return losses // without the API the pods cannot be listed; the caller says that all pods of the hosts are lost
 	}
+	// Each line has NAMESPACE/NAME of a pod, followed by "true" if a controller owns the pod.
 	const form = `jsonpath={range .items[*]}{.metadata.namespace}/{.metadata.name} {.metadata.ownerReferences[*].controller}{"\n"}{end}`
 	for _, name := range names {
 		out, err := plane.Run(ctx, kube.Kubectl("get", "pods", "--all-namespaces", "--field-selector", "spec.nodeName="+name, "-o", form))
@@ -114,6 +116,7 @@ func (s *session) lossesOfHosts(ctx context.Context, names []string) []string {
 	return losses
 }
 
+// check validates the options against the inventory. Without a terminal, a reset of the whole cluster needs --yes.
 func (r *Reset) check(inv *inventory.Inventory, terminal bool) error {
 	for _, name := range r.Hosts {
 		if inv.Host(name) == nil {
@@ -135,7 +138,7 @@ func (r *Reset) check(inv *inventory.Inventory, terminal bool) error {
 // reset shows the losses on the named hosts and resets these hosts. No names means all hosts.
 func (r *Reset) reset(ctx context.Context, s *session, names []string, drain bool) error {
 	e := &phase.Executor{Hosts: s.hosts, Events: s.view.Event, Warn: s.warn, Parallel: r.Parallel, Foreign: mesh.OfOtherClusters(s.inv.Cluster.Name)}
-	leaving := slices.Concat(groups(s.inv, names)...)
+	leaving := slices.Concat(resetOrder(s.inv, names)...)
 	for _, name := range leaving {
 		if h := s.inv.Host(name); !h.IsNode() && !h.Is(inventory.LoadBalancer) {
 			if err := ownership.CheckGateway(ctx, s.hosts[name]); err != nil {
@@ -148,64 +151,66 @@ func (r *Reset) reset(ctx context.Context, s *session, names []string, drain boo
 		return err
 	}
 	s.view.Destructive(p)
-	data := s.owned.DataHosts()
+	hasData := len(s.ownership.DataHosts()) > 0
 	survives, err := s.clusterSurvives(ctx, leaving)
 	if err != nil {
 		return err
 	}
+	destroysCluster := hasData && !survives
 	list := strings.Join(leaving, ", ")
 	losses := append([]string{"the installation on " + list + ", with all pods and emptyDir volumes there"}, s.lossesOfHosts(ctx, names)...)
-	if len(data) > 0 && !survives {
+	if destroysCluster {
 		losses = append(losses, "the whole cluster, because no other control plane has its etcd data")
 	}
 	ask := func() error { return s.confirmLosses(r.Yes || r.DryRun, "Reset "+list+"?", losses...) }
 	if r.DryRun {
 		return ask()
 	}
-	if len(data) > 0 && !survives && !r.Yes && !s.console.Terminal {
+	if destroysCluster && !r.Yes && !s.console.Terminal {
 		return cli.Usage(cli.Hint(errors.New("this destroys the whole cluster: no other control plane has its etcd data; nothing was changed"),
 			"kubeinit reset -f "+r.File+" "+strings.Join(names, " ")+" --yes"))
 	}
-	if err := s.guard(ctx, p, ask); err != nil {
+	if err := s.confirmDestructive(ctx, p, ask); err != nil {
 		return err
 	}
 	if !survives {
 		if !r.KeepLent {
 			s.revokeLentMembers(ctx)
 		}
-		return rollBackHosts(ctx, e, steps.ResetSteps(s.inv, nil), groups(s.inv, names))
+		// No API is left, so the steps get no hosts through which to remove Nodes and etcd members.
+		return rollBackHosts(ctx, e, steps.ResetSteps(s.inv, nil), resetOrder(s.inv, names))
 	}
 	if drain {
-		if err := steps.Drain(ctx, without(s.inv, names), s.hosts, leaving, s.warn); err != nil {
+		if err := steps.Drain(ctx, withoutHosts(s.inv, names), s.hosts, leaving, s.warn); err != nil {
 			return err
 		}
 	}
-	return rollBackHosts(ctx, e, steps.ResetSteps(s.inv, s.hosts), groups(s.inv, names))
+	return rollBackHosts(ctx, e, steps.ResetSteps(s.inv, s.hosts), resetOrder(s.inv, names))
 }
 
-// clusterSurvives reports whether an etcd member stays when the hosts leave. Data on a disk is no proof:
-// it may be of a member that was removed, or from before a restore.
+// clusterSurvives reports whether an etcd member stays when the hosts leave. If a host with etcd data leaves, etcd is asked
+// for its members. Data on the disk of another host is no proof: that data may belong to a removed member, or predate a restore.
 func (s *session) clusterSurvives(ctx context.Context, leaving []string) (bool, error) {
-	data := s.owned.DataHosts()
+	data := s.ownership.DataHosts()
 	staying := slices.DeleteFunc(slices.Clone(data), func(name string) bool { return slices.Contains(leaving, name) })
-	if len(staying) == len(data) {
+	if len(staying) == len(data) { // no host with etcd data leaves
 		return len(data) > 0, nil
 	}
 	api := kube.NewClient(s.inv, s.hosts, "")
 	for _, name := range staying {
-		is, err := etcd.IsMember(ctx, api, name)
+		isMember, err := etcd.IsMember(ctx, api, name)
 		if err != nil {
 			return false, cli.Hint(fmt.Errorf("cannot tell whether %s has the cluster's data: %w; nothing was changed", name, err),
 				"after a loss of quorum: kubeinit backup, then restore --dead; to give the cluster up: kubeinit reset -f "+s.file+" --yes")
 		}
-		if is {
+		if isMember {
 			return true, nil
 		}
 	}
 	return false, nil
 }
 
-// rollBackHosts rolls everything back on one group of hosts after another.
+// rollBackHosts undoes the changes in the journals of the hosts, one group after another, and removes those journals.
 func rollBackHosts(ctx context.Context, e *phase.Executor, all []phase.Step, groups [][]string) error {
 	for _, group := range groups {
 		if _, err := e.Undo(ctx, all, group); err != nil {
@@ -220,13 +225,14 @@ func rollBackHosts(ctx context.Context, e *phase.Executor, all []phase.Step, gro
 	return nil
 }
 
-// groups returns the order in which hosts are reset: all workers, then each control plane alone, then load balancers
-// and gateways. The oldest control plane goes last, so that the other control planes can leave etcd.
-func groups(inv *inventory.Inventory, names []string) (out [][]string) {
+// resetOrder returns the named hosts in the groups in which they are reset; no names means all hosts. All workers come first,
+// then each control plane alone, and then the load balancers and gateways. The oldest control plane goes last among the
+// control planes, so that the others can leave etcd.
+func resetOrder(inv *inventory.Inventory, names []string) (out [][]string) {
 	var workers, controlPlanes, others []string
 	for _, h := range inv.Hosts {
 		switch {
-		case len(names) > 0 && !slices.Contains(names, h.Name):
+		case len(names) > 0 && !slices.Contains(names, h.Name): // the host is not reset
 		case h.Is(inventory.ControlPlane):
 			controlPlanes = append(controlPlanes, h.Name)
 		case h.IsNode():
@@ -247,7 +253,7 @@ func groups(inv *inventory.Inventory, names []string) (out [][]string) {
 	return out
 }
 
-// removeJournal removes the journal of a host, unless other clusters still have entries in it.
+// removeJournal removes the journal of a host and host.UnitDir, unless other clusters still have entries in the journal.
 func removeJournal(ctx context.Context, h host.Host) error {
 	log, err := journal.Open(ctx, h)
 	if err != nil {

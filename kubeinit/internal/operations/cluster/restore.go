@@ -28,7 +28,7 @@ type Restore struct {
 func (r *Restore) FromSnapshot(ctx context.Context, c Console) error {
 	var (
 		snapshot action.Content
-		then     etcd.Contents
+		contents etcd.Contents
 	)
 	o := r.sessionConfig()
 	o.check = func(inv *inventory.Inventory) (err error) {
@@ -36,22 +36,23 @@ func (r *Restore) FromSnapshot(ctx context.Context, c Console) error {
 			return err
 		}
 		if snapshot, err = etcd.CheckSnapshot(func() (io.ReadCloser, error) { return os.Open(r.From) }); err == nil {
-			then, err = etcd.FileContents(r.From)
+			contents, err = etcd.FileContents(r.From)
 		}
 		if err != nil {
 			return fmt.Errorf("%s: %w", r.From, err)
 		}
 		return nil
 	}
-	o.reach = r.reached
-	return o.use(ctx, c, func(ctx context.Context, s *session) error {
+	o.selectHosts = r.selectHosts
+	return o.withSession(ctx, c, func(ctx context.Context, s *session) error {
 		if err := s.checkAddresses(ctx); err != nil {
 			return err
 		}
-		if err := r.checkSnapshotCA(ctx, s, then); err != nil {
+		if err := r.checkSnapshotCA(ctx, s, contents); err != nil {
 			return err
 		}
-		if err := r.compareWithPresent(ctx, s, then, true); err != nil {
+		const inPlace = true // a snapshot alone cannot rebuild a control plane
+		if err := r.compareWithPresent(ctx, s, contents, inPlace); err != nil {
 			return err
 		}
 		return r.replaceData(ctx, s, etcd.Restore{Snapshot: snapshot})
@@ -60,24 +61,26 @@ func (r *Restore) FromSnapshot(ctx context.Context, c Console) error {
 
 // checkDead refuses a --dead that does not fit the inventory.
 func (r *Restore) checkDead(inv *inventory.Inventory) error {
-	if err := areControlPlanes(inv, r.Dead, r.File); err != nil {
+	if err := checkControlPlaneNames(inv, r.Dead, r.File); err != nil {
 		return err
 	}
-	if len(without(inv, r.Dead).With(inventory.ControlPlane)) == 0 {
+	if len(withoutHosts(inv, r.Dead).With(inventory.ControlPlane)) == 0 {
 		return cli.Usage(cli.Hint(errors.New("--dead names all control planes: none is left to restore the snapshot on"),
 			"replace them in the inventory by new machines, then kubeinit restore --from BACKUP without --dead"))
 	}
 	return nil
 }
 
-// replaceData restores on the control planes that are left. data has the snapshot and its keys.
+// replaceData restores a snapshot on the remaining control planes, after confirmation. The caller sets the snapshot in data,
+// and the encryption keys of its Secrets if those are known.
 func (r *Restore) replaceData(ctx context.Context, s *session, data etcd.Restore) error {
 	data.Inventory, data.Hosts, data.Dead = s.inv, s.hosts, r.Dead
 	all, err := data.Steps(ctx)
 	if err != nil {
 		return err
 	}
-	result, began, err := s.change(ctx, &phase.Executor{Hosts: s.hosts, Command: "the same " + s.console.Command}, all, func(p phase.Plan) error {
+	e := &phase.Executor{Hosts: s.hosts, Command: "the same " + s.console.Command}
+	result, began, err := s.planAndApply(ctx, e, all, func(p phase.Plan) error {
 		return r.confirmPlan(s, p, "the same command with --yes")
 	})
 	if began {
@@ -97,9 +100,9 @@ func (r *Restore) replaceData(ctx context.Context, s *session, data etcd.Restore
 // reachWait bounds the test of whether a host is reachable.
 const reachWait = 20 * time.Second
 
-// reached drops the unreachable hosts. A control plane must be reachable unless it is declared dead, because it may
-// still run the old etcd. A dead control plane must not be reachable.
-func (r *Restore) reached(ctx context.Context, s *session) error {
+// selectHosts drops the unreachable hosts from the session. A control plane must be reachable unless --dead names it, because
+// it may still run the old etcd. A control plane that --dead names must not be reachable.
+func (r *Restore) selectHosts(ctx context.Context, s *session) error {
 	ctx, cancel := context.WithTimeout(ctx, reachWait)
 	defer cancel()
 	unreachable := s.probeHosts(ctx)
@@ -115,7 +118,7 @@ func (r *Restore) reached(ctx context.Context, s *session) error {
 		}
 		delete(s.hosts, h.Name)
 		switch {
-		case dead:
+		case dead: // unreachable, as the user has declared
 		case h.Is(inventory.ControlPlane):
 			errs = append(errs, cli.Hint(fmt.Errorf("%s does not answer, and may still run the old etcd: %w", h.Name, problem),
 				"make it reachable; or switch it off for good, and add --dead "+h.Name+" or replace it in the inventory"))

@@ -20,7 +20,8 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/steps"
 )
 
-// FromBackup restores a backup, also on new control planes. identity is the key file; empty means the default.
+// FromBackup restores a backup. If control planes of the cluster are left, FromBackup replaces their etcd data. Otherwise it
+// rebuilds the cluster on new control planes. identity is the key file; empty means the default.
 func (r *Restore) FromBackup(ctx context.Context, c Console, identity string) error {
 	var from *backup.Backup
 	o := r.sessionConfig()
@@ -31,22 +32,22 @@ func (r *Restore) FromBackup(ctx context.Context, c Console, identity string) er
 		from, err = openBackup(c.Env, r.From, identity, inv)
 		return err
 	}
-	o.reach = r.reached
-	return o.use(ctx, c, func(ctx context.Context, s *session) error {
+	o.selectHosts = r.selectHosts
+	return o.withSession(ctx, c, func(ctx context.Context, s *session) error {
 		if err := s.checkAddresses(ctx); err != nil {
 			return err
 		}
-		inPlace, err := restoreTarget(ctx, s, from)
+		inPlace, err := chooseRestoreMode(ctx, s, from)
 		if err != nil {
 			return err
 		}
 		s.warn(fmt.Sprintf("the backup is of %s; API changes made since then are lost", from.Time.Format(time.RFC3339)))
-		then, err := from.Contents()
+		contents, err := from.Contents()
 		if err != nil {
 			return fmt.Errorf("%s: %w", r.From, err)
 		}
-		then.Version = cmp.Or(then.Version, from.Decisions.Versions.Kubernetes)
-		if err := r.compareWithPresent(ctx, s, then, inPlace); err != nil {
+		contents.Version = cmp.Or(contents.Version, from.Decisions.Versions.Kubernetes)
+		if err := r.compareWithPresent(ctx, s, contents, inPlace); err != nil {
 			return err
 		}
 		if inPlace {
@@ -56,12 +57,14 @@ func (r *Restore) FromBackup(ctx context.Context, c Console, identity string) er
 			return cli.Usage(cli.Hint(errors.New("--dead needs a control plane that is left"), "delete the lost control planes from the inventory instead"))
 		}
 		s.restoring = true
-		s.skipped, s.ignored = map[string]bool{}, r.Selection.Ignore
+		s.skipped = map[string]bool{}
+		s.ignored = r.Selection.Ignore
 		for _, h := range s.inv.Hosts {
-			if s.hosts[h.Name] == nil { // reached has warned of it
+			if s.hosts[h.Name] == nil { // selectHosts has warned that the host is unreachable
 				s.skipped[h.Name] = true
 			}
 		}
+		// The first run rebuilds one control plane from the backup. The second run is a plain apply, which adds the other hosts.
 		apply := Apply{Options: r.Options}
 		if err := apply.converge(ctx, s, buildOptions{restore: from}); err != nil {
 			return err
@@ -74,7 +77,7 @@ func (r *Restore) FromBackup(ctx context.Context, c Console, identity string) er
 	})
 }
 
-// openBackup reads a backup, and refuses one that does not fit the inventory.
+// openBackup decrypts and reads a backup. It refuses a backup that does not fit the inventory.
 func openBackup(env []string, file, identity string, inv *inventory.Inventory) (*backup.Backup, error) {
 	identity, err := identityFile(env, identity)
 	if err != nil {
@@ -100,15 +103,17 @@ func openBackup(env []string, file, identity string, inv *inventory.Inventory) (
 	return from, nil
 }
 
-// restoreTarget reports whether control planes are left whose data is to be replaced. Otherwise
-// the first one is to be rebuilt; an interrupted rebuild resumes on its host. It refuses a node
-// with another CA than the backup's.
-func restoreTarget(ctx context.Context, s *session, from *backup.Backup) (inPlace bool, err error) {
+// chooseRestoreMode inspects the nodes to decide how a backup is restored. inPlace is true if installed control planes are
+// left, whose data is then replaced. Otherwise the first control plane is rebuilt from the backup.
+//
+// An interrupted rebuild resumes on the same host: chooseRestoreMode makes that host the first control plane in from.Decisions.
+// chooseRestoreMode refuses a node with another CA than the backup's, and a new rebuild while a worker still reaches an API server.
+func chooseRestoreMode(ctx context.Context, s *session, from *backup.Backup) (inPlace bool, err error) {
 	cas := ownership.Hashes(from.Files[ownership.CAFile])
-	var worker host.Host
+	var worker host.Host // any worker that has joined the cluster
 	resumes := false
-	for _, of := range s.inv.Nodes() {
-		h := s.hosts[of.Name]
+	for _, node := range s.inv.Nodes() {
+		h := s.hosts[node.Name]
 		if h == nil {
 			continue
 		}
@@ -117,35 +122,40 @@ func restoreTarget(ctx context.Context, s *session, from *backup.Backup) (inPlac
 			return false, err
 		}
 		if len(state.CAs) > 0 && !ownership.SameCA(state.CAs, cas) {
-			return false, cli.Faults(cli.Hint(fmt.Errorf("%s belongs to a cluster with another CA than the backup's", of.Name),
-				fmt.Sprintf("use a backup of that cluster; or, only if it is no longer needed: kubeinit reset -f %s %s", s.file, of.Name)))
+			return false, cli.Faults(cli.Hint(fmt.Errorf("%s belongs to a cluster with another CA than the backup's", node.Name),
+				fmt.Sprintf("use a backup of that cluster; or, only if it is no longer needed: kubeinit reset -f %s %s", s.file, node.Name)))
 		}
-		if !of.Is(inventory.ControlPlane) {
+		if !node.Is(inventory.ControlPlane) {
 			if state.Has(ownership.KubeletConf) {
 				worker = h
 			}
 			continue
 		}
+		// RestoringFile marks an unfinished rebuild, and holds the digest of the snapshot that was being restored.
 		digest, err := h.ReadFile(ctx, steps.RestoringFile)
+		unfinished := err == nil
+		hasClusterFiles := len(state.Files) > 0
 		switch {
 		case err != nil && !errors.Is(err, fs.ErrNotExist):
 			return false, err
-		case err == nil && (string(digest) == from.Snapshot.SHA256 || len(state.Files) == 0):
-			from.Decisions.First, resumes = of.Name, len(state.Files) > 0
-			if resumes && !state.Has(ownership.KubeletConf) { // etcd never ran: the host has nothing that the backup lacks
-				s.consent = Consent{Reset: append(s.consent.Reset, of.Name), NoBackup: true}
+		case unfinished && (string(digest) == from.Snapshot.SHA256 || !hasClusterFiles):
+			from.Decisions.First = node.Name
+			resumes = hasClusterFiles
+			// Without a kubelet.conf, etcd never ran. The host then has nothing that the backup lacks, and may be reset.
+			if resumes && !state.Has(ownership.KubeletConf) {
+				s.consent = Consent{Reset: append(s.consent.Reset, node.Name), NoBackup: true}
 			}
-		case err == nil:
-			return false, cli.Hint(fmt.Errorf("%s has an unfinished restore of another backup", of.Name),
-				fmt.Sprintf("finish it with that backup; or kubeinit reset -f %s %s", s.file, of.Name))
-		case len(state.Files) > 0:
+		case unfinished:
+			return false, cli.Hint(fmt.Errorf("%s has an unfinished restore of another backup", node.Name),
+				fmt.Sprintf("finish it with that backup; or kubeinit reset -f %s %s", s.file, node.Name))
+		case hasClusterFiles:
 			inPlace = true
 		}
 	}
 	if inPlace || resumes || worker == nil {
 		return inPlace, nil
 	}
-	// Two control planes with one CA and different data would compete for the workers.
+	// No old control plane may still run: two control planes with one CA and different data would compete for the workers.
 	probe := host.Command{Args: []string{"kubectl", "--kubeconfig", ownership.KubeletConf, "--request-timeout", "5s", "get", "--raw", "/readyz"}}
 	if _, err := worker.Run(ctx, probe); err == nil {
 		return false, cli.Faults(cli.Hint(fmt.Errorf("%s still reaches an API server of this cluster, on a host that is not a control plane in %s", worker.Name(), s.file),

@@ -46,6 +46,8 @@ func (r *Restore) compareWithPresent(ctx context.Context, s *session, then etcd.
 			s.warn(text + ": " + strings.Join(names, ", "))
 		}
 	}
+	// nodes and namespaces describe the present cluster, and then describes the snapshot. Without an API server, the nodes
+	// of the inventory count as the present nodes.
 	var nodes, namespaces []string
 	plane, err := kube.NewClient(s.inv, s.hosts, "").FindPlane(ctx)
 	if err == nil {
@@ -69,38 +71,43 @@ func (r *Restore) compareWithPresent(ctx context.Context, s *session, then etcd.
 	return nil
 }
 
-// compareVersions follows Kubernetes' version skew policy: an API server reads the data of its own minor version and
-// of the previous minor version, and no kubelet may be newer than the API server.
+// compareVersions compares then, the Kubernetes version of the snapshot, with the versions on the hosts. then is empty if
+// it is unknown. compareVersions warns of each difference, and refuses what Kubernetes' version skew policy forbids:
+//
+//   - A restore in place keeps the API servers. They read only the data of their own or the previous minor version.
+//   - A rebuild installs API servers of the snapshot's version. No worker's kubelet may be newer than those.
 func (r *Restore) compareVersions(ctx context.Context, s *session, then string, inPlace bool) error {
 	const (
-		// An interrupted restore has moved the manifest aside.
+		// These scripts print a version. The second path is where an interrupted restore has moved the manifest.
 		apiServer = `sed -n 's/^ *image: *//p' ` + kube.Dir + `/manifests/kube-apiserver.yaml ` + kube.Dir + `/kubeinit-kube-apiserver.yaml 2>/dev/null; true`
 		kubelet   = `[ ! -e ` + kube.KubeletConf + ` ] || kubelet --version | cut -d ' ' -f 2`
 	)
-	var newer []string
-	for _, of := range s.inv.Nodes() {
-		h, script := s.hosts[of.Name], kubelet
-		if inPlace {
-			script = apiServer
-		}
-		if h == nil || inPlace != of.Is(inventory.ControlPlane) {
+	script := kubelet
+	if inPlace {
+		script = apiServer
+	}
+	var newer []string // the workers whose kubelet is newer than the snapshot
+	for _, node := range s.inv.Nodes() {
+		h := s.hosts[node.Name]
+		// A restore in place checks the control planes, and a rebuild checks the workers.
+		if h == nil || inPlace != node.Is(inventory.ControlPlane) {
 			continue
 		}
 		out, err := h.Run(ctx, host.Command{Args: []string{"sh", "-c", script, "kubeinit-version"}})
 		if err != nil {
 			return err
 		}
-		m := release.FindStringSubmatch(strings.TrimSpace(out.Stdout))
+		m := releasePattern.FindStringSubmatch(strings.TrimSpace(out.Stdout))
 		if m == nil || m[1] == then {
 			continue
 		}
-		text := fmt.Sprintf("%s runs Kubernetes %s, and the snapshot is of %s", of.Name, m[1], cmp.Or(then, "an unknown version"))
+		text := fmt.Sprintf("%s runs Kubernetes %s, and the snapshot is of %s", node.Name, m[1], cmp.Or(then, "an unknown version"))
 		switch ahead := semver.Minor(m[1]) - semver.Minor(then); {
 		case then != "" && inPlace && (ahead < 0 || ahead > 1):
 			return cli.Faults(cli.Hint(fmt.Errorf("%s, which it cannot read; nothing was changed", text),
 				fmt.Sprintf("use another file; or reset all nodes, set version: %q in the inventory, and restore a file of kubeinit backup", then)))
 		case then != "" && !inPlace && ahead > 0:
-			newer = append(newer, of.Name)
+			newer = append(newer, node.Name)
 		}
 		s.warn(text)
 	}

@@ -29,9 +29,9 @@ var neverIgnored = map[string]string{
 	"package-version":  "the version skew policy is at risk",
 }
 
-// check refuses flags that do not go with the inventory.
+// check refuses unknown names in --limit, and the findings that --ignore must not name.
 func (l *Selection) check(inv *inventory.Inventory) error {
-	if l.Limit != nil && len(l.Limit) == 0 { // such as an empty variable, which must not mean all hosts
+	if l.Limit != nil && len(l.Limit) == 0 { // --limit with an empty shell variable must not mean all hosts
 		return cli.Usage(errors.New("--limit names no host"))
 	}
 	for _, name := range l.Limit {
@@ -47,14 +47,20 @@ func (l *Selection) check(inv *inventory.Inventory) error {
 	return nil
 }
 
-// names reports whether --limit includes a host. A host's name goes before a site's.
-func (l *Selection) names(inv *inventory.Inventory, h *inventory.Host) bool {
-	return len(l.Limit) == 0 || slices.Contains(l.Limit, h.Name) || slices.Contains(l.Limit, h.Site) && inv.Host(h.Site) == nil
+// includes reports whether --limit includes a host, by the host's name or by its site. If a host and a site have the same
+// name, that name means the host.
+func (l *Selection) includes(inv *inventory.Inventory, h *inventory.Host) bool {
+	if len(l.Limit) == 0 || slices.Contains(l.Limit, h.Name) {
+		return true
+	}
+	return slices.Contains(l.Limit, h.Site) && inv.Host(h.Site) == nil
 }
 
-// reach fills s.skipped, and leaves in s.hosts the hosts to change and those that serve them.
-func (l *Selection) reach(ctx context.Context, s *session) error {
-	s.skipped, s.ignored = map[string]bool{}, l.Ignore
+// selectHosts puts into s.skipped the hosts that --limit excludes and, with --skip-unreachable, the unreachable hosts.
+// s.hosts keeps the hosts to change, and the skipped hosts that the work on other hosts may need.
+func (l *Selection) selectHosts(ctx context.Context, s *session) error {
+	s.skipped = map[string]bool{}
+	s.ignored = l.Ignore
 	unreachable := s.probeHosts(ctx)
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
@@ -62,13 +68,14 @@ func (l *Selection) reach(ctx context.Context, s *session) error {
 	var errs []error
 	for i := range s.inv.Hosts {
 		h := &s.inv.Hosts[i]
-		named, err := l.names(s.inv, h), unreachable[h.Name]
+		selected := l.includes(s.inv, h)
+		err := unreachable[h.Name]
 		switch {
-		case named && err == nil:
+		case selected && err == nil:
 			continue
-		case named && !l.SkipUnreachable:
+		case selected && !l.SkipUnreachable:
 			errs = append(errs, fmt.Errorf("connect to %s: %w", h.Name, err))
-		case named:
+		case selected:
 			s.warn(fmt.Sprintf("skipping %v", err))
 		}
 		s.skipped[h.Name] = true
@@ -85,7 +92,7 @@ func (l *Selection) reach(ctx context.Context, s *session) error {
 	return s.checkPlanes(ctx)
 }
 
-// servesOthers reports whether work on other hosts may need this one.
+// servesOthers reports whether work on other hosts may need h: a control plane, gateway, load balancer or issuer of the mesh.
 func servesOthers(ctx context.Context, s *session, h *inventory.Host) bool {
 	if h.Is(inventory.ControlPlane) || h.Is(inventory.Gateway) || h.Is(inventory.LoadBalancer) {
 		return true
@@ -93,12 +100,12 @@ func servesOthers(ctx context.Context, s *session, h *inventory.Host) bool {
 	if s.inv.Site(h.Site).Mesh != inventory.MeshNode {
 		return false
 	}
-	issuer, _ := mesh.IsIssuer(ctx, s.hosts[h.Name]) // without an issuer, a later step says so
+	issuer, _ := mesh.IsIssuer(ctx, s.hosts[h.Name]) // a later step reports a missing issuer
 	return issuer
 }
 
-// skippedPlanes returns the control planes that are not changed, those of them that are
-// unreachable, and how many more etcd could lose.
+// skippedPlanes returns the control planes that the run skips, and those of them that are unreachable. spare is the number of
+// further members that etcd can lose and still have a quorum. It is negative if the quorum is lost already.
 func (s *session) skippedPlanes() (skipped, unreachable []string, spare int) {
 	all := s.inv.With(inventory.ControlPlane)
 	for _, h := range all {
@@ -109,11 +116,12 @@ func (s *session) skippedPlanes() (skipped, unreachable []string, spare int) {
 			}
 		}
 	}
-	return skipped, unreachable, len(all) - len(unreachable) - (len(all)/2 + 1)
+	quorum := len(all)/2 + 1
+	return skipped, unreachable, len(all) - len(unreachable) - quorum
 }
 
-// checkPlanes refuses to skip control planes without which etcd has no quorum, or which are
-// not members yet.
+// checkPlanes refuses the run if etcd has no quorum without the unreachable control planes, or if a skipped control plane
+// is not a member of etcd yet.
 func (s *session) checkPlanes(ctx context.Context) error {
 	skipped, unreachable, spare := s.skippedPlanes()
 	if len(skipped) == 0 {
@@ -135,15 +143,17 @@ func (s *session) checkPlanes(ctx context.Context) error {
 	return nil
 }
 
-// checkSkipped refuses changes that are unsafe without all control planes.
+// checkSkipped refuses two kinds of change while control planes are skipped: a restart or an addition of an etcd member that
+// would cost the quorum, and a change of the encryption of Secrets, which every API server must get.
 func (s *session) checkSkipped(p phase.Plan) error {
 	skipped, unreachable, spare := s.skippedPlanes()
 	for _, step := range p.Steps {
 		name := path.Base(step.ID)
-		restarts := name == "etcd-timers" || name == "kubeadm" && (step.Phase == phase.Init || step.Phase == phase.JoinCP)
+		kubeadmOnPlane := name == "kubeadm" && (step.Phase == phase.Init || step.Phase == phase.JoinCP)
+		restartsEtcd := name == "etcd-timers" || kubeadmOnPlane
 		switch {
-		case len(step.Changes) == 0:
-		case restarts && len(unreachable) > 0 && spare < 1:
+		case len(step.Changes) == 0: // the step does nothing
+		case restartsEtcd && len(unreachable) > 0 && spare < 1:
 			return cli.Hint(fmt.Errorf("%s would restart or add an etcd member on %s, and etcd would lose its quorum without %s", step.Action, step.Host, strings.Join(unreachable, ", ")),
 				"bring it back, or remove it with kubeinit reset --dead; --limit with workers alone leaves the control planes as they are")
 		case (name == "encryption" || name == "encrypted") && len(skipped) > 0:
@@ -153,7 +163,7 @@ func (s *session) checkSkipped(p phase.Plan) error {
 	return nil
 }
 
-// checkUpgrade refuses to skip a control plane that is behind, or unreachable.
+// checkUpgrade refuses an upgrade that skips a control plane which is unreachable, or which does not run the version to yet.
 func (s *session) checkUpgrade(runs plan.Running, to string) error {
 	skipped, unreachable, _ := s.skippedPlanes()
 	if len(unreachable) > 0 {
@@ -168,9 +178,10 @@ func (s *session) checkUpgrade(runs plan.Running, to string) error {
 	return nil
 }
 
-// tolerate turns into warnings the errors that --ignore names, and those of skipped hosts alone. A cluster that is being
-// restored exists although no host may show that, so its shape is only a warning too.
-func (s *session) tolerate(findings []preflight.Finding) []preflight.Finding {
+// downgradeErrors returns a copy of the findings in which some errors are warnings: the errors that --ignore names, and those
+// that concern only skipped hosts. During a restore, control planes in two sites are only a warning too. That is the rule for
+// an existing cluster, and a cluster that is being restored exists although no host may show that.
+func (s *session) downgradeErrors(findings []preflight.Finding) []preflight.Finding {
 	findings = slices.Clone(findings)
 	for _, id := range s.ignored {
 		if !slices.ContainsFunc(findings, func(f preflight.Finding) bool { return f.ID == id }) {
@@ -178,14 +189,20 @@ func (s *session) tolerate(findings []preflight.Finding) []preflight.Finding {
 		}
 	}
 	for i, f := range findings {
-		changed := len(f.Hosts) == 0 || slices.ContainsFunc(f.Hosts, func(name string) bool { return !s.skipped[name] }) ||
-			slices.ContainsFunc(f.Pairs, func(d preflight.Direction) bool { return !s.skipped[d.From] || !s.skipped[d.To] })
 		if s.restoring && f.ID == preflight.TwoSites {
 			findings[i].Severity = preflight.SeverityWarning
 		}
-		if f.Severity == preflight.SeverityError && (!changed || slices.Contains(s.ignored, f.ID)) {
-			findings[i].Severity, findings[i].Text = preflight.SeverityWarning, "ignoring "+f.ID+": "+f.Text
+		if f.Severity == preflight.SeverityError && (s.concernsOnlySkipped(f) || slices.Contains(s.ignored, f.ID)) {
+			findings[i].Severity = preflight.SeverityWarning
+			findings[i].Text = "ignoring " + f.ID + ": " + f.Text
 		}
 	}
 	return findings
+}
+
+// concernsOnlySkipped reports whether a finding names hosts, and the run skips all of its hosts and both ends of its paths.
+func (s *session) concernsOnlySkipped(f preflight.Finding) bool {
+	hasSelectedHost := slices.ContainsFunc(f.Hosts, func(name string) bool { return !s.skipped[name] })
+	hasSelectedPath := slices.ContainsFunc(f.Pairs, func(d preflight.Direction) bool { return !s.skipped[d.From] || !s.skipped[d.To] })
+	return len(f.Hosts) > 0 && !hasSelectedHost && !hasSelectedPath
 }

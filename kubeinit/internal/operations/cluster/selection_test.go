@@ -26,7 +26,7 @@ func selected(t *testing.T, l Selection, built bool, down ...string) (*session, 
 		}
 	}
 	s := &session{file: on.file, inv: on.inv, hosts: on.hosts, warn: func(string) {}}
-	return s, l.reach(t.Context(), s)
+	return s, l.selectHosts(t.Context(), s)
 }
 
 func writeDecisions(t *testing.T, on *site, name string, mtu int) {
@@ -107,7 +107,7 @@ func TestNoKubeletIsUpgradedAheadOfAnAPIServer(t *testing.T) {
 func TestIgnoredFindingsAreWarnings(t *testing.T) {
 	s, _ := selected(t, Selection{Limit: []string{"n1"}, Ignore: []string{"swap"}}, true)
 	var stop []string
-	for _, f := range s.tolerate([]preflight.Finding{
+	for _, f := range s.downgradeErrors([]preflight.Finding{
 		{ID: "swap", Severity: preflight.SeverityError, Hosts: []string{"n1"}},
 		{ID: "of-another-host", Severity: preflight.SeverityError, Hosts: []string{"m1"}},
 		{ID: "on-the-path", Severity: preflight.SeverityError, Hosts: []string{"m1"}, Pairs: []preflight.Direction{{From: "n1", To: "m1"}}},

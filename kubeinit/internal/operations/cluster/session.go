@@ -21,19 +21,19 @@ import (
 
 // session holds the inventory, the connections and the output of one operation.
 type session struct {
-	file    string // the inventory's
+	file    string // the path of the inventory
 	console Console
 	inv     *inventory.Inventory
-	hosts   map[string]host.Host
-	view    *ui.View // nil for commands with output of their own
-	warn    func(string)
+	hosts   map[string]host.Host // the connections by host name; a host that the run leaves out has no entry
+	view    *ui.View             // shows plans and progress; nil for commands with output of their own
+	warn    func(string)         // shows a warning, through the view if there is a view
 	watch   *stopwatch
-	// owned is the state of the hosts when a locked or shown session began.
-	owned   ownership.Cluster
-	consent Consent
-	// skipped are the hosts that this run does not change; hosts has those that serve others.
+	// ownership records which cluster each host belonged to when the session began. Only checkOwnership sets it.
+	ownership ownership.Cluster
+	consent   Consent
+	// skipped has the hosts that this run does not change. A skipped host stays in hosts if work on other hosts may need it.
 	skipped map[string]bool
-	ignored []string // IDs of findings
+	ignored []string // the IDs of the errors that --ignore turns into warnings
 	// restoring says that the run rebuilds the control planes from a backup.
 	restoring bool
 	// agreed says that the user has agreed to the whole first installation.
@@ -42,21 +42,22 @@ type session struct {
 
 // sessionConfig says how a session begins.
 type sessionConfig struct {
-	file string // the inventory's
+	file string // the path of the inventory
 	// check validates the options against the inventory before any host is contacted.
 	check func(*inventory.Inventory) error
-	// reach selects the hosts to work with. If reach is nil, no host is probed, and any reachable control plane is
-	// enough.
-	reach func(context.Context, *session) error
-	// shown gives the session a view.
-	shown bool
+	// selectHosts probes the hosts, and removes from the session those that the operation does not use. If selectHosts
+	// is nil, no host is probed, and any reachable control plane is enough.
+	selectHosts func(context.Context, *session) error
+	// withView gives the session a view.
+	withView bool
 	// locked takes the cluster lock. breakLock takes the lock even if another run holds it.
 	locked, breakLock bool
 	consent           Consent
 }
 
-// use opens a session, and ends it when work returns.
-func (o sessionConfig) use(ctx context.Context, c Console, work func(context.Context, *session) error) (err error) {
+// withSession opens a session, calls work, and closes the session. Before work begins, withSession reads the inventory,
+// logs in to the hosts, selects the hosts, checks that they belong to the cluster, and takes the lock if o asks for it.
+func (o sessionConfig) withSession(ctx context.Context, c Console, work func(context.Context, *session) error) (err error) {
 	s := &session{file: o.file, console: c, watch: newStopwatch(), consent: o.consent}
 	if s.inv, err = ReadInventory(o.file); err != nil {
 		return err
@@ -71,7 +72,7 @@ func (o sessionConfig) use(ctx context.Context, c Console, work func(context.Con
 		return err
 	}
 	defer func() { err = errors.Join(err, closeAll()) }()
-	if o.reach != nil || o.locked {
+	if o.selectHosts != nil || o.locked {
 		host.Login(ctx, maps.Values(s.hosts))
 	} else {
 		host.Login(ctx, slices.Values(controlPlanes(s.inv, s.hosts)))
@@ -79,32 +80,33 @@ func (o sessionConfig) use(ctx context.Context, c Console, work func(context.Con
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
-	var early []string
-	s.warn = func(text string) { early = append(early, text) }
-	if o.reach != nil {
+	// The view does not exist yet, so the warnings of the host selection are held back.
+	var heldWarnings []string
+	s.warn = func(text string) { heldWarnings = append(heldWarnings, text) }
+	if o.selectHosts != nil {
 		warnOfInventory(s.inv, s.warn)
-		if err := o.reach(ctx, s); err != nil {
-			for _, text := range early { // the warnings say why hosts were skipped
+		if err := o.selectHosts(ctx, s); err != nil {
+			for _, text := range heldWarnings { // the warnings say why hosts were skipped
 				c.Warn(text)
 			}
 			return err
 		}
 	}
 	s.warn = c.Warn
-	if o.shown {
+	if o.withView {
 		s.view = c.NewView(s.inv)
 		defer s.view.Close()
 		s.warn = s.view.Warn
 	}
-	for _, text := range early {
+	for _, text := range heldWarnings {
 		s.warn(text)
 	}
 	switch {
-	case o.reach != nil && (o.locked || o.shown):
+	case o.selectHosts != nil && (o.locked || o.withView): // the operation plans or makes changes, and every selected host answers
 		err = s.checkOwnership(ctx)
-	case o.locked:
-		err = refuse(s.conflicts(ctx, s.inv))
-	case o.reach == nil:
+	case o.locked: // the operation makes changes, and some hosts may be down
+		err = conflictsError(s.conflicts(ctx, s.inv))
+	case o.selectHosts == nil: // the operation needs only one control plane
 		s.skipForeignPlanes(ctx)
 	}
 	if err != nil {
@@ -134,18 +136,27 @@ func (s *session) probeHosts(ctx context.Context) map[string]error {
 	return errs
 }
 
-// requireAll fails unless all hosts are reachable.
-func requireAll(ctx context.Context, s *session) error {
-	return s.require(ctx, func(*inventory.Host) bool { return true })
+// requireAllHosts fails unless all hosts are reachable.
+func requireAllHosts(ctx context.Context, s *session) error {
+	return s.requireHosts(ctx, everyInventoryHost)
 }
 
-// require fails if a needed host does not answer. Others that do not answer are left out, with a warning.
-func (s *session) require(ctx context.Context, needed func(*inventory.Host) bool) error {
+func everyInventoryHost(*inventory.Host) bool { return true }
+
+// requireAnyControlPlane drops the unreachable hosts with a warning, and fails only if no control plane is left.
+func requireAnyControlPlane(ctx context.Context, s *session) error {
+	noHost := func(*inventory.Host) bool { return false }
+	return s.requireHosts(ctx, noHost)
+}
+
+// requireHosts fails if a host for which needed returns true is unreachable, or if no control plane is reachable.
+// It removes the other unreachable hosts from s.hosts, with a warning.
+func (s *session) requireHosts(ctx context.Context, needed func(*inventory.Host) bool) error {
 	unreachable := s.probeHosts(ctx)
 	var errs []error
 	for _, h := range s.inv.Hosts {
 		switch err := unreachable[h.Name]; {
-		case err == nil:
+		case err == nil: // the host is reachable
 		case needed(&h):
 			errs = append(errs, fmt.Errorf("connect to %s: %w", h.Name, err))
 		default:
@@ -154,20 +165,21 @@ func (s *session) require(ctx context.Context, needed func(*inventory.Host) bool
 		}
 	}
 	if len(errs) == 0 && len(controlPlanes(s.inv, s.hosts)) == 0 {
-		return errNoPlane
+		return errNoControlPlane
 	}
 	return errors.Join(errs...)
 }
 
-var errNoPlane = errors.New("no control plane is left to work with")
+var errNoControlPlane = errors.New("no control plane is left to work with")
 
-// lock takes the cluster lock. The returned context ends if the lock is lost.
+// lock takes the cluster lock on the first control plane of the session. takeOver breaks the lock of another run.
+// lock returns a context that ends if the lock is lost, and the function that releases the lock.
 func (s *session) lock(ctx context.Context, takeOver bool) (context.Context, func() error, error) {
-	there := controlPlanes(s.inv, s.hosts)
-	if len(there) == 0 {
-		return nil, nil, errNoPlane
+	planes := controlPlanes(s.inv, s.hosts)
+	if len(planes) == 0 {
+		return nil, nil, errNoControlPlane
 	}
-	l, warning, err := phase.Acquire(ctx, there[0], phase.LockOptions{Cluster: s.inv.Cluster.Name, Holder: holder(), Break: takeOver})
+	l, warning, err := phase.Acquire(ctx, planes[0], phase.LockOptions{Cluster: s.inv.Cluster.Name, Holder: userAtHost(), Break: takeOver})
 	if err != nil {
 		return nil, nil, err
 	}
@@ -178,7 +190,8 @@ func (s *session) lock(ctx context.Context, takeOver bool) (context.Context, fun
 	return held, release, nil
 }
 
-func holder() string {
+// userAtHost returns USER@HOSTNAME of this process. Locks, reports and kubeconfigs name the user in this form.
+func userAtHost() string {
 	name := "unknown"
 	if u, err := user.Current(); err == nil {
 		name = u.Username
@@ -190,15 +203,18 @@ func holder() string {
 	return name + "@" + machine
 }
 
-// change plans the steps and runs them, unless confirmPlan rejects the plan. It reports whether the run began.
-func (s *session) change(ctx context.Context, e *phase.Executor, all []phase.Step, confirmPlan func(phase.Plan) error) (r phase.Result, began bool, err error) {
+// planAndApply plans the steps and runs them, unless the plan is unsafe or confirmPlan rejects it. began is false if no
+// step was run for such a reason.
+func (s *session) planAndApply(
+	ctx context.Context, e *phase.Executor, all []phase.Step, confirmPlan func(phase.Plan) error,
+) (r phase.Result, began bool, err error) {
 	p, err := e.Plan(ctx, all)
 	s.watch.lap("plan")
 	if err == nil {
 		err = errors.Join(s.checkSkipped(p), s.checkConsent(p))
 	}
 	if err == nil {
-		err = s.guard(ctx, p, func() error { return confirmPlan(p) })
+		err = s.confirmDestructive(ctx, p, func() error { return confirmPlan(p) })
 	}
 	if err != nil {
 		return r, false, err

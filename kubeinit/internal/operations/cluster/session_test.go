@@ -44,7 +44,7 @@ func TestHostsAreChangedOnlyAfterConfirmation(t *testing.T) {
 		steps := []phase.Step{{ID: "prepare/m1/mark", Phase: phase.Prepare, Host: "m1", Action: mark{}}}
 		on.fakes["m1"].OnOutput("*", "") // of the journal
 		asked := 0
-		r, began, err := s.change(t.Context(), &phase.Executor{Hosts: s.hosts}, steps, func(p phase.Plan) error {
+		r, began, err := s.planAndApply(t.Context(), &phase.Executor{Hosts: s.hosts}, steps, func(p phase.Plan) error {
 			asked = p.Changes()
 			return answer
 		})
@@ -62,8 +62,8 @@ func TestWarningsOfTheInventoryAreShown(t *testing.T) {
 		t.Fatal(err)
 	}
 	var out strings.Builder
-	o := sessionConfig{file: on.file, reach: func(context.Context, *session) error { return nil }}
-	if err := o.use(t.Context(), on.console(&out), func(context.Context, *session) error { return nil }); err != nil || !strings.Contains(out.String(), "2 control planes") {
+	o := sessionConfig{file: on.file, selectHosts: func(context.Context, *session) error { return nil }}
+	if err := o.withSession(t.Context(), on.console(&out), func(context.Context, *session) error { return nil }); err != nil || !strings.Contains(out.String(), "2 control planes") {
 		t.Errorf("%v, and the output %q", err, &out)
 	}
 }

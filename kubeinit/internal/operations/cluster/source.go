@@ -23,13 +23,14 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/steps"
 )
 
-// packageSource provides the programs of a cluster, from a bundle or from package repositories.
+// packageSource knows where the nodes get Kubernetes, containerd and the other programs: from a bundle, which is an offline
+// archive, or from package repositories. It says which versions the source offers, and what the source lacks.
 type packageSource struct {
 	inv     *inventory.Inventory
 	hosts   map[string]host.Host
-	bundle  *bundle.Bundle  // nil unless it is the source
-	missing error           // the bundle's file does not exist, which matters only to a node that has not joined
-	rpm     map[string]bool // the hosts with dnf, once learn was called
+	bundle  *bundle.Bundle  // nil unless the source is a bundle whose file exists
+	missing error           // set if the bundle's file does not exist, which matters only to a node that has not joined
+	rpm     map[string]bool // by host name: whether the host uses dnf; set by recordPackageManagers
 	client  *http.Client    // for the package repository; nil for the default
 }
 
@@ -44,6 +45,7 @@ func newPackageSource(inv *inventory.Inventory, hosts map[string]host.Host) (*pa
 	if s.bundle, err = bundle.Open(c.Bundle); err != nil {
 		return nil, cli.Faults(cli.Hint(fmt.Errorf("cluster.bundle of the inventory: %w", err), "kubeinit bundle create --out "+c.Bundle))
 	}
+	// cluster.version may lack the patch number.
 	if has := strings.TrimPrefix(s.bundle.Kubernetes, "v"); has != c.Version && !strings.HasPrefix(has, c.Version+".") {
 		return nil, cli.Faults(cli.Hint(
 			fmt.Errorf("cluster.bundle of the inventory: bundle %s has Kubernetes %s, and cluster.version is %s", c.Bundle, has, c.Version),
@@ -52,8 +54,8 @@ func newPackageSource(inv *inventory.Inventory, hosts map[string]host.Host) (*pa
 	return s, nil
 }
 
-// optionalPackageSource is newPackageSource for the runs that may install nothing. If the bundle's file does not exist,
-// findings says whether a node needs that file.
+// optionalPackageSource is newPackageSource for the runs that may install nothing. It accepts that the bundle's file does not
+// exist. The method findings then reports whether a node needs that file.
 func optionalPackageSource(inv *inventory.Inventory, hosts map[string]host.Host) (*packageSource, error) {
 	s, err := newPackageSource(inv, hosts)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -62,7 +64,8 @@ func optionalPackageSource(inv *inventory.Inventory, hosts map[string]host.Host)
 	return s, err
 }
 
-// missingBundle is an error if a node has not joined. Otherwise the nodes keep their programs and images.
+// missingBundle returns the finding that the bundle's file does not exist. The finding is an error if a node has not joined
+// yet. Otherwise it is a warning, because the nodes keep their programs and images.
 func (s *packageSource) missingBundle(r *preflight.Report) preflight.Finding {
 	f := preflight.Finding{ID: "bundle-unfit", Severity: preflight.SeverityError, Text: s.missing.Error(), Fix: hintOf(s.missing)}
 	for _, h := range s.inv.Nodes() {
@@ -77,8 +80,8 @@ func (s *packageSource) missingBundle(r *preflight.Report) preflight.Finding {
 	return f
 }
 
-// machines maps GOARCH values to the output of uname -m.
-var machines = map[string]string{"amd64": "x86_64", "arm64": "aarch64", "ppc64le": "ppc64le", "s390x": "s390x", "riscv64": "riscv64"}
+// unameMachines maps GOARCH values to the output of uname -m.
+var unameMachines = map[string]string{"amd64": "x86_64", "arm64": "aarch64", "ppc64le": "ppc64le", "s390x": "s390x", "riscv64": "riscv64"}
 
 // bundleFindings checks that the inventory's bundle, if there is a bundle, is intact and has all that the hosts
 // need.
@@ -90,8 +93,8 @@ func bundleFindings(inv *inventory.Inventory, r *preflight.Report) []preflight.F
 	return s.findings(r)
 }
 
-// learn notes which hosts have dnf.
-func (s *packageSource) learn(r *preflight.Report) {
+// recordPackageManagers records in s.rpm which hosts use dnf.
+func (s *packageSource) recordPackageManagers(r *preflight.Report) {
 	s.rpm = map[string]bool{}
 	for _, h := range r.Hosts {
 		if h.Facts != nil {
@@ -110,9 +113,10 @@ func hintOf(err error) string {
 	return ""
 }
 
-// findings reports the programs that both a host and the bundle lack. It also records which hosts have dnf.
+// findings reports a missing bundle, the nodes with another CPU architecture than the bundle's, and the programs that both a
+// node and the bundle lack. It also records which hosts use dnf.
 func (s *packageSource) findings(r *preflight.Report) []preflight.Finding {
-	s.learn(r)
+	s.recordPackageManagers(r)
 	if s.missing != nil {
 		return []preflight.Finding{s.missingBundle(r)}
 	}
@@ -120,16 +124,18 @@ func (s *packageSource) findings(r *preflight.Report) []preflight.Finding {
 		return nil
 	}
 	var findings []preflight.Finding
-	say := func(id string, h *inventory.Host, text, fix string) {
-		findings = append(findings, preflight.Finding{ID: id, Severity: preflight.SeverityError, Hosts: []string{h.Name}, Text: h.Name + " " + text, Fix: fix})
+	addError := func(id string, h *inventory.Host, text, fix string) {
+		findings = append(findings, preflight.Finding{
+			ID: id, Severity: preflight.SeverityError, Hosts: []string{h.Name}, Text: h.Name + " " + text, Fix: fix,
+		})
 	}
 	for _, h := range s.inv.Nodes() {
 		hr := r.Host(h.Name)
 		if hr == nil || hr.Facts == nil {
 			continue
 		}
-		if want, known := machines[s.bundle.Arch]; known && hr.Facts.Arch != want {
-			say("bundle-unfit", h, fmt.Sprintf("has CPU architecture %s, but bundle %s is for %s", hr.Facts.Arch, s.inv.Cluster.Bundle, want),
+		if want, known := unameMachines[s.bundle.Arch]; known && hr.Facts.Arch != want {
+			addError("bundle-unfit", h, fmt.Sprintf("has CPU architecture %s, but bundle %s is for %s", hr.Facts.Arch, s.inv.Cluster.Bundle, want),
 				"kubeinit bundle create --arch ...   # for that architecture")
 			continue
 		}
@@ -137,17 +143,19 @@ func (s *packageSource) findings(r *preflight.Report) []preflight.Finding {
 		if s.inv.Cluster.CNI.Mode == inventory.CNIRoutes {
 			programs = append(programs, "nft")
 			missing := slices.DeleteFunc(slices.Clone(hr.Facts.MissingPlugins), func(name string) bool {
-				_, ok := s.bundle.Find(bundle.Plugin, name)
-				return ok || s.debVersion("kubernetes-cni") != "" && !hr.Facts.RPM()
+				_, asFile := s.bundle.Find(bundle.Plugin, name)
+				asPackage := !hr.Facts.RPM() && s.debVersion("kubernetes-cni") != ""
+				return asFile || asPackage
 			})
 			if len(missing) > 0 {
-				say("package-missing", h, fmt.Sprintf("lacks the CNI plug-ins %s, and so does bundle %s", strings.Join(missing, ", "), s.inv.Cluster.Bundle),
+				addError("package-missing", h,
+					fmt.Sprintf("lacks the CNI plug-ins %s, and so does bundle %s", strings.Join(missing, ", "), s.inv.Cluster.Bundle),
 					"kubeinit bundle create --binaries DIR ...   # with the plug-ins in DIR/cni")
 			}
 		}
 		for _, name := range programs {
-			if _, there := hr.Facts.Versions[name]; !there && !s.brings(h, hr.Facts, name) {
-				say("package-missing", h, fmt.Sprintf("has no %s, and neither has bundle %s", name, s.inv.Cluster.Bundle),
+			if _, installed := hr.Facts.Versions[name]; !installed && !s.bundleHas(h, hr.Facts, name) {
+				addError("package-missing", h, fmt.Sprintf("has no %s, and neither has bundle %s", name, s.inv.Cluster.Bundle),
 					"kubeinit bundle create --deb ...   # with its package, or install it on "+h.Name)
 			}
 		}
@@ -158,16 +166,16 @@ func (s *packageSource) findings(r *preflight.Report) []preflight.Finding {
 // debsOf are the Debian packages that contain a program. containerd.io is Docker's.
 var debsOf = map[string][]string{"containerd": {"containerd", "containerd.io"}, "runc": {"runc", "containerd.io"}, "nft": {"nftables"}}
 
-// brings says whether the bundle has a program for a host, as a binary or in a package.
-func (s *packageSource) brings(h *inventory.Host, f *facts.Facts, name string) bool {
+// bundleHas reports whether the bundle has the named program for a host, as a binary or in a Debian package.
+func (s *packageSource) bundleHas(h *inventory.Host, f *facts.Facts, name string) bool {
 	if _, ok := s.bundle.Find(bundle.Binary, name); ok && s.inv.ContainerdMode(h) != inventory.ContainerdExisting {
 		return true
 	}
 	return !f.RPM() && s.debVersion(debsOf[name]...) != ""
 }
 
-// debVersion is the version of a package of the bundle, without its epoch; empty if
-// there is none. dpkg writes the colon of an epoch as %3a in the names of files.
+// debVersion returns the version, without the epoch, of the bundle's first Debian package that has one of the names. It returns
+// "" if there is no such package. A file is called NAME_VERSION_ARCH.deb, and dpkg writes the colon of an epoch there as %3a.
 func (s *packageSource) debVersion(names ...string) string {
 	for _, f := range s.bundle.Of(bundle.Deb) {
 		if name, rest, _ := strings.Cut(f.Name(), "_"); slices.Contains(names, name) {
@@ -182,8 +190,8 @@ func (s *packageSource) debVersion(names ...string) string {
 	return ""
 }
 
-// offered returns the Kubernetes version that the source provides, or "" if the source does not determine the
-// version.
+// offered returns the Kubernetes version that the source provides, or "" if the source does not determine the version.
+// earlier are the cluster's decisions, or nil. Repositories are asked only if the version is not decided yet.
 func (s *packageSource) offered(ctx context.Context, earlier *plan.Decisions) (string, error) {
 	switch c := s.inv.Cluster; {
 	case s.bundle != nil:
@@ -191,14 +199,20 @@ func (s *packageSource) offered(ctx context.Context, earlier *plan.Decisions) (s
 	case !c.Source.Packaged() || earlier != nil:
 		return "", nil
 	case c.PackageRepository != "":
-		return s.published(ctx)
-	case strings.Count(c.Version, ".") > 1:
+		return s.newestPublished(ctx)
+	case strings.Count(c.Version, ".") > 1: // the inventory names the patch version
 		return "", nil
 	}
+	return s.newestOnControlPlane(ctx)
+}
+
+// newestOnControlPlane returns the newest patch release of the inventory's minor version that the repositories of the first
+// control plane offer.
+func (s *packageSource) newestOnControlPlane(ctx context.Context) (string, error) {
 	first := controlPlanes(s.inv, s.hosts)[0].Name()
 	minor := s.inv.Cluster.Version + "."
-	versions, err := s.available(ctx, first, "kubeadm", minor)
-	best := -1
+	versions, err := s.availableVersions(ctx, first, "kubeadm", minor)
+	best := -1 // the highest patch number so far
 	for _, v := range versions {
 		patch, _, _ := strings.Cut(strings.TrimPrefix(v, minor), "-")
 		if n, err := strconv.Atoi(patch); err == nil {
@@ -218,8 +232,8 @@ func (s *packageSource) repository() bundle.Repository {
 
 const repositoryHint = "check version: and packageRepository: in the inventory; this workstation must reach the repository too"
 
-// published is the newest version in the inventory's package repository that fits its version.
-func (s *packageSource) published(ctx context.Context) (string, error) {
+// newestPublished returns the newest version in the inventory's package repository that matches cluster.version.
+func (s *packageSource) newestPublished(ctx context.Context) (string, error) {
 	r, want := s.repository(), s.inv.Cluster.Version
 	patches, err := r.Patches(ctx)
 	if err != nil {
@@ -234,15 +248,15 @@ func (s *packageSource) published(ctx context.Context) (string, error) {
 	return "", cli.Faults(cli.Hint(fmt.Errorf("%s has no packages of Kubernetes %s", r.URL(false), want), repositoryHint))
 }
 
-// freshMadison is "apt-cache madison $1" with lists that are downloaded to a temporary directory:
-// a new machine has none, and planning must not change it.
+// freshMadison runs "apt-cache madison $1" with package lists that it downloads to a temporary directory. A new machine has
+// no package lists, and planning must not change the machine.
 const freshMadison = `d=$(mktemp -d) || exit; trap 'rm -rf "$d"' EXIT; chmod 755 "$d"; mkdir "$d/partial"
 o="-o Dir::State::Lists=$d -o Dir::Cache::pkgcache= -o Dir::Cache::srcpkgcache="
 apt-get -qq $o update >&2; apt-cache $o madison "$1"`
 
-// available lists the versions of a package that begin with prefix and that the repositories of a
-// host offer, without epochs.
-func (s *packageSource) available(ctx context.Context, name, pkg, prefix string) ([]string, error) {
+// availableVersions lists the versions of pkg that the repositories of the named host offer, and that begin with prefix.
+// The versions have no epochs. With apt, fresh package lists are downloaded only if the host's own lists have no match.
+func (s *packageSource) availableVersions(ctx context.Context, name, pkg, prefix string) ([]string, error) {
 	// Lines are "kubeadm | 1.37.2-1.1 | https://...".
 	queries := [][]string{{"apt-cache", "madison", pkg}, {"sh", "-c", freshMadison, "kubeinit", pkg}}
 	if s.rpm[name] {
@@ -255,10 +269,12 @@ func (s *packageSource) available(ctx context.Context, name, pkg, prefix string)
 			return nil, err
 		}
 		for line := range strings.Lines(out.Stdout) {
-			if f := strings.Split(line, "|"); len(f) >= 3 {
-				if v := strings.TrimSpace(f[1][strings.IndexByte(f[1], ':')+1:]); strings.HasPrefix(v, prefix) {
-					versions = append(versions, v)
-				}
+			fields := strings.Split(line, "|")
+			if len(fields) < 3 {
+				continue
+			}
+			if v := strings.TrimSpace(withoutEpoch(fields[1])); strings.HasPrefix(v, prefix) {
+				versions = append(versions, v)
 			}
 		}
 		if len(versions) > 0 {
@@ -268,8 +284,12 @@ func (s *packageSource) available(ctx context.Context, name, pkg, prefix string)
 	return versions, nil
 }
 
-// keys downloads the signing keys of the inventory's package repository, if a node needs the repository in this run.
-func (s *packageSource) keys(ctx context.Context, r *preflight.Report, in *steps.Input) (map[bool][]byte, error) {
+// withoutEpoch removes the epoch from a package version: "1:2.0" becomes "2.0". It leaves a version without an epoch unchanged.
+func withoutEpoch(version string) string { return version[strings.IndexByte(version, ':')+1:] }
+
+// repositoryKeys downloads the signing keys of the inventory's package repository, if a node needs the repository in this run.
+// The result has the key for RPM packages under true, and the key for Debian packages under false.
+func (s *packageSource) repositoryKeys(ctx context.Context, r *preflight.Report, in *steps.Input) (map[bool][]byte, error) {
 	keys := map[bool][]byte{}
 	if s.inv.Cluster.PackageRepository == "" {
 		return keys, nil
@@ -301,34 +321,37 @@ func (s *packageSource) lacksPackages(f *facts.Facts, in *steps.Input) bool {
 	return slices.ContainsFunc(steps.Programs, differs) || f.Versions["containerd"] == "" || !hasNFT || lacksPlugins
 }
 
-// runtimes finds each node's resolver file, and the version of containerd that the node has or will get.
-func (s *packageSource) runtimes(ctx context.Context, r *preflight.Report, in *steps.Input) error {
+// fillInput sets the fields of in that depend on the source and on the nodes' facts: the bundle, the repository keys, each
+// node's resolver file and accept_ra settings, the programs that it lacks, and the version of containerd that it has or will get.
+func (s *packageSource) fillInput(ctx context.Context, r *preflight.Report, in *steps.Input) error {
 	in.Bundle = s.bundle
 	in.BundleMissing = s.missing != nil
 	in.Containerd = map[string]semver.Version{}
 	in.NoContainerd = map[string]bool{}
 	in.ResolvConf = map[string]string{}
-	s.learn(r)
+	s.recordPackageManagers(r)
 	in.AcceptRA = map[string]map[string]string{}
 	in.RPM = s.rpm
 	in.NoNFT = map[string]bool{}
 	in.NoPlugins = map[string]bool{}
-	errs := make([]error, 1)
-	in.RepositoryKeys, errs[0] = s.keys(ctx, r, in)
+	var keysErr error
+	in.RepositoryKeys, keysErr = s.repositoryKeys(ctx, r, in)
+	errs := []error{keysErr}
 	for _, h := range s.inv.Nodes() {
 		hr := r.Host(h.Name)
 		if hr == nil || hr.Facts == nil {
 			continue
 		}
-		in.ResolvConf[h.Name], in.AcceptRA[h.Name] = hr.Facts.ResolvConf(), hr.Facts.AcceptRA()
-		_, nft := hr.Facts.Versions["nft"]
-		in.NoNFT[h.Name] = !nft
+		in.ResolvConf[h.Name] = hr.Facts.ResolvConf()
+		in.AcceptRA[h.Name] = hr.Facts.AcceptRA()
+		_, hasNFT := hr.Facts.Versions["nft"]
+		in.NoNFT[h.Name] = !hasNFT
 		in.NoPlugins[h.Name] = len(hr.Facts.MissingPlugins) > 0
 		text := hr.Facts.Versions["containerd"]
 		if text == "" {
 			in.NoContainerd[h.Name] = true
 			var err error
-			if text, err = s.runtime(ctx, h.Name); err != nil {
+			if text, err = s.offeredContainerd(ctx, h.Name); err != nil {
 				errs = append(errs, err)
 				continue
 			}
@@ -343,28 +366,29 @@ func (s *packageSource) runtimes(ctx context.Context, r *preflight.Report, in *s
 	return errors.Join(errs...)
 }
 
-// runtime is the version of the containerd that a node will get.
-func (s *packageSource) runtime(ctx context.Context, name string) (string, error) {
+// offeredContainerd returns the version of containerd that the source would install on the named node.
+func (s *packageSource) offeredContainerd(ctx context.Context, name string) (string, error) {
 	switch {
-	case s.bundle != nil && !s.rpm[name] && s.debVersion(debsOf["containerd"]...) != "": // packages are installed first
+	// A Debian package in the bundle takes precedence over the bundle's binary, because packages are installed first.
+	case s.bundle != nil && !s.rpm[name] && s.debVersion(debsOf["containerd"]...) != "":
 		return s.debVersion(debsOf["containerd"]...), nil
 	case s.bundle != nil && s.bundle.Containerd != "":
 		return s.bundle.Containerd, nil
 	case !s.inv.Cluster.Source.Packaged():
 		return "", cli.Hint(fmt.Errorf("%s: has no containerd", name), "install it there, or use a bundle that includes it")
 	}
-	if !s.rpm[name] { // the candidate respects apt's pinning
+	if !s.rpm[name] { // apt's candidate respects pinning, so it takes precedence over the newest version
 		out, err := s.hosts[name].Run(ctx, host.Command{Args: []string{"apt-cache", "policy", "containerd"}, Env: []string{"LC_ALL=C"}})
 		if err != nil {
 			return "", err
 		}
 		for line := range strings.Lines(out.Stdout) {
 			if version, ok := strings.CutPrefix(strings.TrimSpace(line), "Candidate: "); ok && version != "(none)" {
-				return version[strings.IndexByte(version, ':')+1:], nil
+				return withoutEpoch(version), nil
 			}
 		}
 	}
-	versions, err := s.available(ctx, name, "containerd", "")
+	versions, err := s.availableVersions(ctx, name, "containerd", "")
 	switch {
 	case err != nil:
 		return "", err

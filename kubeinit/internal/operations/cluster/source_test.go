@@ -166,7 +166,7 @@ func TestRuntimeOfANodeIsTheOneItWillHave(t *testing.T) {
 		}
 		var in steps.Input
 		got := ""
-		if err := s.runtimes(t.Context(), reportWith("x86_64", versions), &in); err != nil {
+		if err := s.fillInput(t.Context(), reportWith("x86_64", versions), &in); err != nil {
 			got = err.Error()
 		} else {
 			got = fmt.Sprint(in.Containerd["m"], " ", in.NoContainerd["m"])
@@ -288,7 +288,7 @@ func TestOnlyANodeThatInstallsNeedsTheRepository(t *testing.T) {
 		inv := newInventory(inventory.SourcePackages, "1.34", "")
 		inv.Cluster.PackageRepository = down.URL
 		s := &packageSource{inv: inv, hosts: map[string]host.Host{"m": h}, client: down.Client()}
-		if err := s.runtimes(t.Context(), reportWith("x86_64", versions), &in); (err != nil) != tt.needs {
+		if err := s.fillInput(t.Context(), reportWith("x86_64", versions), &in); (err != nil) != tt.needs {
 			t.Errorf("%s: %v", tt.name, err)
 		}
 	}

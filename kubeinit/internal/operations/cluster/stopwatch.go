@@ -10,8 +10,8 @@ import (
 
 // stopwatch times the phases that run outside of steps.
 type stopwatch struct {
-	began, last time.Time
-	laps        []report.Phase // in their order
+	began, last time.Time      // the start of the stopwatch, and the end of the last lap
+	laps        []report.Phase // the total time of each phase, in the order of its first lap
 }
 
 func newStopwatch() *stopwatch {
@@ -19,7 +19,7 @@ func newStopwatch() *stopwatch {
 	return &stopwatch{began: now, last: now}
 }
 
-// lap gives a phase the time since the last lap. A nil stopwatch does nothing.
+// lap adds the time since the last lap to the named phase. A nil stopwatch does nothing.
 func (s *stopwatch) lap(name phase.Name) {
 	if s == nil {
 		return
@@ -36,15 +36,15 @@ func (s *stopwatch) lap(name phase.Name) {
 	s.laps = append(s.laps, report.Phase{Name: report.Text(name), Took: took})
 }
 
-// phases are the times of all phases: those of the stopwatch in their order, then
-// those of the steps in the order of phase.Order.
+// phases returns the times of all phases: first the phases of the stopwatch, and then the phases that only steps of r have.
+// Each group is in the order of phase.Order.
 func (s *stopwatch) phases(r *phase.Result) []report.Phase {
 	out := slices.Clone(s.laps)
 	slices.SortStableFunc(out, func(a, b report.Phase) int { return phaseIndex(a.Name) - phaseIndex(b.Name) })
 	var timed []report.Phase
 	for _, p := range r.Phases {
 		if i := slices.IndexFunc(out, func(o report.Phase) bool { return o.Name == report.Text(p.Phase) }); i >= 0 {
-			out[i].Took += p.Duration // a part of it is done in steps
+			out[i].Took += p.Duration // the phase runs partly in steps, and partly outside of steps
 			continue
 		}
 		timed = append(timed, report.Phase{Name: report.Text(p.Phase), Took: p.Duration})

@@ -50,19 +50,19 @@ func (g *TenantGrant) Add(ctx context.Context, c Console, name string, show func
 // Update changes the limits that are not empty and, with a TTL, the lifetime.
 func (g *TenantGrant) Update(ctx context.Context, c Console, name string, show func(Granted)) error {
 	return withTenants(ctx, c, g.File, func(ctx context.Context, s *session, api *kube.Client) error {
-		is, err := tenant.Find(ctx, api, name, time.Now())
+		current, err := tenant.Find(ctx, api, name, time.Now())
 		switch {
 		case err != nil:
 			return err
-		case is.State == tenant.Removing:
-			return fmt.Errorf("tenant %s is being removed", is.Name)
-		case is.State != tenant.Active && g.TTL == 0:
-			return cli.Hint(fmt.Errorf("tenant %s is %s", is.Name, is.State), "add --ttl")
+		case current.State == tenant.Removing:
+			return fmt.Errorf("tenant %s is being removed", current.Name)
+		case current.State != tenant.Active && g.TTL == 0:
+			return cli.Hint(fmt.Errorf("tenant %s is %s", current.Name, current.State), "add --ttl")
 		}
-		t, l := is.Tenant, g.Limits
+		t := current.Tenant
 		t.Limits = tenant.Amounts{
-			CPU: cmp.Or(l.CPU, t.Limits.CPU), Memory: cmp.Or(l.Memory, t.Limits.Memory),
-			Pods: cmp.Or(l.Pods, t.Limits.Pods), Storage: cmp.Or(l.Storage, t.Limits.Storage),
+			CPU: cmp.Or(g.Limits.CPU, t.Limits.CPU), Memory: cmp.Or(g.Limits.Memory, t.Limits.Memory),
+			Pods: cmp.Or(g.Limits.Pods, t.Limits.Pods), Storage: cmp.Or(g.Limits.Storage, t.Limits.Storage),
 		}
 		return g.grant(ctx, s, api, t, show)
 	})
@@ -93,9 +93,10 @@ func RemoveTenant(ctx context.Context, c Console, file, name string, confirm fun
 		if err != nil {
 			return err
 		}
-		if err := s.guard(ctx, phase.Plan{}, func() error { return confirm(shown) }); err != nil {
+		if err := s.confirmDestructive(ctx, phase.Plan{}, func() error { return confirm(shown) }); err != nil {
 			return err
 		}
+		// The tenant may have been replaced while the question waited for an answer.
 		t, err := tenant.Find(ctx, api, name, time.Now())
 		if err != nil {
 			return err
@@ -133,7 +134,7 @@ func outsideServer(inv *inventory.Inventory) string {
 	return slices.Concat(inv.With(inventory.LoadBalancer), inv.With(inventory.ControlPlane))[0].NodeIP.String()
 }
 
-// grant puts a tenant into the cluster and, with a lifetime, writes its kubeconfig.
+// grant creates or updates a tenant in the cluster. If g has a TTL, grant also sets the expiry and writes the kubeconfig.
 func (g *TenantGrant) grant(ctx context.Context, s *session, api *kube.Client, t tenant.Tenant, show func(Granted)) error {
 	put := func() error {
 		return cli.Hint(tenant.Put(ctx, api, t), fmt.Sprintf("kubeinit tenant update %s -f %s --ttl DURATION completes the tenant, and kubeinit tenant remove removes it", t.Name, g.File))
@@ -153,7 +154,8 @@ func (g *TenantGrant) grant(ctx context.Context, s *session, api *kube.Client, t
 	s.warnOfClosedAPI(name)
 	file := g.kubeconfigFile(t)
 	t.Expires = time.Now().Add(g.TTL).Truncate(time.Second)
-	if err := outfile.Write(file, 0o600, kubeconfig.TenantGuard(t.Name, t.Namespace(), ca), func(w io.Writer) error { // nothing is granted unless the file can be created
+	// outfile.Write opens the file before it calls the function, so nothing is granted unless the file can be created.
+	if err := outfile.Write(file, 0o600, kubeconfig.TenantGuard(t.Name, t.Namespace(), ca), func(w io.Writer) error {
 		if err := put(); err != nil {
 			return err
 		}
@@ -175,7 +177,7 @@ func (g *TenantGrant) grant(ctx context.Context, s *session, api *kube.Client, t
 
 // withTenants runs work with the API of the cluster in an inventory.
 func withTenants(ctx context.Context, c Console, file string, work func(context.Context, *session, *kube.Client) error) error {
-	return sessionConfig{file: file}.use(ctx, c, func(ctx context.Context, s *session) error {
+	return sessionConfig{file: file}.withSession(ctx, c, func(ctx context.Context, s *session) error {
 		return work(ctx, s, kube.NewClient(s.inv, s.hosts, ""))
 	})
 }

@@ -23,7 +23,7 @@ func addAgentImages(ctx context.Context, inv *inventory.Inventory, hosts map[str
 	}
 	nodes := *inv
 	nodes.Hosts = slices.DeleteFunc(slices.Clone(inv.Hosts), func(h inventory.Host) bool { return !h.IsNode() || in.Skipped[h.Name] })
-	builds, missing := w.programs(ctx, planetapi.Agent, &nodes, hosts)
+	builds, missing := w.findPrograms(ctx, planetapi.Agent, &nodes, hosts)
 	if len(missing) > 0 {
 		return joinByHost(missing)
 	}

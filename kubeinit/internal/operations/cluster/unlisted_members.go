@@ -14,7 +14,8 @@ import (
 )
 
 // revocableMembers returns the members of the mesh that kubeinit has enrolled, and that neither the inventory nor the cluster has.
-// A Node or an etcd member is never revoked, because an outdated inventory must not cut it off. Any doubt is only a warning.
+// A Node or an etcd member is never revoked, because an outdated inventory must not cut such a host off.
+// In any case of doubt, the member stays and revocableMembers only warns.
 func (s *session) revocableMembers(ctx context.Context) []mesh.Unlisted {
 	d, _ := readDecisions(ctx, s.inv, s.hosts) // newBuild reports damaged decisions
 	unlisted, err := mesh.FindUnlisted(ctx, s.inv, s.hosts, d)
@@ -22,20 +23,23 @@ func (s *session) revocableMembers(ctx context.Context) []mesh.Unlisted {
 		s.warn(fmt.Sprintf("the members of the mesh are not compared with the inventory: %v", err))
 		return nil
 	}
-	return slices.DeleteFunc(unlisted, func(u mesh.Unlisted) bool {
-		p := u.Problem("")
-		switch used, err := s.isInCluster(ctx, u.Name); {
-		case err != nil:
-			s.warn(fmt.Sprintf("%s; it stays, because the cluster may need it: %v", p.Text, err))
-		case used:
-			s.warn(fmt.Sprintf("%s; it stays while it is a Node or an etcd member", p.Text))
-		case !u.Proven:
-			s.warn(p.Text + "; " + p.Fix)
-		default:
-			return false
-		}
-		return true
-	})
+	return slices.DeleteFunc(unlisted, func(u mesh.Unlisted) bool { return s.mustKeepMember(ctx, u) })
+}
+
+// mustKeepMember reports whether a member that the inventory lacks must stay in the mesh. If so, it warns with the reason.
+func (s *session) mustKeepMember(ctx context.Context, u mesh.Unlisted) bool {
+	p := u.Problem("")
+	switch used, err := s.isInCluster(ctx, u.Name); {
+	case err != nil:
+		s.warn(fmt.Sprintf("%s; it stays, because the cluster may need it: %v", p.Text, err))
+	case used:
+		s.warn(fmt.Sprintf("%s; it stays while it is a Node or an etcd member", p.Text))
+	case !u.Proven: // only the name suggests that kubeinit has enrolled the member
+		s.warn(p.Text + "; " + p.Fix)
+	default:
+		return false
+	}
+	return true
 }
 
 // isInCluster reports whether a host that the inventory lacks is a Node or an etcd member.
@@ -51,7 +55,7 @@ func (s *session) isInCluster(ctx context.Context, name string) (bool, error) {
 	return member, err
 }
 
-// warnOfUnlistedMembers is for the runs that revoke no member.
+// warnOfUnlistedMembers names the revocable members, in a run that does not revoke them.
 func (s *session) warnOfUnlistedMembers(ctx context.Context) {
 	for _, u := range s.revocableMembers(ctx) {
 		s.warn(u.Problem("").Text + "; kubeinit apply revokes it, unless it has --limit or --plan")
@@ -72,7 +76,7 @@ func (a *Apply) revokeUnlisted(ctx context.Context, s *session) error {
 	if len(unlisted) == 0 {
 		return nil
 	}
-	if err := s.guard(ctx, phase.Plan{}, func() error {
+	if err := s.confirmDestructive(ctx, phase.Plan{}, func() error {
 		for _, u := range unlisted {
 			s.warn("will be lost: the membership of " + u.Name + " in the mesh, because the inventory no longer lists that host")
 		}

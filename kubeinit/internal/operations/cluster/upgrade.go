@@ -31,7 +31,7 @@ func (u *Upgrade) Run(ctx context.Context, c Console) error {
 	}
 	o := u.sessionWithSelection()
 	o.locked = !u.DryRun
-	return o.use(ctx, c, func(ctx context.Context, s *session) (err error) {
+	return o.withSession(ctx, c, func(ctx context.Context, s *session) (err error) {
 		if err := s.checkAddresses(ctx); err != nil {
 			return err
 		}
@@ -46,7 +46,7 @@ func (u *Upgrade) Run(ctx context.Context, c Console) error {
 			s.view.Plan(p)
 			return err
 		}
-		r, began, err := s.change(ctx, e, b.steps, func(p phase.Plan) error {
+		r, began, err := s.planAndApply(ctx, e, b.steps, func(p phase.Plan) error {
 			if p.Changes() > 0 {
 				s.warn("will be lost: the emptyDir volumes of drained pods, the snapshots of earlier upgrades and, with --lose-pods, the pods without a controller")
 			}
@@ -59,16 +59,16 @@ func (u *Upgrade) Run(ctx context.Context, c Console) error {
 			return err
 		}
 		// Earlier backups cannot be restored beside the upgraded workers.
-		if _, err := s.backupFirst(ctx); err != nil {
+		if _, err := s.saveAutomaticBackup(ctx); err != nil {
 			s.warn(fmt.Sprintf("the upgrade is complete, but has no backup; run kubeinit backup: %v", err))
 		}
 		return nil
 	})
 }
 
-// checkInstallable refuses an upgrade for which a node's repositories have no packages: it would
-// otherwise stop halfway, at that node. done names the nodes that need none. A repository that
-// kubeinit sets up itself was asked already.
+// checkInstallable refuses an upgrade if the repositories of a node have no packages of the version. The upgrade would
+// otherwise stop halfway, at that node. done reports whether a node needs no packages. The inventory's own packageRepository
+// is not checked here, because newestPublished has found the version there.
 func (s *packageSource) checkInstallable(ctx context.Context, version string, done func(node string) bool) error {
 	if c := s.inv.Cluster; !c.Source.Packaged() || c.PackageRepository != "" {
 		return nil
@@ -78,7 +78,7 @@ func (s *packageSource) checkInstallable(ctx context.Context, version string, do
 		if !h.IsNode() || done(h.Name) {
 			return nil
 		}
-		versions, err := s.available(ctx, h.Name, "kubelet", version+"-")
+		versions, err := s.availableVersions(ctx, h.Name, "kubelet", version+"-")
 		if err == nil && len(versions) == 0 {
 			err = cli.Hint(fmt.Errorf("%s: no configured repository has packages of Kubernetes %s", h.Name, version),
 				"set packageRepository: https://pkgs.k8s.io under cluster: in the inventory, or add the repository of that minor version to each node")
@@ -93,7 +93,8 @@ func (s *packageSource) checkInstallable(ctx context.Context, version string, do
 }
 
 // runtimeUpgrades finds the nodes whose containerd is too old for Kubernetes 1.minor, and returns the version that
-// the source offers to each of these nodes.
+// the source offers to each of these nodes. It also records that version in in.Containerd. It fails for a node on which
+// kubeinit does not manage containerd, or for which the source has no version that is new enough.
 func (s *packageSource) runtimeUpgrades(ctx context.Context, in *steps.Input, minor int) (map[string]string, error) {
 	out := map[string]string{}
 	var errs []error
@@ -101,20 +102,20 @@ func (s *packageSource) runtimeUpgrades(ctx context.Context, in *steps.Input, mi
 		if in.Skipped[h.Name] {
 			continue
 		}
-		old := containerd.Supported(minor, in.Containerd[h.Name])
-		if old == nil {
+		tooOld := containerd.Supported(minor, in.Containerd[h.Name]) // an error, or nil if containerd is supported
+		if tooOld == nil {
 			continue
 		}
 		refuse := func(err error) {
 			errs = append(errs, cli.Hint(fmt.Errorf("%s: %w", h.Name, err), "install a newer containerd there first, one host after another"))
 		}
 		if s.inv.ContainerdMode(h) == inventory.ContainerdExisting || s.inv.Cluster.Source == inventory.SourcePreinstalled {
-			refuse(old)
+			refuse(tooOld)
 			continue
 		}
-		text, err := s.runtime(ctx, h.Name)
+		text, err := s.offeredContainerd(ctx, h.Name)
 		if err != nil {
-			refuse(errors.Join(old, err))
+			refuse(errors.Join(tooOld, err))
 			continue
 		}
 		v, err := containerd.ParseVersion("containerd github.com/containerd/containerd " + text)
@@ -125,7 +126,8 @@ func (s *packageSource) runtimeUpgrades(ctx context.Context, in *steps.Input, mi
 			refuse(fmt.Errorf("source %s has no newer one: %w", s.inv.Cluster.Source, err))
 			continue
 		}
-		out[h.Name], in.Containerd[h.Name] = text, v
+		out[h.Name] = text
+		in.Containerd[h.Name] = v
 	}
 	return out, errors.Join(errs...)
 }
@@ -133,7 +135,7 @@ func (s *packageSource) runtimeUpgrades(ctx context.Context, in *steps.Input, mi
 // upgradeFindings merges all package-version findings into one finding, which explains that an upgrade cannot
 // replace preinstalled programs.
 func upgradeFindings(findings []preflight.Finding) []preflight.Finding {
-	var old []string
+	var old []string // the hosts that have binaries of the old version
 	findings = slices.DeleteFunc(slices.Clone(findings), func(f preflight.Finding) bool {
 		if f.ID != "package-version" {
 			return false

@@ -10,9 +10,9 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/plan"
 )
 
-// running reads the versions of the API servers and kubelets. It returns the zero value if no API server answers; a
+// runningVersions reads the versions of the API servers and kubelets. It returns the zero value if no API server answers; a
 // later step that needs the API reports that.
-func running(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host) plan.Running {
+func runningVersions(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host) plan.Running {
 	for _, h := range controlPlanes(inv, hosts) {
 		kubelets, err := queryAPI(ctx, h, "get", "nodes", "-o", `jsonpath={range .items[*]}{.metadata.name} {.status.nodeInfo.kubeletVersion}{"\n"}{end}`)
 		if err != nil {
@@ -35,15 +35,15 @@ func queryAPI(ctx context.Context, h host.Host, args ...string) (string, error) 
 	return out.Stdout, err
 }
 
-// release is a version, alone or as the tag of an image.
-var release = regexp.MustCompile(`(?:^|:)v([0-9]{1,4}\.[0-9]{1,4}\.[0-9]{1,4}(?:-[0-9A-Za-z.]{1,40})?)(?:$|[+@])`)
+// releasePattern matches a version such as v1.34.2, alone or as the tag of an image. Its group is the version without the "v".
+var releasePattern = regexp.MustCompile(`(?:^|:)v([0-9]{1,4}\.[0-9]{1,4}\.[0-9]{1,4}(?:-[0-9A-Za-z.]{1,40})?)(?:$|[+@])`)
 
-// versionsIn reads lines of a node's name and a version. Others are left out.
+// versionsIn parses lines of the form "NODE VERSION" or "NODE IMAGE", and returns the versions by node. It skips other lines.
 func versionsIn(text string) map[string]string {
 	out := map[string]string{}
 	for line := range strings.Lines(text) {
 		name, version, _ := strings.Cut(strings.TrimSpace(line), " ")
-		if m := release.FindStringSubmatch(version); name != "" && m != nil {
+		if m := releasePattern.FindStringSubmatch(version); name != "" && m != nil {
 			out[name] = m[1]
 		}
 	}
