@@ -5,9 +5,9 @@ import "slices"
 // TwoSites is the ID of the finding that the control planes are in exactly two sites.
 const TwoSites = "quorum-two-sites"
 
-// isInstalled reports whether a finding is a precondition of an installation that has happened already. Such a finding is
-// advice on the shape of a running cluster, and must not prevent its repair.
-func (ck *checker) isInstalled(f Finding) bool {
+// isOnlyAdvice reports whether a finding is about a precondition of an installation that has happened already. Such a finding
+// is only advice on the layout of a running cluster, and must not prevent the repair of that cluster.
+func (ck *checker) isOnlyAdvice(f Finding) bool {
 	switch f.ID {
 	case TwoSites: // a precondition of the first kubeadm init
 		return slices.ContainsFunc(ck.report.Hosts, func(h HostReport) bool { return ck.hasJoined(h.Name) })

@@ -13,7 +13,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/facts"
 )
 
-// round makes a time readable.
+// round rounds a duration to a precision that suits a message.
 func round(d time.Duration) time.Duration {
 	switch a := d.Abs(); {
 	case a >= 10*time.Second:
@@ -27,8 +27,8 @@ func round(d time.Duration) time.Duration {
 	}
 }
 
-// duplicates finds hosts that are the same where each should be itself.
-func (ck *checker) duplicates() {
+// checkDuplicates reports hosts that share an identifier which must be unique: host name, machine ID, UUID or MAC address.
+func (ck *checker) checkDuplicates() {
 	for _, kind := range []struct {
 		id, text, fix string
 		severity      Severity
@@ -50,8 +50,8 @@ func (ck *checker) duplicates() {
 			"give each virtual machine its own MAC address in the hypervisor", SeverityWarning, nodeMAC,
 		},
 	} {
-		same := make(map[string][]string)
-		var order []string
+		same := make(map[string][]string) // the hosts that have each value
+		var order []string                // the values, in the order of their first host
 		for i := range ck.inv.Hosts {
 			h := &ck.inv.Hosts[i]
 			f := ck.reports[h.Name].Facts
@@ -66,16 +66,16 @@ func (ck *checker) duplicates() {
 			}
 		}
 		for _, v := range order {
-			if hosts := same[v]; len(hosts) > 1 && !ck.oneMachine(kind.id, hosts) {
+			if hosts := same[v]; len(hosts) > 1 && !ck.areContainers(kind.id, hosts) {
 				ck.add(kind.id, kind.severity, hosts, list(hosts)+" "+fmt.Sprintf(kind.text, v), kind.fix)
 			}
 		}
 	}
 }
 
-// oneMachine says whether the hosts share a hardware UUID because they are containers
-// on one machine: then all of them have it, and machine IDs of their own.
-func (ck *checker) oneMachine(id string, hosts []string) bool {
+// areContainers reports whether a finding with the given ID only shows that the hosts are containers on one machine.
+// That is assumed if all nodes and load balancers share the hardware UUID, and each has its own machine ID.
+func (ck *checker) areContainers(id string, hosts []string) bool {
 	if id != "uuid-duplicate" {
 		return false
 	}
@@ -96,7 +96,7 @@ func (ck *checker) oneMachine(id string, hosts []string) bool {
 	return true
 }
 
-// nodeMAC is the hardware address behind the node address.
+// nodeMAC returns the MAC address of the interface that has the host's nodeIP, or "" if no interface has that address.
 func nodeMAC(h *inventory.Host, f *facts.Facts) string {
 	for _, a := range f.Addresses {
 		if a.Prefix.Addr().WithZone("") == h.NodeIP {
@@ -106,8 +106,9 @@ func nodeMAC(h *inventory.Host, f *facts.Facts) string {
 	return ""
 }
 
-// overlaps finds routes that the ranges of the cluster, or the LANs of other sites, collide with.
-func (ck *checker) overlaps() {
+// checkOverlaps reports the routes on the hosts that overlap the cluster's ranges or the LANs of other sites. It also checks
+// the routes and announcements of meshd. Hosts with the same overlap share one finding.
+func (ck *checker) checkOverlaps() {
 	type collision struct{ what, route string }
 	found := make(map[collision][]string)
 	var order []collision
@@ -125,14 +126,14 @@ func (ck *checker) overlaps() {
 			continue
 		}
 		for _, r := range f.Routes {
-			ck.collide(h, r.Prefix, r.Protocol == "kernel", ck.foreignRoute(h, f, r), note)
+			ck.findOverlaps(h, checkedRoute{prefix: r.Prefix, connected: r.Protocol == "kernel", foreign: ck.isForeignRoute(h, f, r)}, note)
 		}
 		if f.Mesh != nil {
 			for _, r := range f.Mesh.Routes {
-				ck.collide(h, r.Prefix, false, false, note)
+				ck.findOverlaps(h, checkedRoute{prefix: r.Prefix}, note)
 			}
 			for _, p := range f.Mesh.Announced {
-				ck.collide(h, p, false, false, note)
+				ck.findOverlaps(h, checkedRoute{prefix: p}, note)
 			}
 		}
 	}
@@ -143,32 +144,55 @@ func (ck *checker) overlaps() {
 	}
 }
 
-// foreignRoute says whether a route certainly leads to another network than that of the pods.
-func (ck *checker) foreignRoute(h *inventory.Host, f *facts.Facts, r facts.Route) bool {
-	uplink := slices.ContainsFunc(f.Routes, func(d facts.Route) bool { return d.Prefix.Bits() == 0 && d.Device == r.Device })
+// isForeignRoute reports whether a route of a host certainly leads to another network than this cluster's pod network.
+func (ck *checker) isForeignRoute(h *inventory.Host, f *facts.Facts, r facts.Route) bool {
+	onUplink := slices.ContainsFunc(f.Routes, func(d facts.Route) bool { return d.Prefix.Bits() == 0 && d.Device == r.Device })
 	switch {
 	case r.Protocol == meshProtocol || r.Protocol == strconv.Itoa(podnet.RouteProtocol) || r.Device == podnet.Bridge:
-		return false
-	case r.Protocol == "dhcp" || r.Protocol == "ra" || uplink && !r.Via.IsValid():
+		return false // a route of meshd or of kubeinit's pod network
+	case r.Protocol == "dhcp" || r.Protocol == "ra":
 		return true
-	case r.Protocol == "kernel": // other CNI plug-ins have interfaces of their own
+	case onUplink && !r.Via.IsValid():
+		return true // the network is directly on the interface of the default route
+	case r.Protocol == "kernel":
+		// On a host that kubeinit has installed with another CNI plug-in, the interface may belong to that plug-in.
 		return !f.Ours || ck.inv.Cluster.CNI.Mode == inventory.CNIRoutes
 	}
-	// Administrators add routes to pods on gateways, and at sites without meshd.
+	// Any other route may lead to pods if kubeinit has worked on the host. Administrators also add routes to pods on
+	// gateways, and at sites without meshd.
 	s := ck.inv.Site(h.Site)
-	return !f.Ours && !h.Is(inventory.Gateway) && s != nil && (s.Mesh == inventory.MeshMeshd || s.Mesh == inventory.MeshNode)
+	siteHasMeshd := s != nil && (s.Mesh == inventory.MeshMeshd || s.Mesh == inventory.MeshNode)
+	return !f.Ours && !h.Is(inventory.Gateway) && siteHasMeshd
 }
 
-// collide notes what a route of a host collides with. Only the LAN of a host
-// itself (link) collides with that of another site: other routes may lead there.
-func (ck *checker) collide(h *inventory.Host, p netip.Prefix, link, foreign bool, note func(what string, route netip.Prefix, host string)) {
+// checkedRoute is a route of a host, as findOverlaps needs it.
+type checkedRoute struct {
+	prefix    netip.Prefix
+	connected bool // the kernel has added the route for an address of the host
+	foreign   bool // the result of isForeignRoute
+}
+
+// mayBeOwnPodRoute reports whether a host's route to p, a prefix in the pod range, can be for the pods of this cluster.
+func (ck *checker) mayBeOwnPodRoute(h *inventory.Host, p netip.Prefix) bool {
+	preparedByHand := h.Is(inventory.Gateway) && ck.announcedManually() && !ck.gatewayIsShared
+	return ck.clusterExists || preparedByHand || ck.isUnusedGrant(p)
+}
+
+// findOverlaps calls note for each range that a route of a host overlaps: the pod ranges, the Service ranges, and the LANs of
+// other sites. Only a connected route conflicts with the LAN of another site, because any other route may lead to that site.
+func (ck *checker) findOverlaps(h *inventory.Host, route checkedRoute, note func(what string, route netip.Prefix, host string)) {
+	p := route.prefix
 	if !p.IsValid() || p.Bits() == 0 || p.Addr().IsLinkLocalUnicast() || p.Addr().IsMulticast() {
 		return
 	}
 	c := &ck.inv.Cluster
 	for _, pods := range []netip.Prefix{c.PodSupernet, c.SecondPods} {
-		own := !foreign && (ck.ours || h.Is(inventory.Gateway) && ck.announcedManually() && !ck.shared || ck.stillGranted(p)) && pods.IsValid() && pods.Contains(p.Addr()) && p.Bits() >= pods.Bits()
-		if pods.IsValid() && pods.Overlaps(p) && !own {
+		if !pods.IsValid() || !pods.Overlaps(p) {
+			continue
+		}
+		insidePods := pods.Contains(p.Addr()) && p.Bits() >= pods.Bits()
+		isOwn := insidePods && !route.foreign && ck.mayBeOwnPodRoute(h, p)
+		if !isOwn {
 			note(fmt.Sprintf("podSupernet %s", pods), p, h.Name)
 		}
 	}
@@ -177,7 +201,7 @@ func (ck *checker) collide(h *inventory.Host, p netip.Prefix, link, foreign bool
 			note(fmt.Sprintf("serviceSubnet %s", services), p, h.Name)
 		}
 	}
-	if !link {
+	if !route.connected {
 		return
 	}
 	for _, s := range ck.inv.Sites {
@@ -196,23 +220,23 @@ func (ck *checker) collide(h *inventory.Host, p netip.Prefix, link, foreign bool
 // meshProtocol marks the routes of meshd (rtm_protocol; overlay/internal/host/hostnet).
 const meshProtocol = "109"
 
-// stillGranted reports whether a gateway of the inventory announces a prefix that is unused. The pod range of a
-// cluster that was reset is such a prefix, because a gateway keeps its grants. A prefix that is in use has a route
-// that meshd did not install.
-func (ck *checker) stillGranted(p netip.Prefix) bool {
-	meshds := func(r facts.Route) bool { return r.Prefix == p && r.Protocol == meshProtocol }
-	others := func(r facts.Route) bool { return r.Prefix.Bits() > 0 && r.Prefix.Overlaps(p) && !meshds(r) }
-	routed := false // by meshd, from another site
+// isUnusedGrant reports whether meshd routes the prefix p to a gateway that announces p but does not use it. The pod range of
+// a cluster that was reset is such a prefix, because a gateway keeps its grants. If the prefix is in use, the announcing
+// gateway has an overlapping route that meshd did not install.
+func (ck *checker) isUnusedGrant(p netip.Prefix) bool {
+	isMeshRoute := func(r facts.Route) bool { return r.Prefix == p && r.Protocol == meshProtocol }
+	isOtherRoute := func(r facts.Route) bool { return r.Prefix.Bits() > 0 && r.Prefix.Overlaps(p) && !isMeshRoute(r) }
+	routed := false // a gateway that does not announce p has meshd's route to p
 	for i := range ck.inv.Hosts {
 		f := ck.reports[ck.inv.Hosts[i].Name].Facts
 		switch {
-		case f == nil || f.Mesh == nil:
+		case f == nil || f.Mesh == nil: // no status of meshd is known
 		case slices.Contains(f.Mesh.Announced, p):
-			if slices.ContainsFunc(f.Routes, others) {
+			if slices.ContainsFunc(f.Routes, isOtherRoute) {
 				return false
 			}
 		default:
-			routed = routed || slices.ContainsFunc(f.Routes, meshds)
+			routed = routed || slices.ContainsFunc(f.Routes, isMeshRoute)
 		}
 	}
 	return routed
@@ -224,9 +248,10 @@ func (ck *checker) announcedManually() bool {
 	return slices.ContainsFunc(ck.inv.Sites, func(s inventory.Site) bool { return s.Mesh == inventory.MeshOpenVPN })
 }
 
-// clocks finds the hosts whose clock differs from what most others agree on.
-func (ck *checker) clocks() {
+// checkClocks reports the hosts whose clock differs from that of a reference host by more than a second.
+func (ck *checker) checkClocks() {
 	const limit = time.Second
+	// differ returns how far the clock of b is ahead of that of a, and whether the difference certainly exceeds the limit.
 	differ := func(a, b string) (time.Duration, bool) {
 		p := ck.pairs[Direction{a, b}]
 		if p == nil || p.Offset == nil {
@@ -234,7 +259,7 @@ func (ck *checker) clocks() {
 		}
 		return *p.Offset, p.Offset.Abs()-p.OffsetError > limit
 	}
-	// The reference is who agrees with most.
+	// The reference is the host whose clock agrees with the most other hosts.
 	reference, most := "", -1
 	for i := range ck.inv.Hosts {
 		agrees := 0
@@ -266,38 +291,39 @@ func (ck *checker) clocks() {
 	}
 }
 
-// mesh checks the status that the gateways report.
-func (ck *checker) mesh() {
+// checkMesh checks the status that meshd reports on the gateways. A single site without members needs no mesh.
+func (ck *checker) checkMesh() {
 	if len(ck.inv.Sites) < 2 && len(ck.inv.Members()) == 0 {
 		return
 	}
-	announced := ck.gateways()
+	announced := ck.checkGateways()
 	if len(announced) == 0 {
 		return
 	}
 	for i := range ck.inv.Sites {
 		if s := &ck.inv.Sites[i]; s.Mesh != inventory.MeshNone {
-			ck.announcement(s, announced)
-			ck.nextHop(s)
+			ck.checkAnnouncements(s, announced)
+			ck.checkNextHop(s)
 		}
 	}
-	ck.foreignMesh()
-	ck.reach(announced)
-	ck.relays()
+	ck.checkSameMesh()
+	ck.checkSiteReachability(announced)
+	ck.checkRelays()
 }
 
-// gateways returns what each gateway that runs meshd announces, and notes those that do not.
-func (ck *checker) gateways() map[string][]netip.Prefix {
+// checkGateways reports the gateways on which meshd does not run, and the hosts that have yet to join the mesh. It returns the
+// announced prefixes by gateway name. Only the gateways on which meshd runs have an entry.
+func (ck *checker) checkGateways() map[string][]netip.Prefix {
 	announced := make(map[string][]netip.Prefix)
 	var outside []string
 	for i := range ck.inv.Sites {
 		for _, name := range ck.inv.Sites[i].Gateways {
 			r := ck.reports[name]
 			switch {
-			case r == nil || r.Facts == nil:
+			case r == nil || r.Facts == nil: // another finding says why the facts are missing
 			case r.Facts.Mesh != nil:
 				announced[name] = r.Facts.Mesh.Announced
-			case ck.outside(name):
+			case ck.isOutside(name):
 				outside = append(outside, name)
 			case ck.inv.Sites[i].Mesh == inventory.MeshNode:
 				ck.add("mesh-down", SeverityError, []string{name}, name+" is a member of the mesh, and meshd does not run there",
@@ -308,8 +334,8 @@ func (ck *checker) gateways() map[string][]netip.Prefix {
 			}
 		}
 	}
-	ck.yetToJoin(outside)
-	ck.closedToMeshd()
+	ck.addOutsideNote(outside)
+	ck.checkMeshPort()
 	return announced
 }
 
@@ -317,23 +343,30 @@ func contains(prefixes []netip.Prefix, a netip.Addr) bool {
 	return slices.ContainsFunc(prefixes, func(p netip.Prefix) bool { return p.Contains(a) })
 }
 
-// announcement finds hosts whose address no gateway announces.
-func (ck *checker) announcement(s *inventory.Site, announced map[string][]netip.Prefix) {
-	hidden := func(address func(*inventory.Host) netip.Addr) (hosts []string, first netip.Addr) {
+// checkAnnouncements reports the nodes and load balancers of a site whose address no gateway announces. It checks the addresses
+// of the second family only if all primary addresses are announced.
+func (ck *checker) checkAnnouncements(s *inventory.Site, announced map[string][]netip.Prefix) {
+	// findUnannounced returns the hosts whose address is not announced, and the first of those addresses.
+	findUnannounced := func(address func(*inventory.Host) netip.Addr) (hosts []string, first netip.Addr) {
 		for i := range ck.inv.Hosts {
 			h := &ck.inv.Hosts[i]
-			if a := address(h); h.Site == s.Name && h.InCluster() && a.IsValid() && !silentMember(s, h.Name, announced) && !ck.isAnnounced(s, a, announced) {
-				hosts, first = append(hosts, h.Name), cmp.Or(first, a)
+			a := address(h)
+			if h.Site != s.Name || !h.InCluster() || !a.IsValid() || isMemberWithoutStatus(s, h.Name, announced) {
+				continue
+			}
+			if !ck.isAnnounced(s, a, announced) {
+				hosts = append(hosts, h.Name)
+				first = cmp.Or(first, a)
 			}
 		}
 		return hosts, first
 	}
-	hosts, addr := hidden(func(h *inventory.Host) netip.Addr { return h.NodeIP })
+	hosts, addr := findUnannounced(func(h *inventory.Host) netip.Addr { return h.NodeIP })
 	for _, h := range hosts {
 		ck.unannounced[h] = true
 	}
 	if len(hosts) == 0 {
-		hosts, addr = hidden(func(h *inventory.Host) netip.Addr { return h.SecondIP })
+		hosts, addr = findUnannounced(func(h *inventory.Host) netip.Addr { return h.SecondIP })
 	}
 	if len(hosts) > 0 {
 		ck.add("address-not-announced", SeverityError, hosts,
@@ -342,8 +375,8 @@ func (ck *checker) announcement(s *inventory.Site, announced map[string][]netip.
 	}
 }
 
-// isAnnounced looks at the gateways of the site, or, where the site is attached to that of
-// another, at all.
+// isAnnounced reports whether a gateway announces the address a of a host in site s. For a site with meshd, only the site's own
+// gateways count. Any other site is attached to a gateway of another site, so all gateways count.
 func (ck *checker) isAnnounced(s *inventory.Site, a netip.Addr, announced map[string][]netip.Prefix) bool {
 	known := false
 	for gateway, prefixes := range announced {
@@ -355,5 +388,5 @@ func (ck *checker) isAnnounced(s *inventory.Site, a netip.Addr, announced map[st
 			return true
 		}
 	}
-	return !known // of a gateway that could not be asked nothing is said
+	return !known // without the status of any such gateway, the address is assumed to be announced
 }

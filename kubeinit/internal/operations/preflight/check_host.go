@@ -16,15 +16,15 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/firewall"
 )
 
-// What a host needs. Control planes: what kubeadm checks itself. Workers: what
-// kubelet, containerd and the system need before the first pod.
+// These are the resources that a host needs. The limits for control planes are those that kubeadm checks. The limit for
+// workers is what kubelet, containerd and the system need before the first pod.
 const (
 	minControlPlaneMemory = 1700 << 20
 	minWorkerMemory       = 700 << 20
 	minControlPlaneCPUs   = 2
 	minDisk               = 5 << 30   // images of a control plane take 1.5 GiB, and kubelet evicts at 15 % free
 	minEtcdDisk           = 2 << 30   // --quota-backend-bytes of etcd
-	minEtcdDiskLater      = 256 << 20 // of a member that has its data; etcd keeps 64 MB segments of its log
+	minEtcdDiskLater      = 256 << 20 // for a member that has its data already; etcd keeps 64 MB segments of its log
 	minKubeletDisk        = 1 << 30   // emptyDirs
 )
 
@@ -36,13 +36,14 @@ func SuitsControlPlane(f *facts.Facts) bool {
 // hostChecker checks one host.
 type hostChecker struct {
 	*checker
-	h    *inventory.Host
-	f    *facts.Facts
-	a    *AgentReport
-	name string
+	host  *inventory.Host
+	facts *facts.Facts // never nil
+	agent *AgentReport // nil if no agent has run on the host
+	name  string
 }
 
-func (ck *checker) host(h *inventory.Host) {
+// checkHost runs the checks of one host that apply to its roles.
+func (ck *checker) checkHost(h *inventory.Host) {
 	r := ck.reports[h.Name]
 	if r.FactsError != "" {
 		ck.add("facts-unreadable", SeverityWarning, []string{h.Name}, fmt.Sprintf("%s reports facts that cannot be parsed: %s", h.Name, r.FactsError),
@@ -51,8 +52,9 @@ func (ck *checker) host(h *inventory.Host) {
 	if r.Facts == nil {
 		return
 	}
-	k := &hostChecker{checker: ck, h: h, f: r.Facts, a: r.Agent, name: h.Name}
-	if k.address() && r.AgentError != "" { // without its address, the agent cannot come up
+	k := &hostChecker{checker: ck, host: h, facts: r.Facts, agent: r.Agent, name: h.Name}
+	hasNodeIP := k.checkAddress()
+	if hasNodeIP && r.AgentError != "" { // the agent cannot start without the nodeIP, and checkAddress has reported that cause
 		fix := "/var/lib/kubeinit/bin/kubeinit-* agent probe < /dev/null; echo $?   # then: kubeinit check"
 		if r.NoAgent {
 			fix = "df -h /var/lib/kubeinit; findmnt -T /var/lib/kubeinit   # kubeinit uploads its 17 MB probe binary there"
@@ -63,24 +65,25 @@ func (ck *checker) host(h *inventory.Host) {
 			k.addf("agent-failed", SeverityError, fix, "could not run the probes: %s", r.AgentError)
 		}
 	}
-	k.forwarding()
+	k.checkForwarding()
 	if !h.IsNode() && !h.Is(inventory.LoadBalancer) {
 		return
 	}
-	k.system()
-	k.ports()
+	k.checkSystem()
+	k.checkPorts()
 	if h.IsNode() {
-		k.kernel()
-		k.resources()
-		k.packages()
-		k.runtime()
-		k.nameservers()
-		k.leftovers()
+		k.checkKernel()
+		k.checkResources()
+		k.checkPrograms()
+		k.checkContainerd()
+		k.checkNameservers()
+		k.checkLeftovers()
 	}
 }
 
+// sshTarget returns the arguments with which the ssh command reaches a host.
 func sshTarget(h *inventory.Host) string {
-	target := address(h)
+	target := sshAddress(h)
 	if h.SSH.User != "" {
 		target = h.SSH.User + "@" + target
 	}
@@ -90,38 +93,43 @@ func sshTarget(h *inventory.Host) string {
 	return target
 }
 
-// addf adds a finding of the host. The fix is a command to run on that host.
+// addf adds a finding of the host, or merges it with the same finding of other hosts. fix is a command to run on the host.
+// The text is a sentence without its subject, which is the host's name.
 func (k *hostChecker) addf(id string, s Severity, fix, format string, args ...any) {
 	k.addOrMerge(findingKey{id, s, fmt.Sprintf(format, args...), fix}, k.name)
 }
 
-// address says whether the host has its address.
-func (k *hostChecker) address() (found bool) {
-	if k.a != nil && len(k.a.Duplicates) > 0 {
-		k.addf("address-duplicate", SeverityError, "ip neigh show "+k.h.NodeIP.String()+"   # then find the machine with "+k.a.Duplicates[0]+" and give it another address",
-			"shares its address %s with another machine on its LAN, %s", k.h.NodeIP, list(k.a.Duplicates))
+// checkAddress reports missing and duplicate node addresses, and a missing default route. It returns whether an interface
+// of the host has the nodeIP.
+func (k *hostChecker) checkAddress() (found bool) {
+	if k.agent != nil && len(k.agent.Duplicates) > 0 {
+		k.addf("address-duplicate", SeverityError,
+			"ip neigh show "+k.host.NodeIP.String()+"   # then find the machine with "+k.agent.Duplicates[0]+" and give it another address",
+			"shares its address %s with another machine on its LAN, %s", k.host.NodeIP, list(k.agent.Duplicates))
 	}
-	for _, a := range k.f.Addresses {
-		if a.Prefix.Addr().WithZone("") != k.h.NodeIP {
+	for _, a := range k.facts.Addresses {
+		if a.Prefix.Addr().WithZone("") != k.host.NodeIP {
 			continue
 		}
 		found = true
 		if a.Refused {
 			k.addf("address-duplicate", SeverityError, "ip address show dev "+a.Interface,
-				"shares its address %s with another machine: the kernel refused it on %s", k.h.NodeIP, a.Interface)
+				"shares its address %s with another machine: the kernel refused it on %s", k.host.NodeIP, a.Interface)
 		}
 	}
-	if !found && !k.outside(k.name) {
+	if !found && !k.isOutside(k.name) { // a host that has yet to join the mesh gets its nodeIP from meshd
 		k.addf("address-missing", SeverityError, "ip -brief address   # then correct nodeIP in the inventory, or the host",
-			"has no interface with its nodeIP %s", k.h.NodeIP)
+			"has no interface with its nodeIP %s", k.host.NodeIP)
 	}
-	if second := k.h.SecondIP; second.IsValid() && !slices.ContainsFunc(k.f.Addresses, func(a facts.Address) bool { return a.Prefix.Addr().WithZone("") == second }) {
+	second := k.host.SecondIP
+	hasSecond := slices.ContainsFunc(k.facts.Addresses, func(a facts.Address) bool { return a.Prefix.Addr().WithZone("") == second })
+	if second.IsValid() && !hasSecond {
 		k.addf("address-missing", SeverityError, "ip -brief address   # then correct nodeIP in the inventory, or the host",
 			"has no interface with its nodeIP %s", second)
 	}
-	if k.h.IsNode() && !k.hasDefaultRoute() {
+	if k.host.IsNode() && !k.hasDefaultRoute() {
 		family := "-4"
-		if k.h.NodeIP.Is6() {
+		if k.host.NodeIP.Is6() {
 			family = "-6"
 		}
 		k.addf("route-default-missing", SeverityError, "ip "+family+" route add default via ROUTER   # and in the network configuration",
@@ -131,16 +139,17 @@ func (k *hostChecker) address() (found bool) {
 }
 
 func (k *hostChecker) hasDefaultRoute() bool {
-	return slices.ContainsFunc(k.f.Routes, func(r facts.Route) bool {
-		return r.Prefix.Bits() == 0 && r.Prefix.Addr().Is4() == k.h.NodeIP.Is4()
+	return slices.ContainsFunc(k.facts.Routes, func(r facts.Route) bool {
+		return r.Prefix.Bits() == 0 && r.Prefix.Addr().Is4() == k.host.NodeIP.Is4()
 	})
 }
 
-// forwarding finds firewall chains that drop packets of pods and of other sites.
-func (k *hostChecker) forwarding() {
-	for _, c := range k.f.ForwardDrops {
+// checkForwarding reports the firewall chains that drop forwarded packets by default, and that lack rules to accept the packets
+// of pods and of other sites.
+func (k *hostChecker) checkForwarding() {
+	for _, c := range k.facts.ForwardDrops {
 		var rules []firewall.Rule
-		for _, prefix := range k.forwarded() {
+		for _, prefix := range k.forwardedRanges() {
 			if !c.Filters(prefix.Addr()) {
 				continue
 			}
@@ -152,14 +161,15 @@ func (k *hostChecker) forwarding() {
 			}
 		}
 		if len(rules) > 0 {
-			k.addf("firewall-forward-drop", SeverityError, firewall.AcceptIn(k.f, c, rules),
-				"drops forwarded packets: chain %s of table %s %s drops or rejects by default", cmp.Or(c.Chain, "?"), c.Family, cmp.Or(c.Table, "?"))
+			k.addf("firewall-forward-drop", SeverityError, firewall.AcceptIn(k.facts, c, rules),
+				"drops forwarded packets: chain %s of table %s %s drops or rejects by default",
+				cmp.Or(c.Chain, "?"), c.Family, cmp.Or(c.Table, "?"))
 		}
 	}
 }
 
-// firewalls names ufw or firewalld on the hosts where other findings show blocked traffic.
-func (ck *checker) firewalls() {
+// checkFirewalls names ufw or firewalld on the hosts where other findings show blocked traffic.
+func (ck *checker) checkFirewalls() {
 	blocked := map[string]bool{}
 	for _, f := range ck.findings {
 		if slices.Contains([]string{"firewall-forward-drop", "path-missing", "port-filtered", "port-refused", "port-unreachable", "probe-filtered", "mesh-port-closed"}, f.ID) {
@@ -182,73 +192,77 @@ func (ck *checker) firewalls() {
 	}
 }
 
-// forwarded are the ranges that the host has to forward.
-func (k *hostChecker) forwarded() []netip.Prefix {
+// forwardedRanges returns the ranges that the host has to forward: the pod ranges and, on a gateway, the prefixes of its site.
+func (k *hostChecker) forwardedRanges() []netip.Prefix {
 	ranges := firewall.PodRanges(k.inv)
-	if s := k.inv.Site(k.h.Site); s != nil && k.h.Is(inventory.Gateway) {
+	if s := k.inv.Site(k.host.Site); s != nil && k.host.Is(inventory.Gateway) {
 		ranges = append(ranges, s.Prefixes...)
 	}
 	return ranges
 }
 
-// accepts says whether a chain has a rule for a range. A rule can be in two, and what a
-// range is in can be split: that is not looked for.
+// accepts reports whether a chain has a single rule that accepts the whole prefix: as the source address if source is set, and
+// otherwise as the destination. It does not detect several rules that cover the prefix only together.
 func (k *hostChecker) accepts(c facts.Chain, prefix netip.Prefix, source bool) bool {
-	return slices.ContainsFunc(k.f.ForwardAccepts, func(a facts.ForwardAccept) bool {
+	return slices.ContainsFunc(k.facts.ForwardAccepts, func(a facts.ForwardAccept) bool {
 		return a.Chain == c && a.Source == source && a.Prefix.Bits() <= prefix.Bits() && a.Prefix.Contains(prefix.Addr())
 	})
 }
 
-func (k *hostChecker) system() {
-	if k.f.PID1 != "systemd" {
+// checkSystem checks systemd, time synchronisation, SELinux, /etc/hosts and the clock.
+func (k *hostChecker) checkSystem() {
+	if k.facts.PID1 != "systemd" {
 		k.addf("systemd-missing", SeverityError, "ps -p 1   # boot the host with systemd: kubeinit installs units",
-			"runs %s as PID 1 instead of systemd", quoteEmpty(k.f.PID1))
+			"runs %s as PID 1 instead of systemd", orUnknown(k.facts.PID1))
 	}
-	if !slices.ContainsFunc([]string{"systemd-timesyncd", "chrony", "chronyd", "ntp", "ntpd", "ntpsec", "openntpd"}, func(u string) bool {
-		return k.f.Units[u].Active == "active"
-	}) {
-		k.addf("time-sync-missing", SeverityNote, k.f.InstallCommand("systemd-timesyncd")+" && timedatectl set-ntp true",
+	timeServices := []string{"systemd-timesyncd", "chrony", "chronyd", "ntp", "ntpd", "ntpsec", "openntpd"}
+	if !slices.ContainsFunc(timeServices, func(u string) bool { return k.facts.Units[u].Active == "active" }) {
+		k.addf("time-sync-missing", SeverityNote, k.facts.InstallCommand("systemd-timesyncd")+" && timedatectl set-ntp true",
 			"has no time synchronisation service")
 	}
-	if k.f.SELinuxEnforcing { // kubernetes.io/docs/setup/production-environment/tools/kubeadm/install-kubeadm
+	if k.facts.SELinuxEnforcing { // kubernetes.io/docs/setup/production-environment/tools/kubeadm/install-kubeadm
 		k.addf("selinux-enforcing", SeverityError, "setenforce 0 && sed -i 's/^SELINUX=enforcing$/SELINUX=permissive/' /etc/selinux/config",
 			"enforces SELinux, but kubeadm and the API proxy need the permissive mode")
 	}
-	if k.f.HostsRewritten {
+	if k.facts.HostsRewritten {
 		k.addf("hosts-rewritten", SeverityNote, "kubeinit apply   # from the workstation; it adds the name to cloud-init's template",
 			"loses the API's name at each boot: cloud-init rewrites /etc/hosts")
 	}
-	if k.a != nil && k.a.ClockError != "" {
-		k.addf("clock-unknown", SeverityWarning, "date +%s.%N", "does not report its time: %s", k.a.ClockError)
+	if k.agent != nil && k.agent.ClockError != "" {
+		k.addf("clock-unknown", SeverityWarning, "date +%s.%N", "does not report its time: %s", k.agent.ClockError)
 	}
 }
 
-func quoteEmpty(s string) string {
+// orUnknown returns s, or a placeholder if s is empty.
+func orUnknown(s string) string {
 	if s == "" {
 		return "an unknown program"
 	}
 	return s
 }
 
-// ports finds other processes that listen on ports that the cluster needs.
-func (k *hostChecker) ports() {
+// checkPorts reports other processes that listen on ports that the cluster needs. Each port is reported once.
+func (k *hostChecker) checkPorts() {
 	var reported []uint16
 	for _, s := range firewall.Services() {
-		if !s.Serves(k.inv, k.h) {
+		if !s.Serves(k.inv, k.host) {
 			continue
 		}
-		// Only the API endpoint starts before kubeadm does.
-		started := k.f.Member || k.f.Ours && (s.MayHold("kubeinit") || s.MayHold("haproxy"))
-		for _, l := range k.f.Listening {
+		// started says that kubeinit may have started the service itself. The API endpoint, which is kubeinit's proxy or haproxy,
+		// is the only service that starts before kubeadm has run.
+		isEndpoint := s.MayHold("kubeinit") || s.MayHold("haproxy")
+		started := k.facts.Member || (k.facts.Ours && isEndpoint)
+		for _, l := range k.facts.Listening {
 			own := started && (l.Process == "" || s.MayHold(l.Process))
 			if l.Port != s.Port || own || slices.Contains(reported, s.Port) {
 				continue
 			}
 			reported = append(reported, s.Port)
 			k.addf("port-in-use", SeverityError, fmt.Sprintf("ss -Htlnp sport = :%d   # then stop that service", s.Port),
-				"has port %d, which the %s needs, in use by %s", s.Port, s.Name, quoteEmpty(l.Process))
+				"has port %d, which the %s needs, in use by %s", s.Port, s.Name, orUnknown(l.Process))
 		}
-		if k.a != nil && slices.Contains(k.a.Busy, s.Port) && !started && !slices.Contains(reported, s.Port) {
+		// The agent may have found a port in use for which the facts list no listener.
+		if k.agent != nil && slices.Contains(k.agent.Busy, s.Port) && !started && !slices.Contains(reported, s.Port) {
 			reported = append(reported, s.Port)
 			k.addf("port-in-use", SeverityError, fmt.Sprintf("ss -Htlnp sport = :%d   # then stop that service", s.Port),
 				"has port %d, which the %s needs, in use by an unknown process", s.Port, s.Name)
@@ -256,76 +270,80 @@ func (k *hostChecker) ports() {
 	}
 }
 
-// diskFull reports too little free space. need includes the installation, so a node that has joined gets only a warning while a
-// quarter of that space is left.
-func (k *hostChecker) diskFull(free, need int64, fix, text string) {
-	if k.f.Member && free >= need/4 {
+// addDiskFull reports too little free space. need includes the space for the installation, so a node that has joined gets only
+// a warning while a quarter of that space is left.
+func (k *hostChecker) addDiskFull(free, need int64, fix, text string) {
+	if k.facts.Member && free >= need/4 {
 		k.addf("disk-full", SeverityWarning, fix, "%s for an installation", text)
 		return
 	}
 	k.addf("disk-full", SeverityError, fix+"   # free some space, or pass --ignore disk-full to apply", "%s", text)
 }
 
-func (k *hostChecker) resources() {
+// checkResources checks the CPUs, the memory, the free disk space and, on a control plane, the fsync latency.
+func (k *hostChecker) checkResources() {
 	memory := int64(minWorkerMemory)
-	if k.h.IsControlPlane() {
+	if k.host.IsControlPlane() {
 		memory = minControlPlaneMemory
-		if k.f.CPUs < minControlPlaneCPUs {
+		if k.facts.CPUs < minControlPlaneCPUs {
 			k.addf("cpu-few", SeverityError, "nproc   # give it another CPU, or another role",
-				"has %d CPU, and a control plane needs %d", k.f.CPUs, minControlPlaneCPUs)
+				"has %d CPU, and a control plane needs %d", k.facts.CPUs, minControlPlaneCPUs)
 		}
 	}
-	if k.f.Memory < memory {
+	if k.facts.Memory < memory {
 		k.addf("memory-small", SeverityError, "free -m   # give it more memory, or another role",
-			"has %d MiB of memory, and its roles need %d", k.f.Memory>>20, memory>>20)
+			"has %d MiB of memory, and its roles need %d", k.facts.Memory>>20, memory>>20)
 	}
-	if k.f.DiskFree < minDisk {
-		k.diskFull(k.f.DiskFree, minDisk, "df -h /var/lib && du -xsh /var/lib/*",
-			fmt.Sprintf("has %.1f GiB free in /var/lib, and %d are needed", float64(k.f.DiskFree)/(1<<30), minDisk>>30))
+	if k.facts.DiskFree < minDisk {
+		k.addDiskFull(k.facts.DiskFree, minDisk, "df -h /var/lib && du -xsh /var/lib/*",
+			fmt.Sprintf("has %.1f GiB free in /var/lib, and %d are needed", float64(k.facts.DiskFree)/(1<<30), minDisk>>30))
 	}
-	for _, f := range k.f.Filesystems {
-		if need := k.needs(f.Path); f.Free < need {
-			k.diskFull(f.Free, need, fmt.Sprintf("df -h %s && du -xsh %s", f.Path, f.Path),
+	for _, f := range k.facts.Filesystems {
+		if need := k.spaceNeeded(f.Path); f.Free < need {
+			k.addDiskFull(f.Free, need, fmt.Sprintf("df -h %s && du -xsh %s", f.Path, f.Path),
 				fmt.Sprintf("has %.1f GiB free in %s, a file system of its own, and %.1f are needed", float64(f.Free)/(1<<30), f.Path, float64(need)/(1<<30)))
 		}
 	}
-	if k.h.IsControlPlane() && k.a != nil && k.a.Fsync > etcdtune.MaxFsync {
+	if k.host.IsControlPlane() && k.agent != nil && k.agent.Fsync > etcdtune.MaxFsync {
 		k.addf("fsync-slow", SeverityWarning, "fio --rw=write --ioengine=sync --fdatasync=1 --directory=/var/lib --size=22m --bs=2300 --name=etcd   # and put /var/lib/etcd on a faster disk",
-			"has an fsync latency of %s (99th percentile), but etcd needs at most %s", round(k.a.Fsync), etcdtune.MaxFsync)
+			"has an fsync latency of %s (99th percentile), but etcd needs at most %s", round(k.agent.Fsync), etcdtune.MaxFsync)
 	}
 }
 
-// needs is how much has to be free in a directory that is a file system of its own.
-func (k *hostChecker) needs(path string) int64 {
+// spaceNeeded returns the bytes that must be free in a directory that is a separate file system; 0 means no requirement.
+func (k *hostChecker) spaceNeeded(path string) int64 {
 	switch {
 	case path == "/var/lib/containerd":
 		return minDisk
 	case path == "/var/lib/kubelet":
 		return minKubeletDisk
-	case path == "/var/lib/etcd" && k.h.IsControlPlane() && k.f.Ours:
+	case path == "/var/lib/etcd" && k.host.IsControlPlane() && k.facts.Ours:
 		return minEtcdDiskLater
-	case path == "/var/lib/etcd" && k.h.IsControlPlane():
+	case path == "/var/lib/etcd" && k.host.IsControlPlane():
 		return minEtcdDisk
 	}
 	return 0
 }
 
-// runtime checks that containerd runs, and how it is configured.
-func (k *hostChecker) runtime() {
-	existing := k.inv.ContainerdMode(k.h) == inventory.ContainerdExisting
+// checkContainerd checks that containerd runs, and how it is configured.
+func (k *hostChecker) checkContainerd() {
+	existing := k.inv.ContainerdMode(k.host) == inventory.ContainerdExisting
 	if existing {
-		k.runtimeConfig()
+		k.checkContainerdConfig()
 	}
-	if existing && k.f.Cgroupfs {
+	if existing && k.facts.Cgroupfs {
 		k.addf("containerd-cgroupfs", SeverityWarning, "set SystemdCgroup = true in the runc options of /etc/containerd/config.toml, then: systemctl restart containerd",
 			"runs containerd without SystemdCgroup = true: with two cgroup managers, pods restart at random")
 	}
-	if s := k.inv.Site(k.h.Site); k.f.ProxyUnused && s != nil && s.HTTPProxy == "" && k.inv.Cluster.Source != inventory.SourceBundle {
+	s := k.inv.Site(k.host.Site)
+	siteLacksProxy := s != nil && s.HTTPProxy == ""
+	pullsImages := k.inv.Cluster.Source != inventory.SourceBundle
+	if k.facts.ProxyUnused && siteLacksProxy && pullsImages {
 		k.addf("proxy-unused", SeverityWarning, "grep -i https_proxy /etc/environment   # then set this URL as httpProxy: of site "+s.Name+" in the inventory",
 			"has an HTTPS proxy for logins, but containerd would pull images without it")
 	}
-	u, known := k.f.Units["containerd"]
-	if _, there := k.f.Versions["containerd"]; !there || !known || u.Active == "active" {
+	u, known := k.facts.Units["containerd"]
+	if _, installed := k.facts.Versions["containerd"]; !installed || !known || u.Active == "active" {
 		return
 	}
 	severity, text := SeverityWarning, "does not run containerd, it is %s; apply starts it"
@@ -335,12 +353,14 @@ func (k *hostChecker) runtime() {
 	case existing:
 		severity, text = SeverityError, "does not run containerd, it is %s, and containerd: {mode: existing} leaves it unchanged"
 	}
-	k.addf("containerd-down", severity, "systemctl unmask containerd; systemctl enable --now containerd; journalctl -u containerd -n 20", text, quoteEmpty(u.Active))
+	k.addf("containerd-down", severity, "systemctl unmask containerd; systemctl enable --now containerd; journalctl -u containerd -n 20",
+		text, orUnknown(u.Active))
 }
 
-// runtimeConfig checks the configuration with which a containerd that kubeinit does not configure starts next.
-func (k *hostChecker) runtimeConfig() {
-	c := k.f.Containerd
+// checkContainerdConfig checks the configuration that containerd will load at its next start. It applies only to the mode
+// "existing", in which kubeinit does not write that configuration.
+func (k *hostChecker) checkContainerdConfig() {
+	c := k.facts.Containerd
 	add := func(edit, format string, args ...any) {
 		k.addf("containerd-config", SeverityError, edit+" in "+containerd.File+", then: systemctl restart containerd   # or set containerd: managed in the inventory", format, args...)
 	}
@@ -353,8 +373,10 @@ func (k *hostChecker) runtimeConfig() {
 	if k.inv.Cluster.CNI.Mode != inventory.CNIRoutes {
 		return
 	}
-	// The test bed installs a plug-in of its own.
-	if len(c.PluginDirs) > 0 && !slices.Contains(c.PluginDirs, containerd.CNIPlugins) && (!c.HasPlugins || k.inv.Cluster.Testbed) {
+	// Another directory is acceptable if it has the pod network's plug-ins. A test bed needs containerd.CNIPlugins in any case,
+	// because the test bed installs a plug-in of its own.
+	usesOtherDirs := len(c.PluginDirs) > 0 && !slices.Contains(c.PluginDirs, containerd.CNIPlugins)
+	if usesOtherDirs && (!c.HasPlugins || k.inv.Cluster.Testbed) {
 		add("set bin_dir (bin_dirs from 2.1 on) to "+containerd.CNIPlugins, "has a containerd that looks for CNI plug-ins in %s, which lacks those of the pod network", list(c.PluginDirs))
 	}
 	if c.ConfigDir != "" && path.Clean(c.ConfigDir) != containerd.CNIConfigs {
@@ -362,11 +384,11 @@ func (k *hostChecker) runtimeConfig() {
 	}
 }
 
-// nameservers checks the resolv.conf that the kubelet passes to pods.
-func (k *hostChecker) nameservers() {
-	file, servers := k.f.ResolvConf(), k.f.Nameservers
+// checkNameservers checks the resolv.conf that the kubelet passes to pods.
+func (k *hostChecker) checkNameservers() {
+	file, servers := k.facts.ResolvConf(), k.facts.Nameservers
 	if file != "/etc/resolv.conf" {
-		servers = k.f.Upstreams
+		servers = k.facts.Upstreams
 	}
 	switch {
 	case len(servers) == 0 && file != "/etc/resolv.conf":
@@ -381,6 +403,7 @@ func (k *hostChecker) nameservers() {
 	}
 }
 
+// allLoopback reports whether every server that is a valid address is a loopback address.
 func allLoopback(servers []string) bool {
 	return !slices.ContainsFunc(servers, func(s string) bool {
 		a, err := netip.ParseAddr(s)
@@ -388,14 +411,16 @@ func allLoopback(servers []string) bool {
 	})
 }
 
-func (k *hostChecker) leftovers() {
-	if len(k.f.Leftovers) == 0 || k.f.Member {
+// checkLeftovers reports the files of a cluster on a host where kubeinit has not run kubeadm.
+func (k *hostChecker) checkLeftovers() {
+	if len(k.facts.Leftovers) == 0 || k.facts.Member {
 		return
 	}
 	reset := "kubeadm reset -f"
-	if !slices.ContainsFunc(k.f.Leftovers, func(file string) bool { return strings.HasPrefix(file, "/var/lib/etcd/") }) {
+	if !slices.ContainsFunc(k.facts.Leftovers, func(file string) bool { return strings.HasPrefix(file, "/var/lib/etcd/") }) {
 		reset += " --skip-phases=remove-etcd-member" // that phase empties /var/lib/etcd
 	}
-	k.addf("leftovers", SeverityError, reset+" && rm -rf --one-file-system "+host.Quote(k.f.Leftovers...)+"   # only if that cluster is no longer needed",
-		"has files of another cluster: %s", list(k.f.Leftovers))
+	k.addf("leftovers", SeverityError,
+		reset+" && rm -rf --one-file-system "+host.Quote(k.facts.Leftovers...)+"   # only if that cluster is no longer needed",
+		"has files of another cluster: %s", list(k.facts.Leftovers))
 }

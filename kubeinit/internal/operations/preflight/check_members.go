@@ -11,30 +11,31 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/firewall"
 )
 
-// outside reports whether a host is yet to become a member of the mesh itself.
-func (ck *checker) outside(name string) bool {
+// isOutside reports whether the named host has mesh: node, and has yet to join the mesh.
+func (ck *checker) isOutside(name string) bool {
 	h, r := ck.inv.Host(name), ck.reports[name]
 	return h != nil && r != nil && isOutside(ck.inv, h, r.Facts)
 }
 
-// closedToMeshd finds hosts that are yet to join the mesh and will not reach each other, or
-// not the one that is to make their tickets.
-func (ck *checker) closedToMeshd() {
-	founds := !slices.ContainsFunc(ck.report.Hosts, func(h HostReport) bool { return h.Facts != nil && h.Facts.Mesh != nil }) // as steps.FindMesh has it
-	first := ""
-	if members := ck.inv.Members(); founds && len(members) > 0 {
-		first = members[0].Name
+// checkMeshPort reports a blocked UDP port of meshd between hosts that have yet to join the mesh. One open direction is enough
+// for a pair of hosts. The exception is the founder of a new mesh, which issues the tickets: every host must reach the founder.
+func (ck *checker) checkMeshPort() {
+	// If meshd runs on no host, mesh.Find founds a new mesh. This check takes the first member as the founder.
+	meshExists := slices.ContainsFunc(ck.report.Hosts, func(h HostReport) bool { return h.Facts != nil && h.Facts.Mesh != nil })
+	founder := ""
+	if members := ck.inv.Members(); !meshExists && len(members) > 0 {
+		founder = members[0].Name
 	}
 	for i := range ck.report.Outside {
 		p := &ck.report.Outside[i]
 		back := slices.IndexFunc(ck.report.Outside, func(o Pair) bool { return o.From == p.To && o.To == p.From })
 		switch {
-		case !dead(p):
-		case p.To == first:
+		case !allLost(p): // datagrams arrive, or the direction was not measured
+		case p.To == founder:
 			ck.add("mesh-port-closed", SeverityError, []string{p.To},
 				fmt.Sprintf("%s does not reach its issuer %s on UDP port %d", p.From, p.To, firewall.MeshPort),
 				ck.openMeshPort(p.To, p.To))
-		case p.From != first && back > i && dead(&ck.report.Outside[back]):
+		case p.From != founder && back > i && allLost(&ck.report.Outside[back]): // back > i reports each pair once
 			ck.add("mesh-port-closed", SeverityError, []string{p.From, p.To},
 				fmt.Sprintf("%s and %s do not reach each other on UDP port %d, so the mesh will have no path between them", p.From, p.To, firewall.MeshPort),
 				ck.openMeshPort(p.To, "one of them"))
@@ -42,7 +43,8 @@ func (ck *checker) closedToMeshd() {
 	}
 }
 
-// openMeshPort is the fix for a closed UDP port of meshd: the commands for a host's own firewall, if it has one.
+// openMeshPort returns the fix for a closed UDP port of meshd: the commands for the named host's firewall. If that host has no
+// input filter, the fix is general advice, in which where names the hosts.
 func (ck *checker) openMeshPort(name, where string) string {
 	var commands []string
 	if f := ck.reports[name].Facts; f != nil {
@@ -56,24 +58,28 @@ func (ck *checker) openMeshPort(name, where string) string {
 	return fmt.Sprintf("on %s: %s   # allow it in the provider's firewall too", name, strings.Join(slices.Compact(commands), " && "))
 }
 
-// foreignMesh finds hosts that are in a different mesh than the first host that runs meshd. Gateways come before
-// member nodes, in the same order as for a join.
-func (ck *checker) foreignMesh() {
+// checkSameMesh reports the hosts that are in another mesh than the first host that runs meshd. The gateways of sites come
+// before the hosts with mesh: node, in the same order as for a join.
+func (ck *checker) checkSameMesh() {
 	var first *HostReport
-	for _, kind := range []bool{false, true} {
+	for _, wantMembers := range []bool{false, true} {
 		for i := range ck.inv.Sites {
 			s := &ck.inv.Sites[i]
+			if isMemberSite := s.Mesh == inventory.MeshNode; isMemberSite != wantMembers {
+				continue
+			}
 			for _, name := range s.Gateways {
 				r := ck.reports[name]
-				if (s.Mesh == inventory.MeshNode) != kind || r == nil || r.Facts == nil || r.Facts.Mesh == nil || r.Facts.Mesh.ID == "" {
+				if r == nil || r.Facts == nil || r.Facts.Mesh == nil || r.Facts.Mesh.ID == "" {
 					continue
 				}
 				if first == nil {
 					first = r
 				}
-				if m, right := r.Facts.Mesh, first.Facts.Mesh; m.ID != right.ID {
+				if m, want := r.Facts.Mesh, first.Facts.Mesh; m.ID != want.ID {
 					ck.add("mesh-foreign", SeverityError, []string{name},
-						fmt.Sprintf("%s is a member of another mesh: %s (%.10s), and %s is in %s (%.10s)", name, m.Name, m.ID, first.Name, right.Name, right.ID),
+						fmt.Sprintf("%s is a member of another mesh: %s (%.10s), and %s is in %s (%.10s)",
+							name, m.Name, m.ID, first.Name, want.Name, want.ID),
 						fmt.Sprintf("on %s: systemctl disable --now meshd; mv /var/lib/meshd /var/lib/meshd.old   # if that mesh is no longer needed; then it can join", name))
 				}
 			}
@@ -81,8 +87,8 @@ func (ck *checker) foreignMesh() {
 	}
 }
 
-// yetToJoin notes that the paths to hosts outside the mesh are not measured.
-func (ck *checker) yetToJoin(hosts []string) {
+// addOutsideNote adds a note that the paths to hosts outside the mesh are not measured.
+func (ck *checker) addOutsideNote(hosts []string) {
 	if len(hosts) == 0 {
 		return
 	}
@@ -92,9 +98,9 @@ func (ck *checker) yetToJoin(hosts []string) {
 		fmt.Sprintf("kubeinit apply   # adds them to the mesh first; they need UDP port %d from each other", firewall.MeshPort))
 }
 
-// silentMember reports whether a host is its own gateway, and has yet to join or could not be asked. The other hosts of its
-// site never announce its address.
-func silentMember(s *inventory.Site, name string, announced map[string][]netip.Prefix) bool {
+// isMemberWithoutStatus reports whether a host is its own gateway and has given no status of meshd, because the host has yet
+// to join or could not be asked. The other hosts of its site never announce its address, so that address cannot be checked.
+func isMemberWithoutStatus(s *inventory.Site, name string, announced map[string][]netip.Prefix) bool {
 	_, answered := announced[name]
 	return s.Mesh == inventory.MeshNode && !answered
 }

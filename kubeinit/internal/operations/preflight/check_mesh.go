@@ -11,47 +11,60 @@ import (
 
 // unreachableSite is a site that a gateway does not reach.
 type unreachableSite struct {
-	gateway  string // in the inventory
-	from, to *inventory.Site
-	why      string
-	silent   bool // gateways of the site are known, and none answers
+	gateway  string          // the gateway's name in the inventory
+	from, to *inventory.Site // the gateway's own site, and the site that it does not reach
+	why      string          // the cause, for the text of the finding
+	silent   bool            // the gateway knows gateways of the other site, and none of those answers
 }
 
-// reach finds the sites that gateways do not reach. Two that do not reach each other are one finding.
-func (ck *checker) reach(announced map[string][]netip.Prefix) {
+// checkSiteReachability reports the sites that gateways do not reach, and fills ck.partitioned. Two gateways that get no answer
+// from each other's sites share one finding.
+func (ck *checker) checkSiteReachability(announced map[string][]netip.Prefix) {
 	unreachable := ck.unreachableSites(announced)
 	reported := make(map[*unreachableSite]bool)
 	for i := range unreachable {
-		l := &unreachable[i]
-		if !slices.ContainsFunc(l.from.Gateways, func(g string) bool { // one that reaches it
-			_, runs := announced[g]
-			return runs && !slices.ContainsFunc(unreachable, func(o unreachableSite) bool { return o.gateway == g && o.to == l.to })
-		}) {
-			ck.partitioned[[2]string{l.from.Name, l.to.Name}] = true
+		u := &unreachable[i]
+		if !anyGatewayReaches(u.from, u.to, announced, unreachable) {
+			ck.partitioned[[2]string{u.from.Name, u.to.Name}] = true
 		}
-		if reported[l] {
+		if reported[u] {
 			continue
 		}
-		fix := "on " + l.gateway + ": meshd status"
-		if peers := ck.peersIn(ck.reports[l.gateway].Facts.Mesh, l.to); len(peers) > 0 {
+		fix := "on " + u.gateway + ": meshd status"
+		if peers := ck.peersIn(ck.reports[u.gateway].Facts.Mesh, u.to); len(peers) > 0 {
 			fix += " && meshd ping " + peers[0].Gateway
 		}
-		at := slices.IndexFunc(unreachable, func(o unreachableSite) bool {
-			return o.silent && l.silent && o.from == l.to && o.to == l.from && slices.Contains(l.to.Gateways, o.gateway)
+		reverse := slices.IndexFunc(unreachable, func(o unreachableSite) bool {
+			return o.silent && u.silent && o.from == u.to && o.to == u.from && slices.Contains(u.to.Gateways, o.gateway)
 		})
-		if at < 0 {
-			ck.add("mesh-no-route", SeverityError, []string{l.gateway},
-				fmt.Sprintf("the gateway %s of site %s does not reach site %s: %s", l.gateway, l.from.Name, l.to.Name, l.why), fix)
+		if reverse < 0 {
+			ck.add("mesh-no-route", SeverityError, []string{u.gateway},
+				fmt.Sprintf("the gateway %s of site %s does not reach site %s: %s", u.gateway, u.from.Name, u.to.Name, u.why), fix)
 			continue
 		}
-		other := &unreachable[at]
+		other := &unreachable[reverse]
 		reported[other] = true
-		ck.add("mesh-no-route", SeverityError, []string{l.gateway, other.gateway},
-			fmt.Sprintf("the gateways %s of site %s and %s of site %s do not reach each other, so nothing passes between these sites", l.gateway, l.from.Name, other.gateway, l.to.Name),
+		ck.add("mesh-no-route", SeverityError, []string{u.gateway, other.gateway},
+			fmt.Sprintf("the gateways %s of site %s and %s of site %s do not reach each other, so nothing passes between these sites",
+				u.gateway, u.from.Name, other.gateway, u.to.Name),
 			fix+"   # then let the UDP ports of meshd pass between the two")
 	}
 }
 
+// anyGatewayReaches reports whether a gateway of the site from runs meshd, and reaches the site to.
+func anyGatewayReaches(from, to *inventory.Site, announced map[string][]netip.Prefix, unreachable []unreachableSite) bool {
+	for _, gateway := range from.Gateways {
+		_, runs := announced[gateway]
+		fails := slices.ContainsFunc(unreachable, func(u unreachableSite) bool { return u.gateway == gateway && u.to == to })
+		if runs && !fails {
+			return true
+		}
+	}
+	return false
+}
+
+// unreachableSites returns, for each gateway that runs meshd, the other sites that the gateway does not reach. It leaves out
+// the sites without a mesh, and those in ck.absentSites.
 func (ck *checker) unreachableSites(announced map[string][]netip.Prefix) []unreachableSite {
 	var unreachable []unreachableSite
 	for i := range ck.inv.Sites {
@@ -62,10 +75,10 @@ func (ck *checker) unreachableSites(announced map[string][]netip.Prefix) []unrea
 			}
 			for k := range ck.inv.Sites {
 				t := &ck.inv.Sites[k]
-				if t.Name == s.Name || t.Mesh == inventory.MeshNone || ck.lost[t.Name] {
+				if t.Name == s.Name || t.Mesh == inventory.MeshNone || ck.absentSites[t.Name] {
 					continue
 				}
-				if why, silent := ck.unreached(ck.reports[gateway].Facts.Mesh, t, announced); why != "" {
+				if why, silent := ck.whyUnreachable(ck.reports[gateway].Facts.Mesh, t, announced); why != "" {
 					unreachable = append(unreachable, unreachableSite{gateway, s, t, why, silent})
 				}
 			}
@@ -74,15 +87,20 @@ func (ck *checker) unreachableSites(announced map[string][]netip.Prefix) []unrea
 	return unreachable
 }
 
-// unreached says why a gateway does not reach a site; empty if it does.
-func (ck *checker) unreached(m *facts.Mesh, t *inventory.Site, announced map[string][]netip.Prefix) (why string, silent bool) {
-	prefixes := slices.Clone(m.Announced) // of a site that is attached to this gateway
+// whyUnreachable says why the gateway with the status m does not reach the site t. why is empty if the gateway reaches the site.
+// silent says that the gateway has the routes, but no gateway of t answers.
+func (ck *checker) whyUnreachable(m *facts.Mesh, t *inventory.Site, announced map[string][]netip.Prefix) (why string, silent bool) {
+	prefixes := slices.Clone(m.Announced) // a gateway announces the sites that are attached to it, and so reaches them
 	for _, r := range m.Routes {
 		prefixes = append(prefixes, r.Prefix)
 	}
 	for i := range ck.inv.Hosts {
 		h := &ck.inv.Hosts[i]
-		if h.Site == t.Name && h.InCluster() && ck.reports[h.Name].Reason != ReasonSkipped && !ck.outside(h.Name) && ck.isAnnounced(t, h.NodeIP, announced) && !contains(prefixes, h.NodeIP) {
+		if h.Site != t.Name || !h.InCluster() || !ck.isExpectedInMesh(h.Name) {
+			continue
+		}
+		// checkAnnouncements reports an address that is not announced.
+		if ck.isAnnounced(t, h.NodeIP, announced) && !contains(prefixes, h.NodeIP) {
 			return "it has no route to " + h.NodeIP.String(), false
 		}
 	}
@@ -99,14 +117,17 @@ func (ck *checker) unreached(m *facts.Mesh, t *inventory.Site, announced map[str
 // mustAnswer reports whether this run needs a host of a site in the mesh now. The mesh also remembers the members that the run
 // skips, and those that were reset and are about to join again.
 func (ck *checker) mustAnswer(s *inventory.Site) bool {
-	return slices.ContainsFunc(ck.inv.Hosts, func(h inventory.Host) bool {
-		return h.Site == s.Name && ck.reports[h.Name].Reason != ReasonSkipped && !ck.outside(h.Name)
-	})
+	return slices.ContainsFunc(ck.inv.Hosts, func(h inventory.Host) bool { return h.Site == s.Name && ck.isExpectedInMesh(h.Name) })
 }
 
-// peersIn returns the gateways of a site as one in the mesh knows them. Gateways and sites need not
-// have the names there that they have in the inventory: what they call themselves
-// counts, and who announces the addresses of the site's hosts.
+// isExpectedInMesh reports whether the named host is neither skipped by the run nor yet to join the mesh.
+func (ck *checker) isExpectedInMesh(name string) bool {
+	return ck.reports[name].Reason != ReasonSkipped && !ck.isOutside(name)
+}
+
+// peersIn returns the peers in a gateway's status m that are gateways of the site t. Gateways and sites may have other names
+// in the mesh than in the inventory. A peer therefore also matches by the name that a gateway of t reports for itself, or
+// because the peer's site announces the address of a host of t.
 func (ck *checker) peersIn(m *facts.Mesh, t *inventory.Site) []facts.MeshPeer {
 	gateways := slices.Clone(t.Gateways)
 	for _, g := range t.Gateways {
@@ -133,9 +154,9 @@ func (ck *checker) peersIn(m *facts.Mesh, t *inventory.Site) []facts.MeshPeer {
 	return peers
 }
 
-// relays notes paths that go through a third gateway, each once.
-func (ck *checker) relays() {
-	noted := make(map[[2]string]bool)
+// checkRelays adds a note for each pair of gateways whose path leads through a relay.
+func (ck *checker) checkRelays() {
+	noted := make(map[[2]string]bool) // the directions that have a note; the reverse direction gets no second note
 	for i := range ck.inv.Sites {
 		for _, name := range ck.inv.Sites[i].Gateways {
 			r := ck.reports[name]

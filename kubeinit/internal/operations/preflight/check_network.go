@@ -22,8 +22,8 @@ const (
 	minUsefulMTU   = 1280 // RFC 8200: what every link of IPv6 carries
 )
 
-// network checks the measurements of all pairs.
-func (ck *checker) network() {
+// checkNetwork checks the measurements of all pairs.
+func (ck *checker) checkNetwork() {
 	n := &networkChecker{checker: ck}
 	for i := range ck.inv.Hosts {
 		for k := range ck.inv.Hosts {
@@ -33,48 +33,51 @@ func (ck *checker) network() {
 			}
 		}
 	}
-	n.findClosed()
-	n.unmeasured()
-	n.connectivity()
-	n.tcp()
-	n.loss()
-	n.mtu()
-	n.addresses()
-	n.etcd()
+	n.findUDPBlocked()
+	n.checkUnmeasured()
+	n.checkConnectivity()
+	n.checkTCP()
+	n.checkLoss()
+	n.checkMTU()
+	n.checkNATAndAsymmetry()
+	n.checkEtcdLatency()
 }
 
-// networkChecker checks the directions that were measured, in the order of the inventory.
+// networkChecker checks the measured paths. Most checks work in three steps: where selects the affected directions, scopes
+// groups those directions, and addNetwork adds a finding for each group. The text of such a finding is a format, whose %s
+// becomes a phrase such as "from site a to node01".
 type networkChecker struct {
 	*checker
-	all []Direction
-	// closed are the hosts that no datagram reaches, and TCP does: a firewall of theirs.
-	closed map[string]bool
+	all []Direction // the measured directions, in the order of the inventory
+	// udpBlocked has the hosts that TCP reaches and no probe datagram does, which points to a firewall on the host.
+	udpBlocked map[string]bool
 }
 
-// findClosed finds the hosts that TCP reaches and UDP does not. Workers try no TCP port of each other, so the
-// result of a host's other pairs is assumed for such a pair.
-func (n *networkChecker) findClosed() {
-	n.closed = make(map[string]bool)
+// findUDPBlocked fills n.udpBlocked. Workers try no TCP port of each other, so isUDPFiltered judges a pair of workers by
+// the other pairs of the target.
+func (n *networkChecker) findUDPBlocked() {
+	n.udpBlocked = make(map[string]bool)
 	for i := range n.inv.Hosts {
 		name := n.inv.Hosts[i].Name
-		to := n.where(func(p *Pair) bool { return p.To == name && p.Sent > 0 })
-		n.closed[name] = len(to) > 0 && !slices.ContainsFunc(to, func(d Direction) bool { return !dead(n.pairs[d]) }) &&
-			slices.ContainsFunc(to, func(d Direction) bool { return n.tcpEither(n.pairs[d]) })
+		incoming := n.where(func(p *Pair) bool { return p.To == name && p.Sent > 0 })
+		udpArrives := slices.ContainsFunc(incoming, func(d Direction) bool { return !allLost(n.pairs[d]) })
+		tcpPasses := slices.ContainsFunc(incoming, func(d Direction) bool { return n.tcpWorksEitherWay(n.pairs[d]) })
+		n.udpBlocked[name] = tcpPasses && !udpArrives
 	}
 }
 
-// filtered reports whether UDP is filtered in this direction, while TCP passes or is assumed to pass.
-func (n *networkChecker) filtered(p *Pair) bool {
+// isUDPFiltered reports whether UDP is filtered in this direction, while TCP passes or is assumed to pass.
+func (n *networkChecker) isUDPFiltered(p *Pair) bool {
 	o := n.opposite(p)
-	untried := len(p.Ports) == 0 && (o == nil || len(o.Ports) == 0)
-	return dead(p) && (n.tcpEither(p) || untried && n.closed[p.To])
+	tcpUntried := len(p.Ports) == 0 && (o == nil || len(o.Ports) == 0)
+	tcpAssumed := tcpUntried && n.udpBlocked[p.To]
+	return allLost(p) && (n.tcpWorksEitherWay(p) || tcpAssumed)
 }
 
-// withoutLossy removes the scopes in which heavy loss in every direction could explain the result.
+// withoutLossy removes the scopes in which all directions have heavy loss, because that loss could explain the result.
 func (n *networkChecker) withoutLossy(scopes []scope) []scope {
-	return slices.DeleteFunc(scopes, func(s scope) bool {
-		return !slices.ContainsFunc(s.directions, func(d Direction) bool { return !n.lossy(n.pairs[d]) })
-	})
+	isReliable := func(d Direction) bool { return !n.lossy(n.pairs[d]) }
+	return slices.DeleteFunc(scopes, func(s scope) bool { return !slices.ContainsFunc(s.directions, isReliable) })
 }
 
 // lossy reports whether the loss in either direction makes the other measurements unreliable.
@@ -83,14 +86,14 @@ func (n *networkChecker) lossy(p *Pair) bool {
 		if x == nil {
 			continue
 		}
-		if l, ok := x.Loss(); ok && l > lossError && !dead(x) {
+		if l, ok := x.Loss(); ok && l > lossError && !allLost(x) {
 			return true
 		}
 	}
 	return false
 }
 
-// where returns the directions that a statement holds for.
+// where returns the measured directions for which holds returns true.
 func (n *networkChecker) where(holds func(*Pair) bool) []Direction {
 	var some []Direction
 	for _, d := range n.all {
@@ -101,23 +104,34 @@ func (n *networkChecker) where(holds func(*Pair) bool) []Direction {
 	return some
 }
 
+// opposite returns the measurement of the reverse direction, or nil if the report has none.
 func (n *networkChecker) opposite(p *Pair) *Pair { return n.pairs[Direction{p.To, p.From}] }
 
-// dead says whether nothing at all arrived.
-func dead(p *Pair) bool { return p.Sent > 0 && p.Received == 0 }
+// allLost reports whether probe datagrams were sent in this direction, and none arrived.
+func allLost(p *Pair) bool { return p.Sent > 0 && p.Received == 0 }
 
-// tcpWorks says whether any connection came about, which takes both directions.
+// tcpWorks reports whether any TCP connection was accepted or refused. Either answer proves that both directions pass packets.
 func tcpWorks(p *Pair) bool {
 	return p != nil && slices.ContainsFunc(p.Ports, func(c probe.PortCheck) bool { return c.State == probe.PortOpen || c.State == probe.PortRefused })
 }
 
-func (n *networkChecker) tcpEither(p *Pair) bool { return tcpWorks(p) || tcpWorks(n.opposite(p)) }
+// tcpWorksEitherWay reports whether tcpWorks holds for p or for its reverse direction.
+func (n *networkChecker) tcpWorksEitherWay(p *Pair) bool {
+	return tcpWorks(p) || tcpWorks(n.opposite(p))
+}
 
-func (n *networkChecker) unmeasured() {
+// isDisconnected reports whether nothing passes between two hosts: no datagram in either direction, and no TCP.
+func (n *networkChecker) isDisconnected(p *Pair) bool {
+	o := n.opposite(p)
+	return o != nil && allLost(p) && allLost(o) && !n.tcpWorksEitherWay(p)
+}
+
+// checkUnmeasured reports the pairs whose measurement has failed although both agents ran.
+func (n *networkChecker) checkUnmeasured() {
 	bad := n.where(func(p *Pair) bool {
-		// A host that has no agent is a finding of its own.
 		o := n.opposite(p)
-		return (p.Error != "" || o != nil && o.Error != "") && n.tookPart(p.From) && n.tookPart(p.To)
+		failed := p.Error != "" || (o != nil && o.Error != "")
+		return failed && n.hasAgent(p.From) && n.hasAgent(p.To) // a host without an agent has a finding of its own
 	})
 	for _, s := range n.scopes(bad, n.all, false) {
 		why := ""
@@ -130,20 +144,18 @@ func (n *networkChecker) unmeasured() {
 	}
 }
 
-func (n *networkChecker) tookPart(host string) bool {
+// hasAgent reports whether the agent on a host has started, and has not failed.
+func (n *networkChecker) hasAgent(host string) bool {
 	r := n.reports[host]
 	return r.Agent != nil && r.AgentError == ""
 }
 
-// escape makes text safe for a format.
+// escape doubles each percent sign, so that s can be part of a format.
 func escape(s string) string { return strings.ReplaceAll(s, "%", "%%") }
 
-// connectivity finds the pairs that have no connectivity, and the pairs where only UDP is blocked.
-func (n *networkChecker) connectivity() {
-	none := n.where(func(p *Pair) bool {
-		o := n.opposite(p)
-		return o != nil && dead(p) && dead(o) && !n.tcpEither(p) && !n.explained(p)
-	})
+// checkConnectivity reports the pairs that have no connectivity, and the pairs where only UDP is blocked.
+func (n *networkChecker) checkConnectivity() {
+	none := n.where(func(p *Pair) bool { return n.isDisconnected(p) && !n.isExplained(p) })
 	for _, s := range n.scopes(none, n.all, false) {
 		text := "no connectivity %s"
 		if why := n.pairs[s.directions[0]].SendError; why != "" {
@@ -151,17 +163,19 @@ func (n *networkChecker) connectivity() {
 		}
 		n.addNetwork("path-missing", SeverityError, []scope{s}, false, text, n.routeFix)
 	}
-	filtered := n.where(n.filtered)
+	filtered := n.where(n.isUDPFiltered)
 	n.addNetwork("probe-filtered", SeverityWarning, n.scopes(filtered, n.all, true), true,
 		fmt.Sprintf("TCP passes, but no datagram to UDP port %d arrives %%s, so latency, loss and MTU are not known", firewall.ProbePort),
 		func(s *scope) string { return n.openPortFix(s, "udp", firewall.ProbePort) })
 }
 
-// explained says whether another finding says already why nothing passes: an address that is not announced to
+// isExplained reports whether another finding already says why nothing passes: an address that is not announced to
 // other sites, or gateways that do not reach each other.
-func (n *networkChecker) explained(p *Pair) bool {
+func (n *networkChecker) isExplained(p *Pair) bool {
 	from, to := n.siteOf(p.From), n.siteOf(p.To)
-	return from != to && (n.unannounced[p.From] || n.unannounced[p.To] || n.partitioned[[2]string{from, to}] || n.partitioned[[2]string{to, from}])
+	unannounced := n.unannounced[p.From] || n.unannounced[p.To]
+	partitioned := n.partitioned[[2]string{from, to}] || n.partitioned[[2]string{to, from}]
+	return from != to && (unannounced || partitioned)
 }
 
 // routeFix returns the command that diagnoses a missing route.
@@ -179,8 +193,8 @@ func (n *networkChecker) openPortFix(s *scope, protocol string, port uint16) str
 		r.From = append(r.From, netip.PrefixFrom(a, a.BitLen()))
 	}
 	r = firewall.Merge([]firewall.Rule{r})[0]
-	var commands []string
-	hosts := map[string][]string{}
+	var commands []string          // the distinct command lines
+	hosts := map[string][]string{} // the targets that need each command line
 	for _, name := range s.targets() {
 		f := n.reports[name].Facts
 		if f == nil {
@@ -231,11 +245,11 @@ func (n *networkChecker) routersOf(s *scope) []string {
 	return slices.Compact(routers)
 }
 
-// tcp checks each port. It skips pairs without connectivity in one or both directions, which have their own
-// finding.
-func (n *networkChecker) tcp() {
+// checkTCP reports the TCP ports that were tried and are not open. It skips pairs without connectivity in one or both
+// directions, which have their own finding.
+func (n *networkChecker) checkTCP() {
 	for _, port := range n.portsTried() {
-		tried := n.where(func(p *Pair) bool { return state(p, port) != "" })
+		tried := n.where(func(p *Pair) bool { return portState(p, port) != "" })
 		for _, kind := range []struct {
 			state probe.PortState
 			id    string
@@ -249,10 +263,12 @@ func (n *networkChecker) tcp() {
 		} {
 			bad := n.where(func(p *Pair) bool {
 				o := n.opposite(p)
-				lost := (dead(p) || o != nil && dead(o)) && !n.tcpEither(p)
-				return state(p, port) == kind.state && !lost
+				anyDirectionLost := allLost(p) || (o != nil && allLost(o))
+				noConnectivity := anyDirectionLost && !n.tcpWorksEitherWay(p)
+				return portState(p, port) == kind.state && !noConnectivity
 			})
 			scopes := n.scopes(bad, tried, true)
+			// Heavy packet loss can cause these three states too.
 			if kind.state == probe.PortFiltered || kind.state == probe.PortForeign || kind.state == probe.PortSilent {
 				scopes = n.withoutLossy(scopes)
 			}
@@ -270,7 +286,7 @@ func (n *networkChecker) tcp() {
 	}
 }
 
-// portsTried are the ports of all checks, ascending.
+// portsTried returns the TCP ports that any pair has tried, in ascending order.
 func (n *networkChecker) portsTried() []uint16 {
 	var ports []uint16
 	for _, d := range n.all {
@@ -282,8 +298,8 @@ func (n *networkChecker) portsTried() []uint16 {
 	return slices.Compact(ports)
 }
 
-// state is what came of an attempt, empty if there was none.
-func state(p *Pair, port uint16) probe.PortState {
+// portState returns the result of the connection attempt to a port, or "" if there was no attempt.
+func portState(p *Pair, port uint16) probe.PortState {
 	for _, c := range p.Ports {
 		if c.Port == port {
 			return c.State
@@ -292,43 +308,57 @@ func state(p *Pair, port uint16) probe.PortState {
 	return ""
 }
 
-// loss checks packet loss and reordering.
-func (n *networkChecker) loss() {
-	over := func(p *Pair, limit float64) bool {
-		l, ok := p.Loss()
-		return ok && l > limit && !n.filtered(p)
+// lossSeverity returns the severity of the packet loss in one direction, or "" if that loss needs no finding.
+// A direction in which a firewall blocks the probes does not count as lossy.
+func (n *networkChecker) lossSeverity(p *Pair) Severity {
+	loss, known := p.Loss()
+	switch {
+	case !known || n.isUDPFiltered(p):
+		return ""
+	case loss > lossError:
+		return SeverityError
+	case loss > lossWarning:
+		return SeverityWarning
 	}
-	for _, level := range []struct {
-		severity Severity
-		above    float64
-		below    float64
-	}{{SeverityError, lossError, 2}, {SeverityWarning, lossWarning, lossError}} {
-		within := func(p *Pair) bool { return over(p, level.above) && !over(p, level.below) }
-		missing := func(p, o *Pair) bool { return o != nil && dead(p) && dead(o) && !n.tcpEither(p) }
+	return ""
+}
+
+// checkLoss reports packet loss and reordering. Loss in both directions gets the severity of the worse direction.
+func (n *networkChecker) checkLoss() {
+	for _, severity := range []Severity{SeverityError, SeverityWarning} {
 		one := n.where(func(p *Pair) bool {
 			o := n.opposite(p)
-			return within(p) && (o == nil || !over(o, lossWarning))
+			return n.lossSeverity(p) == severity && (o == nil || n.lossSeverity(o) == "")
 		})
-		n.addLoss("loss-one-way", level.severity, one, true, " in one direction only, %s")
+		n.addLoss("loss-one-way", severity, one, true, " in one direction only, %s")
 		both := n.where(func(p *Pair) bool {
 			o := n.opposite(p)
-			return o != nil && !missing(p, o) && over(p, lossWarning) && over(o, lossWarning) &&
-				(within(p) || within(o)) && (level.severity == SeverityError || !over(p, lossError) && !over(o, lossError))
+			if o == nil || n.isDisconnected(p) { // checkConnectivity handles a disconnected pair
+				return false
+			}
+			out, back := n.lossSeverity(p), n.lossSeverity(o)
+			if out == "" || back == "" {
+				return false
+			}
+			return min(out.rank(), back.rank()) == severity.rank()
 		})
-		n.addLoss("loss-both-ways", level.severity, both, false, " in both directions, %s")
+		n.addLoss("loss-both-ways", severity, both, false, " in both directions, %s")
 	}
-	late := n.where(func(p *Pair) bool {
+	reordered := n.where(func(p *Pair) bool {
 		return p.Received > 0 && float64(p.Reordered)/float64(p.Received) > reorderWarning
 	})
-	n.addNetwork("reordering", SeverityWarning, n.scopes(late, n.all, true), true,
+	n.addNetwork("reordering", SeverityWarning, n.scopes(reordered, n.all, true), true,
 		"packets are reordered %s, which TCP treats as loss",
 		func(s *scope) string {
-			return "on the routers of that path: keep each flow on one path (per-flow ECMP, no per-packet balancing)" + where(s)
+			return "on the routers of that path: keep each flow on one path (per-flow ECMP, no per-packet balancing)" + mtrHint(s)
 		})
 }
 
-func where(s *scope) string { return fmt.Sprintf("; mtr -n %s shows it", s.directions[0].To) }
+// mtrHint returns the end of a fix, which names the mtr command for the first target of a scope.
+func mtrHint(s *scope) string { return fmt.Sprintf("; mtr -n %s shows it", s.directions[0].To) }
 
+// addLoss adds a finding for each scope of the lossy directions in bad. The finding begins with the scope's highest loss, and
+// continues with text.
 func (n *networkChecker) addLoss(id string, severity Severity, bad []Direction, directed bool, text string) {
 	for _, s := range n.scopes(bad, n.all, directed) {
 		var worst float64
@@ -347,8 +377,9 @@ func (n *networkChecker) addLoss(id string, severity Severity, bad []Direction, 
 	}
 }
 
-// mtu checks the path MTUs.
-func (n *networkChecker) mtu() {
+// checkMTU reports PMTU black holes, and paths whose MTU is too small for pods.
+func (n *networkChecker) checkMTU() {
+	// A direction is a black hole if it passes only smaller packets than the sender's kernel assumes.
 	hole := func(p *Pair) bool {
 		return p != nil && p.Answered > 0 && p.Link > 0 && p.MTU < p.Assumed
 	}
@@ -363,12 +394,15 @@ func (n *networkChecker) mtu() {
 	n.addMTU("mtu-small", small, measured, true, "no packets longer than %d bytes pass %%s, and pods need an MTU of at least 1280")
 }
 
+// addMTU adds a finding for each scope of the directions in bad. text has a %d for the scope's smallest MTU, and a %%s for
+// the phrase of the scope.
 func (n *networkChecker) addMTU(id string, bad, possible []Direction, directed bool, text string) {
 	for _, s := range n.withoutLossy(n.scopes(bad, possible, directed)) {
-		smallest := 1 << 20
+		smallest := 1 << 20 // larger than any MTU
 		for _, d := range s.directions {
 			smallest = min(smallest, n.pairs[d].MTU)
 		}
+		// The measured MTU is 0 if even packets of probe.MinMTU bytes are lost.
 		n.addNetwork(id, SeverityError, []scope{s}, directed, fmt.Sprintf(text, max(smallest, probe.MinMTU-1)), func(s *scope) string {
 			d := s.directions[0]
 			return fmt.Sprintf("on the routers between: let ICMP \"fragmentation needed\" pass, or on %s: ip route replace %s via ROUTER mtu %d", d.From, n.inv.Host(d.To).NodeIP, max(smallest, probe.MinMTU))
@@ -376,8 +410,9 @@ func (n *networkChecker) addMTU(id string, bad, possible []Direction, directed b
 	}
 }
 
-// addresses finds source NAT and asymmetric routes.
-func (n *networkChecker) addresses() {
+// checkNATAndAsymmetry reports source NAT and asymmetric routes.
+func (n *networkChecker) checkNATAndAsymmetry() {
+	// rewritten returns the source address with which the packets arrive, or the zero Addr if no rewriting was seen.
 	rewritten := func(p *Pair) netip.Addr {
 		own := n.inv.Host(p.From).NodeIP
 		if p.SeenAs.IsValid() && p.SeenAs != own {
@@ -413,26 +448,28 @@ func (n *networkChecker) addresses() {
 	}
 }
 
-// etcd checks the latency between control planes.
-func (n *networkChecker) etcd() {
+// checkEtcdLatency checks the latency between control planes.
+func (n *networkChecker) checkEtcdLatency() {
 	between := n.where(func(p *Pair) bool {
 		return n.inv.Host(p.From).IsControlPlane() && n.inv.Host(p.To).IsControlPlane()
 	})
+	// slow returns the directions whose median RTT is in the interval (above, upTo].
 	slow := func(above, upTo time.Duration) []Direction {
 		return slices.DeleteFunc(slices.Clone(between), func(d Direction) bool {
 			r := n.pairs[d].RTT
 			return r == nil || r.P50 <= above || r.P50 > upTo
 		})
 	}
-	const far = 1 << 62
-	refused := SeverityError
+	const noLimit = 1 << 62
+	tooSlow := SeverityError
 	if n.inv.Cluster.Etcd.AcceptSlow {
-		refused = SeverityWarning
+		tooSlow = SeverityWarning
 	}
-	n.addSlow(refused, slow(etcdtune.MaxRTT, far), between, etcdtune.MaxRTT, "API writes take longer than clients wait")
+	n.addSlow(tooSlow, slow(etcdtune.MaxRTT, noLimit), between, etcdtune.MaxRTT, "API writes take longer than clients wait")
 	n.addSlow(SeverityWarning, slow(etcdtune.GoodRTT, etcdtune.MaxRTT), between, etcdtune.GoodRTT, "every write to the API waits that long")
 }
 
+// addSlow adds a finding for each scope of the directions in bad, whose RTT exceeds limit. what names the consequence.
 func (n *networkChecker) addSlow(severity Severity, bad, possible []Direction, limit time.Duration, what string) {
 	for _, s := range n.scopes(bad, possible, false) {
 		var worst time.Duration

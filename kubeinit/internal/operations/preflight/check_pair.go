@@ -8,19 +8,24 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/facts"
 )
 
-// nextHop checks that the address through which the nodes of a site route leads to the site's active gateway.
-func (ck *checker) nextHop(s *inventory.Site) {
+// checkNextHop checks the checkNextHop of a site, which is the address through which the site's nodes route to other sites.
+// That address must lead to the active gateway. With a pair of gateways, keepalived moves the address between them (VRRP).
+func (ck *checker) checkNextHop(s *inventory.Site) {
 	if !s.NextHop.IsValid() {
 		return
 	}
-	var holder, active, withoutVRRP []string
-	used := false
+	var (
+		holder      []string // the gateways that have the address
+		active      []string // the gateways that announce the address to the mesh, and are not on standby
+		withoutVRRP []string // the gateways on which keepalived does not run
+		used        bool     // another host of the site routes through the address
+	)
 	for _, h := range ck.inv.Hosts {
 		f := ck.reports[h.Name].Facts
 		switch {
-		case h.Site != s.Name:
+		case h.Site != s.Name: // a host of another site
 		case f == nil:
-			used = true // as far as is known
+			used = true // the host's routes are unknown, so it may use the address
 		case !slices.Contains(s.Gateways, h.Name) || f.Mesh == nil:
 			used = used || slices.ContainsFunc(f.Routes, func(r facts.Route) bool { return r.Via == s.NextHop })
 		default:
@@ -40,7 +45,7 @@ func (ck *checker) nextHop(s *inventory.Site) {
 		ck.add("next-hop", SeverityError, slices.Clone(s.Gateways),
 			fmt.Sprintf("no gateway of site %s has its nextHop %v, and no host there routes through that address", s.Name, s.NextHop),
 			"correct nextHop in the inventory, or start keepalived on "+list(s.Gateways))
-	case len(holder) == 0: // a router
+	case len(holder) == 0: // the address belongs to a router that is not a gateway with meshd
 	case len(active) == 1 && !slices.Contains(holder, active[0]):
 		ck.add("next-hop", SeverityError, active,
 			fmt.Sprintf("%s is the active gateway of site %s, but %s has its nextHop %v, so the other sites drop the nodes' packets", active[0], s.Name, list(holder), s.NextHop),

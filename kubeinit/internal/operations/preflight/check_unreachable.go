@@ -12,23 +12,26 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/facts"
 )
 
-// unreachable reports the hosts that are not usable over SSH. If no host of a site answers while other sites do,
-// the site gets a single finding.
-func (ck *checker) unreachable() {
-	ck.lost = make(map[string]bool)
+// checkUnreachable reports the hosts that are not usable over SSH, and fills ck.absentSites. If a site has several hosts and
+// none of them answers, while a host of another site does, the site gets a single finding.
+func (ck *checker) checkUnreachable() {
+	ck.absentSites = make(map[string]bool)
 	for i := range ck.inv.Sites {
 		s := &ck.inv.Sites[i]
-		ck.lost[s.Name] = ck.skippedSite(s)
-		if hosts := ck.silentSite(s); len(hosts) > 1 {
-			ck.lost[s.Name] = true
+		ck.absentSites[s.Name] = ck.skippedSite(s)
+		if hosts := ck.silentHostsOf(s); len(hosts) > 1 {
+			ck.absentSites[s.Name] = true
 			ck.add("site-unreachable", SeverityError, hosts,
-				fmt.Sprintf("no host of site %s answers (%s)%s: %s", s.Name, list(hosts), ck.cutOff(s), ck.reports[hosts[0]].Error), ck.siteFix(s))
+				fmt.Sprintf("no host of site %s answers (%s)%s: %s", s.Name, list(hosts), ck.cutOffClause(s), ck.reports[hosts[0]].Error),
+				ck.siteFix(s))
 		}
 	}
 	for i := range ck.inv.Hosts {
 		h := &ck.inv.Hosts[i]
-		if r := ck.reports[h.Name]; r.Error != "" && r.Reason != ReasonSkipped && !(ck.lost[h.Site] && r.Reason == ReasonSilent) {
-			ck.unreachableHost(h, r)
+		r := ck.reports[h.Name]
+		reportedWithSite := ck.absentSites[h.Site] && r.Reason == ReasonSilent
+		if r.Error != "" && r.Reason != ReasonSkipped && !reportedWithSite {
+			ck.addUnreachableHost(h, r)
 		}
 	}
 }
@@ -36,17 +39,19 @@ func (ck *checker) unreachable() {
 // skippedSite reports whether a site has hosts, and the run leaves out all of them.
 func (ck *checker) skippedSite(s *inventory.Site) (skipped bool) {
 	for _, h := range ck.inv.Hosts {
-		if h.Site == s.Name {
-			if skipped = ck.reports[h.Name].Reason == ReasonSkipped; !skipped {
-				break
-			}
+		if h.Site != s.Name {
+			continue
 		}
+		if ck.reports[h.Name].Reason != ReasonSkipped {
+			return false
+		}
+		skipped = true
 	}
 	return skipped
 }
 
-// silentSite returns the hosts of a site if none of them answers and one elsewhere does.
-func (ck *checker) silentSite(s *inventory.Site) []string {
+// silentHostsOf returns the hosts of a site if none of them answers, while a host of another site does. Otherwise it returns nil.
+func (ck *checker) silentHostsOf(s *inventory.Site) []string {
 	var silent []string
 	elsewhere := false
 	for i := range ck.inv.Hosts {
@@ -67,8 +72,8 @@ func (ck *checker) silentSite(s *inventory.Site) []string {
 	return silent
 }
 
-// cutOff says which gateways of other sites do not reach the site either.
-func (ck *checker) cutOff(s *inventory.Site) string {
+// cutOffClause returns a clause that names the gateways which do not reach the site through the mesh either, or "".
+func (ck *checker) cutOffClause(s *inventory.Site) string {
 	var cut []string
 	for i := range ck.inv.Hosts {
 		r := ck.reports[ck.inv.Hosts[i].Name]
@@ -98,12 +103,14 @@ func (ck *checker) siteFix(s *inventory.Site) string {
 			return fmt.Sprintf("on %s: meshd ping %s   # then, at site %s: systemctl status meshd, and check its uplink", h.Name, peers[0].Gateway, s.Name)
 		}
 	}
-	return fmt.Sprintf("ping %s   # then check the gateway and the uplink of site %s", ck.inv.Host(ck.silentSite(s)[0]).NodeIP, s.Name)
+	return fmt.Sprintf("ping %s   # then check the gateway and the uplink of site %s", ck.inv.Host(ck.silentHostsOf(s)[0]).NodeIP, s.Name)
 }
 
+// sudoUser finds the name of the user in an error message about sudo.
 var sudoUser = regexp.MustCompile(`user ([\w.@-]+)`)
 
-func (ck *checker) unreachableHost(h *inventory.Host, r *HostReport) {
+// addUnreachableHost adds the finding for a host that is not usable over SSH. r.Reason determines the ID and the fix.
+func (ck *checker) addUnreachableHost(h *inventory.Host, r *HostReport) {
 	id, text, fix := "host-unreachable", "is not usable over SSH", fmt.Sprintf("ssh %s true", sshTarget(h))
 	switch r.Reason {
 	case ReasonKeyUnknown:
@@ -117,7 +124,7 @@ func (ck *checker) unreachableHost(h *inventory.Host, r *HostReport) {
 	case ReasonLogin:
 		id, text, fix = "host-login", "refuses the SSH login", "ssh-copy-id "+sshTarget(h)
 		switch key := host.Quote(h.SSH.Key); {
-		case h.SSH.Key == "":
+		case h.SSH.Key == "": // the inventory names no key, so the fix above applies
 		case strings.Contains(r.Error, "bad permissions"):
 			fix = "chmod 600 " + key
 		case strings.Contains(r.Error, "No such file"):
@@ -129,7 +136,7 @@ func (ck *checker) unreachableHost(h *inventory.Host, r *HostReport) {
 	case ReasonSudo:
 		id, text = "host-sudo", "does not let the SSH user become root"
 		user, rule := h.SSH.User, "%s ALL=(ALL) NOPASSWD: ALL"
-		if m := sudoUser.FindStringSubmatch(r.Error); m != nil { // ssh_config may have chosen it
+		if m := sudoUser.FindStringSubmatch(r.Error); m != nil { // ssh_config may have chosen the user
 			user = m[1]
 		}
 		if strings.Contains(r.Error, "requires a terminal") {
@@ -141,13 +148,14 @@ func (ck *checker) unreachableHost(h *inventory.Host, r *HostReport) {
 		}
 	case ReasonStalled:
 		id, text = "host-stalled", "is not usable over SSH"
-		fix = fmt.Sprintf("ping -M do -s 1372 %s   # reduce the size until it passes; then let ICMP \"fragmentation needed\" pass on the routers between, or lower the MTU of %s", address(h), h.Name)
+		fix = fmt.Sprintf("ping -M do -s 1372 %s   # reduce the size until it passes; then let ICMP \"fragmentation needed\" pass on the routers between, or lower the MTU of %s",
+			sshAddress(h), h.Name)
 	}
 	ck.add(id, SeverityError, []string{h.Name}, fmt.Sprintf("%s %s: %s", h.Name, text, r.Error), fix)
 }
 
-// address is where a host is looked for.
-func address(h *inventory.Host) string { return cmp.Or(h.SSH.Address, h.NodeIP.String()) }
+// sshAddress returns the address at which SSH reaches a host.
+func sshAddress(h *inventory.Host) string { return cmp.Or(h.SSH.Address, h.NodeIP.String()) }
 
 // findingKey is a finding without the name of its host.
 type findingKey struct {
@@ -157,29 +165,28 @@ type findingKey struct {
 	fix      string
 }
 
-// addOrMerge merges the identical findings of several hosts.
-func (ck *checker) addOrMerge(l findingKey, name string) {
-	if i, ok := ck.byKey[l]; ok {
+// addOrMerge adds a finding for the named host. If another host has the same finding, it adds the name to that finding.
+func (ck *checker) addOrMerge(key findingKey, name string) {
+	if i, ok := ck.byKey[key]; ok {
 		f := &ck.findings[i]
 		if !slices.Contains(f.Hosts, name) {
 			f.Hosts = append(f.Hosts, name)
 		}
 		others := f.Hosts[1:]
-		f.Text = fmt.Sprintf("%s %s (also %s)", f.Hosts[0], l.text, list(others))
-		f.Fix = fmt.Sprintf("on %s: %s", list(f.Hosts), l.fix)
+		f.Text = fmt.Sprintf("%s %s (also %s)", f.Hosts[0], key.text, list(others))
+		f.Fix = fmt.Sprintf("on %s: %s", list(f.Hosts), key.fix)
 		return
 	}
-	ck.byKey[l] = len(ck.findings)
-	ck.add(l.id, l.severity, []string{name}, name+" "+l.text, "on "+name+": "+strings.TrimSpace(l.fix))
+	ck.byKey[key] = len(ck.findings)
+	ck.add(key.id, key.severity, []string{name}, name+" "+key.text, "on "+name+": "+strings.TrimSpace(key.fix))
 }
 
-// InventoryFindings are the findings of an inventory that cannot be used, in the form of
-// those of hosts.
+// InventoryFindings converts the errors of an invalid inventory to findings.
 func InventoryFindings(found inventory.Faults) []Finding {
 	findings := make([]Finding, len(found))
 	for i, f := range found {
 		want := f.Want
-		f.Want = ""
+		f.Want = "" // the expected value belongs in the fix, and not in the text of f.Error
 		findings[i] = Finding{ID: "inventory", Severity: SeverityError, Text: plain(f.Error()), Fix: plain(fmt.Sprintf("in line %d of %s: %s", f.Line, f.File, want))}
 		if want == "" || f.Line == 0 {
 			findings[i].Fix = plain(strings.TrimSuffix(fmt.Sprintf("correct %s: %s", f.File, want), ": "))

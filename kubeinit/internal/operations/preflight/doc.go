@@ -6,4 +6,7 @@
 //
 // [Findings] evaluates a report without contacting any host, so a stored report can be evaluated again. The commands
 // that open a port come from package firewall.
+//
+// The checks are the methods of checker, hostChecker and networkChecker. The network checks describe the affected paths with
+// scopes (scope.go), so that one finding can cover many pairs of hosts.
 package preflight

@@ -13,15 +13,15 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/facts"
 )
 
-// Finding is something that keeps the cluster from working, or may.
+// Finding is a problem that prevents the cluster from working, or may do so.
 type Finding struct {
 	// ID names the kind; it is stable.
 	ID       string   `json:"id"`
 	Severity Severity `json:"severity"`
-	// Hosts are those that the finding concerns, in the order of the inventory; empty
-	// for one of the inventory itself.
+	// Hosts are the hosts that the finding concerns, in the order of the inventory. Hosts is empty for a finding about the
+	// inventory itself.
 	Hosts []string `json:"hosts,omitempty"`
-	// Pairs are the directions that it concerns, for a finding of the network.
+	// Pairs are the directions that a finding about the network concerns.
 	Pairs []Direction `json:"pairs,omitempty"`
 	// Text is the cause in one sentence. Fix is the command or action that removes the cause.
 	Text string `json:"text"`
@@ -40,10 +40,11 @@ type Severity string
 // The severities.
 const (
 	SeverityError   Severity = "fault"   // blocks the installation until it is fixed
-	SeverityWarning Severity = "warning" // the cluster works, less well or less surely
-	SeverityNote    Severity = "note"    // worth to know
+	SeverityWarning Severity = "warning" // the cluster works, but more slowly or less reliably
+	SeverityNote    Severity = "note"    // only information
 )
 
+// rank orders the severities: the most severe has the lowest rank.
 func (s Severity) rank() int {
 	return slices.Index([]Severity{SeverityError, SeverityWarning, SeverityNote}, s)
 }
@@ -52,22 +53,25 @@ func (s Severity) rank() int {
 // the inventory. If all pairs of hosts between two sites have the same problem, one finding names the two sites.
 func Findings(r *Report, inv *inventory.Inventory) []Finding {
 	ck := newChecker(r, inv)
-	ck.inventory()
-	ck.unreachable()
+	// The order of the checks matters. A later check omits what an earlier finding explains, and checkFirewalls reads the
+	// findings of the other checks.
+	ck.checkInventory()
+	ck.checkUnreachable()
 	for i := range inv.Hosts {
-		ck.host(&inv.Hosts[i])
+		ck.checkHost(&inv.Hosts[i])
 	}
-	ck.duplicates()
-	ck.overlaps()
-	ck.mesh()
-	ck.network()
-	ck.clocks()
-	ck.firewalls()
+	ck.checkDuplicates()
+	ck.checkOverlaps()
+	ck.checkMesh()
+	ck.checkNetwork()
+	ck.checkClocks()
+	ck.checkFirewalls()
 	for i := range ck.findings {
-		if ck.findings[i].Severity == SeverityError && ck.isInstalled(ck.findings[i]) {
-			ck.findings[i].Severity = SeverityWarning
+		f := &ck.findings[i]
+		if f.Severity == SeverityError && ck.isOnlyAdvice(*f) {
+			f.Severity = SeverityWarning
 		}
-		ck.findings[i].Text, ck.findings[i].Fix = plain(ck.findings[i].Text), plain(ck.findings[i].Fix)
+		f.Text, f.Fix = plain(f.Text), plain(f.Fix)
 	}
 	slices.SortStableFunc(ck.findings, func(a, b Finding) int {
 		return cmp.Or(a.Severity.rank()-b.Severity.rank(), strings.Compare(a.ID, b.ID))
@@ -75,20 +79,21 @@ func Findings(r *Report, inv *inventory.Inventory) []Finding {
 	return ck.findings
 }
 
-// checker collects findings.
+// checker evaluates one report, and collects the findings.
 type checker struct {
-	report  *Report
-	inv     *inventory.Inventory
-	order   map[string]int // place of a host in the inventory
-	pairs   map[Direction]*Pair
-	reports map[string]*HostReport
-	ours    bool               // this cluster exists, so routes inside podSupernet can be its own
-	shared  bool               // a gateway has the route set of another cluster
-	lost    map[string]bool    // sites of which no host answers
-	byKey   map[findingKey]int // index in findings
-	// unannounced are the hosts that no other site can reach, which is a finding of its own.
+	report          *Report
+	inv             *inventory.Inventory
+	order           map[string]int         // the index of each host in the inventory, by name
+	pairs           map[Direction]*Pair    // the measurements between hosts of the inventory
+	reports         map[string]*HostReport // by name; every host of the inventory has an entry
+	clusterExists   bool                   // this cluster exists, so routes inside podSupernet can be its own
+	gatewayIsShared bool                   // a gateway has the route set of another cluster
+	absentSites     map[string]bool        // the sites of which no host answers, or of which the run skips all hosts
+	byKey           map[findingKey]int     // the index in findings of each finding that addOrMerge has added
+	// unannounced has the hosts whose address no gateway announces. A missing path to such a host needs no further finding.
 	unannounced map[string]bool
-	// partitioned are pairs of sites whose gateways do not reach each other, which is one too.
+	// partitioned has the pairs of sites where no gateway of the first site reaches the second site. A missing path between
+	// such sites needs no further finding.
 	partitioned map[[2]string]bool
 	findings    []Finding
 }
@@ -125,18 +130,19 @@ func (ck *checker) noteClusters(h *inventory.Host, f *facts.Facts) {
 		return
 	}
 	own := podnet.RouteSetName(ck.inv.Cluster.Name)
-	ck.ours = ck.ours || h.IsNode() && (f.Member || f.Ours && f.Mesh == nil) || slices.Contains(f.RouteSets, own)
-	ck.shared = ck.shared || slices.ContainsFunc(f.RouteSets, func(name string) bool { return name != own })
+	installedNode := h.IsNode() && (f.Member || (f.Ours && f.Mesh == nil))
+	ck.clusterExists = ck.clusterExists || installedNode || slices.Contains(f.RouteSets, own)
+	ck.gatewayIsShared = ck.gatewayIsShared || slices.ContainsFunc(f.RouteSets, func(name string) bool { return name != own })
 }
 
-// add notes a finding of hosts.
+// add adds a finding about some hosts. It sorts hosts in place.
 func (ck *checker) add(id string, s Severity, hosts []string, text, fix string) {
 	slices.SortFunc(hosts, func(a, b string) int { return ck.order[a] - ck.order[b] })
 	ck.findings = append(ck.findings, Finding{ID: id, Severity: s, Hosts: slices.Compact(hosts), Text: text, Fix: fix})
 }
 
-// inventory runs the checks that need no measurement.
-func (ck *checker) inventory() {
+// checkInventory runs the checks that need no measurement.
+func (ck *checker) checkInventory() {
 	if sites := ck.controlPlaneSites(); len(sites) == 2 {
 		ck.add(TwoSites, SeverityError, nil,
 			fmt.Sprintf("the control planes are in two sites, %s and %s: etcd loses quorum when the site with more members is lost", sites[0], sites[1]),
@@ -154,7 +160,7 @@ func (ck *checker) controlPlaneSites() []string {
 	return sites
 }
 
-// plain takes what moves the cursor, or worse, out of text that hosts have sent.
+// plain removes the unprintable characters from a text that a host has sent, so that the text cannot control the terminal.
 func plain(text string) string {
 	return strings.Map(func(r rune) rune {
 		if !unicode.IsPrint(r) {
@@ -164,7 +170,7 @@ func plain(text string) string {
 	}, text)
 }
 
-// list joins names: "a, b and c"; of many, the first ones are named.
+// list joins names as "a, b and c". A long list is cut after its first names.
 func list(names []string) string {
 	const shown = 6
 	if len(names) > shown+1 {

@@ -8,8 +8,8 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/facts"
 )
 
-// swapServices are services that switch swap on by themselves, without a unit of swap:
-// those of Raspberry Pi OS, of Debian's zram-tools and of Ubuntu's zram-config.
+// swapServices are the services that turn swap on without a swap unit. They come from Raspberry Pi OS, Debian's zram-tools
+// and Ubuntu's zram-config.
 var swapServices = []string{"dphys-swapfile", "zramswap", "zram-config"}
 
 // disableSwap returns the commands that turn swap off permanently. They first disable the services that create
@@ -37,12 +37,14 @@ func disableSwap(f *facts.Facts) string {
 // swapAtBoot returns what turns swap on at the next boot, and the commands that prevent that.
 func swapAtBoot(f *facts.Facts) (sources []string, fix string) {
 	var commands []string
-	if sources = slices.Clone(f.SwapAtBoot); len(sources) > 0 {
+	sources = slices.Clone(f.SwapAtBoot)
+	if len(sources) > 0 {
 		commands = append(commands, `sed -i -E '/^[^#]*[[:space:]]swap[[:space:]]/s/^/#/' /etc/fstab`)
 	}
 	for _, s := range swapServices {
 		if f.Units[s].Enabled == "enabled" {
-			sources, commands = append(sources, s), append(commands, "systemctl disable "+s)
+			sources = append(sources, s)
+			commands = append(commands, "systemctl disable "+s)
 		}
 	}
 	return sources, strings.Join(commands, " && ")
@@ -65,22 +67,22 @@ var cmdlineFiles = []string{"/boot/firmware/cmdline.txt", "/boot/cmdline.txt"}
 
 const grubFile = "/etc/default/grub"
 
-// bootWith is what to type so that a host starts with a parameter of the kernel.
+// bootWith returns the commands that reboot a host with an additional kernel parameter.
 func bootWith(f *facts.Facts, parameter string) string {
 	switch {
 	case slices.Contains(cmdlineFiles, f.BootFile):
 		return fmt.Sprintf("sed -i '1s/$/ %s/' %s && reboot", parameter, f.BootFile)
 	case f.RPM():
 		return "grubby --update-kernel=ALL --args=" + parameter + " && reboot"
-	case f.BootFile == grubFile: // a shell script, of which the last line wins
+	case f.BootFile == grubFile: // the file is a shell script, so the last assignment counts
 		return fmt.Sprintf(`echo 'GRUB_CMDLINE_LINUX="$GRUB_CMDLINE_LINUX %s"' >> %s && update-grub && reboot`, parameter, grubFile)
 	}
 	return "boot with the kernel parameter " + parameter
 }
 
-// withController is what to type so that a host has a controller of cgroups. The
-// firmware of a Raspberry Pi switches that of memory off, which its kernels undo with
-// cgroup_enable; others know only cgroup_disable.
+// withController returns the commands that enable a cgroup controller. The firmware of a Raspberry Pi disables the memory
+// controller, and the kernels for that machine enable it again with cgroup_enable. Other kernels know only cgroup_disable,
+// which the commands remove.
 func withController(f *facts.Facts, controller string) string {
 	off := "cgroup_disable=" + controller
 	switch {

@@ -14,15 +14,14 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/probe"
 )
 
-// What is sent between two hosts that are yet to join the mesh: whether datagrams pass at
-// all is the question.
+// A few probes are enough between hosts that have yet to join the mesh, because only the arrival of any datagram matters.
 const (
 	outsideProbes = 20
 	outsideLinger = 500 * time.Millisecond
 )
 
-// isOutside says whether a host is yet to become a member of the mesh itself: it has neither
-// meshd nor the address that it gets with it.
+// isOutside reports whether a host has mesh: node, and has yet to join the mesh. Such a host neither runs meshd nor has its
+// nodeIP, which meshd configures.
 func isOutside(inv *inventory.Inventory, h *inventory.Host, f *facts.Facts) bool {
 	s := inv.Site(h.Site)
 	return f != nil && f.Mesh == nil && s != nil && s.Mesh == inventory.MeshNode &&
@@ -37,24 +36,26 @@ func (c *coordinator) measureOutside(ctx context.Context, hosts map[string]host.
 	agents := probe.NewGroup(len(c.inv.Hosts), c.options.Timeout)
 	defer agents.Close()
 	addresses := make([]netip.Addr, len(c.inv.Hosts))
-	c.each(func(i int) {
+	c.eachHost(func(i int) {
 		h, r := &c.inv.Hosts[i], &c.report.Hosts[i]
-		if !h.InCluster() || !isOutside(c.inv, h, r.Facts) || c.options.NoAgent[h.Name] != nil || h.SSH.Jump != "" {
+		canProbe := c.options.NoAgent[h.Name] == nil && h.SSH.Jump == ""
+		if !h.InCluster() || !isOutside(c.inv, h, r.Facts) || !canProbe {
 			return
 		}
-		if addresses[i] = reachedAt(ctx, h.SSH.Address); !addresses[i].IsValid() {
+		addresses[i] = resolve(ctx, h.SSH.Address)
+		if !addresses[i].IsValid() {
 			return
 		}
 		wildcard := netip.IPv4Unspecified()
 		if addresses[i].Is6() {
 			wildcard = netip.IPv6Unspecified()
 		}
-		// The start fails if another process uses the port.
+		// The start fails if another process uses the port. The host is then left out of these probes.
 		_, _ = agents.Start(ctx, hosts[h.Name], c.options.Agent(h.Name), addresses[i], probe.Setup{Self: uint16(i), Addr: wildcard, ProbePort: firewall.MeshPort})
 	})
-	c.each(func(i int) {
+	c.eachHost(func(i int) {
 		if agents.Started(i) {
-			_ = agents.Introduce(ctx, i) // without peers nothing is measured
+			_ = agents.Introduce(ctx, i) // after a failure, the agent knows no peers and measures nothing
 		}
 	})
 	for i := range addresses {
@@ -66,12 +67,13 @@ func (c *coordinator) measureOutside(ctx context.Context, hosts map[string]host.
 	}
 }
 
-// tryPort sends from the later host first: the earliest makes the tickets of a new mesh, and
-// has to be reached without having sent anything.
+// tryPort probes meshd's port between two hosts, given by their indexes in the inventory. It returns the directions that it
+// has tried. The later host sends first: the earliest host issues the tickets of a new mesh, and so must be reachable
+// before it has sent anything.
 func (c *coordinator) tryPort(ctx context.Context, agents *probe.Group, later, earlier int) []Pair {
 	var out []Pair
 	for n, direction := range [][2]int{{later, earlier}, {earlier, later}} {
-		run := uint64(later)<<32 | uint64(earlier)<<1 | uint64(n)
+		run := uint64(later)<<32 | uint64(earlier)<<1 | uint64(n) // a unique ID for this pair and direction
 		p := Pair{From: c.inv.Hosts[direction[0]].Name, To: c.inv.Hosts[direction[1]].Name, Hops: -1}
 		job := c.echoJob(direction[1], run, outsideProbes, outsideLinger)
 		e, err := agents.Echo(ctx, direction[0], job)
@@ -86,14 +88,14 @@ func (c *coordinator) tryPort(ctx context.Context, agents *probe.Group, later, e
 		}
 		out = append(out, p)
 		if p.Received > 0 {
-			break // what one of them lets in suffices
+			break // one open direction is enough for meshd
 		}
 	}
 	return out
 }
 
-// reachedAt is the address behind a name or an address; the zero Addr if there is none.
-func reachedAt(ctx context.Context, name string) netip.Addr {
+// resolve returns the address that a host name or an address literal stands for, or the zero Addr if there is none.
+func resolve(ctx context.Context, name string) netip.Addr {
 	if a, err := netip.ParseAddr(name); err == nil {
 		return a.Unmap()
 	}

@@ -403,7 +403,7 @@ func TestOneWayBlockIsNamedWithItsDirection(t *testing.T) {
 	l.expectTimeouts()
 	l.run("r", "nft", "add table ip t; add chain ip t f { type filter hook forward priority 0; }; add rule ip t f ip daddr 10.2.0.21 drop")
 	r, findings := l.check()
-	if p, back := r.Pair("m1", "w1"), r.Pair("w1", "m1"); !dead(p) || back.Received != back.Sent || back.Sent != backProbes {
+	if p, back := r.Pair("m1", "w1"), r.Pair("w1", "m1"); !allLost(p) || back.Received != back.Sent || back.Sent != backProbes {
 		t.Errorf("to w1: %+v\nfrom w1: %+v", p, back)
 	}
 	l.want(findings, "loss-one-way: w1")
@@ -567,7 +567,7 @@ func TestFactsOfARealHost(t *testing.T) {
 		t.Errorf("agent %+v", r.Host("m1").Agent)
 	}
 	// A service that is there counts as open, without a hello.
-	if c := r.Pair("m2", "m1").Ports; state(r.Pair("m2", "m1"), 10250) != probe.PortOpen {
+	if c := r.Pair("m2", "m1").Ports; portState(r.Pair("m2", "m1"), 10250) != probe.PortOpen {
 		t.Errorf("ports %+v", c)
 	}
 }

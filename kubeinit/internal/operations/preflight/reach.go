@@ -12,11 +12,10 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
 
-// How long Reach waits, and what it sends. Four kilobytes are three packets of
-// full length on Ethernet.
+// These are the timeouts of Reach, and the size of its large message. Four kilobytes are three full-size packets on Ethernet.
 const (
 	reachWait  = 10 * time.Second
-	stallWait  = 8 * time.Second // one lost packet is sent again five times
+	stallWait  = 8 * time.Second // enough for five retransmissions of a lost packet
 	stallBytes = 4096
 )
 
@@ -24,18 +23,18 @@ const (
 // black hole, SSH connects and then hangs at the first large message. Reach returns a *StallError in that case, and
 // otherwise the error of h. It takes at most half a minute.
 func Reach(ctx context.Context, h host.Host) error {
-	if err := within(ctx, reachWait, h, host.Command{Args: []string{"true"}}); err != nil {
+	if err := runWithTimeout(ctx, reachWait, h, host.Command{Args: []string{"true"}}); err != nil {
 		return err
 	}
 	long := strings.Repeat("x", stallBytes)
 	for _, try := range []struct {
-		back bool
-		c    host.Command
+		back    bool // the large message comes from the host
+		command host.Command
 	}{
-		{false, host.Command{Args: []string{"sh", "-c", "cat >/dev/null"}, Stdin: strings.NewReader(long), Limit: 1}}, // nothing long comes back
+		{false, host.Command{Args: []string{"sh", "-c", "cat >/dev/null"}, Stdin: strings.NewReader(long), Limit: 1}},
 		{true, host.Command{Args: []string{"printf", fmt.Sprintf("%%%ds", stallBytes), "x"}, Limit: 1}},
 	} {
-		err := within(ctx, stallWait, h, try.c)
+		err := runWithTimeout(ctx, stallWait, h, try.command)
 		if errors.Is(err, errNoAnswer) {
 			return &StallError{Host: h.Name(), Back: try.back}
 		}
@@ -51,22 +50,25 @@ var ErrSkipped = errors.New("skipped")
 
 var errNoAnswer = errors.New("no answer")
 
-// within runs a command for so long at most. The error matches errNoAnswer
-// if that was not enough.
-func within(ctx context.Context, limit time.Duration, h host.Host, c host.Command) error {
-	none := fmt.Errorf("%w in %s", errNoAnswer, limit)
-	ctx, cancel := context.WithTimeoutCause(ctx, limit, none)
+// runWithTimeout runs a command for at most limit. After a timeout, the error matches errNoAnswer.
+func runWithTimeout(ctx context.Context, limit time.Duration, h host.Host, c host.Command) error {
+	timeoutErr := fmt.Errorf("%w in %s", errNoAnswer, limit)
+	ctx, cancel := context.WithTimeoutCause(ctx, limit, timeoutErr)
 	defer cancel()
 	ended := make(chan error, 1)
-	go func() { // ends with ctx, or some seconds after it: to end a command takes an answer too
+	// h.Run may return some seconds after ctx has ended, because stopping a command also needs an answer from the host.
+	// The goroutine spares the caller that wait.
+	go func() {
 		_, err := h.Run(ctx, c)
 		ended <- err
 	}()
 	select {
 	case err := <-ended:
-		// The deadline of a dial is that of ctx, and may be noticed first.
-		if late, ok := errors.AsType[net.Error](err); ok && late.Timeout() || errors.Is(err, context.DeadlineExceeded) {
-			return none
+		// A dial has the deadline of ctx, and may notice that deadline before ctx does.
+		netErr, isNetErr := errors.AsType[net.Error](err)
+		dialTimedOut := isNetErr && netErr.Timeout()
+		if dialTimedOut || errors.Is(err, context.DeadlineExceeded) {
+			return timeoutErr
 		}
 		return err
 	case <-ctx.Done():
@@ -74,13 +76,13 @@ func within(ctx context.Context, limit time.Duration, h host.Host, c host.Comman
 	}
 }
 
-// StallError is a host that answers as long as packets are short.
+// StallError is the error for a host whose path passes small packets and drops large packets.
 type StallError struct {
 	Host string
-	Back bool // what the host sends does not arrive; otherwise what is sent to it
+	Back bool // true if large packets from the host are lost, and false if those to the host are lost
 }
 
-// Error says in which direction.
+// Error names the direction in which large packets are lost.
 func (e *StallError) Error() string {
 	if e.Back {
 		return fmt.Sprintf("%s: short answers arrive, and %d bytes do not: large packets from the host are dropped on the path", e.Host, stallBytes)
@@ -91,15 +93,15 @@ func (e *StallError) Error() string {
 // Reason is why a host is not usable over SSH.
 type Reason string
 
-// The reasons. That of a host that was reached, or of which no more is known than its error, is empty.
+// The reasons. The Reason is empty for a usable host, and for an error of no known class.
 const (
-	ReasonSilent     Reason = "silent"      // no connection came about
-	ReasonKeyUnknown Reason = "key-unknown" // its host key is not in known_hosts
-	ReasonKeyChanged Reason = "key-changed" // its host key is another than the known one, or revoked
-	ReasonLogin      Reason = "login"       // it takes none of the operator's keys
+	ReasonSilent     Reason = "silent"      // no connection was established
+	ReasonKeyUnknown Reason = "key-unknown" // the host key is not in known_hosts
+	ReasonKeyChanged Reason = "key-changed" // the host key differs from the known key, or is revoked
+	ReasonLogin      Reason = "login"       // the host accepts none of the operator's keys
 	ReasonSudo       Reason = "sudo"        // the user may not become root
-	ReasonSkipped    Reason = "skipped"     // the run leaves it out
-	ReasonStalled    Reason = "stalled"     // long packets vanish
+	ReasonSkipped    Reason = "skipped"     // the run leaves the host out
+	ReasonStalled    Reason = "stalled"     // large packets are lost
 )
 
 // setError records why the host is not usable, and the fix if one is known.

@@ -15,7 +15,7 @@ import (
 // findings. colour enables terminal colours. Render returns the error of w.
 func Render(w io.Writer, r *Report, inv *inventory.Inventory, findings []Finding, colour bool) error {
 	p := &renderer{colour: colour}
-	g := grid.New(inMatrix(inv), r.Pairs, func(p *Pair) (string, string) { return p.From, p.To })
+	g := grid.New(matrixHosts(inv), r.Pairs, func(p *Pair) (string, string) { return p.From, p.To })
 	if g.Size() > 1 {
 		g.Write(&p.text, "round trip, ms", colour, cellRTT)
 		g.Write(&p.text, "packets lost, %", colour, cellLoss)
@@ -43,8 +43,8 @@ func (p *renderer) line(colour textfmt.Colour, text string) {
 	p.text.WriteByte('\n')
 }
 
-// inMatrix are the hosts that measure, by site.
-func inMatrix(inv *inventory.Inventory) (hosts []grid.Host) {
+// matrixHosts returns the hosts that take part in the measurements, grouped by site.
+func matrixHosts(inv *inventory.Inventory) (hosts []grid.Host) {
 	for _, s := range inv.Sites {
 		for i := range inv.Hosts {
 			if h := &inv.Hosts[i]; h.Site == s.Name && h.InCluster() {
@@ -55,9 +55,10 @@ func inMatrix(inv *inventory.Inventory) (hosts []grid.Host) {
 	return hosts
 }
 
+// cellRTT shows the median RTT of a direction in milliseconds, and marks an RTT above 100 ms.
 func cellRTT(p *Pair) grid.Cell {
 	if p.RTT == nil {
-		return grid.Missing(dead(p) || p.Sent > 0)
+		return grid.Missing(allLost(p) || p.Sent > 0)
 	}
 	c := grid.RTT(p.RTT.P50)
 	switch {
@@ -69,13 +70,14 @@ func cellRTT(p *Pair) grid.Cell {
 	return c
 }
 
+// cellLoss shows the loss of a direction in per cent, and marks it by the thresholds of the findings.
 func cellLoss(p *Pair) grid.Cell {
 	loss, ok := p.Loss()
 	c := grid.Loss(loss)
 	switch {
 	case !ok:
 		return grid.Unknown
-	case dead(p):
+	case allLost(p):
 		return grid.Cell{Text: grid.Nothing.Text, Level: grid.Bad, Value: 1}
 	case loss > lossError:
 		c.Text = fmt.Sprintf("%.0f", 100*loss)
@@ -86,11 +88,12 @@ func cellLoss(p *Pair) grid.Cell {
 	return c
 }
 
+// cellMTU shows the path MTU of a direction. An exclamation mark stands for a PMTU black hole.
 func cellMTU(p *Pair) grid.Cell {
 	c := grid.MTU(p.MTU)
 	switch {
-	case p.Link == 0:
-		return grid.Missing(dead(p))
+	case p.Link == 0: // the MTU was not measured
+		return grid.Missing(allLost(p))
 	case p.MTU == 0:
 		c.Text = fmt.Sprintf("<%d", probe.MinMTU)
 		c.Level = grid.Bad

@@ -8,31 +8,30 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/probe"
 )
 
-// ReportVersion is the version of the JSON form of Report. It changes when a
-// field changes its meaning or goes away, not when one is added.
+// ReportVersion is the version of the JSON form of Report. It changes when a field changes its meaning or is removed, and
+// not when a field is added.
 const ReportVersion = 1
 
-// Report is what was seen and measured. It is plain data, and says nothing about
-// what is good or bad: see [Findings].
+// Report holds the facts of the hosts and the measurements between them. It is plain data, which [Findings] evaluates.
 type Report struct {
 	Version int           `json:"version"`
 	Cluster string        `json:"cluster"`
 	Began   time.Time     `json:"began"`
 	Took    time.Duration `json:"tookNanos"`
-	Hosts   []HostReport  `json:"hosts"` // as in the inventory
-	// Pairs are the ordered pairs of hosts that the cluster will have, in the order
-	// of the inventory: From, then To.
+	Hosts   []HostReport  `json:"hosts"` // in the order of the inventory
+	// Pairs has both directions of each pair of nodes and load balancers. They are sorted by From and then by To, in the
+	// order of the inventory.
 	Pairs []Pair `json:"pairs"`
-	// Outside are pairs of hosts that are yet to join the mesh: whether datagrams reach the
-	// port of meshd, at the addresses that the hosts have now.
+	// Outside has the pairs of hosts that have yet to join the mesh. These pairs only say whether datagrams reach the UDP
+	// port of meshd, at the hosts' SSH addresses.
 	Outside []Pair `json:"outside,omitempty"`
 }
 
-// HostReport is one host.
+// HostReport holds the facts of one host and the results of its agent, or the reasons why those are missing.
 type HostReport struct {
 	Name string `json:"name"`
 	Site string `json:"site"`
-	// Error says why the host could not be looked at; empty if it could.
+	// Error says why the host is not usable over SSH. It is empty for a usable host.
 	Error string `json:"error,omitempty"`
 	// Reason classifies Error, and Fix is the command that removes the cause. Each is empty if unknown.
 	Reason Reason `json:"reason,omitempty"`
@@ -40,30 +39,30 @@ type HostReport struct {
 	// Facts are nil if they could not be read; FactsError says why.
 	Facts      *facts.Facts `json:"facts,omitempty"`
 	FactsError string       `json:"factsError,omitempty"`
-	// Agent is nil where none came up; AgentError says why that is so, or why it
-	// failed later. Both are empty where none was wanted.
+	// Agent is nil if no agent has started. AgentError says why the agent did not start, or why it failed later.
+	// Both are empty for a host that needs no agent.
 	Agent      *AgentReport `json:"agent,omitempty"`
 	AgentError string       `json:"agentError,omitempty"`
-	// NoAgent says that none could be put there.
+	// NoAgent says that the agent's binary could not be put on the host.
 	NoAgent bool `json:"noAgent,omitempty"`
 }
 
 // AgentReport is what an agent found out about its own host.
 type AgentReport struct {
 	ProbePort uint16   `json:"probePort"`           // UDP
-	Listening []uint16 `json:"listening,omitempty"` // TCP ports that were free
-	Busy      []uint16 `json:"busy,omitempty"`      // TCP ports that others use
+	Listening []uint16 `json:"listening,omitempty"` // TCP ports that were free, and on which the agent listens
+	Busy      []uint16 `json:"busy,omitempty"`      // TCP ports that other processes use
 	Failed    []string `json:"failed,omitempty"`    // why further ports could not be opened
 	// Duplicates are hardware addresses of other machines with the node address.
 	Duplicates []string `json:"duplicates,omitempty"`
 	ClockError string   `json:"clockError,omitempty"` // why the host's date is not known
-	// Fsync is the 99th percentile of the time in which FsyncCount small writes
-	// reached the disk of /var/lib; 0 if FsyncError says why there is none.
+	// Fsync is the 99th percentile of the time that FsyncCount small writes took to reach the disk of Options.FsyncDir.
+	// It is 0 if the measurement failed, and FsyncError then says why.
 	Fsync      time.Duration `json:"fsyncNanos,omitempty"`
 	FsyncCount int           `json:"fsyncCount,omitempty"`
 	FsyncError string        `json:"fsyncError,omitempty"`
 
-	ahead time.Duration // of the host's date before its kernel's clock
+	ahead time.Duration // how far the host's date command is ahead of its kernel's clock
 }
 
 // RTT is a distribution of round trips.
@@ -94,21 +93,21 @@ type Pair struct {
 	// SendError is why the kernel of From refused to send, such as "network is
 	// unreachable".
 	SendError string `json:"sendError,omitempty"`
-	// MTU is the length of the largest IP packet that arrives, 0 if not known. Assumed
-	// is what the kernel of From takes it for after it was tried, Link is the
-	// MTU of the interface. Where Assumed is more than MTU, long packets vanish.
+	// MTU is the length of the largest IP packet that arrives, or 0 if unknown. Assumed is the path MTU that the kernel of
+	// From assumes after the probes. Link is the MTU of the interface, and is 0 if the path MTU was not measured.
+	// If Assumed exceeds MTU, the path drops large packets without an ICMP error (a PMTU black hole).
 	MTU     int `json:"mtu,omitempty"`
 	Assumed int `json:"assumedMTU,omitempty"`
 	Link    int `json:"linkMTU,omitempty"`
 	// Hops is the number of routers on the path, or -1 if unknown.
 	Hops int `json:"hops"`
-	// Offset is how far the clock of To is ahead of that of From, wrong by
-	// OffsetError at most; nil if not known.
+	// Offset is how far the clock of To is ahead of the clock of From, or nil if unknown. OffsetError is the largest
+	// possible error of Offset.
 	Offset      *time.Duration `json:"offsetNanos,omitempty"`
 	OffsetError time.Duration  `json:"offsetErrorNanos,omitempty"`
 	// SeenAs is the source address with which packets of From arrive.
 	SeenAs netip.Addr        `json:"seenAs,omitzero"`
-	Ports  []probe.PortCheck `json:"ports,omitempty"` // of To, ascending
+	Ports  []probe.PortCheck `json:"ports,omitempty"` // the TCP ports of To that were tried, in ascending order
 }
 
 // Loss is the share of datagrams that did not arrive; ok is false if it is not known.

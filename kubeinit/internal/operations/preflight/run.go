@@ -25,29 +25,28 @@ type Options struct {
 	// {"/var/lib/kubeinit/bin/kubeinit-0123456789abcdef", "agent", "probe"}. If it is
 	// nil, only facts are read.
 	Agent func(host string) []string
-	// Probes is how many round trips are measured for a pair, at most 10000; 0 means
-	// 200, what a 99th percentile needs to stand on two values.
+	// Probes is the number of round trips that are measured for a pair, at most 10000. 0 means 200, so that the 99th
+	// percentile rests on two values.
 	Probes int
-	// Interval is the time between two of them; 0 means 2.5 ms, which is 0.4
-	// Mbit/s in each direction.
+	// Interval is the time between two probes; 0 means 2.5 ms, which is 0.4 Mbit/s in each direction.
 	Interval time.Duration
-	// Linger is how long the last answers are waited for; 0 means a second.
+	// Linger is how long an agent waits for the last answers; 0 means a second.
 	Linger time.Duration
-	// ConnectWait is how long a TCP connection may take to come about; 0 means 2.5 s,
-	// so that one lost SYN is repeated.
+	// ConnectWait is the timeout of a TCP handshake; 0 means 2.5 s, which allows for the retransmission of one lost SYN.
 	ConnectWait time.Duration
 	// PerHost is how many measurements a host takes part in at once; 0 means 3.
 	PerHost int
-	// ProbePort is the agents' UDP port; 0 means ProbePort.
+	// ProbePort is the agents' UDP port; 0 means firewall.ProbePort.
 	ProbePort uint16
-	// Timeout is the limit for one pair, and for the preparation of one agent; 0 means
-	// 30 s. What takes longer is reported, and the others go on.
+	// Timeout is the limit for one pair, and for the preparation of one agent; 0 means 30 s. A pair or an agent that takes
+	// longer gets an error in the report, and the others continue.
 	Timeout time.Duration
-	// FsyncDir is where the disk is tried; empty means /var/lib/etcd, or what exists above.
+	// FsyncDir is the directory in which the fsync latency is measured; empty means /var/lib/etcd. If the directory does not
+	// exist, its nearest existing parent is used.
 	FsyncDir string
-	// Away says why hosts that are missing in Run's hosts cannot be worked on: what Reach returned.
+	// Away has, by host name, the reason why a host is missing in the hosts of Run: the error of Reach, or ErrSkipped.
 	Away map[string]error
-	// NoAgent says why no agent can be started on hosts of which only the facts are read.
+	// NoAgent has, by host name, the reason why no agent can be started on a host. Run only reads the facts of such a host.
 	NoAgent map[string]error
 	// Progress is told how many pairs are done. It may be nil, is called from one
 	// goroutine at a time and must not block.
@@ -66,11 +65,11 @@ func (o Options) withDefaults() Options {
 	return o
 }
 
-// Run reads the facts of all hosts of the inventory and measures between those that the
-// cluster will have (gateways without another role are only looked at). A host
-// that cannot be reached or misbehaves is in the report as such. A host that is missing in hosts
-// counts as one that cannot be reached. The error is ctx's if that ended
-// before the report was complete; it is then not to be used.
+// Run reads the facts of all hosts of the inventory, and measures the paths between the nodes and load balancers. A host that
+// is only a gateway takes no part in the measurements. The report has an error for each host that is unreachable or
+// misbehaves. A host that is missing in hosts counts as unreachable.
+//
+// If ctx ends before the report is complete, Run returns the error of ctx, and the caller must not use the report.
 func Run(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, o Options) (Report, error) {
 	if len(inv.Hosts) > probe.MaxPeers {
 		return Report{}, fmt.Errorf("%d hosts, at most %d can be measured", len(inv.Hosts), probe.MaxPeers)
@@ -81,8 +80,8 @@ func Run(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Ho
 	for i, h := range inv.Hosts {
 		c.report.Hosts[i] = HostReport{Name: h.Name, Site: h.Site}
 	}
-	// Facts come first: later the agents would be among the listening processes.
-	c.each(func(i int) { c.gather(ctx, i, hosts[inv.Hosts[i].Name]) })
+	// The facts are read first, so that the agents do not appear among the listening processes.
+	c.eachHost(func(i int) { c.gather(ctx, i, hosts[inv.Hosts[i].Name]) })
 	if o.Agent != nil {
 		c.measureAll(ctx)
 	}
@@ -90,7 +89,8 @@ func Run(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Ho
 	return c.report, ctx.Err()
 }
 
-// coordinator works on one report.
+// coordinator directs the agents during one call of Run, and fills in the report. It identifies a host by the index in
+// inv.Hosts, which is also the index in report.Hosts.
 type coordinator struct {
 	inv     *inventory.Inventory
 	hosts   map[string]host.Host
@@ -99,12 +99,12 @@ type coordinator struct {
 	agents  *probe.Group // by index of the host
 }
 
-// parallelHosts is how many hosts are prepared at once: that many SSH sessions
-// start without one waiting for the other.
+// parallelHosts is the number of hosts that are prepared at the same time. That many SSH sessions can start without waiting
+// for each other.
 const parallelHosts = 64
 
-// each calls f for all hosts, many at once.
-func (c *coordinator) each(f func(i int)) {
+// eachHost calls f with the index of each host, with at most parallelHosts calls at a time, and waits for the calls.
+func (c *coordinator) eachHost(f func(i int)) {
 	var wg sync.WaitGroup
 	slots := make(chan struct{}, parallelHosts)
 	for i := range c.inv.Hosts {
@@ -117,6 +117,7 @@ func (c *coordinator) each(f func(i int)) {
 	wg.Wait()
 }
 
+// gather reads the facts of host i into the report, or records why that failed. h is nil for a host without a connection.
 func (c *coordinator) gather(ctx context.Context, i int, h host.Host) {
 	r := &c.report.Hosts[i]
 	if h == nil {
@@ -143,15 +144,17 @@ func (c *coordinator) gather(ctx context.Context, i int, h host.Host) {
 	r.Facts = gathered
 }
 
+// measureAll starts an agent on each usable node and load balancer, gives each agent the addresses and keys of the others,
+// and runs all measurements.
 func (c *coordinator) measureAll(ctx context.Context) {
 	c.agents = probe.NewGroup(len(c.inv.Hosts), c.options.Timeout)
 	defer c.agents.Close()
-	c.each(func(i int) {
+	c.eachHost(func(i int) {
 		if c.inv.Hosts[i].InCluster() && c.report.Hosts[i].Error == "" {
 			c.startAgent(ctx, i, c.hosts[c.inv.Hosts[i].Name])
 		}
 	})
-	c.each(func(i int) {
+	c.eachHost(func(i int) {
 		if !c.agents.Started(i) {
 			return
 		}
@@ -167,7 +170,8 @@ func (c *coordinator) measureAll(ctx context.Context) {
 func (c *coordinator) startAgent(ctx context.Context, i int, h host.Host) {
 	r, spec := &c.report.Hosts[i], &c.inv.Hosts[i]
 	if err := c.options.NoAgent[r.Name]; err != nil {
-		r.AgentError, r.NoAgent = plain(strings.Replace(err.Error(), r.Name+": ", "", 1)), true
+		r.AgentError = plain(strings.Replace(err.Error(), r.Name+": ", "", 1))
+		r.NoAgent = true
 		return
 	}
 	a, err := c.agents.Start(ctx, h, c.options.Agent(r.Name), spec.NodeIP, probe.Setup{
@@ -184,9 +188,10 @@ func (c *coordinator) startAgent(ctx context.Context, i int, h host.Host) {
 	}
 }
 
-// short bounds text from an agent.
+// short truncates a text from an agent to 200 characters.
 func short(s string) string { return fmt.Sprintf("%.200s", s) }
 
+// shorten applies short to each text of the list, in place.
 func shorten(list []string) []string {
 	for i := range list {
 		list[i] = short(list[i])

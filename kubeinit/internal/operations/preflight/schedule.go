@@ -15,12 +15,12 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/probe"
 )
 
-// hostPair is two hosts, by index, a < b.
+// hostPair holds the indexes of two hosts, with a < b.
 type hostPair struct{ a, b int }
 
 // roundRobin returns all pairs of n hosts, ordered in rounds in which no host occurs twice (the circle method).
 func roundRobin(n int) []hostPair {
-	even := n + n%2 // with a bye where n is odd
+	even := n + n%2 // if n is odd, the extra index stands for a round without a partner
 	var all []hostPair
 	for round := range max(even-1, 0) {
 		for k := range even / 2 {
@@ -36,8 +36,8 @@ func roundRobin(n int) []hostPair {
 	return all
 }
 
-// measurePairs measures all couples of hosts, at most PerHost at once on each,
-// and puts the outcome into the report.
+// measurePairs measures all pairs of nodes and load balancers, and puts the results into the report. A host takes part in at
+// most PerHost measurements at a time.
 func (c *coordinator) measurePairs(ctx context.Context) {
 	var members []int
 	for i := range c.inv.Hosts {
@@ -51,25 +51,29 @@ func (c *coordinator) measurePairs(ctx context.Context) {
 	}
 	all := len(pending)
 	done := make(chan hostPair)
-	busy := make([]int, len(c.inv.Hosts))
-	var mu sync.Mutex // guards pairs
+	busy := make([]int, len(c.inv.Hosts)) // the number of running measurements of each host
+	var mu sync.Mutex                     // guards pairs
 	var pairs []Pair
 	running, finished := 0, 0
+	start := func(p hostPair) {
+		busy[p.a]++
+		busy[p.b]++
+		running++
+		go func() { // ends within the timeout of measure
+			out, back := c.measure(ctx, p)
+			mu.Lock()
+			pairs = append(pairs, out, back)
+			mu.Unlock()
+			done <- p
+		}()
+	}
 	for running > 0 || len(pending) > 0 {
-		pending = slices.DeleteFunc(pending, func(p hostPair) bool {
+		// Start every pending pair whose hosts both have capacity, and then wait for one measurement to end.
+		pending = slices.DeleteFunc(pending, func(p hostPair) (started bool) {
 			if busy[p.a] >= c.options.PerHost || busy[p.b] >= c.options.PerHost {
 				return false
 			}
-			busy[p.a]++
-			busy[p.b]++
-			running++
-			go func() { // ends within the limits of measure
-				out, back := c.measure(ctx, p)
-				mu.Lock()
-				pairs = append(pairs, out, back)
-				mu.Unlock()
-				done <- p
-			}()
+			start(p)
 			return true
 		})
 		p := <-done
@@ -93,20 +97,21 @@ func (c *coordinator) measurePairs(ctx context.Context) {
 
 // measurement is a pair that is being measured. out is from a to b, and back from b to a.
 type measurement struct {
-	c         *coordinator
-	a, b      int
-	run       uint64
-	out, back Pair
-	echo      *probe.EchoResult
-	mu        sync.Mutex // guards errs
-	errs      map[*Pair][]error
+	coordinator *coordinator
+	a, b        int    // the indexes of the hosts
+	run         uint64 // the ID by which the agents tell the probes of this pair from others
+	out, back   Pair
+	echo        *probe.EchoResult // the result of the probes from a to b; nil if they failed
+	mu          sync.Mutex        // guards errs
+	errs        map[*Pair][]error // keyed by &out and &back
 }
 
-// measure measures both directions. It takes no longer than the limit for a pair.
+// measure measures both directions of a pair, within Options.Timeout. The TCP connections and the UDP probes run at the same
+// time. If a probe was answered, the search for the path MTU follows, with a timeout that depends on the RTT.
 func (c *coordinator) measure(ctx context.Context, p hostPair) (out, back Pair) {
 	a, b := &c.inv.Hosts[p.a], &c.inv.Hosts[p.b]
 	m := &measurement{
-		c: c, a: p.a, b: p.b, run: uint64(p.a)<<32 | uint64(p.b),
+		coordinator: c, a: p.a, b: p.b, run: uint64(p.a)<<32 | uint64(p.b),
 		out: Pair{From: a.Name, To: b.Name, Hops: -1}, back: Pair{From: b.Name, To: a.Name, Hops: -1}, errs: make(map[*Pair][]error),
 	}
 	for _, i := range []int{p.a, p.b} {
@@ -125,8 +130,8 @@ func (c *coordinator) measure(ctx context.Context, p hostPair) (out, back Pair) 
 	wg.Wait()
 	if m.echo != nil && m.echo.Answered > 0 {
 		wait := min(max(3*time.Duration(m.echo.RTTs.P99), minSizeWait), 5*time.Second)
-		wg.Go(func() { m.size(ctx, &m.out, p.a, p.b, wait) })
-		wg.Go(func() { m.size(ctx, &m.back, p.b, p.a, wait) })
+		wg.Go(func() { m.measureMTU(ctx, &m.out, p.a, p.b, wait) })
+		wg.Go(func() { m.measureMTU(ctx, &m.back, p.b, p.a, wait) })
 		wg.Wait()
 	}
 	for pair, errs := range m.errs {
@@ -139,24 +144,25 @@ func (c *coordinator) measure(ctx context.Context, p hostPair) (out, back Pair) 
 // ends the wait early.
 const minSizeWait = 400 * time.Millisecond
 
-// fail notes what kept a part of the measurement from working.
+// fail records an error for the direction p. on is the index of the host on which the error occurred.
 func (m *measurement) fail(p *Pair, on int, err error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.errs[p] = append(m.errs[p], fmt.Errorf("%s: %w", m.c.inv.Hosts[on].Name, err))
+	m.errs[p] = append(m.errs[p], fmt.Errorf("%s: %w", m.coordinator.inv.Hosts[on].Name, err))
 }
 
-// connect tries the TCP ports that from needs on to.
+// connect tries the TCP ports that the host from needs on the host to, and records the results in p. If the target's agent
+// listens on a port, that agent must also authenticate itself. If a service holds the port, only the connection is tested.
 func (m *measurement) connect(ctx context.Context, p *Pair, from, to int) {
-	c := m.c
+	c := m.coordinator
 	job := probe.ConnectJob{Peer: uint16(to), Wait: int64(c.options.ConnectWait)}
-	held := c.report.Hosts[to].Agent
+	target := c.report.Hosts[to].Agent
 	for _, port := range firewall.DialPorts(c.inv, &c.inv.Hosts[from], &c.inv.Hosts[to]) {
 		switch {
-		case slices.Contains(held.Listening, port):
+		case slices.Contains(target.Listening, port):
 			job.Hello = append(job.Hello, port)
 			job.Ports = append(job.Ports, port)
-		case slices.Contains(held.Busy, port):
+		case slices.Contains(target.Busy, port):
 			job.Ports = append(job.Ports, port)
 		}
 	}
@@ -176,10 +182,10 @@ func (m *measurement) connect(ctx context.Context, p *Pair, from, to int) {
 	}
 }
 
-// confirmRefusal connects again to the port of a service. The service may have stopped since the agent found the port in use,
-// so the result counts only if the service listens before and after the attempt.
+// confirmRefusal repeats a connection that a service's port has refused. The service may have stopped since the agent found
+// the port in use, so the result counts only if the service listens before and after the attempt. Otherwise the result is nil.
 func (m *measurement) confirmRefusal(ctx context.Context, p *Pair, from, to int, port uint16) []probe.PortCheck {
-	c := m.c
+	c := m.coordinator
 	listens := func() bool {
 		ok, err := kube.Listens(ctx, c.hosts[c.inv.Hosts[to].Name], int(port))
 		if !ok {
@@ -200,12 +206,13 @@ func (m *measurement) confirmRefusal(ctx context.Context, p *Pair, from, to int,
 	return checks
 }
 
-// secondRun marks a run that takes the place of the first.
+// secondRun is set in the run ID of probes that replace the first attempt, so that the agents count them separately.
 const secondRun = 1 << 61
 
-// probe measures the round trip from a to b, then asks b what arrived.
+// probe measures the RTT with datagrams from a that b echoes, and then asks b how many datagrams arrived. The two counts give
+// the loss in each direction.
 func (m *measurement) probe(ctx context.Context) {
-	c := m.c
+	c := m.coordinator
 	job := c.echoJob(m.b, m.run, c.options.Probes, c.options.Linger)
 	e, err := c.agents.Echo(ctx, m.a, job)
 	// The path came up during the run. Each lost ARP request costs a second, in which datagrams are queued or dropped
@@ -228,9 +235,10 @@ func (m *measurement) probe(ctx context.Context) {
 		return
 	}
 	m.out.Sent, m.out.Received, m.out.Reordered = e.Sent, count.Received, count.Reordered
+	// b has sent one answer for each datagram that it has received.
 	m.back.Sent, m.back.Received, m.back.Reordered = count.Received, e.Answered, e.Reordered
 	if count.From.IsValid() {
-		m.out.SeenAs = known(count.From)
+		m.out.SeenAs = canonical(count.From)
 	}
 	if count.Received == 0 {
 		m.probeBack(ctx)
@@ -240,12 +248,12 @@ func (m *measurement) probe(ctx context.Context) {
 // backProbes is enough to tell whether a direction is open at all.
 const backProbes = 20
 
-// backRun marks the runs of probeBack.
+// backRun is set in the run ID of the probes of probeBack.
 const backRun = 1 << 63
 
-// probeBack probes from b to a, if no datagram of a reached b.
+// probeBack probes from b to a. It is needed if no datagram of a has reached b, because b has then sent no answers.
 func (m *measurement) probeBack(ctx context.Context) {
-	c := m.c
+	c := m.coordinator
 	job := c.echoJob(m.a, m.run|backRun, min(backProbes, c.options.Probes), min(c.options.Linger, 500*time.Millisecond))
 	e, err := c.agents.Echo(ctx, m.b, job)
 	if err != nil {
@@ -260,7 +268,7 @@ func (m *measurement) probeBack(ctx context.Context) {
 	}
 	m.back.Sent, m.back.Received, m.back.Reordered = e.Sent, count.Received, count.Reordered
 	if count.From.IsValid() {
-		m.back.SeenAs = known(count.From)
+		m.back.SeenAs = canonical(count.From)
 	}
 }
 
@@ -268,7 +276,7 @@ func (c *coordinator) echoJob(to int, run uint64, probes int, linger time.Durati
 	return probe.EchoJob{Peer: uint16(to), Run: run, Probes: probes, Interval: int64(c.options.Interval), Linger: int64(linger)}
 }
 
-// fillRoundTrip takes what both directions have from the echoes.
+// fillRoundTrip copies from m.echo into both directions the RTTs, the hop counts, the source addresses and the clock offset.
 func (m *measurement) fillRoundTrip() {
 	e := m.echo
 	m.out.SendError = short(e.SendError)
@@ -278,12 +286,13 @@ func (m *measurement) fillRoundTrip() {
 	}
 	q := e.RTTs
 	rtt := RTT{time.Duration(q.Min), time.Duration(q.P50), time.Duration(q.P90), time.Duration(q.P99), time.Duration(q.Max)}
-	again := rtt
-	m.out.RTT, m.back.RTT = &rtt, &again
+	backRTT := rtt // a copy, so that the two directions share no pointer
+	m.out.RTT, m.back.RTT = &rtt, &backRTT
 	m.out.Hops, m.back.Hops = e.HopsOut, e.HopsBack
-	m.out.SeenAs, m.back.SeenAs = known(e.SeenAs), known(e.AnsweredBy)
-	a, b := m.c.report.Hosts[m.a].Agent, m.c.report.Hosts[m.b].Agent
+	m.out.SeenAs, m.back.SeenAs = canonical(e.SeenAs), canonical(e.AnsweredBy)
+	a, b := m.coordinator.report.Hosts[m.a].Agent, m.coordinator.report.Hosts[m.b].Agent
 	if a.ClockError == "" && b.ClockError == "" {
+		// The probes compare the kernels' clocks. The report compares what the date commands of the hosts show.
 		offset := time.Duration(e.OffsetNanos) + b.ahead - a.ahead
 		opposite := -offset
 		m.out.Offset, m.back.Offset = &offset, &opposite
@@ -291,11 +300,12 @@ func (m *measurement) fillRoundTrip() {
 	}
 }
 
-func known(a netip.Addr) netip.Addr { return a.Unmap().WithZone("") }
+// canonical returns an address without IPv4 mapping and without a zone, as the inventory has it.
+func canonical(a netip.Addr) netip.Addr { return a.Unmap().WithZone("") }
 
-// size searches the path MTU of one direction.
-func (m *measurement) size(ctx context.Context, p *Pair, from, to int, wait time.Duration) {
-	got, err := m.c.agents.Size(ctx, from, probe.SizeJob{Peer: uint16(to), Run: m.run, Wait: int64(wait)})
+// measureMTU searches for the path MTU of one direction. wait is the timeout of each probe.
+func (m *measurement) measureMTU(ctx context.Context, p *Pair, from, to int, wait time.Duration) {
+	got, err := m.coordinator.agents.Size(ctx, from, probe.SizeJob{Peer: uint16(to), Run: m.run, Wait: int64(wait)})
 	if err != nil {
 		m.fail(p, from, err)
 		return

@@ -7,17 +7,18 @@ import (
 	"slices"
 )
 
-// scope is a set of directions that can be named in few words.
+// scope is a set of directions that a finding can name in a few words, such as "from site a to all other sites".
+// One finding for each scope replaces a finding for each pair of hosts.
 type scope struct {
 	directions []Direction
-	// from and to name the ends: "site a", "every host", "node01". Of a scope
-	// without direction it is between the two. to is empty if from names all.
+	// from and to name the two ends, such as "site a", "all other hosts" or "node01". to is empty if from names both ends,
+	// as "all hosts" does.
 	from, to string
-	// hosts are those that the finding is probably about; empty: both ends.
+	// hosts are the hosts that probably cause the problem. If hosts is empty, the finding names the hosts at both ends.
 	hosts []string
 }
 
-// phrase is "from a to b", or "between a and b".
+// phrase returns "from a to b" for a directed scope, and otherwise "between a and b".
 func (s *scope) phrase(directed bool) string {
 	if s.to == "" {
 		return "between " + s.from
@@ -28,7 +29,7 @@ func (s *scope) phrase(directed bool) string {
 	return "between " + s.from + " and " + s.to
 }
 
-// targets are the hosts at the receiving end.
+// targets returns the hosts at the receiving end, without duplicates.
 func (s *scope) targets() []string {
 	var hosts []string
 	for _, d := range s.directions {
@@ -39,33 +40,35 @@ func (s *scope) targets() []string {
 	return hosts
 }
 
-// scopes names the affected ones of the directions that could have been
-// affected, with as few scopes as there are larger things to name: all hosts, those of
-// one site, two sites, one site and all others, one host and all others. A larger thing is named only
-// if all its directions are affected. Where directed is false the
-// caller gives both directions of what is affected.
+// scopes groups the affected directions into few scopes. possible are all directions that could have been affected.
+// A group, such as the directions between two sites, becomes a scope only if all of its possible directions are affected.
+// scopes repeatedly picks the group that covers the most remaining directions. What is left gets a scope for each pair.
+//
+// If directed is false, affected must have both directions of each pair.
 func (ck *checker) scopes(affected, possible []Direction, directed bool) []scope {
 	if len(affected) == 0 {
 		return nil
 	}
-	is := make(map[Direction]bool, len(affected))
+	isAffected := make(map[Direction]bool, len(affected))
 	for _, d := range affected {
-		is[d] = true
+		isAffected[d] = true
 	}
-	left := maps.Clone(is)
+	uncovered := maps.Clone(isAffected)
+	isUnaffected := func(d Direction) bool { return !isAffected[d] }
 	candidates := slices.DeleteFunc(ck.candidates(possible, directed), func(s scope) bool {
-		return slices.ContainsFunc(s.directions, func(d Direction) bool { return !is[d] })
+		return slices.ContainsFunc(s.directions, isUnaffected)
 	})
+	onePair := 1 // the number of directions that a single pair covers; a group must cover more
+	if !directed {
+		onePair = 2
+	}
 	var named []scope
 	for {
-		best, most := -1, 1
-		if !directed {
-			most = 2 // both directions of one pair
-		}
+		best, most := -1, onePair
 		for i, c := range candidates {
 			n := 0
 			for _, d := range c.directions {
-				if left[d] {
+				if uncovered[d] {
 					n++
 				}
 			}
@@ -78,17 +81,18 @@ func (ck *checker) scopes(affected, possible []Direction, directed bool) []scope
 		}
 		named = append(named, candidates[best])
 		for _, d := range candidates[best].directions {
-			delete(left, d)
+			delete(uncovered, d)
 		}
 	}
-	return append(named, ck.singles(affected, left, directed)...)
+	return append(named, ck.singles(affected, uncovered, directed)...)
 }
 
-// singles names what is left one by one.
-func (ck *checker) singles(affected []Direction, left map[Direction]bool, directed bool) []scope {
+// singles returns a scope for each uncovered direction or, if directed is false, for each uncovered pair of hosts.
+func (ck *checker) singles(affected []Direction, uncovered map[Direction]bool, directed bool) []scope {
 	var named []scope
 	for _, d := range affected {
-		if !left[d] || !directed && ck.order[d.From] > ck.order[d.To] {
+		coveredByReverse := !directed && ck.order[d.From] > ck.order[d.To]
+		if !uncovered[d] || coveredByReverse {
 			continue
 		}
 		s := scope{directions: []Direction{d}, from: d.From, to: d.To}
@@ -100,10 +104,12 @@ func (ck *checker) singles(affected []Direction, left map[Direction]bool, direct
 	return named
 }
 
-// candidates are all larger things, in an order that prefers sites to hosts.
+// candidates returns all groups of the possible directions that a scope can name. Groups of sites come before groups around
+// a single host, because scopes prefers the earlier of two groups that cover equally many directions.
 func (ck *checker) candidates(possible []Direction, directed bool) []scope {
 	groups := make(map[[2]string]*scope)
 	var order [][2]string
+	// put adds a direction to the group with the given ends. about becomes the field hosts of a new group.
 	put := func(d Direction, from, to string, about ...string) {
 		key := [2]string{from, to}
 		if !directed && to < from {
@@ -119,36 +125,39 @@ func (ck *checker) candidates(possible []Direction, directed bool) []scope {
 			g.directions = append(g.directions, d)
 		}
 	}
-	label := ck.labels(possible)
+	label := ck.siteLabels(possible)
 	const sites, hosts = "all other sites", "all other hosts"
-	for pass := range 4 {
-		for _, d := range possible {
-			from, to := ck.siteOf(d.From), ck.siteOf(d.To)
-			fromAlone, toAlone := alone(label, from, d.From), alone(label, to, d.To)
-			if pass == 0 {
-				put(d, "all hosts", "")
-			}
-			switch {
-			case pass == 0 && from == to:
-				put(d, "the hosts of site "+from, "")
-			case pass == 0 && from != to:
-				put(d, label[from], label[to], append(fromAlone, toAlone...)...)
-			case pass == 1 && from != to:
-				put(d, label[from], sites, fromAlone...)
-				put(d, sites, label[to], toAlone...)
-			case pass == 2:
-				put(d, d.From, label[to], d.From)
-				put(d, label[from], d.To, d.To)
-			case pass == 3:
-				put(d, d.From, hosts, d.From)
-				put(d, hosts, d.To, d.To)
-			}
+	// All hosts, the hosts of one site, and two sites.
+	for _, d := range possible {
+		from, to := ck.siteOf(d.From), ck.siteOf(d.To)
+		put(d, "all hosts", "")
+		if from == to {
+			put(d, "the hosts of site "+from, "")
+		} else {
+			put(d, label[from], label[to], append(soleHost(label, from, d.From), soleHost(label, to, d.To)...)...)
 		}
+	}
+	// One site and all other sites.
+	for _, d := range possible {
+		if from, to := ck.siteOf(d.From), ck.siteOf(d.To); from != to {
+			put(d, label[from], sites, soleHost(label, from, d.From)...)
+			put(d, sites, label[to], soleHost(label, to, d.To)...)
+		}
+	}
+	// One host and one site.
+	for _, d := range possible {
+		put(d, d.From, label[ck.siteOf(d.To)], d.From)
+		put(d, label[ck.siteOf(d.From)], d.To, d.To)
+	}
+	// One host and all other hosts.
+	for _, d := range possible {
+		put(d, d.From, hosts, d.From)
+		put(d, hosts, d.To, d.To)
 	}
 	var all []scope
 	for _, key := range order {
 		g := groups[key]
-		if !directed { // "site a" and "all other sites", not the other way round
+		if !directed { // put has sorted the ends, but the specific end must come first: "site a and all other sites"
 			if g.from == sites || g.from == hosts || g.from == "" {
 				g.from, g.to = g.to, g.from
 			}
@@ -158,8 +167,8 @@ func (ck *checker) candidates(possible []Direction, directed bool) []scope {
 	return all
 }
 
-// labels name the sites: by their only host that was measured where there is one.
-func (ck *checker) labels(possible []Direction) map[string]string {
+// siteLabels returns how a finding names each site: as "site NAME" or, if possible has only one host of the site, as that host.
+func (ck *checker) siteLabels(possible []Direction) map[string]string {
 	label := make(map[string]string)
 	for _, d := range possible {
 		for _, host := range []string{d.From, d.To} {
@@ -174,8 +183,8 @@ func (ck *checker) labels(possible []Direction) map[string]string {
 	return label
 }
 
-// alone is the host if the site is named by it.
-func alone(label map[string]string, site, host string) []string {
+// soleHost returns a list with the host if that host is the label of its site, and otherwise nil.
+func soleHost(label map[string]string, site, host string) []string {
 	if label[site] == host {
 		return []string{host}
 	}
@@ -191,7 +200,8 @@ func (ck *checker) addNetwork(id string, severity Severity, scopes []scope, dire
 		slices.SortFunc(f.Pairs, func(a, b Direction) int {
 			return cmp.Or(ck.order[a.From]-ck.order[b.From], ck.order[a.To]-ck.order[b.To])
 		})
-		if f.Hosts = slices.Clone(s.hosts); len(f.Hosts) == 0 {
+		f.Hosts = slices.Clone(s.hosts)
+		if len(f.Hosts) == 0 {
 			for _, d := range f.Pairs {
 				f.Hosts = append(f.Hosts, d.From, d.To)
 			}
