@@ -17,14 +17,26 @@ func (ck *checker) isOutside(name string) bool {
 	return h != nil && r != nil && isOutside(ck.inv, h, r.Facts)
 }
 
+// founderOf returns the host on which mesh.Find founds a new mesh: the first control plane with mesh: node, or else the
+// first such host. The result is empty if no host has mesh: node.
+func founderOf(inv *inventory.Inventory) string {
+	members := inv.Members()
+	if len(members) == 0 {
+		return ""
+	}
+	if at := slices.IndexFunc(members, (*inventory.Host).IsControlPlane); at >= 0 {
+		return members[at].Name
+	}
+	return members[0].Name
+}
+
 // checkMeshPort reports a blocked UDP port of meshd between hosts that have yet to join the mesh. One open direction is enough
 // for a pair of hosts. The exception is the founder of a new mesh, which issues the tickets: every host must reach the founder.
 func (ck *checker) checkMeshPort() {
-	// If meshd runs on no host, mesh.Find founds a new mesh. This check takes the first member as the founder.
 	meshExists := slices.ContainsFunc(ck.report.Hosts, func(h HostReport) bool { return h.Facts != nil && h.Facts.Mesh != nil })
 	founder := ""
-	if members := ck.inv.Members(); !meshExists && len(members) > 0 {
-		founder = members[0].Name
+	if !meshExists {
+		founder = founderOf(ck.inv)
 	}
 	for i := range ck.report.Outside {
 		p := &ck.report.Outside[i]

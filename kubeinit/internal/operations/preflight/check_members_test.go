@@ -95,6 +95,17 @@ func TestMembersOfTheMeshAreChecked(t *testing.T) {
 	}
 }
 
+func TestFounderIsTheFirstControlPlaneAlsoAfterAWorker(t *testing.T) {
+	x := newMembers()
+	if got := founderOf(x.inv); got != "node03" {
+		t.Errorf("among workers, the founder is %s, want node03", got)
+	}
+	x.inv.Host("node04").Roles = x.inv.Host("master01").Roles
+	if got := founderOf(x.inv); got != "node04" {
+		t.Errorf("the founder is %s, want the control plane node04", got)
+	}
+}
+
 func TestClosedPortOfMeshdIsNamedBeforeAnyHostJoins(t *testing.T) {
 	closed := func(from, to string) Pair { return Pair{From: from, To: to, Sent: 20, Hops: -1} }
 	open := func(from, to string) Pair { return Pair{From: from, To: to, Sent: 20, Received: 20, Hops: -1} }

@@ -148,7 +148,8 @@ func (ck *checker) addUnreachableHost(h *inventory.Host, r *HostReport) {
 		}
 	case ReasonStalled:
 		id, text = "host-stalled", "is not usable over SSH"
-		fix = fmt.Sprintf("ping -M do -s 1372 %s   # reduce the size until it passes; then let ICMP \"fragmentation needed\" pass on the routers between, or lower the MTU of %s",
+		fix = fmt.Sprintf("ping -M do -s 1372 %s   # reduce the size until it passes; "+
+			"then let ICMP \"fragmentation needed\" pass on the routers between, or lower the MTU of %s",
 			sshAddress(h), h.Name)
 	}
 	ck.add(id, SeverityError, []string{h.Name}, fmt.Sprintf("%s %s: %s", h.Name, text, r.Error), fix)

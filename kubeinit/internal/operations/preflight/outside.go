@@ -58,22 +58,28 @@ func (c *coordinator) measureOutside(ctx context.Context, hosts map[string]host.
 			_ = agents.Introduce(ctx, i) // after a failure, the agent knows no peers and measures nothing
 		}
 	})
+	founder := founderOf(c.inv)
 	for i := range addresses {
 		for j := range i {
-			if agents.Started(i) && agents.Started(j) && addresses[i].Is4() == addresses[j].Is4() {
-				c.report.Outside = append(c.report.Outside, c.tryPort(ctx, agents, i, j)...)
+			if !agents.Started(i) || !agents.Started(j) || addresses[i].Is4() != addresses[j].Is4() {
+				continue
 			}
+			// The founder issues the tickets of a new mesh, and so must be reachable before it has sent anything.
+			first, second := i, j
+			if c.inv.Hosts[i].Name == founder {
+				first, second = j, i
+			}
+			c.report.Outside = append(c.report.Outside, c.tryPort(ctx, agents, first, second)...)
 		}
 	}
 }
 
 // tryPort probes meshd's port between two hosts, given by their indexes in the inventory. It returns the directions that it
-// has tried. The later host sends first: the earliest host issues the tickets of a new mesh, and so must be reachable
-// before it has sent anything.
-func (c *coordinator) tryPort(ctx context.Context, agents *probe.Group, later, earlier int) []Pair {
+// has tried. The second host sends only if no datagram of the first host has arrived.
+func (c *coordinator) tryPort(ctx context.Context, agents *probe.Group, first, second int) []Pair {
 	var out []Pair
-	for n, direction := range [][2]int{{later, earlier}, {earlier, later}} {
-		run := uint64(later)<<32 | uint64(earlier)<<1 | uint64(n) // a unique ID for this pair and direction
+	for n, direction := range [][2]int{{first, second}, {second, first}} {
+		run := uint64(first)<<32 | uint64(second)<<1 | uint64(n) // a unique ID for this pair and direction
 		p := Pair{From: c.inv.Hosts[direction[0]].Name, To: c.inv.Hosts[direction[1]].Name, Hops: -1}
 		job := c.echoJob(direction[1], run, outsideProbes, outsideLinger)
 		e, err := agents.Echo(ctx, direction[0], job)
