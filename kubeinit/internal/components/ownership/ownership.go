@@ -124,7 +124,8 @@ func (s State) Conflict(cluster string) *Conflict {
 	switch {
 	case s.Owner.Cluster != "" && s.Owner.Cluster != cluster:
 		c := s.conflict("belongs to the cluster %s, not to %s", s.Owner.Cluster, cluster)
-		c.Fix = fmt.Sprintf("remove %[1]s from the inventory; or, with the inventory of %[2]s: kubeinit reset -f FILE %[1]s", s.Host, s.Owner.Cluster)
+		c.Fix = fmt.Sprintf("a cluster cannot be renamed, so if this inventory is that of %[2]s, set name: %[2]s again; "+
+			"otherwise remove %[1]s from the inventory; or, with the inventory of %[2]s: kubeinit reset -f FILE %[1]s", s.Host, s.Owner.Cluster)
 		return c
 	case len(s.Files) > 0 && !s.Started:
 		return s.conflict("has files of another cluster, or has lost its journal %s: %s", journal.File, strings.Join(s.Files, ", "))

@@ -107,3 +107,6 @@ func (a *Apply) checkPlanUnchanged(planned, now *plan.File) error {
 
 // applyHint says what to type if apply needs a confirmation and has no terminal.
 const applyHint = "kubeinit apply --yes, or kubeinit plan -o PLAN and apply --plan PLAN"
+
+// meshHint replaces applyHint before a change of the mesh, for which no plan can be saved.
+const meshHint = "kubeinit apply --yes"

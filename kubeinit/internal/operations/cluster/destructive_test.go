@@ -182,7 +182,8 @@ func TestCommandsThatTolerateDeadHostsCheckOwnership(t *testing.T) {
 	on.installed("m1")
 	on.write(kube.AdminConf, "x", "m2") // without a journal
 	s := &session{inv: on.inv, hosts: on.hosts, warn: func(string) {}}
-	if err := conflictsError(s.conflicts(t.Context(), s.inv)); err == nil || !strings.Contains(err.Error(), "m2 has files of another cluster") {
+	conflicts := s.conflicts(t.Context(), s.inv)
+	if err := conflictsError(conflicts); err == nil || !strings.Contains(err.Error(), "m2 has files of another cluster") {
 		t.Errorf("a command that changes hosts: %v", err)
 	}
 	if s.skipForeignPlanes(t.Context()); s.inv.Host("m2") != nil || s.inv.Host("m1") == nil {
@@ -209,7 +210,8 @@ func TestGuardProvesOwnershipAfterTheAnswer(t *testing.T) {
 		t.Errorf("a host that changed meanwhile: %v", err)
 	}
 	s.console.Command = "kubeinit shred"
-	if err := s.confirmDestructive(t.Context(), phase.Plan{}, func() error { return nil }); err == nil || !strings.Contains(err.Error(), "not listed") {
+	agree := func() error { return nil }
+	if err := s.confirmDestructive(t.Context(), phase.Plan{}, agree); err == nil || !strings.Contains(err.Error(), "not listed") {
 		t.Errorf("a command that is not listed: %v", err)
 	}
 }

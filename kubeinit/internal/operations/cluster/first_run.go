@@ -25,8 +25,12 @@ func (a *Apply) asksOnce(s *session) bool {
 // confirmInstallation asks for confirmation of a plan of apply. joins says that the plan only joins the hosts to the mesh.
 // If the user has agreed to the whole installation with that first plan, a later plan needs a question only if it is destructive.
 func (a *Apply) confirmInstallation(s *session, p phase.Plan, joins bool) error {
+	hint := applyHint
+	if joins {
+		hint = meshHint
+	}
 	if !a.showsSummary(s) || p.Changes() == 0 {
-		return a.confirmPlan(s, p, applyHint)
+		return a.confirmPlan(s, p, hint)
 	}
 	s.view.Summary(p)
 	if s.agreed && len(p.Destructive()) == 0 {
@@ -38,7 +42,7 @@ func (a *Apply) confirmInstallation(s *session, p phase.Plan, joins bool) error 
 		hosts := textfmt.Count(len(s.hosts), "host")
 		question = fmt.Sprintf("Join %s to a mesh, and then install Kubernetes %s there?", hosts, s.inv.Cluster.Version)
 	}
-	err := s.console.Confirm(question, applyHint)
+	err := s.console.Confirm(question, hint)
 	s.watch.lap("agree")
 	s.agreed = whole && err == nil
 	return err

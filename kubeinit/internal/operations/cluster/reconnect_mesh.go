@@ -54,7 +54,7 @@ func (a *Apply) reconnect(ctx context.Context, s *session, state mesh.State) err
 		return cli.Hint(fmt.Errorf("plan %s is out of date: %s", a.Plan, reconnectFirst), "kubeinit apply -f "+a.File)
 	}
 	s.warn(reconnectFirst)
-	if err := a.confirmPlan(s, p, applyHint); err != nil {
+	if err := a.confirmPlan(s, p, meshHint); err != nil {
 		return err
 	}
 	if r, err := (&phase.Executor{Hosts: s.hosts, Events: s.view.Event, Parallel: a.Parallel}).Apply(ctx, steps); err != nil {

@@ -133,7 +133,8 @@ func TestReportIsKeptOnControlPlanesAndShownFromAny(t *testing.T) {
 		t.Errorf("exit code %d, %s", code, problem)
 	}
 	for _, want := range []string{
-		"run 1 of planet: failed after ", "who         " + userAtHost(), "PHASE    TOOK\nconnect  400ms\nmatrix   12s\ndecide   90ms\nprepare  3s\ninit     10s\njoin     5s\nwhole    1h0m",
+		"run 1 of planet: failed after ", "who         " + userAtHost(),
+		"PHASE    TOOK\nconnect  400ms\nmatrix   12s\ndecide   90ms\nprepare  3s\ninit     10s\njoin     5s\nwhole    1h0m",
 		"m1    a     control-plane  12s   12s     4        1.36.2      2.1.4       6.12.48  Debian 13·[2J\n", "n1    a     worker         17s   8s      2 ",
 		"DECISION        IN THIS RUN\nfirst host      m1\n", "round trip, ms, median/99 %: 2.0/3.0 everywhere", "packets lost, %: 0.5 everywhere",
 		"path MTU, bytes: 1420 everywhere", "clock of the column ahead of that of the row, ms: 0 everywhere",

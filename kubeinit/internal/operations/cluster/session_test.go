@@ -63,7 +63,8 @@ func TestWarningsOfTheInventoryAreShown(t *testing.T) {
 	}
 	var out strings.Builder
 	o := sessionConfig{file: on.file, selectHosts: func(context.Context, *session) error { return nil }}
-	if err := o.withSession(t.Context(), on.console(&out), func(context.Context, *session) error { return nil }); err != nil || !strings.Contains(out.String(), "2 control planes") {
+	nothing := func(context.Context, *session) error { return nil }
+	if err := o.withSession(t.Context(), on.console(&out), nothing); err != nil || !strings.Contains(out.String(), "2 control planes") {
 		t.Errorf("%v, and the output %q", err, &out)
 	}
 }
