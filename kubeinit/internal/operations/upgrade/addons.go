@@ -86,7 +86,7 @@ func (*addons) Undo(context.Context, host.Host) error { return nil }
 // kubeinit's changes to the add-ons.
 func (a *addons) pending(ctx context.Context) (bool, error) {
 	for _, p := range a.planes {
-		changes, err := p.Observe(ctx, a.hosts[p.of.Name])
+		changes, err := p.Observe(ctx, a.hosts[p.node.Name])
 		if err != nil {
 			return false, err
 		}

@@ -23,7 +23,7 @@ const BackupDir = journal.Dir + "/etcd"
 type etcdBackup struct {
 	api     *kube.Client
 	cluster kubeadm.Cluster
-	of      *inventory.Host
+	node    *inventory.Host
 }
 
 // file returns the path of the snapshot, which contains the target version.

@@ -19,9 +19,9 @@ import (
 // runtimePrograms are the programs of a bundle that make up the container runtime.
 var runtimePrograms = []string{"containerd", "containerd-shim-runc-v2", "ctr", "runc"}
 
-// containerd upgrades containerd if the new Kubernetes version does not support the installed
-// one, and always updates its configuration. Containers keep running while it restarts.
-func (u *builder) containerd(h *inventory.Host) {
+// upgradeContainerd adds the steps that update the configuration of containerd. Before them, it upgrades containerd
+// itself if the target version does not support the installed containerd. Containers keep running while containerd restarts.
+func (u *builder) upgradeContainerd(h *inventory.Host) {
 	if version := u.options.Runtimes[h.Name]; version != "" {
 		u.upgradeRuntime(h, version)
 	}
@@ -30,6 +30,7 @@ func (u *builder) containerd(h *inventory.Host) {
 	}
 }
 
+// upgradeRuntime adds the steps that install a version of containerd, from a package or from the programs of the bundle.
 func (u *builder) upgradeRuntime(h *inventory.Host, version string) {
 	if u.in.Inventory.Cluster.Source != inventory.SourceBundle {
 		packages := action.Packages{Versions: map[string]string{"containerd": version + "*"}, Upgrade: true}

@@ -24,7 +24,7 @@ const kubeadmUnit = "kubeadm-upgrade"
 type planeUpgrade struct {
 	api     *kube.Client
 	cluster kubeadm.Cluster
-	of      *inventory.Host
+	node    *inventory.Host
 	step    string // the ID of this step in the host's journal
 	first   bool   // the first control plane, whose upgrade also updates the ConfigMap kubeadm-config
 }
@@ -32,6 +32,7 @@ type planeUpgrade struct {
 // String names the command.
 func (p *planeUpgrade) String() string { return "kubeadm upgrade " + p.verb()[0] }
 
+// verb returns the words after "kubeadm upgrade". The first control plane needs another subcommand than the others.
 func (p *planeUpgrade) verb() []string {
 	if p.first {
 		return []string{"apply", "--yes"}
@@ -72,7 +73,7 @@ func (p *planeUpgrade) Observe(ctx context.Context, h host.Host) ([]phase.Change
 	if err != nil {
 		return nil, err
 	}
-	change := phase.Change{What: "control plane " + p.of.Name, To: p.target()}
+	change := phase.Change{What: "control plane " + p.node.Name, To: p.target()}
 	if version != p.target() {
 		change.From = version
 		return []phase.Change{change}, nil
@@ -99,7 +100,7 @@ func (p *planeUpgrade) Apply(ctx context.Context, h host.Host, log func(string))
 	if err := kubeadmUpgrade(ctx, h, p.cluster, log, args...); err != nil {
 		return err
 	}
-	return kube.WaitReady(ctx, kube.ReadyTimeout, p.of, h)
+	return kube.WaitReady(ctx, kube.ReadyTimeout, p.node, h)
 }
 
 // waitForEtcd waits until etcd is healthy. kubeadm restarts the host's etcd member, which could cost the quorum while
@@ -132,15 +133,15 @@ func (p *planeUpgrade) skippedPhase(ctx context.Context) string {
 
 // Verify checks that the manifests and the host's own API server have the target version.
 func (p *planeUpgrade) Verify(ctx context.Context, h host.Host) error {
-	fix := "on " + p.of.Name + ": ls /etc/kubernetes/tmp   # where kubeadm keeps the previous manifests"
+	fix := "on " + p.node.Name + ": ls /etc/kubernetes/tmp   # where kubeadm keeps the previous manifests"
 	version, err := p.manifestVersion(ctx, h)
 	if err != nil {
-		return cli.Hint(fmt.Errorf("read the version of control plane %s: %w", p.of.Name, err), fix)
+		return cli.Hint(fmt.Errorf("read the version of control plane %s: %w", p.node.Name, err), fix)
 	}
 	if version != p.target() {
-		return cli.Hint(fmt.Errorf("%s still runs %s", p.of.Name, version), fix)
+		return cli.Hint(fmt.Errorf("%s still runs %s", p.node.Name, version), fix)
 	}
-	server := "https://" + netip.AddrPortFrom(p.of.NodeIP, kubeadm.APIPort).String()
+	server := "https://" + netip.AddrPortFrom(p.node.NodeIP, kubeadm.APIPort).String()
 	out, err := h.Run(ctx, kube.Kubectl("--server", server, "get", "--raw", "/version"))
 	if err != nil {
 		return err
@@ -148,7 +149,7 @@ func (p *planeUpgrade) Verify(ctx context.Context, h host.Host) error {
 	var reply struct{ GitVersion string }
 	err = json.Unmarshal([]byte(out.Stdout), &reply)
 	if err != nil || reply.GitVersion != p.target() {
-		return fmt.Errorf("the API server of %s reports %.200q, want %s", p.of.Name, strings.TrimSpace(out.Stdout), p.target())
+		return fmt.Errorf("the API server of %s reports %.200q, want %s", p.node.Name, strings.TrimSpace(out.Stdout), p.target())
 	}
 	return nil
 }

@@ -15,7 +15,7 @@ func TestVerifySaysWhyAControlPlaneIsNotUpgraded(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	p := &planeUpgrade{cluster: b.Cluster(), of: in.Inventory.Host("master01")}
+	p := &planeUpgrade{cluster: b.Cluster(), node: in.Inventory.Host("master01")}
 	h := in.Hosts["master01"]
 
 	const want = "master01 still runs v1.34.3"

@@ -48,12 +48,13 @@ func (r *replacement) Apply(ctx context.Context, h host.Host, log func(string)) 
 	return r.Action.Apply(journal.With(ctx, intent.Below(r.replaced...)), h, log)
 }
 
-// nodeUpgrade is the upgrade of one node.
+// nodeUpgrade has what the actions that upgrade one node share. These actions run in the order drainNode, nodeConfig
+// (only on a worker), kubeletRestart and uncordonNode; see builder.upgradeNode.
 type nodeUpgrade struct {
 	api           *kube.Client
 	cluster       kubeadm.Cluster
-	name, version string
-	wantReady     bool // the node must become Ready; false if kubeinit installs no pod network
+	name, version string // the name of the node, and the target version, such as v1.34.4
+	wantReady     bool   // the node must become Ready; false if kubeinit installs no pod network
 	controlPlane  bool
 }
 
@@ -63,6 +64,7 @@ const cordonAnnotation = "kubeinit/upgrading"
 
 func cordonedByUpgrade(s *kubeobj.Node) bool { return s.Metadata.Annotations[cordonAnnotation] != "" }
 
+// read fetches the Node object from the API.
 func (n *nodeUpgrade) read(ctx context.Context) (*kubeobj.Node, error) {
 	text, err := n.api.Kubectl(ctx, "get", "node", n.name, "-o", "json")
 	if err != nil {
@@ -112,6 +114,7 @@ type drainNode struct {
 // String names the command.
 func (d *drainNode) String() string { return "drain node " + d.name }
 
+// args returns the arguments of kubectl drain, followed by more.
 func (d *drainNode) args(more ...string) []string {
 	args := []string{"drain", d.name, "--ignore-daemonsets", "--delete-emptydir-data"}
 	if d.Lose {
@@ -120,7 +123,8 @@ func (d *drainNode) args(more ...string) []string {
 	return append(args, more...)
 }
 
-// Observe also does a dry run, to find blocking pods before anything is upgraded.
+// Observe reports a change while the kubelet has an old version. Observe then also does a dry run of the drain, to find
+// pods that would block it before anything is upgraded.
 func (d *drainNode) Observe(ctx context.Context, _ host.Host) ([]phase.Change, error) {
 	changes, err := d.ifKubeletIsOld(ctx, phase.Change{What: d.String(), To: "its pods are evicted"})
 	if err != nil || len(changes) == 0 {
@@ -193,7 +197,7 @@ type uncordonNode struct{ *nodeUpgrade }
 // String is the title of the step.
 func (u *uncordonNode) String() string { return "node " + u.name + " is uncordoned" }
 
-// Observe checks whether the upgrade has cordoned the node, or will.
+// Observe reports a change if the upgrade has cordoned the node, or is going to cordon it.
 func (u *uncordonNode) Observe(ctx context.Context, _ host.Host) ([]phase.Change, error) {
 	s, err := u.read(ctx)
 	if err != nil {
@@ -214,7 +218,7 @@ func (u *uncordonNode) Apply(ctx context.Context, _ host.Host, _ func(string)) e
 	return u.setSchedulable(ctx, true)
 }
 
-// Verify observes again.
+// Verify checks that cordonAnnotation is gone from the node.
 func (u *uncordonNode) Verify(ctx context.Context, _ host.Host) error {
 	s, err := u.read(ctx)
 	if err == nil && cordonedByUpgrade(s) {
@@ -251,7 +255,7 @@ func (*nodeConfig) Verify(context.Context, host.Host) error { return nil }
 // Undo does nothing.
 func (*nodeConfig) Undo(context.Context, host.Host) error { return nil }
 
-// kubeadmUpgrade runs kubeadm as a unit that outlives the connection.
+// kubeadmUpgrade runs "kubeadm upgrade VERB..." in a transient systemd unit, which outlives the SSH connection.
 func kubeadmUpgrade(ctx context.Context, h host.Host, c kubeadm.Cluster, log func(string), verb ...string) error {
 	text, err := kubeadm.Upgrade(c)
 	if err != nil {

@@ -28,10 +28,11 @@ func listPods(ctx context.Context, a *kube.Client, args ...string) ([]kubeobj.Po
 	return list.Items, nil
 }
 
-// staticPodsReady checks that the control-plane pods that the current kubelet wants are ready.
-// A kubelet of another version restarts them, seconds after its node is ready: a static pod's
-// UID is a hash of the kubelet's own structures (applyDefaults in pkg/kubelet/config/common.go
-// of Kubernetes), and its mirror pod names that UID.
+// staticPodsReady checks that the control-plane pods that the node's running kubelet wants are ready.
+//
+// A kubelet of another version restarts these static pods, seconds after its node has become ready. The reason is that
+// the UID of a static pod is a hash of the kubelet's own structures (applyDefaults in pkg/kubelet/config/common.go of
+// Kubernetes). The mirror pod in the API names that UID, so the UID tells the new pod from the old pod.
 func staticPodsReady(ctx context.Context, a *kube.Client, node string) error {
 	wanted, err := listPods(ctx, a, "get", "--raw", "/api/v1/nodes/"+node+"/proxy/pods")
 	if err != nil {
@@ -48,9 +49,10 @@ func staticPodsReady(ctx context.Context, a *kube.Client, node string) error {
 		return err
 	}
 	for _, w := range wanted {
-		if !slices.ContainsFunc(mirrors, func(m kubeobj.Pod) bool {
+		isReadyMirror := func(m kubeobj.Pod) bool {
 			return m.Metadata.Annotations["kubernetes.io/config.mirror"] == w.Metadata.UID && m.Status.Conditions.Ready()
-		}) {
+		}
+		if !slices.ContainsFunc(mirrors, isReadyMirror) {
 			return cli.Hint(fmt.Errorf("pod %s is not ready", w.Metadata.Name), "on "+node+": journalctl -u kubelet")
 		}
 	}
@@ -62,10 +64,10 @@ func staticPodsReady(ctx context.Context, a *kube.Client, node string) error {
 const probeService = "kubeinit-upgrade"
 
 // waitEndpointController waits until a controller manager maintains the endpoints of Services.
-// After the leader has stopped, none does until its lease of 15 s has expired and the next has
-// synced; a pod that is evicted in this time still gets its share of requests.
+// After the leading controller manager has stopped, the endpoints stay as they are until its lease of 15 s has expired
+// and the next leader has synced. A pod that is evicted in this time still gets its share of requests.
 func waitEndpointController(ctx context.Context, a *kube.Client) error {
-	var uid string
+	var uid string // of probeService, once it is created
 	err := kube.Poll(ctx, kube.ReadyTimeout, func() (err error) {
 		if uid == "" {
 			if uid, err = newProbeService(ctx, a); err != nil {

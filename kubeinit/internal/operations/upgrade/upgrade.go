@@ -55,17 +55,17 @@ func Steps(in steps.Input, o Options) ([]phase.Step, error) {
 	return u.steps, nil
 }
 
-// builder makes the steps of an upgrade out of those that build a cluster.
+// builder makes the steps of an upgrade. Where it can, it reuses the steps that install a cluster.
 type builder struct {
-	install   *steps.Builder
+	install   *steps.Builder // builds the steps of an installation
 	in        steps.Input
 	api       *kube.Client
 	cluster   kubeadm.Cluster
-	steps     phase.List
-	errs      []error
+	steps     phase.List // the steps of the upgrade so far
+	errs      []error    // reported when all steps are built
 	options   Options
-	planes    []*planeUpgrade
-	addons    *addons
+	planes    []*planeUpgrade   // the action of each control plane, in upgrade order
+	addons    *addons           // the action that upgrades kube-proxy and CoreDNS
 	last      string            // the ID of the step that addNext has added last
 	firstStep map[string]string // the ID of each node's first step, by host name
 }
@@ -135,7 +135,8 @@ func overwritesProgram(s phase.Step) bool {
 	return isProgram || isPlugin
 }
 
-// upgradePrograms replaces Kubernetes binaries on a host, from the cluster's source.
+// upgradePrograms adds the steps that replace the named Kubernetes programs on a host, from the cluster's source.
+// From a bundle, the CNI plug-ins are replaced together with the kubelet.
 func (u *builder) upgradePrograms(p phase.Name, h *inventory.Host, names ...string) {
 	version := u.cluster.Version.Tag()
 	switch u.in.Inventory.Cluster.Source {
@@ -156,9 +157,10 @@ func (u *builder) upgradePrograms(p phase.Name, h *inventory.Host, names ...stri
 		for _, n := range names {
 			versions[n] = strings.TrimPrefix(version, "v") + "-*"
 		}
+		packages := u.install.Packages(h, action.Packages{Versions: versions, Upgrade: true})
 		u.reuse(p, phase.Step{
 			ID: fmt.Sprintf("%s/%s/packages-%s", p, h.Name, names[0]), Host: h.Name,
-			Action: action.Verified{Action: u.install.Packages(h, action.Packages{Versions: versions, Upgrade: true}), Check: steps.Installed(version, names...)},
+			Action: action.Verified{Action: packages, Check: steps.Installed(version, names...)},
 		})
 	default: // An administrator installs the programs, so the step only checks their version.
 		u.addNext(p, h.Name, "programs-"+names[0], steps.Installed(version, names...))
@@ -170,7 +172,7 @@ func (u *builder) upgradeControlPlanes() {
 	for i, h := range u.controlPlanes() {
 		u.upgradePrograms(phase.Planes, h, "kubeadm")
 		id := fmt.Sprintf("%s/%s/kubeadm-upgrade", phase.Planes, h.Name)
-		p := &planeUpgrade{api: u.api, cluster: u.cluster, of: h, step: id, first: i == 0}
+		p := &planeUpgrade{api: u.api, cluster: u.cluster, node: h, step: id, first: i == 0}
 		u.planes = append(u.planes, p)
 		u.addNext(phase.Planes, h.Name, "kubeadm-upgrade", p)
 		u.steps.Last().Retry = upgradeRetries
@@ -182,9 +184,9 @@ func (u *builder) upgradeControlPlanes() {
 	u.addNext(phase.Planes, u.controlPlanes()[0].Name, "addons", u.addons)
 }
 
-// upgradeRetries is how often kubeadm tries again to upgrade a host: it ends with an error if
-// its test pod has not run within a minute (createJob of phases/upgrade/health.go), and rolls
-// the manifests back if something does not come up in time.
+// upgradeRetries is how often a failed kubeadm upgrade of a host is repeated. kubeadm can fail on a slow host: it ends
+// with an error if its test pod has not run within a minute (createJob of phases/upgrade/health.go), and it rolls the
+// manifests back if a component does not start in time.
 const upgradeRetries = 1
 
 // reapplyDNS reapplies the DNS settings that kubeadm overwrites when it upgrades the add-ons.
@@ -222,7 +224,7 @@ func (u *builder) upgradeNode(h *inventory.Host) {
 		u.addNext(phase.Nodes, h.Name, "kubeadm-upgrade", &nodeConfig{nodeUpgrade: n})
 		u.steps.Last().Retry = upgradeRetries
 	}
-	u.containerd(h)
+	u.upgradeContainerd(h)
 	u.upgradePrograms(phase.Nodes, h, "kubelet", "kubectl")
 	u.addNext(phase.Nodes, h.Name, "kubelet-certificate", certs.Kubelet{API: u.api, Node: h})
 	u.addNext(phase.Nodes, h.Name, "kubelet", &kubeletRestart{n})
@@ -258,7 +260,7 @@ func (u *builder) storeDecisions() {
 // any surviving control plane has one.
 func (u *builder) backup() {
 	for _, h := range u.controlPlanes() {
-		u.steps.Add(phase.Backup, h.Name, "etcd", &etcdBackup{api: u.api, cluster: u.cluster, of: h})
+		u.steps.Add(phase.Backup, h.Name, "etcd", &etcdBackup{api: u.api, cluster: u.cluster, node: h})
 	}
 }
 
