@@ -18,26 +18,28 @@ const (
 	checkInterval = 2 * time.Second
 )
 
-// deferredCheck is a check that can pass only after certain steps are done. It changes
-// nothing, so a plan runs it too.
+// deferredCheck is a check that can pass only after certain steps, its prerequisites, are done. The check changes
+// nothing, so it also runs while kubeinit makes a plan.
 type deferredCheck struct {
-	check       func(context.Context, host.Host) error
-	on          []*watched
-	hosts       map[string]host.Host
-	wait, pause time.Duration
+	check          checkFunc
+	prerequisites  []*watched
+	hosts          map[string]host.Host // by name, to observe the prerequisites
+	timeout, pause time.Duration        // how long a failing check is repeated, and the pause between two attempts
 }
 
-// run returns the check's error, or nil while a step is pending, so that a broken cluster can
-// still be planned.
+// run repeats the check until it passes, fails permanently or times out. While a prerequisite is not done, a failure is
+// expected and run returns nil, so that kubeinit can still make a plan for a broken cluster.
 func (p *deferredCheck) run(ctx context.Context, h host.Host) error {
 	if p.pending() {
 		return ctx.Err() // skip the check, which may be slow
 	}
-	deadline := kube.NewDeadline(ctx, p.wait)
+	deadline := kube.NewDeadline(ctx, p.timeout)
 	for try := range kube.Attempts(ctx, p.pause) {
 		err := p.check(ctx, h)
-		if try == 1 && (err == nil || !p.due(ctx)) {
-			return ctx.Err()
+		if try == 1 {
+			if err == nil || !p.prerequisitesDone(ctx) {
+				return ctx.Err()
+			}
 		}
 		if _, permanent := errors.AsType[*permanentError](err); permanent || err == nil {
 			return err
@@ -49,13 +51,13 @@ func (p *deferredCheck) run(ctx context.Context, h host.Host) error {
 	return ctx.Err()
 }
 
-// due reports whether all relevant steps are done. During apply they are, as the check needs
-// them; a plan may not have observed them yet.
-func (p *deferredCheck) due(ctx context.Context) bool {
+// prerequisitesDone reports whether all prerequisites are done. During apply they always are, because the step of the
+// check waits for them. A plan may not have observed them yet, so prerequisitesDone observes them where necessary.
+func (p *deferredCheck) prerequisitesDone(ctx context.Context) bool {
 	if p.pending() {
 		return false
 	}
-	for _, w := range p.on {
+	for _, w := range p.prerequisites {
 		if !w.isDone(ctx, p.hosts[w.step.Host]) {
 			return false
 		}
@@ -63,8 +65,10 @@ func (p *deferredCheck) due(ctx context.Context) bool {
 	return true
 }
 
-// pending reports whether a step is known that is still to be done.
-func (p *deferredCheck) pending() bool { return slices.ContainsFunc(p.on, (*watched).isPending) }
+// pending reports whether a prerequisite had changes pending when it was last observed. pending asks no host.
+func (p *deferredCheck) pending() bool {
+	return slices.ContainsFunc(p.prerequisites, (*watched).isPending)
+}
 
 // permanentError is a failure that waiting does not fix.
 type permanentError struct{ error }
@@ -76,14 +80,14 @@ func (e *permanentError) Unwrap() error { return e.error }
 // A failed check is expected while changes are pending, and an error otherwise.
 type watched struct {
 	phase.Action
-	step phase.Step // as it was
+	step phase.Step // the step with its original action
 
 	mu      sync.Mutex // guards all below, and is not held while the host is asked
-	seen    bool
-	pending bool
+	seen    bool       // Observe or Verify has succeeded at least once
+	pending bool       // the last of these calls found changes still to be made
 }
 
-// watch watches all steps that there are.
+// watch wraps the action of every step so far in a watched, and returns the wrappers.
 func (b *checker) watch() []*watched {
 	all := make([]*watched, len(b.steps))
 	for i := range b.steps {
@@ -114,10 +118,11 @@ func (w *watched) Verify(ctx context.Context, h host.Host) error {
 	return err
 }
 
-func (w *watched) set(open bool) {
+func (w *watched) set(pending bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.seen, w.pending = true, open
+	w.seen = true
+	w.pending = pending
 }
 
 func (w *watched) isPending() bool {
@@ -126,14 +131,14 @@ func (w *watched) isPending() bool {
 	return w.pending
 }
 
-// isDone observes the step if that has not happened yet. A step that cannot be observed is not
-// done; it reports its own error.
+// isDone reports whether the step has no changes pending. It observes the step if that has not happened yet. A step that
+// cannot be observed counts as not done; the step itself reports the error.
 func (w *watched) isDone(ctx context.Context, h host.Host) bool {
 	w.mu.Lock()
-	seen, open := w.seen, w.pending
+	seen, pending := w.seen, w.pending
 	w.mu.Unlock()
 	if seen {
-		return !open
+		return !pending
 	}
 	changes, err := w.Observe(ctx, h)
 	return err == nil && len(changes) == 0

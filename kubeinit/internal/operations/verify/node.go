@@ -19,12 +19,13 @@ import (
 type nodeCheck struct {
 	api           *kube.Client
 	addons        *addons
-	name, address string
-	second        netip.Addr // of the other family, if the cluster has both
-	endpoint      string     // of the API, NAME:PORT
-	ready         bool       // it is to be Ready
+	name, address string     // the node's name and its IP address
+	secondAddress netip.Addr // the node's address of the other family, in a dual-stack cluster
+	endpoint      string     // the API endpoint, NAME:PORT
+	wantReady     bool       // the node must be Ready; false if kubeinit installs no pod network
 }
 
+// run checks the Node object, and then the paths between the node and the control planes in both directions.
 func (n *nodeCheck) run(ctx context.Context, h host.Host) error {
 	plane, err := n.api.Plane(ctx)
 	if err != nil {
@@ -36,20 +37,20 @@ func (n *nodeCheck) run(ctx context.Context, h host.Host) error {
 	return errors.Join(n.kubeletReachable(ctx, plane), n.apiReachable(ctx, h))
 }
 
-// registered checks the Node object.
+// registered checks that the Node object exists, has the node's addresses and, if that is wanted, is Ready.
 func (n *nodeCheck) registered(ctx context.Context, plane host.Host) error {
 	c := kube.Kubectl("get", "node", n.name, "--ignore-not-found", "-o", "json")
 	out, err := plane.Run(ctx, c)
 	if err != nil {
 		return fmt.Errorf("node %s: %w", n.name, err)
 	}
-	said := fmt.Sprintf("(%s: %s)", plane.Name(), strings.Join(c.Args, " "))
+	source := fmt.Sprintf("(%s: %s)", plane.Name(), strings.Join(c.Args, " "))
 	if strings.TrimSpace(out.Stdout) == "" {
-		return fmt.Errorf("node %s is not registered %s", n.name, said)
+		return fmt.Errorf("node %s is not registered %s", n.name, source)
 	}
 	var node kubeobj.Node
 	if err := json.Unmarshal([]byte(out.Stdout), &node); err != nil {
-		return fmt.Errorf("node %s: %w %s", n.name, err, said)
+		return fmt.Errorf("node %s: %w %s", n.name, err, source)
 	}
 	var addresses []string
 	for _, a := range node.Status.Addresses {
@@ -58,26 +59,28 @@ func (n *nodeCheck) registered(ctx context.Context, plane host.Host) error {
 		}
 	}
 	want := []string{n.address}
-	if n.second.IsValid() {
-		want = append(want, n.second.String())
+	if n.secondAddress.IsValid() {
+		want = append(want, n.secondAddress.String())
 	}
 	if len(addresses) > 0 && !slices.Equal(addresses, want) {
-		return &permanentError{cli.Hint(fmt.Errorf("node %s has InternalIP %s, want %s %s", n.name, strings.Join(addresses, ", "), strings.Join(want, ", "), said),
-			"kubeinit reset "+n.name+", then apply")}
+		err := fmt.Errorf("node %s has InternalIP %s, want %s %s", n.name, strings.Join(addresses, ", "), strings.Join(want, ", "), source)
+		return &permanentError{cli.Hint(err, "kubeinit reset "+n.name+", then apply")}
 	}
 	ready, known := node.Status.Conditions.Readiness()
-	if known && ready.Status != "True" && n.ready {
-		return cli.Hint(fmt.Errorf("node %s is not ready: %s: %s %s", n.name, ready.Reason, ready.Message, said), "on "+n.name+": journalctl -u kubelet")
+	if known && ready.Status != "True" && n.wantReady {
+		err := fmt.Errorf("node %s is not ready: %s: %s %s", n.name, ready.Reason, ready.Message, source)
+		return cli.Hint(err, "on "+n.name+": journalctl -u kubelet")
 	}
 	if !known || len(addresses) == 0 {
-		return fmt.Errorf("node %s has not reported yet %s", n.name, said)
+		return fmt.Errorf("node %s has not reported yet %s", n.name, source)
 	}
 	return nil
 }
 
-// kubeletReachable checks the path from the API servers to the node: kubelet health, logs and
-// exec.
+// kubeletReachable checks the path from the API servers to the node's kubelet, with three requests: health, logs and
+// exec. The last two use the node's pod of kube-proxy, and are skipped if an administrator has removed kube-proxy.
 func (n *nodeCheck) kubeletReachable(ctx context.Context, plane host.Host) error {
+	// try runs kubectl on the control plane, and fails unless the output contains want.
 	try := func(what, want string, args ...string) error {
 		c := kube.Kubectl(args...)
 		out, err := plane.Run(ctx, c)
@@ -109,8 +112,8 @@ func (n *nodeCheck) kubeletReachable(ctx context.Context, plane host.Host) error
 	return cli.Hint(errors.Join(logs, exec), "the kubelet answers, so check whether the container runs: kubectl -n kube-system describe "+pods[0])
 }
 
-// apiReachable checks the path from the node to the API, by the endpoint's name. The kubelet
-// of a control plane may talk to its own API server, so the name is given.
+// apiReachable checks the path from the node to the API, by the endpoint's name. The command has --server, because the
+// kubelet.conf of a control plane may name the host's own API server instead.
 func (n *nodeCheck) apiReachable(ctx context.Context, h host.Host) error {
 	_, err := h.Run(ctx, host.Command{Args: []string{
 		"kubectl", "--kubeconfig", "/etc/kubernetes/kubelet.conf", "--server", "https://" + n.endpoint, "--request-timeout", "15s", "get", "--raw", "/readyz",

@@ -16,20 +16,25 @@ func Once(ctx context.Context, c Config) (pods, services error) {
 	if c.Inventory.Cluster.CNI.Mode == inventory.CNINone {
 		return nil, nil
 	}
-	b, addons, nodes := &checker{cfg: c}, &addons{api: c.API, warn: c.Warn}, c.Inventory.Nodes()
+	b := &checker{cfg: c}
+	addons := &addons{api: c.API, warn: c.Warn}
+	nodes := c.Inventory.Nodes()
 	var wg sync.WaitGroup
 	if check := b.podCheck(); check != nil {
 		wg.Go(func() {
-			if pods = check.run(ctx, nil); c.Decisions.Second != nil {
-				pods = errors.Join(pods, check.between(c.Decisions.Second.NodeRanges).run(ctx, nil))
+			pods = check.run(ctx, nil)
+			if c.Decisions.Second != nil {
+				pods = errors.Join(pods, check.withRanges(c.Decisions.Second.NodeRanges).run(ctx, nil))
 			}
 		})
 	}
-	errs := make([]error, len(nodes)+1)
-	errs[0] = addons.needing(func(ctx context.Context, _ host.Host) error { return checkCoreDNS(ctx, c.API) }, kube.KubeProxy, kube.CoreDNS)(ctx, nil)
+	errs := make([]error, len(nodes)+1) // the result for CoreDNS, and then a result for each node
+	replicas := func(ctx context.Context, _ host.Host) error { return checkCoreDNS(ctx, c.API) }
+	errs[0] = addons.needing(replicas, kube.KubeProxy, kube.CoreDNS)(ctx, nil)
 	for i, n := range nodes {
 		wg.Go(func() {
-			errs[i+1] = addons.needing(b.serviceCheck().run, kube.KubeProxy, kube.CoreDNS, kube.DNSService)(ctx, c.Hosts[n.Name])
+			check := addons.needing(b.serviceCheck().run, kube.KubeProxy, kube.CoreDNS, kube.DNSService)
+			errs[i+1] = check(ctx, c.Hosts[n.Name])
 		})
 	}
 	wg.Wait()

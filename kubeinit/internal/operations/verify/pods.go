@@ -18,15 +18,15 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/probe"
 )
 
-// podCheck checks that full-size packets pass between the pods of nodes: from the bridge of
-// each to the bridge of others and back, through both gateways.
+// podCheck checks that full-size packets pass between the pod ranges of nodes. An agent on each node sends echo requests
+// from the address of the node's pod bridge to the bridges of other nodes. Between sites, the packets cross both gateways.
 type podCheck struct {
 	api     *kube.Client
 	inv     *inventory.Inventory
 	hosts   map[string]host.Host
-	program func(host string) string // kubeinit on the nodes
-	bridges map[string]netip.Addr
-	mtu     int
+	program func(host string) string // the path of kubeinit on a node
+	bridges map[string]netip.Addr    // the address of each node's pod bridge, by node name
+	mtu     int                      // the pod MTU, which is the size of the test packets
 }
 
 // A path works if one of podProbes packets is answered. podTimeout limits each request to an agent.
@@ -36,7 +36,8 @@ const (
 	podTimeout  = time.Minute
 )
 
-// podCheck returns nil if there is no pod network of ours, or one node only.
+// podCheck returns the check of the pod network. It returns nil if kubeinit does not set up the pod network, or if the
+// cluster has only one node.
 func (b *checker) podCheck() *podCheck {
 	if b.cfg.Inventory.Cluster.CNI.Mode != inventory.CNIRoutes || len(b.cfg.Inventory.Nodes()) < 2 {
 		return nil
@@ -45,19 +46,20 @@ func (b *checker) podCheck() *podCheck {
 		api: b.cfg.API, inv: b.cfg.Inventory, hosts: b.cfg.Hosts, program: b.cfg.Program,
 		mtu: b.cfg.Decisions.MTU,
 	}
-	return p.between(b.cfg.Decisions.NodeRanges)
+	return p.withRanges(b.cfg.Decisions.NodeRanges)
 }
 
-// between returns the same check for other node ranges.
-func (p *podCheck) between(ranges map[string]netip.Prefix) *podCheck {
+// withRanges returns a copy of the check that tests the given pod ranges, by node name.
+func (p *podCheck) withRanges(ranges map[string]netip.Prefix) *podCheck {
 	out := *p
 	out.bridges = make(map[string]netip.Addr, len(ranges))
 	for name, r := range ranges {
-		out.bridges[name] = r.Masked().Addr().Next() // the plugin host-local gives the first one to the bridge
+		out.bridges[name] = r.Masked().Addr().Next() // The plug-in host-local gives the first address to the bridge.
 	}
 	return &out
 }
 
+// run tests all paths. It repeats the test if the agents of another run of kubeinit hold the probe port.
 func (p *podCheck) run(ctx context.Context, _ host.Host) error {
 	if _, err := p.api.Plane(ctx); err != nil {
 		return fmt.Errorf("pod network: %w", err)
@@ -77,6 +79,7 @@ func (p *podCheck) testPaths(ctx context.Context) error {
 	defer agents.Close()
 	// A node whose agent fails is an error of its own, and the paths between the other nodes are still tested.
 	errs := make([]error, len(nodes))
+	// eachNode runs f in parallel for the nodes that have not failed yet, and waits for all calls.
 	eachNode := func(f func(i int, name string) error) {
 		var wg sync.WaitGroup
 		for i, n := range nodes {
@@ -99,7 +102,8 @@ func (p *podCheck) testPaths(ctx context.Context) error {
 		for to, peer := range nodes {
 			if agents.Started(to) && slices.Contains(partners[name], peer.Name) {
 				wg.Go(func() {
-					paths[to] = p.explain(p.echo(ctx, agents, from, to, p.bridges[name], p.bridges[peer.Name]), name, peer.Name)
+					err := p.echo(ctx, agents, from, to, p.bridges[name], p.bridges[peer.Name])
+					paths[to] = p.explain(err, name, peer.Name)
 				})
 			}
 		}
@@ -125,9 +129,10 @@ func (p *podCheck) echo(ctx context.Context, agents *probe.Group, from, to int, 
 		return nil
 	case e.Answered == 0 && e.SendError != "":
 		return fail("a packet of %d bytes cannot be sent: %s", p.mtu, e.SendError)
-	case e.Answered == 0 && !e.Cold:
+	case e.Answered == 0 && !e.Cold: // Cold means that the short packets before the test got no answer either.
 		return fail("short packets are answered, and none of %d bytes", p.mtu)
 	}
+	// What the peer has received shows whether the requests are lost, the requests are translated, or the replies are lost.
 	count, err := agents.Count(ctx, from, job, e)
 	switch {
 	case err != nil:
@@ -149,13 +154,14 @@ func (p *podCheck) explain(err error, names ...string) error {
 	return cli.Hint(fmt.Errorf("node %s: %s: %w", names[0], what, err), p.hint(names...))
 }
 
-// hint names the commands that show the routes of both sites.
+// hint returns the commands that show the routes on the named nodes and on the gateways of their sites.
 func (p *podCheck) hint(names ...string) string {
 	var gateways []string
 	for _, name := range names {
 		site := p.inv.Site(p.inv.Host(name).Site)
 		for _, g := range site.Gateways {
-			if !slices.Contains(gateways, g) && (site.Mesh != inventory.MeshNode || g == name) {
+			servesNode := site.Mesh != inventory.MeshNode || g == name // With MeshNode, each host is its own gateway.
+			if servesNode && !slices.Contains(gateways, g) {
 				gateways = append(gateways, g)
 			}
 		}
@@ -167,11 +173,11 @@ func (p *podCheck) hint(names ...string) string {
 	return hint
 }
 
-// partners returns the peers of each node. The first nodes of all sites form a full mesh;
-// every other node pairs with the first node of the next site, which tests its own gateway's
-// route to it. With one site, all pair with its first node.
+// partners returns, by node name, the nodes to which each node tests its path. The first nodes of all sites form a full
+// mesh. Every other node pairs with the first node of the next site, which tests the route from the node's own gateway
+// to the node. With a single site, all nodes pair with the first node.
 func partners(inv *inventory.Inventory) map[string][]string {
-	var firsts []*inventory.Host
+	var firsts []*inventory.Host // the first node of each site
 	for _, h := range inv.Nodes() {
 		if !slices.ContainsFunc(firsts, func(f *inventory.Host) bool { return f.Site == h.Site }) {
 			firsts = append(firsts, h)

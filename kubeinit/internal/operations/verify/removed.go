@@ -8,16 +8,17 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 )
 
-// addons knows which add-ons were removed. It asks the API once for each.
+// addons knows which add-ons an administrator has removed from the cluster. It asks the API once for each object.
 type addons struct {
 	api  *kube.Client
 	warn func(string) // may be nil
 
 	mu    sync.Mutex
-	known map[string]bool // true: removed
+	known map[string]bool // whether an object was removed, for each object about which the API was asked
 }
 
-// removed reports whether one of the objects was removed, and warns of it once.
+// removed reports whether any of the objects was removed, and warns once for each removed object that it finds.
+// If the API is not available, the result is false.
 func (a *addons) removed(ctx context.Context, objects ...string) bool {
 	if _, err := a.api.Plane(ctx); err != nil {
 		return false
@@ -29,7 +30,8 @@ func (a *addons) removed(ctx context.Context, objects ...string) bool {
 			if a.known == nil {
 				a.known = map[string]bool{}
 			}
-			if a.known[o] = a.api.Removed(ctx, o); a.known[o] && a.warn != nil {
+			a.known[o] = a.api.Removed(ctx, o)
+			if a.known[o] && a.warn != nil {
 				a.warn(o + " was removed from kube-system and stays removed; checks that need it are skipped")
 			}
 		}
@@ -40,8 +42,8 @@ func (a *addons) removed(ctx context.Context, objects ...string) bool {
 	return false
 }
 
-// needing makes a check pass if it fails while an add-on that it needs is removed.
-func (a *addons) needing(check func(context.Context, host.Host) error, objects ...string) func(context.Context, host.Host) error {
+// needing wraps a check that needs the objects. The wrapper ignores a failure if any of the objects was removed.
+func (a *addons) needing(check checkFunc, objects ...string) checkFunc {
 	return func(ctx context.Context, h host.Host) error {
 		if err := check(ctx, h); err != nil && !a.removed(ctx, objects...) {
 			return err

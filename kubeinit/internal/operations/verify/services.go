@@ -20,13 +20,13 @@ import (
 // Services, as its pods do, and that the cluster's DNS resolves external names.
 type serviceCheck struct {
 	api     *kube.Client
-	program func(host string) string // kubeinit on the node
+	program func(host string) string // the path of kubeinit on a node
 	job     probe.ServicesJob
 }
 
 func (b *checker) serviceCheck() *serviceCheck {
 	d := b.cfg.Decisions
-	api := d.ServiceSubnet.Masked().Addr().Next() // the first one, as the API server itself has it
+	api := d.ServiceSubnet.Masked().Addr().Next() // The API server gives the first address to the Service kubernetes.
 	return &serviceCheck{api: b.cfg.API, program: b.cfg.Program, job: probe.ServicesJob{
 		DNS: netip.AddrPortFrom(d.DNSService, 53), Name: "kubernetes.default.svc." + d.DNSDomain + ".",
 		API: netip.AddrPortFrom(api, 443), CAFile: "/etc/kubernetes/pki/ca.crt",
@@ -35,6 +35,7 @@ func (b *checker) serviceCheck() *serviceCheck {
 	}}
 }
 
+// run has an agent on the node query both Services, and returns an error with a hint for each query that fails.
 func (s *serviceCheck) run(ctx context.Context, h host.Host) error {
 	// Without a cluster there is nothing to wait for.
 	if _, err := s.api.Plane(ctx); err != nil {
@@ -45,7 +46,7 @@ func (s *serviceCheck) run(ctx context.Context, h host.Host) error {
 		return fmt.Errorf("node %s: %w", h.Name(), err)
 	}
 	if r.Upstream != "" && !s.forwards(ctx) {
-		r.Upstream = ""
+		r.Upstream = "" // CoreDNS is not meant to resolve external names, so this failure does not count.
 	}
 	const pods = "kubectl -n kube-system get pods -o wide -l 'k8s-app in (kube-dns, kube-proxy)'"
 	dns := fmt.Sprintf("dns: %s of %s over ", s.job.Name, s.job.DNS)
@@ -63,12 +64,14 @@ func (s *serviceCheck) run(ctx context.Context, h host.Host) error {
 	return errors.Join(errs...)
 }
 
-// forwards is false if an administrator has made CoreDNS answer only for the cluster's names.
+// forwards reports whether CoreDNS forwards queries for external names. An administrator may have made CoreDNS answer
+// only for the cluster's names. If the Corefile cannot be read, the result is true.
 func (s *serviceCheck) forwards(ctx context.Context) bool {
 	corefile, err := s.api.Kubectl(ctx, "-n", "kube-system", "get", "configmap", "coredns", "-o", "jsonpath={.data.Corefile}")
 	return err != nil || forwardAll.MatchString(corefile)
 }
 
+// forwardAll matches the line of a Corefile that forwards the root zone.
 var forwardAll = regexp.MustCompile(`(?m)^\s*forward\s+\.\s`)
 
 // agentArgs returns the command that runs probe.Serve.
@@ -85,7 +88,7 @@ func checkCoreDNS(ctx context.Context, a *kube.Client) error {
 	if err != nil {
 		return fmt.Errorf("CoreDNS: %w", err)
 	}
-	said := fmt.Sprintf("(%s: %s)", plane.Name(), strings.Join(c.Args, " "))
+	source := fmt.Sprintf("(%s: %s)", plane.Name(), strings.Join(c.Args, " "))
 	var d struct {
 		Metadata kubeobj.Metadata
 		Spec     struct{ Replicas int }
@@ -95,12 +98,14 @@ func checkCoreDNS(ctx context.Context, a *kube.Client) error {
 		}
 	}
 	if err := json.Unmarshal([]byte(out.Stdout), &d); err != nil {
-		return fmt.Errorf("CoreDNS: %w %s", err, said)
+		return fmt.Errorf("CoreDNS: %w %s", err, source)
 	}
-	if d.Status.ObservedGeneration < d.Metadata.Generation || d.Spec.Replicas < 1 ||
-		min(d.Status.UpdatedReplicas, d.Status.AvailableReplicas) < d.Spec.Replicas {
-		return kube.Progress(min(d.Status.UpdatedReplicas, d.Status.AvailableReplicas), cli.Hint(fmt.Errorf("CoreDNS: %d of %d replicas are up to date and %d available %s", d.Status.UpdatedReplicas, d.Spec.Replicas, d.Status.AvailableReplicas, said),
-			"kubectl -n kube-system describe pods -l k8s-app=kube-dns"))
+	statusIsStale := d.Status.ObservedGeneration < d.Metadata.Generation
+	ready := min(d.Status.UpdatedReplicas, d.Status.AvailableReplicas)
+	if statusIsStale || d.Spec.Replicas < 1 || ready < d.Spec.Replicas {
+		err := fmt.Errorf("CoreDNS: %d of %d replicas are up to date and %d available %s",
+			d.Status.UpdatedReplicas, d.Spec.Replicas, d.Status.AvailableReplicas, source)
+		return kube.Progress(ready, cli.Hint(err, "kubectl -n kube-system describe pods -l k8s-app=kube-dns"))
 	}
 	return nil
 }

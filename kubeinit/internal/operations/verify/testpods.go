@@ -19,24 +19,25 @@ import (
 // testPodLabel marks the test pods. Its value tells one run from another.
 const testPodLabel = "kubeinit/test-pod"
 
-// testPods starts a pod on each node: only that shows that the runtime and the CNI plug-ins work.
-// The pods run "/pause -v" and exit, as kubeadm's own test before an upgrade does. Every node has
-// that image.
+// testPods starts a pod on each node, because only a pod shows that the container runtime and the CNI plug-ins work.
+// The pods run "/pause -v" and exit, as kubeadm's own test before an upgrade does. Every node has the pause image.
 type testPods struct {
 	api   *kube.Client
 	image string
 	nodes []string
 }
 
-// run does nothing in a plan, which must not write to the API.
+// run creates the test pods, waits until each has run, and deletes them. It does nothing in a plan, which must not write
+// to the API.
 func (p *testPods) run(ctx context.Context, _ host.Host) (err error) {
 	if !phase.Applying(ctx) {
 		return nil
 	}
 	id := strings.ToLower(rand.Text()[:8])
-	defer func() { // also the pods that a killed run left
-		_, left := p.api.Kubectl(context.WithoutCancel(ctx), "delete", "pods", "-n", "kube-system", "-l", testPodLabel, "--force", "--wait=false")
-		err = errors.Join(err, left)
+	defer func() { // The selector has no value, so it also matches the pods that a killed run has left.
+		cleanupCtx := context.WithoutCancel(ctx)
+		_, deleteErr := p.api.Kubectl(cleanupCtx, "delete", "pods", "-n", "kube-system", "-l", testPodLabel, "--force", "--wait=false")
+		err = errors.Join(err, deleteErr)
 	}()
 	if _, err := p.api.Run(ctx, func() host.Command {
 		c := kube.Kubectl("create", "--validate=false", "-f", "-")
@@ -52,7 +53,7 @@ func (p *testPods) run(ctx context.Context, _ host.Host) (err error) {
 		}
 		var errs []error
 		for _, node := range p.nodes {
-			if state := stateOn(node, pods); state != "" {
+			if state := whyNotRun(node, pods); state != "" {
 				errs = append(errs, cli.Hint(fmt.Errorf("node %s: the test pod does not start: %s", node, state),
 					"kubectl -n kube-system get events --field-selector type=Warning; on "+node+": ls /opt/cni/bin; journalctl -u kubelet"))
 			}
@@ -64,6 +65,7 @@ func (p *testPods) run(ctx context.Context, _ host.Host) (err error) {
 	})
 }
 
+// objects returns the JSON list of the test pods, labelled with the ID of this run.
 func (p *testPods) objects(id string) []byte {
 	var pods []any
 	for _, node := range p.nodes {
@@ -80,9 +82,9 @@ func (p *testPods) objects(id string) []byte {
 	return kube.JSON(map[string]any{"apiVersion": "v1", "kind": "List", "items": pods})
 }
 
-// stateOn says why a node's test pod has not run; it is empty if it has. A node that is full
-// (OutOfpods) starts pods well enough.
-func stateOn(node string, pods []kubeobj.Pod) string {
+// whyNotRun says why the test pod of a node has not run, and returns "" if the pod has run. A pod that a full node has
+// refused (OutOfpods) counts as a success, because that node evidently starts pods.
+func whyNotRun(node string, pods []kubeobj.Pod) string {
 	at := slices.IndexFunc(pods, func(p kubeobj.Pod) bool { return p.Spec.NodeName == node })
 	if at < 0 {
 		return "it was deleted"

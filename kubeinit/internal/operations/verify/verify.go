@@ -42,72 +42,83 @@ type checker struct {
 	steps phase.List
 }
 
-// addAll checks every node, the paths between it and the control planes, the pod network, and
+// checkFunc is a check that changes nothing. Its argument is the host of the check's step.
+type checkFunc = func(context.Context, host.Host) error
+
+// addAll adds the checks of every node, of the paths between the node and the control planes, of the pod network, and of
 // the DNS and API Services from every node.
 func (b *checker) addAll() {
-	all, addons := b.watch(), &addons{api: b.cfg.API, warn: b.cfg.Warn}
-	// Without a pod network no node becomes ready; the operator installs one later.
-	network := b.cfg.Inventory.Cluster.CNI.Mode != inventory.CNINone
+	allSteps := b.watch()
+	addons := &addons{api: b.cfg.API, warn: b.cfg.Warn}
+	// Without a pod network no node becomes ready; the operator installs a pod network later.
+	hasPodNetwork := b.cfg.Inventory.Cluster.CNI.Mode != inventory.CNINone
 	for _, h := range b.cfg.Inventory.Nodes() {
 		n := &nodeCheck{
-			api: b.cfg.API, addons: addons, name: h.Name, address: h.NodeIP.String(), second: h.SecondIP,
-			endpoint: b.cfg.Decisions.Endpoint.String(), ready: network,
+			api: b.cfg.API, addons: addons, name: h.Name, address: h.NodeIP.String(), secondAddress: h.SecondIP,
+			endpoint: b.cfg.Decisions.Endpoint.String(), wantReady: hasPodNetwork,
 		}
-		on := slices.DeleteFunc(slices.Clone(all), func(w *watched) bool { return !b.concerns(w.step, h) })
-		b.add(h, "node", "verification of node "+h.Name, n.run, on)
+		prerequisites := slices.DeleteFunc(slices.Clone(allSteps), func(w *watched) bool { return !b.concerns(w.step, h) })
+		b.add(h, "node", "verification of node "+h.Name, n.run, prerequisites)
 	}
-	if !network {
+	if !hasPodNetwork {
 		return
 	}
 	first := kube.ControlPlanes(b.cfg.Inventory, b.cfg.Decisions.First)[0]
-	b.addTestPods(all)
-	var before []string
-	if look := b.podCheck(); look != nil {
-		before = append(before, b.add(first, "pods", "verification of the pod network", look.run, all))
-		if s := b.cfg.Decisions.Second; s != nil {
-			before = append(before, b.add(first, "second-pods", "verification of the pod network of "+s.PodSupernet.String(), look.between(s.NodeRanges).run, all))
+	b.addTestPods(allSteps)
+	var beforeServices []string // the IDs of the checks that must pass before the Services are checked
+	if pods := b.podCheck(); pods != nil {
+		beforeServices = append(beforeServices, b.add(first, "pods", "verification of the pod network", pods.run, allSteps))
+		if s := b.cfg.Decisions.Second; s != nil { // the second address family of a dual-stack cluster
+			title := "verification of the pod network of " + s.PodSupernet.String()
+			beforeServices = append(beforeServices, b.add(first, "second-pods", title, pods.withRanges(s.NodeRanges).run, allSteps))
 		}
 	}
 	replicas := func(ctx context.Context, _ host.Host) error { return checkCoreDNS(ctx, b.cfg.API) }
-	before = append(before, b.add(first, "coredns", "verification of CoreDNS", addons.needing(replicas, kube.KubeProxy, kube.CoreDNS), all))
+	coreDNS := addons.needing(replicas, kube.KubeProxy, kube.CoreDNS)
+	beforeServices = append(beforeServices, b.add(first, "coredns", "verification of CoreDNS", coreDNS, allSteps))
 	for _, h := range b.cfg.Inventory.Nodes() {
-		b.addAfter(h, "services", "verification of DNS and API on node "+h.Name, addons.needing(b.serviceCheck().run, kube.KubeProxy, kube.CoreDNS, kube.DNSService), all, before)
+		services := addons.needing(b.serviceCheck().run, kube.KubeProxy, kube.CoreDNS, kube.DNSService)
+		b.addAfter(h, "services", "verification of DNS and API on node "+h.Name, services, allSteps, beforeServices)
 	}
 }
 
-// addTestPods runs on the last node, in parallel with the checks of the first control plane. It waits by itself, so
-// it is not a deferredCheck.
+// addTestPods adds the step that starts a test pod on each node. The step belongs to the last node, so that it runs in
+// parallel with the checks of the first control plane. testPods polls by itself, and therefore needs no deferredCheck.
 func (b *checker) addTestPods(after []*watched) {
 	pods := &testPods{api: b.cfg.API, image: b.cfg.PauseImage}
 	for _, h := range b.cfg.Inventory.Nodes() {
 		pods.nodes = append(pods.nodes, h.Name)
 	}
-	b.steps.Add(phase.Verify, pods.nodes[len(pods.nodes)-1], "test-pods", action.Check{Name: "a test pod on each node", Test: pods.run}, needsOf(after)...)
+	lastNode := pods.nodes[len(pods.nodes)-1]
+	b.steps.Add(phase.Verify, lastNode, "test-pods", action.Check{Name: "a test pod on each node", Test: pods.run}, needsOf(after)...)
 }
 
-// concerns reports whether a node depends on a step: its own steps, those of the first control
-// plane, and those of gateways and load balancers.
+// concerns reports whether the check of a node depends on a step. A node depends on its own steps, and on the steps of
+// the first control plane, of gateways and of load balancers. Of the policy steps on the first control plane, another
+// node depends only on the step for its own Node object.
 func (b *checker) concerns(s phase.Step, node *inventory.Host) bool {
 	first := kube.ControlPlanes(b.cfg.Inventory, b.cfg.Decisions.First)[0].Name
 	if name, ok := strings.CutPrefix(s.ID, fmt.Sprintf("%s/%s/node-", phase.Policy, first)); ok {
 		return name == node.Name
 	}
 	if s.ID == fmt.Sprintf("%s/%s/coredns", phase.Policy, first) {
-		return false // it waits for all nodes
+		return false // This step waits for all nodes.
 	}
-	on := b.cfg.Inventory.Host(s.Host) // nil for a node that is not verified
-	return s.Host == node.Name || s.Host == first && s.Phase != phase.Policy || on != nil && !on.IsNode()
+	stepHost := b.cfg.Inventory.Host(s.Host) // nil for a node that is not verified
+	buildsFirstPlane := s.Host == first && s.Phase != phase.Policy
+	onGatewayOrBalancer := stepHost != nil && !stepHost.IsNode()
+	return s.Host == node.Name || buildsFirstPlane || onGatewayOrBalancer
 }
 
-// add adds a check that needs the steps on, and returns its ID.
-func (b *checker) add(h *inventory.Host, name, what string, look func(context.Context, host.Host) error, on []*watched) string {
-	return b.addAfter(h, name, what, look, on, needsOf(on))
+// add adds a step on h that runs check after the prerequisites, and returns the ID of the step.
+func (b *checker) add(h *inventory.Host, name, title string, check checkFunc, prerequisites []*watched) string {
+	return b.addAfter(h, name, title, check, prerequisites, needsOf(prerequisites))
 }
 
-// needsOf returns the needs of a step that comes after the steps on.
-func needsOf(on []*watched) []string {
+// needsOf returns the entries of phase.Step.Needs that make a step wait for the prerequisites.
+func needsOf(prerequisites []*watched) []string {
 	var needs []string
-	for _, w := range on {
+	for _, w := range prerequisites {
 		// Use the phase and host prefix where that is equivalent, for legibility.
 		need := w.step.ID
 		if w.step.Phase != phase.Policy {
@@ -120,8 +131,9 @@ func needsOf(on []*watched) []string {
 	return needs
 }
 
-// addAfter adds a check of the steps on, with explicit needs.
-func (b *checker) addAfter(h *inventory.Host, name, what string, look func(context.Context, host.Host) error, on []*watched, needs []string) string {
-	p := &deferredCheck{check: look, on: on, hosts: b.cfg.Hosts, wait: checkTimeout, pause: checkInterval}
-	return b.steps.Add(phase.Verify, h.Name, name, action.Check{Name: what, Test: p.run}, needs...)
+// addAfter is add with explicit needs. The needs decide when the executor starts the step. The prerequisites decide
+// whether a failure of the check counts; see deferredCheck.
+func (b *checker) addAfter(h *inventory.Host, name, title string, check checkFunc, prerequisites []*watched, needs []string) string {
+	p := &deferredCheck{check: check, prerequisites: prerequisites, hosts: b.cfg.Hosts, timeout: checkTimeout, pause: checkInterval}
+	return b.steps.Add(phase.Verify, h.Name, name, action.Check{Name: title, Test: p.run}, needs...)
 }

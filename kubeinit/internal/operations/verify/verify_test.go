@@ -41,7 +41,7 @@ func newNodeCheck(t *testing.T) (p *nodeCheck, plane, node *hosttest.Fake) {
 	node.OnOutput(byEndpoint, "ok")
 	api := kube.NewClient(kubetest.Planes(plane))
 	return &nodeCheck{
-		api: api, addons: &addons{api: api}, name: "node01", address: "192.168.20.101", endpoint: "api.planet:7443", ready: true,
+		api: api, addons: &addons{api: api}, name: "node01", address: "192.168.20.101", endpoint: "api.planet:7443", wantReady: true,
 	}, plane, node
 }
 
@@ -124,7 +124,7 @@ func TestEveryBlockedPathIsNamed(t *testing.T) {
 func TestNodeWithoutPodNetworkNeedNotBeReady(t *testing.T) {
 	p, plane, node := newNodeCheck(t)
 	plane.OnOutput(getNode, strings.Replace(readyNode, `"True"`, `"False"`, 1))
-	p.ready = false
+	p.wantReady = false
 	if err := p.run(t.Context(), node); err != nil {
 		t.Error(err)
 	}
@@ -159,7 +159,7 @@ func newVerification(look func(context.Context, host.Host) error) (*phase.Execut
 	m := actiontest.New("node01")
 	b := &checker{cfg: Config{Hosts: map[string]host.Host{"node01": m}}}
 	b.steps.Add(phase.Prepare, "node01", "file", action.File{Path: "/etc/fix", Content: []byte("fix\n")})
-	p := &deferredCheck{check: look, on: b.watch(), hosts: b.cfg.Hosts, wait: checkTimeout, pause: checkInterval}
+	p := &deferredCheck{check: look, prerequisites: b.watch(), hosts: b.cfg.Hosts, timeout: checkTimeout, pause: checkInterval}
 	b.steps.Add(phase.Verify, "node01", "works", action.Check{Name: "node01 works", Test: p.run}, "prepare/node01/")
 	return &phase.Executor{Hosts: b.cfg.Hosts}, b.steps
 }
