@@ -8,7 +8,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 )
 
-// Missing returns the cell of a pair without a measurement.
+// Missing returns the cell of a pair without a measurement: Nothing if the pair is unreachable, and otherwise Unknown.
 func Missing(unreachable bool) Cell {
 	if unreachable {
 		return Nothing
