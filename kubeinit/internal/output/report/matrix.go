@@ -33,7 +33,7 @@ func (r *Run) writeMatrix(b *strings.Builder) {
 	b.WriteString(grid.Legend + "\n\n")
 }
 
-// grid has the hosts between which something was measured.
+// grid returns the run's pairs as a grid. The grid has only the hosts that are part of a pair, sorted by site.
 func (r *Run) grid() *grid.Grid[Pair] {
 	measured := map[Text]bool{}
 	for _, p := range r.Pairs {
@@ -49,6 +49,7 @@ func (r *Run) grid() *grid.Grid[Pair] {
 	return grid.New(hosts, r.Pairs, func(p *Pair) (string, string) { return string(p.From), string(p.To) })
 }
 
+// cellRTT shows the median and the 99th percentile. Without a round trip, a pair that has sent datagrams is unreachable.
 func cellRTT(p *Pair) grid.Cell {
 	if p.P50 <= 0 {
 		return grid.Missing(p.Sent > 0)
@@ -72,6 +73,7 @@ func cellMTU(p *Pair) grid.Cell {
 	return grid.MTU(p.MTU)
 }
 
+// cellOffset shows the clock offset with its sign. A larger offset is worse in either direction.
 func cellOffset(p *Pair) grid.Cell {
 	if p.Offset == nil {
 		return grid.Unknown
@@ -84,8 +86,9 @@ func cellOffset(p *Pair) grid.Cell {
 	return grid.Cell{Text: text, Value: max(ms, -ms)}
 }
 
-// measured is the matrix in a line, empty if nothing was measured.
-func (r *Run) measured() string {
+// pathSummary sums up the pairs in one line: the range of the median round trips, the smallest path MTU and the total
+// loss. The result is empty if nothing was measured.
+func (r *Run) pathSummary() string {
 	var least, most time.Duration
 	mtu, sent, received := 0, 0, 0
 	for i := range r.Pairs {
@@ -97,8 +100,10 @@ func (r *Run) measured() string {
 		if p.MTU > 0 && (mtu == 0 || p.MTU < mtu) {
 			mtu = p.MTU
 		}
-		if p.Sent > 0 && p.Sent <= maxNumber && p.Received <= p.Sent {
-			sent, received = sent+p.Sent, received+max(p.Received, 0)
+		plausible := p.Sent > 0 && p.Sent <= maxNumber && p.Received <= p.Sent
+		if plausible {
+			sent += p.Sent
+			received += max(p.Received, 0)
 		}
 	}
 	if sent == 0 || most == 0 {

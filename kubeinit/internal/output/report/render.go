@@ -28,7 +28,7 @@ func Render(w io.Writer, f *File, r *Run) error {
 	return err
 }
 
-// Summary is a run in a few lines, for its end.
+// Summary describes a run in a few lines, which kubeinit apply prints when it ends.
 func Summary(r *Run) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "run %d of %s, Kubernetes %s: %s, %s; the inventory has %s\n", r.Number, r.Cluster, dash(r.Kubernetes), r.Result, textfmt.Count(r.Changes, "change"), textfmt.Count(len(r.Hosts), "host"))
@@ -37,14 +37,13 @@ func Summary(r *Run) string {
 		parts = append(parts, string(p.Name)+" "+cli.Took(p.Took))
 	}
 	fmt.Fprintf(&b, "  times: %s; in total %s\n", strings.Join(parts, ", "), cli.Took(r.Took))
-	if m := r.measured(); m != "" {
+	if m := r.pathSummary(); m != "" {
 		fmt.Fprintf(&b, "  paths: %s\n", m)
 	}
 	return b.String()
 }
 
-// table writes rows with aligned columns, the first one as a heading where that is
-// wanted, and an empty line.
+// table writes rows with aligned columns, followed by an empty line. With heading, the first row is in upper case.
 func table(b *strings.Builder, heading bool, rows ...[]string) {
 	w := tabwriter.NewWriter(b, 0, 8, 2, ' ', 0)
 	for i, row := range rows {
@@ -54,7 +53,7 @@ func table(b *strings.Builder, heading bool, rows ...[]string) {
 		}
 		fmt.Fprintln(w, line)
 	}
-	_ = w.Flush() // a strings.Builder takes everything
+	_ = w.Flush() // Writing to a strings.Builder cannot fail.
 	b.WriteString("\n")
 }
 

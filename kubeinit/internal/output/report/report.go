@@ -12,21 +12,21 @@ import (
 	"time"
 )
 
-// File is what a control plane keeps: the last runs, the oldest first.
+// File is the history that each control plane stores: the latest runs, the oldest first.
 type File struct {
 	Format int   `json:"format"`
 	Runs   []Run `json:"runs"`
 }
 
-// Format is the version of the JSON form of File. It changes when a reader of the old
-// form would misunderstand the new one; further fields may come at any time.
+// Format is the version of the JSON form of File. The version changes when a reader of the old form would misunderstand
+// the new form. Fields may be added without a new version.
 const Format = 1
 
 // Bounds of a file. A run of the reference deployment, seven hosts, has some 10 KiB.
 const (
-	MaxRuns = 20      // that are kept
+	MaxRuns = 20      // the number of runs that a file keeps
 	MaxSize = 2 << 20 // bytes of the largest file that is written or read
-	// Of lists and numbers that are read.
+	// The limits of the lists and numbers in a file that is read.
 	maxHosts  = 1000
 	maxPairs  = 100_000
 	maxList   = 10_000
@@ -44,24 +44,24 @@ const (
 	Interrupted Result = "interrupted"
 )
 
-// Run is one kubeinit apply, as far as it began to change hosts or found that there
-// was nothing to change. Durations are in nanoseconds.
+// Run is one kubeinit apply that got far enough to begin changing hosts, or to find that nothing had to change.
+// In JSON, durations are in nanoseconds.
 type Run struct {
-	Number   int           `json:"number"` // from 1; File.Add gives it
+	Number   int           `json:"number"` // counts from 1; set by File.Add
 	Cluster  Text          `json:"cluster"`
 	Began    time.Time     `json:"began"`
 	Took     time.Duration `json:"took"`
 	Who      Text          `json:"who"`      // user@machine
-	Kubeinit Text          `json:"kubeinit"` // its version
+	Kubeinit Text          `json:"kubeinit"` // the version of kubeinit
 	Result   Result        `json:"result"`
-	Changes  int           `json:"changes"` // that were made
+	Changes  int           `json:"changes"` // the number of changes that the run made
 	// Kubernetes is the version that was decided on.
 	Kubernetes Text      `json:"kubernetes"`
 	Phases     []Phase   `json:"phases"` // in their order
 	Hosts      []Host    `json:"hosts"`  // in the order of the inventory
 	Decisions  Decisions `json:"decisions"`
-	// Pairs are what the hosts measured in this run, for each direction. Older runs
-	// lose them first where a file would become too big; PairsDropped says so.
+	// Pairs are what the hosts measured in this run, for each direction. If the file would become too large, older runs
+	// lose their pairs first, and PairsDropped is then set.
 	Pairs        []Pair    `json:"pairs,omitempty"`
 	PairsDropped bool      `json:"pairsDropped,omitempty"`
 	Failures     []Failure `json:"failures,omitempty"`
@@ -81,36 +81,36 @@ type Host struct {
 	Name  Text   `json:"name"`
 	Site  Text   `json:"site"`
 	Roles []Text `json:"roles"`
-	// Kubernetes is the version of the kubelet. Each is empty if it is not known.
+	// Kubernetes is the version of the kubelet. Each of the four versions is empty if it is not known.
 	Kubernetes Text `json:"kubernetes,omitempty"`
 	Containerd Text `json:"containerd,omitempty"`
 	Kernel     Text `json:"kernel,omitempty"`
 	OS         Text `json:"os,omitempty"`
-	// Took is the time from the beginning of the host's first step to the end of its
-	// last one, Worked the part of it in which it did not wait for others.
+	// Took is the time from the beginning of the host's first step to the end of its last step.
+	// Worked is the part of that time in which the host did not wait for other hosts.
 	Took    time.Duration `json:"took"`
 	Worked  time.Duration `json:"worked"`
-	Changes int           `json:"changes"` // that were made
+	Changes int           `json:"changes"` // the number of changes that the run made on the host
 }
 
-// Decisions are what the cluster is built with.
+// Decisions are the parameters with which the cluster is built. plan.Decisions documents them.
 type Decisions struct {
-	// Kept says that an earlier run decided.
+	// Kept is true if the decisions come from an earlier run.
 	Kept          bool          `json:"kept"`
-	First         Text          `json:"first"`
-	Leader        Text          `json:"leader"` // of etcd
-	Heartbeat     time.Duration `json:"heartbeat"`
-	Election      time.Duration `json:"election"`
+	First         Text          `json:"first"`     // the first control plane
+	Leader        Text          `json:"leader"`    // the etcd leader
+	Heartbeat     time.Duration `json:"heartbeat"` // etcd's heartbeat interval
+	Election      time.Duration `json:"election"`  // etcd's election timeout
 	RTT           time.Duration `json:"rtt"`
-	MTU           int           `json:"mtu"` // bytes
+	MTU           int           `json:"mtu"` // the pod MTU, in bytes
 	Endpoint      Text          `json:"endpoint"`
 	ServiceSubnet Text          `json:"serviceSubnet"`
 	PodSupernet   Text          `json:"podSupernet"`
-	Blocks        []Range       `json:"blocks"` // of sites
-	Nodes         []Range       `json:"nodes"`
+	Blocks        []Range       `json:"blocks"` // the pod range of each site
+	Nodes         []Range       `json:"nodes"`  // the pod range of each node
 }
 
-// Range are the pods of a site or of a node.
+// Range is the pod address range of a site or of a node.
 type Range struct {
 	Name   Text `json:"name"`
 	Prefix Text `json:"prefix"`
@@ -120,7 +120,7 @@ type Range struct {
 type Pair struct {
 	From Text `json:"from"`
 	To   Text `json:"to"`
-	// P50 and P99 are of the round trips, 0 if none was answered.
+	// P50 and P99 are percentiles of the round-trip time. They are 0 if no datagram was answered.
 	P50 time.Duration `json:"p50,omitempty"`
 	P99 time.Duration `json:"p99,omitempty"`
 	// Sent datagrams were sent in this direction, and Received arrived; Sent is 0 if that is not known.
@@ -147,7 +147,7 @@ type Failure struct {
 
 // Undo is a command that rolls back the changes of kubeinit.
 type Undo struct {
-	Host    Text `json:"host,omitempty"` // empty: all of them
+	Host    Text `json:"host,omitempty"` // empty if the command rolls back all hosts
 	Command Text `json:"command"`
 }
 
@@ -169,9 +169,7 @@ func (f *File) Run(number int) *Run {
 	return nil
 }
 
-// Add adds a run with the next number. Runs that are too many go: those that
-// succeeded and changed nothing before others, and older ones before newer ones, so
-// that the run that built the cluster stays longer than those that only looked.
+// Add appends a run and gives it the next number. Add then drops what exceeds MaxRuns or MaxSize; see dropRun and shrink.
 func (f *File) Add(r Run) {
 	r.Number = 1
 	if last := f.Last(); last != nil {
@@ -179,20 +177,24 @@ func (f *File) Add(r Run) {
 	}
 	f.Runs = append(slices.Clone(f.Runs), r)
 	for len(f.Runs) > MaxRuns {
-		f.drop()
+		f.dropRun()
 	}
 	f.shrink()
 }
 
-// drop drops the run that is missed least.
-func (f *File) drop() {
+// dropRun removes the oldest run that succeeded without a change, or else the oldest run. The run that built the cluster
+// therefore stays longer than runs that changed nothing. The newest run always stays.
+func (f *File) dropRun() {
 	older := f.Runs[:len(f.Runs)-1]
 	i := slices.IndexFunc(older, func(r Run) bool { return r.Result == Done && r.Changes == 0 })
-	f.Runs = slices.Delete(f.Runs, max(i, 0), max(i, 0)+1)
+	if i < 0 {
+		i = 0
+	}
+	f.Runs = slices.Delete(f.Runs, i, i+1)
 }
 
-// shrink makes a file small enough to be written: the matrices of older runs go, then
-// the runs, then the newest one's matrix.
+// shrink drops data until the file has at most MaxSize bytes: first the pairs of older runs, then older runs, and last
+// the pairs of the newest run.
 func (f *File) shrink() {
 	for i := range f.Runs {
 		if f.size() <= MaxSize {
@@ -203,19 +205,25 @@ func (f *File) shrink() {
 		}
 	}
 	for len(f.Runs) > 1 && f.size() > MaxSize {
-		f.drop()
+		f.dropRun()
 	}
 	if f.size() > MaxSize {
 		f.Last().dropPairs()
 	}
 }
 
-func (r *Run) dropPairs() { r.PairsDropped, r.Pairs = r.PairsDropped || len(r.Pairs) > 0, nil }
+func (r *Run) dropPairs() {
+	if len(r.Pairs) > 0 {
+		r.PairsDropped = true
+	}
+	r.Pairs = nil
+}
 
+// size returns the length of the file's JSON form.
 func (f *File) size() int {
 	b, err := json.Marshal(f)
 	if err != nil {
-		return 0 // Encode says so
+		return 0 // Encode reports the error.
 	}
 	return len(b)
 }
@@ -256,19 +264,18 @@ func (f *File) Encode() ([]byte, error) {
 	return append(b, '\n'), nil
 }
 
-// ErrNewer is the error of a file that a later kubeinit wrote: it is not to be
-// replaced.
+// ErrNewer means that a later version of kubeinit wrote the file in a later format. The caller must not replace such a file.
 var ErrNewer = errors.New("a newer kubeinit wrote it")
 
-// Decode reads what Encode wrote. It takes fields that it does not know for those of
-// a later version. The error matches ErrNewer if the format is a later one.
+// Decode reads what Encode wrote. It ignores unknown fields, which a later version may have added. The error matches
+// ErrNewer if the file has a later format.
 func Decode(b []byte) (*File, error) {
 	if len(b) > MaxSize {
 		return nil, fmt.Errorf("report: larger than %d bytes", MaxSize)
 	}
 	var raw struct {
 		Format int               `json:"format"`
-		Runs   []json.RawMessage `json:"runs"` // one by one, so that their number is known before
+		Runs   []json.RawMessage `json:"runs"` // decoded only after their number has been checked
 	}
 	if err := json.Unmarshal(b, &raw); err != nil {
 		return nil, fmt.Errorf("report: %w", err)
@@ -293,7 +300,7 @@ func Decode(b []byte) (*File, error) {
 	return f, nil
 }
 
-// check refuses what no kubeinit writes.
+// check refuses a file that kubeinit cannot have written: its runs are out of order, or a run is invalid.
 func (f *File) check() error {
 	for i := range f.Runs {
 		r := &f.Runs[i]
@@ -307,8 +314,10 @@ func (f *File) check() error {
 	return nil
 }
 
+// check refuses a run whose number, time, result, lists or host names are out of bounds.
 func (r *Run) check() error {
 	year := r.Began.UTC().Year()
+	longestOtherList := max(len(r.Phases), len(r.Failures), len(r.Undo), len(r.Decisions.Blocks), len(r.Decisions.Nodes))
 	switch {
 	case r.Number < 1 || r.Number > maxNumber:
 		return errors.New("the number is out of range")
@@ -316,7 +325,7 @@ func (r *Run) check() error {
 		return fmt.Errorf("began in the year %d", year)
 	case r.Result != Done && r.Result != Failed && r.Result != Interrupted:
 		return fmt.Errorf("result %.20q", string(r.Result))
-	case len(r.Hosts) > maxHosts || len(r.Pairs) > maxPairs || max(len(r.Phases), len(r.Failures), len(r.Undo), len(r.Decisions.Blocks), len(r.Decisions.Nodes)) > maxList:
+	case len(r.Hosts) > maxHosts || len(r.Pairs) > maxPairs || longestOtherList > maxList:
 		return errors.New("a list is too long")
 	}
 	for _, h := range r.Hosts {

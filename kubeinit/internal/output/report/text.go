@@ -7,15 +7,15 @@ import (
 	"github.com/planetmesh/planetmesh/internal/cli"
 )
 
-// Text is text on one line that is safe to print, from wherever it comes: New makes
-// it so, and so do reading and writing its JSON form.
+// Text is one line of text that is safe to print on a terminal, whatever its source. New sanitises a string, and
+// encoding and decoding as JSON do the same.
 type Text string
 
 // maxText is the length of the longest text, in bytes.
 const maxText = 2000
 
-// New makes any text one line of at most 2000 bytes. Characters that a terminal might
-// obey, or that change how others look, are replaced.
+// New turns any string into one line of at most 2000 bytes. It replaces the characters that a terminal might interpret,
+// or that change how other characters look.
 func New(s string) Text {
 	const ellipsis = "…"
 	s = cli.Plain(strings.TrimSpace(strings.ToValidUTF8(s, "·")))
@@ -29,7 +29,7 @@ func New(s string) Text {
 	return Text(s[:end] + ellipsis)
 }
 
-// News makes texts of all strings of a list.
+// News applies New to each string of a list.
 func News[S ~string](list []S) []Text {
 	var out []Text
 	for _, s := range list {
@@ -38,10 +38,10 @@ func News[S ~string](list []S) []Text {
 	return out
 }
 
-// MarshalText gives the text as New makes it.
+// MarshalText returns the text, sanitised by New.
 func (t Text) MarshalText() ([]byte, error) { return []byte(New(string(t))), nil }
 
-// UnmarshalText reads any text as New makes it.
+// UnmarshalText accepts any text, and sanitises it with New.
 func (t *Text) UnmarshalText(b []byte) error {
 	*t = New(string(b))
 	return nil
