@@ -9,15 +9,15 @@ import (
 
 // mask hides secrets in what is shown. It is for one goroutine at a time.
 type mask struct {
-	inKey map[string]bool // steps that are writing a private key, line by line
+	inKey map[string]bool // by step ID: the step's output is between the first and the last line of a private key
 }
 
 // masked stands for a secret.
 const masked = "(secret)"
 
-// patterns find secrets of kubeadm wherever they come from: bootstrap tokens (6 and
-// 16 characters of the base 36), certificate keys (64 hexadecimal digits after
-// their option) and what stands in PEM files. The first group, if any, stays.
+// patterns match the secrets of kubeadm in any text. In their order, they match bootstrap tokens (6 and 16 characters of
+// base 36), certificate keys (64 hexadecimal digits after their option), private keys in PEM, and the credentials of a
+// kubeconfig. The first group of a pattern stays visible, and the rest of the match is masked.
 var patterns = []*regexp.Regexp{
 	regexp.MustCompile(`()\b[a-z0-9]{6}\.[a-z0-9]{16}\b`),
 	regexp.MustCompile(`(?i)(certificate-?key["']?[ :=]+["']?)[0-9a-f]{64}\b`),
@@ -33,6 +33,7 @@ var (
 
 func newMask() *mask { return &mask{inKey: map[string]bool{}} }
 
+// text returns s with every match of patterns masked.
 func (m *mask) text(s string) string {
 	for _, p := range patterns {
 		s = p.ReplaceAllString(s, "${1}"+masked)
@@ -48,10 +49,13 @@ func (m *mask) changes(in []phase.Change) []phase.Change {
 	return out
 }
 
+// event returns e with its secrets masked. A step's output arrives as one event per line, so event remembers where a
+// private key has begun, and masks the following lines entirely, up to and including the last line of the key.
 func (m *mask) event(e phase.Event) phase.Event {
-	within := m.inKey[e.Step] && e.Kind == phase.Line
-	m.inKey[e.Step] = (within || keyBegin.MatchString(e.Text)) && !keyEnd.MatchString(e.Text)
-	if within {
+	continuesKey := m.inKey[e.Step] && e.Kind == phase.Line
+	isPartOfKey := continuesKey || keyBegin.MatchString(e.Text)
+	m.inKey[e.Step] = isPartOfKey && !keyEnd.MatchString(e.Text)
+	if continuesKey {
 		e.Text = masked
 	}
 	e.Text = m.text(e.Text)
@@ -68,7 +72,7 @@ func (m *mask) plan(p phase.Plan) phase.Plan {
 	return phase.Plan{Steps: steps}
 }
 
-// Masked is a result without what looks like a secret of kubeadm.
+// Masked returns a copy of r in which everything that looks like a secret of kubeadm is masked.
 func Masked(r phase.Result) phase.Result { return newMask().result(r) }
 
 func (m *mask) result(r phase.Result) phase.Result {
@@ -87,7 +91,7 @@ func (m *mask) result(r phase.Result) phase.Result {
 	return r
 }
 
-// lines masks lines one by one, but a private key over several of them.
+// lines masks the lines as one text, so that it also finds a private key that spans several lines.
 func (m *mask) lines(in []string) []string {
 	if len(in) == 0 {
 		return nil

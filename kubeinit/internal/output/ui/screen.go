@@ -13,43 +13,44 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
 )
 
-// screen is a terminal with a line for each host below everything else. It moves
-// the cursor up over its own lines and clears from there on, and changes nothing
-// that would have to be restored. Its methods are not safe for concurrent use.
+// screen keeps a status line for each host, and a line of totals, at the end of a terminal's output. To redraw them, it
+// moves the cursor up over its own lines and clears from there on. It changes no setting of the terminal that would have
+// to be restored. Its methods are not safe for concurrent use.
 type screen struct {
-	w     io.Writer
-	o     Options
-	began time.Time
+	w       io.Writer
+	options Options
+	began   time.Time
 
-	hosts   []*hostLine
-	settled map[string]bool // steps
-	news    []string        // lines to come above the hosts
-	drawn   int             // lines of the last drawing
-	width   int             // at the last drawing
-	last    time.Time
+	hosts      []*hostLine
+	settled    map[string]bool // the IDs of the steps that have ended or are blocked
+	queued     []string        // permanent lines that the next drawing prints above the status lines
+	drawnLines int             // the number of lines in the last drawing, without the permanent lines
+	width      int             // the terminal's width at the last drawing
+	drawnAt    time.Time       // the time of the last drawing
 }
 
-// hostLine is what is known of a host.
+// hostLine is the content of a host's status line.
 type hostLine struct {
-	name  string
-	phase phase.Name
-	step  string // empty: it waits
-	began time.Time
-	text  string // last output
-	state string // what became of it, empty while all is well
+	name    string
+	phase   phase.Name
+	step    string    // the name of the running step; empty while the host waits
+	began   time.Time // when the running step began
+	text    string    // the last line of the step's output
+	problem string    // why the host has failed or is blocked; empty while all is well
 }
 
-// soon is the least time between two drawings that output alone calls for.
-const soon = 100 * time.Millisecond
+// minOutputRedraw is the least time after a drawing before a line of a step's output causes another drawing.
+const minOutputRedraw = 100 * time.Millisecond
 
 func newScreen(w io.Writer, o Options) *screen {
-	s := &screen{w: w, o: o, began: time.Now(), settled: map[string]bool{}}
+	s := &screen{w: w, options: o, began: time.Now(), settled: map[string]bool{}}
 	for _, h := range o.Hosts {
 		s.hosts = append(s.hosts, &hostLine{name: h})
 	}
 	return s
 }
 
+// host returns the status line of a host, and adds a line for a host that has none yet.
 func (s *screen) host(name string) *hostLine {
 	for _, h := range s.hosts {
 		if h.name == name {
@@ -61,10 +62,10 @@ func (s *screen) host(name string) *hostLine {
 	return h
 }
 
-// event takes an event, and draws unless it was only output that comes quickly.
+// event updates the status lines and redraws them. A line of output causes no drawing within minOutputRedraw of the last.
 func (s *screen) event(e phase.Event) {
 	if e.Kind == phase.PhaseDone {
-		s.above(textfmt.Paint(s.o.Color, textfmt.Green, string(e.Phase)) + " " + cli.Took(e.Duration) + "  " + cli.Plain(e.Text))
+		s.queueAbove(textfmt.Paint(s.options.Color, textfmt.Green, string(e.Phase)) + " " + cli.Took(e.Duration) + "  " + cli.Plain(e.Text))
 		s.draw(e.Time)
 		return
 	}
@@ -75,7 +76,7 @@ func (s *screen) event(e phase.Event) {
 		h.step, h.began, h.text = stepName(e), e.Time, ""
 	case phase.Line:
 		h.text = e.Text
-		if e.Time.Sub(s.last) < soon {
+		if e.Time.Sub(s.drawnAt) < minOutputRedraw {
 			return
 		}
 	case phase.Done, phase.Unchanged, phase.Observed:
@@ -83,62 +84,66 @@ func (s *screen) event(e phase.Event) {
 		h.step, h.text = "", ""
 	case phase.Failed:
 		s.settled[e.Step] = true
-		h.step, h.state = "", "failed at "+stepName(e)
-		s.above(textfmt.Paint(s.o.Color, textfmt.Red, "failed: "+cli.Plain(e.Step)) + " " + cli.Plain(e.Text))
+		h.step = ""
+		h.problem = "failed at " + stepName(e)
+		s.queueAbove(textfmt.Paint(s.options.Color, textfmt.Red, "failed: "+cli.Plain(e.Step)) + " " + cli.Plain(e.Text))
 	case phase.Blocked:
 		s.settled[e.Step] = true
-		if h.state == "" {
-			h.state = "stops: " + e.Text
+		if h.problem == "" {
+			h.problem = "stops: " + e.Text
 		}
 	case phase.Undone:
-		s.above(textfmt.Paint(s.o.Color, textfmt.Yellow, "rolled back: "+cli.Plain(e.Step)))
+		s.queueAbove(textfmt.Paint(s.options.Color, textfmt.Yellow, "rolled back: "+cli.Plain(e.Step)))
 	}
 	s.draw(e.Time)
 }
 
-// above has a line stay on the terminal, above the hosts.
-func (s *screen) above(line string) { s.news = append(s.news, line) }
+// queueAbove queues a permanent line, which the next drawing prints above the status lines.
+func (s *screen) queueAbove(line string) { s.queued = append(s.queued, line) }
 
-// draw redraws all lines.
+// draw erases the last drawing, and prints the queued permanent lines and the status lines.
 func (s *screen) draw(now time.Time) {
 	width, height := s.size()
 	var b strings.Builder
-	b.WriteString(s.back(width))
-	for _, line := range s.news {
+	b.WriteString(s.eraseSequence(width))
+	for _, line := range s.queued {
 		b.WriteString(line + "\n")
 	}
-	s.news = nil
+	s.queued = nil
 	lines := s.lines(now, width, height)
 	for _, line := range lines {
 		b.WriteString(line + "\n")
 	}
-	s.drawn, s.width, s.last = len(lines), width, now
-	_, _ = io.WriteString(s.w, b.String()) // see View.line
+	s.drawnLines = len(lines)
+	s.width = width
+	s.drawnAt = now
+	_, _ = io.WriteString(s.w, b.String()) // see View.print
 }
 
-// back goes to the first of the drawn lines and clears all. A terminal whose width
-// has changed may have broken them in its own way: there the drawing starts below.
-func (s *screen) back(width int) string {
-	if s.drawn == 0 || width != s.width {
+// eraseSequence returns the escape sequence that moves the cursor to the first line of the last drawing, and clears from
+// there on. After a change of its width, a terminal may have wrapped those lines in its own way. The old lines then
+// stay, and the next drawing starts below them.
+func (s *screen) eraseSequence(width int) string {
+	if s.drawnLines == 0 || width != s.width {
 		return "\r\x1b[J"
 	}
-	return fmt.Sprintf("\r\x1b[%dA\x1b[J", s.drawn)
+	return fmt.Sprintf("\r\x1b[%dA\x1b[J", s.drawnLines)
 }
 
-// clear removes the lines of the hosts.
+// clear erases the status lines, and prints the queued permanent lines.
 func (s *screen) clear() {
 	width, _ := s.size()
-	text := s.back(width)
-	if len(s.news) > 0 {
-		text += strings.Join(s.news, "\n") + "\n"
+	text := s.eraseSequence(width)
+	if len(s.queued) > 0 {
+		text += strings.Join(s.queued, "\n") + "\n"
 	}
-	s.news, s.drawn = nil, 0
-	_, _ = io.WriteString(s.w, text) // see View.line
+	s.queued, s.drawnLines = nil, 0
+	_, _ = io.WriteString(s.w, text) // see View.print
 }
 
 func (s *screen) size() (width, height int) {
-	if s.o.Size != nil {
-		width, height = s.o.Size()
+	if s.options.Size != nil {
+		width, height = s.options.Size()
 	}
 	if width <= 0 || height <= 0 {
 		return 80, 24
@@ -146,53 +151,54 @@ func (s *screen) size() (width, height int) {
 	return width, height
 }
 
-// lines are the lines of the hosts, and one about all. They are shorter than the
-// terminal is wide, and fewer than it is high: what is drawn must neither break
-// nor scroll.
+// lines returns the status lines of the hosts and the line of totals. The lines are shorter than the terminal is wide,
+// and fewer than it is high, because eraseSequence cannot erase a drawing that wraps or scrolls.
 func (s *screen) lines(now time.Time, width, height int) []string {
 	total := fmt.Sprintf("%d steps", len(s.settled))
-	if s.o.Steps > 0 {
-		total = fmt.Sprintf("%d of %d steps", len(s.settled), s.o.Steps)
+	if s.options.Steps > 0 {
+		total = fmt.Sprintf("%d of %d steps", len(s.settled), s.options.Steps)
 	}
 	total += ", " + cli.Took(now.Sub(s.began).Truncate(time.Second))
 	shown := s.pick(max(height-2, 0))
 	if hidden := len(s.hosts) - len(shown); hidden > 0 {
 		total += fmt.Sprintf(", %d more hosts", hidden)
 	}
-	names, phases := 0, 0
+	nameWidth, phaseWidth := 0, 0
 	for _, h := range shown {
-		names = max(names, utf8.RuneCountInString(h.name))
-		phases = max(phases, len(h.phase))
+		nameWidth = max(nameWidth, utf8.RuneCountInString(h.name))
+		phaseWidth = max(phaseWidth, len(h.phase))
 	}
 	var lines []string
 	for _, h := range shown {
-		lines = append(lines, s.paintHost(h, cut(h.line(now, names, phases), width-1)))
+		lines = append(lines, s.paintHost(h, cut(h.line(now, nameWidth, phaseWidth), width-1)))
 	}
-	return append(lines, textfmt.Paint(s.o.Color, textfmt.Dim, cut(total, width-1)))
+	return append(lines, textfmt.Paint(s.options.Color, textfmt.Dim, cut(total, width-1)))
 }
 
+// paintHost colours a status line: red if the host has failed, yellow if it is blocked, and dim if it waits.
 func (s *screen) paintHost(h *hostLine, line string) string {
 	switch {
-	case h.state != "" && strings.HasPrefix(h.state, "failed"):
-		return textfmt.Paint(s.o.Color, textfmt.Red, line)
-	case h.state != "":
-		return textfmt.Paint(s.o.Color, textfmt.Yellow, line)
+	case h.problem != "" && strings.HasPrefix(h.problem, "failed"):
+		return textfmt.Paint(s.options.Color, textfmt.Red, line)
+	case h.problem != "":
+		return textfmt.Paint(s.options.Color, textfmt.Yellow, line)
 	case h.step == "":
-		return textfmt.Paint(s.o.Color, textfmt.Dim, line)
+		return textfmt.Paint(s.options.Color, textfmt.Dim, line)
 	}
 	return line
 }
 
-// pick chooses the hosts for which there is room: those that work or stopped
-// before those that wait, in their order.
+// pick returns at most room hosts, in their usual order. It prefers the hosts that work, have failed or are blocked to
+// the hosts that wait.
 func (s *screen) pick(room int) []*hostLine {
 	if len(s.hosts) <= room {
 		return s.hosts
 	}
 	var shown []*hostLine
-	for _, busy := range []bool{true, false} {
+	for _, wantWaiting := range []bool{false, true} {
 		for _, h := range s.hosts {
-			if (h.step != "" || h.state != "") == busy && len(shown) < room {
+			waiting := h.step == "" && h.problem == ""
+			if waiting == wantWaiting && len(shown) < room {
 				shown = append(shown, h)
 			}
 		}
@@ -201,14 +207,14 @@ func (s *screen) pick(room int) []*hostLine {
 	return shown
 }
 
-// line is a host's line: name, phase, step, how long, last output.
-func (h *hostLine) line(now time.Time, names, phases int) string {
-	line := fmt.Sprintf("%-*s  %-*s  ", names, cli.Plain(h.name), phases, h.phase)
+// line formats the status line: the host's name, its phase, and the running step with its elapsed time and last output.
+func (h *hostLine) line(now time.Time, nameWidth, phaseWidth int) string {
+	line := fmt.Sprintf("%-*s  %-*s  ", nameWidth, cli.Plain(h.name), phaseWidth, h.phase)
 	switch {
 	case h.step != "":
 		line += fmt.Sprintf("%s  %s  %s", cli.Plain(h.step), cli.Took(now.Sub(h.began).Truncate(time.Second)), cli.Plain(h.text))
-	case h.state != "":
-		line += cli.Plain(h.state)
+	case h.problem != "":
+		line += cli.Plain(h.problem)
 	default:
 		line += "waits"
 	}

@@ -12,13 +12,13 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
 )
 
-// stepName is the part of an ID that the host and the phase do not say.
+// stepName returns the last part of the event's step ID, which has the form phase/host/name.
 func stepName(e phase.Event) string {
 	name := strings.TrimPrefix(e.Step, string(e.Phase)+"/")
 	return strings.TrimPrefix(name, e.Host+"/")
 }
 
-// logLine is an event as one line of a log.
+// logLine formats an event as one line of a log.
 func logLine(e phase.Event) string {
 	host, step := e.Host, string(e.Phase)+"/"+stepName(e)
 	if e.Kind == phase.PhaseDone {
@@ -41,7 +41,7 @@ func logLine(e phase.Event) string {
 	return line
 }
 
-// changesText is what changes, without long values.
+// changesText lists changes on one line. A change that is long or has several lines appears without its values.
 func changesText(changes []phase.Change) string {
 	var out []string
 	for _, c := range changes {
@@ -127,8 +127,11 @@ func destructiveText(p phase.Plan, color bool) string {
 	return b.String()
 }
 
+// writeChange writes a change on one line. If the new value is a diff or has several lines, the value follows line by
+// line, with added lines in green and removed lines in red.
 func writeChange(b *strings.Builder, c phase.Change, color bool) {
-	if !strings.Contains(c.To, "\n") && !strings.HasPrefix(c.To, "+") && !strings.HasPrefix(c.To, "-") {
+	isDiff := strings.HasPrefix(c.To, "+") || strings.HasPrefix(c.To, "-")
+	if !isDiff && !strings.Contains(c.To, "\n") {
 		b.WriteString("    " + cli.Plain(c.String()) + "\n")
 		return
 	}

@@ -1,8 +1,8 @@
-// Package ui shows the progress of kubeinit: on a terminal a line for each host that changes in place, elsewhere a
-// log of one line per event, and for programs JSON lines. All are made from the same events.
+// Package ui shows the progress of kubeinit in one of three modes, all from the same events. A terminal gets a line for
+// each host, which is redrawn in place. Any other stream gets a log with one line per event. Programs get JSON lines.
 //
-// What comes from hosts is made harmless: control characters are replaced, and
-// text that looks like a secret of kubeadm is masked.
+// Text that comes from hosts is sanitised: control characters are replaced, and text that looks like a secret of kubeadm
+// is masked.
 package ui
 
 import (
@@ -30,8 +30,8 @@ const (
 	JSON              // one JSON object per line
 )
 
-// Version is the field "v" of JSON lines. It changes when a reader of the old form
-// would misunderstand the new one; further fields may come at any time.
+// Version is the field "v" of JSON lines. The version changes when a reader of the old form would misunderstand the new
+// form. Fields may be added without a new version.
 const Version = 1
 
 // Options say how a View looks.
@@ -40,7 +40,7 @@ type Options struct {
 	Color bool // on a terminal
 	// Hosts are shown in this order; others follow as they appear.
 	Hosts []string
-	// Steps is how many there are in all; 0 if that is not known.
+	// Steps is the total number of steps, or 0 if that is not known.
 	Steps int
 	// Size returns the terminal's width and height; nil or zeros mean 80 by 24.
 	Size func() (width, height int)
@@ -48,33 +48,33 @@ type Options struct {
 
 // View shows events, a plan and a result. Its methods are safe for concurrent use.
 type View struct {
-	w io.Writer
-	o Options
+	w       io.Writer
+	options Options
 
 	mu     sync.Mutex // guards mask and screen, and is held while something is written
 	mask   *mask
-	screen *screen
-	stop   chan struct{}
-	done   chan struct{}
+	screen *screen       // nil unless the mode is TTY
+	stop   chan struct{} // closed by Close, to end redrawLoop
+	done   chan struct{} // closed when redrawLoop has ended, or at once in a mode without that loop
 }
 
-// For returns options that fit a stream and an environment: a terminal gets TTY,
-// colours unless NO_COLOR is set, and its size; json wins over all.
+// For returns the options for a stream and an environment. With json, the mode is always JSON. Otherwise a terminal gets
+// the mode TTY, its size, and colours unless NO_COLOR is set. Any other stream, and a dumb terminal, get the mode Plain.
 func For(stream any, env []string, json bool) Options {
 	o := Options{}
 	switch {
 	case json:
 		o.Mode = JSON
-	case cli.IsTerminal(stream) && value(env, "TERM") != "dumb":
+	case cli.IsTerminal(stream) && getenv(env, "TERM") != "dumb":
 		o.Mode = TTY
-		o.Color = value(env, "NO_COLOR") == ""
-		o.Size = size(stream)
+		o.Color = getenv(env, "NO_COLOR") == ""
+		o.Size = sizeFunc(stream)
 	}
 	return o
 }
 
-// value returns what the last setting of a variable says.
-func value(env []string, key string) string {
+// getenv returns the value of a variable in env. The last entry for the variable wins.
+func getenv(env []string, key string) string {
 	for _, e := range slices.Backward(env) {
 		if k, v, _ := strings.Cut(e, "="); k == key {
 			return v
@@ -83,8 +83,8 @@ func value(env []string, key string) string {
 	return ""
 }
 
-// size asks a terminal for its size each time, so that resizing is seen.
-func size(stream any) func() (int, int) {
+// sizeFunc returns a function that asks a terminal for its size on each call, so that the view follows a resize.
+func sizeFunc(stream any) func() (int, int) {
 	f, ok := stream.(interface{ Fd() uintptr })
 	if !ok {
 		return nil
@@ -98,24 +98,25 @@ func size(stream any) func() (int, int) {
 	}
 }
 
-// redraw is the refresh interval of a terminal. Elapsed times are shown in seconds.
-const redraw = time.Second
+// redrawInterval is the refresh interval of a terminal. Elapsed times are shown in seconds.
+const redrawInterval = time.Second
 
 // New returns a view that writes to w. Close must be called.
 func New(w io.Writer, o Options) *View {
-	v := &View{w: w, o: o, mask: newMask(), stop: make(chan struct{}), done: make(chan struct{})}
+	v := &View{w: w, options: o, mask: newMask(), stop: make(chan struct{}), done: make(chan struct{})}
 	if o.Mode != TTY {
 		close(v.done)
 		return v
 	}
 	v.screen = newScreen(w, o)
-	go v.tick() // ends with Close
+	go v.redrawLoop() // ends with Close
 	return v
 }
 
-func (v *View) tick() {
+// redrawLoop redraws the screen until Close, so that the elapsed times advance without events.
+func (v *View) redrawLoop() {
 	defer close(v.done)
-	t := time.NewTicker(redraw)
+	t := time.NewTicker(redrawInterval)
 	defer t.Stop()
 	for {
 		select {
@@ -134,11 +135,11 @@ func (v *View) Event(e phase.Event) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	e = v.mask.event(e)
-	switch v.o.Mode {
+	switch v.options.Mode {
 	case TTY:
 		v.screen.event(e)
 	case JSON:
-		v.line(eventLine{Version, e})
+		v.writeJSON(eventLine{Version, e})
 	default:
 		v.print(logLine(e) + "\n")
 	}
@@ -169,9 +170,9 @@ func (v *View) Warn(text string) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	text = v.mask.text(text)
-	switch v.o.Mode {
+	switch v.options.Mode {
 	case TTY:
-		v.screen.above(textfmt.Paint(v.o.Color, textfmt.Yellow, "warning: "+cli.Plain(text)))
+		v.screen.queueAbove(textfmt.Paint(v.options.Color, textfmt.Yellow, "warning: "+cli.Plain(text)))
 		v.screen.draw(time.Now())
 	case JSON:
 		v.message(message{Time: now(), Kind: "warning", Text: text})
@@ -180,17 +181,17 @@ func (v *View) Warn(text string) {
 	}
 }
 
-// Tell shows lines for the user to copy, under a title and ending with an empty line.
+// Tell shows lines for the user to copy, under a title and followed by an empty line.
 func (v *View) Tell(title, text string) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	title, text = v.mask.text(title), v.mask.text(text)
-	if v.o.Mode == JSON {
+	if v.options.Mode == JSON {
 		v.message(message{Time: now(), Kind: "by-hand", Title: title, Text: text})
 		return
 	}
 	v.clear()
-	v.print("\n" + textfmt.Paint(v.o.Color, textfmt.Yellow, cli.Plain(title)) + "\n")
+	v.print("\n" + textfmt.Paint(v.options.Color, textfmt.Yellow, cli.Plain(title)) + "\n")
 	for line := range strings.Lines(text) {
 		v.print(cli.Plain(line) + "\n")
 	}
@@ -202,36 +203,36 @@ func (v *View) Plan(p phase.Plan) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	p = v.mask.plan(p)
-	if v.o.Mode == JSON {
+	if v.options.Mode == JSON {
 		v.message(message{Kind: "plan", Plan: &p})
 		return
 	}
 	v.clear()
-	v.print(planText(p, v.o.Color))
+	v.print(planText(p, v.options.Color))
 }
 
 // Summary shows a plan in one screen, without the single changes; programs get the whole plan.
 func (v *View) Summary(p phase.Plan) {
-	if v.o.Mode == JSON {
+	if v.options.Mode == JSON {
 		v.Plan(p)
 		return
 	}
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	v.clear()
-	v.print(summaryText(v.mask.plan(p), v.o.Color))
+	v.print(summaryText(v.mask.plan(p), v.options.Color))
 }
 
 // Destructive shows only what a plan destroys; programs get the whole plan.
 func (v *View) Destructive(p phase.Plan) {
-	if v.o.Mode == JSON {
+	if v.options.Mode == JSON {
 		v.Plan(p)
 		return
 	}
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	v.clear()
-	v.print(destructiveText(v.mask.plan(p), v.o.Color))
+	v.print(destructiveText(v.mask.plan(p), v.options.Color))
 }
 
 // Result shows what was done, and what went wrong.
@@ -239,19 +240,19 @@ func (v *View) Result(r phase.Result) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	r = v.mask.result(r)
-	if v.o.Mode == JSON {
+	if v.options.Mode == JSON {
 		v.message(message{Kind: "result", Result: &r})
 		return
 	}
 	v.clear()
-	v.print(resultText(r, v.o.Color))
+	v.print(resultText(r, v.options.Color))
 }
 
 // Report shows a stored run, either as lines of text or as the JSON form of record. Neither contains secrets.
 func (v *View) Report(text string, record any) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if v.o.Mode == JSON {
+	if v.options.Mode == JSON {
 		v.message(message{Kind: "report", Report: record})
 		return
 	}
@@ -261,13 +262,12 @@ func (v *View) Report(text string, record any) {
 	}
 }
 
-// Close ends the view. On a terminal what was shown last stays, and the cursor is
-// at the beginning of a line below it; nothing else was changed. A second call
-// does nothing.
+// Close stops the redrawing. A terminal keeps the last drawing, with the cursor at the beginning of the line below.
+// The view has changed no setting of the terminal, so Close restores nothing. A second call does nothing.
 func (v *View) Close() {
 	v.mu.Lock()
 	select {
-	case <-v.stop:
+	case <-v.stop: // already closed
 	default:
 		close(v.stop)
 	}
@@ -282,18 +282,19 @@ func (v *View) clear() {
 	}
 }
 
+// message writes m as a JSON line, with the version. The caller holds mu.
 func (v *View) message(m message) {
 	m.V = Version
-	v.line(m)
+	v.writeJSON(m)
 }
 
-// line writes a JSON line. Output that cannot be written is the writer's matter:
-// what is done on the hosts goes on. The caller holds mu.
-func (v *View) line(x any) {
+// writeJSON writes x as a JSON line. The caller holds mu.
+func (v *View) writeJSON(x any) {
 	data, err := json.Marshal(x)
 	if err == nil {
 		v.print(string(data) + "\n")
 	}
 }
 
+// print ignores write errors, because the work on the hosts must go on. Recording such an error is up to the writer.
 func (v *View) print(text string) { _, _ = io.WriteString(v.w, text) }
