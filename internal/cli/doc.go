@@ -1,5 +1,5 @@
-// Package cli is what meshd and kubeinit have in common on a command line: exit codes, how an error and the next thing
-// to type are printed, what signals do, and whether a stream is a terminal.
+// Package cli has the command-line behaviour that meshd and kubeinit share: exit codes, the printing of errors and
+// hints, the handling of signals, and the detection of terminals.
 //
 // A program's main function is then:
 //
@@ -13,5 +13,5 @@
 //
 //	return cli.Hint(err, "meshd init --state "+dir)
 //
-// and what a checking command found is returned through Faults, a wrong argument through Usage.
+// A command marks the result of a failed check with Faults, and a wrong argument with Usage.
 package cli

@@ -30,6 +30,7 @@ func acceptDays(cmd *cobra.Command) {
 	}
 }
 
+// durationValue wraps pflag's duration value. Set translates the syntax of textfmt.ParseDuration into that of package time.
 type durationValue struct{ pflag.Value }
 
 func (v durationValue) Set(text string) error {

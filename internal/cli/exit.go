@@ -12,17 +12,17 @@ import (
 // Exit codes of every command of this module. They are part of the contract with scripts.
 const (
 	ExitDone   = 0 // the command did what it was asked to
-	ExitFailed = 1 // it did not; the error line says why
+	ExitFailed = 1 // the command failed; the error line says why
 	ExitUsage  = 2 // the command line is wrong; nothing was tried
 	ExitFaults = 3 // the command worked and found errors in what it checked (check, preflight)
 )
 
-// Error is an error together with what the user should see and the shell should get. Commands make it with Hint,
-// Usage and Faults, which can be combined in any order. It is immutable.
+// Error adds a hint for the user, or an exit code, to an error. Commands create it with Hint, Usage and Faults, which can
+// be combined in any order. An Error is immutable.
 type Error struct {
 	Err  error  // the cause, never nil
 	Hint string // what to type or do next; empty means none
-	Code int    // one of the Exit constants; 0 means that Error does not decide it
+	Code int    // one of the Exit constants; 0 means that this Error sets no exit code
 }
 
 // Error is the text of the cause; the hint is not part of it.
@@ -99,7 +99,8 @@ type placedHint struct {
 	first, last int
 }
 
-// placeHints returns the hints of an error whose text begins in the line first, the outermost hint first.
+// placeHints returns the hints in the tree of err, the outermost hint first. The text of err begins in line first of the
+// whole message. placeHints finds the lines of each cause by searching for the cause's text in the text of err.
 func placeHints(err error, first int) []placedHint {
 	text := err.Error()
 	last := first + strings.Count(text, "\n")
@@ -107,10 +108,10 @@ func placeHints(err error, first int) []placedHint {
 	if e, ok := err.(*Error); ok && e.Hint != "" {
 		hints = append(hints, placedHint{e.Hint, first, last})
 	}
-	searched := 0
+	searched := 0 // the offset in text after the previous cause
 	for _, cause := range causes(err) {
 		at := strings.Index(text[searched:], cause.Error())
-		if at < 0 { // err has a text of its own
+		if at < 0 { // err does not quote this cause, so the hints of the cause apply to all lines of err.
 			for _, h := range placeHints(cause, first) {
 				hints = append(hints, placedHint{h.text, first, last})
 			}
@@ -134,11 +135,12 @@ func causes(err error) []error {
 	return nil
 }
 
-// annotations walks the tree of err from the outside in, and parts of joined errors from first to last.
+// annotations yields each *Error in the tree of err: from the outside in, and the parts of a joined error from first to last.
 func annotations(err error) func(yield func(*Error) bool) {
 	return func(yield func(*Error) bool) { walk(err, yield) }
 }
 
+// walk is the recursion of annotations. It returns false once yield has returned false.
 func walk(err error, yield func(*Error) bool) bool {
 	if e, ok := err.(*Error); ok && !yield(e) {
 		return false
@@ -151,6 +153,7 @@ func walk(err error, yield func(*Error) bool) bool {
 	return true
 }
 
+// writeLines writes each non-empty line of text after prefix, with unprintable characters escaped.
 func writeLines(b *strings.Builder, prefix, text string) {
 	for line := range strings.Lines(text) {
 		if line = strings.TrimRight(line, "\r\n"); line != "" {

@@ -18,7 +18,7 @@ type Std struct {
 	In  io.Reader
 	Out io.Writer // results
 	Err io.Writer // errors, hints, progress
-	Env []string  // NAME=value, as os.Environ gives it; a later one of the same name wins
+	Env []string  // NAME=value, as os.Environ gives it; of several entries with the same name, the last wins
 }
 
 // OS is the Std of the running process.
@@ -37,15 +37,18 @@ func (s Std) Getenv(name string) string {
 }
 
 // Main runs the command that args (without the program's name) select below root, prints its error and hints to
-// std.Err, and returns the exit code. Everything that is wrong before a command runs (flags, arguments, unknown or missing
-// subcommand) is exit code 2 and points at --help; afterwards the command's error decides, see ExitCode. If ctx was
-// cancelled and the command gave that back, the error line says what cancelled it. Commands may ignore errors of writing
-// to std.Out: the first one makes a command that was done a failed one.
+// std.Err, and returns the exit code.
+//
+// A mistake that is found before a command runs (flags, arguments, an unknown or missing subcommand) gives exit code 2
+// and a hint at --help. Otherwise the command's error decides the exit code; see ExitCode. If ctx was cancelled and the
+// command returned context.Canceled, the error line names the cause of the cancellation.
+//
+// Commands may ignore errors of writing to std.Out. Main reports the first such error if the command itself succeeded.
 //
 // Every duration flag takes days, see textfmt.ParseDuration. The flags --out and --output are the same flag.
 //
-// Main changes root (streams, error handling, wrapped run functions and flags), so root is used once. Commands find the
-// Std again with StdOf.
+// Main changes root (streams, error handling, wrapped run functions and flags), so a root can be used only once.
+// Commands get std from StdOf.
 func Main(ctx context.Context, root *cobra.Command, args []string, std Std) int {
 	defer enableEscapes(std.Out)()
 	defer enableEscapes(std.Err)()
@@ -71,7 +74,7 @@ func Main(ctx context.Context, root *cobra.Command, args []string, std Std) int 
 
 type stdKey struct{}
 
-// StdOf is the Std that Main was given, and the real process's outside of Main.
+// StdOf returns the Std that Main was given. For a command that does not run under Main, StdOf returns OS().
 func StdOf(cmd *cobra.Command) Std {
 	if ctx := cmd.Context(); ctx != nil {
 		if std, ok := ctx.Value(stdKey{}).(Std); ok {
@@ -81,11 +84,11 @@ func StdOf(cmd *cobra.Command) Std {
 	return OS()
 }
 
-// output remembers the first error of writing, so that commands need not check every print: a full disk behind
-// "meshd status > file" is a failure. It is as safe for concurrent use as the writer in it.
+// output wraps standard output and records the first write error, so that commands need not check every print. A full
+// disk behind "meshd status > file" is then a failure. output is safe for concurrent use if w is.
 type output struct {
 	w     io.Writer
-	first atomic.Pointer[error]
+	first atomic.Pointer[error] // the first write error
 }
 
 func (o *output) Write(p []byte) (int, error) {
@@ -96,7 +99,7 @@ func (o *output) Write(p []byte) (int, error) {
 	return n, err
 }
 
-// Fd lets IsTerminal look through o. It is no descriptor at all if o is not about a file.
+// Fd returns the descriptor of the wrapped writer, for IsTerminal. If the writer is no file, the descriptor is invalid.
 func (o *output) Fd() uintptr {
 	if f, ok := o.w.(interface{ Fd() uintptr }); ok {
 		return f.Fd()
@@ -117,17 +120,18 @@ func execute(ctx context.Context, root *cobra.Command) error {
 	acceptDays(root)
 	acceptOutAndOutput(root)
 	root.SetUsageFunc(withoutBareGroups(root.UsageFunc()))
-	own := false
-	watchHooks(root, &own)
+	commandFailed := false
+	watchHooks(root, &commandFailed)
 	cmd, err := root.ExecuteContextC(ctx)
-	if err == nil || own {
+	if err == nil || commandFailed {
 		return err
 	}
 	return usageError(cmd, err)
 }
 
-// withoutBareGroups keeps usage from offering to run a group alone, although a group is runnable to cobra
-// (requireSubcommand). A usage template would do the same, but makes the linker keep every exported method.
+// withoutBareGroups wraps cobra's usage function, so that the usage text does not offer to run a group of commands
+// without a subcommand. Cobra would offer that, because requireSubcommand makes groups runnable. A usage template could
+// do the same, but it would make the linker keep every exported method.
 func withoutBareGroups(usage func(*cobra.Command) error) func(*cobra.Command) error {
 	return func(cmd *cobra.Command) error {
 		if cmd.HasAvailableSubCommands() {
@@ -139,9 +143,9 @@ func withoutBareGroups(usage func(*cobra.Command) error) func(*cobra.Command) er
 	}
 }
 
-// watchHooks wraps the functions through which a command can return an error, so that *own tells whether one did.
-// Functions without an error result need no wrapping.
-func watchHooks(cmd *cobra.Command, own *bool) {
+// watchHooks wraps the hooks of cmd and its subcommands, so that *failed tells whether a hook has returned an error.
+// Hooks without an error result need no wrapping.
+func watchHooks(cmd *cobra.Command, failed *bool) {
 	watch := func(f *func(*cobra.Command, []string) error) {
 		run := *f
 		if run == nil {
@@ -149,7 +153,7 @@ func watchHooks(cmd *cobra.Command, own *bool) {
 		}
 		*f = func(cmd *cobra.Command, args []string) error {
 			err := run(cmd, args)
-			*own = err != nil
+			*failed = err != nil
 			return err
 		}
 	}
@@ -159,12 +163,12 @@ func watchHooks(cmd *cobra.Command, own *bool) {
 	watch(&cmd.PostRunE)
 	watch(&cmd.PersistentPostRunE)
 	for _, sub := range cmd.Commands() {
-		watchHooks(sub, own)
+		watchHooks(sub, failed)
 	}
 }
 
-// requireSubcommand makes it a mistake to stop at a command that only groups others. Cobra would print the help text
-// on standard output and call that a success, even for an unknown word below such a group.
+// requireSubcommand makes it a usage error to run a group of commands without a subcommand. Cobra would print the help
+// text on standard output and report success, even for an unknown word after the group.
 func requireSubcommand(cmd *cobra.Command) {
 	for _, sub := range cmd.Commands() {
 		requireSubcommand(sub)
@@ -178,10 +182,11 @@ func requireSubcommand(cmd *cobra.Command) {
 		}
 		return fmt.Errorf("%s needs a command", cmd.CommandPath())
 	}
-	// Cobra checks the arguments of runnable commands only. Args refuses all, so that this is never reached.
+	// Cobra checks the arguments of runnable commands only. Args refuses every command line, so RunE never runs.
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error { return cmd.Help() }
 }
 
+// usageError rewords an error of cobra, and adds exit code 2 and hints: the commands that the user may have meant, and --help.
 func usageError(cmd *cobra.Command, err error) error {
 	err = nameFlags(nameArguments(cmd, err))
 	err = Usage(Hint(err, cmd.CommandPath()+" --help"))
@@ -193,8 +198,9 @@ func usageError(cmd *cobra.Command, err error) error {
 	return err
 }
 
-// suggestions returns the commands that an unknown word below cmd may mean: those at any depth that have it as their
-// name or in SuggestFor, or else those with a similar name.
+// suggestions returns the commands that the user may have meant by an unknown word after cmd. These are the commands, at
+// any depth, that have the word as their name or in SuggestFor. If there are none, they are the subcommands of cmd with
+// a similar name.
 func suggestions(cmd *cobra.Command, word string) (paths []string) {
 	var search func(*cobra.Command)
 	search = func(parent *cobra.Command) {
@@ -208,7 +214,8 @@ func suggestions(cmd *cobra.Command, word string) (paths []string) {
 			search(sub)
 		}
 	}
-	if search(cmd); paths != nil {
+	search(cmd)
+	if paths != nil {
 		return paths
 	}
 	cmd.SuggestionsMinimumDistance = 2 // edits: cobra's own default

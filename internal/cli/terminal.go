@@ -26,7 +26,7 @@ func Width(stream any) int {
 	if !IsTerminal(stream) {
 		return 0
 	}
-	columns, _, _ := term.GetSize(int(stream.(interface{ Fd() uintptr }).Fd()))
+	columns, _, _ := term.GetSize(int(stream.(interface{ Fd() uintptr }).Fd())) // After an error, columns is not positive.
 	return cmp.Or(max(columns, 0), usual)
 }
 

@@ -6,8 +6,8 @@ import (
 	"unicode"
 )
 
-// Plain makes text from anywhere one line that neither moves the cursor nor changes
-// the terminal.
+// Plain turns untrusted text into one line that neither moves the cursor nor changes the terminal. Newlines and tabs
+// become spaces, and other unprintable characters become "·".
 func Plain(s string) string {
 	return strings.Map(func(r rune) rune {
 		switch {
@@ -20,7 +20,7 @@ func Plain(s string) string {
 	}, strings.TrimRight(s, "\r\n"))
 }
 
-// Took is a duration for people: 0s, 340ms, 2.1s, 1m3s.
+// Took formats an elapsed time for people, rounded to suit its size: 0s, 340ms, 2.1s, 1m3s.
 func Took(d time.Duration) string {
 	switch {
 	case d < 0:
