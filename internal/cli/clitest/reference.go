@@ -53,7 +53,7 @@ func reference(root *cobra.Command) string {
 	return strings.TrimSuffix(b.String(), "\n")
 }
 
-// subcommands are those that --help lists.
+// subcommands returns the direct subcommands of cmd that --help lists.
 func subcommands(cmd *cobra.Command) []*cobra.Command {
 	return slices.DeleteFunc(slices.Clone(cmd.Commands()), func(c *cobra.Command) bool { return !c.IsAvailableCommand() })
 }
@@ -71,6 +71,7 @@ func sectionLink(cmd *cobra.Command) string {
 	return fmt.Sprintf("[%s](#%s)", name, strings.ReplaceAll(cmd.CommandPath(), " ", "-"))
 }
 
+// writeCommand writes the section of a command, and then those of its subcommands, one heading level deeper.
 func writeCommand(b *strings.Builder, cmd *cobra.Command, heading string, described describedFlags) {
 	fmt.Fprintf(b, "%s %s\n\n", heading, cmd.CommandPath())
 	if cmd.Runnable() && cmd.Use != cmd.Name() { // otherwise the usage only repeats the heading
@@ -89,12 +90,14 @@ func writeCommand(b *strings.Builder, cmd *cobra.Command, heading string, descri
 // describedFlags maps each flag that the page has described to the label that refers to the description.
 type describedFlags map[flagRow]string
 
+// commonLabel is the label in describedFlags of the flags that are described at the top of the page.
 const commonLabel = "Common flags"
 
-// writeCommandFlags leaves out the common flags, and only names the flags that an earlier command has too.
+// writeCommandFlags writes the table of the flags that the page has not described yet, and adds them to described.
+// A flag that an earlier command has too is only named, with a link to that command. Common flags are left out.
 func writeCommandFlags(b *strings.Builder, cmd *cobra.Command, described describedFlags) {
 	var own []flagRow
-	shared := make(map[string][]string)
+	shared := make(map[string][]string) // the names of the flags that are already described, by label
 	for _, row := range localFlags(cmd) {
 		if label, ok := described[row]; ok {
 			shared[label] = append(shared[label], row.name)
@@ -125,6 +128,7 @@ func writeDescription(b *strings.Builder, cmd *cobra.Command) {
 	}
 }
 
+// writeBlock writes text as a code block, and removes an indent of two spaces from its lines.
 func writeBlock(b *strings.Builder, text string) {
 	fmt.Fprintf(b, "```text%s\n```\n\n", strings.ReplaceAll("\n"+text, "\n  ", "\n"))
 }
@@ -166,6 +170,7 @@ func writeFlags(b *strings.Builder, title string, rows []flagRow) {
 	b.WriteString("\n")
 }
 
+// localFlags returns a row for each flag that cmd itself declares, except hidden flags.
 func localFlags(cmd *cobra.Command) []flagRow {
 	var rows []flagRow
 	cmd.LocalFlags().VisitAll(func(f *pflag.Flag) {
@@ -178,7 +183,7 @@ func localFlags(cmd *cobra.Command) []flagRow {
 			name = "-" + f.Shorthand + ", " + name
 		}
 		switch f.DefValue {
-		case "", "false", "0", "0s", "[]":
+		case "", "false", "0", "0s", "[]": // A zero value is not worth mentioning.
 		case runtime.GOARCH: // the page must be the same on every machine
 			usage += " (default: that of this machine)"
 		default:

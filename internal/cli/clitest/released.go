@@ -14,9 +14,8 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// Released checks that a program still has every command and flag that a file lists: what
-// people wrote into their scripts. With UPDATE set it adds those that are new, which is for
-// a release.
+// Released checks that a program still has every command and flag that file lists, because the scripts of users depend
+// on them. For a release, set the environment variable UPDATE: Released then adds the new commands and flags to the file.
 func Released(t *testing.T, root *cobra.Command, file string) {
 	t.Helper()
 	keepsLines(t, file, lines(root))
@@ -26,37 +25,41 @@ func Released(t *testing.T, root *cobra.Command, file string) {
 // and does not become optional.
 func ReleasedJSON(t *testing.T, file string, values ...any) {
 	t.Helper()
-	now := make(map[string]bool)
+	current := make(map[string]bool)
 	for _, v := range values {
-		describeJSON(now, reflect.TypeOf(v).Name(), reflect.TypeOf(v))
+		describeJSON(current, reflect.TypeOf(v).Name(), reflect.TypeOf(v))
 	}
-	keepsLines(t, file, slices.Collect(maps.Keys(now)))
+	keepsLines(t, file, slices.Collect(maps.Keys(current)))
 }
 
-// keepsLines checks that now has every line of a file. With UPDATE set, it adds the other lines of now to the file.
-func keepsLines(t *testing.T, file string, now []string) {
+// keepsLines checks that current has every line of a file. With UPDATE set, it adds the other lines of current to the
+// file, which it creates if necessary.
+func keepsLines(t *testing.T, file string, current []string) {
 	t.Helper()
 	update := os.Getenv("UPDATE") != ""
 	text, err := os.ReadFile(file)
-	if err != nil && !(update && os.IsNotExist(err)) {
+	willCreate := update && os.IsNotExist(err)
+	if err != nil && !willCreate {
 		t.Fatal(err)
 	}
 	released := strings.Split(strings.TrimSpace(string(text)), "\n")
 	for _, line := range released {
-		if line != "" && !slices.Contains(now, line) {
+		if line != "" && !slices.Contains(current, line) {
 			t.Errorf("released and gone: %s", line)
 		}
 	}
 	if !update {
 		return
 	}
-	all := slices.Compact(slices.Sorted(slices.Values(slices.DeleteFunc(slices.Concat(released, now), func(l string) bool { return l == "" }))))
+	all := slices.DeleteFunc(slices.Concat(released, current), func(l string) bool { return l == "" })
+	slices.Sort(all)
+	all = slices.Compact(all)
 	if err := os.WriteFile(file, []byte(strings.Join(all, "\n")+"\n"), 0o644); err != nil {
 		t.Fatal(err)
 	}
 }
 
-// lines are the commands of a program, and their flags: "meshd run", "meshd run --config string".
+// lines returns a line for each command, alias and flag of a program, such as "meshd run" and "meshd run --config string".
 func lines(c *cobra.Command) []string {
 	path := c.CommandPath()
 	out := []string{path}
@@ -76,7 +79,8 @@ func lines(c *cobra.Command) []string {
 	return out
 }
 
-// describeJSON adds a line for each value below path, such as "Status.peers[].path? string".
+// describeJSON adds a line for each value below path, such as "Status.peers[].path? string". In a line, [] marks a list,
+// {} a map, and ? a field whose tag has an option such as omitempty.
 func describeJSON(lines map[string]bool, path string, typ reflect.Type) {
 	switch kind := typ.Kind(); {
 	case kind == reflect.String || typ.Implements(reflect.TypeFor[encoding.TextMarshaler]()):
