@@ -9,8 +9,8 @@ import (
 	"reflect"
 )
 
-// JSON words an error of package json in the terms of the input. That package names Go types, and changes its texts
-// between versions of Go. Any other error, and nil, is returned as it is.
+// JSON rewords an error of package json in the terms of the input, because that package names Go types, and changes its
+// texts between versions of Go. Any other error, and nil, is returned as it is.
 func JSON(err error) error {
 	if mismatch, ok := errors.AsType[*json.UnmarshalTypeError](err); ok {
 		if mismatch.Field == "" {
@@ -25,6 +25,7 @@ func JSON(err error) error {
 	return err
 }
 
+// jsonKind names the kind of JSON value that decodes into t.
 func jsonKind(t reflect.Type) string {
 	switch kind := t.Kind(); {
 	case reflect.PointerTo(t).Implements(reflect.TypeFor[encoding.TextUnmarshaler]()), kind == reflect.String:
