@@ -25,7 +25,7 @@ type atlasResult struct {
 func (f *file) readAtlas(in *bufio.Reader) error {
 	s := f.scaleOf("RIPE Atlas results", "", time.Millisecond)
 	array := bytes.HasPrefix(bytes.TrimSpace(peekText(in)), []byte("["))
-	limited := &io.LimitedReader{R: in, N: maxLine}
+	limited := &io.LimitedReader{R: in, N: maxLine} // bounds the size of one result; the loop renews N
 	results := json.NewDecoder(limited)
 	if array {
 		_, _ = results.Token() // the bracket that was peeked
@@ -47,7 +47,7 @@ func (f *file) readAtlas(in *bufio.Reader) error {
 		limited.N = maxLine
 	}
 	if array {
-		if _, err := results.Token(); err != nil {
+		if _, err := results.Token(); err != nil { // the closing bracket
 			return fmt.Errorf("result %d: %w", n, readError(io.ErrUnexpectedEOF))
 		}
 	}
@@ -57,10 +57,12 @@ func (f *file) readAtlas(in *bufio.Reader) error {
 	return nil
 }
 
+// addAtlas records the mean round-trip time of one result. A result without a type counts as a ping if it has a mean.
 func (f *file) addAtlas(r atlasResult, s scale) error {
 	source := cmp.Or(r.From, r.Source)
+	untypedPing := r.Type == "" && r.Mean != nil
 	switch {
-	case r.Type != "ping" && (r.Type != "" || r.Mean == nil):
+	case r.Type != "ping" && !untypedPing:
 		return errors.New(`is no ping result of RIPE Atlas: want "from", "dst_addr" and "avg"; a planet file needs no import`)
 	case source == "" || r.Destination == "" || r.Mean == nil: // the probe could not resolve or reach its target
 		f.counts.empty++

@@ -18,7 +18,7 @@ import (
 // stdio stands for standard input or output in place of a file name.
 const stdio = "-"
 
-// planetImport is the flags of one call.
+// planetImport holds the flags of the command "import".
 type planetImport struct {
 	options             Options
 	unit, decimal, gaps string
@@ -58,17 +58,21 @@ its round-trip time. Standard error says how the input was understood, and what 
 	return cmd
 }
 
+// parseFlags completes i.options from the flags that are text, and returns all mistakes in the flags as one usage error.
 func (i *planetImport) parseFlags(cmd *cobra.Command, files []string) error {
 	var errs []error
 	add := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }
 	o := &i.options
-	if o.Unit = Unit(i.unit); o.Unit == 0 && i.unit != "" {
+	o.Unit = Unit(i.unit)
+	if o.Unit == 0 && i.unit != "" {
 		add("--unit %q: want s, ms, us or ns", i.unit)
 	}
-	if o.Decimal = map[string]byte{"point": '.', ".": '.', "comma": ',', ",": ','}[i.decimal]; o.Decimal == 0 && i.decimal != "" {
+	o.Decimal = map[string]byte{"point": '.', ".": '.', "comma": ',', ",": ','}[i.decimal]
+	if o.Decimal == 0 && i.decimal != "" {
 		add("--decimal %q: want point or comma", i.decimal)
 	}
-	if o.Gaps = Gaps(i.gaps); !slices.Contains([]Gaps{GapsPath, GapsDown, GapsRefuse}, o.Gaps) {
+	o.Gaps = Gaps(i.gaps)
+	if !slices.Contains([]Gaps{GapsPath, GapsDown, GapsRefuse}, o.Gaps) {
 		add("--gaps %q: want path, down or refuse", i.gaps)
 	}
 	if cmd.Flag("pick").Changed && (o.Pick < 2 || o.Pick > planet.MaxSites) {
@@ -80,7 +84,9 @@ func (i *planetImport) parseFlags(cmd *cobra.Command, files []string) error {
 	if cmd.Flag("every").Changed && (o.Every <= 0 || len(files) < 2) {
 		add("--every %v: want a time above 0, and a file for each moment", o.Every)
 	}
-	if inputs := append(slices.Clone(files), i.names); len(slices.DeleteFunc(inputs, func(name string) bool { return name != stdio })) > 1 {
+	inputs := append(slices.Clone(files), i.names)
+	fromStdin := slices.DeleteFunc(inputs, func(name string) bool { return name != stdio })
+	if len(fromStdin) > 1 {
 		add("standard input can be read once: want - for one file only")
 	}
 	return cli.Usage(errors.Join(errs...))
@@ -95,7 +101,7 @@ func (i *planetImport) run(cmd *cobra.Command, files []string) error {
 	}
 	d := New(i.options)
 	p, err := cli.AwaitInput(cmd, func(stdin io.Reader) (*planet.Planet, error) { return i.convert(d, files, stdin) })
-	if cmd.Context().Err() == nil { // otherwise convert still runs
+	if cmd.Context().Err() == nil { // After an interrupt, convert may still be running and adding notes.
 		PrintNotes(cmd, d.Notes())
 	}
 	if err != nil {
@@ -110,7 +116,7 @@ func (i *planetImport) run(cmd *cobra.Command, files []string) error {
 		return err
 	}
 	if err := Save(i.output, p, i.force); err != nil {
-		if len(p.Text()) > planet.MaxSize { // Save does not know the flags that help
+		if len(p.Text()) > planet.MaxSize { // Unlike the error of Save, ErrTooLarge names the flags that help.
 			return ErrTooLarge
 		}
 		return err
@@ -119,6 +125,7 @@ func (i *planetImport) run(cmd *cobra.Command, files []string) error {
 	return nil
 }
 
+// convert reads the files and the table of names into d, and returns the planet.
 func (i *planetImport) convert(d *Dataset, files []string, stdin io.Reader) (*planet.Planet, error) {
 	stream := func(file string, read func(name string, r io.Reader) error) error {
 		if file == stdio {
@@ -155,6 +162,7 @@ func MayWrite(file string, force bool) error {
 	return outfile.Check(file, isPlanet)
 }
 
+// isPlanet is the outfile.Guard that lets only a planet file be replaced.
 func isPlanet(old io.Reader) error {
 	text, err := io.ReadAll(io.LimitReader(old, planet.MaxSize+1))
 	if _, parseErr := planet.Parse("", text); err != nil || parseErr != nil {

@@ -12,7 +12,7 @@ import (
 	"github.com/planetmesh/planetmesh/planet"
 )
 
-// maxChanges is more than a planet file can hold: no line of it is shorter.
+// maxChanges is more changes than fit into a planet file, because no change has a shorter line than this example.
 const maxChanges = planet.MaxSize / len(`    {"from": "a", "to": "b", "delay": "1ms"},`)
 
 // ErrTooLarge says that the planet does not fit into a file.
@@ -22,16 +22,19 @@ var ErrTooLarge = errors.New("the planet is larger than the 64 MiB of a planet f
 type conversion struct {
 	*Dataset
 	planet planet.Planet
-	chosen []uint16
-	counts struct{ repeated, mirrored, gaps, asymmetric int }
+	chosen []uint16                                           // the location of each site of the planet
+	counts struct{ repeated, mirrored, gaps, asymmetric int } // for the notes; report says what each one counts
 }
 
-// Planet converts the measurements. Call it once, after at least one Read.
+// Planet converts the measurements into a planet. Call it once, after at least one Read.
+//
+// Planet reduces the samples to one for each direction, and selects the sites by the first moment. The links of the first
+// moment become the planet's initial changes. Each later moment adds the links that differ from the moment before.
 func (d *Dataset) Planet() (*planet.Planet, error) {
 	c := &conversion{Dataset: d}
-	loops := make([][]sample, len(d.moments))
+	loops := make([][]sample, len(d.moments)) // the delays within the locations, by moment and location
 	for i := range d.moments {
-		d.moments[i].add(uint16(len(d.locations) - 1)) // a row for each location
+		d.moments[i].add(uint16(len(d.locations) - 1)) // Adds no sample, but gives each location a row.
 		c.counts.repeated += d.moments[i].reduce()
 		loops[i] = d.moments[i].takeLoops()
 	}
@@ -45,36 +48,38 @@ func (d *Dataset) Planet() (*planet.Planet, error) {
 		c.planet.Sites = append(c.planet.Sites, planet.Site{Name: names[i], Place: l.place, Upload: l.upload, Download: l.download})
 	}
 	var before []sample
-	if d.o.Every == 0 { // spares the copies of a growing list
+	if d.options.Every == 0 { // spares the copies of a growing list
 		c.planet.Changes = make([]planet.Change, 0, len(c.chosen)*len(c.chosen))
 	}
 	for i, g := range d.moments {
 		now, err := c.matrix(g, loops[i])
-		if err != nil && d.o.Every > 0 {
+		if err != nil && d.options.Every > 0 {
 			err = inFile(d.files[i], err)
 		}
 		if err != nil {
 			return nil, err
 		}
-		if err := c.addChanges(time.Duration(i)*d.o.Every, before, now); err != nil {
+		if err := c.addChanges(time.Duration(i)*d.options.Every, before, now); err != nil {
 			return nil, err
 		}
-		if before = now; i == 0 {
+		before = now
+		if i == 0 {
 			c.noteRange(now)
 		}
 	}
-	c.planet.Duration = time.Duration(len(d.moments)) * d.o.Every
+	c.planet.Duration = time.Duration(len(d.moments)) * d.options.Every
 	c.report()
 	p := c.planet // a copy, so that the caller does not keep the samples in memory
 	return &p, nil
 }
 
-// matrix returns the links between the chosen locations, row by row.
+// matrix returns the links between the n chosen locations; the link from site a to site b has the index a*n+b.
+// A pair without a measurement is treated as Options.Gaps says.
 func (c *conversion) matrix(g graph, loops []sample) ([]sample, error) {
 	n := len(c.chosen)
 	links := make([]sample, n*n)
 	for b, to := range c.chosen {
-		var paths []sample
+		var paths []sample // the shortest paths to this destination, computed at its first gap
 		for a, from := range c.chosen {
 			s, measured := g.find(from, to)
 			if s.mirrored {
@@ -84,13 +89,13 @@ func (c *conversion) matrix(g graph, loops []sample) ([]sample, error) {
 				s = loops[from]
 			} else if !measured {
 				c.counts.gaps++
-				if paths == nil && c.o.Gaps != GapsDown {
+				if paths == nil && c.options.Gaps != GapsDown {
 					paths = g.pathsTo(to)
 				}
 				switch {
-				case c.o.Gaps == GapsDown:
+				case c.options.Gaps == GapsDown:
 					s = sample{loss: 1}
-				case c.o.Gaps == GapsRefuse:
+				case c.options.Gaps == GapsRefuse:
 					return nil, fmt.Errorf("%s has no measurement: want other --sites, or --gaps path or down", c.pair(b, a))
 				case math.IsInf(paths[from].delay, 1):
 					return nil, fmt.Errorf("%s has no measurement, and no path over other locations: want other --sites, or --gaps down", c.pair(b, a))
@@ -111,20 +116,24 @@ func (c *conversion) pair(a, b int) string {
 	return fmt.Sprintf("the pair %s and %s", c.planet.Sites[a].Name, c.planet.Sites[b].Name)
 }
 
+// addChanges adds a change at the given time for each pair whose links differ between before and now, which are results
+// of matrix. before is nil for the first moment. A pair whose two directions differ gets two one-way changes.
 func (c *conversion) addChanges(at time.Duration, before, now []sample) error {
 	p, n := &c.planet, len(c.chosen)
 	for a := range n {
 		for b := a; b < n; b++ {
 			there, back := now[a*n+b], now[b*n+a]
-			if before == nil && a == b && there == (sample{}) ||
-				before != nil && there.link() == before[a*n+b].link() && back.link() == before[b*n+a].link() {
+			unmeasuredLoop := before == nil && a == b && there == (sample{})
+			unchanged := before != nil && there.link() == before[a*n+b].link() && back.link() == before[b*n+a].link()
+			if unmeasuredLoop || unchanged {
 				continue
 			}
-			if c.o.Symmetric {
+			if c.options.Symmetric {
 				there = mean(there, back)
 				back = there
 			}
-			from, to, oneWay := p.Sites[a].Name, p.Sites[b].Name, there.link() != back.link()
+			from, to := p.Sites[a].Name, p.Sites[b].Name
+			oneWay := there.link() != back.link()
 			p.Changes = append(p.Changes, planet.Change{At: at, Pair: planet.Pair{From: from, To: to}, OneWay: oneWay, Link: there.link()})
 			if oneWay {
 				c.counts.asymmetric++
@@ -138,11 +147,12 @@ func (c *conversion) addChanges(at time.Duration, before, now []sample) error {
 	return nil
 }
 
+// link returns the sample as a link, with the delay rounded to nanoseconds and the loss to six decimals.
 func (s sample) link() planet.Link {
 	return planet.Link{Delay: time.Duration(math.Round(s.delay)), Loss: math.Round(float64(s.loss)*1e6) / 1e6}
 }
 
-// noteRange lets the user see a wrong unit.
+// noteRange adds a note with the range and the median of the round-trip times, so that the user notices a wrong unit.
 func (c *conversion) noteRange(links []sample) {
 	var rtts []time.Duration
 	for a, n := 0, len(c.chosen); a < n; a++ {
@@ -152,23 +162,25 @@ func (c *conversion) noteRange(links []sample) {
 			}
 		}
 	}
-	if slices.Sort(rtts); len(rtts) > 0 {
+	slices.Sort(rtts)
+	if len(rtts) > 0 {
 		c.notef("%d sites with round-trip times from %v to %v, median %v", len(c.chosen), rtts[0], rtts[len(rtts)-1], rtts[len(rtts)/2])
 	}
 }
 
-// report writes the notes, and those that a reader of the planet needs into its own.
+// report notes how many values were reduced, mirrored or estimated. It writes the same counts and the origin of the data
+// into the planet's own Note, for readers of the planet file.
 func (c *conversion) report() {
 	files := make([]string, len(c.files))
 	for i, name := range c.files {
 		files[i] = filepath.Base(name)
 	}
 	c.planet.Note = "imported from " + textfmt.List(files, mostListed)
-	if c.o.Pick > 0 {
-		c.planet.Note += fmt.Sprintf("; %d of %d locations, picked with seed %d", c.o.Pick, len(c.locations), c.o.Seed)
+	if c.options.Pick > 0 {
+		c.planet.Note += fmt.Sprintf("; %d of %d locations, picked with seed %d", c.options.Pick, len(c.locations), c.options.Seed)
 	}
 	gaps := "pairs without a measurement, estimated by the shortest path"
-	if c.o.Gaps == GapsDown {
+	if c.options.Gaps == GapsDown {
 		gaps = "pairs without a measurement, set to 100% loss"
 	}
 	for _, count := range []struct {
@@ -178,7 +190,7 @@ func (c *conversion) report() {
 		{c.counts.repeated, "directions with several values, reduced to their median"},
 		{c.counts.mirrored, "pairs measured in one direction, which is used for both"},
 		{c.counts.asymmetric, "pairs whose directions differ, kept as one-way links"},
-		{c.counts.gaps / 2, gaps},
+		{c.counts.gaps / 2, gaps}, // matrix counts both directions of a pair
 	} {
 		if count.n > 0 {
 			c.notef("%s: %d", count.what, count.n)

@@ -21,19 +21,20 @@ const (
 // GML returns a planet at one moment as a network graph of Shadow, and notes on what the graph lacks. Shadow limits the
 // bandwidth of hosts, not of links; hostRate is that limit in bits per second, for sites without their own.
 func GML(p *planet.Planet, at time.Duration, hostRate int64) (text []byte, notes []string) {
-	links, directed := p.At(at), 0
-	var zero, other bool
+	links := p.At(at)
+	directed := 0 // GML's flag: 1 if the two directions of some pair differ
+	var hasZeroDelay, hasOtherProperties bool
 	for pair, l := range links {
 		if back := links[planet.Pair{From: pair.To, To: pair.From}]; back.Delay != l.Delay || back.Loss != l.Loss {
 			directed = 1
 		}
-		zero = zero || l.Delay < leastLatency
-		other = other || l != planet.Link{Delay: l.Delay, Loss: l.Loss}
+		hasZeroDelay = hasZeroDelay || l.Delay < leastLatency
+		hasOtherProperties = hasOtherProperties || l != planet.Link{Delay: l.Delay, Loss: l.Loss}
 	}
-	if zero {
+	if hasZeroDelay {
 		notes = append(notes, fmt.Sprintf("links without a delay get %v, because Shadow refuses 0", leastLatency))
 	}
-	if other {
+	if hasOtherProperties {
 		notes = append(notes, "only delay and loss are exported: Shadow's edges have no other properties")
 	}
 	if slices.ContainsFunc(p.Changes, func(c planet.Change) bool { return c.At > 0 }) {
@@ -65,7 +66,7 @@ func GML(p *planet.Planet, at time.Duration, hostRate int64) (text []byte, notes
 	return b.Bytes(), notes
 }
 
-// gmlFloat has a decimal point: Shadow refuses an integer where it wants a float.
+// gmlFloat formats a number with a decimal point, because Shadow refuses an integer where it wants a float.
 func gmlFloat(v float64) string {
 	text := strconv.FormatFloat(v, 'f', -1, 64)
 	if !strings.Contains(text, ".") {
@@ -74,7 +75,7 @@ func gmlFloat(v float64) string {
 	return text
 }
 
-// gmlTime is a whole number with a unit.
+// gmlTime formats a duration as a whole number with a unit.
 func gmlTime(d time.Duration) string {
 	if d%time.Microsecond == 0 {
 		return fmt.Sprint(d.Microseconds(), " us")

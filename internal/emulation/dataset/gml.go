@@ -12,15 +12,16 @@ import (
 	"github.com/planetmesh/planetmesh/planet"
 )
 
-// gmlReader reads a network graph of Shadow ("Network Graph Specification" in its guide).
+// gmlReader reads a network graph of Shadow ("Network Graph Specification" in its guide). GML is a sequence of keys and
+// values, in which a value may be another such sequence in brackets: graph [ node [ id 0 ] edge [ source 0 ... ] ].
 type gmlReader struct {
 	*file
 	in         *lines
-	rest       string // of the current line
-	undirected bool
-	edges      bool
-	declared   map[uint16]bool // nodes
-	used       map[uint16]int  // the first line of an edge at each node
+	rest       string          // the unread part of the current line
+	undirected bool            // each edge stands for both directions
+	sawEdge    bool            // an edge has been read
+	declared   map[uint16]bool // the locations that have a node
+	used       map[uint16]int  // for each location, the line of the first edge that names it
 }
 
 // gmlItem has those attributes of a node or an edge that matter here.
@@ -31,6 +32,7 @@ type gmlItem struct {
 	upload, download               string
 }
 
+// readGML reads the only graph of a file, and checks that each end of an edge is a node of that graph.
 func (f *file) readGML(in *lines) error {
 	g := &gmlReader{file: f, in: in, undirected: true, declared: make(map[uint16]bool), used: make(map[uint16]int)}
 	f.describe("GML graph of one-way delays")
@@ -40,7 +42,8 @@ func (f *file) readGML(in *lines) error {
 		if key != "graph" || value != "[" {
 			return g.ignore(value)
 		}
-		if graphs++; graphs > 1 {
+		graphs++
+		if graphs > 1 {
 			return atLine(in.number, "a second graph: want one in a file")
 		}
 		return g.pairs("]", g.member)
@@ -56,28 +59,40 @@ func (f *file) readGML(in *lines) error {
 	return nil
 }
 
-// token returns the next bracket, word, or string with its quotes, and "" at the end.
+// token returns the next bracket, word, or string with its quotes, and "" at the end. It skips comments.
 func (g *gmlReader) token() string {
-	for g.rest = strings.TrimSpace(g.rest); g.rest == "" || g.rest[0] == '#'; g.rest = strings.TrimSpace(g.rest) {
+	g.rest = strings.TrimSpace(g.rest)
+	for g.rest == "" || g.rest[0] == '#' {
 		var ok bool
-		if g.rest, ok = g.in.next(); !ok {
+		g.rest, ok = g.in.next()
+		if !ok {
 			return ""
 		}
+		g.rest = strings.TrimSpace(g.rest)
 	}
-	end := max(1, strings.IndexAny(g.rest, " \t[]"))
-	if g.rest[0] == '"' {
-		for end = 1; end < len(g.rest) && g.rest[end] != '"'; end++ {
-			if g.rest[end] == '\\' {
-				end++
-			}
-		}
-		end = min(end+1, len(g.rest))
-	} else if !strings.ContainsAny(g.rest, " \t[]") {
-		end = len(g.rest)
-	}
+	end := gmlTokenLength(g.rest)
 	token := g.rest[:end]
 	g.rest = g.rest[end:]
 	return token
+}
+
+// gmlTokenLength returns the length of the token at the start of text, which is not empty and begins with no space.
+func gmlTokenLength(text string) int {
+	if text[0] == '"' {
+		end := 1
+		for end < len(text) && text[end] != '"' {
+			if text[end] == '\\' {
+				end++ // skips the escaped character
+			}
+			end++
+		}
+		return min(end+1, len(text))
+	}
+	end := strings.IndexAny(text, " \t[]")
+	if end < 0 {
+		return len(text)
+	}
+	return max(1, end) // A bracket is a token of its own.
 }
 
 // pairs calls each for the keys and values up to a closing token. If a value is "[", each must read that list.
@@ -97,7 +112,7 @@ func (g *gmlReader) pairs(closing string, each func(key, value string) error) er
 	return nil
 }
 
-// ignore skips the rest of a value.
+// ignore skips the rest of a value whose first token has been read. Only a list in brackets has further tokens.
 func (g *gmlReader) ignore(value string) error {
 	for depth := 0; ; value = g.token() {
 		switch value {
@@ -114,14 +129,18 @@ func (g *gmlReader) ignore(value string) error {
 	}
 }
 
+// member reads one member of the graph: the flag "directed", a node or an edge. It skips other members.
 func (g *gmlReader) member(key, value string) error {
+	isNodeOrEdge := key == "node" || key == "edge"
 	switch {
 	case key == "directed":
-		if g.undirected = value == "0"; g.edges || value != "0" && value != "1" {
+		g.undirected = value == "0"
+		isValid := value == "0" || value == "1"
+		if g.sawEdge || !isValid {
 			return atLine(g.in.number, "directed %.40q: want 0 or 1, before the first edge", value)
 		}
 		return nil
-	case value != "[" || key != "node" && key != "edge":
+	case value != "[" || !isNodeOrEdge:
 		return g.ignore(value)
 	}
 	item, err := g.item()
@@ -137,6 +156,7 @@ func (g *gmlReader) member(key, value string) error {
 	return nil
 }
 
+// item reads the attributes of a node or an edge, up to the closing bracket.
 func (g *gmlReader) item() (gmlItem, error) {
 	item := gmlItem{line: g.in.number}
 	err := g.pairs("]", func(key, value string) error {
@@ -167,6 +187,7 @@ func (g *gmlReader) item() (gmlItem, error) {
 	return item, err
 }
 
+// node gives the location with the item's id its name, bandwidths and coordinates.
 func (g *gmlReader) node(item gmlItem) error {
 	i, err := g.locate(item.id)
 	if err != nil || g.declared[i] {
@@ -191,7 +212,8 @@ func (g *gmlReader) bandwidth(text string) int64 {
 		if m[3] != "" {
 			base = 1024
 		}
-		if rate, ok := planet.ParseRate(fmt.Sprintf("%.0fbit", number*math.Pow(base, float64(strings.Index(" kmgt", m[2]))))); ok {
+		exponent := strings.Index(" kmgt", m[2]) // 0 without a prefix
+		if rate, ok := planet.ParseRate(fmt.Sprintf("%.0fbit", number*math.Pow(base, float64(exponent)))); ok {
 			return rate
 		}
 	}
@@ -201,8 +223,9 @@ func (g *gmlReader) bandwidth(text string) int64 {
 	return 0
 }
 
+// edge records the latency and the loss of an edge. In an undirected graph, it records them for both directions.
 func (g *gmlReader) edge(item gmlItem) error {
-	g.edges = true
+	g.sawEdge = true
 	from, errFrom := g.locate(item.source)
 	to, errTo := g.locate(item.target)
 	v, ok := parseValue(item.latency)
@@ -212,13 +235,16 @@ func (g *gmlReader) edge(item gmlItem) error {
 		return atLine(item.line, "edge from %.40q to %.40q: want the ids of two nodes as source and target", item.source, item.target)
 	case !ok || v.gap:
 		return atLine(item.line, `edge with the latency %.40q: want one such as "10 ms"`, item.latency)
-	case errLoss != nil || !(loss >= 0 && loss <= 1):
+	case errLoss != nil || !(loss >= 0 && loss <= 1): // This form also refuses NaN.
 		return atLine(item.line, "packet_loss %.40q: want a number from 0 to 1", item.loss)
 	}
 	g.used[from], g.used[to] = cmp.Or(g.used[from], item.line), cmp.Or(g.used[to], item.line)
-	s := scale{unit: g.o.Unit, oneWay: true}
-	if err := g.add(item.line, from, to, v, s, float32(loss)); err != nil || !g.undirected || from == to {
+	s := scale{unit: g.options.Unit, oneWay: true}
+	if err := g.add(item.line, from, to, v, s, float32(loss)); err != nil {
 		return err
+	}
+	if !g.undirected || from == to {
+		return nil
 	}
 	return g.add(item.line, to, from, v, s, float32(loss))
 }

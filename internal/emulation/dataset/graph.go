@@ -11,14 +11,15 @@ import (
 type sample struct {
 	delay    float64 // one-way, in nanoseconds
 	loss     float32
-	to       uint16
-	mark     byte // of a value such as 1,234, until its file is read
-	mirrored bool // copied from the reverse direction
+	to       uint16 // the destination, as an index into Dataset.locations
+	mark     byte   // the mark of an ambiguous value such as 1,234, for file.resolveAmbiguous; otherwise 0
+	mirrored bool   // copied from the reverse direction
 }
 
-// graph has the samples from each location.
+// graph has a row for each location, with the samples whose source is that location.
 type graph [][]sample
 
+// add appends samples to the row of a location. The graph grows until it has that row, even without samples.
 func (g *graph) add(from uint16, samples ...sample) {
 	for len(*g) <= int(from) {
 		*g = append(*g, nil)
@@ -26,6 +27,7 @@ func (g *graph) add(from uint16, samples ...sample) {
 	(*g)[from] = append((*g)[from], samples...)
 }
 
+// compareSamples orders samples by destination, and then by delay.
 func compareSamples(a, b sample) int {
 	if a.to != b.to {
 		return int(a.to) - int(b.to)
@@ -33,20 +35,23 @@ func compareSamples(a, b sample) int {
 	return cmp.Compare(a.delay, b.delay)
 }
 
-// reduce leaves one sample for both directions of each measured pair, ordered by destination: the median, or the
-// reverse direction if this one is missing. It returns the number of directions that had several.
+// reduce leaves exactly one sample for each direction of each measured pair, and sorts the rows by destination.
+// That sample is the median of the direction's samples. A direction without samples gets a copy of the reverse direction.
+// reduce returns the number of directions that had several samples.
 func (g graph) reduce() (repeated int) {
 	for from, row := range g {
 		slices.SortFunc(row, compareSamples)
 		medians := row[:0]
-		for n := 0; len(row) > 0; row = row[n:] {
-			for n = 1; n < len(row) && row[n].to == row[0].to; {
+		for len(row) > 0 {
+			n := 1 // the number of samples with the destination of row[0]
+			for n < len(row) && row[n].to == row[0].to {
 				n++
 			}
 			if n > 1 {
 				repeated++
 			}
 			medians = append(medians, mean(row[(n-1)/2], row[n/2]))
+			row = row[n:]
 		}
 		g[from] = medians
 	}
@@ -70,7 +75,8 @@ func (g graph) takeLoops() []sample {
 	loops := make([]sample, len(g))
 	for from, row := range g {
 		if loop, ok := g.find(uint16(from), uint16(from)); ok {
-			loops[from], g[from] = loop, slices.DeleteFunc(row, func(s sample) bool { return s.to == loop.to })
+			loops[from] = loop
+			g[from] = slices.DeleteFunc(row, func(s sample) bool { return s.to == loop.to })
 		}
 	}
 	return loops
@@ -80,7 +86,7 @@ func mean(a, b sample) sample {
 	return sample{to: a.to, delay: (a.delay + b.delay) / 2, loss: (a.loss + b.loss) / 2}
 }
 
-// find needs a reduced graph.
+// find returns the sample of one direction, and whether there is such a sample. The graph must be reduced.
 func (g graph) find(from, to uint16) (sample, bool) {
 	i, ok := slices.BinarySearchFunc(g[from], to, func(s sample, to uint16) int { return int(s.to) - int(to) })
 	if !ok {
@@ -89,22 +95,25 @@ func (g graph) find(from, to uint16) (sample, bool) {
 	return g[from][i], true
 }
 
-// pathsTo returns the shortest path from each location to a target, with an infinite delay where there is none. A
-// location that was measured against the target keeps that value. So this is Dijkstra's algorithm on the others alone,
-// and costs little where gaps are few.
+// pathsTo returns the shortest path from each location to a target, with an infinite delay where there is no path.
+// A location that was measured against the target keeps the measured value. Dijkstra's algorithm therefore runs only on
+// the other locations, and costs little if the gaps are few. The graph must be reduced.
 func (g graph) pathsTo(target uint16) []sample {
 	paths, settled := make([]sample, len(g)), make([]bool, len(g))
 	for i := range paths {
 		paths[i].delay = math.Inf(1)
 	}
-	paths[target].delay, settled[target] = 0, true
+	paths[target].delay = 0
+	settled[target] = true
 	for _, s := range g[target] {
-		paths[s.to], _ = g.find(s.to, target)
+		paths[s.to], _ = g.find(s.to, target) // A reduced graph has the reverse of each sample.
 		settled[s.to] = true
 	}
-	relax := func(from uint16, hop sample) (shorter bool) {
+	// tryHop replaces the path from a location by the path that begins with hop, if that path is shorter.
+	tryHop := func(from uint16, hop sample) (shorter bool) {
 		rest := paths[hop.to]
-		if shorter = hop.delay+rest.delay < paths[from].delay; shorter {
+		shorter = hop.delay+rest.delay < paths[from].delay
+		if shorter {
 			paths[from] = sample{delay: hop.delay + rest.delay, loss: 1 - (1-hop.loss)*(1-rest.loss)}
 		}
 		return shorter
@@ -115,7 +124,7 @@ func (g graph) pathsTo(target uint16) []sample {
 			continue
 		}
 		for _, hop := range row {
-			relax(uint16(from), hop)
+			tryHop(uint16(from), hop)
 		}
 		heap.Push(&queue, sample{to: uint16(from), delay: paths[from].delay})
 	}
@@ -129,7 +138,8 @@ func (g graph) pathsTo(target uint16) []sample {
 			if settled[s.to] {
 				continue
 			}
-			if hop, _ := g.find(s.to, via); relax(s.to, hop) {
+			hop, _ := g.find(s.to, via) // the reverse of s
+			if tryHop(s.to, hop) {
 				heap.Push(&queue, sample{to: s.to, delay: paths[s.to].delay})
 			}
 		}
@@ -137,7 +147,7 @@ func (g graph) pathsTo(target uint16) []sample {
 	return paths
 }
 
-// nearestFirst is a heap of locations by delay.
+// nearestFirst is a heap of locations (sample.to), ordered by the delay of their path to the target.
 type nearestFirst []sample
 
 func (q nearestFirst) Len() int           { return len(q) }

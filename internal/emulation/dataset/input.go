@@ -17,8 +17,8 @@ import (
 )
 
 const (
-	headSize = 256 << 10 // bytes that tell the format
-	maxLine  = 1 << 20   // bytes
+	headSize = 256 << 10 // the number of bytes at the start of a file from which its format is detected
+	maxLine  = 1 << 20   // the most bytes in a line, or in a result of RIPE Atlas
 )
 
 var (
@@ -48,12 +48,13 @@ func openText(r io.Reader) (*bufio.Reader, error) {
 	if err != nil && !errors.Is(err, io.EOF) {
 		return nil, readError(err)
 	}
-	if bytes.IndexByte(head, 0) >= 0 || loneCR.Match(head) {
+	mayBeUTF16 := bytes.IndexByte(head, 0) >= 0
+	if mayBeUTF16 || loneCR.Match(head) {
 		text, err := plaintext.Read(in, planet.MaxSize)
 		return bufio.NewReaderSize(bytes.NewReader(text), headSize), err
 	}
 	if bytes.HasPrefix(head, []byte("\ufeff")) {
-		_, _, _ = in.ReadRune() // it was peeked
+		_, _, _ = in.ReadRune() // Skips the byte order mark, which is already buffered.
 	}
 	return in, nil
 }
@@ -64,6 +65,7 @@ func peekText(in *bufio.Reader) []byte {
 	return head
 }
 
+// readError rewords the error of a truncated file, and returns any other error unchanged.
 func readError(err error) error {
 	if errors.Is(err, io.ErrUnexpectedEOF) {
 		return errors.New("ends too early: want the whole file")
@@ -75,8 +77,8 @@ func readError(err error) error {
 type lines struct {
 	head    []string // the first lines, to tell the layout by
 	scanner *bufio.Scanner
-	number  int // of the last line that next returned
-	err     error
+	number  int   // the number of the last line that next returned
+	err     error // why next has stopped before the end
 }
 
 func newLines(in *bufio.Reader) *lines {
@@ -85,20 +87,22 @@ func newLines(in *bufio.Reader) *lines {
 	return l
 }
 
-// next returns false at the end, and at an error.
+// next returns the next line. Its result is false at the end of the text, and after an error, which is then in l.err.
 func (l *lines) next() (string, bool) {
 	if l.err != nil {
 		return "", false
 	}
 	if more := l.scanner.Scan(); !more || l.scanner.Err() != nil {
-		if l.err = readError(l.scanner.Err()); errors.Is(l.err, bufio.ErrTooLong) {
+		l.err = readError(l.scanner.Err())
+		if errors.Is(l.err, bufio.ErrTooLong) {
 			l.err = atLine(l.number+1, "the line is longer than %d bytes: want a line for each row", maxLine)
 		}
 		return "", false
 	}
 	l.number++
 	text := l.scanner.Text()
-	if !strings.ContainsFunc(text, func(r rune) bool { return r >= utf8.RuneSelf }) {
+	isASCII := !strings.ContainsFunc(text, func(r rune) bool { return r >= utf8.RuneSelf })
+	if isASCII {
 		return text, true
 	}
 	if !utf8.ValidString(text) {

@@ -13,12 +13,13 @@ import (
 type list struct {
 	*file
 	header          row // may be empty
-	columns         int
+	columns         int // the number of columns
 	from, to, value int // indexes of columns
 	scale           scale
 }
 
-// Headers, as normalised by headerName.
+// Patterns for the headers of columns, as normalised by headerName. otherHeader matches columns that do not hold the
+// typical latency. bareMean matches a header such as "avg" or "value ms", which does not say what was measured.
 var (
 	fromHeader  = regexp.MustCompile(`^(from|src|source|origin|sender|sending)\b|\b(from|src|source)$`)
 	toHeader    = regexp.MustCompile(`^(to|dst|dest|destination|target|receiver|receiving)\b|\b(to|dst|dest|destination)$`)
@@ -35,6 +36,7 @@ var publishedInMilliseconds = []string{
 	"asn1,asn2,rtt cnt,rtt avg,rtt std,rtt min,rtt max",
 }
 
+// headerName normalises a header to lower-case words with single spaces: rttMs and "RTT (ms)" both become "rtt ms".
 func headerName(cell string) string { return strings.ToLower(strings.Join(words(cell), " ")) }
 
 func headerNames(r row) []string {
@@ -45,50 +47,72 @@ func headerNames(r row) []string {
 	return names
 }
 
-// ends returns the columns that are named like "from" and "to", if there are both.
-func ends(names []string) (from, to int, ok bool) {
+// endColumns returns the columns that are named like "from" and "to", if there are both.
+func endColumns(names []string) (from, to int, ok bool) {
 	from, to = slices.IndexFunc(names, fromHeader.MatchString), slices.IndexFunc(names, toHeader.MatchString)
 	return from, to, from >= 0 && to >= 0 && from != to
 }
 
-// listHeader returns the index of the row that names the columns of a list, or -1.
+// listHeader returns the index of the row that names the columns of a list, or -1. column is Options.Column.
 func listHeader(head []row, column string) int {
 	for i, r := range head[:max(len(head)-1, 0)] {
-		if r.count(isText) < 3 || r.hasNumber() {
-			continue
-		}
-		next, names := head[i+1], headerNames(r)
-		_, _, named := ends(names)
-		timed := slices.ContainsFunc(names[2:], func(name string) bool {
-			return aboutTime.MatchString(name) || column != "" && name == headerName(column)
-		})
-		// A title may have such words too, but not as many as the table has columns.
-		sameWidth, startsWithNames := len(next.cells) == len(r.cells), !isNumber(next.cell(0)) && !isNumber(next.cell(1))
-		if named && (sameWidth || next.hasNumber() && (startsWithNames || timed && len(names) == 3)) ||
-			timed && sameWidth && (next.hasNumber() || next.count(isText) < len(names)) {
+		if isListHeader(r, head[i+1], column) {
 			return i
 		}
 	}
 	return -1
 }
 
+// isListHeader reports whether r is the header of a list. Such a header has at least three texts and no number, and names
+// either the source and the destination, or a latency. A title may have such words too, so the next row must fit the header.
+func isListHeader(r, next row, column string) bool {
+	if r.count(isText) < 3 || r.hasNumber() {
+		return false
+	}
+	names := headerNames(r)
+	_, _, namesEnds := endColumns(names)
+	namesLatency := slices.ContainsFunc(names[2:], func(name string) bool {
+		isChosen := column != "" && name == headerName(column)
+		return isChosen || aboutTime.MatchString(name)
+	})
+	sameWidth := len(next.cells) == len(r.cells)
+	switch {
+	case namesEnds && sameWidth:
+		return true
+	case namesEnds:
+		nextStartsWithNames := !isNumber(next.cell(0)) && !isNumber(next.cell(1))
+		isFromToLatency := namesLatency && len(names) == 3
+		return next.hasNumber() && (nextStartsWithNames || isFromToLatency)
+	case namesLatency && sameWidth:
+		return next.hasNumber() || next.count(isText) < len(names) // The next row has a number or a placeholder.
+	}
+	return false
+}
+
+// newList returns the list with this header. The source and the destination are the columns with such names, or else the
+// first two columns, not counting a column of row numbers. The values are in the single column with the highest rank.
 func (f *file) newList(header row) (*list, error) {
 	names := headerNames(header)
 	l := &list{file: f, header: header, columns: len(names)}
 	var named bool
-	if l.from, l.to, named = ends(names); !named {
-		if l.from = slices.IndexFunc(header.cells, filled); len(names) > 3 && (names[l.from] == "id" || names[l.from] == "index") {
+	l.from, l.to, named = endColumns(names)
+	if !named {
+		l.from = slices.IndexFunc(header.cells, filled)
+		if len(names) > 3 && (names[l.from] == "id" || names[l.from] == "index") {
 			l.from++
 		}
 		l.to = l.from + 1
 	}
-	var best []int
+	var best []int // the columns that have bestRank
 	bestRank := 1
 	for i, name := range names {
-		if rank := l.rank(name); i == l.from || i == l.to || rank < bestRank {
+		rank := l.rank(name)
+		if i == l.from || i == l.to || rank < bestRank {
 			continue
-		} else if rank > bestRank {
-			best, bestRank = nil, rank
+		}
+		if rank > bestRank {
+			best = nil
+			bestRank = rank
 		}
 		best = append(best, i)
 	}
@@ -105,12 +129,13 @@ func (f *file) newList(header row) (*list, error) {
 	return l, nil
 }
 
-// rank is higher for a column that is more likely to hold the typical latency, and 0 for one that does not.
+// rank is higher for a column that is more likely to hold the typical latency, and 0 for a column that does not hold it.
+// With Options.Column, only the column of that name has a rank above 0.
 func (l *list) rank(name string) int {
 	switch timed := aboutTime.MatchString(name); {
-	case l.o.Column != "" && name == headerName(l.o.Column):
+	case l.options.Column != "" && name == headerName(l.options.Column):
 		return 1
-	case l.o.Column != "", name == "", otherHeader.MatchString(name):
+	case l.options.Column != "", name == "", otherHeader.MatchString(name):
 		return 0
 	case timed && meanHeader.MatchString(name):
 		return 4
@@ -122,9 +147,11 @@ func (l *list) rank(name string) int {
 	return 1
 }
 
-// isThreeColumnList tells a list without a known header from a matrix that has three columns.
+// isThreeColumnList reports whether a table without a known header is a list of from, to and value, and not a matrix.
+// It fails for at most three rows of numbers without a header, which could be either.
 func isThreeColumnList(header row, data []row) (bool, error) {
-	texts, zeroDiagonal := 0, true
+	texts := 0           // the rows with a name in the second column
+	zeroDiagonal := true // as a matrix of three locations has it
 	for i, r := range data {
 		if r.width() > 3 && i == 0 {
 			return false, nil
@@ -137,12 +164,14 @@ func isThreeColumnList(header row, data []row) (bool, error) {
 		}
 	}
 	whole := func(cell string) bool { return cell != "" && strings.Trim(cell, "0123456789") == "" }
+	// A list without names identifies its locations by whole numbers.
+	unfitForList := func(r row) bool { return r.width() > 3 || !whole(r.cell(0)) || !whole(r.cell(1)) }
 	switch {
-	case 2*texts > len(data):
+	case 2*texts > len(data): // A matrix has no names in its second column.
 		return true, nil
-	case zeroDiagonal, slices.ContainsFunc(data, func(r row) bool { return r.width() > 3 || !whole(r.cell(0)) || !whole(r.cell(1)) }):
+	case zeroDiagonal, slices.ContainsFunc(data, unfitForList):
 		return false, nil
-	case len(data) > 3:
+	case len(data) > 3: // A square matrix with three columns has no more than three rows.
 		return true, nil
 	case header.cells != nil:
 		return false, nil
@@ -150,13 +179,25 @@ func isThreeColumnList(header row, data []row) (bool, error) {
 	return false, atLine(data[0].line, "three columns of numbers may be a list or a matrix: want a first line with from,to,rtt or with the names of the locations")
 }
 
+// isProse reports whether a row is a title or a footnote: it has only text, and lacks the shape of the list's rows.
+func (l *list) isProse(r row) bool {
+	n := r.count(filled)
+	mayBePairWithoutValue := n == 2
+	hasAllColumns := n > 2 && len(r.cells) == l.columns
+	if mayBePairWithoutValue || hasAllColumns {
+		return false
+	}
+	return r.count(isText) == n
+}
+
+// add records the measurement of a row. It skips prose and repetitions of the header.
 func (l *list) add(r row) error {
 	if r.repeats(l.header) {
 		return nil
 	}
 	v, ok := parseValue(r.cell(l.value))
 	switch {
-	case (r.count(filled) < 2 || len(r.cells) != l.columns && r.count(filled) != 2) && r.count(filled) == r.count(isText):
+	case l.isProse(r):
 		l.skip(r.line)
 		return nil
 	case r.width() > l.columns:

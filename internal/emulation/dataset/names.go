@@ -16,8 +16,8 @@ import (
 )
 
 // ReadNames gives names and coordinates to the locations that were read. The table has a header with "name", and may
-// have "id", "latitude" and "longitude", as WonderNetwork's list of servers does. Without "id", its rows are those of a
-// matrix without names.
+// have "id", "latitude" and "longitude", as WonderNetwork's list of servers does. Without "id", the table's rows name
+// the rows of a matrix without names, in their order.
 func (d *Dataset) ReadNames(name string, r io.Reader) error {
 	named, err := d.readNames(r)
 	if err != nil {
@@ -27,16 +27,19 @@ func (d *Dataset) ReadNames(name string, r io.Reader) error {
 	return nil
 }
 
+// readNames does the work of ReadNames, and returns the number of locations that got a name.
 func (d *Dataset) readNames(r io.Reader) (int, error) {
 	text, err := openText(r)
 	if err != nil {
 		return 0, err
 	}
-	in, rows, named := newLines(text), 0, make(map[uint16]bool)
+	in := newLines(text)
+	rows := 0
+	named := make(map[uint16]bool)
 	var header []string
 	var separator byte
 	for line, ok := in.next(); ok; line, ok = in.next() {
-		if header == nil {
+		if header == nil { // Lines before the header are ignored.
 			header, separator = namesHeader(line)
 			continue
 		}
@@ -44,6 +47,7 @@ func (d *Dataset) readNames(r io.Reader) (int, error) {
 		if r.width() == 0 || isComment(line) {
 			continue
 		}
+		// cell returns the row's cell in the first column that has any of these headers.
 		cell := func(names ...string) string {
 			if i := slices.IndexFunc(header, func(h string) bool { return slices.Contains(names, h) }); i >= 0 {
 				return r.cell(i)
@@ -51,19 +55,22 @@ func (d *Dataset) readNames(r io.Reader) (int, error) {
 			return ""
 		}
 		id := cell("id")
-		if rows++; !slices.Contains(header, "id") {
+		rows++
+		if !slices.Contains(header, "id") {
 			id = strconv.Itoa(rows)
 		}
 		i, measured := d.byKey[keyOf(id)]
 		place, err := placeOf(cell("latitude", "lat"), cell("longitude", "lon", "lng"))
 		switch {
-		case !measured:
+		case !measured: // The table may list more locations than the measurements have.
 		case err != nil:
 			return 0, lineError{r.line, err}
 		case r.width() > len(header) || cell("name") == "" || named[i]:
 			return 0, atLine(r.line, "id %.40q: want it once, with a name, in a row of %d columns", id, len(header))
 		default:
-			named[i], d.locations[i].name, d.locations[i].place = true, cell("name"), place
+			named[i] = true
+			d.locations[i].name = cell("name")
+			d.locations[i].place = place
 		}
 	}
 	switch {
@@ -79,7 +86,7 @@ func (d *Dataset) readNames(r io.Reader) (int, error) {
 	return len(named), nil
 }
 
-// namesHeader returns the columns of a line that has one called "name", or nil.
+// namesHeader returns the headers in a line and their separator, if one of the headers is "name". Otherwise it returns nil.
 func namesHeader(line string) (header []string, separator byte) {
 	for _, separator := range []byte(",;\t") {
 		if names := headerNames(row{cells: split(line, separator)}); slices.Contains(names, "name") {
@@ -89,7 +96,7 @@ func namesHeader(line string) (header []string, separator byte) {
 	return nil, 0
 }
 
-// placeOf returns nil if both coordinates are empty.
+// placeOf parses coordinates in degrees, with a decimal point or comma. It returns nil if both coordinates are empty.
 func placeOf(latitude, longitude string) (place *planet.Place, _ error) {
 	if latitude == "" && longitude == "" {
 		return nil, nil
@@ -117,25 +124,31 @@ func siteName(name string) string {
 	parts := strings.FieldsFunc(name, func(r rune) bool {
 		return !unicode.IsLetter(r) && !unicode.IsDigit(r) && !strings.ContainsRune("-_.", r)
 	})
-	if name = strings.Join(parts, "-"); name == "" {
+	name = strings.Join(parts, "-")
+	if name == "" {
 		return "site"
 	}
 	return strings.ToValidUTF8(name[:min(len(name), 63-len("-65535"))], "")
 }
 
-// siteNames returns a different name for each location. Those that would be the same get -2, -3 and so on.
+// siteNames returns a different site name for each location. Of locations that would have the same name, the later ones
+// get the suffixes -2, -3 and so on.
 func (d *Dataset) siteNames() []string {
-	names, taken := make([]string, len(d.locations)), make(map[string]int)
-	var again []int
+	names := make([]string, len(d.locations))
+	taken := make(map[string]int) // for each name in use, the last suffix that was tried, or 1
+	var duplicates []int
 	for i, l := range d.locations {
-		if names[i] = siteName(l.name); taken[names[i]] > 0 {
-			again = append(again, i)
+		names[i] = siteName(l.name)
+		if taken[names[i]] > 0 {
+			duplicates = append(duplicates, i)
 		}
 		taken[names[i]] = 1
 	}
-	for _, i := range again {
-		for base := names[i]; taken[names[i]] > 0; names[i] = fmt.Sprint(base, "-", taken[base]) {
+	for _, i := range duplicates {
+		base := names[i]
+		for taken[names[i]] > 0 {
 			taken[base]++
+			names[i] = fmt.Sprint(base, "-", taken[base])
 		}
 		taken[names[i]] = 1
 	}

@@ -14,7 +14,7 @@ import (
 // order of the input.
 func (d *Dataset) selection(g graph, names []string) ([]uint16, error) {
 	var chosen, others []uint16
-	for _, name := range d.o.Sites {
+	for _, name := range d.options.Sites {
 		i := slices.Index(names, name)
 		if i < 0 {
 			i = slices.Index(names, siteName(name))
@@ -24,11 +24,11 @@ func (d *Dataset) selection(g graph, names []string) ([]uint16, error) {
 		}
 		chosen = append(chosen, uint16(i))
 	}
-	if len(chosen) == 0 || d.o.Pick > 0 {
+	if len(chosen) == 0 || d.options.Pick > 0 {
 		var unmeasured []string
 		for i, row := range g {
 			switch {
-			case slices.Contains(chosen, uint16(i)):
+			case slices.Contains(chosen, uint16(i)): // already chosen by name
 			case len(row) == 0:
 				unmeasured = append(unmeasured, names[i])
 			default:
@@ -40,9 +40,9 @@ func (d *Dataset) selection(g graph, names []string) ([]uint16, error) {
 		}
 	}
 	n := len(chosen) + len(others)
-	if d.o.Pick > 0 {
-		if least, most := max(2, len(chosen)), min(n, planet.MaxSites); d.o.Pick < least || d.o.Pick > most {
-			return nil, fmt.Errorf("--pick %d: want %d to %d", d.o.Pick, least, most)
+	if d.options.Pick > 0 {
+		if least, most := max(2, len(chosen)), min(n, planet.MaxSites); d.options.Pick < least || d.options.Pick > most {
+			return nil, fmt.Errorf("--pick %d: want %d to %d", d.options.Pick, least, most)
 		}
 		return append(chosen, d.pick(g, names, chosen, others)...), nil
 	}
@@ -52,33 +52,39 @@ func (d *Dataset) selection(g graph, names []string) ([]uint16, error) {
 	return append(chosen, others...), nil
 }
 
-// pick draws locations at random, so that their delays are distributed like those of all. Each draw is among the
-// locations that were measured against most of those before it, which avoids gaps. The order is that of a hash, and
+// pick returns the candidates that fill chosen up to Options.Pick sites. It draws them at random, so that their delays
+// are distributed like the delays of all locations. Each draw is among the candidates that were measured against the
+// most sites so far, which avoids gaps. The random order comes from a hash of the seed and the name, and therefore
 // depends neither on the order of the input nor on the version of Go.
 func (d *Dataset) pick(g graph, names []string, chosen, candidates []uint16) (picked []uint16) {
-	order, measured, mostPairs := make([][sha256.Size]byte, len(g)), make([]int, len(g)), 0
+	mostPairs := 0
 	for _, i := range candidates {
 		mostPairs = max(mostPairs, len(g[i]))
 	}
+	order := make([][sha256.Size]byte, len(g)) // the sort key of each candidate
 	for _, i := range candidates {
-		order[i] = sha256.Sum256(fmt.Append(nil, d.o.Seed, "/", names[i]))
-		if order[i][0] = 0; 2*len(g[i]) < mostPairs { // seldom measured, and a poor start
+		order[i] = sha256.Sum256(fmt.Append(nil, d.options.Seed, "/", names[i]))
+		// The first byte puts the locations that were seldom measured last, because they would be a poor start.
+		order[i][0] = 0
+		if 2*len(g[i]) < mostPairs {
 			order[i][0] = 1
 		}
 	}
 	slices.SortFunc(candidates, func(a, b uint16) int { return bytes.Compare(order[a][:], order[b][:]) })
-	take := func(i uint16) {
+	measured := make([]int, len(g)) // against how many of the sites so far each location was measured
+	countSite := func(i uint16) {
 		for _, s := range g[i] {
 			measured[s.to]++
 		}
 	}
 	for _, i := range chosen {
-		take(i)
+		countSite(i)
 	}
-	for len(chosen)+len(picked) < d.o.Pick {
+	for len(chosen)+len(picked) < d.options.Pick {
 		best := slices.MaxFunc(candidates, func(a, b uint16) int { return measured[a] - measured[b] }) // the first of equals
-		take(best)
-		picked, candidates = append(picked, best), slices.DeleteFunc(candidates, func(i uint16) bool { return i == best })
+		countSite(best)
+		picked = append(picked, best)
+		candidates = slices.DeleteFunc(candidates, func(i uint16) bool { return i == best })
 	}
 	slices.Sort(picked)
 	return picked

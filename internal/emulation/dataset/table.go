@@ -7,9 +7,9 @@ import (
 )
 
 const (
-	headRows   = 64   // that tell the layout of a table
-	maxColumns = 8192 // of a row
-	markdown   = 'M'  // in place of a separator: '|', with prose between tables
+	headRows   = 64   // the number of rows from which the layout of a table is detected
+	maxColumns = 8192 // the most cells in a row
+	markdown   = 'M'  // stands for the separator '|' in a Markdown page, which may have prose between its tables
 )
 
 // row is a line of a table. Its cells are unquoted and trimmed.
@@ -18,7 +18,7 @@ type row struct {
 	cells []string
 }
 
-// cell is empty beyond the end of the row.
+// cell returns the cell in column i, and "" beyond the end of the row.
 func (r row) cell(i int) string {
 	if i < len(r.cells) {
 		return r.cells[i]
@@ -26,7 +26,7 @@ func (r row) cell(i int) string {
 	return ""
 }
 
-// width does not count empty cells at the end.
+// width returns the number of cells, without the empty cells at the end.
 func (r row) width() int {
 	n := len(r.cells)
 	for n > 0 && r.cells[n-1] == "" {
@@ -52,12 +52,14 @@ func (r row) repeats(header row) bool {
 
 func filled(cell string) bool { return cell != "" }
 
+// markdownRule matches the line below the header of a Markdown table, such as |---|:-:|.
 var markdownRule = regexp.MustCompile(`^\s*(\|\s*)?:?(?:-+:?\s*\|\s*:?)*-{2,}:?(?:\s*\|\s*:?-+:?)*\s*\|?\s*$|^\|(?::?-+:?\|)+\s*$`)
 
 func isMarkdownRule(line string) bool {
 	return strings.Contains(line, "|") && markdownRule.MatchString(line)
 }
 
+// isComment reports whether a line begins with #. The placeholder #N/A of spreadsheets is no comment.
 func isComment(line string) bool {
 	return strings.HasPrefix(line, "#") && !strings.HasPrefix(line, "#N/A")
 }
@@ -69,7 +71,8 @@ func separatorOf(head []string) byte {
 		return markdown
 	}
 	head = slices.DeleteFunc(slices.Clone(head), func(line string) bool { return strings.TrimSpace(line) == "" || isComment(line) })
-	fitting, most := make(map[byte]int), 0
+	fitting := make(map[byte]int) // for each separator, the lines that it splits into several cells with a number
+	most := 0
 	for _, separator := range []byte("\t;| ,") {
 		for _, line := range head[:min(len(head), headRows)] {
 			r := row{cells: split(line, separator)}
@@ -100,26 +103,32 @@ func split(line string, separator byte) (cells []string) {
 	case '\t':
 		padding = " \r"
 	case ' ':
-		line, separators = strings.Trim(line, padding), " \t"
+		line = strings.Trim(line, padding)
+		separators = " \t"
 	case '|', markdown:
-		if line, separators = strings.Trim(line, padding), "|"; len(line) > 1 && line[0] == '|' && line[len(line)-1] == '|' {
+		line = strings.Trim(line, padding)
+		separators = "|"
+		if len(line) > 1 && line[0] == '|' && line[len(line)-1] == '|' {
 			line = line[1 : len(line)-1]
 		}
 	}
 	for len(cells) <= maxColumns {
 		line = strings.TrimLeft(line, padding)
 		quoted := quotedLength(line)
-		cell, end := line, strings.IndexAny(line[quoted:], separators)
+		cell := line
+		end := strings.IndexAny(line[quoted:], separators) // A separator within the quotes does not count.
 		if end >= 0 {
 			cell, line = line[:quoted+end], line[quoted+end+1:]
 		}
-		if cell = strings.TrimRight(cell, padding); quoted > 0 && quoted == len(cell) {
+		cell = strings.TrimRight(cell, padding)
+		if quoted > 0 && quoted == len(cell) {
 			cell = strings.TrimSpace(strings.ReplaceAll(cell[1:quoted-1], `""`, `"`))
 		}
 		if separator == markdown {
 			cell = strings.Trim(cell, "*`")
 		}
-		if cells = append(cells, cell); end < 0 {
+		cells = append(cells, cell)
+		if end < 0 {
 			break
 		}
 	}
@@ -135,43 +144,45 @@ func quotedLength(text string) int {
 		if text[i] != '"' {
 			continue
 		}
-		if i++; i == len(text) || text[i] != '"' {
+		i++
+		if i == len(text) || text[i] != '"' { // A doubled quote does not end the string.
 			return i
 		}
 	}
 	return 0
 }
 
-// layout reads the rows of one table.
+// layout reads the rows of one table. It is a list or a matrix.
 type layout interface {
 	add(r row) error
-	end() error
+	end() error // called after the last row
 }
 
-// table holds back its first rows until they show its layout.
+// table buffers its first rows until they show whether it is a list or a matrix, and then passes all rows to that layout.
 type table struct {
 	*file
-	head   []row
-	layout layout
+	head   []row  // the buffered rows
+	layout layout // nil until begin
 }
 
 // readTables reads CSV and its like, or all tables of a Markdown page.
 func (f *file) readTables(in *lines) error {
 	f.separator = separatorOf(in.head)
 	t := &table{file: f}
-	var held row // in Markdown, the next line tells whether this one is the header of another table
+	var held row // In Markdown, a row waits for the next line, which tells whether the row is the header of another table.
 	for line, ok := in.next(); ok; line, ok = in.next() {
 		var err error
 		switch r := (row{in.number, split(line, f.separator)}); {
 		case len(r.cells) > maxColumns:
 			err = atLine(r.line, "more than %d columns: want a part of the data", maxColumns)
-		case r.width() == 0:
-		case f.separator == markdown && isMarkdownRule(line):
+		case r.width() == 0: // an empty line
+		case f.separator == markdown && isMarkdownRule(line): // The held row is the header of a new table.
 			err = t.end()
 			t = &table{file: f}
 		case f.separator == markdown && len(r.cells) > 1:
-			err, held = t.add(held), r
-		case f.separator == markdown:
+			err = t.add(held)
+			held = r
+		case f.separator == markdown: // prose between the tables
 			f.titles.readTitle(line)
 		case isComment(line):
 			f.titles.readTitle(line)
@@ -195,6 +206,7 @@ func (f *file) readTables(in *lines) error {
 	return f.compareSides()
 }
 
+// add buffers a row or passes it to the layout. It ignores the zero row, which readTables holds at first.
 func (t *table) add(r row) error {
 	switch {
 	case r.cells == nil:
@@ -202,12 +214,14 @@ func (t *table) add(r row) error {
 	case t.layout != nil:
 		return t.layout.add(r)
 	}
-	if t.head = append(t.head, r); len(t.head) < headRows {
+	t.head = append(t.head, r)
+	if len(t.head) < headRows {
 		return nil
 	}
 	return t.begin()
 }
 
+// end finishes the table. A table of fewer than headRows rows gets its layout here, or is ignored if it has no number.
 func (t *table) end() error {
 	if t.layout == nil && slices.ContainsFunc(t.head, row.hasNumber) {
 		if err := t.begin(); err != nil {
@@ -223,12 +237,12 @@ func (t *table) end() error {
 // begin chooses the layout, and passes on the rows that were held back.
 func (t *table) begin() (err error) {
 	var rest []row
-	if i := listHeader(t.head, t.o.Column); i >= 0 {
+	if i := listHeader(t.head, t.options.Column); i >= 0 {
 		t.readTitles(t.head[:i])
 		t.layout, err = t.newList(t.head[i])
 		rest = t.head[i+1:]
-	} else if t.o.Column != "" {
-		err = atLine(t.head[0].line, "no column %.40q: want --column with a header of a list", t.o.Column)
+	} else if t.options.Column != "" {
+		err = atLine(t.head[0].line, "no column %.40q: want --column with a header of a list", t.options.Column)
 	} else {
 		t.layout, rest, err = t.newUnlabelled(t.head)
 	}
@@ -258,6 +272,7 @@ func (f *file) newUnlabelled(head []row) (_ layout, rest []row, _ error) {
 	return m, rest, err
 }
 
+// readTitles takes the unit and the kind of the values from rows above a table, and records these rows as skipped.
 func (f *file) readTitles(rows []row) {
 	for _, r := range rows {
 		f.titles.readTitle(strings.Join(r.cells, " "))

@@ -12,18 +12,20 @@ import (
 
 // value is a cell that holds a time, or that says that there is none.
 type value struct {
-	text     string
-	gap      bool
-	number   float64
-	unit     time.Duration // 0: the cell has none
-	mark     byte          // the decimal mark that it has or implies; 0: none
-	doubtful bool          // mark may separate thousands instead, as in 1,234
+	text        string
+	gap         bool // the cell is empty or a placeholder such as n/a
+	number      float64
+	unit        time.Duration // 0: the cell has no unit
+	mark        byte          // the decimal mark that the cell has or implies; 0: none
+	isAmbiguous bool          // mark may separate thousands instead, as in 1,234
 }
 
-// grouped matches numbers with separators of thousands. More groups than two are no time, but may be an IPv4 address.
+// grouped matches numbers with one or two separators of thousands. A number with more is no time, but may be an IPv4
+// address. Submatch 1 has the groups if commas separate them, and submatch 2 if points do.
 var grouped = regexp.MustCompile(`^[1-9]\d{0,2}(?:((?:,\d{3}){1,2})(?:\.\d+)?|((?:\.\d{3}){1,2})(?:,\d+)?|(?:[ ']\d{3}){1,2}(?:[.,]\d+)?)$`)
 
-// parseValue reads a number with a decimal point or comma and an optional unit, or a placeholder.
+// parseValue reads a number with a decimal point or comma and an optional unit, or a placeholder. It returns false for
+// any other text.
 func parseValue(text string) (value, bool) {
 	v := value{text: text}
 	if text == "" || text[0] < '0' || text[0] > '9' {
@@ -35,7 +37,8 @@ func parseValue(text string) (value, bool) {
 	}
 	digits := strings.TrimRightFunc(text, unicode.IsLetter)
 	if len(digits) < len(text) {
-		if v.unit = Unit(text[len(digits):]); v.unit == 0 {
+		v.unit = Unit(text[len(digits):])
+		if v.unit == 0 {
 			return v, false
 		}
 		digits = strings.TrimSpace(digits)
@@ -43,20 +46,28 @@ func parseValue(text string) (value, bool) {
 	if strings.ContainsFunc(digits, func(r rune) bool { return (r < '0' || r > '9') && !strings.ContainsRune(".,eE+- '", r) }) {
 		return v, false
 	}
-	if i := strings.IndexAny(digits, "., '"); i < 0 {
-		v.mark = 0
-	} else if rest := digits[i+1:]; !strings.ContainsAny(rest, "., '") && digits[i] != ' ' && digits[i] != '\'' {
-		v.mark = digits[i]
-		v.doubtful = i >= 1 && i <= 3 && digits[0] > '0' && len(rest) == 3 && !strings.ContainsAny(rest, "eE")
-	} else if digits, v.mark = ungroup(digits); digits == "" {
-		return v, false
+	if i := strings.IndexAny(digits, "., '"); i >= 0 {
+		rest := digits[i+1:]
+		isPointOrComma := digits[i] == '.' || digits[i] == ','
+		if isPointOrComma && !strings.ContainsAny(rest, "., '") { // The number has a single mark.
+			v.mark = digits[i]
+			mayBeThousands := i >= 1 && i <= 3 && digits[0] > '0'
+			threeDigitsFollow := len(rest) == 3 && !strings.ContainsAny(rest, "eE")
+			v.isAmbiguous = mayBeThousands && threeDigitsFollow
+		} else {
+			digits, v.mark = ungroup(digits)
+			if digits == "" {
+				return v, false
+			}
+		}
 	}
 	var err error
 	v.number, err = strconv.ParseFloat(strings.Replace(digits, ",", ".", 1), 64)
 	return v, err == nil
 }
 
-// ungroup removes the separators of thousands, and returns the decimal mark that goes with them.
+// ungroup removes the separators of thousands, and returns the decimal mark that goes with them. digits is empty if text
+// is no such number.
 func ungroup(text string) (digits string, mark byte) {
 	m := grouped.FindStringSubmatch(text)
 	switch {
@@ -78,12 +89,13 @@ func isNumber(text string) bool {
 	return ok && !v.gap
 }
 
+// isText reports whether a cell is neither a number, nor empty, nor a placeholder.
 func isText(text string) bool {
 	_, ok := parseValue(text)
 	return !ok
 }
 
-// Unit returns the unit of time that a word names, or 0. "US" is none.
+// Unit returns the unit of time that a word names, or 0. Case does not matter, except that "US" is no unit.
 func Unit(word string) time.Duration {
 	if word == "us" {
 		return time.Microsecond
@@ -126,9 +138,11 @@ func (s *scale) readTitle(text string) {
 		return
 	}
 	for _, m := range titleUnit.FindAllStringSubmatch(text, -1) {
-		if unit := Unit(m[1] + m[2]); unit != 0 && s.unit != 0 && s.unit != unit {
-			s.unit = -1
-		} else if unit != 0 {
+		switch unit := Unit(m[1] + m[2]); {
+		case unit == 0: // The word is no unit of time.
+		case s.unit != 0 && s.unit != unit:
+			s.unit = -1 // The file names several units.
+		default:
 			s.unit = unit
 		}
 	}
@@ -137,18 +151,23 @@ func (s *scale) readTitle(text string) {
 	}
 }
 
-// scaleOf returns the scale of the values below a header. known is the unit of a published format, or 0.
+// scaleOf returns the scale of the values below a header, and describes the layout with that scale in the notes.
+// known is the unit of a published format, or 0. The options take precedence over the header, the header over known, and
+// all of them over the titles.
 func (f *file) scaleOf(layout, header string, known time.Duration) scale {
-	parts, s := words(header), f.titles
+	parts := words(header)
+	s := f.titles
 	for _, word := range parts {
 		known = cmp.Or(Unit(word), known)
 	}
 	stated := cmp.Or(known, s.unit)
-	if s.unit = cmp.Or(f.o.Unit, stated); stated > 0 && stated != s.unit {
+	s.unit = cmp.Or(f.options.Unit, stated)
+	if stated > 0 && stated != s.unit {
 		f.remark(fmt.Sprintf("--unit %s overrides the file, which has %s", unitName(s.unit), unitName(stated)))
 	}
 	header = strings.Join(parts, " ")
-	s.oneWay = f.o.OneWay || saysOneWay.MatchString(header) || s.oneWay && !saysRTT.MatchString(header)
+	oneWayByTitle := s.oneWay && !saysRTT.MatchString(header)
+	s.oneWay = f.options.OneWay || saysOneWay.MatchString(header) || oneWayByTitle
 	f.describe(layout + " " + s.String())
 	return s
 }
