@@ -1,6 +1,6 @@
-// Package natbox is the translation of a NAT with one public address, for all kinds that RFC 4787 tells apart. It is a
-// function of what it is given: it has no clock, no socket and no goroutine. The virtual network of overlay/overlaytest,
-// the routers of internal/lab/netlab and the test bed translate with it, so that a kind of NAT is the same in all three.
+// Package natbox does the translation of a NAT with one public address, for all kinds of NAT that RFC 4787 distinguishes.
+// It has no clock, no socket and no goroutine. The virtual network of overlay/overlaytest, the routers of
+// internal/lab/netlab and the test bed all translate with it, so that a kind of NAT behaves the same in all three.
 //
 // [Box.Out] and [Box.In] translate addresses and ports, [Box.PacketOut] and [Box.PacketIn] whole IPv4 packets.
 package natbox
@@ -12,45 +12,46 @@ import (
 	"time"
 )
 
-// Options are the kind of a NAT, in the words of RFC 4787. The zero value is what routers of homes mostly do.
+// Options describe the kind of a NAT, in the terms of RFC 4787. The zero value is what most home routers do.
 type Options struct {
 	// Mapping says which destinations see the same public port of a socket (section 4.1). Usual is EndpointIndependent.
 	Mapping Dependence
-	// Filtering says who may send to a public port: any host, one with an address that was sent to, or one with an
-	// address and port that were sent to (section 5). Usual is AddressAndPortDependent.
+	// Filtering says who may send to a public port: any host, any port of a host to which the socket has sent, or only an
+	// address and port to which the socket has sent (section 5). Usual is AddressAndPortDependent.
 	Filtering Dependence
 	// Ports says how public ports are chosen (section 4.2.1).
 	Ports Ports
-	// Hairpin lets those inside reach each other at their public addresses (section 6).
+	// Hairpin lets the hosts inside reach each other at their public addresses (section 6).
 	Hairpin bool
-	// Timeout is after how long without traffic a mapping of UDP ends; zero means two minutes, the least that REQ-5
-	// allows. Many routers have less.
+	// Timeout is how long a UDP mapping lasts without traffic. Zero means two minutes, the least that REQ-5 allows.
+	// Many routers have a shorter timeout.
 	Timeout time.Duration
-	// InboundRefresh makes traffic from outside prolong mappings too, not only that from inside (section 4.3).
+	// InboundRefresh makes traffic from outside refresh a mapping, as traffic from inside always does (section 4.3).
 	InboundRefresh bool
-	// Limit bounds the table: one entry for a mapping, and one for each destination that its filter knows. Zero means
-	// 65,536. What needs a new entry in a full table is dropped.
+	// Limit bounds the entries of the table: one for each mapping, and one for each destination that a mapping's filter
+	// knows. Zero means 65,536. A packet that needs a new entry in a full table is dropped.
 	Limit int
 }
 
-// Dependence is on what of the other end something depends.
+// Dependence says on which part of the remote endpoint a mapping or a filter depends.
 type Dependence int
 
 // The kinds of dependence.
 const (
-	Usual Dependence = iota // what most routers of homes do
+	Usual Dependence = iota // what most home routers do; see Options
 	EndpointIndependent
 	AddressDependent
 	AddressAndPortDependent
 )
 
-// Ports is how a NAT chooses public ports. All keep odd and even ports apart, and those below 1024 from the others.
+// Ports is how a NAT chooses public ports. A public port always has the parity of the socket's port, and is below 1024
+// only if the socket's port is.
 type Ports int
 
 // The ways to choose ports.
 const (
-	KeepPorts   Ports = iota // the port that the socket has, if it is free; else another one
-	SeizePorts               // the port that the socket has; a mapping that has it ends
+	KeepPorts   Ports = iota // the port that the socket has, if it is free; otherwise another port
+	SeizePorts               // always the port that the socket has; another mapping with that public port is removed
 	ChangePorts              // never the port that the socket has
 )
 
@@ -73,7 +74,7 @@ func (o Options) Validate() error {
 	return errors.Join(errs...)
 }
 
-// String is "endpoint-independent mapping, address-dependent filtering, ports kept, hairpin".
+// String describes the options, such as "endpoint-independent mapping, address-dependent filtering, ports kept, hairpin".
 func (o Options) String() string {
 	o = o.withDefaults()
 	names := map[Dependence]string{
@@ -107,15 +108,15 @@ func (o Options) withDefaults() Options {
 // Protocol is the number of a protocol in the IP header.
 type Protocol uint8
 
-// The protocols that are translated. Of ICMP these are echoes, whose identifier stands for the port of the inside, and
-// errors about packets of all three.
+// The protocols that are translated. Of ICMP, a Box translates echoes, and errors about packets of all three protocols.
+// The identifier of an echo takes the place of the inside host's port.
 const (
 	ICMP Protocol = 1
 	TCP  Protocol = 6
 	UDP  Protocol = 17
 )
 
-// Flow is what a packet has for ends.
+// Flow is the protocol, the source and the destination of a packet.
 type Flow struct {
 	Protocol Protocol
 	From, To netip.AddrPort
@@ -126,9 +127,9 @@ type Verdict int
 
 // The verdicts.
 const (
-	Dropped Verdict = iota // the filter refuses it, or the table is full
-	Passed                 // it goes on, translated
-	Own                    // it is for the NAT itself, unchanged: no mapping has the port
+	Dropped Verdict = iota // the packet is dropped, for example by the filter or because the table is full
+	Passed                 // the packet is translated and forwarded
+	Own                    // the packet is for the NAT itself and stays unchanged, because no mapping has its port
 )
 
 // Box is one NAT. It is not safe for concurrent use.
@@ -136,7 +137,7 @@ type Box struct {
 	public    netip.Addr
 	options   Options
 	table     table
-	fragments map[fragment]ends
+	fragments map[fragmentKey]translation // the translation of each fragmented packet whose last fragment has not passed yet
 }
 
 // New returns a NAT with a public address and an empty table. The options must be valid.
@@ -149,15 +150,15 @@ func New(public netip.Addr, o Options) *Box {
 // Forget empties the table, as a power failure does.
 func (b *Box) Forget() {
 	b.table = newTable(b.options)
-	b.fragments = make(map[fragment]ends)
+	b.fragments = make(map[fragmentKey]translation)
 }
 
-// Out translates a packet from inside. One for the public address itself comes back to the inside if the NAT hairpins;
-// filters treat it as if it came from outside.
+// Out translates the flow of a packet from inside, and creates or refreshes its mapping. A packet for the NAT's public
+// address returns to the inside if the NAT hairpins. The filter then treats the packet as if it came from outside.
 func (b *Box) Out(f Flow, now time.Time) (Flow, Verdict) {
-	back := f.To.Addr() == b.public
-	if back {
-		switch target := b.table.at(socket{f.Protocol, f.To.Port()}, now); {
+	hairpin := f.To.Addr() == b.public
+	if hairpin {
+		switch target := b.table.byPublicPort(socket{f.Protocol, f.To.Port()}, now); {
 		case target == nil:
 			return f, Own
 		case !b.options.Hairpin:
@@ -169,22 +170,22 @@ func (b *Box) Out(f Flow, now time.Time) (Flow, Verdict) {
 		return f, Dropped
 	}
 	f.From = netip.AddrPortFrom(b.public, m.public.port)
-	if !back {
+	if !hairpin {
 		return f, Passed
 	}
 	f, v := b.In(f, now)
-	if v == Own { // the sender has just seized the port that it was for
+	if v == Own { // The sender's new mapping has just seized a port, which removed the mapping of the destination.
 		v = Dropped
 	}
 	return f, v
 }
 
-// In translates a packet from outside.
+// In translates the flow of a packet from outside, if a mapping has its destination port and the filter admits its source.
 func (b *Box) In(f Flow, now time.Time) (Flow, Verdict) {
 	if f.To.Addr() != b.public {
 		return f, Dropped
 	}
-	m := b.table.at(socket{f.Protocol, f.To.Port()}, now)
+	m := b.table.byPublicPort(socket{f.Protocol, f.To.Port()}, now)
 	if m == nil {
 		return f, Own
 	}

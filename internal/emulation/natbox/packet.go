@@ -6,86 +6,90 @@ import (
 	"time"
 )
 
-// PacketOut translates an IPv4 packet from inside, in place. What is neither TCP, UDP, an echo nor an error is dropped.
-// Of a packet in fragments the first one must come first.
+// PacketOut translates an IPv4 packet from inside, in place. Only TCP, UDP, ICMP echo requests and ICMP errors pass.
+// The first fragment of a fragmented packet must arrive before its other fragments.
 func (b *Box) PacketOut(raw []byte, now time.Time) Verdict {
 	p, ok := parse(raw)
 	switch {
 	case !ok:
 		return Dropped
-	case p.offset() > 0:
-		return b.follow(p)
-	case p.failure():
-		return b.failureOut(raw, p, now)
+	case p.fragmentOffset() > 0:
+		return b.translateFragment(p)
+	case p.isICMPError():
+		return b.icmpErrorOut(raw, p, now)
 	}
 	f, ok := p.flow()
-	if !ok || f.Protocol == ICMP && p.body[0] != echoRequest {
+	otherICMP := ok && f.Protocol == ICMP && p.body[0] != echoRequest
+	if !ok || otherICMP {
 		if p.address(toAt) == b.public {
 			return Own
 		}
 		return Dropped
 	}
 	to, v := b.Out(f, now)
-	return b.settle(p, to, v)
+	return b.applyVerdict(p, to, v)
 }
 
-// PacketIn translates an IPv4 packet from outside, in place. The same holds as for PacketOut.
+// PacketIn translates an IPv4 packet from outside, in place. Only TCP, UDP, ICMP echo replies and ICMP errors pass.
+// The first fragment of a fragmented packet must arrive before its other fragments.
 func (b *Box) PacketIn(raw []byte, now time.Time) Verdict {
 	p, ok := parse(raw)
 	switch {
 	case !ok || p.address(toAt) != b.public:
 		return Dropped
-	case p.offset() > 0:
-		return b.follow(p)
-	case p.failure():
-		return b.failureIn(p, now)
+	case p.fragmentOffset() > 0:
+		return b.translateFragment(p)
+	case p.isICMPError():
+		return b.icmpErrorIn(p, now)
 	}
 	f, ok := p.flow()
-	if !ok || f.Protocol == ICMP && p.body[0] != echoReply {
+	otherICMP := ok && f.Protocol == ICMP && p.body[0] != echoReply
+	if !ok || otherICMP {
 		return Own
 	}
 	to, v := b.In(f, now)
-	return b.settle(p, to, v)
+	return b.applyVerdict(p, to, v)
 }
 
-// settle gives a packet its new ends, and remembers them if more fragments of it follow.
-func (b *Box) settle(p packet, f Flow, v Verdict) Verdict {
-	if p.more() {
+// applyVerdict rewrites a packet to the translated flow f if the verdict is Passed, and returns the verdict. If more
+// fragments follow, it remembers the addresses and the verdict for them.
+func (b *Box) applyVerdict(p packet, f Flow, v Verdict) Verdict {
+	if p.moreFragments() {
 		if len(b.fragments) >= maxFragments {
 			clear(b.fragments)
 		}
-		b.fragments[p.fragment()] = ends{f.From.Addr(), f.To.Addr(), v}
+		b.fragments[p.fragmentKey()] = translation{f.From.Addr(), f.To.Addr(), v}
 	}
 	if v == Passed {
-		p.set(f)
+		p.setFlow(f)
 	}
 	return v
 }
 
-// maxFragments is of how many packets in fragments the addresses are remembered: more than are ever under way.
+// maxFragments is the number of fragmented packets whose translation is remembered. Fewer are ever under way at once.
 const maxFragments = 256
 
-// fragment is what the fragments of a packet have in common.
-type fragment struct {
+// fragmentKey identifies the fragments of one packet.
+type fragmentKey struct {
 	protocol Protocol
 	from, to netip.Addr
 	id       uint16
 }
 
-// ends are what the first fragment got.
-type ends struct {
+// translation is the new addresses and the verdict of a packet's first fragment.
+type translation struct {
 	from, to netip.Addr
 	verdict  Verdict
 }
 
-// follow does with a later fragment what was done with the first one.
-func (b *Box) follow(p packet) Verdict {
-	e, known := b.fragments[p.fragment()]
+// translateFragment gives a later fragment, which has no ports, the addresses and the verdict of the first fragment.
+func (b *Box) translateFragment(p packet) Verdict {
+	e, known := b.fragments[p.fragmentKey()]
 	if !known {
 		return Dropped
 	}
-	if !p.more() {
-		delete(b.fragments, p.fragment())
+	if !p.moreFragments() {
+		delete(b.fragments, p.fragmentKey())
 	}
 	if e.verdict == Passed {
 		p.setAddress(fromAt, e.from)
@@ -94,43 +98,44 @@ func (b *Box) follow(p packet) Verdict {
 	return e.verdict
 }
 
-// failureIn translates an error about a packet that went out. It comes from any router on the way, so no filter looks at
-// its source, and it changes no mapping (RFC 4787, REQ-12; RFC 5508, REQ-4 and REQ-6).
-func (b *Box) failureIn(p packet, now time.Time) Verdict {
-	about, f, ok := p.about()
+// icmpErrorIn translates an ICMP error about a packet that went out. Any router on the path may send such an error, so the
+// filter does not check its source. The error changes no mapping (RFC 4787, REQ-12; RFC 5508, REQ-4 and REQ-6).
+func (b *Box) icmpErrorIn(p packet, now time.Time) Verdict {
+	embedded, f, ok := p.embedded()
 	if !ok {
 		return Dropped
 	}
-	m := b.table.at(socket{f.Protocol, f.From.Port()}, now)
+	m := b.table.byPublicPort(socket{f.Protocol, f.From.Port()}, now)
 	if m == nil || f.From.Addr() != b.public {
 		return Own
 	}
 	f.From = m.inside
-	about.set(f)
+	embedded.setFlow(f)
 	p.setAddress(toAt, m.inside.Addr())
-	p.seal()
+	p.setICMPChecksum()
 	return Passed
 }
 
-// failureOut translates an error about a packet that came in (RFC 5508, REQ-5), or from another one inside (REQ-7).
-func (b *Box) failureOut(raw []byte, p packet, now time.Time) Verdict {
-	about, f, ok := p.about()
+// icmpErrorOut translates an ICMP error from inside. The error is about a packet that came from outside (RFC 5508, REQ-5),
+// or from another inside host by hairpinning (REQ-7).
+func (b *Box) icmpErrorOut(raw []byte, p packet, now time.Time) Verdict {
+	embedded, f, ok := p.embedded()
 	if !ok {
 		return Dropped
 	}
-	back := p.address(toAt) == b.public
+	hairpin := p.address(toAt) == b.public
 	m := b.table.find(Flow{f.Protocol, f.To, f.From}, now)
 	switch {
-	case m == nil && back:
+	case m == nil && hairpin:
 		return Own
 	case m == nil:
 		return Dropped
 	}
 	f.To = netip.AddrPortFrom(b.public, m.public.port)
-	about.set(f)
+	embedded.setFlow(f)
 	p.setAddress(fromAt, b.public)
-	p.seal()
-	if back {
+	p.setICMPChecksum()
+	if hairpin {
 		return b.PacketIn(raw, now)
 	}
 	return Passed
@@ -153,10 +158,11 @@ const (
 	unreachable, quench, timeExceeded, parameterProblem = 3, 4, 11, 12
 )
 
-// shortest is what of the transport protocol every first fragment has, and every packet within an error. It is also the
-// length of the head of an ICMP message.
-const shortest = 8
+// minTransport is the number of bytes of the transport protocol that every first fragment has, and every packet that is
+// embedded in an ICMP error. It is also the length of an ICMP header.
+const minTransport = 8
 
+// parse splits a whole IPv4 packet into its header and its body. It returns false for a malformed or truncated packet.
 func parse(raw []byte) (packet, bool) {
 	p, ok := parseHead(raw)
 	if !ok {
@@ -170,7 +176,7 @@ func parse(raw []byte) (packet, bool) {
 	return p, true
 }
 
-// parseHead is parse for the beginning of a packet.
+// parseHead is parse for a packet that may be truncated: it ignores the total length in the header.
 func parseHead(raw []byte) (packet, bool) {
 	if len(raw) < headerLength || raw[0]>>4 != 4 {
 		return packet{}, false
@@ -182,18 +188,18 @@ func parseHead(raw []byte) (packet, bool) {
 	return packet{raw[:n], raw[n:]}, true
 }
 
-func (p packet) protocol() Protocol { return Protocol(p.header[protocolAt]) }
-func (p packet) offset() uint16     { return binary.BigEndian.Uint16(p.header[flagsAt:]) & 0x1fff }
-func (p packet) more() bool         { return p.header[flagsAt]&0x20 != 0 }
+func (p packet) protocol() Protocol     { return Protocol(p.header[protocolAt]) }
+func (p packet) fragmentOffset() uint16 { return binary.BigEndian.Uint16(p.header[flagsAt:]) & 0x1fff }
+func (p packet) moreFragments() bool    { return p.header[flagsAt]&0x20 != 0 }
 
-func (p packet) fragment() fragment {
-	return fragment{p.protocol(), p.address(fromAt), p.address(toAt), binary.BigEndian.Uint16(p.header[idAt:])}
+func (p packet) fragmentKey() fragmentKey {
+	return fragmentKey{p.protocol(), p.address(fromAt), p.address(toAt), binary.BigEndian.Uint16(p.header[idAt:])}
 }
 
 func (p packet) address(at int) netip.Addr { return netip.AddrFrom4([4]byte(p.header[at : at+4])) }
 
-// failure reports whether the packet is an ICMP error, which has the beginning of another packet inside.
-func (p packet) failure() bool {
+// isICMPError reports whether the packet is an ICMP error, which embeds the beginning of the packet that caused it.
+func (p packet) isICMPError() bool {
 	if p.protocol() != ICMP || len(p.body) == 0 {
 		return false
 	}
@@ -204,27 +210,29 @@ func (p packet) failure() bool {
 	return false
 }
 
-// about returns the packet that an ICMP error is about, and its flow; false if the error is damaged.
-func (p packet) about() (packet, Flow, bool) {
-	if len(p.body) < shortest || p.more() || sum(p.body) != 0xffff {
+// embedded returns the packet that is embedded in an ICMP error, and the flow of that packet. It returns false if the
+// error is damaged or fragmented, or if the embedded packet has no flow.
+func (p packet) embedded() (packet, Flow, bool) {
+	if len(p.body) < minTransport || p.moreFragments() || sum(p.body) != 0xffff {
 		return packet{}, Flow{}, false
 	}
-	about, ok := parseHead(p.body[shortest:])
-	if !ok || about.offset() > 0 {
+	inner, ok := parseHead(p.body[minTransport:])
+	if !ok || inner.fragmentOffset() > 0 {
 		return packet{}, Flow{}, false
 	}
-	f, ok := about.flow()
-	return about, f, ok
+	f, ok := inner.flow()
+	return inner, f, ok
 }
 
-// flow returns the ends of a packet; false if it is none that has them. The other end of an echo has port zero.
+// flow returns the flow of a TCP, UDP or ICMP echo packet, and false for any other packet. In the flow of an echo, the
+// identifier is the port of the host that asks, and the host that replies has the port zero.
 func (p packet) flow() (Flow, bool) {
-	if len(p.body) < shortest {
+	if len(p.body) < minTransport {
 		return Flow{}, false
 	}
 	from, to := binary.BigEndian.Uint16(p.body), binary.BigEndian.Uint16(p.body[2:])
 	switch p.protocol() {
-	case TCP, UDP:
+	case TCP, UDP: // Both headers begin with the two ports.
 	case ICMP:
 		id := binary.BigEndian.Uint16(p.body[4:])
 		switch p.body[0] {
@@ -241,8 +249,8 @@ func (p packet) flow() (Flow, bool) {
 	return Flow{p.protocol(), netip.AddrPortFrom(p.address(fromAt), from), netip.AddrPortFrom(p.address(toAt), to)}, true
 }
 
-// set gives a packet that has a flow another one.
-func (p packet) set(f Flow) {
+// setFlow rewrites the addresses and ports of a packet that has a flow, and adjusts the checksums.
+func (p packet) setFlow(f Flow) {
 	p.setAddress(fromAt, f.From.Addr())
 	p.setAddress(toAt, f.To.Addr())
 	if p.protocol() != ICMP {
@@ -250,27 +258,29 @@ func (p packet) set(f Flow) {
 		p.setPort(2, f.To.Port())
 		return
 	}
-	p.setPort(4, f.From.Port()|f.To.Port()) // one of them is zero
+	p.setPort(4, f.From.Port()|f.To.Port()) // the identifier of an echo; one of the two ports is zero
 }
 
+// setAddress rewrites the address at an offset of the header, and adjusts the checksums.
 func (p packet) setAddress(at int, a netip.Addr) {
 	was, is := [4]byte(p.header[at:at+4]), a.As4()
 	copy(p.header[at:], is[:])
 	adjust(p.header[sumAt:], was[:], is[:])
-	if p.offset() == 0 && p.protocol() != ICMP { // their checksums cover the addresses
+	if p.fragmentOffset() == 0 && p.protocol() != ICMP { // The checksums of TCP and UDP cover the addresses.
 		p.adjustBody(was[:], is[:])
 	}
 }
 
+// setPort rewrites the port at an offset of the body, and adjusts the checksum.
 func (p packet) setPort(at int, port uint16) {
 	was := [2]byte(p.body[at : at+2])
 	binary.BigEndian.PutUint16(p.body[at:], port)
 	p.adjustBody(was[:], p.body[at:at+2])
 }
 
-// adjustBody brings the checksum of the transport protocol in line, where there is one.
+// adjustBody adjusts the checksum of the transport protocol, if the packet has that checksum, after was has become is.
 func (p packet) adjustBody(was, is []byte) {
-	at := 2 // ICMP
+	at := 2 // the offset of the checksum, here for ICMP
 	switch p.protocol() {
 	case UDP:
 		at = 6
@@ -278,28 +288,30 @@ func (p packet) adjustBody(was, is []byte) {
 		at = 16
 	}
 	if len(p.body) < at+2 {
-		return // an error has only the beginning
+		return // A packet that is embedded in an ICMP error may end before its checksum.
 	}
 	field := p.body[at : at+2]
 	if p.protocol() != UDP {
 		adjust(field, was, is)
 		return
 	}
-	if binary.BigEndian.Uint16(field) == 0 { // none (RFC 768)
+	// In UDP, zero means that the datagram has no checksum, and a checksum of zero is sent as 0xffff (RFC 768).
+	if binary.BigEndian.Uint16(field) == 0 {
 		return
 	}
-	if adjust(field, was, is); binary.BigEndian.Uint16(field) == 0 {
+	adjust(field, was, is)
+	if binary.BigEndian.Uint16(field) == 0 {
 		binary.BigEndian.PutUint16(field, 0xffff)
 	}
 }
 
-// seal computes the checksum of an ICMP message again.
-func (p packet) seal() {
+// setICMPChecksum computes the checksum of an ICMP message from scratch.
+func (p packet) setICMPChecksum() {
 	p.body[2], p.body[3] = 0, 0
 	binary.BigEndian.PutUint16(p.body[2:], ^sum(p.body))
 }
 
-// adjust changes a checksum as the bytes under it changed (RFC 1624, equation 3).
+// adjust updates the checksum in field after the bytes was, which it covers, have become is (RFC 1624, equation 3).
 func adjust(field, was, is []byte) {
 	s := uint32(^binary.BigEndian.Uint16(field))
 	for i := 0; i < len(was); i += 2 {
@@ -320,6 +332,7 @@ func sum(b []byte) uint16 {
 	return fold(s)
 }
 
+// fold adds the carries of a one's complement sum to its lower 16 bits.
 func fold(s uint32) uint16 {
 	s = s>>16 + s&0xffff
 	return uint16(s + s>>16)

@@ -5,21 +5,22 @@ import (
 	"time"
 )
 
-// table is what a NAT remembers.
+// table holds the mappings of a NAT, and their filters. No timer removes expired entries. A lookup removes the expired
+// mapping that it finds, and a full table is searched for all expired entries.
 type table struct {
-	options  Options
-	mappings map[key]*mapping
-	public   map[socket]*mapping
-	entries  int       // mappings, and destinations that their filters know
-	next     int       // counts through the ports
-	calm     time.Time // no entry ends before this
+	options    Options
+	mappings   map[key]*mapping    // for packets from inside
+	public     map[socket]*mapping // the same mappings, for packets from outside
+	entries    int                 // the number of mappings, and of the destinations that their filters know
+	next       int                 // where choosePort has last looked for a free port, as an offset into the range of ports
+	nextExpiry time.Time           // the earliest expiry that the last search of a full table has found
 }
 
-// key is what a mapping depends on.
+// key identifies the mapping of a packet from inside.
 type key struct {
 	protocol Protocol
 	inside   netip.AddrPort
-	remote   netip.AddrPort // as far as the mapping depends on it
+	remote   netip.AddrPort // the part of the destination on which Options.Mapping depends
 }
 
 // socket is a port at the public address.
@@ -28,21 +29,22 @@ type socket struct {
 	port     uint16
 }
 
+// mapping gives a socket inside its public port. sent is the filter of that port.
 type mapping struct {
 	key
 	public socket
-	last   time.Time                    // traffic that prolongs it
-	sent   map[netip.AddrPort]time.Time // to whom, as far as the filter depends on it
+	last   time.Time                    // when traffic has last refreshed the mapping
+	sent   map[netip.AddrPort]time.Time // the last refresh, by the part of a destination on which Options.Filtering depends
 }
 
 func newTable(o Options) table {
 	return table{
 		options: o, mappings: make(map[key]*mapping), public: make(map[socket]*mapping),
-		next: firstPort - freePorts - 2,
+		next: firstDynamicPort - firstUserPort - 2, // The first search then begins at firstDynamicPort.
 	}
 }
 
-// part is what of an address and port something depends on.
+// part returns the part of an endpoint that matters under d: all of it, only its address, or nothing.
 func (d Dependence) part(a netip.AddrPort) netip.AddrPort {
 	switch d {
 	case AddressAndPortDependent:
@@ -53,7 +55,7 @@ func (d Dependence) part(a netip.AddrPort) netip.AddrPort {
 	return netip.AddrPort{}
 }
 
-// Timeouts that are not configured. TCP is not followed, so that every connection counts as an established one.
+// The timeouts that are not configurable. The table tracks no TCP state, so every connection counts as established.
 const (
 	timeoutICMP = time.Minute                 // RFC 5508, REQ-2
 	timeoutTCP  = 2*time.Hour + 4*time.Minute // RFC 5382, REQ-5
@@ -69,13 +71,13 @@ func (t *table) timeout(p Protocol) time.Duration {
 	return t.options.Timeout
 }
 
-// ended reports whether an entry that was last used at some time has ended.
-func (t *table) ended(p Protocol, last, now time.Time) bool { return now.Sub(last) > t.timeout(p) }
+// expired reports whether an entry that was last refreshed at the time last has timed out.
+func (t *table) expired(p Protocol, last, now time.Time) bool { return now.Sub(last) > t.timeout(p) }
 
-// at returns the mapping that has a public port, nil if it is free.
-func (t *table) at(s socket, now time.Time) *mapping {
+// byPublicPort returns the mapping that has a public port, or nil if the port is free. It removes an expired mapping.
+func (t *table) byPublicPort(s socket, now time.Time) *mapping {
 	m := t.public[s]
-	if m != nil && t.ended(s.protocol, m.last, now) {
+	if m != nil && t.expired(s.protocol, m.last, now) {
 		t.remove(m)
 		return nil
 	}
@@ -88,10 +90,11 @@ func (t *table) find(f Flow, now time.Time) *mapping {
 	if m == nil {
 		return nil
 	}
-	return t.at(m.public, now)
+	return t.byPublicPort(m.public, now)
 }
 
-// open returns the mapping for a packet from inside, prolonged, and lets answers in; nil if there is no room.
+// open creates or refreshes the mapping for a packet from inside, and opens the mapping's filter for the packet's
+// destination. It returns nil if the table is full or no port is free.
 func (t *table) open(f Flow, now time.Time) *mapping {
 	m := t.find(f, now)
 	if m == nil {
@@ -102,7 +105,7 @@ func (t *table) open(f Flow, now time.Time) *mapping {
 	if t.options.Filtering != EndpointIndependent {
 		to := t.options.Filtering.part(f.To)
 		if _, known := m.sent[to]; !known {
-			if !t.room(now) {
+			if !t.makeRoom(now) {
 				return nil
 			}
 			t.entries++
@@ -113,11 +116,12 @@ func (t *table) open(f Flow, now time.Time) *mapping {
 	return m
 }
 
+// add creates the mapping for a packet from inside. It returns nil if the table is full or no port is free.
 func (t *table) add(f Flow, now time.Time) *mapping {
-	if !t.room(now) {
+	if !t.makeRoom(now) {
 		return nil
 	}
-	s, ok := t.choose(socket{f.Protocol, f.From.Port()}, now)
+	s, ok := t.choosePort(socket{f.Protocol, f.From.Port()}, now)
 	if !ok {
 		return nil
 	}
@@ -125,17 +129,19 @@ func (t *table) add(f Flow, now time.Time) *mapping {
 		key: key{f.Protocol, f.From, t.options.Mapping.part(f.To)}, public: s, last: now,
 		sent: make(map[netip.AddrPort]time.Time),
 	}
-	t.mappings[m.key], t.public[s] = m, m
+	t.mappings[m.key] = m
+	t.public[s] = m
 	t.entries++
 	return m
 }
 
-// admits reports whether a packet from outside may use a mapping.
+// admits reports whether the filter of a mapping admits a packet from outside. With InboundRefresh, an admitted packet
+// refreshes the mapping and the filter's entry.
 func (t *table) admits(m *mapping, from netip.AddrPort, now time.Time) bool {
 	if t.options.Filtering != EndpointIndependent {
 		from = t.options.Filtering.part(from)
 		at, sent := m.sent[from]
-		if !sent || t.ended(m.protocol, at, now) {
+		if !sent || t.expired(m.protocol, at, now) {
 			return false
 		}
 		if t.options.InboundRefresh {
@@ -154,51 +160,53 @@ func (t *table) remove(m *mapping) {
 	t.entries -= 1 + len(m.sent)
 }
 
-// room reports whether one more entry fits, and makes room where something has ended.
-func (t *table) room(now time.Time) bool {
+// makeRoom reports whether one more entry fits. If the table is full, makeRoom first removes all expired entries.
+// That search is slow, so makeRoom does not repeat it before nextExpiry.
+func (t *table) makeRoom(now time.Time) bool {
 	if t.entries < t.options.Limit {
 		return true
 	}
-	if now.Before(t.calm) {
+	if now.Before(t.nextExpiry) {
 		return false
 	}
-	t.calm = now.Add(timeoutTCP)
+	t.nextExpiry = now.Add(timeoutTCP) // noteExpiry lowers this time.
 	for _, m := range t.mappings {
-		if t.ended(m.protocol, m.last, now) {
+		if t.expired(m.protocol, m.last, now) {
 			t.remove(m)
 			continue
 		}
-		t.quiet(m.protocol, m.last)
+		t.noteExpiry(m.protocol, m.last)
 		for to, at := range m.sent {
-			if t.ended(m.protocol, at, now) {
+			if t.expired(m.protocol, at, now) {
 				delete(m.sent, to)
 				t.entries--
 				continue
 			}
-			t.quiet(m.protocol, at)
+			t.noteExpiry(m.protocol, at)
 		}
 	}
 	return t.entries < t.options.Limit
 }
 
-// quiet notes that an entry does not end before its time.
-func (t *table) quiet(p Protocol, last time.Time) {
-	if end := last.Add(t.timeout(p)); end.Before(t.calm) {
-		t.calm = end
+// noteExpiry moves nextExpiry to the expiry of an entry that was last refreshed at the time last, if that is earlier.
+func (t *table) noteExpiry(p Protocol, last time.Time) {
+	if end := last.Add(t.timeout(p)); end.Before(t.nextExpiry) {
+		t.nextExpiry = end
 	}
 }
 
-// The ranges of ports (RFC 6335, section 6): choosing begins with the dynamic one.
+// The ranges of ports (RFC 6335, section 6). The search for a free port begins in the dynamic range.
 const (
-	freePorts = 1024  // the first that is not for well-known services
-	firstPort = 49152 // the first that is for any purpose
-	endPorts  = 1 << 16
+	firstUserPort    = 1024  // the first port that is not for well-known services
+	firstDynamicPort = 49152 // the first port that is for any purpose
+	endPorts         = 1 << 16
 )
 
-// choose returns a free port for the one that is used inside; false if there is none. Zero is never used.
-func (t *table) choose(want socket, now time.Time) (socket, bool) {
+// choosePort returns the public port for a socket whose own port is want, as Options.Ports says. It returns false if no
+// port is free. The port zero is never used.
+func (t *table) choosePort(want socket, now time.Time) (socket, bool) {
 	if t.options.Ports != ChangePorts && want.port != 0 {
-		switch m := t.at(want, now); {
+		switch m := t.byPublicPort(want, now); {
 		case m == nil:
 			return want, true
 		case t.options.Ports == SeizePorts:
@@ -206,14 +214,15 @@ func (t *table) choose(want socket, now time.Time) (socket, bool) {
 			return want, true
 		}
 	}
-	begin, span := freePorts, endPorts-freePorts
-	if want.port < freePorts {
-		begin, span = 0, freePorts
+	begin, span := firstUserPort, endPorts-firstUserPort
+	if want.port < firstUserPort {
+		begin, span = 0, firstUserPort
 	}
 	for range span / 2 {
-		t.next = (t.next + 2) % (endPorts - freePorts)                         // a multiple of both spans
-		s := socket{want.protocol, uint16(begin+t.next%span)&^1 | want.port&1} // below 1<<16
-		if s.port != 0 && s.port != want.port && t.at(s, now) == nil {
+		t.next = (t.next + 2) % (endPorts - firstUserPort) // The modulus is a multiple of both spans.
+		evenPort := uint16(begin+t.next%span) &^ 1         // The sum is below 1<<16.
+		s := socket{want.protocol, evenPort | want.port&1}
+		if s.port != 0 && s.port != want.port && t.byPublicPort(s, now) == nil {
 			return s, true
 		}
 	}
