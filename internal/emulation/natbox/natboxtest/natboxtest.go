@@ -1,5 +1,5 @@
-// Package natboxtest says what sockets behind each kind of NAT must see. Every network that has such NATs runs the same
-// test, so that what is found out in one holds in the others.
+// Package natboxtest tests what sockets behind each kind of NAT must see. Every emulated network that has such NATs runs
+// the same test, so that a result from one network also holds in the others.
 package natboxtest
 
 import (
@@ -11,11 +11,11 @@ import (
 	"github.com/planetmesh/planetmesh/internal/emulation/natbox"
 )
 
-// Build makes a network and returns how to open a UDP socket on one of its hosts. "a" and "neighbour" share a LAN behind
-// the given NATs, of which the first is the outermost one; "b" and "c" are outside of all.
+// Build makes a network, and returns a function that opens a UDP socket on one of its hosts. The hosts "a" and "neighbour"
+// share a LAN behind the given NATs, the outermost NAT first. The hosts "b" and "c" are outside of all NATs.
 type Build func(t *testing.T, nats []natbox.Options) (listen func(host string, port uint16) net.PacketConn)
 
-// The ports in use. NATs that cannot or do not keep a port choose odd ones from 49153 and even ones from 49152.
+// The ports in use. A NAT that cannot or does not keep a port chooses odd ports from 49153, and even ports from 49152.
 const (
 	portA       = 4000
 	portB       = 1001
@@ -24,16 +24,16 @@ const (
 	firstChosen = 49152
 )
 
-// row is what holds for a kind: "a" sends from one socket to two ports of "b" and one of "c", and others send back to
-// the port at which the first one saw it.
+// row is the expected behaviour of one kind of NAT. In the test, "a" sends from one socket to two ports of "b" and to one
+// port of "c". These three sockets send to the public port at which the first port of "b" has seen "a".
 type row struct {
 	name string
 	nats []natbox.Options
-	// seen are the ports from which "a" comes to the two ports of "b" and to "c".
+	// seen are the public ports of "a", as the two ports of "b" and "c" see them.
 	seen [3]uint16
-	// otherPort and otherHost say whether another port of "b", and "c", get in before they were sent to.
+	// otherPort and otherHost say whether the other port of "b", and "c", reach "a" before "a" has sent to them.
 	otherPort, otherHost bool
-	// neighbour is the port from which "neighbour" comes, who has the same one as "a".
+	// neighbour is the public port of "neighbour", whose socket has the same local port as the socket of "a".
 	neighbour uint16
 	// hairpin says whether "a" and "neighbour" reach each other at their public ports.
 	hairpin bool
@@ -88,6 +88,7 @@ func Run(t *testing.T, build Build) {
 	}
 }
 
+// check tests the filtering, and then the mapping, of the NATs in a network.
 func (r row) check(t *testing.T, listen func(string, uint16) net.PacketConn) {
 	a, b, other, c := listen("a", portA), listen("b", portB), listen("b", portOtherB), listen("c", portC)
 	defer a.Close()
@@ -95,7 +96,7 @@ func (r row) check(t *testing.T, listen func(string, uint16) net.PacketConn) {
 	defer other.Close()
 	defer c.Close()
 	seen := pass(t, a, b, address(b), "to b")
-	// What must not get in shows in front of the next one that does.
+	// A datagram that wrongly passes the filter arrives before the next expected datagram, which makes pass fail.
 	for _, s := range []struct {
 		name   string
 		socket net.PacketConn
@@ -116,6 +117,7 @@ func (r row) check(t *testing.T, listen func(string, uint16) net.PacketConn) {
 	r.checkNeighbour(t, listen("neighbour", portA), a, b, seen)
 }
 
+// checkNeighbour tests the public port of "neighbour", and hairpinning. seen is the public address of "a".
 func (r row) checkNeighbour(t *testing.T, neighbour, a, b net.PacketConn, seen netip.AddrPort) {
 	defer neighbour.Close()
 	public := pass(t, neighbour, b, address(b), "to b")
@@ -145,10 +147,11 @@ func send(t *testing.T, from net.PacketConn, to netip.AddrPort, text string) {
 	}
 }
 
-// arrival is far more than a datagram needs, which is less than a millisecond.
+// arrival is how long pass waits. A datagram needs less than a millisecond.
 const arrival = 10 * time.Second
 
-// pass sends a datagram, which must be the next to arrive, and returns where it seems to come from.
+// pass sends a datagram to the address to, and checks that it is the next datagram to arrive at the socket at.
+// It returns the source address that this socket sees.
 func pass(t *testing.T, from, at net.PacketConn, to netip.AddrPort, text string) netip.AddrPort {
 	t.Helper()
 	send(t, from, to, text)
