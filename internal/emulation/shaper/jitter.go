@@ -25,18 +25,20 @@ const (
 // Instead the deviation is a zig-zag process: it rises and falls linearly, and passes a value with a probability that
 // is proportional to the density there. The deviation therefore has the link's distribution at any packet rate.
 type jitter struct {
-	at           time.Duration // of value
+	at           time.Duration // the time at which the deviation had value
 	value, turn  float64       // the deviation moves from value to turn
 	slope        float64       // 0 before the first packet
 	distribution planet.Distribution
-	source       rand.PCG // of the turns, whose number depends on the times of the packets
+	source       rand.PCG // a separate source for the turning points, because their number depends on the times of the packets
 }
 
-// sample returns the deviation for a packet. It takes one draw from r, so that a seed repeats the losses of the path.
+// sample returns the deviation for a packet. It calls scatter exactly once, whether or not it needs the result, so that
+// a seed repeats the losses of the path at any packet rate.
 func (j *jitter) sample(r *rand.Rand, l *planet.Link, now time.Duration) float64 {
 	independent := scatter(r, l.Distribution)
 	gap := float64(now-j.at) / float64(l.Jitter)
 	if j.slope == 0 || gap >= independentGap || j.distribution != l.Distribution {
+		// The process starts again, from an independent value and in a random direction.
 		*j = jitter{at: now, value: independent, distribution: l.Distribution}
 		j.source.Seed(math.Float64bits(independent), 0)
 		j.chooseTurn(math.Copysign(1, j.uniform()-0.5))
@@ -56,7 +58,9 @@ func (j *jitter) sample(r *rand.Rand, l *planet.Link, now time.Duration) float64
 	return j.value
 }
 
-// chooseTurn draws the slope and the next turning point in a direction, which is 1 or -1.
+// chooseTurn draws the slope and the next turning point in a direction, which is 1 or -1. The deviation turns only where
+// the density falls, or at a bound of the distribution. It reaches a value with the ratio of the density there to the
+// highest density on its way.
 func (j *jitter) chooseTurn(direction float64) {
 	j.slope = direction * maxSlope * (1 + j.uniform()) / 2
 	switch {
@@ -65,9 +69,9 @@ func (j *jitter) chooseTurn(direction float64) {
 		j.turn = direction * math.Sqrt(beyondMode*beyondMode-2*math.Log(j.uniform()))
 	case j.distribution == planet.Pareto && direction > 0: // the density falls with the fourth power
 		j.turn = standardPareto((j.value*paretoDeviation + paretoMean) / math.Pow(j.uniform(), 0.25))
-	case j.distribution == planet.Pareto:
+	case j.distribution == planet.Pareto: // Downwards, the density rises until the lower bound.
 		j.turn = standardPareto(1)
-	default:
+	default: // The uniform distribution has the bounds -1 and 1.
 		j.turn = direction
 	}
 }
@@ -75,9 +79,10 @@ func (j *jitter) chooseTurn(direction float64) {
 // uniform draws a number above 0 and up to 1.
 func (j *jitter) uniform() float64 { return float64(j.source.Uint64()>>11+1) / (1 << 53) }
 
+// standardPareto shifts and scales a value of the Pareto distribution to the mean 0 and the standard deviation 1.
 func standardPareto(x float64) float64 { return (x - paretoMean) / paretoDeviation }
 
-// scatter draws a number whose mean is 0.
+// scatter draws an independent deviation from a distribution, with the mean 0.
 func scatter(r *rand.Rand, d planet.Distribution) float64 {
 	switch d {
 	case planet.Normal:

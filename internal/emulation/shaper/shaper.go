@@ -1,5 +1,8 @@
-// Package shaper decides when packets leave a link, and whether. It is a function of the times
-// and packets that it is given: no clock, no sockets. Gateways and the laboratory both use it.
+// Package shaper decides whether and when packets leave an emulated link. It has no clock and no sockets: the caller
+// supplies the times and the packets. Gateways and the laboratory both use it.
+//
+// The caller passes each packet to [Shaper.Arrive], sleeps until the time that [Shaper.Next] returns, and then sends the
+// packets that [Shaper.Leave] returns. Times are durations since an origin that the caller chooses.
 package shaper
 
 import (
@@ -13,72 +16,74 @@ import (
 )
 
 const (
-	overtakers = 3                      // duplicate acknowledgements that make TCP resend (RFC 5681, section 3.2)
-	holdTime   = 10 * time.Millisecond  // how long they are waited for
-	rateQueue  = 100 * time.Millisecond // what waits at most for a limited rate
-	rateFrames = 16                     // and this many full frames always may
+	// A reordered packet is held until this many packets have overtaken it. So many duplicate acknowledgements make TCP
+	// resend (RFC 5681, section 3.2).
+	overtakers = 3
+	holdTime   = 10 * time.Millisecond  // the longest time for which a reordered packet is held
+	rateQueue  = 100 * time.Millisecond // the default limit of the queueing delay at a limited rate
+	rateFrames = 16                     // the default queue has room for this many full frames, even at a low rate
 	fullFrame  = 1514                   // bytes; no buffer is smaller
-	maxBytes   = 64 << 20               // Memory at first: 500 Mbit/s for a second
-	maxSpare   = 1000                   // buffers that are kept
+	maxBytes   = 64 << 20               // the default of Shaper.Memory: 500 Mbit/s for a second
+	maxSpare   = 1000                   // the most buffers that are kept for reuse
 )
 
 // Shaper holds the packets that are under way on any number of paths. It is for one goroutine.
 type Shaper struct {
-	// Memory bounds what is under way, in bytes.
+	// Memory bounds the buffers of the packets that are under way, in bytes.
 	Memory int
 
 	rand    *rand.Rand
-	flight  flight
-	serial  uint64
-	holding []*Path  // that have held packets
-	bytes   int      // of the buffers in flight and held
-	left    []Packet // what Leave returned last
-	spare   [][]byte
+	flight  flight   // the packets whose time of leaving is decided
+	serial  uint64   // the last Packet.serial that was assigned
+	holding []*Path  // the paths that may have held packets
+	bytes   int      // the size of the buffers of the packets in flight and of the held packets
+	left    []Packet // what Leave returned last; its next call reuses their buffers
+	spare   [][]byte // free buffers with the capacity fullFrame
 }
 
-// New returns one that draws from a seed.
+// New returns a Shaper whose random decisions follow from a seed.
 func New(seed uint64) *Shaper { return &Shaper{Memory: maxBytes, rand: rand.New(rand.NewPCG(seed, 2))} }
 
-// Path is one direction of a link. Its packets share a rate and keep their order; only what
-// Reorder holds back is overtaken. The zero value is usable.
+// Path is one direction of a link. Its packets share a rate and keep their order, except for the packets that are held
+// because of Link.Reorder. The zero value is usable.
 type Path struct {
-	// Link may be changed between calls; what is under way keeps its time. Its MTU is the caller's business.
+	// Link may be changed between calls; packets that are under way keep their times. The caller enforces Link.MTU.
 	Link planet.Link
 	// Rand, if set, replaces the Shaper's source for this path, whose loss and jitter then do not depend on other paths.
 	Rand *rand.Rand
 
-	Packets  uint64 // that arrived
-	Lost     uint64 // by Link.Loss
+	Packets  uint64 // all packets that were passed to Arrive
+	Lost     uint64 // dropped because of Link.Loss
 	Overflow uint64 // dropped because the queue of the rate, or the memory of the Shaper, was full
 
-	free   time.Duration // when the sender of a limited rate will have sent everything
-	last   time.Duration // when its last packet leaves
-	losing bool          // within a burst
-	held   []heldPacket
-	jitter jitter
+	freeAt  time.Duration // when the sender of a limited rate will have sent everything
+	lastDue time.Duration // when the path's last packet leaves; no later packet may leave earlier
+	losing  bool          // the path is within a burst of losses
+	held    []heldPacket  // the oldest first
+	jitter  jitter
 }
 
-// Packet is one that travels.
+// Packet is a packet on its way through a Shaper or a HostLink.
 type Packet struct {
 	Data []byte
-	Send func([]byte) // is the caller's, and travels along
+	Send func([]byte) // for the caller's use when the packet leaves; this package never calls it
 	// ID and Size stand for a packet whose bytes stay with the caller. Such a packet has no Data, and takes no Memory.
 	ID   uint64
 	Size int
 
-	due    time.Duration
-	serial uint64 // breaks ties
+	due    time.Duration // when the packet leaves
+	serial uint64        // orders packets that are due at the same time
 }
 
-// heldPacket is one that is to be overtaken.
+// heldPacket is a packet that is held so that later packets overtake it.
 type heldPacket struct {
 	Packet
-	left  int           // how many more overtake it
-	until time.Duration // when it goes in any case
+	overtakersLeft int           // how many more packets must overtake it
+	until          time.Duration // when it is released in any case
 }
 
-// Arrive takes a copy of a packet that came in at the given time, which does not go backwards
-// by more than what scheduling does.
+// Arrive puts a copy of a packet on a path, unless the packet is lost or the path's queue is full. now is the time at
+// which the packet came in. It may lie before the time of an earlier call, but only by a scheduling delay.
 func (s *Shaper) Arrive(p *Path, now time.Duration, packet Packet) {
 	p.Packets++
 	if s.loses(p) {
@@ -93,11 +98,13 @@ func (s *Shaper) Arrive(p *Path, now time.Duration, packet Packet) {
 
 func (s *Shaper) random(p *Path) *rand.Rand { return cmp.Or(p.Rand, s.rand) }
 
+// happens returns true with the probability share. For a share of 0 it draws no random number.
 func (s *Shaper) happens(p *Path, share float64) bool {
 	return share > 0 && s.random(p).Float64() < share
 }
 
-// loses follows Gilbert's two states for bursts ("Capacity of a burst-noise channel", 1960).
+// loses decides whether the path's next packet is lost. With Link.Burst, it follows Gilbert's model of two states
+// ("Capacity of a burst-noise channel", 1960): bursts have the mean length Burst, and the overall loss is Loss.
 func (s *Shaper) loses(p *Path) bool {
 	switch l := &p.Link; {
 	case l.Burst == 0:
@@ -110,16 +117,19 @@ func (s *Shaper) loses(p *Path) bool {
 	return p.losing
 }
 
+// enter applies the rate and the reordering of a path to a packet that was not lost. It drops the packet if the Shaper's
+// memory or the path's queue is full.
 func (s *Shaper) enter(p *Path, now time.Duration, packet Packet) {
-	l, sent := &p.Link, now
-	if s.bytes+max(fullFrame, len(packet.Data)) > s.Memory ||
-		l.Rate > 0 && p.free-now > cmp.Or(l.Queue, DefaultQueue(l.Rate)) {
+	l := &p.Link
+	sent := now // when the sender has sent the packet's last bit
+	memoryIsFull := s.bytes+max(fullFrame, len(packet.Data)) > s.Memory
+	if memoryIsFull || p.queueIsFull(now) {
 		p.Overflow++
 		return
 	}
 	if l.Rate > 0 {
-		sent = max(p.free, now) + Airtime(l.Rate, len(packet.Data)+packet.Size)
-		p.free = sent
+		sent = max(p.freeAt, now) + Airtime(l.Rate, len(packet.Data)+packet.Size)
+		p.freeAt = sent
 	}
 	if packet.Size == 0 {
 		packet.Data = s.keep(packet.Data)
@@ -133,15 +143,20 @@ func (s *Shaper) enter(p *Path, now time.Duration, packet Packet) {
 	}
 	s.push(p, sent, packet)
 	for i := range p.held {
-		p.held[i].left--
+		p.held[i].overtakersLeft--
 	}
 	s.release(p, sent)
 }
 
-// release sends on what was overtaken, or has waited long enough.
+// queueIsFull reports whether the path has a rate, and its queueing delay exceeds the limit.
+func (p *Path) queueIsFull(now time.Duration) bool {
+	return p.Link.Rate > 0 && p.freeAt-now > cmp.Or(p.Link.Queue, DefaultQueue(p.Link.Rate))
+}
+
+// release puts the held packets in flight that enough packets have overtaken, or that have waited for holdTime.
 func (s *Shaper) release(p *Path, now time.Duration) {
 	p.held = slices.DeleteFunc(p.held, func(h heldPacket) bool {
-		if h.left > 0 && h.until > now {
+		if h.overtakersLeft > 0 && h.until > now {
 			return false
 		}
 		s.push(p, min(now, h.until), h.Packet)
@@ -149,20 +164,24 @@ func (s *Shaper) release(p *Path, now time.Duration) {
 	})
 }
 
-// push lets a packet travel that was sent at the given time.
+// push puts a packet in flight that was sent at the given time. The packet is due after the link's delay and jitter, but
+// not before the previous packet of its path.
 func (s *Shaper) push(p *Path, sent time.Duration, packet Packet) {
 	delay := float64(p.Link.Delay)
 	if p.Link.Jitter > 0 {
 		delay += p.jitter.sample(s.random(p), &p.Link, sent) * float64(p.Link.Jitter)
 	}
-	p.last = max(p.last, sent+time.Duration(min(max(0, delay), float64(2*planet.MaxDelay))))
+	delay = min(max(0, delay), float64(2*planet.MaxDelay))
+	p.lastDue = max(p.lastDue, sent+time.Duration(delay))
 	s.serial++
-	packet.due, packet.serial = p.last, s.serial
+	packet.due = p.lastDue
+	packet.serial = s.serial
 	s.flight = append(s.flight, packet)
 	heap.Fix(&s.flight, len(s.flight)-1) // heap.Push would allocate
 }
 
-// Next is when Leave has something to do.
+// Next returns the earliest time at which a packet is due or a held packet must be released. The caller should call Leave
+// at that time. ok is false if the Shaper has no packets.
 func (s *Shaper) Next() (at time.Duration, ok bool) {
 	if len(s.flight) > 0 {
 		at, ok = s.flight[0].due, true
@@ -175,8 +194,9 @@ func (s *Shaper) Next() (at time.Duration, ok bool) {
 	return at, ok
 }
 
-// Nap is how long to sleep before asking Next again, when that is so far away. A CPU that has long been idle wakes
-// late, in a virtual machine by some 0.15 ms; woken early, it sleeps lightly for the rest. Dense streams keep it awake.
+// Nap returns how long to sleep before calling Next again, if the next packet is due after the duration until.
+// A CPU that has long been idle wakes late, in a virtual machine by some 0.15 ms. Nap therefore ends a long sleep early,
+// and the CPU sleeps only lightly for the rest. Dense streams keep the CPU awake anyway.
 func Nap(until time.Duration) time.Duration {
 	const long, lead = time.Millisecond, 200 * time.Microsecond
 	if until > long {
@@ -185,7 +205,7 @@ func Nap(until time.Duration) time.Duration {
 	return max(0, until)
 }
 
-// Leave returns the packets that leave by now, at most n. They are valid until its next call.
+// Leave returns at most n packets that are due by now. The result and its Data are valid until the next call of Leave.
 func (s *Shaper) Leave(now time.Duration, n int) []Packet {
 	for _, p := range s.left {
 		if len(s.spare) < maxSpare && cap(p.Data) == fullFrame {
@@ -205,7 +225,7 @@ func (s *Shaper) Leave(now time.Duration, n int) []Packet {
 	return s.left
 }
 
-// keep copies a packet into a buffer of ours.
+// keep copies data into a spare or new buffer, and counts that buffer against Memory.
 func (s *Shaper) keep(data []byte) []byte {
 	size := max(fullFrame, len(data))
 	s.bytes += size
@@ -227,13 +247,17 @@ func Airtime(rate int64, n int) time.Duration {
 	return time.Duration(float64(n) * 8 / float64(rate) * float64(time.Second))
 }
 
-// flight is a heap of packets, the first to leave on top. Pop hands nothing out, which would allocate.
+// flight is a heap of packets, with the packet that is due first on top. Pop returns nil, because returning the packet
+// would allocate; callers read the top before they pop.
 type flight []Packet
 
 func (f flight) Len() int      { return len(f) }
 func (f flight) Swap(i, j int) { f[i], f[j] = f[j], f[i] }
 func (f flight) Less(i, j int) bool {
-	return f[i].due < f[j].due || f[i].due == f[j].due && f[i].serial < f[j].serial
+	if f[i].due != f[j].due {
+		return f[i].due < f[j].due
+	}
+	return f[i].serial < f[j].serial
 }
 func (f *flight) Push(x any) { *f = append(*f, x.(Packet)) }
 func (f *flight) Pop() any {
