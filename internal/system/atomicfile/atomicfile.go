@@ -42,13 +42,15 @@ func WriteSole(name string, data []byte, mode fs.FileMode) error {
 	return replace(f, name, mode, Bytes(data))
 }
 
+// replace fills the temporary file f, gives it the mode, and renames it to name.
 func replace(f *os.File, name string, mode fs.FileMode, write func(io.Writer) error) error {
 	if err := Stage(f, func(w io.Writer) error {
 		if err := write(w); err != nil {
 			return err
 		}
-		// FAT, as on a USB stick, may refuse chmod. The file was created with mode 0600.
-		if err := f.Chmod(mode); mode != 0o600 {
+		// FAT, as on a USB stick, may refuse chmod. That does not matter for mode 0600, with which the file was created.
+		err := f.Chmod(mode)
+		if mode != 0o600 {
 			return err
 		}
 		return nil

@@ -20,7 +20,8 @@ func rename(from, to string) error {
 	}
 	for pause := time.Millisecond; ; pause *= 2 {
 		err := windows.MoveFileEx(source, target, windows.MOVEFILE_REPLACE_EXISTING|windows.MOVEFILE_WRITE_THROUGH)
-		if busy := errors.Is(err, windows.ERROR_ACCESS_DENIED) || errors.Is(err, windows.ERROR_SHARING_VIOLATION); !busy || pause > 2*time.Second {
+		busy := errors.Is(err, windows.ERROR_ACCESS_DENIED) || errors.Is(err, windows.ERROR_SHARING_VIOLATION)
+		if !busy || pause > 2*time.Second {
 			return err
 		}
 		time.Sleep(pause)
