@@ -26,6 +26,7 @@ func scale(full int, memory int64) int {
 	return int(int64(full) * min(max(memory, least), ample) / ample)
 }
 
+// available returns the memory of the process in bytes. With a negative argument, SetMemoryLimit only reads GOMEMLIMIT.
 var available = sync.OnceValue(func() int64 { return lowestLimit(os.DirFS("/"), debug.SetMemoryLimit(-1)) })
 
 // lowestLimit returns the least of limit and the limits of Linux. A file that is missing or says "max" sets no limit.
@@ -60,5 +61,6 @@ func lowestLimit(root fs.FS, limit int64) int64 {
 	return limit
 }
 
-// limitFiles are by controller; version 2 names none (cgroup-v2.rst and cgroup-v1/memory.rst in the kernel's admin guide).
+// limitFiles are the files with memory limits, by the field CONTROLLERS of /proc/self/cgroup, which is empty in cgroup v2
+// (cgroup-v2.rst and cgroup-v1/memory.rst in the kernel's admin guide).
 var limitFiles = map[string][]string{"": {"memory.max", "memory.high"}, "memory": {"memory.limit_in_bytes"}}
