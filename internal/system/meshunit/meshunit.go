@@ -1,5 +1,5 @@
-// Package meshunit has the systemd unit that runs a gateway: meshd prints it, the packages
-// hold what meshd prints, and kubeinit writes it on hosts.
+// Package meshunit has the systemd unit that runs a gateway. meshd prints the unit, the packages contain what meshd
+// prints, and kubeinit writes the unit on hosts.
 package meshunit
 
 import "strings"
@@ -10,10 +10,11 @@ const Name = "meshd.service"
 // Program is the default path of meshd.
 const Program = "/usr/local/bin/meshd"
 
-// RestartSec keeps the unit from giving up: systemd starts one at most five times in
-// ten seconds (DefaultStartLimitBurst in systemd-system.conf(5)). The runtime directories
-// are preserved because other WireGuard programs have their sockets in /run/wireguard too.
-// ProtectKernelTunables would cover /proc/sys/net.
+// text is the unit, with PROGRAM in place of the path of meshd. Some of its settings need a reason:
+//   - RestartSec keeps systemd from giving up, because systemd starts a unit at most five times in ten seconds
+//     (DefaultStartLimitBurst in systemd-system.conf(5)).
+//   - The runtime directories are preserved, because other WireGuard programs have their sockets in /run/wireguard too.
+//   - ProtectKernelTunables is left out, because it would also make /proc/sys/net read-only.
 const text = `[Unit]
 Description=Planetmesh gateway
 Documentation=man:meshd(8)
@@ -88,8 +89,11 @@ func WritableDropIn(dirs []string) string {
 // not enabled itself.
 const KillSwitchName = "meshd-killswitch.service"
 
-// Network managers start after network-pre.target (systemd.special(7)), some of them before sysinit.target.
-// nftables.service flushes the ruleset, and firewalld leaves other tables alone.
+// killSwitchText is the unit KillSwitchName, with PROGRAM in place of the path of meshd.
+//
+// The unit must run before the network comes up. Network managers start after network-pre.target (systemd.special(7)),
+// and some of them before sysinit.target, so the unit has no default dependencies. The unit runs after nftables.service,
+// which flushes the ruleset. firewalld needs no such order, because it leaves other tables alone.
 const killSwitchText = `[Unit]
 Description=Planetmesh kill switch for an exit node
 Documentation=man:meshd(8)
