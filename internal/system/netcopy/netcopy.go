@@ -20,15 +20,15 @@ const (
 	MaxDatagram = 1 << 16
 )
 
-// TCP copies until both directions have ended, and closes both connections. It passes a half-close on. After an
-// error, or when ctx ends, it resets both, so that neither peer takes a cut stream for a whole one.
+// TCP copies until both directions have ended, and closes both connections. It passes a half-close on. After an error,
+// or when ctx ends, it resets both connections, so that neither peer mistakes a truncated stream for a complete stream.
 func TCP(ctx context.Context, a, b net.Conn) {
 	abort := func() { Reset(a); Reset(b) }
 	defer context.AfterFunc(ctx, abort)()
 	pass := func(to, from net.Conn) {
 		_, err := io.Copy(struct{ io.Writer }{to}, struct{ io.Reader }{from}) // WriteTo would bypass the Read of a wrapper
 		if half, ok := to.(interface{ CloseWrite() error }); ok && err == nil {
-			_ = half.CloseWrite() // the other direction sees a failed connection too
+			_ = half.CloseWrite() // If the connection has failed, the copy in the other direction notices that.
 			return
 		}
 		abort()
@@ -48,23 +48,25 @@ func Reset(c net.Conn) {
 	_ = c.Close()
 }
 
-// UDP copies datagrams, one for each Read and Write, until ctx ends, an end fails, or the flow was idle for one to two
-// UDPIdle (os.ErrDeadlineExceeded). It closes both ends and returns the cause. A datagram that cannot be sent is dropped.
+// UDP copies datagrams, one for each Read and Write, and drops a datagram that cannot be sent. It stops when ctx ends,
+// a Read fails, a Write is refused (IsRefused), or the flow was idle for between one and two UDPIdle
+// (os.ErrDeadlineExceeded). It then closes a and b, and returns the cause.
 func UDP(ctx context.Context, a, b io.ReadWriteCloser) error {
 	ctx, end := context.WithCancelCause(ctx)
-	var active atomic.Bool
+	var active atomic.Bool // a datagram has arrived in the current period of UDPIdle
 	pass := func(to, from io.ReadWriteCloser) {
 		buf := make([]byte, MaxDatagram)
 		for {
 			n, err := from.Read(buf)
-			if err == nil {
-				active.Store(true)
-				if _, err = to.Write(buf[:n]); !IsRefused(err) {
-					continue
-				}
+			if err != nil {
+				end(err)
+				return
 			}
-			end(err)
-			return
+			active.Store(true)
+			if _, err := to.Write(buf[:n]); IsRefused(err) {
+				end(err)
+				return
+			}
 		}
 	}
 	var wg sync.WaitGroup
@@ -87,6 +89,6 @@ func UDP(ctx context.Context, a, b io.ReadWriteCloser) error {
 
 // IsRefused reports whether err says that no process listens on a port.
 func IsRefused(err error) bool {
-	const wsaeconnrefused = syscall.Errno(10061) // Winsock's; there syscall.ECONNREFUSED is made up by Go
+	const wsaeconnrefused = syscall.Errno(10061) // Winsock's code. On Windows, syscall.ECONNREFUSED is a value that Go invents.
 	return errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, wsaeconnrefused)
 }
