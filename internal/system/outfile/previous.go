@@ -31,7 +31,7 @@ func previousNumbers(name string) ([]int, error) {
 	return numbers, err
 }
 
-// KeepPrevious keeps a file that is about to be replaced as NAME.previous-N. Its error suits a Guard.
+// KeepPrevious keeps a file that is about to be replaced as NAME.previous-N. Its error is worded like that of a Guard.
 func KeepPrevious(name string) error {
 	numbers, err := previousNumbers(name)
 	if err == nil {
