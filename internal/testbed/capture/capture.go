@@ -22,7 +22,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Of linux/netfilter/nfnetlink_log.h.
+// Constants of linux/netfilter/nfnetlink_log.h.
 const (
 	messageConfig   = unix.NFNL_SUBSYS_ULOG<<8 | 1
 	configCommand   = 1
@@ -40,22 +40,22 @@ const (
 
 // Options say what to capture.
 type Options struct {
-	Address    netip.Addr // of the pod; IPv4
-	Group      uint16     // no other capture of the pod may have it
-	SnapLength int        // the most bytes of a packet
+	Address    netip.Addr // the pod's IPv4 address
+	Group      uint16     // the NFLOG group; no other capture of the pod may have it
+	SnapLength int        // the most bytes that are written of a packet
 	ExceptUDP  uint16     // a port whose packets are left out
 }
 
 // Capture is a running capture.
 type Capture struct {
 	options Options
-	log     *netlink.Conn
+	log     *netlink.Conn // receives the packets of the NFLOG group
 	rules   *nftables.Conn
 	table   *nftables.Table
 
-	stopping        atomic.Bool
-	done            chan error
-	packets, missed int // valid after done
+	stopping        atomic.Bool // set by Stop
+	done            chan error  // the result of writePackets
+	packets, missed int         // the results of Stop; valid once done has delivered
 }
 
 // Start captures in the network namespace of the calling thread, until Stop.
@@ -74,15 +74,17 @@ func Start(o Options, out io.Writer) (_ *Capture, err error) {
 		return nil, errors.Join(fmt.Errorf("add nftables rules (needs the kernel module nft_log): %w", err), c.log.Close(),
 			c.rules.CloseLasting())
 	}
-	go func() { c.done <- c.copy(out) }() // until Stop
+	go func() { c.done <- c.writePackets(out) }() // until Stop
 	return c, nil
 }
 
+// bind subscribes c.log to the NFLOG group, and asks the kernel for the content and a sequence number of each packet.
 func (c *Capture) bind() error {
 	attributes := netlink.NewAttributeEncoder()
 	attributes.ByteOrder = binary.BigEndian
 	attributes.Uint8(configCommand, commandBind)
-	attributes.Bytes(configMode, append(binary.BigEndian.AppendUint32(nil, uint32(max(c.options.SnapLength, longestHeaders))), copyPacket, 0))
+	copyRange := uint32(max(c.options.SnapLength, longestHeaders)) // hasUDPPort needs the headers, whatever SnapLength is.
+	attributes.Bytes(configMode, append(binary.BigEndian.AppendUint32(nil, copyRange), copyPacket, 0))
 	attributes.Uint32(configThreshold, 1) // the time of a packet is when we read it, so the kernel must not collect several
 	attributes.Uint16(configFlags, flagSequence)
 	data, err := attributes.Encode()
@@ -95,7 +97,9 @@ func (c *Capture) bind() error {
 	return errors.Join(err, c.log.SetReadBuffer(32<<20)) // the kernel lowers the size to net.core.rmem_max
 }
 
-// addRules leaves out the pod's traffic with itself. The shaper delivers some packets of other pods through the loopback interface.
+// addRules adds the rules that copy the pod's packets to the NFLOG group, except for the pod's traffic with itself.
+// The input rule tells that traffic by its source and not by the interface, because the shaper delivers some packets of
+// other pods through the loopback interface.
 //
 //	in:  ip saddr != ADDRESS ip saddr != 127.0.0.0/8 log group GROUP
 //	out: oif != lo log group GROUP
@@ -121,21 +125,23 @@ func (c *Capture) addRules() error {
 // drainTime is how long a stopped capture waits for a further packet.
 const drainTime = 50 * time.Millisecond
 
-func (c *Capture) copy(out io.Writer) error {
+// writePackets writes the pcap file: its header, and then each packet of the NFLOG group. After Stop, it returns once no
+// packet has arrived for drainTime. Gaps in the kernel's sequence numbers count as missed packets.
+func (c *Capture) writePackets(out io.Writer) error {
 	if _, err := out.Write(fileHeader(c.options.SnapLength)); err != nil {
 		return err
 	}
-	var next uint32
+	var next uint32 // the sequence number that the next packet should have
 	var record []byte
 	for {
 		if c.stopping.Load() {
-			_ = c.log.SetReadDeadline(time.Now().Add(drainTime)) // Receive reports a closed socket
+			_ = c.log.SetReadDeadline(time.Now().Add(drainTime)) // If the socket is closed, Receive reports that.
 		}
 		messages, err := c.log.Receive()
 		now := time.Now()
 		switch {
 		case errors.Is(err, unix.ENOBUFS):
-			c.missed++ // at least one; the next sequence number tells the rest
+			c.missed++ // The socket's buffer has overflowed by at least one packet. The next sequence number tells the rest.
 			next++
 		case errors.Is(err, os.ErrDeadlineExceeded):
 			return nil
@@ -161,7 +167,7 @@ func (c *Capture) copy(out io.Writer) error {
 	}
 }
 
-// decode returns nil for a message without an IPv4 header.
+// decode returns the packet and the sequence number in an NFLOG message. packet is nil if the message has no IPv4 header.
 func decode(message []byte) (packet []byte, sequence uint32) {
 	attributes, err := netlink.NewAttributeDecoder(message[min(headerSize, len(message)):])
 	if err != nil {

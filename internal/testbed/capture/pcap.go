@@ -9,7 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Of the IPv4 header (RFC 791, section 3.1).
+// Offsets and lengths of the IPv4 header (RFC 791, section 3.1).
 const (
 	lengthOffset   = 2
 	protocolOffset = 9
@@ -25,6 +25,8 @@ func fileHeader(snapLength int) []byte {
 	return header
 }
 
+// appendRecord appends the pcap record of a packet: the time, the captured length, the original length, and at most
+// snapLength bytes. The kernel may have truncated packet, so the original length comes from the IPv4 header.
 func appendRecord(b []byte, at time.Time, packet []byte, snapLength int) []byte {
 	whole := max(len(packet), int(binary.BigEndian.Uint16(packet[lengthOffset:])))
 	packet = packet[:min(len(packet), snapLength)]
@@ -34,8 +36,10 @@ func appendRecord(b []byte, at time.Time, packet []byte, snapLength int) []byte 
 	return append(b, packet...)
 }
 
+// hasUDPPort reports whether an IPv4 packet is UDP with this source or destination port.
 func hasUDPPort(packet []byte, port uint16) bool {
-	ports := packet[min(len(packet), 4*int(packet[0]&15)):]
+	headerLength := 4 * int(packet[0]&15)
+	ports := packet[min(len(packet), headerLength):]
 	if packet[protocolOffset] != unix.IPPROTO_UDP || len(ports) < 4 {
 		return false
 	}
