@@ -36,8 +36,9 @@ func delegate(ctx context.Context) Cgroup {
 	err := exec.CommandContext(ctx, "busctl", bus, "call", "org.freedesktop.systemd1", "/org/freedesktop/systemd1", "org.freedesktop.systemd1.Manager",
 		"StartTransientUnit", "ssa(sv)a(sa(sv))", scope, "fail", "3", "PIDs", "au", "1", strconv.Itoa(os.Getpid()),
 		"Delegate", "b", "true", "CollectMode", "s", "inactive-or-failed", "0").Run()
+	// systemd moves the process after the call has returned, so the loop polls until the timeout.
 	for ; err == nil; err = sleep.For(ctx, 10*time.Millisecond) {
-		text, _ := os.ReadFile("/proc/self/cgroup")
+		text, _ := os.ReadFile("/proc/self/cgroup") // After an error, the loop tries again.
 		_, own, _ := strings.Cut(strings.TrimSpace(string(text)), "0::")
 		if filepath.Base(own) == scope {
 			return Cgroup(cgroupRoot + own).enableControllers()
@@ -46,10 +47,17 @@ func delegate(ctx context.Context) Cgroup {
 	return ""
 }
 
-// enableControllers returns c, or "" if its children cannot have limits. A cgroup with such children has no processes.
+// enableControllers lets the children of c have CPU and memory limits. It returns c, or "" if that fails.
+// A cgroup whose children have limits must have no processes itself, so this process first moves into a child.
 func (c Cgroup) enableControllers() Cgroup {
 	leaf, err := c.Child(Limits{})
-	if err != nil || leaf.write("cgroup.procs", "0") != nil || c.write("cgroup.subtree_control", "+cpu +memory") != nil {
+	if err != nil {
+		return ""
+	}
+	if err := leaf.write("cgroup.procs", "0"); err != nil { // 0 stands for the writing process.
+		return ""
+	}
+	if err := c.write("cgroup.subtree_control", "+cpu +memory"); err != nil {
 		return ""
 	}
 	return c

@@ -19,14 +19,14 @@ import (
 type Spec struct {
 	Image    string // the directory with the root file system, which the container does not change
 	Dir      string // an empty directory for the container's changes
-	ReadOnly bool   // the root file system
+	ReadOnly bool   // the root file system is read-only
 	Mounts   []Mount
 	Network  string // the file of a network namespace
 	Cgroup   Cgroup // may be empty
 	Hostname string
 
 	User         User
-	Capabilities []string // of user 0; a subset of DefaultCapabilities
+	Capabilities []string // a subset of DefaultCapabilities; only a container with the user ID 0 gets them
 	WorkingDir   string
 	Command, Env []string
 }
@@ -66,6 +66,8 @@ func Run(ctx context.Context, spec Spec, stdio Stdio) (int, error) {
 	return wait(cmd), nil
 }
 
+// namespaces returns the attributes that start the launcher in new namespaces. A container with another user or group
+// than 0 also gets a user namespace.
 func (s Spec) namespaces() *syscall.SysProcAttr {
 	attr := &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWNS | unix.CLONE_NEWPID | unix.CLONE_NEWUTS | unix.CLONE_NEWIPC}
 	if s.User != (User{}) {
@@ -79,14 +81,14 @@ func (s Spec) namespaces() *syscall.SysProcAttr {
 func (c *Container) Wait() int { return wait(c.cmd) }
 
 func wait(cmd *exec.Cmd) int {
-	_ = cmd.Wait() // the status says more
+	_ = cmd.Wait() // ProcessState has the details of a failure.
 	if status := cmd.ProcessState.Sys().(syscall.WaitStatus); status.Signaled() {
 		return 128 + int(status.Signal())
 	}
 	return cmd.ProcessState.ExitCode()
 }
 
-// Stdio is what a command of Exec gets of its user. The zero value is nothing.
+// Stdio is the user's standard files, for a command of Run or Exec. With the zero value, the command gets none of them.
 type Stdio struct {
 	Files    []*os.File `json:"-"` // standard input, output and error
 	Terminal string     // the value of TERM, if the files are a terminal, which then becomes the controlling terminal
@@ -105,7 +107,11 @@ func (c *Container) Exec(ctx context.Context, command []string, stdio Stdio) (in
 	return wait(cmd), nil
 }
 
-// startLauncher starts Launch in existing namespaces. The request may hold Secrets, so it is not an argument.
+// startLauncher starts this program again as the launcher (see Launch), in the existing namespaces of the given files and
+// in the new namespaces of attr. It returns when the launcher has executed the container's program, or has failed.
+//
+// The request may hold Secrets, so it goes to the launcher's standard input and not into an argument. The launcher
+// reports a failure through a pipe. A successful exec closes that pipe without a message.
 func startLauncher(ctx context.Context, r request, attr *syscall.SysProcAttr, output io.Writer, namespaces ...string) (*exec.Cmd, error) {
 	text, _ := json.Marshal(r) // its types cannot fail
 	failure, failureWriter, err := os.Pipe()
@@ -126,7 +132,7 @@ func startLauncher(ctx context.Context, r request, attr *syscall.SysProcAttr, ou
 		return nil, err
 	}
 	if message, _ := io.ReadAll(failure); len(message) > 0 {
-		_ = cmd.Wait() // the message says more
+		_ = cmd.Wait() // The message says more than the exit status.
 		return nil, errors.New(string(message))
 	}
 	return cmd, nil
@@ -136,7 +142,7 @@ func startLauncher(ctx context.Context, r request, attr *syscall.SysProcAttr, ou
 func OnThread(f func() error, namespaces ...string) error {
 	result := make(chan error)
 	go func() {
-		runtime.LockOSThread()
+		runtime.LockOSThread() // Without an unlock, the thread ends with the goroutine.
 		for _, file := range namespaces {
 			if err := join(file); err != nil {
 				result <- err

@@ -50,7 +50,7 @@ func Isolate(ctx context.Context) error {
 	cmd.Stdout = os.Stdout
 	cmd.Stderr = os.Stderr
 	cmd.Cancel = func() error { return cmd.Process.Signal(unix.SIGTERM) }
-	// The process gets Ctrl-C only once, from us.
+	// The second process has its own process group, so that Ctrl-C reaches it only once: as SIGTERM from this process.
 	cmd.SysProcAttr = separate(&syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWNS | unix.CLONE_NEWPID, Pdeathsig: unix.SIGKILL})
 	if !privileged() {
 		mapUser(cmd.SysProcAttr, User{})
@@ -80,6 +80,8 @@ func mapUser(attr *syscall.SysProcAttr, as User) {
 	attr.GidMappings = []syscall.SysProcIDMap{{ContainerID: as.GID, HostID: os.Getegid(), Size: 1}}
 }
 
+// mountPrivate sets up the mount namespace of the isolated process. Its mounts stop propagating to the host, /proc shows
+// the new PID namespace, and Scratch becomes the directory for temporary files.
 func mountPrivate() error {
 	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_SLAVE, ""); err != nil {
 		return forbidden(fmt.Errorf("stop the propagation of mounts: %w", err))
@@ -93,6 +95,7 @@ func mountPrivate() error {
 	return os.Setenv("TMPDIR", Scratch)
 }
 
+// forbidden wraps a failure to set up the namespaces, with a hint on how to allow them on this machine.
 func forbidden(err error) error {
 	program, _ := os.Executable() // only for the hint
 	return cli.Hint(fmt.Errorf("create namespaces for the pods: %w", err), howToAllow(os.DirFS("/proc/sys"), program))

@@ -27,7 +27,8 @@ type request struct {
 	HasStdio bool // the launcher has Files as its descriptors from 4 on
 }
 
-// adoptStdio replaces the launcher's standard files.
+// adoptStdio makes the user's files, which are the descriptors 4 to 6, the launcher's standard files. If they are a
+// terminal, that terminal becomes the controlling terminal.
 func (r *request) adoptStdio() error {
 	const first = 4
 	for fd := range 3 {
@@ -50,8 +51,10 @@ func Launch() {
 	os.Exit(1)
 }
 
+// launch reads the request, enters the container's cgroup and root file system, drops the capabilities, and executes the
+// container's program. It returns only after a failure.
 func launch() error {
-	// The user's shell may have passed on descriptors, too.
+	// The program must inherit only the standard files. The user's shell may have passed on other descriptors, too.
 	if err := unix.CloseRange(3, math.MaxUint32, unix.CLOSE_RANGE_CLOEXEC); err != nil {
 		return os.NewSyscallError("close_range", err)
 	}
@@ -89,6 +92,7 @@ func launch() error {
 	if _, err := unix.Getwd(); err != nil {
 		return fmt.Errorf("working directory %s: %w", r.WorkingDir, err)
 	}
+	// LookPath must search the container's PATH.
 	if err := os.Setenv("PATH", cli.Std{Env: r.Env}.Getenv("PATH")); err != nil {
 		return err
 	}
@@ -109,6 +113,8 @@ var capabilities = map[string]int{
 // DefaultCapabilities returns all capabilities that a container can have.
 func DefaultCapabilities() []string { return slices.Sorted(maps.Keys(capabilities)) }
 
+// dropCapabilities reduces the thread's capabilities and its bounding set to s.Capabilities, or to nothing for another
+// user than 0. It also sets no_new_privs, so that no program regains a capability.
 func (s Spec) dropCapabilities() error {
 	var keep uint32
 	for _, name := range s.Capabilities {
@@ -120,7 +126,8 @@ func (s Spec) dropCapabilities() error {
 		if keep>>number&1 == 1 {
 			continue
 		}
-		if err := unix.Prctl(unix.PR_CAPBSET_DROP, number, 0, 0, 0); err != nil && !errors.Is(err, unix.EINVAL) { // beyond the last capability
+		err := unix.Prctl(unix.PR_CAPBSET_DROP, number, 0, 0, 0)
+		if err != nil && !errors.Is(err, unix.EINVAL) { // EINVAL means a number beyond the kernel's last capability.
 			return err
 		}
 	}

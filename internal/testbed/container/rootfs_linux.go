@@ -32,6 +32,7 @@ func (s Spec) mountRoot() error {
 	if err := os.Chdir(s.Dir + "/root"); err != nil {
 		return err
 	}
+	// With "." twice, the old root is mounted on top of the new root, and needs no directory of its own (pivot_root(2)).
 	if err := unix.PivotRoot(".", "."); err != nil {
 		return os.NewSyscallError("pivot_root", err)
 	}
@@ -43,13 +44,17 @@ func (s Spec) mountRoot() error {
 			return err
 		}
 	}
-	if err := os.MkdirAll(s.WorkingDir, 0o755); err != nil || !s.ReadOnly {
+	if err := os.MkdirAll(s.WorkingDir, 0o755); err != nil {
 		return err
+	}
+	if !s.ReadOnly {
+		return nil
 	}
 	return os.NewSyscallError("mount_setattr /", unix.MountSetattr(unix.AT_FDCWD, "/", 0, &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY}))
 }
 
-// prepareDir fills Dir, and returns all mounts of the container in their order.
+// prepareDir creates the container's root file system, /proc and /dev below s.Dir. It returns all bind mounts of the
+// container, in the order in which they must be attached.
 func (s Spec) prepareDir() ([]Mount, error) {
 	for _, name := range []string{"proc", "dev", "dev/pts"} {
 		if err := os.Mkdir(filepath.Join(s.Dir, name), 0o755); err != nil {
@@ -75,14 +80,16 @@ func (s Spec) prepareDir() ([]Mount, error) {
 	}
 	mounts := []Mount{{Source: s.Dir + "/dev", Target: "/dev"}}
 	for _, name := range []string{"/dev/null", "/dev/zero", "/dev/full", "/dev/random", "/dev/urandom"} {
-		mounts = append(mounts, Mount{Source: name, Target: name, ReadOnly: true}) // this protects the mode; writes still work
+		// ReadOnly protects the mode of the host's device file. Writes to the device still work.
+		mounts = append(mounts, Mount{Source: name, Target: name, ReadOnly: true})
 	}
 	mounts = append(mounts, s.Mounts...)
 	if s.Cgroup != "" {
 		mounts = append(mounts, Mount{Source: string(s.Cgroup), Target: cgroupRoot, ReadOnly: true})
 	}
 	slices.SortStableFunc(mounts, func(a, b Mount) int { return cmp.Compare(a.Target, b.Target) }) // parents first
-	// Under sudo, the container's user owns the kernel's settings in /proc. No other target can lead through the last mount.
+	// /proc is read-only, because under sudo the container's user owns the kernel's settings there.
+	// /proc is mounted last, so that the target of no other mount can lead through it.
 	return append(mounts, Mount{Source: s.Dir + "/proc", Target: "/proc", ReadOnly: true}), nil
 }
 
@@ -127,7 +134,7 @@ func attach(tree int, target string) error {
 		err = errors.Join(os.MkdirAll(filepath.Dir(target), 0o755), os.WriteFile(target, nil, 0o644))
 	}
 	flags := unix.MOVE_MOUNT_F_EMPTY_PATH
-	if info.IsDir() { // a file covers a symbolic link, which may dangle
+	if info.IsDir() { // A directory follows a symbolic link at target. A file covers the link itself, which may dangle.
 		flags |= unix.MOVE_MOUNT_T_SYMLINKS
 	}
 	if err == nil {

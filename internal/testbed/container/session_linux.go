@@ -22,11 +22,11 @@ func separate(attr *syscall.SysProcAttr) *syscall.SysProcAttr {
 
 // leaveTerminal gives up the controlling terminal, so that no container inherits the terminal of the user.
 func leaveTerminal() error {
-	if session, _ := unix.Getsid(0); session == os.Getpid() { // a new session has none
+	if session, _ := unix.Getsid(0); session == os.Getpid() { // The leader of a new session has no controlling terminal.
 		return nil
 	}
 	terminal, err := os.OpenFile("/dev/tty", os.O_RDONLY|unix.O_NONBLOCK, 0)
-	if errors.Is(err, unix.ENXIO) { // the process has none
+	if errors.Is(err, unix.ENXIO) { // The process has no controlling terminal.
 		return nil
 	}
 	if err != nil {
