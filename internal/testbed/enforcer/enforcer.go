@@ -1,6 +1,9 @@
 //go:build linux
 
 // Package enforcer applies a Planet to the pods of one machine, for the node agent and for the local back end.
+//
+// Each local pod gets a shaper (package podshaper), with a rule for the traffic from each other pod. Between nodes, the
+// real path already has a delay. The Enforcer measures that delay and adds only the rest, unless the delay mode is Add.
 package enforcer
 
 import (
@@ -20,9 +23,10 @@ import (
 )
 
 const (
-	refresh = time.Second           // new measurements of the real paths are applied so often
-	retry   = 25 * time.Millisecond // while a revision is incomplete
-	// An attach fails for a moment when a pod has ended and its status is behind, or moves to another Planet.
+	refresh = time.Second           // the interval at which new measurements of the real paths are applied
+	retry   = 25 * time.Millisecond // the interval of Apply while a revision is not completely applied
+	// grace is how long shaping may fail before the report has the problem. Attaching a shaper fails for a moment when
+	// a pod has ended and its status lags behind, or when a pod moves to another Planet.
 	grace = 5 * time.Second
 )
 
@@ -38,17 +42,17 @@ type Enforcer struct {
 	prober     Prober
 	log        *slog.Logger
 
-	planet      *planetapi.Planet
-	network     *planetapi.Network
-	generation  int64         // of network
-	step        time.Duration // of links
-	links       planet.Table
+	planet      *planetapi.Planet                // the argument of the last Apply
+	network     *planetapi.Network               // the compiled spec of planet
+	generation  int64                            // the generation of planet from which network was compiled
+	step        time.Duration                    // the step of the timeline for which links holds
+	links       planet.Table                     // the links in effect; nil after a new network was compiled
 	bottlenecks map[string]*podshaper.Bottleneck // by site
 
 	shapers  map[netip.Addr]*podshaper.Shaper // by the first address of the pod
 	attached map[string]bool                  // the pods that have had a shaper, by UID
-	applied  int64
-	failing  time.Time // since when a shaper is missing
+	applied  int64                            // the last revision of the Planet's status that was completely applied
+	failing  time.Time                        // since when shaping fails; zero while it works
 	load     loadMeter
 }
 
@@ -63,12 +67,14 @@ func (e *Enforcer) Counters() planetapi.Counters { return count(&e.load, e.shape
 // Close leaves the traffic of all pods unshaped.
 func (e *Enforcer) Close() { e.closeShapers(nil) }
 
-// Apply brings the shapers up to date, and says when to do so again. The report is nil if there is nothing to enforce.
+// Apply brings the shapers up to date with a Planet, and returns a report and the time for the next call. If the Planet
+// has no pod on this node, or has ended, Apply closes all shapers, and returns nil and the zero time.
 func (e *Enforcer) Apply(current *planetapi.Planet, now time.Time) (_ *report.Planet, next time.Time) {
 	e.planet = current
 	status := e.planet.Status
 	elapsed := status.Elapsed(now)
-	if !slices.ContainsFunc(status.Pods, func(p planetapi.Pod) bool { return p.Node == e.node }) {
+	hasLocalPod := slices.ContainsFunc(status.Pods, func(p planetapi.Pod) bool { return p.Node == e.node })
+	if !hasLocalPod {
 		e.closeShapers(nil)
 		return nil, next
 	}
@@ -79,46 +85,60 @@ func (e *Enforcer) Apply(current *planetapi.Planet, now time.Time) (_ *report.Pl
 		e.closeShapers(nil)
 		return nil, next
 	}
-	step, following := e.network.Step(elapsed)
+	step, nextStep := e.network.Step(elapsed)
 	stepped := e.links == nil || step != e.step
 	if stepped {
-		e.step, e.links = step, e.network.At(step)
+		e.step = step
+		e.links = e.network.At(step)
 	}
-	v := view{services: parseAddresses(status.Services), links: e.links, seed: e.planet.Spec.Seed}
-	for _, p := range status.Pods {
-		v.pods = append(v.pods, member{
-			Pod: p, addresses: parseAddresses(p.Addresses), site: e.network.Site(p.Location),
-			side: e.network.Side(p.Name, step), nat: e.network.NAT(p.Name, p.Location), bottleneck: e.bottlenecks[p.Location],
-		})
-	}
-	measured, unmeasurable := e.measure(&v)
+	v := e.newView()
+	allMeasured, measureErr := e.measure(&v)
 	slow := make(map[planet.Pair]planetapi.SlowPair)
 	var failure error
-	// The rules take quadratic time. Without real paths to measure, they change only with the Planet and its timeline.
-	if e.prober != nil || stepped || e.applied != status.Revision || !e.healthy() {
+	// Computing the rules takes quadratic time. Without real paths to measure, the rules change only with the Planet and
+	// its timeline.
+	rulesMayDiffer := e.prober != nil || stepped || e.applied != status.Revision
+	if rulesMayDiffer || !e.healthy() {
 		failure = cmp.Or(e.shape(&v, slow), v.checkBottlenecks())
 	}
 
 	r := &report.Planet{Overload: e.load.overload(now, e.shapers), SlowPairs: report.Worst(slow)}
 	if failure == nil {
 		e.failing = time.Time{}
-	} else if e.failing = cmp.Or(e.failing, now); now.Sub(e.failing) > grace {
-		r.Problem = failure.Error()
+	} else {
+		e.failing = cmp.Or(e.failing, now)
+		if now.Sub(e.failing) > grace {
+			r.Problem = failure.Error()
+		}
 	}
-	if unmeasurable != nil {
-		r.Problem = fmt.Sprintf("cannot measure the real path: %v; allow it, or set delayMode: Add", unmeasurable)
+	if measureErr != nil {
+		r.Problem = fmt.Sprintf("cannot measure the real path: %v; allow it, or set delayMode: Add", measureErr)
 	}
 	next = now.Add(refresh)
-	if measured && failure == nil {
+	if allMeasured && failure == nil {
 		e.applied = status.Revision
 	} else if r.Problem == "" {
 		next = now.Add(retry)
 	}
-	if change := status.StartTime.Add(following); following > 0 && !status.StartTime.IsZero() && change.Before(next) {
+	timelineContinues := nextStep > 0 && !status.StartTime.IsZero()
+	if change := status.StartTime.Add(nextStep); timelineContinues && change.Before(next) {
 		next = change
 	}
 	r.Revision = e.applied
 	return r, next
+}
+
+// newView returns the Planet at the current step of its timeline, without the measurements of the real paths.
+func (e *Enforcer) newView() view {
+	status := e.planet.Status
+	v := view{services: parseAddresses(status.Services), links: e.links, seed: e.planet.Spec.Seed}
+	for _, p := range status.Pods {
+		v.pods = append(v.pods, member{
+			Pod: p, addresses: parseAddresses(p.Addresses), site: e.network.Site(p.Location),
+			side: e.network.Side(p.Name, e.step), nat: e.network.NAT(p.Name, p.Location), bottleneck: e.bottlenecks[p.Location],
+		})
+	}
+	return v
 }
 
 // healthy reports whether each pod has a running shaper.
@@ -131,6 +151,7 @@ func (e *Enforcer) healthy() bool {
 	return e.failing.IsZero()
 }
 
+// compile compiles the Planet's spec if its generation has changed. A bottleneck whose rates are unchanged keeps its queues.
 func (e *Enforcer) compile() error {
 	if e.generation == e.planet.Metadata.Generation {
 		return nil
@@ -141,7 +162,7 @@ func (e *Enforcer) compile() error {
 	}
 	bottlenecks := make(map[string]*podshaper.Bottleneck)
 	for site, rates := range network.Bottlenecks() {
-		bottlenecks[site] = e.bottlenecks[site] // keeps its queues
+		bottlenecks[site] = e.bottlenecks[site]
 		if bottlenecks[site] == nil || e.network.Bottlenecks()[site] != rates {
 			bottlenecks[site] = podshaper.NewBottleneck(rates)
 		}
@@ -153,9 +174,11 @@ func (e *Enforcer) compile() error {
 	return nil
 }
 
-// measure fills in the RTT to the nodes of the other pods, and reports whether all are known.
+// measure fills in v.realRTT for the nodes of the other pods, and reports whether all these RTTs are known. In the delay
+// mode Add, it measures nothing. failure is the error of the last node that cannot be measured.
 func (e *Enforcer) measure(v *view) (complete bool, failure error) {
-	complete, v.realRTT = true, make(map[string]time.Duration)
+	complete = true
+	v.realRTT = make(map[string]time.Duration)
 	for _, p := range v.pods {
 		if _, done := v.realRTT[p.Node]; done || p.Node == e.node || e.planet.Spec.DelayMode == planetapi.Add {
 			continue
@@ -164,24 +187,29 @@ func (e *Enforcer) measure(v *view) (complete bool, failure error) {
 		if err == nil {
 			v.realRTT[p.Node], err = e.prober.RTT(address)
 		}
-		if complete = complete && v.realRTT[p.Node] > 0; err != nil {
+		complete = complete && v.realRTT[p.Node] > 0
+		if err != nil {
 			failure = fmt.Errorf("node %s: %w", p.Node, err)
 		}
 	}
 	return complete, failure
 }
 
-// shape gives each local pod a shaper with its rules, and closes the shapers of other pods.
+// shape gives each local pod a shaper with its rules, and closes the shapers of other pods. It adds the pairs of sites whose
+// real path is too slow to slow. After a failure it continues with the next pod, and it returns the last failure.
 func (e *Enforcer) shape(v *view, slow map[planet.Pair]planetapi.SlowPair) (failure error) {
-	keep, attached := make(map[netip.Addr]bool), make(map[string]bool)
+	keep := make(map[netip.Addr]bool)
+	attached := make(map[string]bool)
 	for _, p := range v.pods {
 		if p.Node != e.node || len(p.addresses) == 0 {
 			continue
 		}
 		address := p.addresses[0]
-		s, err := e.shapers[address], error(nil)
+		s := e.shapers[address]
+		var err error
 		if s == nil {
-			if s, err = e.namespaces.Attach(p.addresses); err == nil {
+			s, err = e.namespaces.Attach(p.addresses)
+			if err == nil {
 				e.shapers[address] = s
 			}
 		}
@@ -190,7 +218,9 @@ func (e *Enforcer) shape(v *view, slow map[planet.Pair]planetapi.SlowPair) (fail
 		}
 		// The kubelet removes the namespace of a pod some seconds before it says that the pod has ended.
 		ended := e.attached[p.UID] && errors.Is(err, podshaper.ErrNoNamespace)
-		if keep[address], attached[p.UID] = err == nil, err == nil || e.attached[p.UID]; err != nil && !ended {
+		keep[address] = err == nil
+		attached[p.UID] = err == nil || e.attached[p.UID]
+		if err != nil && !ended {
 			failure = fmt.Errorf("cannot shape the traffic to pod %s: %w", p.Name, err)
 		}
 	}
@@ -199,7 +229,8 @@ func (e *Enforcer) shape(v *view, slow map[planet.Pair]planetapi.SlowPair) (fail
 	return failure
 }
 
-// closeShapers closes all but those to keep. Each waits for an RCU grace period in the kernel, so they close together.
+// closeShapers closes all shapers except those in keep. Closing a shaper waits for an RCU grace period in the kernel, so
+// the shapers are closed in parallel.
 func (e *Enforcer) closeShapers(keep map[netip.Addr]bool) {
 	var wg sync.WaitGroup
 	for address, s := range e.shapers {

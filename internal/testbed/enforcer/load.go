@@ -12,11 +12,11 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testbed/report"
 )
 
-// The agent cannot keep up if, within a report interval, it drops a packet or is late with more than a tenth of them.
+// The agent is overloaded if, within a report interval, it drops a packet or is late with more than a tenth of the packets.
 // A few late packets are normal when the kernel runs other processes.
 const (
-	lateShare = 10
-	minLate   = 20
+	lateShare = 10 // one packet in so many may be late
+	minLate   = 20 // fewer late packets are never an overload
 )
 
 // counted is a podshaper.Shaper. Its counters can still be read after Close.
@@ -24,12 +24,12 @@ type counted interface{ Counters() podshaper.Counters }
 
 // loadMeter adds up the counters of all shapers that a Planet has had, and judges them once in each report interval.
 type loadMeter struct {
-	last  map[counted]podshaper.Counters
+	last  map[counted]podshaper.Counters // the last reading of each shaper that was open at the last count
 	total podshaper.Counters
 
-	since   time.Time
+	since   time.Time          // when the counters were last judged
 	judged  podshaper.Counters // the total at that time
-	verdict string
+	verdict string             // the result of describeOverload at that time
 }
 
 // count brings the total up to date. It reads a shaper for the last time when that shaper is no longer among shapers.
@@ -46,29 +46,33 @@ func count[S counted](m *loadMeter, shapers map[netip.Addr]S) planetapi.Counters
 	return planetapi.Counters{Packets: int64(m.total.Delivered), Late: int64(m.total.Late), Dropped: int64(m.total.Dropped)}
 }
 
+// read adds to the total what a shaper has counted since its last reading, and returns the new reading.
 func (m *loadMeter) read(s counted) podshaper.Counters {
 	c, last := s.Counters(), m.last[s]
-	c.Dropped = max(c.Dropped, last.Dropped) // the kernel's part ends with the queue
+	c.Dropped = max(c.Dropped, last.Dropped) // Dropped includes a counter of the kernel, which is gone once the queue is closed.
 	m.total.Delivered += c.Delivered - last.Delivered
 	m.total.Late += c.Late - last.Late
 	m.total.Dropped += c.Dropped - last.Dropped
 	return c
 }
 
-// overload says how the shapers failed to keep up in the last interval, or nothing.
+// overload says how the shapers failed to keep up in the last report interval, and returns "" if they kept up.
 func (m *loadMeter) overload(now time.Time, shapers map[netip.Addr]*podshaper.Shaper) string {
 	if now.Sub(m.since) >= report.Interval {
 		count(m, shapers)
 		m.verdict = describeOverload(podshaper.Counters{
 			Delivered: m.total.Delivered - m.judged.Delivered, Late: m.total.Late - m.judged.Late, Dropped: m.total.Dropped - m.judged.Dropped,
 		})
-		m.since, m.judged = now, m.total
+		m.since = now
+		m.judged = m.total
 	}
 	return m.verdict
 }
 
+// describeOverload returns the message for the counters of one report interval, or "" if they show no overload.
 func describeOverload(c podshaper.Counters) string {
-	if c.Dropped == 0 && (c.Late < minLate || c.Late <= c.Delivered/lateShare) {
+	tooManyLate := c.Late >= minLate && c.Late > c.Delivered/lateShare
+	if c.Dropped == 0 && !tooManyLate {
 		return ""
 	}
 	return fmt.Sprintf(planetapi.Overload+": in %v, %d of %d packets were late and %d were dropped; set a rate, or use fewer pods on the node",

@@ -21,16 +21,17 @@ type view struct {
 	services []netip.Addr
 	links    planet.Table
 	seed     int64
-	realRTT  map[string]time.Duration // to other nodes; empty if delays are added whole
+	realRTT  map[string]time.Duration // the measured RTT to each other node; empty in the delay mode Add
 }
 
+// member is a pod of the Planet, with the settings that apply to the pod at this moment.
 type member struct {
 	planetapi.Pod
 	addresses  []netip.Addr
 	site       planet.Site
-	side       planetapi.Side
-	nat        *natbox.Options
-	bottleneck *podshaper.Bottleneck
+	side       planetapi.Side        // the pod's side of the partitions in effect
+	nat        *natbox.Options       // nil if the pod is behind no NAT
+	bottleneck *podshaper.Bottleneck // nil if the pod's site has none
 }
 
 // parseAddresses leaves out invalid addresses, which the API server does not accept.
@@ -43,26 +44,34 @@ func parseAddresses(texts []string) (addresses []netip.Addr) {
 	return addresses
 }
 
-// rules returns the rules for the traffic of a pod, and adds the pairs whose real path is too slow.
+// rules returns the rules for the shaper of the pod to, with a link from each pod whose traffic must be shaped.
+// It records in slow the worst measurement of each pair of sites whose real path is slower than the Planet's RTT allows.
 func (v *view) rules(to member, slow map[planet.Pair]planetapi.SlowPair) podshaper.Rules {
 	rules := podshaper.Rules{Services: v.services, Upload: to.site.Upload, Download: to.site.Download, NAT: to.nat, Bottleneck: to.bottleneck}
 	_, linkedWithin := v.links[planet.Pair{From: to.Location, To: to.Location}]
 	shapedWithin := linkedWithin || rules.Upload > 0 || rules.Download > 0 || rules.NAT != nil
 	for _, from := range v.pods {
 		reaches := from.side.Reaches(to.side)
-		if from.Location == to.Location && reaches && (!shapedWithin || from.UID == to.UID) {
+		needsNoShaping := !shapedWithin || from.UID == to.UID
+		if from.Location == to.Location && reaches && needsNoShaping {
 			continue
 		}
-		link, back := v.links[planet.Pair{From: from.Location, To: to.Location}], v.links[planet.Pair{From: to.Location, To: from.Location}]
-		target, measured := link.Delay+back.Delay, v.realRTT[from.Node]
-		// The real path is taken to be symmetric. If it exceeds the reverse target, this direction makes up for it.
+		link := v.links[planet.Pair{From: from.Location, To: to.Location}]
+		back := v.links[planet.Pair{From: to.Location, To: from.Location}]
+		target := link.Delay + back.Delay // the RTT that the Planet asks for
+		measured := v.realRTT[from.Node]
+		// The shaper adds only the delay that the real path lacks. The real path is taken to be symmetric. If half of its
+		// RTT exceeds the delay of the reverse link, this direction adds less, so that the RTT still meets the target.
 		link.Delay = max(0, min(link.Delay-measured/2, target-measured))
 		if !reaches {
 			link = planet.Link{Loss: 1}
 		}
-		rules.Peers = append(rules.Peers, podshaper.Peer{Addresses: from.addresses, Link: link, Seed: v.seedOf(from, to), Remote: from.Location != to.Location})
+		rules.Peers = append(rules.Peers, podshaper.Peer{
+			Addresses: from.addresses, Link: link, Seed: v.seedOf(from, to), Remote: from.Location != to.Location,
+		})
 		pair := planet.Pair{From: min(from.Location, to.Location), To: max(from.Location, to.Location)}
-		if target > 0 && measured > target+planetapi.Tolerance(target) && milliseconds(measured) > slow[pair].MeasuredMs {
+		tooSlow := target > 0 && measured > target+planetapi.Tolerance(target)
+		if tooSlow && milliseconds(measured) > slow[pair].MeasuredMs {
 			slow[pair] = planetapi.SlowPair{From: pair.From, To: pair.To, TargetMs: milliseconds(target), MeasuredMs: milliseconds(measured)}
 		}
 	}
