@@ -10,8 +10,9 @@ import (
 	"github.com/planetmesh/planetmesh/planet"
 )
 
-// natTypes has the types of RFC 3489, section 5. The public address of a pod's NAT is the pod's own address, so every
-// type changes the ports: like a private endpoint, the endpoint that a program has bound is then of no use to its peers.
+// natTypes has the NAT types of RFC 3489, section 5. The public address of a pod's NAT is the pod's own address.
+// Every type therefore changes the ports. The endpoint that a program has bound is then of no use to its peers,
+// just like a private endpoint behind a real NAT.
 var natTypes = map[string]natbox.Options{
 	"full-cone":            {Ports: natbox.ChangePorts, Filtering: natbox.EndpointIndependent},
 	"restricted-cone":      {Ports: natbox.ChangePorts, Filtering: natbox.AddressDependent},
@@ -19,6 +20,7 @@ var natTypes = map[string]natbox.Options{
 	"symmetric":            {Ports: natbox.ChangePorts, Mapping: natbox.AddressAndPortDependent},
 }
 
+// addNATs validates spec.nats, and stores the entries in n.
 func (n *Network) addNATs(nats []NAT) error {
 	for i, nat := range nats {
 		if _, known := natTypes[nat.Type]; !known {
@@ -35,7 +37,7 @@ func (n *Network) addNATs(nats []NAT) error {
 	return nil
 }
 
-// NAT returns the NAT of the last entry that names a pod or its site, or nil.
+// NAT returns the NAT in front of a pod, or nil. Of the entries that name the pod or its site, the last entry applies.
 func (n *Network) NAT(pod, site string) *natbox.Options {
 	for _, nat := range slices.Backward(n.nats) {
 		if slices.Contains(nat.Sites, site) || HasPod(nat.Pods, pod) {
@@ -45,20 +47,24 @@ func (n *Network) NAT(pod, site string) *natbox.Options {
 	return nil
 }
 
-// Rates are the rates of a Bottleneck, in bits per second; 0: unlimited.
+// Rates are the rates of a Bottleneck, in bits per second. A rate of 0 is unlimited.
 type Rates struct{ Upload, Download int64 }
 
+// addBottlenecks validates spec.bottlenecks, and stores the rates in n. An entry needs at least one of its two rates.
 func (n *Network) addBottlenecks(bottlenecks []Bottleneck) error {
 	n.bottlenecks = make(map[string]Rates)
 	for i, b := range bottlenecks {
 		upload, validUpload := planet.ParseRate(b.Upload)
 		download, validDownload := planet.ParseRate(b.Download)
+		unknownSite := n.Site(b.Site).Name == ""
+		repeatedSite := n.bottlenecks[b.Site] != Rates{}
+		needsUpload := b.Upload != "" || b.Download == ""
 		switch {
-		case n.Site(b.Site).Name == "" || n.bottlenecks[b.Site] != Rates{}:
+		case unknownSite || repeatedSite:
 			return fmt.Errorf("spec.bottlenecks[%d].site: %.64q: want one of spec.sites, and each site once", i, b.Site)
 		case !validDownload && b.Download != "":
 			return fmt.Errorf("spec.bottlenecks[%d].download: %.40q: want a rate, such as 100mbit", i, b.Download)
-		case !validUpload && (b.Upload != "" || b.Download == ""):
+		case needsUpload && !validUpload:
 			return fmt.Errorf("spec.bottlenecks[%d].upload: %.40q: want a rate, such as 20mbit", i, b.Upload)
 		}
 		n.bottlenecks[b.Site] = Rates{upload, download}

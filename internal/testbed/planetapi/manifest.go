@@ -39,6 +39,8 @@ func Manifest(image string) []byte { return render(image, ControlPlaneLabel, "Ex
 // ManifestForAnyNode is Manifest with a controller that may run on any node that is not lent.
 func ManifestForAnyNode(image string) []byte { return render(image, kubeobj.LentLabel, "DoesNotExist") }
 
+// render joins the embedded files, and fills in their placeholders. label and operator form the node selector
+// requirement that says where the controller may run.
 func render(image, label, operator string) []byte {
 	quoted, _ := json.Marshal(image) // a JSON string is a YAML string
 	values := strings.NewReplacer("IMAGE", string(quoted), "CONTROLLER_NODES", "{key: "+label+", operator: "+operator+"}")

@@ -18,17 +18,19 @@ import (
 	"github.com/planetmesh/planetmesh/planet"
 )
 
-// Network is a valid Spec: the links between its sites over time.
+// Network is a validated Spec. It describes the links between the sites over time.
+// All times are times on the timeline, that is, durations since the StartTime of the Status.
 type Network struct {
-	file        *planet.Planet
+	file        *planet.Planet // the sites and the links, parsed as a planet file
 	partitions  []partition
 	nats        []NAT
 	bottlenecks map[string]Rates // by site
 	steps       []time.Duration  // the times of all changes, ascending from 0
 }
 
+// partition is a validated Partition. It has either sites or pods.
 type partition struct {
-	from, until time.Duration
+	from, until time.Duration // the partition includes the time from, and not the time until
 	sites       map[string]bool
 	pods        []string
 	direction   Direction
@@ -38,10 +40,12 @@ type partition struct {
 const forever = 100 * 365 * 24 * time.Hour
 
 // Compile validates the spec. Errors and warnings begin with the field that they are about.
+// Package planet validates the sites and the links, so Compile converts that part of the spec to a planet file.
 func (s Spec) Compile() (_ *Network, warnings []string, _ error) {
-	text, fields := s.file()
+	text, fields := s.planetFile()
+	oneSiteWithoutLink := len(s.Sites) == 1 && len(s.Links) == 0
 	switch {
-	case len(s.Sites) == 0 || len(s.Sites) == 1 && len(s.Links) == 0:
+	case len(s.Sites) == 0 || oneSiteWithoutLink:
 		return nil, nil, fmt.Errorf("spec.sites: %d sites: want 2 to %d, or one site with a link to itself", len(s.Sites), MaxSites)
 	case len(s.Sites) > MaxSites:
 		return nil, nil, fmt.Errorf("spec.sites: %d sites: want 2 to %d; meshd planet import --pick N takes some of many", len(s.Sites), MaxSites)
@@ -76,7 +80,7 @@ func (s Spec) Compile() (_ *Network, warnings []string, _ error) {
 	n := &Network{file: file, steps: []time.Duration{0, file.Duration}}
 	for i := range file.Changes {
 		c := &file.Changes[i]
-		c.Link.Duplicate, c.Link.MTU = 0, 0
+		c.Link.Duplicate, c.Link.MTU = 0, 0 // only gateways emulate these two
 		n.steps = append(n.steps, c.At)
 	}
 	for i, p := range s.Partitions {
@@ -88,21 +92,26 @@ func (s Spec) Compile() (_ *Network, warnings []string, _ error) {
 		return nil, nil, err
 	}
 	slices.Sort(n.steps)
-	n.steps = slices.DeleteFunc(slices.Compact(n.steps), func(at time.Duration) bool { return at == forever || n.Ended(at-1) })
+	n.steps = slices.DeleteFunc(slices.Compact(n.steps), func(at time.Duration) bool {
+		afterEnd := n.Ended(at - 1) // the end itself stays a step
+		return at == forever || afterEnd
+	})
 	return n, warnings, nil
 }
 
-// unlinkedPairs names the first pairs of different sites that no link mentions, and counts the others.
+// unlinkedPairs returns a text that names the first pairs of different sites that no link mentions, and counts the
+// other such pairs. The text is empty if every pair has a delay.
 func unlinkedPairs(file *planet.Planet) string {
 	if file.Stretch != 0 { // gives every pair a delay
 		return ""
 	}
 	const mostNamed = 3
-	n, index := len(file.Sites), make(map[string]int)
+	n := len(file.Sites)
+	index := make(map[string]int)
 	for i, s := range file.Sites {
 		index[s.Name] = i
 	}
-	linked := make([]bool, n*n)
+	linked := make([]bool, n*n) // the sites a and b, with a <= b, have the element a*n+b
 	for _, c := range file.Changes {
 		a, b := index[c.From], index[c.To]
 		linked[min(a, b)*n+max(a, b)] = true
@@ -111,7 +120,8 @@ func unlinkedPairs(file *planet.Planet) string {
 	count := 0
 	for i, ok := range linked {
 		if a, b := i/n, i%n; a < b && !ok {
-			if count++; count <= mostNamed {
+			count++
+			if count <= mostNamed {
 				named = append(named, file.Sites[a].Name+" and "+file.Sites[b].Name)
 			}
 		}
@@ -124,11 +134,11 @@ const labelName = `[A-Za-z0-9]([A-Za-z0-9._-]{0,61}[A-Za-z0-9])?`
 
 var (
 	isLabelKey = pattern.Matcher(`^([a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?/)?` + labelName + `$`)
-	// IsLabelValue reports whether a label, and so a site, may have a name.
+	// IsLabelValue reports whether a text is valid as the value of a label, and therefore as the name of a site.
 	IsLabelValue = pattern.Matcher(`^(` + labelName + `)?$`)
 )
 
-// checkLabels refuses what no label of a pod could match.
+// checkLabels refuses a site name or a pod selector that no label of a pod could match.
 func (s Spec) checkLabels() error {
 	const want = `want ASCII letters and digits, with "-", "_" or "." between them`
 	for i, site := range s.Sites {
@@ -144,15 +154,18 @@ func (s Spec) checkLabels() error {
 	return nil
 }
 
-// file returns the spec as a planet file with one site or link on each line, and the field of each line.
-func (s Spec) file() (text []byte, fields []string) {
+// planetFile returns the spec as a planet file in JSON, with one site or link on each line.
+// fields has the field of the spec for each line, such as spec.links[3].
+func (s Spec) planetFile() (text []byte, fields []string) {
 	head, _ := json.Marshal(Spec{Version: cmp.Or(s.Version, planet.Version), Duration: s.Duration, Stretch: s.Stretch})
-	text, fields = bytes.TrimSuffix(head, []byte("}")), []string{"spec"}
+	text = bytes.TrimSuffix(head, []byte("}"))
+	fields = []string{"spec"}
 	text, fields = appendList(text, fields, "sites", s.Sites)
 	text, fields = appendList(text, fields, "links", s.Links)
 	return append(text, '}'), fields
 }
 
+// appendList appends a key with its list to the open JSON object in text. Each entry gets a line, and an element of fields.
 func appendList[T Site | Link](text []byte, fields []string, key string, list []T) ([]byte, []string) {
 	text = fmt.Appendf(text, ",%q:[", key)
 	for i, entry := range list {
@@ -160,24 +173,28 @@ func appendList[T Site | Link](text []byte, fields []string, key string, list []
 			text = append(text, ',')
 		}
 		line, _ := json.Marshal(entry) // fails only for NaN, and leaves a syntax error on this line
-		text, fields = append(append(text, '\n'), line...), append(fields, fmt.Sprintf("spec.%s[%d]", key, i))
+		text = append(append(text, '\n'), line...)
+		fields = append(fields, fmt.Sprintf("spec.%s[%d]", key, i))
 	}
 	return append(text, ']'), fields
 }
 
-// lineNumber finds the lines that messages of package planet name.
+// lineNumber matches the two forms in which a message of package planet names a line.
 var lineNumber = regexp.MustCompile(`^spec:(\d+)|line (\d+)( replaces it at the same time)`)
 
+// linesToFields replaces the line numbers in a message of package planet by the fields that planetFile has returned.
 func linesToFields(message string, fields []string) string {
 	return lineNumber.ReplaceAllStringFunc(message, func(found string) string {
 		m := lineNumber.FindStringSubmatch(found)
-		if line, _ := strconv.Atoi(m[1] + m[2]); line >= 1 && line <= len(fields) {
+		line, _ := strconv.Atoi(m[1] + m[2]) // only one of the two groups has matched
+		if line >= 1 && line <= len(fields) {
 			return fields[line-1] + m[3]
 		}
 		return found
 	})
 }
 
+// addPartition validates a partition, and adds it to n. The beginning and the end of the partition become steps.
 func (n *Network) addPartition(p Partition) error {
 	at, err := textfmt.ParseDuration(cmp.Or(p.At, "0s"))
 	if err != nil || at < 0 || at >= forever || n.Ended(at) {
@@ -200,10 +217,13 @@ func (n *Network) addPartition(p Partition) error {
 	for _, name := range p.Sites {
 		added.sites[name] = true
 	}
-	if len(added.sites)+len(added.pods) == 0 || len(added.sites) == len(n.file.Sites) {
+	hasNothing := len(added.sites)+len(added.pods) == 0
+	hasAllSites := len(added.sites) == len(n.file.Sites)
+	if hasNothing || hasAllSites {
 		return errors.New("sites: the partition separates nothing: want some of spec.sites, and not all")
 	}
-	n.partitions, n.steps = append(n.partitions, added), append(n.steps, added.from, added.until)
+	n.partitions = append(n.partitions, added)
+	n.steps = append(n.steps, added.from, added.until)
 	return nil
 }
 
@@ -221,7 +241,8 @@ func (n *Network) Site(name string) planet.Site {
 // Ended reports whether the duration is over at a time of the timeline.
 func (n *Network) Ended(at time.Duration) bool { return n.file.Duration > 0 && at >= n.file.Duration }
 
-// Step returns the time of the last change up to at, and that of the next, or 0 if none follows. The end is a change.
+// Step returns the time of the last change up to at, and the time of the next change. next is 0 if no change follows.
+// The end of the duration counts as a change.
 func (n *Network) Step(at time.Duration) (last, next time.Duration) {
 	i, _ := slices.BinarySearch(n.steps, max(at, 0)+1)
 	if i < len(n.steps) {
@@ -241,7 +262,8 @@ type Event struct {
 // Events returns the changes of the network up to a time of the timeline, in their order.
 func (n *Network) Events(until time.Duration) (events []Event) {
 	if n.Ended(until) {
-		until, events = n.file.Duration, []Event{{AtSeconds: n.file.Duration.Seconds(), Kind: "end of the Planet"}}
+		until = n.file.Duration
+		events = []Event{{AtSeconds: n.file.Duration.Seconds(), Kind: "end of the Planet"}}
 	}
 	for _, c := range n.file.Changes {
 		if c.At > 0 && c.At < until {
@@ -258,10 +280,11 @@ func (n *Network) Events(until time.Duration) (events []Event) {
 		}
 	}
 	slices.SortStableFunc(events, func(a, b Event) int { return cmp.Compare(a.AtSeconds, b.AtSeconds) })
-	return slices.Compact(events)
+	return slices.Compact(events) // links that change at the same time make one event
 }
 
-// At returns the links at a time of the timeline. It has the pair {a, a} only if site a has a link to itself by then.
+// At returns the links at a time of the timeline, or nil after the end. A link that a partition of sites cuts loses
+// all packets. The table has the pair {a, a} only if site a has a link to itself by then.
 func (n *Network) At(at time.Duration) planet.Table {
 	if n.Ended(at) {
 		return nil
@@ -274,10 +297,13 @@ func (n *Network) At(at time.Duration) planet.Table {
 		}
 		for inside := range p.sites {
 			for _, other := range names {
-				if !p.sites[other] && p.direction != Ingress {
+				if p.sites[other] {
+					continue
+				}
+				if p.direction != Ingress {
 					table[planet.Pair{From: inside, To: other}] = planet.Link{Loss: 1}
 				}
-				if !p.sites[other] && p.direction != Egress {
+				if p.direction != Egress {
 					table[planet.Pair{From: other, To: inside}] = planet.Link{Loss: 1}
 				}
 			}
@@ -286,21 +312,30 @@ func (n *Network) At(at time.Duration) planet.Table {
 	return table
 }
 
-// Side has the indexes of the partitions of pods that drop packets to a pod, and from the pod.
+// Side says which partitions of pods contain a pod. Ingress has the indexes of the partitions that drop packets to
+// the pod, and Egress has the indexes of the partitions that drop packets from the pod.
 type Side struct{ Ingress, Egress []int }
 
-// Reaches reports whether packets pass from a pod on this side to a pod on another side.
+// Reaches reports whether packets pass from a pod on this side to a pod on another side. A partition drops no packet
+// between its own pods. So each partition that applies to one of the two pods must also contain the other pod.
 func (s Side) Reaches(to Side) bool {
-	within := func(a, b []int) bool {
-		return !slices.ContainsFunc(a, func(i int) bool { return !slices.Contains(b, i) })
-	}
-	return within(s.Egress, to.Egress) && within(to.Ingress, s.Ingress)
+	return isSubset(s.Egress, to.Egress) && isSubset(to.Ingress, s.Ingress)
 }
 
-// Side returns the side of a pod at a time.
+func isSubset(part, whole []int) bool {
+	for _, i := range part {
+		if !slices.Contains(whole, i) {
+			return false
+		}
+	}
+	return true
+}
+
+// Side returns the side of a pod at a time of the timeline.
 func (n *Network) Side(pod string, at time.Duration) (side Side) {
 	for i, p := range n.partitions {
-		if at < p.from || at >= p.until || n.Ended(at) || !HasPod(p.pods, pod) {
+		active := at >= p.from && at < p.until && !n.Ended(at)
+		if !active || !HasPod(p.pods, pod) {
 			continue
 		}
 		if p.direction != Egress {

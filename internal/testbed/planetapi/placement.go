@@ -34,7 +34,8 @@ type NodeRTTs struct {
 // indexLabels hold the index of a pod of a StatefulSet and of an indexed Job (Kubernetes: Well-Known Labels).
 var indexLabels = []string{"apps.kubernetes.io/pod-index", "batch.kubernetes.io/job-completion-index"}
 
-// SiteByIndex returns the site of a pod that has an index, so that it has the same site in every run, or else "".
+// SiteByIndex derives the site of a pod from the index in its labels, so that the pod has the same site in every run.
+// It returns "" for a pod without an index.
 func SiteByIndex(labels map[string]string, sites []string) string {
 	for _, label := range indexLabels {
 		if index, err := strconv.Atoi(labels[label]); err == nil && index >= 0 {
@@ -44,8 +45,8 @@ func SiteByIndex(labels map[string]string, sites []string) string {
 	return ""
 }
 
-// LowestDelays returns the lowest delay that each direction has on the timeline. The delay of a link that loses all
-// packets does not count, and a direction that is never up has a delay of many years.
+// LowestDelays returns the lowest delay that each direction between two sites has on the timeline. While a link loses
+// all packets, its delay does not count. A direction that is never up gets a delay of many years.
 func (n *Network) LowestDelays() map[planet.Pair]time.Duration {
 	lowest := make(map[planet.Pair]time.Duration)
 	delay := func(l planet.Link) time.Duration {

@@ -32,8 +32,8 @@ const (
 	MaxSites      = 256
 	MaxPartitions = 256
 	MaxPods       = 2000
-	MaxServices   = 2000      // cluster IPs
-	MaxSlowPairs  = 200       // that a status lists
+	MaxServices   = 2000      // cluster IPs in Status.Services
+	MaxSlowPairs  = 200       // entries of Status.SlowPairs
 	MaxSpecSize   = 1_000_000 // bytes of JSON
 )
 
@@ -46,7 +46,7 @@ type Planet struct {
 	Status     Status           `json:"status,omitzero"`
 }
 
-// Spec has the keys of a planet file, and some of its own. Compile validates it.
+// Spec has the keys of a planet file (Version to Links), and further keys that only a Planet has. Compile validates it.
 type Spec struct {
 	Version  int     `json:"version,omitempty"`
 	Note     string  `json:"note,omitempty"`
@@ -64,7 +64,7 @@ type Spec struct {
 	// StartTime, if set, is time 0 of the timeline, and a change of the spec does not restart the timeline. Until that
 	// time, the links are as at time 0.
 	StartTime time.Time `json:"startTime,omitzero"`
-	Seed      int64     `json:"seed,omitempty"` // of loss and jitter; 0: random
+	Seed      int64     `json:"seed,omitempty"` // the seed for loss and jitter; 0 chooses a random seed
 }
 
 // Site is a location.
@@ -122,7 +122,7 @@ const (
 	Egress  Direction = "egress"  // from them
 )
 
-// NAT puts each of some pods behind a NAT of its own.
+// NAT puts each pod that it selects, by site or by name, behind a separate NAT.
 type NAT struct {
 	Type  string   `json:"type"`
 	Sites []string `json:"sites,omitempty"`
@@ -184,7 +184,7 @@ type Status struct {
 	Interruptions      int       `json:"interruptions,omitempty"` // restarts of agents since StartTime
 
 	SlowPairCount int         `json:"slowPairCount"`
-	SlowPairs     []SlowPair  `json:"slowPairs,omitempty"` // the worst of them
+	SlowPairs     []SlowPair  `json:"slowPairs,omitempty"` // the worst slow pairs, at most MaxSlowPairs
 	Pods          []Pod       `json:"pods,omitempty"`
 	Services      []string    `json:"services,omitempty"` // the cluster IPs of the namespace
 	Nodes         []Node      `json:"nodes,omitempty"`
@@ -199,9 +199,9 @@ type Pod struct {
 	Node        string   `json:"node"`
 	NodeAddress string   `json:"nodeAddress"`
 	Location    string   `json:"location"`
-	Revision    int64    `json:"revision"` // the first that has the pod as it is here
+	Revision    int64    `json:"revision"` // the first Status.Revision that lists the pod in this form
 	InEffect    bool     `json:"inEffect,omitempty"`
-	Starting    bool     `json:"starting,omitempty"` // its agent has reported the addresses, and its kubelet not yet
+	Starting    bool     `json:"starting,omitempty"` // the agent has reported the pod's addresses, but the kubelet has not yet
 }
 
 // Node is a node with pods of the Planet.
@@ -214,15 +214,15 @@ type Node struct {
 
 // Beginnings of the Problem of a Node.
 const (
-	Overload = "the agent cannot keep up" // it has dropped packets, or released them late
+	Overload = "the agent cannot keep up" // the agent has dropped packets, or released them late
 	Silent   = "the agent has stopped reporting"
 )
 
 // Counters count the packets of one Planet on one node, since its agent started.
 type Counters struct {
-	Packets int64 `json:"packets,omitempty"` // released
-	Late    int64 `json:"late,omitempty"`    // of Packets, those released later than the Tolerance of their delay
-	Dropped int64 `json:"dropped,omitempty"` // because the agent could not hold them; not the planned loss
+	Packets int64 `json:"packets,omitempty"` // packets that the agent has released
+	Late    int64 `json:"late,omitempty"`    // the part of Packets that was late by more than the Tolerance of the delay
+	Dropped int64 `json:"dropped,omitempty"` // packets that the agent could not hold; the planned loss does not count
 }
 
 // SlowPair is a pair of sites whose pods have a real path that is slower than the target.

@@ -6,24 +6,26 @@ import (
 	"github.com/planetmesh/planetmesh/planet"
 )
 
-// Queue returns the longest time for which a probe between two sites may be held beside the link's delay. Probes skip
-// the queue of the link's rate, and the queues of the hosts are fair between flows.
+// Queue returns the longest time for which a probe between two sites may be held, in addition to the link's delay.
+// Probes skip the queue of the link's rate. The upload and download queues of the hosts are fair between flows,
+// so Queue allows for only two packets in each of those queues.
 func (n *Network) Queue(from, to string, link planet.Link) (d time.Duration) {
-	send := func(packets, rate int64) time.Duration {
-		if rate == 0 {
+	transmissionTime := func(packets, rate int64) time.Duration {
+		if rate == 0 { // unlimited
 			return 0
 		}
-		return time.Duration(packets * 1500 * 8 * int64(time.Second) / rate)
+		const packetBits = 1500 * 8
+		return time.Duration(packets * packetBits * int64(time.Second) / rate)
 	}
 	if link.Reorder > 0 {
-		d = 10 * time.Millisecond // see planet.Link
+		d = 10 * time.Millisecond // the extra delay of a reordered packet; see planet.Link
 	}
 	for _, s := range n.file.Sites {
 		if s.Name == from {
-			d += send(2, s.Upload)
+			d += transmissionTime(2, s.Upload)
 		}
 		if s.Name == to {
-			d += send(2, s.Download)
+			d += transmissionTime(2, s.Download)
 		}
 	}
 	return d
