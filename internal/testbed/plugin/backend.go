@@ -19,15 +19,18 @@ import (
 // opener opens a back end. It also returns standard error for use by several goroutines.
 type opener func(*cobra.Command) (backend.Backend, io.Writer, error)
 
-// chooseBackend interprets --backend. The local back end runs the command again in a new process, so the command must
-// not have read its input or changed anything yet.
+// chooseBackend interprets --backend. Without that flag, a user who has a kubeconfig gets the cluster.
+// For the local back end, chooseBackend runs the command again in a new process, and returns only in that process.
+// So the command must not have read its input or changed anything yet.
 func (c *connection) chooseBackend(cmd *cobra.Command, choice string) (opener, error) {
 	switch {
 	case choice != "" && choice != "local" && choice != "cluster":
 		return nil, cli.Usage(fmt.Errorf("--backend %q: want local or cluster", choice))
 	case choice == "local" && c.options != kubectl.Options{}:
 		return nil, cli.Usage(errors.New("--kubeconfig, --context and --namespace are for --backend cluster"))
-	case choice == "cluster" || choice == "" && !local.Isolated() && c.hasKubeconfig(cmd):
+	case choice == "cluster":
+		return c.openCluster, nil
+	case choice == "" && !local.Isolated() && c.hasKubeconfig(cmd): // an isolated process has chosen the local back end already
 		return c.openCluster, nil
 	}
 	return openLocal, local.Isolate(cmd.Context())

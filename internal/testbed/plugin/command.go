@@ -78,6 +78,7 @@ func (c *connection) open(cmd *cobra.Command) (*kubectl.Client, io.Writer, error
 	return client, progress, err
 }
 
+// lockedWriter makes a writer safe for use by several goroutines.
 type lockedWriter struct {
 	mu sync.Mutex // guards w
 	w  io.Writer

@@ -12,7 +12,8 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/hostview"
 )
 
-// hashHostFiles hashes the files and programs of this machine that the words of commands name, also inside shell scripts.
+// hashHostFiles returns one hash of all files and programs of this machine that the words of commands name.
+// A word that is a shell script is split into its own words.
 func hashHostFiles(words []string) string {
 	visible := local.HostDirs()
 	sum := sha256.New()
@@ -27,11 +28,12 @@ func hashHostFiles(words []string) string {
 	return fmt.Sprintf("%x", sum.Sum(nil))
 }
 
-// watchHostFiles returns a function that names the files that differ from now. A pod with manifest.HostImage sees them as they change.
+// watchHostFiles hashes the files and programs that the words of commands name. The returned function names the files
+// that have changed since then. A pod with manifest.HostImage has no copy of these files, so it sees each change.
 func watchHostFiles(words []string) func() []string {
 	var files []string
 	for _, name := range hostview.Words(words) {
-		program, _ := exec.LookPath(name)
+		program, _ := exec.LookPath(name) // most words are no programs
 		files = append(files, name, program)
 	}
 	var view hostview.View
@@ -47,7 +49,8 @@ func watchHostFiles(words []string) func() []string {
 	return func() []string { return digests.Differences(view.Hash(digests.Files())) }
 }
 
-// copyRegularFile leaves out what this user cannot read, because the pods cannot read that either.
+// copyRegularFile writes the content of a regular file to w. It ignores errors, because the pods cannot read a file
+// that this user cannot read.
 func copyRegularFile(w io.Writer, name string) {
 	if info, err := os.Stat(name); err != nil || !info.Mode().IsRegular() {
 		return

@@ -19,18 +19,21 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testbed/project"
 )
 
-// ignoreFile has the syntax of .dockerignore. The project's .gitignore would leave out its programs and its virtual environment.
+// ignoreFile lists the files that the snapshot of a project leaves out, in the syntax of .dockerignore.
+// The project's .gitignore is not used, because it would leave out the project's programs and its virtual environment.
 const ignoreFile = ".planetignore"
 
 var errWholeHome = errors.New("the project would be your whole home directory")
 
-// projectSource returns the files of a project. It leaves out the experiment file, whose changes need not concern the pods.
+// projectSource returns the files of a project, as spec.project and ignoreFile select them. It leaves out results
+// directories. It also leaves out the experiment file, because a change of that file need not concern the pods.
 func projectSource(p manifest.Project, home, experimentFile string) (project.Source, error) {
 	dir, err := resolvePath(p.Directory)
 	if err != nil {
 		return project.Source{}, fmt.Errorf("%s: spec.project.directory: %w", experimentFile, err)
 	}
-	if home, _ := resolvePath(home); p.Include == nil && hostview.Inside(home, dir) {
+	home, _ = resolvePath(home) // a user may have no home directory
+	if p.Include == nil && hostview.Inside(home, dir) {
 		return project.Source{}, cli.Hint(errWholeHome,
 			"move the experiment into a directory of its own, or list its files in spec.project.include")
 	}
@@ -43,7 +46,8 @@ func projectSource(p manifest.Project, home, experimentFile string) (project.Sou
 	if err != nil {
 		return project.Source{}, err
 	}
-	own, _ := resolvePath(experimentFile) // planet new has not written it yet
+	experimentPath, _ := resolvePath(experimentFile) // planet new has not written the file yet
+	// A path is included if it is an entry of Include, is below an entry, or is a directory on the way to an entry.
 	included := func(name string) bool {
 		return p.Include == nil || slices.ContainsFunc(p.Include, func(part string) bool {
 			return part == "." || hostview.Inside(name, part) || hostview.Inside(part, name)
@@ -51,10 +55,15 @@ func projectSource(p manifest.Project, home, experimentFile string) (project.Sou
 	}
 	skip := func(name string) bool {
 		matches, _ := ignored.MatchesOrParentMatches(name) // readIgnoreFile has compiled the patterns
-		return !included(name) || matches || filepath.Join(dir, name) == own
+		return !included(name) || matches || filepath.Join(dir, name) == experimentPath
 	}
+	// prune reports whether nothing below a directory belongs to the project.
 	prune := func(name string) bool {
-		return !included(name) || skip(name) && !hasExceptionBelow(ignored, name) || results.IsDirectory(filepath.Join(dir, name))
+		if !included(name) {
+			return true
+		}
+		whollyIgnored := skip(name) && !hasExceptionBelow(ignored, name)
+		return whollyIgnored || results.IsDirectory(filepath.Join(dir, name))
 	}
 	return project.Source{Dir: dir, MaxSize: p.MaxSize, Skip: skip, Prune: prune}, nil
 }
@@ -66,7 +75,7 @@ func hasExceptionBelow(ignored *patternmatcher.PatternMatcher, dir string) bool 
 	})
 }
 
-// reachesBelow compares the elements of a pattern with the elements of a directory's path.
+// reachesBelow reports whether a pattern can match a path below a directory. Both arguments are split at the slashes.
 func reachesBelow(pattern, dir []string) bool {
 	for i, element := range pattern {
 		if i == len(dir) || strings.Contains(element, "**") {
@@ -79,6 +88,7 @@ func reachesBelow(pattern, dir []string) bool {
 	return false
 }
 
+// resolvePath returns the absolute path of an existing file, without symbolic links.
 func resolvePath(name string) (string, error) {
 	if name == "" {
 		return "", fs.ErrNotExist
@@ -90,6 +100,7 @@ func resolvePath(name string) (string, error) {
 	return filepath.EvalSymlinks(absolute)
 }
 
+// readIgnoreFile returns a matcher for the default patterns and for the patterns in a file, which need not exist.
 func readIgnoreFile(name string) (*patternmatcher.PatternMatcher, error) {
 	patterns := []string{"**/.git", ignoreFile}
 	err := readFile(name, func(r io.Reader) error {
@@ -100,6 +111,7 @@ func readIgnoreFile(name string) (*patternmatcher.PatternMatcher, error) {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
+	// Try each pattern alone, so that an error can name the pattern. Only a match compiles a pattern.
 	for _, pattern := range patterns {
 		one, err := patternmatcher.New([]string{pattern})
 		if err == nil {

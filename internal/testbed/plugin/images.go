@@ -58,10 +58,11 @@ docker load and skopeo. This needs no cluster.`,
 	return cmd
 }
 
-// localImages are the images of spec.images, for one command run.
+// localImages holds the images that one command makes from local files: the images of spec.images, and the image that
+// has the snapshot of a project with a base image.
 type localImages struct {
-	paths   map[string]string // of --image
-	archive bool
+	paths   map[string]string // the values of --image, by the name of the image
+	archive bool              // --archive-images
 	set     image.Set
 }
 
@@ -70,7 +71,9 @@ func (l *localImages) addFlags(cmd *cobra.Command) {
 	cmd.Flags().BoolVar(&l.archive, "archive-images", false, "put the images of spec.images into the archive")
 }
 
-// load reads the images of an experiment file or of an archive. It follows no path that an archive names.
+// load reads the images of spec.images into l.set, and notes their default commands in the experiment. An image comes
+// from the path of --image, or else from the archive, or else from its path in the experiment file.
+// load never follows a path that an archive names.
 func (l *localImages) load(file string, e *manifest.Experiment, replay bool) error {
 	for name := range l.paths {
 		if e.Images[name] == nil {
@@ -82,13 +85,15 @@ func (l *localImages) load(file string, e *manifest.Experiment, replay bool) err
 	}
 	for _, name := range slices.Sorted(maps.Keys(e.Images)) {
 		var err error
-		local, stored := e.Images[name], results.FileOf(file, results.ImageFile(name))
+		local := e.Images[name]
+		stored := results.FileOf(file, results.ImageFile(name)) // "" unless the file belongs to an unpacked archive
 		if replay && l.paths[name] == "" {
 			err = results.ReadImage(file, name, func(r io.Reader) error { return l.set.Read(name, r) })
 		} else {
 			err = l.set.Load(name, cmp.Or(l.paths[name], stored, local.Path))
 		}
-		if errors.Is(err, fs.ErrNotExist) && l.paths[name] == "" && (replay || stored != "") {
+		fromArchive := l.paths[name] == "" && (replay || stored != "")
+		if fromArchive && errors.Is(err, fs.ErrNotExist) {
 			return cli.Hint(fmt.Errorf("%s: the archive does not include the image %s, which its author made from %q", file, name, filepath.Base(local.Path)),
 				"add --image "+name+"=PATH, or ask the author to run the experiment's command again with --archive-images")
 		} else if err != nil {
@@ -106,7 +111,7 @@ func (l *localImages) run(ctx context.Context, r *runner.Runner, use func() erro
 		return use()
 	}
 	id := r.Directory.State.ID
-	if _, err := r.Backend.RemoveImages(ctx, id); err != nil { // of a killed command
+	if _, err := r.Backend.RemoveImages(ctx, id); err != nil { // a killed command may have left its images
 		return err
 	}
 	defer func() {
@@ -122,7 +127,7 @@ func (l *localImages) run(ctx context.Context, r *runner.Runner, use func() erro
 	for name, reference := range references {
 		if local := r.Experiment.Images[name]; local != nil {
 			local.Reference = reference
-		} else {
+		} else { // the image of the project
 			r.Experiment.Project.Reference = reference
 		}
 	}

@@ -25,6 +25,8 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testbed/sidecar"
 )
 
+// The commands of this file act on an experiment that another process runs on this machine. Package live has the protocol.
+
 func addContainerFlag(cmd *cobra.Command, r *live.Request) {
 	cmd.Flags().StringVarP(&r.Container, "container", "c", "", "the container's `NAME` (default: the first)")
 }
@@ -40,8 +42,9 @@ func newExec() *cobra.Command {
 		Args: cobra.MinimumNArgs(1),
 	}
 	addContainerFlag(cmd, &r)
-	return onExperiment(cmd, false, func(e live.Experiment, args []string) (err error) {
-		if r.Pod, r.Command = args[0], args[1:]; len(r.Command) == 0 {
+	return onExperiment(cmd, anyExperiment, func(e live.Experiment, args []string) (err error) {
+		r.Pod, r.Command = args[0], args[1:]
+		if len(r.Command) == 0 {
 			r.Command = []string{"sh"}
 		}
 		var reply live.Reply
@@ -67,7 +70,7 @@ func newLogs() *cobra.Command {
 	}
 	addContainerFlag(cmd, &r)
 	cmd.Flags().BoolVarP(&r.Follow, "follow", "f", false, "go on printing until the run ends")
-	return onExperiment(cmd, false, func(e live.Experiment, args []string) error {
+	return onExperiment(cmd, anyExperiment, func(e live.Experiment, args []string) error {
 		r.Pod = args[0]
 		_, err := e.Stream(cmd.Context(), r, cmd.OutOrStdout())
 		return err
@@ -82,23 +85,24 @@ func newForward() *cobra.Command {
 		Example: "  kubectl planet forward raft-0 8080:8000",
 		Args:    cobra.ExactArgs(2),
 	}
-	return onExperiment(cmd, false, func(e live.Experiment, args []string) error {
+	return onExperiment(cmd, anyExperiment, func(e live.Experiment, args []string) error {
 		first, second, _ := strings.Cut(args[1], ":")
-		outside, badOutside := strconv.ParseUint(first, 10, 16)
-		inside, badInside := strconv.ParseUint(cmp.Or(second, first), 10, 16)
-		if badOutside != nil || badInside != nil || inside == 0 {
+		localPort, localErr := strconv.ParseUint(first, 10, 16)
+		podPort, podErr := strconv.ParseUint(cmp.Or(second, first), 10, 16)
+		if localErr != nil || podErr != nil || podPort == 0 {
 			return cli.Usage(fmt.Errorf("the port %q; want PORT or LOCAL:PORT, such as 8080:80", args[1]))
 		}
 		if _, err := e.Call(cmd.Context(), live.Request{Operation: live.Find, Pod: args[0]}); err != nil {
 			return err
 		}
-		listener, err := net.ListenTCP("tcp4", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1), Port: int(outside)})
+		listener, err := net.ListenTCP("tcp4", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1), Port: int(localPort)})
 		if err != nil {
 			return cli.Hint(err, "choose another local port, as in 0:"+cmp.Or(second, first))
 		}
 		defer listener.Close()
-		fmt.Fprintf(cmd.OutOrStdout(), "forwarding %s to %s:%d\n", listener.Addr(), args[0], inside)
-		return forward(cmd.Context(), e, listener, live.Request{Operation: live.Forward, Pod: args[0], Port: uint16(inside)}, cmd.ErrOrStderr())
+		fmt.Fprintf(cmd.OutOrStdout(), "forwarding %s to %s:%d\n", listener.Addr(), args[0], podPort)
+		request := live.Request{Operation: live.Forward, Pod: args[0], Port: uint16(podPort)}
+		return forward(cmd.Context(), e, listener, request, cmd.ErrOrStderr())
 	})
 }
 
@@ -108,7 +112,8 @@ func forward(ctx context.Context, e live.Experiment, listener *net.TCPListener, 
 	var connections sync.WaitGroup
 	defer connections.Wait()
 	for ctx.Err() == nil {
-		_ = listener.SetDeadline(time.Now().Add(time.Second / 2)) // Accept reports a closed listener
+		// The deadline lets the loop notice the end of ctx or of the experiment. If the listener is closed, AcceptTCP says so.
+		_ = listener.SetDeadline(time.Now().Add(time.Second / 2))
 		conn, err := listener.AcceptTCP()
 		switch idle := errors.Is(err, os.ErrDeadlineExceeded); {
 		case idle && !slices.Contains(live.List(), e):
@@ -120,7 +125,8 @@ func forward(ctx context.Context, e live.Experiment, listener *net.TCPListener, 
 		}
 		connections.Go(func() {
 			file, err := conn.File()
-			if _ = conn.Close(); err == nil {
+			_ = conn.Close() // file is a duplicate, which keeps the connection open
+			if err == nil {
 				_, err = e.Call(ctx, r, file)
 			}
 			if err != nil {
@@ -147,7 +153,7 @@ pod's programs send and receive them, after the emulated delay and loss.`,
 	cmd.Flags().StringVarP(&file, "write", "w", "-", "the `FILE` to create; - is standard output")
 	cmd.Flags().DurationVar(&duration, "for", 0, "end after this `TIME`")
 	cmd.Flags().IntVar(&r.SnapLength, "snap-length", manifest.MaxSnapLength, "keep at most `N` bytes of each packet")
-	return onExperiment(cmd, false, func(e live.Experiment, args []string) (err error) {
+	return onExperiment(cmd, anyExperiment, func(e live.Experiment, args []string) (err error) {
 		switch {
 		case r.SnapLength < manifest.MinSnapLength || r.SnapLength > manifest.MaxSnapLength:
 			return cli.Usage(fmt.Errorf("--snap-length: want %d to %d", manifest.MinSnapLength, manifest.MaxSnapLength))
@@ -192,7 +198,7 @@ a pod or a workload. The command returns when the event has taken place. A parti
 	}
 	cmd.Flags().DurationVar(&event.For, "for", 0, "undo a kill, pause or partition after this `TIME`")
 	cmd.Flags().StringVar((*string)(&event.Direction), "direction", "", "drop only the packets of this `DIRECTION`: ingress or egress")
-	return onExperiment(cmd, true, func(e live.Experiment, args []string) error {
+	return onExperiment(cmd, startedByUp, func(e live.Experiment, args []string) error {
 		actions := []sidecar.Action{sidecar.Kill, sidecar.Restart, sidecar.Pause, sidecar.Start, timeline.Partition}
 		switch index, err := strconv.Atoi(args[0]); {
 		case event.For < 0 || !slices.Contains([]planetapi.Direction{"", planetapi.Ingress, planetapi.Egress}, event.Direction):

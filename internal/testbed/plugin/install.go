@@ -27,7 +27,8 @@ func (c *connection) openSystem(cmd *cobra.Command) (*kubectl.Client, io.Writer,
 	return c.open(cmd)
 }
 
-const getAgent = `load planet-agent_*.oci.tar of a release into the nodes or a registry, or build the image:
+// agentImageHint tells the user how to get the planet-agent image.
+const agentImageHint = `load planet-agent_*.oci.tar of a release into the nodes or a registry, or build the image:
   git clone https://github.com/planetmesh/planetmesh && CGO_ENABLED=0 GOOS=linux go -C planetmesh/kubeinit/planet-agent build
   kubectl planet image planetmesh/kubeinit/planet-agent/planet-agent --tag localhost/planet-agent:1 --out planet-agent.tar`
 
@@ -51,7 +52,8 @@ This needs a cluster administrator. A cluster whose inventory enables the test b
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if len(strings.Fields(image)) != 1 {
-				return cli.Usage(cli.Hint(errors.New("--image: want the name of the planet-agent image, which every node has or can pull"), getAgent))
+				err := errors.New("--image: want the name of the planet-agent image, which every node has or can pull")
+				return cli.Usage(cli.Hint(err, agentImageHint))
 			}
 			if printOnly {
 				_, err := cmd.OutOrStdout().Write(manifest())
@@ -101,7 +103,8 @@ func newUninstall(c *connection) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			// In reverse order the resource definition goes last, so an interrupted command can be repeated.
+			// The resource definition shows that the test bed is installed. In reverse order, it is deleted last,
+			// so an interrupted command can be repeated.
 			separator := []byte("\n---\n")
 			documents := bytes.Split(planetapi.Manifest("unused"), separator)
 			slices.Reverse(documents)

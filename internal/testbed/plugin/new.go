@@ -28,12 +28,12 @@ import (
 	"github.com/planetmesh/planetmesh/internal/text/yamldoc"
 )
 
-// firstExperiment is a template for a draft.
+// firstExperiment is the template of the file that planet new writes. Its data is a draft.
 //
 //go:embed new.yaml
 var firstExperiment string
 
-// isNewName leaves room for the index in the host name of a pod.
+// isNewName reports whether planet new accepts a name. The limit of the length leaves room for the index in a pod's host name.
 var isNewName = pattern.Matcher(`^[a-z]([-a-z0-9]{0,48}[a-z0-9])?$`)
 
 // draft is the experiment that new writes.
@@ -41,8 +41,8 @@ type draft struct {
 	Name, Image     string
 	Pods            int
 	Duration        time.Duration
-	Command, Client []string
-	Limited         bool // the project has only the paths of Include
+	Command, Client []string // the commands of the pods, and of the optional client pod
+	Limited         bool     // the project has only the paths of Include
 	Include         []string
 }
 
@@ -99,7 +99,8 @@ func (d *draft) file() string { return d.Name + ".yaml" }
 
 // complete checks the draft, and chooses its image and its project.
 func (d *draft) complete(home string) error {
-	clients := min(1, len(d.Client))
+	clients := min(1, len(d.Client)) // the number of client pods
+	hasCommandFlags := d.Image != "" || d.Duration > 0 || d.Client != nil
 	switch {
 	case !isNewName(d.Name):
 		return fmt.Errorf("the name %q; want a letter, and then at most 49 lower-case letters, digits and hyphens", d.Name)
@@ -107,7 +108,7 @@ func (d *draft) complete(home string) error {
 		return fmt.Errorf("--pods: want %d to %d", 2-clients, planetapi.MaxPods-clients)
 	case d.Duration < 0:
 		return errors.New("--duration: want a time such as 30s")
-	case len(d.Command) == 0 && (d.Image != "" || d.Duration > 0 || d.Client != nil):
+	case len(d.Command) == 0 && hasCommandFlags:
 		return errors.New("--image, --duration and --client want a command after --")
 	case len(d.Command) == 0:
 		d.Image = "$(planet.image)"
@@ -120,6 +121,7 @@ func (d *draft) complete(home string) error {
 	return nil
 }
 
+// text returns the experiment file.
 func (d *draft) text() ([]byte, error) {
 	list := func(words []string) string {
 		var quoted []string
@@ -139,7 +141,7 @@ func (d *draft) text() ([]byte, error) {
 // checkHostProgram refuses a program that the user's shell would not find.
 func checkHostProgram(program string) error {
 	_, err := exec.LookPath(program)
-	if errors.Is(err, exec.ErrDot) {
+	if errors.Is(err, exec.ErrDot) { // found through a relative entry of PATH, which a shell accepts
 		return nil
 	}
 	if strings.Contains(program, "/") {
@@ -148,7 +150,8 @@ func checkHostProgram(program string) error {
 	return cli.Hint(err, "write ./NAME for a program in this directory, or name its image with --image")
 }
 
-// limitProject includes only the files that the commands name, unless the working directory can be the project as a whole.
+// limitProject sets d.Limited if the working directory cannot be the project as a whole, because it is the home
+// directory or is too large. It also sets d.Include to the files that the commands name.
 func (d *draft) limitProject(home string) {
 	source, err := projectSource(manifest.Project{Directory: ".", MaxSize: manifest.DefaultProjectSize}, home, d.file())
 	if err == nil {

@@ -15,30 +15,33 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/results"
 )
 
-// This file decides what local pods get from outside the snapshot. The first run of a results directory writes a hostview.Record
-// of that. Each later run and each replay gets the recorded variables, and names the recorded files that differ.
+// This file decides which variables, programs and files local pods get from outside the snapshot.
+// The first run of a results directory writes a hostview.Record of them. Each later run and each replay gets the
+// recorded variables, and names the recorded files that differ.
 
-// surround gives the experiment the copy of the project, with the variables and the files of this machine.
-func (s *snapshot) surround(checked manifest.Checked) (err error) {
+// addHostView decides which variables and files of this machine the pods get. It gives them to the experiment,
+// together with the copy of the project.
+func (s *snapshot) addHostView(checked manifest.Checked) (err error) {
 	env := hostview.Environment(s.shell.Getenv)
 	if s.resumes {
 		env = s.recordedEnvironment(env)
 	}
-	if s.live != nil {
+	if s.source != nil {
 		s.resolveCommands(checked, env)
 	} else {
 		err = s.compareWithAuthor(env)
 	}
-	s.experiment.Project.Copy = &manifest.Copy{Files: s.files, Dir: s.info.Directory, Env: s.info.Env, View: s.view}
+	s.experiment.Project.Copy = &manifest.Copy{Files: s.copyDir, Dir: s.info.Directory, Env: s.info.Env, View: s.view}
 	return err
 }
 
-// recordedEnvironment returns the variables of the directory's earlier runs.
+// recordedEnvironment returns the variables of the directory's earlier runs, with their paths adapted if the project has
+// moved. For a project on this machine, it warns if the variables of the user's shell differ.
 func (s *snapshot) recordedEnvironment(shell []string) []string {
-	if s.live == nil {
+	if s.source == nil {
 		return s.earlier.Env
 	}
-	recorded := hostview.Relocate(s.earlier.Env, s.earlier.Directory, s.live.Dir)
+	recorded := hostview.Relocate(s.earlier.Env, s.earlier.Directory, s.source.Dir)
 	if names := hostview.OtherVariables(recorded, shell); len(names) > 0 {
 		s.warn("the pods get the variables of the earlier runs in %s, and your shell has another %s; "+
 			"to use the variables of your shell, choose a new --out", s.directory.Path, abbreviate(names))
@@ -47,22 +50,24 @@ func (s *snapshot) recordedEnvironment(shell []string) []string {
 }
 
 // resolveCommands finds the programs that the user's shell would run, and the files that the project refers to.
+// It sets s.view and s.info, and warns of what the pods or a replay will lack. It is for a project on this machine.
 func (s *snapshot) resolveCommands(checked manifest.Checked, env []string) {
-	b := hostview.NewBuilder(hostview.Project{Dir: s.live.Dir, Has: s.has}, s.shell.Getenv("HOME"))
+	b := hostview.NewBuilder(hostview.Project{Dir: s.source.Dir, Has: s.has}, s.shell.Getenv("HOME"))
 	b.ShowEnvironment(env)
 	b.AddCommands(checked.ProjectWords, env)
-	var dangling []string
+	var dangling []string // the links whose targets the pods cannot read
 	for _, link := range s.linksThatLeave() {
-		if !b.AddProgram(link, env) && !b.AddFiles(link) {
+		added := b.AddProgram(link, env) || b.AddFiles(link)
+		if !added {
 			dangling = append(dangling, link)
 		}
 	}
 	s.view = b.View()
-	s.info.Directory = s.live.Dir
+	s.info.Directory = s.source.Dir
 	s.info.Record = s.observe(b.Paths(env))
 
 	if private := s.info.Private(); len(private) > 0 {
-		s.doubt("the archive lacks these programs and files outside the snapshot, so a replay runs without them: %s; "+
+		s.caution("the archive lacks these programs and files outside the snapshot, so a replay runs without them: %s; "+
 			"move them into the project, or replay on this machine with --allow-host", abbreviate(private))
 	}
 	if hidden := append(dangling, b.Hidden()...); len(hidden) > 0 {
@@ -71,21 +76,25 @@ func (s *snapshot) resolveCommands(checked manifest.Checked, env []string) {
 	}
 	withheld := slices.DeleteFunc(b.Withheld(s.shell.Env), func(name string) bool { return slices.Contains(checked.ProjectVariables, name) })
 	if len(withheld) > 0 {
-		s.doubt("the pods do not get these variables of your shell: %s; to set them, list them in env of the container",
+		s.caution("the pods do not get these variables of your shell: %s; to set them, list them in env of the container",
 			abbreviate(withheld))
 	}
 }
 
-// compareWithAuthor gives the pods the variables of an archive, and names the files of the archive's author that the pods lack.
+// compareWithAuthor sets s.view and s.info for a project from an archive. The pods get the variables of the archive.
+// They see only the directories of the system, unless s.trusted is set.
+// compareWithAuthor warns of the author's programs and files that the pods lack, or have in another version.
 func (s *snapshot) compareWithAuthor(env []string) error {
 	author, err := s.readAuthorsRecord()
 	if err != nil {
 		return fmt.Errorf("read %s of the archive: %w", results.ProjectInfoFile, err)
 	}
 	b := hostview.NewBuilder(hostview.Project{Dir: author.Directory, Has: s.has}, s.shell.Getenv("HOME"))
-	search, advice := "/usr/local/bin:/usr/bin:/bin", "; --allow-host lets the pods see your own programs too"
+	extraPath := "/usr/local/bin:/usr/bin:/bin" // the pods search these directories after the author's PATH
+	advice := "; --allow-host lets the pods see your own programs too"
 	if s.trusted {
-		search, advice = cli.Std{Env: env}.Getenv("PATH"), ""
+		extraPath = cli.Std{Env: env}.Getenv("PATH")
+		advice = ""
 		b.ShowRecord(author.Record)
 		b.ShowEnvironment(env)
 		for _, f := range s.index {
@@ -97,25 +106,28 @@ func (s *snapshot) compareWithAuthor(env []string) error {
 	s.info.Record = s.observe(author.Record)
 	if differences := author.Differences(s.info.Record); len(differences) > 0 {
 		s.directory.OtherPrograms = true
-		s.doubt("the pods do not have the programs and files of the archive's author: %s%s", strings.Join(differences, ", "), advice)
+		s.caution("the pods do not have the programs and files of the archive's author: %s%s", strings.Join(differences, ", "), advice)
 	}
 	if differences := author.Searched.Differences(s.info.Searched); len(differences) > 0 {
-		s.doubt("the author's pods could also run programs from PATH that no command or script names: %s", abbreviate(differences))
+		s.caution("the author's pods could also run programs from PATH that no command or script names: %s", abbreviate(differences))
 	}
+	// Later runs are compared with the directories that these pods search, in place of the author's directories.
 	s.info.Searched = s.observe(hostview.Record{Searched: b.Paths(nil).Searched}).Searched
 	for i, entry := range s.info.Env {
 		if strings.HasPrefix(entry, "PATH=") {
-			s.info.Env[i] += ":" + search
+			s.info.Env[i] += ":" + extraPath
 		}
 	}
-	if s.resumes {
+	if s.resumes { // env is from the earlier runs, so its PATH has the extra directories already
 		s.info.Env = env
 	}
 	return nil
 }
 
+// readAuthorsRecord reads what the archive has recorded about the author's machine.
+// Of the author's variables, it keeps only those that pods may inherit.
 func (s *snapshot) readAuthorsRecord() (author results.Project, _ error) {
-	err := s.stored(results.ProjectInfoFile, func(r io.Reader) error {
+	err := s.readArchived(results.ProjectInfoFile, func(r io.Reader) error {
 		return json.NewDecoder(io.LimitReader(r, manifest.MaxSize)).Decode(&author)
 	})
 	if err == nil && (!filepath.IsAbs(author.Directory) || filepath.Clean(author.Directory) != author.Directory) {
@@ -125,7 +137,8 @@ func (s *snapshot) readAuthorsRecord() (author results.Project, _ error) {
 	return author, err
 }
 
-// observe returns the current state of the paths of a record. A recorded directory may contain the project, or results.
+// observe returns the current digests for the paths of a record. A recorded directory may contain the project or
+// a results directory, which the digests leave out.
 func (s *snapshot) observe(r hostview.Record) hostview.Record {
 	return s.view.Observe(r, func(dir string) bool { return dir == s.info.Directory || results.IsDirectory(dir) })
 }
@@ -141,13 +154,14 @@ func (s *snapshot) checkOutside(run *results.Record) {
 	run.ChangedInPath = first.Differences(now.Searched)
 }
 
+// noteChanges adds a finding to the record of a run for each file of this machine that has changed.
 func noteChanges(run *results.Record, changes []string) {
 	for _, change := range changes {
 		run.Find(manifest.Image, "a program or a file of this machine has changed during the experiment: %s", change)
 	}
 }
 
-// checkOutsideUnchanged refuses to add runs to the runs of other programs or files.
+// checkOutsideUnchanged refuses to resume if programs or files outside the snapshot have changed since the earlier runs.
 func (s *snapshot) checkOutsideUnchanged() error {
 	changed := append(s.earlier.Differences(s.info.Record), s.earlier.Additions(s.info.Record)...)
 	if len(changed) == 0 {

@@ -21,21 +21,23 @@ func prepare(cmd *cobra.Command, open opener, file string, f *runFlags, use func
 	if err != nil {
 		return err
 	}
-	if err := f.apply(cmd.Flags().Changed, e, original != nil); err != nil {
+	replay := original != nil
+	if err := f.apply(cmd.Flags().Changed, e, replay); err != nil {
 		return cli.Usage(err)
 	}
 	defer f.images.set.Close()
-	if err := f.images.load(file, e, original != nil); err != nil {
+	if err := f.images.load(file, e, replay); err != nil {
 		return err
 	}
 	checked, err := e.Check()
 	if err != nil {
 		return err
 	}
-	if original != nil && checked.UsesHost && !f.allowHost {
+	if replay && checked.UsesHost && !f.allowHost {
 		return cli.Hint(errors.New("the archive's commands would run programs of this machine, and could read the working directory"),
 			"if you trust the archive's author, add --allow-host")
 	}
+
 	engine, progress, err := open(cmd)
 	if err != nil {
 		return err
@@ -47,14 +49,17 @@ func prepare(cmd *cobra.Command, open opener, file string, f *runFlags, use func
 	if err != nil {
 		return err
 	}
-	// Create nothing that could not be found again.
+	// Create no object that the clean-up could not find.
 	if err := engine.CheckAccess(cmd.Context(), checked.Resources); err != nil {
 		return err
 	}
-	out, state := cmp.Or(f.out, e.Name+"-results"), results.State{Target: engine.Target(), Hash: checked.Hash, Resources: checked.Resources}
-	if original != nil {
-		out, state.Hash = cmp.Or(f.out, e.Name+"-replay"),
-			fmt.Sprintf("%s, replay of %d, unpinned %t", state.Hash, original.Records[0].Started.UnixNano(), f.unpinned)
+
+	// The directory accepts further runs only with the same hash, so the hash covers all that decides the results.
+	out := cmp.Or(f.out, e.Name+"-results")
+	state := results.State{Target: engine.Target(), Hash: checked.Hash, Resources: checked.Resources}
+	if replay {
+		out = cmp.Or(f.out, e.Name+"-replay")
+		state.Hash = fmt.Sprintf("%s, replay of %d, unpinned %t", state.Hash, original.Records[0].Started.UnixNano(), f.unpinned)
 	}
 	if checked.UsesHost {
 		state.Hash += ", host files " + hashHostFiles(checked.HostWords)
@@ -79,6 +84,7 @@ func prepare(cmd *cobra.Command, open opener, file string, f *runFlags, use func
 		fmt.Fprintln(progress, "warning: earlier runs count; if you have changed a file that no command names, such as a module, "+
 			"choose another directory with --out")
 	}
+
 	r := runner.Runner{Backend: engine, Agent: agent, Streams: f.streams, Experiment: e, Directory: d, Original: original,
 		Unpinned: f.unpinned, Progress: progress}
 	r.Command = f.commandLine(file)
@@ -87,7 +93,7 @@ func prepare(cmd *cobra.Command, open opener, file string, f *runFlags, use func
 		r.Checks = append(r.Checks, func(run *results.Record) { noteChanges(run, changes()) })
 	}
 	if checked.UsesProject {
-		taken, err := newSnapshot(file, e, d, original != nil, cli.StdOf(cmd))
+		taken, err := newSnapshot(file, e, d, replay, cli.StdOf(cmd))
 		if err != nil {
 			return err
 		}

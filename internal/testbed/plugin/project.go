@@ -25,27 +25,32 @@ import (
 	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 )
 
-// snapshot gives all runs of a results directory one state of the project.
+// snapshot gives all runs of a results directory the same state of the project, that is, of the user's files.
+//
+// The results directory keeps that state as a tar archive, and the pods get the files in one of two ways. Without a base
+// image, local pods mount an unpacked copy (takeCopy), and see programs of this machine (outside.go). With a base image,
+// the pods unpack the tar archive from an image of its own (takeImage).
 type snapshot struct {
 	experiment *manifest.Experiment
 	directory  *results.Directory
-	shell      cli.Std
+	shell      cli.Std // has the variables of the user's shell
 
-	// The files come from the project's directory, or else from an archive, which may be unpacked.
-	live   *project.Source
-	stored func(name string, read func(io.Reader) error) error
+	// Exactly one of these two is set. source is the project's directory on this machine.
+	// readArchived reads a file of an experiment's archive, which may be unpacked.
+	source       *project.Source
+	readArchived func(name string, read func(io.Reader) error) error
 	// trusted says that the pods may see the user's own programs, and not only those of the system.
 	trusted  bool
 	unpacked string          // the directory of an unpacked archive, or ""
-	resumes  bool            // the directory has runs, and their snapshot
-	earlier  results.Project // of those runs
+	resumes  bool            // the results directory has runs already, and has their snapshot
+	earlier  results.Project // what those runs have recorded about the project
 	warnings []string        // for the user; the report does not need them
 
-	files string // the temporary directory with the unpacked snapshot
-	index project.Index
-	view  hostview.View
-	info  results.Project
-	// digest stores the snapshot at its first call. It is nil with a base image.
+	copyDir string          // the temporary directory with the unpacked snapshot
+	index   project.Index   // the files in the snapshot
+	view    hostview.View   // what the pods see of this machine
+	info    results.Project // what this command records about the project
+	// digest returns the digest of the snapshot, and stores the snapshot at its first call. It is nil with a base image.
 	digest func() (string, error)
 }
 
@@ -54,13 +59,13 @@ func newSnapshot(file string, e *manifest.Experiment, d *results.Directory, repl
 	s := &snapshot{experiment: e, directory: d, shell: shell, trusted: !replay, resumes: len(d.Records) > 0}
 	switch {
 	case replay:
-		s.stored = func(name string, read func(io.Reader) error) error { return results.ReadFile(file, name, read) }
-	case results.FileOf(file, manifest.ProjectFile) != "":
+		s.readArchived = func(name string, read func(io.Reader) error) error { return results.ReadFile(file, name, read) }
+	case results.FileOf(file, manifest.ProjectFile) != "": // the experiment file of an unpacked archive
 		s.unpacked = filepath.Dir(file)
-		s.stored = func(name string, read func(io.Reader) error) error { return readFile(results.FileOf(file, name), read) }
+		s.readArchived = func(name string, read func(io.Reader) error) error { return readFile(results.FileOf(file, name), read) }
 	default:
 		source, err := projectSource(e.Project, shell.Getenv("HOME"), file)
-		s.live = &source
+		s.source = &source
 		return s, err
 	}
 	return s, nil
@@ -75,14 +80,15 @@ func readFile(name string, read func(io.Reader) error) error {
 	return read(f)
 }
 
-func (s *snapshot) close() { _ = os.RemoveAll(s.files) }
+func (s *snapshot) close() { _ = os.RemoveAll(s.copyDir) }
 
+// pack writes the current files of the project as a tar archive, from the project's directory or from the archive.
 func (s *snapshot) pack(w io.Writer) error {
-	if s.live != nil {
-		return cli.Hint(s.live.Pack(w),
+	if s.source != nil {
+		return cli.Hint(s.source.Pack(w),
 			"list the files that the pods do not need in "+ignoreFile+", or set spec.project.include or spec.project.maxSize")
 	}
-	err := s.stored(manifest.ProjectFile, func(r io.Reader) error {
+	err := s.readArchived(manifest.ProjectFile, func(r io.Reader) error {
 		const overhead = project.MaxFiles * 2048 // of the tar format
 		_, err := io.Copy(w, io.LimitReader(r, s.experiment.Project.MaxSize+overhead))
 		return err
@@ -93,7 +99,8 @@ func (s *snapshot) pack(w io.Writer) error {
 	return err
 }
 
-// take takes the snapshot, unless the directory has runs of an earlier snapshot, and gives it to the experiment.
+// take gives the snapshot to the experiment. A results directory with runs keeps the snapshot of those runs.
+// In that case, take fails if the project, or a recorded file outside the project, has changed since then.
 func (s *snapshot) take(checked manifest.Checked, images *image.Set) (err error) {
 	var changed []string
 	var comparing errgroup.Group
@@ -115,20 +122,20 @@ func (s *snapshot) take(checked manifest.Checked, images *image.Set) (err error)
 	if err := cmp.Or(err, comparing.Wait()); err != nil {
 		return err
 	}
-	s.doubtFiles()
+	s.cautionAboutFiles()
 	if s.resumes {
 		err = cmp.Or(s.checkUnchanged(changed), s.checkOutsideUnchanged())
 	}
 	if err == nil && s.unpacked != "" {
-		err = s.doubtEdits()
+		err = s.cautionAboutEdits()
 	}
 	return err
 }
 
-// takeCopy makes the copy that local pods mount. The pods need neither the file of the snapshot nor its digest, so store
-// makes both from the copy, after the first run.
+// takeCopy unpacks the snapshot into the copy that local pods mount. The pods need neither the tar archive nor its
+// digest to start, so s.digest makes both from the copy, after the first run.
 func (s *snapshot) takeCopy(checked manifest.Checked) (err error) {
-	s.files, err = os.MkdirTemp("", "planet-project-")
+	s.copyDir, err = os.MkdirTemp("", "planet-project-")
 	if err != nil {
 		return err
 	}
@@ -137,17 +144,17 @@ func (s *snapshot) takeCopy(checked manifest.Checked) (err error) {
 		write = s.copyStored
 	}
 	err = pipe(write, func(r io.Reader) (err error) {
-		s.index, err = project.Unpack(r, project.Target{Dir: s.files, MaxSize: s.experiment.Project.MaxSize})
+		s.index, err = project.Unpack(r, project.Target{Dir: s.copyDir, MaxSize: s.experiment.Project.MaxSize})
 		return err
 	})
 	if err != nil {
 		return fmt.Errorf("take the snapshot of the project: %w", err)
 	}
-	// The back end adds symbolic links to the copy.
+	// The back end adds symbolic links to the copy, which must not get into the stored snapshot.
 	added := func(name string) bool { return !s.has(name) }
-	copied := project.Source{Dir: s.files, MaxSize: s.experiment.Project.MaxSize, Skip: added, Prune: added}
+	copied := project.Source{Dir: s.copyDir, MaxSize: s.experiment.Project.MaxSize, Skip: added, Prune: added}
 	s.digest = sync.OnceValues(func() (string, error) { return s.store(copied.Pack) })
-	return s.surround(checked)
+	return s.addHostView(checked)
 }
 
 // takeImage makes the image from which the pods unpack the snapshot on a base image.
@@ -165,7 +172,8 @@ func (s *snapshot) takeImage(images *image.Set) error {
 	return images.AddFile(manifest.ProjectContainer, s.directory.SnapshotPath())
 }
 
-// store gives a results directory without runs the snapshot, and returns the digest of the directory's snapshot.
+// store returns the digest of the snapshot in the results directory.
+// If the directory has no runs yet, store first saves the output of write there as the snapshot, and then saves s.info.
 func (s *snapshot) store(write func(io.Writer) error) (digest string, _ error) {
 	if !s.resumes {
 		if err := s.directory.WriteSnapshot(write); err != nil {
@@ -186,11 +194,13 @@ func (s *snapshot) store(write func(io.Writer) error) (digest string, _ error) {
 // copyStored writes the snapshot of the results directory.
 func (s *snapshot) copyStored(w io.Writer) error {
 	return readFile(s.directory.SnapshotPath(), func(r io.Reader) error {
-		_, err := bufio.NewReaderSize(struct{ io.Reader }{r}, 256<<10).WriteTo(w) // File.WriteTo has a small buffer
+		// The struct hides File.WriteTo, which has a small buffer.
+		_, err := bufio.NewReaderSize(struct{ io.Reader }{r}, 256<<10).WriteTo(w)
 		return err
 	})
 }
 
+// hash returns the hashes of the files in the tar archive that write produces.
 func (s *snapshot) hash(write func(io.Writer) error) (hashes project.Hashes, err error) {
 	err = pipe(write, func(r io.Reader) (err error) {
 		hashes, err = project.Hash(r, s.experiment.Project.MaxSize)
@@ -199,7 +209,8 @@ func (s *snapshot) hash(write func(io.Writer) error) (hashes project.Hashes, err
 	return hashes, err
 }
 
-// pipe runs both functions at the same time. read gets the error of write.
+// pipe runs both functions at the same time, and passes the output of write to read.
+// If write fails, read gets that error from its reader.
 func pipe(write func(io.Writer) error, read func(io.Reader) error) error {
 	var writing sync.WaitGroup
 	defer writing.Wait()
@@ -209,16 +220,19 @@ func pipe(write func(io.Writer) error, read func(io.Reader) error) error {
 	return read(r)
 }
 
-func (s *snapshot) doubt(format string, args ...any) {
+// caution adds a warning for the user that also appears in the report.
+func (s *snapshot) caution(format string, args ...any) {
 	s.directory.Doubts = append(s.directory.Doubts, fmt.Sprintf(format, args...))
 }
 
+// warn adds a warning only for the user.
 func (s *snapshot) warn(format string, args ...any) {
 	s.warnings = append(s.warnings, fmt.Sprintf(format, args...))
 }
 
-// doubtEdits says that the pods of an unpacked archive get its snapshot, and names the files that the user has edited beside it.
-func (s *snapshot) doubtEdits() error {
+// cautionAboutEdits is for an unpacked archive. It warns that the pods get the archive's snapshot,
+// and names the files that the user has edited in the unpacked directory.
+func (s *snapshot) cautionAboutEdits() error {
 	s.warn("the pods get the files in %s; to run edited files, unpack that file into a new directory, and copy experiment.yaml there",
 		filepath.Join(s.unpacked, manifest.ProjectFile))
 	var edited []string
@@ -227,25 +241,26 @@ func (s *snapshot) doubtEdits() error {
 		return err
 	})
 	if len(edited) > 0 {
-		s.doubt("the runs use the archive's snapshot, and not your edits of %s", abbreviate(edited))
+		s.caution("the runs use the archive's snapshot, and not your edits of %s", abbreviate(edited))
 	}
 	return err
 }
 
-// doubtFiles names what the author of an archive must know about its files.
-func (s *snapshot) doubtFiles() {
-	if s.live == nil {
+// cautionAboutFiles warns the author if the archive will have files that look like secrets,
+// or will lack the targets of symbolic links.
+func (s *snapshot) cautionAboutFiles() {
+	if s.source == nil {
 		return
 	}
 	if secrets := s.index.Secrets(); len(secrets) > 0 {
-		s.doubt("the archive gets files that look like secrets: %s; to leave them out, list them in %s and choose a new --out",
+		s.caution("the archive gets files that look like secrets: %s; to leave them out, list them in %s and choose a new --out",
 			abbreviate(secrets), ignoreFile)
 	}
 	if s.experiment.Project.Image == "" { // resolveCommands has named the targets of the links
 		return
 	}
 	if data := slices.DeleteFunc(s.linksThatLeave(), isProgram); len(data) > 0 {
-		s.doubt("the archive lacks what these links point to outside the project: %s", abbreviate(data))
+		s.caution("the archive lacks what these links point to outside the project: %s", abbreviate(data))
 	}
 }
 
@@ -262,21 +277,26 @@ func (s *snapshot) linksThatLeave() (links []string) {
 		if s.index[name].Link == "" {
 			continue
 		}
-		link := filepath.Join(s.live.Dir, name)
+		link := filepath.Join(s.source.Dir, name)
 		target, err := filepath.EvalSymlinks(link)
-		if relative, _ := filepath.Rel(s.live.Dir, target); err == nil && relative != "." && !s.has(relative) {
+		if err != nil { // the link dangles on this machine too
+			continue
+		}
+		relative, _ := filepath.Rel(s.source.Dir, target) // both paths are absolute
+		if relative != "." && !s.has(relative) {
 			links = append(links, link)
 		}
 	}
 	return links
 }
 
+// has reports whether the snapshot has a path, which is relative to the project's directory.
 func (s *snapshot) has(name string) bool {
 	_, ok := s.index[name]
 	return ok
 }
 
-// checkUnchanged refuses to add runs to those of other files.
+// checkUnchanged refuses to resume if files of the project have changed since the earlier runs.
 func (s *snapshot) checkUnchanged(changed []string) error {
 	if len(changed) > 0 {
 		return cli.Hint(fmt.Errorf("the project has changed since the runs in %s: %s", s.directory.Path, abbreviate(changed)),
@@ -286,9 +306,11 @@ func (s *snapshot) checkUnchanged(changed []string) error {
 	return nil
 }
 
-// changedFiles names the files that differ between the snapshot and the project, unless the user ignores them by now.
+// changedFiles names the files that differ between the stored snapshot and the project.
+// It leaves out the files that the user has excluded from the project in the meantime.
 func (s *snapshot) changedFiles() ([]string, error) {
-	// Comparing bytes is several times faster than hashing them. A mere change of a file's time needs the hashes.
+	// Comparing the bytes of the two tar archives is several times faster than hashing the files. The bytes also differ if
+	// only the time of a file has changed, so the hashes decide after a difference.
 	err := readFile(s.directory.SnapshotPath(), func(stored io.Reader) error { return s.pack(&comparer{want: bufio.NewReader(stored)}) })
 	if err == nil {
 		return nil, nil
@@ -302,8 +324,8 @@ func (s *snapshot) changedFiles() ([]string, error) {
 		return nil, err
 	}
 	changed := stored.Changed(current)
-	if s.live != nil {
-		changed = slices.DeleteFunc(changed, s.live.Skip)
+	if s.source != nil {
+		changed = slices.DeleteFunc(changed, s.source.Skip)
 	}
 	return changed, nil
 }

@@ -66,15 +66,15 @@ It uses the pods that run "planet-agent echo", as those of kubectl planet run do
 type survey struct {
 	client   *kubectl.Client
 	planet   string
-	selector string // of the pods that take part; empty: all
-	count    int
+	selector string // the label selector for the pods that take part; empty for all pods
+	count    int    // the number of probes for each pair
 	progress io.Writer
 }
 
 // prober is a pod that can send and answer probes.
 type prober struct {
 	rtt.Pod
-	container string
+	container string // the container that runs the echo server
 }
 
 // probers returns the Planet, and those of its pods that are in effect and run the echo server.
@@ -88,16 +88,26 @@ func (s survey) probers(ctx context.Context) (*planetapi.Planet, []prober, error
 	for _, pod := range pods {
 		member := slices.IndexFunc(p.Status.Pods, func(m planetapi.Pod) bool { return m.UID == pod.Metadata.UID && m.InEffect })
 		echo := slices.IndexFunc(pod.Spec.Containers, func(c kubeobj.Container) bool {
-			command := slices.DeleteFunc(slices.Concat(c.Command, c.Args), func(arg string) bool { return arg == sidecar.Program })
-			return len(command) > 0 && command[0] == "echo" && pod.Container(c.Name).State.Running != nil
+			return isEchoServer(c) && pod.Container(c.Name).State.Running != nil
 		})
 		if member >= 0 && echo >= 0 && !pod.Metadata.Terminating() {
-			probers = append(probers, prober{rtt.Pod{Name: pod.Metadata.Name, Location: p.Status.Pods[member].Location, Address: pod.Status.PodIP}, pod.Spec.Containers[echo].Name})
+			probers = append(probers, prober{
+				Pod:       rtt.Pod{Name: pod.Metadata.Name, Location: p.Status.Pods[member].Location, Address: pod.Status.PodIP},
+				container: pod.Spec.Containers[echo].Name,
+			})
 		}
 	}
 	return p, probers, err
 }
 
+// isEchoServer reports whether the command of a container is planet-agent echo.
+// The command need not name the program, which is the entry point of its image.
+func isEchoServer(c kubeobj.Container) bool {
+	command := slices.DeleteFunc(slices.Concat(c.Command, c.Args), func(arg string) bool { return arg == sidecar.Program })
+	return len(command) > 0 && command[0] == "echo"
+}
+
+// measureProbePods starts a pod at each site, measures between those pods once all are in effect, and deletes them.
 func (s survey) measureProbePods(ctx context.Context) (_ []rtt.Pair, err error) {
 	p, _, err := s.probers(ctx)
 	if err != nil {
@@ -107,7 +117,8 @@ func (s survey) measureProbePods(ctx context.Context) (_ []rtt.Pair, err error) 
 	if err != nil {
 		return nil, err
 	}
-	id, want := results.NewID(), len(p.Spec.Sites)
+	id := results.NewID()
+	want := len(p.Spec.Sites)
 	s.selector = manifest.ProbeLabel + "=" + id
 	defer func() {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Minute)
@@ -130,13 +141,14 @@ func (s survey) measureProbePods(ctx context.Context) (_ []rtt.Pair, err error) 
 			return nil, cli.Hint(fmt.Errorf("%d of %d probe pods are in effect after five minutes; the Planet is %s %s", len(probers), want, p.Status.State, p.Status.Message), "kubectl get events")
 		}
 		select {
-		case <-ctx.Done():
+		case <-ctx.Done(): // the next call of probers fails
 		case <-time.After(time.Second):
 		}
 	}
 }
 
-// measure lets each pod probe the pods after it.
+// measure measures each pair of probers once, and compares the RTTs with their targets.
+// Each pod probes the pods that follow it in the list.
 func (s survey) measure(ctx context.Context) ([]rtt.Pair, error) {
 	p, probers, err := s.probers(ctx)
 	if err != nil {
@@ -170,13 +182,14 @@ func (s survey) measure(ctx context.Context) ([]rtt.Pair, error) {
 	return rtt.Compare(rtt.Timeline{Network: network, Mode: p.Spec.DelayMode, Start: p.Status.StartTime}, pods), nil
 }
 
+// probe runs planet-agent probe in one pod, and returns s.count samples for each destination.
 func (s survey) probe(ctx context.Context, from prober, to []prober) (samples []sidecar.Sample, err error) {
 	command := []string{sidecar.Program, "probe", "--count=" + strconv.Itoa(s.count)}
 	for _, p := range to {
 		command = append(command, p.Address.String())
 	}
 	err = s.client.Exec(ctx, from.Name, from.container, func(r io.Reader) error {
-		const maxLine = 80
+		const maxLine = 80 // bytes for one sample
 		text, err := io.ReadAll(io.LimitReader(r, int64(maxLine*s.count*len(to))))
 		if err == nil {
 			samples, err = sidecar.ParseSamples(text)
@@ -200,6 +213,8 @@ type measuredPairs struct {
 	Pairs           []rtt.Pair `json:"pairs"`
 }
 
+// printPairs prints the pairs as a table or as JSON. It returns an error if no pair has a target,
+// or if a pair is outside its tolerance.
 func printPairs(out io.Writer, planet string, pairs []rtt.Pair, asJSON bool) (err error) {
 	within, total := rtt.Count(pairs)
 	if asJSON {

@@ -28,6 +28,7 @@ import (
 	"github.com/planetmesh/planetmesh/planet"
 )
 
+// runFlags are the flags of planet run, which newRun describes. planet up uses some of them.
 type runFlags struct {
 	out, backend                string
 	runs, streams               int
@@ -71,7 +72,7 @@ Without a kubeconfig, the pods run on this machine, in Linux namespaces and with
 	return cmd
 }
 
-// load reads an experiment file or an archive.
+// load reads an experiment file or an archive. For an experiment file, the returned Archive is nil.
 func load(name string) (*manifest.Experiment, *results.Archive, error) {
 	f, err := os.Open(name)
 	if err != nil {
@@ -103,7 +104,7 @@ func (f runFlags) apply(changed func(flag string) bool, e *manifest.Experiment, 
 		return cli.Hint(errors.New("--set: a replay has the parameters of its archive"), "unpack the archive, and run its experiment.yaml")
 	case !replay && (f.unpinned || f.significant || changed("tolerance")):
 		return errors.New("--unpinned, --tolerance and --significant are for archives")
-	case !(f.tolerance >= 0):
+	case !(f.tolerance >= 0): // negative, or NaN
 		return errors.New("--tolerance: want a percentage, such as 10")
 	case changed("runs") && (f.runs < 1 || f.runs > manifest.MaxRuns):
 		return fmt.Errorf("--runs: want 1 to %d", manifest.MaxRuns)
@@ -140,6 +141,7 @@ func (f runFlags) commandLine(file string) string {
 	return strings.Join(words, " ")
 }
 
+// run carries out planet run. With the local back end, it also serves commands such as planet exec during the runs.
 func run(cmd *cobra.Command, c *connection, file string, f runFlags) error {
 	open, err := c.chooseBackend(cmd, f.backend)
 	if err != nil {
@@ -158,14 +160,14 @@ func run(cmd *cobra.Command, c *connection, file string, f runFlags) error {
 
 // measure makes the missing runs, and writes the reports, the archive and the summary.
 func measure(cmd *cobra.Command, r *runner.Runner, f *runFlags, usesProject bool) error {
-	e, d, original, progress := r.Experiment, r.Directory, r.Original, r.Progress
+	e, d, original := r.Experiment, r.Directory, r.Original
 	s := summary{Name: e.Name, Directory: d.Path, Report: filepath.Join(d.Path, results.ReportFile), Resumed: len(d.Records)}
-	var abandoned []error
+	var abandoned []error // why the runner has given up combinations of parameters; the other runs are still reported
 	err := f.images.run(cmd.Context(), r, func() (err error) {
 		abandoned, err = r.Run(cmd.Context())
 		return err
 	})
-	if len(d.All()) == 0 {
+	if len(d.All()) == 0 { // there is nothing to report
 		return errors.Join(append(abandoned, err)...)
 	}
 	if original != nil {
@@ -194,34 +196,36 @@ func measure(cmd *cobra.Command, r *runner.Runner, f *runFlags, usesProject bool
 		s.Replay = original.Compare(d.Records)
 		s.Replay.SameImages = s.Replay.SameImages && !d.OtherPrograms
 	}
-	if y := e.Plot.Y; y != "" && s.Runs > 0 && !s.has(y) {
-		fmt.Fprintf(progress, "warning: the plot is empty: no pod wrote the metric %s of spec.plot.y\n", y)
-	}
-	for _, metric := range slices.Sorted(maps.Keys(e.Plot.Predictions)) {
-		if model := e.Plot.Predictions[metric]; s.Runs > 0 && (!s.has(metric) || !s.has(model)) {
-			fmt.Fprintf(progress, "warning: spec.plot.predictions draws nothing for %s: the pods must write both %[1]s and %s\n", metric, model)
-		}
-	}
+	s.warnOfMissingMetrics(r.Progress, e)
 	if f.json {
 		err = textfmt.PrintJSON(cmd.OutOrStdout(), s)
 	} else {
 		err = s.print(cmd.OutOrStdout(), d.Records)
 	}
-	switch {
-	case err != nil || len(abandoned) > 0:
+	if err != nil || len(abandoned) > 0 {
 		return errors.Join(append(abandoned, err)...)
-	case s.Replay == nil:
-	case !s.Replay.SamePlacement:
+	}
+	if s.Replay == nil {
+		return nil
+	}
+	return f.judgeReplay(cmd.Flags().Changed, s.Replay)
+}
+
+// judgeReplay returns an error with exit code 3 if a replay had other locations than its archive,
+// or if its results differ by more than the flags allow.
+func (f runFlags) judgeReplay(changed func(flag string) bool, replay *results.Comparison) error {
+	switch {
+	case !replay.SamePlacement:
 		return cli.Faults(errors.New("the pods had other locations than in the archive; compare the two files pods.csv"))
 	case f.significant:
-		for _, d := range s.Replay.All() {
+		for _, d := range replay.All() {
 			if d.Exceeds(f.tolerance) {
 				return cli.Faults(fmt.Errorf("the %s of %s differs from the archive by %.1f %%, which is significantly more than %g %%",
 					d.Statistic, strings.TrimSpace(d.Metric+" "+d.Parameters.String()), d.DeviationPercent, f.tolerance))
 			}
 		}
-	case cmd.Flags().Changed("tolerance") && s.Replay.DeviationPercent > f.tolerance:
-		return cli.Faults(fmt.Errorf("the replay differs from the archive by %.1f %%, more than %g %%", s.Replay.DeviationPercent, f.tolerance))
+	case changed("tolerance") && replay.DeviationPercent > f.tolerance:
+		return cli.Faults(fmt.Errorf("the replay differs from the archive by %.1f %%, more than %g %%", replay.DeviationPercent, f.tolerance))
 	}
 	return nil
 }
@@ -247,11 +251,15 @@ type summary struct {
 	Replay               *results.Comparison `json:"replay,omitempty"`
 }
 
+// add fills the summary with the results, the counts and the warnings of all runs in a directory.
 func (s *summary) add(d *results.Directory) {
 	records := d.Records
 	s.Cautions = d.Cautions()
-	s.Runs, s.RejectedRuns, s.Results = len(records), len(d.Rejected), results.Summarise(records, results.Mean)
-	s.Statistics, s.Warnings = results.Summarise(records, results.Statistics[1:]...), []results.Warning{}
+	s.Runs = len(records)
+	s.RejectedRuns = len(d.Rejected)
+	s.Results = results.Summarise(records, results.Mean)
+	s.Statistics = results.Summarise(records, results.Statistics[1:]...) // all but the mean
+	s.Warnings = []results.Warning{}                                     // [] in JSON, and not null
 	for _, r := range records {
 		s.Warnings = append(s.Warnings, r.Warnings...)
 		if r.Verdict == results.Invalid {
@@ -261,7 +269,8 @@ func (s *summary) add(d *results.Directory) {
 			s.DegradedRuns++
 		}
 		within, total := rtt.Count(r.Network)
-		s.Pairs, s.PairsWithinTolerance = s.Pairs+total, s.PairsWithinTolerance+within
+		s.Pairs += total
+		s.PairsWithinTolerance += within
 		for _, p := range r.Network {
 			if p.Partitioned && p.Verdict == rtt.OK {
 				s.PartitionedPairs++
@@ -277,6 +286,22 @@ func (s summary) has(metric string) bool {
 	return slices.ContainsFunc(s.Results, func(r results.Summary) bool { return r.Metric == metric })
 }
 
+// warnOfMissingMetrics warns of each metric that spec.plot names, and that no pod has written.
+func (s summary) warnOfMissingMetrics(progress io.Writer, e *manifest.Experiment) {
+	if s.Runs == 0 {
+		return
+	}
+	if y := e.Plot.Y; y != "" && !s.has(y) {
+		fmt.Fprintf(progress, "warning: the plot is empty: no pod wrote the metric %s of spec.plot.y\n", y)
+	}
+	for _, metric := range slices.Sorted(maps.Keys(e.Plot.Predictions)) {
+		if model := e.Plot.Predictions[metric]; !s.has(metric) || !s.has(model) {
+			fmt.Fprintf(progress, "warning: spec.plot.predictions draws nothing for %s: the pods must write both %[1]s and %s\n", metric, model)
+		}
+	}
+}
+
+// print writes the summary as text: the cautions, a table of the results, the counts, the warnings and the paths.
 func (s summary) print(out io.Writer, records []results.Record) error {
 	w := tabwriter.NewWriter(out, 0, 0, 3, ' ', 0)
 	for _, caution := range s.Cautions {
@@ -289,7 +314,8 @@ func (s summary) print(out io.Writer, records []results.Record) error {
 	for _, row := range rows {
 		fmt.Fprintln(w, strings.Join(row, "\t"))
 	}
-	if fmt.Fprintln(w); s.Replay != nil && s.Runs == 0 {
+	fmt.Fprintln(w)
+	if s.Replay != nil && s.Runs == 0 {
 		fmt.Fprintln(w, "replay:  no run counts, so nothing was compared")
 	} else if s.Replay != nil {
 		same := map[bool]string{true: "the same", false: "other"}

@@ -56,19 +56,22 @@ If a program crashes, the pods stay for the command exec, and the exit code is 3
 	return cmd
 }
 
-// detachedVariable is set for the process that detach starts. Its standard input gets one byte once the user knows that the pods are up.
+// detachedVariable is set for the process that detach starts. detach writes one byte to the standard input of that
+// process when it tells the user that the pods are up. If the input ends without that byte, the process ends the experiment.
 const detachedVariable = "PLANET_DETACHED"
 
-// crashedPods is in the line of up if programs have crashed.
+// crashedPods is part of the line that up prints if programs have crashed. detach recognises the crash by this text.
 const crashedPods = ", but the program has crashed in "
 
-// detach runs the command again with --foreground in a session of its own, and returns after its first line of standard output.
+// detach runs the command again with --foreground, in a session of its own. That child prints one line to standard
+// output when the pods are up. detach passes the line to the user and returns, and the child goes on running.
 func detach(cmd *cobra.Command) error {
 	program, err := os.Executable()
 	if err != nil {
 		return err
 	}
-	if _, err := os.Stat("/proc/self/exe"); err == nil { // the file may have been replaced, or be in a directory that the user cannot search
+	// The program's file may have been replaced, or be in a directory that the user cannot search.
+	if _, err := os.Stat("/proc/self/exe"); err == nil {
 		program = "/proc/self/exe"
 	}
 	child := exec.Command(program)
@@ -101,22 +104,25 @@ func detach(cmd *cobra.Command) error {
 		}
 		return err
 	}
-	_ = child.Wait() // the child has printed why
+	_ = child.Wait() // the child has failed, and has printed the reason
 	return &cli.Error{Err: errors.New("the experiment is not up"), Code: max(cli.ExitFailed, child.ProcessState.ExitCode())}
 }
 
+// up starts the pods of an experiment, and serves commands such as planet exec until planet down or a signal.
 func up(cmd *cobra.Command, file string, f runFlags) (err error) {
 	if err := local.Isolate(cmd.Context()); err != nil {
 		return err
 	}
-	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE) // the reader of the progress ends first
-	if f.out, err = os.MkdirTemp("", "up"); err != nil {    // in memory that ends with the process
+	// detach reads the progress messages, and ends before this process. A later message must not kill this process.
+	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
+	// The temporary directory of the isolated process is in memory, and ends with the process.
+	if f.out, err = os.MkdirTemp("", "up"); err != nil {
 		return err
 	}
 	ctx, down := context.WithCancel(cmd.Context())
 	defer down()
 	if os.Getenv(detachedVariable) != "" {
-		go func() { // until detach confirms the start, or is killed
+		go func() { // ends the experiment if detach is killed before it confirms the start
 			if _, err := os.Stdin.Read(make([]byte, 1)); err != nil {
 				down()
 			}
@@ -148,7 +154,7 @@ func newDown() *cobra.Command {
 		Use: "down", Short: "End an experiment that up has started", Args: cobra.NoArgs,
 		Example: "  kubectl planet down",
 	}
-	return onExperiment(cmd, true, func(e live.Experiment, _ []string) error {
+	return onExperiment(cmd, startedByUp, func(e live.Experiment, _ []string) error {
 		if _, err := e.Call(cmd.Context(), live.Request{Operation: live.Down}); err != nil || cmd.Context().Err() != nil {
 			return errors.Join(err, context.Cause(cmd.Context()))
 		}
@@ -157,15 +163,24 @@ func newDown() *cobra.Command {
 	})
 }
 
+// onACluster is the hint for a user who tries these commands on a cluster.
 const onACluster = "during a run on a cluster, use kubectl exec, kubectl logs and kubectl port-forward"
 
-// onExperiment completes a command that acts on a running experiment, which with onlyUp must be one that up has started.
+// The values for the argument onlyUp of onExperiment.
+const (
+	anyExperiment = false
+	startedByUp   = true
+)
+
+// onExperiment completes a command that acts on a running experiment. It adds the flag --experiment, and makes the
+// command call run with the one experiment that matches. With onlyUp, only experiments that planet up has started match.
 func onExperiment(cmd *cobra.Command, onlyUp bool, run func(e live.Experiment, args []string) error) *cobra.Command {
 	name := cmd.Flags().StringP("experiment", "e", "", "the experiment's `NAME`, if several are running")
 	cmd.RunE = func(_ *cobra.Command, args []string) error {
 		matching := slices.DeleteFunc(live.List(), func(e live.Experiment) bool {
 			named := *name == "" || *name == e.Name || *name == e.String()
-			return !named || onlyUp && e.ID != live.UpID
+			wrongKind := onlyUp && e.ID != live.UpID
+			return !named || wrongKind
 		})
 		what := strings.TrimSpace("experiment " + *name)
 		switch {
