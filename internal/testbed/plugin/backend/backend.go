@@ -23,15 +23,15 @@ type Backend interface {
 	Target() kubectl.Target
 	// Agent describes the planet-agent that the pods get.
 	Agent(ctx context.Context) (kubectl.Info, error)
-	// CheckAccess returns an error unless Clean could find objects of these resources.
+	// CheckAccess returns an error unless the user may list these resources. Clean needs that to find the objects.
 	CheckAccess(ctx context.Context, resources []string) error
-	// Describe returns what is the same for all runs. Call Describe before Prepare.
+	// Describe returns the facts about the back end that are the same for all runs. Call Describe before Prepare.
 	Describe(ctx context.Context) (Description, error)
 	// LoadImages makes images available to pods, and returns their references by name.
 	LoadImages(ctx context.Context, id string, images *image.Set) (map[string]string, error)
-	// RemoveImages undoes LoadImages, also that of a killed process, and returns the names of the deleted objects.
+	// RemoveImages undoes LoadImages, even if a killed process made that call. It returns the names of the deleted objects.
 	RemoveImages(ctx context.Context, id string) ([]string, error)
-	// Check returns why the back end can never make a run. It creates nothing.
+	// Check returns an error if the back end can never carry out this run. It creates nothing.
 	Check(ctx context.Context, run *manifest.Run) error
 	// Prepare returns a run whose objects do not exist yet.
 	Prepare(ctx context.Context, id string, run *manifest.Run) (Run, error)
@@ -43,7 +43,7 @@ type Backend interface {
 type Description struct {
 	Versions results.Versions // without Plugin and PlanetAgent
 	Nodes    map[string]results.Node
-	// NetworkLead is how long before its time SetTimeline must have a partition.
+	// NetworkLead is how long before a partition begins the runner must pass the partition to SetTimeline.
 	NetworkLead time.Duration
 }
 
@@ -61,7 +61,7 @@ type Workloads interface {
 	CreateSupport(ctx context.Context) error
 	// CreateWorkloads creates the pods. A pod with a sidecar waits for SetPeers, and for the Planet that selects the pod.
 	CreateWorkloads(ctx context.Context) error
-	// Schedule assigns nodes to the pods that WatchPods sees. It returns nil when ctx ends, or if there is no choice.
+	// Schedule assigns nodes to the pods that WatchPods sees. It returns nil when ctx ends, or if it has no nodes to choose.
 	Schedule(ctx context.Context) error
 	// SetPeers sets the content of sidecar.PeersFile in all pods.
 	SetPeers(ctx context.Context, text string) error
@@ -79,7 +79,7 @@ type Workloads interface {
 type Network interface {
 	// CreatePlanet creates the Planet, with generation 1.
 	CreatePlanet(ctx context.Context) error
-	// SetTimeline changes these two fields of the Planet's spec, which increments the generation.
+	// SetTimeline changes the start time and the partitions in the Planet's spec, which increments the generation.
 	SetTimeline(ctx context.Context, start time.Time, partitions []planetapi.Partition) error
 	// Planet returns the Planet, or an error that matches kubeobj.ErrNotFound.
 	Planet(ctx context.Context) (*planetapi.Planet, error)
@@ -89,8 +89,9 @@ type Network interface {
 
 // Files is the part of a Run that reads from its pods. Each method passes untrusted bytes to read, and ends if read fails.
 type Files interface {
-	// Record takes a sidecar.Control from each line of controls, and yields a sidecar.Frame for what the files gain after
-	// their offsets. It returns nil once a Control has stopped the programs, and fails if the pod has another UID.
+	// Record controls the programs of a pod, and streams the pod's files. It takes a sidecar.Control from each line of
+	// controls. It passes to read a sidecar.Frame for the bytes that each file gains after its entry in offsets.
+	// Record returns nil once a Control has stopped the programs. It fails if the pod has another UID.
 	Record(ctx context.Context, pod, uid string, offsets map[string]int64, controls io.Reader, read func(io.Reader) error) error
 	// Outputs yields sidecar.OutputDir as a tar archive. It first waits a limited time for a number of probe samples.
 	Outputs(ctx context.Context, pod string, samples int, read func(io.Reader) error) error
@@ -98,17 +99,18 @@ type Files interface {
 	Log(ctx context.Context, pod, container string, previous bool, read func(io.Reader) error) error
 }
 
-// Inspector is what the Run of the local back end has in place of kubectl. A container "" is the first of its pod.
-// The methods end with the run.
+// Inspector gives a user access to running pods, as kubectl does on a cluster. Only the Run of the local back end
+// implements it. The container name "" means the first container of the pod. The methods return when the run ends.
 type Inspector interface {
 	// HasPod returns an error that names the pods, unless the run has this pod.
 	HasPod(pod string) error
-	// Exec runs a command with standard input, output and error, and returns its exit code. terminal is TERM if the files are a terminal.
+	// Exec runs a command, and returns its exit code. files are its standard input, output and error.
+	// If the files are a terminal, the argument terminal is the value of TERM.
 	// If the container has exited, the command runs in a new container with the same volumes.
 	Exec(ctx context.Context, pod, container string, command []string, files []*os.File, terminal string) (int, error)
 	// StartExited starts the containers of a pod that have exited, without any back-off. It returns when they have been started.
 	StartExited(ctx context.Context, pod string) error
-	// CopyLog writes the output of a container, and with follow also what it gains.
+	// CopyLog writes the output of a container. With follow, it goes on to write new output.
 	CopyLog(ctx context.Context, pod, container string, follow bool, out io.Writer) error
 	// Dial connects to a TCP port from inside the pod.
 	Dial(ctx context.Context, pod string, port uint16) (net.Conn, error)
