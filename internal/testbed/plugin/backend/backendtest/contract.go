@@ -45,7 +45,7 @@ spec:
 
 const id = "contract"
 
-// contract is one run, and the last states that its watches have seen.
+// contract is the state of the test: one run, and the pods and the Planet as the watches have last seen them.
 type contract struct {
 	*testing.T
 	run backend.Run
@@ -93,6 +93,7 @@ func (c *contract) must(err error) {
 	}
 }
 
+// prepare renders the experiment, lets the back end check it, and sets c.run.
 func (c *contract) prepare(b backend.Backend) *manifest.Run {
 	agent, err := b.Agent(c.Context())
 	c.must(err)
@@ -110,6 +111,7 @@ func (c *contract) prepare(b backend.Backend) *manifest.Run {
 	return rendered
 }
 
+// watch runs the scheduler, and keeps c.pods and c.planet up to date, until stop is called.
 func (c *contract) watch() (stop func()) {
 	ctx, cancel := context.WithCancel(c.Context())
 	var running sync.WaitGroup
@@ -119,7 +121,7 @@ func (c *contract) watch() (stop func()) {
 				if err := call(); err != nil && ctx.Err() == nil {
 					c.Error(err)
 				}
-				_ = sleep.For(ctx, time.Second)
+				_ = sleep.For(ctx, time.Second) // the loop checks ctx
 			}
 		})
 	}
@@ -144,6 +146,7 @@ func (c *contract) watch() (stop func()) {
 	}
 }
 
+// awaitPods waits until both pods meet a condition, and returns them. what names the condition in a failure.
 func (c *contract) awaitPods(what string, holds func(kubeobj.Pod) bool) (pods []kubeobj.Pod) {
 	c.Helper()
 	testwait.Until(c, func() error {
@@ -159,6 +162,7 @@ func (c *contract) awaitPods(what string, holds func(kubeobj.Pod) bool) (pods []
 	return pods
 }
 
+// startPods creates the objects. It checks that the pods wait first for their peers, and then for the Planet.
 func (c *contract) startPods() {
 	c.must(c.run.CreateSupport(c.Context()))
 	c.must(c.run.CreateWorkloads(c.Context()))
@@ -182,7 +186,7 @@ func (c *contract) checkNoPlanet() {
 	}
 }
 
-// checkDelay has only a lower bound, which holds on a busy machine too.
+// checkDelay checks the RTT that the probes of a pod measure. It checks only a lower bound, which holds on a busy machine too.
 func (c *contract) checkDelay(p kubeobj.Pod) {
 	var median time.Duration
 	testwait.True(c, "an answered probe", func() bool {
@@ -205,6 +209,7 @@ func (c *contract) checkDelay(p kubeobj.Pod) {
 	}
 }
 
+// checkTimeline sets a start time and a partition, and waits until the status of the Planet shows them in effect.
 func (c *contract) checkTimeline() {
 	start := time.Now().UTC().Truncate(time.Second)
 	c.must(c.run.SetTimeline(c.Context(), start, []planetapi.Partition{{At: "0s", Sites: []string{"a"}}}))
@@ -219,7 +224,8 @@ func (c *contract) checkTimeline() {
 	})
 }
 
-// checkStream releases the barrier, and stops the pod once the program has exited.
+// checkStream tests Record and Log. It releases the barrier, and stops the pod once the program has exited.
+// The program prints the time of the release, which must appear in the stream and in the log.
 func (c *contract) checkStream(p kubeobj.Pod) {
 	const printed = "1234567.000"
 	ctx := testwait.Context(c)
@@ -241,8 +247,11 @@ func (c *contract) checkStream(p kubeobj.Pod) {
 	}()
 	c.must(json.NewEncoder(send).Encode(sidecar.Control{Barriers: map[string]time.Time{sidecar.StartBarrier: time.Unix(1234567, 0)}}))
 	c.awaitPods("running or complete", func(now kubeobj.Pod) bool {
+		if now.Metadata.UID != p.Metadata.UID { // the other pod still waits at the barrier
+			return true
+		}
 		end := now.Container("app").State.Terminated
-		return now.Metadata.UID != p.Metadata.UID || end != nil && end.ExitCode == 0
+		return end != nil && end.ExitCode == 0
 	})
 	c.must(json.NewEncoder(send).Encode(sidecar.Control{Stop: true}))
 	c.must(<-recorded)
