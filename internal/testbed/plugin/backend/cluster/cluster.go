@@ -24,7 +24,7 @@ import (
 type Backend struct {
 	client   *kubectl.Client
 	progress io.Writer
-	rtts     *placement.Cluster // from Describe
+	rtts     *placement.Cluster // the RTTs between the nodes; Describe reads them
 }
 
 // New returns the back end for the namespace of a client.
@@ -38,7 +38,7 @@ func (b *Backend) Target() kubectl.Target { return b.client.Target }
 // Agent describes the installed test bed.
 func (b *Backend) Agent(ctx context.Context) (kubectl.Info, error) { return b.client.Info(ctx) }
 
-// CheckAccess lists the resources.
+// CheckAccess tries to list the objects of the resources.
 func (b *Backend) CheckAccess(ctx context.Context, resources []string) error {
 	return b.client.Run(ctx, nil, io.Discard, "get", strings.Join(resources, ","), "--selector="+manifest.IDLabel, "--output=name")
 }

@@ -20,16 +20,18 @@ const (
 	refreshInterval   = 2 * time.Second
 )
 
-// refresher makes all programs start together. A busy kubelet can miss a change of the annotations for which planet-wait
-// waits, and then updates the downward API volume only at its periodic sync, a minute later. Any further change of the
-// pod's annotations causes a sync at once.
+// refresher makes all programs start together. The init container planet-wait waits for annotations of its pod, which
+// it reads from a downward API volume. A busy kubelet can miss the change of those annotations. The kubelet then updates
+// the volume only at its periodic sync, a minute later. Any further change of the pod's annotations causes a sync at
+// once, so the refresher sets refreshAnnotation on the pods that wait for too long.
 type refresher struct {
 	client *kubectl.Client
 
 	mu      sync.Mutex // guards waiting
-	waiting []string   // the pods in planet-wait that have their annotations
+	waiting []string   // the pods that have all their annotations, and whose planet-wait still runs
 }
 
+// observe takes the current state of all pods, and updates r.waiting.
 func (r *refresher) observe(pods []kubeobj.Pod) {
 	var waiting []string
 	for _, p := range pods {
@@ -52,11 +54,17 @@ func (r *refresher) run(ctx context.Context) {
 		r.mu.Lock()
 		waiting := r.waiting
 		r.mu.Unlock()
-		stale := slices.DeleteFunc(slices.Clone(waiting), func(pod string) bool { return !slices.Contains(before, pod) })
+		var stale []string
+		for _, pod := range waiting {
+			if slices.Contains(before, pod) {
+				stale = append(stale, pod)
+			}
+		}
 		before = waiting
 		if len(stale) > 0 {
 			change := refreshAnnotation + "=" + time.Now().UTC().Format(time.RFC3339)
-			_ = r.client.Run(ctx, nil, io.Discard, slices.Concat([]string{"annotate", "pods", "--overwrite"}, stale, []string{change})...) // the next interval repeats it
+			args := slices.Concat([]string{"annotate", "pods", "--overwrite"}, stale, []string{change})
+			_ = r.client.Run(ctx, nil, io.Discard, args...) // after an error, the next interval tries again
 		}
 	}
 }

@@ -20,12 +20,12 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testbed/sidecar"
 )
 
-// objects implements backend.Run.
+// objects is the Kubernetes objects of one run. It implements backend.Run, which describes the methods.
 type objects struct {
 	client    *kubectl.Client
 	run       *manifest.Run
 	placer    *placement.Placer
-	selector  string
+	selector  string // the label selector for the objects of the experiment
 	workloads []byte // a List, with the scheduling gates of the placer
 }
 
@@ -39,6 +39,7 @@ func (o *objects) CreateWorkloads(ctx context.Context) error {
 
 func (o *objects) Schedule(ctx context.Context) error { return o.placer.Run(ctx) }
 
+// SetPeers puts the text into an annotation, which each pod sees as a file of its downward API volume.
 func (o *objects) SetPeers(ctx context.Context, text string) error {
 	err := o.client.Run(ctx, nil, io.Discard, "annotate", "pods", "--selector="+o.selector, "--overwrite", manifest.PeersAnnotation+"="+text)
 	if err != nil {
@@ -51,6 +52,7 @@ func (o *objects) Pods(ctx context.Context) ([]kubeobj.Pod, error) {
 	return o.client.Pods(ctx, o.selector)
 }
 
+// WatchPods also passes the pods to the placer, and runs a refresher for them.
 func (o *objects) WatchPods(ctx context.Context, changed func([]kubeobj.Pod)) error {
 	var refreshing sync.WaitGroup
 	defer refreshing.Wait()
@@ -76,7 +78,7 @@ func (o *objects) CreatePlanet(ctx context.Context) error {
 }
 
 func (o *objects) SetTimeline(ctx context.Context, start time.Time, partitions []planetapi.Partition) error {
-	patch, _ := json.Marshal(map[string]planetapi.Spec{"spec": {StartTime: start, Partitions: partitions}}) // only text
+	patch, _ := json.Marshal(map[string]planetapi.Spec{"spec": {StartTime: start, Partitions: partitions}}) // the values are only text
 	return o.client.Run(ctx, nil, io.Discard, "patch", planetapi.Resource+"."+planetapi.Group, o.run.Planet.Metadata.Name, "--type=merge", "--patch="+string(patch))
 }
 
