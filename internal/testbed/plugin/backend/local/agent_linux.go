@@ -27,19 +27,22 @@ const (
 	dynamicAgent = "planet-agent-dynamic"
 )
 
-// Dispatch returns at once, unless the back end has started this process for a container. Call it first in main.
+// Dispatch lets this program also serve as the launcher of containers, and as planet-agent inside them.
+// If the name of the process is one of these, Dispatch does that work and exits. Otherwise it returns at once.
+// Call it first in main.
 func Dispatch() {
 	args := os.Args[1:]
 	switch filepath.Base(os.Args[0]) {
 	case container.Launcher:
 		container.Launch()
 	case dynamicAgent:
-		args = args[min(1, len(args)):] // the first is the name of the script
-	case filepath.Base(sidecar.Program):
+		args = args[min(1, len(args)):] // the first argument is the name of the script; see installAgent
+	case filepath.Base(sidecar.Program): // the static agent has the usual arguments
 	default:
 		return
 	}
-	// Each pod has both commands. By default, each would keep a heap of 4 MiB (heapMinimum in runtime/mgcpacer.go).
+	// Every pod runs these two commands, so they must use little memory.
+	// By default, each would keep a heap of 4 MiB (heapMinimum in runtime/mgcpacer.go).
 	if len(args) > 0 && (args[0] == "supervise" || args[0] == "echo") {
 		runtime.GOMAXPROCS(1)
 		debug.SetGCPercent(20)
@@ -55,9 +58,15 @@ func Dispatch() {
 // installAgent copies a program to sidecar.Program below root, and reports whether the copy needs libraryDir.
 // Containers see root at the path prefix.
 //
-// An image may have another C library, or none. So a dynamic program is run by the host's dynamic linker, through two
-// interpreter scripts: a script can pass only one argument, and is itself the next argument (execve(2)). The name of the
-// inner script thus becomes the value of --library-path, and its colon ends the first directory of that list.
+// An image may have another C library, or none. So a dynamic program must run with the host's dynamic linker and
+// libraries. That takes two interpreter scripts, because a script can pass only one argument, and is itself the next
+// argument (execve(2)). With D for libraryDir, the scripts and the resulting command are:
+//
+//	sidecar.Program:  #!D/lib:script D/planet-agent-dynamic
+//	D/lib:script:     #!D/ld.so --library-path
+//	the command:      D/ld.so --library-path D/lib:script D/planet-agent-dynamic sidecar.Program ARGUMENTS
+//
+// The name of the inner script thus becomes the value of --library-path. Its colon ends the first directory, D/lib.
 func installAgent(program, root, prefix string) (dynamic bool, _ error) {
 	linker, err := hostview.DynamicLinker(program)
 	if err != nil {
@@ -70,8 +79,8 @@ func installAgent(program, root, prefix string) (dynamic bool, _ error) {
 	if err != nil {
 		return true, fmt.Errorf("list the libraries of %s: %w", program, err)
 	}
-	outside := root + libraryDir
-	inside := prefix + libraryDir
+	outside := root + libraryDir  // as this process sees the directory
+	inside := prefix + libraryDir // as containers see the directory
 	err = errors.Join(copyProgram(linker, outside+"/ld.so"), copyProgram(program, outside+"/"+dynamicAgent))
 	for line := range strings.Lines(string(list)) {
 		if words := strings.Fields(line); len(words) > 2 && words[1] == "=>" {

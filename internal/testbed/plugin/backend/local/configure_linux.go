@@ -37,6 +37,8 @@ func (p *pod) configure(ctx context.Context, store *images, hostsFile string) er
 	return nil
 }
 
+// launchSpec combines the spec of a container with the defaults of its image, as a kubelet and a container runtime do.
+// The caller adds the mounts.
 func (p *pod) launchSpec(c containerSpec, from image.Unpacked) (container.Spec, error) {
 	user, err := userOf(c.SecurityContext.identity, p.workload.Spec.SecurityContext.identity, from)
 	if err != nil {
@@ -46,14 +48,14 @@ func (p *pod) launchSpec(c containerSpec, from image.Unpacked) (container.Spec, 
 		Image: from.Dir, ReadOnly: c.SecurityContext.ReadOnlyRootFilesystem, Network: p.namespace, Hostname: p.hostname,
 		User: user, WorkingDir: path.Join("/", cmp.Or(c.WorkingDir, from.Config.WorkingDir)),
 	}
-	spec.Capabilities = slices.DeleteFunc(container.DefaultCapabilities(), func(name string) bool {
-		return slices.ContainsFunc(c.SecurityContext.Capabilities.Drop, func(drop string) bool { return strings.EqualFold(drop, "ALL") || strings.EqualFold(drop, name) })
-	})
+	spec.Capabilities = slices.DeleteFunc(container.DefaultCapabilities(), c.dropsCapability)
 
+	// The variables of the image replace the defaults, and the variables of the container replace both.
 	own := p.variables(c)
 	env := map[string]string{"PATH": defaultPath, "HOSTNAME": p.hostname, "HOME": "/"}
-	if entry := lookUp(from.Dir, "etc/passwd", strconv.Itoa(user.UID)); len(entry) > 5 {
-		env["HOME"] = entry[5]
+	const homeField = 5 // passwd(5)
+	if entry := lookUp(from.Dir, "etc/passwd", strconv.Itoa(user.UID)); len(entry) > homeField {
+		env["HOME"] = entry[homeField]
 	}
 	if container.Delegated() == "" {
 		env[sidecar.UnlimitedVariable] = "1"
@@ -70,6 +72,7 @@ func (p *pod) launchSpec(c containerSpec, from image.Unpacked) (container.Spec, 
 		spec.Env = append(spec.Env, name+"="+env[name])
 	}
 
+	// command replaces the image's Entrypoint and Cmd, and args replaces only its Cmd.
 	if len(c.Command) == 0 {
 		spec.Command = slices.Clone(from.Config.Entrypoint)
 	}
@@ -85,6 +88,15 @@ func (p *pod) launchSpec(c containerSpec, from image.Unpacked) (container.Spec, 
 	return spec, nil
 }
 
+// dropsCapability reports whether the security context of the container drops a capability.
+func (c containerSpec) dropsCapability(name string) bool {
+	return slices.ContainsFunc(c.SecurityContext.Capabilities.Drop, func(drop string) bool {
+		return strings.EqualFold(drop, "ALL") || strings.EqualFold(drop, name)
+	})
+}
+
+// userOf returns the user and the group of a container. The container's own security context comes first,
+// then the security context that it inherits from the pod, and then the image.
 func userOf(own, inherited identity, from image.Unpacked) (container.User, error) {
 	if uid := cmp.Or(own.RunAsUser, inherited.RunAsUser); uid != nil {
 		from.Config.User = fmt.Sprint(*uid)
@@ -93,12 +105,16 @@ func userOf(own, inherited identity, from image.Unpacked) (container.User, error
 	if gid := cmp.Or(own.RunAsGroup, inherited.RunAsGroup); gid != nil {
 		user.GID = int(*gid)
 	}
-	if nonRoot := cmp.Or(own.RunAsNonRoot, inherited.RunAsNonRoot); err == nil && nonRoot != nil && *nonRoot && user.UID == 0 {
+	nonRoot := cmp.Or(own.RunAsNonRoot, inherited.RunAsNonRoot)
+	refusesRoot := nonRoot != nil && *nonRoot
+	if err == nil && refusesRoot && user.UID == 0 {
 		err = errors.New("it has runAsNonRoot, and would run as root; set securityContext.runAsUser")
 	}
 	return user, err
 }
 
+// mounts returns the mounts of a container: those of every container, the directories of this machine that its image
+// stands for, and its volumes.
 func (p *pod) mounts(c containerSpec, store *images) []container.Mount {
 	mounts := append(slices.Clone(store.libraries), container.Mount{Source: p.dir + "/shm", Target: "/dev/shm"})
 	// Language runtimes read the number of CPUs there.
@@ -156,7 +172,7 @@ func expand(text string, values map[string]string) string {
 	})
 }
 
-// fieldOf returns a field of the downward API.
+// fieldOf returns the value that the downward API has for a fieldPath. known is false if the back end does not support the path.
 func fieldOf(p kubeobj.Pod, field string) (value string, known bool) {
 	if m := subscript.FindStringSubmatch(field); m != nil && m[1] == "labels" {
 		return p.Metadata.Labels[m[2]], true

@@ -29,12 +29,13 @@ func decode[T any](o manifest.Object) (decoded T, _ error) {
 	return decoded, err
 }
 
+// checkValue returns a message for each part of a JSON value that does not fit a type. at is the path of the value.
 func checkValue(text json.RawMessage, t reflect.Type, at string) (problems []string) {
 	if t.Kind() == reflect.Pointer {
 		t = t.Elem()
 	}
 	value := reflect.New(t).Interface()
-	_, custom := value.(json.Unmarshaler)
+	_, custom := value.(json.Unmarshaler) // such a type checks its whole value itself
 	switch {
 	case !custom && t.Kind() == reflect.Struct:
 		return checkFields(text, t, at)
@@ -44,7 +45,7 @@ func checkValue(text json.RawMessage, t reflect.Type, at string) (problems []str
 			return []string{at + ": want a list"}
 		}
 		for i, item := range items {
-			// A name identifies a container better than its index, which planet-wait has shifted.
+			// A name identifies a container better than its index, because the added container planet-wait shifts the indexes.
 			var named struct{ Name string }
 			_ = json.Unmarshal(item, &named) // not every item has a name
 			problems = append(problems, checkValue(item, t.Elem(), fmt.Sprintf("%s[%.63s]", at, cmp.Or(named.Name, strconv.Itoa(i))))...)
@@ -60,6 +61,8 @@ func checkValue(text json.RawMessage, t reflect.Type, at string) (problems []str
 	return nil
 }
 
+// checkFields is checkValue for a struct. The key of a field is the name in its tag json, or else the field's name with
+// a lower-case first letter. The tag oneOf lists the values that the back end supports.
 func checkFields(text json.RawMessage, t reflect.Type, at string) (problems []string) {
 	var values map[string]json.RawMessage
 	if json.Unmarshal(text, &values) != nil {
@@ -77,7 +80,7 @@ func checkFields(text json.RawMessage, t reflect.Type, at string) (problems []st
 		where := strings.TrimPrefix(at+"."+key, ".")
 		allowed := strings.Fields(f.Tag.Get("oneOf"))
 		switch word := strings.Trim(string(values[key]), `"`); {
-		case string(values[key]) == "null":
+		case string(values[key]) == "null": // the same as a missing key
 		case !known:
 			problems = append(problems, unsupported(where).Error())
 		case len(allowed) > 0 && word != "" && !slices.Contains(allowed, word):

@@ -15,7 +15,8 @@ import (
 	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 )
 
-// The runner's process reads the volumes of the pods itself, which saves a process in each pod.
+// This file implements backend.Files. On a cluster, a command in the pod reads the pod's volumes.
+// Here, the runner's process reads the volumes itself, which saves a process in each pod.
 
 func (r *run) Record(ctx context.Context, name, uid string, offsets map[string]int64, controls io.Reader, read func(io.Reader) error) error {
 	p, err := r.pod(name)
@@ -26,7 +27,7 @@ func (r *run) Record(ctx context.Context, name, uid string, offsets map[string]i
 		return errors.New("the pod has been replaced")
 	}
 	offsets = maps.Clone(offsets)
-	return pipe(ctx, read, func(w io.Writer) error { return sidecar.Volumes(p.untrusted).Record(ctx, offsets, controls, w) })
+	return pipe(ctx, read, func(w io.Writer) error { return sidecar.Volumes(p.untrustedDir).Record(ctx, offsets, controls, w) })
 }
 
 func (r *run) Outputs(ctx context.Context, name string, samples int, read func(io.Reader) error) error {
@@ -34,7 +35,7 @@ func (r *run) Outputs(ctx context.Context, name string, samples int, read func(i
 	if err != nil {
 		return err
 	}
-	return pipe(ctx, read, func(w io.Writer) error { return sidecar.Volumes(p.untrusted).Outputs(ctx, samples, w) })
+	return pipe(ctx, read, func(w io.Writer) error { return sidecar.Volumes(p.untrustedDir).Outputs(ctx, samples, w) })
 }
 
 func (r *run) Log(_ context.Context, name, containerName string, previous bool, read func(io.Reader) error) error {
@@ -58,6 +59,7 @@ func (r *run) Log(_ context.Context, name, containerName string, previous bool, 
 	return read(strings.NewReader(output.String()))
 }
 
+// pod returns the pod with a name, or an error that lists the pods.
 func (r *run) pod(name string) (*pod, error) {
 	var names []string
 	for _, p := range r.pods {
@@ -69,7 +71,8 @@ func (r *run) pod(name string) (*pod, error) {
 	return nil, fmt.Errorf("pod %s: %w; the pods are %s", name, kubeobj.ErrNotFound, textfmt.Abbreviate(names, 10, ", ", " and "))
 }
 
-// pipe passes the output of write to read. It does not wait for write after ctx has ended, because a pod can replace a file by a FIFO.
+// pipe passes the output of write to read. After ctx has ended, pipe does not wait for write.
+// A pod can replace a file by a FIFO, on which write would block for ever.
 func pipe(ctx context.Context, read func(io.Reader) error, write func(io.Writer) error) error {
 	r, w := io.Pipe()
 	defer r.Close()
@@ -85,7 +88,7 @@ func pipe(ctx context.Context, read func(io.Reader) error, write func(io.Writer)
 // How much of a container's output stays in memory.
 const (
 	maxLog           = 10 << 20 // a kubelet rotates its log at this size
-	maxSupervisedLog = 16 << 10 // the supervisor keeps the whole log
+	maxSupervisedLog = 16 << 10 // for a supervised container, whose supervisor keeps the whole log in a file
 )
 
 // tail keeps at least the last limit bytes that were written to it.

@@ -18,9 +18,11 @@ func HostDirs() (dirs []string) {
 			all = append(all, filepath.Join(dir, "../lib"))
 		}
 	}
-	slices.Sort(all)
+	slices.Sort(all) // a directory comes before the directories below it
 	for _, dir := range all {
-		if info, err := os.Stat(dir); err == nil && info.IsDir() && filepath.IsAbs(dir) && dir != "/" && !Inside(dir, dirs) {
+		info, err := os.Stat(dir)
+		usable := err == nil && info.IsDir() && filepath.IsAbs(dir) && dir != "/"
+		if usable && !Inside(dir, dirs) {
 			dirs = append(dirs, dir)
 		}
 	}

@@ -28,15 +28,17 @@ type images struct {
 	unpacked map[string]image.Unpacked // by reference
 
 	agent     string            // the file that containers get as sidecar.RunProgram
-	libraries []container.Mount // that the agent needs
+	libraries []container.Mount // the libraries of the agent; empty if the agent is static
 	host      []container.Mount // the content of manifest.HostImage
 
-	agentDigest func() (string, error)
+	agentDigest func() (string, error) // hashes this program at the first call
 
 	projectView []container.Mount // what manifest.ProjectImage has of this machine
-	projectDir  string
+	projectDir  string            // where containers see the project
 }
 
+// newImages returns a store with the two built-in images. manifest.BuiltInAgent has a copy of this program.
+// manifest.HostImage is almost empty, and its containers get directories of this machine as mounts.
 func newImages(dir string, progress io.Writer) (*images, error) {
 	s := &images{dir: dir, progress: progress, agent: dir + "/agent" + sidecar.Program}
 	self := fmt.Sprintf("/proc/%d/exe", os.Getpid())
@@ -48,11 +50,11 @@ func newImages(dir string, progress io.Writer) (*images, error) {
 		s.libraries = []container.Mount{{Source: dir + "/agent" + libraryDir, Target: libraryDir, ReadOnly: true}}
 	}
 	s.agentDigest = sync.OnceValues(func() (string, error) { return hashFile(self) })
-	for _, dir := range HostDirs() {
-		s.host = append(s.host, container.Mount{Source: dir, Target: dir, ReadOnly: true})
+	for _, hostDir := range HostDirs() {
+		s.host = append(s.host, container.Mount{Source: hostDir, Target: hostDir, ReadOnly: true})
 	}
 	s.host = append(s.host, withoutNameServer()...)
-	working, _ := os.Getwd() // without it, containers begin in /
+	working, _ := os.Getwd() // after an error, containers begin in /
 	s.unpacked = map[string]image.Unpacked{
 		manifest.BuiltInAgent: {Dir: dir + "/agent", Config: v1.Config{Entrypoint: []string{sidecar.Program}}},
 		manifest.HostImage:    {Dir: dir + "/host", Config: v1.Config{WorkingDir: working, Env: []string{"PATH=" + os.Getenv("PATH"), "HOME=/var/tmp"}}},
@@ -70,8 +72,8 @@ func hashFile(name string) (string, error) {
 	return digest.String(), err
 }
 
-// withoutNameServer hides the host's name server, which pods cannot reach. With an empty file, a lookup goes to localhost
-// and fails at once (resolv.conf(5)).
+// withoutNameServer returns a mount that hides the host's name server, which pods cannot reach.
+// With an empty /etc/resolv.conf, a lookup goes to localhost and fails at once (resolv.conf(5)).
 func withoutNameServer() []container.Mount {
 	if _, err := os.Lstat("/etc/resolv.conf"); err != nil {
 		return nil
@@ -101,8 +103,9 @@ func (s *images) load(set *image.Set) (map[string]string, error) {
 func (s *images) get(ctx context.Context, c containerSpec) (image.Unpacked, error) {
 	if unpacked, ok := s.unpacked[c.Image]; ok {
 		var err error
-		// The digest of this program delays the start, and the results have only the digests of the user's containers.
-		if c.Image == manifest.BuiltInAgent && c.Name != manifest.WaitContainer && c.Name != manifest.SidecarContainer {
+		// Hashing this program delays the start. The results have only the digests of the user's containers,
+		// so the other containers need no digest.
+		if c.Image == manifest.BuiltInAgent && c.isUserContainer() {
 			unpacked.ID, err = s.agentDigest()
 		}
 		return unpacked, err
@@ -127,6 +130,7 @@ func (s *images) get(ctx context.Context, c containerSpec) (image.Unpacked, erro
 // imageUser returns the IDs for the field User of an image's configuration (OCI image-spec, config.md).
 func imageUser(i image.Unpacked) (container.User, error) {
 	user, group, _ := strings.Cut(cmp.Or(i.Config.User, "0:0"), ":")
+	// An entry of passwd begins with name:password:UID:GID, and an entry of group with name:password:GID.
 	if entry := lookUp(i.Dir, "etc/passwd", user); entry != nil {
 		user = entry[2]
 		group = cmp.Or(group, entry[3])
@@ -150,7 +154,11 @@ func lookUp(dir, file, key string) []string {
 	}
 	defer f.Close()
 	for lines := bufio.NewScanner(f); lines.Scan(); {
-		if entry := strings.Split(lines.Text(), ":"); len(entry) > 3 && (entry[0] == key || entry[2] == key) {
+		entry := strings.Split(lines.Text(), ":")
+		if len(entry) <= 3 {
+			continue
+		}
+		if name, id := entry[0], entry[2]; name == key || id == key {
 			return entry
 		}
 	}

@@ -18,7 +18,6 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testbed/capture"
 	"github.com/planetmesh/planetmesh/internal/testbed/container"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/backend"
-	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
 	"github.com/planetmesh/planetmesh/internal/testbed/sidecar"
 )
 
@@ -29,6 +28,7 @@ func (r *run) HasPod(name string) error {
 	return err
 }
 
+// container finds a container of a pod. The name "" means the first container that is not an init container.
 func (r *run) container(podName, name string) (*pod, *podContainer, error) {
 	p, err := r.pod(podName)
 	if err != nil {
@@ -36,10 +36,11 @@ func (r *run) container(podName, name string) (*pod, *podContainer, error) {
 	}
 	var names []string
 	for _, c := range p.containers {
-		if c.Name == name || name == "" && !c.init {
+		isDefault := name == "" && !c.init
+		if c.Name == name || isDefault {
 			return p, c, nil
 		}
-		if c.Name != manifest.WaitContainer && c.Name != manifest.SidecarContainer {
+		if c.isUserContainer() {
 			names = append(names, c.Name)
 		}
 	}
@@ -63,6 +64,7 @@ func (r *run) Exec(ctx context.Context, podName, name string, command []string, 
 	case !hasRun:
 		return 0, fmt.Errorf("container %s of pod %s has not started yet", c.Name, podName)
 	}
+	// The container has exited, so the command runs in a new container with the same volumes.
 	spec := c.launch
 	spec.Command = command
 	spec.Dir, err = os.MkdirTemp(p.dir, "container")
@@ -78,7 +80,7 @@ func (r *run) StartExited(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
-	restarts := map[*podContainer]int{}
+	restarts := map[*podContainer]int{} // the restart count of each exited container, before the request
 	r.podState.Lock()
 	for _, c := range p.containers {
 		if !c.init && c.status.State.Terminated != nil {
@@ -100,18 +102,21 @@ func (r *run) StartExited(ctx context.Context, name string) error {
 	return nil
 }
 
+// hasRestarted reports whether a container has started again since its restart count was before. It may have exited again.
 func (r *run) hasRestarted(c *podContainer, before int) bool {
 	r.podState.Lock()
 	defer r.podState.Unlock()
-	return c.status.RestartCount > before && (c.status.State.Running != nil || c.status.State.Terminated != nil)
+	started := c.status.State.Running != nil || c.status.State.Terminated != nil
+	return c.status.RestartCount > before && started
 }
 
+// CopyLog reads the file that the container's supervisor writes. Without a supervisor, it copies the output in memory.
 func (r *run) CopyLog(ctx context.Context, podName, name string, follow bool, out io.Writer) error {
 	p, c, err := r.container(podName, name)
 	if err != nil {
 		return err
 	}
-	if p.workload.rendered.Commands[c.Name] == nil {
+	if !p.isSupervised(c) {
 		if follow {
 			return fmt.Errorf("only a supervisor keeps a log that can be followed, and container %s has none; leave out --follow", c.Name)
 		}
@@ -121,15 +126,19 @@ func (r *run) CopyLog(ctx context.Context, podName, name string, follow bool, ou
 		})
 	}
 	var offset int64
-	for ended := !follow; ; ended = sleep.For(ctx, 100*time.Millisecond) != nil {
-		n, err := copyFrom(out, p.untrusted+sidecar.RunDir+"/"+c.Name+".log", offset)
-		if offset += n; err != nil || ended {
+	last := !follow
+	for {
+		n, err := copyFrom(out, p.untrustedDir+sidecar.RunDir+"/"+c.Name+".log", offset)
+		if err != nil || last {
 			return err
 		}
+		offset += n
+		last = sleep.For(ctx, 100*time.Millisecond) != nil // after the end of ctx, copy once more
 	}
 }
 
-// copyFrom copies the end of a pod's file, which may not exist yet. The pod may have replaced the file by a FIFO.
+// copyFrom copies a pod's file from an offset on, and returns the number of bytes. The file need not exist yet.
+// The pod may have replaced the file by a FIFO, so copyFrom opens the file without blocking.
 func copyFrom(out io.Writer, name string, offset int64) (int64, error) {
 	f, err := os.OpenFile(name, os.O_RDONLY|unix.O_NONBLOCK, 0)
 	if errors.Is(err, fs.ErrNotExist) {

@@ -57,6 +57,7 @@ func Open(progress io.Writer) (backend.Backend, error) {
 	if err := os.Mkdir(dir+"/run", 0o755); err != nil {
 		return nil, err
 	}
+	// A pod can put symbolic links into its volumes. This process therefore reads the volumes through the second mount.
 	return &machine{dir: dir, images: builtIn}, container.BindWithoutSymlinks(dir+"/run", dir+"/untrusted")
 }
 
@@ -104,6 +105,7 @@ func (*machine) Check(_ context.Context, rendered *manifest.Run) error {
 	return err
 }
 
+// Prepare validates the objects, and derives how to start each container. It pulls the images that are missing.
 func (m *machine) Prepare(ctx context.Context, id string, rendered *manifest.Run) (backend.Run, error) {
 	if m.current != nil {
 		return nil, errors.New("the previous run has not been cleaned")

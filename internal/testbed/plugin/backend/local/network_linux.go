@@ -20,12 +20,13 @@ import (
 )
 
 // The network of a run is a router in a namespace of its own, with one veth pair to each pod and no link to the host.
-// A pod has one neighbour; on a bridge, the pods would soon exceed the machine's limit of ARP entries.
+// Each pod thus has only one neighbour. On a bridge, the pods would soon exceed the machine's limit of ARP entries.
 
 // routerAddress is the default gateway of all pods.
 var routerAddress = netip.MustParseAddr("10.244.255.254")
 
-// podAddress returns the address of the pod with a number from 0. It is private, because some programs advertise no others.
+// podAddress returns the address of the pod with a number from 0.
+// The address is private (RFC 1918), because some programs advertise only private addresses.
 func podAddress(number int) netip.Addr {
 	return netip.AddrFrom4([4]byte{10, 244, byte(number / 250), byte(1 + number%250)})
 }
@@ -68,8 +69,9 @@ func setSysctl(name, value string) error {
 	return nil
 }
 
-// addDefaultRoute also sets the congestion control, which may be empty. The sysctl of a namespace takes only the algorithms in
-// the host's tcp_allowed_congestion_control, whereas a route takes all that the kernel has (congctl in ip-route(8)).
+// addDefaultRoute adds the route through the router, with a TCP congestion control algorithm, which may be empty.
+// The algorithm is set on the route because a route takes every algorithm of the kernel (congctl in ip-route(8)).
+// The sysctl of a namespace takes only the algorithms in the host's tcp_allowed_congestion_control.
 func addDefaultRoute(link int, algorithm string) error {
 	err := netlink.RouteAdd(&netlink.Route{LinkIndex: link, Gw: routerAddress.AsSlice(), Flags: int(netlink.FLAG_ONLINK), Congctl: algorithm})
 	if algorithm != "" && errors.Is(err, unix.EINVAL) {
@@ -84,8 +86,9 @@ func newRouter(file string) error {
 	return newNamespace(file, map[string]string{"net.ipv4.ip_forward": "1"}, func() error { return nil })
 }
 
-// maxSegments limits segmentation offload for a small send buffer, and returns 0 for the kernel's default.
-// TCP checks the buffer only before it begins a packet of up to 64 KiB, so the data in flight can exceed the buffer by that packet.
+// maxSegments returns the most segments of a GSO packet, or 0 for the kernel's default. sendBuffer is the value of the
+// sysctl tcp_wmem. TCP checks the send buffer only before it begins a packet of up to 64 KiB, so the data in flight can
+// exceed the buffer by that packet. With a small buffer, maxSegments therefore limits a packet to a 16th of the buffer.
 func maxSegments(sendBuffer string) uint32 {
 	const packetsInBuffer, segmentSize, offloadSize = 16, 1500, 64 << 10
 	var least, initial, largest uint32
@@ -95,19 +98,20 @@ func maxSegments(sendBuffer string) uint32 {
 	return max(1, largest/packetsInBuffer/segmentSize)
 }
 
-// connect creates the network namespace of a pod, and its link to the router.
+// connect creates the network namespace of a pod at file, and a veth pair to the router.
+// router is the file of the router's namespace, and own has the sysctls of the pod.
 func connect(file, router string, address netip.Addr, own map[string]string) error {
 	routerNamespace, err := os.Open(router)
 	if err != nil {
 		return err
 	}
 	defer routerNamespace.Close()
-	port := fmt.Sprintf("veth%x", address.AsSlice())
+	port := fmt.Sprintf("veth%x", address.AsSlice()) // the router's end of the pair
 	// As in containerd 2, every user may bind low ports and send echo requests.
 	sysctls := map[string]string{"net.ipv4.ip_unprivileged_port_start": "0",
 		"net.ipv4.ping_group_range": fmt.Sprint(os.Getegid(), os.Getegid())}
 	maps.Copy(sysctls, own)
-	delete(sysctls, manifest.CongestionControl)
+	delete(sysctls, manifest.CongestionControl) // addDefaultRoute sets the algorithm
 	err = newNamespace(file, sysctls, func() error {
 		attributes := netlink.NewLinkAttrs()
 		attributes.Name = "eth0"

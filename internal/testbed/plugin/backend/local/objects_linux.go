@@ -19,34 +19,37 @@ import (
 type objects struct {
 	workloads []*workload
 	services  []object[serviceSpec]
-	files     map[string]map[string][]byte // of each ConfigMap and Secret, by "Kind/name"
+	files     map[string]map[string][]byte // the files of each ConfigMap and Secret, by "Kind/name" and then by key
 }
 
 // workload is a Pod, Job, StatefulSet or Deployment.
 type workload struct {
 	template
 	rendered   manifest.Workload
-	source     string // for errors
-	indexLabel string // empty if the pods have no index
+	source     string // the file, the line and the name of the object, for error messages
+	indexLabel string // the label with the index of a pod; empty if the pods have no index
 }
 
+// The labels that hold the index of a pod.
 const (
 	jobIndex         = "batch.kubernetes.io/job-completion-index"
 	statefulSetIndex = "apps.kubernetes.io/pod-index"
 )
 
-// Names become paths and host names, and no API server has checked them.
+// Names and keys become paths and host names. No API server has checked them, so the back end does.
 var (
 	isName = pattern.Matcher(`^[a-z0-9]([-.a-z0-9]{0,61}[a-z0-9])?$`)
 	isKey  = pattern.Matcher(`^\.?[-\w][-.\w]*$`)
-	// These belong to a network namespace, and none of them changes how the emulated links work.
+	// isSysctl matches the sysctls that a pod may set. They belong to a network namespace,
+	// and none of them changes how the emulated links work.
 	isSysctl = pattern.Matcher(`^net\.(ipv4\.(tcp_\w+|udp_\w+|ip_local_port_range|ip_local_reserved_ports)|core\.somaxconn)$`)
 )
 
-// readObjects validates a run. The error names the file and the line of each invalid object.
+// readObjects decodes and validates the objects of a run. The error names the file and the line of each invalid object.
 func readObjects(rendered *manifest.Run) (*objects, error) {
 	all := &objects{files: map[string]map[string][]byte{}}
 	var problems []error
+	// check notes the error of the object "Kind/name". If there is no error, it checks the object's name.
 	check := func(name string, err error) {
 		if _, short, _ := strings.Cut(name, "/"); err == nil && !isName(short) {
 			err = errors.New("metadata.name: want at most 63 lower-case letters, digits, hyphens and dots")
@@ -80,6 +83,7 @@ func readObjects(rendered *manifest.Run) (*objects, error) {
 	return all, cli.Hint(errors.Join(problems...), "docs/reference/local-back-end.md lists the supported fields; --backend cluster has all of Kubernetes")
 }
 
+// addSupport decodes and adds an object that pods refer to.
 func (all *objects) addSupport(o manifest.Object) error {
 	switch o["kind"] {
 	case "Service":
@@ -98,6 +102,7 @@ func (all *objects) addSupport(o manifest.Object) error {
 	return unsupported("this kind")
 }
 
+// addFiles stores the data of a ConfigMap or a Secret, and checks that each key is a valid file name.
 func (all *objects) addFiles(name string, binary map[string][]byte, texts map[string]string) error {
 	files := map[string][]byte{}
 	maps.Copy(files, binary)
@@ -113,6 +118,7 @@ func (all *objects) addFiles(name string, binary map[string][]byte, texts map[st
 	return nil
 }
 
+// readWorkload decodes the pod template of a workload. It returns a workload even with an error.
 func readWorkload(o manifest.Workload) (*workload, error) {
 	w := &workload{rendered: o}
 	switch o.Object["kind"] {
@@ -126,7 +132,7 @@ func readWorkload(o manifest.Workload) (*workload, error) {
 	case "StatefulSet":
 		set, err := decode[object[statefulSetSpec]](o.Object)
 		w.template = set.Spec.Template
-		w.Spec.Hostname = ""
+		w.Spec.Hostname = "" // each pod of a StatefulSet has its own name as its host name
 		w.Spec.Subdomain = set.Spec.ServiceName
 		w.indexLabel = statefulSetIndex
 		return w, err
@@ -148,6 +154,7 @@ func (w *workload) podName(index int) string {
 	return fmt.Sprint(name, "-", index)
 }
 
+// labels returns the labels of a pod: those of the template, and those that the workload's controller would add.
 func (w *workload) labels(index int) map[string]string {
 	labels := map[string]string{}
 	maps.Copy(labels, w.Metadata.Labels)
@@ -164,6 +171,7 @@ func (w *workload) labels(index int) map[string]string {
 	return labels
 }
 
+// sysctls returns the defaults, overridden by the sysctls in the pod's security context.
 func (w *workload) sysctls(defaults map[string]string) map[string]string {
 	all := map[string]string{}
 	maps.Copy(all, defaults)
@@ -177,7 +185,8 @@ func (s serviceSpec) selects(labels map[string]string) bool {
 	return planetapi.Selector{MatchLabels: s.Selector}.Matches(labels)
 }
 
-// checkPorts refuses a Service that a host name cannot replace.
+// checkPorts refuses a Service that the back end cannot provide. A Service is only a name in /etc/hosts for the
+// addresses of its pods, so the Service needs a selector, and cannot translate a port to another targetPort.
 func (all *objects) checkPorts(s serviceSpec) error {
 	if len(s.Selector) == 0 {
 		return unsupported("a Service without spec.selector")
@@ -187,9 +196,9 @@ func (all *objects) checkPorts(s serviceSpec) error {
 			continue
 		}
 		for _, w := range all.workloads {
-			same := slices.ContainsFunc(w.Spec.Containers, func(c containerSpec) bool { return c.port(port.TargetPort) == port.Port })
+			samePort := slices.ContainsFunc(w.Spec.Containers, func(c containerSpec) bool { return c.port(port.TargetPort) == port.Port })
 			for i := range w.rendered.Pods {
-				if !same && s.selects(w.labels(i)) {
+				if !samePort && s.selects(w.labels(i)) {
 					return unsupported(fmt.Sprintf("a targetPort other than the port %d", port.Port))
 				}
 			}

@@ -19,15 +19,15 @@ import (
 
 // emulator implements backend.Network. It does the work of the controller and of the node agent.
 type emulator struct {
-	wake     chan struct{} // the spec has changed
+	wake     chan struct{} // tells enforce that the spec has changed
 	inEffect chan struct{} // closed once all pods have their shapers
 
 	state   state // guards all below
-	created bool
+	created bool  // true from CreatePlanet until the run is closed
 	planet  planetapi.Planet
 }
 
-// newEmulator takes nil for a run without a Planet.
+// newEmulator returns an emulator whose Planet is not created yet. rendered is nil for a run without a Planet.
 func newEmulator(rendered *planetapi.Planet) *emulator {
 	e := &emulator{wake: make(chan struct{}, 1), inEffect: make(chan struct{})}
 	if rendered != nil {
@@ -49,6 +49,7 @@ func (e *emulator) SetTimeline(_ context.Context, start time.Time, partitions []
 	return nil
 }
 
+// changeSpec calls f under the lock, increments the Planet's generation, and wakes enforce.
 func (e *emulator) changeSpec(f func()) {
 	e.state.change(func() {
 		f()
@@ -56,7 +57,7 @@ func (e *emulator) changeSpec(f func()) {
 	})
 	select {
 	case e.wake <- struct{}{}:
-	default:
+	default: // a wake-up is pending already
 	}
 }
 
@@ -77,12 +78,14 @@ func (e *emulator) WatchPlanet(ctx context.Context, changed func(planetapi.Plane
 	})
 }
 
-// enforce shapes the traffic between the pods, from CreatePlanet until ctx ends. It fails if the kernel refuses the first rules.
+// enforce shapes the traffic between the pods, from CreatePlanet until ctx ends. It applies the Planet after each change
+// of the spec and whenever the enforcer asks for it, and then updates the status.
+// It fails if the kernel refuses the first rules. A later problem only makes the status Degraded.
 func (e *emulator) enforce(ctx context.Context, namespaces string, pods []planetapi.Pod) error {
 	// The enforcer logs only errors of Close, after which the namespaces end anyway.
 	shapers := enforcer.New(nodeName, podshaper.NewNamespaces(namespaces), nil, slog.New(slog.DiscardHandler))
 	defer shapers.Close()
-	release := sync.OnceFunc(func() { close(e.inEffect) })
+	releasePods := sync.OnceFunc(func() { close(e.inEffect) })
 	var again <-chan time.Time
 	for {
 		select {
@@ -92,16 +95,16 @@ func (e *emulator) enforce(ctx context.Context, namespaces string, pods []planet
 		case <-again:
 		}
 		p, err := e.Planet(ctx)
-		if err != nil {
+		if err != nil { // the Planet is not created yet
 			continue
 		}
 		generation := p.Metadata.Generation
 		p.Status = planetapi.Status{ObservedGeneration: generation, Revision: generation, Pods: pods, StartTime: cmp.Or(p.Spec.StartTime, p.Status.StartTime)}
 		applied, next := shapers.Apply(p, time.Now())
-		status := conclude(p.Status, applied, shapers.Counters())
+		status := completeStatus(p.Status, applied, shapers.Counters())
 		e.state.change(func() { e.planet.Status = status })
 		if !status.StartTime.IsZero() {
-			release()
+			releasePods()
 		} else if applied != nil && applied.Problem != "" {
 			return errors.New(applied.Problem)
 		}
@@ -111,8 +114,9 @@ func (e *emulator) enforce(ctx context.Context, namespaces string, pods []planet
 	}
 }
 
-// conclude completes a status with the report of the enforcer.
-func conclude(s planetapi.Status, applied *report.Planet, counters planetapi.Counters) planetapi.Status {
+// completeStatus completes a status with the report of the enforcer. applied is nil if there is nothing to enforce.
+// Unless the spec has a start time, the timeline starts when the enforcer first applies the Planet without a problem.
+func completeStatus(s planetapi.Status, applied *report.Planet, counters planetapi.Counters) planetapi.Status {
 	s.Nodes = []planetapi.Node{{Name: nodeName, Counters: counters}}
 	if applied == nil {
 		s.State = planetapi.Ended

@@ -24,30 +24,30 @@ import (
 
 // pod runs the containers of one pod, as a kubelet does.
 type pod struct {
-	workload   *workload
-	fixed      kubeobj.Pod // the fields that never change
-	hostname   string
-	site       string            // empty if the Planet does not select the pod
-	sysctls    map[string]string // of its network namespace
-	dir        string
-	untrusted  string          // dir, through a mount that follows no symbolic links
-	namespace  string          // the file of the network namespace
-	containers []*podContainer // the init containers first
-	state      *state          // of all pods of the run
+	workload     *workload
+	fixed        kubeobj.Pod // the fields that never change
+	hostname     string
+	site         string            // empty if the Planet does not select the pod
+	sysctls      map[string]string // the sysctls of the pod's network namespace
+	dir          string            // the directory with the pod's volumes and the files of its containers
+	untrustedDir string            // dir, through a mount that follows no symbolic links; for files that the pod can change
+	namespace    string            // the file of the network namespace
+	containers   []*podContainer   // the init containers first
+	state        *state            // run.podState, which all pods of the run share
 }
 
 // podContainer is a container of a pod, over all its restarts.
 type podContainer struct {
 	containerSpec
-	init    bool
-	launch  container.Spec
-	restart chan struct{} // asks for a start of the container after its exit
+	init    bool           // it is an init container
+	launch  container.Spec // how to start the container; configure sets it
+	restart chan struct{}  // StartExited asks here for a start of the container after its exit
 
 	// pod.state guards these fields.
 	status           kubeobj.ContainerStatus
 	ready            bool
-	process          *container.Container // nil unless it runs
-	log, previousLog *tail
+	process          *container.Container // nil unless the container runs
+	log, previousLog *tail                // the output of this and of the previous instance; log is nil before the first start
 }
 
 // newPod returns a pod without files. The caller sets the paths.
@@ -66,12 +66,12 @@ func newPod(w *workload, index int, address netip.Addr, site string, shared *sta
 	p.fixed.Spec.NodeName = nodeName
 	p.fixed.Spec.RestartPolicy = cmp.Or(w.Spec.RestartPolicy, "Always")
 	p.fixed.Status.PodIP = address
-	for i, spec := range w.Spec.all() {
+	for i, spec := range w.Spec.allContainers() {
 		c := &podContainer{containerSpec: spec, init: i < len(w.Spec.InitContainers), status: kubeobj.ContainerStatus{Name: spec.Name}}
 		c.restart = make(chan struct{}, 1)
 		p.containers = append(p.containers, c)
 		described := kubeobj.Container{Name: c.Name, Image: c.Image, Command: c.Command, Args: c.Args}
-		if container.Delegated() != "" { // the results have only the limits that held
+		if container.Delegated() != "" { // the results must list only limits that are enforced, which needs a cgroup
 			described.Resources.Limits = map[string]string{"cpu": c.Resources.Limits.CPU.text, "memory": c.Resources.Limits.Memory.text}
 			maps.DeleteFunc(described.Resources.Limits, func(_, text string) bool { return text == "" })
 		}
@@ -106,7 +106,7 @@ func (p *pod) describe() kubeobj.Pod {
 	return out
 }
 
-// volumeDir puts the sidecar's volumes where sidecar.Volumes expects them.
+// volumeDir returns the directory of a volume on this machine. The sidecar's volumes are where sidecar.Volumes expects them.
 func (p *pod) volumeDir(name string) string {
 	switch name {
 	case manifest.InfoVolume:
@@ -119,8 +119,10 @@ func (p *pod) volumeDir(name string) string {
 	return p.dir + "/volumes/" + name
 }
 
+// createVolumes creates the directories of the pod's volumes, with the files of their ConfigMaps and Secrets.
+// files is objects.files.
 func (p *pod) createVolumes(files map[string]map[string][]byte) (err error) {
-	create := func(dir string) { // under sudo, a program can change its user
+	create := func(dir string) { // every user may write, because under sudo a program can change its user
 		err = errors.Join(err, os.MkdirAll(dir, 0o755), os.Chmod(dir, 0o777))
 	}
 	for _, dir := range []string{"/shm", sidecar.InfoDir, sidecar.OutputDir, sidecar.RunDir} {
@@ -137,7 +139,8 @@ func (p *pod) createVolumes(files map[string]map[string][]byte) (err error) {
 	return errors.Join(err, sidecar.Volumes(p.dir).Create(), os.WriteFile(p.dir+sidecar.LocationFile, []byte(p.site), 0o644))
 }
 
-// run returns when ctx ends, or an init container fails. In place of a process for planet-wait, it waits for the channels.
+// run runs the init containers one after the other, and then the other containers together. It returns when ctx ends,
+// or when an init container fails. planet-wait gets no process: in its place, run waits until all conditions are closed.
 func (p *pod) run(ctx context.Context, conditions ...<-chan struct{}) {
 	var running sync.WaitGroup
 	defer running.Wait()
@@ -155,19 +158,24 @@ func (p *pod) run(ctx context.Context, conditions ...<-chan struct{}) {
 			p.state.change(func() { c.status.State = terminated(0, "Completed") })
 		case !c.init:
 			running.Go(func() { p.keepRunning(ctx, c) })
-		case !p.keepRunning(ctx, c):
-			return
+		default:
+			succeeded := p.keepRunning(ctx, c)
+			if !succeeded {
+				return
+			}
 		}
 	}
 }
 
-// keepRunning applies the restart policy, and reports whether an init container has succeeded. Like a kubelet, it restarts at
-// once the first time, and then after 10 s to 5 min (Kubernetes: Pod Lifecycle, "Container restarts").
+// keepRunning runs a container, and restarts it as the pod's restart policy says. Like a kubelet, it restarts at once
+// the first time, and then after 10 s to 5 min (Kubernetes: Pod Lifecycle, "Container restarts").
+// It returns true when an init container has succeeded. For other containers, it returns only when ctx ends,
+// because StartExited can start a container that the policy does not restart.
 func (p *pod) keepRunning(ctx context.Context, c *podContainer) bool {
 	policy := p.fixed.Spec.RestartPolicy
 	for backoff := time.Duration(0); ; backoff = min(max(2*backoff, 10*time.Second), 5*time.Minute) {
 		output := &tail{limit: maxLog}
-		if p.workload.rendered.Commands[c.Name] != nil {
+		if p.isSupervised(c) {
 			output.limit = maxSupervisedLog
 		}
 		p.state.change(func() {
@@ -185,8 +193,10 @@ func (p *pod) keepRunning(ctx context.Context, c *podContainer) bool {
 			c.process = nil
 		})
 		succeeded := end.Terminated.ExitCode == 0
-		var due <-chan time.Time
-		switch final := policy == "Never" || succeeded && (c.init || policy == "OnFailure"); {
+		completed := succeeded && (c.init || policy == "OnFailure")
+		final := policy == "Never" || completed
+		var due <-chan time.Time // stays nil if the policy does not restart the container
+		switch {
 		case final && c.init:
 			return succeeded
 		case !final:
@@ -209,6 +219,11 @@ func (p *pod) keepRunning(ctx context.Context, c *podContainer) bool {
 	}
 }
 
+// isSupervised reports whether the command of a container runs under the sidecar's supervisor.
+func (p *pod) isSupervised(c *podContainer) bool { return p.workload.rendered.Commands[c.Name] != nil }
+
+// runOnce starts one instance of a container with its cgroup and its readiness probe, and waits for its exit.
+// It returns the terminated state, or an error if the container could not start.
 func (p *pod) runOnce(ctx context.Context, c *podContainer, output io.Writer) (end kubeobj.ContainerState, err error) {
 	spec := c.launch
 	spec.Dir, err = os.MkdirTemp(p.dir, "container")
@@ -222,7 +237,7 @@ func (p *pod) runOnce(ctx context.Context, c *podContainer, output io.Writer) (e
 		if err != nil {
 			return end, err
 		}
-		defer func() { _ = os.Remove(string(spec.Cgroup)) }() // otherwise systemd removes it
+		defer func() { _ = os.Remove(string(spec.Cgroup)) }() // after an error, systemd removes the cgroup
 	}
 	var probing sync.WaitGroup
 	defer probing.Wait()

@@ -20,6 +20,7 @@ import (
 func (p *pod) watchReadiness(ctx context.Context, c *podContainer, running *container.Container) {
 	settings := c.ReadinessProbe
 	seconds := func(n uint16) time.Duration { return time.Duration(n) * time.Second }
+	// thresholds has, for each result, how many such results in a row change the readiness.
 	thresholds := map[bool]uint16{true: cmp.Or(settings.SuccessThreshold, 1), false: cmp.Or(settings.FailureThreshold, 3)}
 	var ready bool
 	var contrary uint16 // results in a row that contradict ready
@@ -42,6 +43,7 @@ func (p *pod) watchReadiness(ctx context.Context, c *podContainer, running *cont
 	}
 }
 
+// probe runs the readiness probe once, and returns nil if the probe passes. A probe has one of exec, tcpSocket and httpGet.
 func (p *pod) probe(ctx context.Context, c *podContainer, running *container.Container) error {
 	settings := c.ReadinessProbe
 	if settings.Exec != nil {

@@ -17,7 +17,9 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testbed/sidecar"
 )
 
-// addProject makes manifest.ProjectImage. All runs of a command have the same copy.
+// addProject makes the image manifest.ProjectImage from a copy of the project. The image has little more than the
+// symbolic links of c.View, and its containers get the other files as mounts.
+// All runs of a command have the same copy, so only the first call does anything.
 func (s *images) addProject(c *manifest.Copy) error {
 	if _, exists := s.unpacked[manifest.ProjectImage]; exists || c == nil {
 		return nil
@@ -31,7 +33,7 @@ func (s *images) addProject(c *manifest.Copy) error {
 			err = errors.Join(err, makeLink(root, name, target))
 		}
 	}
-	_ = makeDir(root, cli.Std{Env: c.Env}.Getenv("HOME")) // a link or a mount may provide it
+	_ = makeDir(root, cli.Std{Env: c.Env}.Getenv("HOME")) // an error is harmless if a link or a mount provides the directory
 	for _, name := range c.View.Mounts {
 		s.projectView = append(s.projectView, container.Mount{Source: name, Target: name, ReadOnly: true})
 	}
@@ -42,22 +44,26 @@ func (s *images) addProject(c *manifest.Copy) error {
 	return err
 }
 
-// projectDir returns the author's path of the project, which a virtual environment has in its scripts, unless the pod has no room there.
+// projectDir returns the path at which containers see the project. That is the author's path if possible, because the
+// scripts of a virtual environment contain that path. If the project cannot be mounted there, it is manifest.ProjectDir.
 func projectDir(c *manifest.Copy) string {
 	overlaps := func(dir string) bool { return hostview.Inside(c.Dir, dir) || hostview.Inside(dir, c.Dir) }
 	reserved := []string{"/proc", "/dev", "/sys", "/etc", libraryDir, sidecar.InfoDir, sidecar.OutputDir, sidecar.RunDir}
+	// The mount point cannot be created inside a read-only mount of the view, or below one of the view's links.
 	info, err := os.Lstat(c.Dir)
-	readOnly := c.View.Has(c.Dir) && (err != nil || !info.IsDir())
+	isDirectory := err == nil && info.IsDir()
+	noMountPoint := c.View.Has(c.Dir) && !isDirectory
 	for link := range c.View.Links {
-		readOnly = readOnly || hostview.Inside(c.Dir, link)
+		noMountPoint = noMountPoint || hostview.Inside(c.Dir, link)
 	}
-	if readOnly || c.Dir == "/usr" || slices.ContainsFunc(reserved, overlaps) {
+	if noMountPoint || c.Dir == "/usr" || slices.ContainsFunc(reserved, overlaps) {
 		return manifest.ProjectDir
 	}
 	return c.Dir
 }
 
-// makeDir creates a directory of a container's file system, whose links it must not follow to the host.
+// makeDir creates a directory in the file system of a container, which is at root.
+// It follows no symbolic link that leads out of root, to the host.
 func makeDir(root, name string) error {
 	return inRoot(root, func(r *os.Root) error { return r.MkdirAll("."+name, 0o755) })
 }
@@ -66,6 +72,7 @@ func makeLink(root, name, target string) error {
 	return errors.Join(makeDir(root, filepath.Dir(name)), inRoot(root, func(r *os.Root) error { return r.Symlink(target, "."+name) }))
 }
 
+// inRoot creates a directory if necessary, and calls f with that directory as an os.Root.
 func inRoot(dir string, f func(*os.Root) error) error {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return err
@@ -81,6 +88,7 @@ func inRoot(dir string, f func(*os.Root) error) error {
 // projectCopy is the directory for the pod's own copy of the project, which its containers share over all restarts.
 func (p *pod) projectCopy() string { return p.dir + "/project" }
 
+// mountProject gives the pod a writable copy of the project, if one of its containers has manifest.ProjectImage.
 func (p *pod) mountProject(c *manifest.Copy) error {
 	if !slices.ContainsFunc(p.containers, func(c *podContainer) bool { return c.Image == manifest.ProjectImage }) {
 		return nil

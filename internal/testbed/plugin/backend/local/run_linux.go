@@ -19,25 +19,26 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testbed/sidecar"
 )
 
-// run implements backend.Run.
+// run is one run of an experiment on this machine. It implements backend.Run, which describes the exported methods.
+// The embedded emulator has the methods that concern the Planet.
 type run struct {
 	*emulator
-	id, dir string
+	id, dir string // the experiment's ID, and the directory with all files of the run
 	objects *objects
-	project *manifest.Copy
+	project *manifest.Copy // nil unless pods use manifest.ProjectImage
 	pods    []*pod
 
-	ctx        context.Context // of the pods, until close
+	ctx        context.Context // the pods run until close cancels this context
 	cancel     context.CancelFunc
-	running    sync.WaitGroup
-	peersKnown chan struct{} // closed by the first SetPeers
+	running    sync.WaitGroup // the goroutines of the pods and of the emulator
+	peersKnown chan struct{}  // closed by the first SetPeers
 	peersOnce  sync.Once
-	captures   atomic.Uint32 // that have been started
+	captures   atomic.Uint32 // the number of captures that have been started
 
-	podState state // guards all below, and the status of all pods
-	exist    bool
-	visited  bool  // a user has run a command in a pod, or connected to it
-	failure  error // why the pods will never start
+	podState  state // guards all below, and the status of all pods
+	podsExist bool  // true from CreateWorkloads until close
+	visited   bool  // a user has run a command in a pod, or connected to it
+	failure   error // why the pods will never start
 }
 
 // newRun gives each pod its address and its site.
@@ -50,7 +51,7 @@ func newRun(id, machineDir string, rendered *manifest.Run, all *objects) *run {
 			p := newPod(w, index, podAddress(len(r.pods)), rendered.Site(w.rendered, index), &r.podState)
 			name := p.fixed.Metadata.Name
 			p.dir = r.dir + "/pods/" + name
-			p.untrusted = machineDir + "/untrusted/current/pods/" + name
+			p.untrustedDir = machineDir + "/untrusted/current/pods/" + name
 			p.namespace = r.namespaces() + "/" + name
 			p.sysctls = w.sysctls(rendered.TCP)
 			r.pods = append(r.pods, p)
@@ -58,6 +59,9 @@ func newRun(id, machineDir string, rendered *manifest.Run, all *objects) *run {
 	}
 	return r
 }
+
+// These paths are the /etc/hosts of all pods, the file of the router's network namespace, and the directory with the
+// files of the pods' network namespaces.
 
 func (r *run) hostsFile() string  { return r.dir + "/hosts" }
 func (r *run) router() string     { return r.dir + "/router" }
@@ -70,6 +74,8 @@ func (r *run) CreateSupport(context.Context) error {
 	return os.WriteFile(r.hostsFile(), hosts(r.pods, r.objects.services), 0o644)
 }
 
+// CreateWorkloads creates the network namespace and the volumes of each pod, and then starts the pods and the emulator.
+// A pod's programs wait for SetPeers. If the pod has a site, they also wait until the Planet is in effect.
 func (r *run) CreateWorkloads(ctx context.Context) error {
 	for _, p := range r.pods {
 		if ctx.Err() != nil {
@@ -94,18 +100,19 @@ func (r *run) CreateWorkloads(ctx context.Context) error {
 		err := r.enforce(r.ctx, r.namespaces(), shaped)
 		r.podState.change(func() { r.failure = err })
 	})
-	r.podState.change(func() { r.exist = true })
+	r.podState.change(func() { r.podsExist = true })
 	return nil
 }
 
 func (*run) Schedule(context.Context) error { return nil }
 
+// SetPeers replaces the file of each pod by a rename, so that a pod never reads a part of the text.
 func (r *run) SetPeers(_ context.Context, text string) error {
 	for _, p := range r.pods {
-		if err := os.WriteFile(p.untrusted+"/peers", []byte(text), 0o644); err != nil {
+		if err := os.WriteFile(p.untrustedDir+"/peers", []byte(text), 0o644); err != nil {
 			return err
 		}
-		if err := os.Rename(p.untrusted+"/peers", p.untrusted+sidecar.PeersFile); err != nil {
+		if err := os.Rename(p.untrustedDir+"/peers", p.untrustedDir+sidecar.PeersFile); err != nil {
 			return err
 		}
 	}
@@ -113,10 +120,11 @@ func (r *run) SetPeers(_ context.Context, text string) error {
 	return nil
 }
 
+// list returns the pods with their current status, as an API server would.
 func (r *run) list() (pods []kubeobj.Pod) {
 	r.podState.Lock()
 	defer r.podState.Unlock()
-	if !r.exist {
+	if !r.podsExist {
 		return nil
 	}
 	for _, p := range r.pods {
@@ -159,11 +167,7 @@ func (r *run) Notes() (notes []string) {
 		notes = append(notes, "planet exec or planet forward reached a pod during the run, which may have changed its results")
 	}
 	r.podState.Unlock()
-	limited := slices.ContainsFunc(r.objects.workloads, func(w *workload) bool {
-		return slices.ContainsFunc(w.Spec.all(), func(c containerSpec) bool {
-			return c.Name != manifest.WaitContainer && c.Name != manifest.SidecarContainer && c.Resources.Limits != resources{}
-		})
-	})
+	limited := slices.ContainsFunc(r.objects.workloads, (*workload).hasLimits)
 	if limited && container.Delegated() == "" {
 		notes = append(notes, "CPU and memory limits were not enforced; that needs cgroup v2, and a systemd that delegates the controllers cpu and memory")
 	}
@@ -176,6 +180,13 @@ func (r *run) Notes() (notes []string) {
 	return notes
 }
 
+// hasLimits reports whether one of the user's containers has a limit for CPU or memory.
+func (w *workload) hasLimits() bool {
+	return slices.ContainsFunc(w.Spec.allContainers(), func(c containerSpec) bool {
+		return c.isUserContainer() && c.Resources.Limits != resources{}
+	})
+}
+
 // close kills the pods, removes their namespaces and files, and returns their names.
 func (r *run) close() (deleted []string, _ error) {
 	r.cancel()
@@ -183,9 +194,9 @@ func (r *run) close() (deleted []string, _ error) {
 	for _, p := range r.list() {
 		deleted = append(deleted, "pod/"+p.Metadata.Name)
 	}
-	r.podState.change(func() { r.exist = false })
+	r.podState.change(func() { r.podsExist = false })
 	r.state.change(func() { r.created = false })
-	// A namespace may not have been created. RemoveAll reports a mount that stays.
+	// Unmount fails for a mount that was never made. If a mount stays, RemoveAll reports it.
 	_ = unix.Unmount(r.router(), unix.MNT_DETACH)
 	for _, p := range r.pods {
 		_ = unix.Unmount(p.namespace, unix.MNT_DETACH)

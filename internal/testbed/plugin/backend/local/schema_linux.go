@@ -9,6 +9,7 @@ import (
 )
 
 // The types of this file are the subset of the Kubernetes API that the back end supports: decode refuses every other field.
+// The tag oneOf lists the supported values of a field.
 
 type header struct {
 	APIVersion string `json:"apiVersion"`
@@ -84,7 +85,7 @@ type podSpec struct {
 	AutomountServiceAccountToken  bool   `oneOf:"false"`
 	EnableServiceLinks            bool   `oneOf:"false"`
 
-	// Only a replay may have these, because it has turned them into preferences.
+	// Only a replay may have these scheduling constraints, because a replay turns them into preferences.
 	Affinity, NodeSelector, Tolerations, TopologySpreadConstraints json.RawMessage
 }
 
@@ -93,6 +94,7 @@ type podSecurity struct {
 	Sysctls []struct{ Name, Value string }
 }
 
+// identity has the fields that the security contexts of a pod and of a container share.
 type identity struct {
 	RunAsUser, RunAsGroup *uint32
 	RunAsNonRoot          *bool
@@ -168,7 +170,7 @@ type volume struct {
 // scalar is a number or a string.
 type scalar = planetapi.Number
 
-// quantity is an amount of a resource, and the text that the file has for it.
+// quantity is an amount of a resource, and its text in the experiment file. An amount of zero is the zero value.
 type quantity struct {
 	text   string
 	amount float64

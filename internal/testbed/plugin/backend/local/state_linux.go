@@ -8,7 +8,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/system/sleep"
 )
 
-// state guards values that watchers follow. The zero value is ready for use.
+// state is a mutex for values whose changes other goroutines watch. The zero value is ready for use.
 type state struct {
 	sync.Mutex
 	changed chan struct{} // closed by the next change; nil without watchers

@@ -16,7 +16,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
 )
 
-// validate checks what the types of the schema cannot express.
+// validate checks what the types of the schema cannot express. files is objects.files.
 func (w *workload) validate(files map[string]map[string][]byte, replay bool) error {
 	s := w.Spec
 	scheduling := map[string]json.RawMessage{
@@ -27,7 +27,9 @@ func (w *workload) validate(files map[string]map[string][]byte, replay bool) err
 			return unsupported(field)
 		}
 	}
-	if w.rendered.Finishes == (cmp.Or(s.RestartPolicy, "Always") == "Always") {
+	alwaysRestarts := cmp.Or(s.RestartPolicy, "Always") == "Always"
+	mustKeepRunning := !w.rendered.Finishes
+	if alwaysRestarts != mustKeepRunning {
 		return errors.New("restartPolicy: want Never or OnFailure in a Job, and Always in a StatefulSet or Deployment")
 	}
 	for _, name := range []string{s.Hostname, s.Subdomain} {
@@ -50,7 +52,7 @@ func (w *workload) validate(files map[string]map[string][]byte, replay bool) err
 		}
 	}
 	containers := map[string]bool{}
-	for _, c := range s.all() {
+	for _, c := range s.allContainers() {
 		if err := cmp.Or(addName(containers, c.Name), c.validate(volumes)); err != nil {
 			return fmt.Errorf("container %.64q: %w", c.Name, err)
 		}
@@ -61,8 +63,17 @@ func (w *workload) validate(files map[string]map[string][]byte, replay bool) err
 	return nil
 }
 
-func (s podSpec) all() []containerSpec { return slices.Concat(s.InitContainers, s.Containers) }
+// allContainers returns the init containers, and then the other containers.
+func (s podSpec) allContainers() []containerSpec {
+	return slices.Concat(s.InitContainers, s.Containers)
+}
 
+// isUserContainer reports whether a container is neither planet-wait nor the sidecar, which the runner adds.
+func (c containerSpec) isUserContainer() bool {
+	return c.Name != manifest.WaitContainer && c.Name != manifest.SidecarContainer
+}
+
+// addName adds a name to a set. It refuses an invalid name, and a name that the set has already.
 func addName(names map[string]bool, name string) error {
 	if !isName(name) || names[name] {
 		return errors.New("want a name of lower-case letters, digits and hyphens, and each name once")
@@ -99,6 +110,7 @@ func (v volume) source() (string, fs.FileMode) {
 	return "", 0
 }
 
+// validate checks a container. volumes has the names of the pod's volumes.
 func (c containerSpec) validate(volumes map[string]bool) error {
 	if c.Image == "" {
 		return errors.New("want an image, such as $(planet.project) for the programs of this machine")
@@ -111,7 +123,9 @@ func (c containerSpec) validate(volumes map[string]bool) error {
 		targets[path.Clean(m.MountPath)] = true
 	}
 	for _, e := range c.Env {
-		if e.Name == "" || strings.Contains(e.Name, "=") || e.Value != "" && e.ValueFrom != nil {
+		invalidName := e.Name == "" || strings.Contains(e.Name, "=")
+		hasTwoValues := e.Value != "" && e.ValueFrom != nil
+		if invalidName || hasTwoValues {
 			return fmt.Errorf("env[%.63s]: want a name without =, and either value or valueFrom", e.Name)
 		}
 		if e.ValueFrom == nil {
@@ -121,17 +135,30 @@ func (c containerSpec) validate(volumes map[string]bool) error {
 			return unsupported(fmt.Sprintf("the fieldPath %.64q", e.ValueFrom.FieldRef.FieldPath))
 		}
 	}
-	switch p := c.ReadinessProbe; {
-	case p == nil:
-	case countTrue(p.Exec != nil, p.HTTPGet != nil, p.TCPSocket != nil) != 1 || p.Exec != nil && len(p.Exec.Command) == 0:
+	return c.validateProbe()
+}
+
+// validateProbe checks the readiness probe of a container, if there is one.
+func (c containerSpec) validateProbe() error {
+	p := c.ReadinessProbe
+	if p == nil {
+		return nil
+	}
+	handlers := countTrue(p.Exec != nil, p.HTTPGet != nil, p.TCPSocket != nil)
+	lacksCommand := p.Exec != nil && len(p.Exec.Command) == 0
+	if handlers != 1 || lacksCommand {
 		return errors.New("readinessProbe: want one of exec.command, httpGet and tcpSocket")
-	case p.HTTPGet != nil && c.port(p.HTTPGet.Port) == 0 || p.TCPSocket != nil && c.port(p.TCPSocket.Port) == 0:
+	}
+	badHTTPPort := p.HTTPGet != nil && c.port(p.HTTPGet.Port) == 0
+	badTCPPort := p.TCPSocket != nil && c.port(p.TCPSocket.Port) == 0
+	if badHTTPPort || badTCPPort {
 		return errors.New("readinessProbe: want a port from 1 to 65535, or the name of one of the container's ports")
 	}
 	return nil
 }
 
-// port returns the port with a number or a name, or 0.
+// port returns the number of a port that is given by its number, or by its name in the container's ports.
+// It returns 0 if there is no such port.
 func (c containerSpec) port(key scalar) uint16 {
 	if number, err := strconv.ParseUint(string(key), 10, 16); err == nil {
 		return uint16(number)
