@@ -1,5 +1,6 @@
 // Package disturbance measures, for each second of a run, how much the machines distorted what the workload experienced.
-// It has no clock: all times are seconds on the run's timeline.
+// A Meter collects observations, and gives each second a level from 0 to 1. A Report lists the seconds above Threshold.
+// The package has no clock: all times are seconds on the run's timeline.
 package disturbance
 
 import (
@@ -31,12 +32,12 @@ const (
 	AllowedLate = 100
 )
 
-// leastTotal is the smallest denominator of a level, so that a few packets or one probe disturb no second.
+// leastTotal is the smallest denominator of a level. It prevents that a few packets or one probe make a second disturbed.
 var leastTotal = map[Cause]float64{CPU: 1, Stall: 1, Late: 80, Probes: 4}
 
 // Second is a disturbed second, with its highest level of all causes and subjects.
 type Second struct {
-	At      int     `json:"atSeconds"` // its beginning
+	At      int     `json:"atSeconds"` // the beginning of the second
 	Level   float64 `json:"level"`
 	Cause   Cause   `json:"cause"`
 	Subject string  `json:"subject"` // a container, node or pod
@@ -67,7 +68,8 @@ func (r Report) String() string {
 	return fmt.Sprintf("the disturbance was %.1f %%, in %d s of the run; at %d s, %v", 100*r.Share, len(r.Seconds), worst.At, worst)
 }
 
-// Affects reports whether a time is in a disturbed second or in the next, in which a delayed operation may complete.
+// Affects reports whether a time is in a disturbed second, or in the second after it. An operation that the disturbance
+// has delayed may complete in that following second.
 func (r Report) Affects(at float64) bool {
 	second := int(math.Floor(at))
 	i, _ := slices.BinarySearchFunc(r.Seconds, second-1, func(s Second, at int) int { return cmp.Compare(s.At, at) })
@@ -76,16 +78,18 @@ func (r Report) Affects(at float64) bool {
 
 // Meter adds up observations within the measured time.
 type Meter struct {
-	from, to float64
-	counts   map[Second]count // the keys have no Level
+	from, to float64          // the measured time
+	counts   map[Second]count // by second, cause and subject; the keys have no Level
 }
 
+// count is the numerator and the denominator of a level.
 type count struct{ bad, total float64 }
 
 // NewMeter returns a Meter that ignores everything before from and after to.
 func NewMeter(from, to float64) *Meter { return &Meter{from, to, map[Second]count{}} }
 
-// Add spreads an observation evenly over a period: bad of total seconds, packets or probes.
+// Add records an observation: between from and to, bad out of total seconds, packets or probes were disturbed.
+// Each second gets a part of both numbers, in proportion to its part of that period.
 func (m *Meter) Add(cause Cause, subject string, from, to, bad, total float64) {
 	end := min(to, m.to)
 	for at := max(from, m.from); at < end; at = math.Floor(at) + 1 {
@@ -99,11 +103,14 @@ func (m *Meter) Add(cause Cause, subject string, from, to, bad, total float64) {
 // Period is a time from From to To, which may be infinite.
 type Period struct{ From, To float64 }
 
-// AddStalls takes all time from a time on for a stall, except the periods in which a subject was observed to run.
+// AddStalls records as a stall all measured time after from, except the periods in awake.
+// In those periods, the subject was observed to run.
 func (m *Meter) AddStalls(subject string, from float64, awake []Period) {
 	byStart := func(a, b Period) int { return cmp.Compare(a.From, b.From) }
 	from = max(from, m.from)
-	for _, p := range append(slices.SortedFunc(slices.Values(awake), byStart), Period{m.to, m.to}) {
+	periods := slices.SortedFunc(slices.Values(awake), byStart)
+	periods = append(periods, Period{m.to, m.to}) // an empty period ends the last stall
+	for _, p := range periods {
 		if to := min(p.From, m.to); to > from {
 			m.Add(Stall, subject, from, to, to-from, to-from)
 		}
@@ -114,7 +121,7 @@ func (m *Meter) AddStalls(subject string, from float64, awake []Period) {
 // Report returns the disturbed seconds.
 func (m *Meter) Report() Report { return m.ReportOf(CPU, Stall, Late, Probes) }
 
-// ReportOf returns the seconds that some causes have disturbed.
+// ReportOf is like Report, but considers only the given causes.
 func (m *Meter) ReportOf(causes ...Cause) (r Report) {
 	for s, c := range m.counts {
 		s.Level = min(1, math.Round(1000*c.bad/max(c.total, leastTotal[s.Cause]))/1000)
@@ -122,6 +129,7 @@ func (m *Meter) ReportOf(causes ...Cause) (r Report) {
 			r.Seconds = append(r.Seconds, s)
 		}
 	}
+	// Of the entries for one second, keep the entry with the highest level.
 	slices.SortFunc(r.Seconds, func(a, b Second) int {
 		return cmp.Or(a.At-b.At, cmp.Compare(b.Level, a.Level), cmp.Compare(a.Cause, b.Cause), cmp.Compare(a.Subject, b.Subject))
 	})
