@@ -41,7 +41,7 @@ type Axis struct {
 // Line is a data series. Lines of one name share an entry of the legend, and a line without a name has no entry.
 type Line struct {
 	Name            string
-	Colour          int
+	Colour          int // an index into the palette, modulo Colours
 	Dashed, Markers bool
 	Scatter         bool // markers without a line
 	plotter.XYs
@@ -66,10 +66,15 @@ var palette = [Colours]color.NRGBA{{0, 114, 178, 255}, {213, 94, 0, 255}, {0, 15
 // Render returns the figure as SVG and as PDF. The legend is beside the axes, so that it covers no data.
 func (f Figure) Render() (svg, pdf []byte, err error) {
 	const width, height, margin = 360, 230, 6 // points
-	p, legend := plot.New(), plot.NewLegend()
 	sans := font.Font{Typeface: "Liberation", Variant: "Sans", Size: 10}
-	p.Title.Text, p.Title.TextStyle.Font, p.Title.Padding = label(f.Title, 75), sans, margin
-	legend.TextStyle.Font, legend.Top, legend.Left, legend.Padding = font.From(sans, 9), true, true, 2
+	p := plot.New()
+	p.Title.Text = label(f.Title, 75)
+	p.Title.TextStyle.Font = sans
+	p.Title.Padding = margin
+	legend := plot.NewLegend()
+	legend.TextStyle.Font = font.From(sans, 9)
+	legend.Top, legend.Left = true, true
+	legend.Padding = 2
 	named := map[string]bool{}
 	addEntry := func(name string, thumbnails ...plot.Thumbnailer) {
 		if name != "" && !named[name] {
@@ -77,41 +82,17 @@ func (f Figure) Render() (svg, pdf []byte, err error) {
 			legend.Add(label(name, 60), thumbnails...)
 		}
 	}
-	colours := map[string]int{}
-	for _, s := range f.Spans {
-		colours[s.Name] = cmp.Or(colours[s.Name], len(colours)+1)
-		b := band{s, palette[(colours[s.Name]+3)%Colours]}
-		if p.Add(b); colours[s.Name] <= Colours {
-			addEntry(s.Name, b)
-		}
-	}
+	f.addSpans(p, addEntry)
 	p.Add(&plotter.Grid{Horizontal: draw.LineStyle{Color: color.Gray{210}, Width: 0.3}})
-	for _, l := range slices.DeleteFunc(slices.Clone(f.Lines), func(l Line) bool { return len(l.XYs) == 0 }) {
-		line, markers, err := plotter.NewLinePoints(l.XYs)
-		if err != nil {
-			return nil, nil, err
-		}
-		line.Color, line.Width = palette[l.Colour%Colours], 1.2
-		markers.Color, markers.Shape, markers.Radius = line.Color, draw.CircleGlyph{}, 2
-		if l.Dashed {
-			line.Dashes, line.Width, markers.Shape = []vg.Length{3, 2}, 0.8, draw.RingGlyph{}
-		}
-		if l.Scatter {
-			line.Width = 0
-		}
-		if p.Add(line); l.Markers || l.Scatter || len(l.XYs) == 1 {
-			p.Add(markers)
-			addEntry(l.Name, line, markers)
-		}
-		addEntry(l.Name, line)
-		if len(l.YErrors) > 0 {
-			p.Add(&plotter.YErrorBars{XYs: l.XYs, YErrors: l.YErrors, LineStyle: draw.LineStyle{Color: line.Color, Width: 0.8}, CapWidth: 5})
-		}
+	if err := f.addLines(p, addEntry); err != nil {
+		return nil, nil, err
 	}
 	f.X.apply(&p.X, sans)
 	f.Y.apply(&p.Y, sans)
-	box := legend.Rectangle(draw.Canvas{}).Size()
-	w, h := width+1.2*box.X+3*margin, max(height, box.Y+6*margin) // a viewer may substitute a wider font
+
+	legendSize := legend.Rectangle(draw.Canvas{}).Size()
+	w := width + 1.2*legendSize.X + 3*margin // a viewer may substitute a wider font
+	h := max(height, legendSize.Y+6*margin)
 	svgCanvas, pdfCanvas := vgsvg.New(w, h), vgpdf.New(w, h)
 	for _, canvas := range []vg.CanvasSizer{svgCanvas, windows1252{pdfCanvas}} {
 		c := draw.New(canvas)
@@ -128,47 +109,120 @@ func (f Figure) Render() (svg, pdf []byte, err error) {
 	return bytes.ReplaceAll(svgText.Bytes(), []byte(family), []byte(family+",Arial,Helvetica,sans-serif")), pdfText.Bytes(), cmp.Or(svgErr, pdfErr)
 }
 
-// apply sets the text, range and scale of an axis that has its data.
+// addEntryFunc adds an entry to the legend, unless the name is empty or has an entry already.
+type addEntryFunc func(name string, thumbnails ...plot.Thumbnailer)
+
+// addSpans adds the spans to a plot. Spans of one name share a colour.
+// Only the first names get an entry in the legend, because further names repeat the colours.
+func (f Figure) addSpans(p *plot.Plot, addEntry addEntryFunc) {
+	numbers := map[string]int{} // numbers the names from 1, in the order of their first use
+	for _, s := range f.Spans {
+		numbers[s.Name] = cmp.Or(numbers[s.Name], len(numbers)+1)
+		b := band{s, palette[(numbers[s.Name]+3)%Colours]}
+		p.Add(b)
+		if numbers[s.Name] <= Colours {
+			addEntry(s.Name, b)
+		}
+	}
+}
+
+// addLines adds the lines that have points to a plot, with their markers and error bars.
+func (f Figure) addLines(p *plot.Plot, addEntry addEntryFunc) error {
+	for _, l := range f.Lines {
+		if len(l.XYs) == 0 {
+			continue
+		}
+		line, markers, err := plotter.NewLinePoints(l.XYs)
+		if err != nil {
+			return err
+		}
+		line.Color, line.Width = palette[l.Colour%Colours], 1.2
+		markers.Color, markers.Shape, markers.Radius = line.Color, draw.CircleGlyph{}, 2
+		if l.Dashed {
+			line.Dashes, line.Width = []vg.Length{3, 2}, 0.8
+			markers.Shape = draw.RingGlyph{}
+		}
+		if l.Scatter {
+			line.Width = 0
+		}
+		p.Add(line)
+		if l.Markers || l.Scatter || len(l.XYs) == 1 {
+			p.Add(markers)
+			addEntry(l.Name, line, markers)
+		} else {
+			addEntry(l.Name, line)
+		}
+		if len(l.YErrors) > 0 {
+			p.Add(&plotter.YErrorBars{XYs: l.XYs, YErrors: l.YErrors, LineStyle: draw.LineStyle{Color: line.Color, Width: 0.8}, CapWidth: 5})
+		}
+	}
+	return nil
+}
+
+// apply sets the text, range, scale and ticks of a plot's axis. The plot must have its data already,
+// so that to.Min and to.Max are the range of the data.
 func (a Axis) apply(to *plot.Axis, f font.Font) {
-	to.Label.Text, to.Label.Padding, to.Label.TextStyle.Font, to.Tick.Label.Font = label(a.Label, 50), 4, f, font.From(f, 9)
+	to.Label.Text = label(a.Label, 50)
+	to.Label.Padding = 4
+	to.Label.TextStyle.Font = f
+	to.Tick.Label.Font = font.From(f, 9)
 	var ticker plot.Ticker = plot.DefaultTicks{}
 	switch {
 	case to.Min > to.Max: // no data
 		to.Min, to.Max = 0, 1
 	case len(a.Ticks) > 0:
-		pad := cmp.Or((to.Max-to.Min)/20, max(1, math.Abs(to.Max)/20))
-		to.Min, to.Max, ticker = to.Min-pad, to.Max+pad, a.Ticks
+		pad := cmp.Or((to.Max-to.Min)/20, max(1, math.Abs(to.Max)/20)) // the second term is for data with only one value
+		to.Min, to.Max = to.Min-pad, to.Max+pad
+		ticker = a.Ticks
 	case a.Log && to.Min > 1e-9 && to.Max > 30*to.Min:
-		to.Min, to.Max, to.Scale, ticker = to.Min/1.2, to.Max*1.2, plot.LogScale{}, plot.LogTicks{}
+		to.Min, to.Max = to.Min/1.2, to.Max*1.2
+		to.Scale = plot.LogScale{}
+		ticker = plot.LogTicks{}
 	default:
-		if to.Min, to.Max = min(0, to.Min*1.05), max(0, a.End, to.Max*1.05); to.Max-to.Min < 1e-12 {
+		to.Min, to.Max = min(0, to.Min*1.05), max(0, a.End, to.Max*1.05)
+		if to.Max-to.Min < 1e-12 { // all values are zero
 			to.Max = 1
 		}
 	}
-	var ticks plot.ConstantTicks
-	from := to.Min
-	if to.Scale == (plot.LogScale{}) {
+	to.Tick.Marker = a.labelTicks(to, ticker)
+}
+
+// labelTicks returns the ticks of a ticker for an axis that has its final range and scale.
+// Without a.Ticks, the labels are numbers. A label of a.Ticks is left out if it would overlap an earlier label.
+func (a Axis) labelTicks(axis *plot.Axis, ticker plot.Ticker) (ticks plot.ConstantTicks) {
+	logarithmic := axis.Scale == plot.LogScale{}
+	fewDecades := logarithmic && axis.Max < 1000*axis.Min
+	from := axis.Min
+	if logarithmic {
 		from /= 10 // LogTicks leaves out the lowest decade if that is below 1
 	}
-	for _, t := range slices.DeleteFunc(slices.Clone(ticker.Ticks(from, to.Max)), func(t plot.Tick) bool { return t.Value < to.Min }) {
+	for _, t := range ticker.Ticks(from, axis.Max) {
+		if t.Value < axis.Min {
+			continue
+		}
 		// A logarithmic axis of a few decades needs labels at 2 and 5 too.
 		digit := strconv.FormatFloat(t.Value, 'e', 0, 64)[0]
-		if len(a.Ticks) == 0 && (!t.IsMinor() || to.Scale == plot.LogScale{} && to.Max < 1000*to.Min && (digit == '2' || digit == '5')) {
+		atTwoOrFive := fewDecades && (digit == '2' || digit == '5')
+		needsLabel := !t.IsMinor() || atTwoOrFive
+		if len(a.Ticks) == 0 && needsLabel {
 			t.Label = strconv.FormatFloat(t.Value, 'g', 6, 64)
-		} else if slices.ContainsFunc(ticks, func(u plot.Tick) bool { return overlap(t, u, to.Max-to.Min) }) {
+		} else if slices.ContainsFunc(ticks, func(u plot.Tick) bool { return overlap(t, u, axis.Max-axis.Min) }) {
 			t.Label = ""
 		}
 		ticks = append(ticks, plot.Tick{Value: t.Value, Label: label(t.Label, 20)})
 	}
-	to.Tick.Marker = ticks
+	return ticks
 }
 
-// overlap reports whether two labels touch on an x axis, which is about 55 characters long.
+// overlap reports whether the labels of a new tick a and an earlier tick b touch on an x axis.
+// length is the range of the axis, which has room for about 55 characters. A minor tick has no label.
 func overlap(a, b plot.Tick, length float64) bool {
-	return !b.IsMinor() && math.Abs(a.Value-b.Value)/length*55 < float64(min(len(a.Label), 20)+len(b.Label))/2+1
+	distance := math.Abs(a.Value-b.Value) / length * 55 // in characters
+	needed := float64(min(len(a.Label), 20)+len(b.Label))/2 + 1
+	return !b.IsMinor() && distance < needed
 }
 
-// label returns at most limit characters, none of which XML forbids.
+// label shortens a text to at most limit characters. The result has no character that XML forbids.
 func label(text string, limit int) string {
 	if runes := []rune(text); len(runes) > limit {
 		text = string(runes[:limit-3]) + "..."
@@ -188,6 +242,7 @@ func (b band) Plot(c draw.Canvas, p *plot.Plot) {
 	}
 }
 
+// Thumbnail draws the entry of the legend. The factor 1e9 makes the shade fill the entry, unless the span is an instant.
 func (b band) Thumbnail(c *draw.Canvas) { b.draw(*c, c.Min.X, c.X(min(1, 1e9*(b.To-b.From)))) }
 
 func (b band) draw(c draw.Canvas, from, to vg.Length) {
@@ -200,6 +255,6 @@ func (b band) draw(c draw.Canvas, from, to vg.Length) {
 type windows1252 struct{ *vgpdf.Canvas }
 
 func (c windows1252) FillString(f font.Face, at vg.Point, text string) {
-	text, _ = encoding.ReplaceUnsupported(charmap.Windows1252.NewEncoder()).String(text) // it replaces what would be an error
+	text, _ = encoding.ReplaceUnsupported(charmap.Windows1252.NewEncoder()).String(text) // an unsupported character is no error
 	c.Canvas.FillString(f, at, text)
 }
