@@ -6,13 +6,16 @@ import (
 	"regexp"
 )
 
-// AddFiles adds a file or a directory that the project refers to, and records it. AddFiles reports whether the pods can read the path.
+// AddFiles adds a file or a directory that the project refers to, both to the View and to Record.Files.
+// It reports whether the pods can read the path, through a mount or in the copy of the project.
 func (b *Builder) AddFiles(name string) bool {
 	resolved := b.record(name, b.files)
-	return b.mounts[resolved] || resolved != "" && b.copied(resolved)
+	inCopy := resolved != "" && b.copied(resolved)
+	return b.mounts[resolved] || inCopy
 }
 
-// record shows a path, and notes the path in a set unless the copy has it. record returns what Show returns.
+// record calls Show for a path, and returns the result. If the resolved path has become a mount, record also puts that
+// path into set, which is one of the sets for the Record. A path that the copy of the project has is no mount.
 func (b *Builder) record(name string, set map[string]bool) string {
 	resolved := b.Show(name)
 	if b.mounts[resolved] {
@@ -24,7 +27,8 @@ func (b *Builder) record(name string, set map[string]bool) string {
 // editablePath matches a directory in a .pth file, and in the module that setuptools writes for an editable install.
 var editablePath = regexp.MustCompile(`(?m)^(/.*)$|'(/[^'\n]+)'`)
 
-// recordLibraries records the modules and libraries of the installation that has a directory of programs.
+// recordLibraries records the modules and libraries that belong to a directory of programs outside the system.
+// These are the directory lib beside dir, and the sources of the Python packages that are installed there as editable.
 func (b *Builder) recordLibraries(dir string, set map[string]bool) {
 	if inSystem(dir) || !isProgramDirectory(dir) {
 		return
@@ -36,16 +40,18 @@ func (b *Builder) recordLibraries(dir string, set map[string]bool) {
 	for _, pattern := range []string{"*.pth", "__editable__*.py"} {
 		files, _ := filepath.Glob(filepath.Join(libraries, "python*/site-packages", pattern)) // an odd path has no matches
 		for _, file := range files {
-			text, _ := os.ReadFile(file) // Python cannot read the file either
+			text, _ := os.ReadFile(file) // after an error, Python cannot read the file either
 			for _, match := range editablePath.FindAllStringSubmatch(string(text), -1) {
-				b.record(match[1]+match[2], set)
-				b.record(match[1]+match[2]+".py", set) // a single module
+				source := match[1] + match[2] // only one of the two groups has matched
+				b.record(source, set)
+				b.record(source+".py", set) // a single module
 			}
 		}
 	}
 }
 
-// recordVersions records the interpreters between which the programs in a directory of shims choose, as those of pyenv do.
+// recordVersions records the interpreters behind a directory of shims. A shim, as pyenv has them, is a program that
+// chooses one of several installed versions of an interpreter.
 func (b *Builder) recordVersions(dir string) {
 	if filepath.Base(dir) == "shims" {
 		b.AddFiles(filepath.Join(filepath.Dir(dir), "version"))

@@ -63,15 +63,17 @@ func Words(commands []string) []string {
 	return slices.Compact(words)
 }
 
+// searchPath returns the directories in PATH.
 func searchPath(env []string) []string { return filepath.SplitList(cli.Std{Env: env}.Getenv("PATH")) }
 
 // lookPathIn returns the file that a shell in the project's directory would run for a word, or "".
+// dirs is the shell's PATH. The shell does not search PATH for a word with a slash.
 func (b *Builder) lookPathIn(dirs []string, word string) string {
 	if strings.Contains(word, "/") {
 		dirs = []string{""}
 	}
 	for _, dir := range dirs {
-		file := b.inProject(filepath.Join(dir, word))
+		file := b.absolutePath(filepath.Join(dir, word))
 		if _, err := exec.LookPath(file); err == nil {
 			return file
 		}
@@ -79,11 +81,15 @@ func (b *Builder) lookPathIn(dirs []string, word string) string {
 	return ""
 }
 
-// AddProgram adds the program that a word names, with its interpreter or its libraries. It reports whether there is such a program.
+// AddProgram adds the program that a word names to the View and to Record.Programs, with its interpreter or its shared
+// libraries. It reports whether there is such a program.
 func (b *Builder) AddProgram(word string, env []string) bool {
 	named := b.lookPathIn(searchPath(env), word)
-	if named == "" || b.programs[named] {
-		return named != ""
+	if named == "" {
+		return false
+	}
+	if b.programs[named] {
+		return true
 	}
 	file := b.ShowProgram(named)
 	for _, dir := range installationsOf(named) {
@@ -92,7 +98,7 @@ func (b *Builder) AddProgram(word string, env []string) bool {
 	}
 	known := b.programs[file]
 	b.programs[file] = true
-	if !inSystem(named) { // without this link, a pod would run the next program in PATH
+	if !inSystem(named) { // named may be a symbolic link; without the link, a pod would run the next program in PATH
 		b.programs[named] = true
 	}
 	if known {
@@ -124,7 +130,7 @@ func interpreterOf(file string) []string {
 	return nil
 }
 
-// DynamicLinker returns "" for a static program.
+// DynamicLinker returns the path of an ELF program's dynamic linker, or "" for a static program.
 func DynamicLinker(program string) (string, error) {
 	f, err := elf.Open(program)
 	if err != nil {
@@ -140,7 +146,7 @@ func DynamicLinker(program string) (string, error) {
 	return "", nil
 }
 
-// librariesOf asks a program's dynamic linker, as ldd(1) does. A library that is missing makes the program fail in the pod.
+// librariesOf returns the shared libraries and the dynamic linker of a program. It asks the linker, as ldd(1) does.
 func librariesOf(program string, env []string) (files []string) {
 	linker, err := DynamicLinker(program)
 	if err != nil || linker == "" {
@@ -148,7 +154,7 @@ func librariesOf(program string, env []string) (files []string) {
 	}
 	cmd := exec.Command(linker, "--list", program)
 	cmd.Env = env
-	list, _ := cmd.Output()
+	list, _ := cmd.Output() // a library that is missing makes the program fail in the pod
 	for line := range strings.Lines(string(list)) {
 		if _, rest, found := strings.Cut(line, " => "); found {
 			file, _, _ := strings.Cut(rest, " (0x")
@@ -170,8 +176,11 @@ func (b *Builder) Programs() []string {
 func (v View) Hash(files []string) Digests {
 	digests := Digests{}
 	for _, file := range files {
-		resolved, err := filepath.EvalSymlinks(file) // the path may come from an archive
-		if info, statErr := os.Stat(resolved); err != nil || statErr != nil || !info.Mode().IsRegular() || !v.Has(resolved) {
+		// The path may come from an archive, so the target of its links must be in the View.
+		resolved, err := filepath.EvalSymlinks(file)
+		info, statErr := os.Stat(resolved)
+		isRegular := err == nil && statErr == nil && info.Mode().IsRegular()
+		if !isRegular || !v.Has(resolved) {
 			continue
 		}
 		if digest := hashFile(resolved); digest != "" {
@@ -181,7 +190,7 @@ func (v View) Hash(files []string) Digests {
 	return digests
 }
 
-// hashFile returns "" for a file that cannot be read.
+// hashFile returns the SHA-256 digest of a file, or "" if the file cannot be read.
 func hashFile(name string) string {
 	f, err := os.Open(name)
 	if err != nil {
@@ -198,7 +207,7 @@ func hashFile(name string) string {
 // Files returns the paths, sorted.
 func (d Digests) Files() []string { return slices.Sorted(maps.Keys(d)) }
 
-// Differences names each file that is missing or differs in other digests.
+// Differences returns a message for each file of d that is missing in now, or has another digest there.
 func (d Digests) Differences(now Digests) (all []string) {
 	for _, file := range d.Files() {
 		if now[file] == "" {

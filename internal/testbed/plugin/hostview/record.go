@@ -21,7 +21,7 @@ type Record struct {
 	Searched Digests `json:"searched,omitempty"`
 }
 
-// Paths returns a Record of what has been added, without the digests.
+// Paths returns a Record with the paths that the Builder has recorded. The digests are empty; View.Observe computes them.
 func (b *Builder) Paths(env []string) Record {
 	r := Record{Env: env, Programs: Digests{}, Files: Digests{}, Searched: Digests{}}
 	for _, name := range b.Programs() {
@@ -51,6 +51,7 @@ func (v View) Observe(r Record, skip func(dir string) bool) Record {
 	return Record{Env: r.Env, Programs: v.Hash(v.readable(r.Programs)), Files: trees(r.Files), Searched: trees(r.Searched)}
 }
 
+// readable returns those paths that a pod can read.
 func (v View) readable(paths Digests) []string {
 	return slices.DeleteFunc(paths.Files(), func(name string) bool { return !v.Reaches(name) })
 }
@@ -59,7 +60,8 @@ func (v View) readable(paths Digests) []string {
 func (v View) Reaches(name string) bool {
 	resolved, links, err := follow(name)
 	for link := range links {
-		if !v.Has(link) && v.Links[link] == "" {
+		inView := v.Has(link) || v.Links[link] != ""
+		if !inView {
 			return false
 		}
 	}
@@ -73,8 +75,11 @@ func (r Record) Differences(now Record) []string {
 
 // Additions names each program and each file that only another Record has.
 func (r Record) Additions(now Record) (all []string) {
+	if r.Files == nil { // r has only Programs
+		return nil
+	}
 	for _, name := range append(now.Files.Files(), now.Programs.Files()...) {
-		if r.Files != nil && r.Files[name] == "" && r.Programs[name] == "" {
+		if r.Files[name] == "" && r.Programs[name] == "" {
 			all = append(all, name+" is new")
 		}
 	}
@@ -90,7 +95,8 @@ func (r Record) Private() []string {
 // so the digest of a larger tree covers the names, sizes and times of its files.
 const maxHashed = 8 << 20
 
-// hashTree returns the digest of a file, or of all files below a directory.
+// hashTree returns the digest of a file, or of all files below a directory. It leaves out the directories .git and
+// __pycache__, and each directory for which skip is true. The prefix of the digest names the method; see maxHashed.
 func hashTree(root string, skip func(dir string) bool) string {
 	root, _ = filepath.EvalSymlinks(root) // WalkDir finds nothing if the path has just been deleted
 	files := map[string]fs.FileInfo{}
@@ -119,7 +125,7 @@ func hashTree(root string, skip func(dir string) bool) string {
 		var state string
 		switch info := files[name]; {
 		case !info.Mode().IsRegular():
-			state, _ = os.Readlink(name) // a socket has no target
+			state, _ = os.Readlink(name) // a special file, such as a socket, has no target
 		case size > maxHashed:
 			state = fmt.Sprint(info.Size(), info.ModTime().UnixNano())
 		default:

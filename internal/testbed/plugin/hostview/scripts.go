@@ -17,12 +17,13 @@ var (
 	commentLine  = regexp.MustCompile(`(?m)^\s*#.*`)
 	shellLine    = regexp.MustCompile(`^#!.*\b(ba|da|k|z)?sh\b`)
 	variableName = regexp.MustCompile(`\b[A-Z][A-Z0-9_]+\b`)
-	// The variables that tune common runtimes and numerical libraries, which no script needs to name.
+	// tuningVariable matches the variables that tune common runtimes and numerical libraries.
+	// These variables take effect even if no script names them.
 	tuningVariable = regexp.MustCompile(`^(OMP_|MALLOC_|CUDA_VISIBLE_|RUST_LOG)|_NUM_THREADS$|` +
 		`^(GOMAXPROCS|GOGC|GOMEMLIMIT|GODEBUG|JAVA_TOOL_OPTIONS|NODE_OPTIONS|LD_PRELOAD|PYTHONHASHSEED|PYTHONOPTIMIZE)$`)
 )
 
-// podVariables have a value of their own in a pod, or need none.
+// podVariables are the variables that a pod sets itself, or does not need. Withheld does not report them.
 var podVariables = []string{"HOSTNAME", "OLDPWD", "PWD", "PYTHONUNBUFFERED", "SHELL", "SHLVL", "TERM", "TMPDIR"}
 
 // AddCommands adds the programs that commands name, and the programs that the scripts of those commands name.
@@ -35,9 +36,10 @@ func (b *Builder) AddCommands(commands, env []string) {
 	b.noteVariables(strings.Join(commands, " "))
 }
 
-// addScript reads a text file of the copy, if the word names such a file.
+// addScript searches a script for further scripts, programs and variables, and adds them.
+// It does nothing unless the word names a text file in the copy of the project.
 func (b *Builder) addScript(word string, env []string) {
-	file := b.inProject(word)
+	file := b.absolutePath(word)
 	if b.scripts[file] || !b.copied(file) {
 		return
 	}
@@ -45,8 +47,8 @@ func (b *Builder) addScript(word string, env []string) {
 	if info, err := os.Stat(file); err != nil || !info.Mode().IsRegular() || info.Size() > maxScript {
 		return
 	}
-	content, _ := os.ReadFile(file) // the snapshot has just read the file
-	if bytes.IndexByte(content, 0) >= 0 {
+	content, _ := os.ReadFile(file)       // the snapshot has just read the file
+	if bytes.IndexByte(content, 0) >= 0 { // a binary file
 		return
 	}
 	isShell := filepath.Ext(file) == ".sh" || shellLine.Match(content)
@@ -54,25 +56,27 @@ func (b *Builder) addScript(word string, env []string) {
 	b.noteVariables(text)
 	for _, word := range Words([]string{text}) {
 		b.addScript(word, env)
-		b.addScript(filepath.Join(filepath.Dir(file), word+".py"), env) // a module
+		b.addScript(filepath.Join(filepath.Dir(file), word+".py"), env) // the word may name a Python module
 		if isShell {
 			b.shellWords[word] = true
 		}
-		// In other languages, a word such as time or sort is rarely the program of the system.
+		// In other languages, a word such as time or sort rarely means the system's program of that name.
 		if isShell || b.isOwnProgram(word, env) {
 			b.AddProgram(word, env)
 		}
 	}
 }
 
+// isOwnProgram reports whether a word names a program outside the directories of the system.
 func (b *Builder) isOwnProgram(word string, env []string) bool {
 	own := slices.DeleteFunc(searchPath(env), inSystem)
 	file := b.lookPathIn(own, word)
 	return file != "" && !inSystem(file)
 }
 
-// inProject returns the absolute path for a path that a shell in the project's directory uses.
-func (b *Builder) inProject(name string) string {
+// absolutePath returns the absolute path for a path that a shell in the project's directory uses.
+// It expands the home directory at the beginning of the path.
+func (b *Builder) absolutePath(name string) string {
 	for _, home := range []string{"~/", "$HOME/", "${HOME}/"} {
 		if rest, found := strings.CutPrefix(name, home); found && len(b.homes) > 0 {
 			return filepath.Join(b.homes[0], rest)
@@ -84,13 +88,15 @@ func (b *Builder) inProject(name string) string {
 	return filepath.Join(b.project.Dir, name)
 }
 
+// noteVariables takes each upper-case word of a text as the name of a variable that the text may read.
 func (b *Builder) noteVariables(text string) {
 	for _, name := range variableName.FindAllString(text, -1) {
 		b.variables[name] = true
 	}
 }
 
-// Withheld returns the names of the variables of a shell that the pods do not inherit, although the commands are likely to read them.
+// Withheld takes the environment of the user's shell. It returns the names of the variables that the pods do not
+// inherit, although the commands are likely to read them.
 func (b *Builder) Withheld(shell []string) (names []string) {
 	for _, entry := range shell {
 		name, _, _ := strings.Cut(entry, "=")
@@ -103,21 +109,25 @@ func (b *Builder) Withheld(shell []string) (names []string) {
 	return names
 }
 
-// Hidden returns the words of the commands and their shell scripts that name a regular file of this machine which a pod cannot read.
+// Hidden returns the words that name a regular file of this machine which a pod cannot read.
+// It considers the words of the commands and of their shell scripts.
 func (b *Builder) Hidden() (hidden []string) {
 	view := b.View()
 	for _, word := range slices.Sorted(maps.Keys(b.shellWords)) {
-		file := b.inProject(word)
+		file := b.absolutePath(word)
 		special := Inside(file, "/proc") || Inside(file, "/sys")
-		if info, err := os.Stat(file); err == nil && info.Mode().IsRegular() && !special &&
-			!b.copied(file) && !b.isLinked(file) && !view.Reaches(file) {
+		if info, err := os.Stat(file); err != nil || !info.Mode().IsRegular() || special {
+			continue
+		}
+		provided := b.copied(file) || b.isLinked(file) || view.Reaches(file)
+		if !provided {
 			hidden = append(hidden, word)
 		}
 	}
 	return hidden
 }
 
-// isLinked reports whether the path to a file has a symbolic link of the copy.
+// isLinked reports whether the path to a file leads through a symbolic link in the copy of the project.
 func (b *Builder) isLinked(file string) bool {
 	_, links, _ := follow(file) // a path that cannot be resolved has no links
 	return slices.ContainsFunc(slices.Collect(maps.Keys(links)), b.copied)

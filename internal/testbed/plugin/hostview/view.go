@@ -1,4 +1,9 @@
 // Package hostview finds the programs of this machine that a project runs, and what a pod must see to run the same programs.
+//
+// A local pod gets a copy of the project's directory, and a read-only part of this machine: the View. A Builder collects
+// the View. The Builder also lists the paths on which the results depend. With their digests, those paths form a Record,
+// with which later runs and replays are compared. ShowProgram and Show only make a path visible.
+// The methods whose names begin with Add also list the path for the Record.
 package hostview
 
 import (
@@ -16,7 +21,7 @@ import (
 // View is the part of this machine that a pod can read. Each path leads to the same file as on this machine.
 type View struct {
 	Mounts []string          // directories and files; their paths have no symbolic links
-	Links  map[string]string // the symbolic links outside the Mounts that lead to them, with their targets
+	Links  map[string]string // the targets of the symbolic links that lead to the Mounts from outside, by the links' paths
 }
 
 // Project is the directory that a pod has as a copy.
@@ -28,14 +33,14 @@ type Project struct {
 // Builder collects a View, and the programs in the View that commands name.
 type Builder struct {
 	project Project
-	homes   []string
-	mounts  map[string]bool
-	links   map[string]string
+	homes   []string          // home directories, which are never mounted as a whole; this user's comes first
+	mounts  map[string]bool   // the candidates for View.Mounts
+	links   map[string]string // the candidates for View.Links
 
-	programs, files, searched map[string]bool // the paths of the Record
-	shellWords                map[string]bool // of the commands and of their shell scripts
-	scripts                   map[string]bool // that have been read
-	variables                 map[string]bool // that the commands and the scripts name
+	programs, files, searched map[string]bool // the paths for the fields of the Record with these names
+	shellWords                map[string]bool // the words of the commands and of their shell scripts
+	scripts                   map[string]bool // the files that addScript has visited
+	variables                 map[string]bool // the variables that the commands and the scripts name
 }
 
 // systemDirs have what a distribution installs. They hold no user's files.
@@ -45,7 +50,7 @@ func inSystem(name string) bool {
 	return slices.ContainsFunc(systemDirs, func(dir string) bool { return Inside(name, dir) })
 }
 
-// NewBuilder begins with the directories of the system. No View has the whole home directory.
+// NewBuilder returns a Builder that has the directories of the system. Its View never has the whole home directory.
 func NewBuilder(project Project, home string) *Builder {
 	b := &Builder{
 		project: project, mounts: map[string]bool{}, links: map[string]string{}, programs: map[string]bool{},
@@ -59,13 +64,14 @@ func NewBuilder(project Project, home string) *Builder {
 	return b
 }
 
+// hideHome prevents later mounts of a home directory as a whole. Paths below the home directory can still be mounted.
 func (b *Builder) hideHome(home string) {
-	if resolved, err := filepath.EvalSymlinks(home); err == nil { // a user may have none
+	if resolved, err := filepath.EvalSymlinks(home); err == nil { // a user may have no home directory
 		b.homes = append(b.homes, resolved)
 	}
 }
 
-// Inside reports whether a clean, absolute path is a directory, or is below that directory.
+// Inside reports whether the clean, absolute path name is dir itself, or is below dir.
 func Inside(name, dir string) bool {
 	return strings.HasPrefix(name+"/", strings.TrimSuffix(dir, "/")+"/")
 }
@@ -79,7 +85,7 @@ func (b *Builder) copied(name string) bool {
 // maxLinks is MAXSYMLINKS of Linux (path_resolution(7)).
 const maxLinks = 40
 
-// follow resolves an absolute path as the kernel does, and returns the symbolic links on its way too.
+// follow resolves an absolute path as the kernel does. It also returns the symbolic links on the way, with their targets.
 func follow(name string) (resolved string, links map[string]string, _ error) {
 	resolved, links = "/", map[string]string{}
 	for rest, followed := name, 0; rest != ""; {
@@ -95,7 +101,8 @@ func follow(name string) (resolved string, links map[string]string, _ error) {
 			continue
 		}
 		target, err := os.Readlink(next)
-		if followed++; err != nil || followed > maxLinks {
+		followed++
+		if err != nil || followed > maxLinks {
 			return "", nil, errors.Join(err, errors.New("too many symbolic links"))
 		}
 		if filepath.IsAbs(target) {
@@ -107,7 +114,8 @@ func follow(name string) (resolved string, links map[string]string, _ error) {
 	return resolved, links, nil
 }
 
-// Show adds a file or a directory, and the links that lead to it. It returns the path without links, or "" if there is no such file.
+// Show adds a file or a directory to the View, unless mount refuses it, and adds the symbolic links that lead to it.
+// Show returns the path without links, or "" if there is no such file.
 func (b *Builder) Show(name string) (resolved string) {
 	resolved, links, err := follow(name)
 	if err != nil || !filepath.IsAbs(name) {
@@ -118,7 +126,9 @@ func (b *Builder) Show(name string) (resolved string) {
 	return resolved
 }
 
-// mount reports whether the View can have a path as a whole.
+// mount adds a path without symbolic links to the mounts, and reports whether it has done so. It refuses directories that
+// all users share, that contain a home directory or are its .local, or that belong to the kernel.
+// It also refuses a path that the copy of the project has.
 func (b *Builder) mount(name string) bool {
 	shared := slices.Contains([]string{"/", "/tmp", "/var/tmp"}, name)
 	private := slices.ContainsFunc(b.homes, func(home string) bool { return Inside(home, name) || name == home+"/.local" })
@@ -130,12 +140,15 @@ func (b *Builder) mount(name string) bool {
 	return true
 }
 
-// showInstallation adds a directory of programs, and what its programs are likely to need: the prefix of the installation,
-// such as ~/.pyenv for ~/.pyenv/shims, or else the directory lib beside it.
+// showInstallation adds a directory of programs, and what its programs are likely to need. That is the prefix of the
+// installation, such as ~/.pyenv for ~/.pyenv/shims. If mount refuses the prefix, it is only the prefix's directory lib.
 func (b *Builder) showInstallation(dir string) {
 	prefix := filepath.Dir(dir)
-	if isProgramDirectory(dir) && !b.mount(prefix) {
-		b.Show(filepath.Join(prefix, "lib"))
+	if isProgramDirectory(dir) {
+		mounted := b.mount(prefix)
+		if !mounted {
+			b.Show(filepath.Join(prefix, "lib"))
+		}
 	}
 	b.mount(dir)
 }
@@ -144,8 +157,9 @@ func isProgramDirectory(dir string) bool {
 	return slices.Contains([]string{"bin", "sbin", "shims"}, filepath.Base(dir))
 }
 
-// installationsOf returns the directory of a program, and the directories of programs that have a link on the path to the program.
-// The interpreter of a virtual environment is such a link, and the interpreter finds its modules beside the link.
+// installationsOf returns the directory that has the file of a program. If symbolic links lead to that file, it also
+// returns each directory of programs that has such a link. The interpreter of a virtual environment is such a link,
+// and the interpreter finds its modules beside the link.
 func installationsOf(program string) (dirs []string) {
 	resolved, links, err := follow(program)
 	if err != nil || !filepath.IsAbs(program) {
@@ -167,7 +181,8 @@ func (b *Builder) ShowProgram(name string) string {
 	return b.Show(name)
 }
 
-// ShowRecord adds what another user's pods had, as far as this machine has it. No View has that user's whole home directory.
+// ShowRecord adds the paths in another user's Record, as far as this machine has them.
+// The View never gets that user's whole home directory.
 func (b *Builder) ShowRecord(r Record) {
 	b.hideHome(cli.Std{Env: r.Env}.Getenv("HOME"))
 	b.ShowEnvironment(r.Env)
@@ -185,11 +200,12 @@ func (b *Builder) ShowEnvironment(env []string) {
 	for _, entry := range env {
 		name, value, _ := strings.Cut(entry, "=")
 		for _, dir := range filepath.SplitList(value) {
-			switch dir = b.Show(dir); {
-			case dir == "" || name == "HOME":
+			dir = b.Show(dir)
+			switch {
+			case dir == "" || name == "HOME": // the value is no existing path, or is no installation
 			case name == "PATH":
 				b.showSearchDirectory(dir)
-			case inSystem(dir):
+			case inSystem(dir): // the directories of the system are not recorded
 			case name == "PYTHONPATH" || name == "LD_LIBRARY_PATH":
 				b.AddFiles(dir)
 			default: // the prefix of an installation
@@ -199,17 +215,19 @@ func (b *Builder) ShowEnvironment(env []string) {
 	}
 }
 
-// showSearchDirectory follows the links in a directory of PATH. If one dangled, a pod would go on to the next directory.
+// showSearchDirectory adds a directory of PATH, and the programs to which its symbolic links lead.
+// If such a link dangled in a pod, the pod would run the program from the next directory of PATH.
 func (b *Builder) showSearchDirectory(dir string) {
 	b.showInstallation(dir)
 	if !inSystem(dir) {
 		b.record(dir, b.searched)
 		b.recordLibraries(dir, b.searched)
 	}
-	if slices.Contains([]string{"/bin", "/sbin", "/usr/bin", "/usr/sbin"}, dir) { // their thousands of links stay in the system
+	// These directories have thousands of links, whose targets are in the directories of the system.
+	if slices.Contains([]string{"/bin", "/sbin", "/usr/bin", "/usr/sbin"}, dir) {
 		return
 	}
-	entries, _ := os.ReadDir(dir) // the shell cannot search it either
+	entries, _ := os.ReadDir(dir) // after an error, the shell cannot search the directory either
 	for _, entry := range entries {
 		if entry.Type()&fs.ModeSymlink != 0 {
 			b.ShowProgram(filepath.Join(dir, entry.Name()))
@@ -217,12 +235,18 @@ func (b *Builder) showSearchDirectory(dir string) {
 	}
 }
 
-// View returns what has been added. The copy of the project hides the mounts above it.
+// View returns what has been added. It leaves out each mount and each link that another mount, or the copy of the
+// project, provides already.
 func (b *Builder) View() View {
 	v := View{Links: map[string]string{}}
 	covered := func(name string) bool {
-		return b.copied(name) || slices.ContainsFunc(v.Mounts, func(dir string) bool {
-			return Inside(name, dir) && Inside(name, b.project.Dir) == Inside(dir, b.project.Dir)
+		if b.copied(name) {
+			return true
+		}
+		return slices.ContainsFunc(v.Mounts, func(dir string) bool {
+			// The copy hides what a mount above the project has in the project's directory.
+			hiddenByCopy := Inside(name, b.project.Dir) != Inside(dir, b.project.Dir)
+			return Inside(name, dir) && !hiddenByCopy
 		})
 	}
 	for _, name := range slices.Sorted(maps.Keys(b.mounts)) {
