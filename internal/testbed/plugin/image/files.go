@@ -18,12 +18,12 @@ import (
 	"github.com/planetmesh/planetmesh/internal/cli"
 )
 
-// architectures have the names of GOARCH, as images do (image-spec, config.md).
+// architectures maps ELF machines to the names of GOARCH, which images use too (image-spec, config.md).
 var architectures = map[elf.Machine]string{
 	elf.EM_X86_64: "amd64", elf.EM_AARCH64: "arm64", elf.EM_ARM: "arm", elf.EM_386: "386", elf.EM_PPC64: "ppc64le", elf.EM_RISCV: "riscv64", elf.EM_S390: "s390x",
 }
 
-// searchPath is the default of container runtimes, and the root directory.
+// searchPath is the default PATH of container runtimes, and also the root directory, where fromProgram puts its program.
 const searchPath = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin:/"
 
 // inspect returns the architecture of a program, and whether the program needs a dynamic linker.
@@ -57,9 +57,10 @@ func (s *Set) fromProgram(path string) (v1.Descriptor, error) {
 	})
 }
 
-// fromDirectory makes an image whose root file system is a directory. Owners, times and the umask do not change it.
+// fromDirectory makes an image whose root file system is a directory.
+// The image does not depend on the owners and the times of the files, or on the umask.
 func (s *Set) fromDirectory(dir string) (v1.Descriptor, error) {
-	var architecture string // of the first program
+	var architecture string // the first ELF program decides the architecture of the image
 	return s.fromLayer(&architecture, nil, func(w *tar.Writer) error {
 		return fs.WalkDir(os.DirFS(dir), ".", func(name string, entry fs.DirEntry, err error) error {
 			if err != nil || name == "." {
@@ -79,11 +80,11 @@ func (s *Set) fromDirectory(dir string) (v1.Descriptor, error) {
 				return errors.Join(err, w.WriteHeader(&tar.Header{Typeflag: tar.TypeSymlink, Name: name, Linkname: target, Mode: 0o777}))
 			case !mode.IsRegular():
 				return fmt.Errorf("%s is a device, socket or pipe; want only files, directories and symbolic links", name)
-			case mode&0o100 == 0:
+			case mode&0o100 == 0: // not executable
 				return writeFile(w, name, path, 0o644)
 			default:
 				if architecture == "" {
-					architecture, _, _ = inspect(path) // a script has none
+					architecture, _, _ = inspect(path) // a script has no architecture
 				}
 				return writeFile(w, name, path, 0o755)
 			}
@@ -91,6 +92,7 @@ func (s *Set) fromDirectory(dir string) (v1.Descriptor, error) {
 	})
 }
 
+// writeFile adds the file at path to the archive, under the given name.
 func writeFile(w *tar.Writer, name, path string, mode int64) error {
 	f, err := os.Open(path)
 	if err != nil {
@@ -107,7 +109,8 @@ func writeFile(w *tar.Writer, name, path string, mode int64) error {
 	return copyAll(w, f)
 }
 
-// fromLayer makes an image of one layer. write may set the architecture.
+// fromLayer makes an image of one layer, whose files write adds. fromLayer reads *architecture after that call,
+// so write may set the architecture.
 func (s *Set) fromLayer(architecture *string, entrypoint []string, write func(*tar.Writer) error) (v1.Descriptor, error) {
 	layer, err := s.putLayer(write)
 	if err != nil {
@@ -119,7 +122,8 @@ func (s *Set) fromLayer(architecture *string, entrypoint []string, write func(*t
 	return s.withConfig(layer, *architecture, entrypoint)
 }
 
-// putLayer does not compress the layer, because the output of gzip changes between versions of Go, and the digest would change with it.
+// putLayer stores the files that write adds as a layer. The layer is not compressed, because the output of gzip changes
+// between versions of Go, and the digest would change with it.
 func (s *Set) putLayer(write func(*tar.Writer) error) (v1.Descriptor, error) {
 	return s.put(types.OCIUncompressedLayer, func(out io.Writer) error {
 		w := tar.NewWriter(out)
@@ -130,7 +134,7 @@ func (s *Set) putLayer(write func(*tar.Writer) error) (v1.Descriptor, error) {
 	})
 }
 
-// withConfig returns the manifest of an image of one layer.
+// withConfig stores the configuration and the manifest for an image of one layer, and returns the manifest's descriptor.
 func (s *Set) withConfig(layer v1.Descriptor, architecture string, entrypoint []string) (v1.Descriptor, error) {
 	config, err := s.putJSON("", map[string]any{
 		"os": "linux", "architecture": architecture, "rootfs": map[string]any{"type": "layers", "diff_ids": []string{layer.Digest.String()}},

@@ -29,17 +29,17 @@ const MaxSize = 8 << 30
 type Set struct {
 	Images []*Image
 
-	store registry.Store
-	size  int64
+	store registry.Store // the directory with the blobs of all images; "" until the first image
+	size  int64          // the bytes that have been written to store
 }
 
 // Image is an image of a Set.
 type Image struct {
 	Name   string
-	Config struct{ Entrypoint, Cmd []string } // of the last architecture
+	Config struct{ Entrypoint, Cmd []string } // with several architectures, from the last one
 
 	root  v1.Descriptor   // the manifest, or the index of several architectures
-	blobs []v1.Descriptor // with root
+	blobs []v1.Descriptor // root, and all blobs that root refers to
 	store registry.Store
 }
 
@@ -77,6 +77,7 @@ func (s *Set) Read(name string, archive io.Reader) error {
 	return s.add(name, func() (v1.Descriptor, error) { return s.fromTar(archive) })
 }
 
+// add adds an image to the Set. build stores the blobs of the image, and returns its manifest or its index.
 func (s *Set) add(name string, build func() (v1.Descriptor, error)) (err error) {
 	if s.store == "" {
 		dir, err := os.MkdirTemp("", "kubectl-planet-")
@@ -111,14 +112,15 @@ func (s *Set) putManifest(config v1.Descriptor, layers ...v1.Descriptor) (v1.Des
 	return s.putJSON(types.OCIManifestSchema1, v1.Manifest{SchemaVersion: 2, MediaType: types.OCIManifestSchema1, Config: config, Layers: layers})
 }
 
-// bounded counts what it writes against MaxSize.
+// bounded is a writer that adds the written bytes to *total, and fails once the total exceeds MaxSize.
 type bounded struct {
 	io.Writer
 	total *int64
 }
 
 func (b bounded) Write(p []byte) (int, error) {
-	if *b.total += int64(len(p)); *b.total > MaxSize {
+	*b.total += int64(len(p))
+	if *b.total > MaxSize {
 		return 0, fmt.Errorf("the images are too large; want at most %d GiB together", MaxSize>>30)
 	}
 	return b.Writer.Write(p)
@@ -130,6 +132,7 @@ type document struct {
 	Layers, Manifests []v1.Descriptor
 }
 
+// readBlob returns the beginning of a blob, up to the size of the largest manifest.
 func readBlob(store registry.Store, d v1.Descriptor) ([]byte, error) {
 	f, err := os.Open(store.Path(d.Digest.Hex))
 	if err != nil {
@@ -147,7 +150,8 @@ func readJSON(store registry.Store, d v1.Descriptor, into any) error {
 	return json.Unmarshal(text, into)
 }
 
-// include adds a blob and all that it refers to.
+// include adds a blob to i.blobs. For a manifest or an index, it also adds all blobs that the document refers to.
+// For a manifest, it also sets i.Config.
 func (i *Image) include(d v1.Descriptor) error {
 	if slices.ContainsFunc(i.blobs, func(b v1.Descriptor) bool { return b.Digest == d.Digest }) {
 		return nil
@@ -155,27 +159,34 @@ func (i *Image) include(d v1.Descriptor) error {
 	if info, err := os.Stat(i.store.Path(d.Digest.Hex)); err != nil || info.IsDir() || info.Size() != d.Size {
 		return cli.Hint(fmt.Errorf("the blob %s is missing or damaged", d.Digest), "save the image again")
 	}
-	if i.blobs = append(i.blobs, d); !d.MediaType.IsImage() && !d.MediaType.IsIndex() {
+	i.blobs = append(i.blobs, d)
+	if !d.MediaType.IsImage() && !d.MediaType.IsIndex() {
 		return nil
 	}
-	var m document
 	text, err := readBlob(i.store, d)
-	if err == nil {
-		_, err = registry.CheckManifest(text)
+	if err != nil {
+		return err
 	}
-	if err == nil {
-		err = json.Unmarshal(text, &m)
+	if _, err := registry.CheckManifest(text); err != nil {
+		return err
 	}
-	if d.MediaType.IsImage() && err == nil {
-		m.Manifests = append(m.Layers, m.Config)
-		err = readJSON(i.store, m.Config, &struct{ Config any }{&i.Config})
+	var m document
+	if err := json.Unmarshal(text, &m); err != nil {
+		return err
 	}
-	for _, part := range m.Manifests {
-		if err == nil {
-			err = i.include(part)
+	parts := m.Manifests
+	if d.MediaType.IsImage() {
+		parts = append(m.Layers, m.Config)
+		if err := readJSON(i.store, m.Config, &struct{ Config any }{&i.Config}); err != nil {
+			return err
 		}
 	}
-	return err
+	for _, part := range parts {
+		if err := i.include(part); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // Digest returns the digest of the image, as in "sha256:…".
@@ -192,7 +203,8 @@ func (i *Image) Size() (n int64) {
 // Write writes the image as a tar archive in the OCI image layout. With a tag, the archive names the image for
 // containerd, and has the manifest.json of docker save. The same image gives the same bytes.
 func (i *Image) Write(out io.Writer, tag string) error {
-	w, root := tar.NewWriter(out), i.root
+	w := tar.NewWriter(out)
+	root := i.root
 	file := func(name string, size int64, content io.Reader) error {
 		if err := w.WriteHeader(&tar.Header{Name: name, Mode: 0o644, Size: size}); err != nil {
 			return err

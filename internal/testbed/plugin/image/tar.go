@@ -24,7 +24,8 @@ const (
 	zstdMagic = "\x28\xb5\x2f\xfd"
 )
 
-// maxFiles bounds the files of an image's tar archive, which has a few for each layer, and its manifests.
+// maxFiles limits the number of files in an image's tar archive, and the number of its manifests.
+// An archive has only a few files for each layer.
 const maxFiles = 10_000
 
 // savedImage is an entry of the file manifest.json that docker save writes.
@@ -38,8 +39,10 @@ func (s *Set) fromTar(archive io.Reader) (v1.Descriptor, error) {
 	files, err := s.unpack(archive)
 	index, isLayout := files["index.json"]
 	_, isSaved := files["manifest.json"]
+	// Any other error means that the input is not a tar archive. The hint at the end then lists the accepted inputs.
+	failedInArchive := err != nil && !errors.Is(err, tar.ErrHeader) && len(files) > 0
 	switch {
-	case err != nil && !errors.Is(err, tar.ErrHeader) && len(files) > 0:
+	case failedInArchive:
 		return v1.Descriptor{}, err
 	case err == nil && isLayout:
 		return s.fromLayout(index)
@@ -50,7 +53,9 @@ func (s *Set) fromTar(archive io.Reader) (v1.Descriptor, error) {
 		"build a Go program with CGO_ENABLED=0 GOOS=linux; a script needs an image with its interpreter")
 }
 
-// unpack stores each file as a blob, so no name in the archive reaches the file system.
+// unpack stores each file of a tar archive as a blob, and returns the blobs by the names of the files. No name in the
+// archive therefore reaches the file system. The archive may be compressed with gzip.
+// With an error, unpack returns the files up to that error.
 func (s *Set) unpack(archive io.Reader) (map[string]v1.Descriptor, error) {
 	buffered := bufio.NewReader(archive)
 	r := tar.NewReader(buffered)
@@ -75,7 +80,7 @@ func (s *Set) unpack(archive io.Reader) (map[string]v1.Descriptor, error) {
 			return files, err
 		}
 		switch name := path.Clean(h.Name); h.Typeflag {
-		case tar.TypeSymlink: // docker save writes a repeated layer once
+		case tar.TypeSymlink: // docker save writes a repeated layer once, and links to it
 			links[name] = path.Join(path.Dir(name), h.Linkname)
 		case tar.TypeReg:
 			if files[name], err = s.put("", func(w io.Writer) error { return copyAll(w, r) }); err != nil {
@@ -91,30 +96,37 @@ func copyAll(w io.Writer, r io.Reader) error {
 	return err
 }
 
-// fromLayout returns the only Linux image below an index, or an index of the images of several architectures.
+// fromLayout finds the Linux images below the index of an OCI layout, which may have nested indexes.
+// It returns the only such image. If there are images for several architectures, it returns a new index of them.
 func (s *Set) fromLayout(index v1.Descriptor) (v1.Descriptor, error) {
 	index.MediaType = types.OCIImageIndex
 	var images []v1.Descriptor
-	for queue, n := []v1.Descriptor{index}, 0; n < len(queue); n++ {
+	queue := []v1.Descriptor{index}
+	for n := 0; n < len(queue); n++ {
 		d := queue[n]
 		var m document
-		// An export keeps the index of all platforms, and has the manifests of some.
+		// An exported image keeps the index of all platforms, but may have the manifests of only some platforms.
 		if err := readJSON(s.store, d, &m); errors.Is(err, os.ErrNotExist) {
 			continue
 		} else if err != nil {
 			return d, fmt.Errorf("read %s: %w", d.Digest, err)
 		}
-		if queue = append(queue, m.Manifests...); len(queue) > maxFiles {
+		queue = append(queue, m.Manifests...)
+		if len(queue) > maxFiles {
 			return d, fmt.Errorf("more than %d manifests", maxFiles)
 		}
-		var p v1.Platform // attestations have the OS "unknown"
-		if d.MediaType.IsImage() && readJSON(s.store, m.Config, &p) == nil && p.OS == "linux" &&
-			!slices.ContainsFunc(images, func(i v1.Descriptor) bool { return i.Digest == d.Digest }) {
-			if slices.ContainsFunc(images, func(i v1.Descriptor) bool { return i.Platform.Equals(p) }) {
-				return d, cli.Hint(fmt.Errorf("several images for %s", p), "save one image in each file")
-			}
-			images = append(images, v1.Descriptor{MediaType: d.MediaType, Size: d.Size, Digest: d.Digest, Platform: &p})
+		var p v1.Platform
+		isLinuxImage := d.MediaType.IsImage() && readJSON(s.store, m.Config, &p) == nil && p.OS == "linux"
+		if !isLinuxImage { // attestations have the OS "unknown"
+			continue
 		}
+		if slices.ContainsFunc(images, func(i v1.Descriptor) bool { return i.Digest == d.Digest }) {
+			continue
+		}
+		if slices.ContainsFunc(images, func(i v1.Descriptor) bool { return i.Platform.Equals(p) }) {
+			return d, cli.Hint(fmt.Errorf("several images for %s", p), "save one image in each file")
+		}
+		images = append(images, v1.Descriptor{MediaType: d.MediaType, Size: d.Size, Digest: d.Digest, Platform: &p})
 	}
 	switch len(images) {
 	case 0:
@@ -125,7 +137,7 @@ func (s *Set) fromLayout(index v1.Descriptor) (v1.Descriptor, error) {
 	return s.putJSON(types.OCIImageIndex, v1.IndexManifest{SchemaVersion: 2, MediaType: types.OCIImageIndex, Manifests: images})
 }
 
-// fromSaved converts what docker save wrote before version 25.
+// fromSaved makes an OCI manifest for an archive that docker save wrote before version 25.
 func (s *Set) fromSaved(files map[string]v1.Descriptor) (v1.Descriptor, error) {
 	var saved []savedImage
 	if err := readJSON(s.store, files["manifest.json"], &saved); err != nil {
@@ -134,7 +146,7 @@ func (s *Set) fromSaved(files map[string]v1.Descriptor) (v1.Descriptor, error) {
 	if len(saved) != 1 {
 		return v1.Descriptor{}, cli.Hint(fmt.Errorf("%d images", len(saved)), "save one image in each file")
 	}
-	var parts []v1.Descriptor
+	var parts []v1.Descriptor // the configuration, and then the layers; putManifest corrects the configuration's media type
 	for _, name := range append([]string{saved[0].Config}, saved[0].Layers...) {
 		d, ok := files[path.Clean(name)]
 		if !ok {

@@ -64,7 +64,8 @@ func Pull(ctx context.Context, reference, dir string) (Unpacked, error) {
 // Unpack writes the files of the image for this machine's architecture into an empty directory.
 func (i *Image) Unpack(dir string) (Unpacked, error) {
 	for _, blob := range i.blobs {
-		if !blob.MediaType.IsImage() || blob.Platform != nil && !blob.Platform.Satisfies(thisPlatform) {
+		otherPlatform := blob.Platform != nil && !blob.Platform.Satisfies(thisPlatform)
+		if !blob.MediaType.IsImage() || otherPlatform {
 			continue
 		}
 		var m document
@@ -101,6 +102,7 @@ func (l storedLayer) Compressed() (io.ReadCloser, error) {
 	return os.Open(l.store.Path(l.blob.Digest.Hex))
 }
 
+// unpack applies the layers to a directory, in their order. Their uncompressed size is limited to MaxSize.
 func unpack(dir string, config *v1.ConfigFile, layers []v1.Layer) error {
 	if config.Architecture != runtime.GOARCH {
 		return fmt.Errorf("the image is for the architecture %q; want %s", config.Architecture, runtime.GOARCH)
@@ -125,7 +127,7 @@ func unpack(dir string, config *v1.ConfigFile, layers []v1.Layer) error {
 
 // applyLayer applies a changeset (OCI image-spec, layer.md). It leaves out owners, set-user-ID bits and special files.
 func applyLayer(root *os.Root, layer io.Reader) error {
-	added := map[string]bool{".": true}
+	added := map[string]bool{".": true} // the paths of this layer, with their parent directories
 	for r := tar.NewReader(layer); ; {
 		h, err := r.Next()
 		if errors.Is(err, io.EOF) {
@@ -141,6 +143,8 @@ func applyLayer(root *os.Root, layer io.Reader) error {
 		for p := file; !added[p]; p = path.Dir(p) {
 			added[p] = true
 		}
+		// The whiteout .wh.NAME removes NAME of the lower layers. The opaque whiteout .wh..wh..opq removes all that the
+		// lower layers have in its directory.
 		switch hidden, whiteout := strings.CutPrefix(path.Base(file), ".wh."); {
 		case !whiteout:
 			err = addEntry(root, file, h, r)
@@ -155,7 +159,8 @@ func applyLayer(root *os.Root, layer io.Reader) error {
 	}
 }
 
-// removeLower removes what lower layers have put at or below a path.
+// removeLower removes what lower layers have put at or below a path. It keeps the paths in added, which the current
+// layer has written.
 func removeLower(root *os.Root, file string, added map[string]bool) error {
 	if !added[file] {
 		return root.RemoveAll(file)
@@ -170,11 +175,15 @@ func removeLower(root *os.Root, file string, added map[string]bool) error {
 	return err
 }
 
+// addEntry creates the file of a tar entry. The entry replaces an existing file, but two directories are merged.
 func addEntry(root *os.Root, file string, h *tar.Header, content io.Reader) error {
 	if err := root.MkdirAll(path.Dir(file), 0o755); err != nil {
 		return err
 	}
-	if old, err := root.Lstat(file); err == nil && (!old.IsDir() || h.Typeflag != tar.TypeDir) {
+	old, err := root.Lstat(file)
+	exists := err == nil
+	bothDirectories := exists && old.IsDir() && h.Typeflag == tar.TypeDir
+	if exists && !bothDirectories {
 		if err := root.RemoveAll(file); err != nil {
 			return err
 		}

@@ -20,7 +20,8 @@ import (
 // Label is on the pod that holds the images of an experiment. Its value is the experiment's ID.
 const Label = planetapi.Group + "/images"
 
-// podFormat takes name, ID, the planet-agent image and the size of the volume. The pod passes Pod Security "restricted".
+// podFormat is the format of the pod that serves the images. Its arguments are the pod's name, the experiment's ID,
+// the planet-agent image and the size of the volume. The pod passes Pod Security "restricted".
 const podFormat = `apiVersion: v1
 kind: Pod
 metadata: {name: %q, labels: {` + Label + `: %q}}
@@ -41,11 +42,12 @@ spec:
 // Upload starts a pod in the client's namespace, copies the images into it, and returns their references by name.
 // The pod stays until Remove, also after an error.
 func (s *Set) Upload(ctx context.Context, client *kubectl.Client, id, agentImage string, progress io.Writer) (map[string]string, error) {
-	pod, volume := "planet-images-"+id, int64(1<<20)
+	pod := "planet-images-" + id
+	volumeSize := int64(1 << 20)
 	for _, i := range s.Images {
-		volume += 2 * i.Size() // a blob that two images share is there twice for a moment
+		volumeSize += 2 * i.Size() // a blob that two images share is there twice for a moment
 	}
-	if err := client.Create(ctx, fmt.Appendf(nil, podFormat, pod, id, agentImage, volume)); err != nil {
+	if err := client.Create(ctx, fmt.Appendf(nil, podFormat, pod, id, agentImage, volumeSize)); err != nil {
 		return nil, fmt.Errorf("create the pod for spec.images: %w", err)
 	}
 	address, err := awaitPod(ctx, client, id)
@@ -68,6 +70,7 @@ func Remove(ctx context.Context, client *kubectl.Client, id string) ([]string, e
 	return client.Delete(ctx, []string{"pods"}, Label, id)
 }
 
+// awaitPod waits until the pod of Upload is ready, and returns its address.
 func awaitPod(ctx context.Context, client *kubectl.Client, id string) (netip.Addr, error) {
 	for deadline := time.Now().Add(5 * time.Minute); time.Now().Before(deadline); {
 		pods, err := client.Pods(ctx, Label+"="+id)
@@ -88,6 +91,7 @@ func awaitPod(ctx context.Context, client *kubectl.Client, id string) (netip.Add
 	return netip.Addr{}, cli.Hint(errors.New("it does not run after five minutes"), "kubectl get events")
 }
 
+// send streams the image to the command receive-image in the pod. That command replies with the number of blobs.
 func (i *Image) send(ctx context.Context, client *kubectl.Client, pod string) error {
 	r, w := io.Pipe()
 	defer r.Close()
