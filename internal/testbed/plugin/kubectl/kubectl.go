@@ -23,7 +23,8 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
 )
 
-// Program runs kubectl. Its error has what kubectl wrote to standard error; after success that is the first result.
+// Program runs kubectl. If kubectl fails, the error has what kubectl wrote to standard error.
+// If kubectl succeeds, the result stderr has that text.
 type Program interface {
 	Run(ctx context.Context, stdin io.Reader, stdout io.Writer, args ...string) (stderr string, err error)
 }
@@ -33,9 +34,11 @@ type InPath struct{}
 
 // Run implements Program.
 func (InPath) Run(ctx context.Context, stdin io.Reader, stdout io.Writer, args ...string) (string, error) {
-	cmd, stderr := exec.CommandContext(ctx, "kubectl", args...), &head{}
-	cmd.Stdout, cmd.Stderr, cmd.WaitDelay = stdout, stderr, 5*time.Second
-	// With cmd.Stdin, the end of kubectl would have to wait for the next read.
+	cmd := exec.CommandContext(ctx, "kubectl", args...)
+	stderr := &head{}
+	cmd.Stdout, cmd.Stderr = stdout, stderr
+	cmd.WaitDelay = 5 * time.Second
+	// With cmd.Stdin, cmd.Run would not return at the end of kubectl, but wait until the pending read of stdin returns.
 	in, err := cmd.StdinPipe()
 	if err != nil {
 		return "", err
@@ -78,11 +81,12 @@ type Options struct{ Kubeconfig, Context, Namespace string }
 type Client struct {
 	Target
 	program  Program
-	flags    []string
+	flags    []string // the flags of every call, which fix the kubeconfig, the context and the namespace
 	warnings io.Writer
 }
 
-// Open reads the kubeconfig. The warnings of kubectl and of the API server go to warnings, from several goroutines.
+// Open reads the kubeconfig, and returns a client for the chosen context. The client writes the warnings of kubectl and
+// of the API server to warnings, from several goroutines.
 func Open(ctx context.Context, program Program, o Options, warnings io.Writer) (*Client, error) {
 	c := &Client{program: program, flags: []string{"--kubeconfig=" + o.Kubeconfig, "--context=" + o.Context}, warnings: warnings}
 	var config struct {
@@ -145,7 +149,7 @@ func (c *Client) stream(ctx context.Context, stdin io.Reader, read func(io.Reade
 	if err := read(r); err != nil {
 		return err
 	}
-	_, err := io.Copy(io.Discard, io.LimitReader(r, 1<<20)) // up to kubectl's exit status
+	_, err := io.Copy(io.Discard, io.LimitReader(r, 1<<20)) // the error of kubectl comes after the rest of its output
 	return err
 }
 
@@ -159,6 +163,7 @@ func (c *Client) Get(ctx context.Context, path string, into any) error {
 	return c.JSON(ctx, into, "get", "--raw="+path)
 }
 
+// path returns the API path of a core resource in the client's namespace.
 func (c *Client) path(resource string, query url.Values) string {
 	return "/api/v1/namespaces/" + url.PathEscape(c.Namespace) + "/" + resource + "?" + query.Encode()
 }
@@ -183,7 +188,7 @@ func (c *Client) Image(ctx context.Context) (string, error) {
 	return info.Image, err
 }
 
-// Info reads planet-info.
+// Info reads the ConfigMap planet-info, which the installation of the test bed creates.
 func (c *Client) Info(ctx context.Context) (Info, error) {
 	var info struct{ Data Info }
 	err := c.Get(ctx, "/api/v1/namespaces/"+planetapi.Namespace+"/configmaps/"+planetapi.Info, &info)
@@ -224,13 +229,14 @@ func (c *Client) Create(ctx context.Context, list []byte) error {
 
 // Delete deletes the objects with a label until none is left, and returns their names.
 func (c *Client) Delete(ctx context.Context, resources []string, label, value string) (deleted []string, err error) {
-	// A controller may replace a pod before it learns that it is deleted itself, so it takes a pass that finds nothing.
+	// A controller may replace a pod before the controller learns of its own deletion. So repeat until a pass finds nothing.
 	for {
 		var names bytes.Buffer
 		if err := c.Run(ctx, nil, &names, "delete", strings.Join(resources, ","), "--selector="+label+"="+value, "--ignore-not-found", "--output=name"); err != nil {
 			return deleted, err
 		}
-		found := slices.DeleteFunc(strings.Fields(names.String()), func(word string) bool { return !strings.Contains(word, "/") }) // not "No resources found"
+		// An object is printed as kind/name. Other words belong to a message, such as "No resources found".
+		found := slices.DeleteFunc(strings.Fields(names.String()), func(word string) bool { return !strings.Contains(word, "/") })
 		if len(found) == 0 {
 			return slices.Compact(slices.Sorted(slices.Values(deleted))), nil
 		}

@@ -25,7 +25,8 @@ func (c *Client) Pods(ctx context.Context, selector string) ([]kubeobj.Pod, erro
 func (c *Client) WatchPods(ctx context.Context, selector string, changed func([]kubeobj.Pod)) error {
 	pods := map[string]kubeobj.Pod{}
 	return watch(ctx, c, c.path("pods", watchQuery(selector)), func(p kubeobj.Pod, deleted bool) {
-		if pods[p.Metadata.Name] = p; deleted || p.Metadata.Terminating() {
+		pods[p.Metadata.Name] = p
+		if deleted || p.Metadata.Terminating() {
 			delete(pods, p.Metadata.Name)
 		}
 		changed(slices.Collect(maps.Values(pods)))
@@ -37,11 +38,13 @@ func (c *Client) WatchPlanets(ctx context.Context, selector string, changed func
 	return watch(ctx, c, c.planetsPath()+"?"+watchQuery(selector).Encode(), func(p planetapi.Planet, _ bool) { changed(p) })
 }
 
-// watchQuery ends a watch after five minutes, so that kubectl ends even if this program is killed.
+// watchQuery returns the query of a watch. The API server ends the watch after five minutes, so that kubectl ends even
+// if this program is killed.
 func watchQuery(selector string) url.Values {
 	return url.Values{"labelSelector": {selector}, "watch": {"true"}, "timeoutSeconds": {"300"}}
 }
 
+// watch calls changed for each event of the watch at an API path. It returns nil when the API server ends the watch.
 func watch[T kubeobj.Pod | planetapi.Planet](ctx context.Context, c *Client, path string, changed func(object T, deleted bool)) error {
 	return c.Stream(ctx, func(r io.Reader) error {
 		for decoder := json.NewDecoder(r); ; {
