@@ -17,12 +17,13 @@ import (
 // Experiment is a running experiment of this user.
 type Experiment struct {
 	Name, ID string
-	user     int
+	user     int // the ID of the user to whom the server must belong
 }
 
 func (e Experiment) String() string { return e.Name + "/" + e.ID }
 
-// List returns the experiments whose sockets have this user's name, sorted. Call checks that they are the user's.
+// List returns the experiments whose socket addresses have this user's ID, sorted.
+// Any process can bind such an address, so Call checks that the server belongs to this user.
 func List() (all []Experiment) {
 	user := os.Geteuid()
 	sockets, _ := os.ReadFile("/proc/net/unix") // other systems than Linux have no experiments
@@ -37,17 +38,19 @@ func List() (all []Experiment) {
 	return all
 }
 
-// Call sends a request with some files, which it closes. The end of ctx asks the operation to end, and Call still waits for the reply.
+// Call sends a request with some files, closes the files, and waits for the reply.
+// When ctx ends, Call asks the server to end the operation, and still waits for the reply.
 func (e Experiment) Call(ctx context.Context, r Request, files ...*os.File) (Reply, error) {
 	conn, err := e.request(r, files)
-	if closeAll(files); err != nil {
+	closeAll(files)
+	if err != nil {
 		return Reply{}, err
 	}
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { _ = conn.CloseWrite() })()
 	reply, _, err := receive[Reply](conn)
 	switch {
-	case r.Operation == Down && errors.Is(err, errEnded):
+	case r.Operation == Down && errors.Is(err, errEnded): // the server ends in place of a reply
 		return reply, nil
 	case err == nil && reply.Error != "":
 		err = errors.New(reply.Error)
@@ -55,6 +58,7 @@ func (e Experiment) Call(ctx context.Context, r Request, files ...*os.File) (Rep
 	return reply, err
 }
 
+// request connects to the experiment, checks the user of the server, and sends the request with the files.
 func (e Experiment) request(r Request, files []*os.File) (*net.UnixConn, error) {
 	conn, err := net.DialUnix(network, nil, &net.UnixAddr{Name: prefix(strconv.Itoa(os.Geteuid())) + e.String()})
 	if err != nil {
@@ -90,7 +94,8 @@ func (e Experiment) Stream(ctx context.Context, r Request, out io.Writer) (Reply
 	return reply, err
 }
 
-// Exec runs the command of a request. A pod gets pipes, and never the user's own files.
+// Exec runs the command of a request. The pod gets three pipes as standard input, output and error,
+// and never gets the user's own files.
 func (e Experiment) Exec(ctx context.Context, r Request, in io.Reader, out, errs io.Writer) (Reply, error) {
 	var ours, theirs []*os.File
 	defer func() { closeAll(ours) }()
@@ -100,10 +105,11 @@ func (e Experiment) Exec(ctx context.Context, r Request, in io.Reader, out, errs
 			closeAll(theirs)
 			return Reply{}, err
 		}
-		if i == 0 {
-			reader, writer = writer, reader
+		if i == 0 { // standard input
+			ours, theirs = append(ours, writer), append(theirs, reader)
+		} else {
+			ours, theirs = append(ours, reader), append(theirs, writer)
 		}
-		ours, theirs = append(ours, reader), append(theirs, writer)
 	}
 	go func() { // until the input or the process ends
 		_, _ = io.Copy(ours[0], in) // the command need not read its input
@@ -114,13 +120,15 @@ func (e Experiment) Exec(ctx context.Context, r Request, in io.Reader, out, errs
 	return e.Call(ctx, r, theirs...)
 }
 
-// relay copies the output of a command. finish waits for the rest, but not for a process that the command has left behind.
+// relay copies the output of a command in the background. Call finish when the command has ended.
+// finish waits for the rest of the output. A process that the command has left behind can keep the file open,
+// so finish also returns after a short silence.
 func relay(to io.Writer, from *os.File) (finish func()) {
 	const silence = 200 * time.Millisecond
 	var finishing atomic.Bool
 	var copying sync.WaitGroup
 	copying.Go(func() {
-		defer from.Close() // after an error of to, the command gets SIGPIPE
+		defer from.Close() // after a failed write, the command thus gets SIGPIPE
 		for buffer := make([]byte, 32<<10); ; {
 			if finishing.Load() {
 				_ = from.SetReadDeadline(time.Now().Add(silence))

@@ -22,7 +22,7 @@ import (
 // Operation is what a Request asks for.
 type Operation string
 
-// The operations, and their descriptors.
+// The operations. Each comment lists the descriptors that come with the Request.
 const (
 	Find    Operation = "find"    // none; the reply says whether the pod exists
 	Exec    Operation = "exec"    // standard input, output and error
@@ -33,9 +33,11 @@ const (
 	Down    Operation = "down"    // none; the process ends in place of a reply
 )
 
+// descriptors is the number of descriptors that come with each operation.
 var descriptors = map[Operation]int{Exec: 3, Logs: 1, Forward: 1, Capture: 1}
 
-// Request has the fields that its Operation needs. The operation ends early when the client closes its direction.
+// Request has the fields that its Operation needs.
+// The operation ends early when the client shuts down its sending side of the connection.
 type Request struct {
 	Operation      Operation
 	Pod, Container string
@@ -49,9 +51,9 @@ type Request struct {
 
 // Event is an event that a user fires by hand: an entry of spec.events, or else an action.
 type Event struct {
-	Index     *int
+	Index     *int // into spec.events; if it is nil, the other fields describe the event
 	Action    sidecar.Action
-	Pods      string
+	Pods      string // the name of a pod or of a workload
 	For       time.Duration
 	Direction planetapi.Direction
 }
@@ -70,8 +72,10 @@ const (
 	UpID = "up"
 )
 
+// prefix returns the beginning of the socket addresses of a user's experiments. NAME/ID follows.
 func prefix(user string) string { return "@planetmesh/planet/" + user + "/" }
 
+// send writes a message as JSON, and passes the descriptors of the files with it (SCM_RIGHTS).
 func send[T Request | Reply](conn *net.UnixConn, message T, files ...*os.File) error {
 	text, _ := json.Marshal(message) // its types cannot fail
 	if len(text) > maxMessage {
@@ -91,14 +95,17 @@ func send[T Request | Reply](conn *net.UnixConn, message T, files ...*os.File) e
 
 var errEnded = errors.New("the experiment has ended")
 
-// receive returns the files also with an error. The caller closes them.
+// receive reads a message, and the files that come with it. The caller must close the files, even after an error.
 func receive[T Request | Reply](conn *net.UnixConn) (message T, files []*os.File, _ error) {
-	text, control := make([]byte, maxMessage), make([]byte, unix.CmsgSpace(3*4))
+	const maxFiles, descriptorSize = 3, 4
+	text := make([]byte, maxMessage)
+	control := make([]byte, unix.CmsgSpace(maxFiles*descriptorSize))
 	n, controlSize, _, _, err := conn.ReadMsgUnix(text, control)
 	if err != nil || n == 0 {
 		return message, nil, errEnded
 	}
-	messages, _ := unix.ParseSocketControlMessage(control[:controlSize]) // the number of files is checked later
+	// After an error of parsing, files are missing. Server.answer checks their number.
+	messages, _ := unix.ParseSocketControlMessage(control[:controlSize])
 	for _, m := range messages {
 		fds, _ := unix.ParseUnixRights(&m)
 		for _, fd := range fds {
@@ -115,7 +122,7 @@ func closeAll(files []*os.File) {
 	}
 }
 
-// checkPeer refuses the other end of a connection unless it belongs to a user.
+// checkPeer returns an error unless the process at the other end of a connection belongs to the given user.
 func checkPeer(conn *net.UnixConn, user int) error {
 	peer, err := peerUser(conn)
 	if err == nil && peer != user {

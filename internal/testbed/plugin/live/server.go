@@ -15,22 +15,24 @@ import (
 // Run is the current run of an experiment.
 type Run struct {
 	backend.Inspector
-	// Fire returns when the event has taken place, and describes it. It is nil for a run that is measured.
+	// Fire fires an event, waits until the event has taken place, and returns a description of the event.
+	// Fire is nil for a run that is measured.
 	Fire func(context.Context, Event) (string, error)
 }
 
 // Server answers the requests for one experiment.
 type Server struct {
 	listener *net.UnixListener
-	user     int
-	down     func()
+	user     int    // the ID of the user to whom a client must belong
+	down     func() // ends the experiment; nil for an experiment that is measured
 
-	mu      sync.Mutex // guards all below
-	run     *Run       // nil between runs
-	running context.Context
+	mu      sync.Mutex      // guards all below
+	run     *Run            // nil between runs
+	running context.Context // ends when run is detached
 }
 
-// Listen serves until Close. user is the ID of the process outside its user namespace. down may be nil.
+// Listen serves the requests for an experiment until Close. user is the ID that the process has outside its user
+// namespace. The operation Down calls down. If down is nil, the server refuses that operation.
 func Listen(user, name, id string, down func()) (*Server, error) {
 	return listen(prefix(user)+name+"/"+id, os.Geteuid(), down)
 }
@@ -52,7 +54,7 @@ func listen(address string, user int, down func()) (*Server, error) {
 // Close ends the listener. It does not wait for the operations, because a client need not read their output.
 func (s *Server) Close() error { return s.listener.Close() }
 
-// Attach makes a run the target of requests. detach ends its operations.
+// Attach makes a run the target of requests. detach undoes that, and ends the operations on the run.
 func (s *Server) Attach(run Run) (detach func()) {
 	running, cancel := context.WithCancel(context.Background())
 	s.mu.Lock()
@@ -66,6 +68,7 @@ func (s *Server) Attach(run Run) (detach func()) {
 	}
 }
 
+// serve reads the one request of a connection, and sends the reply.
 func (s *Server) serve(conn *net.UnixConn) {
 	defer conn.Close()
 	if checkPeer(conn, s.user) != nil {
@@ -74,7 +77,7 @@ func (s *Server) serve(conn *net.UnixConn) {
 	request, files, err := receive[Request](conn)
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
-	go func() { // until conn is closed
+	go func() { // cancels the operation when the client shuts down its side, or conn is closed
 		_, _ = conn.Read(make([]byte, 1))
 		cancel()
 	}()
@@ -82,7 +85,8 @@ func (s *Server) serve(conn *net.UnixConn) {
 	if err == nil {
 		reply, err = s.answer(ctx, request, files)
 	}
-	if closeAll(files); err != nil {
+	closeAll(files)
+	if err != nil {
 		reply.Error = err.Error()
 	}
 	_ = send(conn, reply) // the client may have ended
@@ -90,18 +94,20 @@ func (s *Server) serve(conn *net.UnixConn) {
 
 var errMeasured = errors.New("the experiment is being measured; only one that planet up has started takes this command")
 
+// answer validates a request. It carries out Down itself, and passes every other operation to the current run.
 func (s *Server) answer(ctx context.Context, r Request, files []*os.File) (reply Reply, err error) {
 	s.mu.Lock()
 	run, running := s.run, s.running
 	s.mu.Unlock()
+	lacksCommand := r.Operation == Exec && len(r.Command) == 0
 	switch {
-	case len(files) != descriptors[r.Operation] || r.Operation == Exec && len(r.Command) == 0:
+	case len(files) != descriptors[r.Operation] || lacksCommand:
 		return reply, errors.New("invalid request")
 	case r.Operation == Down && s.down == nil:
 		return reply, errMeasured
 	case r.Operation == Down:
 		s.down()
-		<-ctx.Done()
+		<-ctx.Done() // the client waits for the end of this process, in place of a reply
 		return reply, nil
 	case run == nil:
 		return reply, errors.New("the experiment has no pods at this moment, before or between its runs")
@@ -135,6 +141,7 @@ func (run *Run) answer(ctx context.Context, r Request, files []*os.File) (reply 
 	return reply, err
 }
 
+// forward copies in both directions between the client's TCP connection, which is file, and a port of the pod.
 func (run *Run) forward(ctx context.Context, r Request, file *os.File) error {
 	outside, err := net.FileConn(file)
 	if err != nil {
@@ -149,6 +156,7 @@ func (run *Run) forward(ctx context.Context, r Request, file *os.File) error {
 	return nil
 }
 
+// capture writes the packets of a pod to out until ctx ends, and returns a summary for the user.
 func (run *Run) capture(ctx context.Context, r Request, out *os.File) (string, error) {
 	started, err := run.Capture(r.Pod, r.SnapLength, out)
 	if err != nil {

@@ -14,7 +14,7 @@ import (
 	"golang.org/x/term"
 )
 
-// control calls f with a descriptor, and leaves that in non-blocking mode.
+// control calls f with the descriptor of conn. Unlike File.Fd, it leaves the descriptor in non-blocking mode.
 func control(conn syscall.Conn, f func(fd int) error) error {
 	raw, err := conn.SyscallConn()
 	if err != nil {
@@ -25,7 +25,7 @@ func control(conn syscall.Conn, f func(fd int) error) error {
 	return errors.Join(err, result)
 }
 
-// peerUser returns the ID in our own user namespace.
+// peerUser returns the user ID of the process at the other end, as the user namespace of this process maps it.
 func peerUser(conn *net.UnixConn) (user int, _ error) {
 	err := control(conn, func(fd int) error {
 		credentials, err := unix.GetsockoptUcred(fd, unix.SOL_SOCKET, unix.SO_PEERCRED)
@@ -56,7 +56,8 @@ func OpenTerminal() (master, slave *os.File, err error) {
 	return master, slave, nil
 }
 
-// ExecInTerminal is Exec with a pseudoterminal, which follows the user's terminal.
+// ExecInTerminal is Exec with a pseudoterminal. It puts the user's terminal into raw mode, copies between the two
+// terminals, and keeps the size of the pseudoterminal equal to the size of the user's terminal.
 func (e Experiment) ExecInTerminal(ctx context.Context, r Request, terminal *os.File, out io.Writer) (Reply, error) {
 	master, slave, err := OpenTerminal()
 	if err != nil {
