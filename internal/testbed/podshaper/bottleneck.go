@@ -10,7 +10,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
 )
 
-// Bottleneck is the access link of a site, which the Shapers of its pods share.
+// Bottleneck is the access link of a site, which the Shapers of its pods share. A direction without a limit is nil.
 type Bottleneck struct{ upload, download *sharedLink }
 
 // NewBottleneck returns a Bottleneck with empty queues.
@@ -27,13 +27,14 @@ func NewBottleneck(rates planetapi.Rates) *Bottleneck {
 
 // sharedLink is one direction of a Bottleneck: a FIFO queue with tail drop. The packets stay with their Shapers.
 type sharedLink struct {
-	rate int64
+	rate int64 // bits per second
 
 	mu   sync.Mutex // guards free
 	free time.Time  // when all packets will have been sent
 }
 
-// reserve returns how long a packet stays at the link, or false if the queue is full.
+// reserve gives a packet the next place in the queue, and returns how long the packet waits and is transmitted.
+// If the queue is full, queued is false.
 func (l *sharedLink) reserve(now time.Time, size int) (sojourn time.Duration, queued bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -54,6 +55,7 @@ type reservation struct {
 	due    time.Duration
 }
 
+// Next returns when the first packet is due. Without a packet, ok is false.
 func (r *reservations) Next() (at time.Duration, ok bool) {
 	if len(*r) == 0 {
 		return 0, false
@@ -61,13 +63,15 @@ func (r *reservations) Next() (at time.Duration, ok bool) {
 	return (*r)[0].due, true
 }
 
+// leave removes the first packet, which must exist, and returns it.
 func (r *reservations) leave() shaper.Packet {
 	first := (*r)[0]
 	*r = (*r)[1:]
 	return first.packet
 }
 
-// enterBottleneck queues or drops a packet that has to pass a bottleneck, and reports false for any other packet.
+// enterBottleneck reports whether a packet has to pass the bottleneck of the site. If so, enterBottleneck has added
+// the packet to waiting, or has dropped the packet at the full queue. Otherwise the caller keeps the packet.
 func (s *Shaper) enterBottleneck(waiting *reservations, p shaper.Packet, at time.Duration) bool {
 	link := s.held[packetID(p.ID)].shared
 	if link == nil {

@@ -44,7 +44,8 @@ func openConntrack() (*conntrack, error) {
 
 func (c *conntrack) close() error { return unix.Close(c.fd) }
 
-// replySource returns the address that answers the connection from client to server.
+// replySource looks up the connection from client to server, and returns the source address of its reply tuple.
+// If the node has translated the destination, that is the address of the real server.
 func (c *conntrack) replySource(protocol uint8, client, server netip.AddrPort) (netip.Addr, error) {
 	request, err := getRequest(protocol, client, server)
 	if err != nil {
@@ -61,6 +62,7 @@ func (c *conntrack) replySource(protocol uint8, client, server netip.AddrPort) (
 	if reply.UnmarshalBinary(c.reply[:n]) != nil || reply.Header.Type == netlink.Error || len(reply.Data) < sizeofNfgenmsg {
 		return netip.Addr{}, errNoEntry
 	}
+	// The tuple has either an IPv4 or an IPv6 source, so the concatenation is the one address that exists.
 	addresses := attribute(attribute(reply.Data[sizeofNfgenmsg:], ctaTupleReply), ctaTupleIP)
 	source, ok := netip.AddrFromSlice(slices.Concat(attribute(addresses, ctaIPv4Src), attribute(addresses, ctaIPv6Src)))
 	if !ok {
@@ -69,6 +71,7 @@ func (c *conntrack) replySource(protocol uint8, client, server netip.AddrPort) (
 	return source, nil
 }
 
+// getRequest encodes the netlink request for the entry whose original direction leads from client to server.
 func getRequest(protocol uint8, client, server netip.AddrPort) ([]byte, error) {
 	family, source, destination := byte(unix.AF_INET), uint16(ctaIPv4Src), uint16(ctaIPv4Dst)
 	if client.Addr().Is6() {

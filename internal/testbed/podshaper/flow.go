@@ -26,9 +26,11 @@ type flow struct {
 // header is what the shaper reads of a packet.
 type header struct {
 	flow
-	syn bool
+	syn bool // the packet is a TCP segment with the SYN flag
 }
 
+// parseHeader reads the flow of a packet from its first bytes. If b begins with no IPv4 or IPv6 header, ok is false.
+// Only TCP, UDP and SCTP have ports, and of a fragmented packet only the first fragment has them.
 func parseHeader(b []byte) (h header, ok bool) {
 	var from, to netip.Addr
 	var protocol uint8
@@ -38,24 +40,34 @@ func parseHeader(b []byte) (h header, ok bool) {
 		if binary.BigEndian.Uint16(b[6:])&fragmentOffset == 0 {
 			protocol = b[9]
 		}
-		b = b[min(len(b), 4*int(b[0]&15)):]
+		headerLength := 4 * int(b[0]&15)
+		b = b[min(len(b), headerLength):]
 	case len(b) >= 40 && b[0]>>4 == 6:
 		from, to = netip.AddrFrom16([16]byte(b[sourceOffset6:])), netip.AddrFrom16([16]byte(b[sourceOffset6+16:]))
-		protocol, b = b[6], b[40:]
-		if protocol == unix.IPPROTO_FRAGMENT && len(b) >= 8 && binary.BigEndian.Uint16(b[2:])>>3 == 0 { // the first
-			protocol, b = b[0], b[8:]
+		protocol = b[6]
+		b = b[40:]
+		isFirstFragment := protocol == unix.IPPROTO_FRAGMENT && len(b) >= 8 && binary.BigEndian.Uint16(b[2:])>>3 == 0
+		if isFirstFragment { // the transport header follows the Fragment header
+			protocol = b[0]
+			b = b[8:]
 		}
 	default:
 		return h, false
 	}
+	// From here on, b is the payload of the IP packet.
 	h.from, h.to = netip.AddrPortFrom(from, 0), netip.AddrPortFrom(to, 0)
-	if len(b) >= 4 && (protocol == unix.IPPROTO_TCP || protocol == unix.IPPROTO_UDP || protocol == unix.IPPROTO_SCTP) {
-		h.flow = flow{netip.AddrPortFrom(from, binary.BigEndian.Uint16(b)), netip.AddrPortFrom(to, binary.BigEndian.Uint16(b[2:])), protocol}
-		h.syn = protocol == unix.IPPROTO_TCP && len(b) > 13 && b[13]&2 != 0
+	hasPorts := protocol == unix.IPPROTO_TCP || protocol == unix.IPPROTO_UDP || protocol == unix.IPPROTO_SCTP
+	if hasPorts && len(b) >= 4 {
+		const tcpFlagsOffset, flagSYN = 13, 2
+		h.from = netip.AddrPortFrom(from, binary.BigEndian.Uint16(b))
+		h.to = netip.AddrPortFrom(to, binary.BigEndian.Uint16(b[2:]))
+		h.protocol = protocol
+		h.syn = protocol == unix.IPPROTO_TCP && len(b) > tcpFlagsOffset && b[tcpFlagsOffset]&flagSYN != 0
 	}
 	return h, true
 }
 
+// The cache of backends is cleared after backendLifetime, or when it has maxBackends entries.
 const (
 	backendLifetime = 10 * time.Second
 	maxBackends     = 4096
@@ -66,8 +78,9 @@ const (
 type backends struct {
 	conntrack *conntrack
 	cache     map[flow]netip.Addr
-	last      map[netip.Addr]netip.Addr // by Service, for packets without ports: later fragments and ICMP errors
-	cleared   time.Time
+	// last has the most recent backend of each Service. It serves for packets without ports: later fragments and ICMP errors.
+	last    map[netip.Addr]netip.Addr
+	cleared time.Time // when both maps were last cleared
 }
 
 // openBackends uses the conntrack table of the calling thread's namespace.
@@ -76,7 +89,7 @@ func openBackends() (*backends, error) {
 	return &backends{conntrack: conn, cache: make(map[flow]netip.Addr), last: make(map[netip.Addr]netip.Addr)}, err
 }
 
-// sender returns the backend, or the zero address if it is unknown.
+// sender returns the backend that has sent a packet from a Service's address, or the zero address if it is unknown.
 func (b *backends) sender(h header, now time.Time) netip.Addr {
 	if h.protocol == 0 {
 		return b.last[h.from.Addr()]

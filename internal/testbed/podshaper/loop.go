@@ -14,34 +14,40 @@ import (
 )
 
 const (
-	batch = 64 // packets that are read, or released, before it is the turn of the others
+	batch = 64 // the most packets that one turn reads, and the most that it moves on; then other pods get a turn
 	// maxBytes bounds the kernel memory of one pod's packets. It is 2.5 Gbit/s for 200 ms.
 	maxBytes = 64 << 20
-	minSize  = 1500 // a smaller packet counts as so many bytes of that
+	minSize  = 1500 // a smaller packet counts with this size towards maxBytes
 )
 
 // heldPacket is a packet that waits for its time.
 type heldPacket struct {
 	flow
-	arrived time.Duration
+	arrived time.Duration // when the packet entered NFQUEUE
 	delay   time.Duration // of the link from the peer
 	shared  *sharedLink   // the bottleneck that the packet has to pass, or nil
 }
 
-// lag is a time by which the loop was late with the upload. TCP sends its next packets only when the last have left
-// (TCP Small Queues), so the link would lose that time. For a short while, packets count as sent so much earlier.
+// lag is the time by which the loop was late in releasing sent packets. TCP sends its next packets only when the previous
+// packets have left (TCP Small Queues), so the upload link would stay idle for that time. To make up for it, new packets
+// are backdated by length, until the time until.
 type lag struct{ length, until time.Duration }
 
+// note records that the loop was late by length, unless a longer lag is still in effect.
 func (l *lag) note(now, length time.Duration) {
 	const (
 		longest = 50 * time.Millisecond
-		catchUp = 4 // times the length, for a sender that paces at 1.25 times the rate, as BBR does when it probes
+		// A lag stays in effect for catchUp times its length. That is enough for a sender that paces at 1.25 times the
+		// rate, as BBR does when it probes.
+		catchUp = 4
 	)
-	if length = min(length, longest); length > l.at(now) {
-		*l = lag{length, now + catchUp*length}
+	length = min(length, longest)
+	if length > l.at(now) {
+		*l = lag{length: length, until: now + catchUp*length}
 	}
 }
 
+// at returns by how much a packet that is sent now is backdated.
 func (l *lag) at(now time.Duration) time.Duration {
 	if now < l.until {
 		return l.length
@@ -51,25 +57,29 @@ func (l *lag) at(now time.Duration) time.Duration {
 
 // loop shapes packets until Close, and then releases those that are held.
 func (s *Shaper) loop() error {
-	var timer time.Duration // when it expires
+	var timerExpiry time.Duration
 	err := s.waiter.run(func() error {
 		packets, err := s.turn(time.Since(s.began))
 		now := time.Since(s.began)
 		at, stage := s.next()
 		if packets >= batch { // the socket may have more, and other pods get a turn first
 			at = now
-		} else if stage == nil {
+		} else if stage == nil { // no packet is held, so only a new packet needs to wake the loop
 			return err
 		}
-		if wake := now + shaper.Nap(at-now); err == nil && (timer <= now || wake < timer) {
-			timer, err = wake, s.waiter.setTimer(wake-now)
+		wake := now + shaper.Nap(at-now)
+		timerIsInTime := now < timerExpiry && timerExpiry <= wake
+		if err == nil && !timerIsInTime {
+			timerExpiry = wake
+			err = s.waiter.setTimer(wake - now)
 		}
 		return err
 	})
 	if err != nil {
 		return err
 	}
-	for range 4 * maxBytes / minSize / batch { // a busy sender would keep it going for ever
+	// Release all held packets at once. The number of turns is limited, because a busy sender would supply packets for ever.
+	for range 4 * maxBytes / minSize / batch {
 		if packets, err := s.turn(math.MaxInt64); packets == 0 || err != nil {
 			return err
 		}
@@ -83,7 +93,7 @@ type stage interface {
 	Next() (at time.Duration, ok bool)
 }
 
-// next returns the stage that a packet leaves next, or nil.
+// next returns the stage whose next packet is due first, and that time. The stage is nil if all stages are empty.
 func (s *Shaper) next() (first time.Duration, which stage) {
 	for _, stage := range [...]stage{&s.upload, &s.siteUpload, &s.download, &s.siteDownload, s.flight} {
 		if at, ok := stage.Next(); ok && (which == nil || at < first) {
@@ -93,7 +103,9 @@ func (s *Shaper) next() (first time.Duration, which stage) {
 	return first, which
 }
 
-// turn reads a batch of packets, and releases a batch of those that are due. It returns the number of both.
+// turn reads a batch of new packets. It then takes a batch of packets out of their stages, and passes each packet to its
+// next stage or to the kernel. A packet is ready if its time is not after due, or has already come.
+// turn returns the number of packets that it has read or moved.
 func (s *Shaper) turn(due time.Duration) (packets int, _ error) {
 	for range batch {
 		if s.rules.Load().nat != nil {
@@ -105,14 +117,15 @@ func (s *Shaper) turn(due time.Duration) (packets int, _ error) {
 		} else if !ok {
 			break
 		}
-		if p.id.queue() < natInQueue {
+		if p.id.queue() < natInQueue { // the NAT queues have the highest numbers
 			s.arrive(p)
 		} else {
 			s.translate(p)
 		}
 		packets++
 	}
-	now, uploadDue := time.Since(s.began), time.Duration(0)
+	now := time.Since(s.began)
+	var uploadDue time.Duration // when the last sent packet of this turn was due; 0 if there is no such packet
 	for range batch {
 		at, stage := s.next()
 		if stage == nil || at > max(due, now) {
@@ -133,7 +146,7 @@ func (s *Shaper) turn(due time.Duration) (packets int, _ error) {
 			s.enterDownload(s.siteDownload.leave(), at, now)
 		case &s.download:
 			s.deliver(s.download.Leave(), at, now)
-		default:
+		default: // s.flight
 			for _, p := range s.flight.Leave(at, 1) {
 				if !s.enterBottleneck(&s.siteDownload, p, at) {
 					s.enterDownload(p, at, now)
@@ -143,13 +156,15 @@ func (s *Shaper) turn(due time.Duration) (packets int, _ error) {
 		packets++
 	}
 	err := s.queue.flush()
-	if uploadDue > 0 {
+	if uploadDue > 0 { // the sent packets have left only with the flush
 		now = time.Since(s.began)
 		s.uploadLag.note(now, now-uploadDue)
 	}
 	return packets, err
 }
 
+// enterDownload queues a received packet at the pod's download link, or drops the packet if that queue is full.
+// Without a download rate, the packet is delivered at once.
 func (s *Shaper) enterDownload(p shaper.Packet, at, now time.Duration) {
 	s.download.Rate = s.rules.Load().download
 	if s.download.Rate == 0 {
@@ -162,17 +177,22 @@ func (s *Shaper) enterDownload(p shaper.Packet, at, now time.Duration) {
 // maxProbe is the size of a probe of package sidecar, with UDP and IPv6 headers.
 const maxProbe = sidecar.ProbeSize + 8 + 40
 
+// isProbe reports whether a packet is an RTT probe of package sidecar, or the reply to such a probe.
 func isProbe(h header, size int) bool {
 	return h.protocol == unix.IPPROTO_UDP && size <= maxProbe && (h.from.Port() == sidecar.Port || h.to.Port() == sidecar.Port)
 }
 
+// arrive holds a packet that the kernel has queued, and puts the packet into its first stage: the upload for a sent
+// packet, and the link from the peer for a received packet. A received packet that comes from no peer passes at once.
 func (s *Shaper) arrive(p queued) {
-	now, rules, sent := time.Now(), s.rules.Load(), p.id.queue() == uploadQueue
-	h, _ := parseHeader(p.head)
+	now := time.Now()
+	rules := s.rules.Load()
+	sent := p.id.queue() == uploadQueue
+	h, _ := parseHeader(p.head) // an invalid header has the zero addresses, which belong to no peer
 	peer, known := rules.sources[h.from.Addr()]
 	if sent {
 		peer = rules.sources[h.to.Addr()]
-	} else if known && peer.path == nil {
+	} else if known && peer.path == nil { // the source is a Service, so the link of its backend applies
 		peer = rules.sources[s.backends.sender(h, now)]
 	}
 	if !sent && peer.path == nil {
@@ -180,52 +200,59 @@ func (s *Shaper) arrive(p queued) {
 		return
 	}
 	at := now.Sub(s.began)
-	if age := now.Sub(p.arrived); age > 0 && age < time.Second { // the delay includes our own time to wake up
+	// The delay starts at the kernel's timestamp, if that is plausible. So the delay includes the loop's time to wake up.
+	if age := now.Sub(p.arrived); age > 0 && age < time.Second {
 		at -= age
 	}
 	packet := shaper.Packet{ID: uint64(p.id), Size: p.size}
 	held := heldPacket{flow: h.flow, arrived: at, delay: peer.link.Delay}
-	switch {
-	case !peer.remote || isProbe(h, p.size):
-	case sent:
-		held.shared = rules.bottleneck.upload
-	default:
-		held.shared = rules.bottleneck.download
+	if peer.remote && !isProbe(h, p.size) {
+		if sent {
+			held.shared = rules.bottleneck.upload
+		} else {
+			held.shared = rules.bottleneck.download
+		}
 	}
 	s.held[p.id] = held
 	s.heldBytes += max(p.size, minSize)
-	var queued bool
+	var admitted bool
 	switch {
 	case s.heldBytes > maxBytes:
 		s.dropped.Add(1)
 	case sent:
 		s.upload.Rate = rules.upload
-		queued = s.upload.Arrive(h.flow, at-s.uploadLag.at(at), packet)
+		admitted = s.upload.Arrive(h.flow, at-s.uploadLag.at(at), packet)
 	default:
 		path := &peer.path.workload
 		if isProbe(h, p.size) {
-			path, peer.link.Rate = &peer.path.probes, 0
+			path = &peer.path.probes
+			peer.link.Rate = 0
 		}
-		path.Link, path.Lost, path.Overflow = peer.link, 0, 0
+		path.Link = peer.link
 		path.Link.Duplicate = 0 // a packet has one verdict
+		// Only these two counters tell whether Arrive has dropped the packet.
+		path.Lost, path.Overflow = 0, 0
 		s.flight.Arrive(path, at, packet)
-		queued = path.Lost+path.Overflow == 0
+		admitted = path.Lost+path.Overflow == 0
 	}
-	if !queued {
+	if !admitted {
 		s.release(packet, verdictDrop)
 	}
 }
 
-// deliver releases and counts a packet that was due at a time.
+// deliver accepts a packet that has left its last stage, and counts it. The packet is late if now is too long after due.
 func (s *Shaper) deliver(p shaper.Packet, due, now time.Duration) {
 	held := s.held[packetID(p.ID)]
-	due = max(due, held.arrived)
-	if s.delivered.Add(1); now-due > planetapi.Tolerance(max(held.delay, due-held.arrived)) {
+	due = max(due, held.arrived) // a backdated packet may be due before its arrival
+	s.delivered.Add(1)
+	intendedDelay := max(held.delay, due-held.arrived)
+	if now-due > planetapi.Tolerance(intendedDelay) {
 		s.late.Add(1)
 	}
 	s.release(p, verdictAccept)
 }
 
+// release forgets a held packet, and notes its verdict for the next flush.
 func (s *Shaper) release(p shaper.Packet, verdict uint32) {
 	delete(s.held, packetID(p.ID))
 	s.heldBytes -= max(p.Size, minSize)

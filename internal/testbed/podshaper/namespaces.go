@@ -39,11 +39,13 @@ func (n *Namespaces) Attach(addresses []netip.Addr) (*Shaper, error) {
 // ErrNoNamespace means that the pod has ended, or that the runtime keeps its namespace elsewhere.
 var ErrNoNamespace = errors.New("no network namespace has its address")
 
+// find returns the file of the namespace that has the address. It checks the result of the last scan first, and scans
+// the directory again if that result is missing or out of date.
 func (n *Namespaces) find(address netip.Addr) (string, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if file := n.known[address]; file != "" {
-		if addresses, _ := addressesIn(file); slices.Contains(addresses, address) {
+		if addresses, _ := addressesIn(file); slices.Contains(addresses, address) { // an error leads to a new scan
 			return file, nil
 		}
 	}
@@ -55,7 +57,7 @@ func (n *Namespaces) find(address netip.Addr) (string, error) {
 	var denied error
 	for _, entry := range entries {
 		file := filepath.Join(n.dir, entry.Name())
-		addresses, err := addressesIn(file) // namespaces come and go meanwhile
+		addresses, err := addressesIn(file) // most errors are harmless, because namespaces come and go during the scan
 		if errors.Is(err, os.ErrPermission) {
 			denied = err
 		}
@@ -71,6 +73,7 @@ func (n *Namespaces) find(address netip.Addr) (string, error) {
 	return "", fmt.Errorf("%w in %s", ErrNoNamespace, n.dir)
 }
 
+// addressesIn returns the addresses of all interfaces in the network namespace that is mounted at file.
 func addressesIn(file string) (addresses []netip.Addr, _ error) {
 	err := inNamespace(file, func() error {
 		all, err := net.InterfaceAddrs()
@@ -102,7 +105,8 @@ func inNamespace(file string, f func() error) error {
 		if err == nil {
 			err = f()
 		}
-		if unix.Setns(int(own.Fd()), unix.CLONE_NEWNET) == nil { // otherwise the thread ends with the goroutine
+		// A thread that cannot return to its own namespace stays locked, so that Go ends the thread with the goroutine.
+		if unix.Setns(int(own.Fd()), unix.CLONE_NEWNET) == nil {
 			runtime.UnlockOSThread()
 		}
 		result <- err

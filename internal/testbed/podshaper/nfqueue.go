@@ -49,11 +49,11 @@ const (
 // (find_dequeue_entry), so the packets of a near peer would pay for all that are held of a distant peer. Therefore the
 // kernel spreads the peers over several queues, by a hash of their addresses.
 const (
-	spread        = 16
-	wholeQueues   = 17946                  // keep GSO packets whole
-	segmentQueues = wholeQueues + spread   // segment them, so that loss and rate apply to packets as they are on a wire
-	uploadQueue   = segmentQueues + spread // segments too
-	natInQueue    = uploadQueue + 1        // the NAT queues segment, and send us whole packets
+	spread        = 16                     // the number of queues in each of the next two groups
+	wholeQueues   = 17946                  // the first of the queues that keep GSO packets whole
+	segmentQueues = wholeQueues + spread   // the first of the queues that segment, so that loss and rate apply as on a wire
+	uploadQueue   = segmentQueues + spread // segments GSO packets too
+	natInQueue    = uploadQueue + 1        // the NAT queues segment GSO packets, and send us all bytes of each segment
 	natOutQueue   = natInQueue + 1
 	lastQueue     = natOutQueue
 )
@@ -63,7 +63,7 @@ const (
 	maxHeld      = 16384
 	copyRange    = 64 // bytes of each packet that the kernel sends us: an IPv4 header with all options, and the ports
 	maxPacket    = 0xffff
-	maxMessage   = 1024    // with copyRange bytes of a packet
+	maxMessage   = 1024    // the size of a netlink message with copyRange bytes of a packet
 	socketBuffer = 4 << 20 // some 10,000 messages
 )
 
@@ -71,9 +71,9 @@ const (
 // Verdicts are sent in batches, which no library offers.
 type queue struct {
 	fd       int
-	stats    *os.File
-	received []byte
-	verdicts []byte
+	stats    *os.File // the kernel's counters of the queues, in /proc
+	received []byte   // the buffer for one message from the kernel
+	verdicts []byte   // the messages that the next flush sends
 }
 
 // openQueue binds the queue in the namespace of the calling thread.
@@ -92,13 +92,14 @@ func openQueue() (*queue, error) {
 	return q, nil
 }
 
+// bind sets the options of the socket, and binds the socket to every queue from wholeQueues to lastQueue.
 func (q *queue) bind() error {
 	// Only a process in the initial user namespace may exceed net.core.rmem_max.
 	if unix.SetsockoptInt(q.fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, socketBuffer) != nil {
-		_ = unix.SetsockoptInt(q.fd, unix.SOL_SOCKET, unix.SO_RCVBUF, socketBuffer)
+		_ = unix.SetsockoptInt(q.fd, unix.SOL_SOCKET, unix.SO_RCVBUF, socketBuffer) // a smaller buffer works too
 	}
 	err := errors.Join(
-		unix.SetsockoptInt(q.fd, unix.SOL_NETLINK, unix.NETLINK_NO_ENOBUFS, 1), // dropped counts them
+		unix.SetsockoptInt(q.fd, unix.SOL_NETLINK, unix.NETLINK_NO_ENOBUFS, 1), // the method dropped counts the overflows
 		unix.SetsockoptInt(q.fd, unix.SOL_SOCKET, unix.SO_TIMESTAMP, 1),        // makes the kernel stamp arriving packets
 	)
 	for number := uint16(wholeQueues); err == nil && number <= lastQueue; number++ {
@@ -107,6 +108,7 @@ func (q *queue) bind() error {
 	return err
 }
 
+// bindQueue binds and configures one of the kernel's queues, and checks the kernel's acknowledgement.
 func (q *queue) bindQueue(number uint16) error {
 	var flags byte
 	if number < segmentQueues {
@@ -123,26 +125,31 @@ func (q *queue) bindQueue(number uint16) error {
 		appendAttribute(nil, configMask, []byte{0, 0, 0, flagGSO}),
 		appendAttribute(nil, configFlags, []byte{0, 0, 0, flags}),
 	)
-	if _, err := unix.Write(q.fd, append(appendHeaders(nil, number, msgConfig, unix.NLM_F_ACK, len(config)), config...)); err != nil {
+	request := append(appendHeaders(nil, number, msgConfig, unix.NLM_F_ACK, len(config)), config...)
+	if _, err := unix.Write(q.fd, request); err != nil {
 		return err
 	}
 	if _, err := unix.Read(q.fd, q.received); err != nil { // the kernel has answered within the write
 		return err
 	}
+	// The acknowledgement is a struct nlmsgerr, which begins with 0 or a negative errno.
 	if code := int32(binary.NativeEndian.Uint32(q.received[unix.SizeofNlMsghdr:])); code != 0 {
 		return unix.Errno(-code)
 	}
 	return nil
 }
 
+// appendHeaders appends struct nlmsghdr and struct nfgenmsg of a request to the queue with this number.
+// The argument payload is the length of the attributes that follow.
 func appendHeaders(b []byte, number, kind, flags uint16, payload int) []byte {
 	b = binary.NativeEndian.AppendUint32(b, uint32(messageHeaders+payload))
 	b = binary.NativeEndian.AppendUint16(b, kind)
 	b = binary.NativeEndian.AppendUint16(b, unix.NLM_F_REQUEST|flags)
-	b = append(b, 0, 0, 0, 0, 0, 0, 0, 0, unix.AF_UNSPEC, unix.NFNETLINK_V0)
+	b = append(b, 0, 0, 0, 0, 0, 0, 0, 0, unix.AF_UNSPEC, unix.NFNETLINK_V0) // the zeros are nlmsg_seq and nlmsg_pid
 	return binary.BigEndian.AppendUint16(b, number)
 }
 
+// appendAttribute appends a netlink attribute, and pads it to a multiple of four bytes.
 func appendAttribute(b []byte, kind uint16, value []byte) []byte {
 	b = binary.NativeEndian.AppendUint16(b, uint16(unix.SizeofNlAttr+len(value)))
 	b = binary.NativeEndian.AppendUint16(b, kind)
@@ -159,7 +166,7 @@ type queued struct {
 	id      packetID
 	size    int       // of the IP packet
 	arrived time.Time // zero if the kernel has not stamped it
-	head    []byte    // valid until the next read
+	head    []byte    // the first copyRange bytes, or the entire packet in a NAT queue; valid until the next read
 }
 
 // expectWholePackets enlarges the buffer for the messages of the NAT queues. Most pods never need that memory.
@@ -185,6 +192,7 @@ func (q *queue) read() (queued, bool, error) {
 	}
 }
 
+// parseMessage decodes a netlink message from the kernel. If the message announces no queued packet, ok is false.
 func parseMessage(b []byte) (p queued, ok bool) {
 	if len(b) < messageHeaders || binary.NativeEndian.Uint16(b[4:]) != msgPacket {
 		return p, false
@@ -197,15 +205,17 @@ func parseMessage(b []byte) (p queued, ok bool) {
 		}
 		switch kind, value := binary.NativeEndian.Uint16(b[2:]), b[unix.SizeofNlAttr:length]; {
 		case kind == attrPacketHeader && len(value) >= 4:
-			p.id, ok = packetID(number)<<32|packetID(binary.BigEndian.Uint32(value)), true
-		case kind == attrTimestamp && len(value) == 16:
+			p.id = packetID(number)<<32 | packetID(binary.BigEndian.Uint32(value))
+			ok = true
+		case kind == attrTimestamp && len(value) == 16: // seconds and microseconds
 			p.arrived = time.Unix(int64(binary.BigEndian.Uint64(value)), 1000*int64(binary.BigEndian.Uint64(value[8:])))
 		case kind == attrPayload:
-			p.head, p.size = value, max(p.size, len(value))
+			p.head = value
+			p.size = max(p.size, len(value))
 		case kind == attrLength && len(value) == 4: // only if the payload is cut off
 			p.size = int(binary.BigEndian.Uint32(value))
 		}
-		b = b[min(len(b), (length+3)&^3):]
+		b = b[min(len(b), (length+3)&^3):] // attributes are padded to four bytes
 	}
 	return p, ok
 }
@@ -215,7 +225,8 @@ func (q *queue) decide(id packetID, verdict uint32) {
 	var header [8]byte
 	binary.BigEndian.PutUint32(header[:], verdict)
 	binary.BigEndian.PutUint32(header[4:], uint32(id))
-	q.verdicts = appendAttribute(appendHeaders(q.verdicts, id.queue(), msgVerdict, 0, unix.SizeofNlAttr+len(header)), attrVerdictHeader, header[:])
+	q.verdicts = appendHeaders(q.verdicts, id.queue(), msgVerdict, 0, unix.SizeofNlAttr+len(header))
+	q.verdicts = appendAttribute(q.verdicts, attrVerdictHeader, header[:])
 }
 
 // flush sends the verdicts. The kernel delivers the accepted packets within the call.
@@ -230,20 +241,22 @@ func (q *queue) flush() error {
 
 // dropped counts the packets that found the queue or the socket full (seq_show in net/netfilter/nfnetlink_queue.c).
 func (q *queue) dropped() (sum uint64) {
+	const queueNumber, queueFull, socketFull = 0, 5, 6 // the columns of the file, which has a line for each queue
 	for in := bufio.NewScanner(io.NewSectionReader(q.stats, 0, 1<<16)); in.Scan(); {
 		fields := strings.Fields(in.Text())
 		field := func(i int) uint64 {
-			n, _ := strconv.ParseUint(fields[i], 10, 64)
+			n, _ := strconv.ParseUint(fields[i], 10, 64) // the kernel writes only numbers
 			return n
 		}
-		if len(fields) > 6 && field(0) >= wholeQueues && field(0) <= lastQueue {
-			sum += field(5) + field(6)
+		if len(fields) > socketFull && field(queueNumber) >= wholeQueues && field(queueNumber) <= lastQueue {
+			sum += field(queueFull) + field(socketFull)
 		}
 	}
 	return sum
 }
 
-// close unbinds the queues first, because a child process has a copy of the socket until its exec.
+// close unbinds the queues and closes the socket. Closing alone might leave the queues bound, because a child process
+// has a copy of the socket until its exec.
 func (q *queue) close() error {
 	var messages []byte
 	unbind := appendAttribute(nil, configCommand, []byte{commandUnbind, 0, 0, 0})

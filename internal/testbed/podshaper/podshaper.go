@@ -6,6 +6,10 @@
 // there exactly once, with any CNI plug-in, from the same node or another, and through a Service. On the node, a held packet
 // would still count against its sender's socket, and the first packets of a flow would race for their conntrack entry.
 // Only the upload rate applies at the postrouting hook, where a full link holds the pod's sockets back as a network card does.
+//
+// A Shaper has three parts. An nftables table (table.go) sends the packets from and to the peers to NFQUEUE. An NFQUEUE
+// socket (nfqueue.go) reads the headers of those packets, while the packets stay in the kernel. One goroutine, the loop
+// (loop.go), computes when each packet is due, and then tells the kernel to accept the packet.
 package podshaper
 
 import (
@@ -50,36 +54,36 @@ type Counters struct {
 
 // Shaper shapes the traffic of one pod. Its methods are for one goroutine.
 type Shaper struct {
-	file      string
-	addresses []netip.Addr
-	tables    []*table // one for each address of the pod
-	queue     *queue
-	backends  *backends
-	waiter    *waiter
-	done      chan struct{}
-	err       error // that ended the loop; valid after done
+	namespaceFile string       // the bind mount of the pod's network namespace
+	addresses     []netip.Addr // the pod's addresses, one of each family
+	tables        []*table     // one for each address of the pod
+	queue         *queue
+	backends      *backends
+	waiter        *waiter
+	done          chan struct{} // closed when the loop has ended
+	err           error         // the error that ended the loop; valid after done is closed
 
-	translated *rawSocket // opened before the first rules with a NAT
+	translated *rawSocket // sends the packets that the NAT has translated; nil until the first rules with a NAT
 
-	rules                    atomic.Pointer[ruleSet]
-	delivered, late, dropped atomic.Uint64
+	rules                    atomic.Pointer[ruleSet] // Set writes the rules, and the loop reads them
+	delivered, late, dropped atomic.Uint64           // see Counters
 
 	// Only the loop uses these.
-	began                    time.Time
-	flight                   *shaper.Shaper // the links from the peers
-	upload, download         shaper.HostLink[flow]
-	siteUpload, siteDownload reservations
+	began                    time.Time             // the loop expresses each time as the duration since began
+	flight                   *shaper.Shaper        // the links from the peers
+	upload, download         shaper.HostLink[flow] // the pod's own access link
+	siteUpload, siteDownload reservations          // the pod's packets in the queues of the Bottleneck
 	uploadLag                lag
-	held                     map[packetID]heldPacket
-	heldBytes                int
+	held                     map[packetID]heldPacket // the packets that wait for their verdict
+	heldBytes                int                     // the size of the held packets, which maxBytes limits
 }
 
 // ruleSet is Rules in the form that the loop reads.
 type ruleSet struct {
 	sources          map[netip.Addr]source
-	upload, download int64
+	upload, download int64 // bits per second; 0: unlimited
 	bottleneck       Bottleneck
-	nat              *nat
+	nat              *nat // nil if the pod has no NAT
 }
 
 // source is a peer, or a Service if path is nil.
@@ -90,14 +94,19 @@ type source struct {
 	remote bool
 }
 
-// paths is the state of a link. The probes of an experiment have a path of their own, without the link's rate. So a queue
-// or an overflow that they meet is one of the real path, and they take none of the workload's random numbers.
+// paths is the state of the link from one peer. The RTT probes of an experiment have a separate path, without the link's
+// rate. A probe therefore measures only the queues and overflows of the real network. The probes also draw none of the
+// workload's random numbers.
 type paths struct{ workload, probes shaper.Path }
 
+// attach opens the queue and the tables in the network namespace that is mounted at file, and starts the loop.
 func attach(file string, addresses []netip.Addr) (_ *Shaper, err error) {
-	s := &Shaper{file: file, addresses: addresses, done: make(chan struct{}), began: time.Now(), flight: shaper.New(rand.Uint64())}
-	s.held, s.upload.FlowQueue, s.download.FlowQueue = make(map[packetID]heldPacket), shaper.SendQueue, shaper.ReceiveQueue
+	s := &Shaper{namespaceFile: file, addresses: addresses, done: make(chan struct{}), began: time.Now(), flight: shaper.New(rand.Uint64())}
+	s.held = make(map[packetID]heldPacket)
+	s.upload.FlowQueue = shaper.SendQueue
+	s.download.FlowQueue = shaper.ReceiveQueue
 	s.rules.Store(new(ruleSet))
+	// The backends are in the conntrack table of the node, so this socket is opened outside the pod's namespace.
 	if s.backends, err = openBackends(); err != nil {
 		return nil, err
 	}
@@ -142,30 +151,40 @@ func (s *Shaper) Set(rules Rules) error {
 	if err := s.Err(); err != nil {
 		return err
 	}
-	if _, err := os.Stat(s.file); err != nil { // our sockets keep a deleted namespace alive
+	if _, err := os.Stat(s.namespaceFile); err != nil { // our sockets keep a deleted namespace alive
 		return ErrNoNamespace
 	}
 	next := &ruleSet{upload: rules.Upload, download: rules.Download}
 	if rules.Bottleneck != nil {
 		next.bottleneck = *rules.Bottleneck
 	}
-	old, sources := s.rules.Load().sources, make(map[netip.Addr]source)
-	all, whole, allWhole := make(map[netip.Addr]bool), make(map[netip.Addr]bool), true
+	oldSources := s.rules.Load().sources
+	sources := make(map[netip.Addr]source)
+	all := make(map[netip.Addr]bool)   // the addresses of all peers and Services
+	whole := make(map[netip.Addr]bool) // true for an address whose GSO packets need no segmentation
+	allWhole := true
+	downloadUnlimited := rules.Download == 0 && next.bottleneck.download == nil
 	for _, peer := range rules.Peers {
 		// Only a delay, or the loss of all packets, is the same for a GSO packet and for its segments.
-		staysWhole := rules.Download == 0 && next.bottleneck.download == nil && (peer.Link == planet.Link{Delay: peer.Link.Delay} || peer.Link.Loss == 1)
+		onlyDelays := peer.Link == planet.Link{Delay: peer.Link.Delay}
+		losesAll := peer.Link.Loss == 1
+		staysWhole := downloadUnlimited && (onlyDelays || losesAll)
 		allWhole = allWhole && staysWhole
-		var path *paths
+		var path *paths // all addresses of the peer share the state of the link
 		for _, address := range peer.Addresses {
 			if path == nil {
-				path = old[address].pathFor(peer.Seed)
+				path = oldSources[address].pathFor(peer.Seed)
 			}
-			sources[address], all[address], whole[address] = source{peer.Link, peer.Seed, path, peer.Remote}, true, staysWhole
+			sources[address] = source{link: peer.Link, seed: peer.Seed, path: path, remote: peer.Remote}
+			all[address] = true
+			whole[address] = staysWhole
 		}
 	}
-	for _, address := range rules.Services { // any peer may be the backend
+	for _, address := range rules.Services {
 		if !all[address] {
-			sources[address], all[address], whole[address] = source{remote: true}, true, allWhole
+			sources[address] = source{remote: true}
+			all[address] = true
+			whole[address] = allWhole // any peer may be the backend
 		}
 	}
 	sets := addressSets{peerSet: all, wholeSet: whole}
@@ -185,7 +204,7 @@ func (s *Shaper) Set(rules Rules) error {
 	return s.eachTable(func(t *table) error { return t.set(sets) })
 }
 
-// pathFor returns the path of a source, or a new path if it has none or another seed.
+// pathFor returns the paths of the source. It returns new paths if the source has none, or if the seed has changed.
 func (from source) pathFor(seed uint64) *paths {
 	switch {
 	case from.path != nil && from.seed == seed:

@@ -45,6 +45,7 @@ func openRawSocket(address netip.Addr) (*rawSocket, error) {
 	return &rawSocket{fd, mtu}, nil
 }
 
+// interfaceMTU returns the MTU of the interface that has the address.
 func interfaceMTU(address netip.Addr) (int, error) {
 	interfaces, err := net.Interfaces()
 	if err != nil {
@@ -67,7 +68,8 @@ func interfaceMTU(address netip.Addr) (int, error) {
 // send sends a valid packet, and may change its header. The kernel does not fragment for a raw socket, so send does.
 func (r *rawSocket) send(packet []byte) error {
 	to := &unix.SockaddrInet4{Addr: [4]byte(packet[sourceOffset4+net.IPv4len:])}
-	if binary.BigEndian.Uint16(packet[idOffset4:]) == 0 { // the kernel would give each fragment another ID
+	// The kernel replaces the ID 0, and would give each fragment a different ID.
+	if binary.BigEndian.Uint16(packet[idOffset4:]) == 0 {
 		binary.BigEndian.PutUint16(packet[idOffset4:], 1<<15)
 	}
 	if len(packet) <= r.mtu {
@@ -75,8 +77,10 @@ func (r *rawSocket) send(packet []byte) error {
 	}
 	header := packet[:4*int(packet[0]&15)]
 	rest := packet[len(header):]
-	size := (r.mtu - len(header)) / fragmentUnit * fragmentUnit
-	for position := binary.BigEndian.Uint16(header[flagsOffset4:]) & fragmentBits; len(rest) > 0; position += uint16(size / fragmentUnit) {
+	size := (r.mtu - len(header)) / fragmentUnit * fragmentUnit // of the payload of each fragment but the last
+	// The packet may itself be a fragment. Its parts then start at its offset, and keep its flag moreFragments.
+	start := binary.BigEndian.Uint16(header[flagsOffset4:]) & fragmentBits
+	for position := start; len(rest) > 0; position += uint16(size / fragmentUnit) {
 		part := rest[:min(size, len(rest))]
 		rest = rest[len(part):]
 		flags := position
@@ -91,7 +95,7 @@ func (r *rawSocket) send(packet []byte) error {
 	return nil
 }
 
-// close accepts nil, which a pod without a NAT has.
+// close closes the socket. The receiver is nil for a pod that has never had a NAT.
 func (r *rawSocket) close() error {
 	if r == nil {
 		return nil

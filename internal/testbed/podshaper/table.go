@@ -40,7 +40,7 @@ func familyOf(address netip.Addr) family {
 // The address sets of a table.
 const (
 	peerSet   = iota // sources whose packets are held
-	wholeSet         // those of them whose GSO packets stay whole
+	wholeSet         // the members of peerSet whose GSO packets stay whole
 	uploadSet        // destinations whose packets count towards the upload rate
 	natSet           // addresses beyond the NAT of the pod
 	setCount
@@ -55,21 +55,22 @@ type table struct {
 	family
 	conn    *nftables.Conn
 	sets    [setCount]*nftables.Set
-	content addressSets
+	content addressSets // what the method set has last written to the sets
 }
 
+// nftQueue returns the statement that spreads packets over count queues. Packets pass if no socket is bound to their queue.
 func nftQueue(first, count uint16) expr.Any {
 	return &expr.Queue{Num: first, Total: count, Flag: expr.QueueFlagBypass}
 }
 
-// xtQueue is iptables' target, which a kernel without nft_queue may have.
+// xtQueue does the same as nftQueue with the NFQUEUE target of iptables, which a kernel without nft_queue may have.
 func xtQueue(first, count uint16) expr.Any {
 	// This is struct xt_NFQ_info_v2 of linux/netfilter/xt_NFQUEUE.h: number, count and bypass, padded to 8 bytes.
 	info, _ := binary.Append(nil, binary.NativeEndian, [4]uint16{first, count, 1})
 	return &expr.Target{Name: "NFQUEUE", Rev: 2, Info: new(xt.Unknown(info))}
 }
 
-// openTable creates the table in the namespace of the calling thread.
+// openTable creates the table in the namespace of the calling thread. It tries nftQueue first, and then xtQueue.
 func openTable(f family) (*table, error) {
 	var failure error
 	for _, queue := range []func(first, count uint16) expr.Any{nftQueue, xtQueue} {
@@ -123,9 +124,11 @@ func (f family) createOwned(conn *netlink.Conn) error {
 //	upload:  mark != translatedMark ip daddr @upload queue to uploadQueue
 //	nat-out: mark != translatedMark ip daddr @outside queue to natOutQueue
 //
-// The kernel has taken the receive timestamp, from which ping computes the RTT, before the queue. A copy that passes
-// the loopback interface gets a new one (loopback_xmit in drivers/net/loopback.c). TCP does not need that.
-// Neighbor discovery passes all chains, as ARP does.
+// The chain restamp exists for ping, which computes the RTT from the receive timestamp. The kernel has taken that
+// timestamp before the queue, so the RTT would lack the delay. The chain replaces the packet by a copy that passes the
+// loopback interface, where the copy gets a new timestamp (loopback_xmit in drivers/net/loopback.c). TCP does not need that.
+//
+// Neighbor discovery passes all chains, as ARP does. The argument queue is nftQueue or xtQueue.
 func (t *table) fill(queue func(first, count uint16) expr.Any) error {
 	own := &nftables.Table{Family: t.id, Name: tableName}
 	for i, name := range [setCount]string{peerSet: "peers", wholeSet: "whole", uploadSet: "upload", natSet: "outside"} {
@@ -135,6 +138,7 @@ func (t *table) fill(queue func(first, count uint16) expr.Any) error {
 			return err
 		}
 	}
+	// The following functions build the parts of the rules. All expressions pass their values in register 1.
 	meta := func(key expr.MetaKey, op expr.CmpOp, value ...byte) []expr.Any {
 		return []expr.Any{&expr.Meta{Key: key, Register: 1}, &expr.Cmp{Op: op, Register: 1, Data: value}}
 	}
@@ -144,14 +148,19 @@ func (t *table) fill(queue func(first, count uint16) expr.Any) error {
 	lookup := func(set int) expr.Any {
 		return &expr.Lookup{SourceRegister: 1, SetName: t.sets[set].Name, SetID: t.sets[set].ID}
 	}
+	// from builds "iif != lo ip saddr @set", followed by the statements.
 	from := func(set int, then ...expr.Any) []expr.Any {
-		return slices.Concat(meta(expr.MetaKeyIIF, expr.CmpOpNeq, binary.NativeEndian.AppendUint32(nil, loopback)...), []expr.Any{address(t.source), lookup(set)}, then)
+		notLoopback := meta(expr.MetaKeyIIF, expr.CmpOpNeq, binary.NativeEndian.AppendUint32(nil, loopback)...)
+		return slices.Concat(notLoopback, []expr.Any{address(t.source), lookup(set)}, then)
 	}
 	destination := address(t.source + t.address.Bytes)
+	// to builds "mark != translatedMark ip daddr @set", followed by the statement.
 	to := func(set int, then expr.Any) []expr.Any {
-		return append(meta(expr.MetaKeyMARK, expr.CmpOpNeq, binary.NativeEndian.AppendUint32(nil, translatedMark)...), destination, lookup(set), then)
+		notTranslated := meta(expr.MetaKeyMARK, expr.CmpOpNeq, binary.NativeEndian.AppendUint32(nil, translatedMark)...)
+		return append(notTranslated, destination, lookup(set), then)
 	}
-	neighborDiscovery := slices.Concat(meta(expr.MetaKeyL4PROTO, expr.CmpOpEq, unix.IPPROTO_ICMPV6), []expr.Any{ // RFC 4861
+	// This rule accepts the ICMPv6 types 133 to 137 (RFC 4861).
+	neighborDiscovery := slices.Concat(meta(expr.MetaKeyL4PROTO, expr.CmpOpEq, unix.IPPROTO_ICMPV6), []expr.Any{
 		&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Len: 1},
 		&expr.Range{Op: expr.CmpOpEq, Register: 1, FromData: []byte{133}, ToData: []byte{137}},
 		&expr.Verdict{Kind: expr.VerdictAccept},
@@ -169,7 +178,7 @@ func (t *table) fill(queue func(first, count uint16) expr.Any) error {
 		{"upload", nftables.ChainHookPostrouting, [][]expr.Any{to(uploadSet, queue(uploadQueue, 1))}},
 		{"nat-out", nftables.ChainHookPostrouting, [][]expr.Any{to(natSet, queue(natOutQueue, 1))}},
 	} {
-		priority := new(*nftables.ChainPriorityRaw + nftables.ChainPriority(i))
+		priority := new(*nftables.ChainPriorityRaw + nftables.ChainPriority(i)) // the chains run in the order of this list
 		chain := t.conn.AddChain(&nftables.Chain{Table: own, Name: c.name, Type: nftables.ChainTypeFilter, Hooknum: c.hook, Priority: priority})
 		if t.id == nftables.TableFamilyIPv6 {
 			t.conn.AddRule(&nftables.Rule{Table: own, Chain: chain, Exprs: neighborDiscovery})
@@ -184,7 +193,9 @@ func (t *table) fill(queue func(first, count uint16) expr.Any) error {
 // set replaces the content of the sets. After an error the table is of no use.
 func (t *table) set(content addressSets) (err error) {
 	for i, set := range t.sets {
-		err = errors.Join(err, t.change(t.conn.SetAddElements, set, content[i], t.content[i]), t.change(t.conn.SetDeleteElements, set, t.content[i], content[i]))
+		addErr := t.change(t.conn.SetAddElements, set, content[i], t.content[i])
+		deleteErr := t.change(t.conn.SetDeleteElements, set, t.content[i], content[i])
+		err = errors.Join(err, addErr, deleteErr)
 	}
 	t.content = content
 	return err
@@ -206,7 +217,8 @@ func (t *table) change(operation func(*nftables.Set, []nftables.SetElement) erro
 	return nil
 }
 
-// close deletes the table first, because a child process has a copy of the socket until its exec.
+// close deletes the table and closes the socket. Closing alone might leave the table in place, because a child process
+// has a copy of the socket until its exec.
 func (t *table) close() error {
 	t.conn.DelTable(&nftables.Table{Family: t.id, Name: tableName})
 	_ = t.conn.Flush() // after an error, the table ends with the socket

@@ -18,7 +18,7 @@ import (
 // keeps that thread waking every 20 µs (sysmon and retake in runtime/proc.go), which costs more CPU time than the packets.
 type waiter struct {
 	epoll *os.File
-	timer int
+	timer int // the descriptor of the timerfd
 }
 
 func newWaiter(socket int) (*waiter, error) {
@@ -46,14 +46,19 @@ func newWaiter(socket int) (*waiter, error) {
 func (w *waiter) run(step func() error) (failure error) {
 	raw, err := w.epoll.SyscallConn()
 	if err == nil {
-		err = raw.Read(func(uintptr) bool { failure = step(); return failure != nil })
+		// Read calls the function again whenever the epoll instance becomes readable, until the function returns true.
+		err = raw.Read(func(uintptr) bool {
+			failure = step()
+			return failure != nil
+		})
 	}
-	if err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
+	if err == nil || errors.Is(err, os.ErrDeadlineExceeded) { // the deadline comes from stop
 		return failure
 	}
 	return err
 }
 
+// setTimer makes run call its step after the given time. It replaces the previous setting.
 func (w *waiter) setTimer(in time.Duration) error {
 	setting := unix.ItimerSpec{Value: unix.NsecToTimespec(max(1, int64(in)))} // zero would stop the timer
 	if _, _, errno := unix.RawSyscall6(unix.SYS_TIMERFD_SETTIME, uintptr(w.timer), 0, uintptr(unsafe.Pointer(&setting)), 0, 0, 0); errno != 0 {
@@ -62,11 +67,12 @@ func (w *waiter) setTimer(in time.Duration) error {
 	return nil
 }
 
+// stop makes run return, by a read deadline in the past.
 func (w *waiter) stop() error { return w.epoll.SetReadDeadline(time.Unix(1, 0)) }
 
 func (w *waiter) close() error { return errors.Join(w.epoll.Close(), unix.Close(w.timer)) }
 
-// rawIO reads or writes a non-blocking descriptor.
+// rawIO reads or writes a non-blocking descriptor without notifying Go's scheduler. The trap is SYS_READ or SYS_WRITE.
 func rawIO(trap uintptr, fd int, b []byte) (int, error) {
 	n, _, errno := unix.RawSyscall(trap, uintptr(fd), uintptr(unsafe.Pointer(&b[0])), uintptr(len(b)))
 	if errno != 0 {
