@@ -12,10 +12,11 @@ import (
 	"slices"
 )
 
-// Hashes has a text for each entry of a snapshot. The text changes with the content of the entry, and not with its time.
+// Hashes maps the path of each entry of a snapshot to a fingerprint. The fingerprint covers the entry's type, link target,
+// executable bit and content, but not its modification time.
 type Hashes map[string]string
 
-// Hash reads a snapshot of at most maxSize bytes.
+// Hash returns the fingerprints of the entries of a snapshot of at most maxSize bytes.
 func Hash(snapshot io.Reader, maxSize int64) (Hashes, error) {
 	hashes := Hashes{}
 	_, err := read(snapshot, maxSize, func(h *tar.Header, f File, content io.Reader) error {
@@ -27,7 +28,7 @@ func Hash(snapshot io.Reader, maxSize int64) (Hashes, error) {
 	return hashes, err
 }
 
-// Edited lists the regular files of a snapshot that a directory has with another content.
+// Edited lists the regular files of a snapshot that also exist in dir, but with different content.
 func Edited(snapshot io.Reader, maxSize int64, dir string) (names []string, _ error) {
 	root, err := os.OpenRoot(dir)
 	if err != nil {

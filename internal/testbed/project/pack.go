@@ -29,8 +29,10 @@ var ErrTooLarge = errors.New("the project is too large")
 // Source is a project directory.
 type Source struct {
 	Dir     string
-	MaxSize int64                  // bytes
-	Skip    func(name string) bool // gets a path below Dir, with slashes; a skipped directory stays if any of its content stays
+	MaxSize int64 // bytes
+	// Skip reports whether an entry is left out. It gets a path below Dir, with slashes. The content of a skipped directory
+	// is still examined, and the directory is included if any of its content is.
+	Skip func(name string) bool
 	// Prune reports whether a directory is left out with all its content. It gets the same kind of path as Skip.
 	Prune func(name string) bool
 }
@@ -38,8 +40,10 @@ type Source struct {
 // List returns the files, directories and symbolic links of the snapshot. It leaves out sockets, pipes and devices.
 func (s Source) List() (names []string, _ error) {
 	var total int64
-	sizes := map[string]int64{} // of the entries of Dir
-	var parents []string        // the skipped directories above the current entry that names lacks
+	sizes := map[string]int64{} // the total size below each top-level entry of Dir
+	// parents has the skipped directories above the current entry that are not in names yet. They are added together with
+	// the first entry below them that is not skipped.
+	var parents []string
 	err := filepath.WalkDir(s.Dir, func(file string, entry fs.DirEntry, err error) error {
 		relative, _ := filepath.Rel(s.Dir, file) // file begins with Dir
 		name := filepath.ToSlash(relative)
@@ -47,7 +51,7 @@ func (s Source) List() (names []string, _ error) {
 		switch {
 		case err != nil || name == ".":
 			return err
-		case entry.Type()&^(fs.ModeDir|fs.ModeSymlink) != 0:
+		case entry.Type()&^(fs.ModeDir|fs.ModeSymlink) != 0: // a socket, a pipe or a device
 			return nil
 		case entry.IsDir() && s.Prune(name):
 			return fs.SkipDir
@@ -64,7 +68,8 @@ func (s Source) List() (names []string, _ error) {
 		if info.Mode()&0o400 == 0 { // in its user namespace, this process could read the file nevertheless
 			return fmt.Errorf("%s has the mode %03o, which forbids its owner to read it: %w", name, info.Mode().Perm(), fs.ErrPermission)
 		}
-		if top, _, _ := strings.Cut(name, "/"); info.Mode().IsRegular() {
+		if info.Mode().IsRegular() {
+			top, _, _ := strings.Cut(name, "/")
 			sizes[top] += info.Size()
 			total += info.Size()
 		}
@@ -82,6 +87,7 @@ func (s Source) List() (names []string, _ error) {
 	return names, err
 }
 
+// largest names the largest entries with their sizes, for an error message.
 func largest(sizes map[string]int64) string {
 	names := slices.SortedFunc(maps.Keys(sizes), func(a, b string) int { return cmp.Or(cmp.Compare(sizes[b], sizes[a]), cmp.Compare(a, b)) })
 	for i, name := range names {
@@ -90,8 +96,8 @@ func largest(sizes map[string]int64) string {
 	return textfmt.Abbreviate(names, 3, ", ", " and ")
 }
 
-// Pack writes the snapshot. It has only what Unpack restores, so a project and its copy give the same bytes:
-// the modes of a writable copy, and the times of regular files.
+// Pack writes the snapshot. The snapshot has only the metadata that Unpack restores: the modes of a writable copy, and the
+// times of regular files. A project and its unpacked copy therefore give the same bytes.
 func (s Source) Pack(out io.Writer) error {
 	names, err := s.List()
 	if err != nil {
@@ -113,6 +119,7 @@ const bufferSize = 256 << 10
 // nonblocking has no effect on a regular file. Without the flag, package os makes four more system calls for each file.
 const nonblocking = syscall.O_NONBLOCK
 
+// pack writes one file, directory or symbolic link to the archive, under the given name.
 func pack(w *tar.Writer, name, file string, buffer []byte) error {
 	info, err := os.Lstat(file)
 	if err != nil {

@@ -15,7 +15,7 @@ type Index map[string]File
 
 // File is a file, a directory or a symbolic link.
 type File struct {
-	Link       string // its target
+	Link       string // the target, if the entry is a symbolic link
 	Executable bool
 	Secret     bool // the name or the content suggests a secret
 }
@@ -28,7 +28,7 @@ func ReadIndex(snapshot io.Reader, maxSize int64) (Index, error) {
 // read checks each entry of a snapshot, which may come from another person, and passes the entry to use.
 func read(snapshot io.Reader, maxSize int64, use func(h *tar.Header, f File, content io.Reader) error) (Index, error) {
 	index := Index{}
-	left := maxSize
+	bytesLeft := maxSize
 	r := tar.NewReader(bufio.NewReaderSize(snapshot, bufferSize))
 	content := bufio.NewReaderSize(nil, bufferSize)
 	for {
@@ -38,11 +38,14 @@ func read(snapshot io.Reader, maxSize int64, use func(h *tar.Header, f File, con
 		} else if err != nil {
 			return nil, err
 		}
-		if left -= h.Size; left < 0 || h.Size < 0 || len(index) == MaxFiles {
+		bytesLeft -= h.Size
+		if bytesLeft < 0 || h.Size < 0 || len(index) == MaxFiles {
 			return nil, fmt.Errorf("%w: want at most %d MiB and %d files", ErrTooLarge, maxSize>>20, MaxFiles)
 		}
-		// ValidPath wants UTF-8, and a file's name need not be that.
-		if _, twice := index[h.Name]; twice || !fs.ValidPath(strings.ToValidUTF8(h.Name, "_")) || h.Name == "." {
+		_, isDuplicate := index[h.Name]
+		// ValidPath accepts only UTF-8, but a file's name may have any bytes.
+		isBelowRoot := fs.ValidPath(strings.ToValidUTF8(h.Name, "_")) && h.Name != "."
+		if isDuplicate || !isBelowRoot {
 			return nil, fmt.Errorf("the snapshot has %.100q twice, or that is no relative path", h.Name)
 		}
 		content.Reset(r)
@@ -57,6 +60,7 @@ func read(snapshot io.Reader, maxSize int64, use func(h *tar.Header, f File, con
 	}
 }
 
+// describe returns the File for an entry, without consuming its content. It refuses types that a snapshot must not have.
 func describe(h *tar.Header, content *bufio.Reader) (File, error) {
 	switch h.Typeflag {
 	case tar.TypeDir:

@@ -26,6 +26,7 @@ var (
 	secretWords = []string{"key", "token", "secret", "password"}
 )
 
+// looksSecret reports whether the path of a file, or head, the beginning of its content, suggests a secret.
 func looksSecret(name string, head []byte) bool {
 	// The libraries of a project have keys in their tests and parsers.
 	if strings.Contains(name, "site-packages/") || strings.Contains(name, "node_modules/") {
@@ -53,7 +54,9 @@ var inToken = func() (table [256]bool) {
 	return table
 }()
 
-// hasToken looks only at long words, and skips most other bytes, because the search delays the first run.
+// hasToken reports whether text has a word that isToken accepts. The search delays the first run, so it must be fast.
+// It therefore tests only one byte in shortestToken, which hits every word that is long enough, and then finds the
+// two ends of the word around that byte.
 func hasToken(text []byte) bool {
 	for at := shortestToken - 1; at < len(text); at += shortestToken {
 		if !inToken[text[at]] {
@@ -73,7 +76,8 @@ func hasToken(text []byte) bool {
 	return false
 }
 
-// isToken reports whether a word has letters and digits, and either a known prefix or an assignment to a secret before it.
+// isToken reports whether a word looks like an access token. The word must mix digits with other characters. It must also
+// have a known prefix, or be assigned to a name that ends with one of secretWords. before is the text in front of the word.
 func isToken(before, word []byte) bool {
 	const digits = "0123456789"
 	if !bytes.ContainsAny(word, digits) || len(bytes.TrimLeft(word, digits)) == 0 {
@@ -85,11 +89,14 @@ func isToken(before, word []byte) bool {
 	const padding = " \t\"'"
 	before = bytes.TrimRight(before, padding)
 	name := bytes.TrimRight(before, ":=")
-	if len(name) == len(before) {
+	if len(name) == len(before) { // no ":" or "=" precedes the word
 		return false
 	}
 	name = bytes.TrimRight(name, padding)
-	return slices.ContainsFunc(secretWords, func(end string) bool { return bytes.EqualFold(name[max(0, len(name)-len(end)):], []byte(end)) })
+	return slices.ContainsFunc(secretWords, func(suffix string) bool {
+		endOfName := name[max(0, len(name)-len(suffix)):]
+		return bytes.EqualFold(endOfName, []byte(suffix))
+	})
 }
 
 // Secrets lists the files that look like secrets.

@@ -37,6 +37,7 @@ type unpacker struct {
 	dirName string
 }
 
+// enter makes u.dir the directory with this path below the root.
 func (u *unpacker) enter(name string) (err error) {
 	if u.dir != nil && name == u.dirName {
 		return nil
@@ -47,19 +48,21 @@ func (u *unpacker) enter(name string) (err error) {
 	return err
 }
 
+// leave closes u.dir.
 func (u *unpacker) leave() {
 	if u.dir != nil {
 		_ = u.dir.Close() // a directory has nothing to flush
 	}
 }
 
+// write creates the file, directory or symbolic link of one entry.
 func (u *unpacker) write(h *tar.Header, _ File, content io.Reader) error {
 	if err := u.enter(path.Dir(h.Name)); err != nil {
 		return err
 	}
 	name := path.Base(h.Name)
 	mode := writable(h.FileInfo().Mode())
-	if u.shared {
+	if u.shared { // the group and the others get the permissions of the owner
 		owner := mode >> 6
 		mode |= owner<<3 | owner
 	}
@@ -67,7 +70,7 @@ func (u *unpacker) write(h *tar.Header, _ File, content io.Reader) error {
 	case tar.TypeDir:
 		return errors.Join(u.dir.MkdirAll(name, mode), u.dir.Chmod(name, mode))
 	case tar.TypeSymlink:
-		_ = u.dir.Remove(name) // an init container may run again
+		_ = u.dir.Remove(name) // the link exists only if an init container runs for a second time
 		return u.dir.Symlink(h.Linkname, name)
 	}
 	out, err := u.dir.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_TRUNC|nonblocking, mode)
