@@ -21,7 +21,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/system/sleep"
 )
 
-// Host is the registry in references. containerd takes plain HTTP from a loopback address without any configuration
+// Host is the registry's part of an image reference. containerd takes plain HTTP from a loopback address without any configuration
 // (IsLocalhost in its package remotes/docker/config).
 const Host = "127.0.0.1:17948"
 
@@ -60,8 +60,11 @@ func RunProxy(ctx context.Context, address string, log *slog.Logger) {
 	}
 }
 
-// Proxy is the part of a registry that pulls by digest need (distribution-spec, "Pull"). A user chooses the address and
-// controls what answers there, so Proxy asks only one port for a hash, and passes on nothing but the content.
+// Proxy returns a handler for the part of the registry API that a pull by digest needs (distribution-spec, "Pull").
+// The handler fetches each manifest or blob from the pod whose address is in the reference.
+//
+// A user chooses that address and controls what answers there. The handler therefore connects only to Port, requests only
+// a hash, and passes on nothing of the response but its content.
 func Proxy(transport http.RoundTripper) http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /v2/{$}", func(http.ResponseWriter, *http.Request) {})
@@ -78,10 +81,13 @@ func Proxy(transport http.RoundTripper) http.Handler {
 // forward answers a request, or returns the status and the reason of the refusal.
 func forward(transport http.RoundTripper, w http.ResponseWriter, r *http.Request) (status int, _ error) {
 	raw, err := hex.DecodeString(r.PathValue("pod"))
-	pod, _ := netip.AddrFromSlice(raw)
+	pod, _ := netip.AddrFromSlice(raw) // a wrong length gives the zero address, which is refused below
 	kind := r.PathValue("kind")
 	hash, isDigest := strings.CutPrefix(r.PathValue("digest"), "sha256:")
-	if err != nil || !pod.IsGlobalUnicast() || !isDigest || !isSHA256(hash) || kind != "manifests" && kind != "blobs" {
+	validPod := err == nil && pod.IsGlobalUnicast()
+	validDigest := isDigest && isSHA256(hash)
+	validKind := kind == "manifests" || kind == "blobs"
+	if !validPod || !validDigest || !validKind {
 		return http.StatusBadRequest, errors.New("want a reference by digest that kubectl planet run has made")
 	}
 	// By default a kubelet pulls one image at a time, so a pull must end.
@@ -99,8 +105,9 @@ func forward(transport http.RoundTripper, w http.ResponseWriter, r *http.Request
 	if response.StatusCode != http.StatusOK || response.ContentLength < 0 {
 		return http.StatusNotFound, fmt.Errorf("%s does not have sha256:%s", request.Host, hash)
 	}
-	content, mediaType := io.Reader(response.Body), "application/octet-stream"
-	if kind == "manifests" {
+	var content io.Reader = response.Body
+	mediaType := "application/octet-stream"
+	if kind == "manifests" { // a manifest is checked before the runtime sees it
 		text, err := io.ReadAll(io.LimitReader(content, MaxManifest))
 		if err != nil || fmt.Sprintf("%x", sha256.Sum256(text)) != hash {
 			return http.StatusBadGateway, fmt.Errorf("%s has sent other content than sha256:%s", request.Host, hash)
@@ -134,8 +141,9 @@ func CheckManifest(text []byte) (mediaType string, _ error) {
 	if err := json.Unmarshal(text, &m); err != nil {
 		return "", fmt.Errorf("read the manifest: %w", err)
 	}
-	if slices.ContainsFunc(append(m.Layers, m.Config), func(d descriptor) bool { return len(d.URLs) > 0 }) ||
-		slices.ContainsFunc(m.Manifests, func(d descriptor) bool { return len(d.URLs) > 0 || d.Data != "" }) {
+	hasURLs := func(d descriptor) bool { return len(d.URLs) > 0 }
+	hasURLsOrData := func(d descriptor) bool { return hasURLs(d) || d.Data != "" }
+	if hasURLs(m.Config) || slices.ContainsFunc(m.Layers, hasURLs) || slices.ContainsFunc(m.Manifests, hasURLsOrData) {
 		return "", errors.New("the manifest has content at other URLs, or embeds a manifest; want an image whose parts are all blobs")
 	}
 	if len(m.Manifests) > 0 {

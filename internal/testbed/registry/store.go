@@ -59,6 +59,7 @@ func Commands() []*cobra.Command {
 	}}
 }
 
+// serve serves HTTP until ctx ends, and then returns nil.
 func serve(ctx context.Context, listener net.Listener, handler http.Handler) error {
 	server := &http.Server{Handler: handler, ReadTimeout: time.Minute}
 	defer context.AfterFunc(ctx, func() { _ = server.Close() })()
@@ -74,7 +75,7 @@ type Store string
 // Path returns the file of a blob.
 func (s Store) Path(hash string) string { return filepath.Join(string(s), hash) }
 
-// Add stores what write writes, and returns its hash and size.
+// Add stores the output of write as a blob, and returns the blob's hash and size.
 func (s Store) Add(write func(io.Writer) error) (hash string, size int64, err error) {
 	f, err := os.CreateTemp(string(s), "new")
 	if err != nil {
@@ -121,7 +122,8 @@ func (s Store) Receive(layout io.Reader) (blobs int, _ error) {
 // ServeHTTP serves /HASH. It has no list of the blobs, and takes no uploads.
 func (s Store) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	hash := strings.TrimPrefix(r.URL.Path, "/")
-	if !isSHA256(hash) || r.Method != http.MethodGet && r.Method != http.MethodHead {
+	isRead := r.Method == http.MethodGet || r.Method == http.MethodHead
+	if !isSHA256(hash) || !isRead {
 		http.NotFound(w, r)
 		return
 	}
