@@ -16,7 +16,8 @@ import (
 // Annotation holds the Report of a Lease, as JSON.
 const Annotation = planetapi.Group + "/report"
 
-// An agent that enforces a Planet renews its Lease at the Interval. After Lifetime without that, it counts as down.
+// An agent that enforces a Planet renews its Lease once in each Interval. The agent counts as down if it has not renewed
+// the Lease for Lifetime.
 const (
 	Interval = 5 * time.Second
 	Lifetime = 4 * Interval
@@ -26,24 +27,25 @@ const (
 type Report struct {
 	Started time.Time         `json:"started"`
 	Time    time.Time         `json:"time"`
-	Planets map[string]Planet `json:"planets,omitempty"` // by UID; those with pods on the node
+	Planets map[string]Planet `json:"planets,omitempty"` // the Planets that have pods on the node, by UID
 	// Counters has all Planets that exist, by UID, also those whose pods have left the node.
 	Counters map[string]planetapi.Counters `json:"counters,omitempty"`
-	// RTTs has the nodes of planetapi.NodesConfigMap that have answered. It changes only when a path does.
+	// RTTs has the round-trip time to each node of planetapi.NodesConfigMap that has answered. A value changes only when
+	// the path to its node changes.
 	RTTs map[netip.Addr]time.Duration `json:"rtts,omitempty"`
-	// Addresses has the node's pods in namespaces with a Planet, by UID.
+	// Addresses has the IP addresses of the node's pods in namespaces with a Planet, by the UID of the pod.
 	Addresses map[string][]string `json:"addresses,omitempty"`
 }
 
 // Planet is the state of one Planet on one node.
 type Planet struct {
-	Revision  int64                `json:"revision"`           // of the Planet's status; the last that was fully applied
+	Revision  int64                `json:"revision"`           // the last revision of the Planet's status that was fully applied
 	Problem   string               `json:"problem,omitempty"`  // why traffic is not shaped as specified
 	Overload  string               `json:"overload,omitempty"` // how the agent fails to keep up
 	SlowPairs []planetapi.SlowPair `json:"slowPairs,omitempty"`
 }
 
-// Worst returns the pairs that miss their target by most, as many as a status lists.
+// Worst returns the pairs whose RTT exceeds its target by most, worst first, and at most planetapi.MaxSlowPairs.
 func Worst(pairs map[planet.Pair]planetapi.SlowPair) []planetapi.SlowPair {
 	sorted := slices.SortedFunc(maps.Values(pairs), func(a, b planetapi.SlowPair) int {
 		return cmp.Or(cmp.Compare(b.MeasuredMs-b.TargetMs, a.MeasuredMs-a.TargetMs), cmp.Compare(a.From, b.From), cmp.Compare(a.To, b.To))
