@@ -41,20 +41,21 @@ func (v volumes) awaitRelease(ctx context.Context, arrival Entry) (release time.
 		return release, err
 	}
 	err := poll(ctx, func() (bool, error) {
-		c, ok := v.control()
-		first, known := c.Barriers[arrival.Barrier]
-		switch last := c.Rounds[arrival.Barrier]; {
-		case ok && !known:
+		c, hasControl := v.control()
+		firstRelease, known := c.Barriers[arrival.Barrier]
+		lastRound := c.Rounds[arrival.Barrier]
+		switch {
+		case hasControl && !known:
 			return false, cli.Hint(fmt.Errorf("the experiment has no barrier %q", arrival.Barrier),
 				"add it to spec.barriers, with apiVersion planetmesh.io/v1alpha4")
-		case arrival.Round <= 1:
-			release = first
-		case arrival.Round == last.Number:
-			release = last.At
-		case arrival.Round < last.Number: // the other pods have gone on
+		case arrival.Round <= 1: // the first round, or the program has named no round
+			release = firstRelease
+		case arrival.Round == lastRound.Number:
+			release = lastRound.At
+		case arrival.Round < lastRound.Number: // the other pods are already in a later round
 			release = time.Now()
 		}
-		return !release.IsZero(), nil
+		return !release.IsZero(), nil // the time is zero until the runner has released this round
 	})
 	if err != nil {
 		return release, err

@@ -12,14 +12,16 @@ import (
 // minCPUWait is the least waiting time that is worth an entry of the journal.
 const minCPUWait = 20 * time.Millisecond
 
-// threadTimes are the first two fields of a thread's schedstat (Linux: scheduler/sched-stats.rst).
+// threadTimes says how long a thread has run on a CPU, and how long it has waited on a run queue. These are the first two
+// fields of the thread's schedstat (Linux: scheduler/sched-stats.rst).
 type threadTimes struct{ ran, waited time.Duration }
 
 // waitMeter measures how long the other processes of the container wait on a run queue. It needs no cgroup.
 type waitMeter struct {
-	threads     map[string]threadTimes // by ID, at the last sample
-	threadTimes                        // since the caller has last reset them
-	// active says that threads start or wait. The times of a thread end with the thread, so samples should be frequent.
+	threads     map[string]threadTimes // the times of each thread at the last sample, by thread ID
+	threadTimes                        // the totals since the caller has last reset them
+	// active says that the last sample found a new thread or a notable wait. The caller then takes samples more often,
+	// because the times of a thread are lost when the thread ends.
 	active bool
 }
 
@@ -44,16 +46,23 @@ func (m *waitMeter) sample(threads map[string]threadTimes) {
 	}
 }
 
-// readThreads returns the times of the processes that signalAll reaches. Processes may end meanwhile.
+// readThreads returns the times of all threads of the program, by thread ID. It covers the same processes as signalAll.
+// A process that ends during the scan is left out.
 func (s *supervisor) readThreads() map[string]threadTimes {
 	threads := map[string]threadTimes{}
 	self := os.Getpid()
 	for _, process := range listDirectory("/proc") {
-		if process[0] > '9' {
+		if process[0] > '9' { // only the names of processes begin with a digit
 			continue
 		}
 		pid, _ := strconv.Atoi(process)
-		if group, err := unix.Getpgid(pid); err != nil || pid == self || self != 1 && (group != s.pid || s.pid == 0) {
+		group, err := unix.Getpgid(pid)
+		if err != nil || pid == self {
+			continue
+		}
+		// Process 1 has the PID namespace to itself. Otherwise, only the program's process group belongs to the container.
+		inProgramGroup := s.pid != 0 && group == s.pid
+		if self != 1 && !inProgramGroup {
 			continue
 		}
 		tasks := "/proc/" + process + "/task/"
@@ -66,6 +75,7 @@ func (s *supervisor) readThreads() map[string]threadTimes {
 	return threads
 }
 
+// listDirectory returns the names in a directory, unsorted. It ignores errors, because a process may end at any time.
 func listDirectory(name string) []string {
 	dir, err := os.Open(name)
 	if err != nil {
@@ -76,7 +86,8 @@ func listDirectory(name string) []string {
 	return names
 }
 
-// readSchedstat makes a third of the system calls of os.ReadFile, because it runs for each thread of each pod.
+// readSchedstat reads the times of the thread with this directory in /proc, and reports whether it could.
+// It runs for each thread of each pod, so it avoids os.ReadFile, which makes three times as many system calls.
 func readSchedstat(dir string) (t threadTimes, ok bool) {
 	fd, err := unix.Open(dir+"/schedstat", unix.O_RDONLY|unix.O_CLOEXEC, 0)
 	if err != nil {

@@ -17,13 +17,14 @@ import (
 )
 
 const (
-	startPort  = Port + 1
-	endPort    = Port + 2
+	startPort  = Port + 1 // for the barrier at the start of a workload
+	endPort    = Port + 2 // for the barrier at the end
 	blocksPort = 8333
 )
 
-// barrier returns the addresses of the run's pods and this pod's index, once all of them have called it. It goes on
-// answering probes on the port until ctx ends.
+// barrier waits until all pods of the run have called barrier with this port. Each pod answers probes on the port, and
+// probes the other pods until all have answered. The pod keeps answering until ctx ends.
+// barrier returns the addresses of all pods, and the index of this pod among them.
 func barrier(ctx context.Context, port uint16) (all []netip.Addr, self int, err error) {
 	if all, self, err = readPeers(); err != nil {
 		return nil, 0, err
@@ -35,11 +36,16 @@ func barrier(ctx context.Context, port uint16) (all []netip.Addr, self int, err 
 	if err != nil {
 		return nil, 0, err
 	}
-	go func() { _ = s.echo(ctx) }()
-	silent, complete := without(all, self), errors.New("all pods have answered")
-	err = probe(ctx, port, func() (round, error) { return round{slices.Clone(silent), 200 * time.Millisecond}, nil }, func(s Sample) error {
-		if silent = slices.DeleteFunc(silent, func(a netip.Addr) bool { return a == s.To && s.RTT > 0 }); len(silent) == 0 {
-			return complete
+	go func() { _ = s.echo(ctx) }() // echo always ends with an error, normally because ctx has ended
+	silent := without(all, self)    // the pods that have not answered yet
+	complete := errors.New("all pods have answered")
+	nextRound := func() (round, error) { return round{slices.Clone(silent), 200 * time.Millisecond}, nil }
+	err = probe(ctx, port, nextRound, func(s Sample) error {
+		if s.RTT > 0 {
+			silent = slices.DeleteFunc(silent, func(a netip.Addr) bool { return a == s.To })
+		}
+		if len(silent) == 0 {
+			return complete // an error is the only way to end probe from here
 		}
 		return nil
 	})
@@ -54,7 +60,7 @@ func finish(ctx context.Context, metrics []byte) error {
 	if err := os.WriteFile(OutputDir+"/"+MetricsFile, metrics, 0o644); err != nil {
 		return err
 	}
-	// A pod that has missed the last reply of another one would wait for ever.
+	// Another pod may exit before this pod has received a reply from it. Without a timeout, this pod would then wait for ever.
 	limited, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
 	if _, _, err := barrier(limited, endPort); limited.Err() == nil && err != nil {
@@ -63,6 +69,8 @@ func finish(ctx context.Context, metrics []byte) error {
 	return sleep.For(ctx, time.Second)
 }
 
+// newBlocks returns the example workload blocks. The pods mine one block each, in the order of PeersFile. The number of
+// a block is the index of its miner, in one byte. Each pod writes as metrics how long the other pods' blocks took to arrive.
 func newBlocks() *cobra.Command {
 	var interval time.Duration
 	cmd := &cobra.Command{
@@ -91,14 +99,15 @@ func newBlocks() *cobra.Command {
 			}
 			delays := make(chan time.Duration, 256)
 			go blocks.Node(conn, neighbours, func(block byte, mined time.Time) { // until conn is closed
-				if took := time.Since(mined); int(block) != self {
+				took := time.Since(mined)
+				if int(block) != self {
 					fmt.Fprintf(cmd.OutOrStdout(), "block %d arrived after %v\n", block, took.Round(time.Millisecond))
 					delays <- took
 				}
 			})
 			go func() { // until ctx ends
 				for sleep.For(ctx, 3*time.Second) == nil {
-					_, _ = conn.WriteTo(blocks.Repeat(), at(self)) // the next one will do
+					_, _ = conn.WriteTo(blocks.Repeat(), at(self)) // after an error, the next repetition is soon enough
 				}
 			}()
 			if err := sleep.For(ctx, time.Second+time.Duration(self)*interval); err != nil {
@@ -141,7 +150,8 @@ func newPing() *cobra.Command {
 			var metrics []byte
 			samples := map[netip.Addr][]Sample{}
 			err = probe(ctx, startPort, rounds(int(duration/interval), without(all, self), interval), func(s Sample) error {
-				if samples[s.To] = append(samples[s.To], s); series && s.RTT > 0 {
+				samples[s.To] = append(samples[s.To], s)
+				if series && s.RTT > 0 {
 					metrics = fmt.Appendf(metrics, "reply_ms,%.3f,%.3f\n", s.RTT.Seconds()*1000, float64(s.Sent.UnixMilli())/1000)
 				}
 				return nil

@@ -3,6 +3,7 @@ package sidecar
 import (
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -15,8 +16,9 @@ import (
 // maxLog limits the copy of a container's output on the disk of its node.
 const maxLog = 256 << 20
 
-// captureOutput replaces our standard output and error by a pipe, which the program inherits, and which other processes
-// reach as /proc/1/fd/1. flush restores both, and waits until all output has been copied.
+// captureOutput replaces the supervisor's standard output and error by a pipe, and starts copyOutput on that pipe. The program
+// inherits the pipe, and other processes reach it as /proc/1/fd/1. flush points both descriptors back at the original
+// standard output, and waits until all output has been copied.
 func (s *supervisor) captureOutput() (flush func() error, err error) {
 	original, err := unix.FcntlInt(1, unix.F_DUPFD_CLOEXEC, 3)
 	if err != nil {
@@ -27,35 +29,41 @@ func (s *supervisor) captureOutput() (flush func() error, err error) {
 		return nil, err
 	}
 	redirect := func(to int) error { return errors.Join(unix.Dup2(to, 1), unix.Dup2(to, 2)) }
-	kubelet, copied := os.NewFile(uintptr(original), "stdout"), make(chan struct{})
+	kubelet := os.NewFile(uintptr(original), "stdout")
+	copied := make(chan struct{})
 	go func() {
 		defer close(copied)
 		s.copyOutput(r, kubelet)
 	}()
-	return func() error {
-		// A process outside the program's process group may keep the pipe open.
+	flush = func() error {
+		// The deadline is needed because a process outside the program's process group may keep the pipe open.
 		err := errors.Join(r.SetReadDeadline(time.Now().Add(5*time.Second)), redirect(original))
 		<-copied
 		return errors.Join(err, r.Close(), kubelet.Close())
-	}, errors.Join(redirect(int(w.Fd())), w.Close())
+	}
+	return flush, errors.Join(redirect(int(w.Fd())), w.Close())
 }
 
-// copyOutput passes the output on to the kubelet, and keeps a copy that is never rotated.
+// copyOutput passes the output from r on to the kubelet, and keeps a copy in CONTAINER.log that is never rotated.
+// The copy stops at its first failure, or above maxLog, and the journal then gets one entry with the reason.
 func (s *supervisor) copyOutput(r, kubelet *os.File) {
-	log, failure := os.OpenFile(s.run(s.container+".log"), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o644)
+	log, failure := os.OpenFile(s.runPath(s.container+".log"), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o644)
 	if failure == nil {
 		defer log.Close()
 	}
-	for buffer, noted := make([]byte, 64<<10), false; ; {
+	buffer := make([]byte, 64<<10)
+	noted := false
+	for {
 		n, err := r.Read(buffer)
 		if err != nil {
 			return
 		}
-		_, _ = kubelet.Write(buffer[:n]) // the copy counts
+		_, _ = kubelet.Write(buffer[:n]) // the results of the run depend only on the copy
 		if failure == nil {
 			_, failure = log.Write(buffer[:n])
 		}
-		if size, _ := log.Seek(0, 1); failure == nil && size > maxLog {
+		size, _ := log.Seek(0, io.SeekCurrent) // the size matters only while the log works
+		if failure == nil && size > maxLog {
 			failure = fmt.Errorf("it exceeds %d MiB", maxLog>>20)
 		}
 		if failure != nil && !noted {
@@ -65,31 +73,41 @@ func (s *supervisor) copyOutput(r, kubelet *os.File) {
 	}
 }
 
-// shareOutputs lets the sidecar, which may run as another user, read the output files. The sidecar names the files
-// for which this fails.
+// shareOutputs makes the output files readable for the sidecar, which may run as another user. It ignores errors, because
+// the sidecar lists the files that it cannot read in SkippedFile.
 func (s *supervisor) shareOutputs() {
-	_ = filepath.WalkDir(s.outputs("."), func(name string, d fs.DirEntry, err error) error {
-		if err != nil || !d.IsDir() && !d.Type().IsRegular() {
+	_ = filepath.WalkDir(s.outputPath("."), func(name string, d fs.DirEntry, err error) error {
+		if err != nil {
+			return nil
+		}
+		var readable fs.FileMode
+		switch {
+		case d.IsDir():
+			readable = 0o555
+		case d.Type().IsRegular():
+			readable = 0o444
+		default:
 			return nil
 		}
 		if info, err := d.Info(); err == nil {
-			_ = os.Chmod(name, info.Mode()|0o444|map[bool]fs.FileMode{true: 0o111}[d.IsDir()])
+			_ = os.Chmod(name, info.Mode()|readable)
 		}
 		return nil
 	})
 }
 
-// count journals by how much the counters have grown.
-func (s *supervisor) count() {
+// journalCounters journals how long the program has waited for a CPU since the last call, and how often it was throttled or
+// hit by the OOM killer. It writes no entry if there is nothing to report.
+func (s *supervisor) journalCounters() {
 	e := Entry{Time: time.Now()}
 	s.cpu.sample(s.readThreads())
 	if s.cpu.waited >= minCPUWait {
 		e.CPUWait = s.cpu.waited
 		e.CPUTime = s.cpu.ran
-		e.Period = e.Time.Sub(s.counted)
+		e.Period = e.Time.Sub(s.countedAt)
 	}
 	s.cpu.threadTimes = threadTimes{}
-	s.counted = e.Time
+	s.countedAt = e.Time
 	if now, known := readCounters(string(s.volumes)); known {
 		e.Throttled = now.throttled - s.counters.throttled
 		e.OOMKills = now.oomKills - s.counters.oomKills
@@ -100,18 +118,19 @@ func (s *supervisor) count() {
 	}
 }
 
+// counters has the totals of the container's cgroup: the CFS periods with throttling, and the OOM kills.
 type counters struct{ throttled, oomKills int }
 
 // readCounters reads the container's own cgroup, of version 2 or 1 (Linux: admin-guide/cgroup-v2.rst,
-// scheduler/sched-bwc.rst and admin-guide/cgroup-v1/memory.rst).
+// scheduler/sched-bwc.rst and admin-guide/cgroup-v1/memory.rst). known reports whether it has found the counter of throttling.
 func readCounters(root string) (c counters, known bool) {
 	for _, name := range []string{"cpu.stat", "memory.events", "cpu/cpu.stat", "memory/memory.oom_control"} {
-		text, _ := os.ReadFile(filepath.Join(root, "sys/fs/cgroup", name))
+		text, _ := os.ReadFile(filepath.Join(root, "sys/fs/cgroup", name)) // the files of the other version do not exist
 		for line := range strings.Lines(string(text)) {
 			if _, err := fmt.Sscanf(line, "nr_throttled %d", &c.throttled); err == nil {
 				known = true
 			}
-			_, _ = fmt.Sscanf(line, "oom_kill %d", &c.oomKills)
+			_, _ = fmt.Sscanf(line, "oom_kill %d", &c.oomKills) // fails for all other lines
 		}
 	}
 	return c, known

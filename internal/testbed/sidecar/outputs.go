@@ -25,16 +25,17 @@ func newOutputs() *cobra.Command {
 	return cmd
 }
 
-// writeOutputs writes the regular files, each as long as it was when it was opened. SkippedFile names the files that
-// are missing or incomplete.
+// writeOutputs writes the regular files of dir to out, as a tar archive. Each file has the length that it had when it was
+// opened. If files are missing or incomplete, the archive ends with SkippedFile, which names them.
 func writeOutputs(dir fs.FS, out io.Writer) error {
 	w := tar.NewWriter(out)
 	var skipped bytes.Buffer
+	// add writes one entry. If content is shorter than the size in the header, add fills the entry with zeros.
 	add := func(name string, size int64, content io.Reader) error {
 		if err := w.WriteHeader(&tar.Header{Name: name, Size: size, Mode: 0o644}); err != nil {
 			return err
 		}
-		n, _ := io.CopyN(w, content, size) // the next write repeats an error of out
+		n, _ := io.CopyN(w, content, size) // a read error shows as n < size, and the next write repeats an error of out
 		if n < size {
 			fmt.Fprintf(&skipped, "%s/%s shrank while it was collected, and has zeros after byte %d\n", OutputDir, name, n)
 		}

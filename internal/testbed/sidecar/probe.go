@@ -27,7 +27,7 @@ const Port = 17947
 // Timeout is how long a probe waits for its reply, as in meshd record.
 const Timeout = 3 * time.Second
 
-// TimeoutVariable holds a longer Timeout, in the pods of a Planet with long delays.
+// TimeoutVariable names the environment variable that extends Timeout in the pods of a Planet with long delays.
 const TimeoutVariable = "PLANET_PROBE_TIMEOUT"
 
 // A probe is
@@ -39,8 +39,8 @@ const TimeoutVariable = "PLANET_PROBE_TIMEOUT"
 const (
 	request = "PMRT?"
 	reply   = "PMRT!"
-	seqAt   = len(request)
-	heldAt  = seqAt + 8
+	seqAt   = len(request) // the offset of the sequence number
+	heldAt  = seqAt + 8    // the offset of the time that the echo server held the probe
 )
 
 // ProbeSize is the length of a probe.
@@ -60,21 +60,25 @@ func (s Sample) String() string {
 // ParseSamples reads a Sample from each line. It leaves out a last line without a line end, which was still being written.
 // The error names the invalid lines, and comes with the samples of all other lines.
 func ParseSamples(text []byte) (samples []Sample, err error) {
-	invalid, first := 0, 0
-	for line := range strings.Lines(string(text[:bytes.LastIndexByte(text, '\n')+1])) {
+	var invalid, firstInvalid int // the number of invalid lines, and the line number of the first
+	completeLines := text[:bytes.LastIndexByte(text, '\n')+1]
+	for line := range strings.Lines(string(completeLines)) {
 		address, rest, _ := strings.Cut(strings.TrimSuffix(line, "\n"), ",")
 		sentText, rttText, _ := strings.Cut(rest, ",")
 		to, badAddress := netip.ParseAddr(address)
 		sent, badSent := strconv.ParseUint(sentText, 10, 60)
 		rtt, badRTT := strconv.ParseUint(rttText, 10, 32)
 		if errors.Join(badAddress, badSent, badRTT) != nil {
-			invalid, first = invalid+1, cmp.Or(first, len(samples)+1)
+			if invalid == 0 {
+				firstInvalid = len(samples) + 1
+			}
+			invalid++
 			continue
 		}
 		samples = append(samples, Sample{to, time.UnixMicro(int64(sent)), time.Duration(rtt) * time.Microsecond})
 	}
 	if invalid > 0 {
-		err = fmt.Errorf("line %d is the first of %d invalid lines; want ADDRESS,MICROSECONDS,MICROSECONDS", first, invalid)
+		err = fmt.Errorf("line %d is the first of %d invalid lines; want ADDRESS,MICROSECONDS,MICROSECONDS", firstInvalid, invalid)
 	}
 	return samples, err
 }
@@ -83,8 +87,8 @@ func ParseSamples(text []byte) (samples []Sample, err error) {
 type socket struct {
 	*net.UDPConn
 	raw     syscall.RawConn
-	packet  [ProbeSize + 1]byte
-	control [64]byte
+	packet  [ProbeSize + 1]byte // the extra byte reveals a datagram that is too long
+	control [64]byte            // for the control message with the timestamp
 }
 
 func listen(at netip.AddrPort) (*socket, error) {
@@ -94,9 +98,9 @@ func listen(at netip.AddrPort) (*socket, error) {
 	}
 	raw, err := conn.SyscallConn()
 	if err == nil {
-		var set error
-		err = raw.Control(func(fd uintptr) { set = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_TIMESTAMP, 1) })
-		err = errors.Join(err, set)
+		var optionErr error
+		err = raw.Control(func(fd uintptr) { optionErr = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_TIMESTAMP, 1) })
+		err = errors.Join(err, optionErr)
 	}
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("set SO_TIMESTAMP: %w", err), conn.Close())
@@ -104,17 +108,19 @@ func listen(at netip.AddrPort) (*socket, error) {
 	return &socket{UDPConn: conn, raw: raw}, nil
 }
 
-// receive returns the next probe of a kind, which is valid until the next call, and when the kernel received it.
-// Unless it may wait, it returns EAGAIN if the socket has no such probe.
+// receive returns the next probe of a kind, request or reply, with its sender and the time when the kernel received it.
+// It discards all other datagrams. The packet is valid until the next call.
+// If wait is false and the socket has no such probe, receive returns EAGAIN.
 func (s *socket) receive(kind string, wait bool) (packet []byte, from netip.AddrPort, at time.Time, err error) {
 	for {
 		var n, controlSize int
 		var sender unix.Sockaddr
-		closed := s.raw.Read(func(fd uintptr) bool {
+		pollErr := s.raw.Read(func(fd uintptr) bool {
 			n, controlSize, _, sender, err = unix.Recvmsg(int(fd), s.packet[:], s.control[:], 0)
-			return !wait || !errors.Is(err, unix.EAGAIN)
+			return !wait || !errors.Is(err, unix.EAGAIN) // false makes Read wait for a datagram, and call again
 		})
-		if err = cmp.Or(closed, os.NewSyscallError("recvmsg", err)); err != nil {
+		err = cmp.Or(pollErr, os.NewSyscallError("recvmsg", err))
+		if err != nil {
 			return nil, from, at, err
 		}
 		if n != ProbeSize || string(s.packet[:seqAt]) != kind {
@@ -126,16 +132,21 @@ func (s *socket) receive(kind string, wait bool) (packet []byte, from netip.Addr
 		case *unix.SockaddrInet6:
 			from = netip.AddrPortFrom(netip.AddrFrom16(a.Addr), uint16(a.Port))
 		}
-		at = time.Now() // if the kernel gives no timestamp
-		messages, _ := unix.ParseSocketControlMessage(s.control[:controlSize])
-		for _, m := range messages {
-			var stamp unix.Timeval
-			if _, err := binary.Decode(m.Data, binary.NativeEndian, &stamp); err == nil && m.Header.Type == unix.SCM_TIMESTAMP {
-				at = time.Unix(stamp.Unix())
-			}
-		}
-		return s.packet[:n], from, at, nil
+		return s.packet[:n], from, arrivalTime(s.control[:controlSize]), nil
 	}
+}
+
+// arrivalTime returns the kernel's timestamp in the control messages of a datagram, or the current time if they have none.
+func arrivalTime(control []byte) time.Time {
+	at := time.Now()
+	messages, _ := unix.ParseSocketControlMessage(control) // an error leaves no messages
+	for _, m := range messages {
+		var stamp unix.Timeval
+		if _, err := binary.Decode(m.Data, binary.NativeEndian, &stamp); err == nil && m.Header.Type == unix.SCM_TIMESTAMP {
+			at = time.Unix(stamp.Unix())
+		}
+	}
+	return at
 }
 
 // echo answers probes until ctx ends, and closes the socket.
@@ -149,7 +160,7 @@ func (s *socket) echo(ctx context.Context) error {
 		}
 		copy(packet, reply)
 		binary.BigEndian.PutUint64(packet[heldAt:], uint64(max(0, time.Since(at))))
-		_, _ = s.WriteToUDPAddrPort(packet, from) // the sender counts it as lost
+		_, _ = s.WriteToUDPAddrPort(packet, from) // after an error, the sender counts the probe as lost
 	}
 }
 
@@ -159,10 +170,11 @@ type round struct {
 	interval time.Duration
 }
 
-// rounds returns count equal rounds, and then io.EOF.
+// rounds returns a function for probe that returns count equal rounds, and then io.EOF.
 func rounds(count int, to []netip.Addr, interval time.Duration) func() (round, error) {
 	return func() (round, error) {
-		if count--; count < 0 {
+		count--
+		if count < 0 {
 			return round{}, io.EOF
 		}
 		return round{to, interval}, nil
@@ -173,11 +185,12 @@ func rounds(count int, to []netip.Addr, interval time.Duration) func() (round, e
 type prober struct {
 	socket  *socket
 	timeout time.Duration
-	pending map[uint64]Sample // by sequence number
+	pending map[uint64]Sample // the probes that wait for a reply, by sequence number
 	report  func(Sample) error
 }
 
-// probe sends rounds until next returns io.EOF, and reports every probe once.
+// probe sends the rounds that next returns, until next returns io.EOF, and then waits for the outstanding replies.
+// It calls report once for each probe, at its reply or its timeout. Any other error of next or report ends probe at once.
 func probe(ctx context.Context, port uint16, next func() (round, error), report func(Sample) error) error {
 	s, err := listen(netip.AddrPort{})
 	if err != nil {
@@ -185,21 +198,25 @@ func probe(ctx context.Context, port uint16, next func() (round, error), report 
 	}
 	defer s.Close()
 	longer, _ := time.ParseDuration(os.Getenv(TimeoutVariable)) // 0 if it is not set
-	p := prober{s, max(Timeout, longer), map[uint64]Sample{}, report}
-	packet, seq, due := make([]byte, ProbeSize), uint64(0), time.Now()
+	p := prober{socket: s, timeout: max(Timeout, longer), pending: map[uint64]Sample{}, report: report}
+	packet := make([]byte, ProbeSize)
+	var seq uint64
+	due := time.Now() // when the next probe is to leave
 	copy(packet, request)
 	r, err := next()
 	for ; err == nil; r, err = next() {
-		for i := range max(1, len(r.to)) {
+		slots := max(1, len(r.to)) // a round without addresses has one slot, in which it only waits
+		for i := range slots {
 			if i < len(r.to) {
 				seq++
 				binary.BigEndian.PutUint64(packet[seqAt:], seq)
 				sent := time.Now()
-				_, _ = s.WriteToUDPAddrPort(packet, netip.AddrPortFrom(r.to[i], port)) // counts as lost
+				_, _ = s.WriteToUDPAddrPort(packet, netip.AddrPortFrom(r.to[i], port)) // after an error, the probe counts as lost
 				p.pending[seq] = Sample{To: r.to[i], Sent: sent}
 			}
-			// After a stall, the probes that are overdue do not leave in a burst.
-			if due = due.Add(r.interval / time.Duration(max(1, len(r.to)))); time.Since(due) > r.interval {
+			due = due.Add(r.interval / time.Duration(slots))
+			// After a stall, the schedule starts again, so that the overdue probes do not leave in a burst.
+			if time.Since(due) > r.interval {
 				due = time.Now()
 			}
 			if err := p.collect(ctx, due); err != nil {
@@ -234,10 +251,11 @@ func (p *prober) collect(ctx context.Context, deadline time.Time) error {
 		if err != nil {
 			return err
 		}
-		seq, held := binary.BigEndian.Uint64(packet[seqAt:]), time.Duration(binary.BigEndian.Uint64(packet[heldAt:]))
+		seq := binary.BigEndian.Uint64(packet[seqAt:])
+		held := time.Duration(binary.BigEndian.Uint64(packet[heldAt:]))
 		if s, ok := p.pending[seq]; ok && s.To == from.Addr().Unmap() {
 			delete(p.pending, seq)
-			s.RTT = max(time.Microsecond, at.Sub(s.Sent)-max(0, held))
+			s.RTT = max(time.Microsecond, at.Sub(s.Sent)-max(0, held)) // an RTT of 0 would mean a loss
 			if err := p.report(s); err != nil {
 				return err
 			}
@@ -262,7 +280,8 @@ func Median(samples []Sample) (rtt time.Duration, lost int) {
 			rtts = append(rtts, s.RTT)
 		}
 	}
-	if slices.Sort(rtts); len(rtts) > 0 {
+	slices.Sort(rtts)
+	if len(rtts) > 0 {
 		rtt = (rtts[(len(rtts)-1)/2] + rtts[len(rtts)/2]) / 2
 	}
 	return rtt, len(samples) - len(rtts)

@@ -11,6 +11,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// This file defines how the runner, which is kubectl planet run, talks to a pod. The runner executes the command record in
+// the sidecar. It writes each Control to the standard input of record, which stores the Control in controlFile. The
+// supervisors and the command barrier poll that file, and append an Entry to JournalFile for each thing that happens.
+// record sends the new bytes of the journal and of the other files back to the runner, as Frames.
+
 // Protocol is the value of the key "protocol" in planet-info if the cluster's planet-agent has supervise and record.
 const Protocol = "2"
 
@@ -47,15 +52,16 @@ const (
 
 // Control is all that the runner wants of a pod. Each Control replaces the previous, so a lost message does no harm.
 type Control struct {
-	Held     bool                 `json:"held,omitempty"`     // the programs begin down
-	Orders   []Order              `json:"orders,omitempty"`   // only grows
-	Barriers map[string]time.Time `json:"barriers,omitempty"` // the time of release, or zero
+	Held     bool                 `json:"held,omitempty"`     // the programs do not start until an Order starts them
+	Orders   []Order              `json:"orders,omitempty"`   // all orders so far; the runner only appends
+	Barriers map[string]time.Time `json:"barriers,omitempty"` // when each barrier is first released; zero until that is known
 	Rounds   map[string]Round     `json:"rounds,omitempty"`   // the last released round of each barrier
 	Stop     bool                 `json:"stop,omitempty"`     // the run is over
 	Choice   time.Time            `json:"choice,omitzero"`    // when the runner next reads the pod's samples to choose the pods of an event
 }
 
-// pollInterval is interval, except around the Choice, when samples and orders must pass quickly.
+// pollInterval returns how long to wait before the next look at the pod's files. That is normally interval. The wait
+// shrinks as the Choice approaches, and stays short for a second after it, because samples and orders must then pass quickly.
 func (c Control) pollInterval() time.Duration {
 	const shortest = 10 * time.Millisecond
 	if left := time.Until(c.Choice); left > -time.Second {
@@ -76,7 +82,7 @@ type Order struct {
 	Action Action    `json:"action"`
 }
 
-// Entry is a line of the journal.
+// Entry is a line of the journal. Each entry sets only the fields for the event that it reports.
 type Entry struct {
 	Time      time.Time         `json:"time"`
 	Container string            `json:"container,omitempty"`
@@ -85,10 +91,10 @@ type Entry struct {
 	Stopped   *int              `json:"stopped,omitempty"`   // the program exited at the end of the run, with this code
 	Throttled int               `json:"throttled,omitempty"` // CFS periods since the previous entry
 	OOMKills  int               `json:"oomKills,omitempty"`  // since the previous entry
-	Barrier   string            `json:"barrier,omitempty"`   // the pod waits there
-	Round     int               `json:"round,omitempty"`     // of Barrier, if the program has named a round
+	Barrier   string            `json:"barrier,omitempty"`   // the pod has arrived at this barrier, and waits there
+	Round     int               `json:"round,omitempty"`     // the round of Barrier, if the program has named a round
 	CPUWait   time.Duration     `json:"cpuWait,omitempty"`   // how long the program waited for a CPU, in the Period before Time
-	CPUTime   time.Duration     `json:"cpuTime,omitempty"`   // that the program used in the Period
+	CPUTime   time.Duration     `json:"cpuTime,omitempty"`   // how long the program ran in the Period
 	Period    time.Duration     `json:"period,omitempty"`
 	TCP       map[string]string `json:"tcp,omitempty"`     // sysctls of the pod
 	Problem   string            `json:"problem,omitempty"` // why something is not recorded
@@ -118,8 +124,11 @@ const interval = 200 * time.Millisecond
 // volumes is the directory that has RunDir and OutputDir: the root directory, except in tests.
 type volumes string
 
-func (v volumes) run(name string) string     { return filepath.Join(string(v), RunDir, name) }
-func (v volumes) outputs(name string) string { return filepath.Join(string(v), OutputDir, name) }
+// runPath returns the path of a file in RunDir.
+func (v volumes) runPath(name string) string { return filepath.Join(string(v), RunDir, name) }
+
+// outputPath returns the path of a file in OutputDir.
+func (v volumes) outputPath(name string) string { return filepath.Join(string(v), OutputDir, name) }
 
 // install copies this program to RunProgram, and creates the shared files.
 func (v volumes) install() error {
@@ -132,7 +141,7 @@ func (v volumes) install() error {
 		return err
 	}
 	defer in.Close()
-	out, err := os.OpenFile(v.run(Program), os.O_WRONLY|os.O_CREATE, 0o755)
+	out, err := os.OpenFile(v.runPath(Program), os.O_WRONLY|os.O_CREATE, 0o755)
 	if err != nil {
 		return err
 	}
@@ -140,10 +149,10 @@ func (v volumes) install() error {
 	return errors.Join(err, out.Chmod(0o755), out.Close(), v.create())
 }
 
-// create creates the shared files. The containers of a pod may run as different users.
+// create creates the shared files. Every user may write them, because the containers of a pod may run as different users.
 func (v volumes) create() error {
 	const mode = 0o666
-	for _, name := range []string{v.run(JournalFile), v.run(lockFile), v.outputs(MetricsFile)} {
+	for _, name := range []string{v.runPath(JournalFile), v.runPath(lockFile), v.outputPath(MetricsFile)} {
 		f, err := os.OpenFile(name, os.O_WRONLY|os.O_CREATE, mode)
 		if err != nil {
 			return err
@@ -157,7 +166,7 @@ func (v volumes) create() error {
 
 // appendTo adds text to a file in RunDir with a single write, so that the lines of several writers do not mix.
 func (v volumes) appendTo(name string, text []byte) error {
-	f, err := os.OpenFile(v.run(name), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o644)
+	f, err := os.OpenFile(v.runPath(name), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o644)
 	if err != nil {
 		return err
 	}
@@ -165,6 +174,7 @@ func (v volumes) appendTo(name string, text []byte) error {
 	return errors.Join(err, f.Close())
 }
 
+// journal appends an entry to JournalFile. An entry without a Time gets the current time.
 func (v volumes) journal(e Entry) error {
 	if e.Time.IsZero() {
 		e.Time = time.Now()
@@ -173,16 +183,16 @@ func (v volumes) journal(e Entry) error {
 	return v.appendTo(JournalFile, append(line, '\n'))
 }
 
-// control returns the last Control, and whether there is any.
+// control reads the last Control that the runner has sent. Before the first Control, ok is false.
 func (v volumes) control() (c Control, ok bool) {
-	text, err := os.ReadFile(v.run(controlFile))
+	text, err := os.ReadFile(v.runPath(controlFile))
 	ok = err == nil && json.Unmarshal(text, &c) == nil
 	return c, ok
 }
 
-// holdLock makes awaitPrograms wait until the file is closed.
+// holdLock takes a shared lock on lockFile. awaitPrograms then waits until the caller closes the returned file.
 func (v volumes) holdLock() (*os.File, error) {
-	lock, err := os.Open(v.run(lockFile))
+	lock, err := os.Open(v.runPath(lockFile))
 	if err != nil {
 		return nil, err
 	}
@@ -192,9 +202,10 @@ func (v volumes) holdLock() (*os.File, error) {
 	return lock, nil
 }
 
-// awaitPrograms waits until all supervised programs have ended for good.
+// awaitPrograms waits until all callers of holdLock have released the lock. Then all supervised programs have ended
+// permanently, and the journal is complete.
 func (v volumes) awaitPrograms(ctx context.Context) error {
-	f, err := os.Open(v.run(lockFile))
+	f, err := os.Open(v.runPath(lockFile))
 	if err != nil {
 		return err
 	}

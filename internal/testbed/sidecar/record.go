@@ -52,43 +52,50 @@ func newRecord(v volumes) *cobra.Command {
 // after the run, and each frame costs CPU time in the container runtime, the kubelet and the API server.
 const probeTurns = 10
 
-// record sends frames until its input has ended and the files are complete.
+// record is the pod's end of the connection to the runner. It stores each Control that arrives on in, and regularly writes
+// the new bytes of the files to out, as frames. offsets names those files, and says how much of each the runner has.
+// When receiveControls has returned, record sends the rest of the files and returns too.
 func (v volumes) record(ctx context.Context, offsets map[string]int64, in io.Reader, out io.Writer) error {
-	ended, w := make(chan error, 1), bufio.NewWriter(out)
+	ended := make(chan error, 1)
+	w := bufio.NewWriter(out)
 	var control atomic.Pointer[Control]
 	control.Store(new(Control))
-	go func() { ended <- v.takeControls(ctx, in, &control) }()
+	go func() { ended <- v.receiveControls(ctx, in, &control) }()
 	failure := json.NewEncoder(w).Encode(Frame{Time: time.Now()})
-	for turn, last := 0, false; ; turn++ {
-		_, err := os.Stat(v.run(deletedFile))
-		withProbes := turn%probeTurns == 0 || last || err == nil
+	isLastTurn := false
+	for turn := 0; ; turn++ {
+		_, err := os.Stat(v.runPath(deletedFile))
+		podIsDeleted := err == nil
+		withProbes := turn%probeTurns == 0 || isLastTurn || podIsDeleted
 		for _, name := range slices.Sorted(maps.Keys(offsets)) {
 			if withProbes || name != "outputs/"+SamplesFile {
 				failure = errors.Join(failure, v.send(w, name, offsets))
 			}
 		}
-		if err := errors.Join(failure, w.Flush()); err != nil || last {
+		if err := errors.Join(failure, w.Flush()); err != nil || isLastTurn {
 			return err
 		}
 		select {
 		case failure = <-ended:
-			last = true
+			isLastTurn = true
 		case <-after(control.Load().pollInterval()):
 		}
 	}
 }
 
-func (v volumes) takeControls(ctx context.Context, in io.Reader, last *atomic.Pointer[Control]) error {
+// receiveControls replaces controlFile atomically with each Control that arrives on in, and also stores the Control in last.
+// After a Control that stops the run, it waits until the programs have ended, and returns.
+func (v volumes) receiveControls(ctx context.Context, in io.Reader, last *atomic.Pointer[Control]) error {
 	for decoder := json.NewDecoder(in); ; {
 		var text json.RawMessage
 		if err := decoder.Decode(&text); err != nil {
 			return fmt.Errorf("the input ended before the run: %w", err)
 		}
-		temporary := v.run(fmt.Sprint(".", os.Getpid()))
-		if err := errors.Join(os.WriteFile(temporary, text, 0o644), os.Rename(temporary, v.run(controlFile))); err != nil {
+		temporary := v.runPath(fmt.Sprint(".", os.Getpid()))
+		if err := errors.Join(os.WriteFile(temporary, text, 0o644), os.Rename(temporary, v.runPath(controlFile))); err != nil {
 			return err
 		}
-		c, _ := v.control()
+		c, _ := v.control() // the file was written just now
 		last.Store(&c)
 		if c.Stop {
 			return v.awaitPrograms(ctx)
@@ -96,11 +103,12 @@ func (v volumes) takeControls(ctx context.Context, in io.Reader, last *atomic.Po
 	}
 }
 
-// send writes what a file has gained. It leaves out a file that it cannot read yet.
+// send writes the bytes of a file beyond offsets[name] as frames, and advances that offset. A file that has shrunk is
+// sent again from its start. A file that cannot be read yet is left out, without an error.
 func (v volumes) send(w io.Writer, name string, offsets map[string]int64) error {
-	path := v.run(name)
+	path := v.runPath(name)
 	if rest, ok := strings.CutPrefix(name, "outputs/"); ok {
-		path = v.outputs(rest)
+		path = v.outputPath(rest)
 	}
 	info, err := os.Stat(path)
 	if err != nil || !info.Mode().IsRegular() || info.Size() == offsets[name] {
@@ -114,13 +122,15 @@ func (v volumes) send(w io.Writer, name string, offsets map[string]int64) error 
 	if info.Size() < offsets[name] {
 		offsets[name] = 0
 	}
-	for buffer := make([]byte, min(MaxFrame, info.Size()-offsets[name])); ; {
+	buffer := make([]byte, min(MaxFrame, info.Size()-offsets[name]))
+	for {
 		n, _ := f.ReadAt(buffer, offsets[name]) // a short read ends the loop
 		if err := json.NewEncoder(w).Encode(Frame{time.Now(), name, offsets[name], int64(n)}); err != nil {
 			return err
 		}
 		_, err := w.Write(buffer[:n])
-		if offsets[name] += int64(n); err != nil || n == 0 || offsets[name] >= info.Size() {
+		offsets[name] += int64(n)
+		if err != nil || n == 0 || offsets[name] >= info.Size() {
 			return err
 		}
 	}
@@ -143,10 +153,12 @@ func (v volumes) attend(ctx context.Context, scrapes []Scrape, address string) e
 		return err
 	}
 	<-ctx.Done()
-	if c, ok := v.control(); !ok || c.Stop {
+	c, hasControl := v.control()
+	runIsInProgress := hasControl && !c.Stop
+	if !runIsInProgress {
 		return nil
 	}
-	defer time.Sleep(3 * interval)
-	err = os.WriteFile(v.run(deletedFile), nil, 0o644)
+	defer time.Sleep(3 * interval) // gives record time for its last frames
+	err = os.WriteFile(v.runPath(deletedFile), nil, 0o644)
 	return errors.Join(err, v.awaitPrograms(context.WithoutCancel(ctx))) // the kubelet ends the wait after the grace period
 }

@@ -30,9 +30,10 @@ type Scrape struct {
 	Metrics  map[string]string `json:"metrics"` // selectors, such as requests_total{code="200"}, by the name of the samples
 }
 
-// maxKept limits the lines of one scrape that are parsed.
+// maxKept limits the bytes of one scrape that are parsed.
 const maxKept = 1 << 20
 
+// parseExposition parses the text format of Prometheus, and returns the metric families by name.
 func parseExposition(text io.Reader) (map[string]*dto.MetricFamily, error) {
 	parser := expfmt.NewTextParser(model.UTF8Validation)
 	return parser.TextToMetricFamilies(text)
@@ -46,6 +47,7 @@ type Selector struct {
 
 // ParseSelector reads NAME or NAME{LABEL="VALUE",...}.
 func ParseSelector(text string) (Selector, error) {
+	// With a value and a timestamp, a selector is a line of the text format, so the parser of that format can read it.
 	families, err := parseExposition(strings.NewReader(text + " 0 0\n"))
 	for name, family := range families {
 		if err == nil && len(family.Metric) == 1 && !strings.Contains(text, "\n") {
@@ -55,9 +57,10 @@ func ParseSelector(text string) (Selector, error) {
 	return Selector{}, cmp.Or(err, errors.New("not a selector"))
 }
 
-// reading is the sum of the selected series.
+// reading is the sum of the selected series in one scrape.
 type reading struct {
-	kind         dto.MetricType
+	kind dto.MetricType
+	// For a histogram or a summary, value is the sum of the observations, and count is their number.
 	value, count float64
 	at           time.Time
 }
@@ -67,37 +70,67 @@ func (s Selector) family() string {
 	return strings.TrimSuffix(strings.TrimSuffix(s.name, "_count"), "_sum")
 }
 
+// read sums the series that the selector matches, and reports whether there is any. A selector for NAME_count or NAME_sum
+// of a histogram or summary reads a counter. A selector with the label quantile reads a gauge from a summary.
 func (s Selector) read(families map[string]*dto.MetricFamily, at time.Time) (r reading, found bool) {
 	family := cmp.Or(families[s.name], families[s.family()])
 	r = reading{kind: family.GetType(), at: at}
+	suffix := strings.TrimPrefix(s.name, family.GetName()) // empty if the selector names the family itself
 	for _, m := range family.GetMetric() {
-		value := m.GetGauge().GetValue() + m.GetUntyped().GetValue() + m.GetCounter().GetValue() + m.GetHistogram().GetSampleSum() + m.GetSummary().GetSampleSum()
+		// A series has only one of these types, and the getters of the other types return 0.
+		value := m.GetGauge().GetValue() + m.GetUntyped().GetValue() + m.GetCounter().GetValue() +
+			m.GetHistogram().GetSampleSum() + m.GetSummary().GetSampleSum()
 		count := float64(m.GetHistogram().GetSampleCount() + m.GetSummary().GetSampleCount())
-		has := func(want *dto.LabelPair) bool {
-			for _, q := range m.GetSummary().GetQuantile() {
-				if want.GetName() == model.QuantileLabel && want.GetValue() == fmt.Sprint(q.GetQuantile()) {
-					value, r.kind = q.GetValue(), dto.MetricType_GAUGE
-					return !math.IsNaN(value)
-				}
-			}
-			return slices.ContainsFunc(m.Label, func(l *dto.LabelPair) bool { return l.GetName() == want.GetName() && l.GetValue() == want.GetValue() })
-		}
-		if part := strings.TrimPrefix(s.name, family.GetName()); part != "" {
-			if value, r.kind = map[string]float64{"_count": count, "_sum": value}[part], dto.MetricType_COUNTER; m.Histogram == nil && m.Summary == nil {
+		if suffix != "" {
+			value = map[string]float64{"_count": count, "_sum": value}[suffix]
+			r.kind = dto.MetricType_COUNTER
+			if m.Histogram == nil && m.Summary == nil {
 				continue
 			}
 		}
-		if !slices.ContainsFunc(s.labels, func(l *dto.LabelPair) bool { return !has(l) }) {
-			r.value, r.count, found = r.value+value, r.count+count, true
+		matches := true
+		for _, want := range s.labels {
+			if quantile := findQuantile(m, want); quantile != nil {
+				value = quantile.GetValue()
+				r.kind = dto.MetricType_GAUGE
+				matches = !math.IsNaN(value) // a quantile without observations is NaN
+			} else {
+				matches = hasLabel(m, want)
+			}
+			if !matches {
+				break
+			}
+		}
+		if matches {
+			r.value += value
+			r.count += count
+			found = true
 		}
 	}
 	return r, found
 }
 
+// findQuantile returns the quantile of a summary that a label such as quantile="0.99" selects, or nil.
+func findQuantile(m *dto.Metric, label *dto.LabelPair) *dto.Quantile {
+	for _, q := range m.GetSummary().GetQuantile() {
+		if label.GetName() == model.QuantileLabel && label.GetValue() == fmt.Sprint(q.GetQuantile()) {
+			return q
+		}
+	}
+	return nil
+}
+
+func hasLabel(m *dto.Metric, want *dto.LabelPair) bool {
+	return slices.ContainsFunc(m.Label, func(l *dto.LabelPair) bool {
+		return l.GetName() == want.GetName() && l.GetValue() == want.GetValue()
+	})
+}
+
 // since returns the value of a gauge, the rate of a counter, or the mean of the new observations of a histogram or summary.
+// All but a gauge need the previous reading, last. If last is missing, or yields no rate or mean, ok is false.
 func (r reading) since(last reading) (value float64, ok bool) {
 	switch r.kind {
-	case dto.MetricType_COUNTER: // it falls when its program restarts
+	case dto.MetricType_COUNTER: // a counter falls when its program restarts
 		return (r.value - last.value) / r.at.Sub(last.at).Seconds(), !last.at.IsZero() && r.value >= last.value
 	case dto.MetricType_HISTOGRAM, dto.MetricType_SUMMARY:
 		return (r.value - last.value) / (r.count - last.count), !last.at.IsZero() && r.count > last.count
@@ -107,14 +140,16 @@ func (r reading) since(last reading) (value float64, ok bool) {
 
 // scrape appends samples to ScrapedFile until ctx ends. The program may listen on the loopback or on the pod's address.
 func (v volumes) scrape(ctx context.Context, s Scrape, address string) {
-	hosts, selectors, last := []string{"127.0.0.1", cmp.Or(address, "127.0.0.1")}, map[string]Selector{}, map[string]reading{}
+	hosts := []string{"127.0.0.1", cmp.Or(address, "127.0.0.1")} // the next scrape goes to hosts[0]
+	selectors := map[string]Selector{}
+	last := map[string]reading{}
 	for name, text := range s.Metrics {
 		selectors[name], _ = ParseSelector(text) // kubectl planet has checked it
 	}
 	for tick := time.Tick(s.Interval); ctx.Err() == nil; <-tick {
 		families, err := fetch(ctx, "http://"+net.JoinHostPort(hosts[0], strconv.Itoa(s.Port))+s.Path, selectors)
-		if err != nil { // the runner names the metrics that never had a sample
-			slices.Reverse(hosts)
+		if err != nil { // needs no entry in the journal: the runner names the metrics that never had a sample
+			slices.Reverse(hosts) // try the other address next time
 			continue
 		}
 		if c, _ := v.control(); c.Stop { // the program's shutdown is not part of the run
@@ -130,15 +165,16 @@ func (v volumes) scrape(ctx context.Context, s Scrape, address string) {
 			}
 		}
 		if err := v.appendTo(ScrapedFile, lines); err != nil {
-			_ = v.journal(Entry{Problem: "scraping has ended: " + err.Error()}) // there is no other place
+			_ = v.journal(Entry{Problem: "scraping has ended: " + err.Error()}) // there is no other place to report an error
 			return
 		}
 	}
 }
 
+// direct is an HTTP client that uses no proxy.
 var direct = &http.Client{Transport: &http.Transport{DisableCompression: true}, Timeout: 5 * time.Second}
 
-// fetch parses only the lines that name a selected metric, since a program may export thousands.
+// fetch scrapes url. It parses only the lines that name a selected metric, since a program may export thousands.
 func fetch(ctx context.Context, url string, selectors map[string]Selector) (map[string]*dto.MetricFamily, error) {
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {

@@ -41,6 +41,7 @@ const (
 // Commands returns the subcommands of planet-agent that run inside the pods of an experiment.
 func Commands() []*cobra.Command { return volumes("/").commands() }
 
+// commands returns the instruments, which observe and control a pod, and the example workloads.
 func (v volumes) commands() []*cobra.Command {
 	instruments := []*cobra.Command{newWait(v), newEcho(v), newProbe(), newOutputs(), newSupervise(v), newRecord(v),
 		newBarrier(v), newUnpack()}
@@ -51,6 +52,7 @@ func (v volumes) commands() []*cobra.Command {
 	return append(instruments, newSource(), newDownload(), newBlocks(), newPing())
 }
 
+// newWait returns the command wait, which blocks until each of its files has content.
 func newWait(v volumes) *cobra.Command {
 	var install bool
 	cmd := &cobra.Command{
@@ -81,6 +83,8 @@ func newWait(v volumes) *cobra.Command {
 	return cmd
 }
 
+// newEcho returns the command echo, which is the main process of the sidecar container. It always answers RTT probes.
+// Its flags add recordPeers and attend.
 func newEcho(v volumes) *cobra.Command {
 	var record bool
 	var attend string
@@ -107,10 +111,11 @@ func newEcho(v volumes) *cobra.Command {
 					return v.attend(ctx, scrapes, cli.StdOf(cmd).Getenv(AddressVariable))
 				})
 			}
-			if err := group.Wait(); cmd.Context().Err() == nil {
-				return err
+			err = group.Wait()
+			if cmd.Context().Err() != nil { // the command was told to end
+				return nil
 			}
-			return nil
+			return err
 		},
 	}
 	cmd.Flags().StringVar(&attend, "attend", "", "also record the TCP settings, and scrape the endpoints in this `JSON` list")
@@ -148,7 +153,8 @@ func newProbe() *cobra.Command {
 // MaxProbed is how many pods of a run probe each other: the first ones of PeersFile.
 const MaxProbed = 32
 
-// The most probes in a second. The limit of a run keeps the probes of many pods from taking the CPUs of the workload.
+// The most probes in a second: from one pod to one peer, from one pod, and from all pods of a run. The limit of a run keeps
+// the probes of many pods from taking the CPUs of the workload.
 const (
 	pairProbeRate = 5
 	podProbeRate  = 20
@@ -158,12 +164,14 @@ const (
 // roundInterval is the time in which a pod probes each of its peers once. The interval grows with the age of the run,
 // so that SamplesFile stays below 10 MB in a year.
 func roundInterval(peers int, age time.Duration) time.Duration {
-	pod := time.Duration(peers) * time.Second / podProbeRate
-	run := time.Duration(peers*(peers+1)) * time.Second / runProbeRate
-	return max(time.Second/pairProbeRate, pod, run, min(age/100, 5*time.Second), age/1000)
+	pairLimit := time.Second / pairProbeRate
+	podLimit := time.Duration(peers) * time.Second / podProbeRate
+	runLimit := time.Duration(peers*(peers+1)) * time.Second / runProbeRate
+	byAge := max(min(age/100, 5*time.Second), age/1000)
+	return max(pairLimit, podLimit, runLimit, byAge)
 }
 
-// recordPeers probes the other pods until ctx ends.
+// recordPeers probes the other pods until ctx ends, and appends the samples to SamplesFile.
 func recordPeers(ctx context.Context) error {
 	f, err := os.OpenFile(OutputDir+"/"+SamplesFile, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o644)
 	if err != nil {
@@ -171,28 +179,33 @@ func recordPeers(ctx context.Context) error {
 	}
 	defer f.Close()
 	began := time.Now()
-	var parsed os.FileInfo
+	var parsed os.FileInfo // the version of PeersFile that all and self come from
 	var all []netip.Addr
 	var self int
-	return probe(ctx, Port, func() (round, error) {
+	nextRound := func() (round, error) {
 		// The file has a line for each pod, so each pod parses it only after a change.
 		info, err := os.Stat(PeersFile)
-		if err == nil && (!os.SameFile(info, parsed) || !info.ModTime().Equal(parsed.ModTime())) {
-			parsed = info
-			all, self, err = readPeers()
+		if err == nil {
+			unchanged := os.SameFile(info, parsed) && info.ModTime().Equal(parsed.ModTime())
+			if !unchanged {
+				parsed = info
+				all, self, err = readPeers()
+			}
 		}
-		if err != nil || self < 0 || self >= MaxProbed {
-			return round{interval: time.Second}, err
+		takesPart := self >= 0 && self < MaxProbed
+		if err != nil || !takesPart {
+			return round{interval: time.Second}, err // a round without addresses only waits
 		}
 		to := without(all[:min(len(all), MaxProbed)], self)
 		return round{to, roundInterval(len(to), time.Since(began))}, nil
-	}, func(s Sample) error {
+	}
+	return probe(ctx, Port, nextRound, func(s Sample) error {
 		_, err := fmt.Fprintln(f, s)
 		return err
 	})
 }
 
-// readPeers returns the addresses in PeersFile, and the index of this pod's own or -1.
+// readPeers returns the addresses in PeersFile, and the index of this pod's address. That index is -1 if the file lacks the pod.
 func readPeers() (all []netip.Addr, self int, err error) {
 	text, err := os.ReadFile(PeersFile)
 	if err != nil {
@@ -219,8 +232,10 @@ func readPeers() (all []netip.Addr, self int, err error) {
 	return all, self, nil
 }
 
+// without returns a copy of all without the element at index i.
 func without(all []netip.Addr, i int) []netip.Addr { return slices.Concat(all[:i], all[i+1:]) }
 
+// poll calls done every 50 ms, until done returns true or an error, or ctx ends.
 func poll(ctx context.Context, done func() (bool, error)) error {
 	for {
 		if ok, err := done(); ok || err != nil {

@@ -12,11 +12,11 @@ const (
 	maxGap = 2 * tick
 )
 
-// watchForStalls journals the periods in which the sidecar ran, until the run or ctx ends. The runner takes all other
-// time for a stall, whatever the cause: a paused virtual machine, a suspended laptop, or a sidecar that was killed.
+// watchForStalls journals the periods in which the sidecar ran, until the run or ctx ends. The runner treats all other
+// time as a stall, whatever the cause: a paused virtual machine, a suspended laptop, or a sidecar that was killed.
 func (v volumes) watchForStalls(ctx context.Context, after func(time.Duration) <-chan time.Time) error {
-	// Samples have the time of the wall clock, and the monotonic clock stands still in a suspended machine.
-	since := time.Now().Round(0)
+	// Round(0) selects the wall clock. Samples have its time, and the monotonic clock stands still in a suspended machine.
+	since := time.Now().Round(0) // the start of the current period
 	for last := since; ; {
 		select {
 		case <-after(tick):

@@ -15,7 +15,7 @@ func TestJournalAccountsForAllTimeButTheStalls(t *testing.T) {
 	for seed := range uint64(10) {
 		synctest.Test(t, func(t *testing.T) {
 			v := volumes(t.TempDir())
-			if err := os.MkdirAll(filepath.Dir(v.run(JournalFile)), 0o755); err != nil {
+			if err := os.MkdirAll(filepath.Dir(v.runPath(JournalFile)), 0o755); err != nil {
 				t.Fatal(err)
 			}
 			random := rand.New(rand.NewPCG(seed, 0))
@@ -23,7 +23,7 @@ func TestJournalAccountsForAllTimeButTheStalls(t *testing.T) {
 			ticks := 0
 			err := v.watchForStalls(t.Context(), func(d time.Duration) <-chan time.Time {
 				if ticks++; ticks == 30 {
-					_ = os.WriteFile(v.run(controlFile), []byte(`{"stop": true}`), 0o644)
+					_ = os.WriteFile(v.runPath(controlFile), []byte(`{"stop": true}`), 0o644)
 				}
 				if random.IntN(3) == 0 {
 					return time.After(d + time.Second + time.Duration(random.Int64N(int64(time.Hour))))
@@ -32,7 +32,7 @@ func TestJournalAccountsForAllTimeButTheStalls(t *testing.T) {
 				want += d
 				return time.After(d)
 			})
-			text, _ := os.ReadFile(v.run(JournalFile))
+			text, _ := os.ReadFile(v.runPath(JournalFile))
 			var got time.Duration
 			var last Entry
 			for line := range bytes.Lines(text) {

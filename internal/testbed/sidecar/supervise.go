@@ -20,11 +20,11 @@ import (
 // An exit that no order caused ends the container, as it would without a supervisor.
 type supervisor struct {
 	volumes
-	container string
-	command   []string
-	grace     time.Duration
-	await     bool // the program may be held, so it needs the first Control
-	finishes  bool // the kubelet does not restart the container after a successful exit
+	container    string        // the name of the container
+	command      []string      // the program and its arguments
+	grace        time.Duration // the time between SIGTERM and SIGKILL
+	awaitControl bool          // the first start waits for a Control, because that Control may hold the program
+	finishes     bool          // the kubelet does not restart the container after a successful exit
 
 	preStop struct { // the container's hook, as in its spec
 		Exec    struct{ Command []string }
@@ -32,16 +32,16 @@ type supervisor struct {
 		HTTPGet json.RawMessage
 	}
 
-	done     int  // orders
-	hook     int  // the process of preStop, while it runs
-	ending   bool // the kubelet has sent SIGTERM
-	stopping bool // the program has got a signal that ends it, so its background processes may fail
-	warned   bool // of a background process that has failed
-	signals  chan os.Signal
-	pid      int // 0: the program is down
-	counters counters
-	cpu      waitMeter
-	counted  time.Time // when count last ran
+	ordersApplied   int  // how many of Control.Orders have been carried out
+	hookPID         int  // the PID of the preStop hook while it runs, or 0
+	containerEnding bool // the kubelet has sent SIGTERM
+	programStopping bool // the program has got a signal that ends it, so its background processes may fail
+	warned          bool // the journal already has an entry about a background process that has failed
+	signals         chan os.Signal
+	pid             int      // the PID and process group of the program; 0: the program is down
+	counters        counters // the cgroup's totals at the last call of journalCounters
+	cpu             waitMeter
+	countedAt       time.Time // when journalCounters last ran
 }
 
 func newSupervise(v volumes) *cobra.Command {
@@ -66,12 +66,13 @@ func newSupervise(v volumes) *cobra.Command {
 	}
 	cmd.Flags().DurationVar(&s.grace, "grace", 30*time.Second, "time between SIGTERM and SIGKILL")
 	cmd.Flags().StringVar(&preStop, "pre-stop", "null", "the container's preStop hook, as `JSON`")
-	cmd.Flags().BoolVar(&s.await, "await", false, "wait for the runner before the first start")
+	cmd.Flags().BoolVar(&s.awaitControl, "await", false, "wait for the runner before the first start")
 	cmd.Flags().BoolVar(&s.finishes, "finishes", false, "the program is expected to exit")
 	return cmd
 }
 
-// main returns the exit code of the container.
+// main supervises the program, completes the journal, and returns the exit code of the container.
+// If the end of the run has stopped the program, main returns only when the kubelet stops the container.
 func (s *supervisor) main() (code int, err error) {
 	lock, err := s.holdLock()
 	if err != nil {
@@ -90,10 +91,11 @@ func (s *supervisor) main() (code int, err error) {
 	if _, ok := readSchedstat("/proc/self"); !ok {
 		s.note(Entry{Problem: "its waiting time for a CPU is unknown, because it cannot read /proc/self/schedstat"})
 	}
-	s.counted = time.Now()
+	s.countedAt = time.Now()
 	code, stopped, err := s.supervise()
 	err = errors.Join(err, flush())
-	if s.count(); stopped || s.finishes {
+	s.journalCounters()
+	if stopped || s.finishes {
 		s.shareOutputs()
 	}
 	if err != nil {
@@ -104,44 +106,50 @@ func (s *supervisor) main() (code int, err error) {
 		return code, err
 	}
 	s.note(Entry{Stopped: &code})
-	// The kubelet would restart the program if the container ended now.
+	// The kubelet would restart the program if the container ended now. So the supervisor only releases the lock, which
+	// declares its journal complete, and waits for the kubelet's signal.
 	err = errors.Join(err, lock.Close())
-	for !s.ending {
-		s.ending = terminates(<-s.signals)
+	for !s.containerEnding {
+		s.containerEnding = terminates(<-s.signals)
 	}
 	return 0, err
 }
 
-// supervise returns when the program has exited by itself, or has been stopped at the end of the run.
+// supervise starts the program, and carries out each order at its time. It returns the program's exit code when the program
+// has exited by itself, or has been stopped at the end of the run. stopped is true in the second case.
 func (s *supervisor) supervise() (code int, stopped bool, err error) {
-	s.done = s.ordersDone()
-	for begun := false; ; {
-		c, ok := s.control()
+	s.ordersApplied = s.ordersDone()
+	begun := false
+	for {
+		c, hasControl := s.control()
 		if c.Stop {
 			return s.terminate(), true, nil
 		}
-		if !begun && (ok || !s.await) {
-			// After a restart of the container, the program is down if the last order left it so.
-			if begun = true; s.done == 0 && !c.Held || s.done > 0 && s.done <= len(c.Orders) && c.Orders[s.done-1].Action != Kill {
+		mayBegin := hasControl || !s.awaitControl
+		if !begun && mayBegin {
+			begun = true
+			if s.startsRunning(c) {
 				err = s.start()
 			}
 		}
 		wait := c.pollInterval()
-		if err == nil && s.done < len(c.Orders) {
-			if wait = min(wait, time.Until(c.Orders[s.done].At)); wait <= 0 {
-				s.done++
-				s.note(Entry{Order: s.done})
-				err = s.apply(c.Orders[s.done-1].Action)
+		if err == nil && s.ordersApplied < len(c.Orders) {
+			order := c.Orders[s.ordersApplied]
+			wait = min(wait, time.Until(order.At))
+			if wait <= 0 {
+				s.ordersApplied++
+				s.note(Entry{Order: s.ordersApplied})
+				err = s.apply(order.Action)
 			}
 		}
 		if err != nil {
 			return 1, false, err
 		}
-		if s.ending && s.pid == 0 { // the signal came while an order ended the program
+		if s.containerEnding && s.pid == 0 { // the kubelet's SIGTERM came while an order ended the program
 			return 0, false, nil
 		}
-		if time.Since(s.counted) >= time.Second {
-			s.count()
+		if time.Since(s.countedAt) >= time.Second {
+			s.journalCounters()
 		} else if s.cpu.active {
 			s.cpu.sample(s.readThreads())
 		}
@@ -151,17 +159,28 @@ func (s *supervisor) supervise() (code int, stopped bool, err error) {
 	}
 }
 
-// ordersDone returns how many orders earlier instances of the container have carried out.
+// startsRunning reports whether the program is started together with the container. Before the first order, Held decides.
+// After a restart of the container, the program stays down if the last order that was carried out is a kill.
+func (s *supervisor) startsRunning(c Control) bool {
+	if s.ordersApplied == 0 {
+		return !c.Held
+	}
+	return s.ordersApplied <= len(c.Orders) && c.Orders[s.ordersApplied-1].Action != Kill
+}
+
+// ordersDone reads from the journal how many orders earlier instances of the container have carried out.
 func (s *supervisor) ordersDone() (done int) {
-	text, _ := os.ReadFile(s.run(JournalFile)) // install has created it
+	text, _ := os.ReadFile(s.runPath(JournalFile)) // install has created it
 	for line := range bytes.Lines(text) {
-		if e := (Entry{}); json.Unmarshal(line, &e) == nil && e.Container == s.container {
+		var e Entry
+		if json.Unmarshal(line, &e) == nil && e.Container == s.container {
 			done = max(done, e.Order)
 		}
 	}
 	return done
 }
 
+// apply carries out the action of an order.
 func (s *supervisor) apply(action Action) error {
 	switch action {
 	case Kill:
@@ -169,22 +188,25 @@ func (s *supervisor) apply(action Action) error {
 	case Pause:
 		s.signalAll(unix.SIGSTOP)
 	case Restart:
-		if s.terminate(); !s.killDue() && !s.ending {
+		s.terminate()
+		if !s.killDue() && !s.containerEnding {
 			return s.start()
 		}
 	case Start:
-		if s.signalAll(unix.SIGCONT); s.pid == 0 {
+		s.signalAll(unix.SIGCONT)
+		if s.pid == 0 {
 			return s.start()
 		}
 	}
 	return nil
 }
 
+// start starts the program, and forgets the state of its previous instance.
 func (s *supervisor) start() (err error) {
 	s.cpu.active = true
 	reapAll()
-	s.hook = 0
-	s.stopping = false
+	s.hookPID = 0
+	s.programStopping = false
 	s.pid, err = spawn(s.command)
 	return err
 }
@@ -196,6 +218,7 @@ func reapAll() {
 	}
 }
 
+// spawn starts a command in a new process group. The caller reaps the process with wait4(2).
 func spawn(command []string) (pid int, err error) {
 	path, err := exec.LookPath(command[0])
 	if err == nil || errors.Is(err, exec.ErrDot) {
@@ -210,7 +233,7 @@ func spawn(command []string) (pid int, err error) {
 // signalAll signals all processes of the program. For process 1 of a PID namespace, these are all other processes of
 // the container (kill(2)). In a namespace that is shared with other containers, they are its process group.
 func (s *supervisor) signalAll(sig unix.Signal) {
-	s.stopping = s.stopping || sig == unix.SIGKILL
+	s.programStopping = s.programStopping || sig == unix.SIGKILL
 	if os.Getpid() == 1 {
 		_ = unix.Kill(-1, sig) // fails if there is no process
 	} else if s.pid != 0 {
@@ -218,40 +241,57 @@ func (s *supervisor) signalAll(sig unix.Signal) {
 	}
 }
 
+// terminates reports whether a signal asks a process to end.
 func terminates(sig os.Signal) bool {
 	return sig == unix.SIGTERM || sig == unix.SIGINT || sig == unix.SIGQUIT
 }
 
-// wait forwards signals and reaps processes for a time. It ends early if the program exits, or if the kubelet stops the
-// container while the program is down.
+// wait forwards signals and reaps processes for the time d. It returns early, with ended set, if the program exits, or if
+// the kubelet stops the container while the program is down. code is the program's exit code, or 0 in the second case.
 func (s *supervisor) wait(d time.Duration) (code int, ended bool) {
-	for timeout := after(d); ; {
+	timeout := after(d)
+	for {
 		select {
 		case <-timeout:
 			return 0, false
 		case sig := <-s.signals:
-			if s.ending = s.ending || sig == unix.SIGTERM; s.pid == 0 && terminates(sig) {
+			if sig == unix.SIGTERM {
+				s.containerEnding = true
+			}
+			if s.pid == 0 && terminates(sig) {
 				return 0, true
 			}
 			if sig != unix.SIGCHLD && s.pid != 0 {
 				s.forward(sig.(unix.Signal))
 			}
 		}
-		var status unix.WaitStatus
-		for pid := 1; pid > 0; {
-			if pid, _ = unix.Wait4(-1, &status, unix.WNOHANG, nil); pid > 0 && pid == s.hook {
-				s.hook = 0
-			} else if pid > 0 && pid == s.pid {
-				s.signalAll(unix.SIGKILL) // as the kernel does when process 1 exits
-				s.pid = 0
-				return exitCode(status), true
-			} else if pid > 0 {
-				s.noteOrphan(exitCode(status))
-			}
+		if code, exited := s.reap(); exited {
+			return code, true
 		}
 	}
 }
 
+// reap collects the child processes that have exited. If it finds the program, it stops and returns the program's exit code.
+func (s *supervisor) reap() (code int, programExited bool) {
+	var status unix.WaitStatus
+	for {
+		pid, _ := unix.Wait4(-1, &status, unix.WNOHANG, nil) // fails if there is no child
+		switch {
+		case pid <= 0:
+			return 0, false
+		case pid == s.hookPID:
+			s.hookPID = 0
+		case pid == s.pid:
+			s.signalAll(unix.SIGKILL) // as the kernel does when process 1 exits
+			s.pid = 0
+			return exitCode(status), true
+		default:
+			s.noteOrphan(exitCode(status))
+		}
+	}
+}
+
+// exitCode returns the code that a shell would report: 128 plus the number of the signal, if a signal ended the process.
 func exitCode(status unix.WaitStatus) int {
 	if status.Signaled() {
 		return 128 + int(status.Signal())
@@ -259,43 +299,52 @@ func exitCode(status unix.WaitStatus) int {
 	return status.ExitStatus()
 }
 
-// noteOrphan reports the first failure of a process that has outlived its parent, as a daemon does. No other process gets its exit code.
-// The supervisor's own SIGKILL may take effect after the next start, and count reports the OOM kills.
+// noteOrphan journals the first failure of a process that has outlived its parent, as a daemon does. No other process gets
+// the exit code of such a process. An end by SIGTERM or SIGKILL is no failure here: the supervisor's own SIGKILL may take
+// effect after the next start, and journalCounters reports the OOM kills.
 func (s *supervisor) noteOrphan(code int) {
 	killed := code == 128+int(unix.SIGTERM) || code == 128+int(unix.SIGKILL)
-	if code == 0 || killed || s.stopping || s.warned {
+	if code == 0 || killed || s.programStopping || s.warned {
 		return
 	}
 	s.warned = true
 	s.note(Entry{Problem: fmt.Sprintf("a background process ended with exit code %d", code)})
 }
 
+// forward sends a signal to the program. After a signal that ends the program, it also resumes the program's processes,
+// because a paused process cannot handle the signal.
 func (s *supervisor) forward(sig unix.Signal) {
-	if _ = unix.Kill(s.pid, sig); terminates(sig) { // the program may have just exited
-		s.stopping = true
+	_ = unix.Kill(s.pid, sig) // the program may have just exited
+	if terminates(sig) {
+		s.programStopping = true
 		s.signalAll(unix.SIGCONT)
 	}
 }
 
-// terminate ends the program as the kubelet would, and returns its exit code.
+// terminate ends the program as the kubelet would, and returns its exit code. It runs the preStop hook, then sends SIGTERM,
+// and sends SIGKILL after the grace period. A program that is already down counts as killed.
 func (s *supervisor) terminate() int {
 	if s.pid == 0 {
 		return 128 + int(unix.SIGKILL)
 	}
-	s.stopping = true
+	s.programStopping = true
 	s.signalAll(unix.SIGCONT)
 	var err error
 	if command := s.preStop.Exec.Command; len(command) > 0 {
-		s.hook, err = spawn(command)
+		s.hookPID, err = spawn(command)
 	} else if s.preStop.HTTPGet != nil {
 		err = errors.New("only exec and sleep are supported")
 	}
 	if err != nil {
 		s.note(Entry{Problem: "its preStop hook did not run: " + err.Error()})
 	}
-	for began, sent := time.Now(), false; !s.killDue(); {
-		if !sent && s.hook == 0 && time.Since(began) >= time.Duration(s.preStop.Sleep.Seconds)*time.Second {
-			sent = true
+	began := time.Now()
+	hookSleep := time.Duration(s.preStop.Sleep.Seconds) * time.Second
+	sentTerm := false
+	for !s.killDue() {
+		hookIsOver := s.hookPID == 0 && time.Since(began) >= hookSleep
+		if hookIsOver && !sentTerm {
+			sentTerm = true
 			s.forward(unix.SIGTERM)
 		}
 		if code, ended := s.wait(interval); ended {
@@ -309,21 +358,27 @@ func (s *supervisor) terminate() int {
 	return s.kill()
 }
 
-// killDue reports whether the next order is a kill whose time has come. It does not wait for a grace period.
+// killDue reports whether the next order is a kill whose time has come. Such a kill cuts a grace period short.
 func (s *supervisor) killDue() bool {
-	c, _ := s.control()
-	return !c.Stop && s.done < len(c.Orders) && c.Orders[s.done].Action == Kill && time.Now().After(c.Orders[s.done].At)
+	c, _ := s.control() // without a Control, there are no orders
+	if c.Stop || s.ordersApplied >= len(c.Orders) {
+		return false
+	}
+	next := c.Orders[s.ordersApplied]
+	return next.Action == Kill && time.Now().After(next.At)
 }
 
+// kill sends SIGKILL until the program is down, and returns its exit code.
 func (s *supervisor) kill() (code int) {
 	for s.pid != 0 {
 		s.signalAll(unix.SIGKILL)
-		_ = unix.Kill(s.pid, unix.SIGKILL) // it may have left its process group
+		_ = unix.Kill(s.pid, unix.SIGKILL) // the program may have left its process group
 		code, _ = s.wait(interval)
 	}
 	return code
 }
 
+// note journals an entry for this container. If that fails, it prints the error.
 func (s *supervisor) note(e Entry) {
 	e.Container = s.container
 	if err := s.journal(e); err != nil {

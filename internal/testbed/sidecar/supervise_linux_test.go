@@ -127,7 +127,7 @@ func TestProgramIsStoppedBeforeItsFilesAreSent(t *testing.T) {
 			t.Errorf("the frames lack %q: %v\n%s", want, err, out)
 		}
 	}
-	if info, err := os.Stat(p.outputs(MetricsFile)); err != nil || info.Mode()&0o004 == 0 {
+	if info, err := os.Stat(p.outputPath(MetricsFile)); err != nil || info.Mode()&0o004 == 0 {
 		t.Errorf("another user cannot read the file: %v", err)
 	}
 }

@@ -19,13 +19,14 @@ func after(d time.Duration) <-chan time.Time {
 	timer := os.NewFile(uintptr(fd), "timerfd")
 	setting := unix.ItimerSpec{Value: unix.NsecToTimespec(max(1, int64(d)))} // zero would stop the timer
 	err = unix.TimerfdSettime(fd, 0, &setting, nil)
-	expired, due := make(chan time.Time, 1), time.Now().Add(d)
+	expired := make(chan time.Time, 1)
+	due := time.Now().Add(d)
 	go func() {
 		defer timer.Close()
 		if err == nil {
 			_, err = timer.Read(make([]byte, 8))
 		}
-		if err != nil {
+		if err != nil { // the timerfd has failed, so Go's timer takes over
 			time.Sleep(time.Until(due))
 		}
 		expired <- time.Now()

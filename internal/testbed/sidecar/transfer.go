@@ -57,6 +57,7 @@ func newDownload() *cobra.Command {
 			}
 			defer conn.Close()
 			defer context.AfterFunc(cmd.Context(), func() { _ = conn.Close() })()
+			// Each phase reads until its deadline. The bytes of the second phase replace those of the first in received.
 			var received int64
 			for _, phase := range []time.Duration{omit, duration} {
 				_ = conn.SetDeadline(time.Now().Add(phase)) // the read reports a closed connection
