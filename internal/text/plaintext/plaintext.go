@@ -1,11 +1,10 @@
-// Package plaintext reads the text that people save, copy and paste: in the
-// encodings of Windows, with a byte-order mark, with characters that look like a
-// space or like nothing. Every reader of such text in this module gets it from
-// here, so that a ticket, a certificate and a configuration are read alike.
+// Package plaintext reads text that people save, copy and paste. Such text may have an encoding of Windows, a byte-order
+// mark, or characters that look like a space or are invisible. All parsers in this module use this package, so that they
+// treat a ticket, a certificate and a configuration file alike.
 //
-// [ReadFile] and [Read] hold a limit before memory is spent and give UTF-8 with
-// plain line ends. [Spaces] and [Quotes] undo what word processors and web pages
-// do to characters; a format in which those may be meant calls neither.
+// [ReadFile] and [Read] enforce a size limit before they allocate memory, and return UTF-8 with "\n" as the line ending.
+// [Spaces] and [Quotes] undo the substitutions of word processors and web pages. A parser calls neither of them if the
+// substituted characters are meaningful in its format.
 package plaintext
 
 import (
@@ -22,7 +21,7 @@ import (
 	"unicode/utf8"
 )
 
-// SizeError says that there is more than a reader takes.
+// SizeError says that the input exceeds the size limit.
 type SizeError struct {
 	Limit int // in bytes
 }
@@ -42,9 +41,8 @@ func (e *EncodingError) Error() string {
 	return fmt.Sprintf("line %d: %s; want %s", e.Line, e.Problem, e.Want)
 }
 
-// ReadFile reads the text of a file of at most limit bytes, and not more than
-// that of a larger one, of a pipe or of a device. Errors are those of package
-// os, which name the file, *[SizeError] and *[EncodingError], which do not.
+// ReadFile reads the text of a file of at most limit bytes. It stops at the limit, also on a pipe or a device.
+// The errors of package os name the file. A *[SizeError] or an *[EncodingError] does not.
 func ReadFile(name string, limit int) ([]byte, error) {
 	info, err := os.Stat(name)
 	switch {
@@ -63,8 +61,8 @@ func ReadFile(name string, limit int) ([]byte, error) {
 	return Read(f, limit)
 }
 
-// Read reads r to its end, which has to come within limit bytes. Errors are
-// those of r, *[SizeError] and *[EncodingError].
+// Read reads the text of r, which must end within limit bytes.
+// It returns the errors of r, a *[SizeError] or an *[EncodingError].
 func Read(r io.Reader, limit int) ([]byte, error) {
 	b, err := io.ReadAll(io.LimitReader(r, int64(limit)+1))
 	switch {
@@ -76,10 +74,9 @@ func Read(r io.Reader, limit int) ([]byte, error) {
 	return Decode(b)
 }
 
-// Decode returns b in UTF-8, without a byte-order mark and with "\n" at the end
-// of lines. It knows UTF-8 and UTF-16, the latter by its mark or by the zero
-// bytes that Latin letters and digits have in it. What is neither gives an
-// *[EncodingError]: the bytes do not say which of the older code pages it is.
+// Decode returns b in UTF-8, without a byte-order mark and with "\n" as the line ending. The input may be UTF-8 or UTF-16.
+// Decode recognises UTF-16 by its byte-order mark, or by the zero bytes in its Latin letters and digits.
+// Any other encoding gives an *[EncodingError], because the bytes do not reveal which legacy code page they use.
 func Decode(b []byte) ([]byte, error) {
 	if order := utf16Order(b); order != nil {
 		var err error
@@ -87,14 +84,15 @@ func Decode(b []byte) ([]byte, error) {
 			return nil, err
 		}
 	}
-	for bytes.HasPrefix(b, mark) { // more than one: a program that writes marks saved a text that had one
-		b = b[len(mark):]
+	// A file has several marks if a program has added its own mark to a text that already had a mark.
+	for bytes.HasPrefix(b, utf8BOM) {
+		b = b[len(utf8BOM):]
 	}
-	b = lineFeeds(b)
+	b = normaliseLineEndings(b)
 	if i := bytes.IndexByte(b, 0); i >= 0 {
 		return nil, &EncodingError{lineOf(b, i), "a zero byte, which no text has", "a text file"}
 	}
-	if i := invalid(b); i >= 0 {
+	if i := indexInvalidUTF8(b); i >= 0 {
 		return nil, &EncodingError{
 			lineOf(b, i), fmt.Sprintf("is not UTF-8 (byte 0x%02x)", b[i]), "the file saved as UTF-8; editors offer that under \"Save as\" or \"Encoding\"",
 		}
@@ -102,36 +100,38 @@ func Decode(b []byte) ([]byte, error) {
 	return b, nil
 }
 
-// mark is the byte-order mark in UTF-8.
-var mark = []byte("\ufeff")
+// utf8BOM is the byte-order mark in UTF-8.
+var utf8BOM = []byte("\ufeff")
 
-// utf16Order is the byte order of UTF-16, nil for anything else.
+// utf16Order returns the byte order of b if b is UTF-16, and nil otherwise.
 func utf16Order(b []byte) binary.ByteOrder {
 	switch {
-	case bytes.HasPrefix(b, []byte{0xff, 0xfe, 0, 0}): // UTF-32, which has zero bytes in any case
+	case bytes.HasPrefix(b, []byte{0xff, 0xfe, 0, 0}): // UTF-32, which Decode then refuses for its zero bytes
 		return nil
 	case bytes.HasPrefix(b, []byte{0xff, 0xfe}):
 		return binary.LittleEndian
 	case bytes.HasPrefix(b, []byte{0xfe, 0xff}):
 		return binary.BigEndian
 	}
-	var zeros [2]int // at even and odd places
+	var zeros [2]int // the number of zero bytes at even offsets, and at odd offsets
 	for i, c := range b {
 		if c == 0 {
 			zeros[i%2]++
 		}
 	}
-	// No character is U+0000, so that the other half has no zero byte; and the
-	// words of every format that is read here are Latin.
-	switch few := len(b) / 8; {
-	case zeros[0] == 0 && zeros[1] > few:
+	// The words of all formats that are read here are Latin, so in UTF-16 many high bytes are zero.
+	// No character is U+0000, so no low byte is zero.
+	threshold := len(b) / 8
+	switch {
+	case zeros[0] == 0 && zeros[1] > threshold:
 		return binary.LittleEndian
-	case zeros[1] == 0 && zeros[0] > few:
+	case zeros[1] == 0 && zeros[0] > threshold:
 		return binary.BigEndian
 	}
 	return nil
 }
 
+// decodeUTF16 converts b to UTF-8. An unpaired surrogate or an odd length is an error.
 func decodeUTF16(b []byte, order binary.ByteOrder) ([]byte, error) {
 	text := make([]byte, 0, len(b)/2+len(b)/8)
 	for len(b) > 1 {
@@ -142,7 +142,8 @@ func decodeUTF16(b []byte, order binary.ByteOrder) ([]byte, error) {
 			if len(b) > 1 {
 				low = rune(order.Uint16(b))
 			}
-			if r = utf16.DecodeRune(r, low); r == utf8.RuneError {
+			r = utf16.DecodeRune(r, low)
+			if r == utf8.RuneError {
 				return nil, brokenUTF16(text)
 			}
 			b = b[2:]
@@ -155,15 +156,16 @@ func decodeUTF16(b []byte, order binary.ByteOrder) ([]byte, error) {
 	return text, nil
 }
 
-// brokenUTF16 comes of a copy that was cut off, or of text in another encoding
-// that was appended.
+// brokenUTF16 returns the error for UTF-16 that becomes invalid after the decoded text before.
+// The cause is a truncated copy, or appended text in another encoding.
 func brokenUTF16(before []byte) error {
-	return &EncodingError{lineOf(lineFeeds(before), math.MaxInt), "is UTF-16 up to here and something else behind", "the file saved as UTF-8"}
+	lastLine := lineOf(normaliseLineEndings(before), math.MaxInt)
+	return &EncodingError{lastLine, "is UTF-16 up to here and something else behind", "the file saved as UTF-8"}
 }
 
-// lineFeeds makes "\n" of "\r\n" and of "\r" alone. More than one "\r" before
-// a "\n" comes of converting twice, and is one end of a line.
-func lineFeeds(b []byte) []byte {
+// normaliseLineEndings replaces each "\r\n" and each lone "\r" by "\n". Several "\r" before a "\n" count as a single line
+// ending, because they result from converting a file twice.
+func normaliseLineEndings(b []byte) []byte {
 	if bytes.IndexByte(b, '\r') < 0 {
 		return b
 	}
@@ -173,19 +175,21 @@ func lineFeeds(b []byte) []byte {
 		if i < 0 {
 			return append(out, b...)
 		}
-		out, b = append(out, b[:i]...), b[i:]
+		out = append(out, b[:i]...)
+		b = b[i:]
 		rest := bytes.TrimLeft(b, "\r")
 		if len(rest) > 0 && rest[0] == '\n' {
-			b = rest // its own "\n" follows
+			b = rest // the "\n" is copied with the next line
 			continue
 		}
-		out, b = append(out, '\n'), b[1:]
+		out = append(out, '\n')
+		b = b[1:]
 	}
 	return out
 }
 
-// invalid is the place of the first byte that is not UTF-8, or -1.
-func invalid(b []byte) int {
+// indexInvalidUTF8 returns the offset of the first byte that is not UTF-8, or -1.
+func indexInvalidUTF8(b []byte) int {
 	for i := 0; i < len(b); {
 		r, n := utf8.DecodeRune(b[i:])
 		if r == utf8.RuneError && n == 1 {
@@ -199,8 +203,8 @@ func invalid(b []byte) int {
 // lineOf is the line, from 1, of the byte at i.
 func lineOf(b []byte, i int) int { return 1 + bytes.Count(b[:min(i, len(b))], []byte("\n")) }
 
-// Spaces returns s with a space for every other character that looks like one,
-// and without invisible ones. Lines stay lines, tabs stay tabs.
+// Spaces replaces each character that looks like a space by an ASCII space, and removes invisible characters.
+// It keeps line endings and tabs.
 func Spaces(s string) string {
 	return strings.Map(func(r rune) rune {
 		switch {
@@ -213,22 +217,31 @@ func Spaces(s string) string {
 	}, s)
 }
 
-// IsSpace reports whether r looks like a space and is another character: the
-// no-break space of web pages and macOS keyboards, and those of typesetting
-// (category Zs of Unicode).
+// IsSpace reports whether r looks like a space but is not the ASCII space (category Zs of Unicode). That covers the
+// no-break space of web pages and macOS keyboards, and the spaces of typesetting.
 func IsSpace(r rune) bool {
-	return r == '\u00a0' || r == '\u1680' || r >= '\u2000' && r <= '\u200a' || r == '\u202f' || r == '\u205f' || r == '\u3000'
+	switch r {
+	case '\u00a0', '\u1680', '\u202f', '\u205f', '\u3000':
+		return true
+	}
+	return r >= '\u2000' && r <= '\u200a'
 }
 
-// invisible reports characters of no width: joiners, marks of direction, hints
-// for hyphens, and a byte-order mark that files which were joined have within.
+// invisible reports whether r has no width. Such characters are joiners, direction marks, the soft hyphen, and the
+// byte-order mark, which concatenated files have in their middle.
 func invisible(r rune) bool {
-	return r == '\u00ad' || r == '\u180e' || r >= '\u200b' && r <= '\u200f' || r >= '\u202a' && r <= '\u202e' ||
-		r >= '\u2060' && r <= '\u2069' || r == '\ufeff'
+	switch {
+	case r == '\u00ad', r == '\u180e', r == '\ufeff',
+		r >= '\u200b' && r <= '\u200f',
+		r >= '\u202a' && r <= '\u202e',
+		r >= '\u2060' && r <= '\u2069':
+		return true
+	}
+	return false
 }
 
-// Quotes returns s with straight quotes for the curly and slanted ones that word
-// processors, chat programs and web pages make of them.
+// Quotes replaces curly and slanted quotes by straight quotes. Word processors, chat programs and web pages make the
+// opposite substitution.
 func Quotes(s string) string {
 	return strings.Map(func(r rune) rune {
 		switch r {
