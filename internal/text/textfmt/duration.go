@@ -30,7 +30,7 @@ func ParseDuration(text string) (time.Duration, error) {
 		return 0, errDuration
 	}
 	days := (time.Duration(n) * day).Abs()
-	d, err := time.ParseDuration("0s" + rest)
+	d, err := time.ParseDuration("0s" + rest) // the prefix permits an empty rest, and forbids a sign after the days
 	if err != nil || d > math.MaxInt64-days {
 		return 0, errDuration
 	}
