@@ -5,7 +5,8 @@ import (
 	"strings"
 )
 
-// Nearest returns the word that was probably meant, or "". meant is as in Reader.
+// Nearest returns the element of among that the user probably meant by word, or "". It prefers an element that differs
+// only in case and punctuation, then the synonym in meant (see Reader.Meant), and then the element with the fewest typos.
 func Nearest(word string, among []string, meant map[string]string) string {
 	plain := fold(word)
 	if i := slices.IndexFunc(among, func(a string) bool { return fold(a) == plain }); i >= 0 {
@@ -14,10 +15,12 @@ func Nearest(word string, among []string, meant map[string]string) string {
 	if other := meant[plain]; slices.Contains(among, other) {
 		return other
 	}
-	best, least := "", 3 // edits; two of them are still a typo
+	const maxTypos = 2
+	best, bestDistance := "", maxTypos+1
 	for _, a := range among {
-		if d := distance(plain, fold(a)); d < least && 2*d < len(a) {
-			best, least = a, d
+		d := distance(plain, fold(a))
+		if d < bestDistance && 2*d < len(a) { // the typos must be fewer than half of the letters
+			best, bestDistance = a, d
 		}
 	}
 	return best
@@ -28,11 +31,11 @@ func fold(word string) string {
 	return strings.NewReplacer("_", "", "-", "", " ", "", ".", "").Replace(strings.ToLower(Short(word)))
 }
 
-// distance is the number of single letters that must be added, dropped or
-// changed, or neighbours swapped, to make b of a.
+// distance returns the number of edits that turn a into b. An edit inserts, deletes or replaces one letter, or swaps two
+// adjacent letters.
 func distance(a, b string) int {
 	x, y := []rune(a), []rune(b)
-	rows := make([][]int, len(x)+1)
+	rows := make([][]int, len(x)+1) // rows[i][j] is the distance between x[:i] and y[:j]
 	for i := range rows {
 		rows[i] = make([]int, len(y)+1)
 		rows[i][0] = i
@@ -47,7 +50,8 @@ func distance(a, b string) int {
 				change++
 			}
 			d := min(rows[i-1][j]+1, rows[i][j-1]+1, change)
-			if i > 1 && j > 1 && x[i-1] == y[j-2] && x[i-2] == y[j-1] {
+			swapped := i > 1 && j > 1 && x[i-1] == y[j-2] && x[i-2] == y[j-1]
+			if swapped {
 				d = min(d, rows[i-2][j-2]+1)
 			}
 			rows[i][j] = d

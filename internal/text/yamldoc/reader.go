@@ -10,33 +10,36 @@ import (
 )
 
 // Reader reads the nodes of a document and collects what is wrong with them.
+//
+// Its methods share two parameters. field is the path of a value, such as hosts[3].nodeIP. want describes a valid value,
+// and becomes the advice in a Fault.
 type Reader struct {
 	Report
 	// Meant maps keys that users know from other programs, in lower case without "-" and "_", to
 	// the keys of this format.
 	Meant map[string]string
 
-	recording *valueSyntax // of the current value; nil except in Schema
+	recording *valueSyntax // what Schema has recorded about the current value; nil outside Schema
 }
 
 // Read reads the value of a field.
 type Read = func(n *yaml.Node, field string)
 
-// Key is a key of a mapping and what reads its value.
+// Key is a key of a mapping, with the function that reads its value.
 type Key struct {
-	name string
-	need string // what to write if the key is missing; empty: it may be
-	read Read
+	name          string
+	wantIfMissing string // what the user should write if the key is missing; empty for an optional key
+	read          Read
 }
 
 // Optional is a key that may be missing.
 func Optional(name string, read Read) Key { return Key{name, "", read} }
 
-// Required is a key without which there is a fault. want says what to write.
+// Required is a key whose absence is a fault. want tells the user what to write.
 func Required(name, want string, read Read) Key { return Key{name, want, read} }
 
-// Document returns the mapping that text consists of. It is nil if there is
-// none, which is no fault in an empty file. want is what a file has.
+// Document parses text, and returns its top-level mapping. For an empty file, it returns nil without a fault. For invalid
+// YAML or another kind of node, it notes a fault and returns nil. want describes the content of a valid file.
 func (r *Reader) Document(text []byte, want string) *yaml.Node {
 	root, fault := Root(text)
 	switch {
@@ -66,30 +69,30 @@ func (r *Reader) Mapping(n *yaml.Node, field, want string, keys ...Key) {
 	for i, k := range keys {
 		names[i] = k.name
 	}
-	seen := map[string]int{}
+	seen := map[string]int{} // the line of each key that has been read
 	for i := 0; i+1 < len(n.Content); i += 2 {
 		k, value := n.Content[i], n.Content[i+1]
 		path := Join(field, Short(k.Value))
-		at := slices.Index(names, k.Value)
-		first, twice := seen[k.Value]
+		index := slices.Index(names, k.Value)
+		firstLine, twice := seen[k.Value]
 		switch {
 		case k.Kind != yaml.ScalarNode:
 			r.note(k.Line, field, "a key that is "+Describe(k), "one of "+strings.Join(names, ", "))
 			continue
 		case twice:
-			r.note(k.Line, path, fmt.Sprintf("is already in line %d", first), "each key once")
+			r.note(k.Line, path, fmt.Sprintf("is already in line %d", firstLine), "each key once")
 			continue
-		case at < 0:
+		case index < 0:
 			r.note(k.Line, path, "unknown key", r.suggest(k.Value, names, "one of "+strings.Join(names, ", ")))
 		default:
 			r.Place(path, k.Line)
-			keys[at].read(value, path)
+			keys[index].read(value, path)
 		}
 		seen[k.Value] = k.Line
 	}
 	for _, k := range keys {
-		if seen[k.name] == 0 && k.need != "" {
-			r.Missing(field, k.name, k.need)
+		if seen[k.name] == 0 && k.wantIfMissing != "" {
+			r.Missing(field, k.name, k.wantIfMissing)
 		}
 	}
 }
@@ -102,7 +105,7 @@ func (r *Reader) suggest(word string, among []string, want string) string {
 	return want
 }
 
-// List calls read for every item of the list n, which has at most as many.
+// List calls read for each item of the list n. It is a fault if n is no list, or if the number of items exceeds most.
 func (r *Reader) List(n *yaml.Node, field, want string, most int, read Read) {
 	if n.Kind != yaml.SequenceNode {
 		r.Fault(field, Describe(n), want)
@@ -123,7 +126,7 @@ func (r *Reader) List(n *yaml.Node, field, want string, most int, read Read) {
 	}
 }
 
-// Scalar returns the text of n, or notes that it is not a single value.
+// Scalar returns the text of n. If n is empty or is not a single value, Scalar notes a fault and returns false.
 func (r *Reader) Scalar(n *yaml.Node, field, want string) (string, bool) {
 	if r.isRecording(n, yaml.ScalarNode) {
 		r.recording.scalar = textSchema(want)
@@ -159,10 +162,10 @@ func Describe(n *yaml.Node) string {
 	}
 }
 
-// Quote is a value as faults repeat it.
+// Quote shortens and quotes a value, for the text of a fault.
 func Quote(text string) string { return strconv.Quote(Short(text)) }
 
-// Short bounds what of a value is repeated in a fault.
+// Short cuts a value to 60 characters, for the text of a fault.
 func Short(s string) string {
 	const most = 60
 	if r := []rune(s); len(r) > most {

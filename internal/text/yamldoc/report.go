@@ -12,11 +12,12 @@ import (
 type Report struct {
 	File             string
 	faults, warnings Faults
-	lines            map[string]int  // of the fields that are in the file
-	at, above        map[string]bool // the fields of faults, and what they are part of
+	lines            map[string]int  // the line of each field that is in the file
+	faulty           map[string]bool // the fields that have a fault, or that Distrust has marked
+	faultyAncestors  map[string]bool // the ancestors of those fields
 }
 
-// Place says in which line a field is: that of its key, or its own in a list.
+// Place records the line of a field. That is the line of the field's key, or of the item itself in a list.
 func (r *Report) Place(field string, line int) {
 	if r.lines == nil {
 		r.lines = map[string]int{}
@@ -30,7 +31,7 @@ func (r *Report) Written(field string) bool {
 	return ok
 }
 
-// Line is the line of a field, or of the nearest thing that it is part of.
+// Line returns the line of a field. For a field that is not in the file, it returns the line of the nearest ancestor, or 0.
 func (r *Report) Line(field string) int {
 	for ok := true; ok; field, ok = parent(field) {
 		if n, known := r.lines[field]; known {
@@ -43,6 +44,7 @@ func (r *Report) Line(field string) int {
 // Fault notes what is wrong with a field, and what would be right.
 func (r *Report) Fault(field, problem, want string) { r.note(r.Line(field), field, problem, want) }
 
+// note is Fault with an explicit line.
 func (r *Report) note(line int, field, problem, want string) {
 	r.Distrust(field)
 	r.faults = append(r.faults, Fault{File: r.File, Line: line, Field: field, Problem: problem, Want: want})
@@ -59,8 +61,8 @@ func (r *Report) Warn(field, problem, want string) {
 	r.warnings = append(r.warnings, Fault{File: r.File, Line: r.Line(field), Field: field, Problem: problem, Want: want})
 }
 
-// Unique notes a value that an earlier field has, and reports whether there is
-// none. first belongs to the values that are compared, and is empty before them.
+// Unique reports whether value is new, and notes a fault if an earlier field had the same value. first maps each value to
+// the field that had it first. The caller creates one empty map for each group of fields that must differ.
 func (r *Report) Unique(first map[string]string, value, field, want string) bool {
 	if earlier, ok := first[value]; ok {
 		r.Fault(field, fmt.Sprintf("%s is already in line %d", value, r.Line(earlier)), want)
@@ -70,35 +72,35 @@ func (r *Report) Unique(first map[string]string, value, field, want string) bool
 	return true
 }
 
-// Distrust makes a field broken without a fault of its own.
+// Distrust marks a field as wrong without noting a fault. Wrong and Broken then report the field.
 func (r *Report) Distrust(field string) {
-	if r.at == nil {
-		r.at, r.above = map[string]bool{}, map[string]bool{}
+	if r.faulty == nil {
+		r.faulty, r.faultyAncestors = map[string]bool{}, map[string]bool{}
 	}
-	r.at[field] = true
+	r.faulty[field] = true
 	for up, ok := parent(field); ok; up, ok = parent(up) {
-		r.above[up] = true
+		r.faultyAncestors[up] = true
 	}
 }
 
 // Wrong says whether the field itself has a fault.
-func (r *Report) Wrong(field string) bool { return r.at[field] }
+func (r *Report) Wrong(field string) bool { return r.faulty[field] }
 
-// Broken says whether a field, something in it, or something that it is part
-// of, has a fault already, so that its value means nothing.
+// Broken reports whether the field, one of its descendants or one of its ancestors already has a fault.
+// The field's value is then meaningless, and the caller should not check it further.
 func (r *Report) Broken(field string) bool {
-	if r.at[field] || r.above[field] {
+	if r.faulty[field] || r.faultyAncestors[field] {
 		return true
 	}
 	for up, ok := parent(field); ok; up, ok = parent(up) {
-		if r.at[up] {
+		if r.faulty[up] {
 			return true
 		}
 	}
 	return false
 }
 
-// Err is nil or all Faults, by line.
+// Err returns all Faults, sorted by line, or nil if there is none.
 func (r *Report) Err() error {
 	if len(r.faults) == 0 {
 		return nil
@@ -106,7 +108,7 @@ func (r *Report) Err() error {
 	return byLine(r.faults)
 }
 
-// Warnings are what Warn noted, by line.
+// Warnings returns what Warn has noted, sorted by line.
 func (r *Report) Warnings() Faults { return byLine(r.warnings) }
 
 func byLine(f Faults) Faults {
@@ -114,7 +116,7 @@ func byLine(f Faults) Faults {
 	return f
 }
 
-// Join is the path of a key of a mapping; that of the whole file is empty.
+// Join returns the path of the key name in the mapping at field. The top-level mapping has the empty path.
 func Join(field, name string) string {
 	if field == "" {
 		return name
@@ -122,8 +124,7 @@ func Join(field, name string) string {
 	return field + "." + name
 }
 
-// parent cuts the last key or index off a path. It reports false for a path
-// that has only one.
+// parent cuts the last key or index off a path. It returns false for the path of a top-level key.
 func parent(field string) (string, bool) {
 	i := strings.LastIndexAny(field, ".[")
 	if i < 0 {

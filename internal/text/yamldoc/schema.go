@@ -48,7 +48,7 @@ func (s *Schema) LinkKeys(page string) *Schema {
 	return s
 }
 
-// Allow lets each single value below s match another schema instead of its own schema.
+// Allow makes other an alternative for each value in or below s that an enumeration or a pattern restricts.
 func (s *Schema) Allow(other *Schema) {
 	for _, child := range s.Properties {
 		child.Allow(other)

@@ -8,9 +8,9 @@ import (
 
 // Schema returns the schema of what read accepts. The function read must use r, and r is of no use afterwards.
 //
-// The schema has no declarations of its own. The Reader calls read with a single value, an empty list and an empty mapping,
-// and records the arguments that read passes to Scalar, Number, Choice, List and Mapping. The Reader does the same for the
-// items and the keys. A value whose function calls none of these may be anything.
+// The schema is derived by running read on sample values: null, an empty list and an empty mapping. Meanwhile the Reader
+// records the arguments that read passes to Scalar, Number, Choice, List and Mapping. The Reader does the same for the
+// functions of the items and the keys. If a value's function calls none of these, the schema accepts any value there.
 func (r *Reader) Schema(read Read) *Schema {
 	var root valueSyntax
 	r.record(&root, read)
@@ -47,12 +47,13 @@ func (r *Reader) Declare(build func() *Schema) {
 	}
 }
 
-// valueSyntax is what a Reader has recorded about one value.
+// valueSyntax is what a Reader has recorded about one value. The value may have several forms: a word, another single
+// value, a list or a mapping. The fields of a form are nil if the value does not have that form.
 type valueSyntax struct {
 	samples []string // the YAML texts that the value's function gets
 
-	words  []string
-	scalar *Schema // of a single value that is none of the words
+	words  []string // from Choice, Keyword and Offer
+	scalar *Schema  // for a single value that is none of the words
 
 	list  *Schema
 	items *valueSyntax
@@ -60,7 +61,7 @@ type valueSyntax struct {
 	keys     map[string]*valueSyntax
 	required []string // the keys that every variant requires
 
-	declared *Schema
+	declared *Schema // from Declare
 }
 
 // record adds to s what read does with each sample.
@@ -78,6 +79,7 @@ func (r *Reader) record(s *valueSyntax, read Read) {
 	r.recording = outer
 }
 
+// isRecording reports whether Schema is running, and n is the sample of this kind.
 func (r *Reader) isRecording(n *yaml.Node, kind yaml.Kind) bool {
 	return r.recording != nil && n.Kind == kind
 }
@@ -103,6 +105,7 @@ func (r *Reader) recordList(want string, most int, item Read) {
 	r.record(s.items, item)
 }
 
+// recordMapping merges the keys of one variant of a mapping into the record of the current value.
 func (r *Reader) recordMapping(keys []Key) {
 	s := r.recording
 	isFirstVariant := s.keys == nil
@@ -116,13 +119,14 @@ func (r *Reader) recordMapping(keys []Key) {
 		}
 		r.record(s.keys[key.name], key.read)
 		requiredSoFar := isFirstVariant || slices.Contains(s.required, key.name)
-		if key.need != "" && requiredSoFar {
+		if key.wantIfMissing != "" && requiredSoFar {
 			required = append(required, key.name)
 		}
 	}
 	s.required = required
 }
 
+// schema returns the schema that accepts each recorded form. Without a form, that schema accepts every value.
 func (s *valueSyntax) schema() *Schema {
 	var forms []*Schema
 	if s.words != nil {

@@ -78,8 +78,9 @@ func ExactWord[T ~string](r *Reader, out *T, words ...T) Read {
 	want := textfmt.Enumerate(names, "or")
 	return func(n *yaml.Node, field string) {
 		r.recordWords(n, names)
-		switch text, ok := r.text(n, field, want); {
-		case !ok:
+		text, ok := r.text(n, field, want)
+		switch {
+		case !ok: // r.text has noted the fault
 		case slices.Contains(names, text):
 			*out = T(text)
 		default:
@@ -111,8 +112,7 @@ func Number[T int | uint16](r *Reader, out *T, low, high int) Read {
 	}
 }
 
-// Path reads the path of a file. One that is not absolute begins in the
-// directory of the file that names it.
+// Path reads the path of a file. A relative path is resolved against the directory of the YAML file.
 func (r *Reader) Path(out *string) Read {
 	var text string
 	read := r.Matched(&text, "the path of a file", func(text string) bool { return !strings.ContainsRune(text, 0) })
@@ -120,7 +120,7 @@ func (r *Reader) Path(out *string) Read {
 		text = ""
 		read(n, field)
 		switch {
-		case text == "":
+		case text == "": // read has noted a fault
 		case filepath.IsAbs(text):
 			*out = filepath.Clean(text)
 		default:
@@ -129,14 +129,15 @@ func (r *Reader) Path(out *string) Read {
 	}
 }
 
-// Prefix reads a prefix without host bits.
+// Prefix reads a prefix without host bits. For any other value, it notes a fault and returns false.
 func (r *Reader) Prefix(n *yaml.Node, field string) (netip.Prefix, bool) {
 	text, ok := r.Scalar(n, field, WantPrefix)
 	if !ok {
 		return netip.Prefix{}, false
 	}
 	prefix, err := netip.ParsePrefix(text)
-	switch addr, addrErr := netip.ParseAddr(text); {
+	addr, addrErr := netip.ParseAddr(text)
+	switch {
 	case err != nil && addrErr == nil:
 		r.Fault(field, Short(text)+" has no length", netip.PrefixFrom(addr.WithZone(""), addr.BitLen()).String()+" for one host, or the prefix of its LAN")
 	case err != nil:

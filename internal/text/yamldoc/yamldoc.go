@@ -21,11 +21,10 @@ import (
 	"github.com/planetmesh/planetmesh/internal/text/plaintext"
 )
 
-// Root returns what the document in text consists of, nil if it is empty.
+// Root parses text, and returns the top-level node of its document, or nil if the document is empty.
 //
-// Characters that look like a space are one, and curly quotes are straight ones:
-// no value in our files means them. What is nothing but a broken value after
-// that stays as it was written.
+// Root first replaces the characters that look like a space by spaces, and curly quotes by straight quotes, because no
+// value in our files needs those characters. If the text is valid YAML only with its curly quotes, Root keeps them.
 func Root(text []byte) (*yaml.Node, *Fault) {
 	text, err := plaintext.Decode(text)
 	if e, ok := errors.AsType[*plaintext.EncodingError](err); ok {
@@ -35,8 +34,9 @@ func Root(text []byte) (*yaml.Node, *Fault) {
 		return nil, &Fault{Problem: err.Error()}
 	}
 	spaced := fences.ReplaceAllString(plaintext.Spaces(string(text)), "")
-	root, fault := parse([]byte(plaintext.Quotes(spaced)))
-	if fault != nil && plaintext.Quotes(spaced) != spaced {
+	straightened := plaintext.Quotes(spaced)
+	root, fault := parse([]byte(straightened))
+	if fault != nil && straightened != spaced {
 		if asWritten, fault := parse([]byte(spaced)); fault == nil {
 			return asWritten, nil
 		}
@@ -44,21 +44,22 @@ func Root(text []byte) (*yaml.Node, *Fault) {
 	return root, fault
 }
 
-// fences are the lines that chat programs and web pages put around a text. No
-// document of ours has such a line.
+// fences matches the Markdown code fences that chat programs and web pages put around a text. None of our documents has
+// such a line.
 var fences = regexp.MustCompile("(?m)^[ \t]*```[a-zA-Z]*[ \t]*$")
 
-// plainBooleans writes true and false in the one way that readers compare with.
-// YAML has three (YAML 1.2, section 10.3.2).
-func plainBooleans(n *yaml.Node) {
+// lowerCaseBooleans rewrites all booleans in and below n as true or false, so that callers compare with one spelling.
+// YAML has three spellings of each (YAML 1.2, section 10.3.2).
+func lowerCaseBooleans(n *yaml.Node) {
 	if n.Kind == yaml.ScalarNode && n.ShortTag() == "!!bool" {
 		n.Value = strings.ToLower(n.Value)
 	}
 	for _, child := range n.Content {
-		plainBooleans(child)
+		lowerCaseBooleans(child)
 	}
 }
 
+// parse returns the top-level node of the only document in text, or nil if that document is missing, empty or null.
 func parse(text []byte) (*yaml.Node, *Fault) {
 	dec := yaml.NewDecoder(bytes.NewReader(text))
 	var doc, second yaml.Node
@@ -66,27 +67,28 @@ func parse(text []byte) (*yaml.Node, *Fault) {
 	case errors.Is(err, io.EOF):
 		return nil, nil
 	case err != nil:
-		return nil, syntax(text, err)
+		return nil, syntaxFault(text, err)
 	}
 	switch err := decode(dec, &second); {
-	case errors.Is(err, io.EOF):
+	case errors.Is(err, io.EOF): // there is no second document, as required
 	case err != nil:
-		return nil, syntax(text, err)
+		return nil, syntaxFault(text, err)
 	default:
 		return nil, &Fault{Line: second.Line, Problem: "a second document begins here", Want: "one document in a file"}
 	}
 	if len(doc.Content) == 0 {
 		return nil, nil
 	}
-	plainBooleans(doc.Content[0])
-	if root := doc.Content[0]; root.Kind != yaml.ScalarNode || root.ShortTag() != "!!null" {
-		return root, nil
+	root := doc.Content[0]
+	lowerCaseBooleans(root)
+	if IsNull(root) {
+		return nil, nil
 	}
-	return nil, nil
+	return root, nil
 }
 
-// decode is dec.Decode without its panics: the parser is not ours, and the
-// file may be anything.
+// decode calls dec.Decode, and turns a panic into an error. The parser is a third-party library, and the file may
+// contain anything.
 func decode(dec *yaml.Decoder, n *yaml.Node) (err error) {
 	defer func() {
 		if r := recover(); r != nil {
@@ -98,19 +100,19 @@ func decode(dec *yaml.Decoder, n *yaml.Node) (err error) {
 
 var yamlLine = regexp.MustCompile(`^line ([0-9]+): `)
 
-// syntax is an error of the YAML parser. What it says about tabs depends on
-// where the tab stands, and never says tab; so that is looked for first.
-func syntax(text []byte, err error) *Fault {
+// syntaxFault converts an error of the YAML parser to a Fault. It first looks for a tab in the indentation, because the
+// parser's message for that mistake depends on the tab's position, and never mentions the tab.
+func syntaxFault(text []byte, err error) *Fault {
 	if line := tabbedLine(text); line > 0 {
 		return &Fault{Line: line, Problem: "a tab in the indentation", Want: "spaces"}
 	}
-	said := strings.TrimPrefix(err.Error(), "yaml: ")
+	message := strings.TrimPrefix(err.Error(), "yaml: ")
 	f := new(Fault)
-	if m := yamlLine.FindStringSubmatch(said); m != nil {
-		f.Line, _ = strconv.Atoi(m[1])
-		said = said[len(m[0]):]
+	if m := yamlLine.FindStringSubmatch(message); m != nil {
+		f.Line, _ = strconv.Atoi(m[1]) // the pattern matches only digits
+		message = message[len(m[0]):]
 	}
-	f.Problem = "not YAML: " + said
+	f.Problem = "not YAML: " + message
 	return f
 }
 

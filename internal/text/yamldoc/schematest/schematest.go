@@ -88,7 +88,9 @@ func Agree(t *testing.T, schema *yamldoc.Schema, parse func(file string, text []
 	for i, problem := range validate(t, schema, samples) {
 		s := samples[i]
 		want := isValid[string(s.text)]
-		if err := parse(s.file, s.text); (err == nil) != want || (problem == "") != want {
+		err := parse(s.file, s.text)
+		parserAccepts, schemaAccepts := err == nil, problem == ""
+		if parserAccepts != want || schemaAccepts != want {
 			t.Errorf("the parser says %v and the schema says %q, want valid = %t, for\n%s", err, problem, want, s.text)
 		}
 	}
@@ -100,6 +102,8 @@ type sample struct {
 	text []byte
 }
 
+// readSamples returns the repository's YAML files and the YAML blocks of its Markdown pages, if they begin with a mapping
+// that is not empty.
 func readSamples(t *testing.T, repository string) (samples []sample) {
 	t.Helper()
 	add := func(name string, text []byte) {
@@ -146,9 +150,9 @@ func (s sample) edit(t *testing.T, change func(root *yaml.Node)) sample {
 // replacements are values of each type, and words that parsers often take in place of another value.
 var replacements = []string{"null", "[]", "{}", "true", `"false"`, "auto", "off", "0", "1", `"2"`, "1.5", "[10.9.0.0/16]", "{a: b}"}
 
-// mutate deletes or changes one value below a mapping or a list that is not empty.
+// mutate deletes or changes one random value below parent, which is a mapping or a list that is not empty.
 func mutate(random *rand.Rand, parent *yaml.Node) {
-	width := 1 // nodes of an entry
+	width := 1 // the nodes of one entry: an item, or a key and its value
 	if parent.Kind == yaml.MappingNode {
 		width = 2
 	}
@@ -158,11 +162,11 @@ func mutate(random *rand.Rand, parent *yaml.Node) {
 	switch choice := random.IntN(6); {
 	case hasEntries && random.IntN(4) > 0:
 		mutate(random, value)
-	case choice == 0:
+	case choice == 0: // delete the entry
 		parent.Content = slices.Delete(parent.Content, first, first+width)
-	case choice == 1:
+	case choice == 1: // wrap the value in a list
 		*value = yaml.Node{Kind: yaml.SequenceNode, Content: []*yaml.Node{new(*value)}}
-	case choice == 2 && hasEntries:
+	case choice == 2 && hasEntries: // replace the value by its first item or key
 		*value = *value.Content[0]
 	default:
 		var document yaml.Node
@@ -171,14 +175,14 @@ func mutate(random *rand.Rand, parent *yaml.Node) {
 	}
 }
 
-// validate returns for each sample the errors of its documents, or "".
+// validate runs the outside validator. For each sample, it returns the errors of the sample's documents, or "".
 func validate(t *testing.T, schema *yamldoc.Schema, samples []sample) []string {
 	t.Helper()
 	request := struct {
 		Schema    *yamldoc.Schema
 		Documents []any
 	}{Schema: schema}
-	var sampleOf []int // by document
+	var sampleOf []int // the index of the sample that each document belongs to
 	for i, s := range samples {
 		for _, document := range decodeAll[any](t, s.text) {
 			request.Documents = append(request.Documents, document)
