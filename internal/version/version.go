@@ -51,6 +51,7 @@ func String() string {
 	return Current().line(runtime.Version(), runtime.GOOS+"/"+runtime.GOARCH)
 }
 
+// line formats the build as String does. It shortens the commit hash to 12 digits, and leaves out what is unknown.
 func (b Build) line(goVersion, platform string) string {
 	commit := b.Commit
 	if hash, suffix, _ := strings.Cut(commit, "-"); len(hash) > 12 {
@@ -78,8 +79,9 @@ func (b Build) or(other Build) Build {
 	}
 }
 
-// fromInfo finds this module in the build information: as the main module, with revision and date of its working
-// tree, or as a dependency of an embedding program, whose revision and date are not ours.
+// fromInfo takes the commit and the date of this module from the build information. As the main module, it has the revision
+// and the date of its working tree. If another program embeds this module, that revision and date belong to the other
+// program, and only the version of the dependency can reveal our commit.
 func fromInfo(info *debug.BuildInfo) Build {
 	if info.Main.Path != module {
 		return Build{Commit: commitOf(dependencyVersion(info.Deps))}
@@ -102,6 +104,7 @@ func fromInfo(info *debug.BuildInfo) Build {
 	return b
 }
 
+// dependencyVersion returns the version of this module among deps, after any replace directive, or "".
 func dependencyVersion(deps []*debug.Module) string {
 	for _, d := range deps {
 		if d.Path != module {
