@@ -8,48 +8,59 @@ import (
 )
 
 const (
-	resolution   = 10 * time.Microsecond // of times that are measured or reckoned
-	outageProbes = 5                     // consecutive probes without a reply
-	// chance is how many standard errors a Window must be away from those before it to be
-	// a change. A day has 8,640 of them; by the normal distribution 5 happen once in 1.7 million.
-	chance = 5
-	// iqrOfNormal is the distance of the quartiles of the normal distribution, and medianError
-	// how much more its median scatters than its mean.
-	iqrOfNormal, medianError = 1.349, 1.253
+	resolution   = 10 * time.Microsecond // measured and computed delays are rounded to this
+	outageProbes = 5                     // so many consecutive probes without a reply are an outage
+	// significance is by how many standard errors a Window must differ from the preceding Windows to count as a change.
+	// A day has 8,640 Windows. In a normal distribution, a deviation of 5 standard errors happens once in 1.7 million.
+	significance = 5
+	// iqrOfNormal is the interquartile range of the normal distribution, in standard deviations.
+	iqrOfNormal = 1.349
+	// medianError is the standard error of the median of normal samples, as a multiple of the standard error of their mean.
+	medianError = 1.253
 )
 
-// outage is a link that nothing passes.
+// outage is a link that loses all packets.
 var outage = Link{Loss: 1}
 
-// history is what is kept of a pair of sites: a few numbers for each time in which nothing changed.
+// history condenses the measurements between two sites. It keeps a few statistics for each period in which the link did
+// not change. Outages are kept separately, and their probes do not count towards the loss of a period.
 type history struct {
-	spells  []spell
-	outages [][2]time.Duration // from, until
+	periods []period   // in the order of time
+	outages []timeSpan // the outages that have ended, in the order of time
 
-	silence struct { // up to now
-		since       time.Duration
-		turns, lost int
+	// silence is the current run of turns without any reply. A turn is one probe of each series, at the same moment.
+	silence struct {
+		since       time.Duration // when the first of these turns began
+		turns, lost int           // the number of these turns, and of their probes
 	}
 }
 
-// spell sums up round trips. Times are nanoseconds.
-type spell struct {
-	at             time.Duration
-	answered, lost float64
-	median, spread float64 // means over its windows
-	mtu            int
+// timeSpan is the time of an outage, since the start of the recording.
+type timeSpan struct{ from, until time.Duration }
+
+// period has the statistics of consecutive Windows in which the link did not change.
+type period struct {
+	at             time.Duration // when the period began
+	answered, lost float64       // numbers of probes
+	// median and spread describe the round-trip times, in nanoseconds. spread estimates the standard deviation.
+	// Both are weighted means over the Windows of the period.
+	median, spread float64
+	mtu            int // the smallest MTU that a gateway has reported; 0: none
 }
 
-// add takes in one Window, as all gateways of both sites saw it.
+// add records one Window that began at the time at. series has the measurements of all gateways of both sites, with gap
+// between two probes. The Window extends the last period, or starts a new period if the link has changed.
 func (h *history) add(at, gap time.Duration, series []Series) {
-	// A dead gateway beside a living one is no loss on the line.
-	if living := slices.DeleteFunc(slices.Clone(series), func(s Series) bool { return slices.Max(s.RTTs) <= 0 }); len(living) > 0 {
-		series = living
+	// A series without any reply is ignored if another series has replies: a gateway is down, and the link has lost nothing.
+	hasNoReply := func(s Series) bool { return slices.Max(s.RTTs) <= 0 }
+	if withReplies := slices.DeleteFunc(slices.Clone(series), hasNoReply); len(withReplies) > 0 {
+		series = withReplies
 	}
-	next := spell{at: at}
+	next := period{at: at}
 	var rtts []float64
 	for turn := range series[0].RTTs {
-		now, lost := at+time.Duration(turn)*gap, 0
+		now := at + time.Duration(turn)*gap
+		lost := 0
 		for _, s := range series {
 			if s.RTTs[turn] > 0 {
 				rtts = append(rtts, float64(s.RTTs[turn]))
@@ -57,7 +68,7 @@ func (h *history) add(at, gap time.Duration, series []Series) {
 				lost++
 			}
 		}
-		next.lost += float64(h.turn(now, lost, lost == len(series)))
+		next.lost += float64(h.addTurn(now, lost, lost == len(series)))
 	}
 	if len(rtts) == 0 {
 		return
@@ -68,27 +79,31 @@ func (h *history) add(at, gap time.Duration, series []Series) {
 		}
 	}
 	slices.Sort(rtts)
-	next.answered, next.median = float64(len(rtts)), quantile(rtts, 0.5)
+	next.answered = float64(len(rtts))
+	next.median = quantile(rtts, 0.5)
 	next.spread = (quantile(rtts, 0.75) - quantile(rtts, 0.25)) / iqrOfNormal
-	if n := len(h.spells); n > 0 && h.spells[n-1].goesOnAs(next) {
-		h.spells[n-1].merge(next)
+	if n := len(h.periods); n > 0 && h.periods[n-1].continuesWith(next) {
+		h.periods[n-1].merge(next)
 	} else {
-		h.spells = append(h.spells, next)
+		h.periods = append(h.periods, next)
 	}
 }
 
-// turn takes in the probes of one moment, and returns how many are now known to be lost outside of an outage.
-func (h *history) turn(now time.Duration, lost int, silent bool) int {
+// addTurn records the probes of one moment: lost is the number without a reply, and silent says that all of them are lost.
+// It returns how many probes count as ordinary loss. The probes of silent turns are counted only when a reply ends the
+// silence, and only if the silence was too short for an outage.
+func (h *history) addTurn(now time.Duration, lost int, silent bool) int {
 	s := &h.silence
 	if silent {
 		if s.turns == 0 {
 			s.since = now
 		}
-		s.turns, s.lost = s.turns+1, s.lost+lost
+		s.turns++
+		s.lost += lost
 		return 0
 	}
 	if s.turns >= outageProbes {
-		h.outages = append(h.outages, [2]time.Duration{s.since, now})
+		h.outages = append(h.outages, timeSpan{from: s.since, until: now})
 	} else {
 		lost += s.lost
 	}
@@ -96,31 +111,42 @@ func (h *history) turn(now time.Duration, lost int, silent bool) int {
 	return lost
 }
 
+// quantile returns the q-quantile of sorted values, with linear interpolation between the two nearest values.
 func quantile(sorted []float64, q float64) float64 {
 	whole, part := math.Modf(max(0, q*float64(len(sorted))-0.5))
 	return sorted[int(whole)]*(1-part) + sorted[min(int(whole)+1, len(sorted)-1)]*part
 }
 
-func (s *spell) goesOnAs(next spell) bool {
-	const unfelt = float64(500 * time.Microsecond)
-	scatter := chance * medianError * math.Sqrt(1/s.answered+1/next.answered)
-	n, m := s.answered+s.lost, next.answered+next.lost
+// continuesWith reports whether next has the same MTU as the period, and differs in median, spread and loss by no more than
+// chance explains.
+func (s *period) continuesWith(next period) bool {
+	const negligible = float64(500 * time.Microsecond) // a smaller difference of times does not count as a change
+	// tolerance is the significant difference of two medians, in standard deviations of the round-trip time.
+	tolerance := significance * medianError * math.Sqrt(1/s.answered+1/next.answered)
+	sameMedian := math.Abs(s.median-next.median) <= max(negligible, tolerance*max(s.spread, next.spread))
+	sameSpread := math.Abs(math.Log((s.spread+negligible)/(next.spread+negligible))) <= tolerance
+
+	// The losses are compared as two proportions. The last term allows two more losses, because rare losses are far from
+	// normally distributed.
+	n, m := s.answered+s.lost, next.answered+next.lost // the numbers of probes
 	loss := (s.lost + next.lost) / (n + m)
-	return s.mtu == next.mtu &&
-		math.Abs(s.median-next.median) <= max(unfelt, scatter*max(s.spread, next.spread)) &&
-		math.Abs(math.Log((s.spread+unfelt)/(next.spread+unfelt))) <= scatter &&
-		math.Abs(s.lost/n-next.lost/m) <= chance*math.Sqrt(loss*(1-loss)*(1/n+1/m))+2/min(n, m) // rare losses are far from normal
+	sameLoss := math.Abs(s.lost/n-next.lost/m) <= significance*math.Sqrt(loss*(1-loss)*(1/n+1/m))+2/min(n, m)
+
+	return s.mtu == next.mtu && sameMedian && sameSpread && sameLoss
 }
 
-func (s *spell) merge(next spell) {
-	s.answered, s.lost = s.answered+next.answered, s.lost+next.lost
+// merge adds the probes of next to the period.
+func (s *period) merge(next period) {
+	s.answered += next.answered
+	s.lost += next.lost
 	weight := next.answered / s.answered
 	s.median += weight * (next.median - s.median)
 	s.spread += weight * (next.spread - s.spread)
 }
 
-// link is one of two equal directions that together have these round-trip times.
-func (s *spell) link() Link {
+// link returns the Link that, in both directions, reproduces the period's round trips. A round trip passes the link twice,
+// so the delays and the variances add up, and the probabilities of delivery multiply.
+func (s *period) link() Link {
 	l := Link{
 		Delay:  time.Duration(s.median / 2).Round(resolution),
 		Jitter: time.Duration(s.spread / math.Sqrt2).Round(resolution),
@@ -133,32 +159,36 @@ func (s *spell) link() Link {
 	return l
 }
 
-// changes have no Pair. The first is at 0: before a pair was measured, it is taken as it was then.
+// changes returns the history as Changes without a Pair. The first change is at 0, because the first measurement also
+// stands for the time before it. A pair that has never had a reply is one outage.
 func (h *history) changes() (out []Change) {
-	outages, spells := slices.Clone(h.outages), h.spells
-	if len(spells) == 0 {
+	outages := slices.Clone(h.outages)
+	periods := h.periods
+	if len(periods) == 0 {
 		return []Change{{Link: outage}}
 	}
-	moments := []time.Duration{0}
+	moments := []time.Duration{0} // the times at which the link may change
 	for _, o := range outages {
-		moments = append(moments, o[:]...)
+		moments = append(moments, o.from, o.until)
 	}
-	if h.silence.turns >= outageProbes {
-		outages, moments = append(outages, [2]time.Duration{h.silence.since, math.MaxInt64}), append(moments, h.silence.since)
+	if h.silence.turns >= outageProbes { // an outage is still in progress
+		outages = append(outages, timeSpan{from: h.silence.since, until: math.MaxInt64})
+		moments = append(moments, h.silence.since)
 	}
-	for _, s := range spells {
+	for _, s := range periods {
 		moments = append(moments, s.at)
 	}
 	slices.Sort(moments)
 	for _, at := range moments {
-		for len(spells) > 1 && spells[1].at <= at {
-			spells = spells[1:]
+		// Drop the periods and outages that have ended by this moment.
+		for len(periods) > 1 && periods[1].at <= at {
+			periods = periods[1:]
 		}
-		for len(outages) > 0 && outages[0][1] <= at {
+		for len(outages) > 0 && outages[0].until <= at {
 			outages = outages[1:]
 		}
-		l := spells[0].link()
-		if len(outages) > 0 && outages[0][0] <= at {
+		l := periods[0].link()
+		if len(outages) > 0 && outages[0].from <= at {
 			l = outage
 		}
 		if len(out) == 0 || out[len(out)-1].Link != l {

@@ -20,14 +20,14 @@ type Link struct {
 	Distribution Distribution  // of Jitter; empty means Uniform
 	Loss         float64       // share of the packets, 0 to 1
 	Burst        float64       // mean number of consecutive losses; 0: losses are independent
-	Duplicate    float64       // share that arrives twice
-	Reorder      float64       // share that three later ones overtake, or that waits 10 ms for them
+	Duplicate    float64       // share of the packets that arrive twice
+	Reorder      float64       // share of the packets that wait until three later packets have passed, or for 10 ms
 	Rate         int64         // bits per second; 0: unlimited
 	Queue        time.Duration // longest queueing delay at Rate; 0: 100 ms or 16 full packets, whichever is more
 	MTU          int           // longest IP packet between the gateways, the tunnel's headers included; 0: any
 }
 
-// Distribution is the distribution of the jitter. The mean delay is Link.Delay with each.
+// Distribution is the distribution of the jitter. With every distribution, the mean delay is Link.Delay.
 type Distribution string
 
 // The distributions.
@@ -46,28 +46,28 @@ type Property struct {
 	Help string
 	Want string // what its value looks like
 
-	set func(*Link, string) bool
-	get func(*Link) string // empty: the zero value
+	set func(*Link, string) bool // parses a value into the field, and reports whether the value is valid
+	get func(*Link) string       // formats the field; returns "" for the zero value
 }
 
 // Properties lists every Property.
 func Properties() []Property { return slices.Clone(properties) }
 
 var properties = []Property{
-	duration("delay", "one-way delay", func(l *Link) *time.Duration { return &l.Delay }),
-	duration("jitter", "variation of the delay", func(l *Link) *time.Duration { return &l.Jitter }),
+	durationProperty("delay", "one-way delay", func(l *Link) *time.Duration { return &l.Delay }),
+	durationProperty("jitter", "variation of the delay", func(l *Link) *time.Duration { return &l.Jitter }),
 	property("distribution", "distribution of the jitter", "uniform, normal or pareto", func(l *Link) *Distribution { return &l.Distribution },
 		func(s string) (Distribution, bool) {
 			d := Distribution(s)
 			return d, d == Uniform || d == Normal || d == Pareto
 		}, func(d Distribution) string { return string(d) }),
-	share("loss", "packets that are lost", func(l *Link) *float64 { return &l.Loss }),
+	shareProperty("loss", "packets that are lost", func(l *Link) *float64 { return &l.Loss }),
 	property("burst", "mean number of packets lost in a row", "1 to 10000", func(l *Link) *float64 { return &l.Burst },
-		func(s string) (float64, bool) { return number(s, "", 1, 10_000) }, decimal),
-	share("duplicate", "packets that arrive twice", func(l *Link) *float64 { return &l.Duplicate }),
-	share("reorder", "packets that are reordered", func(l *Link) *float64 { return &l.Reorder }),
+		func(s string) (float64, bool) { return parseNumber(s, "", 1, 10_000) }, formatDecimal),
+	shareProperty("duplicate", "packets that arrive twice", func(l *Link) *float64 { return &l.Duplicate }),
+	shareProperty("reorder", "packets that are reordered", func(l *Link) *float64 { return &l.Reorder }),
 	property("rate", "capacity", wantRate, func(l *Link) *int64 { return &l.Rate }, ParseRate, FormatRate),
-	duration("queue", "longest queueing delay at the rate", func(l *Link) *time.Duration { return &l.Queue }),
+	durationProperty("queue", "longest queueing delay at the rate", func(l *Link) *time.Duration { return &l.Queue }),
 	// The minimum is the smallest path MTU that gateways discover: 1,024 bytes in WireGuard, UDP and
 	// IPv4.
 	property("mtu", "longest packet between the gateways", "1084 to 65535", func(l *Link) *int { return &l.MTU },
@@ -77,6 +77,7 @@ var properties = []Property{
 		}, strconv.Itoa),
 }
 
+// property returns the Property for the field that the function field selects. parse and text convert the field's values.
 func property[T comparable](name, help, want string, field func(*Link) *T, parse func(string) (T, bool), text func(T) string) Property {
 	return Property{
 		Name: name, Help: help, Want: want,
@@ -96,32 +97,36 @@ func property[T comparable](name, help, want string, field func(*Link) *T, parse
 	}
 }
 
-func duration(name, help string, field func(*Link) *time.Duration) Property {
+// durationProperty returns a Property for a time from 0 to MaxDelay. It formats the time in milliseconds.
+func durationProperty(name, help string, field func(*Link) *time.Duration) Property {
 	return property(name, help, "0s to 1m, such as 150ms", field, func(s string) (time.Duration, bool) {
 		d, err := time.ParseDuration(s)
 		return d, err == nil && d >= 0 && d <= MaxDelay
-	}, func(d time.Duration) string { return decimal(float64(d)/1e6) + "ms" })
+	}, func(d time.Duration) string { return formatDecimal(float64(d)/1e6) + "ms" })
 }
 
-// A share without its sign is refused: 0.5 is half of all packets to some, and half of one in a hundred to tc.
-func share(name, help string, field func(*Link) *float64) Property {
+// shareProperty returns a Property for a share from 0 to 1, which is written as a percentage. A value without the percent
+// sign is refused as ambiguous: some people read 0.5 as half of all packets, and tc reads it as 0.5%.
+func shareProperty(name, help string, field func(*Link) *float64) Property {
 	return property(name, help, "0% to 100%, such as 0.5%", field, func(s string) (float64, bool) {
-		v, ok := number(s, "%", 0, 100)
-		return math.Round(v*1e9) / 1e11, ok
-	}, func(v float64) string { return decimal(v*100) + "%" })
+		v, ok := parseNumber(s, "%", 0, 100)
+		return math.Round(v*1e9) / 1e11, ok // v/100, rounded to the nine decimals that formatDecimal writes
+	}, func(v float64) string { return formatDecimal(v*100) + "%" })
 }
 
-func number(s, unit string, low, high float64) (float64, bool) {
+// parseNumber parses a number that is followed by unit, and reports whether it is valid and from low to high.
+func parseNumber(s, unit string, low, high float64) (float64, bool) {
 	digits, ok := strings.CutSuffix(s, unit)
 	v, err := strconv.ParseFloat(digits, 64)
 	return v, ok && err == nil && v >= low && v <= high
 }
 
-func decimal(v float64) string { return strconv.FormatFloat(math.Round(v*1e9)/1e9, 'f', -1, 64) }
+// formatDecimal formats v with at most nine decimals, and without an exponent.
+func formatDecimal(v float64) string { return strconv.FormatFloat(math.Round(v*1e9)/1e9, 'f', -1, 64) }
 
 const wantRate = "1kbit to 1000gbit, such as 100mbit"
 
-// rateUnits are those of tc(8), less "mbps" and its kind: they are bytes there, and bits elsewhere.
+// rateUnits are the units of tc(8), without "mbps" and similar units. Those mean bytes in tc, and bits elsewhere.
 var rateUnits = []struct {
 	name string
 	bits float64
@@ -130,7 +135,7 @@ var rateUnits = []struct {
 // ParseRate reads a rate from 1kbit to 1000gbit, such as 47mbit, into bits a second.
 func ParseRate(s string) (int64, bool) {
 	for _, u := range rateUnits {
-		if v, ok := number(strings.TrimSuffix(s, "/s"), u.name, 1e3/u.bits, 1e12/u.bits); ok {
+		if v, ok := parseNumber(strings.TrimSuffix(s, "/s"), u.name, 1e3/u.bits, 1e12/u.bits); ok {
 			return int64(math.Round(v * u.bits)), true
 		}
 	}
@@ -141,7 +146,7 @@ func ParseRate(s string) (int64, bool) {
 func FormatRate(rate int64) string {
 	for _, u := range rateUnits {
 		if float64(rate) >= u.bits {
-			return decimal(float64(rate)/u.bits) + u.name
+			return formatDecimal(float64(rate)/u.bits) + u.name
 		}
 	}
 	return strconv.FormatInt(rate, 10)
@@ -165,6 +170,7 @@ func (l *Link) Set(name, value string) error {
 	return fmt.Errorf("%.40q is unknown: want one of %s", name, strings.Join(names, ", "))
 }
 
+// normalised returns a value in lower case and without white space.
 func normalised(value string) string { return strings.ToLower(strings.Map(withoutSpace, value)) }
 
 func withoutSpace(r rune) rune {
@@ -174,7 +180,7 @@ func withoutSpace(r rune) rune {
 	return r
 }
 
-// Check validates the values.
+// Check validates each property, by formatting and parsing its value, and then validates their combination.
 func (l Link) Check() error {
 	for _, p := range properties {
 		if value := p.get(&l); value != "" && !p.set(new(Link), value) {
@@ -184,7 +190,7 @@ func (l Link) Check() error {
 	return l.checkCombination()
 }
 
-// checkCombination is the part of Check that Set leaves undone.
+// checkCombination validates the rules that involve two properties. Set does not check those.
 func (l *Link) checkCombination() error {
 	switch {
 	case l.Distribution != "" && l.Jitter == 0:
@@ -193,7 +199,7 @@ func (l *Link) checkCombination() error {
 		return errors.New("queue does nothing: want a rate too")
 	case l.Burst != 0 && l.Loss == 0:
 		return errors.New("burst does nothing: want a loss too")
-	case l.Burst != 0 && l.Loss > l.Burst/(l.Burst+1):
+	case l.Burst != 0 && l.Loss > l.Burst/(l.Burst+1): // at least one packet passes between two bursts
 		return fmt.Errorf("bursts of %v packets lose %.4g%% at most: want longer ones, or less loss", l.Burst, 100*l.Burst/(l.Burst+1))
 	}
 	return nil
@@ -202,6 +208,7 @@ func (l *Link) checkCombination() error {
 // clean is the zero Link as text.
 const clean = "clean"
 
+// String returns the names and values of the properties that are set, or "clean".
 func (l Link) String() string {
 	var words []string
 	for _, p := range properties {

@@ -16,7 +16,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 )
 
-// Version is that of the files that are read and written.
+// Version is the version of the file format that this package reads and writes.
 const Version = 1
 
 // Limits of a file.
@@ -28,7 +28,7 @@ const (
 // Load reads a file.
 func Load(name string) (*Planet, error) {
 	text, err := plaintext.ReadFile(name, MaxSize)
-	if _, named := errors.AsType[*fs.PathError](err); named {
+	if _, namesFile := errors.AsType[*fs.PathError](err); namesFile {
 		return nil, err
 	} else if err != nil {
 		return nil, fmt.Errorf("%s: %w", name, err)
@@ -48,14 +48,14 @@ func ParseWithWarnings(name string, text []byte) (_ *Planet, warnings []string, 
 		return nil, nil, fmt.Errorf("%s: larger than %d bytes", name, MaxSize)
 	}
 	line := func(offset int) int { return 1 + bytes.Count(text[:offset], []byte("\n")) }
-	if !json.Valid(text) { // it may have been on a web page
+	if !json.Valid(text) { // a web page may have replaced quotes and spaces, so undo that and check again
 		text = []byte(plaintext.Typed(string(text)))
-		if offset, err := syntax(text); err != nil {
+		if offset, err := findSyntaxError(text); err != nil {
 			return nil, nil, fmt.Errorf("%s:%d: %w", name, line(offset), err)
 		}
 	}
 	r := reader{scanner: scanner{text: text, known: make(map[string]string)}, names: make(map[string]bool)}
-	if err := r.file(); err != nil {
+	if err := r.readFile(); err != nil {
 		return nil, nil, fmt.Errorf("%s:%d: %w", name, line(r.offset), err)
 	}
 	order := timeOrder(r.Changes)
@@ -76,29 +76,37 @@ func ParseWithWarnings(name string, text []byte) (_ *Planet, warnings []string, 
 // maxWarnings bounds the output for a converted matrix, in which every second link has the same mistake.
 const maxWarnings = 3
 
-// overwrite has the indexes of a change without effect, and of the one that replaces it.
+// overwrite describes a change without effect. lost is its index in Changes, and by is the index of the change that replaces it.
 type overwrite struct{ lost, by int }
 
-// overwritten returns the changes whose every direction is replaced, with other properties, by later ones of the same time.
+// overwritten returns the changes that have no effect, in the order of the file. Such a change is replaced in each of its
+// directions by a later change with the same time. A change that is replaced by an equal Link is left out.
+// order is the result of timeOrder.
 func (p *Planet) overwritten(order []int) (out []overwrite) {
-	n, index := len(p.Sites), make(map[string]int)
+	n := len(p.Sites)
+	index := make(map[string]int)
 	for i, s := range p.Sites {
 		index[s.Name] = i
 	}
-	last := make([]int32, n*n) // for each direction, 1 + the index of a change that no later one of its time replaces
+	// The loop goes backwards, so among the changes with the same time and direction it meets the effective change first.
+	// effective has an entry for each direction: 1 + the index of the last effective change that the loop has met, or 0.
+	effective := make([]int32, n*n)
 	for _, i := range slices.Backward(order) {
 		c := &p.Changes[i]
 		from, to := index[c.From], index[c.To]
-		there, back := &last[from*n+to], &last[to*n+from]
-		set := func(entry *int32) bool { return *entry > 0 && p.Changes[*entry-1].At == c.At }
-		replaced := set(there)
-		if !replaced {
-			*there = int32(i + 1)
+		forward, reverse := &effective[from*n+to], &effective[to*n+from]
+		isSetAtSameTime := func(entry *int32) bool { return *entry > 0 && p.Changes[*entry-1].At == c.At }
+		forwardReplaced := isSetAtSameTime(forward)
+		if !forwardReplaced {
+			*forward = int32(i + 1)
 		}
-		if !c.OneWay && !set(back) {
-			*back = int32(i + 1)
-		} else if by := int(*there - 1); replaced && p.Changes[by].Link != c.Link {
-			out = append(out, overwrite{i, by})
+		if !c.OneWay && !isSetAtSameTime(reverse) { // the change takes effect in the reverse direction
+			*reverse = int32(i + 1)
+			continue
+		}
+		by := int(*forward - 1)
+		if forwardReplaced && p.Changes[by].Link != c.Link {
+			out = append(out, overwrite{lost: i, by: by})
 		}
 	}
 	slices.SortFunc(out, func(a, b overwrite) int { return a.lost - b.lost })
@@ -118,37 +126,42 @@ func timeOrder(changes []Change) []int {
 
 // permute moves changes[order[i]] to changes[i], in place. It overwrites order.
 func permute(changes []Change, order []int) {
+	// Follow each cycle of the permutation. order[i] = i marks a position as finished.
 	for start := range order {
 		i := start
 		for order[i] != start {
 			next := order[i]
 			changes[i], changes[next] = changes[next], changes[i]
-			order[i], i = i, next
+			order[i] = i
+			i = next
 		}
 		order[i] = i
 	}
 }
 
-// shortestLink bounds the number of links in a text.
+// shortestLink is the shortest possible link in a file. Its length bounds the number of links in a text.
 const shortestLink = `{"from":"a","to":"b"}`
 
+// reader builds a Planet from the tokens of a file. After an error, the scanner's offset is the position of the mistake.
 type reader struct {
 	Planet
 	scanner
-	offsets []int // of Changes
-	names   map[string]bool
+	offsets []int           // for each of Changes, where it ends in the text
+	names   map[string]bool // the names of Sites
 }
 
-func (r *reader) file() error {
-	versioned := false
+// readFile reads the top-level object, and validates the planet.
+func (r *reader) readFile() error {
+	hasVersion := false
 	err := r.object(func(key string) error {
 		switch key {
 		case "sites":
-			return r.list(r.site)
+			return r.list(r.readSite)
 		case "links":
+			// Allocate once, for an upper bound of the number of links.
 			n := min(bytes.Count(r.text[r.offset:], []byte("{")), len(r.text)/len(shortestLink))
 			r.Changes, r.offsets = slices.Grow(r.Changes, n), slices.Grow(r.offsets, n)
-			return r.list(r.change)
+			return r.list(r.readChange)
 		}
 		value, err := r.scalar(key)
 		if err != nil {
@@ -156,15 +169,16 @@ func (r *reader) file() error {
 		}
 		switch key {
 		case "version":
-			if versioned = true; value != fmt.Sprint(Version) {
+			hasVersion = true
+			if value != fmt.Sprint(Version) {
 				return fmt.Errorf("version %.20q: want %d; a newer program may read it", value, Version)
 			}
 		case "note":
 			r.Note = value
 		case "duration":
-			r.Duration, err = moment(key, value)
+			r.Duration, err = parseMoment(key, value)
 		case "stretch":
-			r.Stretch, err = within(key, value, 1, 100)
+			r.Stretch, err = parseInRange(key, value, 1, 100)
 		default:
 			err = fmt.Errorf("%.40q is unknown: want version, note, duration, stretch, sites or links", key)
 		}
@@ -173,19 +187,21 @@ func (r *reader) file() error {
 	if err != nil {
 		return err
 	}
-	if len(r.Changes) == 0 {
+	if len(r.Changes) == 0 { // drop the allocation for an empty list of links
 		r.Changes = nil
 	}
-	uniform := len(r.Sites) == 1 && len(r.Changes) > 0
-	if !versioned || len(r.Sites) < 2 && !uniform {
+	oneSiteWithLink := len(r.Sites) == 1 && len(r.Changes) > 0
+	enoughSites := len(r.Sites) >= 2 || oneSiteWithLink
+	if !hasVersion || !enoughSites {
 		r.offset = 0
 		return fmt.Errorf(`not a planet: want "version": %d, and two "sites" or more, or one site with a link to itself`, Version)
 	}
-	return r.whole()
+	return r.checkConsistency()
 }
 
-// whole checks what needs all of the file.
-func (r *reader) whole() error {
+// checkConsistency checks the rules that involve several top-level keys, which may come in any order. It sets r.offset to
+// the faulty link, or to 0, so that the error names the right line.
+func (r *reader) checkConsistency() error {
 	r.offset = 0
 	for _, s := range r.Sites {
 		if r.Stretch != 0 && s.Place == nil {
@@ -206,49 +222,51 @@ func (r *reader) whole() error {
 	return nil
 }
 
-func (r *reader) site() error {
+// readSite reads one element of "sites".
+func (r *reader) readSite() error {
 	if len(r.Sites) == MaxSites {
 		return fmt.Errorf("too many sites: want %d at most", MaxSites)
 	}
 	var (
-		s       Site
-		place   Place
-		degrees int
+		s           Site
+		place       Place
+		coordinates int // how many of latitude and longitude the site has
 	)
-	err := r.flat(func(key, value string) (err error) {
+	err := r.flatObject(func(key, value string) (err error) {
 		switch key {
 		case "name":
 			s.Name = value
 			return nil
 		case "upload":
-			s.Upload, err = rate(key, value)
+			s.Upload, err = parseHostRate(key, value)
 			return err
 		case "download":
-			s.Download, err = rate(key, value)
+			s.Download, err = parseHostRate(key, value)
 			return err
 		case "latitude":
-			place.Latitude, err = within(key, value, -90, 90)
+			place.Latitude, err = parseInRange(key, value, -90, 90)
 		case "longitude":
-			place.Longitude, err = within(key, value, -180, 180)
+			place.Longitude, err = parseInRange(key, value, -180, 180)
 		default:
 			err = fmt.Errorf("%.40q is unknown: want name, latitude, longitude, upload or download", key)
 		}
 		s.Place = &place
-		degrees++
+		coordinates++
 		return err
 	})
-	if err == nil && degrees == 1 {
+	if err == nil && coordinates == 1 {
 		err = errors.New("half of a place: want latitude and longitude")
 	}
 	r.Sites = append(r.Sites, s)
-	return cmp.Or(err, claim(r.names, s.Name))
+	return cmp.Or(err, claimName(r.names, s.Name))
 }
 
-// claim checks a name of a site, and notes that it is taken.
-func claim(taken map[string]bool, name string) error {
-	if name == "" || len(name) > 63 || strings.ContainsFunc(name, func(r rune) bool {
+// claimName checks that the name of a site is valid and is not in taken, and adds it to taken.
+func claimName(taken map[string]bool, name string) error {
+	isForbidden := func(r rune) bool {
 		return !unicode.IsLetter(r) && !unicode.IsDigit(r) && !strings.ContainsRune("-_.", r)
-	}) {
+	}
+	if name == "" || len(name) > 63 || strings.ContainsFunc(name, isForbidden) {
 		return fmt.Errorf(`site %.64q: want a name of 1 to 63 letters, digits, "-", "_" or "."`, name)
 	}
 	if taken[name] {
@@ -258,19 +276,21 @@ func claim(taken map[string]bool, name string) error {
 	return nil
 }
 
-func (r *reader) change() error {
+// readChange reads one element of "links".
+func (r *reader) readChange() error {
 	r.Changes = append(r.Changes, Change{})
 	c := &r.Changes[len(r.Changes)-1]
-	err := r.flat(func(key, value string) (err error) {
+	err := r.flatObject(func(key, value string) (err error) {
 		switch key {
 		case "from":
 			c.From = value
 		case "to":
 			c.To = value
 		case "at":
-			c.At, err = moment(key, value)
+			c.At, err = parseMoment(key, value)
 		case "oneWay":
-			if c.OneWay = value == "true"; !c.OneWay && value != "false" {
+			c.OneWay = value == "true"
+			if value != "true" && value != "false" {
 				err = fmt.Errorf("oneWay %.40q: want true or false", value)
 			}
 		default:
@@ -285,7 +305,8 @@ func (r *reader) change() error {
 	return cmp.Or(err, c.Link.checkCombination())
 }
 
-func moment(key, value string) (time.Duration, error) {
+// parseMoment parses a time since the beginning of the trace. Here and below, key is only for the error message.
+func parseMoment(key, value string) (time.Duration, error) {
 	d, err := textfmt.ParseDuration(value)
 	if err != nil || d < 0 {
 		return 0, fmt.Errorf("%s %.40q: want a time since the beginning, such as 90s or 1h30m", key, value)
@@ -293,7 +314,7 @@ func moment(key, value string) (time.Duration, error) {
 	return d, nil
 }
 
-func rate(key, value string) (int64, error) {
+func parseHostRate(key, value string) (int64, error) {
 	bits, ok := ParseRate(normalised(value))
 	if !ok {
 		return 0, fmt.Errorf("%s %.40q: want %s", key, value, wantRate)
@@ -301,8 +322,8 @@ func rate(key, value string) (int64, error) {
 	return bits, nil
 }
 
-func within(key, value string, low, high float64) (float64, error) {
-	v, ok := number(value, "", low, high)
+func parseInRange(key, value string, low, high float64) (float64, error) {
+	v, ok := parseNumber(value, "", low, high)
 	if !ok {
 		return 0, fmt.Errorf("%s %.40q: want a number from %v to %v", key, value, low, high)
 	}

@@ -15,7 +15,7 @@ import (
 
 // Planet is the content of a file.
 type Planet struct {
-	Note     string        // where it comes from
+	Note     string        // free text that says where the trace comes from
 	Duration time.Duration // 0: it has no end
 	// Stretch is the ratio of cable length to great-circle distance. If it is not 0, sites with a
 	// Place have the latency of light in fibre over that length, until a Change says otherwise.
@@ -62,7 +62,7 @@ func (a Place) kilometres(b Place) float64 {
 	return 2 * earthRadius * math.Asin(math.Sqrt(min(1, north*north+math.Cos(a.Latitude*degree)*math.Cos(b.Latitude*degree)*east*east)))
 }
 
-// Names are those of the sites.
+// Names returns the names of the sites.
 func (p *Planet) Names() []string {
 	names := make([]string, len(p.Sites))
 	for i, s := range p.Sites {
@@ -90,28 +90,32 @@ func (p *Planet) At(moment time.Duration) Table {
 	return t
 }
 
-// advance makes the changes up to a moment, and returns the others.
+// advance applies the changes up to and including a moment to the table, and returns the later changes.
 func (t Table) advance(changes []Change, moment time.Duration) []Change {
 	for ; len(changes) > 0 && changes[0].At <= moment; changes = changes[1:] {
 		c := changes[0]
-		if t[c.Pair] = c.Link; !c.OneWay {
+		t[c.Pair] = c.Link
+		if !c.OneWay {
 			t[Pair{c.To, c.From}] = c.Link
 		}
 	}
 	return changes
 }
 
-// Play calls apply with all links, at once and whenever one has changed; if again is not 0, at
-// least that often. Changes that come while apply is busy are made together. The table is valid
-// during the call. Play returns nil after Duration, or the error of ctx or of apply.
+// Play replays the planet in real time. It calls apply with all links at the start, and whenever a link has changed.
+// If again is not 0, at most that time passes between two calls. Changes that become due while apply is busy are passed
+// together in the next call. The table is valid only during the call.
+// Play returns nil after Duration, or the error of ctx or of apply.
 func (p *Planet) Play(ctx context.Context, again time.Duration, apply func(at time.Duration, t Table) error) error {
-	table, rest, began := p.At(-1), p.Changes, time.Now()
+	table := p.At(-1) // the links before the first change
+	rest := p.Changes
+	began := time.Now()
 	for now := time.Duration(0); p.Duration == 0 || now < p.Duration; now = time.Since(began) {
 		rest = table.advance(rest, now)
 		if err := apply(now, table); err != nil {
 			return err
 		}
-		var moments []time.Duration
+		var moments []time.Duration // the loop wakes at the earliest of these
 		if len(rest) > 0 {
 			moments = append(moments, rest[0].At)
 		}
@@ -154,7 +158,8 @@ func (p *Planet) Only(names ...string) *Planet {
 // BetweenSites returns the part of the planet that gateways can emulate: it has no links within a site, and no rates
 // of hosts. It also returns the names of the sites that had any of these.
 func (p *Planet) BetweenSites() (_ *Planet, reduced []string) {
-	out, within := *p, make(map[string]bool)
+	out := *p
+	within := make(map[string]bool) // the sites that have a link between their own hosts
 	for _, c := range p.Changes {
 		if c.From == c.To {
 			within[c.From] = true
@@ -173,7 +178,8 @@ func (p *Planet) BetweenSites() (_ *Planet, reduced []string) {
 	return &out, reduced
 }
 
-// Renamed returns the planet with new names for some sites, by their old ones.
+// Renamed returns a copy of the planet in which some sites have new names. names maps each old name to its new name.
+// It is an error if an old name is unknown, or if a resulting name is invalid or not unique.
 func (p *Planet) Renamed(names map[string]string) (*Planet, error) {
 	known := p.Names()
 	for _, old := range slices.Sorted(maps.Keys(names)) {
@@ -181,15 +187,17 @@ func (p *Planet) Renamed(names map[string]string) (*Planet, error) {
 			return nil, fmt.Errorf("the planet has no site %.64q", old)
 		}
 	}
-	out, taken := p.renamed(names), make(map[string]bool)
+	out := p.renamed(names)
+	taken := make(map[string]bool)
 	for _, s := range out.Sites {
-		if err := claim(taken, s.Name); err != nil {
+		if err := claimName(taken, s.Name); err != nil {
 			return nil, err
 		}
 	}
 	return out, nil
 }
 
+// renamed is Renamed without the checks.
 func (p *Planet) renamed(names map[string]string) *Planet {
 	rename := func(name *string) {
 		if to, ok := names[*name]; ok {
@@ -208,19 +216,23 @@ func (p *Planet) renamed(names map[string]string) *Planet {
 	return &out
 }
 
-// Anonymised returns the same links without note and places, between sites that are numbered
-// at random. Delays still tell how far apart they are.
+// Anonymised returns a planet with the same links, but without the note and the places. Its sites are numbered in random
+// order. The delays still reveal how far apart the sites are.
 func (p *Planet) Anonymised() *Planet {
-	names, out := make(map[string]string), &Planet{Duration: p.Duration}
+	names := make(map[string]string)
+	out := &Planet{Duration: p.Duration}
 	for i, j := range rand.Perm(len(p.Sites)) {
 		out.Sites = append(out.Sites, Site{Name: fmt.Sprintf("site%d", i+1), Upload: p.Sites[j].Upload, Download: p.Sites[j].Download})
 		names[p.Sites[j].Name] = out.Sites[i].Name
 	}
-	// The order of changes, and which site of one stands first, would give the old names away.
+	// The order of the changes, and the order of the two sites in a change, would reveal the old names. So the loop replays
+	// the changes moment by moment, and writes the links that each moment touches in the order of the new names.
 	p = p.renamed(names)
-	table, rest := p.At(-1), p.Changes
-	touched := slices.Collect(maps.Keys(table))
-	for at := time.Duration(0); ; at, touched = rest[0].At, nil {
+	table := p.At(-1)
+	rest := p.Changes
+	touched := slices.Collect(maps.Keys(table)) // the first moment writes all links, because out has no places to derive them from
+	var at time.Duration
+	for {
 		later := table.advance(rest, at)
 		for _, c := range rest[:len(rest)-len(later)] {
 			touched = append(touched, c.Pair)
@@ -230,25 +242,30 @@ func (p *Planet) Anonymised() *Planet {
 		}
 		slices.SortFunc(touched, comparePairs)
 		for _, pair := range slices.Compact(touched) {
-			out.Changes = append(out.Changes, bothWays(at, pair, table[pair], table[pair.back()])...)
+			out.Changes = append(out.Changes, bothWays(at, pair, table[pair], table[pair.reversed()])...)
 		}
-		if rest = later; len(rest) == 0 {
+		if len(later) == 0 {
 			return out
 		}
+		rest = later
+		at = later[0].At
+		touched = nil
 	}
 }
 
-func (p Pair) back() Pair { return Pair{p.To, p.From} }
+func (p Pair) reversed() Pair { return Pair{p.To, p.From} }
 
+// sorted returns the pair with its names in alphabetical order, which is the same for both directions.
 func (p Pair) sorted() Pair { return Pair{min(p.From, p.To), max(p.From, p.To)} }
 
 func comparePairs(a, b Pair) int {
 	return slices.Compare([]string{a.From, a.To}, []string{b.From, b.To})
 }
 
+// bothWays returns the changes that set both directions of a pair: a single change if the links are equal, or else two.
 func bothWays(at time.Duration, pair Pair, there, back Link) []Change {
 	if there == back {
 		return []Change{{At: at, Pair: pair, Link: there}}
 	}
-	return []Change{{at, pair, true, there}, {at, pair.back(), true, back}}
+	return []Change{{at, pair, true, there}, {at, pair.reversed(), true, back}}
 }

@@ -129,7 +129,7 @@ func TestPlayFollowsTheFileToItsEnd(t *testing.T) {
 		var got []string
 		began := time.Now()
 		err := mustParse(t, sample).Play(t.Context(), 30*time.Second, func(at time.Duration, links Table) error {
-			got = append(got, at.String()+" "+links[there].Delay.String()+" "+links[there.back()].String())
+			got = append(got, at.String()+" "+links[there].Delay.String()+" "+links[there.reversed()].String())
 			return nil
 		})
 		if want := []string{"0s 80ms delay 80ms loss 0.7%", "20s 80ms rate 1.5mbit", "50s 80ms rate 1.5mbit"}; err != nil || time.Since(began) != time.Minute || !slices.Equal(got, want) {

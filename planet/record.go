@@ -16,13 +16,13 @@ const Window = 10 * time.Second
 
 // Survey asks every gateway to measure the paths to all other sites. JSON-stable.
 type Survey struct {
-	Probes int           `json:"probes,omitempty"` // to each gateway
-	Gap    time.Duration `json:"gapNanos,omitempty"`
+	Probes int           `json:"probes,omitempty"`   // the number of probes to each gateway
+	Gap    time.Duration `json:"gapNanos,omitempty"` // the time between two probes
 	// Bandwidth asks for Series.Rate instead of round-trip times.
 	Bandwidth bool `json:"bandwidth,omitempty"`
 }
 
-// Check validates the survey.
+// Check validates the survey. A survey asks either for the bandwidth alone, or for probes that fit into a Window.
 func (s Survey) Check() error {
 	if s == (Survey{Bandwidth: true}) {
 		return nil
@@ -51,17 +51,17 @@ type Findings struct {
 
 // Recording configures Record.
 type Recording struct {
-	For       time.Duration
+	For       time.Duration // the length of the recording
 	Gap       time.Duration // between two probes of a pair of gateways
-	Bandwidth bool          // measure it too, once, before all else
+	Bandwidth bool          // also measure the bandwidth, once, before the first probes
 	// Progress, if not nil, is called after each Survey with the gateways that were absent from it.
 	// soFar builds the planet recorded so far. An error ends the recording.
 	Progress func(done time.Duration, absent map[string]string, soFar func() *Planet) error
 }
 
-// Record has the gateways measure, with overlay.TestBed.Measure or the like, and builds a planet from
-// the results. With an error, also that of ctx, it returns the partial planet, nil if nothing was
-// measured.
+// Record runs one Survey after another, and builds a planet from the results. The function measure, such as
+// overlay.TestBed.Measure, has the gateways carry out a Survey. If Record fails or ctx ends, Record returns the error
+// together with the planet so far. That planet is nil if nothing was measured.
 func Record(ctx context.Context, measure func(context.Context, Survey) (Findings, error), o Recording) (*Planet, error) {
 	if o.Gap < 10*time.Millisecond || o.Gap > min(o.For, Window) {
 		return nil, fmt.Errorf("a probe every %v for %v: want one every 10ms to %v, and time for one", o.Gap, o.For, Window)
@@ -69,7 +69,7 @@ func Record(ctx context.Context, measure func(context.Context, Survey) (Findings
 	r := recorder{Recording: o, began: time.Now(), pairs: make(map[Pair]*history), rates: make(map[Pair]int64)}
 	if o.Bandwidth {
 		found, err := measure(ctx, Survey{Bandwidth: true})
-		if err := cmp.Or(err, r.tell(found)); err != nil {
+		if err := cmp.Or(err, r.reportProgress(found)); err != nil {
 			return nil, err
 		}
 		for _, s := range found.Series {
@@ -80,29 +80,34 @@ func Record(ctx context.Context, measure func(context.Context, Survey) (Findings
 	return r.planet(), err
 }
 
+// recorder is the state of Record.
 type recorder struct {
 	Recording
 	began time.Time
-	done  time.Duration
+	done  time.Duration     // the time that the finished surveys cover
 	pairs map[Pair]*history // by the sorted pair
-	rates map[Pair]int64
+	rates map[Pair]int64    // the highest bandwidth that was measured in each direction
 }
 
-// round is a Survey in progress. The next one starts while this one waits for its last replies.
+// round is a Survey in progress. The next round starts while this round waits for its last replies.
 type round struct {
 	Survey
-	ended chan struct{}
+	ended chan struct{} // closed when found and err are set
 	found Findings
 	err   error
 }
 
+// run splits the probes of the recording into rounds of at most one Window, and starts each round when its first probe is
+// due. At most two rounds are in progress at a time. run adds their results in the order in which the rounds began.
 func (r *recorder) run(ctx context.Context, measure func(context.Context, Survey) (Findings, error)) error {
 	var running sync.WaitGroup
 	defer running.Wait()
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
-	var open []*round
-	began, sent, all := time.Now(), 0, int(r.For/r.Gap)
+	var open []*round // the rounds in progress, oldest first
+	began := time.Now()
+	all := int(r.For / r.Gap) // the number of probes to each gateway in the whole recording
+	sent := 0                 // how many of them belong to rounds that have started
 	for sent < all || len(open) > 0 {
 		var due <-chan time.Time
 		var ended chan struct{}
@@ -117,7 +122,8 @@ func (r *recorder) run(ctx context.Context, measure func(context.Context, Survey
 			return ctx.Err()
 		case <-due:
 			next := &round{Survey: Survey{Probes: min(all-sent, int(Window/r.Gap)), Gap: r.Gap}, ended: make(chan struct{})}
-			open, sent = append(open, next), sent+next.Probes
+			open = append(open, next)
+			sent += next.Probes
 			running.Go(func() {
 				defer close(next.ended)
 				next.found, next.err = measure(ctx, next.Survey)
@@ -135,6 +141,7 @@ func (r *recorder) run(ctx context.Context, measure func(context.Context, Survey
 	return nil
 }
 
+// add adds the findings of a round to the histories, and reports the progress. It fails if nothing has been measured so far.
 func (r *recorder) add(ended *round) error {
 	byPair := make(map[Pair][]Series)
 	for _, s := range ended.found.Series {
@@ -151,19 +158,23 @@ func (r *recorder) add(ended *round) error {
 		r.pairs[pair].add(r.done, r.Gap, series)
 	}
 	r.done += time.Duration(ended.Probes) * r.Gap
-	if err := r.tell(ended.found); err != nil || len(r.pairs) > 0 {
+	if err := r.reportProgress(ended.found); err != nil {
 		return err
 	}
-	return errors.New("nothing was measured: want a mesh of two sites or more")
+	if len(r.pairs) == 0 {
+		return errors.New("nothing was measured: want a mesh of two sites or more")
+	}
+	return nil
 }
 
-func (r *recorder) tell(found Findings) error {
+func (r *recorder) reportProgress(found Findings) error {
 	if r.Progress == nil {
 		return nil
 	}
 	return r.Progress(r.done, found.Absent, r.planet)
 }
 
+// planet builds the planet that has been recorded so far, or returns nil if nothing was measured.
 func (r *recorder) planet() *Planet {
 	if len(r.pairs) == 0 {
 		return nil
@@ -175,7 +186,7 @@ func (r *recorder) planet() *Planet {
 		for _, c := range r.pairs[pair].changes() {
 			there, back := c.Link, c.Link
 			if c.Link != outage {
-				there.Rate, back.Rate = r.rates[pair], r.rates[pair.back()]
+				there.Rate, back.Rate = r.rates[pair], r.rates[pair.reversed()]
 			}
 			p.Changes = append(p.Changes, bothWays(c.At, pair, there, back)...)
 		}
@@ -183,7 +194,8 @@ func (r *recorder) planet() *Planet {
 	for _, name := range slices.Sorted(maps.Keys(names)) {
 		p.Sites = append(p.Sites, Site{Name: name})
 	}
-	if missing := len(names)*(len(names)-1)/2 - len(r.pairs); missing > 0 {
+	possiblePairs := len(names) * (len(names) - 1) / 2
+	if missing := possiblePairs - len(r.pairs); missing > 0 {
 		p.Note += fmt.Sprintf("; pairs of sites that were not measured, and that have no link here: %d", missing)
 	}
 	slices.SortStableFunc(p.Changes, func(a, b Change) int { return cmp.Compare(a.At, b.At) })

@@ -10,8 +10,8 @@ import (
 	"unicode/utf8"
 )
 
-// syntax returns the first mistake of a text that is not one JSON value, and its offset.
-func syntax(text []byte) (offset int, _ error) {
+// findSyntaxError returns the first syntax error in text, and its offset. The error is nil if text is exactly one JSON value.
+func findSyntaxError(text []byte) (offset int, _ error) {
 	in := json.NewDecoder(bytes.NewReader(text))
 	err := in.Decode(new(json.RawMessage))
 	if mistake, ok := errors.AsType[*json.SyntaxError](err); ok {
@@ -31,8 +31,8 @@ func syntax(text []byte) (offset int, _ error) {
 // scanner walks a text that is valid JSON. json.Decoder.Token would do, but allocates several times for each token.
 type scanner struct {
 	text   []byte
-	offset int               // behind the last token; errors are about its line
-	known  map[string]string // keys, names and frequent values, so that each is in memory once
+	offset int               // the end of the last token; an error message names the line of this offset
+	known  map[string]string // interns keys, names and frequent values, so that each is in memory once
 }
 
 // maxKnown bounds scanner.known. It has room for the names of all sites, which come first in a usual file.
@@ -42,7 +42,7 @@ const maxKnown = 4 * MaxSites
 func (s *scanner) peek() (first byte, offset int) {
 	for i := s.offset; ; i++ {
 		switch c := s.text[i]; c {
-		case ' ', '\t', '\r', '\n', ',', ':':
+		case ' ', '\t', '\r', '\n', ',', ':': // the text is valid, so separators can be skipped like white space
 		default:
 			return c, i
 		}
@@ -54,7 +54,7 @@ func (s *scanner) token() []byte {
 	first, start := s.peek()
 	end := start + 1
 	switch first {
-	case '{', '}', '[', ']':
+	case '{', '}', '[', ']': // the token is this one byte
 	case '"':
 		for ; s.text[end] != '"'; end++ {
 			if s.text[end] == '\\' {
@@ -71,26 +71,28 @@ func (s *scanner) token() []byte {
 	return s.text[start:end]
 }
 
-// value is the text that a token stands for.
+// value returns the text of a token. A string loses its quotes, and its escapes are decoded.
 func (s *scanner) value(token []byte) string {
 	if token[0] == '"' {
 		if bytes.IndexByte(token, '\\') >= 0 || !utf8.Valid(token) {
 			var decoded string
-			_ = json.Unmarshal(token, &decoded) // it is valid
+			_ = json.Unmarshal(token, &decoded) // the whole text is valid JSON
 			return decoded
 		}
 		token = token[1 : len(token)-1]
 	}
 	value, ok := s.known[string(token)]
 	if !ok {
-		if value = string(token); len(s.known) < maxKnown {
+		value = string(token)
+		if len(s.known) < maxKnown {
 			s.known[value] = value
 		}
 	}
 	return value
 }
 
-// between calls each for what stands between a bracket and its other half.
+// between consumes an opening bracket, calls each until the closing bracket is next, and consumes that bracket too.
+// Each call must consume one element.
 func (s *scanner) between(opening, closing byte, each func() error) error {
 	if t := s.token(); t[0] != opening {
 		return fmt.Errorf("%.40q: want %c", s.value(t), opening)
@@ -106,6 +108,7 @@ func (s *scanner) between(opening, closing byte, each func() error) error {
 
 func (s *scanner) list(each func() error) error { return s.between('[', ']', each) }
 
+// object reads an object, and refuses duplicate keys. It calls each with every key, and each must consume the key's value.
 func (s *scanner) object(each func(key string) error) error {
 	seen := make([]string, 0, 16)
 	return s.between('{', '}', func() error {
@@ -118,8 +121,8 @@ func (s *scanner) object(each func(key string) error) error {
 	})
 }
 
-// flat reads an object of single values.
-func (s *scanner) flat(each func(key, value string) error) error {
+// flatObject reads an object whose values are all scalars.
+func (s *scanner) flatObject(each func(key, value string) error) error {
 	return s.object(func(key string) error {
 		value, err := s.scalar(key)
 		if err != nil {
@@ -129,9 +132,10 @@ func (s *scanner) flat(each func(key, value string) error) error {
 	})
 }
 
+// scalar reads the value of key, which must be a string, a number or a boolean.
 func (s *scanner) scalar(key string) (string, error) {
 	t := s.token()
-	if t[0] == '{' || t[0] == '[' || t[0] == 'n' { // null
+	if t[0] == '{' || t[0] == '[' || t[0] == 'n' { // an object, a list or null
 		return "", fmt.Errorf("%.40q: want a text or a number; the lists are sites and links", key)
 	}
 	return s.value(t), nil

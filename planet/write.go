@@ -10,7 +10,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/system/atomicfile"
 )
 
-// Text is the file, with a line for each site and for each change.
+// Text returns the planet in its file format, with a line for each site and for each change.
 func (p *Planet) Text() []byte {
 	b := new(bytes.Buffer)
 	b.Grow(usualLine * (len(p.Sites) + len(p.Changes)))
@@ -36,13 +36,15 @@ func (p *Planet) Text() []byte {
 // usualLine is the length of a link with a delay, in bytes.
 const usualLine = 80
 
+// writeField writes the separator before, and then a JSON member with a string value. It calls the JSON encoder only for
+// a value that may need escapes.
 func writeField(b *bytes.Buffer, before, key, value string) {
 	b.WriteString(before)
 	b.WriteByte('"')
 	b.WriteString(key)
 	b.WriteString(`": `)
 	if strings.ContainsFunc(value, func(r rune) bool { return r < ' ' || r > '~' || r == '"' || r == '\\' }) {
-		quoted, _ := json.Marshal(value) // any string can be
+		quoted, _ := json.Marshal(value) // every string has an encoding
 		b.Write(quoted)
 		return
 	}
@@ -51,6 +53,7 @@ func writeField(b *bytes.Buffer, before, key, value string) {
 	b.WriteByte('"')
 }
 
+// writeList writes a top-level member whose value is a list of objects, with one object on each line.
 func writeList[T any](b *bytes.Buffer, key string, list []T, write func(*T, *bytes.Buffer)) {
 	fmt.Fprintf(b, ",\n  %q: [\n", key)
 	for i := range list {
