@@ -1,6 +1,6 @@
 // Package cnicache reads the addresses of a node's pods from the cache that libcni keeps for containerd and CRI-O.
-// They are there before the first container starts. The kubelet reports them up to a second after it, and over a slow
-// link much later.
+// The cache has a pod's addresses before the pod's first container starts. The kubelet reports them up to a second after
+// that start, and much later over a slow link.
 package cnicache
 
 import (
@@ -16,10 +16,10 @@ type Pod struct {
 	Addresses      []string
 }
 
-// Cache is for one goroutine.
+// Cache reads the directory of libcni's cache, and parses each file only once. It is not safe for concurrent use.
 type Cache struct {
 	dir   string
-	files map[string]Pod
+	files map[string]Pod // the parsed files, by name
 }
 
 // New returns the cache in a directory, usually /var/lib/cni/results.
@@ -31,21 +31,24 @@ func (c *Cache) Pods() (pods []Pod) {
 	old := c.files
 	c.files = make(map[string]Pod)
 	for _, entry := range entries {
-		pod, ok := old[entry.Name()] // the name has the ID of the sandbox
+		pod, ok := old[entry.Name()] // the name contains the ID of the sandbox, so it is never reused for another pod
 		if !ok {
 			text, _ := os.ReadFile(filepath.Join(c.dir, entry.Name()))
-			if pod, ok = parse(text); !ok { // still being written
+			pod, ok = parse(text)
+			if !ok { // the file is still being written
 				continue
 			}
 		}
-		if c.files[entry.Name()] = pod; pod.UID != "" && len(pod.Addresses) > 0 {
+		c.files[entry.Name()] = pod
+		if pod.UID != "" && len(pod.Addresses) > 0 {
 			pods = append(pods, pod)
 		}
 	}
 	return pods
 }
 
-// parse reads cachedInfo of libcni/api.go. Both runtimes call a pod's own interface eth0.
+// parse decodes a file of the cache, which is a cachedInfo of libcni/api.go. If the text cannot be decoded, ok is false.
+// Both runtimes call a pod's own interface eth0. The file of any other interface gives an empty Pod.
 func parse(text []byte) (pod Pod, ok bool) {
 	var file struct {
 		IfName  string
@@ -54,8 +57,11 @@ func parse(text []byte) (pod Pod, ok bool) {
 			IPs []struct{ Address netip.Prefix }
 		}
 	}
-	if err := json.Unmarshal(text, &file); err != nil || file.IfName != "eth0" {
-		return pod, err == nil
+	if err := json.Unmarshal(text, &file); err != nil {
+		return Pod{}, false
+	}
+	if file.IfName != "eth0" {
+		return Pod{}, true
 	}
 	for _, arg := range file.CNIArgs {
 		switch arg[0] {
