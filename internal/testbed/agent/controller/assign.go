@@ -14,16 +14,19 @@ func byAge(a, b kubeobj.Metadata) int {
 	return cmp.Or(a.CreationTimestamp.Compare(b.CreationTimestamp), cmp.Compare(a.Name, b.Name))
 }
 
-// assign gives each running pod that p selects a location, and says why it leaves any out.
+// assign returns the running pods that p selects, each with a location, and the reasons why it has left out any such pod.
+// A pod's location is the first of these that exists: its location label, the site for its index in a StatefulSet or Job,
+// its location in the previous status, and the site with the fewest pods.
 func (ns *namespace) assign(p *planetapi.Planet, sites []string) (members []planetapi.Pod, problems []string) {
-	previous := make(map[string]string)
+	previous := make(map[string]string) // the location of each pod in the previous status, by UID
 	for _, m := range p.Status.Pods {
 		previous[m.UID] = m.Location
 	}
-	load := make(map[string]int)
+	load := make(map[string]int) // the number of pods at each site
 	for _, pod := range ns.pods {
-		meta, local := pod.Metadata, ns.agents[pod.Spec.NodeName]
-		addresses := pod.addresses(local)
+		meta := pod.Metadata
+		nodeAgent := ns.agents[pod.Spec.NodeName]
+		addresses := pod.addresses(nodeAgent)
 		if len(addresses) == 0 || !p.Spec.PodSelector.Matches(meta.Labels) {
 			continue
 		}
@@ -52,12 +55,12 @@ func (ns *namespace) assign(p *planetapi.Planet, sites []string) (members []plan
 		if location == "" && slices.Contains(sites, previous[meta.UID]) {
 			location = previous[meta.UID]
 		}
-		if !pod.Metadata.Terminating() { // its successor takes its site
+		if !pod.Metadata.Terminating() { // a terminating pod does not count, so that its successor gets the same site
 			load[location]++
 		}
 		members = append(members, planetapi.Pod{
 			Name: meta.Name, UID: meta.UID, Addresses: addresses, Location: location, Starting: len(pod.Status.PodIPs) == 0,
-			Node: pod.Spec.NodeName, NodeAddress: cmp.Or(pod.Status.HostIP, local.nodeAddress),
+			Node: pod.Spec.NodeName, NodeAddress: cmp.Or(pod.Status.HostIP, nodeAgent.nodeAddress),
 		})
 	}
 	for i := range members {

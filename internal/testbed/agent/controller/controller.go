@@ -19,25 +19,26 @@ import (
 )
 
 const (
-	workers       = 8  // namespaces in progress at once
-	parallelPods  = 16 // patches in flight for one namespace: each takes an etcd round trip between sites
-	resync        = time.Second
+	workers       = 8           // namespaces in progress at once
+	parallelPods  = 16          // patches in flight for one namespace: each takes an etcd round trip between sites
+	resync        = time.Second // how often all Planets are updated without an event; also the pause before a retry
 	updateTimeout = 30 * time.Second
 )
 
-// Controller updates one namespace at a time, whenever one of its objects or an agent's report changes.
+// Controller updates a namespace whenever one of its objects or an agent's report changes. Several workers take the
+// namespaces from a queue, which never gives the same namespace to two workers at once.
 type Controller struct {
 	client *kube.Client
 	log    *slog.Logger
-	queue  *workqueue.Typed[string]
+	queue  *workqueue.Typed[string] // the namespaces that need an update
 
 	planets  *kube.Cache[planetapi.Planet]
 	pods     *kube.Cache[pod]
 	services *kube.Cache[service]
 	leases   *kube.Cache[lease]
 
-	mu       sync.Mutex
-	networks map[string]map[string]*network // by namespace and UID
+	mu       sync.Mutex                     // guards networks
+	networks map[string]map[string]*network // the compiled specs, by the namespace and the UID of their Planet
 }
 
 // New returns a controller that is not yet running.
@@ -59,7 +60,8 @@ func (c *Controller) Run(ctx context.Context) error {
 		for range workers {
 			g.Go(func() error { c.work(ctx); return nil })
 		}
-		for tick := time.Tick(resync); ctx.Err() == nil; <-tick { // timelines advance and reports expire without an event
+		// Timelines advance and reports expire without an event. Queuing the agents' namespace updates all Planets.
+		for tick := time.Tick(resync); ctx.Err() == nil; <-tick {
 			c.queue.Add(planetapi.Namespace)
 		}
 		return nil
@@ -67,6 +69,7 @@ func (c *Controller) Run(ctx context.Context) error {
 	return g.Wait()
 }
 
+// watch starts the caches, and waits until they are filled. Each change of an object queues the object's namespace.
 func (c *Controller) watch(ctx context.Context) (err error) {
 	if c.planets, err = kube.Watch[planetapi.Planet](ctx, c.client, kube.Planets, "", c.queue.Add); err != nil {
 		return err
@@ -81,6 +84,7 @@ func (c *Controller) watch(ctx context.Context) (err error) {
 	return err
 }
 
+// work updates the namespaces from the queue, until the queue is shut down.
 func (c *Controller) work(ctx context.Context) {
 	for {
 		name, stopped := c.queue.Get()
@@ -94,8 +98,10 @@ func (c *Controller) work(ctx context.Context) {
 				}
 			}
 		}
-		// After a conflict the cache was behind, and its update queues the namespace again.
-		if err := c.update(ctx, name); err != nil && ctx.Err() == nil && !apierrors.IsConflict(err) && !apierrors.IsNotFound(err) {
+		err := c.update(ctx, name)
+		// After a conflict or a missing object, the cache was behind. The cache's next event queues the namespace again.
+		cacheWasBehind := apierrors.IsConflict(err) || apierrors.IsNotFound(err)
+		if err != nil && ctx.Err() == nil && !cacheWasBehind {
 			c.log.Error("cannot update a namespace; trying again", "namespace", name, "error", err)
 			time.AfterFunc(resync, func() { c.queue.Add(name) })
 		}
@@ -107,7 +113,8 @@ func (c *Controller) work(ctx context.Context) {
 func (c *Controller) update(ctx context.Context, name string) error {
 	ctx, cancel := context.WithTimeout(ctx, updateTimeout)
 	defer cancel()
-	planets, pods := c.planets.In(name), c.pods.In(name)
+	planets := c.planets.In(name)
+	pods := c.pods.In(name)
 	slices.SortFunc(planets, func(a, b *planetapi.Planet) int { return byAge(a.Metadata, b.Metadata) })
 	slices.SortFunc(pods, func(a, b *pod) int { return byAge(a.Metadata, b.Metadata) })
 	ns := namespace{
@@ -119,7 +126,7 @@ func (c *Controller) update(ctx context.Context, name string) error {
 	for _, p := range planets {
 		n := networks[p.Metadata.UID]
 		status := ns.status(p, n)
-		if due(p.Status, status, ns.now.Sub(n.written)) {
+		if needsWrite(p.Status, status, ns.now.Sub(n.written)) {
 			if err := c.writeStatus(ctx, p, status); err != nil {
 				return err
 			}
@@ -138,7 +145,8 @@ func (c *Controller) update(ctx context.Context, name string) error {
 	return g.Wait()
 }
 
-// compiled returns the networks of the Planets of a namespace, and forgets those of deleted ones.
+// compiled returns the networks of the Planets of a namespace, by UID. It compiles only the specs that are new or have
+// changed, and forgets the networks of deleted Planets.
 func (c *Controller) compiled(namespace string, planets []*planetapi.Planet) map[string]*network {
 	c.mu.Lock()
 	old := c.networks[namespace]
@@ -160,23 +168,23 @@ func (c *Controller) compiled(namespace string, planets []*planetapi.Planet) map
 	return networks
 }
 
-// operation is one of a JSON patch (RFC 6902).
-type operation struct {
+// patchOperation is one operation of a JSON patch (RFC 6902).
+type patchOperation struct {
 	Op    string `json:"op"`
 	Path  string `json:"path"`
 	Value any    `json:"value"`
 }
 
-// writeStatus fails with a conflict unless p is the current version.
+// writeStatus replaces the status of p. It fails with a conflict unless p is the current version.
 func (c *Controller) writeStatus(ctx context.Context, p *planetapi.Planet, status planetapi.Status) error {
 	target := kube.Target{Resource: kube.Planets, Namespace: p.Metadata.Namespace, Name: p.Metadata.Name, Status: true}
-	return kube.Patch(ctx, c.client, target, types.JSONPatchType, []operation{
+	return kube.Patch(ctx, c.client, target, types.JSONPatchType, []patchOperation{
 		{"replace", "/metadata/resourceVersion", p.Metadata.ResourceVersion}, {"add", "/status", status},
 	})
 }
 
-// annotate sets the annotation and the condition of a pod, or removes both if location is empty. The status
-// subresource takes annotations too, and gives the controller no right to change a pod's spec.
+// annotate sets the annotation and the condition planetapi.InEffect of a pod, or removes both if location is empty.
+// It patches the status subresource, which takes annotations too. So the controller needs no right to change a pod's spec.
 func (c *Controller) annotate(ctx context.Context, p *pod, location string) error {
 	var patch struct {
 		Metadata struct {

@@ -25,7 +25,8 @@ func publish[T any](ctx context.Context, c *Controller, name string, content fun
 		return err
 	}
 	for tick := time.Tick(publishPause); ctx.Err() == nil; <-tick {
-		text, _ := json.Marshal(content(runningAgents(c.pods.In(planetapi.Namespace), c.leases.All()))) // its types cannot fail
+		agents := runningAgents(c.pods.In(planetapi.Namespace), c.leases.All())
+		text, _ := json.Marshal(content(agents)) // the types of the content always have an encoding
 		var want planetapi.ConfigMap
 		want.Data.JSON = string(text)
 		if have := stored.All(); len(have) == 1 && *have[0] != want {
@@ -48,7 +49,8 @@ func nodeAddresses(agents map[string]agent) (addresses []netip.Addr) {
 	return addresses
 }
 
-// nodeRTTs puts each node whose agent has measured an RTT into the first group whose nodes are all close to that node.
+// nodeRTTs condenses the agents' measurements into groups of nodes that are close to each other, and the RTTs between
+// those groups. It leaves out the nodes whose agents have measured nothing.
 func nodeRTTs(agents map[string]agent) (m planetapi.NodeRTTs) {
 	addresses := make(map[string]netip.Addr)
 	for name, a := range agents {
@@ -56,21 +58,31 @@ func nodeRTTs(agents map[string]agent) (m planetapi.NodeRTTs) {
 			addresses[name] = address
 		}
 	}
-	// Both agents must have measured the RTT, and the higher counts, so that a lent node cannot claim to be close.
+	// rtt returns the RTT between two nodes, or 0 unless both agents have measured it. The higher measurement counts,
+	// so that a lent server cannot claim to be close.
 	rtt := func(a, b string) time.Duration {
 		if there, back := agents[a].RTTs[addresses[b]], agents[b].RTTs[addresses[a]]; min(there, back) > 0 {
 			return max(there, back)
 		}
 		return 0
 	}
+	isCloseToAll := func(name string, group []string) bool {
+		for _, other := range group {
+			if d := rtt(name, other); d == 0 || d > planetapi.Tolerance(0) {
+				return false
+			}
+		}
+		return true
+	}
+	// Each node joins the first group whose nodes are all close to it, or else starts a new group.
 	for _, name := range slices.Sorted(maps.Keys(addresses)) {
-		far := func(other string) bool { d := rtt(name, other); return d == 0 || d > planetapi.Tolerance(0) }
-		if i := slices.IndexFunc(m.Groups, func(group []string) bool { return !slices.ContainsFunc(group, far) }); i >= 0 {
+		if i := slices.IndexFunc(m.Groups, func(group []string) bool { return isCloseToAll(name, group) }); i >= 0 {
 			m.Groups[i] = append(m.Groups[i], name)
 		} else if len(m.Groups) < planetapi.MaxNodeGroups {
 			m.Groups = append(m.Groups, []string{name})
 		}
 	}
+	// The RTT between two groups is the highest RTT between their nodes.
 	for i, group := range m.Groups {
 		row := make([]int64, i)
 		for j := range row {

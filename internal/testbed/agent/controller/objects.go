@@ -24,9 +24,10 @@ type pod struct {
 	}
 }
 
-// addresses returns the addresses that the pod holds, sorted. Until its kubelet reports them, its agent does.
+// addresses returns the pod's IP addresses, sorted. Until the kubelet has reported them, they come from a, the agent of
+// the pod's node.
 func (p *pod) addresses(a agent) (addresses []string) {
-	if p.Status.Phase == "Succeeded" || p.Status.Phase == "Failed" { // it still lists those that it has given back
+	if p.Status.Phase == "Succeeded" || p.Status.Phase == "Failed" { // a finished pod still lists the addresses that it has released
 		return nil
 	}
 	for _, address := range p.Status.PodIPs {
@@ -51,7 +52,7 @@ func clusterIPs(services []*service) (addresses []string) {
 		addresses = append(addresses, s.Spec.ClusterIPs...)
 	}
 	slices.Sort(addresses)
-	return slices.DeleteFunc(addresses, func(a string) bool { return a == "None" })
+	return slices.DeleteFunc(addresses, func(a string) bool { return a == "None" }) // a headless Service has no address
 }
 
 // lease is the Lease of an agent.
@@ -60,6 +61,7 @@ type lease struct {
 	report report.Report
 }
 
+// UnmarshalJSON decodes a Lease object. Its name is that of the node, and its annotation holds the report.
 func (l *lease) UnmarshalJSON(text []byte) error {
 	var object struct{ Metadata kubeobj.Metadata }
 	if err := json.Unmarshal(text, &object); err != nil {

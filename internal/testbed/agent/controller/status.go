@@ -14,23 +14,28 @@ import (
 	"github.com/planetmesh/planetmesh/planet"
 )
 
-// namespace is all that the status of its Planets depends on.
+// The status of a Planet is also the input of the agents, and revisions tell what the agents have applied. The controller
+// increments Status.Revision whenever the spec, the pods or the Services change. Each pod records the revision in which
+// it last changed, and each agent reports the last revision that it has applied. A pod comes into effect when the agents
+// of all nodes with pods of the Planet have reached the pod's revision.
+
+// namespace has everything that the status of the Planets in one namespace depends on.
 type namespace struct {
 	pods     []*pod           // the oldest first
 	services []string         // cluster IPs
-	agents   map[string]agent // that run, by node
+	agents   map[string]agent // the running agents, by node
 	now      time.Time
-	owners   map[string]string // the oldest Planet that selects each pod, by UID; assign fills it
+	owners   map[string]string // the name of the oldest Planet that selects each pod, by the pod's UID; assign fills it
 }
 
-// network is a compiled spec. It remembers what is expensive to compute for each status.
+// network is the compiled spec of a Planet. It caches the values that are too expensive to compute for each status.
 type network struct {
 	*planetapi.Network
-	err        error
-	generation int64
-	step       time.Duration
-	pairsDown  int
-	written    time.Time // when the status was last written
+	err        error         // why the spec is invalid
+	generation int64         // the Planet's generation that has this spec
+	step       time.Duration // the time of the last change on the timeline; -1 before the first call of advance
+	pairsDown  int           // the number of directions that lose all packets at step
+	written    time.Time     // when the status was last written
 }
 
 func compile(p *planetapi.Planet) *network {
@@ -38,10 +43,11 @@ func compile(p *planetapi.Planet) *network {
 	return &network{Network: compiled, err: err, generation: p.Metadata.Generation, step: -1}
 }
 
-// advance moves to a time of the timeline.
+// advance updates step and pairsDown for a time on the timeline.
 func (n *network) advance(elapsed time.Duration) {
 	if step, _ := n.Step(elapsed); step != n.step {
-		n.step, n.pairsDown = step, 0
+		n.step = step
+		n.pairsDown = 0
 		for _, link := range n.At(step) {
 			if link.Loss == 1 {
 				n.pairsDown++
@@ -54,41 +60,45 @@ func (n *network) advance(elapsed time.Duration) {
 func (ns *namespace) status(p *planetapi.Planet, n *network) planetapi.Status {
 	old := p.Status
 	s := planetapi.Status{ObservedGeneration: p.Metadata.Generation, Revision: old.Revision, Nodes: ns.knownNodes(p)}
-	continues := old.ObservedGeneration == s.ObservedGeneration || !p.Spec.StartTime.IsZero() // any other spec starts a new timeline
+	// A changed spec starts a new timeline, unless the spec sets its own start time.
+	continues := old.ObservedGeneration == s.ObservedGeneration || !p.Spec.StartTime.IsZero()
 	if continues {
-		s.StartTime, s.Interruptions = old.StartTime, old.Interruptions
+		s.StartTime = old.StartTime
+		s.Interruptions = old.Interruptions
 	}
-	if !s.StartTime.IsZero() {
+	if !s.StartTime.IsZero() { // the timeline has started; a start time in the spec takes precedence
 		s.StartTime = cmp.Or(p.Spec.StartTime.UTC(), s.StartTime)
 	}
-	if n.err != nil { // stored while the webhook was not installed
-		return conclude(s, old, ns.now, planetapi.Degraded, n.err.Error())
+	if n.err != nil { // the API server has stored the invalid spec while the webhook was not installed
+		return withState(s, old, ns.now, planetapi.Degraded, n.err.Error())
 	}
 	var problems []string
 	s.Pods, problems = ns.assign(p, n.Sites())
-	if s.Services = ns.services; len(s.Services) > planetapi.MaxServices {
+	s.Services = ns.services
+	if len(s.Services) > planetapi.MaxServices {
 		s.Services = s.Services[:planetapi.MaxServices]
 		problems = append(problems, fmt.Sprintf("the namespace has more than %d cluster IPs", planetapi.MaxServices))
 	}
-	revise(&s, old, continues)
+	assignRevisions(&s, old, continues)
 	n.advance(s.Elapsed(ns.now))
-	s.Step, s.PairsDown = n.step.String(), n.pairsDown
+	s.Step = n.step.String()
+	s.PairsDown = n.pairsDown
 	if n.Ended(n.step) {
 		for i := range s.Pods {
 			s.Pods[i].InEffect = false
 		}
 		s.InEffect = fmt.Sprintf("0/%d", len(s.Pods))
-		return conclude(s, old, ns.now, planetapi.Ended, "the duration is over, and traffic is unshaped")
+		return withState(s, old, ns.now, planetapi.Ended, "the duration is over, and traffic is unshaped")
 	}
 
 	applied := ns.addReports(&s, p)
 	inEffect := markInEffect(&s, applied)
 	s.InEffect = fmt.Sprintf("%d/%d", inEffect, len(s.Pods))
 	needed := max(1, p.Spec.MinPods)
-	if s.StartTime.IsZero() && inEffect >= needed {
+	if s.StartTime.IsZero() && inEffect >= needed { // enough pods are in effect to start the timeline
 		s.StartTime = cmp.Or(p.Spec.StartTime.UTC(), ns.now.UTC().Truncate(time.Millisecond))
 	}
-	var behind []string
+	var behind []string // the nodes whose agents have not applied the current revision yet
 	for _, node := range s.Nodes {
 		if node.Problem != "" {
 			problems = append(problems, "node "+node.Name+": "+node.Problem)
@@ -98,17 +108,19 @@ func (ns *namespace) status(p *planetapi.Planet, n *network) planetapi.Status {
 	}
 	switch {
 	case len(problems) > 0:
-		return conclude(s, old, ns.now, planetapi.Degraded, first(problems))
+		return withState(s, old, ns.now, planetapi.Degraded, firstAndCount(problems))
 	case len(behind) > 0:
-		return conclude(s, old, ns.now, planetapi.Pending, "waiting for the agent on "+first(behind))
+		return withState(s, old, ns.now, planetapi.Pending, "waiting for the agent on "+firstAndCount(behind))
 	case s.StartTime.IsZero():
-		return conclude(s, old, ns.now, planetapi.Pending, fmt.Sprintf("waiting for pods: %d of %d run", inEffect, needed))
+		return withState(s, old, ns.now, planetapi.Pending, fmt.Sprintf("waiting for pods: %d of %d run", inEffect, needed))
 	}
-	return conclude(s, old, ns.now, planetapi.Active, remarks(s))
+	return withState(s, old, ns.now, planetapi.Active, remarks(s))
 }
 
-// revise numbers what has changed since the old status. Pods stay in effect if the timeline continues.
-func revise(s *planetapi.Status, old planetapi.Status, continues bool) {
+// assignRevisions increments s.Revision if the spec, the pods or the Services differ from the old status. A pod that is new
+// or has changed gets the new revision. Any other pod keeps its revision, and stays in effect. If the timeline does not
+// continue, all pods count as new.
+func assignRevisions(s *planetapi.Status, old planetapi.Status, continues bool) {
 	previous := make(map[string]planetapi.Pod)
 	if continues {
 		for _, m := range old.Pods {
@@ -120,8 +132,11 @@ func revise(s *planetapi.Status, old planetapi.Status, continues bool) {
 	}
 	for i := range s.Pods {
 		m := &s.Pods[i]
-		if was := previous[m.UID]; was.Location == m.Location && was.NodeAddress == m.NodeAddress && slices.Equal(was.Addresses, m.Addresses) {
-			m.Revision, m.InEffect = was.Revision, was.InEffect
+		was := previous[m.UID]
+		unchanged := was.Location == m.Location && was.NodeAddress == m.NodeAddress && slices.Equal(was.Addresses, m.Addresses)
+		if unchanged {
+			m.Revision = was.Revision
+			m.InEffect = was.InEffect
 		} else {
 			s.Revision = old.Revision + 1
 			m.Revision = s.Revision
@@ -134,17 +149,24 @@ func (ns *namespace) knownNodes(p *planetapi.Planet) []planetapi.Node {
 	nodes := slices.Clone(p.Status.Nodes)
 	for i := range nodes {
 		node := &nodes[i]
-		node.Problem, node.Counters = "", cmp.Or(ns.agents[node.Name].Counters[p.Metadata.UID], node.Counters)
-		if !slices.ContainsFunc(p.Status.Pods, func(m planetapi.Pod) bool { return m.Node == node.Name }) { // a restart interrupts nothing
-			node.AgentStarted = cmp.Or(ns.agents[node.Name].Started, node.AgentStarted)
+		nodeAgent := ns.agents[node.Name]
+		node.Problem = ""
+		node.Counters = cmp.Or(nodeAgent.Counters[p.Metadata.UID], node.Counters)
+		// On a node without pods, a restart of the agent interrupts nothing. With the new start time, addReports counts no restart.
+		hasPods := slices.ContainsFunc(p.Status.Pods, func(m planetapi.Pod) bool { return m.Node == node.Name })
+		if !hasPods {
+			node.AgentStarted = cmp.Or(nodeAgent.Started, node.AgentStarted)
 		}
 	}
 	return nodes
 }
 
-// addReports fills in what the agents report, and returns the revision that each node with pods enforces; 0 is none.
+// addReports adds the agents' reports to s: the problems of the nodes, the restarts of agents and the slow pairs.
+// For each node with pods, it returns the revision that the node's agent has applied, or 0 if the agent enforces none.
 func (ns *namespace) addReports(s *planetapi.Status, p *planetapi.Planet) map[string]int64 {
-	applied, nodes, slow := make(map[string]int64), make(map[string]planetapi.Node), make(map[planet.Pair]planetapi.SlowPair)
+	applied := make(map[string]int64)
+	nodes := make(map[string]planetapi.Node)
+	slow := make(map[planet.Pair]planetapi.SlowPair) // the slowest measurement of each pair
 	for _, m := range s.Pods {
 		applied[m.Node] = 0
 	}
@@ -158,14 +180,16 @@ func (ns *namespace) addReports(s *planetapi.Status, p *planetapi.Planet) map[st
 		switch {
 		case !running:
 			node.Problem = "the agent is not running, so traffic to its pods is unshaped"
-		case !reported:
+		case !reported: // the agent has not reported on this Planet yet, which is not a problem
 		case ns.now.Sub(a.Time) > report.Lifetime:
 			node.Problem = planetapi.Silent + ", so traffic to its pods may be unshaped"
 		default:
-			if node.Problem = cmp.Or(r.Problem, r.Overload); r.Problem == "" {
+			node.Problem = cmp.Or(r.Problem, r.Overload)
+			if r.Problem == "" { // an overloaded agent still enforces its revision
 				applied[name] = r.Revision
 			}
-			if !s.StartTime.IsZero() && !node.AgentStarted.IsZero() && !node.AgentStarted.Equal(a.Started) {
+			agentRestarted := !node.AgentStarted.IsZero() && !node.AgentStarted.Equal(a.Started)
+			if agentRestarted && !s.StartTime.IsZero() {
 				s.Interruptions++
 			}
 			node.AgentStarted = a.Started
@@ -178,20 +202,25 @@ func (ns *namespace) addReports(s *planetapi.Status, p *planetapi.Planet) map[st
 		nodes[name] = node
 	}
 	s.Nodes = slices.SortedFunc(maps.Values(nodes), func(a, b planetapi.Node) int { return cmp.Compare(a.Name, b.Name) })
-	s.SlowPairCount, s.SlowPairs = len(slow), report.Worst(slow)
+	s.SlowPairCount = len(slow)
+	s.SlowPairs = report.Worst(slow)
 	return applied
 }
 
-// markInEffect marks the pods that all nodes know, and counts those that have started. Such a pod stays in effect while
-// the agent of its own node works, so that a new pod does not hold up the others.
+// markInEffect sets InEffect for each pod, and counts the pods that are in effect and have started. A pod comes into effect
+// when all nodes have applied its revision. The pod then stays in effect while the agent of its own node works, so that
+// a new pod does not hold up the other pods.
 func markInEffect(s *planetapi.Status, applied map[string]int64) (count int) {
-	everywhere := s.Revision
+	everywhere := s.Revision // the revision that all nodes have reached
 	for _, revision := range applied {
 		everywhere = min(everywhere, revision)
 	}
 	for i := range s.Pods {
 		m := &s.Pods[i]
-		if m.InEffect = m.Revision <= everywhere || m.InEffect && m.Revision <= applied[m.Node]; m.InEffect && !m.Starting {
+		appliedEverywhere := m.Revision <= everywhere
+		staysInEffect := m.InEffect && m.Revision <= applied[m.Node]
+		m.InEffect = appliedEverywhere || staysInEffect
+		if m.InEffect && !m.Starting {
 			count++
 		}
 	}
@@ -212,15 +241,19 @@ func remarks(s planetapi.Status) string {
 	return strings.Join(parts, "; ")
 }
 
-func first(items []string) string {
+// firstAndCount returns the first item, which must exist, and the number of the other items.
+func firstAndCount(items []string) string {
 	if len(items) == 1 {
 		return items[0]
 	}
 	return fmt.Sprintf("%s (and %d more)", items[0], len(items)-1)
 }
 
-func conclude(s, old planetapi.Status, now time.Time, state planetapi.State, message string) planetapi.Status {
-	s.State, s.Message = state, message
+// withState returns s with the state, the message and the matching condition Ready. The condition keeps its transition
+// time from the old status if its value is unchanged.
+func withState(s, old planetapi.Status, now time.Time, state planetapi.State, message string) planetapi.Status {
+	s.State = state
+	s.Message = message
 	ready := planetapi.Condition{
 		Type: "Ready", Status: "False", Reason: string(state), Message: message,
 		ObservedGeneration: s.ObservedGeneration, LastTransitionTime: now.UTC().Truncate(time.Second),
@@ -235,9 +268,9 @@ func conclude(s, old planetapi.Status, now time.Time, state planetapi.State, mes
 	return s
 }
 
-// due reports whether to replace a status of some age. Every agent receives every status, so new counts of packets
-// without a drop wait for the report interval.
-func due(old, next planetapi.Status, age time.Duration) bool {
+// needsWrite reports whether next should replace the old status, which was written age ago. Every agent receives every
+// status, so a change of only the counters Packets and Late waits until report.Interval has passed.
+func needsWrite(old, next planetapi.Status, age time.Duration) bool {
 	if age < report.Interval && len(old.Nodes) == len(next.Nodes) {
 		next.Nodes = slices.Clone(next.Nodes)
 		for i, node := range old.Nodes {
@@ -247,16 +280,19 @@ func due(old, next planetapi.Status, age time.Duration) bool {
 	return !reflect.DeepEqual(old, next)
 }
 
-// annotations returns the value of planetapi.InEffect for each pod that is to have it, by UID. A pod keeps it while
-// it has that location: taking it away would remove the pod from its Services whenever an agent restarts.
+// annotations returns the value of planetapi.InEffect for each pod that should have this annotation, by UID. A pod keeps
+// the annotation as long as its location is unchanged. Otherwise the pod would leave its Services whenever an agent restarts.
 func annotations(statuses []planetapi.Status, pods []*pod) map[string]string {
-	has, want := make(map[string]string), make(map[string]string)
+	has := make(map[string]string)
+	want := make(map[string]string)
 	for _, p := range pods {
 		has[p.Metadata.UID] = p.Metadata.Annotations[planetapi.InEffect]
 	}
 	for _, s := range statuses {
 		for _, m := range s.Pods {
-			if m.InEffect && !m.Starting && !s.StartTime.IsZero() || has[m.UID] == m.Location {
+			isShaped := m.InEffect && !m.Starting && !s.StartTime.IsZero()
+			alreadyAnnotated := has[m.UID] == m.Location
+			if isShaped || alreadyAnnotated {
 				want[m.UID] = m.Location
 			}
 		}

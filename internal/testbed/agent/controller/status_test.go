@@ -277,7 +277,7 @@ func TestOnlyCountsWithoutDropsWaitForTheInterval(t *testing.T) {
 		{Name: "n1", Problem: "down"}:                                      {true, true},
 	} {
 		next := planetapi.Status{Nodes: []planetapi.Node{node}}
-		if got := [2]bool{due(old, next, report.Interval-1), due(old, next, report.Interval)}; got != want {
+		if got := [2]bool{needsWrite(old, next, report.Interval-1), needsWrite(old, next, report.Interval)}; got != want {
 			t.Errorf("%+v is due within and after the interval: %v, want %v", node, got, want)
 		}
 	}

@@ -22,10 +22,12 @@ const (
 	maxReview      = 7 << 20 // an AdmissionReview has the old and the new object, each within the API server's 3 MiB
 	// The certificate exists only in this process, and is replaced when the process is.
 	certificateLifetime = 20 * 365 * 24 * time.Hour
-	publishInterval     = 30 * time.Second // kubectl replace of the manifest removes the caBundle
+	// The certificate is published again at this interval, because kubectl replace of the manifest removes the caBundle.
+	publishInterval = 30 * time.Second
 )
 
-// serveWebhook validates Planets for the API server until ctx ends.
+// serveWebhook validates Planets for the API server until ctx ends. It creates a self-signed certificate, and publishes
+// that certificate as the caBundle of the webhook's configuration. /ready fails until the certificate is published.
 func serveWebhook(ctx context.Context, client *kube.Client, log *slog.Logger) error {
 	chain, key, err := cert.GenerateSelfSignedCertKeyWithOptions(cert.SelfSignedCertKeyOptions{
 		Host: planetapi.Controller + "." + planetapi.Namespace + ".svc", MaxAge: certificateLifetime,
@@ -41,7 +43,7 @@ func serveWebhook(ctx context.Context, client *kube.Client, log *slog.Logger) er
 	go func() {
 		for ctx.Err() == nil {
 			err := kube.Patch(ctx, client, kube.Target{Resource: kube.Webhooks, Name: planetapi.Controller}, types.JSONPatchType,
-				[]operation{{"add", "/webhooks/0/clientConfig/caBundle", chain}})
+				[]patchOperation{{"add", "/webhooks/0/clientConfig/caBundle", chain}})
 			if err != nil {
 				log.Error("cannot publish the certificate of the webhook; trying again", "error", err)
 				time.Sleep(resync)
@@ -87,6 +89,7 @@ type review struct {
 	} `json:"response"`
 }
 
+// validate answers an AdmissionReview. It allows a Planet whose spec compiles, and passes on the warnings.
 func validate(w http.ResponseWriter, r *http.Request) {
 	var in review
 	if err := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxReview)).Decode(&in); err != nil || in.Request == nil {
@@ -95,7 +98,9 @@ func validate(w http.ResponseWriter, r *http.Request) {
 	}
 	out := review{APIVersion: in.APIVersion, Kind: in.Kind}
 	_, warnings, err := in.Request.Object.Spec.Compile()
-	out.Response.UID, out.Response.Allowed, out.Response.Warnings = in.Request.UID, err == nil, warnings
+	out.Response.UID = in.Request.UID
+	out.Response.Allowed = err == nil
+	out.Response.Warnings = warnings
 	if err != nil {
 		out.Response.Status.Message = err.Error()
 	}
