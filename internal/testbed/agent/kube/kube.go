@@ -84,8 +84,8 @@ type entry[T any] struct {
 	value *T
 }
 
-// Watch fills a Cache until ctx ends, and returns when it is complete. It calls changed with the namespace of each
-// object that is added, changed or deleted. An empty namespace means all.
+// Watch keeps a Cache up to date until ctx ends. It returns as soon as the Cache has the initial list of objects.
+// It calls changed with the namespace of each object that is added, changed or deleted. An empty namespace watches all namespaces.
 func Watch[T any](ctx context.Context, c *Client, resource schema.GroupVersionResource, namespace string, changed func(namespace string)) (*Cache[T], error) {
 	return WatchTarget[T](ctx, c, Target{Resource: resource, Namespace: namespace}, changed)
 }
@@ -107,6 +107,7 @@ func WatchTarget[T any](ctx context.Context, c *Client, target Target, changed f
 			return api.Watch(ctx, named(o))
 		},
 	}, &unstructured.Unstructured{}, 0, cache.Indexers{cache.NamespaceIndex: cache.MetaNamespaceIndexFunc})
+	// The informer stores each object as an entry, in place of the whole unstructured object.
 	err := informer.SetTransform(func(object any) (any, error) {
 		u, ok := object.(*unstructured.Unstructured)
 		if !ok {
@@ -117,7 +118,7 @@ func WatchTarget[T any](ctx context.Context, c *Client, target Target, changed f
 		if err == nil {
 			err = json.Unmarshal(text, e.value)
 		}
-		if err != nil { // an error would stop the cache for all namespaces
+		if err != nil { // only logged, because returning the error would stop the cache for all namespaces
 			c.log.Error("cannot decode an object", "resource", target.Resource.Resource, "namespace", e.Namespace, "name", e.Name, "error", err)
 		}
 		return e, nil
@@ -130,7 +131,8 @@ func WatchTarget[T any](ctx context.Context, c *Client, target Target, changed f
 			changed(name.Namespace)
 		}
 	}
-	if _, err := informer.AddEventHandler(cache.ResourceEventHandlerFuncs{AddFunc: notify, UpdateFunc: func(_, object any) { notify(object) }, DeleteFunc: notify}); err != nil {
+	handlers := cache.ResourceEventHandlerFuncs{AddFunc: notify, UpdateFunc: func(_, object any) { notify(object) }, DeleteFunc: notify}
+	if _, err := informer.AddEventHandler(handlers); err != nil {
 		return nil, err
 	}
 	go informer.RunWithContext(ctx)
