@@ -24,7 +24,8 @@ const cniInterval = 100 * time.Millisecond
 // Identity names the agent's node and pod.
 type Identity struct{ Node, Pod, PodUID string }
 
-// Agent runs one enforcer for each Planet, so that a large one does not delay the timeline of another.
+// Agent runs one enforcer for each Planet, each in its own goroutine. So a large Planet does not delay the timeline of
+// another Planet.
 type Agent struct {
 	self       Identity
 	client     *kube.Client
@@ -39,7 +40,9 @@ func New(self Identity, client *kube.Client, namespaces *podshaper.Namespaces, c
 	return &Agent{self: self, client: client, namespaces: namespaces, cni: cni, prober: prober, log: log}
 }
 
-// Run works until ctx ends, and then leaves all traffic unshaped.
+// Run enforces the Planets until ctx ends, and then leaves all traffic unshaped. It starts an enforcer for each new Planet,
+// passes each new version of the Planet on, and stops the enforcer when the Planet is deleted. Run also reports the
+// addresses of the node's pods and the RTTs to the other nodes.
 func (a *Agent) Run(ctx context.Context) error {
 	changed := make(chan struct{}, 1)
 	planets, err := kube.Watch[planetapi.Planet](ctx, a.client, kube.Planets, "", func(string) { offer(changed, struct{}{}) })
@@ -54,8 +57,8 @@ func (a *Agent) Run(ctx context.Context) error {
 	wg.Go(func() { a.watchNodes(ctx, nodes) })
 	wg.Go(func() { rtt.Survey(ctx, nodes, reporter.setRTTs) })
 	type running struct {
-		planet  *planetapi.Planet
-		updates chan *planetapi.Planet
+		planet  *planetapi.Planet      // the last version that the loop has seen
+		updates chan *planetapi.Planet // leads to the enforcer's goroutine; closing it stops the enforcer
 	}
 	enforcers := make(map[string]running) // by UID
 	for ctx.Err() == nil {
@@ -63,7 +66,8 @@ func (a *Agent) Run(ctx context.Context) error {
 		enforcers = make(map[string]running)
 		for _, p := range planets.All() {
 			e, ok := old[p.Metadata.UID]
-			if delete(old, p.Metadata.UID); !ok {
+			delete(old, p.Metadata.UID)
+			if !ok {
 				e.updates = make(chan *planetapi.Planet, 1)
 				log := a.log.With("namespace", p.Metadata.Namespace, "planet", p.Metadata.Name)
 				wg.Go(func() {
@@ -73,26 +77,20 @@ func (a *Agent) Run(ctx context.Context) error {
 					enforce(ctx, shapers, p.Metadata.UID, e.updates, reporter)
 				})
 			}
-			// Until the controller has assigned the pods for a new spec, the old one stays in effect.
+			// Until the controller has assigned the pods for a new spec, the old spec stays in effect.
 			if p != e.planet && p.Status.ObservedGeneration == p.Metadata.Generation {
 				offer(e.updates, p)
 			}
 			enforcers[p.Metadata.UID] = running{p, e.updates}
 		}
-		for _, e := range old {
+		for _, e := range old { // only the deleted Planets remain in old
 			close(e.updates)
 		}
 		var poll <-chan time.Time
 		if len(enforcers) > 0 {
 			poll = time.After(cniInterval)
 		}
-		addresses := make(map[string][]string)
-		for _, pod := range a.cni.Pods() {
-			if len(planets.In(pod.Namespace)) > 0 {
-				addresses[pod.UID] = pod.Addresses
-			}
-		}
-		reporter.setAddresses(addresses)
+		reporter.setAddresses(a.podAddresses(planets))
 		select {
 		case <-poll:
 		case <-changed:
@@ -102,23 +100,37 @@ func (a *Agent) Run(ctx context.Context) error {
 	return nil
 }
 
-// enforce applies the versions of a Planet until updates is closed or ctx ends.
+// podAddresses returns the addresses of this node's pods in the namespaces that have a Planet, by the UID of the pod.
+func (a *Agent) podAddresses(planets *kube.Cache[planetapi.Planet]) map[string][]string {
+	addresses := make(map[string][]string)
+	for _, pod := range a.cni.Pods() {
+		if len(planets.In(pod.Namespace)) > 0 {
+			addresses[pod.UID] = pod.Addresses
+		}
+	}
+	return addresses
+}
+
+// enforce applies each version of a Planet, and applies it again at the time that the enforcer asks for. It passes the
+// results to the reporter, and returns when updates is closed or ctx ends.
 func enforce(ctx context.Context, e *enforcer.Enforcer, uid string, updates <-chan *planetapi.Planet, reporter *reporter) {
 	defer reporter.set(uid, nil)
 	defer e.Close()
 	var current *planetapi.Planet
-	for again := (<-chan time.Time)(nil); ; {
+	var again <-chan time.Time // nil while there is nothing to enforce
+	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-again:
 		case current = <-updates:
-			if current == nil {
+			if current == nil { // the channel is closed
 				return
 			}
 		}
 		r, next := e.Apply(current, time.Now())
-		if reporter.set(uid, r); r == nil {
+		reporter.set(uid, r)
+		if r == nil {
 			again = nil
 		} else {
 			again = time.After(time.Until(next))
@@ -131,7 +143,7 @@ func (a *Agent) watchNodes(ctx context.Context, nodes chan []netip.Addr) {
 	changed := make(chan struct{}, 1)
 	target := kube.Target{Resource: kube.ConfigMaps, Namespace: planetapi.Namespace, Name: planetapi.NodesConfigMap}
 	stored, err := kube.WatchTarget[planetapi.ConfigMap](ctx, a.client, target, func(string) { offer(changed, struct{}{}) })
-	for err == nil {
+	for err == nil { // err does not change, so the loop runs only if the watch has started
 		select {
 		case <-ctx.Done():
 			return
@@ -151,7 +163,7 @@ func (a *Agent) watchNodes(ctx context.Context, nodes chan []netip.Addr) {
 	}
 }
 
-// offer replaces the value in a channel of capacity 1.
+// offer sends a value on a channel of capacity 1 without blocking. It replaces a value that has not been received yet.
 func offer[T any](c chan T, value T) {
 	for {
 		select {

@@ -27,12 +27,13 @@ type reporter struct {
 	client  *kube.Client
 	log     *slog.Logger
 	started time.Time
-	changed chan struct{}
+	changed chan struct{} // makes run write the Lease at once
 
+	// mu guards the parts of the next report. The keys of planets, meters and counters are the UIDs of Planets.
 	mu        sync.Mutex
 	planets   map[string]report.Planet
-	meters    map[string]func() planetapi.Counters
-	counters  map[string]planetapi.Counters
+	meters    map[string]func() planetapi.Counters // read the current counters from the enforcers
+	counters  map[string]planetapi.Counters        // the last results of meters
 	addresses map[string][]string
 	rtts      map[netip.Addr]time.Duration
 }
@@ -59,7 +60,8 @@ func (r *reporter) remove(uid string) {
 	delete(r.counters, uid)
 }
 
-// set replaces the report of a Planet; nil removes all but its counters. New figures other than drops wait for the next interval.
+// set replaces the report of a Planet, and reads the Planet's counters. If p is nil, set removes the report but keeps the
+// counters. New drops and a changed state are reported at once. Other new figures wait for the next interval.
 func (r *reporter) set(uid string, p *report.Planet) {
 	r.mu.Lock()
 	meter := r.meters[uid]
@@ -74,12 +76,22 @@ func (r *reporter) set(uid string, p *report.Planet) {
 		r.counters[uid] = counters
 	}
 	old, had := r.planets[uid]
-	if delete(r.planets, uid); p != nil {
+	var isNews bool
+	if p == nil {
+		delete(r.planets, uid)
+		isNews = had
+	} else {
 		r.planets[uid] = *p
+		isNews = !had || !sameState(old, *p)
 	}
-	if had != (p != nil) || p != nil && (p.Revision != old.Revision || p.Problem != old.Problem || p.Overload != old.Overload || len(p.SlowPairs) != len(old.SlowPairs)) {
+	if isNews {
 		offer(r.changed, struct{}{})
 	}
+}
+
+// sameState reports whether two reports of a Planet differ at most in the details of their slow pairs.
+func sameState(a, b report.Planet) bool {
+	return a.Revision == b.Revision && a.Problem == b.Problem && a.Overload == b.Overload && len(a.SlowPairs) == len(b.SlowPairs)
 }
 
 // setAddresses replaces report.Report.Addresses.
@@ -100,10 +112,14 @@ func (r *reporter) setRTTs(rtts map[netip.Addr]time.Duration) {
 	offer(r.changed, struct{}{})
 }
 
+// run writes the Lease until ctx ends. After an error, it tries again a second later.
 func (r *reporter) run(ctx context.Context) {
 	for {
 		r.mu.Lock()
-		next := report.Report{Started: r.started, Time: time.Now().UTC(), Planets: maps.Clone(r.planets), Counters: maps.Clone(r.counters), RTTs: r.rtts, Addresses: r.addresses}
+		next := report.Report{
+			Started: r.started, Time: time.Now().UTC(),
+			Planets: maps.Clone(r.planets), Counters: maps.Clone(r.counters), RTTs: r.rtts, Addresses: r.addresses,
+		}
 		r.mu.Unlock()
 		var again <-chan time.Time
 		if err := r.write(ctx, next); err != nil && ctx.Err() == nil {
@@ -121,6 +137,7 @@ func (r *reporter) run(ctx context.Context) {
 	}
 }
 
+// write creates or updates the Lease, with next in its annotation.
 func (r *reporter) write(ctx context.Context, next report.Report) error {
 	ctx, cancel := context.WithTimeout(ctx, report.Interval)
 	defer cancel()
@@ -135,14 +152,15 @@ func (r *reporter) write(ctx context.Context, next report.Report) error {
 	return kube.Patch(ctx, r.client, kube.Target{Resource: kube.Leases, Namespace: planetapi.Namespace, Name: r.self.Node}, types.ApplyPatchType, lease)
 }
 
-// encode shortens the lists of slow pairs until the report fits.
+// encode returns the report as JSON. It shortens the lists of slow pairs in r.Planets until the text fits into maxReport.
 func encode(r report.Report) string {
 	for limit := planetapi.MaxSlowPairs; ; limit /= 2 {
 		for uid, p := range r.Planets {
 			p.SlowPairs = p.SlowPairs[:min(limit, len(p.SlowPairs))]
 			r.Planets[uid] = p
 		}
-		if text, _ := json.Marshal(r); len(text) <= maxReport || limit == 0 { // its types cannot fail
+		text, _ := json.Marshal(r) // the types of a report always have an encoding
+		if len(text) <= maxReport || limit == 0 {
 			return string(text)
 		}
 	}
