@@ -17,12 +17,12 @@ import (
 )
 
 const (
-	window     = 8 // samples, so the RTT follows a route change within as many seconds
-	minSamples = 3
-	interval   = time.Second
-	timeout    = 2 * time.Second
-	unused     = 30 * time.Second // a node is probed for so long after the last call of RTT
-	maxJitter  = time.Millisecond // the least tolerance of a target delay
+	window      = 8 // the number of samples that are kept, so the RTT follows a route change within as many seconds
+	minSamples  = 3 // RTT returns 0 until a node has so many samples
+	interval    = time.Second
+	timeout     = 2 * time.Second
+	idleTimeout = 30 * time.Second // a node is probed for so long after the last call of RTT
+	maxJitter   = time.Millisecond // the least tolerance of a target delay
 )
 
 // Prober probes the nodes whose RTT is requested.
@@ -32,10 +32,11 @@ type Prober struct {
 	nodes map[netip.Addr]*node
 }
 
+// node has the measurements of one address. Prober.mu guards its fields.
 type node struct {
-	requested time.Time
-	samples   []time.Duration
-	err       error // of the last probe
+	requested time.Time       // the last call of RTT for this node
+	samples   []time.Duration // the latest RTTs, oldest first
+	err       error           // the result of the last probe
 }
 
 // NewProber returns a prober that works until ctx ends.
@@ -43,8 +44,8 @@ func NewProber(ctx context.Context) *Prober {
 	return &Prober{ctx: ctx, nodes: make(map[netip.Addr]*node)}
 }
 
-// RTT returns the round-trip time to an address. It is 0 until there are enough samples, with an error if probes fail.
-// A node that stops answering keeps its last value.
+// RTT returns the round-trip time to an address. The first call starts the probes. Until there are enough samples, RTT
+// returns 0, and the error of the last probe. A node that stops answering keeps its last value.
 func (p *Prober) RTT(address netip.Addr) (time.Duration, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -54,28 +55,32 @@ func (p *Prober) RTT(address netip.Addr) (time.Duration, error) {
 		p.nodes[address] = n
 		go p.probe(address, n)
 	}
-	if n.requested = time.Now(); len(n.samples) < minSamples {
+	n.requested = time.Now()
+	if len(n.samples) < minSamples {
 		return 0, n.err
 	}
 	return typical(n.samples), nil
 }
 
-// typical returns the median, but at most maxJitter above the lowest sample. More than that is a queue: subtracted from
-// a delay, it would put the RTT below its target when the queue drains.
+// typical returns the median, but at most maxJitter above the lowest sample. A greater excess is queueing delay. The agent
+// subtracts the real RTT from the delay that it adds, so the RTT would fall below its target when the queue drains.
 func typical(samples []time.Duration) time.Duration {
 	sorted := slices.Sorted(slices.Values(samples))
 	return min(sorted[len(sorted)/2], sorted[0]+maxJitter)
 }
 
-// probe fills the window with one probe after the other, and then sends one at each interval.
+// probe pings a node without pauses until the window is full, and then once in each interval. It removes the node and
+// returns when the node's RTT is not requested any more, or when p.ctx ends.
 func (p *Prober) probe(address netip.Addr, n *node) {
 	for {
 		sample, err := ping(address)
 		p.mu.Lock()
-		if n.err = err; err == nil {
+		n.err = err
+		if err == nil {
 			n.samples = append(n.samples[max(0, len(n.samples)+1-window):], sample)
 		}
-		filling, done := err == nil && len(n.samples) < window, time.Since(n.requested) > unused || p.ctx.Err() != nil
+		filling := err == nil && len(n.samples) < window
+		done := time.Since(n.requested) > idleTimeout || p.ctx.Err() != nil
 		if done {
 			delete(p.nodes, address)
 		}
@@ -88,7 +93,8 @@ func (p *Prober) probe(address netip.Addr, n *node) {
 	}
 }
 
-// ping uses a connected raw socket, which gets only the packets of that address.
+// ping sends one ICMP echo request, and returns the time until its reply. It uses a connected raw socket, which gets only
+// the packets from that address.
 func ping(address netip.Addr) (time.Duration, error) {
 	network, request, reply := "ip4:icmp", icmp.Type(ipv4.ICMPTypeEcho), icmp.Type(ipv4.ICMPTypeEchoReply)
 	if address.Is6() {
@@ -112,7 +118,7 @@ func ping(address netip.Addr) (time.Duration, error) {
 		var n int
 		n, _, err = conn.ReadFrom(buf) // unlike Read, it removes the IPv4 header
 		elapsed := time.Since(sent)
-		if m, bad := icmp.ParseMessage(reply.Protocol(), buf[:n]); bad == nil && m.Type == reply {
+		if m, parseErr := icmp.ParseMessage(reply.Protocol(), buf[:n]); parseErr == nil && m.Type == reply {
 			if got, ok := m.Body.(*icmp.Echo); ok && got.ID == echo.ID && got.Seq == echo.Seq {
 				return elapsed, nil
 			}

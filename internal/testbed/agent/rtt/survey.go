@@ -11,11 +11,12 @@ import (
 
 const (
 	surveyProbes   = 5  // to each node in a round
-	surveyParallel = 32 // nodes
+	surveyParallel = 32 // nodes that are probed at the same time
 	// The pause between rounds grows with the cluster, so that an agent sends about 50 probes per second at most.
 	surveyPause        = 10 * time.Second
 	surveyPausePerNode = 100 * time.Millisecond
-	// A reported RTT is replaced when the measured RTT differs by more than both, so that noise causes no reports.
+	// A reported RTT is replaced only if the measured RTT differs from it by more than minChange, and by more than one part
+	// in minChangeShare. So noise causes no reports.
 	minChange      = 500 * time.Microsecond
 	minChangeShare = 10
 )
@@ -26,6 +27,7 @@ func Survey(ctx context.Context, nodes <-chan []netip.Addr, changed func(map[net
 	survey(ctx, nodes, changed, ping)
 }
 
+// survey is Survey with a replaceable function ping, for tests.
 func survey(ctx context.Context, nodes <-chan []netip.Addr, changed func(map[netip.Addr]time.Duration), ping func(netip.Addr) (time.Duration, error)) {
 	var addresses []netip.Addr
 	var previous, reported map[netip.Addr]time.Duration
@@ -36,18 +38,23 @@ func survey(ctx context.Context, nodes <-chan []netip.Addr, changed func(map[net
 		case addresses = <-nodes:
 		case <-time.After(max(surveyPause, time.Duration(len(addresses))*surveyPausePerNode)):
 		}
-		current, next := round(ctx, addresses, ping), make(map[netip.Addr]time.Duration)
+		current := round(ctx, addresses, ping)
+		next := make(map[netip.Addr]time.Duration)
 		for _, address := range addresses {
-			// A queue during one round is no slower path. A node that stops answering keeps its RTT.
-			rtt, old := lower(current[address], previous[address]), reported[address]
-			if old > 0 && (current[address] == 0 || (rtt-old).Abs() <= max(minChange, old/minChangeShare)) {
+			// The lower RTT of two rounds counts, because a queue during one round does not mean that the path is slower.
+			rtt := lower(current[address], previous[address])
+			old := reported[address]
+			stoppedAnswering := current[address] == 0
+			isNoise := (rtt - old).Abs() <= max(minChange, old/minChangeShare)
+			if old > 0 && (stoppedAnswering || isNoise) {
 				rtt = old
 			}
 			if rtt > 0 {
 				next[address] = rtt
 			}
 		}
-		if previous = current; !maps.Equal(next, reported) {
+		previous = current
+		if !maps.Equal(next, reported) {
 			reported = next
 			changed(next)
 		}
