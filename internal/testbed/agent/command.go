@@ -61,7 +61,8 @@ func agentCommand(log *slog.Logger) *cobra.Command {
 				return err
 			}
 			go registry.RunProxy(cmd.Context(), registry.Host, log) // ends with the command
-			return nodeagent.New(self, client, podshaper.NewNamespaces(netnsDir), cnicache.New(cniDir), rtt.NewProber(cmd.Context()), log).Run(cmd.Context())
+			nodeAgent := nodeagent.New(self, client, podshaper.NewNamespaces(netnsDir), cnicache.New(cniDir), rtt.NewProber(cmd.Context()), log)
+			return nodeAgent.Run(cmd.Context())
 		},
 	}
 }
