@@ -16,11 +16,11 @@ import (
 	"strings"
 )
 
-// file is a file of a package. Its path is relative to /usr.
+// file is a file of a package or an archive. In a package, its path is relative to /usr.
 type file struct {
 	path string
 	mode fs.FileMode
-	data []byte
+	data []byte // the content, or the target of a symbolic link
 }
 
 // schemas has the JSON schemas of the files that each program reads.
@@ -34,10 +34,15 @@ var schemas = map[string][]string{
 func (r *release) files(prog program, p platform) ([]file, error) {
 	var files []file
 	var errs []error
+	// add returns a function that takes the content and an error, so that the results of a call can be passed directly.
 	add := func(path string, mode fs.FileMode) func([]byte, error) {
-		return func(data []byte, err error) { files, errs = append(files, file{path, mode, data}), append(errs, err) }
+		return func(data []byte, err error) {
+			files = append(files, file{path, mode, data})
+			errs = append(errs, err)
+		}
 	}
-	name, doc := prog.name, "share/doc/"+prog.name+"/"
+	name := prog.name
+	doc := "share/doc/" + prog.name + "/"
 	add("bin/"+name, 0o755)(os.ReadFile(r.binary(prog, p)))
 	if prog == kubectlPlanet {
 		add("bin/planet", fs.ModeSymlink|0o777)([]byte(name), nil)
@@ -45,19 +50,22 @@ func (r *release) files(prog program, p platform) ([]file, error) {
 	if prog == kubeinit && p.runsNodes() {
 		add("bin/"+planetAgent.name, 0o755)(os.ReadFile(r.binary(planetAgent, p)))
 	}
-	if i := slices.IndexFunc(r.platforms, platform.runsNodes); prog == kubeinit && i >= 0 { // a tarball may have it for other platforms
+	// The notices of planet-agent come with kubeinit on every platform, because its tarball may have the agent for other platforms.
+	if i := slices.IndexFunc(r.platforms, platform.runsNodes); prog == kubeinit && i >= 0 {
 		add(doc+noticesFile+"-"+planetAgent.name, 0o644)(r.notices(planetAgent, r.platforms[i]))
 	}
 	if prog.section != "" {
-		add("share/bash-completion/completions/"+name, 0o644)(r.ask(prog, "completion", "bash"))
-		add("share/zsh/site-functions/_"+name, 0o644)(r.ask(prog, "completion", "zsh"))
-		add("share/fish/vendor_completions.d/"+name+".fish", 0o644)(r.ask(prog, "completion", "fish"))
-		add(fmt.Sprintf("share/man/man%s/%s.%[1]s.gz", prog.section, name), 0o644)(r.manPage(name, prog.section, prog.summary, "reference/"+name+"-commands.md"))
+		add("share/bash-completion/completions/"+name, 0o644)(r.runBinary(prog, "completion", "bash"))
+		add("share/zsh/site-functions/_"+name, 0o644)(r.runBinary(prog, "completion", "zsh"))
+		add("share/fish/vendor_completions.d/"+name+".fish", 0o644)(r.runBinary(prog, "completion", "fish"))
+		manPath := fmt.Sprintf("share/man/man%s/%s.%[1]s.gz", prog.section, name)
+		add(manPath, 0o644)(r.manPage(name, prog.section, prog.summary, "reference/"+name+"-commands.md"))
 	}
 	if prog == meshd {
 		add("share/man/man5/meshd.yaml.5.gz", 0o644)(r.manPage("meshd.yaml", "5", "configuration of meshd", "reference/configuration.md"))
 		pages, err := r.manual(doc)
-		files, errs = append(files, pages...), append(errs, err)
+		files = append(files, pages...)
+		errs = append(errs, err)
 	}
 	for _, schema := range schemas[name] {
 		add("share/"+name+"/"+schema, 0o644)(os.ReadFile(filepath.Join(r.source, "docs/schemas", schema)))
@@ -103,19 +111,7 @@ func (r *release) notices(prog program, p platform) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	module := r.source
-	if prog == planetAgent {
-		module = filepath.Join(r.source, "kubeinit", planetAgent.name)
-	}
-	list := exec.Command("go", "list", "-C", module, "-m", "-f", "{{.Path}} {{.Dir}}")
-	for _, m := range dependencies(info) {
-		query := m.Path
-		if m.Path == cipherModule { // .ci/with-ssse3 selects another version than go.mod
-			query += "@" + m.Version
-		}
-		list.Args = append(list.Args, query)
-	}
-	modules, err := output(list)
+	modules, err := r.moduleDirs(prog, info)
 	if err != nil {
 		return nil, err
 	}
@@ -125,7 +121,7 @@ func (r *release) notices(prog program, p platform) ([]byte, error) {
 	}
 	var b bytes.Buffer
 	fmt.Fprintln(&b, prog.name, "contains the following software.")
-	for line := range strings.Lines("Go " + string(root) + string(modules)) {
+	for line := range strings.Lines("Go " + string(root) + string(modules)) { // each line is "NAME DIRECTORY"
 		module, dir, _ := strings.Cut(strings.TrimSpace(line), " ")
 		entries, err := os.ReadDir(dir)
 		if err != nil {
@@ -154,6 +150,23 @@ func (r *release) notices(prog program, p platform) ([]byte, error) {
 		}
 	}
 	return b.Bytes(), nil
+}
+
+// moduleDirs returns a line "PATH DIRECTORY" for each dependency of a binary. The directory has the module's source.
+func (r *release) moduleDirs(prog program, info *buildinfo.BuildInfo) ([]byte, error) {
+	mainModule := r.source
+	if prog == planetAgent {
+		mainModule = filepath.Join(r.source, "kubeinit", planetAgent.name)
+	}
+	list := exec.Command("go", "list", "-C", mainModule, "-m", "-f", "{{.Path}} {{.Dir}}")
+	for _, m := range dependencies(info) {
+		query := m.Path
+		if m.Path == cipherModule { // .ci/with-ssse3 selects another version than go.mod
+			query += "@" + m.Version
+		}
+		list.Args = append(list.Args, query)
+	}
+	return output(list)
 }
 
 // The cipher for ARMv7 derives from CRYPTOGAMS, whose licence must accompany a binary and is in no licence file.

@@ -18,7 +18,7 @@ import (
 func (r *release) images() error {
 	var errs []error
 	for _, p := range r.platforms {
-		if p.os == "linux" && !p.router() {
+		if p.os == "linux" && !p.isRouter() {
 			errs = append(errs, r.image(meshd, p, oci.ImageConfig{
 				Entrypoint: []string{"/usr/bin/meshd"}, Cmd: []string{"run"}, Env: []string{"PATH=/usr/bin"},
 				Volumes: map[string]struct{}{"/var/lib/meshd": {}}, ExposedPorts: map[string]struct{}{"17946/udp": {}},
@@ -49,6 +49,7 @@ func (r *release) image(prog program, p platform, run oci.ImageConfig) error {
 		return b
 	}
 	pathOf := func(d oci.Descriptor) string { return "blobs/sha256/" + d.Digest.Encoded() }
+	// blob adds data to the layout, and returns its descriptor.
 	blob := func(mediaType string, data []byte) oci.Descriptor {
 		d := oci.Descriptor{MediaType: mediaType, Digest: digestOf(data), Size: int64(len(data))}
 		files = append(files, file{pathOf(d), 0o644, data})
@@ -67,8 +68,9 @@ func (r *release) image(prog program, p platform, run oci.ImageConfig) error {
 	manifest := blob(oci.MediaTypeImageManifest, encode(oci.Manifest{
 		Versioned: version2, MediaType: oci.MediaTypeImageManifest, Config: config, Layers: []oci.Descriptor{packed},
 	}))
-	name := "localhost/" + prog.name + ":" + strings.ReplaceAll(r.version, "+", "_")
-	manifest.Platform, manifest.Annotations = &target, map[string]string{oci.AnnotationRefName: name, "io.containerd.image.name": name}
+	name := "localhost/" + prog.name + ":" + strings.ReplaceAll(r.version, "+", "_") // a tag cannot contain "+"
+	manifest.Platform = &target
+	manifest.Annotations = map[string]string{oci.AnnotationRefName: name, "io.containerd.image.name": name}
 	files = append(files,
 		file{"blobs", os.ModeDir | 0o755, nil}, file{"blobs/sha256", os.ModeDir | 0o755, nil},
 		file{oci.ImageLayoutFile, 0o644, encode(oci.ImageLayout{Version: oci.ImageLayoutVersion})},
@@ -90,7 +92,8 @@ func digestOf(data []byte) digest.Digest {
 	return digest.Digest(fmt.Sprintf("sha256:%x", sha256.Sum256(data)))
 }
 
-// layer is the root file system: the program at entry, its licences and its directories.
+// layer returns the image's root file system as a tar archive. It has the program at the absolute path entry, the program's
+// licences and its directories.
 func (r *release) layer(prog program, p platform, entry string) ([]byte, error) {
 	binary, err := os.ReadFile(r.binary(prog, p))
 	if err != nil {

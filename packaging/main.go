@@ -3,7 +3,8 @@
 //
 //	packaging -source DIR -bin DIR -out DIR -date RFC3339 OS/ARCH...
 //
-// The binaries are in BIN/OS-ARCH. Those for this machine print the unit and the shell completions.
+// The binaries are in BIN/OS-ARCH. Packaging runs the binaries for this machine to get the version, the systemd units and
+// the shell completions.
 package main
 
 import (
@@ -24,14 +25,15 @@ import (
 
 const (
 	homepage = "https://github.com/planetmesh/planetmesh"
-	// Debian requires an address, and the project has no mailbox: .invalid says so (RFC 2606). The field Bugs says where to write.
+	// Debian requires an address, but the project has no mailbox, as the domain .invalid shows (RFC 2606).
+	// The package's field Bugs says where to write.
 	maintainer = "Planetmesh project <no-mailbox@planetmesh.invalid>"
 	licence    = "Apache-2.0"
 )
 
 // program is a command that gets a package.
 type program struct {
-	name, section, summary, description string // without a section, it has no man page and no completion
+	name, section, summary, description string // section is that of the man page; without it, there is no page and no completion
 }
 
 var (
@@ -59,8 +61,8 @@ func (p platform) runsNodes() bool {
 	return p.os == "linux" && (p.arch == "amd64" || p.arch == "arm64")
 }
 
-// router reports whether the platform gets only the tarball and the OpenWrt packages of meshd.
-func (p platform) router() bool {
+// isRouter reports whether the platform gets only the tarball and the OpenWrt packages of meshd.
+func (p platform) isRouter() bool {
 	return p.os == "linux" && (p.arch == "mips" || p.arch == "mipsle" || p.arch == "riscv64")
 }
 
@@ -78,14 +80,15 @@ func parsePlatform(text string) (platform, error) {
 	return platform{system, arch}, nil
 }
 
-// release is the input of all formats.
+// release has the input of all formats, and collects their output in memory. The method for each format adds its files
+// to out, and write stores them at the end.
 type release struct {
-	source, bin string
-	version     string
-	date        time.Time
+	source, bin string    // the directories of the source tree and of the binaries
+	version     string    // as meshd --version prints it
+	date        time.Time // the time of all files
 	platforms   []platform
 	onlyMeshd   bool
-	out         map[string][]byte // by file name
+	out         map[string][]byte // the files of the release, by name
 }
 
 func main() {
@@ -102,8 +105,10 @@ func main() {
 	}
 }
 
+// run builds the release for the platforms, and writes it to the directory out.
 func (r *release) run(platforms []string, out string) error {
-	if r.date = r.date.UTC(); r.date.IsZero() || r.bin == "" || out == "" || len(platforms) == 0 {
+	r.date = r.date.UTC()
+	if r.date.IsZero() || r.bin == "" || out == "" || len(platforms) == 0 {
 		return errors.New("want -bin, -out, -date and at least one platform")
 	}
 	for _, text := range slices.Compact(slices.Sorted(slices.Values(platforms))) {
@@ -113,7 +118,7 @@ func (r *release) run(platforms []string, out string) error {
 		}
 		r.platforms = append(r.platforms, p)
 	}
-	line, err := r.ask(meshd, "--version")
+	line, err := r.runBinary(meshd, "--version")
 	if err != nil {
 		return err
 	}
@@ -127,7 +132,7 @@ func (r *release) run(platforms []string, out string) error {
 		if err := r.pack(meshd, p); err != nil {
 			return err
 		}
-		if r.onlyMeshd || p.router() || p.os == "windows" {
+		if r.onlyMeshd || p.isRouter() || p.os == "windows" {
 			continue
 		}
 		if err := errors.Join(r.pack(kubeinit, p), r.pack(kubectlPlanet, p)); err != nil {
@@ -150,7 +155,7 @@ func (r *release) pack(prog program, p platform) error {
 	if err == nil {
 		err = errors.Join(r.sbom(prog, p), r.tarball(prog, p, files))
 	}
-	if err == nil && p.os == "linux" && !p.router() {
+	if err == nil && p.os == "linux" && !p.isRouter() {
 		err = r.packages(prog, p, files)
 	}
 	if err == nil && p.os == "linux" && prog == meshd {
@@ -162,6 +167,7 @@ func (r *release) pack(prog program, p platform) error {
 	return nil
 }
 
+// binary returns the path of a program's binary for a platform.
 func (r *release) binary(prog program, p platform) string {
 	if p.os == "windows" {
 		prog.name += ".exe"
@@ -169,8 +175,8 @@ func (r *release) binary(prog program, p platform) string {
 	return filepath.Join(r.bin, p.os+"-"+p.arch, prog.name)
 }
 
-// ask runs the binary for this machine.
-func (r *release) ask(prog program, args ...string) ([]byte, error) {
+// runBinary runs the program's binary for this machine, and returns its standard output.
+func (r *release) runBinary(prog program, args ...string) ([]byte, error) {
 	return output(exec.Command(r.binary(prog, platform{runtime.GOOS, runtime.GOARCH}), args...))
 }
 

@@ -67,6 +67,7 @@ func (r *release) stageOpenWrt(dir string, p platform) error {
 	return nil
 }
 
+// openWrtInfo describes an OpenWrt package to nfpm. staged is the directory that stageOpenWrt has filled.
 func (r *release) openWrtInfo(staged string, p platform, version string) *nfpm.Info {
 	info := r.packageInfo(meshd, "all")
 	info.Version = version

@@ -24,13 +24,13 @@ const (
 	killSwitchUnitPath = "lib/systemd/system/meshd-killswitch.service"
 )
 
-// units returns the systemd units for a path of meshd.
+// units returns the systemd units of meshd, for a binary that is installed at the path program.
 func (r *release) units(program string) ([]file, error) {
-	gateway, err := r.ask(meshd, "unit", "--program", program)
+	gateway, err := r.runBinary(meshd, "unit", "--program", program)
 	if err != nil {
 		return nil, err
 	}
-	killSwitch, err := r.ask(meshd, "unit", "--program", program, "--killswitch")
+	killSwitch, err := r.runBinary(meshd, "unit", "--program", program, "--killswitch")
 	return []file{{unitPath, 0o644, gateway}, {killSwitchUnitPath, 0o644, killSwitch}}, err
 }
 
@@ -66,7 +66,7 @@ func (r *release) debianFiles(prog program, files []file) []file {
 	)
 }
 
-// nfpm adds one package. nfpm reads the content from a disk.
+// nfpm adds one .deb or .rpm. It first writes the files to a temporary directory, because the library nfpm reads them from disk.
 func (r *release) nfpm(format nfpm.Packager, name string, prog program, arch string, files []file) error {
 	dir, err := os.MkdirTemp("", "packaging")
 	if err != nil {
@@ -79,12 +79,13 @@ func (r *release) nfpm(format nfpm.Packager, name string, prog program, arch str
 	add := func(source, target, kind string, mode fs.FileMode) {
 		info.Contents = append(info.Contents, r.content(source, target, kind, mode))
 	}
+	// The package lists the directories that belong to it alone, because rpm removes only the directories that a package lists.
 	isOwn := func(dir string) bool { return strings.HasPrefix(dir, "share/doc/") || dir == "share/"+prog.name }
-	owned := make(map[string]bool) // rpm removes only the directories that a package lists
+	listed := make(map[string]bool)
 	for i, f := range files {
-		for dir := path.Dir(f.path); isOwn(dir) && !owned[dir]; dir = path.Dir(dir) {
-			owned[dir] = true
-			add("", "/usr/"+dir, contents.TypeDir, 0o755)
+		for parent := path.Dir(f.path); isOwn(parent) && !listed[parent]; parent = path.Dir(parent) {
+			listed[parent] = true
+			add("", "/usr/"+parent, contents.TypeDir, 0o755)
 		}
 		if f.mode.Type() == os.ModeSymlink {
 			add(string(f.data), "/usr/"+f.path, contents.TypeSymlink, f.mode.Perm())
@@ -102,7 +103,7 @@ func (r *release) nfpm(format nfpm.Packager, name string, prog program, arch str
 		info.Scripts = nfpm.Scripts{PostInstall: script("postinstall"), PreRemove: script("preremove"), PostRemove: script("postremove")}
 	}
 	if prog == kubeinit {
-		info.Recommends = []string{meshd.name} // which it uploads to hosts
+		info.Recommends = []string{meshd.name} // kubeinit uploads meshd to hosts
 	}
 	return r.addPackage(format, name, info)
 }
@@ -119,6 +120,7 @@ func (r *release) content(source, target, kind string, mode fs.FileMode) *conten
 	return &contents.Content{Source: source, Destination: target, Type: kind, FileInfo: &contents.ContentFileInfo{Mode: mode, MTime: r.date}}
 }
 
+// addPackage builds the package that info describes, and adds it to the release under name.
 func (r *release) addPackage(format nfpm.Packager, name string, info *nfpm.Info) error {
 	var b bytes.Buffer
 	if err := format.Package(nfpm.WithDefaults(info), &b); err != nil {

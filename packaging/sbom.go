@@ -39,7 +39,8 @@ func (r *release) sbom(prog program, p platform) error {
 	}
 	bom := cdx.NewBOM()
 	bom.Metadata = &cdx.Metadata{Timestamp: r.date.Format(time.RFC3339), Component: &own}
-	bom.Components, bom.Dependencies = &components, &[]cdx.Dependency{{Ref: own.BOMRef, Dependencies: &refs}}
+	bom.Components = &components
+	bom.Dependencies = &[]cdx.Dependency{{Ref: own.BOMRef, Dependencies: &refs}}
 	var b bytes.Buffer
 	err = cdx.NewBOMEncoder(&b, cdx.BOMFileFormatJSON).SetPretty(true).EncodeVersion(bom, cdx.SpecVersion1_6)
 	r.out[fmt.Sprintf("%s_%s_%s_%s.cdx.json", prog.name, r.version, p.os, p.arch)] = b.Bytes()

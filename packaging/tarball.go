@@ -11,8 +11,8 @@ import (
 	"strings"
 )
 
-// tarball adds an archive to unpack into /usr/local. That of kubeinit has the programs that it uploads to hosts, under
-// the names that it looks for.
+// tarball adds an archive to unpack into /usr/local. The archive of kubeinit also has the programs that kubeinit uploads
+// to hosts.
 func (r *release) tarball(prog program, p platform, files []file) error {
 	files = slices.Clone(files)
 	ours, err := os.ReadFile(path.Join(r.source, "LICENSE"))
@@ -27,36 +27,53 @@ func (r *release) tarball(prog program, p platform, files []file) error {
 		}
 		files = append(files, units...)
 	}
-	for _, host := range r.platforms {
-		if prog != kubeinit || !host.runsNodes() {
-			continue
-		}
-		agents := map[string]program{"meshd": meshd}
-		if host != p {
-			agents = map[string]program{"meshd-linux-" + host.arch: meshd, "kubeinit-linux-" + host.arch: kubeinit, "planet-agent-linux-" + host.arch: planetAgent}
-		}
-		for name, agent := range agents {
-			data, err := os.ReadFile(r.binary(agent, host))
-			if err != nil {
-				return err
-			}
-			files = append(files, file{"bin/" + name, 0o755, data})
-		}
-	}
-	if i := slices.IndexFunc(r.platforms, func(p platform) bool { return p.os == "linux" }); prog == kubeinit && i >= 0 {
-		text, err := r.notices(meshd, r.platforms[i])
+	if prog == kubeinit {
+		uploads, err := r.hostPrograms(p)
 		if err != nil {
 			return err
 		}
-		files = append(files, file{"share/doc/meshd/" + noticesFile, 0o644, text})
+		files = append(files, uploads...)
 	}
 	archive, err := r.tar(files)
 	r.out[fmt.Sprintf("%s_%s_%s_%s.tar.gz", prog.name, r.version, p.os, p.arch)] = compress(archive, gzip.DefaultCompression)
 	return err
 }
 
-// tar returns an archive of files, sorted and owned by root. For a link, data is the target. It adds no directories,
-// so that unpacking leaves the modes of existing ones alone.
+// hostPrograms returns the programs that kubeinit for the platform p uploads to hosts, under the names that kubeinit looks
+// for. The files include the notices of meshd.
+func (r *release) hostPrograms(p platform) (files []file, _ error) {
+	for _, host := range r.platforms {
+		if !host.runsNodes() {
+			continue
+		}
+		programs := map[string]program{"meshd": meshd} // for its own platform, the archive already has kubeinit and planet-agent
+		if host != p {
+			programs = map[string]program{
+				"meshd-linux-" + host.arch:        meshd,
+				"kubeinit-linux-" + host.arch:     kubeinit,
+				"planet-agent-linux-" + host.arch: planetAgent,
+			}
+		}
+		for name, prog := range programs {
+			data, err := os.ReadFile(r.binary(prog, host))
+			if err != nil {
+				return nil, err
+			}
+			files = append(files, file{"bin/" + name, 0o755, data})
+		}
+	}
+	if i := slices.IndexFunc(r.platforms, func(p platform) bool { return p.os == "linux" }); i >= 0 {
+		text, err := r.notices(meshd, r.platforms[i])
+		if err != nil {
+			return nil, err
+		}
+		files = append(files, file{"share/doc/meshd/" + noticesFile, 0o644, text})
+	}
+	return files, nil
+}
+
+// tar returns an archive of files, sorted and owned by root. It adds no parent directories, so that unpacking leaves the
+// modes of existing directories alone.
 func (r *release) tar(files []file) ([]byte, error) {
 	var b bytes.Buffer
 	w := tar.NewWriter(&b)

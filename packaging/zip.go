@@ -14,6 +14,7 @@ func (r *release) zip(prog program, p platform) error {
 	var b bytes.Buffer
 	var errs []error
 	w := zip.NewWriter(&b)
+	// add returns a function that takes the content and an error, so that the results of a call can be passed directly.
 	add := func(name string) func([]byte, error) {
 		return func(data []byte, readErr error) {
 			f, err := w.CreateHeader(&zip.FileHeader{Name: name, Method: zip.Deflate, Modified: r.date})
