@@ -22,6 +22,7 @@ type Capture struct {
 	SnapLength int
 }
 
+// readCapture reads an entry of spec.captures, checks that the run has the named pods, and adds the entry to run.Captures.
 func readCapture(r *yamldoc.Reader, run *Run, n *yaml.Node, field string) {
 	const want = "the name of a workload, or WORKLOAD-INDEX"
 	c := Capture{SnapLength: MaxSnapLength}
@@ -37,7 +38,8 @@ func readCapture(r *yamldoc.Reader, run *Run, n *yaml.Node, field string) {
 
 // CaptureOf returns the first capture that names a pod, or nil.
 func (r *Run) CaptureOf(p timeline.Pod) *Capture {
-	if i := slices.IndexFunc(r.Captures, func(c Capture) bool { return timeline.Event{Pods: c.Pods}.Names(p) }); i >= 0 {
+	namesPod := func(c Capture) bool { return timeline.Event{Pods: c.Pods}.Names(p) } // a capture names pods as an event does
+	if i := slices.IndexFunc(r.Captures, namesPod); i >= 0 {
 		return &r.Captures[i]
 	}
 	return nil

@@ -10,20 +10,27 @@ import (
 // bottleneckLabel has the same value on pods that must share a node.
 const bottleneckLabel = planetapi.Group + "/bottleneck"
 
-// Colocate requires one node for the pods that share a bottleneck. The pods of a workload have one template, so if such
-// a workload spans several sites, all workloads behind bottlenecks share a node.
+// Colocate adds a required pod affinity, so that the pods behind the bottleneck of a site run on the same node.
+// All pods of a workload have the same template, and so the same affinity. If a workload behind a bottleneck spans
+// several sites, all workloads behind bottlenecks therefore share a single node.
 func (r *Run) Colocate() {
 	if r.Planet == nil || len(r.Network.Bottlenecks()) == 0 {
 		return
 	}
-	limited := func(p timeline.Pod) bool {
-		_, has := r.Network.Bottlenecks()[p.Site]
-		return has || p.Site == ""
+	mayBeBehindBottleneck := func(p timeline.Pod) bool {
+		_, hasBottleneck := r.Network.Bottlenecks()[p.Site]
+		return hasBottleneck || p.Site == "" // the controller may choose any site for a pod that has none
 	}
-	behind := slices.DeleteFunc(slices.Clone(r.Workloads), func(w Workload) bool { return !r.selects(w) || !slices.ContainsFunc(r.pods(w), limited) })
-	spanning := slices.ContainsFunc(behind, func(w Workload) bool { return r.Site(w, -1) == "" })
+	var behind []Workload
+	for _, w := range r.Workloads {
+		if r.selects(w) && slices.ContainsFunc(r.pods(w), mayBeBehindBottleneck) {
+			behind = append(behind, w)
+		}
+	}
+	// With noIndex, Site returns the site that a label gives to all pods of the workload.
+	spanning := slices.ContainsFunc(behind, func(w Workload) bool { return r.Site(w, noIndex) == "" })
 	for _, w := range behind {
-		group := r.Site(w, -1)
+		group := r.Site(w, noIndex)
 		if spanning {
 			group = "all"
 		}

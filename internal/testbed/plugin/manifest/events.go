@@ -22,11 +22,16 @@ const (
 	maxNames   = 100 // barriers, entry points, and the metrics of a scrape
 )
 
-// planKeys are the keys of an Experiment's spec that may have parameters. Render reads them.
+// planKeys are the keys of an Experiment's spec whose values may refer to parameters.
+// Parse only stores their YAML nodes, and Render reads those nodes for each run.
 var planKeys = []string{"seed", "barriers", "events", "scrape", "tcp", "captures"}
 
-// Held is the start time of a Planet whose timeline waits for the workload.
+// Held is a start time in the far future. A Planet is created with this time if its timeline waits for the workload,
+// and the runner sets the real time when the pods are ready.
 var Held = time.Date(2200, 1, 1, 0, 0, 0, 0, time.UTC)
+
+// noIndex stands for the index of a pod that belongs to neither a StatefulSet nor an indexed Job.
+const noIndex = -1
 
 // ID returns the name by which events know a pod: WORKLOAD-INDEX, or the pod's name if it has no index.
 func (w Workload) ID(index int, pod string) string {
@@ -39,10 +44,12 @@ func (w Workload) ID(index int, pod string) string {
 // ShortName is the name without the kind.
 func (w Workload) ShortName() string { return w.at("metadata").text("name") }
 
-// Site returns the site of a pod, or "" if it has none or the controller chooses it.
+// Site returns the site of the pod of w that has an index. The index is negative for a pod that has none.
+// The result is "" if the pod is outside the Planet, or if the controller chooses the pod's site.
 func (r *Run) Site(w Workload, index int) string {
 	switch location := w.pod.at("metadata", "labels")[planetapi.LocationLabel]; {
 	case !r.selects(w):
+		return ""
 	case location != nil:
 		return fmt.Sprint(location)
 	case index >= 0:
@@ -55,7 +62,7 @@ func (r *Run) Site(w Workload, index int) string {
 func (r *Run) pods(w Workload) (all []timeline.Pod) {
 	for index := range w.Pods {
 		if !w.indexed {
-			index = -1
+			index = noIndex
 		}
 		all = append(all, timeline.Pod{ID: w.ID(index, w.ShortName()), Workload: w.ShortName(), Site: r.Site(w, index)})
 	}
@@ -67,7 +74,7 @@ func (r *Run) concerned(e timeline.Event, workloads ...Workload) (all []timeline
 	for _, w := range workloads {
 		for _, p := range r.pods(w) {
 			if p.Site == "" && r.selects(w) {
-				p.Site = e.Site
+				p.Site = e.Site // the controller chooses this pod's site, and may choose that of the event
 			}
 			if e.Names(p) {
 				all = append(all, p)
@@ -77,12 +84,14 @@ func (r *Run) concerned(e timeline.Event, workloads ...Workload) (all []timeline
 	return all
 }
 
-// names reports whether an event can concern a pod of a workload.
-func (r *Run) names(e timeline.Event, w Workload) bool { return len(r.concerned(e, w)) > 0 }
+// concerns reports whether an event can concern a pod of a workload.
+func (r *Run) concerns(e timeline.Event, w Workload) bool { return len(r.concerned(e, w)) > 0 }
 
-// resolveAction decides whether a partition cuts off pods or their sites.
+// resolveAction returns the action of an event in the timeline. Since v1alpha3, a partition that selects pods by name
+// or by a metric cuts off only those pods. Every other partition cuts off whole sites.
 func (e *Experiment) resolveAction(run *Run, event timeline.Event, field string) sidecar.Action {
-	if event.Action != timeline.Partition || event.Pods == "" && event.Metric == "" {
+	selectsPods := event.Pods != "" || event.Metric != ""
+	if event.Action != timeline.Partition || !selectsPods {
 		return event.Action
 	}
 	if e.Since(V1alpha3) {
@@ -94,8 +103,11 @@ func (e *Experiment) resolveAction(run *Run, event timeline.Event, field string)
 
 // readPlan reads the planKeys, with the values of the parameters, and checks them against the workloads.
 func (e *Experiment) readPlan(run *Run, x *expander, repetition int) error {
-	r, plan := &yamldoc.Reader{Report: yamldoc.Report{File: e.file}}, &run.Plan
-	x.file, plan.Seed, plan.Barriers = e.file, repetition, map[string]int{}
+	r := &yamldoc.Reader{Report: yamldoc.Report{File: e.file}}
+	x.file = e.file
+	plan := &run.Plan
+	plan.Seed = repetition // unless spec.seed is set
+	plan.Barriers = map[string]int{}
 	read := e.planReaders(r, run)
 	for _, key := range planKeys {
 		if e.plan[key] == nil {
@@ -106,12 +118,15 @@ func (e *Experiment) readPlan(run *Run, x *expander, repetition int) error {
 			return err
 		}
 		r.Place("spec."+key, n.Line)
-		if read[key](n, "spec."+key); !e.Sidecar && (key == "barriers" || key == "scrape") {
+		read[key](n, "spec."+key)
+		needsSidecar := key == "barriers" || key == "scrape"
+		if needsSidecar && !e.Sidecar {
 			r.Fault("spec."+key, "this key needs the sidecar", "spec.sidecar: true")
 		}
 	}
 	if run.Planet != nil && e.Judged {
-		run.Planet.Spec.StartTime, run.Planet.Spec.Seed = Held, cmp.Or(run.Planet.Spec.Seed, int64(plan.Seed))
+		run.Planet.Spec.StartTime = Held
+		run.Planet.Spec.Seed = cmp.Or(run.Planet.Spec.Seed, int64(plan.Seed))
 	}
 	return r.Err()
 }
@@ -123,7 +138,8 @@ func (e *Experiment) planReaders(r *yamldoc.Reader, run *Run) map[string]yamldoc
 		"seed": yamldoc.Number(r, &plan.Seed, 1, 1<<31-1),
 		"barriers": named(r, "lines such as \"loaded: 3\"", IsIdentifier, func(name string, n *yaml.Node, field string) {
 			var pods int
-			if yamldoc.Number(r, &pods, 1, run.Pods())(n, field); name == sidecar.StartBarrier {
+			yamldoc.Number(r, &pods, 1, run.Pods())(n, field)
+			if name == sidecar.StartBarrier {
 				r.Fault(field, "the start of the timeline releases this barrier", "another name")
 			}
 			plan.Barriers[name] = pods
@@ -149,17 +165,20 @@ func (e *Experiment) planReaders(r *yamldoc.Reader, run *Run) map[string]yamldoc
 	}
 }
 
-// named reads a mapping whose keys the user chooses.
+// named returns a reader for a mapping whose keys the user chooses. The reader calls read for each entry whose key is
+// valid and is no repetition. want describes the entries in messages.
 func named(r *yamldoc.Reader, want string, valid func(string) bool, read func(name string, n *yaml.Node, field string)) yamldoc.Read {
 	return func(n *yaml.Node, field string) {
 		if !r.IsFreeMapping(n, want) || len(n.Content) > 2*maxNames {
 			r.Fault(field, yamldoc.Describe(n), fmt.Sprintf("at most %d %s", maxNames, want))
 			return
 		}
-		for i, seen := 0, map[string]bool{}; i+1 < len(n.Content); i += 2 {
+		seen := map[string]bool{}
+		for i := 0; i+1 < len(n.Content); i += 2 { // Content has keys and values in turn
 			name := n.Content[i].Value
 			path := yamldoc.Join(field, yamldoc.Short(name))
-			if r.Place(path, n.Content[i].Line); !valid(name) || seen[name] {
+			r.Place(path, n.Content[i].Line)
+			if !valid(name) || seen[name] {
 				r.Fault(path, "invalid or repeated name", want)
 				continue
 			}
@@ -172,6 +191,7 @@ func named(r *yamldoc.Reader, want string, valid func(string) bool, read func(na
 // TimeTo returns the name of the metric that has the times from events to the next sample of another metric.
 func TimeTo(metric string) string { return "time_to_" + metric + "_ms" }
 
+// readEvent reads an entry of spec.events, and applies the defaults.
 func readEvent(r *yamldoc.Reader, n *yaml.Node, field string) (e timeline.Event) {
 	var period time.Duration
 	r.Mapping(n, field, "an event, such as {at: 30s, action: kill, pods: server}",
@@ -200,20 +220,24 @@ func readEvent(r *yamldoc.Reader, n *yaml.Node, field string) (e timeline.Event)
 		e.Periodic = true
 	}
 	if e.After == sidecar.StartBarrier {
-		e.After = ""
+		e.After = "" // the start of the timeline is the default trigger
 	}
 	if e.Every > 0 {
-		e.Count = max(1, e.Count)
+		e.Count = max(1, e.Count) // by default, an event that repeats chooses a single pod each time
 	}
 	return e
 }
 
+// checkEvent reports the first fault of an event: keys that contradict each other, or something that the experiment lacks.
+// If the event has no such fault and acts on processes, checkEvent calls prepareForProcessEvent for the event's workloads.
 func (e *Experiment) checkEvent(r *yamldoc.Reader, run *Run, event timeline.Event, field string) {
-	named := slices.DeleteFunc(slices.Clone(run.Workloads), func(w Workload) bool { return !run.names(event, w) })
+	concerned := slices.DeleteFunc(slices.Clone(run.Workloads), func(w Workload) bool { return !run.concerns(event, w) })
+	actsOnProcesses := event.Action != timeline.Partition
+	readsSamples := event.Metric != "" || event.When != "" || event.TimeTo != ""
 	switch {
 	case event.Pods == "" && event.Site == "" && event.Metric == "":
 		r.Fault(field, "the event names no pods", "pods, site or metric")
-	case len(named) == 0:
+	case len(concerned) == 0:
 		r.Fault(field, "the event concerns no pod of the experiment", "the name of a workload or WORKLOAD-INDEX in pods, and a site that has pods in site")
 	case event.After != "" && (event.When != "" || run.Plan.Barriers[event.After] == 0):
 		r.Fault(field+".after", "no such barrier, or a second trigger", "a name in spec.barriers, and no key when")
@@ -227,26 +251,34 @@ func (e *Experiment) checkEvent(r *yamldoc.Reader, run *Run, event timeline.Even
 		r.Fault(field+".metric", "a pod that is down has no samples", "pods or site")
 	case event.Action == timeline.Partition && run.Planet == nil:
 		r.Fault(field, "the experiment has no Planet", "a Planet, or spec.planetFile")
-	case !e.Sidecar && (event.Action != timeline.Partition || event.Metric != "" || event.When != "" || event.TimeTo != ""):
+	case !e.Sidecar && (actsOnProcesses || readsSamples):
 		r.Fault(field, "this event needs the sidecar", "spec.sidecar: true")
-	case event.Action != timeline.Partition:
-		for _, w := range named {
-			for _, name := range w.Unsupervised {
-				r.Fault(field, fmt.Sprintf("container %s of %s is not supervised", name, w.Name), ToSupervise)
-			}
-			for _, c := range w.programs() {
-				if c["livenessProbe"] != nil || c["startupProbe"] != nil {
-					delete(c, "livenessProbe")
-					delete(c, "startupProbe")
-					run.warn("%s: %s has no liveness and startup probes, because the kubelet would undo the events", w.source, w.Name)
-				}
-			}
+	case actsOnProcesses:
+		for _, w := range concerned {
+			prepareForProcessEvent(r, run, w, field)
 		}
 	}
 }
 
+// prepareForProcessEvent checks that each program of w has a supervisor, which carries out the event at field.
+// It also removes the liveness and startup probes of w, because the kubelet would restart a program that the event has stopped.
+func prepareForProcessEvent(r *yamldoc.Reader, run *Run, w Workload, field string) {
+	for _, name := range w.Unsupervised {
+		r.Fault(field, fmt.Sprintf("container %s of %s is not supervised", name, w.Name), ToSupervise)
+	}
+	for _, c := range w.programs() {
+		if c["livenessProbe"] != nil || c["startupProbe"] != nil {
+			delete(c, "livenessProbe")
+			delete(c, "startupProbe")
+			run.warn("%s: %s has no liveness and startup probes, because the kubelet would undo the events", w.source, w.Name)
+		}
+	}
+}
+
+// readScrape reads an entry of spec.scrape, and adds the entry to the Scrapes of the workload that it names.
 func readScrape(r *yamldoc.Reader, run *Run, n *yaml.Node, field string) {
-	pods, s := "", sidecar.Scrape{Path: "/metrics", Interval: time.Second, Metrics: map[string]string{}}
+	var pods string
+	s := sidecar.Scrape{Path: "/metrics", Interval: time.Second, Metrics: map[string]string{}}
 	const want = `lines such as "leader: etcd_server_is_leader"`
 	r.Mapping(n, field, "an endpoint, such as {pods: etcd, port: 2379, metrics: {leader: etcd_server_is_leader}}",
 		yamldoc.Required("pods", "the name of a workload", r.Matched(&pods, "the name of a workload", planetapi.IsLabelValue)),

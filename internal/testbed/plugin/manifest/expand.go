@@ -14,7 +14,8 @@ import (
 )
 
 var (
-	// reference has the syntax of Tekton. Unlike ${name}, it is valid in YAML's flow style, and no shell script has it.
+	// reference matches $(params.NAME) and $(planet.NAME), which is the syntax of Tekton. Unlike ${name}, this syntax is
+	// valid in YAML's flow style, and does not occur in shell scripts.
 	reference = regexp.MustCompile(`\$\((?:params|planet)\.[^()\s]*\)`)
 	// isNumber matches the numbers that are written in only one way: not 010, 1.10 or 1e3.
 	isNumber = pattern.Matcher(`^(0|-?[1-9][0-9]{0,14}|-?(0|[1-9][0-9]{0,6})\.[0-9]{0,6}[1-9])$`)
@@ -23,23 +24,27 @@ var (
 // expander turns YAML into JSON values, and replaces references within single values. It works on the parsed document
 // and never parses a parameter's value, which therefore cannot add or remove a key.
 type expander struct {
-	file   string
-	values map[string]string // by reference
-	used   map[string]bool
-	budget int // bytes; aliases and references make a document grow
+	file   string            // of the current document, for errors
+	values map[string]string // the replacement of each reference, such as "$(params.count)"
+	used   map[string]bool   // the references that have been replaced
+	budget int               // how many more bytes the expander may produce; aliases and references make a document grow
 }
 
+// Limits of the expanded documents.
 const (
-	maxExpanded = 4 * MaxSize
+	maxExpanded = 4 * MaxSize // bytes of all documents of a run
 	maxDepth    = 100
+	nodeCost    = 16 // bytes that each node takes from the budget, beside its text
 )
 
 func (x *expander) errorf(n *yaml.Node, format string, args ...any) error {
 	return fmt.Errorf("%s:%d: %w", x.file, n.Line, fmt.Errorf(format, args...))
 }
 
+// value converts a node at a depth of nesting into a JSON value. It follows aliases, and charges each node to the budget.
 func (x *expander) value(n *yaml.Node, depth int) (any, error) {
-	if x.budget -= 16 + len(n.Value); x.budget < 0 || depth > maxDepth {
+	x.budget -= nodeCost + len(n.Value)
+	if x.budget < 0 || depth > maxDepth {
 		return nil, x.errorf(n, "the objects are too large or too deeply nested; want at most %d MiB and %d levels", maxExpanded>>20, maxDepth)
 	}
 	switch n.Kind {
@@ -61,7 +66,8 @@ func (x *expander) value(n *yaml.Node, depth int) (any, error) {
 	case "!!null", "!!bool", "!!int", "!!float":
 		var v any
 		err := n.Decode(&v)
-		if f, ok := v.(float64); err != nil || ok && (math.IsInf(f, 0) || math.IsNaN(f)) {
+		f, _ := v.(float64) // 0 for the other types
+		if err != nil || math.IsInf(f, 0) || math.IsNaN(f) {
 			return nil, x.errorf(n, "%s is not a value of JSON; put it in quotes", yamldoc.Quote(n.Value))
 		}
 		return v, nil
@@ -69,6 +75,7 @@ func (x *expander) value(n *yaml.Node, depth int) (any, error) {
 	return x.text(n)
 }
 
+// mapping converts a mapping node into an Object. It resolves YAML's merge key "<<": the mapping's own keys take precedence.
 func (x *expander) mapping(n *yaml.Node, depth int) (Object, error) {
 	out, seen := Object{}, map[string]bool{}
 	for i := 0; i+1 < len(n.Content); i += 2 {
@@ -97,7 +104,8 @@ func (x *expander) mapping(n *yaml.Node, depth int) (Object, error) {
 	return out, nil
 }
 
-// text replaces references. One that stands alone and without quotes gives a number if its value is one.
+// text returns a scalar with its references replaced. The result is a string, with one exception: if the scalar is a
+// single reference without quotes, and the replacement is a number, the result is a json.Number.
 func (x *expander) text(n *yaml.Node) (_ any, err error) {
 	text := reference.ReplaceAllStringFunc(n.Value, func(name string) string {
 		value, ok := x.values[name]
@@ -106,15 +114,17 @@ func (x *expander) text(n *yaml.Node) (_ any, err error) {
 				"$(planet.namespace), $(planet.run) or, since %s, $(planet.project)", yamldoc.Short(name), V1alpha4)
 		}
 		if x.budget -= len(value); x.budget < 0 {
-			return "" // the next value fails
+			return "" // the check below reports the error
 		}
 		x.used[name] = true
 		return value
 	})
 	if x.budget < 0 {
-		return x.value(n, 0)
+		return x.value(n, 0) // fails at once, with the error for an exhausted budget
 	}
-	if _, alone := x.values[n.Value]; alone && n.Style == 0 && isNumber(text) {
+	_, isSingleReference := x.values[n.Value]
+	isUnquoted := n.Style == 0
+	if isSingleReference && isUnquoted && isNumber(text) {
 		return json.Number(text), err
 	}
 	return strings.ToValidUTF8(text, "\uFFFD"), err
@@ -125,7 +135,8 @@ func (x *expander) replaced(n *yaml.Node) (*yaml.Node, error) {
 	out := *n
 	if n.Kind == yaml.ScalarNode && reference.MatchString(n.Value) {
 		value, err := x.text(n)
-		out.Value, out.Tag = fmt.Sprint(value), ""
+		out.Value = fmt.Sprint(value)
+		out.Tag = "" // the type follows from the new value
 		return &out, err
 	}
 	out.Content = make([]*yaml.Node, len(n.Content))

@@ -1,4 +1,8 @@
 // Package manifest reads experiment files, and renders the Kubernetes objects of each run.
+//
+// Parse reads the first document of the file into an Experiment, and keeps the other documents as YAML.
+// Render turns those documents into a Run, for one combination of the parameters' values.
+// The runner and the back ends then adapt the Run with methods such as Instrument, Pin and Relax.
 // docs/reference/experiments.md describes the format.
 package manifest
 
@@ -33,7 +37,7 @@ const (
 	maxCombinations = 1000
 	maxManifests    = 100
 	maxParameters   = 32
-	maxValue        = 1024 // bytes
+	maxValue        = 1024 // bytes of a parameter's value
 )
 
 // The versions of an Experiment, whose names sort in their order.
@@ -70,24 +74,24 @@ type Experiment struct {
 	Version    string // its apiVersion
 	Runs       int    // for each combination of parameters
 	Parameters []Parameter
-	Timeout    time.Duration // of one run, without Duration
-	Duration   time.Duration // of the timeline if HasFixedLength, and otherwise after the Jobs have finished
+	Timeout    time.Duration // a run fails if it takes longer than Timeout plus Duration
+	Duration   time.Duration // the length of the timeline if HasFixedLength; otherwise how long a run goes on after its Jobs
 	WarmUp     time.Duration // samples before this time of the timeline stay out of the statistics
-	Sidecar    bool
-	Judged     bool        // since v1alpha2: the timeline waits for the workload, and invalid runs do not count
-	Retries    int         // how often an invalid run is repeated
-	Accept     []Criterion // that a run need not meet
+	Sidecar    bool          // the pods get the sidecar and supervisors
+	Judged     bool          // since v1alpha2: the timeline waits for the workload, and invalid runs do not count
+	Retries    int           // how often an invalid run is repeated
+	Accept     []Criterion   // the criteria that a run need not meet
 	Plot       Axes
 	Files      map[string][]byte      // the experiment file and the files that it names, by their names in an archive
 	Images     map[string]*LocalImage // by name
 	Project    Project
 
-	file        string
-	planetFile  *planet.Planet
-	plan        map[string]*yaml.Node // the values of planKeys
-	entrypoints map[string][]any      // by image
-	warnings    []string
-	documents   []document // all but the first, and then those of spec.manifests
+	file        string                // the path of the experiment file
+	planetFile  *planet.Planet        // the content of spec.planetFile, or nil
+	plan        map[string]*yaml.Node // the values of planKeys, whose references are not replaced yet
+	entrypoints map[string][]any      // spec.entrypoints, by image
+	warnings    []string              // from Parse; Render copies them to each Run
+	documents   []document            // the objects: all documents of the file but the first, and then those of spec.manifests
 }
 
 // document is a YAML document and the name of its file.
@@ -123,14 +127,19 @@ func (v Values) String() string {
 var (
 	isName     = pattern.Matcher(`^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?$`)
 	notInLabel = regexp.MustCompile(`[^-\w.]`)
-	// IsIdentifier reports whether a parameter or a metric may have a name.
+	// IsIdentifier reports whether a text is a valid name for a parameter or a metric.
 	IsIdentifier = pattern.Matcher(`^[A-Za-z][A-Za-z0-9_]{0,62}$`)
 )
 
-// Parse reads an experiment file. read gets the path of each file that it names, and that file's name in an archive.
+// Parse reads an experiment file from its path and its text. It calls read to get the content of each further file
+// that the experiment names, and passes that file's path and the name that the file has in an archive.
 // The workload is validated by Render, once the parameters are known.
 func Parse(file string, text []byte, read func(path, name string) ([]byte, error)) (*Experiment, error) {
-	e := &Experiment{Runs: 1, Timeout: 10 * time.Minute, Sidecar: true, Retries: 2, plan: map[string]*yaml.Node{}, entrypoints: map[string][]any{}, Files: map[string][]byte{"experiment.yaml": text}, file: file}
+	e := &Experiment{
+		Runs: 1, Timeout: 10 * time.Minute, Sidecar: true, Retries: 2,
+		plan: map[string]*yaml.Node{}, entrypoints: map[string][]any{},
+		Files: map[string][]byte{"experiment.yaml": text}, file: file,
+	}
 	if err := e.addDocuments(file, text); err != nil {
 		return nil, err
 	}
@@ -138,12 +147,14 @@ func Parse(file string, text []byte, read func(path, name string) ([]byte, error
 		return nil, fmt.Errorf("%s: not an experiment: want a first document with \"kind: Experiment\", as in examples/experiments", file)
 	}
 	r := &yamldoc.Reader{Report: yamldoc.Report{File: file}, Meant: map[string]string{"repetitions": "runs", "params": "parameters", "planet": "planetFile"}}
+	// include returns the reader of a key whose value is a path. The reader keeps that file in e.Files[name], and parses the file.
 	include := func(name string, parse func(path string, text []byte) error) yamldoc.Read {
 		return func(n *yaml.Node, field string) {
 			var path string
 			var err error
-			if r.Path(&path)(n, field); path == "" {
-				return
+			r.Path(&path)(n, field)
+			if path == "" {
+				return // r.Path has reported the fault
 			}
 			if e.Files[name], err = read(path, name); err == nil {
 				err = parse(path, e.Files[name])
@@ -154,14 +165,16 @@ func Parse(file string, text []byte, read func(path, name string) ([]byte, error
 		}
 	}
 	manifests := 0
-	e.readHeader(r, e.documents[0].Node, include("planet.json", e.loadPlanet), func(n *yaml.Node, field string) {
+	includeManifest := func(n *yaml.Node, field string) {
 		manifests++
 		include(fmt.Sprintf("manifest-%d.yaml", manifests), e.addDocuments)(n, field)
-	})
-	e.documents = e.documents[1:]
+	}
+	e.readHeader(r, e.documents[0].Node, include("planet.json", e.loadPlanet), includeManifest)
+	e.documents = e.documents[1:] // without the header
 	return e, r.Err()
 }
 
+// addDocuments appends the YAML documents of a file to e.documents, and skips empty documents.
 func (e *Experiment) addDocuments(file string, text []byte) error {
 	if len(text) > MaxSize {
 		return fmt.Errorf("%s is too large; want at most %d MiB", file, MaxSize>>20)
@@ -192,6 +205,7 @@ func scalarOf(n *yaml.Node, path ...string) string {
 	return ""
 }
 
+// duration returns a reader for a duration between least and a year.
 func duration(r *yamldoc.Reader, out *time.Duration, least time.Duration) yamldoc.Read {
 	want := "a duration, such as 90s"
 	if least > 0 {
@@ -206,10 +220,13 @@ func duration(r *yamldoc.Reader, out *time.Duration, least time.Duration) yamldo
 	})
 }
 
+// readHeader reads the document of the kind Experiment into e.
+// planetFile is the reader of spec.planetFile, and manifest is the reader of each entry of spec.manifests.
 func (e *Experiment) readHeader(r *yamldoc.Reader, header *yaml.Node, planetFile, manifest yamldoc.Read) {
 	mapping := func(keys ...yamldoc.Key) yamldoc.Read {
 		return func(n *yaml.Node, field string) { r.Mapping(n, field, "keys and values", keys...) }
 	}
+	// later declares one of the planKeys, whose node is only stored here.
 	later := func(key string) yamldoc.Key {
 		return yamldoc.Optional(key, func(n *yaml.Node, _ string) { e.plan[key] = n })
 	}
@@ -259,7 +276,7 @@ func (e *Experiment) readHeader(r *yamldoc.Reader, header *yaml.Node, planetFile
 	}
 	e.refuseNewerKeys(r, V1alpha2, "spec", "seed", "barriers", "events", "retries")
 	e.refuseNewerKeys(r, V1alpha4, "spec", "project", "tcp", "captures", "plot.units", "plot.predictions")
-	if e.Plot.X != "" && e.parameter(e.Plot.X) < 0 {
+	if e.Plot.X != "" && e.parameterIndex(e.Plot.X) < 0 {
 		r.Fault("spec.plot.x", "no parameter "+e.Plot.X, "one of spec.parameters")
 	}
 }
@@ -283,7 +300,8 @@ func (e *Experiment) readPredictions(r *yamldoc.Reader) yamldoc.Read {
 // Since reports whether the experiment is of a version, or of a later version.
 func (e *Experiment) Since(version string) bool { return e.Version >= version }
 
-// refuseNewerKeys refuses the keys that a version has added below a field, unless the experiment has that version.
+// refuseNewerKeys reports a fault for each of keys that is written below field, if the experiment is older than version.
+// version is the version that has added those keys.
 func (e *Experiment) refuseNewerKeys(r *yamldoc.Reader, version, field string, keys ...string) {
 	for _, key := range keys {
 		if path := yamldoc.Join(field, key); e.Version != "" && !e.Since(version) && r.Written(path) {
@@ -292,15 +310,16 @@ func (e *Experiment) refuseNewerKeys(r *yamldoc.Reader, version, field string, k
 	}
 }
 
-// HasFixedLength reports whether a run ends at the Duration of its timeline, whether its Jobs have finished or not.
+// HasFixedLength reports whether a run ends when its timeline reaches Duration, even if its Jobs have not finished.
 func (e *Experiment) HasFixedLength() bool { return e.Since(V1alpha4) && e.Duration > 0 }
 
-// Revision returns the least sidecar.Revision that can run the experiment.
+// Revision returns the least sidecar.Revision that can run the experiment. That is 0 up to v1alpha2.
 func (e *Experiment) Revision() int { return map[string]int{V1alpha3: 1, V1alpha4: 2}[e.Version] }
 
 // Accepts reports whether a run need not meet a criterion.
 func (e *Experiment) Accepts(c Criterion) bool { return slices.Contains(e.Accept, c) }
 
+// readParameters reads spec.parameters. Each parameter has a list of values, or a single value.
 func (e *Experiment) readParameters(r *yamldoc.Reader, n *yaml.Node, field string) {
 	const want = `lines such as "count: [4, 20]"`
 	if !r.IsFreeMapping(n, want) || len(n.Content) > 2*maxParameters {
@@ -311,7 +330,7 @@ func (e *Experiment) readParameters(r *yamldoc.Reader, n *yaml.Node, field strin
 		name, list := n.Content[i].Value, n.Content[i+1]
 		path := yamldoc.Join(field, yamldoc.Short(name))
 		r.Place(path, n.Content[i].Line)
-		if !IsIdentifier(name) || e.parameter(name) >= 0 {
+		if !IsIdentifier(name) || e.parameterIndex(name) >= 0 {
 			r.Fault(path, "invalid or repeated name", "letters, digits and underscores, and each name once")
 			continue
 		}
@@ -326,6 +345,7 @@ func (e *Experiment) readParameters(r *yamldoc.Reader, n *yaml.Node, field strin
 		} else {
 			read(list, path)
 		}
+		// Set validates the values, and takes only a parameter that exists.
 		e.Parameters = append(e.Parameters, Parameter{Name: name})
 		if err := e.Set(Parameter{name, values}); err != nil && !r.Broken(path) {
 			r.Fault(path, err.Error(), "")
@@ -333,7 +353,8 @@ func (e *Experiment) readParameters(r *yamldoc.Reader, n *yaml.Node, field strin
 	}
 }
 
-// loadPlanet reads the planet file, and renames the sites whose names no label can have.
+// loadPlanet reads the planet file. A pod carries the name of its site in a label, so loadPlanet renames each site
+// whose name is no valid label value.
 func (e *Experiment) loadPlanet(path string, text []byte) error {
 	p, err := planet.Parse(path, text)
 	if err != nil {
@@ -342,11 +363,9 @@ func (e *Experiment) loadPlanet(path string, text []byte) error {
 	names, renamed := p.Names(), map[string]string{}
 	for i, name := range names {
 		if !planetapi.IsLabelValue(name) {
-			ascii := strings.Trim(notInLabel.ReplaceAllString(norm.NFD.String(name), ""), "-_.")
-			for n, base := i+1, cmp.Or(ascii[:min(len(ascii), 56)], "site"); !planetapi.IsLabelValue(ascii) || ascii == "" || slices.Contains(names, ascii); n++ {
-				ascii = fmt.Sprint(base, "-", n)
-			}
-			names[i], renamed[name] = ascii, ascii
+			ascii := labelForSite(name, i+1, names)
+			names[i] = ascii
+			renamed[name] = ascii
 			e.warnings = append(e.warnings, fmt.Sprintf("Planet: the site %s is called %s, because a label holds its name", name, ascii))
 		}
 	}
@@ -354,14 +373,28 @@ func (e *Experiment) loadPlanet(path string, text []byte) error {
 	return err
 }
 
-func (e *Experiment) parameter(name string) int {
+// labelForSite returns a valid label value for the name of a site, such as sao-paulo for são-paulo.
+// If the ASCII form of the name is invalid, empty or taken, the result ends in a number, which counts up from number.
+func labelForSite(name string, number int, taken []string) string {
+	const maxBase = 56 // leaves room for the number within the 63 bytes of a label value
+	// NFD separates the accents from their letters, so that only the accents are removed.
+	ascii := strings.Trim(notInLabel.ReplaceAllString(norm.NFD.String(name), ""), "-_.")
+	base := cmp.Or(ascii[:min(len(ascii), maxBase)], "site")
+	for ; !planetapi.IsLabelValue(ascii) || ascii == "" || slices.Contains(taken, ascii); number++ {
+		ascii = fmt.Sprint(base, "-", number)
+	}
+	return ascii
+}
+
+// parameterIndex returns the index of a parameter in e.Parameters, or -1.
+func (e *Experiment) parameterIndex(name string) int {
 	return slices.IndexFunc(e.Parameters, func(p Parameter) bool { return p.Name == name })
 }
 
 // Set replaces the values of parameters. After an error the experiment must not be used.
 func (e *Experiment) Set(parameters ...Parameter) error {
 	for _, p := range parameters {
-		at := e.parameter(p.Name)
+		at := e.parameterIndex(p.Name)
 		if at < 0 {
 			return fmt.Errorf("%s has no parameter %s; add it to spec.parameters, and use it as $(params.NAME)", e.file, yamldoc.Quote(p.Name))
 		}

@@ -24,13 +24,17 @@ func (e *Experiment) longestRun(r *Run) (end time.Duration, key string) {
 func (e *Experiment) checkFeasibleEvent(r *yamldoc.Reader, run *Run, event timeline.Event, field string) {
 	end, key := e.longestRun(run)
 	pods := len(run.concerned(event, run.Workloads...))
+	// Up to v1alpha2, an event that repeats may begin after the end of the run.
+	mustTakePlace := event.Every == 0 || e.Since(V1alpha3)
+	isolatesByNameOnly := event.Action == timeline.Isolate && event.Metric == "" && event.Site == ""
 	switch {
 	case e.Accepts(Event) || r.Broken(field):
-	case event.At > end && (event.Every == 0 || e.Since(V1alpha3)):
+	// A missed event leaves the run valid, or the event has a fault already.
+	case event.At > end && mustTakePlace:
 		r.Fault(field+".at", fmt.Sprintf("every run ends by %v, before this event", end), "an earlier time, or a longer "+key)
 	case event.Count > pods:
 		r.Fault(field+".count", fmt.Sprintf("the event concerns only %d pods", pods), "a lower count")
-	case event.Action == timeline.Isolate && event.Metric == "" && event.Site == "" && cmp.Or(event.Count, pods) == run.Pods():
+	case isolatesByNameOnly && cmp.Or(event.Count, pods) == run.Pods():
 		r.Fault(field, "the partition has all pods, and so separates none", "WORKLOAD-INDEX in pods, or a count")
 	}
 }
@@ -40,12 +44,15 @@ func (e *Experiment) checkFeasiblePlanet(r *Run) error {
 	if r.Planet == nil {
 		return nil
 	}
-	if e.Judged && !e.Accepts(Delay) && r.Network.Ended(e.Duration-1) {
+	// A Planet whose duration is over just before the shortest possible run ends makes that run miss the criterion Delay.
+	if e.Judged && !e.Accepts(Delay) && r.Network.Ended(e.Duration-time.Nanosecond) {
 		return fmt.Errorf("spec.duration: traffic is unshaped after %s, and a run takes at least %v; remove or raise the Planet's duration", r.Planet.Spec.Duration, e.Duration)
 	}
 	end, key := e.longestRun(r)
+	// checkTime refuses entry i of a list of the Planet's spec if no run reaches the entry's time.
 	checkTime := func(list string, i int, text string) error {
-		if at, _ := textfmt.ParseDuration(text); at > end && e.Judged && !e.Accepts(Event) { // Compile has checked the text
+		at, _ := textfmt.ParseDuration(text) // Compile has checked the text
+		if at > end && e.Judged && !e.Accepts(Event) {
 			return fmt.Errorf("spec.%s[%d].at: every run ends by %v; want an earlier time, or a longer %s in the Experiment", list, i, end, key)
 		}
 		return nil
@@ -63,10 +70,13 @@ func (e *Experiment) checkFeasiblePlanet(r *Run) error {
 	return err
 }
 
+// checkPodNames returns an error unless each of names is a pod that the Planet selects.
+// The names come from entry i of a list of the Planet's spec.
 func (r *Run) checkPodNames(list string, i int, names []string) error {
 	known := map[string]bool{}
 	for _, w := range r.Workloads {
-		if len(names) > 0 && r.selects(w) && (w.indexed || w.text("kind") == "Pod") {
+		hasFixedNames := w.indexed || w.text("kind") == "Pod"
+		if len(names) > 0 && r.selects(w) && hasFixedNames {
 			for _, p := range r.pods(w) {
 				known[p.ID] = true
 			}

@@ -17,8 +17,8 @@ const (
 	BuiltInAgent = "planet.invalid/agent" // the running program, as planet-agent
 )
 
-// words returns the commands and arguments of the containers that have an image.
-func (r *Run) words(image string) (words []string) {
+// commandWords returns the words of the commands and arguments of all containers that have an image.
+func (r *Run) commandWords(image string) (words []string) {
 	for _, w := range r.Workloads {
 		for _, c := range w.containers() {
 			if c.text("image") != image {
@@ -47,10 +47,11 @@ func (r *Run) usesImage(image string) bool {
 // LocalImage is an entry of spec.images. Parse sets only Path.
 type LocalImage struct {
 	Path            string
-	Entrypoint, Cmd []string // of the image's configuration
-	Reference       string   // in the cluster; empty until the image is uploaded
+	Entrypoint, Cmd []string // from the image's configuration
+	Reference       string   // by which the cluster pulls the image; empty until the image is uploaded
 }
 
+// readImages returns the reader of spec.images.
 func (e *Experiment) readImages(r *yamldoc.Reader) yamldoc.Read {
 	e.Images = map[string]*LocalImage{}
 	return named(r, `lines such as "server: bin/server", with names of lower-case letters, digits and hyphens`, isName, func(name string, n *yaml.Node, field string) {
@@ -59,15 +60,9 @@ func (e *Experiment) readImages(r *yamldoc.Reader) yamldoc.Read {
 	})
 }
 
-// resolveImages gives each container that names an image of spec.images the reference. It also spells out the command
-// that the runtime would take from the image, so that the container can be supervised.
+// resolveImages adapts each container whose image is a name in spec.images. The container gets the reference of the
+// uploaded image, and an explicit command.
 func (e *Experiment) resolveImages(r *Run) {
-	literal := func(words []string) (list []any) {
-		for _, word := range words {
-			list = append(list, strings.ReplaceAll(word, "$", "$$")) // the kubelet expands $(NAME)
-		}
-		return list
-	}
 	for _, w := range r.Workloads {
 		for _, c := range w.containers() {
 			name := c.text("image")
@@ -75,25 +70,42 @@ func (e *Experiment) resolveImages(r *Run) {
 			if local == nil {
 				continue
 			}
-			if r.used["image "+name] = true; local.Reference != "" {
-				c["image"], c["imagePullPolicy"] = local.Reference, "IfNotPresent"
+			r.used["image "+name] = true // for unusedImages
+			if local.Reference != "" {
+				c["image"] = local.Reference
+				c["imagePullPolicy"] = "IfNotPresent"
 			}
-			entrypoint := e.entrypoints[name]
-			args, isList := c["args"].([]any)
-			if c["command"] != nil || c["args"] != nil && !isList { // the API server refuses what is no list
-				continue
-			}
-			if len(entrypoint) == 0 {
-				if entrypoint = literal(local.Entrypoint); len(args) == 0 {
-					args = literal(local.Cmd)
-				}
-			}
-			if command := slices.Concat(entrypoint, args); len(command) > 0 {
-				c["command"] = command
-				delete(c, "args")
-			}
+			local.setCommand(c, e.entrypoints[name])
 		}
 	}
+}
+
+// setCommand gives a container without a command the command that the runtime would take from the image, so that the
+// container can be supervised. entrypoint is the image's entry in spec.entrypoints, if any, and takes precedence.
+func (l *LocalImage) setCommand(c Object, entrypoint []any) {
+	args, isList := c["args"].([]any)
+	hasInvalidArgs := c["args"] != nil && !isList // left for the API server to refuse
+	if c["command"] != nil || hasInvalidArgs {
+		return
+	}
+	if len(entrypoint) == 0 {
+		entrypoint = escapeVariables(l.Entrypoint)
+		if len(args) == 0 {
+			args = escapeVariables(l.Cmd)
+		}
+	}
+	if command := slices.Concat(entrypoint, args); len(command) > 0 {
+		c["command"] = command
+		delete(c, "args")
+	}
+}
+
+// escapeVariables doubles each dollar sign in the words of a command, because the kubelet expands $(NAME).
+func escapeVariables(words []string) (list []any) {
+	for _, word := range words {
+		list = append(list, strings.ReplaceAll(word, "$", "$$"))
+	}
+	return list
 }
 
 // unusedImages returns a warning for each image of spec.images that used lacks.

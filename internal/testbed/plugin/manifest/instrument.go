@@ -21,7 +21,8 @@ const superviseAnnotation = planetapi.Group + "/supervise"
 // programs returns the containers that run for the life of the pod: all but the init containers that exit.
 func (w Workload) programs() []Object {
 	spec := w.pod.at("spec")
-	return append(slices.DeleteFunc(spec.list("initContainers"), func(c Object) bool { return c.text("restartPolicy") != "Always" }), spec.list("containers")...)
+	sidecars := slices.DeleteFunc(spec.list("initContainers"), func(c Object) bool { return c.text("restartPolicy") != "Always" })
+	return append(sidecars, spec.list("containers")...)
 }
 
 // CPULimit returns the limit that the file gives a container, or "".
@@ -52,56 +53,65 @@ func (w Workload) CommandLine(container string) string {
 	return string(line)
 }
 
-// argument returns a value as JSON in which the kubelet finds no $(VARIABLE) to expand.
-func argument[T []sidecar.Scrape | Object](value T) string {
+// jsonArgument encodes a value as JSON for a command line. It escapes dollar signs, so that the kubelet expands no $(VARIABLE).
+func jsonArgument[T []sidecar.Scrape | Object](value T) string {
 	text, _ := json.Marshal(value) // only JSON values
 	return strings.ReplaceAll(string(text), "$", `\u0024`)
 }
 
-// commands returns the command of each container that can be supervised. Kubernetes does not tell the entry point of an image.
-func (e *Experiment) commands(w Workload, image string) (all map[string][]any, others []string) {
-	all = map[string][]any{}
+// commands returns the command of each program of w that can be supervised, by the name of its container, and the names
+// of the other programs. Kubernetes does not tell the entry point of an image. The command therefore comes from the
+// container, from spec.entrypoints or, if the container has agentImage, is planet-agent.
+func (e *Experiment) commands(w Workload, agentImage string) (supervised map[string][]any, unsupervised []string) {
+	supervised = map[string][]any{}
+	optedOut := w.pod.at("metadata", "annotations").text(superviseAnnotation) == "false"
 	for _, c := range w.programs() {
 		command, _ := c["command"].([]any)
 		if len(command) == 0 {
 			command = e.entrypoints[c.text("image")]
 		}
-		if len(command) == 0 && c.text("image") == image {
+		if len(command) == 0 && c.text("image") == agentImage {
 			command = []any{sidecar.Program}
 		}
-		if len(command) > 0 && c["tty"] != true && w.pod.at("metadata", "annotations").text(superviseAnnotation) != "false" {
-			all[c.text("name")] = command
+		if len(command) > 0 && c["tty"] != true && !optedOut {
+			supervised[c.text("name")] = command
 		} else {
-			others = append(others, c.text("name"))
+			unsupervised = append(unsupervised, c.text("name"))
 		}
 	}
-	return all, others
+	return supervised, unsupervised
 }
 
-// Instrument puts a supervisor in front of each command, and has the sidecar record and scrape. It is no part of
-// Render, so that the hash of an experiment stays as it was before there were supervisors.
+// Instrument puts a supervisor in front of each command in Workload.Commands. It makes WaitContainer copy the supervisor
+// into RunVolume, and makes the sidecar record and scrape. Instrument is separate from Render, so that the hash of an
+// experiment equals the hash that a release without supervisors has computed.
 func (r *Run) Instrument() {
 	for _, w := range r.Workloads {
 		spec := w.pod.at("spec")
 		spec.add("volumes", Object{"name": RunVolume, "emptyDir": Object{}})
-		flags := []any{
-			fmt.Sprintf("--grace=%vs", cmp.Or[any](spec["terminationGracePeriodSeconds"], 30)), fmt.Sprint("--finishes=", w.Finishes),
-			fmt.Sprint("--await=", slices.ContainsFunc(r.Plan.Events, func(e timeline.Event) bool { return e.Action == sidecar.Start && r.names(e, w) })),
+		hasStartEvent := slices.ContainsFunc(r.Plan.Events, func(e timeline.Event) bool { return e.Action == sidecar.Start && r.concerns(e, w) })
+		flags := []any{ // for each supervisor of the pod
+			fmt.Sprintf("--grace=%vs", cmp.Or[any](spec["terminationGracePeriodSeconds"], 30)), // the default of Kubernetes
+			fmt.Sprint("--finishes=", w.Finishes),
+			fmt.Sprint("--await=", hasStartEvent),
 		}
 		for _, c := range w.containers() {
 			c.add("volumeMounts", Object{"name": RunVolume, "mountPath": sidecar.RunDir})
-			args, _ := c["args"].([]string) // of the containers that addSidecar has added
+			args, _ := c["args"].([]string) // only the containers of this package have that type; those of the file have []any
 			switch name := c.text("name"); {
 			case name == WaitContainer:
 				c["args"] = append(args, "--install")
 			case name == SidecarContainer:
 				setProbeTimeout(c, r.Network)
-				c["args"] = append(args, "--attend="+argument(w.Scrapes))
+				c["args"] = append(args, "--attend="+jsonArgument(w.Scrapes))
 				for _, v := range [][2]string{{sidecar.UIDVariable, "metadata.uid"}, {sidecar.AddressVariable, "status.podIP"}} {
-					c.add("env", Object{"name": v[0], "valueFrom": Object{"fieldRef": Object{"fieldPath": v[1]}}})
+					variable, podField := v[0], v[1]
+					c.add("env", Object{"name": variable, "valueFrom": Object{"fieldRef": Object{"fieldPath": podField}}})
 				}
 			case w.Commands[name] != nil:
-				c["command"] = slices.Concat([]any{sidecar.RunProgram, "supervise", name}, flags, []any{"--pre-stop=" + argument(c.at("lifecycle", "preStop")), "--"}, w.Commands[name])
+				supervisor := []any{sidecar.RunProgram, "supervise", name}
+				preStop := "--pre-stop=" + jsonArgument(c.at("lifecycle", "preStop"))
+				c["command"] = slices.Concat(supervisor, flags, []any{preStop, "--"}, w.Commands[name])
 			}
 		}
 	}

@@ -16,7 +16,8 @@ func (o Object) at(path ...string) Object {
 	return o
 }
 
-// ensure is at, and adds the mappings that are missing. It leaves a value of another type for the API server to refuse.
+// ensure returns the mapping below a path of keys, and adds the mappings that are missing. If a key has a value of another
+// type, ensure leaves that value for the API server to refuse, and returns an empty mapping that is no part of o.
 func (o Object) ensure(path ...string) Object {
 	for _, key := range path {
 		o.setDefault(key, Object{})
@@ -33,6 +34,7 @@ func (o Object) setDefault(key string, value any) {
 	}
 }
 
+// text returns the string at a key, or "" if the value is missing or has another type.
 func (o Object) text(key string) string {
 	s, _ := o[key].(string)
 	return s
@@ -56,7 +58,7 @@ func (o Object) add(key string, items ...any) {
 	}
 }
 
-// count returns a number of pods.
+// count returns the number of pods at a key of a workload's spec, such as replicas. It returns missing if the key is absent.
 func (o Object) count(key string, missing int) (int, error) {
 	if o[key] == nil {
 		return missing, nil

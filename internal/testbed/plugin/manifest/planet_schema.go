@@ -34,6 +34,7 @@ type crdValue struct {
 	Items       *crdValue
 }
 
+// readCRD returns the OpenAPI schema of a Planet, from the first document of planetapi.CRD that has spec.versions.
 func readCRD() crdValue {
 	var document struct {
 		Spec struct {
@@ -48,11 +49,13 @@ func readCRD() crdValue {
 	return document.Spec.Versions[0].Schema["openAPIV3Schema"]
 }
 
-// schemaOfType describes what encoding/json decodes into a type. That package accepts null for every value.
+// schemaOfType returns the schema of the JSON that encoding/json decodes into a type, with the descriptions of crd.
+// encoding/json accepts null for every value. A number may also be a string with a reference to a parameter.
 func schemaOfType(t reflect.Type, crd crdValue) *yamldoc.Schema {
 	s := &yamldoc.Schema{Description: crd.Description}
 	switch kind := t.Kind(); {
 	case crd.IsFree:
+		// A schema without types accepts every value.
 	case kind == reflect.Pointer:
 		return schemaOfType(t.Elem(), crd)
 	case kind == reflect.String, t == reflect.TypeFor[time.Time]():
@@ -78,12 +81,14 @@ func schemaOfType(t reflect.Type, crd crdValue) *yamldoc.Schema {
 			s.Properties[key] = schemaOfType(field.Type, crd.Properties[key])
 			patterns = append(patterns, inEitherCase(key))
 		}
+		// The same keys are allowed in other cases of their letters, with any value.
 		s.PatternProperties = map[string]*yamldoc.Schema{"^(" + strings.Join(patterns, "|") + ")$": {}}
 	}
 	return s
 }
 
-// inEitherCase returns a pattern for a key, because encoding/json ignores case, and JSON Schema has no flag for that.
+// inEitherCase returns a pattern that matches a key in upper or lower case, such as [aA][tT].
+// encoding/json ignores the case of keys, and JSON Schema has no flag for that.
 func inEitherCase(key string) string {
 	var pattern strings.Builder
 	for _, letter := range key {
@@ -92,8 +97,9 @@ func inEitherCase(key string) string {
 	return pattern.String()
 }
 
-// checkKeys reports the first key below n that a schema of schemaOfType lacks, with its line and the nearest known key.
-// It leaves the keys behind an alias or a merge to the decoder.
+// checkKeys returns an error for the first key below n that the schema s does not have. s comes from schemaOfType, and
+// field is the path of n. The error has the key's line and the most similar known key.
+// checkKeys does not follow aliases and merge keys; the JSON decoder in setPlanet checks the keys behind them.
 func (x *expander) checkKeys(n *yaml.Node, field string, s *yamldoc.Schema) error {
 	switch {
 	case n.Kind == yaml.SequenceNode && s.Items != nil:

@@ -18,7 +18,8 @@ import (
 // ProjectImage is the value of $(planet.project). Without a base image, only the local back end has it.
 const ProjectImage = "planet.invalid/project"
 
-// The names under which a project comes to a container on a base image.
+// The names that bring a project into a container on a base image. The init container ProjectContainer unpacks
+// ProjectFile into a volume, which the user's containers mount at ProjectDir.
 const (
 	ProjectDir       = "/project"
 	ProjectContainer = "planet-project" // also the name of its image, and of the volume
@@ -42,7 +43,7 @@ type Project struct {
 	Copy      *Copy  // without an Image
 }
 
-// Copy is what a container with ProjectImage has.
+// Copy describes the files and the environment that the local back end gives to a container with ProjectImage.
 type Copy struct {
 	Files string // the directory with the unpacked snapshot
 	Dir   string // where the container has the files
@@ -50,6 +51,7 @@ type Copy struct {
 	View  hostview.View
 }
 
+// readProject sets the defaults of e.Project, and returns the reader of spec.project.
 func (e *Experiment) readProject(r *yamldoc.Reader) yamldoc.Read {
 	p := &e.Project
 	*p = Project{Directory: filepath.Dir(e.file), MaxSize: DefaultProjectSize}
@@ -88,6 +90,7 @@ func size(r *yamldoc.Reader, out *int64, least, most int64) yamldoc.Read {
 // UsesProjectOnHost reports whether a container has ProjectImage.
 func (r *Run) UsesProjectOnHost() bool { return r.usesImage(ProjectImage) }
 
+// projectVariables returns the names of the environment variables that the containers with ProjectImage set.
 func (r *Run) projectVariables() (names []string) {
 	for _, w := range r.Workloads {
 		for _, c := range w.containers() {
@@ -110,7 +113,7 @@ func (e *Experiment) resolveProject(r *Run) error {
 			case c["command"] == nil:
 				return fmt.Errorf("%s: %s: a container with $(planet.project) has no command; add a command", w.source, w.Name)
 			case e.Project.Image == "":
-				continue
+				continue // the container keeps ProjectImage, and runs the programs of this machine
 			case !e.Sidecar || e.Images[ProjectContainer] != nil:
 				return fmt.Errorf("%s: spec.project.image needs the sidecar, and the name %s in spec.images for itself", e.file, ProjectContainer)
 			}
@@ -123,15 +126,17 @@ func (e *Experiment) resolveProject(r *Run) error {
 	return nil
 }
 
-// addProjectContainer has the pods unpack the project before their own init containers. The base image need not have any program for that.
+// addProjectContainer adds an init container that unpacks the project before the user's init containers run.
+// That container runs the copy of planet-agent in RunVolume, so the base image need not have any program for that.
 func (w Workload) addProjectContainer(user any) {
-	c := container(ProjectContainer, w.projectImage, user, "unpack", "/"+ProjectFile, ProjectDir)
+	c := agentContainer(ProjectContainer, w.projectImage, user, "unpack", "/"+ProjectFile, ProjectDir)
 	c["command"] = []string{sidecar.RunProgram}
 	c.add("volumeMounts", Object{"name": ProjectContainer, "mountPath": ProjectDir})
 	w.prependInitContainer(c)
 	w.pod.at("spec").add("volumes", Object{"name": ProjectContainer, "emptyDir": Object{}})
 }
 
+// prependInitContainer makes c the first init container. It appends c with Object.add, and then moves c to the front.
 func (w Workload) prependInitContainer(c Object) {
 	spec := w.pod.at("spec")
 	spec.add("initContainers", c)

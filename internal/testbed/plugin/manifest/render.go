@@ -32,8 +32,8 @@ const (
 
 const planetsResource = planetapi.Resource + "." + planetapi.Group
 
-// kinds are those that an experiment may create. All are namespaced, and none grants a right: an archive comes from
-// another person, and may be run by an administrator.
+// kinds has the kinds of objects that an experiment may create. All are namespaced, and none grants a right, because
+// an administrator may run an archive that comes from another person.
 var kinds = map[string]struct{ apiVersion, resource string }{
 	"Pod":                   {"v1", "pods"},
 	"Job":                   {"batch/v1", "jobs.batch"},
@@ -59,9 +59,9 @@ type Input struct {
 
 // Run holds the objects of one run.
 type Run struct {
-	Planet    *planetapi.Planet // nil: the pods have the real network
-	Network   *planetapi.Network
-	Support   []Object // the objects without pods, but for the Planet
+	Planet    *planetapi.Planet  // nil: the pods have the real network
+	Network   *planetapi.Network // the compiled spec of the Planet
+	Support   []Object           // the objects that have no pods, except the Planet
 	Workloads []Workload
 	Resources []string // as kubectl names them: every kind of object that the run causes to exist
 	Warnings  []string
@@ -73,22 +73,22 @@ type Run struct {
 	Captures  []Capture
 	Copy      *Copy // for the containers with ProjectImage
 
-	used map[string]bool // references
+	used map[string]bool // the references that the run uses, and "image NAME" for each image of spec.images that it uses
 }
 
 // Workload is an object that has pods.
 type Workload struct {
 	Object
-	Name         string // "Kind/name"
-	Pods         int
-	Finishes     bool             // its containers exit; otherwise they become ready
-	Commands     map[string][]any // of the containers that Instrument gives a supervisor, by their names
-	Unsupervised []string         // the other containers that run beside them
+	Name         string           // "Kind/name"
+	Pods         int              // the number of its pods
+	Finishes     bool             // its containers are expected to exit; otherwise they become ready and keep running
+	Commands     map[string][]any // the command of each container that Instrument gives a supervisor, by the container's name
+	Unsupervised []string         // the names of the user's other containers that run for the life of the pod
 	Scrapes      []sidecar.Scrape
 
-	pod          Object // metadata and spec
-	indexed      bool
-	projectImage string // of ProjectContainer, if the pods need that container
+	pod          Object // the pod template, or the object itself if that is a Pod
+	indexed      bool   // the pods have indexes, as in a StatefulSet or an indexed Job
+	projectImage string // the image of ProjectContainer; empty if the pods do not need that container
 	source       string // FILE:LINE
 }
 
@@ -103,7 +103,12 @@ func (r *Run) Pods() (n int) {
 // Render returns the objects of a run. Errors name file and line.
 func (e *Experiment) Render(in Input) (*Run, error) {
 	r := &Run{Resources: []string{"pods"}, Warnings: slices.Clone(e.warnings), Sources: map[string]string{}, used: map[string]bool{}}
-	x := &expander{e.file, map[string]string{"$(planet.image)": in.Image, "$(planet.host)": HostImage, "$(planet.namespace)": in.Namespace, "$(planet.run)": strconv.Itoa(in.Repetition)}, r.used, maxExpanded}
+	x := &expander{file: e.file, used: r.used, budget: maxExpanded, values: map[string]string{
+		"$(planet.image)":     in.Image,
+		"$(planet.host)":      HostImage,
+		"$(planet.namespace)": in.Namespace,
+		"$(planet.run)":       strconv.Itoa(in.Repetition),
+	}}
 	if e.Since(V1alpha4) {
 		x.values["$(planet.project)"] = ProjectImage
 		r.TCP = defaultTCP()
@@ -111,7 +116,8 @@ func (e *Experiment) Render(in Input) (*Run, error) {
 	for name, value := range in.Values {
 		x.values["$(params."+name+")"] = value
 	}
-	planetSource, names := e.file+":1", map[string]bool{}
+	planetSource := e.file + ":1" // for errors; stays so if only spec.planetFile gives the Planet
+	names := map[string]bool{}
 	for _, d := range e.documents {
 		source := fmt.Sprint(d.file, ":", d.Line)
 		if reason := e.whySkipped(d); reason != "" {
@@ -131,7 +137,8 @@ func (e *Experiment) Render(in Input) (*Run, error) {
 		if namespace := o.at("metadata").text("namespace"); namespace != "" && namespace != in.Namespace {
 			r.warn("%s: metadata.namespace %s is ignored; if DNS names have it, write $(planet.namespace), also in helm template --namespace", d.file, namespace)
 		}
-		if delete(o.at("metadata"), "namespace"); o.text("kind") == planetapi.Kind {
+		delete(o.at("metadata"), "namespace")
+		if o.text("kind") == planetapi.Kind {
 			planetSource = source
 			if err := x.checkKeys(d.Node, "", planetSchema()); err != nil {
 				return nil, err
@@ -160,9 +167,11 @@ func (e *Experiment) Render(in Input) (*Run, error) {
 		return nil, err
 	}
 	for i, w := range r.Workloads {
-		if w.pod.at("metadata", "labels")[planetapi.LocationLabel] != nil && r.Planet != nil && !r.selects(w) {
+		hasLocation := w.pod.at("metadata", "labels")[planetapi.LocationLabel] != nil
+		if hasLocation && r.Planet != nil && !r.selects(w) {
 			message := fmt.Sprintf("%s: %s has a location, but the Planet's podSelector leaves it out, so its traffic is unshaped; remove the label or the selector", w.source, w.Name)
-			if r.warn("%s", message); e.Judged {
+			r.warn("%s", message)
+			if e.Judged {
 				return nil, errors.New(message)
 			}
 		}
@@ -178,10 +187,15 @@ func (r *Run) warn(format string, args ...any) {
 	r.Warnings = append(r.Warnings, fmt.Sprintf(format, args...))
 }
 
-// whySkipped says why an object is not created, or nothing. In the experiment file itself, other kinds are errors.
+// whySkipped returns why Render skips a document with a warning, or "" if Render does not skip the document.
+// An unsupported kind is skipped in the files of spec.manifests, and a PodDisruptionBudget is skipped in every file.
+// Any other unsupported kind in the experiment file itself, and any List, is left for expander.object to refuse.
 func (e *Experiment) whySkipped(d document) string {
 	kind, hook := scalarOf(d.Node, "kind"), scalarOf(d.Node, "metadata", "annotations", "helm.sh/hook")
-	if _, ok := kinds[kind]; !ok && kind != "" && !strings.HasSuffix(kind, "List") && (d.file != e.file || kind == "PodDisruptionBudget") {
+	_, supported := kinds[kind]
+	isSingleObject := kind != "" && !strings.HasSuffix(kind, "List")
+	maySkip := d.file != e.file || kind == "PodDisruptionBudget"
+	if !supported && isSingleObject && maySkip {
 		return "an experiment does not create this kind; if the pods need the object, create it beforehand"
 	}
 	if hook != "" && !strings.Contains(hook, "install") {
@@ -190,6 +204,7 @@ func (e *Experiment) whySkipped(d document) string {
 	return ""
 }
 
+// object expands a document, and checks that the result is a single object that has a name and one of the kinds.
 func (x *expander) object(document *yaml.Node) (Object, error) {
 	kind := scalarOf(document, "kind")
 	if _, ok := kinds[kind]; !ok {
@@ -210,6 +225,8 @@ func (x *expander) object(document *yaml.Node) (Object, error) {
 	return o, nil
 }
 
+// add gives an object the label IDLabel with the value id, and stores the object as the run's Planet, as a workload or
+// as a support object. The pods and volume claims of a workload get the label too. source is the object's FILE:LINE.
 func (r *Run) add(o Object, source string, id string) (err error) {
 	kind, spec := o.text("kind"), o.at("spec")
 	r.Resources = append(r.Resources, kinds[kind].resource)
@@ -219,7 +236,9 @@ func (r *Run) add(o Object, source string, id string) (err error) {
 	case planetapi.Kind:
 		return r.setPlanet(o)
 	case "Pod":
-		w.pod, w.Pods, w.Finishes = o, 1, cmp.Or(spec.text("restartPolicy"), "Always") != "Always"
+		w.pod = o
+		w.Pods = 1
+		w.Finishes = cmp.Or(spec.text("restartPolicy"), "Always") != "Always"
 	case "Job":
 		err = w.readJob(spec)
 	case "StatefulSet":
@@ -249,8 +268,9 @@ func (r *Run) add(o Object, source string, id string) (err error) {
 		spec.ensure("selector", "matchLabels")[IDLabel] = id
 	}
 	if kind == "StatefulSet" {
-		// The pods wait for each other, so one at a time would never end.
-		if spec.setDefault("podManagementPolicy", "Parallel"); spec.text("podManagementPolicy") != "Parallel" {
+		// The pods wait for each other, so a start of one pod at a time would never get beyond the first pod.
+		spec.setDefault("podManagementPolicy", "Parallel")
+		if spec.text("podManagementPolicy") != "Parallel" {
 			return errors.New("spec.podManagementPolicy; want Parallel, because all pods of a run start together")
 		}
 	}
@@ -258,6 +278,7 @@ func (r *Run) add(o Object, source string, id string) (err error) {
 	return nil
 }
 
+// readJob completes w from the spec of a Job. All pods of the Job must run at once, and by default they get indexes.
 func (w *Workload) readJob(spec Object) (err error) {
 	if spec == nil {
 		return nil // reported as a workload without containers
@@ -270,10 +291,12 @@ func (w *Workload) readJob(spec Object) (err error) {
 	}
 	spec.setDefault("completions", w.Pods)
 	spec.setDefault("completionMode", "Indexed")
-	w.Finishes, w.indexed = true, spec.text("completionMode") == "Indexed"
+	w.Finishes = true
+	w.indexed = spec.text("completionMode") == "Indexed"
 	return nil
 }
 
+// setPlanet decodes an object into r.Planet, and refuses unknown keys.
 func (r *Run) setPlanet(o Object) error {
 	if r.Planet != nil {
 		return errors.New("a second Planet; want at most one")
@@ -285,13 +308,15 @@ func (r *Run) setPlanet(o Object) error {
 	decoder := json.NewDecoder(bytes.NewReader(text))
 	decoder.DisallowUnknownFields()
 	err = decoder.Decode(&r.Planet)
-	if mismatch, ok := errors.AsType[*json.UnmarshalTypeError](err); ok && mismatch.Value == "number" && mismatch.Type.Kind() == reflect.String {
+	mismatch, isTypeError := errors.AsType[*json.UnmarshalTypeError](err)
+	if isTypeError && mismatch.Value == "number" && mismatch.Type.Kind() == reflect.String {
 		return fmt.Errorf("%s: a plain number; want a value with its unit, such as 50ms, 1%% or 10mbit, or a name in quotes", mismatch.Field)
 	}
 	return inputerr.JSON(err)
 }
 
-// completePlanet merges the planet file into the Planet, and restricts that to the pods of the run.
+// completePlanet restricts the Planet to the pods of the run, merges the planet file into it, and compiles r.Network.
+// It creates the Planet if the experiment has only a planet file.
 func (e *Experiment) completePlanet(r *Run, id string) error {
 	if r.Planet == nil && e.planetFile == nil {
 		return nil
@@ -304,7 +329,8 @@ func (e *Experiment) completePlanet(r *Run, id string) error {
 	if e.planetFile != nil && len(spec.Sites) > 0 {
 		return errors.New("spec.sites and the experiment's spec.planetFile both give the sites; remove one")
 	}
-	if r.Written = *spec; !spec.StartTime.IsZero() {
+	r.Written = *spec
+	if !spec.StartTime.IsZero() {
 		return errors.New("spec.startTime: each run has its own; remove it")
 	}
 	if spec.PodSelector.MatchLabels == nil {
@@ -317,10 +343,12 @@ func (e *Experiment) completePlanet(r *Run, id string) error {
 			selected += w.Pods
 		}
 	}
-	if spec.MinPods = cmp.Or(spec.MinPods, selected); selected == 0 || spec.MinPods > selected {
+	spec.MinPods = cmp.Or(spec.MinPods, selected)
+	if selected == 0 || spec.MinPods > selected {
 		return fmt.Errorf("spec.podSelector selects %d pods of the experiment; want at least %d", selected, max(1, spec.MinPods))
 	}
-	own, file := *spec, e.planetFile
+	own := *spec // a copy, because compile overwrites *spec
+	file := e.planetFile
 	warnings, err := r.compile(own, file)
 	if err != nil && file != nil { // the whole file may be too large for a Planet
 		warnings, err = r.compile(own, file.Only(r.sitesInUse(own, file.Names())...))
@@ -332,7 +360,7 @@ func (e *Experiment) completePlanet(r *Run, id string) error {
 	return err
 }
 
-// compile sets the Planet's spec and the network. file may be nil.
+// compile merges a planet file, which may be nil, into spec, and sets r.Planet.Spec and r.Network from the result.
 func (r *Run) compile(spec planetapi.Spec, file *planet.Planet) (warnings []string, err error) {
 	if file != nil {
 		var f planetapi.Spec
@@ -340,21 +368,25 @@ func (r *Run) compile(spec planetapi.Spec, file *planet.Planet) (warnings []stri
 			return nil, err
 		}
 		spec.Sites, spec.Links = f.Sites, slices.Concat(f.Links, spec.Links)
-		spec.Note, spec.Duration, spec.Stretch = cmp.Or(spec.Note, f.Note), cmp.Or(spec.Duration, f.Duration), cmp.Or(spec.Stretch, f.Stretch)
+		spec.Note = cmp.Or(spec.Note, f.Note)
+		spec.Duration = cmp.Or(spec.Duration, f.Duration)
+		spec.Stretch = cmp.Or(spec.Stretch, f.Stretch)
 	}
 	r.Planet.Spec = spec
 	r.Network, warnings, err = spec.Compile()
 	return warnings, err
 }
 
-// sitesInUse returns the sites that the spec or a label names, and as many of the first sites as other pods can take.
+// sitesInUse returns the sites that the run needs, with repetitions. Those are the sites that spec or a location label
+// names. Pods without that label take sites from the beginning of all, so the result also has enough of those, and at least two.
 func (r *Run) sitesInUse(spec planetapi.Spec, all []string) (sites []string) {
-	first := 0
+	leading := 0 // how many sites at the beginning of all the pods without a label can take
 	for _, w := range r.Workloads {
 		if location := w.pod.at("metadata", "labels")[planetapi.LocationLabel]; location != nil {
 			sites = append(sites, fmt.Sprint(location))
 		} else if r.selects(w) {
-			first = max(first+min(1, w.Pods), w.Pods)
+			// A single pod takes the next free site, and the pods of a larger workload take the sites from the first on.
+			leading = max(leading+min(1, w.Pods), w.Pods)
 		}
 	}
 	for _, l := range spec.Links {
@@ -369,9 +401,10 @@ func (r *Run) sitesInUse(spec planetapi.Spec, all []string) (sites []string) {
 	for _, b := range spec.Bottlenecks {
 		sites = append(sites, b.Site)
 	}
-	return append(sites, all[:min(len(all), max(2, first))]...)
+	return append(sites, all[:min(len(all), max(2, leading))]...)
 }
 
+// selects reports whether the run has a Planet, and that Planet selects the pods of w.
 func (r *Run) selects(w Workload) bool {
 	return r.Planet != nil && w.SelectedBy(r.Planet.Spec.PodSelector)
 }
@@ -385,17 +418,20 @@ func (w Workload) SelectedBy(s planetapi.Selector) bool {
 	return s.Matches(labels)
 }
 
-// locate makes the location of each pod independent of the order in which pods start, so that a run can be repeated.
+// locate checks the location labels, and adds the label to single pods, which take the sites in the order of the file.
+// That makes the location of each pod independent of the order in which pods start, so that a run can be repeated.
 func (r *Run) locate() error {
 	selected := slices.DeleteFunc(slices.Clone(r.Workloads), func(w Workload) bool { return !r.selects(w) || w.Pods == 0 })
 	next := 0
 	for _, w := range selected {
 		sites, labels := r.Network.Sites(), w.pod.ensure("metadata", "labels")
+		isSinglePodAmongOthers := w.Pods == 1 && len(selected) > 1
 		switch location := labels[planetapi.LocationLabel]; {
 		case location != nil && !slices.Contains(sites, fmt.Sprint(location)):
 			return fmt.Errorf("%s: %s: the Planet has no site %.64q; correct the label %s", w.source, w.Name, fmt.Sprint(location), planetapi.LocationLabel)
 		case location != nil || w.indexed:
-		case w.text("kind") == "Pod" || w.Pods == 1 && len(selected) > 1:
+		// The label or the index decides the site.
+		case w.text("kind") == "Pod" || isSinglePodAmongOthers:
 			labels[planetapi.LocationLabel] = sites[next%len(sites)]
 			next++
 		case len(selected) > 1:
@@ -406,10 +442,10 @@ func (r *Run) locate() error {
 	return nil
 }
 
-// Checked is what all runs of a valid experiment have together.
+// Checked sums up the runs of all combinations of a valid experiment.
 type Checked struct {
-	Hash                string // of all that decides the results
-	Resources, Warnings []string
+	Hash                string   // covers all that decides the results; a results directory resumes only with the same hash
+	Resources, Warnings []string // the union of these fields of each Run
 	UsesHost            bool     // a container has HostImage
 	HostWords           []string // the commands and arguments of such containers
 	UsesProject         bool     // a container has $(planet.project)
@@ -417,7 +453,8 @@ type Checked struct {
 	ProjectVariables    []string // the names in env of such containers, without a base image
 }
 
-// Check renders every combination of parameters.
+// Check validates the experiment by rendering every combination of parameters, and sums up the runs.
+// The input of the hash must stay the same in every release, so it has a newer feature only if the experiment uses that feature.
 func (e *Experiment) Check() (c Checked, _ error) {
 	union := func(a, b []string) []string { return slices.Compact(slices.Sorted(slices.Values(append(a, b...)))) }
 	sum := sha256.New()
@@ -444,7 +481,7 @@ func (e *Experiment) Check() (c Checked, _ error) {
 			fmt.Fprintf(sum, "%#v", r.Plan)
 		}
 		for _, w := range r.Workloads {
-			if len(w.Scrapes)+len(e.entrypoints) > 0 {
+			if len(w.Scrapes) > 0 || len(e.entrypoints) > 0 {
 				fmt.Fprint(sum, w.Scrapes, w.Commands)
 			}
 		}
@@ -453,9 +490,9 @@ func (e *Experiment) Check() (c Checked, _ error) {
 		}
 		maps.Copy(used, r.used)
 		c.UsesHost = c.UsesHost || r.UsesHost()
-		c.HostWords = union(c.HostWords, r.words(HostImage))
+		c.HostWords = union(c.HostWords, r.commandWords(HostImage))
 		c.UsesProject = c.UsesProject || r.used["$(planet.project)"] || r.UsesProjectOnHost()
-		c.ProjectWords = union(c.ProjectWords, r.words(ProjectImage))
+		c.ProjectWords = union(c.ProjectWords, r.commandWords(ProjectImage))
 		c.ProjectVariables = union(c.ProjectVariables, r.projectVariables())
 		c.Resources, c.Warnings = union(c.Resources, r.Resources), union(c.Warnings, r.Warnings)
 	}
@@ -493,6 +530,7 @@ func (r *Run) WorkloadList() []byte {
 	return listOf(items)
 }
 
+// listOf returns a Kubernetes List in JSON, or nil if there are no items.
 func listOf(items []any) []byte {
 	if len(items) == 0 {
 		return nil

@@ -8,8 +8,8 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testbed/registry"
 )
 
-// Pin replaces the images of the user's containers. image returns "" for one that stays. An uploaded image has its digest already.
-// The images in except stay too, and only the experiment file can choose HostImage or ProjectImage.
+// Pin gives the user's containers the images of an earlier run, for a replay. image returns the earlier image of a
+// container, or "" if the container keeps its image. A container also keeps an image that is in except.
 func (r *Run) Pin(image func(workload, container string) string, except ...string) {
 	for _, w := range r.Workloads {
 		for _, c := range w.containers() {
@@ -17,25 +17,30 @@ func (r *Run) Pin(image func(workload, container string) string, except ...strin
 				continue
 			}
 			pinned := image(w.Name, c.text("name"))
-			if !slices.Contains([]string{"", HostImage, ProjectImage}, pinned) && !strings.HasPrefix(c.text("image"), registry.Host+"/") {
+			// Only the experiment file can choose HostImage or ProjectImage.
+			canPin := !slices.Contains([]string{"", HostImage, ProjectImage}, pinned)
+			isUploaded := strings.HasPrefix(c.text("image"), registry.Host+"/") // such a reference has its digest already
+			if canPin && !isUploaded {
 				c["image"] = pinned
 			}
 		}
 	}
 }
 
+// The keys of a pod's affinities for requirements and for preferences.
 const (
 	required  = "requiredDuringSchedulingIgnoredDuringExecution"
 	preferred = "preferredDuringSchedulingIgnoredDuringExecution"
 )
 
-// Relax turns the scheduling constraints into preferences, and reports whether there were any. The pods then run where
-// they did if the cluster has such nodes, and else anywhere. A nodeSelector for OS or architecture stays.
+// Relax turns the scheduling constraints into preferences, for a replay, and reports whether there were any constraints.
+// The pods then run on nodes like those of the original run if the cluster has such nodes, and otherwise on any node.
+// A nodeSelector for OS or architecture stays.
 func (r *Run) Relax() (changed bool) {
 	r.Relaxed = true
 	for _, w := range r.Workloads {
 		spec := w.pod.at("spec")
-		terms := nodeTerms(spec)
+		terms := takeNodeTerms(spec)
 		for _, term := range terms {
 			spec.ensure("affinity", "nodeAffinity").add(preferred, Object{"weight": 100, "preference": term})
 			changed = true
@@ -57,8 +62,9 @@ func (r *Run) Relax() (changed bool) {
 	return changed
 }
 
-// nodeTerms removes what requires certain nodes from a pod's spec, and returns it as node selector terms.
-func nodeTerms(spec Object) []Object {
+// takeNodeTerms removes the required node affinity, the nodeSelector and the nodeName from a pod's spec, and returns
+// them as node selector terms. It leaves the selectors for OS and architecture in the spec.
+func takeNodeTerms(spec Object) []Object {
 	affinity, selector := spec.at("affinity", "nodeAffinity"), spec.at("nodeSelector")
 	terms := affinity.at(required).list("nodeSelectorTerms")
 	delete(affinity, required)

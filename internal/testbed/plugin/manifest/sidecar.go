@@ -28,8 +28,9 @@ const ProbeLabel = planetapi.Group + "/probe"
 
 const nonRoot = 65532 // the user "nonroot" of distroless images
 
-// container runs planet-agent. It passes Pod Security "restricted", and has the requests and limits that quotas need.
-func container(name, image string, user any, args ...string) Object {
+// agentContainer returns a container that runs planet-agent with args, as a user.
+// The container passes Pod Security "restricted", and has the requests and limits that quotas need.
+func agentContainer(name, image string, user any, args ...string) Object {
 	return Object{
 		"name": name, "image": image, "imagePullPolicy": "IfNotPresent", "command": []string{sidecar.Program}, "args": args,
 		// The probe needs far less CPU than its limit, which is there so that it is not throttled.
@@ -41,12 +42,14 @@ func container(name, image string, user any, args ...string) Object {
 	}
 }
 
-// addSidecar makes the pods wait for each other and for their network, and adds the container that measures the network
-// and hands out the output files. That is an ordinary container: the kubelet would stop a native sidecar, and delete the
-// files, when the workload exits.
+// addSidecar adds two containers and their volumes to the pods of w. image is that of planet-agent.
+// WaitContainer makes a pod wait for the addresses of its peers and, if inPlanet is true, for its emulated network.
+// SidecarContainer measures the network and hands out the output files. It is an ordinary container, because the kubelet
+// would stop a native sidecar, and delete the files, when the workload exits.
 func (w Workload) addSidecar(image string, inPlanet bool) {
 	spec := w.pod.at("spec")
-	var user any = nonRoot // the workload's user if it names one, whose files only that user may be able to read
+	// The added containers run as the workload's user if the workload names one, because only that user may be able to read its files.
+	var user any = nonRoot
 	for _, o := range []Object{spec, spec.list("containers")[0]} {
 		if id := o.at("securityContext")["runAsUser"]; id != nil {
 			user = id
@@ -59,9 +62,10 @@ func (w Workload) addSidecar(image string, inPlanet bool) {
 	if w.projectImage != "" {
 		w.addProjectContainer(user)
 	}
-	// The first one, because the user's init containers may wait for other pods.
-	w.prependInitContainer(container(WaitContainer, image, user, wait...))
-	spec.add("containers", container(SidecarContainer, image, user, "echo", "--record"))
+	// WaitContainer comes first, because the user's init containers may wait for other pods.
+	w.prependInitContainer(agentContainer(WaitContainer, image, user, wait...))
+	spec.add("containers", agentContainer(SidecarContainer, image, user, "echo", "--record"))
+	// annotation returns an item of the downward API volume, which shows an annotation of the pod as a file.
 	annotation := func(file, name string) Object {
 		return Object{"path": path.Base(file), "fieldRef": Object{"fieldPath": "metadata.annotations['" + name + "']"}}
 	}
@@ -73,6 +77,7 @@ func (w Workload) addSidecar(image string, inPlanet bool) {
 	}
 }
 
+// containers returns the init containers of the workload's pods, and then their ordinary containers.
 func (w Workload) containers() []Object {
 	return slices.Concat(w.pod.at("spec").list("initContainers"), w.pod.at("spec").list("containers"))
 }
@@ -90,7 +95,7 @@ func setProbeTimeout(c Object, network *planetapi.Network) {
 // ProbePods returns a List in JSON with a pod for each site of a Planet. The pods answer probes.
 func ProbePods(p *planetapi.Planet, id, image string) []byte {
 	var pods []any
-	echo := container(SidecarContainer, image, nonRoot, "echo")
+	echo := agentContainer(SidecarContainer, image, nonRoot, "echo")
 	network, _, _ := p.Spec.Compile() // the API server has validated the spec
 	setProbeTimeout(echo, network)
 	for i, site := range p.Spec.Sites {

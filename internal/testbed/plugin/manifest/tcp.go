@@ -24,8 +24,9 @@ const (
 	initialReceiveBuffer = 128 << 10
 )
 
-// defaultTCP does not depend on the machine. The send buffer holds what a shaper can hold, which is more than 1 Gbit/s
-// for 400 ms. The kernel offers about half of the receive buffer as its window.
+// defaultTCP returns the default sysctls of a pod, which do not depend on the machine.
+// The send buffer holds as much as a shaper can hold, which is more than 1 Gbit/s for 400 ms.
+// The receive buffer is twice as large, because the kernel offers about half of that buffer as its window.
 func defaultTCP() map[string]string {
 	return map[string]string{
 		CongestionControl: "cubic",
@@ -34,10 +35,10 @@ func defaultTCP() map[string]string {
 	}
 }
 
-// buffer returns the least, the initial and the largest size.
+// buffer returns a value for tcp_wmem or tcp_rmem: the least, the initial and the largest size, in bytes.
 func buffer(initial, largest int64) string { return fmt.Sprint(4096, min(initial, largest), largest) }
 
-// IsCongestionControl reports whether an algorithm may have a name (TCP_CA_NAME_MAX of Linux).
+// IsCongestionControl reports whether a text is a valid name for an algorithm. Linux limits its length by TCP_CA_NAME_MAX.
 var IsCongestionControl = pattern.Matcher(`^[a-z][a-z0-9_]{0,14}$`)
 
 // readTCP gives all pods the sysctls of spec.tcp, except those that a pod sets itself.

@@ -15,6 +15,7 @@ func (r *Run) UnbufferOutput() {
 	}
 }
 
+// variablesOf returns the names in the env list of a container.
 func variablesOf(container Object) (names []string) {
 	for _, variable := range container.list("env") {
 		names = append(names, variable.text("name"))
