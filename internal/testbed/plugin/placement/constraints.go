@@ -8,13 +8,13 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/quota"
 )
 
-// node is a part of a Node. A node that is cordoned or not ready has a taint.
+// node has the fields of a Kubernetes Node that placement needs. A node that is cordoned or not ready has a taint.
 type node struct {
 	Metadata kubeobj.Metadata
 	Spec     struct{ Taints []kubeobj.Taint }
 	Status   struct{ Allocatable quota.Resources }
 
-	group int
+	group int // the index of the node's group in planetapi.NodeRTTs
 }
 
 func (n *node) capacity() amount {
@@ -35,6 +35,8 @@ type constraints struct {
 	}
 }
 
+// toleration, preference, term and requirement mirror the Kubernetes types Toleration, PreferredSchedulingTerm,
+// NodeSelectorTerm and NodeSelectorRequirement.
 type toleration struct{ Key, Operator, Value, Effect string }
 
 type preference struct {
@@ -60,15 +62,16 @@ func (c *constraints) choose(nodes []*node, requests amount) (chosen []*node) {
 		if !c.allow(n) || requests.share(n.capacity()) > 1 {
 			continue
 		}
-		score := []int{0, 0} // the scheduler gives taints more weight than affinity
-		if c.avoid(n, "PreferNoSchedule") {
-			score[0]--
+		taintScore, affinityScore := 0, 0
+		if c.hasUntoleratedTaint(n, "PreferNoSchedule") {
+			taintScore--
 		}
 		for _, p := range c.Affinity.NodeAffinity.Preferred {
 			if p.Preference.matches(n) {
-				score[1] += p.Weight
+				affinityScore += p.Weight
 			}
 		}
+		score := []int{taintScore, affinityScore} // compared in this order: the scheduler gives taints more weight than affinity
 		if order := slices.Compare(score, best); order > 0 {
 			best, chosen = score, []*node{n}
 		} else if order == 0 {
@@ -78,6 +81,7 @@ func (c *constraints) choose(nodes []*node, requests amount) (chosen []*node) {
 	return chosen
 }
 
+// allow reports whether the pod's nodeName, nodeSelector, tolerations and required affinity let the pod run on a node.
 func (c *constraints) allow(n *node) bool {
 	if c.NodeName != "" {
 		return c.NodeName == n.Metadata.Name
@@ -87,37 +91,61 @@ func (c *constraints) allow(n *node) bool {
 			return false
 		}
 	}
+	if c.hasUntoleratedTaint(n, "NoSchedule") || c.hasUntoleratedTaint(n, "NoExecute") {
+		return false
+	}
 	required := c.Affinity.NodeAffinity.Required
-	return !c.avoid(n, "NoSchedule") && !c.avoid(n, "NoExecute") &&
-		(required == nil || slices.ContainsFunc(required.NodeSelectorTerms, func(t term) bool { return t.matches(n) }))
+	return required == nil || slices.ContainsFunc(required.NodeSelectorTerms, func(t term) bool { return t.matches(n) })
 }
 
-// avoid reports whether the node has a taint with an effect that the pod does not tolerate.
-func (c *constraints) avoid(n *node, effect string) bool {
-	return slices.ContainsFunc(n.Spec.Taints, func(taint kubeobj.Taint) bool {
-		return taint.Effect == effect && !slices.ContainsFunc(c.Tolerations, func(t toleration) bool {
-			return (t.Effect == "" || t.Effect == effect) && (t.Key == "" || t.Key == taint.Key) && (t.Operator == "Exists" || t.Value == taint.Value)
-		})
+// hasUntoleratedTaint reports whether the node has a taint with the given effect that the pod does not tolerate.
+func (c *constraints) hasUntoleratedTaint(n *node, effect string) bool {
+	return slices.ContainsFunc(n.Spec.Taints, func(taint kubeobj.Taint) bool { return taint.Effect == effect && !c.tolerates(taint) })
+}
+
+// tolerates reports whether any toleration of the pod matches a taint. An empty effect or key stands for any effect or key.
+func (c *constraints) tolerates(taint kubeobj.Taint) bool {
+	return slices.ContainsFunc(c.Tolerations, func(t toleration) bool {
+		matchesEffect := t.Effect == "" || t.Effect == taint.Effect
+		matchesKey := t.Key == "" || t.Key == taint.Key
+		matchesValue := t.Operator == "Exists" || t.Value == taint.Value
+		return matchesEffect && matchesKey && matchesValue
 	})
 }
 
+// matches reports whether a node meets all requirements of the term. An empty term matches no node.
 func (t term) matches(n *node) bool {
-	return len(t.MatchExpressions)+len(t.MatchFields) > 0 &&
-		!slices.ContainsFunc(t.MatchExpressions, func(r requirement) bool { return !r.matches(n.Metadata.Labels) }) &&
-		!slices.ContainsFunc(t.MatchFields, func(r requirement) bool { return !r.matches(map[string]string{"metadata.name": n.Metadata.Name}) })
+	for _, r := range t.MatchExpressions {
+		if !r.matches(n.Metadata.Labels) {
+			return false
+		}
+	}
+	for _, r := range t.MatchFields {
+		if !r.matches(map[string]string{"metadata.name": n.Metadata.Name}) {
+			return false
+		}
+	}
+	return len(t.MatchExpressions)+len(t.MatchFields) > 0
 }
 
 func (r requirement) matches(labels map[string]string) bool {
 	value, exists := labels[r.Key]
 	switch r.Operator {
-	case "In", "NotIn":
-		return (exists && slices.Contains(r.Values, value)) == (r.Operator == "In")
-	case "Exists", "DoesNotExist":
-		return exists == (r.Operator == "Exists")
+	case "In":
+		return exists && slices.Contains(r.Values, value)
+	case "NotIn":
+		return !exists || !slices.Contains(r.Values, value)
+	case "Exists":
+		return exists
+	case "DoesNotExist":
+		return !exists
 	}
+	// The remaining operators compare integers.
 	have, err := strconv.ParseInt(value, 10, 64)
 	return err == nil && slices.ContainsFunc(r.Values, func(text string) bool {
 		bound, err := strconv.ParseInt(text, 10, 64)
-		return err == nil && (r.Operator == "Gt" && have > bound || r.Operator == "Lt" && have < bound)
+		isAbove := r.Operator == "Gt" && have > bound
+		isBelow := r.Operator == "Lt" && have < bound
+		return err == nil && (isAbove || isBelow)
 	})
 }

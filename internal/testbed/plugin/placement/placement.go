@@ -3,6 +3,9 @@
 // It chooses a group of nodes that are close together for each site. Pods are created with a scheduling gate, and get a
 // preferred node affinity for their group before the gate is removed. A tenant cannot see how full a node is, so a
 // required affinity could leave a pod Pending for ever.
+//
+// Read gets the groups and their RTTs, Cluster.Plan states the choice as a problem and solves it, and the resulting
+// Placer patches the pods.
 package placement
 
 import (
@@ -27,9 +30,9 @@ const unreachable = time.Minute
 type Cluster struct {
 	client   *kubectl.Client
 	rtts     [][]time.Duration // between groups
-	nodes    []*node           // those in a group; none if there is nothing to choose
-	defaults quota.Defaults
-	warnings []string
+	nodes    []*node           // the nodes that belong to a group; none if there is nothing to choose
+	defaults quota.Defaults    // for containers without their own requests
+	warnings []string          // why pods cannot be placed
 }
 
 // Read reads the RTTs that the controller has published. A cluster without them gives Placers that do nothing.
@@ -38,9 +41,12 @@ func Read(ctx context.Context, client *kubectl.Client) (*Cluster, error) {
 	var stored planetapi.ConfigMap
 	var matrix planetapi.NodeRTTs
 	err := client.Get(ctx, "/api/v1/namespaces/"+planetapi.Namespace+"/configmaps/"+planetapi.RTTConfigMap, &stored)
-	if errors.Is(err, kubeobj.ErrNotFound) || errors.Is(err, kubeobj.ErrForbidden) || err == nil && stored.Data.JSON == "" {
+	isUnavailable := errors.Is(err, kubeobj.ErrNotFound) || errors.Is(err, kubeobj.ErrForbidden)
+	isEmpty := err == nil && stored.Data.JSON == ""
+	if isUnavailable || isEmpty {
 		return c, nil
-	} else if err == nil {
+	}
+	if err == nil {
 		err = json.Unmarshal([]byte(stored.Data.JSON), &matrix)
 	}
 	if err != nil {
@@ -57,11 +63,13 @@ func Read(ctx context.Context, client *kubectl.Client) (*Cluster, error) {
 		return nil, fmt.Errorf("list the nodes: %w", err)
 	}
 	for _, n := range nodes.Items {
-		if n.group = slices.IndexFunc(matrix.Groups, func(names []string) bool { return slices.Contains(names, n.Metadata.Name) }); n.group >= 0 {
+		n.group = slices.IndexFunc(matrix.Groups, func(names []string) bool { return slices.Contains(names, n.Metadata.Name) })
+		if n.group >= 0 {
 			c.nodes = append(c.nodes, n)
 		}
 	}
 	c.rtts = square(len(matrix.Groups), func(a, b int) time.Duration {
+		// The controller publishes only the lower triangle of the matrix.
 		switch i, j := max(a, b), min(a, b); {
 		case i == j:
 			return 0
@@ -74,6 +82,7 @@ func Read(ctx context.Context, client *kubectl.Client) (*Cluster, error) {
 	return c, err
 }
 
+// square returns a matrix with size rows and columns, whose cells come from rtt.
 func square(size int, rtt func(a, b int) time.Duration) [][]time.Duration {
 	rows := make([][]time.Duration, size)
 	for a := range rows {
@@ -84,23 +93,25 @@ func square(size int, rtt func(a, b int) time.Duration) [][]time.Duration {
 	return rows
 }
 
-// workload is an object with pods of the Planet.
+// workload is an object with pods of the Planet. Metadata and Spec are decoded from its pod template.
 type workload struct {
 	Metadata struct{ Labels map[string]string }
 	Spec     constraints
 
-	allowed []int          // groups
-	demands map[string]int // by site
+	allowed []int          // the groups with nodes that the pods may use
+	demands map[string]int // for each site, the index in problem.demands of the demand that has the workload's pods
 }
 
-// Plan chooses the nodes for the workloads in a List. p may be nil. With the delay mode Add, the real RTTs are meant to
-// count, so nothing is chosen.
+// Plan chooses the nodes for the workloads in a List, and returns the Placer that applies the choice.
+// The Placer does nothing if p is nil, or if all nodes that the pods can use are close together.
+// It also does nothing with the delay mode Add, in which the real RTTs are meant to count.
 func (c *Cluster) Plan(p *planetapi.Planet, list []byte) (*Placer, error) {
 	placer := newPlacer(c)
 	if p == nil || p.Spec.DelayMode == planetapi.Add {
 		return placer, nil
 	}
-	if placer.warnings = slices.Clone(c.warnings); len(c.nodes) == 0 {
+	placer.warnings = slices.Clone(c.warnings)
+	if len(c.nodes) == 0 {
 		return placer, nil
 	}
 	network, _, err := p.Spec.Compile()
@@ -112,28 +123,33 @@ func (c *Cluster) Plan(p *planetapi.Planet, list []byte) (*Placer, error) {
 		return nil, err
 	}
 	sites, delays := network.Sites(), network.LowestDelays()
-	task := problem{real: c.rtts, capacity: make([]amount, len(c.rtts)), target: square(len(sites), func(a, b int) time.Duration {
+	targets := square(len(sites), func(a, b int) time.Duration {
 		return delays[planet.Pair{From: sites[a], To: sites[b]}] + delays[planet.Pair{From: sites[b], To: sites[a]}]
-	})}
-	workloads, usable := make(map[string]*workload), make(map[*node]bool)
+	})
+	task := problem{real: c.rtts, capacity: make([]amount, len(c.rtts)), target: targets}
+	workloads := make(map[string]*workload) // those with a choice of groups
+	counted := make(map[*node]bool)         // the nodes whose capacity is in task.capacity
 	for _, o := range slices.DeleteFunc(objects, func(o quota.Object) bool { return o.Pods == 0 }) {
-		w, r := &workload{demands: make(map[string]int)}, c.defaults.Pod(o)
+		w := &workload{demands: make(map[string]int)}
+		resources := c.defaults.Pod(o)
 		if err := json.Unmarshal(o.Template, w); err != nil {
 			return nil, fmt.Errorf("%s: %w", o, err)
 		}
 		if !p.Spec.PodSelector.Matches(w.Metadata.Labels) {
 			continue
 		}
-		requests := amount{float64(quota.One), float64(r["requests.cpu"]), float64(r["requests.memory"])}
+		requests := amount{float64(quota.One), float64(resources["requests.cpu"]), float64(resources["requests.memory"])} // of one pod
 		for _, n := range w.Spec.choose(c.nodes, requests) {
-			if w.allowed = append(w.allowed, n.group); !usable[n] {
-				usable[n], task.capacity[n.group] = true, task.capacity[n.group].plus(n.capacity())
+			w.allowed = append(w.allowed, n.group)
+			if !counted[n] {
+				counted[n] = true
+				task.capacity[n.group] = task.capacity[n.group].plus(n.capacity())
 			}
 		}
 		w.allowed = slices.Compact(slices.Sorted(slices.Values(w.allowed)))
 		for i := 0; i < o.Pods && len(w.allowed) > 0; i++ {
 			site := slices.Index(sites, w.Metadata.Labels[planetapi.LocationLabel])
-			if site < 0 {
+			if site < 0 { // pods without a location label take the sites in turn
 				site = (o.FirstIndex + i) % len(sites)
 			}
 			w.demands[sites[site]] = task.add(demand{site, w.allowed, requests})
@@ -145,12 +161,15 @@ func (c *Cluster) Plan(p *planetapi.Planet, list []byte) (*Placer, error) {
 	if task.allClose() {
 		return placer, nil
 	}
-	placer.sites, placer.workloads, placer.groups = sites, workloads, task.solve()
+	placer.sites = sites
+	placer.workloads = workloads
+	placer.groups = task.solve()
 	placer.warnings = task.misfits(placer.groups, sites)
 	return placer, nil
 }
 
-// add adds pods to the demand with their site and groups, and returns the number of that demand.
+// add merges pods into the demand with the same site and allowed groups, or appends them as a new demand.
+// It returns the index of that demand.
 func (p *problem) add(pods demand) int {
 	i := slices.IndexFunc(p.demands, func(d demand) bool { return d.site == pods.site && slices.Equal(d.allowed, pods.allowed) })
 	if i < 0 {
@@ -165,7 +184,8 @@ func (p *problem) add(pods demand) int {
 func (p *problem) allClose() bool {
 	for a, row := range p.real {
 		for b, rtt := range row {
-			if rtt > planetapi.Tolerance(0) && p.capacity[a] != (amount{}) && p.capacity[b] != (amount{}) {
+			bothUsable := p.capacity[a] != (amount{}) && p.capacity[b] != (amount{})
+			if bothUsable && rtt > planetapi.Tolerance(0) {
 				return false
 			}
 		}
@@ -173,18 +193,21 @@ func (p *problem) allClose() bool {
 	return true
 }
 
-// misfits returns a warning for the worst RTT that misses its target, and another for pods that exceed their nodes.
+// misfits returns up to two warnings about a solution, in which groups has the group of each demand.
+// One is for the real RTT that exceeds its target most, and one is for pods that exceed the capacity of their group.
 func (p *problem) misfits(groups []int, sites []string) (warnings []string) {
 	var worst time.Duration
 	var slow, full string
 	used := make([]amount, len(p.capacity))
 	for a, g := range groups {
 		from := p.demands[a].site
-		if used[g] = used[g].plus(p.demands[a].amount); used[g].share(p.capacity[g]) > 1 {
+		used[g] = used[g].plus(p.demands[a].amount)
+		if used[g].share(p.capacity[g]) > 1 {
 			full = fmt.Sprintf("the pods of the site %s do not fit on nodes that are close together; use fewer pods or lower requests", sites[from])
 		}
 		for b, other := range groups[:a] {
-			if excess, to := p.excess(a, g, b, other), p.demands[b].site; excess > worst {
+			to := p.demands[b].site
+			if excess := p.excess(a, g, b, other); excess > worst {
 				rtt := "a real RTT of " + p.real[g][other].Round(100*time.Microsecond).String()
 				if p.real[g][other] == unreachable {
 					rtt = "nodes that do not answer each other's probes"

@@ -21,43 +21,45 @@ import (
 
 const (
 	// gate is the name of the scheduling gate, and of an annotation with the pod's workload.
-	gate     = planetapi.Group + "/placement"
-	hostname = "kubernetes.io/hostname" // a selector of metadata.name takes only one value
+	gate = planetapi.Group + "/placement"
+	// hostname is the label by which the affinity lists nodes. A selector of metadata.name would take only one node.
+	hostname = "kubernetes.io/hostname"
 
-	parallel = 8   // kubectl processes
-	batch    = 100 // pods for each process
-	tries    = 5   // a patch fails if its pod has just been deleted
-	pause    = time.Second
+	parallel = 8           // kubectl processes at a time
+	batch    = 100         // pods that one process patches
+	tries    = 5           // failures in a row after which Run gives up; a patch fails if its pod has just been deleted
+	pause    = time.Second // after each failure
 )
 
-// Placer applies the choice of nodes to the pods of one run. Its methods are safe for concurrent use.
+// Placer applies the choice of nodes to the pods of one run. Gate adds the scheduling gate before the pods are created,
+// Observe learns of the pods, and Run patches them. The methods are safe for concurrent use.
 type Placer struct {
 	cluster   *Cluster
 	sites     []string
-	workloads map[string]*workload // that get a gate, by "Kind/name"
-	groups    []int                // by demand
-	wake      chan struct{}
+	workloads map[string]*workload // the workloads whose pods get a gate, by "Kind/name"
+	groups    []int                // the chosen group of each demand
+	wake      chan struct{}        // tells Run that Observe has seen a new pod
 
-	mu       sync.Mutex
-	pods     map[string]*pod // by UID
-	strays   map[string]bool // the pods outside their group, by name
-	warnings []string
+	mu        sync.Mutex
+	pods      map[string]*pod // by UID
+	misplaced map[string]bool // the pods that the scheduler has put on a node outside their group, by name
+	warnings  []string
 }
 
 // pod is a pod with a gate.
 type pod struct {
 	name, site string
 	workload   *workload
-	assigned   bool // the Placer has chosen the site
-	released   bool
+	assigned   bool // the Placer has chosen the site, so the patch must add the location label
+	released   bool // the patch has removed the gate
 }
 
 func newPlacer(c *Cluster) *Placer {
-	return &Placer{cluster: c, wake: make(chan struct{}, 1), strays: make(map[string]bool)}
+	return &Placer{cluster: c, wake: make(chan struct{}, 1), misplaced: make(map[string]bool)}
 }
 
-// Gate returns a List with a scheduling gate in the pods that the Placer places. The List may have any of the planned
-// workloads. Those pods are not scheduled unless Run runs and Observe gets them.
+// Gate returns a copy of a List in which the pods that the Placer places have a scheduling gate. The List may have any
+// of the planned workloads. Those pods stay unscheduled until Observe has seen them and Run has patched them.
 func (p *Placer) Gate(list []byte) ([]byte, error) {
 	if len(p.workloads) == 0 || list == nil {
 		return list, nil
@@ -76,7 +78,8 @@ func (p *Placer) Gate(list []byte) ([]byte, error) {
 		name := fmt.Sprint(o["kind"], "/", child(o, "metadata")["name"])
 		if p.workloads[name] == nil {
 			continue
-		} else if o["kind"] != "Pod" {
+		}
+		if o["kind"] != "Pod" {
 			o = child(child(o, "spec"), "template")
 		}
 		child(child(o, "metadata"), "annotations")[gate] = name
@@ -104,11 +107,13 @@ func child(o map[string]any, key string) map[string]any {
 	return m
 }
 
-// Observe takes all pods of the run, whenever a pod has changed. It does not block.
+// Observe must be called with all pods of the run whenever a pod has changed. It gives each new pod a site, wakes Run,
+// and notes the pods that are scheduled outside their group. It does not block.
 func (p *Placer) Observe(pods iter.Seq[kubeobj.Pod]) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	current, load := make(map[string]*pod), make(map[string]int)
+	current := make(map[string]*pod)
+	load := make(map[string]int) // the number of pods in each site
 	var unassigned []*pod
 	for o := range pods {
 		meta := o.Metadata
@@ -118,27 +123,36 @@ func (p *Placer) Observe(pods iter.Seq[kubeobj.Pod]) {
 		}
 		known := p.pods[meta.UID]
 		if known == nil {
-			known = &pod{name: meta.Name, workload: w, site: cmp.Or(meta.Labels[planetapi.LocationLabel], planetapi.SiteByIndex(meta.Labels, p.sites))}
+			site := cmp.Or(meta.Labels[planetapi.LocationLabel], planetapi.SiteByIndex(meta.Labels, p.sites))
+			known = &pod{name: meta.Name, workload: w, site: site}
 			select {
 			case p.wake <- struct{}{}:
 			default:
 			}
 		}
 		current[meta.UID] = known
-		if load[known.site]++; known.site == "" {
+		load[known.site]++
+		if known.site == "" {
 			unassigned = append(unassigned, known)
-		} else if nodes := p.nodes(known); o.Spec.NodeName != "" && len(nodes) > 0 &&
-			!slices.ContainsFunc(nodes, func(n *node) bool { return n.Metadata.Name == o.Spec.NodeName }) {
-			p.strays[meta.Name] = true
+		} else if p.isOutsideGroup(known, o.Spec.NodeName) {
+			p.misplaced[meta.Name] = true
 		}
 	}
-	// The controller would give these pods a site only after they have a node, by the same rule.
+	// A pod without a label or an index gets the site with the fewest pods.
+	// The controller has the same rule, but would apply it only after the pod has a node.
 	for _, o := range unassigned {
 		o.site = slices.MinFunc(p.sites, func(a, b string) int { return load[a] - load[b] })
 		o.assigned = true
 		load[o.site]++
 	}
 	p.pods = current
+}
+
+// isOutsideGroup reports whether the plan has a group for a pod, and the pod is scheduled on a node of another group or of none.
+func (p *Placer) isOutsideGroup(o *pod, nodeName string) bool {
+	nodes := p.nodes(o)
+	isInGroup := slices.ContainsFunc(nodes, func(n *node) bool { return n.Metadata.Name == nodeName })
+	return nodeName != "" && len(nodes) > 0 && !isInGroup
 }
 
 // nodes returns the nodes of the pod's group, or none if the plan has no such pod.
@@ -155,20 +169,27 @@ func (p *Placer) nodes(o *pod) (nodes []*node) {
 // Run adds the node affinity to the observed pods and removes their gate. It returns nil when ctx ends, and an error
 // if pods cannot be patched.
 func (p *Placer) Run(ctx context.Context) error {
-	for failures, wake, again := 0, p.wake, (<-chan time.Time)(nil); ; {
+	failures := 0  // in a row
+	wake := p.wake // nil during the pause after a failure
+	var retry <-chan time.Time
+	for {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-again:
+		case <-retry:
 		case <-wake:
 		}
-		if err := p.release(ctx); err == nil || ctx.Err() != nil {
-			failures, wake, again = 0, p.wake, nil
-		} else if failures++; failures == tries {
-			return fmt.Errorf("remove the scheduling gate %s: %w", gate, err)
-		} else {
-			wake, again = nil, time.After(pause) // so that the watch can report a deleted pod
+		err := p.release(ctx)
+		if err == nil || ctx.Err() != nil {
+			failures = 0
+			wake, retry = p.wake, nil
+			continue
 		}
+		failures++
+		if failures == tries {
+			return fmt.Errorf("remove the scheduling gate %s: %w", gate, err)
+		}
+		wake, retry = nil, time.After(pause) // so that the watch can report a deleted pod
 	}
 }
 
@@ -203,6 +224,7 @@ func (p *Placer) release(ctx context.Context) error {
 	return g.Wait()
 }
 
+// patch returns the strategic merge patch that removes a pod's gate, and makes the pod prefer the nodes of its group.
 func (p *Placer) patch(o *pod) string {
 	patch := make(map[string]any)
 	spec := child(patch, "spec")
@@ -214,9 +236,12 @@ func (p *Placer) patch(o *pod) string {
 	for _, n := range p.nodes(o) {
 		in.Values = append(in.Values, cmp.Or(n.Metadata.Labels[hostname], n.Metadata.Name))
 	}
-	if len(in.Values) > 0 { // the patch replaces this list; 100 is the highest weight
-		child(child(spec, "affinity"), "nodeAffinity")["preferredDuringSchedulingIgnoredDuringExecution"] = slices.Concat(
-			o.workload.Spec.Affinity.NodeAffinity.Preferred, []preference{{100, term{MatchExpressions: []requirement{in}}}})
+	if len(in.Values) > 0 {
+		const highestWeight = 100
+		forGroup := preference{highestWeight, term{MatchExpressions: []requirement{in}}}
+		// The patch replaces the whole list, so it repeats the workload's own preferences.
+		preferences := slices.Concat(o.workload.Spec.Affinity.NodeAffinity.Preferred, []preference{forGroup})
+		child(child(spec, "affinity"), "nodeAffinity")["preferredDuringSchedulingIgnoredDuringExecution"] = preferences
 	}
 	text, _ := json.Marshal(patch) // its types cannot fail
 	return string(text)
@@ -227,7 +252,7 @@ func (p *Placer) Warnings() []string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	warnings := slices.Clone(p.warnings)
-	if names := slices.Sorted(maps.Keys(p.strays)); len(names) > 0 {
+	if names := slices.Sorted(maps.Keys(p.misplaced)); len(names) > 0 {
 		warnings = append(warnings, fmt.Sprintf("the scheduler has put %d of the pods, such as %s, on other nodes than those whose RTTs fit; "+
 			"those nodes may be full, or the pods have constraints that spread them", len(names), names[0]))
 	}
