@@ -14,7 +14,8 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/kubectl"
 )
 
-// The quota controller subtracts deleted objects a moment later, so usage alone refuses a run only if the usage lasts.
+// The quota controller subtracts deleted objects from the usage only a moment later. If a run would fit without the
+// current usage, Check therefore reads the quotas up to this many times, with this pause, before it refuses the run.
 const (
 	reads = 4
 	pause = time.Second
@@ -36,7 +37,7 @@ func (q resourceQuota) scoped() bool { return len(q.Spec.Scopes) > 0 || q.Spec.S
 // if the user may not read quotas. Quotas with scopes are left to the API server.
 func Check(ctx context.Context, c *kubectl.Client, lists ...[]byte) error {
 	quotas, err := list[resourceQuota](ctx, c, "resourcequotas")
-	if len(quotas) == 0 {
+	if len(quotas) == 0 { // also after an error
 		return err
 	}
 	defaults, err := ReadDefaults(ctx, c)
@@ -61,7 +62,8 @@ func Check(ctx context.Context, c *kubectl.Client, lists ...[]byte) error {
 		excess, fitsAlone := exceeded(quotas, need)
 		if len(excess) == 0 {
 			return nil
-		} else if !fitsAlone || read == reads {
+		}
+		if !fitsAlone || read == reads {
 			fix := "use fewer pods or lower resources in their containers"
 			if fitsAlone {
 				fix = "delete other objects of the namespace (kubectl get pods), " + fix
@@ -89,7 +91,8 @@ func exceeded(quotas []resourceQuota, need Resources) (excess []string, fitsAlon
 		}
 		for _, name := range slices.Sorted(maps.Keys(q.Spec.Hard)) {
 			// A quota may omit "requests." and "count/" (Kubernetes: Resource Quotas).
-			needed, hard, used := max(need[name], need["requests."+name], need["count/"+name]), q.Spec.Hard[name], q.Status.Used[name]
+			needed := max(need[name], need["requests."+name], need["count/"+name])
+			hard, used := q.Spec.Hard[name], q.Status.Used[name]
 			if needed > 0 && needed+used > hard {
 				fitsAlone = fitsAlone && needed <= hard
 				excess = append(excess, fmt.Sprintf("%s: the run needs %s, ResourceQuota %s allows %s, and %s is in use",
@@ -100,28 +103,34 @@ func exceeded(quotas []resourceQuota, need Resources) (excess []string, fitsAlon
 	return excess, fitsAlone
 }
 
-// unspecified returns a request or limit of CPU or memory that a quota counts and a container lacks. The API server
-// refuses such a pod unless the pod has resources as a whole (podEvaluator.Constraints in Kubernetes).
+// unspecified returns the name of a request or limit of CPU or memory that a quota counts and that a container of o lacks,
+// or "". The API server refuses such a pod unless the pod has pod-level resources (podEvaluator.Constraints in Kubernetes).
 func (o Object) unspecified(d Defaults, quotas []resourceQuota) string {
-	if len(o.pod.Resources.Requests)+len(o.pod.Resources.Limits) > 0 {
+	hasPodLevelResources := len(o.pod.Resources.Requests)+len(o.pod.Resources.Limits) > 0
+	if hasPodLevelResources {
 		return ""
 	}
+	containers := slices.Concat(o.pod.InitContainers, o.pod.Containers)
 	for _, name := range []string{"limits.cpu", "limits.memory", "requests.cpu", "requests.memory"} {
 		counts := func(q resourceQuota) bool {
 			return !q.scoped() && q.Spec.Hard[name]+q.Spec.Hard[strings.TrimPrefix(name, "requests.")] > 0
 		}
-		lacks := func(c container) bool { _, has := d.container(c.Resources)[name]; return !has }
-		if o.Pods > 0 && slices.ContainsFunc(quotas, counts) && slices.ContainsFunc(slices.Concat(o.pod.InitContainers, o.pod.Containers), lacks) {
+		lacks := func(c container) bool {
+			_, has := d.container(c.Resources)[name]
+			return !has
+		}
+		if o.Pods > 0 && slices.ContainsFunc(quotas, counts) && slices.ContainsFunc(containers, lacks) {
 			return name
 		}
 	}
 	return ""
 }
 
-// usage returns what an object and the objects that it owns count for.
+// usage returns how much of a quota an object takes, together with its pods and volume claims.
 func (o Object) usage(d Defaults) Resources {
 	r := Resources{"count/pods": Quantity(o.Pods) * One, "count/persistentvolumeclaims": Quantity(o.claims) * One, "requests.storage": o.storage}
 	r.add(d.Pod(o), o.Pods)
+	// A quota counts objects by their resource and API group, as in count/jobs.batch.
 	resource := strings.Replace(strings.ToLower(o.Kind)+"s", "policys", "policies", 1)
 	if group, _, grouped := strings.Cut(o.APIVersion, "/"); grouped {
 		resource += "." + group
@@ -130,6 +139,7 @@ func (o Object) usage(d Defaults) Resources {
 	return r
 }
 
+// describe returns a remark in parentheses with the default limits, for a hint, or "" if there are none.
 func (d Defaults) describe() string {
 	var limits []string
 	for _, name := range slices.Sorted(maps.Keys(d.Limits)) {

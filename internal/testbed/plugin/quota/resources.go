@@ -21,7 +21,7 @@ import (
 // Quantity is a Kubernetes quantity in thousandths. Sums are exact up to 9 T.
 type Quantity float64
 
-// One is a CPU, a byte or an object.
+// One is the Quantity of one CPU, one byte or one object.
 const One Quantity = 1000
 
 // The syntax of quantities is that of k8s.io/apimachinery/pkg/api/resource.
@@ -38,9 +38,11 @@ func (q *Quantity) UnmarshalJSON(text []byte) error {
 	if string(text) == "null" {
 		return nil
 	}
-	if m := quantityForm.FindStringSubmatch(strings.Trim(string(text), `" `)); m != nil && suffixes[m[2]] > 0 {
-		if number, err := strconv.ParseFloat(m[1], 64); err == nil {
-			*q = Quantity(math.Round(number * suffixes[m[2]] * float64(One)))
+	if m := quantityForm.FindStringSubmatch(strings.Trim(string(text), `" `)); m != nil {
+		digits, suffix := m[1], m[2]
+		factor, isKnownSuffix := suffixes[suffix]
+		if number, err := strconv.ParseFloat(digits, 64); err == nil && isKnownSuffix {
+			*q = Quantity(math.Round(number * factor * float64(One)))
 			return nil
 		}
 	}
@@ -75,7 +77,7 @@ type Defaults requirements
 
 type requirements struct{ Requests, Limits Resources }
 
-// ReadDefaults returns no defaults if the user may not read LimitRanges.
+// ReadDefaults reads the defaults of the client's namespace. They are empty if the user may not read LimitRanges.
 func ReadDefaults(ctx context.Context, c *kubectl.Client) (Defaults, error) {
 	ranges, err := list[struct {
 		Spec struct {
@@ -97,7 +99,7 @@ func ReadDefaults(ctx context.Context, c *kubectl.Client) (Defaults, error) {
 	return d, err
 }
 
-// list returns no objects if the user may not read them.
+// list returns the objects of a resource in the client's namespace. It returns none, and no error, if the user may not read them.
 func list[T any](ctx context.Context, c *kubectl.Client, resource string) ([]T, error) {
 	var l struct{ Items []T }
 	if err := c.Get(ctx, "/api/v1/namespaces/"+url.PathEscape(c.Namespace)+"/"+resource, &l); err != nil && !errors.Is(err, kubeobj.ErrForbidden) {
@@ -117,10 +119,12 @@ type container struct {
 	Resources     requirements
 }
 
-// Pod returns what one pod of an object counts for, under names such as "requests.cpu" and "limits.memory". It follows PodRequests in
-// k8s.io/component-helpers/resource, without the overhead of a RuntimeClass.
+// Pod returns the requests and limits of one pod of an object, under names such as "requests.cpu" and "limits.memory".
+// It follows PodRequests in k8s.io/component-helpers/resource, without the overhead of a RuntimeClass.
 func (d Defaults) Pod(o Object) Resources {
-	spec, total, peak := o.pod, Resources{}, Resources{}
+	spec := o.pod
+	total := Resources{} // of the containers that keep running
+	peak := Resources{}  // the most that the pod needs while an init container runs
 	for _, c := range spec.InitContainers {
 		own := d.container(c.Resources)
 		for name, q := range own {
@@ -136,12 +140,14 @@ func (d Defaults) Pod(o Object) Resources {
 	for name, q := range peak {
 		total[name] = max(total[name], q)
 	}
+	// Pod-level resources replace the sums over the containers.
 	total.set("requests.", spec.Resources.Requests)
 	total.set("limits.", spec.Resources.Limits)
 	return total
 }
 
-// container applies the defaults. The API server copies a container's own limit to a missing request before it does that.
+// container returns the requests and limits of a container, with the defaults applied. If a container has a limit and no
+// request, the API server copies that limit to the request before it applies the defaults.
 func (d Defaults) container(own requirements) Resources {
 	r := Resources{}
 	r.set("requests.", d.Requests, own.Limits, own.Requests)
@@ -161,13 +167,13 @@ func (r Resources) set(prefix string, sources ...Resources) {
 // Object is an object of a run.
 type Object struct {
 	APIVersion, Kind, Name string
-	Pods                   int             // that run at the same time
-	FirstIndex             int             // of the pods of a StatefulSet
-	Template               json.RawMessage // metadata and spec of these pods
+	Pods                   int             // how many of its pods run at the same time
+	FirstIndex             int             // the index of the first pod of a StatefulSet
+	Template               json.RawMessage // metadata and spec of its pods
 
-	pod     podSpec
-	claims  int // that a StatefulSet creates
-	storage Quantity
+	pod     podSpec  // from Template
+	claims  int      // how many PersistentVolumeClaims a StatefulSet creates
+	storage Quantity // what those claims request, or what the object requests if it is a claim itself
 }
 
 func (o Object) String() string { return o.Kind + "/" + o.Name }
@@ -187,6 +193,7 @@ func Objects(list []byte) ([]Object, error) {
 	return objects, nil
 }
 
+// decode fills o from an object of any kind. It decodes kind and name first, so that the caller can name the object in an error.
 func (o *Object) decode(text json.RawMessage) error {
 	var head struct {
 		APIVersion, Kind string
@@ -220,7 +227,7 @@ func (o *Object) decode(text json.RawMessage) error {
 			o.claims += o.Pods
 			o.storage += claim.Spec.Resources.Requests["storage"] * Quantity(o.Pods)
 		}
-	default:
+	default: // an object without pods; only a PersistentVolumeClaim requests storage
 		o.storage = spec.Resources.Requests["storage"]
 		return nil
 	}
