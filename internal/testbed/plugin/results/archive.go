@@ -62,6 +62,7 @@ func (d *Directory) WriteArchive(e *manifest.Experiment, reports []string) (stri
 	})
 }
 
+// pack adds a file of the directory to a tar archive, below the top directory top.
 func (d *Directory) pack(w *tar.Writer, top, name string) error {
 	f, err := d.root.Open(name)
 	if err != nil {
@@ -79,8 +80,9 @@ func (d *Directory) pack(w *tar.Writer, top, name string) error {
 	return err
 }
 
-// FileOf returns the path of a file that belongs to the experiment file of an unpacked archive, whose own paths are
-// those of its author's machine. For any other experiment file it returns "".
+// FileOf returns the path of a file that the experiment file name refers to, if name is in an unpacked archive.
+// The paths in such an experiment file are those of its author's machine, so the result is the archive's copy, which
+// has the name stored. For any other experiment file, FileOf returns "".
 func FileOf(name, stored string) string {
 	dir := filepath.Dir(name)
 	if _, err := os.Stat(filepath.Join(dir, indexFile)); err != nil || filepath.Base(name) != experimentFile {
@@ -92,19 +94,19 @@ func FileOf(name, stored string) string {
 // Archive is a finished experiment.
 type Archive struct {
 	Experiment *manifest.Experiment
-	Records    []Record // at least one, and one for each combination but those whose runs were all rejected
+	Records    []Record // the runs that count; not empty, and lacks only the combinations whose runs were all rejected
 }
 
-// IsArchive reports whether a file begins like one of gzip (RFC 1952).
+// IsArchive reports whether a file begins with the magic number of gzip (RFC 1952).
 func IsArchive(r *bufio.Reader) bool {
-	magic, _ := r.Peek(2)
+	magic, _ := r.Peek(2) // fewer bytes after an error, which do not match
 	return string(magic) == "\x1f\x8b"
 }
 
 // Limits for reading an archive.
 const (
 	maxRecordSize = 8 << 20
-	maxKept       = 256 << 20 // the files that a replay needs, together
+	maxKept       = 256 << 20 // bytes of all files that a replay needs
 )
 
 // ReadArchive reads what a replay needs. It writes nothing to disk, and follows no path that the archive names.
@@ -139,7 +141,8 @@ func ReadArchive(name string, content io.Reader) (*Archive, error) {
 	return a, nil
 }
 
-// readNeeded returns files by their path below the archive's top directory.
+// readNeeded reads the files that a replay needs from a compressed archive.
+// It returns their contents by their path below the archive's top directory.
 func readNeeded(content io.Reader) (map[string][]byte, error) {
 	decompressor, err := gzip.NewReader(content)
 	if err != nil {
@@ -155,14 +158,12 @@ func readNeeded(content io.Reader) (map[string][]byte, error) {
 			return nil, err
 		}
 		_, name, _ := strings.Cut(path.Clean(h.Name), "/")
-		limit := map[string]int64{indexFile: manifest.MaxSize, experimentFile: manifest.MaxSize, planetFile: planet.MaxSize}[name]
-		if isRecord(name, runsDir) || isRecord(name, rejectedDir) || strings.HasPrefix(name, "manifest-") {
-			limit = maxRecordSize
-		}
-		if limit == 0 {
+		limit, needed := sizeLimit(name)
+		if !needed {
 			continue
 		}
-		if kept += h.Size + int64(len(name)) + 512; h.Size > limit || kept > maxKept {
+		kept += h.Size + int64(len(name)) + 512 // with the tar header, so that empty files count too
+		if h.Size > limit || kept > maxKept {
 			return nil, fmt.Errorf("%.100q is too large", name)
 		}
 		if _, twice := files[name]; twice || h.Typeflag != tar.TypeReg {
@@ -174,14 +175,31 @@ func readNeeded(content io.Reader) (map[string][]byte, error) {
 	}
 }
 
+// sizeLimit reports whether a replay needs a file of an archive, and returns the largest size of that file.
+func sizeLimit(name string) (limit int64, needed bool) {
+	switch {
+	case name == indexFile, name == experimentFile:
+		return manifest.MaxSize, true
+	case name == planetFile:
+		return planet.MaxSize, true
+	case isRecord(name, runsDir), isRecord(name, rejectedDir), strings.HasPrefix(name, "manifest-"):
+		return maxRecordSize, true
+	}
+	return 0, false
+}
+
+// isRecord reports whether a path is that of the run.json of a run in dir, which is runsDir or rejectedDir.
 func isRecord(name, dir string) bool {
-	ok, _ := path.Match(dir+"/*/"+recordFile, name)
+	ok, _ := path.Match(dir+"/*/"+recordFile, name) // the pattern is valid
 	return ok
 }
 
+// load applies the index to the archive's experiment, and reads and validates the records of the runs.
+// Each combination must have a run, which may be a rejected run.
 func (a *Archive) load(in index, files map[string][]byte) error {
 	e := a.Experiment
-	if e.Runs = in.Runs; e.Runs < 1 || e.Runs > manifest.MaxRuns {
+	e.Runs = in.Runs
+	if e.Runs < 1 || e.Runs > manifest.MaxRuns {
 		return fmt.Errorf("%s: %d runs; want 1 to %d", indexFile, e.Runs, manifest.MaxRuns)
 	}
 	if err := e.Set(in.Parameters...); err != nil {
@@ -200,12 +218,14 @@ func (a *Archive) load(in index, files map[string][]byte) error {
 			return fmt.Errorf("%.100q has other parameters than the experiment", name)
 		}
 		for metric, value := range r.Metrics {
-			overflows := slices.ContainsFunc(Statistics, func(s Statistic) bool { return math.Abs(r.Statistics[metric][s]) > maxMetricValue*1e20 }) // a rate exceeds its values
+			const maxStatistic = maxMetricValue * 1e20 // a rate may far exceed the values of its samples
+			overflows := slices.ContainsFunc(Statistics, func(s Statistic) bool { return math.Abs(r.Statistics[metric][s]) > maxStatistic })
 			if !manifest.IsIdentifier(metric) || math.Abs(value) >= maxMetricValue || overflows {
 				return fmt.Errorf("%.100q: invalid metric %.64q", name, metric)
 			}
 		}
-		if seen[r.Combination] = true; isRecord(name, runsDir) {
+		seen[r.Combination] = true
+		if isRecord(name, runsDir) {
 			a.Records = append(a.Records, r)
 		}
 	}

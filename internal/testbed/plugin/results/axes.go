@@ -29,21 +29,28 @@ func (r *report) label(name string) string {
 		return "duration of the run (s)"
 	}
 	i := strings.LastIndex(name, "_")
-	if unit := suffixUnits[name[i+1:]]; i > 0 && unit != "" && !strings.HasSuffix(name[:i], "_per") {
+	unit := suffixUnits[name[i+1:]]
+	if i > 0 && unit != "" && !strings.HasSuffix(name[:i], "_per") { // the unit of requests_per_s is not the second
 		return name[:i] + " (" + unit + ")"
 	}
 	return name
 }
 
+// quantity matches a value such as 50ms, and captures its number and its unit.
 var quantity = regexp.MustCompile(`^([0-9]{1,15}(?:\.[0-9]{1,9})?)([A-Za-z%]*)$`)
 
-// axis places a parameter's values by their number if all have the same unit, and otherwise evenly. The ticks have the units of the values.
+// axis returns the axis for a parameter, and the position of each value on that axis. Distinct numbers with the same unit
+// are placed by their size, on a linear or a logarithmic scale. Other values are spaced evenly, in their order.
+// The ticks show the values as they are written, with their units.
 func (r *report) axis(p manifest.Parameter) (positions map[string]float64, a figure.Axis) {
-	positions, units, numbers := map[string]float64{}, map[string]bool{}, map[float64]bool{}
+	positions = map[string]float64{}
+	units, numbers := map[string]bool{}, map[float64]bool{}
 	for _, v := range p.Values {
 		if m := quantity.FindStringSubmatch(v); m != nil {
-			positions[v], _ = strconv.ParseFloat(m[1], 64)
-			units[m[2]], numbers[positions[v]] = true, true
+			number, _ := strconv.ParseFloat(m[1], 64) // the pattern has checked the syntax
+			positions[v] = number
+			numbers[number] = true
+			units[m[2]] = true
 		}
 	}
 	numeric := len(numbers) == len(p.Values) && len(units) == 1

@@ -17,6 +17,7 @@ func (d *Directory) Cautions() []string {
 	for _, doubt := range d.Doubts {
 		all = append(all, cli.Plain(doubt))
 	}
+	// ofRuns adds a caution with the number of counted runs for which a condition holds, unless there are none.
 	ofRuns := func(holds func(Record) bool, what string) {
 		if n := countRuns(d.Records, holds); n > 0 {
 			all = append(all, cli.Plain(fmt.Sprintf("%d of %d counted runs %s", n, len(d.Records), what)))
@@ -38,8 +39,8 @@ func (d *Directory) Cautions() []string {
 		"may have run programs from PATH that changed during the experiment: "+strings.Join(slices.Compact(inPath), ", "))
 	ofRuns(Record.crashedEarly, "had a container that crashed before the timeline")
 	ofRuns(func(r Record) bool { return len(r.Pods) > 0 && !slices.ContainsFunc(r.Pods, Pod.hasSamples) }, "have no samples")
-	silent := map[string]string{} // an example of each workload
-	for _, r := range slices.Backward(d.Records) {
+	silent := map[string]string{}                  // an example of each workload
+	for _, r := range slices.Backward(d.Records) { // so that the example from the first run is written last
 		maps.Copy(silent, r.silentPods())
 	}
 	for _, workload := range slices.Sorted(maps.Keys(silent)) {
@@ -65,7 +66,8 @@ func countRuns(runs []Record, holds func(Record) bool) (n int) {
 	return n
 }
 
-// missed reports whether the run did not meet a criterion, and whether that made the run invalid or was waived.
+// missed reports whether the run did not meet a criterion. If invalid is true, only a miss that made the run invalid
+// counts. If invalid is false, only a miss that spec.accept waives counts.
 func (r Record) missed(c manifest.Criterion, invalid bool) bool {
 	return slices.ContainsFunc(r.Warnings, func(w Warning) bool { return w.Criterion == c && w.Invalid == invalid })
 }
@@ -75,6 +77,7 @@ func (r Record) waived() bool {
 	return r.Verdict == Valid && slices.ContainsFunc(r.Warnings, func(w Warning) bool { return w.Criterion != "" })
 }
 
+// crashedEarly reports whether a container restarted before the timeline started.
 func (r Record) crashedEarly() bool {
 	return slices.ContainsFunc(r.Pods, func(p Pod) bool {
 		return slices.ContainsFunc(p.Containers, func(c Container) bool { return c.EarlyRestarts > 0 })

@@ -13,9 +13,11 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
 )
 
-// figures returns the figures of a metric by their names.
+// figures returns the figures of a metric by their file names: the means of the combinations, one figure with all CDFs,
+// and time series for each combination. A figure has no more combinations or runs than there are colours.
 func (r *report) figures(metric string) map[string]figure.Figure {
-	all, combinations := map[string]figure.Figure{}, byCombination(r.Records)
+	all := map[string]figure.Figure{}
+	combinations := byCombination(r.Records)
 	if len(combinations) > 1 {
 		all[metric+"-mean"] = r.chart(metric, true)
 	}
@@ -30,7 +32,8 @@ func (r *report) figures(metric string) map[string]figure.Figure {
 		}
 		l := r.cdf(metric, runs)
 		l.Name, l.Colour = runs[0].Parameters.String(), i
-		if cdfs.Lines = append(cdfs.Lines, l); len(l.XYs) > 0 {
+		cdfs.Lines = append(cdfs.Lines, l)
+		if len(l.XYs) > 0 {
 			all[metric+"-cdf"] = cdfs
 		}
 		if values, rates := r.timeSeries(metric, runs[:min(len(runs), figure.Colours)]); len(values.Lines) > 0 {
@@ -62,7 +65,8 @@ func (r *report) cdf(metric string, runs []Record) (l figure.Line) {
 	return l
 }
 
-// timeSeries draws the values and the rate of a metric in each run, with the events.
+// timeSeries returns two figures with lines for each run: the p50 and p99 of a metric over time, and the rate of its samples.
+// Both figures shade the warm-up, the events and the disturbed seconds.
 func (r *report) timeSeries(metric string, runs []Record) (values, rates figure.Figure) {
 	values = figure.Figure{X: figure.Axis{Label: "Time on the timeline (s)"}, Y: figure.Axis{Label: r.label(metric), Log: true}}
 	if r.warmUp > 0 {
@@ -76,7 +80,7 @@ func (r *report) timeSeries(metric string, runs []Record) (values, rates figure.
 			p50.Add(in.from+in.seconds/2, in.p50)
 			p99.Add(in.from+in.seconds/2, in.p99)
 			gap := k+1 < len(series) && series[k+1].from > in.from+1.5*in.seconds
-			if gap || k+1 == len(series) {
+			if gap || k+1 == len(series) { // the lines end here, and do not cross intervals without samples
 				values.Lines = append(values.Lines, p99, p50)
 				p50.XYs, p99.XYs = nil, nil
 			}
@@ -91,7 +95,9 @@ func (r *report) timeSeries(metric string, runs []Record) (values, rates figure.
 			if len(run.Events) > figure.Colours && e.Kind != "partition" { // churn has one colour for each kind, and no ranges
 				s.Name, s.To = e.Kind, s.From
 			}
-			if (len(values.Spans) < maxRows || s.To > s.From) && !slices.Contains(values.Spans, s) { // a recorded planet has thousands of changes
+			// A recorded planet has thousands of changes, so the number of events without a duration is limited.
+			fits := len(values.Spans) < maxRows || s.To > s.From
+			if fits && !slices.Contains(values.Spans, s) {
 				values.Spans = append(values.Spans, s)
 			}
 		}
@@ -101,12 +107,16 @@ func (r *report) timeSeries(metric string, runs []Record) (values, rates figure.
 	}
 	title := strings.TrimSpace(metric + " " + runs[0].Parameters.String())
 	values.Title = title + ": p50, and p99 dashed"
-	return values, figure.Figure{Title: title + ": rate", X: values.X, Y: figure.Axis{Label: "Samples per second"}, Lines: rates.Lines, Spans: values.Spans}
+	return values, figure.Figure{
+		Title: title + ": rate", X: values.X, Y: figure.Axis{Label: "Samples per second"},
+		Lines: rates.Lines, Spans: values.Spans,
+	}
 }
 
 // rateLine draws the rate in each interval, which is 0 in the intervals of the window that have no sample.
 func rateLine(series []interval, w window) (l figure.Line) {
 	width := series[0].seconds
+	// idle draws a rate of 0 between two times, if a whole interval lies between them.
 	idle := func(from, to float64) {
 		if to-from > 0.99*width {
 			l.Add(from+width/2, 0)
@@ -117,8 +127,11 @@ func rateLine(series []interval, w window) (l figure.Line) {
 		idle(w.from, series[0].from)
 	}
 	for k, in := range series {
-		// Outside the window, the samples fill only a part of the first and last intervals.
-		if k > 0 && k+1 < len(series) || len(series) < 3 || in.from >= w.from && in.from+width <= w.to {
+		// The samples fill only a part of the first and the last interval, unless that interval lies within the window.
+		// Such an interval would show too low a rate, and is drawn only if the series has no inner interval.
+		isInner := k > 0 && k+1 < len(series)
+		isInWindow := in.from >= w.from && in.from+width <= w.to
+		if isInner || isInWindow || len(series) < 3 {
 			l.Add(in.from+width/2, in.rate)
 		}
 		next := w.to
@@ -130,18 +143,22 @@ func rateLine(series []interval, w window) (l figure.Line) {
 	return l
 }
 
-// chart draws the mean of a metric over one parameter, with a line for each combination of the other parameters. The
-// error bars are the confidence interval, or else the range. A replay's archive is dashed.
+// chart draws the mean of a metric over one parameter, with a line for each combination of the other parameters.
+// The error bars show the confidence interval if confidence is true and there is such an interval, and otherwise the range
+// of the runs. In a replay, the lines of the archive are dashed.
 func (r *report) chart(metric string, confidence bool) figure.Figure {
-	e, x := r.experiment, manifest.Parameter{Values: []string{""}}
-	if i := slices.IndexFunc(e.Parameters, func(p manifest.Parameter) bool { return p.Name == e.Plot.X || e.Plot.X == "" && len(p.Values) > 1 }); i >= 0 {
-		x = e.Parameters[i]
-	}
+	x := r.xParameter()
 	positions, across := r.axis(x)
-	f := figure.Figure{Title: e.Name + ": mean and " + map[bool]string{false: "range", true: "95 % CI"}[confidence] + " of " + metric,
+	bars := "range"
+	if confidence {
+		bars = "95 % CI"
+	}
+	f := figure.Figure{Title: r.experiment.Name + ": mean and " + bars + " of " + metric,
 		X: across, Y: figure.Axis{Label: r.label(metric)}}
+	// add draws the lines for some runs, and ends the names of those lines with suffix.
 	add := func(records []Record, suffix string) {
-		summaries, lines := slices.DeleteFunc(Summarise(records, Mean), func(s Summary) bool { return s.Metric != metric }), map[string]int{}
+		summaries := slices.DeleteFunc(Summarise(records, Mean), func(s Summary) bool { return s.Metric != metric })
+		lines := map[string]int{} // the index in f.Lines, by name
 		slices.SortStableFunc(summaries, func(a, b Summary) int {
 			return cmp.Compare(positions[a.Parameters[x.Name]], positions[b.Parameters[x.Name]])
 		})
@@ -153,7 +170,8 @@ func (r *report) chart(metric string, confidence bool) figure.Figure {
 				lines[name] = len(f.Lines)
 				f.Lines = append(f.Lines, figure.Line{Name: name, Colour: len(lines) - 1, Dashed: suffix == "archive", Markers: true})
 			}
-			l, bar := &f.Lines[lines[name]], struct{ Low, High float64 }{s.Mean - s.Min, s.Max - s.Mean}
+			l := &f.Lines[lines[name]]
+			bar := struct{ Low, High float64 }{s.Mean - s.Min, s.Max - s.Mean}
 			if confidence && s.Margin != nil {
 				bar.Low, bar.High = *s.Margin, *s.Margin
 			}
@@ -161,8 +179,24 @@ func (r *report) chart(metric string, confidence bool) figure.Figure {
 			l.YErrors = append(l.YErrors, bar)
 		}
 	}
-	if add(r.Records, map[bool]string{true: "replay"}[r.original != nil]); r.original != nil {
+	if r.original == nil {
+		add(r.Records, "")
+	} else {
+		add(r.Records, "replay")
 		add(r.original.Records, "archive")
 	}
 	return f
+}
+
+// xParameter returns the parameter on the x axis of a chart: that of spec.plot.x, or else the first with several values.
+// If there is none, the result is a parameter without a name and with a single empty value.
+func (r *report) xParameter() manifest.Parameter {
+	wanted := r.experiment.Plot.X
+	for _, p := range r.experiment.Parameters {
+		isDefault := wanted == "" && len(p.Values) > 1
+		if p.Name == wanted || isDefault {
+			return p
+		}
+	}
+	return manifest.Parameter{Values: []string{""}}
 }

@@ -32,15 +32,15 @@ const (
 	recordFile     = "run.json"
 	rejectedDir    = "rejected"   // like runsDir, for the runs that do not count
 	unfinishedDir  = "unfinished" // the current run, or a link to the last run that failed
-	temporaryFile  = ".new"
+	temporaryFile  = ".new"       // where replace writes a file before it renames the file
 )
 
 // State is what a directory needs to resume and to clean up. It is on disk before any object is created.
 type State struct {
 	kubectl.Target
-	ID        string   `json:"id"`   // the value of manifest.IDLabel
-	Hash      string   `json:"hash"` // of all that decides the results
-	Resources []string `json:"resources"`
+	ID        string   `json:"id"`        // the value of manifest.IDLabel
+	Hash      string   `json:"hash"`      // covers all that decides the results
+	Resources []string `json:"resources"` // the kinds of objects that a clean-up must look for
 }
 
 // Directory holds the results of one experiment. One process at a time can have it open.
@@ -49,15 +49,16 @@ type Directory struct {
 	State    State    // empty until Begin, in a new directory
 	Records  []Record // the runs that count, by combination and repetition
 	Rejected []Record // failed runs, and the invalid runs of an experiment that repeats them
-	Doubts   []string // about all runs; Cautions begins with them
+	Doubts   []string // cautions that concern all runs; Cautions begins with them
 	// OtherPrograms says that the pods of a replay lack programs or files that the archive has recorded.
 	OtherPrograms bool
 
-	warmUp   time.Duration // of the experiment, from Begin
-	judged   bool
-	windowed bool // samples and rates are those of the run's window; earlier versions take the rates from the samples
+	// Begin takes these three fields from the experiment.
+	warmUp   time.Duration
+	judged   bool // since v1alpha2: invalid runs are rejected
+	windowed bool // since v1alpha3: samples and rates are those of the run's window; earlier versions take the rates from the samples
 	root     *os.Root
-	lock     *os.File
+	lock     *os.File // the directory itself, which Open locks with flock
 }
 
 // NewID returns a random label value.
@@ -89,6 +90,7 @@ func (d *Directory) Close() error {
 	return errors.Join(unix.Flock(int(d.lock.Fd()), unix.LOCK_UN), d.lock.Close(), d.root.Close())
 }
 
+// load reads the state and the records of all runs. A directory without a state must be empty, except for temporaryFile.
 func (d *Directory) load() error {
 	if err := d.readJSON(stateFile, &d.State); errors.Is(err, fs.ErrNotExist) {
 		names, err := d.lock.Readdirnames(0)
@@ -100,14 +102,17 @@ func (d *Directory) load() error {
 		return cmp.Or(err, errors.New(stateFile+" has no ID"))
 	}
 	names, err := fs.Glob(d.root.FS(), "*/*/"+recordFile)
+	listOfDir := map[string]*[]Record{runsDir: &d.Records, rejectedDir: &d.Rejected}
 	for _, name := range names {
-		if list := map[string]*[]Record{runsDir: &d.Records, rejectedDir: &d.Rejected}[path.Dir(path.Dir(name))]; list != nil {
-			var r Record
-			if err := d.readJSON(name, &r); err != nil {
-				return cli.Hint(err, "delete that run's directory, and the run is repeated")
-			}
-			*list = append(*list, r)
+		list := listOfDir[path.Dir(path.Dir(name))]
+		if list == nil {
+			continue
 		}
+		var r Record
+		if err := d.readJSON(name, &r); err != nil {
+			return cli.Hint(err, "delete that run's directory, and the run is repeated")
+		}
+		*list = append(*list, r)
 	}
 	sortRecords(d.Records)
 	sortRecords(d.Rejected)
@@ -148,7 +153,7 @@ func (d *Directory) Begin(e *manifest.Experiment, s State) error {
 	if len(d.Records) > 0 && d.State.Hash != s.Hash {
 		return cli.Hint(fmt.Errorf("%s has runs with another workload, program, Planet or parameters", d.Path), "name another directory with --out")
 	}
-	if d.State.Hash != s.Hash { // these runs belong to an earlier form of the experiment
+	if d.State.Hash != s.Hash { // the rejected runs belong to an earlier form of the experiment
 		if err := d.dropRejected(); err != nil {
 			return err
 		}
@@ -157,7 +162,9 @@ func (d *Directory) Begin(e *manifest.Experiment, s State) error {
 	if err := d.writeJSON(stateFile, s); err != nil {
 		return err
 	}
-	d.State, d.warmUp, d.judged = s, e.WarmUp, e.Judged
+	d.State = s
+	d.warmUp = e.WarmUp
+	d.judged = e.Judged
 	d.windowed = e.Since(manifest.V1alpha3)
 	for name, text := range e.Files {
 		if err := d.write(name, text); err != nil {
@@ -209,7 +216,7 @@ func (d *Directory) replace(name string, write func(io.Writer) error) error {
 		err = cmp.Or(write(f), f.Sync(), f.Close())
 	}
 	if err == nil {
-		err = cmp.Or(d.root.Rename(temporaryFile, name), d.lock.Sync())
+		err = cmp.Or(d.root.Rename(temporaryFile, name), d.lock.Sync()) // the sync of the directory puts the rename on disk
 	}
 	if err != nil {
 		return fmt.Errorf("write %s: %w", filepath.Join(d.Path, name), err)
@@ -225,23 +232,26 @@ func (d *Directory) Start() (*Files, error) {
 	return &Files{Path: filepath.Join(d.Path, unfinishedDir), root: d.root, dir: unfinishedDir, left: MaxPodSize}, nil
 }
 
-// Finish completes the record from the files of the run that Start began, gives the verdict, and adds the run. A failed
-// run is rejected, and so is an invalid run since version v1alpha2. One rename makes a run count, so a kill leaves it whole or missing.
+// Finish completes the record from the files of the run that Start began, gives the verdict, and adds the run.
+// A failed run is rejected, and so is an invalid run since version v1alpha2. A rejected run gets an Attempt above 0.
+// A single rename makes a run count, so the run is whole or missing if this process is killed.
 func (d *Directory) Finish(r *Record) error {
 	r.checkDigests(d.Records)
 	if _, err := d.analyse(unfinishedDir, r, func(*Pod, sample) {}); err != nil {
 		return err
 	}
 	list := &d.Records
-	if r.Verdict == Failed || r.Verdict == Invalid && d.judged {
-		list, r.Attempt = &d.Rejected, 1
+	rejectedAsInvalid := r.Verdict == Invalid && d.judged
+	if r.Verdict == Failed || rejectedAsInvalid {
+		list = &d.Rejected
+		r.Attempt = 1
 		for _, earlier := range d.Rejected {
 			if earlier.Combination == r.Combination && earlier.Repetition == r.Repetition {
 				r.Attempt = earlier.Attempt + 1
 			}
 		}
 		for i := range r.Warnings {
-			r.Warnings[i].Run = r.Name()
+			r.Warnings[i].Run = r.Name() // the name has gained the attempt
 		}
 	}
 	if err := d.writeJSON(path.Join(unfinishedDir, recordFile), r); err != nil {
@@ -252,7 +262,7 @@ func (d *Directory) Finish(r *Record) error {
 	}
 	*list = append(*list, *r)
 	sortRecords(*list)
-	if r.Verdict == Failed { // scripts for release 0.3.0 look for its logs there
+	if r.Verdict == Failed { // scripts for release 0.3.0 look for the logs of a failed run in unfinishedDir
 		return d.root.Symlink(r.Dir(), unfinishedDir)
 	}
 	return nil

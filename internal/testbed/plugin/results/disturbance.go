@@ -18,24 +18,29 @@ import (
 // ChangedLegend explains the mark that Rows gives a statistic.
 const ChangedLegend = "* marks a statistic that a disturbance may have changed by more than 5 %"
 
+// changeTolerance is the relative difference above which a statistic counts as changed.
 const changeTolerance = 0.05
 
-// flagChanged lists the statistics of a metric that differ without the samples that the disturbance may have affected.
-// Any sample without a time may be affected, so their largest and their smallest values are left out in turn.
+// flagChanged computes the statistics of a metric again, without the samples that the disturbance may have affected.
+// It lists in r.Changed the statistics that then differ by more than changeTolerance.
+// It is unknown which of the samples without a time are affected. flagChanged therefore leaves out the disturbed share of
+// those samples twice: first the smallest values, and then the largest.
 func (r *Record) flagChanged(metric string, d *distribution, w window) {
 	if len(r.Disturbance.Seconds) == 0 {
 		return
 	}
-	unplaced := d.intervals[untimed]
-	slices.Sort(unplaced)
-	affected := int(math.Ceil(r.Disturbance.Share * float64(len(unplaced))))
+	withoutTime := d.intervals[untimed]
+	slices.Sort(withoutTime)
+	affected := int(math.Ceil(r.Disturbance.Share * float64(len(withoutTime))))
 	changed := map[Statistic]bool{}
 	compare := func(s Statistic, undisturbed float64) {
-		if value, ok := r.value(metric, s); ok && !(math.Abs(value-undisturbed) <= changeTolerance*math.Abs(undisturbed)) {
+		value, ok := r.value(metric, s)
+		isClose := math.Abs(value-undisturbed) <= changeTolerance*math.Abs(undisturbed) // false for NaN
+		if ok && !isClose {
 			changed[s] = true
 		}
 	}
-	for _, kept := range [][]float64{unplaced[affected:], unplaced[:len(unplaced)-affected]} {
+	for _, kept := range [][]float64{withoutTime[affected:], withoutTime[:len(withoutTime)-affected]} {
 		values := slices.Concat(d.undisturbed, kept)
 		if len(values) == 0 {
 			values = []float64{math.NaN()} // differs from everything
@@ -46,7 +51,7 @@ func (r *Record) flagChanged(metric string, d *distribution, w window) {
 			compare(s, stat.Quantile(q, stat.Empirical, values, nil))
 		}
 	}
-	if w.cutsAfter {
+	if w.cutsAfter { // the rates are those of the window
 		rate := float64(len(d.undisturbed)) / w.undisturbedSeconds(r.Disturbance)
 		compare(Rate, rate)
 		compare(SumRate, rate*stat.Mean(d.undisturbed, nil))
@@ -58,6 +63,7 @@ func (r *Record) flagChanged(metric string, d *distribution, w window) {
 	}
 }
 
+// undisturbedSeconds returns how much of the window a disturbance does not affect.
 func (w window) undisturbedSeconds(report disturbance.Report) (seconds float64) {
 	for at := w.from; at < w.to; at = math.Floor(at) + 1 {
 		if !report.Affects(at) {
@@ -90,7 +96,7 @@ func disturbedSpans(r Record) (spans []figure.Span) {
 	for _, s := range r.Disturbance.Seconds {
 		at := float64(s.At)
 		if last := len(spans) - 1; last >= 0 && spans[last].To == at {
-			spans[last].To++
+			spans[last].To++ // consecutive seconds share a span
 		} else {
 			spans = append(spans, figure.Span{Name: "disturbed", From: at, To: at + 1})
 		}
@@ -98,7 +104,7 @@ func disturbedSpans(r Record) (spans []figure.Span) {
 	return spans
 }
 
-// disturbanceRows returns a table for people.
+// disturbanceRows returns a table for people, with the disturbance of each run whose end is known.
 func disturbanceRows(records []Record) [][]string {
 	rows := [][]string{{"RUN", "DISTURBANCE", "DISTURBED SECONDS", "LATE PACKETS", "DEVIANT PROBES", "WORST DEVIATION"}}
 	for _, r := range records {

@@ -12,8 +12,8 @@ import (
 // effect compares the means of a metric for two values of a parameter, with the same values of all other parameters.
 type effect struct {
 	parameter string
-	from, to  Summary
-	margin    *float64 // of the difference; nil if a side has a single run
+	from, to  Summary  // for the previous value of the parameter, and for the value that is compared with it
+	margin    *float64 // half the width of the confidence interval of the difference; nil if a side has a single run
 }
 
 // effects compares each value of each parameter with the value before it in the experiment.
@@ -27,13 +27,14 @@ func effects(parameters []manifest.Parameter, records []Record) (all []effect) {
 		byKey[key(s.Metric, s.Parameters)] = s
 	}
 	for _, to := range summaries {
-		if isTiming(to.Metric) && !isTiming(summaries[0].Metric) { // as in a replay, timings count only without other metrics
+		hasOtherMetrics := !isTiming(summaries[0].Metric) // the timings come last
+		if isTiming(to.Metric) && hasOtherMetrics {       // as in a replay, timings count only without other metrics
 			continue
 		}
 		for _, p := range parameters {
 			i := slices.Index(p.Values, to.Parameters[p.Name])
 			if i < 1 {
-				continue
+				continue // the first value has no value before it
 			}
 			before := maps.Clone(to.Parameters)
 			before[p.Name] = p.Values[i-1]

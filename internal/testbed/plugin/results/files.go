@@ -16,19 +16,20 @@ import (
 
 // Limits for what is collected from one pod in one run.
 const (
-	MaxPodSize  = 1 << 30 // bytes of logs and output files
-	maxPodFiles = 10_000  // files and directories
-	maxParsed   = 64 << 20
+	MaxPodSize  = 1 << 30  // bytes of logs and output files
+	maxPodFiles = 10_000   // files and directories
+	maxParsed   = 64 << 20 // bytes of a file that Read returns
 )
 
 // Files is a directory for files from an untrusted source. It confines their names and limits their size.
+// A file is either streamed in parts with WriteAt, or written as a whole with Create, which may replace a streamed file.
 type Files struct {
 	Path string // for messages
 
 	root     *os.Root
-	dir      string
-	left     int64            // bytes
-	streamed map[string]int64 // the sizes of the files of WriteAt
+	dir      string           // the path below root
+	left     int64            // how many more bytes may be written
+	streamed map[string]int64 // the size of each file that WriteAt has written, and that Create has not replaced
 }
 
 // Pod returns the directory of a pod, which has a limit of its own. Different pods may be written to at the same time.
@@ -42,12 +43,14 @@ func (f *Files) Pod(name string) (*Files, error) {
 
 // validName accepts a relative path that stays below its directory on every system that may unpack the archive.
 func validName(name string) bool {
-	return fs.ValidPath(name) && name != "." && len(name) <= 512 && !strings.ContainsFunc(name, func(r rune) bool { return r == '\\' || unicode.IsControl(r) })
+	isUnsafe := func(r rune) bool { return r == '\\' || unicode.IsControl(r) }
+	return fs.ValidPath(name) && name != "." && len(name) <= 512 && !strings.ContainsFunc(name, isUnsafe)
 }
 
 // ErrTooLarge says that a pod has reached MaxPodSize.
 var ErrTooLarge = fmt.Errorf("logs and output files exceed %d MiB for one pod", MaxPodSize>>20)
 
+// open opens a file for writing with further flags, and creates the file and its directories if necessary.
 func (f *Files) open(name string, flags int) (*os.File, error) {
 	if !validName(name) {
 		return nil, fmt.Errorf("invalid name of a file: %.100q", name)
@@ -59,16 +62,22 @@ func (f *Files) open(name string, flags int) (*os.File, error) {
 	return f.root.OpenFile(name, os.O_WRONLY|os.O_CREATE|flags, 0o644)
 }
 
-// Create writes a file. A file that WriteAt has written is overwritten in place, and so keeps its end after an error.
+// Create writes a whole file. The file must not exist, unless WriteAt has written it. Such a streamed file is overwritten
+// in place, so that the streamed bytes beyond the new content remain if the copy fails.
 func (f *Files) Create(name string, content io.Reader) error {
 	size, streamed := f.streamed[name]
-	out, err := f.open(name, map[bool]int{false: os.O_EXCL}[streamed])
+	flags := os.O_EXCL
+	if streamed {
+		flags = 0
+	}
+	out, err := f.open(name, flags)
 	if err != nil {
 		return err
 	}
 	delete(f.streamed, name)
-	n, err := io.Copy(out, io.LimitReader(content, f.left+size+1))
-	if f.left += size - n; f.left < 0 {
+	n, err := io.Copy(out, io.LimitReader(content, f.left+size+1)) // one byte more shows that the content is too large
+	f.left += size - n
+	if f.left < 0 {
 		err = ErrTooLarge
 	} else if err == nil {
 		err = out.Truncate(n)
@@ -76,20 +85,25 @@ func (f *Files) Create(name string, content io.Reader) error {
 	return cmp.Or(err, out.Sync(), out.Close())
 }
 
-// WriteAt replaces what a file has from an offset on, which is at most its size.
+// WriteAt writes data to a file at an offset, which is at most the file's size. An offset of 0 replaces the whole file.
 func (f *Files) WriteAt(name string, data []byte, offset int64) error {
 	size := offset + int64(len(data))
 	if size-f.streamed[name] > f.left {
 		return ErrTooLarge
 	}
-	out, err := f.open(name, map[bool]int{true: os.O_TRUNC}[offset == 0])
+	flags := 0
+	if offset == 0 {
+		flags = os.O_TRUNC
+	}
+	out, err := f.open(name, flags)
 	if err != nil {
 		return err
 	}
 	if f.streamed == nil {
 		f.streamed = map[string]int64{}
 	}
-	f.left, f.streamed[name] = f.left+f.streamed[name]-size, size
+	f.left += f.streamed[name] - size
+	f.streamed[name] = size
 	_, err = out.WriteAt(data, offset)
 	return cmp.Or(err, out.Close())
 }
@@ -102,7 +116,7 @@ func (f *Files) Append(name string, data []byte) error {
 // Streamed reports whether WriteAt, and not Create, has last written a file.
 func (f *Files) Streamed(name string) bool { return f.streamed[name] > 0 }
 
-// Checksum returns the CRC of the first bytes of a file, or of as many as can be read.
+// Checksum returns the CRC of the first size bytes of a file, or of as many of those bytes as can be read.
 func (f *Files) Checksum(name string, size int64) uint32 {
 	sum := crc32.NewIEEE()
 	if in, err := f.root.Open(path.Join(f.dir, name)); err == nil {
@@ -116,7 +130,8 @@ func (f *Files) Checksum(name string, size int64) uint32 {
 func (f *Files) Sync() (err error) {
 	for name := range f.streamed {
 		out, openErr := f.open(name, 0)
-		if err = errors.Join(err, openErr); openErr == nil {
+		err = errors.Join(err, openErr)
+		if openErr == nil {
 			err = errors.Join(err, out.Sync(), out.Close())
 		}
 	}
@@ -125,7 +140,7 @@ func (f *Files) Sync() (err error) {
 
 // Extract unpacks a tar archive of regular files into a subdirectory.
 func (f *Files) Extract(dir string, archive io.Reader) error {
-	entries := map[string]bool{}
+	entries := map[string]bool{} // the files so far and their directories, for maxPodFiles
 	for r := tar.NewReader(archive); ; {
 		h, err := r.Next()
 		switch {

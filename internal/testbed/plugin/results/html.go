@@ -32,6 +32,7 @@ type section struct {
 	Figures     map[string]template.HTML // SVG by name
 }
 
+// short formats a number with five digits for a table, and nil as a dash.
 func short(v *float64) string { return cmp.Or(optional(v, 5), "-") }
 
 // marked returns the mean over the runs, with the mark of ChangedLegend.
@@ -42,24 +43,27 @@ func (s Summary) marked() string {
 	return short(&s.Mean)
 }
 
-// Rows returns a table for people, with a row for each mean. Each further statistic follows its mean in summaries, and
-// has a column if it is one of columns.
+// Rows returns a table for people, with a row for each metric and combination. summaries has the order of Summarise, in
+// which the other statistics follow their mean. The mean fills the first columns, and each of columns adds a further column.
 func Rows(summaries []Summary, columns ...Statistic) [][]string {
 	rows := [][]string{{"METRIC", "PARAMETERS", "RUNS", "MEAN", "MIN", "MAX", "MARGIN"}}
 	for _, c := range columns {
+		// The largest sample is called P100, because MAX is the largest mean of a run.
 		rows[0] = append(rows[0], strings.ToUpper(strings.Replace(string(c), "max", "p100", 1)))
 	}
-	var last []string
+	var last []string // the first two cells of the last row
 	for _, s := range summaries {
-		// A combination whose runs have all halted has a rate, and no mean.
-		if subject := []string{s.Metric, cmp.Or(s.Parameters.String(), "-")}; s.Statistic == Mean || !slices.Equal(subject, last) {
+		// A mean begins a new row. So does a new subject, because a combination whose runs have all halted has a rate and no mean.
+		subject := []string{s.Metric, cmp.Or(s.Parameters.String(), "-")}
+		if s.Statistic == Mean || !slices.Equal(subject, last) {
 			last = subject
 			rows = append(rows, slices.Concat(subject, slices.Repeat([]string{"-"}, len(rows[0])-len(subject))))
 		}
+		row := rows[len(rows)-1]
 		if s.Statistic == Mean {
-			copy(rows[len(rows)-1][len(last):], []string{fmt.Sprint(s.Runs), s.marked(), short(&s.Min), short(&s.Max), short(s.Margin)})
+			copy(row[len(subject):], []string{fmt.Sprint(s.Runs), s.marked(), short(&s.Min), short(&s.Max), short(s.Margin)})
 		} else if i := slices.Index(columns, s.Statistic); i >= 0 {
-			cell := &rows[len(rows)-1][len(rows[0])-len(columns)+i]
+			cell := &row[len(row)-len(columns)+i]
 			*cell = s.marked()
 			if s.Margin != nil {
 				*cell += fmt.Sprintf("±%.3g", *s.Margin)
@@ -82,39 +86,26 @@ func (c *Comparison) Rows() [][]string {
 // writePage writes report.html and its figures, and returns the names of the SVG files.
 func (r *report) writePage() (names []string, err error) {
 	var sections []section
+	// add writes the figures of a section, and appends the section unless it is empty. The first error stays in err.
 	add := func(title, text string, rows [][]string, figures map[string]figure.Figure) {
-		if len(rows) > maxRows+1 {
-			text, rows = fmt.Sprintf("%s These are the first %d of %d rows.", text, maxRows, len(rows)-1), rows[:maxRows+1]
+		if len(rows) > maxRows+1 { // the first row is the header
+			text = fmt.Sprintf("%s These are the first %d of %d rows.", text, maxRows, len(rows)-1)
+			rows = rows[:maxRows+1]
 		}
 		s := section{Title: title, Text: text, Rows: rows, Figures: map[string]template.HTML{}}
 		for _, name := range slices.Sorted(maps.Keys(figures)) {
 			svg, drawErr := r.writeFigure("figures/"+name, figures[name])
-			_, svg, _ = bytes.Cut(svg, []byte("-->")) // the XML declaration
-			s.Figures[name], names, err = template.HTML(svg), append(names, "figures/"+name+".svg"), cmp.Or(err, drawErr)
+			_, svg, _ = bytes.Cut(svg, []byte("-->")) // removes the XML declaration and the comment after it
+			s.Figures[name] = template.HTML(svg)
+			names = append(names, "figures/"+name+".svg")
+			err = cmp.Or(err, drawErr)
 		}
 		if len(text)+len(rows)+len(figures) > 0 {
 			sections = append(sections, s)
 		}
 	}
 	add("Method", r.method(), nil, nil)
-	verdicts, valid := [][]string{{"RUN", "PARAMETERS", "VERDICT", "COUNTS", "CRITERION", "WARNING"}}, 0
-	for _, run := range slices.Concat(r.Rejected, r.Records) {
-		if run.Verdict == Valid {
-			valid++
-		}
-		row := []string{run.Name(), run.Parameters.String(), string(run.Verdict), map[bool]string{false: "no", true: "yes"}[run.Attempt == 0]}
-		for _, w := range run.Warnings {
-			verdicts, row = append(verdicts, append(row, string(w.Criterion), w.Message)), make([]string, len(row))
-		}
-		if len(run.Warnings) == 0 {
-			verdicts = append(verdicts, append(row, "", ""))
-		}
-	}
-	tally := fmt.Sprintf("%d of %d runs are valid", valid, len(r.All()))
-	if waived := countRuns(r.Records, Record.waived); waived > 0 {
-		tally += fmt.Sprintf(", %d of them only by a waiver", waived)
-	}
-	add("Verdicts", fmt.Sprintf("%s, and %d count towards the results.", tally, len(r.Records)), verdicts, nil)
+	add("Verdicts", r.tally(), r.verdictRows(), nil)
 	if r.original != nil {
 		add("Replay", "The replay differs from the archive if the difference exceeds the margin (Welch's t, 95 % for all rows together). A margin needs two runs on each side.",
 			r.original.Compare(r.Records).Rows(), nil)
@@ -155,6 +146,36 @@ func (r *report) writePage() (names []string, err error) {
 	})
 }
 
+// tally returns a sentence with the numbers of valid runs and of runs that count.
+func (r *report) tally() string {
+	valid := countRuns(r.All(), func(run Record) bool { return run.Verdict == Valid })
+	tally := fmt.Sprintf("%d of %d runs are valid", valid, len(r.All()))
+	if waived := countRuns(r.Records, Record.waived); waived > 0 {
+		tally += fmt.Sprintf(", %d of them only by a waiver", waived)
+	}
+	return fmt.Sprintf("%s, and %d count towards the results.", tally, len(r.Records))
+}
+
+// verdictRows returns a table with a row for each warning, and for each run without warnings. The rejected runs come first.
+func (r *report) verdictRows() [][]string {
+	rows := [][]string{{"RUN", "PARAMETERS", "VERDICT", "COUNTS", "CRITERION", "WARNING"}}
+	for _, run := range slices.Concat(r.Rejected, r.Records) {
+		counts := "no"
+		if run.Attempt == 0 {
+			counts = "yes"
+		}
+		row := []string{run.Name(), run.Parameters.String(), string(run.Verdict), counts}
+		for _, w := range run.Warnings {
+			rows = append(rows, append(row, string(w.Criterion), w.Message))
+			row = make([]string, len(row)) // only the first row of a run names the run
+		}
+		if len(run.Warnings) == 0 {
+			rows = append(rows, append(row, "", ""))
+		}
+	}
+	return rows
+}
+
 // writeFigure writes NAME.svg and NAME.pdf, and returns the SVG.
 func (r *report) writeFigure(name string, f figure.Figure) ([]byte, error) {
 	svg, pdf, err := f.Render()
@@ -167,27 +188,42 @@ func (r *report) writeFigure(name string, f figure.Figure) ([]byte, error) {
 // network compares the achieved RTTs with their targets. The table has the pairs outside the tolerance, and then the
 // others of each combination's first run.
 func network(records []Record) ([][]string, figure.Figure) {
-	rows, drawn, most := map[bool][][]string{}, map[[2]int]bool{}, 0.0
-	lines := []figure.Line{{Name: "target", Colour: 4, Dashed: true}, {Name: "within tolerance", Scatter: true}, {Name: "outside tolerance", Colour: 1, Scatter: true}}
+	var outsideRows, otherRows [][]string
+	inside := figure.Line{Name: "within tolerance", Scatter: true}
+	outside := figure.Line{Name: "outside tolerance", Colour: 1, Scatter: true}
+	drawn := map[[2]int]bool{} // the figure has at most one point in each square of 0.5 ms
+	highestTarget := 0.0
 	for _, r := range records {
 		for _, p := range r.Network {
-			outside, line := p.Verdict == rtt.Outside, &lines[1]
-			if outside {
-				line = &lines[2]
+			line := &inside
+			if p.Verdict == rtt.Outside {
+				line = &outside
+				outsideRows = append(outsideRows, pairRow(r, p))
+			} else if r.Repetition == 1 {
+				otherRows = append(otherRows, pairRow(r, p))
 			}
-			if outside || r.Repetition == 1 {
-				target, measured := p.Describe()
-				rows[outside] = append(rows[outside], []string{r.Name(), p.From + ", " + p.To, p.FromLocation + ", " + p.ToLocation,
-					fmt.Sprint(p.AtSeconds, " s"), target, measured, fmt.Sprint(p.Lost, "/", p.Sent), string(p.Verdict)})
-			}
-			if at := [2]int{int(2 * p.TargetMs), int(2 * p.RTTMs)}; p.Verdict != rtt.None && !p.Partitioned && p.RTTMs > 0 && !drawn[at] {
-				drawn[at], most = true, max(most, p.TargetMs)
+			square := [2]int{int(2 * p.TargetMs), int(2 * p.RTTMs)}
+			hasPoint := p.Verdict != rtt.None && !p.Partitioned && p.RTTMs > 0
+			if hasPoint && !drawn[square] {
+				drawn[square] = true
+				highestTarget = max(highestTarget, p.TargetMs)
 				line.Add(p.TargetMs, p.RTTMs)
 			}
 		}
 	}
-	lines[0].Add(0, 0)
-	lines[0].Add(most, most)
-	return slices.Concat([][]string{{"RUN", "PODS", "SITES", "FROM", "TARGET", "RTT", "LOST", "VERDICT"}}, rows[true], rows[false]),
-		figure.Figure{Title: "Measured and target RTT", X: figure.Axis{Label: "Target RTT (ms)"}, Y: figure.Axis{Label: "Median RTT (ms)"}, Lines: lines}
+	diagonal := figure.Line{Name: "target", Colour: 4, Dashed: true}
+	diagonal.Add(0, 0)
+	diagonal.Add(highestTarget, highestTarget)
+	header := [][]string{{"RUN", "PODS", "SITES", "FROM", "TARGET", "RTT", "LOST", "VERDICT"}}
+	return slices.Concat(header, outsideRows, otherRows), figure.Figure{
+		Title: "Measured and target RTT", X: figure.Axis{Label: "Target RTT (ms)"}, Y: figure.Axis{Label: "Median RTT (ms)"},
+		Lines: []figure.Line{diagonal, inside, outside},
+	}
+}
+
+// pairRow returns the row of a pair of pods in the table of network.
+func pairRow(r Record, p rtt.Pair) []string {
+	target, measured := p.Describe()
+	return []string{r.Name(), p.From + ", " + p.To, p.FromLocation + ", " + p.ToLocation,
+		fmt.Sprint(p.AtSeconds, " s"), target, measured, fmt.Sprint(p.Lost, "/", p.Sent), string(p.Verdict)}
 }

@@ -18,7 +18,8 @@ import (
 // ImageFile returns the name of an image of spec.images in a directory and in its archive.
 func ImageFile(name string) string { return "image-" + name + ".tar" }
 
-// WriteImage writes the ImageFile of an image. It refuses another image than the one that the runs had under this name.
+// WriteImage writes the ImageFile of the image with a name in spec.images.
+// It returns an error if a run that counts has used an image of that name with another digest.
 func (d *Directory) WriteImage(name, digest string, write func(io.Writer) error) error {
 	for _, r := range d.Records {
 		for _, p := range r.Pods {
@@ -38,7 +39,7 @@ func ReadImage(archive, name string, read func(io.Reader) error) error {
 	return ReadFile(archive, ImageFile(name), read)
 }
 
-// ReadFile is ReadImage for any file of an archive.
+// ReadFile passes a file below the top directory of an archive to read. The error is fs.ErrNotExist if there is no such file.
 func ReadFile(archive, name string, read func(io.Reader) error) error {
 	f, err := os.Open(archive)
 	if err != nil {

@@ -22,7 +22,8 @@ func (f facts) String() string {
 	return cmp.Or(textfmt.Abbreviate(slices.Sorted(maps.Keys(f)), 8, "; ", "; and "), "unknown")
 }
 
-// method returns a paragraph that says how the results were made. It has only what the records have.
+// method returns a paragraph that says how the results were made. Its facts come from the records of the runs that count,
+// or from the rejected runs if no run counts.
 func (r *report) method() string {
 	runs := r.Records
 	if len(runs) == 0 {
@@ -68,6 +69,7 @@ func (r *report) method() string {
 	}, " ")
 }
 
+// describeParameters returns a clause such as ", with count = 4, 20", or "" if the experiment has no parameters.
 func (r *report) describeParameters() string {
 	var all []string
 	for _, p := range r.experiment.Parameters {
@@ -94,6 +96,7 @@ func (n Node) String() string {
 	return fmt.Sprintf("%s with %s and the kernel %s", cpus, cmp.Or(n.OSImage, "Linux"), n.KernelVersion)
 }
 
+// describe returns the container's command and where that command came from, for the paragraph of method.
 func (c Container) describe() string {
 	command := "its entry point"
 	if c.Command != "" {
@@ -109,8 +112,9 @@ func (c Container) describe() string {
 	return fmt.Sprintf("%s in the image %s (%.19s)", command, name, c.Digest())
 }
 
+// describeTCP returns the TCP sysctls of a pod in words.
 func describeTCP(settings map[string]string) string {
-	largest := func(name string) string {
+	largest := func(name string) string { // tcp_wmem and tcp_rmem have three sizes, of which the last is the largest
 		sizes := cmp.Or(settings[name], "unknown")
 		return sizes[strings.LastIndex(sizes, " ")+1:]
 	}

@@ -8,7 +8,8 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
 )
 
-// ProjectInfoFile has the Project, in a directory and in its archive. The snapshot is manifest.ProjectFile.
+// ProjectInfoFile is the file with the Project in JSON, in a directory and in its archive.
+// The snapshot itself is the file manifest.ProjectFile.
 const ProjectInfoFile = "project.json"
 
 // Project describes the snapshot of a project, and the surroundings in which the pods ran it.
@@ -27,14 +28,14 @@ func (d *Directory) Project() (p Project, err error) {
 // SnapshotPath returns the path of the snapshot.
 func (d *Directory) SnapshotPath() string { return filepath.Join(d.Path, manifest.ProjectFile) }
 
-// WriteSnapshot replaces the snapshot of a directory without runs that count.
+// WriteSnapshot replaces the snapshot. It is meant for a directory that has no runs that count yet.
 func (d *Directory) WriteSnapshot(write func(io.Writer) error) error {
 	return d.replace(manifest.ProjectFile, write)
 }
 
-// SetProject describes the snapshot. It deletes the rejected runs of another snapshot.
+// SetProject writes ProjectInfoFile. If the digest of the snapshot has changed, SetProject deletes the rejected runs.
 func (d *Directory) SetProject(p Project) error {
-	if old, _ := d.Project(); old.Digest != p.Digest { // a new directory has none
+	if old, _ := d.Project(); old.Digest != p.Digest { // a new directory has no such file, and so an empty digest
 		if err := d.dropRejected(); err != nil {
 			return err
 		}

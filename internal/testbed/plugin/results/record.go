@@ -27,17 +27,17 @@ type Record struct {
 	Combination int                  `json:"combination"` // from 1
 	Repetition  int                  `json:"repetition"`  // from 1
 	Parameters  manifest.Values      `json:"parameters"`
-	Started     time.Time            `json:"started"`
-	Start       time.Time            `json:"timelineStart,omitzero"`
-	End         time.Time            `json:"timelineEnd,omitzero"` // missing up to release 0.4.0, and in a failed run
-	Command     string               `json:"command,omitempty"`    // of planet, with the flags that decide the runs
+	Started     time.Time            `json:"started"`                // when the workloads were created
+	Start       time.Time            `json:"timelineStart,omitzero"` // time 0 of the timeline
+	End         time.Time            `json:"timelineEnd,omitzero"`   // missing up to release 0.4.0, and in a failed run
+	Command     string               `json:"command,omitempty"`      // the planet command, with the flags that decide the runs
 	Seed        int                  `json:"seed,omitempty"`
-	Attempt     int                  `json:"attempt,omitempty"` // from 1, of a run that does not count
+	Attempt     int                  `json:"attempt,omitempty"` // from 1 in a rejected run; 0 in a run that counts
 	Verdict     Verdict              `json:"verdict,omitempty"`
 	Failure     string               `json:"failure,omitempty"` // why the run did not reach its end
 	Findings    []Finding            `json:"findings,omitempty"`
-	Accepted    []manifest.Criterion `json:"accepted,omitempty"`
-	Agents      planetapi.Counters   `json:"agents,omitzero"` // of all nodes, on the timeline
+	Accepted    []manifest.Criterion `json:"accepted,omitempty"` // spec.accept
+	Agents      planetapi.Counters   `json:"agents,omitzero"`    // the packet counters of all nodes, on the timeline
 	// Metrics has the timings, and the mean of each metric over all samples after the warm-up.
 	Metrics map[string]float64 `json:"metrics"`
 	// Statistics has the other statistics of each metric. Release 0.3.0 recorded neither them, nor Events and Warnings.
@@ -58,6 +58,7 @@ type Record struct {
 	ChangedInPath []string `json:"changedInPath,omitempty"`
 }
 
+// value returns a statistic of a metric. ok is false if the run does not have that statistic.
 func (r Record) value(metric string, s Statistic) (value float64, ok bool) {
 	if s == Mean {
 		value, ok = r.Metrics[metric]
@@ -116,8 +117,8 @@ type Container struct {
 	ThrottledPeriods int               `json:"throttledPeriods,omitempty"` // while results were measured
 }
 
-// Pinned returns a reference to exactly the image that ran. An image that was loaded from a file has no such
-// reference; then it is the name, and only Digest tells whether the image is the same.
+// Pinned returns a reference to exactly the image that ran. An image that was loaded from a file has no such reference.
+// Pinned then returns the image's name, and only Digest tells whether a later image is the same.
 func (c Container) Pinned() string {
 	if id := strings.TrimPrefix(c.ImageID, "docker-pullable://"); strings.Contains(id, "@") {
 		return id
@@ -134,15 +135,16 @@ type Metric struct {
 	Mean  float64 `json:"mean"`
 }
 
-// Add adds count values with a mean.
+// Add returns the Metric that results from count further values, which have the given mean.
 func (m Metric) Add(count int, mean float64) Metric {
 	total := m.Count + count
 	return Metric{total, m.Mean + (mean-m.Mean)*float64(count)/float64(total)}
 }
 
+// isTiming reports whether a metric is measured by the runner, and not written by a pod.
 func isTiming(metric string) bool { return metric == Seconds || metric == ReadySeconds }
 
-// Name is that of the run's directory.
+// Name returns the name of the run's directory: COMBINATION-REPETITION, and .ATTEMPT after that for a rejected run.
 func (r Record) Name() string {
 	return strings.TrimSuffix(fmt.Sprintf("%03d-%03d.%d", r.Combination, r.Repetition, r.Attempt), ".0")
 }

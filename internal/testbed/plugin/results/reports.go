@@ -27,7 +27,7 @@ type report struct {
 }
 
 // WriteReports analyses all runs again, and writes the CSV files, the figures and report.html. It returns the names of
-// the files that belong into the archive. original is nil but for a replay.
+// the files that belong into the archive. original is the archive of a replay, and otherwise nil.
 func (d *Directory) WriteReports(e *manifest.Experiment, original *Archive) ([]string, error) {
 	r := &report{d, e, original, map[string]map[string]profile{}}
 	if err := d.replace("samples.csv", r.writeSamples); err != nil {
@@ -37,13 +37,8 @@ func (d *Directory) WriteReports(e *manifest.Experiment, original *Archive) ([]s
 	if d.windowed {
 		addZeroRates(d.Records)
 	}
-	for _, run := range d.Records { // the warm-up may have changed, or an older release has written the record
-		name, stored := path.Join(runsDir, run.Name(), recordFile), json.RawMessage{}
-		if text, err := json.MarshalIndent(run, "", "  "); err == nil && d.readJSON(name, &stored) == nil && !bytes.Equal(text, stored) {
-			if err := d.writeJSON(name, run); err != nil {
-				return nil, err
-			}
-		}
+	if err := d.updateRecordFiles(); err != nil {
+		return nil, err
 	}
 	names, err := r.writePage()
 	if err != nil {
@@ -60,21 +55,45 @@ func (d *Directory) WriteReports(e *manifest.Experiment, original *Archive) ([]s
 	return append(names, "plot.svg"), err
 }
 
-// writeSamples analyses one run at a time, and writes a row for each sample.
+// updateRecordFiles rewrites the run.json of each run that counts, if the new analysis has changed the record.
+// That happens if the warm-up has changed, or if an older release has written the file. An unreadable file stays as it is.
+func (d *Directory) updateRecordFiles() error {
+	for _, run := range d.Records {
+		name := path.Join(runsDir, run.Name(), recordFile)
+		var stored json.RawMessage
+		text, err := json.MarshalIndent(run, "", "  ")
+		if err != nil || d.readJSON(name, &stored) != nil || bytes.Equal(text, stored) {
+			continue
+		}
+		if err := d.writeJSON(name, run); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// writeSamples analyses one run at a time, keeps the run's profiles, and writes a row of samples.csv for each sample.
+// There may be millions of samples, so only the first cells of a pod's rows go through the CSV writer, and only once.
 func (r *report) writeSamples(out io.Writer) (err error) {
-	w, t := bufio.NewWriterSize(out, 1<<16), newTable("", r.experiment, "run", "pod", "location", "metric", "at_seconds", "value", "warm_up")
-	_, _ = w.Write(t.take()) // Flush reports errors
+	w := bufio.NewWriterSize(out, 1<<16)
+	t := newTable("", r.experiment, "run", "pod", "location", "metric", "at_seconds", "value", "warm_up")
+	_, _ = w.Write(t.take()) // Flush reports the errors of all writes
 	for i := 0; i < len(r.Records) && err == nil; i++ {
 		run := &r.Records[i]
 		measured := r.window(run)
 		var last *Pod
-		var prefix, row []byte
+		var prefix []byte // the cells before the metric, for the pod last
+		var row []byte
 		r.profiles[run.Name()], err = r.analyse(path.Join(runsDir, run.Name()), run, func(p *Pod, s sample) {
 			if p != last {
 				t.add(run.Parameters, strconv.Itoa(run.Repetition), p.Name, p.Location, "")
-				last, prefix = p, bytes.TrimSuffix(t.take(), []byte("\n"))
+				last = p
+				prefix = bytes.TrimSuffix(t.take(), []byte("\n"))
 			}
-			if row = append(append(append(row[:0], prefix...), s.metric...), ','); s.timed {
+			row = append(row[:0], prefix...)
+			row = append(row, s.metric...)
+			row = append(row, ',')
+			if s.timed {
 				row = strconv.AppendFloat(row, s.at, 'f', -1, 64)
 			}
 			row = strconv.AppendFloat(append(row, ','), s.value, 'g', -1, 64)
@@ -93,11 +112,15 @@ type table struct {
 	writer     *csv.Writer
 }
 
+// newTable returns a table that has its header: the names of the experiment's parameters, and then columns.
+// A parameter that has the name of one of columns gets the prefix "params.".
 func newTable(file string, e *manifest.Experiment, columns ...string) *table {
-	t, names := &table{file: file, parameters: e.Parameters}, manifest.Values{}
+	t := &table{file: file, parameters: e.Parameters}
 	t.writer = csv.NewWriter(&t.text)
+	names := manifest.Values{}
 	for _, p := range e.Parameters {
-		if names[p.Name] = p.Name; slices.Contains(columns, p.Name) {
+		names[p.Name] = p.Name
+		if slices.Contains(columns, p.Name) {
 			names[p.Name] = "params." + p.Name
 		}
 	}
@@ -112,6 +135,7 @@ var (
 	isHarmless = regexp.MustCompile(`^(-[-\w.=%]*|[-+][0-9.]+(e[-+][0-9]+)?)$`).MatchString
 )
 
+// add appends a row with the values of the parameters, and then cells. It escapes a formula with an apostrophe.
 func (t *table) add(values manifest.Values, cells ...string) {
 	var row []string
 	for _, p := range t.parameters {
@@ -132,9 +156,10 @@ func (t *table) take() []byte {
 	return bytes.Clone(t.text.Next(t.text.Len()))
 }
 
-// number has ten digits, which leaves out the rounding errors of a mean.
+// number formats a value with ten digits, which leaves out the rounding errors of a mean.
 func number(v float64) string { return strconv.FormatFloat(v, 'g', 10, 64) }
 
+// runsTable returns runs.csv, which has a row for each run and a column for the mean of each metric.
 func runsTable(e *manifest.Experiment, records []Record) *table {
 	metrics := metricNames(records)
 	t := newTable("runs.csv", e, slices.Concat([]string{"run"}, metrics, []string{"pairs", "pairs_within_tolerance", "planet_state", "started", "directory", "verdict"})...)
@@ -152,6 +177,7 @@ func runsTable(e *manifest.Experiment, records []Record) *table {
 	return t
 }
 
+// optional formats a value with a number of digits, and nil as "".
 func optional(v *float64, digits int) string {
 	if v == nil {
 		return ""
@@ -159,6 +185,7 @@ func optional(v *float64, digits int) string {
 	return strconv.FormatFloat(*v, 'g', digits, 64)
 }
 
+// summaryTables returns the tables that sum up each combination over its runs, and for a replay the comparison with the archive.
 func (r *report) summaryTables() []*table {
 	means := newTable("summary.csv", r.experiment, "metric", "runs", "mean", "min", "max")
 	statistics := newTable("statistics.csv", r.experiment, "metric", "statistic", "runs", "mean", "margin", "min", "max")
@@ -178,6 +205,7 @@ func (r *report) summaryTables() []*table {
 	return []*table{means, statistics, t}
 }
 
+// detailTables returns the tables with the details of each run: its pods, their metrics, its RTTs, its statistics and its events.
 func detailTables(e *manifest.Experiment, records []Record) []*table {
 	pods := newTable("pods.csv", e, "run", "pod", "workload", "index", "location", "node", "container", "image", "digest", "restarts")
 	metrics := newTable("metrics.csv", e, "run", "pod", "location", "metric", "count", "mean")
@@ -212,7 +240,7 @@ func detailTables(e *manifest.Experiment, records []Record) []*table {
 	return []*table{pods, metrics, network, statistics, events}
 }
 
-// verdictTables have the rejected runs too.
+// verdictTables returns the tables of verdicts and warnings. Unlike the other tables, these are for the rejected runs too.
 func verdictTables(e *manifest.Experiment, records []Record) []*table {
 	verdicts := newTable("verdicts.csv", e, "run", "verdict", "counts", "criteria", "directory")
 	warnings := newTable("warnings.csv", e, "run", "reason", "message", "criterion", "invalid", "directory")

@@ -30,21 +30,24 @@ type sample struct {
 
 // sampleReader reads the metrics file of one pod.
 type sampleReader struct {
-	origin           float64 // Unix time at which the timeline starts
-	earliest, latest float64 // Unix times of valid samples
-	running          bool    // the writer may not have finished
-	names            map[string]string
+	origin           float64           // Unix time at which the timeline starts
+	earliest, latest float64           // Unix times of valid samples
+	running          bool              // the writer may not have finished
+	names            map[string]string // the metrics so far, each mapped to itself, so that a line needs no new string
 }
 
 // read calls add for each valid line, and returns a message for the lines that it skipped. It allocates nothing for
 // a valid line.
 func (s sampleReader) read(file io.Reader, add func(sample)) (skipped []string, _ error) {
 	s.names = map[string]string{}
-	r, count := bufio.NewReader(file), 0
-	for number, err := 1, error(nil); err == nil; number++ {
+	r := bufio.NewReader(file)
+	count := 0    // of invalid lines
+	var err error // io.EOF for the last line, which has no line end
+	for number := 1; err == nil; number++ {
 		var line []byte
 		var problem string
-		if line, err = r.ReadSlice('\n'); errors.Is(err, bufio.ErrBufferFull) {
+		line, err = r.ReadSlice('\n')
+		if errors.Is(err, bufio.ErrBufferFull) {
 			line, problem = bytes.Clone(line), "is too long; want NAME,NUMBER on each line"
 			for errors.Is(err, bufio.ErrBufferFull) {
 				_, err = r.ReadSlice('\n')
@@ -53,14 +56,16 @@ func (s sampleReader) read(file io.Reader, add func(sample)) (skipped []string, 
 		if err != nil && !errors.Is(err, io.EOF) {
 			return nil, err
 		}
-		line = bytes.TrimSpace(bytes.TrimPrefix(line, []byte("\uFEFF")))
-		if problem == "" && len(line) > 0 && string(line) != "name,value" && string(line) != "name,value,time" {
+		line = bytes.TrimSpace(bytes.TrimPrefix(line, []byte("\uFEFF"))) // a byte order mark
+		isHeader := string(line) == "name,value" || string(line) == "name,value,time"
+		if problem == "" && len(line) > 0 && !isHeader {
 			problem = s.parse(line, err == nil, add)
 		}
 		if problem == "" {
 			continue
 		}
-		if count++; count <= maxNamedLines || err != nil {
+		count++
+		if count <= maxNamedLines || err != nil { // an invalid last line is always named
 			skipped = append(skipped, fmt.Sprintf("%s:%d: %.60q %s", sidecar.MetricsFile, number, line, problem))
 		}
 	}
@@ -70,7 +75,7 @@ func (s sampleReader) read(file io.Reader, add func(sample)) (skipped []string, 
 	return skipped, nil
 }
 
-// parse adds the sample of a line, or returns what is wrong with the line.
+// parse passes the sample of a line to add, or returns what is wrong with the line. terminated says that the line had a line end.
 func (s sampleReader) parse(line []byte, terminated bool, add func(sample)) (problem string) {
 	name, rest, _ := bytes.Cut(line, []byte(","))
 	valueText, timeText, timed := bytes.Cut(rest, []byte(","))
@@ -80,16 +85,19 @@ func (s sampleReader) parse(line []byte, terminated bool, add func(sample)) (pro
 	if timed {
 		unix, badTime = strconv.ParseFloat(string(bytes.TrimSpace(timeText)), 64)
 	}
+	// The comparisons are false for NaN.
+	valueInRange := math.Abs(value) < maxMetricValue
+	timeInRun := unix >= s.earliest && unix <= s.latest
 	switch {
-	// A buffer may end anywhere, also if its program exits without flushing. The exception keeps the result of a
-	// finished pod that writes one value, as with printf, and no line end.
+	// A program's buffer may end anywhere, also if the program exits without flushing. A line without a line end therefore
+	// counts only if the pod has finished and the line is the metric's first, as from a single printf.
 	case !terminated && (s.running || known):
 		return "has no line end, and may be cut off; write and flush whole lines"
 	case !known && (!manifest.IsIdentifier(string(name)) || isTiming(string(name))):
 		return "has an invalid name; want letters, digits and underscores, other than " + Seconds + " and " + ReadySeconds
-	case badValue != nil || !(math.Abs(value) < maxMetricValue):
+	case badValue != nil || !valueInRange:
 		return "has no finite number; want NAME,NUMBER or NAME,NUMBER,UNIX_TIME"
-	case timed && (badTime != nil || !(unix >= s.earliest && unix <= s.latest)):
+	case timed && (badTime != nil || !timeInRun):
 		return "has a time outside the run; want Unix time in seconds, and a decimal point in numbers"
 	case !known && len(s.names) == maxMetrics:
 		return "has a further name; want at most " + strconv.Itoa(maxMetrics) + " for each pod"
@@ -97,6 +105,7 @@ func (s sampleReader) parse(line []byte, terminated bool, add func(sample)) (pro
 		metric = string(name)
 		s.names[metric] = metric
 	}
-	add(sample{metric, value, timed, math.Round((unix-s.origin)*1e6) / 1e6})
+	at := math.Round((unix-s.origin)*1e6) / 1e6 // to the microsecond
+	add(sample{metric: metric, value: value, timed: timed, at: at})
 	return ""
 }

@@ -22,8 +22,8 @@ type Stopwatch struct {
 // reading is a Stopwatch, and the earliest sample that stops it.
 type reading struct {
 	*Stopwatch
-	pod int // its index, or -1
-	at  float64
+	pod int     // the index of the pod that wrote the sample; -1 if there is no such sample yet
+	at  float64 // the time of the sample, in seconds on the timeline
 }
 
 // readings has the stopwatches of each metric, in the order of their events.
@@ -42,7 +42,8 @@ func newReadings(stopwatches []*Stopwatch) readings {
 	return all
 }
 
-// offer gives a sample of a pod to the last event before it. An earlier event gets no time that a later event has lengthened.
+// offer lets a sample stop the stopwatch of the last event before the sample. pod and name are the index and the name of
+// the sample's pod. Earlier stopwatches do not get the sample, because a later event has lengthened their time.
 func (all readings) offer(pod int, name string, s sample) {
 	list := all[s.metric]
 	next, _ := slices.BinarySearchFunc(list, s.at, func(r reading, at float64) int { return cmp.Compare(r.AtSeconds, at) })
@@ -50,13 +51,17 @@ func (all readings) offer(pod int, name string, s sample) {
 		return
 	}
 	r := &list[next-1]
-	lasts := r.ForSeconds == 0 || s.at < r.AtSeconds+r.ForSeconds
-	if s.at < r.at && !(lasts && slices.Contains(r.Except, name)) {
+	eventLasts := r.ForSeconds == 0 || s.at < r.AtSeconds+r.ForSeconds
+	if eventLasts && slices.Contains(r.Except, name) {
+		return
+	}
+	if s.at < r.at {
 		r.pod, r.at = pod, s.at
 	}
 }
 
-// finish passes each time to add, as a sample of the pod that stopped the stopwatch, and warns of the other events.
+// finish passes the time of each stopped stopwatch to add, as a sample of the pod that stopped it, at the time of the event.
+// It warns of the stopwatches that no sample has stopped.
 func (all readings) finish(r *Record, add func(pod int, s sample)) {
 	for _, metric := range slices.Sorted(maps.Keys(all)) {
 		missing := 0
@@ -65,7 +70,8 @@ func (all readings) finish(r *Record, add func(pod int, s sample)) {
 				missing++
 				continue
 			}
-			add(one.pod, sample{manifest.TimeTo(metric), math.Round((one.at-one.AtSeconds)*1e6) / 1e3, true, one.AtSeconds})
+			milliseconds := math.Round((one.at-one.AtSeconds)*1e6) / 1e3
+			add(one.pod, sample{metric: manifest.TimeTo(metric), value: milliseconds, timed: true, at: one.AtSeconds})
 		}
 		if missing > 0 {
 			r.warn("", "%s lacks its longest times: after %d of %d events, no sample of %s with a time came before the next event or the end",

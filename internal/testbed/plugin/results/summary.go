@@ -28,8 +28,8 @@ type Summary struct {
 	Margin    *float64 `json:"margin"`
 	Disturbed bool     `json:"disturbed,omitempty"` // the disturbance may have changed the statistic of a run
 
-	key    string // of combination, metric and statistic
-	stdErr float64
+	key    string  // identifies the combination, the metric and the statistic
+	stdErr float64 // the standard error of Mean
 }
 
 // Summarise sums up records that are sorted by combination. The order is by metric, combination and statistic.
@@ -46,7 +46,8 @@ func Summarise(records []Record, statistics ...Statistic) (all []Summary) {
 				}
 				if len(values) > 0 {
 					s := estimate(values)
-					s.Parameters, s.Metric, s.Statistic, s.key = runs[0].Parameters, metric, statistic, fmt.Sprintln(runs[0].Combination, metric, statistic)
+					s.Parameters, s.Metric, s.Statistic = runs[0].Parameters, metric, statistic
+					s.key = fmt.Sprintln(runs[0].Combination, metric, statistic)
 					s.Disturbed = slices.ContainsFunc(runs, func(r Record) bool { return slices.Contains(r.Changed[metric], statistic) })
 					all = append(all, s)
 				}
@@ -61,15 +62,18 @@ func byCombination(records []Record) (all [][]Record) {
 	first := 0
 	for i, r := range records {
 		if i+1 == len(records) || records[i+1].Combination != r.Combination {
-			all, first = append(all, records[first:i+1]), i+1
+			all = append(all, records[first:i+1])
+			first = i + 1
 		}
 	}
 	return all
 }
 
+// estimate returns a Summary with only the numbers, from one value for each run. values must not be empty.
 func estimate(values []float64) Summary {
-	s, n := Summary{Runs: len(values), Mean: values[0], Min: slices.Min(values), Max: slices.Max(values)}, float64(len(values))
-	if s.Min < s.Max {
+	s := Summary{Runs: len(values), Mean: values[0], Min: slices.Min(values), Max: slices.Max(values)}
+	n := float64(len(values))
+	if s.Min < s.Max { // otherwise all values equal the mean, and the standard error is 0
 		mean, variance := stat.MeanVariance(values, nil)
 		s.Mean, s.stdErr = mean, math.Sqrt(max(0, variance)/n)
 	}
@@ -106,7 +110,8 @@ type Difference struct {
 	Verdict string   `json:"verdict"` // consistent or differs; without a Margin, missing or unknown
 }
 
-// Exceeds reports whether the whole confidence interval of the difference is beyond a tolerance, in percent.
+// Exceeds reports whether the whole confidence interval of the difference is beyond a tolerance, in percent of Archive.
+// Without an interval, Exceeds reports whether the deviation is beyond the tolerance, or the replay lacks the metric.
 func (d Difference) Exceeds(tolerance float64) bool {
 	if d.Margin == nil {
 		return d.Replay == nil || d.DeviationPercent > tolerance
@@ -115,7 +120,8 @@ func (d Difference) Exceeds(tolerance float64) bool {
 	return math.Abs(*d.Replay-d.Archive)-*d.Margin > (tolerance/100+rounding)*math.Abs(d.Archive)
 }
 
-// Compare compares the metrics that the pods wrote. Timings depend on the cluster, so they count only if there are no others.
+// Compare compares the runs of a replay with those of the archive: their placement, images and TCP settings, and the metrics
+// that the pods wrote. The timings depend on the cluster, so they count only if there are no other metrics.
 func (a *Archive) Compare(replay []Record) *Comparison {
 	c := &Comparison{SamePlacement: true, SameImages: true, OtherTCP: []string{}}
 	for _, r := range replay {
@@ -126,15 +132,20 @@ func (a *Archive) Compare(replay []Record) *Comparison {
 	}
 	slices.Sort(c.OtherTCP)
 	c.OtherTCP = slices.Compact(c.OtherTCP)
-	onlyTimings, now := isTiming(metricNames(a.Records)[0]), Summarise(replay, Mean, P50, P99, Rate)
+	onlyTimings := isTiming(metricNames(a.Records)[0]) // the timings come last
+	replayed := Summarise(replay, Mean, P50, P99, Rate)
 	compared := slices.DeleteFunc(Summarise(a.Records, Mean, P50, P99, Rate), func(s Summary) bool { return isTiming(s.Metric) && !onlyTimings })
-	for _, then := range compared {
-		d := Difference{Parameters: then.Parameters, Metric: then.Metric, Statistic: then.Statistic, Archive: then.Mean, DeviationPercent: 100, Verdict: "missing"}
-		if i := slices.IndexFunc(now, func(s Summary) bool { return s.key == then.key }); i >= 0 {
-			d.judge(then, now[i], alpha/float64(len(compared)))
+	for _, archived := range compared {
+		d := Difference{
+			Parameters: archived.Parameters, Metric: archived.Metric, Statistic: archived.Statistic,
+			Archive: archived.Mean, DeviationPercent: 100, Verdict: "missing",
+		}
+		if i := slices.IndexFunc(replayed, func(s Summary) bool { return s.key == archived.key }); i >= 0 {
+			d.judge(archived, replayed[i], alpha/float64(len(compared))) // Bonferroni's correction
 		}
 		if d.Statistic == Mean {
-			c.Results, c.DeviationPercent = append(c.Results, d), max(c.DeviationPercent, d.DeviationPercent)
+			c.Results = append(c.Results, d)
+			c.DeviationPercent = max(c.DeviationPercent, d.DeviationPercent)
 		} else {
 			c.Statistics = append(c.Statistics, d)
 		}
@@ -142,28 +153,34 @@ func (a *Archive) Compare(replay []Record) *Comparison {
 	return c
 }
 
-func (d *Difference) judge(then, now Summary, level float64) {
-	if d.Replay, d.Verdict = &now.Mean, "unknown"; now.Mean == d.Archive {
+// judge completes a Difference for which the replay has a result. level is the significance level of this comparison.
+func (d *Difference) judge(archived, replayed Summary, level float64) {
+	d.Replay = &replayed.Mean
+	if replayed.Mean == d.Archive {
 		d.DeviationPercent = 0
 	} else if d.Archive != 0 {
-		d.DeviationPercent = min(100*math.Abs(now.Mean/d.Archive-1), maxMetricValue)
+		d.DeviationPercent = min(100*math.Abs(replayed.Mean/d.Archive-1), maxMetricValue)
 	}
-	if d.Margin = welchMargin(then, now, level); d.Margin == nil {
-		return
-	}
-	if d.Verdict = "consistent"; d.Exceeds(0) {
+	d.Margin = welchMargin(archived, replayed, level)
+	switch {
+	case d.Margin == nil:
+		d.Verdict = "unknown"
+	case d.Exceeds(0):
 		d.Verdict = "differs"
+	default:
+		d.Verdict = "consistent"
 	}
 }
 
-// welchMargin returns half the width of the confidence interval of the difference of two means, or nil if one is of a single run.
-func welchMargin(then, now Summary, level float64) *float64 {
-	if min(then.Runs, now.Runs) < 2 {
+// welchMargin returns half the width of the confidence interval of the difference of two means, at a significance level.
+// It returns nil if either mean comes from a single run.
+func welchMargin(a, b Summary, level float64) *float64 {
+	if min(a.Runs, b.Runs) < 2 {
 		return nil
 	}
-	margin := math.Hypot(then.stdErr, now.stdErr)
-	if margin > 0 { // the Welch-Satterthwaite equation
-		freedom := 1 / (math.Pow(then.stdErr/margin, 4)/float64(then.Runs-1) + math.Pow(now.stdErr/margin, 4)/float64(now.Runs-1))
+	margin := math.Hypot(a.stdErr, b.stdErr)
+	if margin > 0 { // the Welch-Satterthwaite equation gives the degrees of freedom
+		freedom := 1 / (math.Pow(a.stdErr/margin, 4)/float64(a.Runs-1) + math.Pow(b.stdErr/margin, 4)/float64(b.Runs-1))
 		margin *= distuv.StudentsT{Sigma: 1, Nu: freedom}.Quantile(1 - level/2)
 	}
 	return &margin

@@ -26,7 +26,7 @@ type Warning struct {
 	Run       string             `json:"run"` // Record.Name
 	Reason    Reason             `json:"reason"`
 	Message   string             `json:"message"`
-	Criterion manifest.Criterion `json:"criterion,omitempty"` // that the run does not meet
+	Criterion manifest.Criterion `json:"criterion,omitempty"` // the criterion that the run does not meet, if any
 	Invalid   bool               `json:"invalid,omitempty"`   // there is a Criterion, and the experiment does not accept it
 }
 
@@ -57,7 +57,8 @@ var reasons = map[manifest.Criterion]Reason{
 	manifest.Disturbance: ReasonDisturbance,
 }
 
-// Finding is what the runner has observed during a run, and the rest of the record does not show.
+// Finding is something that the runner has observed during a run, and that the rest of the record does not show.
+// Findings stay in the record. Each analysis of the run derives the Warnings again, from the findings and the other fields.
 type Finding struct {
 	Criterion manifest.Criterion `json:"criterion,omitempty"`
 	Message   string             `json:"message"`
@@ -73,8 +74,13 @@ func (r *Record) Find(c manifest.Criterion, format string, args ...any) {
 // Note notes something that is unknown or missing, and does not make the run invalid.
 func (r *Record) Note(format string, args ...any) { r.Find("", format, args...) }
 
+// warn adds a warning, unless the record has that warning already. c is the criterion that the run misses, or "" for a
+// mere note. A criterion that the experiment does not accept makes a valid run invalid.
 func (r *Record) warn(c manifest.Criterion, format string, args ...any) {
-	w := Warning{r.Name(), reasons[c], cli.Plain(fmt.Sprintf(format, args...)), c, c != "" && !slices.Contains(r.Accepted, c)}
+	w := Warning{
+		Run: r.Name(), Reason: reasons[c], Message: cli.Plain(fmt.Sprintf(format, args...)),
+		Criterion: c, Invalid: c != "" && !slices.Contains(r.Accepted, c),
+	}
 	if !slices.Contains(r.Warnings, w) {
 		r.Warnings = append(r.Warnings, w)
 	}
@@ -97,26 +103,32 @@ func (r Record) PlanetState() string {
 		return ""
 	case r.Planet.Interruptions > 0:
 		return "Interrupted"
-	case r.Agents.Dropped > 0 || r.found(manifest.Planet):
+	case r.Agents.Dropped > 0 || r.hasFinding(manifest.Planet):
 		return string(planetapi.Degraded)
 	}
 	return string(r.Planet.State)
 }
 
-func (r Record) found(c manifest.Criterion) bool {
+// hasFinding reports whether the runner has found that the run misses a criterion.
+func (r Record) hasFinding(c manifest.Criterion) bool {
 	return slices.ContainsFunc(r.Findings, func(f Finding) bool { return f.Criterion == c })
 }
 
-// judge gives the verdict and the warnings, but for those about samples.
+// judge sets the verdict and the warnings from the record alone. analyse adds the warnings about samples afterwards.
+// The warnings that make the run invalid come first.
 func (r *Record) judge() {
-	if r.Verdict, r.Warnings = Valid, nil; r.Failure != "" {
-		r.Verdict, r.Warnings = Failed, []Warning{{Run: r.Name(), Reason: ReasonWorkload, Message: cli.Plain(r.Failure), Invalid: true}}
+	r.Verdict = Valid
+	r.Warnings = nil
+	if r.Failure != "" {
+		r.Verdict = Failed
+		r.Warnings = []Warning{{Run: r.Name(), Reason: ReasonWorkload, Message: cli.Plain(r.Failure), Invalid: true}}
 	}
 	for _, f := range r.Findings {
 		r.warn(f.Criterion, "%s", f.Message)
 	}
 	if status := r.Planet; status != nil {
-		if r.Degraded() && !r.found(manifest.Planet) && (r.Agents.Dropped == 0 || status.Interruptions > 0) {
+		onlyDroppedPackets := r.Agents.Dropped != 0 && status.Interruptions <= 0 // the runner has a finding for those packets
+		if r.Degraded() && !r.hasFinding(manifest.Planet) && !onlyDroppedPackets {
 			r.warn(manifest.Planet, "the Planet was not in effect for the whole run: %s %s", r.PlanetState(), status.Message)
 		}
 		if len(status.SlowPairs) > 0 {
@@ -126,12 +138,7 @@ func (r *Record) judge() {
 	}
 	_, total := rtt.Count(r.Network)
 	for _, c := range []manifest.Criterion{manifest.Delay, manifest.Loss} {
-		outside := slices.DeleteFunc(slices.Clone(r.Network), func(p rtt.Pair) bool {
-			if c == manifest.Loss {
-				return !p.Lossy
-			}
-			return p.Verdict != rtt.Outside || p.Lossy && !p.Delayed // release 0.3.0 recorded only the verdict
-		})
+		outside := slices.DeleteFunc(slices.Clone(r.Network), func(p rtt.Pair) bool { return !pairMisses(p, c) })
 		if len(outside) > 0 {
 			r.warn(c, "the %s of %d of %d pairs of pods is outside the tolerance; %s; see network.csv", c, len(outside), total, outside[0].Explain(c == manifest.Loss))
 		}
@@ -149,21 +156,40 @@ func (r *Record) judge() {
 			r.warn("", "pod %s: %s", p.Name, message)
 		}
 	}
-	slices.SortStableFunc(r.Warnings, func(a, b Warning) int { return map[bool]int{true: -1}[a.Invalid] - map[bool]int{true: -1}[b.Invalid] })
+	rank := func(w Warning) int {
+		if w.Invalid {
+			return 0
+		}
+		return 1
+	}
+	slices.SortStableFunc(r.Warnings, func(a, b Warning) int { return rank(a) - rank(b) })
 }
 
-// checkDigests compares the images of a run with each other, and with those of the runs that count. An image must keep
-// its digest, and so must a container within one combination of parameters.
+// pairMisses reports whether a pair of pods misses a criterion, which is Loss or Delay.
+// Release 0.3.0 recorded only the verdict of a pair, so every pair outside the tolerance misses Delay unless it is only lossy.
+func pairMisses(p rtt.Pair, c manifest.Criterion) bool {
+	if c == manifest.Loss {
+		return p.Lossy
+	}
+	onlyLossy := p.Lossy && !p.Delayed
+	return p.Verdict == rtt.Outside && !onlyLossy
+}
+
+// checkDigests compares the images of a run with each other, and with those of the earlier runs that count.
+// It adds a finding if an image has changed its digest, or if a container has changed it within one combination of parameters.
 func (r *Record) checkDigests(earlier []Record) {
 	type source struct{ digest, run, node string }
-	first := map[string]source{}
+	first := map[string]source{} // where each image, and each container of a combination, first had a digest
 	for _, run := range append(slices.Clip(earlier), *r) {
 		for _, p := range run.Pods {
 			for _, c := range p.Containers {
+				if c.Digest() == "" {
+					continue
+				}
 				for _, key := range []string{c.Image, fmt.Sprintln(run.Combination, p.Workload, c.Name)} {
-					if was, ok := first[key]; !ok && c.Digest() != "" {
+					if was, ok := first[key]; !ok {
 						first[key] = source{c.Digest(), run.Name(), p.Node}
-					} else if run.Name() == r.Name() && c.Digest() != "" && was.digest != c.Digest() {
+					} else if run.Name() == r.Name() && was.digest != c.Digest() {
 						where := "in run " + was.run + "; give each build its own directory with --out"
 						if was.run == r.Name() {
 							where = "on node " + was.node + "; load the same image into all nodes, or use spec.images"

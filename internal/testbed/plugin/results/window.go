@@ -13,7 +13,8 @@ import (
 // window is the time from the end of the warm-up to the end of a run, in seconds on the timeline.
 type window struct {
 	from, to float64 // to is 0 if the end is unknown
-	// An experiment of version v1alpha1 without a warm-up counts earlier samples, and up to v1alpha2 later samples count.
+	// cutsBefore says that samples before from do not count. It is false only in version v1alpha1 without a warm-up.
+	// cutsAfter says that samples after to do not count. It is false up to version v1alpha2, and if the end is unknown.
 	cutsBefore, cutsAfter bool
 }
 
@@ -52,10 +53,10 @@ func (w window) explainEmpty(d *distribution) string {
 	return "in the warm-up or before it; unless the system has halted, shorten spec.warmUp, or " + barrier
 }
 
-// addRates adds the rates of a metric to its statistics. Up to version v1alpha2, they are measured from the first to the
-// last sample, and a warning says where that is misleading.
+// addRates adds the rates of a metric to its statistics. Since version v1alpha3, the rates cover the whole window.
+// Up to version v1alpha2, they cover the time from the first to the last sample, and a warning says where that is misleading.
 func (r *Record) addRates(metric string, d *distribution, w window) {
-	const misleading = 0.8 // share of the window that the samples span
+	const misleading = 0.8 // a rate is misleading if its samples span less than this share of the window
 	statistics := r.Statistics[metric]
 	if w.cutsAfter {
 		if d.timed.Count > 0 && !d.scraped && w.seconds() > 0 {
