@@ -1,4 +1,8 @@
 // Package rtt compares the round-trip times between pods with the targets of their Planet.
+//
+// The timeline of a Planet consists of steps, between which links change. Compare groups the probes by their pair of
+// pods and by the setting that the pair's link had in the probe's step, and gives each group a verdict.
+// docs/reference/experiments.md lists the tolerances.
 package rtt
 
 import (
@@ -43,7 +47,7 @@ type Pair struct {
 	Verdict      Verdict `json:"verdict"`
 }
 
-// Explain says what is wrong with the loss, or else with the RTT, of a pair that is outside the tolerance.
+// Explain describes the fault of a pair that is outside the tolerance: its lost probes if loss is true, and otherwise its RTT.
 func (p Pair) Explain(loss bool) string {
 	target, measured := p.Describe()
 	switch pair := p.From + " and " + p.To; {
@@ -91,11 +95,11 @@ func Count(pairs []Pair) (within, total int) {
 	return within, total
 }
 
-// Timeline is the target. The zero value has none.
+// Timeline gives the target RTTs over time. With the zero value, no pair has a target.
 type Timeline struct {
 	Network *planetapi.Network
 	Mode    planetapi.DelayMode
-	Start   time.Time
+	Start   time.Time // time 0 of Network
 	End     time.Time // later probes do not count; zero: all count
 	// Observe, if set, gets each answered probe that has a target.
 	Observe func(p *Pair, s sidecar.Sample, deviant bool)
@@ -105,21 +109,23 @@ type Timeline struct {
 // setting, and the clocks of nodes differ.
 const margin = 250 * time.Millisecond
 
-// latest is later than any real probe. Times come from pods, and a timeline may not have started.
+// latest is a time of the timeline that no real probe reaches. Later probes are dropped: their times come from pods, and
+// Start is zero if the timeline has not started.
 const latest = 50 * 365 * 24 * time.Hour
 
-// minProbes is the fewest that give a verdict.
+// minProbes is the fewest probes that give a pair a verdict.
 const minProbes = 3
 
-// setting is a pair of pods, by their indexes, and its target.
+// setting is a pair of pods and the target of their link. The probes with the same setting make up one Pair.
 type setting struct {
-	a, b        int
-	there, back planet.Link
+	a, b        int         // the indexes of the pods; a is the lower
+	there, back planet.Link // from a to b, and from b to a
 	hasTarget   bool
 	local       bool          // the pods share a site that has no link to itself
 	queue       time.Duration // the longest that host rates and reordering may hold a probe and its reply
 }
 
+// probe is a sample between the pods with the indexes a and b, in either direction. a is the lower index.
 type probe struct {
 	a, b int
 	sidecar.Sample
@@ -127,12 +133,31 @@ type probe struct {
 
 // Compare returns an entry for each pair of pods and each setting of their link.
 func Compare(t Timeline, pods []Pod) []Pair {
-	samples, first := map[setting][]sidecar.Sample{}, map[setting]time.Duration{}
+	samples, first := t.bySetting(pods)
+	byPodsAndTime := func(x, y setting) int { return cmp.Or(x.a-y.a, x.b-y.b, cmp.Compare(first[x], first[y])) }
+	pairs := []Pair{}
+	var lossless []int // the indexes of the pairs that should lose no probe, and whose own loss is within the tolerance
+	for _, s := range slices.SortedFunc(maps.Keys(samples), byPodsAndTime) {
+		from, to := pods[s.a], pods[s.b]
+		p := Pair{From: from.Name, To: to.Name, FromLocation: from.Location, ToLocation: to.Location, AtSeconds: first[s].Seconds()}
+		p.evaluate(s, t, samples[s])
+		if s.hasTarget && s.there.Loss == 0 && s.back.Loss == 0 && !p.Lossy {
+			lossless = append(lossless, len(pairs))
+		}
+		pairs = append(pairs, p)
+	}
+	judgeTotalLoss(pairs, lossless)
+	return pairs
+}
+
+// bySetting groups the probes by their setting. first has the step in which each setting got its first probe.
+func (t Timeline) bySetting(pods []Pod) (samples map[setting][]sidecar.Sample, first map[setting]time.Duration) {
+	samples, first = map[setting][]sidecar.Sample{}, map[setting]time.Duration{}
 	steps := t.byStep(pods)
 	for _, step := range slices.Sorted(maps.Keys(steps)) {
 		var links planet.Table
-		var next time.Duration
-		sides := make([]planetapi.Side, len(pods))
+		var next time.Duration                     // the time of the next step; 0 if none follows
+		sides := make([]planetapi.Side, len(pods)) // each pod's side of the partitions
 		if t.Network != nil {
 			links = t.Network.At(step)
 			_, next = t.Network.Step(step)
@@ -145,16 +170,19 @@ func Compare(t Timeline, pods []Pod) []Pair {
 			s := setting{a: p.a, b: p.b, back: links[planet.Pair{From: to, To: from}]}
 			s.there, s.hasTarget = links[planet.Pair{From: from, To: to}]
 			if links != nil && from != "" && to != "" {
-				if !sides[p.a].Reaches(sides[p.b]) || !sides[p.b].Reaches(sides[p.a]) { // a probe needs both directions
+				partitioned := !sides[p.a].Reaches(sides[p.b]) || !sides[p.b].Reaches(sides[p.a]) // a probe needs both directions
+				if partitioned {
 					s.there = planet.Link{Loss: 1}
 					s.back = s.there
 					s.hasTarget = true
 				}
 				s.local = from == to && s.there == planet.Link{} && t.Mode != planetapi.Add
-				s.queue, s.hasTarget = t.Network.Queue(from, to, s.there)+t.Network.Queue(to, from, s.back), s.hasTarget || s.local
+				s.queue = t.Network.Queue(from, to, s.there) + t.Network.Queue(to, from, s.back)
+				s.hasTarget = s.hasTarget || s.local
 			}
-			if next != 0 && p.Sent.Sub(t.Start)+s.there.Delay+s.back.Delay+margin > next {
-				continue
+			replyDue := p.Sent.Sub(t.Start) + s.there.Delay + s.back.Delay
+			if next != 0 && replyDue+margin > next {
+				continue // the probe or its reply may have met the setting of the next step
 			}
 			if samples[s] == nil {
 				first[s] = step
@@ -162,22 +190,12 @@ func Compare(t Timeline, pods []Pod) []Pair {
 			samples[s] = append(samples[s], p.Sample)
 		}
 	}
-	pairs := []Pair{}
-	var lossless []int
-	for _, s := range slices.SortedFunc(maps.Keys(samples), func(x, y setting) int { return cmp.Or(x.a-y.a, x.b-y.b, cmp.Compare(first[x], first[y])) }) {
-		p := Pair{From: pods[s.a].Name, To: pods[s.b].Name, FromLocation: pods[s.a].Location, ToLocation: pods[s.b].Location, AtSeconds: first[s].Seconds()}
-		p.evaluate(s, t, samples[s])
-		if s.hasTarget && s.there.Loss == 0 && s.back.Loss == 0 && !p.Lossy {
-			lossless = append(lossless, len(pairs))
-		}
-		pairs = append(pairs, p)
-	}
-	judgeTotalLoss(pairs, lossless)
-	return pairs
+	return samples, first
 }
 
-// judgeTotalLoss adds up the pairs with some indexes, whose target is no loss. Among many pods, a single pair has too
-// few probes to show a loss of some percent.
+// judgeTotalLoss adds up the lost probes of the pairs at indexes, which should lose none. If the sum exceeds both
+// allowedTotalLoss and 0.5 % of the probes, each of those pairs that has lost a probe becomes Lossy.
+// Among many pods, a single pair has too few probes to show a loss of some percent.
 func judgeTotalLoss(pairs []Pair, indexes []int) {
 	var sent, lost int
 	for _, i := range indexes {
@@ -198,7 +216,8 @@ func judgeTotalLoss(pairs []Pair, indexes []int) {
 // allowedTotalLoss is the number of lost probes that is no fault in a run of any length.
 const allowedTotalLoss = 20
 
-// byStep sorts the probes by the step of the timeline in which they were sent.
+// byStep groups the probes by the step of the timeline in which they were sent. The key is the time at which the step begins.
+// It drops the probes to unknown addresses and to the sender itself, those within margin after a change, and those after End.
 func (t Timeline) byStep(pods []Pod) map[time.Duration][]probe {
 	index := map[netip.Addr]int{}
 	for i, p := range pods {
@@ -209,12 +228,14 @@ func (t Timeline) byStep(pods []Pod) map[time.Duration][]probe {
 		for _, s := range p.Samples {
 			to, known := index[s.To]
 			var step time.Duration
+			withinStep := true
 			if t.Network != nil {
 				at := s.Sent.Sub(t.Start)
 				step, _ = t.Network.Step(min(at, latest))
-				known = known && at >= step+margin && at < latest
+				withinStep = at >= step+margin && at < latest
 			}
-			if known && to != from && (t.End.IsZero() || !s.Sent.After(t.End)) {
+			afterEnd := !t.End.IsZero() && s.Sent.After(t.End)
+			if known && to != from && withinStep && !afterEnd {
 				steps[step] = append(steps[step], probe{min(from, to), max(from, to), s})
 			}
 		}
@@ -224,32 +245,40 @@ func (t Timeline) byStep(pods []Pod) map[time.Duration][]probe {
 
 // The tolerances beside planetapi.Tolerance.
 const (
-	maxLocal   = 5 * time.Millisecond // the RTT between pods of one site
-	minDeviant = 5                    // probes; fewer are no fault
-	maxStretch = 2 * time.Second      // in which all probes are deviant, or all are lost
+	maxLocal   = 5 * time.Millisecond // the highest RTT between pods of one site
+	minDeviant = 5                    // fewer deviant or lost probes are no fault
+	maxStretch = 2 * time.Second      // a pair is outside if all its probes are deviant, or all are lost, for this long
 )
 
+// evaluate fills in the measurements of a pair from the samples of a setting, and gives the verdict.
 func (p *Pair) evaluate(s setting, t Timeline, samples []sidecar.Sample) {
-	target, jitter := s.there.Delay+s.back.Delay, s.there.Jitter+s.back.Jitter
+	target := s.there.Delay + s.back.Delay
+	jitter := s.there.Jitter + s.back.Jitter
+	loss := 1 - (1-s.there.Loss)*(1-s.back.Loss) // the planned share of probes without a reply
 	median, lost := sidecar.Median(samples)
-	loss := 1 - (1-s.there.Loss)*(1-s.back.Loss)
-	p.TargetMs, p.RTTMs, p.Sent, p.Lost, p.Partitioned = milliseconds(target), milliseconds(median), len(samples), lost, loss == 1
-	if !s.hasTarget || p.Sent < minProbes || median == 0 && !p.Partitioned && math.Pow(loss, float64(p.Sent)) > 0.01 {
+	p.TargetMs, p.RTTMs = milliseconds(target), milliseconds(median)
+	p.Sent, p.Lost = len(samples), lost
+	p.Partitioned = loss == 1
+	answered := median > 0
+	allLostByChance := median == 0 && !p.Partitioned && math.Pow(loss, float64(p.Sent)) > 0.01 // the planned loss can explain that
+	if !s.hasTarget || p.Sent < minProbes || allLostByChance {
 		p.Verdict = None
 		return
 	}
-	// The median of a few probes varies with the jitter. With Add, the real path comes on top, and is not known here.
-	tolerance := planetapi.Tolerance(target) + jitter
+	tolerance := planetapi.Tolerance(target) + jitter // the median of a few probes varies with the jitter
 	if s.local {
 		tolerance = maxLocal
 	}
 	within := func(rtt, tolerance time.Duration) bool {
-		return rtt >= target-tolerance && (rtt <= target+tolerance+s.queue || t.Mode == planetapi.Add)
+		tooFast := rtt < target-tolerance
+		tooSlow := rtt > target+tolerance+s.queue && t.Mode != planetapi.Add // Add puts the real path, which is unknown here, on top
+		return !tooFast && !tooSlow
 	}
 	slices.SortFunc(samples, func(a, b sidecar.Sample) int { return a.Sent.Compare(b.Sent) })
-	var stretch bool
-	p.Deviant, stretch = count(samples, func(x sidecar.Sample) bool {
-		deviant := x.RTT > 0 && !within(x.RTT, tolerance+2*jitter+max(maxLocal, target/10))
+	probeTolerance := tolerance + 2*jitter + max(maxLocal, target/10) // for a single probe
+	var deviantStretch bool
+	p.Deviant, deviantStretch = countBad(samples, func(x sidecar.Sample) bool {
+		deviant := x.RTT > 0 && !within(x.RTT, probeTolerance)
 		if deviant {
 			p.WorstMs = max(p.WorstMs, milliseconds((x.RTT - target).Abs()))
 		}
@@ -258,29 +287,42 @@ func (p *Pair) evaluate(s setting, t Timeline, samples []sidecar.Sample) {
 		}
 		return deviant
 	})
-	p.Delayed = median > 0 && !within(median, tolerance) || stretch || p.Deviant >= max(minDeviant, p.Sent/10+1)
-	// Four standard deviations of the binomial distribution, widened for loss in bursts.
-	_, outage := count(samples, func(x sidecar.Sample) bool { return x.RTT == 0 })
+	medianOutside := answered && !within(median, tolerance)
+	manyDeviant := p.Deviant >= max(minDeviant, p.Sent/10+1)
+	p.Delayed = medianOutside || deviantStretch || manyDeviant
+
+	_, outage := countBad(samples, func(x sidecar.Sample) bool { return x.RTT == 0 })
+	unplannedOutage := outage && loss == 0
 	expected := loss * float64(p.Sent)
+	// The second term is four standard deviations of the binomial distribution, widened for loss in bursts.
 	allowed := max(minDeviant-1, float64(p.Sent)/200) + 4*math.Sqrt(expected*(1-loss)*2*max(0.5, s.there.Burst, s.back.Burst))
-	p.Lossy = float64(lost) < expected-allowed || float64(lost) > expected+allowed || outage && loss == 0 || median == 0
-	if p.Partitioned {
-		p.Lossy, p.Delayed = median > 0, false
+	lossOutside := float64(lost) < expected-allowed || float64(lost) > expected+allowed
+	p.Lossy = lossOutside || unplannedOutage || median == 0
+
+	if p.Partitioned { // the only fault of a partition is a reply
+		p.Lossy = answered
+		p.Delayed = false
 	}
-	if p.Verdict = OK; p.Lossy || p.Delayed {
+	p.Verdict = OK
+	if p.Lossy || p.Delayed {
 		p.Verdict = Outside
 	}
 }
 
-// count returns how many samples are bad, and whether at least minDeviant in a row were, for maxStretch or longer.
-func count(samples []sidecar.Sample, bad func(sidecar.Sample) bool) (n int, stretch bool) {
-	first := 0
+// countBad returns how many samples are bad. stretch reports that at least minDeviant samples in a row were bad, and that
+// they span maxStretch or more. The samples are sorted by time, and bad is called once for each sample.
+func countBad(samples []sidecar.Sample, bad func(sidecar.Sample) bool) (n int, stretch bool) {
+	first := 0 // the index at which the current row of bad samples begins
 	for i, s := range samples {
 		if !bad(s) {
 			first = i + 1
 			continue
 		}
-		n, stretch = n+1, stretch || i-first+1 >= minDeviant && s.Sent.Sub(samples[first].Sent) >= maxStretch
+		n++
+		inRow := i - first + 1
+		if inRow >= minDeviant && s.Sent.Sub(samples[first].Sent) >= maxStretch {
+			stretch = true
+		}
 	}
 	return n, stretch
 }
