@@ -8,18 +8,20 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
 )
 
-// captureFile is in the directory of a pod.
+// captureFile is the name of a packet capture in the directory of its pod.
 const captureFile = "capture.pcap"
 
-// startCaptures starts the captures of spec.captures, before the pods learn their peers and so before their programs run.
+// startCaptures starts the captures of spec.captures that do not run yet. Only the local back end can capture packets.
+// The captures start before the pods learn their peers, and so before their programs run.
 func (w *watcher) startCaptures() error {
 	inspector, ok := w.objects.(backend.Inspector)
 	for _, m := range w.current {
-		wanted := w.run.CaptureOf(m.place)
+		wanted := w.run.CaptureOf(m.identity)
 		if !ok || wanted == nil || w.captures[m] != nil {
 			continue
 		}
-		files, err := w.files.Pod(m.name) // with a limit of its own, and for another goroutine than the stream
+		// The capture does not use m.files: it has its own size limit, and is written by another goroutine than the stream.
+		files, err := w.files.Pod(m.name)
 		if err != nil {
 			return err
 		}
@@ -46,6 +48,7 @@ func (w *watcher) startCaptures() error {
 	return nil
 }
 
+// stopCaptures ends all captures, and notes in the record which captures are incomplete.
 func (w *watcher) stopCaptures() {
 	for _, m := range w.members {
 		if stop := w.captures[m]; stop != nil {

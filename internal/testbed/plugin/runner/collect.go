@@ -23,87 +23,115 @@ import (
 
 const (
 	parallel  = 4               // pods that are collected at a time
-	minRounds = 7               // of probes, before the pods of a short run are collected
-	minProbed = 4 * time.Second // of the timeline
+	minRounds = 7               // probes that a pod sends to each peer before it is collected, even in a short run
+	minProbed = 4 * time.Second // the probes of at least this much of the timeline count, even in a short run
 )
 
-// collect stops the programs, saves what the streams have not saved, and completes the record. What it cannot get
-// becomes a finding, and costs nothing else.
+// collect stops the programs, saves what the streams have not saved, and completes the record. A pod whose files cannot
+// be saved gives a finding, and the collection goes on. endStreams cancels the streams, and failed says that the run
+// did not reach its end.
 func (w *watcher) collect(ctx context.Context, endStreams func(), failed bool) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, max(w.Experiment.Timeout, 10*time.Minute), errors.New("no end of the collection within spec.timeout"))
 	defer cancel()
 	context.AfterFunc(ctx, endStreams)
 	w.end = w.now()
-	timeline := rtt.Timeline{Network: w.run.Network, Start: w.start}
+	target := rtt.Timeline{Network: w.run.Network, Start: w.start}
 	if w.Experiment.Judged && !failed {
-		timeline.End = w.start.Add(max(minProbed, w.end.Sub(w.start)))
+		target.End = w.start.Add(max(minProbed, w.end.Sub(w.start)))
 	}
-	if pods, err := w.objects.Pods(ctx); err == nil {
+	if pods, err := w.objects.Pods(ctx); err == nil { // otherwise the last list from the watch stays
 		w.update(slices.DeleteFunc(pods, func(p kubeobj.Pod) bool { return p.Metadata.Terminating() }))
 	}
 	for _, m := range w.members {
-		m.order(func(c *sidecar.Control) { c.Stop = true })
+		m.updateControl(func(c *sidecar.Control) { c.Stop = true })
 	}
-	_ = sleep.For(ctx, timeline.End.Sub(w.now())) // the next command reports the end of ctx
+	_ = sleep.For(ctx, target.End.Sub(w.now())) // if ctx has ended, a later step reports that
 	if w.planet.created && !failed {
-		p, err := w.objects.Planet(ctx)
-		if errors.Is(err, kubeobj.ErrNotFound) {
-			w.record.Find(manifest.Planet, "the Planet was deleted during the run")
-		} else if err != nil {
+		if err := w.collectPlanet(ctx); err != nil {
 			return err
-		} else {
-			w.log("Planet", w.planet.observe(*p, w.now()))
 		}
-		for _, pod := range w.planet.status.Pods {
-			if m := w.member(pod.UID); m != nil {
-				m.place.Site = pod.Location
-			}
-		}
-		w.start = cmp.Or(w.start, w.planet.status.StartTime)
-		timeline.Mode, timeline.Start = w.run.Planet.Spec.DelayMode, w.start
-		w.planet.judge(w.end.Sub(cmp.Or(w.start, w.end)), w.Experiment.Judged, w.states())
+		target.Mode, target.Start = w.run.Planet.Spec.DelayMode, w.start
 	}
-	probes, missing := make([]rtt.Pod, len(w.members)), make([]error, len(w.members))
-	w.record.Start, w.record.Pods = w.start, make([]results.Pod, len(w.members))
-	var group errgroup.Group
-	group.SetLimit(parallel)
-	for i, m := range w.members {
-		samples := 0
-		if at := slices.Index(w.current, m); at >= 0 && at < sidecar.MaxProbed && !failed {
-			samples = minRounds * (min(len(w.current), sidecar.MaxProbed) - 1)
-		}
-		group.Go(func() error {
-			out := &w.record.Pods[i]
-			*out = describe(m)
-			missing[i] = errors.Join(w.collectPod(ctx, m, samples, out), m.files.Sync())
-			probes[i] = rtt.Pod{Name: m.name, ID: m.podName, Location: m.place.Site, Address: m.pod.Status.PodIP, Samples: readProbes(m, out)}
-			return nil
-		})
-	}
-	_ = group.Wait() // the errors are in missing
+	w.record.Start = w.start
+	probes, missing := w.collectPods(ctx, failed)
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
-	counts := w.start.Add(w.Experiment.WarmUp) // from this time on, results are measured
-	for _, m := range w.members {
-		if from, ok := m.measuresFrom(w.start); ok && from.Before(counts) {
-			counts = from
-		}
-	}
+	measuredFrom := w.measuredStart()
 	for i, m := range w.members {
-		if w.judgePod(m, &w.record.Pods[i], counts, failed); missing[i] != nil {
+		w.judgePod(m, &w.record.Pods[i], measuredFrom, failed)
+		if missing[i] != nil {
 			w.record.Find(manifest.Data, "pod %s: its files are incomplete: %v", m.name, missing[i])
 		}
 	}
 	if !failed {
 		w.record.End = w.measuredEnd()
-		w.judgeDisturbance(counts, timeline, whileListening(probes))
+		w.judgeDisturbance(measuredFrom, target, whileListening(probes))
 		w.judgeEvents()
 	}
 	return nil
 }
 
-// collectPod saves the files of a pod.
+// collectPlanet reads the last status of the Planet, and judges the Planet.
+// That status also gives the sites of the pods and, in version v1alpha1, the start of the timeline.
+func (w *watcher) collectPlanet(ctx context.Context) error {
+	p, err := w.objects.Planet(ctx)
+	if errors.Is(err, kubeobj.ErrNotFound) {
+		w.record.Find(manifest.Planet, "the Planet was deleted during the run")
+	} else if err != nil {
+		return err
+	} else {
+		w.log("Planet", w.planet.observe(*p, w.now()))
+	}
+	for _, pod := range w.planet.status.Pods {
+		if m := w.member(pod.UID); m != nil {
+			m.identity.Site = pod.Location
+		}
+	}
+	w.start = cmp.Or(w.start, w.planet.status.StartTime)
+	length := w.end.Sub(cmp.Or(w.start, w.end)) // 0 if the timeline has not started
+	w.planet.judge(length, w.Experiment.Judged, w.states())
+	return nil
+}
+
+// collectPods saves the files of all members, and sets the record's Pods.
+// For each member, it returns the probes that the pod has sent, and the error that has left the pod's files incomplete.
+func (w *watcher) collectPods(ctx context.Context, failed bool) (probes []rtt.Pod, missing []error) {
+	probes, missing = make([]rtt.Pod, len(w.members)), make([]error, len(w.members))
+	w.record.Pods = make([]results.Pod, len(w.members))
+	var group errgroup.Group
+	group.SetLimit(parallel)
+	for i, m := range w.members {
+		samples := 0
+		if at := slices.Index(w.current, m); at >= 0 && at < sidecar.MaxProbed && !failed { // only the first pods probe each other
+			samples = minRounds * (min(len(w.current), sidecar.MaxProbed) - 1)
+		}
+		group.Go(func() error {
+			out := &w.record.Pods[i]
+			*out = describePod(m)
+			missing[i] = errors.Join(w.collectPod(ctx, m, samples, out), m.files.Sync())
+			probes[i] = rtt.Pod{Name: m.name, ID: m.podName, Location: m.identity.Site, Address: m.pod.Status.PodIP, Samples: readProbes(m, out)}
+			return nil
+		})
+	}
+	_ = group.Wait() // the errors are in missing
+	return probes, missing
+}
+
+// measuredStart returns the time from which on results are measured: the end of the warm-up, or earlier if a pod has
+// measured results without a time. The streams must have ended.
+func (w *watcher) measuredStart() time.Time {
+	earliest := w.start.Add(w.Experiment.WarmUp)
+	for _, m := range w.members {
+		if from, ok := m.measuresFrom(w.start); ok && from.Before(earliest) {
+			earliest = from
+		}
+	}
+	return earliest
+}
+
+// collectPod waits for the end of a pod's stream, or runs the stream if it has not run yet. It then saves the pod's output
+// files, and the logs that the stream has not delivered. samples is the number of probes for which the back end first waits.
 func (w *watcher) collectPod(ctx context.Context, m *member, samples int, out *results.Pod) (err error) {
 	if m.streamed != nil {
 		err = <-m.streamed
@@ -111,15 +139,19 @@ func (w *watcher) collectPod(ctx context.Context, m *member, samples int, out *r
 		err = m.stream(ctx, w.objects)
 	}
 	if !slices.Contains(w.current, m) {
-		return nil // judgePod names it
+		return nil // the pod was deleted, which judgePod reports
 	}
 	if m.present.Load() {
 		streamed := m.files.Checksum(metricsFile, m.offsets[metricsFile])
 		err = errors.Join(err, w.objects.Outputs(ctx, m.podName, samples, func(tar io.Reader) error { return m.files.Extract("outputs", tar) }))
-		if err == nil && m.offsets[metricsFile] > 0 && (m.files.Streamed(metricsFile) || m.files.Checksum(metricsFile, m.offsets[metricsFile]) != streamed) {
-			m.rewritten = true
+		if err == nil && m.offsets[metricsFile] > 0 {
+			// The program has removed or changed samples if the outputs lack the streamed file, or if that file begins differently.
+			removed := m.files.Streamed(metricsFile)
+			if removed || m.files.Checksum(metricsFile, m.offsets[metricsFile]) != streamed {
+				m.rewritten = true
+			}
 		}
-		text, _ := m.files.Read("outputs/" + sidecar.SkippedFile)
+		text, _ := m.files.Read("outputs/" + sidecar.SkippedFile) // the list only adds warnings
 		for line := range strings.Lines(string(text[:min(len(text), maxLine)])) {
 			out.Skipped = append(out.Skipped, strings.TrimSpace(line))
 		}
@@ -128,11 +160,16 @@ func (w *watcher) collectPod(ctx context.Context, m *member, samples int, out *r
 		save := func(suffix string, previous bool) error {
 			return w.objects.Log(ctx, m.podName, c.Name, previous, func(log io.Reader) error { return m.files.Create(c.Name+suffix, log) })
 		}
-		// A supervisor that never ran the program has written why to the kubelet's log.
-		if s := m.pod.Container(c.Name); m.offsets[c.Name+".log"] > 0 || s.State.Running == nil && s.State.Terminated == nil && s.RestartCount == 0 {
+		// A supervisor that never ran the program has streamed no log, and has written the reason to the kubelet's log.
+		logStreamed := m.offsets[c.Name+".log"] > 0
+		s := m.pod.Container(c.Name)
+		neverStarted := s.State.Running == nil && s.State.Terminated == nil && s.RestartCount == 0
+		if logStreamed || neverStarted {
 			continue
 		}
-		if err = errors.Join(err, save(".log", false)); c.Restarts > 0 && m.workload.Commands[c.Name] == nil {
+		err = errors.Join(err, save(".log", false))
+		unsupervised := m.workload.Commands[c.Name] == nil
+		if c.Restarts > 0 && unsupervised { // the kubelet has only the log from before the last restart
 			if save(".previous.log", true) != nil || c.Restarts > 1 {
 				out.Skipped = append(out.Skipped, "container "+c.Name+": earlier logs are missing")
 			}
@@ -141,6 +178,7 @@ func (w *watcher) collectPod(ctx context.Context, m *member, samples int, out *r
 	return err
 }
 
+// readProbes returns the probes in a pod's saved outputs. It notes in out.Skipped if their file is unreadable.
 func readProbes(m *member, out *results.Pod) (probes []sidecar.Sample) {
 	text, err := m.files.Read(probesFile)
 	if err == nil {
@@ -152,8 +190,9 @@ func readProbes(m *member, out *results.Pod) (probes []sidecar.Sample) {
 	return probes
 }
 
-// whileListening drops the probes that were sent to a pod before its sidecar had started, which is before its own first
-// probe, and the lost probes after its own last probe, when it may have been deleted.
+// whileListening drops the probes whose receiver may not have been listening. A pod's own first and last probes show when
+// its sidecar ran. Probes that were sent to the pod before its first probe are dropped. Probes that were sent after its
+// last probe are dropped if they were lost, because the pod may have been deleted.
 func whileListening(pods []rtt.Pod) []rtt.Pod {
 	first, last := map[netip.Addr]time.Time{}, map[netip.Addr]time.Time{}
 	for _, p := range pods {
@@ -165,14 +204,17 @@ func whileListening(pods []rtt.Pod) []rtt.Pod {
 	for i := range pods {
 		pods[i].Samples = slices.DeleteFunc(pods[i].Samples, func(s sidecar.Sample) bool {
 			end, probed := last[s.To]
-			return s.Sent.Before(first[s.To]) || probed && s.RTT == 0 && s.Sent.After(end)
+			beforeStart := s.Sent.Before(first[s.To])
+			lostAfterEnd := probed && s.RTT == 0 && s.Sent.After(end)
+			return beforeStart || lostAfterEnd
 		})
 	}
 	return pods
 }
 
-// restarts returns the restarts of the containers that can be part of their start-up.
-func restarts(p kubeobj.Pod) map[string]int {
+// startUpRestarts returns the restarts so far of each container of a pod, when the timeline starts.
+// Those restarts are excused as a part of the start-up.
+func startUpRestarts(p kubeobj.Pod) map[string]int {
 	counts := map[string]int{}
 	for _, s := range slices.Concat(p.Status.InitContainerStatuses, p.Status.ContainerStatuses) {
 		if last := s.LastState.Terminated; last == nil || last.Reason != "OOMKilled" { // nothing excuses an OOM kill
@@ -182,15 +224,22 @@ func restarts(p kubeobj.Pod) map[string]int {
 	return counts
 }
 
-func describe(m *member) results.Pod {
+// describePod returns the record of a pod, without the containers WaitContainer and SidecarContainer.
+func describePod(m *member) results.Pod {
 	p := m.pod
-	out := results.Pod{Name: m.name, Workload: m.workload.Name, Location: m.place.Site, Node: p.Spec.NodeName, Address: p.Status.PodIP.String()}
+	out := results.Pod{
+		Name: m.name, Workload: m.workload.Name, Location: m.identity.Site,
+		Node: p.Spec.NodeName, Address: p.Status.PodIP.String(),
+	}
 	if i := indexOf(p); i >= 0 {
 		out.Index = &i
 	}
 	for _, c := range slices.Concat(p.Spec.InitContainers, p.Spec.Containers) {
 		if s := p.Container(c.Name); c.Name != manifest.WaitContainer && c.Name != manifest.SidecarContainer {
-			container := results.Container{Name: c.Name, Image: c.Image, ImageID: s.ImageID, Restarts: s.RestartCount, EarlyRestarts: m.earlyRestarts[c.Name], Limits: c.Resources.Limits}
+			container := results.Container{
+				Name: c.Name, Image: c.Image, ImageID: s.ImageID, Limits: c.Resources.Limits,
+				Restarts: s.RestartCount, EarlyRestarts: m.earlyRestarts[c.Name],
+			}
 			container.Command = m.workload.CommandLine(c.Name)
 			if last := s.LastState.Terminated; last != nil {
 				container.LastExit = fmt.Sprintf("%s (exit code %d)", last.Reason, last.ExitCode)

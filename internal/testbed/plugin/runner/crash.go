@@ -16,8 +16,8 @@ import (
 )
 
 const (
-	maxCrashes = 3 // that are printed before the timeline, and again on the timeline
-	crashLines = 5 // of the log
+	maxCrashes = 3 // crashes that are printed before the timeline; the limit is twice as high once the timeline has started
+	crashLines = 5 // lines of the log that are printed for a crash
 	logTimeout = 10 * time.Second
 )
 
@@ -37,12 +37,16 @@ func (w *watcher) reportCrashes(ctx context.Context, m *member) error {
 	}
 	for i, s := range slices.Concat(m.pod.Status.InitContainerStatuses, m.pod.Status.ContainerStatuses) {
 		exit := cmp.Or(s.State.Terminated, s.LastState.Terminated)
-		mayExit := m.workload.Finishes || i < len(m.pod.Status.InitContainerStatuses)
+		isInitContainer := i < len(m.pod.Status.InitContainerStatuses)
+		mayExit := m.workload.Finishes || isInitContainer
 		exits := s.RestartCount - m.earlyRestarts[s.Name]
 		if s.State.Terminated != nil || s.State.Waiting != nil { // the last exit has not led to a restart yet
 			exits++
 		}
-		if exit == nil || exit.ExitCode == 0 && mayExit || exits == 0 {
+		if exit == nil || exits == 0 {
+			continue
+		}
+		if exit.ExitCode == 0 && mayExit {
 			continue
 		}
 		what := fmt.Sprintf("container %s exited with code %d (%s)", s.Name, exit.ExitCode, exit.Reason)
@@ -50,13 +54,15 @@ func (w *watcher) reportCrashes(ctx context.Context, m *member) error {
 			w.crashes[c] = true
 			w.background.Go(func() { w.printCrash(ctx, c, what) })
 		}
-		if exits > 1 && onTimeline && w.Experiment.Since(manifest.V1alpha3) && !w.Experiment.Accepts(manifest.Exit) {
+		crashLoopEndsRun := w.Experiment.Since(manifest.V1alpha3) && !w.Experiment.Accepts(manifest.Exit)
+		if exits > 1 && onTimeline && crashLoopEndsRun {
 			return fmt.Errorf("%s again after its restart", what)
 		}
 	}
 	return nil
 }
 
+// printCrash prints the warning what, and the last crashLines lines of the container's log.
 func (w *watcher) printCrash(ctx context.Context, c crash, what string) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), logTimeout) // the crash may end the run
 	defer cancel()
@@ -72,7 +78,8 @@ func (w *watcher) printCrash(ctx context.Context, c crash, what string) {
 			last = append(last[max(0, len(last)-crashLines+1):], fmt.Sprintf("    | %.200s\n", cli.Plain(string(line))))
 		}
 	}
-	// The container may be restarted at any moment, and has no previous log until then.
+	// The crash is in the current log until the container is restarted, and then in the previous log.
+	// The restart may happen at any moment, so the previous log is tried both before and after the current log.
 	for _, previous := range []bool{true, false, true} {
 		if len(last) == 0 {
 			_ = w.objects.Log(ctx, c.pod, c.container, previous, read) // the results have the whole log

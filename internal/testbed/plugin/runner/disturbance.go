@@ -15,11 +15,12 @@ import (
 // cpuWait is a period in which a container waited for a CPU.
 type cpuWait struct {
 	container      string
-	end            time.Time
-	period, waited time.Duration
+	end            time.Time     // of the period
+	period, waited time.Duration // the length of the period, and how much of it the container waited
 }
 
-// addCPUWait keeps the waiting time of a journal entry. The criterion throttling judges the waits that a CPU limit causes.
+// addCPUWait keeps the time for which a container has waited for a CPU, from a journal entry. The caller holds m.mu.
+// It ignores the waits that a CPU limit causes, because the criterion throttling judges those.
 func (m *member) addCPUWait(e sidecar.Entry) {
 	const longest = time.Minute // the entry is not trusted
 	if e.CPUWait <= 0 || e.Throttled > 0 || len(m.cpuWaits) == maxCPUWaits {
@@ -40,7 +41,9 @@ func (m *member) addCPUWait(e sidecar.Entry) {
 // stallsRevision is the first sidecar.Revision that journals when the sidecar ran.
 const stallsRevision = 2
 
-// awakePeriods returns when the pod's sidecar ran, and from when on it should have. The stream has ended.
+// awakePeriods returns the periods in which the pod's sidecar ran, in the unit that the function seconds gives.
+// from is the time from which on the sidecar should have run: always, unless the pod replaced another during the run.
+// The stream must have ended.
 func (m *member) awakePeriods(seconds func(time.Time) float64) (from float64, awake []disturbance.Period) {
 	for _, e := range m.awake {
 		p := disturbance.Period{From: seconds(e.Awake.Since), To: seconds(e.Time)}
@@ -55,8 +58,9 @@ func (m *member) awakePeriods(seconds func(time.Time) float64) (from float64, aw
 	return math.Inf(-1), awake
 }
 
-// measuredEnd returns the end of the run's window. The journals have the exits of Jobs earlier than the back end
-// reports them. The streams have ended.
+// measuredEnd returns the end of the time in which results are measured. For a run that waits for Jobs, that is Duration
+// after the last exit in their journals, because the back end reports the exits later. measuredEnd falls back to w.end
+// if the journal of a Job's pod does not show the end of all its programs. The streams must have ended.
 func (w *watcher) measuredEnd() time.Time {
 	last := w.origin()
 	for _, m := range w.current {
@@ -83,7 +87,8 @@ func (w *watcher) measuredEnd() time.Time {
 // origin is time 0 of the results. A run of version v1alpha1 without a Planet has no timeline.
 func (w *watcher) origin() time.Time { return cmp.Or(w.start, w.began) }
 
-// judgeDisturbance compares the probes with their targets, and measures the disturbance from a time on.
+// judgeDisturbance compares the probes with their targets. It measures the disturbance from a time on, out of four
+// sources: waits for a CPU, stalls of pods, late packets and deviant probes. It adds a finding if the limit is exceeded.
 func (w *watcher) judgeDisturbance(from time.Time, target rtt.Timeline, probes []rtt.Pod) {
 	seconds := func(t time.Time) float64 { return t.Sub(w.origin()).Seconds() }
 	// The pods compete for CPUs while they start, which is no part of the measurement.
@@ -96,8 +101,8 @@ func (w *watcher) judgeDisturbance(from time.Time, target rtt.Timeline, probes [
 	}
 	if w.instrumented && w.Agent.Revision >= stallsRevision {
 		for _, m := range w.current { // the criterion exit judges the deleted pods
-			from, awake := m.awakePeriods(seconds)
-			meter.AddStalls(m.name, from, awake)
+			expectedFrom, awake := m.awakePeriods(seconds)
+			meter.AddStalls(m.name, expectedFrom, awake)
 		}
 	}
 	for _, p := range w.planet.periods {
@@ -114,6 +119,8 @@ func (w *watcher) judgeDisturbance(from time.Time, target rtt.Timeline, probes [
 	}
 	w.record.Network = rtt.Compare(target, probes)
 	w.record.Disturbance = meter.Report()
+	// A disturbance of the programs always misses the criterion disturbance. If the limit is exceeded only together with
+	// packets and probes, the criterion is that of late packets.
 	if ofPrograms := meter.ReportOf(disturbance.CPU, disturbance.Stall); ofPrograms.Share > disturbance.Limit {
 		cause := w.record.Disturbance
 		if w.latePacketsCriterion() != manifest.Disturbance { // the late packets are waived, so the message must not blame them
@@ -126,7 +133,8 @@ func (w *watcher) judgeDisturbance(from time.Time, target rtt.Timeline, probes [
 	w.judgeLatePackets()
 }
 
-// latePacketsCriterion lets an experiment accept inexact delays, and still reject programs that waited for a CPU or stood still.
+// latePacketsCriterion returns the criterion that late packets miss. Since v1alpha4, that is Delay if the experiment
+// accepts Delay. Such an experiment tolerates inexact delays, and still rejects programs that waited for a CPU or stood still.
 func (w *watcher) latePacketsCriterion() manifest.Criterion {
 	if w.Experiment.Since(manifest.V1alpha4) && w.Experiment.Accepts(manifest.Delay) {
 		return manifest.Delay

@@ -18,26 +18,28 @@ import (
 // maxLateness is how long after its time an event may take place.
 const maxLateness = time.Second
 
-// issued is a step for one subject that has been handed to the cluster, and the means to learn when it took place.
+// issued is a step that has been handed to the cluster. A step for processes gives one issued for each of its pods.
 type issued struct {
 	timeline.Step
-	took func() (at time.Time, ok bool)
+	took func() (at time.Time, ok bool) // when the step took place; ok is false until that has been seen
 }
 
-// now returns the time on the nodes, whose clocks are synchronised with each other but maybe not with ours. The median
-// of the pods' clocks decides, and is fixed when the timeline starts.
+// now returns the time on the nodes. Their clocks are synchronised with each other, but maybe not with this machine.
 func (w *watcher) now() time.Time { return time.Now().Add(w.ahead) }
 
+// readClocks sets the offset of the nodes' clocks to the median of the offsets that the pods' streams show.
+// It is called only until the timeline starts, so the offset is fixed from then on.
 func (w *watcher) readClocks() {
 	var all []time.Duration
 	for _, m := range w.current {
 		m.mu.Lock()
-		if m.heard {
+		if m.hasFrame {
 			all = append(all, m.ahead)
 		}
 		m.mu.Unlock()
 	}
-	if slices.Sort(all); len(all) > 0 {
+	slices.Sort(all)
+	if len(all) > 0 {
 		w.ahead = all[len(all)/2]
 	}
 }
@@ -47,10 +49,11 @@ func (w *watcher) connected() bool {
 	return !slices.ContainsFunc(w.current, func(m *member) bool {
 		m.mu.Lock()
 		defer m.mu.Unlock()
-		return m.streamed != nil && !m.heard
+		return m.streamed != nil && !m.hasFrame
 	})
 }
 
+// states returns the pods that exist, in the form that the timeline takes.
 func (w *watcher) states() (pods []timeline.Pod) {
 	for _, m := range w.current {
 		pods = append(pods, m.state())
@@ -59,26 +62,24 @@ func (w *watcher) states() (pods []timeline.Pod) {
 }
 
 // advance starts the timeline once the workload is ready, and hands the steps that are due to the cluster.
+// It also tells the pods about the barriers, and about the next choice by a metric. Version v1alpha1 has no such timeline.
 func (w *watcher) advance(ctx context.Context) error {
 	if !w.Experiment.Judged {
 		return nil
 	}
 	if w.start.IsZero() {
 		w.readClocks()
-	}
-	if w.start.IsZero() && w.ready != 0 && w.connected() && (w.run.Planet == nil || !w.planet.status.StartTime.IsZero()) {
-		w.start = w.now().Add(timeline.Lead).Truncate(time.Millisecond)
-		w.timeline.Begin(w.start)
-		for _, m := range w.current {
-			m.earlyRestarts = restarts(m.pod)
+		planetInEffect := w.run.Planet == nil || !w.planet.status.StartTime.IsZero()
+		if w.ready != 0 && w.connected() && planetInEffect {
+			if err := w.startTimeline(ctx); err != nil {
+				return err
+			}
 		}
-		if err := w.planet.begin(ctx, w.start); err != nil {
-			return err
-		}
-		w.printf("  all %d pods are ready, and the timeline starts", w.run.Pods())
 	}
-	// A list of pods is incomplete for a moment when the watch begins again, and would change the choice.
-	if len(w.current) >= w.run.Pods() || time.Since(w.updated) > time.Second/2 {
+	// When the watch begins again, the list of pods is incomplete for a moment, which would change the choice of pods.
+	// An incomplete list therefore counts only after half a second.
+	listComplete := len(w.current) >= w.run.Pods()
+	if listComplete || time.Since(w.updated) > time.Second/2 {
 		for _, s := range w.timeline.Advance(w.now(), w.states()) {
 			w.issue(ctx, s)
 		}
@@ -87,16 +88,30 @@ func (w *watcher) advance(ctx context.Context) error {
 	barriers := w.barriers()
 	rounds := w.timeline.Rounds()
 	for _, m := range w.current {
-		m.order(func(c *sidecar.Control) {
+		m.updateControl(func(c *sidecar.Control) {
 			c.Barriers = barriers
 			c.Rounds = rounds
-			c.Choice = w.timeline.NextChoice(&m.place)
+			c.Choice = w.timeline.NextChoice(&m.identity)
 		})
 	}
 	return nil
 }
 
-// nextChoice fires when the timeline next chooses pods by a metric.
+// startTimeline sets the start of the timeline to timeline.Lead from now, and passes that time to the Planet.
+func (w *watcher) startTimeline(ctx context.Context) error {
+	w.start = w.now().Add(timeline.Lead).Truncate(time.Millisecond)
+	w.timeline.Begin(w.start)
+	for _, m := range w.current {
+		m.earlyRestarts = startUpRestarts(m.pod)
+	}
+	if err := w.planet.begin(ctx, w.start); err != nil {
+		return err
+	}
+	w.printf("  all %d pods are ready, and the timeline starts", w.run.Pods())
+	return nil
+}
+
+// nextChoice returns a channel that fires when the timeline next chooses pods by a metric, or nil if no such choice is queued.
 func (w *watcher) nextChoice() <-chan time.Time {
 	if at := w.timeline.NextChoice(nil); !at.IsZero() {
 		return time.After(max(at.Sub(w.now()), 5*time.Millisecond)) // an overdue choice waits for the list of pods
@@ -104,12 +119,13 @@ func (w *watcher) nextChoice() <-chan time.Time {
 	return nil
 }
 
-// checkChoices looks at the metric again just before a partition, whose pods a cluster needs to know early.
+// checkChoices checks the partitions whose pods were chosen by a metric. A cluster needs to know those pods early, so the
+// metric may change after the choice. If the metric is 0 in all those pods just before the partition, the run gets a finding.
 func (w *watcher) checkChoices() {
 	const before = 200 * time.Millisecond // the partition itself may change the metric
 	w.unchecked = slices.DeleteFunc(w.unchecked, func(s timeline.Step) bool {
 		if w.now().Before(s.At.Add(-before)) {
-			return false
+			return false // too early; the step stays in w.unchecked
 		}
 		if !slices.ContainsFunc(w.states(), func(p timeline.Pod) bool { return s.Hits(p) && p.Metrics[s.Event.Metric].Last }) {
 			w.record.Find(manifest.Event, "%s (partition at %.1f s) missed its target: %s had become 0 in %s after the choice",
@@ -119,6 +135,7 @@ func (w *watcher) checkChoices() {
 	})
 }
 
+// barriers returns the release times of the barriers for a sidecar.Control. Version v1alpha1 has no barriers.
 func (w *watcher) barriers() map[string]time.Time {
 	if !w.Experiment.Judged {
 		return nil
@@ -126,6 +143,8 @@ func (w *watcher) barriers() map[string]time.Time {
 	return w.timeline.Barriers()
 }
 
+// issue hands a step to the cluster, and adds it to w.issued. A step without subjects only gives a note or a finding.
+// For a barrier there is nothing to hand over, because advance tells the pods about all releases.
 func (w *watcher) issue(ctx context.Context, s timeline.Step) {
 	if len(s.Subjects) > 0 && !w.start.IsZero() {
 		w.printf("  %.1f s: %s %s", s.At.Sub(w.start).Seconds(), s.Action, strings.Join(s.Subjects, " "))
@@ -138,39 +157,51 @@ func (w *watcher) issue(ctx context.Context, s timeline.Step) {
 	case s.Action == timeline.Barrier:
 		w.issued = append(w.issued, issued{s, func() (time.Time, bool) { return s.At, true }})
 	case timeline.Cuts(s.Action):
-		p := planetapi.Partition{At: s.At.Sub(w.start).Round(time.Millisecond).String(), Direction: s.Event.Direction}
-		if s.Event.Metric != "" {
-			w.unchecked = append(w.unchecked, s)
-		}
-		if s.Action == timeline.Isolate {
-			p.Pods = s.Subjects
-		} else {
-			p.Sites = s.Subjects
-		}
-		if s.For > 0 {
-			p.For = s.For.String()
-		}
-		if generation, err := w.planet.partition(ctx, p); err != nil {
-			w.record.Find(manifest.Event, "%s (partition) did not take place: %v", s.Source, err)
-		} else {
-			w.issued = append(w.issued, issued{s, func() (time.Time, bool) { return w.planet.appliedAt(generation) }})
-		}
+		w.issuePartition(ctx, s)
 	default:
-		for _, m := range w.current {
-			if slices.Contains(s.Subjects, m.place.ID) {
-				one, number := s, 0
-				m.order(func(c *sidecar.Control) {
-					c.Orders = append(c.Orders, sidecar.Order{At: s.At, Action: s.Action})
-					number = len(c.Orders)
-				})
-				one.Subjects = []string{m.place.ID}
-				w.issued = append(w.issued, issued{one, func() (time.Time, bool) { return m.carriedOut(number) }})
-			}
-		}
+		w.issueOrders(s)
 	}
 }
 
-// carriedOut returns when the pod began an order, by its journal.
+// issuePartition adds the partition of a step to the Planet.
+func (w *watcher) issuePartition(ctx context.Context, s timeline.Step) {
+	p := planetapi.Partition{At: s.At.Sub(w.start).Round(time.Millisecond).String(), Direction: s.Event.Direction}
+	if s.Event.Metric != "" {
+		w.unchecked = append(w.unchecked, s)
+	}
+	if s.Action == timeline.Isolate {
+		p.Pods = s.Subjects
+	} else {
+		p.Sites = s.Subjects
+	}
+	if s.For > 0 {
+		p.For = s.For.String()
+	}
+	if generation, err := w.planet.partition(ctx, p); err != nil {
+		w.record.Find(manifest.Event, "%s (partition) did not take place: %v", s.Source, err)
+	} else {
+		w.issued = append(w.issued, issued{s, func() (time.Time, bool) { return w.planet.appliedAt(generation) }})
+	}
+}
+
+// issueOrders gives each pod of a step an order for its supervisors.
+func (w *watcher) issueOrders(s timeline.Step) {
+	for _, m := range w.current {
+		if !slices.Contains(s.Subjects, m.identity.ID) {
+			continue
+		}
+		var number int // of the order, from 1
+		m.updateControl(func(c *sidecar.Control) {
+			c.Orders = append(c.Orders, sidecar.Order{At: s.At, Action: s.Action})
+			number = len(c.Orders)
+		})
+		forPod := s
+		forPod.Subjects = []string{m.identity.ID}
+		w.issued = append(w.issued, issued{forPod, func() (time.Time, bool) { return m.carriedOut(number) }})
+	}
+}
+
+// carriedOut returns when the pod began the order with a number, by its journal. ok is false if the journal lacks the order.
 func (m *member) carriedOut(order int) (at time.Time, ok bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -182,7 +213,8 @@ func (m *member) carriedOut(order int) (at time.Time, ok bool) {
 	return at, false
 }
 
-// judgeEvents records the events that took place, and names all others. The streams have ended.
+// judgeEvents records the events that took place, and adds a finding for each event that did not take place or was late.
+// The streams must have ended.
 func (w *watcher) judgeEvents() {
 	if !w.Experiment.Judged {
 		return
@@ -191,17 +223,19 @@ func (w *watcher) judgeEvents() {
 		w.record.Find(manifest.Event, "%s", message)
 	}
 	for _, s := range w.issued {
-		at, ok := s.took()
+		at, seen := s.took()
 		subject := strings.Join(s.Subjects, " ")
 		name := fmt.Sprintf("%s (%s %s at %.1f s)", s.Source, s.Action, subject, s.At.Sub(w.start).Seconds())
+		stillAwaited := !seen && s.At.Add(maxLateness).After(w.end) // the step could still have been on time when the run ended
 		switch {
 		case s.Action == timeline.Barrier:
-		case s.At.After(w.end) || !ok && s.At.Add(maxLateness).After(w.end):
+		// A released barrier is recorded without a check.
+		case s.At.After(w.end) || stillAwaited:
 			if !s.Optional {
 				w.record.Find(manifest.Event, "%s did not take place: the run ended before it; raise spec.duration, or let the Jobs run longer", name)
 			}
 			continue
-		case !ok:
+		case !seen:
 			w.record.Find(manifest.Event, "%s was not seen to take place", name)
 			continue
 		case at.Sub(s.At) > maxLateness:
@@ -210,14 +244,18 @@ func (w *watcher) judgeEvents() {
 		if s.Event.TimeTo != "" {
 			w.addStopwatch(s.Step, at)
 		}
-		if !timeline.Cuts(s.Action) { // the Planet's own events have the partitions
-			w.record.Events = append(w.record.Events, planetapi.Event{AtSeconds: at.Sub(w.start).Round(time.Millisecond).Seconds(), ForSeconds: s.For.Seconds(), Kind: string(s.Action), Subject: subject})
+		if !timeline.Cuts(s.Action) { // planetState.judge has recorded the partitions
+			w.record.Events = append(w.record.Events, planetapi.Event{
+				AtSeconds: at.Sub(w.start).Round(time.Millisecond).Seconds(), ForSeconds: s.For.Seconds(),
+				Kind: string(s.Action), Subject: subject,
+			})
 		}
 	}
 	slices.SortStableFunc(w.record.Events, func(a, b planetapi.Event) int { return cmp.Compare(a.AtSeconds, b.AtSeconds) })
 }
 
-// addStopwatch has the results measure from a step that took place at a time. The pods of one step share a stopwatch.
+// addStopwatch adds a results.Stopwatch for a step with timeTo, which took place at the time took.
+// The pods of one step share a stopwatch, which starts with the earliest of them.
 func (w *watcher) addStopwatch(s timeline.Step, took time.Time) {
 	if timeline.Cuts(s.Action) { // the agents apply a partition at its time, and report that earlier or later
 		took = s.At
@@ -230,8 +268,9 @@ func (w *watcher) addStopwatch(s timeline.Step, took time.Time) {
 	}
 	watch := w.stopwatches[key]
 	watch.AtSeconds = min(watch.AtSeconds, at)
+	// The pods that a partition, or a step with a duration, hits cannot stop the stopwatch while the step lasts.
 	for _, m := range w.members {
-		if s.Hits(m.place) && (s.For > 0 || timeline.Cuts(s.Action)) {
+		if s.Hits(m.identity) && (s.For > 0 || timeline.Cuts(s.Action)) {
 			watch.Except = append(watch.Except, m.name)
 		}
 	}

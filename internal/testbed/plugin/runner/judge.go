@@ -13,45 +13,40 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testbed/sidecar"
 )
 
-// A container counts as throttled if that happened in so many CFS periods, of 100 ms each, within the window.
+// A container counts as throttled if it reached its CPU limit in throttledPeriods CFS periods, of 100 ms each, within throttledWindow.
 const (
 	throttledPeriods = 5
 	throttledWindow  = 5 * time.Second
 )
 
-// judgePod reads the journal of a pod. counts is the time from which on the run's results were measured.
-func (w *watcher) judgePod(m *member, out *results.Pod, counts time.Time, failed bool) {
-	if out.Deleted = !slices.Contains(w.current, m); out.Deleted {
+// judgePod completes the record of a pod from its journal, and adds the findings about the pod and its containers.
+// measuredFrom is the time from which on the run's results were measured, and failed says that the run did not reach its end.
+func (w *watcher) judgePod(m *member, out *results.Pod, measuredFrom time.Time, failed bool) {
+	out.Deleted = !slices.Contains(w.current, m)
+	if out.Deleted {
 		w.record.Find(manifest.Exit, "pod %s was deleted during the run; only its streamed logs and samples are kept", m.name)
 	}
 	if m.rewritten {
 		w.record.Find(manifest.Data, "pod %s: %s was overwritten or renamed, so samples are missing; only append to the file", m.name, sidecar.MetricsFile)
 	}
 	w.noteRepeatedBarriers(m)
-	for _, s := range m.workload.Scrapes {
-		names := slices.Sorted(maps.Keys(s.Metrics))
-		if !failed && !slices.ContainsFunc(names, m.hasSample) {
-			out.Skipped = append(out.Skipped, fmt.Sprintf("port %d, path %s gave no sample; check both, and the names of the metrics", s.Port, s.Path))
-			continue
-		}
-		for _, name := range names {
-			if !failed && !slices.ContainsFunc(w.members, func(other *member) bool { return other.hasSample(name) }) {
-				w.record.Note("no pod gave a sample of %s; check its name and labels. A histogram or summary also needs new observations", s.Metrics[name])
-			}
-		}
+	if !failed {
+		w.noteEmptyScrapes(m, out)
 	}
 	for _, e := range m.entries {
 		if e.TCP != nil {
 			out.TCP = e.TCP
 		}
-		if problem := strings.TrimPrefix("container "+e.Container+": "+e.Problem, "container : "); e.Problem != "" && len(out.Skipped) < MaxWarnings {
+		if e.Problem != "" && len(out.Skipped) < MaxWarnings {
+			problem := strings.TrimPrefix("container "+e.Container+": "+e.Problem, "container : ") // an entry may name no container
 			out.Skipped = append(out.Skipped, problem)
 		}
 	}
 	w.noteOtherTCP(m, out.TCP)
 	for i := range out.Containers {
 		c := &out.Containers[i]
-		ended := w.judgeContainer(m, c, counts) || m.pod.Container(c.Name).State.Terminated != nil
+		stopped := w.judgeContainer(m, c, measuredFrom)
+		ended := stopped || m.pod.Container(c.Name).State.Terminated != nil
 		out.Running = out.Running || !ended
 		if w.instrumented && slices.Contains(m.workload.Unsupervised, c.Name) {
 			w.record.Note("container %s of %s is not supervised: its CPU throttling is unknown, it was not stopped before its files were collected, "+
@@ -60,8 +55,24 @@ func (w *watcher) judgePod(m *member, out *results.Pod, counts time.Time, failed
 	}
 }
 
-// noteOtherTCP names the defaults that a pod did not get.
-// A kubelet may refuse sysctls, so a cluster gets only those that the file asks for.
+// noteEmptyScrapes notes each endpoint of a pod that gave no sample at all, and each other scraped metric of which no pod gave a sample.
+func (w *watcher) noteEmptyScrapes(m *member, out *results.Pod) {
+	for _, s := range m.workload.Scrapes {
+		names := slices.Sorted(maps.Keys(s.Metrics))
+		if !slices.ContainsFunc(names, m.hasSample) {
+			out.Skipped = append(out.Skipped, fmt.Sprintf("port %d, path %s gave no sample; check both, and the names of the metrics", s.Port, s.Path))
+			continue
+		}
+		for _, name := range names {
+			if !slices.ContainsFunc(w.members, func(other *member) bool { return other.hasSample(name) }) {
+				w.record.Note("no pod gave a sample of %s; check its name and labels. A histogram or summary also needs new observations", s.Metrics[name])
+			}
+		}
+	}
+}
+
+// noteOtherTCP notes the TCP settings that a pod had in place of the defaults of spec.tcp. observed comes from the pod's journal.
+// A kubelet may refuse sysctls, so pods on a cluster get only the sysctls that the file asks for.
 func (w *watcher) noteOtherTCP(m *member, observed map[string]string) {
 	var others []string
 	for _, name := range slices.Sorted(maps.Keys(w.run.TCP)) {
@@ -91,38 +102,59 @@ func (w *watcher) noteRepeatedBarriers(m *member) {
 		}
 		c := call{e.Barrier, max(1, e.Round)}
 		calls[c]++
-		if calls[c] > len(m.workload.Commands)+len(m.workload.Unsupervised) {
+		programs := len(m.workload.Commands) + len(m.workload.Unsupervised) // each may call the barrier once in a round
+		if calls[c] > programs {
 			w.record.Note("%s called the barrier %s again, and did not wait; number the rounds, as in: barrier %[2]s 2", m.workload.Name, e.Barrier)
 		}
 	}
 }
 
-// judgeContainer reports whether the container's program was stopped and has exited with 0.
-func (w *watcher) judgeContainer(m *member, c *results.Container, counts time.Time) (stopped bool) {
-	var window []sidecar.Entry
-	worst, sum := 0, 0
+// judgeContainer adds the findings from a container's journal: OOM kills, unplanned exits, and CPU throttling since
+// measuredFrom. It reports whether the supervisor stopped the program at the end of the run, and the program exited with 0.
+func (w *watcher) judgeContainer(m *member, c *results.Container, measuredFrom time.Time) (stopped bool) {
+	var window []sidecar.Entry // the entries with throttling in the last throttledWindow
+	sum := 0                   // the throttled periods in window
+	worst := 0                 // the highest sum
 	for _, e := range m.entries {
 		if e.Container != c.Name {
 			continue
 		}
-		stopped = stopped || e.Stopped != nil && *e.Stopped == 0
+		if e.Stopped != nil && *e.Stopped == 0 {
+			stopped = true
+		}
 		if e.Time.After(w.end) {
 			continue
 		}
-		if at := e.Time.Sub(cmp.Or(w.start, w.began)).Seconds(); e.OOMKills > 0 {
+		at := e.Time.Sub(cmp.Or(w.start, w.began)).Seconds()
+		if e.OOMKills > 0 {
 			w.record.Find(manifest.Exit, "pod %s: container %s had an OOM kill at %.0f s; raise its memory limit of %s", m.name, c.Name, at, c.Limits["memory"])
-		} else if e.Exit != nil && !e.Time.Before(w.start) && (*e.Exit != 0 || !m.workload.Finishes) && c.Restarts == c.EarlyRestarts && w.record.Failure == "" && slices.Contains(w.current, m) {
+		} else if w.isUnreportedExit(m, c, e) {
 			w.record.Find(manifest.Exit, "pod %s: container %s exited with code %d at %.0f s", m.name, c.Name, *e.Exit, at)
 		}
-		if e.Throttled > 0 && !e.Time.Before(counts) {
-			for window, sum = append(window, e), sum+e.Throttled; e.Time.Sub(window[0].Time) >= throttledWindow; window = window[1:] {
+		if e.Throttled > 0 && !e.Time.Before(measuredFrom) {
+			window = append(window, e)
+			sum += e.Throttled
+			for e.Time.Sub(window[0].Time) >= throttledWindow {
 				sum -= window[0].Throttled
+				window = window[1:]
 			}
-			c.ThrottledPeriods, worst = c.ThrottledPeriods+e.Throttled, max(worst, sum)
+			c.ThrottledPeriods += e.Throttled
+			worst = max(worst, sum)
 		}
 	}
 	if worst >= throttledPeriods {
 		w.record.Find(manifest.Throttling, "pod %s: container %s was throttled in %d periods of 100 ms; raise its CPU limit of %s", m.name, c.Name, c.ThrottledPeriods, c.Limits["cpu"])
 	}
 	return stopped
+}
+
+// isUnreportedExit reports whether a journal entry is an unplanned exit on the timeline that no other warning covers.
+// A restart of the container, a failure of the run and the deletion of the pod each have their own warning.
+func (w *watcher) isUnreportedExit(m *member, c *results.Container, e sidecar.Entry) bool {
+	if e.Exit == nil || e.Time.Before(w.start) {
+		return false
+	}
+	planned := *e.Exit == 0 && m.workload.Finishes
+	covered := c.Restarts != c.EarlyRestarts || w.record.Failure != "" || !slices.Contains(w.current, m)
+	return !planned && !covered
 }

@@ -28,10 +28,10 @@ import (
 
 // Limits of what is kept in memory of a pod's files.
 const (
-	maxEntries  = 100_000
+	maxEntries  = 100_000 // journal entries
 	maxCPUWaits = 1_000_000
-	maxLine     = 4096
-	maxSignals  = 1000
+	maxLine     = 4096 // bytes
+	maxSignals  = 1000 // names of metrics, and names of barriers
 )
 
 const (
@@ -40,43 +40,48 @@ const (
 )
 
 // member is one pod of a run, and its recording. A pod that replaces another is a new member.
+//
+// The watcher's loop changes control, and the goroutine of stream sends each new control to the pod's sidecar.
+// In the other direction, the sidecar sends frames with what the pod's files gain. The stream writes those to files,
+// and keeps from the journal and the samples what the timeline and the verdict need.
 type member struct {
 	pod           kubeobj.Pod // its last state; only the watcher uses it
 	uid, podName  string
-	name          string // of its directory: the pod's name, and a number if an earlier pod had that name
+	name          string // the name in the results: the pod's name, and a number if an earlier pod had that name
 	replacement   bool   // the pod was created after all pods had been ready
 	workload      manifest.Workload
-	place         timeline.Pod // ID, workload and site
-	earlyRestarts map[string]int
-	files         *results.Files
-	present       atomic.Bool   // the last list of pods has it, and its sidecar runs
-	streamed      chan error    // gets the result of stream; nil until that runs
-	changed       chan struct{} // the control has changed
+	identity      timeline.Pod   // the ID, workload and site by which events select the pod
+	earlyRestarts map[string]int // the restarts of each container before the timeline started
+	files         *results.Files // the pod's directory in the results
+	present       atomic.Bool    // the last list of pods has the pod, and its sidecar runs
+	streamed      chan error     // gets the result of stream; nil until the watcher starts the stream
+	changed       chan struct{}  // tells the stream that control has changed
 
-	offsets map[string]int64  // only the stream uses these two
-	partial map[string][]byte // the beginning of the last line of each file
+	// Only the stream uses these two fields while it runs.
+	offsets map[string]int64  // how many bytes of each file have arrived; frames for other files are refused
+	partial map[string][]byte // the incomplete last line of each file
 
-	mu        sync.Mutex // guards all below
-	control   sidecar.Control
-	entries   []sidecar.Entry
-	cpuWaits  []cpuWait
-	awake     []sidecar.Entry // those that have Awake
-	barriers  map[string]int
-	signals   map[string]timeline.Signal
-	done      int           // the number of the last order that the pod has carried out
-	untimed   time.Time     // when its first sample without a time arrived
-	rewritten bool          // the program has replaced or removed samples
-	ahead     time.Duration // the least by which the node's clock is ahead of ours
-	heard     bool
-	broken    error // why the stream last ended
+	mu           sync.Mutex      // guards all below
+	control      sidecar.Control // what the runner wants of the pod
+	entries      []sidecar.Entry // the journal, without the entries that go only to cpuWaits or awake
+	cpuWaits     []cpuWait
+	awake        []sidecar.Entry            // the journal entries that have Awake
+	barriers     map[string]int             // the highest round in which the pod has arrived at each barrier
+	signals      map[string]timeline.Signal // by metric
+	lastOrder    int                        // the number of the last order that the pod has carried out
+	firstUntimed time.Time                  // when the first sample without a time arrived
+	rewritten    bool                       // the program has replaced or removed samples
+	ahead        time.Duration              // the node's clock is at least this much ahead of this machine's clock
+	hasFrame     bool                       // a frame has arrived
+	broken       error                      // why the stream last ended
 }
 
 func newMember(p kubeobj.Pod, name string, run *manifest.Run, w manifest.Workload, files *results.Files) *member {
 	m := &member{
 		uid: p.Metadata.UID, podName: p.Metadata.Name, name: name, workload: w, files: files, changed: make(chan struct{}, 1),
-		place:   timeline.Pod{ID: w.ID(indexOf(p), p.Metadata.Name), Workload: w.ShortName(), Site: run.Site(w, indexOf(p))},
-		offsets: map[string]int64{sidecar.JournalFile: 0, sidecar.ScrapedFile: 0, metricsFile: 0, probesFile: 0},
-		partial: map[string][]byte{}, barriers: map[string]int{}, signals: map[string]timeline.Signal{},
+		identity: timeline.Pod{ID: w.ID(indexOf(p), p.Metadata.Name), Workload: w.ShortName(), Site: run.Site(w, indexOf(p))},
+		offsets:  map[string]int64{sidecar.JournalFile: 0, sidecar.ScrapedFile: 0, metricsFile: 0, probesFile: 0},
+		partial:  map[string][]byte{}, barriers: map[string]int{}, signals: map[string]timeline.Signal{},
 	}
 	for container := range w.Commands {
 		m.offsets[container+".log"] = 0
@@ -88,11 +93,12 @@ func newMember(p kubeobj.Pod, name string, run *manifest.Run, w manifest.Workloa
 func (m *member) observe(p kubeobj.Pod) {
 	m.pod = p
 	if site := p.Metadata.Annotations[planetapi.InEffect]; site != "" {
-		m.place.Site = site
+		m.identity.Site = site
 	}
 }
 
-// finished reports whether the containers of a pod that is expected to exit have done so.
+// finished reports whether the pod is expected to exit, and all its containers have exited with 0.
+// The sidecar is the exception: it must still run, because it hands out the output files.
 func (m *member) finished() bool {
 	return m.workload.Finishes && !slices.ContainsFunc(m.pod.Spec.Containers, func(c kubeobj.Container) bool {
 		s := m.pod.Container(c.Name).State
@@ -103,63 +109,74 @@ func (m *member) finished() bool {
 	})
 }
 
-// state returns what the timeline needs to know.
+// state returns what the timeline needs to know about the pod.
 func (m *member) state() timeline.Pod {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	p := m.place
-	p.Finished, p.Barriers, p.Metrics = m.finished(), maps.Clone(m.barriers), maps.Clone(m.signals)
-	for order := m.done + 1; order <= len(m.control.Orders); order++ {
-		if m.replacesProgram(order) { // the timeline is ahead of the pod
-			forget(p.Metrics)
+	p := m.identity
+	p.Finished = m.finished()
+	p.Barriers = maps.Clone(m.barriers)
+	p.Metrics = maps.Clone(m.signals)
+	// The timeline is ahead of the pod, so the orders that the pod has not carried out yet count too.
+	for order := m.lastOrder + 1; order <= len(m.control.Orders); order++ {
+		if m.replacesProgram(order) {
+			forgetLastSamples(p.Metrics)
 		}
 	}
 	return p
 }
 
-// replacesProgram reports whether the samples before an order, which is a number from 1, say nothing about the time after it.
+// replacesProgram reports whether the order with a number, from 1, is a restart or follows a kill.
+// The samples from before such an order say nothing about the program that runs after the order.
 func (m *member) replacesProgram(order int) bool {
 	orders := m.control.Orders
 	afterKill := order > 1 && orders[order-2].Action == sidecar.Kill
 	return afterKill || orders[order-1].Action == sidecar.Restart
 }
 
-// forget forgets the last samples.
-func forget(signals map[string]timeline.Signal) {
+// forgetLastSamples clears Last in each signal, and keeps Ever.
+func forgetLastSamples(signals map[string]timeline.Signal) {
 	for name, s := range signals {
 		signals[name] = timeline.Signal{Ever: s.Ever}
 	}
 }
 
-// measuresFrom returns from when on the pod may have measured results that have no time, and so count whatever the
-// warm-up is: since its beginning, or since it passed a barrier. The stream has ended.
+// measuresFrom reports whether the pod may have measured results that have no time, and from when on. Such results count
+// whatever the warm-up is. They come from a pod that has written a sample without a time, or from a Job that has written
+// no sample. If the pod reached a barrier before such a sample, it measures from its first barrier; for the start barrier,
+// that is start. Otherwise from is zero, which stands for the pod's own beginning. The stream must have ended.
 func (m *member) measuresFrom(start time.Time) (from time.Time, measures bool) {
-	if m.untimed.IsZero() && (!m.workload.Finishes || len(m.signals) > 0) {
-		return from, false
+	hasUntimedSample := !m.firstUntimed.IsZero()
+	isJobWithoutSamples := m.workload.Finishes && len(m.signals) == 0
+	if !hasUntimedSample && !isJobWithoutSamples {
+		return time.Time{}, false
 	}
 	for _, e := range m.entries {
-		if e.Barrier != "" && (m.untimed.IsZero() || e.Time.Before(m.untimed)) {
-			if from = e.Time; e.Barrier == sidecar.StartBarrier {
-				return start, true
-			}
-			break
+		beforeSamples := !hasUntimedSample || e.Time.Before(m.firstUntimed)
+		if e.Barrier == "" || !beforeSamples {
+			continue
 		}
+		if e.Barrier == sidecar.StartBarrier {
+			return start, true
+		}
+		return e.Time, true
 	}
-	return from, true
+	return time.Time{}, true
 }
 
-// hasSample reports whether the pod has a sample of a metric. The stream has ended.
+// hasSample reports whether the pod has a sample of a metric. The stream must have ended.
 func (m *member) hasSample(metric string) bool {
 	_, ok := m.signals[metric]
 	return ok
 }
 
-// order changes the control, and has the stream send it.
-func (m *member) order(change func(*sidecar.Control)) {
+// updateControl applies change to the pod's control. If that makes a difference, the stream sends the new control.
+func (m *member) updateControl(change func(*sidecar.Control)) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	before := m.control
-	if change(&m.control); !reflect.DeepEqual(before, m.control) {
+	change(&m.control)
+	if !reflect.DeepEqual(before, m.control) {
 		select {
 		case m.changed <- struct{}{}:
 		default:
@@ -170,7 +187,8 @@ func (m *member) order(change func(*sidecar.Control)) {
 // finalAttempts is how often the stream connects at the end of a run before it gives up.
 const finalAttempts = 3
 
-// stream copies what the pod's files gain until the programs have been stopped. After a failure it goes on where it was.
+// stream copies what the pod's files gain until the programs have been stopped. After a failure, it connects again a second
+// later, and resumes at m.offsets. Only the attempts after the order to stop are limited.
 func (m *member) stream(ctx context.Context, source backend.Files) error {
 	for attempts := 0; ; {
 		m.mu.Lock()
@@ -180,7 +198,7 @@ func (m *member) stream(ctx context.Context, source backend.Files) error {
 		m.mu.Unlock()
 		err := errors.New("its sidecar does not run")
 		if m.present.Load() {
-			err = m.attach(ctx, source)
+			err = m.connect(ctx, source)
 			m.mu.Lock()
 			m.broken = err
 			m.mu.Unlock()
@@ -193,7 +211,9 @@ func (m *member) stream(ctx context.Context, source backend.Files) error {
 	}
 }
 
-func (m *member) attach(ctx context.Context, source backend.Files) error {
+// connect makes one connection to the pod's sidecar, and returns when that connection ends.
+// It sends the control at first and after each change, and passes the sidecar's frames to receive.
+func (m *member) connect(ctx context.Context, source backend.Files) error {
 	var sending sync.WaitGroup
 	defer sending.Wait()
 	ctx, cancel := context.WithCancel(ctx)
@@ -230,10 +250,14 @@ func (m *member) receive(stream io.Reader) error {
 		var f sidecar.Frame
 		err = json.Unmarshal(line, &f)
 		offset, known := m.offsets[f.File]
-		if err != nil || f.File != "" && !known || f.Offset != 0 && f.Offset != offset || f.Size < 0 || f.Size > sidecar.MaxFrame {
+		unknownFile := f.File != "" && !known              // the first frame has no file
+		wrongOffset := f.Offset != 0 && f.Offset != offset // a frame replaces its file or continues it
+		wrongSize := f.Size < 0 || f.Size > sidecar.MaxFrame
+		if err != nil || unknownFile || wrongOffset || wrongSize {
 			return fmt.Errorf("invalid frame %.100q", line)
 		}
-		ahead, data := time.Until(f.Time), make([]byte, f.Size)
+		ahead := time.Until(f.Time) // too low by the frame's time in transit, so the highest value is the best
+		data := make([]byte, f.Size)
 		if _, err := io.ReadFull(r, data); err != nil {
 			return err
 		}
@@ -244,11 +268,12 @@ func (m *member) receive(stream io.Reader) error {
 			m.offsets[f.File] = f.Offset + f.Size
 		}
 		m.mu.Lock()
-		if !m.heard || ahead > m.ahead {
-			m.ahead, m.heard = ahead, true
+		if !m.hasFrame || ahead > m.ahead {
+			m.ahead, m.hasFrame = ahead, true
 		}
-		if f.Offset < offset {
-			m.partial[f.File], m.rewritten = nil, m.rewritten || f.File == metricsFile
+		if f.Offset < offset { // the frame replaces its file
+			m.partial[f.File] = nil
+			m.rewritten = m.rewritten || f.File == metricsFile
 		}
 		if f.File == sidecar.JournalFile || f.File == sidecar.ScrapedFile || f.File == metricsFile {
 			m.readLines(f, data)
@@ -257,48 +282,74 @@ func (m *member) receive(stream io.Reader) error {
 	}
 }
 
-// readLines takes from whole lines what the timeline and the verdict need. The results name invalid samples.
+// readLines splits the data of a frame into lines, and keeps an incomplete last line for the next frame.
+// It skips invalid lines; package results warns of invalid samples later. The caller holds m.mu.
 func (m *member) readLines(f sidecar.Frame, data []byte) {
 	file := f.File
-	data, m.partial[file] = append(m.partial[file], data...), nil
+	data = append(m.partial[file], data...)
+	m.partial[file] = nil
 	for line := range bytes.Lines(data) {
-		var e sidecar.Entry
-		name, rest, _ := bytes.Cut(bytes.TrimSpace(line), []byte(","))
-		text, _, timed := bytes.Cut(rest, []byte(","))
 		switch {
 		case line[len(line)-1] != '\n':
 			m.partial[file] = bytes.Clone(line[:min(len(line), maxLine)])
 		case len(line) > maxLine:
-		case file != sidecar.JournalFile:
-			s, known := m.signals[string(name)]
-			if !timed && m.untimed.IsZero() {
-				m.untimed = f.Time
-			}
-			if value, err := strconv.ParseFloat(string(bytes.TrimSpace(text)), 64); err == nil && (known && s.Last != (value != 0) || !known && len(m.signals) < maxSignals) {
-				m.signals[string(name)] = timeline.Signal{Last: value != 0, Ever: s.Ever || value != 0}
-			}
-		case json.Unmarshal(line, &e) != nil:
-		case e.Awake != nil:
-			if len(m.awake) < maxEntries {
-				m.awake = append(m.awake, e)
-			}
-		case len(m.entries) < maxEntries:
-			m.addCPUWait(e)
-			if e.CPUWait == 0 || e.Throttled > 0 || e.OOMKills > 0 {
-				m.entries = append(m.entries, e)
-			}
-			if e.Barrier != "" && len(m.barriers) < maxSignals {
-				m.barriers[e.Barrier] = max(m.barriers[e.Barrier], e.Round, 1)
-			}
-			if e.Order > m.done && e.Order <= len(m.control.Orders) {
-				m.done = e.Order
-				if m.replacesProgram(e.Order) {
-					forget(m.signals)
-				}
-			}
-			if e.Exit != nil && *e.Exit != 0 {
-				forget(m.signals)
-			}
+		// The line is skipped.
+		case file == sidecar.JournalFile:
+			m.readEntry(line)
+		default:
+			m.readSample(line, f.Time)
 		}
+	}
+}
+
+// readSample updates the signal of a metric from a line NAME,VALUE or NAME,VALUE,UNIX_TIME, whose frame has the time sent.
+func (m *member) readSample(line []byte, sent time.Time) {
+	name, rest, _ := bytes.Cut(bytes.TrimSpace(line), []byte(","))
+	text, _, timed := bytes.Cut(rest, []byte(","))
+	if !timed && m.firstUntimed.IsZero() {
+		m.firstUntimed = sent
+	}
+	value, err := strconv.ParseFloat(string(bytes.TrimSpace(text)), 64)
+	if err != nil {
+		return
+	}
+	s, known := m.signals[string(name)]
+	changes := known && s.Last != (value != 0)
+	isNewAndFits := !known && len(m.signals) < maxSignals
+	if changes || isNewAndFits {
+		m.signals[string(name)] = timeline.Signal{Last: value != 0, Ever: s.Ever || value != 0}
+	}
+}
+
+// readEntry keeps a line of the journal, and follows the pod's barriers, orders and exits.
+func (m *member) readEntry(line []byte) {
+	var e sidecar.Entry
+	if json.Unmarshal(line, &e) != nil {
+		return
+	}
+	if e.Awake != nil {
+		if len(m.awake) < maxEntries {
+			m.awake = append(m.awake, e)
+		}
+		return
+	}
+	if len(m.entries) >= maxEntries {
+		return
+	}
+	m.addCPUWait(e)
+	if e.CPUWait == 0 || e.Throttled > 0 || e.OOMKills > 0 { // a mere wait for a CPU is only in m.cpuWaits
+		m.entries = append(m.entries, e)
+	}
+	if e.Barrier != "" && len(m.barriers) < maxSignals {
+		m.barriers[e.Barrier] = max(m.barriers[e.Barrier], e.Round, 1)
+	}
+	if e.Order > m.lastOrder && e.Order <= len(m.control.Orders) {
+		m.lastOrder = e.Order
+		if m.replacesProgram(e.Order) {
+			forgetLastSamples(m.signals)
+		}
+	}
+	if e.Exit != nil && *e.Exit != 0 {
+		forgetLastSamples(m.signals)
 	}
 }

@@ -12,8 +12,10 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
 )
 
-func (w *watcher) workload(p kubeobj.Pod) int {
-	return slices.IndexFunc(w.run.Workloads, func(wl manifest.Workload) bool { return wl.Name == p.Metadata.Annotations[manifest.WorkloadAnnotation] })
+// workloadIndex returns the index of a pod's workload in the run's Workloads, or -1.
+func (w *watcher) workloadIndex(p kubeobj.Pod) int {
+	name := p.Metadata.Annotations[manifest.WorkloadAnnotation]
+	return slices.IndexFunc(w.run.Workloads, func(wl manifest.Workload) bool { return wl.Name == name })
 }
 
 // indexOf returns a pod's index in its Job or StatefulSet, or -1.
@@ -25,6 +27,7 @@ func indexOf(p kubeobj.Pod) int {
 	return i
 }
 
+// member returns the member for the pod with a UID, or nil.
 func (w *watcher) member(uid string) *member {
 	if i := slices.IndexFunc(w.members, func(m *member) bool { return m.uid == uid }); i >= 0 {
 		return w.members[i]
@@ -32,12 +35,12 @@ func (w *watcher) member(uid string) *member {
 	return nil
 }
 
-// update takes the list of the pods that exist.
+// update sets w.current from the list of the pods that exist, and adds a member for each new pod.
 func (w *watcher) update(pods []kubeobj.Pod) {
 	order := func(a, b kubeobj.Pod) int {
-		return cmp.Or(w.workload(a)-w.workload(b), indexOf(a)-indexOf(b), cmp.Compare(a.Metadata.Name, b.Metadata.Name))
+		return cmp.Or(w.workloadIndex(a)-w.workloadIndex(b), indexOf(a)-indexOf(b), cmp.Compare(a.Metadata.Name, b.Metadata.Name))
 	}
-	pods = slices.DeleteFunc(pods, func(p kubeobj.Pod) bool { return w.workload(p) < 0 })
+	pods = slices.DeleteFunc(pods, func(p kubeobj.Pod) bool { return w.workloadIndex(p) < 0 })
 	slices.SortFunc(pods, order)
 	w.current, w.updated = nil, time.Now()
 	exists := map[*member]bool{}
@@ -45,19 +48,21 @@ func (w *watcher) update(pods []kubeobj.Pod) {
 		m := w.member(p.Metadata.UID)
 		if m == nil {
 			name := p.Metadata.Name
-			for n := 2; w.logged[name] != ""; n++ {
+			for n := 2; w.logged[name] != ""; n++ { // an earlier pod has had this name
 				name = fmt.Sprint(p.Metadata.Name, "_", n)
 			}
 			files, err := w.files.Pod(name)
-			if w.writeErr = cmp.Or(w.writeErr, err); err != nil {
+			if err != nil {
+				w.writeErr = cmp.Or(w.writeErr, err)
 				continue
 			}
-			m = newMember(p, name, w.run, w.run.Workloads[w.workload(p)], files)
+			m = newMember(p, name, w.run, w.run.Workloads[w.workloadIndex(p)], files)
 			m.replacement = w.ready != 0
 			w.members = append(w.members, m)
 		}
 		m.observe(p)
-		w.current, exists[m] = append(w.current, m), true
+		w.current = append(w.current, m)
+		exists[m] = true
 		w.log(m.name, summarise(p))
 	}
 	for _, m := range w.members {
@@ -66,6 +71,7 @@ func (w *watcher) update(pods []kubeobj.Pod) {
 	slices.SortStableFunc(w.members, func(a, b *member) int { return order(a.pod, b.pod) })
 }
 
+// summarise returns the state of a pod as a line for cluster.log.
 func summarise(p kubeobj.Pod) string {
 	text := fmt.Appendf(nil, "%s on %s, ready %t", p.Status.Phase, cmp.Or(p.Spec.NodeName, "no node"), p.Ready())
 	for _, s := range p.Status.ContainerStatuses {
@@ -85,8 +91,8 @@ func (w *watcher) log(object, state string) {
 	}
 }
 
-// failure returns why a pod will never be done.
-func (w *watcher) failure(p kubeobj.Pod) error {
+// podFailure returns why a pod can never become ready or finish, or nil if the pod still can.
+func (w *watcher) podFailure(p kubeobj.Pod) error {
 	for _, s := range slices.Concat(p.Status.InitContainerStatuses, p.Status.ContainerStatuses) {
 		if t := s.State.Terminated; t != nil && t.ExitCode != 0 && p.Spec.RestartPolicy == "Never" {
 			return fmt.Errorf("container %s exited with code %d (%s)", s.Name, t.ExitCode, t.Reason)
@@ -116,6 +122,7 @@ func (c count) String() string {
 	return s
 }
 
+// count returns the progress of the run. A Job's pod that an event has stopped permanently counts as finished.
 func (w *watcher) count() count {
 	c := count{want: w.run.Pods(), created: len(w.current)}
 	for _, wl := range w.run.Workloads {
@@ -124,12 +131,15 @@ func (w *watcher) count() count {
 		}
 	}
 	for _, m := range w.current {
-		idle, forGood := w.timeline.Idle(m.place, w.now())
+		idle, permanently := w.timeline.Idle(m.identity, w.now())
 		finished := m.finished()
-		if finished || forGood && m.workload.Finishes {
+		stoppedJob := permanently && m.workload.Finishes
+		if finished || stoppedJob {
 			c.finished++
 		}
-		if finished || m.pod.Ready() || idle && m.present.Load() || w.byHand != nil && m.isDown() {
+		idleByEvent := idle && m.present.Load()
+		leftForUser := w.byHand != nil && m.isDown() // Up does not wait for a pod that has crashed
+		if finished || m.pod.Ready() || idleByEvent || leftForUser {
 			c.ready++
 		}
 	}

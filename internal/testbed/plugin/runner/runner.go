@@ -1,5 +1,9 @@
 // Package runner runs an experiment on a back end: it creates the objects of each missing run, applies the events of the
 // timeline, records the pods, judges the run, and deletes the objects.
+//
+// A Runner goes through the runs. For each run, a watcher has one loop that follows the pods and the Planet, and drives
+// the timeline. Each pod is a member, whose stream sends orders to the pod's sidecar and receives the pod's logs,
+// samples and journal. When the loop has ended, watcher.collect saves the remaining files and completes the run's record.
 package runner
 
 import (
@@ -33,15 +37,15 @@ const MaxWarnings = 10
 // Runner runs one experiment.
 type Runner struct {
 	Backend    backend.Backend
-	Agent      kubectl.Info
-	Streams    int // how many pods are recorded while they run; the others are recorded at the end
+	Agent      kubectl.Info // describes the planet-agent that the pods get
+	Streams    int          // how many pods are recorded while they run; the others are recorded at the end
 	Experiment *manifest.Experiment
 	Directory  *results.Directory // Begin has been called
 	Original   *results.Archive   // the archive that is repeated, or nil
 	Unpinned   bool               // a replay takes the images by their names
 	Progress   io.Writer
-	Live       *live.Server // nil on a cluster
-	Command    string       // for the records
+	Live       *live.Server // lets the user's other commands reach the run; nil on a cluster
+	Command    string       // the command line, for the records
 	// After a run, each of Checks notes in the run's record which files of this machine have changed.
 	Checks []func(*results.Record)
 	// ProjectDigest returns the digest of manifest.ProjectImage, and is nil without that image. It takes long, so it is called after a run.
@@ -50,22 +54,11 @@ type Runner struct {
 	relaxed bool // the user has been told that a replay relaxes the scheduling constraints
 }
 
-// Run makes the runs that the directory lacks. It goes through all combinations before it repeats one, so that a drift
-// of the cluster's performance affects all alike. It abandons a combination that exceeds the quota, has a failed run, or
-// has an invalid run after all retries, and returns the causes. err ends all runs.
+// Run makes the runs that the directory lacks. It abandons a combination that exceeds the quota, has a failed run, or
+// has an invalid run after all retries, and goes on with the other combinations. causes has an error for each abandoned
+// combination. err is an error that has ended all runs.
 func (r *Runner) Run(ctx context.Context) (causes []error, err error) {
-	var missing []results.Record
-	combinations, total := r.Experiment.Combinations(), 0
-	for repetition := 1; repetition <= r.Experiment.Runs; repetition++ {
-		for i, values := range combinations {
-			if r.Original != nil && r.Original.Original(i+1, repetition).Combination == 0 {
-				continue // there is nothing to compare with
-			}
-			if total++; !r.Directory.Has(i+1, repetition) {
-				missing = append(missing, results.Record{Combination: i + 1, Repetition: repetition, Parameters: values})
-			}
-		}
-	}
+	missing, total := r.missingRuns()
 	if done := total - len(missing); done > 0 {
 		r.printf("%s has %d of %d runs", r.Directory.Path, done, total)
 	}
@@ -78,19 +71,20 @@ func (r *Runner) Run(ctx context.Context) (causes []error, err error) {
 	}
 	c.Versions.Plugin = version.String()
 	c.Versions.PlanetAgent = r.Agent.Image
-	abandoned := map[int]bool{}
+	abandoned := map[int]bool{} // by combination; false for a combination that has passed the check of the back end
 	for _, record := range missing {
 		if _, checked := abandoned[record.Combination]; !checked {
 			run, err := r.render(record)
 			if err == nil {
 				err = r.Backend.Check(ctx, run)
 			}
-			if abandoned[record.Combination] = err != nil; err != nil {
+			abandoned[record.Combination] = err != nil
+			if err != nil {
 				causes = append(causes, fmt.Errorf("%s: %w", strings.TrimSpace("run "+record.Parameters.String()), err))
 			}
 		}
 	}
-	if len(causes) == len(abandoned) { // the caller prints the causes at once
+	if len(causes) == len(abandoned) { // all combinations are refused, and the caller prints the causes at once
 		return causes, nil
 	}
 	for _, cause := range causes {
@@ -105,15 +99,17 @@ func (r *Runner) Run(ctx context.Context) (causes []error, err error) {
 		if i == 0 {
 			r.printf("%s", title)
 		} else {
-			r.printf("%s (about %s left)", title, (time.Since(began) / time.Duration(i) * time.Duration(len(missing)-i)).Round(time.Second))
+			left := time.Since(began) / time.Duration(i) * time.Duration(len(missing)-i)
+			r.printf("%s (about %s left)", title, left.Round(time.Second))
 		}
 		err := r.runAndClean(ctx, c, record)
 		for retry := 1; retry <= r.Experiment.Retries && errors.Is(err, errInvalid); retry++ {
 			r.printf("%s, retry %d/%d", title, retry, r.Experiment.Retries)
 			err = r.runAndClean(ctx, c, record)
 		}
-		if errors.Is(err, errInvalid) || errors.As(err, new(failure)) {
-			causes, abandoned[record.Combination] = append(causes, fmt.Errorf("%s: %w", title, err)), true
+		if concernsOnlyRun(err) {
+			causes = append(causes, fmt.Errorf("%s: %w", title, err))
+			abandoned[record.Combination] = true
 		} else if err != nil {
 			return causes, fmt.Errorf("%s: %w", title, err)
 		}
@@ -121,8 +117,32 @@ func (r *Runner) Run(ctx context.Context) (causes []error, err error) {
 	return causes, nil
 }
 
+// missingRuns returns the runs that the directory lacks, and the number of all runs. The order goes through all
+// combinations before it repeats a combination, so that a drift of the cluster's performance affects all combinations alike.
+func (r *Runner) missingRuns() (missing []results.Record, total int) {
+	combinations := r.Experiment.Combinations()
+	for repetition := 1; repetition <= r.Experiment.Runs; repetition++ {
+		for i, values := range combinations {
+			if r.Original != nil && r.Original.Original(i+1, repetition).Combination == 0 {
+				continue // the archive has no run of this combination to compare with
+			}
+			total++
+			if !r.Directory.Has(i+1, repetition) {
+				missing = append(missing, results.Record{Combination: i + 1, Repetition: repetition, Parameters: values})
+			}
+		}
+	}
+	return missing, total
+}
+
 var errInvalid = errors.New("the run is invalid")
 
+// concernsOnlyRun reports whether an error says that a run was invalid or has failed. Other runs can follow such an error.
+func concernsOnlyRun(err error) bool {
+	return errors.Is(err, errInvalid) || errors.As(err, new(failure))
+}
+
+// runAndClean makes a run, and then deletes the run's objects, even if ctx has ended.
 func (r *Runner) runAndClean(ctx context.Context, c backend.Description, record results.Record) error {
 	err := r.runOne(ctx, c, record)
 	if ctx.Err() != nil {
@@ -130,22 +150,26 @@ func (r *Runner) runAndClean(ctx context.Context, c backend.Description, record 
 		r.printf("deleting the run's objects; press Ctrl-C again to leave them")
 	}
 	_, cleanErr := Clean(context.WithoutCancel(ctx), r.Backend, r.Directory)
-	if cleanErr != nil && (errors.Is(err, errInvalid) || errors.As(err, new(failure))) { // no further run can be made
+	if cleanErr != nil && concernsOnlyRun(err) { // no further run can be made, so the result must not match err
 		return cleanErr
 	}
 	return errors.Join(err, cleanErr)
 }
 
+// instruments reports whether the pods get supervisors and a recording sidecar: the experiment wants the sidecar, and
+// the planet-agent speaks this program's protocol.
 func (r *Runner) instruments() bool {
 	return r.Experiment.Sidecar && r.Agent.Protocol == sidecar.Protocol
 }
 
-// checkAgent refuses an experiment that the cluster's planet-agent is too old for.
+// checkAgent refuses an experiment for which the cluster's planet-agent is too old.
+// If an older planet-agent can run the experiment, checkAgent warns of what the results will lack.
 func (r *Runner) checkAgent() error {
 	upgrade := "as an administrator: " + kubectl.PluginName() + " install --image IMAGE, or kubeinit apply"
 	supervises := r.Agent.Protocol == sidecar.Protocol
 	switch {
 	case supervises && r.Agent.Revision >= sidecar.Revision:
+		// The planet-agent is up to date.
 	case r.Experiment.Judged && !supervises, r.Agent.Revision < r.Experiment.Revision():
 		return cli.Hint(errors.New("the cluster's test bed is of another release than this program, and cannot run "+r.Experiment.Version), upgrade)
 	case supervises && r.Agent.Revision > 0:
@@ -177,7 +201,8 @@ func Clean(ctx context.Context, b backend.Backend, d *results.Directory) ([]stri
 	return deleted, err
 }
 
-// runOne makes a run, and leaves its objects.
+// runOne makes a run, and adds it to the directory. It leaves the run's objects for the caller to delete.
+// The error matches failure if the run did not reach its end, and errInvalid if the run was rejected as invalid.
 func (r *Runner) runOne(ctx context.Context, c backend.Description, record results.Record) error {
 	run, err := r.render(record)
 	if err != nil {
@@ -187,7 +212,8 @@ func (r *Runner) runOne(ctx context.Context, c backend.Description, record resul
 	if err != nil {
 		return err
 	}
-	if plan := run.Plan; len(plan.Events)+len(plan.Barriers) > 0 && r.instruments() && run.Pods() > r.Streams {
+	needsStreams := len(run.Plan.Events)+len(run.Plan.Barriers) > 0
+	if needsStreams && r.instruments() && run.Pods() > r.Streams {
 		return cli.Hint(fmt.Errorf("events and barriers need a stream to each of the %d pods", run.Pods()), "raise --streams")
 	}
 	files, err := r.Directory.Start()
@@ -206,12 +232,16 @@ func (r *Runner) runOne(ctx context.Context, c backend.Description, record resul
 	defer w.background.Wait()
 	streams, cancel := context.WithCancel(ctx)
 	defer cancel()
-	defer w.attach(nil)()
+	detach := w.attach(nil)
+	defer detach()
 	failed := w.createAndWait(streams)
-	if failed != nil && !errors.As(failed, new(failure)) {
-		return failed
-	} else if failed != nil {
-		record.Failure, w.ended = failed.Error(), time.Since(w.began)
+	if failed != nil {
+		if !errors.As(failed, new(failure)) {
+			return failed
+		}
+		// A failed run is collected and recorded too.
+		record.Failure = failed.Error()
+		w.ended = time.Since(w.began)
 	}
 	for _, warning := range objects.Notes() {
 		record.Note("%s", warning)
@@ -223,17 +253,17 @@ func (r *Runner) runOne(ctx context.Context, c backend.Description, record resul
 		check(&record)
 	}
 	record.Started = w.began
-	record.Metrics = map[string]float64{results.ReadySeconds: w.ready.Round(time.Millisecond).Seconds(), results.Seconds: w.ended.Round(time.Millisecond).Seconds()}
+	record.Metrics = map[string]float64{
+		results.ReadySeconds: w.ready.Round(time.Millisecond).Seconds(),
+		results.Seconds:      w.ended.Round(time.Millisecond).Seconds(),
+	}
 	if err := w.collect(ctx, cancel, failed != nil); err != nil {
 		return err
 	}
 	if err := r.addProjectDigest(record.Pods); err != nil {
 		return err
 	}
-	record.Nodes = maps.Clone(c.Nodes)
-	maps.DeleteFunc(record.Nodes, func(name string, _ results.Node) bool {
-		return !slices.ContainsFunc(record.Pods, func(p results.Pod) bool { return p.Node == name })
-	})
+	record.Nodes = nodesOf(record.Pods, c.Nodes)
 	if err := r.checkImages(record); err != nil && failed == nil {
 		return err
 	}
@@ -244,13 +274,24 @@ func (r *Runner) runOne(ctx context.Context, c backend.Description, record resul
 	where := "logs and output files are in " + filepath.Join(r.Directory.Path, record.Dir())
 	if failed != nil {
 		return cli.Hint(failed, where+"; the same command tries this run again")
-	} else if record.Attempt > 0 {
+	}
+	if record.Attempt > 0 { // Finish has rejected the run
 		return cli.Faults(cli.Hint(fmt.Errorf("%w: %s", errInvalid, record.Warnings[0].Message),
 			where+"; the same command repeats this run, and spec.accept: ["+strings.ReplaceAll(record.Unmet(), " ", ", ")+"] lets such a run count"))
 	}
 	return nil
 }
 
+// nodesOf returns those of all nodes on which any of the pods ran.
+func nodesOf(pods []results.Pod, all map[string]results.Node) map[string]results.Node {
+	nodes := maps.Clone(all)
+	maps.DeleteFunc(nodes, func(name string, _ results.Node) bool {
+		return !slices.ContainsFunc(pods, func(p results.Pod) bool { return p.Node == name })
+	})
+	return nodes
+}
+
+// addProjectDigest records the project's digest as the image ID of each container with manifest.ProjectImage.
 func (r *Runner) addProjectDigest(pods []results.Pod) error {
 	if r.ProjectDigest == nil {
 		return nil
@@ -266,8 +307,13 @@ func (r *Runner) addProjectDigest(pods []results.Pod) error {
 	return err
 }
 
+// render returns the objects of the run that a record stands for, with supervisors if the planet-agent has them.
+// In a replay, render also pins the images to those of the archive, and relaxes the scheduling constraints.
 func (r *Runner) render(record results.Record) (*manifest.Run, error) {
-	run, err := r.Experiment.Render(manifest.Input{ID: r.Directory.State.ID, Image: r.Agent.Image, Namespace: r.Backend.Target().Namespace, Values: record.Parameters, Repetition: record.Repetition})
+	run, err := r.Experiment.Render(manifest.Input{
+		ID: r.Directory.State.ID, Image: r.Agent.Image, Namespace: r.Backend.Target().Namespace,
+		Values: record.Parameters, Repetition: record.Repetition,
+	})
 	if err == nil && r.instruments() {
 		run.Instrument()
 		if r.Experiment.Since(manifest.V1alpha4) {
@@ -289,10 +335,12 @@ func (r *Runner) render(record results.Record) (*manifest.Run, error) {
 
 const unpinnedHint = "to take the images that have these names today: --unpinned"
 
+// pinned reports whether the runs are a replay that must have the images of the archive.
 func (r *Runner) pinned() bool { return r.Original != nil && !r.Unpinned }
 
-// unpinnable returns the images that a replay cannot take from the archive. The planet-agent of the local back end is
-// the running program, so that back end neither has a cluster's planet-agent image nor gives a cluster its own.
+// unpinnable returns the images that a replay cannot take from the archive. That is the planet-agent image, if the replay
+// or the original run is on the local back end. That back end uses the running program as its planet-agent. It cannot
+// run a cluster's planet-agent image, and a cluster cannot pull the running program.
 func (r *Runner) unpinnable(record results.Record) []string {
 	original := r.Original.Original(record.Combination, record.Repetition)
 	if r.Agent.Image == manifest.BuiltInAgent || original.Versions.PlanetAgent == manifest.BuiltInAgent {

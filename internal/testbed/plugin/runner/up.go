@@ -49,14 +49,16 @@ func (r *Runner) Up(ctx context.Context, ready func(pods, crashed []string)) (er
 	defer w.background.Wait()
 	streams, cancel := context.WithCancel(ctx)
 	defer cancel()
-	defer w.attach(w.byHand.fire)()
-	if err := w.createAndWait(streams); ctx.Err() == nil {
+	detach := w.attach(w.byHand.fire)
+	defer detach()
+	if err := w.createAndWait(streams); ctx.Err() == nil { // the end of ctx is the normal end of Up
 		return err
 	}
 	return nil
 }
 
-// attach lets the user's other commands reach the run. fire may be nil.
+// attach lets the user's other commands reach the run, until detach is called. fire carries out the user's events, and
+// is nil in a run that is measured.
 func (w *watcher) attach(fire func(context.Context, live.Event) (string, error)) (detach func()) {
 	inspector, ok := w.objects.(backend.Inspector)
 	if !ok || w.Live == nil {
@@ -65,24 +67,26 @@ func (w *watcher) attach(fire func(context.Context, live.Event) (string, error))
 	return w.Live.Attach(live.Run{Inspector: inspector, Fire: fire})
 }
 
-// byHand is the state of a run that Up has started.
+// byHand is the state of a run that Up has started, in which the user fires the events.
+// byHand.fire passes each request to the watcher's loop, where watcher.fire issues it and attendUser answers it.
 type byHand struct {
-	ready    func(pods, crashed []string) // nil once it has been called
+	ready    func(pods, crashed []string) // the callback of Up; nil once it has been called
 	requests chan *firing
-	pending  []*firing
+	pending  []*firing // issued, and not yet seen to take place
 }
 
 // firing is an event that the user waits for.
 type firing struct {
 	event  live.Event
-	result chan error
+	result chan error // gets nil when the event has taken place, or else the reason why it has not
 
 	step   timeline.Step
-	parts  []issued
-	exited []string // the pods whose containers the event has started again
+	parts  []issued // what issue has handed to the cluster for the step
+	exited []string // the pods whose exited containers the event has started again
 }
 
-// fire passes an event to the watcher's loop.
+// fire passes an event to the watcher's loop, and waits until the event has taken place.
+// It returns the action and its subjects, as a text for the user.
 func (h *byHand) fire(ctx context.Context, event live.Event) (string, error) {
 	f := &firing{event: event, result: make(chan error, 1)}
 	select {
@@ -98,7 +102,7 @@ func (h *byHand) fire(ctx context.Context, event live.Event) (string, error) {
 	}
 }
 
-// firings never fires in a run that is measured.
+// firings returns the channel of the user's events. In a run that is measured, that is nil, and so never delivers.
 func (w *watcher) firings() <-chan *firing {
 	if w.byHand == nil {
 		return nil
@@ -106,6 +110,8 @@ func (w *watcher) firings() <-chan *firing {
 	return w.byHand.requests
 }
 
+// fire issues an event of the user, and leaves the answer to attendUser.
+// It answers at once if the event is refused, or if starting exited containers was all that the event had to do.
 func (w *watcher) fire(ctx context.Context, f *firing) {
 	event, err := w.eventOf(f.event)
 	if err != nil {
@@ -121,6 +127,7 @@ func (w *watcher) fire(ctx context.Context, f *firing) {
 	pods = slices.DeleteFunc(pods, func(p timeline.Pod) bool { return slices.Contains(exited, p.ID) })
 	f.step = w.timeline.Fire(event, w.now(), pods)
 	f.exited = exited
+	isOnOtherSide := func(p timeline.Pod) bool { return p.Site != "" && !f.step.Hits(p) }
 	switch {
 	case len(f.step.Subjects) == 0 && len(exited) > 0:
 		f.result <- nil
@@ -128,13 +135,15 @@ func (w *watcher) fire(ctx context.Context, f *firing) {
 	case len(f.step.Subjects) == 0:
 		f.result <- errors.New("no pod fits the event; check the name, and whether the pod is running or down")
 		return
-	case timeline.Cuts(event.Action) && !slices.ContainsFunc(pods, func(p timeline.Pod) bool { return p.Site != "" && !f.step.Hits(p) }):
+	case timeline.Cuts(event.Action) && !slices.ContainsFunc(pods, isOnOtherSide):
 		f.result <- errors.New("the partition would separate no pods, because it has all pods on one side; name a single pod")
 		return
 	}
+	// Up writes no record, so both lists can be emptied to learn what issue adds for this step.
 	w.issued, w.record.Findings = nil, nil
 	w.issue(ctx, f.step)
-	if f.parts = w.issued; len(w.record.Findings) > 0 {
+	f.parts = w.issued
+	if len(w.record.Findings) > 0 {
 		f.result <- errors.New(w.record.Findings[0].Message)
 		return
 	}
@@ -145,15 +154,17 @@ func (w *watcher) fire(ctx context.Context, f *firing) {
 // Such a container has no supervisor that could take an order.
 func (w *watcher) startExited(ctx context.Context, e timeline.Event) (started []string, _ error) {
 	inspector, ok := w.objects.(backend.Inspector)
-	if !ok || e.Action != sidecar.Start && e.Action != sidecar.Restart || e.Metric != "" || e.Count > 0 {
+	startsPrograms := e.Action == sidecar.Start || e.Action == sidecar.Restart
+	choosesPods := e.Metric != "" || e.Count > 0
+	if !ok || !startsPrograms || choosesPods {
 		return nil, nil
 	}
 	for _, m := range w.current {
-		if e.Names(m.place) && m.isDown() {
+		if e.Names(m.identity) && m.isDown() {
 			if err := inspector.StartExited(ctx, m.podName); err != nil {
 				return nil, err
 			}
-			started = append(started, m.place.ID)
+			started = append(started, m.identity.ID)
 		}
 	}
 	return started, nil
@@ -166,10 +177,17 @@ func (m *member) hasStarted() bool { return m.pod.Status.Phase == "Running" }
 func (m *member) isDown() bool {
 	return slices.ContainsFunc(m.pod.Status.ContainerStatuses, func(s kubeobj.ContainerStatus) bool {
 		exit := s.State.Terminated
-		return exit != nil && (s.RestartCount > 0 || m.pod.Spec.RestartPolicy == "Never" || m.workload.Finishes && exit.ExitCode == 0)
+		if exit == nil {
+			return false
+		}
+		completed := m.workload.Finishes && exit.ExitCode == 0
+		inBackOff := s.RestartCount > 0 // only the first restart comes at once
+		return completed || inBackOff || m.pod.Spec.RestartPolicy == "Never"
 	})
 }
 
+// eventOf turns a request of the user into an event, and refuses an event that the run cannot carry out.
+// A request has either the index of an entry of spec.events, or an action and its pods.
 func (w *watcher) eventOf(asked live.Event) (e timeline.Event, _ error) {
 	planned := w.run.Plan.Events
 	switch {
@@ -202,6 +220,7 @@ func (w *watcher) eventOf(asked live.Event) (e timeline.Event, _ error) {
 const firingTimeout = 40 * time.Second
 
 // attendUser tells the user that the pods are ready, and which events have taken place.
+// It returns errTimeout if the timeline has not started within the experiment's Timeout.
 func (w *watcher) attendUser() error {
 	h := w.byHand
 	if w.start.IsZero() && time.Since(w.began) > w.Experiment.Timeout {
@@ -218,20 +237,23 @@ func (w *watcher) attendUser() error {
 		h.ready(names, crashed)
 		h.ready = nil
 	}
-	h.pending = slices.DeleteFunc(h.pending, func(f *firing) bool {
-		waits := w.now().Before(f.step.At) || slices.ContainsFunc(f.parts, func(part issued) bool {
-			_, ok := part.took()
-			return !ok
-		})
-		switch {
-		case !waits:
-			f.result <- nil
-		case w.now().Sub(f.step.At) > firingTimeout:
-			f.result <- errors.New("the event was not seen to take place; its containers must run, and have a supervisor")
-		default:
-			return false
-		}
-		return true
-	})
+	h.pending = slices.DeleteFunc(h.pending, w.answer)
 	return nil
+}
+
+// answer sends the result of a firing that has taken place or has timed out, and reports whether it has sent a result.
+func (w *watcher) answer(f *firing) (answered bool) {
+	waits := w.now().Before(f.step.At) || slices.ContainsFunc(f.parts, func(part issued) bool {
+		_, ok := part.took()
+		return !ok
+	})
+	switch {
+	case !waits:
+		f.result <- nil
+	case w.now().Sub(f.step.At) > firingTimeout:
+		f.result <- errors.New("the event was not seen to take place; its containers must run, and have a supervisor")
+	default:
+		return false
+	}
+	return true
 }
