@@ -1,5 +1,8 @@
 // Package timeline decides which events of an experiment happen when, and to which pods. It has no clock and no
 // cluster, so the same plan, seed and triggers give the same steps.
+//
+// An Event of the Plan yields one Step, or many if the event repeats. Once the event is triggered, its next step waits
+// in a queue. The runner calls Advance regularly, which takes the due steps from the queue and chooses their pods.
 package timeline
 
 import (
@@ -16,7 +19,7 @@ import (
 
 // The actions that concern no process.
 const (
-	Partition sidecar.Action = "partition" // of sites
+	Partition sidecar.Action = "partition" // cuts off whole sites
 	Isolate   sidecar.Action = "partition of pods"
 	Barrier   sidecar.Action = "barrier" // only in a Step
 )
@@ -25,38 +28,39 @@ const (
 func Cuts(a sidecar.Action) bool { return a == Partition || a == Isolate }
 
 // Lead is how long before its time a step is handed to the cluster, so that pods and agents apply it together.
-// A step that chooses its pods by a metric has a shorter lead; see lead.
+// A step that chooses its pods by a metric has a shorter lead; see Timeline.lead.
 const Lead = 2 * time.Second
 
 // Plan is the timeline of an experiment file.
 type Plan struct {
 	Seed     int
-	Barriers map[string]int // how many pods must wait at each
+	Barriers map[string]int // how many pods must wait at each barrier before it is released
 	Events   []Event
 }
 
 // Event is an entry of spec.events.
 type Event struct {
 	Action sidecar.Action
-	For    time.Duration // 0: to the end
+	For    time.Duration // how long the effect lasts; 0: to the end of the run
 
-	After string        // a barrier
-	When  string        // a metric, of which a pod writes a sample other than 0
-	At    time.Duration // after the start, or after that trigger
-	Every time.Duration // the mean time between repetitions, which are a Poisson process unless they are Periodic
-	Until time.Duration // the end of the repetitions; 0: the end of the run
+	After string        // a trigger: the release of this barrier
+	When  string        // a trigger: a pod writes a sample of this metric other than 0
+	At    time.Duration // the delay after the trigger, or after the start of the timeline if there is no trigger
+	Every time.Duration // the mean time between repetitions; 0: the event does not repeat
+	Until time.Duration // the end of the repetitions, counted like At; 0: the end of the run
 
-	Pods   string // a workload, or the ID of a pod
-	Site   string
-	Metric string // whose last sample is not 0
-	Count  int    // how many of these pods are chosen at random; 0: all
+	Pods   string // selects a workload, or a pod by its ID
+	Site   string // selects the pods of a site
+	Metric string // selects the running pods whose last sample of this metric is not 0
+	Count  int    // how many of the selected pods are chosen at random; 0: all
 
-	Periodic  bool
-	Direction planetapi.Direction // of a partition
-	TimeTo    string              // a metric; the results have the time to its next sample other than 0
+	Periodic  bool                // the repetitions are exactly Every apart; otherwise they are a Poisson process
+	Direction planetapi.Direction // makes a partition one-way
+	TimeTo    string              // a metric; the results have the time from the event to the metric's next sample other than 0
 }
 
-// GoString is a part of the hash of an experiment. For the fields of release 0.5.0, it is what that release printed.
+// GoString returns the text that goes into the hash of an experiment. An event that uses only the fields of
+// release 0.5.0 gets the text that this release printed, and so keeps its hash.
 func (e Event) GoString() string {
 	text := fmt.Sprintf("timeline.Event{Action:%q, For:%d, After:%q, When:%q, At:%d, Every:%d, Until:%d, "+
 		"Pods:%q, Site:%q, Metric:%q, Count:%d}",
@@ -70,9 +74,9 @@ func (e Event) GoString() string {
 // Pod is the state of a pod.
 type Pod struct {
 	ID, Workload, Site string
-	Finished           bool
-	Barriers           map[string]int    // the highest round in which it has arrived at each
-	Metrics            map[string]Signal // of its samples
+	Finished           bool              // its programs have run to their end
+	Barriers           map[string]int    // for each barrier, the highest round in which the pod has arrived
+	Metrics            map[string]Signal // for each metric of which the pod has written samples
 }
 
 // Signal sums up the samples of a metric.
@@ -80,10 +84,13 @@ type Signal struct{ Last, Ever bool } // the last sample, or any sample, was oth
 
 // Names reports whether the event can concern a pod, whatever its samples are.
 func (e Event) Names(p Pod) bool {
-	return (e.Pods == "" || e.Pods == p.ID || e.Pods == p.Workload) && (e.Site == "" || e.Site == p.Site)
+	matchesName := e.Pods == "" || e.Pods == p.ID || e.Pods == p.Workload
+	matchesSite := e.Site == "" || e.Site == p.Site
+	return matchesName && matchesSite
 }
 
-// Holds reports whether a pod begins down: the first event for its processes is a start.
+// Holds reports whether the programs of a pod must not run until an event starts them.
+// That is so if the first listed event for the pod, other than a partition, is a start.
 func (p Plan) Holds(pod Pod) bool {
 	i := slices.IndexFunc(p.Events, func(e Event) bool { return !Cuts(e.Action) && e.Names(pod) })
 	return i >= 0 && p.Events[i].Action == sidecar.Start
@@ -96,11 +103,11 @@ type Step struct {
 	Subjects []string // the IDs of pods, the sites of a partition, or the name of a barrier; none if no pod fits
 	For      time.Duration
 	Source   string // such as spec.events[2]
-	Repeats  bool
-	Optional bool  // the run may end before it
-	Event    Event // that the step begins; zero for a barrier, and for the end of a kill or pause
+	Repeats  bool   // the step is one of the repetitions of its event
+	Optional bool   // the run stays valid if it ends before this step
+	Event    Event  // the event of the step; zero for a barrier, and for the step that ends a kill or pause
 
-	event int
+	event int // the index of Event in Plan.Events
 }
 
 // Hits reports whether a pod is among the subjects of a step.
@@ -114,16 +121,18 @@ func (s Step) Hits(p Pod) bool {
 // Timeline is the progress of a plan in one run.
 type Timeline struct {
 	plan        Plan
-	networkLead time.Duration
-	start       time.Time
-	released    map[string]time.Time     // the first round of each barrier
-	rounds      map[string]sidecar.Round // the last round
-	origin      map[int]time.Time        // of the events that have been triggered
-	hit         map[int]bool             // the events that have been due, and whether a pod has ever fitted
-	random      []*rand.Rand             // for each event
-	queue       []Step                   // by time; only the end of a kill or pause has its subjects already
-	last        map[string]Step          // for each pod
-	byHand      *rand.Rand               // for the events of Fire; nil if the events of the plan take place
+	networkLead time.Duration            // how long the back end needs to apply a partition
+	start       time.Time                // time 0; zero until Begin
+	released    map[string]time.Time     // when the first round of each barrier is released; zero until that is known
+	rounds      map[string]sidecar.Round // the last released round of each barrier
+	origin      map[int]time.Time        // for each triggered event, by index: the time from which At and Until count
+	hit         map[int]bool             // for each event that has been due, by index: whether a step has ever found subjects
+	random      []*rand.Rand             // a generator for each event, so that events do not change each other's choices
+	// queue has the future steps, sorted by time. The steps of events get their subjects when they are due.
+	// Only a step that ends a kill or pause has its subject already.
+	queue  []Step
+	last   map[string]Step // the last step for the processes of each pod, by ID
+	byHand *rand.Rand      // the generator for Fire; not nil after Withhold
 }
 
 // New returns a timeline that has not started. networkLead is how long the back end needs to apply a partition.
@@ -145,7 +154,8 @@ func New(plan Plan, networkLead time.Duration) *Timeline {
 // Withhold keeps the events of the plan from taking place, and allows Fire.
 func (t *Timeline) Withhold() { t.byHand = rand.New(rand.NewPCG(uint64(t.plan.Seed), 0)) }
 
-// Fire returns one step of an event, whatever its times and triggers are. Advance returns the end of that step.
+// Fire returns a step that carries out an event at once, whatever the event's times and triggers are.
+// If the event is a kill or pause with a duration, Advance later returns the step that ends it. Call Withhold before Fire.
 func (t *Timeline) Fire(e Event, now time.Time, pods []Pod) Step {
 	s := Step{At: later(now, t.start), Action: e.Action, For: e.For, Source: "the event", Event: e, Subjects: t.choose(e, pods, t.byHand)}
 	if Cuts(e.Action) {
@@ -155,8 +165,11 @@ func (t *Timeline) Fire(e Event, now time.Time, pods []Pod) Step {
 	return s
 }
 
-// Begin sets time 0.
-func (t *Timeline) Begin(start time.Time) { t.start, t.released[sidecar.StartBarrier] = start, start }
+// Begin sets time 0 of the timeline, which is also the release of the start barrier.
+func (t *Timeline) Begin(start time.Time) {
+	t.start = start
+	t.released[sidecar.StartBarrier] = start
+}
 
 // Barriers returns the time of release of each barrier, which is zero until it is known.
 func (t *Timeline) Barriers() map[string]time.Time { return maps.Clone(t.released) }
@@ -164,8 +177,29 @@ func (t *Timeline) Barriers() map[string]time.Time { return maps.Clone(t.release
 // Rounds returns the last released round of each barrier.
 func (t *Timeline) Rounds() map[string]sidecar.Round { return maps.Clone(t.rounds) }
 
-// Advance returns the steps that are due within their lead. The pods must have the same order in every run.
+// Advance returns the steps that the runner must hand to the cluster now: the releases of barriers, and the steps of
+// events whose time is within their lead. The pods must have the same order in every run, so that a seed gives the same choices.
 func (t *Timeline) Advance(now time.Time, pods []Pod) (steps []Step) {
+	steps = t.releaseBarriers(now, pods)
+	t.triggerEvents(now, pods)
+	for i := t.firstDue(now); i >= 0; i = t.firstDue(now) {
+		s := t.queue[i]
+		t.queue = slices.Delete(t.queue, i, i+1)
+		if s.Subjects == nil { // a step of an event, and not the end of a kill or pause
+			s.Subjects = t.choose(s.Event, pods, t.random[s.event])
+			t.hit[s.event] = t.hit[s.event] || s.Subjects != nil
+			if s.Repeats {
+				t.schedule(s.event, s.At, true)
+			}
+		}
+		t.apply(s)
+		steps = append(steps, s)
+	}
+	return steps
+}
+
+// releaseBarriers releases the next round of each barrier at which enough pods wait, and returns a step for each release.
+func (t *Timeline) releaseBarriers(now time.Time, pods []Pod) (steps []Step) {
 	for _, name := range slices.Sorted(maps.Keys(t.plan.Barriers)) {
 		if t.waiting(name, pods) >= t.plan.Barriers[name] {
 			at := now.Add(Lead / 2)
@@ -174,34 +208,36 @@ func (t *Timeline) Advance(now time.Time, pods []Pod) (steps []Step) {
 			steps = append(steps, Step{At: at, Action: Barrier, Subjects: []string{name}})
 		}
 	}
+	return steps
+}
+
+// triggerEvents queues the first step of each event whose trigger has occurred since the last call.
+// The start of the timeline triggers the events that have neither After nor When.
+func (t *Timeline) triggerEvents(now time.Time, pods []Pod) {
+	withheld := t.byHand != nil
+	if withheld || t.start.IsZero() {
+		return
+	}
 	for i, e := range t.plan.Events {
+		_, triggered := t.origin[i]
 		origin := t.released[cmp.Or(e.After, sidecar.StartBarrier)]
-		if _, triggered := t.origin[i]; triggered || t.byHand != nil || origin.IsZero() || t.start.IsZero() ||
-			e.When != "" && !slices.ContainsFunc(pods, func(p Pod) bool { return p.Metrics[e.When].Ever }) {
+		if triggered || origin.IsZero() {
 			continue
 		}
 		if e.When != "" {
+			sampled := slices.ContainsFunc(pods, func(p Pod) bool { return p.Metrics[e.When].Ever })
+			if !sampled {
+				continue
+			}
 			origin = now
 		}
-		if Cuts(e.Action) && (e.When != "" || e.After != "") {
-			origin = later(origin, now.Add(Lead-e.At))
+		hasTrigger := e.When != "" || e.After != ""
+		if Cuts(e.Action) && hasTrigger {
+			origin = later(origin, now.Add(Lead-e.At)) // puts the partition at least Lead into the future
 		}
 		t.origin[i] = later(origin, t.start)
 		t.schedule(i, t.origin[i].Add(e.At), false)
 	}
-	for i := t.firstDue(now); i >= 0; i = t.firstDue(now) {
-		s := t.queue[i]
-		t.queue = slices.Delete(t.queue, i, i+1)
-		if s.Subjects == nil {
-			s.Subjects = t.choose(s.Event, pods, t.random[s.event])
-			if t.hit[s.event] = t.hit[s.event] || s.Subjects != nil; s.Repeats {
-				t.schedule(s.event, s.At, true)
-			}
-		}
-		t.apply(s)
-		steps = append(steps, s)
-	}
-	return steps
 }
 
 // lead returns how long before its time a step gets its pods. A metric may change at any moment, so it is read as late as possible.
@@ -219,18 +255,22 @@ func (t *Timeline) lead(s Step) time.Duration {
 // earlier steps, because those must see the pods as they are before it, and because a pod takes its orders in turn.
 func (t *Timeline) firstDue(now time.Time) int {
 	for i, s := range t.queue {
-		if !s.At.After(now.Add(t.lead(s))) && (i == 0 || Cuts(s.Action)) {
+		isWithinLead := !s.At.After(now.Add(t.lead(s)))
+		if isWithinLead && (i == 0 || Cuts(s.Action)) {
 			return i
 		}
 	}
 	return -1
 }
 
-// NextChoice returns when the next step chooses its pods by a metric, or zero. A pod limits that to the steps that can concern it.
+// NextChoice returns the next time at which a step chooses its pods by a metric, or zero if no such step is queued.
+// If pod is not nil, only the steps that can concern that pod count.
 func (t *Timeline) NextChoice(pod *Pod) (next time.Time) {
 	for _, s := range t.queue {
 		at := s.At.Add(-t.lead(s))
-		if s.Event.Metric != "" && (pod == nil || s.Event.Names(*pod)) && (next.IsZero() || at.Before(next)) {
+		concernsPod := pod == nil || s.Event.Names(*pod)
+		isEarliest := next.IsZero() || at.Before(next)
+		if s.Event.Metric != "" && concernsPod && isEarliest {
 			next = at
 		}
 	}
@@ -249,10 +289,12 @@ func (t *Timeline) waiting(barrier string, pods []Pod) (n int) {
 	return n
 }
 
-// schedule queues the first step of an event that begins at a time, or the repetition that follows a step at that time.
+// schedule queues the next step of event i, unless the event's Until has passed by then.
+// For the first step, at is the time at which the event begins. For a repetition, at is the time of the previous step.
 func (t *Timeline) schedule(i int, at time.Time, repetition bool) {
 	e := t.plan.Events[i]
 	if !e.Periodic {
+		// The gaps of a Poisson process are exponentially distributed. The gap is 0 for an event that does not repeat.
 		at = at.Add(time.Duration(t.random[i].ExpFloat64() * float64(e.Every)).Round(time.Millisecond))
 	} else if repetition {
 		at = at.Add(e.Every)
@@ -270,7 +312,8 @@ func (t *Timeline) enqueue(s Step) {
 	slices.SortStableFunc(t.queue, func(a, b Step) int { return a.At.Compare(b.At) })
 }
 
-// state returns Start for a pod that runs, Kill for a pod that is down, and Pause.
+// state returns the state of a pod's programs after the steps so far, as an action:
+// Start if the programs run, Kill if they are down, and Pause if they are paused.
 func (t *Timeline) state(p Pod) sidecar.Action {
 	switch last, ok := t.last[p.ID]; {
 	case !ok && t.plan.Holds(p):
@@ -282,24 +325,29 @@ func (t *Timeline) state(p Pod) sidecar.Action {
 	}
 }
 
-// choose returns the subjects of a step of an event.
+// choose returns the subjects of a step of an event: the names of sites for Partition, and otherwise the IDs of pods.
+// It picks e.Count of them at random, and returns nil if there are fewer.
 func (t *Timeline) choose(e Event, pods []Pod, random *rand.Rand) (subjects []string) {
 	for _, p := range pods {
-		runs := t.state(p) == sidecar.Start
-		switch {
-		case !e.Names(p) || e.Metric != "" && !(runs && p.Metrics[e.Metric].Last):
-		case e.Action == Partition:
+		state := t.state(p)
+		reportsMetric := state == sidecar.Start && p.Metrics[e.Metric].Last
+		matchesMetric := e.Metric == "" || reportsMetric
+		if !e.Names(p) || !matchesMetric {
+			continue
+		}
+		switch e.Action {
+		case Partition:
 			if p.Site != "" && !slices.Contains(subjects, p.Site) {
 				subjects = append(subjects, p.Site)
 			}
-		case e.Action == Isolate:
-			if p.Site != "" {
+		case Isolate:
+			if p.Site != "" { // a pod without a site is outside the Planet
 				subjects = append(subjects, p.ID)
 			}
-		case p.Finished:
-		case e.Action == sidecar.Start && !runs, e.Action == sidecar.Pause && runs,
-			(e.Action == sidecar.Kill || e.Action == sidecar.Restart) && t.state(p) != sidecar.Kill:
-			subjects = append(subjects, p.ID)
+		default:
+			if !p.Finished && hasEffect(e.Action, state) {
+				subjects = append(subjects, p.ID)
+			}
 		}
 	}
 	if e.Count > 0 && e.Count < len(subjects) {
@@ -312,7 +360,21 @@ func (t *Timeline) choose(e Event, pods []Pod, random *rand.Rand) (subjects []st
 	return subjects
 }
 
-// apply notes the new state of the step's pods, and queues the end of that state.
+// hasEffect reports whether an action does anything to programs in a state, which is a result of Timeline.state.
+func hasEffect(action, state sidecar.Action) bool {
+	switch action {
+	case sidecar.Start:
+		return state != sidecar.Start
+	case sidecar.Pause:
+		return state == sidecar.Start
+	case sidecar.Kill, sidecar.Restart:
+		return state != sidecar.Kill
+	}
+	return false
+}
+
+// apply records the new state of the step's pods, and drops the queued end of each pod's previous kill or pause.
+// If the step has a duration, apply queues a start for each pod at the end of that duration.
 func (t *Timeline) apply(s Step) {
 	if Cuts(s.Action) {
 		return
@@ -326,19 +388,25 @@ func (t *Timeline) apply(s Step) {
 	}
 }
 
-// Idle reports whether a pod is down or paused at a time, and whether it will stay so.
-func (t *Timeline) Idle(p Pod, now time.Time) (idle, forGood bool) {
+// Idle reports whether a pod is down or paused at a time. A pod counts as idle only from Lead/2 after the step that stopped it.
+// permanently reports that no step will start the pod again.
+func (t *Timeline) Idle(p Pod, now time.Time) (idle, permanently bool) {
 	if t.state(p) == sidecar.Start || now.Before(t.last[p.ID].At.Add(Lead/2)) {
 		return false, false
 	}
-	forGood = t.last[p.ID].For == 0
-	for i, e := range t.plan.Events {
-		forGood = forGood && !(e.Action == sidecar.Start && e.Names(p) && t.pending(i) != nil)
+	if t.last[p.ID].For != 0 {
+		return true, false
 	}
-	return true, forGood
+	for i, e := range t.plan.Events {
+		if e.Action == sidecar.Start && e.Names(p) && t.pending(i) != nil {
+			return true, false
+		}
+	}
+	return true, true
 }
 
-// pending returns the next step of an event, which has no time if the event has not been triggered, or nil.
+// pending returns the next step of the event with an index, or nil if the event has no further step.
+// For an event that has not been triggered, the result is an empty Step, whose At is zero.
 func (t *Timeline) pending(event int) *Step {
 	if _, triggered := t.origin[event]; !triggered {
 		return &Step{}
@@ -369,7 +437,7 @@ func (t *Timeline) WaitingInRounds(pods []Pod) (all []string) {
 	return all
 }
 
-// Missed says at the end of a run which events were never due.
+// Missed describes, at the end of a run, each event that should have taken place and did not, with the cause.
 func (t *Timeline) Missed() (all []string) {
 	for i, e := range t.plan.Events {
 		cause := "the run ended before it; raise spec.duration, or let the Jobs run longer"
@@ -378,7 +446,7 @@ func (t *Timeline) Missed() (all []string) {
 		case due && !hit && e.Every > 0:
 			cause = "no pod ever fitted it"
 		case s == nil || s.Optional:
-			continue
+			continue // the event is complete, or may repeat beyond the end of the run
 		case s.At.IsZero() && e.When != "":
 			cause = "no pod wrote a sample of " + e.When + " other than 0"
 		case s.At.IsZero() && e.After != "":
