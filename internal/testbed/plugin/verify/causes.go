@@ -12,7 +12,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testbed/sidecar"
 )
 
-// causes are the likely reasons why probes are lost, and why they are too fast.
+// causes has the likely reasons for two faults of a path: its probes are lost, or their RTT is below the target.
 type causes struct{ lost, fast string }
 
 var (
@@ -39,7 +39,8 @@ var symptoms = []struct{ text, fix string }{
 	{"nfqueue", "the nodes need Linux 5.12 with the modules nfnetlink_queue, nft_queue and nft_dup_ipv4"},
 }
 
-// explain adds the last warnings of the namespace to an error, and the fix for the latest known symptom.
+// explain adds the five latest warning events of the namespace to an error, and a hint from symptoms.
+// A symptom in the error itself decides the hint, or else the symptom in the latest warning that has any.
 func (t Test) explain(ctx context.Context, err error) error {
 	events, _ := t.Client.Warnings(ctx) // err is the failure to report
 	slices.SortStableFunc(events, func(a, b kubectl.Event) int {
@@ -53,6 +54,7 @@ func (t Test) explain(ctx context.Context, err error) error {
 	}
 	messages = slices.Insert(messages, 0, err.Error())
 	fix := "kubectl -n " + planetapi.Namespace + " describe pods"
+	// Both loops run backwards, so that the first message with a symptom, and its first symptom, set fix last.
 	for _, message := range slices.Backward(messages) {
 		for _, s := range slices.Backward(symptoms) {
 			if strings.Contains(strings.ToLower(message), s.text) {
@@ -60,11 +62,12 @@ func (t Test) explain(ctx context.Context, err error) error {
 			}
 		}
 	}
-	return cli.Hint(fmt.Errorf("%w%s", err, strings.Join(append([]string{""}, messages[1:]...), "\n  ")), fix)
+	warningLines := strings.Join(append([]string{""}, messages[1:]...), "\n  ") // each warning follows a line break
+	return cli.Hint(fmt.Errorf("%w%s", err, warningLines), fix)
 }
 
-// printAgentErrors shows what the measurement between two nodes cannot, such as a port that is in use on another node.
-// The agents repeat such errors every minute.
+// printAgentErrors prints the errors that all agents have logged recently. The measurement involves only two nodes, and
+// so misses a fault such as a port that is in use on another node. The agents repeat such errors every minute.
 func (t Test) printAgentErrors(ctx context.Context) {
 	var logs strings.Builder
 	if err := t.Client.Run(ctx, nil, &logs, "logs", "--selector="+agents, "--prefix", "--since=70s", "--tail=20"); err != nil {

@@ -24,21 +24,24 @@ import (
 )
 
 const (
-	name   = "self-test"
-	label  = planetapi.Group + "/" + name
-	agents = "app.kubernetes.io/name=" + planetapi.Agent
+	name   = "self-test"                                 // of the Planet and the Service, and the prefix of the pods' names
+	label  = planetapi.Group + "/" + name                // on all objects of the self-test
+	agents = "app.kubernetes.io/name=" + planetapi.Agent // selects the pods of the agents
 
-	// target is above the RTT of a terrestrial path, so only the agents can cause it. The tolerance tells a delay in both
-	// directions from a delay in one; a run judges the accuracy.
+	// target is the emulated RTT. It is above the RTT of a terrestrial path, so only the agents can cause it.
+	// tolerance only has to tell a delay in both directions from a delay in one direction; each run judges the accuracy.
 	target    = 500 * time.Millisecond
 	tolerance = target / 10
 	// settle is how long the webhook and the Service may take to work after their pods are ready.
 	settle = 30 * time.Second
 )
 
+// objects is the template of the two pods and of the Service.
+//
 //go:embed objects.yaml
 var objects string
 
+// planet is the Planet of the self-test in JSON: two sites with half of target as the delay in each direction.
 var planet = fmt.Sprintf(`{"apiVersion": %q, "kind": "Planet", "metadata": {"name": %q, "labels": {%q: "true"}}, "spec": {
 "podSelector": {"matchLabels": {%[3]q: "true"}}, "minPods": 2, "sites": [{"name": "site-0"}, {"name": "site-1"}],
 "links": [{"from": "site-0", "to": "site-1", "delay": %[4]q}]}}`, planetapi.APIVersion, name, label, target/2)
@@ -46,8 +49,8 @@ var planet = fmt.Sprintf(`{"apiVersion": %q, "kind": "Planet", "metadata": {"nam
 // Test is the self-test of one cluster.
 type Test struct {
 	Client   *kubectl.Client // for planetapi.Namespace
-	Image    string
-	Timeout  time.Duration // of each wait for pods
+	Image    string          // the planet-agent image, which the two pods run
+	Timeout  time.Duration   // the limit of each wait for pods
 	Progress io.Writer
 }
 
@@ -73,7 +76,11 @@ func (t Test) Run(ctx context.Context) (err error) {
 		return err
 	}
 	var server netip.Addr
-	if err := poll(ctx, t.Timeout, func() (err error) { server, err = t.inEffect(ctx); return err }); err != nil {
+	checkInEffect := func() (err error) {
+		server, err = t.inEffect(ctx)
+		return err
+	}
+	if err := poll(ctx, t.Timeout, checkInEffect); err != nil {
 		return t.explain(ctx, err)
 	}
 	var service struct {
@@ -90,6 +97,7 @@ func (t Test) Run(ctx context.Context) (err error) {
 	return nil
 }
 
+// clean deletes the objects of the self-test, also those that an earlier self-test has left.
 func (t Test) clean(ctx context.Context) error {
 	resources := []string{"pods", "services", planetapi.Resource + "." + planetapi.Group}
 	_, err := t.Client.Delete(ctx, resources, label, "true")
@@ -108,10 +116,11 @@ func (t Test) create(ctx context.Context) error {
 			nodes = append(nodes, p.Spec.NodeName)
 		}
 	}
-	if slices.Sort(nodes); len(nodes) == 0 {
+	slices.Sort(nodes)
+	if len(nodes) == 0 {
 		return cli.Hint(errors.New("no node runs an agent"), "the test bed needs Linux nodes: kubectl get nodes -o wide")
 	}
-	nodes = []string{nodes[max(0, len(nodes)-2)], nodes[len(nodes)-1]}
+	nodes = []string{nodes[max(0, len(nodes)-2)], nodes[len(nodes)-1]} // a single node gets both pods
 	fmt.Fprintf(t.Progress, "self-test: emulating an RTT of %d ms between pods on %s and %s\n", target.Milliseconds(), nodes[0], nodes[1])
 	var list bytes.Buffer
 	if err := template.Must(template.New("").Parse(objects)).Execute(&list, map[string]any{"Port": sidecar.Port, "Nodes": nodes, "Image": t.Image}); err != nil {
@@ -123,7 +132,8 @@ func (t Test) create(ctx context.Context) error {
 	return t.Client.Create(ctx, list.Bytes())
 }
 
-// inEffect returns the address of the second pod, or what the Planet waits for.
+// inEffect returns the address of the second pod once both pods are ready and the Planet is active.
+// Until then, it returns an error that says what the Planet waits for.
 func (t Test) inEffect(ctx context.Context) (netip.Addr, error) {
 	p, err := t.Client.Planet(ctx, name)
 	if err != nil {
@@ -147,6 +157,8 @@ type path struct {
 	causes causes
 }
 
+// measure sends probes from the first pod along a path. It returns an error with the likely cause if at least half of
+// the probes are lost, or if their median RTT is outside the tolerance.
 func (t Test) measure(ctx context.Context, p path) error {
 	var out bytes.Buffer
 	if err := t.Client.Run(ctx, nil, &out, "exec", name+"-0", "--", sidecar.Program, "probe", p.to.String()); err != nil {
