@@ -91,19 +91,35 @@ func askSeeds(
 		}
 		reply, err := trust.OpenReply(t.Root.ID(), replyKey, sealed, answer)
 		if err != nil {
-			return nil, fmt.Errorf("%v sent a reply that is not from the issuer: %w", seed, err)
+			return nil, fmt.Errorf("%v sent %w: %w", seed, errForeignReply, err)
 		}
 		return reply, nil
 	}
+	var failure error
 	for {
 		reply, err := firstReply(ctx, paths, ask)
 		if err == nil {
 			return reply, nil
 		}
-		if errors.Is(proxyErr(), tlstunnel.ErrInvalidProxy) || !loop.Sleep(ctx, roundPause/2+mathrand.N(roundPause)) {
-			return nil, noAnswerError(t, err)
+		failure = errorToReport(failure, err)
+		if errors.Is(proxyErr(), tlstunnel.ErrInvalidProxy) {
+			return nil, noAnswerError(t, failure)
+		}
+		if !loop.Sleep(ctx, roundPause/2+mathrand.N(roundPause)) {
+			return nil, noAnswerError(t, failure)
 		}
 	}
+}
+
+var errForeignReply = errors.New("a reply that is not from the issuer")
+
+// errorToReport returns the later of two errors, unless the earlier error is about a wrong reply. Most seeds of a ticket may be
+// unreachable, and their timeouts must not hide the seed that has answered.
+func errorToReport(earlier, later error) error {
+	if errors.Is(earlier, errForeignReply) {
+		return earlier
+	}
+	return later
 }
 
 // noAnswerError returns the error of a join that no seed has answered, with advice for the operator. last is the last seed's error.
@@ -124,7 +140,7 @@ func noAnswerError(t *trust.Ticket, last error) error {
 	return fmt.Errorf("no answer from %v: %w: %w", t.Seeds, peers.ErrNoPath, last)
 }
 
-// firstReply asks all seeds with staggered starts, and returns the first reply or the last error.
+// firstReply asks all seeds with staggered starts, and returns the first reply, or the error that errorToReport chooses.
 func firstReply(
 	ctx context.Context, seeds []via.Path, ask func(context.Context, via.Path) (*trust.EnrolReply, error),
 ) (*trust.EnrolReply, error) {
@@ -153,7 +169,7 @@ func firstReply(
 		if r.err == nil {
 			return r.reply, nil
 		}
-		last = r.err
+		last = errorToReport(last, r.err)
 	}
 	return nil, last
 }
