@@ -59,7 +59,7 @@ func (m *Mesh) DiagnoseListeners(listeners []Listener) []Finding {
 		return nil
 	}
 	internal := convert(listeners, func(l Listener) diagnose.Listener { return diagnose.Listener(l) })
-	return convert(m.diagnose.Listeners(internal), publicFinding)
+	return convert(m.diagnose.CheckListeners(internal), publicFinding)
 }
 
 // TraceRequest is the flow that Mesh.TraceFlow follows.

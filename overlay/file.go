@@ -131,8 +131,8 @@ func (t *Trust) ExportFile(ctx context.Context) (OrganisationFile, error) {
 // The lines are for people.
 func (t *Trust) OutsideFile(ctx context.Context) []string { return t.m.acl.OutsideFile(ctx) }
 
-// DescribeAttached sets the function that names this gateway's attached peers for OutsideFile, one in each line.
-func (t *Trust) DescribeAttached(lines func() []string) { t.m.acl.DescribeAttached(lines) }
+// SetAttachedDescriber sets the function that names this gateway's attached peers for OutsideFile, one in each line.
+func (t *Trust) DescribeAttached(lines func() []string) { t.m.acl.SetAttachedDescriber(lines) }
 
 // PlanFile returns what ApplyFile would do, by applying the file to a copy of the issuer's state. It ends early with ctx.
 //

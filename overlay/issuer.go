@@ -188,7 +188,7 @@ type Widened struct {
 	// Pending says why the member does not have its new certificate yet; nil if it has. The member gets the certificate
 	// when the member is reachable again, or at its next renewal.
 	Pending error
-	// Roles are all that the member has from now on, and ChangedRoles those that the request has granted or withdrawn.
+	// Roles are all that the member has from now on, and HasRoleChanges those that the request has granted or withdrawn.
 	Roles, ChangedRoles Roles
 }
 

@@ -29,7 +29,7 @@ func (m *Mesh) Limits() []Limit {
 		{"acl_rules", len(acl.Rules), policy.MaxRules},
 		{"acl_bytes", len(acl.Text), policy.MaxText},
 		{"lan_routes", len(m.LANRoutes()), router.MaxLANRoutes},
-		{"names", m.names.Published(), MaxNames},
+		{"names", m.names.PublishedCount(), MaxNames},
 		{"leaves", m.leaves.Count(), record.MaxLeaves},
 		{"leaf_sessions", m.leaves.Sessions(), leaves.MaxSessions},
 	}

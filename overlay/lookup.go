@@ -164,9 +164,9 @@ func (m *Mesh) unresolvedError(host string, found lookupResult, cause error) err
 func (m *Mesh) lookupOnce(ctx context.Context, q query) lookupResult {
 	// Sessions with leaves are opened on demand. The packets may need a session with the host or with an exit node.
 	name := canonicalName(q.host)
-	m.leaves.Find(ctx, name, q.tried...)
+	m.leaves.OpenSessionsFor(ctx, name, q.tried...)
 	for _, exit := range m.reconciler.Site().ExitNodes {
-		m.leaves.Find(ctx, exit.Name)
+		m.leaves.OpenSessionsFor(ctx, exit.Name)
 	}
 
 	found := lookupResult{subject: q.host}
@@ -187,7 +187,7 @@ func (m *Mesh) lookupOnce(ctx context.Context, q query) lookupResult {
 	}
 	for _, a := range addrs {
 		if a != literal { // each published address may belong to other members
-			m.leaves.Find(ctx, a.String())
+			m.leaves.OpenSessionsFor(ctx, a.String())
 			_, gateways = m.owners(a.String())
 		}
 		viaExit := m.usesExit(a)

@@ -129,20 +129,20 @@ func (m *Mesh) openHost() (router.Host, error) {
 // peers and the ACL are in place.
 func (m *Mesh) openDevice(configured <-chan struct{}) (wgdev.Device, error) {
 	cfg := wgdev.Config{
-		Kind:         wgdev.Kind(m.cfg.Device),
-		MTU:          m.cfg.MTU,
-		Addresses:    []netip.Addr{m.self.Overlay},
-		SocketMemory: m.cfg.SocketMemory,
-		Overloads:    &m.overloads,
-		Bind:         m.port.Bind(),
-		Egress:       m.egress,
-		ShortBuffers: true,
-		Offload:      m.cfg.Offload.switches(),
-		PrivateKey:   m.self.Keys.WireGuard,
-		EndpointText: m.port.EndpointText,
-		Library:      m.cfg.Datapath == DatapathWireGuardGo,
-		NoRoute:      m.unrouted.Report,
-		Logger:       m.report.Log,
+		Kind:           wgdev.Kind(m.cfg.Device),
+		MTU:            m.cfg.MTU,
+		Addresses:      []netip.Addr{m.self.Overlay},
+		SocketMemory:   m.cfg.SocketMemory,
+		Overloads:      &m.overloads,
+		Bind:           m.port.Bind(),
+		Egress:         m.egress,
+		ShortBuffers:   true,
+		Offload:        m.cfg.Offload.switches(),
+		PrivateKey:     m.self.Keys.WireGuard,
+		EndpointText:   m.port.EndpointText,
+		UseWireGuardGo: m.cfg.Datapath == DatapathWireGuardGo,
+		NoRoute:        m.unrouted.Report,
+		Logger:         m.report.Log,
 	}
 	if m.cfg.Device == DeviceTUN {
 		cfg.Name = m.cfg.Interface

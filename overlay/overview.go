@@ -46,7 +46,7 @@ func (m *Mesh) ShareFindings(source func() []Finding) {
 	if m.self.Certificate().Ephemeral {
 		return
 	}
-	m.overview.Share(func() []finding.Finding {
+	m.overview.SetSource(func() []finding.Finding {
 		return convert(source(), func(f Finding) finding.Finding { return finding.Finding(f) })
 	})
 }

@@ -218,7 +218,7 @@ func (m *Mesh) addPeerState(p *PeerStatus, r *record.Record, now time.Time) {
 		p.State = PeerExpired
 	case r.Left:
 		p.State = PeerLeft
-	case alive && m.peers.StoppedSince(r.ID, p.LastSeen): // the peer has announced its shutdown, before the probes show it
+	case alive && m.peers.AnnouncedShutdown(r.ID, p.LastSeen): // the peer has announced its shutdown, before the probes show it
 		p.State = PeerUnreachable
 		p.Since = p.LastSeen
 	case alive && m.reconciler.HasPeer(r.ID):

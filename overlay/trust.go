@@ -92,7 +92,7 @@ func (t *Trust) Authority() (AuthorityKey, error) {
 // KeepAuthority imports the root CA key into the state if here is true, and otherwise deletes the key from the state.
 // The deletion needs the key too, so that an operator cannot delete the last copy.
 func (t *Trust) KeepAuthority(authority AuthorityKey, here bool) error {
-	return t.m.membership.KeepRootKey(authority.text, here)
+	return t.m.membership.SetRootKeyStored(authority.text, here)
 }
 
 // RemoveOrganisation revokes another organisation: its gateways, its issuing keys and its name. Errors:

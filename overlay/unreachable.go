@@ -64,7 +64,7 @@ func (m *Mesh) unreachableError(host string, cause error) error {
 		return because(ErrNoPath, "the certificate of this gateway ended "+notAfter+", and no issuer has renewed it")
 	}
 	addr, owners := m.owners(host)
-	if why := m.leaves.Obstacle(owners...); why != nil {
+	if why := m.leaves.SessionError(owners...); why != nil {
 		return because(ErrNoPath, why.Error())
 	}
 	switch {

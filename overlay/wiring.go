@@ -88,13 +88,13 @@ func (e events) GatewayRemoved(id GatewayID) {
 
 func (e events) RevocationsAdded(raws [][]byte) {
 	e.m.broadcaster.SendRevocations(raws)
-	e.m.leaves.RevocationsAdded()
+	e.m.leaves.WakeWatchers()
 	e.m.publisher.CheckMembership()
 	e.m.membership.Trigger()
 }
 
 func (e events) SignersChanged() {
-	e.m.leaves.RevocationsAdded() // a signer list may revoke gateways too
+	e.m.leaves.WakeWatchers() // a signer list may revoke gateways too
 	e.m.publisher.CheckMembership()
 	e.m.membership.Trigger()
 	e.m.acl.Trigger()

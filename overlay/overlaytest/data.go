@@ -60,7 +60,7 @@ func (g *Gateway) openDevice(c wgdev.Config) (wgdev.Device, error) {
 	if g.world.options.Carrier == WireGuard {
 		return wgdev.Open(c)
 	}
-	c.Library = false // wireguard-go needs goroutines for each peer
+	c.UseWireGuardGo = false // wireguard-go needs goroutines for each peer
 	device, err := wgdev.Open(c)
 	if err != nil {
 		return nil, err

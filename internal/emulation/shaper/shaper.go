@@ -194,10 +194,10 @@ func (s *Shaper) Next() (at time.Duration, ok bool) {
 	return at, ok
 }
 
-// Nap returns how long to sleep before calling Next again, if the next packet is due after the duration until.
+// SleepDuration returns how long to sleep before calling Next again, if the next packet is due after the duration until.
 // A CPU that has long been idle wakes late, in a virtual machine by some 0.15 ms. Nap therefore ends a long sleep early,
 // and the CPU sleeps only lightly for the rest. Dense streams keep the CPU awake anyway.
-func Nap(until time.Duration) time.Duration {
+func SleepDuration(until time.Duration) time.Duration {
 	const long, lead = time.Millisecond, 200 * time.Microsecond
 	if until > long {
 		return until - lead

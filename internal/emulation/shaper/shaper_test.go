@@ -235,9 +235,9 @@ func TestTwoNapsAtMostEndOnTime(t *testing.T) {
 	for until, naps := range map[time.Duration]int{-1: 0, 1: 1, time.Millisecond: 1, time.Millisecond + 1: 2, time.Minute: 2} {
 		left, n := max(0, until), 0
 		for ; left > 0 && n < 10; n++ {
-			left -= Nap(left)
+			left -= SleepDuration(left)
 		}
-		if left != 0 || n != naps || Nap(until) < 0 {
+		if left != 0 || n != naps || SleepDuration(until) < 0 {
 			t.Errorf("%v: %v are left after %d naps", until, left, n)
 		}
 	}

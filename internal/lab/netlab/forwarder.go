@@ -159,7 +159,7 @@ func (f *forwarder) wait() {
 	fds := []unix.PollFd{{Fd: int32(f.rx), Events: unix.POLLIN}, {Fd: int32(f.wake), Events: unix.POLLIN}}
 	var timeout *unix.Timespec
 	if at, ok := f.shaper.Next(); ok {
-		t := unix.NsecToTimespec(int64(shaper.Nap(at - clock(unix.CLOCK_MONOTONIC))))
+		t := unix.NsecToTimespec(int64(shaper.SleepDuration(at - clock(unix.CLOCK_MONOTONIC))))
 		timeout = &t
 	}
 	unix.Ppoll(fds, timeout, nil) //nolint:errcheck // interrupted: the loop asks again

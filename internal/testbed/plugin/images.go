@@ -80,7 +80,7 @@ func (l *localImages) load(file string, e *manifest.Experiment, replay bool) err
 			return cli.Usage(fmt.Errorf("--image: spec.images has no image %q", name))
 		}
 	}
-	if l.archive && len(e.Images) == 0 && !e.Since(manifest.V1alpha4) { // the archive always has the project
+	if l.archive && len(e.Images) == 0 && !e.IsAtLeast(manifest.V1alpha4) { // the archive always has the project
 		return cli.Usage(errors.New("--archive-images: the experiment has no spec.images"))
 	}
 	for _, name := range slices.Sorted(maps.Keys(e.Images)) {

@@ -157,7 +157,7 @@ func (s *snapshot) checkOutside(run *results.Record) {
 // noteChanges adds a finding to the record of a run for each file of this machine that has changed.
 func noteChanges(run *results.Record, changes []string) {
 	for _, change := range changes {
-		run.Find(manifest.Image, "a program or a file of this machine has changed during the experiment: %s", change)
+		run.AddFinding(manifest.Image, "a program or a file of this machine has changed during the experiment: %s", change)
 	}
 }
 

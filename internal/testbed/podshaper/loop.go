@@ -67,7 +67,7 @@ func (s *Shaper) loop() error {
 		} else if stage == nil { // no packet is held, so only a new packet needs to wake the loop
 			return err
 		}
-		wake := now + shaper.Nap(at-now)
+		wake := now + shaper.SleepDuration(at-now)
 		timerIsInTime := now < timerExpiry && timerExpiry <= wake
 		if err == nil && !timerIsInTime {
 			timerExpiry = wake

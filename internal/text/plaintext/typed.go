@@ -24,9 +24,9 @@ func Typed(s string) string {
 // with BEL or ST.
 var escapes = regexp.MustCompile("(?:\x1b\\[|\u009b)[0-?]*[ -/]*[@-~]|\x1b\\][^\x07\x1b\n]*(?:\x07|\x1b\\\\)?|\x1b[()*+][0-9A-Za-z]|\x1b[ -/]*[0-~]")
 
-// Unescape removes the control sequences, such as colours and window titles, from a saved terminal session.
+// StripTerminalControls removes the control sequences, such as colours and window titles, from a saved terminal session.
 // It also applies backspaces, and so removes characters that were typed and deleted again.
-func Unescape(s string) string {
+func StripTerminalControls(s string) string {
 	if !strings.ContainsAny(s, "\x1b\b\a\u009b") {
 		return s
 	}

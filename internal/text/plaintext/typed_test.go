@@ -38,7 +38,7 @@ func TestTerminalsLeaveTheirText(t *testing.T) {
 		"\b\x1b[31m+ set\x1b[m\a":                   "+ set",
 		"a line cut in the middle of a colour\x1b[": "a line cut in the middle of a colour",
 	} {
-		if got := Unescape(text); got != want {
+		if got := StripTerminalControls(text); got != want {
 			t.Errorf("Unescape(%q) = %q, want %q", text, got, want)
 		}
 	}
@@ -52,7 +52,7 @@ func FuzzTyped(f *testing.F) {
 		if again := Typed(typed); again != typed {
 			t.Fatalf("Typed(%q) = %q, and typed again %q", s, typed, again)
 		}
-		if plain := Unescape(typed); strings.ContainsAny(plain, "\b\a") {
+		if plain := StripTerminalControls(typed); strings.ContainsAny(plain, "\b\a") {
 			t.Fatalf("Unescape(%q) = %q", typed, plain)
 		}
 	})

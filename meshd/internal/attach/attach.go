@@ -305,7 +305,7 @@ func (s *Set) collectAttachments(links []link, base []overlay.Route, granted []n
 // announce updates the mesh with want and with the attachments of links that are up. It passes to the mesh only what
 // has changed since the last call. The caller holds s.changing.
 func (s *Set) announce(ctx context.Context, want Desired, links []link, granted []netip.Prefix) error {
-	list, routes := s.collectAttachments(links, routeset.Merge(want.Base(granted), want.Sets), granted)
+	list, routes := s.collectAttachments(links, routeset.Merge(want.BaseRoutes(granted), want.Sets), granted)
 	// The first call also sets empty lists, because the mesh may have the routes of the previous process.
 	first := s.applied.routes == nil
 	if prefixes := want.Prefixes(); first || !slices.Equal(prefixes, s.applied.prefixes) {
@@ -336,8 +336,8 @@ func (s *Set) announce(ctx context.Context, want Desired, links []link, granted 
 	return nil
 }
 
-// Base returns the routes that the gateway announces without any attachment and any route set. The result is never nil.
-func (d Desired) Base(granted []netip.Prefix) []overlay.Route {
+// BaseRoutes returns the routes that the gateway announces without any attachment and any route set. The result is never nil.
+func (d Desired) BaseRoutes(granted []netip.Prefix) []overlay.Route {
 	if d.Announce != nil {
 		return append([]overlay.Route{}, d.Announce...)
 	}

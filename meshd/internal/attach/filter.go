@@ -28,7 +28,7 @@ const warnInterval = time.Minute
 func newFilter(d openvpn.Batcher, o *conf.OpenVPN, log *slog.Logger) *filter {
 	f := &filter{Batcher: d, name: o.Name, log: log}
 	f.allowed = append(f.allowed, o.Prefixes...)
-	for _, peer := range o.Tunnel.Theirs() {
+	for _, peer := range o.Tunnel.PeerAddrs() {
 		f.allowed = append(f.allowed, netip.PrefixFrom(peer, peer.BitLen()))
 	}
 	return f

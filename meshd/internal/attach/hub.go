@@ -81,7 +81,7 @@ func peersOf(list []conf.WireGuard) []wireguard.Peer {
 	out := make([]wireguard.Peer, len(list))
 	for i, w := range list {
 		allowed := slices.Clone(w.Prefixes)
-		for _, addr := range w.Tunnel.Theirs() {
+		for _, addr := range w.Tunnel.PeerAddrs() {
 			if own := netip.PrefixFrom(addr, addr.BitLen()); !slices.Contains(allowed, own) {
 				allowed = append(allowed, own)
 			}
@@ -183,13 +183,13 @@ func (h *hub) attachment() (overlay.Attachment, []overlay.Route, bool) {
 	}
 	a.PeerSources = make(map[netip.Addr]netip.Addr)
 	for _, w := range h.peers {
-		maps.Copy(a.PeerSources, peerSources(w.Tunnel.Theirs(), w.Prefixes))
-		for _, addr := range w.Tunnel.Ours() {
+		maps.Copy(a.PeerSources, peerSources(w.Tunnel.PeerAddrs(), w.Prefixes))
+		for _, addr := range w.Tunnel.LocalAddrs() {
 			if !slices.Contains(a.Local, addr) {
 				a.Local = append(a.Local, addr)
 			}
 		}
-		for _, addr := range w.Tunnel.Theirs() {
+		for _, addr := range w.Tunnel.PeerAddrs() {
 			// An address among the prefixes may be one of a LAN, and is routed only while its peer is up.
 			if !slices.Contains(w.Prefixes, netip.PrefixFrom(addr, addr.BitLen())) {
 				a.Peers = append(a.Peers, addr)

@@ -168,10 +168,10 @@ func (r *router) attachment() (overlay.Attachment, []overlay.Route, bool) {
 		Interface: r.conf.Device,
 		MTU:       t.MTU,
 		ClampMTU:  clampMTU(&r.conf),
-		Local:     t.Ours(),
-		Peers:     t.Theirs(),
+		Local:     t.LocalAddrs(),
+		Peers:     t.PeerAddrs(),
 
-		PeerSources: peerSources(t.Theirs(), r.conf.Prefixes),
+		PeerSources: peerSources(t.PeerAddrs(), r.conf.Prefixes),
 	}, routes, r.endpoint != nil
 }
 

@@ -74,8 +74,8 @@ func (r *Report) AddListing(name, dir string) {
 	r.AddText(name, b.String(), err)
 }
 
-// Contents returns the names of the files.
-func (r *Report) Contents() (names []string) {
+// FileNames returns the names of the files.
+func (r *Report) FileNames() (names []string) {
 	for _, f := range r.files {
 		names = append(names, f.name)
 	}

@@ -10,7 +10,7 @@ func TestHostWithoutIproute2(t *testing.T) {
 	r := New()
 	r.AddHost(t.Context())
 	for _, name := range []string{"addresses.txt", "routes.txt", "rules.txt"} {
-		if !slices.Contains(r.Contents(), name) {
+		if !slices.Contains(r.FileNames(), name) {
 			t.Errorf("%s is missing: %q", name, r.Missing())
 		}
 	}

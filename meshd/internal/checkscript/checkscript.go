@@ -13,8 +13,8 @@ var checkText string
 
 // Tunnel is a tunnel of any kind, as the script sees it.
 type Tunnel struct {
-	Interface string
-	Far       netip.Addr // the address at the far end, which answers pings if the tunnel works
+	Interface   string
+	PeerAddress netip.Addr // the address at the far end, which answers pings if the tunnel works
 }
 
 // Text returns the POSIX shell script that routes prefixes through one of the tunnels, which are in the order of
@@ -22,7 +22,7 @@ type Tunnel struct {
 func Text(by string, tunnels []Tunnel, prefixes []netip.Prefix) string {
 	var ends, routes []string
 	for _, t := range tunnels {
-		ends = append(ends, t.Interface+","+t.Far.String())
+		ends = append(ends, t.Interface+","+t.PeerAddress.String())
 	}
 	for _, p := range prefixes {
 		routes = append(routes, p.String())

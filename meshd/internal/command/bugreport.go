@@ -66,7 +66,7 @@ each by the same pseudonym in all files; addresses of one subnet stay in one sub
 			if err := outfile.Create(result.File, archive.Bytes(), 0o600); err != nil {
 				return cli.Hint(err, "name a new file in a writable directory with -o FILE")
 			}
-			result.Contents, result.Missing = report.Contents(), report.Missing()
+			result.Contents, result.Missing = report.FileNames(), report.Missing()
 			return printResult(cmd, result, printBugreport)
 		},
 	}

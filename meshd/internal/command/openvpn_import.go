@@ -322,7 +322,7 @@ func (im *serverImport) conclude(config string) error {
 		}
 		var dirs []string
 		if e.Server.File != nil {
-			for _, file := range e.Server.File.Written() {
+			for _, file := range e.Server.File.WrittenFiles() {
 				dirs = append(dirs, filepath.Dir(file))
 			}
 		}

@@ -225,7 +225,7 @@ func (w *wireguardCommand) parseTunnels(errs *usageErrors) {
 			errs.add("--tunnel %q: want INTERFACE=ADDRESS, such as wg1=10.90.0.1", text)
 			continue
 		}
-		w.parsedTunnels = append(w.parsedTunnels, checkscript.Tunnel{Interface: device, Far: addr})
+		w.parsedTunnels = append(w.parsedTunnels, checkscript.Tunnel{Interface: device, PeerAddress: addr})
 	}
 	if len(w.tunnels) != 2 {
 		errs.add("--check-script needs --tunnel twice, the preferred one first")
@@ -276,7 +276,7 @@ func unknownPeer(c *conf.Config, name string) error {
 func (w *wireguardCommand) remote(ctx context.Context, c *conf.Config, p *conf.WireGuard) (*wgpeer.Remote, error) {
 	o := &wgpeer.Remote{
 		Name: p.Name, Interface: w.interfaceName(), HasPSK: !p.Keys.Preshared.IsZero(), MTU: p.Tunnel.MTU, Port: p.Port,
-		Addresses: p.Tunnel.Theirs(), Far: p.Tunnel.Ours(), Prefixes: w.prefixes,
+		Addresses: p.Tunnel.PeerAddrs(), GatewayAddresses: p.Tunnel.LocalAddrs(), Prefixes: w.prefixes,
 	}
 	if len(o.Addresses) == 0 {
 		o.Addresses = p.Hosts()

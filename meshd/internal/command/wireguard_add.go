@@ -130,7 +130,7 @@ func (w *wireguardCommand) peerAddress(ctx context.Context, c *conf.Config, poli
 	var phones []netip.Addr
 	for _, p := range c.WireGuard {
 		phones = append(phones, p.Hosts()...)
-		for _, a := range p.Tunnel.Theirs() {
+		for _, a := range p.Tunnel.PeerAddrs() {
 			taken = append(taken, host(a))
 		}
 	}

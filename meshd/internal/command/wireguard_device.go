@@ -42,7 +42,7 @@ func (w *wireguardCommand) dnsServer(ctx context.Context, c *conf.Config, o *wgp
 		return netip.Addr{}
 	}
 	addrs, _ := net.InterfaceAddrs() // without them only the tunnel's addresses are left
-	candidates := slices.Clone(o.Far)
+	candidates := slices.Clone(o.GatewayAddresses)
 	for _, a := range addrs {
 		p, err := netip.ParsePrefix(a.String())
 		if err != nil {

@@ -69,11 +69,11 @@ type Tunnel struct {
 	MTU           int
 }
 
-// Ours returns the gateway's addresses in the tunnel.
-func (t Tunnel) Ours() []netip.Addr { return validAddrs(t.Local, t.Local6) }
+// LocalAddrs returns the gateway's addresses in the tunnel.
+func (t Tunnel) LocalAddrs() []netip.Addr { return validAddrs(t.Local, t.Local6) }
 
-// Theirs returns the other end's addresses in the tunnel.
-func (t Tunnel) Theirs() []netip.Addr { return validAddrs(t.Peer, t.Peer6) }
+// PeerAddrs returns the other end's addresses in the tunnel.
+func (t Tunnel) PeerAddrs() []netip.Addr { return validAddrs(t.Peer, t.Peer6) }
 
 func validAddrs(addrs ...netip.Addr) []netip.Addr {
 	return slices.DeleteFunc(addrs, func(a netip.Addr) bool { return !a.IsValid() })

@@ -178,8 +178,8 @@ func (p *parser) checkPeers(a, b *wireguardPeer) {
 			p.Fault(a.path, fmt.Sprintf("shares port %d with %s, which has another \"mtu:\"", a.Port, b.path), "one mtu for a port, or a \"port:\" of its own")
 		}
 	}
-	for _, x := range a.Tunnel.Theirs() {
-		if slices.Contains(b.Tunnel.Theirs(), x) {
+	for _, x := range a.Tunnel.PeerAddrs() {
+		if slices.Contains(b.Tunnel.PeerAddrs(), x) {
 			field := cmp.Or(fieldIfWritten(p, a.at("tunnel")), a.at("prefixes"))
 			p.Fault(field, fmt.Sprintf("%v is an address of %s too", x, b.path), "an address of its own for each peer")
 		}

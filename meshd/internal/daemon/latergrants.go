@@ -28,7 +28,7 @@ func (p *plan) laterGrants() []overlay.Finding {
 		}
 		return slices.ContainsFunc(p.initial, covers)
 	}
-	later := slices.DeleteFunc(prefixesOf(byDefault.Base(p.granted)), isExpected)
+	later := slices.DeleteFunc(prefixesOf(byDefault.BaseRoutes(p.granted)), isExpected)
 	f := overlay.Finding{Check: "later-grant", Note: true}
 	listed := textfmt.List(later, len(later))
 	switch {

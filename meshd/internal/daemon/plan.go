@@ -31,9 +31,9 @@ func newPlan(c *conf.Config, granted, initial []netip.Prefix, sets []routeset.Se
 	p := &plan{conf: c, granted: granted, initial: initial, sets: sets}
 	p.usable, p.ungranted = grantedPart(c, granted)
 	if c.Strict && c.Routes == nil {
-		p.usable.Announce = p.usable.Base(initial)
+		p.usable.Announce = p.usable.BaseRoutes(initial)
 	}
-	limits := routeset.Constraints{Granted: granted, Announced: prefixesOf(p.desired().Base(granted))}
+	limits := routeset.Constraints{Granted: granted, Announced: prefixesOf(p.desired().BaseRoutes(granted))}
 	for _, o := range c.OpenVPN {
 		limits.Attached = append(limits.Attached, routeset.Attached{Name: o.Name, Prefixes: o.Prefixes})
 	}
@@ -74,7 +74,7 @@ func (p *plan) breaks(old *plan) error {
 // origin names the parts of the plan that announce prefix.
 func (p *plan) origin(prefix netip.Prefix, granted []netip.Prefix) string {
 	var words []string
-	if slices.Contains(prefixesOf(p.desired().Base(granted)), prefix) {
+	if slices.Contains(prefixesOf(p.desired().BaseRoutes(granted)), prefix) {
 		if p.conf.Routes == nil {
 			words = append(words, "granted")
 		} else {

@@ -23,7 +23,8 @@ wireguard:
 	granted := []netip.Prefix{netip.MustParsePrefix("10.1.0.0/16")}
 	p := newPlan(c, granted, granted, nil, "")
 	d := p.desired()
-	if len(d.Base(granted)) > 0 || len(d.WireGuard) != 1 || fmt.Sprint(d.WireGuard[0].Prefixes) != "[10.1.0.1/32]" || len(c.WireGuard[0].Prefixes) != 2 {
+	if len(d.BaseRoutes(granted)) > 0 || len(d.WireGuard) != 1 || fmt.Sprint(d.WireGuard[0].Prefixes) != "[10.1.0.1/32]" ||
+		len(c.WireGuard[0].Prefixes) != 2 {
 		t.Errorf("desired %+v of %+v, want only anna's granted address", d, c.WireGuard)
 	}
 	if got := p.warnings(overlay.SelfStatus{Gateway: "gw"}); len(got) != 3 || !strings.HasSuffix(got[2].String(), "meshd grants add gw 10.8.0.2/32") {
@@ -58,7 +59,7 @@ func TestLaterGrantIsANoteAndStrictDoesNotAnnounceIt(t *testing.T) {
 		{conf.Config{Config: overlay.Config{Strict: true, Routes: []overlay.Route{{Prefix: granted[0]}, {Prefix: granted[1]}}}}, 2, 0},
 	} {
 		p := newPlan(&tt.conf, granted, granted[:1], nil, "")
-		if routes, notes := p.desired().Base(granted), p.laterGrants(); len(routes) != tt.announced || len(notes) != tt.notes {
+		if routes, notes := p.desired().BaseRoutes(granted), p.laterGrants(); len(routes) != tt.announced || len(notes) != tt.notes {
 			t.Errorf("strict %t, announce %v: routes %v, notes %v", tt.conf.Strict, tt.conf.Routes, routes, notes)
 		}
 	}

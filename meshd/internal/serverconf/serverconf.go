@@ -176,8 +176,8 @@ func overwrite(path string, text []byte) error {
 	return errors.Join(err, f.Close())
 }
 
-// Written returns the files that the server writes.
-func (s *Server) Written() (paths []string) {
+// WrittenFiles returns the files that the server writes.
+func (s *Server) WrittenFiles() (paths []string) {
 	if s.Status.Path != "" {
 		paths = append(paths, s.Status.Path)
 	}

@@ -181,7 +181,7 @@ func (e *Entry) faults() conf.Faults {
 
 // Networks returns the tunnel addresses of both ends as host prefixes.
 func (e *Entry) Networks() (list []netip.Prefix) {
-	for _, addr := range slices.Concat(e.tunnel.Ours(), e.tunnel.Theirs()) {
+	for _, addr := range slices.Concat(e.tunnel.LocalAddrs(), e.tunnel.PeerAddrs()) {
 		list = append(list, netip.PrefixFrom(addr, addr.BitLen()))
 	}
 	return list

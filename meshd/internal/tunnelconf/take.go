@@ -157,7 +157,7 @@ func (e *Entry) takeDataCiphers(s Option) {
 	var known []openvpn.Cipher
 	for name := range strings.SplitSeq(s.Args[0], ":") {
 		if name == "DEFAULT" {
-			known = append(known, Negotiated...)
+			known = append(known, DefaultDataCiphers...)
 			continue
 		}
 		if c, err := parseCipher(strings.TrimPrefix(name, "?")); err == nil {

@@ -22,8 +22,8 @@ const (
 	DefaultMTU  = 1500 // tun-mtu
 )
 
-// Negotiated are the ciphers that OpenVPN 2.6 offers without the option data-ciphers.
-var Negotiated = []openvpn.Cipher{openvpn.CipherAES256GCM, openvpn.CipherAES128GCM, openvpn.CipherChaCha20Poly1305}
+// DefaultDataCiphers are the ciphers that OpenVPN 2.6 offers without the option data-ciphers.
+var DefaultDataCiphers = []openvpn.Cipher{openvpn.CipherAES256GCM, openvpn.CipherAES128GCM, openvpn.CipherChaCha20Poly1305}
 
 // IsGCM reports whether a cipher is AES-GCM.
 func IsGCM(c openvpn.Cipher) bool {

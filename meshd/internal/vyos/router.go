@@ -234,10 +234,10 @@ func (c *tunnelCheck) checkTLSCipher() {
 		c.refuse("\"cipher: AES-256-CBC\", which is for peers that do not negotiate", "openvpn of vyos %v does not negotiate a cipher between two ends, and this end has no \"cipher:\"", v)
 		return
 	}
-	isOffered := func(d openvpn.Cipher) bool { return slices.Contains(tunnelconf.Negotiated, d) }
+	isOffered := func(d openvpn.Cipher) bool { return slices.Contains(tunnelconf.DefaultDataCiphers, d) }
 	if t.DataCiphers != nil && !slices.ContainsFunc(t.DataCiphers, isOffered) {
 		c.refuse("AES-256-GCM in dataCiphers, or \"cipher:\" as well",
-			"the router offers %s, and dataCiphers has none of them", tunnelconf.JoinCiphers(tunnelconf.Negotiated))
+			"the router offers %s, and dataCiphers has none of them", tunnelconf.JoinCiphers(tunnelconf.DefaultDataCiphers))
 	}
 }
 
@@ -345,7 +345,7 @@ func (r *Router) Warnings() []string {
 		}
 		if r.Version >= V14 && t.Mode != conf.ModeStatic && t.Cipher != "" && !tunnelconf.IsGCM(t.Cipher) {
 			add("the router negotiates, so that the data goes with one of %s and not with %s",
-				tunnelconf.JoinCiphers(tunnelconf.Negotiated), t.Cipher)
+				tunnelconf.JoinCiphers(tunnelconf.DefaultDataCiphers), t.Cipher)
 		}
 	}
 	if len(r.Tunnels) == 2 {

@@ -29,7 +29,7 @@ func (r *Router) CheckScript() (string, error) {
 		if !far.IsValid() {
 			far = t.Tunnel.Local6
 		}
-		tunnels = append(tunnels, checkscript.Tunnel{Interface: t.Interface, Far: far})
+		tunnels = append(tunnels, checkscript.Tunnel{Interface: t.Interface, PeerAddress: far})
 	}
 	return checkscript.Text("meshd vyos --check-script for "+r.names(), tunnels, through), nil
 }

@@ -50,7 +50,7 @@ func (f *fault) concerns(iface string, guessing bool) bool {
 
 // newReader returns a reader for a text. It first undoes the changes that terminals and editors make to a copied text.
 func newReader(text string) *reader {
-	r := &reader{root: new(node), lines: strings.Split(plaintext.Typed(plaintext.Unescape(text)), "\n")}
+	r := &reader{root: new(node), lines: strings.Split(plaintext.Typed(plaintext.StripTerminalControls(text)), "\n")}
 	if len(r.lines) > maxLines {
 		r.fault(maxLines, nil, "leave the lines about the firewall out", "there are more than %d lines", maxLines)
 		r.lines = r.lines[:maxLines]

@@ -27,7 +27,7 @@ func (o *Remote) Summarise() {
 // SendAll makes the remote end route all IPv4 and IPv6 packets into the tunnel. That includes a family in which the remote
 // end has no tunnel address, because the packets of that family would otherwise bypass the tunnel.
 func (o *Remote) SendAll() {
-	o.Far = nil
+	o.GatewayAddresses = nil
 	o.Prefixes = []netip.Prefix{netip.PrefixFrom(netip.IPv4Unspecified(), 0), netip.PrefixFrom(netip.IPv6Unspecified(), 0)}
 }
 

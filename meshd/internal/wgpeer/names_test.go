@@ -113,7 +113,7 @@ func TestOwnAddressStaysOrGetsANote(t *testing.T) {
 	} {
 		c, im := importPeers(t, tt.address, "[Peer]\nPublicKey = "+keyB+"\nAllowedIPs = "+tt.allowed+"\n")
 		p := c.WireGuard[0]
-		if got := fmt.Sprint(p.Tunnel.Ours(), p.Tunnel.Theirs(), p.Prefixes); got != tt.tunnel+" "+tt.prefixes {
+		if got := fmt.Sprint(p.Tunnel.LocalAddrs(), p.Tunnel.PeerAddrs(), p.Prefixes); got != tt.tunnel+" "+tt.prefixes {
 			t.Errorf("%+v: got %s", tt, got)
 		}
 		if noted := strings.Contains(im.Notes.Error(), "Address"); noted != (tt.tunnel == "[] []") {

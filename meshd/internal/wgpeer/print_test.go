@@ -22,9 +22,9 @@ func secretOf(t *testing.T) wireguard.Secret {
 func newRouter(t *testing.T) *Remote {
 	return &Remote{
 		Name: "r30", Interface: "wg1", HasPSK: true, MTU: 1400,
-		Addresses: []netip.Addr{netip.MustParseAddr("10.90.0.2"), netip.MustParseAddr("fd90::2")},
-		Far:       []netip.Addr{netip.MustParseAddr("10.90.0.1"), netip.MustParseAddr("fd90::1")},
-		Gateway:   "198.51.100.10", Port: 51820, PublicKey: secretOf(t).Public(),
+		Addresses:        []netip.Addr{netip.MustParseAddr("10.90.0.2"), netip.MustParseAddr("fd90::2")},
+		GatewayAddresses: []netip.Addr{netip.MustParseAddr("10.90.0.1"), netip.MustParseAddr("fd90::1")},
+		Gateway:          "198.51.100.10", Port: 51820, PublicKey: secretOf(t).Public(),
 		Prefixes: []netip.Prefix{netip.MustParsePrefix("192.168.10.0/24"), netip.MustParsePrefix("2001:db8:10::/64")},
 	}
 }

@@ -52,7 +52,7 @@ func (o *Remote) quickRoutes(p *printer) {
 		metric = standbyMetric
 	}
 	p.line("Table = off")
-	for _, a := range o.Far {
+	for _, a := range o.GatewayAddresses {
 		p.line("PostUp = ip route replace %s dev %%i", hostPrefix(a))
 	}
 	for _, prefix := range o.Prefixes {

@@ -12,21 +12,21 @@ import (
 
 // Remote is the configuration of the remote end of a tunnel to this gateway: a router, a host or a phone.
 type Remote struct {
-	Name      string              // the gateway's name for the peer
-	Interface string              // the name of the interface on the remote end
-	Key       wireguard.Secret    // the remote end's private key; zero if the gateway lacks it, or must not show it
-	Preshared wireguard.Secret    // zero under the same conditions
-	HasPSK    bool                // the tunnel has a preshared key, even if Preshared is zero
-	Addresses []netip.Addr        // the remote end's addresses inside the tunnel; at least one
-	Listen    uint16              // the remote end's port; 0 if the gateway does not connect to the remote end
-	MTU       int                 // the MTU of the tunnel
-	Gateway   string              // the gateway's outer address or name
-	Port      uint16              // the gateway's port
-	PublicKey wireguard.PublicKey // the gateway's public key
-	Far       []netip.Addr        // the gateway's addresses inside the tunnel
-	Prefixes  []netip.Prefix      // the prefixes of the mesh, which the remote end routes into the tunnel
-	Rank      Rank
-	DNS       netip.Addr // the DNS server for a phone or laptop, or zero
+	Name             string              // the gateway's name for the peer
+	Interface        string              // the name of the interface on the remote end
+	Key              wireguard.Secret    // the remote end's private key; zero if the gateway lacks it, or must not show it
+	Preshared        wireguard.Secret    // zero under the same conditions
+	HasPSK           bool                // the tunnel has a preshared key, even if Preshared is zero
+	Addresses        []netip.Addr        // the remote end's addresses inside the tunnel; at least one
+	Listen           uint16              // the remote end's port; 0 if the gateway does not connect to the remote end
+	MTU              int                 // the MTU of the tunnel
+	Gateway          string              // the gateway's outer address or name
+	Port             uint16              // the gateway's port
+	PublicKey        wireguard.PublicKey // the gateway's public key
+	GatewayAddresses []netip.Addr        // the gateway's addresses inside the tunnel
+	Prefixes         []netip.Prefix      // the prefixes of the mesh, which the remote end routes into the tunnel
+	Rank             Rank
+	DNS              netip.Addr // the DNS server for a phone or laptop, or zero
 }
 
 // Rank says whether a tunnel is a router's only tunnel, or the preferred or the standby of its two tunnels to two gateways.
@@ -98,7 +98,7 @@ func (p *printer) line(format string, args ...any) { fmt.Fprintf(p, format+"\n",
 func (p *printer) note(format string, args ...any) { fmt.Fprintf(p, "# "+format+"\n", args...) }
 
 // far4 returns the gateway's IPv4 address inside the tunnel, or the zero address.
-func (o *Remote) far4() netip.Addr { return firstOfFamily(o.Far, false) }
+func (o *Remote) far4() netip.Addr { return firstOfFamily(o.GatewayAddresses, false) }
 
 // firstOfFamily returns the first IPv6 address of list if six is set, and else the first IPv4 address.
 // Without such an address, the result is zero.
@@ -113,10 +113,11 @@ func firstOfFamily(list []netip.Addr, six bool) netip.Addr {
 // allowedIPs returns the remote end's AllowedIPs: the gateway's tunnel addresses, the DNS server, and the prefixes of the mesh.
 func (o *Remote) allowedIPs() []string {
 	var out []string
-	for _, a := range o.Far {
+	for _, a := range o.GatewayAddresses {
 		out = append(out, hostPrefix(a))
 	}
-	dnsCovered := slices.Contains(o.Far, o.DNS) || slices.ContainsFunc(o.Prefixes, func(p netip.Prefix) bool { return p.Contains(o.DNS) })
+	dnsCovered := slices.Contains(o.GatewayAddresses, o.DNS) ||
+		slices.ContainsFunc(o.Prefixes, func(p netip.Prefix) bool { return p.Contains(o.DNS) })
 	if o.DNS.IsValid() && !dnsCovered {
 		out = append(out, hostPrefix(o.DNS))
 	}

@@ -38,7 +38,7 @@ func (o *Remote) routerOS(p *printer) {
 		p.line("%s/address/add address=%s interface=%s", routerOSMenu(a), hostPrefix(a), o.Interface)
 	}
 	p.note("Routes to the mesh.")
-	for _, a := range o.Far {
+	for _, a := range o.GatewayAddresses {
 		// Scope 10 is that of a connected route, so other routes can use this address as next hop (IP Routing, Nexthop lookup).
 		p.line("%s/route/add dst-address=%s gateway=%s scope=10", routerOSMenu(a), hostPrefix(a), o.Interface)
 	}
@@ -52,7 +52,7 @@ func (o *Remote) routerOS(p *printer) {
 // routerOSNextHop returns the gateway arguments of the route to a prefix. With two tunnels, RouterOS uses the route with
 // the lowest distance whose next hop answers pings.
 func (o *Remote) routerOSNextHop(prefix netip.Prefix) string {
-	far := firstOfFamily(o.Far, prefix.Addr().Is6())
+	far := firstOfFamily(o.GatewayAddresses, prefix.Addr().Is6())
 	if o.Rank == Alone || !far.IsValid() {
 		return "gateway=" + o.Interface
 	}

@@ -73,7 +73,7 @@ func (o *Remote) vyos(p *printer, f Format) error {
 	}
 	set(peer+" persistent-keepalive", fmt.Sprint(keepalive))
 	p.note("Routes to the mesh.")
-	for _, a := range o.Far {
+	for _, a := range o.GatewayAddresses {
 		p.line("set %s", vyosRoute(is13, netip.PrefixFrom(a, a.BitLen()), o.Interface))
 	}
 	for _, prefix := range o.Prefixes {

@@ -96,7 +96,7 @@ func (i *Image) send(ctx context.Context, client *kubectl.Client, pod string) er
 	r, w := io.Pipe()
 	defer r.Close()
 	go func() { w.CloseWithError(i.Write(w, "")) }() // ends when r is closed
-	return client.Attach(ctx, pod, "images", r, func(reply io.Reader) error {
+	return client.ExecWithInput(ctx, pod, "images", r, func(reply io.Reader) error {
 		text, err := io.ReadAll(io.LimitReader(reply, 100))
 		if got := strings.TrimSpace(string(text)); err == nil && got != fmt.Sprint(len(i.blobs)) {
 			err = fmt.Errorf("the pod has confirmed %q blobs; want %d", got, len(i.blobs))

@@ -249,8 +249,9 @@ func (c *Client) Exec(ctx context.Context, pod, container string, read func(io.R
 	return c.Stream(ctx, read, append([]string{"exec", pod, "--container=" + container, "--"}, command...)...)
 }
 
-// Attach is Exec with standard input.
-func (c *Client) Attach(ctx context.Context, pod, container string, stdin io.Reader, read func(io.Reader) error, command ...string) error {
+// ExecWithInput is Exec with standard input.
+func (c *Client) ExecWithInput(ctx context.Context, pod, container string, stdin io.Reader, read func(io.Reader) error,
+	command ...string) error {
 	return c.stream(ctx, stdin, read, append([]string{"exec", pod, "--container=" + container, "--stdin", "--"}, command...))
 }
 

@@ -38,7 +38,7 @@ func readCapture(r *yamldoc.Reader, run *Run, n *yaml.Node, field string) {
 
 // CaptureOf returns the first capture that names a pod, or nil.
 func (r *Run) CaptureOf(p timeline.Pod) *Capture {
-	namesPod := func(c Capture) bool { return timeline.Event{Pods: c.Pods}.Names(p) } // a capture names pods as an event does
+	namesPod := func(c Capture) bool { return timeline.Event{Pods: c.Pods}.Selects(p) } // a capture names pods as an event does
 	if i := slices.IndexFunc(r.Captures, namesPod); i >= 0 {
 		return &r.Captures[i]
 	}

@@ -76,7 +76,7 @@ func (r *Run) concerned(e timeline.Event, workloads ...Workload) (all []timeline
 			if p.Site == "" && r.selects(w) {
 				p.Site = e.Site // the controller chooses this pod's site, and may choose that of the event
 			}
-			if e.Names(p) {
+			if e.Selects(p) {
 				all = append(all, p)
 			}
 		}
@@ -94,7 +94,7 @@ func (e *Experiment) resolveAction(run *Run, event timeline.Event, field string)
 	if event.Action != timeline.Partition || !selectsPods {
 		return event.Action
 	}
-	if e.Since(V1alpha3) {
+	if e.IsAtLeast(V1alpha3) {
 		return timeline.Isolate
 	}
 	run.warn("%s: %s cuts off the whole sites of its pods; with apiVersion %s, it cuts off only the pods", e.file, field, APIVersion)

@@ -271,7 +271,7 @@ func (e *Experiment) readHeader(r *yamldoc.Reader, header *yaml.Node, planetFile
 	)(header, "")
 	e.Version = version
 	e.Judged = version != V1alpha1
-	if !e.Since(V1alpha3) && e.Accepts(Delay) { // late packets belong to this criterion in the earlier versions
+	if !e.IsAtLeast(V1alpha3) && e.Accepts(Delay) { // late packets belong to this criterion in the earlier versions
 		e.Accept = append(e.Accept, Disturbance)
 	}
 	e.refuseNewerKeys(r, V1alpha2, "spec", "seed", "barriers", "events", "retries")
@@ -297,21 +297,21 @@ func (e *Experiment) readPredictions(r *yamldoc.Reader) yamldoc.Read {
 	})
 }
 
-// Since reports whether the experiment is of a version, or of a later version.
-func (e *Experiment) Since(version string) bool { return e.Version >= version }
+// IsAtLeast reports whether the experiment is of a version, or of a later version.
+func (e *Experiment) IsAtLeast(version string) bool { return e.Version >= version }
 
 // refuseNewerKeys reports a fault for each of keys that is written below field, if the experiment is older than version.
 // version is the version that has added those keys.
 func (e *Experiment) refuseNewerKeys(r *yamldoc.Reader, version, field string, keys ...string) {
 	for _, key := range keys {
-		if path := yamldoc.Join(field, key); e.Version != "" && !e.Since(version) && r.Written(path) {
+		if path := yamldoc.Join(field, key); e.Version != "" && !e.IsAtLeast(version) && r.Written(path) {
 			r.Fault(path, "this key is newer than "+e.Version, "apiVersion: "+APIVersion)
 		}
 	}
 }
 
 // HasFixedLength reports whether a run ends when its timeline reaches Duration, even if its Jobs have not finished.
-func (e *Experiment) HasFixedLength() bool { return e.Since(V1alpha4) && e.Duration > 0 }
+func (e *Experiment) HasFixedLength() bool { return e.IsAtLeast(V1alpha4) && e.Duration > 0 }
 
 // Revision returns the least sidecar.Revision that can run the experiment. That is 0 up to v1alpha2.
 func (e *Experiment) Revision() int { return map[string]int{V1alpha3: 1, V1alpha4: 2}[e.Version] }

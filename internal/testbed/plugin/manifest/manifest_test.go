@@ -253,9 +253,10 @@ func TestRelaxLeavesNoConstraintButThePlatform(t *testing.T) {
 	r := mustRender(t, header+"spec: {sidecar: false}\n"+strings.Replace(pod, "spec: {", `spec: {nodeName: n, nodeSelector: {zone: z, kubernetes.io/arch: arm64},
   topologySpreadConstraints: [{whenUnsatisfiable: DoNotSchedule, minDomains: 3}],
   affinity: {nodeAffinity: {`+required+`: {nodeSelectorTerms: [{matchExpressions: []}]}}, podAntiAffinity: {`+required+`: [{topologyKey: k}]}}, `, 1), nil)
-	changed, spec := r.Relax(), r.Workloads[0].at("spec")
+	changed, spec := r.PreferConstraints(), r.Workloads[0].at("spec")
 	got := compact(spec)
-	if !changed || r.Relax() || strings.Count(got, `"weight"`) != 4 || compact(spec["nodeSelector"]) != `{"kubernetes.io/arch":"arm64"}` {
+	if !changed || r.PreferConstraints() || strings.Count(got, `"weight"`) != 4 ||
+		compact(spec["nodeSelector"]) != `{"kubernetes.io/arch":"arm64"}` {
 		t.Errorf("got %s", got)
 	}
 	for _, word := range []string{required, "nodeName", "DoNotSchedule", "minDomains"} {
@@ -274,7 +275,7 @@ func FuzzExperiment(f *testing.F) {
 			return
 		}
 		r := mustRender(t, text, e.Combinations()[0])
-		if r.Relax(); !json.Valid(r.WorkloadList()) {
+		if r.PreferConstraints(); !json.Valid(r.WorkloadList()) {
 			t.Errorf("got %s", r.WorkloadList())
 		}
 	})

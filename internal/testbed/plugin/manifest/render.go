@@ -109,7 +109,7 @@ func (e *Experiment) Render(in Input) (*Run, error) {
 		"$(planet.namespace)": in.Namespace,
 		"$(planet.run)":       strconv.Itoa(in.Repetition),
 	}}
-	if e.Since(V1alpha4) {
+	if e.IsAtLeast(V1alpha4) {
 		x.values["$(planet.project)"] = ProjectImage
 		r.TCP = defaultTCP()
 	}
@@ -459,7 +459,7 @@ func (e *Experiment) Check() (c Checked, _ error) {
 	union := func(a, b []string) []string { return slices.Compact(slices.Sorted(slices.Values(append(a, b...)))) }
 	sum := sha256.New()
 	fmt.Fprintln(sum, e.Name, e.Duration)
-	if e.Since(V1alpha4) { // the same keys have another meaning
+	if e.IsAtLeast(V1alpha4) { // the same keys have another meaning
 		fmt.Fprintln(sum, V1alpha4)
 	}
 	used := map[string]bool{}

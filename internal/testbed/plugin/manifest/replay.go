@@ -33,10 +33,10 @@ const (
 	preferred = "preferredDuringSchedulingIgnoredDuringExecution"
 )
 
-// Relax turns the scheduling constraints into preferences, for a replay, and reports whether there were any constraints.
+// PreferConstraints turns the scheduling constraints into preferences, for a replay, and reports whether there were any constraints.
 // The pods then run on nodes like those of the original run if the cluster has such nodes, and otherwise on any node.
 // A nodeSelector for OS or architecture stays.
-func (r *Run) Relax() (changed bool) {
+func (r *Run) PreferConstraints() (changed bool) {
 	r.Relaxed = true
 	for _, w := range r.Workloads {
 		spec := w.pod.at("spec")

@@ -165,7 +165,7 @@ func (d *Directory) Begin(e *manifest.Experiment, s State) error {
 	d.State = s
 	d.warmUp = e.WarmUp
 	d.judged = e.Judged
-	d.windowed = e.Since(manifest.V1alpha3)
+	d.windowed = e.IsAtLeast(manifest.V1alpha3)
 	for name, text := range e.Files {
 		if err := d.write(name, text); err != nil {
 			return err

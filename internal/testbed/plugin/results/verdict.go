@@ -64,15 +64,15 @@ type Finding struct {
 	Message   string             `json:"message"`
 }
 
-// Find notes that the run does not meet a criterion.
-func (r *Record) Find(c manifest.Criterion, format string, args ...any) {
+// AddFinding notes that the run does not meet a criterion.
+func (r *Record) AddFinding(c manifest.Criterion, format string, args ...any) {
 	if f := (Finding{c, fmt.Sprintf(format, args...)}); !slices.Contains(r.Findings, f) {
 		r.Findings = append(r.Findings, f)
 	}
 }
 
 // Note notes something that is unknown or missing, and does not make the run invalid.
-func (r *Record) Note(format string, args ...any) { r.Find("", format, args...) }
+func (r *Record) Note(format string, args ...any) { r.AddFinding("", format, args...) }
 
 // warn adds a warning, unless the record has that warning already. c is the criterion that the run misses, or "" for a
 // mere note. A criterion that the experiment does not accept makes a valid run invalid.
@@ -194,7 +194,8 @@ func (r *Record) checkDigests(earlier []Record) {
 						if was.run == r.Name() {
 							where = "on node " + was.node + "; load the same image into all nodes, or use spec.images"
 						}
-						r.Find(manifest.Image, "container %s of %s had the image digest %.19s on node %s, and %.19s %s", c.Name, p.Workload, c.Digest(), p.Node, was.digest, where)
+						r.AddFinding(manifest.Image, "container %s of %s had the image digest %.19s on node %s, and %.19s %s", c.Name, p.Workload,
+							c.Digest(), p.Node, was.digest, where)
 					}
 				}
 			}

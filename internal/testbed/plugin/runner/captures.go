@@ -39,7 +39,7 @@ func (w *watcher) startCaptures() error {
 		w.captures[m] = func() {
 			_, missed, err := started.Stop()
 			if err := errors.Join(err, to.Close(), <-written); err != nil {
-				w.record.Find(manifest.Data, "pod %s: %s is incomplete: %v", m.name, captureFile, err)
+				w.record.AddFinding(manifest.Data, "pod %s: %s is incomplete: %v", m.name, captureFile, err)
 			} else if missed > 0 {
 				w.record.Note("pod %s: %s lacks %d packets, which came too fast; set a smaller snapLength", m.name, captureFile, missed)
 			}

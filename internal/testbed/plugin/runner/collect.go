@@ -61,7 +61,7 @@ func (w *watcher) collect(ctx context.Context, endStreams func(), failed bool) e
 	for i, m := range w.members {
 		w.judgePod(m, &w.record.Pods[i], measuredFrom, failed)
 		if missing[i] != nil {
-			w.record.Find(manifest.Data, "pod %s: its files are incomplete: %v", m.name, missing[i])
+			w.record.AddFinding(manifest.Data, "pod %s: its files are incomplete: %v", m.name, missing[i])
 		}
 	}
 	if !failed {
@@ -77,7 +77,7 @@ func (w *watcher) collect(ctx context.Context, endStreams func(), failed bool) e
 func (w *watcher) collectPlanet(ctx context.Context) error {
 	p, err := w.objects.Planet(ctx)
 	if errors.Is(err, kubeobj.ErrNotFound) {
-		w.record.Find(manifest.Planet, "the Planet was deleted during the run")
+		w.record.AddFinding(manifest.Planet, "the Planet was deleted during the run")
 	} else if err != nil {
 		return err
 	} else {

@@ -126,9 +126,9 @@ func (w *watcher) judgeDisturbance(from time.Time, target rtt.Timeline, probes [
 		if w.latePacketsCriterion() != manifest.Disturbance { // the late packets are waived, so the message must not blame them
 			cause = ofPrograms
 		}
-		w.record.Find(manifest.Disturbance, "%v; %s", cause, disturbanceFix)
+		w.record.AddFinding(manifest.Disturbance, "%v; %s", cause, disturbanceFix)
 	} else if w.record.Disturbance.Share > disturbance.Limit {
-		w.record.Find(w.latePacketsCriterion(), "%v; %s", w.record.Disturbance, disturbanceFix)
+		w.record.AddFinding(w.latePacketsCriterion(), "%v; %s", w.record.Disturbance, disturbanceFix)
 	}
 	w.judgeLatePackets()
 }
@@ -136,7 +136,7 @@ func (w *watcher) judgeDisturbance(from time.Time, target rtt.Timeline, probes [
 // latePacketsCriterion returns the criterion that late packets miss. Since v1alpha4, that is Delay if the experiment
 // accepts Delay. Such an experiment tolerates inexact delays, and still rejects programs that waited for a CPU or stood still.
 func (w *watcher) latePacketsCriterion() manifest.Criterion {
-	if w.Experiment.Since(manifest.V1alpha4) && w.Experiment.Accepts(manifest.Delay) {
+	if w.Experiment.IsAtLeast(manifest.V1alpha4) && w.Experiment.Accepts(manifest.Delay) {
 		return manifest.Delay
 	}
 	return manifest.Disturbance
@@ -147,7 +147,7 @@ const disturbanceFix = "use fewer pods, or machines with more CPUs and less othe
 // judgeLatePackets rejects a run whose packets were steadily late, which need not disturb any single second.
 func (w *watcher) judgeLatePackets() {
 	if c := w.planet.total; c.Late > max(disturbance.AllowedLate, c.Packets*disturbance.LatePercent/100) {
-		w.record.Find(w.latePacketsCriterion(), "the network emulation released %d of %d packets late, and the limit is %d %%; %s",
+		w.record.AddFinding(w.latePacketsCriterion(), "the network emulation released %d of %d packets late, and the limit is %d %%; %s",
 			c.Late, c.Packets, disturbance.LatePercent, disturbanceFix)
 	}
 }

@@ -128,7 +128,7 @@ func (w *watcher) checkChoices() {
 			return false // too early; the step stays in w.unchecked
 		}
 		if !slices.ContainsFunc(w.states(), func(p timeline.Pod) bool { return s.Hits(p) && p.Metrics[s.Event.Metric].Last }) {
-			w.record.Find(manifest.Event, "%s (partition at %.1f s) missed its target: %s had become 0 in %s after the choice",
+			w.record.AddFinding(manifest.Event, "%s (partition at %.1f s) missed its target: %s had become 0 in %s after the choice",
 				s.Source, s.At.Sub(w.start).Seconds(), s.Event.Metric, strings.Join(s.Subjects, " "))
 		}
 		return true
@@ -153,7 +153,8 @@ func (w *watcher) issue(ctx context.Context, s timeline.Step) {
 	case len(s.Subjects) == 0 && s.Repeats:
 		w.record.Note("%s (%s) was skipped at times when too few running pods fitted it", s.Source, s.Action)
 	case len(s.Subjects) == 0:
-		w.record.Find(manifest.Event, "%s (%s) did not take place at %.1f s: too few pods fit it; they may be down, or have finished", s.Source, s.Action, s.At.Sub(w.start).Seconds())
+		w.record.AddFinding(manifest.Event, "%s (%s) did not take place at %.1f s: too few pods fit it; they may be down, or have finished",
+			s.Source, s.Action, s.At.Sub(w.start).Seconds())
 	case s.Action == timeline.Barrier:
 		w.issued = append(w.issued, issued{s, func() (time.Time, bool) { return s.At, true }})
 	case timeline.Cuts(s.Action):
@@ -178,7 +179,7 @@ func (w *watcher) issuePartition(ctx context.Context, s timeline.Step) {
 		p.For = s.For.String()
 	}
 	if generation, err := w.planet.partition(ctx, p); err != nil {
-		w.record.Find(manifest.Event, "%s (partition) did not take place: %v", s.Source, err)
+		w.record.AddFinding(manifest.Event, "%s (partition) did not take place: %v", s.Source, err)
 	} else {
 		w.issued = append(w.issued, issued{s, func() (time.Time, bool) { return w.planet.appliedAt(generation) }})
 	}
@@ -220,7 +221,7 @@ func (w *watcher) judgeEvents() {
 		return
 	}
 	for _, message := range append(w.timeline.Waiting(w.states()), w.timeline.Missed()...) {
-		w.record.Find(manifest.Event, "%s", message)
+		w.record.AddFinding(manifest.Event, "%s", message)
 	}
 	for _, s := range w.issued {
 		at, seen := s.took()
@@ -232,14 +233,15 @@ func (w *watcher) judgeEvents() {
 		// A released barrier is recorded without a check.
 		case s.At.After(w.end) || stillAwaited:
 			if !s.Optional {
-				w.record.Find(manifest.Event, "%s did not take place: the run ended before it; raise spec.duration, or let the Jobs run longer", name)
+				w.record.AddFinding(manifest.Event, "%s did not take place: the run ended before it; raise spec.duration, or let the Jobs run longer",
+					name)
 			}
 			continue
 		case !seen:
-			w.record.Find(manifest.Event, "%s was not seen to take place", name)
+			w.record.AddFinding(manifest.Event, "%s was not seen to take place", name)
 			continue
 		case at.Sub(s.At) > maxLateness:
-			w.record.Find(manifest.Event, "%s was %.1f s late", name, at.Sub(s.At).Seconds())
+			w.record.AddFinding(manifest.Event, "%s was %.1f s late", name, at.Sub(s.At).Seconds())
 		}
 		if s.Event.TimeTo != "" {
 			w.addStopwatch(s.Step, at)

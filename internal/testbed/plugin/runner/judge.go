@@ -24,10 +24,11 @@ const (
 func (w *watcher) judgePod(m *member, out *results.Pod, measuredFrom time.Time, failed bool) {
 	out.Deleted = !slices.Contains(w.current, m)
 	if out.Deleted {
-		w.record.Find(manifest.Exit, "pod %s was deleted during the run; only its streamed logs and samples are kept", m.name)
+		w.record.AddFinding(manifest.Exit, "pod %s was deleted during the run; only its streamed logs and samples are kept", m.name)
 	}
 	if m.rewritten {
-		w.record.Find(manifest.Data, "pod %s: %s was overwritten or renamed, so samples are missing; only append to the file", m.name, sidecar.MetricsFile)
+		w.record.AddFinding(manifest.Data, "pod %s: %s was overwritten or renamed, so samples are missing; only append to the file", m.name,
+			sidecar.MetricsFile)
 	}
 	w.noteRepeatedBarriers(m)
 	if !failed {
@@ -127,9 +128,10 @@ func (w *watcher) judgeContainer(m *member, c *results.Container, measuredFrom t
 		}
 		at := e.Time.Sub(cmp.Or(w.start, w.began)).Seconds()
 		if e.OOMKills > 0 {
-			w.record.Find(manifest.Exit, "pod %s: container %s had an OOM kill at %.0f s; raise its memory limit of %s", m.name, c.Name, at, c.Limits["memory"])
+			w.record.AddFinding(manifest.Exit, "pod %s: container %s had an OOM kill at %.0f s; raise its memory limit of %s", m.name, c.Name, at,
+				c.Limits["memory"])
 		} else if w.isUnreportedExit(m, c, e) {
-			w.record.Find(manifest.Exit, "pod %s: container %s exited with code %d at %.0f s", m.name, c.Name, *e.Exit, at)
+			w.record.AddFinding(manifest.Exit, "pod %s: container %s exited with code %d at %.0f s", m.name, c.Name, *e.Exit, at)
 		}
 		if e.Throttled > 0 && !e.Time.Before(measuredFrom) {
 			window = append(window, e)
@@ -143,7 +145,8 @@ func (w *watcher) judgeContainer(m *member, c *results.Container, measuredFrom t
 		}
 	}
 	if worst >= throttledPeriods {
-		w.record.Find(manifest.Throttling, "pod %s: container %s was throttled in %d periods of 100 ms; raise its CPU limit of %s", m.name, c.Name, c.ThrottledPeriods, c.Limits["cpu"])
+		w.record.AddFinding(manifest.Throttling, "pod %s: container %s was throttled in %d periods of 100 ms; raise its CPU limit of %s", m.name,
+			c.Name, c.ThrottledPeriods, c.Limits["cpu"])
 	}
 	return stopped
 }

@@ -99,7 +99,8 @@ func (p *planetState) appliedAt(generation int64) (at time.Time, ok bool) {
 func (p *planetState) observe(planet planetapi.Planet, now time.Time) string {
 	s := planet.Status
 	if planet.Metadata.Generation > p.generation {
-		p.record.Find(manifest.Planet, "the Planet was changed during the run, so the pods did not have the timeline of the experiment; use spec.events")
+		p.record.AddFinding(manifest.Planet,
+			"the Planet was changed during the run, so the pods did not have the timeline of the experiment; use spec.events")
 	}
 	started := !s.StartTime.IsZero() && now.After(s.StartTime)
 	p.addCounters(s.Nodes, now, started)
@@ -118,7 +119,7 @@ func (p *planetState) observe(planet planetapi.Planet, now time.Time) string {
 		p.record.Note("an agent did not report for a time, as after an outage of the API server")
 	} else if s.State == planetapi.Degraded && started && !p.degraded {
 		p.degraded = true
-		p.record.Find(manifest.Planet, "the Planet was not in effect at %.0f s: %s", now.Sub(s.StartTime).Seconds(), s.Message)
+		p.record.AddFinding(manifest.Planet, "the Planet was not in effect at %.0f s: %s", now.Sub(s.StartTime).Seconds(), s.Message)
 	}
 	for s.State == planetapi.Active && int64(len(p.applied)) < min(s.ObservedGeneration, p.generation) {
 		p.applied = append(p.applied, now)
@@ -157,14 +158,15 @@ func (p *planetState) judge(end time.Duration, judged bool, pods []timeline.Pod)
 	r.Agents = p.total
 	r.Events = p.run.Network.Events(end)
 	if c := p.total; c.Dropped > 0 {
-		r.Find(manifest.Loss, "the agents dropped %d packets that they could not hold; set a rate, or use fewer pods on a node", c.Dropped)
+		r.AddFinding(manifest.Loss, "the agents dropped %d packets that they could not hold; set a rate, or use fewer pods on a node", c.Dropped)
 	}
 	if p.run.Network.Ended(end) {
-		r.Find(manifest.Delay, "the Planet's duration of %s ended during the run, and traffic was unshaped afterwards", p.run.Planet.Spec.Duration)
+		r.AddFinding(manifest.Delay, "the Planet's duration of %s ended during the run, and traffic was unshaped afterwards",
+			p.run.Planet.Spec.Duration)
 	}
 	for i, link := range p.run.Written.Links { // a planet file may well be longer than a run
 		if at, _ := textfmt.ParseDuration(link.At); at > end { // Compile has checked the text
-			r.Find(manifest.Event, "the Planet's links[%d] at %v did not take place: the run ended before it; raise spec.duration", i, at)
+			r.AddFinding(manifest.Event, "the Planet's links[%d] at %v did not take place: the run ended before it; raise spec.duration", i, at)
 		}
 	}
 	// When all pods were ready, on the timeline. Only version v1alpha1 starts its timeline without waiting for that.
@@ -172,13 +174,15 @@ func (p *planetState) judge(end time.Duration, judged bool, pods []timeline.Pod)
 	for i, partition := range p.run.Planet.Spec.Partitions {
 		at, _ := textfmt.ParseDuration(partition.At) // Compile has checked the text
 		if !separates(partition, pods) {
-			r.Find(manifest.Event, "the partition of %s at %v separated no pods; a partition needs pods on both sides", strings.Join(slices.Concat(partition.Sites, partition.Pods), " "), at)
+			r.AddFinding(manifest.Event, "the partition of %s at %v separated no pods; a partition needs pods on both sides",
+				strings.Join(slices.Concat(partition.Sites, partition.Pods), " "), at)
 		} else if i >= len(p.run.Written.Partitions) {
 			continue // an event has added this partition, and judgeEvents checks its time
 		} else if at >= end {
-			r.Find(manifest.Event, "the Planet's partitions[%d] at %v did not take place: the run ended before it; raise spec.duration", i, at)
+			r.AddFinding(manifest.Event, "the Planet's partitions[%d] at %v did not take place: the run ended before it; raise spec.duration", i, at)
 		} else if !judged && at > 0 && at < ready {
-			r.Find(manifest.Event, "the Planet's partitions[%d] began at %v, and the pods were ready only at %v; with apiVersion %s, the timeline waits for them",
+			r.AddFinding(manifest.Event,
+				"the Planet's partitions[%d] began at %v, and the pods were ready only at %v; with apiVersion %s, the timeline waits for them",
 				i, at, ready.Round(time.Second), manifest.APIVersion)
 		}
 	}

@@ -316,7 +316,7 @@ func (r *Runner) render(record results.Record) (*manifest.Run, error) {
 	})
 	if err == nil && r.instruments() {
 		run.Instrument()
-		if r.Experiment.Since(manifest.V1alpha4) {
+		if r.Experiment.IsAtLeast(manifest.V1alpha4) {
 			run.UnbufferOutput()
 		}
 	}
@@ -326,7 +326,7 @@ func (r *Runner) render(record results.Record) (*manifest.Run, error) {
 	if !r.Unpinned {
 		run.Pin(r.Original.Original(record.Combination, record.Repetition).Image, r.unpinnable(record)...)
 	}
-	if run.Relax() && !r.relaxed {
+	if run.PreferConstraints() && !r.relaxed {
 		r.relaxed = true
 		r.printf("  node selectors, affinities and spread constraints are only preferences in a replay")
 	}

@@ -160,7 +160,7 @@ func (w *watcher) startExited(ctx context.Context, e timeline.Event) (started []
 		return nil, nil
 	}
 	for _, m := range w.current {
-		if e.Names(m.identity) && m.isDown() {
+		if e.Selects(m.identity) && m.isDown() {
 			if err := inspector.StartExited(ctx, m.podName); err != nil {
 				return nil, err
 			}

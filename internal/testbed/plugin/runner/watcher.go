@@ -290,7 +290,7 @@ func (w *watcher) attend(ctx, streams context.Context) error {
 		wantsStream := w.instrumented && i < w.Streams
 		if wantsStream && m.streamed == nil && m.present.Load() {
 			m.updateControl(func(c *sidecar.Control) {
-				c.Held = w.run.Plan.Holds(m.identity)
+				c.Held = w.run.Plan.StartsDown(m.identity)
 				c.Barriers = w.barriers()
 			})
 			m.streamed = make(chan error, 1)

@@ -82,17 +82,17 @@ type Pod struct {
 // Signal sums up the samples of a metric.
 type Signal struct{ Last, Ever bool } // the last sample, or any sample, was other than 0
 
-// Names reports whether the event can concern a pod, whatever its samples are.
-func (e Event) Names(p Pod) bool {
+// Selects reports whether the event can concern a pod, whatever its samples are.
+func (e Event) Selects(p Pod) bool {
 	matchesName := e.Pods == "" || e.Pods == p.ID || e.Pods == p.Workload
 	matchesSite := e.Site == "" || e.Site == p.Site
 	return matchesName && matchesSite
 }
 
-// Holds reports whether the programs of a pod must not run until an event starts them.
+// StartsDown reports whether the programs of a pod must not run until an event starts them.
 // That is so if the first listed event for the pod, other than a partition, is a start.
-func (p Plan) Holds(pod Pod) bool {
-	i := slices.IndexFunc(p.Events, func(e Event) bool { return !Cuts(e.Action) && e.Names(pod) })
+func (p Plan) StartsDown(pod Pod) bool {
+	i := slices.IndexFunc(p.Events, func(e Event) bool { return !Cuts(e.Action) && e.Selects(pod) })
 	return i >= 0 && p.Events[i].Action == sidecar.Start
 }
 
@@ -268,7 +268,7 @@ func (t *Timeline) firstDue(now time.Time) int {
 func (t *Timeline) NextChoice(pod *Pod) (next time.Time) {
 	for _, s := range t.queue {
 		at := s.At.Add(-t.lead(s))
-		concernsPod := pod == nil || s.Event.Names(*pod)
+		concernsPod := pod == nil || s.Event.Selects(*pod)
 		isEarliest := next.IsZero() || at.Before(next)
 		if s.Event.Metric != "" && concernsPod && isEarliest {
 			next = at
@@ -316,7 +316,7 @@ func (t *Timeline) enqueue(s Step) {
 // Start if the programs run, Kill if they are down, and Pause if they are paused.
 func (t *Timeline) state(p Pod) sidecar.Action {
 	switch last, ok := t.last[p.ID]; {
-	case !ok && t.plan.Holds(p):
+	case !ok && t.plan.StartsDown(p):
 		return sidecar.Kill
 	case !ok || last.Action == sidecar.Restart:
 		return sidecar.Start
@@ -332,7 +332,7 @@ func (t *Timeline) choose(e Event, pods []Pod, random *rand.Rand) (subjects []st
 		state := t.state(p)
 		reportsMetric := state == sidecar.Start && p.Metrics[e.Metric].Last
 		matchesMetric := e.Metric == "" || reportsMetric
-		if !e.Names(p) || !matchesMetric {
+		if !e.Selects(p) || !matchesMetric {
 			continue
 		}
 		switch e.Action {
@@ -398,7 +398,7 @@ func (t *Timeline) Idle(p Pod, now time.Time) (idle, permanently bool) {
 		return true, false
 	}
 	for i, e := range t.plan.Events {
-		if e.Action == sidecar.Start && e.Names(p) && t.pending(i) != nil {
+		if e.Action == sidecar.Start && e.Selects(p) && t.pending(i) != nil {
 			return true, false
 		}
 	}

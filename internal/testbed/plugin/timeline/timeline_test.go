@@ -56,7 +56,7 @@ func TestChurnDependsOnlyOnItsSeed(t *testing.T) {
 func TestLateJoinerIsHeldUntilItsStart(t *testing.T) {
 	plan, pods := Plan{Events: []Event{{Action: sidecar.Start, Pods: "node-1", At: time.Minute}, {Action: sidecar.Kill, Pods: "node", At: time.Second}}}, members(2)
 	line := New(plan, Lead)
-	if idle, forGood := line.Idle(pods[1], start); plan.Holds(pods[0]) || !plan.Holds(pods[1]) || !idle || forGood {
+	if idle, forGood := line.Idle(pods[1], start); plan.StartsDown(pods[0]) || !plan.StartsDown(pods[1]) || !idle || forGood {
 		t.Errorf("the late joiner is idle: %t, for good: %t", idle, forGood)
 	}
 	line.Begin(start)

@@ -19,9 +19,9 @@ const renewBefore = 60 * 24 * time.Hour
 
 // Due lists the hosts whose certificates have to be renewed now.
 type Due struct {
-	Planes   []string // control planes
-	Kubelets []string // nodes whose kubelet has failed to rotate its client certificate
-	Reasons  []string // a sentence for each entry of Planes and Kubelets
+	ControlPlanes []string // control planes
+	Kubelets      []string // nodes whose kubelet has failed to rotate its client certificate
+	Reasons       []string // a sentence for each entry of Planes and Kubelets
 	// Broken says that the certificates of a control plane may be why its API server does not answer.
 	Broken bool
 }
@@ -47,10 +47,10 @@ func FindDue(ctx context.Context, inv *inventory.Inventory, hosts map[string]hos
 		switch {
 		case !nodes[i].Is(inventory.ControlPlane): // a worker has no control-plane certificates
 		case e.EndsWithin(ControlPlane, renewBefore):
-			due.Planes = append(due.Planes, name)
+			due.ControlPlanes = append(due.ControlPlanes, name)
 			due.Reasons = append(due.Reasons, fmt.Sprintf("%s: %s", name, e.First[ControlPlane]))
 		case e.Interrupted:
-			due.Planes = append(due.Planes, name)
+			due.ControlPlanes = append(due.ControlPlanes, name)
 			due.Reasons = append(due.Reasons, name+": a renewal of certificates is unfinished")
 		}
 		expired := e.EndsWithin(ControlPlane, 0)
@@ -69,8 +69,8 @@ func (d Due) Renew(ctx context.Context, inv *inventory.Inventory, hosts map[stri
 			log(name + ": renewed the client certificate of the kubelet")
 		}
 	}
-	if len(d.Planes) > 0 {
-		errs = append(errs, Renew(ctx, inv, hosts, d.Planes, log))
+	if len(d.ControlPlanes) > 0 {
+		errs = append(errs, Renew(ctx, inv, hosts, d.ControlPlanes, log))
 	}
 	return errors.Join(errs...)
 }

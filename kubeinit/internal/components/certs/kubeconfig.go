@@ -64,7 +64,7 @@ func Kubeconfig(ctx context.Context, inv *inventory.Inventory, hosts map[string]
 	if err != nil {
 		return nil, err
 	}
-	plane, err := kube.NewClient(inv, hosts, "").Plane(ctx)
+	plane, err := kube.NewClient(inv, hosts, "").ReadyControlPlane(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -96,7 +96,7 @@ func Server(ctx context.Context, inv *inventory.Inventory, api *kube.Client, nam
 	if err != nil {
 		return "", nil, err
 	}
-	plane, err := api.Plane(ctx)
+	plane, err := api.ReadyControlPlane(ctx)
 	if err != nil {
 		return "", nil, err
 	}

@@ -125,7 +125,7 @@ func encodePEM(der []byte) []byte {
 
 // readCA reads the CA with its key from a control plane.
 func readCA(ctx context.Context, api *kube.Client) (tls.Certificate, error) {
-	plane, err := api.Plane(ctx)
+	plane, err := api.ReadyControlPlane(ctx)
 	if err != nil {
 		return tls.Certificate{}, err
 	}

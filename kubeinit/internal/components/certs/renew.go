@@ -32,7 +32,7 @@ func Renew(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.
 		}
 	}
 	api := kube.NewClient(inv, hosts, "")
-	_, err := api.Plane(ctx)
+	_, err := api.ReadyControlPlane(ctx)
 	if errors.Is(err, kube.ErrNoCluster) || ctx.Err() != nil {
 		return err
 	}

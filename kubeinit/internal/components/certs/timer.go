@@ -43,7 +43,7 @@ func renewPlane(ctx context.Context, cluster string, inv *inventory.Inventory, h
 	for _, reason := range due.Reasons {
 		log(reason)
 	}
-	if _, err := kube.NewClient(inv, hosts, "").Plane(ctx); err != nil && !due.Broken {
+	if _, err := kube.NewClient(inv, hosts, "").ReadyControlPlane(ctx); err != nil && !due.Broken {
 		return fmt.Errorf("the renewal waits until the API answers, because a restore may be under way: %w", err)
 	}
 	lock, _, err := phase.Acquire(ctx, h, phase.LockOptions{Cluster: cluster, Holder: Unit})

@@ -157,7 +157,7 @@ func (r *Rings) finish(ctx context.Context, current ring, log func(string)) erro
 func (r *Rings) rewrite(ctx context.Context, log func(string)) error {
 	log("rewriting all Secrets")
 	for try := range kube.Attempts(ctx, kube.RetryInterval) {
-		h, err := r.api.Plane(ctx)
+		h, err := r.api.ReadyControlPlane(ctx)
 		if err != nil {
 			return err
 		}
@@ -174,7 +174,7 @@ func (r *Rings) rewrite(ctx context.Context, log func(string)) error {
 func Rotate(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, random io.Reader, log func(string)) error {
 	api := kube.NewClient(inv, hosts, "")
 	r := NewRings(api, inv, random)
-	if _, err := api.Plane(ctx); err != nil {
+	if _, err := api.ReadyControlPlane(ctx); err != nil {
 		return err
 	}
 	current, err := r.latest(ctx)

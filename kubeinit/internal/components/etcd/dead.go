@@ -20,7 +20,7 @@ func CheckDead(ctx context.Context, a *kube.Client, names []string) error {
 	alive := func(name, sign string) error {
 		return cli.Faults(cli.Hint(fmt.Errorf("%s is not dead: %s; nothing was changed", name, sign), "reset it without --dead, or switch it off first"))
 	}
-	plane, err := a.Plane(ctx)
+	plane, err := a.ReadyControlPlane(ctx)
 	if err != nil {
 		return err
 	}

@@ -70,7 +70,7 @@ func ReadMembers(ctx context.Context, a *kube.Client, plane host.Host) ([]Member
 //   - It finally clears the alarm, if every database is smaller than its quota.
 func Defragment(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, log func(line string)) error {
 	a := kube.NewClient(inv, hosts, "")
-	plane, err := a.Plane(ctx)
+	plane, err := a.ReadyControlPlane(ctx)
 	if err != nil {
 		return err
 	}

@@ -46,7 +46,7 @@ func (l *leader) String() string { return "etcd leader" }
 // Observe reports a change if the chosen member does not lead. If that member cannot lead, and does not join in this
 // run either, Observe only warns.
 func (l *leader) Observe(ctx context.Context, _ host.Host) ([]phase.Change, error) {
-	plane, err := l.api.Plane(ctx)
+	plane, err := l.api.ReadyControlPlane(ctx)
 	if errors.Is(err, kube.ErrNoCluster) {
 		if len(l.api.Hosts()) > 0 && l.api.Hosts()[0].Name() == l.wanted {
 			return nil, nil // the first member is the leader
@@ -105,7 +105,7 @@ func (l *leader) Apply(ctx context.Context, _ host.Host, log func(string)) error
 	if _, err := journal.From(ctx); err != nil {
 		return err
 	}
-	plane, err := l.api.Plane(ctx)
+	plane, err := l.api.ReadyControlPlane(ctx)
 	if err != nil {
 		return err
 	}

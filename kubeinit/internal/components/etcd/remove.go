@@ -37,11 +37,11 @@ const removeWait = time.Minute
 // only member. The error matches kube.ErrNoCluster if there is no other control plane.
 func RemoveMember(ctx context.Context, a *kube.Client, name string, address netip.Addr) error {
 	others := a.Without(name)
-	if _, err := others.Plane(ctx); err != nil {
+	if _, err := others.ReadyControlPlane(ctx); err != nil {
 		return err
 	}
 	err := kube.Poll(ctx, removeWait, func() error {
-		plane, err := others.Plane(ctx)
+		plane, err := others.ReadyControlPlane(ctx)
 		if err != nil {
 			return err
 		}
@@ -77,7 +77,7 @@ func matchMemberLine(line, name string, address netip.Addr) (id string, matches 
 
 // IsMember reports whether a host is a member of the etcd cluster that serves the API.
 func IsMember(ctx context.Context, a *kube.Client, name string) (bool, error) {
-	plane, err := a.Plane(ctx)
+	plane, err := a.ReadyControlPlane(ctx)
 	if err != nil {
 		return false, err
 	}

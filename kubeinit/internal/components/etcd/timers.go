@@ -20,8 +20,8 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
 
-// SetTimers returns the action that sets flags, such as the timers and the quota, of the etcd member on the control plane entry.
-func SetTimers(api *kube.Client, entry *inventory.Host, flags map[string]string) phase.Action {
+// SetFlags returns the action that sets flags, such as the timers and the quota, of the etcd member on the control plane entry.
+func SetFlags(api *kube.Client, entry *inventory.Host, flags map[string]string) phase.Action {
 	return &etcdTimers{api: api, entry: entry, flags: flags}
 }
 

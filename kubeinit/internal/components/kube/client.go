@@ -112,9 +112,9 @@ const (
 	RetryInterval = 2 * time.Second
 )
 
-// Plane returns a control plane that has admin.conf and reaches a ready API. It reuses a recent result, and retries a
+// ReadyControlPlane returns a control plane that has admin.conf and reaches a ready API. It reuses a recent result, and retries a
 // failed search. The error is ErrNoCluster if no control plane has been initialised, or kubeadm is still running.
-func (a *Client) Plane(ctx context.Context) (host.Host, error) {
+func (a *Client) ReadyControlPlane(ctx context.Context) (host.Host, error) {
 	if h := a.cached(); h != nil {
 		return h, nil
 	}
@@ -205,7 +205,7 @@ func outputContains(exit *host.ExitError, messages []string) bool {
 func (a *Client) Run(ctx context.Context, command func() host.Command) (host.Output, error) {
 	for try := 1; ; try++ {
 		wasCached := a.cached() != nil
-		h, err := a.Plane(ctx)
+		h, err := a.ReadyControlPlane(ctx)
 		if err != nil {
 			return host.Output{}, err
 		}
@@ -218,7 +218,7 @@ func (a *Client) Run(ctx context.Context, command func() host.Command) (host.Out
 		exit, ran := errors.AsType[*host.ExitError](err)
 		if wasCached {
 			// The cached control plane may have failed. If a new probe chooses another control plane, retry there at once.
-			probed, err := a.Plane(ctx)
+			probed, err := a.ReadyControlPlane(ctx)
 			if err != nil {
 				return out, err
 			}

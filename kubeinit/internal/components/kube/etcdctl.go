@@ -53,7 +53,7 @@ func (a *Client) Etcdctl(ctx context.Context, plane host.Host, args ...string) (
 
 // CheckEtcd returns an error unless all etcd members are healthy. Callers check this before they restart a member.
 func (a *Client) CheckEtcd(ctx context.Context) error {
-	plane, err := a.Plane(ctx)
+	plane, err := a.ReadyControlPlane(ctx)
 	if err != nil {
 		return err
 	}

@@ -106,7 +106,7 @@ func Find(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.H
 	}
 	m.enrolments = newEnrolments(states, hosts, founder)
 	if at := slices.IndexFunc(states, func(hs *hostState) bool { return hs.hasRootKey }); at >= 0 {
-		m.Founder = states[at].host.Name
+		m.RootKeyHost = states[at].host.Name
 		m.SecondIssuer = secondIssuer(inv, states, states[at])
 	}
 	return m, nil

@@ -20,8 +20,8 @@ type Config struct {
 	Ticket string
 	// Founds says that Issuer must found the mesh.
 	Founds bool
-	// Founder is the host with the root CA key. If SecondIssuer is not empty, Founder makes that host an issuer.
-	Founder, SecondIssuer string
+	// RootKeyHost is the host with the root CA key. If SecondIssuer is not empty, Founder makes that host an issuer.
+	RootKeyHost, SecondIssuer string
 	// Outside are the members that are not in the mesh yet, in the order of the
 	// inventory: nothing can be measured to and from them.
 	Outside []string
@@ -69,8 +69,8 @@ func Steps(inv *inventory.Inventory, hosts map[string]host.Host, m *Config) phas
 	b.addMembers(m)
 	if m != nil && m.SecondIssuer != "" { // not in Join, which ends before the hosts reach each other
 		meshdStep := func(name string) string { return fmt.Sprintf("%s/%s/meshd", phase.Mesh, name) }
-		b.steps.Add(phase.Mesh, m.SecondIssuer, "issuer", &appointment{founder: hosts[m.Founder]},
-			meshdStep(m.Founder), meshdStep(m.SecondIssuer))
+		b.steps.Add(phase.Mesh, m.SecondIssuer, "issuer", &appointment{founder: hosts[m.RootKeyHost]},
+			meshdStep(m.RootKeyHost), meshdStep(m.SecondIssuer))
 	}
 	return b.steps
 }

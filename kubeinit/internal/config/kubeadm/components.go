@@ -14,10 +14,10 @@ type Latency string
 // sometimes fail for tens of seconds, and have the values of OpenShift's worker latency profiles. The three values in
 // each comment are the fields of profile.
 const (
-	LatencyDefault Latency = ""        // a running cluster keeps its values; a new cluster gets the defaults: 10 s, 50 s, 300 s
-	LatencyMedium  Latency = "medium"  // 20 s, 2 m, 60 s
-	LatencyLow     Latency = "low"     // 1 m, 5 m, 60 s
-	LatencyUsual   Latency = "default" // the defaults of Kubernetes, even in a running cluster that has other values
+	LatencyUnset  Latency = ""        // a running cluster keeps its values; a new cluster gets the defaults: 10 s, 50 s, 300 s
+	LatencyMedium Latency = "medium"  // 20 s, 2 m, 60 s
+	LatencyLow    Latency = "low"     // 1 m, 5 m, 60 s
+	LatencyUsual  Latency = "default" // the defaults of Kubernetes, even in a running cluster that has other values
 )
 
 // profile has the timers of a Latency. 0 keeps the default of Kubernetes.
@@ -28,10 +28,10 @@ type profile struct {
 }
 
 var profiles = map[Latency]profile{
-	LatencyDefault: {},
-	LatencyUsual:   {},
-	LatencyMedium:  {20 * time.Second, 2 * time.Minute, time.Minute},
-	LatencyLow:     {time.Minute, 5 * time.Minute, time.Minute},
+	LatencyUnset:  {},
+	LatencyUsual:  {},
+	LatencyMedium: {20 * time.Second, 2 * time.Minute, time.Minute},
+	LatencyLow:    {time.Minute, 5 * time.Minute, time.Minute},
 }
 
 type kubeletConfiguration struct {

@@ -16,7 +16,7 @@ func NetworkOf(inv *inventory.Inventory, d plan.Decisions) Network {
 		site.Masquerade = s.Mesh != inventory.MeshNode && !slices.Contains(d.RoutedSites, s.Name)
 		switch {
 		case s.Mesh == inventory.MeshNode:
-			site.Members = true
+			site.NodesAreMembers = true
 		case s.Mesh == inventory.MeshOpenVPN:
 			site.Gateway = s.Router.Address
 		case len(s.Gateways) > 0:
@@ -42,7 +42,7 @@ func NetworkOf(inv *inventory.Inventory, d plan.Decisions) Network {
 	for _, name := range slices.Sorted(maps.Keys(d.NodeAddresses)) {
 		removed := inv.Host(name) == nil
 		at := slices.IndexFunc(n.Sites, func(s Site) bool { return s.Block.IsValid() && s.Block.Overlaps(d.NodeRanges[name]) })
-		if removed && at >= 0 && !n.Sites[at].Members {
+		if removed && at >= 0 && !n.Sites[at].NodesAreMembers {
 			n.Nodes = append(n.Nodes, Node{Name: name, Site: n.Sites[at].Name, Address: d.NodeAddresses[name], Range: d.NodeRanges[name]})
 		}
 	}

@@ -83,9 +83,9 @@ type Site struct {
 	// Gateway is the LAN address of the host with meshd, or of the router, that forwards packets into the mesh. It is
 	// the zero Addr if there is no mesh.
 	Gateway netip.Addr
-	// Members says that each node of the site is itself a member of the mesh. The site then has no gateway, and each
+	// NodesAreMembers says that each node of the site is itself a member of the mesh. The site then has no gateway, and each
 	// node's meshd routes to the pods of all other nodes.
-	Members bool
+	NodesAreMembers bool
 	// NextHop replaces Gateway in the routes of nodes, unless it is the zero Addr.
 	NextHop netip.Addr
 	// Gateways are the addresses of all of the site's gateways with meshd. These hosts need no routes through NextHop.
@@ -186,7 +186,7 @@ func (n Network) Check() error {
 		s, hasSite := n.site(h.Site)
 		require(hasSite, "node %s: there is no site %q", h.Name, h.Site)
 		if hasSite {
-			isLentMember := n.Lent[h.Name] && s.Members
+			isLentMember := n.Lent[h.Name] && s.NodesAreMembers
 			require(s.inLAN(h.Address) || isLentMember, "node %s: address %s is in no LAN of site %s", h.Name, h.Address, h.Site)
 		}
 		// host-local needs a network, a gateway, a pod and a broadcast address.

@@ -31,7 +31,7 @@ func Routes(n Network, node string) ([]Route, error) {
 	}
 	site, _ := n.site(me.Site) // Check has verified that the site exists
 	out := []Route{{Prefix: me.Range}}
-	if site.Members {
+	if site.NodesAreMembers {
 		// meshd installs the routes to other nodes. The rest of the supernet is unreachable, so that packets for
 		// unallocated addresses do not leave unencrypted.
 		return append([]Route{{Prefix: n.Supernet}}, out...), nil

@@ -271,7 +271,7 @@ var cases = []struct {
 	},
 	{
 		"program where there is none", nil,
-		action.Fallback{Upload: upload("/usr/local/bin/p", "program"), Elsewhere: []string{"/usr/bin/p"}, Fills: []string{"/var/lib/p"}},
+		action.Fallback{Upload: upload("/usr/local/bin/p", "program"), Elsewhere: []string{"/usr/bin/p"}, DataDirs: []string{"/var/lib/p"}},
 		[]phase.Change{{What: "file /usr/local/bin/p", To: "7 bytes, sha256 1310ca2c8932dbd1…"}},
 	},
 	{

@@ -31,7 +31,7 @@ func TestRollbackSparesAContainerdThatOthersUse(t *testing.T) {
 			m.SetSysctl("net.ipv4.ip_forward", "0")
 			var steps phase.List
 			steps.Add(phase.Prepare, "a", "sysctl", action.Sysctl{Name: "kubernetes", Values: map[string]string{"net.ipv4.ip_forward": "1"}})
-			steps.Add(phase.Prepare, "a", "program", action.Fallback{Upload: upload(program, "program"), Fills: []string{"/var/lib/containerd"}})
+			steps.Add(phase.Prepare, "a", "program", action.Fallback{Upload: upload(program, "program"), DataDirs: []string{"/var/lib/containerd"}})
 			steps.Add(phase.Prepare, "a", "file", action.Fallback{Upload: upload("/etc/systemd/system/containerd.service", "unit"), Unit: "containerd.service"})
 			steps.Add(phase.Prepare, "a", "unit", action.Unit{Name: "containerd.service", Enabled: action.Yes, Active: action.Yes})
 			e := &phase.Executor{Hosts: map[string]host.Host{"a": m}}

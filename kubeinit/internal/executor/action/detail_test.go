@@ -252,7 +252,7 @@ func TestUploadOnceKeepsNothing(t *testing.T) {
 	m := actiontest.New("a")
 	m.Put("/var/lib/kubeinit/bin/p", "torn", 0o755, 0, 0)
 	u := upload("/var/lib/kubeinit/bin/p", "program")
-	u.Once = true
+	u.SkipBackup = true
 	if _, err := apply(t, m, u); err != nil {
 		t.Fatal(err)
 	}
@@ -290,7 +290,7 @@ func TestFallbackLeavesWhatIsThere(t *testing.T) {
 		m := actiontest.New("a")
 		m.Put("/opt/theirs", "theirs", 0o755, 0, 0)
 		m.PutLink(where, "/opt/theirs")
-		f := action.Fallback{Upload: upload("/usr/local/bin/p", "program"), Elsewhere: []string{"/usr/bin/p"}, Fills: []string{"/var/lib/p"}}
+		f := action.Fallback{Upload: upload("/usr/local/bin/p", "program"), Elsewhere: []string{"/usr/bin/p"}, DataDirs: []string{"/var/lib/p"}}
 		if got, err := f.Observe(t.Context(), m); err != nil || len(got) > 0 {
 			t.Errorf("%s is there: %v, %v", where, got, err)
 		}
@@ -300,7 +300,7 @@ func TestFallbackLeavesWhatIsThere(t *testing.T) {
 func TestFallbackRollbackRemovesTheDataDirectories(t *testing.T) {
 	m := actiontest.New("a")
 	m.Put("/var/lib/mine/file", "mine", 0o644, 0, 0)
-	f := action.Fallback{Upload: upload("/usr/local/bin/p", "program"), Fills: []string{"/var/lib/p", "/var/lib/mine"}}
+	f := action.Fallback{Upload: upload("/usr/local/bin/p", "program"), DataDirs: []string{"/var/lib/p", "/var/lib/mine"}}
 	before := m.Snapshot(journal.Dir)
 	if _, err := apply(t, m, f); err != nil {
 		t.Fatal(err)
@@ -373,7 +373,7 @@ func TestModuleIsToleratedWhereverItComesFrom(t *testing.T) {
 			m := actiontest.New("a")
 			m.Handle("modprobe", none)
 			tt.setup(m)
-			got, err := action.Module{Name: "br-netfilter", Sign: "/proc/sys/net/bridge"}.Observe(t.Context(), m)
+			got, err := action.Module{Name: "br-netfilter", FeaturePath: "/proc/sys/net/bridge"}.Observe(t.Context(), m)
 			if tt.want != "" {
 				wantHint(t, err, tt.want, "install the modules")
 				return

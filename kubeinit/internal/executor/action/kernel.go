@@ -190,9 +190,9 @@ func (s SysctlMinimum) Undo(ctx context.Context, _ host.Host) error { return und
 // Module loads a kernel module, both in the running kernel and at each boot. A built-in module counts as loaded.
 type Module struct {
 	Name string
-	// Sign is an optional path that exists if the kernel provides the module's feature, such as /proc/sys/net/bridge.
+	// FeaturePath is an optional path that exists if the kernel provides the module's feature, such as /proc/sys/net/bridge.
 	// It lets the action succeed on hosts that have no module files.
-	Sign string
+	FeaturePath string
 	// Stays keeps the module loaded after a rollback, for hosts that share a kernel.
 	Stays bool
 }
@@ -207,7 +207,7 @@ func (m Module) file() File {
 
 // state reports whether the module is loaded, and whether modprobe knows the module.
 func (m Module) state(ctx context.Context, h host.Host) (loaded, known bool, err error) {
-	for _, sign := range []string{"/sys/module/" + strings.ReplaceAll(m.Name, "-", "_"), m.Sign} {
+	for _, sign := range []string{"/sys/module/" + strings.ReplaceAll(m.Name, "-", "_"), m.FeaturePath} {
 		if sign == "" {
 			continue
 		}

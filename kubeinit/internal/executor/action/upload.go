@@ -24,9 +24,9 @@ type Upload struct {
 	// Open opens the content. It is called only if the file must change, and then twice: first to verify the digest, and
 	// then to send the content.
 	Open func() (io.ReadCloser, error)
-	// Once skips saving the previous file. It is for files in kubeinit's own directory that are named by their
+	// SkipBackup skips saving the previous file. It is for files in kubeinit's own directory that are named by their
 	// digest.
-	Once bool
+	SkipBackup bool
 }
 
 func (u Upload) mode() fs.FileMode {
@@ -76,7 +76,7 @@ func (u Upload) Apply(ctx context.Context, h host.Host, _ func(string)) error {
 	if err := u.check(); err != nil {
 		return err
 	}
-	if u.Once {
+	if u.SkipBackup {
 		err = intent.Keep(ctx, journal.Before{Type: journal.TypeFile, Name: u.Path, Absent: true})
 	} else {
 		err = intent.KeepFile(ctx, u.Path)
@@ -126,8 +126,8 @@ type Fallback struct {
 	Elsewhere []string
 	// Unit optionally names the systemd unit to which the file belongs. A rollback stops the unit before it removes the file.
 	Unit string
-	// Fills lists the program's data directories. A rollback deletes the directories that did not exist before.
-	Fills []string
+	// DataDirs lists the program's data directories. A rollback deletes the directories that did not exist before.
+	DataDirs []string
 }
 
 // Observe reports a change only if none of the paths exists.
@@ -196,7 +196,7 @@ func keepDataDirs(ctx context.Context, h host.Host, dirs []string) error {
 // keep saves the absence of the program's directories, and the unit's state. A rollback restores the entries in reverse
 // order, so it stops the unit before it restores the file.
 func (f Fallback) keep(ctx context.Context, h host.Host, intent *journal.Intent) error {
-	if err := keepDataDirs(ctx, h, f.Fills); err != nil || f.Unit == "" {
+	if err := keepDataDirs(ctx, h, f.DataDirs); err != nil || f.Unit == "" {
 		return err
 	}
 	enabled, active, err := journal.UnitState(ctx, h, f.Unit)

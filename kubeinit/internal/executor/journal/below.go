@@ -2,11 +2,11 @@ package journal
 
 import "slices"
 
-// Below returns the intent for an action that replaces files which one of the steps installed. If an older
+// CoveredBy returns the intent for an action that replaces files which one of the steps installed. If an older
 // transaction of such a step has saved the original state, the returned intent saves nothing: a full rollback
 // restores the original anyway, and copies of programs are large. Do not use Below for a step that is rolled back
 // alone.
-func (in *Intent) Below(steps ...string) *Intent {
+func (in *Intent) CoveredBy(steps ...string) *Intent {
 	in.log.mu.Lock()
 	defer in.log.mu.Unlock()
 	covered := slices.ContainsFunc(in.log.transactions, func(tx Transaction) bool {

@@ -16,7 +16,7 @@ func TestStateOfOlderTransactionsIsNotSavedAgain(t *testing.T) {
 	l := mustOpen(t, m)
 	replace := func(step, text string, below ...string) {
 		in := mustBegin(t, l, step)
-		must(t, in.Below(below...).KeepFile(t.Context(), "/etc/x"))
+		must(t, in.CoveredBy(below...).KeepFile(t.Context(), "/etc/x"))
 		m.Put("/etc/x", text, 0o600, 0, 0)
 		must(t, in.Done(t.Context()))
 	}

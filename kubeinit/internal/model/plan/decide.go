@@ -357,12 +357,12 @@ func (d *decider) versions() {
 		d.useOffered(wanted)
 	}
 	if d.upgrade {
-		if v := Rollout(d.inv, d.observed.Running, d.out.Versions.Kubernetes); v != nil {
+		if v := CheckUpgrade(d.inv, d.observed.Running, d.out.Versions.Kubernetes); v != nil {
 			d.verdicts = append(d.verdicts, *v)
 		}
 		return
 	}
-	v := Upgrade(d.inv, d.observed.Running, d.earlier, d.redecide)
+	v := CheckSameVersion(d.inv, d.observed.Running, d.earlier, d.redecide)
 	if v == nil && d.earlier != nil && matches(d.observed.Offered, wanted) {
 		// The inventory's version fits the cluster, but the source may offer another patch than the cluster runs.
 		v = checkOffered(d.observed.Offered, d.inv, d.observed.Running, d.earlier, d.redecide)

@@ -68,10 +68,10 @@ func TestUpgradeDoesNotLeaveALentKubeletTooFarBehind(t *testing.T) {
 	for _, h := range c.Inventory.Nodes() {
 		now.Kubelets[h.Name] = "1.37.0"
 	}
-	if v := plan.Rollout(c.Inventory, now, "1.37.1"); v != nil {
+	if v := plan.CheckUpgrade(c.Inventory, now, "1.37.1"); v != nil {
 		t.Errorf("three minor versions behind: %v", v)
 	}
-	if v := plan.Rollout(c.Inventory, now, "1.38.0"); v == nil || !strings.Contains(v.Fix, "kubeinit node upgrade") {
+	if v := plan.CheckUpgrade(c.Inventory, now, "1.38.0"); v == nil || !strings.Contains(v.Fix, "kubeinit node upgrade") {
 		t.Errorf("four minor versions behind: %v", v)
 	}
 }

@@ -17,10 +17,10 @@ const (
 	kubeletSkew = 3 // minor versions by which a kubelet may be older than an API server
 )
 
-// Rollout checks an upgrade of the cluster to the version to, which may lack its patch. It refuses an upgrade that
+// CheckUpgrade checks an upgrade of the cluster to the version to, which may lack its patch. It refuses an upgrade that
 // Kubernetes does not support or that could not complete, and otherwise returns nil. Unlike Upgrade, Rollout also
 // considers the nodes that are not in the inventory, because those nodes keep their versions.
-func Rollout(inv *inventory.Inventory, now Running, to string) *Verdict {
+func CheckUpgrade(inv *inventory.Inventory, now Running, to string) *Verdict {
 	r := &rollout{inv: inv, now: now, to: to}
 	for _, check := range []func() *Verdict{r.checkExists, r.checkMembership, r.checkAPIServers, r.checkKubelets} {
 		if v := check(); v != nil {

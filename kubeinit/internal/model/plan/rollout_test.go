@@ -76,7 +76,7 @@ func checkRollout(t *testing.T, now Running, to, reason, fix string) {
 	t.Helper()
 	inv := three(t)
 	inv.Hosts = append(inv.Hosts[:3:3], *inv.Host("n1"))
-	got := Rollout(inv, now, to)
+	got := CheckUpgrade(inv, now, to)
 	if got == nil {
 		got = &Verdict{}
 	}

@@ -62,13 +62,13 @@ func (r *Running) apiServerVersion() string {
 	return version
 }
 
-// Upgrade refuses an inventory whose version of Kubernetes differs from that of the existing cluster. The commands that
+// CheckSameVersion refuses an inventory whose version of Kubernetes differs from that of the existing cluster. The commands that
 // build a cluster never change versions; only kubeinit upgrade does. Upgrade returns nil if the versions agree. After an
 // upgrade by hand, it returns nil only with redecide.
 //
 // Nodes that are not in the inventory do not count: they may be gone. earlier are the decisions of the cluster, nil
 // if there are none. If the running versions are unknown, redecide accepts the wanted version.
-func Upgrade(inv *inventory.Inventory, now Running, earlier *Decisions, redecide bool) *Verdict {
+func CheckSameVersion(inv *inventory.Inventory, now Running, earlier *Decisions, redecide bool) *Verdict {
 	u := &upgrade{inv: inv, now: now.onlyInventory(inv), wanted: inv.Cluster.Version, wants: "the inventory wants"}
 	return u.verdict(earlier, redecide)
 }

@@ -103,7 +103,7 @@ func TestOtherVersionsAreLeftToTheUpgrade(t *testing.T) {
 			if tt.built != "" {
 				earlier = &Decisions{First: "m1", Versions: Versions{Kubernetes: tt.built}}
 			}
-			got := Upgrade(inv, tt.now, earlier, tt.redecide)
+			got := CheckSameVersion(inv, tt.now, earlier, tt.redecide)
 			if got == nil {
 				got = &Verdict{}
 			} else if got.Level != etcdtune.Refuse {

@@ -84,7 +84,7 @@ func observe(ctx context.Context, inv *inventory.Inventory, hosts map[string]hos
 			skipped[h.Name] = preflight.ErrSkipped
 		}
 	}
-	return runPreflight(ctx, inv, hosts, agents, preflight.Options{Away: skipped, Agent: agents.probeCommand, Progress: progress})
+	return runPreflight(ctx, inv, hosts, agents, preflight.Options{Unreachable: skipped, Agent: agents.probeCommand, Progress: progress})
 }
 
 // observed converts a preflight report to the input of plan.Decide.

@@ -211,7 +211,7 @@ func (o *buildOptions) earlierDecisions(ctx context.Context, s *session) (*plan.
 // An upgrade is also refused if the cluster has no stored decisions.
 func (o *buildOptions) checkVersion(inv *inventory.Inventory, runs plan.Running, earlier *plan.Decisions) *plan.Verdict {
 	if o.upgrade != nil {
-		if v := plan.Rollout(inv, runs, inv.Cluster.Version); v != nil {
+		if v := plan.CheckUpgrade(inv, runs, inv.Cluster.Version); v != nil {
 			return v
 		}
 		if earlier != nil {
@@ -222,7 +222,7 @@ func (o *buildOptions) checkVersion(inv *inventory.Inventory, runs plan.Running,
 			Fix:    "set version: in the inventory to the running version; kubeinit apply then writes the file",
 		}
 	}
-	return plan.Upgrade(inv, runs, earlier, o.redecide)
+	return plan.CheckSameVersion(inv, runs, earlier, o.redecide)
 }
 
 // checkUnlistedNodes warns of Nodes that are neither in the inventory nor lent, and sets b.lent. It also removes from earlier

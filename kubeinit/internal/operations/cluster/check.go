@@ -30,9 +30,9 @@ func Check(ctx context.Context, c Console, inv *inventory.Inventory, show func(*
 		return err
 	}
 	// o.Away collects the errors of the unreachable hosts, and o.NoAgent those of the hosts that cannot get an agent.
-	o := preflight.Options{Away: map[string]error{}}
-	eachHost(inv, len(inv.Hosts), func(h *inventory.Host) error { return preflight.Reach(ctx, hosts[h.Name]) }, o.Away)
-	for name := range o.Away {
+	o := preflight.Options{Unreachable: map[string]error{}}
+	eachHost(inv, len(inv.Hosts), func(h *inventory.Host) error { return preflight.Reach(ctx, hosts[h.Name]) }, o.Unreachable)
+	for name := range o.Unreachable {
 		delete(hosts, name)
 	}
 	agents, missing := w.findAgents(ctx, inv, hosts)

@@ -73,7 +73,7 @@ func RenewCertificates(ctx context.Context, c Console, file string, names []stri
 			return err
 		}
 		due := s.dueCertificates(ctx, func(name string) bool { return len(names) == 0 || slices.Contains(names, name) })
-		due.Planes = nil // certs.Renew below renews the control planes, whether they are due or not
+		due.ControlPlanes = nil // certs.Renew below renews the control planes, whether they are due or not
 		kubeletErr := due.Renew(ctx, s.inv, s.hosts, c.println)
 		if err := certs.Renew(ctx, s.inv, s.hosts, names, c.println); err != nil {
 			return errors.Join(kubeletErr, err)

@@ -163,7 +163,7 @@ func (i *Invite) issue(ctx context.Context, l *lending, issuers mesh.Issuers) (*
 	if err := l.store(ctx, i.Site); err != nil {
 		return nil, err
 	}
-	plane, err := l.api.Plane(ctx)
+	plane, err := l.api.ReadyControlPlane(ctx)
 	if err != nil {
 		return nil, err
 	}

@@ -152,7 +152,7 @@ func TestRunTakesWhyHostsAreAwayAndWithoutAgent(t *testing.T) {
 	inv, hosts := loopback(3, 1)
 	o := testOptions(t)
 	delete(hosts, "h01")
-	o.Away = map[string]error{"h01": fmt.Errorf("h01: %w", &StallError{Host: "h01"})}
+	o.Unreachable = map[string]error{"h01": fmt.Errorf("h01: %w", &StallError{Host: "h01"})}
 	o.NoAgent = map[string]error{"h02": errors.New("upload kubeinit: h02: disk full")}
 	r := mustRunAll(t, inv, hosts, o)
 	if h := r.Host("h01"); h.Reason != ReasonStalled || h.Facts != nil {

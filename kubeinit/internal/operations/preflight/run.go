@@ -44,8 +44,8 @@ type Options struct {
 	// FsyncDir is the directory in which the fsync latency is measured; empty means /var/lib/etcd. If the directory does not
 	// exist, its nearest existing parent is used.
 	FsyncDir string
-	// Away has, by host name, the reason why a host is missing in the hosts of Run: the error of Reach, or ErrSkipped.
-	Away map[string]error
+	// Unreachable has, by host name, the reason why a host is missing in the hosts of Run: the error of Reach, or ErrSkipped.
+	Unreachable map[string]error
 	// NoAgent has, by host name, the reason why no agent can be started on a host. Run only reads the facts of such a host.
 	NoAgent map[string]error
 	// Progress is told how many pairs are done. It may be nil, is called from one
@@ -122,7 +122,7 @@ func (c *coordinator) gather(ctx context.Context, i int, h host.Host) {
 	r := &c.report.Hosts[i]
 	if h == nil {
 		r.Error = "no connection"
-		if err := c.options.Away[r.Name]; err != nil {
+		if err := c.options.Unreachable[r.Name]; err != nil {
 			r.setError(err, &c.inv.Hosts[i])
 		}
 		return

@@ -93,7 +93,7 @@ func Read(ctx context.Context, c Config) (s Cluster, err error) {
 		wg.Go(func() { s.Nodes[i].inspect(ctx, h, c.Hosts[h.Name]) })
 	}
 	wg.Wait()
-	plane, err := api.Plane(ctx)
+	plane, err := api.ReadyControlPlane(ctx)
 	if err == nil {
 		s.Members, err = etcd.ReadMembers(ctx, api, plane)
 		err = errors.Join(err, s.readNodes(ctx, plane))

@@ -67,7 +67,7 @@ func (c *credentials) discovery(ctx context.Context) (kubeadm.Discovery, error) 
 	if err := c.generateSecrets(); err != nil {
 		return kubeadm.Discovery{}, err
 	}
-	h, err := c.api.Plane(ctx)
+	h, err := c.api.ReadyControlPlane(ctx)
 	if err != nil {
 		return kubeadm.Discovery{}, err
 	}

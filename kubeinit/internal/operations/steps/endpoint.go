@@ -59,7 +59,7 @@ func (b *Builder) proxy(h *inventory.Host) {
 func (b *Builder) ownProxy(h *inventory.Host, balancer bool) {
 	add := func(name string, a phase.Action) { b.steps.Add(phase.Proxy, h.Name, name, a) }
 	p := b.in.Program(h.Name)
-	add("program", action.Upload{Path: p.Path(), SHA256: p.SHA256, Size: p.Size, Open: p.Open, Once: true})
+	add("program", action.Upload{Path: p.Path(), SHA256: p.SHA256, Size: p.Size, Open: p.Open, SkipBackup: true})
 	c := apiproxy.Config{
 		Listen:  []netip.AddrPort{netip.AddrPortFrom(loopback, plan.ProxyPort)},
 		Learned: apiproxy.LearnedFile,

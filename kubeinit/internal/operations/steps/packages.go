@@ -198,7 +198,7 @@ func (b *Builder) programAction(h *inventory.Host, f bundle.File) phase.Action {
 	}
 	a := action.Fallback{Upload: b.Upload(f, path.Join(RuntimeBin, name)), Elsewhere: pathsIn(programDirs, name)}
 	if name == "containerd" {
-		a.Fills = action.ContainerdDirs
+		a.DataDirs = action.ContainerdDirs
 	}
 	return a
 }

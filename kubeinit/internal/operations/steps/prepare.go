@@ -19,8 +19,8 @@ func (b *Builder) prepare(h *inventory.Host) {
 	}
 	add := func(name string, a phase.Action) { b.steps.Add(phase.Prepare, h.Name, name, a) }
 	add("swap", action.NoSwap())
-	add("overlay", action.Module{Name: "overlay", Sign: "/sys/module/overlay", Stays: true})
-	add("br_netfilter", action.Module{Name: "br_netfilter", Sign: "/proc/sys/net/bridge", Stays: true})
+	add("overlay", action.Module{Name: "overlay", FeaturePath: "/sys/module/overlay", Stays: true})
+	add("br_netfilter", action.Module{Name: "br_netfilter", FeaturePath: "/proc/sys/net/bridge", Stays: true})
 	// With IPv6 forwarding, the kernel ignores router advertisements by default. The step that keeps them must come first.
 	var beforeForwarding []string
 	usesIPv6 := h.NodeIP.Is6() || h.SecondIP.Is6()

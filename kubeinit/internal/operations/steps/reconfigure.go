@@ -82,7 +82,7 @@ func (*kubeadmConfig) Undo(context.Context, host.Host) error { return nil }
 // timers and quota, and the API server's certificate names. It begins after the step last, and returns its own last step.
 func (b *Builder) reconfigure(last string) string {
 	for _, h := range b.controlPlanes() {
-		last = b.steps.Add(phase.Policy, h.Name, "etcd-timers", etcd.SetTimers(b.api, h, b.cluster.EtcdFlags()), b.joined(h), last)
+		last = b.steps.Add(phase.Policy, h.Name, "etcd-timers", etcd.SetFlags(b.api, h, b.cluster.EtcdFlags()), b.joined(h), last)
 		b.steps.Last().Exclusive = true
 		if len(b.in.Inventory.Cluster.ExternalNames) > 0 {
 			names := certs.AddNames(b.cluster, b.node(h), b.in.Inventory.Cluster.ExternalNames)

@@ -105,7 +105,8 @@ func (b *Builder) tenantPlugin(h *inventory.Host, before []string) []string {
 		return nil
 	}
 	p := b.in.Program(h.Name)
-	program := b.steps.Add(phase.PodNet, h.Name, "program", action.Upload{Path: p.Path(), SHA256: p.SHA256, Size: p.Size, Open: p.Open, Once: true}, before...)
+	program := b.steps.Add(phase.PodNet, h.Name, "program",
+		action.Upload{Path: p.Path(), SHA256: p.SHA256, Size: p.Size, Open: p.Open, SkipBackup: true}, before...)
 	config := b.steps.Add(phase.PodNet, h.Name, "tenants.json", tenantConfig{b.tenantConfig(h)}, program)
 	plugin := action.File{Path: isolation.PluginFile, Content: isolation.PluginScript(p.Path()), Mode: 0o755}
 	return []string{b.steps.Add(phase.PodNet, h.Name, "tenant-plugin", plugin, config)}

@@ -38,7 +38,7 @@ func (b *Builder) timers(h *inventory.Host) {
 		add(name, action.Unit{Name: name + ".timer", Files: files, Enabled: action.Yes, Active: action.Yes})
 	}
 	if b.in.Inventory.Cluster.Endpoint == inventory.EndpointHAProxy { // otherwise the API proxy has installed the program
-		add("program", action.Upload{Path: p.Path(), SHA256: p.SHA256, Size: p.Size, Open: p.Open, Once: true})
+		add("program", action.Upload{Path: p.Path(), SHA256: p.SHA256, Size: p.Size, Open: p.Open, SkipBackup: true})
 	}
 	renew := fmt.Sprint("renew ", b.cluster.Name, " ", h.Name, " ", h.NodeIP)
 	index := slices.Index(b.controlPlanes(), h)

@@ -45,7 +45,7 @@ func (r *replacement) Apply(ctx context.Context, h host.Host, log func(string)) 
 	if err != nil {
 		return err
 	}
-	return r.Action.Apply(journal.With(ctx, intent.Below(r.replaced...)), h, log)
+	return r.Action.Apply(journal.With(ctx, intent.CoveredBy(r.replaced...)), h, log)
 }
 
 // nodeUpgrade has what the actions that upgrade one node share. These actions run in the order drainNode, nodeConfig

@@ -27,7 +27,7 @@ type nodeCheck struct {
 
 // run checks the Node object, and then the paths between the node and the control planes in both directions.
 func (n *nodeCheck) run(ctx context.Context, h host.Host) error {
-	plane, err := n.api.Plane(ctx)
+	plane, err := n.api.ReadyControlPlane(ctx)
 	if err != nil {
 		return fmt.Errorf("node %s: %w", n.name, err)
 	}

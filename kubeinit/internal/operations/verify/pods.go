@@ -61,7 +61,7 @@ func (p *podCheck) withRanges(ranges map[string]netip.Prefix) *podCheck {
 
 // run tests all paths. It repeats the test if the agents of another run of kubeinit hold the probe port.
 func (p *podCheck) run(ctx context.Context, _ host.Host) error {
-	if _, err := p.api.Plane(ctx); err != nil {
+	if _, err := p.api.ReadyControlPlane(ctx); err != nil {
 		return fmt.Errorf("pod network: %w", err)
 	}
 	var err error

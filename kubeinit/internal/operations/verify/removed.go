@@ -20,7 +20,7 @@ type addons struct {
 // removed reports whether any of the objects was removed, and warns once for each removed object that it finds.
 // If the API is not available, the result is false.
 func (a *addons) removed(ctx context.Context, objects ...string) bool {
-	if _, err := a.api.Plane(ctx); err != nil {
+	if _, err := a.api.ReadyControlPlane(ctx); err != nil {
 		return false
 	}
 	a.mu.Lock()

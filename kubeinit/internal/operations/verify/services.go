@@ -38,7 +38,7 @@ func (b *checker) serviceCheck() *serviceCheck {
 // run has an agent on the node query both Services, and returns an error with a hint for each query that fails.
 func (s *serviceCheck) run(ctx context.Context, h host.Host) error {
 	// Without a cluster there is nothing to wait for.
-	if _, err := s.api.Plane(ctx); err != nil {
+	if _, err := s.api.ReadyControlPlane(ctx); err != nil {
 		return fmt.Errorf("node %s: %w", h.Name(), err)
 	}
 	r, err := probe.CheckServices(ctx, h, agentArgs(s.program(h.Name())), s.job)
@@ -79,7 +79,7 @@ func agentArgs(program string) []string { return []string{program, "agent", "pro
 
 // checkCoreDNS checks that all CoreDNS replicas are up to date and available.
 func checkCoreDNS(ctx context.Context, a *kube.Client) error {
-	plane, err := a.Plane(ctx)
+	plane, err := a.ReadyControlPlane(ctx)
 	if err != nil {
 		return fmt.Errorf("CoreDNS: %w", err)
 	}

@@ -84,7 +84,7 @@ type Service struct {
 	compared map[trust.GatewayID]comparison // the state at the last fetch of each peer's signer lists; only Run uses the map
 
 	changes  changes
-	attached atomic.Pointer[func() []string] // describes the attached peers of this gateway; see DescribeAttached
+	attached atomic.Pointer[func() []string] // describes the attached peers of this gateway; see SetAttachedDescriber
 
 	loadTrial sync.Once             // reads trial from the store at the first use
 	trial     atomic.Pointer[trial] // as in the store; changed under Membership.HoldKeys

@@ -75,7 +75,7 @@ func (s *Service) HandleVerdict(_ context.Context, from trust.GatewayID, req pee
 	client, known := registry.Get(from)
 	mayAsk := known &&
 		(registry.SameOrganisation(client) ||
-			client.Chain.Delegation.Kin(source.Chain.Delegation)) // the flow comes from the client's organisation
+			client.Chain.Delegation.SameOrganisation(source.Chain.Delegation)) // the flow comes from the client's organisation
 	if !mayAsk {
 		s.cfg.Report.Count("api.refused")
 		return errOtherOrganisation

@@ -23,8 +23,8 @@ const (
 	settingsAtOnce   = 64 // gateways that are asked concurrently
 )
 
-// DescribeAttached sets the source of the lines about this gateway's attached peers.
-func (s *Service) DescribeAttached(lines func() []string) { s.attached.Store(&lines) }
+// SetAttachedDescriber sets the source of the lines about this gateway's attached peers.
+func (s *Service) SetAttachedDescriber(lines func() []string) { s.attached.Store(&lines) }
 
 // OutsideFile describes the settings that affect access but are not in the organisation file: the attached peers and the
 // local rules of each gateway, the further grants of pools, and the bindings of the ACL.

@@ -30,7 +30,7 @@ func (i *Issuer) catchUpLocked(now time.Time) {
 // A replaced root CA key may have been stolen, so its chains count only if the last recovery has kept them.
 func (i *Issuer) isOfOtherOrganisationLocked(chain trust.Chain) bool {
 	d := chain.Delegation
-	if d.Organisation == "" || d.Kin(i.delegation) {
+	if d.Organisation == "" || d.SameOrganisation(i.delegation) {
 		return false
 	}
 	hasOtherRootKey := d.Epoch != i.delegation.Epoch
@@ -223,7 +223,7 @@ func (l *ledger) carryOver(own *trust.Delegation, kept []*record.Record) {
 			continue
 		}
 		l.carried.merge(chainKey(r.Chain), true)
-		if r.Chain.Delegation.Kin(own) {
+		if r.Chain.Delegation.SameOrganisation(own) {
 			l.learnRecord(r, own.NotBefore)
 		}
 	}

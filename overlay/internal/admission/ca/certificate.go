@@ -216,7 +216,7 @@ func (i *Issuer) signLocked(req certifyRequest, generation uint64, now time.Time
 
 // sharesLedger reports whether d delegates to this issuer or to another of the same organisation and root CA epoch.
 func (i *Issuer) sharesLedger(d *trust.Delegation) bool {
-	return d.Kin(i.delegation) && d.Epoch == i.delegation.Epoch && i.cfg.Root.VerifyDelegation(d) == nil
+	return d.SameOrganisation(i.delegation) && d.Epoch == i.delegation.Epoch && i.cfg.Root.VerifyDelegation(d) == nil
 }
 
 // Renews reports whether this issuer accepts a chain for renewal. A replaced root CA key may have been stolen.
@@ -235,7 +235,7 @@ func (i *Issuer) renewsLocked(chain trust.Chain) bool {
 	if i.sharesLedger(d) {
 		return true
 	}
-	underReplacedRoot := d.Kin(i.delegation) && d.Epoch < i.delegation.Epoch
+	underReplacedRoot := d.SameOrganisation(i.delegation) && d.Epoch < i.delegation.Epoch
 	inLedger := m != nil && m.Identity == key(c.Identity)
 	return underReplacedRoot && inLedger && i.cfg.Root.VerifyDelegation(d) == nil
 }

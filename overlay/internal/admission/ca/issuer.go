@@ -99,7 +99,7 @@ func Load(cfg Config) (*Issuer, error) {
 	if err != nil {
 		return nil, err
 	}
-	cfg.Root.Issue(d)
+	cfg.Root.SetOwnDelegation(d)
 	return &Issuer{cfg: cfg, key: key, delegation: d, mu: new(sync.Mutex), ledger: l}, nil
 }
 

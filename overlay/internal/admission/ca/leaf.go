@@ -58,7 +58,7 @@ func (i *Issuer) withLeasedLeaf(members []Member, name string) []Member {
 // leafCount returns how many leaves of this organisation have a record that is not revoked.
 func (i *Issuer) leafCount() int {
 	return len(i.cfg.Registry.Directory().Find(func(r *record.Record) bool {
-		return r.Chain.Delegation.Kin(i.delegation) && !i.revoked(r.Chain)
+		return r.Chain.Delegation.SameOrganisation(i.delegation) && !i.revoked(r.Chain)
 	}))
 }
 

@@ -57,7 +57,7 @@ func (i *Issuer) membersLocked() []Member {
 		if c.Ephemeral && (r.Left || !r.ValidAt(i.now())) {
 			continue
 		}
-		if r.Chain.Delegation.Kin(i.delegation) && !l.members.rows[originOf(c)].removed() {
+		if r.Chain.Delegation.SameOrganisation(i.delegation) && !l.members.rows[originOf(c)].removed() {
 			stored := all[originOf(c)]
 			all[originOf(c)] = Member{
 				Gateway:    c.Gateway,

@@ -145,7 +145,7 @@ func (i *Issuer) otherOrganisationsLocked(except *ledgerTicket, now time.Time) (
 	}
 	out = slices.DeleteFunc(out, i.organisationRevoked)
 	for _, r := range i.unrevoked(i.gatewayRecords()) {
-		if !r.Chain.Delegation.Kin(i.delegation) {
+		if !r.Chain.Delegation.SameOrganisation(i.delegation) {
 			out = append(out, OrganisationOf(r.Chain.Delegation))
 		}
 	}

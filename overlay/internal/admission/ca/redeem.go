@@ -157,7 +157,7 @@ func (i *Issuer) grantReply(certificate []byte) trust.EnrolReply {
 	// The records of issuers come first, because a strict gateway accepts ACLs from the issuers that it starts with.
 	var issuers, others []*record.Record
 	for _, r := range i.unrevoked(i.gatewayRecords()) {
-		if r.Issues && r.Chain.Delegation.Kin(i.delegation) {
+		if r.Issues && r.Chain.Delegation.SameOrganisation(i.delegation) {
 			issuers = append(issuers, r)
 		} else {
 			others = append(others, r)

@@ -189,8 +189,8 @@ func (i *Issuer) HasCurrentRoles(c *trust.Certificate) bool {
 	return slices.Equal(i.nextRolesLocked(m), c.Roles())
 }
 
-// ChangedRoles reports whether a role of any member was granted or withdrawn, which release 0.3.0 would undo.
-func (i *Issuer) ChangedRoles() bool {
+// HasRoleChanges reports whether a role of any member was granted or withdrawn, which release 0.3.0 would undo.
+func (i *Issuer) HasRoleChanges() bool {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	return slices.ContainsFunc(slices.Collect(maps.Values(i.ledger.members.rows)), func(m *member) bool {
@@ -199,7 +199,7 @@ func (i *Issuer) ChangedRoles() bool {
 }
 
 // changeRolesLocked grants roles to a member, or withdraws them if granted is false. It skips the roles that are already
-// in the requested state, and sets out.Roles and out.ChangedRoles.
+// in the requested state, and sets out.Roles and out.HasRoleChanges.
 func (i *Issuer) changeRolesLocked(origin key, roles Roles, granted bool, out *GrantChange, now time.Time) error {
 	l := i.ledger
 	m := l.members.rows[origin]
@@ -272,7 +272,7 @@ func (i *Issuer) checkDomainLocked(domain string, now time.Time) error {
 	}
 	for _, r := range i.unrevokedRecords() {
 		c := r.Chain.Certificate
-		foreign := !r.Chain.Delegation.Kin(i.delegation)
+		foreign := !r.Chain.Delegation.SameOrganisation(i.delegation)
 		for _, d := range c.Domains {
 			overlaps := trust.InDomain(d, domain) || trust.InDomain(domain, d)
 			if !overlaps || !foreign {

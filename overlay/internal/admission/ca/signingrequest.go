@@ -59,7 +59,7 @@ func (p Payload) Verify() (SigningRequest, error) {
 	if err != nil {
 		return SigningRequest{}, err
 	}
-	d, revocation, err := root.Read(p.Proposal)
+	d, revocation, err := root.DecodeProposal(p.Proposal)
 	if err != nil {
 		return SigningRequest{}, err
 	}
@@ -78,7 +78,7 @@ func (p Payload) Verify() (SigningRequest, error) {
 		r.Until = revocation.KeepUntil
 	}
 	if g.RootKeys != nil {
-		if d, _, err = root.Read(trust.Proposal{Type: wire.Delegation, Terms: g.First}); err != nil {
+		if d, _, err = root.DecodeProposal(trust.Proposal{Type: wire.Delegation, Terms: g.First}); err != nil {
 			return SigningRequest{}, fmt.Errorf("delegation of the founder: %w", err)
 		}
 		r.Founder = OrganisationOf(d)

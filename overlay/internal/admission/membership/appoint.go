@@ -76,7 +76,7 @@ func checkCandidate(i *ca.Issuer, r *record.Record) error {
 		return fmt.Errorf("%s runs an earlier release, which cannot renew ephemeral members or addresses of a pool: upgrade it first",
 			r.Chain.Certificate.Gateway)
 	}
-	if r.Capabilities&record.RenewsRoles == 0 && i.ChangedRoles() {
+	if r.Capabilities&record.RenewsRoles == 0 && i.HasRoleChanges() {
 		return fmt.Errorf("%s runs an earlier release, which would undo the changes of relays, exits and domains: upgrade it first",
 			r.Chain.Certificate.Gateway)
 	}
@@ -122,7 +122,7 @@ func (s *Service) appoint(ctx context.Context, id trust.GatewayID) error {
 	req := peerapi.Request{Op: peerapi.OpAppoint, Object: d.Raw()}
 	// The new issuer must know which certificates of a replaced root CA it may renew.
 	for _, member := range s.registry.Members() {
-		if member.Chain.Delegation.Kin(d) && i.CarriedOver(member.Chain) {
+		if member.Chain.Delegation.SameOrganisation(d) && i.CarriedOver(member.Chain) {
 			req.Carried = append(req.Carried, new(member.Chain.Key())[:]...)
 		}
 	}

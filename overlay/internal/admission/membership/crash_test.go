@@ -157,8 +157,8 @@ func TestNewIssuerIsCompleteOrNotBegun(t *testing.T) {
 func TestRootKeyIsDeletedOrKept(t *testing.T) {
 	atEveryWrite(t, func(_ *testing.T, g, _ *gateway) (func() error, func() bool) {
 		key := ca.SecretOf(g.local.CA.Authority)
-		statetest.Must(0, g.KeepRootKey(key, true))
-		return func() error { return g.KeepRootKey(key, false) }, func() bool { return !g.hasRootKey() }
+		statetest.Must(0, g.SetRootKeyStored(key, true))
+		return func() error { return g.SetRootKeyStored(key, false) }, func() bool { return !g.hasRootKey() }
 	})
 }
 

@@ -132,7 +132,7 @@ func (s *Service) answerRenewal(ctx context.Context, raw []byte, mayForward bool
 
 // canRenew reports whether this gateway's issuer i is responsible for a chain, and this gateway is not revoked.
 func (s *Service) canRenew(i *ca.Issuer, chain trust.Chain) bool {
-	return i.Delegation().Kin(chain.Delegation) && !s.registry.Revoked(s.self.Chain())
+	return i.Delegation().SameOrganisation(chain.Delegation) && !s.registry.Revoked(s.self.Chain())
 }
 
 // checkRenewal does the checks of a renewal request that need no ledger, so that any gateway can refuse the request.
@@ -192,7 +192,7 @@ func (s *Service) forwardRenewal(ctx context.Context, chain trust.Chain, raw []b
 	err = fmt.Errorf("%s reaches no issuer; fix: start one, or recover the mesh (meshd recover, or Trust.Recover in Go)",
 		s.self.Certificate().Gateway)
 	for _, r := range s.registry.Members() {
-		if !s.registry.IsIssuer(r) || !r.Chain.Delegation.Kin(chain.Delegation) || !s.peers.Alive(r.ID) {
+		if !s.registry.IsIssuer(r) || !r.Chain.Delegation.SameOrganisation(chain.Delegation) || !s.peers.Alive(r.ID) {
 			continue
 		}
 		s.report.Count("renewal.forwarded")

@@ -50,7 +50,7 @@ func (s *Service) HandleLeave(_ context.Context, from trust.GatewayID, _ peerapi
 		return ca.ErrNotIssuer
 	}
 	r, ok := s.registry.Get(from)
-	if !ok || s.registry.Revoked(r.Chain) || !r.Chain.Delegation.Kin(i.Delegation()) {
+	if !ok || s.registry.Revoked(r.Chain) || !r.Chain.Delegation.SameOrganisation(i.Delegation()) {
 		return peers.ErrUnknownGateway
 	}
 	c := r.Chain.Certificate

@@ -147,7 +147,7 @@ func (s *Service) resolveOthers(members []*record.Record, names []string) (_ map
 		}
 		for _, r := range named {
 			ids[r.ID] = true
-			if !r.Chain.Delegation.Kin(named[0].Chain.Delegation) {
+			if !r.Chain.Delegation.SameOrganisation(named[0].Chain.Delegation) {
 				err = errors.Join(err, fmt.Errorf("%q is a name at several organisations, want an ID such as %s: %w",
 					name, r.ID, peers.ErrUnknownGateway))
 			}

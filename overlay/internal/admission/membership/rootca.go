@@ -29,9 +29,9 @@ func (s *Service) ExportRootKey() (ca.Secret, error) {
 	return ca.SecretOf(key), nil
 }
 
-// KeepRootKey stores the root CA key if here is set, and else deletes the key from the store. The caller must present
+// SetRootKeyStored stores the root CA key if here is set, and else deletes the key from the store. The caller must present
 // the key in both cases, so that an operator cannot delete the last copy.
-func (s *Service) KeepRootKey(rootKey ca.Secret, here bool) error {
+func (s *Service) SetRootKeyStored(rootKey ca.Secret, here bool) error {
 	s.keyMu.Lock()
 	defer s.keyMu.Unlock()
 	text := "its key has left this machine"
@@ -136,7 +136,7 @@ func (s *Service) Install(ctx context.Context, r ca.SigningRequest) error {
 	if r.Root.ID() != s.self.Mesh || r.Root.Epoch() != s.self.Root.Epoch() {
 		return fmt.Errorf("it is for another mesh (%s), or from before a recovery", r.Root.ID().Short())
 	}
-	d, revocation, err := s.self.Root.Read(r.Payload.Proposal)
+	d, revocation, err := s.self.Root.DecodeProposal(r.Payload.Proposal)
 	if err != nil {
 		return err
 	}

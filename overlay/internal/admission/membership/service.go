@@ -144,7 +144,7 @@ func (s *Service) issuerConfig() ca.Config {
 
 // activate makes this gateway an issuer.
 func (s *Service) activate(i *ca.Issuer) {
-	s.self.Root.Issue(i.Delegation())
+	s.self.Root.SetOwnDelegation(i.Delegation())
 	s.mergedPositions.Clear()
 	s.self.SetIssuingKey(i.Key())
 	s.issuer.Store(i)

@@ -183,7 +183,7 @@ func (l *Shaper) arriveLocked(class Class, packet shaper.Packet) bool {
 func (l *Shaper) wakeLocked() {
 	if at, ok := l.shaper.Next(); ok && at < l.wakeAt {
 		l.wakeAt = at
-		l.alarm.set(shaper.Nap(at - time.Since(l.began)))
+		l.alarm.set(shaper.SleepDuration(at - time.Since(l.began)))
 	}
 }
 

@@ -56,7 +56,7 @@ func TestECNIsSentOnlyWhereMarksArePassedOn(t *testing.T) {
 			a, relay, b := newGateway(t, nil, 1), newGateway(t, nil, 2), newGateway(t, nil, 3)
 			b.ecn, relay.ecn = !row.noECNDevice, true
 			relay.run(t)
-			relay.Relay(&plenty)
+			relay.SetRelayLimits(&plenty)
 			if row.relayed {
 				hide(t, a, relay, b)
 			} else {

@@ -56,9 +56,9 @@ type relayPair struct {
 	queue        *egress.Outlet
 }
 
-// Relay enables relaying between other gateways within limits; nil disables it. Safe for concurrent
+// SetRelayLimits enables relaying between other gateways within limits; nil disables it. Safe for concurrent
 // use.
-func (p *Port) Relay(limits *RelayLimits) {
+func (p *Port) SetRelayLimits(limits *RelayLimits) {
 	p.forwarder.mu.Lock()
 	defer p.forwarder.mu.Unlock()
 	p.forwarder.limits = limits

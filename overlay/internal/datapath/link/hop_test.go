@@ -15,7 +15,7 @@ func TestHopTakesPacketsOfTheKernelAlone(t *testing.T) {
 	a.hops = newHops()
 	relay.run(t)
 	hide(t, a, relay, b)
-	relay.Relay(&plenty)
+	relay.SetRelayLimits(&plenty)
 	fns, _, err := b.Bind().Open(0)
 	if err != nil {
 		t.Fatal(err)

@@ -166,10 +166,10 @@ func Open(ctx context.Context, cfg Config) (*Port, error) {
 		out.inbox = newInbox(sock.lanes())
 		p.secondPorts = &secondPorts{inbox: out.inbox, byPath: make(map[via.Path]*secondPort)}
 		p.tunnels = tlstunnel.New(tlstunnel.Config{
-			Receive: out.inbox.put,
-			Ours:    p.ofMesh,
-			Proxy:   tlstunnel.ProxyFromEnvironment,
-			Logger:  p.log,
+			Receive:        out.inbox.put,
+			IsMeshDatagram: p.ofMesh,
+			Proxy:          tlstunnel.ProxyFromEnvironment,
+			Logger:         p.log,
 		})
 	}
 	p.sock = out

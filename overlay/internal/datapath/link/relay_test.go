@@ -53,7 +53,7 @@ func TestEverythingPassesARelay(t *testing.T) {
 				g.run(t)
 			}
 			hide(t, ga, relay, gb)
-			relay.Relay(&plenty)
+			relay.SetRelayLimits(&plenty)
 			a, b := newWG(t, ga, false, gb), newWG(t, gb, false, ga)
 			for range 3 {
 				ping(t, a, b)
@@ -99,7 +99,7 @@ func TestHostileRelayCanOnlyDrop(t *testing.T) {
 		}
 		hide(t, a, relay, b)
 		hide(t, a, relay, c)
-		relay.Relay(&plenty)
+		relay.SetRelayLimits(&plenty)
 		if err := a.SendGossip(b.own.ID, []byte("for b")); err != nil {
 			t.Fatal(err)
 		}
@@ -169,7 +169,7 @@ func TestOnlyWhoMayRelaysAndOnlyForItsSender(t *testing.T) {
 		if got := relay.Counters().RelayRefused; got != 1 || len(b.gotGossip()) != 0 {
 			t.Errorf("a gateway that relays nothing refused %d, and passed on %d", got, len(b.gotGossip()))
 		}
-		relay.Relay(&plenty)
+		relay.SetRelayLimits(&plenty)
 		if err := b.SetPeer(record(relay.own)); err != nil { // without the permission
 			t.Fatal(err)
 		}
@@ -193,7 +193,7 @@ func TestOnlyWhoMayRelaysAndOnlyForItsSender(t *testing.T) {
 func TestRelayKeepsItsLimits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newGateway(t, newMemNet(), 1)
-		p.Relay(&RelayLimits{Rate: 1000, Pairs: 2})
+		p.SetRelayLimits(&RelayLimits{Rate: 1000, Pairs: 2})
 		const forwards, exceeded = true, false
 		admit := func(from, to trust.GatewayID, size int, now time.Time) bool {
 			return p.admitRelayed(from, to, size, now) != nil
@@ -232,7 +232,7 @@ func TestSealOfRelayedDataCoversAllButThePayload(t *testing.T) {
 			g.run(t)
 		}
 		hide(t, a, relay, older)
-		relay.Relay(&plenty)
+		relay.SetRelayLimits(&plenty)
 		keys := record(relay.own)
 		keys.Relays, keys.RelayData = true, true
 		if err := a.SetPeer(keys); err != nil {
@@ -284,7 +284,7 @@ func TestRelaySharesItsUploadBetweenPairs(t *testing.T) {
 		}
 		hide(t, greedy, relay, to)
 		hide(t, modest, relay, to)
-		relay.Relay(&plenty)
+		relay.SetRelayLimits(&plenty)
 		const ticks, size = 500, 1000
 		relay.egress.SetRate(int64(2 * 500 * 8 * (size + relayAt + overheadV6))) // two datagrams for each tick
 		for range ticks {

@@ -47,7 +47,7 @@ func (p *Port) Remote(way via.Path) netip.AddrPort {
 	if p.tunnels == nil || way.IsSecondPort() {
 		return p.secondPorts.find(way).remote
 	}
-	return p.tunnels.End(way)
+	return p.tunnels.RemoteAddr(way)
 }
 
 // ServeTLS accepts TLS connections of other gateways until ctx ends, and closes the listener.

@@ -130,7 +130,7 @@ func (c *tunnel) serve(ctx context.Context, conn *tls.Conn) error {
 	}
 	known := false
 	return c.forward(ctx, conn, func(b []byte) bool {
-		if !known && (c.pool.cfg.Ours == nil || c.pool.cfg.Ours(b)) {
+		if !known && (c.pool.cfg.IsMeshDatagram == nil || c.pool.cfg.IsMeshDatagram(b)) {
 			known = true
 			c.pool.mu.Lock()
 			c.pool.open[c.path] = c

@@ -12,7 +12,7 @@ func TestRelayThatNamesEverNewAddressesCostsBoundedMemory(t *testing.T) {
 	way := l.To(honest)
 	for i := range uint16(5 * maxServers) {
 		l.To(netip.AddrPortFrom(netip.MustParseAddr("192.0.2.2"), i))
-		if l.End(way) != honest {
+		if l.RemoteAddr(way) != honest {
 			t.Fatalf("an address that is named now and then is forgotten after %d others", i)
 		}
 		if i%1000 == 0 {

@@ -45,9 +45,9 @@ type Config struct {
 	// Receive takes an incoming datagram, which is valid during the call only. from is the return
 	// path: see package via. It may block, and is called by several goroutines.
 	Receive func(b []byte, from via.Path)
-	// Ours reports whether a datagram shows that its sender knows the mesh. An accepted connection delivers nothing
+	// IsMeshDatagram reports whether a datagram shows that its sender knows the mesh. An accepted connection delivers nothing
 	// before such a datagram, and ends if none arrives in time. If Ours is nil, every datagram qualifies.
-	Ours func(b []byte) bool
+	IsMeshDatagram func(b []byte) bool
 	// Proxy returns the HTTP proxy for a server, or nil for none. It may be nil.
 	Proxy func(server netip.AddrPort) (*url.URL, error)
 	// Logger may be nil for silence.
@@ -114,8 +114,8 @@ func (l *Pool) To(server netip.AddrPort) via.Path {
 	return path
 }
 
-// End is the remote address of a path; the zero value if unknown.
-func (l *Pool) End(path via.Path) netip.AddrPort {
+// RemoteAddr is the remote address of a path; the zero value if unknown.
+func (l *Pool) RemoteAddr(path via.Path) netip.AddrPort {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if c := l.open[path]; c != nil {

@@ -35,7 +35,7 @@ type received struct {
 func newEnd(t *testing.T, ours func([]byte) bool) *end {
 	t.Helper()
 	e := new(end)
-	e.Pool = New(Config{Ours: ours, Receive: func(b []byte, from via.Path) {
+	e.Pool = New(Config{IsMeshDatagram: ours, Receive: func(b []byte, from via.Path) {
 		e.mu.Lock()
 		defer e.mu.Unlock()
 		e.got = append(e.got, received{string(b), from.Name()})
@@ -82,8 +82,8 @@ func TestDatagramsGoBothWays(t *testing.T) {
 	server, client := newEnd(t, nil), newEnd(t, nil)
 	at, _ := server.listen(t, "127.0.0.1:0")
 	way := client.To(at)
-	if !way.IsTLS() || client.End(way) != at || client.End(via.TLS(netip.MustParseAddrPort("192.0.2.1:1"))).IsValid() {
-		t.Fatalf("way %v leads to %v", way, client.End(way))
+	if !way.IsTLS() || client.RemoteAddr(way) != at || client.RemoteAddr(via.TLS(netip.MustParseAddrPort("192.0.2.1:1"))).IsValid() {
+		t.Fatalf("way %v leads to %v", way, client.RemoteAddr(way))
 	}
 	long := string(bytes.Repeat([]byte("long"), MaxDatagram/4))
 	if !client.send(way, [][]byte{[]byte("one"), {}, []byte(long), make([]byte, MaxDatagram+1)}) {

@@ -49,9 +49,9 @@ func (g GSO) SegmentSize(packet []byte, i int) int {
 	return min(g.headers+g.Segment, len(packet)-i*g.Segment)
 }
 
-// Cut writes segment i to out, whose length must be SegmentSize. It leaves the packet unchanged, so that several
+// CopySegment writes segment i to out, whose length must be SegmentSize. It leaves the packet unchanged, so that several
 // goroutines can cut one packet.
-func (g GSO) Cut(out, packet []byte, i int) {
+func (g GSO) CopySegment(out, packet []byte, i int) {
 	copy(out, packet[:g.headers])
 	copy(out[g.headers:], packet[g.headers+i*g.Segment:])
 	g.finish(out, packet, i)

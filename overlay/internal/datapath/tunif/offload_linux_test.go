@@ -134,7 +134,7 @@ func cutAll(read []byte, most int) (parts [][]byte) {
 	packet := read[HeaderSize:]
 	for i := range min(layout.Segments(packet), most) {
 		parts = append(parts, make([]byte, layout.SegmentSize(packet, i)))
-		layout.Cut(parts[i], packet, i)
+		layout.CopySegment(parts[i], packet, i)
 	}
 	return parts
 }

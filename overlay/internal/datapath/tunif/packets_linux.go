@@ -109,7 +109,7 @@ func (p *Packets) cut() {
 		p.dev.refused.Add(1)
 		return
 	}
-	p.gso.Cut(p.bufs[p.count][:size], p.packet, i)
+	p.gso.CopySegment(p.bufs[p.count][:size], p.packet, i)
 	p.sizes[p.count] = size
 	p.count++
 }

@@ -41,7 +41,7 @@ func configs() map[string]func() Config {
 		},
 		"wireguard-go": func() Config {
 			c := base(InProcess)
-			c.Library = true
+			c.UseWireGuardGo = true
 			return c
 		},
 	}
@@ -63,7 +63,7 @@ func TestContract(t *testing.T) {
 }
 
 func openLibrary(c Config) (Device, error) {
-	c.Library = true
+	c.UseWireGuardGo = true
 	return Open(c)
 }
 

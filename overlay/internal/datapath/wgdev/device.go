@@ -155,8 +155,8 @@ type Config struct {
 	Bubble bool
 	// Egress has the send queues of the wgfast driver; see wgfast.Config.Egress. It may be nil.
 	Egress *egress.Sender
-	// Library selects wireguard-go as the driver instead of package wgfast.
-	Library bool
+	// UseWireGuardGo selects wireguard-go as the driver instead of package wgfast.
+	UseWireGuardGo bool
 	// ShortBuffers says that Bind accepts few and short receive buffers, as that of package link does.
 	// wireguard-go's needs a whole batch of 64 KiB each.
 	ShortBuffers bool
@@ -222,7 +222,7 @@ func (c Config) validate() error {
 // without /dev/net/tun, os.ErrExist for an interface name that is in use, or an error of Bind.Open.
 func Open(c Config) (Device, error) {
 	newDriver := newFast
-	if c.Library {
+	if c.UseWireGuardGo {
 		newDriver = newWireGuardGo
 	}
 	if c.Logger == nil {

@@ -187,7 +187,7 @@ func (e *end) know(t *testing.T, other *end) {
 var kinds = map[string]func(wgdev.Config) (wgdev.Device, error){
 	"wgfast": wgdev.Open,
 	"wireguard-go": func(c wgdev.Config) (wgdev.Device, error) {
-		c.Library = true
+		c.UseWireGuardGo = true
 		return wgdev.Open(c)
 	},
 }

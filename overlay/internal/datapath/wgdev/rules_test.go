@@ -77,7 +77,7 @@ var kinds = map[string]func(Config) (Device, error){
 func openMixed(fastFirst bool) func(Config) (Device, error) {
 	return func(c Config) (Device, error) {
 		n := c.PrivateKey.Bytes()[1] // see testKey
-		c.Library = (n%2 == 1) != fastFirst
+		c.UseWireGuardGo = (n%2 == 1) != fastFirst
 		return Open(c)
 	}
 }

@@ -102,7 +102,7 @@ func ip(t testing.TB, line string) string {
 func tunConfig(bind conn.Bind) Config {
 	return Config{
 		Kind: TUN, Name: "pm0", Bind: bind, PrivateKey: testKey(1), EndpointText: endpointText, ControlSocket: true,
-		Library: os.Getenv(libraryVariable) != "",
+		UseWireGuardGo: os.Getenv(libraryVariable) != "",
 	}
 }
 

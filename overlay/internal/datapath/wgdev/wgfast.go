@@ -131,6 +131,6 @@ func Drops(d Device) map[string]uint64 {
 }
 
 func (f *fast) preshare(key trust.ExchangeKey, secret [32]byte) error {
-	f.dev.Preshare(wgfast.Key(key), secret)
+	f.dev.SetPresharedKey(wgfast.Key(key), secret)
 	return nil
 }

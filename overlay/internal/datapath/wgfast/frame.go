@@ -68,7 +68,7 @@ func (f *frame) segments() int { return f.gso.Segments(f.packet) }
 
 func (f *frame) segmentSize(i int) int { return f.gso.SegmentSize(f.packet, i) }
 
-func (f *frame) copySegment(out []byte, i int) { f.gso.Cut(out, f.packet, i) }
+func (f *frame) copySegment(out []byte, i int) { f.gso.CopySegment(out, f.packet, i) }
 
 // paddedSegment returns segment i, padded to the length of buf. A segment that needs no padding is built in place if
 // possible. Any other segment is copied to buf.

@@ -21,9 +21,9 @@ func (d *Device) withPeer(public Key, f func(*Peer)) bool {
 	return p != nil
 }
 
-// Preshare sets the preshared key for future handshakes; existing sessions continue. It reports false for an
+// SetPresharedKey sets the preshared key for future handshakes; existing sessions continue. It reports false for an
 // unknown peer.
-func (d *Device) Preshare(public, preshared Key) bool {
+func (d *Device) SetPresharedKey(public, preshared Key) bool {
 	return d.withPeer(public, func(p *Peer) {
 		p.mu.Lock()
 		defer p.mu.Unlock()

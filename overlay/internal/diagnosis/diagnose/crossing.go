@@ -319,7 +319,7 @@ func (c *crossing) sourceNAT(f flowtrace.Fate) []finding.Finding {
 		nat.Cause += ", so the destination does not see the address of the host"
 	}
 	m := c.match(flowtrace.Packet{From: f.First.From, To: f.Last.To}, false)
-	if c.config.Contain { // the packet stands for all traffic of its subnet into the mesh
+	if c.config.DropBeforeOverlay { // the packet stands for all traffic of its subnet into the mesh
 		m = fw.Match{From: cmp.Or(c.subnetOf(oldSource), m.From), Out: c.out}
 	}
 	if len(rules) == 1 {

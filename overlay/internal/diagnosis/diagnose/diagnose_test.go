@@ -213,7 +213,7 @@ func (g *gateway) Observe(cfg flowtrace.Config) (Observer, error) {
 		return nil, errors.ErrUnsupported
 	}
 	o, in, out := observer{gateway: g}, "lan0", "pm0"
-	if g.own == addr("10.2.0.1") && !cfg.Contain {
+	if g.own == addr("10.2.0.1") && !cfg.DropBeforeOverlay {
 		in, out = out, in
 	}
 	request := flowtrace.Packet{Kind: flowtrace.Request, TTL: 60, From: netip.MustParseAddrPort("10.1.0.2:40000"), To: netip.AddrPortFrom(addr("10.2.0.9"), cfg.Port)}

@@ -18,8 +18,8 @@ type Listener struct {
 	Public bool
 }
 
-// Listeners returns a finding for each input chain of another firewall that certainly drops every packet for a listener.
-func (s *Service) Listeners(listeners []Listener) (all []finding.Finding) {
+// CheckListeners returns a finding for each input chain of another firewall that certainly drops every packet for a listener.
+func (s *Service) CheckListeners(listeners []Listener) (all []finding.Finding) {
 	for _, l := range listeners {
 		chains, err := fw.DiagnosePort(s.cfg.Interface, fw.Port{Number: l.Addr.Port(), TCP: l.TCP, Any: !l.Public}, s.linksOf(l))
 		if err != nil {

@@ -18,7 +18,7 @@ func (s *Service) translations(ctx context.Context, up []*record.Record) (out Re
 	lans := s.lans()
 	for _, lan := range lans[:min(len(lans), maxNamed)] {
 		c := s.newCrossing(peerapi.Flow{From: hostOf(lan), To: s.remoteHost(up, lan.Addr()), Protocol: "icmp"}, newToken())
-		c.config.Contain = true
+		c.config.DropBeforeOverlay = true
 		if !c.flow.To.IsValid() || !s.isLANLink(c.in) {
 			continue
 		}

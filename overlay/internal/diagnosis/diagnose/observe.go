@@ -77,7 +77,7 @@ func (c *crossing) sendAndObserve(ctx context.Context, sender flowtrace.Sender, 
 		}
 		return false
 	}
-	if c.config.Contain { // the request is dropped before the tunnel, so no answer can come
+	if c.config.DropBeforeOverlay { // the request is dropped before the tunnel, so no answer can come
 		exchange(0)
 		return nil
 	}

@@ -87,8 +87,8 @@ func New(cfg Config) *Service {
 	return &Service{cfg: cfg, shared: loop.NewTrigger(), source: cfg.Report.Findings}
 }
 
-// Share replaces the source of this gateway's findings, and lets Run begin.
-func (s *Service) Share(source func() []finding.Finding) {
+// SetSource replaces the source of this gateway's findings, and lets Run begin.
+func (s *Service) SetSource(source func() []finding.Finding) {
 	s.reading.Lock()
 	defer s.reading.Unlock()
 	s.source = source

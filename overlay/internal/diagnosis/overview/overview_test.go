@@ -42,7 +42,7 @@ func TestIdleGatewaySamplesRarelyUntilAComponentWarns(t *testing.T) {
 		l := peerstest.New()
 		s := New(Config{Report: l.Report, Activity: loop.NewActivity(), Registry: l.Registry, Changed: func() {}})
 		var samples atomic.Int64
-		s.Share(func() []finding.Finding {
+		s.SetSource(func() []finding.Finding {
 			samples.Add(1)
 			return l.Report.Findings()
 		})

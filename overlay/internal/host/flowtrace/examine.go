@@ -51,7 +51,7 @@ func Examine(ctx context.Context, cfg Config, hosts []Host) ([]Answers, error) {
 	}
 	defer c.close()
 	// The trace serves only to keep the replies to Remote out of the overlay. The examination also works without it.
-	cfg.Contain = true
+	cfg.DropBeforeOverlay = true
 	if t, err := trace(cfg); err == nil {
 		defer t.Close()
 	}

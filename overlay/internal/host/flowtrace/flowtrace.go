@@ -28,8 +28,8 @@ type Config struct {
 	Links []string // the interfaces on which the packets are expected
 	// KeepHost leaves nftables alone, so that only arrivals and departures are seen.
 	KeepHost bool
-	// Contain drops the packets that are about to enter the overlay.
-	Contain bool
+	// DropBeforeOverlay drops the packets that are about to enter the overlay.
+	DropBeforeOverlay bool
 }
 
 // Fate records what this host did with the packets of one Kind.
@@ -110,7 +110,8 @@ func trace(cfg Config) (*fw.Tracer, error) {
 	if cfg.KeepHost {
 		return nil, errKeepHost
 	}
-	return fw.Trace(fw.TraceConfig{Link: cfg.Link, Links: cfg.Links, IPv6: cfg.IPv6, Words: cfg.words(cfg.IPv6), Contain: cfg.Contain})
+	return fw.Trace(fw.TraceConfig{Link: cfg.Link, Links: cfg.Links, IPv6: cfg.IPv6, Words: cfg.words(cfg.IPv6),
+		Contain: cfg.DropBeforeOverlay})
 }
 
 // Captured returns the arrivals and departures so far.

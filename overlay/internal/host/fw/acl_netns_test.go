@@ -138,7 +138,7 @@ func TestAccessEndsWithTheCertificateWithoutThisProcess(t *testing.T) {
 			t.Errorf("want drops by one rule of three:\n%s", rules)
 		}
 	}
-	if err := CanJoin("pm0"); err != nil {
+	if err := CanSharePort("pm0"); err != nil {
 		t.Error(err)
 	}
 }

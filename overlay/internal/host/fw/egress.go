@@ -16,9 +16,9 @@ type Egress struct {
 	Mesh []netip.Prefix
 	// Own are the destinations that no packet out of a tunnel may have on an uplink.
 	Own []netip.Prefix
-	// Named are the parts of Mesh and Own that have a route of the operator, or a connected network, on an uplink.
+	// OnUplink are the parts of Mesh and Own that have a route of the operator, or a connected network, on an uplink.
 	// Packets for these destinations may leave through that uplink.
-	Named []Subnet
+	OnUplink []Subnet
 	// Routed are the private networks that have a route of the operator, or are connected, on one of Uplinks.
 	// DNAT may send a packet out of a tunnel to no other private address on Uplinks, except on those of IntoSite.
 	Routed []Subnet

@@ -72,7 +72,7 @@ func egressChains(link string, d Desired, priority nftables.ChainPriority) []cha
 	chain("egress-private", toEach(private, "egress-named"))
 
 	var exceptions [][]expr.Any
-	for _, s := range e.Named {
+	for _, s := range e.OnUplink {
 		exceptions = append(exceptions, slices.Concat(matchOutput(s.Link), matchAddress(s.Prefix, destination), accept()))
 	}
 	if !d.missing.has(featureConntrack) {

@@ -24,8 +24,8 @@ func TestPacketsOfTheMeshStayOffTheUplink(t *testing.T) {
 	}{
 		"for another site":                 {egress: Egress{Mesh: far}},
 		"for another prefix":               {Egress{Mesh: []netip.Prefix{p("192.168.30.0/24"), p("2001:db8::/32")}}, true, true, true},
-		"a route names the prefix":         {Egress{Mesh: far, Named: []Subnet{{"pm0", far[0]}, {"pm0", far[1]}}}, true, true, true},
-		"on another uplink":                {egress: Egress{Mesh: far, Named: []Subnet{{"wan1", far[0]}, {"wan1", far[1]}}}},
+		"a route names the prefix":         {Egress{Mesh: far, OnUplink: []Subnet{{"pm0", far[0]}, {"pm0", far[1]}}}, true, true, true},
+		"on another uplink":                {egress: Egress{Mesh: far, OnUplink: []Subnet{{"wan1", far[0]}, {"wan1", far[1]}}}},
 		"decrypted, for this site":         {egress: Egress{Own: far}, own: true, answered: true},
 		"beside the router":                {Egress{Own: far, IntoSite: []string{"pm0"}}, true, true, true},
 		"on a new interface":               {egress: Egress{Mesh: far, Uplinks: []string{"wan1"}, Inner: []string{"pm", "br*"}}},
@@ -36,7 +36,7 @@ func TestPacketsOfTheMeshStayOffTheUplink(t *testing.T) {
 		if tt.egress.Uplinks == nil {
 			tt.egress.Uplinks = []string{"pm0", "wan1"}
 		}
-		tt.egress.Named = append(tt.egress.Named, Subnet{"pm0", p("fd20::2/128")}) // neighbour discovery needs a connected network
+		tt.egress.OnUplink = append(tt.egress.OnUplink, Subnet{"pm0", p("fd20::2/128")}) // neighbour discovery needs a connected network
 		mustApply(t, f, Desired{Egress: tt.egress})
 		for _, flow := range []struct {
 			from, to *peer

@@ -83,7 +83,7 @@ func TestContainersOfTheGatewayReachTheMeshAndAreReached(t *testing.T) {
 			guest.sh(t, fmt.Sprintf("ip addr add %s dev e0; ip route add default via %s", e.guest, gateway))
 			defer sh(t, flush+"; ip link del "+e.link)
 			sh(t, e.rules())
-			d.Networks, d.Far = []Network{wired("lan0", "192.168.10.0/24"), veth(e.link, e.gateway)}, netip.MustParseAddr("192.168.20.0")
+			d.Networks, d.RemoteAddress = []Network{wired("lan0", "192.168.10.0/24"), veth(e.link, e.gateway)}, netip.MustParseAddr("192.168.20.0")
 			mustApply(t, f, d)
 			if seen, err := knock(t, guest, far, ":9000", "192.168.20.2:9000"); err != nil || seen != netip.MustParseAddr("192.168.20.1") {
 				t.Errorf("from the guest: the far host sees %v, %v, want the address of pm0", seen, err)
@@ -123,7 +123,8 @@ func TestOnlyWhomOthersMasqueradeGetsASourceThatTheMeshBelieves(t *testing.T) {
 	const none, overlay, hidden = "", "192.168.20.1", "192.168.10.1"
 	d := Desired{
 		MTU: 1420, Restrict: true, Prefixes: []netip.Prefix{netip.MustParsePrefix("192.168.10.0/24")},
-		Source: netip.MustParseAddr(hidden), Networks: []Network{bridged("guest0", "172.20.0.0/16")}, Far: netip.MustParseAddr("192.168.20.0"),
+		Source: netip.MustParseAddr(hidden), Networks: []Network{bridged("guest0", "172.20.0.0/16")},
+		RemoteAddress: netip.MustParseAddr("192.168.20.0"),
 	}
 	for _, tt := range []struct{ rules, want string }{
 		{"-s 172.20.0.0/16 -o wan0 -j MASQUERADE", none},

@@ -75,8 +75,8 @@ type Desired struct {
 	Networks []Network
 	// Addresses are the addresses of this host as host prefixes, in the order of the kernel. Only an exit needs them.
 	Addresses []Subnet
-	// Far is an address in the overlay. Foreign rules are evaluated with this destination.
-	Far netip.Addr
+	// RemoteAddress is an address in the overlay. Foreign rules are evaluated with this destination.
+	RemoteAddress netip.Addr
 	// Attached are interfaces with routers behind them.
 	Attached []Attached
 	// AttachedElsewhere are the prefixes of peers at the other gateways of the site. Attached may send to them.

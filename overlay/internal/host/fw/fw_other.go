@@ -127,8 +127,8 @@ func (*Firewall) Dropped() []netip.Addr { return nil }
 // WatchDrops returns an error that matches errors.ErrUnsupported.
 func (*Firewall) WatchDrops(context.Context, func()) error { return unsupported() }
 
-// CanJoin returns an error that matches errors.ErrUnsupported.
-func CanJoin(string) error { return unsupported() }
+// CanSharePort returns an error that matches errors.ErrUnsupported.
+func CanSharePort(string) error { return unsupported() }
 
 func unsupported() error {
 	return fmt.Errorf("firewall on %s: %w", runtime.GOOS, errors.ErrUnsupported)

@@ -257,7 +257,7 @@ func (p packet) towards(n Network, to netip.Addr) packet {
 // remoteAddress returns an address in the overlay with the family of p.
 func (d Desired) remoteAddress(p netip.Prefix) netip.Addr {
 	if p.Addr().Is4() {
-		return d.Far
+		return d.RemoteAddress
 	}
 	return d.Address
 }

@@ -88,7 +88,8 @@ func TestUnannouncedSourcesNeedToBeContainersOrChosen(t *testing.T) {
 			sh(t, strings.ReplaceAll(tt.rules, "iptables", iptables))
 			lan := wired("lan0", "192.168.10.0/24")
 			remote := netip.MustParsePrefix("192.168.20.0/24")
-			mustApply(t, f, Desired{Restrict: true, Prefixes: lan.Subnets, Networks: []Network{lan, tt.network}, Remote: []netip.Prefix{remote}, Far: remote.Addr()})
+			mustApply(t, f, Desired{Restrict: true, Prefixes: lan.Subnets, Networks: []Network{lan, tt.network}, Remote: []netip.Prefix{remote},
+				RemoteAddress: remote.Addr()})
 			if owned := f.protected.table != nil; owned != (len(f.Blocked()) > 0) {
 				t.Errorf("%s, %s: owned table %t, blocked %v", tt.name, iptables, owned, f.Blocked())
 			}

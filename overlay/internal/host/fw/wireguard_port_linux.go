@@ -62,9 +62,9 @@ func matchFramedProbe() []expr.Any {
 	)
 }
 
-// CanJoin checks that this host can rewrite ports and match the time, as the kernel's WireGuard needs. It installs a
+// CanSharePort checks that this host can rewrite ports and match the time, as the kernel's WireGuard needs. It installs a
 // temporary table with such rules, and deletes that table again. It returns the same errors as Open.
-func CanJoin(link string) error {
+func CanSharePort(link string) error {
 	f := &Firewall{table: TableName(link) + "-try"}
 	chains := joinPorts(Ports{Outer: 1, Inner: 1}) // a rule for a port that is unused here
 	chains = append(chains, expiryChains(link, []Expiry{{At: time.Now()}})...)

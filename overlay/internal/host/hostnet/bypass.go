@@ -71,7 +71,7 @@ func (f Facts) BypassTo(p netip.Prefix) []BypassRoute {
 		}
 	}
 	if longest <= 0 {
-		for _, r := range f.ByRule {
+		for _, r := range f.SourceDefaults {
 			if covers(r) {
 				routes = append(routes, r)
 			}
@@ -133,9 +133,9 @@ func (f Facts) Routers() []netip.Addr {
 	return out
 }
 
-// Alone reports whether addr is directly connected or has a foreign host route. Such an address needs no bypass route,
+// IsConnectedOrHostRouted reports whether addr is directly connected or has a foreign host route. Such an address needs no bypass route,
 // because no route of the overlay is more specific.
-func (f Facts) Alone(addr netip.Addr) bool {
+func (f Facts) IsConnectedOrHostRouted(addr netip.Addr) bool {
 	hasHostRoute := len(f.Routes.exact(cidr.Host(addr))) > 0
 	inSubnet := func(a Address) bool { return a.Prefix.Masked().Contains(addr) }
 	isConnected := func(i Interface) bool { return !i.Ours && !i.Loopback && slices.ContainsFunc(i.Addresses, inSubnet) }
@@ -169,12 +169,12 @@ func (f Facts) planBypass(addrs []netip.Addr, around []netip.Prefix, failovers m
 		}
 	}
 	for a, failover := range failovers {
-		if !f.Alone(a) && slices.Contains(f.BypassTo(cidr.Host(a)), failover) {
+		if !f.IsConnectedOrHostRouted(a) && slices.Contains(f.BypassTo(cidr.Host(a)), failover) {
 			add([]BypassRoute{failover})
 		}
 	}
 	for _, a := range addrs {
-		if routes := f.BypassTo(cidr.Host(a)); len(routes) > 0 && !f.Alone(a) {
+		if routes := f.BypassTo(cidr.Host(a)); len(routes) > 0 && !f.IsConnectedOrHostRouted(a) {
 			add(routes[:1])
 		}
 	}

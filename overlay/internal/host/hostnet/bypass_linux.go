@@ -217,7 +217,7 @@ func (h *Host) removeBypass(link string) error {
 	return errors.Join(errs...)
 }
 
-// sourceDefaults returns Facts.ByRule: the default routes that policy routing selects for a single source address of
+// sourceDefaults returns Facts.SourceDefaults: the default routes that policy routing selects for a single source address of
 // this host, as is usual where each uplink has its own table. It asks the kernel for a route lookup from each address,
 // because rules can take many forms, and a table may be long.
 func (h *Host) sourceDefaults(f Facts) ([]HostRoute, error) {

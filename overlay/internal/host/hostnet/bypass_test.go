@@ -28,7 +28,7 @@ func TestWaysToAnAddressInTheOrderOfTheHost(t *testing.T) {
 			route("0.0.0.0/0", "198.51.100.1", "wan1", 400), network("192.168.1.0/24", "lan0"), route("10.0.0.0/8", "192.168.1.9", "lan0", 0),
 			route("10.66.0.0/16", "", "", 0), route("172.16.0.0/12", "", "pm0", 0), route("::/0", "fe80::1", "wan1", 1024), route("fd66::/16", "", "lo", 0),
 		}...),
-		ByRule: []HostRoute{byRule},
+		SourceDefaults: []HostRoute{byRule},
 	}
 	for _, tt := range []struct {
 		name, to string

@@ -44,7 +44,7 @@ type Sender struct {
 func (f Facts) Uplinks() []HostRoute {
 	routes := f.internetRoutes(func(r HostRoute) bool { return r.Prefix.Bits() < minSpecificBits })
 	routes = append(routes, f.PolicyDefaults...)
-	for _, r := range f.ByRule {
+	for _, r := range f.SourceDefaults {
 		r.SourceSpecific = true
 		routes = append(routes, r)
 	}

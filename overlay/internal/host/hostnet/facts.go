@@ -17,9 +17,9 @@ type Facts struct {
 	Interfaces []Interface
 	// Routes of the main table that are not ours, of both families.
 	Routes RouteTable
-	// ByRule are the default routes in other tables that policy routing selects for one source address of this host.
+	// SourceDefaults are the default routes in other tables that policy routing selects for one source address of this host.
 	// The Source of each route is that address.
-	ByRule []HostRoute
+	SourceDefaults []HostRoute
 	// PolicyDefaults are the default routes in other tables than main that rules select for every source.
 	PolicyDefaults []HostRoute
 	// PolicyRoutes are the routes of all other tables than main that a foreign rule selects for some packets.
@@ -296,9 +296,9 @@ func isSpecific(r HostRoute) bool {
 	return r.Prefix.Bits() > 0 && !r.Prefix.Addr().IsLinkLocalUnicast() && !r.Prefix.Addr().IsMulticast()
 }
 
-// Keeps reports whether packets for addr bypass the overlay even if all of p is routed into it: a
+// BypassesOverlay reports whether packets for addr bypass the overlay even if all of p is routed into it: a
 // longer route of this host, or a bypass route for the mesh's own packets, leads to addr.
-func (f Facts) Keeps(addr netip.Addr, p netip.Prefix) bool {
+func (f Facts) BypassesOverlay(addr netip.Addr, p netip.Prefix) bool {
 	return f.HasBypass(addr) || f.HasLongerRoute(addr, p)
 }
 

@@ -58,7 +58,7 @@ func (h *Host) facts() (Facts, error) {
 	if err := h.readPolicyRouting(&f, names); err != nil {
 		return Facts{}, err
 	}
-	f.ByRule, err = h.sourceDefaults(f)
+	f.SourceDefaults, err = h.sourceDefaults(f)
 	return f, err
 }
 

@@ -100,7 +100,7 @@ func TestKeepsWhatALongerRouteLeadsTo(t *testing.T) {
 		{"172.20.0.7", "172.16.0.0/12", false}, // that interface is off
 		{"fd5e::1", "fd5e::/16", false},        // the overlay's own address
 	} {
-		if got := gatewayFacts().Keeps(netip.MustParseAddr(tt.addr), netip.MustParsePrefix(tt.prefix)); got != tt.want {
+		if got := gatewayFacts().BypassesOverlay(netip.MustParseAddr(tt.addr), netip.MustParsePrefix(tt.prefix)); got != tt.want {
 			t.Errorf("Keeps(%s, %s) = %v, want %v", tt.addr, tt.prefix, got, tt.want)
 		}
 	}

@@ -15,7 +15,7 @@ func (s revokedIdentities) Revoked(ch trust.Chain) bool { return s[ch.Certificat
 func TestFullBookDropsRevokedAndStoppedGatewaysButNoRunningOne(t *testing.T) {
 	w, revoked := newWorld(t), revokedIdentities{}
 	b, first := NewBook(w.root, noSelf), w.newGateway(t, 1)
-	b.Consult(revoked)
+	b.SetRevocations(revoked)
 	r := first.recordAt(t, first.sign(t, 1))
 	for n := range MaxPerDelegation { // unsigned, which saves seconds
 		c := certificate(0)
@@ -47,7 +47,7 @@ func TestRevokedRecordLosesItsNameWhateverItsGeneration(t *testing.T) {
 	r, next := removed.recordAt(t, removed.sign(t, 1)), successor.recordAt(t, successor.sign(t, 1))
 	r.Chain.Certificate.Generation = 9
 	b := NewBook(w.root, noSelf)
-	b.Consult(revokedIdentities{r.Chain.Certificate.Identity: true})
+	b.SetRevocations(revokedIdentities{r.Chain.Certificate.Identity: true})
 	if !r.Supersedes(next) || b.Supersedes(r, next) || !b.Supersedes(next, r) {
 		t.Error("the revoked record wins")
 	}

@@ -337,8 +337,8 @@ func (b *Book) Supersedes(r, other *Record) bool {
 // Revocations says which certificates are revoked. It must not call the book.
 type Revocations interface{ Revoked(trust.Chain) bool }
 
-// Consult sets the revocation list that the book uses. Call it before any other method.
-func (b *Book) Consult(revocations Revocations) { b.revocations = revocations }
+// SetRevocations sets the revocation list that the book uses. Call it before any other method.
+func (b *Book) SetRevocations(revocations Revocations) { b.revocations = revocations }
 
 func (b *Book) revoked(r *Record) bool { return b.revocations != nil && b.revocations.Revoked(r.Chain) }
 

@@ -460,9 +460,9 @@ func (root *Root) VerifyChainForm(ch Chain) error {
 	return nil
 }
 
-// Issue records that this gateway issues certificates under d. ValidAt then skips the check of NotBefore for those
+// SetOwnDelegation records that this gateway issues certificates under d. ValidAt then skips the check of NotBefore for those
 // certificates. A certificate that this gateway issued while its clock was ahead can therefore still be renewed.
-func (root *Root) Issue(d *Delegation) { root.issuing.Store(&d.hash) }
+func (root *Root) SetOwnDelegation(d *Delegation) { root.issuing.Store(&d.hash) }
 
 // issuesUnder reports whether d is the delegation that was last passed to Issue.
 func (root *Root) issuesUnder(d *Delegation) bool {
@@ -470,9 +470,9 @@ func (root *Root) issuesUnder(d *Delegation) bool {
 	return own != nil && *own == d.hash
 }
 
-// Kin reports whether two delegations belong to the same organisation, and therefore issue for the same gateways.
+// SameOrganisation reports whether two delegations belong to the same organisation, and therefore issue for the same gateways.
 // It does not compare the keys: each issuer of an organisation has its own key, but all have the same Number.
-func (d *Delegation) Kin(other *Delegation) bool {
+func (d *Delegation) SameOrganisation(other *Delegation) bool {
 	return d.Number == other.Number && d.Organisation == other.Organisation
 }
 

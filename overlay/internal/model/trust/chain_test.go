@@ -342,11 +342,11 @@ func TestIssuerKnowsItsOwnCertificatesEarly(t *testing.T) {
 	w := newWorld(t)
 	ch := w.chain(t, w.certificate())
 	early, late := day0.Add(-100*day), ch.Certificate.NotAfter.Add(Tolerance+time.Second)
-	w.root.Issue(w.other)
+	w.root.SetOwnDelegation(w.other)
 	if err := w.root.VerifyChain(ch, early); !errors.Is(err, ErrNotYetValid) {
 		t.Errorf("certificate of another issuer: got %v, want ErrNotYetValid", err)
 	}
-	w.root.Issue(ch.Delegation)
+	w.root.SetOwnDelegation(ch.Delegation)
 	if err := w.root.VerifyChain(ch, early); err != nil {
 		t.Errorf("own certificate: %v", err)
 	}

@@ -152,10 +152,10 @@ func (root *Root) Endorse(p Proposal, key ed25519.PrivateKey) (Proposal, error) 
 	return p, err
 }
 
-// Read decodes a proposal, so that a key holder can see what it asks for. The result is either a delegation or the
+// DecodeProposal decodes a proposal, so that a key holder can see what it asks for. The result is either a delegation or the
 // revocation of an organisation. Read refuses invalid signatures, terms that fail CheckTerms, and a proposal
 // that contains more than the result shows, such as an unknown field.
-func (root *Root) Read(p Proposal) (d *Delegation, v *Revocation, err error) {
+func (root *Root) DecodeProposal(p Proposal) (d *Delegation, v *Revocation, err error) {
 	raw := p.Signed
 	if raw == nil {
 		// The decoders accept only whole objects, so a dummy key signs the terms. If Encode fails, the decoder refuses raw.

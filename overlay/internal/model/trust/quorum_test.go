@@ -64,7 +64,7 @@ func TestNoneOfACouncilRulesAlone(t *testing.T) {
 			t.Errorf("%s is believed", name)
 		}
 	}
-	if _, _, err := root.Read(terms("b", "a")); err == nil {
+	if _, _, err := root.DecodeProposal(terms("b", "a")); err == nil {
 		t.Error("a request with the number of another organisation would be signed")
 	}
 	set, end := NewRevocations(root), must(Revocation{Kind: RevokeOrganisation, Target: []byte("a"), KeepUntil: time.Unix(2, 0), Number: 3}.Proposal())

@@ -51,7 +51,7 @@ type Config struct {
 		Block(trust.GatewayID)
 		Unblock(trust.GatewayID)
 	} // path.Prober
-	Keys interface{ HandshakeFails(trust.GatewayID) } // psk.Service
+	Keys interface{ OnHandshakeFailure(trust.GatewayID) } // psk.Service
 }
 
 // Monitor watches the WireGuard sessions of the peers in use. Safe for concurrent use.
@@ -209,7 +209,7 @@ func (m *Monitor) check(id trust.GatewayID, stats map[trust.ExchangeKey]wgdev.Pe
 		m.cfg.Prober.Unanswered(id)
 	}
 	if v.handshakeFails {
-		m.cfg.Keys.HandshakeFails(id)
+		m.cfg.Keys.OnHandshakeFailure(id)
 	}
 	switch {
 	case v.blocked:

@@ -57,13 +57,13 @@ type lookup struct {
 	done  chan struct{} // closed when the lookup has ended
 }
 
-// Find opens the sessions that packets to a host need. host is in lower case, and is an address, a gateway ID, the name
+// OpenSessionsFor opens the sessions that packets to a host need. host is in lower case, and is an address, a gateway ID, the name
 // of a member or site, or a DNS name of the mesh or of a granted domain. If host is a site of replicas, Find leaves out
 // the replicas that have an address in tried.
 //
 // Find looks the host up only if the known members do not suffice. When Find returns, the registry has the members;
 // their paths may take longer.
-func (s *Service) Find(ctx context.Context, host string, tried ...netip.Addr) {
+func (s *Service) OpenSessionsFor(ctx context.Context, host string, tried ...netip.Addr) {
 	if !s.meshHasLeaves() {
 		return
 	}
@@ -294,7 +294,7 @@ func hasDomainOf(r *record.Record, name string) bool {
 // leaves out the other organisations. The function reuses the memory of list.
 func (s *Service) preferOwn(list []*record.Record, own *trust.Delegation) []*record.Record {
 	list = slices.DeleteFunc(list, func(r *record.Record) bool { return !s.isOtherMember(r) })
-	isOwn := func(r *record.Record) bool { return r.Chain.Delegation.Kin(own) }
+	isOwn := func(r *record.Record) bool { return r.Chain.Delegation.SameOrganisation(own) }
 	if slices.ContainsFunc(list, isOwn) {
 		return slices.DeleteFunc(list, func(r *record.Record) bool { return !isOwn(r) })
 	}

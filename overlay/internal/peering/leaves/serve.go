@@ -120,8 +120,8 @@ func (s *Service) HandleWatch(ctx context.Context, from trust.GatewayID, req pee
 	return nil
 }
 
-// RevocationsAdded answers the watch requests of all attached leaves, and has the sessions with revoked members closed.
-func (s *Service) RevocationsAdded() {
+// WakeWatchers answers the watch requests of all attached leaves, and has the sessions with revoked members closed.
+func (s *Service) WakeWatchers() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.wakeAllLocked()

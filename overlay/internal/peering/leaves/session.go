@@ -155,9 +155,9 @@ func (s *Service) Admit(id trust.GatewayID) error {
 	return s.open(id, (*session).markPeerNeeds)
 }
 
-// Obstacle returns nil if this member can have a session with at least one of the given members, or needs none. Otherwise
+// SessionError returns nil if this member can have a session with at least one of the given members, or needs none. Otherwise
 // Obstacle returns the reason for the last of them. Without arguments, Obstacle returns why a lookup may find nothing, or nil.
-func (s *Service) Obstacle(members ...*record.Record) (err error) {
+func (s *Service) SessionError(members ...*record.Record) (err error) {
 	cutOff := s.cutOff()
 	if cutOff || (s.leaf && s.lookupFailed.Load()) {
 		err = errCutOff
@@ -184,7 +184,7 @@ func (s *Service) Obstacle(members ...*record.Record) (err error) {
 // CanConnect reports whether a member is in the mesh, and this member may have a session with it.
 func (s *Service) CanConnect(id trust.GatewayID) bool {
 	r, ok := s.member(id)
-	return ok && s.Obstacle(r) == nil && !s.cfg.Registry.Revoked(s.cfg.Self.Chain())
+	return ok && s.SessionError(r) == nil && !s.cfg.Registry.Revoked(s.cfg.Self.Chain())
 }
 
 // open opens a session with a member unless the session exists, and applies mark to the session. mark records why the
@@ -198,7 +198,7 @@ func (s *Service) open(id trust.GatewayID, mark func(*session, time.Time)) error
 	}
 	err := errNoMember
 	if ok {
-		err = s.Obstacle(r)
+		err = s.SessionError(r)
 	}
 	if err != nil {
 		s.cfg.Report.Count("leaf.session-refused")
@@ -302,7 +302,7 @@ func (s *Service) runSessions(ctx context.Context) {
 			return
 		case to := <-s.cfg.Unrouted:
 			if unroutedLimit.Allow() && s.meshHasLeaves() {
-				background(func() { s.Find(ctx, to.String()) })
+				background(func() { s.OpenSessionsFor(ctx, to.String()) })
 			}
 			continue
 		case t := <-s.resamples:
@@ -348,7 +348,7 @@ func (s *Service) scanConnections() {
 	for _, addr := range slices.Compact(remotes) {
 		for _, r := range s.cfg.Registry.Find(func(r *record.Record) bool { return r.HasAddress(addr) }) {
 			hasSession := s.update(r.ID, (*session).markUsed)
-			if !hasSession && s.leaf && s.isOtherMember(r) && s.Obstacle(r) == nil {
+			if !hasSession && s.leaf && s.isOtherMember(r) && s.SessionError(r) == nil {
 				_ = s.open(r.ID, (*session).markUsed) // open counts a refusal.
 			}
 		}
@@ -376,7 +376,7 @@ func (s *Service) maintain() (calls, introductions []trust.GatewayID) {
 			continue
 		}
 		r, ok := s.member(id)
-		if !ok || selfRevoked || s.Obstacle(r) != nil || se.idle(now) {
+		if !ok || selfRevoked || s.SessionError(r) != nil || se.idle(now) {
 			s.signal(id, signalClose)
 			s.close(id)
 			continue
@@ -445,7 +445,7 @@ func (s *Service) needRelays(r *record.Record, inUse trust.GatewayID) {
 // needFirst opens or keeps sessions with the first n gateways of a list with which a session is possible.
 func (s *Service) needFirst(gateways []*record.Record, n int) {
 	for _, r := range gateways {
-		possible := n > 0 && s.isOtherMember(r) && s.Obstacle(r) == nil
+		possible := n > 0 && s.isOtherMember(r) && s.SessionError(r) == nil
 		if possible && s.open(r.ID, (*session).markNeeded) == nil {
 			n--
 		}

@@ -74,7 +74,7 @@ func (s *Service) receiveClose(from trust.GatewayID) {
 func (s *Service) receiveCall(from, caller, callee trust.GatewayID) {
 	sender, senderIsMember := s.member(from)
 	r, callerIsMember := s.member(caller)
-	servesCaller := callerIsMember && senderIsMember && sender.Serves() && sender.Chain.Delegation.Kin(r.Chain.Delegation)
+	servesCaller := callerIsMember && senderIsMember && sender.Serves() && sender.Chain.Delegation.SameOrganisation(r.Chain.Delegation)
 	if !servesCaller || s.leaf {
 		s.cfg.Report.Count("leaf.signal-refused")
 		return

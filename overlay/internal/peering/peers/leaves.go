@@ -41,7 +41,7 @@ func (g *Registry) OnDemand(id trust.GatewayID) bool {
 // HomesFor returns the gateways that can be home gateways of the leaf with a certificate, in the order of preference.
 // That is the order of Rendezvous, except that Intermittent gateways, such as laptops and programs, come last.
 func (g *Registry) HomesFor(leaf trust.Chain) []*record.Record {
-	all := g.book.Find(func(r *record.Record) bool { return r.Serves() && r.Chain.Delegation.Kin(leaf.Delegation) })
+	all := g.book.Find(func(r *record.Record) bool { return r.Serves() && r.Chain.Delegation.SameOrganisation(leaf.Delegation) })
 	all = Rendezvous(slices.DeleteFunc(all, func(r *record.Record) bool { return g.Revoked(r.Chain) }), leaf.Certificate.Identity[:])
 	intermittent := slices.DeleteFunc(slices.Clone(all), func(r *record.Record) bool { return !g.Intermittent(r) })
 	return append(slices.DeleteFunc(all, g.Intermittent), intermittent...)

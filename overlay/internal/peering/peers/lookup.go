@@ -97,7 +97,7 @@ func (g *Registry) Resolve(name string) (out []trust.GatewayID, _ error) {
 	if slices.ContainsFunc(named, g.SameOrganisation) {
 		named = slices.DeleteFunc(named, func(r *record.Record) bool { return !g.SameOrganisation(r) })
 	}
-	if slices.ContainsFunc(named, func(r *record.Record) bool { return !r.Chain.Delegation.Kin(named[0].Chain.Delegation) }) {
+	if slices.ContainsFunc(named, func(r *record.Record) bool { return !r.Chain.Delegation.SameOrganisation(named[0].Chain.Delegation) }) {
 		return nil, fmt.Errorf("%q is a name at several organisations, want an ID: %w", name, ErrUnknownGateway)
 	}
 	for _, r := range named {
@@ -165,7 +165,7 @@ func (g *Registry) OrganisationOf(r *record.Record) string {
 
 // SameOrganisation reports whether a record belongs to this gateway's organisation.
 func (g *Registry) SameOrganisation(r *record.Record) bool {
-	return r.Chain.Delegation.Kin(g.self.Chain().Delegation)
+	return r.Chain.Delegation.SameOrganisation(g.self.Chain().Delegation)
 }
 
 // IsIssuer reports whether a gateway is a current issuer of any organisation.
@@ -185,7 +185,7 @@ func (g *Registry) Issuers() []*record.Record {
 
 // SameSite reports whether two certificates name one site of one organisation.
 func SameSite(a, b trust.Chain) bool {
-	return a.Certificate.Site == b.Certificate.Site && a.Delegation.Kin(b.Delegation)
+	return a.Certificate.Site == b.Certificate.Site && a.Delegation.SameOrganisation(b.Delegation)
 }
 
 // Relays reports whether a gateway offers to relay and its certificate permits that.

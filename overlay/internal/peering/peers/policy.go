@@ -348,7 +348,7 @@ func (g *Registry) verifyPolicy(raw []byte) (*Policy, error) {
 	if err != nil {
 		return nil, err
 	}
-	if !p.Delegation.Kin(g.self.Chain().Delegation) {
+	if !p.Delegation.SameOrganisation(g.self.Chain().Delegation) {
 		return nil, errors.New("policy of another organisation")
 	}
 	signed, boundary := policy.CutBoundary(p.Text, g.OwnOrganisation())

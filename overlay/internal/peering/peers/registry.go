@@ -47,7 +47,7 @@ type RegistryListener interface {
 	OwnRecordSeen(*record.Record)
 	// GatewayRemoved reports a gateway whose certificate was revoked or has expired.
 	GatewayRemoved(trust.GatewayID)
-	// RevocationsAdded reports new revocations and CA epochs, after GatewayRemoved for the gateways that they affect.
+	// WakeWatchers reports new revocations and CA epochs, after GatewayRemoved for the gateways that they affect.
 	RevocationsAdded([][]byte)
 	// SignersChanged reports a new version of a signer list, after GatewayRemoved for the gateways that it revokes.
 	SignersChanged()
@@ -97,10 +97,10 @@ func OpenRegistry(self *state.Identity, report *telemetry.Reporter, memo *record
 	g.deferred = loop.NewTrigger()
 	g.book.Share(memo)
 	g.archive = g.revocations.Archive(state.RenewalGrace)
-	g.book.Consult(g)
+	g.book.SetRevocations(g)
 	g.directory = record.NewDirectory(self.Root, self.ID)
 	g.directory.Share(memo)
-	g.directory.Consult(g)
+	g.directory.SetRevocations(g)
 	g.rollbacks.last = make(map[trust.GatewayID]*record.Record)
 	g.rollbacks.pending = make(map[trust.GatewayID]*record.Record)
 	g.loadHistory()

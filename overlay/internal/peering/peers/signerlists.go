@@ -205,7 +205,7 @@ func (g *Registry) admit(log *signerLog, v *trust.SignerVersion) error {
 // trustsOutsider reports whether this gateway accepts a version even if the version's key is not in the signer list.
 func (g *Registry) trustsOutsider(list trust.SignerList, v *trust.SignerVersion) bool {
 	d := v.Delegation
-	otherOrganisation := !d.Kin(g.self.Chain().Delegation)
+	otherOrganisation := !d.SameOrganisation(g.self.Chain().Delegation)
 	noDocument := !list.HasDocument() && !v.List.HasDocument()
 	switch {
 	case otherOrganisation, noDocument:

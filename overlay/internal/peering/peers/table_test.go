@@ -155,7 +155,7 @@ func TestReplyDuringAShutdownDoesNotDisproveIt(t *testing.T) {
 	l.Add(two.Record())
 	before := time.Now()
 	l.Table.Stopped(two.ID)
-	if !l.Table.StoppedSince(two.ID, before.Add(time.Second)) || l.Table.StoppedSince(two.ID, time.Now().Add(time.Minute)) {
+	if !l.Table.AnnouncedShutdown(two.ID, before.Add(time.Second)) || l.Table.AnnouncedShutdown(two.ID, time.Now().Add(time.Minute)) {
 		t.Error("want the peer stopped after a reply within a second, and running after one a minute later")
 	}
 }

@@ -291,9 +291,9 @@ func (t *Table) Stopped(id trust.GatewayID) {
 // shutdownTime is how long a peer may still answer probes after its shutdown notice.
 const shutdownTime = 2 * time.Second
 
-// StoppedSince reports whether a peer has announced its shutdown, and has not answered later than shutdownTime after
+// AnnouncedShutdown reports whether a peer has announced its shutdown, and has not answered later than shutdownTime after
 // the notice. reply is the time of the peer's last reply to a probe.
-func (t *Table) StoppedSince(id trust.GatewayID, reply time.Time) bool {
+func (t *Table) AnnouncedShutdown(id trust.GatewayID, reply time.Time) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	at, stopped := t.stopped[id]

@@ -98,8 +98,8 @@ type peer struct {
 	key          [32]byte   // the key in the device; zero: none
 	alternatives [][32]byte // keys that the peer may have instead
 
-	// These fields belong to HandshakeFails.
-	failed      time.Time     // when HandshakeFails was last called
+	// These fields belong to OnHandshakeFailure.
+	failed      time.Time     // when OnHandshakeFailure was last called
 	tried       time.Time     // when an alternative key was last installed
 	resynced    time.Time     // when failing handshakes last caused a negotiation
 	resyncPause time.Duration // the current pause between such negotiations
@@ -139,9 +139,9 @@ func (s *Service) Forget(id trust.GatewayID) {
 // Used records that a packet was sent to a peer. Peers with traffic get their keys before idle peers do.
 func (s *Service) Used(id trust.GatewayID) { s.lastUsed.Store(id, time.Now()) }
 
-// HandshakeFails is called when a peer answers probes but completes no handshake. The peer may have another key, so
-// HandshakeFails schedules a negotiation with backoff, tries the next alternative key, and starts a new handshake.
-func (s *Service) HandshakeFails(id trust.GatewayID) {
+// OnHandshakeFailure is called when a peer answers probes but completes no handshake. The peer may have another key, so
+// OnHandshakeFailure schedules a negotiation with backoff, tries the next alternative key, and starts a new handshake.
+func (s *Service) OnHandshakeFailure(id trust.GatewayID) {
 	r, known := s.cfg.Registry.Get(id)
 	if s.cfg.Device == nil || !known {
 		return

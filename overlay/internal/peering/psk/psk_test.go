@@ -54,7 +54,7 @@ func (p *pair) key(i int) [32]byte {
 func (p *pair) failHandshakes(done func() bool, sides ...int) bool {
 	for range 180 {
 		for _, i := range sides {
-			p.sides[i].HandshakeFails(p.gateways[1-i].ID)
+			p.sides[i].OnHandshakeFailure(p.gateways[1-i].ID)
 		}
 		time.Sleep(time.Second) // virtual
 		if done() {

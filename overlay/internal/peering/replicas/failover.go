@@ -134,7 +134,7 @@ func (f *Failover) failOver(ctx context.Context, name string, down []*record.Rec
 // anotherAnswers reports whether a replica replies to a probe now. The last probe of an idle path may be minutes old.
 func (f *Failover) anotherAnswers(ctx context.Context, name string) bool {
 	began := time.Now()
-	f.cfg.Leaves.Find(ctx, name)
+	f.cfg.Leaves.OpenSessionsFor(ctx, name)
 	for _, r := range f.replicas(name, leaves.Up) {
 		f.cfg.Prober.ProbeCurrent(r.ID)
 	}

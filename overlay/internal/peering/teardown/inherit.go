@@ -49,7 +49,7 @@ func (s *Service) lookUp(ctx context.Context, addrs []netip.Addr) {
 	lookups.SetLimit(maxLookups)
 	for _, addr := range addrs {
 		lookups.Go(func() error {
-			s.cfg.Leaves.Find(ctx, addr.String())
+			s.cfg.Leaves.OpenSessionsFor(ctx, addr.String())
 			return nil
 		})
 	}

@@ -39,9 +39,9 @@ func (p *Publisher) Learn(within func(p netip.Prefix, limit int) []netip.Prefix)
 	}
 }
 
-// LearnsNoneOf reports whether Learn has found no route at all, although theirs, the routes of another gateway of the site,
+// LacksLearnedRoutes reports whether Learn has found no route at all, although theirs, the routes of another gateway of the site,
 // have a subnet that this gateway would learn too. This gateway's routing daemon is then down or has lost its neighbours.
-func (p *Publisher) LearnsNoneOf(theirs []record.Route) bool {
+func (p *Publisher) LacksLearnedRoutes(theirs []record.Route) bool {
 	granted := p.cfg.Self.Granted()
 	p.mu.Lock()
 	defer p.mu.Unlock()

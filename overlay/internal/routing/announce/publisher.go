@@ -50,7 +50,7 @@ type Config struct {
 		WithOwnAddresses([]record.Route) []record.Route
 		Unenforced() error
 	} // router.Host
-	Port     interface{ Relay(*link.RelayLimits) } // link.Port
+	Port     interface{ SetRelayLimits(*link.RelayLimits) } // link.Port
 	Listener Listener
 
 	// Routes are the configured routes, checked by CheckGranted. With nil, the gateway announces what Exports permits,
@@ -235,7 +235,7 @@ func (p *Publisher) Publish() error {
 	if key := self.IssuingKey(); key != nil {
 		r.IssuerProof = ed25519.Sign(key, trust.IssuerProof(self.Mesh, r.Chain.Certificate.Identity))
 	}
-	p.cfg.Port.Relay(p.relayLimits(r.Chain.Certificate))
+	p.cfg.Port.SetRelayLimits(p.relayLimits(r.Chain.Certificate))
 	raw, err := r.Sign(self.Mesh, self.Keys.Identity)
 	if err != nil {
 		return err

@@ -80,7 +80,7 @@ func (s *Site) isolated() bool {
 		return false
 	}
 	lacksRoutes := slices.ContainsFunc(others, func(r *record.Record) bool {
-		return s.cfg.Peers.Alive(r.ID) && s.cfg.Publisher.LearnsNoneOf(r.Routes)
+		return s.cfg.Peers.Alive(r.ID) && s.cfg.Publisher.LacksLearnedRoutes(r.Routes)
 	})
 	if lacksRoutes {
 		return true

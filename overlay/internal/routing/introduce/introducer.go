@@ -93,8 +93,8 @@ type Config struct {
 
 	// Admit may refuse a verified member that is a leaf, or the peer of a leaf. nil admits all.
 	Admit func(trust.GatewayID) error
-	// Attached reports that a leaf has no use for seeds and stored peers now. It may be nil.
-	Attached func() bool
+	// HasHomeGateway reports that a leaf has no use for seeds and stored peers now. It may be nil.
+	HasHomeGateway func() bool
 
 	Boot    trust.BootID
 	TLSPort uint16 // the TCP port on which a relay accepts peers; 0: none
@@ -125,7 +125,7 @@ func (i *Introducer) Run(ctx context.Context) error {
 	var metered meteredRounds
 	const resetWait = minPause / 2 // The loop doubles this value to minPause.
 	for wait := minPause; ; wait = min(2*wait, maxPause) {
-		for i.cfg.Attached != nil && i.cfg.Attached() { // An attached leaf needs no introductions.
+		for i.cfg.HasHomeGateway != nil && i.cfg.HasHomeGateway() { // An attached leaf needs no introductions.
 			wait = minPause
 			if !loop.Sleep(ctx, loop.Coarse(2*minPause)) {
 				return nil

@@ -66,7 +66,7 @@ func (s *Service) answerReverse(ctx context.Context, q question) answer {
 		return nameError
 	}
 	gateways := s.siteGateways(label(owner))
-	if len(gateways) == 0 || !gateways[0].Chain.Delegation.Kin(owner.Chain.Delegation) {
+	if len(gateways) == 0 || !gateways[0].Chain.Delegation.SameOrganisation(owner.Chain.Delegation) {
 		return nameError // The site has no zone, for example because a site of another organisation owns its label.
 	}
 	sources, complete := s.loadZones(ctx, gateways)

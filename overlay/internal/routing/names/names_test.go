@@ -215,7 +215,8 @@ func TestSiteCannotNameWhatIsAnothers(t *testing.T) {
 		one.want(lan, question, want)
 	}
 	bad.Set(Settings{Hosts: z.Hosts})
-	if n, warnings := bad.Published(), fmt.Sprint(bad.Report.Warnings()); n != 0 || !strings.Contains(warnings, "10.2.0.9 of bank is not within") {
+	if n, warnings := bad.PublishedCount(), fmt.Sprint(bad.Report.Warnings()); n != 0 ||
+		!strings.Contains(warnings, "10.2.0.9 of bank is not within") {
 		t.Errorf("%d names are published, with the warnings %s", n, warnings)
 	}
 }

@@ -79,8 +79,8 @@ func (s *Service) Digest() [32]byte {
 	return s.published().digest
 }
 
-// Published returns how many of MaxHosts are used.
-func (s *Service) Published() int { return len(s.published().Hosts) }
+// PublishedCount returns how many of MaxHosts are used.
+func (s *Service) PublishedCount() int { return len(s.published().Hosts) }
 
 // published returns the zone for the current settings and grants, and warns of the names that it leaves out.
 func (s *Service) published() *zone {

@@ -80,7 +80,7 @@ func (s *Service) mayAnswerReverse(g *record.Record, name string) bool {
 	if !known {
 		owner = s.self()
 	}
-	return owner.Chain.Delegation.Kin(g.Chain.Delegation)
+	return owner.Chain.Delegation.SameOrganisation(g.Chain.Delegation)
 }
 
 // meshAuthorityOf is authorityOf without the granted domains.

@@ -214,7 +214,7 @@ func (c *Reconciler) initiate(added []engine.Peer) {
 				c.cfg.Report.Log.Debug("handshake not started", "peer", p.Name, "err", err)
 			}
 		}
-		if c.cfg.Called != nil && c.cfg.Called(p.ID) {
+		if c.cfg.PeerRequestedSession != nil && c.cfg.PeerRequestedSession(p.ID) {
 			to, _ := c.cfg.Listener.Path(p.ID) // without a path, the RTT counts as zero
 			time.AfterFunc(to.RTT/2+loop.Debounce, start)
 		} else {

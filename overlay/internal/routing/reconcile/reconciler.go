@@ -71,8 +71,8 @@ type Config struct {
 	Listener  Listener
 	Observer  policy.Observer // receives the hits of the ACL's rules; may be nil
 
-	// Called reports whether a new peer has asked for the session, and therefore has the first packet to send. Nil means never.
-	Called func(trust.GatewayID) bool
+	// PeerRequestedSession reports whether a new peer has asked for the session, and therefore has the first packet to send. Nil means never.
+	PeerRequestedSession func(trust.GatewayID) bool
 	// Exports reports whether the site is to learn the routes of the mesh from this gateway. Nil means never.
 	Exports func() bool
 
@@ -188,7 +188,7 @@ func (c *Reconciler) Run(ctx context.Context) error {
 				timeout = min(timeout, maxDeferral)
 			}
 			continue
-		case <-time.After(c.cfg.LANs.Due(time.Now(), timeout)):
+		case <-time.After(c.cfg.LANs.UntilNextTimer(time.Now(), timeout)):
 		}
 		if !loop.Sleep(ctx, cmp.Or(c.cfg.Debounce, loop.Debounce)) {
 			return nil

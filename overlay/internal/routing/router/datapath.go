@@ -99,7 +99,7 @@ func addKernelInterface(cfg DatapathConfig) (found bool, err error) {
 	if found, err = hostnet.AddWireGuard(cfg.Interface, cfg.Owner, cfg.MTU); err != nil || found {
 		return found, err
 	}
-	if err := fw.CanJoin(cfg.Interface); err != nil {
+	if err := fw.CanSharePort(cfg.Interface); err != nil {
 		return false, errors.Join(err, hostnet.RemoveWireGuard(cfg.Interface, cfg.Owner))
 	}
 	return false, nil

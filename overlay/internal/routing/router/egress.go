@@ -38,8 +38,8 @@ func (h *kernel) egressRules(want State, onHost hostnet.Facts, inSite siteRoutes
 		}
 	}
 	e.Inner = innerLinks(facts, e)
-	e.Named = namedRoutes(facts, e)
-	slices.SortFunc(e.Named, func(a, b fw.Subnet) int { return cmp.Or(a.Prefix.Compare(b.Prefix), cmp.Compare(a.Link, b.Link)) })
+	e.OnUplink = namedRoutes(facts, e)
+	slices.SortFunc(e.OnUplink, func(a, b fw.Subnet) int { return cmp.Or(a.Prefix.Compare(b.Prefix), cmp.Compare(a.Link, b.Link)) })
 	e.Routed = routedPrivate(facts, e)
 	h.cfg.Report.Set(CheckPushedRoute, pushedWarnings(facts, e, want)...)
 	for _, address := range hostAddresses(facts) {
@@ -218,7 +218,7 @@ func isNamed(r hostnet.HostRoute, named []fw.Subnet) bool {
 func pushedWarnings(facts hostnet.Facts, e fw.Egress, want State) (found []finding.Finding) {
 	for _, p := range e.Mesh {
 		for _, r := range facts.SpecificRoutes(p) {
-			if !facts.IsPushed(r, e.Uplinks) || isNamed(r, e.Named) || len(found) == maxOverrides {
+			if !facts.IsPushed(r, e.Uplinks) || isNamed(r, e.OnUplink) || len(found) == maxOverrides {
 				continue
 			}
 			if slices.Contains(want.Routes, r.Prefix) { // the route into the overlay has the lower metric

@@ -136,7 +136,7 @@ func TestRouteThatAnUplinkHasPushedNamesNoPrefix(t *testing.T) {
 		if got := namedRoutes(facts, e); (len(got) > 0) != tt.named {
 			t.Errorf("%s: the named routes are %v", name, got)
 		}
-		e.Named = namedRoutes(facts, e)
+		e.OnUplink = namedRoutes(facts, e)
 		dropsForOtherSite := !tt.named && cidr.CoveredBy(route.Prefix, e.Mesh)
 		if got := pushedWarnings(facts, e, State{}); (len(got) > 0) != dropsForOtherSite {
 			t.Errorf("%s: the gateway warns of %v", name, got)

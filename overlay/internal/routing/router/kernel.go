@@ -119,8 +119,10 @@ func (h *kernel) Facts() hostnet.Facts {
 	return h.facts
 }
 
-func (h *kernel) Managed() bool                                    { return true }
-func (h *kernel) Keeps(addr netip.Addr, p netip.Prefix) bool       { return h.Facts().Keeps(addr, p) }
+func (h *kernel) Managed() bool { return true }
+func (h *kernel) Keeps(addr netip.Addr, p netip.Prefix) bool {
+	return h.Facts().BypassesOverlay(addr, p)
+}
 func (h *kernel) SetUplinks(to map[netip.Addr]hostnet.BypassRoute) { h.net.PreferBypass(to) }
 
 func (h *kernel) RedirectDNS(listeners []netip.AddrPort) error { return h.fw.redirectDNS(listeners) }
@@ -170,7 +172,7 @@ func (h *kernel) Collision(p netip.Prefix) (string, bool) {
 
 func (h *kernel) Bypasses(addr netip.Addr) bool {
 	f := h.Facts()
-	return f.HasBypass(addr) || f.Alone(addr)
+	return f.HasBypass(addr) || f.IsConnectedOrHostRouted(addr)
 }
 
 // udpPorts returns the ports from which the gateway sends to its peers.

@@ -160,8 +160,8 @@ func (l *LANs) isBlocked(p netip.Prefix) bool {
 	return p.Addr().Is6() && l.blocked[1].Load()
 }
 
-// Due returns the time until Host.Apply must run for a grace or hold-down to expire, at most limit.
-func (l *LANs) Due(now time.Time, limit time.Duration) time.Duration {
+// UntilNextTimer returns the time until Host.Apply must run for a grace or hold-down to expire, at most limit.
+func (l *LANs) UntilNextTimer(now time.Time, limit time.Duration) time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.next.IsZero() {

@@ -35,7 +35,7 @@ func (l *lanLab) after(d time.Duration) bool {
 	l.t.Helper()
 	for end := l.now.Add(d); ; {
 		lost, _ := l.w.update(l.now, []netip.Prefix{l.prefix}, l.host)
-		wait := l.w.Due(l.now, end.Sub(l.now))
+		wait := l.w.UntilNextTimer(l.now, end.Sub(l.now))
 		if l.now.Equal(end) {
 			return len(lost) > 0
 		}

@@ -26,7 +26,7 @@ func (h *kernel) firewallRules(want State, onHost hostnet.Facts) fw.Desired {
 		Granted:           h.grantedOnHost(want),
 		Networks:          localNetworks(onHost, attached),
 		Remote:            want.Routes,
-		Far:               firstIPv4(want.Routes),
+		RemoteAddress:     firstIPv4(want.Routes),
 		Attached:          h.attachedRules(attached),
 		AttachedElsewhere: inSite.elsewhere,
 		Masquerade:        mapped.OnHost(want.Site.Masqueraded()),

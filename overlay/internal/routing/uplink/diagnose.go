@@ -51,7 +51,7 @@ func (f *Failover) diagnose(r *record.Record, facts hostnet.Facts, timedOut bool
 		case bypassed:
 			return fmt.Sprintf("gateway %s of site %s does not answer at %v through %v: let udp pass there in both directions, or name the router that leads there: ip route add %v via ROUTER",
 				c.Gateway, c.Site, e, route, a)
-		case f.cfg.Discovery.InsideMesh(a) && !facts.Alone(a) && len(facts.BypassTo(cidr.Host(a))) == 0:
+		case f.cfg.Discovery.InsideMesh(a) && !facts.IsConnectedOrHostRouted(a) && len(facts.BypassTo(cidr.Host(a))) == 0:
 			return fmt.Sprintf("gateway %s of site %s is at %v, inside of a prefix of the mesh, and no other route of this host leads there; fix: ip route add %v via ROUTER",
 				c.Gateway, c.Site, e, a)
 		}

@@ -162,7 +162,7 @@ func (f *Failover) selectUplinks(alive map[trust.GatewayID]bool, facts hostnet.F
 	multiPath := make(map[trust.GatewayID]bool)
 	for addr, to := range f.destinations(alive) {
 		uplinks := facts.BypassTo(cidr.Host(addr))
-		if len(uplinks) <= 1 || facts.Alone(addr) { // Alone: the address is directly connected, or has a host route
+		if len(uplinks) <= 1 || facts.IsConnectedOrHostRouted(addr) { // Alone: the address is directly connected, or has a host route
 			continue
 		}
 		hasChoice[addr] = true

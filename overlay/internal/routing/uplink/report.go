@@ -143,7 +143,7 @@ func unroutedFamily(facts hostnet.Facts, peers []contact) (_ family, found bool)
 	uplinks := facts.Uplinks()
 	routed := func(a netip.Addr) bool {
 		hasDefault := slices.ContainsFunc(uplinks, func(r hostnet.HostRoute) bool { return r.Prefix.Addr().Is4() == a.Is4() })
-		return hasDefault || facts.Alone(a) || len(facts.BypassTo(cidr.Host(a))) > 0
+		return hasDefault || facts.IsConnectedOrHostRouted(a) || len(facts.BypassTo(cidr.Host(a))) > 0
 	}
 	for _, p := range peers {
 		switch {

@@ -187,7 +187,7 @@ func (s *Identity) Adopt(delegation, certificate []byte) error {
 	switch {
 	case slices.Equal(old.Delegation.Raw(), delegation):
 		err = s.saveSignedLocked(File{FileCertificate, certificate})
-	case chain.Delegation.Epoch < old.Delegation.Epoch || !chain.Delegation.Kin(old.Delegation):
+	case chain.Delegation.Epoch < old.Delegation.Epoch || !chain.Delegation.SameOrganisation(old.Delegation):
 		err = errors.New("renewed certificate is from a replaced root CA, or from another organisation")
 	default:
 		err = s.saveSignedLocked(File{FileDelegation, delegation}, File{FileCertificate, certificate})

@@ -95,7 +95,8 @@ func (o *objects) Record(ctx context.Context, pod, uid string, offsets map[strin
 	for _, name := range slices.Sorted(maps.Keys(offsets)) {
 		files = append(files, fmt.Sprint(name, "=", offsets[name]))
 	}
-	return o.client.Attach(ctx, pod, manifest.SidecarContainer, controls, read, sidecar.Program, "record", uid, "--files="+strings.Join(files, ","))
+	return o.client.ExecWithInput(ctx, pod, manifest.SidecarContainer, controls, read, sidecar.Program, "record", uid,
+		"--files="+strings.Join(files, ","))
 }
 
 func (o *objects) Outputs(ctx context.Context, pod string, samples int, read func(io.Reader) error) error {

@@ -33,6 +33,6 @@ func (stub) TLSPort() uint16                                       { return 0 }
 func (s stub) RecordPublished(*record.Record)                      { s.calls.Add("published") }
 func (s stub) LocalRoutesChanged()                                 { s.calls.Add("routes changed") }
 func (stub) WithOwnAddresses(routes []record.Route) []record.Route { return routes }
-func (stub) Relay(*link.RelayLimits)                               {}
+func (stub) SetRelayLimits(*link.RelayLimits)                      {}
 
 func (stub) Unenforced() error { return nil }
