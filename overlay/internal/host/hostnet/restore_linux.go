@@ -237,6 +237,8 @@ func (h *Host) sysctlsForOperator(todo []wantedSetting) []string {
 		case w.key.isFeature(), w.key.isProxy(): // these are not in /proc/sys, so this process can set them
 		case w.key == allProxyNDP:
 			add(allProxyNDP, "1")
+		case w.key.leaf() == srcValidMark:
+			add(w.key.forLink(link), "1")
 		case w.key.family() == "ipv6":
 			for _, l := range h.linksWithRARoutes() {
 				add(setting6(l, acceptRA), "2") // otherwise the interface would lose its routes from router advertisements
