@@ -11,8 +11,9 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
-// Attachment is an interface of this host with a part of its site behind it, namely the inner interface of a tunnel to
-// a router that is not a gateway.
+// Attachment is the interface of a tunnel from this host to attached peers, such as the TUN interface of an OpenVPN
+// server. The caller runs the tunnel. The gateway treats the networks behind the tunnel as a part of its site, and
+// forwards between these networks, its LANs and the mesh.
 type Attachment struct {
 	// Interface is the name of the interface. The caller owns the interface: the caller creates it before passing it to
 	// SetAttachments, and deletes it afterwards.
@@ -103,15 +104,16 @@ func (m *Mesh) SetAttachments(list []Attachment) error {
 	return m.reconciler.SetAttachments(convert(list, Attachment.model))
 }
 
-// Unfiltered reports whether the ACL allows every connection between two attached peers, in both directions. Only then
-// may the program forward their packets without the kernel, where the ACL is enforced.
+// Unfiltered reports whether the ACL allows every connection between two attached peers, in both directions. The kernel
+// enforces the ACL, so only in that case may the program forward packets from one peer to the other past the kernel.
 //
 // Deprecated: Only meshd needs this method. It keeps working.
 func (m *Mesh) Unfiltered(a, b netip.Addr) bool { return m.reconciler.Unfiltered(a, b) }
 
-// AwaitCertificates reports whether the ACL names a certificate of this site. If so, it first waits until the host applies
-// the ACL to the Certificates of the last SetAttachments. A peer with a new address must pass no packet before that.
-// The only error is that of ctx.
+// AwaitCertificates reports whether the ACL has a rule for the certificate of an attached peer of this site (cert:SITE/NAME).
+// Such a rule matches the addresses in Attachment.Certificates. If there is such a rule, AwaitCertificates first waits
+// until the firewall has the addresses of the last SetAttachments. The caller must pass no packet of a peer with a new
+// address before that. The only error is that of ctx.
 //
 // Deprecated: Only meshd needs this method. It keeps working.
 func (m *Mesh) AwaitCertificates(ctx context.Context) (named bool, _ error) {
@@ -142,9 +144,9 @@ func (m *Mesh) SetAttachedPrefixes(prefixes []netip.Prefix) error {
 	return nil
 }
 
-// KnownPrefixes returns what an attached peer must route to this gateway, ascending: the prefixes that this site and the
-// other sites announce, also while their gateways do not answer, and those of their attached peers. The list omits
-// prefixes that this gateway refuses, and its own attached prefixes.
+// KnownPrefixes returns the prefixes that an attached peer must route to this gateway, ascending. These are the prefixes
+// that any site announces, even while its gateways do not answer, and the prefixes of the attached peers of any site.
+// The list omits the prefixes that this gateway refuses, and this gateway's own attached prefixes.
 //
 // Deprecated: Only meshd needs this method. It keeps working.
 func (m *Mesh) KnownPrefixes() []netip.Prefix { return m.reconciler.Known() }
@@ -158,7 +160,7 @@ func (m *Mesh) AttachedElsewhere() map[netip.Prefix]bool {
 	for _, other := range m.reconciler.Site().Others {
 		for _, a := range other.Attached {
 			reachable := a.Connected && other.Alive
-			out[a.Prefix] = out[a.Prefix] || reachable
+			out[a.Prefix] = out[a.Prefix] || reachable // several gateways may list the peer, and one connection is enough
 		}
 	}
 	return out

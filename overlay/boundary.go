@@ -14,13 +14,17 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
-// Import is an entry of the import filter, for a prefix or for a domain. A filter that is not empty imports only the
-// domains that it lists. The filter restricts the routes only if it lists a prefix.
+// Import is an entry of the import filter, with which a gateway limits the routes and DNS domains that it accepts from
+// other sites. An entry has either a prefix or a domain.
+//
+// An empty filter accepts everything. A filter with any entry accepts only the domains that it lists. Routes are
+// restricted only if an entry has a prefix. A filter with only 10.0.0.0/8 thus accepts the routes within that prefix and
+// no domain. A filter with only corp.example accepts that domain and all routes.
 type Import struct {
 	// Prefix accepts the routes that lie within it.
 	Prefix netip.Prefix `json:"prefix,omitzero"`
-	// From is the organisation that must announce the routes. The founder's organisation has the name of the mesh. At this
-	// gateway, grants of other organisations then win no conflict against these routes. Empty means any organisation.
+	// From is the organisation that must announce the routes; empty means any organisation. The founder's organisation has
+	// the name of the mesh. If the grant of another organisation overlaps these routes, that grant does not win at this gateway.
 	From string `json:"from,omitempty"`
 	// Domain accepts the granted DNS domains that lie within it, in place of Prefix. It is in lower case, without the final dot.
 	Domain string `json:"domain,omitempty"`
@@ -44,8 +48,8 @@ func (m *Mesh) SetImports(imports []Import) error {
 }
 
 // InitialGrants returns the granted prefixes that this gateway already had at its start. With Config.Strict, these are
-// the prefixes of its first start with Config.Strict. A strict gateway announces other grants only if Config.Routes or
-// SetRoutes lists them.
+// the prefixes of its first start with Config.Strict. A strict gateway announces a later grant only if Config.Routes or
+// SetRoutes lists it, so that an issuer alone cannot make the gateway announce more.
 //
 // Deprecated: Only meshd needs this method. It keeps working.
 func (m *Mesh) InitialGrants() []netip.Prefix { return m.publisher.InitialGrants() }
@@ -55,7 +59,7 @@ func allImports(accept []netip.Prefix, imports []Import) []Import {
 	return append(convert(accept, func(p netip.Prefix) Import { return Import{Prefix: p} }), imports...)
 }
 
-// engineImports returns the import filter for routes, which consists of the entries that have a prefix.
+// engineImports returns the import filter for package engine, which computes the routes: the entries that have a prefix.
 func engineImports(accept []netip.Prefix, imports []Import) []engine.Import {
 	prefixes := slices.DeleteFunc(allImports(accept, imports), func(i Import) bool { return i.Domain != "" })
 	return convert(prefixes, func(i Import) engine.Import { return engine.Import{Prefix: i.Prefix, From: i.From} })

@@ -10,6 +10,8 @@ import (
 )
 
 // Compatibility names the release whose defaults decide who reaches whom through a gateway (docs/upgrading.md).
+// An upgrade must not change who reaches whom. A gateway that has run with the defaults of 0.4 therefore keeps them,
+// until Config.Compatibility chooses others.
 type Compatibility string
 
 // The releases that have changed these defaults.
@@ -50,14 +52,15 @@ func loadCompatibility(self *state.Identity, configured Compatibility, last *rec
 	switch {
 	case configured != "":
 		result = configured
-	case last == nil && stored != "":
+	case last == nil && stored != "": // the record is lost, but the file says that the last run had the defaults of 0.4
 		result = Compatibility04
 	case last == nil: // a new member gets the latest defaults
 	case last.Capabilities&record.FollowsDocument == 0: // the last run was of a release before 0.5.0
 		result = Compatibility04
-	case last.Capabilities&record.KeepsDefaults04 != 0:
+	case last.Capabilities&record.KeepsDefaults04 != 0: // the last run was of a later release, and kept the old defaults
 		result = Compatibility04
 	}
+	// Create or delete the file, so that it exists exactly while the result is Compatibility04.
 	// The errors are ignored, because SaveOrRetry repeats a failed write, and the status warns until the write succeeds.
 	switch {
 	case result == Compatibility04 && stored == "":

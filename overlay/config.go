@@ -160,17 +160,17 @@ type Config struct {
 	// Imports are further entries of Accept, which can name the organisation that a route must come from.
 	Imports []Import
 
-	// PolicySigners are the issuers whose ACLs this gateway accepts, beside its own. An issuer stays listed through key
-	// rotations. Empty means all issuers of the organisation. With Strict, empty means the issuers that were known at the
-	// first start with Strict.
+	// PolicySigners are the issuers whose ACLs this gateway accepts. The gateway always accepts an ACL that it has signed
+	// itself. An issuer stays listed through key rotations. Empty means all issuers of the organisation. With Strict,
+	// empty means the issuers that were known at the first start with Strict.
 	PolicySigners []GatewayID
 
 	// ACL has local rules, which precede the signed ACL of the organisation. Each is one line in the syntax of
 	// docs/policy.md, without groups.
 	ACL []string
 
-	// Strict replaces each default under which a key of another gateway widens what enters or
-	// leaves this site. docs/reference/overrides.md lists these defaults.
+	// Strict keeps other gateways, including issuers, from widening what enters or leaves this site. For example, a strict
+	// gateway does not announce a new grant by itself. docs/reference/overrides.md lists the defaults that Strict replaces.
 	Strict bool
 
 	// Compatibility chooses the defaults of a release. Empty means the defaults of the last run, so that an upgrade does
@@ -227,6 +227,7 @@ type Config struct {
 	// SetPaths changes them later.
 	Paths []PathRule
 	// ImpairAllow are the organisations whose gateways may impair the packets that this gateway sends, or Everywhere.
+	// To impair packets is to add delay or loss for WAN emulation; see TestBed.
 	// By default no organisation may, not even that of this gateway. The founder's organisation has the name of the mesh.
 	ImpairAllow []string
 	// CertificateLifetime is the lifetime of the certificates that this gateway issues, from two minutes to 30 days;
@@ -241,10 +242,10 @@ type Config struct {
 	// socket here. Addresses must be *net.UDPAddr.
 	ListenPacket func(ctx context.Context, port uint16) (net.PacketConn, error)
 
-	// Takeover holds the files that Mesh.CloseForTakeover returned in the previous process; nil means none. Open closes
-	// the files, also if it fails. Open takes over the interface if the gateway, Interface, Datapath and KeepHost are
-	// unchanged. The routes and LAN routes of the previous process then replace Routes, until SetRoutes and SetLANRoutes
-	// are called.
+	// Takeover lets this process replace the previous process without a gap in forwarding. It holds the files that
+	// Mesh.CloseForTakeover returned in that process; nil means none. Open closes the files, also if it fails.
+	// Open takes over the interface if the gateway, Interface, Datapath and KeepHost are unchanged. The routes and
+	// LAN routes of the previous process then replace Routes, until SetRoutes and SetLANRoutes are called.
 	Takeover map[string]*os.File
 
 	// Now reads the wall clock that validity is judged by; nil means

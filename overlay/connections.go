@@ -3,13 +3,13 @@ package overlay
 import (
 	"context"
 	"math"
-	"net/netip"
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/netstack"
-	"github.com/planetmesh/planetmesh/overlay/internal/peering/teardown"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
 )
+
+// With DeviceNetstack, TCP runs inside this process. No kernel delivers the data that is still buffered when the mesh
+// stops. Close and Shutdown therefore drain the connections first: they wait until the peers have acknowledged that data.
 
 // ErrUndelivered says that a peer did not acknowledge what was written to a TCP connection before it was closed.
 var ErrUndelivered = netstack.ErrUndelivered
@@ -38,34 +38,4 @@ func (m *Mesh) drainUntil(ctx context.Context, stall time.Duration) error {
 	}
 	defer m.membership.AwaitFirstRenewal(ctx)
 	return stack.Shutdown(ctx, stall)
-}
-
-// buildTeardown builds the component that ends the connections of members whose run has ended.
-func (m *Mesh) buildTeardown() {
-	cfg := teardown.Config{
-		Self:       m.self,
-		Report:     m.report,
-		Registry:   m.registry,
-		Peers:      m.peers,
-		Prober:     m.prober,
-		API:        m.api,
-		Leaves:     m.leaves,
-		Forwards:   m.host.Managed(),
-		PortClosed: m.portClosed,
-	}
-	if stack := m.device.Netstack(); stack != nil {
-		cfg.Connections = stack
-	} else if cfg.Forwards {
-		m.hostConnections = router.NewConnections(m.cfg.Interface, m.report)
-		cfg.Connections = m.hostConnections
-	}
-	m.teardown = teardown.New(cfg)
-}
-
-// portClosed reports whether a peer's endpoint answers with ICMP "port unreachable". The test needs a separate socket of
-// the host. A virtual underlay does not carry the packets of that socket, and the bypass routes do not apply to them.
-// In these two cases portClosed sends nothing and returns false.
-func (m *Mesh) portClosed(ctx context.Context, endpoint netip.AddrPort) bool {
-	entersMesh := m.host.Managed() && m.discovery.InsideMesh(endpoint.Addr())
-	return m.cfg.ListenPacket == nil && !entersMesh && teardown.PortClosed(ctx, endpoint)
 }

@@ -11,6 +11,11 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 )
 
+// A gateway starts despite a damaged state file, unless the file is essential. The role of the file (state.Role) says
+// what the loss means: a Cache file is dispensable, the peers restore a Replicated file, and no peer has a Local file.
+// The status warns of each damaged file. Without its revocations, the gateway might admit a revoked member, so it opens
+// no tunnel until the peers have restored them.
+
 // damageWarningPeriod is how long the status warns of a damaged file that the gateway restores or can do without.
 // Such damage is still worth a warning, because the disk may be failing.
 const damageWarningPeriod = 24 * time.Hour

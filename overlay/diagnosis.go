@@ -24,8 +24,8 @@ type Diagnosis struct {
 
 // Stage is one step of a packet towards its destination. JSON-stable.
 type Stage struct {
-	// Name is route, forwarding, acl, path, far-gateway, far-lan, return or near-lan; for a destination at this site,
-	// lan replaces those from acl to far-lan.
+	// Name is route, forwarding, acl, path, far-gateway, far-lan, return or near-lan. For a destination at this site,
+	// the single stage lan replaces the four stages from acl to far-lan.
 	Name string `json:"name"`
 	// State is ok, failed or unknown.
 	State string `json:"state"`
@@ -94,7 +94,8 @@ func (m *Mesh) TraceFlow(ctx context.Context, req TraceRequest) (Diagnosis, erro
 	case req.Port == 0:
 		flow.Protocol = "icmp"
 	}
-	// A DNS name is replaced by one of its addresses. The name of a gateway or a site takes precedence over DNS.
+	// The destination becomes one address in two steps. First, a DNS name that a site publishes is replaced by one of its
+	// addresses, unless a gateway or a site has that name. Second, the name of a gateway or a site becomes an overlay address.
 	if m.names.Resolves(canonicalName(host)) && len(m.membersNamed(host)) == 0 {
 		_, err := m.names.Lookup(ctx, canonicalName(host))
 		if unavailable, ok := errors.AsType[*names.UnavailableError](err); ok {
@@ -125,6 +126,7 @@ func (m *Mesh) TraceFlow(ctx context.Context, req TraceRequest) (Diagnosis, erro
 	if from.IsValid() && !isOtherHostOfFamily {
 		return Diagnosis{}, fmt.Errorf("%w: the source %v is not another host in the address family of %v", ErrInvalidFlow, from, to)
 	}
+	// The caller may name a host by its address in the LAN, which Config.Map translates to its address in the mesh.
 	flow.From, flow.To = m.cfg.Map.ToMesh(from), m.cfg.Map.ToMesh(to)
 	t := m.diagnose.Trace(ctx, flow)
 	return Diagnosis{

@@ -68,13 +68,13 @@ func (m *Mesh) DialContext(ctx context.Context, network, address string) (net.Co
 		return m.dialAddr(ctx, stack, network, host, to, port)
 	}
 	if isIPLiteral(host) || !strings.HasPrefix(network, "tcp") {
-		return dial(ctx, addrs[0])
+		return dial(ctx, addrs[0]) // a literal has one address, and a UDP dial cannot tell whether an address answers
 	}
 	// This check precedes the dial, because the last known member may leave during the dial.
 	namesMembers := len(m.membersNamed(host)) > 0
 	conn, err := firstConnection(ctx, addrs, m.attemptDelay, dial)
 	if err == nil || errors.Is(err, ErrDenied) || !namesMembers {
-		return conn, err
+		return conn, err // only the name of a gateway or a site gets further attempts, and not after a denial by an ACL
 	}
 
 	// The name may have further members: those to which this gateway had no path yet, and leaves that it did not know.
@@ -148,7 +148,9 @@ func (m *Mesh) attemptDelay(to netip.Addr) time.Duration {
 	return min(minAttemptDelay+2*p.RTT, maxAttemptDelay)
 }
 
-// dialAddr connects to one address of host. If the destination does not answer, the error explains why.
+// dialAddr connects to one address of host. A lost SYN alone would give only a timeout, so two timers look for the cause
+// while the dial waits: an ACL that denies the connection, and a gateway that is down. Either timer cancels the dial with
+// its cause. dialAddr then puts an *UnreachableError with the explanation into the dial's error.
 func (m *Mesh) dialAddr(ctx context.Context, stack *netstack.Stack, network, host string, to netip.Addr, port string) (net.Conn, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -176,13 +178,14 @@ func (m *Mesh) dialAddr(ctx context.Context, stack *netstack.Stack, network, hos
 		op.Err = m.unreachableError(m.errorSubject(host, to), nil)
 	case errors.Is(context.Cause(ctx), ErrDenied):
 		op.Err = context.Cause(ctx)
-	case noAnswer && !errors.Is(err, ErrNoIPv4) && !m.isLocal(to):
+	case noAnswer && !errors.Is(err, ErrNoIPv4) && !m.isLocal(to): // ErrNoIPv4 and a local address involve no other gateway
 		op.Err = m.unreachableError(m.errorSubject(host, to), op.Err)
 	}
 	return conn, err
 }
 
-// errorSubject returns what the error of a dial explains: host if it names gateways, and otherwise the dialled address.
+// errorSubject returns the host that the error of a dial names: host if that is the name of a gateway or a site, and
+// otherwise the dialled address.
 func (m *Mesh) errorSubject(host string, to netip.Addr) string {
 	if len(m.membersNamed(host)) == 0 {
 		return to.String()
@@ -222,37 +225,6 @@ func (m *Mesh) isUp(id GatewayID) bool { return m.reconciler.HasPeer(id) && m.pe
 func isTimeout(err error) bool {
 	e, ok := errors.AsType[net.Error](err)
 	return ok && e.Timeout()
-}
-
-// Listen listens for TCP connections from the mesh. The host of address is the overlay address, a name of this gateway
-// (which stands for the overlay address), or any address of an announced prefix. An empty host means all these addresses.
-// The listener's Addr is then the overlay address, or with "tcp4" the gateway's IPv4 address.
-// The errors are as for DialContext.
-func (m *Mesh) Listen(network, address string) (net.Listener, error) {
-	stack, err := m.stack()
-	if err != nil {
-		return nil, &net.OpError{Op: "listen", Net: network, Err: err}
-	}
-	return stack.Listen(network, m.withoutOwnName(address))
-}
-
-// ListenPacket listens for UDP datagrams from the mesh, as Listen.
-func (m *Mesh) ListenPacket(network, address string) (net.PacketConn, error) {
-	stack, err := m.stack()
-	if err != nil {
-		return nil, &net.OpError{Op: "listen", Net: network, Err: err}
-	}
-	return stack.ListenPacket(network, m.withoutOwnName(address))
-}
-
-// withoutOwnName replaces a name of this gateway in an address by the overlay address.
-func (m *Mesh) withoutOwnName(address string) string {
-	host, port, err := net.SplitHostPort(address)
-	isSelf := func(r *record.Record) bool { return r.ID == m.self.ID }
-	if err != nil || !slices.ContainsFunc(m.membersNamed(host), isSelf) {
-		return address
-	}
-	return net.JoinHostPort(m.self.Overlay.String(), port)
 }
 
 // stack returns the network stack inside of this process.

@@ -19,6 +19,9 @@ type DNS struct{ m *Mesh }
 const MaxNames = 1024
 
 // Names is what a gateway publishes below SITE.MESH.internal. The zero value publishes nothing.
+//
+// A site can also answer for granted domains. These are ordinary domains, such as corp.example, that an issuer has put
+// into the gateway's certificate. Other sites send their queries for such a domain to this site, which asks Server.
 type Names struct {
 	// Hosts has an entry for each address of each name. Those outside the gateway's grant are left out, with a
 	// warning in Status.
@@ -32,8 +35,8 @@ type Names struct {
 	Domains []string
 	// Gateway publishes the addresses of this gateway in its LANs under its name, beside its overlay address.
 	Gateway bool
-	// Upstream resolve the names outside the mesh and the granted domains, for all clients at this site and as an exit node.
-	// Empty means the servers in /etc/resolv.conf.
+	// Upstream are the resolvers for names that are neither in the mesh nor in a granted domain. The gateway queries them
+	// for the clients at this site, and as an exit node. Empty means the servers in /etc/resolv.conf.
 	Upstream []netip.AddrPort
 }
 
@@ -132,15 +135,18 @@ func (d DNS) List(ctx context.Context) []SiteNames {
 // Serve answers DNS queries on both sockets until ctx ends or a socket fails, and then closes both sockets. It returns nil
 // if ctx has ended.
 //
-// It refuses clients outside this host, this site and the mesh. It resolves names outside the mesh and the granted
-// domains only for the clients at this site, including attached peers.
+// Serve refuses clients outside this host, this site and the mesh. A name that is neither in the mesh nor in a granted
+// domain is resolved only for the clients at this site, including attached peers.
 func (d DNS) Serve(ctx context.Context, udp net.PacketConn, tcp net.Listener) error {
 	return d.m.names.Serve(ctx, udp, tcp)
 }
 
-// Redirect lets sockets on other ports answer on port 53 of their addresses, while no program of this host listens
-// there. Another DNS server can therefore start at any time. Each listener has a UDP and a TCP socket. The redirection
-// lasts until stop is called, which must precede the next call. It needs DeviceTUN without KeepHost, and Linux 5.12.
+// Redirect makes the gateway's DNS sockets reachable on port 53 without binding that port, so that another DNS server
+// can start at any time. listeners are the addresses and ports of these sockets, each with a UDP and a TCP socket.
+// Queries for port 53 of such an address go to the listener while no program of this host listens on port 53.
+//
+// The redirection lasts until stop is called, which must precede the next call of Redirect. Redirect needs DeviceTUN
+// without KeepHost, and Linux 5.12.
 func (d DNS) Redirect(listeners []netip.AddrPort) (stop func() error, err error) {
 	if err := d.m.host.RedirectDNS(listeners); err != nil {
 		return nil, err

@@ -9,6 +9,28 @@
 // these prefixes to them over WireGuard: directly where NAT traversal succeeds,
 // else through a relay, over TLS if UDP is blocked.
 //
+// # Terms
+//
+//   - A member is a gateway with a valid certificate, and a peer is another member.
+//   - A record is what a member signs about itself and sends to the others: its certificate, keys, endpoints and routes.
+//   - The underlay is the network between the gateways. An endpoint is an underlay address with a UDP port.
+//     A seed is an endpoint that a gateway contacts first.
+//   - An overlay address is a gateway's own IPv6 address in the mesh, derived from its identity key.
+//   - A path is a way to reach a peer: direct, through a relay, or over TLS. An answered probe validates the path.
+//   - A grant is a prefix or a role that a certificate gives to a gateway.
+//   - An issuer is a gateway with an intermediate CA key (its issuing key). It admits, renews and revokes members.
+//   - A ticket is a join token from an issuer. A pool is a prefix from which a ticket gives each member one address.
+//   - An organisation is a part of a mesh with its own address ranges, issuers and ACL.
+//     The founder is the gateway that has created the mesh, and its organisation is the first.
+//   - A [Document] is the signed access policy of an organisation. Its signers are the issuers that may sign the next version.
+//   - An ephemeral member is a member only while it runs.
+//   - A leaf is an ephemeral member that keeps sessions only with two home gateways, and connects to other members on demand.
+//   - An attached peer is a router or a phone that is no member, and connects to a gateway by OpenVPN or plain WireGuard.
+//   - The active gateway is the one among the gateways of a site to which other sites send the packets for a prefix.
+//   - An exit node is a site that forwards the internet traffic of other sites.
+//   - A finding is a warning or a note of a check, with its cause and its fix.
+//   - JSON-stable marks a type whose JSON form stays compatible between releases.
+//
 // # Making a mesh
 //
 // [Init] creates a mesh, its root CA and its first gateway in a [Store]. [Open]

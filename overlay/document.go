@@ -15,7 +15,11 @@ import (
 // ErrNotSigner says that this gateway is an issuer, but that the Document of its organisation does not list it.
 var ErrNotSigner = trust.ErrNotSigner
 
-// Document is what an organisation signs, and all its members obey (docs/reference/organisation-file.md). JSON-stable.
+// Document is the access policy that an organisation signs, and that all its members obey: the ACL, the default for other
+// organisations, the import filter, and the list of signers (docs/reference/organisation-file.md). JSON-stable.
+//
+// To change it, read it with Trust.Document, edit it, review the result of Trust.PlanDocument, and call Trust.ApplyDocument.
+// A signer that the new version leaves out loses its issuing key, which needs consent in DocumentOptions.Revoke.
 type Document struct {
 	Organisation string `json:"organisation"`
 	// Issuers may sign the next version.
@@ -39,14 +43,15 @@ type Signer struct {
 type DocumentOptions struct {
 	// Revoke lists the Key of each signer in DocumentPlan.Revoked. The operator thereby consents to these revocations.
 	Revoke []string `json:"revoke,omitempty"`
-	// ConfirmWithin, unless it is zero, is the time to confirm the Document, as in SetPolicyUnconfirmed. The rollback
-	// restores everything but Issuers.
+	// ConfirmWithin, unless it is zero, protects against a lockout as SetPolicyUnconfirmed does: the issuer rolls the
+	// Document back unless ConfirmPolicy is called within this time. The rollback restores everything but Issuers.
 	ConfirmWithin time.Duration `json:"confirmWithinNanos,omitempty"`
 	// TakeOver lets an issuer sign although it is not a signer. Only the members that list this issuer in
 	// Config.PolicySigners accept the result.
 	TakeOver bool `json:"takeOver,omitempty"`
-	// Members, unless it is nil, has all members that the organisation will have. The tests, the bindings and
-	// DocumentPlan.Connections then assume these members. The caller changes the membership, through Issuer.
+	// Members, unless it is nil, has all members that the organisation will have. These members then replace the present
+	// members in the tests of the ACL, in DocumentPlan.Connections, and when allow rules are bound to the holders of their
+	// sites and prefixes. Members changes no membership; the caller does that through Issuer.
 	Members []DeclaredMember `json:"members,omitempty"`
 }
 
@@ -96,13 +101,14 @@ type ConnectionChange struct {
 	Services string `json:"services"`
 }
 
-// Document returns the Document of this gateway's organisation. If there is none, it returns a Document that keeps the
-// present verdicts. Errors: ErrNotIssuer.
+// Document returns the Document of this gateway's organisation. If there is none, it returns a Document that allows and
+// denies the same connections as the organisation does now. Errors: ErrNotIssuer.
 func (t *Trust) Document(ctx context.Context) (Document, error) {
 	d, err := t.m.acl.Document(ctx)
 	return publicDocument(d), err
 }
 
+// publicDocument converts d from its internal form, in which Boundary holds DefaultDeny and Imports.
 func publicDocument(d acl.Document) Document {
 	out := Document{Organisation: d.Organisation, Issuers: publicSigners(d.Issuers), DefaultDeny: d.Boundary.Deny, ACL: d.ACL}
 	if d.Boundary.Imports != nil { // nil imports everything, and empty imports nothing

@@ -16,7 +16,7 @@ const (
 	EventPeerUp       EventKind = "peer-up"       // a path to a gateway was validated
 	EventPeerDown     EventKind = "peer-down"     // a gateway stopped answering probes
 	EventPathChanged  EventKind = "path-changed"  // packets to a gateway take another path
-	EventPeerRestart  EventKind = "peer-restart"  // a gateway has a new boot ID
+	EventPeerRestart  EventKind = "peer-restart"  // a gateway has restarted, as its new boot ID shows
 	EventRouteAdded   EventKind = "route-added"   // a prefix became reachable through the mesh
 	EventRouteRemoved EventKind = "route-removed" // a prefix is no longer reachable through the mesh
 	EventRouteMoved   EventKind = "route-moved"   // a prefix is reached through another gateway

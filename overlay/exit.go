@@ -12,7 +12,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
 )
 
-// checkExit validates OfferExit, ExitNode, ExitFallbacks and ExitNetworks.
+// checkExit validates OfferExit, ExitNode, ExitFallbacks and ExitNetworks. A gateway either offers an exit or uses
+// an exit node, but not both.
 func (c Config) checkExit() error {
 	switch {
 	case c.OfferExit && (c.Device != DeviceTUN || c.KeepHost):
@@ -21,7 +22,7 @@ func (c Config) checkExit() error {
 		return errors.New("exit node: ExitFallbacks and ExitNetworks need ExitNode")
 	case len(c.ExitNetworks) > 0 && c.Device != DeviceTUN:
 		return errors.New("exit networks: only a gateway forwards for networks: want device tun")
-	case c.ExitNode == "":
+	case c.ExitNode == "": // the remaining checks concern only a gateway that uses an exit node
 		return nil
 	case c.OfferExit:
 		return errors.New("exit node: an exit sends through its own uplink: want either ExitNode or OfferExit")
@@ -79,8 +80,8 @@ func (m *Mesh) exitUsers() (sites []string) {
 	return slices.Compact(sites)
 }
 
-// usesExit reports whether packets for an address belong to Config.ExitNode. That is so for an internet address that the
-// device routes to no member.
+// usesExit reports whether this gateway should send the packets for an address through its exit node. That is so for
+// an internet address that the device routes to no member.
 func (m *Mesh) usesExit(addr netip.Addr) bool {
 	if !m.reconciler.Site().UsesExit(addr) {
 		return false

@@ -23,6 +23,13 @@ var (
 )
 
 // OrganisationFile is a Document together with the members of the organisation (docs/reference/organisation-file.md). JSON-stable.
+//
+// It lets an operator manage an organisation declaratively. Trust.ExportFile describes the present state, the operator
+// edits the file, Trust.PlanFile shows the difference, and Trust.ApplyFile changes the organisation to match the file.
+//
+// Two operators may edit their own exports, and the second file would then undo the changes of the first. A file
+// therefore names its base, the version of the organisation at the export. ApplyFile refuses a file as stale if the file
+// would undo a change that was made from elsewhere since that base.
 type OrganisationFile struct {
 	Document
 	// Sites has all permanent gateways and all pools. Nil says nothing about membership.
@@ -67,8 +74,8 @@ type FileSource struct {
 // FileOptions say how an OrganisationFile is applied. JSON-stable.
 type FileOptions struct {
 	Source FileSource `json:"source,omitzero"`
-	// Copy names the working copy of the file, such as its user and directory. A file is not stale for the changes that
-	// were applied with the same Copy and from the same export.
+	// Copy names the working copy of the file, such as its user and directory. Changes that were applied with the same Copy
+	// and from the same export do not make a file stale. An operator can thus edit and apply one export many times.
 	Copy string `json:"copy,omitempty"`
 	// Origin distinguishes the files of one Copy, for example by their file names. A file needs consent to undo a change
 	// that came from another Origin.
@@ -90,8 +97,11 @@ type FilePlan struct {
 	DocumentPlan
 	ID     string   `json:"id"`
 	Before Document `json:"before"`
-	// NeedsConsent says that the file revokes, withdraws or cancels something, adds a signer, or has Readmitted or Misspelt.
-	// It is also set if the file undoes a change of another file in the same place, or has a base that the issuer does not know.
+	// NeedsConsent says that ApplyFile requires ID in FileOptions.Reviewed. It is set in these cases:
+	//   - The file revokes, withdraws or cancels something, or adds a signer.
+	//   - Readmitted or Misspelt is not empty.
+	//   - The file undoes a change of another file in the same working copy.
+	//   - The issuer does not know the file's base.
 	NeedsConsent bool `json:"needsConsent,omitempty"`
 	// Reversals are the changes since the file's base that the file would undo. ApplyFile refuses such a file as stale.
 	// To undo these changes on purpose, replace the base of the file with Base.
@@ -128,10 +138,10 @@ func (t *Trust) ExportFile(ctx context.Context) (OrganisationFile, error) {
 
 // OutsideFile describes the settings that affect access but that no organisation file sets. These are the attached peers
 // and the local rules of the organisation's gateways, the further grants of pools, and the bindings of the ACL.
-// The lines are for people.
+// A binding ties a site or prefix in an allow rule to its present holder. The lines are for people.
 func (t *Trust) OutsideFile(ctx context.Context) []string { return t.m.acl.OutsideFile(ctx) }
 
-// SetAttachedDescriber sets the function that names this gateway's attached peers for OutsideFile, one in each line.
+// DescribeAttached sets the function that names this gateway's attached peers for OutsideFile, one in each line.
 func (t *Trust) DescribeAttached(lines func() []string) { t.m.acl.SetAttachedDescriber(lines) }
 
 // PlanFile returns what ApplyFile would do, by applying the file to a copy of the issuer's state. It ends early with ctx.

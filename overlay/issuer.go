@@ -28,8 +28,8 @@ type Issuer struct {
 	issuer  *ca.Issuer
 }
 
-// Issuer returns this gateway's intermediate CA, or ErrNotIssuer. It first merges the ledgers of the other issuers,
-// for up to two seconds.
+// Issuer returns this gateway's intermediate CA, or ErrNotIssuer. Each issuer of an organisation keeps a ledger of the
+// members and tickets. Issuer first merges the ledgers of the other issuers into this gateway's, for up to two seconds.
 func (m *Mesh) Issuer() (*Issuer, error) {
 	i, err := m.membership.SyncedIssuer()
 	if err != nil {
@@ -177,7 +177,7 @@ func (r WidenRequest) internal() ca.WidenRequest {
 	return ca.WidenRequest{Gateway: r.Gateway, Site: r.Site, Prefixes: r.Prefixes, Roles: ca.Roles(r.Roles)}
 }
 
-// Widened is the result of a change to a grant.
+// Widened is the result of a change to a grant, whether the change adds or withdraws something.
 type Widened struct {
 	Gateway string
 	Site    string
@@ -188,7 +188,7 @@ type Widened struct {
 	// Pending says why the member does not have its new certificate yet; nil if it has. The member gets the certificate
 	// when the member is reachable again, or at its next renewal.
 	Pending error
-	// Roles are all that the member has from now on, and HasRoleChanges those that the request has granted or withdrawn.
+	// Roles are all roles that the member has from now on. ChangedRoles are the roles that the request has granted or withdrawn.
 	Roles, ChangedRoles Roles
 }
 
@@ -213,8 +213,8 @@ func WidenGrant(store Store, req WidenRequest) (Widened, error) {
 	return publicChange(ca.WidenOffline(store, req.internal()))
 }
 
-// Narrow withdraws whole grants from a member, as Mesh.WidenGrant adds them. They are free for other sites once the
-// member runs with its new certificate. A member that does not fetch it must be revoked.
+// Narrow is the reverse of Mesh.WidenGrant: it withdraws granted prefixes from a member, each as a whole. The prefixes are
+// free for other sites once the member runs with its new certificate. A member that does not fetch it must be revoked.
 func (i *Issuer) Narrow(ctx context.Context, gateway string, prefixes []netip.Prefix) (Widened, error) {
 	return i.Withdraw(ctx, WidenRequest{Gateway: gateway, Prefixes: prefixes})
 }

@@ -40,7 +40,8 @@ type JoinOptions struct {
 	Logger *slog.Logger
 	// Now reads the wall clock; nil means time.Now.
 	Now func() time.Time
-	// First is required with the ticket of an organisation, and refused with other tickets.
+	// First describes the first gateway of a new organisation. It is required with a ticket that creates an organisation
+	// (see TicketRequest.SitePrefix), and refused with other tickets.
 	First FirstGateway
 	// Seeds and SeedNames are tried beside the seeds of the ticket, and their addresses are stored with the ticket's seeds.
 	// Seeds, SeedNames and LookupHost are as in Config.
@@ -115,6 +116,7 @@ func IdentityKey(store Store) (string, error) {
 	if !errors.Is(err, ErrStateExists) && !errors.Is(err, ErrStateInUse) {
 		return key, err
 	}
+	// The store holds a gateway, or another process has locked it. The keys can be read without the lock.
 	switch keys, loadErr := state.LoadKeys(store); {
 	case errors.Is(loadErr, fs.ErrNotExist): // the process that holds the lock has not generated the keys yet
 		return "", err
@@ -125,8 +127,8 @@ func IdentityKey(store Store) (string, error) {
 	}
 }
 
-// JoinSigned creates the first gateway of an organisation from a completely signed request for the JoinKey of this
-// store. It needs no network.
+// JoinSigned creates the first gateway of an organisation, without a ticket and without a network. p is a signing request
+// for the JoinKey of this store, and must have all signatures of the root CA.
 func JoinSigned(store Store, p *Paper, first FirstGateway) (JoinResult, error) {
 	r, err := enrol.JoinSigned(store, p.request, ca.FirstGateway(first))
 	return JoinResult(r), err

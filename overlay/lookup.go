@@ -24,7 +24,8 @@ import (
 
 // How long a dial waits for a route, if its context allows.
 const (
-	// dialTimeout applies to a gateway that is known but not yet reached. It covers an introduction and the probes after it.
+	// dialTimeout applies to a gateway that is known but not yet reached. It covers the introduction, in which two gateways
+	// first exchange their records, and the probes after it.
 	dialTimeout = introduce.Timeout + 2*time.Second
 	// unknownHostTimeout applies to a host that no member announces, once this gateway knows the members. Gossip brings
 	// the record of a new member within a second.
@@ -35,10 +36,11 @@ const (
 )
 
 // Lookup returns one address of a host: the overlay address of a gateway, or of the first gateway of a site that is
-// up. Resolver returns all. Case and a final dot do not matter, and names of this gateway's organisation come
-// before those of others. A name does not pass to another organisation within 31 days.
+// up. Resolver returns all addresses. Lookup waits for the gateway as a dial does, and needs no network stack.
+//
+// Case and a final dot do not matter. If several organisations use a name, this gateway's organisation comes first.
+// A name that one organisation has used does not resolve to another organisation for 31 days.
 // HOST.SITE.MESH.internal and the names in a granted domain come from their site; this host's resolver is never queried.
-// It waits for the gateway as a dial does, and needs no network stack.
 //
 // The error is an *UnreachableError or ErrClosed.
 func (m *Mesh) Lookup(ctx context.Context, host string) (netip.Addr, error) {
@@ -63,7 +65,7 @@ type query struct {
 	host               string
 	network            string // a final 4 or 6 selects the address family
 	dialTimeouts       bool   // the timeouts of a dial apply; otherwise only the context ends the wait
-	randomOrder        bool   // replicas and published addresses come in random order
+	randomOrder        bool   // replicas (see addressesOf) and published addresses come in random order, to spread the load
 	includeUnreachable bool   // the result includes the addresses of a published name that are not reachable
 
 	tried []netip.Addr // addresses that the dial has tried in vain; the lookup skips their members
@@ -72,7 +74,7 @@ type query struct {
 
 // resolve waits until an address of a host is reachable. It returns all reachable addresses, in the order for a dial.
 func (m *Mesh) resolve(ctx context.Context, q query) ([]netip.Addr, error) {
-	m.awaitExpiry(ctx)
+	m.awaitExpiry(ctx) // an ephemeral member whose certificate has expired ends here
 	if err := m.errIfClosed(); err != nil {
 		return nil, err
 	}
@@ -85,6 +87,7 @@ func (m *Mesh) resolve(ctx context.Context, q query) ([]netip.Addr, error) {
 		if len(found.reached) > 0 {
 			return m.filterByFamily(q, found.reached)
 		}
+		// The less likely the host is to become reachable, the sooner a dial gives up.
 		timeout := dialTimeout
 		if knowsMembers && !found.known {
 			timeout = unknownHostTimeout
@@ -160,7 +163,10 @@ func (m *Mesh) unresolvedError(host string, found lookupResult, cause error) err
 }
 
 // lookupOnce returns what is known about a host now. It does not wait for a path. It waits only for the directory of
-// leaves and for the names that a site publishes.
+// leaves, which has their records, and for the names that a site publishes.
+//
+// lookupMembers handles the name of a gateway or a site. An IP address or a DNS name gives a list of addresses, of which
+// lookupOnce keeps the reachable addresses.
 func (m *Mesh) lookupOnce(ctx context.Context, q query) lookupResult {
 	// Sessions with leaves are opened on demand. The packets may need a session with the host or with an exit node.
 	name := canonicalName(q.host)
@@ -204,7 +210,7 @@ func (m *Mesh) lookupMembers(name string, members []*record.Record, q query) loo
 	if len(q.tried) > 0 {
 		members = slices.DeleteFunc(members, func(r *record.Record) bool { return !m.worthTrying(r, q.tried) })
 	}
-	m.replicas.Resolved(name, members)
+	m.replicas.Resolved(name, members) // if the members are replicas of one service, they are watched for failover
 	return lookupResult{subject: q.host, reached: m.addressesOf(members, q), known: len(members) > 0}
 }
 
@@ -296,9 +302,10 @@ func (m *Mesh) filterByFamily(q query, addrs []netip.Addr) ([]netip.Addr, error)
 		}
 		return addrs, nil
 	}
-	lacksIPv4Source := m.cfg.Device == DeviceNetstack && !m.sourceAddr(true).IsValid()
+	const ipv4, ipv6 = true, false
+	lacksIPv4Source := m.cfg.Device == DeviceNetstack && !m.sourceAddr(ipv4).IsValid()
 	if lacksIPv4Source && slices.ContainsFunc(addrs, netip.Addr.Is6) {
-		addrs = ofFamily(addrs, false)
+		addrs = ofFamily(addrs, ipv6)
 	}
 	return addrs, nil
 }
@@ -337,8 +344,9 @@ func (m *Mesh) membersNamed(host string) []*record.Record {
 	return m.registry.ResolveHost(canonicalName(host), m.cfg.Strict) // unreachableError explains an empty result
 }
 
-// isAmbiguous reports whether a member has host as its gateway name or site name. It is called for a name that
-// membersNamed does not resolve.
+// isAmbiguous reports whether a member has host as its gateway name or site name. Call it only for a name that
+// membersNamed does not resolve. A match then means that the name exists, but is not safe to resolve, for example
+// because several other organisations use it.
 func (m *Mesh) isAmbiguous(host string) bool {
 	name := canonicalName(host)
 	return slices.ContainsFunc(m.registry.Members(), func(r *record.Record) bool {

@@ -64,49 +64,48 @@ type Mesh struct {
 	localACL atomic.Pointer[[]string] // the rules of the last SetACL; nil before the first call
 
 	// The components (docs/dev/architecture.md). open*.go build them; wiring.go passes their events on.
-	self        *state.Identity
-	report      *telemetry.Reporter
-	registry    *peers.Registry
-	saver       state.Saver
-	activity    *loop.Activity
-	port        *link.Port
-	prober      *path.Prober
-	peers       *peers.Table
-	streams     *stream.Transport
-	gossip      *gossip.Gossip
-	api         *peerapi.API
-	membership  *membership.Service
-	enrol       *enrol.Server
-	lans        *router.LANs
-	host        router.Host
-	device      wgdev.Device
-	discovery   *discovery.Service
-	uplinks     *uplink.Failover
-	publisher   *announce.Publisher
-	site        *failover.Site
-	introducer  *introduce.Introducer
-	antiEntropy *replicate.AntiEntropy
-	broadcaster *replicate.Broadcaster
-	leaves      *leaves.Service
-	replicas    *replicas.Failover
-	teardown    *teardown.Service
-	unrouted    leaves.Unrouted
-	reconciler  *reconcile.Reconciler
-	acl         *acl.Service
-	connsync    *connsync.Service
-	names       *names.Service
-	hostChanged loop.Trigger // for DNS.HostChanged
-	psk         *psk.Service
-	egress      *egress.Sender
-	shaping     *shaping.Service
-	health      *health.Monitor
-	wanemu      *wanemu.Service
-	measure     *measure.Service
-	overview    *overview.Service
-	diagnose    *diagnose.Service
-
-	hostConnections *router.Connections // nil without a TUN device
-	certificateDue  loop.Trigger        // makes upkeep check this gateway's certificate at once
+	self            *state.Identity        // this gateway's keys, certificate and store
+	report          *telemetry.Reporter    // the log, the events, the warnings and the counters
+	registry        *peers.Registry        // the verified records of all members, and the revocations
+	saver           state.Saver            // writes changed state to the store in the background
+	activity        *loop.Activity         // knows whether the gateway is idle, so that polling loops can slow down
+	port            *link.Port             // the UDP port, which WireGuard, probes, gossip and streams share
+	prober          *path.Prober           // validates the paths to each peer, and chooses one
+	peers           *peers.Table           // the endpoint and the liveness of each peer
+	streams         *stream.Transport      // QUIC streams to the peers
+	gossip          *gossip.Gossip         // broadcasts to all gateways
+	api             *peerapi.API           // RPC between gateways
+	membership      *membership.Service    // issues, renews and revokes certificates
+	enrol           *enrol.Server          // redeems the tickets of joining gateways
+	lans            *router.LANs           // the state of this gateway's LANs
+	host            router.Host            // the host's addresses, routes and firewall
+	device          wgdev.Device           // the WireGuard device
+	discovery       *discovery.Service     // finds the endpoints of this gateway and of its peers
+	uplinks         *uplink.Failover       // fails over between the host's uplinks
+	publisher       *announce.Publisher    // signs and publishes this gateway's record
+	site            *failover.Site         // fails over between the gateways of this site
+	introducer      *introduce.Introducer  // makes first contact with seeds and unreachable peers
+	antiEntropy     *replicate.AntiEntropy // compares records with a peer, and fetches the missing records
+	broadcaster     *replicate.Broadcaster // spreads new records and revocations by gossip
+	leaves          *leaves.Service        // opens and closes the sessions of leaves
+	replicas        *replicas.Failover     // resets connections to a dead replica of a service, if another is up
+	teardown        *teardown.Service      // ends the connections with members whose run has ended
+	unrouted        leaves.Unrouted        // the destinations of packets for which the device has no peer
+	reconciler      *reconcile.Reconciler  // computes peers, routes and rules, and applies them to the device and the host
+	acl             *acl.Service           // signs, fetches and evaluates the ACL
+	connsync        *connsync.Service      // copies conntrack entries between the gateways of this site
+	names           *names.Service         // DNS
+	hostChanged     loop.Trigger           // for DNS.HostChanged
+	psk             *psk.Service           // agrees on post-quantum preshared keys with the peers
+	egress          *egress.Sender         // the send queues and their rate limits
+	shaping         *shaping.Service       // sets the rate limits
+	health          *health.Monitor        // detects tunnels that fail although probes pass
+	wanemu          *wanemu.Service        // emulates WAN latency and loss
+	measure         *measure.Service       // pings and the latency matrix
+	overview        *overview.Service      // shares findings within the organisation
+	diagnose        *diagnose.Service      // checks the host, and traces flows
+	hostConnections *router.Connections    // nil without a TUN device
+	certificateDue  loop.Trigger           // makes upkeep check this gateway's certificate at once
 
 	// The fields for the end of a run. Close calls stop, and finish runs when the last loop has returned.
 	stop         context.CancelFunc // ends the loops of all components
@@ -130,7 +129,7 @@ type Mesh struct {
 //	func (id GatewayID) Compare(other GatewayID) int // orders IDs by their bytes
 type GatewayID = trust.GatewayID
 
-// MeshID identifies a mesh: the hash of its genesis. It is a comparable array of 32 bytes:
+// MeshID identifies a mesh: the hash of its genesis, the data with which Init created it. It is a comparable array of 32 bytes:
 //
 //	func (id MeshID) String() string // 64 hex digits
 //	func (id MeshID) Short() string  // the first ten of them
@@ -143,6 +142,7 @@ type MeshID = trust.MeshID
 // what was written to them. After 5 s without progress it returns ErrUndelivered; see also Shutdown.
 func (m *Mesh) Close() error {
 	undelivered := m.drain()
+	// The other gateways of the site get the conntrack entries, so that established connections survive the failover.
 	m.handOverOnce.Do(func() { m.connsync.HandOver(context.Background()) })
 	m.stop()
 	<-m.finished
@@ -264,16 +264,18 @@ func (m *Mesh) finish(cause error) {
 	if err := errors.Join(m.save(), m.report.AuditSaver().Save()); err != nil {
 		errs = append(errs, fmt.Errorf("save state: %w", err))
 	}
+	// Gossip has stopped, so Notify sends the last records straight to the live peers.
+	const noPause = 0 // between the repetitions of such a notice
 	// After a key rotation, the peers get the record with the new keys before the next run starts.
 	if next := m.membership.NextRecord(); next != nil {
-		m.site.Notify(next, 0)
+		m.site.Notify(next, noPause)
 	}
 	// An ephemeral member that will not restart tells its peers that it has left.
 	if m.self.Certificate().Ephemeral && !m.willRestart.Load() {
 		left, err := m.publisher.LeftRecord()
 		m.report.WarnIf("leave", "peers drop this gateway only when its certificate expires", err)
 		if err == nil {
-			m.site.Notify(left, 0)
+			m.site.Notify(left, noPause)
 		}
 	}
 	// An ephemeral member that was revoked or replaced discards its identity, so that the next start joins again.
@@ -295,8 +297,9 @@ func (m *Mesh) markStopped(cause error) {
 	})
 }
 
-// closeDataPath closes the device, the host and the port. For a takeover, it leaves the interface, the host's
-// configuration and the sockets in the kernel, unless the state for the next process cannot be saved.
+// closeDataPath closes the device, the host and the port. takeover says that the next process continues with this
+// interface (see CloseForTakeover). closeDataPath then leaves the interface, the host's configuration and the sockets in
+// the kernel, unless the state for the next process cannot be saved.
 func (m *Mesh) closeDataPath(takeover bool) error {
 	m.diagnose.Close()
 	var err error

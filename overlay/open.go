@@ -25,10 +25,12 @@ import (
 // waits neither for a peer to answer, nor for the renewal of a certificate that expired within the last year. ctx
 // bounds Open alone.
 //
-// If Open fails, it removes everything that it has created; with Config.ExitNode it leaves what CloseToRestart
-// leaves. The errors are ErrNoState, ErrStateInUse,
-// ErrStateCorrupt, ErrStateExposed, a *GrantError for a route that is not granted, ErrUnsupported, an error of the
-// socket (syscall.EADDRINUSE for a port in use), and os.ErrPermission without the rights to create a TUN device.
+// If Open fails, it removes everything that it has created. With Config.ExitNode, however, it leaves the host as
+// CloseToRestart does, so that the internet traffic of the LANs stays off the uplink.
+//
+// The errors are ErrNoState, ErrStateInUse, ErrStateCorrupt, ErrStateExposed, a *GrantError for a route that is not
+// granted, ErrUnsupported, an error of the socket (syscall.EADDRINUSE for a port in use), and os.ErrPermission without
+// the rights to create a TUN device.
 func Open(ctx context.Context, cfg Config) (*Mesh, error) {
 	defer closeFiles(cfg.Takeover)
 	if err := cfg.Validate(); err != nil {
@@ -75,6 +77,7 @@ func (m *Mesh) open(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	// In a takeover, the previous process has left its interface and sockets to this process; see CloseForTakeover.
 	m.fds, err = openDescriptors(m.cfg)
 	if err != nil {
 		return err
@@ -83,7 +86,7 @@ func (m *Mesh) open(ctx context.Context) error {
 	m.cleanupLastRun()
 
 	var undo rollback
-	configured := make(chan struct{})
+	configured := make(chan struct{}) // a TUN device forwards nothing until the peers and the ACL are in place
 	if err := m.openDatapath(ctx, configured, &undo); err != nil {
 		return undo.run(err)
 	}
@@ -91,7 +94,7 @@ func (m *Mesh) open(ctx context.Context) error {
 	if err := m.applyFirstState(ctx, previous); err != nil {
 		return undo.run(err)
 	}
-	m.fds.DropUnused()
+	m.fds.DropUnused() // closes the inherited descriptors that no component has asked for
 	close(configured)
 	return nil
 }
@@ -122,9 +125,11 @@ func (m *Mesh) applyFirstState(ctx context.Context, previous *takeoverState) err
 		m.resume(previous)
 	}
 
+	// The first record must have a certificate that peers accept, so an issuer may replace its own certificate first.
 	if err := m.membership.Resume(); err != nil {
 		return err
 	}
+	// After a takeover, the first record must not withdraw the exit offer and the routes of routing daemons.
 	m.reconciler.Learn()
 	if err := m.publisher.PublishFirst(); err != nil {
 		return err
@@ -132,18 +137,18 @@ func (m *Mesh) applyFirstState(ctx context.Context, previous *takeoverState) err
 	if m.hooks.Opened != nil {
 		m.hooks.Opened(simulatorView{m})
 	}
-	m.registry.Restore()
+	m.registry.Restore() // passes the stored records of the peers to the components
 	m.registry.LimitSigners(m.cfg.PolicySigners, m.cfg.Strict)
 	// Save only if necessary, because each write delays the next write, which stores the first peers.
 	if m.registry.ExpiredWhileOff() {
 		m.saver.Dirty.Fire()
 	}
-	m.publisher.CheckMembership()
+	m.publisher.CheckMembership() // the stored state may show that this gateway was revoked or replaced
 	if err := m.reconciler.ApplyFirst(ctx); err != nil {
 		return err
 	}
 	if previous != nil {
-		wgdev.Resume(m.device)
+		wgdev.Resume(m.device) // prepares for the handshakes that the peers start when they see the restart
 	}
 	return nil
 }
@@ -171,6 +176,7 @@ func (m *Mesh) load() (last lastRun, err error) {
 	if err != nil {
 		return last, err
 	}
+	// Dirty asks for a write that must survive a crash. Stale asks for a rate-limited write, which a crash may lose.
 	m.saver = state.Saver{
 		Dirty: m.self.Unsaved(),
 		Stale: loop.NewTrigger(),

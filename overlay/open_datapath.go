@@ -11,6 +11,7 @@ import (
 )
 
 // openDatapath opens the UDP port with its transports, the device and the host, and adds their cleanup to undo.
+// configured is passed on to openDevice.
 func (m *Mesh) openDatapath(ctx context.Context, configured <-chan struct{}, undo *rollback) (err error) {
 	m.datapath, err = router.ChooseDatapath(router.DatapathConfig{
 		Want:      router.DatapathKind(m.cfg.Datapath),
@@ -36,9 +37,9 @@ func (m *Mesh) openDatapath(ctx context.Context, configured <-chan struct{}, und
 	if err := m.buildTransports(); err != nil {
 		return err
 	}
-	// The interface is created before the host is opened. Routes and rules refer to the interface by name, so only the
-	// process that owns the interface may change them. ChooseDatapath has already created a kernel WireGuard
-	// interface.
+	// The interface must exist before the host is opened. Routes and rules refer to the interface by name, so only the
+	// process that owns the interface may change them. A userspace device creates its interface, so it opens before the host.
+	// For the kernel's WireGuard, ChooseDatapath has already created the interface, and the device opens after the host.
 	inKernel := m.datapath.Kind == router.DatapathKernel
 	if !inKernel {
 		m.device, err = m.openDevice(configured)
@@ -106,6 +107,7 @@ func (m *Mesh) openPort(ctx context.Context) (*link.Port, error) {
 	return link.Open(ctx, cfg)
 }
 
+// openHost opens the component that configures the addresses, routes and firewall of the host.
 func (m *Mesh) openHost() (router.Host, error) {
 	return router.Open(router.Config{
 		Report:     m.report,

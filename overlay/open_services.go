@@ -29,7 +29,11 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/uplink"
 )
 
-// buildServices builds the remaining components. Each component is built after the components that it calls.
+// buildServices builds the components that remain after the port, its transports, the device and the host are open.
+// It starts none of them.
+//
+// Each component is built after the components that it calls directly. To call a component that is built later, it gets
+// e or a method of e, which looks that component up in the Mesh at the time of the call.
 func (m *Mesh) buildServices(last lastRun) {
 	e := events{m}
 	m.buildDiscovery(e)
@@ -126,7 +130,8 @@ func (m *Mesh) buildAnnouncement(e events, last lastRun) {
 	})
 }
 
-// buildReplication builds the components that exchange records with peers and leaves.
+// buildReplication builds the components that exchange records with peers and leaves. It also builds the failover
+// between replicas, which are interchangeable members under one name.
 func (m *Mesh) buildReplication(e events) {
 	m.introducer = introduce.New(introduce.Config{
 		Self:           m.self,
@@ -174,13 +179,14 @@ func (m *Mesh) buildReplication(e events) {
 		Metered:     m.cfg.Metered,
 	})
 	watched := replicas.Config{Report: m.report, Leaves: m.leaves, Prober: m.prober, Named: m.membersNamed}
+	// The check keeps a nil pointer out of the interface field.
 	if stack := m.device.Netstack(); stack != nil {
 		watched.Stack = stack
 	}
 	m.replicas = replicas.New(watched)
 }
 
-// buildControlLoop builds the reconciler and the ACL service.
+// buildControlLoop builds the ACL service and the reconciler, which applies peers, routes and rules to the device and the host.
 func (m *Mesh) buildControlLoop(e events) {
 	meter := acl.NewMeter(m.report)
 	m.reconciler = reconcile.New(reconcile.Config{
@@ -231,6 +237,8 @@ func (m *Mesh) buildControlLoop(e events) {
 	})
 }
 
+// buildConnSync builds the component that copies conntrack entries between the gateways of a site, so that connections
+// survive a failover.
 func (m *Mesh) buildConnSync() {
 	cfg := connsync.Config{
 		Self:     m.self,
@@ -247,6 +255,7 @@ func (m *Mesh) buildConnSync() {
 	m.connsync = connsync.New(cfg)
 }
 
+// buildDNS builds the service that publishes this site's names and resolves the names of other sites.
 func (m *Mesh) buildDNS() {
 	cfg := names.Config{
 		Self:         m.self,
@@ -269,7 +278,7 @@ func (m *Mesh) buildDNS() {
 		ExitFallbacks:  slices.Clone(m.cfg.ExitFallbacks),
 		ActiveExitNode: m.reconciler.ActiveExitNode,
 	}
-	if m.self.Certificate().Leaf {
+	if m.self.Certificate().Leaf { // a leaf must first open a session with the site that it queries
 		cfg.Find = func(ctx context.Context, host string) { m.leaves.OpenSessionsFor(ctx, host) }
 	}
 	m.names = names.New(cfg)
@@ -339,7 +348,7 @@ func (m *Mesh) buildMeasurement() {
 		Stopped:    m.stopped,
 		MTU:        m.cfg.MTU,
 	}
-	if m.cfg.Device == DeviceTUN {
+	if m.cfg.Device == DeviceTUN { // the kernel sends the echo request, and knows a mapped host by its LAN address
 		cfg.Echo = func(ctx context.Context, to netip.Addr) (time.Duration, error) {
 			return measure.ICMPEcho(ctx, m.cfg.Map.ToLAN(to))
 		}

@@ -16,7 +16,11 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/replicate"
 )
 
-// buildTransports builds the components that run on the UDP port and need neither the host nor the device.
+// buildTransports builds the components that run on the UDP port and need neither the host nor the device. Beside
+// WireGuard, that port carries all control traffic: probes, QUIC streams and gossip.
+//
+// A component gets e or a method of e to call the components that are built later. Such a method looks its component up
+// in the Mesh at the time of the call.
 func (m *Mesh) buildTransports() error {
 	e := events{m}
 	m.port.Handle(e)
@@ -62,6 +66,7 @@ func (m *Mesh) buildPeers(e events) (err error) {
 	return err
 }
 
+// buildStreams builds the QUIC transport between gateways, with a handler for each type of stream.
 func (m *Mesh) buildStreams(e events) (err error) {
 	m.streams, err = stream.New(stream.Config{
 		Conn:      m.port.StreamConn(),
@@ -84,6 +89,8 @@ func (m *Mesh) buildStreams(e events) (err error) {
 	return err
 }
 
+// buildGossip builds the gossip between gateways, in which leaves take no part. crowd tells gossip how large the mesh is,
+// and picks the recipients of broadcasts.
 func (m *Mesh) buildGossip(e events) (err error) {
 	crowd := replicate.Crowd{Registry: m.registry, Peers: m.peers}
 	m.gossip, err = gossip.New(gossip.Config{

@@ -11,8 +11,9 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
-// PathRule pins the paths to some peers to one kind. It holds for both directions, also towards older gateways.
-// A peer that has no permitted path is unreachable. JSON-stable.
+// PathRule limits the paths to some peers to one kind, direct or relayed. Without a rule, the gateway probes all paths to
+// a peer and uses the best. A rule holds for both directions, also towards older gateways. A peer that has no permitted
+// path is unreachable. JSON-stable.
 type PathRule struct {
 	// To is the name of a gateway or a site, or "*" for all peers. The most specific rule applies.
 	// If the rule for "*" demands a relay, that rule does not apply to the paths to the relays themselves.
@@ -48,7 +49,7 @@ const (
 
 // PathStatus describes one validated path to a peer. JSON-stable.
 type PathStatus struct {
-	Kind    string         `json:"kind"`             // direct, second-port, tls or relay
+	Kind    string         `json:"kind"`             // direct, second-port (direct, from another local UDP port), tls or relay
 	Address netip.AddrPort `json:"address,omitzero"` // of the peer or the relay
 	Relay   string         `json:"relay,omitempty"`  // name of the relay
 	InUse   bool           `json:"inUse,omitempty"`
@@ -114,8 +115,8 @@ func traitsOf(r *record.Record) path.Traits {
 	}
 }
 
-// These tables translate the defect of a path for the status: into PeerStatus.PathReason if the prober avoids the path,
-// and into PathStatus.State.
+// A defect says that a path answers probes, but is slow, loses packets or drops WireGuard packets. avoidedReasons
+// translates the defect of an avoided path into PeerStatus.PathReason, and defectStates a defect into PathStatus.State.
 var (
 	avoidedReasons = map[path.Defect]PathReason{path.Slow: PathLatency, path.Lossy: PathLoss, path.Blocked: PathBlocked}
 	defectStates   = map[path.Defect]string{path.NoDefect: "up", path.Slow: "slow", path.Lossy: "lossy", path.Blocked: "blocked"}
@@ -128,7 +129,7 @@ func (m *Mesh) addPaths(s *PeerStatus, id GatewayID) {
 	case m.prober.RuleFor(id).Use != path.UseAuto:
 		s.PathReason = PathPinned
 	case !p.Alive: // no path works, so there is no choice to explain
-	case p.Avoided != path.NoDefect:
+	case p.Avoided != path.NoDefect: // the prober has passed over the preferred path because of this defect
 		s.PathReason = avoidedReasons[p.Avoided]
 	case p.Via.IsDirect():
 		s.PathReason = PathDirect

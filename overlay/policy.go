@@ -31,6 +31,9 @@ var (
 )
 
 // Policy is the ACL of an organisation: which sources may open connections to its sites (docs/policy.md). JSON-stable.
+//
+// An issuer signs the text, and every gateway of the organisation fetches and enforces it. Most other fields show how far
+// that rollout has come, as this gateway sees it.
 type Policy struct {
 	Organisation string    `json:"organisation"`
 	Text         string    `json:"text"`
@@ -47,7 +50,9 @@ type Policy struct {
 	// Unenforced are the gateways that forward packets without the deny rules of Text, as with Config.KeepHost.
 	Unenforced []string `json:"unenforced,omitempty"`
 
-	Sites map[string]string `json:"sites,omitempty"` // the organisation to which the allow rules bind the name of a site
+	// Sites has the organisation to which each site name in an allow rule is bound. The rule does not follow the name to
+	// another organisation.
+	Sites map[string]string `json:"sites,omitempty"`
 	Local []string          `json:"local,omitempty"` // what this gateway enforces beside Text: Config.ACL, and the default of Config.Strict
 
 	// RollbackAt is the deadline of SetPolicyUnconfirmed, at the issuer that has signed Text.
@@ -61,7 +66,8 @@ type Policy struct {
 	Signers     []string `json:"signers,omitempty"`
 	// SigningIssuers are the known issuers that have the key of a signer.
 	SigningIssuers []string `json:"signingIssuers,omitempty"`
-	// Differing are the gateways with other rules or other signers than this gateway, and Down those of them that do not answer.
+	// Differing are the gateways with other rules or other signers than this gateway. Down are the gateways of Differing
+	// that do not answer.
 	Differing []string `json:"differing,omitempty"`
 	Down      []string `json:"down,omitempty"`
 	// KeepRevokedKeys are the gateways of any organisation whose release accepts a revoked issuing key.
@@ -126,7 +132,7 @@ func (m *Mesh) SetACL(rules []string) error {
 	if err := loop.Closed(m.stopped); err != nil {
 		return err
 	}
-	defer events{m}.PolicyChanged()
+	defer events{m}.PolicyChanged() // has the reconciler install the rules
 	if err := m.acl.SetLocal(rules); err != nil {
 		return err
 	}
@@ -151,7 +157,10 @@ func (t *Trust) CheckPolicyContext(ctx context.Context, file, text string) (warn
 // SetPolicy replaces the ACL of this gateway's organisation, whose gateways enforce it within seconds.
 //
 // Errors: ErrNotIssuer, ErrNotSigner, ErrClosed, those of CheckPolicy, or the error of the store.
-func (t *Trust) SetPolicy(text string) error { return t.m.acl.Set(text, 0) }
+func (t *Trust) SetPolicy(text string) error {
+	const noRollback = 0 // the ACL needs no confirmation
+	return t.m.acl.Set(text, noRollback)
+}
 
 // SetPolicyUnconfirmed is SetPolicy for an ACL that may lock the operator out. Unless ConfirmPolicy is called within
 // the given time, this gateway signs the last confirmed ACL again, also after a restart. A later SetPolicy at any
@@ -194,7 +203,7 @@ func PolicyBoundaries(text string, routes ...netip.Prefix) (boundaries []netip.A
 		prefixes = append(prefixes, r.From.Prefix, r.To.Prefix)
 	}
 	for _, p := range prefixes {
-		if !p.IsValid() {
+		if !p.IsValid() { // this side of the rule names no prefix
 			continue
 		}
 		boundaries = append(boundaries, p.Addr())

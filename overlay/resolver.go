@@ -70,8 +70,9 @@ type Destinations struct {
 func (m *Mesh) Destinations() Destinations {
 	want := m.reconciler.Desired()
 	d := Destinations{
-		Domains:  append([]string{m.names.Domain()}, m.names.Domains()...),
-		Names:    m.leaves.Sites(),
+		Domains: append([]string{m.names.Domain()}, m.names.Domains()...),
+		Names:   m.leaves.Sites(),
+		// Held has the prefixes of other sites, whether or not their gateways are up. Block contains all overlay addresses.
 		Prefixes: cidr.Sorted(slices.Concat(want.Held, want.Pools, []netip.Prefix{m.self.Block})),
 		Default:  m.cfg.ExitNode != "",
 	}

@@ -42,9 +42,9 @@ func (m *Mesh) SetRoutes(_ context.Context, routes []Route) error {
 // Deprecated: Only meshd needs this method. It keeps working.
 func (m *Mesh) Carrier(prefix netip.Prefix) string { return m.site.Active(prefix) }
 
-// SetDrained fails all prefixes of this gateway over to the other gateways of its site, or undoes that. The setting
-// persists over restarts. A drained gateway keeps forwarding what it receives, and becomes active again if no other
-// gateway can be active. SetDrained returns when all live peers have the change.
+// SetDrained with true moves the traffic for all prefixes of this gateway to the other gateways of its site, as before
+// maintenance. With false it undoes that. The setting persists over restarts. A drained gateway keeps forwarding what it
+// receives, and becomes active again if no other gateway can be active. SetDrained returns when all live peers have the change.
 //
 // After ErrNoStandby nothing has changed. After ErrNoPath the change is in effect, but a peer could not be told and
 // learns the change by gossip. The other errors are those of the store, and ErrClosed.
@@ -83,18 +83,6 @@ func validateRoutes(routes []Route) error {
 
 func recordRoutes(routes []Route) []record.Route {
 	return convert(routes, func(r Route) record.Route { return record.Route(r) })
-}
-
-// convert maps a slice between a public and an internal type. Nil stays nil, and empty stays empty.
-func convert[A, B any](list []A, f func(A) B) []B {
-	if list == nil {
-		return nil
-	}
-	out := make([]B, len(list))
-	for i, a := range list {
-		out[i] = f(a)
-	}
-	return out
 }
 
 // LANRoute is a prefix of this site that lies behind a host of one of its LANs,

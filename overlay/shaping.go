@@ -71,7 +71,7 @@ func (s Shaping) check(device DeviceKind, datapath Datapath) error {
 // Deprecated: Only meshd needs this method. It keeps working.
 func (m *Mesh) CheckShaping(s Shaping) error {
 	datapath := m.cfg.Datapath
-	if m.datapath.Kind != "" {
+	if m.datapath.Kind != "" { // the data path that Open has chosen counts, because the configuration may say auto
 		datapath = Datapath(m.datapath.Kind)
 	}
 	return errors.Join(loop.Closed(m.stopped), s.check(m.cfg.Device, datapath))
@@ -116,8 +116,9 @@ func queueStatus(s fq.Stats) *QueueStatus {
 	return &QueueStatus{Rate: s.Rate, Delay: s.Delay, Bytes: s.Bytes, Drops: s.Drops, Marks: s.Marks}
 }
 
-// addQueues fills in the send queues and their counters. If the device has no queues of its own, addQueues reports the
-// egress queues instead, but only if shaping is on or these queues have dropped or marked a packet.
+// addQueues fills in the send queues and their counters. These are normally the device's queues, one for each peer.
+// If the device has no queues, addQueues reports the queues of m.egress, which relayed packets and the users of Shape
+// pass. It reports these only if shaping is on, or if they have dropped or marked a packet.
 func (m *Mesh) addQueues(s *Status) {
 	var state wgdev.QueueState
 	setting := Shaping(m.shaping.Setting())
@@ -130,6 +131,7 @@ func (m *Mesh) addQueues(s *Status) {
 		}
 	}
 	all := &QueueStatus{Rate: setting.Upload, Drops: state.Drops, Marks: state.Marks}
+	// The device knows a peer by its WireGuard key, and the status by its ID. The records connect the two.
 	byID := make(map[string]*QueueStatus, len(state.Peers))
 	for _, r := range m.registry.All() {
 		if stats, ok := state.Peers[r.WireGuard]; ok {

@@ -28,7 +28,8 @@ type Status struct {
 
 	// Unreachable are the prefixes that this host rejects although no route of the mesh has them; only with DeviceTUN.
 	Unreachable []UnreachableStatus `json:"unreachable,omitempty"`
-	// Pools are the prefixes that are routed into the mesh for leaves, and LeafSites the sites of the known leaves.
+	// Pools are the prefixes from which leaves get their addresses, and which are routed into the mesh.
+	// LeafSites are the sites of the known leaves.
 	Pools     []netip.Prefix   `json:"pools,omitempty"`
 	LeafSites []LeafSiteStatus `json:"leafSites,omitempty"`
 }
@@ -53,7 +54,7 @@ const StatusVersion = 1
 
 // Status returns a snapshot of this gateway's view of the mesh.
 func (m *Mesh) Status() Status {
-	m.checkPathRules()
+	m.checkPathRules() // updates a warning, so it precedes the reading of the warnings
 	s := Status{
 		Version:  StatusVersion,
 		Time:     m.self.Now(),
@@ -87,11 +88,13 @@ func (m *Mesh) addCounters(s *Status) {
 			s.Counters[component+"."+name] = value
 		}
 	}
+	// An equivocator is a gateway that has signed two records with one sequence number.
 	s.Counters["record.equivocating-gateways"] = uint64(m.registry.Equivocators())
 }
 
 // addLeafSites fills in the sites of the known leaves.
 func (m *Mesh) addLeafSites(s *Status) {
+	// Each entry has the number of leaves at one site, and describes one of these leaves as an example.
 	for _, site := range m.registry.LeafSites() {
 		addrs := []netip.Addr{site.Overlay, site.Chain.Certificate.Address.Addr()}
 		addrs = slices.DeleteFunc(addrs, func(a netip.Addr) bool { return !a.IsValid() })

@@ -33,16 +33,16 @@ type PeerStatus struct {
 	TxBytes       uint64           `json:"txBytes"`
 	Endpoints     []netip.AddrPort `json:"endpoints"`
 	Software      string           `json:"software,omitempty"`
-	Generation    uint64           `json:"generation"`
-	Sequence      uint64           `json:"sequence"`
-	NotAfter      time.Time        `json:"notAfter"`
+	Generation    uint64           `json:"generation"` // of the certificate; rises with each renewal
+	Sequence      uint64           `json:"sequence"`   // of the record; rises with each new record
+	NotAfter      time.Time        `json:"notAfter"`   // when the certificate expires
 
 	// Queue is the send queue for the peer; missing until a packet was sent, and if the data path has no queues.
 	Queue *QueueStatus `json:"queue,omitempty"`
 
 	// PathReason says why the path in use was chosen; missing if the peer does not answer and no PathRule applies.
 	PathReason PathReason `json:"pathReason,omitempty"`
-	// Blocked says that the peer answers probes, and that WireGuard packets, or the large ones, pass on no path.
+	// Blocked says that the peer answers probes, but that every path drops all WireGuard packets, or the large packets.
 	Blocked bool `json:"blocked,omitempty"`
 	// OneWay says that the peer answers probes, and reports that it has no tunnel to this gateway. A peer of 0.5.0
 	// or older does not tell. With Blocked or OneWay, State is PeerUnreachable.
@@ -116,6 +116,7 @@ func (p PeerStatus) Trouble(now time.Time) string {
 		}
 		return text
 	}
+	// The state is PeerKnown.
 	if len(p.Endpoints) == 0 {
 		return "it has not answered since this gateway started, and it names no address"
 	}
@@ -130,7 +131,8 @@ func formatDuration(d time.Duration) string {
 	return strings.TrimSuffix(d.Round(time.Minute).String(), "0s")
 }
 
-// peerStatuses describes every other gateway that has a record.
+// peerStatuses describes every other gateway that has a record, with two exceptions. If either end is a leaf, the peer is
+// listed only during a session. An ephemeral member is not listed after its membership has ended.
 func (m *Mesh) peerStatuses(now time.Time) []PeerStatus {
 	stats := m.device.Stats()
 	records := m.registry.All()
@@ -202,12 +204,13 @@ func (m *Mesh) addCurrentPath(p *PeerStatus, r *record.Record) {
 	if p.Relayed {
 		p.Relay = m.registry.NameOf(current.Relay)
 	}
-	if current.MTU > 0 || p.Relayed {
+	if current.MTU > 0 || p.Relayed { // the MTU was measured, or the relay's header is known to lower it
 		p.MTU = mtu.Inner(m.cfg.MTU, current)
 	}
 }
 
-// addPeerState fills in State and Since. It reads LastSeen, which addCurrentPath sets.
+// addPeerState fills in State and Since. The certificate and the record decide first, then the probes, and last the
+// WireGuard tunnel. A peer that has never answered keeps PeerKnown. addPeerState reads LastSeen, which addCurrentPath sets.
 func (m *Mesh) addPeerState(p *PeerStatus, r *record.Record, now time.Time) {
 	validated, alive, since := m.peers.Liveness(r.ID)
 	p.Since = since
@@ -238,6 +241,7 @@ func (m *Mesh) addTunnelState(p *PeerStatus, id GatewayID, now time.Time) {
 		p.State = PeerUp
 	}
 	if !tunnel.Changed.IsZero() {
+		// tunnel.Changed is by the system clock, and now is by Config.Now.
 		p.Since = now.Add(-time.Since(tunnel.Changed))
 	}
 }

@@ -47,7 +47,8 @@ type UnreachableStatus struct {
 	Reason string       `json:"reason"`
 }
 
-// addRoutes fills in the routes, conflicts and refusals of the last applied state.
+// addRoutes fills in the routes, conflicts and refusals of the last applied state. The routes are this gateway's own
+// announcements, and the routes that it has chosen to other gateways.
 func (m *Mesh) addRoutes(s *Status) {
 	s.Routes = []RouteStatus{}
 	for _, r := range s.Self.Routes {
@@ -63,6 +64,7 @@ func (m *Mesh) addRoutes(s *Status) {
 	desired := m.reconciler.Desired()
 	facts := m.host.Facts()
 	for _, r := range desired.Routes {
+		// The kernel may prefer a routing daemon's route for the same prefix. The mesh route is then only a backup.
 		if own, preferred := facts.Preferred(r.Prefix); preferred {
 			r.Why = "backup: this host prefers " + own.String()
 		}

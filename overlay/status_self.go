@@ -198,11 +198,11 @@ func (m *Mesh) Self() SelfStatus {
 	if s.Metered {
 		s.MeteredIgnoredBy = m.peersIgnoringMetered()
 	}
-	if m.cfg.ListenPacket == nil {
+	if m.cfg.ListenPacket == nil { // offloads concern only a socket of the host
 		s.OffloadsOff = m.cfg.Offload.switches().Resolve().Names()
 	}
 	s.Excluded = Exclusion(m.publisher.Exclusion())
-	if s.Excluded != "" {
+	if s.Excluded != "" { // an excluded gateway announces nothing
 		s.Routes = []Route{}
 	}
 	s.PortMapping = m.portMappingStatus()
@@ -225,6 +225,8 @@ func (m *Mesh) cipher() chachapoly.Implementation {
 func (m *Mesh) addExitAndSNAT(s *SelfStatus) {
 	site := m.reconciler.Site()
 	exit := m.reconciler.Desired().Exit
+	// site.Self.Exit is the set of address families that this gateway forwards to the internet, as a bit mask.
+	// exit.Families is that set for the exit gateway in use.
 	s.OffersExit = site.Self.Exit != 0
 	s.ExitNode = m.reconciler.ActiveExitNode()
 	s.ExitNodes = m.cfg.exitNodes()

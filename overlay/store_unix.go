@@ -31,9 +31,10 @@ func createPrivate(path string) (*os.File, error) {
 	return os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 }
 
-// checkPrivate returns ErrStateExposed if other users have access to a key file.
+// checkPrivate returns ErrStateExposed if other users have access to a key file. The exception is the group access that
+// Kubernetes adds to the files of a volume: checkPrivate accepts that access, and tries to remove it.
 func checkPrivate(f *os.File, info fs.FileInfo) error {
-	if info.Mode().Perm()&0o077 == 0 {
+	if info.Mode().Perm()&0o077 == 0 { // neither the group nor others have access
 		return nil
 	}
 	if !changedByFSGroup(f.Name(), info) {

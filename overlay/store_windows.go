@@ -10,8 +10,8 @@ import (
 	"golang.org/x/sys/windows"
 )
 
-// lockFile takes an exclusive lock, or returns ErrStateInUse. unlock closes f. Windows releases the lock of a process
-// that ends, but not always at once, so unlock releases it first (documentation of LockFileEx).
+// lockFile takes an exclusive lock on the first byte of f, or returns ErrStateInUse. unlock closes f. Windows releases the
+// lock of a process that ends, but not always at once, so unlock releases it first (documentation of LockFileEx).
 func lockFile(f *os.File) (unlock func() error, err error) {
 	handle := windows.Handle(f.Fd())
 	err = windows.LockFileEx(handle, windows.LOCKFILE_EXCLUSIVE_LOCK|windows.LOCKFILE_FAIL_IMMEDIATELY, 0, 1, 0, new(windows.Overlapped))
@@ -77,6 +77,7 @@ func checkPrivate(f *os.File, _ fs.FileInfo) error {
 		if err := windows.GetAce(acl, i, &entry); err != nil {
 			return fmt.Errorf("read the ACL of %s: %w", f.Name(), err)
 		}
+		// An entry that denies access, or that allows neither reading nor writing, exposes nothing.
 		if entry.Header.AceType == windows.ACCESS_DENIED_ACE_TYPE || entry.Mask&access == 0 {
 			continue
 		}

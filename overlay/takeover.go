@@ -6,17 +6,21 @@ import (
 	"fmt"
 	"net/netip"
 	"os"
-	"path/filepath"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgdev"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/announce"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/fdset"
-	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 )
+
+// A takeover replaces the process of a gateway, as for an upgrade, while its interface and routes stay in the kernel:
+//
+//  1. The old process calls CloseForTakeover. It gets the descriptors of the TUN device and the UDP port, and one more
+//     descriptor that holds a takeoverState.
+//  2. The new process passes these files to Open, in Config.Takeover.
+//  3. loadTakeover checks that the state fits the new configuration, and resume restores the peers and LAN routes.
 
 // CloseForTakeover is CloseToRestart without a gap in forwarding. It leaves the interface, addresses, routes, sysctls and
 // nftables tables as they are. It returns the file descriptors that keep this configuration and the UDP port alive.
@@ -29,7 +33,7 @@ import (
 //
 // Deprecated: Only meshd needs this method. It keeps working.
 func (m *Mesh) CloseForTakeover() (map[string]*os.File, error) {
-	m.hasSuccessor.Store(m.fds != nil)
+	m.hasSuccessor.Store(m.fds != nil) // only a gateway with a TUN device has descriptors to pass on
 	err := m.CloseToRestart()
 	return m.fds.Files(), err
 }
@@ -113,20 +117,6 @@ func parseTakeover(data []byte, cfg Config, id GatewayID) (*takeoverState, error
 	return &s, nil
 }
 
-// cleanupLastRun removes the rules and routes that the last run has left under another configuration.
-func (m *Mesh) cleanupLastRun() {
-	cfg := cleanupConfig(m.cfg, m.self.ID)
-	cfg.Log = m.report.Log
-	if m.cfg.Device != DeviceTUN {
-		cfg.Interface = "" // this run has no interface
-	}
-	m.report.WarnIf("takeover", "rules and routes of the previous process were not removed", router.CleanupLastRun(cfg))
-}
-
-func cleanupConfig(cfg Config, id GatewayID) router.CleanupConfig {
-	return router.CleanupConfig{Interface: cfg.Interface, Owner: id.String(), Dir: stateDir(cfg.Store), KeepHost: cfg.KeepHost, Log: cfg.Logger}
-}
-
 // check says why a gateway with this configuration cannot use the interface.
 func (s *takeoverState) check(cfg Config, id GatewayID) error {
 	switch {
@@ -163,43 +153,4 @@ func closeFiles(files map[string]*os.File) {
 	for _, f := range files {
 		_ = f.Close() // nothing was written
 	}
-}
-
-// Cleanup removes what a gateway with DeviceTUN left on the host when it crashed or was closed for a restart: routes,
-// sysctls, its nftables table and the kernel's WireGuard interface. It uses Store, Interface, KeepHost and Logger of cfg.
-//
-// Cleanup returns ErrNoState, ErrStateInUse, or os.ErrExist. os.ErrExist says that another process has the interface,
-// which Cleanup then leaves unchanged.
-//
-// Deprecated: Only meshd needs this function. It keeps working.
-func Cleanup(cfg Config) (err error) {
-	if err := cfg.Validate(); err != nil {
-		return err
-	}
-	cfg = cfg.withDefaults()
-	unlock, err := cfg.Store.Lock()
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(publicError(err), unlock()) }()
-	self, err := state.Load(cfg.Store, cfg.Now)
-	if err != nil {
-		return err
-	}
-	host := cleanupConfig(cfg, self.ID)
-	if err := router.CleanupLastRun(host); err != nil {
-		return err
-	}
-	if err := router.Cleanup(host); err != nil {
-		return err
-	}
-	return wgdev.RemoveControlSocket(cfg.Interface)
-}
-
-// stateDir is the directory of a store; empty if it has none.
-func stateDir(s Store) string {
-	if dir, ok := s.(*DirStore); ok {
-		return filepath.Clean(dir.Dir())
-	}
-	return ""
 }

@@ -36,13 +36,13 @@ type TicketRequest struct {
 	Relay bool
 	// For binds the ticket to one identity key, in base64; empty means the first gateway that presents it.
 	For string
-	// SitePrefix, if set, makes the ticket one for a new organisation. Site is then the organisation's name, Prefixes are
-	// its ranges, and its site names begin with SitePrefix. The gateway that joins with the ticket is the organisation's
-	// first issuer. The root CA key must stay on this gateway until then.
+	// SitePrefix, if set, makes a ticket that creates a new organisation. Site is then the organisation's name, Prefixes are
+	// its address ranges, and its site names begin with SitePrefix. The gateway that joins with the ticket is the
+	// organisation's first issuer. The root CA key must stay on this gateway until that gateway has joined.
 	SitePrefix string
 
-	// Uses is how many gateways can join with the ticket in all, or UnlimitedUses; zero means one. With more than
-	// one, Gateway is how their names begin, by default the site: "ci" gives ci-1, ci-2 and so on.
+	// Uses is how many gateways can join with the ticket in all, or UnlimitedUses; zero means one. A ticket with more than
+	// one use is reusable. Gateway is then the prefix of the members' names, by default the site: "ci" gives ci-1, ci-2 and so on.
 	Uses int
 	// Ephemeral makes gateways that are members only while they run. Their certificates last ten minutes. Peers drop such a
 	// member at once after Close, and within a quarter of an hour after a crash. Issuer.Cancel revokes all these members.

@@ -70,7 +70,7 @@ type RootCA struct {
 	Parties int `json:"parties,omitempty"`
 	// PendingKey is the Paper.Key of this gateway's signing request, until that is installed.
 	PendingKey string `json:"pendingKey,omitempty"`
-	// Organisations are those of the known gateways, except the founder's if that has no constraints.
+	// Organisations are the organisations of the known gateways. The founder's is missing if it has no constraints.
 	Organisations []Organisation `json:"organisations,omitempty"`
 	// Revoked names the organisations of known gateways that were revoked as a whole.
 	Revoked []string `json:"revoked,omitempty"`
@@ -107,33 +107,37 @@ type RecoverRequest struct {
 	Secret Secret
 	// Without are gateways to revoke.
 	Without []string
-	// Stolen revokes all that the old keys have signed or will sign, after ten seconds at most. Members that have
-	// not renewed by then need new tickets. Without Stolen, such members renew when they return.
+	// Stolen says that the old keys are compromised. Within ten seconds, gateways reject every certificate that those keys
+	// have signed or sign later. Members that have not renewed by then need new tickets. Without Stolen, such members renew
+	// when they return.
 	Stolen bool
 	// KeepIssuers gives the other issuers of this organisation new keys. The issuers of other organisations always get new keys.
 	KeepIssuers bool
 
-	// Next replaces Secret. Store it before the call.
+	// Next is the new recovery secret, which replaces Secret; see NewRecoverySecret. Store it before the call.
 	Next Secret
-	// Plan is the Recovery.Plan that the operator has reviewed. If it is empty, nothing is changed.
+	// Plan is the Recovery.Plan that the operator has reviewed. If it is empty, the call is a dry run and changes nothing.
 	Plan string
 }
 
 // Recovery is what Recover does, or would do. JSON-stable.
 type Recovery struct {
-	Members []Member `json:"members"` // that the new root CA certifies
-	Plan    string   `json:"plan"`
-	// Behind are the members that have not renewed; in a preview, those that are down.
+	Members []Member `json:"members"` // the members that the new root CA certifies
+	Plan    string   `json:"plan"`    // the value for RecoverRequest.Plan
+	// Behind are the members that have not renewed their certificates. In a dry run, they are the members that are down.
 	Behind []string `json:"behind,omitempty"`
-	// Organisations are those of the members, except the founder's.
+	// Organisations are the organisations of Members, except the founder's.
 	Organisations []Organisation `json:"organisations,omitempty"`
 }
 
 // Recover replaces the root CA key. This gateway becomes the root CA and the only issuer of its organisation. The
 // members that it knows, and no others, get new certificates while they run. Open tickets become invalid.
 //
+// Call Recover twice. With an empty Plan it is a dry run, and returns the affected members and a Plan. After reviewing
+// them, store a new recovery secret, and call again with that Plan and with the secret in Next.
+//
 // After any error but ErrRecoveryUnfinished nothing has changed. If the process is killed, the recovery has either
-// not begun or is finished at the next start, with all its revocations: keep both secrets until a preview accepts one.
+// not begun or is finished at the next start, with all its revocations. Keep both secrets until a dry run accepts one.
 func (t *Trust) Recover(ctx context.Context, req RecoverRequest) (Recovery, error) {
 	r, err := t.m.membership.Recover(ctx, membership.RecoverRequest{
 		Secret: req.Secret.text, Next: req.Next.text, Without: req.Without, Stolen: req.Stolen, KeepIssuers: req.KeepIssuers, Plan: req.Plan,

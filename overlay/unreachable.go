@@ -50,8 +50,13 @@ func (e *UnreachableError) Timeout() bool {
 // Temporary is Timeout, as in net.Error.
 func (e *UnreachableError) Temporary() bool { return e.Timeout() }
 
-// unreachableError says why a host is not reached. cause is the error that ended the wait, or nil. It looks for the reason
-// first at this gateway, then in the search for the host's gateways, and last at those gateways.
+// unreachableError says why a host is not reached. cause is the error that ended the wait, or nil. The first reason that
+// applies is reported, in this order:
+//
+//  1. This gateway is not a member any more, or its certificate has expired.
+//  2. One end is a leaf, and no session can be opened.
+//  3. The host belongs to known gateways or to the exit node, whose state then explains the failure.
+//  4. No known member has the host.
 func (m *Mesh) unreachableError(host string, cause error) error {
 	because := func(sentinel error, reason string) error {
 		return &UnreachableError{Host: host, Reason: reason, Err: cause, sentinel: sentinel}
@@ -103,10 +108,10 @@ func (m *Mesh) explainGateways(host string, addr netip.Addr, gateways []*record.
 		switch {
 		case trouble != "":
 			e.sentinel = ErrNoPath
-		case addr.IsValid() && !m.routesVia(r.ID, addr):
+		case addr.IsValid() && !m.routesVia(r.ID, addr): // the gateway is up, but the packets do not go to it
 			e.sentinel = ErrNoPath
 			trouble = m.whyNotRouted(addr)
-		case otherActive != "":
+		case otherActive != "": // the packets reach the gateway, which drops them for their source address
 			e.sentinel = ErrNoPath
 			trouble = "it is up, and accepts the source address of this member only from " + otherActive
 		default:
@@ -121,9 +126,9 @@ func (m *Mesh) explainGateways(host string, addr netip.Addr, gateways []*record.
 	return e
 }
 
-// otherActiveMember returns the name of another member of this site that is active for the source address with which
-// this gateway sends to an address. Peers accept that source only from the active member. The result is "" if there is no
-// such member.
+// otherActiveMember detects that peers drop this gateway's packets for the destination to. The source of its IPv4
+// packets lies in its first announced IPv4 prefix. If several members of the site announce that prefix, peers accept the
+// source only from the active member. otherActiveMember returns the name of that member, or "" unless it is another member.
 func (m *Mesh) otherActiveMember(to netip.Addr) string {
 	self := m.reconciler.Site().Self
 	i := slices.IndexFunc(self.Announced, func(p netip.Prefix) bool { return p.Addr().Is4() })
@@ -149,6 +154,7 @@ func (m *Mesh) whyNotRouted(addr netip.Addr) string {
 			return fmt.Sprintf("%v belongs to %s: %s", c.Prefix, c.Winner, c.Reason)
 		}
 	}
+	// Standby has the valid announcements that are not in use.
 	for _, s := range desired.Standby {
 		if _, routed := m.reconciler.PeerFor(addr); !routed && s.Prefix.Contains(addr) {
 			return fmt.Sprintf("its route %v is not installed here: %s", s.Prefix, s.Why)

@@ -12,11 +12,13 @@ import (
 // is an ephemeral member that has expired or was excluded.
 func (m *Mesh) upkeep(ctx context.Context) error {
 	audited := make(map[string]uint64) // the flood counters as far as AuditFloods has logged them
+	// Aligned rounds the period, so that the loops of an idle gateway wake up together.
 	next := time.After(loop.Aligned(loop.Upkeep))
+	// expire is the periodic work: it logs floods of refused traffic, drops what has expired, and has the routes recomputed.
 	expire := func() {
 		m.report.AuditFloods(audited, m.streams.Counters(), m.gossip.Counters())
 		if m.registry.Expire() {
-			m.saver.Stale.Fire()
+			m.saver.Stale.Fire() // schedules a write of the state, which is not urgent
 		}
 		m.publisher.CheckMembership()
 		m.reconciler.Trigger()
@@ -28,7 +30,7 @@ func (m *Mesh) upkeep(ctx context.Context) error {
 			return nil
 		case <-next:
 			expire()
-		case <-m.publisher.OnRemoval():
+		case <-m.publisher.OnRemoval(): // this gateway has learnt of its own revocation
 			expire()
 		case <-m.certificateDue:
 			// This case skips expire. After a suspend, new records of the peers get time to arrive before the old ones are dropped.
@@ -56,7 +58,8 @@ func (m *Mesh) ephemeralExpiry() <-chan time.Time {
 // awaitExpiry wakes upkeep and waits for the end of the mesh, if this gateway is an ephemeral member whose certificate has
 // expired unnoticed, as during a suspend. Otherwise it returns at once.
 func (m *Mesh) awaitExpiry(ctx context.Context) {
-	if m.membership.CheckEphemeral(false) == nil {
+	const excluded = false // only the expiry matters here
+	if m.membership.CheckEphemeral(excluded) == nil {
 		return
 	}
 	m.certificateDue.Fire()

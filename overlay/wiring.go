@@ -27,10 +27,18 @@ import (
 // component above it or beside it passes through a method in this file.
 //
 // The methods are grouped by their caller. The heading of a group names the interface or the Config that documents when
-// each method is called. Two calls recur:
+// each method is called. These calls recur:
 //
 //   - Trigger schedules a pass of a component's loop, and does not wait for the pass.
 //   - activity.Note records that the gateway is not idle, so that the polling loops run at their full rate.
+//   - saver.Dirty schedules a write of the state that must survive a crash, and saver.Stale a rate-limited write.
+//   - publisher.CheckMembership finds out whether this gateway was revoked, or replaced by another machine.
+//   - leaves.WakeWatchers tells the leaves of this home gateway of a change, and closes the sessions with revoked members.
+//   - port.ClearSources makes the UDP port learn its source addresses again.
+//
+// The registry holds the records. The publisher signs this gateway's own record. The reconciler applies peers, routes and
+// rules to the device and the host. Anti-entropy compares the records with a peer, and fetches the missing records.
+// m.hooks is set only in a simulation.
 type events struct{ m *Mesh }
 
 // From the registry: peers.RegistryListener.
@@ -52,7 +60,8 @@ func (e events) RecordAccepted(r *record.Record, from peers.Source) {
 	m.leaves.GatewayAccepted(r)
 	m.membership.RecordAccepted(r)
 	m.connsync.RecordAccepted(r)
-	// The record may show that its gateway has a newer ACL or newer signer lists.
+	// The ACL service fetches a newer ACL or newer lists of signers, which the record may advertise. The service also
+	// notifies the gateways that have gone back to an older ACL, as after a restore from a backup.
 	advertisesPolicy := r.Policy != (trust.PolicyStamp{}) || r.Signers != (record.SignerDigests{})
 	if advertisesPolicy || len(m.registry.RolledBack()) > 0 {
 		m.acl.Trigger()
@@ -86,6 +95,7 @@ func (e events) GatewayRemoved(id GatewayID) {
 	m.saver.Stale.Fire()
 }
 
+// RevocationsAdded spreads new signed revocations, which may also concern this gateway.
 func (e events) RevocationsAdded(raws [][]byte) {
 	e.m.broadcaster.SendRevocations(raws)
 	e.m.leaves.WakeWatchers()
@@ -93,6 +103,7 @@ func (e events) RevocationsAdded(raws [][]byte) {
 	e.m.membership.Trigger()
 }
 
+// SignersChanged handles a new version of a signer list, which names the issuers that may sign an organisation's Document.
 func (e events) SignersChanged() {
 	e.m.leaves.WakeWatchers() // a signer list may revoke gateways too
 	e.m.publisher.CheckMembership()
@@ -143,6 +154,7 @@ func (e events) PeerAlive(id GatewayID, alive bool) {
 	e.m.teardown.PeerAlive(id, alive)
 	if alive {
 		e.m.membership.PeerUp(id)
+		// The ACL service can fetch the peer's signer lists now, or tell the peer that it has gone back to an older ACL.
 		r, known := e.m.registry.Get(id)
 		hasSignerLists := known && r.Signers != (record.SignerDigests{})
 		if hasSignerLists || len(e.m.registry.RolledBack()) > 0 {
@@ -150,6 +162,7 @@ func (e events) PeerAlive(id GatewayID, alive bool) {
 		}
 		return
 	}
+	// The peer may have failed, or this gateway's uplink may have.
 	e.m.broadcaster.SendSuspicion(id)
 	e.m.uplinks.Trigger()
 }
@@ -210,7 +223,8 @@ func (e events) Probe(from via.Path, peer GatewayID, p link.Probe) bool {
 	if e.m.measure.ProbeReply(peer, p.Challenge) || e.m.shaping.ProbeReply(peer, p) {
 		return true
 	}
-	// p.Defect holds both the defect of the path, for the prober, and NoTunnelFlag, for the health monitor.
+	// p.Defect holds two things. The prober gets the defect that the peer sees on the path, such as loss. The health
+	// monitor gets NoTunnelFlag, which says that the peer cannot send WireGuard packets to this gateway.
 	e.m.prober.OnReport(peer, p.Challenge, path.Defect(p.Defect&^health.NoTunnelFlag))
 	if !e.m.prober.Reply(from, peer, p.Challenge, p.Boot, p.Observed) {
 		return false
@@ -269,19 +283,19 @@ func (e events) pathChanged(id GatewayID, p path.Path, ok bool) {
 	if r, known := e.m.registry.Get(id); known && ok && r.TLS != 0 { // a private address may be validated now
 		e.m.prober.SetTLSPaths(id, e.m.discovery.TLSPaths(r))
 	}
-	// A route depends on a watched path, and must fail over at once if the path is not steady.
+	// A path is watched if a route can fail over from it. That must happen at once if the path is down or in hold-down.
 	if p.Watched && !p.Steady {
 		e.m.reconciler.Expedite()
 	}
 	if p.Watched && !p.Alive {
 		e.m.site.PeerDown(id)
 	}
-	if p.Alive || !ok {
+	if p.Alive || !ok { // the peer answers again or is gone, so its shutdown notice is obsolete
 		e.m.peers.ClearStopped(id)
 	}
 }
 
-// bootSeen handles the first boot ID of a peer, and every new boot ID.
+// bootSeen handles the first boot ID of a peer, and every new boot ID. A boot ID is random for each run of a gateway.
 func (e events) bootSeen(id GatewayID, boot trust.BootID) {
 	e.m.peers.BootSeen(id, boot)
 	e.m.teardown.PeerStarted(id)
@@ -306,7 +320,8 @@ func (e events) candidateAllowed(c path.Candidate) bool          { return e.m.di
 
 // secondPort returns the path to an address of a peer from another UDP port, or the zero Path if there is none.
 func (e events) secondPort(id GatewayID, to netip.AddrPort) via.Path {
-	if e.m.discovery.InsideMesh(to.Addr()) { // only the gateway's own port has bypass routes
+	// A packet for such an address would enter the mesh. Bypass routes prevent that, but only for the gateway's own port.
+	if e.m.discovery.InsideMesh(to.Addr()) {
 		return via.Path{}
 	}
 	return e.m.port.SecondPort(id, to)
@@ -314,6 +329,7 @@ func (e events) secondPort(id GatewayID, to netip.AddrPort) via.Path {
 
 // From the QUIC streams: stream.Config.
 
+// introduction returns the message with which this gateway presents itself to a peer. introduced verifies a peer's message.
 func (e events) introduction() []byte { return e.m.introducer.Message() }
 
 func (e events) introduced(identity trust.IdentityKey, b []byte, from via.Path) (GatewayID, error) {
@@ -357,8 +373,8 @@ func (e events) dnsStream(ctx context.Context, peer GatewayID, s stream.Stream) 
 
 // From gossip: gossip.Config.
 
-// gossipReceived dispatches a gossip message by its first byte. Signals belong to package leaves. All other messages go
-// to the broadcaster.
+// gossipReceived dispatches a gossip message by its first byte. Signals, which concern the sessions of leaves, belong to
+// package leaves. All other messages go to the broadcaster.
 func (e events) gossipReceived(from GatewayID, b []byte) {
 	if b[0] == byte(wire.Signal) {
 		e.m.leaves.Receive(from, b)
@@ -389,6 +405,8 @@ func (e events) SendGossip(peer GatewayID, b []byte) error {
 	}
 	return nil
 }
+
+// From the RPC between gateways: peerapi.Handler.
 
 // Handle implements peerapi.Handler. It dispatches the request of a peer to the component that serves the operation.
 func (e events) Handle(ctx context.Context, from GatewayID, req peerapi.Request, resp *peerapi.Response) error {
@@ -498,6 +516,8 @@ func (e events) EndpointsChanged() {
 	}
 }
 
+// BypassChanged handles new bypass routes, which keep the gateway's own UDP packets out of the mesh. The source addresses
+// may differ now, and more prefixes may be routable.
 func (e events) BypassChanged() {
 	e.m.port.ClearSources()
 	e.m.reconciler.Trigger()
@@ -519,6 +539,7 @@ func (e events) hasWarnings() bool           { return e.m.overview.HasWarnings()
 func (e events) unconfirmed() bool           { return e.m.acl.AwaitsConfirmation() }
 func (e events) homes() []GatewayID          { return e.m.leaves.Homes() }
 
+// LedgerChanged schedules a new record, because an issuer announces the address pools of its tickets.
 func (e events) LedgerChanged() { e.m.publisher.Trigger() }
 
 // pools returns the address pools of leaves, which only an issuer announces.
@@ -545,7 +566,7 @@ func (e events) LocalRoutesChanged() {
 
 // IntroductionAnswered exchanges records with a seed or an unreachable peer that has answered, and joins its gossip.
 func (e events) IntroductionAnswered(ctx context.Context, id GatewayID) {
-	if e.m.registry.OnDemand(id) { // a leaf syncs when it attaches
+	if e.m.registry.OnDemand(id) { // one end is a leaf, which exchanges records when it attaches to a home gateway
 		return
 	}
 	if err := e.m.antiEntropy.Sync(ctx, id); err != nil {
@@ -560,7 +581,7 @@ func (e events) attached() bool           { return e.m.leaves.Attached() }
 
 // From the sessions of leaves: leaves.Listener.
 
-func (e events) HomeAttached() { e.m.acl.Trigger() }
+func (e events) HomeAttached() { e.m.acl.Trigger() } // the new home gateway may have a newer ACL
 
 // Remotes returns the addresses with which the program has connections. If a connection uses the exit node, the result
 // includes the overlay address of the exit gateway.
@@ -612,48 +633,4 @@ func (e events) SequenceExhausted() bool { return e.m.publisher.SequenceExhauste
 func (e events) AwaitPortMapping()       { e.m.discovery.AwaitMapping(e.m.stopped) }
 func (e events) Deliver(ctx context.Context, peer GatewayID) error {
 	return e.m.antiEntropy.Deliver(ctx, peer)
-}
-
-// settle lets a simulation finish a handshake before the next packet is sent. Outside a simulation it does nothing.
-func (m *Mesh) settle() {
-	if m.hooks.Settle != nil {
-		m.hooks.Settle()
-	}
-}
-
-// simulatorView implements simhook.Inside, through which the simulator inspects and manipulates a mesh.
-type simulatorView struct{ m *Mesh }
-
-func (i simulatorView) ID() GatewayID             { return i.m.self.ID }
-func (i simulatorView) Records() []*record.Record { return i.m.registry.All() }
-func (i simulatorView) Summary() [32]byte         { return i.m.registry.Summary() }
-func (i simulatorView) Device() wgdev.Device      { return i.m.device }
-func (i simulatorView) Desired() engine.Desired   { return i.m.reconciler.Desired() }
-func (i simulatorView) SendGossip(peer GatewayID, b []byte) error {
-	return i.m.port.SendGossip(peer, b)
-}
-
-func (i simulatorView) Answers(peer GatewayID) bool {
-	p, ok := i.m.prober.Path(peer)
-	return ok && p.Alive
-}
-
-func (i simulatorView) ProbeAfresh(peer GatewayID) { i.m.prober.ProbeAfresh(peer) }
-
-func (i simulatorView) Crash(cause error) {
-	if stack := i.m.device.Netstack(); stack != nil {
-		stack.EndSockets()
-	}
-	i.m.markStopped(cause)
-}
-
-func (i simulatorView) OpenStream(ctx context.Context, peer GatewayID, kind byte) (net.Conn, error) {
-	return i.m.streams.OpenStream(ctx, peer, kind)
-}
-
-func (i simulatorView) Sign(change func(*record.Record)) ([]byte, error) {
-	r := i.m.publisher.Draft()
-	r.Sequence = i.m.publisher.Own().Sequence
-	change(&r)
-	return r.Sign(i.m.self.Mesh, i.m.self.Keys.Identity)
 }
