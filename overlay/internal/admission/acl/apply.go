@@ -13,6 +13,10 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 )
 
+// An issuer applies an organisation file in two phases, so that neither an error nor a crash leaves the file half applied.
+// First the issuer runs all checks, signs the new policy, and stores the results as one transaction. That write is the commit.
+// RunChanges then carries out the stored transaction in the background.
+
 // ApplyFile commits the plan of a file by one write, and returns once the new policy is in effect here or ctx has ended.
 // After an error nothing has changed. Otherwise RunChanges carries out the whole plan, also after a restart.
 func (s *Service) ApplyFile(ctx context.Context, f File, opts FileOptions) (FilePlan, error) {
@@ -32,13 +36,17 @@ func (s *Service) ApplyFile(ctx context.Context, f File, opts FileOptions) (File
 	return plan, nil
 }
 
-// commitFile plans a file, stores the plan as a transaction, and wakes RunChanges. It refuses a stale file, and a plan that
-// needs a review and differs from the reviewed plan. The new transaction replaces an unfinished transaction whose policy is in effect.
+// commitFile plans a file, stores the plan as a transaction, and wakes RunChanges.
+//
+// It refuses a stale file, which would undo a change that was made since the file's base.
+// It also refuses a plan that needs a review, unless opts.Reviewed is the ID of exactly that plan.
+// If an earlier transaction has put its policy into effect but is not finished, the new transaction replaces that transaction.
 func (s *Service) commitFile(ctx context.Context, issuer *ca.Issuer, f File, opts FileOptions) (FilePlan, *transaction, error) {
 	defer s.cfg.Membership.HoldKeys()()
 	if err := s.checkNotApplying(); err != nil {
 		return FilePlan{}, nil, err
 	}
+	// Record the earlier changes first, so that the history does not attribute them to this file.
 	if err := s.recordHistory(issuer, s.pendingAuthor()); err != nil {
 		return FilePlan{}, nil, err
 	}
@@ -100,7 +108,8 @@ func (s *Service) newTransaction(issuer *ca.Issuer, plan FilePlan, opts FileOpti
 	return t, nil
 }
 
-// settledIssuer waits until the transaction in progress has ended or is overdue, and then returns the result of caughtUpIssuer.
+// settledIssuer returns the issuer once its state is fit to be compared with a file. It waits until the transaction in
+// progress has ended or is overdue, and then calls caughtUpIssuer.
 func (s *Service) settledIssuer(ctx context.Context) (*ca.Issuer, error) {
 	for t := s.transaction(); t != nil && !t.isOverdue(); t = s.transaction() {
 		if !loop.Sleep(ctx, changePoll) {
@@ -127,9 +136,9 @@ const lastFileWait = 5 * time.Second
 
 // awaitLastFile waits for the policy of the last file in the history, because the ledger can arrive before the policy.
 func (s *Service) awaitLastFile(ctx context.Context, issuer *ca.Issuer) error {
-	entries := issuer.History().Entries
+	entries := issuer.History().Entries // the latest first
 	if len(entries) == 0 || len(entries[0].Policy) != len(trust.PolicyStamp{}) {
-		return nil
+		return nil // The last change has signed no policy.
 	}
 	waiting, cancel := context.WithTimeout(ctx, lastFileWait)
 	defer cancel()
@@ -143,11 +152,11 @@ func (s *Service) awaitLastFile(ctx context.Context, issuer *ca.Issuer) error {
 
 // signerChange is what a file adds to the signer list. Its JSON form is stored.
 type signerChange struct {
-	Added     []trust.Signer `json:"added,omitempty"`
-	Appointed []string       `json:"appointed,omitempty"`
+	Added     []trust.Signer `json:"added,omitempty"`     // the keys of present issuers, which only need to be listed
+	Appointed []string       `json:"appointed,omitempty"` // the names of members that must first become issuers
 }
 
-// appoint makes issuers and signers of some members. The caller does not hold the keys.
+// appoint makes each of the named members an issuer, and then a signer. The caller does not hold the keys.
 func (s *Service) appoint(ctx context.Context, gateways []string) error {
 	for _, name := range gateways {
 		err := s.cfg.Membership.AddIssuer(ctx, name)

@@ -14,7 +14,11 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
-// Member is overlay.DeclaredMember.
+// An ACL is tested against a policy.Mesh, a model of all members. The records alone give an incomplete model: a gateway
+// that has not joined or does not run may have no record, and the file that brings the ACL may also change the members.
+// The model therefore gets the declared members, which are the members according to the file or the ledger.
+
+// Member is a declared gateway, or a declared pool if Gateway is empty. It is overlay.DeclaredMember.
 type Member struct {
 	Gateway  string
 	Site     string
@@ -24,7 +28,9 @@ type Member struct {
 }
 
 // membersOf returns the gateways and pools that the ledger admits once it has the sites of a file.
+// A pool appears as a Member without a gateway name.
 func (s *Service) membersOf(issuer *ca.Issuer, sites []declared.Site) (members []Member) {
+	// A file does not list the permanent members of its pools, but those members stay.
 	for _, m := range issuer.PoolMembers(sites) {
 		members = append(members, Member{m.Gateway, m.Site, m.Prefixes, m.Roles.Exit, m.Roles.Domains})
 	}
@@ -34,7 +40,7 @@ func (s *Service) membersOf(issuer *ca.Issuer, sites []declared.Site) (members [
 			members = append(members, Member{g.Name, listed.Name, g.Prefixes, g.Exit, g.Domains})
 		}
 		for _, p := range listed.Pools {
-			further := grants[declared.SitePool{Site: listed.Name, Pool: p}]
+			further := grants[declared.SitePool{Site: listed.Name, Pool: p}] // what the pool's members have outside its address range
 			members = append(members, Member{Site: listed.Name, Prefixes: slices.Concat(p.Prefixes(), further.Prefixes)})
 		}
 	}
@@ -79,7 +85,8 @@ func (m Member) includes(have policy.Member) bool {
 		return false
 	}
 	if isPool := m.Gateway == ""; isPool {
-		return len(cidr.Without(have.Granted, m.Prefixes)) == 0
+		outsidePool := cidr.Without(have.Granted, m.Prefixes)
+		return len(outsidePool) == 0
 	}
 	return m.Gateway == have.Gateway
 }
@@ -101,10 +108,10 @@ func (s *Service) withMembers(m policy.Mesh, members []Member) policy.Mesh {
 		member := &m.Members[i]
 		member.Granted = want.Prefixes
 		member.Prefixes = append(slices.Clone(want.Prefixes), cidr.Host(member.Overlay))
-		member.Attached = cidr.Intersect(member.Attached, want.Prefixes)
+		member.Attached = cidr.Intersect(member.Attached, want.Prefixes) // Its attached routers keep only the addresses that stay granted.
 		member.Domains = want.Domains
 		member.NotInternet = nil
-		if want.Exit {
+		if want.Exit { // For an exit node, the internet is all addresses except the private ranges and its own grants.
 			member.NotInternet = cidr.Normalize(slices.Concat(site.Private, want.Prefixes))
 		}
 	}
@@ -133,8 +140,9 @@ func withBoundary(m policy.Mesh, boundary *policy.Boundary) policy.Mesh {
 	return m
 }
 
-// stateOf returns one side of the comparison in policy.Diff. rules must already end with the default verdict of the boundary.
-// The members therefore get an empty boundary, which only marks them as having a document.
+// stateOf returns the state before or after a change, as an argument for policy.Diff.
+// rules must already end with the default verdict of the boundary, so the members do not get that verdict again.
+// They get an empty boundary, which only marks them as having a document.
 func stateOf(m policy.Mesh, rules []policy.Rule, boundary *policy.Boundary) policy.State {
 	if boundary == nil {
 		return policy.State{Mesh: m, Rules: rules}

@@ -18,7 +18,12 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
 )
 
-// Document is overlay.Document.
+// An operator changes a document in three steps. Service.Document returns the present document, which the operator edits.
+// PlanDocument is a dry run, which shows the keys that would be revoked and the connections whose verdict would change.
+// ApplyDocument then makes the change. A signer that the document leaves out loses its issuing key, so ApplyDocument
+// requires the operator's consent to each such key in Options.Revoke.
+
+// Document is the ACL of an organisation with its boundary and its signers. It is overlay.Document.
 type Document struct {
 	Organisation string
 	Issuers      []Issuer
@@ -26,7 +31,7 @@ type Document struct {
 	ACL          string
 }
 
-// Issuer is overlay.Signer.
+// Issuer is the entry of a signer in a document. Key may be empty. It is overlay.Signer.
 type Issuer struct {
 	Gateway string
 	Key     string
@@ -45,27 +50,27 @@ func (i Issuer) matches(s trust.Signer) bool {
 	return i.Gateway == s.Gateway && (i.Key == "" || i.Key == s.ID.String())
 }
 
-// Options is overlay.DocumentOptions.
+// Options say how a document is applied. overlay.DocumentOptions has the details.
 type Options struct {
-	Revoke        []string
-	ConfirmWithin time.Duration
-	TakeOver      bool
-	Members       []Member
+	Revoke        []string      // the keys to whose revocation the operator consents
+	ConfirmWithin time.Duration // unless zero, the policy is rolled back if it is not confirmed within this time
+	TakeOver      bool          // this issuer signs although it is no signer
+	Members       []Member      // all members that the organisation will have; nil means the present members
 
 	source declared.Source // where the ACL is in its file, for messages
 }
 
-// Plan is overlay.DocumentPlan.
+// Plan is what ApplyDocument would do. It is overlay.DocumentPlan.
 type Plan struct {
-	First, Signs   bool
-	Added, Revoked []Issuer
-	Removed        []string
-	Waiting        []string
-	Unlisted       []string
-	Reason, Digest string
-	Connections    []policy.Change
+	First, Signs   bool            // First: the organisation has no document yet; Signs: a new policy is signed
+	Added, Revoked []Issuer        // the issuers that become signers, and the signers that lose their keys
+	Removed        []string        // the gateways that use the revoked keys, and so leave the mesh
+	Waiting        []string        // the listed gateways that are not issuers yet
+	Unlisted       []string        // the issuers that the document leaves out, and that stay issuers
+	Reason, Digest string          // why a new policy is signed, and the SHA-256 in its audit event
+	Connections    []policy.Change // the connections whose verdict changes
 	Warnings       []string
-	Misspelt       []string
+	Misspelt       []string // the names in new deny rules that match no site or organisation
 
 	signed         string         // the text of the policy to be signed
 	added, revoked []trust.Signer // the keys behind Added and Revoked
@@ -80,8 +85,9 @@ func (s *Service) Document(ctx context.Context) (Document, error) {
 	return s.document(), nil
 }
 
-// document is Document without the fetch from other members. A first document denies by default if all gateways
-// of the organisation are strict, and lists every issuer whose release can sign a document.
+// document is Document without the fetch from other members.
+// A first document denies by default if all gateways of the organisation are strict.
+// It lists every issuer whose release can sign a document.
 func (s *Service) document() Document {
 	registry := s.cfg.Registry
 	p := registry.Policy()
@@ -129,7 +135,7 @@ func (s *Service) describe(ctx context.Context, d Document, opts Options, plan *
 	}
 	plan.Digest = d.Boundary.Digest(f.Text, d.Organisation)
 	before := s.admittedMesh()
-	if opts.Members == nil {
+	if opts.Members == nil { // The members do not change.
 		after = before
 	}
 	current := s.cfg.Registry.Policy()
@@ -187,6 +193,7 @@ func (s *Service) reasonToSign(signed string) string {
 		return "the rules or their bindings to members change"
 	case current.Conflict != "":
 		return current.Conflict
+	// Down is a subset of Differing, so a longer Differing means that a running gateway has other rules or signers.
 	case len(status.Differing) > len(status.Down) && current.By != s.cfg.Self.Certificate().Gateway:
 		return "a running gateway has not accepted the signature of " + current.By
 	}
@@ -249,6 +256,7 @@ func (s *Service) differingGatewayWarnings(d Document, plan Plan) (warnings []st
 		func(r *record.Record) bool { return own(r) && r.Capabilities&record.Strict != 0 })
 	warn(plan.Signs, "the list of connections leaves out the local rules of these gateways", func(r *record.Record) bool {
 		hasRules := r.Capabilities&record.HasLocalRules != 0
+		// An older release sets only HasLocalACL, which stands for local rules or for the strict setting.
 		mayHaveRules := predatesDocuments(r) && r.Capabilities&record.HasLocalACL != 0
 		return own(r) && (hasRules || mayHaveRules)
 	})

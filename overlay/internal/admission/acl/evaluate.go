@@ -18,6 +18,17 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
 )
 
+// An operator can ask whether the ACL allows a flow, such as TCP from 10.1.0.5 to 10.2.0.7 port 22. No test packet is sent.
+// The answer repeats the checks that a packet meets, in their order:
+//
+//  1. If the flow leaves this organisation, the gateway of the source applies its outbound rules (outboundDenial).
+//  2. One gateway, usually the gateway of the destination, applies its inbound rules (enforcingGateway, match).
+//
+// Only that gateway knows its local rules, so Evaluate usually asks that gateway for the verdict.
+//
+// An attached peer is a router or phone that connects to a gateway by OpenVPN or plain WireGuard.
+// A leaf is a short-lived member that connects to other members only on demand.
+
 // ErrInvalidFlow is overlay.ErrInvalidFlow.
 var ErrInvalidFlow = errors.New("invalid flow")
 
@@ -39,8 +50,8 @@ func (s *Service) Evaluate(ctx context.Context, f peerapi.Flow) (peerapi.Verdict
 	if verdict, denied := s.outboundDenial(s.cfg.Registry.SignedRules(), flow, at); denied {
 		return verdict, nil
 	}
-	// A leaf may have no session with this gateway, and knows few sources, so this gateway answers in its place.
-	// A leaf of this organisation without local rules has the same rules as this gateway.
+	// A leaf may have no session with this gateway, and knows few sources. If the leaf belongs to this organisation and has
+	// no local rules, it has the same rules as this gateway. This gateway then answers in place of the leaf.
 	otherLeaf := at.Leaf() && at.ID != s.cfg.Self.ID
 	hasLocalACL := at.Capabilities&record.HasLocalACL != 0
 	if otherLeaf && s.cfg.Registry.SameOrganisation(at) && !hasLocalACL {
@@ -126,45 +137,6 @@ func (s *Service) verdictAt(at *record.Record, rules []policy.Rule, flow policy.
 	return verdict, err
 }
 
-// Permits reports whether the ACL of this site allows a flow that comes from a gateway.
-func (s *Service) Permits(from *record.Record, f peerapi.Flow) bool {
-	flow, err := parseFlow(f)
-	if err != nil {
-		return false
-	}
-	verdict, err := s.match(s.cfg.Registry.Rules(), flow, s.member(from), s.cfg.Reconciler.Site().Self)
-	return err == nil && verdict.Allow
-}
-
-// PermitsInternet reports whether the ACL of this exit allows a member any TCP or UDP flow to the internet.
-func (s *Service) PermitsInternet(from *record.Record) bool {
-	registry := s.cfg.Registry
-	self := s.cfg.Reconciler.Site().Self
-	sender := registry.PolicyMember(s.member(from))
-	filter := policy.At(registry.PolicyMember(self), registry.Rules(), []policy.Member{sender})
-	if !filter.Denies() {
-		return true
-	}
-	// The public prefixes of this gateway and of other sites belong to the mesh, and do not count as the internet.
-	publicInMesh := slices.DeleteFunc(slices.Concat(self.Granted, s.cfg.Reconciler.Desired().Held), func(p netip.Prefix) bool {
-		return p.Addr().IsPrivate()
-	})
-	return self.Exit != 0 && filter.AllowsAny(sender.Prefixes, cidr.Difference(site.Internet, publicInMesh))
-}
-
-// PermitsHost reports whether this gateway announces an address, and its ACL allows a member any TCP or UDP flow to that address.
-func (s *Service) PermitsHost(from *record.Record, addr netip.Addr) bool {
-	registry := s.cfg.Registry
-	self := s.cfg.Reconciler.Site().Self
-	host := cidr.Host(addr)
-	if addr != self.Overlay && !cidr.CoveredBy(host, self.Announced) {
-		return false
-	}
-	sender := registry.PolicyMember(s.member(from))
-	filter := policy.At(registry.PolicyMember(self), registry.Rules(), []policy.Member{sender})
-	return !filter.Denies() || filter.AllowsAny(sender.Prefixes, []netip.Prefix{host})
-}
-
 // member returns the site model's view of the gateway of a record. For this gateway, member uses the local model,
 // because the record may not list all attached peers.
 func (s *Service) member(r *record.Record) site.Member {
@@ -175,6 +147,9 @@ func (s *Service) member(r *record.Record) site.Member {
 }
 
 // match returns the verdict of some rules on a flow that enters the mesh at the gateway source, and is filtered at the gateway at.
+//
+// The rules apply to a flow that crosses a tunnel of the mesh, and to a flow from or to an attached peer.
+// Any other flow stays on the LANs of one site, and is always allowed.
 func (s *Service) match(rules []policy.Rule, flow policy.Flow, source, at site.Member) (peerapi.Verdict, error) {
 	sender := s.cfg.Registry.PolicyMember(source)
 	sender.Prefixes = []netip.Prefix{cidr.Host(flow.From)}
@@ -212,7 +187,7 @@ func (s *Service) match(rules []policy.Rule, flow policy.Flow, source, at site.M
 // or tunnel address, or the zero prefix if addr belongs to no attached peer.
 func (s *Service) attachedPeer(m site.Member, addr netip.Addr) netip.Prefix {
 	model := s.cfg.Reconciler.Site()
-	if m.Site != model.Self.Site {
+	if m.Site != model.Self.Site { // The local model covers only this site. For another site, a model of m alone is used.
 		model = &site.Model{Self: m}
 	}
 	at := model.Locate(addr)
@@ -232,16 +207,18 @@ func (s *Service) enforcingGateway(f peerapi.Flow) (*record.Record, error) {
 	model := s.cfg.Reconciler.Site()
 	to := model.Locate(f.To)
 	attachedToLAN := model.Locate(f.From).Kind == site.AttachedPeer && to.Kind == site.Network
+	// A standalone member is not connected to the LANs of its site, and reaches those LANs through the mesh.
 	if attachedToLAN && !to.Member.Standalone && !model.Self.Standalone {
 		return s.gatewayOf(f.From)
 	}
 	destination, noRoute := s.gatewayOf(f.To)
 	exit := s.cfg.Reconciler.Desired().Exit.Peer
-	if model.Self.Exit != 0 {
+	if isExit := model.Self.Exit != 0; isExit {
 		exit = s.cfg.Self.ID
-	} else if !model.UsesExit(f.To) || !model.InExitNetworks(f.From) {
+	} else if !model.UsesExit(f.To) || !model.InExitNetworks(f.From) { // This gateway sends the flow to no exit node.
 		return destination, noRoute
 	}
+	// The exit node gets only the public destinations for which the mesh has no route.
 	if at, ok := s.cfg.Registry.Get(exit); ok && noRoute != nil && site.IsInternet(f.To) {
 		return at, nil
 	}
@@ -268,6 +245,8 @@ func (s *Service) bypassVerdict() peerapi.Verdict {
 }
 
 // gatewayOf returns the record of the gateway to which addr is routed.
+// It consults the routes of the mesh, the model of this site, and last the directory of leaves.
+// For the address of an attached peer, the model of this site overrides the routes.
 func (s *Service) gatewayOf(addr netip.Addr) (*record.Record, error) {
 	id, routed := s.cfg.Reconciler.Owner(addr)
 	at := s.cfg.Reconciler.Site().Locate(addr)
@@ -297,4 +276,33 @@ func parseFlow(f peerapi.Flow) (policy.Flow, error) {
 		return policy.Flow{}, fmt.Errorf("%w: %w", ErrInvalidFlow, err)
 	}
 	return policy.Flow{From: f.From, To: f.To, Protocol: protocol, Port: f.Port}, nil
+}
+
+// outboundDenial evaluates the outbound rules for a flow that leaves this organisation. to is the gateway of the destination.
+// It returns the verdict of the source's gateway, and whether that verdict is a denial. For any other flow, denied is false.
+// Local rules count only if the source's gateway is this gateway, because the local rules of other gateways are not known here.
+func (s *Service) outboundDenial(rules []policy.Rule, flow policy.Flow, to *record.Record) (_ peerapi.Verdict, denied bool) {
+	registry := s.cfg.Registry
+	from, err := s.gatewayOf(flow.From)
+	if err != nil {
+		return peerapi.Verdict{}, false
+	}
+	isOutbound := !registry.SameOrganisation(to) && registry.SameOrganisation(from)
+	if !isOutbound || from.Capabilities&record.ExtendedACL == 0 { // An older release skips the outbound rules.
+		return peerapi.Verdict{}, false
+	}
+	if from.ID == s.cfg.Self.ID {
+		rules = registry.WithLocalRules(rules)
+	}
+	peer := registry.PolicyMember(s.member(to))
+	if host := cidr.Host(flow.To); !cidr.CoveredBy(host, peer.Prefixes) {
+		peer.Internet = []netip.Prefix{host} // The peer does not own the destination, and so is the exit node for it.
+	}
+	r := policy.At(registry.PolicyMember(s.member(from)), rules, []policy.Member{peer}).Outbound().Match(flow)
+	return peerapi.Verdict{
+		Line:         r.Line,
+		Rule:         r.Text,
+		Gateway:      from.Chain.Certificate.Gateway,
+		Organisation: registry.OwnOrganisation(),
+	}, !r.Allow
 }

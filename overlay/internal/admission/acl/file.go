@@ -16,16 +16,24 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
+// An operator manages an organisation through one file. Export writes the present state as a file, and the operator edits it.
+// PlanFile is a dry run, which returns the changes and an ID for exactly those changes. ApplyFile makes the changes.
+// Two rules guard against accidents:
+//
+//   - A file is stale if it would undo a change that was made since its export. ApplyFile refuses a stale file.
+//   - A plan that removes access, adds a signer or looks like a mistake needs consent. The operator consents by passing
+//     the ID of the plan in FileOptions.Reviewed.
+
 // Package overlay exports and documents these errors.
 var (
 	ErrStaleFile   = errors.New("the file lacks changes that were made since its base")
 	ErrNotReviewed = errors.New("the organisation has changed since the plan was made; nothing was changed")
 )
 
-// File is overlay.OrganisationFile.
+// File is the content of an organisation file. It is overlay.OrganisationFile.
 type File struct {
 	Document
-	Sites []declared.Site
+	Sites []declared.Site // nil: the file says nothing about the members
 	Base  declared.Base
 }
 
@@ -38,31 +46,31 @@ func (f File) Declared() declared.Organisation {
 	return o
 }
 
-// FileOptions is overlay.FileOptions.
+// FileOptions say how a file is applied. overlay.FileOptions has the details.
 type FileOptions struct {
-	Source        declared.Source
-	Copy          string
-	Origin        string
-	ConfirmWithin time.Duration
-	TakeOver      bool
-	NewTickets    bool
-	TTL           time.Duration
-	Reviewed      string
+	Source        declared.Source // where the file was read, for messages
+	Copy          string          // names the working copy of the file, such as its user and directory
+	Origin        string          // distinguishes the files of one working copy, for example by their file names
+	ConfirmWithin time.Duration   // unless zero, the file is rolled back if it is not confirmed within this time
+	TakeOver      bool            // this issuer signs although it is no signer
+	NewTickets    bool            // replace the open tickets of single gateways, and the expired tickets of pools
+	TTL           time.Duration   // the lifetime of the new tickets
+	Reviewed      string          // the ID of the plan that the operator has seen
 }
 
-// FilePlan is overlay.FilePlan.
+// FilePlan is what ApplyFile would do. It is overlay.FilePlan.
 type FilePlan struct {
 	Plan
 	ca.SitesPlan
-	ID           string
-	Before       Document
-	Appointed    []string
-	Reversals    []string
-	Base         declared.Base
+	ID           string        // a hash of the changes; see fingerprint
+	Before       Document      // the present document
+	Appointed    []string      // the members that become issuers and signers
+	Reversals    []string      // the changes since the file's base that the file would undo; they make the file stale
+	Base         declared.Base // the present version; a file with this base may undo those changes on purpose
 	NeedsConsent bool
 
 	author declared.Author    // what the history records about this file
-	undone []string           // the reversals that need consent, and do not make the file stale
+	undone []string           // further changes that the file would undo; they need consent, and do not make the file stale
 	keys   []trust.IssuingKey // the issuing keys to be revoked
 }
 
@@ -107,7 +115,7 @@ func (s *Service) PlanFile(ctx context.Context, f File, opts FileOptions) (FileP
 	if err := s.describe(ctx, f.Document, s.documentOptions(issuer, f, opts), &plan.Plan); err != nil {
 		return FilePlan{}, err
 	}
-	if f.Base == (declared.Base{}) {
+	if f.Base == (declared.Base{}) { // A file without a base is never refused as stale, so its reversals become warnings.
 		plan.Warnings = append(plan.Warnings, missingBaseWarnings(plan)...)
 		plan.Reversals = nil
 	}
@@ -156,7 +164,9 @@ func (s *Service) documentOptions(issuer *ca.Issuer, f File, opts FileOptions) O
 	return out
 }
 
-// planIssuers finds the keys to revoke and the members to appoint.
+// planIssuers finds the issuing keys to revoke, and the members to appoint as issuers.
+// A key is revoked if the document leaves out its signer, or if the sites leave out its gateway.
+// A gateway that the document lists but that is no issuer yet is appointed only if the gateway runs.
 func (s *Service) planIssuers(issuer *ca.Issuer, f File, plan *FilePlan) error {
 	for _, signer := range plan.revoked {
 		plan.keys = append(plan.keys, signer.IssuingKey)
@@ -188,7 +198,7 @@ func (s *Service) planIssuers(issuer *ca.Issuer, f File, plan *FilePlan) error {
 }
 
 // planTrial prepares the plan of a file that is applied with ConfirmWithin. It refuses changes that a rollback cannot undo.
-// A trial belongs to a signed policy, so a file that only adds grants, tickets or signers also signs a new version.
+// The rollback is tied to a signed policy, so a file that only adds grants, tickets or signers also signs a new policy.
 func (s *Service) planTrial(opts FileOptions, plan *FilePlan) error {
 	takesOver := opts.TakeOver && s.checkSigner() != nil
 	if len(plan.keys) > 0 || takesOver || !plan.Reversible() {

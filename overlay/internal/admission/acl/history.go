@@ -11,6 +11,13 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/declared"
 )
 
+// The history keeps one operator's old file from silently undoing the change of another operator. For example, Alice and
+// Bob export the same version, and Alice adds a deny rule. Bob's file lacks that rule, so applying his file would delete it.
+// Such a change is a reversal.
+//
+// A command such as meshd remove does not write to the history. The issuer observes such a change later, by comparing
+// the lines of the present state with the lines that it has recorded last.
+
 // observeHistory returns the history with entries for the changes since the last recorded state, and stores nothing.
 // The changes of author.Lines are attributed to author, and all other changes to a command.
 // A gateway that lacks the current policy returns the history unchanged.
@@ -22,8 +29,8 @@ func (s *Service) observeHistory(issuer *ca.Issuer, present File, author declare
 }
 
 // trackedState returns the present state as the history records it. For an organisation without a document, the history
-// records the default allow. The export of such an organisation says deny while all its gateways are strict.
-// But strict is a local setting, so that default can change with every join.
+// always records the default allow, although the export says deny while all gateways are strict.
+// The reason is that strict is a local setting, so the exported default can change with every join.
 func (s *Service) trackedState(present File) declared.Organisation {
 	o := present.Declared()
 	if s.cfg.Registry.Policy().Boundary == nil {
@@ -38,7 +45,12 @@ func (s *Service) recordHistory(issuer *ca.Issuer, author declared.Author) error
 }
 
 // compareWithHistory finds the reversals of the file f: its changes that undo a change which was made since the base of f.
+//
 // A reversal either makes the file stale (plan.Reversals), needs the operator's consent (plan.undone), or is harmless.
+// As a rule, a file is stale if the undone change came from a command or from another working copy (FileOptions.Copy).
+// Consent is enough in three cases: the change came from another file of the same working copy, the file removes a line of
+// the sites that a working copy with the same name has added, or the base is not known here.
+//
 // compareWithHistory also sets plan.Base and plan.author.
 func (s *Service) compareWithHistory(issuer *ca.Issuer, present, f File, opts FileOptions, plan *FilePlan) {
 	history := s.observeHistory(issuer, present, s.pendingAuthor())
@@ -59,13 +71,15 @@ func (s *Service) compareWithHistory(issuer *ca.Issuer, present, f File, opts Fi
 	if unknownBase {
 		base = 0
 	}
+	// r.Edit is what the file does to a line, and r.Of is the history entry of the change that this edit would undo.
 	for _, r := range history.Reversals(changes, plan.author, base) {
-		inSites := r.Holder != ""
+		inSites := r.Holder != "" // The line belongs to the gateway or pool with the name r.Holder.
 		byCommand := r.Of.Copy == declared.Copy{}
 		addsAgain := inSites && r.Edit == declared.Added && byCommand
 		onlyExpired := addsAgain && !issuer.Withdrew(r.Holder) && !present.has(r.Holder)
-		samePlace := opts.Copy != "" && r.Of.Copy.Name == plan.author.Copy.Name
-		removesOwn := inSites && r.Edit == declared.Removed && samePlace
+		sameCopyName := opts.Copy != "" && r.Of.Copy.Name == plan.author.Copy.Name
+		removesOwn := inSites && r.Edit == declared.Removed && sameCopyName
+		// An edit "only closes" if it adds a deny rule or removes an allow rule.
 		onlyClosesInSameCopy := r.Of.Copy == plan.author.Copy && !r.Stale && r.OnlyCloses()
 		switch {
 		case onlyExpired: // The line disappeared because its ticket expired, and no operator has removed it.

@@ -18,7 +18,7 @@ import (
 type Meter struct {
 	report *telemetry.Reporter
 	limit  *rate.Limiter // limits the log lines about denials
-	stale  loop.Trigger  // makes RunCounters read the counters
+	stale  loop.Trigger  // says that the counters are outdated, and makes RunCounters read them from the packet filter
 
 	mu   sync.Mutex // guards hits
 	hits map[line]uint64
@@ -40,7 +40,7 @@ func NewMeter(report *telemetry.Reporter) *Meter {
 	}
 }
 
-// Hit implements policy.Observer.
+// Hit adds packets to the counter of the rule that has matched them. It implements policy.Observer.
 func (m *Meter) Hit(r policy.Rule, packets uint64) {
 	if !r.Allow {
 		m.report.Add("acl.denied", packets)
@@ -53,7 +53,7 @@ func (m *Meter) Hit(r policy.Rule, packets uint64) {
 	}
 }
 
-// Denied implements policy.Observer.
+// Denied logs a denied flow, within a rate limit, and has the counters read again. It implements policy.Observer.
 func (m *Meter) Denied(c policy.Flow, r policy.Rule) {
 	m.stale.Fire()
 	if !m.limit.Allow() {
@@ -68,7 +68,7 @@ func (m *Meter) Denied(c policy.Flow, r policy.Rule) {
 	m.report.Log.Info("denied by the acl", "from", c.From, "to", c.To, "protocol", c.Protocol.String(), "port", c.Port, "rule", rule)
 }
 
-// Hits is overlay.RuleHits.
+// Hits is the number of packets that one line of the ACL has matched. It is overlay.RuleHits.
 type Hits struct {
 	Line    int
 	Rule    string
@@ -92,7 +92,7 @@ func (m *Meter) retain(rules []policy.Rule) (out []Hits) {
 
 // Hits returns a counter for each line of the rules that this gateway enforces, in their order.
 func (s *Service) Hits() ([]Hits, error) {
-	err := s.cfg.Host.CountHits()
+	err := s.cfg.Host.CountHits() // passes the counters of nftables to Meter.Hit
 	return s.cfg.Meter.retain(s.cfg.Registry.Rules()), err
 }
 

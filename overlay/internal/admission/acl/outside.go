@@ -16,6 +16,10 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
 )
 
+// An organisation file does not show everything that gives access. Each gateway configures its own local rules and its
+// attached peers, which are routers and phones that connect by OpenVPN or plain WireGuard. So that a reviewer of the file
+// sees those settings too, OutsideFile asks each gateway for a description, one line for each setting.
+
 // Limits of the answers to peerapi.OpSettings.
 const (
 	maxSettings      = 256 // lines of one gateway
@@ -27,8 +31,9 @@ const (
 func (s *Service) SetAttachedDescriber(lines func() []string) { s.attached.Store(&lines) }
 
 // OutsideFile describes the settings that affect access but are not in the organisation file: the attached peers and the
-// local rules of each gateway, the further grants of pools, and the bindings of the ACL.
+// local rules of each gateway, the grants of pools beyond their address ranges, and the bindings of the ACL.
 func (s *Service) OutsideFile(ctx context.Context) (lines []string) {
+	// List this gateway, and each gateway of the organisation whose record shows that it has such settings.
 	gateways := slices.DeleteFunc(s.signerFacts().members, func(r *record.Record) bool {
 		hasSettings := len(r.Attached)+len(r.Clients) > 0 || r.Capabilities&record.HasLocalACL != 0
 		return r.ID != s.cfg.Self.ID && !hasSettings
@@ -101,6 +106,7 @@ func settingsInRecord(r *record.Record) (lines []string) {
 	return lines
 }
 
+// attachedInRecord describes the attached peers of a gateway by their prefixes, because a record has no names for them.
 func attachedInRecord(r *record.Record) (lines []string) {
 	for _, a := range r.Attached {
 		lines = append(lines, fmt.Sprintf("an attached peer of unknown name: %v", a.Prefix))

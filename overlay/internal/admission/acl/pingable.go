@@ -16,6 +16,10 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
 )
 
+// A member, the requester, can have this gateway ping hosts for it. The pings leave with this gateway's address, so
+// the ACL at the destination cannot tell who has asked. Without a check, the requester could thus scan hosts that the ACL
+// hides from the requester.
+
 // Pingable returns the hosts that this gateway may ping on behalf of a requester: the hosts that the ACL of their site
 // would let the requester ping itself. If this gateway does not have the rules of a host's gateway, it asks that gateway.
 // The hosts of a gateway that does not answer are left out.
@@ -30,13 +34,13 @@ func (s *Service) Pingable(ctx context.Context, requester trust.GatewayID, hosts
 	toAsk := make(map[*record.Record][]netip.Addr) // the hosts of each gateway whose rules are not known here
 	for at, hosts := range s.byGateway(hosts) {
 		switch {
-		case at.ID != s.cfg.Self.ID && at.Capabilities&record.HasLocalACL != 0:
+		case at.ID != s.cfg.Self.ID && at.Capabilities&record.HasLocalACL != 0: // Only that gateway knows its local rules.
 			toAsk[at] = hosts
-		case s.cfg.Registry.SameOrganisation(at):
+		case s.cfg.Registry.SameOrganisation(at): // The gateway has the same signed ACL as this gateway.
 			allowed = append(allowed, s.mayPing(from, at, hosts)...)
 		case at.Policy == (trust.PolicyStamp{}): // The gateway has no ACL.
 			allowed = append(allowed, hosts...)
-		default:
+		default: // The gateway has the ACL of another organisation.
 			toAsk[at] = hosts
 		}
 	}
@@ -51,8 +55,8 @@ func (s *Service) Pingable(ctx context.Context, requester trust.GatewayID, hosts
 	return allowed
 }
 
-// HandlePingable answers peerapi.OpPingable. It names only hosts that the asking gateway may ping too, so that it
-// reveals nothing about the others.
+// HandlePingable answers peerapi.OpPingable with the hosts that the requester, whose ID is req.Object, may ping.
+// The answer names only hosts that the asking gateway may ping too, so the asking gateway learns nothing about other hosts.
 func (s *Service) HandlePingable(_ context.Context, from trust.GatewayID, req peerapi.Request, resp *peerapi.Response) error {
 	var id trust.GatewayID
 	if len(req.Object) != len(id) || len(req.Hosts) > peerapi.MaxHosts {
@@ -82,10 +86,10 @@ func (s *Service) byGateway(hosts []netip.Addr) map[*record.Record][]netip.Addr 
 	return out
 }
 
-// mayPing returns the hosts behind the gateway at that every granted address of the gateway from may ping.
-// The gateway at must belong to this organisation. If from has no grant in a host's address family, its overlay address counts.
+// mayPing returns the hosts that every granted address of the gateway "from" may ping. The hosts are behind the gateway "at",
+// which must belong to this organisation. If "from" has no grant in a host's address family, its overlay address counts.
 func (s *Service) mayPing(from, at *record.Record, hosts []netip.Addr) []netip.Addr {
-	if site.PlacementOf(from).SharesLAN(site.PlacementOf(at)) {
+	if site.PlacementOf(from).SharesLAN(site.PlacementOf(at)) { // No ACL applies within a LAN.
 		return hosts
 	}
 	granted := from.Chain.Certificate.Prefixes()

@@ -17,6 +17,11 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
+// The signer list of an organisation names the issuing keys that may sign its policy, and the issuing keys that are revoked.
+// The list only grows: a signer signs a version with further entries, and gateways merge the versions. A key therefore
+// stops being a signer only by its revocation. If the revoked key has signed the current policy, that policy must be signed
+// again, because a new member would refuse it.
+
 // checkSigner returns an error unless this gateway may sign for its organisation.
 func (s *Service) checkSigner() error {
 	if err := loop.Closed(s.cfg.Stopped); err != nil {
@@ -88,8 +93,9 @@ func (s *Service) AddSigner(gateway string) error {
 	return nil
 }
 
-// addSigners adds signers to the signer list. It signs the list even if signers is empty: a member whose pinned signers
-// made it refuse the first version of the list may accept a version with the key of this gateway.
+// addSigners adds signers to the signer list. It signs the list even if signers is empty.
+// A member that pins its signers (overlay.Config.PolicySigners) may have refused the first version of the list.
+// That member may still accept a version that this gateway has signed.
 func (s *Service) addSigners(signers []trust.Signer) error {
 	return s.signList(trust.SignerList{Signers: signers})
 }
@@ -149,8 +155,8 @@ func (s *Service) revokeKeys(keys []trust.IssuingKey) error {
 	return s.signList(trust.SignerList{Revoked: issuer.KeyRevocations(keys)})
 }
 
-// signAgain signs the text of the current policy with the key of this issuer. The time of the policy advances only by
-// later, so that a change which another issuer has signed in the meantime stays in force.
+// signAgain signs the text of the current policy with the key of this issuer. The new time is the time of the current policy
+// plus the duration later, and not the present time. A change that another issuer has signed in the meantime thus stays in force.
 func (s *Service) signAgain(later time.Duration) error {
 	p := s.cfg.Registry.Policy()
 	next := trust.Policy{Text: p.Text, By: s.cfg.Self.Certificate().Gateway, Time: p.Time.Add(later)}

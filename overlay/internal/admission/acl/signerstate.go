@@ -48,9 +48,9 @@ type signerStatus struct {
 type signerFacts struct {
 	list    trust.SignerList
 	epoch   uint32           // of the root CA
-	issuers []*record.Record // of this organisation
-	expired []*record.Record // the issuers whose certificates have expired
-	members []*record.Record // of this organisation; a member without an issuing key may have replaced a signer
+	issuers []*record.Record // the issuers of this organisation
+	expired []*record.Record // the issuers of this organisation whose certificates have expired
+	members []*record.Record // all members of this organisation; a member without an issuing key may have replaced a signer
 }
 
 // entryOf returns the entry that the key of an issuer has in the signer list, or would get.
@@ -61,7 +61,8 @@ func (f signerFacts) entryOf(r *record.Record) (_ trust.Signer, listed bool) {
 	return trust.NewSigner(r.Chain.Delegation, r.Chain.Certificate.Gateway), false
 }
 
-// userOf returns the gateway that uses one of the keys of a signer, or nil.
+// userOf returns the gateway among gateways that uses a key of a signer, or nil.
+// A signer gets a new key under each root CA key, and all its keys have the same Signer.ID.
 func (f signerFacts) userOf(signer trust.Signer, gateways []*record.Record) *record.Record {
 	for _, r := range gateways {
 		if entry, listed := f.entryOf(r); listed && entry.ID == signer.ID {
@@ -71,8 +72,11 @@ func (f signerFacts) userOf(signer trust.Signer, gateways []*record.Record) *rec
 	return nil
 }
 
-// wants reports whether an entry of a file means a key. An entry without a key means the key that its gateway uses now,
-// and so not the key of a replaced machine. If that gateway is not known, the entry keeps all keys with its name.
+// wants reports whether an issuer entry of a file refers to the key of signer.
+//
+// An entry has a gateway name, and optionally a key. An entry with a key refers to exactly that key.
+// An entry without a key refers to the key that its gateway uses at present, and not to the key of a replaced machine.
+// If no member has the name, such an entry refers to all keys with that name.
 func (f signerFacts) wants(entry Issuer, signer trust.Signer) bool {
 	if entry.Gateway != signer.Gateway || entry.Key != "" {
 		return entry.matches(signer)

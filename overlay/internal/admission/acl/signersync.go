@@ -11,6 +11,10 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
 )
 
+// Every gateway needs the signer lists of all organisations, because those lists also name the revoked issuing keys.
+// Each record advertises digests of the lists that its gateway has. A gateway fetches the lists of a peer whose digests differ.
+// The digests can differ for good if one side refuses a list, so the gateway remembers which fetches it has already made.
+
 const (
 	// signerPage is the size after which a response to peerapi.OpSigners ends.
 	signerPage = 512 << 10

@@ -42,9 +42,11 @@ var (
 	errOtherRules = errors.New("only the withdrawals of the file are applied; merge both changes, and apply the file again")
 )
 
-// transaction is the content of fileTransaction: a file as the signed objects and the ledger rows that it results in
-// (docs/decisions/0019-apply-is-one-transaction.md). The issuer carries out the fields in their order. Each step can
-// be repeated, and none can be refused.
+// transaction is a committed organisation file, and the content of fileTransaction
+// (docs/decisions/0019-apply-is-one-transaction.md). It holds the results of the file, which are the signed policy and
+// the ledger rows, because all checks have run before the commit.
+//
+// The issuer carries out the fields in their order. Each step can be repeated after a restart, and no step can be refused.
 type transaction struct {
 	Epoch   uint32             `json:"epoch"`             // the epoch of the root CA at the commit
 	Author  declared.Author    `json:"author"`            // what the history records about the file
@@ -62,6 +64,7 @@ type transaction struct {
 
 func (t *transaction) isOverdue() bool { return time.Since(t.begun) > overdueAfter }
 
+// isSigned reports whether the transaction has put its policy into effect here, or has ended.
 func (t *transaction) isSigned() bool { return loop.Closed(t.signed) != nil }
 
 // changes is the state of RunChanges.
@@ -135,7 +138,7 @@ func (s *Service) checkNotApplying() error {
 func (s *Service) RunChanges(ctx context.Context) error {
 	for {
 		pause := s.advance(ctx)
-		if s.checkNotApplying() == nil {
+		if s.checkNotApplying() == nil { // Rollbacks wait until the policy of a committed file is in effect.
 			pause = min(pause, s.superviseTrial(ctx), s.withdrawDiscarded(ctx))
 		}
 		select {
@@ -253,14 +256,15 @@ func (s *Service) closeAndSign(ctx context.Context, issuer *ca.Issuer, t *transa
 	return s.cfg.Registry.StorePolicy(t.Policy)
 }
 
-// hasTakenEffect reports whether the policy of a transaction need not be stored any more.
+// hasTakenEffect reports whether the rules of a transaction are or were in effect already, so that its policy need not be stored.
 func (t *transaction) hasTakenEffect(current *peers.Policy) bool {
 	storedBeforeRestart := slices.Contains(current.History(), t.Stamp)
 	signedByOtherIssuer := current.Stamp.After(t.Stamp) && current.Stamp.SameText(t.Stamp)
 	return storedBeforeRestart || signedByOtherIssuer
 }
 
-// isOvertaken reports whether the current policy has arrived after the commit of a transaction.
+// isOvertaken reports whether the current policy has arrived after the commit of a transaction. That is so if the current
+// policy is later than the transaction's policy, or if the transaction's policy was signed without knowing the current policy.
 func (s *Service) isOvertaken(t *transaction, current trust.PolicyStamp) bool {
 	next, err := s.cfg.Self.Root.VerifyPolicy(t.Policy)
 	return current.After(t.Stamp) || (err == nil && next.Discards(current))

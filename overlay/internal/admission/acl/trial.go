@@ -18,6 +18,11 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
 )
 
+// A wrong ACL can lock the operator out. The operator can therefore set a policy on trial, as with "commit confirmed" on
+// a router: unless the operator calls Confirm before a deadline, the issuer signs the last confirmed ACL again.
+// That rollback also withdraws the grants, tickets and pools that the unconfirmed files have added.
+// Only the issuer that has signed the policy stores the trial, so the confirmation and the rollback happen at that issuer.
+
 // fileTrial is the state file that an issuer has while an ACL that it has signed waits for a confirmation.
 const fileTrial = "policy.unconfirmed"
 
@@ -38,7 +43,7 @@ type trial struct {
 	Author    declared.Author     `json:"author,omitzero"`     // the last file, with the changed lines of all files
 }
 
-// add takes a further file into the trial.
+// add notes what a further unconfirmed file changes. The signers of that file replace the signers of the earlier files.
 func (t *trial) add(plan FilePlan, signers *signerChange) {
 	t.Additions = slices.Concat(t.Additions, plan.Additions)
 	t.Signers = signers
@@ -64,7 +69,8 @@ func (s *Service) openTrial() (trial, bool) {
 	return t, signedHere && signedInTrial
 }
 
-// AwaitsConfirmation is the value of record.PolicyUnconfirmed.
+// AwaitsConfirmation reports whether the current policy is on trial at this issuer.
+// The gateway advertises the result as record.PolicyUnconfirmed.
 func (s *Service) AwaitsConfirmation() bool {
 	_, open := s.openTrial()
 	return open
@@ -78,7 +84,8 @@ func (s *Service) unconfirmedElsewhere() bool {
 	})
 }
 
-// saveTrial stores a trial, or deletes fileTrial if t is the zero trial. After a success, it announces the change and wakes both loops.
+// saveTrial stores a trial, or deletes fileTrial if t is the zero trial.
+// After a success, it announces the change, and wakes Run and RunChanges.
 func (s *Service) saveTrial(t trial) (err error) {
 	if t.Deadline.IsZero() {
 		err = s.cfg.Self.Store.Delete(fileTrial)
@@ -193,6 +200,7 @@ func (s *Service) superviseTrial(ctx context.Context) time.Duration {
 		})
 		return min(left, loop.Upkeep) // the wall clock may jump
 	}
+	// Either the deadline has passed, or a later ACL has ended the trial. In the second case, rollBack only deletes fileTrial.
 	err := s.undoAdditions(ctx)
 	if err == nil {
 		err = s.rollBack()

@@ -6,7 +6,9 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 )
 
-// upgrades describes the gateways whose release is too old for a plan. Each string is a result of namesOf.
+// upgrades describes the gateways whose release is too old for a plan. Releases up to 0.4.0 do not know documents:
+// they ignore the signers and the imports, and accept revoked issuing keys. The operator gets a warning about such gateways.
+// Each string is a list of gateway names for that warning.
 type upgrades struct {
 	all         string // every gateway that needs an upgrade
 	own         string // the gateways of this organisation
@@ -26,6 +28,7 @@ func (s *Service) neededUpgrades(plan Plan) (u upgrades) {
 	if u.revokedKeys {
 		u.all = s.namesOf(predatesDocuments)
 	}
+	// An old strict gateway may refuse a policy from a later issuer, and then denies all new connections.
 	signerChanges := plan.Signs && registry.Policy().By != s.cfg.Self.Certificate().Gateway
 	if signerChanges && len(registry.Issuers()) > 1 {
 		u.mayRefuse = s.namesOf(func(r *record.Record) bool { return ownAndOld(r) && r.Capabilities&record.HasLocalACL != 0 })

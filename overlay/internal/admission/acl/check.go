@@ -1,0 +1,135 @@
+package acl
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/internal/text/plaintext"
+	"github.com/planetmesh/planetmesh/internal/text/textfmt"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/declared"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
+)
+
+// Check returns the syntax errors and failed tests of an ACL, and warnings about rules without effect.
+func (s *Service) Check(ctx context.Context, file, text string) (warnings []string, err error) {
+	_, warnings, err = s.check(ctx, declared.Source{File: file, ACLLine: 1}, text, s.cfg.Registry.Boundary(), nil)
+	return warnings, err
+}
+
+// check parses an ACL, runs the tests that the ACL contains, and returns the text to be signed and the warnings.
+// The tests assume the default verdict of boundary, and the text to be signed includes boundary.
+// members are the members that the organisation will have. nil stands for the members that the ledger admits.
+func (s *Service) check(
+	ctx context.Context, source declared.Source, text string, boundary *policy.Boundary, members []Member,
+) (signed string, warnings []string, _ error) {
+	mesh := s.declaredMesh(members)
+	f, err := s.parse(source, text, mesh)
+	if err != nil {
+		return "", nil, err
+	}
+	file := f.Name
+	if members == nil {
+		mesh = s.admittedMesh()
+	}
+	if warnings, err = f.Check(ctx, withBoundary(mesh, boundary)); err != nil {
+		return "", warnings, err
+	}
+	hasText := strings.TrimSpace(text) != ""
+	deniesByDefault := boundary != nil && boundary.Deny
+	if hasText && !deniesByDefault && !(policy.Filter{Rules: f.Rules}).Denies() {
+		warnings = append(warnings,
+			file+`: no rule denies anything, so only gateways with "strict: true" restrict connections; end with: deny from any to any`)
+	}
+	warnings = append(warnings, s.olderGatewayWarnings(f)...)
+	if names := s.unfiltered(); len(names) > 0 && (deniesTraffic(f.Rules) || deniesByDefault) {
+		warnings = append(warnings, file+": these gateways enforce no ACL, "+
+			"so the rules do not protect their sites: "+strings.Join(names, ", "))
+	}
+	signed, err = f.Signed()
+	if err == nil {
+		signed, err = boundary.Append(signed, s.cfg.Registry.OwnOrganisation())
+	}
+	return signed, warnings, err
+}
+
+// parse reads an ACL, and binds its site names to organisations and its prefixes to their owners.
+//
+// A site keeps the organisation that the current ACL has bound it to. A site without a binding gets its present owner in mesh.
+// A binding that the operator wrote into the current ACL is not kept, so the operator can end that binding by deleting it.
+func (s *Service) parse(source declared.Source, text string, mesh policy.Mesh) (*policy.File, error) {
+	f, err := source.Parse(plaintext.Typed(text))
+	if err != nil {
+		return nil, err
+	}
+	owners := make(map[string]string)
+	for _, m := range mesh.Members {
+		owners[m.Site] = m.Organisation
+	}
+	current := s.cfg.Registry.Policy()
+	bound := maps.Clone(current.Sites)
+	if written, err := policy.ParseFile("", current.Source); err == nil {
+		maps.DeleteFunc(bound, func(site, _ string) bool { return written.Sites[site] != "" })
+	}
+	f.Bind(func(site string) string { return cmp.Or(bound[site], owners[site]) })
+	s.bindPrefixes(f, mesh)
+	return f, nil
+}
+
+// bindPrefixes binds each prefix of the allow rules to its holder, the organisation or pool member that owns the prefix.
+// A prefix keeps the holder that it has in the current ACL.
+func (s *Service) bindPrefixes(f *policy.File, mesh policy.Mesh) {
+	bound := policy.Holders(s.cfg.Registry.Policy().Rules)
+	// An address of an empty pool is bound later, to the member that gets the address.
+	mesh.Members = slices.DeleteFunc(slices.Clone(mesh.Members), func(m policy.Member) bool { return m.Gateway == "" })
+	f.BindPrefixes(func(p netip.Prefix) policy.Holder { return cmp.Or(bound[p], mesh.HolderOf(p)) })
+}
+
+// olderGatewayWarnings warns of the gateways of this organisation whose release cannot enforce some rules of a file.
+func (s *Service) olderGatewayWarnings(f *policy.File) []string {
+	first := slices.IndexFunc(f.Rules, policy.Rule.Extended)
+	old := slices.DeleteFunc(s.cfg.Registry.MembersOfAllSites(), func(r *record.Record) bool {
+		return !s.cfg.Registry.SameOrganisation(r) || r.Capabilities&record.ExtendedACL != 0
+	})
+	if first < 0 || len(old) == 0 {
+		return nil
+	}
+	const most = 10
+	return []string{fmt.Sprintf("%s:%d: gateways of 0.4.0 and older skip rules with outbound, cert or dns "+
+		"and rules that allow the internet, and deny all public addresses for a rule that denies the internet; upgrade %s",
+		f.Name, f.Rules[first].Line, textfmt.Abbreviate(peers.Names(old), most, ", ", " "))}
+}
+
+// mesh returns the members that a policy is checked against.
+func (s *Service) mesh() policy.Mesh {
+	m := policy.Mesh{Organisation: s.cfg.Registry.OwnOrganisation(), Internet: site.Internet}
+	m.Ranges = make(map[string][]netip.Prefix)
+	for _, r := range s.cfg.Registry.MembersOfAllSites() {
+		if d := r.Chain.Delegation; d.Organisation != "" {
+			m.Ranges[d.Organisation] = d.Ranges
+		}
+		described := s.member(r)
+		member := s.cfg.Registry.PolicyMember(described)
+		member.Gateway = r.Chain.Certificate.Gateway
+		member.Announced = described.Announced
+		member.Domains = r.Chain.Certificate.Domains
+		member.Default = s.strictRulesOf(r)
+		m.Members = append(m.Members, member)
+	}
+	return m
+}
+
+// strictRulesOf returns the default rules that a gateway enforces because it is strict, or nil if it is not strict.
+func (s *Service) strictRulesOf(r *record.Record) []policy.Rule {
+	if r.Capabilities&record.Strict == 0 {
+		return nil
+	}
+	return s.cfg.Registry.StrictRules()
+}

@@ -1,0 +1,143 @@
+package acl
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
+)
+
+// Gateways pull the policy from each other. Each record advertises the stamp of the policy that its gateway has. A gateway
+// that sees a later stamp fetches that policy, and then advertises the stamp itself. A gateway that must assume that it lacks
+// the current policy fails closed: it denies all new connections from the mesh.
+
+const (
+	// syncPause is the pause after each pass of Run. The triggers that arrive during the pause share the next pass.
+	syncPause = 200 * time.Millisecond
+	// fetchTries is how many peers one pass asks, because a peer may advertise a version that it does not have.
+	fetchTries = 3
+)
+
+// Run fetches the signer lists and the ACL from peers whose records advertise newer versions, until ctx ends.
+// Each pass also updates the warnings about the ACL. Without a trigger, the passes follow with exponential backoff.
+func (s *Service) Run(ctx context.Context) error {
+	denying := false // the gateway denies all new connections, because it lacks the current policy
+	triggered := time.Now()
+	for backoff := time.Second; ; {
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-s.trigger:
+			backoff = time.Second
+			triggered = time.Now()
+		case <-time.After(backoff):
+			backoff = min(2*backoff, loop.Upkeep)
+		}
+		s.syncSigners(ctx)
+		err := s.updatePolicy(ctx)
+		// The gateway must fail closed when PolicyTransit ends. Until then, a failed fetch does not raise the backoff.
+		if err != nil && time.Since(triggered) < peers.PolicyTransit {
+			backoff = time.Second
+		}
+		s.cfg.Report.WarnIf("policy", "the policy here may not be the newest", err)
+		s.cfg.Report.WarnIf("policy signers", "the ACL does not follow the list of its signers", s.cfg.Registry.CheckSigners())
+		s.warnOfSigners()
+		s.changes.trigger.Fire() // a fetched policy ends a trial
+		s.cfg.Report.WarnIf("local rules", "a rule in acl has no effect", s.checkLocal())
+		missing := s.cfg.Registry.PolicyMissing()
+		s.cfg.Report.WarnIf("policy missing", "all new connections from the mesh are denied until this gateway has the current policy "+
+			"(bring back a gateway that has it, or run meshd policy set on an issuer that this gateway accepts)", missing)
+		if mustDeny := missing != nil; mustDeny != denying {
+			denying = mustDeny
+			s.cfg.Reconciler.Trigger()
+		}
+		s.reportRollbacks(ctx)
+		loop.Sleep(ctx, syncPause)
+	}
+}
+
+// updatePolicy fetches the policy from a live gateway of this organisation, if that gateway advertises one of these:
+//
+//   - a later policy than the current policy;
+//   - a policy that a recovery of the root CA has missed, if this gateway is a signer and so can sign that policy again;
+//   - any other policy, even an earlier policy, if the current policy is disowned.
+//
+// If the current policy was signed under a replaced root CA key, a signer fetches nothing, and signs that policy again.
+func (s *Service) updatePolicy(ctx context.Context) (err error) {
+	current := s.cfg.Registry.Policy().Policy
+	root := s.cfg.Self.Root
+	isSigner := s.checkSigner() == nil
+	disowned := s.cfg.Registry.Disowned(s.cfg.Registry.Policy())
+	underReplacedRoot := current.Raw != nil && current.Delegation.Epoch < root.Epoch()
+	if underReplacedRoot && isSigner && !disowned {
+		// Gateways refuse an ACL that was signed under a replaced root CA, so sign it again.
+		if current.Time.After(s.cfg.Self.Now()) { // an attacker with the old key may have set the latest possible time
+			current.Time = s.cfg.Self.Now()
+		}
+		defer s.Trigger()
+		return s.sign(current, s.cfg.Registry.OfferPolicy)
+	}
+	ahead := slices.DeleteFunc(s.cfg.Registry.All(), func(r *record.Record) bool {
+		newer := r.Policy.After(current.Stamp)
+		missedByRecovery := !newer && isSigner && root.MissedPolicy(r.Policy, current.Stamp)
+		replacesDisowned := disowned && r.Policy != current.Stamp && r.Policy != trust.PolicyStamp{}
+		isAhead := newer || missedByRecovery || replacesDisowned
+		return !isAhead || !s.cfg.Registry.SameOrganisation(r) || !s.cfg.Peers.Alive(r.ID)
+	})
+	for _, r := range peers.Sample(ahead, fetchTries) {
+		if err = s.fetch(ctx, r); err == nil {
+			s.cfg.Listener.PolicyChanged()
+			s.Trigger()
+			break
+		}
+	}
+	return err
+}
+
+// fetch asks a peer for its policy, and puts that policy into effect. A policy that is refused is counted and reported.
+func (s *Service) fetch(ctx context.Context, from *record.Record) error {
+	ctx, cancel := context.WithTimeout(ctx, 5*peerapi.Timeout)
+	defer cancel()
+	name := from.Chain.Certificate.Gateway
+	resp, err := s.cfg.API.Ask(ctx, from.ID, peerapi.Request{Op: peerapi.OpPolicy})
+	if err == nil {
+		if err = s.accept(resp.Object); err == nil {
+			return nil
+		}
+		s.cfg.Report.Count("policy.refused")
+		s.cfg.Report.Refuse(name, "%v", err)
+	}
+	return fmt.Errorf("from %s: %w", name, err)
+}
+
+// accept puts a fetched policy into effect.
+//
+// The registry refuses a policy that was signed under a replaced root CA key. The gateway that ran the recovery may have
+// missed such a policy, and kept an earlier policy instead. A signer then signs the missed policy again with its present key.
+func (s *Service) accept(raw []byte) error {
+	err := s.cfg.Registry.OfferPolicy(raw)
+	if err == nil || s.checkSigner() != nil {
+		return err
+	}
+	defer s.cfg.Membership.HoldKeys()() // a recovery that is still running may declare the old keys stolen
+	if missed, ok := s.cfg.Registry.MissedPolicy(raw); ok {
+		return s.sign(missed, s.cfg.Registry.OfferPolicy)
+	}
+	return err
+}
+
+// HandlePolicy answers peerapi.OpPolicy, for gateways of this organisation only.
+func (s *Service) HandlePolicy(_ context.Context, from trust.GatewayID, _ peerapi.Request, resp *peerapi.Response) error {
+	if r, ok := s.cfg.Registry.Get(from); !ok || !s.cfg.Registry.SameOrganisation(r) {
+		s.cfg.Report.Count("api.refused")
+		return errOtherOrganisation
+	}
+	resp.Object = s.cfg.Registry.Policy().Raw
+	return nil
+}
