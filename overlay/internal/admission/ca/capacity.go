@@ -24,9 +24,12 @@ func (i *Issuer) Limits(now time.Time) []Limit {
 	return i.limitsLocked(now)
 }
 
-// limitsLocked returns the limits that stop new tickets. No limit stops a removal, because each live member and open ticket
-// counts as one future revocation. Tickets stop at three quarters of the revocation quota. The last quarter leaves room for
-// a second revocation for each running gateway that rotates its keys.
+// limitsLocked returns the limits that stop new tickets.
+//
+// The mesh accepts only trust.RevocationQuota revocations from an organisation, but an operator must always be able to
+// remove a gateway. Each live member and open ticket therefore counts as one future revocation.
+// Tickets stop at three quarters of the quota. The last quarter leaves room for a second revocation for each running
+// gateway that rotates its keys.
 func (i *Issuer) limitsLocked(now time.Time) []Limit {
 	l := i.ledger
 	open := len(l.openTickets(now))
@@ -69,8 +72,8 @@ func (i *Issuer) checkCapacityLocked(now time.Time) error {
 	return nil
 }
 
-// Warnings names the limits that are used to four fifths, the removals that a recovery has missed, and the issuers that
-// keep the ledger from being pruned.
+// Warnings returns what the operator of this issuer should attend to: limits that are used to four fifths, an issuing key
+// that expires soon, tickets that run out, removals that a recovery has missed, and issuers that are out of reach.
 func (i *Issuer) Warnings(now time.Time) (out []string) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
@@ -88,6 +91,7 @@ func (i *Issuer) Warnings(now time.Time) (out []string) {
 		out = append(out, fmt.Sprintf("gateway %s was removed under a replaced root CA key, and the recovery kept it; "+
 			"fix: meshd remove %[1]s", name))
 	}
+	// An issuer whose last known certificate has expired long ago keeps the ledger from being pruned; see ledger.horizon.
 	var lost []string
 	for _, m := range i.ledger.members.rows {
 		isIssuer := m.live() && m.Issued == i.ledger.term
@@ -102,3 +106,48 @@ func (i *Issuer) Warnings(now time.Time) (out []string) {
 	}
 	return out
 }
+
+// ticketWarningsLocked warns of reusable tickets that refuse joins, or soon will. A used-up ticket for permanent members
+// causes no warning, because such a ticket is meant to be used up.
+func (i *Issuer) ticketWarningsLocked(now time.Time) (out []string) {
+	if l := i.ledger; l.leavesDamaged != nil && now.Before(l.unsavedUntil) {
+		out = append(out, fmt.Sprintf("%v; until %s a new leaf can get the address of another",
+			l.leavesDamaged, l.unsavedUntil.Format(time.DateTime)))
+	}
+	for _, s := range i.ticketsLocked() {
+		t := i.ledger.tickets.rows[s.ID]
+		warn := func(format string, args ...any) {
+			out = append(out, fmt.Sprintf("ticket %.8s of site %s: ", s.ID, t.Site)+fmt.Sprintf(format, args...))
+		}
+		if i.ledger.lacksSuccessor(t, now) {
+			warn("it admits no member, because its issuer was removed: make a new ticket, or cancel this one")
+		}
+		ownReusable := t.Owner == i.ledger.id && t.Reusable()
+		usedUp := !t.Ephemeral && !t.Redeemed.IsZero()
+		if !ownReusable || now.After(t.Expiry) || usedUp {
+			continue
+		}
+		slots := t.Slots(t.Prefixes)
+		// Count down from all slots, and stop as soon as enough free slots rule out the warning.
+		taken := slots
+		for range i.freeSlotsLocked(s.ID, t, now) {
+			taken--
+			if !nearlyAll(taken, slots) {
+				break
+			}
+		}
+		if nearlyAll(taken, slots) && t.Redeemed.IsZero() {
+			warn("%d of %d names and addresses are taken, and joins fail when all are: make a ticket with a larger pool", taken, slots)
+		}
+		if t.Uses > 0 && nearlyAll(t.Joins, uint64(t.Uses)) {
+			warn("%d of %d uses are spent: make a new ticket, and cancel this one when it is no longer used", t.Joins, t.Uses)
+		}
+		if t.Ephemeral && t.Joins > 0 && t.Expiry.Sub(now) < min(week, t.Expiry.Sub(t.Made)/5) {
+			warn("it admits no member after %s: make a new ticket", t.Expiry.UTC().Format(time.DateTime))
+		}
+	}
+	return out
+}
+
+// nearlyAll reports whether part is at least 80 % of total.
+func nearlyAll[N int | uint32 | uint64](part, total N) bool { return part*5 >= total*4 }

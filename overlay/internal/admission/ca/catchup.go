@@ -11,6 +11,10 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
+// The ledger is not the only source of truth. A certificate that a gateway shows proves that an issuer has signed it,
+// even if the ledger does not say so. Before each change, the issuer therefore derives rows from the certificates in the registry.
+// For example, if generation 7 had the prefixes A and B and generation 8 has only A, then an issuer has withdrawn B.
+
 // catchUpLocked merges the certificates and revocations that this gateway has received into the ledger. They can be
 // newer than the ledger, if the ledger was restored from a backup or another issuer's rows have not arrived yet.
 func (i *Issuer) catchUpLocked(now time.Time) {
@@ -40,7 +44,7 @@ func (i *Issuer) isOfOtherOrganisationLocked(chain trust.Chain) bool {
 	return !i.revoked(chain)
 }
 
-// keptByRecovery reports whether carryOver has recorded a chain.
+// keptByRecovery reports whether the last recovery has kept a chain; see carryOver.
 func (l *ledger) keptByRecovery(chain trust.Chain) bool { return bool(l.carried.rows[chainKey(chain)]) }
 
 // learnOrganisation records the address ranges of another organisation, so that this issuer assigns no prefix in them.
@@ -64,8 +68,8 @@ func (i *Issuer) Knows(r *record.Record) bool {
 	return i.ledger.members.rows[originOf(c)].has(c)
 }
 
-// Learn merges a record that catchUpLocked cannot find, because the registry does not keep the record. The case is
-// a gateway that was restored from a backup, and receives a record that it published after the backup was made.
+// Learn merges a record that catchUpLocked cannot find, because the registry does not keep the record. That happens when
+// this gateway was restored from a backup, and receives a record that it published itself after the backup was made.
 func (i *Issuer) Learn(r *record.Record, now time.Time) error {
 	return i.update(now, func(l *ledger) error {
 		if i.learnsFrom(r.Chain) {
@@ -111,7 +115,8 @@ func (l *ledger) learn(c *trust.Certificate, now time.Time) {
 	}
 }
 
-// has reports whether the row already records that the member has shown c or a later certificate. m may be nil.
+// has reports whether the row already records all that c proves, so that merging rowFor would add nothing.
+// That includes that the member has shown c or a later certificate. m may be nil.
 func (m *member) has(c *trust.Certificate) bool {
 	if m == nil || !m.Ran {
 		return false
@@ -159,6 +164,7 @@ func (g grant) grantedAgainBy(certified trust.Grant) bool {
 
 // rowFor returns the partial row that the caller merges into m, so that m accounts for a certificate of that member.
 // m is nil for a new member.
+// The prefixes of c count as shown, and the prefixes that only earlier certificates had count as withdrawn.
 func (m *member) rowFor(c *trust.Certificate, now time.Time) *member {
 	change := &member{
 		certFields: certFields{
@@ -190,7 +196,7 @@ func (m *member) rowFor(c *trust.Certificate, now time.Time) *member {
 		if stored.grantedAgainBy(certified) {
 			stored = stored.asGrantedAgain(certified.Number)
 		}
-		if !stored.withdrawn() {
+		if !stored.withdrawn() { // A certificate from before a withdrawal does not cancel that withdrawal.
 			change.Grants[certified.Prefix] = grant{Turn: stored.Turn, Number: certified.Number, Shown: c.Generation}
 		}
 	}

@@ -42,6 +42,9 @@ func (i *Issuer) Renew(chain trust.Chain, now time.Time) (trust.Chain, error) {
 }
 
 // RenewAs is Renew for a new identity key. The issuer also keeps renewing the old key, until the member has shown the new key.
+//
+// The chain only identifies a permanent member. The name, site, grants and roles of the next certificate come from the
+// member's row, so a renewal is also how a member receives new grants and loses withdrawn grants.
 func (i *Issuer) RenewAs(chain trust.Chain, identity trust.IdentityKey, now time.Time) (next trust.Chain, err error) {
 	c := chain.Certificate
 	origin := originOf(chain.Certificate)
@@ -75,7 +78,7 @@ func (i *Issuer) RenewAs(chain trust.Chain, identity trust.IdentityKey, now time
 			ticket:   c.Ticket,
 			use:      c.Use,
 		}
-		if slices.Contains(req.prefixes, c.Address) {
+		if slices.Contains(req.prefixes, c.Address) { // The member keeps its pool address while that address is granted.
 			req.address = c.Address
 		}
 		if key(identity) != origin {
@@ -113,6 +116,7 @@ func (i *Issuer) checkRenewalLocked(chain trust.Chain, identity trust.IdentityKe
 		return errRemoved
 	}
 	keyRemoved := l.members.rows[key(identity)].removed() || l.members.rows[key(c.Identity)].removed()
+	// Release 0.2.0 kept no tombstone of a removed gateway, but only its name and its last generation.
 	nameRemoved := expired && c.Generation <= l.removedNames.rows[c.Gateway].Generation
 	if keyRemoved || nameRemoved {
 		return errRemoved
@@ -120,8 +124,9 @@ func (i *Issuer) checkRenewalLocked(chain trust.Chain, identity trust.IdentityKe
 	if now.After(c.NotAfter.Add(state.RenewalGrace)) && !i.isOwn(c) {
 		return fmt.Errorf("the certificate of %s expired more than a year ago; join with a new ticket", c.Gateway)
 	}
-	// A machine that is being replaced can renew until its successor runs. The machine must wait for a third of its
-	// certificate's lifetime, because early renewals would use up the successor's lead in generations.
+	// As a rule, only the holder of a name can renew. A machine that is being replaced can also renew, until its successor runs.
+	// That machine must wait for a third of its certificate's lifetime, because early renewals would use up the successor's
+	// lead in generations. The renewed certificate must also stay below the successor's generation.
 	holder := l.members.rows[l.holders()[m.Gateway]]
 	aged := now.Sub(c.NotBefore) >= c.NotAfter.Sub(c.NotBefore)/3
 	successorWaits := holder != nil && !holder.Ran
@@ -195,7 +200,8 @@ func (i *Issuer) signLocked(req certifyRequest, generation uint64, now time.Time
 	if row := i.ledger.members.rows[key(cmp.Or(req.origin, req.identity))]; row != nil && row.Site == req.site {
 		m.Roles = row.Roles
 	}
-	m.Roles = m.Roles.join(m.Roles.changes(req.roles, true, now))
+	const granted = true
+	m.Roles = m.Roles.join(m.Roles.changes(req.roles, granted, now))
 	i.setRolesLocked(&c, m)
 	if _, err := rand.Read(c.Serial[:]); err != nil {
 		return trust.Chain{}, err
@@ -214,13 +220,16 @@ func (i *Issuer) signLocked(req certifyRequest, generation uint64, now time.Time
 	return chain, i.cfg.Root.VerifyChain(chain, now)
 }
 
-// sharesLedger reports whether d delegates to this issuer or to another of the same organisation and root CA epoch.
+// sharesLedger reports whether d is the valid delegation of an issuer that replicates this ledger.
+// Such an issuer belongs to the same organisation, and has its key under the same root CA key. This issuer counts too.
 func (i *Issuer) sharesLedger(d *trust.Delegation) bool {
 	return d.SameOrganisation(i.delegation) && d.Epoch == i.delegation.Epoch && i.cfg.Root.VerifyDelegation(d) == nil
 }
 
-// Renews reports whether this issuer accepts a chain for renewal. A replaced root CA key may have been stolen.
-// A chain under such a key therefore counts only if the recovery has kept its identity in the ledger.
+// Renews reports whether this issuer accepts a chain for renewal. It accepts the chains of all issuers that share its ledger.
+//
+// It also accepts a chain of its organisation under a replaced root CA key, but only if the recovery has kept the identity
+// in the ledger, because the replaced key may have been stolen.
 // The name, site and grants of the next certificate then come from the ledger alone.
 func (i *Issuer) Renews(chain trust.Chain) bool {
 	i.mu.Lock()

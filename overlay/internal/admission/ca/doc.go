@@ -7,6 +7,18 @@
 // # Terms
 //
 //	TERM        MEANING
+//	delegation  the certificate of an issuing key, signed by the root CA
+//	chain       a gateway's certificate with the delegation of its issuer
+//	founder     the organisation that has created the mesh; with a single root CA key it has no name and no constraints
+//	record      the signed description that a gateway publishes of itself, with its chain
+//	registry    the records and revocations that this gateway has received from the mesh
+//	file        an organisation file, in which an operator declares the ACL, and the sites with their gateways and pools
+//	signer      an issuer that may sign the organisation's ACL; an organisation with a signer list "has a document"
+//	ticket      a join token; a plain ticket admits one permanent gateway, or one organisation
+//	pool        the address range of a pooled ticket; in a file, the entry for all members of a reusable or ephemeral ticket
+//	ephemeral   a member whose certificate lasts for minutes, and which has a lease instead of a row
+//	leaf        an ephemeral member without a LAN that connects to other members only on demand; there can be thousands
+//	role        a permission in a certificate: to relay, to be an exit node, or to answer for a DNS domain
 //	row         an entry of the ledger; a change is a partial row that table.merge joins with the stored row
 //	origin      the identity key with which a gateway joined; the key of its row, also after a key rotation
 //	generation  the sequence number of a gateway's certificates; each renewal raises the generation

@@ -16,13 +16,22 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
 )
 
+// An organisation file must change the ledger completely or not at all. PlanSites therefore first runs all changes on
+// a draft, a copy of the ledger, where any check may still fail. The rows that the draft has written form two steps:
+//
+//  1. The closing step removes access: it cancels tickets, removes members and withdraws grants.
+//  2. The opening step adds access: it adds grants and makes tickets.
+//
+// Package acl commits the closing step, puts the file's ACL into effect, and then commits the opening step.
+// A new grant thus never exists without the rules that confine it.
+
 // SitesRequest is the part of an organisation file that changes the ledger.
 type SitesRequest struct {
 	Sites      []declared.Site // nil: only Revoked changes the members
 	Revoked    []string        // the issuers that lose their keys, and so leave the mesh
 	OnlyClose  bool            // the plan has no opening step
-	NewTickets bool
-	TTL        time.Duration
+	NewTickets bool            // replace the open tickets of single gateways, and the expired tickets of pools
+	TTL        time.Duration   // the lifetime of the new tickets
 
 	Self      *state.Identity         // the gateway of this issuer
 	Seeds     func() []netip.AddrPort // returns the endpoints for new tickets; called only if the plan makes a ticket
@@ -36,8 +45,8 @@ type SitesPlan struct {
 	Closing, Opening Step
 	NewTickets       []Ticket // for Difference.Tickets; they are valid once Opening is committed
 	Grants           []GrantChange
-	Readmitted       []string // the revoked gateways among those that get a ticket
-	Additions        []declared.Addition
+	Readmitted       []string            // the revoked gateways among those that get a ticket
+	Additions        []declared.Addition // what a rollback of the file must undo
 }
 
 // Step is a change to a ledger, in the form of the rows that a draft has written. Commit merges the rows without the checks
@@ -47,7 +56,7 @@ type Step struct {
 	NextGrant    uint64            `json:"nextGrant,omitempty"`
 	Events       []telemetry.Event `json:"events,omitempty"`       // for the audit log
 	Regranted    []string          `json:"regranted,omitempty"`    // the gateways that need a new certificate
-	StandbySites []string          `json:"standbySites,omitempty"` // whose tickets the other issuers redeem too
+	StandbySites []string          `json:"standbySites,omitempty"` // the sites with a new ticket that standbys redeem too
 }
 
 // IsEmpty reports whether the step changes nothing.
@@ -144,8 +153,9 @@ func (i *Issuer) PlanSites(ctx context.Context, req SitesRequest) (SitesPlan, er
 // further has all other prefixes and the roles, for the opening step.
 func (a admitted) splitGrants(granted []declared.Gateway) (narrower, further []declared.Gateway) {
 	for _, g := range granted {
-		outside := cidr.Without(g.Prefixes, a.members[g.Name].Prefixes)
-		narrower = append(narrower, declared.Gateway{Name: g.Name, Prefixes: g.Without(declared.Gateway{Prefixes: outside}).Prefixes})
+		outside := cidr.Without(g.Prefixes, a.members[g.Name].Prefixes) // the new prefixes that no present grant covers
+		within := g.Without(declared.Gateway{Prefixes: outside}).Prefixes
+		narrower = append(narrower, declared.Gateway{Name: g.Name, Prefixes: within})
 		g.Prefixes = outside
 		further = append(further, g)
 	}
@@ -188,7 +198,7 @@ func (d *draft) runClosing(ctx context.Context, narrower []declared.Gateway) err
 		d.audit(telemetry.Ticket, t.Gateway, t.Site, "%.8s cancelled", t.ID)
 	}
 	for _, p := range d.plan.DeletedPools {
-		d.ledger.setPool(p, true, d.now)
+		d.ledger.setPool(p, true, d.now) // deletes the pool
 	}
 	if err := each(ctx, d.plan.Removed, d.remove); err != nil {
 		return err
@@ -198,7 +208,7 @@ func (d *draft) runClosing(ctx context.Context, narrower []declared.Gateway) err
 	}
 	for _, s := range d.req.Sites {
 		for _, p := range s.Pools {
-			d.ledger.setPool(declared.SitePool{Site: s.Name, Pool: p}, false, d.now)
+			d.ledger.setPool(declared.SitePool{Site: s.Name, Pool: p}, false, d.now) // declares the pool
 		}
 	}
 	return each(ctx, narrower, d.grant)
@@ -212,7 +222,7 @@ func (d *draft) runOpening(ctx context.Context, further []declared.Gateway) erro
 	revoked := d.ledger.removedGateways()
 	seeds := d.req.Seeds()
 	return each(ctx, d.plan.Tickets, func(r TicketRequest) error {
-		if r.Uses == 0 && revoked[r.Gateway] {
+		if r.Uses == 0 && revoked[r.Gateway] { // A single-use ticket brings back the name of a removed gateway.
 			d.plan.Readmitted = append(d.plan.Readmitted, r.Gateway)
 		}
 		if err := d.newTicket(r, seeds); err != nil {

@@ -14,6 +14,10 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 )
 
+// Issuers change their ledgers independently, even during a partition, and exchange the rows later. Each kind of row
+// therefore has a join method, which merges two versions of a row. The result must not depend on the order of the merges.
+// A field thus never goes back: counters and times rise, flags stay set, and a change is undone only by a higher counter.
+
 // member is the row of a gateway, under the identity with which the gateway joined. The package comment lists its states.
 type member struct {
 	certFields
@@ -25,7 +29,7 @@ type member struct {
 
 	// Each of these fields is the last term (see termOf) in which the event happened, or zero if it never happened.
 	Issued     uint32 `json:"issued,omitempty"`     // the gateway had an issuing key
-	HandedOver uint32 `json:"handedOver,omitempty"` // a later issuer has the tombstones of its ledger of that term
+	HandedOver uint32 `json:"handedOver,omitempty"` // after a recovery, an issuer has fetched the tombstones that this gateway had as issuer
 	Removed    uint32 `json:"removed,omitempty"`    // the gateway was removed, or left
 	Replaced   uint32 `json:"replaced,omitempty"`   // another machine ran with its name
 	Recovered  uint32 `json:"recovered,omitempty"`  // the gateway replaced the root CA key, which cancels Removed and Replaced
@@ -47,8 +51,8 @@ type certFields struct {
 // begin at 0, so that a zero in a row means "never".
 func termOf(d *trust.Delegation) uint32 { return d.Epoch + 1 }
 
-// join merges two rows of one member. Counters and times take the higher value, and the certFields are those of the
-// later certificate. The further comparisons only make all issuers decide a tie alike.
+// join merges two rows of one member. Counters and times take the higher value, and the certFields come from the later
+// certificate. The comparisons after From only make all issuers decide a tie alike.
 func (m *member) join(other *member) *member {
 	out := &member{
 		certFields: m.certFields,
@@ -86,7 +90,7 @@ func (m *member) removed() bool { return m != nil && m.Removed > m.Recovered }
 func (m *member) ended() bool   { return m != nil && max(m.Removed, m.Replaced) > m.Recovered }
 func (m *member) live() bool    { return m != nil && !m.ended() }
 
-// outranks reports whether m gets a name that other has too. The higher generation wins, then the lower identity
+// outranks reports whether m wins if m and other have the same name. The higher generation wins, then the lower identity
 // key, as in record.Record.Supersedes.
 func (m *member) outranks(other *member) bool {
 	return cmp.Or(cmp.Compare(m.Generation, other.Generation), bytes.Compare(other.Identity[:], m.Identity[:])) > 0
@@ -171,6 +175,7 @@ type ledgerTicket struct {
 	By         key            `json:"by,omitzero"`          // the origin of that issuer's gateway
 	Made       time.Time      `json:"made,omitzero"`        // when the ticket was made; set only if the ticket is reusable
 	Roles      []trust.Role   `json:"roles,omitempty"`      // the roles other than Relay
+	// Admission says how many gateways the ticket admits, and whether they are ephemeral, pooled or leaves.
 	trust.Admission
 
 	Identity    []byte    `json:"identity,omitempty"` // the identity that redeemed it
@@ -183,8 +188,9 @@ type ledgerTicket struct {
 	Standby *standbyKeys `json:"standby,omitempty"`
 }
 
-// join merges the fields of two rows that can change. Identity, Redeemed and Certificate come together from one row:
-// the row with an identity, then the row with a certificate, then the row with the later redemption.
+// join merges the fields that can change after a ticket is made.
+// Identity, Redeemed and Certificate come together from one of the two rows. A row with an identity wins. If that does not
+// decide, a row with a certificate wins, and then the row with the later redemption.
 // The further comparisons only make all issuers decide a tie alike.
 func (t *ledgerTicket) join(other *ledgerTicket) *ledgerTicket {
 	out := *t
@@ -206,7 +212,7 @@ func (t *ledgerTicket) join(other *ledgerTicket) *ledgerTicket {
 	return &out
 }
 
-// plain reports whether the ticket is for one permanent gateway with its prefixes, as all are in release 0.2.0.
+// plain reports whether the ticket is neither reusable, ephemeral nor pooled. Release 0.2.0 knows only plain tickets.
 func (t *ledgerTicket) plain() bool { return t.Admission == trust.Admission{} }
 
 // organisation is the row of another organisation, under its name. It reserves the organisation's names and

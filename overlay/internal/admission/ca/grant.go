@@ -13,7 +13,10 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 )
 
-// WidenRequest is overlay.WidenRequest.
+// An operator changes the prefixes and roles of a member in the ledger, with Widen and Narrow. Neither method issues
+// a certificate. The change takes effect at the member's next renewal, which copies the grants from the ledger.
+
+// WidenRequest names the prefixes and roles that a member gains or loses. overlay.WidenRequest documents the fields.
 type WidenRequest struct {
 	Gateway  string
 	Site     string
@@ -21,13 +24,13 @@ type WidenRequest struct {
 	Roles    Roles
 }
 
-// GrantChange is overlay.Widened.
+// GrantChange is the result of Widen or Narrow. It is overlay.Widened.
 type GrantChange struct {
 	Gateway  string
 	Site     string
-	Prefixes []netip.Prefix
-	Added    []netip.Prefix
-	Pending  error
+	Prefixes []netip.Prefix // all grants of the member after the change
+	Added    []netip.Prefix // the prefixes that were not granted before
+	Pending  error          // why the member does not have its new certificate yet
 
 	Roles, ChangedRoles Roles
 }
@@ -91,13 +94,15 @@ func (i *Issuer) Widen(req WidenRequest, now time.Time) (GrantChange, trust.Iden
 		if n := len(out.Prefixes); n > trust.MaxGrants {
 			return fmt.Errorf("gateway %s would have %d prefixes, want at most %d", req.Gateway, n, trust.MaxGrants)
 		}
-		if err := i.changeRolesLocked(origin, req.Roles, true, &out, now); err != nil {
+		const granted = true
+		if err := i.changeRolesLocked(origin, req.Roles, granted, &out, now); err != nil {
 			return err
 		}
 		if len(out.Added) == 0 {
 			return nil
 		}
-		// A dry run: the ledger must not hold grants that cannot be signed.
+		// The ledger must not hold grants that cannot be signed, so a certificate is signed as a dry run.
+		// That certificate is dropped, but supplies the grant numbers.
 		chain, err := i.signLocked(certifyRequest{
 			gateway:  req.Gateway,
 			site:     m.Site,
@@ -142,6 +147,7 @@ func (i *Issuer) Narrow(req WidenRequest) (out GrantChange, identity trust.Ident
 				return fmt.Errorf("gateway %s has no grant %v: want one of %v", gateway, p, granted)
 			}
 		}
+		// Normalisation may have merged several stored prefixes into one requested prefix. All of them are withdrawn.
 		covered := slices.DeleteFunc(m.prefixes(), func(p netip.Prefix) bool { return !cidr.CoveredBy(p, prefixes) })
 		l.members.merge(origin, m.withdrawal(covered, now))
 		out = GrantChange{Gateway: gateway, Site: m.Site, Prefixes: l.members.rows[origin].prefixes()}
@@ -168,6 +174,7 @@ func (m *member) withdrawal(prefixes []netip.Prefix, now time.Time) *member {
 
 // firstGrantNumber returns the lowest grant number that an issuer allocates in the second of now. Because the numbers
 // follow the clock, the earlier grant of two partitioned issuers wins, and a ledger that was reset repeats no number.
+// A grant number has the Unix time in its upper bits. The lower 24 bits have two bytes of the issuing key and a counter.
 func firstGrantNumber(now time.Time) uint64 { return uint64(now.Unix()) << 24 }
 
 // grantNumberLocked returns the grant number for a prefix in a member's certificate. A member that has the prefix keeps its
@@ -182,6 +189,7 @@ func (i *Issuer) grantNumberLocked(origin key, site string, p netip.Prefix, now 
 	if !own.withdrawn() && own.Number != 0 {
 		return own.Number
 	}
+	// grant.join keeps the lowest number that is not zero.
 	for _, m := range l.members.rows {
 		g := m.Grants[p]
 		inSite := m.live() && m.Site == site
@@ -204,18 +212,20 @@ func (i *Issuer) NextGrants(c *trust.Certificate) []netip.Prefix {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	m := i.ledger.members.rows[originOf(c)]
-	if !m.live() || m.Identity != key(c.Identity) {
+	if !m.live() || m.Identity != key(c.Identity) { // The ledger has no live row for this key, and so changes nothing.
 		return c.Prefixes()
 	}
 	now := i.now()
-	if !m.has(c) {
+	if !m.has(c) { // A renewal would first learn from c. The same is done here on a copy of the row.
 		m = m.join(m.rowFor(c, now))
 	}
 	return i.nextGrantsLocked(m, c, now)
 }
 
-// nextGrantsLocked returns the grants of m for the certificate after c. If c lacks a prefix or has expired, the prefix is left
-// out while another site uses it: the ledger may be from a backup, and the member may have been away for months.
+// nextGrantsLocked returns the grants of m for the certificate after c. As a rule, these are all prefixes that the row grants.
+//
+// A prefix that another site uses is left out, unless c has the prefix and has not expired. The row may be outdated:
+// the ledger may be from a backup, and the member may have been away for months.
 func (i *Issuer) nextGrantsLocked(m *member, c *trust.Certificate, now time.Time) []netip.Prefix {
 	var held []netip.Prefix
 	if !now.After(c.NotAfter.Add(trust.Tolerance)) {

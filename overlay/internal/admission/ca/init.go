@@ -31,6 +31,10 @@ type InitResult struct {
 }
 
 // Init creates a root CA, an intermediate CA and the first gateway in an empty store.
+//
+// By default, the root CA is one key, which the first gateway stores. A recovery secret can replace that key later.
+// With req.Authorities, the root CA is multi-party: several offline keys, of which a quorum must sign.
+// A generated key then signs only the founder's first delegation, and is dropped.
 func Init(store state.Store, req InitRequest) (InitResult, error) {
 	unlock, err := state.LockEmpty(store)
 	if err != nil {
@@ -45,6 +49,7 @@ func initLocked(store state.Store, req InitRequest) (InitResult, error) {
 	rootKey := state.NewSigningKey()
 	recovery := state.NewSigningKey()
 	issuingKey := state.NewSigningKey()
+	// The genesis is the immutable description of the mesh and of its root CA.
 	genesis := trust.Genesis{
 		Name:         req.Mesh,
 		Authority:    state.PublicKey(rootKey),
@@ -60,7 +65,8 @@ func initLocked(store state.Store, req InitRequest) (InitResult, error) {
 	} else if req.Organisation.Name != "" {
 		return InitResult{}, errors.New("the founder can be a named organisation only if there are several authorities")
 	}
-	unsigned := founder.Delegation(state.PublicKey(issuingKey), 0, now)
+	const firstEpoch = 0
+	unsigned := founder.Delegation(state.PublicKey(issuingKey), firstEpoch, now)
 	unsigned.NotBefore = now
 	root, err := newRoot(genesis, req.Authorities, unsigned)
 	if err != nil {
@@ -81,7 +87,7 @@ func initLocked(store state.Store, req InitRequest) (InitResult, error) {
 }
 
 // newRoot returns the root CA of a new mesh. authorities are the public keys of a multi-party root CA, if there is one.
-// The genesis then also has the terms of first, the founder's delegation.
+// The genesis of such a root CA also contains the content ("terms") of first, the founder's delegation.
 func newRoot(genesis trust.Genesis, authorities []string, first trust.Delegation) (*trust.Root, error) {
 	m, err := first.Proposal()
 	if err != nil {
@@ -106,11 +112,11 @@ func newRoot(genesis trust.Genesis, authorities []string, first trust.Delegation
 	return root, root.CheckTerms(&first)
 }
 
-// FirstGateway is overlay.FirstGateway.
+// FirstGateway describes the first gateway of an organisation, which certifies itself. It is overlay.FirstGateway.
 type FirstGateway struct {
 	Site, Gateway string
 	Prefixes      []netip.Prefix
-	Closed        bool
+	Closed        bool // the organisation starts with a signed policy that has the boundary policy.Closed
 }
 
 func (f FirstGateway) name() string { return cmp.Or(f.Gateway, "gw-"+f.Site) }

@@ -61,8 +61,9 @@ type Issuer struct {
 	ledger *ledger
 }
 
-// New returns an issuer with an empty ledger. It renews the certificates of the records in kept even if a replaced
-// root CA signed them. Nothing is stored until Save.
+// New returns an issuer with a new ledger. Nothing is stored until Save.
+// After a recovery, kept has the records of the gateways that stay members. The issuer renews their certificates,
+// although those certificates are under the replaced root CA key.
 func New(cfg Config, key ed25519.PrivateKey, d *trust.Delegation, kept []*record.Record) *Issuer {
 	i := &Issuer{cfg: cfg, key: key, delegation: d, mu: new(sync.Mutex), ledger: newLedger(d)}
 	i.ledger.carryOver(d, kept)
@@ -133,8 +134,11 @@ func (i *Issuer) WithLedgerOf(previous *Issuer) *Issuer {
 	return &Issuer{cfg: i.cfg, key: i.key, delegation: i.delegation, mu: previous.mu, ledger: previous.ledger}
 }
 
-// Save stores key, delegation, ledger and the given files atomically. If the store has another ledger, the new ledger
-// inherits its tombstones, and the old ledger can no longer be changed. A recovery calls Save before it extends the root.
+// Save makes i the issuer of the gateway: it stores the key, the delegation, the ledger and the given files atomically.
+//
+// If the store has another ledger, the new ledger inherits its tombstones, so that removed gateways stay removed.
+// The old ledger can no longer be changed.
+// A recovery calls Save before it adds the new epoch to Config.Root, so the delegation is then of a later epoch than the root.
 func (i *Issuer) Save(self *state.Identity, more ...state.File) error {
 	i.mu.Lock()
 	defer i.mu.Unlock()
@@ -192,6 +196,7 @@ func (i *Issuer) SignPolicy(p trust.Policy) ([]byte, error) {
 // recordsWith instead.
 func (i *Issuer) records() []*record.Record { return append(i.gatewayRecords(), i.leafRecords()...) }
 
+// gatewayRecords returns the records of all members that are not leaves.
 func (i *Issuer) gatewayRecords() []*record.Record { return i.recordsWith() }
 
 func (i *Issuer) leafRecords() []*record.Record {

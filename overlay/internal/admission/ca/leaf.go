@@ -12,8 +12,11 @@ import (
 )
 
 // renewLeaf is RenewAs for a leaf. Ten thousand leaves renew 33 times a second, which is too often to save the ledger.
-// renewLeaf therefore saves only ledger.leafHorizon, once a minute: a time that no certificate of that minute outlasts.
-// The new end of a lease reaches the disk with the next write of fileLeaves.
+//
+// A renewal therefore extends the lease only in memory, and the new end reaches the disk with the next write of fileLeaves.
+// After a crash, the issuer must still not give the address of a renewed leaf to another member. So once a minute,
+// renewLeaf saves ledger.leafHorizon, a time that no certificate of that minute outlasts.
+// A restarted issuer keeps the leases of all leaves until that time.
 func (i *Issuer) renewLeaf(chain trust.Chain, identity trust.IdentityKey, now time.Time) (trust.Chain, error) {
 	until := now.Add(EphemeralLifetime + trust.EphemeralTolerance)
 	i.mu.Lock()
@@ -80,7 +83,8 @@ func (l *ledger) leafPools() (pools []netip.Prefix) {
 	return cidr.Normalize(pools)
 }
 
-// withHomes adds the records of the preferred home gateways to the reply to a leaf, which then needs no session with the issuer.
+// withHomes adds the records of a leaf's preferred home gateways to the reply to that leaf.
+// A home gateway is a gateway that serves the leaf. With those records, the leaf needs no session with the issuer.
 func (i *Issuer) withHomes(reply trust.EnrolReply, chain trust.Chain) trust.EnrolReply {
 	if !chain.Certificate.Leaf || i.cfg.Registry == nil {
 		return reply

@@ -11,12 +11,15 @@ import (
 
 const (
 	fileLeaves = "issuer.leaves"
-	// maxRecentLeaves is how many leases of leaves the ledger's own file has before they move to fileLeaves.
+	// maxRecentLeaves is how many leases of leaves collect in the ledger's own file before they move to fileLeaves.
 	maxRecentLeaves = 64
 )
 
-// leafLeases is the content of fileLeaves, with an index. Thousands of leases in the ledger's own file would make every
-// join copy and write them all. A lease can be in both files, and then the later end counts.
+// leafLeases is the content of fileLeaves, with an index.
+//
+// Every join copies and writes the ledger's own file, which would be slow with the leases of thousands of leaves.
+// The lease of a new leaf therefore starts in that file, and moves to fileLeaves later, in a batch.
+// A lease can be in both files, and then the later end counts.
 type leafLeases struct {
 	all    []lease // only renewLeaf changes an element
 	index  map[leaseKey][]*lease
@@ -80,6 +83,7 @@ func (l *ledger) moveLeafLeases() {
 	for n, s := range recent {
 		moved[holder{s.Gateway, s.Identity}] = &recent[n]
 	}
+	// older gets the stored leases that no recent lease replaces. A replaced lease passes its end to its replacement.
 	older := slices.DeleteFunc(slices.Clone(l.leaves.all), func(s lease) bool {
 		replacement := moved[holder{s.Gateway, s.Identity}]
 		if replacement == nil {

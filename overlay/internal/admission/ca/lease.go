@@ -4,7 +4,6 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
-	"iter"
 	"net/netip"
 	"slices"
 	"time"
@@ -22,7 +21,7 @@ const EphemeralLifetime = 10 * time.Minute
 type lease struct {
 	Ticket   string       `json:"ticket"`
 	Identity key          `json:"identity"`
-	Use      uint64       `json:"use"`
+	Use      uint64       `json:"use"` // which use of the ticket has admitted the identity, from 1
 	Gateway  string       `json:"gateway"`
 	Address  netip.Prefix `json:"address,omitzero"`
 	Until    time.Time    `json:"until"`          // peers accept the member's certificates until this time
@@ -90,7 +89,8 @@ func (i *Issuer) admitLocked(id string, t *ledgerTicket, req *trust.EnrolRequest
 	}
 	var chain trust.Chain
 	if t.Ephemeral {
-		chain, err = i.signEphemeralLocked(next, 0, now)
+		const noEarlierGeneration = 0
+		chain, err = i.signEphemeralLocked(next, noEarlierGeneration, now)
 	} else {
 		chain, err = i.certifyLocked(next, now)
 	}
@@ -104,7 +104,7 @@ func (i *Issuer) admitLocked(id string, t *ledgerTicket, req *trust.EnrolRequest
 
 // countUse raises the join count of a certificate's ticket to the certificate's use number. The last use marks the ticket as redeemed.
 func (l *ledger) countUse(c *trust.Certificate, now time.Time) {
-	if c.Use == 0 {
+	if c.Use == 0 { // The certificate is from a plain ticket, or from no ticket.
 		return
 	}
 	id := hex.EncodeToString(c.Ticket[:])
@@ -117,145 +117,9 @@ func (l *ledger) countUse(c *trust.Certificate, now time.Time) {
 	}
 }
 
-// freeSlotLocked returns the first free name and address of a ticket. Names are reused as early as possible, because
-// a reused name supersedes the record that gateways of release 0.2.0 would keep for two more hours.
-func (i *Issuer) freeSlotLocked(id string, t *ledgerTicket, now time.Time) (lease, error) {
-	switch registry := i.cfg.Registry; {
-	case registry == nil: // Without a registry, the numbers of leaves and gateways are unknown.
-	case t.Leaf && registry.Directory().Len() >= record.MaxLeaves && i.leafCount() >= record.MaxLeaves:
-		return lease{}, fmt.Errorf("the organisation has %d leaves, which is the limit", record.MaxLeaves)
-	case t.Ephemeral && !t.Leaf && registry.Running(i.delegation) >= record.MaxPerDelegation*3/4:
-		return lease{}, fmt.Errorf("the organisation has %d gateways, and keeps the remaining places for permanent ones",
-			record.MaxPerDelegation*3/4)
-	}
-	if err := i.checkCapacityLocked(now); err != nil && !t.Ephemeral {
-		return lease{}, err
-	}
-	if slot, ok := i.ledger.preferUnrevoked(i.freeSlotsLocked(id, t, now)); ok {
-		return slot, nil
-	}
-	advice := "that of an ephemeral member is free a quarter of an hour after it has stopped"
-	if i.keepsLeases.Load() {
-		advice = "another issuer does not answer, and that of a killed member is free only when that issuer is back or removed"
-	}
-	switch {
-	case t.Pooled:
-		return lease{}, fmt.Errorf("no address of %v is free, of %d; %s", t.Prefixes[0], t.Slots(t.Prefixes), advice)
-	case t.Reusable():
-		return lease{}, fmt.Errorf("no name from %s-1 to %s-%d is free; %s", t.Gateway, t.Gateway, t.Slots(t.Prefixes), advice)
-	}
-	return lease{}, fmt.Errorf("the name %s is not free; %s", t.Gateway, advice)
-}
-
-// preferUnrevoked returns the first slot whose name no removed member had, or else the first slot. Local rules, host
-// firewalls and older gateways may still trust the address of a removed member.
-func (l *ledger) preferUnrevoked(slots iter.Seq[lease]) (first lease, ok bool) {
-	revoked := l.removedGateways()
-	for slot := range slots {
-		if !revoked[slot.Gateway] {
-			return slot, true
-		}
-		if !ok {
-			first = slot
-			ok = true
-		}
-	}
-	return first, ok
-}
-
-// freeSlotsLocked yields the slots of a ticket whose name and address are in no lease, member, valid record or other
-// open ticket. A ticket for one permanent gateway may take the name and address of a member, which it then replaces.
-// id is empty for a ticket that is not stored yet.
-func (i *Issuer) freeSlotsLocked(id string, t *ledgerTicket, now time.Time) iter.Seq[lease] {
-	l := i.ledger
-	takenNames := make(map[string]bool)
-	takenAddresses := make(map[netip.Prefix]bool)
-	var takenNetworks []netip.Prefix // the prefixes of more than one address that overlap the pool
-	replaces := !t.Reusable() && !t.Ephemeral
-	blocksSlot := func(gateway string) bool { return !replaces || gateway != t.Gateway }
-	markTaken := func(name string, prefixes ...netip.Prefix) {
-		if !blocksSlot(name) {
-			return
-		}
-		takenNames[name] = true
-		for _, p := range prefixes {
-			if p.IsSingleIP() {
-				takenAddresses[p] = true
-			} else if t.Pooled && p.Overlaps(t.Prefixes[0]) {
-				takenNetworks = append(takenNetworks, p)
-			}
-		}
-	}
-	for _, s := range l.leases {
-		markTaken(s.Gateway, s.Address)
-	}
-	for _, m := range l.members.rows {
-		if m.live() {
-			markTaken(m.Gateway, m.prefixes()...)
-		}
-	}
-	for _, r := range i.unrevoked(i.gatewayRecords()) {
-		if c := r.Chain.Certificate; r.ValidAt(now) {
-			markTaken(c.Gateway, c.Prefixes()...)
-		}
-	}
-	for _, other := range l.openTickets(now) {
-		if other.ID != id && other.Uses == 0 && !other.Pooled {
-			markTaken(other.Gateway, other.Prefixes...)
-		}
-	}
-	slotAt := i.slotOrderLocked(t)
-	return func(yield func(lease) bool) {
-		slots := t.Slots(t.Prefixes)
-		// For a ticket for leaves, the search resumes at the first slot that the last search found free.
-		start := l.leaves.cursor[id]
-		cursorSaved := false
-		for offset := range slots {
-			position := (start + offset) % slots
-			name, prefixes := t.Slot(slotAt(position), t.Gateway, t.Prefixes)
-			slot := lease{Gateway: name}
-			if t.Pooled {
-				slot.Address = prefixes[0]
-			}
-			taken := takenNames[name] || takenAddresses[slot.Address] || slices.ContainsFunc(takenNetworks, slot.Address.Overlaps)
-			// There can be thousands of leaves, so they are looked up for each slot instead of being marked above.
-			if taken || slices.ContainsFunc(i.leavesInLocked(slot, now), blocksSlot) {
-				continue
-			}
-			if t.Leaf && id != "" && !cursorSaved {
-				l.leaves.cursor[id] = position
-				cursorSaved = true
-			}
-			if !yield(slot) {
-				return
-			}
-		}
-	}
-}
-
-// leavesInLocked returns the names of the leaves that have the name or address of a slot, by a record or by fileLeaves.
-func (i *Issuer) leavesInLocked(slot lease, now time.Time) (names []string) {
-	for _, k := range slot.keys() {
-		for _, s := range i.ledger.leaves.index[k] {
-			names = append(names, s.Gateway)
-		}
-	}
-	if i.cfg.Registry == nil {
-		return names
-	}
-	for _, r := range i.unrevoked(i.cfg.Registry.Directory().Leaves(slot.Gateway, slot.Address.Addr().String())) {
-		c := r.Chain.Certificate
-		onlySiteMatches := c.Gateway != slot.Gateway && c.Site == slot.Gateway
-		if r.ValidAt(now) && !onlySiteMatches {
-			names = append(names, c.Gateway)
-		}
-	}
-	return names
-}
-
-// signEphemeralLocked signs an ephemeral certificate. Its generation is higher than above, and than that of any record with
-// the same name. The ledger stores nothing of earlier holders of the name, so the generation is also at least the Unix time.
-// A later holder thus supersedes all earlier holders.
+// signEphemeralLocked signs an ephemeral certificate that supersedes all earlier certificates with the same name.
+// Its generation is higher than the argument above, and higher than the generation of any record with the name.
+// The ledger stores nothing of earlier holders of the name, so the generation is also at least the Unix time.
 func (i *Issuer) signEphemeralLocked(req certifyRequest, above uint64, now time.Time) (trust.Chain, error) {
 	for _, r := range i.recordsWith(req.gateway) {
 		if c := r.Chain.Certificate; c.Gateway == req.gateway && i.sharesLedger(r.Chain.Delegation) {
@@ -265,7 +129,9 @@ func (i *Issuer) signEphemeralLocked(req certifyRequest, above uint64, now time.
 	return i.signLocked(req, max(above+1, uint64(max(0, now.Unix()))), now)
 }
 
-// renewEphemeralLocked is RenewAs for an ephemeral certificate, whose terms never change.
+// renewEphemeralLocked is RenewAs for an ephemeral certificate. The name, key and grants of such a certificate never change.
+// Any issuer of the organisation renews it, as long as the certificate is accepted, its ticket is not cancelled, and no
+// other gateway has its name or address.
 func (i *Issuer) renewEphemeralLocked(chain trust.Chain, identity trust.IdentityKey, now time.Time) (trust.Chain, error) {
 	l := i.ledger
 	c := chain.Certificate
@@ -355,94 +221,4 @@ func (i *Issuer) ExpireLeases(now time.Time, synced bool) error {
 		}
 		return nil
 	})
-}
-
-// ticketWarningsLocked warns of reusable tickets that refuse joins, or soon will. A used-up ticket for permanent members
-// causes no warning, because such a ticket is meant to be used up.
-func (i *Issuer) ticketWarningsLocked(now time.Time) (out []string) {
-	if l := i.ledger; l.leavesDamaged != nil && now.Before(l.unsavedUntil) {
-		out = append(out, fmt.Sprintf("%v; until %s a new leaf can get the address of another",
-			l.leavesDamaged, l.unsavedUntil.Format(time.DateTime)))
-	}
-	for _, s := range i.ticketsLocked() {
-		t := i.ledger.tickets.rows[s.ID]
-		warn := func(format string, args ...any) {
-			out = append(out, fmt.Sprintf("ticket %.8s of site %s: ", s.ID, t.Site)+fmt.Sprintf(format, args...))
-		}
-		if i.ledger.lacksSuccessor(t, now) {
-			warn("it admits no member, because its issuer was removed: make a new ticket, or cancel this one")
-		}
-		ownReusable := t.Owner == i.ledger.id && t.Reusable()
-		usedUp := !t.Ephemeral && !t.Redeemed.IsZero()
-		if !ownReusable || now.After(t.Expiry) || usedUp {
-			continue
-		}
-		slots := t.Slots(t.Prefixes)
-		// Count down from all slots, and stop as soon as enough free slots rule out the warning.
-		taken := slots
-		for range i.freeSlotsLocked(s.ID, t, now) {
-			taken--
-			if !nearlyAll(taken, slots) {
-				break
-			}
-		}
-		if nearlyAll(taken, slots) && t.Redeemed.IsZero() {
-			warn("%d of %d names and addresses are taken, and joins fail when all are: make a ticket with a larger pool", taken, slots)
-		}
-		if t.Uses > 0 && nearlyAll(t.Joins, uint64(t.Uses)) {
-			warn("%d of %d uses are spent: make a new ticket, and cancel this one when it is no longer used", t.Joins, t.Uses)
-		}
-		if t.Ephemeral && t.Joins > 0 && t.Expiry.Sub(now) < min(week, t.Expiry.Sub(t.Made)/5) {
-			warn("it admits no member after %s: make a new ticket", t.Expiry.UTC().Format(time.DateTime))
-		}
-	}
-	return out
-}
-
-// nearlyAll reports whether part is at least 80 % of total.
-func nearlyAll[N int | uint32 | uint64](part, total N) bool { return part*5 >= total*4 }
-
-// describeLocked completes the status of some tickets, in place. A reusable, ephemeral or pooled ticket gets the number
-// of its members. A ticket of another issuer gets the name of that issuer, and whether the issuer was removed or replaced.
-func (i *Issuer) describeLocked(tickets []TicketStatus) []TicketStatus {
-	members := make(map[string]int)
-	now := i.now()
-	for _, r := range i.unrevokedRecords() {
-		if c := r.Chain.Certificate; c.Use != 0 && !r.Left && r.ValidAt(now) {
-			members[hex.EncodeToString(c.Ticket[:])]++
-		}
-	}
-	for n, t := range tickets {
-		tickets[n].Members = members[t.ID]
-		row := i.ledger.tickets.rows[t.ID]
-		if issuer := i.ledger.members.rows[row.By]; issuer != nil && row.Owner != i.ledger.id {
-			tickets[n].Issuer = issuer.Gateway
-			tickets[n].Orphaned = issuer.ended()
-		}
-	}
-	return tickets
-}
-
-// ticketsInUseLocked returns the IDs of the tickets of which a lease or a record has a certificate that has not expired.
-func (i *Issuer) ticketsInUseLocked(now time.Time) map[string]bool {
-	all := slices.Collect(i.ledger.allLeases())
-	for _, r := range i.records() {
-		all = append(all, leaseOf(r.Chain.Certificate))
-	}
-	inUse := make(map[string]bool)
-	for _, s := range all {
-		inUse[s.Ticket] = inUse[s.Ticket] || !now.After(s.Until)
-	}
-	return inUse
-}
-
-// inheritedAddressLocked returns the pool address of the gateway that a ticket replaces, if the ticket grants that address.
-// The new machine takes over the address. Otherwise the result is the zero prefix.
-func (i *Issuer) inheritedAddressLocked(t *ledgerTicket) netip.Prefix {
-	for _, r := range i.records() {
-		if c := r.Chain.Certificate; c.Gateway == t.Gateway && slices.Contains(t.Prefixes, c.Address) {
-			return c.Address
-		}
-	}
-	return netip.Prefix{}
 }

@@ -33,8 +33,8 @@ type ledger struct {
 	nextGrant uint64                    // the next grant number
 	promised  map[string][]TicketStatus // the open tickets of issuers of release 0.2.0, by their gateway IDs
 	clock     pruneClock                // the time by which rows are pruned
-	leases    []lease                   // the leases in the ledger's own file
-	leaves    *leafLeases               // the leases in fileLeaves
+	leases    []lease                   // the leases in fileLedger
+	leaves    *leafLeases               // the leases of leaves that have moved to a separate file, fileLeaves
 
 	leafHorizon time.Time // peers accept no renewed certificate of a leaf after this time; see renewLeaf
 
@@ -130,6 +130,8 @@ func decodeLedger(b []byte, d *trust.Delegation) (*ledger, error) {
 	l.unsavedUntil = f.LeafHorizon
 	l.merge(f.Rows)
 	l.mergeLegacy(f.legacyLedger)
+	// Release 0.2.0 stores only its own tickets, and has no table of organisations.
+	// A redeemed ticket with a site prefix shows that an organisation exists.
 	for id, t := range f.Tickets {
 		t.Owner = l.id
 		l.tickets.merge(id, t)
@@ -140,6 +142,8 @@ func decodeLedger(b []byte, d *trust.Delegation) (*ledger, error) {
 	return l, nil
 }
 
+// encode returns the content of fileLedger. It repeats the members and the own plain tickets in the format of release 0.2.0,
+// so that the gateway can be downgraded.
 func (l *ledger) encode() ([]byte, error) {
 	own := maps.Clone(l.tickets.rows)
 	maps.DeleteFunc(own, func(_ string, t *ledgerTicket) bool { return t.Owner != l.id || t.Cancelled || !t.plain() })
@@ -248,9 +252,12 @@ func (l *ledger) clone() *ledger {
 	return &c
 }
 
-// update is the write path of the ledger. It merges what the mesh has signed, calls change, prunes, and writes the
-// result at most once. After any error the ledger is as it was, so memory is never ahead of the disk. change may
-// call the methods that need the lock; the caller acts on its results only if update returns nil.
+// update is the write path of the ledger, and works like a database transaction. It merges the certificates and revocations
+// of the registry, calls change, prunes, and writes the result at most once.
+// After any error the ledger is as it was, so memory is never ahead of the disk.
+//
+// change runs under the lock, and so may call the methods whose names end in Locked.
+// The caller acts on the results of change only if update returns nil.
 func (i *Issuer) update(now time.Time, change func(*ledger) error) (err error) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
@@ -262,7 +269,7 @@ func (i *Issuer) update(now time.Time, change func(*ledger) error) (err error) {
 	if l.retired {
 		return ErrNotIssuer
 	}
-	*l = *l.clone()
+	*l = *l.clone() // The changes go to new tables, so that before stays intact for the rollback.
 	defer func() {
 		if err != nil {
 			*l = before
@@ -301,8 +308,11 @@ func (l *ledger) holders() map[string]key {
 	return out
 }
 
-// open reports whether a ticket can be redeemed, and so reserves its name and prefixes. An ephemeral member has no row
-// that shows when it has started. An ephemeral ticket therefore stays open for one certificate lifetime after its expiry or last use.
+// open reports whether a ticket can be redeemed, and so reserves its name and prefixes. A ticket is open until it is spent,
+// cancelled or expired, or until another issuer that has made the ticket is removed or replaced.
+//
+// An ephemeral ticket stays open for one certificate lifetime after its expiry or last use. Its last member may still start
+// in that time, and has no row that would reserve the name and prefixes.
 func (l *ledger) open(t *ledgerTicket, now time.Time) bool {
 	if t.Ephemeral {
 		now = now.Add(-EphemeralLifetime - trust.EphemeralTolerance)

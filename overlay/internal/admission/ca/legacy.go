@@ -13,11 +13,12 @@ import (
 )
 
 // legacyLedger is what releases up to 0.2.0 store and replicate. It has no tombstones.
+// An issuer converts to and from this format, so that it can replicate with an older issuer, and can be upgraded or downgraded.
 type legacyLedger struct {
-	Grants   map[string][]legacyGrant  `json:"grants"`   // by site
-	Gateways map[string]*legacyGateway `json:"gateways"` // by name
-	Removed  map[string]uint64         `json:"removed,omitempty"`
-	Carried  map[string]flag           `json:"carried,omitempty"`
+	Grants   map[string][]legacyGrant  `json:"grants"`            // by site
+	Gateways map[string]*legacyGateway `json:"gateways"`          // by name
+	Removed  map[string]uint64         `json:"removed,omitempty"` // the last generation of each removed name
+	Carried  map[string]flag           `json:"carried,omitempty"` // the chains that a recovery has kept
 }
 
 type legacyGrant struct {
@@ -77,12 +78,13 @@ func (l *ledger) legacy() legacyLedger {
 				g.Turns[p] = stored.Turn
 			}
 			if !stored.withdrawn() && stored.Number != 0 {
-				numbers[m.Site][p] = numbers[m.Site][p].join(grant{Number: stored.Number})
+				numbers[m.Site][p] = numbers[m.Site][p].join(grant{Number: stored.Number}) // keeps the lower number
 			}
 		}
 	}
 	for site, grants := range numbers {
-		for _, p := range (&member{Grants: grants}).prefixes() {
+		sortedPrefixes := (&member{Grants: grants}).prefixes()
+		for _, p := range sortedPrefixes {
 			out.Grants[site] = append(out.Grants[site], legacyGrant{p, grants[p].Number})
 		}
 	}
@@ -136,6 +138,8 @@ func (old legacyLedger) member(name string) *member {
 }
 
 // mergeLegacy merges a ledger in the format of release 0.2.0, which must have passed legacyLedger.check.
+// Each gateway becomes a member row. A removal has no identity in that format, and so cannot become a tombstone.
+// It goes to the table removedNames instead, unless a tombstone already covers it.
 func (l *ledger) mergeLegacy(old legacyLedger) {
 	l.carried.mergeAll(old.Carried)
 	known := make(map[string]uint64) // by name, the highest generation whose removal a tombstone already records

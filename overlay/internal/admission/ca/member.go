@@ -54,7 +54,7 @@ func (i *Issuer) membersLocked() []Member {
 	}
 	for _, r := range i.unrevokedRecords() {
 		c := r.Chain.Certificate
-		if c.Ephemeral && (r.Left || !r.ValidAt(i.now())) {
+		if c.Ephemeral && (r.Left || !r.ValidAt(i.now())) { // An ephemeral membership ends when the member leaves or expires.
 			continue
 		}
 		if r.Chain.Delegation.SameOrganisation(i.delegation) && !l.members.rows[originOf(c)].removed() {

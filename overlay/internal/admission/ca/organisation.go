@@ -17,7 +17,10 @@ import (
 // ErrOrganisationRevoked says that a name cannot be used again.
 var ErrOrganisationRevoked = errors.New("an organisation of this name was removed; choose another name")
 
-// Organisation is overlay.Organisation: the name constraints and address ranges of intermediate CAs.
+// Organisation is a part of the mesh with its own issuers, and the constraints on what those issuers may certify.
+// For example, the organisation acme may certify only sites whose names begin with "acme-", and prefixes in 10.20.0.0/16.
+// The site names and ranges of two organisations must not overlap. An empty Name stands for the unconstrained founder.
+// The type is overlay.Organisation.
 type Organisation struct {
 	Name       string
 	SitePrefix string
@@ -77,9 +80,9 @@ func (o Organisation) checkInside(site string, prefixes []netip.Prefix) error {
 	return nil
 }
 
-// checkOutside refuses a site of another organisation that uses names or addresses of o.
+// checkOutside takes a site that does not belong to o, and refuses that site if it uses names or addresses of o.
 func (o Organisation) checkOutside(site string, prefixes []netip.Prefix) error {
-	if o.Name == "" {
+	if o.Name == "" { // The founder's ranges cover all addresses, but reserve none.
 		return nil
 	}
 	if strings.HasPrefix(site, o.SitePrefix) {
@@ -99,6 +102,8 @@ func (o Organisation) checkDisjoint(other Organisation) error {
 	if other.Name == o.Name {
 		return fmt.Errorf("organisation %s is there already, or has a ticket", o.Name)
 	}
+	// The site prefix plus "*" stands for any site of an organisation. Either site prefix may begin with the other,
+	// so the names are checked in both directions.
 	if err := other.checkOutside(o.SitePrefix+"*", o.Ranges); err != nil {
 		return err
 	}
@@ -118,14 +123,16 @@ func (o Organisation) CheckFree(records []*record.Record) error {
 	return nil
 }
 
-// AnyChain stands for every certificate under a delegation, to ask whether all of them are revoked.
+// AnyChain returns a chain with an empty certificate, which stands for every certificate under a delegation.
+// That chain counts as revoked only if a revocation covers all of those certificates.
 func AnyChain(d trust.Delegation) trust.Chain {
 	return trust.Chain{Delegation: &d, Certificate: new(trust.Certificate)}
 }
 
 // organisationRevoked reports whether a revocation covers all certificates of an organisation under the current root CA key.
 func (i *Issuer) organisationRevoked(o Organisation) bool {
-	return i.revoked(AnyChain(o.Delegation([32]byte{}, i.cfg.Root.Epoch(), time.Time{})))
+	var anyKey [32]byte // The revocation of an organisation does not depend on the issuing key or on the time.
+	return i.revoked(AnyChain(o.Delegation(anyKey, i.cfg.Root.Epoch(), time.Time{})))
 }
 
 func (t *ledgerTicket) organisation() Organisation {

@@ -10,7 +10,11 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
-// OverlapError is overlay.OverlapError.
+// The gateways of one site may share prefixes, but the prefixes of different sites must not overlap. An issuer checks this
+// before it makes a ticket or adds a grant. A site holds a prefix through a member, an open ticket or a declared pool.
+// Another organisation holds its whole address ranges, and all site names that begin with its site prefix.
+
+// OverlapError says that a requested prefix overlaps a prefix of another site. It is overlay.OverlapError.
 type OverlapError struct {
 	Prefix netip.Prefix // what was requested
 	Other  netip.Prefix // what it overlaps
@@ -22,8 +26,8 @@ func (e *OverlapError) Error() string {
 	return fmt.Sprintf("prefix %v overlaps %v, which site %s holds", e.Prefix, e.Other, e.Site)
 }
 
-// checkFreeLocked refuses a site or prefixes outside this issuer's organisation, and those that another
-// organisation or site holds according to the ledger or a record.
+// checkFreeLocked returns an error unless a site can get some prefixes. The site name and the prefixes must be within the
+// constraints of this issuer's organisation. No other organisation or site may hold them, according to the ledger or a record.
 func (i *Issuer) checkFreeLocked(site string, prefixes []netip.Prefix, now time.Time) error {
 	if err := OrganisationOf(i.delegation).checkInside(site, prefixes); err != nil {
 		return err
@@ -83,7 +87,7 @@ func (l *ledger) overlap(site string, prefixes []netip.Prefix, now time.Time) *O
 }
 
 // inUseLocked reports whether a prefix overlaps the range of another organisation, or a grant in the unexpired
-// certificate of another site.
+// certificate of another site. Unlike checkFreeLocked, it ignores tickets, pools, and grants that no member has shown.
 func (i *Issuer) inUseLocked(site string, p netip.Prefix, now time.Time) bool {
 	for _, o := range i.ledger.organisations.rows {
 		if slices.ContainsFunc(o.Ranges, p.Overlaps) {

@@ -12,6 +12,14 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 )
 
+// A tombstone or a withdrawal must stay in the ledger for as long as a certificate from before that change can be renewed.
+// Otherwise the removed gateway, or the withdrawn prefix, would come back with such a certificate.
+// Two things could make an issuer delete a row too early, and each has a guard:
+//
+//   - The host's clock jumps ahead. Pruning therefore uses a pruneClock, which advances in bounded steps.
+//   - Another issuer is out of reach, has not heard of the change, and keeps renewing the certificate.
+//     Time therefore stands still for pruning until that issuer is back or removed (ledger.horizon).
+
 const (
 	week = 7 * 24 * time.Hour
 	// maxClockStep is how far a pruneClock advances in a week of the host's clock, or in one jump of it.
@@ -27,8 +35,8 @@ type pruneClock struct {
 	Read time.Time `json:"read"` // the host's clock at the last step
 }
 
-// step moves the clock to now, but forward by at most maxClockStep, if the host's clock has moved by a week since the
-// last step. step reports whether it has changed the clock.
+// step sets the clock to now, but advances the clock by at most maxClockStep. It does so only if the host's clock has moved
+// by a week since the last step, in either direction. step reports whether it has changed the clock.
 func (c *pruneClock) step(now time.Time) bool {
 	now = now.UTC()
 	if now.Sub(c.Read).Abs() < week {
@@ -43,9 +51,10 @@ func (c *pruneClock) step(now time.Time) bool {
 	return true
 }
 
-// horizon returns the time that pruning and the expiry of revocations may rely on. That is now, unless the last known
-// certificate of a live issuer has expired: the horizon then stays at the earliest such expiry. That issuer is out of reach,
-// and may still renew a member whose removal it has not heard of.
+// horizon returns the time that pruning and the expiry of revocations may rely on. Normally that time is now.
+//
+// If the last known certificate of a live issuer has expired, that issuer is out of reach. It may still renew a member
+// whose removal it has not heard of. The horizon then stays at the earliest such expiry.
 func (l *ledger) horizon(now time.Time) time.Time {
 	for _, m := range l.members.rows {
 		if m.live() && m.Issued == l.term && m.Until.Before(now) {
@@ -87,7 +96,7 @@ func (i *Issuer) pruneLocked(now time.Time) {
 	if horizon.Before(l.clock.Time) {
 		l.renewWithdrawals(horizon)
 	}
-	cutoff := horizon.Add(-retention)
+	cutoff := horizon.Add(-retention) // A certificate that has expired before cutoff cannot be renewed any more.
 	l.members.deleteFunc(func(_ key, m *member) bool { return l.validUntil(m).Before(cutoff) })
 	l.removedNames.deleteFunc(func(_ string, r removedName) bool { return r.Since.Add(CertificateLifetime).Before(cutoff) })
 	l.pools.deleteFunc(func(_ string, p poolRow) bool { return p.Deleted && p.Changed < cutoff.Unix() })

@@ -7,6 +7,8 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"net/netip"
+	"slices"
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
@@ -20,8 +22,11 @@ const replyRecords = 4
 // replyRoom is how many bytes a reply has for records and signer lists, beside the certificate chain.
 const replyRoom = 56 << 10
 
-// Redeem answers an encrypted enrolment request for the gateway self. The reply, which may be a refusal, is encrypted
-// too. admitted says that the request has spent a use of a ticket. An error means that the request cannot be answered at all.
+// Redeem answers the encrypted request of a machine that joins with a ticket. self is the gateway of this issuer.
+// The reply, which may be a refusal, is encrypted too. admitted says that the request has spent a use of a ticket.
+// An error means that the request cannot be answered at all.
+//
+// A reply can be lost, so a machine may repeat its request. The same identity is then admitted again without spending a use.
 func (i *Issuer) Redeem(sealed []byte, self *state.Identity, now time.Time) (answer []byte, admitted bool, _ error) {
 	req, err := i.openRequest(sealed, self)
 	if err != nil {
@@ -35,8 +40,8 @@ func (i *Issuer) Redeem(sealed []byte, self *state.Identity, now time.Time) (ans
 	return answer, admitted, err
 }
 
-// decide verifies a request and its ticket, and certifies the new gateway. A certificate leaves the machine only
-// after the ledger is on disk.
+// decide verifies a request and its ticket, certifies the new gateway, and tells the Listener if the request has spent a use.
+// decide returns a certificate only after the ledger is on disk.
 func (i *Issuer) decide(req *trust.EnrolRequest, now time.Time) (reply trust.EnrolReply, admitted bool) {
 	id := hex.EncodeToString(req.TicketID[:])
 	var before, after *ledgerTicket
@@ -131,7 +136,7 @@ func (i *Issuer) decideLocked(id string, req *trust.EnrolRequest, now time.Time)
 
 // admitOrganisationLocked redeems the ticket of an organisation: the key of the request becomes its issuing key.
 func (i *Issuer) admitOrganisationLocked(id string, t *ledgerTicket, issuing trust.IdentityKey, now time.Time) trust.EnrolReply {
-	if t.Certificate == nil {
+	if t.Certificate == nil { // For an organisation, this field has the delegation. A repeated request gets the stored delegation.
 		d, err := i.delegateLocked(t, issuing, now)
 		if err != nil {
 			return refuse(err.Error())
@@ -154,7 +159,7 @@ func (i *Issuer) grantReply(certificate []byte) trust.EnrolReply {
 	}
 	reply := trust.EnrolReply{Status: trust.EnrolGranted, Delegation: i.delegation.Raw(), Certificate: certificate, Signers: signers}
 	room := replyRoom - len(bytes.Join(signers, nil))
-	// The records of issuers come first, because a strict gateway accepts ACLs from the issuers that it starts with.
+	// The records of issuers come first. A gateway with the setting "strict" accepts ACLs from the issuers that it starts with.
 	var issuers, others []*record.Record
 	for _, r := range i.unrevoked(i.gatewayRecords()) {
 		if r.Issues && r.Chain.Delegation.SameOrganisation(i.delegation) {
@@ -179,4 +184,15 @@ func expired(t *ledgerTicket, now time.Time) trust.EnrolReply {
 
 func refuse(reason string) trust.EnrolReply {
 	return trust.EnrolReply{Status: trust.EnrolRefused, Reason: reason}
+}
+
+// inheritedAddressLocked returns the pool address of the gateway that a ticket replaces, if the ticket grants that address.
+// The new machine takes over the address. Otherwise the result is the zero prefix.
+func (i *Issuer) inheritedAddressLocked(t *ledgerTicket) netip.Prefix {
+	for _, r := range i.records() {
+		if c := r.Chain.Certificate; c.Gateway == t.Gateway && slices.Contains(t.Prefixes, c.Address) {
+			return c.Address
+		}
+	}
+	return netip.Prefix{}
 }

@@ -10,9 +10,13 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
-	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
 )
+
+// The issuers of an organisation replicate the ledger by pulling changes from each other. Each change of a row raises the
+// version of the ledger. An issuer sends a cursor, which names the last version that it has received from the other issuer.
+// The other issuer answers with Page: the rows that have changed since, and the next cursor. Merge joins those rows with
+// the local rows. Versions are not stored, so the transfer starts from the beginning after the sender's restart.
 
 const (
 	// FirstPage is the cursor that requests a whole ledger.
@@ -55,7 +59,7 @@ func (i *Issuer) Version() uint64 {
 	return *i.ledger.version
 }
 
-// Acknowledges reports whether an issuer that requests a cursor has merged a version of the ledger.
+// Acknowledges reports whether the issuer that has sent a cursor has merged all changes of this ledger up to version.
 func (i *Issuer) Acknowledges(cursor string, version uint64) bool {
 	i.mu.Lock()
 	defer i.mu.Unlock()
@@ -89,9 +93,9 @@ func (l *ledger) page(cursor string) ([]byte, error) {
 	}
 }
 
-// Merge adds a Page of another issuer to the ledger, or the Snapshot of one that runs release 0.2.0.
+// Merge adds a Page of another issuer to the ledger. An issuer of release 0.2.0 sends a Snapshot instead, which Merge also accepts.
 func (i *Issuer) Merge(from trust.GatewayID, raw []byte) (Merged, error) {
-	var in struct {
+	var in struct { // A Page fills the first field, and a Snapshot fills the other two fields.
 		page
 		legacyLedger
 		Open []TicketStatus `json:"open"`
@@ -136,7 +140,7 @@ func (l *ledger) checkSize() error {
 func (i *Issuer) CatchUp(now time.Time) ([]telemetry.Event, error) {
 	return i.updateNames(now, func(l *ledger) error {
 		for _, r := range i.leafRecords() {
-			if i.learnsFrom(r.Chain) { // catchUpLocked reads the gateways alone
+			if i.learnsFrom(r.Chain) { // update counts the ticket uses of gateways, but does not read the records of leaves.
 				l.countUse(r.Chain.Certificate, now)
 			}
 		}
@@ -170,69 +174,4 @@ func (i *Issuer) updateNames(now time.Time, change func(*ledger) error) (conflic
 		return nil, err
 	}
 	return conflicts, nil
-}
-
-// FormerIssuers returns the members that were issuers before the root CA key was replaced, and whose tombstones
-// no issuer has fetched since. They may have removed a gateway behind a partition.
-func (i *Issuer) FormerIssuers() (out []trust.GatewayID) {
-	i.mu.Lock()
-	defer i.mu.Unlock()
-	for _, m := range i.ledger.members.rows {
-		issuedUnderEarlierKey := m.Issued < i.ledger.term
-		tombstonesPending := m.HandedOver < m.Issued
-		if m.live() && issuedUnderEarlierKey && tombstonesPending {
-			out = append(out, trust.IDOf(i.cfg.Root.ID(), trust.IdentityKey(m.Identity)))
-		}
-	}
-	return out
-}
-
-// FormerPage is Issuer.Page for the tombstones of the ledger that a former issuer has in its store; d is any current delegation.
-// The stored ledger does not change any more, so a cursor is a position in its sorted tombstones, and is valid across restarts.
-func FormerPage(store state.Store, d *trust.Delegation, cursor string) ([]byte, error) {
-	old, err := loadLedger(store, d)
-	if err != nil {
-		return nil, err
-	}
-	l := newLedger(d)
-	l.session = old.id
-	for _, origin := range old.tombstones() {
-		l.members.merge(origin, old.members.rows[origin])
-	}
-	return l.page(cursor)
-}
-
-// tombstones returns the keys of the tombstones, sorted.
-func (l *ledger) tombstones() (out []key) {
-	for origin, m := range l.members.rows {
-		if m.ended() {
-			out = append(out, origin)
-		}
-	}
-	slices.SortFunc(out, func(a, b key) int { return slices.Compare(a[:], b[:]) })
-	return out
-}
-
-// Inherit is Merge for a FormerPage: it takes only the tombstones. With the last page, or with nil, it records
-// that this former issuer has nothing more to hand over.
-func (i *Issuer) Inherit(from trust.GatewayID, raw []byte) (Merged, error) {
-	var p page
-	if raw != nil {
-		if err := json.Unmarshal(raw, &p); err != nil {
-			return Merged{}, err
-		}
-	}
-	if err := p.Rows.check(); err != nil {
-		return Merged{}, err
-	}
-	now := i.now()
-	return Merged{Cursor: p.Cursor, More: p.More}, i.update(now, func(l *ledger) error {
-		l.inherit(p.Rows, now)
-		for origin, m := range l.members.rows {
-			if !p.More && m.Issued > 0 && trust.IDOf(i.cfg.Root.ID(), trust.IdentityKey(m.Identity)) == from {
-				l.members.merge(origin, &member{HandedOver: m.Issued})
-			}
-		}
-		return l.checkSize()
-	})
 }

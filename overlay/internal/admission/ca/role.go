@@ -13,7 +13,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
-// Roles is overlay.Roles.
+// Roles are what a certificate permits apart from prefixes: to relay between other gateways, to be an exit node to the
+// internet, and to answer for DNS domains. The type is overlay.Roles.
 type Roles struct {
 	Relay   bool
 	Exit    bool
@@ -63,7 +64,9 @@ func rolesIn(list []trust.Role) Roles {
 	return out
 }
 
-// roleTable has the last change of each role of a member. Certificates carry the table too. A ledger that was lost,
+// roleTable has the last grant or withdrawal of each role of a member. If issuers disagree about a role, the later change wins.
+//
+// Certificates carry the table too, as their roles and the times in Certificate.Changed. A ledger that was lost,
 // restored or rewritten by release 0.3.0 therefore learns the table again from the member's certificate.
 type roleTable map[trust.Role]roleChange
 
@@ -99,6 +102,7 @@ func (t roleTable) changes(roles []trust.Role, granted bool, now time.Time) role
 	return out
 }
 
+// roleTableOf returns the table that a certificate carries. A changed role that the certificate lacks was withdrawn.
 func roleTableOf(c *trust.Certificate) roleTable {
 	out := make(roleTable)
 	granted := c.Roles()
@@ -114,6 +118,7 @@ func (t roleTable) knows(c *trust.Certificate) bool { return maps.Equal(t, t.joi
 // nextRolesLocked returns the roles of the next certificate of m, sorted. Partitioned issuers may have granted
 // more domains than a certificate holds: the earlier grants win.
 func (i *Issuer) nextRolesLocked(m *member) (out []trust.Role) {
+	// The relay role of the member's ticket (m.Relay) counts until the table has a change of that role.
 	relay, changed := m.Roles[trust.RoleRelay]
 	relaysByTicket := !changed && m.Relay
 	mayGrantRelay := i.delegation.Permissions&trust.MayRelay != 0
@@ -180,10 +185,10 @@ func (i *Issuer) HasCurrentRoles(c *trust.Certificate) bool {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	m := i.ledger.members.rows[originOf(c)]
-	if !m.live() || m.Identity != key(c.Identity) {
+	if !m.live() || m.Identity != key(c.Identity) { // The ledger has no live row for this key, and so changes nothing.
 		return true
 	}
-	if !m.has(c) {
+	if !m.has(c) { // A renewal would first learn from c. The same is done here on a copy of the row.
 		m = m.join(m.rowFor(c, i.now()))
 	}
 	return slices.Equal(i.nextRolesLocked(m), c.Roles())
@@ -199,7 +204,7 @@ func (i *Issuer) HasRoleChanges() bool {
 }
 
 // changeRolesLocked grants roles to a member, or withdraws them if granted is false. It skips the roles that are already
-// in the requested state, and sets out.Roles and out.HasRoleChanges.
+// in the requested state, and sets out.Roles and out.ChangedRoles.
 func (i *Issuer) changeRolesLocked(origin key, roles Roles, granted bool, out *GrantChange, now time.Time) error {
 	l := i.ledger
 	m := l.members.rows[origin]
@@ -208,12 +213,14 @@ func (i *Issuer) changeRolesLocked(origin key, roles Roles, granted bool, out *G
 		if granted {
 			return slices.Contains(held, r)
 		}
+		// The table can grant a role that held lacks, such as a domain beyond the limit. That role is withdrawn too.
 		return !slices.Contains(held, r) && !m.Roles[r].Granted
 	})
 	out.Roles = rolesIn(held)
 	if len(list) == 0 {
 		return nil
 	}
+	// A withdrawal only needs issuers that know roles. A grant needs further checks, which include that check.
 	err := i.checkIssuersLocked(record.RenewsRoles)
 	if granted {
 		err = i.checkRolesLocked(m.Site, held, list, now)
@@ -238,7 +245,7 @@ func (i *Issuer) checkIssuersLocked(needed record.Capabilities) error {
 	return nil
 }
 
-// checkRolesLocked returns an error if a gateway of a site, which has the roles held, cannot get the roles added.
+// checkRolesLocked returns an error if a gateway of a site cannot get further roles. held are its present roles, and added the new roles.
 func (i *Issuer) checkRolesLocked(site string, held, added []trust.Role, now time.Time) error {
 	if len(added) == 0 {
 		return nil

@@ -9,6 +9,13 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 )
 
+// The signer list of an organisation names the issuing keys that may sign its ACL, and the issuing keys that are revoked.
+// A change is a new signed version of the list, and gateways merge all versions that they accept.
+//
+// The revocation of an issuing key must not cut off the members that the key has certified. The revocation therefore
+// lists the certificates that stay valid ("kept"). It names each certificate by its trust.Terms, a hash of the identity,
+// names, grants and roles, which a renewal does not change.
+
 // maxKept bounds how many certificates the key revocations of a signer list keep valid, so that the signed list fits its size limit.
 const maxKept = 2560
 
@@ -18,9 +25,9 @@ func (i *Issuer) SignSigners(more trust.SignerList) ([]byte, error) {
 	return trust.SignerVersion{Delegation: i.delegation, List: list}.Sign(i.cfg.Root.ID(), i.key)
 }
 
-// KeyRevocations returns the revocations of some issuing keys. Each revocation lists the certificates under its key that stay
-// valid: those of the known members, except the gateways that are issuers. The result also repeats the earlier
-// revocations, without the certificates that no member uses any more.
+// KeyRevocations returns the revocations of some issuing keys. Each revocation keeps the certificates that its key has
+// signed for known members, unless the member is an issuer. It also keeps the certificates of the members that have not run yet.
+// The result repeats the earlier revocations, without the certificates that no member uses any more.
 func (i *Issuer) KeyRevocations(keys []trust.IssuingKey) []trust.KeyRevocation {
 	keys = slices.Clone(keys)
 	for _, v := range i.cfg.Registry.SignerList().Revoked {
@@ -61,8 +68,9 @@ func (i *Issuer) unstartedTerms() (terms []trust.Terms) {
 	return terms
 }
 
-// HandOver returns a version of the signer list that adds successor, the next issuing key of this gateway. The issuing key
-// in the store signs that version, even if its root CA was replaced. HandOver returns nil unless the stored key is a signer.
+// HandOver lets a signer stay a signer when its gateway gets a new issuing key. It returns a version of the signer list
+// that adds the key of successor. The old issuing key, which is still in the store, signs that version, even if its root CA
+// was replaced. HandOver returns nil unless the old key is a signer.
 func HandOver(cfg Config, successor *trust.Delegation) ([]byte, error) {
 	list := cfg.Registry.SignerList()
 	if !list.HasDocument() {
@@ -86,6 +94,7 @@ func HandOver(cfg Config, successor *trust.Delegation) ([]byte, error) {
 	}
 	signer.IssuingKey = successor.IssuingKey()
 	list = list.Merge(trust.SignerList{Signers: []trust.Signer{signer}})
+	// The version leaves out the revocations of keys from a later epoch than the signing key.
 	list.Revoked = slices.DeleteFunc(list.Revoked, func(v trust.KeyRevocation) bool { return v.Epoch > d.Epoch })
 	return trust.SignerVersion{Delegation: d, List: list}.Sign(cfg.Root.ID(), key)
 }
@@ -100,7 +109,7 @@ func (i *Issuer) RecoverSigner(gateway string, recovery ed25519.PrivateKey) ([]b
 	if raw != nil || err != nil {
 		return raw, err
 	}
-	if !list.HasDocument() || d.Kind != trust.KindIssuer {
+	if !list.HasDocument() || d.Kind != trust.KindIssuer { // Only the issuers of the unconstrained founder have KindIssuer.
 		return nil, nil
 	}
 	mesh := i.cfg.Root.ID()
@@ -118,7 +127,7 @@ func (i *Issuer) signersForReply() ([][]byte, error) {
 	if all := i.cfg.Registry.SignerVersions(); len(bytes.Join(all, nil)) <= most {
 		return all, nil
 	}
-	if i.cfg.Registry.SignerList().Digest() == [16]byte{} {
+	if isEmpty := i.cfg.Registry.SignerList().Digest() == [16]byte{}; isEmpty {
 		return nil, nil
 	}
 	raw, err := i.SignSigners(trust.SignerList{})

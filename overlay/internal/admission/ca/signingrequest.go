@@ -18,25 +18,29 @@ const MaxSigningRequest = 48 << 10
 
 const pemType = "PLANETMESH CERTIFICATE"
 
-// SigningRequest is a delegation or the revocation of an organisation, with the root CA signatures that it has so
-// far. overlay.Paper documents the fields that it shares.
+// SigningRequest asks root CA keys that are kept offline to sign a delegation, or the revocation of an organisation.
+// The request travels as PEM text, for example by mail. The owner of each key parses the request, reviews its fields,
+// and adds a signature with Sign, until Missing is zero.
+//
+// Only Payload is transmitted. Payload.Verify derives the other fields from it. The type is overlay.Paper.
 type SigningRequest struct {
-	Key                  string
+	Key                  string // the key that becomes an issuing key of Organisation; empty if Organisation is revoked
 	Organisation         Organisation
 	Until                time.Time
-	Missing              int
-	Authorities, Signers []string
-	Founder              Organisation
+	Missing              int          // how many signatures are still needed
+	Authorities, Signers []string     // all keys of a multi-party root CA, and the keys that have signed
+	Founder              Organisation // the constraints of the founder, with a multi-party root CA
 
 	Root    *trust.Root
 	Payload Payload
 }
 
-// Payload is the content of a signing request's PEM block.
+// Payload is the content of a signing request's PEM block. It describes the root CA too, so a signer needs no state of the mesh.
 type Payload struct {
-	Genesis []byte           `json:"genesis"`
-	Epochs  [][]byte         `json:"epochs,omitempty"`
-	Seeds   []netip.AddrPort `json:"seeds,omitempty"`
+	Genesis []byte           `json:"genesis"`          // the immutable description of the mesh and of its first root CA keys
+	Epochs  [][]byte         `json:"epochs,omitempty"` // the later replacements of the root CA key
+	Seeds   []netip.AddrPort `json:"seeds,omitempty"`  // the endpoints that the first gateway of a new organisation contacts
+	// Proposal has what is to be signed, and the signatures so far. Its field Signed is set once there are enough signatures.
 	trust.Proposal
 }
 
@@ -69,7 +73,7 @@ func (p Payload) Verify() (SigningRequest, error) {
 	if p.Signed == nil {
 		r.Missing = max(1, g.Quorum()-len(r.Signers))
 	}
-	if d != nil {
+	if d != nil { // The proposal is either a delegation or a revocation.
 		r.Key = FormatPublicKey(d.Key)
 		r.Organisation = OrganisationOf(d)
 		r.Until = d.NotAfter
@@ -77,7 +81,7 @@ func (p Payload) Verify() (SigningRequest, error) {
 		r.Organisation.Name = string(revocation.Target)
 		r.Until = revocation.KeepUntil
 	}
-	if g.RootKeys != nil {
+	if g.RootKeys != nil { // The genesis of a multi-party root CA contains the founder's first delegation.
 		if d, _, err = root.DecodeProposal(trust.Proposal{Type: wire.Delegation, Terms: g.First}); err != nil {
 			return SigningRequest{}, fmt.Errorf("delegation of the founder: %w", err)
 		}

@@ -11,7 +11,10 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/declared"
 )
 
-// admitted is all that the ledger admits to the mesh, in the terms of the organisation file.
+// admitted is a view of the ledger that can be exported as the sites of an organisation file, or compared with those sites.
+//
+// A file has two kinds of entries. A gateway entry stands for a permanent member, or for an open ticket for that gateway.
+// A pool entry stands for the reusable or ephemeral tickets with one name and address range, and for all their members.
 type admitted struct {
 	members map[string]Member          // the newest permanent machine of each name, with the grants of its next certificate
 	tickets []TicketStatus             // the open tickets for one permanent gateway
@@ -27,7 +30,7 @@ type poolTicket struct {
 	active    bool // the ticket is not cancelled, and is usable or has ephemeral members
 }
 
-// Sites returns the present members, tickets and pools as the sites of an organisation file. PlanSites finds no difference for them.
+// Sites returns the present members, tickets and pools as the sites of an organisation file. Applying the result changes nothing.
 func (i *Issuer) Sites() []declared.Site {
 	i.mu.Lock()
 	defer i.mu.Unlock()
@@ -46,11 +49,11 @@ func (i *Issuer) admittedLocked(now time.Time) admitted {
 		if m.Ephemeral {
 			continue
 		}
-		if row := l.members.rows[m.origin()]; row.live() {
+		if row := l.members.rows[m.origin()]; row.live() { // The row has the intended grants, and the certificate may lag behind.
 			m.Prefixes = cidr.Normalize(row.prefixes())
 			m.Roles = rolesIn(i.nextRolesLocked(row))
 		}
-		a.members[m.Gateway] = m
+		a.members[m.Gateway] = m // The machines of one name are sorted by generation, so the newest machine wins.
 	}
 	for _, p := range l.declaredPools() {
 		a.pools[p] = true
@@ -65,7 +68,7 @@ func (i *Issuer) admittedLocked(now time.Time) admitted {
 		usable := t.Used.IsZero() && !now.After(t.Expiry)
 		switch {
 		case t.SitePrefix != "": // The ticket admits another organisation, which no file describes.
-		case t.Uses != 0 || t.Ephemeral:
+		case t.Uses != 0 || t.Ephemeral: // A reusable or ephemeral ticket belongs to a pool.
 			pool := poolOf(t)
 			hasMembers := t.Ephemeral && inUse[t.ID]
 			active := !row.Cancelled && (usable || hasMembers)
@@ -115,7 +118,7 @@ func (a admitted) sites() []declared.Site {
 	return out
 }
 
-// poolsAmong returns those of some pools of the member's site whose names and addresses fit the member.
+// poolsAmong takes pools of the member's site, and returns the pools whose names and addresses fit the member.
 // An issuer belongs to no pool, so a file must list an issuer by name.
 func (m Member) poolsAmong(pools []declared.Pool) []declared.Pool {
 	if m.Issuer {
@@ -153,18 +156,20 @@ func (a admitted) poolMembers(sites []declared.Site) map[string]Member {
 	return members
 }
 
-// PoolGrants is what the tickets and members of a pool have beside the prefix of the pool. No file sets these grants.
+// PoolGrants are the prefixes and roles that the tickets and members of a pool have beyond the pool's address range.
+// No file sets these grants. They come, for example, from a reusable ticket with prefixes.
 type PoolGrants struct {
 	Prefixes []netip.Prefix
 	Roles    Roles
 }
 
-// PoolGrants returns the pools that have such grants, as from a reusable ticket with prefixes.
+// PoolGrants returns the PoolGrants of each pool that has any.
 func (i *Issuer) PoolGrants() map[declared.SitePool]PoolGrants {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	a := i.admittedLocked(i.now())
 	grants := make(map[declared.SitePool]PoolGrants)
+	// add extends the entry of the pool p by what g has outside the pool's range.
 	add := func(p declared.SitePool, g declared.Gateway) {
 		g.Prefixes = cidr.Without(g.Prefixes, p.Prefixes())
 		if g.IsEmpty() {

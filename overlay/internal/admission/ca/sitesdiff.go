@@ -12,14 +12,15 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
-// Difference is what turns the members and tickets of the ledger into those of a file.
+// Difference lists the changes that make the ledger match the sites of a file. A file is declarative: a listed gateway that
+// is no member gets a ticket, a listed member gets exactly the listed grants, and what the file leaves out is removed.
 type Difference struct {
 	Cancelled    []TicketStatus
 	Removed      []Member
 	DeletedPools []declared.SitePool
 	Withdrawn    []declared.Gateway // the prefixes and roles that each gateway loses
 	Granted      []declared.Gateway // the prefixes and roles that each gateway gains
-	Tickets      []TicketRequest
+	Tickets      []TicketRequest    // the tickets to be made
 }
 
 // differ compares what the ledger admits with a SitesRequest.
@@ -54,7 +55,7 @@ func (a admitted) compare(req SitesRequest) (Difference, error) {
 	for _, name := range slices.Sorted(maps.Keys(a.members)) {
 		m := a.members[name]
 		_, inPool := pooled[name]
-		isListed := req.Sites == nil || d.kept[name] || inPool
+		isListed := req.Sites == nil || d.kept[name] || inPool // A file without sites says nothing about the members.
 		if !isListed || slices.Contains(req.Revoked, name) {
 			d.Removed = append(d.Removed, m)
 			continue
@@ -89,7 +90,7 @@ func (d *differ) compareGateway(site string, want declared.Gateway, open []Ticke
 	hasTicket := false
 	for _, t := range open {
 		fits := t.Site == site && want.Equal(t.declared())
-		mayKeep := !joined && !d.req.NewTickets
+		mayKeep := !joined && !d.req.NewTickets // Here a member that has joined is a revoked issuer, which gets a new ticket.
 		if fits && mayKeep && d.redeemable(t) {
 			d.kept[t.ID] = true
 			hasTicket = true
@@ -157,8 +158,9 @@ func (d *differ) cancelUnlisted(sites map[string]declared.Site) {
 	}
 }
 
-// Reversible reports whether declared.Undo returns to the state before the difference. A ticket that an equal ticket
-// replaces counts as the same ticket.
+// Reversible reports whether a rollback, which only withdraws additions (declared.Undo), restores the earlier state.
+// That is so if the difference removes nothing. A cancelled ticket counts as removed unless an equal ticket replaces it.
+// A cancelled ephemeral ticket always counts as removed, because the cancellation revokes its members.
 func (d Difference) Reversible() bool {
 	isLost := func(old TicketStatus) bool {
 		return old.Ephemeral || !slices.ContainsFunc(d.Tickets, func(r TicketRequest) bool { return r.replaces(old) })
@@ -168,7 +170,7 @@ func (d Difference) Reversible() bool {
 
 // replaces reports whether r requests a ticket for the same pool as old, or for the same gateway with the same grants.
 func (r TicketRequest) replaces(old TicketStatus) bool {
-	if r.Uses != 0 {
+	if r.Uses != 0 { // A reusable ticket stands for a pool.
 		return poolOf(old) == declared.SitePool{
 			Site: r.Site,
 			Pool: declared.Pool{Name: r.Gateway, Prefix: r.Pool, Ephemeral: r.Ephemeral, Leaf: r.Leaf},

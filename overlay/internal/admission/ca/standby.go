@@ -43,6 +43,8 @@ func requestKey(owner *state.Identity, ticket [16]byte) *ecdh.PrivateKey {
 }
 
 // openRequest decrypts a request for a ticket of this issuer, or for a ticket of which this issuer is a standby.
+// It tries three keys: the ticket's key in the ledger, this gateway's link key (the X25519 key to which the requests for tickets
+// without standbys are encrypted), and the derived key of an own ticket whose row is lost.
 func (i *Issuer) openRequest(sealed []byte, self *state.Identity) (*trust.EnrolRequest, error) {
 	if private := i.replicatedKey(sealed); private != nil {
 		return trust.OpenRequest(self.Mesh, private, sealed)
@@ -86,7 +88,8 @@ func (i *Issuer) redeemsLocked(t *ledgerTicket) bool {
 	return !keyRevoked
 }
 
-// lacksSuccessor reports whether the removal of its owner has ended a ticket in use, and no reusable ticket replaces it.
+// lacksSuccessor reports whether the operator must replace a ticket with standbys. That is so if the ticket has admitted
+// members and would still be usable, but its owner was removed, and its site has no other open reusable ticket.
 func (l *ledger) lacksSuccessor(t *ledgerTicket, now time.Time) bool {
 	usable := t.Redeemed.IsZero() && !t.Cancelled && !now.After(t.Expiry)
 	inUse := t.hasStandbys() && t.Joins > 0 && usable
@@ -109,6 +112,7 @@ func (i *Issuer) standbys(t *ledgerTicket) []*record.Record {
 // The standbys count downwards from evenly spaced slots of the upper half, so that issuers on
 // different sides of a partition assign different slots until their ranges meet.
 func (i *Issuer) slotOrderLocked(t *ledgerTicket) func(n int) int {
+	// With 100 slots and two standbys, the owner starts at slot 1, and the standbys start at slots 100 and 75.
 	if t.Owner == i.ledger.id {
 		return func(n int) int { return n + 1 }
 	}

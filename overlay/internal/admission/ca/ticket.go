@@ -36,7 +36,8 @@ type Ticket struct {
 	Existing []Member // see overlay.Ticket.Existing
 }
 
-// TicketStatus is overlay.TicketStatus. Its JSON form is part of ledger and snapshot.
+// TicketStatus is what an issuer can tell about a ticket, which is not enough to join with.
+// overlay.TicketStatus documents the fields. Its JSON form is part of the ledger file and of a Snapshot.
 type TicketStatus struct {
 	ID       string         `json:"id"`
 	Gateway  string         `json:"gateway"`
@@ -70,6 +71,9 @@ func NewTicketOffline(store state.Store, req TicketRequest, seeds []netip.AddrPo
 
 // NewTicket signs and stores a ticket of the gateway self. seeds are that gateway's endpoints, and seedNames are
 // host names with a port.
+//
+// The ledger has only the public half of the ticket's key, so the returned text cannot be produced again.
+// While the ticket is open, it reserves its name and prefixes.
 func (i *Issuer) NewTicket(
 	req TicketRequest, self *state.Identity, seeds []netip.AddrPort, now time.Time, seedNames ...string,
 ) (Ticket, error) {
@@ -96,7 +100,7 @@ func (i *Issuer) NewTicket(
 func (i *Issuer) newTicketLocked(
 	entry *ledgerTicket, self *state.Identity, seeds []netip.AddrPort, seedNames []string, now time.Time,
 ) (Ticket, error) {
-	var bound trust.IdentityKey
+	var bound trust.IdentityKey // the only identity that may redeem the ticket; zero means any identity
 	copy(bound[:], entry.Bound)
 	entry.Owner = i.ledger.id
 	entry.By = originOf(self.Certificate())
@@ -110,6 +114,7 @@ func (i *Issuer) newTicketLocked(
 	if err != nil {
 		return Ticket{}, err
 	}
+	// A record has room for only record.MaxPools address pools of leaves.
 	if entry.Leaf && len(cidr.Normalize(append(i.ledger.leafPools(), entry.Prefixes...))) > record.MaxPools {
 		return Ticket{}, fmt.Errorf("the tickets for leaves have %d pools, which is the limit; cancel one with meshd tickets cancel",
 			record.MaxPools)
@@ -141,7 +146,8 @@ func (i *Issuer) newTicketLocked(
 		t.Permissions |= trust.MayRelay
 	}
 	t.SeedNames = seedNames[:min(len(seedNames), trust.MaxSeedNames)]
-	// The request key is derived from the ticket's ID, so the ID is drawn here, and Sign reads it as its first random bytes.
+	// Requests for a ticket with standbys are encrypted to a key that is derived from the ticket's ID, and that the ticket names.
+	// The ID is therefore drawn before the signing, and Sign gets the ID as its first random bytes.
 	var id [16]byte
 	_, _ = rand.Read(id[:]) // never fails (crypto/rand)
 	if entry.hasStandbys() {
@@ -156,6 +162,7 @@ func (i *Issuer) newTicketLocked(
 	}
 	entry.Key = t.Key[:]
 	i.ledger.tickets.merge(hex.EncodeToString(t.ID[:]), entry)
+	// Tell the operator which permanent members the site already has, and which member the new gateway will replace.
 	existing := slices.DeleteFunc(i.membersLocked(), func(m Member) bool {
 		isReplaced := m.Gateway == t.Gateway && !t.Reusable()
 		unrelated := m.Site != t.Site && !isReplaced
@@ -195,8 +202,8 @@ func (i *Issuer) freeNameLocked(site string, now time.Time) string {
 	return name
 }
 
-// Tickets returns the open, expired and used tickets of this issuer, and the reusable and ephemeral ones of the others,
-// sorted by expiry.
+// Tickets returns the open, expired and used tickets of this issuer, sorted by expiry.
+// The result also has the reusable and the ephemeral tickets of the other issuers.
 func (i *Issuer) Tickets() []TicketStatus {
 	i.mu.Lock()
 	defer i.mu.Unlock()
@@ -232,7 +239,7 @@ func (l *ledger) listTickets(match func(*ledgerTicket) bool) []TicketStatus {
 	return out
 }
 
-// invalidated reports whether a ticket was cancelled, or made a gateway that was removed since.
+// invalidated reports whether a ticket was cancelled, or whether the gateway that has redeemed the ticket was removed.
 func (l *ledger) invalidated(t *ledgerTicket) bool {
 	if t.Cancelled {
 		return true
@@ -282,4 +289,38 @@ func (i *Issuer) CancelTicket(id string) (t TicketStatus, _ error) {
 		return nil
 	})
 	return t, err
+}
+
+// describeLocked completes the status of some tickets, in place. A reusable, ephemeral or pooled ticket gets the number
+// of its members. A ticket of another issuer gets the name of that issuer, and whether the issuer was removed or replaced.
+func (i *Issuer) describeLocked(tickets []TicketStatus) []TicketStatus {
+	members := make(map[string]int)
+	now := i.now()
+	for _, r := range i.unrevokedRecords() {
+		if c := r.Chain.Certificate; c.Use != 0 && !r.Left && r.ValidAt(now) {
+			members[hex.EncodeToString(c.Ticket[:])]++
+		}
+	}
+	for n, t := range tickets {
+		tickets[n].Members = members[t.ID]
+		row := i.ledger.tickets.rows[t.ID]
+		if issuer := i.ledger.members.rows[row.By]; issuer != nil && row.Owner != i.ledger.id {
+			tickets[n].Issuer = issuer.Gateway
+			tickets[n].Orphaned = issuer.ended()
+		}
+	}
+	return tickets
+}
+
+// ticketsInUseLocked returns the IDs of the tickets of which a lease or a record has a certificate that has not expired.
+func (i *Issuer) ticketsInUseLocked(now time.Time) map[string]bool {
+	all := slices.Collect(i.ledger.allLeases())
+	for _, r := range i.records() {
+		all = append(all, leaseOf(r.Chain.Certificate))
+	}
+	inUse := make(map[string]bool)
+	for _, s := range all {
+		inUse[s.Ticket] = inUse[s.Ticket] || !now.After(s.Until)
+	}
+	return inUse
 }

@@ -19,18 +19,19 @@ import (
 // ErrTicketRequest is overlay.ErrTicketRequest.
 var ErrTicketRequest = errors.New("invalid ticket request")
 
-// TicketRequest is overlay.TicketRequest.
+// TicketRequest says whom a ticket admits. By default, that is one permanent gateway with the given name and prefixes.
+// If a member already has the name, the new gateway replaces that member. overlay.TicketRequest has the details.
 type TicketRequest struct {
-	Site       string
-	Gateway    string
+	Site       string // with SitePrefix, the name of the organisation
+	Gateway    string // a reusable ticket assigns this name with the suffixes -1, -2 and so on
 	Prefixes   []netip.Prefix
 	TTL        time.Duration
 	Relay      bool
-	For        string
-	SitePrefix string
-	Uses       int
+	For        string // the public key of the only identity that may redeem the ticket; may be empty
+	SitePrefix string // if set, the ticket admits an organisation, and Prefixes are its address ranges
+	Uses       int    // how many gateways can join, or trust.UnlimitedUses; zero means one
 	Ephemeral  bool
-	Pool       netip.Prefix
+	Pool       netip.Prefix // in place of Prefixes: each gateway gets one address of this prefix
 	Leaf       bool
 	Exit       bool
 	Domains    []string
@@ -56,7 +57,7 @@ func (r TicketRequest) row(d *trust.Delegation, mesh trust.MeshID, now time.Time
 	if t.Pooled {
 		t.Prefixes = []netip.Prefix{r.Pool}
 	}
-	if r.Uses != 0 && r.Uses != 1 {
+	if isReusable := r.Uses != 0 && r.Uses != 1; isReusable {
 		t.Uses = r.Uses
 		t.Gateway = cmp.Or(r.Gateway, r.Site)
 		t.Made = now.UTC()
@@ -115,7 +116,7 @@ func (t *ledgerTicket) checkForm(mesh trust.MeshID) error {
 		}
 	}
 	name := cmp.Or(t.Gateway, "gw-"+t.Site)
-	last, _ := t.Slot(t.Slots(t.Prefixes), name, t.Prefixes)
+	last, _ := t.Slot(t.Slots(t.Prefixes), name, t.Prefixes) // The last slot has the longest name, which must be valid too.
 	if err := cmp.Or(wire.CheckName(name), wire.CheckName(last)); err != nil {
 		return fmt.Errorf("gateway: %w", err)
 	}
@@ -137,8 +138,14 @@ func CheckPool(pool netip.Prefix, members []*record.Record) error {
 	return nil
 }
 
-// checkAdmissionLocked refuses a new ticket that conflicts with an open reusable, ephemeral or pooled ticket, or with a member.
-// It also refuses a ticket whose members another issuer could not renew, and a pool for permanent members without a free slot.
+// checkAdmissionLocked refuses a new ticket that breaks one of these rules:
+//
+//   - A single-use ticket does not take a name that an open ephemeral ticket can assign.
+//   - A pool needs a site of its own.
+//   - The open reusable or pooled tickets of different issuers share no names or addresses, because leases are not replicated.
+//   - An ephemeral member neither replaces a member nor is replaced.
+//   - Every issuer of the organisation runs a release that can renew the ticket's members.
+//   - A pool for permanent members has a free slot.
 func (i *Issuer) checkAdmissionLocked(t *ledgerTicket, self trust.GatewayID, now time.Time) error {
 	l := i.ledger
 	_, replaces := l.holders()[t.Gateway]

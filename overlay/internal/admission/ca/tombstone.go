@@ -16,6 +16,10 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 )
 
+// A removal has two parts. Remove writes a tombstone into the ledger, so that no issuer renews the member's certificate.
+// SignRevocations then derives a revocation from the tombstone, so that peers reject the certificates that the member still has.
+// A revocation expires soon after those certificates, whereas the tombstone stays until no certificate can be renewed.
+
 // ErrRemovesItself is overlay.ErrRemovesItself.
 var ErrRemovesItself = errors.New("this gateway renews the certificates of all others, and cannot remove itself")
 
@@ -23,7 +27,7 @@ var ErrRemovesItself = errors.New("this gateway renews the certificates of all o
 // certificate than it has shown, which was signed while a clock was ahead.
 const revocationMargin = Backdate + trust.Tolerance
 
-// Removal is overlay.Removal.
+// Removal lists the members that Remove revokes, and the tickets that Remove cancels. It is overlay.Removal.
 type Removal struct {
 	Members []Member
 	Tickets []TicketStatus // the tickets with uses left, and the ephemeral tickets
@@ -54,7 +58,8 @@ func (i *Issuer) planRemovalLocked(name string, self trust.IdentityKey) (Removal
 		})),
 		pools: slices.DeleteFunc(i.ledger.declaredPools(), func(p declared.SitePool) bool { return namesGateway || p.Site != name }),
 	}
-	// The revocation of a ticket covers its leaves, which may be more than the quota of revocations.
+	// Leaves get no revocations of their own if their ticket is cancelled, because the ticket's revocation covers them.
+	// There may be more leaves than the mesh accepts revocations.
 	r.Members = slices.DeleteFunc(r.Members, func(m Member) bool {
 		return m.Leaf && slices.ContainsFunc(r.Tickets, func(t TicketStatus) bool { return t.ID == hex.EncodeToString(m.ticket[:]) })
 	})
@@ -76,7 +81,7 @@ func (i *Issuer) Remove(name string, self trust.IdentityKey, now time.Time) (r R
 		}
 		i.releaseLocked(r.Members, r.Tickets, now)
 		for _, p := range r.pools {
-			l.setPool(p, true, now)
+			l.setPool(p, true, now) // deletes the pool
 		}
 		return nil
 	})
@@ -111,6 +116,7 @@ func (i *Issuer) releaseLocked(members []Member, tickets []TicketStatus, now tim
 			Ended:      now.UTC(),
 		})
 		last[m.Gateway] = max(last[m.Gateway], l.members.rows[origin].Generation)
+		// If the member is an issuer of release 0.2.0, its open tickets stop reserving names and prefixes.
 		delete(l.promised, trust.IDOf(i.cfg.Root.ID(), m.Identity).String())
 	}
 	// Earlier machines of these names must not get them back. A successor stays if the machine that it replaces leaves.
@@ -127,13 +133,14 @@ func (l *ledger) cancel(id string) {
 	}
 }
 
-// SignRevocations signs the revocations that the tombstones and cancelled tickets call for, and that the registry
-// lacks. It signs again if a later certificate of a removed member was seen, or the root CA key was replaced, and
-// for as long as an issuer is out of reach.
+// SignRevocations signs the revocations that the tombstones and cancelled tickets call for, and that the registry lacks.
+//
+// A revocation must outlast every certificate of its member. SignRevocations therefore signs a revocation again in three cases:
+// a later certificate of the removed member was seen, the root CA key was replaced, or an issuer is out of reach.
 func (i *Issuer) SignRevocations(now time.Time) (raws [][]byte, err error) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	// sign adds a revocation that lasts until the time until, unless the registry has a revocation that lasts until covered.
+	// sign adds a revocation that ends at until. It does nothing if a revocation in the registry lasts at least to the time covered.
 	// It keeps the first error in err.
 	sign := func(kind trust.RevocationKind, target []byte, covered, until time.Time) {
 		if i.cfg.Registry.RevokedUntil(i.delegation, kind, target, covered) {
@@ -145,14 +152,14 @@ func (i *Issuer) SignRevocations(now time.Time) (raws [][]byte, err error) {
 	}
 	l := i.ledger
 	holders := l.holders()
-	horizon := l.horizon(now)
+	horizon := l.horizon(now) // earlier than now while an issuer is out of reach
 	for origin, m := range l.members.rows {
 		until := l.validUntil(m)
 		if !m.ended() || horizon.After(until.Add(trust.Tolerance)) {
-			continue
+			continue // The member is live, or all its certificates have expired.
 		}
 		holder := l.members.rows[holders[m.Gateway]]
-		needsRevocation := m.removed() || m.Issued == l.term
+		needsRevocation := m.removed() || m.Issued == l.term // A replaced issuer could still certify itself.
 		holderRan := holder != nil && holder.Ran
 		if !needsRevocation && holderRan && holder.outranks(m) {
 			continue // Peers refuse the replaced machine, because its successor's record supersedes its record.
@@ -186,8 +193,8 @@ func (i *Issuer) SignRevocations(now time.Time) (raws [][]byte, err error) {
 	return raws, nil
 }
 
-// ProveRemoval returns a new revocation for the holder of a certificate if it has a tombstone, else nil. It tells a
-// gateway of its removal after the revocations in the mesh have expired.
+// ProveRemoval returns a new revocation if the holder of a certificate was removed, and otherwise nil.
+// A gateway that returns after the revocations in the mesh have expired thus still learns of its removal.
 func (i *Issuer) ProveRemoval(c *trust.Certificate, now time.Time) [][]byte {
 	i.mu.Lock()
 	defer i.mu.Unlock()
@@ -281,22 +288,6 @@ func (i *Issuer) missedRemovalsLocked() (names []string) {
 	}
 	slices.Sort(names)
 	return slices.Compact(names)
-}
-
-// inherit merges the tombstones of a ledger from before the root CA key was replaced. Nothing else of it is
-// trusted, since its issuing key may have been stolen.
-func (l *ledger) inherit(old rows, now time.Time) {
-	for origin, m := range old.Members {
-		if m.ended() {
-			l.members.merge(origin, &member{
-				certFields: certFields{Gateway: m.Gateway, Site: m.Site, Identity: m.Identity},
-				Ended:      earliest(m.Ended, now).UTC(),
-				Until:      earliest(m.Until, now.Add(CertificateLifetime)).UTC(),
-				Removed:    min(m.Removed, l.term-1),
-				Replaced:   min(m.Replaced, l.term-1),
-			})
-		}
-	}
 }
 
 func earliest(a, b time.Time) time.Time {
