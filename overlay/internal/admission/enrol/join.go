@@ -4,6 +4,13 @@
 //  2. There [Join] generates keys and sends an encrypted request to the ticket's seeds.
 //  3. At a seed, [Server.Handle] receives it, and forwards it if the ticket is from another gateway.
 //  4. [ca.Issuer.Redeem] checks the ticket and signs the certificate, which Join verifies and stores.
+//
+// A ticket is a join token. An issuer is a gateway with an intermediate CA key, and a seed is an endpoint of a gateway that
+// the new machine contacts first. A store is the state directory of a gateway. An ephemeral member has a short-lived
+// certificate, and leaves the mesh when it stops.
+//
+// The ticket of an organisation (Ticket.SitePrefix is set) yields a delegation, the certificate of a new intermediate CA.
+// The new machine then certifies itself as the first gateway of that organisation.
 package enrol
 
 import (
@@ -30,7 +37,7 @@ var (
 	ErrPoolExhausted = errors.New("the ticket's pool is exhausted")
 )
 
-// Options are overlay.JoinOptions. Now is required.
+// Options say how Join reaches the mesh. overlay.JoinOptions documents the fields. Now is required.
 type Options struct {
 	Port         uint16
 	ListenPacket func(ctx context.Context, port uint16) (net.PacketConn, error)
@@ -42,7 +49,7 @@ type Options struct {
 	LookupHost   func(ctx context.Context, host string) ([]netip.Addr, error)
 }
 
-// Result is overlay.JoinResult.
+// Result describes the gateway that has joined. It is overlay.JoinResult.
 type Result struct {
 	Mesh      string
 	MeshID    trust.MeshID
@@ -74,7 +81,7 @@ func Join(ctx context.Context, store state.Store, t *trust.Ticket, opts Options)
 		return Result{}, err
 	}
 	defer func() { err = errors.Join(err, unlock()) }()
-	if joined != nil {
+	if joined != nil { // The store has the certificate of an earlier join with this ticket.
 		switch removed, err := isRemoved(store, opts.Now); {
 		case err != nil:
 			return Result{}, err
@@ -83,6 +90,7 @@ func Join(ctx context.Context, store state.Store, t *trust.Ticket, opts Options)
 		case !joined.Ephemeral:
 			return Result{}, fmt.Errorf("%w: %s, which was removed from the mesh", state.ErrExists, joined.Gateway)
 		}
+		// An ephemeral member was removed, and its keys are revoked. It starts again with an empty store.
 		if err := state.Forget(store); err != nil {
 			return Result{}, err
 		}

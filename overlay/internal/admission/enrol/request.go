@@ -31,10 +31,11 @@ const (
 )
 
 // request opens a temporary port, sends the join request to the ticket's seeds, and returns the issuer's reply.
+// The request travels over QUIC (package stream), on top of a UDP port or of a TLS tunnel to a seed (package link).
 func request(ctx context.Context, t *trust.Ticket, identity ed25519.PrivateKey, opts Options) (*trust.EnrolReply, error) {
 	port, err := link.Open(ctx, link.Config{
 		Mesh:         t.Root.ID(),
-		Own:          link.OwnKeys{},
+		Own:          link.OwnKeys{}, // The machine is no member yet.
 		Port:         opts.Port,
 		ListenPacket: opts.ListenPacket,
 		TLS:          true,
@@ -59,7 +60,8 @@ func request(ctx context.Context, t *trust.Ticket, identity ed25519.PrivateKey, 
 		_ = port.Close()
 	}()
 	lookup, cancel := context.WithTimeout(ctx, seedTimeout)
-	paths := discovery.JoinPaths(lookup, t.Seeds, opts.ListenPacket == nil, port.TLSPath) // also TLS: a firewall may block UDP
+	usesHostNetwork := opts.ListenPacket == nil
+	paths := discovery.JoinPaths(lookup, t.Seeds, usesHostNetwork, port.TLSPath) // also TLS: a firewall may block UDP
 	cancel()
 	reply, err := askSeeds(ctx, streams, t, identity, paths, port.ProxyError)
 	if proxyErr := port.ProxyError(); err != nil && proxyErr != nil {
@@ -74,6 +76,7 @@ func request(ctx context.Context, t *trust.Ticket, identity ed25519.PrivateKey, 
 func askSeeds(
 	ctx context.Context, streams *stream.Transport, t *trust.Ticket, identity ed25519.PrivateKey, paths []via.Path, proxyErr func() error,
 ) (*trust.EnrolReply, error) {
+	// The issuer encrypts its reply to this key, so a seed that forwards the reply cannot read it.
 	replyKey, err := ecdh.X25519().GenerateKey(rand.Reader)
 	if err != nil {
 		return nil, err

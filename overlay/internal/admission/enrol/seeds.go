@@ -21,8 +21,8 @@ const (
 	maxNameAddrs = 4
 )
 
-// seedsFor returns the addresses that a join tries. Those from DNS are the most recent, and come first. The error
-// has the lookups that failed, and matters only if no seed answers.
+// seedsFor returns the addresses that a join tries. The addresses from DNS come first, because they are the most recent.
+// The error describes the lookups that failed, and matters only if no seed answers.
 func seedsFor(ctx context.Context, t *trust.Ticket, opts Options) (seeds []netip.AddrPort, _ error) {
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()

@@ -16,10 +16,11 @@ import (
 )
 
 // Streams is the part of stream.Transport that a Server uses.
+// The transport limits the handshakes of each source address, because any host can send a join request.
 type Streams interface {
-	Enrol(ctx context.Context, to via.Path, sealed []byte) ([]byte, error)
-	Refund(from via.Path)
-	Credit(from via.Path)
+	Enrol(ctx context.Context, to via.Path, sealed []byte) ([]byte, error) // sends a request, and returns the reply
+	Refund(from via.Path)                                                  // stops counting one handshake against the source
+	Credit(from via.Path)                                                  // raises the handshake allowance of the source
 }
 
 // Config is what a Server works with.
@@ -41,8 +42,10 @@ func New(cfg Config) *Server { return &Server{cfg} }
 // standbyTimeout is how long another standby has to answer. An issuer of an earlier release does not answer.
 const standbyTimeout = 2 * time.Second
 
-// Handle is stream.Config.Enrol. It answers an encrypted request for one of this gateway's tickets, and forwards
-// any other request to the issuer that has made the ticket. While that issuer is down, a standby of the ticket answers.
+// Handle answers the encrypted request of a joining machine. It is stream.Config.Enrol.
+//
+// The issuer that has made a ticket is its owner, and normally redeems the ticket. Any other gateway forwards the request
+// to the owner. While the owner is down, a standby of the ticket answers instead.
 // A standby is another issuer of the organisation that has the key of a reusable ephemeral ticket.
 func (s *Server) Handle(ctx context.Context, sealed []byte, from via.Path) ([]byte, error) {
 	owner, err := trust.Redeemer(sealed)
@@ -102,8 +105,10 @@ func (s *Server) redeem(ctx context.Context, sealed []byte, from via.Path) ([]by
 	return reply, err
 }
 
-// forward passes a request to an issuer without decrypting it. The issuer counts each request that admits no member against
-// the rate limit for this gateway's address. If the issuer answers, forward therefore refunds the handshake to the source here.
+// forward passes a request to an issuer without decrypting it.
+//
+// The issuer sees this gateway as the source, and counts each request that admits no member against this gateway's rate limit.
+// A request that the issuer has answered is thus limited already, so forward does not count it against the original source.
 func (s *Server) forward(ctx context.Context, issuer trust.GatewayID, sealed []byte, from via.Path) ([]byte, error) {
 	to, ok := s.cfg.Prober.Path(issuer)
 	if !ok {
