@@ -19,6 +19,13 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
 )
 
+// An appointment makes a member an issuer. The gateway with the root CA key runs it (appoint), in three steps:
+//
+//  1. It asks the member for a candidate, which is a newly generated issuing key. The member returns the public half
+//     (HandleCandidate). The private key never leaves the member.
+//  2. It signs a delegation for the candidate with the root CA key.
+//  3. It sends the delegation. The member stores it with the key, and renews its own certificate (HandleAppoint).
+
 var errNotCertified = errors.New("the issuing key is stored, and takes effect once the gateway can store a new certificate")
 
 // AddIssuer makes a member an issuer of the member's organisation. gateway is the member's name or full ID.
@@ -29,6 +36,7 @@ func (s *Service) AddIssuer(ctx context.Context, gateway string) error {
 	if err != nil {
 		return err
 	}
+	// Resolve also accepts the name of a site, for example, but an appointment must name the member exactly.
 	if s.registry.NameOf(ids[0]) != gateway && ids[0].String() != gateway {
 		return fmt.Errorf("%q: %w", gateway, peers.ErrUnknownGateway)
 	}
@@ -56,7 +64,7 @@ func (s *Service) awaitNewMember(ctx context.Context, gateway string) {
 	}
 }
 
-// CheckAppointment returns the error with which AddIssuer would refuse a member.
+// CheckAppointment returns the error with which AddIssuer would refuse the member r, or nil. It changes nothing.
 func (s *Service) CheckAppointment(i *ca.Issuer, r *record.Record) error {
 	if _, err := ca.LoadRootKey(s.self.Store, s.self.Root); err != nil {
 		return fmt.Errorf("%s is no issuer, and the root CA key is not here: the holder of that key must appoint it first, "+
@@ -87,14 +95,14 @@ func checkCandidate(i *ca.Issuer, r *record.Record) error {
 	return nil
 }
 
-// appoint makes a member an issuer. It asks the member for a new public key (HandleCandidate), signs a delegation for
-// that key, and sends the delegation (HandleAppoint). The private key never leaves the member.
+// appoint runs the three steps of an appointment. It does nothing if the member is an issuer already.
 func (s *Service) appoint(ctx context.Context, id trust.GatewayID) error {
 	i := s.Issuer()
 	if i == nil {
 		return ca.ErrNotIssuer
 	}
 	r, ok := s.registry.Get(id)
+	// A member with a certificate from a replaced root CA counts only if the last recovery has kept it ("carried over").
 	dropped := ok && r.Chain.Delegation.Epoch < s.self.Root.Epoch() && !i.CarriedOver(r.Chain)
 	if !ok || dropped {
 		return fmt.Errorf("the last recovery has not kept it: %w", peers.ErrUnknownGateway)
@@ -114,6 +122,7 @@ func (s *Service) appoint(ctx context.Context, id trust.GatewayID) error {
 	if err != nil || len(resp.Object) != ed25519.PublicKeySize {
 		return fmt.Errorf("%s made no key: %s", c.Gateway, peerapi.Explain(err))
 	}
+	// The delegation has the constraints of the member's organisation.
 	unsigned := ca.Successor(r.Chain.Delegation).Delegation([32]byte(resp.Object), s.self.Root.Epoch(), s.self.Now())
 	d, err := unsigned.Sign(s.self.Mesh, rootKey)
 	if err != nil {
@@ -159,9 +168,11 @@ func (s *Service) HandleAppoint(ctx context.Context, from trust.GatewayID, req p
 	if err != nil {
 		return err
 	}
+	// peerapi.API.Ask repeats a request whose connection was replaced, so this appointment may be complete already.
 	if i := s.Issuer(); i != nil && bytes.Equal(i.Delegation().Raw(), d.Raw()) && !s.outdated() {
-		return s.listener.Deliver(ctx, from) // peerapi.API.Ask repeats a request whose connection was replaced
+		return s.listener.Deliver(ctx, from)
 	}
+	// req.Carried has the concatenated chain keys of the members that the last recovery has kept.
 	notCarriedOver := func(r *record.Record) bool { return !bytes.Contains(req.Carried, new(r.Chain.Key())[:]) }
 	kept := slices.DeleteFunc(s.registry.All(), notCarriedOver)
 	if err := s.becomeIssuer(ctx, s.candidate, d, kept, s.registry.NameOf(from)); err != nil {
@@ -211,20 +222,21 @@ func (s *Service) becomeIssuer(
 	s.countersign(i)
 	c := s.self.Certificate()
 	s.report.Audit(telemetry.Issuer, c.Gateway, c.Site, "appointed by %s", by)
-	if err := s.renew(ctx); err != nil && s.outdated() { // else a concurrent renewal was faster
+	// A failure does not matter if a concurrent renewal has replaced the outdated certificate.
+	if err := s.renew(ctx); err != nil && s.outdated() {
 		s.nextRound.Fire()
 		return fmt.Errorf("%w: %w", errNotCertified, err)
 	}
 	return nil
 }
 
-// countersign signs the signer list with the new issuing key of i, if the list names that key as a signer. The signature
-// is for the gateways that have no version of the list under the old key.
+// countersign signs the signer list with the new issuing key of i, if the list names that key as a signer.
+// Some gateways may lack the version that the old key has signed, and they need this signature.
 func (s *Service) countersign(i *ca.Issuer) {
 	if _, signs := s.registry.SignerList().Signer(i.Delegation().IssuingKey()); !signs {
 		return
 	}
-	raw, err := i.SignSigners(trust.SignerList{})
+	raw, err := i.SignSigners(trust.SignerList{}) // adds no entries
 	if err == nil {
 		err = s.registry.OfferSigners([][]byte{raw})
 	}

@@ -29,11 +29,12 @@ func (s *Service) CheckEphemeral(excluded bool) error {
 	return nil
 }
 
-// expireLeases frees the names and addresses of the ephemeral members that have stopped. Run calls it after each round;
-// complete says that all other issuers have answered in that round.
+// expireLeases frees the leases, which are the names and addresses, of the ephemeral members that have stopped.
+// Run calls it in each round; complete says that all other issuers have answered in that round.
 //
-// Another issuer may have renewed a member. Records arrive up to one period of anti-entropy later than ledgers, so
-// the records count as complete only after all issuers have answered for that long.
+// A member that looks expired here may have been renewed by another issuer, which only the member's record shows.
+// Records arrive up to one period of anti-entropy later than ledgers. The lease of an expired member is therefore freed
+// only after all issuers have answered for that long.
 func (s *Service) expireLeases(complete bool) {
 	i := s.Issuer()
 	if i == nil {

@@ -15,9 +15,16 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
 )
 
-// A gateway whose certificate has expired has no peers and no peer API. Package introduce takes its renewal request
-// to any gateway, which forwards it to an issuer. A gateway whose introduction was refused sends the same request,
-// to learn of its revocation or of a new root CA.
+// A gateway whose certificate has expired has no peers and no peer API, so it cannot ask an issuer for a renewal in the
+// usual way. It renews like this instead:
+//
+//  1. The gateway signs a request with its identity key (RenewalRequest). Package introduce takes the request to any
+//     running gateway.
+//  2. That gateway refuses the request, renews the certificate itself, or forwards the request to an issuer (answerRenewal).
+//  3. The reply has either a certificate or a reason, and may prove that the requester was removed (AcceptRenewalReply).
+//
+// Two other senders use the same request. A leaf always renews this way. A gateway that another gateway has refused as
+// a peer sends the request to learn of its revocation or of a new root CA.
 
 // RenewalRequest returns this gateway's signed request, for HandleRenewalRequest at another gateway.
 func (s *Service) RenewalRequest() ([]byte, error) {
@@ -46,8 +53,9 @@ func (s *Service) AcceptRenewalReply(raw []byte) error {
 	return err
 }
 
-// acceptReply applies the epochs, the revocations and the successor's record in a renewal reply, and then adopts the
-// new certificate. A reply without a certificate is an error.
+// acceptReply applies a renewal reply. It first merges what the reply proves: new epochs, revocations, and the record
+// of a successor, which is another machine that has taken over this gateway's name. It then adopts the new certificate.
+// A reply without a certificate is an error.
 func (s *Service) acceptReply(raw []byte) error {
 	reply, err := trust.DecodeRenewalReply(raw)
 	if err != nil {
@@ -81,7 +89,8 @@ func (s *Service) errExpired() error {
 // HandleRenewalRequest answers a RenewalRequest from the enrolment stream. A host without the identity key of a
 // certificate of this mesh gets no reply.
 func (s *Service) HandleRenewalRequest(ctx context.Context, raw []byte) ([]byte, error) {
-	return s.answerRenewal(ctx, raw, true)
+	const mayForward = true // the request comes straight from the requester
+	return s.answerRenewal(ctx, raw, mayForward)
 }
 
 // HandleRenewExpired answers peerapi.OpRenewExpired. The sender is either a member that forwards the RenewalRequest of
@@ -112,7 +121,7 @@ func (s *Service) answerRenewal(ctx context.Context, raw []byte, mayForward bool
 		reply, err = s.checkRenewal(q)
 	}
 	switch i := s.Issuer(); {
-	case err != nil || q.Chain.Certificate.Leaf: // the answer is final
+	case err != nil || q.Chain.Certificate.Leaf: // checkRenewal has refused, or answerLeaf has done all the work
 	case i != nil && s.canRenew(i, q.Chain):
 		reply, err = s.renewExpired(ctx, q.Chain, raw)
 	case mayForward:
@@ -124,6 +133,7 @@ func (s *Service) answerRenewal(ctx context.Context, raw []byte, mayForward bool
 		s.report.Count("renewal.refused")
 		reply.Reason = err.Error()
 	}
+	// The requester may have missed a recovery, and needs all epochs to verify a certificate of the new root CA.
 	if epochs := s.self.Root.Epochs(); len(epochs) > len(reply.Epochs) {
 		reply.Epochs = epochs
 	}
@@ -147,6 +157,7 @@ func (s *Service) checkRenewal(q *trust.RenewalRequest) (trust.RenewalReply, err
 	if q.Time.Sub(now).Abs() > trust.Tolerance {
 		return trust.RenewalReply{}, fmt.Errorf("the clock of %s says %s", s.self.Certificate().Gateway, now.UTC().Format(time.DateTime))
 	}
+	// Refuse the requester if a later certificate gives its name to another identity key.
 	for _, r := range s.registry.Members() {
 		other := r.Chain.Certificate
 		sameNameOtherKey := other.Gateway == c.Gateway && other.Identity != c.Identity
@@ -154,6 +165,7 @@ func (s *Service) checkRenewal(q *trust.RenewalRequest) (trust.RenewalReply, err
 			return trust.RenewalReply{Successor: r.Raw}, errors.New("another machine has replaced this gateway")
 		}
 	}
+	// This kind of renewal is only for a certificate that has expired, or whose issuing key is revoked.
 	switch {
 	case c.Ephemeral:
 		return trust.RenewalReply{}, errors.New("an ephemeral member must join again")
@@ -173,7 +185,7 @@ func (s *Service) renewExpired(ctx context.Context, old trust.Chain, request []b
 	if err != nil {
 		return reply, err
 	}
-	s.fetchRevocations(ctx, request)
+	s.fetchRevocations(ctx, request) // other members may know of a removal that the ledger lacks
 	chain, err := i.Renew(old, s.self.Now())
 	if err != nil {
 		s.report.Refuse(name, "no renewal of its expired certificate: %v", err)

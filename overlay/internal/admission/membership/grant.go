@@ -16,6 +16,10 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
 )
 
+// A grant changes in two steps. The issuer first changes its ledger, which decides what the member's next certificate
+// has. The issuer then tells the member to renew (deliverGrants). If the member is down, the change stays pending,
+// and remind repeats the request until the member's certificate matches the ledger.
+
 // Widen adds prefixes and roles to a member's grant and tells the member to fetch its new certificate.
 func (s *Service) Widen(ctx context.Context, req ca.WidenRequest) (ca.GrantChange, error) {
 	if err := loop.Closed(s.stopped); err != nil {
@@ -73,8 +77,10 @@ func (s *Service) auditRoles(change ca.GrantChange, verb string) {
 	}
 }
 
-// remind tells live members to renew if their grants have changed while they were down or the message was lost,
-// or if their certificate is not valid yet because the clock here was ahead.
+// remind tells each member that is up to renew its certificate, in two cases:
+//
+//   - The certificate differs from the grant in the ledger, because the member was down or a request was lost.
+//   - The certificate is not valid yet, because this issuer's clock was ahead when it signed.
 func (s *Service) remind(ctx context.Context) {
 	i := s.Issuer()
 	if i == nil {
@@ -90,7 +96,7 @@ func (s *Service) remind(ctx context.Context) {
 			continue
 		}
 		var err error
-		switch next := i.NextGrants(c); {
+		switch next := i.NextGrants(c); { // the prefixes that the ledger grants
 		case !sameGrants(next, c.Prefixes()) || !i.HasCurrentRoles(c):
 			err = s.deliverGrants(ctx, i, r.ID, next)
 		case r.ID != s.self.ID && ca.NotYetValid(c, s.self.Now()):
@@ -121,6 +127,7 @@ func (s *Service) deliverGrants(ctx context.Context, i *ca.Issuer, id trust.Gate
 	return s.askToRenew(ctx, id)
 }
 
+// sameGrants reports whether two lists of prefixes are equal, apart from their order and from prefixes within others.
 func sameGrants(a, b []netip.Prefix) bool { return slices.Equal(cidr.Normalize(a), cidr.Normalize(b)) }
 
 // askToRenew tells a member to renew its certificate. HandleWidened answers the request.
@@ -131,13 +138,14 @@ func (s *Service) askToRenew(ctx context.Context, id trust.GatewayID) error {
 	return err
 }
 
-// HandleWidened answers peerapi.OpWidened by renewing. The request has no content, and only an issuer may send it.
+// HandleWidened answers peerapi.OpWidened by renewing this gateway's certificate. An issuer sends that request after any
+// change of the grant, also a narrowing. The request has no content, and only an issuer may send it.
 func (s *Service) HandleWidened(ctx context.Context, from trust.GatewayID, _ peerapi.Request, _ *peerapi.Response) error {
 	if !s.isOwnIssuer(from) {
 		s.report.Count("api.refused")
 		return errors.New("only an issuer of this gateway may ask it to renew")
 	}
-	if s.Issuer() != nil {
+	if s.Issuer() != nil { // an issuer signs its own certificate, so it needs the change in its own ledger
 		s.pullLedgers(ctx)
 		return s.renew(ctx)
 	}

@@ -11,7 +11,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
 )
 
-// A leaf has no session with an issuer. It sends a RenewalRequest to a home gateway, which forwards it.
+// A leaf has no session with an issuer. It renews as an expired gateway does (expired.go): it sends a RenewalRequest to
+// one of its home gateways, which forwards the request to an issuer.
 
 // renewLeaf gets the next certificate of this leaf. It tries up to record.MaxHomes home gateways that are up.
 func (s *Service) renewLeaf(ctx context.Context) error {

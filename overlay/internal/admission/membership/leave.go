@@ -57,6 +57,7 @@ func (s *Service) HandleLeave(_ context.Context, from trust.GatewayID, _ peerapi
 	if c.Ephemeral {
 		return errEphemeral
 	}
+	// Turn the member into a tombstone, and sign the revocation for that tombstone.
 	leaving := ca.Member{Gateway: c.Gateway, Site: c.Site, Identity: c.Identity, Origin: c.Origin, NotAfter: c.NotAfter}
 	if err := i.Release([]ca.Member{leaving}, nil); err != nil {
 		return err
@@ -65,7 +66,7 @@ func (s *Service) HandleLeave(_ context.Context, from trust.GatewayID, _ peerapi
 	s.leaving = append(s.leaving, fresh...)
 	s.ledgerChanged()
 	proof := s.registry.RevocationsAgainst(r.Chain)
-	if len(proof) == 0 {
+	if len(proof) == 0 { // an error of signRevocations matters only if this gateway's revocation is missing
 		return err
 	}
 	resp.Object = proof[0]

@@ -17,6 +17,10 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
 )
 
+// The issuers of an organisation replicate their ledgers by pulling. In each round, an issuer asks every other issuer
+// for the pages after its last cursor, and merges them. An issuer never pushes a change. It sets Request.Back in its
+// next pull instead, which asks the other issuer to pull in turn.
+
 // position is how much of another issuer's ledger is merged.
 type position struct {
 	cursor   string // names the next page to request
@@ -43,9 +47,12 @@ func (s *Service) RecordAccepted(r *record.Record) {
 	}
 }
 
-// PeerUp starts a round of Run if a peer is an issuer, because the rounds have skipped that peer while it was down.
-// The same holds for a former issuer, whose removed gateways keep their access until its tombstones are fetched.
-// PeerUp also starts a renewal that is due, if the peer can grant it.
+// PeerUp catches up on the work that was skipped while a peer was down:
+//
+//   - If this gateway's renewal is due and the peer can serve it, PeerUp starts the renewal.
+//   - If both gateways are issuers, PeerUp starts a round of Run, which pulls the peer's ledger.
+//   - If the peer was an issuer before the last recovery, PeerUp starts a round too. The gateways that the peer has
+//     removed keep their access until this issuer has fetched the peer's tombstones.
 func (s *Service) PeerUp(id trust.GatewayID) {
 	if s.needsIssuer() && (s.isOwnIssuer(id) || s.self.Certificate().Leaf) { // a leaf renews through any gateway
 		s.issuerUp.Fire()
@@ -81,7 +88,7 @@ func (s *Service) pullLedgers(ctx context.Context) (complete bool) {
 	s.reconcile(i)
 	issuers := slices.DeleteFunc(s.registry.Issuers(), func(r *record.Record) bool { return r.ID == s.self.ID })
 	pulled := make([]bool, len(issuers))
-	pullBack := s.unreplicated.Swap(false)
+	pullBack := s.unreplicated.Swap(false) // this ledger has changes that the other issuers should pull
 	ctx, cancel := context.WithTimeout(ctx, peerapi.Timeout)
 	defer cancel()
 	var wg sync.WaitGroup
@@ -153,6 +160,7 @@ func (s *Service) reportConflicts(conflicts []telemetry.Event) {
 }
 
 // warnOfLedger warns of limits that are near, and of issuers that are up but whose ledgers cannot be merged.
+// With nil for both arguments, it clears those warnings.
 func (s *Service) warnOfLedger(i *ca.Issuer, issuers []*record.Record) {
 	var failing, limits []string
 	revoked := s.registry.Revoked(s.self.Chain()) // a revoked gateway has another warning already
@@ -170,7 +178,8 @@ func (s *Service) warnOfLedger(i *ca.Issuer, issuers []*record.Record) {
 }
 
 // collectTombstones fetches the tombstones of the gateways that were issuers before the root CA key was replaced.
-// If the recovery was for a stolen key, the ledgers of those gateways are not trusted.
+// Such an issuer may have removed a member during a partition, and that removal must outlast the recovery.
+// If the recovery was for a stolen key, the previous epoch is revoked, and the ledgers of its issuers are not trusted.
 func (s *Service) collectTombstones(ctx context.Context) {
 	i := s.Issuer()
 	if i == nil || !s.keyMu.TryLock() { // a recovery in progress has yet to revoke the stolen key
@@ -180,17 +189,19 @@ func (s *Service) collectTombstones(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, peerapi.Timeout)
 	defer cancel()
 	for _, id := range i.FormerIssuers() {
+		// previous stands for the delegations of the epoch before the recovery.
 		previous := *i.Delegation()
 		previous.Epoch--
 		var err error
 		r, known := s.registry.Get(id)
-		hasNoTombstones := known && r.Capabilities&record.Tombstones == 0
+		hasNoTombstones := known && r.Capabilities&record.Tombstones == 0 // the gateway's release keeps none
 		previousEpochRevoked := func() bool { return s.registry.Revoked(ca.AnyChain(previous)) }
 		switch {
 		case id == s.self.ID, previousEpochRevoked(), hasNoTombstones:
 			_, err = i.Inherit(id, nil) // records that there is nothing to fetch
 		case s.peers.Alive(id):
-			err = s.pullLedger(ctx, id, false, i.Inherit)
+			const pullBack = false // a former issuer pulls no ledgers
+			err = s.pullLedger(ctx, id, pullBack, i.Inherit)
 			s.mergedPositions.Delete(id) // the gateway may become an issuer again, with another ledger
 		}
 		if err != nil {
@@ -199,8 +210,9 @@ func (s *Service) collectTombstones(ctx context.Context) {
 	}
 }
 
-// HandleLedger answers peerapi.OpLedger with the page after the request's cursor; a former issuer has only
-// tombstones. Release 0.2.0 sends no cursor, and gets a snapshot unless its request has the hash.
+// HandleLedger answers peerapi.OpLedger, the pull of another issuer, with the page after the request's cursor.
+// If this gateway was an issuer only before the last recovery, its pages have nothing but tombstones.
+// Release 0.2.0 sends no cursor. It gets a snapshot of the whole ledger, unless its request has that snapshot's hash.
 func (s *Service) HandleLedger(_ context.Context, from trust.GatewayID, req peerapi.Request, resp *peerapi.Response) (err error) {
 	i := s.Issuer()
 	if i == nil && req.Cursor == "" {
@@ -240,8 +252,9 @@ func (s *Service) snapshot(i *ca.Issuer, from trust.GatewayID, known []byte) ([]
 	return raw, err
 }
 
-// requireIssuer refuses a peer that has not shown an issuing key. The root CA may be at another organisation, but
-// only issuers of this organisation get the ledger.
+// requireIssuer refuses a request unless the sender's record shows that the sender is an issuer.
+// A request for the ledger must come from this organisation. The requests that appoint an issuer may come from any
+// organisation, because the root CA key may be at another organisation.
 func (s *Service) requireIssuer(from trust.GatewayID, req peerapi.Request) error {
 	r, known := s.registry.Get(from)
 	isIssuer := known && s.registry.IsIssuer(r)

@@ -17,24 +17,32 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 )
 
-// RecoverRequest says how the root CA key is replaced. overlay.RecoverRequest documents the fields.
+// RecoverRequest says how the root CA key is replaced. overlay.RecoverRequest documents the fields in full.
 type RecoverRequest struct {
-	Secret, Next        ca.Secret
-	Without             []string
+	Secret, Next ca.Secret // the current recovery secret, and the secret for the next recovery
+	Without      []string  // the names or IDs of the gateways to revoke
+	// Stolen says that the old keys are compromised, so every certificate of the earlier epochs is revoked.
+	// KeepIssuers gives the other issuers of this organisation new issuing keys.
 	Stolen, KeepIssuers bool
-	Plan                string
+	Plan                string // the Recovery.Plan that the operator has reviewed; empty for a dry run
 }
 
-// Recovery is the plan or the result of Recover. overlay.Recovery documents the fields.
+// Recovery is the plan or the result of Recover. overlay.Recovery documents the fields in full.
 type Recovery struct {
-	Members       []ca.Member
-	Plan          string
-	Behind        []string
-	Organisations []ca.Organisation
+	Members       []ca.Member       // the members that the new root CA certifies
+	Plan          string            // a hash of those members and their organisations
+	Behind        []string          // the members that have not renewed; in a dry run, the members that are down
+	Organisations []ca.Organisation // the organisations of the members, except an unnamed organisation
 }
 
-// Recover replaces the root CA key with the recovery secret, and has the known members renew under the new one.
-// Without req.Plan it only returns the plan.
+// Recover replaces a lost or stolen root CA key, and has the known members renew under the new key. The recovery secret
+// authorises that. This gateway becomes the root CA and an issuer.
+//
+// Call Recover twice. With an empty req.Plan it is a dry run, and returns the affected members and a Plan. After reviewing
+// them, store a new recovery secret, and call again with that Plan and with the secret in req.Next.
+//
+// The second call commits the new epoch in one write (beginEpoch). It then revokes and renews the members (finishRecovery).
+// If that part fails, the error is ErrRecoveryUnfinished, and RunRecovery retries. After any other error, nothing has changed.
 func (s *Service) Recover(ctx context.Context, req RecoverRequest) (Recovery, error) {
 	s.keyMu.Lock()
 	defer s.keyMu.Unlock()
@@ -86,7 +94,7 @@ func (s *Service) Recover(ctx context.Context, req RecoverRequest) (Recovery, er
 // recoveryKey derives the signing key from a recovery secret, and checks that the key can recover the current epoch.
 func (s *Service) recoveryKey(secret ca.Secret) (ed25519.PrivateKey, error) {
 	root := s.self.Root
-	if root.Genesis.RootKeys != nil {
+	if root.Genesis.RootKeys != nil { // the root CA is a majority of several keys (M of N)
 		return nil, errors.New("a mesh of equals has no recovery secret: its authorities sign for a new issuer")
 	}
 	key, err := secret.SigningKey()
@@ -118,7 +126,7 @@ func (s *Service) splitMembers(without []string) (kept, dropped []*record.Record
 		case r.ID == s.self.ID: // inserted below
 		case excluded[r.ID], s.registry.SameOrganisation(r) && name == s.self.Certificate().Gateway:
 			dropped = append(dropped, r)
-		case r.Chain.Certificate.Ephemeral: // neither kept nor revoked: the member ends with its ticket
+		case r.Chain.Certificate.Ephemeral: // neither kept nor revoked: the member ends with its ticket, which the recovery invalidates
 		case r.Capabilities&record.Recovers == 0 && r.ValidAt(s.self.Now()):
 			err = errors.Join(err, fmt.Errorf("the version of %s cannot follow a recovery: upgrade it first, or go on without it", name))
 		default:
@@ -133,6 +141,7 @@ func (s *Service) splitMembers(without []string) (kept, dropped []*record.Record
 func (s *Service) resolveOthers(members []*record.Record, names []string) (_ map[trust.GatewayID]bool, err error) {
 	ids := make(map[trust.GatewayID]bool)
 	for _, name := range names {
+		// named has the other members with this name or ID.
 		named := slices.DeleteFunc(slices.Clone(members), func(r *record.Record) bool {
 			if r.ID == s.self.ID {
 				return true
@@ -157,8 +166,10 @@ func (s *Service) resolveOthers(members []*record.Record, names []string) (_ map
 }
 
 // issuersAfter returns the current issuers that get new issuing keys in a recovery: those of other organisations and,
-// with req.KeepIssuers, those of this organisation. With req.Stolen, it fails if an organisation with a valid member
-// would have no issuer.
+// with req.KeepIssuers, those of this organisation.
+//
+// With req.Stolen, all old certificates are revoked, so every member needs an issuer at once. issuersAfter then fails
+// if an organisation with a valid member would have no issuer.
 func (s *Service) issuersAfter(kept []*record.Record, req RecoverRequest) (map[trust.GatewayID]bool, error) {
 	issuers := make(map[trust.GatewayID]bool)
 	hasIssuer := map[string]bool{s.registry.OrganisationOf(kept[0]): true} // by organisation
@@ -177,7 +188,8 @@ func (s *Service) issuersAfter(kept []*record.Record, req RecoverRequest) (map[t
 	return issuers, nil
 }
 
-// planRecovery lists what the new root CA would certify. Plan is a hash of that list.
+// planRecovery lists what the new root CA would certify. Plan is a hash of that list, so that Recover notices any change
+// between the dry run and the second call.
 func (s *Service) planRecovery(kept []*record.Record, issuers map[trust.GatewayID]bool) (out Recovery) {
 	sum := sha256.New()
 	shown := make(map[string]bool)
@@ -191,7 +203,7 @@ func (s *Service) planRecovery(kept []*record.Record, issuers map[trust.GatewayI
 			Roles:    ca.RolesOf(c),
 			NotAfter: c.NotAfter,
 		}
-		m.Issuer = issuers[r.ID] || r == kept[0]
+		m.Issuer = issuers[r.ID] || r == kept[0] // this gateway always becomes an issuer
 		o := ca.OrganisationOf(r.Chain.Delegation)
 		if o.Name != "" && !shown[fmt.Sprint(o)] {
 			out.Organisations = append(out.Organisations, o)
@@ -228,6 +240,7 @@ func (s *Service) beginEpoch(e epoch, recovery, next ed25519.PrivateKey, kept []
 	if err != nil {
 		return err
 	}
+	// The new root CA delegates to a new issuing key of this gateway, whose ledger begins with the kept members.
 	key := state.NewSigningKey()
 	d, err := ca.Successor(kept[0].Chain.Delegation).Delegation(state.PublicKey(key), e.number, e.now).Sign(s.self.Mesh, e.rootKey)
 	if err != nil {

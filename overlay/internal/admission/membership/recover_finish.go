@@ -18,6 +18,12 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 )
 
+// A recovery cannot be rolled back once its new epoch is committed. The commit therefore includes the remaining steps
+// (recoverySteps), and the gateway repeats those steps until they succeed, also after a restart.
+//
+// The order of the steps matters. The members that the recovery drops are revoked at once. If the old keys were stolen,
+// their epochs are revoked last, because that revocation cuts off every member that has not renewed yet.
+
 // ErrRecoveryUnfinished says that a step failed after the commit of a recovery. Package overlay exports it under the
 // same name.
 var ErrRecoveryUnfinished = errors.New("the recovery is stored and the new secret is valid, but it is not finished; " +
@@ -26,15 +32,15 @@ var ErrRecoveryUnfinished = errors.New("the recovery is stored and the new secre
 // fileRecovery holds recoverySteps. It is committed with the new epoch and deleted after the last step.
 const fileRecovery = "recovery"
 
-// How long members have to renew before they count as behind: in Recover, and after a restart, when the network may
-// not be up yet.
+// These are the times for which a recovery waits for the members to renew. A member that takes longer counts as behind.
+// Recover waits for recoveryWait. A retry waits for resumedWait, because after a restart the network may not be up yet.
 const (
 	recoveryWait = 10 * time.Second
 	resumedWait  = time.Minute
 )
 
-// These are the values of trust.Revocation.Number for what the root CA revokes. Over the quota, the revocations with
-// the lowest numbers stay.
+// These are the values of trust.Revocation.Number for what the root CA revokes. The number is a priority: gateways keep
+// only a quota of revocations, and above that quota they keep the revocations with the lowest numbers.
 const (
 	epochRevocationNumber        = 1
 	memberRevocationNumber       = 2
@@ -44,10 +50,10 @@ const (
 // recoverySteps is what a recovery does after its commit. Every step can be repeated.
 type recoverySteps struct {
 	Epoch   uint32   `json:"epoch"`
-	Without [][]byte `json:"without,omitempty"` // revocations to enforce at once
-	Awaited []string `json:"awaited,omitempty"` // IDs of the members that were up
+	Without [][]byte `json:"without,omitempty"` // the revocations of the dropped members, to enforce at once
+	Awaited []string `json:"awaited,omitempty"` // IDs of the members that were up when the recovery began
 	Issuers []string `json:"issuers,omitempty"` // IDs of the members that get issuing keys
-	Stolen  [][]byte `json:"stolen,omitempty"`  // revocations to enforce once the members have renewed
+	Stolen  [][]byte `json:"stolen,omitempty"`  // the revocations of the earlier epochs, to enforce once the members have renewed
 	Signers []byte   `json:"signers,omitempty"` // the version of the signer list that has the new issuing key
 }
 
@@ -66,6 +72,7 @@ func (s *Service) remainingSteps(
 	}
 	for _, r := range dropped {
 		c := r.Chain.Certificate
+		// Revoke the member's current identity and, if it has rotated its keys, the identity with which it joined (Origin).
 		for _, identity := range slices.Compact([]trust.IdentityKey{c.Identity, cmp.Or(c.Origin, c.Identity)}) {
 			steps.Without = append(steps.Without, sign(trust.Revocation{
 				Kind:      trust.RevokeIdentity,
@@ -103,14 +110,16 @@ func (s *Service) remainingSteps(
 func (s *Service) finishRecovery(
 	ctx context.Context, steps recoverySteps, members []*record.Record, wait time.Duration,
 ) (behind []*record.Record, err error) {
-	_ = s.registry.MergeRevocations(steps.Without) // enforced in any case, and flushed below
+	_ = s.registry.MergeRevocations(steps.Without) // enforces them even if the write fails; FlushRevocations repeats the write
+	// If a later recovery has replaced the epoch, or this gateway is no issuer, only the revocations remain to be done.
 	if i := s.Issuer(); steps.Epoch == s.self.Root.Epoch() && i != nil {
 		if steps.Signers != nil {
 			s.report.WarnIf("signer list", "the new issuing key is no signer", s.registry.OfferSigners([][]byte{steps.Signers}))
 			s.countersign(i)
 		}
 		if s.outdated() {
-			if err := s.renew(ctx); err != nil && s.outdated() { // else a concurrent renewal was faster
+			// A failure does not matter if a concurrent renewal has replaced the outdated certificate.
+			if err := s.renew(ctx); err != nil && s.outdated() {
 				return members, err
 			}
 		}
@@ -133,7 +142,7 @@ func (s *Service) finishRecovery(
 // steps to RunRecovery.
 func (s *Service) resumeRecovery() error {
 	var steps recoverySteps
-	if err := state.LoadJSON(s.self.Store, fileRecovery, &steps); err != nil || steps.Epoch == 0 {
+	if err := state.LoadJSON(s.self.Store, fileRecovery, &steps); err != nil || steps.Epoch == 0 { // 0: no recovery is pending
 		return err
 	}
 	_, _ = s.registry.StoreRevocations(steps.Without) // finishRecovery flushes them
@@ -184,6 +193,7 @@ func (s *Service) awaitMembers(ctx context.Context, steps recoverySteps, members
 	awaited := func(r *record.Record) bool {
 		return s.peers.Alive(r.ID) || slices.Contains(steps.Awaited, r.ID.String())
 	}
+	// notify delivers this gateway's record and the epoch to the given members that are up, and appoints the new issuers.
 	notify := func(ctx context.Context, records []*record.Record) {
 		var g errgroup.Group
 		g.SetLimit(32)

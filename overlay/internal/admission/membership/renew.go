@@ -9,12 +9,9 @@ import (
 	"slices"
 	"time"
 
-	"golang.org/x/time/rate"
-
 	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
-	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
 )
@@ -23,11 +20,11 @@ import (
 // gateway whose clock is ahead would renew all the time, because every certificate looks old there.
 const renewPause = 12 * time.Hour
 
-// renewBurst is the burst of a member's rate limit for renewals. It allows one certificate for each prefix that can be
-// granted. Each certificate costs a signature and a disk write.
-const renewBurst = 64
-
-// renewIfDue replaces this gateway's certificate at half of its lifetime, or when it can no longer be used.
+// renewIfDue replaces this gateway's certificate if one of two conditions holds:
+//
+//   - The renewal is urgent: the certificate is unusable, or has no sequence numbers left for new records.
+//   - The renewal is due: half of the lifetime is over, and the last renewal is at least renewPause ago. For a
+//     short-lived certificate, that pause is a quarter of the lifetime.
 func (s *Service) renewIfDue(ctx context.Context) {
 	s.renewMu.Lock()
 	defer s.renewMu.Unlock()
@@ -35,7 +32,8 @@ func (s *Service) renewIfDue(ctx context.Context) {
 	now := s.self.Now()
 	urgent := s.listener.SequenceExhausted() || s.unusable(now)
 	lifetime := c.NotAfter.Sub(c.NotBefore)
-	// An ephemeral certificate would expire unrenewed if the clock here were some minutes behind.
+	// For an ephemeral certificate, the time since the last renewal counts too. If the clock here were some minutes behind,
+	// the short-lived certificate would otherwise expire unrenewed.
 	heldForHalfLife := func() bool { return c.Ephemeral && time.Since(s.lastRenewal) >= lifetime/2 }
 	old := s.pastHalfLife() || heldForHalfLife()
 	due := old && time.Since(s.lastRenewal) >= min(renewPause, lifetime/4)
@@ -44,7 +42,8 @@ func (s *Service) renewIfDue(ctx context.Context) {
 		return
 	}
 	if s.self.Expired() && s.Issuer() == nil {
-		s.warnUnrenewed(s.errExpired()) // the introducer sends the requests
+		// An expired gateway has no peer to ask. Package introduce sends its renewal requests (expired.go).
+		s.warnUnrenewed(s.errExpired())
 		return
 	}
 	err := s.renew(ctx)
@@ -54,7 +53,7 @@ func (s *Service) renewIfDue(ctx context.Context) {
 	s.warnUnrenewed(err)
 }
 
-// warnUnrenewed shows the result of a renewal in the status.
+// warnUnrenewed shows the error of a renewal as a warning in the status. nil clears the warning.
 func (s *Service) warnUnrenewed(err error) {
 	c := s.self.Certificate()
 	now := s.self.Now()
@@ -72,8 +71,12 @@ func (s *Service) unusable(now time.Time) bool {
 	return s.self.SelfIssued() && ca.NotYetValid(s.self.Certificate(), now)
 }
 
-// outdated reports whether this gateway's certificate is from a replaced root CA or a revoked key. An issuer's certificate must also
-// be signed by its own issuing key: that is how peers recognise it as an issuer.
+// outdated reports whether a change of CA keys calls for a new certificate of this gateway. There are three cases:
+//
+//   - The certificate's issuing key is revoked, and this gateway is no issuer and was not removed.
+//   - The certificate is from a root CA that a recovery has replaced.
+//   - This gateway is an issuer, but another key has signed the certificate. Peers recognise an issuer only by a
+//     certificate that its own issuing key has signed.
 func (s *Service) outdated() bool {
 	d := s.self.Chain().Delegation
 	i := s.Issuer()
@@ -96,7 +99,8 @@ func (s *Service) Resume() error {
 	now := s.self.Now()
 	i := s.Issuer()
 	if i != nil && !i.IsRevoked(s.self.Certificate().Identity) {
-		_, _ = s.signRevocations(i) // for tombstones whose revocations missed the disk; reconcile repeats it and warns
+		// The last run may have stored tombstones without their revocations. After a failure, reconcile retries and warns.
+		_, _ = s.signRevocations(i)
 	}
 	if i == nil || !s.unusable(now) {
 		return nil
@@ -124,6 +128,7 @@ func (s *Service) renew(ctx context.Context) error {
 	return s.tryIssuers(func(id trust.GatewayID) error { return s.renewAt(ctx, id) })
 }
 
+// renewAt gets the next certificate from one particular issuer.
 func (s *Service) renewAt(ctx context.Context, issuer trust.GatewayID) error {
 	chain, err := s.fetchChain(ctx, issuer, peerapi.Request{Op: peerapi.OpRenew})
 	if err != nil {
@@ -164,7 +169,7 @@ func (s *Service) store(from string, chain trust.Chain) error {
 	}
 	c := s.self.Certificate()
 	if c.Ephemeral {
-		return nil // too often for log and audit log
+		return nil // an ephemeral member renews too often for the log and the audit log
 	}
 	s.report.Log.Info("certificate renewed", "generation", c.Generation)
 	s.report.Audit(telemetry.Certified, c.Gateway, c.Site, "renewed by %s until %s", from, c.NotAfter.UTC().Format(time.RFC3339))
@@ -185,6 +190,7 @@ func (s *Service) tryIssuers(ask func(trust.GatewayID) error) error {
 			ids = append(ids, r.ID)
 		}
 	}
+	// The issuer that enrolled this gateway comes last, if its record does not show that it issues.
 	if id, ok := s.enrolledBy(); ok && !slices.Contains(ids, id) && s.isOwnIssuer(id) {
 		ids = append(ids, id)
 	}
@@ -206,8 +212,9 @@ func (s *Service) tryIssuers(ask func(trust.GatewayID) error) error {
 	return failed
 }
 
-// isOwnIssuer reports whether a gateway can renew this gateway's certificate. The founder may run a version whose
-// record does not show that it issues, so the gateway that enrolled this gateway also counts until the first recovery.
+// isOwnIssuer reports whether a gateway can renew this gateway's certificate. Usually that gateway's record shows it.
+// The founder, which has created the mesh, may run an old release whose record does not. Until the first recovery,
+// the gateway that enrolled this gateway therefore counts too.
 func (s *Service) isOwnIssuer(id trust.GatewayID) bool {
 	if r, ok := s.registry.Get(id); ok && s.registry.IsOwnIssuer(r) {
 		return true
@@ -223,65 +230,4 @@ func (s *Service) enrolledBy() (trust.GatewayID, bool) {
 		return trust.GatewayID{}, false
 	}
 	return trust.IDOf(s.self.Mesh, trust.IdentityKey(b)), true
-}
-
-// HandleRenew answers peerapi.OpRenew and peerapi.OpRotate with the member's next certificate.
-func (s *Service) HandleRenew(ctx context.Context, from trust.GatewayID, req peerapi.Request, resp *peerapi.Response) error {
-	i, err := s.ReadyIssuer(ctx)
-	if err != nil {
-		return err
-	}
-	r, ok := s.registry.Get(from)
-	if !ok || !s.registry.SameOrganisation(r) || s.registry.Revoked(r.Chain) {
-		return peers.ErrUnknownGateway
-	}
-	name := r.Chain.Certificate.Gateway
-	if err := s.limitRenewals(name); err != nil {
-		return err
-	}
-	identity := r.Chain.Certificate.Identity
-	kind := telemetry.Certified
-	if req.Op == peerapi.OpRotate {
-		if !s.provesNewKey(req.Object, identity) {
-			s.report.Count("api.refused")
-			s.report.Refuse(name, "it asked for a key that it does not have")
-			return trust.ErrSignature
-		}
-		identity = trust.IdentityKey(req.Object)
-		kind = telemetry.Rotated
-		defer s.ledgerChanged()
-	}
-	chain, err := i.RenewAs(r.Chain, identity, s.self.Now())
-	if err != nil {
-		s.report.Refuse(name, "no renewal: %v", err)
-		return err
-	}
-	c := chain.Certificate
-	if !c.Ephemeral {
-		s.report.Audit(kind, c.Gateway, c.Site, "renewed here until %s", c.NotAfter.UTC().Format(time.RFC3339))
-	}
-	resp.Delegation = base64.StdEncoding.EncodeToString(chain.Delegation.Raw())
-	resp.Certificate = base64.StdEncoding.EncodeToString(c.Raw())
-	return nil
-}
-
-// provesNewKey verifies the object of a peerapi.OpRotate request: a new identity key, followed by that key's signature
-// over the rotation proof for the current key.
-func (s *Service) provesNewKey(object []byte, current trust.IdentityKey) bool {
-	const keySize = len(current)
-	// The zero key means "none" in certificates and the ledger. It has a small order, so a signature proves nothing.
-	if len(object) < keySize || trust.IdentityKey(object) == (trust.IdentityKey{}) {
-		return false
-	}
-	return ed25519.Verify(object[:keySize], trust.RotationProof(s.self.Mesh, current), object[keySize:])
-}
-
-// limitRenewals counts a renewal against a member's rate limit, and returns an error if the limit is exceeded.
-func (s *Service) limitRenewals(name string) error {
-	limit, _ := s.renewalLimits.LoadOrStore(name, rate.NewLimiter(rate.Every(time.Minute), renewBurst))
-	if !limit.(*rate.Limiter).Allow() {
-		s.report.Count("api.limited")
-		return errors.New("too many renewals; there is one more each minute")
-	}
-	return nil
 }

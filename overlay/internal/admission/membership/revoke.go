@@ -16,12 +16,16 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
 )
 
+// A removal has two parts. The tombstone in the ledger stops all renewals of the member. The revocation, which an issuer
+// signs for the tombstone, makes the other gateways drop the member at once. The ledger is authoritative: each round of
+// Run signs the revocations that are missing (reconcile), so a crash between the two parts loses nothing.
+
 // ErrRevokesItself says that a removal would include the issuer that signs it. Package overlay exports it as
 // ErrRemovesItself.
 var ErrRevokesItself = ca.ErrRemovesItself
 
-// errFlooded says that the organisation has exceeded its quota of revocations. Tickets cannot cause that, because their
-// own limit is reached first.
+// errFlooded says that the organisation has exceeded its quota, the most revocations that gateways keep for it.
+// Tickets cannot cause that, because their own limit is reached first.
 var errFlooded = errors.New("peers drop its revocation, because an issuing key of this organisation has signed too many others: " +
 	"recover the mesh")
 
@@ -48,6 +52,7 @@ func (s *Service) Revoke(i *ca.Issuer, name string) (Revocation, error) {
 	for _, m := range r.Members {
 		s.report.Audit(telemetry.Removed, m.Gateway, m.Site, "removed here")
 	}
+	// The removal is complete only if the registry has accepted a revocation for every member.
 	for _, m := range r.Members {
 		if !i.IsRevoked(m.Identity) {
 			return Revocation{}, fmt.Errorf("gateway %s is no longer renewed, but: %w", m.Gateway, errors.Join(err, errFlooded))
@@ -108,7 +113,7 @@ func (s *Service) signRevocations(i *ca.Issuer) (fresh [][]byte, _ error) {
 		return nil, err
 	}
 	fresh, _ = s.registry.StoreRevocations(raws)
-	if len(fresh) < len(raws) {
+	if len(fresh) < len(raws) { // the registry has refused some revocations, because of the quota
 		err = errFlooded
 	}
 	return fresh, err
@@ -121,6 +126,7 @@ func (s *Service) oldQuotaWarning(i *ca.Issuer) []string {
 	if n < trust.OldRevocationQuota*4/5 {
 		return nil
 	}
+	// The releases with the lower quota are those without the capability Tombstones.
 	old := slices.DeleteFunc(s.registry.Members(), func(r *record.Record) bool { return r.Capabilities&record.Tombstones != 0 })
 	if len(old) == 0 {
 		return nil

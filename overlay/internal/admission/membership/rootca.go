@@ -16,7 +16,11 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
 )
 
-// fileCandidate is an issuing key whose signing request is pending.
+// The root CA key need not be on any gateway: an operator can keep it offline, or several parties can each hold a key.
+// A change that needs the root CA then takes three steps. A gateway writes a signing request (NewSigningRequest), the
+// holders of the keys sign the request elsewhere, and a gateway applies the signed request (Install).
+
+// fileCandidate holds the candidate: a future issuing key of this gateway, whose signing request is pending.
 const fileCandidate = "candidate.key"
 
 // ExportRootKey returns the root CA key, or ca.ErrNoRootKey.
@@ -39,7 +43,7 @@ func (s *Service) SetRootKeyStored(rootKey ca.Secret, here bool) error {
 	switch {
 	case s.errIfEnding() != nil:
 		return loop.ErrClosed
-	case s.self.Root.Genesis.RootKeys != nil:
+	case s.self.Root.Genesis.RootKeys != nil: // the root CA is a majority of several keys (M of N)
 		return errors.New("in a mesh of equals no gateway holds the authority")
 	case err != nil || !s.self.Root.IsAuthority(state.PublicKey(key)):
 		return trust.ErrNotAuthority
@@ -57,9 +61,9 @@ func (s *Service) SetRootKeyStored(rootKey ca.Secret, here bool) error {
 
 // Proposal is what the root CA is asked to sign. overlay.PaperRequest documents the fields.
 type Proposal struct {
-	Organisation ca.Organisation
-	For          string
-	Remove       bool
+	Organisation ca.Organisation // a new organisation; without a name, the additions to this gateway's organisation
+	For          string          // the public key of the first machine of a new organisation
+	Remove       bool            // revoke the organisation of that name instead
 }
 
 // NewSigningRequest writes a request to the root CA. Nothing changes until it is signed and installed.
@@ -76,11 +80,15 @@ func (s *Service) NewSigningRequest(p Proposal) (ca.SigningRequest, error) {
 	return ca.Payload{Genesis: s.self.Root.Genesis.Raw(), Epochs: s.self.Root.Epochs(), Seeds: s.listener.Endpoints(), Proposal: m}.Verify()
 }
 
-// encodeProposal checks p and returns the unsigned object. That is the revocation of another organisation, the
-// delegation for a new organisation or, if p names no organisation, the delegation for this gateway's candidate key.
+// encodeProposal checks p, and returns the object for the root CA to sign. There are three kinds of proposal:
+//
+//   - With p.Remove, the object is the revocation of the named organisation.
+//   - With a name and p.For, the object is the delegation for the first issuer of a new organisation.
+//   - With neither, the object is a delegation for this gateway's candidate key. It has the address ranges of this
+//     gateway's organisation, extended by the ranges in p.
 func (s *Service) encodeProposal(p Proposal) (trust.Proposal, error) {
 	o := p.Organisation
-	others := s.registry.Members()
+	others := s.registry.Members() // the gateways whose names and addresses the delegation must not cover
 	own := ca.OrganisationOf(s.self.Chain().Delegation)
 	key, err := ca.ParsePublicKey(p.For)
 	switch {
@@ -151,7 +159,8 @@ func (s *Service) Install(ctx context.Context, r ca.SigningRequest) error {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	if err := s.becomeIssuer(ctx, key, d, nil, "a signed file", state.Deleted(fileCandidate)); err != nil {
+	var carriedOver []*record.Record // a signed request names no members of a replaced root CA
+	if err := s.becomeIssuer(ctx, key, d, carriedOver, "a signed file", state.Deleted(fileCandidate)); err != nil {
 		return err
 	}
 	s.ledgerChanged()

@@ -16,6 +16,10 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
 )
 
+// A gateway's ID is derived from its identity key, so a running gateway cannot switch to new keys. A rotation therefore
+// prepares the next run: Rotate has a new identity key certified, and stores all new keys with the certificate.
+// AwaitRotation then ends this run, and the gateway starts again with the new keys.
+
 // fileNextIdentity holds the new identity key until the rotation is finished. The issuer's response may be lost, and
 // the next attempt must then use the same key.
 const fileNextIdentity = "next-identity.key"
@@ -52,9 +56,10 @@ func (s *Service) Rotate(ctx context.Context) error {
 	next := *own
 	next.Chain = chain
 	next.Sequence = 1
-	next.IssuerProof = nil
+	next.IssuerProof = nil // the proof belongs to the old identity
 	next.Link = trust.ExchangeKey(keys.Link.PublicKey().Bytes())
 	next.WireGuard = trust.ExchangeKey(keys.WireGuard.PublicKey().Bytes())
+	// The certificate must give the new key this gateway's name and site, and peers must prefer the new record to the old.
 	if s.self.Root.VerifyChain(chain, s.self.Now()) != nil ||
 		c.Identity != state.PublicKey(keys.Identity) ||
 		c.Gateway != name ||
@@ -95,7 +100,7 @@ func (s *Service) finishRotation() {
 	next, err := state.LoadSigningKey(s.self.Store, fileNextIdentity)
 	current, _ := state.LoadSigningKey(s.self.Store, state.FileIdentity) // an unreadable key equals no other key
 	if err != nil || !next.Equal(current) {
-		return
+		return // no rotation is pending, or the rotation has not stored its keys yet
 	}
 	if i := s.Issuer(); i != nil {
 		err = i.CancelOwnTickets()
@@ -154,9 +159,10 @@ func (s *Service) certifyNext(ctx context.Context, identity ed25519.PrivateKey) 
 			return err
 		})
 	}
-	if i == nil {
+	if i == nil { // this is the other issuer's answer, or the error of ReadyIssuer
 		return chain, err
 	}
+	// This gateway is an issuer. A member of an old release would not find the issuer under its new key.
 	for _, r := range s.registry.Members() {
 		if s.registry.SameOrganisation(r) && r.Capabilities&record.Recovers == 0 {
 			return chain, fmt.Errorf("the version of %s knows its issuer by the old key alone: upgrade it first",

@@ -76,12 +76,12 @@ type Service struct {
 	caughtUp         atomic.Bool  // ReadyIssuer need not wait for the peers
 	signMu           sync.Mutex   // held while revocations are signed and stored, so that each is signed once
 
-	recovering loop.Trigger // fileRecovery exists, and RunRecovery must finish the recovery
+	recovering loop.Trigger // wakes RunRecovery, because the store has an unfinished recovery (fileRecovery)
 
 	lastIncompleteRound time.Time // when a round of Run last lacked the ledger of another issuer; only Run uses the field
 
 	rotated    loop.Trigger           // Rotate has stored new keys; wakes AwaitRotation
-	nextRecord atomic.Pointer[[]byte] // signed with the keys of the next run; nil until Rotate
+	nextRecord atomic.Pointer[[]byte] // this gateway's record, signed with the keys of the next run; nil until Rotate
 
 	issuerUp       loop.Trigger // a renewal is due, and an issuer has begun to answer
 	renewalTried   loop.Trigger // RunRenewal has tried that renewal
@@ -126,6 +126,7 @@ func Open(cfg Config) (*Service, error) {
 	if i != nil {
 		s.activate(i)
 	}
+	// A restored issuer must hear from its peers before it signs (ReadyIssuer), unless there is no peer to ask.
 	s.caughtUp.Store(i == nil || s.alone(i))
 	return s, nil
 }
@@ -159,7 +160,8 @@ func (s *Service) Issuer() *ca.Issuer {
 	return nil
 }
 
-// SyncedIssuer calls ReadyIssuer, and then pulls the ledgers of the other issuers for up to peerapi.Timeout.
+// SyncedIssuer returns the issuer with an up-to-date ledger, for a caller that is about to change the ledger.
+// It calls ReadyIssuer, and then pulls the ledgers of the other issuers for up to peerapi.Timeout.
 func (s *Service) SyncedIssuer() (*ca.Issuer, error) {
 	i, err := s.ReadyIssuer(context.Background())
 	if err != nil {
@@ -191,7 +193,7 @@ func (s *Service) Upkeep(ctx context.Context) {
 // forgetIdle drops unused rate limits, and the positions in the ledgers of issuers that are gone.
 func (s *Service) forgetIdle() {
 	for name, limit := range s.renewalLimits.Range {
-		if limit.(*rate.Limiter).Tokens() >= renewBurst {
+		if limit.(*rate.Limiter).Tokens() >= renewBurst { // a full token bucket equals a new bucket
 			s.renewalLimits.Delete(name)
 		}
 	}
@@ -227,7 +229,7 @@ func (s *Service) Run(ctx context.Context) error {
 		if s.outdated() {
 			s.renewIfDue(ctx)
 		} else {
-			backoff = loop.Upkeep
+			backoff = loop.Upkeep // no renewal needs an early retry
 		}
 		s.collectTombstones(ctx)
 		hasAllLedgers := s.pullLedgers(ctx)
@@ -238,7 +240,7 @@ func (s *Service) Run(ctx context.Context) error {
 		if s.Issuer() != nil {
 			s.listener.LedgerChanged()
 		}
-		loop.Sleep(ctx, s.registry.Scale(roundPause))
+		loop.Sleep(ctx, s.registry.Scale(roundPause)) // the pause grows with the size of the mesh
 	}
 }
 

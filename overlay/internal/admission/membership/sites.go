@@ -13,6 +13,10 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 )
 
+// An operator can declare the sites of an organisation in a file. Package acl applies such a file with these methods:
+// PlanSites computes the changes to the ledger as steps, Commit stores a step, and Publish tells the mesh of the step.
+// Outdated and AskToRenew then get new certificates to the gateways whose grants have changed.
+
 // parallelRenewals is how many members are told at once to fetch a new certificate.
 const parallelRenewals = 16
 
@@ -48,7 +52,7 @@ func (s *Service) Publish(i *ca.Issuer, step ca.Step) {
 		return
 	}
 	s.report.WarnIf("revocations", "removed gateways are not revoked", s.publishRevocations(i))
-	if len(step.StandbySites) > 0 {
+	if len(step.StandbySites) > 0 { // the other issuers redeem the tickets of these sites too
 		s.replicateToStandbys(i, strings.Join(step.StandbySites, ","))
 	}
 }
@@ -80,7 +84,8 @@ func (s *Service) AskToRenew(ctx context.Context, i *ca.Issuer, gateways []*reco
 	}
 }
 
-// SaveHistory stores a history in the ledger, and has the other issuers fetch it.
+// SaveHistory stores in the ledger who has changed which lines of the organisation's file, and has the other issuers
+// fetch that history.
 func (s *Service) SaveHistory(i *ca.Issuer, h declared.History) error {
 	if h.Version == i.History().Version {
 		return nil

@@ -10,7 +10,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
 )
 
-// standbyWait is how long NewTicket waits for the other issuers to acknowledge a ticket.
+// standbyWait is how long NewTicket waits for the standbys to acknowledge a ticket. The standbys are the other issuers of
+// the organisation. They redeem a reusable ticket for ephemeral members too, so they need the ticket before its first use.
 const standbyWait = 5 * time.Second
 
 // NewTicket makes a ticket with this gateway's endpoints as seeds. A new gateway presents the ticket to enrol.Server.Handle.
@@ -51,7 +52,8 @@ func (s *Service) replicateToStandbys(i *ca.Issuer, site string) {
 }
 
 // awaitStandbys asks the other issuers to pull the ledger until they have acknowledged a version, and returns the names
-// of those that have not. It also waits for an issuer that seems down, because that issuer may just have started.
+// of those that have not. An issuer acknowledges a version by requesting the page after it.
+// awaitStandbys also waits for an issuer that seems down, because that issuer may just have started.
 func (s *Service) awaitStandbys(i *ca.Issuer, version uint64) []string {
 	deadline := time.Now().Add(standbyWait)
 	for {
@@ -93,10 +95,10 @@ func (s *Service) CancelTicket(i *ca.Issuer, id string) (ca.TicketStatus, error)
 }
 
 // TicketRedeemed implements ca.Listener: it reports the join and starts the replication of the ledger.
-// Ephemeral members have their own kind of event, so that their many joins evict no other admission.
+// Ephemeral members have their own kind of audit event, so that their many joins do not push other admissions out of the log.
 //
-// A round of Run reads all leases, so the join of a leaf starts no round and waits for the next one. The exception is
-// a ticket with limited uses (uses > 0), whose count the other issuers need.
+// The join of a leaf starts no round of Run, because each round reads the leases of all ephemeral members. The join is
+// replicated in the next regular round. The exception is a ticket with limited uses (uses > 0), whose count the other issuers need.
 func (s *Service) TicketRedeemed(m ca.Member, uses int) {
 	s.report.Log.Info("ticket redeemed", "peer", m.Gateway, "site", m.Site)
 	if m.Ephemeral {
