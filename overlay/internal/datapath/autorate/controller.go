@@ -35,10 +35,11 @@ const (
 	nearShare = 0.97
 	// maxCut is the largest factor by which one drain lowers the capacity, because the decrease may not help.
 	maxCut = 16
-	// A delay below certainDelay may be the variation of a link, and the rate that arrives during such a delay is only
-	// what we sent. So that these measurements do not compound, the capacity of a link that varies has a floor:
-	// floorShare of the most that two drains in a row have found. A drain ignores the floor after floorTime, because
-	// the capacity may have fallen. While the link is calm, each drain multiplies the floor by floorDecay.
+	// A delay below certainDelay may be variation instead of a queue. A drain then measures only what we sent, so each
+	// such drain would lower the capacity further. To prevent that, the capacity of a link that varies has a floor.
+	// The floor is floorShare of the highest capacity that two drains in a row have both reached.
+	// The real capacity may fall, so the floor gives way in three cases: a delay of certainDelay removes it, a drain
+	// ignores it after floorTime, and each drain on a link without variation multiplies it by floorDecay.
 	certainDelay = 70 * time.Millisecond
 	floorDecay   = 0.97
 	floorShare   = 0.98
@@ -59,6 +60,9 @@ const (
 // When a queue builds, the rate at which packets arrive is the capacity. The Controller sends less until the queue has
 // drained, then just below the capacity, and then increases the rate, slowly at first, until a queue builds again.
 // A decrease that does not lower the delay is undone.
+//
+// For example, a queue builds while 100 Mbit/s arrive. With a delay of 20 ms, the Controller drains at 82 Mbit/s.
+// When the queue is gone, it continues at 95 Mbit/s, and grows from there.
 type Controller struct {
 	Estimator
 	// Min is the least limit in bits a second; 0 means MinRate.
@@ -67,8 +71,8 @@ type Controller struct {
 	limit
 	last        Sample        // the previous sample
 	gap         time.Duration // the time between last and its predecessor
-	queued      []Sample      // the latest samples in a row above the threshold, or of the drain; at most rateSamples
-	queuedSince time.Duration // when that row began, or when the delay last fell because of variation
+	queued      []Sample      // the latest consecutive samples above the threshold, or those of the drain; at most rateSamples
+	queuedSince time.Duration // when the delay rose above the threshold, or when it last fell because of variation
 	variation   variation
 
 	drain          drain
@@ -115,11 +119,12 @@ func (c *Controller) Add(p Probe) {
 	s := c.Sample(p)
 	fall := c.variation.add(s)
 	above := s.Delay > c.threshold()
+	// Outside a drain, a low delay or a pause of the traffic restarts the count towards a queue.
 	if !c.drain.active && (!above || c.paused(s)) {
 		c.queued = c.queued[:0]
 		c.queuedSince = s.Sent
 	}
-	if fall > minThreshold {
+	if fall > minThreshold { // the delay so far was variation, so the wait for patience restarts
 		c.queuedSince = s.Sent
 	}
 	if above || c.drain.active {
@@ -139,11 +144,12 @@ func (c *Controller) Add(p Probe) {
 func (c *Controller) stepDrain(s Sample, fall time.Duration) {
 	drained := s.Delay <= c.threshold()-hysteresis
 	switch {
-	case c.stalled() == queueSamples-1: // the delay was a stall
+	case c.stalled() == queueSamples-1: // the last probes all arrived together, so the delay was a stall
 		c.undo(s)
 	case !drained:
 		c.continueDrain(s)
-	case c.drain.ineffective && c.drain.peak <= minThreshold+maxVariation: // the delay was variation
+	case c.drain.ineffective && c.drain.peak <= minThreshold+maxVariation:
+		// The delay was short, and did not react to the lower rate, so it was variation.
 		c.variation.note(c.drain.peak)
 		c.undo(s)
 	case c.endedByItself(s, fall):
@@ -177,14 +183,18 @@ func (c *Controller) threshold() time.Duration {
 	return threshold
 }
 
-// paused reports whether the traffic has paused before a sample for so long that the queue may have run empty. What
-// arrived meanwhile is less than the capacity.
+// paused reports whether the traffic has paused before a sample for so long that the queue may have run empty.
+// The link was then idle for a time, so the delivery rate across the pause would understate the capacity.
 func (c *Controller) paused(s Sample) bool {
 	return s.Sent-c.last.Sent > c.last.Delay+2*c.gap
 }
 
-// isQueue reports whether the delay calls for a decrease. A delay that our rate does not explain gets time to end by
-// itself, which shows the variation.
+// isQueue reports whether the delay calls for a decrease. The last queueSamples probes must be above the threshold, and
+// the delay must not be falling. The rest depends on how likely our traffic is the cause:
+//
+//   - If we send at about a trusted capacity, a queue is expected, and the answer is yes at once.
+//   - Otherwise the delay must exceed a tolerance, or last for patience. A smaller delay thus gets time to end by itself,
+//     which shows the variation. The tolerance is lower if the traffic reaches the limit, or has just done so.
 func (c *Controller) isQueue(s Sample) bool {
 	if len(c.queued) < queueSamples {
 		return false
@@ -205,12 +215,13 @@ func (c *Controller) isQueue(s Sample) bool {
 	return min(first.Delay, s.Delay) > tolerated || s.Sent-c.queuedSince > patience
 }
 
-// stalled counts those of the last probes that arrived almost together with their predecessor, because the link had
-// held both back. The rate at which packets arrive around such a stall is not the capacity.
+// stalled looks at the last queueSamples probes, and counts those that arrived almost together with their predecessor.
+// The link had held both probes back. The rate at which packets arrive around such a stall is not the capacity.
 func (c *Controller) stalled() (n int) {
 	for i := max(len(c.queued)-queueSamples+1, 1); i < len(c.queued); i++ {
 		first := c.queued[i-1]
 		second := c.queued[i]
+		// The second probe has made up more than 4/5 of the time by which it was sent later.
 		if first.Delay-second.Delay > (second.Sent-first.Sent)*4/5 {
 			n++
 		}
@@ -232,6 +243,8 @@ func (c *Controller) continueDrain(s Sample) {
 	delivered := max(deliveryRate(c.queued[0], s), c.minimum())
 	d.peak = max(d.peak, s.Delay)
 	d.samples++
+	// Check whether the decrease helps. Sending at a share x of the capacity for a time t shortens a queue of ours by
+	// t*(1-x). If the sum of those times exceeds the peak and the delay still stands, the queue is not ours.
 	sent := sendRate(c.last, s)
 	atLimit := s.Limited && sent > c.rate*drainShare
 	if c.last.Sent >= d.began && atLimit {
@@ -242,6 +255,8 @@ func (c *Controller) continueDrain(s Sample) {
 	if shouldHaveDrained && delayStands {
 		d.ineffective = true
 	}
+
+	// Set the rate below the capacity: the longer the delay, the lower the rate.
 	c.updateCapacity(s, delivered)
 	if d.peak >= certainDelay {
 		c.floor = 0
@@ -263,8 +278,8 @@ func (c *Controller) continueDrain(s Sample) {
 func (c *Controller) giveUpDrain(s Sample) {
 	c.Reset(s.Sent, slices.MinFunc(c.queued, func(a, b Sample) int { return cmp.Compare(a.RTT, b.RTT) }).RTT)
 	c.undo(s)
-	c.variation.top = Sample{}
-	c.floor *= drainShare
+	c.variation.top = Sample{}                // its delay was measured against the old latency
+	c.floor *= drainShare                     // the floor may have kept the rate too high
 	if s.Delay <= minThreshold+maxVariation { // too short for a buffer that other traffic keeps full
 		return
 	}
@@ -275,7 +290,11 @@ func (c *Controller) giveUpDrain(s Sample) {
 	}
 }
 
-// updateCapacity sets the capacity during a drain, from the rate that arrives.
+// updateCapacity sets the capacity during a drain. delivered is the rate at which packets arrive.
+//
+// The measurement comes from the probes that were sent before the decrease, while the queue still grew. Later probes
+// show our own lower rate, so they change the capacity only if the buffer is full or the capacity has fallen again.
+// They can neither raise the capacity above the measurement, nor lower it by more than the factor maxCut.
 func (c *Controller) updateCapacity(s Sample, delivered float64) {
 	d := &c.drain
 	beforeDecrease := s.Sent <= d.began
@@ -306,8 +325,8 @@ func (c *Controller) floored() float64 {
 	return c.capacity
 }
 
-// endedByItself reports whether the delay of a drain has fallen faster than the decrease explains. No queue drains
-// faster than the clock.
+// endedByItself reports whether the delay of a drain has fallen faster than the decrease explains, so that it was no queue
+// of ours. Even if we send nothing, a queue loses at most 1 ms of delay in 1 ms; beyondClock is the fall in excess of that.
 func (c *Controller) endedByItself(s Sample, fall time.Duration) bool {
 	beyondClock := c.last.Delay - s.Delay - (s.Sent - c.last.Sent)
 	return max(fall, beyondClock) > max(c.drain.peak/2, minThreshold)
@@ -331,6 +350,7 @@ func (c *Controller) endDrain(s Sample) {
 	if !c.variation.varies() {
 		c.floor *= floorDecay
 	}
+	// The floor rises only to a capacity that the previous drain, if there was one, has reached too.
 	lesserOfTwoDrains := min(c.capacity, cmp.Or(c.drain.before.capacity, c.capacity))
 	c.floor = max(c.floor, lesserOfTwoDrains*floorShare)
 	c.trusted = c.confirmed || c.drain.before.confirmed
@@ -354,6 +374,7 @@ func (c *Controller) grow(s Sample) {
 	c.limitedAt = s.Sent
 	c.growth += min(s.Sent-c.last.Sent, drainTime)
 	t := c.growth.Seconds() / (1 + float64(s.RTT)/float64(drainTime))
+	// The linear term adds 2% a second near the known capacity. The fourth power then finds a much higher capacity quickly.
 	c.rate = c.capacity * cruiseShare * math.Exp(0.02*t+0.002*t*t*t*t)
 	if c.rate > maxGrowth*c.capacity {
 		c.rate = 0

@@ -20,6 +20,7 @@ type Sample struct {
 // deliveryRate is what arrived between two probes, in bits a second. While the bottleneck has a queue, that is
 // our share of its capacity. It is 0 if the probes arrived together.
 func deliveryRate(first, last Sample) float64 {
+	// span is the time between the arrivals of the two probes.
 	span := last.Sent - first.Sent + last.Delay - first.Delay
 	if span <= 0 {
 		return 0
@@ -36,7 +37,8 @@ func sendRate(first, last Sample) float64 {
 const baseWindow = 5 * time.Minute
 
 // Estimator separates the queueing delay towards the peer from the path's latency, and from a queue in the other
-// direction.
+// direction. The least RTT of the last two windows stands for the latency. The arrival times that the peer reports show
+// how much of a higher RTT is due to our direction. The two clocks need not agree, because only changes count.
 type Estimator struct {
 	least, before time.Duration // the least RTT in this window and in the previous window; 0: none
 	window        time.Duration // when this window began
@@ -56,7 +58,7 @@ func (e *Estimator) Sample(p Probe) Sample {
 		e.window = p.Sent
 	}
 	if e.least == 0 || p.RTT < e.least {
-		e.least = max(p.RTT, 1)
+		e.least = max(p.RTT, 1) // 0 would mean "none"
 	}
 	rise := p.RTT - e.least
 	if e.before > 0 {

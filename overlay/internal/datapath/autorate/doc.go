@@ -12,7 +12,10 @@
 //	queue      a delay above the threshold in three probes in a row (Controller.isQueue has the exceptions)
 //	capacity   the rate at which packets arrive while there is a queue
 //	drain      the time from a decrease of the rate until the queue is gone
+//	fall       a drop in the delay that a lower send rate does not explain; falls are the measure of the variation
 //	stall      a link holds packets back, and then delivers them together
+//	confirmed  the last two drains have found about the same capacity
+//	doubtful   the only drain so far may have measured variation instead of a queue
 //
 // # States
 //

@@ -7,9 +7,11 @@ import (
 const (
 	// maxVariation is the most delay that is attributed to the link. A longer delay is a queue, or a stall of the link.
 	maxVariation = 40 * time.Millisecond
-	// A link varies if its variation is above calmVariation. Packets that a busy link has held back queue behind each
-	// other, so its delay falls more slowly than it rose, and falls show only a part of the variation. What they show
-	// above calmVariation counts hiddenFactor times. Both are tuned on the links of links_test.go.
+	// A link varies if its variation is above calmVariation.
+	//
+	// On such a link, the falls understate the variation: packets that a busy link has held back queue behind each other,
+	// so the delay falls more slowly than it rose. The part of the variation above calmVariation therefore counts
+	// hiddenFactor times (allowance). Both constants are tuned on the links of links_test.go.
 	calmVariation = 15 * time.Millisecond
 	hiddenFactor  = 4
 	// The variation is the second largest fall in the last variationPeriods, so that a single spike does not count.
@@ -17,9 +19,11 @@ const (
 	variationPeriods = 32
 )
 
-// variation estimates how much of a path's delay does not depend on our load, as on a radio link. A queue of ours
-// shrinks only while we send less than when it grew, and by no more than the difference. Any further fall of the
-// delay is variation.
+// variation estimates how much of a path's delay does not depend on our load, as on a radio link.
+//
+// It remembers the last peak of the delay (top), and assumes that the peak was a queue of ours. Such a queue shrinks only
+// while we send less than when it grew, and by no more than the difference. If a later delay is lower than that allows,
+// the shortfall is a fall, and counts as variation.
 //
 // For example, the delay rises to 30 ms while we send 10 Mbit/s. If we then send 9 Mbit/s for 100 ms, a queue of ours
 // still has at least 20 ms. A sample with a delay of 5 ms therefore shows a fall of 15 ms.
@@ -39,7 +43,8 @@ type variation struct {
 // add takes the next sample, and returns by how much its delay is lower than a queue of ours could be.
 func (v *variation) add(s Sample) (fall time.Duration) {
 	push(v.recent[:], s)
-	for _, r := range v.recent[:queueSamples] { // only a delay that all of them have can pass for a queue
+	// Filter the delay to the least of the last queueSamples probes. A shorter spike never passes for a queue anyway.
+	for _, r := range v.recent[:queueSamples] {
 		s.Delay = min(s.Delay, r.Delay)
 	}
 	ours := v.leastOwnQueue(s)
@@ -56,6 +61,7 @@ func (v *variation) leastOwnQueue(s Sample) time.Duration {
 	if v.rate <= 0 {
 		return 0
 	}
+	// sending is the time that the bytes since top take at the rate of top. The queue can have drained only in the rest of the time.
 	sending := time.Duration(float64(s.Bytes-v.top.Bytes) * 8 / v.rate * float64(time.Second))
 	drained := max(s.Sent-v.top.Sent-sending, 0)
 	return v.top.Delay - drained
@@ -63,7 +69,7 @@ func (v *variation) leastOwnQueue(s Sample) time.Duration {
 
 // updateTop makes a sample the new top if the delay rises, or if the top is old. ours is the result of leastOwnQueue.
 func (v *variation) updateTop(s Sample, ours time.Duration) {
-	// Find the oldest recent sample since which a queue of ours has not run empty.
+	// Measure the send rate while the queue grew: from the oldest recent sample since which the queue has not run empty.
 	first := queueSamples - 1
 	for first+1 < len(v.recent) && v.recent[first+1].Delay > hysteresis {
 		first++
@@ -92,6 +98,7 @@ func (v *variation) updatePeriods() {
 	}
 	v.value = 0
 	v.most = 0
+	// One pass finds the largest fall (most) and the second largest fall (value).
 	for _, d := range v.periods {
 		v.value = max(v.value, min(d, v.most))
 		v.most = max(v.most, d)
