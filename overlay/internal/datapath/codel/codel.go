@@ -22,9 +22,12 @@ type State struct {
 	lastCount  int           // count at the start of the latest drop state
 }
 
-// Signals reports whether the packet at the head of the queue is to be dropped or marked. The packet has waited for delay,
-// and last says that no other packet is behind it. interval should exceed the RTT of the packet's flow, and may differ from
-// packet to packet.
+// Signals reports whether the packet at the head of the queue is to be dropped or marked. Either is a congestion signal.
+// Once the delay has been above the target for an interval, CoDel gives a signal. It then signals at ever shorter
+// distances, until the delay is below the target again.
+//
+// The packet has waited for delay, and last says that no other packet is behind it.
+// interval should exceed the RTT of the packet's flow, and may differ from packet to packet.
 func (c *State) Signals(now, delay, target, interval time.Duration, last bool) bool {
 	switch {
 	case delay < target || last:
@@ -42,7 +45,7 @@ func (c *State) Signals(now, delay, target, interval time.Duration, last bool) b
 	switch {
 	case !c.dropping:
 		// Enter the drop state. If the last drop state ended recently, resume near the signal rate that it had reached.
-		recent := c.count - c.lastCount
+		recent := c.count - c.lastCount // how many signals the last drop state has added
 		c.count = 1
 		if recent > 1 && now-due < 16*interval {
 			c.count = recent
@@ -55,7 +58,8 @@ func (c *State) Signals(now, delay, target, interval time.Duration, last bool) b
 	default:
 		c.count++
 	}
-	c.lastDue = max(due, now-target) // after a pause of the link, the signals that were due meanwhile are not made up for
+	// After a pause of the link, the signals that were due meanwhile are skipped instead of given all at once.
+	c.lastDue = max(due, now-target)
 	return true
 }
 
