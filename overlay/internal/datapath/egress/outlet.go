@@ -86,14 +86,16 @@ func (o *Outlet) SendBurstLocked(now time.Duration) {
 			bytes += len(packet)
 		}
 	}
+	// The write releases the lock, so pause the queue: no other goroutine may start a second burst meanwhile.
 	s.Queues.Pause(&o.queue, true)
 	if o.writeLocked() || s.closed {
-		if full {
+		if full { // the sink had room for a burst of the maximum size, so try a larger burst
 			o.limit.Increase()
 		}
 		o.finishLocked()
 		return
 	}
+	// The sink is full.
 	o.limit.Decrease(bytes)
 	s.Go(o.writeRest) // ends when the sink has taken the burst
 }
@@ -153,7 +155,8 @@ func WriteByClass(packets [][]byte, classes []byte, sent *int, write func(packet
 	return true
 }
 
-// segments are packets of one size and a last one that may be shorter, back to back, as UDP GSO wants them.
+// segments is one entry of an Outlet's queue. It holds several packets back to back, as UDP GSO wants them: all packets
+// have the same size, except that the last packet may be shorter.
 type segments struct {
 	fq.Packet[Packet]
 	data    []byte
@@ -181,7 +184,7 @@ func newSegments(packets [][]byte) *segments {
 		}
 		total += len(packets[n])
 	}
-	pool := bits.Len(uint(max(total, 1) - 1))
+	pool := bits.Len(uint(max(total, 1) - 1)) // 1<<pool is the smallest power of two that holds total
 	s, ok := segmentPools[pool].Get().(*segments)
 	if !ok {
 		s = &segments{data: make([]byte, 1<<pool)}

@@ -40,8 +40,9 @@ type Queue = fq.Queue[Destination, Packet]
 // Sender decides which Destination sends next. Methods whose names end in Locked need its lock; the others are safe for
 // concurrent use.
 //
-// The goroutine that brings packets also sends them, so a packet on an idle link waits for no other goroutine. Workers
-// exist only while there is a backlog.
+// The goroutine that brings packets also sends them, so a packet on an idle link waits for no other goroutine.
+// If more bursts are ready than that goroutine sends, the Sender starts workers, which are goroutines that only send.
+// A worker ends when no burst may leave. If a rate limit is the reason, a timer starts the next worker.
 type Sender struct {
 	CPUs int // the most CPUs that the interface's reader and the workers use together; set before use
 	// OneFlow puts all packets for a Destination into one flow queue; set before use. A repeatable simulation needs that,
@@ -101,11 +102,12 @@ func (s *Sender) SetRate(rate int64) {
 
 // ServeLocked sends on the goroutine that reads the interface, after that reader has queued packets.
 //
-// more says that further packets wait in the interface. While the backlog is small, the reader then leaves the sending
-// to the workers and reads ahead.
+// more says that further packets wait in the interface. While the backlog is below two bursts for each CPU, the reader
+// then leaves the sending to the workers, and goes back to reading.
 //
-// polls says that the reader can read without blocking. Such a reader sends one burst, and again tells it to come back
-// without waiting, because another burst is ready. Any other reader sends all bursts that are ready.
+// polls says that the reader can read without blocking. Such a reader sends only one burst. The result again tells that
+// reader to come back without waiting for packets, because another burst is ready.
+// A reader that cannot poll sends all bursts that are ready, because its next read may block.
 func (s *Sender) ServeLocked(more, polls bool) (again bool) {
 	s.readerWaits = false
 	for s.nextLocked(s.Now()) != nil {
@@ -192,6 +194,7 @@ func (s *Sender) nextLocked(now time.Duration) Destination {
 	return nil
 }
 
+// expire runs when the timer fires.
 func (s *Sender) expire() {
 	s.Lock()
 	defer s.Unlock()
@@ -225,8 +228,11 @@ func (s *Sender) startWorkerLocked() {
 	}
 }
 
-// work sends bursts until no queue is ready. While the workers occupy all CPUs and the reader waits, a worker yields
-// after each burst. After workerSlice it ends instead, unless it is the only worker.
+// work is a worker. It sends bursts until no queue is ready.
+//
+// Workers must not starve the reader. While they occupy all CPUs and the reader waits for packets, a worker therefore
+// yields after each burst. After workerSlice the worker ends, unless it is the only worker, so that a CPU falls idle and
+// Go polls the network.
 func (s *Sender) work() {
 	defer s.running.Done()
 	s.Lock()
@@ -247,8 +253,8 @@ func (s *Sender) work() {
 	s.workers--
 }
 
-// BurstLimit is the most bytes of a burst. It is short while the socket is the bottleneck, because no packet can overtake
-// a burst that has left the queue.
+// BurstLimit is the most bytes of a burst. A burst that has left the queue delays all later packets, also urgent packets.
+// The limit therefore shrinks while the socket is the bottleneck, and grows again while the socket has room (AIMD).
 type BurstLimit int
 
 // burstStep is the least BurstLimit, and its additive increase: a full packet.

@@ -53,7 +53,7 @@ func (r *shapedReader) fill(o *Outlet, read ReadFunc, count, size, offset int) {
 		n, r.err = read(bufs, sizes, offset)
 		for i := range n {
 			packet := bufs[i][offset:][:sizes[i]]
-			o.Send([][]byte{packet}, FlowHash(seed, packet), 0)
+			o.Send([][]byte{packet}, FlowHash(seed, packet), 0) // TOS 0 is not ECN-capable, so the AQM drops instead of marking
 		}
 	}
 }
@@ -71,6 +71,7 @@ func (r *shapedReader) read(bufs [][]byte, sizes []int, offset int) (n int, _ er
 	return n, nil
 }
 
+// Write implements Sink. It takes packets until ready is full, and discards them once fill has ended.
 func (r *shapedReader) Write(packets [][]byte, _ byte) int {
 	for i, packet := range packets {
 		select {
