@@ -17,7 +17,8 @@ const (
 	lateness = 4 * time.Millisecond
 )
 
-// pacer limits a rate. The zero value does not.
+// pacer limits a rate: after each burst, it delays the next burst by the time that the sent bytes take at that rate.
+// The zero value has no limit.
 type pacer struct {
 	rate int64         // bits a second; 0: no limit
 	next time.Duration // when the next burst may leave
@@ -45,7 +46,7 @@ func (p *pacer) charge(now time.Duration, bytes int) {
 	}
 }
 
-// burst is how many bytes may leave back to back.
+// burst is how many bytes may leave back to back: what the rate allows in burstTime, between minBurst and MaxBurst.
 func (p *pacer) burst() int {
 	if p.rate == 0 {
 		return MaxBurst

@@ -42,7 +42,8 @@ type flow[T any] struct {
 	codel      codel.State
 }
 
-// Queue has the flows of one peer. The zero value is empty.
+// Queue has the flows of one peer. A Scheduler adds and removes its packets. P is the caller's type for a peer, and T is
+// the caller's type for a packet. The zero value is empty.
 type Queue[P, T any] struct {
 	// Peer identifies the owner of the queue for the caller. This package does not use it.
 	Peer P
@@ -52,10 +53,10 @@ type Queue[P, T any] struct {
 	round  drr[*flow[T]]        // the round robin between those flows
 	pacer  pacer                // the queue's own rate limit
 	paused bool                 // set by Scheduler.Pause
-	paced  bool                 // the queue is in Scheduler.paced
+	paced  bool                 // the queue waits for its own rate limit, and is in Scheduler.paced
 
-	newFlow   bool // the queue is in Scheduler.newFlows
-	outOfTurn bool // Next has returned the queue for its sparse flows only
+	newFlow   bool // the queue has got a sparse flow that may send before the peer's turn, and is in Scheduler.newFlows
+	outOfTurn bool // Next has returned the queue before its turn, so Dequeue serves only its sparse flows
 
 	segments, bytes, memory int // the backlog
 	index                   int // the position in Scheduler.backlogged, while segments > 0
@@ -116,6 +117,7 @@ func (q *Queue[P, T]) oldest() *flow[T] {
 
 // best returns the non-empty flow that is better than all others, or nil if all flows are empty.
 func (q *Queue[P, T]) best(better func(a, b *flow[T]) bool) (best *flow[T]) {
+	// Every active flow is in one of the two lists of the round robin.
 	for _, m := range [...]*member[*flow[T]]{q.round.sparse.head, q.round.bulk.head} {
 		for ; m != nil; m = m.next {
 			f := m.value

@@ -19,7 +19,8 @@ const (
 )
 
 const (
-	// maxTargets bounds the wait of a flow that ignores drops and marks, which CoDel takes long to control: 500 ms.
+	// maxTargets bounds the wait of a packet, in multiples of CoDel's target: 500 ms by default. CoDel alone would take
+	// long to control a flow that ignores drops and marks.
 	maxTargets = 100
 	// maxQuantum keeps the segments of a GSO packet together on a fast link, so that the receiver can coalesce them.
 	maxQuantum = 1 << 16
@@ -33,6 +34,9 @@ const (
 //
 // The caller adds packets with Enqueue. To send, it calls Next, which chooses a peer's Queue, and then Dequeue, which
 // takes one burst from the flows of that Queue.
+//
+// There are thus two levels of deficit round robin: round shares the link between the peers, and Queue.round shares a
+// peer's turn between its flows. A queue leaves the upper level while it is empty, paused, or over its own rate limit.
 type Scheduler[P, T any] struct {
 	limit int // the most bytes that the packets may occupy
 	drop  func(packet T, segments int, why Reason)
@@ -110,7 +114,7 @@ func (s *Scheduler[P, T]) flow(q *Queue[P, T], bucket uint32) *flow[T] {
 	f.bucket = bucket
 	q.flows[bucket] = f
 	q.round.activate(&f.member, min(s.burst(q), maxQuantum))
-	if s.pacer.rate > 0 && !q.newFlow {
+	if s.pacer.rate > 0 && !q.newFlow { // lets the new flow send before the peer's turn (preferSparse)
 		q.newFlow = true
 		s.newFlows = append(s.newFlows, q)
 	}
@@ -168,12 +172,13 @@ func (s *Scheduler[P, T]) Next(now time.Duration) (q *Queue[P, T], wake time.Dur
 			q.paced = true
 			s.paced = append(s.paced, q)
 			q.stats.Paced++
-		case s.pacer.next > now:
+		case s.pacer.next > now: // the common rate limit holds back all queues
 			return nil, s.pacer.next
 		default:
 			return s.preferSparse(q, now), 0
 		}
 	}
+	// No queue may send. Find the earliest time at which a queue's own rate limit ends.
 	for _, q := range s.paced {
 		if wake == 0 || q.pacer.next < wake {
 			wake = q.pacer.next
@@ -182,9 +187,11 @@ func (s *Scheduler[P, T]) Next(now time.Duration) (q *Queue[P, T], wake time.Dur
 	return nil, wake
 }
 
-// preferSparse returns a queue with a sparse flow, or else next, the queue whose turn it is. At a limited rate, a round
-// of many peers takes long, so a sparse flow does not wait for the turn of its peer. The bytes are charged to the peer's
-// later turns. A peer that is too far ahead must wait, so that new flows do not raise its share.
+// preferSparse returns a queue with a sparse flow, or else next, the queue whose turn it is.
+//
+// At a limited rate, a round of many peers takes long, so a sparse flow does not wait for the turn of its peer.
+// The bytes are charged to the peer's deficit, and thus shorten its later turns. A peer that owes about two bursts
+// must wait, so that it cannot raise its share by opening new flows.
 func (s *Scheduler[P, T]) preferSparse(next *Queue[P, T], now time.Duration) *Queue[P, T] {
 	for len(s.newFlows) > 0 {
 		q := s.newFlows[0]
@@ -235,10 +242,12 @@ func (s *Scheduler[P, T]) Dequeue(q *Queue[P, T], now time.Duration, b Budget, r
 			s.discard(q, f, p.left(), Expired)
 			continue
 		}
+		// Take as many segments of the packet as the budget and the burst allow.
 		size := p.Size + b.Overhead
 		segmentsToFillBurst := (burst - sent + size - 1) / size // rounded up
 		run := Run[T]{Value: p.Value, First: p.removed, Count: min(p.left(), b.Segments, segmentsToFillBurst)}
 		lastInFlow := p.next == nil && p.left() == 1
+		// A signal of CoDel affects a single segment, which is marked if the transport supports ECN, and else dropped.
 		if f.codel.Signals(now, delay, target, interval, lastInFlow) {
 			if !p.ECT {
 				s.discard(q, f, 1, Congested)
@@ -255,6 +264,7 @@ func (s *Scheduler[P, T]) Dequeue(q *Queue[P, T], now time.Duration, b Budget, r
 		sent += bytes
 		longestDelay = max(longestDelay, delay)
 	}
+	// Charge the burst to the peer's turn and to both rate limits.
 	q.member.deficit -= sent
 	q.pacer.charge(now, sent)
 	s.pacer.charge(now, sent)
