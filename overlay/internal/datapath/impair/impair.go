@@ -1,4 +1,7 @@
 // Package impair adds latency, loss and rate limits to what a gateway sends, in real time, like netem.
+//
+// An operator's rule impairs the traffic to a prefix or to sites. The caller turns the rules into a [Plan], which sorts
+// packets into classes and gives each class a link: the delay, loss and rate to emulate. A [Shaper] applies the plan.
 package impair
 
 import (
@@ -32,10 +35,11 @@ type Plan struct {
 	Peers    map[trust.GatewayID]Peer // for probes, replies and gossip
 }
 
-// Peer says how the probes, replies and gossip for a gateway are impaired.
+// Peer says how the mesh's own datagrams for a gateway are impaired. Those are probes, their replies, and gossip.
+// By default, only the probes of a latency measurement are impaired, so that they report what the packets of hosts experience.
 type Peer struct {
 	Class
-	Control bool // impair all of them, not only the probes that measure the path for the packets of hosts
+	Control bool // impair all probes, replies and gossip too
 }
 
 // Counts are the packet counters of a rule. Overflow counts the drops at a full queue.
@@ -85,15 +89,16 @@ func Open(device wgdev.Device, virtual bool) (_ *Shaper, err error) {
 // Close ends the impairment, and sends the delayed packets at once.
 func (l *Shaper) Close() error {
 	err := l.Set(Plan{})
-	l.adopt(Plan{}) // also if Set has failed
+	l.adopt(Plan{}) // a failed Set has kept the old plan
 	err = errors.Join(err, l.alarm.Close())
 	l.running.Wait()
-	l.send(func() time.Duration { return math.MaxInt64 })
+	l.send(func() time.Duration { return math.MaxInt64 }) // at the latest possible time, every packet is due
 	return errors.Join(err, l.interceptor.Close())
 }
 
 // Set replaces the plan, unless there is an error. Classes that stay keep their queues and counts.
 func (l *Shaper) Set(p Plan) error {
+	// The device needs to divert only the prefixes whose class has a link.
 	unimpaired := func(prefix netip.Prefix) bool {
 		_, impaired := p.Links[p.Prefixes[prefix]]
 		return !impaired
@@ -150,7 +155,8 @@ func (l *Shaper) MTU(peer trust.GatewayID) int {
 	return l.plan.Links[l.plan.Peers[peer].Class].MTU
 }
 
-// Hold is a link.Holder. If the plan impairs the datagram, Hold reports true and later passes a copy to send, unless the
+// Hold is a link.Holder, which is offered each probe, reply and gossip datagram for a peer. measuring marks the probes of
+// a latency measurement. If the plan impairs the datagram, Hold reports true and later passes a copy to send, unless the
 // datagram is lost. Otherwise the caller sends the datagram.
 func (l *Shaper) Hold(peer trust.GatewayID, measuring bool, datagram []byte, send func([]byte)) bool {
 	l.mu.Lock()
