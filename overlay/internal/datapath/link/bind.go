@@ -4,106 +4,22 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"net/netip"
 	"strings"
 	"sync"
-	"sync/atomic"
 
 	"golang.zx2c4.com/wireguard/conn"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/datapath/egress"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/udp"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
-	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
 )
-
-// Endpoint is the virtual endpoint of a peer. WireGuard keeps it permanently, and SetPath decides where it leads.
-// A Port has one Endpoint for each gateway.
-type Endpoint struct {
-	port         *Port
-	peer         trust.GatewayID
-	path         atomic.Pointer[route] // where the peer's packets go; nil without a path
-	leg          atomic.Pointer[route] // a path without a relay, for relayed datagrams while path is relayed (Port.SetLeg)
-	use          use
-	fragmentSize atomic.Int32 // longer packets are fragmented; 0 turns fragmentation off
-	ecn          atomic.Bool  // the peer passes CE marks on (PeerKeys.ECN)
-
-	queue *egress.Outlet // queues the data for a path through a relay or over TLS (bind.Send)
-
-	response atomic.Pointer[[]byte] // a handshake response that waits for a path (keepResponse)
-}
-
-// endpointPrefix begins the text of a virtual endpoint.
-const endpointPrefix = "peer:"
-
-// EndpointText is the virtual endpoint of a peer as text: what WireGuard's
-// configuration takes as endpoint.
-func EndpointText(peer trust.GatewayID) string { return endpointPrefix + peer.String() }
-
-// EndpointText calls the package-level function EndpointText.
-func (*Port) EndpointText(peer trust.GatewayID) string { return EndpointText(peer) }
-
-// ClearSrc does nothing: the source address is part of the path, which probes validate.
-func (*Endpoint) ClearSrc() {}
-
-// SrcToString returns an empty string, because WireGuard does not choose the source address.
-func (*Endpoint) SrcToString() string { return "" }
-
-// SrcIP returns the zero address, because WireGuard does not choose the source address.
-func (*Endpoint) SrcIP() netip.Addr { return netip.Addr{} }
-
-// DstToString is the address of the path, for people and for programs that read
-// WireGuard's configuration. Without a path it is 0.0.0.0:0, which they can
-// parse.
-func (e *Endpoint) DstToString() string { return e.addr().String() }
-
-// DstToBytes is the address of the path.
-func (e *Endpoint) DstToBytes() []byte { return addrPortBytes(e.addr()) }
-
-// DstIP is the address of the path.
-func (e *Endpoint) DstIP() netip.Addr { return e.addr().Addr() }
-
-func (e *Endpoint) addr() netip.AddrPort {
-	if r := e.path.Load(); r != nil {
-		return r.path.Name()
-	}
-	return netip.AddrPortFrom(netip.IPv4Unspecified(), 0)
-}
-
-// pathOf is the return path of a received datagram.
-func pathOf(e conn.Endpoint) via.Path { return via.Named(endpointAddr(e)) }
-
-// endpointAddr returns the address that names the path of an endpoint (via.Path.Name), or the zero value for a virtual Endpoint.
-func endpointAddr(e conn.Endpoint) netip.AddrPort {
-	switch e := e.(type) {
-	case *udp.Endpoint:
-		return e.AddrPort()
-	case *packetEndpoint:
-		return e.addr
-	case *relayed:
-		return e.addr
-	case *tlsEndpoint:
-		return e.addr
-	}
-	return netip.AddrPort{}
-}
-
-// endpointLocked returns the virtual endpoint of a gateway, and creates the endpoint on first use.
-func (p *Port) endpointLocked(id trust.GatewayID) *Endpoint {
-	e := p.endpoints[id]
-	if e == nil {
-		e = &Endpoint{port: p, peer: id}
-		e.queue = p.egress.NewOutlet(peerSink{e})
-		p.endpoints[id] = e
-	}
-	return e
-}
 
 // Bind is the Port as wireguard-go sees it. Open hands out receive functions
 // and Close stops them; the socket stays open until Port.Close.
 func (p *Port) Bind() conn.Bind { return &p.bind }
 
-// bind implements conn.Bind.
+// bind implements conn.Bind, the interface through which wireguard-go uses UDP. The device opens and closes its Bind as
+// it likes, but probes and gossip need the socket all the time. The Port therefore owns the socket, and Open and Close
+// only decide who reads from it: the device while the bind is open, and Port.Run otherwise.
 type bind struct {
 	port *Port
 
@@ -202,7 +118,8 @@ func (b *bind) ParseEndpoint(s string) (conn.Endpoint, error) {
 func (b *bind) Send(bufs [][]byte, to conn.Endpoint) error {
 	if e, ok := to.(*Endpoint); ok && udp.ClassOf(bufs) == udp.Data {
 		if r := e.path.Load(); r != nil && (r.path.IsRelayed() || r.path.IsTLS()) {
-			e.queue.Send(bufs, 0, 0)
+			const flow, tos = 0, 0 // the packets are encrypted, so their inner flows and TOS bytes are unknown
+			e.queue.Send(bufs, flow, tos)
 			return nil
 		}
 	}
@@ -232,7 +149,7 @@ func (b *bind) SendBatch(bufs [][]byte, to conn.Endpoint, tos byte) (int, error)
 func (b *bind) WaitWritable(to conn.Endpoint) {
 	if e, ok := to.(*Endpoint); ok {
 		if r := e.path.Load(); r != nil {
-			b.port.sock.wait(r.endpoint, 0)
+			b.port.sock.wait(r.endpoint, 0) // SendBatch writes with udp.Options.Flow 0
 		}
 	}
 }
@@ -260,7 +177,7 @@ func (p *Port) sendPackets(bufs [][]byte, to conn.Endpoint, o udp.Options) (udp.
 		}
 		return udp.All(len(bufs), nil)
 	}
-	if !e.ecn.Load() { // compatibility mode of RFC 6040, section 4.1
+	if !e.ecn.Load() { // the peer would discard a CE mark, so send Not-ECT (compatibility mode of RFC 6040, section 4.1)
 		o.TOS &^= udp.ECNMask
 	}
 	longest := 0
@@ -272,93 +189,4 @@ func (p *Port) sendPackets(bufs [][]byte, to conn.Endpoint, o udp.Options) (udp.
 		return p.sendFragmented(bufs, fits, r.endpoint, o)
 	}
 	return p.sock.write(bufs, r.endpoint, o)
-}
-
-// receiver is the state of one receive function of an opening. Only one goroutine uses it.
-type receiver struct {
-	opening *opening
-	lane    *lane
-	number  int // the index of lane
-
-	holdsLane  bool             // the receiver has the lane's token
-	raw        conn.ReceiveFunc // the socket's receive function for the lane
-	generation uint64           // the socket generation to which raw belongs
-}
-
-// receive is a conn.ReceiveFunc. It removes the datagrams that are not WireGuard from the batch, by setting their size
-// to zero. It returns an error only if the bind or the socket is closed, and retries after other errors, because
-// wireguard-go stops reading permanently after an error (RoutineReceiveIncoming).
-func (r *receiver) receive(bufs [][]byte, sizes []int, eps []conn.Endpoint) (int, error) {
-	p := r.opening.port
-	if err := r.acquire(); err != nil {
-		return 0, err
-	}
-	if len(r.lane.leftovers) > 0 {
-		return r.lane.take(bufs, sizes, eps), nil
-	}
-	for failed := 1; ; failed++ {
-		n, err := r.raw(bufs, sizes, eps)
-		if err == nil {
-			p.demux(bufs, sizes[:n], eps)
-			return n, nil
-		}
-		if r.opening.isClosed() {
-			r.release()
-			return 0, net.ErrClosed
-		}
-		if !errors.Is(err, net.ErrClosed) {
-			p.afterReadError(failed, err, r.opening.closed)
-			continue
-		}
-		// The socket was closed while the bind is open. If that was a renewal, continue with the new generation.
-		if !r.refresh() {
-			r.release()
-			return 0, err
-		}
-	}
-}
-
-// acquire waits for the lane's token, unless the receiver has it already. It returns net.ErrClosed if the bind or the
-// socket is closed.
-func (r *receiver) acquire() error {
-	if r.opening.isClosed() {
-		r.release()
-		return net.ErrClosed
-	}
-	if r.holdsLane {
-		return nil
-	}
-	select {
-	case <-r.lane.token:
-	case <-r.opening.closed:
-		return net.ErrClosed
-	case <-r.opening.port.done:
-		return net.ErrClosed
-	}
-	r.holdsLane = true
-	if r.opening.isClosed() || !r.refresh() {
-		r.release()
-		return net.ErrClosed
-	}
-	return nil
-}
-
-// refresh fetches the receive function of the socket's current generation, and reports whether the generation has changed.
-func (r *receiver) refresh() bool {
-	raw, generation, err := r.opening.port.sock.receiver(r.number)
-	if err != nil || generation == r.generation {
-		return false
-	}
-	r.raw = raw
-	r.generation = generation
-	return true
-}
-
-// release returns the lane's token, so that Run or the next opening can read.
-func (r *receiver) release() {
-	if r.holdsLane {
-		r.holdsLane = false
-		r.generation = 0
-		r.lane.token <- struct{}{}
-	}
 }

@@ -9,9 +9,9 @@ type Counters struct {
 	Replies       uint64 `json:"replies"`        // valid probe replies given to the handler
 	Gossip        uint64 `json:"gossip"`         // valid gossip datagrams given to the handler
 	Stream        uint64 `json:"stream"`         // stream carriers queued for the reader
-	ProbesSent    uint64 `json:"probes_sent"`    //
-	GossipSent    uint64 `json:"gossip_sent"`    //
-	StreamSent    uint64 `json:"stream_sent"`    //
+	ProbesSent    uint64 `json:"probes_sent"`    // probes sent, without replies
+	GossipSent    uint64 `json:"gossip_sent"`    // gossip datagrams sent
+	StreamSent    uint64 `json:"stream_sent"`    // stream carriers sent
 	ReceiveMarked uint64 `json:"receive_marked"` // packets marked with CE for their time in the receive buffer
 	SendErrors    uint64 `json:"send_errors"`    // link datagrams and stream carriers that the socket refused
 	ReceiveErrors uint64 `json:"receive_errors"` // failed reads from the socket
@@ -21,11 +21,11 @@ type Counters struct {
 	Type       uint64 `json:"type"`        // first byte unknown (checked after the tag)
 	Version    uint64 `json:"version"`     // version other than ours (checked after the tag)
 	Tag        uint64 `json:"tag"`         // wrong mesh tag
-	UnknownKey uint64 `json:"unknown_key"` // unknown key ID, or one of the other datagram type
+	UnknownKey uint64 `json:"unknown_key"` // unknown key ID, or a probe key on gossip, or a gossip key on a probe
 	Seal       uint64 `json:"seal"`        // authentication failed
 	Format     uint64 `json:"format"`      // decrypted, but not a probe or reply
 	Replay     uint64 `json:"replay"`      // gossip counter seen before, or zero
-	Challenge  uint64 `json:"challenge"`   // reply that the handler did not count
+	Challenge  uint64 `json:"challenge"`   // reply that answers no outstanding probe, according to the handler
 	QueueFull  uint64 `json:"queue_full"`  // stream carrier dropped: the reader is too slow
 	NoReader   uint64 `json:"no_reader"`   // stream carrier while the stream connection is closed
 	NoHandler  uint64 `json:"no_handler"`  // reply or gossip before Handle

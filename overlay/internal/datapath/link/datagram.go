@@ -51,8 +51,11 @@ func isWireGuard(b []byte) bool {
 	return len(b) >= 4 && binary.LittleEndian.Uint32(b)-1 < 4 // type 0 wraps around
 }
 
-// isData reports whether b is a transport message of WireGuard or a fragment of such a message, relayed or not. A framed
-// probe is no data: if an overloaded gateway dropped such probes, its peers would conclude that the path is filtered.
+// isData reports whether b is user traffic, which an overloaded receiver may drop. That is a transport message of WireGuard
+// or a fragment of such a message, relayed or not.
+//
+// A probe that imitates a transport message (framed.go) is no data. If an overloaded gateway dropped such probes, its peers
+// would conclude that the path is filtered.
 func isData(b []byte) bool {
 	if len(b) > relayAt && isRelayed(b) {
 		b = b[relayAt:]

@@ -33,8 +33,11 @@ const (
 	forwardBurst = 0.25
 )
 
-// forwarder has the limits and the accounting with which this gateway relays datagrams between other gateways.
-// Port.receiveRelayed authenticates such a datagram, and passes it to Port.forward.
+// forwarder has the limits and the accounting with which this gateway acts as a relay between other gateways.
+//
+// Port.receiveRelayed authenticates a datagram for another gateway, and passes it to Port.forward. That method charges
+// the datagram to its sender's limits, and queues it for its pair, which is the sender and the receiver. Each pair has its
+// own egress queue, so that a slow receiver delays no other pair. relayPair.write finally sends the datagram on the second leg.
 type forwarder struct {
 	mu      sync.Mutex   // guards all below
 	limits  *RelayLimits // nil if this gateway is no relay
@@ -140,8 +143,10 @@ func (p *Port) admitRelayed(from, to trust.GatewayID, size int, now time.Time) *
 	return r
 }
 
-// forward relays a datagram if there is a direct path to its receiver. Data is queued with the rest of its batch. Probes
-// and handshakes leave at once, through a send buffer that the data cannot fill.
+// forward relays a datagram if there is a path without a relay to its receiver. e is the state of the received batch.
+//
+// Consecutive data of one pair and TOS byte is collected in e.list, and queued in one call; the caller queues the rest
+// at the end of the batch. Probes and handshakes leave at once, through a send buffer that the data cannot fill.
 func (p *Port) forward(e *relayBatch, b []byte, from, to trust.GatewayID, tos byte) {
 	if e.pair == nil || e.pair.To != to { // else the path was checked earlier in this batch
 		if _, ok := p.directLeg(to); !ok {
@@ -156,6 +161,7 @@ func (p *Port) forward(e *relayBatch, b []byte, from, to trust.GatewayID, tos by
 	switch {
 	case r == nil: // admitRelayed has counted the drop
 	case !isData(b):
+		// Each Flow has its own send buffer, and the pair's data uses flowOf(from).
 		if r.write([][]byte{b}, udp.Options{TOS: tos, Flow: flowOf(from) + 1}) == 0 {
 			p.counters.sendBufferFull.Add(1)
 		}
@@ -179,11 +185,12 @@ func (e *relayBatch) queueCollected() {
 	}
 }
 
+// Write implements egress.Sink.
 func (r *relayPair) Write(datagrams [][]byte, tos byte) int {
 	return r.write(datagrams, udp.Options{Class: udp.Queued, TOS: tos, Flow: flowOf(r.From)})
 }
 
-// write seals datagrams for the leg to the pair's receiver, and sends them. Datagrams that it drops count as taken.
+// write authenticates datagrams for the leg to the pair's receiver, and sends them. Datagrams that it drops count as taken.
 func (r *relayPair) write(datagrams [][]byte, o udp.Options) (taken int) {
 	c := &r.port.counters
 	next, ok := r.port.directLeg(r.To)
@@ -203,10 +210,12 @@ func (r *relayPair) write(datagrams [][]byte, o udp.Options) (taken int) {
 	return result.Taken
 }
 
+// Wait implements egress.Sink.
 func (r *relayPair) Wait() {
 	if next, ok := r.port.directLeg(r.To); ok {
 		r.port.sock.wait(next.endpoint, flowOf(r.From))
 	}
 }
 
+// Overhead implements egress.Sink. The leg counts as IPv6.
 func (*relayPair) Overhead() int { return overheadV6 }

@@ -10,6 +10,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
+// On a path with a very small MTU, the Port splits a WireGuard packet into fragments, and the peer's Port reassembles them.
+//
 // Hosts adapt to the path MTU, but never below 1,280 bytes in IPv6: a link with a smaller MTU must
 // fragment and reassemble packets itself (RFC 8200, section 5). IP fragmentation would not do: MTU
 // black holes send no ICMP, and NATs drop IP fragments.
@@ -41,14 +43,15 @@ const (
 // which the peer must support. 0 turns fragmentation off. Safe for concurrent use.
 func (p *Port) SetFragmentSize(id trust.GatewayID, size int) {
 	if size > 0 {
-		size = min(max(size, longPacket), MaxProbe)
+		size = min(max(size, longPacket), MaxProbe) // the range of sizes that MTU probes measure
 	}
 	if pe := p.peer(id); pe != nil {
 		pe.endpoint.fragmentSize.Store(int32(size)) // bounded above
 	}
 }
 
-// fragmentBounds is the range of a fragment in its packet.
+// fragmentBounds is the range of a fragment in its packet. All fragments of a packet have about the same size, so the
+// header needs no offset.
 func fragmentBounds(length, number, count int) (from, to int) {
 	return length * number / count, length * (number + 1) / count
 }
@@ -56,7 +59,7 @@ func fragmentBounds(length, number, count int) (from, to int) {
 // sendFragmented sends packets, and fragments those that are longer than fits. A packet counts as taken if the socket has
 // taken all its fragments. The datagrams are not ECN-capable, because reassembly would lose a mark.
 func (p *Port) sendFragmented(bufs [][]byte, fits int, to conn.Endpoint, o udp.Options) (udp.Result, error) {
-	e := relayBatches.Get().(*relayBatch)
+	e := relayBatches.Get().(*relayBatch) // only for its buffers: data has the fragments, and list has the datagrams to send
 	defer e.recycle()
 	for _, b := range bufs {
 		count := fragmentCount(len(b), fits)
@@ -80,7 +83,7 @@ func (p *Port) sendFragmented(bufs [][]byte, fits int, to conn.Endpoint, o udp.O
 	}
 	o.TOS &^= udp.ECNMask
 	fragments, err := p.sock.write(e.list, to, o)
-	// Convert the result from fragments to packets.
+	// Convert the result from fragments to packets: count the leading packets whose fragments were all taken.
 	var r udp.Result
 	for _, b := range bufs {
 		fragments.Taken -= fragmentCount(len(b), fits)
@@ -92,7 +95,8 @@ func (p *Port) sendFragmented(bufs [][]byte, fits int, to conn.Endpoint, o udp.O
 	return r, err
 }
 
-// fragmentCount is the number of datagrams that a packet is sent in.
+// fragmentCount is the number of datagrams that a packet is sent in. A packet above MaxProbe stays whole, because the
+// receiver would not reassemble it.
 func fragmentCount(length, fits int) int {
 	if length <= fits || length > MaxProbe {
 		return 1

@@ -13,6 +13,13 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
+// A gossip datagram is encrypted with ChaCha20-Poly1305, and its counter is the nonce:
+//
+//	| type | version | mesh tag[8] | key ID[8] | counter[8] | ciphertext | authentication tag[16] |
+//
+// A gateway forgets its counters when it restarts. The gossip keys therefore depend on the boot IDs of both gateways:
+// after a restart of either gateway, no nonce repeats under one key, and old datagrams cannot be replayed.
+
 const (
 	counterLen = 8
 	counterAt  = headerLen + keyIDLen
@@ -51,7 +58,7 @@ func (s *session) acceptCounter(counter uint64) bool {
 	case counter == s.seenThrough+1:
 		s.seenThrough++
 		return true
-	default:
+	default: // the first gap in the counters
 		s.window = new(replay.Filter)
 	}
 	return s.window.ValidateCounter(counter, math.MaxUint64)
@@ -101,6 +108,7 @@ func (pe *peer) setBootLocked(own, boot trust.BootID) error {
 	if (boot == trust.BootID{}) {
 		return nil
 	}
+	// Move the boot to the front of pe.boots, or create it there.
 	var st *peerBoot
 	for i, s := range pe.boots {
 		if s.boot == boot {
@@ -181,7 +189,8 @@ func (p *Port) SendGossip(peer trust.GatewayID, b []byte) error {
 	nonce := gossipNonce(counter)
 	s.keys.send.Seal(d[gossipAt:gossipAt], nonce[:], b, associatedData(d[:gossipAt]))
 	p.tags.put(d)
-	if p.takenByHolder(peer, false, d, to.endpoint, &p.counters.gossipSent) {
+	const measuring = false // only probes measure latency
+	if p.takenByHolder(peer, measuring, d, to.endpoint, &p.counters.gossipSent) {
 		return nil
 	}
 	return p.write(pk, d, to.endpoint, &p.counters.gossipSent)

@@ -10,8 +10,8 @@ import (
 )
 
 // Holder is the impairment hook. The Port offers it each probe, reply and gossip datagram for a peer. If the Holder returns
-// true, it has taken the datagram, and passes a copy to send later or never. measuring marks a probe that stands for the
-// packets of hosts. A Holder must not block.
+// true, it has taken the datagram, and passes a copy to send later or never. measuring marks the probe of a latency
+// measurement, which should experience the same impairment as the packets of hosts. A Holder must not block.
 type Holder func(peer trust.GatewayID, measuring bool, datagram []byte, send func([]byte)) bool
 
 // Hold sets the Holder; nil removes it. Streams are never held, because they carry the request that

@@ -15,8 +15,12 @@ import (
 
 // The kernel's WireGuard can only send whole packets to UDP addresses. A peer that is reached through
 // a relay, over TLS or with fragmentation therefore gets a hop: a loopback socket that the kernel uses
-// as the peer's endpoint. The hop is connected to the gateway's port, which the kernel's packets come from
-// and go to (docs/decisions/0008-kernel-wireguard-behind-the-port.md).
+// as the peer's endpoint (docs/decisions/0008-kernel-wireguard-behind-the-port.md).
+//
+// The kernel's WireGuard shares the gateway's UDP port (Config.Shared), so each hop is connected to that port on loopback.
+//
+//	outbound  the kernel sends to the hop, and fromKernel sends the packet along the peer's path
+//	inbound   the Port unwraps a packet, and toKernel sends it from the hop to the kernel
 
 // minUnfragmented is the smallest path MTU that needs no fragmentation: an IPv6 packet of 1,280 bytes in a WireGuard message.
 const minUnfragmented = 1280 + 32
@@ -64,8 +68,9 @@ func (e *Endpoint) needsFragmentation() bool {
 	return fits > 0 && fits < minUnfragmented
 }
 
-// FragmentedPeers returns the addresses of peers that have a hop because of fragmentation, ascending. Packets
-// from there must pass the hop too, or the kernel would reply directly. Safe for concurrent use.
+// FragmentedPeers returns the addresses of peers that have a hop because of fragmentation, ascending.
+// Even whole packets from those addresses must reach the kernel through the hop. The kernel would otherwise learn the
+// peer's real address, and reply to it without fragmentation. Safe for concurrent use.
 func (p *Port) FragmentedPeers() (out []netip.AddrPort) {
 	if p.hops == nil {
 		return nil
@@ -137,6 +142,7 @@ func (p *Port) toKernel(b []byte, from conn.Endpoint) bool {
 	if p.hops == nil {
 		return false
 	}
+	// A second port is connected to one peer. For any other path, the source of the packet identifies the peer.
 	sender := p.secondPorts.find(pathOf(from)).peer
 	if sender.IsZero() {
 		sender = p.hops.sender(from)

@@ -15,6 +15,15 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
+// Two gateways need no handshake for probes and gossip. Each gateway has two X25519 keys, a link key and a WireGuard key,
+// and publishes both in its signed record. Both sides then derive the same keys with HKDF:
+//
+//	pair key K   from the agreement of the two link keys and the agreement of the two WireGuard keys
+//	probe keys   from K, one for each direction
+//	gossip keys  from K and the boot IDs of both gateways, one for each direction
+//
+// Each probe key and gossip key has a key ID. A datagram carries the ID, by which the receiver finds the key and the peer.
+
 // OwnKeys are the keys of this gateway. The private keys may be nil on a gateway that only carries streams, such as a
 // gateway that has not enrolled yet. That gateway can have no peers.
 type OwnKeys struct {
@@ -50,7 +59,7 @@ type PeerKeys struct {
 	Relays bool
 	// ECN says that the gateway does not discard a CE mark of the outer header, also as a relay.
 	ECN bool
-	// RelayData says that the gateway accepts datagrams of typeRelayData.
+	// RelayData says that the gateway accepts the cheaper format for relayed data, in which only headers are authenticated (relay.go).
 	RelayData bool
 }
 
@@ -121,7 +130,7 @@ func dhResults(shared Agreement, own, ownBefore *ecdh.PrivateKey, peer, peerBefo
 		}
 		for i, key := range []trust.ExchangeKey{peer, peerBefore} {
 			isPrevious := i > 0
-			if isPrevious && (key == trust.ExchangeKey{} || key == peer) {
+			if isPrevious && (key == trust.ExchangeKey{} || key == peer) { // the peer is not changing this key
 				continue
 			}
 			public, err := ecdh.X25519().NewPublicKey(key[:])

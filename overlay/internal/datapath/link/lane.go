@@ -9,7 +9,10 @@ import (
 	"golang.zx2c4.com/wireguard/conn"
 )
 
-// lane is the right to read from one of the socket's receive functions. Either Run or a device holds a lane, never both.
+// lane is the right to read from one of the socket's receive functions.
+//
+// While a device is open, the device reads the socket itself, so that its packets need no copy. At all other times Run
+// reads, so that probes and gossip still arrive. They hand each lane over with a token, and never read the same lane at once.
 type lane struct {
 	token     chan struct{} // has the token while the lane is free; the goroutine that takes the token owns the lane
 	leftovers []leftover    // packets that wait for the device; guarded by the token
@@ -92,6 +95,7 @@ func (p *Port) readLane(ctx context.Context, number int) error {
 	l := p.lanes[number]
 	batch := newBatch(p.batch)
 	for {
+		// Wait until no device is open, and then for the lane's token.
 		select {
 		case <-p.whenIdle():
 		case <-ctx.Done():
@@ -184,6 +188,7 @@ func (p *Port) passOn(ba *batch, n int, l *lane) {
 	}
 }
 
+// unlessClosed returns err, or nil if the Port is closed, because Close explains any error of the socket.
 func (p *Port) unlessClosed(err error) error {
 	if p.isClosed() {
 		return nil

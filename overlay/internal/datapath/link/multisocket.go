@@ -9,8 +9,14 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
 )
 
-// multiSocket wraps the UDP socket, and adds the paths through relays, over TLS and from second ports. The type of the
-// endpoint selects how a datagram is sent. Datagrams that arrive over TLS or at a second port form one more lane.
+// multiSocket wraps the UDP socket, and adds the paths through relays, over TLS and from second ports. Its methods
+// implement the interface socket. The type of the endpoint selects how a datagram is sent:
+//
+//	*relayed      through a relay
+//	*tlsEndpoint  over TLS or, despite the name, from a second port; the endpoint's address tells which
+//	any other     on the wrapped UDP socket
+//
+// Datagrams that arrive over TLS or at a second port form one more lane.
 type multiSocket struct {
 	socket
 	owner *Port
@@ -47,7 +53,8 @@ func (o *multiSocket) write(bufs [][]byte, to conn.Endpoint, options udp.Options
 		if path := via.Named(e.addr); path.IsSecondPort() {
 			return udp.Result{Taken: len(bufs), Lost: o.owner.secondPorts.send(path, bufs)}, nil
 		}
-		if len(bufs) > 0 && !isData(bufs[0]) { // also the probes and handshakes that this gateway relays
+		// Probes and handshakes are control traffic, even if this gateway only relays them and the caller has set no class.
+		if len(bufs) > 0 && !isData(bufs[0]) {
 			options.Class = udp.Control
 		}
 		if o.owner.tunnels != nil {

@@ -8,27 +8,29 @@ import (
 	"sync/atomic"
 	"time"
 
-	"golang.zx2c4.com/wireguard/conn"
-
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
 )
 
 // peer is another gateway with which this gateway shares keys.
+//
+// Usually two gateways have one pair key. While either gateway changes its keys, there is a pair key for each combination
+// of current and previous keys, and the other gateway may not know the newest key yet. The Port therefore accepts all
+// pair keys, sends under the key of the peer's replies, and keeps probing the other keys.
 type peer struct {
 	id       trust.GatewayID
 	public   PeerKeys    // the argument of the last SetPeer; guarded by Port.mu
 	indexed  []keyID     // the peer's entries in Port.index; guarded by Port.mu
 	keys     []*pairKeys // never empty, newest first; guarded by Port.mu
 	endpoint *Endpoint
-	counter  *gossipCounter
-	boots    []*peerBoot // the latest boot first; guarded by Port.mu
+	counter  *gossipCounter // the nonce of gossip and of relayed datagrams to the peer
+	boots    []*peerBoot    // the latest boot first; guarded by Port.mu
 
 	// heard has the pair key under which the peer replies, and is nil before the first reply. The Port sends under that
 	// key, so that both sides understand each other while only one of them knows of a key change.
 	heard        atomic.Pointer[heard]
 	relays       atomic.Bool                 // the peer may deliver relayed datagrams
-	relayData    atomic.Bool                 // the peer accepts typeRelayData
+	relayData    atomic.Bool                 // the peer accepts the cheaper format for relayed data (typeRelayData)
 	probeTurn    atomic.Uint32               // counts probes, to rotate through the keys
 	lastProbed   atomic.Int64                // when a probe of the peer was last answered, in Unix nanoseconds; 0: never
 	keysSnapshot atomic.Pointer[[]*pairKeys] // the same as keys, for readers without Port.mu
@@ -54,8 +56,11 @@ func (pe *peer) sendKeys() *pairKeys {
 
 // probeKeys returns the pair keys for the next probe. The caller sends one probe under each key that is not nil.
 //
-// There are two keys only during a key change, after the peer has replied: the key of those replies, and one of the
-// other keys in turn. The newer key is first. Before the peer has replied, first rotates through all keys.
+// Without a key change, there is only one key. During a key change, there are two cases:
+//
+//   - The peer has not replied yet. first rotates through all keys, and second is nil.
+//   - The peer has replied. One result is the key of those replies, and the other result rotates through the other keys.
+//     The newer key is first.
 func (pe *peer) probeKeys() (first, second *pairKeys) {
 	all := *pe.keysSnapshot.Load()
 	h := pe.heard.Load()
@@ -83,6 +88,7 @@ func (pe *peer) noteReply(keys *pairKeys) {
 	if !slices.Contains(all, keys) {
 		return // SetPeer has dropped the key meanwhile
 	}
+	// all has the newest key first, so a higher index means an older key.
 	if h != nil && now.Sub(h.at) < keyFallbackDelay && slices.Index(all, keys) > slices.Index(all, h.keys) {
 		return
 	}
@@ -103,7 +109,8 @@ func (p *Port) LastProbed(id trust.GatewayID) time.Time {
 	return time.Unix(0, at)
 }
 
-// keyOwner is the peer and key of a key ID. session is nil for probe keys.
+// keyOwner is an entry of Port.index. It says to which peer and key the key ID in a received datagram belongs.
+// session is nil for probe keys.
 type keyOwner struct {
 	peer    *peer
 	keys    *pairKeys
@@ -204,6 +211,7 @@ func (pe *peer) setKeysLocked(agreed []*pairKeys, own trust.BootID) error {
 // RemovePeer forgets the keys and the path of a peer. Its virtual endpoint stays
 // valid and leads nowhere. Safe for concurrent use.
 func (p *Port) RemovePeer(id trust.GatewayID) {
+	// Close the peer's loopback socket for the kernel, and all its second ports. Both calls run after p.mu is released.
 	defer p.hops.setPath(id, netip.AddrPort{})
 	defer p.secondPorts.forget(id, via.Path{})
 	if p.tunnels != nil {
@@ -262,75 +270,4 @@ func (p *Port) gossipCounterLocked(id trust.GatewayID) *gossipCounter {
 		p.gossipCounters[id] = c
 	}
 	return c
-}
-
-// SetPath sets where packets and gossip for a peer go. With the zero value they are dropped and
-// counted. Only the prober calls it, because setting a path redirects the peer's traffic. Safe for
-// concurrent use.
-func (p *Port) SetPath(id trust.GatewayID, way via.Path) {
-	to := way.Name()
-	p.resolveRelay(id, way)
-	p.hops.setPath(id, to)
-	var r *route
-	p.mu.Lock()
-	e := p.endpointLocked(id)
-	if to.IsValid() && to.Port() != 0 {
-		r = &route{path: way, endpoint: p.sources.forTraffic(p.sock, to)}
-	}
-	e.path.Store(r)
-	p.mu.Unlock()
-	e.sendResponse()
-}
-
-// SetLeg sets a path without a relay to a peer whose own path is relayed. Relayed datagrams to or through that peer use
-// the leg, because a datagram passes at most one relay. The zero value removes the leg.
-// Only the prober calls SetLeg. Safe for concurrent use.
-func (p *Port) SetLeg(id trust.GatewayID, leg via.Path) {
-	var r *route
-	if leg.IsValid() {
-		r = &route{path: leg, endpoint: p.sources.forTraffic(p.sock, leg.Name())}
-	}
-	if pe := p.peer(id); pe != nil {
-		pe.endpoint.leg.Store(r)
-	}
-}
-
-// adoptSource records the local address at which a valid reply has arrived. If the reply came on the peer's current path,
-// the path sends from that address.
-func (p *Port) adoptSource(pe *peer, from conn.Endpoint) {
-	back := p.sources.noteReply(p.sock, from)
-	r := pe.endpoint.path.Load()
-	if r != nil && r.path == pathOf(from) && r.endpoint != back {
-		pe.endpoint.path.CompareAndSwap(r, &route{path: r.path, endpoint: back}) // a concurrent SetPath wins
-	}
-}
-
-// ClearSources reports that addresses or routes of the host changed, so that source addresses are
-// learnt again. Safe for concurrent use.
-func (p *Port) ClearSources() {
-	p.stream.forgetSources()
-	p.sources.invalidate()
-}
-
-// ResetSources lets the kernel choose the source address again for the remote addresses that rerouted selects, because
-// their packets take another uplink. The new uplink would drop packets from the old uplink's address (RFC 2827), and also
-// the ARP requests that those packets cause (arp_announce in the kernel's ip-sysctl.rst). Safe for concurrent use.
-func (p *Port) ResetSources(rerouted func(netip.Addr) bool) {
-	p.stream.forgetSources()
-	p.sources.forget(rerouted)
-	p.mu.RLock()
-	defer p.mu.RUnlock()
-	for _, e := range p.endpoints {
-		for _, current := range [...]*atomic.Pointer[route]{&e.path, &e.leg} {
-			if r := current.Load(); r != nil && rerouted(r.path.Name().Addr()) {
-				current.CompareAndSwap(r, &route{path: r.path, endpoint: p.sock.endpoint(r.path.Name())}) // a concurrent reply wins
-			}
-		}
-	}
-}
-
-// route is where a virtual endpoint leads. Immutable.
-type route struct {
-	path     via.Path
-	endpoint conn.Endpoint
 }

@@ -89,7 +89,7 @@ type Handler interface {
 
 // Port is the one UDP port of a gateway. Make one with Open. All methods are safe for concurrent use.
 //
-// A WireGuard device (bind.go) or Run (lane.go) reads batches from the socket. Both pass each batch to demux, which handles
+// A WireGuard device (receiver.go) or Run (lane.go) reads batches from the socket. Both pass each batch to demux, which handles
 // the mesh's own datagrams and leaves the WireGuard packets. Everything that is sent goes through sock, a multiSocket.
 type Port struct {
 	mesh   trust.MeshID
@@ -111,12 +111,12 @@ type Port struct {
 	users  atomic.Pointer[Users]
 	holder atomic.Pointer[Holder]
 
-	sources        sourceTable
-	relayEndpoints relayEndpoints
-	forwarder      forwarder
-	reassembler    reassembler
-	hops           *hops           // nil unless Shared
-	tunnels        *tlstunnel.Pool // nil: no paths over TLS
+	sources        sourceTable     // the local address for each remote address
+	relayEndpoints relayEndpoints  // the paths to peers through relays
+	forwarder      forwarder       // this gateway's own work as a relay
+	reassembler    reassembler     // the fragments of incomplete packets
+	hops           *hops           // the loopback sockets for the kernel's WireGuard; nil unless Config.Shared
+	tunnels        *tlstunnel.Pool // the TLS connections; nil if paths over TLS are off
 	secondPorts    *secondPorts    // nil whenever tunnels is nil
 	stream         streamConn
 	counters       counters
@@ -176,7 +176,7 @@ func Open(ctx context.Context, cfg Config) (*Port, error) {
 	if cfg.Shared {
 		p.hops = newHops()
 	}
-	close(p.idle)
+	close(p.idle) // no device is open yet
 	p.bind.port = p
 	p.stream.init(p)
 	for range p.sock.lanes() {
@@ -292,96 +292,4 @@ func (p *Port) countSend(err error, sent *atomic.Uint64) error {
 		sent.Add(1)
 	}
 	return nil
-}
-
-// demux handles the mesh's own datagrams in a batch and removes them by setting their size to zero.
-// WireGuard packets that came through a relay stay, without the relay header.
-func (p *Port) demux(bufs [][]byte, sizes []int, eps []conn.Endpoint) {
-	var e *relayBatch
-	for i, size := range sizes {
-		b := bufs[i][:size]
-		if isWireGuard(b) {
-			if p.isFramedProbe(b) {
-				sizes[i] = 0
-				p.receiveProbe(b[framedAt:framedEnd], frame(b[0]), eps[i])
-			}
-			continue
-		}
-		sizes[i] = 0
-		switch {
-		case size == 0, size == 1 && b[0] == keepalive: // ignored
-		case b[0] == typeFragment:
-			sizes[i] = p.reassemble(b, bufs[i])
-		case isRelayed(b):
-			if e == nil {
-				e = relayBatches.Get().(*relayBatch)
-			}
-			if n, from := p.receiveRelayed(e, b, udp.TOSOf(eps[i])); n > 0 {
-				if b[0] == typeFragment { // receiveRelayed has moved the inner datagram to the start of b
-					n = p.reassemble(b[:n], bufs[i])
-				}
-				sizes[i] = n
-				eps[i] = from
-			}
-		default:
-			p.receiveControl(b, eps[i])
-		}
-	}
-	if e != nil {
-		e.queueCollected()
-		e.recycle()
-	}
-	if !p.ecn {
-		p.dropMarked(sizes, eps)
-	}
-}
-
-// dropMarked removes the packets with a CE mark from a batch.
-func (p *Port) dropMarked(sizes []int, eps []conn.Endpoint) {
-	for i, size := range sizes {
-		if size > 0 && udp.TOSOf(eps[i])&udp.ECNMask == udp.CE {
-			sizes[i] = 0
-			p.counters.congestionMark.Add(1)
-		}
-	}
-}
-
-// checkHeader checks a datagram whose mesh tag covers only its header of n bytes. It reports whether the datagram has a
-// payload, the correct tag and the known version. Otherwise it counts the reason.
-func (p *Port) checkHeader(b []byte, n int) bool {
-	switch c := &p.counters; {
-	case len(b) <= n:
-		c.short.Add(1)
-	case !p.tags.verify(b[:n]):
-		c.tag.Add(1)
-	case b[1] != version:
-		c.version.Add(1)
-	default:
-		return true
-	}
-	return false
-}
-
-// receiveControl checks a probe, a gossip datagram or a stream carrier, and dispatches it by type. The tag is checked
-// before anything that costs more than a length check.
-func (p *Port) receiveControl(b []byte, from conn.Endpoint) {
-	c := &p.counters
-	switch {
-	case len(b) < headerLen:
-		c.short.Add(1)
-	case len(b) > MaxDatagram && (b[0] != typeProbe || len(b) > MaxProbe): // only MTU probes may be longer
-		c.oversize.Add(1)
-	case !p.tags.verify(b):
-		c.tag.Add(1)
-	case b[1] != version:
-		c.version.Add(1)
-	case b[0] == typeProbe:
-		p.receiveProbe(b, unframed, from)
-	case b[0] == typeGossip:
-		p.receiveGossip(b)
-	case b[0] == typeStream:
-		p.stream.push(b[headerLen:], from)
-	default:
-		c.typ.Add(1)
-	}
 }

@@ -15,7 +15,12 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
 )
 
-// Probe is the content of a probe or a reply:
+// A probe tests a path. It carries a random challenge, and the peer echoes the challenge in a reply to the probe's source.
+// The peer needs no state for that. Probe and reply are both encrypted under a probe key, with XChaCha20-Poly1305:
+//
+//	| type | version | mesh tag[8] | key ID[8] | random nonce[24] | ciphertext | authentication tag[16] |
+
+// Probe is the plaintext of a probe or a reply:
 //
 //	0      1              17            33                             52               53        62
 //	+------+--------------+-------------+------------------------------+----------------+---------+-----------------+
@@ -42,6 +47,7 @@ const (
 	kindProbe = 1
 	kindReply = 2
 
+	// These offsets are in the plaintext.
 	challengeAt = 1
 	bootAt      = challengeAt + 16
 	observedAt  = bootAt + 16
@@ -52,6 +58,8 @@ const (
 
 	sealOverhead = chacha20poly1305.Overhead
 
+	// These offsets are in the datagram. probeHeader is the length of everything but the plaintext, and probePayload is
+	// the length of the plaintext in a datagram of ProbeSize.
 	nonceAt      = headerLen + keyIDLen
 	sealedAt     = nonceAt + chacha20poly1305.NonceSizeX
 	probeHeader  = sealedAt + sealOverhead
@@ -146,11 +154,12 @@ func (p *Port) sealProbe(b []byte, keys *pairKeys, kind byte, pr *Probe) {
 	p.tags.put(b)
 }
 
-// SendProbe probes a peer at an address; a reply goes to the handler. challenge must be fresh and
-// unpredictable. size is the length of the datagram in bytes, from ProbeSize to MaxProbe; anything
-// above ProbeSize is an MTU probe, for validated addresses only, and is sent with fragmentation
-// forbidden. During a key change probes alternate between the keys, and once the peer has replied
-// there are two per call.
+// SendProbe probes a peer on a path; a reply goes to the handler. challenge must be fresh and unpredictable.
+//
+// size is the length of the datagram in bytes, from ProbeSize to MaxProbe. Anything above ProbeSize is an MTU probe,
+// which is for validated addresses only, and is sent with fragmentation forbidden.
+//
+// During a key change, probes alternate between the pair keys. Once the peer has replied, each call sends two probes.
 //
 // Errors: ErrUnknownPeer, net.ErrClosed, what the socket reports. Safe for concurrent use.
 func (p *Port) SendProbe(peer trust.GatewayID, way via.Path, challenge [16]byte, size int) error {
@@ -165,15 +174,17 @@ func (p *Port) SendProbe(peer trust.GatewayID, way via.Path, challenge [16]byte,
 	if !to.IsValid() || to.Port() == 0 {
 		return fmt.Errorf("probe to %v: no address", to)
 	}
+	// A path from a second port needs its socket, and a relayed path needs its endpoint. Other paths need neither.
 	if err := p.secondPorts.keepOpen(way); err != nil {
 		return err
 	}
 	p.resolveRelay(peer, way)
 	pe.endpoint.use.any.Store(false) // the next packet is reported to Users.Any
+	// Choose the local address. When ordinary probes are lost, forProbe tries other local addresses.
 	var e conn.Endpoint
 	if size == ProbeSize && !measures(challenge) {
 		e = p.sources.forProbe(p.sock, to)
-	} else { // the loss of an MTU probe or a measuring probe says nothing about the path's source address
+	} else { // the loss of an MTU probe, or of the probe of a latency measurement, says nothing about the local address
 		e = p.sources.forTraffic(p.sock, to)
 	}
 	first, second := pe.probeKeys()
@@ -203,8 +214,8 @@ func (p *Port) sendProbe(peer trust.GatewayID, keys *pairKeys, to conn.Endpoint,
 	return p.countSend(p.sock.sendWhole(b, to), &p.counters.probesSent)
 }
 
-// receiveProbe decrypts a probe or a reply, whose mesh tag the caller has verified. It answers a probe in the same frame f,
-// and passes a reply to the handler.
+// receiveProbe decrypts a probe or a reply, whose mesh tag the caller has verified. It answers a probe, and passes a reply
+// to the handler. f is the WireGuard message type that the probe imitates, if any (framed.go); the answer imitates it too.
 func (p *Port) receiveProbe(b []byte, f frame, from conn.Endpoint) {
 	if len(b) < ProbeSize {
 		p.counters.short.Add(1)
@@ -248,6 +259,7 @@ func (p *Port) receiveProbe(b []byte, f frame, from conn.Endpoint) {
 // reply completes answer, and sends it to where the probe came from. The reply is never longer than the probe.
 func (p *Port) reply(peer trust.GatewayID, keys *pairKeys, answer *Probe, f frame, from conn.Endpoint) {
 	observed := endpointAddr(from)
+	// The name of a path from a second port is synthetic, so report the peer's real address.
 	if remote := p.secondPorts.find(pathOf(from)).remote; remote.IsValid() {
 		observed = remote
 	}
@@ -293,7 +305,7 @@ func (p *Port) receiveReply(owner keyOwner, pr Probe, from conn.Endpoint) {
 		return
 	}
 	if way := pathOf(from); way.IsTLS() && p.tunnels != nil {
-		p.tunnels.Identify(way, owner.peer.id)
+		p.tunnels.Identify(way, owner.peer.id) // the connection counts against the peer's limit instead of its address's limit
 	}
 	owner.peer.noteReply(owner.keys)
 	p.adoptSource(owner.peer, from)

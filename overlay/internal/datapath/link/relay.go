@@ -20,8 +20,10 @@ import (
 // ends. The seal authenticates the whole datagram and encrypts nothing, because the inner datagram is already encrypted
 // for its receiver.
 //
-// A transport message of WireGuard is authenticated from end to end. With typeRelayData it has no mesh tag, and the seal
-// covers only its length, header and authentication tag (docs/decisions/0013-relay-authenticates-headers.md).
+// There are two formats. A datagram of typeRelay has a mesh tag, and its seal covers all bytes. typeRelayData is a cheaper
+// format for WireGuard's transport messages, which are authenticated from end to end anyway. It has no mesh tag, and its
+// seal covers only the relay header and the message's length, header and authentication tag
+// (docs/decisions/0013-relay-authenticates-headers.md).
 //
 //	0      1         2                10           18           26      42            58               74
 //	+------+---------+-----------------+------------+------------+-------+-------------+----------------+------
@@ -49,12 +51,12 @@ func isTransport(b []byte) bool {
 	return len(b) >= transportHeader+transportTag && binary.LittleEndian.Uint32(b) == typeTransport
 }
 
-// relayed is the endpoint of a gateway behind a relay. Immutable.
+// relayed is the conn.Endpoint of a gateway behind a relay. Immutable.
 type relayed struct {
 	relay, peer trust.GatewayID
-	addr        netip.AddrPort
-	ecn         byte         // the ECN bits of the datagram that this endpoint was returned with
-	variants    *[4]*relayed // the same endpoint for each value of ecn, so that receiving allocates nothing
+	addr        netip.AddrPort // the name of the path
+	ecn         byte           // the ECN bits of the datagram that this endpoint was returned with
+	variants    *[4]*relayed   // the same endpoint for each value of ecn, so that receiving allocates nothing
 }
 
 // TOS is what udp.TOSOf returns.
@@ -116,8 +118,8 @@ func (d *relayEndpoints) forget(id trust.GatewayID) {
 	}
 }
 
-// resolveRelay adds the endpoint for a relayed path to a peer, unless the endpoint is known. A via.Path does not reveal its
-// relay, so resolveRelay tries each peer as the relay. It does nothing for other paths.
+// resolveRelay adds the endpoint for a relayed path to a peer, unless the endpoint is known. It does nothing for other paths.
+// A via.Path has only a hash of the relay and the peer, so resolveRelay tries each known gateway as the relay.
 func (p *Port) resolveRelay(peer trust.GatewayID, way via.Path) {
 	if !way.IsRelayed() || p.relayEndpoints.find(way.Name()).peer == peer {
 		return
@@ -162,7 +164,7 @@ type leg struct {
 
 // carriesECN reports whether a CE mark survives the leg. It does not over TLS, from a second port, or if the peer discards it.
 func (l leg) carriesECN() bool {
-	_, tls := l.endpoint.(*tlsEndpoint)
+	_, tls := l.endpoint.(*tlsEndpoint) // a second port has this type too
 	return !tls && l.peer.endpoint.ecn.Load()
 }
 
@@ -230,8 +232,9 @@ func (p *Port) sendLeg(e *relayBatch, datagrams [][]byte, l leg, o udp.Options) 
 	return p.sock.write(datagrams, l.endpoint, o)
 }
 
-// flowOf returns the udp.Options.Flow for the data that is relayed to or from a gateway. The result is even and not zero.
-// forward uses the following odd number for probes and handshakes.
+// flowOf returns the udp.Options.Flow for the data that is relayed to or from a gateway. Each flow has its own send buffer.
+// The result is not zero, which is the flow of traffic without a relay. It is even, so that forward can use the following
+// odd number for probes and handshakes.
 func flowOf(id trust.GatewayID) uint64 { return binary.BigEndian.Uint64(id[:])<<2 | 2 }
 
 // seal writes the part of a relayed datagram's header that belongs to one leg.
@@ -272,11 +275,12 @@ func (p *Port) authenticate(e *relayBatch, b []byte) keyOwner {
 		if !p.checkHeader(b, relayAt) {
 			return keyOwner{}
 		}
-		clear(b[tagAt:headerLen])
-	case len(b) <= relayAt || !isTransport(b[relayAt:]):
+		clear(b[tagAt:headerLen]) // the sender has computed the seal before it wrote the mesh tag
+	case len(b) <= relayAt || !isTransport(b[relayAt:]): // typeRelayData may carry only a transport message
 		c.format.Add(1)
 		return keyOwner{}
 	}
+	// Look up the key, unless the previous datagram of the batch had the same key.
 	if key := keyID(b[headerLen:counterAt]); e.owner.session == nil || key != e.key {
 		owner, _ := p.lookup(key) // an unknown key has no session
 		if !owner.hasLiveSession() {
@@ -305,13 +309,13 @@ func (p *Port) receiveRelayed(e *relayBatch, b []byte, tos byte) (size int, from
 	if owner.session == nil {
 		return 0, nil
 	}
-	lastHop := owner.peer
+	lastHop := owner.peer // the source on a first leg, and the relay on a second leg
 	source := trust.GatewayID(b[relayFromAt:])
 	to := trust.GatewayID(b[relayToAt:])
 	inner := b[relayAt:]
 	forUs := to == p.own.ID
 	firstLeg := source == lastHop.id
-	cached := e.from != nil && e.from.relay == lastHop.id && e.from.peer == source
+	cached := e.from != nil && e.from.relay == lastHop.id && e.from.peer == source // e.from is the endpoint of this path
 	switch {
 	case !owner.session.acceptCounter(binary.BigEndian.Uint64(b[counterAt:])):
 		c.replay.Add(1)
@@ -321,7 +325,7 @@ func (p *Port) receiveRelayed(e *relayBatch, b []byte, tos byte) (size int, from
 		c.format.Add(1) // spoofed sender
 	case !forUs:
 		p.forward(e, b, source, to, tos)
-	case !lastHop.relays.Load():
+	case !lastHop.relays.Load(): // the last hop is not authorised as a relay
 		c.relayRefused.Add(1)
 	case !cached && p.peer(source) == nil:
 		c.unknownKey.Add(1)

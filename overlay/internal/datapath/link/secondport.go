@@ -13,8 +13,9 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
 )
 
-// A filter may match the gateway's UDP port, or a flow that it has classified. The path from a second port is
-// another flow: a socket with an ephemeral port, connected to one peer. It has no batching and no offloads.
+// A firewall may block the gateway's UDP port, or a flow that it has classified as a VPN. A path from a second port avoids
+// such a filter, because it is another flow: a socket with an ephemeral port, connected to one peer.
+// The socket has no batching and no offloads.
 
 const (
 	// secondPortIdle is how long a socket stays open without a datagram from the peer. The next probe opens a new
@@ -24,8 +25,9 @@ const (
 	secondPortWait = 5 * time.Millisecond
 )
 
-// secondPorts has the paths from second ports. The datagrams that they receive go to the inbox. A Port without TLS has a
-// nil *secondPorts, on which find, keepOpen and forget do nothing.
+// secondPorts has the paths from second ports. The datagrams that they receive go to the inbox, a queue that the Port
+// reads as one more lane. Config.TLS enables second ports too. A Port without that option has a nil *secondPorts, on which
+// find, keepOpen and forget do nothing.
 type secondPorts struct {
 	inbox   *inbox
 	running sync.WaitGroup

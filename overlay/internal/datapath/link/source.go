@@ -8,12 +8,13 @@ import (
 	"golang.zx2c4.com/wireguard/conn"
 )
 
-// sourceTable selects the local source address for each remote address. A path is a pair of addresses:
-// a stateful firewall in front of the peer admits packets from the address that the peer has probed,
-// which need not be that of this host's default route.
+// sourceTable selects the local source address for each remote address, which matters on a host with several addresses.
+// A stateful firewall in front of the peer admits only packets from the address that the peer has sent to.
+// That need not be the address of this host's default route.
 //
-// A reply to a probe validates both addresses. Until then probes alternate between the local address
-// that the peer probes and the one that the kernel picks.
+// The table learns from the local addresses at which datagrams arrive. Where a probe of the peer arrives is a hint.
+// Where a reply to our own probe arrives is validated. Until there is a reply, probes alternate between the hint and the
+// address that the kernel picks.
 type sourceTable struct {
 	mu      sync.Mutex // guards entries
 	entries map[netip.AddrPort]*sourceEntry
@@ -68,8 +69,8 @@ func (a *sourceEntry) candidate() conn.Endpoint {
 	return a.validated.endpoint
 }
 
-// forTraffic returns the endpoint for all datagrams other than the probes of forProbe. The source is the validated address,
-// else the address at which the peer's probes arrive, else the kernel's choice.
+// forTraffic returns the endpoint for all datagrams other than the probes of forProbe. In order of preference, the source is
+// the validated address, the address at which the peer's probes arrive, or the kernel's choice.
 func (w *sourceTable) forTraffic(s socket, to netip.AddrPort) conn.Endpoint {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -91,13 +92,15 @@ func (w *sourceTable) noteProbe(s socket, from conn.Endpoint) {
 	answers := a != nil && a.validated.endpoint != nil && a.unanswered <= maxUnanswered
 	w.mu.Unlock()
 	if !answers {
-		w.learn(s, from, false)
+		const proven = false
+		w.learn(s, from, proven)
 	}
 }
 
 // noteReply records where a valid reply arrived, and returns the endpoint that sends from there.
 func (w *sourceTable) noteReply(s socket, from conn.Endpoint) conn.Endpoint {
-	return w.learn(s, from, true)
+	const proven = true
+	return w.learn(s, from, proven)
 }
 
 // learn stores the local address at which a datagram arrived, and returns the endpoint that sends from there. proven says
@@ -106,7 +109,8 @@ func (w *sourceTable) learn(s socket, from conn.Endpoint, proven bool) conn.Endp
 	addr := endpointAddr(from)
 	next := w.localAddr(addr, proven)
 	if next.endpoint == nil || next.stale || next.addr != from.SrcIP() {
-		next = localAddr{addr: from.SrcIP(), endpoint: s.replyEndpoint(from)} // asks the kernel: not under the lock
+		// replyEndpoint asks the kernel for its route, so the lock must not be held here.
+		next = localAddr{addr: from.SrcIP(), endpoint: s.replyEndpoint(from)}
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -18,7 +18,8 @@ const (
 	maxSources = 1024
 )
 
-// StreamConn returns the connection for QUIC. Its packets travel in stream carriers, and its addresses are *net.UDPAddr.
+// StreamConn returns the connection for QUIC, whose addresses are *net.UDPAddr. QUIC shares the gateway's UDP port: each
+// of its packets travels in a stream carrier, a datagram that has the mesh's header in front of the QUIC packet.
 // The receive queue is bounded: if the reader is too slow, the newest packet is dropped. Close closes the connection
 // permanently, and leaves the Port open.
 //

@@ -8,9 +8,11 @@ import (
 )
 
 // use tracks what the traffic to a peer says about its path: that the path is in use, and that its MTU matters.
+// The prober (package path) needs both facts, but a callback for each packet would cost too much. So only the first
+// packet causes a callback, and sets a flag that suppresses further callbacks until the prober asks again.
 type use struct {
-	// any and long say that Users.Any and Users.Long were called. They suppress further calls, until a probe or AwaitUse
-	// clears any, and Port.Long clears long.
+	// any says that Users.Any was called; a probe or AwaitUse clears it.
+	// long says that Users.Long was called; Port.Long clears it.
 	any, long atomic.Bool
 	longs     atomic.Uint32 // how often long was set
 }
