@@ -18,7 +18,8 @@ const (
 
 // ackFilter drops the duplicate ACKs that extend a long SACK block by little (ACK filtering, RFC 3449, section 5.2.1).
 // During loss recovery, gVisor walks its whole window twice for each ACK (SetPipe in pkg/tcpip/transport/tcp), so one lost
-// segment would stall a large window for seconds. The next ACK that passes repeats the block. Safe for concurrent use.
+// segment would stall a large window for seconds. No information is lost, because the next ACK that passes repeats the
+// block. Safe for concurrent use.
 type ackFilter struct {
 	mu     sync.Mutex
 	passed [ackSlots]selectiveACK // the last ACK that passed, indexed by a hash of the ports
@@ -26,7 +27,7 @@ type ackFilter struct {
 
 // selectiveACK is a segment without data that has SACK blocks.
 type selectiveACK struct {
-	flow       policy.Flow
+	flow       policy.Flow // the addresses and the protocol of the packet
 	sourcePort uint16
 	number     uint32 // the acknowledgement number
 	window     uint16
@@ -56,7 +57,7 @@ func (a selectiveACK) addsLittleTo(last selectiveACK) bool {
 	if !sameConnection || !duplicate || a.block.Start != last.block.Start {
 		return false
 	}
-	if a.block.Start.LessThan(seqnum.Value(a.number)) { // a D-SACK (RFC 2883)
+	if a.block.Start.LessThan(seqnum.Value(a.number)) { // A D-SACK reports a duplicate segment (RFC 2883), and always passes.
 		return false
 	}
 	growth := last.block.End.Size(a.block.End)

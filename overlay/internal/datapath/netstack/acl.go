@@ -13,15 +13,19 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
 )
 
-// A UDP flow is tracked for one to two flowTime after its last packet, the minimum for a NAT (RFC
-// 4787, REQ-5), unless maxFlows newer ones evict it.
+// A UDP flow is tracked for between flowTime and twice flowTime after its last packet, unless maxFlows newer flows
+// evict it. flowTime is the minimum for a NAT (RFC 4787, REQ-5).
 const (
 	flowTime = 2 * time.Minute
 	maxFlows = 16 << 10
 )
 
-// acl enforces the mesh's ACL in front of a Stack: sends checks the packets for peers, and admits the
-// packets from peers. The side that opens a connection determines whether the inbound or the outbound rules apply.
+// acl is the stateful firewall of a Stack. It enforces a policy.Filter, which is the mesh's ACL as it applies to this
+// gateway. The method sends checks the packets for peers, and admits checks the packets from peers.
+//
+// The rules judge only the first packet of a connection, which a policy.Flow describes. The inbound rules apply if the
+// peer opens the connection, and the outbound rules apply if this side opens it. The later packets pass in both
+// directions. After a change of the filter, the first packet of each established connection is judged again.
 //
 // TCP needs no connection tracking: only a SYN opens a connection, and the stack knows which connections it has
 // accepted. UDP flows are tracked in two generations, which expire without a timer for each flow.
@@ -62,7 +66,7 @@ type udpFlow struct {
 
 // SetFilter sets the ACL, also for the connections that are established.
 func (s *Stack) SetFilter(f policy.Filter) {
-	if f.Denies() {
+	if f.Denies() { // A filter that can deny nothing is stored as nil, which spares the packets its evaluation.
 		s.acl.filter.Store(&f)
 	} else {
 		s.acl.filter.Store(nil)
@@ -84,6 +88,7 @@ func (s *Stack) stopDenied() {
 		}
 		f := c.flow()
 		first, rules := f.opening(policy.TCP, c.inbound, filter)
+		// A rule for new connections only (policy.Rule.NewOnly) stops no connection, but keeps a stopped connection stopped.
 		wasDenied := deniedBefore != nil && (*deniedBefore)[f]
 		if rules.Stops(first, wasDenied) {
 			denied[f] = true
@@ -104,7 +109,8 @@ func (c *tcpConn) flow() flow {
 	return flow{unmapped(c.remote), unmapped(c.local)}
 }
 
-// checkEstablished applies the filter to a connection whose SYN may be older than that filter.
+// checkEstablished applies the filter to a connection that was just established. The filter may have changed since the
+// SYN passed, and SetFilter did not know the connection then.
 func (s *Stack) checkEstablished(c *tcpConn) {
 	if filter := s.acl.filter.Load(); hasRules(filter, c.inbound) {
 		if first, rules := c.flow().opening(policy.TCP, c.inbound, filter); !rules.Match(first).Allow {
@@ -152,18 +158,19 @@ func addrPortsOf(c policy.Flow, transport []byte) (from, to netip.AddrPort) {
 // are admitted.
 func (g *acl) sends(b []byte) bool {
 	c, transport, laterFragment := dissect(b)
+	// A packet without a transport header opens no connection. 8 bytes are the shortest header of UDP, TCP and ICMP.
 	if laterFragment || len(transport) < header.UDPMinimumSize {
 		return true
 	}
 	local, remote := addrPortsOf(c, transport)
 	switch {
 	case c.Protocol == policy.UDP:
-		return g.track(flow{remote, local}, false)
+		return g.track(flow{remote, local}, false) // false: the packet is outbound
 	case c.Protocol == policy.TCP && g.stopped(flow{remote, local}):
 		return false
 	}
 	filter := g.filter.Load()
-	if !hasRules(filter, false) || !opensFlow(c.Protocol, transport) {
+	if !hasRules(filter, false) || !opensFlow(c.Protocol, transport) { // There are no outbound rules, or nothing is opened.
 		return true
 	}
 	if c.Protocol == policy.TCP {
@@ -188,8 +195,10 @@ func (g *acl) stopped(f flow) bool {
 }
 
 // track reports whether a UDP packet belongs to an allowed flow or may start a flow, and then tracks the flow. inbound
-// is the direction of this packet. Each new filter is applied once to a flow. A flow that becomes denied stays tracked,
-// because its next outgoing packet would otherwise start an outbound flow.
+// is the direction of this packet. Each new filter is applied once to a flow.
+//
+// A flow that becomes denied stays tracked. Otherwise, the next reply to a denied inbound flow would count as the start
+// of an outbound flow.
 func (g *acl) track(f flow, inbound bool) bool {
 	filter := g.filter.Load()
 	g.mu.Lock()
@@ -207,14 +216,14 @@ func (g *acl) track(f flow, inbound bool) bool {
 			}
 		}
 		state.inbound = inbound
-	case !hasRules(filter, state.inbound):
+	case !hasRules(filter, state.inbound): // No rule applies to flows in this direction.
 		state.denied = false
 	case state.checked != filter: // The filter has changed since the flow's last packet.
 		first, rules := f.opening(policy.UDP, state.inbound, filter)
-		if state.received || state.denied {
+		if state.received || state.denied { // The flow is judged as an established connection.
 			state.denied = rules.Stops(first, state.denied)
 		} else if rule := rules.Match(first); !rule.Allow {
-			// A flow without a reply counts as new, because it may have begun before its peer had a session.
+			// A flow without a reply is judged as a new connection: it may have begun before its peer had a WireGuard session.
 			rules.Report(first, rule)
 			state.denied = true
 		}
@@ -243,7 +252,7 @@ func (g *acl) rotateLocked() {
 // filter, a packet that cannot be parsed is dropped.
 func (g *acl) admits(c policy.Flow, transport []byte, laterFragment bool) bool {
 	f := g.filter.Load()
-	if laterFragment {
+	if laterFragment { // The first fragment decides, because the packet cannot be reassembled without that fragment.
 		return true
 	}
 	if len(transport) < header.UDPMinimumSize {
@@ -251,12 +260,13 @@ func (g *acl) admits(c policy.Flow, transport []byte, laterFragment bool) bool {
 	}
 	remote, local := addrPortsOf(c, transport)
 	if c.Protocol == policy.UDP {
-		return g.track(flow{remote, local}, true)
+		return g.track(flow{remote, local}, true) // true: the packet is inbound
 	}
 	if f == nil {
 		return true
 	}
 	c.Port = local.Port()
+	// Only a SYN and an echo request need a rule that admits them.
 	switch c.Protocol {
 	case policy.TCP:
 		if g.stopped(flow{remote, local}) {
@@ -266,5 +276,5 @@ func (g *acl) admits(c policy.Flow, transport []byte, laterFragment bool) bool {
 	case policy.ICMP, policy.ICMPv6:
 		return !opensFlow(c.Protocol, transport) || f.Admits(c)
 	}
-	return false
+	return false // The stack serves no other protocol.
 }

@@ -17,12 +17,12 @@ import (
 )
 
 // ErrNoIPv4 is returned for an IPv4 destination by a stack without an IPv4 address. It also matches
-// syscall.ENETUNREACH.
+// syscall.ENETUNREACH. The text tells the operator the two ways in which a member gets an IPv4 prefix to announce.
 var ErrNoIPv4 = fmt.Errorf("%w: this gateway has no IPv4 address, because it announces no IPv4 prefix; "+
 	"an ephemeral member needs a ticket with a pool, and another member a grant of one address from an issuer", syscall.ENETUNREACH)
 
-// DialContext connects to an address through the device. Networks are tcp, udp and both with 4 or 6 added. The
-// host of the address is an IP address, or empty for the stack itself: names give a *net.DNSError. Errors are
+// DialContext connects to an address through the device. network is tcp, tcp4, tcp6, udp, udp4 or udp6. The host of the
+// address is an IP address, or empty for the stack itself. A host name gives a *net.DNSError. Errors are
 // *net.OpError, with ErrClosed, ErrNoIPv4, the error of ctx or a syscall.Errno inside.
 func (s *Stack) DialContext(ctx context.Context, network, address string) (net.Conn, error) {
 	to, err := resolve(network, address)
@@ -45,18 +45,20 @@ func (s *Stack) dial(ctx context.Context, network string, to netip.AddrPort) (ne
 	if err != nil {
 		return nil, err
 	}
+	// gVisor signals the end of a TCP handshake, successful or not, by making the endpoint writable.
 	queue := new(waiter.Queue)
 	ready, connected := waiter.NewChannelEntry(waiter.WritableEvents)
 	queue.EventRegister(&ready)
 	defer queue.EventUnregister(&ready)
 	ep, err := s.endpoint(network, to.Addr(), queue, func(ep tcpip.Endpoint) error {
+		// By itself, gVisor might select the address of a host on a proxied LAN as the source. A bind prevents that.
 		if from := s.local.Load().dialSource(to.Addr()); from.IsValid() {
 			if err := ep.Bind(fullAddress(netip.AddrPortFrom(from, 0))); err != nil {
 				return syscallError("bind", err)
 			}
 		}
 		err := ep.Connect(fullAddress(to))
-		if _, started := err.(*tcpip.ErrConnectStarted); started {
+		if _, started := err.(*tcpip.ErrConnectStarted); started { // This is EINPROGRESS: the handshake has begun.
 			return nil
 		}
 		return syscallError("connect", err)
@@ -82,7 +84,8 @@ func (s *Stack) dial(ctx context.Context, network string, to netip.AddrPort) (ne
 		ep.Close()
 		return nil, err
 	}
-	return s.newTCPConn(ep, queue, network, to, false), nil
+	const inbound = false
+	return s.newTCPConn(ep, queue, network, to, inbound), nil
 }
 
 // destination returns the address to send to, or an error if the stack has no address of that family. As in package
@@ -93,7 +96,7 @@ func (s *Stack) destination(network string, to netip.AddrPort) (netip.AddrPort, 
 	v4 := to.Addr().Is4() || onlyV4
 	if isWildcard(to.Addr()) {
 		if v4 && !onlyV4 { // 0.0.0.0 falls back to IPv6 on a stack without an IPv4 address.
-			v4 = local.firstAssigned(true).IsValid()
+			v4 = local.firstAssigned(true).IsValid() // true: of IPv4
 		}
 		to = netip.AddrPortFrom(local.firstAssigned(v4), to.Port())
 	}

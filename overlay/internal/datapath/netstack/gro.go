@@ -7,12 +7,13 @@ import (
 	"gvisor.dev/gvisor/pkg/tcpip/header"
 )
 
-// coalesce does generic receive offload (GRO). It returns a copy of the first packet of bufs, merged with the following
-// packets that continue its TCP stream. n is the number of packets in the result. If n > 1, coalesce has verified their
-// checksums, and the TCP checksum of the result is meaningless.
+// coalesce does generic receive offload (GRO), so that gVisor's TCP runs once for many segments. It returns a copy of
+// the first packet of bufs, merged with the following packets that continue its TCP stream. Each packet begins at offset
+// in its buffer. n is the number of packets in the result. If n > 1, coalesce has verified their checksums, and the TCP
+// checksum of the result is meaningless.
 //
-// gVisor's own GRO (pkg/tcpip/stack/gro) needs a packet buffer for each segment, and its verdict on
-// checksums is lost on the way through the interface.
+// gVisor's own GRO (pkg/tcpip/stack/gro) is not used. It needs a packet buffer for each segment, and the result of its
+// checksum verification is lost on the way through the interface.
 func coalesce(bufs [][]byte, offset int) (packet buffer.Buffer, n int) {
 	first := bufs[0][offset:]
 	network, headers, ok := dataSegment(first)
@@ -36,9 +37,11 @@ func coalesce(bufs [][]byte, offset int) (packet buffer.Buffer, n int) {
 	if n == 1 {
 		return buffer.MakeWithData(first), 1
 	}
+	// The merged packet has the headers of the first packet, with the new length and with the last packet's PSH flag.
 	setLength(first, size)
 	header.TCP(first[network:]).SetFlags(uint8(header.TCP(last[network:]).Flags()))
-	// The headers get a view of their own: gVisor copies a shared view whenever it reads one (PullUp in pkg/buffer).
+	// The headers get a view (a piece of a gVisor buffer) of their own, apart from the payload. gVisor copies a shared
+	// view whenever it reads from that view (PullUp in pkg/buffer).
 	payload := buffer.NewView(size - headers)
 	for _, b := range bufs[:n] {
 		_, _ = payload.Write(b[offset+headers:]) // never fails
@@ -84,7 +87,7 @@ func continues(a, b []byte, network, headers int) bool {
 	}
 	same := func(from, to int) bool { return bytes.Equal(a[from:to], b[from:to]) }
 	if header.IPVersion(a) == header.IPv4Version {
-		// Version to TOS; flags to protocol; addresses and options.
+		// These ranges leave out the total length, the identification and the header checksum.
 		if !same(0, 2) || !same(6, 10) || !same(12, network) {
 			return false
 		}
@@ -92,7 +95,7 @@ func continues(a, b []byte, network, headers int) bool {
 		return false
 	}
 	before, after := header.TCP(a[network:]), header.TCP(b[network:])
-	return after.SequenceNumber() == before.SequenceNumber()+uint32(len(a)-headers) && // below maxPacket
+	return after.SequenceNumber() == before.SequenceNumber()+uint32(len(a)-headers) && // b begins where the payload of a ends
 		same(network, network+header.TCPSeqNumOffset) && // the ports
 		after.AckNumber() == before.AckNumber() &&
 		after.WindowSize() == before.WindowSize() &&

@@ -25,9 +25,10 @@ type segmenter struct {
 
 // begin takes over a packet and its reference, and moves to the start of the payload.
 func (g *segmenter) begin(pkt *stack.PacketBuffer) {
+	// skip is the number of unused bytes before the packet. Without the offload, the whole packet is a single segment.
 	views, skip := pkt.AsViewList()
 	*g = segmenter{pkt: pkt, headers: g.headers[:0], view: views.Front(), left: pkt.Size(), mss: pkt.Size()}
-	if gso := pkt.GSOOptions; gso.NeedsCsum {
+	if gso := pkt.GSOOptions; gso.NeedsCsum { // gVisor has left the segmentation and the TCP checksum to this code.
 		g.headers = append(append(g.headers, pkt.NetworkHeader().Slice()...), pkt.TransportHeader().Slice()...)
 		g.network = len(pkt.NetworkHeader().Slice())
 		g.left -= len(g.headers)
@@ -83,13 +84,14 @@ func (g *segmenter) read(to []byte, n int) {
 // finish turns the headers of the whole packet into those of a segment.
 func (g *segmenter) finish(packet []byte) {
 	segment := header.TCP(packet[g.network:])
-	segment.SetSequenceNumber(segment.SequenceNumber() + uint32(g.done*g.mss)) // below maxPacket
-	if g.left > 0 {                                                            // Only the last segment keeps PSH and FIN.
+	segment.SetSequenceNumber(segment.SequenceNumber() + uint32(g.done*g.mss)) // The offset is below maxPacket.
+	// Only the last segment keeps PSH and FIN.
+	if g.left > 0 {
 		segment.SetFlags(uint8(segment.Flags() &^ (header.TCPFlagPsh | header.TCPFlagFin)))
 	}
 	if header.IPVersion(packet) == header.IPv4Version {
 		ip := header.IPv4(packet)
-		ip.SetID(ip.ID() + uint16(g.done)) // below maxPacket
+		ip.SetID(ip.ID() + uint16(g.done)) // The segments get consecutive IDs. done is below maxPacket, so it fits.
 	}
 	setLength(packet, len(packet))
 	setTCPChecksum(packet, g.network)
@@ -115,7 +117,7 @@ func setTCPChecksum(packet []byte, network int) {
 
 // tcpSum adds up the pseudo header and the segment that begins at network (RFC 9293, section 3.1).
 func tcpSum(packet []byte, network int) uint16 {
-	addresses := packet[12:20]
+	addresses := packet[12:20] // the source and the destination address
 	if header.IPVersion(packet) == header.IPv6Version {
 		addresses = packet[8:40]
 	}

@@ -26,9 +26,10 @@ const (
 	lanDialTimeout = 30 * time.Second
 )
 
-// lanProxy terminates the connections from the mesh to some prefixes. For each connection, it dials the same address on
-// the LAN and copies the data. It gets only packets that have passed the ACL, are for an announced address, and belong
-// to no socket. In the ID of a flow, the local address is the LAN host and the remote address is the client.
+// lanProxy lets a program without privileges, which cannot forward IP packets, connect the mesh to a LAN. The proxy
+// terminates the connections from the mesh to some prefixes. For each connection, it dials the same address on the LAN
+// and copies the data. It gets only packets that have passed the ACL, are for an announced address, and belong to no
+// socket. In the ID of a flow, the local address is the LAN host and the remote address is the client.
 type lanProxy struct {
 	stack    *Stack
 	prefixes []netip.Prefix
@@ -96,7 +97,7 @@ func (p *lanProxy) beginLocked(flows map[stack.TransportEndpointID]*proxiedFlow,
 		cancel()
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		if flows[id] == f {
+		if flows[id] == f { // After an eviction, a newer flow may have the same ID.
 			delete(flows, id)
 		}
 	}
@@ -118,8 +119,10 @@ func (p *lanProxy) handleSYN(id stack.TransportEndpointID, pkt *stack.PacketBuff
 	ctx, end := p.beginLocked(p.tcp, id)
 	p.mu.Unlock()
 
-	syn := pkt.Clone()                                                                            // An ICMP error quotes the SYN.
-	taken := tcp.NewForwarder(p.stack.stack, minReceiveBuffer, 1, func(r *tcp.ForwarderRequest) { // in a goroutine, which ends with ctx
+	syn := pkt.Clone() // An ICMP error quotes the SYN.
+	// The forwarder serves only this one SYN. It runs the callback in a goroutine, which ends with ctx.
+	// If the LAN host refuses, the client gets a reset. After any other failure of the dial, it gets "host unreachable".
+	taken := tcp.NewForwarder(p.stack.stack, minReceiveBuffer, 1, func(r *tcp.ForwarderRequest) {
 		defer end()
 		host, err := p.connect(ctx, "tcp", id)
 		if err != nil && !netcopy.IsRefused(err) {
@@ -131,13 +134,14 @@ func (p *lanProxy) handleSYN(id stack.TransportEndpointID, pkt *stack.PacketBuff
 			return
 		}
 		queue := new(waiter.Queue)
-		ep, failed := r.CreateEndpoint(queue)
+		ep, failed := r.CreateEndpoint(queue) // This completes the handshake with the client.
 		r.Complete(failed != nil)
 		if failed != nil {
 			netcopy.Reset(host)
 			return
 		}
-		netcopy.TCP(ctx, p.stack.newTCPConn(ep, queue, "tcp", remoteOf(id), true), host)
+		const inbound = true
+		netcopy.TCP(ctx, p.stack.newTCPConn(ep, queue, "tcp", remoteOf(id), inbound), host)
 	}).HandlePacket(id, pkt)
 	if !taken {
 		syn.DecRef()
@@ -162,8 +166,8 @@ func (p *lanProxy) handleDatagram(id stack.TransportEndpointID, pkt *stack.Packe
 		}
 		ctx, end := p.beginLocked(p.udp, id)
 		p.mu.Unlock()
-		first := pkt.Clone()
-		go func() { // ends with ctx
+		first := pkt.Clone() // An ICMP error quotes the first datagram.
+		go func() {          // ends with ctx
 			defer end()
 			defer first.DecRef()
 			host, err := p.connect(ctx, "udp", id)
@@ -174,7 +178,7 @@ func (p *lanProxy) handleDatagram(id stack.TransportEndpointID, pkt *stack.Packe
 			}
 			if netcopy.IsRefused(err) {
 				p.stack.rejectPort(first)
-			} else if host == nil {
+			} else if host == nil { // The dial has failed.
 				p.stack.rejectHost(first)
 			}
 		}()

@@ -1,7 +1,6 @@
 package netstack
 
 import (
-	"net/netip"
 	"os"
 	"sync/atomic"
 
@@ -30,7 +29,7 @@ type link struct {
 	*channel.Endpoint
 	queued loop.Trigger   // fired when gVisor has queued a packet
 	idle   atomic.Bool    // the device has sent what it took, and waits
-	slot   atomic.Int64   // the time.Duration of SendInOrder, or 0
+	slot   atomic.Int64   // in a simulation, the length of the time slots of SendInOrder as a time.Duration; else 0
 	events chan tun.Event // never used, closed with the stack
 }
 
@@ -53,10 +52,10 @@ func (l *link) flushed() bool { return l.NumQueued() == 0 && l.idle.Load() }
 // stackDevice is the stack as the WireGuard device sees it: a tun.Device.
 type stackDevice struct {
 	s          *Stack
-	segmenter  segmenter // used by Read only
-	zeroWindow zeroWindowFix
-	acks       ackFilter
-	order      sendOrder // used by Read only
+	segmenter  segmenter     // cuts gVisor's large TCP packets into segments; used by Read only
+	zeroWindow zeroWindowFix // rescues the ACKs that gVisor would drop while its receive window is zero
+	acks       ackFilter     // drops the duplicate ACKs that would slow down gVisor's loss recovery
+	order      sendOrder     // yields gVisor's outgoing packets, in a repeatable order in a simulation; used by Read only
 }
 
 // Read hands over what the stack sends. One goroutine calls it.
@@ -69,7 +68,7 @@ func (d *stackDevice) Read(bufs [][]byte, sizes []int, offset int) (int, error) 
 		select {
 		case <-d.s.link.queued:
 			d.s.link.idle.Store(false)
-			d.order.collect(d.s.link)
+			d.order.collect(d.s.link) // This does nothing outside of a simulation.
 		case <-d.s.closed:
 			return 0, os.ErrClosed
 		}
@@ -80,7 +79,7 @@ func (d *stackDevice) Read(bufs [][]byte, sizes []int, offset int) (int, error) 
 // for a local address goes back into the stack instead.
 func (d *stackDevice) take(bufs [][]byte, sizes []int, offset int) (n int) {
 	for n < len(bufs) {
-		if d.segmenter.more() {
+		if d.segmenter.more() { // Finish the current packet first. The next segment overwrites a denied segment.
 			sizes[n] = d.segmenter.next(bufs[n][offset:])
 			if sizes[n] > 0 && d.s.acl.sends(bufs[n][offset:][:sizes[n]]) {
 				n++
@@ -92,7 +91,7 @@ func (d *stackDevice) take(bufs [][]byte, sizes []int, offset int) (n int) {
 			break
 		}
 		if to := netipAddr(pkt.Network().DestinationAddress()); d.s.local.Load().contains(to) {
-			d.s.inject(pkt.ToBuffer(), to.Is4(), true) // loopback
+			d.s.inject(pkt.ToBuffer(), to.Is4(), true) // A looped packet needs no checksums, so it counts as verified.
 			pkt.DecRef()
 			continue
 		}
@@ -123,18 +122,19 @@ func (d *stackDevice) Write(bufs [][]byte, offset int) (int, error) {
 			generalizeUnreachable(transport)
 		}
 		if ack := d.zeroWindow.acknowledgement(b); ack != nil {
-			d.s.inject(buffer.MakeWithData(ack), v4, false)
+			d.s.inject(buffer.MakeWithData(ack), v4, false) // false: gVisor verifies the checksums
 		}
 		// The merged packets continue the connection of b, so the checks above cover them too.
 		packet, n := coalesce(rest, offset)
-		d.s.inject(packet, v4, n > 1)
+		verified := n > 1 // coalesce verifies the checksums of the packets that it merges.
+		d.s.inject(packet, v4, verified)
 		rest = rest[n:]
 	}
 	return len(bufs), nil
 }
 
-// accepts reports whether a packet from a peer is for this stack, and does not claim to be from it. Only an
-// address in use answers a ping.
+// accepts reports whether a packet from a peer is for a local address, and does not spoof an address of this stack as
+// its source. A ping is accepted only for an address in use, so that not every address of an announced prefix answers.
 func (l *localAddresses) accepts(flow policy.Flow, transport []byte, laterFragment bool) bool {
 	if !l.contains(flow.To) || l.inUse(flow.From) {
 		return false
@@ -151,10 +151,11 @@ func (l *localAddresses) accepts(flow policy.Flow, transport []byte, laterFragme
 }
 
 // generalizeUnreachable turns an ICMPv6 "destination unreachable" that gVisor would ignore into "no route"
-// (handleICMP in pkg/tcpip/network/ipv6). A dial to a host that is off would else wait for its timeout.
+// (handleICMP in pkg/tcpip/network/ipv6). Otherwise, a dial to a host that is off would wait for its timeout.
 func generalizeUnreachable(message header.ICMPv6) {
 	if len(message) >= header.ICMPv6MinimumSize && message.Type() == header.ICMPv6DstUnreachable && message.Code() != header.ICMPv6PortUnreachable {
-		message.SetChecksum(checksum.Combine(message.Checksum(), uint16(message.Code()))) // RFC 1624
+		// The new code is 0, so adding the old code updates the checksum (RFC 1624).
+		message.SetChecksum(checksum.Combine(message.Checksum(), uint16(message.Code())))
 		message.SetCode(header.ICMPv6NetworkUnreachable)
 	}
 }
@@ -171,27 +172,6 @@ func (s *Stack) inject(packet buffer.Buffer, v4, verified bool) {
 	}
 	pkt.DecRef()
 	s.stepper.step()
-}
-
-// tcpPacket returns an IP packet with a TCP segment that has flags and nothing else, without checksums.
-func tcpPacket(from, to netip.AddrPort, flags header.TCPFlags) []byte {
-	segment := make(header.TCP, header.TCPMinimumSize)
-	segment.Encode(&header.TCPFields{SrcPort: from.Port(), DstPort: to.Port(), DataOffset: header.TCPMinimumSize, Flags: flags})
-	if to.Addr().Is4() {
-		ip := make(header.IPv4, header.IPv4MinimumSize)
-		ip.Encode(&header.IPv4Fields{
-			TotalLength: header.IPv4MinimumSize + header.TCPMinimumSize, TTL: 1, Protocol: uint8(header.TCPProtocolNumber),
-			SrcAddr: stackAddr(from.Addr()), DstAddr: stackAddr(to.Addr()),
-		})
-		ip.SetChecksum(^ip.CalculateChecksum())
-		return append(ip, segment...)
-	}
-	ip := make(header.IPv6, header.IPv6MinimumSize)
-	ip.Encode(&header.IPv6Fields{
-		PayloadLength: header.TCPMinimumSize, HopLimit: 1, TransportProtocol: header.TCPProtocolNumber,
-		SrcAddr: stackAddr(from.Addr()), DstAddr: stackAddr(to.Addr()),
-	})
-	return append(ip, segment...)
 }
 
 func (d *stackDevice) File() *os.File           { return nil }

@@ -24,7 +24,7 @@ func (s *Stack) Listen(network, address string) (net.Listener, error) {
 	ep, local, err := s.bind(isTCP(network), network, address, queue, func(ep tcpip.Endpoint, at netip.AddrPort) error {
 		l.at = at
 		l.family = network
-		if !s.addListener(l) {
+		if !s.addListener(l) { // The address overlaps that of another listener.
 			return os.NewSyscallError("bind", syscall.EADDRINUSE)
 		}
 		return syscallError("listen", ep.Listen(listenBacklog))
@@ -66,10 +66,11 @@ func (s *Stack) bind(
 		if !isWildcard(at.Addr()) && !s.local.Load().contains(at.Addr()) {
 			return os.NewSyscallError("bind", syscall.EADDRNOTAVAIL)
 		}
-		if strings.HasSuffix(network, "4") && !s.local.Load().firstAssigned(true).IsValid() {
+		if strings.HasSuffix(network, "4") && !s.local.Load().firstAssigned(true).IsValid() { // No IPv4 address is assigned.
 			return ErrNoIPv4
 		}
-		ep.SocketOptions().SetReuseAddress(isTCP(network)) // as package net: connections do not block the port
+		// As in package net, TCP gets SO_REUSEADDR, so that the connections of an earlier listener do not block the port.
+		ep.SocketOptions().SetReuseAddress(isTCP(network))
 		if err := ep.Bind(fullAddress(at)); err != nil {
 			return syscallError("bind", err)
 		}
@@ -81,9 +82,9 @@ func (s *Stack) bind(
 		return nil, at, &net.OpError{Op: "listen", Net: network, Addr: netAddr(network, at), Err: err}
 	}
 	if !isWildcard(at.Addr()) {
-		s.noteBound(at.Addr())
+		s.noteBound(at.Addr()) // The address is in use from here on, and answers pings.
 	} else if own, err := s.destination(network, netip.AddrPortFrom(netip.Addr{}, at.Port())); err == nil {
-		at = own
+		at = own // For the wildcard, destination returns the first assigned address.
 	}
 	return ep, at, nil
 }
@@ -126,7 +127,8 @@ func (l *tcpListener) Accept() (accepted net.Conn, err error) {
 		var from tcpip.FullAddress
 		ep, queue, err := l.ep.Accept(&from)
 		if err == nil {
-			accepted = l.stack.newTCPConn(ep, queue, l.network, addrPort(from), true)
+			const inbound = true
+			accepted = l.stack.newTCPConn(ep, queue, l.network, addrPort(from), inbound)
 		}
 		return tryError("accept", err)
 	})

@@ -32,8 +32,10 @@ const (
 
 // memory limits the sum by which the TCP buffers of a stack exceed their minimum. gVisor limits only each buffer.
 //
-// A buffer may be as large as the memory that then stays free, so new connections find room and busy ones converge
-// to equal shares (Choudhury and Hahne, "Dynamic queue length thresholds for shared-memory packet switches").
+// Each buffer is charged for its bytes above the minimum. The charge of a buffer may be as large as the memory that then
+// stays free. With a limit of 12 MiB, one busy buffer gets 6 MiB, and two busy buffers converge to 4 MiB each. So new
+// connections find room, and busy connections get equal shares (Choudhury and Hahne, "Dynamic queue length thresholds
+// for shared-memory packet switches").
 type memory struct {
 	limit, used atomic.Int64              // in bytes; used is the sum of tcpBuffer.charged
 	checked     atomic.Pointer[time.Time] // the time of the last search for idle buffers
@@ -59,13 +61,16 @@ func (s *Stack) SetMemoryLimit(bytes int) {
 	s.memory.limit.Store(int64(cmp.Or(bytes, memlimit.Scale(defaultMemory))))
 }
 
-// SetOverloads makes the receive windows shrink whenever a counter rises, which says that packets queue for the CPU. A drop
-// would have the same effect at a higher cost: while a gVisor sender repairs a loss, each ACK makes it walk its whole window
-// (SetPipe in pkg/tcpip/transport/tcp), and the stream stalls if the window is large. Call it before the first connection.
+// SetOverloads makes the receive windows shrink whenever counter rises. The reader of the UDP socket raises the counter
+// when incoming packets queue for the CPU, which is an overload. Call SetOverloads before the first connection.
+//
+// A drop would slow the sender down as well, but at a higher cost. While a gVisor sender repairs a loss, each ACK makes it
+// walk its whole window (SetPipe in pkg/tcpip/transport/tcp), and the stream stalls if the window is large.
 func (s *Stack) SetOverloads(counter *atomic.Uint64) { s.memory.overloads = counter }
 
-// receiveCeiling returns the largest size of the receive buffer after a Read of n bytes. An overload lowers the ceiling by a
-// quarter, at most once for each window of data (RFC 3168, section 6.1.2). The ceiling recovers by a sixteenth with each window.
+// receiveCeiling returns the largest size that the receive buffer may have after a Read of n bytes. size is the present
+// size. The ceiling works like a congestion window. An overload (see SetOverloads) lowers the ceiling by a quarter, at
+// most once for each window of data (RFC 3168, section 6.1.2). The ceiling recovers by a sixteenth with each window.
 func (c *tcpConn) receiveCeiling(size int64, n int) int64 {
 	c.untilDecrease -= int64(n)
 	if counter := c.stack.memory.overloads; counter != nil && counter.Load() != c.overloads {
@@ -76,6 +81,7 @@ func (c *tcpConn) receiveCeiling(size int64, n int) int64 {
 			c.untilDecrease = c.ceiling / 2 // The window is half of the buffer.
 		}
 	}
+	// The ceiling starts at maxBuffer. A window is half of the ceiling, so n/8 adds up to a sixteenth for each window.
 	c.ceiling = min(cmp.Or(c.ceiling, maxBuffer)+int64(n/8), maxBuffer)
 	return c.ceiling
 }
@@ -106,7 +112,7 @@ func (m *memory) release(b *tcpBuffer) {
 func (s *Stack) allowedSize(b *tcpBuffer, size int64) int64 {
 	b.active.Store(true)
 	b.wanted = max(b.wanted, size)
-	if b.wanted-b.minSize > b.charged.Load() {
+	if b.wanted-b.minSize > b.charged.Load() { // The buffer wants to grow, so reclaim the memory of idle buffers.
 		s.checkIdleBuffers()
 	}
 	free := s.memory.limit.Load() - s.memory.used.Load() + b.charged.Load()
@@ -114,7 +120,7 @@ func (s *Stack) allowedSize(b *tcpBuffer, size int64) int64 {
 }
 
 // checkIdleBuffers stops charging for buffers that are empty and unused. An idle receive buffer keeps its size, because
-// the window was offered (RFC 9293, section 3.8.6), and is charged again once it has data.
+// TCP should not shrink a window that it has offered (RFC 9293, section 3.8.6). The buffer is charged again once it has data.
 func (s *Stack) checkIdleBuffers() {
 	last := s.memory.checked.Load()
 	if last != nil && time.Since(*last) < idleCheckPause {
@@ -157,8 +163,8 @@ func (c *tcpConn) checkIdleReceiveBuffer() {
 	c.stack.memory.charge(b, size)
 }
 
-// startReceiveBuffer gives a new connection bulkBuffer while such buffers fill a quarter of the limit at most. A peer can
-// then deliver a message and exit before the first Read.
+// startReceiveBuffer gives a new connection a receive buffer of bulkBuffer, if such a buffer for every connection would
+// fill at most a quarter of the limit. A peer can then deliver a message and exit before the program's first Read.
 func (c *tcpConn) startReceiveBuffer() {
 	c.stack.mu.Lock()
 	open := int64(len(c.stack.conns))
@@ -166,12 +172,13 @@ func (c *tcpConn) startReceiveBuffer() {
 	if (open+1)*bulkBuffer <= c.stack.memory.limit.Load()/4 {
 		c.receiveBuffer.wanted = bulkBuffer
 		c.tuneReceiveBuffer(0)
-		c.receiveBuffer.active.Store(false) // it is idle and empty
+		c.receiveBuffer.active.Store(false) // The buffer is idle and empty, so it costs nothing yet.
 		c.stack.memory.charge(&c.receiveBuffer, 0)
 	}
 }
 
-// tuneReceiveBuffer resizes the receive buffer after a Read of n bytes.
+// tuneReceiveBuffer resizes the receive buffer after a Read of n bytes. gVisor's auto-tuning proposes a size, and a bulk
+// transfer raises that size to bulkBuffer. The memory limit and the ceiling for overloads then cut the size down.
 func (c *tcpConn) tuneReceiveBuffer(n int) {
 	b, ep := &c.receiveBuffer, c.ep.(*tcp.Endpoint)
 	if b.fixed.Load() {

@@ -10,8 +10,9 @@ import (
 	"gvisor.dev/gvisor/pkg/tcpip/stack"
 )
 
-// SendInOrder is for simulations in virtual time. The stack then holds its packets until the end of each time slot, and
-// sends those of older flows first. The order in which the scheduler has run the sockets no longer shows on the wire.
+// SendInOrder makes a simulation in virtual time repeatable. It divides the time into slots of the given length. The
+// stack then holds its packets until the end of each slot, and sends the packets of older flows first. The order on the
+// wire thus does not depend on the order in which the scheduler has run the sockets.
 func (s *Stack) SendInOrder(slot time.Duration) { s.link.slot.Store(int64(slot)) }
 
 // sendOrder sorts the packets of a time slot. Only the goroutine that reads the device uses it.
@@ -54,7 +55,7 @@ func (o *sendOrder) collect(l *link) {
 		return
 	}
 	now := time.Now()
-	time.Sleep(now.Truncate(slot).Add(slot - time.Nanosecond).Sub(now))
+	time.Sleep(now.Truncate(slot).Add(slot - time.Nanosecond).Sub(now)) // until the last nanosecond of this slot
 	for packet := l.Read(); packet != nil; packet = l.Read() {
 		o.sorted = append(o.sorted, agedPacket{packet, o.serialOf(packet)})
 	}

@@ -14,7 +14,10 @@ import (
 	"gvisor.dev/gvisor/pkg/waiter"
 )
 
-// Probes are repeated after pauses that double, because a peer that has just started may not have a session
+// When a peer restarts, dies or leaves the mesh, no FIN or reset arrives, and a TCP connection to that peer would hang
+// until its timeout. The mesh knows of such events earlier, and calls Probe after a restart and Reset otherwise.
+
+// Probes are repeated after pauses that double, because a peer that has just started may not have a WireGuard session
 // or its routes yet.
 const (
 	firstProbePause = 50 * time.Millisecond
@@ -64,18 +67,19 @@ func (s *Stack) Remotes() (remotes []netip.Addr) {
 }
 
 // Probe makes each connection to a host behind a restarted gateway send a segment. A host that has lost its connection
-// answers with a reset. A host that has kept its connection, such as a host of a LAN, is not disturbed.
+// answers with a reset. A host that has kept its connection, such as a host of a LAN, is not disturbed. behindGateway
+// reports whether a remote address is reached through the restarted gateway.
 func (s *Stack) Probe(behindGateway func(netip.Addr) bool) {
 	var affected []connection
 	for c := range s.connections() {
 		if behindGateway(c.remote.Addr()) {
 			affected = append(affected, c)
 			if c.conn != nil {
-				c.conn.peerLostState.Store(true)
+				c.conn.peerLostState.Store(true) // A reset will then not mean that the peer has refused the data.
 			}
 		}
 	}
-	slices.SortFunc(affected, func(a, b connection) int { return byAge(a.conn, b.conn) })
+	slices.SortFunc(affected, func(a, b connection) int { return byAge(a.conn, b.conn) }) // for a repeatable simulation
 	s.probe(affected, firstProbePause)
 }
 
@@ -91,7 +95,7 @@ func (s *Stack) probe(list []connection, pause time.Duration) {
 		switch c.ep.EndpointState() {
 		case tcp.StateEstablished, tcp.StateFinWait1, tcp.StateFinWait2, tcp.StateCloseWait, tcp.StateClosing, tcp.StateLastAck:
 			syn := tcpPacket(c.remote, c.local, header.TCPFlagSyn|header.TCPFlagAck)
-			s.inject(buffer.MakeWithData(syn), c.local.Addr().Is4(), true)
+			s.inject(buffer.MakeWithData(syn), c.local.Addr().Is4(), true) // true: gVisor skips the missing checksum
 			open = append(open, c)
 		default: // The connection is not established yet, or has ended.
 		}
@@ -126,6 +130,7 @@ func (s *Stack) ResetOutbound(gone func(netip.Addr) bool) {
 	}
 }
 
+// outbound reports whether the program has dialled the connection, and the connection has neither been reset nor ended.
 func (c connection) outbound() bool {
 	return c.conn != nil && !c.conn.inbound && !c.conn.broken.Load() && !c.conn.ended()
 }
@@ -150,4 +155,25 @@ func (c connection) reset() {
 	if c.conn == nil || c.conn.closedError() != nil {
 		c.ep.Abort()
 	}
+}
+
+// tcpPacket returns an IP packet with a TCP segment that has flags and nothing else. The TCP checksum is not set.
+func tcpPacket(from, to netip.AddrPort, flags header.TCPFlags) []byte {
+	segment := make(header.TCP, header.TCPMinimumSize)
+	segment.Encode(&header.TCPFields{SrcPort: from.Port(), DstPort: to.Port(), DataOffset: header.TCPMinimumSize, Flags: flags})
+	if to.Addr().Is4() {
+		ip := make(header.IPv4, header.IPv4MinimumSize)
+		ip.Encode(&header.IPv4Fields{
+			TotalLength: header.IPv4MinimumSize + header.TCPMinimumSize, TTL: 1, Protocol: uint8(header.TCPProtocolNumber),
+			SrcAddr: stackAddr(from.Addr()), DstAddr: stackAddr(to.Addr()),
+		})
+		ip.SetChecksum(^ip.CalculateChecksum())
+		return append(ip, segment...)
+	}
+	ip := make(header.IPv6, header.IPv6MinimumSize)
+	ip.Encode(&header.IPv6Fields{
+		PayloadLength: header.TCPMinimumSize, HopLimit: 1, TransportProtocol: header.TCPProtocolNumber,
+		SrcAddr: stackAddr(from.Addr()), DstAddr: stackAddr(to.Addr()),
+	})
+	return append(ip, segment...)
 }

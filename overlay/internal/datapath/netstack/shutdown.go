@@ -16,11 +16,12 @@ import (
 const (
 	// progressPause is the time between two checks whether the peers acknowledge data.
 	progressPause = 250 * time.Millisecond
-	// finTimeout is for peers to read to the end and close: some systems drop unread data at a reset.
+	// finTimeout is how long the peers get to read to the end and close, before the stack resets their connections. Some
+	// systems drop unread data at a reset.
 	finTimeout = 250 * time.Millisecond
-	// flushTimeout is for the device to send the last packets.
+	// flushTimeout is how long the device gets to send the last packets.
 	flushTimeout = time.Second
-	// pollPause is needed because gVisor has no event for an acknowledged FIN.
+	// pollPause is the interval of poll. Polling is needed because gVisor has no event for an acknowledged FIN.
 	pollPause = 2 * time.Millisecond
 )
 
@@ -50,12 +51,13 @@ func (s *Stack) drain(ctx context.Context, stall time.Duration) error {
 	s.mu.Unlock()
 	conns = slices.DeleteFunc(conns, (*tcpConn).ended)
 	for _, c := range conns {
-		_ = c.closeWrite() // fails only if the connection has ended
-		if c.broken.Load() {
+		_ = c.closeWrite()   // fails only if the connection has ended
+		if c.broken.Load() { // The peer or the local address is gone, so nothing more can be delivered.
 			c.ep.Abort()
 		}
 	}
 	s.awaitDelivery(ctx, stall, conns)
+	// Note the connections with undelivered data before the resets below change their state.
 	lost := slices.DeleteFunc(slices.Clone(conns), func(c *tcpConn) bool { return !c.undelivered() })
 	isOpen := func(c *tcpConn) bool { return !c.ended() }
 	s.poll(finTimeout, func() bool { return ctx.Err() != nil || !slices.ContainsFunc(conns, isOpen) })
@@ -102,10 +104,12 @@ func (s *Stack) awaitDelivery(ctx context.Context, stall time.Duration, conns []
 // undelivered reports whether a connection whose sending half is closed has data that the peer has neither
 // acknowledged nor refused.
 func (c *tcpConn) undelivered() bool {
+	// backlog says that data was not yet acknowledged when the sending half was closed.
 	if !c.backlog.Load() || c.state() != tcp.StateError {
 		return c.sending()
 	}
-	// The connection has failed with data left. A reset counts as a refusal, unless the peer has lost its state.
+	// The connection has failed with data left. After a timeout, the data is undelivered. A reset counts as a refusal,
+	// unless the peer has lost the connection's state because it restarted or was removed.
 	_, timedOut := c.ep.LastError().(*tcpip.ErrTimeout)
 	return timedOut || c.peerLostState.Load()
 }

@@ -46,7 +46,8 @@ func (s *Stack) newSocket(ep tcpip.Endpoint, network string, local, remote net.A
 	}
 }
 
-// watch passes the events of the endpoint to listener, which must call NotifyEvent. The queue ends with the endpoint.
+// watch passes the events of the endpoint to listener, which must call socket.NotifyEvent. The listener is never
+// unregistered, because the queue ends with the endpoint.
 func (c *socket) watch(queue *waiter.Queue, listener waiter.EventListener) {
 	c.events.Init(listener, waiter.ReadableEvents|waiter.WritableEvents|waiter.EventErr|waiter.EventHUp)
 	queue.EventRegister(&c.events)
@@ -54,10 +55,10 @@ func (c *socket) watch(queue *waiter.Queue, listener waiter.EventListener) {
 
 // NotifyEvent implements waiter.EventListener. An error or a hang-up wakes both directions.
 func (c *socket) NotifyEvent(events waiter.EventMask) {
-	if events&^waiter.WritableEvents != 0 {
+	if events&^waiter.WritableEvents != 0 { // any event other than "writable"
 		c.reading.ready.Fire()
 	}
-	if events&^waiter.ReadableEvents != 0 {
+	if events&^waiter.ReadableEvents != 0 { // any event other than "readable"
 		c.writing.ready.Fire()
 	}
 }
@@ -124,6 +125,7 @@ func (c *socket) close(release func()) error {
 		return c.opError("close", net.ErrClosed)
 	}
 	close(c.closed)
+	// Clearing the deadlines stops their timers.
 	c.reading.deadline.set(time.Time{})
 	c.writing.deadline.set(time.Time{})
 	release()
@@ -158,14 +160,14 @@ func (c conn) SetWriteDeadline(t time.Time) error { return c.set(func() { c.writ
 func (c conn) SetReadBuffer(bytes int) error {
 	return c.set(func() {
 		least, _ := c.ep.SocketOptions().ReceiveBufferLimits()
-		c.ep.SocketOptions().SetReceiveBufferSize(bufferSize(bytes, least), true)
+		c.ep.SocketOptions().SetReceiveBufferSize(bufferSize(bytes, least), true) // true: notify the endpoint of the change
 	})
 }
 
 func (c conn) SetWriteBuffer(bytes int) error {
 	return c.set(func() {
 		least, _ := c.ep.SocketOptions().SendBufferLimits()
-		c.ep.SocketOptions().SetSendBufferSize(bufferSize(bytes, least), true)
+		c.ep.SocketOptions().SetSendBufferSize(bufferSize(bytes, least), true) // true: notify the endpoint of the change
 	})
 }
 

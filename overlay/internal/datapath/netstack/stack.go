@@ -11,6 +11,17 @@
 //     proxy or is rejected (unclaimed.go, lanproxy.go).
 //   - clock.go, order.go and synctest.go serve only simulations in a testing/synctest bubble.
 //
+// Terms:
+//
+//   - The program is the Go program that uses the sockets. The gateway is this member of the mesh, and its peers are
+//     the other members.
+//   - The device is the WireGuard device, which reads and writes the stack's IP packets.
+//   - An endpoint is a non-blocking socket of gVisor.
+//   - The announced prefixes are the networks that the gateway offers to the mesh.
+//   - A local address is an address for which the stack receives: the gateway's own overlay address, or an address of an
+//     announced prefix. The assigned addresses are the few local addresses that are configured on gVisor's interface.
+//     An address is in use if it is assigned, or if the program has bound a socket to it.
+//
 // Paths in comments that begin with pkg/ are gVisor's.
 package netstack
 
@@ -102,8 +113,8 @@ func New(mtu int, addresses []netip.Addr) (*Stack, error) {
 		conns:     make(map[tcpip.Endpoint]*tcpConn),
 		listeners: make(map[*tcpListener]struct{}),
 	}
-	s.local.Store(newLocalAddresses(nil, nil, nil))
-	s.SetMemoryLimit(0)
+	s.local.Store(newLocalAddresses(nil, nil, nil)) // No address is local until SetAddresses.
+	s.SetMemoryLimit(0)                             // Zero selects the default limit.
 	s.stepper = startStepper(s.stack)
 	if err := s.configure(); err != nil {
 		return nil, errors.Join(fmt.Errorf("configure: %w", errno(err)), s.close())
@@ -128,10 +139,12 @@ func (s *Stack) configure() (err tcpip.Error) {
 			return err
 		}
 	}
-	// gVisor limits the rate of challenge ACKs. The limit must let each round of Stack.probe get its ACK.
+	// Stack.probe tests whether a restarted peer still has a connection, by making gVisor send challenge ACKs (RFC 5961).
+	// gVisor limits the rate of those ACKs. The limit must let each round of Stack.probe get its ACK.
 	if err := s.stack.SetOption(stack.TCPInvalidRateLimitOption(firstProbePause / 2)); err != nil {
 		return err
 	}
+	// These handlers get the packets that belong to no socket.
 	s.stack.SetTransportProtocolHandler(tcp.ProtocolNumber, s.unclaimedTCP)
 	s.stack.SetTransportProtocolHandler(udp.ProtocolNumber, s.unclaimedUDP)
 	if err := s.stack.CreateNIC(nic, s.link); err != nil {
@@ -145,7 +158,7 @@ func (s *Stack) configure() (err tcpip.Error) {
 	if err := s.stack.SetSpoofing(nic, true); err != nil {
 		return err
 	}
-	s.SetRouteMTUs(nil)
+	s.SetRouteMTUs(nil) // With nil, this installs only the default routes.
 	if s.ipv4, err = s.stack.GetNetworkEndpoint(nic, ipv4.ProtocolNumber); err != nil {
 		return err
 	}

@@ -45,7 +45,7 @@ func (p *stepper) run(gvisor *stack.Stack) {
 	for pause := time.Duration(0); !isDone(p.stopped); {
 		gvisor.Pause()
 		var again <-chan time.Time
-		if pause > 0 && pause <= time.Second {
+		if pause > 0 && pause <= time.Second { // Before the first trigger and after the last repetition, only a trigger resumes.
 			again = time.After(pause)
 		}
 		select {

@@ -24,7 +24,12 @@ const (
 	keepAliveCount = 9
 )
 
-// tcpConn is a TCP connection with the methods of *net.TCPConn.
+// tcpConn is a TCP connection with the methods of *net.TCPConn. Beyond gVisor's endpoint, it does three things:
+//
+//   - It resizes its buffers at each Read and Write, within a memory limit for the whole stack.
+//   - It fails at once when the mesh knows that the peer is gone (broken). Read still returns the data that has arrived.
+//   - It tracks whether written data is delivered, so that Close and Stack.Shutdown can report a loss. For that, it
+//     stays in Stack.conns after Close, until TCP has finished.
 type tcpConn struct {
 	conn
 	source bytes.Reader      // the data of the current Write; guarded by writing.lock
@@ -34,7 +39,7 @@ type tcpConn struct {
 	sendBuffer, receiveBuffer tcpBuffer
 	readSinceWrite            atomic.Int64 // bytes read since the last Write
 	sendTuningOff             bool         // gVisor does not tune the send buffer; guarded by writing.lock
-	ceiling                   int64        // see receiveCeiling; guarded by reading.lock, like the next two fields
+	ceiling                   int64        // caps the receive buffer after a CPU overload; guarded by reading.lock, like the next two
 	untilDecrease             int64        // the bytes to read before the ceiling may fall again
 	overloads                 uint64       // the last value of memory.overloads
 
@@ -42,7 +47,7 @@ type tcpConn struct {
 	inbound       bool        // the peer has opened the connection
 	readClosed    atomic.Bool // CloseRead was called
 	peerLostState atomic.Bool // the peer restarted or was removed, so its reset does not mean that it has refused the data
-	broken        atomic.Bool // the peer was removed or is a replica that is down, or the local address was removed
+	broken        atomic.Bool // the peer was removed or is down, or the local address was removed; see connection.reset
 
 	sendClosed sync.Once   // runs noteBacklog when the sending half is closed
 	backlog    atomic.Bool // data was not yet acknowledged when the sending half was closed
@@ -63,7 +68,7 @@ func (s *Stack) newTCPConn(ep tcpip.Endpoint, queue *waiter.Queue, network strin
 	c.serial = s.opened
 	s.conns[ep] = c
 	s.mu.Unlock()
-	s.checkEstablished(c)
+	s.checkEstablished(c) // The ACL may have changed during the handshake.
 	return c
 }
 
@@ -106,7 +111,8 @@ func (c *tcpConn) ended() bool {
 	return state == tcp.StateTimeWait || state == tcp.StateClose || state == tcp.StateError
 }
 
-// sending reports whether a connection whose sending half is closed still has data to deliver.
+// sending reports whether a connection whose sending half is closed still has data to deliver. In FIN-WAIT-2, the peer
+// has acknowledged the FIN, and so all data.
 func (c *tcpConn) sending() bool {
 	return c.backlog.Load() && !c.ended() && c.state() != tcp.StateFinWait2
 }
@@ -125,7 +131,7 @@ func (c *tcpConn) Read(b []byte) (n int, err error) {
 			c.tuneReceiveBuffer(n)
 		case *tcpip.ErrClosedForReceive:
 			return io.EOF
-		case *tcpip.ErrWouldBlock:
+		case *tcpip.ErrWouldBlock: // The buffer is empty. gVisor does not know of the two reasons below not to wait.
 			if c.broken.Load() {
 				return os.NewSyscallError("read", syscall.ECONNRESET)
 			}
@@ -149,7 +155,7 @@ func (c *tcpConn) Write(b []byte) (n int, err error) {
 		defer c.source.Reset(nil)
 		for {
 			c.source.Reset(b[n:])
-			written, err := c.writeLimited()
+			written, err := c.writeLimited() // This queues as much of c.source as the memory limit allows.
 			n += int(written)
 			if err != nil || n == len(b) {
 				return tryError("write", err)
@@ -159,8 +165,8 @@ func (c *tcpConn) Write(b []byte) (n int, err error) {
 	return n, c.opError("write", err)
 }
 
-// CloseRead makes Read return io.EOF instead of waiting. gVisor is not told: unlike Linux, it would reset a
-// connection with unread data at CloseWrite.
+// CloseRead makes Read return io.EOF instead of waiting. CloseRead does not shut down gVisor's endpoint for reading.
+// Unlike Linux, gVisor would then reset a connection with unread data at CloseWrite.
 func (c *tcpConn) CloseRead() error {
 	c.readClosed.Store(true)
 	c.reading.ready.Fire()
@@ -184,7 +190,7 @@ func (c *tcpConn) noteBacklog() { c.backlog.Store(!c.sendQueueBelow(1)) }
 
 // sendQueueBelow reports whether fewer than n bytes are not yet acknowledged, or the sending half is closed. gVisor has
 // no SIOCOUTQ, but a socket is writable only if its queue is shorter than its send buffer. So the function sets the
-// buffer size to n for a moment.
+// buffer size to n for a moment. The argument false keeps gVisor from notifying the endpoint of that change.
 func (c *tcpConn) sendQueueBelow(n int64) bool {
 	ep := c.ep.(*tcp.Endpoint)
 	ep.LockUser() // stops the tuning of the buffer
@@ -195,8 +201,9 @@ func (c *tcpConn) sendQueueBelow(n int64) bool {
 	return ep.Readiness(waiter.WritableEvents)&waiter.WritableEvents != 0
 }
 
-// Close returns at once, and the stack goes on to deliver what was written; see Stack.Shutdown. With a positive
-// SetLinger it waits that long. It returns ErrUndelivered if data is left then, or if the peer was removed.
+// Close returns at once, and the stack goes on to deliver what was written; see Stack.Shutdown. After SetLinger with a
+// positive time, Close waits up to that long for the delivery. It returns ErrUndelivered if data is left after that
+// wait, or if data is left on a broken connection.
 func (c *tcpConn) Close() error {
 	var lost bool
 	err := c.close(func() {

@@ -31,7 +31,7 @@ func (s *Stack) newUDPConn(ep tcpip.Endpoint, queue *waiter.Queue, network strin
 }
 
 func (c *udpConn) Read(b []byte) (int, error) {
-	if len(b) == 0 {
+	if len(b) == 0 { // As in package net, an empty Read does not wait and consumes no datagram.
 		return 0, c.opError("read", c.closedError())
 	}
 	n, _, err := c.ReadFromUDPAddrPort(b)
@@ -73,7 +73,7 @@ func (c *udpConn) Write(b []byte) (int, error) {
 	return n, c.opError("write", err)
 }
 
-// WriteTo takes any address that reads as an IP address and a port.
+// WriteTo accepts a *net.UDPAddr, and any other address whose text is an IP address and a port.
 func (c *udpConn) WriteTo(b []byte, to net.Addr) (int, error) {
 	if addr, ok := to.(*net.UDPAddr); ok {
 		return c.WriteToUDP(b, addr)
@@ -86,7 +86,7 @@ func (c *udpConn) WriteTo(b []byte, to net.Addr) (int, error) {
 }
 
 func (c *udpConn) WriteToUDP(b []byte, to *net.UDPAddr) (int, error) {
-	if to != nil && len(to.IP) == 0 {
+	if to != nil && len(to.IP) == 0 { // As in package net, an address without an IP stands for this host.
 		return c.WriteToUDPAddrPort(b, netip.AddrPortFrom(netip.IPv6Unspecified(), to.AddrPort().Port()))
 	}
 	return c.WriteToUDPAddrPort(b, to.AddrPort())
@@ -100,7 +100,7 @@ func (c *udpConn) WriteToUDPAddrPort(b []byte, to netip.AddrPort) (int, error) {
 	return n, nil
 }
 
-// sendTo checks the destination of an unconnected socket, and sends a datagram to it.
+// sendTo checks the destination of an unconnected socket, and sends a datagram to it. A wildcard stands for this stack.
 func (c *udpConn) sendTo(b []byte, to netip.AddrPort) (int, error) {
 	switch {
 	case c.peer.IsValid():
