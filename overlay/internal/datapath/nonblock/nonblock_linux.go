@@ -46,6 +46,7 @@ func (y *Yielder) Yield() {
 		y.since = time.Now()
 	} else if time.Since(y.since) >= timeSlice {
 		y.signaled = false
+		// If the eventfd is missing or fails, fall back to the monitor thread, which polls the network too.
 		if raw := event(); raw == nil || raw.Read(y.signal) != nil {
 			unix.Syscall(unix.SYS_GETPID, 0, 0, 0) //nolint:errcheck // an ordinary call, which wakes the monitor thread
 		}
