@@ -1,5 +1,6 @@
-// Package offload decides which segmentation and receive offloads the data path uses: the operator's
-// switches, and the kernel versions on which an offload loses or corrupts packets without an error.
+// Package offload decides which segmentation (GSO) and receive (GRO) offloads the data path uses, on its UDP socket and
+// on its TUN interface. An offload is on unless the operator has switched it off, or the kernel has a version on which
+// the offload loses or corrupts packets without an error.
 package offload
 
 import "fmt"
@@ -60,7 +61,7 @@ func (s Switches) resolve(release string) Disabled {
 	v := linux(major, minor, patch)
 	// off reports whether to disable an offload that is faulty from version from up to, but excluding, version fixed.
 	off := func(m Mode, from, fixed version) bool {
-		faulty := n >= 2 && v >= from && v < fixed
+		faulty := n >= 2 && v >= from && v < fixed // n >= 2: the major and the minor version were parsed
 		return m == Off || (faulty && m != On)
 	}
 	return Disabled{
@@ -69,7 +70,7 @@ func (s Switches) resolve(release string) Disabled {
 		// issue 21335). Tailscale's workaround, a short last segment, crashes the firmware of some cards
 		// (issue 20994).
 		UDPGSO: off(s.UDPGSO, linux(7, 0, 0), linux(7, 1, 5)),
-		// As wireguard-go has it (conn/controlfns_linux.go).
+		// wireguard-go also uses UDP GRO only from Linux 5.12 on (conn/controlfns_linux.go).
 		UDPGRO: off(s.UDPGRO, 0, linux(5, 12, 0)),
 		TUNGSO: s.TUNGSO == Off,
 		TUNGRO: s.TUNGRO == Off,
