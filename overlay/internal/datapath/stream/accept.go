@@ -15,7 +15,7 @@ import (
 // serveAccepted serves an accepted connection until it ends. The connection carries either an introduction and then
 // further streams, or a single enrolment.
 func (t *Transport) serveAccepted(q *quic.Conn) {
-	if pausedInHandshake(q) {
+	if pausedInHandshake(q) { // The process was suspended during the handshake, so the RTT estimate is useless.
 		t.drop(q, codeClosed, "idle")
 		return
 	}
@@ -38,6 +38,8 @@ func (t *Transport) serveAccepted(q *quic.Conn) {
 		t.drop(q, codeClosed, "done")
 		return
 	}
+	// The client is a known member, so it stops counting against the limits for unauthenticated clients. It frees its
+	// slot among the pending clients, and its handshake counts against the member's rate instead of the source's rate.
 	releaseSlot(q.Context())
 	t.filter.rate.chargeMember(sourceOf(addrPort(q.RemoteAddr()).Addr()), c.peer)
 	t.log.Debug("connection accepted", "peer", c.peer, "endpoint", addrPort(q.RemoteAddr()))
@@ -56,8 +58,8 @@ func (t *Transport) firstStream(q *quic.Conn) (*conn, error) {
 		t.count.add(refusedFirstStream)
 		return nil, fmt.Errorf("wait for first stream: %w", err)
 	}
-	defer s.ReleaseStreamCredit()
-	_ = s.SetDeadline(deadline) // never fails
+	defer s.ReleaseStreamCredit() // Until then, the stream counts against the number of streams that the peer may open.
+	_ = s.SetDeadline(deadline)   // never fails
 	var typ [1]byte
 	if _, err := io.ReadFull(s, typ[:]); err != nil {
 		t.count.add(refusedFirstStream)
@@ -86,7 +88,8 @@ func (t *Transport) acceptIntroduction(q *quic.Conn, s *quic.Stream) (*conn, err
 		t.count.add(refusedIntroduction)
 		return nil, err
 	}
-	// Register the connection before the dialler gets the answer. The rule for crossed dials in register relies on that.
+	// Register the connection before the dialler gets the answer. The rule for two gateways that dial each other at the
+	// same time relies on that order. The second argument of register matters only for a dialled connection.
 	if _, err := t.register(c, 0); err != nil {
 		return nil, err
 	}

@@ -4,9 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
-	"net"
 	"net/netip"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -23,108 +21,11 @@ type conn struct {
 	dialled  bool   // this gateway has dialled the connection
 	serial   uint64 // order of registration
 	// via is the validated address of the peer when the connection was made. It is invalid if the peer had none.
-	// Guarded by Transport.mu.
+	// Transport.current compares it with the present address, to notice that the peer has moved. Guarded by Transport.mu.
 	via netip.AddrPort
 
 	streams atomic.Int64 // the number of open streams, whichever side has opened them
 	watched atomic.Bool  // detectDeadPeer is running for the connection
-}
-
-// limitedStream is a Stream that enforces a Limit.
-type limitedStream struct {
-	stream   *quic.Stream
-	quicConn *quic.Conn
-	end      time.Time    // when the stream's lifetime ends
-	left     atomic.Int64 // bytes that may still be read
-	count    *counters
-	ended    func() // subtracts the stream from conn.streams, at the first Close
-
-	writing sync.Mutex // held while a Write is in quic-go, which forbids Close meanwhile
-}
-
-func newLimitedStream(c *conn, s *quic.Stream, l Limit, count *counters) *limitedStream {
-	c.streams.Add(1)
-	st := &limitedStream{stream: s, quicConn: c.quicConn, end: time.Now().Add(l.Lifetime), count: count}
-	st.ended = sync.OnceFunc(func() { c.streams.Add(-1) })
-	st.left.Store(l.Bytes)
-	_ = s.SetDeadline(st.end) // never fails
-	return st
-}
-
-// Read reads at most as many bytes as the stream may still carry.
-func (s *limitedStream) Read(p []byte) (int, error) {
-	left := s.left.Load()
-	if left <= 0 && len(p) > 0 {
-		return s.readEnd()
-	}
-	n, err := s.stream.Read(p[:min(int64(len(p)), left)])
-	s.left.Add(-int64(n))
-	return n, err
-}
-
-// readEnd is Read at the byte limit. It reads one more byte, to tell a stream that ends exactly at the limit (io.EOF)
-// from a stream that exceeds the limit (ErrTooMuch).
-func (s *limitedStream) readEnd() (int, error) {
-	var b [1]byte
-	n, err := s.stream.Read(b[:])
-	if n == 0 && err != nil {
-		return 0, err
-	}
-	s.count.add(refusedBytes)
-	s.stream.CancelRead(codeProtocol)
-	return 0, ErrTooMuch
-}
-
-// Write writes p.
-func (s *limitedStream) Write(p []byte) (int, error) {
-	s.writing.Lock()
-	defer s.writing.Unlock()
-	return s.stream.Write(p)
-}
-
-// CloseWrite ends the direction from here to the peer.
-func (s *limitedStream) CloseWrite() error {
-	s.writing.Lock()
-	defer s.writing.Unlock()
-	return s.stream.Close()
-}
-
-// Close ends both directions. What was written before still goes out, unless a Write is in progress.
-func (s *limitedStream) Close() error {
-	defer s.ended()
-	s.stream.CancelRead(codeClosed)
-	if !s.writing.TryLock() {
-		s.stream.CancelWrite(codeClosed)
-		return nil
-	}
-	defer s.writing.Unlock()
-	return s.stream.Close()
-}
-
-// LocalAddr is the address of the packet connection.
-func (s *limitedStream) LocalAddr() net.Addr { return s.quicConn.LocalAddr() }
-
-// RemoteAddr is the underlay address of the peer.
-func (s *limitedStream) RemoteAddr() net.Addr { return s.quicConn.RemoteAddr() }
-
-// SetDeadline sets both deadlines, at latest the end of the stream's life.
-func (s *limitedStream) SetDeadline(t time.Time) error { return s.stream.SetDeadline(s.clamp(t)) }
-
-// SetReadDeadline sets the read deadline, at latest the end of the stream's life.
-func (s *limitedStream) SetReadDeadline(t time.Time) error {
-	return s.stream.SetReadDeadline(s.clamp(t))
-}
-
-// SetWriteDeadline sets the write deadline, at latest the end of the stream's life.
-func (s *limitedStream) SetWriteDeadline(t time.Time) error {
-	return s.stream.SetWriteDeadline(s.clamp(t))
-}
-
-func (s *limitedStream) clamp(t time.Time) time.Time {
-	if t.IsZero() || t.After(s.end) {
-		return s.end
-	}
-	return t
 }
 
 // peerConns holds the connections of one peer.
@@ -133,9 +34,11 @@ type peerConns struct {
 	draining *conn // replaced a moment ago; still serves
 }
 
-// register makes c the current connection of its peer, lets the previous connection drain, and returns c. The exception
-// is a dial that crossed with the peer's dial and loses (see the package comment): register then closes c, and returns
-// the peer's connection. since is Transport.serial at the start of the dial, and is unused for an accepted connection.
+// register makes c the current connection of its peer, lets the previous connection drain, and returns c.
+//
+// The exception is that both gateways have dialled each other at the same time, and the peer has the smaller key (see the
+// package comment). register then closes c, and returns the connection that the peer has dialled. To detect that case,
+// since is Transport.serial at the start of the dial. It is unused for an accepted connection.
 func (t *Transport) register(c *conn, since uint64) (*conn, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -156,7 +59,7 @@ func (t *Transport) register(c *conn, since uint64) (*conn, error) {
 	}
 	t.serial++
 	c.serial = t.serial
-	if p.draining != nil {
+	if p.draining != nil { // Only one connection of a peer drains at a time.
 		oldest := p.draining
 		t.wg.Go(func() { t.drop(oldest.quicConn, codeReplaced, "replaced") })
 	}
@@ -226,9 +129,10 @@ func (t *Transport) unregister(c *conn) {
 	}
 }
 
-// current returns the connection for new streams to a peer, or nil if a dial is needed. A connection that was made on
-// another path than the present path only serves the streams that it has. The reason is that a QUIC client does not
-// follow a server that has moved (RFC 9000, section 9), and gives up only after a minute.
+// current returns the connection for new streams to a peer, or nil if a dial is needed. A dial is also needed if the
+// peer's validated path has changed since the connection was made. The old connection then only finishes its streams.
+// The reason is that a QUIC client does not follow a server that has moved (RFC 9000, section 9), and gives up only
+// after a minute.
 func (t *Transport) current(peer trust.GatewayID) *conn {
 	at := t.validatedAddress(peer)
 	t.mu.Lock()
@@ -267,13 +171,14 @@ func (t *Transport) Connected() []trust.GatewayID {
 func (t *Transport) Disconnect(peer trust.GatewayID) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if shared := t.sharedDials[peer]; shared != nil && !shared.answered { // An answered dial has reached the peer's present run.
+	// A dial that the peer has already answered has reached the peer's present process, so that dial goes on.
+	if shared := t.sharedDials[peer]; shared != nil && !shared.answered {
 		delete(t.sharedDials, peer)
 		shared.cancel(errOutdated)
 	}
 	p := t.peers[peer]
 	if p == nil || t.closed {
-		return // what is open then is closed by Run
+		return // If Run is ending, it closes the open connections itself.
 	}
 	delete(t.peers, peer)
 	t.count.add(disconnected)
@@ -315,7 +220,7 @@ func isPeerStopping(err error) bool {
 
 // serveStream gives one stream to its handler.
 func (t *Transport) serveStream(ctx context.Context, c *conn, s *quic.Stream) {
-	defer s.ReleaseStreamCredit()
+	defer s.ReleaseStreamCredit()                      // Until then, the stream counts against the number of streams that the peer may open.
 	_ = s.SetReadDeadline(time.Now().Add(typeTimeout)) // never fails
 	var typ [1]byte
 	if _, err := io.ReadFull(s, typ[:]); err != nil {
@@ -352,7 +257,7 @@ func (t *Transport) openStream(ctx context.Context, c *conn, typ byte) (Stream, 
 		return nil, err
 	}
 	st := newLimitedStream(c, s, t.limit(typ), &t.count)
-	t.watchPeer(c)
+	t.watchPeer(c) // If the peer is dead, the stream fails early instead of at its deadline.
 	if _, err := st.Write([]byte{typ}); err != nil {
 		return nil, errors.Join(err, st.Close())
 	}

@@ -38,8 +38,8 @@ func (c *connIDs) GenerateConnectionID() (quic.ConnectionID, error) {
 // ConnectionIDLen implements quic.ConnectionIDGenerator.
 func (*connIDs) ConnectionIDLen() int { return connIDLen }
 
-// knows reports whether a packet with a short header is for a connection that this
-// gateway has or had, or may be a reset.
+// knows reports whether a packet with a short header is for a connection that this gateway has or had. It also reports
+// true for a packet that is short enough to be a peer's stateless reset, which has no valid connection ID.
 func (c *connIDs) knows(b []byte) bool {
 	if len(b) <= longestReset {
 		return true

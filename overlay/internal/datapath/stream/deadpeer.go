@@ -28,6 +28,9 @@ func (t *Transport) watchPeer(c *conn) {
 
 // detectDeadPeer closes the connection if packets are sent and none are received, so that waiting streams fail and the
 // next stream dials again. It runs for as long as the connection has streams.
+//
+// It polls the packet counters of the connection. Not every sent packet gets a reply: an acknowledgement gets none. So
+// after packets were received, one sent packet may stay unanswered. Any further sent packet starts the silence.
 func (t *Transport) detectDeadPeer(c *conn) {
 	baseline := c.quicConn.ConnectionStats() // the counters at the last check at which no reply was outstanding
 	// ackAllowance is how many packets since baseline need no reply. After a received packet, that is its acknowledgement.
@@ -37,8 +40,10 @@ func (t *Transport) detectDeadPeer(c *conn) {
 	began := time.Now()
 	for {
 		pause := checkInterval
+		// A stream that has been open for a while and has sent nothing since the last check is idle, such as a long poll.
+		// It is checked about once a second, which saves wake-ups.
 		if ackAllowance == 0 && time.Since(began) > silentFor && c.quicConn.ConnectionStats().PacketsSent == baseline.PacketsSent {
-			pause = loop.Coarse(time.Second) // an idle stream, such as the long poll of a leaf
+			pause = loop.Coarse(time.Second)
 		}
 		select {
 		case <-time.After(pause):

@@ -25,9 +25,9 @@ func (t *Transport) Introduce(ctx context.Context, to via.Path) (trust.GatewayID
 	return c.peer, nil
 }
 
-// OpenStream opens a stream of a type to a peer, over the connection that exists or a new one to its
-// validated address. Callers that ask at the same time share one dial. Errors: ErrNoPath,
-// ErrWrongPeer, those of Introduce.
+// OpenStream opens a stream of a type to a peer. It uses the current connection, or dials the peer's validated address.
+// Callers that ask at the same time share one dial. If the connection or the dial turns out to be outdated, OpenStream
+// tries once more. The error is ErrNoPath, ErrWrongPeer, or one of the errors of Introduce.
 func (t *Transport) OpenStream(ctx context.Context, peer trust.GatewayID, typ byte) (Stream, error) {
 	for retried := false; ; retried = true {
 		s, again, err := t.tryStream(ctx, peer, typ)
@@ -51,7 +51,9 @@ func (t *Transport) tryStream(ctx context.Context, peer trust.GatewayID, typ byt
 		}
 	}
 	s, err := t.openStream(ctx, c, typ)
-	if errors.Is(err, net.ErrClosed) { // quic-go ends the streams of a connection a moment before its context
+	// quic-go ends the streams of a connection a moment before it ends the connection's context. Wait for the context,
+	// because the check below and the next try read from it that the connection has ended.
+	if errors.Is(err, net.ErrClosed) {
 		select {
 		case <-c.quicConn.Context().Done():
 		case <-ctx.Done():
@@ -101,8 +103,8 @@ type sharedDial struct {
 	peer     trust.GatewayID
 	to       netip.AddrPort
 	cancel   context.CancelCauseFunc
-	answered bool          // the peer's present run has sent its introduction; guarded by Transport.mu
-	done     chan struct{} // closed when c and err are set
+	answered bool          // the peer has sent its introduction, so Disconnect spares the dial; guarded by Transport.mu
+	done     chan struct{} // closed when conn and err are set
 	conn     *conn
 	err      error
 }
@@ -110,7 +112,8 @@ type sharedDial struct {
 // errOutdated ends a dial whose peer restarted or moved meanwhile.
 var errOutdated = errors.New("the peer restarted or moved meanwhile")
 
-// reach returns a connection to a peer, dialling its proven address.
+// reach dials a peer's validated address or joins the dial in flight, and waits for the connection. If ctx ends, the
+// dial goes on for the other callers.
 func (t *Transport) reach(ctx context.Context, peer trust.GatewayID) (*conn, error) {
 	shared, err := t.joinDial(peer)
 	if err != nil {
@@ -161,13 +164,14 @@ func (t *Transport) joinDial(peer trust.GatewayID) (*sharedDial, error) {
 	return shared, nil
 }
 
-// connect dials an address, exchanges introductions, and registers and serves the connection. It returns the connection
-// to use, which is the peer's own if two dials have crossed. shared names the expected peer, or is nil if any gateway may answer.
+// connect dials an address, exchanges introductions, and registers and serves the connection. shared names the expected
+// peer, or is nil if any gateway may answer. connect returns the connection to use. If the peer has dialled at the same
+// time and its dial wins (see the package comment), that is the connection which the peer has dialled.
 func (t *Transport) connect(ctx context.Context, to netip.AddrPort, shared *sharedDial) (*conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
 	t.mu.Lock()
-	since := t.serial
+	since := t.serial // With this, register recognises a connection that was accepted during this dial.
 	t.mu.Unlock()
 	q, err := t.dial(ctx, to)
 	if err != nil {
@@ -214,13 +218,13 @@ func (t *Transport) dial(ctx context.Context, to netip.AddrPort) (*quic.Conn, er
 		return nil, ctx.Err()
 	}
 	to = netip.AddrPortFrom(to.Addr().Unmap(), to.Port())
-	t.filter.expect(to)
+	t.filter.expect(to) // The server's Initial packets are exempt from the rate limit during the dial.
 	defer t.filter.forget(to)
 	q, err := t.quic.Dial(ctx, net.UDPAddrFromAddrPort(to), t.client, quicConfig())
 	if err != nil {
 		return nil, t.translate(err)
 	}
-	if pausedInHandshake(q) {
+	if pausedInHandshake(q) { // The process was suspended during the handshake, so the RTT estimate is useless.
 		t.drop(q, codeClosed, "idle")
 		return nil, errPaused
 	}

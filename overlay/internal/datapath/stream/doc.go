@@ -1,6 +1,17 @@
 // Package stream carries streams between gateways: QUIC connections whose two ends have proven an
 // identity key (docs/dev/protocol.md, section 4).
 //
+// # Terms
+//
+//   - A gateway is a member of the mesh, and a peer is another gateway. Its identity key is an Ed25519 key.
+//   - An introduction is the message with which a gateway shows that its identity key belongs to the mesh.
+//   - An enrolment is the one request and reply with which a new machine joins the mesh.
+//   - A path (via.Path) says how a peer is reached: directly, over TLS or through a relay. QUIC knows only addresses, so
+//     each path has an address as its name. Path.Name and via.Named convert between the two.
+//   - A path or an address is validated, or proven, if the peer has answered a probe there. The owner of the Transport
+//     does the probing ([Config].Path, [Config].Proven).
+//   - A source is the unit of the limits for clients: an IPv4 address or an IPv6 /64.
+//
 // # Authentication
 //
 // TLS proves possession of an identity key and nothing more: the X.509 certificates are throw-away
@@ -28,7 +39,7 @@
 // # Limits on unauthenticated clients
 //
 // A packet reaches QUIC only if it looks like version 1. The packets that can open a connection must
-// first pass a rate limit for each source (guard.go). An address that is not validated gets only a
+// first pass a rate limit for each source (guard.go, limiter.go). An address that is not validated gets only a
 // stateless Retry. Only a client that answers the Retry, or comes from a validated address, causes
 // public-key work. The number of such clients is limited, in total and for each source (admission.go).
 // A client counts from its first packet until its introduction is accepted.

@@ -15,7 +15,7 @@ type packetFilter struct {
 	conn  net.PacketConn
 	rate  *limiter
 	count *counters
-	ids   *connIDs // if nil, every connection ID passes
+	ids   *connIDs // recognises the connection IDs that this gateway has issued; if nil, every connection ID passes
 
 	mu      sync.Mutex             // guards dialled
 	dialled map[netip.AddrPort]int // the number of own dials in flight to each address
@@ -57,7 +57,7 @@ func (g *packetFilter) passes(b []byte, from netip.AddrPort) bool {
 		}
 		return true
 	}
-	if binary.BigEndian.Uint32(b[1:5]) != 1 {
+	if binary.BigEndian.Uint32(b[1:5]) != 1 { // the QUIC version
 		g.count.add(refusedPacket)
 		return false
 	}

@@ -45,7 +45,7 @@ func serverTLS(wrapper tls.Certificate) *tls.Config {
 func clientTLS(wrapper tls.Certificate) *tls.Config {
 	cfg := baseTLS(wrapper)
 	cfg.ServerName = serverName
-	cfg.InsecureSkipVerify = true // identityOf and the introduction verify
+	cfg.InsecureSkipVerify = true // There is no CA. TLS proves the key, and the introduction shows whose key that is.
 	return cfg
 }
 

@@ -29,7 +29,7 @@ const (
 	TypeDNS          byte = 7
 )
 
-// Largest messages of docs/dev/protocol.md, sections 2 and 4, in bytes.
+// These are the largest messages in bytes (docs/dev/protocol.md, sections 2 and 4), and the limits of connections.
 const (
 	MaxIntroduction  = 16 << 10
 	MaxEnrolRequest  = 4 << 10
@@ -51,7 +51,7 @@ const (
 var (
 	// ErrClosed is returned once Run has ended. It also is net.ErrClosed.
 	ErrClosed = fmt.Errorf("streams are closed: %w", net.ErrClosed)
-	// ErrNoPath is returned by OpenStream for a peer that has neither a connection nor a proven path.
+	// ErrNoPath is returned by OpenStream for a peer that has neither a connection nor a validated path.
 	ErrNoPath = errors.New("no validated path")
 	// ErrRefused means that the other end did not accept our introduction.
 	ErrRefused = errors.New("introduction refused")
@@ -66,7 +66,7 @@ const (
 	codeClosed   = 0 // we are going away, or are done
 	codeReplaced = 1 // another connection is used
 	codeRefused  = 2 // introduction not accepted
-	codeProtocol = 3 // rules of section 4 broken, or too slow
+	codeProtocol = 3 // the peer has broken a rule of docs/dev/protocol.md, section 4, or is too slow
 )
 
 // Stream is one stream of a connection. Close ends both directions and frees the stream. CloseWrite only says that
@@ -147,8 +147,8 @@ type Transport struct {
 	identity  trust.IdentityKey
 	server    *tls.Config
 	client    *tls.Config
-	filter    *packetFilter
-	admit     *admission
+	filter    *packetFilter // drops foreign packets, and limits the rate of each source, before quic-go reads them
+	admit     *admission    // limits the clients that have not introduced themselves yet
 	count     counters
 	dialSlots chan struct{} // holds a token for each own dial in flight
 	started   chan struct{} // closed when quic is set
@@ -221,7 +221,7 @@ func (t *Transport) Run(ctx context.Context) error {
 	close(t.started)
 	ctx, cancel := context.WithCancel(ctx)
 	err = t.acceptLoop(ctx, listener)
-	ended := ctx.Err() != nil
+	ended := ctx.Err() != nil // The caller has ended Run, so err is no failure.
 	cancel()
 	t.shutdown(listener)
 	if ended {
@@ -238,7 +238,9 @@ func (t *Transport) listen() (*quic.Listener, error) {
 		return nil, errors.New("stream transport: run for the second time")
 	}
 	t.running = true
-	// The token key stays nil: quic-go draws one, so that tokens of an earlier start are worthless.
+	// The key for Retry tokens stays nil. quic-go then draws a random key, so the tokens of an earlier start are invalid.
+	// The connection IDs and the key for stateless resets do survive a restart, so that peers learn of lost connections.
+	// idleCloser closes the expired connections after a pause of the process, which quic-go mishandles.
 	t.quic = &quic.Transport{
 		Conn:                             &idleCloser{packetFilter: t.filter, closeAll: t.closeIdle, last: time.Now()},
 		ConnectionIDGenerator:            t.filter.ids,
@@ -261,10 +263,10 @@ func quicConfig() *quic.Config {
 		Versions:                       []quic.Version{quic.Version1},
 		HandshakeIdleTimeout:           handshakeIdle,
 		MaxIdleTimeout:                 idleTimeout,
-		InitialPacketSize:              1200, // fits into a stream carrier of 1,232 bytes
+		InitialPacketSize:              1200, // with the mesh's header for QUIC packets, a datagram stays within 1,232 bytes
 		DisablePathMTUDiscovery:        true,
 		MaxIncomingStreams:             maxStreams,
-		MaxIncomingUniStreams:          -1,
+		MaxIncomingUniStreams:          -1,   // none
 		RequireStreamCreditRelease:     true, // a stream counts until its handler has returned
 		InitialStreamReceiveWindow:     64 << 10,
 		MaxStreamReceiveWindow:         1 << 20,
@@ -285,7 +287,7 @@ func (t *Transport) acceptLoop(ctx context.Context, listener *quic.Listener) err
 	}
 }
 
-// shutdown closes everything in an order that notifies peers.
+// shutdown closes the connections before the transport of quic-go, so that each peer is told that this gateway stops.
 func (t *Transport) shutdown(listener *quic.Listener) {
 	t.mu.Lock()
 	t.closed = true
