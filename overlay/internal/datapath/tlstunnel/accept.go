@@ -13,8 +13,10 @@ import (
 )
 
 const (
-	// An accepted connection is anonymous until Identify names its member. maxAccepted limits the anonymous connections
-	// in total, and maxPerNetwork limits those from one clientNetwork.
+	// Any host can connect, so each accepted connection counts against a limit. A connection is anonymous at first.
+	// maxAccepted limits the anonymous connections in total, and maxPerNetwork limits those from one clientNetwork.
+	// Once Identify has named its member, a connection counts against maxPerMember instead. The members behind one NAT
+	// therefore do not share a limit.
 	maxAccepted   = 512
 	maxPerNetwork = 16
 	// maxPerMember limits the connections of one member. A member dials each public endpoint of a relay, and a relay has
@@ -74,8 +76,9 @@ func (l *Pool) releaseLocked(c *tunnel) {
 	}
 }
 
-// Identify notes that a member has answered a fresh challenge on a path. If that is an accepted connection, it counts
-// against the limit of that member from now on, and no longer against that of its address.
+// Identify records which member is at the other end of a path. Call it when the member has answered a fresh challenge
+// there, which a replay cannot do. An accepted connection then counts against the limit of that member instead of the
+// limit of its address. For a dialled connection, Identify does nothing.
 func (l *Pool) Identify(path via.Path, member trust.GatewayID) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -94,7 +97,8 @@ func (l *Pool) Identify(path via.Path, member trust.GatewayID) {
 	}
 }
 
-// Expel ends the connections of a former member, after a time in which it can learn of its revocation.
+// Expel ends the accepted connections of a revoked member. It waits for expelTime, so that the member can still learn of
+// its revocation.
 func (l *Pool) Expel(member trust.GatewayID) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -26,11 +26,11 @@ const (
 	initialBatch, maxBatch = 12, 64
 	// A write that takes less than fastWrite adds one to tunnel.batch, and a write that takes more than slowWrite halves it.
 	fastWrite, slowWrite = 250 * time.Microsecond, 3 * time.Millisecond
-	// largeWrite replaces slowWrite above initialBatch.
+	// largeWrite is a stricter slowWrite, which applies while tunnel.batch is above initialBatch.
 	largeWrite = time.Millisecond
 	// fullPacket is the size of a full datagram in bytes, for converting tunnel.batch to bytes.
 	fullPacket = 1500
-	// roomWait is the longest wait of udp.Sender.WaitWritable.
+	// roomWait is the longest wait of Pool.Wait, as udp.Sender.WaitWritable promises.
 	roomWait = 10 * time.Millisecond
 
 	maxRecord = 16 << 10 // the plaintext of a TLS record (RFC 8446, section 5.1)
@@ -38,6 +38,10 @@ const (
 
 // tunnel is one TLS connection. Senders push datagrams into two queues. One goroutine writes them in batches, control
 // datagrams first, and another goroutine reads.
+//
+// The tunnel keeps its own backlog short, because a datagram cannot overtake the data that is queued here or in the
+// kernel. When the data queue is full, the sender keeps its datagrams. They then wait in package egress, which has a
+// queue for each flow and serves the flows fairly.
 type tunnel struct {
 	pool   *Pool
 	path   via.Path
@@ -49,7 +53,7 @@ type tunnel struct {
 	control, queued chan *[]byte // the send queues of control datagrams and of data, each in order
 	room            loop.Trigger // fired when queued holds at most one batch
 	// batch is the maximum number of datagrams in one write. Two batches may be queued, and about one batch is unsent in
-	// the kernel. batch follows the rate of the connection, so that the backlog stays in the flow queues of package egress.
+	// the kernel. batch follows the rate of the connection (nextBatch), so that this backlog is short at any rate.
 	batch atomic.Int32
 }
 
@@ -78,6 +82,7 @@ func (c *tunnel) push(b []byte, class udp.Class) bool {
 	if class != udp.Control {
 		return offer(c.queued, d)
 	}
+	// Make room. The receive must not block, because the writer may empty the queue meanwhile.
 	for len(c.control) == controlQueue {
 		select {
 		case old := <-c.control:
@@ -86,7 +91,7 @@ func (c *tunnel) push(b []byte, class udp.Class) bool {
 		default:
 		}
 	}
-	if !offer(c.control, d) {
+	if !offer(c.control, d) { // Another sender has taken the room.
 		c.pool.dropped.Add(1)
 	}
 	return true
@@ -119,8 +124,8 @@ func (c *tunnel) dial(ctx context.Context) error {
 	return c.forward(ctx, secured, admitAll)
 }
 
-// serve does the TLS handshake of an accepted connection, and forwards until the connection ends. The connection becomes
-// a return path once the client has sent a datagram with the tag of the mesh.
+// serve does the TLS handshake of an accepted connection, and forwards until the connection ends. Until the client has
+// sent a datagram that passes Config.IsMeshDatagram, nothing is delivered, and Send cannot use the connection.
 func (c *tunnel) serve(ctx context.Context, conn *tls.Conn) error {
 	if err := conn.SetDeadline(time.Now().Add(greetTime)); err != nil {
 		return errors.Join(err, conn.Close())
@@ -191,6 +196,7 @@ func (c *tunnel) write(ctx context.Context, conn io.Writer, limitUnsent func(byt
 		n := int32(0)
 		// Wait for the first datagram, and then take only what is queued already.
 		for {
+			// The outer select gives control datagrams priority.
 			var d *[]byte
 			select {
 			case d = <-c.control:
@@ -223,7 +229,8 @@ func (c *tunnel) write(ctx context.Context, conn io.Writer, limitUnsent func(byt
 	}
 }
 
-// nextBatch returns tunnel.batch after a write of some datagrams.
+// nextBatch returns tunnel.batch after a write of some datagrams. A slow write shows that the connection cannot keep up,
+// and halves the batch. A fast write adds one. Beyond initialBatch, the write must also have used the whole batch.
 func nextBatch(batch, written int32, took time.Duration) int32 {
 	switch {
 	case took > slowWrite:

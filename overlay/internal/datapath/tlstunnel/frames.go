@@ -25,7 +25,8 @@ func newFrameReader(deliver func(datagram []byte)) *frameReader {
 	return &frameReader{deliver: deliver, buf: make([]byte, maxRecord)}
 }
 
-// readAll reads until stream fails. The stream must call flush before it waits for data.
+// readAll reads until stream fails. It delivers datagrams by itself only when the buffer is full, and at the end. So the
+// stream must call flush before it waits for data, which ends a batch.
 func (r *frameReader) readAll(stream io.Reader) error {
 	for {
 		r.makeRoom()
@@ -45,7 +46,7 @@ func (r *frameReader) readAll(stream io.Reader) error {
 // makeRoom moves the undelivered bytes to the start of the buffer, and leaves room for at least one more byte.
 func (r *frameReader) makeRoom() {
 	old := r.buf
-	if r.end-r.start == len(old) {
+	if r.end-r.start == len(old) { // The buffer is full, so deliver the batch, and allow larger batches.
 		r.flush()
 		if len(old) < maxReadBuffer {
 			r.buf = make([]byte, min(2*len(old), maxReadBuffer))

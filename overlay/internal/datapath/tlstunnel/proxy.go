@@ -19,6 +19,10 @@ import (
 	"github.com/planetmesh/planetmesh/internal/diagnostics/inputerr"
 )
 
+// A site may allow outbound TLS only through an HTTP proxy. A dial therefore tries the proxy first, and connects directly
+// if the proxy fails or is slow. Wrong credentials must not lock the user's account. So only one request at a time tries
+// credentials that the proxy has not accepted yet, and a refusal starts a pause.
+
 const (
 	// proxyTime bounds the attempt through a proxy. A direct attempt begins beside it after fallbackDelay.
 	proxyTime     = 30 * time.Second
@@ -26,8 +30,9 @@ const (
 	// maxProxyReply bounds the headers of a proxy's replies to one request, in bytes.
 	maxProxyReply = 16 << 10
 
-	// After status 407 the proxy gets no request for minRefusalPause, and then for four times as long each time, up to
-	// maxRefusalPause: a directory locks the account after a few wrong passwords. That makes four in the first hour.
+	// After status 407, the proxy gets no request for minRefusalPause. Each further refusal makes the pause four times as
+	// long, up to maxRefusalPause. A directory service locks the account after a few wrong passwords, and this allows four
+	// attempts in the first hour.
 	minRefusalPause = time.Minute
 	maxRefusalPause = time.Hour
 	// turnTime is how long a request with credentials that may be wrong holds back the next request. A proxy refuses
@@ -58,7 +63,7 @@ func (s *proxyState) note(err error, now time.Time) {
 	switch {
 	case err == nil:
 		*s = proxyState{accepted: true}
-	case now.Before(s.retry): // a concurrent request was refused
+	case now.Before(s.retry): // A concurrent request was refused and has started a pause. Its error and its pause stay.
 	case errors.Is(err, errCredentials):
 		pause := min(max(4*s.pause, minRefusalPause), maxRefusalPause)
 		*s = proxyState{err: err, pause: pause, retry: now.Add(pause)}
@@ -71,12 +76,14 @@ func (s *proxyState) note(err error, now time.Time) {
 func ProxyFromEnvironment(server netip.AddrPort) (*url.URL, error) {
 	env := httpproxy.FromEnvironment()
 	proxy, _ := env.ProxyFunc()(&url.URL{Scheme: "https", Host: server.String()}) // fails only for the scheme http
-	// httpproxy ignores a value that it cannot parse. A lookup without NO_PROXY tells that case from an excluded server.
+	// httpproxy returns no proxy both for a value that it cannot parse and for a server in NO_PROXY. A second lookup
+	// without NO_PROXY tells the two cases apart.
 	parsed, _ := (&httpproxy.Config{HTTPSProxy: env.HTTPSProxy}).ProxyFunc()(&url.URL{Scheme: "https", Host: "relay.invalid"})
 	if env.HTTPSProxy != "" && parsed == nil {
 		return nil, ErrInvalidProxy
 	}
-	// httpproxy may also take a part of the credentials for the host. The rest then shows as a path, query or fragment.
+	// If the credentials have a "/", "?" or "#" that is not percent-encoded, httpproxy may take a part of them for the
+	// host. The rest then shows as a path, query or fragment.
 	if proxy != nil && (proxy.Scheme != "http" || len(proxy.Path) > 1 || proxy.RawQuery+proxy.Fragment != "") {
 		return nil, ErrInvalidProxy
 	}
@@ -112,7 +119,7 @@ func dialWithFallback(ctx context.Context, proxied func(context.Context) net.Con
 		defer close(done)
 		tunnel = proxied(ctx)
 		if tunnel != nil {
-			cancel(nil)
+			cancel(nil) // This ends the direct attempt.
 		}
 	}()
 	select {
@@ -124,7 +131,7 @@ func dialWithFallback(ctx context.Context, proxied func(context.Context) net.Con
 	}
 	conn, err := direct(ctx)
 	if err == nil {
-		cancel(errSlowProxy)
+		cancel(errSlowProxy) // This ends the attempt through the proxy, which reports the cause as its error.
 	}
 	<-done
 	if tunnel == nil {
@@ -159,7 +166,7 @@ func (l *Pool) tryProxy(ctx context.Context, server netip.AddrPort) net.Conn {
 	explain := func(err error) error {
 		return fmt.Errorf("HTTP proxy %s does not connect to %v: %w", proxy.Host, server, err)
 	}
-	// Record a slow proxy early: a join may end before proxyTime, and its error must name the proxy.
+	// Record a slow proxy early. A new machine may give up joining the mesh before proxyTime, and its error must name the proxy.
 	noted := make(chan struct{})
 	slow := time.AfterFunc(fallbackDelay, func() {
 		l.noteProxy(explain(errSlowProxy))

@@ -19,12 +19,12 @@ import (
 const userTimeout = 5 * time.Second
 
 // rawSocket is a TCP connection that detects a dead peer quickly. It keeps little unsent data in the kernel, because no
-// packet can overtake that data.
-// It makes its system calls with package nonblock. One goroutine may read while another writes.
+// packet can overtake that data. It makes its system calls with package nonblock, which avoids the thread switches of
+// Go's scheduler. One goroutine may read while another writes.
 type rawSocket struct {
 	raw        syscall.RawConn
-	yielder    *nonblock.Yielder
-	beforeWait func() // of the current read
+	yielder    *nonblock.Yielder // lets other goroutines run while reads never have to wait
+	beforeWait func()            // the callback of the current read, for when no more data is waiting
 	in, out    transfer
 
 	// These are the methods receive and send, stored because each method value allocates.

@@ -4,6 +4,11 @@
 // The datagrams are already encrypted end to end, and their receiver authenticates them like those
 // that arrive over UDP. TLS is used only because firewalls expect it on such a port; no security
 // depends on it. Each datagram is framed by two bytes of length.
+//
+// A gateway is a member of the mesh. A client gateway dials a server, which is a gateway with a public TLS port, usually
+// a relay that forwards datagrams between other gateways. Once a connection is open, both ends send on it. A path
+// (via.Path) is the handle by which callers name a connection. Datagrams have a class (udp.Class): control datagrams,
+// such as handshakes and probes, overtake data.
 package tlstunnel
 
 import (
@@ -27,8 +32,9 @@ const (
 	// MaxDatagram is the length of the longest datagram that a tunnel carries, in bytes.
 	MaxDatagram = 1<<16 - 1
 
-	// maxServers is the size of each of the two generations of known servers. The limit is needed because a relay may
-	// keep announcing new addresses. A caller that still needs a forgotten server calls To again.
+	// maxServers limits the servers that a Pool remembers, because a relay may keep announcing new addresses. A full
+	// Pool.servers becomes Pool.older, and the servers of the previous Pool.older are forgotten. A caller that still needs
+	// a forgotten server calls To again.
 	maxServers = 4096
 
 	// greetTime is how long a new client may take to send the first datagram of the mesh.
@@ -42,11 +48,11 @@ const (
 
 // Config is what a Pool is made from.
 type Config struct {
-	// Receive takes an incoming datagram, which is valid during the call only. from is the return
-	// path: see package via. It may block, and is called by several goroutines.
+	// Receive takes an incoming datagram, which is valid during the call only. from is the path on which Send can
+	// reply. Receive may block, and is called by several goroutines.
 	Receive func(b []byte, from via.Path)
 	// IsMeshDatagram reports whether a datagram shows that its sender knows the mesh. An accepted connection delivers nothing
-	// before such a datagram, and ends if none arrives in time. If Ours is nil, every datagram qualifies.
+	// before such a datagram, and ends if none arrives in time. If IsMeshDatagram is nil, every datagram qualifies.
 	IsMeshDatagram func(b []byte) bool
 	// Proxy returns the HTTP proxy for a server, or nil for none. It may be nil.
 	Proxy func(server netip.AddrPort) (*url.URL, error)
@@ -64,7 +70,7 @@ type Pool struct {
 	wg   sync.WaitGroup
 
 	dropped, refused atomic.Uint64
-	proxyTurn        chan struct{} // capacity 1: see awaitTurn
+	proxyTurn        chan struct{} // capacity 1; lets one request at a time try the proxy's credentials (awaitTurn)
 
 	mu             sync.Mutex // guards the fields below
 	closed         bool
