@@ -12,7 +12,7 @@ func sum(b []byte, initial uint64) uint64 {
 	if !hasVectors || len(b) < 2*vectorBlock {
 		return sumPortable(b, initial)
 	}
-	blocks := len(b) &^ (vectorBlock - 1)
+	blocks := len(b) &^ (vectorBlock - 1) // the length, rounded down to whole blocks
 	ac, carry := bits.Add64(initial, sumBlocks(b[:blocks]), 0)
 	return sumPortable(b[blocks:], ac+carry)
 }
@@ -75,6 +75,7 @@ func pseudoHeaderSum(b []byte, start int, protocol byte) uint64 {
 	if b[0]>>4 == 6 {
 		addresses = b[8:40]
 	}
+	// Besides the addresses, the pseudo header has the protocol and the length. Their sum is the same in IPv4 and IPv6.
 	rest := [4]byte{1: protocol, 2: byte(length >> 8), 3: byte(length)}
 	return sum(rest[:], sum(addresses, 0))
 }

@@ -1,5 +1,9 @@
 // Package tunif reads and writes a kernel TUN interface: it segments GSO packets, coalesces the packets of a flow, and
 // drops a packet that cannot be read instead of ending the device.
+//
+// With offloads, each packet on the descriptor follows a virtio header. A GSO packet (generic segmentation offload) from
+// the kernel has up to 64 KiB, and the reader cuts it into segments that fit the MTU. In the other direction, the writer
+// coalesces segments into such a packet (generic receive offload, GRO). Both save system calls.
 package tunif
 
 import (
@@ -47,5 +51,5 @@ func isPacketError(err error) bool {
 		return errno == syscall.EINVAL
 	}
 	_, fromFile := errors.AsType[*fs.PathError](err)
-	return !fromFile
+	return !fromFile // An error that does not come from the file is wireguard-go's own.
 }

@@ -60,6 +60,7 @@ func (g GSO) CopySegment(out, packet []byte, i int) {
 // CutInPlace returns segment i without a copy of its payload. The headers overwrite the end of segment i-1, which the
 // caller must own and no longer need. The result is nil if there is no room for the headers.
 func (g GSO) CutInPlace(packet []byte, i int) []byte {
+	// Segment 0 is never cut in place, because the other segments copy their headers from there.
 	if i == 0 || g.Segment < g.headers {
 		return nil
 	}
@@ -72,7 +73,7 @@ func (g GSO) CutInPlace(packet []byte, i int) []byte {
 // finish completes the headers in b, which is segment i of packet: lengths, IPv4 identification, TCP sequence number and
 // flags, and checksums.
 func (g GSO) finish(b, packet []byte, i int) {
-	if g.checksum == 0 {
+	if g.checksum == 0 { // The kernel has passed a complete packet.
 		return
 	}
 	transport := b[g.ipLen:]

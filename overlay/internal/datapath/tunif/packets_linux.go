@@ -15,7 +15,9 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/offload"
 )
 
-// Packets reads and writes complete packets with the system calls of package nonblock. Safe for concurrent use.
+// Packets is a TUN interface for a caller that wants plain IP packets, and does not handle offloads. Read cuts the kernel's
+// GSO packets into segments with complete checksums, and Write coalesces packets. The system calls are those of package
+// nonblock, which avoids the thread switches of Go's scheduler. Safe for concurrent use.
 type Packets struct {
 	dev *Device
 	raw syscall.RawConn
@@ -43,6 +45,7 @@ func NewPackets(t tun.Device) (*Packets, error) {
 	if p.raw == nil {
 		return nil, errors.New("the interface has no virtio headers")
 	}
+	// The writer has the default offloads. Its drops count as refused packets, and its second counter is not reported.
 	p.writer = NewWriter(p.raw, offload.Switches{}.Resolve(), &p.dev.refused, new(atomic.Uint64))
 	p.fillFunc = p.fill
 	return p, nil

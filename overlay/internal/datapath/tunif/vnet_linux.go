@@ -8,7 +8,9 @@ import (
 	"golang.zx2c4.com/wireguard/tun"
 )
 
-// vnetHeader is struct virtio_net_hdr (include/uapi/linux/virtio_net.h).
+// vnetHeader is struct virtio_net_hdr (include/uapi/linux/virtio_net.h). It says which work on the packet is left to its
+// receiver. If kind is not GSO_NONE, the receiver cuts the payload into pieces of segment bytes. With the flag NEEDS_CSUM,
+// the receiver sums the bytes from sumStart on, and stores the checksum at sumStart+sumOffset.
 type vnetHeader struct {
 	flags, kind         uint8  // flags and gso_type
 	headers, segment    uint16 // hdr_len and gso_size

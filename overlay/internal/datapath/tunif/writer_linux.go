@@ -22,8 +22,8 @@ type Writer struct {
 	raw          syscall.RawConn
 	groOff       bool                  // nothing is coalesced
 	groUDP       bool                  // UDP datagrams are coalesced, too
-	dropped      *atomic.Uint64        // see NewWriter
-	singly       *atomic.Uint64        // see NewWriter
+	dropped      *atomic.Uint64        // counts the packets that the kernel refuses
+	singly       *atomic.Uint64        // counts the packets that are written again one by one
 	packet       groPacket             // the packet of the current write
 	savedHeaders [ipv6Header + 60]byte // the original headers of the first packet; a TCP header has at most 60 bytes
 	errno        syscall.Errno         // the result of writev
@@ -83,6 +83,8 @@ func (w *Writer) Write(bufs [][]byte, offset int) (int, error) {
 	gro := &w.packet
 	uncoalesced := 0 // while positive, the number of packets that must still be written one by one
 	for len(bufs) > 0 {
+		// Each iteration writes the next n packets as one packet. That rewrites the headers of the first packet in place,
+		// so those headers are saved before and restored afterwards.
 		first := bufs[0][offset:]
 		n := 1
 		canCoalesce := gro.begin(first, w.groUDP)
@@ -98,7 +100,7 @@ func (w *Writer) Write(bufs [][]byte, offset int) (int, error) {
 			copy(first, w.savedHeaders[:gro.headersLen])
 		}
 		// Some kernels refuse valid coalesced packets: Linux 6.6.44 those with a short last segment
-		// (tailscale/tailscale issue 13041).
+		// (tailscale/tailscale issue 13041). Write the same packets again, one by one.
 		if n > 1 && errors.Is(err, unix.EINVAL) {
 			w.singly.Add(uint64(n))
 			uncoalesced = n
@@ -185,7 +187,7 @@ func (p *groPacket) begin(b []byte, udp bool) bool {
 }
 
 // isFragment reports whether an IPv4 packet has the flag "more fragments" or a fragment offset.
-func isFragment(b []byte) bool { return b[6]&0x3f|b[7] != 0 }
+func isFragment(b []byte) bool { return b[6]&0x3f|b[7] != 0 } // The mask leaves out the reserved flag and "don't fragment".
 
 func (p *groPacket) isTCP() bool { return p.protocol == unix.IPPROTO_TCP }
 
@@ -204,7 +206,7 @@ func (p *groPacket) add(first, b []byte) bool {
 	if p.full || !fits || !p.follows(first, b) {
 		return false
 	}
-	if !p.checked {
+	if !p.checked { // The first packet is verified only when there is a packet to add.
 		if !p.intact(first) {
 			p.full = true
 			return false
@@ -217,6 +219,7 @@ func (p *groPacket) add(first, b []byte) bool {
 	p.pieces = append(p.pieces, iovecOf(b[p.headersLen:]))
 	p.length += size
 	p.nextSequence += uint32(size)
+	// A short payload or PSH must be the last piece. The coalesced packet inherits PSH.
 	short := size < p.segment
 	if p.isTCP() {
 		flags := b[p.ipLen+tcpFlags]
@@ -232,7 +235,7 @@ func (p *groPacket) add(first, b []byte) bool {
 // lengths, checksums, the IPv4 identification, and TCP's sequence number and PSH flag.
 func (p *groPacket) follows(a, b []byte) bool {
 	if p.ipLen == ipv4Header {
-		// Version to TOS; flags to protocol; addresses and ports.
+		// The ranges are version to TOS, flags to protocol, and the addresses with the ports.
 		if !bytes.Equal(a[:2], b[:2]) || !bytes.Equal(a[6:10], b[6:10]) || !bytes.Equal(a[12:24], b[12:24]) {
 			return false
 		}
