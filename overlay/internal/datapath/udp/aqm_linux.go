@@ -12,7 +12,10 @@ import (
 //
 // The AQM has two stages. First, CoDel signals congestion with single marks or drops. If the queue still stands, the
 // senders count as unresponsive, and all datagrams beyond a delay limit are dropped. Both stages spare the senders with
-// less than an average share of the queue.
+// less than an average share of the queue. A queue stands while its delay stays above receiveTarget.
+//
+// A high delay has two possible causes: an overload, or a pause in which the process got no CPU. The queue of a pause
+// drains by itself, so the stricter rules apply only after much traffic has passed (loadedBytes, floodMessages).
 type aqm struct {
 	// grace is how much longer than codel.Interval a queue must stand before its senders count as unresponsive.
 	grace time.Duration
@@ -28,16 +31,16 @@ type aqm struct {
 const (
 	// receiveTarget is below CoDel's usual 5 ms: this queue drains at the speed of the CPU.
 	receiveTarget = 2 * time.Millisecond
-	// CoDel's interval is twice the RTT of the sender (RFC 8289, section 4.2), and at least minInterval, once
-	// loadedBytes have passed a queue that is above the target. With fewer bytes, the cause of the delay is that the
-	// process got no CPU.
+	// CoDel's interval is normally codel.Interval. Once loadedBytes have passed a standing queue, the interval shortens
+	// to twice the RTT of the sender (RFC 8289, section 4.2), but not below minInterval. With fewer bytes, the cause of
+	// the delay is that the process got no CPU.
 	minInterval = 5 * time.Millisecond
 	loadedBytes = 512 << 10
 	// A backlog is shrinking if its delay has fallen by more than the elapsed time divided by shrinkDivisor. A
 	// shrinking backlog keeps CoDel's usual interval.
 	shrinkDivisor = 4
-	// These limits apply to unresponsive senders, once the queue has stood for codel.Interval. Long datagrams are
-	// dropped first, which makes room for short datagrams.
+	// These limits apply to unresponsive senders, once the queue has stood for codel.Interval. Datagrams of at least
+	// bulkSize are dropped beyond maxBulkDelay, which makes room for short datagrams. Those are dropped beyond maxDelay.
 	maxBulkDelay = 20 * time.Millisecond
 	maxDelay     = 50 * time.Millisecond
 	// maxSparedDelay is the delay up to which only the senders with at least an average share lose datagrams. Beyond
@@ -72,7 +75,8 @@ func (a *aqm) observe(now, delay, rtt time.Duration, size int) {
 	if rtt > 0 && a.loaded() && !shrinks {
 		interval = min(max(2*rtt, minInterval), interval)
 	}
-	signal := a.codel.Signals(now, delay, receiveTarget, interval, false)
+	const lastInQueue = false // observeEmpty reports an empty queue instead.
+	signal := a.codel.Signals(now, delay, receiveTarget, interval, lastInQueue)
 	if delay < receiveTarget { // There is no standing queue, so start over.
 		*a = aqm{grace: a.grace, codel: a.codel}
 		return
@@ -80,7 +84,7 @@ func (a *aqm) observe(now, delay, rtt time.Duration, size int) {
 	a.firstDelay = cmp.Or(a.firstDelay, delay)
 	a.signalPending = a.signalPending || signal
 	a.bytes = min(a.bytes+size, loadedBytes)
-	if a.codel.Above(now) >= codel.Interval+a.grace {
+	if a.codel.Above(now) >= codel.Interval+a.grace { // The queue has stood for so long that the second stage begins.
 		a.standingDelay = delay
 		a.messages = min(a.messages, floodMessages) + 1
 	}
@@ -89,13 +93,13 @@ func (a *aqm) observe(now, delay, rtt time.Duration, size int) {
 // loaded reports whether loadedBytes have passed since the delay rose above the target. Only then does observe use the RTT.
 func (a *aqm) loaded() bool { return a.bytes == loadedBytes }
 
-// observeEmpty records that the receive buffer is empty.
+// observeEmpty records that the receive buffer is empty. That is a delay of zero, which ends a standing queue.
 func (a *aqm) observeEmpty() { a.observe(0, 0, 0, 0) }
 
 // active reports whether decide may mark or drop a datagram.
 func (a *aqm) active() bool { return a.signalPending || a.standingDelay > maxBulkDelay }
 
-// decide returns the action for a data datagram. belowAverage is the result of shares.add for its sender.
+// decide returns the action for a data datagram. belowAverage says that its sender has less than an average share of the queue.
 func (a *aqm) decide(size int, tos byte, belowAverage bool) action {
 	switch {
 	case belowAverage && a.standingDelay <= maxSparedDelay:
@@ -107,6 +111,7 @@ func (a *aqm) decide(size int, tos byte, belowAverage bool) action {
 	case !a.signalPending || size < bulkSize:
 		return pass
 	}
+	// This datagram carries CoDel's signal: a mark if the sender supports ECN, and otherwise a drop.
 	a.signalPending = false
 	if tos&ECNMask == NotECT {
 		return drop

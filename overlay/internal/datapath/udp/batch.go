@@ -8,8 +8,8 @@ import (
 
 // Batch is the memory for the calls of a receive function by one goroutine.
 //
-// Any conn.ReceiveFunc can copy datagrams into a Batch. The receive functions of a Bind avoid that copy for the transport
-// messages in a GRO message: they give the socket's buffer to the Batch, and take a spare buffer of the Batch in exchange.
+// Any conn.ReceiveFunc can copy datagrams into a Batch. The receive functions of a Bind avoid that copy for WireGuard's
+// data packets in a GRO message: they give the socket's buffer to the Batch, and take a spare buffer in exchange.
 // Each buffer has one owner at any time, so several goroutines can decrypt while another goroutine reads the socket.
 //
 // The signature of conn.ReceiveFunc has no place for the spare buffers. They lie in the capacity of its first argument,
@@ -19,7 +19,7 @@ import (
 //	0                              len                           cap
 type Batch struct {
 	own   [][]byte // the buffers for copies
-	bufs  [][]byte // own, except for the datagrams that were not copied
+	bufs  [][]byte // the argument of receive: the buffers of own, which receive replaces for datagrams that it does not copy
 	sizes []int
 	from  []conn.Endpoint
 	count int // datagrams of the last call

@@ -18,14 +18,15 @@ type Config struct {
 	Offload offload.Switches
 	// DSCP copies the DSCP of a batch to the outer header. Otherwise only the ECN field is copied.
 	DSCP bool
-	// FewSockets opens two send sockets for each address family instead of 32, on Linux. It is for a port that shares the
-	// descriptor limit of another program, and seldom has a backlog to more destinations.
+	// FewSockets opens two send sockets for each address family instead of 32, on Linux. It is for a port that is embedded
+	// in another program, shares that program's descriptor limit, and seldom has a backlog to more than two destinations.
 	FewSockets bool
 	// Files keeps the receiving sockets open for the next process, and has the sockets of the previous process. It may
 	// be nil.
 	Files Files
-	// Overloads, if set, counts the signals of CoDel, which then marks and drops nothing. It is for a reader that
-	// slows the senders down by other means. The limits for unresponsive senders apply after two more seconds.
+	// Overloads, if set, counts CoDel's congestion signals, and CoDel then marks and drops nothing. It is for a reader
+	// that slows the senders down by other means, such as smaller TCP receive windows. If the queue still stands two
+	// seconds later than usual, the senders count as unresponsive, and their datagrams are dropped all the same.
 	Overloads *atomic.Uint64
 	// IsData tells data from control datagrams. If IsData is set, data in a standing receive queue is marked with CE
 	// or dropped, on Linux.
@@ -96,6 +97,8 @@ func (r *Reader) receive(bufs [][]byte, sizes []int, eps []conn.Endpoint) (int, 
 	if err := r.await(); err != nil {
 		return 0, err
 	}
+	// If bufs belongs to a Batch, it comes with spare buffers. handOver then passes a whole GRO message without a copy,
+	// and keeps a spare buffer in exchange. All other datagrams are copied.
 	spares := sparesOf(bufs)
 	for n := 0; n < len(bufs); {
 		if len(spares) > 0 {
@@ -105,7 +108,7 @@ func (r *Reader) receive(bufs [][]byte, sizes []int, eps []conn.Endpoint) (int, 
 				continue
 			}
 		}
-		if n > 0 && !r.nextFits(len(bufs[n]), len(bufs)-n) {
+		if n > 0 && !r.nextFits(len(bufs[n]), len(bufs)-n) { // No further datagram is ready, or it does not fit.
 			return n, nil
 		}
 		b, from, err := r.Next()
@@ -144,10 +147,10 @@ func (b *Bind) SetMark(mark uint32) error {
 func (b *Bind) Write(bufs [][]byte, to conn.Endpoint, o Options) (Result, error) {
 	c, e, err := b.resolve(to)
 	if err != nil {
-		return All(len(bufs), err)
+		return All(len(bufs), err) // All datagrams count as lost.
 	}
 	if !b.cfg.DSCP {
-		o.TOS &= ECNMask
+		o.TOS &= ECNMask // The outer header gets only the ECN field.
 	}
 	return c.Write(bufs, e, o)
 }
@@ -159,13 +162,13 @@ func (b *Bind) Send(bufs [][]byte, to conn.Endpoint) error {
 	return err
 }
 
-// SendBatch implements Sender.
+// SendBatch implements Sender. It returns how many datagrams it has taken, and the caller keeps the other datagrams.
 func (b *Bind) SendBatch(bufs [][]byte, to conn.Endpoint, tos byte) (int, error) {
 	r, err := b.Write(bufs, to, Options{Class: Queued, TOS: tos})
 	return r.Taken, err
 }
 
-// WaitWritable implements Sender.
+// WaitWritable implements Sender. It waits until the send buffer of a destination has room, for 10 ms at most.
 func (b *Bind) WaitWritable(to conn.Endpoint) { b.WaitFlow(to, 0) }
 
 // WaitFlow is WaitWritable for an Options.Flow.
@@ -177,7 +180,7 @@ func (b *Bind) WaitFlow(to conn.Endpoint, flow uint64) {
 	}
 }
 
-// SendWhole is Conn.SendWhole to an Endpoint.
+// SendWhole sends a control datagram with fragmentation forbidden; see Conn.SendWhole.
 func (b *Bind) SendWhole(p []byte, to conn.Endpoint) error {
 	c, e, err := b.resolve(to)
 	if err != nil {

@@ -52,6 +52,7 @@ func parseControl(b []byte) (r ancillary) {
 			r.tos = byte(binary.NativeEndian.Uint32(data)) // an int (RFC 3542, section 6.5)
 		case h.Level == unix.SOL_SOCKET && h.Type == unix.SO_RXQ_OVFL && len(data) >= sizeofInt:
 			r.dropped = binary.NativeEndian.Uint32(data)
+		// A struct timespec has seconds and nanoseconds, of 64 or 32 bits each.
 		case h.Level == unix.SOL_SOCKET && h.Type == unix.SCM_TIMESTAMPNS && len(data) == sizeofTimespec64:
 			r.arrival = int64(binary.NativeEndian.Uint64(data)*1e9 + binary.NativeEndian.Uint64(data[8:]))
 		case h.Level == unix.SOL_SOCKET && h.Type == unix.SCM_TIMESTAMPNS && len(data) == sizeofTimespec32:

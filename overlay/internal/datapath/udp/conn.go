@@ -86,9 +86,10 @@ func openFamily(open opener, network string, addr netip.Addr, port uint16, cfg *
 	return newSocket(c, network == "udp6", cfg), nil
 }
 
-// listen opens one socket with the options for this system. If the system chose the port, listen binds again with
-// the explicit number, because a socket keeps only an explicit port when an administrator aborts the socket (ss
-// -K; __udp_disconnect of the kernel).
+// listen opens one socket with the options for this system. For port 0, it lets the system choose a port, closes that
+// socket, and binds again with the explicit number. The reason is that a socket loses a port that the system chose when
+// an administrator aborts the socket (ss -K; __udp_disconnect of the kernel). If another process takes the port in
+// between, listen starts over.
 func listen(network string, local netip.AddrPort) (*net.UDPConn, error) {
 	if local.Port() != 0 {
 		return listenOnce(network, local)
@@ -193,7 +194,7 @@ func (c *Conn) Readers() []*Reader {
 func (c *Conn) Write(bufs [][]byte, to *Endpoint, o Options) (Result, error) {
 	s, err := c.socketFor(to)
 	if err != nil {
-		return All(len(bufs), err)
+		return All(len(bufs), err) // All datagrams count as lost.
 	}
 	return s.send(bufs, to, o)
 }
@@ -202,7 +203,7 @@ func (c *Conn) Write(bufs [][]byte, to *Endpoint, o Options) (Result, error) {
 // Send drops them and returns ErrFull.
 func (c *Conn) Send(bufs [][]byte, to *Endpoint) (int, error) {
 	r, err := c.Write(bufs, to, Options{})
-	if err == nil && r.Taken < len(bufs) {
+	if err == nil && r.Taken < len(bufs) { // Taken counts the datagrams that were sent or lost. The others did not fit.
 		err = ErrFull
 	}
 	return r.Taken - r.Lost, err

@@ -4,8 +4,14 @@
 //
 // A message is one element of sendmmsg(2) or recvmmsg(2). With GSO or GRO, a message holds several datagrams.
 //
+// Datagrams are data, which is tunnelled traffic, or control datagrams, such as handshakes and probes ([Class]).
+//
+// If the reader cannot keep up, active queue management (AQM) with CoDel (RFC 8289) bounds the delay in the receive
+// buffer. It drops data datagrams, or marks them with the ECN code point CE.
+//
 // On Linux sending never blocks. Each destination with a backlog has its own send buffer, so a slow interface
-// causes no loss for other destinations or for control datagrams.
+// causes no loss for other destinations or for control datagrams. Each of those buffers is a further socket on the same
+// port, a send socket. The backlog of a socket is the datagrams that the interface has not sent yet.
 //
 // The package replaces wireguard-go's StdNetBind, whose Send keeps addresses in a pool that both families share.
 // After an IPv4 packet, StdNetBind can send an IPv6 packet to an address whose last twelve bytes are stale

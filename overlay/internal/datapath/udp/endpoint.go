@@ -7,7 +7,7 @@ import (
 )
 
 // Endpoint is a remote address and port, with a local source address. Reuse an Endpoint for the same destination,
-// because the Endpoint remembers which send options the kernel refused.
+// because the Endpoint remembers which send options (a GSO segment size, the source address) the kernel has refused.
 type Endpoint struct {
 	to      netip.AddrPort // unmapped
 	scope   uint32         // the interface index of a link-local address

@@ -7,7 +7,8 @@ import (
 )
 
 // bufferLimit is the size of a send buffer. The size follows the rate at which the interface drains the buffer,
-// which bounds the queueing delay.
+// which bounds the queueing delay: size = rate × target delay. The rate can be measured only while the interface is busy,
+// so a measurement runs from one moment at which the buffer is full to the next.
 type bufferLimit struct {
 	class Class
 	size  int // bytes
@@ -35,6 +36,7 @@ const (
 )
 
 func newBufferLimit(class Class) bufferLimit {
+	// memlimit.Scale reduces a size on a machine with little memory.
 	return bufferLimit{class: class, size: min(classLimits[class].initialSize, memlimit.Scale(maxLimit))}
 }
 

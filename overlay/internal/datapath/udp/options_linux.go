@@ -8,7 +8,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// sendOptions say how datagrams to an endpoint are sent.
+// sendOptions say how datagrams to an endpoint are sent. The kernel may refuse either option: GSO, or the source address.
+// The sender then turns the option off or lowers it (fallBack), and sends the message again. If that succeeds, the
+// Endpoint remembers the refusal for refusalLifetime, so that the next batches do not fail first.
 type sendOptions struct {
 	segment int        // the maximum GSO segment size in bytes; 0 turns GSO off
 	source  netip.Addr // if invalid, the kernel selects the source address
@@ -36,7 +38,7 @@ func (e *Endpoint) options(maxSegment int) sendOptions {
 	refused := &e.refused
 	segment := refused.segment.Load()
 	source := refused.source.Load()
-	if segment == 0 && !source {
+	if segment == 0 && !source { // Nothing was refused.
 		return o
 	}
 	if since := refused.since.Load(); since != nil && time.Since(*since) >= refusalLifetime {
@@ -58,7 +60,7 @@ func (e *Endpoint) rememberRefusal(initial, o sendOptions) {
 	now := time.Now()
 	e.refused.since.Store(&now)
 	if o.segment != initial.segment {
-		e.refused.segment.Store(int64(o.segment) + 1)
+		e.refused.segment.Store(int64(o.segment) + 1) // o.segment is the largest size that is still allowed.
 	}
 	if o.source != initial.source {
 		e.refused.source.Store(true)
@@ -89,7 +91,7 @@ func (o *sendOptions) fallBack(errno unix.Errno, gso bool, size int) bool {
 		o.segment = 0
 	case gso && errno == unix.EMSGSIZE:
 		o.segment = size - 1
-	case gso && errno == unix.EINVAL:
+	case gso && errno == unix.EINVAL: // The cause is unknown. Try without GSO for this size first.
 		o.segmentBeforeError = max(o.segmentBeforeError, o.segment)
 		o.segment = size - 1
 	case o.source.IsValid() && isRoutingError(errno):

@@ -30,9 +30,11 @@ const (
 // Reader reads datagrams from a socket. One recvmmsg fills several message slots. Next then returns their datagrams one
 // by one, and the AQM may mark or drop them on the way. A Reader is not safe for concurrent use.
 type Reader struct {
-	socket   *socket
-	seed     maphash.Seed
-	names    [readSlots]unix.RawSockaddrInet6
+	socket *socket
+	seed   maphash.Seed // for senderSlot
+
+	// These are the arguments of recvmmsg, with one slot for each message.
+	names    [readSlots]unix.RawSockaddrInet6 // the addresses of the senders
 	messages [readSlots]mmsghdr
 	iovecs   [readSlots]unix.Iovec
 	control  []byte // controlSize bytes for each message
@@ -47,10 +49,10 @@ type Reader struct {
 	endpoints [senderSlots]*Endpoint // a cache of recent sources, which avoids an allocation for each message
 
 	aqm          aqm
-	shares       shares
+	shares       shares    // how much each sender has recently added to the queue
 	belowAverage bool      // the sender of the current message has less than an average share of the queue
 	started      time.Time // the origin of the AQM's clock
-	dropped      uint32    // the last value of ancillary.dropped
+	dropped      uint32    // the kernel's total of buffer overflows, as of the last message
 
 	yielder      *nonblock.Yielder
 	errno        unix.Errno
@@ -63,11 +65,11 @@ func newReader(s *socket) *Reader {
 		seed:    maphash.MakeSeed(),
 		control: make([]byte, readSlots*controlSize),
 		slots:   readSlots,
-		count:   readSlots,
+		count:   readSlots, // This makes the first reset prepare all message headers.
 		started: time.Now(),
 		yielder: nonblock.NewYielder(),
 	}
-	if s.overloads != nil {
+	if s.overloads != nil { // The caller slows the senders down by itself (Config.Overloads), and needs time for that.
 		r.aqm.grace = windowGrace
 	}
 	r.recvmmsgFunc = r.recvmmsg
@@ -133,11 +135,14 @@ func (r *Reader) take() ([]byte, *Endpoint) {
 	return b, from
 }
 
-// handOver puts all datagrams of the next message into a Batch, and exchanges the buffer of that message for a spare
-// buffer. It returns the number of datagrams, or 0 unless the message is a whole GRO message that fits.
+// handOver passes all datagrams of the next message to a Batch, without copying WireGuard's data packets. The elements
+// of bufs then point into the buffer of that message. So the Batch gets that buffer, and the Reader takes *spare instead.
+// handOver returns the number of datagrams. It returns 0 and does nothing, unless the next message is an unread GRO
+// message whose datagrams all fit.
 func (r *Reader) handOver(bufs [][]byte, sizes []int, eps []conn.Endpoint, spare *[]byte) (count int) {
 	slot := r.current
 	startsGRO := r.More() && r.offset == 0 && r.segment < int(r.messages[slot].length)
+	// The last buffer of a Batch is its shortest buffer.
 	if !startsGRO || !r.nextFits(len(bufs[len(bufs)-1]), len(bufs)) {
 		return 0
 	}
@@ -146,7 +151,8 @@ func (r *Reader) handOver(bufs [][]byte, sizes []int, eps []conn.Endpoint, spare
 		if len(b) > 0 && b[0] == typeTransport {
 			bufs[count] = b
 		} else {
-			copy(bufs[count], b) // package link reassembles a packet in the buffer of its last fragment
+			// Other datagrams need a buffer of their own: package link reassembles a packet in the buffer of its last fragment.
+			copy(bufs[count], b)
 		}
 		sizes[count] = len(b)
 		eps[count] = from
@@ -166,6 +172,7 @@ func (r *Reader) applyAQM(b []byte, from *Endpoint) ([]byte, *Endpoint) {
 		r.socket.counters.delayed.Add(1)
 		return nil, from
 	case mark:
+		// The TOS byte is a part of the Endpoint, so the mark needs another Endpoint.
 		r.socket.counters.marked.Add(1)
 		return b, r.endpoint(&r.names[r.current], from.source, from.tos|CE)
 	case pass:
@@ -176,8 +183,9 @@ func (r *Reader) applyAQM(b []byte, from *Endpoint) ([]byte, *Endpoint) {
 // More reports whether Next has a datagram without waiting.
 func (r *Reader) More() bool { return r.current < r.count }
 
-// nextFits is More for a batch that has count free buffers, the first of size bytes. A GRO message is started only
-// if all its datagrams fit, so that their packets can be coalesced again.
+// nextFits reports whether a datagram is ready, and fits into a batch that has count free buffers, the first of size
+// bytes. A GRO message is started only if all its datagrams fit, so that the packets inside of them can be coalesced
+// again after decryption.
 func (r *Reader) nextFits(size, count int) bool {
 	if !r.More() {
 		return false
@@ -198,6 +206,7 @@ func (r *Reader) fill() error {
 	if r.errno != 0 {
 		return r.errno
 	}
+	// The next read asks for about readBytes, on the assumption that its messages are as long as the longest of this read.
 	longest := 1
 	for i := range r.count {
 		longest = max(longest, int(r.messages[i].length))
@@ -221,7 +230,7 @@ func (r *Reader) recvmmsg(fd uintptr) bool {
 			r.yielder.Idle()
 			return false
 		case unix.EINTR, unix.ECONNREFUSED, unix.ECONNABORTED:
-			// Try again. The latter two report an ICMP error for a packet that was sent, and ss -K.
+			// Try again. ECONNREFUSED reports an ICMP error for a packet that was sent, and ECONNABORTED comes from ss -K.
 		default:
 			r.errno = errno
 			return true
@@ -246,7 +255,7 @@ func (r *Reader) startMessage() {
 		r.socket.counters.bufferFull.Add(uint64(control.dropped - r.dropped))
 		r.dropped = control.dropped
 	}
-	if control.arrival != 0 && r.socket.isData != nil {
+	if control.arrival != 0 && r.socket.isData != nil { // Without Config.IsData, the AQM is off.
 		r.observeDelay(control.arrival)
 	}
 }
@@ -257,7 +266,7 @@ func (r *Reader) observeDelay(arrival int64) {
 	size := int(r.messages[r.current].length)
 	now := time.Now()
 	rtt := time.Duration(0)
-	if r.aqm.loaded() && r.socket.rtt != nil {
+	if r.aqm.loaded() && r.socket.rtt != nil { // The AQM uses the RTT only under load, so the lookup is spared otherwise.
 		rtt = r.socket.rtt(r.bufs[r.current][:size], r.from.to)
 	}
 	clock := now.Sub(r.started)
@@ -272,7 +281,8 @@ func (r *Reader) observeDelay(arrival int64) {
 	}
 }
 
-// endpoint returns the Endpoint of a message's sender, from the cache if possible.
+// endpoint returns the Endpoint of a message's sender, from the cache if possible. source is the local address at which
+// the message has arrived.
 func (r *Reader) endpoint(name *unix.RawSockaddrInet6, source netip.Addr, tos byte) *Endpoint {
 	var addr netip.Addr
 	port := networkOrder(name.Port)
@@ -283,11 +293,12 @@ func (r *Reader) endpoint(name *unix.RawSockaddrInet6, source netip.Addr, tos by
 		addr = netip.AddrFrom16(name.Addr).Unmap()
 		scope = name.Scope_id
 	}
+	// The TOS byte is a part of the index, so that a sender's marked and unmarked datagrams do not evict each other.
 	slot := &r.endpoints[r.senderSlot(netip.AddrPortFrom(addr, port))^uint32(tos)]
 	e := *slot
 	if e != nil && e.scope == scope && e.source == source && e.tos == tos &&
 		e.to.Port() == port && e.to.Addr().WithZone("") == addr {
-		e.sourceRestored()
+		e.sourceRestored() // A message has arrived at the local address, so replies can use that address again.
 		return e
 	}
 	if scope != 0 && addr.Is6() {

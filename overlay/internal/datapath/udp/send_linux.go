@@ -37,7 +37,7 @@ type writer struct {
 	tos        byte
 	maxBacklog int // the backlog at which the shared socket counts as full; 0 means no limit
 
-	// writeShared and writeWhole are stored because each method value allocates.
+	// These are the methods writeShared and writeWhole, stored because each method value allocates.
 	writeSharedFunc func(fd uintptr) bool
 	writeWholeFunc  func(fd uintptr) bool
 }
@@ -49,8 +49,9 @@ func newWriter() *writer {
 	return w
 }
 
-// send sends datagrams of one family. If no send socket is free, data shares the socket of control datagrams, and
-// may fill only half of that socket's buffer.
+// send sends datagrams of one family. Data leaves through the send socket of its destination and flow. Control datagrams
+// leave through the receiving socket, which all destinations share. If no send socket is free, data uses the shared
+// socket too. It may then fill only half of the buffer, so that control datagrams still find room.
 func (s *socket) send(bufs [][]byte, e *Endpoint, o Options) (Result, error) {
 	w := s.writers.Get().(*writer)
 	defer s.writers.Put(w)
@@ -58,7 +59,7 @@ func (s *socket) send(bufs [][]byte, e *Endpoint, o Options) (Result, error) {
 	w.maxBacklog = 0
 	if o.Class != Control {
 		key := bufferKey{e.to, o.Flow}
-		if b := s.buffers.acquire(key, true); b != nil {
+		if b := s.buffers.acquire(key, true); b != nil { // true: assign a free send socket if the key has none
 			defer s.buffers.release(b)
 			return s.sendBuffered(w, b, key, o.Class, bufs, e)
 		}
@@ -67,7 +68,8 @@ func (s *socket) send(bufs [][]byte, e *Endpoint, o Options) (Result, error) {
 	return s.sendWith(w, func() error { return s.raw.Write(w.writeSharedFunc) }, bufs, e)
 }
 
-// sendBuffered sends through the send socket of a destination.
+// sendBuffered sends through the send socket of a destination. It also measures how fast the interface drains that
+// socket: b.limit derives the size of the buffer from the bytes that are accepted between two moments when it is full.
 func (s *socket) sendBuffered(w *writer, b *sendBuffer, key bufferKey, class Class, bufs [][]byte, e *Endpoint) (Result, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -105,7 +107,7 @@ func (s *socket) sendWith(w *writer, write func() error, bufs [][]byte, e *Endpo
 	defer clear(w.iovecs[:min(len(bufs), batchSize)]) // drops the references to the datagrams
 	w.v6 = s.v6
 	w.setDestination(e)
-	initial := e.options(s.maxSegment)
+	initial := e.options(s.maxSegment) // the GSO size and the source address, unless the kernel has recently refused them
 	options := initial
 	for r.Taken < len(bufs) {
 		w.fill(bufs[r.Taken:], &options)
@@ -115,14 +117,16 @@ func (s *socket) sendWith(w *writer, write func() error, bufs [][]byte, e *Endpo
 		for _, n := range w.count[:w.sent] {
 			r.Taken += n
 		}
-		if w.errno == unix.EAGAIN {
+		if w.errno == unix.EAGAIN { // The buffer is full. The remaining datagrams are not taken.
 			break
 		}
 		if w.errno == 0 {
 			continue
 		}
-		n := w.count[w.sent] // the error is about this message: too long, refused by a firewall, no memory
-		if options.fallBack(w.errno, n > 1, len(bufs[r.Taken])) {
+		// The error is about the first unsent message: it is too long, a firewall has refused it, or memory is short.
+		n := w.count[w.sent]
+		usedGSO := n > 1
+		if options.fallBack(w.errno, usedGSO, len(bufs[r.Taken])) {
 			continue
 		}
 		err = w.errno
@@ -133,7 +137,7 @@ func (s *socket) sendWith(w *writer, write func() error, bufs [][]byte, e *Endpo
 		r.Lost += n
 	}
 	sentAny := r.Taken > r.Lost
-	if sentAny && options != initial {
+	if sentAny && options != initial { // The fallback has helped, so the next batches start with it.
 		e.rememberRefusal(initial, options)
 	}
 	return r, err
@@ -186,6 +190,7 @@ func (w *writer) fill(bufs [][]byte, options *sendOptions) {
 func gather(iovecs []unix.Iovec, bufs [][]byte) (n int) {
 	var last []byte
 	for _, b := range bufs {
+		// b is adjacent if it begins at the first byte after last, within the same array.
 		adjacent := len(b) > 0 && cap(last)-len(last) >= len(b) && &last[:len(last)+1][len(last)] == &b[0]
 		if adjacent {
 			last = last[:len(last)+len(b)]
@@ -226,7 +231,7 @@ func (w *writer) write(fd uintptr) {
 		switch errno {
 		case 0:
 			w.sent += n
-		case unix.EINTR, unix.ECONNREFUSED, unix.ECONNABORTED: // the latter two concern an earlier packet
+		case unix.EINTR, unix.ECONNREFUSED, unix.ECONNABORTED: // Try again. The latter two do not concern this message.
 		default:
 			w.errno = errno
 			return

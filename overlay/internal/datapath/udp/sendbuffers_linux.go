@@ -35,14 +35,14 @@ type sendBuffer struct {
 	fd int
 
 	// Guarded by sendBuffers.mu.
-	key      bufferKey
-	users    int
-	lastUsed uint64 // sendBuffers.clock at the last use
+	key      bufferKey // the destination and flow to which the buffer is assigned
+	users    int       // the callers between acquire and release
+	lastUsed uint64    // sendBuffers.clock at the last use
 
-	mu    sync.Mutex // held while sending; guards the fields below
-	owner bufferKey  // the key for which limit was measured
-	limit bufferLimit
-	size  int // the size that was last set in the kernel
+	mu    sync.Mutex  // held while sending; guards the fields below
+	owner bufferKey   // the key for which limit was measured
+	limit bufferLimit // the size that the buffer should have, which follows the rate of the interface
+	size  int         // the size that was last set in the kernel
 }
 
 // sendBuffers are the send sockets of one address family.
@@ -109,11 +109,13 @@ func (s *sendBuffers) release(b *sendBuffer) {
 	s.inUse.Done()
 }
 
-// wait implements WaitWritable.
+// wait implements WaitWritable: it waits until the buffer of a key has room, for maxWait at most.
 func (s *sendBuffers) wait(key bufferKey) {
-	b := s.acquire(key, false)
+	b := s.acquire(key, false) // false: do not assign a buffer
 	if b == nil {
-		time.Sleep(time.Millisecond) // the shared socket is writable long before it takes data again
+		// The key has no buffer, so its data goes through the receiving socket. Data may fill only half of that socket's
+		// buffer, and poll would report the socket as writable long before it takes data again.
+		time.Sleep(time.Millisecond)
 		return
 	}
 	defer s.release(b)
@@ -151,7 +153,8 @@ func backlog(fd int) int {
 	return int(n)
 }
 
-// resize sizes the buffer for a batch. The caller holds mu.
+// resize sets the size of the kernel's buffer before a batch. The limit starts over for a new key or class. It grows if
+// the buffer was full and has run empty since, because the interface could have sent more. The caller holds mu.
 func (b *sendBuffer) resize(key bufferKey, class Class) {
 	needsNewLimit := b.owner != key || b.limit.class != class || b.limit.size == 0
 	if needsNewLimit {

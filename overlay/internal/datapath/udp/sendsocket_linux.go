@@ -14,10 +14,12 @@ var (
 	sendGroup6 = [16]byte{0xff, 0x0e, 10: 0x0d, 0xb8, 15: 1}
 )
 
-// openSendSockets returns the send sockets for the port of receiver, which is bound to all addresses. receiver has
-// SO_REUSEADDR only during this call, so that no other process can bind the port later. After an error, such as a
-// lack of descriptors, the result has fewer sockets or none. The sockets are not opened on demand, because by then
-// the thread may be in another network namespace.
+// openSendSockets returns the send sockets for the port of receiver, which is bound to all addresses. After an error,
+// such as a lack of descriptors, the result has fewer sockets or none.
+//
+// To share its port, receiver needs SO_REUSEADDR. It has that option only during this call, so that no other process can
+// bind the port later. The sockets are not opened on demand, because by then the thread may be in another network
+// namespace.
 func openSendSockets(receiver int, port uint16, v6, few bool) (all []*sendBuffer) {
 	if enable(receiver, unix.SOL_SOCKET, unix.SO_REUSEADDR) != nil {
 		return nil
@@ -51,7 +53,7 @@ func openSendSocket(port uint16, v6 bool) (int, error) {
 	err = errors.Join(
 		prepareSending(fd, v6),
 		enable(fd, unix.SOL_SOCKET, unix.SO_REUSEADDR),
-		unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUF, 0),
+		unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUF, 0), // the smallest receive buffer: the socket is never read
 	)
 	if err == nil && v6 {
 		err = enable(fd, unix.IPPROTO_IPV6, unix.IPV6_V6ONLY)

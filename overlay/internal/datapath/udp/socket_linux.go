@@ -46,6 +46,7 @@ func prepare(fd uintptr, v6 bool) error {
 	if err := prepareSending(s, v6); err != nil {
 		return err
 	}
+	// Ask for the local address and the TOS byte of each received datagram.
 	if v6 {
 		return errors.Join(
 			enable(s, unix.IPPROTO_IPV6, unix.IPV6_RECVPKTINFO),
@@ -61,7 +62,7 @@ func prepare(fd uintptr, v6 bool) error {
 // prepareSending sets the options that send sockets need, too.
 func prepareSending(fd int, v6 bool) error {
 	if v6 {
-		// A temporary address expires within a day, and is never announced to peers.
+		// Prefer a stable source address. A temporary address expires within a day, and is never announced to peers.
 		_ = unix.SetsockoptInt(fd, unix.IPPROTO_IPV6, unix.IPV6_ADDR_PREFERENCES, preferPublic)
 	}
 	return allowFragments(uintptr(fd), v6, true)
@@ -102,12 +103,12 @@ func setMark(fd uintptr, mark uint32) error {
 type socket struct {
 	conn       *net.UDPConn // receives, and sends control datagrams
 	raw        syscall.RawConn
-	sendSize   int // the size of conn's send buffer in bytes
-	buffers    sendBuffers
+	sendSize   int         // the size of conn's send buffer in bytes
+	buffers    sendBuffers // the send sockets, for data
 	v6         bool
-	isData     func([]byte) bool // see Config
-	rtt        func([]byte, netip.AddrPort) time.Duration
-	overloads  *atomic.Uint64
+	isData     func([]byte) bool                          // Config.IsData; nil turns the AQM off
+	rtt        func([]byte, netip.AddrPort) time.Duration // Config.RTT
+	overloads  *atomic.Uint64                             // Config.Overloads
 	counters   *counters
 	maxSegment int       // the maximum GSO segment size; 0 without GSO
 	writers    sync.Pool // of *writer

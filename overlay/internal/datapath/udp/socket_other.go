@@ -108,9 +108,11 @@ func (r *Reader) Next() ([]byte, *Endpoint, error) {
 // More reports whether Next has a datagram without waiting.
 func (*Reader) More() bool { return false }
 
+// nextFits reports false, because this Reader has no further datagram that could join a batch.
 func (*Reader) nextFits(_, _ int) bool { return false }
 
 // await leaves the waiting to Next.
 func (*Reader) await() error { return nil }
 
+// handOver passes no datagrams without a copy, because only Linux has GRO messages.
 func (*Reader) handOver([][]byte, []int, []conn.Endpoint, *[]byte) int { return 0 }

@@ -10,7 +10,8 @@ import (
 	"syscall"
 )
 
-// Files holds sockets across a restart. *fdset.Set implements it.
+// Files holds sockets across a restart of the process. The port then stays open, and the datagrams that arrive meanwhile
+// wait in the socket's buffer. *fdset.Set implements it.
 type Files interface {
 	// Get returns a copy of a descriptor, or fs.ErrNotExist.
 	Get(name string) (int, error)
@@ -47,7 +48,8 @@ func inheritOrListen(files Files, network string, local netip.AddrPort) (*net.UD
 	return c, nil
 }
 
-// inherit closes f and returns its socket, with the options of this release.
+// inherit closes f and returns its socket. It sets the socket options again, because the previous process may have been
+// another release.
 func inherit(f *os.File, network string) (*net.UDPConn, error) {
 	defer func() { _ = f.Close() }() // the connection has a copy
 	pc, err := net.FilePacketConn(f)
