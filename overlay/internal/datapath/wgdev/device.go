@@ -35,8 +35,8 @@ type Device interface {
 	Peers() []Peer
 	// Stats returns the counters of each peer. Empty when closed, and for None.
 	Stats() map[trust.ExchangeKey]PeerStats
-	// Restart discards the session with a peer that has lost its own and starts a handshake, without
-	// waiting for it. It returns ErrClosed, or ErrNoPeer for a key that is not configured.
+	// Restart is for a peer that has lost its session, as in a restart. It discards this side's session and starts a
+	// handshake, without waiting for it. It returns ErrClosed, or ErrNoPeer for a key that is not configured.
 	Restart(key trust.ExchangeKey) error
 	// Initiate starts a handshake unless there is a session, without waiting for it. Errors as with
 	// Restart.
@@ -121,17 +121,18 @@ const (
 type Config struct {
 	// Kind of the device. Required.
 	Kind Kind
-	// Name of the network interface: 1 to 15 of the characters that wg-quick
-	// allows. Required for TUN; others have one only for the control socket.
+	// Name of the network interface: 1 to 15 of the characters that wg-quick allows. Required for TUN. For the other
+	// kinds, it only names the control socket.
 	Name string
 	// MTU in bytes, 1280 to 65455; 0 means DefaultMTU. For Given, 0 means that
 	// of the device.
 	MTU int
 	// Addresses of the InProcess network stack; see netstack.Stack.SetAddresses.
 	Addresses []netip.Addr
-	// SocketMemory of the InProcess network stack; see netstack.Stack.SetMemoryLimit.
+	// SocketMemory limits the TCP buffers of the InProcess network stack, in bytes; see netstack.Stack.SetMemoryLimit.
 	SocketMemory int
-	// Overloads of that stack; see netstack.Stack.SetOverloads.
+	// Overloads is a counter that rises when incoming packets queue for the CPU. The InProcess network stack then shrinks
+	// its receive windows; see netstack.Stack.SetOverloads.
 	Overloads *atomic.Uint64
 	// Device for Given. The device that Open returns owns it and closes it,
 	// also when Open fails.
@@ -157,12 +158,13 @@ type Config struct {
 	Egress *egress.Sender
 	// UseWireGuardGo selects wireguard-go as the driver instead of package wgfast.
 	UseWireGuardGo bool
-	// ShortBuffers says that Bind accepts few and short receive buffers, as that of package link does.
-	// wireguard-go's needs a whole batch of 64 KiB each.
+	// ShortBuffers says that Bind accepts few and short receive buffers, as the Bind of package link does. An InProcess
+	// device with wgfast then uses less memory. The Bind of wireguard-go needs a whole batch of buffers of 64 KiB each.
 	ShortBuffers bool
 	// Offload has the switches of TUN GSO and GRO.
 	Offload offload.Switches
-	// Files has the TUN device of the previous process under TUNFile, or gets the new one. It may be nil.
+	// Files keeps the TUN device open across a restart. Open takes over the device that Files has under TUNFile, or else
+	// stores the new device there. It may be nil.
 	Files *fdset.Set
 	// Start, if not nil, keeps a TUN device from reading packets until the channel is closed. It is for an interface that
 	// was taken over from the previous process, which is up already and has packets waiting.
@@ -244,7 +246,7 @@ func Open(c Config) (Device, error) {
 		if t, err = withOffloads(t, c.Offload.Resolve()); err != nil {
 			return nil, fmt.Errorf("interface %s: %w", c.Name, err)
 		}
-		return openUserspace(c, t, nil, mtu, newDriver)
+		return openUserspace(c, t, nil, mtu, newDriver) // nil: only an InProcess device has a network stack
 	case InProcess:
 		s, err := netstack.New(mtu, c.Addresses)
 		if err != nil {

@@ -15,7 +15,7 @@ import (
 // until the Device closes the driver.
 type guardedTUN struct {
 	tun.Device
-	read     egress.ReadFunc // Device.Read, or PlainConfig.Shape around it
+	read     egress.ReadFunc // Device.Read, or the wrapper around it that PlainConfig.Shape returns
 	failed   chan struct{}   // closed when the interface has failed
 	cause    error           // the read error; valid once failed is closed
 	closed   chan struct{}   // closed by Close

@@ -28,15 +28,18 @@ const (
 	labelMAC1    = "mac1----"
 )
 
-// initiationSender returns the public key of the sender of a handshake initiation that is addressed to own. It does the
-// responder's steps of the whitepaper, section 5.4.2, and keeps no state. A valid result shows that the sender has that
-// key, but not that the message is fresh: an initiation can be replayed.
+// initiationSender returns the public key of the sender of a handshake initiation that is addressed to own. The drivers
+// drop some initiations silently, and the device needs their sender to start a handshake from this side instead.
+//
+// The function does the responder's steps of the whitepaper, section 5.4.2, and keeps no state. A valid result shows that
+// the sender has that key, but not that the message is fresh: an initiation can be replayed.
 func initiationSender(own *ecdh.PrivateKey, b []byte) (from trust.ExchangeKey, ok bool) {
 	if len(b) != initiationSize || b[0] != typeInitiation {
 		return from, false
 	}
 	public := own.PublicKey().Bytes()
 	ephemeral, static, timestamp, mac1 := b[8:40], b[40:88], b[88:116], b[116:132]
+	// Check mac1 first, which is cheap. It covers all bytes before it, and shows that the message is meant for own.
 	macKey := digest([]byte(labelMAC1), public)
 	mac, err := blake2s.New128(macKey[:])
 	if err != nil {
@@ -52,6 +55,7 @@ func initiationSender(own *ecdh.PrivateKey, b []byte) (from trust.ExchangeKey, o
 	h = digest(h[:], public)
 	h = digest(h[:], ephemeral)
 	chain = derive(chain, ephemeral)[0]
+	// The field static is the sender's public key, encrypted.
 	senderKey, ok := openField(own, &chain, h, ephemeral, static)
 	if !ok {
 		return from, false

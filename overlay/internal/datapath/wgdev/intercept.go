@@ -10,9 +10,9 @@ import (
 	"golang.zx2c4.com/wireguard/tun"
 )
 
-// Interceptor takes outgoing packets from a Device before encryption and reinjects them later, for
-// network impairment. After encryption destinations could not be told apart, and the peer would drop
-// duplicates.
+// Interceptor takes outgoing packets from a Device before encryption and reinjects them later. It serves network
+// impairment: deliberate delay, loss or duplication, as with netem. That cannot be done after encryption, because the
+// destinations could not be told apart, and the peer would drop duplicates as replays.
 type Interceptor interface {
 	// Divert sets the destinations to intercept. The take function may also see packets to other destinations.
 	Divert([]netip.Prefix) error
@@ -24,15 +24,17 @@ type Interceptor interface {
 // takeFunc sees an outgoing packet, and reports true if the device must not send the packet. It must not keep the slice.
 type takeFunc = func(packet []byte) bool
 
-// Intercept opens the single Interceptor of a device. take must not block.
+// Intercept opens the single Interceptor of a device. take sees each outgoing packet, and reports true if the device must
+// not send the packet. take must not block.
 func Intercept(d Device, take func(packet []byte) bool) (Interceptor, error) {
 	switch d := d.(type) {
 	case *userspace:
 		d.driver.divert(&take)
 		return driverInterceptor{d.driver, d.driver.sender()}, nil
+	// This is the kernel's device. Its type exists only on Linux, so the case names its method instead.
 	case interface {
 		intercept(takeFunc) (Interceptor, error)
-	}: // the kernel's, on Linux
+	}:
 		return d.intercept(take)
 	}
 	return nil, errors.New("this gateway forwards no packets")
@@ -104,7 +106,7 @@ func (j *interceptTUN) Read(bufs [][]byte, sizes []int, offset int) (n int, err 
 			return 0, os.ErrClosed
 		case j.rest = <-j.reinjected:
 			return j.readReinjected(bufs, sizes, offset), nil
-		case err = <-j.readAhead(bufs, offset):
+		case err = <-j.readAhead(bufs, offset): // The background read has ended, so copy its packets to the caller.
 			j.ahead = nil
 			for ; n < j.n; n++ {
 				sizes[n] = copy(bufs[n][offset:], j.bufs[n][offset:offset+j.sizes[n]])

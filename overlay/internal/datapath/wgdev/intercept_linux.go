@@ -16,9 +16,10 @@ import (
 // interceptQueue is how many packets wait for this process: 60 ms at 1 Gbit/s.
 const interceptQueue = 5000
 
-// kernelInterceptor is a TUN interface through which nftables redirects the packets bound for the
-// WireGuard interface. Interface and rule end with the process, even if it is killed, and packets flow
-// directly again.
+// kernelInterceptor is the Interceptor of the kernel's WireGuard, whose packets do not pass through this process. It is a
+// TUN interface through which nftables redirects the packets bound for the WireGuard interface (fw.Diversion). A packet
+// that is written back to the TUN interface goes on to WireGuard. The interface and the rule end with the process, even
+// if it is killed, and packets flow directly again.
 type kernelInterceptor struct {
 	*fw.Diversion
 	file    *os.File

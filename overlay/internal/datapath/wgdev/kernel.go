@@ -22,9 +22,9 @@ type KernelDevice interface {
 	KeepInterface()
 }
 
-// OpenKernel opens a device on the kernel's WireGuard. Config is that of a TUN device. Of its Bind
-// only ParseEndpoint is used; the kernel's endpoints are updated at each Apply and each second. Root
-// can read the private key with wg(8).
+// OpenKernel opens a device on the kernel's WireGuard. Config is that of a TUN device. The kernel sends through a socket
+// of its own, so only the method ParseEndpoint of Config.Bind is used. The device copies the validated paths to the
+// kernel's endpoints at each Apply and each second. Root can read the private key with wg(8).
 //
 // If an earlier run of the same owner was killed, its interface is adopted with all sessions. Until
 // the first Apply, Stats includes that run's peers; the first Apply removes those that it does not

@@ -12,7 +12,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
-// kernelBatch translates changes into wgctrl peer configurations, in order.
+// kernelBatch translates changes into steps, in order. A step is one wgctrl peer configuration.
 //
 // Kernels before 6.16 cannot remove a single allowed IP. They can only replace a peer's whole list, and meanwhile packets
 // find no peer. So the batch moves the prefix to a dummy peer, and removes that peer at the end.
@@ -25,7 +25,7 @@ type kernelBatch struct {
 
 // add appends validated changes that start from the table before.
 func (p *kernelBatch) add(before *table, changes engine.Changes, endpoints map[trust.GatewayID]conn.Endpoint) {
-	t := before.clone()
+	t := before.clone() // t follows the changes, so that it knows the owner of a prefix at each step.
 	for _, c := range changes {
 		key := wgtypes.Key(c.Key)
 		switch c.Op {
@@ -41,7 +41,7 @@ func (p *kernelBatch) add(before *table, changes engine.Changes, endpoints map[t
 		case engine.AddPrefix:
 			p.assignPrefix(key, c.Prefix)
 		case engine.RemovePrefix:
-			if t.owner[c.Prefix] == c.Key {
+			if t.owner[c.Prefix] == c.Key { // A prefix that has moved to another peer stays there.
 				p.removePrefix(c.Prefix)
 			}
 		}
@@ -59,6 +59,7 @@ func (p *kernelBatch) assignPrefix(key wgtypes.Key, prefix netip.Prefix) {
 			return
 		}
 	}
+	// Only the dummy peer may be created by this step.
 	p.steps = append(p.steps, wgtypes.PeerConfig{PublicKey: key, UpdateOnly: key != p.dummy, AllowedIPs: []net.IPNet{network}})
 }
 
@@ -68,8 +69,9 @@ func (p *kernelBatch) removePrefix(prefix netip.Prefix) {
 	p.assignPrefix(p.dummy, prefix)
 }
 
-// keepalive makes the kernel send a keepalive, and start a handshake if there is no session: it does
-// so when a persistent keepalive is switched on (set_peer in drivers/net/wireguard/netlink.c).
+// keepalive makes the kernel send a keepalive, and start a handshake if there is no session. The kernel does that when a
+// persistent keepalive is switched on (set_peer in drivers/net/wireguard/netlink.c). So one step switches the persistent
+// keepalive on, and the next step switches it off again.
 func (p *kernelBatch) keepalive(key wgtypes.Key) {
 	for _, interval := range []time.Duration{time.Minute, 0} {
 		p.steps = append(p.steps, wgtypes.PeerConfig{PublicKey: key, UpdateOnly: true, PersistentKeepaliveInterval: &interval})
@@ -96,7 +98,8 @@ func (p *kernelBatch) requests() [][]wgtypes.PeerConfig {
 	return out
 }
 
-// externalEndpoint is a virtual endpoint that also serves devices which do not send through its Bind.
+// externalEndpoint is a virtual endpoint with the extra methods that the kernel's WireGuard needs. The kernel does not
+// send through the Bind, so it needs a real address, and the Bind does not see its traffic.
 type externalEndpoint interface {
 	// Address is where to send.
 	Address() netip.AddrPort

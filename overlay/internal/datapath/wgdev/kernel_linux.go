@@ -21,8 +21,11 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
-// kernel is a Device on the kernel's WireGuard. It has a socket of its own; the caller redirects the
-// WireGuard packets that arrive at the gateway's port to it.
+// kernel is a Device on the kernel's WireGuard. The kernel has a UDP socket of its own. The caller redirects the
+// WireGuard packets that arrive at the gateway's port to that socket.
+//
+// The kernel does not use the Bind and reports no events, so run polls the interface. It sets each peer's endpoint to the
+// validated path, tells the virtual endpoints of the traffic, and restarts the sessions that a peer has lost.
 //
 // The interface survives a killed process and keeps forwarding. The next run adopts it with its
 // sessions; the first Apply then removes what is no longer wanted.
@@ -34,21 +37,21 @@ type kernel struct {
 	client   kernelClient
 	bind     conn.Bind
 	endpoint func(trust.GatewayID) string // Config.EndpointText
-	dummy    wgtypes.Key                  // see kernelBatch
-	retrier  *retrier
-	table    atomic.Pointer[table]
+	dummy    wgtypes.Key                  // the key of a temporary peer, to which a prefix moves to be removed; see kernelBatch
+	retrier  *retrier                     // starts and retries handshakes
+	table    atomic.Pointer[table]        // the configured peers and prefixes
 
 	applying sync.Mutex                           // allows one change at a time, and guards the next four fields
 	adopted  bool                                 // peers of an earlier run may still be configured
 	before   map[trust.ExchangeKey]PeerStats      // counters of peers from before they were recreated
 	suspects map[trust.ExchangeKey]suspectSession // added by Restart, and resolved by checkSuspects
-	secrets  secrets
+	secrets  secrets                              // the preshared keys
 
 	endpointsMu sync.Mutex                          // guards endpoints
 	endpoints   map[trust.ExchangeKey]conn.Endpoint // the virtual endpoints, which know the validated paths
 
-	applied chan struct{}         // capacity 1: endpoints may have changed
-	sent    map[wgtypes.Key]int64 // bytes at the last poll; used by run only
+	applied chan struct{}         // capacity 1; makes run poll at once after an Apply
+	sent    map[wgtypes.Key]int64 // the bytes sent to each peer as of the last poll; used by run only
 
 	running sync.WaitGroup // retrier.run and run
 	keep    atomic.Bool    // Close leaves the interface
@@ -149,7 +152,7 @@ func (d *kernel) Apply(ctx context.Context, changes engine.Changes) error {
 		return err
 	}
 	current := d.table.Load()
-	next, err := current.with(changes)
+	next, err := current.with(changes) // This validates all changes before the first is made.
 	if err != nil {
 		return err
 	}
@@ -293,12 +296,13 @@ func (d *kernel) Initiate(key trust.ExchangeKey) error {
 	if err := d.checkPeer(key); err != nil {
 		return err
 	}
-	d.retrier.request(key, false)
+	const restart = false // A usable session stays.
+	d.retrier.request(key, restart)
 	return nil
 }
 
-// Restart only marks the session as suspect, and checkSuspects discards the session if it does not work. The peer may
-// use the kernel's WireGuard too, whose sessions survive a restart of the process.
+// Restart only marks the session as suspect, because the restarted peer may still have the session: the sessions of the
+// kernel's WireGuard survive a restart of the process. checkSuspects discards the session if it does not work.
 func (d *kernel) Restart(key trust.ExchangeKey) error {
 	if err := d.checkPeer(key); err != nil {
 		return err
@@ -355,7 +359,7 @@ func (d *kernel) Close() error {
 		d.applying.Lock()
 		defer d.applying.Unlock()
 		if own, ok := d.client.(ownedInterface); ok && d.keep.Load() {
-			d.err = own.Client.Close()
+			d.err = own.Client.Close() // This closes only wgctrl, and leaves the interface.
 		} else {
 			d.err = d.client.Close()
 		}

@@ -10,6 +10,9 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
+// The kernel's WireGuard does not use the Bind and reports no events. So kernel.run reads the kernel's peers each second,
+// and passes them as the argument have to the next three methods.
+
 // syncEndpoints sets the kernel's endpoints to the validated paths. Without a path, as after a
 // restart, the kernel's endpoint stays.
 func (d *kernel) syncEndpoints(have []wgtypes.Peer) {
@@ -27,8 +30,8 @@ func (d *kernel) syncEndpoints(have []wgtypes.Peer) {
 	}
 }
 
-// reportSent tells each virtual endpoint whether the kernel has sent to its peer since the last poll. The kernel counts
-// only bytes, so the longest packet may have had all of those bytes.
+// reportSent tells each virtual endpoint whether the kernel has sent to its peer since the last poll. The endpoint wants
+// the length of the longest packet, but the kernel counts only bytes. So reportSent passes an upper bound: all new bytes.
 func (d *kernel) reportSent(have []wgtypes.Peer) {
 	sent := make(map[wgtypes.Key]int64, len(have))
 	for _, peer := range have {
@@ -43,8 +46,8 @@ func (d *kernel) reportSent(have []wgtypes.Peer) {
 	d.sent = sent
 }
 
-// checkSuspects resolves the sessions that Restart has marked. A session that has since received data or completed a
-// handshake stays. Any other session is restarted after suspectTime.
+// checkSuspects resolves the sessions that Restart has marked as suspect, because their peer may have lost them. A session
+// that has since received data or completed a handshake stays. Any other session is restarted after suspectTime.
 func (d *kernel) checkSuspects(have []wgtypes.Peer) {
 	d.applying.Lock()
 	defer d.applying.Unlock()
@@ -54,18 +57,19 @@ func (d *kernel) checkSuspects(have []wgtypes.Peer) {
 		if !in {
 			continue
 		}
-		stats := statsOf(peer).plus(d.before[key])
+		stats := statsOf(peer).plus(d.before[key]) // d.before has the counts from before the peer was recreated.
 		switch {
 		case stats.Rx > suspect.stats.Rx, stats.LastHandshake.After(suspect.stats.LastHandshake):
 			delete(d.suspects, key)
 		case time.Since(suspect.since) >= suspectTime:
 			delete(d.suspects, key)
-			d.retrier.request(key, true)
+			const restart = true
+			d.retrier.request(key, restart)
 		}
 	}
 }
 
-// The methods below implement handshaker.
+// The next five methods implement handshaker, through which the retrier starts and watches handshakes.
 
 func (d *kernel) lastHandshakes() (func(trust.ExchangeKey) (time.Time, bool), error) {
 	have, err := d.client.Device(d.name)
@@ -96,12 +100,14 @@ func (d *kernel) initiate(key trust.ExchangeKey, restart bool) bool {
 	return d.configure(p) == nil
 }
 
+// recreate removes a peer and adds it again with its prefixes. The kernel's counters then start over, so recreate saves
+// them in d.before.
 func (d *kernel) recreate(key trust.ExchangeKey) {
 	d.applying.Lock()
 	defer d.applying.Unlock()
 	current := d.table.Load()
 	changes := current.recreation(key)
-	if len(changes) == 0 {
+	if len(changes) == 0 { // The peer was removed meanwhile.
 		return
 	}
 	for _, peer := range d.readPeers() {

@@ -47,6 +47,7 @@ func (n *none) Peers() []Peer {
 	return n.table.list()
 }
 
+// Restart only checks that the device is open and has the peer, because there are no sessions. So does Initiate.
 func (n *none) Restart(key trust.ExchangeKey) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()

@@ -14,14 +14,16 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
-// handshakeObserver wraps the Bind of a device, and reports handshake messages to the retrier. It reports the handshakes
-// that the device starts by itself when it has a packet to send, so that they are retried like requested handshakes. It
-// also reports incoming initiations and the device's responses, because the device drops some initiations silently.
+// handshakeObserver wraps the Bind of a device, and reports handshake messages to the retrier, which repeats a failed
+// handshake sooner than WireGuard does. The observer reports:
 //
-// Without it, two gateways that start sending to each other within the one-way latency, both with more
-// to follow, may have no session for minutes: each answers the other's handshake and drops its own,
-// and both retry 5 s later, again simultaneously. TestTrafficOfBothSidesAtOnceIsSettledSoon has
-// figures.
+//   - the handshakes that the device starts by itself when it has a packet to send, so that they are retried like
+//     requested handshakes;
+//   - incoming initiations and the device's responses, because the device drops some initiations silently.
+//
+// Without the observer, two gateways may have no session for minutes. That happens if both start sending to each other
+// within the one-way latency, and keep sending. Each answers the other's handshake and drops its own, and both retry
+// 5 s later, again simultaneously. TestTrafficOfBothSidesAtOnceIsSettledSoon has figures.
 type handshakeObserver struct {
 	conn.Bind
 	udp.Sender // for transport messages, which are not observed
@@ -37,8 +39,8 @@ type observedPeer struct {
 	last time.Time // when an initiation was sent
 }
 
-// After quietTime without initiations the next one starts a new series: WireGuard retransmits every 5
-// to 5.4 s.
+// quietTime separates two series of initiations. A series is a first initiation and its retransmissions, which WireGuard
+// sends every 5 to 5.4 s.
 const quietTime = 2 * rekeyTimeout
 
 func newHandshakeObserver(b conn.Bind, s *retrier) *handshakeObserver {
@@ -97,7 +99,7 @@ func (s *handshakeObserver) Open(port uint16) ([]conn.ReceiveFunc, uint16, error
 
 // Send implements conn.Bind.
 func (s *handshakeObserver) Send(bufs [][]byte, to conn.Endpoint) error {
-	if len(bufs) == 1 && len(bufs[0]) > 0 {
+	if len(bufs) == 1 && len(bufs[0]) > 0 { // The drivers send each handshake message in a call of its own.
 		switch b := bufs[0]; {
 		case len(b) == initiationSize && b[0] == typeInitiation:
 			s.initiated(to)

@@ -11,8 +11,9 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/offload"
 )
 
-// withOffloads turns off the disabled offloads of a TUN interface, on which wireguard-go has turned on all offloads. It
-// closes t if it fails.
+// withOffloads turns off the disabled offloads of a TUN interface, on which wireguard-go has turned on all offloads. GSO
+// is turned off in the kernel. GRO is done by wireguard-go's Write, so a groLimiter restricts it. withOffloads closes t
+// if it fails.
 func withOffloads(t tun.Device, disabled offload.Disabled) (tun.Device, error) {
 	if disabled.TUNGSO {
 		raw, err := t.File().SyscallConn()
@@ -57,7 +58,7 @@ func (g *groLimiter) Write(bufs [][]byte, offset int) (total int, last error) {
 }
 
 // batchLength returns how many leading packets may be written in one call. If UDP must not be coalesced, a batch ends
-// with its first UDP packet.
+// with its first UDP packet, which then has no other UDP packet to merge with.
 func (g *groLimiter) batchLength(bufs [][]byte, offset int) int {
 	if g.allAlone.Load() {
 		return 1

@@ -19,13 +19,14 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
-// Plain is a WireGuard device for peers that are not gateways: they may roam, have preshared keys and
-// are configured by the caller. Its methods are safe for concurrent use.
+// Plain is a wireguard-go device for peers that are not gateways, such as phones and routers with standard WireGuard.
+// Those peers may roam and have preshared keys. The caller configures them with UAPI lines, and the package comment's rules
+// for changes, endpoints and handshakes do not apply. The methods are safe for concurrent use.
 type Plain struct {
 	dev      *device.Device
-	tun      *guardedTUN
-	uapi     *uapiServer
-	refusals *refusals
+	tun      *guardedTUN // signals a failure of the interface
+	uapi     *uapiServer // the socket for wg(8); nil if it could not be created
+	refusals *refusals   // learns of refused packets from wireguard-go's log
 
 	mu     sync.RWMutex // read-locked while dev is in use; wireguard-go panics if it is closed meanwhile
 	closed bool
@@ -51,7 +52,8 @@ type PlainConfig struct {
 	// Device is the packet interface; nil means a kernel TUN interface with that name. OpenPlain owns
 	// it, also when it fails.
 	Device tun.Device
-	// Shape wraps the function that reads packets from the interface; see wireguard.Config.Shape. It may be nil.
+	// Shape wraps the function that reads packets from the interface, to queue them and limit their rate; see
+	// wireguard.Config.Shape. It may be nil.
 	Shape func(egress.ReadFunc) egress.ReadFunc
 	// Refused is called for each packet whose source is outside its peer's allowed IPs. It may be nil.
 	Refused func(ipv6 bool)
@@ -138,7 +140,7 @@ func (p *Plain) Peers() map[trust.ExchangeKey]PlainPeer {
 			current[peer] = true
 			out[key] = PlainPeer{PeerStats: s.stats, Endpoint: s.endpoint, StaleHandshake: p.refusals.staleHandshake(peer)}
 		}
-		p.refusals.keepOnly(current)
+		p.refusals.keepOnly(current) // This forgets the refusals of removed peers.
 		return err
 	})
 	return out
@@ -151,7 +153,7 @@ func (p *Plain) Initiate(key trust.ExchangeKey) error {
 		if peer == nil {
 			return ErrNoPeer
 		}
-		return peer.SendHandshakeInitiation(false)
+		return peer.SendHandshakeInitiation(false) // false: this is not a retransmission
 	})
 }
 

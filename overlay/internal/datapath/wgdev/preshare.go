@@ -44,7 +44,9 @@ func (d *userspace) Preshare(id trust.GatewayID, secret [32]byte) error {
 	}
 	return d.secrets.update(d.table.Load(), id, secret, func(key trust.ExchangeKey, secret [32]byte) error {
 		if secret != [32]byte{} {
-			defer d.retrier.onPresharedKey(key) // The retry must come after the driver has the key.
+			// A handshake in progress may have failed for lack of this key, so it is retried. The retry must come after the
+			// driver has the key.
+			defer d.retrier.onPresharedKey(key)
 		}
 		return d.driver.preshare(key, secret)
 	})

@@ -19,9 +19,9 @@ const (
 	rejectAfterTime = device.RejectAfterTime
 )
 
-// Retries of a handshake that was requested, or that starts when there is no session. WireGuard itself
-// waits 5 s (RekeyTimeout), also after two simultaneous handshakes have collided; so the two sides use
-// different delays here. Both exceed the longest RTT on earth by cable and satellite, 0.7 s.
+// These are the delays between retries of a handshake. WireGuard itself waits 5 s (RekeyTimeout) on both sides, so two
+// handshakes that have collided would collide again. The two sides therefore use different delays here. Both delays
+// exceed the longest RTT on earth by cable and satellite, 0.7 s.
 const (
 	firstRetry  = time.Second             // of the side with the smaller public key
 	secondRetry = 1700 * time.Millisecond // of the other side
@@ -35,12 +35,23 @@ const (
 	arriveRate = 100
 )
 
-// retrier starts and retries handshakes in a goroutine of its own. Its callers must not wait for the device, because the
-// device may be waiting for them. So request and the on… methods only record an event, and run handles the event.
+// retrier gets a session with a peer sooner than WireGuard's own timers would, and in cases in which they never would.
 //
 // A handshake that the retrier watches is an attempt. An attempt begins on request, when the device initiates without a
-// usable session, or when a peer without a usable session initiates. It ends when the device reports a new handshake
-// time, or after maxRetries retries.
+// usable session, or when a peer without a usable session initiates. Whenever the retry delay passes, the retrier starts
+// the handshake again. The attempt ends when the device reports a new handshake time, or after maxRetries retries.
+//
+// The retrier also handles a clock that was set back. WireGuard silently drops an initiation whose timestamp is not later
+// than the last timestamp from that peer, as a replay. So a gateway whose clock was set back cannot initiate:
+//
+//   - If the initiations of a peer stay unanswered, this side initiates instead, and keeps any session that it still has.
+//   - If both clocks were set back, neither side could initiate until its clock catches up. So if a peer keeps initiating
+//     while this side's attempt fails, the retrier recreates the peer, which clears its timestamp. An attacker could then
+//     have a recorded initiation accepted a second time, and would gain nothing: no session results without the peer's
+//     keys, and no usable session is given up.
+//
+// The retrier works in a goroutine of its own. Its callers must not wait for the device, because the device may be
+// waiting for them. So request and the on… methods only record an event, and run handles the event.
 type retrier struct {
 	dev  handshaker
 	own  trust.ExchangeKey
@@ -59,8 +70,8 @@ type retrier struct {
 	newPSK   map[trust.ExchangeKey]bool // the peer's preshared key has changed
 
 	// Used by run only.
-	pending  map[trust.ExchangeKey]*attempt
-	incoming map[trust.ExchangeKey]*incoming
+	pending  map[trust.ExchangeKey]*attempt  // the attempt with each peer
+	incoming map[trust.ExchangeKey]*incoming // whether the device answers each peer's initiations
 }
 
 // incoming tracks the initiations of a peer that has a session with this device.
@@ -168,15 +179,8 @@ func (r *retrier) postpone(answered map[trust.ExchangeKey]bool) {
 	}
 }
 
-// onInitiationReceived queues an incoming initiation for inspect. The initiations of a peer with a session need no
-// attention while the device answers them.
-//
-// A gateway whose clock was set back cannot initiate to peers that know its later timestamps, and they
-// drop its initiations silently. So those peers initiate instead, keeping any session they still have.
-// If both clocks were set back, neither side can initiate until its clock catches up; so a peer that
-// keeps initiating while our own attempts fail is recreated, which clears its timestamp. An attacker
-// could then have a recorded initiation accepted a second time, and would gain nothing: no session
-// results without the peer's keys, and no usable session is given up.
+// onInitiationReceived queues an incoming initiation for inspect, which finds the initiations that the device drops
+// because the peer's clock was set back. Any host can send initiations, so those beyond the rate limit are ignored.
 func (r *retrier) onInitiationReceived(initiation []byte) {
 	if !r.allowed.Allow() {
 		return
@@ -250,13 +254,13 @@ func (r *retrier) beginAll(wanted, begun map[trust.ExchangeKey]bool) {
 		case !known: // The peer was removed.
 		case a == nil || !last.Equal(a.before): // There is no attempt, or the attempt has succeeded.
 			r.begin(key, restart, last)
-		case restart: // The retries so far went to the peer's previous run.
+		case restart: // The peer has restarted during the attempt. The retries so far went to its previous run, and do not count.
 			a.retries = 0
 		}
 	}
 	now := time.Now()
 	for key := range begun {
-		// Never discard a usable session.
+		// A retry discards the session. So a handshake that only renews a usable session gets no attempt.
 		if last, known := latest(key); known && r.pending[key] == nil && expired(last, now) {
 			r.pending[key] = &attempt{before: last, due: now.Add(r.retryDelay(key))}
 		}
@@ -302,7 +306,8 @@ const unansweredLimit = rekeyTimeout - time.Second
 // without a response from the device. After it has reported true, the time starts over.
 func (r *retrier) unanswered(key trust.ExchangeKey, now time.Time) bool {
 	c := r.incomingOf(key)
-	// A response may be reported a moment before its initiation.
+	// Has the device answered since the series began? The comparison has a second of slack, because
+	// a response may be reported a moment before its initiation.
 	wasAnswered := !c.answered.Before(c.since.Add(-time.Second))
 	newSeries := c.since.IsZero() || now.Sub(c.since) > quietTime
 	if newSeries || wasAnswered {
@@ -330,8 +335,9 @@ func (r *retrier) incomingOf(key trust.ExchangeKey) *incoming {
 func (r *retrier) begin(key trust.ExchangeKey, restart bool, last time.Time) {
 	now := time.Now()
 	delete(r.pending, key)
-	// Without restart, any session that is not too old to send is good enough.
-	if r.dev.initiate(key, restart) && (restart || expired(last, now)) {
+	known := r.dev.initiate(key, restart)
+	// Without restart, any session that is not too old to send is good enough, and needs no attempt.
+	if known && (restart || expired(last, now)) {
 		r.pending[key] = &attempt{before: last, due: now.Add(r.retryDelay(key))}
 	}
 }
@@ -356,15 +362,15 @@ func (r *retrier) retry(now time.Time) {
 		}
 		if a.retries == maxRetries {
 			delete(r.pending, key)
-			if a.peerInitiates { // Both clocks may have been set back; see onInitiationReceived.
+			if a.peerInitiates { // Both clocks may have been set back, so clear the peer's last timestamp; see retrier.
 				r.dev.recreate(key)
-				r.dev.initiate(key, false)
+				r.dev.initiate(key, false) // false: the new peer has no session to discard
 			}
 			continue
 		}
 		a.retries++
 		a.due = now.Add(r.retryDelay(key))
-		r.dev.initiate(key, true)
+		r.dev.initiate(key, true) // Only a restart makes WireGuard send another initiation within 5 s.
 	}
 }
 

@@ -11,8 +11,9 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
-// table is the configured peers and allowed IPs of a device. Once published it is never changed, only
-// replaced.
+// table is the configured peers and allowed IPs of a device. A device validates changes on a copy of its table before
+// it touches the driver, so an invalid change leaves everything as it was. A table that the device has stored is never
+// changed, only replaced, so readers need no lock.
 type table struct {
 	own   trust.ExchangeKey // the device's public key, which no peer may have; zero if there is none
 	peers map[trust.ExchangeKey]trust.GatewayID
@@ -79,7 +80,8 @@ func (t *table) change(c engine.Change) error {
 	return nil
 }
 
-// recreation returns the changes that remove and add a peer; none if there is no such peer.
+// recreation returns the changes that remove a peer and add it again with the same prefixes. The result is empty if there
+// is no such peer.
 func (t *table) recreation(key trust.ExchangeKey) engine.Changes {
 	id, known := t.peers[key]
 	if !known {
@@ -109,7 +111,7 @@ func (t *table) list() []Peer {
 	return t.listWith(allowed)
 }
 
-// listWith returns the peers, ascending by ID, with these prefixes.
+// listWith returns the peers, ascending by ID. It takes their prefixes from allowed instead of t.owner.
 func (t *table) listWith(allowed map[trust.ExchangeKey][]netip.Prefix) []Peer {
 	out := make([]Peer, 0, len(t.peers))
 	for key, id := range t.peers {

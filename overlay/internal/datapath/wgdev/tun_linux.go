@@ -18,10 +18,11 @@ const cloneDevice = "/dev/net/tun"
 
 const (
 	// iffBackpressure makes a full TUN ring stop the interface's qdisc instead of dropping packets: IFF_BACKPRESSURE of
-	// include/uapi/linux/if_tun.h, since Linux 7.3. Older kernels ignore it.
+	// include/uapi/linux/if_tun.h, since Linux 7.3. Older kernels ignore it. The ring is the queue of the packets that this
+	// process has yet to read.
 	iffBackpressure = 0x0080
-	// shortRing is the length of the ring then. The qdisc has as much again, so together they absorb the same burst as
-	// the default ring of 500 packets.
+	// shortRing is the length of the ring on a kernel with iffBackpressure. The qdisc holds as many packets again, so
+	// together they absorb the same burst as the default ring of 500 packets.
 	shortRing = 256
 )
 
@@ -35,7 +36,8 @@ func hasBackpressure(fd int) bool {
 // use, also by a persistent TUN interface, which could not be restored afterwards.
 func openTUN(name string, mtu int) (tun.Device, error) { return openTUNFrom(nil, nil, name, mtu) }
 
-// openTUNFrom is openTUN with Config.Files and Config.Start.
+// openTUNFrom is openTUN for a gateway that keeps its interface across a restart. It takes over the interface in files, if
+// there is one. The driver gets no events of the interface until start is closed. Both arguments may be nil.
 func openTUNFrom(files *fdset.Set, start <-chan struct{}, name string, mtu int) (tun.Device, error) {
 	fd, err := inheritOrCloneTUN(files, name)
 	if err != nil {
@@ -49,7 +51,7 @@ func openTUNFrom(files *fdset.Set, start <-chan struct{}, name string, mtu int) 
 	if err := setMTU(name, mtu); err != nil {
 		return nil, errors.Join(err, t.Close())
 	}
-	if shorten { // if that fails, the default works too
+	if shorten { // An error is ignored, because the default length works too.
 		_, _ = interfaceIoctl(unix.SIOCSIFTXQLEN, name, func(r *unix.Ifreq) { r.SetUint32(shortRing) })
 	}
 	return withEvents(tunif.New(t), name, start), nil
@@ -64,7 +66,8 @@ func inheritOrCloneTUN(files *fdset.Set, name string) (int, error) {
 		}
 		_ = unix.Close(fd) // deleted or renamed since
 	}
-	fd, err := cloneTUN(name, unix.IFF_VNET_HDR|iffBackpressure) // the kernel hands over many segments of a flow as one packet
+	// With IFF_VNET_HDR, the kernel hands over many segments of a flow as one packet.
+	fd, err := cloneTUN(name, unix.IFF_VNET_HDR|iffBackpressure)
 	if err != nil {
 		return -1, err
 	}
@@ -86,7 +89,7 @@ func cloneTUN(name string, flags uint16) (int, error) {
 	return fd, nil
 }
 
-// attach creates the interface.
+// attach creates the interface, and attaches fd, an open clone device, to it. IFF_TUN_EXCL refuses an existing interface.
 func attach(fd int, name string, flags uint16) error {
 	request, err := unix.NewIfreq(name)
 	if err != nil {
@@ -116,4 +119,29 @@ func cloneError(err error) error {
 		return fmt.Errorf("%s: %w: may not be opened; run as root, and in a container allow the device", cloneDevice, err)
 	}
 	return fmt.Errorf("%s: %w", cloneDevice, err)
+}
+
+func setMTU(name string, mtu int) error {
+	_, err := interfaceIoctl(unix.SIOCSIFMTU, name, func(r *unix.Ifreq) { r.SetUint32(uint32(mtu)) })
+	if err != nil {
+		return fmt.Errorf("set mtu %d: %w", mtu, err)
+	}
+	return nil
+}
+
+// interfaceIoctl makes one of the requests of netdevice(7).
+func interfaceIoctl(what uint, name string, fill func(*unix.Ifreq)) (*unix.Ifreq, error) {
+	request, err := unix.NewIfreq(name)
+	if err != nil {
+		return nil, err
+	}
+	if fill != nil {
+		fill(request)
+	}
+	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = unix.Close(fd) }()
+	return request, unix.IoctlIfreq(fd, what, request)
 }

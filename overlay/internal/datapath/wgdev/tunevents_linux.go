@@ -2,7 +2,6 @@ package wgdev
 
 import (
 	"errors"
-	"fmt"
 	"os"
 	"sync"
 	"time"
@@ -25,7 +24,7 @@ type tunEvents struct {
 	tun.Device
 	name   string
 	events chan tun.Event
-	start  <-chan struct{} // Config.Start
+	start  <-chan struct{} // Config.Start: no event is sent until it is closed; nil: no wait
 	stop   chan struct{}
 	ended  sync.WaitGroup
 	once   sync.Once
@@ -94,7 +93,7 @@ func (e *tunEvents) run() {
 		case <-e.stop:
 			return
 		case <-changed:
-		case <-time.After(loop.Aligned(linkPollInterval)):
+		case <-time.After(loop.Aligned(linkPollInterval)): // Aligned makes the idle loops of the process wake up together.
 		}
 	}
 }
@@ -147,29 +146,4 @@ func isUp(name string) (bool, error) {
 		return false, err
 	}
 	return request.Uint16()&unix.IFF_UP != 0, nil
-}
-
-func setMTU(name string, mtu int) error {
-	_, err := interfaceIoctl(unix.SIOCSIFMTU, name, func(r *unix.Ifreq) { r.SetUint32(uint32(mtu)) })
-	if err != nil {
-		return fmt.Errorf("set mtu %d: %w", mtu, err)
-	}
-	return nil
-}
-
-// interfaceIoctl makes one of the requests of netdevice(7).
-func interfaceIoctl(what uint, name string, fill func(*unix.Ifreq)) (*unix.Ifreq, error) {
-	request, err := unix.NewIfreq(name)
-	if err != nil {
-		return nil, err
-	}
-	if fill != nil {
-		fill(request)
-	}
-	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
-	if err != nil {
-		return nil, err
-	}
-	defer func() { _ = unix.Close(fd) }()
-	return request, unix.IoctlIfreq(fd, what, request)
 }

@@ -14,9 +14,9 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
-// render writes changes in WireGuard's configuration protocol
-// (https://www.wireguard.com/xplatform/, with wireguard-go's sign for removing
-// one allowed prefix).
+// render writes changes in WireGuard's configuration protocol (https://www.wireguard.com/xplatform/). A public_key line
+// begins the block of a peer, and the following lines apply to that peer. A minus sign before an allowed IP is
+// wireguard-go's extension for removing one prefix.
 func render(changes engine.Changes, endpoint func(trust.GatewayID) string) string {
 	var b strings.Builder
 	var current trust.ExchangeKey // the peer to which the next lines apply
@@ -26,8 +26,8 @@ func render(changes engine.Changes, endpoint func(trust.GatewayID) string) strin
 	}
 	for _, c := range changes {
 		if c.Op == engine.AddPeer {
-			// Roaming is switched off when the first block ends. A packet that arrived before that may
-			// have moved the endpoint; the second block restores the endpoint permanently.
+			// The block is written twice. wireguard-go switches off roaming for a new peer only when its first block ends. A
+			// packet that arrived before that may have moved the endpoint, and the second block restores it permanently.
 			begin(c.Key)
 			fmt.Fprintf(&b, "endpoint=%s\n", endpoint(c.Peer))
 			begin(c.Key)
@@ -36,12 +36,12 @@ func render(changes engine.Changes, endpoint func(trust.GatewayID) string) strin
 		}
 		if c.Key != current {
 			begin(c.Key)
-			b.WriteString("update_only=true\n")
+			b.WriteString("update_only=true\n") // Otherwise the block would create a peer that does not exist.
 		}
 		switch c.Op {
 		case engine.RemovePeer:
 			b.WriteString("remove=true\n")
-			current = trust.ExchangeKey{}
+			current = trust.ExchangeKey{} // The next change needs a new block, even for the same key.
 		case engine.AddPrefix:
 			fmt.Fprintf(&b, "allowed_ip=%v\n", c.Prefix)
 		case engine.RemovePrefix:

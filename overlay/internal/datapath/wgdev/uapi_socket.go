@@ -25,12 +25,13 @@ const (
 	uapiLine    = 4096             // bytes of one line; the longest in the protocol is below 200
 )
 
-// errnoEPERM is EPERM as wg(8) wants it, negative like wireguard-go's others
-// (ipc.IpcErrorInvalid …).
+// errnoEPERM is EPERM as wg(8) expects it. It is negative, like wireguard-go's error codes (ipc.IpcErrorInvalid …).
 const errnoEPERM = -1
 
-// uapiServer serves the state of a device to wg(8), read-only: a change would make the device diverge
-// from the records.
+// uapiServer serves the state of a device to wg(8). It is read-only, because the gateway derives the configuration from
+// what the members of the mesh announce, and a manual change would make the device diverge from that.
+//
+// A request is the line "get=1" or "set=1", further lines, and an empty line. An answer ends with "errno=N" and an empty line.
 type uapiServer struct {
 	listener net.Listener
 	get      func(io.Writer) error // writes the state of the device

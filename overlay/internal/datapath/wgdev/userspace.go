@@ -26,16 +26,16 @@ type userspace struct {
 	endpoint func(trust.GatewayID) string // Config.EndpointText
 	driver   Driver
 	tun      *guardedTUN
-	stack    *netstack.Stack // nil unless in process
-	uapi     *uapiServer     // nil without a control socket
-	table    atomic.Pointer[table]
-	retrier  *retrier
+	stack    *netstack.Stack       // nil unless in process
+	uapi     *uapiServer           // nil without a control socket
+	table    atomic.Pointer[table] // the configured peers and prefixes
+	retrier  *retrier              // starts and retries handshakes
 
 	counting sync.Mutex                      // guards before
 	before   map[trust.ExchangeKey]PeerStats // counters of peers from before they were recreated
 
-	applying    sync.Mutex // one Apply at a time; guards secrets
-	secrets     secrets
+	applying    sync.Mutex     // one Apply at a time; guards secrets
+	secrets     secrets        // the preshared keys
 	starters    sync.WaitGroup // retrier.run and startAfter
 	uapiRunning sync.WaitGroup // uapi.run
 	closing     chan struct{}
@@ -93,7 +93,8 @@ func openUserspace(c Config, t tun.Device, stack *netstack.Stack, mtu int, newDr
 	return d, nil
 }
 
-// startAfter opens the port before the first packet is read, because a driver that is down drops packets.
+// startAfter waits for Config.Start, and then lets the driver read packets. It brings the driver up first, which opens
+// the port, because a driver that is down drops the packets that it reads.
 func (d *userspace) startAfter(start <-chan struct{}) {
 	select {
 	case <-start:
@@ -103,9 +104,12 @@ func (d *userspace) startAfter(start <-chan struct{}) {
 	}
 }
 
-// Resume prepares a TUN device that was taken over for the handshakes that its peers start when they see the restart.
-// Call it before any path is validated. It opens the port, so that no initiation is lost. It also sends this side's
-// initiations, which have no path yet. WireGuard then holds back further initiations, which would collide with the peers'.
+// Resume prepares a TUN device that was taken over from the previous run. Its peers start handshakes when they see the
+// restart, and those handshakes should succeed at the first try. Call Resume before any path is validated.
+//
+// Resume opens the port, so that no initiation of a peer is lost. It also makes this side initiate to every peer. Those
+// initiations go nowhere, because there is no path yet. But WireGuard then holds back further initiations, which would
+// collide with the initiations of the peers.
 func Resume(d Device) {
 	u, ok := d.(*userspace)
 	if !ok {
@@ -113,7 +117,7 @@ func Resume(d Device) {
 	}
 	if u.driver.Up() == nil { // After an error, the interface's up event repeats the call, and logs the error.
 		for key := range u.table.Load().peers {
-			u.driver.Initiate(key, false)
+			u.driver.Initiate(key, false) // false: no restart
 		}
 	}
 }
@@ -127,7 +131,7 @@ func (d *userspace) Apply(ctx context.Context, changes engine.Changes) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	next, err := d.table.Load().with(changes)
+	next, err := d.table.Load().with(changes) // This validates all changes before the first is made.
 	if err != nil {
 		return err
 	}
@@ -192,7 +196,7 @@ func (d *userspace) driverStats() map[trust.ExchangeKey]PeerStats {
 	return out
 }
 
-// The next five methods implement handshaker.
+// The next five methods implement handshaker, through which the retrier starts and watches handshakes.
 
 func (d *userspace) lastHandshakes() (func(trust.ExchangeKey) (time.Time, bool), error) {
 	return d.driver.LastHandshakes()
@@ -204,6 +208,8 @@ func (d *userspace) initiate(key trust.ExchangeKey, restart bool) bool {
 }
 func (d *userspace) rekey(key trust.ExchangeKey) { d.driver.Rekey(key) }
 
+// recreate removes a peer and adds it again with its prefixes. The driver's counters then start over, so recreate saves
+// them in d.before.
 func (d *userspace) recreate(key trust.ExchangeKey) {
 	d.applying.Lock()
 	defer d.applying.Unlock()
@@ -221,6 +227,7 @@ func (d *userspace) recreate(key trust.ExchangeKey) {
 func (d *userspace) Restart(key trust.ExchangeKey) error  { return d.requestSession(key, true) }
 func (d *userspace) Initiate(key trust.ExchangeKey) error { return d.requestSession(key, false) }
 
+// requestSession asks the retrier for a handshake. With restart, the current session is discarded.
 func (d *userspace) requestSession(key trust.ExchangeKey, restart bool) error {
 	if d.isClosed() {
 		return ErrClosed

@@ -14,7 +14,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
-// fast is the driver over package wgfast.
+// fast is the Driver over package wgfast, the project's own WireGuard implementation. Driver documents the methods.
 type fast struct {
 	dev      *wgfast.Device
 	bind     conn.Bind
@@ -54,6 +54,7 @@ func (f *fast) set(changes engine.Changes) error {
 			if err != nil {
 				return err
 			}
+			// The zero key means no preshared key. The Device sets that key afterwards, with preshare.
 			if err := f.dev.AddPeer(key, wgfast.Key{}, to); err != nil {
 				return err
 			}
@@ -101,9 +102,9 @@ func (f *fast) Initiate(key trust.ExchangeKey, restart bool) bool {
 
 func (f *fast) Rekey(key trust.ExchangeKey) { f.dev.Rekey(wgfast.Key(key)) }
 
-// Share replaces the set of peers that may send from a prefix in addition to its owner. Only wgfast
-// supports this; other WireGuard implementations have one peer for an address in both directions, and
-// Share does nothing for them.
+// Share replaces the set of peers that may send from a prefix in addition to its owner. WireGuard normally accepts a
+// source address only from the peer to which it also routes that address. Only wgfast can accept further peers, so Share
+// does nothing for the other drivers.
 func Share(d Device, senders map[netip.Prefix][]trust.ExchangeKey) {
 	u, ok := d.(*userspace)
 	if !ok {

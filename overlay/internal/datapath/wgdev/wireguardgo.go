@@ -15,13 +15,13 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
-// wireguardGo is the driver over wireguard-go.
+// wireguardGo is the Driver over wireguard-go, which is configured and read through UAPI text. Driver documents the methods.
 type wireguardGo struct {
 	dev      *device.Device
 	tun      *interceptTUN
 	endpoint func(trust.GatewayID) string
 	private  *ecdh.PrivateKey
-	bubble   bool // see Config.Bubble
+	bubble   bool // the device runs in a testing/synctest bubble
 }
 
 func newWireGuardGo(c Config, t tun.Device, bind conn.Bind) (Driver, error) {
@@ -57,7 +57,9 @@ func (l *wireguardGo) Set(changes engine.Changes) error {
 	return l.dev.IpcSet(render(changes, l.endpoint))
 }
 
-// setInBubble clears the finalizers of each new peer before a later change can remove it.
+// setInBubble is Set in a testing/synctest bubble. wireguard-go gives each peer finalizers, which would use channels of
+// the bubble from outside and so end the process. setInBubble makes the changes one by one, and clears the finalizers of
+// each new peer (disarm) before a later change can remove that peer.
 func (l *wireguardGo) setInBubble(changes engine.Changes) error {
 	for _, c := range changes {
 		if err := l.dev.IpcSet(render(engine.Changes{c}, l.endpoint)); err != nil {
@@ -112,7 +114,8 @@ func (l *wireguardGo) Initiate(key trust.ExchangeKey, restart bool) bool {
 	}
 	if restart {
 		peer.ExpireCurrentKeypairs()
-		_ = peer.SendHandshakeInitiation(false) // logged there, and tried again by timers
+		// false: this is not a retransmission. wireguard-go logs an error itself, and its timers try again.
+		_ = peer.SendHandshakeInitiation(false)
 	} else {
 		peer.SendKeepalive() // begins a handshake if there is none
 	}
@@ -121,7 +124,7 @@ func (l *wireguardGo) Initiate(key trust.ExchangeKey, restart bool) bool {
 
 func (l *wireguardGo) Rekey(key trust.ExchangeKey) {
 	if peer := l.dev.LookupPeer(device.NoisePublicKey(key)); peer != nil {
-		_ = peer.SendHandshakeInitiation(false) // logged there, and tried again by timers
+		_ = peer.SendHandshakeInitiation(false) // As in Initiate, wireguard-go handles an error itself.
 	}
 }
 
