@@ -11,7 +11,10 @@ import (
 )
 
 // allowedIPs is the cryptokey routing table (paper, section 2): the longest prefix decides which peer owns an
-// address. The zero value is empty. The table is safe for concurrent use.
+// address. The device sends the packets for an address to its owner, and accepts packets from that address from the
+// owner. Unlike in the paper, further peers may share a prefix: the device also accepts their packets from the prefix.
+//
+// The zero value is empty. The table is safe for concurrent use.
 type allowedIPs struct {
 	mu     sync.RWMutex // guards the fields below
 	owners lpm.Table[*Peer]

@@ -56,9 +56,10 @@ func messageSize(packet, mtu int) int {
 // keepalive.
 func (b *burst) encrypt(mtu int) (hasData bool) {
 	// Reserve room for all messages. No segment of a frame is longer than the first, and an MTU of 0 means full padding.
+	const noMTU = 0
 	maxSize := 0
 	for _, r := range b.runs {
-		maxSize += r.Count * messageSize(r.Value.(*frame).segmentSize(0), 0)
+		maxSize += r.Count * messageSize(r.Value.(*frame).segmentSize(0), noMTU)
 	}
 	b.data = slices.Grow(b.data, maxSize)
 	for _, r := range b.runs {
@@ -70,7 +71,8 @@ func (b *burst) encrypt(mtu int) (hasData bool) {
 			message := b.data[offset:]
 			class := byte(0)
 			padded := message[headerSize : len(message)-tagSize]
-			plaintext := f.paddedSegment(padded, i, i > r.First)
+			ownsPrevious := i > r.First // this loop has already encrypted the previous segment of the frame
+			plaintext := f.paddedSegment(padded, i, ownsPrevious)
 			if size > 0 { // not a keepalive
 				if r.Mark {
 					setCE(plaintext)
@@ -107,7 +109,7 @@ func (b *burst) send(p *Peer) bool {
 		return false
 	}
 	if b.session.needsRekey(d.now()) {
-		p.sendInitiation(false)
+		p.sendInitiation(false) // not a retransmission
 	}
 	return true
 }

@@ -11,6 +11,14 @@ import (
 	"golang.org/x/crypto/chacha20poly1305"
 )
 
+// Cookies protect a device against a flood of handshake messages, which cost public-key work. Every initiation and
+// response ends with two MACs. The first, mac1, is keyed with the receiver's public key, and is always required. The
+// second, mac2, is keyed with a cookie, and is required only while the receiver is under load.
+//
+// A cookie is a MAC of the sender's source address, under a secret of the receiver. Under load, the receiver answers a
+// message without a valid mac2 with a cookie reply. The sender uses that cookie when it retransmits, and so proves that
+// its source address is not forged.
+
 // cookieLifetime is how long a cookie and the secret behind the cookie are valid (paper, sections 5.4.4 and
 // 5.4.7).
 const cookieLifetime = 120 * time.Second
@@ -71,7 +79,8 @@ func (c *cookieChecker) validMAC2(b, address []byte) bool {
 	return hmac.Equal(sum[:], b[len(covered):])
 }
 
-// createReply returns the cookie reply to a handshake message (paper, section 5.4.7).
+// createReply returns the cookie reply to the handshake message b, which came from address (paper, section 5.4.7). It
+// first replaces the secret if that has expired.
 func (c *cookieChecker) createReply(b, address []byte) []byte {
 	c.mu.Lock()
 	if c.secretCreated.IsZero() || time.Since(c.secretCreated) > cookieLifetime {

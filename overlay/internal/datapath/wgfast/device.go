@@ -27,8 +27,8 @@ type Config struct {
 	Bind conn.Bind
 	// Egress has the send queues, which the device closes. With nil, the device creates its own queues.
 	Egress *egress.Sender
-	// Compact sizes the packet buffers by the MTU of Interface, which must not change then. Bind must end a batch
-	// before a datagram that does not fit its buffer. Otherwise each buffer takes the largest packet.
+	// Compact saves memory: it sizes the packet buffers by the MTU of Interface, not for the largest possible packet.
+	// With Compact, the MTU must not change, and Bind must end a batch before a datagram that does not fit its buffer.
 	Compact bool
 	// Offload says whether the device may coalesce the packets that it writes to Interface (TUN GRO).
 	Offload offload.Switches
@@ -42,7 +42,10 @@ type Config struct {
 	Now func() time.Time
 }
 
-// Device is a WireGuard device. Its methods are safe for concurrent use.
+// Device is a WireGuard device. It is up, with an open bind, from Up or from the interface's event "up" until the
+// interface goes down. Going down erases the sessions, and keeps the peers and their allowed IPs. Close is final.
+//
+// The methods of a Device are safe for concurrent use.
 type Device struct {
 	take atomic.Pointer[func([]byte) bool] // the callback of Divert; nil while no packets are diverted
 
@@ -59,7 +62,7 @@ type Device struct {
 	closing       atomic.Bool // Close has begun, so errors are no longer reported
 	running       atomic.Bool // the bind is open
 
-	offload offload.Disabled
+	offload offload.Disabled // the offloads that must not be used for writes to the interface
 	drops   drops
 
 	indices    indexTable
@@ -71,13 +74,13 @@ type Device struct {
 	limiter        ratelimiter.Ratelimiter // limits the handshake messages of each IP address under load
 	refunds        refunds                 // the tokens of limiter that authentic handshakes have earned back
 
-	configuring sync.RWMutex // held by Configure
+	configuring sync.RWMutex // held by Configure; a handshake worker waits for it before it answers an initiation
 
 	mu        sync.Mutex // guards the fields below
 	peers     map[Key]*Peer
 	up        bool
 	closed    bool
-	port      uint16
+	port      uint16         // the UDP port of the last Up, which the next Up opens again; 0 before the first Up
 	receivers sync.WaitGroup // the goroutines that read the open bind
 
 	background sync.WaitGroup // the goroutines that New starts
@@ -130,7 +133,8 @@ func New(c Config) (*Device, error) {
 	d.limiter.Init()
 	// Close ends these goroutines.
 	d.background.Go(func() {
-		if t, ok := d.tun.(interface{ AwaitStart() }); ok { // see wgdev.Config.Start
+		// The owner of the interface may delay the first read (wgdev.Config.Start).
+		if t, ok := d.tun.(interface{ AwaitStart() }); ok {
 			t.AwaitStart()
 		}
 		d.readInterface()
@@ -142,7 +146,7 @@ func New(c Config) (*Device, error) {
 	return d, nil
 }
 
-// now reads the monotonic clock of sessions and timers. The result is never zero.
+// now reads the monotonic clock of sessions and timers. The result is never zero, because zero stands for "not set".
 func (d *Device) now() time.Duration { return time.Since(d.started) + 1 }
 
 func (d *Device) reportError(operation string, err error) {

@@ -14,6 +14,18 @@
 // packets of a flow to its interface as one coalesced packet, without copying. On an idle link no packet waits for
 // another goroutine.
 //
+// # Terms
+//
+//   - The interface is the TUN interface, and the bind is the set of UDP sockets (conn.Bind).
+//   - A packet is a plaintext IP packet, and a message is a WireGuard datagram. A transport message carries one packet.
+//   - A frame is a packet in the send queue. The frame of a GSO packet has several segments, and each segment becomes
+//     one transport message.
+//   - A burst is the set of segments for one peer that one goroutine dequeues, encrypts and sends together.
+//   - A session is the pair of transport keys that one handshake yields.
+//   - An index is a random number by which one side identifies a handshake and its session. The other side repeats the
+//     number in its messages, as the receiver index.
+//   - A counter numbers the transport messages of a session, and is the nonce of a message.
+//
 // # Goroutines
 //
 // One goroutine reads the interface, one reads each socket, one watches the state of the interface, and up to four

@@ -7,6 +7,16 @@ import (
 	"golang.zx2c4.com/wireguard/tai64n"
 )
 
+// A handshake has two messages and five steps:
+//
+//  1. The initiator calls createInitiation, and keeps an initiatorState.
+//  2. The responder calls consumeInitiation, which reveals the initiator's public key, and looks up that peer.
+//  3. The responder calls authenticate with the keys of that peer.
+//  4. The responder calls createResponse, which yields its transport keys.
+//  5. The initiator calls consumeResponse, which yields the same keys with send and receive swapped.
+//
+// Both sides must mix the same values into their symmetricState in the same order, which the paper prescribes.
+
 // identity is the static key pair of this device.
 type identity struct{ private, public Key }
 
@@ -43,7 +53,8 @@ func (h *initiatorState) erase() {
 	h.ephemeral = Key{}
 }
 
-// createInitiation returns a handshake initiation without its MACs (paper, section 5.4.2).
+// createInitiation returns a handshake initiation, in which the MACs are still zero (paper, section 5.4.2). sender is
+// this device's index for the handshake.
 func (id *identity) createInitiation(peer *peerKeys, sender uint32, now tai64n.Timestamp) ([]byte, *initiatorState, error) {
 	private, public, err := newEphemeral()
 	if err != nil {
@@ -56,12 +67,14 @@ func (id *identity) createInitiation(peer *peerKeys, sender uint32, now tai64n.T
 	b = append(b, public[:]...)
 	h.state.mixKey(public[:])
 	h.state.mixHash(public[:])
+	// The DH of our ephemeral key and the peer's static key encrypts our static public key.
 	shared, err := dh(&private, peer.public[:])
 	if err != nil {
 		return nil, nil, err
 	}
 	key := h.state.mixAndDeriveKey(shared[:])
 	b = append(b, h.state.encryptAndHash(&key, id.public[:])...)
+	// The DH of both static keys encrypts the timestamp.
 	key = h.state.mixAndDeriveKey(peer.staticShared[:])
 	b = append(b, h.state.encryptAndHash(&key, now[:])...)
 	return b[:initiationSize], h, nil
@@ -111,7 +124,8 @@ func (h *responderState) authenticate(peer *peerKeys) (timestamp tai64n.Timestam
 	return tai64n.Timestamp(b), true
 }
 
-// createResponse returns the handshake response without its MACs, and the transport keys (paper, section 5.4.3).
+// createResponse returns the handshake response, in which the MACs are still zero, and the transport keys (paper,
+// section 5.4.3). sender is this device's index for the session.
 func (h *responderState) createResponse(peer *peerKeys, sender uint32) ([]byte, transportKeys, error) {
 	private, public, err := newEphemeral()
 	if err != nil {
@@ -126,6 +140,7 @@ func (h *responderState) createResponse(peer *peerKeys, sender uint32) ([]byte, 
 	defer s.erase()
 	s.mixKey(public[:])
 	s.mixHash(public[:])
+	// Mix in the DH of our ephemeral key with each of the initiator's two keys.
 	for _, theirs := range []*Key{&h.ephemeral, &peer.public} {
 		shared, err := dh(&private, theirs[:])
 		if err != nil {
@@ -134,7 +149,7 @@ func (h *responderState) createResponse(peer *peerKeys, sender uint32) ([]byte, 
 		s.mixKey(shared[:])
 	}
 	key := s.mixPreshared(&peer.preshared)
-	b = append(b, s.encryptAndHash(&key, nil)...)
+	b = append(b, s.encryptAndHash(&key, nil)...) // an empty field, whose tag authenticates the response
 	var keys transportKeys
 	keys.receive, keys.send = kdf2(&s.chainingKey, nil)
 	return b[:responseSize], keys, nil
@@ -150,6 +165,7 @@ func (h *initiatorState) consumeResponse(id *identity, peer *peerKeys, b []byte)
 	ephemeral := b[responseEphemeral:responseEmpty]
 	s.mixKey(ephemeral)
 	s.mixHash(ephemeral)
+	// Mix in the DH of the responder's ephemeral key with each of our two keys.
 	for _, ours := range []*Key{&h.ephemeral, &id.private} {
 		shared, err := dh(ours, ephemeral)
 		if err != nil {

@@ -8,6 +8,11 @@ import (
 	"golang.zx2c4.com/wireguard/conn"
 )
 
+// Handshake messages cost public-key work, so the socket readers leave them in a queue for a few workers. A worker makes
+// the cheap checks first. Every initiation and response needs a valid mac1, which proves that the sender knows this
+// device's public key. A long queue means that the device is under load. A message then also needs a valid mac2, which
+// proves with a cookie that its source address is real, and must be within the rate limit of that address.
+
 // The first three limits of the handshake queue are QueueHandshakeSize, UnderLoadQueueSize and UnderLoadAfterTime
 // of wireguard-go (device/queueconstants_default.go, device/constants.go).
 const (
@@ -98,7 +103,8 @@ func (d *Device) handleHandshake(b []byte) bool {
 }
 
 // admitUnderLoad reports whether a message may be processed under load. A sender without a valid cookie gets a
-// cookie reply (paper, section 5.3). A sender with a valid cookie needs a token, from refunds or from the rate limiter.
+// cookie reply (paper, section 5.3). A sender with a valid cookie needs a token: either a refund, which an earlier
+// accepted handshake from its address has earned, or a token of the rate limiter.
 func (d *Device) admitUnderLoad(h queuedHandshake) bool {
 	address := h.from.DstToBytes()
 	if !d.cookieChecker.validMAC2(h.message, address) {

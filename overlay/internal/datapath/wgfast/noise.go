@@ -24,7 +24,12 @@ const (
 type Key [32]byte
 
 // symmetricState is the state that both sides of a handshake compute: the chaining key C and the hash H (paper,
-// section 5.4).
+// section 5.4). The chaining key accumulates the secrets of the handshake, and all keys are derived from it. The hash
+// accumulates the public transcript. Each encrypted field has the hash as additional data, so a field decrypts only if
+// both sides have seen the same transcript.
+//
+// Kdf1, Kdf2 and Kdf3 of the paper are HKDF (RFC 5869) with one, two and three outputs. HKDF first extracts a
+// pseudorandom key, prk. Output n is then the HMAC, under prk, of output n-1 and the byte n.
 type symmetricState struct{ chainingKey, hash Key }
 
 // newSymmetricState returns the initial state of a handshake, given the responder's static public key.
@@ -38,19 +43,20 @@ func newSymmetricState(responder *Key) (s symmetricState) {
 
 func (s *symmetricState) mixHash(b []byte) { s.hash = hashOf(s.hash[:], b) }
 
-// mixKey is Kdf1 of the paper.
+// mixKey mixes b into the chaining key. It is Kdf1 of the paper.
 func (s *symmetricState) mixKey(b []byte) {
 	prk := hmacOf(s.chainingKey[:], b)
 	s.chainingKey = hmacOf(prk[:], []byte{1})
 }
 
-// mixAndDeriveKey is Kdf2: the second output is a key for the next field.
+// mixAndDeriveKey mixes b into the chaining key, and returns a key for the next encrypted field. It is Kdf2 of the paper.
 func (s *symmetricState) mixAndDeriveKey(b []byte) (key Key) {
 	s.chainingKey, key = kdf2(&s.chainingKey, b)
 	return key
 }
 
-// mixPreshared is Kdf3 with the pre-shared key, as section 5.4.3 uses it.
+// mixPreshared mixes the pre-shared key into the chaining key and the hash, and returns a key for the next encrypted
+// field. It is Kdf3, as section 5.4.3 uses it.
 func (s *symmetricState) mixPreshared(psk *Key) (key Key) {
 	prk := hmacOf(s.chainingKey[:], psk[:])
 	s.chainingKey = hmacOf(prk[:], []byte{1})

@@ -21,7 +21,10 @@ const (
 
 // Peer is a WireGuard peer. It costs no goroutine, and little memory while there is no session.
 //
-// A peer has up to three sessions. The device sends under current, and also receives under previous and next.
+// A peer has up to three sessions, so that a rekey loses no packet. The device sends under current, and also receives
+// under previous and next. If this device has initiated the handshake, the new session becomes current when the response
+// arrives. If the peer has initiated, the new session waits in next until the peer's first transport message confirms
+// that the peer has the keys. In both cases the old current session becomes previous.
 type Peer struct {
 	device   *Device
 	endpoint conn.Endpoint
@@ -40,7 +43,7 @@ type Peer struct {
 	removed         bool
 	cookie          cookieState
 	handshake       *initiatorState  // the handshake that this device initiated; nil if none is in progress
-	retransmissions int32            // of the initiation, since the last reason for a handshake
+	retransmissions int32            // how often the initiation was repeated since the last new reason for a handshake
 	lastSent        time.Duration    // when this device last sent an initiation or a response
 	hasSent         bool             // lastSent is valid
 	lastAccepted    time.Duration    // when this device last accepted an initiation
@@ -78,7 +81,7 @@ func (p *Peer) sendInitiation(retransmission bool) {
 	p.handshake = handshake
 	p.cookie.addMACs(b, &p.keys.public)
 	p.mu.Unlock()
-	p.timers.clear(keepaliveTimer)
+	p.timers.clear(keepaliveTimer) // the initiation makes a keepalive unnecessary
 	p.sendHandshake([][]byte{b}, len(b))
 	p.setTimer(retransmitTimer, rekeyTimeout+jitter())
 }
@@ -124,12 +127,13 @@ func (p *Peer) handleInitiation(handshake *responderState, size int) bool {
 		return false
 	}
 	p.cookie.addMACs(b, &p.keys.public)
-	p.rotateLocked(newSession(p, &keys, index, handshake.sender, false))
+	const initiator = false
+	p.rotateLocked(newSession(p, &keys, index, handshake.sender, initiator))
 	p.mu.Unlock()
 	p.rx.Add(uint64(size))
-	p.timers.clear(newHandshakeTimer)
-	p.setTimer(eraseKeysTimer, eraseAfter)
-	p.timers.clear(keepaliveTimer)
+	p.timers.clear(newHandshakeTimer)      // the peer is not silent
+	p.setTimer(eraseKeysTimer, eraseAfter) // the time counts from the newest session
+	p.timers.clear(keepaliveTimer)         // the response makes a keepalive unnecessary
 	p.sendHandshake([][]byte{b}, len(b))
 	return true
 }
@@ -150,11 +154,12 @@ func (p *Peer) handleResponse(b []byte, receiver, sender uint32) bool {
 	}
 	p.handshake.erase()
 	p.handshake = nil
-	p.rotateLocked(newSession(p, &keys, receiver, sender, true))
+	const initiator = true
+	p.rotateLocked(newSession(p, &keys, receiver, sender, initiator))
 	p.mu.Unlock()
 	p.rx.Add(uint64(len(b)))
-	p.timers.clear(newHandshakeTimer)
-	p.setTimer(eraseKeysTimer, eraseAfter)
+	p.timers.clear(newHandshakeTimer)      // the peer is not silent
+	p.setTimer(eraseKeysTimer, eraseAfter) // the time counts from the newest session
 	p.handshakeCompleted()
 	p.sendKeepalive() // confirms the session to the responder (paper, section 5.4.5)
 	return true
@@ -171,8 +176,9 @@ func (p *Peer) rotateLocked(s *session) {
 		p.previous = nil
 		return
 	}
-	// If next holds a session, wireguard-go drops the current session. After simultaneous handshakes, however, the
-	// peer sends under the current session for another round trip, so all three sessions stay.
+	// The session in next stays, and the current session becomes previous. Here this package differs from wireguard-go,
+	// which drops the current session if next holds a session. After simultaneous handshakes, the peer still sends under
+	// the current session for another round trip.
 	p.dropSessionLocked(p.previous)
 	p.previous = p.current.Swap(s)
 }
@@ -191,8 +197,9 @@ func (p *Peer) confirmSession(s *session) {
 		p.mu.Unlock()
 		return
 	}
-	// handleInitiation sets both times to the same value, and a later initiation of this device advances lastSent.
-	// Equal times therefore mean that this device's handshake was already in progress when the peer initiated.
+	// If both sides have initiated at once, the peer's handshake has succeeded, and this device's handshake is not needed.
+	// A handshake that this device has started later must continue. The two times tell the cases apart: handleInitiation
+	// sets both to the same value, and a later initiation of this device advances lastSent.
 	if p.handshake != nil && p.lastSent == p.lastAccepted {
 		p.abortHandshakeLocked()
 	}
@@ -227,7 +234,7 @@ func (p *Peer) restart() {
 		p.next.expire()
 	}
 	p.mu.Unlock()
-	p.sendInitiation(false)
+	p.sendInitiation(false) // not a retransmission
 }
 
 // erase discards all sessions, the handshake state and the queued packets.

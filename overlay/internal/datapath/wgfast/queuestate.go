@@ -27,7 +27,9 @@ var sendCounterNames = [sendCounters]string{
 
 func (s *sender) count(c sendCounter, n int) { s.counters[c].Add(uint64(n)) }
 
-// Drop implements egress.Packet. A dropped keepalive is not counted, because the host did not send it.
+// Drop implements egress.Packet: it releases segments that the queue has dropped. Drop counts only the reason fq.Trimmed,
+// which this package causes when a peer has no usable session. A dropped keepalive is not counted, because the host did
+// not send it.
 func (f *frame) Drop(segments int, why fq.Reason) {
 	if why == fq.Trimmed && len(f.packet) > 0 {
 		f.peer.device.sender.count(dropNoSession, segments)
@@ -76,8 +78,10 @@ func (d *Device) SetPeerRate(public Key, rate int64) {
 	})
 }
 
-// busyBytes is the number of bytes sent after which a peer is busy, so that package shaping probes the delay of its
-// path. One probe for so many bytes adds 2 % of traffic.
+// Package shaping probes the delay only of paths that carry traffic. It waits for a signal on Device.Busy, and then
+// fetches the busy peers with Device.TakeBusy.
+
+// busyBytes is the number of bytes sent after which a peer is busy. One probe for so many bytes adds 2 % of traffic.
 const busyBytes = 8 << 10
 
 // noteBusyLocked lists a peer for TakeBusy, once busyBytes were sent to the peer since TakeBusy last returned that peer.

@@ -15,6 +15,10 @@ import (
 // goroutine. Across receivers, the packets of a peer stay in the order of the calls to add.
 //
 // For each batch, the goroutine calls begin, then add for each message, and then finish.
+//
+// Several receivers decrypt in parallel, and tickets restore the order. add groups consecutive messages of one session
+// into a run, and draws a numbered ticket for the run from the peer's sequencer, which is a ticket lock. finish decrypts
+// all runs, and delivers each run when the runs with earlier tickets have been delivered.
 type receiver struct {
 	device *Device
 	out    writer
@@ -62,7 +66,8 @@ func (r *receiver) add(b []byte, from conn.Endpoint) {
 }
 
 // addTransport appends a transport message to the last run, or starts a run if the message is of another session. A new
-// run takes a ticket, which fixes its place in the delivery order of the peer.
+// run takes a ticket, which fixes its place in the delivery order of the peer. addTransport drops a message whose
+// session is unknown or has expired.
 func (r *receiver) addTransport(b []byte, ecn byte) {
 	index := binary.LittleEndian.Uint32(b[transportReceiver:])
 	if len(r.runs) == 0 || r.runs[len(r.runs)-1].session.localIndex != index {
@@ -120,7 +125,7 @@ func (r *receiver) deliver(s *session, messages []transportMessage) {
 	)
 	r.packets = r.packets[:0]
 	for _, m := range messages {
-		if m.b == nil {
+		if m.b == nil { // decrypt has counted the drop
 			continue
 		}
 		if !s.acceptCounter(binary.LittleEndian.Uint64(m.b[transportCounter:])) {
@@ -147,7 +152,7 @@ func (r *receiver) deliver(s *session, messages []transportMessage) {
 			drops.add(dropCongestionMark, 1)
 		default:
 			allowed = from
-			r.packets = append(r.packets, m.b[:headerSize+n])
+			r.packets = append(r.packets, m.b[:headerSize+n]) // without the padding; the message header is the headroom
 		}
 	}
 	if bytes > 0 {
@@ -161,24 +166,12 @@ func (r *receiver) deliver(s *session, messages []transportMessage) {
 	}
 }
 
-// deviceWriter writes to a tun.Device, which does not say which packets it refused.
-type deviceWriter struct {
-	tun   writer
-	drops *drops
-}
-
-func (w deviceWriter) Write(bufs [][]byte, offset int) (int, error) {
-	n, err := w.tun.Write(bufs, offset)
-	if err != nil {
-		w.drops.add(dropInterfaceWrite, max(len(bufs)-n, 1))
-	}
-	return n, err
-}
-
 // recordReceived updates the counter and the timers after authentic transport messages. hasData is false if all
 // messages were keepalives.
 func (p *Peer) recordReceived(bytes uint64, hasData bool, now time.Duration) {
 	p.rx.Add(bytes)
+	// The peer is not silent, so no new handshake is needed. If this device sends nothing in return for the data, a
+	// keepalive must tell the peer the same (paper, section 6.5).
 	p.timers.clear(newHandshakeTimer)
 	if hasData && !p.timers.isSet(keepaliveTimer) {
 		p.setTimer(keepaliveTimer, keepaliveTimeout)

@@ -17,10 +17,13 @@ const bulkSegments = 32
 
 // sender queues the packets for all peers, encrypts on all CPUs, and sends the packets of each peer in order. A
 // goroutine dequeues one burst at a time, and reserves the burst's counters and its position in the peer's send
-// order in the same step.
+// order in the same step. Bursts may then finish their encryption in any order.
 //
 // A frame passes classify and enqueueLocked into the queue of its peer. egress.Sender picks the next peer and calls
 // Peer.SendBurstLocked, which dequeues and encrypts a burst. transmitLocked then sends the bursts in dequeue order.
+//
+// Packets wait in the queue, where fair queueing can still reorder or drop them, whenever they cannot leave soon. The
+// queue of a peer is therefore paused while the peer has no session, the socket is full, or enough bursts are in flight.
 type sender struct {
 	*egress.Sender // its lock guards busy and Peer.out, and is taken after Peer.mu
 
@@ -59,8 +62,9 @@ func newSender(d *Device, queues *egress.Sender) *sender {
 	}
 }
 
-// serve queues the frames from the interface reader, and sends. more and polls are those of frameSource. again tells
-// the reader to read without waiting and to call serve again; see egress.Sender.ServeLocked.
+// serve queues the frames from the interface reader, and sends. more says that further packets probably wait in the
+// interface, and polls says that the reader can read without blocking. again tells the reader to read without waiting
+// and to call serve again, because another burst is ready; see egress.Sender.ServeLocked.
 func (s *sender) serve(frames []*frame, more, polls bool) (again bool) {
 	s.classify(frames)
 	s.Lock()
@@ -100,6 +104,7 @@ func (s *sender) classify(frames []*frame) {
 	}
 }
 
+// flowOf returns the hash that selects the flow queue of a packet. With OneFlow, all packets share one flow queue.
 func (s *sender) flowOf(packet []byte) uint32 {
 	if s.OneFlow {
 		return 0
@@ -119,6 +124,7 @@ func (s *sender) enqueueLocked(frames []*frame) {
 			f.free()
 			continue
 		}
+		// Describe the frame to the queue. Size and LastSize are the sizes on the wire of a full and of the last segment.
 		f.Value = f
 		f.Segments = n
 		f.pending = n
@@ -155,10 +161,10 @@ func (p *Peer) SendBurstLocked(now time.Duration) {
 	if session == nil || !session.canSend(s.device.now()) {
 		out.noSession = true
 		out.waitedForSession = true
-		s.Queues.Trim(&out.queue, maxStaged)
+		s.Queues.Trim(&out.queue, maxStaged) // bounds the packets that wait for the handshake
 		s.updatePauseLocked(p)
-		s.Unlock()
-		p.sendInitiation(false)
+		s.Unlock()              // sendInitiation takes Peer.mu, which must not be taken after the sender's lock
+		p.sendInitiation(false) // not a retransmission
 		s.Lock()
 		return
 	}
@@ -167,7 +173,7 @@ func (p *Peer) SendBurstLocked(now time.Duration) {
 		return
 	}
 	if count >= bulkSegments {
-		s.WakeLocked()
+		s.WakeLocked() // another goroutine takes the next burst while this goroutine encrypts
 	}
 	s.Unlock()
 	hasData := b.encrypt(int(s.device.mtu.Load()))
@@ -224,6 +230,7 @@ func (s *sender) dequeueLocked(p *Peer, session *session, now time.Duration) (b 
 func (s *sender) transmitLocked(p *Peer) (done bool) {
 	out := &p.out
 	for n := 0; out.first != nil && out.first.encrypted; n++ {
+		// Bound the time that this goroutine spends on one peer.
 		if n == 2*s.CPUs && !s.ClosedLocked() {
 			return false
 		}
@@ -241,7 +248,7 @@ func (s *sender) transmitLocked(p *Peer) (done bool) {
 				s.updatePauseLocked(p)
 			}
 			return false
-		case b.full && !out.socketFull:
+		case b.full && !out.socketFull: // the limit has cut the burst short although the socket has room
 			out.burstLimit.Increase()
 		}
 		out.first = b.next
@@ -270,7 +277,7 @@ func (s *sender) transmitRest(p *Peer) {
 			s.Lock()
 		}
 		done = s.transmitLocked(p)
-		s.WakeLocked()
+		s.WakeLocked() // transmitLocked may have resumed the queue
 	}
 }
 
@@ -279,7 +286,7 @@ func (s *sender) resume(p *Peer, keepalive bool) {
 	s.Lock()
 	defer s.Unlock()
 	if keepalive && p.out.queue.Len() == 0 && !p.out.removed {
-		f := newFrame(0)
+		f := newFrame(0) // an empty frame is a keepalive
 		f.peer = p
 		f.Flow = 0
 		f.ECT = false
@@ -317,6 +324,8 @@ func (p *Peer) flush() { p.device.sender.resume(p, false) }
 // messages are keepalives.
 func (p *Peer) recordSent(bytes int, hasData bool) {
 	p.tx.Add(uint64(bytes))
+	// Any message makes a keepalive unnecessary. The peer must answer data, at least with a keepalive. If the peer stays
+	// silent, this device starts a new handshake (paper, section 6.5).
 	p.timers.clear(keepaliveTimer)
 	if hasData && !p.timers.isSet(newHandshakeTimer) {
 		p.setTimer(newHandshakeTimer, keepaliveTimeout+rekeyTimeout+jitter())

@@ -11,9 +11,12 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/udp"
 )
 
-// socket is one receive function of the bind, and the goroutines that serve the function. The goroutines read in
-// turn, and each decrypts and delivers its own batch, so no packet changes its CPU. One goroutine serves alone
-// until its batches show a backlog; then that goroutine wakes workers.
+// socket is one receive function of the bind, and the goroutines that serve the function. Only the goroutine that holds
+// the read token may read. That goroutine reads one batch of datagrams, passes the token on, and then decrypts and
+// delivers the batch itself, so no packet changes its CPU.
+//
+// One goroutine serves alone until a large batch shows a backlog. That goroutine then wakes further goroutines, the
+// workers, which sleep again after a small batch.
 type socket struct {
 	device       *Device
 	receive      conn.ReceiveFunc
@@ -26,8 +29,8 @@ type socket struct {
 const (
 	// maxReceivers is the maximum number of goroutines for a socket. Further goroutines would only wait for the token.
 	maxReceivers = 8
-	// backlogBatch is the number of datagrams above which a batch is a backlog: more than one GRO
-	// packet has (UDP_GRO_CNT_MAX of the kernel).
+	// backlogBatch is the number of datagrams above which a batch shows a backlog. One GRO packet has at most so many
+	// datagrams (UDP_GRO_CNT_MAX of the kernel), so a larger batch means that several packets were waiting.
 	backlogBatch = 64
 )
 
@@ -79,7 +82,7 @@ func (s *socket) serveBatch(r *receiver, b *udp.Batch) int {
 		return readEnded
 	}
 	n := s.read(b)
-	if n < 0 {
+	if n == readEnded { // end all goroutines of the socket
 		close(s.readToken)
 		close(s.wake)
 		return readEnded
@@ -134,11 +137,12 @@ const (
 	idleBatch = 8
 )
 
-// newBatch returns a full batch, or with Config.Compact a batch of at most compactCount datagrams.
+// newBatch allocates the buffers for one read. Without Config.Compact, it returns batchSize buffers for the largest
+// datagram. With Config.Compact, the buffers fit the MTU, and there are at most compactCount buffers.
 func (s *socket) newBatch(compactCount int) *udp.Batch {
 	size := min(max(s.device.maxPacketSize+overhead, jumboFrame), maxPacket)
 	count := s.batchSize
-	if size < maxPacket {
+	if compact := size < maxPacket; compact {
 		count = min(count, compactCount)
 	}
 	// The first buffer takes any datagram: a peer may have a larger MTU.

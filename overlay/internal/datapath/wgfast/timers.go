@@ -31,8 +31,10 @@ const (
 	timerCount
 )
 
-// timers multiplexes the timers of a peer onto one runtime timer. Setting or clearing a timer usually costs one
-// atomic store. The runtime timer may therefore fire early, and is then scheduled for the next deadline.
+// timers multiplexes the timers of a peer onto one runtime timer. The data path sets and clears timers for every burst,
+// so that must be cheap: it usually costs one atomic store of a deadline. The runtime timer is moved only if a deadline
+// is earlier than its scheduled time. The runtime timer may therefore fire before any deadline has passed, and is then
+// scheduled for the next deadline.
 type timers struct {
 	deadlines [timerCount]atomic.Int64 // on the clock of the device; 0 if the timer is not set
 	next      atomic.Int64             // when the runtime timer fires; 0 if it is not scheduled
@@ -54,7 +56,7 @@ func (t *timers) set(id timerID, now, delay time.Duration, callback func()) {
 
 // clear cancels a timer. The runtime timer stays scheduled.
 func (t *timers) clear(id timerID) {
-	if t.deadlines[id].Load() != 0 {
+	if t.deadlines[id].Load() != 0 { // saves an atomic write for a timer that is not set
 		t.deadlines[id].Store(0)
 	}
 }

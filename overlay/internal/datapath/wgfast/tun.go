@@ -16,7 +16,8 @@ type frameSource interface {
 	polls() bool
 }
 
-// deviceSource reads any tun.Device.
+// deviceSource is the frameSource for any tun.Device. Such a device returns single packets, which deviceSource joins
+// into frames with several segments.
 type deviceSource struct {
 	tun   tun.Device
 	bufs  [][]byte
@@ -41,7 +42,8 @@ func (s *deviceSource) read(frames []*frame, _ bool) ([]*frame, bool, error) {
 	if errors.Is(err, tun.ErrTooManySegments) { // segments were lost, but the interface still works
 		err = nil
 	}
-	return frames, n >= bulkSegments, err
+	more := n >= bulkSegments // a large batch suggests a backlog
+	return frames, more, err
 }
 
 func (s *deviceSource) packet(i int) []byte { return s.bufs[i][headerSize:][:s.sizes[i]] }
@@ -81,12 +83,13 @@ func (d *Device) readInterface() {
 		var more bool
 		var err error
 		frames, more, err = in.read(frames[:0], wait)
+		// With Device.Divert, a callback sees each packet first, and may take the packet out of the data path.
 		if take := d.take.Load(); take != nil {
 			kept := divert(spare[:0], frames, *take)
 			spare = frames
 			frames = kept
 		}
-		again := d.sender.serve(frames, more, in.polls())
+		again := d.sender.serve(frames, more, in.polls()) // another burst is ready, so the next read must not block
 		wait = !again
 		clear(frames)
 		if err != nil {
@@ -96,4 +99,18 @@ func (d *Device) readInterface() {
 			return
 		}
 	}
+}
+
+// deviceWriter writes to a tun.Device, which does not say which packets it refused.
+type deviceWriter struct {
+	tun   writer
+	drops *drops
+}
+
+func (w deviceWriter) Write(bufs [][]byte, offset int) (int, error) {
+	n, err := w.tun.Write(bufs, offset)
+	if err != nil {
+		w.drops.add(dropInterfaceWrite, max(len(bufs)-n, 1))
+	}
+	return n, err
 }

@@ -19,16 +19,17 @@ const (
 	maxReadBytes   = 1 << 20
 )
 
-// sparseWakeups is the number of successive wake-ups for a single packet after which the reader expects no batch. The
-// reader then sends the first packet before it reads again, which saves a read of the empty interface.
+// sparseWakeups detects sparse traffic. The reader normally reads until the interface is empty, and then sends. For a
+// single packet, the last read finds nothing and only delays the packet. So after sparseWakeups successive wake-ups that
+// each brought a single packet, the reader sends the first packet of a wake-up before it reads again.
 const sparseWakeups = 8
 
 // kernelSource reads a TUN interface of the kernel, which hands over up to 64 KiB of a flow as one packet.
 type kernelSource struct {
 	raw     syscall.RawConn
 	device  *Device
-	next    *frame // the buffer for the next read
-	yielder *nonblock.Yielder
+	next    *frame                // the buffer for the next read
+	yielder *nonblock.Yielder     // lets the runtime poll the network while the reader never blocks
 	readAll func(fd uintptr) bool // drain, as the callback of raw.Read
 
 	hasRead       bool // a packet was read since the last wait for the interface
@@ -41,7 +42,8 @@ type kernelSource struct {
 	failed bool     // a read has failed
 }
 
-// newFrameSource returns a kernelSource if the interface has virtio headers.
+// newFrameSource returns a kernelSource if the interface has virtio headers, which describe GSO packets. For any other
+// interface it returns a deviceSource.
 func newFrameSource(d *Device) frameSource {
 	raw := tunif.RawConn(d.tun)
 	if raw == nil {
@@ -137,6 +139,8 @@ func (s *kernelSource) add(b []byte) {
 		return
 	}
 	f := s.next
+	// s.next has the largest size of frame. A packet that fits the next smaller size is copied, and s.next is used again.
+	// A longer packet keeps the buffer into which it was read.
 	if packet := b[tunif.HeaderSize:]; len(packet) <= frameSizes[f.sizeClass-1] {
 		f = frameOf(packet)
 	} else {
