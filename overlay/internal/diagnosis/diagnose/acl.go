@@ -33,6 +33,7 @@ func (t *tracer) acl(ctx context.Context) bool {
 // droppedByACL reports whether a firewall chain of meshd on this gateway has dropped the flow, and the ACL denies the
 // flow. In that case it also adds the failed ACL stage.
 func (t *tracer) droppedByACL(ctx context.Context) bool {
+	// Our own rules also drop packets from sources that are not announced, which has nothing to do with the ACL.
 	mayEnforceACL := func(r fw.Rule) bool { return r.Ours && !r.RejectsSource() }
 	if !slices.ContainsFunc(t.here.Fates[flowtrace.Request].Drops, mayEnforceACL) {
 		return false
@@ -70,13 +71,13 @@ func (t *tracer) howToAllow(v peerapi.Verdict) string {
 		allow = "outbound " + allow
 	}
 	switch {
-	case v.Rule == reconcile.RuleExitNetworks:
+	case v.Rule == reconcile.RuleExitNetworks: // the destination is in a network of the exit, not in the internet
 		return "grant that network to " + v.Gateway
-	case v.Rule == reconcile.RuleExitAddress:
+	case v.Rule == reconcile.RuleExitAddress: // the destination is the public address of the exit
 		return fmt.Sprintf("add %q to the ACL of %s; a DNAT rule for the port must also match packets from the mesh", allow, v.Organisation)
-	case v.Rule == peers.PolicyPending:
+	case v.Rule == peers.PolicyPending: // a gateway denies everything until its ACL has arrived
 		return "wait for the policy, or run meshd policy set on an issuer of " + v.Organisation
-	case policy.IsLocal(v.Rule):
+	case policy.IsLocal(v.Rule): // the rule is in the configuration of that gateway, not in the organisation's ACL
 		return fmt.Sprintf("put %q before that rule in the meshd.yaml of %s", allow, v.Gateway)
 	case v.Line == 0: // no rule has matched
 		return fmt.Sprintf("add %q to the ACL, and run meshd policy set on an issuer of %s", allow, v.Organisation)

@@ -23,6 +23,9 @@ import (
 
 // This file has the far gateway's part of a trace. The requester starts an observation with OpObserve, sends its test
 // packets, and fetches the result with OpObserved. A requester without such an observation sends OpTrace instead.
+//
+// A trace must not reveal more than the requester may know. A requester may ask only about a flow that it is allowed to
+// send to this gateway. A requester of another organisation learns only whether the flow stops at this gateway.
 
 var (
 	// errNotPermitted is the same for every reason, so that the requester does not learn the reason.
@@ -31,7 +34,8 @@ var (
 	errNotObserving = errors.New("this gateway does not observe that flow")
 )
 
-// These are the values of peerapi.Trace.Checks, besides those in blockingChecks.
+// These checks say that this gateway lacks a route to the source or to the destination of a flow. They appear in
+// peerapi.Trace.Checks, as do the blockingChecks, whose warnings mean that a gateway may fail to forward.
 const (
 	checkNoRouteBack = "no-route-back"
 	checkNoRoute     = "no-route-to-host"
@@ -40,8 +44,8 @@ const (
 // watchLimit ends an observation whose result the requester does not fetch.
 const watchLimit = 10 * time.Second
 
-// watches are the observations that this gateway runs for peers. The rate limits and watchLimit bound their number to 18
-// for this organisation and 4 for all other organisations.
+// watches are the observations that this gateway runs for peers. An observation lasts at most watchLimit, so the rate
+// limits bound their number to 18 for this organisation and 4 for all other organisations.
 type watches struct {
 	own, others *rate.Limiter // for requesters of this organisation, and of other organisations
 
@@ -51,7 +55,7 @@ type watches struct {
 
 type watchKey struct {
 	requester trust.GatewayID
-	token     uint32
+	token     uint32 // the random number that the test packets carry
 }
 
 // watch is one running observation for a peer.
@@ -168,6 +172,7 @@ func (s *Service) HandleObserved(ctx context.Context, from trust.GatewayID, req 
 	findings := w.requestFindings()
 	if !slices.ContainsFunc(findings, isWarning) {
 		for _, f := range w.replyFindings() {
+			// If this gateway saw a reply and did not route it, look for another machine that gets the replies.
 			// A gateway that is the LAN's bridge also sees replies to another machine, and does not route them.
 			if w.Fates[flowtrace.Reply].Routed == "" && s.cfg.Registry.SameOrganisation(requester) {
 				f = s.withKnownCause(ctx, f, s.cfg.Map.ToLAN(w.flow.To), w.out)
@@ -176,6 +181,7 @@ func (s *Service) HandleObserved(ctx context.Context, from trust.GatewayID, req 
 		}
 	}
 	t.Blocked = slices.ContainsFunc(findings, func(f finding.Finding) bool { return isWarning(f) && isAboutGateway(f) })
+	// No reply has entered the tunnel. Check that a reply would be routed to the requester's site.
 	if !t.Blocked && !t.Replied && !s.routesBack(requester, w.flow.From) {
 		t.Blocked = true
 		t.Checks = []string{checkNoRouteBack}
@@ -193,6 +199,8 @@ func (s *Service) HandleObserved(ctx context.Context, from trust.GatewayID, req 
 	for _, f := range findings {
 		t.Findings = append(t.Findings, peerapi.Observed{Check: f.Check, Note: f.Note, Cause: f.Cause})
 	}
+	// With the next hop, the requester can print the routes that the destination host needs. w.out is the interface
+	// towards the destination, or "" if the destination is this gateway.
 	if r, err := s.cfg.Network.Route(w.flow.To); err == nil && w.out != "" {
 		t.NextHop = s.nextHopFor(w.flow.To, r)
 	}
@@ -214,7 +222,8 @@ func (s *Service) HandleTrace(_ context.Context, from trust.GatewayID, req peera
 		t.Checks = append(t.Checks, checkNoRouteBack)
 	}
 	t.Blocked = len(t.Checks) > 0
-	// These warnings do not block a flow to the overlay address, but the requester wants to know them in any case.
+	// Always report the warnings about forwarding. They count for Blocked only below, for a flow that this gateway must
+	// forward: a flow to the overlay address is not forwarded.
 	for _, f := range s.warnings(blockingChecks) {
 		t.Checks = append(t.Checks, f.Check)
 	}
@@ -250,57 +259,4 @@ func (s *Service) routesBack(to *record.Record, addr netip.Addr) bool {
 		return true
 	}
 	return err == nil && r.Interface == s.cfg.Interface
-}
-
-// isGranted reports whether a gateway may send from an address.
-func isGranted(r *record.Record, addr netip.Addr) bool {
-	return addr == r.Overlay || slices.ContainsFunc(r.Chain.Certificate.Prefixes(), func(p netip.Prefix) bool { return p.Contains(addr) })
-}
-
-// announcedPrefix returns the longest prefix that a gateway announces for an address, or the zero value. The gateway's
-// overlay address counts as a host route.
-func announcedPrefix(r *record.Record, addr netip.Addr) (longest netip.Prefix) {
-	if addr == r.Overlay {
-		return netip.PrefixFrom(addr, addr.BitLen())
-	}
-	for _, route := range r.Routes {
-		if route.Prefix.Contains(addr) && route.Prefix.Bits() > longest.Bits() {
-			longest = route.Prefix
-		}
-	}
-	return longest
-}
-
-// announcer returns the member that announces the longest prefix for an address, or nil. This gateway wins a tie.
-func (s *Service) announcer(addr netip.Addr) (best *record.Record) {
-	bits := -1 // the length of the zero Prefix
-	for _, r := range s.cfg.Registry.Members() {
-		p := announcedPrefix(r, addr)
-		winsTie := p.IsValid() && p.Bits() == bits && r.ID == s.cfg.Self.ID
-		if p.Bits() > bits || winsTie {
-			best, bits = r, p.Bits()
-		}
-	}
-	return best
-}
-
-// peerFor returns the peer to which an address is routed, which may be the exit node. It reports false if there is none.
-// The default route to an exit node does not apply to this site's networks.
-func (s *Service) peerFor(addr netip.Addr) (trust.GatewayID, bool) {
-	id, routed := s.cfg.Reconciler.PeerFor(addr)
-	exit := s.cfg.Reconciler.Desired().Exit
-	if !routed && cidr.CoveredBy(cidr.Host(addr), exit.Prefixes) && s.cfg.Reconciler.Site().UsesExit(addr) {
-		id, routed = exit.Peer, true
-	}
-	r, known := s.cfg.Registry.Get(id)
-	byDefaultRoute := routed && known && announcedPrefix(r, addr).Bits() <= 0
-	if byDefaultRoute && s.inLAN(s.cfg.Map.ToLAN(addr)) {
-		return trust.GatewayID{}, false
-	}
-	return id, routed
-}
-
-// ownRecord returns a record of this gateway that has only the fields which isGranted reads.
-func (s *Service) ownRecord() *record.Record {
-	return &record.Record{Chain: s.cfg.Self.Chain(), Overlay: s.cfg.Self.Overlay}
 }

@@ -19,11 +19,13 @@ func (s *Service) bans(context.Context, []*record.Record) (out Result) {
 	if s.cfg.Port == 0 || len(uplinks) == 0 {
 		return out
 	}
+	// dropping returns the firewall chains that drop packets from an address to this gateway's UDP port.
 	dropping := func(from netip.Addr) []fw.Finding {
 		port := fw.Port{Number: s.cfg.Port, From: from}
 		chains, _ := fw.DiagnosePort(s.cfg.Interface, port, uplinks) // an unreadable chain is no finding
 		return chains
 	}
+	// A peer that connects only on demand needs no path, so the lack of a path does not suggest a ban.
 	indirect := slices.DeleteFunc(s.cfg.Registry.Members(), func(r *record.Record) bool {
 		p, _ := s.cfg.Prober.Path(r.ID)
 		direct := p.Alive && p.Via.IsDirect()

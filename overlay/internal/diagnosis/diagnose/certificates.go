@@ -19,8 +19,8 @@ const caNotice = 60 * 24 * time.Hour
 // warns as soon as a renewal fails.
 func (s *Service) certificates(context.Context, []*record.Record) (out Result) {
 	now := s.cfg.Self.Now()
-	d := s.cfg.Self.Chain().Delegation
-	notice := min(caNotice, d.NotAfter.Sub(d.NotBefore)/4)
+	d := s.cfg.Self.Chain().Delegation                     // the certificate of the intermediate CA
+	notice := min(caNotice, d.NotAfter.Sub(d.NotBefore)/4) // at most the last quarter of its lifetime
 	if d.NotAfter.Sub(now) < notice {
 		out.add(finding.Finding{
 			Check: "certificate-expiring", Cause: "the certificate of the intermediate CA that renews this gateway ends " + dateText(d.NotAfter),
@@ -33,7 +33,8 @@ func (s *Service) certificates(context.Context, []*record.Record) (out Result) {
 			continue
 		}
 		lifetime := c.NotAfter.Sub(c.NotBefore)
-		overdue := now.Sub(c.NotBefore.Add(lifetime / 2)) // a gateway renews at half of the lifetime, with its next upkeep
+		// A gateway renews its certificate at half of the lifetime, and checks once per loop.Upkeep whether that is due.
+		overdue := now.Sub(c.NotBefore.Add(lifetime / 2))
 		grace := max(lifetime/4, 5*loop.Upkeep)
 		if expired := now.After(c.NotAfter); expired || overdue < grace {
 			continue

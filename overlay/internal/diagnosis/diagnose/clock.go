@@ -67,10 +67,10 @@ func (s *Service) clocks(ctx context.Context, up []*record.Record) (out Result) 
 			Check: "peer-down", Cause: "no peer answers requests, although these count as up: " + list(silent),
 			Fix: "check the uplink, and that UDP passes in both directions; in a few seconds meshd doctor may know more",
 		})
-	case answers == 1 && len(skewed) == 1:
+	case answers == 1 && len(skewed) == 1: // with two clocks there is no majority
 		skewed[0].Cause += "; either may be the wrong one"
 		out.add(skewed...)
-	case 2*len(skewed) > answers:
+	case 2*len(skewed) > answers: // most peers differ from this host
 		out.add(wrong("", fmt.Sprintf("the clock of this host is %s those of %d of %d peers", skewText(ownSkew), len(skewed), answers)))
 	default:
 		out.add(skewed[:min(len(skewed), maxNamed)]...)

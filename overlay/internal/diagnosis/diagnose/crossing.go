@@ -17,6 +17,10 @@ import (
 // crossing is one flow on its way through this gateway, with what the gateway has observed of it. The client is the
 // source of the flow, and the server is its destination. The methods turn the observation into findings. The findings
 // name the gateway, because a peer may show them.
+//
+// A healthy gateway sends each request out through the interface out, and each reply through the interface in. For a
+// packet that has not left that way, the finding names the last place at which the packet was seen. The places are, in
+// order: the packet capture on arrival, tc, the netfilter hooks with the routing decision, tc, and the capture on departure.
 type crossing struct {
 	*Service
 	flow peerapi.Flow
@@ -44,8 +48,8 @@ const (
 	checkNotForwarded   = "not-forwarded"
 )
 
-// gatewayFixes has the fix for each check about a gateway. A peer's finding is ignored unless its check is in this map or
-// in lanFixes.
+// gatewayFixes has the fix for each check about a gateway. lanFixes has the fixes for the checks about a LAN and its hosts.
+// A finding from a peer is ignored unless its check is in one of the two maps.
 var gatewayFixes = map[string]string{
 	checkFirewallRule:       "if the flow should pass, accept it before that rule, also in the firewall's saved rules",
 	checkDestinationNAT:     "unless that is intended, limit the rule to its interface or address, also in the firewall's saved rules",
@@ -102,6 +106,7 @@ func (c *crossing) requestFindings() (all []finding.Finding) {
 		}
 		out = cmp.Or(f.Out, f.Routed) // the new destination may be behind another interface
 	}
+	// The destination is in an announced network, but this host has lost its link or its route to that network.
 	if !c.Fates[flowtrace.Reply].Seen() && c.unrouted(f.Last.To.Addr()) {
 		return append(all, newFinding(router.CheckLANLink,
 			"%s announces the network of %v, but has no interface in that network, and no route to it within the site",
@@ -112,11 +117,13 @@ func (c *crossing) requestFindings() (all []finding.Finding) {
 	if slices.ContainsFunc(all, isWarning) {
 		return all
 	}
+	// The small requests pass, so check the request of the size of the MTU.
 	return append(all, c.firstLoss(out, flowtrace.LargeRequest)...)
 }
 
-// destinationNAT reports whether the destination of the requests was changed other than by the mapping of LANs, and
-// returns the finding for that change. The finding is a note if the change seems intended.
+// destinationNAT reports whether the destination of the requests was changed, and returns the finding for that change.
+// The translation of a mapped LAN's address is expected, and does not count. The finding is a note if the change seems
+// intended: the destination is a port of this host, or the flow works all the same.
 func (c *crossing) destinationNAT(f flowtrace.Fate) (nat finding.Finding, translated bool) {
 	expected := netip.AddrPortFrom(c.cfg.Map.ToLAN(c.flow.To), c.flow.Port)
 	rules := withAction(f.Changes, "DNAT", "REDIRECT", "NETMAP", "rewrite")
@@ -131,14 +138,15 @@ func (c *crossing) destinationNAT(f flowtrace.Fate) (nat finding.Finding, transl
 	works := c.answered() && f.Out != "" && !divertedFromMesh
 	nat.Note = published || works
 	if len(rules) == 1 && !nat.Note {
-		nat.Command = rules[0].Accept(c.match(f.First, false))
+		const isReply = false
+		nat.Command = rules[0].Accept(c.match(f.First, isReply))
 	}
 	return nat, true
 }
 
 // replyFindings returns what keeps the packets of the server from crossing this gateway.
 func (c *crossing) replyFindings() []finding.Finding {
-	if f := c.Fates[flowtrace.TooBig]; len(f.Drops) > 0 {
+	if f := c.Fates[flowtrace.TooBig]; len(f.Drops) > 0 { // a rule that drops "packet too big" breaks path MTU discovery
 		return []finding.Finding{c.explainDrop(f)}
 	}
 	return c.firstLoss(c.in, flowtrace.Reply, flowtrace.LargeReply)
@@ -167,10 +175,14 @@ const gatewayHops = 2
 // explainLoss returns a finding about the last place at which a packet was seen. The packet should leave through the
 // interface want, or be delivered to this host if want is "". explainLoss returns the zero value if the packet has done
 // so, or waits for ARP.
+//
+// The first case that applies wins: a wrong route, a rule that has dropped the packet, a TTL that is too low, and then
+// the cases in which nothing is lost. In the remaining cases the packet has vanished, and the last netfilter hook that
+// the packet has reached tells where.
 func (c *crossing) explainLoss(f flowtrace.Fate, want string) (none finding.Finding) {
 	name, through := c.name(), cmp.Or(f.Out, f.Routed)
 	intoMesh := want == c.cfg.Interface
-	untraced := c.Untraced != nil
+	untraced := c.Untraced != nil // netfilter was not traced, so only the arrival and the departure are known
 	passedPostrouting := f.Hook == fw.Postrouting && f.Passed
 	var loss finding.Finding
 	switch {
@@ -194,7 +206,7 @@ func (c *crossing) explainLoss(f flowtrace.Fate, want string) (none finding.Find
 	case untraced:
 		loss = newFinding(checkNotForwarded, "%v enters %s and does not leave through %s; the firewall was not traced: %v",
 			f.First, name, want, c.Untraced)
-	case f.Hook <= fw.Ingress && f.In == "": // netfilter has seen a frame that the capture has left out as another host's
+	case f.Hook <= fw.Ingress && f.In == "": // only netfilter saw the frame; the capture ignores frames for other hosts
 		loss = newFinding(checkNeighbour,
 			"%v reaches %s in a frame for another MAC address: the sender has a wrong ARP entry for its gateway", f.First, name)
 		loss.Fix = "delete that entry on the sender, or on its router"
@@ -203,7 +215,7 @@ func (c *crossing) explainLoss(f flowtrace.Fate, want string) (none finding.Find
 		return newFinding(checkTrafficControl,
 			"%v arrives on %s of %s, and is dropped before netfilter's prerouting hook, where tc filters and bridges act",
 			f.First, f.In, name)
-	case !f.Passed:
+	case !f.Passed: // the packet has entered the hook, and has not reached its end
 		loss = newFinding(checkFirewallRule, "%s drops %v in netfilter's %v hook; no rule of nftables or iptables has reported it",
 			name, f.Last, f.Hook)
 		loss.Fix = "look at what else acts in that hook, such as conntrack, NAT, IPVS or a BPF program"
@@ -211,7 +223,7 @@ func (c *crossing) explainLoss(f flowtrace.Fate, want string) (none finding.Find
 		return newFinding(checkTrafficControl,
 			"%v passes the firewall of %s, and is dropped before it leaves %s, where tc filters and the qdisc act",
 			f.Last, name, through)
-	default:
+	default: // the packet has passed one hook, and has not entered the next
 		loss = newFinding(checkRouting, "%s drops %v at the routing decision, after the %v hook", name, f.Last, f.Hook)
 	}
 	return c.withEvidence(loss, f)
@@ -231,6 +243,7 @@ func (c *crossing) withEvidence(loss finding.Finding, f flowtrace.Fate) finding.
 		if strings.HasPrefix(counter, "Xfrm") {
 			ipsecSuspected = true
 		}
+		// The drops that dropCounters lists cannot explain the loss of a packet that routing has given an interface.
 		if dropCounters[counter] != "" && f.Routed == "" {
 			loss.Cause += fmt.Sprintf("; the counter %s has risen (%s)", counter, dropCounters[counter])
 		}
@@ -251,12 +264,14 @@ func (c *crossing) explainDrop(f flowtrace.Fate) finding.Finding {
 		where = "after"
 	}
 	drop := newFinding(checkFirewallRule, "%s drops %v %s the %v hook%s", c.name(), f.Last, where, f.Hook, byRules(f.Drops))
+	// notrack are the rules that have exempted this packet or the requests from conntrack.
 	notrack := withAction(slices.Concat(f.Changes, c.Fates[flowtrace.Request].Changes), "NOTRACK", "CT")
 	// A rule that accepts replies may need conntrack, which the ingress hook and the family netdev do not have.
 	hasConntrack := f.Hook > fw.Ingress && r.Family != "netdev"
+	// A command is offered only if the dropping rule is known exactly, and never for an ICMP error or a bridge table.
 	canAccept := len(f.Drops) == 1 && f.Last.Kind != flowtrace.TooBig && r.Family != "bridge"
 	switch {
-	case r.RejectsSource():
+	case r.RejectsSource(): // our own rule against sources that this gateway does not announce
 		from := f.Last.From.Addr()
 		drop = newFinding(router.CheckUnannounced, "%s rejects %v, because it announces no prefix with that source", c.name(), f.Last)
 		if subnet := c.subnetOf(from); subnet.IsValid() && !isGranted(c.ownRecord(), c.cfg.Map.ToMesh(from)) {
@@ -265,7 +280,7 @@ func (c *crossing) explainDrop(f flowtrace.Fate) finding.Finding {
 	case len(notrack) > 0 && reply:
 		drop = newFinding(checkUntracked, "%s; the flow is exempted from conntrack%s, so its replies count as new connections",
 			drop.Cause, byRules(notrack))
-	case r.StopsLeak():
+	case r.StopsLeak(): // our own rule against packets of the mesh that would leave an uplink unencrypted
 		drop = newFinding(checkRouting,
 			"%s has no route that names the destination of %v, and does not send packets of the mesh to an uplink",
 			c.name(), f.Last)
@@ -305,6 +320,7 @@ func (c *crossing) match(p flowtrace.Packet, reply bool) fw.Match {
 func (c *crossing) sourceNAT(f flowtrace.Fate) []finding.Finding {
 	rules := withAction(f.Changes, "SNAT", "MASQUERADE", "NETMAP", "rewrite")
 	oldSource, newSource := f.First.From.Addr(), f.Last.From.Addr()
+	// A change to c.flow.From is expected: that is the address which a host of a mapped LAN has in the mesh.
 	if len(rules) == 0 || newSource == oldSource || newSource == c.flow.From {
 		return nil
 	}
@@ -318,8 +334,11 @@ func (c *crossing) sourceNAT(f flowtrace.Fate) []finding.Finding {
 		nat.Note = true
 		nat.Cause += ", so the destination does not see the address of the host"
 	}
-	m := c.match(flowtrace.Packet{From: f.First.From, To: f.Last.To}, false)
-	if c.config.DropBeforeOverlay { // the packet stands for all traffic of its subnet into the mesh
+	// The command exempts this flow from the rule. The general check of source NAT, which sets DropBeforeOverlay, sends one
+	// sample packet for a whole subnet. Its command therefore exempts all traffic from that subnet into the mesh.
+	const isReply = false
+	m := c.match(flowtrace.Packet{From: f.First.From, To: f.Last.To}, isReply)
+	if c.config.DropBeforeOverlay {
 		m = fw.Match{From: cmp.Or(c.subnetOf(oldSource), m.From), Out: c.out}
 	}
 	if len(rules) == 1 {

@@ -7,7 +7,23 @@
 // Each gateway turns its observation into findings (crossing.go), and tests the LAN host at its end (host.go). The
 // handlers of the far gateway are in answer.go.
 //
-// A finding is either a warning or a note. Only a warning means that something is broken.
+// # Terms
+//
+//   - A finding is either a warning or a note. Only a warning means that something is broken. A finding has the name of
+//     its check, a cause and a fix in words, and may have a command with the host on which to run the command.
+//   - A member is a gateway of the mesh, and a peer is another member. The record of a member has its certificate, its
+//     endpoints and its routes. The overlay address is the member's own address inside the tunnels.
+//   - The certificate grants prefixes to a gateway. The gateway may send from those prefixes, and may announce routes for
+//     them. An issuer is a gateway that signs certificates.
+//   - A site can have several gateways for one LAN. The preferred gateway is active, and the others are standbys.
+//   - A mapped LAN has other addresses in the mesh than on its own wire (1:1 NAT). Config.Map converts between the two.
+//   - An exit, or exit node, is a gateway that forwards the traffic of other sites to the internet.
+//   - An attached peer is no member. It is a router or phone that connects to a gateway by OpenVPN or plain WireGuard.
+//   - A flow is a source address, a destination address, a protocol and a port. The client at the source sends requests,
+//     and the server at the destination sends replies.
+//   - A fate (flowtrace.Fate) says what a gateway did with one kind of test packet: where the packets arrived and left,
+//     their first and last headers, the last netfilter hook that they reached, and the rules that changed or dropped them.
+//   - A link is a network interface, by name.
 package diagnose
 
 import (
@@ -45,10 +61,10 @@ type Prober interface {
 type Reconciler interface {
 	ActiveExitNode() string
 	ExitFaults() []finding.Finding
-	Desired() engine.Desired
-	Site() *site.Model
-	Unreachable() []reconcile.Unreachable
-	PeerFor(netip.Addr) (trust.GatewayID, bool)
+	Desired() engine.Desired                    // the peers and routes that the data path should have
+	Site() *site.Model                          // the networks, attached peers and exit settings of this gateway
+	Unreachable() []reconcile.Unreachable       // the prefixes for which this host has a route of type unreachable
+	PeerFor(netip.Addr) (trust.GatewayID, bool) // the peer to which the mesh routes an address
 }
 
 // ACL is the part of acl.Service that evaluates flows.
@@ -59,14 +75,16 @@ type ACL interface {
 
 // Host is the part of router.Host that reads the host.
 type Host interface {
-	Managed() bool
-	Facts() hostnet.Facts
-	Check()
-	RoutedToStandby() []netip.Prefix
+	Managed() bool                   // whether the mesh installs routes on this host
+	Facts() hostnet.Facts            // the interfaces and routes of this host
+	Check()                          // checks the host again, and updates the warnings in the status
+	RoutedToStandby() []netip.Prefix // the announced prefixes whose hosts send to a standby gateway
 }
 
 // Site is the part of failover.Site that knows the other gateways of this site.
 type Site interface {
+	// Rank reports whether another gateway of this site also announces an address, and whether this gateway is the
+	// preferred gateway for that address.
 	Rank(netip.Addr) (shared, first bool)
 }
 
@@ -138,6 +156,7 @@ func (s *Service) Run(ctx context.Context) (all Result) {
 		all.skip("paths, clocks, MTU and LAN hosts: peers do not answer a gateway that was revoked or replaced")
 		return all
 	}
+	// Every check gets the peers that answer probes, as its argument up.
 	up := s.peersUp()
 	if len(up) > maxPeers {
 		all.skip("clocks and MTU of %d of the %d peers that are up: run meshd doctor there", len(up)-maxPeers, len(up))

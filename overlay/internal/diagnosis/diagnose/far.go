@@ -13,6 +13,14 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
 )
 
+// The last stages at the far site rest on the far gateway's answer, t.farTrace. How much that answer says varies:
+//
+//   - A gateway of this organisation that has observed the flow says whether the requests arrived, and sends findings.
+//   - A gateway of another organisation says only whether the flow stops there (Blocked).
+//   - A gateway that has not observed the flow can only name the checks for which its status has warnings.
+//
+// t.replyErr is nil if the destination has accepted the flow. A stage method returns whether the trace continues.
+
 // farGateway is the stage that reports what the destination's gateway has observed. If that gateway has not observed the
 // flow, farGateway asks for its warnings instead.
 func (t *tracer) farGateway(ctx context.Context) bool {
@@ -27,11 +35,12 @@ func (t *tracer) farGateway(ctx context.Context) bool {
 	if t.Flow.To == t.far.Overlay || t.Flow.To == t.farTrace.NextHop { // both are addresses of the far gateway itself
 		t.farTrace.Local = true
 	}
-	findings := t.farFindings(gatewayFixes)
-	if t.farTrace.Local { // the destination is that gateway
+	findings := t.farFindings(gatewayFixes) // the findings about the gateway, as opposed to its LAN
+	if t.farTrace.Local {                   // the destination is that gateway
 		findings = append(findings, t.farFindings(lanFixes)...)
 	}
 	answered := t.replyErr == nil
+	// Use the best evidence that there is: the far gateway's findings, then its observation, then a reply.
 	switch {
 	case t.stopsAt(stageFarGateway, stageFarGateway, findings):
 		return false
@@ -39,7 +48,7 @@ func (t *tracer) farGateway(ctx context.Context) bool {
 		return t.stop(stageFarGateway, "the flow stops at "+name, t.farProblem())
 	case t.farObserved && t.farTrace.Arrived && t.farTrace.Local:
 		return t.addStage(stageFarGateway, passed, "the packets arrive at %s", name)
-	case t.farObserved && t.farTrace.Arrived && !t.prefix.IsValid():
+	case t.farObserved && t.farTrace.Arrived && !t.prefix.IsValid(): // without an announced prefix, the far gateway is the exit
 		return t.addStage(stageFarGateway, passed, "the packets arrive at %s, which forwards them to the internet", name)
 	case t.farObserved && t.farTrace.Arrived:
 		return t.addStage(stageFarGateway, passed, "the packets arrive at %s, which forwards them into its LAN", name)
@@ -47,16 +56,17 @@ func (t *tracer) farGateway(ctx context.Context) bool {
 		return t.stop(stageFarGateway, name+" answers, but may drop the packets of its LAN", t.farProblem())
 	case answered:
 		return t.addStage(stageFarGateway, passed, "%s passes packets in both directions", name)
-	case t.farObserved:
+	case t.farObserved: // for example a gateway of another organisation, which does not say what has arrived
 		return t.addStage(stageFarGateway, unknown, "%s has not seen the flow stop on its host, and says no more", name)
-	case t.farTrace.Blocked:
+	case t.farTrace.Blocked: // a warning in its status may be the cause, but no observation proves that
 		t.add(t.farProblem())
 	}
 	return t.addStage(stageFarGateway, unknown, "%s has not observed the flow: %s", name, peerapi.Explain(t.farErr))
 }
 
-// farFindings returns those findings of the far gateway whose checks are keys of fixes. Only the causes are text from the
-// far gateway. This gateway supplies the fixes and the commands.
+// farFindings returns those findings of the far gateway whose checks are keys of fixes, which is gatewayFixes or lanFixes.
+// It takes only the text of the cause from the far gateway. This gateway supplies the fixes and the commands, so that no
+// peer can suggest a command to the operator.
 func (t *tracer) farFindings(fixes map[string]string) (all []finding.Finding) {
 	for _, o := range t.farTrace.Findings[:min(len(t.farTrace.Findings), maxNamed)] {
 		if fixes[o.Check] == "" {
@@ -67,6 +77,7 @@ func (t *tracer) farFindings(fixes map[string]string) (all []finding.Finding) {
 		if isAboutGateway(f) && isWarning(f) {
 			f = t.withFarTrace(f)
 		}
+		// Choose a fix that suits the destination: an attached peer, or a LAN host that needs routes through the far gateway.
 		attached := slices.ContainsFunc(t.far.Attached, func(a record.Attached) bool { return a.Prefix.Contains(t.Flow.To) })
 		switch {
 		case attached && f.Check == checkReturnRoute:
@@ -144,10 +155,10 @@ func (t *tracer) farLAN(context.Context) bool {
 		return t.replyErr == nil && f.Check != checkTTL
 	})
 	if t.here != nil && len(findings) == 0 && !t.farTrace.Blocked {
-		findings = t.here.refusal()
+		findings = t.here.refusal() // a TCP reset or an ICMP error that this gateway has seen come back
 	}
 	switch {
-	case t.tooLarge:
+	case t.tooLarge: // the path stage has found that large packets reach the far gateway, but not the destination
 		return t.stop(stageFarLAN, "large packets are lost", finding.Finding{
 			Check: "host-mtu",
 			Cause: fmt.Sprintf("packets of %d bytes reach %s, but %v answers only smaller ones: it or a link in that LAN has a lower MTU, or a firewall drops large pings", t.cfg.MTU, name, to),

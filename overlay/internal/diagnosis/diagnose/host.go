@@ -5,15 +5,17 @@ import (
 	"context"
 	"fmt"
 	"net/netip"
-	"slices"
 
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/flowtrace"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
-	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
-	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
 )
+
+// When a LAN host does not answer a flow, its gateway examines the host. The gateway sends an ARP request, a ping from its
+// own address, a ping from an address of another site, and a packet of the flow from its own address. The pattern of the
+// answers shows the cause. For example, a host that answers the gateway's own ping, but not the ping from the other site,
+// lacks a return route. A host that answers both pings, but not the flow, has a firewall that drops the flow.
 
 // The checks about a host at one end of a flow, or about its LAN.
 const (
@@ -49,7 +51,8 @@ var lanFixes = map[string]string{
 const fixAttachedRoutes = "reconnect an OpenVPN client, which gets its routes when it connects; with \"reconnectForRoutes: true\" the server does that for each new prefix. " +
 	"Give another attached peer, and the hosts behind that peer, routes for the other sites' prefixes (WireGuard: also AllowedIPs)"
 
-// neighbour is a LAN host, with what the neighbour cache (ARP or NDP) has for its next hop.
+// neighbour is a LAN host, with the entry of the neighbour cache (ARP or NDP) for its next hop. Addr is the host, and Hop
+// is the host or the router towards the host. Own is this gateway's address, and Remote is an address of another site.
 type neighbour struct {
 	flowtrace.Host
 	static bool // the cache entry is static
@@ -76,7 +79,7 @@ func (s *Service) neighbour(addr netip.Addr, link string) neighbour {
 // refusal returns a finding if the flow was answered with a TCP reset or an ICMP error.
 func (c *crossing) refusal() []finding.Finding {
 	reply, icmp := c.Fates[flowtrace.Reply].First, c.Fates[flowtrace.Error].First
-	noAnswer := reply.Kind == flowtrace.Other && icmp.Kind == flowtrace.Other
+	noAnswer := reply.Kind == flowtrace.Other && icmp.Kind == flowtrace.Other // Other means that no such packet was seen
 	fromHost := icmp.From.Addr() == c.Fates[flowtrace.Request].Last.To.Addr()
 	var f finding.Finding
 	switch {
@@ -103,7 +106,7 @@ func (c *crossing) refusal() []finding.Finding {
 func (c *crossing) examineServer(ctx context.Context, mayPing bool) []finding.Finding {
 	request := c.Fates[flowtrace.Request]
 	refusal := c.refusal()
-	toThisHost := cmp.Or(request.Out, request.Routed, c.out) == ""
+	toThisHost := cmp.Or(request.Out, request.Routed, c.out) == "" // the requests need no outgoing interface
 	if c.answered() || len(refusal) > 0 || !request.Seen() || toThisHost {
 		return refusal
 	}
@@ -111,38 +114,18 @@ func (c *crossing) examineServer(ctx context.Context, mayPing bool) []finding.Fi
 	if c.flow.Protocol == "icmp" {
 		resend = flowtrace.Other // the examination sends pings in any case
 	}
-	mustAnswer := c.flow.Protocol != "udp"
+	mustAnswer := c.flow.Protocol != "udp" // a UDP service need not reply
 	return c.examine(ctx, request, c.out, resend, mayPing, mustAnswer)
-}
-
-// unrouted reports whether a host of this site is in no connected subnet, and has either no route or only a default route
-// that leads out of the site.
-func (s *Service) unrouted(host netip.Addr) bool {
-	if !s.inLAN(host) || s.subnetOf(host).IsValid() || s.interfaceWith(host) != "" {
-		return false
-	}
-	r, err := s.cfg.Network.Route(host)
-	// Only the first covering route counts, because it has the longest prefix.
-	for covering := range s.cfg.Host.Facts().Routes.Covering(cidr.Host(host)) {
-		isDefault := covering.Prefix.Bits() == 0
-		return isDefault && r.NextHop.IsGlobalUnicast() && !s.inLAN(r.NextHop)
-	}
-	return err != nil
-}
-
-// inLAN reports whether an address is in a network that this gateway announces. For a mapped LAN, addr is the address in
-// the LAN, not the address in the mesh.
-func (s *Service) inLAN(addr netip.Addr) bool {
-	return slices.ContainsFunc(s.lans(), func(p netip.Prefix) bool { return p.Contains(s.cfg.Map.ToMesh(addr)) })
 }
 
 // examineClient returns what keeps the source, a host of this site, from sending the flow to this gateway.
 func (c *crossing) examineClient(ctx context.Context) []finding.Finding {
-	resend := flowtrace.Other
+	resend := flowtrace.Other // by default, send only pings
 	if c.flow.Protocol == "tcp" && c.answered() {
 		resend = flowtrace.Reply // a host answers an unexpected SYN-ACK with a reset, unless its firewall drops the SYN-ACK
 	}
-	return c.examine(ctx, c.Fates[flowtrace.Reply], c.in, resend, true, false)
+	const mayPing, mustAnswer = true, false // a client need not answer the replies to a flow that it has not sent itself
+	return c.examine(ctx, c.Fates[flowtrace.Reply], c.in, resend, mayPing, mustAnswer)
 }
 
 // examine tests a LAN host that has not answered the packets in sent, and returns at most one finding.
@@ -165,11 +148,13 @@ func (c *crossing) examine(
 	if err != nil {
 		return nil
 	}
+	// A client that answers the ping from the server's address routes that address through this gateway.
 	c.clientPings = link == c.in && answers[0].Remote
 	f := c.explainHost(n, answers[0], sent.Out != "", mustAnswer)
 	if f.Check == "" {
 		return nil
 	}
+	// The replies to the other site may go to the standby gateway, or to a machine that has this gateway's address.
 	if !answers[0].Remote && !answers[0].AsksForRemote {
 		f = c.withKnownCause(ctx, f, n.Addr, n.Link)
 	}
@@ -197,6 +182,7 @@ func (s *Service) explainHost(n neighbour, a flowtrace.Answers, left, mustAnswer
 			"no packet of %s for %s leaves %s: the interface is down, or a tc filter or the qdisc drops the packets", name, host, n.Link)
 	case len(a.ARP) > 1:
 		return newFinding(checkDuplicate, "%v and %v both answer ARP for %v in the LAN of %s", a.ARP[0], a.ARP[1], n.Hop, name)
+	// The cache has another MAC address than the host. That is a fault if the entry is static, or if no test is answered.
 	case len(a.ARP) == 1 && n.resolved() && n.MAC != a.ARP[0] && (n.static || silent):
 		f := newFinding(checkNeighbour, "the ARP cache of %s has %v for %v, but %v answers for that address", name, n.MAC, n.Hop, a.ARP[0])
 		f.Command = finding.Command("ip", "neighbour", "del", n.Hop.String(), "dev", n.Link)
@@ -209,7 +195,7 @@ func (s *Service) explainHost(n neighbour, a flowtrace.Answers, left, mustAnswer
 				name, host, n.Hop, n.Link)
 		}
 		return newFinding(checkHostDown, "%s does not answer ARP or neighbour discovery on %s of %s", hop, n.Link, name)
-	case a.Remote && a.Resent && a.Back != a.Direct:
+	case a.Remote && a.Resent && a.Back != a.Direct: // the replies to the two sources come from different MAC addresses
 		return newFinding(checkAsymmetric,
 			"asymmetric routing: %s sends packets to %s directly, but the host sends those for %v through the router %v. "+
 				"Pings come back that way and the flow does not, although the host answers it from %v: a stateful router drops flows of which it sees one direction",
@@ -230,7 +216,7 @@ func (s *Service) explainHost(n neighbour, a flowtrace.Answers, left, mustAnswer
 		return newFinding(checkHostFirewall,
 			"%s answers the flow from %v, and pings from %v, but not the flow from there: a firewall on the host or in front of it drops the flow",
 			host, n.Own, n.Remote)
-	case !mustAnswer:
+	case !mustAnswer: // the remaining cases explain a missing answer to the flow
 		return none
 	case a.Remote && n.Resend == flowtrace.Other: // only pings were tested, and the ping from the other site is answered
 		return none
@@ -246,67 +232,3 @@ func (s *Service) explainHost(n neighbour, a flowtrace.Answers, left, mustAnswer
 	return newFinding(checkNoAnswer,
 		"the flow leaves %s through %s for the next hop %v, and neither the flow nor a ping is answered", name, n.Link, n.Hop)
 }
-
-// interfaceWith returns the interface of this host that has an address, or "".
-func (s *Service) interfaceWith(addr netip.Addr) string {
-	for _, i := range s.cfg.Host.Facts().Interfaces {
-		if slices.ContainsFunc(i.Addresses, func(a hostnet.Address) bool { return a.Prefix.Addr() == s.cfg.Map.ToLAN(addr) }) {
-			return i.Name
-		}
-	}
-	return ""
-}
-
-// subnetOf returns the directly connected subnet that contains a LAN address, or the zero value.
-func (s *Service) subnetOf(addr netip.Addr) netip.Prefix {
-	link, _ := s.cfg.Host.Facts().OnLink(addr) // after an error, link has no addresses
-	for _, a := range link.Addresses {
-		if a.Prefix.Masked().Contains(addr) {
-			return a.Prefix.Masked()
-		}
-	}
-	return netip.Prefix{}
-}
-
-// linkTo returns the interface behind which an address should be, whatever the routes of other programs say. It returns ""
-// for an address of this host, and noInterface if there is no route.
-//
-// A longer route of the host counts only within the prefix of an attached peer, because that prefix can summarise this
-// host's LANs.
-func (s *Service) linkTo(addr netip.Addr) string {
-	model := s.cfg.Reconciler.Site()
-	switch at := model.Locate(addr); {
-	case at.Kind == site.Gateway && at.Member.ID == s.cfg.Self.ID:
-		return ""
-	case at.Interface != "" && !s.cfg.Host.Facts().HasLongerRoute(addr, at.Prefix):
-		return at.Interface
-	}
-	_, routed := s.peerFor(addr)
-	link, onLinkErr := s.cfg.Host.Facts().OnLink(s.cfg.Map.ToLAN(addr))
-	r, routeErr := s.cfg.Network.Route(addr)
-	own, _ := s.cfg.Registry.Get(s.cfg.Self.ID) // nil until this gateway has published its record
-	entersTunnel := routed && r.Interface == s.cfg.Interface
-	announcedHere := own != nil && announcedPrefix(own, addr).IsValid()
-	switch {
-	case addr == s.cfg.Self.Overlay || s.interfaceWith(addr) != "":
-		return ""
-	case onLinkErr == nil && !entersTunnel:
-		return link.Name
-	case routed:
-		return s.cfg.Interface
-	case !announcedHere && s.announcer(addr) != nil: // a peer announces the address, although it is not routed here
-		return s.cfg.Interface
-	case routeErr != nil:
-		// The lookup has no source address, so it misses the source-specific route of an exit's uplink.
-		for _, uplink := range s.cfg.Host.Facts().Uplinks() {
-			if uplink.SourceSpecific && uplink.Prefix.Contains(addr) && s.exitsTo(addr) {
-				return uplink.Interface
-			}
-		}
-		return noInterface
-	}
-	return r.Interface
-}
-
-// noInterface stands for the interface of a LAN to which this host has no route.
-const noInterface = "the LAN's interface"

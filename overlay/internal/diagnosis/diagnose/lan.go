@@ -29,6 +29,10 @@ const (
 	maxPrefixes = 64
 )
 
+// A LAN host must send its packets for other sites to the gateway. To test that return route, the gateway pings the host
+// twice: from its own address, and from an address of another site. A host that answers only the first ping sends its
+// replies for other sites elsewhere. The finding then has the commands that add the routes on that host.
+
 // knownHosts returns the sorted mesh addresses of the hosts in the neighbour cache for which this gateway is the active
 // gateway. It leaves out the gateways of this site, and the routers that this host uses. The router to the internet is
 // often in the LAN, and needs no route to the mesh for itself.
@@ -53,13 +57,15 @@ func (s *Service) lanHosts(ctx context.Context, up []*record.Record) (out Result
 		out.skip("the return routes of %d of %d LAN hosts: use meshd doctor --to HOST", len(hosts)-maxHosts, len(hosts))
 		hosts = hosts[:maxHosts]
 	}
+	// Each address family needs its own address of another site.
 	for _, is6 := range []bool{false, true} {
 		s.returnRoutes(ctx, &out, up, slices.DeleteFunc(slices.Clone(hosts), func(a netip.Addr) bool { return a.Is6() != is6 }))
 	}
 	return out
 }
 
-// duplicates sends an ARP probe (RFC 5227) for each IPv4 address of this gateway in its LANs.
+// duplicates looks for another machine that uses an address of this gateway, and so takes the replies of LAN hosts. It
+// sends an ARP probe (RFC 5227) for each IPv4 address of this gateway in its LANs.
 func (s *Service) duplicates(ctx context.Context, _ []*record.Record) Result {
 	return s.duplicatesOn(ctx, "")
 }
@@ -151,15 +157,15 @@ func (s *Service) returnRoutes(ctx context.Context, out *Result, up []*record.Re
 	for i, a := range answers {
 		const left, mustAnswer = true, false // there is no flow whose packets could be missing
 		f := s.explainHost(neighbours[i], a, left, mustAnswer)
-		relevant := f.Check == checkReturnRoute || f.Command != ""
+		relevant := f.Check == checkReturnRoute || f.Command != "" // only the finding of a wrong ARP entry has a command
 		if relevant && len(out.Findings) < maxNamed {
 			out.add(s.withOwnRoutes(f, hosts[i]))
 		}
 	}
 }
 
-// withOwnRoutes is withRoutes for a host of this site. If the site has another gateway that may get the replies, it turns a
-// finding about missing replies into a note.
+// withOwnRoutes completes a finding about a host of this site with the routes that the host needs; see withRoutes. If the
+// site has another gateway that may get the replies, it turns a finding about missing replies into a note.
 func (s *Service) withOwnRoutes(f finding.Finding, host netip.Addr) finding.Finding {
 	if shared, _ := s.cfg.Site.Rank(host); shared && f.Check == checkReturnRoute {
 		f.Note = true
@@ -197,7 +203,7 @@ func (s *Service) withRoutes(f finding.Finding, host, nextHop netip.Addr, siteNa
 			}
 		}
 	}
-	if len(prefixes) > 4*maxPrefixes { // Normalize is quadratic
+	if len(prefixes) > 4*maxPrefixes { // cidr.Normalize, which merges the prefixes, takes quadratic time
 		return f
 	}
 	var commands []string

@@ -35,6 +35,8 @@ func (s *Service) largestPassingSize(ctx context.Context, to netip.Addr, limit i
 	if s.echo(ctx, to, limit, largeTimeout) == nil {
 		return limit
 	}
+	// Try all sizes at once. limit gets a second chance, because the first round may have started path MTU discovery.
+	// The size 0 is a small ping.
 	smaller := slices.DeleteFunc(slices.Clone(usualMTUs), func(n int) bool { return n >= limit })
 	sizes := slices.Concat([]int{limit}, smaller, []int{0}) // descending
 	passed := inParallel(sizes, func(size int) bool { return s.echo(ctx, to, size, largeTimeout) == nil })

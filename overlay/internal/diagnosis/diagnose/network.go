@@ -19,13 +19,13 @@ type Network interface {
 	Route(to netip.Addr) (hostnet.HostRoute, error)
 	// Neighbours returns the ARP and NDP caches.
 	Neighbours(hostnet.Facts) ([]hostnet.Neighbour, error)
-	// Sender is flowtrace.NewSender.
+	// Sender makes test packets arrive on link, as if a neighbour had sent them. It is flowtrace.NewSender.
 	Sender(link string, from hostnet.MAC, to netip.Addr) (flowtrace.Sender, error)
-	// Observe is flowtrace.Observe.
+	// Observe starts to record what this host does with the test packets. It is flowtrace.Observe.
 	Observe(flowtrace.Config) (Observer, error)
-	// Examine is flowtrace.Examine.
+	// Examine sends test packets to LAN hosts, and reports which packets each host answers. It is flowtrace.Examine.
 	Examine(context.Context, flowtrace.Config, []flowtrace.Host) ([]flowtrace.Answers, error)
-	// Solicit is flowtrace.Solicit.
+	// Solicit sends ARP requests or neighbour solicitations, and reports on which links a host answers. It is flowtrace.Solicit.
 	Solicit(context.Context, []flowtrace.Host) (map[string]bool, error)
 	// Echo pings with IP packets of size bytes, 0 for small ones, until one is answered or ctx ends.
 	Echo(ctx context.Context, to netip.Addr, size int) error

@@ -42,7 +42,8 @@ func (s *Service) newCrossing(flow peerapi.Flow, token uint32) *crossing {
 	return c
 }
 
-// clientPacket returns a request with the addresses that a packet of the client has when it enters this gateway.
+// clientPacket returns a request with the addresses that a packet of the client has when it enters this gateway. The flow
+// has mesh addresses, but a host of a mapped LAN uses the addresses of its own wire.
 func (c *crossing) clientPacket() flowtrace.Packet {
 	from, to := c.cfg.Map.ToLAN(c.flow.From), c.flow.To
 	if c.in != c.cfg.Interface {
@@ -57,9 +58,10 @@ func (c *crossing) openSender() (flowtrace.Sender, error) {
 	return c.cfg.Network.Sender(c.in, c.neighbour(p.From.Addr(), c.in).MAC, p.To.Addr())
 }
 
-// sendAndObserve sends the flow, and stores what it observes in c.Observation. It repeats a request until the request is
-// answered, and then sends a packet of the size of the MTU. It resets a TCP connection before that packet, so that no
-// service accepts the data. rtt is the round-trip time to the far gateway.
+// sendAndObserve sends the flow, and stores what it observes in c.Observation. It repeats a small request until the
+// request is answered. It then sends a packet of the size of the MTU, to find rules and links that drop only large
+// packets. It resets a TCP connection before that packet, so that no service accepts the data. rtt is the round-trip
+// time to the far gateway.
 func (c *crossing) sendAndObserve(ctx context.Context, sender flowtrace.Sender, rtt time.Duration) error {
 	observer, err := c.cfg.Network.Observe(c.config)
 	if err != nil {
@@ -67,7 +69,7 @@ func (c *crossing) sendAndObserve(ctx context.Context, sender flowtrace.Sender, 
 	}
 	defer func() { c.Observation = observer.Finish() }()
 	p := c.clientPacket()
-	// exchange sends p, and reports whether a packet of one of the kinds is seen within wait.
+	// exchange sends p, and reports whether a packet of one of the kinds is seen within wait. exchange(0) only sends.
 	exchange := func(wait time.Duration, kinds ...flowtrace.Kind) bool {
 		_ = sender.Send(c.config.Build(p)) // the observation shows why a packet could not be sent
 		for end := time.Now().Add(wait); time.Now().Before(end) && loop.Sleep(ctx, flowtrace.Interval); {
