@@ -60,7 +60,8 @@ func unspecified(addr netip.Addr) string {
 	return "0.0.0.0"
 }
 
-// echoer measures one round trip. The token identifies its replies on the raw socket.
+// echoer measures one round trip. A raw socket receives all ICMP messages of the host, so echoer recognises the replies to
+// its own requests by their payload, the token.
 type echoer struct {
 	conn           *icmp.PacketConn
 	addr           netip.Addr

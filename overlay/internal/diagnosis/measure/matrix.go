@@ -17,6 +17,10 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
 )
 
+// A matrix has one row for each gateway, and one column for each destination. A cell says whether the gateway reaches the
+// destination, and with which round-trip time. Each gateway supplies its own row on request. The cells of a gateway that
+// does not answer stay unknown.
+
 // The values of peerapi.Cell.State, which overlay.CellState documents.
 const (
 	stateUp      = "up"
@@ -146,7 +150,7 @@ func (s *Service) HandleHosts(ctx context.Context, from trust.GatewayID, req pee
 	return nil
 }
 
-// inMesh reports whether addr is in this gateway's grant or in a route to a peer.
+// inMesh reports whether addr is in a prefix that this gateway's certificate grants, or in a route to a peer.
 func (s *Service) inMesh(addr netip.Addr) bool {
 	return slices.ContainsFunc(s.cfg.Self.Granted(), func(p netip.Prefix) bool { return p.Contains(addr) }) ||
 		slices.ContainsFunc(s.cfg.Reconciler.Desired().Routes, func(r engine.Route) bool { return r.Prefix.Contains(addr) })

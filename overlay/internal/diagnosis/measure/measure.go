@@ -1,5 +1,14 @@
 // Package measure answers questions about reachability, latency, loss and bandwidth: ping, the all-pairs matrix, and
 // the surveys from which package planet makes a recording. Its results do not affect path selection.
+//
+// # Terms
+//
+//   - The path to a peer is the way through the underlay that package path has chosen, either direct or through a relay.
+//   - A probe is a datagram on that path, outside the WireGuard tunnel. The reply repeats the probe's random challenge.
+//   - An echo request is an ICMP ping. Between gateways it passes through the tunnel, and is subject to the ACL.
+//   - A record describes one gateway of the mesh, and the registry has the records of all gateways.
+//   - A survey makes all gateways measure their paths to the other sites at the same time. The result for one path is a
+//     series. A recording, which is made of successive surveys, describes the WAN for a later emulation.
 package measure
 
 import (

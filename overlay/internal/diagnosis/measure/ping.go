@@ -29,7 +29,8 @@ type PingResult struct {
 	Via     string
 }
 
-// Ping sends a probe on the current path to a gateway and then, if it can, an echo request through the tunnel.
+// Ping tests the path to a gateway with a probe, and then the tunnel with an echo request. RTT in the result is that of
+// the echo request. If this gateway cannot send echo requests, RTT is that of the probe.
 func (s *Service) Ping(ctx context.Context, id trust.GatewayID) (PingResult, error) {
 	r, ok := s.cfg.Registry.Get(id)
 	if !ok {
@@ -63,8 +64,9 @@ func (s *Service) Ping(ctx context.Context, id trust.GatewayID) (PingResult, err
 	return out, nil
 }
 
-// explainLoss returns the error for a gateway that answers probes but not echo requests. It asks whether that gateway's ACL
-// is the cause. The question gets its own timeout, because ctx has usually expired.
+// explainLoss returns the error for a gateway that answers probes but not echo requests. Unless the caller has cancelled
+// the ping, it asks whether an ACL denies the echo requests. The question gets its own timeout, because ctx has usually
+// expired.
 func (s *Service) explainLoss(ctx context.Context, to netip.Addr, loss error) error {
 	if !errors.Is(loss, context.Canceled) {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), peerapi.Timeout)
@@ -85,7 +87,8 @@ func (s *Service) Probe(ctx context.Context, id trust.GatewayID) error {
 	return err
 }
 
-// probe measures one round trip on the current path.
+// probe measures one round trip on the current path. It registers a random challenge and sends the probe. ProbeReply then
+// delivers the arrival time of the reply with that challenge.
 func (s *Service) probe(ctx context.Context, id trust.GatewayID) (time.Duration, error) {
 	p, ok := s.cfg.Prober.Path(id)
 	if !ok {

@@ -30,7 +30,9 @@ const (
 	trains         = 3    // trains to each gateway
 )
 
-// Survey asks every gateway to measure its paths to all other sites.
+// Survey asks every gateway to measure its paths to all other sites. A survey measures either latency, loss and the path
+// MTU, or with survey.Bandwidth only the bandwidth. The gateways that fail or report impossible values are listed in
+// Absent, with the reason.
 func (s *Service) Survey(ctx context.Context, survey planet.Survey) (planet.Findings, error) {
 	if err := survey.Check(); err != nil {
 		return planet.Findings{}, err
@@ -73,7 +75,7 @@ func plausible(survey planet.Survey, series planet.Series) bool {
 }
 
 // HandleMeasure answers peerapi.OpMeasure: it measures the paths to all gateways of other sites. Measuring bandwidth
-// saturates the uplink, so the requester needs the same permission as for impairing this gateway.
+// saturates the uplink, so the requester needs the same permission as for degrading this gateway's traffic by WAN emulation.
 func (s *Service) HandleMeasure(ctx context.Context, from trust.GatewayID, req peerapi.Request, resp *peerapi.Response) error {
 	if err := req.Survey.Check(); err != nil {
 		return err
@@ -93,6 +95,7 @@ func (s *Service) HandleMeasure(ctx context.Context, from trust.GatewayID, req p
 		resp.Series = s.bandwidth(ctx, targets)
 		return nil
 	}
+	// Each target gets one probe per Gap, and all targets together must stay within maxProbeRate.
 	if least := time.Duration(len(targets)) * time.Second / maxProbeRate; req.Survey.Gap < least {
 		return fmt.Errorf("probes to %d gateways: want them %v or more apart", len(targets), least)
 	}
@@ -107,7 +110,7 @@ func (s *Service) HandleMeasure(ctx context.Context, from trust.GatewayID, req p
 
 // latency measures round-trip times, loss and the path MTU to one gateway.
 func (s *Service) latency(ctx context.Context, r *record.Record, survey planet.Survey) planet.Series {
-	s.cfg.Port.NeedMTU(r.ID)
+	s.cfg.Port.NeedMTU(r.ID) // starts path MTU discovery, which runs during the probes
 	out := planet.Series{To: r.Chain.Certificate.Site, RTTs: make([]time.Duration, survey.Probes)}
 	loop.Sleep(ctx, rand.N(min(survey.Gap, time.Second))) // without jitter all probes of the mesh would queue behind each other
 	for i, t := range s.roundTrips(ctx, r.ID, survey.Probes, survey.Gap, link.ProbeSize) {
@@ -116,9 +119,9 @@ func (s *Service) latency(ctx context.Context, r *record.Record, survey planet.S
 		}
 	}
 	p, _ := s.cfg.Prober.Path(r.ID)
-	p = s.cfg.WANEmu.LimitMTU(r.ID, p)
+	p = s.cfg.WANEmu.LimitMTU(r.ID, p)               // an emulated MTU counts like a real MTU
 	if p.MTU > 0 && p.MTU < s.cfg.MTU+mtu.Overhead { // the path MTU is known, and too small for a full packet of the device
-		out.MTU = p.MTU + wanemu.OuterHeaders
+		out.MTU = p.MTU + wanemu.OuterHeaders // a series counts the IP and UDP headers, and a path does not
 	}
 	return out
 }
@@ -133,7 +136,7 @@ func (s *Service) roundTrips(ctx context.Context, id trust.GatewayID, n int, gap
 	start := time.Now()
 	for i := 0; i < n && ctx.Err() == nil; i++ {
 		loop.Sleep(ctx, time.Duration(i)*gap-time.Since(start))
-		challenge := link.MeasuringChallenge()
+		challenge := link.MeasuringChallenge() // WAN emulation treats such a probe like the packets of hosts
 		replies[i] = s.expect(id, challenge)
 		defer s.forget(challenge)
 		p, _ := s.cfg.Prober.Path(id)
@@ -164,7 +167,8 @@ func (s *Service) bandwidth(ctx context.Context, targets []*record.Record) []pla
 			wg.Go(func() {
 				const slot = planet.Window / trains
 				loop.Sleep(ctx, k*slot+rand.N(slot*3/4))
-				rates[i][k] = trainRate(s.roundTrips(ctx, r.ID, trainProbes, 0, trainProbeSize))
+				const gap = 0 // back to back
+				rates[i][k] = trainRate(s.roundTrips(ctx, r.ID, trainProbes, gap, trainProbeSize))
 			})
 		}
 	}
