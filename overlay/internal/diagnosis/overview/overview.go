@@ -1,5 +1,8 @@
-// Package overview shares the findings of each gateway within its organisation. A record says only whether its gateway
-// has warnings. The findings are fetched when an operator looks, so they cost no traffic otherwise.
+// Package overview lets an operator see the findings of all gateways of an organisation from one gateway. A finding is
+// the result of a health check: a warning, which means that something is broken, or a note.
+//
+// Each gateway gossips a record about itself. Of the findings, the record says only whether any is a warning.
+// The findings are fetched when an operator looks, so they cost no traffic otherwise.
 package overview
 
 import (
@@ -42,7 +45,8 @@ const (
 	maxText     = 600 // bytes in one text of a finding
 )
 
-// aboutPeers are the checks that many gateways report at once about another gateway. They do not count for HasWarnings.
+// aboutPeers are the checks that many gateways report at once about another gateway. They do not count for HasWarnings,
+// because one failed gateway would otherwise set the flag of all those gateways.
 var aboutPeers = []string{"peer-down", "peer-stopped", "silent-gateways", "route-conflict", "fork"}
 
 // Config has the dependencies of a Service.
@@ -69,9 +73,9 @@ var ErrDown = errors.New("it does not answer")
 
 // Service answers requests for this gateway's findings, and asks other gateways for theirs. Safe for concurrent use.
 type Service struct {
-	cfg    Config
-	shared loop.Trigger // fired by Share; Run waits for it
-	warns  atomic.Bool  // the result of HasWarnings
+	cfg       Config
+	sourceSet loop.Trigger // fired by SetSource; Run waits for it
+	warns     atomic.Bool  // the result of HasWarnings
 
 	reading sync.Mutex               // guards source, own and readAt; held while source runs
 	source  func() []finding.Finding // returns this gateway's findings
@@ -84,7 +88,7 @@ type Service struct {
 
 // New returns a Service that answers with the findings of cfg.Report.
 func New(cfg Config) *Service {
-	return &Service{cfg: cfg, shared: loop.NewTrigger(), source: cfg.Report.Findings}
+	return &Service{cfg: cfg, sourceSet: loop.NewTrigger(), source: cfg.Report.Findings}
 }
 
 // SetSource replaces the source of this gateway's findings, and lets Run begin.
@@ -93,7 +97,7 @@ func (s *Service) SetSource(source func() []finding.Finding) {
 	defer s.reading.Unlock()
 	s.source = source
 	s.readAt = time.Time{} // discards the cached findings
-	s.shared.Fire()
+	s.sourceSet.Fire()
 }
 
 // findings returns this gateway's findings, which may be up to answerAge old.
@@ -109,18 +113,22 @@ func (s *Service) findings() []finding.Finding {
 // HasWarnings reports whether this gateway's record should have the flag record.HasWarnings.
 func (s *Service) HasWarnings() bool { return s.warns.Load() }
 
-// Run updates HasWarnings from the first call of Share until ctx ends.
+// Run samples this gateway's findings and updates HasWarnings, from the first call of SetSource until ctx ends.
+// HasWarnings changes only after two successive samples agree, so that a brief warning does not change the record.
 func (s *Service) Run(ctx context.Context) error {
 	select {
 	case <-ctx.Done():
-	case <-s.shared:
+	case <-s.sourceSet:
 	}
 	var (
 		sampled    time.Time         // when the last sample was taken
 		reported   []finding.Finding // the findings of the components at that time, which are cheap to read
 		lastSample bool              // whether the last sample had warnings
 	)
+	// Scale adapts the pause to the size of the mesh, and Aligned lets this loop wake up together with other loops.
 	for loop.Sleep(ctx, loop.Aligned(s.cfg.Registry.Scale(samplePause))) {
+		// A sample is expensive. An idle gateway skips it while no change of the flag is pending, and the findings that its
+		// components report themselves have not changed.
 		_, idle := s.cfg.Activity.Idle()
 		current := s.cfg.Report.Findings()
 		settled := lastSample == s.warns.Load() && slices.Equal(current, reported)
@@ -171,7 +179,8 @@ func bounded(all []finding.Finding) (out []finding.Finding) {
 	return out
 }
 
-// members returns the permanent members of this organisation, by site and name.
+// members returns the gateways of this organisation, ordered by site and name. It leaves out ephemeral gateways, which are
+// members only while they run.
 func (s *Service) members() []*record.Record {
 	return slices.DeleteFunc(s.cfg.Registry.Members(), func(r *record.Record) bool {
 		return r.Chain.Certificate.Ephemeral || !s.cfg.Registry.SameOrganisation(r)
@@ -181,7 +190,7 @@ func (s *Service) members() []*record.Record {
 // All asks every permanent member of this organisation, including this gateway.
 func (s *Service) All(ctx context.Context) []Gateway { return s.ask(ctx, s.members(), nil) }
 
-// Warned asks the peers that are up and whose records say that they have warnings.
+// Warned asks the peers that are up and whose records say that they have warnings. It reuses an answer for cacheAge.
 func (s *Service) Warned(ctx context.Context) []Gateway {
 	records := slices.DeleteFunc(s.members(), func(r *record.Record) bool {
 		return r.Capabilities&record.HasWarnings == 0 || !s.cfg.Peers.Alive(r.ID)
