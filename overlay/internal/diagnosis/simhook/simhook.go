@@ -1,6 +1,9 @@
 // Package simhook has the hooks through which simulations reach into a mesh: its device, its memberlist
-// traffic and its decisions. The hooks travel in the context that Open gets, so that they are not part
+// traffic and its decisions. The hooks travel in the context that overlay.Open gets, so that they are not part
 // of the public configuration. Production programs never set any.
+//
+// A mesh here is one running gateway. A record is the signed description of itself that each gateway gossips through
+// memberlist. The desired state is the set of peers and routes that a gateway derives from the records.
 package simhook
 
 import (
@@ -50,7 +53,7 @@ type Hooks struct {
 	Resolved func(waited, limit time.Duration)
 	// NoPresharedKeys turns the exchange of preshared keys off, so that two peers never replace a session at the same instant.
 	NoPresharedKeys bool
-	// OneFlow is egress.Sender.OneFlow.
+	// OneFlow puts all packets for a peer into one flow queue; see egress.Sender.OneFlow.
 	OneFlow bool
 	// Opened receives the internal state of the mesh before any part of the mesh runs.
 	Opened func(Inside)
