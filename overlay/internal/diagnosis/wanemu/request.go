@@ -37,6 +37,10 @@ type Result struct {
 
 // Impair splits a request by gateway, and sends each gateway its part. It returns the impairments that those gateways have
 // afterwards.
+//
+// An impairment with From goes to all gateways of the site From. An impairment without From goes to this gateway, or with
+// req.All to every gateway outside the destination site. A request without impairments only lists the impairments, or with
+// req.Clear removes all of them. It also goes to this gateway, or with req.All to every gateway.
 func (s *Service) Impair(ctx context.Context, req peerapi.ImpairRequest) ([]Result, error) {
 	if err := s.check(req); err != nil {
 		return nil, err
@@ -55,7 +59,6 @@ func (s *Service) Impair(ctx context.Context, req peerapi.ImpairRequest) ([]Resu
 	var parts []peerapi.ImpairRequest
 	for _, r := range s.cfg.Registry.Members() {
 		site := r.Chain.Certificate.Site
-		// Impairments without From, and requests without impairments, go to this gateway, or with All to every gateway.
 		isDefaultTarget := req.All || r.ID == s.cfg.Self.ID
 		part := peerapi.ImpairRequest{For: req.For, Clear: req.Clear, Impairments: bySite[site]}
 		if isDefaultTarget {
@@ -119,7 +122,7 @@ func checkImpairment(i peerapi.Impairment) error {
 	switch p := prefixOf(i); {
 	case !p.IsValid() && (i.To == "" || strings.ContainsAny(i.To, "/:")): // missing, or a malformed prefix
 		return errors.New("want a site, or a prefix such as 192.168.20.0/24")
-	case p.IsValid() && p.Masked().String() != i.To:
+	case p.IsValid() && p.Masked().String() != i.To: // To is the key of a rule, so a prefix must have only one spelling
 		return fmt.Errorf("want %v", p.Masked())
 	case p.IsValid() && (i.Control || i.Link.MTU != 0):
 		return errors.New("control and mtu are about the path between gateways: want a site")

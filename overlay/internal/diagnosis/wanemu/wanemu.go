@@ -1,5 +1,12 @@
 // Package wanemu adds delay, loss, rate limits and MTU limits to what a gateway sends (docs/wan-emulation.md). It decides
 // which peers may request an impairment and which traffic it matches; package impair shapes the packets.
+//
+// An impairment is one such setting. It has a destination, To, and the properties of the emulated link (planet.Link).
+// The destination is a site, a prefix, or Everywhere. For example, an impairment can delay all traffic to the site
+// "berlin" by 80 ms. A gateway has at most one impairment for each destination, and every impairment expires.
+//
+// The operator's gateway sends a request to each gateway that is to apply impairments ([Service.Impair]). Such a gateway
+// accepts a peer's changes only if its configuration allows the peer's organisation ([Service.HandleImpair]).
 package wanemu
 
 import (
@@ -46,7 +53,7 @@ type Config struct {
 	Virtual    bool     // the underlay is simulated in this process
 }
 
-// Port is the part of link.Port that diverts datagrams to the shaper.
+// Port is the part of link.Port that diverts probes and gossip to the shaper. Hold(nil) ends the diversion.
 type Port interface{ Hold(*link.Holder) }
 
 // Service holds the impairments of this gateway, in memory only. While there are no impairments, no packet passes through
@@ -54,7 +61,7 @@ type Port interface{ Hold(*link.Holder) }
 type Service struct {
 	cfg     Config
 	trigger loop.Trigger                  // wakes Run
-	shaper  atomic.Pointer[impair.Shaper] // nil without rules
+	shaper  atomic.Pointer[impair.Shaper] // delays and drops the packets; nil without rules
 
 	mu      sync.Mutex      // guards all below; held during a change
 	allow   []string        // the organisations that may impair this gateway
@@ -148,7 +155,9 @@ func (s *Service) HandleImpair(_ context.Context, from trust.GatewayID, req peer
 	return nil
 }
 
-// changeLocked authorizes and validates a request of the gateway from, and then adds or clears its impairments.
+// changeLocked authorizes and validates a request of the gateway from, and then applies the request. Without Clear, each
+// impairment replaces the rule for its destination. With Clear, each impairment removes the rule for its destination.
+// Clear removes all rules if the request has no impairment, or an impairment without a destination.
 func (s *Service) changeLocked(from trust.GatewayID, req peerapi.ImpairRequest) error {
 	by, err := s.authorizeLocked(from)
 	switch {
@@ -180,7 +189,7 @@ func (s *Service) changeLocked(from trust.GatewayID, req peerapi.ImpairRequest) 
 	if len(rules) > MaxImpairments {
 		return fmt.Errorf("%d impairments: want %d at most", len(rules), MaxImpairments)
 	}
-	defer s.Trigger()
+	defer s.Trigger() // Run must learn the new times of expiry
 	return s.applyLocked(rules)
 }
 
@@ -233,9 +242,13 @@ func (s *Service) shapeLocked(rules map[string]rule) error {
 	return s.shaper.Load().Set(classify(rules, s.cfg.Reconciler.Desired(), s.cfg.Self.Certificate().Site))
 }
 
-// classify builds the shaper's plan, which assigns destination prefixes and peers to rules. A rule for a prefix wins over
-// the rule for a site, which wins over the rule for Everywhere. The plan also lists routes without a rule, with the zero
-// Class, because such a route may lie within an impaired route.
+// classify builds the shaper's plan from the rules, and from the peers and routes in d. The plan assigns destination
+// prefixes and peers to classes. A class is one emulated link: there is one for each rule for a prefix, and one for each
+// impaired site.
+//
+// A rule for a prefix wins over the rule for a site, which wins over the rule for Everywhere. The last two never apply to
+// the peers of ownSite. The plan also lists routes without a rule, with the zero Class, which is not impaired. Such a
+// route may lie within an impaired route, and the longest prefix wins.
 func classify(rules map[string]rule, d engine.Desired, ownSite string) impair.Plan {
 	plan := impair.Plan{
 		Links:    make(map[impair.Class]planet.Link),
@@ -267,7 +280,7 @@ func classify(rules map[string]rule, d engine.Desired, ownSite string) impair.Pl
 			plan.Links[class] = r.Link
 			plan.Peers[p.ID] = impair.Peer{Class: class, Control: r.Control}
 		}
-		addRoute(netip.PrefixFrom(p.Overlay, 128), p.ID)
+		addRoute(netip.PrefixFrom(p.Overlay, 128), p.ID) // the peer's own IPv6 address in the mesh
 	}
 	for _, r := range d.Routes {
 		addRoute(r.Prefix, r.Peer)
@@ -275,7 +288,8 @@ func classify(rules map[string]rule, d engine.Desired, ownSite string) impair.Pl
 	return plan
 }
 
-// LimitMTU returns the path to a peer with the MTU of its impairment, if that is lower. It takes no lock of s.
+// LimitMTU returns p, the path to the peer id, with its MTU lowered to the MTU of the peer's impairment. A path whose MTU
+// is 0, which means unknown, also gets that MTU. LimitMTU takes no lock of s.
 func (s *Service) LimitMTU(id trust.GatewayID, p path.Path) path.Path {
 	if shaper := s.shaper.Load(); shaper != nil {
 		if limit := shaper.MTU(id) - OuterHeaders; limit > 0 && (p.MTU == 0 || limit < p.MTU) {
