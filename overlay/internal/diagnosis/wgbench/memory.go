@@ -23,6 +23,9 @@ import (
 // The measurement consists of passes. Each pass feeds the device a fixed number of batches, and times how long the device
 // takes to put them out. To measure encryption, the batches are packets from memoryTUN. To measure decryption, they are
 // messages from memoryBind, which the peers have encrypted before the pass.
+//
+// The size of a packet tells its purpose. Packets of the size of the MTU are the load: they are counted where they leave a
+// device, and are not delivered. Shorter packets and messages serve the handshakes, and are delivered.
 type memory struct {
 	Decrypt  bool // measure decryption instead of encryption
 	Peers    int
@@ -38,8 +41,9 @@ const (
 	overhead    = 32                     // bytes that a transport message adds to a packet
 )
 
-// batchesPerPeer returns the number of batches for each peer in one pass. For decryption, the messages of a pass
-// are encrypted ahead of time, which takes up to 128 MiB.
+// batchesPerPeer returns the number of batches for each peer in one pass. A pass has one batch for each 200 µs of the
+// Duration, and at most maxPass batches. For decryption, the messages of a pass are encrypted ahead of time, which takes
+// up to 128 MiB.
 func (m memory) batchesPerPeer() int {
 	return max(1, min(maxPass, int(m.Duration/(200*time.Microsecond)))/m.Peers)
 }
@@ -51,7 +55,8 @@ func (m memory) run(s settings) (float64, error) {
 	}
 	nodes := make([]*node, 1+m.Peers) // the device and its peers; all end with the process
 	for i := range nodes {
-		nodes[i] = newNode(byte(i), s.MTU, nodes, m.Decrypt && i > 0)
+		stores := m.Decrypt && i > 0 // the peers keep their messages, for the device to decrypt
+		nodes[i] = newNode(byte(i), s.MTU, nodes, stores)
 	}
 	var peers []peer
 	for _, n := range nodes[1:] {
@@ -79,6 +84,7 @@ func (m memory) run(s settings) (float64, error) {
 	var packets int64
 	var elapsed time.Duration
 	for warm := false; elapsed < m.Duration; warm = true { // the first pass only warms up
+		// feed gives the device batch i of the pass. The batches go round the peers, and round the flows of each peer.
 		feed := func(i int) {
 			device.packets <- tunRead{to: byte(1 + i%m.Peers), flow: byte(i / m.Peers % flows), count: batch, size: s.MTU}
 		}
@@ -112,6 +118,7 @@ func (m memory) encryptAhead(peers []*node) error {
 		}
 		n.filled.Store(0)
 		n.passed.measure(batches, func(i int) { n.packets <- tunRead{flow: byte(i % flows), count: batch, size: n.mtu} })
+		// measure gives up when the count stalls, but the store must be complete.
 		for end := time.Now().Add(10 * time.Second); n.passed.count.Load() < int64(len(n.stored)); time.Sleep(time.Millisecond) {
 			if time.Now().After(end) {
 				return fmt.Errorf("peer %d lost packets", n.number)
@@ -121,7 +128,8 @@ func (m memory) encryptAhead(peers []*node) error {
 	return nil
 }
 
-// meter counts the full-sized packets that enter and leave a device.
+// meter counts the full-sized packets that enter and leave a device. It also provides flow control: a batch enters only
+// while fewer than inFlight packets are in the device, so that the device's queues do not overflow.
 type meter struct {
 	count   atomic.Int64  // the packets that have left the device in this pass
 	entered atomic.Int64  // the packets that admit has let in, less those that were lost
