@@ -44,18 +44,24 @@ const (
 // Examine sends each host an ARP request, pings from two sources and a packet of the probe, and returns the answers in
 // the order of hosts. It sends and receives on a packet socket, so that the routes and the firewall of this gateway play
 // no part. It takes up to a second.
+//
+// The caller compares the answers. For example, a host that answers the ping from Own, but not the ping from Remote, sends
+// its packets for other sites elsewhere. A host that answers only ARP is present, but drops or misdirects IP packets.
 func Examine(ctx context.Context, cfg Config, hosts []Host) ([]Answers, error) {
-	c, err := openCapture(cfg, true)
+	const withARP = true
+	c, err := openCapture(cfg, withARP)
 	if err != nil {
 		return nil, err
 	}
 	defer c.close()
-	// The trace serves only to keep the replies to Remote out of the overlay. The examination also works without it.
+	// This gateway would forward the replies to Remote to the other site. The netfilter trace serves only to drop those
+	// replies before the overlay. The examination also works without the trace.
 	cfg.DropBeforeOverlay = true
 	if t, err := trace(cfg); err == nil {
 		defer t.Close()
 	}
 	answers := make([]Answers, len(hosts))
+	// Each round begins by sending the unanswered packets. Each tick reads the answers that have arrived.
 	const ticksPerRound = int(roundTime / Interval)
 	for tick := range rounds * ticksPerRound {
 		complete := tick > int(settling/Interval) // never end before the settling time
@@ -92,6 +98,7 @@ func (p Probe) sendUnanswered(c *capture, h Host, a Answers) {
 	if err != nil {
 		return
 	}
+	// Repeat the ARP request until it is answered. The answer supplies the MAC address if the caller did not know it.
 	if len(a.ARP) > 0 {
 		h.MAC = cmp.Or(h.MAC, a.ARP[0])
 	} else if isEthernet := len(link.HardwareAddr) == len(h.MAC); isEthernet && h.Hop.Is4() {

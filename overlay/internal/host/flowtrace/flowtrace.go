@@ -5,6 +5,10 @@
 //
 // A [Probe] builds and recognises the packets of the flow, a [Sender] injects them, and an [Observer] records a [Fate] for
 // each kind of packet. [Examine], [Solicit] and [Overhear] test or listen to the hosts of a LAN.
+//
+// The host is a gateway of the mesh, and the overlay is its tunnel interface. The client of a flow sends requests, and
+// the server sends replies. A link is a network interface. The token is a random number in the packets of a probe, by
+// which filters tell those packets from all other traffic.
 package flowtrace
 
 import (
@@ -26,22 +30,25 @@ type Config struct {
 	IPv6  bool
 	Link  string   // the overlay interface
 	Links []string // the interfaces on which the packets are expected
-	// KeepHost leaves nftables alone, so that only arrivals and departures are seen.
+	// KeepHost forbids changes to nftables. There is no netfilter trace then, so only arrivals and departures are seen.
 	KeepHost bool
 	// DropBeforeOverlay drops the packets that are about to enter the overlay.
 	DropBeforeOverlay bool
 }
 
-// Fate records what this host did with the packets of one Kind.
+// Fate records what this host did with the packets of one Kind. It merges two sources: the packet capture, which sees a
+// packet arrive and leave, and the netfilter trace, which yields one fw.Passage for each packet.
 type Fate struct {
 	In, Out     string // the interfaces on which the packets arrived and left; "" if the capture did not see that
 	First, Last Packet // the headers before and after NAT
-	// The remaining fields come from the fw.Passage of a packet that a rule dropped, or else of the packet that got
-	// furthest. Routed is the name of the interface that routing chose. Changes has the rules of all passages.
-	Hook           fw.Hook
-	Passed         bool
-	Routed         string
-	Mark           uint32
+
+	// The fields Hook to Drops describe one packet: a packet that a rule dropped, or else the packet that got furthest.
+	Hook   fw.Hook // the last netfilter hook that the packet has entered
+	Passed bool    // the packet has reached the end of Hook
+	Routed string  // the interface that routing chose; "" before the routing decision
+	Mark   uint32  // the firewall mark
+	// Drops has the rule that dropped the packet; with iptables-legacy it can have several candidates. Changes has the rules
+	// of other programs that have translated, marked or rewritten any packet of this Kind, or exempted it from conntrack.
 	Drops, Changes []fw.Rule
 }
 
@@ -93,7 +100,8 @@ var errKeepHost = errors.New("keepHost forbids it to change nftables for a peer"
 
 // Observe starts an Observer, which the caller must Finish. It needs a packet socket; nftables is optional.
 func Observe(cfg Config) (*Observer, error) {
-	c, err := openCapture(cfg, false)
+	const withARP = false
+	c, err := openCapture(cfg, withARP)
 	if err != nil {
 		return nil, err
 	}
@@ -138,8 +146,8 @@ func (o *Observer) read() {
 		case !frame.outgoing:
 			f.In = link
 			f.First = p
-			f.Last = cmp.Or(f.Last, p)
-		case f.Out == "":
+			f.Last = cmp.Or(f.Last, p) // until a departure is seen, the arrival has the last known headers
+		case f.Out == "": // the first departure
 			f.Out = link
 			f.First = cmp.Or(f.First, p)
 			f.Last = p
@@ -185,7 +193,7 @@ func (o *Observer) Finish() (result Observation) {
 			result.Counters = append(result.Counters, name)
 		}
 	}
-	for _, f := range o.fates[Request : Reply+1] {
+	for _, f := range o.fates[Request : Reply+1] { // Request, LargeRequest and Reply
 		if f.Seen() {
 			result.IPsec = append(result.IPsec, hostnet.IPsecPolicies(f.Last.From.Addr(), f.Last.To.Addr())...)
 		}
@@ -208,10 +216,12 @@ func (o *Observer) addPassage(p fw.Passage) {
 			f.Changes = append(f.Changes, r)
 		}
 	}
-	if len(f.Drops) > 0 {
+	if len(f.Drops) > 0 { // the Fate already describes a dropped packet
 		return
 	}
 	if len(p.Drops) == 0 {
+		// Hooks are numbered in the order in which a packet passes them. A packet for the loopback interface stays on this
+		// host, so its way out does not count.
 		further := p.Hook > f.Hook || (p.Hook == f.Hook && p.Passed)
 		if !further || o.nameOf(p.Out) == loopback {
 			return

@@ -9,8 +9,11 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
 )
 
-// Probe is a flow whose packets can be told from all others, also after NAT: its token is the sequence number of a TCP
-// SYN, and the beginning of the payload of a ping or a datagram.
+// Probe is a flow whose packets can be told from all others, also after NAT has changed their addresses and ports.
+//
+// For TCP, Token is the sequence number of the SYN. The client's later segments then have the sequence number Token+1,
+// and the server's reply acknowledges Token+1. For a ping or a UDP datagram, the payload begins with the upper half of
+// Token. An ICMP error is recognised by the packet that it quotes.
 type Probe struct {
 	Protocol string // tcp, udp or icmp
 	Port     uint16 // of the server
@@ -22,15 +25,15 @@ type Kind int
 
 // The kinds of packets.
 const (
-	Other        Kind = iota
-	Request           // a TCP SYN, a datagram or an echo request
-	LargeRequest      // a request of the size of the MTU; for TCP a data segment
-	Reply             // an answer of the server; for TCP a SYN-ACK or a reset
-	LargeReply        // a datagram or an echo reply of the server with at least largeFrom bytes
-	Reset             // a TCP reset of the client
-	Error             // an ICMP error other than TooBig
-	TooBig            // "fragmentation needed" or "packet too big"
-	kinds             // the number of kinds
+	Other        Kind = iota // no packet, or not a packet of the probe
+	Request                  // a TCP SYN, a datagram or an echo request
+	LargeRequest             // a request of the size of the MTU; for TCP a data segment
+	Reply                    // an answer of the server; for TCP a SYN-ACK or a reset
+	LargeReply               // a datagram or an echo reply of the server with at least largeFrom bytes
+	Reset                    // a TCP reset of the client
+	Error                    // an ICMP error other than TooBig
+	TooBig                   // "fragmentation needed" or "packet too big"
+	kinds                    // the number of kinds
 )
 
 // Packet is what the headers of a packet say.
@@ -114,25 +117,25 @@ func (p Probe) words(ipv6 bool) []fw.Word {
 	switch p.Protocol {
 	case "tcp":
 		return []fw.Word{
-			{Offset: 4, Value: p.Token},     // the sequence number of the SYN
-			{Offset: 4, Value: p.Token + 1}, // the sequence number of the client's later segments
-			{Offset: 8, Value: p.Token + 1}, // the acknowledgement number of the server's reply
-			{Offset: 8, Value: inPayload},   // the payload of the pings of Examine
-			{Offset: quoted + 4, Value: p.Token},
-			{Offset: quoted + 4, Value: p.Token + 1},
+			{Offset: 4, Value: p.Token},              // the sequence number of the SYN
+			{Offset: 4, Value: p.Token + 1},          // the sequence number of the client's later segments
+			{Offset: 8, Value: p.Token + 1},          // the acknowledgement number of the server's reply
+			{Offset: 8, Value: inPayload},            // the payload of the pings of Examine
+			{Offset: quoted + 4, Value: p.Token},     // an ICMP error about the SYN
+			{Offset: quoted + 4, Value: p.Token + 1}, // an ICMP error about a later segment
 		}
 	case "udp":
 		return []fw.Word{
 			{Value: uint32(p.Port)<<16 | uint32(p.ClientPort())}, // the ports of a reply
-			{Offset: 8, Value: inPayload},
-			{Offset: quoted + 8, Value: inPayload},
+			{Offset: 8, Value: inPayload},                        // the payload of a request, after the 8 bytes of the UDP or ICMP header
+			{Offset: quoted + 8, Value: inPayload},               // the same in the quote of an ICMP error
 		}
 	}
 	return []fw.Word{{Offset: 8, Value: inPayload}, {Offset: quoted + 8, Value: inPayload}}
 }
 
-// Build returns an IP packet of the probe. It uses Kind, the addresses, Ack, and the Size of a LargeRequest. A Reply is
-// a SYN-ACK.
+// Build returns an IP packet of the probe. Of packet it uses Kind, the addresses, Ack, and the Size of a LargeRequest. For
+// TCP, Build makes a Reply as a SYN-ACK. For UDP and ICMP, it always makes a request.
 func (p Probe) Build(packet Packet) []byte {
 	from, to := packet.From.Addr(), packet.To.Addr()
 	be := binary.BigEndian
@@ -193,14 +196,14 @@ func (p Probe) buildTCP(packet Packet, ports []byte) []byte {
 		flags = flagSYN
 		options = []byte{optionMSS, 4, 1460 >> 8, 1460 & 0xff} // the MSS of Ethernet
 	case Reply:
-		seq, ack = ^p.Token, p.Token+1
+		seq, ack = ^p.Token, p.Token+1 // the server's sequence number is arbitrary
 		flags = flagSYN | flagACK
-		ports = slices.Concat(ports[2:], ports[:2])
+		ports = slices.Concat(ports[2:], ports[:2]) // from the server to the client
 	case Reset:
 		flags = flagRST
 	}
 	be := binary.BigEndian
-	dataOffset := byte(5+len(options)/4) << 4
+	dataOffset := byte(5+len(options)/4) << 4                 // the length of the header in 32-bit words, in the upper four bits
 	rest := []byte{dataOffset, flags, 0xfa, 0xf0, 0, 0, 0, 0} // with a window of 64240, the checksum and the urgent pointer
 	return slices.Concat(be.AppendUint32(be.AppendUint32(ports, seq), ack), rest, options)
 }
@@ -230,6 +233,7 @@ func (p Probe) parse(b []byte) (packet Packet) {
 		packet.TTL = b[7]
 		packet.Size = header6 + int(be.Uint16(b[4:]))
 		b = b[header6:]
+	// The low four bits of the first byte are the length of an IPv4 header, in 32-bit words.
 	case len(b) >= header4 && b[0]>>4 == 4 && len(b) >= 4*int(b[0]&15):
 		from, to = netip.AddrFrom4([4]byte(b[12:])), netip.AddrFrom4([4]byte(b[16:]))
 		protocol = b[9]

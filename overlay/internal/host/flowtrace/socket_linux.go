@@ -69,6 +69,8 @@ func openFiltered(filter []bpf.Instruction) (*capture, error) {
 	for _, i := range program {
 		instructions = append(instructions, unix.SockFilter{Code: i.Op, Jt: i.Jt, Jf: i.Jf, K: i.K})
 	}
+	// A packet socket with protocol 0 receives nothing. The socket in is bound to all protocols only after it has its
+	// filter, and the socket out is never bound. The descriptor -1 stands for a socket that is not open.
 	c := &capture{-1, -1}
 	for _, fd := range []*int{&c.in, &c.out} {
 		if *fd, err = unix.Socket(unix.AF_PACKET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0); err != nil {
@@ -87,9 +89,9 @@ func openFiltered(filter []bpf.Instruction) (*capture, error) {
 	return c, nil
 }
 
-// filter returns a BPF program that accepts the packets with one of the words of Probe.words, and with arp also all ARP
-// packets. A load beyond the end of a packet rejects that packet, so the program relies on the ascending offsets of the
-// words.
+// filter returns a BPF program that accepts the packets of the probe, and with arp also all ARP packets. A packet of the
+// probe has one of the words of Probe.words: a 32-bit value at an offset from the transport header. A load beyond the end
+// of a packet rejects that packet, so the program must test the words in ascending order of their offsets.
 func filter(cfg Config, arp bool) []bpf.Instruction {
 	accept, reject := bpf.RetConstant{Val: snapLength}, bpf.RetConstant{}
 	// skipHeader loads the length of the IP header into register X, to which LoadIndirect adds the offset of a word.

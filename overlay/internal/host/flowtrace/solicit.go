@@ -13,9 +13,11 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
-// Solicit sends an ARP request or a neighbour solicitation from Own to the Hop of each host, and reports for each Link
-// whether any host has answered. A host answers such a request even if its firewall drops other packets. The result
-// lacks the links that are not Ethernet.
+// Solicit tests whether hosts are present in their LANs. For each Host it sends an ARP request or a neighbour solicitation
+// for the address Hop, from this gateway's address Own, on the interface Link. A host answers such a request even if its
+// firewall drops other packets.
+//
+// The result says for each Link whether any host has answered within roundTime. It lacks the links that are not Ethernet.
 func Solicit(ctx context.Context, hosts []Host) (answered map[string]bool, _ error) {
 	links, err := net.Interfaces()
 	if err != nil {
@@ -98,8 +100,8 @@ const (
 	arpTargetIP  = 24
 )
 
-// neighbourReply returns the address that a frame of captureNeighbours answers for, and the address of the requester.
-// It returns zero values if the frame is no incoming reply.
+// neighbourReply parses an ARP reply or a neighbour advertisement from captureNeighbours. sender is the address that the
+// reply resolves, and requester is the address that has asked. It returns zero values if the frame is no incoming reply.
 func (f frame) neighbourReply() (sender, requester netip.Addr) {
 	// These are the offsets of the IPv6 destination address, and of the target address of a neighbour advertisement.
 	const destination, target = 24, header6 + header.ICMPv6MinimumSize
