@@ -15,8 +15,10 @@ type localAddresses struct {
 	containers []netip.Prefix // the subnets whose sources are translated to source
 }
 
-// prefixesOf returns the local addresses for a prefix p of the mesh: the LAN side of each mapping within p, and p itself
-// without the mapped LANs, whose hosts have other addresses in the mesh. An invalid p stands for all addresses.
+// prefixesOf returns the local addresses for a prefix p of the mesh. An invalid p stands for all addresses.
+//
+// For example, let the LAN 192.168.1.0/24 be mapped to 10.1.1.0/24. A p that contains 10.1.1.0/24 then gains the LAN's
+// addresses. A p that contains 192.168.1.0/24 loses them, because in the mesh those addresses do not mean this LAN.
 func (l localAddresses) prefixesOf(p netip.Prefix) []netip.Prefix {
 	if !p.IsValid() || len(l.mapping) == 0 {
 		return []netip.Prefix{p}

@@ -12,8 +12,12 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 )
 
-// A rule that allows a flow sets a conntrack label, and the later packets of the flow skip the rules. Each generation of
-// the rules has labels of its own, so the transaction that changes the rules also makes every cached verdict invalid.
+// The ACL caches its verdicts in conntrack. A rule that allows a flow sets a conntrack label, and the later packets of
+// the flow skip the rules.
+//
+// A cached verdict must not outlive the rules that gave it. So each version of the rules, a "generation", uses a group
+// of labels of its own, a "slot". The transaction that changes the rules also changes the slot, and so makes every cached
+// verdict invalid. Slot 0 means that nothing is cached.
 
 // verdictKind says which list of rules has allowed a flow. A flow between two tunnels needs several verdicts.
 type verdictKind int
@@ -40,10 +44,11 @@ func (g generation) label(kind verdictKind) hostnet.Labels {
 }
 
 // acceptCached returns the rule that accepts the packets of a flow that has a cached verdict, and none of the labels in
-// unless. Without a cache it returns no rule.
+// unless, which may be 0. Without a cache it returns no rule.
 //
-// The rule also skips a flow that a conntrack helper has expected for a denied connection (acl_expected_linux.go). Such a
-// flow may have got its verdict before meshd has stored the denial.
+// A conntrack helper, such as that of FTP, expects further flows for a "parent" connection. The rule does not accept
+// such a flow if its parent is denied, because the flow may have got its verdict before meshd has stored the denial
+// (acl_expected_linux.go).
 func (d Desired) acceptCached(kind verdictKind, unless hostnet.Labels) [][]expr.Any {
 	if d.generation.slot == 0 {
 		return nil
@@ -60,8 +65,8 @@ func (d Desired) cacheVerdict(kind verdictKind) [][]expr.Any {
 	return oneRule(setLabels(d.generation.label(kind)))
 }
 
-// markerFormat names an empty chain, from which this process, the next process and the gateways of other meshes on this
-// host learn the generation of a table.
+// markerFormat is the name of an empty chain that records the generation of a table. This process and the next process
+// read the name to keep using a slot. The gateways of other meshes on this host read the name to avoid that slot.
 const markerFormat = "generation-%d-%s"
 
 // marker returns the empty chain that markerFormat names, or no chain for the zero value.
@@ -88,6 +93,7 @@ func installedGenerations(chains []*nftables.Chain) (all []generation) {
 // rulesDigest identifies the rules of the ACL. It hashes the encoded chains instead of fields of d, so the digest covers
 // everything that a verdict depends on.
 func rulesDigest(link string, d Desired) string {
+	// The digest must not depend on the slot or on the kernel's features, which do not change a verdict.
 	d.generation = generation{}
 	d.missing = 0
 	sum := sha256.New()
@@ -113,6 +119,7 @@ func (f *Firewall) generationFor(d Desired, have *kernelState) generation {
 	if !d.Policy.Denies() || f.missing.has(featureLabels) {
 		return generation{}
 	}
+	// rulesDigest builds all chains of the ACL, so it runs only when the desired state has changed.
 	state := d.digest()
 	if state != f.cache.state {
 		f.cache.state = state
@@ -128,7 +135,8 @@ func (f *Firewall) generationFor(d Desired, have *kernelState) generation {
 		f.cache.last = have.generations[i]
 		return f.cache.last
 	}
-	// The search begins after the last slot that was used, because the flows of that next slot have had the longest time to end.
+	// The search takes the slots in turn, beginning after the last slot that was used. The flows that still have the
+	// labels of that next slot have had the longest time to end.
 	for n := range generationSlots {
 		next := generation{slot: (f.cache.last.slot+n)%generationSlots + 1, rules: f.cache.rules}
 		if slices.ContainsFunc(have.generations, func(g generation) bool { return g.slot == next.slot }) {

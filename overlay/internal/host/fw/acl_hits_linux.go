@@ -13,6 +13,10 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
 )
 
+// The ACL has an Observer (policy.Filter.Observer), which learns how often each rule has decided a packet (a "hit"), and
+// which flows were denied. The hits come from the counters of the rules, and the denied flows from NFLOG messages.
+// The ACL consists of several lists of rules (aclRules), such as one for inbound and one for outbound connections.
+
 // hitCounters report the hits of the ACL rules in the main table to the Observer of the ACL.
 type hitCounters struct {
 	digest   string                               // the digest of the installed table, which readCounters checks for every chain
@@ -33,7 +37,8 @@ func newHitCounters(d Desired) hitCounters {
 		h.sets = slices.DeleteFunc(aclRulesOf(d), func(s aclRules) bool { return s.filter.Observer == nil })
 	}
 	for _, set := range h.sets {
-		h.chains[set.name], _ = set.compile(d, requests, true)
+		const counted = true // as in the main table, where only the rules for requests count
+		h.chains[set.name], _ = set.compile(d, requests, counted)
 		h.reported[set.name] = make([]uint64, len(set.rules))
 	}
 	return h
@@ -46,6 +51,7 @@ func (f *Firewall) CountHits() error {
 	return f.countHits()
 }
 
+// countHits is CountHits for a caller that holds the lock.
 func (f *Firewall) countHits() error {
 	for _, set := range f.hits.sets {
 		packets, err := f.hits.chains[set.name].read(f)
@@ -57,7 +63,8 @@ func (f *Firewall) countHits() error {
 		}
 		reported := f.hits.reported[set.name]
 		for i, r := range set.rules {
-			// A packet that has returned from the rule's jump has got no verdict there, and is not a hit.
+			// A rule that names a group of addresses counts a packet and then jumps to the chain of the group.
+			// If the packet returns, the rule has not decided it. A second counter has those packets, which are not hits.
 			hits := packets[aclCounter{rule: i}]
 			hits -= min(hits, packets[aclCounter{rule: i, returned: true}])
 			if hits > reported[i] {
@@ -99,6 +106,7 @@ func (h *hitCounters) reportDenial(m netlink.Message) {
 	}
 	for _, set := range h.sets {
 		if set.name == name && flow.From.IsValid() {
+			// The packet may have the local address of a mapped LAN or a container, but the ACL names addresses of the mesh.
 			flow.From = set.local.inMesh(flow.From)
 			flow.To = set.local.inMesh(flow.To)
 			set.filter.Observer.Denied(flow, set.filter.Match(flow))

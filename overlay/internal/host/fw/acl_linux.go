@@ -13,10 +13,24 @@ import (
 // the direction of the conntrack entry say who has opened the flow. That host is the initiator, and the other host is the
 // responder. A request travels from the initiator, and a reply towards the initiator.
 //
-// A packet skips a list only if its entry has the cached verdict of that list (docs/decisions/0018-verdicts-are-a-cache.md).
-// An entry is "midstream" if conntrack has not seen the SYN of the connection, so that the initiator is unknown.
+// Each list has a chain for requests and a chain for replies:
+//
+//	meshRules                     connections from other sites
+//	outboundRules                 connections that this site opens
+//	siteRules                     connections from and to attached peers that stay within the site
+//	clientRules                   connections from OpenVPN clients to other sites
+//	publicRules, publicSiteRules  connections from other sites, and from attached peers, to the public addresses of an exit
+//
+// A list that allows a flow caches that verdict in a conntrack label. A packet skips a list only if its entry has the
+// cached verdict of that list (docs/decisions/0018-verdicts-are-a-cache.md).
+//
+// A conntrack helper, such as that of FTP, expects further flows for a "parent" connection. These flows are dropped if
+// the parent is denied.
+//
+// The ACL exists in two copies: in the main table, and just after it in the owned table, which survives a flush.
 
-// beforeLeavingACL precedes both copies of the ACL in the postrouting hook, which precede the confirmation of conntrack entries.
+// beforeLeavingACL is the priority just before both copies of the ACL in the postrouting hook. The copies have the next
+// two priorities, and so still run before conntrack confirms its entries.
 const beforeLeavingACL = afterAll - 3
 
 // aclBuilder collects the chains of one copy of the ACL.
@@ -58,19 +72,7 @@ func (b *aclBuilder) addBaseChain(name string, hook *nftables.ChainHook, priorit
 	b.chains = append(b.chains, chainRules{baseChain(name, hook, priority), slices.Concat(rules...)})
 }
 
-// oneRule returns a list with the rule that consists of some parts.
-func oneRule(parts ...[]expr.Any) [][]expr.Any { return [][]expr.Any{slices.Concat(parts...)} }
-
-// onEach returns one rule for each link. The rule consists of match(link) and the parts.
-func onEach(links []string, match func(link string) []expr.Any, parts ...[]expr.Any) (rules [][]expr.Any) {
-	for _, l := range links {
-		rules = append(rules, slices.Concat(match(l), slices.Concat(parts...)))
-	}
-	return rules
-}
-
-func accept() []expr.Any { return withVerdict(expr.VerdictAccept) }
-
+// attachedLinks returns the names of the attached interfaces, which follow the overlay interface in tunnels.
 func (b *aclBuilder) attachedLinks() []string { return b.desired.tunnels(b.link)[1:] }
 
 // track adds the chains that only keep conntrack on for the tunnels, and mark midstream entries.
@@ -83,7 +85,8 @@ func (b *aclBuilder) track() {
 // addRequestChains adds the chain name, which sends requests on to the chain target, and accepts replies. The rules in
 // cached come first, and accept the flows with a cached verdict.
 //
-// Every SYN counts as a request, because an entry may outlive its connection. So does every segment of a midstream entry.
+// Two kinds of TCP segment count as requests whatever their direction is. One is a SYN, because an entry may outlive its
+// connection. The other is any segment of a midstream entry, whose direction does not show the initiator.
 // The rules in first run before the check for a midstream entry, so that they can mark the entry or accept the segment.
 func (b *aclBuilder) addRequestChains(name string, cached, first [][]expr.Any, target string) {
 	b.addChain(name,
@@ -99,6 +102,8 @@ func (b *aclBuilder) addRequestChains(name string, cached, first [][]expr.Any, t
 func (b *aclBuilder) inbound() {
 	cached := b.desired.acceptCached(inboundVerdict, 0)
 	mark := oneRule(b.desired.markMidstream())
+	// After a failover, this gateway may lack the entries of some outbound connections. The rules in pickUp recognise
+	// those connections by their ports, so that they do not count as inbound.
 	pickUp := b.desired.pickUpRules()
 
 	// The requests come out of the overlay. The two base chains also lead to the chains that attached adds.
@@ -133,9 +138,12 @@ func (b *aclBuilder) outbound() {
 	b.addChain("outbound-replies", cached, oneRule(matchReply(), goTo(replies.chainName(outboundRules))))
 }
 
-// attached applies the rules for the connections from and to attached peers. The gateway of another site decides about
-// a connection to that site, unless policy.Filter.FromClients denies that connection here. A connection from another site
-// may come through another gateway of this site.
+// attached applies the rules for the connections from and to attached peers. The other end decides which list applies:
+//   - A connection within this site gets siteRules.
+//   - A connection to another site is allowed here, because the gateway of that site applies its own ACL.
+//     If the ACL has clientRules (policy.Filter.FromClients), that list decides instead.
+//   - A connection from another site gets meshRules. It may arrive through another gateway of this site, so the rules
+//     recognise it by its address and not by its interface.
 //
 // A segment whose initiator is unknown is a request in both directions, so its entry never uses the cache.
 func (b *aclBuilder) attached() {
@@ -185,8 +193,9 @@ func (b *aclBuilder) attached() {
 	b.addBaseChain("output-attached", nftables.ChainHookOutput, b.early, toResponder)
 }
 
-// public applies policy.Filter.Public, which closes the public addresses of an exit. The filter does not apply to the
-// reflected ports (port_forward_linux.go), or to the connections that DNAT has translated.
+// public applies policy.Filter.Public, which closes the public addresses of an exit to the users of that exit.
+// The ports that the host forwards for the whole internet stay open (the "reflected" ports of port_forward_linux.go).
+// So do the connections that DNAT has translated.
 func (b *aclBuilder) public() {
 	if b.desired.Policy.Public == nil {
 		return

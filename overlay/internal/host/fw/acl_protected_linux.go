@@ -23,11 +23,14 @@ type protectedACL struct {
 // updateProtected creates, replaces or deletes the owned table as d requires. It stores an error in f.protected.err.
 func (f *Firewall) updateProtected(d Desired) {
 	p := &f.protected
+	// A subnet is "blocked" if foreign SNAT would let it into the mesh, and only our rules keep it out.
+	// Like a deny rule, that protection must survive a flush.
 	if !d.Policy.Denies() && len(d.outbound.blocked) == 0 {
 		// The table exists only while it is needed, because nft refuses to load a saved ruleset that contains an owned table.
 		p.err = p.close()
 		return
 	}
+	// The chains also depend on whether another program does NAT, which the digest of d does not cover.
 	digest := fmt.Sprint(d.digest(), f.foreignNAT.present)
 	p.err = nil
 	if digest == p.digest {
@@ -52,6 +55,8 @@ func (f *Firewall) updateProtected(d Desired) {
 // replaceProtected sets the chains of the owned table. The table has to load on every kernel, so it never uses the
 // statement reject. If the kernel refuses the chains, replaceProtected tries again without conntrack labels.
 func (f *Firewall) replaceProtected(d Desired) (err error) {
+	// Each attempt is the set of features that the chains do without. The first attempt uses labels, unless the kernel has
+	// already refused them in the main table.
 	labelsIfMissing := f.missing & featureLabels
 	for _, missing := range []features{labelsIfMissing | featureReject, featureLabels | featureReject} {
 		err = f.protected.table.replace(withEarlyAccept(protectedChains(f.link, d.without(missing), f.foreignNAT)))
@@ -83,11 +88,12 @@ func (f *Firewall) inheritProtected() error {
 func protectedChains(link string, d Desired, foreign foreignNAT) []chainRules {
 	priority := *nftables.ChainPriorityMangle + 1
 	var all []chainRules
+	const counted, withICMP = false, false // the owned table has no hit counters, and sends no ICMP errors
 	if d.Policy.Denies() {
-		all = aclChains(link, d, priority, false)
+		all = aclChains(link, d, priority, counted)
 	}
 	all = slices.Concat(all, mapGuard(link, d, priority), egressChains(link, d, afterAll))
-	all = append(all, d.KillSwitch.chains(link, priority, false)...)
+	all = append(all, d.KillSwitch.chains(link, priority, withICMP)...)
 	if !d.Restrict {
 		return all
 	}

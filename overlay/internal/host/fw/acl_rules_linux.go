@@ -13,7 +13,13 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
 )
 
-// The chains with the rules of policy.Filter and of its parts Inside, FromClients, Outbound and Public.
+// The ACL (policy.Filter) consists of up to six lists of rules, and this file compiles each list to nftables chains.
+// In a list, the first rule that matches decides, and a packet that matches no rule is allowed. Allowing a flow also
+// sets a conntrack label, which caches the verdict so that later packets skip the list.
+//
+// The host that opens a connection is the initiator, and its packets are requests. The other host is the responder.
+
+// The names of the lists, which are also the names of their chains.
 const (
 	meshRules       = "judged"          // for connections from other sites
 	siteRules       = "judged-site"     // for connections from and to attached peers that stay within the site
@@ -68,7 +74,8 @@ type aclRules struct {
 	rules   []policy.Rule  // the rules of filter, each with one protocol number and with local addresses
 }
 
-// aclRulesOf returns the lists of rules that d needs.
+// aclRulesOf returns the lists of rules that d needs. A packet from or to another site has its addresses of the mesh
+// when it meets the rules, so those lists get a zero localAddresses. A packet within the site has local addresses.
 func aclRulesOf(d Desired) []aclRules {
 	attached := len(d.Attached) > 0
 	sets := []aclRules{newACLRules(meshRules, inboundVerdict, d.Policy, localAddresses{})}
@@ -150,7 +157,8 @@ func (s aclRules) compile(d Desired, v view, counted bool) (chain countingChain[
 	if counted && d.logGroup != 0 && s.filter.Observer != nil {
 		deny = addTarget("-drop", [][]expr.Any{logDenial(d.logGroup, s.name), deny})
 	}
-	// groups has the jump to the chain of each group. A key has only the fields of a rule that decide what the chain contains.
+	// groups has the jump to the chain of each group. The key is a rule with only the fields that decide what the chain
+	// contains: the verdict and the groups. Rules that differ only in other fields, such as the port, share the chain.
 	groups := make(map[policy.Rule][]expr.Any)
 	// viaGroup returns the jump to a chain that gives a verdict to the addresses of a group.
 	viaGroup := func(key policy.Rule, prefixes []netip.Prefix, field addressField, verdict []expr.Any) []expr.Any {
@@ -165,7 +173,8 @@ func (s aclRules) compile(d Desired, v view, counted bool) (chain countingChain[
 	}
 
 	chain = newCountingChain[aclCounter](&nftables.Chain{Name: name})
-	// The rules of the list apply neither to a flow that a conntrack helper has expected, nor to errors about a flow.
+	// The rules of the list do not apply to two kinds of packet. A flow that a conntrack helper has expected, such as FTP
+	// data, is allowed unless its parent connection is denied. An ICMP error or a reset about a flow has a chain of its own.
 	chain.addUnnamed(matchStatus(ctExpected, true), jumpTo(parentDeniedChain))
 	chain.addUnnamed(matchStatus(ctExpected, true), allow)
 	chain.addUnnamed(matchRelated(), goTo(relatedErrorChain))
@@ -177,6 +186,8 @@ func (s aclRules) compile(d Desired, v view, counted bool) (chain countingChain[
 		case !r.Allow:
 			verdict = deny
 		}
+		// Each group that the rule names puts one more chain before the verdict. With two groups, the rule jumps to the chain
+		// of the sources, which jumps to the chain of the destinations, which gives the verdict.
 		key := policy.Rule{Allow: r.Allow, NewOnly: r.NewOnly}
 		destinations, toGroup := s.filter.Targets[r.To]
 		if toGroup {
@@ -196,7 +207,8 @@ func (s aclRules) compile(d Desired, v view, counted bool) (chain countingChain[
 		case !counted:
 			chain.addUnnamed(match, verdict)
 		case r.Allow:
-			// Only the first packet counts, because a connection passes the rules again for each new generation.
+			// Only the first packet of a connection counts. Later packets pass the rules again whenever the ACL changes,
+			// because a change discards the cached verdicts.
 			hit = slices.Concat(match, matchStatus(ctConfirmed, false))
 			chain.add(aclCounter{rule: i}, hit, count())
 			chain.addUnnamed(match, verdict)
@@ -224,14 +236,15 @@ func (s aclRules) denyNew(d Desired, deny []expr.Any) [][]expr.Any {
 }
 
 // relatedErrorChain decides about the ICMP errors and resets for a flow without a cached verdict. The packet that caused
-// the error has been through the rules, so an allowed flow would have a verdict. The chain therefore drops the error,
-// unless the conntrack entry cannot hold a verdict, or the flow was picked up without the rules (see pickUp).
+// the error has been through the rules, so an allowed flow would have a verdict. The chain therefore drops the error.
+// There are two exceptions, in which an allowed flow has no cached verdict either: the conntrack entry cannot hold labels,
+// or the flow was admitted without the rules after a failover (see pickUp).
 const relatedErrorChain = "unjudged-errors"
 
 // relatedChains returns relatedErrorChain and parentDeniedChain, which all lists of rules share.
 func relatedChains(d Desired) []chainRules {
 	var rules [][]expr.Any
-	if d.generation.slot != 0 {
+	if d.generation.slot != 0 { // verdicts are cached
 		// The first rule tries to set a label. If the second rule finds that label, the entry could hold a verdict too.
 		rules = [][]expr.Any{
 			setLabels(hostnet.LabelWritable),

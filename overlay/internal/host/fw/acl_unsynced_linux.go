@@ -17,9 +17,11 @@ const (
 	ctAssured = 1 << 2
 )
 
-// pickUp has the rules for the outbound TCP connections that another gateway of the site has not handed over: the
-// connections of the last second before its failure, or all connections of a gateway of 0.3.0. Without a conntrack entry,
-// the ACL would take such a connection for an inbound connection. These rules recognise it by its ports instead.
+// pickUp has the rules that keep outbound TCP connections alive after a failover.
+//
+// The gateways of a site hand their conntrack entries over to each other. Some entries are missing: those of the last
+// second before a failure, or those of a gateway of 0.3.0. Without an entry, the ACL would take an outbound connection for
+// an inbound connection. These rules "pick up" such a connection: they recognise it by its ports, and allow it.
 type pickUp struct {
 	arriving, leaving [][]expr.Any // for TCP segments out of the overlay, and into the overlay
 	// unanswered drops a reset or an ICMP error in reply to a segment that was picked up, because that reply would tell a
@@ -27,8 +29,8 @@ type pickUp struct {
 	unanswered [][]expr.Any
 }
 
-// pickUpRules returns rules that pick up connections while policy.Filter.Unsynced is set, and that keep allowing those
-// connections afterwards. The rules need conntrack labels.
+// pickUpRules returns rules that pick up connections while entries may be missing (policy.Filter.Unsynced), and that keep
+// allowing those connections afterwards. The rules need conntrack labels.
 func (d Desired) pickUpRules() (rules pickUp) {
 	if d.missing.has(featureLabels) {
 		return rules

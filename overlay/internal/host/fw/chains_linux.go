@@ -1,13 +1,10 @@
 package fw
 
 import (
-	"net/netip"
 	"slices"
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
-
-	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 )
 
 // The base chains that every forwarded packet, and every packet for this host, passes.
@@ -23,6 +20,8 @@ type chainRules struct {
 }
 
 // comments returns the comment of each rule of the chains, in the order in which the kernel lists the rules.
+// A comment has the digest of d, the number of the rule and the total. So the comments alone show whether a table is
+// outdated or lacks a rule.
 func comments(d Desired, chains []chainRules) []string {
 	total := 0
 	for _, ch := range chains {
@@ -36,7 +35,8 @@ func comments(d Desired, chains []chainRules) []string {
 	return all
 }
 
-// chains returns all chains of the main table for a desired state.
+// chains returns all chains of the main table for a desired state. Each function that it calls builds the chains of one
+// feature, and returns nothing if d does not use that feature.
 func (f *Firewall) chains(d Desired, foreign foreignNAT) []chainRules {
 	all := slices.Concat(
 		f.forwardChains(d, foreign),
@@ -48,7 +48,7 @@ func (f *Firewall) chains(d Desired, foreign foreignNAT) []chainRules {
 		exitClientChains(f.link, d.ExitClient),
 		icmpErrorChains(f.link, d.ErrorSource),
 		redirectChains(dnsPort, d.dns),
-		egressChains(f.link, d, afterAll-1),
+		egressChains(f.link, d, afterAll-1), // just before the copy in the owned table
 	)
 	if d.CountTransit {
 		all = append(all, newTransitChains(f.link, d.Policy.Denies()).all()...)
@@ -62,6 +62,8 @@ func (f *Firewall) chains(d Desired, foreign foreignNAT) []chainRules {
 	if d.Ports != (Ports{}) {
 		all = append(all, joinPorts(d.Ports, d.Unjoined...)...)
 	}
+	// An ACL that denies nothing still keeps conntrack on, so that a later deny rule knows who has opened each connection.
+	// Without attached interfaces, trackingChains do that at less cost than aclChains.
 	if d.onlyTracks() {
 		all = append(all, trackingChains(f.link, d)...)
 	} else if d.Policy.Denies() || !d.missing.has(featureConntrack) {
@@ -106,81 +108,4 @@ func (f *Firewall) forwardChains(d Desired, foreign foreignNAT) []chainRules {
 		all = append(all, c)
 	}
 	return append(all, restricted...)
-}
-
-// restrictions returns the chains that limit forwarding to and from d.Prefixes, and the rules of a forward chain that jump there.
-// The chains "inbound" and "outbound" begin with the rules in first.
-func restrictions(link string, d Desired, foreign foreignNAT, first [][]expr.Any) (jumps [][]expr.Any, chains []chainRules) {
-	var allowed [][]expr.Any // the rules that let further packets pass the chains "inbound" and "attached"
-	if foreign.present {
-		allowed = allowOriginalDestinations(d)
-	}
-	toInternet, jumps, chains := exitChains(d.Exit)
-	allowed = append(allowed, toInternet...)
-	jumps = append(jumps, hostTunnelRules(link, d)...)
-	jumps = append(jumps, // with the counters of Firewall.Routed
-		slices.Concat(matchInput(link), count(), jumpTo("inbound")),
-		slices.Concat(matchOutput(link), count(), jumpTo("outbound")))
-	in := restrictTo("inbound", nil, d.Prefixes, slices.Concat(allowPeerReplies(d), allowed))
-	in.rules = slices.Concat(first, in.rules)
-	out := outboundChain(d, foreign)
-	out.rules = slices.Concat(first, out.rules)
-	chains = append(chains, in, out, rejectSource(!d.missing.has(featureReject)))
-	if len(d.Attached) == 0 {
-		return jumps, chains
-	}
-	for _, a := range d.meshAttached() {
-		jumps = append(jumps, slices.Concat(matchInput(a.Link), jumpTo("attached")))
-		for _, s := range d.outbound.blocked {
-			fromBlocked := slices.Concat(matchInput(s.Link), matchAddress(s.Prefix, source))
-			jumps = append(jumps, slices.Concat(matchOutput(a.Link), fromBlocked, jumpTo(rejectChain)))
-		}
-	}
-	jumps = append(jumps, meshOnlyRules(d)...)
-	chains = append(chains, withdrawnChains(link, d)...)
-	return jumps, append(chains, restrictTo("attached", d.joinedTunnels(link), slices.Concat(d.Prefixes, d.AttachedElsewhere), allowed))
-}
-
-// withdrawnChains returns the chains that drop the packets from a withdrawn LAN to the attached peers, which cannot
-// answer them. A LAN is withdrawn if it is granted and not announced. A connection that a NAT rule of the host translates
-// still passes, because that rule is the choice of the operator. The exception is a source in Desired.Unmapped.
-func withdrawnChains(link string, d Desired) []chainRules {
-	withdrawn := cidr.Difference(d.Granted, slices.Concat(d.Prefixes, d.AttachedElsewhere))
-	attached := d.meshTunnels(link)[1:] // without the overlay interface
-	if len(withdrawn) == 0 || len(attached) == 0 {
-		return nil
-	}
-	tunnels := d.tunnels(link)
-	c := chainRules{&nftables.Chain{Name: "withdrawn"}, slices.Concat(
-		oneRule(matchLocal(true), accept()),
-		onEach(tunnels, matchInput, accept()),
-	)}
-	for _, p := range d.Unmapped {
-		c.rules = append(c.rules, slices.Concat(matchAddress(p, source), countAndDrop()))
-	}
-	if !d.missing.has(featureConntrack) {
-		c.rules = append(c.rules,
-			slices.Concat(matchStatus(ctSourceNAT, true), accept()),
-			slices.Concat(matchStatus(ctDestinationNAT, true), accept()))
-	}
-	for _, p := range withdrawn {
-		c.rules = append(c.rules, slices.Concat(matchAddress(p, source), countAndDrop()))
-	}
-	hook := baseChain("withdrawn-hook", nftables.ChainHookPostrouting, afterAll)
-	return []chainRules{c, {hook, onEach(attached, matchOutput, goTo(c.chain.Name))}}
-}
-
-// restrictTo returns a chain that drops a packet unless the packet leaves through one of the links, goes to one of
-// the prefixes, or gets a verdict from one of the further rules.
-func restrictTo(name string, links []string, prefixes []netip.Prefix, further [][]expr.Any) chainRules {
-	c := chainRules{chain: &nftables.Chain{Name: name}}
-	for _, l := range links {
-		c.rules = append(c.rules, slices.Concat(matchOutput(l), withVerdict(expr.VerdictReturn)))
-	}
-	for _, p := range prefixes {
-		c.rules = append(c.rules, slices.Concat(matchAddress(p, destination), withVerdict(expr.VerdictReturn)))
-	}
-	c.rules = append(c.rules, further...)
-	c.rules = append(c.rules, countAndDrop())
-	return c
 }

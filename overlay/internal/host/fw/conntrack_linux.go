@@ -8,6 +8,7 @@ import (
 
 // ctConfirmed is IPS_CONFIRMED of linux/netfilter/nf_conntrack_common.h: the first packet of the connection has passed
 // this host. Unlike "established" it holds for flows without replies.
+// So matchStatus(ctConfirmed, false) matches the first packet of a conntrack entry.
 const ctConfirmed = 1 << 3
 
 // The directions are IP_CT_DIR_ORIGINAL and IP_CT_DIR_REPLY of nf_conntrack_tuple_common.h. The status bits are

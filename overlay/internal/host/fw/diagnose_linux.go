@@ -1,7 +1,6 @@
 package fw
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"net"
@@ -9,15 +8,16 @@ import (
 
 	"github.com/google/nftables"
 	"golang.org/x/sys/unix"
-
-	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 )
 
 // Diagnose returns the foreign chains that drop the packets which are forwarded between the overlay interface, or
-// an attached interface, and all LAN interfaces. It reads the rules and evaluates them for a new TCP connection in
-// each direction; it changes nothing. A rule that cannot be evaluated, such as a match on particular addresses,
-// makes a finding uncertain. The interfaces need not exist. Diagnose returns the same errors as Open, except
-// ErrForeignTable, together with the findings so far.
+// an attached interface, and all LAN interfaces. Our own table cannot override such a drop, so each finding has the
+// command with which the operator can open the chain.
+//
+// Diagnose reads the rules and evaluates them for a new TCP connection in each direction; it changes nothing.
+// A rule that cannot be evaluated, such as a match on particular addresses, makes a finding uncertain.
+// The interfaces need not exist. Diagnose returns the same errors as Open, except ErrForeignTable, together with the
+// findings so far.
 func Diagnose(link string, attached, lans []string) (found []Finding, err error) {
 	for _, tunnel := range append([]string{link}, attached...) {
 		more, e := diagnoseLink(link, tunnel, lans)
@@ -54,7 +54,7 @@ func diagnoseLink(overlay, link string, lans []string) ([]Finding, error) {
 // chainCheck returns the finding for a chain, if there is any.
 type chainCheck func(*ruleset, *nftables.Chain) (Finding, bool)
 
-// diagnoseChains runs a check on all foreign chains of one generation of the ruleset.
+// diagnoseChains runs a check on all foreign chains of nftables. It starts again if the ruleset changes meanwhile.
 func diagnoseChains(link string, check chainCheck) (found []Finding, err error) {
 	var k kernel
 	err = k.readConsistently(func() (err error) {
@@ -64,8 +64,9 @@ func diagnoseChains(link string, check chainCheck) (found []Finding, err error) 
 	return found, err
 }
 
-// diagnose is one attempt of diagnoseChains. Of the errors in reading rules, it returns only a transient error, so that
-// the caller tries again. After another error, the check has evaluated unreadableRule instead of the rules.
+// diagnose is one attempt of diagnoseChains. If rules cannot be read because of a transient error, diagnose returns that
+// error, so that the caller tries again. Any other such error is ignored: the check then assumes that the unreadable
+// rules may accept any packet (unreadableRule).
 func (k kernel) diagnose(link string, check chainCheck) ([]Finding, error) {
 	c, err := k.conn()
 	if err != nil {
@@ -152,7 +153,8 @@ func diagnoseChain(rs *ruleset, base *nftables.Chain, link string, lans []string
 	return f, true
 }
 
-// evaluateForLANs evaluates a chain with each LAN as the unknown interface of p. Only a drop for all LANs counts.
+// evaluateForLANs evaluates a chain for a packet p that names only its tunnel. Each LAN in turn is the interface at the
+// other side. The result is a drop only if the chain drops the packet for all LANs.
 func (rs *ruleset) evaluateForLANs(base *nftables.Chain, p packet, lans []string) (all outcome) {
 	if len(lans) == 0 {
 		return rs.evaluate(base, p)
@@ -227,58 +229,4 @@ func packetsFor(family nftables.TableFamily, link string) []packet {
 			packet{family: family, out: link, outIndex: index})
 	}
 	return all
-}
-
-// fixCommand returns the command that lets the given directions pass, for the tool that manages the
-// chain.
-func fixCommand(rs *ruleset, base *nftables.Chain, link string, in, out bool) string {
-	iptables := rs.iptables(base)
-	isFilter := iptables != "" && base.Table.Name == "filter" && base.Name == "FORWARD"
-	switch {
-	case base.Table.Name == "firewalld":
-		// firewall-cmd accepts only one --add option in a command.
-		return fmt.Sprintf("firewall-cmd --permanent --zone=trusted --add-interface=%s && "+
-			"firewall-cmd --permanent --new-policy=planetmesh && "+
-			"firewall-cmd --permanent --policy=planetmesh --set-target=ACCEPT && "+
-			"firewall-cmd --permanent --policy=planetmesh --add-ingress-zone=ANY && "+
-			"firewall-cmd --permanent --policy=planetmesh --add-egress-zone=trusted && "+
-			"firewall-cmd --reload", link)
-	case isFilter && rs.hasChain(base, "ufw-user-forward"), isFilter && rs.hasChain(base, "ufw6-user-forward"):
-		return joinCommands("ufw route allow in on "+link, "ufw route allow out on "+link, in, out)
-	case isFilter && rs.hasChain(base, "DOCKER-USER"):
-		return insertCommands(iptables, "DOCKER-USER", link, in, out)
-	case isFilter:
-		return insertCommands(iptables, "FORWARD", link, in, out)
-	}
-	return joinCommands(insertRule(base, `iifname "`+link+`"`), insertRule(base, `oifname "`+link+`"`), in, out)
-}
-
-// iptables returns the iptables program for the family of a chain, or "" for a table of both families. The caller checks
-// whether the table and the chain have the names of iptables.
-func (rs *ruleset) iptables(base *nftables.Chain) string {
-	return cmp.Or(rs.legacy, map[nftables.TableFamily]string{
-		nftables.TableFamilyIPv4: "iptables", nftables.TableFamilyIPv6: "ip6tables",
-	}[base.Table.Family])
-}
-
-// insertRule returns the nft command that accepts packets at the start of a chain.
-func insertRule(c *nftables.Chain, match string) string {
-	return finding.Command("nft", fmt.Sprintf("insert rule %s %s %s %s accept", familyName(c.Table.Family), c.Table.Name, c.Name, match))
-}
-
-// insertCommands returns the iptables commands that accept the packets from link (in) and to link (out) at the start of a chain.
-func insertCommands(iptables, chain, link string, in, out bool) string {
-	return joinCommands(
-		fmt.Sprintf("%s -I %s -i %s -j ACCEPT", iptables, chain, link),
-		fmt.Sprintf("%s -I %s -o %s -j ACCEPT", iptables, chain, link), in, out)
-}
-
-func joinCommands(forIn, forOut string, in, out bool) string {
-	switch {
-	case in && out:
-		return forIn + " && " + forOut
-	case in:
-		return forIn
-	}
-	return forOut
 }

@@ -55,7 +55,7 @@ func DiagnosePort(link string, port Port, uplinks []Uplink) ([]Finding, error) {
 func diagnosePort(rs *ruleset, base *nftables.Chain, out bool, port Port, uplinks []Uplink) (f Finding, found bool) {
 	for _, u := range uplinks {
 		if port.From.IsValid() && port.From.Is4() != u.Addr.Is4() {
-			continue
+			continue // the sender cannot reach an address of the other family
 		}
 		p := packet{family: familyOf(cidr.Host(u.Addr)), udpPort: port.Number}
 		protocol := "UDP"
@@ -77,7 +77,7 @@ func diagnosePort(rs *ruleset, base *nftables.Chain, out bool, port Port, uplink
 			p.to = u.Addr
 			what = "to " + what
 		}
-		if !(foreignChain{rs, base}).sees(p) {
+		if !(foreignChain{rs, base}).sees(p) { // the chain is for the other address family
 			continue
 		}
 		if out && !port.Sends { // the port sends only replies
@@ -92,7 +92,7 @@ func diagnosePort(rs *ruleset, base *nftables.Chain, out bool, port Port, uplink
 				Family: familyName(base.Table.Family), Table: base.Table.Name, Chain: base.Name, Certain: true,
 				Why: o.why + " drops packets " + what, Fix: openPortCommand(rs, base, out, strings.ToLower(protocol), port.Number),
 			}
-		case !certainDrop && port.Any:
+		case !certainDrop && port.Any: // the port may be open on this uplink, and one uplink is enough
 			return Finding{}, false
 		}
 	}

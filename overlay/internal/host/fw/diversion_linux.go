@@ -22,8 +22,11 @@ const (
 	maxDiverted = 64
 )
 
-// Diversion redirects packets from the egress hook of the main interface to an auxiliary interface, and reinjects
-// the packets that the auxiliary interface returns. Routing and filtering are complete at that hook.
+// Diversion lets this process handle some packets before the kernel's WireGuard encrypts them. The main interface is the
+// WireGuard interface, and the auxiliary interface is a TUN interface that the process reads and writes.
+//
+// Chain "out" redirects packets from the egress hook of the main interface to the auxiliary interface. Routing and
+// filtering are complete at that hook. Chain "back" reinjects the packets that the auxiliary interface returns.
 type Diversion struct {
 	table     *ownedTable
 	auxiliary *net.Interface

@@ -38,8 +38,8 @@ func DNATTargets(link string) (targets []netip.Addr, complete bool, err error) {
 	return targets, complete, nil
 }
 
-// destinationNAT returns foreignRules with only the chains for DNAT, of nftables and of iptables-legacy. The error is about
-// the legacy chains that cannot be read, and the rules then have the other chains.
+// destinationNAT returns foreignRules with only the chains for DNAT, of nftables and of iptables-legacy.
+// If a chain of iptables-legacy cannot be read, destinationNAT returns the error together with all other chains.
 func destinationNAT(link string, rs *ruleset, chains []*nftables.Chain) (rules foreignRules, legacyErr error) {
 	for _, c := range chains {
 		if c.Type == nftables.ChainTypeNAT && isAtHook(c, nftables.ChainHookPrerouting) && !isOurs(c.Table.Name, link) {

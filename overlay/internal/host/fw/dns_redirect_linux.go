@@ -16,9 +16,10 @@ import (
 // dnsPort is the port of DNS (RFC 1035, section 4.2).
 const dnsPort = 53
 
-// RedirectDNS makes the next Apply or Repair redirect the UDP and TCP packets for port 53 that no socket takes. Such a
-// packet goes to the port of the listener with the packet's destination address. Port 53 thus stays free for other
-// programs. As with joinPorts, firewalls and conntrack see only port 53.
+// RedirectDNS lets our DNS server answer on port 53 without binding that port, which stays free for other programs.
+// The server listens on other ports. From the next Apply or Repair on, a UDP or TCP packet for port 53 that no socket
+// takes goes to the port of the listener with the packet's destination address.
+// The rules rewrite the port without NAT, so firewalls and conntrack see only port 53.
 func (f *Firewall) RedirectDNS(listeners []netip.AddrPort) error {
 	f.lock()
 	defer f.unlock()

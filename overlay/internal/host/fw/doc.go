@@ -1,8 +1,28 @@
 // Package fw keeps one nftables table of our own for an overlay interface, and diagnoses foreign
 // firewall rules that block the overlay.
 //
-// "Foreign" rules, chains and tables are those of other programs. An "attached" interface is a further tunnel of this
-// gateway with routers or clients behind it. "Tunnels" are the overlay interface and the attached interfaces.
+// # Terms
+//
+//	overlay interface   the WireGuard interface to the other sites; a parameter "link" is usually its name
+//	attached interface  a further tunnel of this gateway, with routers or VPN clients ("attached peers") behind it
+//	tunnels             the overlay interface and the attached interfaces
+//	host tunnel         an attached interface whose packets follow the host's own firewall and NAT, as well as the ACL
+//	uplink              an interface with a default route
+//	granted prefix      a prefix that this site may announce to the other sites
+//	announced prefix    a prefix that this site does announce (Desired.Prefixes); other sites accept only such sources
+//	mapped LAN          a LAN that has other addresses in the mesh, through 1:1 NAT
+//	exit (node)         a gateway that forwards connections from the mesh to the internet, for its "clients"
+//	foreign             a rule, chain or table of another program
+//	main table          our table with all chains, TableName; a flush of the ruleset deletes it
+//	owned table         a table that belongs to a netlink socket, so that no other process can change or flush it
+//	digest              a hash of the desired state, which the comment of each rule in the main table contains
+//	label               a bit of a conntrack entry ("ct label")
+//	midstream           a TCP connection whose SYN conntrack has not seen, so that its initiator is unknown
+//
+// In the code, a rule is a []expr.Any, which slices.Concat joins from matches and a verdict. A [][]expr.Any is a list
+// of rules.
+//
+// # The main table
 //
 // Firewall.Apply reads the ruleset of the kernel, turns a Desired into chains (chains_linux.go), and replaces the table
 // if the table differs. Some of our rules depend on what foreign rules do with a packet. The files evaluate_*.go find

@@ -36,7 +36,9 @@ const (
 	dropRetention = 5 * time.Minute
 )
 
-// dropLog has the sources that the last rule of chain "outbound" drops. The kernel reports them through NFLOG.
+// dropLog remembers the unannounced sources that have tried to enter the overlay, so that the gateway can name them to
+// the operator. The last rule of chain "outbound" drops their packets, and the kernel reports them through NFLOG.
+// The ACL reports its denied packets through the same NFLOG group.
 type dropLog struct {
 	conn   *netlink.Conn            // nil if no group is bound; does not change after Open
 	group  uint16                   // 0 if the rules do not log
@@ -122,7 +124,8 @@ func (l *dropLog) add(m netlink.Message) {
 	}
 }
 
-// Dropped returns the sources outside of Blocked whose packets for the overlay were dropped recently.
+// Dropped returns the sources whose packets for the overlay were dropped recently. It leaves out the subnets that Blocked
+// returns, which an earlier rule rejects without a report.
 func (f *Firewall) Dropped() []netip.Addr {
 	f.lock()
 	defer f.unlock()

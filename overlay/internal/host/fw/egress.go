@@ -10,7 +10,7 @@ type Egress struct {
 	Uplinks []string
 	// Inner are the other interfaces, through which packets of the mesh may leave. A name that ends with * is a pattern, as in nft.
 	Inner []string
-	// IntoSite are the Uplinks behind which hosts of Own may be.
+	// IntoSite are the Uplinks behind which hosts of Own may be, as for a gateway beside the router of its site.
 	IntoSite []string
 	// Mesh are the destinations that no packet may have on an uplink.
 	Mesh []netip.Prefix

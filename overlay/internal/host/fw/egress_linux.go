@@ -3,7 +3,6 @@ package fw
 import (
 	"net/netip"
 	"slices"
-	"strings"
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
@@ -21,15 +20,22 @@ const (
 	leakLocal
 )
 
-// egressChains returns the chains of d.Egress. The base chain comes after the routing decision and after all NAT, so the
-// result does not depend on how a packet has got to an uplink. Postrouting knows the incoming interface since Linux 5.5.
+// egressChains returns the chains of d.Egress, which keep the packets of the mesh from leaving unencrypted through an
+// uplink. Such a "leak" happens when a route is missing, so that a packet follows the default route instead.
+//
+// The base chain comes after the routing decision and after all NAT, so the result does not depend on how a packet has got
+// to an uplink. Postrouting knows the incoming interface since Linux 5.5.
 //
 // A packet takes this way through the chains:
-//   - "egress-hook" accepts the packets for the tunnels and for Egress.Inner, and sends all others to "egress".
-//   - "egress" accepts this host's encrypted packets, and sends the packets for Egress.Mesh to "egress-named".
-//   - "egress-own" does the same for the packets from a tunnel to Egress.Own.
-//   - "egress-dnat" drops the requests from a tunnel that DNAT has sent to a private address outside of Egress.Routed.
-//   - "egress-named" accepts the exceptions in Egress.Named and Egress.Addresses, and leakChain drops the rest.
+//   - "egress-hook" accepts the packets for the tunnels and for the inner interfaces (Egress.Inner), such as LANs.
+//     It sends all others to "egress".
+//   - "egress" accepts this host's encrypted packets. It sends the packets for the mesh (Egress.Mesh) to "egress-named".
+//   - "egress-own" sends the packets from a tunnel to this site's own prefixes (Egress.Own) to "egress-named" too.
+//     It skips the uplinks behind which hosts of the site may be (Egress.IntoSite).
+//   - "egress-dnat" drops the requests from a tunnel that DNAT has sent to a private address, unless that address is
+//     connected or has a route of the operator on the uplink (Egress.Routed).
+//   - "egress-named" accepts two exceptions: destinations that are connected or have a route of the operator on the uplink
+//     (Egress.OnUplink), and replies from an address of an uplink (Egress.Addresses). leakChain drops the rest.
 func egressChains(link string, d Desired, priority nftables.ChainPriority) []chainRules {
 	e := d.Egress
 	if !e.applies() {
@@ -88,23 +94,6 @@ func egressChains(link string, d Desired, priority nftables.ChainPriority) []cha
 		oneRule(goTo("egress")),
 	)}
 	return append(all, leakCounters(link).chainRules, hook)
-}
-
-// matchOutputPattern is "oifname pattern".
-func matchOutputPattern(pattern string) []expr.Any {
-	if start, ok := strings.CutSuffix(pattern, "*"); ok {
-		return compareMeta(expr.MetaKeyOIFNAME, expr.CmpOpEq, []byte(start))
-	}
-	return matchOutput(pattern)
-}
-
-// matchLocal matches the packets that this host has sent, or with !local the packets that it forwards. Only a forwarded
-// packet has an incoming interface.
-func matchLocal(local bool) []expr.Any {
-	if local {
-		return compareMeta(expr.MetaKeyIIF, expr.CmpOpEq, hostOrder(0))
-	}
-	return compareMeta(expr.MetaKeyIIF, expr.CmpOpNeq, hostOrder(0))
 }
 
 // leakCounters returns leakChain, which drops every packet and counts it by its origin.

@@ -10,6 +10,10 @@ import (
 	"github.com/google/nftables/xt"
 )
 
+// This file finds out where foreign DNAT rules send a packet, by interpreting the rules. Only some properties of the packet
+// are known, so a rule matches certainly, possibly, or not at all. The search therefore collects every DNAT rule that may
+// match, and notes whether the match is certain. NAT reflection repeats only a certain rule, and DNATTargets lists them all.
+
 // dnatRule is a foreign rule that may translate the destination of a packet.
 type dnatRule struct {
 	rule    *nftables.Rule
@@ -37,6 +41,7 @@ type dnatSearch struct {
 }
 
 // visit searches a chain and the targets of its jumps. reached is true if the packet certainly gets to the chain.
+// depth is how many levels of chains the search may still enter.
 func (s *dnatSearch) visit(c *nftables.Chain, reached bool, depth int) {
 	for _, r := range s.ruleset.rulesOf(c) {
 		s.rulesLeft--
@@ -55,7 +60,7 @@ func (s *dnatSearch) visit(c *nftables.Chain, reached bool, depth int) {
 			continue
 		}
 		v, ok := m.ruleVerdict(r)
-		if !ok {
+		if !ok { // the rule has no verdict that we know, but a verdict map or an iptables target may end the chain
 			s.mayAccept = s.mayAccept || slices.ContainsFunc(r.Exprs, hasUnknownVerdict)
 			continue
 		}
@@ -94,7 +99,8 @@ type dnatTarget struct {
 	ports portRange
 }
 
-// destination returns portForward.To for the port ports.low, and narrows ports to the range with the same result.
+// destination returns the address and port to which a packet for the port ports.low is translated. Port 0 in the result
+// means that the packet keeps its port. destination narrows ports to the range with the same result.
 //
 // If the target is a range of ports, the kernel keeps a port that lies in that range (get_unique_tuple in
 // net/netfilter/nf_nat_core.c). For another port the result is the zero value, because the kernel's choice is unknown.
@@ -147,6 +153,7 @@ func (r dnatRule) target(original, primary netip.Addr) dnatTarget {
 }
 
 // xtTarget decodes the targets DNAT and REDIRECT of iptables. addr applies if the target has no address.
+// The result is the zero value for data in an unknown form, and for a target that shifts the ports by an offset.
 func xtTarget(e *expr.Target, addr netip.Addr) dnatTarget {
 	var to xt.NatRange
 	switch info := e.Info.(type) {

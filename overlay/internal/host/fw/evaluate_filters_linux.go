@@ -8,9 +8,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// inboundFilters are the foreign filter chains that a packet from an uplink may traverse. NAT reflection uses them to open
-// only the ports that are certainly open to the internet. So a rule that cannot be evaluated counts as a drop here,
-// unlike in ruleset.evaluate, which looks for a certain drop.
+// inboundFilters are the foreign filter chains that a packet from an uplink may traverse.
+//
+// An exit repeats the port forwards of its host for the users of the exit (NAT reflection). That must open only the ports
+// that are certainly open to the internet, so the question here is whether any rule may drop the packet.
+// A rule that cannot be evaluated therefore counts as a drop, unlike in ruleset.evaluate, which looks for a certain drop.
 type inboundFilters struct {
 	// A packet passes beforeDNAT and afterDNAT, and then either input or forward. forward includes the postrouting hook.
 	beforeDNAT, afterDNAT, input, forward []foreignChain
@@ -79,6 +81,7 @@ func (f *inboundFilters) admit(before, after packet) bool {
 
 // mayDrop reports whether the chain may drop any packet with the known properties of p.
 func (c foreignChain) mayDrop(p packet) bool {
+	// A chain for the other address family drops nothing. A chain of family netdev sees both families.
 	if !c.sees(p) && c.base.Table.Family != nftables.TableFamilyNetdev {
 		return false
 	}
@@ -90,6 +93,8 @@ func (c foreignChain) mayDrop(p packet) bool {
 }
 
 // possibleVerdicts reports whether a chain may drop the packet, and otherwise whether the packet may return from the chain.
+// It follows every rule that may match. A missing chain counts as a drop, and so does reaching the limit on the depth of
+// jumps or on the number of rules.
 func (w *traversal) possibleVerdicts(c *nftables.Chain, depth int) (drops, returns bool) {
 	if c == nil || depth == 0 {
 		return true, false
@@ -105,11 +110,11 @@ func (w *traversal) possibleVerdicts(c *nftables.Chain, depth int) (drops, retur
 		switch {
 		case matched == noMatch:
 			continue
-		case m.verdict != nil:
+		case m.verdict != nil: // a verdict map has an element for the packet
 			v = *m.verdict
 		case slices.ContainsFunc(r.Exprs, hasUnknownVerdict):
 			return true, false
-		case !ok:
+		case !ok: // the rule only counts, logs or changes the packet
 			continue
 		}
 		switch v.Kind {

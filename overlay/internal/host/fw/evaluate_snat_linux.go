@@ -7,6 +7,10 @@ import (
 	"github.com/google/nftables/expr"
 )
 
+// This file finds out whether foreign SNAT rules change the source of a packet, by interpreting the rules. Only some
+// properties of the packet are known. If a rule that may or may not match would decide the result, the result is
+// snatUnknown. The exception is an uncertain masquerade rule, which the evaluation skips. snatResultOf is the entry point.
+
 // snatResult is the effect of SNAT rules on the source of a packet. Of several chains, the highest value counts.
 type snatResult int
 
@@ -81,7 +85,7 @@ func (w *traversal) snatRule(r *nftables.Rule, m *matcher, depth int) (snatResul
 		}
 		return result, next
 	}
-	return snatNone, endOfBaseChain
+	return snatNone, endOfBaseChain // a final verdict, such as accept, ends the chain without SNAT
 }
 
 func masquerades(e expr.Any) bool {

@@ -9,7 +9,9 @@ import (
 	"github.com/google/nftables/xt"
 )
 
-// xtMatch evaluates the iptables matches that have no nftables form. A match that it does not know gives unknownMatch.
+// xtMatch evaluates the iptables matches that have no nftables form, such as "-m multiport", for the first packet of a
+// connection. The result is unknownMatch if xtMatch does not know the match, or if the match depends on an unknown
+// property of the packet.
 func (m *matcher) xtMatch(e *expr.Match) matchResult {
 	p := m.traversal.packet
 	allPorts := [2]uint16{0, math.MaxUint16}
@@ -26,6 +28,7 @@ func (m *matcher) xtMatch(e *expr.Match) matchResult {
 		if p.ports != nil && info.SrcPorts != allPorts { // the source port of a packet from the internet is unknown
 			return unknownMatch
 		}
+		// Between two gateways, udpPort is the source port as well as the destination port.
 		if p.udpPort != 0 {
 			sourceInverted := info.InvFlags&xt.UdpInvSrcPorts != 0
 			destinationInverted := info.InvFlags&xt.UdpInvDestPorts != 0
@@ -38,10 +41,11 @@ func (m *matcher) xtMatch(e *expr.Match) matchResult {
 		known := info.SrcPorts == allPorts && info.Option == 0 && info.InvFlags&^xt.TcpInvFlags == 0
 		if p.tcpPort != 0 && known {
 			flagsInverted := info.InvFlags != 0
+			// The first packet has only the flag SYN.
 			matchesSYN := (info.FlagsMask&tcpSYN == info.FlagsCmp) != flagsInverted
 			return matchIf(matchesSYN && inPortRange(p.tcpPort, info.DstPorts))
 		}
-	case *xt.AddrTypeV1:
+	case *xt.AddrTypeV1: // only "--dst-type" can be evaluated, and only for a packet to this host, whose type is LOCAL
 		hasPort := p.udpPort != 0 || p.tcpPort != 0
 		forThisHost := hasPort && p.to.IsValid() && !p.forwarded
 		onlyDestinationType := info.Source == 0 && info.Flags == 0

@@ -4,9 +4,12 @@ import (
 	"encoding/binary"
 	"net/netip"
 	"slices"
+	"strings"
 
 	"github.com/google/nftables/expr"
 	"golang.org/x/sys/unix"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 )
 
 // The functions of this file return parts of nftables rules, which slices.Concat joins to a rule. A match loads a value
@@ -211,4 +214,52 @@ func matchTCPFlags(mask, want byte) []expr.Any {
 // matchSYN matches the first two segments of a TCP connection.
 func matchSYN() []expr.Any {
 	return slices.Concat(matchTCP(), matchTCPFlags(tcpSYN|tcpRST, tcpSYN))
+}
+
+// loadPacketMark puts (mark & mask) ^ xor into register 1.
+func loadPacketMark(mask, xor uint32) []expr.Any {
+	return []expr.Any{
+		&expr.Meta{Key: expr.MetaKeyMARK, Register: 1},
+		&expr.Bitwise{SourceRegister: 1, DestRegister: 1, Len: 4, Mask: hostOrder(mask), Xor: hostOrder(xor)},
+	}
+}
+
+// matchPacketMark matches the packets that have a mark. Like setPacketMark, it leaves the bits outside of hostnet.MarkMask
+// to other programs.
+func matchPacketMark(mark uint32) []expr.Any {
+	return append(loadPacketMark(hostnet.MarkMask, 0), &expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: hostOrder(mark)})
+}
+
+func setPacketMark(mark uint32) []expr.Any {
+	return append(loadPacketMark(^hostnet.MarkMask, mark), &expr.Meta{Key: expr.MetaKeyMARK, SourceRegister: true, Register: 1})
+}
+
+// oneRule returns a list with the rule that consists of some parts.
+func oneRule(parts ...[]expr.Any) [][]expr.Any { return [][]expr.Any{slices.Concat(parts...)} }
+
+// onEach returns one rule for each link. The rule consists of match(link) and the parts.
+func onEach(links []string, match func(link string) []expr.Any, parts ...[]expr.Any) (rules [][]expr.Any) {
+	for _, l := range links {
+		rules = append(rules, slices.Concat(match(l), slices.Concat(parts...)))
+	}
+	return rules
+}
+
+func accept() []expr.Any { return withVerdict(expr.VerdictAccept) }
+
+// matchOutputPattern is "oifname pattern".
+func matchOutputPattern(pattern string) []expr.Any {
+	if start, ok := strings.CutSuffix(pattern, "*"); ok {
+		return compareMeta(expr.MetaKeyOIFNAME, expr.CmpOpEq, []byte(start))
+	}
+	return matchOutput(pattern)
+}
+
+// matchLocal matches the packets that this host has sent, or with !local the packets that it forwards. Only a forwarded
+// packet has an incoming interface.
+func matchLocal(local bool) []expr.Any {
+	if local {
+		return compareMeta(expr.MetaKeyIIF, expr.CmpOpEq, hostOrder(0))
+	}
+	return compareMeta(expr.MetaKeyIIF, expr.CmpOpNeq, hostOrder(0))
 }

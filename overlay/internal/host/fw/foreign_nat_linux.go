@@ -21,7 +21,8 @@ type foreignNAT struct {
 	present bool
 	// outbound says which unannounced sources may enter the overlay, and which sources a foreign rule masquerades.
 	outbound outbound
-	// reflected are the port forwards of an exit's public addresses, which our table repeats for packets from the tunnels.
+	// reflected are the port forwards of an exit's public addresses, which our table repeats for packets from the tunnels
+	// (NAT reflection).
 	reflected []portForward
 	// offloaded names a foreign chain whose flowtable may bypass the ACL. It is "" if there is no such chain, or if the ACL
 	// denies nothing.
@@ -43,8 +44,8 @@ func (f *Firewall) readForeignNAT(c *nftables.Conn, chains []*nftables.Chain) fo
 	return nat
 }
 
-// readForeignRules groups the base chains of other programs by their hook: first those among chains, which are all
-// nftables chains of the host, and then those of iptables-legacy. hasNAT is the value for foreignNAT.present.
+// readForeignRules groups the base chains of other programs by their hook. It takes the nftables chains from the argument
+// chains, and then adds the chains of iptables-legacy. hasNAT is the value for foreignNAT.present.
 // The rules of an nftables chain are read through c only when an evaluation reaches that chain.
 func (f *Firewall) readForeignRules(c *nftables.Conn, chains []*nftables.Chain) (rules foreignRules, hasNAT bool) {
 	rs := newRuleset(c, chains)
@@ -71,8 +72,8 @@ func (f *Firewall) readForeignRules(c *nftables.Conn, chains []*nftables.Chain) 
 		hasNAT = hasNAT || slices.Contains(tables, legacyPostrouting.table)
 		rules.sourceNAT = append(rules.sourceNAT, l.readIfLoaded(legacyPostrouting, tables)...)
 		rules.forward = append(rules.forward, l.readIfLoaded(legacyForward, tables)...)
-		// Only uplinkForwards uses the DNAT chains and the filters, and it evaluates them only for the addresses of
-		// Policy.Public. Each legacy chain costs a copy of its whole table, so other hosts skip these chains.
+		// Only NAT reflection (uplinkForwards) uses the DNAT chains and the filters, and only an exit with public addresses
+		// (Policy.Public) does reflection. Each legacy chain costs a copy of its whole table, so other hosts skip these chains.
 		if f.desired != nil && f.desired.Policy.Public != nil {
 			rules.destinationNAT = append(rules.destinationNAT, l.readIfLoaded(legacyPrerouting, tables)...)
 			rules.filters.addLegacy(l, tables)
@@ -105,6 +106,9 @@ const beforeSourceNAT = 90
 // sourceChain returns the chain that does SNAT for packets into the overlay, before foreign chains do. The first
 // chain that translates decides (nf_nat_inet_fn in net/netfilter/nf_nat_core.c, which runs the rules of iptables
 // and of nftables in the order of their priority).
+//
+// Announced sources keep their address. This host's addresses in d.Own, and the other sources that a foreign rule would
+// masquerade, get the address d.Source, which other sites accept from this gateway.
 func (f *Firewall) sourceChain(d Desired, foreign foreignNAT) chainRules {
 	priority := nftables.ChainPriority(beforeSourceNAT)
 	c := chainRules{chain: &nftables.Chain{

@@ -1,7 +1,6 @@
 package fw
 
 import (
-	"crypto/sha256"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -30,9 +29,11 @@ var ErrClosed = errors.New("firewall closed")
 type Config struct {
 	// Link is the name of the overlay interface. It need not exist. Required.
 	Link string
-	// Keep leaves the whole table of an earlier run in force until Apply replaces it. Otherwise only Egress stays in force.
+	// Keep leaves the whole table of an earlier run in force until Apply replaces it.
+	// Without Keep, only the rules of Egress stay in force, which keep unencrypted packets of the mesh off the uplinks.
 	Keep bool
-	// Port is the UDP port of this run. Without Keep, the Egress of an earlier run lets the packets from Port pass.
+	// Port is the UDP port from which this run sends encrypted packets. The earlier run may have used another port.
+	// So without Keep, Open adds an exception for Port to the remaining rules of Egress.
 	Port uint16
 	// Files passes the socket that owns the ACL's table from one process to the next. Open takes the socket from Files,
 	// and Detach puts the socket there. Files may be nil.
@@ -55,7 +56,8 @@ type Desired struct {
 	Prefixes []netip.Prefix
 	// Granted are the prefixes that may become Prefixes.
 	Granted []netip.Prefix
-	// Unmapped are the mesh prefixes of the withdrawn LANs that have a mapping. Older connections still have these addresses.
+	// Unmapped are the mesh prefixes of the mapped LANs that are granted but not announced at present, and so are missing
+	// from Map. Conntrack still translates older connections to these addresses.
 	Unmapped []netip.Prefix
 	// Address is the IPv6 address of the overlay interface. Packets for this address may pass after DNAT, as for a
 	// published port of a container.
@@ -71,7 +73,8 @@ type Desired struct {
 	ErrorSource netip.Addr
 	// Remote are the prefixes that are routed into the overlay.
 	Remote []netip.Prefix
-	// Networks are directly connected. With Restrict, container networks may enter the overlay besides Prefixes.
+	// Networks are the directly connected networks. With Restrict, the networks of containers among them may enter the
+	// overlay although they are not in Prefixes.
 	Networks []Network
 	// Addresses are the addresses of this host as host prefixes, in the order of the kernel. Only an exit needs them.
 	Addresses []Subnet
@@ -96,9 +99,9 @@ type Desired struct {
 	KillSwitch KillSwitch
 	// Egress keeps the packets of the mesh off the uplinks.
 	Egress Egress
-	// Ports joins the socket of the kernel's WireGuard with the port of the gateway.
+	// Ports lets the kernel's WireGuard, which has a socket of its own, share the UDP port of the gateway.
 	Ports Ports
-	// Unjoined are the senders that are exempt from Ports: their WireGuard packets stay at the port of the gateway too.
+	// Unjoined are the senders that are exempt from Ports: this process receives their WireGuard packets, not the kernel.
 	Unjoined []netip.AddrPort
 	// Map translates between the LANs and the mesh. Prefixes has the LAN side of the mapping.
 	Map netmap.Table
@@ -106,8 +109,9 @@ type Desired struct {
 	Policy policy.Filter
 	// OtherSites are the addresses of Remote that are not of this site or host. Only a Policy with Attached needs them.
 	OtherSites []netip.Prefix
-	// MeshOnly4 and MeshOnly6 are the interfaces whose packets the host would not forward without this gateway. Those packets
-	// reach only the mesh and its prefixes. Both fields need Restrict and at least one entry in Attached.
+	// MeshOnly4 and MeshOnly6 are the interfaces on which only this gateway has enabled forwarding for IPv4 or IPv6.
+	// Our table lets their packets reach only the mesh and its prefixes, so that the gateway opens no other path.
+	// Both fields need Restrict and at least one entry in Attached.
 	MeshOnly4, MeshOnly6 []string
 	// CountTransit adds the counters of Firewall.Transit.
 	CountTransit bool
@@ -120,8 +124,8 @@ type Desired struct {
 
 	// The Firewall fills in the remaining fields before it builds the rules.
 	outbound     outbound         // derived from the fields above and from foreign rules
-	reflected    []portForward    // see foreignRules.uplinkForwards
-	dns          []netip.AddrPort // see RedirectDNS
+	reflected    []portForward    // the port forwards that NAT reflection repeats for the tunnels
+	dns          []netip.AddrPort // the listeners of RedirectDNS
 	missing      features         // the features that the table must not use
 	policyDigest string           // see digestPolicy
 	generation   generation       // of the rules of Policy
@@ -154,12 +158,13 @@ type ExitClient struct {
 	Local   []netip.Prefix // the destinations that are not the internet
 }
 
-// KillSwitch rejects the forwarded packets that belong to an exit node and are about to leave through another interface
-// than the overlay. It does not depend on routes or routing rules. The zero value rejects nothing.
+// KillSwitch keeps forwarded packets that should use an exit node from reaching the internet directly. It rejects such
+// a packet if the packet is about to leave through another interface than the overlay.
+// It does not depend on routes or routing rules. The zero value rejects nothing.
 type KillSwitch struct {
 	// Senders are the sources whose connections to the internet use the exit node.
 	Senders []hostnet.Sender `json:"senders"`
-	// Except are the parts of site.Global that follow the routes of the host.
+	// Except are the parts of the internet (site.Global) that follow the routes of the host, and do not use the exit node.
 	Except []netip.Prefix `json:"except"`
 	// Exempt are the packets that routing rules of the host keep away from the exit node.
 	Exempt []hostnet.Selector `json:"exempt,omitempty"`
@@ -191,7 +196,8 @@ const (
 // has reports whether f contains all features of other.
 func (f features) has(other features) bool { return f&other == other }
 
-// selector describes packets into the overlay. A prefix of length 0 stands for all addresses.
+// selector describes the packets that a foreign rule sends into the overlay on purpose. Our table admits these packets
+// even if their source is not announced. A prefix of length 0 stands for all addresses.
 type selector struct {
 	link         string // the incoming interface; "" for all
 	from, to     netip.Prefix
@@ -299,107 +305,8 @@ const (
 	headers6 = 40 + 20
 )
 
-// digest identifies a desired state. The comment of each rule contains the digest, so that the next process can
-// adopt a table that is already as desired. Each step hashes the previous sum together with some more fields.
-func (d Desired) digest() string {
-	sum := sha256.Sum256(fmt.Appendf(nil, "%s %d %t %v %v %v %v %v %v %v",
-		tableVersion, d.MTU, d.Restrict, d.Prefixes, d.Address, d.Attached, d.Source, d.outbound, d.Ports, d.Unjoined))
-	sum = sha256.Sum256(fmt.Append(sum[:], d.Own, d.ErrorSource, d.dns, d.logGroup, d.missing,
-		d.AttachedElsewhere, d.Masquerade, d.Gateways, d.Exit, d.ExitClient))
-	sum = sha256.Sum256(fmt.Append(sum[:], d.Egress, d.generation, d.Granted, d.Unmapped))
-	sum = sha256.Sum256(fmt.Append(sum[:], d.policyDigest, d.reflected))
-	if len(d.KillSwitch.Senders) > 0 {
-		sum = sha256.Sum256(fmt.Append(sum[:], d.KillSwitch))
-	}
-	if len(d.Map) > 0 {
-		sum = sha256.Sum256(fmt.Append(sum[:], d.Map, d.ViaLAN))
-	}
-	if len(d.MeshOnly4)+len(d.MeshOnly6) > 0 {
-		sum = sha256.Sum256(fmt.Append(sum[:], d.MeshOnly4, d.MeshOnly6))
-	}
-	if len(d.PeerSources) > 0 {
-		sum = sha256.Sum256(fmt.Append(sum[:], d.PeerSources))
-	}
-	sum = sha256.Sum256(fmt.Append(sum[:], d.CountTransit, d.CountUntracked, d.CountSources))
-	for _, e := range d.Expiries {
-		sum = sha256.Sum256(fmt.Append(sum[:], e.At.Unix(), e.Prefixes))
-	}
-	return fmt.Sprintf("%x", sum[:6])
-}
-
-// digestPolicy identifies the ACL. An ACL can be long, so Firewall.Apply calls digestPolicy once.
-func (d Desired) digestPolicy() string {
-	if !d.Policy.Denies() {
-		return ""
-	}
-	sum := sha256.New()
-	for f := &d.Policy; f != nil; f = f.Public {
-		fmt.Fprint(sum, f.Rules, f.Groups, f.Targets, f.Within, f.Unsynced, f.OutboundRules, f.OutboundTargets)
-	}
-	if f := d.Policy.FromClients; f != nil {
-		fmt.Fprint(sum, f.Rules, f.Groups, f.Targets)
-	}
-	fmt.Fprint(sum, d.OtherSites)
-	return fmt.Sprintf("%x", sum.Sum(nil))
-}
-
-// tableVersion is an input of the digest. Change it whenever the same desired state results in other rules.
-const tableVersion = "15"
-
 // rejectChain counts and rejects the packets whose source may not enter the overlay.
 const rejectChain = "reject-source"
-
-// commentPrefix begins the comment of every rule of ours.
-const commentPrefix = "planetmesh "
-
-// comment returns the comment of rule n out of the given number of rules.
-func comment(digest string, n, of int) string {
-	return fmt.Sprintf("%s%s %d/%d", commentPrefix, digest, n, of)
-}
-
-// Uplink is an interface through which peers are reached, with one of its addresses.
-type Uplink struct {
-	Name  string
-	Index int
-	Addr  netip.Addr
-}
-
-// Port is a port on which this host receives packets.
-type Port struct {
-	Number uint16
-	TCP    bool
-	// Sends says that this host also sends the first packet from the port, as it does to its peers.
-	Sends bool
-	// Any says that the port needs to be open on only one of the interfaces. Otherwise it must be open on all of them.
-	Any bool
-	// From is the sender of the incoming packets. The zero value stands for an unknown sender.
-	From netip.Addr
-}
-
-// Finding is a foreign firewall chain that drops the packets which are forwarded into or out of the overlay, or the
-// packets of a Port.
-type Finding struct {
-	// Family and Table are the nftables names, as in `nft list table`.
-	// For rules of the old iptables kernel interface the family is
-	// "iptables-legacy" or "ip6tables-legacy".
-	Family, Table string
-	// Chain is the base chain.
-	Chain string
-	// Certain is false if some rule accepts a part of the packets, or may
-	// do so, or if the rules could not be read.
-	Certain bool
-	// Certain4 and Certain6 are Certain for one address family. Only Diagnose sets them.
-	Certain4, Certain6 bool
-	// Why is the reason, in one line.
-	Why string
-	// Fix is the exact command to type in a shell.
-	Fix string
-}
-
-// String is one line that names the chain, the reason and the fix.
-func (f Finding) String() string {
-	return fmt.Sprintf("%s %s %s: %s; fix: %s", f.Family, f.Table, f.Chain, f.Why, f.Fix)
-}
 
 // checkLink refuses an invalid interface name before the name gets into rules and commands.
 func checkLink(link string) error {

@@ -18,6 +18,10 @@ import (
 )
 
 // Firewall is our table in the kernel. Open returns a Firewall. Its methods are safe for concurrent use.
+//
+// The caller gives Apply the whole desired state, and calls Repair whenever the ruleset may have changed. Both read the
+// ruleset, and replace the main table in one transaction if the table differs. A Firewall ends in one of three ways:
+// Close deletes the rules, CloseForRestart keeps only those of Egress, and Detach keeps all rules for the next process.
 type Firewall struct {
 	table string // the name of the main table
 	link  string // the overlay interface
@@ -57,10 +61,11 @@ func (f *Firewall) lock() { f.semaphore <- struct{}{} }
 
 func (f *Firewall) unlock() { <-f.semaphore }
 
-// Open deletes what an earlier run left in the table for this interface, except for the rules of Egress, or keeps the
-// whole table. It fails with an error that matches errors.ErrUnsupported if the kernel has no
-// nftables, os.ErrPermission without CAP_NET_ADMIN, and ErrForeignTable if a
-// table with our name is not ours.
+// Open returns a Firewall for an overlay interface. Without Config.Keep, it deletes what an earlier run has left in the
+// table, except for the rules of Egress, which keep unencrypted packets of the mesh off the uplinks.
+//
+// It fails with an error that matches errors.ErrUnsupported if the kernel has no nftables, os.ErrPermission without
+// CAP_NET_ADMIN, and ErrForeignTable if a table with our name is not ours.
 func Open(cfg Config) (*Firewall, error) { return open(cfg, kernel{}) }
 
 func open(cfg Config, k kernel) (*Firewall, error) {
@@ -80,7 +85,7 @@ func open(cfg Config, k kernel) (*Firewall, error) {
 	}
 	handleLeftover := func() error { return f.reduceToEgress(cfg.Port) }
 	if cfg.Keep {
-		handleLeftover = func() error {
+		handleLeftover = func() error { // changes nothing, but finds the errors that Open reports
 			_, err := f.readState()
 			return err
 		}
@@ -125,8 +130,8 @@ func (f *Firewall) Repair() error {
 	return f.repair()
 }
 
-// repair applies f.desired. While the table counts as contested, repair returns *ContestedError even if the table is as
-// desired. The caller holds the lock.
+// repair applies f.desired. The table counts as contested while another process keeps changing it. During that time,
+// repair returns *ContestedError even if the table is as desired. The caller holds the lock.
 func (f *Firewall) repair() error {
 	if f.closed {
 		return ErrClosed
@@ -143,9 +148,9 @@ func (f *Firewall) repair() error {
 	return nil
 }
 
-// apply reads the ruleset, completes d from the foreign rules, and updates our three tables: the owned table, the kill
-// switch and the main table. If the ruleset cannot be read, apply updates only the owned table, with the foreign rules
-// of the last reading.
+// apply reads the ruleset, completes d from the foreign rules, and updates our three tables: the owned table with the
+// copy of the ACL, the table of the kill switch, and the main table. If the ruleset cannot be read, apply updates only
+// the owned table, with the foreign rules of the last reading.
 func (f *Firewall) apply(d Desired) error {
 	var known *kernelState // nil if the ruleset cannot be read
 	have, err := f.readState()
@@ -161,7 +166,7 @@ func (f *Firewall) apply(d Desired) error {
 	if err != nil {
 		return err
 	}
-	if have.killSwitch || len(d.KillSwitch.Senders) > 0 {
+	if have.killSwitch || len(d.KillSwitch.Senders) > 0 { // there is a table to delete or to set
 		err = f.setKillSwitch(f.link, d.KillSwitch)
 	}
 	return errors.Join(err, f.applyMain(d, have))
@@ -188,6 +193,8 @@ func (f *Firewall) applyMain(d Desired, have kernelState) error {
 		f.ruleComments = want
 		return nil
 	}
+	// If another process has changed the table, the repair may have to wait, so that the two processes do not keep
+	// overwriting each other.
 	changedByOthers := f.ruleComments != nil && !slices.Equal(have.comments, f.ruleComments)
 	if changedByOthers {
 		wait := f.backoff.lost(time.Now())
@@ -238,7 +245,8 @@ func (f *Firewall) Close() error { return f.close(f.remove) }
 
 // CloseForRestart is Close, but the rules of Egress stay in force until the next run replaces or deletes the table.
 func (f *Firewall) CloseForRestart() error {
-	return f.close(func() error { return f.reduceToEgress(0) })
+	const noNextPort = 0 // the next run adds the exception for its own port
+	return f.close(func() error { return f.reduceToEgress(noNextPort) })
 }
 
 func (f *Firewall) close(clearTable func() error) error {

@@ -17,7 +17,7 @@ func (d Desired) meshTunnels(link string) []string {
 	return Desired{Attached: d.meshAttached()}.tunnels(link)
 }
 
-// joinedTunnels is tunnels without the isolated host tunnels.
+// joinedTunnels is tunnels without the isolated host tunnels, behind which no prefix belongs to the mesh.
 func (d Desired) joinedTunnels(link string) []string {
 	joined := slices.DeleteFunc(slices.Clone(d.Attached), func(a Attached) bool { return a.Host.Isolated })
 	return Desired{Attached: joined}.tunnels(link)
@@ -26,9 +26,9 @@ func (d Desired) joinedTunnels(link string) []string {
 // hostTunnelRules returns the rules of the forward chain for the host tunnels. An isolated tunnel exchanges no packet with
 // the overlay.
 //
-// The host may forward an address family only because this gateway has enabled forwarding. That must not open anything
-// but the mesh to a host tunnel. In such a family, an isolated tunnel forwards nothing. Another host tunnel reaches only
-// what chain "attached" allows, and its peers do not reach each other.
+// If the host forwards an address family only because this gateway has enabled forwarding, a host tunnel must gain
+// nothing but the mesh from that. So in such a family, an isolated tunnel forwards nothing. Any other host tunnel reaches
+// only what chain "attached" allows, and its peers do not reach each other.
 func hostTunnelRules(link string, d Desired) (rules [][]expr.Any) {
 	add := func(parts ...[]expr.Any) { rules = append(rules, slices.Concat(parts...)) }
 	for _, a := range d.Attached {
@@ -60,7 +60,8 @@ func hostTunnelRules(link string, d Desired) (rules [][]expr.Any) {
 	return rules
 }
 
-// meshOnlyRules returns the rules of the forward chain for Desired.MeshOnly4 and MeshOnly6.
+// meshOnlyRules returns the rules of the forward chain for Desired.MeshOnly4 and MeshOnly6. Only this gateway has enabled
+// forwarding on these interfaces, so their packets reach only what chain "attached" allows: the mesh and its prefixes.
 func meshOnlyRules(d Desired) (rules [][]expr.Any) {
 	restrict := func(links []string, family byte) {
 		for _, link := range links {
@@ -73,4 +74,13 @@ func meshOnlyRules(d Desired) (rules [][]expr.Any) {
 	restrict(d.MeshOnly4, unix.NFPROTO_IPV4)
 	restrict(d.MeshOnly6, unix.NFPROTO_IPV6)
 	return rules
+}
+
+// tunnels returns the overlay interface, followed by the attached interfaces.
+func (d Desired) tunnels(link string) []string {
+	links := []string{link}
+	for _, a := range d.Attached {
+		links = append(links, a.Link)
+	}
+	return links
 }

@@ -17,6 +17,10 @@ import (
 
 // legacy is the kernel interface of iptables-legacy for one address family. Its tables are read whole and converted
 // to nftables rules, so that the same code evaluates both kinds of rule.
+//
+// The kernel returns a table as one block of entries, each of which is a rule: a fixed head with addresses, interfaces and
+// protocol, then the matches, and then the target. The block has no structure for chains. A chain is a run of entries,
+// and a jump is the byte offset of an entry.
 type legacy struct {
 	command   string // the name of the program that manages these rules
 	namesFile string // file with the names of the tables that are loaded, for the namespace of the calling thread
@@ -180,8 +184,9 @@ func cString(b []byte) string {
 	return string(b)
 }
 
-// decode converts a table to chains. The base chain extends from entry to underflow, which holds the policy. Each
-// user-defined chain begins after an entry with the target ERROR, which holds the name of the chain.
+// decode converts a table to chains, and returns the base chain of h. The base chain begins at the offset entry, and
+// ends at the offset underflow with an entry that holds the policy. Each user-defined chain begins after an entry with the
+// target ERROR, which holds the name of the chain.
 func (l legacy) decode(h legacyHook, table []byte, entry, underflow uint32) (*ruleset, *nftables.Chain, error) {
 	entries, err := l.split(table)
 	if err != nil {
@@ -191,6 +196,7 @@ func (l legacy) decode(h legacyHook, table []byte, entry, underflow uint32) (*ru
 	base := &nftables.Chain{Table: t, Name: h.chain, Hooknum: h.hook}
 	rs := newRuleset(nil, []*nftables.Chain{base})
 	rs.legacy = l.command
+	// The first pass finds the user-defined chains, because a rule may jump to a chain that comes later.
 	names := make(map[int]string) // of chains, by the offset of their first rule
 	for i, e := range entries {
 		if e.target == "ERROR" && i+1 < len(entries) {
@@ -199,6 +205,7 @@ func (l legacy) decode(h legacyHook, table []byte, entry, underflow uint32) (*ru
 			rs.chains[keyOf(t, name)] = &nftables.Chain{Table: t, Name: name}
 		}
 	}
+	// The second pass converts each entry, and appends the rule to its chain.
 	current := "" // the chain of the entry; "" for the entries of other base chains, which are left out
 	for _, e := range entries {
 		if e.target == "ERROR" {
@@ -261,6 +268,7 @@ func (l legacy) rule(e legacyEntry, names map[int]string) (*nftables.Rule, error
 		if len(bytes.Trim(mask, "\x00")) > 0 { // a mask of zeros matches every address
 			r.Exprs = append(r.Exprs, loadAddress(byte(l.family), f),
 				&expr.Bitwise{SourceRegister: 1, DestRegister: 1, Len: uint32(size), Mask: mask, Xor: make([]byte, size)},
+				// The bit that inverts the destination follows the bit for the source.
 				&expr.Cmp{Op: cmpOp(inverted&(invertFrom<<i) != 0), Register: 1, Data: addr})
 		}
 	}
@@ -268,6 +276,7 @@ func (l legacy) rule(e legacyEntry, names map[int]string) (*nftables.Rule, error
 		mask := links[(2+i)*unix.IFNAMSIZ:][:unix.IFNAMSIZ]
 		if n := bytes.Count(mask, []byte{0xff}); n > 0 { // the mask covers the bytes of the name that must match
 			name := links[i*unix.IFNAMSIZ:][:n]
+			// The bit that inverts the outgoing interface follows the bit for the incoming interface.
 			r.Exprs = append(r.Exprs, compareMeta(key, cmpOp(inverted&(invertIn<<i) != 0), name)...)
 		}
 	}
@@ -324,8 +333,9 @@ func (l legacy) matches(data []byte) ([]expr.Any, error) {
 	return all, nil
 }
 
-// target converts the named target of an entry. It decodes the data only for DNAT and REDIRECT, whose destination NAT
-// reflection needs. If that data cannot be decoded, the rule is not reflected.
+// target converts the named target of an entry. It decodes the data only for DNAT and REDIRECT, because NAT reflection
+// repeats such port forwards for the tunnels, and needs their destination. If that data cannot be decoded, the rule is
+// not reflected.
 func (l legacy) target(e legacyEntry) *expr.Target {
 	target := &expr.Target{Name: e.target}
 	if e.target == "DNAT" && len(e.data) >= natRangeSize {

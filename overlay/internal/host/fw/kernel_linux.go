@@ -56,7 +56,7 @@ func (k kernel) dial() (*netlink.Conn, error) {
 	return c, kernelError(err)
 }
 
-// request sends a request and returns the replies.
+// request sends one nftables request of the kind NFT_MSG_*, on a socket of its own, and returns the replies.
 func (k kernel) request(kind uint16, flags netlink.HeaderFlags, family nftables.TableFamily, attributes ...netlink.Attribute) ([]netlink.Message, error) {
 	data, err := netlink.MarshalAttributes(attributes)
 	if err != nil {
@@ -69,7 +69,7 @@ func (k kernel) request(kind uint16, flags netlink.HeaderFlags, family nftables.
 	defer func() { _ = c.Close() }()
 	replies, err := c.Execute(netlink.Message{
 		Header: netlink.Header{Type: nftablesMessage(kind), Flags: netlink.Request | flags},
-		Data:   append([]byte{byte(family), 0, 0, 0}, data...),
+		Data:   append([]byte{byte(family), 0, 0, 0}, data...), // struct nfgenmsg, and the attributes
 	})
 	return replies, kernelError(err)
 }
@@ -95,7 +95,7 @@ func (k kernel) readConsistently(list func() error) error {
 			continue
 		}
 		after, afterErr := k.rulesetGeneration()
-		if before == after || afterErr != nil {
+		if before == after || afterErr != nil { // the listing is consistent, or its consistency cannot be checked
 			return errors.Join(listErr, afterErr)
 		}
 	}

@@ -11,6 +11,10 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 )
 
+// The kill switch protects the hosts that reach the internet through an exit node (KillSwitch.Senders). Without the route
+// into the overlay, their packets would follow the default route of this host. The kill switch rejects these packets.
+// It has a table of its own, which stays in force when this process ends.
+
 // SetKillSwitch installs the table of a kill switch, or deletes that table for the zero value. It needs neither a
 // Firewall nor the overlay interface. It returns the same errors as Open.
 func SetKillSwitch(link string, s KillSwitch) error {
@@ -51,10 +55,12 @@ func (k kernel) setKillSwitch(link string, s KillSwitch) error {
 	return err
 }
 
-// chains returns the chains of the kill switch. The base chain lets the packets from and to the overlay pass, and the
-// packets with hostnet.ReplyMark. It sends the other packets of s.Senders to "kill-switch-destinations". That chain rejects
-// the packets for s.Mesh on an uplink, and the packets for the internet unless s.Except or s.Exempt covers them.
-// With withICMP, the sender gets an ICMP error.
+// chains returns the chains of the kill switch. With withICMP, the sender of a rejected packet gets an ICMP error.
+//
+// The base chain lets the packets from and to the overlay pass. It also passes the packets with hostnet.ReplyMark, which
+// belong to connections that came in by an uplink. It sends the other packets of s.Senders to "kill-switch-destinations".
+// That chain rejects the packets for other sites (s.Mesh) on an uplink. It then rejects the packets for the internet
+// (site.Global), unless s.Except or s.Exempt covers them.
 func (s KillSwitch) chains(link string, priority nftables.ChainPriority, withICMP bool) []chainRules {
 	if len(s.Senders) == 0 {
 		return nil

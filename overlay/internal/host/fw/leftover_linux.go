@@ -10,8 +10,9 @@ import (
 	"github.com/google/nftables/userdata"
 )
 
-// Between two runs, the main table has only the chains of Egress. Every release deletes or replaces that table when it
-// starts, so the chains do not outlast a downgrade (docs/decisions/0018-verdicts-are-a-cache.md).
+// Between two runs, the main table has only the chains of Egress, so that packets of the mesh do not leave unencrypted
+// through an uplink during a restart. Every release deletes or replaces that table when it starts, so the chains do not
+// outlast a downgrade (docs/decisions/0018-verdicts-are-a-cache.md).
 
 // nextPortChain accepts the encrypted packets of a process that has not called Apply yet. The port of that process may
 // differ from the port of the last run.
@@ -63,6 +64,7 @@ func acceptNextPort(c *nftables.Conn, chains []*nftables.Chain, port uint16) {
 	c.FlushChain(next)
 	insert(next, slices.Concat(matchUDPPort(sourcePort, port), matchLocal(true), accept()))
 
+	// If the chain exists already, an earlier call has added the jumps to it too.
 	hasJump := slices.ContainsFunc(chains, func(chain *nftables.Chain) bool { return chain.Name == nextPortChain })
 	if hasJump {
 		return

@@ -15,8 +15,11 @@ import (
 // anyMark stands for the marks of a rule that cannot be evaluated.
 const anyMark = ^uint32(0)
 
-// Marks returns the bits of all marks that foreign rules set on packets or connections. A mark with other bits
-// comes from a program that marks its own packets. Marks changes nothing, and returns the same errors as Diagnose.
+// Marks returns the bits of all marks that foreign rules set on packets or connections. The caller uses the bits to judge
+// whether a routing rule with an fwmark can divert the packets of the mesh. A mark with other bits comes from a program
+// that marks its own packets.
+//
+// Marks changes nothing, and returns the same errors as Diagnose. With an error, the result has all bits set.
 func Marks(link string) (uint32, error) {
 	var bits uint32
 	for _, l := range []legacy{legacy4, legacy6} {

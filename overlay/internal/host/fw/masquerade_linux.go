@@ -41,12 +41,3 @@ func snatChains(link string, d Desired) []chainRules {
 	}
 	return []chainRules{base, hide}
 }
-
-// tunnels returns the overlay interface, followed by the attached interfaces.
-func (d Desired) tunnels(link string) []string {
-	links := []string{link}
-	for _, a := range d.Attached {
-		links = append(links, a.Link)
-	}
-	return links
-}

@@ -19,14 +19,18 @@ const (
 	mapSources          nftables.ChainPriority = beforeSourceNAT - 10
 )
 
-// mapChains translate between the LANs and the overlay or attached routers. Conntrack translates replies and ICMP
-// errors. Conntrack also picks connections up in midstream, so a standby gateway needs no state from the active
-// gateway.
+// mapChains do 1:1 NAT for the mapped LANs. Each entry of d.Map has a prefix LAN, and a prefix Mesh that the other sites
+// and the attached routers see instead. Chain "map-in" translates destinations from Mesh to LAN, and chain "map-out"
+// translates sources from LAN to Mesh. Conntrack translates replies and ICMP errors. Conntrack also picks connections up
+// in midstream, so a standby gateway needs no state from the active gateway.
 //
-// The kernel translates a destination only once. Where other programs do NAT, such as for the published ports of
-// containers, chain "map-in" therefore only rewrites the first packet, so that their rules see the LAN address. If none
-// of those rules matches, chain "map-in-last" translates to that address. Either way conntrack keeps the mapped address
-// as the original destination (nf_nat_setup_info in net/netfilter/nf_nat_core.c reads the entry, not the packet).
+// Other programs may do DNAT too, such as for the published ports of containers, and their rules name the LAN address.
+// But the kernel translates a destination only once. On such a host the mapping therefore takes two steps:
+//  1. Chain "map-in" rewrites the destination of the first packet without NAT, so that foreign rules see the LAN address.
+//  2. If no foreign rule translates the packet, chain "map-in-last" does DNAT to the address that the packet already has.
+//
+// Either way conntrack keeps the address in Mesh as the original destination (nf_nat_setup_info in
+// net/netfilter/nf_nat_core.c reads the entry, not the packet).
 func mapChains(link string, d Desired, foreign foreignNAT) []chainRules {
 	if len(d.Map) == 0 {
 		return nil

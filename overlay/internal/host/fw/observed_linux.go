@@ -10,8 +10,13 @@ import (
 	"github.com/google/nftables/expr"
 )
 
-// sourceCounters returns the chain that counts the packets that the LANs send into the overlay. A packet counts for the
-// longest of d.Prefixes that contains its source. Test packets and packets from tunnels count for no prefix.
+// The counters of this file let the gateway notice faults of the host or of the LAN (docs/dev/forwarding-test.md).
+// The gateway also sends "test packets" through its own host to test forwarding. Their payloads are TestInbound and
+// TestOutbound. A rule for such packets ends a chain early, so that they do not count as traffic.
+
+// sourceCounters returns the chain that counts the packets that the LANs send into the overlay. At a standby gateway,
+// these counters show that hosts route through the wrong gateway. A packet counts for the longest of d.Prefixes that
+// contains its source. Test packets and packets from tunnels count for no prefix.
 func sourceCounters(link string, d Desired) countingChain[netip.Prefix] {
 	c := newCountingChain[netip.Prefix](baseChain("transit-sources", nftables.ChainHookForward, afterAll))
 	c.addUnnamed(matchOutput(link), matchUDPPayload(TestOutbound), countAndAccept())

@@ -10,7 +10,8 @@ import (
 )
 
 // A flowtable forwards the packets of established connections in the ingress hook, past all chains of the ACL
-// (Documentation/networking/nf_flowtable.rst). No rule in our tables can prevent that.
+// (Documentation/networking/nf_flowtable.rst). No rule in our tables can prevent that. So this file only finds the
+// foreign rules that add connections to a flowtable, and the gateway reports them.
 
 // offloadTarget is the iptables target of OpenWrt 18.06 to 21.02.
 const offloadTarget = "FLOWOFFLOAD"
@@ -34,7 +35,8 @@ func (r foreignRules) offloadingChain(tunnels []string) string {
 	return ""
 }
 
-// offloadingChain returns the first chain with such a rule, among chain and the chains that it jumps to, or nil.
+// offloadingChain returns the first chain with a rule that may offload the connections of one of the tunnels, or nil.
+// It searches chain and the chains that chain jumps to.
 func (c foreignChain) offloadingChain(chain *nftables.Chain, tunnels []string, visited map[*nftables.Chain]bool) *nftables.Chain {
 	if chain == nil || visited[chain] {
 		return nil

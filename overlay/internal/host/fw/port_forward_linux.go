@@ -14,9 +14,10 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
 )
 
-// The users of an exit reach the ports that its host forwards for the whole internet. Most DNAT and filter rules name the
-// uplink, so we evaluate them for a packet from the uplink, and our table repeats the result for the tunnels. Routers
-// call that NAT reflection.
+// The users of an exit should reach the ports that its host forwards for the whole internet, such as a published port of
+// a container. But their packets arrive through a tunnel, and most DNAT and filter rules name the uplink.
+// So this file evaluates the foreign rules for a packet from the uplink, and our table repeats the resulting DNAT for the
+// tunnels. Routers call that NAT reflection. Only a port that is certainly open to every source is reflected.
 
 // ForwardsPort reports whether NAT reflection applies to a connection out of the overlay. It may return ErrClosed.
 func (f *Firewall) ForwardsPort(flow policy.Flow) (bool, error) {
@@ -35,7 +36,8 @@ const maxPortRanges = 1024
 
 // uplinkForwards returns the ports of an exit's public addresses that foreign rules forward and admit for every source.
 // It considers only the public addresses that this host has itself, because the rules of a NAT router in front of the host
-// are unknown. If there is only one uplink, it also stands for the public addresses on other interfaces.
+// are unknown. A public address is evaluated for the uplink that has the address. If there is only one uplink, the public
+// addresses on other interfaces are evaluated for that uplink too.
 func (r foreignRules) uplinkForwards(d Desired) (all []portForward) {
 	uplinks := slices.DeleteFunc(slices.Clone(d.Networks), func(n Network) bool { return !slices.Contains(d.Exit.Uplinks, n.Link) })
 	public := d.Policy.PublicAddresses()
@@ -72,9 +74,11 @@ func (r foreignRules) forwardsAt(d Desired, uplink Network, protocol policy.Prot
 	return all
 }
 
-// openTarget returns portForward.To for the port ports.low of a public address. It returns the zero value unless every
-// source of the internet certainly reaches that destination: exactly one DNAT rule must match, with a constant target,
-// and no filter may drop the packet. openTarget narrows ports to the range for which the result holds.
+// openTarget returns the destination to which DNAT forwards the port ports.low of a public address. Port 0 in the result
+// means that DNAT keeps the port. openTarget narrows ports to the range for which the result holds.
+//
+// The result is the zero value unless every source of the internet certainly reaches that destination: exactly one DNAT
+// rule must match, with a constant target, and no filter may drop the packet.
 func (r foreignRules) openTarget(d Desired, uplink Network, protocol policy.Protocol, public netip.Addr, ports *portRange) netip.AddrPort {
 	before := packetTo(uplink, protocol, netip.AddrPortFrom(public, ports.low), ports)
 	found := r.dnatRules(before)
@@ -101,7 +105,8 @@ func (r foreignRules) openTarget(d Desired, uplink Network, protocol policy.Prot
 		after.out = connected[0].Link
 		after.outIndex = uint32(connected[0].Index)
 	}
-	// On an uplink in RepliesOnly, our own table forwards no new connection from the internet.
+	// The host forwards the packets of an uplink in RepliesOnly only because of the exit. From there, our own table forwards
+	// no new connection.
 	droppedByUs := after.forwarded && slices.ContainsFunc(d.Exit.RepliesOnly, onUplink)
 	if droppedByUs || !r.filters.admit(before, after) {
 		return netip.AddrPort{}
@@ -113,7 +118,7 @@ func (r foreignRules) openTarget(d Desired, uplink Network, protocol policy.Prot
 // destination for packets that do not come from the uplink.
 const beforeForeignDNAT = -105
 
-// match matches the packets for the forwarded ports, before DNAT.
+// match matches the packets for the forwarded ports before DNAT, or with the view replies, the replies from those ports.
 func (p portForward) match(v view) []expr.Any {
 	return v.matchRule(policy.Rule{Protocol: p.Protocol, Low: p.Low, High: p.High, To: policy.Who{Prefix: cidr.Host(p.Public)}})
 }

@@ -7,7 +7,9 @@ import (
 	"github.com/google/nftables/expr"
 )
 
-// ruleset caches the chains of the kernel, and reads their rules and sets on demand.
+// ruleset has the foreign chains that an evaluation follows a packet through. It reads the rules of a chain, or the
+// elements of a set, from the kernel when they are first needed, and caches them. A failed read does not end the
+// evaluation; a caller that needs a reliable result checks errs afterwards.
 type ruleset struct {
 	legacy string // the command of iptables-legacy, whose rules are all cached; "" for nftables
 	conn   *nftables.Conn

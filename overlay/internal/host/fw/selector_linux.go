@@ -15,6 +15,9 @@ import (
 // A foreign rule that names the overlay interface or a destination at another site is there on purpose, unlike a
 // rule that was meant for the internet. Such a rule "selects" its packets for the mesh, and our table then lets these
 // packets enter the overlay even if their source is not announced. This file finds such rules.
+//
+// For example, "-s 10.8.0.0/24 -o pm0 -j MASQUERADE" selects 10.8.0.0/24 if pm0 is the overlay interface.
+// The same rule without "-o pm0" selects nothing. A selector describes the selected packets by prefixes and interface.
 
 // unnamedNetwork stands for the interfaces that no rule names. No interface name has a slash.
 var unnamedNetwork = Network{Link: "/", Index: math.MaxInt32}
@@ -46,7 +49,7 @@ func (r foreignRules) selectedBySNAT(overlay Network, d Desired) (found []select
 type ruleSearch struct {
 	remote []netip.Prefix // Desired.Remote
 	// selects reports whether a rule with the verdict v is of the kind that is searched. named are the properties of the
-	// packet that the rule, or a jump that leads to the rule, matches.
+	// packet that the rule, or a jump that leads to the rule, matches: the sender, the outgoing interface (egress), or both.
 	selects func(r *nftables.Rule, v expr.Verdict, named property) bool
 }
 
@@ -67,7 +70,9 @@ func (c ruleSearch) find(chains []foreignChain, p packet, from netip.Prefix) (fo
 	all := selector{from: from, to: netip.PrefixFrom(from.Addr(), 0).Masked()}
 	for _, ch := range chains {
 		if ch.sees(p) {
-			found = append(found, c.search(&traversal{ruleset: ch.rules, packet: p, rulesLeft: ruleLimit}, ch.base, all, 0, depthLimit)...)
+			w := &traversal{ruleset: ch.rules, packet: p, rulesLeft: ruleLimit}
+			const nothingNamed property = 0 // no jump leads to a base chain
+			found = append(found, c.search(w, ch.base, all, nothingNamed, depthLimit)...)
 		}
 	}
 	return found
@@ -89,7 +94,7 @@ func (c ruleSearch) search(w *traversal, chain *nftables.Chain, within selector,
 		s := selector{
 			from:         matchedPrefix(r, source, within.from),
 			to:           matchedPrefix(r, destination, within.to),
-			namesOverlay: m.named&egress != 0,
+			namesOverlay: m.named&egress != 0, // the outgoing interface of the packet is the overlay
 		}
 		namesMesh := s.namesOverlay || c.isRemote(s.to)
 		if c.selects(r, v, m.named) && namesMesh {
@@ -122,8 +127,9 @@ func (s selector) match() []expr.Any {
 	return match
 }
 
-// matchedPrefix returns the prefix that a rule matches in a field, or within if the rule has no longer prefix. A rule loads
-// the leading bytes of the address, may mask them, and compares them.
+// matchedPrefix returns the prefix that a rule matches in an address field, or within if the rule has no longer prefix.
+// A prefix match consists of adjacent expressions: a load of the leading bytes of the address, an optional mask, and a
+// comparison. The load and the mask give the length of the prefix, and the comparison gives its address.
 func matchedPrefix(r *nftables.Rule, f addressField, within netip.Prefix) netip.Prefix {
 	load := loadAddress(familyOf(within), f)
 	length := 0 // how many leading bits of the address the current expression leaves in the register

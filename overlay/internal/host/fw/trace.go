@@ -8,13 +8,14 @@ import (
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 )
 
-// TraceConfig selects the packets that a Tracer follows.
+// TraceConfig selects the packets that a Tracer follows. A Tracer shows which netfilter rule of this host drops or changes
+// a packet. The caller sends probe packets, and the Tracer recognises them by Words in their transport header.
 type TraceConfig struct {
 	Link  string   // the overlay interface
 	Links []string // the interfaces whose ingress hook is traced too
 	IPv6  bool     // the Tracer follows IPv6 packets instead of IPv4 packets
 	Words []Word   // a packet must match one of the words
-	// Contain drops the packets that are about to enter the overlay.
+	// Contain drops the traced packets that are about to enter the overlay, so that they do not reach another site.
 	Contain bool
 }
 
@@ -45,8 +46,8 @@ type Passage struct {
 	Passed      bool   // the packet has reached the end of Hook
 	Out         int    // the index of the interface that routing has chosen; 0 before
 	Mark        uint32
-	// Drops has the rule that has dropped, rejected or queued the packet. For iptables-legacy it has all such rules
-	// of Hook whose counters have risen.
+	// Drops has the rule that has dropped, rejected or queued the packet. iptables-legacy reports no events, so for its
+	// tables Drops has every such rule at Hook whose counter has risen during the trace.
 	Drops []Rule
 	// Changes are the foreign rules that have translated, marked or rewritten the packet, or exempted it from conntrack.
 	Changes []Rule

@@ -18,9 +18,11 @@ import (
 
 // Tracer follows packets through netfilter with nftables tracing (net/netfilter/nf_tables_trace.c, since Linux 4.6).
 // Its table has a chain at the beginning and at the end of each hook. The first chain sets nftrace, after which the
-// kernel reports each chain that the packet passes and each rule that matches, also in iptables-nft. A packet
-// that enters a hook and does not reach its end without such a report was dropped by something else, such as
-// iptables-legacy. Not safe for concurrent use.
+// kernel reports each chain that the packet passes and each rule that matches, also in iptables-nft. The Tracer collects
+// these events in one Passage for each packet.
+//
+// A packet may enter a hook and not reach its end, although no event reports a drop. Then something else has dropped the
+// packet, such as iptables-legacy. A Tracer is not safe for concurrent use.
 type Tracer struct {
 	link     string                 // the overlay interface
 	table    *nftables.Table        // the Tracer's own table
@@ -34,7 +36,8 @@ type Tracer struct {
 const (
 	// inetIngress is NF_INET_INGRESS of linux/netfilter.h, since Linux 5.10.
 	inetIngress = 5
-	// tracedPerSecond bounds the packets of each Word, because the kernel sends dozens of messages for a packet.
+	// tracedPerSecond bounds the traced packets for each of TraceConfig.Words, because the kernel sends dozens of messages
+	// for a packet.
 	tracedPerSecond = 100
 	// The verdicts of linux/netfilter.h that end the passage of a packet, and NF_VERDICT_MASK.
 	verdictDrop   = 0
@@ -43,8 +46,9 @@ const (
 	verdictMask   = 0xff
 	// endSuffix ends the name of the chain at the end of a hook.
 	endSuffix = "-end"
-	// containedClass is the traffic class (skb->priority) of a forwarded packet that a Tracer is going to drop. Transit
-	// does not count such a packet. A mark could change what the rules of the host do. The class has no effect, because the
+	// containedClass is the traffic class (skb->priority) of a forwarded packet that a Tracer is going to drop before the
+	// overlay (TraceConfig.Contain). The class keeps Firewall.Transit from counting that drop as a fault of the host.
+	// A mark would do that too, but could change what the rules of the host do. The class has no other effect, because the
 	// packet reaches no qdisc.
 	containedClass = 0xfffe706d
 )
@@ -111,6 +115,8 @@ func (t *Tracer) install(cfg TraceConfig) error {
 	}
 	for hook := Prerouting; hook <= Postrouting; hook++ {
 		var first, last [][]expr.Any
+		// With cfg.Contain, a packet for the overlay gets containedClass when it is forwarded, and is dropped after the last
+		// rule of the host.
 		switch out := matchOutput(cfg.Link); {
 		case cfg.Contain && hook == Forward:
 			// One rule does both, because the event of a second rule would begin a further Passage.
@@ -221,8 +227,9 @@ func decodeTraceEvent(family nftables.TableFamily, attributes []byte) traceEvent
 func (t *Tracer) add(e traceEvent) {
 	p := t.byID[e.id]
 	checkpoint := e.Table == t.table.Name // the event is from the Tracer's own chain at the beginning or the end of a hook
+	// The name of a checkpoint's chain begins with the name of its hook. For other events, hook has no meaning.
 	hook := Postrouting
-	for checkpoint && hook > Ingress && !strings.HasPrefix(e.Chain, hook.String()) { // the chain's name begins with its hook
+	for checkpoint && hook > Ingress && !strings.HasPrefix(e.Chain, hook.String()) {
 		hook--
 	}
 	end := strings.HasSuffix(e.Chain, endSuffix)
@@ -284,7 +291,7 @@ func (t *Tracer) Passages() (all []Passage, _ error) {
 		unexplained := !p.Passed && len(p.Drops) == 0
 		isIPv6 := len(p.First) > 0 && p.First[0]>>4 == 6
 		for _, r := range increased {
-			atLastHook := r.hooks&(1<<hookNumbers[p.Hook]) != 0
+			atLastHook := r.hooks&(1<<hookNumbers[p.Hook]) != 0 // the hook at which the packet has ended leads to the rule
 			if r.Action != "" {
 				p.Changes = append(p.Changes, r.Rule)
 			} else if unexplained && atLastHook && r.ipv6 == isIPv6 {

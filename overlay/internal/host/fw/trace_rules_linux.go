@@ -10,11 +10,16 @@ import (
 	"github.com/google/nftables/expr"
 )
 
+// A trace must name the rules that have dropped or changed a packet, in a form that the operator can look up.
+// For nftables, a trace event has only the table, chain and handle of a rule, so describe adds the rest.
+// iptables-legacy sends no events, so the Tracer compares the counters of its rules before and after the trace.
+
 // describe completes the rules of a trace with their positions, actions and managing programs.
 func (rs *ruleset) describe(rules []Rule) []Rule {
 	rules = slices.Clone(rules)
 	for i := range rules {
 		r := &rules[i]
+		// The base chains of the rule's table show which program manages the table. The rule's own chain has its position.
 		for _, c := range rs.chains {
 			if familyName(c.Table.Family) != r.Family || c.Table.Name != r.Table {
 				continue
@@ -97,6 +102,7 @@ func legacyCounters() map[Rule]legacyCounter {
 				r.Position++
 				r.Policy = false
 				r.Action = ""
+				// The entry may begin a base chain, or be its policy, which the kernel calls the underflow.
 				for hook, name := range builtinChains {
 					if info.hooks&(1<<hook) == 0 { // the table has no chain at this hook
 						continue

@@ -9,7 +9,13 @@ import (
 )
 
 // The transit chains count the packets of the overlay before and after the rules of the host at each hook. The differences
-// show where the host drops packets (docs/dev/forwarding-test.md). Test packets have counters of their own.
+// show where the host drops packets (docs/dev/forwarding-test.md).
+//
+// The gateway also sends "test packets" through its own host, which the rules recognise by the UDP payloads TestInbound and
+// TestOutbound. Test packets have counters of their own, and the last chain drops them, so they never leave the host.
+//
+// Most counting rules end with accept or return, so that the packet skips the later counters of the chain. Only after a
+// return does the base chain go on, and may count the packet for the other direction too.
 
 // The priorities of the chains that count. Only conntrack's confirmation comes later (NF_IP_PRI_CONNTRACK_CONFIRM).
 const (
@@ -76,8 +82,9 @@ func newTransitChains(link string, acl bool) *transitChains {
 	t.countForward(link)
 	t.countPostrouting(link)
 	if acl {
-		// These two chains surround both copies of the chain "arriving". Transit reads the later chain first, so a packet that
-		// arrives between the two readings counts as denied, and the denials are never underestimated.
+		// These two chains surround the ACL's prerouting chains, in the main table and in the owned table. Transit reads the
+		// later chain first, so a packet that arrives between the two readings counts as denied, and the denials are never
+		// underestimated.
 		t.countInbound(link, inAfterACL, baseChain("transit-allowed", nftables.ChainHookPrerouting, *nftables.ChainPriorityMangle+2))
 		t.countInbound(link, inBeforeACL, baseChain("transit-judged", nftables.ChainHookPrerouting, *nftables.ChainPriorityMangle-1))
 	}
@@ -186,6 +193,10 @@ func (f *Firewall) Transit() (out [2]Transit, generation uint64, _ error) {
 		denied := n(inBeforeACL) - n(inAfterACL) // 0 without an ACL
 		requests := n(inTCPLeft) + n(inICMPLeft)
 		inLeft := requests + n(inOtherLeft)
+		// In.Offered has the packets that are to be forwarded: all that have arrived, less those for this host and those denied.
+		// Tests adds the test packets that the forward hook has dropped (entered, but not left) to those that have passed.
+		// Only test packets are counted in postrouting on their way out of the overlay, so In.Passed repeats In.Left.
+		// Packets for the overlay are first counted in the forward hook, so Out.Offered repeats Out.Entered.
 		out[i] = Transit{
 			In: Direction{
 				Offered: n(inPrerouting) - n(inLocal) - denied,

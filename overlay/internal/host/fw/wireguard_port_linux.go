@@ -11,6 +11,10 @@ import (
 	"github.com/google/nftables/expr"
 )
 
+// A gateway uses one UDP port, the "outer" port, for WireGuard and for its own protocols. The kernel's WireGuard cannot
+// share the socket of this process, so it listens on an "inner" port. The rules of this file move WireGuard's packets
+// between the two ports (docs/decisions/0008-kernel-wireguard-behind-the-port.md).
+
 // The priorities of the chains that rewrite ports. Filters and conntrack see only the outer port: incoming packets
 // are rewritten after the filters, and outgoing packets before conntrack. The priorities of conntrack are −200, and
 // INT_MAX at the end of input (linux/netfilter_ipv4.h).
@@ -21,7 +25,10 @@ const (
 
 // joinPorts returns the chains that let the kernel's WireGuard share the port of the gateway. Chain "port-in" rewrites the
 // destination port of WireGuard messages from p.Outer to p.Inner, and chain "port-out" rewrites the source port back.
-// Framed probes, and all packets from the senders in unjoined, stay at p.Outer.
+//
+// Two kinds of packet stay at p.Outer, where this process receives them: all packets from the senders in unjoined, and
+// framed probes. A framed probe is a probe of the gateway that looks like a WireGuard message, and so tests whether a
+// filter on the path drops WireGuard.
 func joinPorts(p Ports, unjoined ...netip.AddrPort) []chainRules {
 	in := chainRules{chain: baseChain("port-in", nftables.ChainHookInput, afterFilters)}
 	for _, from := range unjoined {
