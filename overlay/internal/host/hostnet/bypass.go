@@ -14,15 +14,19 @@ import (
 // They are the addresses of a.root-servers.net. No packet is ever sent there.
 var Outside = [...]netip.Addr{netip.MustParseAddr("198.41.0.4"), netip.MustParseAddr("2001:503:ba3e::2:30")}
 
-// BypassRoute is a policy route that takes the mesh's own UDP packets for a prefix past the overlay, whatever
-// is routed into it. Other traffic of this host does not use it.
+// BypassRoute is a policy route that keeps the tunnel's own UDP packets out of the tunnel.
+//
+// The endpoint of a peer may lie within a prefix that is routed into the overlay. For example, a site announces
+// 203.0.113.0/24, and its gateway has the endpoint 203.0.113.1. The encrypted packets for that endpoint would enter the
+// overlay again. A bypass route sends them along the route that the host would use without the overlay.
+// Other traffic of this host does not use bypass routes.
 type BypassRoute struct {
 	// To is the destination, mostly one address.
 	To netip.Prefix
 	// Via is the next hop. It is the zero value on a point-to-point link, such as PPP.
 	Via netip.Addr
-	// Interface is the outgoing interface. Empty means that the host's own
-	// routes decide: an exception within a shorter prefix.
+	// Interface is the outgoing interface. If it is empty, the route is an exception within a shorter bypass route:
+	// the packets for To follow the host's own routes.
 	Interface string
 	// Source is the address that the packets leave from; the zero value leaves
 	// the choice to the kernel.
@@ -70,7 +74,7 @@ func (f Facts) BypassTo(p netip.Prefix) []BypassRoute {
 			routes = append(routes, r)
 		}
 	}
-	if longest <= 0 {
+	if longest <= 0 { // the main table has only a default route for p, or no route
 		for _, r := range f.SourceDefaults {
 			if covers(r) {
 				routes = append(routes, r)
@@ -98,9 +102,10 @@ func (f Facts) BypassTo(p netip.Prefix) []BypassRoute {
 // maxWithin bounds the number of routes that BypassAround returns for one prefix.
 const maxWithin = 256
 
-// BypassAround returns the best bypass route for all of p, followed by an exception for each longer route that the
-// host has inside p. The result is empty if a collision keeps p out of the overlay anyway, if p has no route, or if
-// there are too many exceptions.
+// BypassAround returns the routes that let the tunnel's packets reach all of p as if p were not routed into the overlay.
+// The first is the best bypass route for p. That route would hide the host's longer routes inside p, so an exception
+// follows for each of them. The result is empty if a collision keeps p out of the overlay anyway, if p has no route,
+// or if there are too many exceptions.
 func (f Facts) BypassAround(p netip.Prefix) []BypassRoute {
 	candidates := f.BypassTo(p)
 	if _, collides := f.Collision(p); collides || len(candidates) == 0 {
@@ -155,8 +160,8 @@ func (f Facts) BypassFor(addr netip.Addr) (BypassRoute, bool) {
 }
 
 // planBypass chooses the bypass routes, sorted by destination. The first choice for a destination wins:
-//  1. the routes of uplink failover, as long as the host still has them,
-//  2. the host's best route to each of addrs,
+//  1. the routes in failovers, which uplink failover has chosen (Host.PreferBypass), as long as the host still has them,
+//  2. the host's best route to each of addrs, the endpoints of peers,
 //  3. the routes of BypassAround for each prefix of around.
 func (f Facts) planBypass(addrs []netip.Addr, around []netip.Prefix, failovers map[netip.Addr]BypassRoute) []BypassRoute {
 	chosen := make(map[netip.Prefix]BypassRoute)

@@ -25,24 +25,15 @@ func bypassTable(link string) int {
 	return bypassTables | int(sum.Sum32()&0xffff)
 }
 
-// families are the address families, in the same order as Outside.
-var families = [...]int{netlink.FAMILY_V4, netlink.FAMILY_V6}
-
-func familyOf(a netip.Addr) int {
-	if a.Is4() {
-		return netlink.FAMILY_V4
-	}
-	return netlink.FAMILY_V6
-}
-
-// SetBypass installs bypass routes for the packets that this host sends from the given UDP ports. Each of addrs gets a
-// host route, and each prefix of around gets the routes of Facts.BypassAround. A bypass route copies the route that the
-// host would take without the overlay according to f, unless PreferBypass has named another route. An address for which
-// Facts.Alone is true needs no bypass route. SetBypass reports whether the installed routes have changed.
+// SetBypass installs bypass routes for the packets that this host sends from the given UDP ports, and reports whether the
+// installed routes have changed. It continues after errors, and returns ErrClosed after Close.
 //
-// Bypass routes are in a table of their own, which a policy rule selects for these packets only: what
-// the host and its LANs send to the same addresses goes through the overlay, and foreign routes stay
-// as they are. It continues after errors, and returns ErrClosed after Close.
+// Each of addrs gets a host route, unless Facts.IsConnectedOrHostRouted shows that the address needs none. Each prefix of
+// around gets the routes of Facts.BypassAround. A bypass route copies the route that the host would take without the
+// overlay according to f, unless PreferBypass has named another route.
+//
+// Bypass routes are in a table of their own, which a policy rule selects only for the packets from those ports. All other
+// traffic of the host and its LANs to the same addresses goes through the overlay, and foreign routes stay as they are.
 func (h *Host) SetBypass(ctx context.Context, f Facts, ports []uint16, addrs []netip.Addr, around []netip.Prefix) (changed bool, err error) {
 	if err := h.lock(ctx); err != nil {
 		return false, err
@@ -52,7 +43,7 @@ func (h *Host) SetBypass(ctx context.Context, f Facts, ports []uint16, addrs []n
 	if d := h.preferred.Load(); d != nil {
 		failovers = *d
 	}
-	if len(addrs)+len(failovers)+len(h.bypass) == 0 {
+	if len(addrs)+len(failovers)+len(h.bypass) == 0 { // no address needs a route, and no route is left to remove
 		return false, nil
 	}
 	before := h.bypass
@@ -110,8 +101,8 @@ func (h *Host) setBypassOf(family int, ports []uint16, want []BypassRoute) (inst
 		routes = append(routes, r)
 		installed = append(installed, w)
 	}
-	// A route whose replacement could not be built is hidden from syncRoutes. The route therefore stays, and its packets
-	// do not enter the overlay.
+	// syncRoutes deletes every route of have that is not in routes. If the loop above has failed for a destination, the
+	// old route to that destination must stay, so that its packets do not enter the overlay. It is therefore taken out of have.
 	lacksReplacement := func(r netlink.Route) bool {
 		to := prefixOf(r.Dst, family)
 		replaces := func(w BypassRoute) bool { return w.To == to }
@@ -143,7 +134,7 @@ func (h *Host) kernelBypassRoute(w BypassRoute, table int) (netlink.Route, error
 		// The host's own route already uses this next hop on this interface. The flag onlink makes the kernel accept
 		// the next hop even if no subnet of the interface contains it.
 		next.Gw, next.Flags = w.Via.AsSlice(), int(netlink.FLAG_ONLINK)
-	case w.To.Addr().Is4():
+	case w.To.Addr().Is4(): // an IPv4 route without a next hop has link scope
 		next.Scope = netlink.SCOPE_LINK
 	}
 	if w.Source.IsValid() {
@@ -189,20 +180,7 @@ func (h *Host) removeBypassRules(family, table int) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(h.syncRules(table, rules, nil))
-}
-
-// rules lists the routing rules of a family. The error matches errors.ErrUnsupported if the kernel lacks
-// policy routing or the family.
-func (h *Host) rules(family int) ([]netlink.Rule, error) {
-	rules, err := retry(func() ([]netlink.Rule, error) { return h.nl.RuleList(family) })
-	switch {
-	case errors.Is(err, unix.EOPNOTSUPP), errors.Is(err, unix.EAFNOSUPPORT):
-		return nil, fmt.Errorf("this kernel has no policy routing (CONFIG_IP_MULTIPLE_TABLES): %w", errors.ErrUnsupported)
-	case err != nil:
-		return nil, fmt.Errorf("list rules: %w", err)
-	}
-	return rules, nil
+	return errors.Join(h.syncRules(table, rules, nil)) // no rule is wanted
 }
 
 // removeBypass deletes all bypass routes of the gateway with that overlay interface.
@@ -215,44 +193,4 @@ func (h *Host) removeBypass(link string) error {
 		errs = append(errs, err, h.deleteRoutes(have...))
 	}
 	return errors.Join(errs...)
-}
-
-// sourceDefaults returns Facts.SourceDefaults: the default routes that policy routing selects for a single source address of
-// this host, as is usual where each uplink has its own table. It asks the kernel for a route lookup from each address,
-// because rules can take many forms, and a table may be long.
-func (h *Host) sourceDefaults(f Facts) ([]HostRoute, error) {
-	var out []HostRoute
-	for n, family := range families {
-		rules, err := h.rules(family)
-		if errors.Is(err, errors.ErrUnsupported) {
-			continue
-		}
-		if err != nil {
-			return nil, err
-		}
-		rules = slices.DeleteFunc(rules, func(r netlink.Rule) bool { return r.Src == nil || !isForeign(r) })
-		if len(rules) == 0 {
-			continue
-		}
-		for _, a := range f.usable() {
-			from := a.Prefix.Addr()
-			if familyOf(from) != family || !slices.ContainsFunc(rules, func(r netlink.Rule) bool { return contains(r.Src, from) }) {
-				continue
-			}
-			routes, err := h.nl.RouteGetWithOptions(Outside[n].AsSlice(), &netlink.RouteGetOptions{SrcAddr: from.AsSlice()})
-			if err != nil || len(routes) == 0 {
-				continue // there is no route from this address
-			}
-			route := routes[0]
-			if !slices.ContainsFunc(rules, func(r netlink.Rule) bool { return r.Table == route.Table }) {
-				continue // the address uses the same default route as all others
-			}
-			i := slices.IndexFunc(f.Interfaces, func(i Interface) bool { return i.Index == route.LinkIndex })
-			if i < 0 || f.Interfaces[i].Ours {
-				continue
-			}
-			out = append(out, HostRoute{Prefix: prefixOf(nil, family), Interface: f.Interfaces[i].Name, NextHop: addrOf(route.Gw), Source: from})
-		}
-	}
-	return out, nil
 }

@@ -23,12 +23,14 @@ type Labels uint64
 const (
 	// LabelMidstream says that the entry began with a TCP segment without SYN, so that its source may be the server.
 	LabelMidstream Labels = 1 << 63
-	// LabelPickedUp says that the entry began with a reply to a TCP connection that another gateway had not handed over.
+	// LabelPickedUp says that the entry began with a reply of a TCP connection that ran through another gateway,
+	// and whose conntrack entry that gateway had not handed over.
 	LabelPickedUp Labels = 1 << 62
 	// LabelWritable shows whether an entry has room for labels. An entry that is older than the first rule that sets a
 	// label has no room (nf_ct_labels_ext_add in include/net/netfilter/nf_conntrack_labels.h).
 	LabelWritable Labels = 1 << 61
-	// LabelParentDenied says that a conntrack helper has expected the flow for a connection that the ACL denies.
+	// LabelParentDenied says that a conntrack helper has derived the flow from a connection that the ACL denies.
+	// An example is the data connection of a denied FTP session.
 	LabelParentDenied Labels = 1 << 60
 )
 
@@ -55,7 +57,7 @@ type Revision int
 
 // The revisions.
 const (
-	Keep   Revision = iota
-	Delete          // the next packet makes a new entry
-	Loosen          // stop checking TCP sequence numbers
+	Keep   Revision = iota // leave the entry as it is
+	Delete                 // the next packet makes a new entry
+	Loosen                 // stop checking TCP sequence numbers
 )

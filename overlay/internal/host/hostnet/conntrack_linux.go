@@ -1,7 +1,6 @@
 package hostnet
 
 import (
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"net/netip"
@@ -33,6 +32,8 @@ func (Conntrack) Revise(to []netip.Prefix, decide func(Connection) Revision) (in
 		if !slices.ContainsFunc(to, func(p netip.Prefix) bool { return p.Addr().Is4() == (family == unix.AF_INET) }) {
 			continue
 		}
+		// The second result says whether to send the request. It is false for Keep, and for Loosen if the kernel
+		// already skips the check of the entry's sequence numbers.
 		n, err := changeEntries(family, func(e flowEntry) (request, bool) {
 			revision := decide(e.connection())
 			if revision == Loosen {
@@ -89,7 +90,7 @@ func changeEntries(family uint8, decide func(flowEntry) (_ request, send bool)) 
 				return changed, err
 			}
 		}
-		if !more || changed == before {
+		if !more || changed == before { // without progress, another listing could repeat forever
 			return changed, nil
 		}
 	}
@@ -146,36 +147,4 @@ func tupleAddresses(tuple []byte) (src, dst netip.Addr) {
 		}
 	}
 	return src, dst
-}
-
-// attribute returns the content of the first netlink attribute of a kind, nil if
-// there is none.
-func attribute(b []byte, kind uint16) []byte {
-	for len(b) >= unix.SizeofNlAttr {
-		size := int(binary.NativeEndian.Uint16(b))
-		if size < unix.SizeofNlAttr || size > len(b) {
-			return nil
-		}
-		if binary.NativeEndian.Uint16(b[2:])&nl.NLA_TYPE_MASK == kind {
-			return b[unix.SizeofNlAttr:size]
-		}
-		b = b[min(len(b), (size+unix.NLA_ALIGNTO-1)&^(unix.NLA_ALIGNTO-1)):]
-	}
-	return nil
-}
-
-// wrapAttr is the inverse of attribute: it adds the header and the padding to the content. Empty content yields nil.
-func wrapAttr(kind uint16, content []byte) []byte {
-	if len(content) == 0 {
-		return nil
-	}
-	if kind == nl.CTA_TUPLE_ORIG {
-		kind |= unix.NLA_F_NESTED
-	}
-	b := binary.NativeEndian.AppendUint16(nil, uint16(unix.SizeofNlAttr+len(content)))
-	b = append(binary.NativeEndian.AppendUint16(b, kind), content...)
-	for len(b)%unix.NLA_ALIGNTO != 0 {
-		b = append(b, 0)
-	}
-	return b
 }

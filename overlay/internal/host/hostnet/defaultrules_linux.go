@@ -13,9 +13,16 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 )
 
-// DefaultRules returns the foreign rules that can lead packets for the prefixes to a default route. It assumes that some
-// packet matches each selector other than the destination, and that the main table has a route for each prefix.
-// link is the overlay interface.
+// DefaultRules returns the foreign policy rules that can lead packets for the mesh to a default route, and so past the
+// overlay interface link. For example, "from 192.168.10.0/24 lookup 100" does so if table 100 has only a default route.
+//
+// A rule is reported for one of the prefixes if three conditions hold:
+//  1. The rule selects packets for the prefix (destinationsOf).
+//  2. No earlier rule sends all these packets to the main table (mainPrecedes).
+//  3. The rule's table has only a default route for at least a part of the prefix (onlyByDefault).
+//
+// DefaultRules assumes that some packet matches each selector other than the destination, and that the main table has a
+// route for each prefix.
 func DefaultRules(link string, prefixes []netip.Prefix) (found []DefaultRule, _ error) {
 	nl, err := netlink.NewHandle(unix.NETLINK_ROUTE)
 	if err != nil {
@@ -73,7 +80,7 @@ func destinationsOf(rule netlink.Rule, prefixes []netip.Prefix) []netip.Prefix {
 	switch {
 	case !rule.Invert:
 		return cidr.Intersect(prefixes, to)
-	case hasOtherSelectors(rule):
+	case hasOtherSelectors(rule): // a packet that fails another selector matches, whatever its destination
 		return slices.Clone(prefixes)
 	}
 	return cidr.Difference(prefixes, to)
@@ -95,7 +102,8 @@ func mainPrecedes(earlier []netlink.Rule, rule netlink.Rule, p netip.Prefix) boo
 	})
 }
 
-// otherSelectors returns what remains of a rule without its position, its destination, its inversion and its lookup.
+// otherSelectors returns a rule with only its selectors other than the destination, such as source, mark and interface.
+// It clears the position, the destination, the inversion and the lookup, so that two rules can be compared.
 func otherSelectors(r netlink.Rule) netlink.Rule {
 	r.Priority, r.Family, r.Protocol = 0, 0, 0
 	r.Dst, r.Invert = nil, false
@@ -118,8 +126,9 @@ func (h *Host) onlyByDefault(rule netlink.Rule, prefixes []netip.Prefix) ([]neti
 	var defaults, specific []netip.Prefix
 	for _, r := range routes {
 		switch to := prefixOf(r.Dst, rule.Family); {
-		case to.Bits() >= minSpecificBits:
+		case to.Bits() >= minSpecificBits: // a shorter prefix, such as 0.0.0.0/1, counts as a default route
 			specific = append(specific, to)
+		// A default route is harmless if it refuses packets, if the rule suppresses it, or if it leads into the overlay.
 		case r.Type == unix.RTN_UNICAST && to.Bits() > rule.SuppressPrefixlen && !h.leadsToOverlay(r):
 			defaults = append(defaults, to)
 		}

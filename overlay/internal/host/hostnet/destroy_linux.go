@@ -38,8 +38,9 @@ func DestroySocket(local, remote netip.AddrPort) bool {
 		return r.Execute(unix.NETLINK_INET_DIAG, 0)
 	}
 
-	// Without such a connection, the kernel finds the listener of the port (inet_diag_find_one_icsk in net/ipv4/inet_diag.c).
-	// The cookie makes sure that the second request finds the same socket as the first.
+	// The first request only looks the socket up. If there is no such connection, the kernel returns the listener of the port
+	// (inet_diag_find_one_icsk in net/ipv4/inet_diag.c), which must not be destroyed.
+	// The second request destroys the socket. It has the cookie from the reply, so that it finds the same socket.
 	found, err := request(unix.SOCK_DIAG_BY_FAMILY)
 	if err != nil || len(found) != 1 || len(found[0]) < diagID+diagIDSize {
 		return false

@@ -13,8 +13,10 @@ import (
 )
 
 // Diverted finds the policy routing rules that take packets away from the routes through the overlay interface link.
-// It asks the kernel for route lookups on behalf of the LANs with the prefixes lans, of the containers and virtual
-// machines of this host, and of this host itself.
+// Those routes are in the main table, so an earlier rule, such as that of a VPN client, can send the packets elsewhere.
+//
+// For each foreign rule, Diverted asks the kernel how it would route a packet that matches the rule. It tries a sample
+// host of each LAN within the prefixes lans, a sample container or virtual machine of this host, and this host itself.
 //
 // Diverted returns only the first such rule of each family, because the fix for that rule precedes all later rules.
 // marks returns the bits that a packet's fwmark can have on this host. It is called only if a rule matches on a mark.
@@ -35,6 +37,7 @@ func Diverted(link string, lans []netip.Prefix, marks func() uint32) ([]*Diversi
 		if err != nil {
 			return found, fmt.Errorf("policy routing: list rules: %w", err)
 		}
+		// Keep only the foreign rules that some packet can match.
 		rules = slices.DeleteFunc(rules, func(r netlink.Rule) bool {
 			if !isForeign(r) {
 				return true
@@ -85,6 +88,7 @@ func (q *routeProbe) diverted(family int, rules []netlink.Rule, lans []netip.Pre
 	if err != nil {
 		return nil, err
 	}
+	// Of the routes with RouteProtocol, keep those through this gateway's overlay interface.
 	routes = slices.DeleteFunc(routes, func(r netlink.Route) bool { return q.names[r.LinkIndex] != q.link })
 	for _, rule := range rules { // in the order in which the kernel asks them
 		for _, s := range senders {
@@ -111,7 +115,7 @@ func (q *routeProbe) senders(family int, lans []netip.Prefix) ([]sender, error) 
 		q.names[l.Attrs().Index] = l.Attrs().Name
 		kinds = append(kinds, kind{linkType: l.Type(), index: l.Attrs().Index, master: l.Attrs().MasterIndex})
 	}
-	isInside := make(map[int]bool) // by interface index
+	isInside := make(map[int]bool) // by interface index: the interface leads to containers or virtual machines
 	for i, reach := range reachesOf(kinds) {
 		isInside[kinds[i].index] = reach == ReachInside
 	}
@@ -121,7 +125,7 @@ func (q *routeProbe) senders(family int, lans []netip.Prefix) ([]sender, error) 
 	}
 	var all []sender
 	for _, a := range addrs {
-		source, ok := neighbour(prefixOf(a.IPNet, family))
+		source, ok := neighbour(prefixOf(a.IPNet, family)) // another address of the same subnet
 		if !ok || q.names[a.LinkIndex] == q.link || source.IsLinkLocalUnicast() {
 			continue
 		}
@@ -147,6 +151,7 @@ func (q *routeProbe) lookup(rule netlink.Rule, from sender, to netip.Addr) (out 
 	if !q.matches(rule, from, to) {
 		return "", false
 	}
+	// The sample packet gets the mark and the user ID that the rule asks for.
 	options := &netlink.RouteGetOptions{IifIndex: from.in, SrcAddr: from.source.AsSlice()}
 	if !rule.Invert {
 		options.Mark = rule.Mark

@@ -1,27 +1,27 @@
 package hostnet
 
-import (
-	"net/netip"
-	"slices"
+import "net/netip"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
-	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
-)
-
-// ReplyMark exempts a packet from Exit. It takes the bits of MarkMask in the packet's mark.
+// ReplyMark is the fwmark that exempts a packet from the rules of Exit. It uses only the bits of MarkMask.
 const ReplyMark = RouteProtocol << 24
 
 // FromExitMark marks the packets that have come through the exit node. A netfilter reverse path filter looks up their
 // source address as if this host sent a packet there. The mark makes that lookup find the route into the overlay.
 const FromExitMark = (RouteProtocol + 1) << 24
 
-// Exit is the policy routing of an exit, or of a gateway that has chosen an exit node. The zero value has no rules.
+// Exit is the policy routing for internet traffic that passes through an exit node. The zero value has no rules.
+//
+// A gateway that uses an exit node sets the first four fields. The forwarded packets of Senders are then looked up in a
+// table of their own. That table leads internet destinations into the overlay. While the overlay route is missing, the
+// table refuses the packets, so that they do not leave through the local uplink.
+//
+// The exit node itself sets Defaults and Tunnels.
 type Exit struct {
 	// Senders select the forwarded packets. This host's own packets are never selected.
 	Senders []Sender
 	// Unreachable are the destinations that must not follow the routes of the host.
 	Unreachable []netip.Prefix
-	// Routes lead some of Unreachable into the overlay, while its interface exists.
+	// Routes lead some prefixes of Unreachable into the overlay, while the overlay interface exists.
 	Routes []Route
 	// Except are the parts of Unreachable that follow the routes of the host.
 	Except []netip.Prefix
@@ -37,85 +37,6 @@ type Exit struct {
 type Sender struct {
 	From netip.Prefix `json:"from"`
 	Link string       `json:"link,omitempty"`
-}
-
-// Uplinks returns the default routes that lead to another machine, outside of the overlay. They include the parts of a
-// split default route, such as 0.0.0.0/1.
-func (f Facts) Uplinks() []HostRoute {
-	routes := f.internetRoutes(func(r HostRoute) bool { return r.Prefix.Bits() < minSpecificBits })
-	routes = append(routes, f.PolicyDefaults...)
-	for _, r := range f.SourceDefaults {
-		r.SourceSpecific = true
-		routes = append(routes, r)
-	}
-	return slices.DeleteFunc(routes, func(r HostRoute) bool { return !f.LeavesHost(r) })
-}
-
-// AllUplinks returns Uplinks, and the default routes that policy routing has for only some packets.
-func (f Facts) AllUplinks() []HostRoute {
-	routes := f.Uplinks()
-	for _, r := range f.PolicyRoutes {
-		if r.Prefix.Bits() < minSpecificBits && f.LeavesHost(r) && slices.ContainsFunc(site.Internet, r.Prefix.Overlaps) {
-			routes = append(routes, r)
-		}
-	}
-	return routes
-}
-
-// SpecificRoutes returns the routes of all tables for a prefix and its parts, without default routes.
-func (f Facts) SpecificRoutes(p netip.Prefix) []HostRoute {
-	routes := slices.AppendSeq(slices.Concat(f.LAN, f.PolicyRoutes), f.Routes.Within(p))
-	return slices.DeleteFunc(routes, func(r HostRoute) bool { return r.Prefix.Bits() < minSpecificBits || !cidr.Covers(p, r.Prefix) })
-}
-
-// SummaryRoutes returns the routes of all tables for prefixes that contain p, without default routes.
-func (f Facts) SummaryRoutes(p netip.Prefix) []HostRoute {
-	routes := slices.AppendSeq(slices.Concat(f.LAN, f.PolicyRoutes), f.Routes.Covering(p))
-	return slices.DeleteFunc(routes, func(r HostRoute) bool { return r.Prefix.Bits() < minSpecificBits || !cidr.Covers(r.Prefix, p) })
-}
-
-// Networks returns the subnets of the host and the destinations of its routes, without the overlay, default routes and
-// their halves.
-func (f Facts) Networks() (all []netip.Prefix) {
-	for r := range flatten(f.Routes.trie().All()) {
-		if r.Prefix.Bits() > 1 && !f.isOverlay(r.Interface) {
-			all = append(all, r.Prefix)
-		}
-	}
-	for _, a := range f.usable() {
-		all = append(all, a.Prefix.Masked())
-	}
-	return all
-}
-
-// LeavesHost reports whether a route leads to another machine, outside of the overlay.
-func (f Facts) LeavesHost(r HostRoute) bool {
-	i, ok := f.Interface(r.Interface)
-	return ok && !i.Loopback && !i.Ours
-}
-
-// PublicRoutes returns the routes to particular networks of the internet, without connected subnets. It leaves out the
-// routes from DHCP and router advertisements on an uplink, with which a provider could lead any traffic past an exit.
-func (f Facts) PublicRoutes() []HostRoute {
-	uplinks := Links(f.Uplinks())
-	return f.internetRoutes(func(r HostRoute) bool {
-		if r.Prefix.Bits() < minSpecificBits || r.Protocol == ProtocolKernel || r.Protocol == RouteProtocol {
-			return false
-		}
-		return !r.isFromProvider(uplinks)
-	})
-}
-
-// internetRoutes returns the routes outside of the overlay that overlap the internet, and for which selects is true.
-func (f Facts) internetRoutes(selects func(HostRoute) bool) (found []HostRoute) {
-	for _, unspecified := range []netip.Addr{netip.IPv4Unspecified(), netip.IPv6Unspecified()} {
-		for r := range f.Routes.Within(netip.PrefixFrom(unspecified, 0)) {
-			if selects(r) && slices.ContainsFunc(site.Internet, r.Prefix.Overlaps) && !f.isOverlay(r.Interface) {
-				found = append(found, r)
-			}
-		}
-	}
-	return found
 }
 
 // Selector describes the packets of a routing rule. A field with the zero value selects all packets.

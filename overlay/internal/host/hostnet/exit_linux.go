@@ -13,9 +13,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The priorities of the rules of Exit. They precede the rules of other programs, which would route packets past the exit.
-// Rule 107 serves the reverse path filter (FromExitMark). The rules 108 exempt this host's own packets and those with
-// ReplyMark. The rules 109 select Exit.Senders, and rule 110 is only the target of the jumps:
+// The priorities of the rules of Exit. The rules send the forwarded packets of Exit.Senders to the exit table, and all other
+// packets past that table. They precede the rules of other programs, which would route packets past the exit node.
+//
+// Rule 107 serves the reverse path filter (FromExitMark). The rules 108 exempt this host's own packets and the packets
+// with ReplyMark. The rules 109 select Exit.Senders, and rule 110 is only the target of the jumps:
 //
 //	107: from all fwmark 0x6e000000/0xff000000 iif lo lookup TABLE
 //	108: from all iif lo goto 110
@@ -69,7 +71,7 @@ func (h *Host) SetExit(ctx context.Context, e Exit) error {
 	return nil
 }
 
-// setExitRules installs the rules of one family that the comment of the priorities shows, and the rules for e.Defaults.
+// setExitRules installs the rules 107 to 110 of one family, as listed above, and the rules for e.Defaults.
 // have are the host's present rules.
 func (h *Host) setExitRules(family int, have []netlink.Rule, e Exit) error {
 	table := exitTable(h.cfg.Link)
@@ -104,7 +106,7 @@ func (h *Host) setExitRules(family int, have []netlink.Rule, e Exit) error {
 		if familyOf(s.From.Addr()) == family {
 			r := add(selectPriority)
 			r.IifName = s.Link
-			if s.From.Bits() > 0 {
+			if s.From.Bits() > 0 { // a rule without a source selector matches all sources
 				r.Src = ipNet(s.From)
 			}
 		}
@@ -141,7 +143,7 @@ func (h *Host) setExitRoutes(family int, e Exit) error {
 		}
 		add(r.Prefix, route)
 	}
-	for _, p := range e.Except {
+	for _, p := range e.Except { // a throw route makes the lookup continue with the next rule
 		add(p, netlink.Route{Type: unix.RTN_THROW, Priority: RouteMetric})
 	}
 	for _, p := range e.Unreachable {
@@ -154,38 +156,4 @@ func (h *Host) setExitRoutes(family int, e Exit) error {
 	}
 	_, err = h.syncRoutes(have, want, addFirst)
 	return err
-}
-
-// ForwardsForOthers reports whether another program has enabled forwarding on an interface, for the family of p.
-func (h *Host) ForwardsForOthers(link string, p netip.Prefix) bool {
-	if h.lock(context.Background()) != nil {
-		return false
-	}
-	defer h.unlock()
-	keys := []setting{setting4(link, forwarding)}
-	if p.Addr().Is6() {
-		keys = []setting{allForwarding6, setting6(link, forceForwarding)}
-	}
-	return slices.ContainsFunc(keys, func(k setting) bool {
-		ours := h.journal.find(k)
-		return h.sys.on(k) && (ours == nil || !h.sys.is(k, ours.new))
-	})
-}
-
-// policyDefaults returns Facts.PolicyDefaults. Like sourceDefaults, it asks the kernel for a route lookup.
-func (h *Host) policyDefaults(f Facts) (out []HostRoute) {
-	for n, family := range families {
-		routes, err := h.nl.RouteGet(Outside[n].AsSlice())
-		if err != nil || len(routes) == 0 { // the host has no route
-			continue
-		}
-		r := routes[0]
-		if slices.Contains([]int{unix.RT_TABLE_MAIN, unix.RT_TABLE_LOCAL, bypassTable(h.cfg.Link), exitTable(h.cfg.Link)}, r.Table) {
-			continue
-		}
-		if i := slices.IndexFunc(f.Interfaces, func(i Interface) bool { return i.Index == r.LinkIndex }); i >= 0 {
-			out = append(out, HostRoute{Prefix: prefixOf(nil, family), Interface: f.Interfaces[i].Name, NextHop: addrOf(r.Gw)})
-		}
-	}
-	return out
 }

@@ -7,8 +7,6 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
-
-	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 )
 
 // Facts is an immutable snapshot of the host's network state; its methods are pure functions of it.
@@ -17,14 +15,14 @@ type Facts struct {
 	Interfaces []Interface
 	// Routes of the main table that are not ours, of both families.
 	Routes RouteTable
-	// SourceDefaults are the default routes in other tables that policy routing selects for one source address of this host.
-	// The Source of each route is that address.
+	// SourceDefaults are the default routes in other tables that policy routing selects for one source address of this host,
+	// as with "from 192.0.2.7 lookup 100". The Source of each route is that address.
 	SourceDefaults []HostRoute
 	// PolicyDefaults are the default routes in other tables than main that rules select for every source.
 	PolicyDefaults []HostRoute
 	// PolicyRoutes are the routes of all other tables than main that a foreign rule selects for some packets.
 	PolicyRoutes []HostRoute
-	// BeforeExit selects the packets of the foreign routing rules that precede the rules of Exit.
+	// BeforeExit describes the packets that a foreign rule selects before the rules of Exit can send them to the exit node.
 	BeforeExit []Selector
 	// Bypass holds the installed bypass routes, see [Host.SetBypass].
 	Bypass []BypassRoute
@@ -33,7 +31,7 @@ type Facts struct {
 	// IPv6 is false if the host has no IPv6 or has it switched off, for all
 	// interfaces or for the overlay interface.
 	IPv6 bool
-	// Distance is that of Config.
+	// Distance is Config.Distance, which determines the metric of the routes through the overlay.
 	Distance uint8
 }
 
@@ -156,166 +154,6 @@ func isDynamic(protocol int) bool {
 	return protocol == zebra || protocol == bird || protocol == babel || isFRR
 }
 
-// Collision returns the network or route of this host that a route for p through the overlay would collide with:
-//   - a connected network that equals or contains p,
-//   - a route whose next hop is inside p, unless a longer route leads to that next hop,
-//   - a route for exactly p whose metric is not above ours.
-//
-// Networks and routes inside p do not collide: the longest prefix wins, so they stay in use. Default routes, shorter
-// routes and backup routes do not collide either, nor do the overlay's own addresses, nor the routes of routing
-// daemons (see Preferred).
-func (f Facts) Collision(p netip.Prefix) (HostRoute, bool) {
-	ignoreNone := func(HostRoute) bool { return false }
-	if r, ok := f.occupied(p, ignoreNone); ok {
-		return r, true
-	}
-	return f.winningRoute(p, func(r HostRoute) bool { return !isDynamic(r.Protocol) })
-}
-
-// Preferred returns the route of a routing daemon for exactly p that the kernel prefers to one through the overlay.
-func (f Facts) Preferred(p netip.Prefix) (HostRoute, bool) {
-	return f.winningRoute(p, func(r HostRoute) bool { return isDynamic(r.Protocol) })
-}
-
-// Learned returns up to limit prefixes within p for which a routing daemon has a route outside of the overlay.
-// It leaves out a prefix that lies within another result. Blackhole and unreachable routes do not count.
-func (f Facts) Learned(p netip.Prefix, limit int) (found []netip.Prefix) {
-	for r := range f.Routes.Within(p) {
-		coveredByLast := len(found) > 0 && cidr.Covers(found[len(found)-1], r.Prefix) // Within yields a prefix before its parts
-		if !isDynamic(r.Protocol) || coveredByLast {
-			continue
-		}
-		if f.LeavesHost(r) {
-			found = append(found, r.Prefix)
-			if len(found) == limit {
-				break
-			}
-		}
-	}
-	return found
-}
-
-// winningRoute returns the best route for exactly p that selects accepts and that wins over a route through the overlay.
-func (f Facts) winningRoute(p netip.Prefix, selects func(HostRoute) bool) (HostRoute, bool) {
-	for _, r := range f.Routes.exact(p.Masked()) {
-		winsByMetric := r.Metric <= overlayMetric(f.Distance)
-		if winsByMetric && r.Protocol != ProtocolKernel && isSpecific(r) && selects(r) {
-			return r, true
-		}
-	}
-	return HostRoute{}, false
-}
-
-// minSpecificBits is the length of the shortest prefix that leads to a particular network. Shorter prefixes, such as
-// the 0.0.0.0/1 of VPN clients and 2000::/3, stand for a default route.
-const minSpecificBits = 8
-
-// NeedsGuard reports whether packets for p would follow a default route if p had no route of its own, and whether a
-// Guard may stop them without cutting this host off from a network or a router. A pushed route counts as a default route.
-func (f Facts) NeedsGuard(p netip.Prefix) bool {
-	for r := range f.Routes.Covering(p) {
-		isSummary := r.Prefix.Bits() < p.Bits() && r.Prefix.Bits() >= minSpecificBits
-		if isSummary && !f.isOverlay(r.Interface) && !f.isPushed(r) {
-			return false
-		}
-	}
-	_, occupied := f.occupied(p, f.isPushed)
-	return !occupied
-}
-
-// occupied is the part of Collision that is about connected networks and next hops. It skips the next hops of
-// the ignored routes.
-func (f Facts) occupied(p netip.Prefix, ignored func(HostRoute) bool) (HostRoute, bool) {
-	if !p.IsValid() {
-		return HostRoute{}, false
-	}
-	p = p.Masked()
-	for _, i := range f.Interfaces {
-		if i.Ours {
-			continue
-		}
-		for _, a := range i.Addresses {
-			if a.collides(p, i.Up) {
-				return HostRoute{Prefix: a.Prefix.Masked(), Interface: i.Name, Protocol: ProtocolKernel, Scope: ScopeLink}, true
-			}
-		}
-	}
-	for r := range f.Routes.Covering(p) {
-		if r.Protocol == ProtocolKernel && isSpecific(r) && !f.isOverlay(r.Interface) {
-			return r, true
-		}
-	}
-	for r := range f.Routes.hops() {
-		if !p.Contains(r.NextHop) || isDynamic(r.Protocol) || f.isOverlay(r.Interface) {
-			continue
-		}
-		if !f.HasLongerRoute(r.NextHop, p) && !ignored(r) { // a route for p would capture the next hop
-			return r, true
-		}
-	}
-	return HostRoute{}, false
-}
-
-// collides is Collision for a route. A route with Guest may lie within a connected network. It collides only if its
-// address is that of this host or of a next hop, or if the host has a route for exactly that address that wins.
-func (f Facts) collides(r Route) (HostRoute, bool) {
-	with, ok := f.Collision(r.Prefix)
-	if !ok || !r.Guest {
-		return with, ok
-	}
-	guest := r.Prefix.Addr()
-	for _, i := range f.Interfaces {
-		if slices.ContainsFunc(i.Addresses, func(a Address) bool { return !i.Ours && a.Prefix.Addr() == guest }) {
-			return with, true
-		}
-	}
-	for h := range f.Routes.hops() {
-		if h.NextHop == guest && !f.isOverlay(h.Interface) {
-			return h, true
-		}
-	}
-	for _, h := range f.Routes.exact(r.Prefix) {
-		if h.Metric <= overlayMetric(f.Distance) && !isDynamic(h.Protocol) && !f.isOverlay(h.Interface) {
-			return h, true
-		}
-	}
-	return HostRoute{}, false
-}
-
-// collides reports whether the subnet of this address equals or contains p. If the interface is not up, the kernel has
-// no route to the subnet, so p collides only if it contains the address itself. Link-local addresses never collide.
-func (a Address) collides(p netip.Prefix, up bool) bool {
-	if a.Prefix.Addr().IsLinkLocalUnicast() || a.Prefix.Bits() > p.Bits() {
-		return false
-	}
-	return p.Contains(a.Prefix.Addr()) || (up && p.Overlaps(a.Prefix))
-}
-
-// isSpecific is false for default, link-local and multicast routes.
-func isSpecific(r HostRoute) bool {
-	return r.Prefix.Bits() > 0 && !r.Prefix.Addr().IsLinkLocalUnicast() && !r.Prefix.Addr().IsMulticast()
-}
-
-// BypassesOverlay reports whether packets for addr bypass the overlay even if all of p is routed into it: a
-// longer route of this host, or a bypass route for the mesh's own packets, leads to addr.
-func (f Facts) BypassesOverlay(addr netip.Addr, p netip.Prefix) bool {
-	return f.HasBypass(addr) || f.HasLongerRoute(addr, p)
-}
-
-// HasLongerRoute reports whether a route of this host that is longer than p leads to addr.
-func (f Facts) HasLongerRoute(addr netip.Addr, p netip.Prefix) bool {
-	longer := func(q netip.Prefix) bool { return q.Bits() > p.Bits() && q.Masked().Contains(addr) }
-	for r := range f.Routes.Covering(cidr.Host(addr)) {
-		if longer(r.Prefix) && !f.isOverlay(r.Interface) {
-			return true
-		}
-	}
-	hasLongerSubnet := func(a Address) bool { return longer(a.Prefix) }
-	return slices.ContainsFunc(f.Interfaces, func(i Interface) bool {
-		return i.Up && !i.Ours && slices.ContainsFunc(i.Addresses, hasLongerSubnet)
-	})
-}
-
 // isOverlay reports whether name is the overlay interface.
 func (f Facts) isOverlay(name string) bool {
 	i, ok := f.Interface(name)
@@ -349,6 +187,8 @@ func (f Facts) InterfaceFor(p netip.Prefix) []Interface {
 	for _, link := range f.Routes.linksInside(p) {
 		names[link] = true
 	}
+	// f.LAN is not in f.Routes, so its routes are checked here. The first loop finds the length of the longest route that
+	// covers all of p, and the second loop takes the interfaces of all routes with that length.
 	longestCovering := -1 // the length of the longest route that covers all of p
 	routes := append(slices.Collect(f.Routes.Covering(p)), f.LAN...)
 	for _, r := range routes {
@@ -413,7 +253,7 @@ func (f Facts) CheckLAN(r LANRoute) (Interface, error) {
 // Candidates returns the local addresses at which other gateways may reach this
 // host: those of interfaces that are up, without loopback, link-local,
 // tentative and deprecated ones and without those of the overlay interface.
-// Those of better Reach come first, temporary ones last.
+// The addresses that are most likely reachable from outside come first (see Reach), and temporary addresses come last.
 func (f Facts) Candidates() []netip.Addr {
 	f.Interfaces = byReach(f.Interfaces)
 	var found []netip.Addr
@@ -449,3 +289,7 @@ func btoi(b bool) int {
 	}
 	return 0
 }
+
+// minSpecificBits is the length of the shortest prefix that leads to a particular network. Shorter prefixes, such as
+// the 0.0.0.0/1 of VPN clients and 2000::/3, stand for a default route.
+const minSpecificBits = 8

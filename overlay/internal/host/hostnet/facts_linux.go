@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"net"
-	"net/netip"
 	"slices"
 
 	"github.com/vishvananda/netlink"
@@ -36,7 +35,8 @@ func (h *Host) facts() (Facts, error) {
 	if f.Routes, err = h.routes.current(); err != nil {
 		return Facts{}, err
 	}
-	// The mirror keeps the routes with RouteProtocol apart. They may be ours, or those of another gateway on this host.
+	// f.Routes lacks the routes with RouteProtocol so far. Each of them is either ours or that of another gateway on this
+	// host, and the loop sorts them accordingly.
 	for _, family := range families {
 		routes, err := h.routes.marked(family)
 		if err != nil {
@@ -82,6 +82,7 @@ func (h *Host) readInterfaces(f *Facts) (map[int]string, error) {
 		names[l.Attrs().Index] = l.Attrs().Name
 		kinds[n] = kind{linkType: l.Type(), index: l.Attrs().Index, master: l.Attrs().MasterIndex}
 	}
+	// Both results are in the order of links. withCards counts the eth0 of a container as a network card.
 	reaches := reachesOf(withCards(names, kinds))
 	virtuals := virtualsOf(names, kinds)
 	for n, l := range links {
@@ -149,10 +150,4 @@ func hostRoutes(r netlink.Route, family int, names map[int]string) []HostRoute {
 		out = append(out, hr)
 	}
 	return out
-}
-
-// addrOf converts and unmaps an address. It returns the zero value for nil.
-func addrOf(ip net.IP) netip.Addr {
-	a, _ := netip.AddrFromSlice(ip)
-	return a.Unmap()
 }

@@ -18,7 +18,7 @@ const (
 	stringLength   = 32 // ETH_GSTRING_LEN
 )
 
-// groListSettings returns a setting that disables rx-gro-list for each interface that has the feature on.
+// groListSettings implements Desired.NoGROList: it returns a setting that disables rx-gro-list wherever the feature is on.
 // It includes the interfaces on which we have disabled the feature before, so that Apply does not restore them.
 func (h *Host) groListSettings() ([]wantedSetting, error) {
 	links, err := retry(h.nl.LinkList)
@@ -38,8 +38,8 @@ func (h *Host) groListSettings() ([]wantedSetting, error) {
 	return w, nil
 }
 
-// readFeature returns "1" if a feature is active, and "0" if not. The error matches fs.ErrNotExist if the
-// kernel does not have the feature, or the interface is gone.
+// readFeature returns "1" if a feature is active, and "0" if not. k.link() names the interface, and k.leaf() the feature.
+// The error matches fs.ErrNotExist if the kernel does not have the feature, or the interface is gone.
 func readFeature(k setting) (string, error) {
 	bit, words, err := findFeature(k.leaf())
 	if err == nil {

@@ -42,7 +42,8 @@ func (k flowKey) family() uint8 { return uint8(familyOf(k.from.Addr())) }
 
 func (f Flow) key() flowKey { return flowKey{f.From, f.To, f.Connection().Protocol} }
 
-// flowEntry is a parsed conntrack entry.
+// flowEntry is a parsed conntrack entry. original is the tuple of the initiator's packets before NAT, and reply is the
+// tuple that the replies have when they arrive. With NAT, reply is therefore not the reverse of original.
 type flowEntry struct {
 	original, reply flowKey
 	timeout         time.Duration
@@ -74,6 +75,7 @@ func (Conntrack) Flows(each func(Flow)) error {
 			From: e.original.from, To: e.original.to, TCP: e.original.protocol == unix.IPPROTO_TCP,
 			Midstream: e.midstream(), Unreplied: !e.replied, Timeout: e.timeout,
 		}
+		// Where the reply tuple is not the reverse of the original tuple, the flow is translated.
 		if source := e.reply.to.Addr(); source != f.From.Addr() {
 			f.NATFrom = source
 		}
@@ -89,9 +91,13 @@ func (Conntrack) Flows(each func(Flow)) error {
 	})
 }
 
-// Add makes the kernel track flows whose beginning another host has seen. The kernel does not check their TCP sequence
-// numbers. If the table has an entry of the same direction, Add clears its midstream state, and never shortens its timeout.
-// An entry of the opposite direction is replaced if it began in midstream, or if Replaces says so.
+// Add makes the kernel track flows whose beginning another host has seen, such as the other gateway of a site.
+// The kernel does not check their TCP sequence numbers. What Add does for a flow depends on the table:
+//   - If the table has no entry, Add creates an entry.
+//   - If the table has an entry of the same direction, Add clears its midstream state, and never shortens its timeout.
+//   - If the table has an entry of the opposite direction, Add replaces that entry if it began in midstream, or if
+//     Conntrack.Replaces says so. Otherwise the entry stays as it is.
+//
 // Add continues after an error, and returns the first error.
 func (c Conntrack) Add(flows []Flow) (first error) {
 	missing := make(map[flowKey]Flow, len(flows)) // the flows that need a new entry
@@ -112,6 +118,7 @@ func (c Conntrack) Add(flows []Flow) (first error) {
 			}
 		} else if f, wanted := missing[e.reply]; wanted {
 			if c.replacesOpposite(f, e) {
+				// f stays in missing, so it is created after e has been deleted.
 				reversed[e.original] = encodeTuple(nl.CTA_TUPLE_ORIG, e.original)
 			} else {
 				delete(missing, e.reply)
@@ -191,22 +198,6 @@ func parseTuple(tuple []byte) flowKey {
 	}
 }
 
-// bigEndian reads a number of up to four bytes. A missing attribute yields 0.
-func bigEndian(b []byte) (n uint32) {
-	for _, octet := range b {
-		n = n<<8 | uint32(octet)
-	}
-	return n
-}
-
-// leaf encodes a netlink attribute, with its header and padding.
-func leaf(kind uint16, content []byte) []byte { return nl.NewRtAttr(int(kind), content).Serialize() }
-
-// nested encodes a netlink attribute that contains other attributes.
-func nested(kind uint16, attributes ...[]byte) []byte {
-	return leaf(kind|unix.NLA_F_NESTED, slices.Concat(attributes...))
-}
-
 // encodeFlow returns the attributes that create or update the entry of a flow. The reply tuple is not translated,
 // because the kernel applies CTA_NAT_SRC and CTA_NAT_DST to it.
 func encodeFlow(f Flow) []byte {
@@ -220,6 +211,7 @@ func encodeFlow(f Flow) []byte {
 }
 
 // encodeKnownInitiator returns the attributes that clear the mark and the labels of an entry that began in midstream.
+// Add uses it once a Flow has confirmed which end has opened the connection.
 // It clears only what the entry has, because other programs may use the bits of the mark, and the kernel refuses labels
 // for an entry without room for them.
 func encodeKnownInitiator(e flowEntry) (b []byte) {

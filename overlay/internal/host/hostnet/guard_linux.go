@@ -15,9 +15,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The metric of a guard route is guardMetric plus a 24-bit hash of the interface's name. FRRouting takes the upper 8 bits
-// of a kernel route's metric as its administrative distance. Only with distance 255 does FRRouting install all its own
-// routes beside a guard route.
+// The metric of a guard route is guardMetric plus a 24-bit hash of the overlay interface's name.
+// FRRouting takes the upper 8 bits of a kernel route's metric as its administrative distance. With a distance below 255,
+// a guard route could keep FRRouting from installing a route of its own for the same prefix.
 const (
 	guardMetric    uint32 = 255 << 24
 	minGuardMetric        = 1 << 30   // the lowest metric of any guard route: releases up to 0.2.0 have this base

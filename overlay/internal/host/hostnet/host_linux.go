@@ -77,8 +77,10 @@ func open(cfg Config, sys sysctls) (*Host, error) {
 	return h, nil
 }
 
-// recoverJournal deals with the journal of a run that did not close. It discards a journal from another boot or network
-// namespace. With Config.Keep, it adopts the journal of the same interface. Otherwise it undoes the journalled changes.
+// recoverJournal deals with the journal of a run that did not close. There are three cases:
+//   - The journal is from another boot or network namespace. It is discarded.
+//   - Config.Keep is set, and the overlay interface is still the same. The Host adopts the journal and its changes.
+//   - Otherwise the journalled changes are undone.
 func (h *Host) recoverJournal() error {
 	if err := h.checkPermission(); err != nil {
 		return err
@@ -108,6 +110,7 @@ func (h *Host) recoverJournal() error {
 			"addresses", len(previous.addresses), "routes", len(previous.lan), "settings", len(previous.settings))
 		h.journal = previous
 	}
+	// undo runs without a journal too, because the routes into the overlay and the bypass routes are not journalled.
 	err = h.undo(h.cfg.Link)
 	if h.journal.link != h.cfg.Link { // the earlier run had another overlay interface
 		h.journal.link = h.cfg.Link
@@ -157,6 +160,7 @@ func (h *Host) undo(link string) error {
 		}
 		errs = append(errs, err)
 	}
+	// Each of the three steps returns the entries that it could not undo, and these form the new journal.
 	rest := h.journal.clone()
 	addresses, err := h.removeAddresses(h.journal.link, h.journal.addresses)
 	rest.addresses = addresses
@@ -200,7 +204,7 @@ func (h *Host) apply(ctx context.Context, d Desired) error {
 		return err
 	}
 	errs := []error{h.followRenames()}
-	if h.unsaved {
+	if h.unsaved { // the disk may have recovered
 		errs = append(errs, h.save(h.journal))
 	}
 	h.journal.index = link.Attrs().Index // reaches the disk when the first address is journalled
@@ -306,33 +310,6 @@ func (h *Host) forwardingLinks(overlay netlink.Link, d Desired) (links []netlink
 		}
 	}
 	return links, errs
-}
-
-// commitJournal writes next to disk and then makes it the current journal. It does nothing if next lists the same changes.
-func (h *Host) commitJournal(next *journal) error {
-	if slices.Equal(next.settings, h.journal.settings) && slices.Equal(next.addresses, h.journal.addresses) &&
-		slices.Equal(next.lan, h.journal.lan) {
-		return nil
-	}
-	if err := h.save(next); err != nil {
-		return err
-	}
-	h.journal = next
-	return nil
-}
-
-// save stores a journal. With Config.AllowBadDisk a disk that takes no writes is no error, and the next Apply repeats the write.
-func (h *Host) save(j *journal) error {
-	err := h.store.save(j)
-	tolerated := h.cfg.AllowBadDisk && isDiskFault(err)
-	if tolerated && !h.unsaved {
-		h.log.Warn("changes to the host are not journaled; a crash would leave them in place", "err", err)
-	}
-	h.unsaved = tolerated
-	if tolerated {
-		return nil
-	}
-	return err
 }
 
 // Close undoes everything that this Host did. It removes the routes and addresses, restores the settings that

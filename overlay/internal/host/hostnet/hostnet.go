@@ -10,6 +10,16 @@
 // of [Facts] are pure functions that answer a gateway's questions about that configuration. [Host.Watch]
 // reports changes.
 //
+// # Terms
+//
+//   - The overlay interface is the gateway's tunnel interface to the other sites.
+//   - A foreign route or rule belongs to the kernel, the operator or another program, and not to this gateway.
+//   - An uplink is an interface with a default route that leads to another machine, outside of the overlay.
+//   - A bypass route keeps the tunnel's own UDP packets out of the tunnel; see [BypassRoute].
+//   - An exit, or exit node, is a gateway that forwards the internet traffic of other sites; see [Exit].
+//   - A setting is a sysctl, an ethtool feature of an interface, or a proxy ARP or NDP entry.
+//   - The mirror is this process's copy of the main routing table, which netlink notifications keep current.
+//
 // # Rollback
 //
 // Routes are recognised by [RouteProtocol] together with the overlay interface: two gateways on one
@@ -19,9 +29,9 @@
 // in reverse order; after a crash the next [Open] does it.
 //
 // A setting is restored only if it still has our value. Where the kernel takes any number for "on", this
-// package writes 109 and other programs write 1. The value therefore shows when another program enables a
-// setting that is already on. Where the kernel accepts only 1, the setting stays on if this host also
-// forwards for other programs.
+// package writes 109 (enabledByUs) and other programs write 1. The value therefore shows when another program enables
+// a setting that is already on. Where the kernel accepts only 1, the setting stays on if this host also forwards for
+// other programs.
 //
 // The journal records the boot ID, the network namespace and the interface index of the changes. After a
 // reboot, in a new container, or on a new interface with an old name, state that looks like ours belongs
@@ -41,14 +51,14 @@
 // IPv4 is forwarded if the interface on which a packet comes in says so (net.ipv4.conf.IF.forwarding),
 // so the global ip_forward is never touched.
 //
-// With IPv6 the same setting per interface only decides whether the interface behaves as a router
-// towards its neighbours. Packets are forwarded if net.ipv6.conf.all.forwarding is set or, since Linux
-// 6.17, if net.ipv6.conf.IF.force_forwarding of the incoming interface is. Where force_forwarding
-// exists it is used and nothing else changes: neither other interfaces nor how this host treats router
-// advertisements. Elsewhere all.forwarding is switched on, which changes every interface and makes the
-// kernel forget default routes that it learned from router advertisements; therefore accept_ra becomes
-// 2 on every interface where it was 1 before that, and everything that the kernel changes on the way
-// is journalled and goes back.
+// With IPv6, the same setting only decides whether the interface behaves as a router towards its neighbours.
+// The kernel forwards IPv6 if one of two other settings is on:
+//
+//   - net.ipv6.conf.IF.force_forwarding of the incoming interface, since Linux 6.17. This package prefers that setting,
+//     because it affects neither other interfaces nor how this host treats router advertisements.
+//   - net.ipv6.conf.all.forwarding. That setting changes every interface, and makes the kernel drop the default routes
+//     from router advertisements. To keep these routes, this package first raises accept_ra from 1 to 2 on every
+//     interface. It also journals and restores the settings that the kernel changes as a side effect.
 //
 // Reverse path filtering needs no change: what comes in from the overlay has a source for which the
 // overlay interface carries the route, so it passes in strict mode too. One thing cannot be rolled
@@ -92,8 +102,8 @@ const distanceShift = 24
 // overlayMetric is the metric of the routes through the overlay interface.
 func overlayMetric(distance uint8) int { return int(distance)<<distanceShift | RouteMetric }
 
-// exportHop is the next hop of a route with Export. No packet goes there, because the overlay interface has no link
-// layer. Of a kernel route's attributes, it is the only one that the filters of both FRRouting and BIRD can match.
+// exportHop is the next hop that marks a route with Route.Export. No packet goes there, because the overlay interface has
+// no link layer. The next hop is the only attribute of a kernel route that the filters of both FRRouting and BIRD can match.
 func exportHop(p netip.Prefix) netip.Addr {
 	if p.Addr().Is4() {
 		return netip.MustParseAddr("169.254.0.109")
@@ -149,7 +159,8 @@ type Config struct {
 	// Keep adopts the state of an earlier run, unless the interface was recreated in the meantime.
 	// Addresses, routes and settings then stay as they are until Apply.
 	Keep bool
-	// Distance is the top byte of the metric of the routes through the overlay interface, up to MaxDistance.
+	// Distance is the administrative distance that FRRouting sees for the routes through the overlay interface,
+	// up to MaxDistance. It becomes the top byte of their metric.
 	Distance uint8
 	// AllowBadDisk changes the host even if the disk is full, read-only or failing, and ignores a damaged journal.
 	// Close still undoes the changes; the next Open after a crash does not.
@@ -183,6 +194,7 @@ func validLinkName(name string) bool {
 		return false
 	}
 	return len(name) < 16 && !strings.ContainsFunc(name, func(r rune) bool {
+		// Besides white space, the test refuses ASCII control characters and invalid UTF-8 (0xfffd).
 		return r == '/' || r == ':' || r <= ' ' || r == 0x7f || r == 0x85 || r == 0xa0 || r == 0xfffd
 	})
 }
@@ -286,6 +298,7 @@ func (d Desired) validate() error {
 		seenLAN[r.Prefix] = true
 	}
 	for _, p := range d.Proxy {
+		// Apply has to journal the entry, and the journal accepts only a global unicast address on a valid interface name.
 		if !proxyEntry(p).isManaged() {
 			fault("proxy %v on %q: want a unicast address and an interface", p.Addr, p.Link)
 		}

@@ -24,12 +24,12 @@ import (
 //	set net/ipv4/conf/lan0/forwarding 0 109 2
 //	sum <SHA-256 of all lines before, hexadecimal>
 //
+// A place line has the boot ID and the network namespace. A set line has a setting, its old value and our value.
 // The last number of a link or set line is the interface index, because the kernel reuses names but not indexes.
 // Version 1 has neither indexes nor a place line. This package reads version 1, but never writes it.
 //
-// Every file has exactly one encoding, and one that differs from the encoding
-// of its own content is refused. Only settings that this package changes are
-// accepted, because undoing a journal writes to /proc/sys as root.
+// A journal has exactly one valid encoding: decodeJournal encodes what it has read, and refuses the file if the bytes differ.
+// It also accepts only the settings that this package changes, because undoing a journal writes to /proc/sys as root.
 type journal struct {
 	place     place
 	link      string
@@ -91,7 +91,10 @@ func (j *journal) find(key setting) *change {
 }
 
 // record adds a setting to the journal, with current as the value to restore. If the journal has the setting already,
-// it keeps the value from before our first write. The accept_ra settings go to the front, so that they are restored last.
+// it keeps the value from before our first write.
+//
+// The accept_ra settings go to the front, so that they are restored last. Forwarding has to be off by then, because an
+// interface that forwards ignores router advertisements once its accept_ra is 1 again.
 func (j *journal) record(w wantedSetting, current string) {
 	if c := j.find(w.key); c != nil {
 		c.new = w.value
@@ -106,16 +109,6 @@ func (j *journal) record(w wantedSetting, current string) {
 		}
 	}
 	j.settings = append(j.settings, c)
-}
-
-// wantedSetting is a kernel setting with the value that Apply wants for it.
-type wantedSetting struct {
-	key   setting
-	value string
-	index int // the interface index; 0 if the setting is global
-	// journalOnly says that the setting is journalled but not written. The kernel changes it as a side effect
-	// when another setting is written, and again when that setting is restored.
-	journalOnly bool
 }
 
 // clone returns a copy that shares nothing.
@@ -247,95 +240,4 @@ func decodeLANRoute(fields []string) (lanRoute, error) {
 		return r, errors.New("not a route")
 	}
 	return r, LANRoute{Prefix: prefix, Via: via}.Validate()
-}
-
-// setting is the path of a kernel setting below /proc/sys, in the form net/FAMILY/conf/LINK/LEAF.
-// Interface features and proxy entries are not in /proc/sys. They have pseudo paths with the families "ethtool" and "proxy",
-// so that the same code can journal and restore them.
-type setting string
-
-const (
-	forwarding      = "forwarding"
-	forceForwarding = "force_forwarding"
-	acceptRA        = "accept_ra"
-	srcValidMark    = "src_valid_mark"
-	groList         = "rx-gro-list" // netdev_features_strings in net/ethtool/common.c
-
-	allForwarding6 = setting("net/ipv6/conf/all/forwarding")
-	allProxyNDP    = setting("net/ipv6/conf/all/proxy_ndp")
-)
-
-// setting4 and setting6 return an IPv4 or IPv6 sysctl of an interface.
-func setting4(link, leaf string) setting { return setting("net/ipv4/conf/" + link + "/" + leaf) }
-func setting6(link, leaf string) setting { return setting("net/ipv6/conf/" + link + "/" + leaf) }
-
-// ethtool is the family of the features of interfaces.
-const ethtool = "ethtool"
-
-func feature(link, name string) setting {
-	return setting("net/" + ethtool + "/conf/" + link + "/" + name)
-}
-
-func (s setting) isFeature() bool { return strings.HasPrefix(string(s), "net/"+ethtool+"/") }
-
-// proxyFamily is the family of proxy ARP and NDP entries. The leaf is the address, and the value 1 if the entry exists.
-const proxyFamily = "proxy"
-
-func proxyEntry(p Proxy) setting {
-	return setting("net/" + proxyFamily + "/conf/" + p.Link + "/" + p.Addr.String())
-}
-
-func (s setting) isProxy() bool { return strings.HasPrefix(string(s), "net/"+proxyFamily+"/") }
-
-// String returns the path. See sysctlName for the form that sysctl(8) takes.
-func (s setting) String() string { return string(s) }
-
-// family and leaf are the second and the last part of the path.
-func (s setting) family() string { return strings.Split(string(s), "/")[1] }
-func (s setting) leaf() string   { return string(s[strings.LastIndexByte(string(s), '/')+1:]) }
-
-// link returns the part of the path that names the interface. It may also be "all" or "default".
-func (s setting) link() string { return strings.Split(string(s), "/")[3] }
-
-// forLink returns the same setting of another interface.
-func (s setting) forLink(link string) setting {
-	return setting("net/" + s.family() + "/conf/" + link + "/" + s.leaf())
-}
-
-// sysctlName returns the name for sysctl(8), which separates the parts with dots, and wants a slash for
-// each dot in the name of an interface.
-func (s setting) sysctlName() string {
-	return strings.NewReplacer("/", ".", ".", "/").Replace(string(s))
-}
-
-// isManaged reports whether s is a setting that this package may change.
-func (s setting) isManaged() bool {
-	parts := strings.Split(string(s), "/")
-	if len(parts) != 5 || parts[0] != "net" || parts[2] != "conf" {
-		return false
-	}
-	family, link, leaf := parts[1], parts[3], parts[4]
-	switch {
-	case family == "ipv4":
-		return (leaf == forwarding || leaf == srcValidMark) && validLinkName(link)
-	case family == ethtool:
-		return leaf == groList && validLinkName(link)
-	case family == proxyFamily:
-		addr, err := netip.ParseAddr(leaf)
-		return err == nil && addr.Zone() == "" && !addr.Is4In6() && addr.IsGlobalUnicast() && validLinkName(link)
-	case family != "ipv6":
-		return false
-	case s == allForwarding6, s == allProxyNDP:
-		return true
-	case leaf == forwarding && link == "default":
-		return true
-	}
-	return (leaf == forwarding || leaf == forceForwarding || leaf == acceptRA) && validLinkName(link)
-}
-
-// validValue accepts whole numbers as the kernel prints them; settings of ours
-// are not longer than an int32.
-func validValue(v string) bool {
-	n, err := strconv.ParseInt(v, 10, 32)
-	return err == nil && strconv.FormatInt(n, 10) == v
 }

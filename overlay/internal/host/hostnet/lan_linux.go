@@ -17,8 +17,12 @@ func (h *Host) ownsLAN(r HostRoute) bool {
 		slices.ContainsFunc(h.journal.lan, func(o lanRoute) bool { return o.prefix == r.Prefix })
 }
 
-// applyLAN installs the routes of d.LAN. It skips the routes that cannot be installed, removes unwanted routes, adds
-// missing routes, and repairs the routes that other programs have changed. Each route is journalled before it is installed.
+// applyLAN installs the routes of d.LAN, which lead through hosts of a LAN, and repairs those that other programs have changed.
+// The journal has to list every such route that the kernel may have, even after a crash, so the steps have this order:
+//  1. Choose the routes that can be installed. Each other route yields an error.
+//  2. Remove the unwanted prefixes from the kernel, and then from the journal.
+//  3. Journal the wanted routes, and then install them.
+//  4. Remove the journal entries of the routes that step 3 has replaced.
 func (h *Host) applyLAN(d Desired) error {
 	if len(d.LAN)+len(h.journal.lan) == 0 {
 		return nil
@@ -111,7 +115,7 @@ func (h *Host) dropLAN(want []lanRoute) error {
 
 // lanRoutes returns the routes with our protocol and metric outside of the overlay interface, by prefix.
 func (h *Host) lanRoutes() (map[netip.Prefix][]netlink.Route, error) {
-	own := -1
+	own := -1 // the index of the overlay interface; -1 matches no route
 	if l, err := h.link(h.cfg.Link); err == nil {
 		own = l.Attrs().Index
 	}

@@ -48,9 +48,9 @@ const (
 	dumpPause = time.Millisecond
 )
 
-// retry repeats a netlink dump that a change interrupted, or for which the kernel had no room. While
-// interfaces keep coming and going no dump is ever consistent: then the last one is used, and the
-// notification of the next change triggers another.
+// retry repeats a netlink dump that a change interrupted, or for which the kernel had no room.
+// While interfaces keep coming and going, every dump is interrupted. retry then returns the last dump without an error.
+// That dump may be inconsistent, but the notification of the next change triggers a new dump.
 func retry[T any](list func() (T, error)) (T, error) {
 	pause := dumpPause
 	for try := 1; ; try++ {
@@ -74,4 +74,17 @@ func retry[T any](list func() (T, error)) (T, error) {
 func transient(err error) bool {
 	return errors.Is(err, unix.ENOBUFS) || errors.Is(err, unix.ENOMEM) || errors.Is(err, unix.EINTR) ||
 		errors.Is(err, unix.EAGAIN) || errors.Is(err, unix.EBUSY)
+}
+
+// rules lists the routing rules of a family. The error matches errors.ErrUnsupported if the kernel lacks
+// policy routing or the family.
+func (h *Host) rules(family int) ([]netlink.Rule, error) {
+	rules, err := retry(func() ([]netlink.Rule, error) { return h.nl.RuleList(family) })
+	switch {
+	case errors.Is(err, unix.EOPNOTSUPP), errors.Is(err, unix.EAFNOSUPPORT):
+		return nil, fmt.Errorf("this kernel has no policy routing (CONFIG_IP_MULTIPLE_TABLES): %w", errors.ErrUnsupported)
+	case err != nil:
+		return nil, fmt.Errorf("list rules: %w", err)
+	}
+	return rules, nil
 }

@@ -4,10 +4,9 @@ import (
 	"net"
 	"net/netip"
 	"strconv"
+	"time"
 
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
-	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
-	"time"
 )
 
 // Neighbour is an entry of the ARP or NDP cache.
@@ -48,16 +47,4 @@ func (r HostRoute) DeleteCommand() string {
 		words = append(words, "metric", strconv.Itoa(r.Metric))
 	}
 	return finding.Command(append(words, "proto", protocolName(r.Protocol))...)
-}
-
-// Overrides returns the longest route of this host to addr that wins over a route for p through the overlay.
-func (f Facts) Overrides(addr netip.Addr, p netip.Prefix) (HostRoute, bool) {
-	for r := range f.Routes.Covering(cidr.Host(addr)) {
-		isLonger := r.Prefix.Bits() > p.Bits()
-		winsByMetric := r.Prefix.Bits() == p.Bits() && r.Metric <= overlayMetric(f.Distance)
-		if (isLonger || winsByMetric) && !f.isOverlay(r.Interface) {
-			return r, true
-		}
-	}
-	return HostRoute{}, false
 }

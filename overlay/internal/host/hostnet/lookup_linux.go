@@ -44,6 +44,7 @@ func (f Facts) Neighbours() ([]Neighbour, error) {
 	var found []Neighbour
 	for _, e := range entries {
 		addr := addrOf(e.IP)
+		// An entry in the state NUD_NONE or NUD_NOARP says nothing about whether a host answers.
 		if !addr.IsGlobalUnicast() || e.State == netlink.NUD_NONE || e.State&netlink.NUD_NOARP != 0 {
 			continue
 		}

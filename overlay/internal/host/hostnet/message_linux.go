@@ -27,6 +27,7 @@ func messages(b []byte) iter.Seq[netlinkMessage] {
 			if !yield(netlinkMessage{binary.NativeEndian.Uint16(b[4:]), binary.NativeEndian.Uint16(b[6:]), b[unix.SizeofNlMsghdr:size]}) {
 				return
 			}
+			// The next message begins at the size rounded up to a multiple of four bytes.
 			b = b[min(len(b), (size+unix.NLMSG_ALIGNTO-1)&^(unix.NLMSG_ALIGNTO-1)):]
 		}
 	}
@@ -48,8 +49,9 @@ type routeKey struct {
 	metric int
 }
 
-// parseRoute parses the body of a route message. It returns false for a route outside of the main table, for a cached
-// route, and for a route that applies only to some TOS or source, unless that route is a default route.
+// parseRoute parses the body of a route message. It returns false for the routes that the mirror does not keep:
+//   - a route outside of the main table, and a cached route,
+//   - a route that applies only to some TOS or source, unless that route is a default route.
 func parseRoute(b []byte) (m routeMessage, ok bool) {
 	if len(b) < unix.SizeofRtMsg {
 		return m, false
@@ -92,7 +94,7 @@ func (m routeMessage) routes(names map[int]string) (out []HostRoute) {
 		}
 	}
 	hops := attribute(m.attributes, unix.RTA_MULTIPATH)
-	if hops == nil {
+	if hops == nil { // a single next hop is in the attributes of the route itself
 		add(m.flags, number(attribute(m.attributes, unix.RTA_OIF)), m.attributes)
 	}
 	for len(hops) >= unix.SizeofRtNexthop { // struct rtnexthop: length, flags, weight, interface

@@ -63,7 +63,9 @@ func (h *Host) SetScope(prefixes []netip.Prefix) {
 	}
 }
 
-// includes reports whether a foreign route belongs in the copy.
+// includes reports whether a foreign route belongs in the copy. The copy has all routes of interiorProtocols, such as
+// static, DHCP and OSPF. Other routing daemons may have a full BGP table, so the copy has only their default routes and
+// their routes that overlap the mesh. The copy has no route of any other protocol, and none with RouteProtocol.
 func (m *mirror) includes(r routeMessage) bool {
 	if slices.Contains(interiorProtocols, r.protocol) {
 		return true
@@ -179,11 +181,14 @@ func (m *mirror) apply(message netlinkMessage) bool {
 		return true
 	}
 	replaces := message.kind == unix.RTM_NEWROUTE && message.flags&unix.NLM_F_REPLACE != 0
+	// The cache of our own routes is outdated if one of them has changed, or if a foreign route may have replaced one.
+	// Our metrics are RouteMetric with any distance in the top byte, and the metrics of guard routes.
 	hasOurMetric := r.metric%(1<<distanceShift) == RouteMetric || r.metric >= minGuardMetric
 	mayReplaceOurs := replaces && hasOurMetric
 	if r.protocol == RouteProtocol || mayReplaceOurs {
 		clear(m.own)
 	}
+	// The kernel identifies a route by its key: the prefix and the metric.
 	all := m.foreign.exact(r.prefix)
 	sameKey := slices.DeleteFunc(slices.Clone(all), func(o HostRoute) bool { return o.Metric != r.metric })
 	if !m.includes(r) {
@@ -195,6 +200,7 @@ func (m *mirror) apply(message netlinkMessage) bool {
 	if m.duplicateKeys[r.routeKey] || differsFromCopy {
 		return false
 	}
+	// The notification describes the only route with this key, so it replaces or deletes that route in the copy.
 	all = slices.DeleteFunc(slices.Clone(all), func(o HostRoute) bool { return o.Metric == r.metric })
 	if message.kind == unix.RTM_NEWROUTE {
 		all = append(all, routes...)
@@ -250,6 +256,7 @@ func (m *mirror) listFamily(family int) (routes []HostRoute, err error) {
 	request.AddData(&nl.RtMsg{RtMsg: unix.RtMsg{Family: uint8(family), Table: unix.RT_TABLE_MAIN}})
 	seen := make(map[routeKey]bool)
 	err = request.ExecuteIter(unix.NETLINK_ROUTE, unix.RTM_NEWROUTE, func(b []byte) bool {
+		// b[0] is the family of the route (rtm_family).
 		if r, ok := parseRoute(b); ok && int(b[0]) == family && m.includes(r) {
 			if seen[r.routeKey] {
 				m.duplicateKeys[r.routeKey] = true

@@ -38,10 +38,11 @@ func (h *Host) withProxies(w []wantedSetting, proxies []Proxy) ([]wantedSetting,
 		}
 		needsNDP = true
 		router := wantedSetting{key: setting6(p.Link, forwarding), value: enabledByUs, index: index}
-		if enablesAllForwarding || slices.Contains(routers, router) {
+		if enablesAllForwarding || slices.Contains(routers, router) { // all.forwarding sets forwarding on every interface
 			continue
 		}
-		if h.journal.find(router.key) != nil || !h.sys.on(router.key) { // unless another program has enabled it
+		// A setting that is on without a journal entry belongs to another program, and is left alone.
+		if h.journal.find(router.key) != nil || !h.sys.on(router.key) {
 			routers = append(routers, router)
 		}
 	}
@@ -60,7 +61,8 @@ func (h *Host) withProxies(w []wantedSetting, proxies []Proxy) ([]wantedSetting,
 	return w, nil
 }
 
-// neighbourOf converts a proxy setting to a neighbour entry. The error matches fs.ErrNotExist if the interface is gone.
+// neighbourOf converts a proxy setting to a neighbour entry: k.leaf() is the address, and k.link() the interface.
+// The error matches fs.ErrNotExist if the interface is gone.
 func neighbourOf(k setting) (*netlink.Neigh, error) {
 	addr, err := netip.ParseAddr(k.leaf())
 	if err != nil {

@@ -22,12 +22,13 @@ func (r HostRoute) isFromProvider(uplinks []string) bool {
 	return r.isAutoconfigured() && slices.Contains(uplinks, r.Interface)
 }
 
-// IsPushed reports whether a route from the provider of an uplink leads to a particular network beyond that uplink's own.
+// IsPushed reports whether r is a pushed route: DHCP or a router advertisement has installed it on an uplink, and it is
+// neither a default route nor a route to the uplink's own network. Such a route could attract traffic for the mesh.
 func (f Facts) IsPushed(r HostRoute, uplinks []string) bool {
 	return r.isFromProvider(uplinks) && r.Prefix.Bits() >= minSpecificBits && !f.isConnected(r)
 }
 
-// isPushed is IsPushed for the present uplinks. It searches the table for them only if the protocol needs that.
+// isPushed is IsPushed for the present uplinks. It checks the protocol first, because finding the uplinks takes a table search.
 func (f Facts) isPushed(r HostRoute) bool {
 	return r.isAutoconfigured() && f.IsPushed(r, Links(f.AllUplinks()))
 }

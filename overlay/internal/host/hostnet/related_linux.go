@@ -20,11 +20,14 @@ const (
 	ctaExpectTuple    = 2
 )
 
-// FollowParents extends the ACL's verdict for a connection, the parent, to the connections that a conntrack helper derives from it.
-// For a denied parent, FollowParents deletes the pending expectations, and sets MarkParentDenied and LabelParentDenied
-// in the entries that were expected, such as the data connections of FTP. For an allowed parent, it clears both.
+// FollowParents extends the ACL's verdict for a connection to the connections that a conntrack helper derives from it.
 //
-// FollowParents does not delete those entries, because the server's next datagram would then begin a flow in its own direction.
+// A helper reads a connection, the parent, such as the control connection of FTP. It registers an expectation for each
+// further connection that the parent negotiates. The conntrack entry of such an expected connection names its parent.
+//
+// For a denied parent, FollowParents deletes the pending expectations, and sets MarkParentDenied and LabelParentDenied
+// in the expected entries. For an allowed parent, it clears the mark and the label.
+// It does not delete the expected entries, because the server's next datagram would then begin a flow in its own direction.
 func (Conntrack) FollowParents(judge func(parent Connection) Verdict) error {
 	known, err := listRelated()
 	if err == nil && len(known) > 0 {
@@ -58,8 +61,9 @@ func listRelated() (relatedEntries, error) {
 	return known, err
 }
 
-// presumedParent returns the parent as the expected entry describes it. The kernel names only the parent's original tuple,
-// but gives an expected connection the NAT of its parent (nf_nat_follow_master in net/netfilter/nf_nat_helper.c).
+// presumedParent reconstructs the entry of e's parent, in case that entry has left the table.
+// e has only the parent's original tuple. The reply tuple, which shows the parent's NAT, is taken from e itself, because
+// the kernel gives an expected connection the NAT of its parent (nf_nat_follow_master in net/netfilter/nf_nat_helper.c).
 func (e flowEntry) presumedParent() flowEntry {
 	parent := flowEntry{original: e.parent, reply: e.parent.reversed()}
 	switch initiator := e.parent.from.Addr(); initiator {
@@ -121,7 +125,7 @@ func markExpected(verdictOf func(parent flowKey) Verdict) error {
 func encodeParentVerdict(e flowEntry, verdict Verdict) (changes [][]byte) {
 	hasMark := e.parentDenied
 	hasLabel := e.labels&LabelParentDenied != 0
-	mayUseLabels := !e.zoned // see ClearLabels
+	mayUseLabels := !e.zoned // Open vSwitch has its own use for the labels of other zones than 0
 	switch verdict {
 	case Denied:
 		if !hasMark {
@@ -137,7 +141,7 @@ func encodeParentVerdict(e flowEntry, verdict Verdict) (changes [][]byte) {
 		if mayUseLabels && hasLabel {
 			changes = append(changes, encodeLabels(0, LabelParentDenied))
 		}
-	case Unfiltered: // the gateway of another mesh on this host may have denied the parent
+	case Unfiltered: // mark and label stay, because the gateway of another mesh on this host may have denied the parent
 	}
 	return changes
 }

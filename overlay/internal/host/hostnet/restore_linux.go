@@ -4,71 +4,13 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"os"
 	"slices"
-	"strings"
-
-	"golang.org/x/sys/unix"
 )
 
-// currentPlace returns the boot ID and the network namespace of this process. A field that cannot be read stays zero.
-func currentPlace() place {
-	var p place
-	if b, err := os.ReadFile("/proc/sys/kernel/random/boot_id"); err == nil {
-		p.boot = strings.TrimSpace(string(b))
-	}
-	fd, err := unix.Socket(unix.AF_UNIX, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
-	if err != nil {
-		return p
-	}
-	defer func() { _ = unix.Close(fd) }()
-	if cookie, err := unix.GetsockoptUint64(fd, unix.SOL_SOCKET, unix.SO_NETNS_COOKIE); err == nil { // since Linux 5.14
-		p.netns = cookie
-	}
-	return p
-}
-
-// indexes returns the index of every interface by name.
-func (h *Host) indexes() (map[string]int, error) {
-	links, err := retry(h.nl.LinkList)
-	if err != nil {
-		return nil, fmt.Errorf("list interfaces: %w", err)
-	}
-	out := make(map[string]int, len(links))
-	for _, l := range links {
-		out[l.Attrs().Name] = l.Attrs().Index
-	}
-	return out, nil
-}
-
-// followRenames updates the journal to the current names of the interfaces, which it finds by index. It drops the changes
-// to an interface that is gone, even if another interface has taken the name.
-func (h *Host) followRenames() error {
-	hasIndex := func(c change) bool { return c.index != 0 }
-	if h.journal.index == 0 && !slices.ContainsFunc(h.journal.settings, hasIndex) {
-		return nil
-	}
-	indexes, err := h.indexes()
-	if err != nil {
-		return err
-	}
-	names := make(map[int]string, len(indexes))
-	for name, index := range indexes {
-		names[index] = name
-	}
-	next := h.journal.clone()
-	next.settings = slices.DeleteFunc(next.settings, func(c change) bool { return c.index != 0 && names[c.index] == "" })
-	for i, c := range next.settings {
-		if c.index != 0 {
-			next.settings[i].key = c.key.forLink(names[c.index])
-		}
-	}
-	if next.index != 0 && indexes[next.link] != next.index { // the journalled overlay interface is gone, with its addresses
-		next.index = 0
-		next.addresses = nil
-	}
-	return h.commitJournal(next)
-}
+// Restoring a setting must not break another program that has come to depend on it. For example, a container engine may
+// start after the gateway, find forwarding already on, and still need forwarding when the gateway stops.
+// A journalled setting therefore gets its old value back only if it still has the value that we wrote, and if nothing
+// shows that another program needs that value.
 
 // restore undoes changes in reverse order and returns those that could not be undone. It leaves a setting alone that
 // another program has changed or needs. A setting whose interface is gone counts as restored.
@@ -108,32 +50,50 @@ func (h *Host) restoreOne(c change) error {
 }
 
 // reasonToKeep says why a setting must keep its current value. It returns "" if the setting may be restored.
+//
+// A setting that another program has changed always stays. A setting that still has our value is restored, with two exceptions:
+//   - accept_ra stays 2 while the interface needs that value to accept router advertisements.
+//   - Forwarding that we have enabled with 1, and not with enabledByUs, stays on if another program may need it.
 func (h *Host) reasonToKeep(c change, current string) (why string, err error) {
 	switch {
 	case current != c.new:
 		return "another process has changed it since", nil
 	case c.key.isFeature(), c.key.isProxy(), c.key.leaf() == srcValidMark:
-		return "", nil
+		return "", nil // neither exception concerns these settings
 	case current == enabledByUs:
-		return "", nil // no other program writes that value
+		return "", nil // no other program writes that value, so none has enabled the setting after us
 	case c.key.leaf() == acceptRA:
-		// Without forwarding, accept_ra 2 and 1 mean the same (ipv6_accept_ra in include/net/ipv6.h).
-		// With forwarding, 1 ignores router advertisements, and the host would lose its own uplink.
-		k := setting6(c.key.link(), forwarding)
-		before := h.journal.find(k)
-		forwardedBefore := before != nil && before.old != "0"
-		if h.sys.on(k) && !forwardedBefore {
-			return "the interface still forwards, and would ignore router advertisements", nil
-		}
-		return "", nil
-	case c.key.family() == "ipv6" && c.key.leaf() == forwarding:
+		return h.reasonToKeepAcceptRA(c.key.link()), nil
+	}
+	return h.reasonToKeepForwarding(c.key)
+}
+
+// reasonToKeepAcceptRA says why accept_ra of an interface must stay 2 and not go back to 1, or returns "".
+//
+// Without forwarding, 2 and 1 mean the same (ipv6_accept_ra in include/net/ipv6.h). With forwarding, 1 ignores router
+// advertisements, and the host would lose its own uplink. An interface that forwarded before our change ignored the
+// advertisements then too, so it gets its 1 back.
+func (h *Host) reasonToKeepAcceptRA(link string) string {
+	linkForwarding := setting6(link, forwarding)
+	entry := h.journal.find(linkForwarding)
+	forwardedBefore := entry != nil && entry.old != "0"
+	if h.sys.on(linkForwarding) && !forwardedBefore {
+		return "the interface still forwards, and would ignore router advertisements"
+	}
+	return ""
+}
+
+// reasonToKeepForwarding says why a forwarding setting that we have set to 1 must stay on, or returns "".
+// Such a setting is force_forwarding, which accepts only 0 and 1, or comes from the journal of an older release.
+func (h *Host) reasonToKeepForwarding(k setting) (why string, err error) {
+	if k.family() == "ipv6" && k.leaf() == forwarding {
 		// This entry comes from a journal of version 1. IPv6 forwarding is on for all interfaces at once,
 		// so nothing on this host shows which program needs it.
 		return "other programs may depend on it", nil
 	}
 	// Another program may have written 1 over our 1, which leaves no trace in this setting. But that program also has to
 	// forward the replies, so it will have enabled forwarding on another interface too.
-	other, err := h.forwardsElsewhere(c.key)
+	other, err := h.forwardsElsewhere(k)
 	if err != nil || other == "" {
 		return "", err
 	}
@@ -158,7 +118,7 @@ func (h *Host) forwardsElsewhere(k setting) (setting, error) {
 		if other == k || name == "lo" || isOverlay {
 			continue
 		}
-		if h.journal.find(other) == nil && h.sys.on(other) {
+		if h.journal.find(other) == nil && h.sys.on(other) { // the setting is on, and we have not enabled it
 			return other, nil
 		}
 	}
@@ -181,28 +141,17 @@ func (h *Host) overlays() (map[int]bool, error) {
 	return out, nil
 }
 
-// restoreAll6 restores net.ipv6.conf.all.forwarding, whose change is all. Switching that setting off makes the kernel
-// switch forwarding off on every interface. restoreAll6 therefore enables it again on the interfaces that forwarded
-// before our change, and on those for which another program has enabled it since.
-func (h *Host) restoreAll6(all change, changes []change) error {
-	names, err := h.sys.links6()
+// restoreAll6 restores net.ipv6.conf.all.forwarding. global is the journal entry of that setting, and changes are all
+// entries that are being restored.
+//
+// When all.forwarding is switched off, the kernel switches forwarding off on every interface, also where it has to stay on.
+// restoreAll6 therefore notes these interfaces first, then restores all.forwarding, and then switches them on again.
+func (h *Host) restoreAll6(global change, changes []change) error {
+	reenable, err := h.forwardingToPreserve6(changes)
 	if err != nil {
 		return err
 	}
-	reenable := make(map[setting]string) // the values that the interfaces should have afterwards
-	for _, l := range names {
-		k := setting6(l, forwarding)
-		if current, err := h.sys.read(k); err == nil && current != enabledByUs && current != "0" {
-			reenable[k] = current
-		}
-	}
-	for _, c := range changes {
-		isInterfaceForwarding := c.key.family() == "ipv6" && c.key.leaf() == forwarding && c.key != allForwarding6
-		if isInterfaceForwarding && h.sys.is(c.key, enabledByUs) {
-			reenable[c.key] = c.old
-		}
-	}
-	if err := h.restoreOne(all); err != nil {
+	if err := h.restoreOne(global); err != nil {
 		return err
 	}
 	if h.sys.on(allForwarding6) { // the setting has stayed on, so no interface has stopped forwarding
@@ -217,54 +166,28 @@ func (h *Host) restoreAll6(all change, changes []change) error {
 	return errors.Join(errs...)
 }
 
-// sysctlsForOperator returns the sysctls that the operator has to set outside of a container, in place of the settings
-// in todo that this process cannot write. The overlay interface does not exist yet at that time, so its sysctls
-// are named with "default", which new interfaces inherit.
-func (h *Host) sysctlsForOperator(todo []wantedSetting) []string {
-	var out []string
-	add := func(k setting, value string) {
-		if s := k.sysctlName() + "=" + value; !slices.Contains(out, s) {
-			out = append(out, s)
-		}
-	}
-	for _, w := range todo {
-		const forward4 = setting("net/ipv4/ip_forward")
-		link := w.key.link()
-		if link == h.cfg.Link {
-			link = "default"
-		}
-		switch {
-		case w.key.isFeature(), w.key.isProxy(): // these are not in /proc/sys, so this process can set them
-		case w.key == allProxyNDP:
-			add(allProxyNDP, "1")
-		case w.key.leaf() == srcValidMark:
-			add(w.key.forLink(link), "1")
-		case w.key.family() == "ipv6":
-			for _, l := range h.linksWithRARoutes() {
-				add(setting6(l, acceptRA), "2") // otherwise the interface would lose its routes from router advertisements
-			}
-			add(allForwarding6, "1")
-		case h.sys.on(forward4): // ip_forward is on, but forwarding is off for this interface
-			add(w.key.forLink(link), "1")
-		default:
-			add(forward4, "1")
-		}
-	}
-	return out
-}
-
-// linksWithRARoutes returns the interfaces that have routes from router advertisements, and that would ignore
-// the advertisements with forwarding on, because their accept_ra is 1.
-func (h *Host) linksWithRARoutes() []string {
-	facts, err := h.facts()
+// forwardingToPreserve6 returns the values that the IPv6 forwarding settings of single interfaces should have once
+// all.forwarding is off. An interface that is missing from the result, or that has "0", should not forward.
+func (h *Host) forwardingToPreserve6(changes []change) (map[setting]string, error) {
+	names, err := h.sys.links6()
 	if err != nil {
-		return nil // the caller is already reporting a more important error
+		return nil, err
 	}
-	var out []string
-	for r := range facts.Routes.hops() {
-		if r.Protocol == unix.RTPROT_RA && !slices.Contains(out, r.Interface) && h.sys.is(setting6(r.Interface, acceptRA), "1") {
-			out = append(out, r.Interface)
+	values := make(map[setting]string)
+	// Our write to all.forwarding has copied enabledByUs to every interface. Any other value but 0 shows that another
+	// program has enabled forwarding on that interface since, so the interface keeps that value.
+	for _, l := range names {
+		k := setting6(l, forwarding)
+		if current, err := h.sys.read(k); err == nil && current != enabledByUs && current != "0" {
+			values[k] = current
 		}
 	}
-	return out
+	// A journalled interface that still has enabledByUs gets back the value that it had before our write.
+	for _, c := range changes {
+		isInterfaceForwarding := c.key.family() == "ipv6" && c.key.leaf() == forwarding && c.key != allForwarding6
+		if isInterfaceForwarding && h.sys.is(c.key, enabledByUs) {
+			values[c.key] = c.old
+		}
+	}
+	return values, nil
 }

@@ -1,129 +1,26 @@
 package hostnet
 
 import (
+	"context"
 	"errors"
 	"fmt"
-	"io/fs"
-	"os"
-	"path/filepath"
+	"net/netip"
 	"slices"
 	"strconv"
-	"strings"
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 )
-
-// sysctls reads and writes kernel settings of the calling thread's namespace, including the pseudo settings for
-// interface features and proxy entries.
-type sysctls struct {
-	// withoutForce simulates a kernel before 6.17, which has no force_forwarding. Only tests set it.
-	withoutForce bool
-}
-
-func (s sysctls) path(k setting) string { return filepath.Join("/proc/sys", string(k)) }
-
-func (s sysctls) read(k setting) (string, error) {
-	if k.isFeature() {
-		return readFeature(k)
-	}
-	if k.isProxy() {
-		return readProxy(k)
-	}
-	b, err := os.ReadFile(s.path(k))
-	if err != nil {
-		return "", fmt.Errorf("read setting: %w", err)
-	}
-	return strings.TrimSpace(string(b)), nil
-}
-
-func (s sysctls) write(k setting, value string) error {
-	if k.isFeature() {
-		return writeFeature(k, value)
-	}
-	if k.isProxy() {
-		return writeProxy(k, value)
-	}
-	f, err := os.OpenFile(s.path(k), os.O_WRONLY, 0)
-	if err == nil {
-		_, err = f.WriteString(value)
-		err = errors.Join(err, f.Close())
-	}
-	if err != nil {
-		return fmt.Errorf("set %s to %s: %w", k, value, err)
-	}
-	return nil
-}
-
-// writable returns an error if this process may not write a setting. Most containers mount /proc/sys read-only.
-// It ignores all other errors, which the write itself reports.
-func (s sysctls) writable(k setting) error {
-	f, err := os.OpenFile(s.path(k), os.O_WRONLY, 0)
-	if errors.Is(err, unix.EROFS) || errors.Is(err, fs.ErrPermission) {
-		return err
-	}
-	if err == nil {
-		_ = f.Close() // nothing was written
-	}
-	return nil
-}
-
-// is reports whether a setting exists and has the value.
-func (s sysctls) is(k setting, value string) bool {
-	v, err := s.read(k)
-	return err == nil && v == value
-}
-
-// on reports whether a setting exists and has any value but 0.
-func (s sysctls) on(k setting) bool {
-	v, err := s.read(k)
-	return err == nil && v != "0"
-}
-
-// hasForceForwarding reports whether the kernel can forward IPv6 for single interfaces.
-func (s sysctls) hasForceForwarding() bool {
-	if s.withoutForce {
-		return false
-	}
-	_, err := os.Stat(s.path(setting6("all", forceForwarding)))
-	return err == nil
-}
-
-// links6 returns the names of the interfaces that have IPv6 settings, with
-// "default", in a fixed order.
-func (s sysctls) links6() ([]string, error) {
-	dir, err := os.ReadDir("/proc/sys/net/ipv6/conf")
-	if err != nil {
-		return nil, fmt.Errorf("read settings: %w", err)
-	}
-	var names []string
-	for _, e := range dir {
-		if e.Name() != "all" {
-			names = append(names, e.Name())
-		}
-	}
-	return names, nil
-}
-
-// ipv6 reports whether IPv6 works on the overlay interface, or will once it
-// exists.
-func (s sysctls) ipv6(link string) bool {
-	const leaf = "disable_ipv6"
-	if !s.is(setting6("all", leaf), "0") {
-		return false
-	}
-	v, err := s.read(setting6(link, leaf))
-	if errors.Is(err, fs.ErrNotExist) {
-		v, err = s.read(setting6("default", leaf))
-	}
-	return err == nil && v == "0"
-}
 
 // enabledByUs is the value that we write to switch forwarding on. The kernel takes every number but 0 for "on"
 // (IN_DEV_FORWARD in include/linux/inetdevice.h, and net/ipv6/addrconf.c). Other programs write 1, and
 // net.ipv4.ip_forward and net.ipv6.conf.all.forwarding copy their value to every interface. The value therefore shows
 // who has enabled a setting last, even if the setting was already on.
 var enabledByUs = strconv.Itoa(RouteProtocol)
+
+// Apply computes the complete list of the settings that it wants, restores the journalled settings that are not in the
+// list, and writes the others. The list must therefore also have the settings that an earlier Apply has changed, although
+// the kernel already shows the wanted value. The functions below recognise these settings by their journal entries.
 
 // forwardingSettings returns the settings that enable forwarding on links for the selected families, in the order in
 // which they have to be written.
@@ -165,12 +62,13 @@ func (h *Host) forwardingSettings6(links []netlink.Link) ([]wantedSetting, error
 	return h.globalForwardingSettings6(byUs)
 }
 
-// globalForwardingSettings6 enables all.forwarding, for kernels without force_forwarding. byUs says that we have
-// enabled it already.
-//
-// Every interface that accepts router advertisements gets accept_ra 2, so that it still accepts them as a router.
-// The default for new interfaces keeps its accept_ra: each new interface gets its own entry when Apply first sees it.
-// The interfaces that forwarded before are journalled, because switching all.forwarding on and off changes them too.
+// globalForwardingSettings6 returns the settings that enable all.forwarding, for kernels without force_forwarding.
+// byUs says that we have enabled all.forwarding already. The result has three parts, in this order:
+//  1. accept_ra 2 for every interface that accepts router advertisements, so that it still accepts them as a router.
+//     The default for new interfaces keeps its accept_ra: each new interface gets its own entry when Apply first sees it.
+//  2. A journal entry for each interface that forwarded before, because switching all.forwarding on and off overwrites
+//     the setting of that interface.
+//  3. all.forwarding itself.
 func (h *Host) globalForwardingSettings6(byUs bool) ([]wantedSetting, error) {
 	names, err := h.sys.links6()
 	if err != nil {
@@ -183,7 +81,7 @@ func (h *Host) globalForwardingSettings6(byUs bool) ([]wantedSetting, error) {
 	w := h.acceptRASettings(names, indexes)
 	for _, l := range names {
 		k := setting6(l, forwarding)
-		if !k.isManaged() {
+		if !k.isManaged() { // the journal cannot hold the name of this interface
 			continue
 		}
 		// While all.forwarding is ours, every interface forwards, and only the journal shows which forwarded before.
@@ -269,4 +167,73 @@ func (h *Host) writeSettings(settings []wantedSetting) error {
 		h.log.Info("setting changed", "setting", w.key, "value", w.value)
 	}
 	return errors.Join(errs...)
+}
+
+// sysctlsForOperator returns the sysctls that the operator has to set outside of a container, in place of the settings
+// in todo that this process cannot write. The overlay interface does not exist yet at that time, so its sysctls
+// are named with "default", which new interfaces inherit.
+func (h *Host) sysctlsForOperator(todo []wantedSetting) []string {
+	var out []string
+	add := func(k setting, value string) {
+		if s := k.sysctlName() + "=" + value; !slices.Contains(out, s) {
+			out = append(out, s)
+		}
+	}
+	for _, w := range todo {
+		const forward4 = setting("net/ipv4/ip_forward")
+		link := w.key.link()
+		if link == h.cfg.Link {
+			link = "default"
+		}
+		switch {
+		case w.key.isFeature(), w.key.isProxy(): // these are not in /proc/sys, so this process can set them
+		case w.key == allProxyNDP:
+			add(allProxyNDP, "1")
+		case w.key.leaf() == srcValidMark:
+			add(w.key.forLink(link), "1")
+		case w.key.family() == "ipv6": // all.forwarding enables IPv6 forwarding on every kernel
+			for _, l := range h.linksWithRARoutes() {
+				add(setting6(l, acceptRA), "2") // otherwise the interface would lose its routes from router advertisements
+			}
+			add(allForwarding6, "1")
+		case h.sys.on(forward4): // ip_forward is on, but forwarding is off for this interface
+			add(w.key.forLink(link), "1")
+		default: // switching ip_forward on enables IPv4 forwarding on every interface
+			add(forward4, "1")
+		}
+	}
+	return out
+}
+
+// linksWithRARoutes returns the interfaces that have routes from router advertisements, and that would ignore
+// the advertisements with forwarding on, because their accept_ra is 1.
+func (h *Host) linksWithRARoutes() []string {
+	facts, err := h.facts()
+	if err != nil {
+		return nil // the caller is already reporting a more important error
+	}
+	var out []string
+	for r := range facts.Routes.hops() {
+		if r.Protocol == unix.RTPROT_RA && !slices.Contains(out, r.Interface) && h.sys.is(setting6(r.Interface, acceptRA), "1") {
+			out = append(out, r.Interface)
+		}
+	}
+	return out
+}
+
+// ForwardsForOthers reports whether another program has enabled forwarding on an interface, for the family of p.
+func (h *Host) ForwardsForOthers(link string, p netip.Prefix) bool {
+	if h.lock(context.Background()) != nil {
+		return false
+	}
+	defer h.unlock()
+	keys := []setting{setting4(link, forwarding)}
+	if p.Addr().Is6() {
+		keys = []setting{allForwarding6, setting6(link, forceForwarding)}
+	}
+	// A setting is another program's if it is on, and we have either not written it or written another value.
+	return slices.ContainsFunc(keys, func(k setting) bool {
+		ours := h.journal.find(k)
+		return h.sys.on(k) && (ours == nil || !h.sys.is(k, ours.new))
+	})
 }

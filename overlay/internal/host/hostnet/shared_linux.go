@@ -18,9 +18,9 @@ import (
 // The copy must not make this host answer ARP. Otherwise two hosts of the LAN would answer once the address has moved to
 // another gateway. ARP replies depend on the local route alone (arp_process in net/ipv4/arp.c).
 //
-// An address on another tunnel does not count. This function also runs for attached interfaces, so two tunnels would
-// both delete their local route. The kernel would then refuse every route with that source (fib_valid_prefsrc in
-// net/ipv4/fib_semantics.c).
+// An address that only another tunnel has too keeps its local route. This function also runs for the tunnel interfaces of
+// attached peers (OpenVPN and plain WireGuard), so both tunnels would otherwise delete their local route. The kernel would
+// then refuse every route with that source (fib_valid_prefsrc in net/ipv4/fib_semantics.c).
 func (h *Host) deleteSharedLocalRoutes(l netlink.Link, wanted []netip.Prefix) error {
 	if !slices.ContainsFunc(wanted, func(p netip.Prefix) bool { return p.Addr().Is4() }) {
 		return nil

@@ -28,6 +28,7 @@ func (s store) load() (*journal, error) {
 	if err := checkDirectory(filepath.Dir(s.path)); err != nil {
 		return nil, err
 	}
+	// O_NOFOLLOW refuses a symbolic link, and O_NONBLOCK keeps a FIFO at this path from blocking the call.
 	f, err := os.OpenFile(s.path, os.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
@@ -85,7 +86,8 @@ func checkFile(f *os.File) error {
 	return nil
 }
 
-// checkDirectory refuses a directory in which others may replace our files.
+// checkDirectory refuses a directory in which others may replace our files: it is writable by its group or by all users,
+// and lacks the sticky bit.
 func checkDirectory(dir string) error {
 	info, err := os.Stat(dir)
 	if err != nil {

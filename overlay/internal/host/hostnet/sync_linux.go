@@ -90,8 +90,8 @@ func (h *Host) ensureRoute(have []netlink.Route, want netlink.Route) error {
 	return nil
 }
 
-// sameRoute compares the attributes that we set, apart from prefix and metric. The kernel lists the loopback interface
-// for an IPv6 route that was added without an interface.
+// sameRoute compares the attributes that we set, apart from prefix and metric. It ignores the interface if want has none,
+// because the kernel lists the loopback interface for an IPv6 route that was added without an interface.
 func sameRoute(have, want netlink.Route) bool {
 	return (want.LinkIndex == 0 || have.LinkIndex == want.LinkIndex) &&
 		have.Src.Equal(want.Src) && have.Gw.Equal(want.Gw) &&
@@ -162,6 +162,7 @@ func newRule(family, table, priority int) *netlink.Rule {
 // syncRules makes want the only rules that name table. have are all present rules of the family.
 // syncRules adds before it removes, so that no packet leaks in between, and continues after errors.
 func (h *Host) syncRules(table int, have []netlink.Rule, want []*netlink.Rule) (addErr, removeErr error) {
+	// stale starts with all rules for the table, and loses each rule that turns out to be wanted.
 	stale := slices.DeleteFunc(slices.Clone(have), func(r netlink.Rule) bool { return r.Table != table })
 	for _, w := range want {
 		if i := slices.IndexFunc(stale, func(r netlink.Rule) bool { return sameRule(r, *w) }); i >= 0 {

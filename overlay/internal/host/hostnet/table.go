@@ -62,8 +62,10 @@ func (t RouteTable) With(r HostRoute) RouteTable {
 }
 
 // replace returns a copy of the table in which routes are the only routes to p. It sorts and retains the slice.
+// The Persist methods of package lpm leave the original table unchanged, and share its memory.
 func (t RouteTable) replace(p netip.Prefix, routes []HostRoute) RouteTable {
 	t.byHop = slices.Clone(t.byHop)
+	// In the index by hop, remove p from the hops of its old routes, and then add p to the hops of its new routes.
 	for _, r := range t.exact(p) {
 		if i, found := t.findHop(hopOf(r)); found {
 			t.byHop[i].to = t.byHop[i].to.DeletePersist(p)

@@ -39,7 +39,8 @@ func virtualsOf(names map[int]string, all []kind) (classes []Virtual) {
 // card is the kind of a network card, and of the loopback interface.
 const card = "device"
 
-// withCards gives the kind of a network card to the interfaces that a container has in place of network cards.
+// withCards returns a copy of all in which each veth interface named eth* counts as a network card. Inside a container,
+// such an interface takes the place of a network card.
 func withCards(names map[int]string, all []kind) []kind {
 	all = slices.Clone(all)
 	for i, k := range all {

@@ -92,6 +92,7 @@ func (h *Host) listen(ctx context.Context, changed func()) error {
 	for b := make([]byte, maxDatagram); ; {
 		n, err := socket.Read(b)
 		switch {
+		// An irrelevant change makes no caller read the mirror, whose own socket would overrun unless it is emptied here.
 		case err == nil && !h.routes.isRelevant(b[:n]):
 			h.routes.poll()
 		case err == nil, errors.Is(err, unix.ENOBUFS): // after ENOBUFS notifications are lost, but the socket still works
@@ -106,7 +107,7 @@ func (h *Host) listen(ctx context.Context, changed func()) error {
 func (m *mirror) isRelevant(b []byte) bool {
 	for message := range messages(b) {
 		switch message.kind {
-		case unix.RTM_NEWNEXTHOP: // the kernel also reports the routes that use the next hop
+		case unix.RTM_NEWNEXTHOP: // ignored, because the kernel also reports the routes that use the next hop
 		case unix.RTM_NEWROUTE, unix.RTM_DELROUTE:
 			r, inMainTable := parseRoute(message.body)
 			isRead := inMainTable && (r.protocol == RouteProtocol || m.includes(r))
