@@ -52,6 +52,7 @@ func (a *udpClient) ask(ctx context.Context, at Route, q query) error {
 		if _, err := conn.WriteTo(q.requests[min(try, len(q.requests)-1)], to); err != nil {
 			return silentIfRefused(err)
 		}
+		// Read until the reply comes, or until the deadline of this try has passed.
 		for {
 			n, from, err := conn.ReadFrom(buf)
 			if ctx.Err() != nil {

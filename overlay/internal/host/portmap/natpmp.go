@@ -45,6 +45,7 @@ func pmpRequest(op byte, internal, external uint16, seconds uint32) []byte {
 //	0        1        2        4                 8
 //	version  128+op   result   epoch             address (4); or internal, external (2 each), lifetime (4)
 func parsePMP(b []byte) (a pmpAnswer, ok bool) {
+	// NAT-PMP has version 0, and marks a response with the same bit of the opcode as PCP.
 	if len(b) < 8 || b[0] != 0 || b[1]&pcpReply == 0 {
 		return a, false
 	}
@@ -87,6 +88,7 @@ func (p *natpmp) method() Method { return NATPMP }
 
 // exchange sends a request and returns the response. A result code other than success becomes the error.
 func (p *natpmp) exchange(ctx context.Context, at Route, request []byte) (a pmpAnswer, err error) {
+	// A response belongs to the request if it has the same operation and, for a granted mapping, our port.
 	accept := func(b []byte) (ok bool) {
 		a, ok = parsePMP(b)
 		if !ok || a.op != request[1] {
@@ -107,6 +109,7 @@ func (p *natpmp) exchange(ctx context.Context, at Route, request []byte) (a pmpA
 	return a, nil
 }
 
+// acquire needs two requests, because the response to pmpMap has the external port, but not the external address.
 func (p *natpmp) acquire(ctx context.Context, at Route, suggested netip.AddrPort) (lease, error) {
 	outside, err := p.exchange(ctx, at, pmpRequest(pmpAddress, 0, 0, 0))
 	if err != nil {
@@ -122,6 +125,7 @@ func (p *natpmp) acquire(ctx context.Context, at Route, suggested netip.AddrPort
 	return lease{netip.AddrPortFrom(outside.address, a.external), a.lifetime}, nil
 }
 
+// release requests the mapping with the external port 0 and the lifetime 0, which deletes it (RFC 6886, section 3.4).
 func (p *natpmp) release(ctx context.Context, at Route) error {
 	_, err := p.exchange(ctx, at, pmpRequest(pmpMap, p.port, 0, 0))
 	return err

@@ -131,6 +131,7 @@ func (p *pcp) acquire(ctx context.Context, at Route, suggested netip.AddrPort) (
 	return lease{a.external, time.Duration(a.lifetime) * time.Second}, nil
 }
 
+// release requests the mapping with the lifetime 0, which deletes it.
 func (p *pcp) release(ctx context.Context, at Route) error {
 	_, err := p.exchange(ctx, at, 0, anyExternal)
 	return err

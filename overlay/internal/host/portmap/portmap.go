@@ -1,6 +1,8 @@
 // Package portmap keeps a port mapping for one UDP port on the NAT router of this host, by PCP (RFC
 // 6887), NAT-PMP (RFC 6886) or UPnP (Internet Gateway Device), whichever the router supports.
 //
+// In this package, "gateway" means that router, which is the default gateway of this host, and not a gateway of the mesh.
+//
 // The package talks only to the default gateway. It counts packets from other hosts, but accepts no mapping from them,
 // and it contacts no other address that the gateway names. Otherwise an attacker on the LAN could make this host
 // send requests to any target.
@@ -34,8 +36,8 @@ const (
 	// after a crash.
 	lifetime = 10 * time.Minute
 	// refreshInterval is the longest pause between renewals. A renewal restores a mapping that the router has lost, and
-	// reveals a new external address. The epoch of PCP and NAT-PMP is no substitute: miniupnpd 2.3.1 resets its epoch in
-	// neither case if system_uptime=yes is set, as on Debian.
+	// reveals a new external address. The epoch field of PCP and NAT-PMP should signal both events, but is no substitute:
+	// miniupnpd 2.3.1 does not reset its epoch for either event if system_uptime=yes is set, as on Debian.
 	refreshInterval = 10 * time.Second
 	// minRefreshInterval is the shortest pause between renewals, however short the lease is (RFC 6887, section 11.2.1).
 	minRefreshInterval = 4 * time.Second
@@ -100,8 +102,10 @@ type lease struct {
 // errSilent means that the gateway does not answer a protocol, or does not support its version.
 var errSilent = errors.New("no answer")
 
-// Mapper keeps the port mapped while it runs. Run checks the default route every few seconds. Whenever a request is due,
-// it tries the protocols in turn; the same search creates a mapping and renews it.
+// Mapper keeps the port mapped while it runs. Run checks the default route every few seconds.
+// Whenever a request is due, Run starts a search: it tries the protocols in turn until the gateway grants a mapping.
+// A search both creates and renews the mapping. After a success, the next search is due within refreshInterval.
+// After a failure, it is due after a backoff.
 type Mapper struct {
 	cfg     Config
 	methods []protocol
@@ -197,11 +201,13 @@ func (m *Mapper) step(ctx context.Context) {
 // search tries each protocol until the gateway grants or renews the mapping, starting with the protocol that worked last.
 // If all protocols fail, State still shows an earlier mapping until that mapping expires.
 func (m *Mapper) search(ctx context.Context) {
+	// Ask for the external address and port that this router has granted before, so that the endpoint stays the same.
+	// Without an earlier mapping, ask for the same port number as on this host.
 	suggested := netip.AddrPortFrom(netip.IPv4Unspecified(), m.cfg.Port)
 	if m.route == m.mappedRoute {
 		suggested = m.external
 	}
-	var refusal error
+	var refusal error // the first error other than errSilent
 	for _, f := range m.order() {
 		got, err := f.acquire(ctx, m.route, suggested)
 		if ctx.Err() != nil {
@@ -222,6 +228,7 @@ func (m *Mapper) search(ctx context.Context) {
 			refusal = fmt.Errorf("%s: %w", f.method(), err)
 		}
 	}
+	// All protocols have failed.
 	s := State{Gateway: m.route.Gateway}
 	m.held = m.held && time.Now().Before(m.expires)
 	if m.held {
@@ -282,6 +289,7 @@ func (m *Mapper) handleLease(ctx context.Context, got lease) {
 	m.external = got.external
 	m.backoff = minBackoff
 	m.expires = now.Add(got.lifetime)
+	// Renew after half of the lease, within the bounds minRefreshInterval and refreshInterval.
 	m.due = now.Add(max(min(got.lifetime/2, refreshInterval), minRefreshInterval))
 	m.publish(s)
 }

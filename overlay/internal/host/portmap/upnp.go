@@ -21,7 +21,8 @@ const (
 
 var errTaken = errors.New("its ports are mapped to another host")
 
-// upnp speaks to an Internet Gateway Device.
+// upnp speaks to an Internet Gateway Device. It first discovers the router's WAN service, an HTTP endpoint that manages
+// the port mappings. Discovery takes several requests, so a renewal goes straight to the known service.
 type upnp struct {
 	*udpClient
 	port uint16 // the UDP port of this host
@@ -90,10 +91,11 @@ func (u *upnp) discoverAndMap(ctx context.Context, at Route, port uint16) (lease
 }
 
 // ensureMapping makes sure that an external port is mapped to this host, and returns the remaining lease; 0 means permanent.
-// It requests our own mapping again only if that is missing or disabled, or if about half of its lease has passed.
-//
-// A mapping that was configured by hand stays as it is. If it leads to this host, it is used; otherwise the error is
-// errTaken. The function checks this itself, because some routers give a port to the last client that asks.
+// It first reads the router's entry for the port, because some routers give a port to the last client that asks:
+//   - An entry that is not ours, such as one configured by hand, stays as it is. If that entry is enabled and leads to
+//     this host's port, it is used. Otherwise the error is errTaken.
+//   - Our own entry is requested again only if it is missing or disabled, if its age is unknown, or if about half of its
+//     lease has passed.
 func (u *upnp) ensureMapping(ctx context.Context, service *wanService, at Route, port uint16) (time.Duration, error) {
 	local := netip.AddrPortFrom(at.Local, u.port)
 	e, err := service.entry(ctx, port)
@@ -115,6 +117,7 @@ func (u *upnp) ensureMapping(ctx context.Context, service *wanService, at Route,
 	}
 	granted := lifetime
 	err = service.addMapping(ctx, port, local, granted)
+	// Some routers grant only permanent mappings, which have the lease 0.
 	if c := upnpErrorCode(err); c == upnpOnlyPermanent || c == upnpInvalidArgs {
 		granted = 0
 		err = service.addMapping(ctx, port, local, granted)

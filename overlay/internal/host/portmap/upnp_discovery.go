@@ -42,8 +42,11 @@ var wanTypes = [...]string{
 // errElsewhere means that the router has named a URL on another host than itself.
 var errElsewhere = errors.New("it points to another host")
 
-// discover returns a WAN service of the gateway, and its external address. It prefers the first service with a public
-// address to the first service with any address, because routers also list their uplinks for telephony and television.
+// discover returns a WAN service of the gateway, and its external address. A WAN service manages the port mappings of
+// one uplink. An SSDP search yields the URL of the device description, and that XML document lists the services.
+//
+// discover prefers the first service with a public address to the first service with any address, because routers also
+// list their uplinks for telephony and television.
 func (u *upnp) discover(ctx context.Context, at Route) (best *wanService, address netip.Addr, err error) {
 	location, err := u.findDescription(ctx, at)
 	if err != nil {
@@ -89,6 +92,7 @@ func (u *upnp) findDescription(ctx context.Context, at Route) (*url.URL, error) 
 	var location *url.URL // from the gateway's address
 	var floating *url.URL // from the first other host that names itself
 	err := u.ask(ctx, at, query{
+		// The first two tries search for the UPnP name of the device, and the third try for its TR-064 name.
 		port: ssdpPort, requests: [][]byte{search(upnpDevice), search(upnpDevice), search(dslForumDevice)},
 		accept: func(b []byte) bool {
 			location = parseLocation(b)
