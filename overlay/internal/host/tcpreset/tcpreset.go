@@ -2,6 +2,8 @@
 //
 // A host accepts only a reset with its exact next sequence number (RFC 5961, section 3.2), and conntrack does not tell that
 // number. But a host answers any SYN of an open connection with a challenge ACK (section 4.2), which has the number.
+// To reset a connection, the package therefore sends a SYN to the local end, captures the challenge ACK, and sends a reset
+// with the number from that ACK.
 //
 // The segments leave through a raw socket with the addresses that the remote end uses. They match the conntrack entry of
 // their connection, so the kernel applies its NAT. Everything happens in the network namespace of the calling thread.

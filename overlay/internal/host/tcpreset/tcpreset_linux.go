@@ -76,6 +76,7 @@ func resetBatch(s *sender, batch []Connection) (unanswered []Connection, _ error
 			continue
 		}
 		ends, acknowledged, ok := parseACK(b[:n])
+		// The socket captures on all interfaces, so it may see the ACK before or after NAT.
 		i := slices.IndexFunc(unanswered, func(c Connection) bool { return ends == c.Inner || ends == c.Outer })
 		if !ok || i < 0 {
 			continue
@@ -121,8 +122,8 @@ func portFilter(batch []Connection) []bpf.Instruction {
 	program := []bpf.Instruction{
 		bpf.LoadExtension{Num: bpf.ExtProto}, // A = the EtherType
 		bpf.LoadConstant{Dst: bpf.RegX, Val: header.IPv6MinimumSize},
-		bpf.JumpIf{Val: unix.ETH_P_IPV6, SkipTrue: 3},
-		bpf.JumpIf{Val: unix.ETH_P_IP, SkipTrue: 1},
+		bpf.JumpIf{Val: unix.ETH_P_IPV6, SkipTrue: 3}, // IPv6: go on at LoadIndirect
+		bpf.JumpIf{Val: unix.ETH_P_IP, SkipTrue: 1},   // IPv4: go on at LoadMemShift
 		bpf.RetConstant{},         // drop a packet that is not IP
 		bpf.LoadMemShift{},        // X = the length of the IPv4 header
 		bpf.LoadIndirect{Size: 4}, // A = the source and the destination port
@@ -133,7 +134,7 @@ func portFilter(batch []Connection) []bpf.Instruction {
 			program = append(program, bpf.JumpIf{Val: ports, SkipFalse: 1}, bpf.RetConstant{Val: snapLength})
 		}
 	}
-	return append(program, bpf.RetConstant{})
+	return append(program, bpf.RetConstant{}) // drop all other packets
 }
 
 // sender has a raw socket for each address family that it has used. The zero value is ready.
