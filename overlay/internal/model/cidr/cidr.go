@@ -16,7 +16,7 @@ func CoveredBy(p netip.Prefix, list []netip.Prefix) bool {
 	return slices.ContainsFunc(list, func(outer netip.Prefix) bool { return Covers(outer, p) })
 }
 
-// Sorted returns prefixes in the order of a certificate, without duplicates.
+// Sorted returns prefixes without duplicates, in the order of netip.Prefix.Compare, which certificates use too.
 func Sorted(prefixes []netip.Prefix) []netip.Prefix {
 	out := slices.Clone(prefixes)
 	slices.SortFunc(out, netip.Prefix.Compare)
@@ -34,7 +34,7 @@ func Normalize(prefixes []netip.Prefix) []netip.Prefix {
 	return out
 }
 
-// Without returns the prefixes that lie within no prefix of list.
+// Without returns the prefixes that lie within no prefix of list. Unlike Difference, it never splits a prefix.
 func Without(prefixes, list []netip.Prefix) []netip.Prefix {
 	return slices.DeleteFunc(slices.Clone(prefixes), func(p netip.Prefix) bool { return CoveredBy(p, list) })
 }
@@ -42,6 +42,7 @@ func Without(prefixes, list []netip.Prefix) []netip.Prefix {
 // Intersect returns the addresses that both lists have, sorted.
 func Intersect(a, b []netip.Prefix) []netip.Prefix {
 	var out []netip.Prefix
+	// If two prefixes overlap, one lies within the other, and the smaller prefix is their intersection.
 	for _, p := range slices.Concat(a, b) {
 		if CoveredBy(p, a) && CoveredBy(p, b) {
 			out = append(out, p)
