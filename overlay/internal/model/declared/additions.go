@@ -10,7 +10,7 @@ type Addition struct {
 	Pool    *SitePool `json:"pool,omitempty"`
 }
 
-// Additions returns the gateways and pools of after that before lacks or has with other grants.
+// Additions returns the gateways and pools that are new in after, and the gateways whose grants differ from before.
 func Additions(before, after []Site) (additions []Addition) {
 	gateways := make(map[string]Gateway)
 	pools := make(map[SitePool]bool)
@@ -44,6 +44,7 @@ func Additions(before, after []Site) (additions []Addition) {
 func Undo(sites []Site, additions []Addition) []Site {
 	original := make(map[string]*Gateway) // by name; nil for a new gateway
 	added := make(map[SitePool]bool)
+	// The loop runs backwards, so that the first addition of a gateway overwrites the later ones.
 	for _, a := range slices.Backward(additions) {
 		if a.Pool != nil {
 			added[*a.Pool] = true
@@ -51,7 +52,7 @@ func Undo(sites []Site, additions []Addition) []Site {
 			original[a.Gateway] = a.Before
 		}
 	}
-	out := []Site{}
+	out := []Site{} // not nil, which would mean that nothing is said about membership
 	for _, s := range sites {
 		kept := Site{Name: s.Name}
 		for _, g := range s.Gateways {

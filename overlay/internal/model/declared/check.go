@@ -13,7 +13,7 @@ import (
 // and pools. It returns the first error.
 func Check(sites []Site) error {
 	seen := make(map[string]bool)
-	// checkEntry checks the name of a site, gateway or pool, and that its description what appears only once.
+	// checkEntry checks the name of a site, gateway or pool, and refuses a duplicate. what identifies the entry, as in "site lima".
 	checkEntry := func(what, name string) error {
 		if err := wire.CheckName(name); err != nil {
 			return fmt.Errorf("%.200s: %w", what, err)

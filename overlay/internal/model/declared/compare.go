@@ -40,8 +40,12 @@ type Comparison struct {
 // Incomplete is the warning about a list of connections that policy.Diff has cut short.
 const Incomplete = "the list of connections is not complete, because the members and rules have too many combinations"
 
-// Compare checks the description after, and returns its differences from the description before. It needs no running
-// mesh: it builds the members from the sites of the descriptions, and stand-ins represent the other organisations.
+// Compare checks the description after, and returns its differences from the description before: the lines that change,
+// and the connections that the ACL then allows or denies differently. The check fails for an ACL that does not parse,
+// that names an unknown site or organisation, or that fails its own tests.
+//
+// Compare needs no running mesh. It builds the members from the sites of the descriptions. A file does not describe other
+// organisations, so invented members, the stand-ins, represent them.
 func Compare(ctx context.Context, before, after Organisation, beforeSource, afterSource Source) (Comparison, error) {
 	if before.Name != after.Name {
 		return Comparison{}, fmt.Errorf("%s is for organisation %s, and %s is for %s", beforeSource.File, before.Name, afterSource.File, after.Name)
@@ -88,7 +92,7 @@ func Compare(ctx context.Context, before, after Organisation, beforeSource, afte
 	return out, ctx.Err()
 }
 
-// state returns the description as an argument of policy.Diff. The default verdict follows the rules of the ACL.
+// state returns the description as an argument of policy.Diff. The boundary's rules for the default verdict come last.
 func (o Organisation) state(m policy.Mesh, acl *policy.File) policy.State {
 	return policy.State{Mesh: m, Rules: slices.Concat(acl.Rules, o.Boundary.Rules(o.Name)), Imports: withStandIns(o.Boundary.Imports)}
 }
@@ -98,21 +102,21 @@ func (o Organisation) mesh(others []policy.Member) policy.Mesh {
 	m := policy.Mesh{Organisation: o.Name, Internet: site.Internet, Members: slices.Clone(others)}
 	add := func(member policy.Member) {
 		member.Default = o.Boundary.Rules(o.Name)
-		member.HasDocument = true
+		member.HasDocument = true // the member's rules come from an organisation file
 		m.Members = append(m.Members, member)
 	}
 	for _, s := range o.Sites {
 		for _, g := range s.Gateways {
 			member := newMember(o.Name, s.Name, g.Name, g.Prefixes)
 			member.Domains = g.Domains
-			if g.Exit {
+			if g.Exit { // for an exit node, every destination is the internet, except private ranges and its own prefixes
 				member.NotInternet = cidr.Normalize(slices.Concat(site.Private, g.Prefixes))
 			}
 			add(member)
 		}
 		for _, p := range s.Pools {
 			member := newMember(o.Name, s.Name, SitePool{s.Name, p}.String(), p.Prefixes())
-			member.Standalone = true
+			member.Standalone = true // the members of a pool are not connected to the networks of their site
 			add(member)
 		}
 	}

@@ -3,6 +3,16 @@
 //
 // A description is split into lines ([Line]), each of which is one statement, such as a rule or a grant.
 // [Changes] lists the lines in which two descriptions differ, and a [History] records who has changed which lines.
+//
+// # Terms
+//
+//   - An organisation is a part of a mesh with its own address range, issuers and ACL.
+//   - An issuer is a gateway that admits, renews and revokes members. A ticket is a token with which a member joins.
+//   - A grant is a prefix, a role (relay or exit) or a DNS domain that a certificate gives to a gateway.
+//   - A pool numbers the members that join with a reusable or ephemeral ticket, and may assign their addresses.
+//   - An ephemeral member is a member only while it runs. A leaf is an ephemeral member that connects on demand.
+//   - The boundary says whether other organisations are denied by default, and which of their prefixes and domains
+//     are accepted (the imports).
 package declared
 
 import (
@@ -99,7 +109,8 @@ func (p Pool) Prefixes() []netip.Prefix {
 	return []netip.Prefix{p.Prefix}
 }
 
-// Fits reports whether a permanent gateway has a name and an address that the pool assigns.
+// Fits reports whether a permanent gateway could be a member of the pool: its name is the pool's name with a number, such
+// as "web-3", and it has an address from the pool's prefix, if there is one. No permanent gateway fits an ephemeral pool.
 func (p Pool) Fits(g Gateway) bool {
 	number, hasName := strings.CutPrefix(g.Name, p.Name+"-")
 	isNumbered := hasName && strings.Trim(number, "0123456789") == ""

@@ -5,7 +5,8 @@ import (
 	"slices"
 )
 
-// WithoutFile returns the sites without the grants and pools that the entry file has added and no later file has changed.
+// WithoutFile returns the sites without the grants and pools that an applied file has added, so that an issuer can
+// withdraw them. file is the history entry of that file. A line that a later file has changed stays.
 // The gateways stay members, because a later file can give a grant back, but cannot undo a revocation.
 // The second result has the lines that are left out.
 func (h History) WithoutFile(sites []Site, file Entry) (kept []Site, lines []LineID) {
@@ -17,7 +18,7 @@ func (h History) WithoutFile(sites []Site, file Entry) (kept []Site, lines []Lin
 		}
 		return added[l.ID()]
 	}
-	kept = []Site{}
+	kept = []Site{} // not nil, which would mean that nothing is said about membership
 	for _, s := range sites {
 		rest := Site{Name: s.Name}
 		for _, g := range s.Gateways {
@@ -35,7 +36,7 @@ func (h History) lastChangedBy(file Entry) map[LineID]bool {
 	lines := setOf(file.Lines)
 	for _, e := range h.Entries {
 		isFile := e.Copy != Copy{} || e.Policy != nil || e.RolledBack
-		isLater := compareEntries(e, file) < 0
+		isLater := compareEntries(e, file) < 0 // the latest entry sorts first
 		if !isFile || !isLater {
 			continue
 		}

@@ -13,8 +13,14 @@ import (
 	"time"
 )
 
-// History says who has changed which lines of an organisation (docs/decisions/0019-apply-is-one-transaction.md). The issuers
-// replicate it in their ledger, so its JSON form is stored. A History is immutable. The zero value knows nothing.
+// History says who has changed which lines of an organisation (docs/decisions/0019-apply-is-one-transaction.md).
+//
+// It keeps an outdated file from silently undoing a later change. An exported file carries its Base, the version of the
+// history at the time of the export. Suppose that one operator exports a file, and another operator then adds a rule.
+// Applying the first file would remove that rule. Reversals detects this, because the rule's line has changed after the base.
+//
+// The issuers replicate the history in their ledger, so its JSON form is stored. A History is immutable.
+// The zero value knows nothing.
 type History struct {
 	Version Version  `json:"version,omitempty"`
 	Lines   []LineID `json:"lines,omitempty"`   // all lines of the organisation at Version
@@ -42,7 +48,7 @@ type Author struct {
 	Policy     []byte   `json:"policy,omitempty"`     // the trust.PolicyStamp of the policy that was signed for the file
 }
 
-// Copy identifies a working copy of a file.
+// Copy identifies a working copy of a file: one export, as one user keeps it in one place.
 type Copy struct {
 	Export string `json:"export,omitempty"` // the Base.Export of the file
 	Name   string `json:"name,omitempty"`   // such as the user and the directory
@@ -79,6 +85,7 @@ func (h History) Join(other History) History {
 	out.Entries = slices.Concat(h.Entries, other.Entries)
 	slices.SortFunc(out.Entries, compareEntries)
 	out.Entries = slices.CompactFunc(out.Entries, func(a, b Entry) bool { return compareEntries(a, b) == 0 })
+	// Find the latest entry that exceeds a size limit. That entry and all older entries are dropped.
 	lines := 0
 	for i, e := range out.Entries {
 		lines += len(e.Lines)
@@ -103,8 +110,9 @@ func compareEntries(a, b Entry) int {
 	)
 }
 
-// Observe returns the history updated to the present lines of the organisation. author.Lines are the lines that the author
-// intended to change. A changed line among them is attributed to the author, and any other changed line to the other commands.
+// Observe compares the present lines of the organisation with h.Lines, and returns the history with entries for the difference.
+// author.Lines are the lines that the author intended to change. The changed lines among them form the author's entry.
+// All other changed lines form an entry without an author, which stands for other commands.
 func (h History) Observe(present []Line, author Author, now time.Time) History {
 	ids := IDs(present)
 	if h.Version == 0 { // the first observation records the lines, and no change
@@ -148,8 +156,10 @@ type Reversal struct {
 	Stale bool
 }
 
-// Reversals takes the changes of the file that by describes, and returns those whose line another file or a command has
-// changed since base.
+// Reversals returns those changes of a file that would undo the work of another file or of a command. by describes the
+// file, and base is the version from which the file was made.
+//
+// A change is a reversal if the latest entry for its line is newer than base, and is not from the same file.
 // If entries after base were dropped, a change of a line without an entry counts as a reversal too.
 func (h History) Reversals(changes []Change, by Author, base Version) (reversals []Reversal) {
 	// A script may keep the same base for more changes than the history holds. If its working copy still has an entry,

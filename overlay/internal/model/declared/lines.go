@@ -8,6 +8,7 @@ import (
 )
 
 // Line is one statement about an organisation, such as a rule or a grant. The layout of a file does not change its lines.
+// Examples of Text are "issuer gw-zurich", "default: deny" and "grant to gw-lima: relay".
 type Line struct {
 	Text   string
 	Holder string // the gateway or pool that the line is about, if any
@@ -17,7 +18,8 @@ type Line struct {
 // LineID is a hash of a Line.
 type LineID string
 
-// aclMark begins the ID of a line of the ACL. Base64 does not have this character.
+// aclMark begins the ID of a line of the ACL, so that the ID alone shows whether the position of the line matters.
+// Base64 does not have this character.
 const aclMark = "."
 
 // ID returns the hash of the line.
@@ -136,14 +138,15 @@ func Changes(before, after Organisation) (changes []Change) {
 	for _, l := range slices.Concat(old, next) {
 		if edit, differs := edits[l.ID()]; differs {
 			changes = append(changes, Change{edit, l})
-			delete(edits, l.ID())
+			delete(edits, l.ID()) // a moved line is in both lists, and is reported once
 		}
 	}
 	return changes
 }
 
-// editsBetween returns the edit of each line that differs between two lists. A line of the ACL counts as moved if its
-// position among the ACL lines that both lists have differs. The reverse comparison therefore finds the same lines.
+// editsBetween returns the edit of each line that differs between two lists. A line that only one list has is added or
+// removed. To find moved lines, the function takes the ACL lines that both lists have, and compares their positions.
+// If two rules are swapped, both count as moved. Comparing after with before therefore finds the same lines.
 func editsBetween(before, after []LineID) map[LineID]Edit {
 	edits := make(map[LineID]Edit)
 	// commonRules returns the ACL lines of list that other has too, without duplicates.
@@ -181,6 +184,7 @@ func setOf(ids []LineID) map[LineID]bool {
 
 // OnlyCloses reports whether the change adds a denial or removes a permission, and so cannot open a connection.
 func (c Change) OnlyCloses() bool {
+	// The verdict is the first word of a rule, after an optional "outbound", or the value in the line "default: ...".
 	verdict, _, _ := strings.Cut(strings.TrimPrefix(strings.TrimPrefix(c.Text, "outbound "), "default: "), " ")
 	addsDenial := c.Edit == Added && verdict == "deny"
 	removesPermission := c.Edit == Removed && verdict == "allow"

@@ -56,7 +56,8 @@ func standIns(before, after Organisation, old, next *policy.File) (members []pol
 // each stand-in to its organisation; the stand-in for a whole organisation has the site name "org:NAME".
 // prefixes are the prefixes in the rules that overlap no grant of the organisation.
 //
-// A site that only a new rule names may be a typo. It gets no stand-in, unless its organisation is named too.
+// A site that only a rule of next names may be a typo. It gets no stand-in, unless its organisation is named too.
+// Compare then reports the site as unknown.
 func foreignEnds(before, after Organisation, old, next *policy.File) (owners map[string]string, prefixes []netip.Prefix) {
 	ownSites := make(map[string]bool)
 	var ownGrants []netip.Prefix
@@ -69,14 +70,15 @@ func foreignEnds(before, after Organisation, old, next *policy.File) (owners map
 	for i, r := range slices.Concat(oldRules, nextRules) {
 		isOldRule := i < len(oldRules)
 		remote := remoteEnd(r)
+		// The organisation of the remote end is named by the rule itself, or else by the later ACL for that site name.
 		organisation := cmp.Or(remote.Organisation, next.Sites[remote.Site], next.Qualified[remote.Site])
 		switch {
 		case remote.Prefix.IsValid() && !slices.ContainsFunc(ownGrants, remote.Prefix.Overlaps):
 			prefixes = append(prefixes, remote.Prefix)
 		case organisation == after.Name, ownSites[remote.Site], !remote.Named(): // no foreign site or organisation is named
-		case remote.Site == "":
+		case remote.Site == "": // the rule names a whole organisation
 			owners["org:"+organisation] = organisation
-		case organisation != "" || isOldRule:
+		case organisation != "" || isOldRule: // the rule names a foreign site
 			owners[remote.Site] = cmp.Or(organisation, owners[remote.Site], unnamed)
 		}
 	}
