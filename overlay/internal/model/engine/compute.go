@@ -15,8 +15,8 @@ import (
 // Compute decides which peers and routes this gateway should have. Equal inputs give equal outputs, whatever the order of
 // the announcements. Compute refuses malformed prefixes and never panics. Safe for concurrent use.
 //
-// It chooses the peers first. Each announced route then becomes an offer, or is recorded as refused, conflicting or
-// standby. Finally the best offer for each prefix becomes a route, and the exit is chosen.
+// It chooses the peers first. Each announced route then becomes an offer, a candidate for its prefix, or is recorded as
+// refused, conflicting or standby. Finally the best offer for each prefix becomes a route, and the exit is chosen.
 func Compute(in Inputs) Desired {
 	c := computations.Get().(*computation)
 	defer computations.Put(c)
@@ -126,6 +126,7 @@ func (c *computation) choosePeers() {
 	if c.self != nil {
 		c.keys[c.self.WireGuard] = c.self
 	}
+	// c.known is ascending by ID, so the gateway with the lower ID takes a key first.
 	for _, a := range c.known {
 		if a.Left || a.ID == c.in.Self || !c.in.Proven[a.ID] || a.WireGuard == (trust.ExchangeKey{}) {
 			continue
@@ -136,6 +137,7 @@ func (c *computation) choosePeers() {
 		}
 		c.keys[a.WireGuard] = a
 		p := Peer{ID: a.ID, Name: a.Name, Site: a.Site, WireGuard: a.WireGuard}
+		// A gateway with an unusable overlay address still becomes a peer, but without that address.
 		if reason := c.overlayFault(a.Overlay); reason != "" {
 			c.refuse(a, hostPrefix(a.Overlay), reason)
 		} else {
@@ -166,6 +168,8 @@ func (c *computation) overlayFault(addr netip.Addr) string {
 
 // classifyRoute records one announced route as an offer, or else as refused, conflicting or standby.
 // It records nothing for a gateway that has left, and at most a conflict for this gateway itself.
+// The first failed check decides: the route must be granted, must not lose to another site's claim, must not belong to
+// this gateway's LAN, and must be acceptable to this gateway.
 func (c *computation) classifyRoute(a *Announcement, r AnnouncedRoute) {
 	if a.Left {
 		return
@@ -194,7 +198,9 @@ func (c *computation) classifyRoute(a *Announcement, r AnnouncedRoute) {
 		c.addStandby(a, r.Prefix, "of this site: its networks are not routed into the overlay")
 		return
 	case c.self != nil && sameSite(a, c.self): // the same site but no shared LAN, so one of the two is standalone
-		if other, overlaps := c.own.firstOverlap(r.Prefix); overlaps { // as with replicas of a program
+		// Such a route goes through the overlay, unless this gateway or its LAN announces the same addresses,
+		// as the replicas of a program do.
+		if other, overlaps := c.own.firstOverlap(r.Prefix); overlaps {
 			c.addStandby(a, r.Prefix, fmt.Sprintf("of this site: it overlaps what %s announces", other.Name))
 			return
 		}
@@ -211,7 +217,8 @@ func (c *computation) classifyRoute(a *Announcement, r AnnouncedRoute) {
 	c.offers[r.Prefix] = append(others, offer{a, r.Priority, usable, c.in.Alive[a.ID]})
 }
 
-// listAttached adds the attached prefixes of a gateway that would be offers if the gateway announced them.
+// listAttached fills Desired.Attached for the gateway a. It adds each prefix of a's attached peers that would pass the
+// checks of classifyRoute, whether or not a announces that prefix at present.
 func (c *computation) listAttached(a *Announcement) {
 	for _, p := range a.Attached {
 		if a.Left || c.ofOwnSite(a) || !wellFormed(p) || !granted(a, p) {
@@ -227,8 +234,8 @@ func (c *computation) listAttached(a *Announcement) {
 // rival is the best claim of another site that overlaps p, own is the best claim of a's site that covers p, and
 // beaten says that rival wins.
 //
-// If the imports take p from a's organisation but not from a rival's organisation, the rival's claim does not count,
-// unless the rival is on this gateway's own site.
+// The imports can overrule a claim: if they accept p from a's organisation but not from a rival's organisation, the rival's
+// claim does not count. They never overrule a claim of this gateway's own site.
 func (c *computation) betterClaim(a *Announcement, p netip.Prefix) (rival, own claim, beaten bool) {
 	var hasRival, hasOwn bool
 	for cl := range c.claims.overlapping(p) {
@@ -289,7 +296,8 @@ func (c *computation) routeFault(from *Announcement, p netip.Prefix) string {
 }
 
 // chooseRoutes makes the best offer for each prefix a route, and the other offers standby.
-// If no gateway that offers a prefix is a peer, the prefix is only held.
+// Every offered prefix goes into Desired.Held, so that its packets do not follow a default route. If no gateway that
+// offers a prefix is a peer, the prefix gets no route, and all its offers are standby.
 func (c *computation) chooseRoutes() {
 	c.out.Held = appendSortedByPrefix(nil, c.offered, &c.sortKeys, func(p *netip.Prefix) netip.Prefix { return *p })
 	for i, p := range c.out.Held {
@@ -410,9 +418,6 @@ func granted(a *Announcement, p netip.Prefix) bool {
 	return slices.ContainsFunc(a.Grants, func(g Grant) bool { return wellFormed(g.Prefix) && within(p, g.Prefix) })
 }
 
-// within reports whether q contains all of p.
-func within(p, q netip.Prefix) bool { return q.Bits() <= p.Bits() && q.Contains(p.Addr()) }
-
 // trueFirst is a comparison function that orders true before false.
 func trueFirst(a, b bool) int {
 	switch {
@@ -424,12 +429,11 @@ func trueFirst(a, b bool) int {
 	return 1
 }
 
-func hostPrefix(addr netip.Addr) netip.Prefix { return netip.PrefixFrom(addr, addr.BitLen()) }
-
-// unmapped converts an IPv4-mapped IPv6 prefix to the IPv4 prefix, and returns any other prefix unchanged.
-func unmapped(p netip.Prefix) netip.Prefix {
-	if p.Addr().Is4In6() && p.Bits() >= 96 {
-		return netip.PrefixFrom(p.Addr().Unmap(), p.Bits()-96)
+// emptied clears m and returns it, or returns a new map if m is nil.
+func emptied[K comparable, V any](m map[K]V) map[K]V {
+	if m == nil {
+		return make(map[K]V)
 	}
-	return p
+	clear(m)
+	return m
 }

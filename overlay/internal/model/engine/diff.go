@@ -55,6 +55,8 @@ func (o Op) String() string {
 // Diff returns the changes that take a WireGuard device from the state before to the state after. It does not touch
 // what both states have, neither the session of a peer nor a prefix.
 //
+// The changes come in five phases: remove the peers whose key another gateway takes over, add peers, add prefixes,
+// remove prefixes, and remove the remaining old peers.
 // A prefix that moves is added to its new peer before the old peer is removed, so it always has exactly one peer.
 // The only exception is a WireGuard key that passes to another gateway: its old peer has to be removed first.
 func Diff(before, after Desired) Changes {
@@ -103,6 +105,7 @@ func Diff(before, after Desired) Changes {
 			}
 		}
 	}
+	// A prefix that moves needs no RemovePrefix, because AddPrefix takes it from its old peer.
 	for q, peer := range oldOwner {
 		if !wantPrefix[q] {
 			removePrefixes = append(removePrefixes, Change{RemovePrefix, peer.id, peer.key, q})
@@ -141,8 +144,9 @@ func compareChanges(a, b Change) int {
 	)
 }
 
-// Common returns before with only the prefixes that have the same peer in after. A device in that state passes no packet
-// that a device in the state before or after would not pass. The peers keep their sessions.
+// Common returns an intermediate state: before, with only the prefixes that have the same peer in after. A device in that
+// state passes only the packets that both before and after allow, so the caller can change its filter rules meanwhile.
+// The peers keep their sessions.
 func Common(before, after Desired) Desired {
 	wanted := make(map[trust.GatewayID][]netip.Prefix, len(after.Peers))
 	for _, p := range after.Peers {
@@ -158,7 +162,7 @@ func Common(before, after Desired) Desired {
 	for i, p := range before.Peers {
 		before.Peers[i].Allowed = common(p.Allowed, wanted[p.ID])
 	}
-	if before.Exit.Peer != after.Exit.Peer {
+	if before.Exit.Peer != after.Exit.Peer { // all internet prefixes change their peer
 		after.Exit.Prefixes = nil
 	}
 	before.Exit.Prefixes = common(before.Exit.Prefixes, after.Exit.Prefixes)

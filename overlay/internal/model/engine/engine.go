@@ -17,8 +17,8 @@ type Inputs struct {
 	// It includes this gateway. It also includes the gateways that have left, because they own their prefixes
 	// until their certificates expire.
 	Announcements []Announcement
-	// Proven says which gateways have answered a challenge under their pair
-	// key; the others get no peer and no route.
+	// Proven says which gateways have a proven path: they have answered a challenge with the key that only they and this
+	// gateway share. The other gateways get no peer and no route.
 	Proven map[trust.GatewayID]bool
 	// Alive says which gateways answer probes now. It decides between
 	// gateways of one site only.
@@ -98,7 +98,8 @@ type Desired struct {
 	// Held are the prefixes of other sites that belong in the overlay, whether or not their gateway has a proven
 	// path, ascending. Packets for them must not follow a default route.
 	Held []netip.Prefix
-	// Pools are the prefixes of leaves, which are routed into the overlay without a peer. Compute leaves them to its caller.
+	// Pools are the address pools of leaves, the ephemeral members that connect on demand. These prefixes are routed into
+	// the overlay without a peer. Compute leaves the field empty, and its caller fills it.
 	Pools []netip.Prefix
 	// Standby are announcements that are not in use though nothing is wrong
 	// with them, ascending by prefix, best first.

@@ -19,11 +19,11 @@ type Exit struct {
 	Name   string
 	// Families are the address families for which the gateway offers an exit.
 	Families site.Exit
-	// Prefixes are the internet without the addresses of the mesh. They are not in Peer.Allowed, because they say
-	// nothing about who has sent a packet. The device has both lists.
+	// Prefixes are the internet without the addresses of the mesh. The WireGuard device has them as allowed IPs of the
+	// exit peer. They are kept out of Peer.Allowed, because they say nothing about who has sent a packet.
 	Prefixes []netip.Prefix
 	// Faults says why the sites of Inputs.ExitNodes before the first working site are not usable.
-	// Among the later sites, it lists only those that are unknown, are this gateway's site, or offer no exit.
+	// A later site is listed only if it cannot serve at all: it is unknown, is this gateway's site, or offers no exit.
 	Faults []ExitFault
 	// Available says that the gateway answers.
 	Available bool
@@ -45,7 +45,7 @@ const (
 	ExitOwnSite                     // the site is that of this gateway
 	ExitNotOffered                  // no gateway of the site offers an exit
 	ExitDown                        // the site's best gateway has no proven path or does not answer
-	ExitYields                      // the site's best gateway is drained or does not forward
+	ExitYields                      // the site's best gateway is drained (taken out of service) or does not forward
 )
 
 func (f ExitFault) String() string {
@@ -93,6 +93,7 @@ func (c *computation) chooseExit() {
 	if !chosen.usable {
 		return
 	}
+	// The exit gets the internet in the address families that it offers, without the addresses of the mesh.
 	offered := slices.DeleteFunc(slices.Clone(site.Internet), func(p netip.Prefix) bool { return !chosen.from.Exit.Has(p) })
 	exit.Peer = chosen.from.ID
 	exit.Name = chosen.from.Name
@@ -110,8 +111,8 @@ func (o offer) isBetterFallback(chosen offer) bool {
 }
 
 // exitAt returns the best exit gateway of a site, and a fault unless that gateway works. The offer is zero if the site
-// offers no exit. The gateways are ranked as in chooseRoutes, each by the best priority of its routes, except that
-// the number of working address families counts before the priority.
+// offers no exit. The best gateway is a peer, then answers probes, then has the most working address families, then has
+// the lowest priority value among its routes, and then has the lowest ID.
 func (c *computation) exitAt(id site.ID) (offer, *ExitFault) {
 	var offers []offer
 	var fault ExitFault // the zero value has the cause ExitUnknown
@@ -120,7 +121,7 @@ func (c *computation) exitAt(id site.ID) (offer, *ExitFault) {
 		case a.Left || a.Placement().Site != id: // not a gateway of that site
 		case c.ofOwnSite(a):
 			fault = ExitFault{Cause: ExitOwnSite, Gateway: a.Name}
-		case a.Exit == 0:
+		case a.Exit == 0: // the gateway forwards no address family
 			fault = ExitFault{Cause: ExitNotOffered, Gateway: a.Name}
 		default:
 			_, usable := c.peers[a.ID]
@@ -173,6 +174,7 @@ const drainedPriority = math.MaxUint16 - 1
 func workingFamilies(a *Announcement) (n int) {
 	for _, family := range site.Families {
 		routes := slices.DeleteFunc(slices.Clone(a.Routes), func(r AnnouncedRoute) bool { return !family.Has(r.Prefix) })
+		// bestPriority is 0 for a family without routes, so that max then yields the best priority of all routes.
 		if a.Exit&family != 0 && max(bestPriority(routes), bestPriority(a.Routes)) < drainedPriority {
 			n++
 		}

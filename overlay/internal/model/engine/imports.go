@@ -17,8 +17,12 @@ type Import struct {
 }
 
 // ImportFilter says which prefixes of other sites this gateway routes into the mesh. The zero value accepts all.
+//
+// A route has to pass two lists. Declared comes from the document, the file that describes this gateway's whole
+// organisation. Accept comes from the configuration of this gateway. Without an Accept list, Strict can refuse the
+// risky prefixes instead.
 type ImportFilter struct {
-	// Accept is the operator's list. If it is not empty, it decides alone.
+	// Accept is the operator's list. If it is not empty, a route must lie within an entry, and Strict has no effect.
 	Accept []Import
 	// Declared is the list of the organisation's document, for the routes of other organisations. The other fields only
 	// narrow it. Nil means all routes, and empty means none.
@@ -29,19 +33,22 @@ type ImportFilter struct {
 	Strict bool
 	// Resolvers are the DNS servers of this host.
 	Resolvers []netip.Addr
-	// Organisation and Ranges are those of this gateway's delegation.
+	// Organisation is the name of this gateway's organisation. Ranges are the address ranges that the root CA has
+	// delegated to the issuer of this gateway's certificate.
 	Organisation string
 	Ranges       []netip.Prefix
 }
 
-// isOwn reports whether a prefix is of this gateway's organisation. The ranges come from this gateway's own chain, so
-// another delegation with the same name does not widen them.
+// isOwn reports whether the prefix p of the organisation org belongs to this gateway's organisation. The name alone is
+// not enough: p must also lie within f.Ranges. These come from this gateway's own certificate chain, so another
+// delegation with the same name does not widen them.
 func (f ImportFilter) isOwn(org string, p netip.Prefix) bool {
 	return org == f.Organisation && cidr.CoveredBy(p, f.Ranges)
 }
 
-// AppendGuarded appends to out the parts of an organisation's grant that must not follow a default route: the accepted
-// parts, and all of a grant of this gateway's organisation. A refused grant does not cut this host off from its DNS servers.
+// AppendGuarded appends to out the parts of an organisation's grant that must not follow a default route.
+// In general, these are the parts that the filter accepts. A grant of this gateway's own organisation is included even if
+// the filter refuses it, but then without the addresses of f.Resolvers, so that this host still reaches its DNS servers.
 func (f ImportFilter) AppendGuarded(out []netip.Prefix, org string, grant netip.Prefix) []netip.Prefix {
 	if !f.isOwn(org, grant) || f.refusal(org, grant) == "" {
 		return f.AppendAccepted(out, org, grant)
@@ -68,7 +75,8 @@ func (f ImportFilter) Risk(p netip.Prefix) string {
 
 // refusal says why a route of an organisation is not imported, or returns "".
 func (f ImportFilter) refusal(org string, p netip.Prefix) string {
-	delegated := org != "" && f.isOwn(org, p) // the founder's ranges are no limit, so they do not exempt a prefix from Strict
+	// The founder, whose name is empty, has no limit on its ranges, so they do not exempt a prefix from Strict.
+	delegated := org != "" && f.isOwn(org, p)
 	switch {
 	case !f.declares(org, p):
 		return "not within the imports of the organisation"
@@ -118,6 +126,7 @@ func (f ImportFilter) AppendAccepted(out []netip.Prefix, org string, grant netip
 	if f.refusal(org, grant) == "" {
 		return append(out, grant)
 	}
+	// The grant as a whole is refused, but an entry of either list may accept a part of it.
 	for _, i := range slices.Concat(f.Accept, f.Declared) {
 		if within(i.Prefix, grant) && f.refusal(org, i.Prefix) == "" {
 			out = append(out, i.Prefix)

@@ -1,10 +1,8 @@
 package engine
 
 import (
-	"cmp"
 	"iter"
 	"net/netip"
-	"slices"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/lpm"
 )
@@ -65,8 +63,8 @@ func (x *index[T]) overlapping(p netip.Prefix) iter.Seq[T] {
 // firstOverlap returns a single value whose prefix overlaps p. It chooses the shortest prefix that contains p, or else
 // the lowest prefix inside p, and returns the oldest value of that prefix.
 func (x *index[T]) firstOverlap(p netip.Prefix) (found T, ok bool) {
-	at := -1
-	for _, last := range x.table.Supernets(p) { // longest first
+	at := -1                                    // the position of the newest entry of the chosen prefix
+	for _, last := range x.table.Supernets(p) { // the longest comes first, so the loop ends with the shortest
 		at = last
 	}
 	if at < 0 {
@@ -75,53 +73,8 @@ func (x *index[T]) firstOverlap(p netip.Prefix) (found T, ok bool) {
 			break
 		}
 	}
-	for ; at >= 0; at = x.entries[at].previous {
+	for ; at >= 0; at = x.entries[at].previous { // the list ends with the oldest value
 		found, ok = x.entries[at].value, true
 	}
 	return found, ok
-}
-
-// sortKey is the prefix of a list element, with the element's position in the list.
-type sortKey struct {
-	addr     netip.Addr
-	bits, at int
-}
-
-// sortKeys is reusable scratch space for appendSortedByPrefix.
-type sortKeys []sortKey
-
-// appendSortedByPrefix appends the elements of list to out, in a stable order ascending by prefix. The prefixes must be
-// well-formed. The function sorts small keys, because a stable sort of the list would move each large element many times.
-func appendSortedByPrefix[T any](out, list []T, keys *sortKeys, prefix func(*T) netip.Prefix) []T {
-	*keys = (*keys)[:0]
-	for i := range list {
-		p := prefix(&list[i])
-		*keys = append(*keys, sortKey{p.Addr(), p.Bits(), i})
-	}
-	slices.SortFunc(*keys, func(a, b sortKey) int {
-		if c := a.addr.Compare(b.addr); c != 0 {
-			return c
-		}
-		return cmp.Or(a.bits-b.bits, a.at-b.at)
-	})
-	out = slices.Grow(out, len(list))
-	for _, key := range *keys {
-		out = append(out, list[key.at])
-	}
-	return out
-}
-
-// emptied clears m and returns it, or returns a new map if m is nil.
-func emptied[K comparable, V any](m map[K]V) map[K]V {
-	if m == nil {
-		return make(map[K]V)
-	}
-	clear(m)
-	return m
-}
-
-// wellFormed reports whether p is a prefix without host bits that is not
-// written as an IPv4-mapped IPv6 address.
-func wellFormed(p netip.Prefix) bool {
-	return p.IsValid() && p == p.Masked() && !p.Addr().Is4In6()
 }
