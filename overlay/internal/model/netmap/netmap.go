@@ -10,10 +10,11 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 )
 
-// MaxEntries is the size limit of a Table: as many prefixes as a record announces.
+// MaxEntries is the size limit of a Table. It equals the number of prefixes that a gateway can announce in its record.
 const MaxEntries = 64
 
-// Entry maps each address of LAN to the address with the same host bits in Mesh.
+// Entry maps each address of LAN to the address with the same host bits in Mesh. With the LAN 192.168.1.0/24 and the
+// Mesh 10.7.1.0/24, other sites reach the host 192.168.1.5 as 10.7.1.5.
 type Entry struct{ LAN, Mesh netip.Prefix }
 
 // Table is the entries of a gateway. The zero value maps nothing.
@@ -75,7 +76,8 @@ func (t Table) ToLAN(a netip.Addr) netip.Addr {
 }
 
 // Within restricts the table to the mesh addresses in prefixes, which must not overlap each other.
-// If a prefix covers only a part of an entry, the result has an entry for that part.
+// If a prefix covers only a part of an entry, the result has an entry for that part. For example, 10.7.1.0/25 restricts
+// the entry from 192.168.1.0/24 to 10.7.1.0/24 to an entry from 192.168.1.0/25 to 10.7.1.0/25.
 func (t Table) Within(prefixes ...netip.Prefix) (parts Table) {
 	for _, e := range t {
 		for _, p := range prefixes {
@@ -89,8 +91,8 @@ func (t Table) Within(prefixes ...netip.Prefix) (parts Table) {
 	return parts
 }
 
-// OnHost translates prefixes of the mesh to the prefixes that they have behind the gateway. The result has the LAN side
-// of each mapped part. It also has each prefix itself, unless a single entry maps all of that prefix.
+// OnHost translates prefixes of the mesh to the prefixes that they have behind the gateway. A prefix that a single entry
+// maps completely is replaced by its LAN side. Any other prefix stays, after the LAN sides of its mapped parts.
 func (t Table) OnHost(prefixes []netip.Prefix) (out []netip.Prefix) {
 	for _, p := range prefixes {
 		parts := t.Within(p)
@@ -109,6 +111,7 @@ func (t Table) OnHost(prefixes []netip.Prefix) (out []netip.Prefix) {
 func move(a netip.Addr, p netip.Prefix) netip.Addr {
 	b, network := a.AsSlice(), p.Addr().AsSlice()
 	for i := range b {
+		// Byte i has between 0 and 8 network bits, and the mask selects its remaining bits.
 		hostMask := byte(0xff) >> min(max(p.Bits()-8*i, 0), 8)
 		b[i] = network[i] | b[i]&hostMask
 	}
