@@ -39,7 +39,8 @@ const (
 	markImports  = "#= imports:"
 )
 
-// DenyOthers returns the last rules of a gateway that denies other organisations by default. why names the cause.
+// DenyOthers returns the two rules that end the ACL of a gateway that denies other organisations by default. The first
+// rule allows the gateway's own organisation, and the second denies all other sources. why names the cause of that default.
 func DenyOthers(organisation, why string) []Rule {
 	return []Rule{
 		{Text: "no rule matches, and the source is of this organisation", Allow: true, From: Who{Organisation: organisation}},
@@ -47,7 +48,7 @@ func DenyOthers(organisation, why string) []Rule {
 	}
 }
 
-// Rules returns the rules that follow the ACL. b may be nil.
+// Rules returns the rules that enforce the default verdict after the ACL. A nil b, or the default allow, needs no rules.
 func (b *Boundary) Rules(organisation string) []Rule {
 	if b == nil || !b.Deny {
 		return nil
@@ -104,7 +105,7 @@ func CutBoundary(text, organisation string) (signed string, _ *Boundary) {
 			}
 		}
 	}
-	b.Deny = rules != ""
+	b.Deny = rules != "" // only the default deny is written as rules
 	// The parsing above is lenient. The lines are a Boundary only if Append would write exactly these lines.
 	if b.lines(organisation) != lines {
 		return text, nil

@@ -9,6 +9,10 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 )
 
+// A rule may name an OpenVPN client by the common name of its certificate, as in cert:zurich/alice. Packets carry only
+// addresses, so the client's gateway publishes the client's addresses under a hash of that name (Member.Clients).
+// Each gateway replaces the name in the rule by those addresses. A client without known addresses matches nothing.
+
 func (r Rule) namesCertificate() bool { return r.From.Certificate != "" || r.To.Certificate != "" }
 
 // CertificatesAt returns the hashed common names of those OpenVPN clients of a site that the rules name.

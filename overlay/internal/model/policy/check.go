@@ -15,7 +15,7 @@ type Mesh struct {
 	Organisation string // the organisation that owns the policy
 	Members      []Member
 	Internet     []netip.Prefix            // the destinations of an exit, unless a member is granted them
-	Ranges       map[string][]netip.Prefix // the ranges that are delegated to each organisation except the founder's
+	Ranges       map[string][]netip.Prefix // the address ranges of each organisation, except the organisation that created the mesh
 }
 
 // Owner returns the organisation that has a site, or "".
@@ -40,8 +40,11 @@ func (m Mesh) internet() []netip.Prefix {
 // maxSteps limits the work of Check and Diff to a few seconds. A step is about one comparison of a rule with a set of flows.
 const maxSteps = 20_000_000
 
-// Check runs the tests of the file against a mesh. The error lists the failed tests. The warnings are about rules without
-// effect, and about tests that did not run or cover less than they seem to. Each message begins with the name of the file.
+// Check runs the tests of the file against a mesh. A test is a line such as "test deny from org:uni to any tcp 22".
+// It passes if the rules give that verdict to every flow between the current members that the test matches.
+//
+// The error lists the failed tests. The warnings are about rules without effect, and about tests that did not run or
+// cover less than they seem to. Each message begins with the name of the file.
 func (f *File) Check(ctx context.Context, m Mesh) (warnings []string, _ error) {
 	found := m.Warnings(f.Rules)
 	for i, r := range f.Rules {
@@ -65,6 +68,7 @@ func (f *File) Check(ctx context.Context, m Mesh) (warnings []string, _ error) {
 		return nil, fmt.Errorf("%s: the tests cover too many combinations of members and rules: want sites or prefixes in place of any", f.Name)
 	}
 	var errs []error
+	// A line with groups or a list of ports yields several tests, but gets only one message.
 	onePerLine := slices.CompactFunc(slices.Clone(f.Tests), func(a, b Rule) bool { return a.Line == b.Line })
 	for _, test := range onePerLine {
 		if err := t.failed[test.Line]; err != nil && len(errs) < maxMessages {
@@ -102,13 +106,14 @@ type tester struct {
 	answering map[int]string // a site that answers the DNS queries of a source which the test expects to be denied
 }
 
-// testedMember is a member with the tests and the rules that can match it.
+// testedMember is a member with the tests and the rules that can match it as a source or a destination.
 type testedMember struct {
 	Member
 	inTests, inRules scope
 }
 
-// runAll runs the tests for the pairs of members, until the steps are spent or ctx ends.
+// runAll runs the tests for the pairs of members, until the steps are spent or ctx ends. In a large mesh, a few
+// representatives stand for each class of members that no rule or test can tell apart.
 func (t *tester) runAll(ctx context.Context, m Mesh) {
 	if len(t.file.Tests) == 0 {
 		return
@@ -126,7 +131,8 @@ func (t *tester) runAll(ctx context.Context, m Mesh) {
 			return
 		}
 		for _, from := range members {
-			if t.steps < 0 || !from.inTests.from.overlaps(to.inTests.to) {
+			sharesTest := from.inTests.from.overlaps(to.inTests.to) // a test can match both this source and this destination
+			if t.steps < 0 || !sharesTest {
 				continue
 			}
 			t.steps -= pairSteps
@@ -142,6 +148,7 @@ func (t *tester) runAll(ctx context.Context, m Mesh) {
 	}
 }
 
+// sharesLAN reports whether two members reach each other through the LAN of their site, and not through the mesh.
 func (m Member) sharesLAN(other Member) bool {
 	return m.Organisation == other.Organisation && m.Site == other.Site && !m.Standalone && !other.Standalone
 }
@@ -187,7 +194,7 @@ func (t *tester) runInbound(from, to Member, testRules, rules []Rule) {
 	for _, test := range tests.Rules {
 		ends := toAll
 		if test.To.Site != "" {
-			ends = toSite
+			ends = toSite // a test for the site of an exit is not about the internet behind that exit
 		}
 		for _, set := range tests.covered(test, ends) {
 			if filter == nil {
@@ -204,7 +211,8 @@ func (t *tester) run(test Rule, set flowSet, filter Filter) {
 	if t.failed[test.Line] != nil {
 		return
 	}
-	if flow, found := filter.find(set, !test.Allow, &t.steps); found {
+	wrongVerdict := !test.Allow
+	if flow, found := filter.find(set, wrongVerdict, &t.steps); found {
 		t.failed[test.Line] = explain(describe(flow), filter.Match(flow))
 	}
 }
@@ -216,7 +224,7 @@ func (t *tester) runOutbound(from, to Member, testRules, rules []Rule) {
 	}
 	var ends [][2]netip.Prefix
 	for _, source := range from.Prefixes {
-		for _, destination := range to.destinations(Who{}) {
+		for _, destination := range to.destinations(Who{}) { // the zero Who means any
 			if source.Addr().Is4() == destination.Addr().Is4() {
 				ends = append(ends, [2]netip.Prefix{source, destination})
 			}
@@ -236,7 +244,7 @@ func (t *tester) runOutbound(from, to Member, testRules, rules []Rule) {
 // answers a source to which a test denies all connections.
 func (t *tester) runQueries(from, to Member, tests []Rule) {
 	if from.Organisation == to.Organisation && from.Site == to.Site {
-		return
+		return // a site may always query itself
 	}
 	for _, test := range tests {
 		deniesAllProtocols := test.Inbound() && !test.Allow && test.Protocol == 0
@@ -250,6 +258,7 @@ func (t *tester) runQueries(from, to Member, tests []Rule) {
 		t.steps -= len(t.file.Rules)
 		r := MatchQuery(to, slices.Concat(t.file.Rules, to.Default), from)
 		if deniesDomain {
+			// The operator needs a warning only if no explicit rule for dns has allowed the query.
 			if r.Allow && !r.To.DNS {
 				t.answering[test.Line] = to.Site
 			}
@@ -280,7 +289,8 @@ func describe(c Flow) string {
 	return flow
 }
 
-// explain returns the error of a failed test, which says how rule r has decided a flow.
+// explain returns the error of a failed test, which says how rule r has decided a flow. A rule with line 0 is not in the
+// file, but is the default verdict.
 func explain(flow string, r Rule) error {
 	switch {
 	case r.Line == 0 && !r.Allow:

@@ -8,11 +8,14 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 )
 
-// ClientsAt makes Filter.FromClients of a member, whose OpenVPN clients have the addresses in sources.
+// ClientsAt makes Filter.FromClients of the gateway self, whose OpenVPN clients have the addresses in sources.
 //
-// Other sites learn late which certificate has an address. The client's own gateway therefore applies the signed rules
-// in advance, as the peers of its organisation would. It leaves the decision to a peer that has HasLocalAllow.
-// The result is nil unless a rule has a certificate of the member's site as its source, and a rule denies.
+// Normally the gateway of the destination applies a rule. But other sites learn late which certificate has an address,
+// so they may apply a rule for cert:SITE/NAME to the wrong client. The client's own gateway therefore applies the signed
+// rules in advance, as the peers of its organisation would. It leaves the decision to a peer that has HasLocalAllow,
+// because a local rule of that peer may allow what the signed rules deny.
+//
+// The result is nil unless a rule has a certificate of self's site as its source, and a rule denies.
 func ClientsAt(self Member, sources []netip.Prefix, signed []Rule, peers []Member) *Filter {
 	namesClient := func(r Rule) bool { return r.From.Certificate != "" && r.From.Site == self.Site }
 	if len(sources) == 0 || !slices.ContainsFunc(signed, namesClient) {
@@ -23,7 +26,7 @@ func ClientsAt(self Member, sources []netip.Prefix, signed []Rule, peers []Membe
 	receivers := receiversOf(self.Organisation, peers)
 	for _, r := range resolveCertificates(signed, self, peers) {
 		if !r.Inbound() || !self.is(r.From) || !self.holds(r.From.Holder) {
-			continue
+			continue // the rule cannot match a connection from a client of this gateway
 		}
 		to := r.To
 		if to.Site != "" && !r.Allow {
@@ -35,6 +38,7 @@ func ClientsAt(self Member, sources []netip.Prefix, signed []Rule, peers []Membe
 			f.Targets[to] = targetsOf(r, receivers)
 		}
 		r.To = to
+		// Limit the source of the rule to the addresses of the clients.
 		switch from := r.From.Prefix; {
 		case len(f.Targets[to]) == 0: // no peer applies the rule
 		case from.IsValid():
@@ -53,8 +57,9 @@ func ClientsAt(self Member, sources []netip.Prefix, signed []Rule, peers []Membe
 	return f
 }
 
-// receiversOf returns the peers that apply the signed rules of an organisation. It sets the Prefixes of each result to the
-// destinations that are routed to that peer: its prefixes and its part of the internet, without longer prefixes of any peer.
+// receiversOf returns the peers that decide by the signed rules of an organisation alone. In each result, Prefixes has
+// the destinations that are routed to that peer. These are the peer's prefixes and the part of the internet for which
+// the peer is the exit, less any longer prefix of any peer, because the longest prefix wins.
 func receiversOf(organisation string, peers []Member) (receivers []Member) {
 	var all []netip.Prefix
 	for _, peer := range peers {
@@ -73,6 +78,7 @@ func receiversOf(organisation string, peers []Member) (receivers []Member) {
 		}
 		peer.Prefixes = routed
 		if len(peer.Internet) > 0 {
+			// NotInternet marks the peer as an exit for rulesOf, and has the destinations that may be at its site.
 			peer.NotInternet = cidr.Normalize(slices.Concat(site.Private, peer.Granted))
 		}
 		receivers = append(receivers, peer)
@@ -92,6 +98,7 @@ func targetsOf(rule Rule, receivers []Member) (targets []netip.Prefix) {
 			default:
 				targets = append(targets, m.Prefixes...)
 			}
+			// A rule for the single address of a standalone member also covers its overlay address.
 			if m.Standalone && m.impliesOverlay(r.To.Prefix) {
 				targets = append(targets, m.overlayPrefix())
 			}

@@ -5,10 +5,8 @@ import (
 	"context"
 	"fmt"
 	"maps"
-	"math"
 	"net/netip"
 	"slices"
-	"strings"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 )
@@ -27,7 +25,7 @@ var protocolKinds = []Protocol{TCP, UDP, SCTP, ICMP, otherProtocol}
 // otherProtocol is GRE, and stands for the protocols that a rule cannot name.
 const otherProtocol = 47
 
-// State is all that decides which connections an organisation permits.
+// State has everything that decides which connections an organisation permits.
 type State struct {
 	Mesh
 	Rules   []Rule
@@ -59,7 +57,7 @@ func (t *transition) label(text string) string {
 	return fmt.Sprintf("%s and %d more like it", text, t.similar)
 }
 
-// transitions pairs the members of two states by site and overlay address. The result is sorted by those.
+// transitions pairs the members of two states by site and overlay address, and sorts the result by the same key.
 func transitions(before, after State) []*transition {
 	all := make(map[string]*transition)
 	transitionOf := func(m Member) *transition {
@@ -76,12 +74,15 @@ func transitions(before, after State) []*transition {
 	for _, m := range after.Members {
 		transitionOf(m).after = after.imported(m, after.Imports)
 	}
+	// Only the addresses that belong to the internet in both states are compared as destinations of an exit.
 	internet := cidr.Intersect(before.internet(), after.internet())
 	for _, t := range all {
 		t.gained = cidr.Difference(cidr.Normalize(t.after.Prefixes), t.before.Prefixes)
 		t.lost = cidr.Difference(cidr.Normalize(t.before.Prefixes), t.after.Prefixes)
-		t.Prefixes = slices.Concat(cidr.Intersect(t.before.Prefixes, t.after.Prefixes), t.gained, t.lost)
+		kept := cidr.Intersect(t.before.Prefixes, t.after.Prefixes)
+		t.Prefixes = slices.Concat(kept, t.gained, t.lost)
 		t.Attached = cidr.Intersect(t.Attached, t.Prefixes)
+		// A member that becomes an exit gains the internet, and a member that ceases to be an exit loses the internet.
 		switch {
 		case !t.before.isExit() && !t.after.isExit():
 			continue
@@ -101,7 +102,8 @@ func transitions(before, after State) []*transition {
 	return sorted
 }
 
-// sampleTransitions returns the transitions that represent all others, and sets their field similar.
+// sampleTransitions reduces a large mesh to a few transitions for each class of members that the rules treat alike in
+// both states. It sets the field similar of the transitions that it keeps.
 func sampleTransitions(all []*transition, rules []Rule) (kept []*transition) {
 	c := newClassifier(rules)
 	members := make([]Member, len(all))
@@ -124,7 +126,8 @@ func sampleTransitions(all []*transition, rules []Rule) (kept []*transition) {
 	return kept
 }
 
-// filter returns the filter that the organisation applies to the connections between two members.
+// filter returns the filter that the organisation applies to the connections between two members. asSource and
+// asDestination select the rules that can match from and to.
 func (s State) filter(from, to Member, asSource, asDestination scope) Filter {
 	rules := inBoth(s.Rules, asSource.from, asDestination.to)
 	if to.Organisation == s.Organisation {
@@ -136,7 +139,7 @@ func (s State) filter(from, to Member, asSource, asDestination scope) Filter {
 // query returns the rule that decides the DNS queries from one member to another. If the state lacks either member, the rule denies.
 func (s State) query(from, to Member, asSource scope) Rule {
 	if from.isAbsent() || to.isAbsent() {
-		return Rule{}
+		return Rule{Allow: false}
 	}
 	rules := inBoth(s.Rules, asSource.from, asSource.from) // all rules for this source, whatever their destination
 	return MatchQuery(to, append(rules, to.Default...), from)
@@ -160,6 +163,7 @@ func queryChanges(before, after State, from, to *transition) (changes []Change) 
 			changes = append(changes, Change{resolvesAfter, from.label(from.Site), to.label(to.Site), "DNS queries for " + domain})
 		}
 	}
+	// A site without domains still answers reverse queries. That change is listed only if a rule for dns is involved.
 	decidedByDNSRule := was.To.DNS || is.To.DNS
 	if len(domains) == 0 && was.Allow != is.Allow && decidedByDNSRule {
 		changes = append(changes, Change{is.Allow, from.label(from.Site), to.label(to.Site), "reverse DNS queries"})
@@ -172,6 +176,9 @@ const maxChanges = 20_000
 
 // Diff returns the connections whose verdict differs between two states. A state denies the addresses that it neither grants
 // nor imports. The result is not complete if the members and the rules have too many combinations, or if ctx has ended.
+//
+// Diff examines each pair of members that the change can affect. It builds the old and the new filter for that pair,
+// and splits all flows of the pair by the two verdicts. DNS queries are compared separately.
 func Diff(ctx context.Context, before, after State) (changes []Change, complete bool) {
 	rules := slices.Concat(before.Rules, after.Rules)
 	members := sampleTransitions(transitions(before, after), rules)
@@ -190,6 +197,7 @@ func Diff(ctx context.Context, before, after State) (changes []Change, complete 
 			if d.steps < 0 || bothForeign {
 				continue
 			}
+			// A verdict can change only if an end gains or loses addresses, or if a changed rule can match both ends.
 			mayChangeFlows := from.readdressed() || to.readdressed() || from.inChanged.from.overlaps(to.inChanged.to)
 			if mayChangeFlows {
 				oldFilter := before.filter(from.before, to.before, from.inBefore, to.inBefore)
@@ -245,97 +253,4 @@ func (d *differ) compare(from, to *transition, before, after Filter) {
 			})
 		}
 	}
-}
-
-// partition splits a set into parts with one verdict each. It subtracts its work from steps, and gives up below zero.
-func (f Filter) partition(s flowSet, steps *int, yield func(part flowSet, allow bool)) {
-	for ; len(f.Rules) > 0; f.Rules = f.Rules[1:] {
-		*steps--
-		if *steps < 0 {
-			return
-		}
-		if parts := f.matched(f.Rules[0], s); len(parts) > 0 {
-			yield(parts[0], f.Rules[0].Allow)
-			// The recursion starts at the same rule, which may match more of the rest.
-			for _, rest := range s.without(parts[0]) {
-				f.partition(rest, steps, yield)
-			}
-			return
-		}
-	}
-	yield(s, true) // no rule matches
-}
-
-// describe names a range of addresses behind a member, as "SITE (ADDRESSES)". It writes the range as a prefix if possible.
-func (m Member) describe(s span) string {
-	addresses := fmt.Sprintf("%v-%v", s.first, s.last)
-	for bits := range s.first.BitLen() + 1 {
-		if p := netip.PrefixFrom(s.first, bits); p == p.Masked() && cidr.Last(p) == s.last {
-			addresses = p.String()
-			if slices.Contains(m.Internet, p) {
-				addresses = "internet"
-			}
-		}
-	}
-	if s.first == m.Overlay {
-		addresses = "overlay address"
-	}
-	return fmt.Sprintf("%s (%s)", m.Site, addresses)
-}
-
-// describeServices lists the protocols and ports of some sets of flows, as in "tcp 22,80-90; icmp". It sorts sets.
-func describeServices(sets []flowSet) string {
-	slices.SortFunc(sets, func(a, b flowSet) int { return cmp.Compare(a.low, b.low) })
-	var words []string
-	whole := 0 // the number of protocols that are covered with all their ports
-	for _, p := range protocolKinds {
-		merged := mergePorts(sets, p)
-		if len(merged) == 0 {
-			continue
-		}
-		allPorts := merged[0].low == 1 && merged[0].high == math.MaxUint16
-		switch {
-		case p == otherProtocol:
-			whole++
-			words = append(words, "other protocols")
-		case !p.HasPorts() || allPorts:
-			whole++
-			words = append(words, p.String())
-		default:
-			words = append(words, p.String()+" "+describePorts(merged))
-		}
-	}
-	if whole == len(protocolKinds) {
-		return "all protocols"
-	}
-	return strings.Join(words, "; ")
-}
-
-// mergePorts returns the sets of protocol p, with overlapping and adjacent ranges of ports merged.
-// sets must be sorted by their lowest port.
-func mergePorts(sets []flowSet, p Protocol) (merged []flowSet) {
-	for _, s := range sets {
-		if s.protocol != p {
-			continue
-		}
-		last := len(merged) - 1
-		if last >= 0 && int(s.low) <= int(merged[last].high)+1 {
-			merged[last].high = max(merged[last].high, s.high)
-		} else {
-			merged = append(merged, s)
-		}
-	}
-	return merged
-}
-
-func describePorts(sets []flowSet) string {
-	var ranges []string
-	for _, s := range sets {
-		if s.low == s.high {
-			ranges = append(ranges, fmt.Sprint(s.low))
-		} else {
-			ranges = append(ranges, fmt.Sprintf("%d-%d", s.low, s.high))
-		}
-	}
-	return strings.Join(ranges, ",")
 }

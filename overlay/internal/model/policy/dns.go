@@ -4,10 +4,14 @@ import "slices"
 
 // MatchQuery returns the rule that decides whether the member from may query the DNS servers of the site of at.
 //
-// A site may always query itself. For other members, the first matching rule with the destination dns decides.
-// Without such a rule, only a member of another organisation can be denied, and only if the rules for connections allow
-// that member nothing but ICMP. If the rules are those of a document, only the rules for this site count; otherwise the
-// rules for any site count. If no rule decides, the result has no text, and allows.
+// The first of these steps that applies decides:
+//  1. A site may always query itself.
+//  2. The first matching rule with the destination dns decides.
+//  3. A member of the same organisation may query.
+//  4. For another organisation, queries follow the rules for connections. The first rule decides that either allows
+//     the member more than ICMP, or denies the member everything. If the rules are those of a document, only the rules
+//     for this site count. Otherwise a rule that allows connections to any other site allows the query too.
+//  5. The query is allowed, by a rule without a text.
 func MatchQuery(at Member, rules []Rule, from Member) Rule {
 	if from.Organisation == at.Organisation && from.Site == at.Site {
 		return Rule{Allow: true}
@@ -40,8 +44,8 @@ func MatchQuery(at Member, rules []Rule, from Member) Rule {
 	return Rule{Allow: true}
 }
 
-// MatchQueryWithin is MatchQuery for rules that include local rules. If the signed rules are those of a document, a local
-// rule allows no query that they deny.
+// MatchQueryWithin is MatchQuery for rules that include local rules. signed has the signed rules alone. If the
+// organisation has a document, a local rule cannot allow a query that the signed rules deny.
 func MatchQueryWithin(at Member, rules, signed []Rule, from Member) Rule {
 	r := MatchQuery(at, rules, from)
 	if !r.Allow || !at.HasDocument {

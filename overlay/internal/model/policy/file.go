@@ -9,7 +9,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/planetmesh/planetmesh/internal/diagnostics/inputerr"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/wire"
 )
@@ -26,14 +25,17 @@ import (
 //
 //	#= sites: planet/a uni/b
 //
-// A gateway of 0.4.0 or older skips the rules that are Extended. In place of a rule that denies the internet, such a
-// gateway gets a rule for each public range.
+// The last line of the example binds each site name to its organisation; see Bind.
+//
+// Some rules cannot be expanded into the old syntax (Rule.Extended). Such a rule follows "#= rule: ", so a gateway of
+// 0.4.0 or older skips the rule as a comment. In place of a rule that denies the internet, such a gateway gets a rule
+// for each public range.
 type File struct {
 	Name, Text string
 	Rules      []Rule
 	Tests      []Rule            // Allow is the expected verdict
-	Sites      map[string]string // by site name: the only organisation whose site of that name the allow rules match
-	Qualified  map[string]string // by site name: the organisation that a deny rule writes before that name
+	Sites      map[string]string // the organisation to which the allow rules bind each site name
+	Qualified  map[string]string // the organisation ORG of each site NAME that a deny rule writes as site:ORG/NAME
 
 	expanded string                  // the signed text, without the bindings at its end
 	holders  map[netip.Prefix]Holder // from the line that begins with markHolders, and from the "bind" lines
@@ -126,7 +128,7 @@ func (f *File) addLine(n int, line string) (signed string, err error) {
 		}
 	}
 	if !slices.ContainsFunc(words, isNewSyntax) && !pairs[0].Extended() {
-		return line, nil
+		return line, nil // every release understands the line as it is
 	}
 	var out strings.Builder
 	for _, r := range pairs {
@@ -138,7 +140,8 @@ func (f *File) addLine(n int, line string) (signed string, err error) {
 	return out.String() + markSource + line, nil
 }
 
-// noteOrganisation records the organisation in f.Sites or f.Qualified, if the remote end of r is site:ORGANISATION/NAME.
+// noteOrganisation records the organisation in f.Sites or f.Qualified, if r names a site as site:ORGANISATION/NAME.
+// Only the remote end counts, which is the source of an inbound rule and the destination of an outbound rule.
 func (f *File) noteOrganisation(r *Rule) error {
 	w := r.remote()
 	if w.Site == "" || w.Organisation == "" {
@@ -213,8 +216,9 @@ func (f *File) addGroup(words []string) error {
 	return nil
 }
 
-// Bind limits each site of an allow rule to the organisation that owner returns, unless the file names an organisation.
-// owner returns "" to leave a site unbound.
+// Bind ties each site name in an allow rule to one organisation, so that another organisation cannot gain access by
+// creating a site of that name. An organisation that the file names wins. Otherwise owner returns the organisation,
+// or "" to leave the site unbound.
 func (f *File) Bind(owner func(site string) string) {
 	for i, r := range f.Rules {
 		w := f.Rules[i].remote()
@@ -281,31 +285,4 @@ func sourceOf(signed string) string {
 		}
 	}
 	return source.String()
-}
-
-// ParseLocal reads the local rules of a gateway of an organisation. Their Line is zero, and their Text begins with their number.
-// In an allow rule, a site without an organisation is a site of the gateway's organisation.
-func ParseLocal(organisation string, lines []string) (rules []Rule, err error) {
-	for i, line := range lines {
-		first := len(rules)
-		rules, _, err = appendRules(rules, 0, wordsOf(line), nil)
-		if err == nil && strings.Contains(strings.TrimSpace(line), "\n") {
-			err = inputerr.Value("several lines", "one rule")
-		}
-		if err != nil {
-			return nil, fmt.Errorf("local rule %d: %w", i+1, err)
-		}
-		for j := first; j < len(rules); j++ {
-			r := &rules[j]
-			r.Text = fmt.Sprintf("%s%d: %s", localPrefix, i+1, r.Text)
-			lacksOrganisation := r.To.Site != "" && r.To.Organisation == ""
-			if r.Allow && r.Outbound && lacksOrganisation {
-				return nil, fmt.Errorf("local rule %d: %w", i+1, inputerr.Value(r.To.plain(), "site:ORGANISATION/NAME"))
-			}
-			if r.Allow && r.From.Site != "" {
-				r.From.Organisation = cmp.Or(r.From.Organisation, organisation)
-			}
-		}
-	}
-	return rules, nil
 }

@@ -6,58 +6,8 @@ import (
 	"slices"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
-	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 )
-
-// Member is a gateway, laptop or program, as the rules see it.
-type Member struct {
-	Organisation, Site string
-	Prefixes           []netip.Prefix // the source addresses that its packets may have, including its overlay address
-	Overlay            netip.Addr
-	Granted            []netip.Prefix
-	Attached           []netip.Prefix  // the prefixes of its OpenVPN routers and WireGuard peers
-	Clients            []record.Client // the clients of the OpenVPN servers at its site
-	Standalone         bool            // the member is not connected to the networks of its site; see site.Placement
-	NotInternet        []netip.Prefix  // only for an exit: the destinations that may be at its site; see isExit
-	Internet           []netip.Prefix  // only for a peer: the destinations for which that peer is the exit
-	Key                string          // site.Member.PoolKey
-	HasDocument        bool            // the rules are those of a document; see MatchQuery
-	HasLocalAllow      bool            // for ClientsAt: a local rule of the member may allow what the signed rules deny
-
-	// The following fields are for Check and Diff.
-
-	Gateway   string // the name of the member; empty for a pool without members
-	Announced []netip.Prefix
-	Domains   []string
-	Default   []Rule // the rules that the member applies after those of the file
-}
-
-// isExit reports whether the member forwards the traffic of other sites to the internet.
-func (m Member) isExit() bool { return m.NotInternet != nil }
-
-// is reports whether the member has the organisation and the site that w names. It is true if w names neither.
-func (m Member) is(w Who) bool {
-	return (w.Organisation == "" || w.Organisation == m.Organisation) && (w.Site == "" || w.Site == m.Site)
-}
-
-// names returns all names that stand for the member.
-func (m Member) names() [3]Who {
-	return [...]Who{{Organisation: m.Organisation}, {Site: m.Site}, {Organisation: m.Organisation, Site: m.Site}}
-}
-
-// hasOnlyAddresses reports whether the member is granted single addresses only; see impliesOverlay.
-func (m Member) hasOnlyAddresses() bool {
-	return m.Overlay.IsValid() && !slices.ContainsFunc(m.Granted, func(p netip.Prefix) bool { return !p.IsSingleIP() })
-}
-
-// impliesOverlay reports whether the member is granted single addresses only, and p contains one of them. A rule for
-// such an address also covers the member's overlay address, because connections by name use the overlay address.
-func (m Member) impliesOverlay(p netip.Prefix) bool {
-	return m.hasOnlyAddresses() && slices.ContainsFunc(m.Granted, p.Overlaps)
-}
-
-func (m Member) overlayPrefix() netip.Prefix { return netip.PrefixFrom(m.Overlay, m.Overlay.BitLen()) }
 
 // Observer is told what a Filter decides about packets. Its methods must not block.
 type Observer interface {
@@ -79,7 +29,7 @@ type Filter struct {
 	Within   []Rule                 // the rules for connections within the site; see Inside
 	Observer Observer               // may be nil
 	// Unsynced says that another gateway of the site has not handed over all its conntrack entries, because that gateway
-	// has failed, or runs 0.3.0 or older.
+	// has failed, or runs 0.3.0 or older. The firewall then picks up established connections that it has no entry for.
 	Unsynced bool
 	// Public is a second filter for the connections to the public addresses of an exit. It does not apply to the ports
 	// that the host forwards for the whole internet. It may be nil.
@@ -92,12 +42,12 @@ type Filter struct {
 	FromClients *Filter
 }
 
-// At makes the filter that the member self applies. senders are the other members, whose addresses the names in the
-// rules stand for.
+// At makes the filter that the member self applies. It keeps the rules whose destination may be behind self, and
+// resolves each source such as site:zurich to the addresses of the senders, which are the other members.
 func At(self Member, rules []Rule, senders []Member) Filter {
 	rules = resolveCertificates(rules, self, senders)
 	prefixesByName := make(map[Who][]netip.Prefix)
-	var singleHosts []Member
+	var singleHosts []Member // the senders that are granted single addresses only, such as laptops
 	for _, s := range senders {
 		for _, w := range s.names() {
 			prefixesByName[w] = append(prefixesByName[w], s.Prefixes...)
@@ -113,10 +63,12 @@ func At(self Member, rules []Rule, senders []Member) Filter {
 	}
 	for _, r := range self.rulesOf(rules) {
 		if r.To.Internet && f.Targets == nil {
+			// The destination internet stands for all public addresses, except those that may be at this site.
 			f.Targets = map[Who][]netip.Prefix{r.To: cidr.Difference(site.Internet, self.NotInternet)}
 		}
 		f.Rules = append(f.Rules, r)
 		if self.Standalone && self.impliesOverlay(r.To.Prefix) {
+			// Connections by name go to the overlay address, so a copy of the rule covers that address.
 			alias := r
 			alias.To.Prefix = self.overlayPrefix()
 			f.Rules = append(f.Rules, alias)
@@ -133,9 +85,11 @@ func At(self Member, rules []Rule, senders []Member) Filter {
 	return f
 }
 
-// rulesOf returns the inbound rules whose destination may be behind the member. At an exit, an allow rule for the site
-// does not allow connections to the internet, so rulesOf limits that rule to NotInternet. A deny rule for the site denies
-// both the site and the internet, unless it has siteOnly.
+// rulesOf returns the inbound rules whose destination may be behind the member.
+//
+// At an exit, a rule for the site needs care, because the internet is behind the exit too. An allow rule for the site
+// must not open the internet, so rulesOf limits that rule to the prefixes in NotInternet. A deny rule for the site
+// denies both the site and the internet, unless the rule has siteOnly.
 func (m Member) rulesOf(all []Rule) (out []Rule) {
 	for _, r := range all {
 		switch {
@@ -152,10 +106,12 @@ func (m Member) rulesOf(all []Rule) (out []Rule) {
 	return out
 }
 
-// addGroup stores the addresses of the source w in f.Groups, unless they are just w.Prefix.
+// addGroup resolves the source w of a rule, and stores its addresses in f.Groups:
+//   - The name of a site or an organisation stands for the addresses in named.
+//   - A prefix stands for itself, with two corrections. If the rule is bound to a Holder, the addresses of other owners
+//     are removed. If one of the singleHosts has an address in the prefix, the overlay address of that host is added.
 //
-// If w is a name, its addresses are in named. If w is a prefix, it loses the addresses of the senders that are not its
-// Holder, and gains the overlay addresses of the singleHosts that have an address within that prefix.
+// A prefix without corrections needs no entry.
 func (f Filter) addGroup(w Who, named []netip.Prefix, singleHosts, senders []Member) {
 	sources := slices.Clone(named)
 	var taken []netip.Prefix // the addresses of other holders
@@ -179,8 +135,8 @@ func (f Filter) addGroup(w Who, named []netip.Prefix, singleHosts, senders []Mem
 	}
 }
 
-// Inside returns the filter for connections from and to attached peers that do not leave the site. The names of the
-// site and of its organisation stand for all their sources.
+// Inside returns the filter for connections that pass this gateway and stay within the site, that is, those from and to
+// attached peers. Every source is local there, so a rule from this site or its organisation matches any address.
 func (f Filter) Inside() Filter {
 	inside := Filter{Rules: f.Within, Targets: f.Targets, Observer: f.Observer}
 	if f.Public != nil {
@@ -189,7 +145,7 @@ func (f Filter) Inside() Filter {
 	return inside
 }
 
-// PublicAddresses returns the destinations of the deny rules of Public.
+// PublicAddresses returns the public addresses of an exit that Public protects, which are the destinations of its deny rules.
 func (f Filter) PublicAddresses() (closed []netip.Prefix) {
 	for _, r := range f.PublicRules() {
 		if !r.Allow {
@@ -301,8 +257,9 @@ func (f Filter) Report(c Flow, r Rule) {
 	}
 }
 
-// Stops reports whether the filter stops an established connection. stopped says that the previous filter has already
-// stopped the connection; if not, Stops tells the Observer. A rule with NewOnly only keeps a stopped connection stopped.
+// Stops reports whether the filter stops an established connection after the policy has changed. A deny rule stops the
+// connection, except that a rule with NewOnly only keeps a stopped connection stopped. stopped says that the previous
+// filter has already stopped the connection. Stops tells the Observer only of a connection that was not stopped yet.
 func (f Filter) Stops(c Flow, stopped bool) bool {
 	r := f.Match(c)
 	stops := !r.Allow && (!r.NewOnly || stopped)

@@ -10,8 +10,11 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/wire"
 )
 
-// Holder is the owner of a prefix: ORGANISATION, or ORGANISATION/KEY for one member of a pool. An allow rule for a prefix
-// is bound to its holder, and does not match the addresses of other members, such as a later owner of the prefix.
+// Holder is the owner of a prefix. An allow rule for a prefix is bound to the holder of that prefix, and does not match
+// the addresses of other members. For example, "allow from 10.9.0.7 to any" was written for one laptop, and must not
+// admit the next laptop that gets this address from the pool.
+//
+// A Holder is ORGANISATION, or ORGANISATION/KEY for one member of an address pool, where KEY is Member.Key.
 // The zero value and anyHolder exclude no member.
 type Holder string
 
@@ -31,7 +34,8 @@ func (m Member) holds(h Holder) bool {
 	return m.Key != "" && h == m.holder()
 }
 
-// takenFrom returns the prefixes of the member that overlap w.Prefix, if w is bound to another holder. Otherwise it returns nil.
+// takenFrom returns the prefixes of the member that overlap w.Prefix although w is bound to another holder.
+// The rule must not match those prefixes.
 func (m Member) takenFrom(w Who) (taken []netip.Prefix) {
 	for _, p := range m.Prefixes {
 		if p.Overlaps(w.Prefix) && !m.holds(w.Holder) {
@@ -50,6 +54,7 @@ func (m Mesh) HolderOf(p netip.Prefix) (holder Holder) {
 		if covered || slices.ContainsFunc(member.Granted, p.Overlaps) {
 			organisations[member.Organisation] = true
 		}
+		// A single address that is granted as such belongs to that member. Any other prefix belongs to the organisation.
 		if p.IsSingleIP() && slices.Contains(member.Granted, p) {
 			holder = member.holder()
 		} else if covered && holder == "" {

@@ -9,14 +9,15 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 )
 
-// imported returns member with only the prefixes and domains that the imports of m's organisation accept. As in package
-// engine, a prefix must lie within an entry. With nil imports, and within the organisation, member is unchanged.
+// imported returns member as the organisation of m sees it: with only the prefixes and domains that an entry of imports
+// accepts. As in package engine, a prefix must lie within an entry. Nil imports accept everything, and imports do not
+// apply to a member of the same organisation.
 func (m Mesh) imported(member Member, imports []Import) Member {
 	if imports == nil || member.Organisation == m.Organisation {
 		return member
 	}
 	out := member
-	out.Prefixes = cidr.Without(member.Prefixes, member.Granted) // the overlay address
+	out.Prefixes = cidr.Without(member.Prefixes, member.Granted) // leaves the overlay address, which needs no import
 	out.Domains = nil
 	for _, i := range imports {
 		if !member.is(Who{Organisation: i.From}) {
@@ -28,6 +29,7 @@ func (m Mesh) imported(member Member, imports []Import) Member {
 			}
 		}
 		for _, domain := range member.Domains {
+			// If one domain lies within the other, the narrower domain is imported.
 			if isSubdomain(domain, i.Domain) {
 				out.Domains = append(out.Domains, domain)
 			} else if isSubdomain(i.Domain, domain) {
@@ -50,7 +52,7 @@ func (m Mesh) CheckImports(imports []Import) (warnings []string) {
 		}
 		inOrganisation := func(member Member) bool { return member.is(Who{Organisation: i.From}) }
 		switch {
-		case slices.Contains(Closed().Imports, i): // the operator has not written this entry
+		case slices.Contains(Closed().Imports, i): // a default entry for a private range or domain; the operator has not written it
 		case !slices.ContainsFunc(m.Members, inOrganisation):
 			warnings = append(warnings,
 				fmt.Sprintf("imports[%d]: the mesh has no organisation %s now; meshd organisations lists them", n, i.From))

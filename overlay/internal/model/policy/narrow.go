@@ -8,8 +8,16 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 )
 
-// Narrow rewrites the local rules of a member so that they allow no connection that the signed rules deny. Each allow
-// rule is preceded by its intersections with the signed rules. For DNS queries, see MatchQueryWithin.
+// Narrow rewrites the local rules of a member so that they allow no connection that the signed rules deny.
+//
+// These local rules precede the signed rules, so an allow rule would override a signed deny rule. Narrow therefore puts the
+// intersections with the signed rules before each local allow rule. With the signed rule "deny from org:uni to any",
+// the local rule "allow from any to any tcp 22" becomes:
+//
+//	deny from org:uni to any tcp 22
+//	allow from any to any tcp 22
+//
+// For DNS queries, see MatchQueryWithin.
 func Narrow(local, signed []Rule, self Member, members []Member) (out []Rule) {
 	for _, r := range local {
 		if r.Allow && !r.To.DNS && len(signed) > 0 {
@@ -58,6 +66,7 @@ func narrowRule(allow Rule, signed []Rule, self Member, members []Member) (out [
 }
 
 // limitService limits a rule to the protocol and ports of another rule, and reports whether any are left.
+// In both rules, a zero protocol or port means any.
 func (r *Rule) limitService(other Rule) bool {
 	r.Protocol = cmp.Or(r.Protocol, other.Protocol)
 	if other.Low != 0 {
@@ -75,6 +84,7 @@ func intersect(local, signed Who, members []Member) (out []Who) {
 	case signed == Who{}:
 		return []Who{local}
 	case local.Named() && signed.Named():
+		// Two names intersect in the narrower name, such as one site of an organisation, unless they contradict each other.
 		both := Member{Organisation: cmp.Or(local.Organisation, signed.Organisation), Site: cmp.Or(local.Site, signed.Site)}
 		if !both.is(signed) {
 			return nil

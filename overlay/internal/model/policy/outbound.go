@@ -7,16 +7,18 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 )
 
-// outboundAt makes the filter for the connections from a member to the peers of other organisations.
+// outboundAt makes the filter for the connections from the member self to other organisations. It keeps the outbound
+// rules whose source may be behind self, and resolves their destinations to addresses of the peers of other organisations.
 func outboundAt(self Member, rules []Rule, peers []Member) Filter {
 	f := Filter{Targets: make(map[Who][]netip.Prefix)}
 	for _, r := range rules {
 		if !r.Outbound || !self.is(r.From) {
 			continue
 		}
-		r.From = Who{Prefix: r.From.Prefix}
+		r.From = Who{Prefix: r.From.Prefix} // a name of self matches every source here, so only a prefix still restricts
 		f.Rules = append(f.Rules, r)
 		if self.impliesOverlay(r.From.Prefix) {
+			// A rule for the single address of self also covers its overlay address.
 			r.From.Prefix = self.overlayPrefix()
 			f.Rules = append(f.Rules, r)
 		}
@@ -45,7 +47,7 @@ func (m Member) destinations(w Who) []netip.Prefix {
 		return m.Prefixes
 	}
 	all := slices.Concat(m.Prefixes, m.Internet)
-	if !w.Prefix.IsValid() {
+	if !w.Prefix.IsValid() { // the destination is any
 		return all
 	}
 	within := cidr.Intersect(all, []netip.Prefix{w.Prefix})

@@ -6,8 +6,20 @@
 // For the operator, File.Check runs the tests in the text and warns of rules without effect, and Diff lists the
 // connections whose verdict a change alters.
 //
-// An organisation may sign its ACL as part of a document, which also has a default verdict and imports; see Boundary.
-// Local rules come from the configuration of one gateway, and are not signed.
+// Terms:
+//   - A member is a gateway, laptop or program of the mesh. Its grants are the prefixes that its certificate lets it
+//     announce, and its overlay address is its own IPv6 address in the mesh.
+//   - A standalone member is not connected to the LAN of its site, for example a laptop with an address from a pool.
+//   - An attached peer is a router or phone that connects to a gateway by OpenVPN or plain WireGuard.
+//   - An exit is a gateway that forwards the traffic of other sites to the internet.
+//   - An issuer is a gateway that is an intermediate CA. It signs the ACL for all gateways of its organisation.
+//   - A document is a signed ACL together with a default verdict and imports, which are the routes and DNS domains
+//     that the organisation accepts from other organisations; see Boundary.
+//   - Local rules come from the configuration of one gateway, and are not signed.
+//   - An end of a rule is its source or its destination (Who). The gateway of the destination applies an inbound rule.
+//     The gateway of the source applies an outbound rule, and only to connections to other organisations.
+//   - An allow rule is bound to the owner of the site or prefix that it names, so that a later owner does not inherit
+//     the access. The owner of a prefix is called its Holder.
 package policy
 
 import (
@@ -122,7 +134,8 @@ type Rule struct {
 // Inbound reports whether the gateway of the destination applies the rule to packets.
 func (r Rule) Inbound() bool { return !r.Outbound && !r.To.DNS }
 
-// Extended reports whether the rule needs a gateway with record.ExtendedACL.
+// Extended reports whether the rule uses a feature that gateways of 0.4.0 and older lack (record.ExtendedACL):
+// outbound, the destinations dns and internet, or a certificate.
 func (r Rule) Extended() bool { return !r.Inbound() || r.To.Internet || r.namesCertificate() }
 
 // remote returns the end of the rule that may be of another organisation.
@@ -276,6 +289,7 @@ func (r Rule) appendPorts(rules []Rule, words []string) ([]Rule, error) {
 	if len(words) > 0 && !r.Protocol.HasPorts() {
 		return rules, inputerr.Value("icmp has no ports", "nothing after it")
 	}
+	// Without words, SplitSeq yields one empty part, so the loop runs once.
 	for part := range strings.SplitSeq(strings.Join(words, " "), ",") {
 		if len(words) > 0 {
 			low, high, isRange := strings.Cut(part, "-")

@@ -8,6 +8,8 @@ import (
 )
 
 // This file evaluates a Filter for whole sets of flows, so that no caller has to try each address and port.
+// A set is a range of sources, a range of destinations and a range of ports. The first rule that matches a part of
+// the set decides that part. The remainder is split into smaller sets, which are evaluated in the same way.
 
 // span is an inclusive range of addresses of one family.
 type span struct{ first, last netip.Addr }
@@ -58,6 +60,7 @@ func (s flowSet) first() Flow { return Flow{s.from.first, s.to.first, s.protocol
 
 // without returns the flows of s that are not in part, as disjoint sets. part must lie within s.
 func (s flowSet) without(part flowSet) (rest []flowSet) {
+	// Take the flows with other sources first. Of the remaining flows take those with other destinations, then other ports.
 	for _, from := range s.from.without(part.from) {
 		rest = append(rest, flowSet{from, s.to, s.protocol, s.low, s.high})
 	}
@@ -104,8 +107,8 @@ func (s span) parts(groups map[Who][]netip.Prefix, w Who) (parts []span) {
 	return parts
 }
 
-// find returns a flow of s that gets the verdict allow, and whether there is such a flow. It subtracts its work from steps.
-// Once steps is negative, find gives up and reports false.
+// find searches s for a flow that is allowed if allow is true, and for a flow that is denied if allow is false.
+// It subtracts its work from steps. Once steps is negative, find gives up and reports that it has found no flow.
 func (f Filter) find(s flowSet, allow bool, steps *int) (Flow, bool) {
 	for ; len(f.Rules) > 0; f.Rules = f.Rules[1:] {
 		*steps--
@@ -132,7 +135,8 @@ func (f Filter) find(s flowSet, allow bool, steps *int) (Flow, bool) {
 
 // AllowsPing reports whether every address of from may send ICMP to an address.
 func (f Filter) AllowsPing(from netip.Prefix, to netip.Addr) bool {
-	_, denied := f.find(allFlows(from, cidr.Host(to), ICMP), false, new(math.MaxInt))
+	unlimitedSteps := math.MaxInt
+	_, denied := f.find(allFlows(from, cidr.Host(to), ICMP), false, &unlimitedSteps)
 	return !denied
 }
 
@@ -153,4 +157,23 @@ func (f Filter) AllowsAny(from, to []netip.Prefix) bool {
 		}
 	}
 	return false
+}
+
+// partition splits a set into parts with one verdict each. It subtracts its work from steps, and gives up below zero.
+func (f Filter) partition(s flowSet, steps *int, yield func(part flowSet, allow bool)) {
+	for ; len(f.Rules) > 0; f.Rules = f.Rules[1:] {
+		*steps--
+		if *steps < 0 {
+			return
+		}
+		if parts := f.matched(f.Rules[0], s); len(parts) > 0 {
+			yield(parts[0], f.Rules[0].Allow)
+			// The recursion starts at the same rule, which may match more of the rest.
+			for _, rest := range s.without(parts[0]) {
+				f.partition(rest, steps, yield)
+			}
+			return
+		}
+	}
+	yield(s, true) // no rule matches
 }

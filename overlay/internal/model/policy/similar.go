@@ -42,7 +42,9 @@ func newClassifier(rules []Rule) classifier {
 	return c
 }
 
-// class returns a text that two members share only if the rules treat both alike.
+// class returns a text that two members share only if the rules treat both alike. The text lists everything that a rule
+// can depend on: the organisation, the kind of member, the site if a rule names it, and for each prefix of the member
+// the rule prefixes that contain it. The text is only compared, and never shown.
 func (c classifier) class(m Member) string {
 	if m.isAbsent() {
 		return "absent"
@@ -72,8 +74,9 @@ func (c classifier) class(m Member) string {
 	return b.String()
 }
 
-// representatives groups the units of members by class, and selects two units of each class. The second unit is needed
-// to examine the connections within a class. In a small mesh, representatives selects every member.
+// representatives selects the members that Check and Diff examine. It groups the members into units, each of which is
+// the gateways of one LAN or one standalone member. Of the units whose members have the same classes, it selects two.
+// The second unit is needed to examine the connections within a class. In a small mesh, it selects every member.
 //
 // The keys of the result are the indexes of the selected members. Each value is the number of unselected units that the
 // member represents.
@@ -97,7 +100,7 @@ func representatives(members []Member, class func(i int) string) map[int]int {
 	}
 	for _, units := range classes {
 		for _, i := range units[0] {
-			selected[i] = max(len(units)-2, 0)
+			selected[i] = max(len(units)-2, 0) // the first unit stands for all units but the two selected units
 		}
 		if len(units) > 1 {
 			for _, i := range units[1] {
@@ -129,6 +132,7 @@ func unitsOf(members []Member) (units []unit) {
 		count[m.Site]++
 		units = append(units, unit{m.Site, []int{i}})
 	}
+	// The only unit of a site may be represented by a unit of another site.
 	for i, u := range units {
 		if count[u.site] == 1 {
 			units[i].site = ""
@@ -149,6 +153,7 @@ func scopeOf(rules []Rule, states ...Member) scope {
 	for _, m := range states {
 		addresses := slices.Concat(m.Prefixes, m.Granted, m.Attached)
 		mayBe := func(w Who) bool {
+			// An end without a site matches any site. An exit may have any address of the internet behind it.
 			hasSite := w.Certificate != "" || cmp.Or(w.Site, m.Site) == m.Site
 			hasPrefix := !w.Prefix.IsValid() || m.isExit() || slices.ContainsFunc(addresses, w.Prefix.Overlaps)
 			return hasSite && hasPrefix

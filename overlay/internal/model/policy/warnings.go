@@ -9,7 +9,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 )
 
-// Warnings returns a warning for each rule that lacks some or all of its effect in the current mesh.
+// Warnings returns a warning for each rule that lacks some or all of its effect in the current mesh, for example because
+// the rule names an unknown site, or an earlier rule shadows it. A rule gets only the first warning that applies.
 // The keys are indexes of rules.
 func (m Mesh) Warnings(rules []Rule) map[int]string {
 	l := newLinter(m)
@@ -53,6 +54,7 @@ func (m Mesh) LocalWarnings(rules []Rule, sharing []Member) map[int]string {
 	self := sharing[0]
 	hasAttached := slices.ContainsFunc(sharing, func(s Member) bool { return len(s.Attached) > 0 })
 	isOwnLAN := func(w Who) bool { return w.Prefix.IsValid() && cidr.CoveredBy(w.Prefix, self.Granted) }
+	// A site name counts only if every member of that site is on this LAN.
 	isOwnSite := func(w Who) bool { return w.Site != "" && self.is(w) && len(sharing) == m.countMembersOf(self) }
 	isBehindSelf := func(w Who) bool {
 		return self.is(w) && (!w.Prefix.IsValid() || slices.ContainsFunc(self.Prefixes, w.Prefix.Overlaps))
@@ -66,6 +68,7 @@ func (m Mesh) LocalWarnings(rules []Rule, sharing []Member) map[int]string {
 		case !self.isExit() && !self.isDestination(r.To):
 			warnings[i] = fmt.Sprintf("a local rule filters only the connections to this site, and %s is elsewhere; put the rule into the signed policy", r.To.plain())
 		case (isOwnLAN(r.From) || isOwnSite(r.From)) && !hasAttached && !m.hasStandaloneMember(self):
+			// Without attached peers and standalone members, traffic within the site never passes the filter.
 			warnings[i] = fmt.Sprintf("%s is at this site, so its connections do not arrive from the mesh; "+
 				"use an outbound rule for other organisations, or the signed policy for your own sites", r.From.plain())
 		}
@@ -137,7 +140,7 @@ func (l *linter) checkInbound(r Rule) string {
 		return ""
 	}
 	to := r.To
-	mayUseExit := l.ownExit && !to.Prefix.Addr().IsPrivate()
+	mayUseExit := l.ownExit && !to.Prefix.Addr().IsPrivate() // a public prefix may be behind an exit, although it is not granted
 	switch {
 	case to.Named() && !l.isOwn(to):
 		return fmt.Sprintf("this organisation has no site %s now", to.Site)
@@ -159,10 +162,10 @@ func (l *linter) checkOutbound(r Rule) string {
 	switch {
 	case r.From != Who{} && !l.isOwn(r.From):
 		return fmt.Sprintf("the source of an outbound rule must be of this organisation, and %s is not", r.From.plain())
-	case to.Internet && !l.foreignExit,
-		to.Named() && cmp.Or(to.Organisation, l.Owner(to.Site)) == l.Organisation,
-		to.Prefix.IsValid() && !mayUseExit && !slices.ContainsFunc(l.foreign, to.Prefix.Overlaps),
-		l.foreign == nil:
+	case to.Internet && !l.foreignExit, // no other organisation has an exit
+		to.Named() && cmp.Or(to.Organisation, l.Owner(to.Site)) == l.Organisation,                 // the name is of this organisation
+		to.Prefix.IsValid() && !mayUseExit && !slices.ContainsFunc(l.foreign, to.Prefix.Overlaps), // no other one has the prefix
+		l.foreign == nil: // the mesh has no other organisation
 		return fmt.Sprintf("an outbound rule filters only connections to other organisations, and no connection to %s leads there now", to.plain())
 	}
 	return ""
@@ -182,9 +185,9 @@ func (l *linter) checkShadowed(r Rule, earlier []Rule) string {
 	return fmt.Sprintf("%s comes first and decides all connections from %s to %s that this rule matches", earlier[i].Place(), r.From.plain(), r.To.plain())
 }
 
-// missesOutbound reports whether a rule or test only seems to deny all connections of a source of this organisation.
-// An inbound deny "to any" does not cover the connections to other organisations. The result is false if list has an
-// outbound line that decides those connections.
+// missesOutbound reports whether r, a rule or a test, looks as if it cut off a source of this organisation, but does not.
+// "deny from site:lab to any" is an inbound rule, so the lab can still connect to other organisations.
+// The result is false if list has an outbound line that decides those connections.
 func (l *linter) missesOutbound(r Rule, list []Rule) bool {
 	deniesAnyInbound := !r.Allow && !r.Outbound && r.To == Who{}
 	if !deniesAnyInbound || l.foreign == nil || !l.isOwn(r.From) {
