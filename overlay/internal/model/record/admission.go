@@ -6,8 +6,11 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
-// MaxPerDelegation limits the gateways of one delegation number and epoch, so that a stolen issuing key cannot fill the
+// MaxPerDelegation limits the gateways of one organisation in one epoch, so that a stolen issuing key cannot fill the
 // memory of all other gateways. For comparison, PlanetLab had 1,353 machines.
+//
+// At the limit, a new gateway gets in only by evicting another gateway of that organisation. Any new gateway may evict
+// a revoked gateway (admitLocked). A gateway that is known to be running may also evict a stopped gateway (MakeRoom).
 const MaxPerDelegation = 2048
 
 // ErrFull says that the book already has the maximum number of gateways of a delegation.
@@ -73,7 +76,7 @@ func (b *Book) victimLocked(r *Record, evictable func(*entry) bool) (full bool, 
 		limit = MaxLeaves
 	}
 	if len(b.entries)-b.copies < limit {
-		return false, nil
+		return false, nil // all delegations together are below the limit, so there is no need to count
 	}
 	count := 0
 	mayEvict := !b.revoked(r)

@@ -9,7 +9,6 @@ import (
 	"math/rand/v2"
 	"net/netip"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -20,14 +19,16 @@ import (
 //
 // Offer verifies a record from a peer, and then applies these rules:
 //   - A record with a higher Order replaces the stored record of its gateway; see compareLocked.
-//   - Of two gateways with the same name, one may supersede the other; see Supersedes.
+//   - A machine that enrols under an existing name has a new ID, and displaces the old gateway; see Supersedes.
 //   - The number of gateways of a delegation is limited; see admission.go.
+//   - Two different records of one gateway with the same Order are an equivocation. The smaller hash wins, and the book
+//     keeps both records as proof.
 //   - A gateway that changes its record too often has its newest record deferred; see ratelimit.go.
 type Book struct {
 	root        *trust.Root
 	self        trust.GatewayID
-	memo        *Memo       // see Share; may be nil
-	revocations Revocations // see Consult; may be nil
+	memo        *Memo       // verified records that the books of a simulation share; may be nil
+	revocations Revocations // see SetRevocations; may be nil
 	directory   bool        // the book stores the records of leaves; see NewDirectory
 
 	mu            sync.Mutex // guards all below
@@ -41,7 +42,7 @@ type Book struct {
 	deferredIDs   map[trust.GatewayID]struct{}  // the gateways that have a deferred record
 	grants        grantIndex                    // the grants of all stored records
 	hosts         map[hostKey][]*Record         // only in a directory: the records by name, site and address
-	copies        int                           // how many stored records are not replicated; see NewDirectory
+	copies        int                           // how many stored records are copies from the directory; see NewDirectory
 }
 
 // entry is what the book knows of one gateway.
@@ -105,10 +106,12 @@ func NewBook(root *trust.Root, self trust.GatewayID) *Book {
 // now is the time for validity checks. tick is the time for the rate limit. tick must come from a clock that never goes
 // back or stands still, whatever happens to now.
 func (b *Book) Offer(raw []byte, now, tick time.Time) (Verdict, *Record, error) {
+	// Gossip delivers most records many times, so the checks that need no signature verification come first.
 	sum := sha256.Sum256(raw)
 	if v, r := b.offerKnown(sum, tick); r != nil {
 		return v, r, nil
 	}
+	// In a simulation, another book may have verified the same bytes already.
 	if r := b.recall(sum); r != nil && !b.misfiled(r) && b.root.ValidAt(r.Chain, now) == nil {
 		return b.OfferVerified(r, tick)
 	}
@@ -116,7 +119,7 @@ func (b *Book) Offer(raw []byte, now, tick time.Time) (Verdict, *Record, error) 
 	if err != nil {
 		return Refused, nil, err
 	}
-	if b.misfiled(r) {
+	if b.misfiled(r) { // the record of a leaf belongs in the directory
 		return Refused, nil, ErrLeaf
 	}
 	r.sum = sum
@@ -193,7 +196,7 @@ func (b *Book) offerKnown(sum [32]byte, tick time.Time) (Verdict, *Record) {
 	defer b.mu.Unlock()
 	id, ok := b.byRawHash[sum]
 	if !ok {
-		return 0, nil
+		return 0, nil // the verdict has no meaning without a record
 	}
 	e := b.entries[id]
 	if r := b.releaseLocked(e, tick); r != nil {
@@ -240,7 +243,8 @@ func (b *Book) ownLocked(r *Record) Verdict {
 	return OwnAhead
 }
 
-// takeLocked is take for the record of another gateway.
+// takeLocked is take for the record of another gateway. The record must pass four checks in turn: no other gateway holds
+// its name, the book has room, the record is newer than the stored and the deferred record, and the rate limit allows it.
 func (b *Book) takeLocked(r *Record, tick time.Time) (Verdict, *Record, error) {
 	holder, losers := b.rivalsLocked(r)
 	if holder != nil {
@@ -279,59 +283,6 @@ func (b *Book) takeLocked(r *Record, tick time.Time) (Verdict, *Record, error) {
 	b.putLocked(e, r)
 	b.supersedeLocked(losers)
 	return verdict, r, nil
-}
-
-// rivalsLocked compares r with the other gateways that have the same name. holder is a gateway that supersedes r, or nil.
-// losers are the gateways that r supersedes; this gateway is never among them.
-func (b *Book) rivalsLocked(r *Record) (holder *Record, losers []trust.GatewayID) {
-	for _, id := range b.names[r.name()] {
-		switch other := b.entries[id].record; {
-		case id == r.ID: // the stored record of the same gateway
-		case b.Supersedes(other, r):
-			return other, nil
-		case id != b.self && b.Supersedes(r, other):
-			losers = append(losers, id)
-		}
-	}
-	return nil, losers
-}
-
-func (r *Record) name() string { return r.Chain.Certificate.Gateway }
-
-// Supersedes reports whether r replaces another gateway with the same name. The later epoch wins, then the higher
-// generation, then the smaller identity. The result is false unless the issuer of r could have certified the other
-// gateway. Otherwise one organisation could displace the gateways of all other organisations.
-func (r *Record) Supersedes(other *Record) bool {
-	c, d := r.Chain.Certificate, r.Chain.Delegation
-	oc, od := other.Chain.Certificate, other.Chain.Delegation
-	if !r.mayReplace(other) {
-		return false
-	}
-	if d.Epoch != od.Epoch {
-		return d.Epoch > od.Epoch
-	}
-	if c.Generation != oc.Generation {
-		return c.Generation > oc.Generation
-	}
-	return bytes.Compare(c.Identity[:], oc.Identity[:]) < 0
-}
-
-// mayReplace reports whether the issuer of r could have certified the other gateway.
-func (r *Record) mayReplace(other *Record) bool {
-	d, od := r.Chain.Delegation, other.Chain.Delegation
-	if d.Number == od.Number {
-		return true
-	}
-	return d.Organisation == od.Organisation && strings.HasPrefix(other.Chain.Certificate.Site, d.SitePrefix)
-}
-
-// Supersedes is Record.Supersedes, except that a revoked record loses against one that is not.
-func (b *Book) Supersedes(r, other *Record) bool {
-	otherRevoked := b.revoked(other)
-	if otherRevoked != b.revoked(r) {
-		return otherRevoked && r.mayReplace(other)
-	}
-	return r.Supersedes(other)
 }
 
 // Revocations says which certificates are revoked. It must not call the book.
@@ -548,4 +499,16 @@ func (b *Book) Equivocations() map[trust.GatewayID][2][]byte {
 func (b *Book) replacesLocked(current, r *Record) bool {
 	v := b.compareLocked(current, r)
 	return v == Accepted || v == Conflict
+}
+
+// Find returns the records that match, ascending by gateway ID. match must not call the book.
+func (b *Book) Find(match func(*Record) bool) (found []*Record) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for _, r := range b.sorted {
+		if match(r) {
+			found = append(found, r)
+		}
+	}
+	return found
 }

@@ -16,7 +16,7 @@ const (
 
 	// Since 0.3.0:
 
-	Tombstones     Capabilities = 1 << 8  // keeps trust.RevocationQuota revocations, and replicates its ledger in pages
+	Tombstones     Capabilities = 1 << 8  // keeps trust.RevocationQuota revocations, and replicates its issuer database in pages
 	ReportsDefects Capabilities = 1 << 9  // answers framed probes, follows defects in replies, tries both preshared keys if in doubt
 	RenewsPooled   Capabilities = 1 << 12 // as an issuer, keeps Ephemeral and Address of a certificate when it renews
 	KnowsMetered   Capabilities = 1 << 14 // sends and expects few probes on an idle path if either end is Metered

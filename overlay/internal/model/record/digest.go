@@ -6,6 +6,9 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
+// Gossip can lose a record, so peers also compare their books (anti-entropy). Equal results of Summary show that two books
+// agree. Otherwise one peer sends its Digest, and the other calls Newer to find the records that must be exchanged.
+
 // DigestEntry names the version of a record that a gateway has.
 type DigestEntry struct {
 	ID    trust.GatewayID

@@ -10,8 +10,12 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/wire"
 )
 
+// A mesh can have far more leaves than gateways, so the records of leaves are not gossiped to every member. The gateways
+// that serve leaves replicate those records in a second Book, the directory. A leaf can be reached through its home
+// gateways (Record.Homes), which forward calls to the leaf.
+
 const (
-	// MaxLeaves is MaxPerDelegation for leaves: two full tickets.
+	// MaxLeaves limits the leaves of one organisation in a directory. It is the capacity of two reusable join tokens.
 	MaxLeaves = 2 * trust.MaxLeafSlots
 	// MaxHomes bounds Record.Homes.
 	MaxHomes = 3
@@ -26,6 +30,7 @@ var ErrLeaf = errors.New("record of a leaf")
 func (r *Record) Leaf() bool { return r.Chain.Certificate.Leaf }
 
 // Serves reports whether a gateway replicates the directory of leaves, and can be the home gateway of a leaf.
+// Every permanent gateway whose release knows leaves does so, unless its uplink is paid by volume.
 func (r *Record) Serves() bool {
 	knowsLeaves := r.Capabilities&KnowsLeaves != 0
 	metered := r.Capabilities&Metered != 0
@@ -83,6 +88,7 @@ func (b *Book) hostsOf(r *Record) []hostKey {
 		return nil
 	}
 	c := r.Chain.Certificate
+	// Compact removes the site if it has the name of the leaf. A leaf without a pool address yields a zero key, which is dropped.
 	all := slices.Compact([]hostKey{{name: c.Gateway}, {name: c.Site}, {addr: r.Overlay}, {addr: c.Address.Addr()}})
 	return slices.DeleteFunc(all, func(h hostKey) bool { return h == hostKey{} })
 }
@@ -103,11 +109,6 @@ func (b *Book) Leaves(hosts ...string) (found []*Record) {
 	return found
 }
 
-// HasAddress reports whether an address is the overlay address of the member, or in one of its routes.
-func (r *Record) HasAddress(addr netip.Addr) bool {
-	return r.Overlay == addr || slices.ContainsFunc(r.Routes, func(route Route) bool { return route.Prefix.Contains(addr) })
-}
-
 // replicates reports whether the book synchronises r with its peers. A directory replicates the records of leaves,
 // and another book the records of gateways.
 func (b *Book) replicates(r *Record) bool { return r.Leaf() == b.directory }
@@ -119,18 +120,6 @@ func (b *Book) Size() int {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return len(b.entries) - b.copies
-}
-
-// Find returns the records that match, ascending by gateway ID. match must not call the book.
-func (b *Book) Find(match func(*Record) bool) (found []*Record) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	for _, r := range b.sorted {
-		if match(r) {
-			found = append(found, r)
-		}
-	}
-	return found
 }
 
 // misfiled reports whether a record must be offered to the directory instead.

@@ -15,7 +15,8 @@ const MaxPeerKeys = 48
 const peerKeySize = 8
 
 // PeerKeys are the latest revocations and readmissions of the keys of a gateway's attached peers, the newest first.
-// They are in the gateway's record, so that its peers return them after a restore.
+// The gateway publishes them in its record. If the gateway is restored from an older backup, its peers send that record
+// back, and the gateway learns again which keys it has revoked.
 type PeerKeys []PeerKey
 
 // PeerKey is the last decision about one key.
@@ -45,6 +46,7 @@ func (l PeerKeys) With(key [32]byte, revoked bool, now time.Time) PeerKeys {
 	if len(l) > 0 {
 		stamp = max(stamp, int64(l[0].Stamp)+2) // still higher after the lowest bit is cleared
 	}
+	// The lowest bit of the stamp holds the decision: 1 for a revocation, and 0 for a readmission.
 	evenStamp := uint32(min(stamp, math.MaxUint32)) &^ 1
 	next := PeerKey{Digest: peerKeyDigest(key), Stamp: evenStamp}
 	if revoked {

@@ -8,6 +8,9 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
+// Each gateway has a token bucket that limits how often the book accepts a new record of that gateway. A record that
+// exceeds the limit is not lost, but deferred: the book holds back the newest such record until a token is available.
+
 // takeToken refills the token bucket of the gateway, and takes the token for one change. It reports false if none is left.
 func (e *entry) takeToken(tick time.Time) bool {
 	if since := tick.Sub(e.refilledAt); since > 0 {
@@ -30,7 +33,7 @@ func (b *Book) dropDeferredLocked(e *entry) {
 }
 
 // releaseLocked stores and returns the deferred record of e, if the rate limit allows that now. Otherwise it returns nil.
-// It drops a deferred record that another gateway has superseded in the meantime.
+// It drops the deferred record if another gateway has taken over the name in the meantime.
 func (b *Book) releaseLocked(e *entry, tick time.Time) *Record {
 	r := e.deferred
 	if r == nil {

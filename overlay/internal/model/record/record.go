@@ -4,6 +4,15 @@
 // Each gateway signs a Record with its certificate chain, keys, endpoints and routes, and signs a new Record after each
 // change. A Book keeps the newest record of every gateway.
 //
+// Terms:
+//   - An issuer is a gateway that is an intermediate CA, and its delegation is its CA certificate. All delegations of an
+//     organisation have the same number. An epoch is a generation of the root CA key.
+//   - A grant is a prefix that a certificate lets the gateway announce.
+//   - An attached peer is a router or phone that connects to a gateway by OpenVPN or plain WireGuard.
+//   - A leaf is a short-lived member that takes no part in gossip, and connects to peers on demand. The records of
+//     leaves are kept in a separate Book, the directory.
+//   - A book replicates a record if it synchronises that record with the books of its peers.
+//
 // The package is pure: times are arguments, and it performs no I/O.
 package record
 
@@ -15,6 +24,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"net/netip"
+	"slices"
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
@@ -36,8 +46,8 @@ type Record struct {
 	PreviousLink      trust.ExchangeKey // zero except during a key change
 	Software          string
 	TLS               uint16            // the TCP port on which the gateway accepts other gateways over TLS; 0 if there is none
-	IssuerProof       []byte            // only of an issuer: the signature of trust.IssuerProof by the key of its delegation
-	Policy            trust.PolicyStamp // the policy that the gateway follows, or has lost in a restore; zero if there is none
+	IssuerProof       []byte            // only of an issuer: a signature by its issuing key, which proves that it holds that key
+	Policy            trust.PolicyStamp // the version of the ACL that the gateway follows, or has lost in a restore; zero if none
 	Names             [32]byte          // SHA-256 of the host names that the gateway publishes; zero if there are none
 	Attached          []Attached        // at most MaxAttached
 	PeerKeys          PeerKeys          // the revoked and readmitted keys of the gateway's attached peers
@@ -89,7 +99,8 @@ const (
 // flagLeft is the bit of fieldFlags for Record.Left.
 const flagLeft = 1
 
-// SignerDigests identify the signer list of a gateway's own organisation, and the lists of all organisations together.
+// SignerDigests are hashes of signer lists. Such a list names the keys that may sign the ACL of an organisation.
+// Own covers the list of the gateway's own organisation, and All the lists of all organisations together.
 type SignerDigests struct{ Own, All [16]byte }
 
 // Route is an announced prefix.
@@ -106,7 +117,7 @@ const (
 	maxSoftware  = 64
 )
 
-// Order says which of two records of a gateway is newer.
+// Order says which of two records of a gateway is newer. A newer certificate wins, and then the higher sequence number.
 type Order struct {
 	Generation uint64 // of the certificate
 	Sequence   uint64
@@ -246,6 +257,7 @@ func Decode(raw []byte) (*Record, error) {
 	return rec, nil
 }
 
+// checkForm refuses unknown flags, routes or endpoints of a gateway that has left, and a long or unprintable Software.
 func (r *Record) checkForm(flags uint32) error {
 	switch {
 	case flags&^flagLeft != 0:
@@ -337,4 +349,9 @@ func granted(grants []trust.Grant, p netip.Prefix) bool {
 		}
 	}
 	return false
+}
+
+// HasAddress reports whether an address is the overlay address of the member, or in one of its routes.
+func (r *Record) HasAddress(addr netip.Addr) bool {
+	return r.Overlay == addr || slices.ContainsFunc(r.Routes, func(route Route) bool { return route.Prefix.Contains(addr) })
 }
