@@ -74,8 +74,9 @@ func ExitFor(p netip.Prefix) Exit {
 // Has reports whether the family of p is in the set.
 func (e Exit) Has(p netip.Prefix) bool { return e&ExitFor(p) != 0 }
 
-// UsesExit reports whether packets for an address belong to the exit that this gateway has chosen, unless another site
-// is granted the address.
+// UsesExit reports whether this gateway sends packets for an address to its exit. It does so for an address of the
+// internet, unless the host has its own route to the address, or the address is at this site. UsesExit does not know
+// the grants of other sites, which also win over the exit.
 func (m *Model) UsesExit(addr netip.Addr) bool {
 	if len(m.ExitNodes) == 0 || !IsInternet(addr) {
 		return false
@@ -84,8 +85,9 @@ func (m *Model) UsesExit(addr netip.Addr) bool {
 	return !hostRouted && m.Locate(addr).Kind == Elsewhere
 }
 
-// InExitNetworks reports whether ExitNetworks may select a source, which is given by its address in the mesh.
-// The result is always true for IPv6: those sources are also selected by interface, which the model does not know.
+// InExitNetworks reports whether a source may be among those that use the exit (ExitNetworks). from is the address of
+// the source in the mesh. The result is always true for IPv6, because IPv6 sources are also selected by interface,
+// which the model does not know.
 func (m *Model) InExitNetworks(from netip.Addr) bool {
 	return len(m.ExitNetworks) == 0 || from.Is6() || cidr.CoveredBy(cidr.Host(m.Map.ToLAN(from)), m.ExitNetworks)
 }

@@ -12,7 +12,7 @@ import (
 
 // ID names a site. Comparable.
 type ID struct {
-	Organisation string // as in the delegation; empty for the founder's organisation
+	Organisation string // as in the intermediate CA certificate; empty for the organisation that created the mesh
 	Name         string
 }
 
@@ -61,13 +61,14 @@ type Member struct {
 	PoolKey string
 }
 
-// PoolKeyOf returns the first half of the key with which a permanent member of a pool has joined, in hex. That value
-// distinguishes the member from other holders of the same name and address. For other members, PoolKeyOf returns "".
+// PoolKeyOf returns a value that tells a member of a pool from earlier and later members with the same name and address.
+// The value is the first half of the identity key with which the member joined, in hex.
+// It is "" for an ephemeral member, and for a member whose address is not from a pool.
 func PoolKeyOf(c *trust.Certificate) string {
 	if !c.Address.IsValid() || c.Ephemeral {
 		return ""
 	}
-	key := cmp.Or(c.Origin, c.Identity)
+	key := cmp.Or(c.Origin, c.Identity) // Origin is the first key, and is set only after a key change
 	return hex.EncodeToString(key[:len(key)/2])
 }
 

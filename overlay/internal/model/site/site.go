@@ -1,6 +1,13 @@
 // Package site is the model of a site: its members, their networks and their attached peers, each with all its
 // addresses and its owner. Routes, packet filters, DNS answers, redistribution and failover are derived from the model.
 //
+// Terms:
+//   - A grant is a prefix that the certificate of a member lets it announce. Its record is the signed announcement.
+//   - The overlay address is a member's own IPv6 address in the mesh.
+//   - An attached peer is a router or phone that connects to a gateway by OpenVPN or plain WireGuard.
+//   - An exit is a gateway that forwards the traffic of other sites to the internet.
+//   - A pool is a prefix from which members without a LAN, such as laptops, get one address each.
+//
 // It is pure. Package reconcile builds the model in each pass.
 package site
 
@@ -22,7 +29,7 @@ type Model struct {
 	Others        []Member // the other members of the site, with valid records, whether they answer or not
 	// Attachments are the interfaces of this gateway that lead to attached peers.
 	Attachments []Attachment
-	// Map translates between the LANs of this gateway and the mesh.
+	// Map is the 1:1 NAT between the addresses in the LANs of this gateway and their addresses in the mesh.
 	Map netmap.Table
 	// SNAT is overlay.Config.SNAT: the prefixes whose hosts see this gateway as the source of connections from the mesh.
 	SNAT []netip.Prefix
@@ -52,7 +59,8 @@ type Attachment struct {
 	HostTunnel   *HostTunnel
 }
 
-// HostTunnel is overlay.HostTunnel.
+// HostTunnel is overlay.HostTunnel. It has the addresses and routes of a tunnel interface whose packets are left to
+// the routes, the firewall and the NAT of the host.
 type HostTunnel struct {
 	Addresses   []netip.Prefix
 	Peer        netip.Addr
@@ -109,6 +117,7 @@ func (m *Model) IsTunnelRoute(link string, p netip.Prefix) bool {
 }
 
 // AttachedOf returns Member.Attached of a gateway, ascending. configured has the prefixes of all its attached peers.
+// A prefix counts as connected if an attachment in list has the prefix.
 func AttachedOf(list []Attachment, configured []netip.Prefix) (out []record.Attached) {
 	var connected []netip.Prefix
 	for _, a := range list {
@@ -122,7 +131,8 @@ func AttachedOf(list []Attachment, configured []netip.Prefix) (out []record.Atta
 	return out
 }
 
-// ClientsOf returns Member.Clients of a gateway, in a stable order. The clients behind a HostTunnel need no grant.
+// ClientsOf returns Member.Clients of a gateway, in a stable order: the addresses of each OpenVPN client, under the hash
+// of its common name. It omits addresses outside the grants, except for the clients behind a HostTunnel, which need no grant.
 func ClientsOf(list []Attachment, granted []netip.Prefix) (out []record.Client) {
 	for _, a := range list {
 		for _, name := range slices.Sorted(maps.Keys(a.Certificates)) {
@@ -158,8 +168,8 @@ type Location struct {
 }
 
 // Locate returns the place of an address. The overlay address of a member and a local address of an attachment are of
-// kind Gateway. For other addresses, the longest prefix wins. Of equal prefixes, that of a connected attached peer wins,
-// then that of a disconnected peer, then an announced prefix, and then a grant. If those are equal too, this gateway wins.
+// kind Gateway. For other addresses, the longest prefix wins. Among equal prefixes, the order is: a connected attached
+// peer, a disconnected attached peer, an announced prefix, a grant. In a remaining tie, this gateway wins.
 func (m *Model) Locate(addr netip.Addr) (at Location) {
 	const granted, announced, disconnected, connected = 0, 1, 2, 3 // the ranks of equal prefixes; the highest wins
 	bestBits, bestRank := -1, 0
