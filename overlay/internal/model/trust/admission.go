@@ -13,6 +13,9 @@ import (
 
 // Admission says how many gateways a ticket admits, and on which terms. The zero value admits one permanent gateway
 // with the ticket's name and prefixes. Its JSON form is part of the ledger.
+//
+// The gateways of a reusable ticket occupy numbered slots. For example, with the name "ci" and the pool 10.9.0.0/24,
+// the gateway in slot 3 is called ci-3, and is granted 10.9.0.3/32.
 type Admission struct {
 	// Uses is the number of joins of a reusable ticket, 2 to MaxUses or UnlimitedUses; zero means one.
 	Uses int `json:"uses,omitempty"`
@@ -78,6 +81,7 @@ func (a Admission) Slot(n int, name string, prefixes []netip.Prefix) (string, []
 	if !a.Pooled {
 		return name, prefixes
 	}
+	// Slot n gets the nth usable address of the pool. big.Int does the addition for both address families.
 	pool := prefixes[0]
 	first, _ := usableOffsets(pool)
 	b := pool.Addr().AsSlice()
@@ -145,7 +149,7 @@ func (t *Ticket) decodeAdmission(r *wire.Reader) {
 		r.Fail(fmt.Errorf("%w: %d uses, flags %#x", ErrFormat, uses, flags))
 	case t.Pooled && len(t.Prefixes) != 1:
 		r.Fail(fmt.Errorf("%w: pool of %d prefixes", ErrFormat, len(t.Prefixes)))
-	case t.SitePrefix != "" && t.Admission != Admission{}:
+	case t.SitePrefix != "" && t.Admission != Admission{}: // a ticket with a SitePrefix admits a whole organisation
 		r.Fail(fmt.Errorf("%w: reusable, ephemeral or pooled ticket of an organisation", ErrFormat))
 	}
 }

@@ -36,7 +36,7 @@ type EnrolReply struct {
 	Certificate []byte   // the certificate object; only with EnrolGranted
 	Records     [][]byte // record objects with which the joining gateway may begin
 	Epochs      [][]byte // epoch objects
-	Signers     [][]byte // versions of signer lists
+	Signers     [][]byte // signer list objects, which name the keys that may sign the ACL of an organisation
 }
 
 // The field numbers of an enrolment request and of its reply (docs/dev/protocol.md, section 2).
@@ -64,7 +64,7 @@ const (
 	EnrolExpired       EnrolStatus = 3
 	EnrolUnknownTicket EnrolStatus = 4
 	EnrolRefused       EnrolStatus = 5
-	// EnrolDelegated answers the ticket of an organisation, with a delegation for the key that asked.
+	// EnrolDelegated answers a ticket that admits a whole organisation. The reply has a delegation for the key of the request.
 	EnrolDelegated EnrolStatus = 6
 	// EnrolExhausted says that the ticket has no free name or address now.
 	EnrolExhausted EnrolStatus = 7
@@ -114,7 +114,7 @@ func SealRequest(t *Ticket, identity ed25519.PrivateKey, replyKey *ecdh.PrivateK
 	return append(header, sealed...), nil
 }
 
-// Redeemer returns the addressee of an encrypted request.
+// Redeemer returns the issuer to which an encrypted request is addressed, so that another gateway can forward the request.
 func Redeemer(sealed []byte) (GatewayID, error) {
 	if len(sealed) < sealedHeaderLen || len(sealed) > MaxSealedRequest {
 		return GatewayID{}, errSealed
@@ -128,7 +128,8 @@ func RequestedTicket(sealed []byte) (id [16]byte) {
 	return id
 }
 
-// OpenRequest decrypts a request that was encrypted to the link key. It checks no signature; the caller must call Verify.
+// OpenRequest decrypts a request. link is the redeemer's private X25519 key, whose public key is in the ticket.
+// OpenRequest checks no signature; the caller must call Verify.
 func OpenRequest(mesh MeshID, link *ecdh.PrivateKey, sealed []byte) (*EnrolRequest, error) {
 	if len(sealed) < sealedHeaderLen || len(sealed) > MaxSealedRequest {
 		return nil, errSealed
@@ -143,7 +144,7 @@ func OpenRequest(mesh MeshID, link *ecdh.PrivateKey, sealed []byte) (*EnrolReque
 		return nil, wrap("enrolment request", err)
 	}
 	if !bytes.Equal(q.TicketID[:], header[:16]) {
-		return nil, errSealed
+		return nil, errSealed // the unencrypted header names another ticket than the request
 	}
 	return q, nil
 }
@@ -162,8 +163,8 @@ func decodeRequest(raw []byte) (*EnrolRequest, error) {
 	return q, r.Close()
 }
 
-// Verify checks that the holders of the ticket's seed and of the identity key
-// made the request.
+// Verify checks the two signatures of the request. The first is by the ticket key, and proves that the sender has
+// the secret ticket. The second is by the identity key for which the sender wants a certificate.
 func (q *EnrolRequest) Verify(mesh MeshID, ticketKey ed25519.PublicKey) error {
 	if !q.object.Verify(mesh, 0, ticketKey) || !q.object.Verify(mesh, 1, q.Identity[:]) {
 		return fmt.Errorf("enrolment request: %w", ErrSignature)

@@ -3,10 +3,8 @@ package trust
 import (
 	"bytes"
 	"crypto/ed25519"
-	"crypto/sha256"
 	"errors"
 	"fmt"
-	"net/netip"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -22,7 +20,7 @@ type Root struct {
 	epochChain atomic.Pointer[[]*Epoch] // element i is epoch i+1; epoch 0 is the genesis
 
 	delegations verifiedCache            // the delegations whose signatures were valid
-	issuing     atomic.Pointer[[32]byte] // hash of the delegation that this gateway issues under; see Issue
+	issuing     atomic.Pointer[[32]byte] // hash of the delegation that this gateway issues under; see SetOwnDelegation
 }
 
 // Genesis is the first object of a mesh. Its hash is the mesh ID.
@@ -38,7 +36,10 @@ type Genesis struct {
 	raw   []byte
 }
 
-// Epoch replaces the authority key. It is signed by the recovery key whose hash the previous epoch has published.
+// Epoch replaces the authority key, for example after that key was lost or stolen.
+//
+// The genesis and each epoch publish the hash of a recovery key. Only that recovery key may sign the next epoch, which
+// reveals the public recovery key and publishes the hash of another. Each recovery key is therefore good for one recovery.
 type Epoch struct {
 	Number       uint32
 	Key          [32]byte  // the new authority key
@@ -64,20 +65,6 @@ const (
 	epochFieldRecovery     = 5
 )
 
-// hash is H(label, parts…) of docs/dev/protocol.md.
-func hash(label string, parts ...[]byte) [32]byte {
-	h := sha256.New()
-	_, _ = h.Write([]byte("planetmesh/1/" + label + "\x00")) // writing to a hash never fails
-	for _, p := range parts {
-		_, _ = h.Write(p)
-	}
-	return [32]byte(h.Sum(nil))
-}
-
-// Hash is H(label, parts…) of docs/dev/protocol.md, for packages that hash other
-// things in the same way.
-func Hash(label string, parts ...[]byte) [32]byte { return hash(label, parts...) }
-
 // RecoveryHash returns the hash by which a genesis or an epoch commits to a recovery key without revealing that key.
 func RecoveryHash(key ed25519.PublicKey) [32]byte { return hash("recovery", key) }
 
@@ -94,16 +81,6 @@ func (g Genesis) Encode() ([]byte, error) {
 	w.Field(genesisFieldRootKeys, rootKeys)
 	w.Field(genesisFieldFirst, g.First)
 	return encode(wire.Genesis, MeshID{}, &w)
-}
-
-// encode returns the object of type t that has the fields of w and a signature by each of keys.
-// An object without signatures does not depend on mesh.
-func encode(t wire.Type, mesh MeshID, w *wire.Writer, keys ...ed25519.PrivateKey) ([]byte, error) {
-	body, err := w.Bytes()
-	if err != nil {
-		return nil, err
-	}
-	return wire.Encode(t, mesh, body, keys...)
 }
 
 // DecodeGenesis reads a genesis object.
@@ -126,14 +103,6 @@ func DecodeGenesis(raw []byte) (*Genesis, error) {
 		return nil, wrap("genesis", err)
 	}
 	return g, nil
-}
-
-// wrap names the object that an error is about.
-func wrap(what string, err error) error {
-	if err != nil {
-		return fmt.Errorf("%s: %w", what, err)
-	}
-	return nil
 }
 
 // Raw returns the genesis object; do not change it.
@@ -203,12 +172,13 @@ func (root *Root) Extend(raw []byte) (fresh bool, err error) {
 	}
 	switch next := uint32(len(*before)) + 1; {
 	case !e.object.Verify(root.id, 0, e.Recovery[:]) || !e.object.Verify(root.id, 1, e.Key[:]):
+		// An epoch needs two signatures: the first by the recovery key, and the second by the new authority key.
 		return false, wrap("epoch", ErrSignature)
 	case e.Number == 0 || e.Number > next:
 		return false, fmt.Errorf("epoch %d where %d is wanted: %w", e.Number, next, ErrFormat)
 	case !root.Recovers(e.Number-1, e.Recovery[:]):
 		return false, fmt.Errorf("epoch %d: recovery key was not committed to: %w", e.Number, ErrSignature)
-	case e.Number < next:
+	case e.Number < next: // the epoch is validly signed, but the root has a different epoch with this number
 		return false, fmt.Errorf("epoch %d: %w", e.Number, ErrFork)
 	}
 	extended := append(slices.Clip(*before), e) // a copy, because other goroutines read the old slice
@@ -261,85 +231,4 @@ func (root *Root) authority(epoch uint32) (key [32]byte, until time.Time, ok boo
 		until = successor.OverlapUntil
 	}
 	return key, until, true
-}
-
-// IDOf returns the gateway ID of an identity.
-func IDOf(mesh MeshID, identity IdentityKey) GatewayID {
-	h := hash("gateway-id", mesh[:], identity[:])
-	return GatewayID(h[:16])
-}
-
-// OverlayBlock returns the /48 that all overlay addresses of a mesh lie in; see
-// OverlayAddr.
-func OverlayBlock(mesh MeshID) netip.Prefix {
-	h := hash("overlay-block", mesh[:])
-	var a [16]byte
-	a[0] = 0xfd
-	copy(a[1:6], h[:5])
-	return netip.PrefixFrom(netip.AddrFrom16(a), 48)
-}
-
-// OverlayAddr derives the overlay address of an identity (docs/dev/protocol.md, section 2): it needs no
-// allocation, and no other identity can have it.
-func OverlayAddr(mesh MeshID, organisation string, identity IdentityKey) netip.Addr {
-	a := OverlayBlock(mesh).Addr().As16()
-	org := hash("overlay-organisation", mesh[:], []byte(organisation))
-	addr := hash("overlay-address", mesh[:], []byte(organisation), []byte{0}, identity[:])
-	copy(a[6:8], org[:2])
-	copy(a[8:16], addr[:8])
-	return netip.AddrFrom16(a)
-}
-
-// forbidden are the prefixes that no grant may overlap, with the reason.
-var forbidden = []struct {
-	prefix netip.Prefix
-	reason string
-}{
-	{netip.MustParsePrefix("0.0.0.0/8"), "this network (RFC 1122)"},
-	{netip.MustParsePrefix("127.0.0.0/8"), "loopback (RFC 1122)"},
-	{netip.MustParsePrefix("169.254.0.0/16"), "link-local (RFC 3927)"},
-	{netip.MustParsePrefix("224.0.0.0/4"), "multicast (RFC 5771)"},
-	{netip.MustParsePrefix("240.0.0.0/4"), "reserved (RFC 1112)"},
-	{netip.MustParsePrefix("::/96"), "unspecified, loopback and IPv4-compatible (RFC 4291)"},
-	{netip.MustParsePrefix("::ffff:0:0/96"), "IPv4-mapped (RFC 4291)"},
-	{netip.MustParsePrefix("fe80::/10"), "link-local (RFC 4291)"},
-	{netip.MustParsePrefix("ff00::/8"), "multicast (RFC 4291)"},
-}
-
-// The shortest prefixes that may be granted (docs/dev/protocol.md, section 2). A shorter prefix would route
-// a large part of the internet to one gateway.
-const (
-	minBits4 = 8
-	minBits6 = 16
-)
-
-// CheckGrant refuses prefixes that no gateway may announce; block is the
-// overlay block.
-func CheckGrant(p, block netip.Prefix) error {
-	switch {
-	case !p.IsValid() || p.Masked() != p:
-		return fmt.Errorf("%w: %v is not a prefix without host bits", ErrGrant, p)
-	case p.Addr().Is4() && p.Bits() < minBits4, p.Addr().Is6() && p.Bits() < minBits6:
-		return fmt.Errorf("%w: %v is shorter than /%d", ErrGrant, p, minBits(p))
-	case p.Overlaps(block):
-		return fmt.Errorf("%w: %v overlaps the overlay block %v", ErrGrant, p, block)
-	}
-	for _, f := range forbidden {
-		if f.prefix.Overlaps(p) {
-			return fmt.Errorf("%w: %v overlaps %v, %s", ErrGrant, p, f.prefix, f.reason)
-		}
-	}
-	return nil
-}
-
-func minBits(p netip.Prefix) int {
-	if p.Addr().Is4() {
-		return minBits4
-	}
-	return minBits6
-}
-
-// within reports whether p lies within one of ranges.
-func within(p netip.Prefix, ranges []netip.Prefix) bool {
-	return slices.ContainsFunc(ranges, func(r netip.Prefix) bool { return r.Bits() <= p.Bits() && r.Contains(p.Addr()) })
 }

@@ -70,3 +70,9 @@ type IdentityKey [32]byte
 
 // ExchangeKey is an X25519 public key: a link key or a WireGuard key.
 type ExchangeKey [32]byte
+
+// IDOf returns the gateway ID of an identity.
+func IDOf(mesh MeshID, identity IdentityKey) GatewayID {
+	h := hash("gateway-id", mesh[:], identity[:])
+	return GatewayID(h[:16])
+}

@@ -41,8 +41,9 @@ func (p Policy) History() []PolicyStamp {
 	return append([]PolicyStamp{p.Stamp}, p.Replaces[:min(len(p.Replaces), maxReplaced-1)]...)
 }
 
-// Discards reports whether p overwrites a concurrent change: the issuer of p did not know the earlier version, nor
-// a later version with the same text. The result is false if Replaces does not reach back far enough to tell.
+// Discards reports whether p overwrites a concurrent change. Two issuers can each sign a new version without knowing
+// the other's, and the later version p then wins. p discards the earlier version unless the history of p has that
+// version, or a later version with the same text. The result is false if Replaces does not reach back far enough to tell.
 func (p Policy) Discards(earlier PolicyStamp) bool {
 	if len(p.Replaces) == 0 {
 		return false
@@ -73,8 +74,9 @@ func (s PolicyStamp) SameText(other PolicyStamp) bool { return bytes.Equal(s[12:
 // epochOverlap is the time from a recovery to the OverlapUntil of the epoch that the recovery begins (docs/dev/protocol.md).
 const epochOverlap = 31 * 24 * time.Hour
 
-// MissedPolicy reports whether a recovery has missed a policy, and has kept an older policy instead. That is so if the
-// missed policy was signed under a replaced root CA key, no later than the recovery, and later than the kept policy.
+// MissedPolicy reports whether a recovery has kept an outdated policy. A policy of a later epoch always wins, so an issuer
+// that recovers the root CA without the latest policy would undo that policy. The policy missed counts as such a loss
+// if it was signed under a replaced root CA key, later than the policy kept, and no later than the recovery.
 func (root *Root) MissedPolicy(missed, kept PolicyStamp) bool {
 	_, overlapEnd, _ := root.authority(missed.Epoch())
 	if overlapEnd.IsZero() { // the epoch is the newest, or is not known
@@ -134,7 +136,7 @@ func (root *Root) VerifyPolicy(raw []byte) (p Policy, _ error) {
 	if !root.signedByIssuer(o, p.Delegation) || textHash != sha256.Sum256(text) {
 		return p, wrap("policy", ErrSignature)
 	}
-	stamp := EpochTarget(p.Delegation.Epoch)
+	stamp := EpochTarget(p.Delegation.Epoch) // the epoch as a big-endian u32
 	stamp = binary.BigEndian.AppendUint64(stamp, uint64(p.Time.Unix()))
 	stamp = append(stamp, textHash[:]...)
 	p.Stamp = PolicyStamp(stamp) // the conversion keeps the first 8 bytes of the hash

@@ -12,7 +12,7 @@ import (
 )
 
 // A multi-party (M-of-N) root CA has several root keys, of which a majority must approve each delegation and revocation.
-// A Proposal goes from one key holder to the next. Each holder inspects the proposal with Root.Read, and adds a
+// A Proposal goes from one key holder to the next. Each holder inspects the proposal with Root.DecodeProposal, and adds a
 // signature, called an endorsement, with Root.Endorse. The holder that completes the quorum also signs the object.
 
 // The number of keys of a multi-party root CA. With two keys, the loss of one would leave no quorum.
@@ -49,7 +49,7 @@ func NumberOf(organisation string) uint64 {
 		return 1
 	}
 	sum := hash("organisation-number", []byte(organisation))
-	return binary.BigEndian.Uint64(sum[:]) | 1<<63
+	return binary.BigEndian.Uint64(sum[:]) | 1<<63 // the top bit keeps the number apart from 0 and from the founder's 1
 }
 
 // Proposal is a delegation or a revocation that is collecting the signatures of an M-of-N root CA.
@@ -133,6 +133,7 @@ func (root *Root) Endorse(p Proposal, key ed25519.PrivateKey) (Proposal, error) 
 	public := [32]byte(key.Public().(ed25519.PublicKey))
 	endorsers := root.Endorsers(p)
 	var w wire.Writer // gets the field of the endorsements; stays empty with a single root CA key
+	// A key of a multi-party root CA adds an endorsement. A single root CA key matches no case, and signs at once.
 	switch index := slices.Index(root.Genesis.RootKeys, public); {
 	case p.Signed != nil || slices.Contains(endorsers, public):
 		return p, errors.New("it has this signature already, or enough others")
@@ -153,8 +154,8 @@ func (root *Root) Endorse(p Proposal, key ed25519.PrivateKey) (Proposal, error) 
 }
 
 // DecodeProposal decodes a proposal, so that a key holder can see what it asks for. The result is either a delegation or the
-// revocation of an organisation. Read refuses invalid signatures, terms that fail CheckTerms, and a proposal
-// that contains more than the result shows, such as an unknown field.
+// revocation of an organisation. DecodeProposal refuses invalid signatures and terms that fail CheckTerms. It also encodes
+// the result again, and so refuses a proposal that contains more than the result shows, such as an unknown field.
 func (root *Root) DecodeProposal(p Proposal) (d *Delegation, v *Revocation, err error) {
 	raw := p.Signed
 	if raw == nil {
@@ -187,6 +188,7 @@ func (root *Root) DecodeProposal(p Proposal) (d *Delegation, v *Revocation, err 
 	return d, v, err
 }
 
+// hasInvalidEndorsement reports whether p has bytes of endorsements that Endorsers does not accept.
 func (root *Root) hasInvalidEndorsement(p Proposal) bool {
 	return len(root.Endorsers(p))*endorsementSize != len(p.Endorsements)
 }

@@ -9,8 +9,9 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/wire"
 )
 
-// RenewalRequest comes from a gateway that peers do not accept, usually because its certificate has expired. It
-// travels on an enrolment stream, which needs no introduction.
+// RenewalRequest asks an issuer for a new certificate. It comes from a gateway that peers do not accept, usually because
+// its certificate has expired. Such a gateway cannot open an ordinary session, so the request travels on an enrolment
+// stream, which needs no valid certificate.
 type RenewalRequest struct {
 	Chain  Chain
 	Time   time.Time // when the request was signed; limits how long the request can be replayed

@@ -17,6 +17,11 @@ import (
 // Revocations is the revocation list, a grow-only set: lists merge by union, and a revocation cannot be undone.
 // An entry leaves the set when it expires, exceeds the quota of its signer, or its signing key is revoked.
 // The set is safe for concurrent use.
+//
+// The authority may revoke any chain, and an issuer only the chains of its own organisation. Neither may revoke a chain
+// of a later epoch. All issuers of an organisation count as one signer within an epoch, and share one quota.
+//
+// Gateways replicate the set. Entries that must stay in force without being replicated move to a second set, the archive.
 type Revocations struct {
 	root    *Root
 	quota   int           // the maximum number of entries of one signer: RevocationQuota
@@ -121,7 +126,8 @@ func NewRevocations(root *Root) *Revocations {
 }
 
 // Archive creates and returns a second set, the archive. A revocation of an identity that expires in s stays in the
-// archive for grace. Call Archive once, before any other method.
+// archive for grace, because an expired certificate can still be renewed for some time.
+// Call Archive once, before any other method.
 func (s *Revocations) Archive(grace time.Duration) *Revocations {
 	s.archive = NewRevocations(s.root)
 	s.grace = grace
@@ -262,7 +268,7 @@ func decodeRevocation(raw []byte) (*Revocation, error) {
 	if v.Number == 0 {
 		r.Fail(fmt.Errorf("%w: number 0", ErrFormat))
 	}
-	if delegation == nil {
+	if delegation == nil { // the authority signs
 		v.proposal = cutProposal(o, r)
 		if v.proposal.Endorsements != nil {
 			// The ID does not cover the signatures of a multi-party root CA. Otherwise one key holder could sign
@@ -453,6 +459,6 @@ func (s *Revocations) Expire(now time.Time) {
 		}
 	}
 	if s.archive != nil {
-		s.archive.Expire(now.Add(-s.grace))
+		s.archive.Expire(now.Add(-s.grace)) // the earlier time keeps each entry for grace after its KeepUntil
 	}
 }

@@ -11,8 +11,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/wire"
 )
 
-// Role is something other than a prefix that an issuer grants and withdraws: RoleRelay, RoleExit, or the result of
-// DomainRole.
+// Role is a right, other than a prefix, that an issuer grants to a gateway and can withdraw: to relay packets between
+// other gateways (RoleRelay), to forward traffic to the internet (RoleExit), or to serve a DNS domain (DomainRole).
 type Role string
 
 // The roles that are not DNS domains.
@@ -100,7 +100,7 @@ func (c *Certificate) decodeRoles(b []byte) error {
 		flag := b[0]
 		changed := binary.BigEndian.Uint64(b[1:])
 		r := Role(b[header:end])
-		if flag > 1 || r <= last || r.Check() != nil {
+		if flag > 1 || r <= last || r.Check() != nil { // the roles must be strictly ascending
 			return fmt.Errorf("%w: role %q with flag %d after role %q", ErrFormat, r, flag, last)
 		}
 		b = b[end:]

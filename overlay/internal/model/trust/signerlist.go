@@ -11,8 +11,12 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/wire"
 )
 
-// SignerList says which issuing keys of an organisation sign its document, and which are revoked. Both sets only grow
-// (docs/decisions/0016-organisation-document.md). A SignerList is immutable; the zero value is empty.
+// SignerList says which issuing keys of an organisation may sign its document, and which keys are revoked. The document
+// is the organisation's ACL, its default verdict, and the routes and domains that it accepts from other organisations
+// (docs/decisions/0016-organisation-document.md).
+//
+// Both sets only grow, and versions merge by union, so no concurrent version undoes a revocation.
+// A SignerList is immutable; the zero value is empty.
 //
 // internal/lab/model/signers.pml models Merge, Signer and Admit. Change the model with them.
 type SignerList struct {
@@ -55,7 +59,8 @@ func compareSigners(a, b Signer) int {
 	return cmp.Or(cmp.Compare(a.Gateway, b.Gateway), bytes.Compare(a.ID[:], b.ID[:]), a.compare(b.IssuingKey))
 }
 
-// KeyRevocation revokes an issuing key, and all certificates of that key except those whose Terms are in Kept.
+// KeyRevocation revokes an issuing key and the certificates that the key has signed. The certificates whose Terms are
+// in Kept stay valid, so that legitimate members need not renew, or be up, when the key is revoked.
 type KeyRevocation struct {
 	IssuingKey
 	Kept []Terms // sorted
@@ -101,7 +106,7 @@ func (l SignerList) findRevocation(key IssuingKey) (at int, found bool) {
 	return slices.BinarySearchFunc(l.Revoked, key, func(v KeyRevocation, key IssuingKey) int { return v.compare(key) })
 }
 
-// HasDocument reports whether the organisation has ever named a signer.
+// HasDocument reports whether the organisation has a document, which is so once it has named a signer.
 func (l SignerList) HasDocument() bool { return len(l.Signers) > 0 }
 
 // KeyRevoked reports whether an issuing key is revoked.
@@ -141,7 +146,8 @@ func (l SignerList) Excludes(key IssuingKey) bool {
 var ErrNotSigner = errors.New("not a signer of the organisation's document")
 
 // Admit returns an error unless a key may sign the next version of the list. The key must not be revoked, and must be
-// listed or trusted. trusted says that the gateway has a reason outside the list to accept that key.
+// listed or trusted. trusted says that the gateway has a reason outside the list to accept that key, such as a proof
+// from the holder of the recovery key.
 func (l SignerList) Admit(key IssuingKey, trusted bool) error {
 	if l.KeyRevoked(key) {
 		return ErrRevoked

@@ -10,7 +10,11 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/wire"
 )
 
-// SignerVersion is the whole SignerList of an organisation, as one issuing key has signed it.
+// SignerVersion is the whole SignerList of an organisation, as one issuing key has signed it. That list names the keys
+// that may sign the organisation's ACL, and the issuing keys that are revoked.
+//
+// A gateway normally accepts a version of its own organisation only from a key that its list already has. After a recovery
+// of the root CA, the new issuing key may not be listed, so the version carries a proof by the recovery key instead.
 type SignerVersion struct {
 	Delegation *Delegation
 	List       SignerList
@@ -125,7 +129,7 @@ func (l SignerList) encodeRevoked() (b []byte) {
 func decodeSignerList(signers, revoked []byte) (SignerList, error) {
 	var l SignerList
 	for b := signers; len(b) > 0; {
-		const header = issuingKeyLen + len(SignerID{}) + 1
+		const header = issuingKeyLen + len(SignerID{}) + 1 // the last byte is the length of the gateway's name
 		if len(b) < header || len(b) < header+int(b[header-1]) {
 			return l, fmt.Errorf("%w: signer cut short", ErrFormat)
 		}
@@ -138,7 +142,7 @@ func decodeSignerList(signers, revoked []byte) (SignerList, error) {
 		b = b[end:]
 	}
 	for b := revoked; len(b) > 0; {
-		const header = issuingKeyLen + 2
+		const header = issuingKeyLen + 2 // the last two bytes are the number of kept Terms
 		end := header
 		if len(b) >= header {
 			end += len(Terms{}) * int(binary.BigEndian.Uint16(b[issuingKeyLen:]))

@@ -13,8 +13,13 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/wire"
 )
 
-// Ticket is a join token. It lets gateways enrol with one issuer, the redeemer. A Ticket holds the secret seed of
-// the ticket key, so it prints as "[redacted]". A parsed Ticket is immutable, and safe for concurrent use.
+// Ticket is a join token. It lets gateways enrol with one issuer, the redeemer.
+//
+// The text of a ticket is "pm1-" and, in base64, the signed ticket object followed by a secret seed. The object tells
+// the joining gateway which mesh to trust, where to connect, and which certificate to expect. The seed yields the
+// ticket key, with which the gateway signs its request to prove that it has the ticket.
+//
+// A Ticket holds that seed, so it prints as "[redacted]". A parsed Ticket is immutable, and safe for concurrent use.
 type Ticket struct {
 	ID               [16]byte
 	Key              [32]byte // Ed25519 public key of the seed
@@ -27,12 +32,12 @@ type Ticket struct {
 	Expiry           time.Time
 	Root             *Root
 	Delegation       *Delegation      // the delegation whose key signs the ticket
-	Seeds            []netip.AddrPort // the endpoints that the joining gateway contacts first
+	Seeds            []netip.AddrPort // the endpoints that the joining gateway contacts first; unrelated to the secret seed
 	Bound            IdentityKey      // the only identity that may redeem the ticket; if zero, the first gateway that presents it
 	Epochs           [][]byte         // the epoch objects of Root
 	Permissions      Permissions
-	// SitePrefix is set only in the ticket of an organisation. Site is then the name of the organisation, and
-	// Prefixes are its ranges.
+	// SitePrefix is set only in a ticket that admits a whole organisation, and is exchanged for a delegation.
+	// Site is then the name of the organisation, and Prefixes are its ranges.
 	SitePrefix string
 	Admission
 	// SeedNames are further Seeds, as "host:port". Releases up to 0.4.0 ignore them.
@@ -136,14 +141,6 @@ func (t *Ticket) encode(issuer ed25519.PrivateKey) ([]byte, error) {
 	return encode(wire.Ticket, t.Root.id, &w, issuer)
 }
 
-func concat(list [][]byte) []byte {
-	var b []byte
-	for _, item := range list {
-		b = append(b, item...)
-	}
-	return b
-}
-
 // key is the key pair that signs the enrolment request.
 func (t *Ticket) key() ed25519.PrivateKey {
 	seed := t.seed()
@@ -245,7 +242,8 @@ func (t *Ticket) verify(o wire.Object) error {
 			return fmt.Errorf("prefix %v: %w", p, ErrChain)
 		}
 	}
-	if !strings.HasPrefix(t.Site, t.Delegation.SitePrefix) || t.Permissions&^t.Delegation.Permissions != 0 {
+	excessPermissions := t.Permissions &^ t.Delegation.Permissions
+	if !strings.HasPrefix(t.Site, t.Delegation.SitePrefix) || excessPermissions != 0 {
 		return ErrChain
 	}
 	return nil

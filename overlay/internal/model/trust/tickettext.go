@@ -72,6 +72,7 @@ func ticketFrom(pasted string) (string, error) {
 		if want > headerChars { // the whole ticket is collected, not only the header
 			return text.String(), nil
 		}
+		// The header is complete, and gives the number of characters of the whole ticket.
 		head, err := base64.RawURLEncoding.DecodeString(text.String())
 		if err != nil {
 			return text.String(), errTicketText
