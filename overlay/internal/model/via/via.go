@@ -10,8 +10,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
-// Path is a path to a gateway: direct over UDP, from a second UDP port, over TLS, or through a relay. It is
-// comparable, and the zero value is no path.
+// Path is a path to a gateway: direct over UDP, from a second UDP port, over TLS, or through a relay, which is a third
+// gateway that forwards the encrypted packets. It is comparable, and the zero value is no path.
 type Path struct{ name netip.AddrPort }
 
 // QUIC and WireGuard identify a remote end only by an address and port. A path that is not direct therefore has a
@@ -23,11 +23,15 @@ var (
 
 // Direct returns the path to an underlay address. For an address in one of the two reserved prefixes, Direct returns
 // the zero Path. The addresses in records and tickets therefore cannot name other kinds of path.
-func Direct(a netip.AddrPort) Path { return Path{Named(a).Addr()} }
+func Direct(a netip.AddrPort) Path {
+	underlay := Named(a).Addr() // zero if a lies in a reserved prefix
+	return Path{underlay}
+}
 
 // Relayed is the path to a gateway through a relay.
 func Relayed(relay, to trust.GatewayID) Path {
-	return syntheticPath(relayPrefix, 1, slices.Concat(relay[:], to[:]))
+	const anyPort = 1 // the prefix alone marks a relayed path, so the port has no meaning
+	return syntheticPath(relayPrefix, anyPort, slices.Concat(relay[:], to[:]))
 }
 
 // TLS is the path to the other end of a TLS connection.
