@@ -27,7 +27,8 @@ const (
 	RenewalRequest Type = 20
 	RenewalReply   Type = 21
 
-	// Signal begins the gossip messages of package leaves, which are not objects.
+	// Signal is not the type of an object. It is the first byte of the gossip messages of package leaves, which must
+	// differ from the first byte of every object.
 	Signal Type = 22
 )
 
@@ -63,7 +64,11 @@ var kinds = map[Type]kind{
 	RenewalReply:   {"renewal-reply", 0, 64 << 10},
 }
 
-// Object is a decoded object. Its slices point into the raw bytes.
+// Object is a decoded object. Its slices point into the raw bytes, which are
+//
+//	type u8 ‖ version u8 ‖ body length u32 ‖ body ‖ Ed25519 signatures
+//
+// The type determines the number of signatures; see kinds.
 type Object struct {
 	Type       Type
 	Body       []byte
@@ -71,7 +76,8 @@ type Object struct {
 	signatures []byte
 }
 
-// Encode puts a body into an object and signs it with keys, in their order.
+// Encode puts a body into an object and signs it with keys, in their order. mesh is the mesh ID. The signatures cover
+// that ID, although the object does not contain it.
 func Encode(t Type, mesh [32]byte, body []byte, keys ...ed25519.PrivateKey) ([]byte, error) {
 	k := kinds[t]
 	if len(keys) != k.signatures {
