@@ -24,8 +24,9 @@ func (d *delegate) NotifyMsg([]byte) {}
 
 // GetBroadcasts always returns nil, because runBroadcasts sends our messages.
 //
-// It blocks a gossip round in which memberlist has no message of its own either, so that an idle gateway does not wake
-// up five times a second. Only such a round offers the space of a whole packet, and memberlist then holds no lock
+// memberlist calls GetBroadcasts in every gossip round, five times a second, even if there is nothing to send.
+// To spare an idle gateway those wake-ups, GetBroadcasts blocks in a round in which memberlist has no message of its own.
+// Only in such a round is limit the space of a whole packet, and memberlist then holds no lock
 // (see gossip and getBroadcasts in memberlist).
 func (d *delegate) GetBroadcasts(_, limit int) [][]byte {
 	roundIsEmpty := limit == packetBuffer-compoundOverhead
@@ -33,7 +34,7 @@ func (d *delegate) GetBroadcasts(_, limit int) [][]byte {
 		pause := loop.Coarse(time.Second) // the pause must end, because no callback reports memberlist's own suspicions
 		resumed, idle := (*Gossip)(d).idle()
 		if idle {
-			pause = loop.Aligned(idlePause)
+			pause = loop.Aligned(idlePause) // ends together with the other timers of an idle gateway
 		}
 		select {
 		case <-d.wakeMemberlist:

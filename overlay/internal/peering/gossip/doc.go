@@ -23,5 +23,14 @@
 // gateway. The rest of such a packet passes. Every drop is counted.
 //
 // Packets and streams are exchanged only with authenticated peers. memberlist can address a gateway only by its name
-// and overlay address. A stored gateway is one that has a record in the record store; see [Config].Addr.
+// and overlay address, which is the gateway's own IPv6 address in the mesh.
+//
+// # Terms
+//
+//   - A record is the signed announcement of a gateway. A stored gateway has a record in the record store; see [Config].Addr.
+//   - A user message is memberlist's term for a message of the application, as opposed to memberlist's own messages.
+//   - A state exchange is memberlist's push/pull: two members send each other their lists of members over a stream.
+//   - A monitored peer is one whose failure the caller would notice by its own probes; see [Config].Monitored.
+//   - A cell is the part of a large mesh that one memberlist knows; see [Near].
+//   - Anti-entropy is the periodic comparison of record stores, outside this package, which repairs what gossip has lost.
 package gossip

@@ -18,9 +18,10 @@ const (
 	maxStateNodes = 4096    // the members in one state exchange
 	maxStateBytes = 4 << 20 // the size of one state exchange
 
-	// A member refutes a claim about itself with an incarnation number that is one above that of the claim, and the number
-	// can wrap around. The filter accepts claims about other members up to maxIncarnation, but claims about this member
-	// only up to maxRefuted. No peer can therefore push our number so high that other members drop our own messages.
+	// An incarnation number is the version of a claim about a member, and the highest number wins. A member refutes
+	// a claim about itself with a number that is one above that of the claim, and the number can wrap around.
+	// The filter accepts claims about other members up to maxIncarnation, but claims about this member only up to
+	// maxRefuted. No peer can therefore push our number so high that other members drop our own messages.
 	maxIncarnation = 1 << 31
 	maxRefuted     = 1 << 30
 )
@@ -103,6 +104,7 @@ func (f *filter) message(peer trust.GatewayID, b []byte, levels int, v *filtered
 	return errType
 }
 
+// compound filters each of the messages that a compound message contains.
 func (f *filter) compound(peer trust.GatewayID, b []byte, levels int, v *filtered) error {
 	if levels == 0 {
 		return errNesting
@@ -142,6 +144,8 @@ func (v *filtered) pass(typ byte, fields []field) {
 	v.messages = append(v.messages, appendFields([]byte{typ}, fields))
 }
 
+// ping passes a ping that is for this gateway, and names its real sender as the source. memberlist sends the ack to that
+// source, so a forged source would direct the ack at another gateway.
 func (f *filter) ping(peer trust.GatewayID, b []byte, v *filtered) error {
 	var p ping
 	if err := decode(b, p.fields()); err != nil {
@@ -155,6 +159,7 @@ func (f *filter) ping(peer trust.GatewayID, b []byte, v *filtered) error {
 	return nil
 }
 
+// indirectPing passes a request to ping a third gateway, if the request names its real sender and a stored gateway.
 func (f *filter) indirectPing(peer trust.GatewayID, b []byte, v *filtered) error {
 	var p indirectPing
 	if err := decode(b, p.fields()); err != nil {
@@ -182,6 +187,7 @@ func (f *filter) ack(typ byte, b []byte, v *filtered) error {
 	return nil
 }
 
+// suspectOrDead passes a report of a failure, if both the reporter and the subject are stored gateways.
 func (f *filter) suspectOrDead(typ byte, b []byte, v *filtered) error {
 	var a suspectOrDead
 	if err := decode(b, a.fields()); err != nil {
@@ -261,6 +267,7 @@ func (f *filter) knows(name string) bool {
 	return ok
 }
 
+// lookup returns the overlay address of the stored gateway that memberlist knows by name, which is its ID in hex.
 func (f *filter) lookup(name string) (netip.Addr, bool) {
 	id, err := trust.ParseGatewayID(name)
 	if err != nil {

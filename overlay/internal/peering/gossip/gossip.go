@@ -55,13 +55,14 @@ type Config struct {
 	Addr func(peer trust.GatewayID) (netip.Addr, bool)
 	// Outside reports whether a peer that Addr does not know may still send messages for OnUser. If it is nil, no such peer may.
 	Outside func(peer trust.GatewayID) bool
-	// Alone says that this member takes no part in memberlist, as a leaf does. It only sends and receives direct messages.
+	// Alone says that this member takes no part in memberlist, and only sends and receives direct messages.
+	// That is so for a leaf, a short-lived member that connects to peers on demand.
 	Alone bool
 	// Send sends a packet of at most MaxPacket bytes to a peer, as a datagram: it may get lost. It must not block and not keep b.
 	Send func(peer trust.GatewayID, b []byte) error
 	// Open opens a stream of type gossip to a peer.
 	Open func(ctx context.Context, peer trust.GatewayID) (net.Conn, error)
-	// Crowd describes a mesh that may be large. If it is nil, the mesh counts as small.
+	// Crowd gives the size of a large mesh, and picks random gateways from it. If Crowd is nil, the mesh counts as small.
 	Crowd Crowd
 	// Monitored reports whether the caller knows that a peer is up, and would notice its failure. Such a peer gets
 	// neither pings nor periodic state exchanges; the caller must Join the peer if it is not among Members.
@@ -251,7 +252,7 @@ func (g *Gossip) settings() *memberlist.Config {
 // Packet handles a packet that a peer has sent. It does not keep b, and never blocks.
 func (g *Gossip) Packet(peer trust.GatewayID, b []byte) {
 	g.inbox.packet(peer, b)
-	signal(g.wakeMemberlist)
+	signal(g.wakeMemberlist) // the packet may give memberlist something to broadcast
 }
 
 // Stream serves a gossip stream that a peer has opened, until the exchange is over or ctx ends. It then closes conn.
@@ -344,7 +345,7 @@ func (g *Gossip) deliverUsers(ctx context.Context) {
 const idlePause = time.Minute
 
 // idle reports whether memberlist may pause: the gateway is idle, and memberlist has no failure to detect, because
-// the mesh is small and the caller monitors all members. resumed is the channel of loop.Activity.Idle.
+// the mesh is small and the caller monitors all members. resumed ends the pause when the gateway becomes active again.
 func (g *Gossip) idle() (resumed <-chan struct{}, idle bool) {
 	resumed, idle = g.cfg.Activity.Idle()
 	unmonitored := func(id trust.GatewayID) bool { return !g.cfg.Monitored(id) }
@@ -369,7 +370,7 @@ func (g *Gossip) runPushPull(ctx context.Context) {
 	for pause := least * 2 / 3; ; {
 		wait := pause/2 + rand.N(pause)
 		if _, idle := g.idle(); idle {
-			wait = loop.Aligned(wait)
+			wait = loop.Aligned(wait) // an idle gateway runs its timers together, and so wakes up less often
 		}
 		select {
 		case <-ctx.Done():
@@ -382,6 +383,7 @@ func (g *Gossip) runPushPull(ctx context.Context) {
 				g.Join([]trust.GatewayID{id})
 			}
 			n = max(n, g.crowdSize())
+			// The pause is least × (n/smallMesh)², and never less than least.
 			pause = max(least, least/(smallMesh*smallMesh)*time.Duration(n*n))
 		}
 	}

@@ -22,12 +22,13 @@ const (
 	rateIndirects = 5
 )
 
-// inbox filters packets and queues what is left of them.
+// inbox is the entry point for the packets of peers. It limits the rate of each peer, and runs the filter. User messages
+// then go to the queue for OnUser, and all other messages to the queue for memberlist. A full queue drops the message.
 type inbox struct {
 	filter  *filter
 	packets chan<- *memberlist.Packet
 	users   chan<- userMessage
-	outside func(trust.GatewayID) bool // Config.Outside
+	outside func(trust.GatewayID) bool // reports whether a peer without a stored record may send user messages; may be nil
 
 	mu    sync.Mutex // guards peers
 	peers map[trust.GatewayID]*rates

@@ -27,6 +27,8 @@ const (
 )
 
 // The types below mirror memberlist's messages. Their methods list the msgpack fields for decoder.message and appendFields.
+// Each entry has the name on the wire, the variable, and a limit: the maximum length of a string or of bytes, or the
+// maximum value of an int. The other types ignore the limit, and have 0.
 
 // ping asks node for an ack, which goes to the source.
 type ping struct {
@@ -88,8 +90,8 @@ type member struct {
 	addr        []byte
 	port        uint16
 	meta        []byte
-	incarnation uint32
-	vsn         []byte
+	incarnation uint32 // the version of this claim; the highest number wins
+	vsn         []byte // the protocol versions that the member speaks
 	state       int
 }
 

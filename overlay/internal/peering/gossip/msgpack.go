@@ -36,7 +36,8 @@ const (
 )
 
 // decoder reads the subset of msgpack that memberlist's messages use: maps from names to strings, bytes, unsigned numbers
-// and booleans. It checks each length before it allocates. It keeps its first error in err, and then reads no more.
+// and booleans. The input comes from peers, so the decoder limits every length and the nesting, and checks each length
+// before it allocates. It keeps its first error in err, and then reads no more.
 type decoder struct {
 	r    byteReader
 	left int // bytes that may still be read
@@ -100,6 +101,7 @@ func indexOf(fields []field, name string) int {
 	return -1
 }
 
+// value reads the next value into the variable of f.
 func (d *decoder) value(f field) {
 	switch v := f.value.(type) {
 	case *string:
@@ -151,6 +153,7 @@ func (d *decoder) uint(size int) uint64 {
 	return n
 }
 
+// mapLen reads the header of a map, and returns the number of its entries.
 func (d *decoder) mapLen() int {
 	switch b := d.byte(); {
 	case b&0xf0 == mpFixMap:
@@ -169,11 +172,11 @@ func (d *decoder) number(limit uint64) uint64 {
 	case b < mpFixMap:
 		n = uint64(b)
 	case b >= mpUint8 && b <= mpUint64:
-		n = d.uint(1 << (b - mpUint8))
+		n = d.uint(1 << (b - mpUint8)) // 1, 2, 4 or 8 bytes
 	case b >= mpInt8 && b <= mpInt64:
 		size := 1 << (b - mpInt8)
 		n = d.uint(size)
-		if n>>(8*size-1) != 0 { // negative
+		if n>>(8*size-1) != 0 { // the sign bit is set
 			d.fail()
 		}
 	default:
@@ -306,6 +309,7 @@ func appendFields(b []byte, fields []field) []byte {
 	return b
 }
 
+// appendRaw writes a string or bytes in msgpack's old raw format, which has the codes of fixstr and str 16.
 func appendRaw[T string | []byte](b []byte, v T) []byte {
 	if len(v) < 32 {
 		b = append(b, mpFixStr|byte(len(v)))

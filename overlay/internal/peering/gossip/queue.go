@@ -13,7 +13,8 @@ import (
 // long after anti-entropy has delivered them everywhere.
 const broadcastLife = 10 * time.Second
 
-// queue holds the messages that are being spread. The zero value is empty.
+// queue holds the messages that are being spread. Each message is sent several times, and the messages that were sent
+// least often go first. The zero value is empty.
 type queue struct {
 	mu   sync.Mutex   // guards list
 	list []*broadcast // ascending by sent; a new message goes to the front

@@ -75,8 +75,10 @@ func (t *transport) pump(ctx context.Context) {
 	}
 }
 
-// close ends all streams, and stops the sending of packets. memberlist waits up to 20 s for the answers to its pings,
-// even after its shutdown, so close acknowledges the latest pings itself. memberlist must still be running.
+// close ends all streams, and stops the sending of packets. Call it while memberlist is still running.
+//
+// A goroutine of memberlist waits up to 20 s for the answer to a ping, even after the shutdown of memberlist.
+// To release those goroutines, close acknowledges the latest pings itself.
 func (t *transport) close() {
 	t.mu.Lock()
 	close(t.done)
@@ -147,10 +149,10 @@ func (t *transport) FinalAdvertiseAddr(string, int) (net.IP, int, error) {
 func (t *transport) WriteTo([]byte, string) (time.Time, error) { return time.Time{}, errNameless }
 
 // WriteToAddress sends a packet to a stored gateway. A packet that has only a ping for a monitored peer is not sent,
-// but acknowledged locally.
+// but acknowledged locally, because the caller's own probes already cover that peer.
 //
-// A failure to send is counted, and is otherwise treated as packet loss. After an error, memberlist would not suspect
-// the member, and so would never forget a revoked member.
+// A failure to send is counted, and is otherwise treated as packet loss. If WriteToAddress returned an error, memberlist
+// would not suspect the member, and so would never forget a revoked member.
 func (t *transport) WriteToAddress(b []byte, to memberlist.Address) (time.Time, error) {
 	if t.isClosed() {
 		return time.Time{}, errStopped
@@ -161,7 +163,7 @@ func (t *transport) WriteToAddress(b []byte, to memberlist.Address) (time.Time, 
 	}
 	peer, err := t.destination(to)
 	if err != nil {
-		return time.Now(), nil
+		return time.Now(), nil // treated as packet loss; destination has counted the drop
 	}
 	if isPing && alone && t.cfg.Monitored(peer) && t.acknowledge(seq) {
 		return time.Now(), nil
