@@ -5,6 +5,9 @@
 // packets, and renews a session in use after 120 s. If the answer or the handshake is overdue, a filter drops WireGuard
 // packets or the preshared keys differ (session.go). An idle tunnel shows neither symptom, so each probe reply also says
 // whether the peer could send (tunnel.go). The package sleeps while all peers are idle and no tunnel has a fault.
+//
+// Probes are the small packets with which the prober (package path) tests the paths to a peer, outside WireGuard.
+// This package reports its findings to the prober, which then probes a suspect path, and avoids a blocked path.
 package health
 
 import (
@@ -116,6 +119,8 @@ func (m *Monitor) PathChanged(id trust.GatewayID, p path.Path, ok bool) {
 func (m *Monitor) updateWarnings(id trust.GatewayID, p path.Path) {
 	text, duplicate := "", "" // an empty text clears its warning
 	switch {
+	// Defect is the fault of the selected path. Avoided is the fault of a preferred path that the prober does not use.
+	// BlackHole says that the cause is the loss of large datagrams.
 	case !p.Alive: // these warnings are only for a peer that answers probes
 	case p.Duplicate:
 		duplicate = fmt.Sprintf("duplicate identity: two machines answer with the keys of gateway %s, so packets to it are lost; stop the copy", m.cfg.Registry.NameOf(id))
@@ -182,7 +187,7 @@ func (m *Monitor) check(id trust.GatewayID, stats map[trust.ExchangeKey]wgdev.Pe
 	r, known := m.cfg.Registry.Get(id)
 	p, _ := m.cfg.Prober.Path(id) // without a path, p is not alive
 	if !known || !p.Alive || r.Capabilities&record.CarriesData == 0 {
-		return
+		return // a dead path says nothing about WireGuard, and a peer without CarriesData has no WireGuard device
 	}
 	st, configured := stats[r.WireGuard]
 	if !configured {
@@ -196,7 +201,7 @@ func (m *Monitor) check(id trust.GatewayID, stats map[trust.ExchangeKey]wgdev.Pe
 		m.sessions[id] = s
 	}
 	if st.Tx != s.last.Tx {
-		m.used[id] = now
+		m.used[id] = now // the device has sent more, so the peer stays watched
 	}
 	s.path = p.Via
 	v := s.observe(st, now)

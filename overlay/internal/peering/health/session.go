@@ -32,8 +32,11 @@ const (
 	blockedAfter = 20 * time.Second
 )
 
-// session infers from the counters of one peer whether WireGuard packets pass. It makes two checks: sent data must be
-// answered (checkData), and a handshake that is due must complete (checkHandshake).
+// session infers from the counters of one peer whether WireGuard packets pass. It makes two checks:
+//   - Sent data must be answered within answerWithin (checkData). One missing answer makes the path suspect, and
+//     blockedRounds missing answers in a row mark the path as blocked.
+//   - A handshake that is due must complete (checkHandshake). The path is suspect once the handshake is overdue by
+//     failsAfter, and blocked once it is overdue by blockedAfter.
 type session struct {
 	key           trust.ExchangeKey // the peer's WireGuard key
 	path          via.Path          // the selected path at the last reading
@@ -84,7 +87,7 @@ func (s *session) observe(st wgdev.PeerStats, now time.Time) (v verdict) {
 	if renewed {
 		s.handshakeSeen = now
 	}
-	if st.Tx < last.Tx || st.Rx < last.Rx { // the device has added the peer again
+	if st.Tx < last.Tx || st.Rx < last.Rx { // the counters were reset, because the device has added the peer again
 		s.restartTimers()
 		return v
 	}
@@ -137,6 +140,7 @@ func (s *session) checkHandshake(v *verdict, tx traffic, renewed bool, now time.
 	if renewed {
 		s.handshakeBlocked = false
 	}
+	// WireGuard repeats a handshake every rekeyTimeout. If it has sent nothing for much longer, it has given up.
 	stoppedTrying := now.Sub(s.lastSent) > answerWithin+longestInterval
 	if renewed || stoppedTrying {
 		s.expectNoHandshake()
@@ -147,7 +151,7 @@ func (s *session) checkHandshake(v *verdict, tx traffic, renewed bool, now time.
 	s.lastSent = now
 	switch {
 	case renewed: // the session is new, so no handshake is due
-	case tx == handshakes:
+	case tx == handshakes: // a handshake has begun, and has not completed
 		s.expectHandshake(now)
 	case tx == data && now.Sub(s.handshakeSeen) >= rekeyAfterTime:
 		s.expectHandshake(now.Add(keepaliveTimeout)) // the initiator renews with the next message that it sends
@@ -185,9 +189,12 @@ const (
 
 // classify infers the kind of traffic from the growth of a byte counter. renewed says that a handshake has completed.
 //
-// The length of a transport message is a multiple of 16 bytes, unless the MTU limits the padding. The length of a single
-// handshake message is not, but that of an initiation and a response together is. A multiple of 16 therefore counts as
-// data unless a handshake has completed. Any other count is data unless it fits some handshake messages and keepalives.
+// A counter shows only a sum of message lengths, so classify relies on these facts:
+//   - The length of a transport message is a multiple of 16 bytes, unless the MTU limits the padding.
+//   - The length of a single handshake message is not, but that of an initiation and a response together is.
+//
+// A multiple of 16 therefore counts as data, unless a handshake has completed. Any other count is data too, unless it
+// equals the length of a few handshake messages and up to two keepalives.
 func classify(bytes uint64, renewed bool) traffic {
 	const mostInitiations, mostResponses = 3, 2 // in one interval
 	switch {

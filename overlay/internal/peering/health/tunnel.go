@@ -11,9 +11,9 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
-// NoTunnelFlag is added to the defect in a probe reply while the replying gateway cannot send WireGuard packets to
-// the receiver: it has no live path to the receiver, or its device lacks the receiver (docs/dev/protocol.md, section 3).
-// A reply returns on the path of its probe, so the receiver could not detect that fault otherwise.
+// NoTunnelFlag is a bit of the defect field in a probe reply. A gateway sets the bit while it cannot send WireGuard packets
+// to the sender of the probe: it has no live path to that peer, or its device lacks that peer (docs/dev/protocol.md,
+// section 3). A reply returns on the path of its probe, so the peer could not detect that one-way fault otherwise.
 const NoTunnelFlag = 0x40
 
 // recheckAfter is how long a peer gets to validate its own path and to configure its device.
@@ -59,7 +59,7 @@ func (m *Monitor) Replied(id trust.GatewayID, noTunnel bool) {
 	case time.Since(t.firstReport) >= recheckAfter:
 		t.OneWay = true
 	default:
-		m.recheckLocked(id)
+		m.recheckLocked(id) // the flag has not persisted for long enough yet
 	}
 	m.setTunnelLocked(id, t)
 }
