@@ -15,6 +15,10 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/wire"
 )
 
+// A test can attack a World in two ways, and the invariants must hold for the honest gateways in both. With a Lie, one
+// gateway keeps running normally, and an attacker sends further messages with that gateway's keys. With a Hostility,
+// no gateway attacks, but the World replaces the memberlist packets that each gateway receives.
+
 // Lie is an attack by a malicious gateway with a valid certificate.
 type Lie string
 
@@ -129,7 +133,8 @@ func (r *gossipFaults) sample(random *rand.Rand) []byte {
 // attacker runs one Lie on behalf of a gateway. It ignores the errors of sending, because a peer may refuse any attack.
 type attacker struct {
 	gateway *Gateway
-	inside  interface {
+	// inside is the part of simhook.Inside with which the attacker sends and signs as the gateway.
+	inside interface {
 		ID() trust.GatewayID
 		Records() []*record.Record
 		SendGossip(peer trust.GatewayID, b []byte) error
@@ -194,6 +199,9 @@ func (a *attacker) randomPeer(peers []*record.Record) trust.GatewayID {
 	return peers[a.random.IntN(len(peers))].ID
 }
 
+// maxGossipPacket is the size of the longest packet that gateways gossip (gossip.MaxPacket), in bytes.
+const maxGossipPacket = 1190
+
 // Format bytes of msgpack, in which memberlist encodes its messages.
 const (
 	msgpackFixMap = 0x80 // the low bits are the number of entries
@@ -212,6 +220,8 @@ const (
 )
 
 // accusation returns memberlist's message that a member is suspect or dead. The body is a msgpack map of three entries.
+// The incarnation is memberlist's version number of a member's state. memberlist ignores a message with an older
+// incarnation than it knows, so the callers pass high numbers.
 func accusation(kind byte, node, from trust.GatewayID, incarnation uint32) []byte {
 	appendString := func(b []byte, s string) []byte {
 		if len(s) < 32 {
@@ -263,7 +273,7 @@ func noise(random *rand.Rand, n int) []byte {
 // garbage sends a random packet to a random peer, and at every 20th step also a random stream. The first byte of the
 // packet is small, so that it is a valid message type more often than by chance.
 func (a *attacker) garbage(ctx context.Context, peers []*record.Record) {
-	b := noise(a.random, 1+a.random.IntN(1190))
+	b := noise(a.random, 1+a.random.IntN(maxGossipPacket))
 	b[0] = byte(a.random.IntN(14))
 	_ = a.inside.SendGossip(a.randomPeer(peers), b)
 	if a.steps%20 == 0 {
@@ -279,21 +289,22 @@ func (a *attacker) randomStreamType() byte {
 // exchange of a million members. It then sends a packet of deeply nested compound messages.
 func (a *attacker) oversize(ctx context.Context, peers []*record.Record) {
 	switch a.random.IntN(3) {
-	case 0:
+	case 0: // a frame begins with its length in four bytes
 		a.sendOnStream(ctx, a.randomPeer(peers), a.randomStreamType(), []byte{0xff, 0xff, 0xff, 0xff, 1})
 	case 1:
 		b := binary.BigEndian.AppendUint32(nil, 1<<20)
 		a.sendOnStream(ctx, a.randomPeer(peers), a.randomStreamType(), append(b, make([]byte, 1<<20)...))
-	default:
+	default: // the header of memberlist's state exchange, whose field Nodes is the number of members
 		header := append([]byte{messagePushPull, msgpackFixMap | 3, msgpackFixStr | 5}, "Nodes"...)
 		header = binary.BigEndian.AppendUint32(append(header, msgpackUint32), 1<<20)
 		a.sendOnStream(ctx, a.randomPeer(peers), stream.TypeGossip, header)
 	}
 	nested := []byte{messageUser}
+	// A compound message is its type, the number of parts, the length of each part in two bytes, and the parts.
 	for range 200 {
 		nested = append([]byte{messageCompound, 1, 0, byte(len(nested))}, nested...)
 	}
-	_ = a.inside.SendGossip(a.randomPeer(peers), nested[:min(len(nested), 1190)])
+	_ = a.inside.SendGossip(a.randomPeer(peers), nested[:min(len(nested), maxGossipPacket)])
 }
 
 // streamTimeout limits the life of an attacker's stream. For LieDrip, it limits only each write.
@@ -341,7 +352,7 @@ func (a *attacker) drip(ctx context.Context, peers []*record.Record) {
 // push sends the signed record raw to a peer as a gossip packet, if the record fits. In one of ten calls, it also
 // sends the record in an anti-entropy exchange.
 func (a *attacker) push(ctx context.Context, peer trust.GatewayID, raw []byte) {
-	if user := append([]byte{messageUser}, raw...); len(user) <= 1190 {
+	if user := append([]byte{messageUser}, raw...); len(user) <= maxGossipPacket {
 		_ = a.inside.SendGossip(peer, user)
 	}
 	if a.random.IntN(10) > 0 {
@@ -349,7 +360,7 @@ func (a *attacker) push(ctx context.Context, peer trust.GatewayID, raw []byte) {
 	}
 	// The exchange has a summary that matches no peer's summary, no revocations, and an empty digest. The record follows
 	// as the answer to whatever the peer requests.
-	const summary, digest, records, revocations = 1, 2, 3, 5
+	const summary, digest, records, revocations = 1, 2, 3, 5 // the types of the messages
 	var b frames
 	b.add(summary, make([]byte, 64))
 	b.add(revocations, nil)
@@ -378,7 +389,7 @@ const floodReach = 30
 // flood sends ever newer records, with and without routes.
 func (a *attacker) flood(ctx context.Context, peers []*record.Record) {
 	raw, err := a.inside.Sign(func(r *record.Record) {
-		r.Sequence += a.steps
+		r.Sequence += a.steps // Sign does not advance the sequence number, and peers accept only a newer record
 		if a.steps%2 == 0 {
 			r.Routes = nil
 		}

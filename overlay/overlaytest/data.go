@@ -14,8 +14,12 @@ import (
 // works.
 const RuleData = "data"
 
-// traffic generates the test packets of a World with a Carrier, and checks RuleData. Each second, every gateway sends
-// one packet to the gateway with the next index, and one packet to a further gateway that changes over time.
+// traffic generates the test packets of a World that forwards packets (WorldOptions.Carrier), and checks RuleData. Each
+// second, every gateway sends one packet to the gateway with the next index, and one packet to a further gateway that
+// changes over time.
+//
+// A gateway violates RuleData if more than maxChanceLosses packets in a row have not arrived, for longer than maxOutage.
+// The rule applies only to a path that has worked for that whole time, and for settleTime before.
 type traffic struct {
 	world *World
 	stop  chan struct{} // closed to end run
@@ -60,6 +64,7 @@ func (g *Gateway) openDevice(c wgdev.Config) (wgdev.Device, error) {
 	if g.world.options.Carrier == WireGuard {
 		return wgdev.Open(c)
 	}
+	// The carrier is Model, which must scale to hundreds of gateways.
 	c.UseWireGuardGo = false // wireguard-go needs goroutines for each peer
 	device, err := wgdev.Open(c)
 	if err != nil {
@@ -94,7 +99,7 @@ func packet(from, to netip.Prefix, sender, receiver int) []byte {
 // arrived counts a test packet that a device delivers to its site, and clears the pending packets of that direction.
 func (t *traffic) arrived(p []byte) {
 	if len(p) != 28 {
-		return
+		return // not a test packet
 	}
 	sender := int(binary.BigEndian.Uint32(p[20:]))
 	receiver := int(binary.BigEndian.Uint32(p[24:]))
@@ -146,6 +151,7 @@ func (t *traffic) send(i, j int) {
 	now := time.Now()
 	t.mu.Lock()
 	pending := t.pending[key]
+	// Packets within a site do not enter the mesh, and a gateway of a pair may be the standby, which cannot send.
 	shouldArrive := pathUptime != 0 && from.Site != to.Site && !t.world.paired(from)
 	if t.quiet || !shouldArrive {
 		delete(t.pending, key)
@@ -210,7 +216,7 @@ func (inv *invariants) pathUptime(i, j int) time.Duration {
 	if !inv.good[i][j] || inv.malicious[i] || inv.malicious[j] {
 		return 0
 	}
-	return max(1, time.Since(inv.since[i][j]))
+	return max(1, time.Since(inv.since[i][j])) // at least 1 ns, because zero means that the path does not work
 }
 
 // reportOutage records a violation of RuleData, unless one of the two sites has changed what it announces.

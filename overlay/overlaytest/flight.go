@@ -14,8 +14,11 @@ type datagram struct {
 	b    []byte
 }
 
-// flight is the queue of datagrams in flight. It groups the datagrams by arrival time, because thousands of them
-// arrive at the same time in a large world. The zero value is empty.
+// flight is the queue of the datagrams that were sent and have not arrived yet. One goroutine, Network.pump, sleeps until
+// the earliest arrival time and delivers the datagrams that are due.
+//
+// The queue groups the datagrams by arrival time, because thousands of them arrive at the same time in a large world.
+// The zero value is empty.
 type flight struct {
 	times timeHeap             // the keys of at
 	at    map[int64][]datagram // the datagrams of each arrival time, in the order in which they were sent

@@ -29,15 +29,15 @@ func (f Fault) String() string {
 
 // The rules that hold all the time.
 const (
-	// RuleGrant: no prefix is installed that the grant of its owner does not cover.
+	// RuleGrant says that a gateway installs a route to a peer only if the peer's grant covers the prefix.
 	RuleGrant = "grant"
-	// RuleOwner: a prefix never has two owners at one observer.
+	// RuleOwner says that a gateway never routes one prefix to two peers.
 	RuleOwner = "owner"
-	// RuleOrder: a superseded record never comes back.
+	// RuleOrder says that a gateway never accepts a record that is older than a record it has accepted from that peer.
 	RuleOrder = "order"
-	// RulePath: a working path is never considered down.
+	// RulePath says that a gateway never considers a peer down while the path to that peer works.
 	RulePath = "path"
-	// RuleRoute: a route goes only when its site withdraws it.
+	// RuleRoute says that a gateway removes a route only when the site of the prefix withdraws it.
 	RuleRoute = "route"
 )
 
@@ -170,8 +170,8 @@ func (inv *invariants) resetPathUptimes(g *Gateway) {
 	}
 }
 
-// maxGoodLoss is how much loss in one direction a path must survive: four
-// probes in a row get lost once in a million times.
+// maxGoodLoss is the highest loss in one direction at which a path must still work. At that loss, four probes in a row
+// get lost once in a million times.
 const maxGoodLoss = 0.02
 
 // withoutEvaluation calls change, and skips every evaluation of paths until change returns.
@@ -185,6 +185,7 @@ func (inv *invariants) withoutEvaluation(change func()) {
 func (inv *invariants) evaluateAllPaths() { inv.evaluatePaths(inv.world.gateways) }
 
 // evaluatePaths decides for each path of the given gateways whether that path should work, and updates good and since.
+// A path should work if both gateways run, their NATs allow a direct path, and both directions are usable.
 func (inv *invariants) evaluatePaths(some []*Gateway) {
 	if inv.suspended {
 		return
@@ -204,7 +205,7 @@ func (inv *invariants) evaluatePaths(some []*Gateway) {
 			}
 			bothRun := inv.up[i] && inv.up[j]
 			good := bothRun && natsAllowDirectPath(a, b) && n.usable(a.host.addr, b.host.addr) && n.usable(b.host.addr, a.host.addr)
-			if !good || !inv.good[i][j] {
+			if !good || !inv.good[i][j] { // the path is broken, or has just begun to work
 				inv.since[i][j], inv.since[j][i] = now, now
 			}
 			inv.good[i][j], inv.good[j][i] = good, good
@@ -219,8 +220,9 @@ func (n *Network) usable(from, to netip.Addr) bool {
 	defer n.mu.Unlock()
 	l := n.linkLocked(from, to)
 	if _, plain := n.distances.delayOnly[n.hosts[from].directionKey(n.hosts[to])]; plain {
-		l = Link{}
+		l = Link{} // no loss and no rate limit
 	} else if p := n.distances.paths[pair{from, to}]; p != nil {
+		// Loss in bursts counts as more loss, by the mean length of a burst. The rate is converted from bits to bytes.
 		l = Link{Loss: p.Link.Loss * max(1, p.Link.Burst), Rate: int(p.Link.Rate / 8)}
 	}
 	return n.connectedLocked(from, to) && l.Loss <= maxGoodLoss && l.Rate == 0
@@ -241,6 +243,9 @@ func (inv *invariants) checkReachable(g *Gateway, peer trust.GatewayID, alive bo
 }
 
 // checkAccepted checks RuleOrder. The hook calls it when g accepts r as the current record of a peer.
+//
+// Records are ordered by the generation of their certificate, and then by their sequence number. A peer that enrols again
+// keeps its name but gets a new ID. So the order is checked for each ID, and the generation also for each name.
 func (inv *invariants) checkAccepted(g *Gateway, r *record.Record) {
 	inv.mu.Lock()
 	defer inv.mu.Unlock()
@@ -259,7 +264,8 @@ func (inv *invariants) checkAccepted(g *Gateway, r *record.Record) {
 // prefixMaps holds scratch maps for checkApplied, so that a call need not allocate a map.
 var prefixMaps = sync.Pool{New: func() any { return make(map[netip.Prefix]int) }}
 
-// checkApplied checks RuleGrant, RuleOwner and RuleRoute. The hook calls it when g has applied a desired state.
+// checkApplied checks RuleGrant, RuleOwner and RuleRoute. The hook calls it when g has applied d, which has all WireGuard
+// peers and routes of g.
 func (inv *invariants) checkApplied(g *Gateway, d engine.Desired) {
 	scratch := prefixMaps.Get().(map[netip.Prefix]int)
 	defer prefixMaps.Put(scratch)
@@ -285,6 +291,7 @@ func (inv *invariants) checkApplied(g *Gateway, d engine.Desired) {
 	for _, text := range shared {
 		inv.faultLocked(g, RuleOwner, "%s", text)
 	}
+	// Each previous route must still be installed, unless its site may have withdrawn it.
 	for _, r := range inv.routes[g.Index] {
 		if installed[r.Prefix] == 0 && !inv.mayWithdraw[r.Site] {
 			inv.faultLocked(g, RuleRoute, "%v of %s is gone, though it was not withdrawn", r.Prefix, r.Site)

@@ -8,7 +8,8 @@ import (
 	"github.com/planetmesh/planetmesh/internal/emulation/natbox"
 )
 
-// NAT is a router that translates hosts, and other NATs, to one address.
+// NAT is a simulated router that translates the hosts behind it to one outer address. A NAT may itself be behind a NAT.
+// Package natbox does the translation, and the Network passes each datagram through the NATs on its path.
 type NAT struct {
 	network    *Network
 	outer      *NAT        // the NAT in front of this NAT; nil if addr is public
@@ -125,12 +126,12 @@ func (t *NAT) Restart() {
 // address belongs to a NAT, the datagram then travels inwards until it reaches a host.
 func (n *Network) translateLocked(h *Host, from, to netip.AddrPort, now time.Time) (_, _ netip.AddrPort, ok bool) {
 	f := natbox.Flow{Protocol: natbox.UDP, From: netip.AddrPortFrom(h.current, from.Port()), To: to}
-	lan := h.nat // the NAT in whose inner network the datagram is; nil means the internet
-	inbound := false
+	lan := h.nat     // the NAT in whose inner network the datagram is; nil means the internet
+	inbound := false // the datagram has turned inwards, and must not travel outwards again
 	for {
-		verdict := natbox.Dropped
+		verdict := natbox.Dropped // stays if no NAT takes the datagram
 		if host := n.reachable[f.To.Addr()]; host != nil && host.nat == lan {
-			return f.From, netip.AddrPortFrom(host.addr, f.To.Port()), true
+			return f.From, netip.AddrPortFrom(host.addr, f.To.Port()), true // sockets are listed under the host's first address
 		}
 		if t := n.nats[f.To.Addr()]; t != nil && t.outer == lan {
 			f, verdict = t.translator.In(f, now)
@@ -160,7 +161,9 @@ func (g *Gateway) RestartNAT() {
 	}
 }
 
-// natsAllowDirectPath reports whether the NATs of two gateways let the gateways find a direct path.
+// natsAllowDirectPath reports whether the NATs of two gateways let the gateways find a direct path. The World demands such
+// a path only then. In general, the gateways need hole punching. Gateways that each have their own NAT behind a shared
+// NAT meet at its public address, so the shared NAT must also hairpin.
 func natsAllowDirectPath(a, b *Gateway) bool {
 	shareOutermostNAT := len(a.nats) > 0 && len(b.nats) > 0 && a.nats[0] == b.nats[0]
 	if !shareOutermostNAT {
@@ -179,7 +182,7 @@ func combinedBehaviour(nats []NATOptions) natbox.Options {
 	mapping, filtering := EndpointIndependent, EndpointIndependent
 	for _, o := range nats {
 		b := o.resolved()
-		mapping, filtering = max(mapping, b.Mapping), max(filtering, b.Filtering)
+		mapping, filtering = max(mapping, b.Mapping), max(filtering, b.Filtering) // a higher value is more restrictive
 	}
 	return natbox.Options{Mapping: mapping, Filtering: filtering}
 }

@@ -11,6 +11,10 @@ import (
 )
 
 // Network carries datagrams between hosts. It is safe for concurrent use.
+//
+// A datagram passes these stages in order, and each stage may drop it: the NATs on its path, the cuts and the partition,
+// the uplinks of both hosts (Host.SetUplink), and the link between the hosts. The link is that of SetDistances if there
+// is such a link, else that of SetLink, else the default link.
 type Network struct {
 	large bool // the network belongs to a large world; see largeAbove
 
@@ -212,13 +216,15 @@ func (n *Network) sendLocked(h *Host, from, to netip.AddrPort, b []byte, now tim
 		n.countLostLocked(h)
 		return nil
 	}
+	// After MakeRepeatable, WireGuard handshakes are exempt from cuts and partitions.
 	if !n.connectedLocked(h.addr, s.host.addr) && !n.distances.repeatable.exempts(b) {
 		n.countLostLocked(h)
 		return nil
 	}
 	if !n.passUplinksLocked(h, from, s, b) {
-		return nil
+		return nil // an uplink has dropped or queued the datagram
 	}
+	// A link of SetDistances either has only a delay, or the shaper takes over the datagram.
 	fixedDelay, delayOnly := n.distances.delayOnly[h.directionKey(s.host)]
 	l := Link{Delay: fixedDelay}
 	if !delayOnly {
@@ -262,7 +268,7 @@ func (n *Network) countSentLocked(h *Host, from, to netip.AddrPort, b []byte, no
 	n.stats.Bytes += uint64(len(b))
 	h.stats.Packets++
 	h.stats.Bytes += uint64(len(b))
-	var head [52]byte
+	var head [52]byte // the time, both addresses, both ports and the length
 	binary.BigEndian.PutUint64(head[0:], uint64(now.UnixNano()))
 	src, dst := from.Addr().As16(), to.Addr().As16()
 	copy(head[8:], src[:])
@@ -289,6 +295,7 @@ func (n *Network) delayLocked(p pair, l Link, size int, now time.Time) (time.Dur
 		delay += time.Duration(n.random.Int64N(int64(2*delay) + 1))
 	}
 	if l.Rate > 0 {
+		// The link sends one datagram at a time, so this datagram starts when the previous datagram ends.
 		start := n.busyUntil[p]
 		if start.Before(now) {
 			start = now

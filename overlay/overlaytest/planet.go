@@ -13,7 +13,10 @@ import (
 	"github.com/planetmesh/planetmesh/planet"
 )
 
-// distances holds the links that SetDistances has set. One shaper applies the delay, loss and rate of all these links.
+// distances holds the links that SetDistances has set. Such a link does not use the simple model of Link, but package
+// shaper, which is the WAN emulation of real gateways. The shaper is a queue that decides whether and when each packet
+// leaves its link. One shaper serves all these links.
+//
 // sendShapedLocked puts a datagram into the shaper, and a timer calls deliverShaped when the next datagram is due.
 // Network.mu guards the fields.
 type distances struct {
@@ -23,8 +26,8 @@ type distances struct {
 	began     time.Time   // time zero of the shaper
 	timer     *time.Timer // nil before the first datagram
 	frame     []byte      // scratch buffer for a datagram with its headers
-	seed      uint64
-	due       []datagram // the datagrams that have left the shaper and are not delivered yet
+	seed      uint64      // Options.Seed
+	due       []datagram  // the datagrams that have left the shaper and are not delivered yet
 
 	repeatable *repeatable // nil before MakeRepeatable
 
@@ -56,7 +59,7 @@ func (n *Network) SetDistances(table planet.Table, hosts map[string][]netip.Addr
 			for _, to := range hosts[sites.To] {
 				// A large world does not use the shaper for a link that has only a delay.
 				if a, b := n.hosts[from], n.hosts[to]; n.large && a != nil && b != nil {
-					if link == (planet.Link{Delay: link.Delay}) {
+					if onlyDelay := link == (planet.Link{Delay: link.Delay}); onlyDelay {
 						n.distances.delayOnly[a.directionKey(b)] = link.Delay
 						continue
 					}
@@ -100,6 +103,8 @@ func (n *Network) sendShapedLocked(h *Host, from netip.AddrPort, to *socket, b [
 		return true
 	}
 	sent := time.Now()
+	// After MakeRepeatable, the mesh's own datagrams bypass the shaper, so that they use none of its random numbers. For
+	// the other datagrams, the random numbers depend only on the seed, the link and the time slot.
 	if r := d.repeatable; r != nil {
 		if !carriesData(b) {
 			n.sendControlLocked(h, p.Link, datagram{from: from, to: to, b: slices.Clone(b)})
@@ -108,6 +113,7 @@ func (n *Network) sendShapedLocked(h *Host, from netip.AddrPort, to *socket, b [
 		sent = r.began.Add(sent.Sub(r.began).Truncate(simhook.TimeSlot))
 		r.reseed(p, d.seed, h, to.host, sent)
 	}
+	// The shaper reports a drop only in the counters of the path.
 	droppedBefore := p.Lost + p.Overflow
 	d.shaper.Arrive(p, sent.Sub(d.began), shaper.Packet{Data: d.frame, Send: func(b []byte) {
 		d.due = append(d.due, datagram{from: from, to: to, b: slices.Clone(b[len(headers):])})
@@ -146,7 +152,7 @@ func (n *Network) deliverShaped() {
 	n.distances.due = nil
 	if r := n.distances.repeatable; r != nil {
 		n.scheduleInOrderLocked(r, due)
-		due = nil
+		due = nil // pump delivers them
 	}
 	n.mu.Unlock()
 	for _, d := range due {

@@ -24,10 +24,12 @@ type repeatable struct {
 	lastArrival map[*Host]time.Time // the arrival of the last packet of a program at each host
 }
 
-// MakeRepeatable makes the loss, jitter and order of the programs' packets on the links of SetDistances a function of
-// Options.Seed, of the link, and of the time since this call. The traffic of the mesh itself follows random keys and
-// timers, so it must not affect those packets. From now on, that traffic gets only the delay, the MTU and the outages of
-// a link, and WireGuard handshakes take no time and pass every outage. Relayed packets count as traffic of the mesh.
+// MakeRepeatable makes the packets of the programs that use the mesh repeatable. On the links of SetDistances, the loss,
+// jitter and order of those packets then depend only on Options.Seed, the link, and the time since this call.
+//
+// The mesh's own traffic follows random keys and timers, so it must not affect those packets. After the call, that
+// traffic gets only the delay, the MTU and the outages of a link. WireGuard handshakes take no time, and pass every
+// outage. Relayed packets count as traffic of the mesh.
 func (n *Network) MakeRepeatable() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -42,8 +44,9 @@ func carriesData(b []byte) bool {
 	return isFragment || hasPayload
 }
 
-// exempts reports whether a datagram is a handshake message, or the keepalive that confirms a handshake. The age of a
-// session is random, so no packet of a program may ever wait for a handshake. It is false if r is nil.
+// exempts reports whether a datagram is exempt from delay and outages. That is true for a WireGuard handshake message,
+// and for the keepalive that confirms a handshake. The age of a session is random, so no packet of a program may ever
+// wait for a handshake. Nothing is exempt if r is nil.
 func (r *repeatable) exempts(b []byte) bool {
 	return r != nil && len(b) >= keepaliveSize && b[0] <= typeTransport && !carriesData(b)
 }
@@ -54,7 +57,7 @@ func (n *Network) sendControlLocked(h *Host, link planet.Link, d datagram) {
 	switch {
 	case n.distances.repeatable.exempts(d.b):
 		// A handshake takes no time and passes an outage.
-	case link.Loss >= 1:
+	case link.Loss >= 1: // an outage
 		n.countLostLocked(h)
 		return
 	default:
@@ -65,6 +68,7 @@ func (n *Network) sendControlLocked(h *Host, link planet.Link, d datagram) {
 }
 
 // reseed gives a link new random numbers in each time slot, so that an extra packet does not shift the later draws.
+// now is the start of the slot, which lasts for simhook.TimeSlot.
 func (r *repeatable) reseed(p *shaper.Path, seed uint64, from, to *Host, now time.Time) {
 	link := pair{from.addr, to.addr}
 	if r.lastSent[link].Equal(now) {

@@ -13,7 +13,7 @@ import (
 type Uplink struct {
 	// LossIn and LossOut are the shares of datagrams that get lost, 0 to 1.
 	LossIn, LossOut float64
-	// StallIn and StallOut queue datagrams until the stall ends. A full queue drops further datagrams.
+	// StallIn and StallOut queue datagrams until SetUplink clears the field. A full queue drops further datagrams.
 	StallIn, StallOut bool
 }
 

@@ -18,8 +18,8 @@ import (
 // WorldOptions describe a World. The zero value of every field but Gateways is
 // usable.
 type WorldOptions struct {
-	// Gateways is the number of gateways, 1 to 4,000. Gateway 0 creates the mesh and is the seed that
-	// every ticket names. More than 64 share the verification of records, use a hash in place of
+	// Gateways is the number of gateways, 1 to 4,000. Gateway 0 creates the mesh, and all other gateways join through it.
+	// With more than 64, the world is large: the gateways share the verification of records, use a hash in place of
 	// X25519, and receive their datagrams at whole milliseconds.
 	Gateways int
 	// Pairs is the number of sites that have two gateways with the same prefix. The last Pairs gateways are the second
@@ -71,8 +71,14 @@ const (
 	WireGuard Carrier = "wireguard"
 )
 
-// World is a mesh of many gateways in one process, in virtual time. Make it
-// in a testing/synctest bubble. Its methods are for one goroutine.
+// World is a mesh of many gateways in one process, in virtual time. Make it in a testing/synctest bubble. Its methods
+// are for one goroutine.
+//
+// A World checks the gateways in two ways. The invariants (RuleGrant and the other rules) must hold at all times, and
+// Close fails the test for each violation. The views need to agree only some time after a fault, which Converge checks.
+//
+// The invariants must know which paths should work. So change the network through the methods of the World, which
+// evaluate the paths again after each change.
 type World struct {
 	t          testing.TB
 	options    WorldOptions
@@ -110,7 +116,7 @@ func NewWorld(t testing.TB, o WorldOptions) *World {
 		w.gateways = append(w.gateways, w.newGateway(i))
 	}
 	if o.Carrier == Nothing || o.Quiet {
-		close(w.traffic.done)
+		close(w.traffic.done) // no goroutine sends test packets, so World.wait must not wait for one
 	} else {
 		go w.traffic.run() // World.wait stops this goroutine
 	}
@@ -151,6 +157,9 @@ func sitePrefix(i int) netip.Prefix {
 }
 
 // newGateway creates gateway i with the site, the name and the NATs that the options give it. It does not enrol the gateway.
+//
+// The public gateways have the lowest indices, then follow the Hidden gateways, and then the second gateways of Pairs.
+// With 6 Gateways, 2 Hidden and 1 of Pairs, gw0 to gw2 are public, gw3 and gw4 are hidden, and gateway 5 is gw1b of site1.
 func (w *World) newGateway(i int) *Gateway {
 	site, name := i, fmt.Sprintf("gw%d", i)
 	o := w.options
@@ -171,7 +180,7 @@ func (w *World) newGateway(i int) *Gateway {
 		g.behind = nats
 	}
 	if i == 0 {
-		g.behind = nil
+		g.behind = nil // all other gateways join through gateway 0, so it is always public
 	}
 	g.host = w.createHost(g)
 	return g
