@@ -28,8 +28,8 @@ type Config struct {
 	// Device is the packet interface; nil means a TUN interface of Linux. The Endpoint owns it and
 	// closes it, also when Open fails.
 	Device tun.Device
-	// Shape wraps the function that reads the packets for the peers from the interface. With overlay.Mesh.Shape, they
-	// count against a gateway's upload limit. It may be nil.
+	// Shape wraps the function that reads the packets for the peers from the interface. Pass overlay.Mesh.Shape to make
+	// these packets count against the upload limit of a gateway. Shape may be nil.
 	Shape func(read ReadFunc) ReadFunc
 	// Logger receives log messages; nil discards them.
 	Logger *slog.Logger
@@ -56,8 +56,10 @@ type Peer struct {
 	// Empty means that the peer initiates, as phones do.
 	Endpoint string
 	// LastEndpoint and LastSource are PeerStatus.Endpoint and Source from before a restart of this program. Open starts a
-	// handshake on that path, because the peer notices the restart only after 15 s. Open sends no handshake if this host
-	// has lost LastSource, such as a virtual IP address: the peer would roam to another address of this host, and stay there.
+	// handshake on that path, because the peer notices the restart only after 15 s.
+	//
+	// Open sends no handshake if this host does not have the address LastSource, as after the move of a virtual IP address.
+	// The handshake would come from another address of this host, and the peer would roam to that address and stay there.
 	LastEndpoint netip.AddrPort
 	LastSource   netip.Addr
 	// Keepalive is the persistent keepalive interval; 0 means off. It is in whole seconds, 65535 at
@@ -71,7 +73,7 @@ type Peer struct {
 // maxKeepalive is the longest keepalive interval that WireGuard's configuration accepts.
 const maxKeepalive = 65535 * time.Second
 
-// validate returns the joined errors of all peers. own is the public key of this end, which no peer may have.
+// validate checks a list of peers, and returns all errors joined. own is the public key of this end, which no peer may have.
 func validate(peers []Peer, own PublicKey) error {
 	var errs []error
 	if len(peers) > MaxPeers {

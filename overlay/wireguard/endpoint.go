@@ -21,8 +21,12 @@ import (
 // Endpoint is the local end of the tunnels to some peers. Create one with Open. All methods are safe
 // for concurrent use.
 //
-// The WireGuard device moves the packets. One goroutine polls the device's counters to find out which peers are up, and
-// starts handshakes with the peers that are silent.
+// The WireGuard device moves the packets. One goroutine polls the device's counters to find out which peers are up. That
+// goroutine starts a handshake with a peer in three cases:
+//
+//   - The peer is up but has become silent. Its response shows that it is alive.
+//   - The peer is down and has a configured endpoint. A probe resolves that endpoint again, and sends the handshake there.
+//   - The peer is locked out: its clock went back, so the device refuses the peer's own handshakes as replays.
 type Endpoint struct {
 	dev            *wgdev.Plain
 	log            *slog.Logger
@@ -31,10 +35,10 @@ type Endpoint struct {
 	lookup         func(ctx context.Context, network, host string) ([]netip.Addr, error)
 	refused        struct{ ipv4, ipv6 atomic.Uint64 } // packets with a source outside their peer's allowed IPs
 	sendBufferFull atomic.Uint64                      // messages that were dropped because the send buffer was full
-	sources        sources
-	changes        chan struct{}      // capacity 1: a peer went up or down
-	stop           context.CancelFunc // ends run and the probes
-	wg             sync.WaitGroup     // counts run and the probes
+	sources        sources                            // the local address that the device uses for each peer
+	changes        chan struct{}                      // capacity 1: a peer went up or down
+	stop           context.CancelFunc                 // ends run and the probes
+	wg             sync.WaitGroup                     // counts run and the probes
 
 	deviceMu sync.Mutex // held by SetPeers and poll, so that poll sees the same peers in the device and in the field peers
 
@@ -46,8 +50,8 @@ type Endpoint struct {
 type peer struct {
 	Peer
 	added     time.Time // when the peer was added
-	liveness  liveness
-	lockout   lockout
+	liveness  liveness  // whether the peer is up
+	lockout   lockout   // whether the peer is locked out
 	lastProbe time.Time // when the last probe of Peer.Endpoint began
 	problem   string    // the error of the last probe, or ""
 }
@@ -103,7 +107,7 @@ func Open(c Config) (*Endpoint, error) {
 		return nil, errors.Join(err, e.dev.Close())
 	}
 	for _, p := range c.Peers {
-		e.resume(p)
+		e.resume(p) // starts a handshake at Peer.LastEndpoint
 	}
 	ctx, stop := context.WithCancel(context.Background())
 	e.stop = stop
@@ -138,6 +142,7 @@ func (e *Endpoint) SetPeers(list []Peer) error {
 		}
 	}
 	now := time.Now()
+	// A peer that stays keeps its observed state, except for an active lockout.
 	next := make([]*peer, len(list))
 	for i, p := range list {
 		p.Allowed = slices.Clone(p.Allowed)
@@ -183,7 +188,7 @@ func configChanges(before, next []*peer) string {
 		old := find(before, p.PublicKey)
 		isNew := old == nil
 		if isNew {
-			old = &peer{}
+			old = &peer{} // so that every setting of p counts as changed
 		}
 		var b strings.Builder
 		if old.PresharedKey != p.PresharedKey {
@@ -209,6 +214,7 @@ func configChanges(before, next []*peer) string {
 		}
 		var b strings.Builder
 		for _, a := range old.Allowed {
+			// A prefix that moves to another peer needs no removal, because the addition has already moved it.
 			if !slices.Contains(p.Allowed, a) && !hasOwner(next, a) {
 				fmt.Fprintf(&b, "allowed_ip=-%v\n", a)
 			}
@@ -252,7 +258,7 @@ func (e *Endpoint) poll(ctx context.Context, now time.Time) {
 	for _, s := range seen {
 		endpoints[s.Endpoint] = true
 	}
-	e.sources.keep(endpoints)
+	e.sources.keep(endpoints) // forgets the source addresses for endpoints that the peers have left
 	var toHandshake, toProbe []*peer
 	changed := false
 	e.mu.Lock()
@@ -299,7 +305,7 @@ func (e *Endpoint) poll(ctx context.Context, now time.Time) {
 func (e *Endpoint) probe(ctx context.Context, p *peer) {
 	addr, err := e.resolve(ctx, p.Endpoint)
 	if ctx.Err() != nil {
-		return
+		return // the Endpoint is closing
 	}
 	if err == nil {
 		err = e.initiate(p.PublicKey, addr)
@@ -366,7 +372,7 @@ func (e *Endpoint) Status() Status {
 			out.LockedOut, out.Problem = true, p.lockout.problem()
 		}
 		if out.Since.IsZero() {
-			out.Since = p.added
+			out.Since = p.added // the peer has never been up
 		}
 		if addr, err := netip.ParseAddrPort(d.Endpoint); err == nil {
 			out.Endpoint, out.Source = addr, e.sources.of(addr)

@@ -6,8 +6,10 @@ import (
 )
 
 // lockout detects a peer whose clock went back. WireGuard refuses a handshake initiation as a replay unless its
-// timestamp is later than all that the peer has sent before (section 5.1 of the WireGuard paper). The zero value has
-// seen no refused initiation.
+// timestamp is later than all that the peer has sent before (section 5.1 of the WireGuard paper). Such a peer is
+// "locked out": it cannot start a session. Its initiations are refused although their timestamps keep rising.
+//
+// The zero value has seen no refused initiation.
 type lockout struct {
 	timestamp time.Time // the timestamp in the last refused initiation, by the peer's clock
 	at        time.Time // when update first saw that timestamp, by the local clock

@@ -11,9 +11,12 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/udp"
 )
 
-// sources tracks the local source address that the device uses for each remote endpoint, so that Endpoint.resume can
-// use the same address after a restart. WireGuard's configuration protocol can neither read nor set that address, so
-// countingBind does both through this type.
+// sources tracks the local source address that the device uses for each remote endpoint. After a restart, Endpoint.resume
+// must send from the same address, or the peer would roam to another address of this host.
+//
+// WireGuard's configuration protocol can neither read nor set that address, so the device's socket (countingBind) does
+// both. The socket calls record for what it sends. To set the address, resume prepares an endpoint with that source, and
+// then configures the peer's endpoint. The device asks the socket to parse that text, and gets the prepared endpoint.
 type sources struct {
 	mu      sync.Mutex                    // guards all below
 	used    map[netip.AddrPort]netip.Addr // the source of the last handshake message to each remote endpoint
