@@ -22,7 +22,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/meshnet"
 )
 
-// rejoinCheck is how often Serve checks for a new mesh. An ephemeral member gets a new mesh when it joins again.
+// rejoinCheck is how often Serve checks whether the gateway has a new overlay.Mesh. That happens when an ephemeral member,
+// which has joined with a ticket of --ephemeral, joins again.
 const rejoinCheck = time.Second
 
 // Serve answers the commands of meshd on a socket in dir, which it creates with mode 0700. Serve returns nil when ctx
@@ -40,7 +41,7 @@ func Serve(ctx context.Context, g *meshnet.Gateway, dir string) error {
 	}()
 	var served *overlay.Mesh
 	for {
-		if mesh := g.Mesh(); mesh != served {
+		if mesh := g.Mesh(); mesh != served { // otherwise the mesh has ended, and the member has not joined again yet
 			served = mesh
 			if err := serveMesh(ctx, mesh, dir); err != nil {
 				return err
