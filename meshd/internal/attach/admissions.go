@@ -46,8 +46,15 @@ type admission struct {
 	Refusal string `json:"refusal,omitempty"` // why a WireGuard peer has no access; empty if it has access
 }
 
-// Admissions decide which WireGuard peers have access now. They audit each change of an attachment, also across
-// restarts, and revoke the keys that leave the configuration. Safe for concurrent use, with one Update at a time.
+// Admissions decide which WireGuard peers have access now. A configured peer has access unless its end date has passed
+// or its key is revoked.
+//
+// A key is revoked when it leaves the configuration, and the other gateways keep that decision. So a removed peer stays
+// refused even if this gateway is restored from a backup whose configuration still has that peer. An operator lifts the
+// revocation by adding the key again. To tell an added key from a restored key, Admissions store the attachments of the
+// last Update. They also use that list to audit each change of an attachment, even across a restart.
+//
+// Admissions are safe for concurrent use, with one Update at a time.
 type Admissions struct {
 	store overlay.Store
 	trust Trust
@@ -82,7 +89,7 @@ func (a *Admissions) Refusal(w conf.WireGuard) error {
 		return errors.New(accessEnded + w.Until.Format(time.RFC3339))
 	}
 	known, _, _ := a.snapshot()
-	justAdded := lacksKey(known, w.PublicKey.String())
+	justAdded := lacksKey(known, w.PublicKey.String()) // the next Update lifts the revocation of such a key
 	if a.trust.PeerKeyRevoked(w.PublicKey) && !justAdded {
 		return errRevoked
 	}
@@ -100,6 +107,7 @@ func lacksKey(admissions map[string]admission, key string) bool {
 	return admissions != nil
 }
 
+// snapshot returns the fields known, peers and err.
 func (a *Admissions) snapshot() (map[string]admission, []conf.WireGuard, error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -116,7 +124,8 @@ func (a *Admissions) refusalText(w conf.WireGuard) string {
 // Due returns a channel that ticks whenever the caller should call Stale.
 func (a *Admissions) Due() <-chan time.Time { return a.poll.C }
 
-// Stale reports whether the Refusal of a peer has changed since the last Update.
+// Stale reports whether the Refusal of a peer has changed since the last Update. The caller must then call Set.Apply and
+// Update again.
 func (a *Admissions) Stale() bool {
 	known, peers, _ := a.snapshot()
 	return slices.ContainsFunc(peers, func(w conf.WireGuard) bool { return a.refusalText(w) != known[w.Name].Refusal })
@@ -156,6 +165,7 @@ func (a *Admissions) Update(c *conf.Config) (revoked bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.known = next
+	// The ticker runs only while there are peers.
 	if len(peers) == 0 {
 		a.poll.Stop()
 	} else if len(a.peers) == 0 {
@@ -177,8 +187,8 @@ func termsOf(o *conf.OpenVPN) string {
 	return fmt.Sprintf("OpenVPN server of %s, which announces %v", o.Server.Source.File, o.Prefixes)
 }
 
-// setRevoked revokes, or lifts the revocation of, each key that is in some but not in others. It reports whether there
-// was such a key.
+// setRevoked sets the revocation of each key that is in some but not in others: it revokes the key if revoked is true,
+// and else lifts the revocation. It reports whether there was such a key. OpenVPN entries have no key, and are skipped.
 func (a *Admissions) setRevoked(some, others map[string]admission, revoked bool) (found bool) {
 	for _, entry := range some {
 		if key, err := wireguard.ParsePublicKey(entry.Key); err == nil && lacksKey(others, entry.Key) {

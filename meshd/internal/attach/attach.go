@@ -16,6 +16,16 @@
 // router, and the endpoint checks the packets of the other attachments. The rule therefore also holds on hosts without
 // nftables and with keepHost. The firewall of package overlay restricts the destinations, except for a server in place,
 // where the firewall of the host restricts them.
+//
+// # Terms
+//
+//   - An entry is one item of the lists openvpn and wireguard in the configuration.
+//   - An endpoint is the running tunnel software of a link, with its socket. It is not a remote address.
+//   - The granted prefixes are those that this gateway's certificate allows it to announce.
+//   - A route set is a named list of routes that a program or an operator adds while meshd runs.
+//   - The pool of a server is the subnet of its clients' addresses. A lease is a client's dynamic address in the pool.
+//   - A server pushes routes to a client when the client connects. A server joins the mesh if it pushes the mesh's routes.
+//   - A generated key is a WireGuard key that meshd creates and stores, because the entry does not give that key.
 package attach
 
 import (
@@ -24,7 +34,6 @@ import (
 	"fmt"
 	"log/slog"
 	"net/netip"
-	"path/filepath"
 	"reflect"
 	"slices"
 	"sync"
@@ -39,8 +48,10 @@ import (
 )
 
 // Set runs the attachments of one gateway. It also decides all routes that the gateway announces, and the routes within
-// its site. Apply starts and stops the links. A link calls wake when an attachment goes up or down, and the goroutine
-// follow then updates the mesh.
+// its site. The announced routes are those of Desired.BaseRoutes, of the route sets, and of the attachments that are up.
+//
+// Apply starts and stops the links. A link calls wake when an attachment goes up or down, and the goroutine follow then
+// updates the mesh.
 //
 // Create a Set with New. All methods are safe for concurrent use.
 type Set struct {
@@ -52,7 +63,7 @@ type Set struct {
 
 	links     atomic.Pointer[[]link]    // the running links; atomic, so that Status need not wait for Apply
 	excluded  atomic.Pointer[[]Status]  // the peers that are refused, or whose generated key cannot be read or stored
-	lastPaths atomic.Pointer[lastPaths] // the content of fileLastPaths
+	lastPaths atomic.Pointer[lastPaths] // the stored outer addresses of the attachments that were up
 	// prefixes are the prefixes of all configured attachments, which servers push to their clients.
 	prefixes atomic.Pointer[[]netip.Prefix]
 
@@ -97,11 +108,13 @@ type Config struct {
 	PeerDevice func(name string, mtu int) tun.Device
 	// Refusal says why a WireGuard peer, with its keys, has no access now. Apply leaves such a peer out. It may be nil.
 	Refusal func(conf.WireGuard) error
-	// Shape is overlay.Mesh.Shape; nil means no shaping.
+	// Shape is overlay.Mesh.Shape, which puts a tunnel under the gateway's upload limit; nil means no shaping.
 	Shape func(overlay.ReadFunc) overlay.ReadFunc
-	// Unfiltered is overlay.Mesh.Unfiltered; nil means that there is no ACL.
+	// Unfiltered is overlay.Mesh.Unfiltered, which reports whether the ACL allows all traffic between two attached
+	// addresses; nil means that there is no ACL.
 	Unfiltered func(a, b netip.Addr) bool
-	// AwaitCertificates is overlay.Mesh.AwaitCertificates; nil means that there is no ACL.
+	// AwaitCertificates is overlay.Mesh.AwaitCertificates, which waits until the ACL applies to the addresses of the
+	// clients' certificates; nil means that there is no ACL.
 	AwaitCertificates func(context.Context) (named bool, _ error)
 	// Audit records the events of the clients of OpenVPN servers; only servers need it.
 	Audit func(kind overlay.EventKind, name, text string)
@@ -174,6 +187,8 @@ func (s *Set) Apply(ctx context.Context, want Desired) error {
 		return err
 	}
 	before := *s.links.Load()
+	// A spec describes one desired link. Running links that fit a spec are kept and reconfigured. The other links are
+	// closed before the new links start, because a new link may need the same port or interface name.
 	specs, excluded, err := s.specs(want)
 	if err != nil {
 		return err
@@ -218,7 +233,8 @@ func (s *Set) restart(ctx context.Context, closed []link) ([]link, error) {
 	for _, l := range closed {
 		specs = append(specs, l.spec())
 	}
-	return s.start(ctx, specs, true)
+	const retry = true
+	return s.start(ctx, specs, retry)
 }
 
 // rollBack restores the announcements after a failed Apply.
@@ -255,7 +271,7 @@ func (s *Set) follow(ctx context.Context) {
 		case <-s.dirty:
 		}
 		s.changing <- struct{}{}
-		u := s.nextUpdate.Swap(newUpdate())
+		u := s.nextUpdate.Swap(newUpdate()) // connecting OpenVPN clients wait for the result of this pass
 		if s.ready && !s.closed {
 			granted := s.cfg.Mesh.Self().Granted
 			u.err = s.announce(ctx, s.want, *s.links.Load(), granted)
@@ -307,7 +323,7 @@ func (s *Set) collectAttachments(links []link, base []overlay.Route, granted []n
 func (s *Set) announce(ctx context.Context, want Desired, links []link, granted []netip.Prefix) error {
 	list, routes := s.collectAttachments(links, routeset.Merge(want.BaseRoutes(granted), want.Sets), granted)
 	// The first call also sets empty lists, because the mesh may have the routes of the previous process.
-	first := s.applied.routes == nil
+	first := s.applied.routes == nil // routes is never nil
 	if prefixes := want.Prefixes(); first || !slices.Equal(prefixes, s.applied.prefixes) {
 		if err := s.cfg.Mesh.SetAttachedPrefixes(prefixes); err != nil {
 			return err
@@ -336,7 +352,8 @@ func (s *Set) announce(ctx context.Context, want Desired, links []link, granted 
 	return nil
 }
 
-// BaseRoutes returns the routes that the gateway announces without any attachment and any route set. The result is never nil.
+// BaseRoutes returns the routes that the gateway announces without any attachment and any route set. These are d.Announce
+// or, by default, the granted prefixes that are not behind an attachment. The result is never nil.
 func (d Desired) BaseRoutes(granted []netip.Prefix) []overlay.Route {
 	if d.Announce != nil {
 		return append([]overlay.Route{}, d.Announce...)
@@ -383,7 +400,8 @@ func (s *Set) Close() error {
 	var err error
 	if s.ready {
 		s.saveLastPaths()
-		err = s.announce(context.Background(), s.want, nil, s.cfg.Mesh.Self().Granted)
+		var noLinks []link // withdraws the prefixes of all attachments
+		err = s.announce(context.Background(), s.want, noLinks, s.cfg.Mesh.Self().Granted)
 	}
 	if errors.Is(err, overlay.ErrClosed) {
 		err = nil // the mesh ended by itself: there is nothing to withdraw from
@@ -395,33 +413,4 @@ func (s *Set) Close() error {
 	wg.Wait()
 	s.links.Store(new([]link))
 	return err
-}
-
-// timeStore returns the file that keeps the last start time of a router.
-func (s *Set) timeStore(name string) timeCache {
-	return timeCache{openvpn.TimeFile(filepath.Join(s.cfg.Dir, "openvpn-"+name+".time")), s.log}
-}
-
-// timeCache is a TimeFile that logs its errors as warnings and does not return them. After such an error, the tunnel
-// depends on the wall clock alone.
-type timeCache struct {
-	openvpn.TimeFile
-	log *slog.Logger
-}
-
-// Load implements openvpn.TimeStore.
-func (c timeCache) Load() (uint32, error) {
-	last, err := c.TimeFile.Load()
-	if err != nil {
-		c.log.Warn("start time of the last run is lost", "err", err)
-	}
-	return last, nil
-}
-
-// Save implements openvpn.TimeStore.
-func (c timeCache) Save(t uint32) error {
-	if err := c.TimeFile.Save(t); err != nil {
-		c.log.Warn("start time is not stored", "err", err)
-	}
-	return nil
 }

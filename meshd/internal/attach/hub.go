@@ -17,8 +17,9 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/wireguard"
 )
 
-// hub is the link of the plain WireGuard peers that share one UDP port, and with it one interface. Like a router, a hub
-// is opened again when its interface was deleted.
+// hub is the link of the plain WireGuard peers that share one UDP port, and with it one interface. Its goroutine watches
+// the endpoint, and wakes the Set, which then updates the announced routes. When the endpoint ends by itself, as when
+// its interface was deleted, all peers are down until the goroutine has opened a new endpoint.
 type hub struct {
 	set  *Set
 	stop context.CancelFunc
@@ -60,6 +61,7 @@ func (h *hub) open() error {
 		device = h.set.cfg.PeerDevice(first.Device(), first.Tunnel.MTU)
 	}
 	peers := peersOf(h.peers)
+	// With the stored outer addresses, the endpoint can send the first handshake after a restart.
 	for i := range peers {
 		last := h.set.lastPath(first.Device(), peers[i].Name)
 		peers[i].LastEndpoint, peers[i].LastSource = last.Peer, last.Local
@@ -102,11 +104,11 @@ func (h *hub) run(ctx context.Context) {
 				return
 			}
 		}
-		h.set.wake()
+		h.set.wake() // withdraws the prefixes of the lost endpoint
 		if !reopen(ctx, h.open, h.markLost) {
 			return
 		}
-		h.set.wake()
+		h.set.wake() // configures the new interface
 	}
 }
 
@@ -161,6 +163,8 @@ func (h *hub) spec() spec {
 	return spec{peers: h.peers}
 }
 
+// reconfigure implements link. It replaces the peers. An endpoint that has just ended is no error, because run opens the
+// next endpoint with the new peers.
 func (h *hub) reconfigure(w spec) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -173,6 +177,8 @@ func (h *hub) reconfigure(w spec) error {
 	return nil
 }
 
+// attachment implements link. The interface gets the tunnel addresses of all peers, and the routes are the prefixes of
+// the peers that are up. It returns false while the hub has no endpoint.
 func (h *hub) attachment() (overlay.Attachment, []overlay.Route, bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -183,6 +189,7 @@ func (h *hub) attachment() (overlay.Attachment, []overlay.Route, bool) {
 	}
 	a.PeerSources = make(map[netip.Addr]netip.Addr)
 	for _, w := range h.peers {
+		// Connections from a peer's tunnel address to other sites get a source from the peer's prefixes (SNAT).
 		maps.Copy(a.PeerSources, peerSources(w.Tunnel.PeerAddrs(), w.Prefixes))
 		for _, addr := range w.Tunnel.LocalAddrs() {
 			if !slices.Contains(a.Local, addr) {
@@ -190,7 +197,8 @@ func (h *hub) attachment() (overlay.Attachment, []overlay.Route, bool) {
 			}
 		}
 		for _, addr := range w.Tunnel.PeerAddrs() {
-			// An address among the prefixes may be one of a LAN, and is routed only while its peer is up.
+			// The addresses in a.Peers are always routed to the interface. A tunnel address that is also a prefix of the peer
+			// is left out. That address may belong to a LAN, so it is routed only while the peer is up.
 			if !slices.Contains(w.Prefixes, netip.PrefixFrom(addr, addr.BitLen())) {
 				a.Peers = append(a.Peers, addr)
 			}
@@ -227,6 +235,7 @@ func downStatus(w conf.WireGuard, since time.Time, cause error) Status {
 	return s
 }
 
+// status implements link. Each peer starts as down, and the endpoint, if there is one, supplies the peer's real state.
 func (h *hub) status() []Status {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -252,7 +261,7 @@ func (h *hub) status() []Status {
 		switch {
 		case s.Up:
 			o.State = StateUp
-		case !s.Known:
+		case !s.Known: // the peer has never been up
 			o.State = StateConnecting
 		}
 	}

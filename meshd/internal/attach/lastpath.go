@@ -15,6 +15,7 @@ const fileLastPaths = "attached-peers"
 // lastPaths are the outer addresses of the attachments that were up, by INTERFACE/NAME.
 type lastPaths map[string]lastPath
 
+// lastPath is the outer address of a peer, and the local address that this gateway used for that peer.
 type lastPath struct {
 	Peer  netip.AddrPort `json:"peer"`
 	Local netip.Addr     `json:"local,omitzero"`

@@ -2,7 +2,6 @@ package attach
 
 import (
 	"context"
-	"net/netip"
 	"reflect"
 	"slices"
 	"time"
@@ -27,13 +26,19 @@ type link interface {
 }
 
 // spec describes a desired link. Exactly one of its fields is set.
+//
+// Set.Apply turns the configuration into specs, and compares them with the specs of the running links. A link with a
+// compatible spec keeps running and is reconfigured. Every other link stops, and each remaining spec gets a new link.
 type spec struct {
 	openVPN *conf.OpenVPN    // a router or an OpenVPN server
 	peers   []conf.WireGuard // the WireGuard peers of one port, with their keys
 }
 
-// specs returns the links of a configuration, in its order. excluded has the status of each WireGuard peer that is left
-// out, because Config.Refusal refuses the peer or, with d.BestEffort, because its keys cannot be read or stored.
+// specs returns the links of a configuration, in its order: one link for each OpenVPN entry, and one link for each port
+// of the WireGuard peers.
+//
+// excluded has the status of each WireGuard peer that is left out. A peer is left out if Config.Refusal refuses it. With
+// d.BestEffort, a peer is also left out if its generated keys cannot be read or stored.
 func (s *Set) specs(d Desired) (out []spec, excluded []Status, _ error) {
 	for i := range d.OpenVPN {
 		out = append(out, spec{openVPN: &d.OpenVPN[i]})
@@ -70,22 +75,23 @@ func (w spec) device() string {
 	return w.peers[0].Device()
 }
 
-// compatible reports whether a link can switch from one spec to the other while it runs.
+// compatible reports whether a link can switch from one spec to the other while it runs. A router can change nothing, a
+// server can change its reloadable settings, and a hub can change its peers.
 func (w spec) compatible(o spec) bool {
 	switch {
 	case w.openVPN != nil && o.openVPN != nil:
 		return sameEntry(withoutReloadable(*w.openVPN), withoutReloadable(*o.openVPN))
-	case w.openVPN != nil || o.openVPN != nil:
+	case w.openVPN != nil || o.openVPN != nil: // one spec is OpenVPN, and the other is WireGuard
 		return false
 	}
-	a, b := &w.peers[0], &o.peers[0]
+	a, b := &w.peers[0], &o.peers[0] // the first peer supplies the settings of the hub
 	return a.Port == b.Port && a.Keys.Private == b.Keys.Private && a.Tunnel.MTU == b.Tunnel.MTU
 }
 
 // sameEntry reports whether two OpenVPN entries are equal, including the content of their key files.
 func sameEntry(a, b conf.OpenVPN) bool {
 	equal := a.Keys.Equal(b.Keys)
-	a.Keys, b.Keys = conf.Keys{}, conf.Keys{}
+	a.Keys, b.Keys = conf.Keys{}, conf.Keys{} // so that DeepEqual compares only the rest
 	return equal && reflect.DeepEqual(a, b)
 }
 
@@ -144,6 +150,7 @@ func (s *Set) start(ctx context.Context, list []spec, retry bool) ([]link, error
 	return started, nil
 }
 
+// open starts the server, the router or the hub of a spec.
 func (s *Set) open(ctx context.Context, w spec, retry bool) (link, error) {
 	if w.openVPN != nil && w.openVPN.Server != nil {
 		l, err := openServer(ctx, s, *w.openVPN, retry)
@@ -197,49 +204,4 @@ func sortLikeSpecs(links []link, want []spec) []link {
 	position := func(l link) int { return slices.IndexFunc(want, l.spec().compatible) }
 	slices.SortFunc(links, func(a, b link) int { return position(a) - position(b) })
 	return links
-}
-
-// attached is the part of a configuration entry that all kinds of attachment have in common.
-type attached struct {
-	list, name string // as in Error
-	prefixes   []netip.Prefix
-	inPlace    bool           // the entry is a server in place
-	routed     []netip.Prefix // the prefixes that the host routes to a server in place; see conf.OpenVPN.Routed
-}
-
-func (d Desired) attached() []attached {
-	var out []attached
-	for _, o := range d.OpenVPN {
-		out = append(out, attached{list: "openvpn", name: o.Name, prefixes: o.Prefixes, inPlace: o.InPlace(), routed: o.Routed()})
-	}
-	for _, w := range d.WireGuard {
-		out = append(out, attached{list: "wireguard", name: w.Name, prefixes: w.Prefixes})
-	}
-	return out
-}
-
-// Prefixes returns the prefixes of all attachments.
-func (d Desired) Prefixes() (out []netip.Prefix) {
-	for _, a := range d.attached() {
-		out = append(out, a.prefixes...)
-	}
-	return out
-}
-
-// Withheld returns the prefixes that are not announced before the first Apply: those of all attachments, and those that
-// the host routes to servers in place.
-func (d Desired) Withheld() (out []netip.Prefix) {
-	for _, a := range d.attached() {
-		out = slices.Concat(out, a.prefixes, a.routed)
-	}
-	return out
-}
-
-// takesFrom reports whether a part of the network is behind the attachment. For a server in place, it reports true only
-// if the whole network is behind the server, because the routes of the host divide a larger network.
-func (a attached) takesFrom(network netip.Prefix) bool {
-	if a.inPlace {
-		return within(network, a.prefixes) || within(network, a.routed)
-	}
-	return slices.ContainsFunc(a.prefixes, func(p netip.Prefix) bool { return overlay.TakesFrom(p, network) })
 }

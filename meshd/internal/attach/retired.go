@@ -17,8 +17,9 @@ import (
 )
 
 // The generated key of a peer is removed with the peer's entry, so a later entry of the same name gets a new key. But a
-// typo or a half-written file also removes entries. The old key is therefore first retired: no peer is configured with
-// a retired key, and only an operator can restore it.
+// typo or a half-written file also removes entries. The old key is therefore first retired: it moves from its own file
+// into fileRetired, and stays there for KeepRetired. No peer is configured with a retired key, and only an operator can
+// restore it, through PeerKeys.Replace.
 
 // fileRetired is a JSON object with a retiredKey for each name.
 const fileRetired = "wireguard-retired.key"
@@ -57,7 +58,8 @@ func (k PeerKeys) Sync(list []conf.WireGuard, now time.Time) ([]Retired, error) 
 	var unused []string
 	for _, f := range files {
 		name := strings.TrimSuffix(strings.TrimPrefix(f.Name(), peerKeyPrefix), ".key")
-		if f.Name() == peerKeyFile(name) && !HasGeneratedKey(list, name) {
+		isPeerKey := f.Name() == peerKeyFile(name)
+		if isPeerKey && !HasGeneratedKey(list, name) {
 			unused = append(unused, name)
 		}
 	}
@@ -69,7 +71,7 @@ func (k PeerKeys) Sync(list []conf.WireGuard, now time.Time) ([]Retired, error) 
 	for _, name := range slices.Sorted(maps.Keys(retired)) {
 		out = append(out, Retired{name, retired[name].Time})
 	}
-	_, err = withKeys(k.Store, list)
+	_, err = withKeys(k.Store, list) // generates and stores the missing keys
 	return out, err
 }
 
@@ -79,7 +81,8 @@ func HasGeneratedKey(list []conf.WireGuard, name string) bool {
 }
 
 // retire moves the keys of the named peers into fileRetired, and forgets the retired keys that are older than
-// KeepRetired. It stores fileRetired before it deletes a key file. It returns all retired keys, by name.
+// KeepRetired. It stores fileRetired before it deletes a key file, so that a crash loses no key. It returns all retired
+// keys, by name.
 func (k PeerKeys) retire(names []string, now time.Time) (map[string]retiredKey, error) {
 	retired, err := k.load()
 	if err != nil {

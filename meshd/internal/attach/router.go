@@ -11,7 +11,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
-// router is the link to one OpenVPN router.
+// router is the link to one OpenVPN router. Its goroutine watches the endpoint, and wakes the Set, which then updates the
+// announced routes.
 //
 //	openRouter ──▶ connecting ──▶ up ◀──▶ down
 //	                  ▲                    ▲
@@ -80,16 +81,16 @@ func (r *router) run(ctx context.Context) {
 		if r.endpoint != nil { // needs no lock, because only this goroutine changes the field
 			r.follow(ctx)
 		}
-		r.set.wake()
-		again := reopen(ctx, func() error { return r.open(ctx) }, func(err error) {
+		r.set.wake() // withdraws the prefixes of the lost endpoint
+		reopened := reopen(ctx, func() error { return r.open(ctx) }, func(err error) {
 			r.mu.Lock()
 			r.lost = err
 			r.mu.Unlock()
 		})
-		if !again {
+		if !reopened { // ctx has ended
 			return
 		}
-		r.set.wake()
+		r.set.wake() // configures the new interface
 	}
 }
 
@@ -154,6 +155,8 @@ func (r *router) up() bool {
 func (r *router) spec() spec             { return spec{openVPN: &r.conf} }
 func (r *router) reconfigure(spec) error { return nil } // a compatible spec of a router is identical
 
+// attachment implements link. The routes are the router's prefixes while the router is up. It returns false while there
+// is no endpoint.
 func (r *router) attachment() (overlay.Attachment, []overlay.Route, bool) {
 	var routes []overlay.Route
 	if r.up() {
@@ -173,61 +176,4 @@ func (r *router) attachment() (overlay.Attachment, []overlay.Route, bool) {
 
 		PeerSources: peerSources(t.PeerAddrs(), r.conf.Prefixes),
 	}, routes, r.endpoint != nil
-}
-
-// The sizes that limit a packet in a tunnel over UDP, in bytes.
-const (
-	// outerMTU is the limit that OpenVPN 2.6 sets by default for outer packets that carry TCP (mssfix 1492). It is 1,500
-	// minus a PPPoE header.
-	outerMTU     = 1492
-	outerHeaders = 40 + 8 // IPv6, which is the larger family, and UDP
-	// A CBC cipher adds an initialisation vector, the packet ID of static key mode (8), and padding of up to one block.
-	overheadAESCBC      = 16 + 8 + 16
-	overhead64BitCBC    = 8 + 8 + 8  // Blowfish and Triple DES
-	overheadAEAD        = 4 + 4 + 16 // opcode with peer ID, packet ID, tag
-	overheadCompression = 1          // the compression byte
-	overheadFragment    = 4          // the header of the option fragment
-)
-
-// minClamp is the smallest valid overlay.Attachment.ClampMTU.
-const minClamp = 576
-
-// clampMTU returns overlay.Attachment.ClampMTU for an entry. That is the largest inner packet that fits into one outer
-// packet of outerMTU, or of a server's mssfix. It returns 0 if the MTU of the interface needs no clamping. That
-// includes a tunnel over TCP without mssfix, which has no outer packets to fit into.
-func clampMTU(o *conf.OpenVPN) int {
-	payload := outerMTU - outerHeaders
-	cipher := o.Cipher
-	if o.Server != nil && o.Server.MSSFix > 0 {
-		payload = o.Server.MSSFix
-		for _, c := range o.DataCiphers {
-			if c == openvpn.CipherAES128CBC || c == openvpn.CipherAES192CBC || c == openvpn.CipherAES256CBC {
-				cipher = c // the largest overhead that a client can negotiate
-			}
-		}
-	} else if o.Transport != openvpn.UDP {
-		return 0
-	}
-	hmacSizes := map[openvpn.Digest]int{
-		openvpn.DigestMD5: 16, openvpn.DigestSHA1: 20, openvpn.DigestSHA256: 32, openvpn.DigestSHA384: 48, openvpn.DigestSHA512: 64,
-	}
-	overhead := hmacSizes[o.Auth]
-	switch cipher {
-	case openvpn.CipherBlowfishCBC, openvpn.CipherTripleDESCBC:
-		overhead += overhead64BitCBC
-	case "": // TLS mode without a fallback cipher usually negotiates an AEAD cipher, which needs no HMAC
-		overhead = overheadAEAD
-	default:
-		overhead += overheadAESCBC
-	}
-	if o.Compression != openvpn.FramingNone {
-		overhead += overheadCompression
-	}
-	if o.Fragment > 0 {
-		overhead += overheadFragment
-	}
-	if fits := max(payload-overhead, minClamp); fits < o.Tunnel.MTU {
-		return fits
-	}
-	return 0
 }

@@ -18,17 +18,20 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
-// server is the link of an OpenVPN server and its clients. Like a router, it is opened again when its interface was
-// deleted. Its goroutine polls the CRL and the prefixes of the mesh, passes their changes to the endpoint, and stores
-// the addresses of the clients.
+// server is the link of an OpenVPN server and its clients. When the endpoint ends by itself, as when its interface was
+// deleted, the server's goroutine opens a new endpoint.
+//
+// That goroutine also polls the certificate revocation list (CRL) and the prefixes of the mesh, passes their changes to
+// the endpoint, and stores the addresses of the clients. A client accepts pushed routes only when it connects. So the
+// goroutine can make clients reconnect when the mesh has a new prefix.
 type server struct {
 	set  *Set
 	name string
 	stop context.CancelFunc
 	done chan struct{} // closed when run has ended
 
-	leases     leaseFile   // used by run
-	files      fileWriter  // used by run
+	leases     leaseFile   // stores the clients' dynamic addresses, unless the server is in place; used by run
+	files      fileWriter  // writes OpenVPN's status file and pool file for a server in place; used by run
 	hasEvents  atomic.Bool // a client has connected or left since the last poll
 	reconnects rateLimit   // limits how often clients must reconnect for new routes, which any site can announce
 	refusals   rateLimit   // limits the audit events for refused clients, because any host can fail a handshake
@@ -45,7 +48,7 @@ type server struct {
 	device     string           // the name of the interface
 
 	// Only a server in place has these fields.
-	clients                     serverconf.Clients // the content of the client-config-dir
+	clients                     serverconf.Clients // the content of OpenVPN's client-config-dir, which has a file for each client
 	clientsRead, clientsChanged time.Time          // when clients was read, and the directory's modification time then
 	writeErrors                 []error            // the last results of writing the status file and the pool file
 }
@@ -79,7 +82,7 @@ func openServer(ctx context.Context, set *Set, o conf.OpenVPN, retry bool) (*ser
 func (s *server) open(ctx context.Context) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if fault := s.conf.Server.Fault; fault != "" {
+	if fault := s.conf.Server.Fault; fault != "" { // the server cannot run, as when its server.conf was refused
 		return fmt.Errorf("%s; then run meshd reload", fault)
 	}
 	err := s.crl.refresh(&s.conf)
@@ -126,9 +129,12 @@ func (s *server) run(ctx context.Context) {
 	}
 }
 
-// follow polls while the endpoint runs. When the clients change, it stores their addresses and wakes the set. For a
-// server in place it writes the status file and the pool file instead, also at the interval of the status file.
-// follow returns the error with which the endpoint has ended, and closes the endpoint when ctx ends.
+// follow polls while the endpoint runs. It returns the error with which the endpoint has ended, and closes the endpoint
+// when ctx ends.
+//
+// follow saves the state and wakes the set when the clients change, and when another gateway of the site starts or stops
+// to have the same pool. Normally, the saved state is the leases. For a server in place, it is the status file and the
+// pool file, which follow also writes at the interval of the status file.
 func (s *server) follow(ctx context.Context, endpoint *openvpn.Server) error {
 	file := s.spec().openVPN.Server.File // nil unless the server is in place
 	save := func() { s.saveLeases(endpoint) }
@@ -179,15 +185,15 @@ func (s *server) poll() {
 	defer s.mu.Unlock()
 	if s.justJoined {
 		s.justJoined = false
-		s.endpoint.RefreshRoutes()
+		s.endpoint.RefreshRoutes() // makes the clients reconnect that lack a route
 	}
 	if s.conf.InPlace() && s.readClientsLocked() {
-		s.set.wake()
+		s.set.wake() // passes the fixed addresses of the clients to the ACL
 	}
 	// All routes that are new within one poll interval cause a single reconnection.
 	if s.newRoutes && s.conf.Server.ReconnectForRoutes && s.reconnects.available() {
 		s.newRoutes = false
-		if s.endpoint.RefreshRoutes() > 0 {
+		if reconnected := s.endpoint.RefreshRoutes(); reconnected > 0 {
 			s.reconnects.take()
 		}
 	}
@@ -265,6 +271,7 @@ func (s *server) spec() spec {
 	return spec{openVPN: new(s.conf)}
 }
 
+// reconfigure implements link. It refuses a new CRL file that cannot be read, and passes the new settings to the endpoint.
 func (s *server) reconfigure(w spec) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -297,11 +304,13 @@ func withoutReloadable(o conf.OpenVPN) conf.OpenVPN {
 	return o
 }
 
-// attachment implements link. It routes the subnets of the pool as a whole, so that no route changes when a laptop
-// connects or leaves. Any other configured prefix is routed while it overlaps an address or a prefix of a connected client.
+// attachment implements link. It selects the configured prefixes that the gateway routes to this server and announces.
+// The subnets of the pool are routed as a whole, so that no route changes when a laptop connects or leaves. Any other
+// configured prefix is routed while it overlaps an address or a prefix of a connected client.
 //
 // Another gateway of the site may have the same pool. A server without clients then leaves the pool to that gateway.
-// A server with clients adds longer prefixes for its range and its clients, which say which addresses are here.
+// A server with clients adds longer prefixes for its range, which is its part of the pool for dynamic addresses, and for
+// the fixed addresses of its clients. The longest match then leads each packet to the gateway that has the client.
 func (s *server) attachment() (overlay.Attachment, []overlay.Route, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -330,6 +339,7 @@ func (s *server) attachment() (overlay.Attachment, []overlay.Route, bool) {
 			prefixes = append(prefixes, p)
 		}
 	}
+	// With a shared pool, the longer prefixes are added.
 	for _, p := range local {
 		if shared && within(p, prefixes) && !slices.Contains(prefixes, p) {
 			prefixes = append(prefixes, p)
@@ -342,7 +352,7 @@ func (s *server) attachment() (overlay.Attachment, []overlay.Route, bool) {
 	return a, routes, true
 }
 
-// assignedLocked returns the clients that have addresses, in a stable order.
+// assignedLocked returns the clients that have addresses, including those that are still connecting, in a stable order.
 func (s *server) assignedLocked() []openvpn.ClientStatus {
 	status := s.endpoint.Status()
 	clients := append(status.Clients, status.Connecting...)
@@ -363,34 +373,4 @@ func (s *server) certificatesLocked() map[string][]netip.Prefix {
 		out[l.Name] = append(out[l.Name], openvpn.ClientConfig{Address: l.Address, Address6: l.Address6}.Fixed()...)
 	}
 	return out
-}
-
-// rateLimit is a token bucket that starts full. It is safe for concurrent use.
-type rateLimit struct {
-	burst    int           // the capacity in tokens
-	interval time.Duration // the time in which one token is refilled
-
-	mu   sync.Mutex
-	full time.Time // guarded by mu: when all tokens are back
-}
-
-func (l *rateLimit) available() bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.availableLocked()
-}
-
-func (l *rateLimit) availableLocked() bool {
-	return time.Until(l.full) <= time.Duration(l.burst-1)*l.interval
-}
-
-// take removes a token, and reports whether there was one.
-func (l *rateLimit) take() bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if !l.availableLocked() {
-		return false
-	}
-	l.full = time.Now().Add(max(0, time.Until(l.full)) + l.interval)
-	return true
 }

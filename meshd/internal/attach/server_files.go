@@ -1,22 +1,18 @@
 package attach
 
 import (
-	"bytes"
 	"crypto/x509"
 	"errors"
 	"fmt"
 	"io/fs"
-	"log/slog"
-	"net/netip"
 	"os"
 	"time"
 
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
-	"github.com/planetmesh/planetmesh/overlay"
-	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
-// crlFile has the last valid content of a server's CRL file.
+// crlFile has the last valid content of a server's certificate revocation list (CRL). If the file later becomes unreadable
+// or expires, the last valid lists stay in effect, so that a revoked client stays refused.
 type crlFile struct {
 	lists []*x509.RevocationList
 	info  fs.FileInfo // identifies the version of the file from which lists were read
@@ -25,7 +21,7 @@ type crlFile struct {
 
 // refresh reads the file if it has changed. After an error the previous lists stay in effect.
 func (f *crlFile) refresh(o *conf.OpenVPN) error {
-	if o.InPlace() && o.Server.CRL == "" && f.lists != nil { // the CRL is inline
+	if o.InPlace() && o.Server.CRL == "" && f.lists != nil { // the CRL is inline in server.conf, and was read already
 		return nil
 	}
 	info, _ := os.Stat(o.Server.CRL) // after an error, SameFile is false, and ReadCRLs returns the same error
@@ -42,8 +38,8 @@ func (f *crlFile) refresh(o *conf.OpenVPN) error {
 	return err
 }
 
-// damage returns an error while the file exists and has no valid CRL. OpenVPN then refuses every client, and keeps its
-// lists only while the file is missing (tls_ctx_reload_crl in ssl.c).
+// damage returns an error while the file exists and has no valid CRL. A server in place then refuses every client, as
+// OpenVPN does. A missing file is no damage, because OpenVPN then keeps its lists (tls_ctx_reload_crl in ssl.c).
 func (f *crlFile) damage() error {
 	if f.err == nil || errors.Is(f.err, fs.ErrNotExist) {
 		return nil
@@ -86,42 +82,5 @@ func checkServers(specs ...spec) error {
 			return &Error{"openvpn", w.openVPN.Name, err}
 		}
 	}
-	return nil
-}
-
-// leaseFile stores the dynamic addresses of a server's clients, in the format of OpenVPN's ifconfig-pool-persist.
-type leaseFile struct {
-	store overlay.Store
-	name  string
-	saved []byte // the content of the file, so that save can skip a write that changes nothing
-}
-
-// load returns the stored leases. Until this gateway has stored any, it returns the leases from the file that OpenVPN has
-// left. If the stored file cannot be read, load returns no leases, and the clients get new addresses.
-func (f *leaseFile) load(c *conf.Server, log *slog.Logger) (map[string]netip.Addr, error) {
-	text, err := f.store.Load(f.name)
-	if errors.Is(err, fs.ErrNotExist) {
-		return c.ReadLeases()
-	}
-	if err != nil {
-		log.Warn("leases of the last run are lost", "err", err)
-		return map[string]netip.Addr{}, nil
-	}
-	f.saved = text
-	return conf.ParseLeases(f.name, string(text))
-}
-
-func (f *leaseFile) save(leases []openvpn.Lease) error {
-	var text []byte
-	for _, l := range leases {
-		text = fmt.Appendf(text, "%s,%v\n", l.Name, l.Address)
-	}
-	if bytes.Equal(text, f.saved) {
-		return nil
-	}
-	if err := f.store.Save(f.name, text); err != nil {
-		return err
-	}
-	f.saved = text
 	return nil
 }

@@ -13,10 +13,14 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
-// This file has the code for a server in place, which runs from an existing server.conf and behaves like OpenVPN.
+// A server in place replaces an OpenVPN process. It runs from the existing server.conf, and uses the files that this
+// configuration names as OpenVPN does. It reads the certificate revocation list (CRL) at each handshake, and the settings
+// of each client from the client-config-dir. It writes the status file, which lists the connected clients, and the pool
+// file (ifconfig-pool-persist), which has the leases.
 
-// completeReplacementLocked adds to r what only the running server can supply: the check of the current CRL, the
-// ACL's Unfiltered, and the leases from the pool file. It also reads the client-config-dir.
+// completeReplacementLocked completes r, the endpoint's settings for a server in place, with what only the running server
+// can supply. That is the check of the current CRL, the ACL's decision whether packets between two clients may bypass the
+// kernel, and the leases from the pool file. It also reads the client-config-dir.
 func (s *server) completeReplacementLocked(r *openvpn.Replacement) (err error) {
 	verify := r.Verify
 	r.Verify = func(chain []*x509.Certificate) error { return errors.Join(s.refreshCRL(), verify(chain)) }
@@ -32,6 +36,7 @@ func (s *server) refreshCRL() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	_ = s.crl.refresh(&s.conf) // the status shows the error
+	// The endpoint gets new lists at once, and not at the next poll.
 	if !slices.Equal(s.crl.lists, s.applied.CRLs) {
 		_ = s.updateLocked() // the configuration has been accepted before
 	}
@@ -60,7 +65,7 @@ func (s *server) readClientsLocked() bool {
 // fileWriter writes the status file and the pool file. Only the goroutine of the server uses it.
 type fileWriter struct {
 	leases              []openvpn.Lease // as last written
-	wroteLeases         bool
+	wroteLeases         bool            // the last write of the pool file has succeeded
 	statusErr, leaseErr error
 }
 
@@ -85,8 +90,9 @@ func (s *server) writeFiles(file *serverconf.Server, endpoint *openvpn.Server) {
 	s.writeErrors = []error{s.files.statusErr, s.files.leaseErr}
 }
 
-// hostAttachmentLocked is attachment for a server in place, whose packets the host routes. It returns the routes for
-// the configured prefixes that overlap the pool or a route of a connected client, or that contain an address of the server.
+// hostAttachmentLocked implements link.attachment for a server in place, whose packets the host routes. It returns the
+// interface, and a route for each configured prefix that is in use. A prefix is in use if it overlaps the pool or a route
+// of a connected client, or if it contains an address of the server.
 func (s *server) hostAttachmentLocked() (overlay.Attachment, []overlay.Route) {
 	file := s.conf.Server.File
 	clients := s.assignedLocked()
@@ -106,11 +112,14 @@ func (s *server) hostAttachmentLocked() (overlay.Attachment, []overlay.Route) {
 	}, routes
 }
 
-// hostCertificatesLocked returns overlay.Attachment.Certificates for a server in place. The files of such a server may
-// give one address to several names. If a connected client has that address, only the name of that client gets it.
+// hostCertificatesLocked returns the addresses of each certificate's common name, for the ACL. The names are spelled like
+// the files in the client-config-dir. The result also has the fixed and the leased addresses of absent clients.
+//
+// The files of a server in place may give one address to several names. If a connected client has that address, only the
+// name of that client gets it.
 func (s *server) hostCertificatesLocked(connected []openvpn.ClientStatus) map[string][]netip.Prefix {
 	out := make(map[string][]netip.Prefix)
-	taken := make(map[netip.Prefix]bool)
+	taken := make(map[netip.Prefix]bool) // the addresses and prefixes of the connected clients
 	for _, c := range connected {
 		name := serverconf.FileName(c.Name)
 		for _, p := range c.Routes {
@@ -131,6 +140,7 @@ func (s *server) hostCertificatesLocked(connected []openvpn.ClientStatus) map[st
 	for _, l := range s.endpoint.Leases() {
 		claim(serverconf.FileName(l.Name), openvpn.ClientConfig{Address: l.Address, Address6: l.Address6}.Fixed())
 	}
+	// A stable order lets the Set see that nothing has changed.
 	for _, prefixes := range out {
 		slices.SortFunc(prefixes, netip.Prefix.Compare)
 	}

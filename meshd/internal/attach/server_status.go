@@ -19,6 +19,7 @@ import (
 func (s *server) status() []Status {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	// base has the fields that the rows of all clients share, and own is the row of the server.
 	base := Status{
 		Interface: s.device, Mode: ModeClient, Transport: s.conf.Transport.String(), Priority: s.conf.Priority,
 		State: StateDown, Since: s.since,
@@ -33,6 +34,7 @@ func (s *server) status() []Status {
 	}
 	own.InPlace = s.conf.InPlace()
 	own.MeshRoutes = s.conf.JoinsMesh()
+	// A fault is a reason why no client can connect. A damaged CRL is a fault only for a server in place.
 	fault := own.setCertificates(s.conf.CheckCertificates(s.crl.lists, time.Now()))
 	if err := s.crl.damage(); fault == "" && err != nil && s.conf.InPlace() {
 		fault = err.Error()
@@ -42,7 +44,7 @@ func (s *server) status() []Status {
 		return []Status{own}
 	}
 	current := s.endpoint.Status()
-	elsewhere := s.set.cfg.Mesh.AttachedElsewhere()
+	elsewhere := s.set.cfg.Mesh.AttachedElsewhere() // the attached prefixes of the site's other gateways; true if connected
 	own.State = StateUp
 	own.Local = current.Local
 	own.add(current.Counters)
@@ -55,7 +57,7 @@ func (s *server) status() []Status {
 		own.LastError = conflict
 	}
 	out := []Status{own}
-	absent := maps.Clone(s.applied.Clients)
+	absent := maps.Clone(s.applied.Clients) // the configured clients; the loop removes those that are connected here
 	for _, c := range current.Clients {
 		out = append(out, s.clientStatusLocked(base, c))
 		delete(absent, c.Name)
@@ -73,7 +75,10 @@ func (s *server) status() []Status {
 }
 
 // poolConflictLocked returns a warning if another gateway of the site may assign the same addresses as this server, or
-// else "". elsewhere is the result of Mesh.AttachedElsewhere.
+// else "". elsewhere is true for the prefixes that are in use at the site's other gateways.
+//
+// Two servers may share a pool if each has its own range of dynamic addresses, or if the clients have fixed addresses.
+// A server in place must not share a pool if it announces prefixes.
 func (s *server) poolConflictLocked(clients []openvpn.ClientStatus, elsewhere map[netip.Prefix]bool) string {
 	pool := s.conf.Server.Pool
 	if !elsewhere[pool.Subnet] {
@@ -162,7 +167,7 @@ func (s *server) clientStatusLocked(row Status, c openvpn.ClientStatus) Status {
 
 // withoutMovedClients removes the clients that are down at one server because they are connected to another server.
 func withoutMovedClients(all []Status) []Status {
-	up := make(map[netip.Prefix]bool)
+	up := make(map[netip.Prefix]bool) // the prefixes of the rows that are up
 	for _, s := range all {
 		for _, p := range s.Prefixes {
 			up[p] = up[p] || s.State == StateUp

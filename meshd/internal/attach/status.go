@@ -3,7 +3,6 @@ package attach
 import (
 	"cmp"
 	"fmt"
-	"maps"
 	"net/netip"
 	"time"
 
@@ -57,15 +56,15 @@ type Status struct {
 	MeshRoutes bool `json:"meshRoutes,omitempty"`
 	// InPlace says that a server reads a server.conf in place.
 	InPlace bool `json:"inPlace,omitempty"`
-	// Expires is conf.CertificateHealth.Expires.
+	// Expires has the earliest expiry of each kind of certificate or CRL; see conf.CertificateHealth.Expires.
 	Expires map[string]time.Time `json:"expires,omitempty"`
-	// Findings are about an OpenVPN entry, and do not name that entry.
+	// Findings are the warnings and notes about an OpenVPN entry. Their texts do not name that entry.
 	Findings []overlay.Finding `json:"findings,omitempty"`
 	Counters
 }
 
-// setCertificates adds the expiry dates, the warnings and the note of h to the status. It returns h.Fault, which the
-// caller must report.
+// setCertificates adds the expiry dates, the warnings and the note of h to the status. It returns h.Fault, which says why
+// no peer that verifies certificates can connect. The caller must report that fault.
 func (s *Status) setCertificates(h conf.CertificateHealth) (fault string) {
 	s.Expires = h.Expires
 	for _, cause := range h.Warnings {
@@ -104,63 +103,12 @@ const (
 	DropLinkLocal = "linklocal" // from a link-local or unspecified IPv6 address
 )
 
-// DropIPv6Source is DropSource for the IPv6 packets of WireGuard peers. wireguard-go does not report their address, so
-// it includes what DropLinkLocal counts for a router.
+// DropIPv6Source is DropSource for the IPv6 packets of WireGuard peers. wireguard-go does not report the source of a
+// dropped packet. So this reason also includes the link-local packets, which DropLinkLocal counts for a router.
 const DropIPv6Source = "ipv6_source"
 
 // DropSendBuffer is the reason for packets to WireGuard peers that found the send buffer full.
 const DropSendBuffer = "send_buffer_full"
-
-func (r *router) status() []Status { return []Status{r.snapshot()} }
-
-// snapshot returns the current status of the router.
-func (r *router) snapshot() Status {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	s := Status{
-		Name: r.conf.Name, Interface: r.conf.Device, Mode: string(r.conf.Mode), Transport: r.conf.Transport.String(),
-		Prefixes: r.conf.Prefixes, Priority: r.conf.Priority,
-		State: StateDown, Since: r.since,
-		Counters: r.countersLocked(),
-	}
-	// A fault of a certificate is only a finding, and the endpoint alone decides the state. A session outlasts its
-	// certificates, and a peer that checks a fingerprint ignores their dates.
-	if fault := s.setCertificates(r.conf.CheckCertificates(nil, time.Now())); fault != "" {
-		s.Findings = append(s.Findings, certificateFinding(fault))
-	}
-	if r.endpoint == nil {
-		if r.lost != nil {
-			s.LastError = r.lost.Error()
-		}
-		return s
-	}
-	e := r.endpoint.Status()
-	s.setConnection(e)
-	switch {
-	case e.State == openvpn.StateUp:
-		s.State = StateUp
-	case e.State == openvpn.StateConnecting && !r.wasUp:
-		s.State = StateConnecting
-	}
-	return s
-}
-
-// countersLocked returns the sum of the counters of the current endpoint and of all previous endpoints.
-func (r *router) countersLocked() Counters {
-	c := r.earlierCounters
-	c.Dropped = make(map[string]uint64)
-	maps.Copy(c.Dropped, r.earlierCounters.Dropped)
-	if r.endpoint == nil {
-		return c
-	}
-	c.add(r.endpoint.Status().Counters)
-	for reason, n := range map[string]uint64{DropSource: r.filter.refused.Load(), DropLinkLocal: r.filter.linkLocal.Load()} {
-		if n > 0 {
-			c.Dropped[reason] += n
-		}
-	}
-	return c
-}
 
 func (c *Counters) add(e openvpn.Counters) {
 	if c.Dropped == nil {
@@ -175,6 +123,7 @@ func (c *Counters) add(e openvpn.Counters) {
 	}
 }
 
+// setConnection copies the details of an OpenVPN connection into the status. It sets neither the state nor the counters.
 func (s *Status) setConnection(e openvpn.Status) {
 	s.Cipher = string(e.Cipher)
 	s.Digest = string(e.Digest)

@@ -1,0 +1,59 @@
+package attach
+
+import (
+	"maps"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/openvpn"
+)
+
+func (r *router) status() []Status { return []Status{r.snapshot()} }
+
+// snapshot returns the current status of the router.
+func (r *router) snapshot() Status {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	s := Status{
+		Name: r.conf.Name, Interface: r.conf.Device, Mode: string(r.conf.Mode), Transport: r.conf.Transport.String(),
+		Prefixes: r.conf.Prefixes, Priority: r.conf.Priority,
+		State: StateDown, Since: r.since,
+		Counters: r.countersLocked(),
+	}
+	// A fault of a certificate is only a finding, and the endpoint alone decides the state. A session outlasts its
+	// certificates, and a peer that checks a fingerprint ignores their dates.
+	if fault := s.setCertificates(r.conf.CheckCertificates(nil, time.Now())); fault != "" {
+		s.Findings = append(s.Findings, certificateFinding(fault))
+	}
+	if r.endpoint == nil {
+		if r.lost != nil {
+			s.LastError = r.lost.Error()
+		}
+		return s
+	}
+	e := r.endpoint.Status()
+	s.setConnection(e)
+	switch {
+	case e.State == openvpn.StateUp:
+		s.State = StateUp
+	case e.State == openvpn.StateConnecting && !r.wasUp: // a router that was up before counts as down while it reconnects
+		s.State = StateConnecting
+	}
+	return s
+}
+
+// countersLocked returns the sum of the counters of the current endpoint and of all previous endpoints.
+func (r *router) countersLocked() Counters {
+	c := r.earlierCounters
+	c.Dropped = make(map[string]uint64)
+	maps.Copy(c.Dropped, r.earlierCounters.Dropped)
+	if r.endpoint == nil {
+		return c
+	}
+	c.add(r.endpoint.Status().Counters)
+	for reason, n := range map[string]uint64{DropSource: r.filter.refused.Load(), DropLinkLocal: r.filter.linkLocal.Load()} {
+		if n > 0 {
+			c.Dropped[reason] += n
+		}
+	}
+	return c
+}
