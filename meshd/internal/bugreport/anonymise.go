@@ -11,9 +11,14 @@ import (
 	"strings"
 )
 
-// anonymiser replaces names and addresses by pseudonyms. The same original always gets the same pseudonym.
+// anonymiser replaces names and addresses by pseudonyms. The same original always gets the same pseudonym, so that the
+// reader of a report can still follow a gateway or a route through all files.
+//
+// Names cannot be recognised by their form, so they are collected beforehand, and a site "berlin" becomes, say, "site-2".
+// Addresses and domain names are recognised by their form. An IP address becomes another address of the same kind, and a
+// domain name becomes, say, "dns-3.example".
 type anonymiser struct {
-	names names
+	names names             // the pseudonym of each collected name and ID, by the original in lower case
 	key   [32]byte          // the HMAC key from which the pseudonyms of IP and MAC addresses are derived
 	hosts map[string]string // the pseudonyms of the addresses, prefixes and domain names that were seen so far
 }
@@ -50,8 +55,9 @@ func (a anonymiser) anonymise(text string) string {
 func (a anonymiser) replaceToken(t string) string {
 	if macAddress.MatchString(t) {
 		const macLength = 17
-		return a.mac(strings.ToLower(t[:macLength])) + t[macLength:]
+		return a.mac(strings.ToLower(t[:macLength])) + t[macLength:] // the match includes the character after the address
 	}
+	// A number counts as a name only after the word "site". m[1] is that word with its separator, and m[2] is the number.
 	if m := numericSite.FindStringSubmatch(t); m != nil && a.names[m[2]] != "" {
 		return m[1] + a.names[m[2]]
 	}
@@ -80,7 +86,7 @@ func (a anonymiser) word(w string) string {
 	if pseudonym := a.names[lower]; pseudonym != "" {
 		return pseudonym
 	}
-	if pseudonym := a.names.idOf(lower); pseudonym != "" {
+	if pseudonym := a.names.idOf(lower); pseudonym != "" { // the word is a shortened ID
 		return pseudonym
 	}
 	if isDomainName(lower) {
@@ -101,11 +107,14 @@ func isDomainName(word string) bool {
 // replaceParts replaces the names within a longer word, such as the name of an interface, a chain or a file. lower is w
 // in lower case. The separators of partEnd divide the word into parts, and a name may span several parts. At the start
 // of each part, the longest name wins. Numbers stay, because they are more often dates and ports than names of sites.
+//
+// For example, with the names "new" and "new-york", the word "openvpn-new-york.time" gets the pseudonym of "new-york".
 func (a anonymiser) replaceParts(w, lower string) string {
 	var b strings.Builder
 	for start := 0; start < len(w); {
 		end := partEnd(w, start)
 		replacement := w[start:end]
+		// The candidate grows by one part at a time, and each longer match replaces the previous match.
 		for candidateEnd := end; candidateEnd <= min(len(w), start+maxName); candidateEnd = partEnd(w, candidateEnd+1) {
 			candidate := lower[start:candidateEnd]
 			isNumber := strings.Trim(candidate, "0123456789") == ""
@@ -202,13 +211,14 @@ func (a anonymiser) address(addr netip.Addr) netip.Addr {
 	out := addr.AsSlice()
 	first := true
 	for bit := range addr.BitLen() {
-		before := netip.PrefixFrom(addr, bit).Masked()
+		before := netip.PrefixFrom(addr, bit).Masked() // the bits before this bit
 		// A bit stays if a flip could move the address into or out of a preserved range.
 		decidesRange := slices.ContainsFunc(preservedRanges, func(p netip.Prefix) bool { return p.Bits() > bit && before.Overlaps(p) })
 		if decidesRange {
 			continue
 		}
-		// The first free bit is always flipped, so that no address is its own pseudonym.
+		// The first bit that may change is always flipped, so that no address is its own pseudonym. For each later bit, one
+		// bit of the keyed hash decides.
 		if first || a.hash(append(before.Addr().AsSlice(), byte(bit)))[0]&1 == 1 {
 			out[bit/8] ^= 0x80 >> (bit % 8)
 		}

@@ -1,5 +1,9 @@
 // Package bugreport builds the archive of meshd bugreport. It collects only what is not meant to hold a secret, and
 // then redacts what looks like one in every file, in case a secret was typed in the wrong place.
+//
+// On request, it also anonymises the archive: it replaces each name and address by a pseudonym, which is the same in all
+// files. Names are those of meshes, sites, gateways, peers and the like. An ID is the identifier of a mesh or a gateway,
+// in hex. IDs look like keys, but are public.
 package bugreport
 
 import (
@@ -93,7 +97,7 @@ func (r *Report) Write(w io.Writer, anonymise bool) error {
 		files = append(files, file{"missing.txt", strings.Join(r.missing, "\n") + "\n"})
 	}
 	names := findNames(files)
-	redact := newRedactor(r.secrets, names.ids()).redact
+	redact := newRedactor(r.secrets, names.ids()).redact // the IDs are exempt from redaction
 	rewrite := redact
 	if anonymise {
 		a := anonymiser{names: names, key: r.key, hosts: make(map[string]string)}

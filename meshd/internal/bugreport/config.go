@@ -38,15 +38,16 @@ func (r *Report) AddConfig(name string) {
 		return
 	}
 	_, err = conf.Load(name)
-	faults, _ := errors.AsType[conf.Faults](err)
-	r.clean(&root, faults, false)
+	faults, _ := errors.AsType[conf.Faults](err) // the lines that the parser refuses
+	const belowRefusedKey = false
+	r.clean(&root, faults, belowRefusedKey)
 	numberHosts(&root)
 	b, err := yaml.Marshal(&root)
 	r.AddText(entry, string(b), err)
 }
 
-// numberHosts replaces the host names in dns.hosts by numbered names. The patterns of findNames could not tell these
-// names from other keys.
+// numberHosts replaces the host names in dns.hosts by "published-1", "published-2" and so on. These names are keys of a
+// YAML mapping, so the search for the names to anonymise (findNames) could not tell them from other keys.
 func numberHosts(n *yaml.Node) {
 	for i, child := range n.Content {
 		isMappingValue := n.Kind == yaml.MappingNode && i%2 == 1 // keys and values alternate in Content
@@ -80,7 +81,7 @@ func (r *Report) clean(n *yaml.Node, faults conf.Faults, refused bool) {
 			r.clean(child, faults, refused)
 		case i%2 == 0: // the key of a mapping is never redacted
 			r.clean(child, nil, false)
-		default:
+		default: // the value of a mapping, whose key is the previous child
 			r.clean(child, faults, refused || isRefused(n.Content[i-1]))
 		}
 	}

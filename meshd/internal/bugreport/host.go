@@ -108,7 +108,8 @@ func (r *Report) addNetworkState(ctx context.Context) {
 	}
 }
 
-// redactForeignComment redacts the comment of a firewall rule, unless Planetmesh has written that comment.
+// redactForeignComment redacts the comment of a firewall rule, which is free text that may hold anything. It keeps the
+// comments that Planetmesh has written.
 func redactForeignComment(comment string) string {
 	if strings.HasPrefix(comment, `comment "planetmesh `) {
 		return comment
@@ -141,6 +142,7 @@ func output(ctx context.Context, name string, args ...string) (string, error) {
 	return text, nil
 }
 
+// cutOff is the last line of a text that ReadText has shortened.
 const cutOff = "[cut off]\n"
 
 // ReadText reads r to its end. If r has more than maxText bytes, ReadText cuts the text after the last whole line, and

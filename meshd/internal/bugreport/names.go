@@ -10,8 +10,9 @@ import (
 // names maps each name and ID of a report, in lower case, to its pseudonym, such as "site-2" or "id-1".
 type names map[string]string
 
-// namePatterns find names where the files say what they are: in JSON, in log lines, in the ACL, in the configuration
-// and in paths. The first pattern that finds a name decides the kind in its pseudonym.
+// namePatterns find names at the places where the files say what kind of name follows, such as site=berlin in a log line.
+// Such places are in JSON, in log lines, in the ACL, in the configuration and in paths. The anonymiser then replaces each
+// name wherever it occurs. The first pattern that finds a name decides the kind in its pseudonym.
 var namePatterns = []struct {
 	kind    string
 	pattern *regexp.Regexp

@@ -39,6 +39,8 @@ func newRedactor(secrets []string, public map[string]bool) redactor {
 	return redactor{strings.NewReplacer(pairs...), public}
 }
 
+// redact replaces the known secrets, and every match of the patterns above. In a long word of only one case, it replaces
+// just the long runs of hex digits that are not public IDs.
 func (r redactor) redact(text string) string {
 	text = armour.ReplaceAllString(text, redacted)
 	text = r.known.Replace(text)
