@@ -121,13 +121,16 @@ func (m *mirror) isRelevant(b []byte) bool {
 	return false
 }
 
-// isPolicyDefault reports whether a struct rtmsg (rtnetlink(7)) describes a foreign default route, or a half of such a
-// route, outside of the main table.
+// isPolicyDefault reports whether a struct rtmsg (rtnetlink(7)) describes a foreign default route outside of the main table.
+// As in Facts, a short prefix such as 0.0.0.0/1 or 2000::/3 counts as a default route.
 func isPolicyDefault(body []byte) bool {
 	const (
 		lengthAt   = 1
 		tableAt    = 4
 		protocolAt = 5
 	)
-	return len(body) >= unix.SizeofRtMsg && body[lengthAt] <= 1 && body[tableAt] != unix.RT_TABLE_MAIN && body[protocolAt] != RouteProtocol
+	if len(body) < unix.SizeofRtMsg {
+		return false
+	}
+	return body[lengthAt] < minSpecificBits && body[tableAt] != unix.RT_TABLE_MAIN && body[protocolAt] != RouteProtocol
 }
