@@ -58,14 +58,14 @@ func (s *Service) Homes() []trust.GatewayID {
 	return slices.Clone(s.homes)
 }
 
-// Attached reports whether this member is a leaf that needs no seeds now, because the leaf has a home gateway or has
-// only just started. Attached implements introduce.Config.Attached.
+// Attached reports whether this member is a leaf that need not contact its seeds. That is so while the leaf has a home
+// gateway, and for seedsAfter from the start. Attached implements introduce.Config.Attached.
 func (s *Service) Attached() bool {
 	return s.leaf && (len(s.Homes()) > 0 || time.Since(s.started) < seedsAfter)
 }
 
-// cutOff reports whether this member is a leaf that no home gateway has brought up to date within StaleAfter, as after
-// its start. The leaf's records and revocations may then be out of date.
+// cutOff reports whether this member is a leaf whose records and revocations may be out of date, because no home gateway
+// has confirmed them within StaleAfter. A leaf that has just started is cut off until it has its first home gateway.
 func (s *Service) cutOff() bool {
 	if !s.leaf {
 		return false
@@ -89,7 +89,7 @@ func (s *Service) afterOutage() bool {
 // session. Such a peer remains if its record arrived while its session was being closed.
 func (s *Service) checkLeaf() {
 	switch {
-	case len(s.Homes()) > 0 || time.Since(s.started) < 2*attachTimeout:
+	case len(s.Homes()) > 0 || time.Since(s.started) < 2*attachTimeout: // A leaf that has just started gets time to attach.
 		s.cfg.Report.Warn("leaf", "")
 	case s.cutOff():
 		s.cfg.Report.WarnIf("leaf", "all sessions with other members are closed", errCutOff)
@@ -128,6 +128,7 @@ func (s *Service) answering() []*record.Record {
 }
 
 // hasBetterChoice reports whether this leaf has no home gateway, while a gateway that the leaf has not tried answers probes.
+// attach then stops waiting for a silent gateway.
 func (s *Service) hasBetterChoice() bool {
 	answering := s.answering()
 	s.mu.Lock()
@@ -148,6 +149,7 @@ func (s *Service) claim(detach context.CancelFunc) *record.Record {
 	maps.DeleteFunc(s.candidates, func(_ trust.GatewayID, c *candidate) bool {
 		return c.detach == nil && time.Since(c.lastFailure) > failureMemory
 	})
+	// A gateway that has not failed has the zero lastFailure, so the stable sort puts it first and keeps the order of HomesFor.
 	candidateOf := func(r *record.Record) *candidate { return cmp.Or(s.candidates[r.ID], new(candidate)) }
 	slices.SortStableFunc(all, func(a, b *record.Record) int { return candidateOf(a).lastFailure.Compare(candidateOf(b).lastFailure) })
 	if len(s.homes) == 0 {
@@ -178,6 +180,7 @@ func (s *Service) release(id trust.GatewayID) {
 // attach opens a session with a gateway, waits until the gateway answers probes, and then watches the gateway. attach
 // returns when any step fails.
 func (s *Service) attach(ctx context.Context, r *record.Record) error {
+	// recordCall starts the backoff, so that maintain does not call the gateway while the introduction has just begun.
 	if err := s.open(r.ID, func(se *session, now time.Time) { se.markNeeded(now); se.recordCall(now) }); err != nil {
 		return err
 	}
@@ -204,6 +207,7 @@ func (s *Service) watchHome(ctx context.Context, r *record.Record) error {
 		if err != nil {
 			return err
 		}
+		// The response has the records of the members that call this leaf, and the gateway's summary in Object.
 		for _, caller := range s.offer(resp.Records, maxCallers) {
 			s.answerCall(caller.ID)
 		}
@@ -218,7 +222,8 @@ func (s *Service) watchHome(ctx context.Context, r *record.Record) error {
 	}
 }
 
-// catchUp fetches the records of gateways and the revocations, if the summary of a home gateway differs from this leaf's.
+// catchUp fetches the gateways' records and the revocations from a home gateway, unless this leaf has them all.
+// summary is the home gateway's hash of that state, which equals the leaf's own hash if nothing differs.
 func (s *Service) catchUp(ctx context.Context, home trust.GatewayID, summary []byte) error {
 	if bytes.Equal(summary, s.cfg.AntiEntropy.Summary()) {
 		return nil
@@ -244,7 +249,7 @@ func (s *Service) confirm(home trust.GatewayID) bool {
 	s.mu.Lock()
 	isNew := !slices.Contains(s.homes, home)
 	hadNoHome := len(s.homes) == 0
-	if hadNoHome && !s.lastConfirmed.IsZero() {
+	if hadNoHome && !s.lastConfirmed.IsZero() { // The first attachment of a run ends no outage.
 		s.reattached = time.Now()
 	}
 	s.lastConfirmed = now

@@ -15,6 +15,14 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
 )
 
+// A member is no peer of a leaf until one of them has traffic for the other. When the program dials a host, or sends a
+// packet for which WireGuard has no peer, OpenSessionsFor finds the members behind the host:
+//
+//  1. If a member in the registry can serve the host, no lookup is needed (useKnown).
+//  2. Otherwise a gateway that serves leaves searches its directory, calls the members that it finds, and returns their
+//     records (connect).
+//  3. This member opens sessions with those members, and probes them.
+
 const (
 	// maxTargets bounds the members with which one name or address opens sessions.
 	maxTargets = 4
@@ -51,18 +59,18 @@ type target struct {
 	except []netip.Addr
 }
 
-// lookup is the latest request for a target. Calls of Find within lookupPause share one lookup.
+// lookup is the latest request for a target. Calls of OpenSessionsFor within lookupPause share one lookup.
 type lookup struct {
 	began time.Time
 	done  chan struct{} // closed when the lookup has ended
 }
 
-// OpenSessionsFor opens the sessions that packets to a host need. host is in lower case, and is an address, a gateway ID, the name
-// of a member or site, or a DNS name of the mesh or of a granted domain. If host is a site of replicas, Find leaves out
-// the replicas that have an address in tried.
+// OpenSessionsFor opens the sessions that packets to a host need. host is in lower case, and is an address, a gateway ID,
+// the name of a member or site, a DNS name of the mesh, or a DNS name in a domain that a certificate grants. If host is a
+// site of replicas, OpenSessionsFor leaves out the replicas that have an address in tried.
 //
-// Find looks the host up only if the known members do not suffice. When Find returns, the registry has the members;
-// their paths may take longer.
+// OpenSessionsFor looks the host up only if the known members do not suffice. When the function returns, the registry has
+// the members; their paths may take longer.
 func (s *Service) OpenSessionsFor(ctx context.Context, host string, tried ...netip.Addr) {
 	if !s.meshHasLeaves() {
 		return
@@ -83,6 +91,7 @@ func (s *Service) OpenSessionsFor(ctx context.Context, host string, tried ...net
 	// If a granted domain matches the host, a site that this leaf does not know yet may have a longer matching domain.
 	mayMissDomain := s.leaf && slices.ContainsFunc(known, func(r *record.Record) bool { return hasDomainOf(r, host) })
 	if sufficient && !mayMissDomain {
+		// The dial can go ahead. A background lookup asks for further replicas, and leaves out the replicas that are known.
 		if len(up) > 0 && len(up) < maxReplicas {
 			s.resample(target{host, overlayAddrs(append(up, silent...))})
 		}
@@ -95,12 +104,15 @@ func (s *Service) OpenSessionsFor(ctx context.Context, host string, tried ...net
 	for _, r := range silent {
 		s.update(r.ID, (*session).markUsed) // The use makes maintain call the replica again.
 	}
-	s.lookUpOnce(ctx, t, tried, len(known) == 0)
+	askOthers := len(known) == 0
+	s.lookUpOnce(ctx, t, tried, askOthers)
 }
 
-// useKnown goes through the members for a host that the registry already has. At a leaf, useKnown opens sessions with
-// the gateways among them. up and silent are the untried replicas that this member probes, and that do or do not answer.
-// sufficient reports that a known member can serve the host.
+// useKnown decides whether the members that the registry already has for a host make a lookup unnecessary. If this member
+// is a leaf, useKnown also opens sessions with the gateways among those members.
+//
+// sufficient reports that a known member can serve the host. up and silent list the replicas that this member probes and
+// that the caller has not tried: the replicas in up answer, and the replicas in silent do not.
 func (s *Service) useKnown(known []*record.Record, host string, tried []netip.Addr) (up, silent []*record.Record, sufficient bool) {
 	_, err := netip.ParseAddr(host)
 	isAddress := err == nil
@@ -108,6 +120,7 @@ func (s *Service) useKnown(known []*record.Record, host string, tried []netip.Ad
 	for _, r := range known {
 		// A name that is known only from another organisation may also be the name of a leaf of this organisation.
 		unambiguous := isAddress || s.cfg.Registry.SameOrganisation(r)
+		// A single permanent member is treated like any named member, even if it is a replica of its site.
 		onlyServer := len(known) == 1 && !r.Chain.Certificate.Ephemeral
 		switch state := s.Reachability(r.ID); {
 		case !IsReplica(r, host) || onlyServer:
@@ -187,11 +200,12 @@ func overlayAddrs(members []*record.Record) (addrs []netip.Addr) {
 	return addrs
 }
 
-// meshHasLeaves reports whether a lookup can have a result.
+// meshHasLeaves reports whether this member knows that the mesh has leaves. Without leaves, no lookup can have a result.
 func (s *Service) meshHasLeaves() bool {
 	return s.leaf || s.cfg.Registry.Directory().Len() > 0 || len(s.cfg.Registry.Find(hasLeaves)) > 0
 }
 
+// hasLeaves reports whether a gateway announces that its directory is not empty.
 func hasLeaves(r *record.Record) bool { return r.Capabilities&record.HasLeaves != 0 }
 
 // connect finds and calls the members for a target, opens sessions with them, and applies mark to each session.
@@ -253,7 +267,7 @@ func (s *Service) offer(raws [][]byte, n int) (accepted []*record.Record) {
 	return accepted
 }
 
-// isServer reports whether a gateway answers the requests of this member.
+// isServer reports whether a gateway answers the requests of this member: it serves leaves, and has the same organisation.
 func (s *Service) isServer(r *record.Record) bool {
 	return r.Serves() && s.cfg.Registry.SameOrganisation(r)
 }
@@ -264,13 +278,14 @@ func (s *Service) matcher(t target) func(*record.Record) bool {
 	return func(r *record.Record) bool { return matches(r) && !slices.ContainsFunc(t.except, r.HasAddress) }
 }
 
-// hostMatcher returns the test for the members that a host may mean. Find lists the forms of host. A DNS name never
-// matches a leaf.
+// hostMatcher returns the test for the members that a host may mean. OpenSessionsFor lists the forms of host. A DNS name
+// never matches a leaf.
 func (s *Service) hostMatcher(host string) func(*record.Record) bool {
 	if addr, err := netip.ParseAddr(host); err == nil {
 		return func(r *record.Record) bool { return r.HasAddress(addr.Unmap()) }
 	}
-	id, _ := trust.ParseGatewayID(host)
+	id, _ := trust.ParseGatewayID(host) // If host is no ID, id matches no member.
+	// The names of a site end in SITE.MESH.internal. The leading dot lets SITE.MESH.internal itself match too.
 	subdomain, inMeshZone := strings.CutSuffix("."+host, "."+s.cfg.Self.Root.Genesis.Name+".internal")
 	return func(r *record.Record) bool {
 		c := r.Chain.Certificate

@@ -10,9 +10,12 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
 )
 
-// This file has the rule for which replicas of a name answer. Dials, lookups and open connections all follow it.
+// A site can consist of interchangeable members, such as the instances of one server program. The name of the site then
+// stands for any of these replicas, and a replica that is down should not be chosen. Dials, lookups and open connections
+// all use Reachability to decide which replicas answer.
 
-// IsReplica reports whether a member is one of the interchangeable members that the name of its site stands for.
+// IsReplica reports whether a member is one of the interchangeable members that the name of its site stands for. Such a
+// member is a leaf or is standalone, which means that it is not connected to the networks of its site.
 func IsReplica(r *record.Record, name string) bool {
 	c := r.Chain.Certificate
 	return c.Site == name && c.Gateway != name && (c.Leaf || site.PlacementOf(r).Standalone)
@@ -31,6 +34,7 @@ const (
 
 // Reachability returns what this member has observed of the member with an ID.
 func (s *Service) Reachability(id trust.GatewayID) Reachability {
+	// The member has been probed since its session opened or, without a session, since this member started.
 	since := s.started
 	s.update(id, func(se *session, _ time.Time) { since = se.opened })
 	switch validated, alive, _ := s.cfg.Peers.Liveness(id); {
@@ -47,6 +51,7 @@ func (s *Service) Reachability(id trust.GatewayID) Reachability {
 // choose returns a random sample of the members that were found for a target. The sample leaves out the replicas that
 // are down, unless all are down: the caller may reach a replica that this gateway does not reach.
 func (s *Service) choose(found []*record.Record, t target) []*record.Record {
+	// The rules for replicas apply only if all members are replicas.
 	if slices.ContainsFunc(found, func(r *record.Record) bool { return !IsReplica(r, t.host) }) {
 		return peers.Sample(found, maxTargets)
 	}

@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"math"
-	"math/rand/v2"
-	"net"
 	"slices"
 	"time"
 
@@ -21,6 +19,10 @@ import (
 // This file is the side of a gateway that serves leaves. Each attached leaf keeps one watch request (a long poll) open.
 // A connect request looks up the members for a host, and has each of them called: the call travels as a signal to the
 // home gateways of the member, which answer the member's watch request with the caller's record.
+//
+// Each event for a leaf gets the next number of Service.version. A watch response has the current version, and the leaf
+// returns that version as Since in its next request. Since thus acknowledges all events up to that version, and an event
+// whose response was lost is reported again.
 
 const (
 	// watchHold is the longest time that a watch request waits. It is below the idle timeout of the request's connection,
@@ -28,11 +30,6 @@ const (
 	watchHold = 40 * time.Second
 	// maxCallers bounds the calls that wait for one leaf. Their records fit into a response.
 	maxCallers = 64
-	// floodRate is how many records a second a gateway sends to all others: half of what package gossip accepts from one
-	// peer. Anti-entropy delivers the rest.
-	floodRate = 25
-	// directoryInterval is the mean time between two exchanges of the directory.
-	directoryInterval = 10 * time.Second
 )
 
 var (
@@ -69,7 +66,7 @@ func (s *Service) client(from trust.GatewayID, mustBeLeaf bool) (*record.Record,
 	return r, nil
 }
 
-// HandleRegister answers peerapi.OpRegister.
+// HandleRegister answers peerapi.OpRegister, with which a leaf delivers its new record.
 func (s *Service) HandleRegister(_ context.Context, from trust.GatewayID, req peerapi.Request, _ *peerapi.Response) error {
 	_, err := s.client(from, true)
 	if err == nil {
@@ -90,7 +87,7 @@ func (s *Service) HandleWatch(ctx context.Context, from trust.GatewayID, req pee
 		se.watch = woken
 		se.calls = slices.DeleteFunc(se.calls, func(c call) bool { return c.version <= req.Since })
 		missedEvent := req.Since < s.wakeAllVersion
-		unknownVersion := req.Since > s.version
+		unknownVersion := req.Since > s.version // This run of the gateway has not issued that version.
 		if len(se.calls) > 0 || missedEvent || unknownVersion {
 			se.wake()
 		}
@@ -137,8 +134,10 @@ func (s *Service) wakeAllLocked() {
 	}
 }
 
-// GatewayAccepted answers the watch requests of all attached leaves if a record shows that this gateway has another ACL
-// or signer list, or that an issuer of this organisation has a newer ACL.
+// GatewayAccepted handles the new record of a gateway, so that the leaves learn of a new ACL at once. It answers the
+// watch requests of all attached leaves in two cases:
+//   - This gateway's own record has another ACL, or another list of the keys that may sign the ACL.
+//   - The record of an issuer of this organisation, which is a gateway that can sign the ACL, has a newer ACL.
 func (s *Service) GatewayAccepted(r *record.Record) {
 	own := r.ID == s.cfg.Self.ID
 	issues := s.cfg.Registry.IsOwnIssuer(r)
@@ -200,7 +199,7 @@ func (s *Service) callMembers(caller *record.Record, t target) (found []*record.
 // the one-way delay to the nearest home gateway. The delay is zero if a call is delivered here, if no home gateway
 // answers probes, or if the delay exceeds half of peerapi.Timeout.
 func (s *Service) sendCalls(caller *record.Record, callees []*record.Record) (delay time.Duration) {
-	delay = math.MaxInt64
+	delay = math.MaxInt64 // No delay is known yet. If that stays so, the test at the end turns the value into zero.
 	for _, r := range callees {
 		through := r.Homes
 		if !r.Leaf() {
@@ -253,75 +252,5 @@ func (s *Service) deliver(caller, callee trust.GatewayID) {
 func (s *Service) answerCall(caller trust.GatewayID) {
 	if s.open(caller, (*session).markCalledByPeer) == nil {
 		s.cfg.Prober.ProbeAll(caller)
-	}
-}
-
-// LeafAccepted handles a new record of a leaf, and updates or closes the session with that leaf. If this gateway is the
-// first home gateway of the leaf, LeafAccepted sends the record to all gateways that serve leaves.
-func (s *Service) LeafAccepted(r *record.Record) {
-	s.switchMu.Lock()
-	if current, ok := s.cfg.Registry.Directory().Get(r.ID); ok && s.IsPeer(r) {
-		s.cfg.Registry.Activate(current)
-		if current.Left {
-			s.closeLocked(r.ID)
-		}
-	}
-	s.switchMu.Unlock()
-	if !s.serves {
-		return
-	}
-	if own := s.cfg.Publisher.Own(); own != nil && !hasLeaves(own) {
-		s.cfg.Publisher.Trigger() // This gateway's record must announce record.HasLeaves.
-	}
-	isFirstHome := len(r.Homes) > 0 && r.Homes[0] == s.cfg.Self.ID
-	if isFirstHome && s.floodLimit.Allow() {
-		for _, gateway := range s.cfg.Registry.Find((*record.Record).Serves) {
-			s.send(gateway.ID, r.Raw)
-		}
-	}
-}
-
-// ServeDirectory answers an exchange of the directory, between gateways that serve leaves. The caller closes conn.
-func (s *Service) ServeDirectory(peer trust.GatewayID, conn net.Conn) {
-	if r, ok := s.member(peer); !s.serves || !ok || !r.Serves() {
-		s.cfg.Report.Count("leaf.directory-refused")
-		return
-	}
-	s.cfg.Directory.Serve(peer, conn)
-}
-
-// PeerRemoved drops the state of a member that is no longer a peer.
-func (s *Service) PeerRemoved(id trust.GatewayID) { s.cfg.Directory.Forget(id) }
-
-// runDirectory periodically exchanges the directory with one random gateway that serves leaves and answers probes.
-// While the directory is empty, only gateways that announce leaves are chosen, so a mesh without leaves has no exchanges.
-func (s *Service) runDirectory(ctx context.Context) {
-	for {
-		pause := loop.Coarse(directoryInterval/2 + rand.N(directoryInterval))
-		if s.cfg.Registry.Directory().Len() == 0 {
-			pause = loop.Aligned(directoryInterval)
-		}
-		select {
-		case <-ctx.Done():
-			return
-		case <-s.wakeDirectory:
-		case <-time.After(pause):
-		}
-		s.listSites()
-		empty := s.cfg.Registry.Directory().Len() == 0
-		if empty && hasLeaves(s.cfg.Publisher.Own()) {
-			s.cfg.Publisher.Trigger() // This gateway's record must withdraw record.HasLeaves.
-		}
-		partners := s.cfg.Registry.Find(func(r *record.Record) bool { return r.Serves() && (!empty || hasLeaves(r)) })
-		partners = slices.DeleteFunc(partners, func(r *record.Record) bool { return !s.cfg.Peers.Alive(r.ID) })
-		for _, r := range peers.Sample(partners, 1) {
-			err := s.cfg.Directory.Sync(ctx, r.ID)
-			if err != nil && ctx.Err() == nil {
-				s.cfg.Report.Count("entropy.failed")
-			}
-			s.mu.Lock()
-			s.hasDirectory = s.hasDirectory || err == nil
-			s.mu.Unlock()
-		}
 	}
 }

@@ -113,6 +113,7 @@ func (s *Service) IsPeer(r *record.Record) bool {
 	return bothGateways || s.hasSession(r.ID)
 }
 
+// hasSession reports whether a session with a member exists.
 func (s *Service) hasSession(id trust.GatewayID) bool {
 	return s.update(id, func(*session, time.Time) {})
 }
@@ -141,7 +142,7 @@ func (s *Service) Used(id trust.GatewayID) {
 	s.update(id, func(se *session, now time.Time) { se.lastUsed, se.lastNeeded = now, now })
 }
 
-// Called reports whether only the peer has asked for a session.
+// Called reports whether the session with a member exists only because the member has called: this side has never needed it.
 func (s *Service) Called(id trust.GatewayID) (called bool) {
 	s.update(id, func(se *session, _ time.Time) { called = se.awaited && se.lastNeeded.IsZero() })
 	return called
@@ -155,8 +156,10 @@ func (s *Service) Admit(id trust.GatewayID) error {
 	return s.open(id, (*session).markPeerNeeds)
 }
 
-// SessionError returns nil if this member can have a session with at least one of the given members, or needs none. Otherwise
-// Obstacle returns the reason for the last of them. Without arguments, Obstacle returns why a lookup may find nothing, or nil.
+// SessionError returns why this member can have a session with none of the given members. The result is nil if any of
+// them permits a session or needs none. Otherwise the result is the reason that applies to the last member.
+//
+// Without arguments, SessionError returns why a lookup may find nothing, or nil.
 func (s *Service) SessionError(members ...*record.Record) (err error) {
 	cutOff := s.cutOff()
 	if cutOff || (s.leaf && s.lookupFailed.Load()) {
@@ -193,7 +196,7 @@ func (s *Service) open(id trust.GatewayID, mark func(*session, time.Time)) error
 	s.switchMu.Lock()
 	defer s.switchMu.Unlock()
 	r, ok := s.member(id)
-	if ok && !s.leaf && !r.Leaf() {
+	if ok && !s.leaf && !r.Leaf() { // Both ends are gateways.
 		return nil
 	}
 	err := errNoMember
@@ -207,7 +210,7 @@ func (s *Service) open(id trust.GatewayID, mark func(*session, time.Time)) error
 		}
 		return err
 	}
-	if s.update(id, mark) {
+	if s.update(id, mark) { // The session exists already.
 		return nil
 	}
 	se := &session{opened: time.Now(), lastKeepSent: time.Now(), connectLimit: newConnectLimit()}
@@ -216,12 +219,13 @@ func (s *Service) open(id trust.GatewayID, mark func(*session, time.Time)) error
 	s.sessions[id] = se
 	first := len(s.sessions) == 1
 	s.mu.Unlock()
+	// The member becomes a peer. The record of a leaf must first be copied from the directory into the registry.
 	if r.Leaf() {
 		s.cfg.Registry.Activate(r)
 	} else {
 		s.cfg.Peers.Set(r)
 	}
-	if first || s.leaf {
+	if first || s.leaf { // At a gateway without sessions, runSessions has no timer running.
 		s.wakeSessions.Fire()
 	}
 	return nil
@@ -259,6 +263,7 @@ func (s *Service) PeerAlive(id trust.GatewayID, alive bool) (awaited bool) {
 	if se == nil {
 		return false
 	}
+	// Each change of the peer's state resets the backoff of the calls.
 	se.nextCall = time.Time{}
 	se.backoff = 0
 	if alive {
@@ -394,6 +399,7 @@ func (s *Service) maintain() (calls, introductions []trust.GatewayID) {
 			due[id] = se.nextCall
 			calls = append(calls, id)
 		}
+		// A leaf introduces itself once in each session with a gateway; introduce has the reason.
 		if s.leaf && !r.Leaf() && alive && !se.introduced {
 			s.update(id, func(se *session, _ time.Time) { se.introduced = true })
 			introductions = append(introductions, id)
@@ -401,6 +407,7 @@ func (s *Service) maintain() (calls, introductions []trust.GatewayID) {
 		if s.leaf && now.Sub(se.lastUsed) < recentFor {
 			s.needSite(r)
 		}
+		// A leaf has no standing sessions with relays. It needs them while the path is relayed, or while no path answers.
 		p, _ := s.cfg.Prober.Path(id)
 		relayed := alive && !p.Relay.IsZero()
 		lacksPath := !alive && (needed || now.Sub(se.lastNeededByPeer) < recentFor)
@@ -421,7 +428,7 @@ func (se *session) recordCall(now time.Time) {
 }
 
 // needSite opens sessions with the other gateways on the LAN of a gateway, because a standby may take over, and replies
-// may leave through any gateway of the LAN.
+// may leave through any gateway of the LAN. A gateway that announces no routes, or is standalone, has no such LAN.
 func (s *Service) needSite(r *record.Record) {
 	if placement := site.PlacementOf(r); len(r.Routes) > 0 && !placement.Standalone {
 		s.needFirst(s.cfg.Registry.Find(func(other *record.Record) bool {

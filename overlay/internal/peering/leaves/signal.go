@@ -8,7 +8,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/gossip"
 )
 
-// A signal is a gossip message that is sent to one peer and never forwarded. Only a call has the two IDs.
+// A signal opens, keeps or closes a session. It is a gossip message that is sent to one peer and never forwarded. The
+// first byte is wire.Signal. Only a call has the two IDs.
 //
 //	0      1      2            18           34
 //	+------+------+------------+------------+
@@ -59,7 +60,7 @@ func (s *Service) Receive(from trust.GatewayID, b []byte) {
 func (s *Service) receiveClose(from trust.GatewayID) {
 	r, known := s.cfg.Registry.Get(from)
 	switch {
-	case !known || !s.cfg.Registry.OnDemand(from):
+	case !known || !s.cfg.Registry.OnDemand(from): // Two gateways have no session that either could close.
 		s.cfg.Report.Count("leaf.signal-refused")
 	case slices.ContainsFunc(s.cfg.Listener.Remotes(), r.HasAddress):
 		s.update(from, (*session).markUsed)
