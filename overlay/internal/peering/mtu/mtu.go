@@ -37,10 +37,11 @@ func ProbeSizes(configured int) []int {
 			out = append(out, inner+Overhead)
 		}
 	}
-	return slices.Compact(out)
+	return slices.Compact(out) // The configured MTU may equal a step.
 }
 
-// Relayed returns the inner MTU whose datagrams through a relay are no larger than direct ones.
+// Relayed returns the inner MTU of a relayed path. It leaves room for the relay header, so that a relayed datagram is no
+// larger than a direct datagram, and is rounded down to a multiple of padding.
 func Relayed(configured int) int { return (configured - link.RelayOverhead) &^ (padding - 1) }
 
 // Inner returns the inner MTU of a path, which is at most the configured MTU. A lower MTU is rounded down to a multiple
@@ -49,7 +50,7 @@ func Inner(configured int, p path.Path) int {
 	if p.Relay != (trust.GatewayID{}) {
 		configured = Relayed(configured)
 	}
-	if p.MTU > 0 && p.MTU < configured+Overhead {
+	if p.MTU > 0 && p.MTU < configured+Overhead { // p.MTU is a UDP payload size, and is 0 until the path is measured.
 		return (p.MTU - Overhead) &^ (padding - 1)
 	}
 	return configured
