@@ -5,8 +5,9 @@ import (
 	"time"
 )
 
-// A path that passes probes and none of Config.MTUSizes carries no TCP data: no MTU and no fragment size fits the
-// path (the state ERROR of RFC 8899, section 5.2). Such a path is marked as blocked, so that both ends leave it.
+// A black hole is a path that passes short probes, but no probe of any size in Config.MTUSizes. Such a path carries no
+// TCP data, because no MTU and no fragment size fits the path (the state ERROR of RFC 8899, section 5.2). After
+// blackHoleSearches MTU searches with that result, the path is marked as blocked, so that both ends leave it.
 
 const (
 	// controlSize is the length of the short probe that accompanies the long probes of a search. Its reply tells a
@@ -32,7 +33,7 @@ func (pe *peer) hasBlackHole() bool {
 // recordFailedSearch repeats a search that only the short probe has passed, or blocks the path.
 func (p *Prober) recordFailedSearch(pe *peer, now time.Time) {
 	a := pe.mtu.path
-	if a.isBlackHole() {
+	if a.isBlackHole() { // The path is blocked already.
 		return
 	}
 	a.blackHole.failedSearches++
@@ -41,7 +42,7 @@ func (p *Prober) recordFailedSearch(pe *peer, now time.Time) {
 		pe.mtu.due = now
 		return
 	}
-	a.test = framedTest{failed: true}
+	a.test = framedTest{failed: true} // Prober.Unblock does not clear the defect of a path whose test has failed.
 	a.block(testedHoldDown, now)
 	p.update(pe, now)
 }
@@ -49,6 +50,7 @@ func (p *Prober) recordFailedSearch(pe *peer, now time.Time) {
 // retestBlackHole returns the long probe that accompanies a plain probe to a black hole. The hold-down lasts until
 // a long probe is answered.
 func (a *address) retestBlackHole(now time.Time) []*pendingProbe {
+	// The hold-down is extended for as long as a reply may take.
 	if lastReply := now.Add(challengeLifetime); a.holdDownUntil.Before(lastReply) {
 		a.holdDownUntil = lastReply
 	}

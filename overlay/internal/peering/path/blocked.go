@@ -34,7 +34,7 @@ const (
 // framedTest is the test of one address with framed probes. Prober.mu guards all fields.
 type framedTest struct {
 	running         bool // the address is not blocked, and the test is undecided
-	failed          bool
+	failed          bool // the test has failed, so the address stays blocked until a later test passes
 	handshakePassed bool // a framedHandshake probe was answered
 	dataPassed      bool // a framedData probe was answered
 	plainReplies    int  // replies to plain probes during the test
@@ -69,7 +69,8 @@ func (p *Prober) Block(id trust.GatewayID) {
 	})
 }
 
-// Unblock reports that WireGuard packets pass again on the path of a peer.
+// Unblock reports that WireGuard packets pass again on the path of a peer. Unblock has no effect if the path has failed
+// the test with framed probes, or was blocked less than unblockAfter ago.
 func (p *Prober) Unblock(id trust.GatewayID) {
 	p.withLivePath(id, func(a *address, now time.Time) {
 		if a.localDefect == Blocked && !a.test.failed && now.Sub(a.defectChanged) >= unblockAfter {
@@ -117,7 +118,7 @@ func (pe *peer) onBlocked(blocked *address, now time.Time) {
 			a.beginTest(now)
 		}
 	}
-	pe.relaySearch = relaySearch{}
+	pe.relaySearch = relaySearch{} // The search for relays starts again, without its backoff.
 	pe.probeAroundFilter(0, now)
 }
 
@@ -126,7 +127,8 @@ func (pe *peer) hasBlockedPath() bool {
 	return slices.ContainsFunc(pe.addresses, func(a *address) bool { return a.defect() == Blocked && a.alive() })
 }
 
-// probeAroundFilter tries a second source port and TLS if the selected path is blocked. failedSearches is for probeVia.
+// probeAroundFilter tries a second source port and TLS if the selected path is blocked. failedSearches is the number of
+// relay searches that have failed so far; the higher the number, the fewer quick checks the new paths get.
 func (pe *peer) probeAroundFilter(failedSearches int, now time.Time) {
 	a := pe.path
 	p := pe.prober
@@ -143,7 +145,8 @@ func (pe *peer) probeAroundFilter(failedSearches int, now time.Time) {
 	}
 }
 
-// framedProbes returns the framed probes that accompany a plain probe to the address.
+// framedProbes returns the framed probes that accompany a plain probe to the address. During a test, each plain probe has
+// them. A blocked address is tested again after its hold-down, at most once in retestInterval.
 func (a *address) framedProbes(now time.Time) []*pendingProbe {
 	t := &a.test
 	if a.dead {

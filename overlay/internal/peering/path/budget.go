@@ -7,7 +7,9 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
-// Budget bounds the probes to addresses that are not validated. A zero field means the default.
+// Budget bounds the probes to addresses that are not validated, because such an address may belong to a third party.
+// Each address has a backoff. A check also needs a token from up to three buckets: the bucket of the destination IP
+// address, the bucket of the peer, and the total bucket. A zero field means the default.
 type Budget struct {
 	// Gaps are the intervals between the first checks of an address, so there is one more check than there are gaps.
 	// The default is five checks within 15 seconds, so that the checks of two gateways overlap even if the gateways
@@ -84,7 +86,7 @@ func (b *bucket) refill(now time.Time, rate float64) {
 // wait returns the time until a token is available, or 0 if a token is available now.
 func (b *bucket) wait(now time.Time, rate, burst float64) time.Duration {
 	b.refill(now, rate)
-	if b.used <= burst-1 {
+	if b.used <= burst-1 { // At least one whole token is left.
 		return 0
 	}
 	missing := b.used - (burst - 1)
@@ -129,7 +131,7 @@ func newLimits(b Budget) limits {
 	}
 }
 
-// countPath adds n to the paths that are alive at the IP address of a path.
+// countPath adds n, which is 1 or -1, to limits.answering for the IP address of a path. Only a live direct path counts.
 func (l *limits) countPath(path reportedPath, n int) {
 	if !path.alive || !path.via.IsDirect() {
 		return
@@ -167,7 +169,7 @@ const extraShare = 0.8
 // admit takes the tokens for a check, and returns now. If a bucket is empty, admit takes no token, and returns when to
 // try again. The caller observes totalWait.
 func (l *limits) admit(c check, now time.Time) time.Time {
-	shares := float64(1 + l.answering[c.to])
+	shares := float64(1 + l.answering[c.to]) // Each peer that answers at the IP address adds one share to the limit.
 	destBurst := shares * l.budget.PerAddressBurst
 	peerBurst := l.budget.PerPeerBurst
 	destBucket := bucketFor(l.dest, c.to)

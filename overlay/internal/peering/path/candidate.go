@@ -53,7 +53,8 @@ type Candidate struct {
 	Source Source
 }
 
-// probeable reports whether a candidate may be probed at all, whatever the configuration says.
+// probeable reports whether a candidate may be probed at all, whatever Config.Allowed says. A fallback must have the
+// source that this package gives it, and a direct address must be a unicast address. loopback is Config.Loopback.
 func (c Candidate) probeable(loopback bool) bool {
 	a := c.Via.Addr().Addr()
 	switch {

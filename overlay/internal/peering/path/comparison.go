@@ -90,6 +90,7 @@ func (t *probeSeries) countLost() (outage bool) {
 		longest = max(longest, run)
 	}
 	lostOutsideRun := t.lost - longest
+	// A run longer than a burst would make the path dead. Fewer than lossSigmas² other losses never make a path lossy.
 	return longest > burstProbes && lostOutsideRun < lossSigmas*lossSigmas
 }
 
@@ -123,7 +124,8 @@ func (pe *peer) isActive(now time.Time) bool { return now.Sub(pe.lastActive) < a
 // isLoaded reports whether the recent traffic was high enough to cause queueing delay.
 func (pe *peer) isLoaded(now time.Time) bool { return now.Sub(pe.lastLoaded) < activeFor }
 
-// worthComparing reports whether the selected path seems lossy or slow, and an alternative might be better.
+// worthComparing reports whether the selected path seems lossy or slow, and an alternative might be better. Loss or
+// latency that the last comparison has already seen counts again only if it has grown, or if that result is old.
 func (pe *peer) worthComparing(now time.Time) bool {
 	c := &pe.comparison
 	a := pe.path
@@ -132,14 +134,14 @@ func (pe *peer) worthComparing(now time.Time) bool {
 	}
 	since := now.Sub(c.ended)
 	rtt := a.rtt
-	if pe.isLoaded(now) {
+	if pe.isLoaded(now) { // The smoothed RTT then includes queueing delay, which the traffic itself causes.
 		rtt = a.minRTT
 	}
 	lossResultOld := since >= lossComparisonInterval
 	shortLossy := a.loss >= c.loss+lossTrigger || (a.loss >= lossTrigger && lossResultOld)
 	longLossy := a.losesLong() && (a.longLoss >= c.longLoss+lossTrigger || lossResultOld)
 	lossy := shortLossy || longLossy
-	rttRose := 2*rtt > 3*c.rtt
+	rttRose := 2*rtt > 3*c.rtt // by more than half
 	slow := a.relay == nil && rtt > slowMargin && (rttRose || since >= latencyComparisonInterval)
 	if !lossy && !slow {
 		return false
@@ -149,6 +151,7 @@ func (pe *peer) worthComparing(now time.Time) bool {
 		hasBackup := slices.ContainsFunc(pe.addresses, func(b *address) bool { return b != a && b.alive() })
 		return len(relays) > 0 || hasBackup
 	}
+	// A relayed path takes at least the RTT to the nearest relay, so the path can count as slow only above this bound.
 	return len(relays) > 0 && rtt >= 2*relays[0].leg().minRTT+slowMargin
 }
 
@@ -169,6 +172,7 @@ func (pe *peer) comparisonSize() (size int) {
 	return size
 }
 
+// beginComparison starts a comparison. The first probes wait for comparisonMargin, so that relayed paths can be found.
 func (pe *peer) beginComparison(now time.Time) {
 	pe.prober.counters.Comparisons++
 	c := &pe.comparison
@@ -250,6 +254,7 @@ func (pe *peer) newProbeSeries(now time.Time) (out []probeSeries) {
 // slow or lossy, another comparison is scheduled.
 func (pe *peer) concludeComparison(now time.Time) {
 	c := &pe.comparison
+	// Only the addresses that still exist, are not blocked and had no outage are compared.
 	var series []probeSeries
 	for _, t := range c.series {
 		outage := t.countLost()
@@ -259,6 +264,7 @@ func (pe *peer) concludeComparison(now time.Time) {
 	}
 	long := c.probeSize > probeSize
 	*c = comparison{ended: now, notBefore: now.Add(minComparisonInterval), rtt: pe.path.rtt, loss: pe.path.loss}
+	// The measured loss replaces the smoothed loss of each address.
 	for _, t := range series {
 		t.to.loss = float64(t.lost) / comparisonProbes
 		if t.to == pe.path {
@@ -270,7 +276,7 @@ func (pe *peer) concludeComparison(now time.Time) {
 		}
 	}
 	c.longLoss = pe.path.longLoss
-	if lossFollowsTraffic(series) {
+	if lossFollowsTraffic(series) { // Moving the traffic would only move the loss, so no path keeps its defect.
 		c.notBefore = now.Add(latencyComparisonInterval)
 		for _, t := range series {
 			if t.to.localDefect != NoDefect {
@@ -318,6 +324,7 @@ func (t probeSeries) evaluate(all []probeSeries) (found Defect, good bool) {
 		if other.to.kind() <= t.to.kind() || other.lost > t.lost+lossSlack || other.to.minRTT == 0 {
 			continue
 		}
+		// A path is slow at twice the other RTT plus slowMargin, and good below 1.5 times the other RTT plus half the margin.
 		if t.to.minRTT >= 2*other.to.minRTT+slowMargin {
 			found = Slow
 		}
@@ -329,6 +336,7 @@ func (t probeSeries) evaluate(all []probeSeries) (found Defect, good bool) {
 // muchLossier reports whether t has lost more than twice as many probes as other, and more than chance explains.
 func (t probeSeries) muchLossier(other probeSeries) bool {
 	more := t.lost - other.lost
+	// With equal loss rates, the standard deviation of the difference is the square root of the sum. Both sides are squared.
 	return more > other.lost && more*more >= lossSigmas*lossSigmas*(t.lost+other.lost)
 }
 

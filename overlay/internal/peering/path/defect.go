@@ -45,6 +45,7 @@ type defects struct {
 	blackHole     blackHole
 }
 
+// defect returns the worse of the defects that the two ends have found.
 func (a *address) defect() Defect { return max(a.localDefect, a.remoteDefect) }
 
 // The penalties of a path, best first.
@@ -59,7 +60,7 @@ const (
 // penalty is the first criterion of path selection, before kind and RTT. A lower penalty is better.
 func (a *address) penalty() int {
 	switch {
-	case a.test.running && a != a.peer.path:
+	case a.test.running && a != a.peer.path: // The filter may cover this address too, so traffic must not move there yet.
 		return penaltyUnderTest
 	case a.defect() == Blocked:
 		return penaltyBlocked
@@ -71,7 +72,8 @@ func (a *address) penalty() int {
 	return penaltyNone
 }
 
-// setDefect gives an address a defect for at least holdDown.
+// setDefect gives an address a defect for at least holdDown. If the last defect ended within defectFlapWindow, the
+// hold-down is at least twice the last hold-down.
 func (a *address) setDefect(d Defect, holdDown time.Duration, now time.Time) {
 	if a.localDefect == NoDefect && now.Sub(a.defectChanged) < defectFlapWindow {
 		holdDown = max(holdDown, 2*a.holdDown)
@@ -99,6 +101,7 @@ func (p *Prober) OnReport(id trust.GatewayID, challenge [16]byte, d Defect) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	probe := p.outstanding[challenge]
+	// The report must answer an outstanding probe to this peer, and must have a defect that this release knows.
 	if probe == nil || probe.peer.id != id || probe.to.removed || d&^duplicateFlag > Blocked {
 		return
 	}
@@ -139,7 +142,7 @@ func (pe *peer) answer(from via.Path) (_ Defect, reply bool) {
 		return Slow, true
 	case a == nil:
 		return NoDefect, true
-	case a.localDefect != Blocked, pe.traits.ReportsDefects:
+	case a.localDefect != Blocked, pe.traits.ReportsDefects: // Only an older peer on a blocked path may get no reply.
 		return a.localDefect, true
 	case (a == pe.path || !pe.watch.alive) && time.Since(a.defectChanged) >= withholdFor:
 		// The older peer has had time to leave the blocked path, and this gateway has no alternative.
@@ -148,7 +151,8 @@ func (pe *peer) answer(from via.Path) (_ Defect, reply bool) {
 	return NoDefect, false
 }
 
-// avoided returns the worst defect that keeps traffic off a path which would be preferred otherwise.
+// avoided returns the worst defect that keeps traffic off a path which would be preferred otherwise. That is a live path
+// of a better kind than the selected path, or a lossy or blocked path of the same kind.
 func (pe *peer) avoided() (d Defect) {
 	for _, a := range pe.addresses {
 		sameKind := a.kind() == pe.path.kind()

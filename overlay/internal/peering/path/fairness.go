@@ -18,6 +18,7 @@ const (
 )
 
 // retryInterval returns the longest pause between two probes to each address of the peer, or 0 if there is no limit.
+// There is no limit while the peer is reachable, or while nothing needs the peer in a large mesh.
 func (pe *peer) retryInterval(now time.Time) time.Duration {
 	needed := !pe.prober.large() || pe.usedAsRelay || pe.watch.requested || pe.busy(now)
 	switch {
@@ -65,11 +66,4 @@ func (a *address) check(now time.Time) check {
 		skipsPeer:  periodic || a.answersProbe || a.isFallback(),
 		skipsTotal: a.skipsQueue,
 	}
-}
-
-func latest(a, b time.Time) time.Time {
-	if a.After(b) {
-		return a
-	}
-	return b
 }

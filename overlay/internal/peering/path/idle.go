@@ -41,13 +41,16 @@ func (p *Prober) SetMayIdle(id trust.GatewayID, mayIdle bool) {
 	}
 }
 
-// OnSuspicion probes a peer that another gateway reported down. Failures are often correlated, and the rare probes
-// of idle paths would find the last of many failures late. Above idleAbovePeers, each gateway therefore also probes
-// the peers whose IDs follow its own ID, so that the gateways together probe every peer.
+// OnSuspicion probes a peer that another gateway reported down.
+//
+// Failures are often correlated, and the rare probes of idle paths would find the last of many failures late. Above
+// idleAbovePeers, each gateway therefore also probes the peers whose IDs follow its own ID, so that the gateways together
+// probe every peer.
 func (p *Prober) OnSuspicion(id trust.GatewayID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	now := time.Now()
+	// An idle metered path is not watched. If a failover depends on the path, the path is watched until its next reply.
 	if pe := p.peers[id]; pe != nil && pe.watch.paused && pe.watch.alive {
 		failoverWaits := pe.watch.requested || pe.watch.relayedPaths > 0
 		if failoverWaits {
@@ -75,6 +78,7 @@ func (p *Prober) Used(id trust.GatewayID) {
 	}
 	now := time.Now()
 	p.recordUse(pe, now)
+	// The packet also passes the relay, whose path must not stay idle if that path is metered.
 	if pe.path != nil && pe.path.relay != nil && pe.path.relay.metered() && !pe.path.relay.removed {
 		p.recordUse(pe.path.relay, now)
 	}
@@ -95,6 +99,7 @@ func (p *Prober) recordUse(pe *peer, now time.Time) {
 		if pe.metered() && pe.watch.alive && a != pe.path {
 			continue // probeAlternatives probes this address as soon as the path misses a reply.
 		}
+		// A burst keeps its rate. A dead address has a longer interval while idle only in a large mesh or on a metered path.
 		if a.validated && a.burstLeft == 0 && (!a.dead || p.large() || pe.metered()) {
 			a.due = earliest(a.due, a.lastReply.Add(pe.interval(a, now)))
 		}
@@ -136,7 +141,7 @@ func (p *Prober) awaitRelayedUse(relay *peer) {
 // idleInterval returns the probe interval of the peer's path while the path is idle.
 func (pe *peer) idleInterval() time.Duration {
 	p := pe.prober
-	if !pe.mayIdle {
+	if !pe.mayIdle { // The peer would treat the silence as a failure.
 		return p.pathInterval()
 	}
 	if pe.withLeaf() {
@@ -168,6 +173,7 @@ func (a *address) extendIfIdle(d time.Duration, now time.Time) time.Duration {
 func (a *address) keepaliveDue() time.Time {
 	due := a.lastSent.Add(maxPathInterval)
 	if a.alive() && !a.isFallback() && a.inFlight == nil && due.Before(a.due) {
+		// The time is rounded down to the start of a batch, so that one wake-up sends many keepalives.
 		sinceBatch := due.Sub(a.peer.prober.created) % keepaliveBatchInterval
 		return due.Add(-sinceBatch)
 	}

@@ -61,8 +61,9 @@ const (
 	repeatFor = 3 * time.Second
 )
 
-// interval returns the time until the next probe of a validated address. Most results include jitter, so a call
-// changes jitterState.
+// interval returns the time until the next probe of a validated address. The first case that applies wins, in this
+// order: the address is dead, is under test with framed probes, is watched, is active, is new, is selected, or is a
+// backup. Most results include jitter, so a call changes jitterState.
 func (pe *peer) interval(a *address, now time.Time) time.Duration {
 	var d time.Duration
 	onlyAddress := len(pe.addresses) == 1 && pe.idleInLargeMesh(now) // There are no RTTs to compare.
@@ -85,6 +86,7 @@ func (pe *peer) interval(a *address, now time.Time) time.Duration {
 		// One random interval desynchronises gateways that started together. Otherwise they would all probe at the
 		// same time, and no gateway would probe in between.
 		return a.randomUpTo(a.extendIfIdle(pe.prober.pathInterval(), now))
+	// An address with a defect is probed as often as the selected path, and not as rarely as a backup.
 	case a == pe.path || pe.path == nil || a.defect() != NoDefect:
 		d = a.extendIfIdle(pe.busyInterval(), now)
 	default:
@@ -132,6 +134,6 @@ func (a *address) randomUpTo(d time.Duration) time.Duration {
 	// This is the linear congruential generator of Knuth's MMIX. Its top 24 bits are used as a fraction of 2^64.
 	a.jitterState = a.jitterState*6364136223846793005 + 1442695040888963407
 	fraction := a.jitterState >> 40 << 40
-	scaled, _ := bits.Mul64(fraction, uint64(d))
+	scaled, _ := bits.Mul64(fraction, uint64(d)) // The upper half of the product is d × fraction / 2^64.
 	return time.Duration(scaled)
 }

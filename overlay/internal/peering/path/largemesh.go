@@ -29,7 +29,8 @@ func (p *Prober) relaySearchDelay() time.Duration {
 	return relaySearchAfter * time.Duration(max(1, p.gateways()/(4*Large)))
 }
 
-// WatchWhileBusy replaces the set of peers that are watched while their paths carry packets.
+// WatchWhileBusy replaces the set of peers that are watched while their paths carry packets. Unlike Watch, it costs no
+// extra probes on an idle path.
 func (p *Prober) WatchWhileBusy(peers []trust.GatewayID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -45,7 +46,7 @@ func (p *Prober) WatchWhileBusy(peers []trust.GatewayID) {
 		}
 		pe.watchWhileBusy = true
 		p.watchedWhileBusy = append(p.watchedWhileBusy, pe)
-		if !pe.watch.busyWithBackup && pe.busy(now) {
+		if !pe.watch.busyWithBackup && pe.busy(now) { // The path is busy already, so the watch begins now.
 			pe.updatePath(now)
 			p.publish(pe)
 			p.schedule(pe, now)
@@ -54,9 +55,9 @@ func (p *Prober) WatchWhileBusy(peers []trust.GatewayID) {
 	p.wakeUpIfNeeded()
 }
 
-// OnStandbyReport handles a standby's report that the active gateway of its site is down. The path to that gateway
-// is probed at once. An idle or suspect path also stops being steady, and becomes steady again after a hold-down if
-// the path answers.
+// OnStandbyReport handles the report of a standby gateway that the active gateway of its site, id, is down. The path to
+// the active gateway is probed at once. An idle or suspect path also stops being steady, so that its routes fail over.
+// If the path answers, it becomes steady again after a hold-down.
 func (p *Prober) OnStandbyReport(id trust.GatewayID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

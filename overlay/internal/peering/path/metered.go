@@ -33,9 +33,10 @@ func (pe *peer) meteredInterval() time.Duration {
 	return max(minMeteredInterval, time.Duration(pe.prober.gateways())*meteredIntervalPerPeer)
 }
 
-// mayPostpone reports whether the probes to a silent direct address of a metered peer can wait, because another
-// path works and carries little traffic. That also holds for a leaf with a direct path, whose other addresses are
-// mostly private addresses behind its NAT.
+// mayPostpone reports whether the probes to a silent direct address can wait, because another path works and carries
+// little traffic. The probes wait for two kinds of peer:
+//   - A metered peer, because each probe costs money.
+//   - A leaf with a direct path, because its other addresses are mostly private addresses behind its NAT.
 func (a *address) mayPostpone(now time.Time) bool {
 	pe := a.peer
 	directLeaf := pe.traits.Leaf && pe.path != nil && !pe.path.isFallback()

@@ -80,6 +80,7 @@ func (p *Prober) OnProbeFrom(id trust.GatewayID, from via.Path) {
 	}
 	now := time.Now()
 	check := &pe.watch.revalidation
+	// Only a working direct path is revalidated.
 	direct := pe.watch.alive && !pe.path.isFallback() && pe.path.defect() != Blocked
 	tooSoon := now.Before(check.notBefore)
 	rateLimited := tooSoon && pe.watch.alive
@@ -164,6 +165,7 @@ func (pe *peer) endRevalidation(probe *pendingProbe) {
 func (p *Prober) probeReflector(probe *pendingProbe) {
 	r := &p.reflector
 	pe := probe.peer
+	// The reflector is probed on its selected path, which must be direct and must await no other reply.
 	if probe.to != pe.path || probe.to.inFlight != nil || probe.to.isFallback() {
 		return
 	}
@@ -185,7 +187,7 @@ func (p *Prober) probeReflector(probe *pendingProbe) {
 }
 
 // intervalAsReflector returns the probe interval that the peer would have as the reflector. The peer must have a
-// path.
+// path. The shortest interval wins in probeReflector, so a longer interval also makes a peer the second choice.
 func (pe *peer) intervalAsReflector(now time.Time) time.Duration {
 	p := pe.prober
 	inactiveLeaf := p.cfg.Leaf && now.Sub(p.lastActive) >= activeFor
@@ -210,6 +212,7 @@ func (p *Prober) recordReflexive(probe *pendingProbe, observed netip.AddrPort, n
 	probe.to.reflexive = observed
 	probe.to.noNAT = p.cfg.Untranslated != nil && p.cfg.Untranslated(observed)
 	p.queueEvent(func() { callIfSet(p.cfg.OnObserved, probe.peer.id, observed) })
+	// The first reflexive address of a path is no change, so no peer needs a notification.
 	if !before.IsValid() || p.reflector.migrations.wait(now, migrationRate, migrationBurst) > 0 {
 		return
 	}
@@ -280,6 +283,6 @@ func (p *Prober) Moved() {
 		}
 	}
 	p.notifyAll(now)
-	p.sweep = sweep{due: now}
+	p.sweep = sweep{due: now} // notifyAll covers the reachable peers, and the sweep covers the other peers.
 	p.wakeUp()
 }

@@ -37,7 +37,7 @@ const (
 	mtuRaiseInterval = 10 * time.Minute
 )
 
-// pollLongPackets reports whether long packets were sent to the peer since the previous call.
+// pollLongPackets reports whether long packets, as Config.Long counts them, were sent to the peer since the previous call.
 func (pe *peer) pollLongPackets() bool {
 	cfg := &pe.prober.cfg
 	if len(cfg.MTUSizes) == 0 || cfg.Long == nil {
@@ -89,16 +89,17 @@ func (p *Prober) maxProbeSize(a *address) int {
 	return p.cfg.MTUSizes[len(p.cfg.MTUSizes)-1]
 }
 
-// recordReply records that the size of a probe has passed.
+// recordReply records that the size of a probe has passed. The reply to any long probe shows that the address is no
+// black hole (blackhole.go).
 func (m *mtuSearch) recordReply(probe *pendingProbe, now time.Time) {
 	if probe.size > controlSize {
 		probe.to.blackHole = blackHole{}
 	}
-	if probe.to != m.path || m.probedSize == 0 {
+	if probe.to != m.path || m.probedSize == 0 { // No search or confirmation is running on this address.
 		return
 	}
 	m.largestAcked = max(m.largestAcked, probe.size)
-	if m.largestAcked >= m.probedSize {
+	if m.largestAcked >= m.probedSize { // No larger size is probed, so the search can end at once.
 		m.due = now
 	}
 }
@@ -117,13 +118,14 @@ func (p *Prober) mtuProbes(pe *peer, now time.Time) []*pendingProbe {
 	switch {
 	case m.path == nil || m.due.IsZero() || m.due.After(now):
 		return nil
-	case m.path != pe.path || !m.path.alive():
+	case m.path != pe.path || !m.path.alive(): // The measured path is no longer in use.
 		*m = mtuSearch{}
 		return nil
 	case m.probedSize == 0: // The pause between two confirmations is over.
 		if !pe.confirmMTU(now) {
 			return nil
 		}
+	// The search is over: probedSize has passed, or the smaller sizes have had all their tries.
 	case m.largestAcked >= m.probedSize, m.allSizes && m.probeCount == mtuMaxProbes:
 		p.completeMTUSearch(pe, now)
 		return nil
@@ -168,13 +170,14 @@ func (pe *peer) confirmMTU(now time.Time) bool {
 	m := &pe.mtu
 	switch {
 	case pe.metered() && !pe.isActive(now) && now.Sub(m.lastCompleted) < minMeteredInterval:
+		// A metered path with little traffic gets at most one confirmation in minMeteredInterval.
 		m.due = now.Add(mtuConfirmInterval)
-	case !pe.pollLongPackets():
+	case !pe.pollLongPackets(): // The discovery pauses until the next long packet.
 		m.due = time.Time{}
-	case m.path.mtu == 0 || now.Sub(m.searchStarted) >= mtuRaiseInterval:
+	case m.path.mtu == 0 || now.Sub(m.searchStarted) >= mtuRaiseInterval: // The MTU is unknown, or may have grown.
 		m.searchStarted = now
 		m.probedSize = pe.prober.maxProbeSize(m.path)
-	default:
+	default: // The known MTU is confirmed.
 		m.probedSize = m.path.mtu
 	}
 	return m.probedSize > 0

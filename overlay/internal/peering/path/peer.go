@@ -122,10 +122,11 @@ type address struct {
 
 // setCandidates replaces the listed candidates. An address that is no longer listed is kept while it answers.
 func (pe *peer) setCandidates(listed []Candidate, now time.Time) {
-	if pe.rule.Use == UseRelay {
+	if pe.rule.Use == UseRelay { // The candidates are set aside, and applyRule restores them when the rule changes.
 		pe.forbidden = listed
 		listed = nil
 	}
+	// The Prober creates the fallbacks itself, so they stay listed whatever the caller lists.
 	for _, a := range pe.addresses {
 		a.listed = a.isFallback()
 	}
@@ -187,7 +188,7 @@ func (a *address) alive() bool { return a.validated && !a.dead }
 func (a *address) watched() bool { return a == a.peer.path && a.peer.watch.enabled() }
 
 // replyTimeout returns how long a reply may take before the reply counts as missing. A watched path becomes suspect
-// sooner, because a false suspicion costs only a burst.
+// sooner, because a false suspicion costs only a burst. The timeout that then makes the path dead has a larger margin.
 func (a *address) replyTimeout() time.Duration {
 	lower := minReplyTimeout
 	expected := 2*a.rtt + 4*a.rttVar
@@ -224,7 +225,8 @@ func (a *address) probeDue(now time.Time) bool {
 	return a.validated && (a.inFlight == nil || a.burstLeft > 0) && !a.due.After(now)
 }
 
-// recordProbe records a probe to a validated address.
+// recordProbe records a probe to a validated address. A dead address has no reply timeout, so its next probe is scheduled
+// at once. Outside a burst, the next probe of a live address is scheduled by the reply or by the timeout.
 func (a *address) recordProbe(probe *pendingProbe) {
 	if a.dead {
 		interval := a.peer.interval(a, probe.sent)
@@ -255,7 +257,7 @@ func (a *address) recordCheck(now time.Time, b *Budget) {
 		pause = a.postpone(min(pause, maxPathInterval), now)
 	case a.peer.direct() && !a.peer.path.isFallback() && a.extendIfIdle(maxPathInterval, now) > maxPathInterval:
 		pause = max(pause, a.jittered(a.peer.idleInterval())) // An idle peer with a direct path can wait.
-	case a.fromPreviousRun():
+	case a.fromPreviousRun(): // The address has answered before, so it is probed like a dead address, but less often.
 		pause = a.repeatOr(a.jittered(previousRunFactor*a.deadInterval(now)), now)
 	}
 	a.checks++
@@ -271,7 +273,7 @@ func (a *address) repeatOr(pause time.Duration, now time.Time) time.Duration {
 }
 
 // probeRepeatedly schedules probes to a peer that is probably back. The peer's current and former addresses are
-// probed four times, to tolerate packet loss.
+// probed four times, to tolerate packet loss. probeSoon explains the arguments.
 func (pe *peer) probeRepeatedly(at time.Time, pause time.Duration) {
 	for _, a := range pe.addresses {
 		a.repeatUntil = at.Add(repeatFor)
@@ -280,8 +282,8 @@ func (pe *peer) probeRepeatedly(at time.Time, pause time.Duration) {
 }
 
 // restartChecks resets the backoff of the addresses that have never answered, because earlier probes may have
-// arrived before the peer knew this gateway. The next check comes no sooner than pause after the last check. That try
-// skips the checklist, where most peers may not know this gateway yet.
+// arrived before the peer knew this gateway. The next check comes no sooner than pause after the last check. That check
+// skips the checklist, which may be full of checks to peers that do not know this gateway yet.
 func (pe *peer) restartChecks(now time.Time, pause time.Duration) {
 	for _, a := range pe.addresses {
 		at := a.lastTry.Add(pause)
@@ -296,8 +298,9 @@ func (pe *peer) restartChecks(now time.Time, pause time.Duration) {
 	}
 }
 
-// probeSoon makes the current and former addresses of a peer due at the given time, and the other addresses too if
-// pause has passed since their last check. A burst keeps its rate, because a burst must outlast a short outage.
+// probeSoon makes the addresses of a peer due at the given time. A validated address always becomes due. An unvalidated
+// address becomes due only if pause has passed since its last check; for an address of the previous run, repeatInterval
+// is enough. A burst keeps its rate, because a burst must outlast a short outage.
 func (pe *peer) probeSoon(at time.Time, pause time.Duration) {
 	for _, a := range pe.addresses {
 		wait := pause
@@ -336,7 +339,7 @@ func (pe *peer) learnBoot(boot trust.BootID, sent time.Time) bool {
 		pe.dropPreviousBoot(sent)
 	}
 	if changed {
-		if boot == pe.previousBoot {
+		if boot == pe.previousBoot { // A restart never brings a boot ID back, so two machines answer in turn.
 			pe.watch.duplicateSeen(sent)
 		} else {
 			pe.watch.resetHoldDown(sent)
@@ -382,7 +385,7 @@ func (pe *peer) recordReply(probe *pendingProbe, now time.Time) {
 	a.suspectSince = time.Time{}
 	a.burstLeft = 0
 	a.lastReply = now
-	if probe.size > probeSize {
+	if probe.size > probeSize { // The probe belongs to path MTU discovery.
 		a.longLoss -= a.longLoss / lossSmoothing
 		pe.mtu.recordReply(probe, now)
 	} else {
@@ -396,6 +399,7 @@ func (pe *peer) recordReply(probe *pendingProbe, now time.Time) {
 	if a.inFlight == nil && pe.lastTriggered.After(probe.sent) {
 		return // The probe is older than the triggered check, which stays due; see probeAfterRestart.
 	}
+	// An MTU probe leaves the schedule of the short probes alone, unless its reply has revived a dead address.
 	if probe.size == probeSize || revived {
 		a.inFlight = nil
 		a.due = probe.sent.Add(pe.interval(a, now))

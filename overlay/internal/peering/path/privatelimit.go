@@ -66,6 +66,7 @@ func (l *PrivateLimit) Admit(id trust.GatewayID, listed []netip.AddrPort, now ti
 		admitted = append(admitted, a)
 	}
 	p.inRecord = len(listed) > 0
+	// The addresses of this record come first in the memory. Older addresses follow, and are dropped at the limit.
 	before := slices.DeleteFunc(p.admitted, func(a netip.AddrPort) bool { return slices.Contains(admitted, a) })
 	p.admitted = slices.Concat(admitted, before)
 	limit := max(privateRemembered, len(admitted))

@@ -17,141 +17,12 @@ import (
 // section 3).
 const probeSize = 128
 
-// Sender sends a probe of size bytes to a peer over a path. SendProbe must not block, and must not call the Prober.
-type Sender interface {
-	SendProbe(peer trust.GatewayID, to via.Path, challenge [16]byte, size int) error
-}
-
-// Config holds the settings and dependencies of a Prober.
-type Config struct {
-	// Send is required.
-	Send Sender
-
-	// SendFramed sends a probe that looks like a WireGuard handshake initiation, or like a transport message if
-	// handshake is false. The rules of Sender apply. If SendFramed is nil, paths are not tested with framed probes.
-	SendFramed func(peer trust.GatewayID, to via.Path, challenge [16]byte, handshake bool) error
-
-	// SecondPort returns the path to an address of a peer from another UDP port, or the zero Path if no such port
-	// is available. SecondPort must not call the Prober, and may be nil.
-	SecondPort func(peer trust.GatewayID, to netip.AddrPort) via.Path
-
-	// Keepalive sends a NAT keepalive to a validated address. The rules of Sender apply. If Keepalive is nil, no
-	// keepalives are sent.
-	Keepalive func(via.Path)
-
-	// AwaitUse asks the caller to call Used for the next packet to a peer, as the caller does after each probe.
-	// AwaitUse must not call the Prober, and may be nil.
-	AwaitUse func(trust.GatewayID)
-
-	// Measured gets the smoothed RTT of a path after each reply. It must not call the Prober, and may be nil.
-	Measured func(via.Path, time.Duration)
-
-	// Self is the ID of this gateway. OnSuspicion probes the peers whose IDs follow Self.
-	Self trust.GatewayID
-
-	// Metered says that this gateway's uplink is paid by volume; see metered.go.
-	Metered bool
-
-	// Leaf says that this member is a leaf; see Traits.Leaf.
-	Leaf bool
-
-	// Untranslated reports whether a reflexive address is an address of this host, for which the caller calls Moved
-	// when the address changes. A nil function means false. Untranslated must not call the Prober.
-	Untranslated func(netip.AddrPort) bool
-
-	// Seed should differ between gateways, so that they do not all probe a peer at the same time.
-	Seed uint64
-
-	// Allowed reports whether an unvalidated address may be probed. A nil function allows every address. Allowed
-	// should refuse overlay addresses, addresses in granted prefixes, and the broadcast addresses of local
-	// networks; for private addresses, see PrivateLimit. The Prober always refuses the unspecified address,
-	// multicast, 255.255.255.255, port 0, link-local IPv6, and loopback addresses that are not configured. Allowed
-	// must not call the Prober.
-	Allowed func(Candidate) bool
-
-	// Loopback allows loopback addresses from every source, for tests on one machine.
-	Loopback bool
-
-	// OnChange is called when the path of a peer appears, moves, dies, recovers, becomes steady, or gets another
-	// MTU, leg or defect. ok is false when the peer no longer has a path. A dead path keeps its address, and has
-	// Alive set to false.
-	//
-	// Run calls OnChange, OnBoot and OnObserved without a lock, one at a time, and in the order of the events. Each
-	// callback may be nil.
-	OnChange func(peer trust.GatewayID, p Path, ok bool)
-	// OnBoot is called with the first and every new boot ID of a peer.
-	OnBoot func(peer trust.GatewayID, boot trust.BootID)
-	// OnObserved is called with this gateway's reflexive address as a peer sees it, whenever that address is new on
-	// the probed path.
-	OnObserved func(peer trust.GatewayID, mine netip.AddrPort)
-
-	// MTUSizes are the UDP payload sizes for path MTU discovery, in ascending order. An empty list disables the
-	// discovery. If the operating system fragments long packets, sizes above the path MTU can appear to pass.
-	MTUSizes []int
-	// MTURelayed is the largest size to probe on relayed paths. Zero disables the discovery on relayed paths.
-	MTURelayed int
-	// Long returns the number of long packets that were sent to a peer. The path MTU is probed only while that
-	// number changes, and never if Long is nil. Long must not call the Prober.
-	Long func(trust.GatewayID) uint32
-
-	// Budget bounds probes to addresses that are not validated.
-	Budget Budget
-
-	// Logger may be nil, which discards the log.
-	Logger *slog.Logger
-}
-
-// Path is a snapshot of the selected path to a peer.
-type Path struct {
-	Via       via.Path
-	RTT       time.Duration // smoothed
-	Validated time.Time     // time of the last reply
-	Loss      float64       // share of probes without reply, smoothed, 0 to 1
-	Alive     bool          // the path answers probes
-	Steady    bool          // the path is alive and not held down; see Prober.Watch
-	MTU       int           // longest UDP payload in bytes that was answered; 0: not measured
-
-	// Watched says that a route fails over if the path is not steady.
-	Watched bool
-	// IdleDown says that the path does not answer and that this is not urgent: the mesh is large, and
-	// the path is idle and not watched.
-	IdleDown bool
-	// Duplicate says that two machines with the peer's identity have answered recently. SeesDuplicate says that the
-	// peer reports two machines with this gateway's identity.
-	Duplicate, SeesDuplicate bool
-	// Relay is the gateway that relays the path, or the zero ID if the path is not relayed.
-	Relay trust.GatewayID
-	// Leg is the unrelayed path that is avoided because of a defect. The leg still carries the packets that the
-	// peer relays, and the packets that this gateway relays to the peer. Leg is zero unless Via is relayed.
-	Leg via.Path
-
-	Defect  Defect // the defect of this path, which is used for lack of a better path
-	Avoided Defect // the defect of a path that would otherwise be preferred
-
-	// BlackHole says that a path to the peer is blocked because it passes none of Config.MTUSizes.
-	BlackHole bool
-}
-
-// Counters is a snapshot of the totals since New.
-type Counters struct {
-	Validated      uint64 `json:"proven"`          // probes to validated addresses
-	Unvalidated    uint64 `json:"unproven"`        // probes to other addresses
-	SendErrors     uint64 `json:"send_errors"`     // probes that could not be sent
-	Replies        uint64 `json:"replies"`         // valid replies
-	Misses         uint64 `json:"misses"`          // probes to validated addresses that timed out
-	Unknown        uint64 `json:"unknown"`         // replies without outstanding challenge: late, replayed or forged
-	WrongPeer      uint64 `json:"wrong_peer"`      // replies to a challenge for another peer
-	OtherSource    uint64 `json:"other_source"`    // valid replies from another address than was probed
-	RefusedAddress uint64 `json:"refused_address"` // candidates that may not be probed
-	TooMany        uint64 `json:"too_many"`        // candidates above the limit per peer
-	Limited        uint64 `json:"limited"`         // times that a rate limit delayed probes
-	Blocked        uint64 `json:"blocked"`         // times that a path passed probes and no WireGuard packets
-	Comparisons    uint64 `json:"comparisons"`     // comparisons of the loss and latency of a peer's paths
-	Withheld       uint64 `json:"withheld"`        // replies withheld on a forbidden or blocked path
-}
-
 // Prober probes the candidates of every peer, and selects and monitors each peer's path. A Prober is created with
 // New, and sends probes while Run is running. All methods are safe for concurrent use.
+//
+// Only Run sends probes and calls OnChange, OnBoot and OnObserved. Any other method changes the state under mu, and sets
+// the due time of the addresses to probe. The method then calls schedule, which moves the peer in the timer queue, and
+// wakeUpIfNeeded, which wakes Run if the new deadline precedes its timer.
 type Prober struct {
 	cfg     Config
 	log     *slog.Logger
@@ -244,6 +115,7 @@ func (p *Prober) SetPeer(id trust.GatewayID, candidates []Candidate) {
 	p.mu.Unlock()
 }
 
+// peerOrNew returns the peer with an ID, and adds the peer if it is unknown.
 func (p *Prober) peerOrNew(id trust.GatewayID, now time.Time) *peer {
 	pe := p.peers[id]
 	if pe == nil {
@@ -356,7 +228,7 @@ func (p *Prober) OnProbe(id trust.GatewayID, boot trust.BootID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	pe := p.peers[id]
-	if pe == nil || (pe.watch.alive && boot == pe.boot) {
+	if pe == nil || (pe.watch.alive && boot == pe.boot) { // The probe of a reachable peer that has not restarted is no news.
 		return
 	}
 	now := time.Now()
@@ -377,8 +249,8 @@ func (p *Prober) OnProbe(id trust.GatewayID, boot trust.BootID) {
 	p.wakeUpIfNeeded()
 }
 
-// ProbeCurrent probes the selected path of a reachable peer now. In a large mesh, the next regular probe may be 25
-// s away.
+// ProbeCurrent probes the selected path of a reachable peer now. In a large mesh, the next regular probe may be
+// 25 s away.
 func (p *Prober) ProbeCurrent(id trust.GatewayID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -473,6 +345,7 @@ func (p *Prober) publish(pe *peer) {
 	if report == pe.lastReported {
 		return
 	}
+	// The rate limit of an IP address grows with the live paths to that address, so the count moves to the new path.
 	p.limits.countPath(pe.lastReported, -1)
 	p.limits.countPath(report, 1)
 	pe.lastReported = report
@@ -482,71 +355,4 @@ func (p *Prober) publish(pe *peer) {
 			p.cfg.OnChange(pe.id, path, ok)
 		}
 	})
-}
-
-// Path returns the selected path of a peer, or false if the peer has no path.
-func (p *Prober) Path(id trust.GatewayID) (Path, bool) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	pe := p.peers[id]
-	if pe == nil {
-		return Path{}, false
-	}
-	return pe.current()
-}
-
-// Interval returns the longest interval between two probes of the path of a peer. A peer that knows the same number
-// of gateways probes at the same interval.
-func (p *Prober) Interval(id trust.GatewayID) time.Duration {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if pe := p.peers[id]; pe != nil {
-		return pe.idleInterval()
-	}
-	return p.pathInterval()
-}
-
-// Address is a snapshot of one address of a peer.
-type Address struct {
-	Candidate
-	Validated bool // the address is validated
-	InUse     bool // the address is the selected path
-	Alive     bool
-	RTT       time.Duration
-	Loss      float64
-	Tries     int // probes sent while the address is not validated
-	Defect    Defect
-	Relay     trust.GatewayID // zero if the address is not relayed
-}
-
-// Addresses returns the state of every address of a peer, in the order in which the addresses were added.
-func (p *Prober) Addresses(id trust.GatewayID) []Address {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	pe := p.peers[id]
-	if pe == nil {
-		return nil
-	}
-	var out []Address
-	for _, a := range pe.addresses {
-		out = append(out, Address{
-			Candidate: Candidate{Via: a.via, Source: a.source},
-			Validated: a.validated,
-			InUse:     a == pe.path,
-			Alive:     a.alive(),
-			RTT:       a.rtt,
-			Loss:      a.loss,
-			Tries:     a.checks,
-			Defect:    a.defect(),
-			Relay:     a.relayID(),
-		})
-	}
-	return out
-}
-
-// Counters returns the totals so far.
-func (p *Prober) Counters() Counters {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.counters
 }

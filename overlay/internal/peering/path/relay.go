@@ -94,7 +94,7 @@ func (p *Prober) restartRelaySearches(now time.Time) {
 	p.wakeUpIfNeeded()
 }
 
-// direct reports whether a peer answers without a relay.
+// direct reports whether a peer answers without a relay. A second port and TLS count as direct here.
 func (pe *peer) direct() bool { return pe.path != nil && pe.path.alive() && pe.path.relay == nil }
 
 // leg returns the unrelayed address that carries the datagrams which are relayed to or by a peer, or nil if there
@@ -112,41 +112,11 @@ func (pe *peer) leg() (best *address) {
 	return best
 }
 
-// The kinds of path, the best first.
-const (
-	kindDirect = iota
-	kindSecondPort
-	kindTLS
-	kindRelayed
-)
-
-// kind ranks a path regardless of its RTT.
-func (a *address) kind() int {
-	switch {
-	case a.relay != nil:
-		return kindRelayed
-	case a.via.IsTLS():
-		return kindTLS
-	case a.via.IsSecondPort():
-		return kindSecondPort
-	}
-	return kindDirect
-}
-
-// isFallback reports whether the address uses a second port, TLS or a relay. The Prober creates fallback addresses
-// itself, whereas the caller lists direct addresses.
-func (a *address) isFallback() bool { return a.kind() != kindDirect }
-
-// compare orders paths by penalty, kind and RTT, best first.
-func (a *address) compare(b *address) int {
-	return cmp.Or(cmp.Compare(a.penalty(), b.penalty()), cmp.Compare(a.kind(), b.kind()), cmp.Compare(a.rtt, b.rtt))
-}
-
-func (a *address) beats(b *address) bool { return a.compare(b) < 0 }
-
-// setPath makes an address the selected path; nil leaves the peer without a path. The relay of a selected path is
-// watched. Both ends get their relayed path at the same time and then probe the direct addresses again, which
-// punches holes in the NATs between them.
+// setPath makes an address the selected path; nil leaves the peer without a path.
+//
+// A relayed path has two further effects. The relay is watched, so that its failure is detected fast. And when the path
+// first becomes relayed, the direct addresses are checked again. Both ends get their relayed path at the same time, so
+// their checks coincide and punch holes in the NATs between them.
 func (pe *peer) setPath(to *address, now time.Time) {
 	if pe.path != nil && pe.path.relay != nil {
 		pe.path.relay.watch.relayedPaths--
@@ -198,10 +168,11 @@ func (pe *peer) searchRelays(now time.Time) {
 		wanted = 1
 	}
 	switch {
-	case pe.removed, pe.hasGoodDirectPath(), pe.rule.Use == UseDirect, len(pe.prober.relays) == 0:
+	case pe.removed, pe.hasGoodDirectPath(), pe.rule.Use == UseDirect, len(pe.prober.relays) == 0: // No search is needed or possible.
 		*search = relaySearch{}
 		return
 	case aliveRelayed >= wanted && pe.path != nil:
+		// The peer has enough relayed paths. Further relays are tried once, and then only the best paths are kept.
 		if !search.compared {
 			pe.probeMoreRelays(now)
 		}
@@ -210,7 +181,7 @@ func (pe *peer) searchRelays(now time.Time) {
 			pe.keepBestRelays(now)
 		}
 		return
-	case search.due.IsZero():
+	case search.due.IsZero(): // The search begins.
 		search.due = now
 		if pe.path == nil { // A new peer may still answer directly.
 			search.due = now.Add(pe.prober.relaySearchDelay())
@@ -231,6 +202,7 @@ func (pe *peer) probeNextFallbacks(now time.Time) {
 	search.last = now
 	relays := p.relaysTo(pe)
 	count := relaysWanted
+	// If the first attempt has failed and the peer is unreachable, each further attempt tries more relays at once.
 	if search.attempts > 0 && pe.retryInterval(now) > 0 {
 		count = relaysCompared
 	}
@@ -247,6 +219,7 @@ func (pe *peer) probeNextFallbacks(now time.Time) {
 	doublings := min(search.attempts, 10) // The limit keeps the shift from overflowing.
 	backoff := min(minRelayBackoff<<doublings, maxRelayBackoff)
 	search.due = now.Add(backoff)
+	// A random delay spreads the searches of the many gateways that have lost the same idle peer.
 	if pe.path != nil && pe.idleInLargeMesh(now) {
 		search.due = search.due.Add(pe.path.randomUpTo(time.Duration(p.gateways()) * deadIntervalPerPeer))
 	}
@@ -336,8 +309,9 @@ func (pe *peer) probeThroughRelay(relay *peer, failedSearches int, now time.Time
 	pe.probeVia(via.Relayed(relay.id, pe.id), relay, failedSearches, now)
 }
 
-// probeVia probes a peer through a relay, over TLS or from a second port. The more searches have failed, the fewer
-// quick tries the path gets.
+// probeVia probes a peer through a relay, over TLS or from a second port, and adds that fallback to the peer's addresses
+// if it is new. relay is nil unless the path is relayed. The backoff of an unvalidated fallback starts as if the fallback
+// had had failedSearches checks, so the more searches have failed, the fewer quick checks it gets.
 func (pe *peer) probeVia(path via.Path, relay *peer, failedSearches int, now time.Time) {
 	if !pe.permits(path) {
 		return
@@ -386,12 +360,13 @@ func (pe *peer) forgetSilentFallbacks() {
 func (p *Prober) onIndirectProbe(pe *peer, from via.Path, now time.Time) {
 	overTLS := from.IsTLS()
 	if current := pe.path; current != nil && current.alive() {
+		// Unless it is blocked, any live path is preferred to a relay, and any UDP path without a relay is preferred to TLS.
 		preferCurrent := current.defect() != Blocked && (!overTLS || current.kind() < kindTLS)
 		if current.via == from || preferCurrent {
 			return
 		}
 	}
-	if now.Sub(pe.lastIndirectCheck) < revalidationInterval {
+	if now.Sub(pe.lastIndirectCheck) < revalidationInterval { // Any probe may be a replay, so the checks are limited.
 		return
 	}
 	pe.lastIndirectCheck = now

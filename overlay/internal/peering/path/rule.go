@@ -94,9 +94,10 @@ func (p *Prober) CheckRules() error {
 	if len(p.rules) == 0 {
 		return nil
 	}
+	// Collect what the rules may name, and then check each rule against those sets.
 	names := map[string]bool{Everyone: true}
 	relays := map[string]bool{"": true} // the valid values of Rule.Via
-	onlyRelay := ""                     // the name in a rule that demands a relay for the only relay
+	onlyRelay := ""                     // Rule.To of a rule that can never hold: it demands a relay to reach the only relay
 	for id, pe := range p.peers {
 		names[pe.traits.Gateway] = true
 		names[pe.traits.Site] = true
@@ -143,6 +144,8 @@ func (pe *peer) applyRule(now time.Time) {
 	if rule == pe.rule {
 		return
 	}
+	// The direct candidates are the candidates that the old rule has set aside, and the listed or live addresses.
+	// setCandidates sets them aside again if the new rule forbids direct paths.
 	listed := pe.forbidden
 	for _, a := range pe.addresses {
 		if !a.isFallback() && (a.listed || a.alive()) {
@@ -175,6 +178,7 @@ func (pe *peer) permits(path via.Path) bool {
 	case r.Via == "":
 		return path.IsRelayed()
 	}
+	// The rule names one relay, so the path must lead through that relay.
 	for id := range pe.prober.relays {
 		if relay := pe.prober.peers[id]; relay != nil && pe.permitsRelay(relay) && via.Relayed(id, pe.id) == path {
 			return true

@@ -8,6 +8,14 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
 )
 
+// One goroutine, Run, sends all probes, and works in rounds. A round takes its work from two queues:
+//
+//   - Prober.timers has the peers, ordered by their earliest timer. A peer that is due gets the probes to its validated
+//     addresses, which no rate limit delays.
+//   - Prober.checklist has the unvalidated addresses that are due. They are checked as fast as the Budget allows.
+//
+// A round decides under Prober.mu what to send. It sends the probes and calls the callbacks after it has released the lock.
+
 // wakeUp makes Run start a round at once.
 func (p *Prober) wakeUp() {
 	select {
@@ -174,7 +182,7 @@ func (p *Prober) wakeUpIfNeeded() {
 	}
 }
 
-// send records the send time of a probe, and sends the probe.
+// send sends a probe. It sets the send time again, so that the RTT does not include the wait for the other probes of the round.
 func (p *Prober) send(probe *pendingProbe) {
 	p.mu.Lock()
 	probe.sent = time.Now()
@@ -205,6 +213,7 @@ func (p *Prober) expire(now time.Time) {
 		if lost && probe.countsForLoss {
 			a.loss += (1 - a.loss) / lossSmoothing
 		}
+		// A probe above the path MTU is expected to be lost, so its loss does not count.
 		longWithinMTU := probe.purpose == plainProbe && probe.size > probeSize && probe.size <= a.mtu
 		if lost && longWithinMTU {
 			a.longLoss += (1 - a.longLoss) / lossSmoothing
@@ -222,14 +231,6 @@ func (p *Prober) expire(now time.Time) {
 
 // maxRoundInterval is the maximum time between two rounds.
 const maxRoundInterval = time.Minute
-
-// earliest returns the earlier of two times. A zero b is ignored, but a zero a is returned.
-func earliest(a, b time.Time) time.Time {
-	if b.IsZero() || a.Before(b) {
-		return a
-	}
-	return b
-}
 
 // probeCandidates appends probes for the addresses of the checklist, as far as the budget allows. If addresses
 // remain, the returned duration is the time until the next token.
@@ -273,14 +274,6 @@ func (p *Prober) checkCandidate(a *address, now time.Time, probes []*pendingProb
 	p.counters.Unvalidated++
 	a.recordCheck(now, b)
 	return append(probes, p.registerProbe(&pendingProbe{peer: a.peer, to: a, size: probeSize}, now))
-}
-
-// earliestSet returns the earlier of two times, and ignores a zero time.
-func earliestSet(a, b time.Time) time.Time {
-	if a.IsZero() {
-		return b
-	}
-	return earliest(a, b)
 }
 
 // registerProbe gives a probe a random challenge, and records the challenge as outstanding.

@@ -1,9 +1,8 @@
 package path
 
 import (
+	"cmp"
 	"time"
-
-	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
 const (
@@ -13,7 +12,40 @@ const (
 	minRTTGain      = 2 * time.Millisecond
 )
 
-// updatePath selects the path, and then updates the MTU search, the watch state and the relayed paths.
+// The kinds of path, the best first.
+const (
+	kindDirect = iota
+	kindSecondPort
+	kindTLS
+	kindRelayed
+)
+
+// kind ranks a path regardless of its RTT.
+func (a *address) kind() int {
+	switch {
+	case a.relay != nil:
+		return kindRelayed
+	case a.via.IsTLS():
+		return kindTLS
+	case a.via.IsSecondPort():
+		return kindSecondPort
+	}
+	return kindDirect
+}
+
+// isFallback reports whether the address uses a second port, TLS or a relay. The Prober creates fallback addresses
+// itself, whereas the caller lists direct addresses.
+func (a *address) isFallback() bool { return a.kind() != kindDirect }
+
+// compare orders paths by penalty, kind and RTT, best first.
+func (a *address) compare(b *address) int {
+	return cmp.Or(cmp.Compare(a.penalty(), b.penalty()), cmp.Compare(a.kind(), b.kind()), cmp.Compare(a.rtt, b.rtt))
+}
+
+func (a *address) beats(b *address) bool { return a.compare(b) < 0 }
+
+// updatePath selects the path, and then updates the MTU search, the watch state and the relayed paths. It is called after
+// each event that may change the selection, such as a reply or a timeout.
 func (pe *peer) updatePath(now time.Time) {
 	defer pe.updateRelays(now)
 	previous := pe.path
@@ -33,10 +65,10 @@ func (pe *peer) updatePath(now time.Time) {
 		pe.downSince = now
 		pe.mtu = mtuSearch{} // The path may return with another MTU.
 	case !wasAlive && pe.watch.alive && now.Sub(pe.downSince) >= sweepAfterOutage:
-		pe.prober.sweep.schedule(pe.id, now)
+		pe.prober.sweep.schedule(pe.id, now) // A partition may have healed, so other peers may be back too.
 	}
 	newlyWatched := pe.watch.enabled() && (!wasWatched || a != previous)
-	if newlyWatched && a.alive() && a.inFlight == nil {
+	if newlyWatched && a.alive() && a.inFlight == nil { // The next probe must not wait for the longer, unwatched interval.
 		a.due = earliest(a.due, now)
 	}
 }
@@ -66,7 +98,7 @@ func (pe *peer) selectPath(now time.Time) {
 }
 
 // eligible reports whether a may replace the selected path. If the path is dead, a must have answered since the
-// path became suspect. If the path is alive, a must have enough RTT samples.
+// path became suspect, because the same failure may have hit a too. If the path is alive, a must have enough RTT samples.
 func (pe *peer) eligible(a *address) bool {
 	current := pe.path
 	switch {
@@ -90,41 +122,4 @@ func worthSwitching(a, path *address) bool {
 	}
 	gain := path.rtt - a.rtt
 	return gain >= minRTTGain && float64(gain) >= minRelativeGain*float64(path.rtt)
-}
-
-func (a *address) relayID() trust.GatewayID {
-	if a.relay == nil {
-		return trust.GatewayID{}
-	}
-	return a.relay.id
-}
-
-// current returns a snapshot of the selected path, or false if the peer has no path.
-func (pe *peer) current() (Path, bool) {
-	a := pe.path
-	if a == nil {
-		return Path{}, false
-	}
-	p := Path{
-		Via:       a.via,
-		RTT:       a.rtt,
-		Validated: a.lastReply,
-		Loss:      a.loss,
-		Alive:     a.alive(),
-		Steady:    pe.watch.steady,
-		MTU:       a.mtu,
-	}
-	heldDown := p.Alive && !p.Steady
-	p.Watched = pe.watch.requested || pe.watch.requestedWhileBusy || heldDown
-	p.IdleDown = !p.Alive && pe.idleInLargeMesh(time.Now())
-	p.Duplicate = !pe.watch.duplicateUntil.IsZero()
-	p.SeesDuplicate = pe.watch.peerSeesDuplicate
-	p.Relay = a.relayID()
-	p.Defect = a.defect()
-	p.Avoided = pe.avoided()
-	p.BlackHole = pe.hasBlackHole()
-	if leg := pe.leg(); leg != nil && leg != a {
-		p.Leg = leg.via
-	}
-	return p, true
 }

@@ -11,8 +11,6 @@ import (
 // time.
 const stuckAfter = 10 * time.Second
 
-// probeAroundStuckFlow makes sure that a peer without a direct UDP path is probed from a second port. The checks follow
-// the schedule of any address that is not validated.
 func (pe *peer) probeAroundStuckFlow(now time.Time) {
 	p := pe.prober
 	hasUDPPath := pe.direct() && pe.path.kind() <= kindSecondPort

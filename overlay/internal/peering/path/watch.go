@@ -58,7 +58,8 @@ const (
 	duplicateFor = 30 * time.Second
 )
 
-// enabled reports whether the path is watched, for any reason.
+// enabled reports whether the path is watched, for any reason. Besides the paths on which a failover depends, that is a
+// path under revalidation (migration.go), a path that is held down, and the path to a duplicated identity.
 func (w *watch) enabled() bool {
 	wanted := (w.requested || w.relayedPaths > 0) && !w.paused
 	heldDown := w.alive && !w.steady
@@ -105,9 +106,10 @@ func (w *watch) setAlive(alive bool, now time.Time) {
 
 // recordFailure computes the hold-down that begins when the path recovers.
 func (w *watch) recordFailure(now time.Time) {
+	// A path that is not steady has failed during its hold-down, so the next recovery is held down too.
 	w.damped = w.requested || w.requestedWhileBusy || !w.steady
 	if w.damped {
-		if w.steady && now.Sub(w.steadySince) >= flapWindow {
+		if w.steady && now.Sub(w.steadySince) >= flapWindow { // The path was not flapping, so the doubling starts again.
 			w.holdDown = 0
 		}
 		w.holdDown = min(max(minHoldDown, 2*w.holdDown), maxHoldDown)
@@ -128,12 +130,14 @@ func (p *Prober) Watch(peers []trust.GatewayID) {
 		watched[id] = true
 		if pe := p.peers[id]; pe != nil && !pe.watch.requested {
 			pe.watch.requested = true
+			// The first probe comes at a random time within the interval, so that the watched paths are not probed all at once.
 			if a := pe.path; a != nil && a.alive() && a.burstLeft == 0 {
 				a.due = earliest(a.due, now.Add(a.randomUpTo(pe.watchedInterval())))
 			}
 			p.schedule(pe, now)
 		}
 	}
+	// The peers of the previous set stay watched only if the new set has them.
 	for id := range p.watched {
 		if pe := p.peers[id]; pe != nil {
 			pe.watch.requested = watched[id]
