@@ -17,15 +17,16 @@ type Registry interface {
 	SameOrganisation(*record.Record) bool
 }
 
-// EphemeralFilter is a Handler that refuses an ephemeral member every operation that the member does not need to run.
-// The ticket of such members is usually known to a whole CI system.
+// EphemeralFilter is a Handler that limits ephemeral members to the operations that they need in order to run. Such
+// members are trusted less, because the ticket with which they join is usually known to a whole CI system. The members
+// of the sites in Trusted are exempt.
 type EphemeralFilter struct {
 	Next     Handler
 	Self     trust.GatewayID
 	Registry Registry
 	Report   *telemetry.Reporter
-	Trusted  []string // overlay.Config.TrustEphemeral
-	Strict   bool     // overlay.Config.Strict
+	Trusted  []string // the exempt sites, as ORGANISATION/SITE or SITE; overlay.Config.TrustEphemeral
+	Strict   bool     // DNS requests are refused too; overlay.Config.Strict
 }
 
 // Handle implements Handler.
@@ -51,11 +52,12 @@ func (f EphemeralFilter) Handle(ctx context.Context, from trust.GatewayID, req R
 // permits reports whether every ephemeral member may request an operation.
 func (f EphemeralFilter) permits(op string) bool {
 	switch op {
+	// Like any gateway, the member renews its certificate, exchanges keys, checks its clock and copies conntrack entries.
 	case OpRenew, OpRotate, OpLeave, OpRenewExpired, OpEncapsulate, OpPreshare, OpTime, OpFlows:
 		return true
 	case OpPolicy, OpSigners, OpRollback: // The member enforces the ACL itself.
 		return true
-	case OpWatch, OpRegister, OpConnect, OpReachable:
+	case OpWatch, OpRegister, OpConnect, OpReachable: // The member may be a leaf, and must find its peers.
 		return true
 	case OpNames, OpResolve:
 		return !f.Strict

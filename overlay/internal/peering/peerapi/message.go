@@ -71,7 +71,7 @@ const (
 // MaxHosts is the maximum length of Request.Hosts.
 const MaxHosts = 256
 
-// Request is the wire format of all requests. Op says which fields are used.
+// Request is the wire format of all requests. Each operation uses only a few fields, and JSON omits the other fields.
 type Request struct {
 	Op     string        `json:"op"`
 	Hosts  []netip.Addr  `json:"hosts,omitempty"`
@@ -92,7 +92,8 @@ type Request struct {
 	Forwarding ForwardingQuery `json:"forwarding,omitzero"`
 }
 
-// Response is the wire format of all responses. API sets V and Error.
+// Response is the wire format of all responses. API sets V, the protocol version, and Error. The handler sets the fields
+// that its operation uses.
 type Response struct {
 	V           int    `json:"v"`
 	Error       string `json:"error,omitempty"`
@@ -119,7 +120,8 @@ type Response struct {
 	Sites   []string `json:"sites,omitempty"`   // OpWatch: the sites that have leaves, if they have changed
 }
 
-// Forwarding is what has happened in the last seconds to the traffic of one address family at a gateway.
+// Forwarding is what has happened in the last seconds to the traffic of one address family at a gateway. The gateways of
+// a site ask each other with OpForwarding, to find a gateway that answers probes but does not forward.
 type Forwarding struct {
 	Works bool `json:"works,omitempty"` // packets have passed in both directions
 	Sends bool `json:"sends,omitempty"` // packets have passed into the mesh
@@ -152,7 +154,8 @@ type TrackedFlow struct {
 	Replied bool           `json:"replied,omitempty"` // UDP only: the sender has forwarded both directions
 }
 
-// Trace is what a gateway knows about a flow to its site. Another organisation gets only Blocked.
+// Trace is what a gateway knows about a flow to its site. It answers OpTrace, OpObserve and OpObserved. A gateway of
+// another organisation gets only Blocked.
 type Trace struct {
 	Blocked bool       `json:"blocked,omitempty"` // the gateway may drop the flow or its replies
 	Checks  []string   `json:"checks,omitempty"`  // the names of the checks that have set Blocked
@@ -166,14 +169,16 @@ type Trace struct {
 	Findings []Observed `json:"findings,omitempty"`
 }
 
-// Observed is a finding about an observed flow. It has no fix, so that no peer can suggest a command.
+// Observed is a finding about an observed flow. Unlike a local finding, it has no text that says how to fix the problem,
+// so that no peer can suggest a command to the operator.
 type Observed struct {
 	Check string `json:"check"`
 	Note  bool   `json:"note,omitempty"`
 	Cause string `json:"cause"`
 }
 
-// Cell is an overlay.MatrixCell with its destination, a gateway or a host.
+// Cell is the state of the path from the answering gateway to one destination, which is a gateway or a host. It is the
+// wire form of overlay.MatrixCell.
 type Cell struct {
 	Gateway string        `json:"gateway,omitempty"` // the gateway's ID
 	Host    netip.Addr    `json:"host,omitzero"`
@@ -183,7 +188,7 @@ type Cell struct {
 	Loss    *float64      `json:"loss,omitempty"` // since 0.3.0
 }
 
-// ImpairRequest is overlay.ImpairRequest.
+// ImpairRequest is the argument of OpImpair, and the wire form of overlay.ImpairRequest.
 type ImpairRequest struct {
 	Impairments []Impairment  `json:"impairments,omitempty"`
 	For         time.Duration `json:"forNanos,omitempty"`
@@ -191,7 +196,7 @@ type ImpairRequest struct {
 	All         bool          `json:"all,omitempty"`
 }
 
-// Impairment is overlay.Impairment.
+// Impairment emulates a WAN link for the traffic between From and To. It is the wire form of overlay.Impairment.
 type Impairment struct {
 	From    string      `json:"from,omitempty"`
 	To      string      `json:"to"`
@@ -199,7 +204,7 @@ type Impairment struct {
 	Control bool        `json:"control,omitempty"`
 }
 
-// ImpairmentStatus is overlay.ImpairmentStatus.
+// ImpairmentStatus is an impairment in force, with its counters. It is the wire form of overlay.ImpairmentStatus.
 type ImpairmentStatus struct {
 	Impairment
 	By       string        `json:"by"`
@@ -209,7 +214,7 @@ type ImpairmentStatus struct {
 	Overflow uint64        `json:"overflow"`
 }
 
-// Flow is overlay.Flow.
+// Flow is the traffic that a request asks about. It is the wire form of overlay.Flow.
 type Flow struct {
 	From     netip.Addr `json:"from"`
 	To       netip.Addr `json:"to"`
@@ -217,7 +222,7 @@ type Flow struct {
 	Port     uint16     `json:"port,omitempty"`
 }
 
-// Verdict is overlay.Verdict.
+// Verdict says whether the ACL allows a flow, and by which rule. It is the wire form of overlay.Verdict.
 type Verdict struct {
 	Allow        bool   `json:"allow"`
 	Line         int    `json:"line,omitempty"`

@@ -1,5 +1,18 @@
 // Package peerapi is the RPC between gateways: one JSON request and one response on an authenticated stream
 // (docs/dev/protocol.md, section 4). Other components implement the operations.
+//
+// # Terms
+//
+//	record            a gateway's signed announcement of its certificate, keys, endpoints and routes
+//	issuer            a gateway that issues the certificates of an organisation
+//	delegation        the intermediate CA certificate of an issuer's key
+//	grant             a prefix or role that a certificate gives to a gateway
+//	ledger            the state that the issuers of an organisation replicate among themselves
+//	signer list       the issuing keys that may sign an organisation's ACL, and the issuing keys that are revoked
+//	ephemeral member  a gateway that is a member only while it runs, such as a CI job
+//	leaf              an ephemeral member that connects on demand, with the help of its home gateways (package leaves)
+//	attached peer     a router or phone that connects to a gateway by OpenVPN or plain WireGuard
+//	impairment        an emulated WAN property of a link, such as delay or loss (package wanemu)
 package peerapi
 
 import (
@@ -20,7 +33,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
 )
 
-// Timeout is how long a peer has to answer an ordinary request. A slower peer shows as unknown in the matrix of paths.
+// Timeout is how long a peer has to answer an ordinary request. In the matrix of the paths between all gateways
+// (package measure), the row of a slower peer shows as unknown.
 const Timeout = 2 * time.Second
 
 const (
@@ -55,8 +69,8 @@ type API struct{ cfg Config }
 // New returns an API.
 func New(cfg Config) *API { return &API{cfg} }
 
-// Ask sends a request to a peer and returns its response. If the connection turns out to be outdated, it sends the
-// request once more, so handlers must tolerate a repeated request.
+// Ask sends a request to a peer and returns its response. If the connection turns out to be outdated (stream.Retryable),
+// Ask sends the request once more, so handlers must tolerate a repeated request.
 func (a *API) Ask(ctx context.Context, id trust.GatewayID, req Request) (Response, error) {
 	resp, err := a.askOnce(ctx, id, req)
 	if stream.Retryable(err) {
@@ -65,6 +79,7 @@ func (a *API) Ask(ctx context.Context, id trust.GatewayID, req Request) (Respons
 	return resp, err
 }
 
+// askOnce opens a stream, writes the request as one frame, and reads the response as one frame.
 func (a *API) askOnce(ctx context.Context, id trust.GatewayID, req Request) (Response, error) {
 	conn, err := a.cfg.Streams.OpenStream(ctx, id, stream.TypeAPI)
 	if err != nil {
@@ -94,6 +109,7 @@ func (a *API) askOnce(ctx context.Context, id trust.GatewayID, req Request) (Res
 		return Response{}, &ResponseError{reason: err.Error()}
 	}
 	if resp.Error != "" {
+		// The peer chooses the text, so the text is cut and quoted before it reaches a log or a terminal.
 		return Response{}, &ResponseError{
 			reason:    fmt.Sprintf("%.300q", resp.Error),
 			unknownOp: strings.Contains(resp.Error, errUnknownOp.Error()),
@@ -160,8 +176,9 @@ func (a *API) Serve(ctx context.Context, from trust.GatewayID, conn net.Conn) {
 	}
 }
 
-// Handle passes a request to the Handler, and counts unknown operations. Besides Serve, it is called for a request of
-// this gateway itself, and for a request of an authenticated peer that has arrived on another type of stream.
+// Handle passes a request to the Handler, and counts unknown operations. Serve calls Handle for each request of a peer.
+// Call Handle directly for a request of this gateway itself, or for a request of an authenticated peer that has arrived
+// on another type of stream.
 func (a *API) Handle(ctx context.Context, from trust.GatewayID, req Request, resp *Response) error {
 	err := a.cfg.Handler.Handle(ctx, from, req, resp)
 	if errors.Is(err, errUnknownOp) {
