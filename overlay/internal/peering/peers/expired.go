@@ -11,12 +11,17 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 )
 
+// A member that is switched off for long cannot renew its certificate in time. It may still renew the expired certificate
+// within state.RenewalGrace. The Registry therefore moves the last record of such a member from the book to the list of
+// Expired, and keeps the record there until the member is back or the grace period is over.
+
 // MaxExpired bounds the records of Expired to the number of gateways that one delegation may have running. The records
 // that expired last are kept.
 const MaxExpired = 2048
 
 // Expired returns the last records of the members whose certificates have expired and can still be renewed, sorted
-// by ByName. They give no access: introductions go to their endpoints, and a recovery keeps these members.
+// by ByName. The records give no access. They only provide endpoints for introductions, and tell a recovery which members
+// to keep.
 func (g *Registry) Expired() []*record.Record { return g.updateExpired(nil) }
 
 // updateExpired adds more records to the list of Expired, and returns the list. It drops the members that were renewed,
@@ -31,10 +36,12 @@ func (g *Registry) updateExpired(more []*record.Record) []*record.Record {
 	nameOf := func(r *record.Record) name { return name{r.Chain.Delegation.Organisation, r.Chain.Certificate.Gateway} }
 	taken := make(map[name]bool) // the names that a current member or a later expired record has
 	now := g.self.Now()
+	// A revoked member does not hold its name, unless that member is this gateway.
 	for _, r := range g.book.All() {
 		taken[nameOf(r)] = r.ID == g.self.ID || !g.Revoked(r.Chain)
 	}
 	all := slices.Concat(g.expired, more)
+	// The latest expiry comes first, so that the latest record of a name wins, and the oldest records exceed MaxExpired.
 	slices.SortFunc(all, func(a, b *record.Record) int {
 		return b.Chain.Certificate.NotAfter.Compare(a.Chain.Certificate.NotAfter)
 	})
@@ -78,6 +85,7 @@ func (g *Registry) loadExpired() error {
 		if err != nil || !g.hasExpired(r, now) {
 			return false
 		}
+		// The certificate has expired, so the record is verified at the start of the validity.
 		if r, err = record.Verify(g.self.Root, raw, r.Chain.Certificate.NotBefore); err == nil {
 			expired = append(expired, r)
 		}

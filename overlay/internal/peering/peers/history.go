@@ -21,6 +21,13 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
 )
 
+// The Registry drops the record of a former member sooner or later. The history remembers each gateway by name until 31
+// days after the gateway was last a member, for three purposes:
+//
+//   - The audit log names only the organisations, issuers, prefixes and domains that are new (remember).
+//   - The prefixes of former members are still known as prefixes of the mesh (OnceGranted, History).
+//   - A name stays bound to the organisation that has had it (ResolveHost).
+
 const (
 	fileHistory = "history"
 	// seenInterval is how often Member.Seen is updated, and so how often an idle gateway writes the history.
@@ -54,8 +61,7 @@ type memberName struct {
 	Gateway      string `json:"gateway"` // NAME-* for all ephemeral members NAME-1, NAME-2 and so on
 }
 
-// history has the members of the last 31 days. It tells which organisations, issuers and prefixes are new, which
-// prefixes belonged to former members, and which organisation a name has meant.
+// history has the members of the last 31 days.
 type history struct {
 	mu            sync.Mutex // guards all below
 	members       map[memberName]*Member
@@ -155,6 +161,7 @@ func (g *Registry) remember(r *record.Record, audit bool) {
 	if r.Issues && !bytes.Equal(before.IssuingKey, next.IssuingKey) {
 		g.report.Audit(telemetry.Issuer, c.Gateway, c.Site, "was appointed an issuer of %s; its ID is %s", organisation, r.ID)
 	}
+	// The address of an ephemeral member is not audited.
 	ephemeralWithAddress := c.Ephemeral && c.Address.IsValid()
 	if added := cidr.Without(next.Prefixes, before.Prefixes); len(added) > 0 && !ephemeralWithAddress {
 		g.report.Audit(telemetry.Prefix, c.Gateway, c.Site, "an issuer of %s has granted it %v", organisation, added)
@@ -200,7 +207,7 @@ func latestPrefixes(before, next []netip.Prefix) []netip.Prefix {
 }
 
 // put stores a member, and returns its previous entry, whether its organisation had an entry, and whether the oldest
-// member had to make room.
+// member had to make room. If only Seen has changed, put replaces the entry once in seenInterval, to save writes.
 func (h *history) put(next Member) (before Member, knownOrganisation, evicted bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -234,7 +241,7 @@ func (h *history) put(next Member) (before Member, knownOrganisation, evicted bo
 func (h *history) expire(now time.Time) (unsaved bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	clear(h.organisations)
+	clear(h.organisations) // The loop fills the set again from the members that remain.
 	for name, m := range h.members {
 		if now.Sub(m.Seen).Abs() > historyKept {
 			delete(h.members, name)

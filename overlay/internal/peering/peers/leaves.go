@@ -11,8 +11,9 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
-// The records of leaves are in a directory of their own, which is kept in memory only. The other methods of a Registry
-// see a leaf only between Activate and Deactivate, so that no pass over all members grows with the directory.
+// The records of leaves are in a directory of their own, which is kept in memory only. When a session with a leaf opens,
+// Activate copies the leaf's record into the book of the gateways, and Deactivate drops the copy when the session ends.
+// The other methods of a Registry see only such active leaves, so that no pass over all members grows with the directory.
 
 // Directory returns the records of leaves. The caller must not change it; Offer adds to it.
 func (g *Registry) Directory() *record.Book { return g.directory }

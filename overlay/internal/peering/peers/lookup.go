@@ -26,10 +26,10 @@ func (g *Registry) Len() int { return g.book.Len() }
 // Size returns the number of gateways. Leaves do not count.
 func (g *Registry) Size() int { return g.book.Size() }
 
-// Running returns how many gateways of d's organisation answer probes.
+// Running returns how many gateways of the organisation of a delegation answer probes.
 func (g *Registry) Running(d *trust.Delegation) int { return g.book.Running(d) }
 
-// Supersedes reports whether r takes the place of another gateway with its name.
+// Supersedes reports whether the gateway of r replaces the gateway of other, which has the same name.
 func (g *Registry) Supersedes(r, other *record.Record) bool { return g.book.Supersedes(r, other) }
 
 // Draw returns up to n random other gateways for which fits is true. Draw returns no leaves.
@@ -69,7 +69,7 @@ func (g *Registry) Metered(id trust.GatewayID) bool {
 	return metered(id) || metered(g.self.ID)
 }
 
-// Scale is loop.Scale for the size of this mesh.
+// Scale lengthens the interval of a pass over all gateways in a large mesh, so that the CPU cost does not grow with the mesh.
 func (g *Registry) Scale(d time.Duration) time.Duration { return loop.Scale(d, g.book.Len()) }
 
 // IsMember reports whether a record is valid now, is not revoked, and does not say that its gateway has left.
@@ -84,8 +84,9 @@ func (g *Registry) Members() []*record.Record {
 	return records
 }
 
-// Resolve returns the gateways that an ID, a gateway name or a site name means. Names of this gateway's
-// organisation come first, so that another organisation cannot capture them.
+// Resolve returns the gateways that an ID, a gateway name or a site name means. An ID wins over a name, and a gateway
+// name wins over a site name. Names of this gateway's organisation come first, so that another organisation cannot
+// capture them. A name that only several other organisations have is an error.
 func (g *Registry) Resolve(name string) (out []trust.GatewayID, _ error) {
 	all := g.Members()
 	if i := slices.IndexFunc(all, func(r *record.Record) bool { return r.ID.String() == name }); i >= 0 {
@@ -112,10 +113,12 @@ func (g *Registry) Resolve(name string) (out []trust.GatewayID, _ error) {
 	return out, nil
 }
 
-// ResolveHost is Resolve for the host of a connection. No operator checks the result, so ResolveHost leaves out a
-// gateway of another organisation in two cases:
+// ResolveHost is Resolve for the host that a program dials. No operator checks the result, so another organisation could
+// attract the connection by taking the name. Unless name is an ID, ResolveHost therefore leaves out a gateway of another
+// organisation in two cases:
 //   - The history has the name under a different organisation. A name thus stays bound to its organisation.
-//   - strict is set, and the name is a gateway name. Unlike the names of sites, gateway names are not limited to a prefix.
+//   - strict is set, and the name is a gateway name. A delegation can limit the site names of an organisation to a prefix,
+//     but cannot limit its gateway names.
 func (g *Registry) ResolveHost(name string, strict bool) []*record.Record {
 	var out []*record.Record
 	ids, _ := g.Resolve(name) // An unknown or ambiguous name gives an empty result.
@@ -168,7 +171,8 @@ func (g *Registry) SameOrganisation(r *record.Record) bool {
 	return r.Chain.Delegation.SameOrganisation(g.self.Chain().Delegation)
 }
 
-// IsIssuer reports whether a gateway is a current issuer of any organisation.
+// IsIssuer reports whether a gateway is a current issuer of any organisation: its delegation is of the current epoch, and
+// neither its certificate nor its issuing key is revoked.
 func (g *Registry) IsIssuer(r *record.Record) bool {
 	return r.Issues && r.Chain.Delegation.Epoch == g.self.Root.Epoch() && !g.Revoked(r.Chain) && !g.KeyRevoked(r.Chain.Delegation)
 }

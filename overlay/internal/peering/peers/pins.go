@@ -54,6 +54,7 @@ func (g *Registry) LimitSigners(listed []trust.GatewayID, strict bool) {
 	stored := s.list
 	s.list = nil
 	s.limited = strict || len(listed) > 0
+	// A listed issuer keeps the ID and the keys that followSigner has learnt in earlier runs.
 	for _, id := range listed {
 		next := signer{Listed: id.String(), ID: id.String()}
 		if i := slices.IndexFunc(stored, func(old signer) bool { return old.Listed == next.Listed }); i >= 0 {
@@ -72,6 +73,7 @@ func (g *Registry) LimitSigners(listed []trust.GatewayID, strict bool) {
 		g.savePinsLocked()
 	}
 	s.mu.Unlock()
+	// A new pin has only an ID or only a key. The records that are known already supply the rest.
 	for _, r := range g.book.All() {
 		g.followSigner(r)
 	}
@@ -128,8 +130,9 @@ func (g *Registry) savePinsLocked() {
 	_ = g.self.SaveOrRetry(state.File{Name: state.FileSigners, Data: b}) // The status warns until the file is written.
 }
 
-// maySign reports whether this gateway accepts the ACLs that the key of a delegation signs.
-// The signer list of a document takes the place of the issuers that strict has pinned. policySigners narrows that list.
+// maySign reports whether this gateway accepts the ACLs that the key of a delegation signs. The signer list must not
+// exclude the key, and the pins must permit the key. There is one exception: if the organisation has a document, its
+// signer list takes the place of the issuers that strict has pinned. policySigners applies even then.
 func (g *Registry) maySign(d *trust.Delegation) bool {
 	list := g.SignerList()
 	if list.Excludes(d.IssuingKey()) {
@@ -169,9 +172,11 @@ func (g *Registry) pinsPermit(d *trust.Delegation) bool {
 	return !g.pins.limited || slices.ContainsFunc(g.pins.list, func(s signer) bool { return s.has(d.Key[:]) })
 }
 
-// checkSigner returns an error if the signer of the new ACL p may not replace the current ACL have. An issuer that the
-// pins do not permit may still sign the text of the current ACL again, as every issuer does after a recovery or the
-// revocation of a key.
+// checkSigner returns an error if the signer of the new ACL p may not replace the current ACL have. The signer must pass
+// maySign, and an old release must not replace a document with an ACL that lacks the boundary.
+//
+// An issuer that the pins do not permit may still sign the text of the current ACL again, as every issuer does after a
+// recovery or the revocation of a key.
 func (g *Registry) checkSigner(p, have *Policy) error {
 	if g.Disowned(p) {
 		return fmt.Errorf("the policy is signed by %s, whose key is revoked or is %w; to consent to a takeover, list the ID of that issuer in policySigners", p.By, trust.ErrNotSigner)
@@ -188,6 +193,7 @@ func (g *Registry) checkSigner(p, have *Policy) error {
 	if sameText && (p.Time.Equal(have.Time) || g.Disowned(have)) {
 		return nil
 	}
+	// The ACL is refused. The error names the issuer if the issuer is known.
 	for _, r := range g.Issuers() {
 		if r.Chain.Delegation.Key == p.Delegation.Key {
 			return fmt.Errorf("the policy is signed by %s, which may not sign it here; if it may, list its ID %s in policySigners", r.Chain.Certificate.Gateway, r.ID)

@@ -19,6 +19,12 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 )
 
+// A gateway enforces its local rules, then the signed ACL of its organisation, and then the denials of strict (Rules).
+//
+// The gateway fails closed: it must not allow a connection only because the current ACL has not arrived. Each record
+// advertises the stamp of its gateway's ACL, so a gateway can tell that its own ACL is outdated (PolicyMissing). Until
+// the current ACL arrives, SignedRules denies new connections.
+
 const (
 	// PolicyTransit is how long a running gateway keeps enforcing its ACL after an issuer has signed the next ACL, so that
 	// an ordinary change refuses no connection that both ACLs allow.
@@ -31,7 +37,7 @@ type Policy struct {
 	Source   string            // Text as the operator wrote it
 	Sites    map[string]string // policy.File.Sites
 	Rules    []policy.Rule     // with the default verdict
-	Boundary *policy.Boundary  // nil without a document
+	Boundary *policy.Boundary  // the default verdict and the imports; nil without a document
 	Conflict string            // describes the concurrent version that this version has replaced in this run, if any
 	lost     lostPolicy        // a later ACL that this gateway has had and lost
 }
@@ -63,7 +69,7 @@ func (g *Registry) SetLocalPolicy(rules []policy.Rule, strict bool) {
 	g.policy.local.Store(local)
 }
 
-// StrictRules returns the last rules of a strict gateway of this organisation.
+// StrictRules returns the rules that a strict gateway of this organisation puts last. They deny all other organisations.
 func (g *Registry) StrictRules() []policy.Rule {
 	return policy.DenyOthers(g.OwnOrganisation(), "the gateway is strict")
 }
@@ -92,7 +98,7 @@ func (g *Registry) LocalPolicyCapabilities() record.Capabilities {
 func (g *Registry) Boundary() *policy.Boundary {
 	p := g.Policy()
 	if p.Raw == nil && (g.policy.awaited || g.self.Awaits(state.FileSignerLists)) {
-		return &policy.Boundary{Deny: true, Imports: []policy.Import{}}
+		return &policy.Boundary{Deny: true, Imports: []policy.Import{}} // An empty list imports nothing; nil would import all.
 	}
 	return p.Boundary
 }
@@ -138,9 +144,11 @@ func (g *Registry) Enforces(stamp trust.PolicyStamp) bool {
 // PolicyPending is the text of the rule that denies everything until the ACL has arrived. Peers read it in verdicts.
 const PolicyPending = "the policy has not arrived yet"
 
-// SignedRules returns the rules of the organisation. While PolicyMissing returns an error, these rules deny all new
-// connections, and established connections keep the verdicts of the previous ACL. If that ACL is lost, they deny
-// everything that the lost ACL may have denied.
+// SignedRules returns the rules of the organisation. While PolicyMissing returns an error, the result has denials:
+//   - If the current ACL has yet to arrive, the rules deny all new connections. Established connections keep the verdicts
+//     of the previous ACL.
+//   - If this gateway has had an ACL and has lost it, the rules deny everything that the lost ACL may have denied, even
+//     on established connections.
 func (g *Registry) SignedRules() []policy.Rule {
 	have := g.Policy()
 	err := g.PolicyMissing()
@@ -148,6 +156,7 @@ func (g *Registry) SignedRules() []policy.Rule {
 	case err == nil:
 		return have.Rules
 	case have.lost.Stamp != trust.PolicyStamp{}, errors.Is(err, errPolicyDamaged):
+		// A Rule denies unless Allow is set, and its zero fields match any inbound connection. DNS needs a rule of its own.
 		denials := []policy.Rule{{Text: PolicyPending}, {Text: PolicyPending, To: policy.Who{DNS: true}}}
 		if !have.lost.AllowsOutbound {
 			denials = append(denials, policy.Rule{Text: PolicyPending, Outbound: true})
@@ -175,7 +184,7 @@ func (g *Registry) WithLocalRules(signed []policy.Rule) []policy.Rule {
 			members = append(members, g.PolicyMember(site.MemberOf(r)))
 		}
 		self := policy.Member{Organisation: g.OwnOrganisation(), Site: g.self.Certificate().Site}
-		before = policy.Narrow(before, signed, self, members)
+		before = policy.Narrow(before, signed, self, members) // The local rules keep only what the signed rules allow too.
 	}
 	return slices.Concat(before, signed, local.after)
 }
@@ -198,7 +207,7 @@ func (g *Registry) PolicyMember(m site.Member) policy.Member {
 			}
 		}
 	}
-	if m.Exit != 0 {
+	if m.Exit != 0 { // The member is an exit to the internet. Private addresses and its own grants may be at its site instead.
 		out.NotInternet = cidr.Normalize(slices.Concat(site.Private, m.Granted))
 	}
 	return out
@@ -224,9 +233,12 @@ func (g *Registry) PolicyMissing() error {
 	return g.policyMissingByRecords(have)
 }
 
-// policyMissingByRecords is the part of PolicyMissing that compares have with the ACLs that the records advertise. Any
-// member can advertise any version, so a member that is no permitted issuer counts only while this gateway knows neither
-// an ACL nor such an issuer.
+// policyMissingByRecords is the part of PolicyMissing that compares have with the ACLs that the records advertise.
+//
+// Any member can advertise any stamp, so normally only the issuers that may sign the ACL count. A gateway that has no ACL
+// and knows no such issuer has two further reasons to wait:
+//   - Another member of its organisation advertises an ACL.
+//   - It knows only gateways of other organisations, and so cannot tell whether its own organisation has an ACL.
 func (g *Registry) policyMissingByRecords(have *Policy) error {
 	var knowsIssuer, knowsOwnGateway, knowsForeignGateway bool
 	var holder *record.Record // a member of this organisation that has an ACL, while this gateway has none
@@ -258,7 +270,8 @@ func (g *Registry) policyMissingByRecords(have *Policy) error {
 }
 
 // replacesRules reports whether an issuer has a later ACL with other rules that this gateway should have by now.
-// An issuer that was downgraded to 0.4.0 can sign only an ACL that checkSigner refuses.
+// If the organisation has a document, an issuer that was downgraded to 0.4.0 does not count. Such an issuer can sign
+// only an ACL that checkSigner refuses, so this gateway would wait for ever.
 func (g *Registry) replacesRules(issuer *record.Record, have *Policy) bool {
 	isDowngraded := have.Boundary != nil && g.SignerList().HasDocument() && issuer.Capabilities&record.FollowsDocument == 0
 	isOther := issuer.Policy.After(have.Stamp) && !issuer.Policy.SameText(have.Stamp)
@@ -277,7 +290,8 @@ func (g *Registry) OfferPolicy(raw []byte) error { return g.acceptPolicy(raw, fa
 // StorePolicy is OfferPolicy for an ACL that an operator has just set. The ACL takes effect only if the write succeeds.
 func (g *Registry) StorePolicy(raw []byte) error { return g.acceptPolicy(raw, true) }
 
-// acceptPolicy implements OfferPolicy, or StorePolicy if storeFirst is set.
+// acceptPolicy implements OfferPolicy, or StorePolicy if storeFirst is set. The new ACL must be of the current epoch, and
+// must pass checkSigner. It must also be later than the current ACL, unless the current ACL is Disowned.
 func (g *Registry) acceptPolicy(raw []byte, storeFirst bool) error {
 	p, err := g.verifyPolicy(raw)
 	if err != nil {
@@ -292,6 +306,7 @@ func (g *Registry) acceptPolicy(raw []byte, storeFirst bool) error {
 	case oldEpoch, !isLater && !g.Disowned(have):
 		return fmt.Errorf("an old policy, of %s", formatTime(p.Time))
 	case g.missedByRecovery(have, p) && !g.Disowned(have):
+		// p has the higher stamp only because it was signed again in the new epoch. Its rules are older than the current rules.
 		return fmt.Errorf("an old policy, of %s: a recovery has missed that of %s", formatTime(p.Time), formatTime(have.Time))
 	}
 	if err := g.checkSigner(p, g.Policy()); err != nil {
@@ -319,7 +334,8 @@ func (g *Registry) acceptPolicy(raw []byte, storeFirst bool) error {
 }
 
 // MissedPolicy returns the ACL in raw, and true, if a recovery has missed that ACL and an issuer may sign it again.
-// A recovery replaces the root CA key, and misses an ACL of the old epoch that is later than the ACL that it keeps.
+// A recovery signs the ACL that it knows again, under the new root CA key. If another gateway has a later ACL of the old
+// epoch, the recovery has missed that later ACL. The missed ACL counts only while its epoch is still honoured.
 func (g *Registry) MissedPolicy(raw []byte) (trust.Policy, bool) {
 	p, err := g.verifyPolicy(raw)
 	if err != nil || !g.maySign(p.Delegation) {
@@ -331,12 +347,13 @@ func (g *Registry) MissedPolicy(raw []byte) (trust.Policy, bool) {
 	return p.Policy, true
 }
 
-// missedByRecovery reports whether a recovery has kept the ACL kept in place of the later ACL p. An ACL whose key was
-// declared stolen does not count as missed.
+// missedByRecovery reports whether p is an ACL of an old epoch that a recovery has missed: the recovery has signed the
+// older ACL kept again instead. An ACL whose key was declared stolen does not count as missed.
 func (g *Registry) missedByRecovery(p, kept *Policy) bool {
 	if !g.self.Root.MissedPolicy(p.Stamp, kept.Stamp) {
 		return false
 	}
+	// Revoked needs a whole chain, so the delegation of p is paired with this gateway's own certificate.
 	return !g.Revoked(trust.Chain{Delegation: p.Delegation, Certificate: g.self.Certificate()})
 }
 

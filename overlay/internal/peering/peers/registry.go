@@ -1,10 +1,33 @@
 // Package peers holds what this gateway knows about the other members. Registry has the verified records, revocations
 // and ACL. Table has the state of each peer in this run: whether the peer answers probes, on which path, with which key.
 //
-// An issuer is a gateway that issues the certificates of an organisation and can sign the organisation's ACL, which is
-// also called the policy. A document is the form of the ACL that meshd apply signs; it adds a default verdict and
-// imports. An organisation with a document has a replicated signer list, which names the issuing keys that may sign
-// (signerlists.go). The configuration of a gateway can limit the signers further with pins (pins.go).
+// # Terms
+//
+//	record            a member's signed announcement of its certificate, keys, endpoints and routes, and of its ACL's stamp
+//	book              a record.Book, which keeps the newest valid record of each member
+//	grant             a prefix or domain that a certificate gives to a gateway
+//	issuer            a gateway that issues the certificates of an organisation, and can sign the organisation's ACL
+//	delegation        the intermediate CA certificate of an issuer's issuing key; it names the organisation
+//	founder           the gateway that created the mesh; its organisation has no name in certificates
+//	recovery, epoch   a recovery replaces the root CA key, and so begins a new epoch
+//	policy            the ACL of an organisation
+//	stamp             the epoch, time and hash of an ACL, which identify and order its versions
+//	document          the form of the ACL that meshd apply signs; it adds a boundary
+//	boundary          the default verdict for other organisations, and the imports: the routes and domains accepted from them
+//	signer list       the replicated list of the issuing keys that may sign a document, or are revoked (signerlists.go)
+//	pins              the further limits that the configuration of a gateway puts on the signers (pins.go)
+//	strict            a setting that pins the signers, and denies other organisations what no rule allows
+//	ephemeral member  a gateway that is a member only while it runs, such as a CI job
+//	leaf              an ephemeral member that connects on demand, with the help of its home gateways (package leaves)
+//	standalone        not connected to the networks of its site
+//	attached peer     a router or phone that connects to a gateway by OpenVPN or plain WireGuard
+//	peer keys         the revocations and readmissions of the keys of a gateway's attached peers
+//	introduction      the exchange in which a gateway presents its own record to a gateway that may not know it
+//
+// # Stored state
+//
+// Most damaged files do not stop the gateway: state.Identity.Tolerate notes the damage, and loading goes on without the
+// file. If peers can supply the content again, Identity.Awaits is true for the file until Identity.Restored is called.
 package peers
 
 import (
@@ -47,7 +70,7 @@ type RegistryListener interface {
 	OwnRecordSeen(*record.Record)
 	// GatewayRemoved reports a gateway whose certificate was revoked or has expired.
 	GatewayRemoved(trust.GatewayID)
-	// WakeWatchers reports new revocations and CA epochs, after GatewayRemoved for the gateways that they affect.
+	// RevocationsAdded reports new revocations and CA epochs, after GatewayRemoved for the gateways that they affect.
 	RevocationsAdded([][]byte)
 	// SignersChanged reports a new version of a signer list, after GatewayRemoved for the gateways that it revokes.
 	SignersChanged()
@@ -170,12 +193,12 @@ func (g *Registry) Save() error {
 		}
 	}
 	g.saved.Store(&saved)
-	g.expiredSaved.Store(int64(len(expired))) // Both notes may precede the write, because the caller repeats a failed write.
+	g.expiredSaved.Store(int64(len(expired))) // Both fields may be set before the write, because the caller repeats a failed write.
 	return errors.Join(g.FlushRevocations(), state.SaveList(g.self.Store, state.FileRecords, raws), g.saveHistory())
 }
 
-// ChangesMembership reports whether an accepted record must survive a crash: a permanent member has joined, has left, or
-// has another certificate or other prefixes than at the last Save.
+// ChangesMembership reports whether an accepted record must survive a crash, and so needs a Save. That is so if, since
+// the last Save, a permanent member has joined, has left, or has got another certificate or other prefixes.
 func (g *Registry) ChangesMembership(r *record.Record) bool {
 	certificate := r.Chain.Certificate
 	if certificate.Ephemeral {
@@ -259,14 +282,14 @@ func (g *Registry) handleVerdict(verdict record.Verdict, r *record.Record, err e
 	case record.Accepted:
 		g.report.Log.Debug("record accepted", "peer", r.Chain.Certificate.Gateway, "order", r.Order(), "from", string(from))
 		g.accept(r, from)
-	case record.Conflict:
+	case record.Conflict: // The gateway has signed two records with one sequence number, and r is the record that the book keeps.
 		c := r.Chain.Certificate
 		g.report.Emit(telemetry.Event{Kind: telemetry.Refused, Gateway: c.Gateway, Site: c.Site, Text: "two records with one sequence number"})
 		g.accept(r, from)
 	case record.Limited:
 		g.deferred.Fire()
 		g.report.Refuse(r.Chain.Certificate.Gateway, "its records come too fast; the newest waits")
-	case record.OwnAhead:
+	case record.OwnAhead: // An earlier run of this gateway signed r, which may show state that this gateway has lost.
 		g.noteOwnPolicy(r)
 		g.MergePeerKeys(r.PeerKeys)
 		g.listener.OwnRecordSeen(r)
@@ -283,7 +306,8 @@ func (g *Registry) accept(r *record.Record, from Source) {
 	if r.Leaf() {
 		g.listener.LeafAccepted(r)
 	} else if r.ID != g.self.ID {
-		g.remember(r, from != FromDisk)
+		audit := from != FromDisk // A stored record is no news.
+		g.remember(r, audit)
 		g.followSigner(r)
 		g.rollbacks.observe(r)
 		g.listener.RecordAccepted(r, from)
@@ -317,6 +341,7 @@ func (g *Registry) Expire() (unsaved bool) {
 	}
 	g.directory.Expire(now)
 	g.revocations.Expire(now)
+	// The remaining gateways are still members, so remember refreshes their entries in the history, without an audit.
 	for _, r := range g.book.All() {
 		g.resendArchivedRevocations(r)
 		if r.ID != g.self.ID {

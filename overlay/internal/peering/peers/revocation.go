@@ -12,6 +12,16 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
 )
 
+// A certificate is revoked if any of three sources says so:
+//
+//   - Registry.revocations has the signed revocations that the gateways replicate.
+//   - Registry.archive has the revocations that stay in force here, but are not replicated. These are the expired
+//     revocations of identities, whose certificates could otherwise still be renewed within state.RenewalGrace, and the
+//     revocations that a revoked issuing key has signed.
+//   - The signer list of the certificate's organisation can revoke the issuing key (signerlists.go).
+//
+// New epochs of the root CA arrive in the same lists as revocations.
+
 // Revoked reports whether a certificate is revoked.
 func (g *Registry) Revoked(chain trust.Chain) bool {
 	return g.revocations.Revoked(chain) || g.archive.Revoked(chain) || g.SignerListOf(chain.Delegation).Revokes(chain)
@@ -22,7 +32,8 @@ func (g *Registry) RevocationsAgainst(chain trust.Chain) [][]byte {
 	return append(g.revocations.Against(chain), g.archive.Against(chain)...)
 }
 
-// RevokedUntil reports whether the revocation of a target under d lasts for as long as a certificate that expires at end.
+// RevokedUntil reports whether a target is revoked under the delegation d, and the revocation lasts at least as long as a
+// certificate that expires at end.
 func (g *Registry) RevokedUntil(d *trust.Delegation, kind trust.RevocationKind, target []byte, end time.Time) bool {
 	return g.revocations.Outlasts(d, kind, target, end)
 }
@@ -38,7 +49,7 @@ func (g *Registry) ExpiredRevocationsUnder(d *trust.Delegation) []*trust.Revocat
 }
 
 // resendArchivedRevocations sends the archived revocations of a member to the mesh if the member has a valid certificate
-// even so. An issuer has then forgotten those revocations.
+// in spite of them. The issuer of that certificate must have forgotten the revocations.
 func (g *Registry) resendArchivedRevocations(r *record.Record) {
 	if g.archive.Revoked(r.Chain) && !g.revocations.Revoked(r.Chain) && r.ValidAt(g.self.Now()) {
 		g.listener.RevocationsAdded(g.archive.Against(r.Chain))
@@ -122,7 +133,7 @@ func (g *Registry) FlushRevocations() error {
 	return g.self.Flush()
 }
 
-// saveRevocations stores the revocations and epochs. After an error the journal keeps trying.
+// saveRevocations stores the revocations and epochs, and the archive if it has changed. A failed write is retried later.
 func (g *Registry) saveRevocations() error {
 	g.revocationsSaveMu.Lock()
 	defer g.revocationsSaveMu.Unlock()
@@ -134,6 +145,7 @@ func (g *Registry) saveRevocations() error {
 	return g.self.SaveOrRetry(files...)
 }
 
+// loadRevocations reads the archived and the replicated revocations of the last run.
 func (g *Registry) loadRevocations() error {
 	if err := g.loadRevocationFile(state.FileExpiredRevocations); err != nil {
 		return err
@@ -142,6 +154,7 @@ func (g *Registry) loadRevocations() error {
 	return g.loadRevocationFile(state.FileRevocations)
 }
 
+// loadRevocationFile verifies and adds the entries of one file, up to the first invalid entry.
 func (g *Registry) loadRevocationFile(name string) error {
 	raws, err := state.LoadList(g.self.Store, name)
 	for _, raw := range raws {

@@ -53,7 +53,8 @@ func (b *rollbacks) expire(book *record.Book) {
 	maps.DeleteFunc(b.pending, gone)
 }
 
-// RolledBack returns, for each gateway that has gone back to an older ACL or older peer keys, its last record before that.
+// RolledBack returns one record for each gateway that has gone back to an older ACL or older peer keys: the last record
+// that the gateway signed before the rollback.
 func (g *Registry) RolledBack() []*record.Record {
 	g.rollbacks.mu.Lock()
 	defer g.rollbacks.mu.Unlock()
@@ -73,6 +74,7 @@ func (g *Registry) RollbackReported(id trust.GatewayID) {
 func (g *Registry) OfferEarlierRecord(raw []byte) error {
 	r, err := record.Decode(raw)
 	if err == nil {
+		// The certificate may have expired by now, so the record is verified at the start of the validity.
 		r, err = record.Verify(g.self.Root, raw, r.Chain.Certificate.NotBefore)
 	}
 	switch {

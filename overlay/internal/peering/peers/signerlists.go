@@ -18,7 +18,10 @@ import (
 
 // The signer list of an organisation names the issuing keys that may sign its document, and the issuing keys that are
 // revoked. The list is the union of signed versions. Every gateway keeps the versions of all organisations, and passes
-// them to its peers. docs/dev/protocol.md, "Signer list", has the rules for accepting a version.
+// them to its peers. A version is the whole list, as one issuing key has signed it.
+//
+// A gateway accepts a version whose key is a signer already. trustsOutsider has the cases in which another key may sign,
+// and a revoked key never may. docs/dev/protocol.md, "Signer list", specifies the rules.
 
 // maxSignerBytes limits the stored versions of one organisation, so that a stolen key cannot fill every disk.
 const maxSignerBytes = 2 << 20
@@ -45,9 +48,9 @@ func (l *signerLog) with(v *trust.SignerVersion) *signerLog {
 	return next
 }
 
-// needs reports whether a version is worth storing. That is so if the version changes a list, or if it is the first
-// version of its key, because the pins of a peer may accept only that key. The first version of a key with signers
-// and the first without signers both count.
+// needs reports whether a version is worth storing. That is so if the version changes a list. The first version of each
+// key is stored even if it changes nothing, because the pins of a peer may accept only that key. A key has two such
+// first versions: the first that names signers, and the first that names none.
 func (l *signerLog) needs(v *trust.SignerVersion) bool {
 	list := l.lists[v.Delegation.Organisation]
 	if list.Merge(v.List).Digest() != list.Digest() {
@@ -95,7 +98,8 @@ func (g *Registry) KeyRevoked(d *trust.Delegation) bool {
 // SignerVersions returns the accepted versions of all organisations, in the order for OfferSigners.
 func (g *Registry) SignerVersions() [][]byte { return g.signerLists.current.Load().raws() }
 
-// SignerDigests returns the digests for this gateway's record.
+// SignerDigests returns the digests of the signer lists for this gateway's record. A peer with other digests requests
+// the versions.
 func (g *Registry) SignerDigests() record.SignerDigests {
 	lists := g.signerLists.current.Load().lists
 	if len(lists) == 0 {
@@ -164,6 +168,7 @@ func (g *Registry) storeSigners(v *trust.SignerVersion) (before, after *signerLo
 	g.signerLists.mu.Lock()
 	defer g.signerLists.mu.Unlock()
 	before = g.signerLists.current.Load()
+	// This gateway has signed the version itself, so the key is trusted even if the key is not in the list.
 	if err := before.admit(v, true); err != nil || !before.needs(v) {
 		return before, before, err
 	}
@@ -203,6 +208,7 @@ func (g *Registry) admit(log *signerLog, v *trust.SignerVersion) error {
 }
 
 // trustsOutsider reports whether this gateway accepts a version even if the version's key is not in the signer list.
+// list is the current signer list of the version's organisation.
 func (g *Registry) trustsOutsider(list trust.SignerList, v *trust.SignerVersion) bool {
 	d := v.Delegation
 	otherOrganisation := !d.SameOrganisation(g.self.Chain().Delegation)
@@ -215,6 +221,7 @@ func (g *Registry) trustsOutsider(list trust.SignerList, v *trust.SignerVersion)
 	case !list.HasDocument(): // The version names the first signers.
 		return d.Epoch == g.self.Root.Epoch() && g.pinsPermit(d)
 	}
+	// The key takes over a document that has other signers. The operator consents by naming the issuer in policySigners.
 	return g.isListed(d)
 }
 
@@ -222,8 +229,8 @@ func (g *Registry) organisationName(d *trust.Delegation) string {
 	return cmp.Or(d.Organisation, g.self.Root.Genesis.Name)
 }
 
-// enforceSigners acts on the versions that after has in addition to before. It writes them to the audit log, stops
-// replicating the revocations of revoked keys, and removes the gateways whose certificates the new lists revoke.
+// enforceSigners acts on the versions that were accepted between the logs before and after. It writes them to the audit
+// log, stops replicating the revocations that revoked keys have signed, and removes the gateways that are newly revoked.
 func (g *Registry) enforceSigners(before, after *signerLog) {
 	if before == after {
 		return
@@ -245,7 +252,7 @@ func (g *Registry) enforceSigners(before, after *signerLog) {
 	g.listener.SignersChanged()
 }
 
-// auditSigners writes to the audit log what a version changes in the list before.
+// auditSigners writes to the audit log how the version v changes a signer list. before is the list without v.
 func (g *Registry) auditSigners(before trust.SignerList, v *trust.SignerVersion) {
 	organisation := g.organisationName(v.Delegation)
 	by := v.Delegation.Key[:]

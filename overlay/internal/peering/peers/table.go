@@ -24,6 +24,10 @@ const filePeers = "peers"
 
 // Table is the state of every peer in this run. The registry, the prober and the UDP port update the Table (update.go),
 // and the Table tells the prober and the port which peers exist. Safe for concurrent use.
+//
+// A record only claims endpoints and keys. An endpoint or a key is validated once the peer has answered the challenge of
+// a probe at that endpoint, or under that key. A path that has failed can be in hold-down after it answers again: the
+// peer is then alive, but not yet steady.
 type Table struct {
 	self     *state.Identity
 	report   *telemetry.Reporter
@@ -145,6 +149,7 @@ func (t *Table) Save() error {
 }
 
 // HasUnsavedEndpoint reports whether a permanent peer answers at an endpoint that this gateway would not know after a crash.
+// Such an endpoint is neither in the last Save of the Table nor in the peer's stored record.
 func (t *Table) HasUnsavedEndpoint(id trust.GatewayID) bool {
 	t.mu.Lock()
 	endpoint := t.validated[id]
@@ -184,6 +189,7 @@ func (t *Table) States(records []*record.Record, buf []State) []State {
 		out[i].Steady = p.steady
 		out[i].Returning = p.returning
 		out[i].Since = p.since
+		// The device gets the newest key that the peer has proved to hold. Without such a key, Validated stays false.
 		for _, key := range [...]trust.ExchangeKey{r.WireGuard, r.PreviousWireGuard} {
 			if slices.Contains(p.keys, key) {
 				out[i].Key = key
@@ -244,9 +250,11 @@ func (t *Table) Incomplete() bool {
 // suspicionPause is how long further suspicions about a peer are duplicates. Probing it takes three to four seconds.
 const suspicionPause = 5 * time.Second
 
-// Suspect records a report that a peer is down, and returns whether to pass the report on. That is so if the report is
-// no duplicate, and the peer's liveness here equals alive. Pass false for this gateway's own report, and true for a
-// received report, which is news only while the peer still counts as alive here.
+// Suspect records a report that a peer is down, and returns whether to pass the report on to other gateways. A report
+// within suspicionPause of the last report is a duplicate, and is not passed on.
+//
+// alive is the state that the peer must have here for the report to count. Pass false for this gateway's own report.
+// Pass true for a received report, which is news only while the peer still counts as alive here.
 func (t *Table) Suspect(id trust.GatewayID, alive bool) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -53,6 +53,7 @@ func (t *Table) Set(r *record.Record) {
 		p = &peer{}
 		t.peers[r.ID] = p
 	}
+	// A validated WireGuard key counts only while the record lists the key.
 	p.keys = slices.DeleteFunc(p.keys, func(k trust.ExchangeKey) bool { return k != r.WireGuard && k != r.PreviousWireGuard })
 	pathMTU := p.mtu
 	newKey := p.validated && !slices.Contains(p.keys, r.WireGuard)
@@ -126,6 +127,7 @@ func (t *Table) PathChanged(id trust.GatewayID, to path.Path, ok bool) {
 		t.mu.Unlock()
 		return
 	}
+	// Compare the new path with the stored state under the lock. The port and the listener are called after the unlock.
 	alive := ok && to.Alive
 	steady := ok && to.Steady
 	direct := ok && to.Via.IsDirect()
@@ -137,7 +139,7 @@ func (t *Table) PathChanged(id trust.GatewayID, to path.Path, ok bool) {
 	affectsRoutes := p.steady != steady || newMTU
 	p.alive = alive
 	p.steady = steady
-	p.returning = alive && !steady && (p.returning || !wasAlive)
+	p.returning = alive && !steady && (p.returning || !wasAlive) // The hold-down has lasted ever since the peer came back.
 	if ok {
 		p.validated = true
 		p.relay = to.Relay
@@ -165,6 +167,7 @@ func (t *Table) PathChanged(id trust.GatewayID, to path.Path, ok bool) {
 	if firstAnswer && !r.Leaf() {
 		t.listener.PeerReached()
 	}
+	// At most one event is reported: the peer is up, the peer is down, or the path has moved.
 	switch {
 	case alive && !wasAlive && !t.listener.InDevice(id): // The reconciler calls ReportUp once it has added the peer.
 		t.listener.PeersChanged(false)
@@ -175,7 +178,7 @@ func (t *Table) PathChanged(id trust.GatewayID, to path.Path, ok bool) {
 	case !alive && wasAlive:
 		e := t.emit(telemetry.PeerDown, r, to)
 		level := slog.LevelWarn
-		if t.registry.Intermittent(r) {
+		if t.registry.Intermittent(r) { // A laptop or an ephemeral member may be down without a fault.
 			level = slog.LevelInfo
 		}
 		t.report.Log.Log(context.Background(), level, "peer does not answer", "peer", e.Gateway, "site", e.Site, "path", e.Path)

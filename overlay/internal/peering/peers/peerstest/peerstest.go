@@ -21,7 +21,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
 )
 
-// Local is gateway gw-one of site one with the grant 10.1.0.0/16. It has no sockets and no goroutines.
+// Local is the gateway under test, with a real Registry and Table, and with fakes that record their calls. It has no
+// sockets and no goroutines.
 type Local struct {
 	CA       *statetest.CA
 	Gateway  *statetest.Gateway
@@ -34,7 +35,7 @@ type Local struct {
 	Now      func() time.Time // the wall clock from the next Restart on; nil means time.Now
 }
 
-// New returns the gateway of a new mesh.
+// New returns gateway gw-one of site one in a new mesh. Its certificate grants the prefix 10.1.0.0/16.
 func New() *Local {
 	ca := statetest.NewCA()
 	return Open(ca, ca.Gateway("gw-one", "one", "10.1.0.0/16"))
