@@ -302,7 +302,8 @@ func (a *attacker) oversize(ctx context.Context, peers []*record.Record) {
 	nested := []byte{messageUser}
 	// A compound message is its type, the number of parts, the length of each part in two bytes, and the parts.
 	for range 200 {
-		nested = append([]byte{messageCompound, 1, 0, byte(len(nested))}, nested...)
+		header := binary.BigEndian.AppendUint16([]byte{messageCompound, 1}, uint16(len(nested)))
+		nested = append(header, nested...)
 	}
 	_ = a.inside.SendGossip(a.randomPeer(peers), nested[:min(len(nested), maxGossipPacket)])
 }
