@@ -11,6 +11,8 @@
 // If the keys differ all the same, handshakes fail, and the peers negotiate again. If the last response was lost and
 // streams stay down, one side alternates between the keys that the other side may have, while the other side keeps its
 // key. Failing handshakes therefore never return a pair to a key that both have replaced, nor to having no key.
+//
+// A peer's record is its signed announcement, which lists its capabilities. A run is the life of one process of a peer.
 package psk
 
 import (
@@ -39,14 +41,14 @@ import (
 const (
 	keyLifetime = 24 * time.Hour
 	interval    = time.Second // mean time between two passes over all peers
-	// burst is how many negotiations one pass starts, and how many idle peers are served before idleInterval applies.
+	// burst is the most negotiations that one pass starts. It is also the burst size of the rate limit for idle peers.
 	burst = 16
 	// idleInterval is the time between two negotiations with idle peers. Each costs a connection.
 	idleInterval = time.Minute
 	// idleBytes is the traffic below which a peer counts as idle. The handshakes after a start take fewer bytes.
 	idleBytes = 2 << 10
-	// activeFor is how long after a reported packet the counters of a peer are read. The port reports one packet after
-	// each probe, and a path in use is probed every 25 s at most.
+	// activeFor is how long a peer counts as active after a call of Used. The UDP port (link.Port) reports only the first
+	// packet after each probe, and a path in use is probed at least every 25 s.
 	activeFor = 30 * time.Second
 	// rekeyTimeout is how long WireGuard waits for a handshake (WireGuard paper, section 6.1). A handshake that
 	// completes later than this after a key was installed has used that key.
@@ -76,6 +78,9 @@ type Config struct {
 }
 
 // Service negotiates and renews the keys. Safe for concurrent use.
+//
+// Normally the side with the smaller ID initiates: after the first handshake, and then once in each keyLifetime. Idle
+// peers are served at a limited rate. A side that is uncertain whether both have the same key initiates whatever its ID.
 type Service struct {
 	cfg      Config
 	lastUsed sync.Map // the time of the last call of Used, by gateway ID; not under mu, because the device calls Used
@@ -110,6 +115,7 @@ func (p *peer) protects(handshake time.Time) bool {
 	if p == nil {
 		return false
 	}
+	// Once a handshake has used a key, the pair keeps having a key, so p.used decides for all later handshakes.
 	afterFirstKey := !p.firstInstalled.IsZero() && handshake.After(p.firstInstalled.Add(rekeyTimeout))
 	return p.used || afterFirstKey
 }
@@ -131,7 +137,8 @@ func (s *Service) Forget(id trust.GatewayID) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if p := s.peers[id]; p != nil {
-		s.peers[id] = &peer{uncertain: p.uncertain || !p.firstInstalled.IsZero(), retryAt: time.Now().Add(interval)}
+		peerMayHaveKey := p.uncertain || !p.firstInstalled.IsZero()
+		s.peers[id] = &peer{uncertain: peerMayHaveKey, retryAt: time.Now().Add(interval)}
 		_ = s.cfg.Device.Preshare(id, [32]byte{}) // the next negotiation overwrites it in any case
 	}
 }
@@ -162,6 +169,7 @@ func (s *Service) OnHandshakeFailure(id trust.GatewayID) {
 		s.cfg.Report.Count("quantum.resynced")
 	}
 	if len(p.alternatives) > 0 && now.Sub(p.tried) >= tryFor {
+		// Rotate the keys: the first alternative goes into the device, and the device's key goes to the end of the list.
 		previous := p.key
 		if err := s.setKeyLocked(id, p, p.alternatives[0]); err == nil { // After an error, the next call tries again.
 			p.alternatives = append(p.alternatives[1:], previous)
@@ -186,7 +194,7 @@ func (s *Service) Run(ctx context.Context) error {
 	idle := rate.NewLimiter(rate.Every(idleInterval), burst)
 	for s.cfg.Device != nil && s.cfg.Activity.Sleep(ctx, loop.Coarse(s.cfg.Registry.Scale(interval/2+rand.N(interval)))) {
 		s.prune()
-		stats := sync.OnceValue(s.cfg.Device.Stats)
+		stats := sync.OnceValue(s.cfg.Device.Stats) // A pass reads the counters at most once, and only if it needs them.
 		started := 0
 		for _, r := range s.candidates() {
 			if started == burst {
@@ -213,7 +221,8 @@ func (s *Service) candidates() []*record.Record {
 	return records
 }
 
-// prune drops the state of members that have had no record for a while, because leaves come and go all the time.
+// prune drops the state of members that have neither a record nor a key, forgottenFor after Forget. Without prune the
+// map would keep growing, because leaves (members that connect on demand) come and go all the time.
 func (s *Service) prune() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -229,6 +238,9 @@ func (s *Service) prune() {
 
 // beginIfDue marks a negotiation with a peer as begun and returns the peer's state, or returns nil if none is due.
 // This side initiates if it is uncertain of the key, or if isRenewalDueLocked says so.
+// beginIfDue also follows up on the last negotiation: it forces handshakes until a handshake has used the key, and
+// drops the alternative keys after a successful handshake.
+//
 // stats returns the device's counters, and idle is the rate limit of negotiations with idle peers.
 func (s *Service) beginIfDue(r *record.Record, stats func() map[trust.ExchangeKey]wgdev.PeerStats, idle *rate.Limiter) *peer {
 	s.mu.Lock()
@@ -276,6 +288,7 @@ func (s *Service) isRenewalDueLocked(
 	if counters.LastHandshake.IsZero() {
 		return false // A new key would disturb the first handshake.
 	}
+	// A peer with traffic gets its key at once. An idle peer needs a token.
 	return counters.Rx+counters.Tx >= idleBytes || idle.Allow()
 }
 
@@ -338,7 +351,7 @@ func (s *Service) HandleEncapsulate(_ context.Context, from trust.GatewayID, req
 	defer s.mu.Unlock()
 	p := s.peerLocked(from)
 	if p.initiating {
-		return errUnexpected
+		return errUnexpected // Two negotiations at the same time could leave the two sides with different keys.
 	}
 	p.pending = new(s.derive(shared, req.Object, ciphertext))
 	resp.Object = ciphertext
@@ -358,15 +371,15 @@ func (s *Service) HandlePreshare(_ context.Context, from trust.GatewayID, req pe
 	if err := s.installLocked(from, *p.pending); err != nil {
 		return err
 	}
-	// An initiator of an older release that misses the response keeps its previous key, and never tries the new key.
-	// This side must then be the one that alternates.
+	// An initiator of an older release, which lacks record.ReportsDefects, keeps its previous key if it misses the
+	// response, and never tries the new key. This side must then alternate between the two keys.
 	if r, ok := s.cfg.Registry.Get(from); ok && r.Capabilities&record.ReportsDefects == 0 {
 		p.alternatives = [][32]byte{before}
 	}
 	return nil
 }
 
-// installLocked installs a negotiated key. If the device refuses the key, the peer is left uncertain.
+// installLocked installs a negotiated key. If the device refuses the key, this side becomes uncertain and negotiates again.
 func (s *Service) installLocked(id trust.GatewayID, key [32]byte) error {
 	p := s.peers[id]
 	err := s.setKeyLocked(id, p, key)
