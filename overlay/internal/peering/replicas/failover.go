@@ -1,5 +1,9 @@
 // Package replicas resets a program's TCP connections to a replica that is down while another replica is up. The
 // network stack of a killed program sends no reset, so its clients would otherwise retransmit for a quarter of an hour.
+//
+// A program is a member of the mesh with a network stack in its own process. Replicas are the interchangeable members
+// that the name of their site stands for (leaves.IsReplica). For example, a program dials the site "db" and reaches the
+// member db-1. If db-1 dies while db-2 answers, the connection is reset, so that the program can dial "db" again.
 package replicas
 
 import (
@@ -57,9 +61,9 @@ func New(cfg Config) *Failover {
 	return &Failover{cfg: cfg, due: loop.NewTrigger(), names: make(map[string]bool)}
 }
 
-// Resolved is called when the program has dialled or looked up a name with these members. If the name stands for replicas,
-// the Failover watches the name. A program that only uses the names or addresses of single members does not treat the
-// members as interchangeable, so its connections are left alone.
+// Resolved is called when the program has dialled or looked up a name, with the members that the name means. If the name
+// stands for replicas, the Failover watches the name. A program that only uses the names or addresses of single members
+// does not treat the members as interchangeable, so its connections are left alone.
 func (f *Failover) Resolved(name string, members []*record.Record) {
 	if f.cfg.Stack == nil || !slices.ContainsFunc(members, func(r *record.Record) bool { return leaves.IsReplica(r, name) }) {
 		return
@@ -98,10 +102,10 @@ func (f *Failover) pass(ctx context.Context) (found bool) {
 	names := slices.Collect(maps.Keys(f.names))
 	f.mu.Unlock()
 	outbound := sync.OnceValue(func() []netip.Addr { return f.cfg.Stack.Outbound() }) // Stack is nil only without names
-	unused := func(r *record.Record) bool { return !slices.ContainsFunc(outbound(), r.HasAddress) }
+	hasNoConnection := func(r *record.Record) bool { return !slices.ContainsFunc(outbound(), r.HasAddress) }
 	var wg sync.WaitGroup
 	for _, name := range names {
-		down := slices.DeleteFunc(f.replicas(name, leaves.Down), unused)
+		down := slices.DeleteFunc(f.replicas(name, leaves.Down), hasNoConnection)
 		if len(down) > 0 {
 			found = true
 			wg.Go(func() { f.failOver(ctx, name, down) })
@@ -111,8 +115,9 @@ func (f *Failover) pass(ctx context.Context) (found bool) {
 	return found
 }
 
-// failOver resets the connections to the replicas that stay silent after another replica has answered. That order
-// keeps all connections through an outage of this member's own uplink.
+// failOver first checks that another replica answers, and then probes the replicas in down once more. It resets the
+// connections to each replica that stays silent. If this member's own uplink has failed, no replica answers, and so all
+// connections are kept.
 func (f *Failover) failOver(ctx context.Context, name string, down []*record.Record) {
 	if !f.anotherAnswers(ctx, name) {
 		return
@@ -142,7 +147,7 @@ func (f *Failover) anotherAnswers(ctx context.Context, name string) bool {
 		return false
 	}
 	return slices.ContainsFunc(f.replicas(name, leaves.Up), func(r *record.Record) bool {
-		p, _ := f.cfg.Prober.Path(r.ID) // Without a path, Validated is the zero time.
+		p, _ := f.cfg.Prober.Path(r.ID) // p.Validated is the time of the last reply, or the zero time without a path.
 		return !p.Validated.Before(began)
 	})
 }
