@@ -24,9 +24,9 @@ const (
 	// stays lost, and costs one summary of about 100 bytes.
 	interval = loops * 5 * time.Second
 
-	// A new partner costs a handshake, many times the cost of an exchange that finds no difference; a small mesh
-	// mostly has the connection already. So a loop keeps its partner for one exchange per gatewaysPerReuse
-	// gateways, but for maxReuse at most, because that partner may withhold records.
+	// A new partner costs a handshake, which is many times the cost of an exchange that finds no difference. In a small
+	// mesh, the connection mostly exists already. So the larger the mesh, the longer a loop keeps its partner: on average
+	// for one exchange per gatewaysPerReuse gateways. maxReuse caps that average, because a partner may withhold records.
 	gatewaysPerReuse = 10
 	maxReuse         = 18
 
@@ -128,8 +128,9 @@ func (e *AntiEntropy) sync(ctx context.Context, peer trust.GatewayID) ([]trust.G
 	return wanted, nil
 }
 
-// Deliver returns when a peer has the newest record of this gateway. An exchange ends once the record is sent, and
-// the peer's rate limit may defer it for a second, so only a further exchange confirms it.
+// Deliver returns nil when a peer has the newest record of this gateway. It repeats the exchange until the peer does not
+// request that record. One exchange is no proof: it ends once the record is sent, and the peer's rate limit may defer
+// the record for a second.
 func (e *AntiEntropy) Deliver(ctx context.Context, peer trust.GatewayID) error {
 	const maxTries, pauseStep = 5, 250 * time.Millisecond
 	for try := range maxTries {
@@ -175,7 +176,7 @@ func (e *AntiEntropy) takeQuota(id trust.GatewayID, n int) int {
 	return n
 }
 
-// Forget drops the quota and the warning of a gateway that is no longer a peer.
+// Forget drops the quota of a gateway that is no longer a peer, and clears the warning that sendDigest may have set for it.
 func (e *AntiEntropy) Forget(id trust.GatewayID) {
 	e.cfg.Report.Warn(digestCause(id), "")
 	e.mu.Lock()
@@ -183,7 +184,7 @@ func (e *AntiEntropy) Forget(id trust.GatewayID) {
 	delete(e.quotas, id)
 }
 
-// Run opens exchanges until ctx ends. Partners come from the registry, whatever memberlist's view is.
+// Run opens exchanges until ctx ends. Partners come from the registry, and not from the member list of gossip.
 func (e *AntiEntropy) Run(ctx context.Context) error {
 	if e.cfg.Self.Certificate().Leaf { // The home gateways of a leaf tell the leaf when to sync.
 		return nil
@@ -199,8 +200,10 @@ func (e *AntiEntropy) Run(ctx context.Context) error {
 	return nil
 }
 
-// loop opens an exchange after each pause and each Trigger, until ctx ends. In a small mesh, a Trigger causes
-// exchanges with triggerPartners new partners.
+// loop opens an exchange after each pause and each Trigger, until ctx ends.
+//
+// A periodic exchange has one partner, which is not metered; runMetered serves a metered gateway. After a Trigger, any
+// live peer may be a partner: a small mesh draws triggerPartners new partners, and a large mesh uses one partner.
 func (e *AntiEntropy) loop(ctx context.Context) {
 	registry := e.cfg.Registry
 	unmetered := func(id trust.GatewayID) bool { return !registry.Metered(id) && e.alive(id) }
@@ -231,7 +234,7 @@ func (e *AntiEntropy) loop(ctx context.Context) {
 			}
 		}
 		if !e.syncAll(ctx, partners) {
-			reuses = 0
+			reuses = 0 // After a failure, the next exchange gets a new partner.
 		}
 		reuses--
 	}

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"math/rand/v2"
-	"net/netip"
 	"slices"
 	"time"
 
@@ -22,8 +21,8 @@ const (
 	// maxRevocations is how many revocations are broadcast at a time. More arrive only at a gateway that is catching
 	// up, and anti-entropy delivers them to any peer that lacks them.
 	maxRevocations = 16
-	// Records from disk or anti-entropy are forwarded at this rate. Many arrive at once only at a gateway that is
-	// catching up, and its peers have them already.
+	// Records from disk or anti-entropy are forwarded at bulkRate a second. Many such records arrive at once only at a
+	// gateway that is catching up, and its peers have those records already.
 	bulkRate, bulkBurst = 1, 64
 )
 
@@ -34,7 +33,7 @@ const (
 // follows from a suspicion: a false one costs probes and small messages. Safe for concurrent use.
 type Broadcaster struct {
 	cfg  Config
-	bulk *rate.Limiter
+	bulk *rate.Limiter // limits the broadcasts of correctSender, and of records from disk or anti-entropy
 }
 
 // NewBroadcaster returns a Broadcaster.
@@ -51,7 +50,7 @@ func (b *Broadcaster) Receive(from trust.GatewayID, payload []byte) {
 		if err := b.cfg.Registry.MergeRevocations([][]byte{payload}); err != nil {
 			b.cfg.Report.Log.Debug("revocation refused", "err", err)
 		}
-	default:
+	default: // Any other payload must be a record.
 		r, err := b.cfg.Registry.Offer(payload, peers.FromGossip) // The registry counts the records that it refuses.
 		if err == nil && r.ID == from {
 			b.correctSender(r, payload)
@@ -113,18 +112,19 @@ func (b *Broadcaster) send(payload []byte, key string) {
 }
 
 // receiveSuspicion probes the suspect and forwards the suspicion, if the suspect still counts as alive here.
-// A suspicion that names its reporter is the report of a standby, and goes to receiveStandbyReport instead.
+// A suspicion that names its reporter is a standby report, and goes to receiveStandbyReport instead. A standby is a
+// further gateway of the suspect's site, which would take over the suspect's routes.
 func (b *Broadcaster) receiveSuspicion(from trust.GatewayID, payload []byte) {
 	id, reporter, err := trust.DecodeStandbyReport(payload)
 	isStandbyReport := reporter != trust.GatewayID{}
 	switch {
 	case err != nil:
 		b.cfg.Report.Count("suspicion.format")
-	case !isStandbyReport && b.cfg.Registry.OnDemand(from):
+	case !isStandbyReport && b.cfg.Registry.OnDemand(from): // The sender or this member is a leaf, and leaves do not gossip.
 		b.cfg.Report.Count("suspicion.leaf")
 	case isStandbyReport:
 		b.receiveStandbyReport(from, reporter, id)
-	case b.cfg.Peers.Suspect(id, true):
+	case b.cfg.Peers.Suspect(id, true): // The suspect counts as alive here, and the report is no duplicate.
 		b.cfg.Report.Count("suspicion.news")
 		b.cfg.Prober.OnSuspicion(id)
 		b.send(payload, "suspicion "+id.String())
@@ -148,8 +148,9 @@ func (b *Broadcaster) receiveStandbyReport(from, reporter, id trust.GatewayID) {
 // rejoinInterval is the mean time between two comparisons of memberlist's members with the results of probes.
 const rejoinInterval = 2 * time.Second
 
-// Run repairs memberlist's view until ctx ends, because memberlist never heals a partition by itself. Each pass
-// joins one peer that answers probes but is no member, and probes one member that does not answer.
+// Run repairs the view of memberlist, the library behind gossip, until ctx ends. memberlist never heals a partition by
+// itself. Each pass joins one peer that answers probes but is not in the member list. It also probes one peer that is
+// in the member list but does not answer.
 func (b *Broadcaster) Run(ctx context.Context) error {
 	if b.cfg.Self.Certificate().Leaf {
 		return nil
@@ -162,6 +163,8 @@ func (b *Broadcaster) Run(ctx context.Context) error {
 		var absent, down []trust.GatewayID
 		size := Crowd{b.cfg.Registry, b.cfg.Peers}.Size()
 		for id, alive := range b.cfg.Peers.All() {
+			// A large mesh is divided into cells, and a gateway joins only the gateways of its own cell (gossip.Near).
+			// Leaves are not joined, and metered peers get no extra probes.
 			switch {
 			case alive && !members[id] && gossip.Near(b.cfg.Self.ID, id, size) && !b.cfg.Registry.OnDemand(id):
 				absent = append(absent, id)
@@ -180,36 +183,4 @@ func (b *Broadcaster) Run(ctx context.Context) error {
 		}
 	}
 	return nil
-}
-
-// Crowd implements gossip.Crowd: it tells gossip how large the mesh is and picks the recipients of broadcasts.
-type Crowd struct {
-	Registry *peers.Registry
-	Peers    *peers.Table
-}
-
-// Size returns the number of gateways of a large mesh, and 0 for a small one.
-func (c Crowd) Size() int {
-	if !c.Registry.Large() {
-		return 0
-	}
-	return c.Registry.Size()
-}
-
-// Addr is gossip.Config.Addr: it returns the overlay address of a gateway. The result is false if either side is a leaf,
-// because a gateway's memberlist knows no leaves, and a leaf's memberlist knows no other member.
-func (c Crowd) Addr(id trust.GatewayID) (netip.Addr, bool) {
-	if c.Registry.OnDemand(id) {
-		return netip.Addr{}, false
-	}
-	return c.Registry.OverlayAddr(id)
-}
-
-// Draw returns up to n random peers that answer probes.
-func (c Crowd) Draw(n int) []trust.GatewayID { return c.Registry.Draw(n, c.Peers.Alive) }
-
-// Monitored is gossip.Config.Monitored: it reports whether the detection of a live peer's failure is left to the probes.
-// Probes find a failure sooner than memberlist does, except in a large mesh. There, only metered peers are left to the probes.
-func (c Crowd) Monitored(id trust.GatewayID) bool {
-	return c.Peers.Alive(id) && (!c.Registry.Large() || c.Registry.Metered(id))
 }

@@ -12,8 +12,15 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/wire"
 )
 
-// A digest lists the version of each record. Before a long digest, the two sides compare checksums of buckets of records,
-// grouped by the first byte of the gateway ID. The digest then lists only the buckets that differ.
+// The initiator of an exchange sends its digest, from which the responder learns which records differ. A long digest
+// has mostly entries that both sides agree on, so the initiator shortens it first:
+//
+//  1. The initiator groups the entries into 256 buckets by the first byte of the gateway ID, and sends a checksum of each.
+//  2. The responder answers with the set of buckets whose checksums differ from its own.
+//  3. The initiator sends only the entries of those buckets.
+//
+// A short digest, and any digest for a peer without the capability record.ComparesDigests, is sent without these steps.
+
 const (
 	// digestEntrySize is gateway ID ‖ generation ‖ sequence ‖ 16 bytes of hash.
 	digestEntrySize = 16 + 8 + 8 + 16
@@ -21,7 +28,7 @@ const (
 	// few bytes for their round trip.
 	checksumsAbove = 2 * buckets * checksumSize / digestEntrySize
 	maxDigest      = 4 << 20                                   // bytes in a digest message
-	maxWant        = (maxMessage - 1) / len(trust.GatewayID{}) // IDs in a want message
+	maxWant        = (maxMessage - 1) / len(trust.GatewayID{}) // IDs in a want message, which requests records
 
 	// MaxCompared is how many records one exchange compares at most, and MaxComparedWithOld how many if the peer lacks
 	// the capability record.ComparesDigests.
@@ -35,7 +42,8 @@ type bucketSet [buckets / 8]byte
 func (s *bucketSet) add(n int)                   { s[n/8] |= 0x80 >> (n % 8) }
 func (s *bucketSet) has(id trust.GatewayID) bool { return s[id[0]/8]&(0x80>>(id[0]%8)) != 0 }
 
-// checksums returns the start of the SHA-256 of each bucket of a digest that is sorted by ID.
+// checksums returns the concatenated checksums of all buckets of a digest that is sorted by ID. A checksum is the first
+// checksumSize bytes of the SHA-256 of the bucket's encoded entries.
 func checksums(digest []record.DigestEntry) []byte {
 	sums := make([]byte, 0, buckets*checksumSize)
 	for n := range buckets {
@@ -97,7 +105,8 @@ func digestCause(id trust.GatewayID) string { return "anti-entropy/" + id.Short(
 func (x *exchange) receiveDigest() (send []*record.Record, want []trust.GatewayID, _ error) {
 	var differing *bucketSet // nil: the digest has all buckets
 	b, err := wire.ReadFrame(x.in, maxDigest)
-	if err == nil && len(b) == 1+buckets*checksumSize && b[0] == kindChecksums {
+	isChecksums := err == nil && len(b) == 1+buckets*checksumSize && b[0] == kindChecksums
+	if isChecksums {
 		differing = new(bucketSet)
 		mine, theirs := checksums(x.records.Digest()), b[1:]
 		for n := range buckets {

@@ -17,14 +17,14 @@ import (
 
 // The kinds of anti-entropy messages (docs/dev/protocol.md, section 4).
 const (
-	kindSummary     = 1
-	kindDigest      = 2
-	kindRecords     = 3
-	kindWant        = 4
-	kindRevocations = 5
-	kindBuckets     = 6
-	kindChecksums   = 7
-	kindDiffering   = 8
+	kindSummary     = 1 // the result of AntiEntropy.Summary
+	kindDigest      = 2 // the versions of the initiator's records
+	kindRecords     = 3 // a batch of records; an empty batch is the last
+	kindWant        = 4 // the IDs of the records that the responder requests
+	kindRevocations = 5 // CA epochs and revocations
+	kindBuckets     = 6 // checksums of groups of revocations, which save sending the equal groups
+	kindChecksums   = 7 // checksums of groups of digest entries, which save sending the equal groups
+	kindDiffering   = 8 // the answer to kindChecksums: the groups that differ
 )
 
 const (
@@ -166,7 +166,8 @@ func atMost[T any](x *exchange, list []T, n int) []T {
 // sendRecords sends records in batches, and then an empty message. It starts at a random record, so that a new gateway
 // that syncs with several peers has all records when each peer has sent a part.
 func (x *exchange) sendRecords(records []*record.Record) error {
-	records = atMost(x, records, x.entropy.takeQuota(x.peer, len(records)))
+	withinQuota := x.entropy.takeQuota(x.peer, len(records))
+	records = atMost(x, records, withinQuota)
 	size := 0
 	for i, r := range records {
 		size += len(r.Raw)

@@ -11,6 +11,11 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 )
 
+// A gateway whose store has lost revocations opens no tunnel, because any peer may be revoked. It fetches the
+// revocations from its peers, but cannot rely on just any peer: a revoked peer would hide its own revocation.
+// A peer counts as confirmed once an exchange with that peer brings no new revocation. The restore ends when enough
+// peers are confirmed (see sufficient).
+
 const (
 	// restorePause is the pause between two rounds of RestoreRevocations.
 	restorePause = time.Second
@@ -43,7 +48,9 @@ func (e *AntiEntropy) RestoreRevocations(ctx context.Context) bool {
 }
 
 // hasRevocationsOf runs an exchange with a peer, and reports whether this gateway already had all of the peer's revocations.
-// If the signer lists were lost too, they must also agree with the peer's.
+//
+// The store may also have lost the signer lists, of which each organisation has its own. Then this gateway's lists must
+// match the digests in the peer's record too: either all lists, or the list of an organisation that both belong to.
 func (e *AntiEntropy) hasRevocationsOf(ctx context.Context, id trust.GatewayID) bool {
 	registry := e.cfg.Registry
 	before := registry.RevocationSummary()
@@ -58,13 +65,20 @@ func (e *AntiEntropy) hasRevocationsOf(ctx context.Context, id trust.GatewayID) 
 		return true
 	}
 	ours := registry.SignerDigests()
-	// This gateway's pins may refuse a version of another organisation that the peer has accepted.
+	// The own list is enough, because the keys that this gateway has pinned may refuse a version of another
+	// organisation's list that the peer has accepted.
 	sameOwnList := ours != record.SignerDigests{} && registry.SameOrganisation(r) && r.Signers.Own == ours.Own
 	return r.Signers.All == ours.All || sameOwnList
 }
 
-// sufficient reports whether the confirmed peers, those for which hasRevocationsOf was true, are together unlikely to
-// hide a revocation. A single peer may be the revoked gateway itself.
+// sufficient reports whether the confirmed peers are together unlikely to hide a revocation. At least one other gateway
+// must be confirmed, but that gateway may itself be revoked. So one of these conditions must hold too:
+//
+//   - This gateway is an issuer that still has its ledger, which lists the gateways that were removed.
+//   - All other issuers of this organisation are confirmed.
+//   - All other gateways are confirmed.
+//   - Gateways of two sites of this organisation are confirmed. Ephemeral members do not count.
+//   - This member is a leaf.
 func (e *AntiEntropy) sufficient(confirmed map[trust.GatewayID]bool) bool {
 	registry := e.cfg.Registry
 	self := e.cfg.Self
@@ -72,7 +86,7 @@ func (e *AntiEntropy) sufficient(confirmed map[trust.GatewayID]bool) bool {
 	isMissing := func(r *record.Record) bool { return !confirmed[r.ID] }
 	members := slices.DeleteFunc(registry.Members(), func(r *record.Record) bool { return isSelf(r) || r.Leaf() })
 	issuers := slices.DeleteFunc(registry.Issuers(), isSelf)
-	sources := slices.DeleteFunc(slices.Clone(members), isMissing)
+	sources := slices.DeleteFunc(slices.Clone(members), isMissing) // the confirmed gateways
 	if len(sources) == 0 {
 		return false
 	}
@@ -82,8 +96,8 @@ func (e *AntiEntropy) sufficient(confirmed map[trust.GatewayID]bool) bool {
 			ownSites[r.Chain.Certificate.Site] = true
 		}
 	}
-	// An issuer with its ledger has signed the revocations of its tombstones again at its start, so no source is a
-	// gateway that has a tombstone.
+	// The ledger has a tombstone for each removed gateway. At its start, an issuer with its ledger has signed the
+	// revocations of those gateways again, so none of them is among the sources.
 	hasLedger := self.IssuingKey() != nil && !self.Awaits(state.FileLedger)
 	allIssuers := len(issuers) > 0 && !slices.ContainsFunc(issuers, isMissing)
 	allMembers := len(sources) == len(members)

@@ -10,8 +10,12 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/wire"
 )
 
-// Revocations are compared in buckets, by the first byte of their SHA-256. A bucket's checksum is the XOR of the
-// next checksumSize bytes of those hashes.
+// An exchange avoids sending revocations that the peer has. If the summaries show equal revocations, none are sent.
+// If there are only a few revocations, all are sent. Otherwise the two sides first exchange checksums of buckets of
+// revocations, and send only the buckets that differ.
+//
+// The first byte of a revocation's SHA-256 selects its bucket. A bucket's checksum is the XOR of the next checksumSize
+// bytes of those hashes.
 const (
 	buckets      = 256
 	checksumSize = 8 // bytes in the checksum of a bucket
@@ -42,6 +46,7 @@ func bucketsOf(raws [][]byte) (content [buckets][][]byte, sums []byte) {
 func (x *exchange) compareRevocations(mine, theirs []byte) (err error) {
 	x.sameRevocations = sameRevocations(mine, theirs)
 	r, known := x.registry.Get(x.peer)
+	// The capability record.Tombstones marks the releases that understand kindBuckets.
 	peerKnowsBuckets := known && r.Capabilities&record.Tombstones != 0
 	if x.sameRevocations || !peerKnowsBuckets {
 		return nil
@@ -94,7 +99,7 @@ func (x *exchange) receiveRevocations() error {
 		if err := x.send(kindBuckets, sums); err != nil {
 			return err
 		}
-		return x.receiveRevocations()
+		return x.receiveRevocations() // The revocations follow in the next message.
 	}
 	if err != nil {
 		return err
