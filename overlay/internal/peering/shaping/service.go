@@ -56,6 +56,10 @@ type Setting struct {
 }
 
 // Service applies a Setting. The automatic rate and the warning need Run. Its methods are safe for concurrent use.
+//
+// A delay that rises while this gateway sends shows that a queue on the path is filling. So Run sends probes to each
+// peer that gets traffic, and ProbeReply measures their delay. With Setting.Auto, each reply adjusts the rate limit of
+// that peer's send queue. Without Setting.Auto, the replies only serve to warn the operator.
 type Service struct {
 	cfg     Config
 	began   time.Time    // package autorate gets all times as durations since began
@@ -70,14 +74,14 @@ type Service struct {
 
 // pathState is what is known of the path to a peer that gets traffic.
 type pathState struct {
-	key        trust.ExchangeKey // the peer's WireGuard key, which names its send queue
-	via        via.Path
+	key        trust.ExchangeKey   // the peer's WireGuard key, which names its send queue
+	via        via.Path            // the underlay path that is measured
 	controller autorate.Controller // finds the rate with Setting.Auto; its Estimator also serves detector
 	detector   autorate.Detector   // detects bufferbloat without Setting.Auto
 	pending    []pendingProbe      // oldest first
 	lastProbe  autorate.Probe      // the probe that was sent last
 	limited    time.Time           // when the rate last held packets back
-	paced      uint64              // fq.Stats.Paced when the last probe was sent
+	paced      uint64              // fq.Stats.Paced at the last probe; the counter grows when the rate holds packets back
 }
 
 // pendingProbe is a probe that awaits a reply. The reply repeats the challenge.
@@ -113,7 +117,7 @@ func (s *Service) Set(setting Setting) {
 		return
 	}
 	for key := range s.cfg.Queues.State().Peers {
-		s.cfg.Queues.SetPeerRate(key, 0)
+		s.cfg.Queues.SetPeerRate(key, 0) // no limit
 	}
 	for _, p := range s.paths {
 		// The Estimator is kept. The path's queue may be full at this moment, so a new estimate of the latency would be too high.
@@ -148,7 +152,8 @@ func (s *Service) Run(ctx context.Context) error {
 			s.clearWarningLocked()
 			s.mu.Unlock()
 		case <-s.cfg.Queues.Busy():
-			loop.Sleep(ctx, s.probe())
+			pause := s.probe()
+			loop.Sleep(ctx, pause)
 		}
 	}
 }
@@ -182,7 +187,7 @@ func (s *Service) addPending(load wgdev.Load, current path.Path) (challenge [16]
 		p = &pathState{key: load.Key, via: current.Via}
 		p.controller.Reset(now, current.RTT)
 		s.paths[load.Peer] = p
-		s.cfg.Queues.SetPeerRate(p.key, 0)
+		s.cfg.Queues.SetPeerRate(p.key, 0) // no limit
 	}
 	p.lastProbe = autorate.Probe{Sent: now, Bytes: load.Sent, Limited: load.Paced != p.paced}
 	p.paced = load.Paced
@@ -220,7 +225,7 @@ func (s *Service) ProbeReply(peer trust.GatewayID, reply link.Probe) bool {
 	}
 	probe := p.pending[i].probe
 	probe.RTT = now - probe.Sent
-	probe.Arrived = time.Duration(reply.Time) * time.Microsecond
+	probe.Arrived = time.Duration(reply.Time) * time.Microsecond // by the peer's clock
 	p.pending = slices.Delete(p.pending, 0, i+1)
 	if s.setting.Auto {
 		p.controller.Min = s.setting.Minimum
