@@ -22,6 +22,10 @@ import (
 // A program is dead if it has been silent for most of a minute, no other member reaches it, and this member's own uplink
 // works. The proof of the uplink is the answer of another member, or "port unreachable" from the program's host.
 //
+// A program that stops answering probes becomes a suspect. When the suspect is due, a check probes the program again
+// and asks other members whether they reach it. If the program is dead, its connections are reset. If the death is not
+// confirmed, the check is repeated with backoff.
+//
 // The limits let a connection end within a minute of the program's last reply, and survive an outage of 40 s.
 const (
 	// A check begins downFor after a program was found down, or silentFor after its last reply, whichever is earlier.
@@ -66,7 +70,7 @@ func (s *Service) PeerAlive(id trust.GatewayID, alive bool) {
 	defer s.mu.Unlock()
 	if !alive {
 		if r := s.records[id]; r != nil {
-			s.suspectLocked(r, p.Validated)
+			s.suspectLocked(r, p.Validated) // the time of the last reply
 		}
 		return
 	}
@@ -138,7 +142,9 @@ func (s *Service) takeDue() (due []*suspect, next time.Time) {
 	return due, next
 }
 
-// check ends the runs of the suspects that are dead. A program without connections needs no verdict.
+// check ends the runs of the suspects that are dead, and schedules another check for the other suspects. A suspect that
+// has left the mesh counts as dead without confirmation. A suspect without connections is dropped, because there is
+// nothing to reset.
 func (s *Service) check(ctx context.Context, due []*suspect) {
 	remotes := s.cfg.Connections.Remotes()
 	var connected []*suspect
@@ -213,9 +219,11 @@ func (s *Service) probe(ctx context.Context, programs []*record.Record) {
 	}
 }
 
-// confirm asks other members whether they reach the programs. answered says whether a member outside this LAN has
-// answered, which proves that the uplink works. dead[i] says that no member reaches programs[i], and that either such an
-// answer or "port unreachable" from the program's host proves the uplink.
+// confirm asks other members whether they reach the programs.
+//
+// answered says whether a member outside this LAN has answered, which proves that this member's uplink works.
+// dead[i] says that no member reaches programs[i], and that the uplink is proven. Without an answer, "port unreachable"
+// from the program's host proves the uplink.
 func (s *Service) confirm(ctx context.Context, programs []*record.Record) (dead []bool, answered bool) {
 	request := peerapi.Request{Op: peerapi.OpReachable}
 	for _, r := range programs {
@@ -256,8 +264,8 @@ func (s *Service) hostsThatRefuse(ctx context.Context, programs []*record.Record
 			return nil
 		})
 	}
-	_ = checks.Wait() // no function returns an error
-	hosts := make(map[netip.Addr]bool)
+	_ = checks.Wait()                  // no function returns an error
+	hosts := make(map[netip.Addr]bool) // true for each host that has refused at least one port
 	for i, endpoint := range endpoints {
 		hosts[endpoint.Addr()] = hosts[endpoint.Addr()] || closed[i]
 	}
@@ -304,8 +312,9 @@ func (s *Service) toAsk(programs []*record.Record) (asked []*record.Record) {
 	return append(asked, others[:min(len(others), askedMembers)]...)
 }
 
-// HandleReachable answers peerapi.OpReachable with those of the listed programs that answer here. It also probes them,
-// because the last probe of an idle path may be minutes old. The sender's next request then gets the new state.
+// HandleReachable answers peerapi.OpReachable. The request lists programs, and the response lists the programs among
+// them that answer this member's probes. HandleReachable also probes those programs, because the last probe of an idle
+// path may be minutes old. The sender's next request then gets the new state.
 func (s *Service) HandleReachable(_ context.Context, _ trust.GatewayID, req peerapi.Request, resp *peerapi.Response) error {
 	ids, err := parseIDs(req.Object)
 	if err != nil {

@@ -14,6 +14,7 @@ import (
 
 // Conntrack outlasts a run of a gateway, but the records of leaves do not. So a gateway that starts looks up the owner of
 // each address with which its hosts have connections. An owner that is found becomes a peer, and death.go applies to it.
+// If an address stays without an owner for unclaimedFor while the uplink works, its connections are reset.
 
 const (
 	// lookupPause is the time between two lookups of an address that has no owner.
@@ -56,7 +57,8 @@ func (s *Service) lookUp(ctx context.Context, addrs []netip.Addr) {
 	_ = lookups.Wait() // no function returns an error
 }
 
-// isUnclaimed reports whether the mesh reserves an address for single members, and no peer has that address.
+// isUnclaimed reports whether the mesh reserves an address for single members, and no peer has that address. The mesh
+// reserves the block of overlay addresses and the pools.
 func (s *Service) isUnclaimed(addr netip.Addr) bool {
 	reserved := []netip.Prefix{s.cfg.Self.Block}
 	for _, r := range s.cfg.Registry.Find(func(r *record.Record) bool { return len(r.Pools) > 0 }) {
@@ -82,7 +84,9 @@ func (s *Service) isInDirectory(addr netip.Addr) bool {
 // of the uplink is a member outside this LAN that has answered for all of unclaimedFor.
 func (s *Service) ownersWouldBeKnown() bool {
 	others := s.cfg.Registry.Find(func(r *record.Record) bool { return r.ID != s.cfg.Self.ID })
-	if !slices.ContainsFunc(others, s.cfg.Registry.IsMember) { // no other issuer can have renewed the certificate of a leaf
+	if !slices.ContainsFunc(others, s.cfg.Registry.IsMember) {
+		// This gateway is the only member, so no other issuer can have renewed the certificate of a leaf.
+		// After inheritFor, the certificates from before the start have expired.
 		return time.Since(s.started) > inheritFor
 	}
 	return slices.ContainsFunc(others, func(r *record.Record) bool {

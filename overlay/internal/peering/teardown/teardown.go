@@ -5,6 +5,16 @@
 // A run ends with a restart, an expiry, a removal, or a death that the mesh has confirmed (death.go).
 // All four lead to Service.end. docs/decisions/0022-the-end-of-a-run.md has the reasons.
 // inherit.go finds the runs that have ended while a gateway was off.
+//
+// # Terms
+//
+//	TERM          MEANING
+//	record        the signed announcement of a member, with its overlay address and its routes
+//	boot ID       a value that identifies one run of a member
+//	leaf          a member that has sessions only on demand, so that it can be in the mesh without being a peer
+//	home gateway  a gateway with which a leaf keeps a session, and which forwards calls to the leaf
+//	pool          a prefix from which an issuer of certificates gives single addresses to leaves
+//	standalone    a member that is not connected to the LANs of its site, such as a program
 package teardown
 
 import (
@@ -52,7 +62,8 @@ type Config struct {
 	Leaves   *leaves.Service
 	// Connections is nil if this member has no data path.
 	Connections Connections
-	// Forwards says that the connections are those of the kernel and of LAN hosts, which outlast the runs of gateways.
+	// Forwards says that Connections are the conntrack entries of the kernel and of LAN hosts. Those connections outlast
+	// the runs of gateways. If Forwards is false, the connections are in this process.
 	Forwards bool
 	// PortClosed reports whether a host answers a datagram with "port unreachable".
 	PortClosed func(context.Context, netip.AddrPort) bool
@@ -95,8 +106,9 @@ func (s *Service) PeerUpdated(r *record.Record) {
 	s.records[r.ID] = r
 }
 
-// PeerStarted is called when this run sees a peer's boot ID for the first time. A program may have restarted while this
-// gateway was off, so shortly after its own start the gateway treats the boot ID as a restart.
+// PeerStarted is called when this run sees a peer's boot ID for the first time. Conntrack may still have connections
+// with a program that has restarted while this gateway was off. So for inheritFor after its own start, the gateway
+// treats the first boot ID of a program as a restart.
 func (s *Service) PeerStarted(id trust.GatewayID) {
 	r := s.record(id)
 	mayHaveInherited := s.cfg.Forwards && time.Since(s.started) < inheritFor
@@ -156,10 +168,10 @@ const (
 	gone                     // the member was removed, has expired or is dead
 )
 
-// end handles the end of a run of these members.
+// end handles the end of a run of these members. It probes or resets the connections that depend on those runs.
 //
-// If a later run or another member has taken over an address, only that host knows which connections it has, so the
-// connections with that address are probed. The connections with the other addresses are reset.
+// An address has a successor if a later run or another member has taken the address over. Only the successor knows which
+// connections it has, so the connections with that address are probed. The connections with the other addresses are reset.
 func (s *Service) end(next outcome, members ...*record.Record) {
 	// matching selects the addresses of the members that have a successor, or those that have none.
 	matching := func(withSuccessor bool) func(netip.Addr) bool {
@@ -172,12 +184,14 @@ func (s *Service) end(next outcome, members ...*record.Record) {
 			return hasSuccessor == withSuccessor
 		}
 	}
-	s.cfg.Connections.Reset(matching(false))
-	s.cfg.Connections.Probe(matching(true))
+	abandoned, takenOver := matching(false), matching(true)
+	s.cfg.Connections.Reset(abandoned)
+	s.cfg.Connections.Probe(takenOver)
 }
 
 // dependsOnRun reports whether the connections with an address depend on the run of a member.
-// A connection between the hosts of two LANs depends on no run.
+// A connection between the hosts of two LANs depends on no run. So between two gateways with LANs, only the other
+// gateway's overlay address counts. In all other cases, each address of the member counts.
 func (s *Service) dependsOnRun(r *record.Record, addr netip.Addr) bool {
 	if s.cfg.Forwards && !site.PlacementOf(r).Standalone {
 		return addr == r.Overlay
@@ -187,9 +201,10 @@ func (s *Service) dependsOnRun(r *record.Record, addr netip.Addr) bool {
 
 // hasSuccessor reports whether, after a run of r has ended, another member or a live later run of r announces an address.
 func (s *Service) hasSuccessor(r *record.Record, addr netip.Addr) bool {
-	minBits := 0
+	minBits := 0 // the shortest prefix length with which a member can be the successor
 	if site.PlacementOf(r).Standalone || addr == r.Overlay {
-		// The LAN around such an address has none of the address's connections, so a shorter prefix does not count.
+		// The address is that of r itself, and not that of a host behind r. A gateway that announces the LAN around the
+		// address has none of the address's connections, so a shorter prefix does not count.
 		minBits = longestMatch(r, addr)
 	}
 	holders := s.cfg.Registry.Find(func(other *record.Record) bool { return longestMatch(other, addr) >= minBits })
