@@ -54,7 +54,8 @@ func (d *duplicateDetector) observe(order record.Order, now time.Time) bool {
 // published notes a record of this run. That record is current, unless the other machine has already signed a higher record.
 func (d *duplicateDetector) published(order record.Order) { d.behind = order.Compare(d.last) < 0 }
 
-// next returns when to supersede the clone's record, or to conclude that the clone is gone. Zero means never.
+// next returns when to supersede the clone's record, if that record is current. Otherwise it returns when to conclude
+// that the clone is gone. Without a clone, it returns the zero time.
 func (d *duplicateDetector) next() time.Time {
 	switch {
 	case !d.clone:
@@ -65,7 +66,8 @@ func (d *duplicateDetector) next() time.Time {
 	return d.foreign[len(d.foreign)-1].Add(duplicateWindow)
 }
 
-// due reports whether to supersede a foreign record now. Only a clone's record that is not degraded waits for duplicatePause.
+// due reports whether to supersede a foreign record now. A foreign record is superseded at once, except that the record
+// of a clone waits for duplicatePause. A clone's record with fewer routes in service does not wait.
 func (d *duplicateDetector) due(now time.Time) bool {
 	mustWait := d.clone && !d.degraded && now.Before(d.next())
 	return d.behind && !mustWait
@@ -122,10 +124,11 @@ func (p *Publisher) Supersede(r *record.Record) {
 		}
 	}
 	p.mu.Lock()
+	// Sequence numbers count within one certificate generation. The next record needs a higher number than r has.
 	if r.Order().Generation == self.Certificate().Generation {
 		p.cfg.Sequence.SkipPast(r.Order().Generation, r.Sequence)
 	}
-	if p.published != nil && r.Order().Compare(p.duplicate.last) > 0 {
+	if p.published != nil && r.Order().Compare(p.duplicate.last) > 0 { // r is the highest foreign record so far.
 		p.duplicate.degraded = inService(r) < inService(p.published)
 	}
 	hadClone := p.duplicate.clone

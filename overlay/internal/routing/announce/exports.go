@@ -9,7 +9,11 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 )
 
-// Exports says which grants a gateway announces without being told to.
+// Exports says which granted prefixes a gateway announces without being told to.
+//
+// Normally a gateway without configured routes announces its whole grant, also a prefix that an issuer grants later.
+// A strict gateway announces only what it was granted at its first strict start. An issuer therefore cannot open a
+// further network of the site to the mesh without the site's operator.
 type Exports struct {
 	initial []netip.Prefix // the grants at the start of this run or, if strict, the pinned grants
 	strict  bool           // only the grants within initial are announced by default
@@ -20,7 +24,7 @@ type Exports struct {
 // The first start with strict pins the gateway's grants, by saving them in state.FileExports. A start without strict
 // deletes the pin. last is the record of the last run, or nil. If the pin is damaged, the routes of last replace the pin.
 func LoadExports(self *state.Identity, strict bool, last *record.Record) (Exports, error) {
-	var pinned *[]netip.Prefix
+	var pinned *[]netip.Prefix // nil: there is no pin
 	if err := state.LoadJSON(self.Store, state.FileExports, &pinned); err != nil {
 		pinned = new(prefixesOf(last))
 		if err := self.Tolerate(state.FileExports, err); err != nil {
@@ -31,10 +35,10 @@ func LoadExports(self *state.Identity, strict bool, last *record.Record) (Export
 	switch {
 	case strict && pinned != nil:
 		e.initial = *pinned
-	case strict:
+	case strict: // This is the first strict start, so the current grants become the pin.
 		b, _ := json.Marshal(e.initial)                                    // valid prefixes
 		_ = self.SaveOrRetry(state.File{Name: state.FileExports, Data: b}) // the status warns until it is written
-	case pinned != nil:
+	case pinned != nil: // The gateway was strict in its last run, and is not strict in this run.
 		_ = self.SaveOrRetry(state.Deleted(state.FileExports)) // the status warns until the file is deleted
 	}
 	return e, nil

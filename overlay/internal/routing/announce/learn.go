@@ -22,6 +22,7 @@ func (p *Publisher) Learn(within func(p netip.Prefix, limit int) []netip.Prefix)
 		})
 	}
 	p.cfg.Report.Set("learned-routes", warnings...)
+	// One route anywhere in the grant shows that the routing daemon works (see LacksLearnedRoutes).
 	foundAny := slices.ContainsFunc(p.cfg.Self.Granted(), func(g netip.Prefix) bool { return len(within(g, 1)) > 0 })
 	p.mu.Lock()
 	p.learnedNothing = !foundAny
@@ -39,8 +40,9 @@ func (p *Publisher) Learn(within func(p netip.Prefix, limit int) []netip.Prefix)
 	}
 }
 
-// LacksLearnedRoutes reports whether Learn has found no route at all, although theirs, the routes of another gateway of the site,
-// have a subnet that this gateway would learn too. This gateway's routing daemon is then down or has lost its neighbours.
+// LacksLearnedRoutes reports whether this gateway's routing daemon seems to be down or to have lost its neighbours.
+// theirs are the routes of another gateway of the site. The result is true if Learn has found no route at all, although
+// theirs has a subnet that this gateway would learn too: a subnet within the grant that no configured route covers.
 func (p *Publisher) LacksLearnedRoutes(theirs []record.Route) bool {
 	granted := p.cfg.Self.Granted()
 	p.mu.Lock()

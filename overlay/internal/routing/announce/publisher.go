@@ -1,5 +1,16 @@
 // Package announce signs and publishes this gateway's own record: its keys, endpoints, routes and capabilities.
 // It also detects a duplicate identity, and withdraws the routes of a gateway that was revoked or replaced.
+//
+// # Terms
+//
+//	TERM           MEANING
+//	record         the signed announcement of a gateway; a higher certificate generation or sequence number supersedes it
+//	registry       this gateway's store of all records
+//	grant          the prefixes that a gateway's certificate permits the gateway to announce
+//	priority       the preference of a route among the gateways of a site; the lower value wins
+//	drained        a gateway whose routes have a bad priority, so that the other gateways of its site take over
+//	attached peer  a plain WireGuard or OpenVPN peer of a gateway, which is not a member of the mesh
+//	run            the life of one process of a gateway
 package announce
 
 import (
@@ -55,16 +66,17 @@ type Config struct {
 
 	// Routes are the configured routes, checked by CheckGranted. With nil, the gateway announces what Exports permits,
 	// and the routes follow a change of the grant.
-	Routes      []record.Route
-	Exports     Exports
-	Attached    func(grant netip.Prefix) bool // selects the grants behind attached peers, which a nil Routes leaves out; may be nil
-	Relay       *link.RelayLimits             // nil: do not relay
-	CarriesData bool                          // false: control plane only
-	ECN         bool                          // the device passes CE marks inwards
-	Preshares   bool                          // the device takes preshared keys
-	Metered     bool                          // the uplink is paid by volume
-	Standalone  bool                          // the initial value of SetStandalone
-	Defaults04  bool                          // the value of record.KeepsDefaults04
+	Routes  []record.Route
+	Exports Exports
+	// Attached selects the granted prefixes behind attached peers, which a nil Routes leaves out. It may be nil.
+	Attached    func(grant netip.Prefix) bool
+	Relay       *link.RelayLimits // nil: do not relay
+	CarriesData bool              // false: control plane only
+	ECN         bool              // the device passes CE marks inwards
+	Preshares   bool              // the device takes preshared keys
+	Metered     bool              // the uplink is paid by volume
+	Standalone  bool              // the initial value of SetStandalone
+	Defaults04  bool              // the value of record.KeepsDefaults04
 	Software    string
 	Names       func() [32]byte          // returns record.Record.Names; may be nil
 	Homes       func() []trust.GatewayID // returns record.Record.Homes; may be nil
@@ -79,6 +91,9 @@ type Config struct {
 }
 
 // Publisher keeps this gateway's record up to date. Safe for concurrent use.
+//
+// Any component that changes an input of the record calls Trigger. Run then drafts a record from the current state, and
+// signs and publishes the draft only if it differs from the last record.
 type Publisher struct {
 	cfg        Config
 	stale      loop.Trigger  // wakes Run
@@ -145,8 +160,8 @@ func (p *Publisher) relayLimits(c *trust.Certificate) *link.RelayLimits {
 	return p.cfg.Relay
 }
 
-// Run publishes a new record whenever its content changes. It checks twice after each trigger, because the
-// reconciler may not have read the host's change yet.
+// Run publishes a new record whenever its content changes. It checks twice after each trigger. The record depends on
+// the host's addresses, and the reconciler, which reads those, may not have seen a change at the first check.
 func (p *Publisher) Run(ctx context.Context) error {
 	for {
 		select {
@@ -186,8 +201,8 @@ func (p *Publisher) PublishFirst() error {
 	return err
 }
 
-// PublishIfChanged publishes a record if the content has changed, or if a foreign record of this gateway is due to be
-// superseded (duplicate.go).
+// PublishIfChanged publishes a record if the content has changed. It also publishes if it is time to supersede a record
+// with this gateway's identity that this run did not sign, such as that of a clone (duplicate.go).
 func (p *Publisher) PublishIfChanged() error {
 	next := p.Draft()
 	p.mu.Lock()
@@ -200,7 +215,7 @@ func (p *Publisher) PublishIfChanged() error {
 	return p.Publish()
 }
 
-// sameContent compares the fields of two records of this gateway whose change calls for a new record.
+// sameContent reports whether two records of this gateway are so alike that the second need not be published.
 func sameContent(a, b *record.Record) bool {
 	return slices.Equal(a.Endpoints, b.Endpoints) &&
 		slices.Equal(a.Routes, b.Routes) &&
@@ -232,7 +247,7 @@ func (p *Publisher) Publish() error {
 		return err
 	}
 	r.Sequence = n
-	if key := self.IssuingKey(); key != nil {
+	if key := self.IssuingKey(); key != nil { // The proof shows peers that this gateway can issue certificates.
 		r.IssuerProof = ed25519.Sign(key, trust.IssuerProof(self.Mesh, r.Chain.Certificate.Identity))
 	}
 	p.cfg.Port.SetRelayLimits(p.relayLimits(r.Chain.Certificate))
@@ -252,9 +267,10 @@ func (p *Publisher) Publish() error {
 	return nil
 }
 
-// sequenceFloor returns the time of an ACL in microseconds. A record with that ACL gets a higher sequence number.
-// A gateway that was restored from a backup older than the ACL therefore signs lower numbers, and cannot supersede that
-// record without noticing: its peers send the record back.
+// sequenceFloor returns the time of an ACL in microseconds. Each record that names this ACL gets a higher sequence number.
+//
+// The floor reveals a lost ACL. A gateway that was restored from a backup older than the ACL signs lower numbers than
+// its last record has. Its peers therefore keep that record and send it back, and the record names the lost ACL.
 func sequenceFloor(acl trust.PolicyStamp) uint64 {
 	const perSecond = 1_000_000
 	return min(uint64(acl.Time().Unix()), record.MaxSequence/2/perSecond) * perSecond
@@ -327,6 +343,7 @@ func (p *Publisher) Draft() record.Record {
 	}
 	r.PeerKeys = p.cfg.Registry.PeerKeys()
 	p.draftSite(&r)
+	// A record has only routes within the grant, and no routes at all if this gateway was revoked or replaced.
 	granted := r.Chain.Certificate.Prefixes()
 	excluded := p.Excluded()
 	r.Routes = slices.DeleteFunc(r.Routes, func(route record.Route) bool { return excluded || !cidr.CoveredBy(route.Prefix, granted) })

@@ -43,8 +43,9 @@ func (p *Publisher) Configured() []record.Route {
 	return slices.Clone(p.routes)
 }
 
-// EffectiveRoutes is Routes with the lower priorities of a drained gateway, of LANs that are down, and of a gateway that
-// opens no tunnel because it has lost its revocations.
+// EffectiveRoutes is Routes with the priorities that peers are to see. A route gets a worse priority than configured if
+// this gateway is drained, or if the route's LAN is down. All routes get the worst priority while this gateway has lost
+// its stored revocations, because it opens no tunnel until it has them again.
 func (p *Publisher) EffectiveRoutes() []record.Route {
 	routes := p.Routes()
 	for i, r := range routes {
@@ -75,7 +76,8 @@ func (p *Publisher) RoutesChanged() {
 	p.Trigger()
 }
 
-// SetPriority gives the announced prefixes that which selects another priority for the rest of the run, and returns them.
+// SetPriority sets the priority of each announced prefix for which the function which is true, for the rest of the run.
+// It returns those prefixes.
 func (p *Publisher) SetPriority(which func(netip.Prefix) bool, priority uint16) (changed []netip.Prefix) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -118,7 +120,8 @@ func (p *Publisher) followGrant(before []netip.Prefix) {
 	p.RoutesChanged()
 }
 
-// defaultRoutes returns a route with the best priority for each exportable prefix that is not behind an attached peer.
+// defaultRoutes returns the routes of a gateway without configured routes: a route with the best priority for each granted
+// prefix that Exports permits, unless the prefix is behind an attached peer.
 func (p *Publisher) defaultRoutes() (out []record.Route) {
 	for _, prefix := range p.exportable() {
 		if p.cfg.Attached == nil || !p.cfg.Attached(prefix) {

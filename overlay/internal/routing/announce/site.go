@@ -8,7 +8,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 )
 
-// SetStandalone sets the capability record.Standalone.
+// SetStandalone sets the capability record.Standalone, which says that this member is not connected to its site's networks.
 func (p *Publisher) SetStandalone(standalone bool) {
 	if p.standalone.Swap(standalone) != standalone {
 		p.RoutesChanged()
@@ -18,7 +18,7 @@ func (p *Publisher) SetStandalone(standalone bool) {
 // Standalone returns what SetStandalone set.
 func (p *Publisher) Standalone() bool { return p.standalone.Load() }
 
-// SetExit sets the capabilities record.ExitsIPv4, record.ExitsIPv6 and record.HasExitNode.
+// SetExit sets the capabilities about internet exits: record.ExitsIPv4, record.ExitsIPv6 and record.HasExitNode.
 func (p *Publisher) SetExit(families record.Capabilities) {
 	if p.exit.Swap(uint64(families)) != uint64(families) {
 		p.Trigger()
@@ -30,6 +30,7 @@ func (p *Publisher) SetExit(families record.Capabilities) {
 func (p *Publisher) SetAttached(list []record.Attached, nextHops []netip.Addr) (omitted int) {
 	granted := p.cfg.Self.Granted()
 	var kept []record.Attached
+	// The connected prefixes go to the front, because the end of the list is cut off if the record is full.
 	for _, connected := range []bool{true, false} {
 		for _, a := range list {
 			if a.Connected == connected && cidr.CoveredBy(a.Prefix, granted) {
@@ -51,7 +52,7 @@ func (p *Publisher) SetAttached(list []record.Attached, nextHops []netip.Addr) (
 	return omitted
 }
 
-// SetClients replaces Record.Clients.
+// SetClients replaces Record.Clients: the addresses of the OpenVPN clients that this gateway's ACL names.
 func (p *Publisher) SetClients(list []record.Client) {
 	p.mu.Lock()
 	changed := !slices.Equal(p.clients, list)
