@@ -4,10 +4,19 @@
 //
 // Each gateway polls the other gateways of its site for their flows (Run), and adds the flows to its own conntrack table.
 // One such poll is a sync, and an entry that a sync has added is a copy. HandleFlows is the answering side.
+//
+// # Terms
+//
+//	TERM           MEANING
+//	flow           a TCP or UDP conntrack entry; From is the side that opened the connection
+//	unreplied      an entry that has seen packets in one direction at most, such as the copy of a TCP flow
+//	grant          the prefixes that a gateway's certificate permits the gateway to announce
+//	mapped         translated by Config.Map, a 1:1 NAT between a LAN prefix and the prefix that the mesh sees
+//	attached peer  a plain WireGuard or OpenVPN peer of a gateway, which is not a member of the mesh
+//	drained        a gateway that has asked the other gateways of its site to take over
 package connsync
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"math/rand/v2"
@@ -40,8 +49,9 @@ const (
 	// at any restart or change of path.
 	slowRounds = 3
 	// startRounds is the number of answered syncs after its start in which a gateway also asks for the other gateways'
-	// copies. After a reboot, those copies are all that is left of the gateway's idle connections. Asking for ever would
-	// bring closed connections back. One sync is too few, because the routes to other sites may come later.
+	// copies. After a reboot, those copies are all that is left of the gateway's idle connections. If the gateways always
+	// copied each other's copies, closed connections would come back. One sync is too few, because a flow is copied only
+	// once there is a route to its other site, and those routes may come later.
 	startRounds = 30
 	// maxFlows is how many flows fit into peerapi.MaxResponse with the longest addresses. If there are more flows, each
 	// answer has a random sample.
@@ -104,7 +114,8 @@ func New(cfg Config) *Service {
 	return &Service{cfg: cfg, changed: loop.NewTrigger(), listing: make(chan struct{}, 1)}
 }
 
-// RecordAccepted starts a sync at once if the record is that of another gateway of the site, which may be draining.
+// RecordAccepted starts a sync at once if a new record, a gateway's signed announcement, comes from another gateway of
+// the site. The record may say that the other gateway is drained.
 func (s *Service) RecordAccepted(r *record.Record) {
 	if s.cfg.Table != nil && s.sharesLAN(r) {
 		s.changed.Fire()
@@ -275,31 +286,8 @@ func (s *Service) syncOnce(ctx context.Context) (often bool, err error) {
 	return often, errors.Join(err, s.cfg.Table.Add(flows))
 }
 
-// tracked converts a conntrack entry to the form in which it is sent and stored. Only UDP flows have Replied.
-func tracked(f hostnet.Flow) peerapi.TrackedFlow {
-	return peerapi.TrackedFlow{From: f.From, To: f.To, TCP: f.TCP, Seconds: uint32(f.Timeout / time.Second), Replied: !f.TCP && !f.Unreplied}
-}
-
-// entryFor returns the conntrack entry for a received or stored flow. The entry has the NAT of Config.Map, and lasts
-// for timeout at most.
-func (s *Service) entryFor(f peerapi.TrackedFlow, timeout time.Duration) hostnet.Flow {
-	flow := hostnet.Flow{
-		From:      f.From,
-		To:        f.To,
-		TCP:       f.TCP,
-		Unreplied: !f.TCP && !f.Replied,
-		Timeout:   min(time.Duration(f.Seconds)*time.Second, timeout),
-	}
-	if mapped := s.cfg.Map.ToMesh(f.From.Addr()); mapped != f.From.Addr() {
-		flow.NATFrom = mapped
-	}
-	if mapped := s.cfg.Map.ToLAN(f.To.Addr()); mapped != f.To.Addr() {
-		flow.NATTo = mapped
-	}
-	return flow
-}
-
-// sharesLAN reports whether r is that of another gateway of this site with a prefix in common.
+// sharesLAN reports whether r belongs to another current gateway of this site whose grant overlaps this gateway's grant.
+// Either gateway may then be the router of that network.
 func (s *Service) sharesLAN(r *record.Record) bool {
 	self := site.Member{Placement: site.Placement{Site: site.Of(s.cfg.Self.Chain())}, Granted: s.cfg.Self.Granted()}
 	return r.ID != s.cfg.Self.ID && !r.Left && self.IsRedundantWith(site.MemberOf(r)) && !s.cfg.Registry.Revoked(r.Chain)
@@ -322,47 +310,6 @@ func (s *Service) loosenMapped() error {
 		return hostnet.Keep
 	})
 	return err
-}
-
-// needed reports whether a flow is worth copying. The flow must run between the local prefixes and another site or an
-// attached peer, have no other NAT than that of Config.Map, and show which side has opened it.
-func (s *Service) needed(f hostnet.Flow, local []netip.Prefix) bool {
-	from, to := s.cfg.Map.ToMesh(f.From.Addr()), f.To.Addr()
-	if f.Timeout < time.Second || from.Is4() != to.Is4() {
-		return false
-	}
-	hasOtherNAT := f.NATPorts != [2]uint16{} ||
-		from != cmp.Or(f.NATFrom, f.From.Addr()) ||
-		s.cfg.Map.ToLAN(to) != cmp.Or(f.NATTo, to)
-	if hasOtherNAT || f.Midstream {
-		return false
-	}
-	return s.between(from, to, local) || s.between(to, from, local)
-}
-
-// asForwarded rewrites a flow that a NAT rule of the host has translated, such as a container's flow. The result is the flow
-// as another gateway of the site would forward it: with the translated source and the original destination. Without
-// such an entry, the ACL and the SNAT mode of that gateway would take the flow's packets for a new connection.
-func (s *Service) asForwarded(f hostnet.Flow) hostnet.Flow {
-	source := cmp.Or(f.NATFrom, f.From.Addr())
-	hasOtherSourceNAT := f.NATFrom.IsValid() && source != s.cfg.Map.ToMesh(f.From.Addr())
-	sourcePort := f.NATPorts[0] // 0 without a translation of ports
-	if hasOtherSourceNAT || sourcePort != 0 {
-		f.From = netip.AddrPortFrom(s.cfg.Map.ToLAN(source), cmp.Or(sourcePort, f.From.Port()))
-	}
-	f.NATPorts = [2]uint16{}
-	if f.NATTo.IsValid() {
-		f.NATTo = s.cfg.Map.ToLAN(f.To.Addr())
-	}
-	return f
-}
-
-// between reports whether near is in the local prefixes, and far is routed into the mesh or belongs to an attached peer.
-func (s *Service) between(near, far netip.Addr, local []netip.Prefix) bool {
-	if !cidr.CoveredBy(cidr.Host(near), local) {
-		return false
-	}
-	return s.cfg.Routes.Routed(far) || s.cfg.Routes.Site().UsesExit(far) || s.cfg.Routes.Site().Locate(far).Kind == site.AttachedPeer
 }
 
 // HandleFlows answers peerapi.OpFlows with the flows that the requesting gateway needs. A request with Stopping comes
