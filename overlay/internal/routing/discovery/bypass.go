@@ -29,6 +29,7 @@ func (s *Service) UpdateBypass(ctx context.Context) {
 		return
 	}
 	if changed {
+		// An endpoint with another route may need another source address, and may have become reachable.
 		before, after := hostRoutes(facts.Bypass), hostRoutes(s.cfg.Host.Facts().Bypass)
 		rerouted := func(a netip.Addr) bool { return before[a.Unmap()] != after[a.Unmap()] }
 		s.cfg.Port.ResetSources(rerouted)
@@ -61,7 +62,9 @@ func (s *Service) seenAt(id trust.GatewayID) (out []netip.AddrPort) {
 	return out
 }
 
-// endpointsInsideMesh returns the addresses of peers and seeds that need a bypass route, ascending.
+// endpointsInsideMesh returns the addresses of peers and seeds that need a bypass route, ascending. Those are the
+// plausible endpoints in a granted prefix. The endpoints that a record merely claims must also pass the rate limit for
+// new private addresses (Service.admitted).
 func (s *Service) endpointsInsideMesh() []netip.Addr {
 	rules := s.rules()
 	found := make(map[netip.Addr]bool)
@@ -81,6 +84,7 @@ func (s *Service) endpointsInsideMesh() []netip.Addr {
 		if r.ID == s.cfg.Self.ID || r.Left || s.cfg.Registry.Revoked(r.Chain) {
 			continue
 		}
+		// The rate limit is consulted only for a record that has an endpoint inside the mesh.
 		if slices.ContainsFunc(s.EndpointsOf(r), func(e netip.AddrPort) bool { return inside(e.Addr().Unmap()) }) {
 			for _, e := range s.admitted(r) {
 				add(e, false)

@@ -14,6 +14,8 @@ import (
 )
 
 // UpdateCandidates tells the prober at which endpoints to probe the gateway of a record, if that is a peer.
+// The candidates are the last validated endpoint, the source of the peer's last introduction, and the endpoints of the
+// record with their NAT64 translations. Each candidate names its source, from which Allowed derives whether it is trusted.
 func (s *Service) UpdateCandidates(r *record.Record) {
 	validated, introducedFrom, known := s.cfg.Peers.EndpointsOf(r.ID)
 	if !known {
@@ -28,7 +30,7 @@ func (s *Service) UpdateCandidates(r *record.Record) {
 	add(validated, path.Validated)
 	if slices.Contains(s.Seeds(), introducedFrom) {
 		add(introducedFrom, path.Configured)
-	} else {
+	} else { // The source is not a seed, and so is not trusted.
 		add(introducedFrom, path.Observed)
 	}
 	for _, e := range s.nat64.withTranslations(s.admitted(r)) {
@@ -47,8 +49,9 @@ func (s *Service) Allowed(c path.Candidate) bool {
 // Forget drops the private addresses that the rate limit has admitted for a peer that was removed.
 func (s *Service) Forget(id trust.GatewayID) { s.private.Admit(id, nil, time.Now()) }
 
-// admitted returns the endpoints of a record without the private ones that the rate limit defers. The limit keeps a
-// peer that announces ever new addresses from using this gateway to scan the local network.
+// admitted returns the endpoints of a record that may be probed now. Public endpoints always pass. New private endpoints
+// pass only at a limited rate, so that a peer that announces ever new addresses cannot use this gateway to scan the
+// local network.
 func (s *Service) admitted(r *record.Record) []netip.AddrPort {
 	rules := s.rules()
 	endpoints := s.EndpointsOf(r)
@@ -63,12 +66,14 @@ func (s *Service) admitted(r *record.Record) []netip.AddrPort {
 
 // Seeds returns the addresses from the configuration, from the ticket and from the DNS names of seeds.
 func (s *Service) Seeds() []netip.AddrPort {
-	return slices.Concat(s.cfg.Seeds, s.cfg.Self.Seeds, s.resolver.addrs(true))
+	ofSeedNames := s.resolver.addrs(true)
+	return slices.Concat(s.cfg.Seeds, s.cfg.Self.Seeds, ofSeedNames)
 }
 
 // ConfiguredSeeds returns RemoteSeeds without the seeds of the ticket. The record of the ticket's issuer has those addresses too.
 func (s *Service) ConfiguredSeeds() []netip.AddrPort {
-	return slices.DeleteFunc(slices.Concat(s.cfg.Seeds, s.resolver.addrs(true)), s.isOwn)
+	ofSeedNames := s.resolver.addrs(true)
+	return slices.DeleteFunc(slices.Concat(s.cfg.Seeds, ofSeedNames), s.isOwn)
 }
 
 // RemoteSeeds returns Seeds without this gateway's own socket.
@@ -85,7 +90,7 @@ func (s *Service) isOwn(addr netip.AddrPort) bool {
 // DirectPaths returns the UDP paths to some trusted addresses and to their NAT64 translations, as far as they are usable.
 func (s *Service) DirectPaths(to []netip.AddrPort) []via.Path { return directPaths(s.usable(to)) }
 
-// TLSPaths returns the paths over TLS to a relay.
+// TLSPaths returns the paths over TLS to a relay. They serve where UDP is blocked. r.TLS is the relay's TCP port.
 func (s *Service) TLSPaths(r *record.Record) []via.Path {
 	allowed, _ := s.TLSEndpoints(r)
 	return tlsPaths(s.cfg.Port.TLSPath, s.usable(allowed), r.TLS)

@@ -1,5 +1,19 @@
 // Package discovery finds endpoints: the candidates at which peers are probed, and those at which peers can reach
 // this gateway. Its sources are records, introductions, reflexive addresses, DNS, NAT64 and port mapping.
+//
+// # Terms
+//
+//	TERM          MEANING
+//	record        the signed announcement of a gateway, with its endpoints and routes
+//	introduction  the handshake in which two gateways present their records
+//	seed          an endpoint that a gateway contacts first, from the configuration or from its ticket (join token)
+//	validated     the endpoint at which a peer last answered a probe
+//	trusted       a seed or a validated endpoint, in contrast to an endpoint that a record merely claims
+//	reflexive     the address from which a peer sees this gateway's packets arrive, as in STUN
+//	granted       a prefix that a certificate permits a gateway to announce
+//	managed host  a host on which the mesh installs routes
+//	bypass route  a route that keeps the packets to an endpoint out of the overlay (bypass.go)
+//	leaf          a member that has sessions only on demand
 package discovery
 
 import (
@@ -62,7 +76,7 @@ type Config struct {
 	EndpointNames, SeedNames []string                                                     // valid for ParseHostPort
 	LookupHost               func(ctx context.Context, host string) ([]netip.Addr, error) // nil: the host's resolver
 	PortMapping              bool
-	Map                      netmap.Table
+	Map                      netmap.Table // the 1:1 NAT between LAN prefixes and the prefixes that the mesh sees
 	// Virtual is set if the program supplies the socket or the local addresses, so that the host's routes do not apply.
 	Virtual bool
 }

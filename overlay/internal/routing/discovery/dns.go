@@ -14,8 +14,9 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
-// Host names are resolved at the start, often while a peer is unreachable, and seldom otherwise, so that the mesh
-// follows dynamic DNS.
+// The mesh follows dynamic DNS: seeds and endpoints may be host names. A name is resolved at the start, and then
+// periodically. The lookups are frequent while a peer is unreachable, because an address may have changed, and rare otherwise.
+
 const (
 	// lookupTimeout bounds one lookup. resolv.conf(5) gives each of up to three servers 5 s.
 	lookupTimeout = 15 * time.Second
@@ -106,7 +107,7 @@ func (r *resolver) resolve(ctx context.Context, n *hostName) (changed bool, err 
 	for _, a := range found {
 		a = a.Unmap().WithZone("")
 		e := netip.AddrPortFrom(a, n.port)
-		isLocalSeed := n.seed && a.IsLoopback()
+		isLocalSeed := n.seed && a.IsLoopback() // A seed may run on this machine, but an endpoint must be reachable for peers.
 		switch {
 		case !a.IsGlobalUnicast() && !isLocalSeed:
 			unusable = a
@@ -160,7 +161,7 @@ func (s *Service) RunDNS(ctx context.Context) error {
 // lookupPause returns the interval between two lookups of a configured name.
 func (s *Service) lookupPause() time.Duration {
 	switch {
-	case !s.cfg.Peers.Incomplete():
+	case !s.cfg.Peers.Incomplete(): // There are peers, and all of them answer.
 		return idleLookupPause
 	case len(s.resolver.names) > 0 && s.InRecentOutage():
 		return fastLookupPause

@@ -10,12 +10,14 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
-// Endpoints returns the addresses at which peers may reach this gateway, in the order of rank.
+// Endpoints returns the addresses at which peers may reach this gateway, for its record. The most promising address
+// comes first (see rank).
 func (s *Service) Endpoints() []netip.AddrPort {
 	local := s.cfg.Host.Candidates()
 	sources := s.uplinkSources(local)
-	// Addresses in this gateway's own prefixes and mapped LANs are unreachable from outside, unless the uplink is in
-	// that prefix, as on a gateway with one interface.
+	// Leave out the addresses in this gateway's own granted prefixes and mapped LANs, because they are unreachable from
+	// outside. The exception is the address of an uplink, as on a gateway with one interface. If no address remains,
+	// all addresses are kept.
 	outer := slices.DeleteFunc(slices.Clone(local), func(a netip.Addr) bool {
 		if slices.Contains(sources, a) {
 			return false
@@ -25,7 +27,8 @@ func (s *Service) Endpoints() []netip.AddrPort {
 	if len(outer) > 0 {
 		local = outer
 	}
-	configured := slices.Concat(s.cfg.Endpoints, s.resolver.addrs(false), s.mapped())
+	ofOwnNames := s.resolver.addrs(false)
+	configured := slices.Concat(s.cfg.Endpoints, ofOwnNames, s.mapped()) // mapped is the port mapping on the router.
 	return rank(configured, sources, agreed(s.cfg.Peers.Reflexive()), local, s.port)
 }
 
@@ -55,7 +58,8 @@ func rank(configured []netip.AddrPort, sources []netip.Addr, reflexive []netip.A
 	return out
 }
 
-// agreed returns the reflexive addresses that two peers report, or the only report if there is just one.
+// agreed returns the reflexive addresses that at least two peers report, or the only report if there is just one.
+// Behind a symmetric NAT, each peer sees another address, which is of no use to the other peers.
 func agreed(reflexive map[trust.GatewayID]netip.AddrPort) []netip.AddrPort {
 	votes := make(map[netip.AddrPort]int)
 	for _, a := range reflexive {
@@ -74,10 +78,13 @@ func agreed(reflexive map[trust.GatewayID]netip.AddrPort) []netip.AddrPort {
 // maxRouteLookups bounds the peers, and the routers, whose route uplinkSources looks up.
 const maxRouteLookups = 8
 
-// uplinkSources returns the source addresses of packets to other sites. A host without a default route, as on a
-// campus, has routes to its peers or at least to a router.
+// uplinkSources returns the source addresses of packets to other sites. local has the addresses of the host.
+//
+// For an address family with a default route, the result has the source address towards the internet (hostnet.Outside).
+// A host without a default route, as on a campus, has routes to its peers or at least to a router. For such a family,
+// the result has the source addresses towards a few peers and routers.
 func (s *Service) uplinkSources(local []netip.Addr) []netip.Addr {
-	if s.cfg.Virtual {
+	if s.cfg.Virtual { // The host's routes do not apply, so each public address counts as an uplink.
 		return slices.DeleteFunc(slices.Clone(local), func(a netip.Addr) bool { return isPrivate(a) || a.IsLoopback() })
 	}
 	sources := slices.DeleteFunc(sourcesTo(hostnet.Outside[:]...), netip.Addr.IsLinkLocalUnicast)

@@ -11,7 +11,9 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 )
 
-// nat64 lets an IPv6-only host reach IPv4-only peers through its provider's NAT64. The zero value has no prefix.
+// nat64 lets an IPv6-only host reach IPv4-only peers through its provider's NAT64. It learns the translator's prefixes
+// from DNS64, and embeds each public IPv4 endpoint in those prefixes. With 64:ff9b::/96, for example, a peer at
+// 198.51.100.7 is also probed at 64:ff9b::198.51.100.7. The zero value has no prefix.
 type nat64 struct {
 	found atomic.Pointer[[]pref64]
 }
@@ -31,9 +33,11 @@ type pref64 struct {
 	bits int
 }
 
-// pref64Of returns the prefix with which DNS64 has synthesised an address of ipv4only.arpa, or false if a embeds no
-// well-known address. If a well-known address occurs twice in a, the first occurrence is a part of the prefix, so the
-// lengths of RFC 6052, section 2.2, are tried longest first.
+// pref64Of returns the prefix with which DNS64 has synthesised a, an address of ipv4only.arpa. The result is false if a
+// embeds no well-known address.
+//
+// A prefix length of RFC 6052, section 2.2, fits if embedding a well-known address at that length leaves a unchanged.
+// The lengths are tried longest first: if a well-known address occurs twice in a, the first occurrence is a part of the prefix.
 func pref64Of(a netip.Addr) (pref64, bool) {
 	if !a.Unmap().Is6() {
 		return pref64{}, false
@@ -129,5 +133,6 @@ func (s *Service) isIPv6Only() bool {
 
 // hostIsIPv6Only reports whether the host has a default route for IPv6 and none for IPv4.
 func hostIsIPv6Only() bool {
-	return len(sourcesTo(hostnet.Outside[0])) == 0 && len(sourcesTo(hostnet.Outside[1])) > 0
+	internet4, internet6 := hostnet.Outside[0], hostnet.Outside[1]
+	return len(sourcesTo(internet4)) == 0 && len(sourcesTo(internet6)) > 0
 }

@@ -12,8 +12,9 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
-// A record has the host names of its gateway's endpoints beside their addresses. While the gateway is unreachable, its
-// record cannot bring a new address, so the peers resolve the names. The results are as little trusted as the record.
+// A record has the host names of its gateway's endpoints beside their addresses. A gateway whose address has changed may
+// be unreachable, and then cannot send a record with the new address. So its peers resolve the names while the gateway
+// does not answer. The resulting addresses are not trusted, just like the addresses in the record.
 
 const (
 	// maxNamedEndpoints is how many addresses from the names of one peer are used.
@@ -37,9 +38,9 @@ func (s *Service) NamedEndpoints() (all []netip.AddrPort) {
 	return slices.DeleteFunc(all, func(e netip.AddrPort) bool { return isPrivate(e.Addr()) })
 }
 
-// unreachableWithNames returns the records that have host names and whose peer does not answer. While no peer answers,
-// it also returns such records of gateways that are not peers: a leaf has few peers, and after a long pause all records
-// have expired.
+// unreachableWithNames returns the records whose host names are to be resolved. Normally those are the records of the
+// peers that do not answer. While no peer at all answers, the gateways that are not peers count too, also with an
+// expired record: a leaf has few peers, and after a long pause all records have expired.
 func (s *Service) unreachableWithNames() []*record.Record {
 	isolated := sync.OnceValue(s.isolated)
 	wanted := func(r *record.Record) bool {
@@ -86,7 +87,7 @@ func (s *Service) refreshPeerName(ctx context.Context, id trust.GatewayID, n *ho
 		s.UpdateCandidates(r)
 	}
 	if s.isolated() { // The other gateway may have forgotten this gateway, and would then answer only an introduction.
-		s.seedsChanged.Fire()
+		s.seedsChanged.Fire() // This starts a round of introductions.
 	}
 }
 

@@ -15,7 +15,8 @@ import (
 // mappingWait bounds AwaitMapping. A router that ignores PCP, NAT-PMP and UPnP takes 6 s to time out.
 const mappingWait = 7 * time.Second
 
-// newMapper returns nil unless port mapping is configured and the socket is that of a managed host.
+// newMapper returns the client that asks the NAT router to forward this gateway's UDP port. It returns nil unless port
+// mapping is configured and the socket is that of a managed host.
 func (s *Service) newMapper() *portmap.Mapper {
 	if !s.cfg.PortMapping || !s.cfg.Host.Managed() || s.cfg.Virtual {
 		return nil
@@ -68,7 +69,7 @@ func (s *Service) mapped() []netip.AddrPort {
 // defaultRoute4 returns the next hop of the underlay's IPv4 default route, and this host's source address towards that
 // next hop. Without a next hop, the source address is that of packets to the internet.
 func (s *Service) defaultRoute4() (r portmap.Route) {
-	to := hostnet.Outside[0]
+	to := hostnet.Outside[0] // an IPv4 address of the internet
 	if routes := s.cfg.Host.Facts().BypassTo(cidr.Host(to)); len(routes) > 0 && routes[0].Via.Is4() {
 		r.Gateway = routes[0].Via
 		to = r.Gateway

@@ -7,7 +7,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
 )
 
-// rules decide which underlay addresses may be a peer's endpoint (docs/reference/security.md).
+// rules decide which underlay addresses may be a peer's endpoint (docs/reference/security.md). An endpoint is usable if
+// it is plausible as the unicast address of a peer, and if packets to it would not be routed into the overlay.
 type rules struct {
 	overlay netip.Prefix // contains all overlay addresses
 	site    string       // this gateway's site
@@ -24,7 +25,7 @@ func (s *Service) InsideMesh(addr netip.Addr) bool { return s.rules().insideMesh
 
 // usable reports whether packets may be sent to e. trusted is for seeds and for validated endpoints.
 func (r rules) usable(e netip.AddrPort, trusted bool) bool {
-	// An endpoint that is routed into the overlay would be a routing loop.
+	// An endpoint inside a prefix of the mesh would be a routing loop, unless the endpoint has a bypass route.
 	return r.plausible(e, trusted) && (r.host.Bypasses(e.Addr().Unmap()) || !r.insideMesh(e.Addr().Unmap()))
 }
 
