@@ -41,7 +41,9 @@ func LoadDrained(self *state.Identity) (bool, error) {
 	return true, self.Tolerate(fileDrained, err)
 }
 
-// SetDrained implements overlay.Mesh.SetDrained. It announces the new priority, and delivers the new record to each live peer.
+// SetDrained implements overlay.Mesh.SetDrained. A drain moves the site's traffic to a standby, for maintenance.
+// SetDrained refuses a drain if a prefix has no standby. Otherwise it announces the new priority, and delivers the new
+// record to each live peer.
 func (s *Site) SetDrained(ctx context.Context, drained bool) error {
 	if drained {
 		if prefixes := s.withoutStandby(); len(prefixes) > 0 {
@@ -133,7 +135,7 @@ func (s *Site) markDrained(drained bool) {
 // but such prefixes, none of them with a standby: the drain would move nothing, so these prefixes are returned.
 func (s *Site) withoutStandby() []netip.Prefix {
 	candidates := s.candidates()
-	var ofSite, ofAttachedPeers []netip.Prefix
+	var ofSite, ofAttachedPeers []netip.Prefix // the prefixes without a standby
 	for prefix, others := range candidates {
 		if slices.ContainsFunc(others, candidate.outranksDrained) {
 			continue

@@ -12,9 +12,11 @@ import (
 // exportPause is the interval of RunExport.
 const exportPause = 250 * time.Millisecond
 
-// Exports reports whether the site's routers are to learn the mesh's routes from this gateway. In a pair, that is the job
-// of the active gateway for the lowest shared prefix. A gateway that shares none of its prefixes
-// with a live gateway exports too. All gateways of the site decide by the same records.
+// Exports reports whether the site's routers are to learn the mesh's routes from this gateway.
+//
+// Of several gateways, only one exports: the gateway that is active for the lowest prefix that they share. All gateways
+// of the site decide by the same records, and so agree. A gateway that shares none of its prefixes with a live gateway
+// exports too. A gateway without routes, or one that is cut off, does not export.
 func (s *Site) Exports() bool {
 	own := s.cfg.Publisher.Own()
 	if !s.cfg.Redistribute || own == nil || s.cutOff() {
@@ -38,7 +40,7 @@ func (s *Site) Exports() bool {
 			shared = true
 			theirs := candidate{id: r.ID, priority: r.Routes[i].Priority}
 			if theirs.compare(ours) < 0 {
-				return false
+				return false // The other gateway is active for this prefix.
 			}
 		}
 		if shared {
@@ -51,6 +53,7 @@ func (s *Site) Exports() bool {
 // cutOff reports whether the site has another gateway, and no peer at all answers. Either the uplink of this gateway has
 // failed and the other gateway exports, or there is no site to route to. In both cases this gateway must not export.
 func (s *Site) cutOff() bool {
+	// Silence means nothing right after a start, when the peers have not had the time to answer.
 	if !s.probed.Load() {
 		return false
 	}
@@ -67,9 +70,10 @@ func (s *Site) cutOff() bool {
 }
 
 // updateIsolation sets the worst priority while this gateway cannot connect its site to other sites, and reports whether
-// the isolation has changed. The standby may still reach this gateway, and so learns only from the priority that it must export.
+// the isolation has changed. The standby may still reach this gateway over the LAN, and so sees no failure. Only the
+// priority tells the standby that it must export.
 func (s *Site) updateIsolation() bool {
-	s.probed.Store(true)
+	s.probed.Store(true) // The first call comes exportPause after the start.
 	return s.cfg.LANs.SetIsolated(s.isolated())
 }
 

@@ -72,6 +72,9 @@ func New(cfg Config) *Site {
 
 // Active returns the name of the gateway to which other sites send a prefix that this gateway announces.
 // It returns "" for other prefixes.
+//
+// Active predicts the choice of the other sites: the live gateway with the best priority. If this gateway is held down
+// or reaches no other site, the best other gateway is active whatever its priority.
 func (s *Site) Active(prefix netip.Prefix) string {
 	// During a drain, peers may still route by the previous record.
 	knownToPeers := cmp.Or(s.beforeDrain.Load(), s.cfg.Publisher.Own())
@@ -120,9 +123,11 @@ func (s *Site) reachesOtherSite() bool {
 	})
 }
 
-// Rank reports whether another gateway of this site also announces an address, and whether this gateway is
-// preferred while both are up.
+// Rank compares the gateways of this site that announce a network with an address. shared says that another gateway
+// announces such a network too. first says that this gateway is preferred while all are up. Both are false if this
+// gateway announces no such network. Host routes do not count.
 func (s *Site) Rank(a netip.Addr) (shared, first bool) {
+	// longest returns the route to the most specific network that contains a.
 	longest := func(routes []record.Route) (r record.Route, ok bool) {
 		for _, other := range routes {
 			inNetwork := other.Prefix.Contains(a) && !other.Prefix.IsSingleIP()
@@ -166,6 +171,7 @@ func (s *Site) others() []*record.Record {
 }
 
 // candidate is a gateway of this site that announces a prefix.
+// It could become the active gateway for that prefix.
 type candidate struct {
 	name     string
 	id       trust.GatewayID
@@ -181,7 +187,7 @@ func (c candidate) compare(other candidate) int {
 func (s *Site) candidates() map[netip.Prefix][]candidate {
 	out := make(map[netip.Prefix][]candidate)
 	for _, route := range s.cfg.Publisher.Routes() {
-		out[route.Prefix] = nil
+		out[route.Prefix] = nil // A prefix without a standby has a key too.
 	}
 	for _, r := range s.others() {
 		if !s.cfg.Peers.Alive(r.ID) {
@@ -199,7 +205,8 @@ func (s *Site) candidates() map[netip.Prefix][]candidate {
 	return out
 }
 
-// livePeers returns the peers that answer probes, sorted. An identity that was rotated or replaced has no record.
+// livePeers returns the peers that answer probes, sorted. It leaves out an identity that was rotated or replaced, which
+// may still answer but has no record.
 func (s *Site) livePeers() (ids []trust.GatewayID) {
 	for id, alive := range s.cfg.Peers.All() {
 		if _, current := s.cfg.Registry.Get(id); alive && current {
