@@ -1,6 +1,19 @@
 // Package introduce makes gateways known to each other. An introduction is a QUIC handshake in which both sides
 // present their record, boot ID and revocations (docs/dev/protocol.md, section 3). It runs over UDP, or over TLS where
 // UDP is blocked.
+//
+// # Terms
+//
+//	TERM          MEANING
+//	record        the signed announcement of a gateway, with its certificate and endpoints
+//	boot ID       a value that identifies one run of a gateway's process, so that peers notice a restart
+//	seed          an endpoint that a gateway contacts first
+//	stored peer   a peer whose record or endpoint this gateway already has, for example from its last run
+//	round         one batch of concurrent introductions
+//	issuer        a gateway that signs and renews certificates
+//	leaf          a member that has sessions only on demand
+//	home gateway  a gateway with which a leaf keeps a session
+//	finding       a problem with its fix, which meshd status shows
 package introduce
 
 import (
@@ -41,9 +54,9 @@ const (
 	seedPause = 10 * time.Second
 	// maxConcurrent bounds the handshakes of one round that run at the same time.
 	maxConcurrent = 32
-	// maxStored is how many unreachable peers get an introduction in one round. The remaining peers learn from probes that this
-	// gateway has started, or from gossip if they do not know the gateway. Introductions to all 199 peers cost a mesh 18 MB
-	// (docs/decisions/0004-path-probes.md).
+	// maxStored is how many unreachable peers get an introduction in one round. The remaining peers notice this gateway's
+	// start from its probes, or from gossip if they do not know the gateway. In a mesh of 200 gateways, introductions to
+	// all peers cost 18 MB (docs/decisions/0004-path-probes.md).
 	maxStored = 4
 )
 
@@ -125,19 +138,20 @@ func (i *Introducer) Run(ctx context.Context) error {
 	var metered meteredRounds
 	const resetWait = minPause / 2 // The loop doubles this value to minPause.
 	for wait := minPause; ; wait = min(2*wait, maxPause) {
-		for i.cfg.HasHomeGateway != nil && i.cfg.HasHomeGateway() { // An attached leaf needs no introductions.
+		for i.cfg.HasHomeGateway != nil && i.cfg.HasHomeGateway() { // A leaf with a home gateway needs no introductions.
 			wait = minPause
 			if !loop.Sleep(ctx, loop.Coarse(2*minPause)) {
 				return nil
 			}
 		}
 		roundDone := make(chan struct{})
-		paths := metered.filter(i, wait, i.unreachable())
-		rounds.Go(func() error { // ends with ctx
+		paths := metered.filter(i, wait, i.unreachable()) // Over an uplink that is paid by volume, most rounds dial fewer paths.
+		rounds.Go(func() error {                          // ends with ctx
 			defer close(roundDone)
 			dialAll(ctx, paths, i.introduce)
 			return nil
 		})
+		// Wait for the round, and then for the backoff. A change of the seeds ends either wait.
 		select {
 		case <-roundDone:
 		case <-i.cfg.Discovery.SeedsChanged():
@@ -222,8 +236,11 @@ func (i *Introducer) dial(ctx context.Context, to via.Path) (trust.GatewayID, er
 	return id, err
 }
 
-// unreachable returns the paths for one round: to the seeds, to a sample of the endpoints of unreachable peers, and to a
-// sample of the endpoints of gateways whose records have expired. It leaves out the addresses at which a peer answers probes.
+// unreachable returns the paths for one round. It leaves out the addresses at which a peer answers probes, and takes:
+//
+//   - a sample of the endpoints of unreachable peers, including the addresses of their host names
+//   - a sample of the endpoints of gateways whose records have expired
+//   - all seeds
 func (i *Introducer) unreachable() []via.Path {
 	live, down := i.cfg.Peers.EndpointsByLiveness()
 	downLimit, expiredLimit := maxStored, 1

@@ -28,6 +28,10 @@ func (i *Introducer) Message() []byte {
 
 // Verify checks the introduction of a gateway whose identity TLS has authenticated, for stream.Config.Verify.
 // It stores the gateway's revocations, record and boot ID, and returns the gateway's ID. An error closes the connection.
+//
+// The revocations and the CA epochs (generations of the root CA) are merged first, so that they apply to the record.
+// The record must then be valid, belong to the authenticated identity, and be neither revoked nor this gateway's own.
+// While its own certificate is expired, this gateway refuses the introduction, and asks the caller for a renewal.
 func (i *Introducer) Verify(identity trust.IdentityKey, b []byte, from via.Path) (trust.GatewayID, error) {
 	report, registry := i.cfg.Report, i.cfg.Registry
 	intro, err := trust.DecodeIntroduction(b)

@@ -55,9 +55,9 @@ func (i *Introducer) oneWayDue(now time.Time) (out []via.Path) {
 		}
 		isOneWay := probesOverdue && to.Alive
 		switch next := i.oneWay[r.ID]; {
-		case !isOneWay:
+		case !isOneWay: // The peer sends probes, or is down altogether.
 			delete(i.oneWay, r.ID)
-		case next == nil:
+		case next == nil: // The path may be new, so the peer's probes get time to arrive.
 			i.oneWay[r.ID] = &backoff{due: now.Add(oneWayAfter), pause: minOneWayPause}
 		case !next.due.After(now):
 			next.due = now.Add(next.pause)

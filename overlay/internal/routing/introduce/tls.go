@@ -13,8 +13,10 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
-// A gateway whose network blocks UDP reaches the relays over TLS, if they accept that. The port holds the connections
-// and the prober decides when to use them. This file has the relay's listener and the introductions over TLS.
+// A gateway whose network blocks UDP reaches the relays over TLS, if the relays accept that. A relay is a gateway that
+// forwards packets between other gateways. It listens with RunTLSListener, and announces the TCP port in its record.
+// The blocked gateway introduces itself there with RunTLS. Config.Port holds the connections, and Config.Prober decides
+// when to use them.
 
 const (
 	// tlsAfter is how long UDP is tried before TLS.
@@ -36,7 +38,8 @@ func (i *Introducer) TLSPort() uint16 {
 }
 
 // RunTLSListener accepts peers on Config.TLSPort until ctx ends. It returns at once if no TCP port is configured, or if
-// the program has a network of its own. It waits while this gateway may not relay, and retries if listening fails.
+// the program that embeds the mesh supplies its own network in place of the host's sockets. It waits while this gateway
+// may not relay, and retries if listening fails.
 func (i *Introducer) RunTLSListener(ctx context.Context) error {
 	report := i.cfg.Report
 	switch {
@@ -57,7 +60,7 @@ func (i *Introducer) RunTLSListener(ctx context.Context) error {
 		if err == nil {
 			report.Warn("tls", "")
 			i.listening.Store(true)
-			i.cfg.Publisher.Trigger()
+			i.cfg.Publisher.Trigger() // The next record announces the TCP port.
 			err = i.cfg.Port.ServeTLS(ctx, l)
 			i.listening.Store(false)
 		}
@@ -75,7 +78,7 @@ func (i *Introducer) RunTLSListener(ctx context.Context) error {
 func (i *Introducer) RunTLS(ctx context.Context) error {
 	var metered meteredRounds
 	for wait := tlsAfter; i.cfg.Activity.Sleep(ctx, wait); wait = min(2*wait, maxPause) {
-		if !i.cfg.Prober.NeedsTLS() {
+		if !i.cfg.Prober.NeedsTLS() { // UDP works, so the findings about TLS are cleared.
 			i.cfg.Report.Set(checkProxy)
 			i.cfg.Report.Set(checkRelayAddress)
 			wait = loop.Coarse(2*tlsAfter) / 2 // The loop doubles wait, so the next check follows in about 2*tlsAfter.
@@ -107,8 +110,8 @@ func (i *Introducer) proxyFindings() []finding.Finding {
 	}}
 }
 
-// refusedAddresses returns a finding for each relay that does not answer, and has private addresses that are not dialled.
-// The finding is only a note if the relay also has an address that is dialled.
+// refusedAddresses returns a finding for each relay that does not answer, and has private addresses that are not dialled
+// because they may belong to other hosts. The finding is only a note if the relay also has an address that is dialled.
 func (i *Introducer) refusedAddresses() (found []finding.Finding) {
 	for _, r := range i.cfg.Registry.Members() {
 		allowed, refused := i.cfg.Discovery.TLSEndpoints(r)
