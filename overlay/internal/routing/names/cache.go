@@ -41,7 +41,8 @@ type cacheEntry struct {
 	expiresAt time.Time
 }
 
-// get returns the answer for a key, from fetch if the cache has none. The caller may change the records.
+// get returns the answer for a key. The first caller for a key runs fetch, and concurrent callers wait for that result.
+// The caller may change the records.
 func (c *cache) get(ctx context.Context, key cacheKey, fetch func() answer) answer {
 	for {
 		e, created := c.entry(key)
@@ -83,11 +84,11 @@ func (c *cache) entry(key cacheKey) (e *cacheEntry, created bool) {
 	return e, true
 }
 
-// complete stores the answer in a pending entry, and wakes the callers that wait for it. The entry stays in the cache
-// only if the answer may be cached.
+// complete stores the answer in a pending entry, and wakes the callers that wait for it. Those callers get the answer
+// even if it is a failure. The entry stays in the cache only if the answer has a lifetime and is small enough.
 func (c *cache) complete(key cacheKey, e *cacheEntry, a answer, cancelled bool) {
 	if !cancelled {
-		e.packed = a.pack(0)
+		e.packed = a.pack(0) // The message ID does not matter.
 		e.findings = a.findings
 	}
 	e.received = time.Now()

@@ -10,8 +10,9 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 )
 
-// A query to an exit lists the private networks that the asking gateway reaches by its own routes. The exit then leaves
-// addresses in those networks in its answer, if isPublished permits that.
+// An exit removes private addresses from its answers, so that it does not reveal its own LAN. But a public name may have
+// a private address that the asking gateway reaches by its own routes. So a query to an exit lists those private
+// networks. The exit then leaves addresses in those networks in its answer, if isPublished permits that.
 const (
 	// optionClientRoute is an EDNS option for local use (RFC 6891, section 9), with an address and a prefix length.
 	optionClientRoute = dns.EDNS0LOCALSTART
@@ -42,9 +43,9 @@ func clientRoutes(query *dns.Msg) (routes []netip.Prefix) {
 	return routes
 }
 
-// isPublished reports whether a private address in an answer of the upstream servers says nothing about the site of an
-// exit: the servers are on the internet, and neither they nor the address lie in a network of the exit. A member can
-// claim any route, so the routes alone are no reason to reveal an address.
+// isPublished reports whether a private address in an answer comes from the public DNS, and so says nothing about the
+// exit's site. That is the case if all upstream servers are on the internet, and neither they nor the address lie in a
+// network of the exit. A member can claim any route, so the routes alone are no reason to reveal an address.
 func isPublished(addr netip.Addr, exit *site.Model, upstream []netip.AddrPort) bool {
 	atExit := func(a netip.Addr) bool {
 		return cidr.CoveredBy(cidr.Host(exit.Map.ToLAN(a)), exit.HostNetworks) || exit.Locate(a).Kind != site.Elsewhere

@@ -32,16 +32,21 @@ func (s *Service) HandleResolve(ctx context.Context, from trust.GatewayID, req p
 	return nil
 }
 
-// answerGateway answers the query of a gateway. With the bit RD, the query is for other names, which only an exit node
-// resolves. Without it, the query is for this site's zone, its domains or the reverse names of its grants.
+// answerGateway answers the query of a gateway. The bit RD (recursion desired) selects one of two services:
+//
+//   - With RD, the query is for other names. Only a gateway that offers an exit and is granted that role answers.
+//   - Without RD, the query goes to the site's own DNS server. The name must be in this site's zone, in a domain that
+//     this gateway serves, or the reverse name of an address that this gateway holds.
+//
+// Any other query gets errNotOurs.
 func (s *Service) answerGateway(ctx context.Context, from trust.GatewayID, query *dns.Msg) (answer, error) {
 	q, supported := questionOf(query)
 	self := s.self()
 	servers := s.currentSettings().Servers
 	domains := s.servedDomains()
-	ours := func(name string) bool { return withinAny(name, domains) }
+	ours := func(name string) bool { return withinAny(name, domains) } // The name is in a served domain.
 	p, exact := parseReverse(q.name)
-	ownAddress := exact && p.IsSingleIP() && holds(self, p.Addr())
+	ownAddress := exact && p.IsSingleIP() && holds(self, p.Addr()) // The name is the reverse name of a held address.
 	mapped := ownAddress && s.cfg.Map.ToLAN(p.Addr()) != p.Addr()
 	switch {
 	case !supported: // refused below
@@ -53,7 +58,9 @@ func (s *Service) answerGateway(ctx context.Context, from trust.GatewayID, query
 	case !s.cfg.ACL.PermitsQuery(from):
 		s.cfg.Report.Count("dns.client-refused")
 		return notServed.answer(), nil
-	case mapped, ownAddress && !ours(q.name): // The server knows a host of this site by its LAN address.
+	case mapped, ownAddress && !ours(q.name):
+		// The server knows a host of this site by its LAN address, so the reverse name is translated. A reverse name in a
+		// served domain needs no translation unless the address is mapped, and goes to the last case.
 		inLAN := q
 		inLAN.name = reverseName(s.cfg.Map.ToLAN(p.Addr()))
 		a := s.askOwnServers(ctx, inLAN, q.name)
@@ -68,9 +75,12 @@ func (s *Service) answerGateway(ctx context.Context, from trust.GatewayID, query
 	return answer{}, errNotOurs
 }
 
-// inBailiwick reduces an answer for a name of the mesh to the records that the gateway from may give: the records in its
-// zone, without NS records and without addresses that the gateway does not hold. A PTR record must lead into that zone,
-// or to a name for which inDomain is true.
+// inBailiwick reduces an answer for a name of the mesh to the records that the gateway from is entitled to give, so that
+// no site can answer for another site. A record must be in the zone of from's site, and these rules apply too:
+//
+//   - An address must be one that the gateway holds.
+//   - A PTR record may have the reverse name of q. It must lead into the zone, or to a name for which inDomain is true.
+//   - NS records and the authority section are dropped.
 func (s *Service) inBailiwick(from *record.Record, q question, a answer, inDomain func(name string) bool) answer {
 	origin := s.origin(from)
 	a.keep(func(name string) bool { return name == q.name || dns.IsSubDomain(origin, name) })

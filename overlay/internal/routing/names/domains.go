@@ -16,8 +16,16 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
 )
 
+// An issuer can grant a DNS domain, such as corp.example, to any site. That site would then get the queries for the
+// domain, so each gateway decides for itself which grants it follows. A domain of another site must pass three tests:
+//
+//  1. This gateway's accept list has the domain. Without a list, all domains pass, except that a gateway with
+//     Config.Strict refuses public domains and those that overlap the host's search list.
+//  2. If the site is of another organisation, the imports in the signed policy of this gateway's organisation have the domain.
+//  3. The domain does not lie within a domain of an organisation with a better claim (see claim and resolveConflict).
+
 // Import is an entry of the accept list: a domain without the final dot, and the organisation that must have granted it.
-// An entry for a prefix has no domain.
+// An empty From means any organisation. The list also has entries for prefixes, which have no domain.
 type Import struct{ Domain, From string }
 
 // Domain is a domain that a site is granted.
@@ -94,8 +102,9 @@ func (s *Service) Domains() (domains []string) {
 	return domains
 }
 
-// servedDomains returns the domains for which this gateway asks the DNS server of its site, with the final dot. A strict
-// gateway serves only the domains that its settings list, so that no issuer can open further names of the site to the mesh.
+// servedDomains returns the granted domains for which this gateway asks the DNS server of its site, with the final dot.
+// If the settings list domains, only those are served. A strict gateway without such a list serves no domain, so that no
+// issuer can open further names of the site to the mesh.
 func (s *Service) servedDomains() (domains []string) {
 	listed := s.currentSettings().Domains
 	servesAll := len(listed) == 0 && !s.cfg.Strict
@@ -118,9 +127,8 @@ func (s *Service) domains() *domainTable {
 	return t
 }
 
-// buildDomains decides which granted domains this gateway uses, as package engine does for prefixes, and reports conflicts
-// and risky imports. A domain must pass this gateway's accept list and the imports of its organisation, and must not lie
-// within a domain of an organisation with a better claim.
+// buildDomains applies the three tests to each granted domain, and reports conflicts and risky imports. It visits the
+// best claim first, so a domain that is in the table already wins a conflict. Package engine does the same for prefixes.
 func (s *Service) buildDomains(version domainVersion) *domainTable {
 	t := &domainTable{version, make(map[string][]*record.Record), make(map[site.ID][]Domain)}
 	self := s.self()
@@ -131,7 +139,7 @@ func (s *Service) buildDomains(version domainVersion) *domainTable {
 	if len(gateways) > 0 {
 		filter.search = s.resolverConfig().Search
 	}
-	declared := s.declaredImports()
+	declared := s.declaredImports() // nil: the organisation's policy does not limit the imports
 	var conflicts, risks []string
 	for _, r := range gateways {
 		org := s.cfg.Registry.OrganisationOf(r)
@@ -139,7 +147,7 @@ func (s *Service) buildDomains(version domainVersion) *domainTable {
 		for _, granted := range r.Chain.Certificate.Domains {
 			accepted := []string{granted + "."} // the parts of the domain that have passed the filters
 			refusal := ""
-			// The domains of this site need no import, except those that a strict gateway does not serve.
+			// The domains of this site skip the accept list, except those that a strict gateway does not serve.
 			skipsFilter := ownSite && (!s.cfg.Strict || slices.Contains(s.servedDomains(), granted+"."))
 			if !skipsFilter {
 				accepted, refusal = filter.accepted(org, granted+".")
@@ -183,8 +191,8 @@ func (s *Service) gatewaysByClaim(self *record.Record) []*record.Record {
 // resolveConflict returns why a domain of org cannot be added to t, or "" if it can.
 //
 // If the domain lies within a domain of another organisation in t, that organisation has the better claim and wins.
-// The exception is an accept list that pins the domain to org with a longer entry. The holders that t has for exactly
-// that domain are then removed.
+// The exception is an accept list whose entry for org is more specific than any entry for the other organisation. The
+// holders that t has for exactly that domain are then removed.
 func (s *Service) resolveConflict(t *domainTable, filter domainFilter, org, domain string) (refusal string) {
 	enclosing := t.longest(domain)
 	if enclosing == "" {
@@ -201,9 +209,12 @@ func (s *Service) resolveConflict(t *domainTable, filter domainFilter, org, doma
 	return ""
 }
 
-// claim returns the sort key of a gateway that is granted domains; the lower key is the better claim. This site comes
-// first, then this organisation, then the founder's organisation, whose delegations have no organisation name, and then
-// the other organisations by their number.
+// claim returns the sort key of a gateway that is granted domains; the lower key is the better claim. The order is:
+//
+//  1. this site
+//  2. this organisation
+//  3. the organisation that founded the mesh, whose delegations (issuer certificates) have no organisation name
+//  4. the other organisations, by the number of their delegation
 func (s *Service) claim(r *record.Record) []uint64 {
 	switch {
 	case peers.SameSite(r.Chain, s.cfg.Self.Chain()):
@@ -211,7 +222,8 @@ func (s *Service) claim(r *record.Record) []uint64 {
 	case s.cfg.Registry.SameOrganisation(r):
 		return []uint64{1}
 	}
-	return []uint64{2, min(uint64(len(r.Chain.Delegation.Organisation)), 1), uint64(r.Chain.Delegation.Number)}
+	hasName := min(uint64(len(r.Chain.Delegation.Organisation)), 1) // 0 for the founding organisation, and otherwise 1
+	return []uint64{2, hasName, uint64(r.Chain.Delegation.Number)}
 }
 
 // checkDomains warns of this gateway's domains that other sites cannot resolve.
@@ -275,7 +287,8 @@ func (f domainFilter) accepted(org, domain string) (parts []string, refusal stri
 	return parts, ""
 }
 
-// declaredImports returns a filter for the imports in the organisation's policy document, or nil if the document imports all domains.
+// declaredImports returns a filter for the imports that the organisation's signed policy declares. It returns nil if the
+// policy declares none, which means that all domains are imported.
 func (s *Service) declaredImports() *domainFilter {
 	b := s.cfg.Registry.Boundary()
 	if b == nil || b.Imports == nil {
@@ -318,7 +331,8 @@ func (f domainFilter) pinned(org, domain string) (length int) {
 	return length
 }
 
-// risk says why a domain may take queries that are not meant for the mesh, or returns "".
+// risk says why a domain may take queries that are not meant for the mesh, or returns "". A domain is risky if it
+// overlaps a search domain of this host, or if it could exist in the public DNS.
 func (f domainFilter) risk(domain string) string {
 	i := slices.IndexFunc(f.search, func(search string) bool {
 		return search != "." && (dns.IsSubDomain(domain, dns.Fqdn(search)) || dns.IsSubDomain(dns.Fqdn(search), domain))

@@ -13,16 +13,19 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
-// answerAsExit resolves a name outside the mesh and the granted domains for a member. The upstream servers may be those
-// of the LAN, so the answer is reduced to what the public DNS could have, and to the addresses that the member can reach
-// through the mesh or by its own routes. routes are the private networks that the member claims to reach by itself.
+// answerAsExit resolves an other name for a member that uses this gateway as its exit. routes are the private networks
+// that the member claims to reach by itself.
+//
+// The upstream servers may be those of the LAN, and know internal names and addresses that the member must not learn.
+// So the answer keeps only names that the public DNS could have. It keeps only addresses that the member can reach: on
+// the internet, through the mesh, or by its own routes.
 func (s *Service) answerAsExit(ctx context.Context, from trust.GatewayID, q question, routes []netip.Prefix) answer {
 	member, ok := s.cfg.Registry.Get(from)
 	if !ok || !s.cfg.ACL.PermitsInternet(member) || s.withholds(from, q.name) {
 		s.cfg.Report.Count("dns.client-refused")
 		return refused
 	}
-	a := nameError
+	a := nameError // A private name does not exist, as in the public DNS.
 	if !isPrivateName(q.name) {
 		a = s.askUpstream(ctx, q)
 	}
@@ -71,8 +74,10 @@ func isPrivateName(name string) bool {
 	return withinAny(name, privateDomains) || isPrivateReverse
 }
 
-// reveals reports whether this exit tells a member an address. Loopback and unspecified addresses say nothing about a
-// network, and block lists answer with them (RFC 5782). The grant of another site counts also while that site is down.
+// reveals reports whether this exit tells a member an address. It reveals the addresses of the internet and of other
+// sites, also while such a site is down. It reveals an address of its own site only if the ACL lets the member reach that
+// host. Loopback and unspecified addresses pass too: they say nothing about a network, and block lists answer with
+// them (RFC 5782).
 func (s *Service) reveals(member *record.Record, addr netip.Addr) bool {
 	switch {
 	case site.IsInternet(addr), addr.IsLoopback(), addr.IsUnspecified(), holds(member, addr):

@@ -29,7 +29,8 @@ func (s *Service) exitSite(node string) (org, name string) {
 	return org, name
 }
 
-// exitGateways returns the gateways of the exit nodes that an issuer has permitted to be an exit. The site in use comes first.
+// exitGateways returns the gateways to ask for other names: those of the active exit node, of the configured exit node,
+// and of the fallbacks, in that order. A gateway counts only if its certificate permits it to be an exit.
 func (s *Service) exitGateways() (gateways []*record.Record) {
 	for _, node := range append([]string{s.activeExitNode(), s.cfg.ExitNode}, s.cfg.ExitFallbacks...) {
 		org, name := s.exitSite(node)
@@ -52,16 +53,17 @@ func (s *Service) checkExits(ctx context.Context) (failing bool) {
 	var found []finding.Finding
 	for _, g := range s.exitGateways() {
 		f := forwarderOf(g)
-		if !s.cfg.Peers.Alive(g.ID) || !s.stateOf(f).heldDown("") {
+		if !s.cfg.Peers.Alive(g.ID) || !s.stateOf(f).heldDown("") { // The empty domain stands for all other names.
 			continue
 		}
 		probeCtx, cancel := context.WithTimeout(ctx, queryTimeout)
-		a := s.askGateway(probeCtx, f, question{name: uncachedName(), qtype: dns.TypeA}.query(true))
+		const recursive = true // The bit RD asks a gateway to answer as an exit.
+		a := s.askGateway(probeCtx, f, question{name: uncachedName(), qtype: dns.TypeA}.query(recursive))
 		cancel()
 		switch {
-		case isFinal(a.rcode):
+		case isFinal(a.rcode): // The exit works again, so its hold-down ends.
 			s.stateOf(f).setFailed("", false)
-		case a.failure == serverSilent, a.failure == serverFails:
+		case a.failure == serverSilent, a.failure == serverFails: // The exit answers, but its upstream servers fail.
 			s.stateOf(f).setFailed("", true)
 			found = append(found, a.failure.finding(g, otherZone))
 		}

@@ -50,7 +50,8 @@ func commonFailure(attempts []attempt) answer {
 	return common.answer()
 }
 
-// finding explains the failure of a query that was meant for a gateway.
+// finding explains the failure of a query that was meant for the gateway g. With the kind otherZone, g was asked as an
+// exit, and the fault lies with its upstream servers rather than with the DNS server of its site.
 func (f failure) finding(g *record.Record, kind zoneKind) finding.Finding {
 	c := g.Chain.Certificate
 	gateway := fmt.Sprintf("gateway %s of site %s", c.Gateway, c.Site)

@@ -14,6 +14,9 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
 )
 
+// The field Names of a gateway's record is the digest of the gateway's zone, or zero if the zone is empty. A fetched
+// zone is current while its digest equals that field. Otherwise the next query for the site fetches the zone again.
+
 const (
 	// fetchPause is how long a gateway is not asked again after a failure.
 	fetchPause = 2 * time.Second
@@ -74,6 +77,7 @@ func (s *Service) loadZones(ctx context.Context, gateways []*record.Record) (sou
 // knownZones returns the zones that this gateway has of some gateways, and the gateways whose current zone is missing.
 // If two gateways publish the same zone, the zone that was fetched from one gateway also serves for the other.
 func (s *Service) knownZones(gateways []*record.Record) (sources []source, missing []*record.Record) {
+	// First take the last zone that is known of each gateway, current or not.
 	for _, r := range gateways {
 		z := new(zone)
 		if s.isSelf(r) {
@@ -85,6 +89,7 @@ func (s *Service) knownZones(gateways []*record.Record) (sources []source, missi
 		}
 		sources = append(sources, source{r, z})
 	}
+	// Then replace each outdated zone by another gateway's zone with the right digest, or else note it as missing.
 	for i, g := range sources {
 		if s.isSelf(g.Record) || g.zone.digest == g.Names {
 			continue
@@ -125,7 +130,8 @@ func (s *Service) fetch(ctx context.Context, r *record.Record) {
 	s.cfg.Report.Log.Debug("names not fetched", "peer", r.Chain.Certificate.Gateway, "err", err)
 }
 
-// hosts yields the names of a gateway: those that it publishes for its own addresses, and then its own name.
+// hosts yields the names of a gateway. First come the hosts of its zone, without the addresses that the gateway does not
+// hold. Then comes the gateway's own name, with its overlay address and with the address in its certificate, if any.
 func (g source) hosts(yield func(Host) bool) {
 	c := g.Chain.Certificate
 	for _, h := range g.zone.Hosts {

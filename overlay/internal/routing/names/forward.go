@@ -10,10 +10,8 @@ import (
 
 	"github.com/miekg/dns"
 
-	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
-	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
 )
 
 const (
@@ -43,13 +41,14 @@ func forwarderOf(g *record.Record) forwarder {
 	return forwarder{gateway: g.ID, streamPerQuery: g.Capabilities&record.PipelinesDNS == 0}
 }
 
-// forwarderState has the results of a forwarder by granted domain. The empty domain stands for all other names.
+// forwarderState remembers how a forwarder has answered. The maps have a key for each granted domain, because a server
+// may work for one domain and fail for another. The empty domain stands for all names outside the granted domains.
 type forwarderState struct {
 	slots chan struct{} // a token for each pending query
 
 	mu       sync.Mutex           // guards the maps
 	failedAt map[string]time.Time // when the hold-down began
-	answered map[string]question  // the last question with a final answer
+	answered map[string]question  // the last question with a final answer, which a health probe may repeat
 }
 
 // heldDown reports whether the forwarder has failed for a domain within holdDown.
@@ -120,6 +119,7 @@ func (s *Service) forward(ctx context.Context, domain string, list []forwarder, 
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	deadline, _ := ctx.Deadline()
+	// Each forwarder gets an equal share of the remaining time, within the bounds, before the next is asked too.
 	share := time.Until(deadline) / time.Duration(max(len(list), 1))
 	delay := min(max(share, minAttemptDelay), maxAttemptDelay)
 	results := make(chan attempt, len(list))
@@ -147,6 +147,7 @@ func (s *Service) forward(ctx context.Context, domain string, list []forwarder, 
 				s.stateOf(result.to).setFailed(domain, false)
 				return result.answer, nil
 			}
+			// A query that the caller has cancelled says nothing about the forwarder.
 			if !errors.Is(ctx.Err(), context.Canceled) && !result.isExpected(domain) {
 				s.noteFailure(domain, result.to)
 			}
@@ -156,8 +157,9 @@ func (s *Service) forward(ctx context.Context, domain string, list []forwarder, 
 	}
 }
 
-// isExpected reports whether a healthy forwarder may fail like this, so that no hold-down is due. That is possible only
-// outside the granted domains: a server has to know only the granted domains, and an exit may refuse a name.
+// isExpected reports whether a healthy forwarder may fail like this, so that no hold-down is due. For a granted domain,
+// every failure is a fault. For any other name, two failures are normal: an error from a DNS server, which has to know
+// only the granted domains, and REFUSED from an exit.
 func (a attempt) isExpected(domain string) bool {
 	serverReturnedError := a.to.server.IsValid() && a.failure != serverSilent
 	return domain == "" && (serverReturnedError || a.rcode == dns.RcodeRefused)
@@ -205,91 +207,4 @@ func (s *Service) countFailure(ctx context.Context, counter string, a answer) {
 	if !isFinal(a.rcode) && !errors.Is(ctx.Err(), context.Canceled) {
 		s.cfg.Report.Count(counter)
 	}
-}
-
-// askSite has a question answered through one of some gateways: by the DNS server of the gateway's site, or for other
-// names by the upstream servers of the gateway. This gateway comes first, and the other gateways keep their order.
-func (s *Service) askSite(ctx context.Context, q question, at authority, gateways []*record.Record) answer {
-	var ids []byte
-	for _, g := range gateways {
-		ids = append(ids, g.ID[:]...)
-	}
-	return s.cache.get(ctx, cacheKey{q, string(ids), at.zone}, func() answer {
-		a := s.askGateways(ctx, q, at, gateways)
-		s.countFailure(ctx, "dns.peer-failed", a)
-		return a
-	})
-}
-
-// askGateways is askSite without the cache. It asks the gateways that are alive. If no answer is final, the result has a
-// finding for each gateway that is down or has failed, unless an exit has refused the name.
-func (s *Service) askGateways(ctx context.Context, q question, at authority, gateways []*record.Record) answer {
-	records := make(map[trust.GatewayID]*record.Record)
-	var alive []forwarder
-	var findings []finding.Finding
-	for _, g := range gateways {
-		records[g.ID] = g
-		switch {
-		case s.isSelf(g):
-			alive = slices.Insert(alive, 0, forwarder{gateway: g.ID})
-		case s.cfg.Peers.Alive(g.ID):
-			alive = append(alive, forwarderOf(g))
-		default:
-			findings = append(findings, gatewaySilent.finding(g, at.kind))
-		}
-	}
-	result, failed := s.forward(ctx, at.grantedDomain(), alive, func(ctx context.Context, f forwarder) answer {
-		query := q.query(at.kind == otherZone)
-		if at.kind == otherZone {
-			addClientRoutes(query, s.cfg.Routes.Site().HostNetworks)
-		}
-		a := s.askGateway(ctx, f, query)
-		switch g := records[f.gateway]; at.kind {
-		case siteZone, reverseZone:
-			a = s.inBailiwick(g, q, a, func(name string) bool { return s.domains().belongsTo(g, name) })
-		case grantedZone:
-			a.limitSOA()
-		}
-		return a
-	})
-	if isFinal(result.rcode) {
-		return s.withSOA(q, at, result) // for the cache
-	}
-	for _, a := range failed {
-		if at.kind == otherZone && a.rcode == dns.RcodeRefused {
-			return refused
-		}
-		findings = append(findings, a.failure.finding(records[a.to.gateway], at.kind))
-	}
-	result.findings = findings
-	return result
-}
-
-// askGateway sends a query to one gateway, which may be this gateway itself.
-func (s *Service) askGateway(ctx context.Context, f forwarder, query *dns.Msg) answer {
-	if f.gateway == s.cfg.Self.ID {
-		a, err := s.answerGateway(ctx, f.gateway, query)
-		if err != nil {
-			return notServed.answer()
-		}
-		return a
-	}
-	packed, err := query.Pack()
-	if err != nil {
-		return serverFailure
-	}
-	var resp peerapi.Response
-	if f.streamPerQuery {
-		resp, err = s.cfg.API.Ask(ctx, f.gateway, peerapi.Request{Op: peerapi.OpResolve, Object: packed})
-	} else {
-		resp.Object, err = s.askPipelined(ctx, f.gateway, packed)
-	}
-	if err != nil && ctx.Err() == nil {
-		return gatewaySilent.answer()
-	}
-	a, err := unpackAnswer(resp.Object)
-	if err != nil { // also after a timeout, when the gateway may still be waiting for its server
-		return serverFailure
-	}
-	return a
 }

@@ -66,8 +66,11 @@ func (s *Service) Servers() (servers []ServerStatus) {
 	return servers
 }
 
-// checkServers warns of the DNS servers that fail, and reports whether there are any. The upstream servers get
-// a query only after they have failed, because most gateways never need them.
+// checkServers probes the DNS servers, warns of those that fail, and reports whether there are any. Each result also
+// starts or ends the server's hold-down, so that queries go to a working server first.
+//
+// The site's own servers are always probed. An upstream server is probed only while it is in hold-down for other names
+// (the empty domain), because most gateways never need the upstream servers.
 func (s *Service) checkServers(ctx context.Context) (failing bool) {
 	targets := s.probeTargets()
 	for _, server := range s.upstream() {
@@ -127,7 +130,7 @@ func (s *Service) probe(ctx context.Context, t probeTarget) string {
 
 // finding explains why the server is in a state other than stateUp.
 func (t probeTarget) finding(state string) finding.Finding {
-	if t.zone == "." {
+	if t.zone == "." { // Only an upstream server is probed for the root zone.
 		return finding.Finding{
 			Cause: fmt.Sprintf("the upstream DNS server %v does not answer queries of this gateway", t.server),
 			Fix:   "correct /etc/resolv.conf, or set dns.upstream",

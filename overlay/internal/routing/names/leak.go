@@ -11,8 +11,9 @@ import (
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 )
 
-// leakProbe is a query for a random name of the internet, which this gateway sends to a DNS server of its own host. If
-// the server has an answer although the query has not arrived at this gateway, the server bypasses the exit node.
+// leakProbe detects a DNS leak. With an exit node, a DNS server on this host, such as dnsmasq, must forward the names of
+// the internet to this gateway. The probe is a query for a random name of the internet, which this gateway sends to that
+// server. If the server has an answer although the query has not arrived at this gateway, the server bypasses the exit node.
 type leakProbe struct {
 	name    string
 	arrived atomic.Bool

@@ -18,14 +18,16 @@ const (
 	negativeTTL = 5
 )
 
-// answerMeshName answers a question for MESH.internal or a name below it, from the zones of the name's site.
+// answerMeshName answers a question for MESH.internal or a name below it, from the zones of the name's site. For
+// nas.berlin.MESH.internal, it looks for the host "nas" in the zones of all gateways of the site berlin. A name that no
+// zone has goes to answerUnpublished.
 func (s *Service) answerMeshName(ctx context.Context, q question) answer {
 	if q.name == s.domain {
 		return apex(q)
 	}
 	relative := strings.TrimSuffix(q.name, "."+s.domain) // HOST.SITE or SITE
 	dot := strings.LastIndexByte(relative, '.')
-	host := relative[:max(dot, 0)]
+	host := relative[:max(dot, 0)] // empty for the name of the site itself
 	sources, complete := s.loadZones(ctx, s.siteGateways(relative[dot+1:]))
 	var addrs []netip.Addr
 	// A name exists without addresses if it is the name of a site, or an empty non-terminal with hosts below it (RFC 8020).
@@ -58,7 +60,7 @@ func (s *Service) answerMeshName(ctx context.Context, q question) answer {
 // answerReverse answers a question in a reverse zone of the mesh. Only the site to which an address is routed can name the address.
 func (s *Service) answerReverse(ctx context.Context, q question) answer {
 	p, exact := parseReverse(q.name)
-	if exact && !p.IsSingleIP() {
+	if exact && !p.IsSingleIP() { // The name stands for a whole prefix, as 2.1.10.in-addr.arpa does.
 		return apex(q)
 	}
 	owner, known := s.ownerOf(p.Addr())
@@ -83,7 +85,7 @@ func (s *Service) answerReverse(ctx context.Context, q question) answer {
 	case name == "":
 		return s.answerUnpublished(ctx, q, sources, complete)
 	case !q.wants(dns.TypePTR):
-		return answer{}
+		return answer{} // The name exists, but has no record of that type.
 	}
 	return answer{records: []dns.RR{&dns.PTR{Hdr: header(q.name, dns.TypePTR, ttl), Ptr: name + "." + s.origin(owner)}}}
 }
@@ -101,7 +103,8 @@ func (s *Service) ownerOf(a netip.Addr) (*record.Record, bool) {
 }
 
 // answerUnpublished answers for a name of a site that none of the site's zones has. It asks the site's DNS server, if there
-// is such a server. Otherwise the name does not exist, but that is certain only if the zones are complete.
+// is such a server. Otherwise the name does not exist. complete says that all zones are current. If they are not, a
+// missing zone may have the name, so the answer is SERVFAIL.
 func (s *Service) answerUnpublished(ctx context.Context, q question, sources []source, complete bool) answer {
 	var withServer []*record.Record
 	for _, g := range sources {

@@ -44,7 +44,7 @@ func (q question) query(recursive bool) *dns.Msg {
 // wants reports whether records of a type answer the question.
 func (q question) wants(kind uint16) bool { return q.qtype == kind || q.qtype == dns.TypeANY }
 
-// answer is the result of a question, with the addresses of the mesh.
+// answer is the result of a question. For a mapped host it has the address that the mesh sees, and not the LAN address.
 type answer struct {
 	rcode     int
 	records   []dns.RR
@@ -150,7 +150,8 @@ func (a *answer) keep(test func(name string) bool) {
 	a.authority = slices.DeleteFunc(a.authority, fails)
 }
 
-// translate applies a prefix mapping to the address records. It also renames the records whose name is from, in any case, to to.
+// translate applies a prefix mapping to the address records. It also gives the name to to each record that has the name
+// from, which it compares without regard to case.
 func (a answer) translate(mapping func(netip.Addr) netip.Addr, from, to string) {
 	for i, rr := range a.records {
 		h := rr.Header()

@@ -20,9 +20,13 @@ import (
 const pipelineLife = 5 * time.Second
 
 // pipeline is a stream that carries many queries to a gateway, and their replies in any order (RFC 7766, section 6.2.1.1).
+// It saves opening a stream for each query.
+//
+// A pipeline takes queries for pipelineLife, and gives each query an ID of its own to match the reply. Then the pipeline
+// is full: new queries go to a new pipeline, while the old pipeline waits for its remaining replies and ends.
 type pipeline struct {
 	peer  trust.GatewayID
-	calls chan call     // hands a query to send
+	calls chan call     // hands a query to the goroutine of pipeline.send
 	full  chan struct{} // closed when the stream takes no more queries
 	ended chan struct{} // closed when no more replies come
 	err   error         // why the stream has ended; set before ended is closed
@@ -197,7 +201,8 @@ func (p *pipeline) receive(conn io.Reader) error {
 	}
 }
 
-// ServeStream answers the queries of a gateway on a stream of type stream.TypeDNS, each as a request peerapi.OpResolve.
+// ServeStream is the far end of a pipeline. It answers the queries of a gateway on a stream of type stream.TypeDNS, and
+// treats each query as a request peerapi.OpResolve.
 func (s *Service) ServeStream(ctx context.Context, from trust.GatewayID, conn net.Conn) {
 	answerPipelined(ctx, conn, make(chan struct{}, maxPending), func(ctx context.Context, query []byte) []byte {
 		var resp peerapi.Response

@@ -17,11 +17,11 @@ import (
 
 // Settings are the fields of overlay.Names, which documents them. Hosts have the addresses of the LAN.
 type Settings struct {
-	Hosts    []Host
-	Gateway  bool
-	Servers  []netip.AddrPort
-	Domains  []string
-	Upstream []netip.AddrPort
+	Hosts    []Host           // the names to publish
+	Gateway  bool             // also publish this gateway's name with its addresses in its LANs
+	Servers  []netip.AddrPort // the DNS servers of this site
+	Domains  []string         // if not empty, the only granted domains that this gateway serves
+	Upstream []netip.AddrPort // the servers for other names; empty: those of the host
 }
 
 // Validate returns the first error in s.
@@ -46,7 +46,7 @@ func (s *Service) Set(settings Settings) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.settings = settings
-	s.builtFor = nil
+	s.builtFor = nil // published builds the zone again.
 	s.changedLocked()
 }
 
@@ -73,7 +73,7 @@ func (s *Service) Digest() [32]byte {
 	s.mu.Lock()
 	if !slices.Equal(addrs, s.addrs) {
 		s.addrs = addrs
-		s.builtFor = nil
+		s.builtFor = nil // published builds the zone again.
 	}
 	s.mu.Unlock()
 	return s.published().digest
@@ -82,7 +82,9 @@ func (s *Service) Digest() [32]byte {
 // PublishedCount returns how many of MaxHosts are used.
 func (s *Service) PublishedCount() int { return len(s.published().Hosts) }
 
-// published returns the zone for the current settings and grants, and warns of the names that it leaves out.
+// published returns this gateway's zone. It builds the zone again if the certificate, the settings or the LAN addresses
+// have changed. A gateway may publish only names below its own site, with addresses that it holds. published leaves
+// out all other names, and warns of them.
 func (s *Service) published() *zone {
 	self := s.self()
 	s.mu.Lock()
@@ -103,6 +105,7 @@ func (s *Service) published() *zone {
 			hosts = append(hosts, Host{name, addr})
 		}
 	}
+	// With Settings.Gateway, this gateway's own name gets its LAN addresses, as far as there is room.
 	for _, addr := range s.addrs {
 		h := Host{self.Chain.Certificate.Gateway, s.cfg.Map.ToMesh(addr)}
 		if h.Validate() == nil && !slices.Contains(hosts, h) && len(hosts) < MaxHosts {
@@ -130,6 +133,7 @@ func summarise(intro string, faults []string, fix string) []finding.Finding {
 }
 
 // HandleNames answers peerapi.OpNames with the current or the previous zone, whichever has the requested digest.
+// A peer that does not have this gateway's newest record yet asks for the previous zone.
 func (s *Service) HandleNames(_ context.Context, _ trust.GatewayID, req peerapi.Request, resp *peerapi.Response) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()

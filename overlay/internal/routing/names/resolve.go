@@ -40,7 +40,7 @@ const (
 	grantedZone                 // the DNS servers of the sites with the domain
 )
 
-// authority is the zone of a name. Comparable.
+// authority is the zone of a name, and says who answers for that zone. Comparable.
 type authority struct {
 	kind zoneKind
 	zone string
@@ -54,8 +54,12 @@ func (at authority) grantedDomain() string {
 	return at.zone
 }
 
-// authorityOf returns the zone of a name in lower case. No granted domain overrides MESH.internal, or the reverse names
-// of another organisation's addresses.
+// authorityOf returns the zone of a name in lower case. The first match wins:
+//
+//  1. MESH.internal and the names below it
+//  2. the longest granted domain, unless the name is the reverse name of an address of another organisation than the holder's
+//  3. the reverse zones of the mesh
+//  4. all other names
 func (s *Service) authorityOf(name string) authority {
 	at := s.meshAuthorityOf(name)
 	if at.kind == siteZone {
@@ -101,8 +105,9 @@ func (s *Service) inMesh(a netip.Addr) bool {
 	return routed || s.cfg.Self.Block.Contains(a)
 }
 
-// Resolves reports whether Lookup answers for a name in lower case, without the final dot: it lies below MESH.internal or
-// in a granted domain, or it has a dot and this gateway has an exit node. An IP address is not a name.
+// Resolves reports whether Lookup answers for a name, which is in lower case and without the final dot. Lookup answers
+// for the names below MESH.internal and in the granted domains. With an exit node, it also answers for any name that has
+// a dot. An IP address is not a name.
 func (s *Service) Resolves(name string) bool {
 	if _, err := netip.ParseAddr(name); err == nil {
 		return false
@@ -162,6 +167,7 @@ func (s *Service) resolve(ctx context.Context, q question, may scope) (result an
 		if !isFinal(a.rcode) {
 			return answer{rcode: a.rcode, findings: a.findings}
 		}
+		// Drop the records for which another authority answers.
 		a.keep(func(name string) bool { return s.authorityOf(name) == at })
 		result.records = append(result.records, a.records...)
 
@@ -178,7 +184,7 @@ func (s *Service) resolve(ctx context.Context, q question, may scope) (result an
 		// An upstream server follows aliases itself, so its answer for a chain that ends at an other name is complete.
 		recursed := at.kind == otherZone && s.authorityOf(end) == at
 		if end != q.name && !a.has(end, q.qtype) && !recursed {
-			q.name = end
+			q.name = end // The answer lacks the records of the alias's target, so the target's authority is asked.
 			continue
 		}
 		result.rcode = a.rcode
@@ -195,8 +201,9 @@ func (s *Service) mayAskFor(name string, may scope) bool {
 	return may == allOtherNames
 }
 
-// withSOA adds an SOA record to a negative answer that has none, so that the answer can be cached. A client that asks for the
-// SOA record in a granted domain is looking for the server for a dynamic update, and gets only what that server says.
+// withSOA adds an SOA record to a negative answer that has none, so that the answer can be cached. There are two
+// exceptions. The answer for an other name stays as it is. And a client that asks for the SOA record in a granted domain
+// is looking for the server for a dynamic update, so it gets only what the site's server says.
 func (s *Service) withSOA(q question, at authority, a answer) answer {
 	seeksPrimary := at.kind == grantedZone && q.qtype == dns.TypeSOA
 	if len(a.records) == 0 && !a.hasSOA() && at.kind != otherZone && !seeksPrimary {
@@ -238,8 +245,8 @@ func (s *Service) ask(ctx context.Context, q question, at authority) answer {
 	return s.askSite(ctx, q, at, s.exitGateways())
 }
 
-// askGranted asks the sites that are granted a domain. An address for which their servers have no name keeps the name
-// that its own site gives it.
+// askGranted asks the sites that are granted a domain. The domain may be a reverse zone with addresses of the mesh. If
+// the servers of those sites have no PTR record for such an address, the name that the address's own site publishes counts.
 func (s *Service) askGranted(ctx context.Context, q question, at authority) answer {
 	a := s.askSite(ctx, q, at, s.domains().holders[at.zone])
 	if len(a.records) == 0 && q.qtype == dns.TypePTR && s.meshAuthorityOf(q.name).kind == reverseZone {

@@ -60,7 +60,9 @@ func parseReverse(name string) (p netip.Prefix, exact bool) {
 			break
 		}
 		bits += step
-		b[(bits-1)/8] |= byte(n << (-bits & 7)) // The last bit of n becomes the last bit of the prefix.
+		// -bits & 7 is the number of bits from the end of the prefix to the end of its byte. The last bit of n thus
+		// becomes the last bit of the prefix.
+		b[(bits-1)/8] |= byte(n << (-bits & 7))
 	}
 	if a, _ := netip.AddrFromSlice(b); bits > 0 && !a.Is4In6() {
 		return netip.PrefixFrom(a, bits), bits == step*len(labels)
@@ -78,7 +80,8 @@ func (s *Service) ReverseZones(limit int) (zones []string) {
 	return zones
 }
 
-// reverseZones returns the zones that cover exactly p, without the final dot.
+// reverseZones returns the zones that cover exactly p, without the final dot. A zone ends at a label, so 10.1.2.0/23
+// needs two zones: 2.1.10.in-addr.arpa and 3.1.10.in-addr.arpa.
 func reverseZones(p netip.Prefix) (zones []string) {
 	step := labelBits(p.Addr())
 	bits := max((p.Bits()+step-1)/step*step, step) // the prefix length, rounded up to whole labels, and at least one label

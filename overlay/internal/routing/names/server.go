@@ -115,10 +115,15 @@ func clientAddr(a net.Addr) netip.Addr {
 	return client.Addr().Unmap()
 }
 
-// Answer returns the reply to a query. It refuses clients that may not use the mesh. Names outside the mesh and the
-// granted domains are resolved only for the clients at this site.
-// Clients in the LANs get the LAN addresses of mapped hosts; attached peers, whose packets are translated,
-// get those of the mesh.
+// Answer returns the reply to a query. What a client may resolve depends on where the client is:
+//
+//   - A client that may not use the mesh is refused.
+//   - A client at another site gets only the names of the mesh and of the granted domains.
+//   - A local client, on this host or in a LAN of this site, also gets other names. It gets all other names if an exit
+//     node or upstream servers are configured, and otherwise only public names, unless NoPublicNames is set.
+//   - An attached peer gets all names.
+//
+// Local clients get the LAN addresses of mapped hosts. Attached peers, whose packets are translated, get the mesh addresses.
 func (s *Service) Answer(ctx context.Context, client netip.Addr, query *dns.Msg) *dns.Msg {
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
@@ -147,7 +152,7 @@ func (s *Service) Answer(ctx context.Context, client netip.Addr, query *dns.Msg)
 		reply.Rcode = dns.RcodeBadVers
 	case !supported:
 		reply.Rcode = dns.RcodeRefused
-	case s.receiveLeakProbe(q.name):
+	case s.receiveLeakProbe(q.name): // This gateway's own test query has come back through a DNS server of the host (leak.go).
 		reply.Rcode = dns.RcodeNameError
 		reply.RecursionAvailable = true
 	case attached, local && s.hasResolverConfigured():
@@ -170,7 +175,7 @@ func (s *Service) hasResolverConfigured() bool {
 func (s *Service) fill(ctx context.Context, reply *dns.Msg, q question, local bool, may scope) {
 	mapping := s.cfg.Map
 	if !local {
-		mapping = nil
+		mapping = nil // An empty table translates nothing.
 	}
 	asked := q.name
 	if p, _ := parseReverse(q.name); p.IsValid() {

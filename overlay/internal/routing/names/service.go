@@ -15,10 +15,18 @@
 //	granted domain  a DNS domain in a gateway's certificate, for which the DNS servers of that gateway's site answer
 //	other name      a name outside MESH.internal, the reverse zones of the mesh and the granted domains
 //	upstream server a DNS server that resolves other names for this gateway
+//	exit node       a site through which other sites reach the internet; each of its gateways is an exit
+//	grant           a prefix in a gateway's certificate; a gateway holds those addresses and its overlay address
+//	mapped          translated by Config.Map, a 1:1 NAT between a LAN prefix and the prefix that the mesh sees
+//	attached peer   a plain WireGuard or OpenVPN peer of a gateway, which is not a member of the mesh
+//	leaf            a member that has sessions only on demand
+//	finding         a problem with its fix, for the operator
+//	hold-down       the time after a failure in which a gateway or a DNS server is asked last
 //	final answer    an answer with the code NOERROR or NXDOMAIN
 //
-// A query enters at [Service.Answer] (server.go). resolve.go finds the authority of the name and follows aliases, and
-// forward.go sends the query to gateways or servers. delegate.go and exit.go answer the queries of other gateways.
+// A query enters at [Service.Answer] (server.go). resolve.go finds the authority of the name and follows aliases.
+// ask_gateways.go and upstream.go send the query on to gateways or servers, by the retry rules of forward.go.
+// delegate.go and exit.go answer the queries of other gateways.
 package names
 
 import (
@@ -88,7 +96,7 @@ type Config struct {
 
 	Map          netmap.Table
 	Settings     Settings // the initial value of Set
-	Accept       []Import // the initial value of SetImports
+	Accept       []Import // the initial value of SetImports: the domains of other sites that this gateway accepts
 	ResolverFile string   // the host's resolv.conf(5); empty: none
 	// As in overlay.Config.
 	Strict, OfferExit bool
@@ -156,6 +164,7 @@ func (s *Service) RunChecks(ctx context.Context) error {
 			pause = recheckInterval
 		}
 		s.checkLeak(ctx, s.leakTargets())
+		// Failed queries fire recheck, so without this pause they could cause a flood of probes.
 		sendsProbes := len(s.currentSettings().Servers) > 0 || s.cfg.ExitNode != ""
 		if sendsProbes && !loop.Sleep(ctx, minCheckInterval) {
 			return nil
@@ -179,7 +188,8 @@ func (s *Service) IsLocal(a netip.Addr) bool {
 		slices.ContainsFunc(s.cfg.Routes.Site().Attachments, func(tunnel site.Attachment) bool { return slices.Contains(tunnel.Local, a) })
 }
 
-// self returns a substitute for this gateway's record. The real record is up to a second behind the names and the certificate.
+// self returns a substitute for this gateway's record, with only the ID, the certificate chain and the overlay address.
+// The real record is up to a second behind the names and the certificate.
 func (s *Service) self() *record.Record {
 	return &record.Record{ID: s.cfg.Self.ID, Chain: s.cfg.Self.Chain(), Overlay: s.cfg.Self.Overlay}
 }
@@ -187,53 +197,6 @@ func (s *Service) self() *record.Record {
 // holds reports whether an address is a gateway's overlay address or lies in its grants. Only then may the gateway name the address.
 func holds(r *record.Record, a netip.Addr) bool {
 	return a == r.Overlay || slices.ContainsFunc(r.Chain.Certificate.Grants, func(g trust.Grant) bool { return cidr.Covers(g.Prefix, cidr.Host(a)) })
-}
-
-// label returns the name of a gateway's site as one DNS label, with underscores in place of dots. With dots, site a.b
-// would own a name in the zone of site b. No site name has an underscore, so the labels are unique.
-func label(r *record.Record) string { return siteLabel(r.Chain.Certificate.Site) }
-
-func siteLabel(name string) string { return strings.ReplaceAll(name, ".", "_") }
-
-// origin returns the name of the zone of a gateway's site, with the final dot.
-func (s *Service) origin(r *record.Record) string { return label(r) + "." + s.domain }
-
-// siteGateways returns the gateways of the site with a label. If several organisations have such a site, this gateway's
-// organisation owns the name, or else the organisation that would own a contested prefix.
-func (s *Service) siteGateways(name string) (gateways []*record.Record) {
-	for _, r := range append(s.labelled(name), s.self()) {
-		switch {
-		case label(r) != name || !s.cfg.Registry.IsMember(r): // This gateway is of another site, or r is not a member.
-		case len(gateways) == 0 || s.precedes(r, gateways[0]):
-			gateways = []*record.Record{r}
-		case peers.SameSite(r.Chain, gateways[0].Chain):
-			gateways = append(gateways, r)
-		}
-	}
-	return gateways
-}
-
-// precedes reports whether the organisation of a has the better right to a label than that of b.
-func (s *Service) precedes(a, b *record.Record) bool {
-	if ownA, ownB := s.cfg.Registry.SameOrganisation(a), s.cfg.Registry.SameOrganisation(b); ownA || ownB {
-		return !ownB
-	}
-	return a.Chain.Delegation.Claim().Before(b.Chain.Delegation.Claim())
-}
-
-// labelled returns the records of the other gateways whose site has a label, without leaves. The caller may append to the result.
-func (s *Service) labelled(name string) []*record.Record {
-	summary := s.cfg.Registry.Summary()
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.indexed != summary {
-		s.indexed = summary
-		s.byLabel = make(map[string][]*record.Record)
-		for _, r := range s.cfg.Registry.Find(func(r *record.Record) bool { return !s.isSelf(r) && !r.Leaf() }) {
-			s.byLabel[label(r)] = append(s.byLabel[label(r)], r)
-		}
-	}
-	return slices.Clip(s.byLabel[name])
 }
 
 func (s *Service) isSelf(r *record.Record) bool { return r.ID == s.cfg.Self.ID }

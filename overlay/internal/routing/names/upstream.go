@@ -46,6 +46,7 @@ func (s *Service) askUpstream(ctx context.Context, q question) answer {
 	return s.cache.get(ctx, cacheKey{question: q}, func() answer {
 		a := s.askServers(ctx, "", s.upstream(), q)
 		s.countFailure(ctx, "dns.upstream-failed", a)
+		// The servers give LAN addresses for mapped hosts, but an answer has the mesh addresses. No record is renamed.
 		a.translate(s.cfg.Map.ToMesh, q.name, q.name)
 		return a
 	})
@@ -66,7 +67,8 @@ func (s *Service) askOwnServers(ctx context.Context, q question, answerName stri
 	return a
 }
 
-// askServers has a question answered by a DNS server. domain is the granted domain of the name, or empty.
+// askServers returns the first final answer of some DNS servers, or SERVFAIL. domain is the granted domain of the name,
+// or empty. It selects the hold-downs that apply.
 func (s *Service) askServers(ctx context.Context, domain string, servers []netip.AddrPort, q question) answer {
 	ctx, cancel := context.WithTimeout(ctx, serverTimeout)
 	defer cancel()
@@ -77,7 +79,7 @@ func (s *Service) askServers(ctx context.Context, domain string, servers []netip
 	a, _ := s.forward(ctx, domain, list, func(ctx context.Context, f forwarder) answer {
 		a := exchange(ctx, f.server, q)
 		if isFinal(a.rcode) {
-			s.stateOf(f).setAnswered(domain, q)
+			s.stateOf(f).setAnswered(domain, q) // A health probe may repeat the question.
 		}
 		return a
 	})
@@ -86,7 +88,7 @@ func (s *Service) askServers(ctx context.Context, domain string, servers []netip
 
 // exchange returns the final answer of a server, or SERVFAIL with the failure. ctx has a deadline.
 func exchange(ctx context.Context, server netip.AddrPort, q question) answer {
-	query := q.query(true)
+	query := q.query(true) // with recursion desired
 	reply, err := exchangeMessage(ctx, server, query)
 	if err == nil && (reply.Rcode == dns.RcodeFormatError || reply.Rcode == dns.RcodeNotImplemented) {
 		query.Extra = nil // the server may lack EDNS (RFC 6891, section 6.2.2)
