@@ -12,7 +12,6 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
-	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/mtu"
@@ -72,6 +71,7 @@ func (c *Reconciler) applyOnce(ctx context.Context) error {
 	// Compute the desired state.
 	rulesVersion := c.cfg.Registry.RulesVersion()
 	attachmentsVersion := c.attachmentsSet.Load()
+	// AwaitCertificates must wait while the host may have rules that name an OpenVPN certificate of this site.
 	namesCertificates := len(policy.CertificatesAt(c.cfg.Self.Certificate().Site, c.cfg.Registry.Rules())) > 0
 	if namesCertificates { // the flag is set before the host gets such rules, and cleared only after they are gone
 		c.namesCertificates.Store(true)
@@ -92,7 +92,9 @@ func (c *Reconciler) applyOnce(ctx context.Context) error {
 
 	// Configure the device.
 	c.inside.Store(new(host.Filter.Inside()))
-	wgdev.Share(c.cfg.Device, c.drains.senders(in, want, buf.heldDown, time.Now())) // before the routes move
+	// While a prefix moves between the gateways of a site, the device accepts its packets from each of them.
+	// That must be in place before the routes move.
+	wgdev.Share(c.cfg.Device, c.drains.senders(in, want, buf.heldDown, time.Now()))
 	had := c.Desired()
 	if err := c.restrictFirst(ctx, want, host); err != nil {
 		return err
@@ -124,6 +126,7 @@ func (c *Reconciler) applyOnce(ctx context.Context) error {
 	}
 	c.publishSite(model)
 	c.publishExit(model, had.Exit, want.Exit)
+	c.cfg.Report.Set("gateways differ", c.differences(model)...)
 	c.cfg.Discovery.CheckRoaming()
 	if err != nil {
 		return fmt.Errorf("configure host: %w", err)
@@ -151,9 +154,13 @@ func (c *Reconciler) hostState(in engine.Inputs, want engine.Desired, model *sit
 }
 
 // restrictFirst prepares the change to want, so that no packet passes which both the old and the new state deny.
-// It first removes from the device the prefixes that want lacks or gives to another peer, and then installs the new rules.
-// Before the rules change, the gateway therefore passes a part of what the old state allows. Afterwards it passes a part of
-// what the new state allows.
+// The device and the ACL cannot change at the same moment, and the prefixes of one state with the rules of the other state
+// could pass such a packet. So the change has three steps:
+//
+//  1. restrictFirst removes from the device the prefixes that want lacks or gives to another peer. The gateway then passes
+//     a part of what the old state allows.
+//  2. restrictFirst installs the new rules. The gateway then passes a part of what the new state allows.
+//  3. The caller gives the device the new prefixes.
 //
 // A failover changes no rule, so restrictFirst does nothing for it, and the prefixes move in one step.
 func (c *Reconciler) restrictFirst(ctx context.Context, want engine.Desired, host router.State) error {
@@ -205,7 +212,7 @@ func newPeers(had, want engine.Desired) (out []engine.Peer) {
 // initiate starts a handshake with each new peer. Both sides do so: the handshake of the side that was configured
 // last reaches a device that knows its key, so no packet waits for WireGuard's retry after 5 s.
 //
-// If the peer has asked for the session (Config.Called), this gateway waits for half a round trip. The peer's initiation
+// If the peer has asked for the session, this gateway waits for half a round trip. The peer's initiation
 // may then arrive first, and the initiator of a handshake can send half a round trip before the responder.
 func (c *Reconciler) initiate(added []engine.Peer) {
 	for _, p := range added {
@@ -262,7 +269,8 @@ func (c *Reconciler) routeMTUs(d engine.Desired) map[netip.Prefix]int {
 	return out
 }
 
-// expiries returns the times at which the host must stop forwarding for some prefixes. All traffic ends when this
+// expiries returns the times at which the host must stop forwarding for some prefixes. The kernel's WireGuard keeps its
+// peers if this process is killed, so the host has to enforce the expiry of certificates. All traffic ends when this
 // gateway's certificate expires. A peer whose certificate expires earlier has entries of its own.
 func (c *Reconciler) expiries(d engine.Desired) []fw.Expiry {
 	own := c.cfg.Self.Certificate().AcceptedUntil()
@@ -279,63 +287,6 @@ func (c *Reconciler) expiries(d engine.Desired) []fw.Expiry {
 		}
 	}
 	return out
-}
-
-// filterFor returns the ACL for a desired state. A gateway that uses or offers an exit has a filter even without rules.
-func (c *Reconciler) filterFor(in engine.Inputs, want engine.Desired) policy.Filter {
-	rules := c.cfg.Registry.Rules()
-	if len(rules) == 0 && len(c.cfg.ExitNodes) == 0 && c.Site().Self.Exit == 0 {
-		return policy.Filter{}
-	}
-	senders := c.aclSenders(in, want)
-	filter := c.Filter(rules, senders)
-	filter.Observer = c.cfg.Observer
-	filter.FromClients = c.clientFilter(senders)
-	filter.Unsynced = slices.ContainsFunc(c.Site().Redundant(), c.hasUnsyncedFlows)
-	return filter
-}
-
-// aclSenders returns the peers of the device as the ACL sees them. With an exit node, the internet is a further sender.
-func (c *Reconciler) aclSenders(in engine.Inputs, want engine.Desired) (senders []policy.Member) {
-	registry := c.cfg.Registry
-	for _, a := range in.Announcements {
-		i, isPeer := findPeer(want, a.ID)
-		if !isPeer {
-			continue
-		}
-		member := site.Member{Placement: a.Placement(), Overlay: a.Overlay}
-		for _, g := range a.Grants {
-			member.Granted = append(member.Granted, g.Prefix)
-		}
-		var capabilities record.Capabilities
-		if r, ok := registry.Get(a.ID); ok {
-			capabilities = r.Capabilities
-			member.Clients = r.Clients
-			member.PoolKey = site.PoolKeyOf(r.Chain.Certificate)
-		}
-		sender := registry.PolicyMember(member)
-		sender.HasLocalAllow = capabilities&record.HasLocalAllow != 0 && !sender.HasDocument
-		if a.ID == want.Exit.Peer {
-			sender.Internet = want.Exit.Prefixes
-		}
-		sender.Prefixes = want.Peers[i].Allowed
-		senders = append(senders, sender)
-	}
-	if len(want.Exit.Prefixes) > 0 {
-		senders = append(senders, policy.Member{Site: internet, Prefixes: want.Exit.Prefixes})
-	}
-	return senders
-}
-
-// hasUnsyncedFlows reports whether another gateway of the site may not have handed over all its conntrack entries.
-func (c *Reconciler) hasUnsyncedFlows(other site.Member) bool {
-	r, ok := c.cfg.Registry.Get(other.ID)
-	if !ok {
-		return false
-	}
-	copiesOnlySome := r.Capabilities&record.CopiesAllFlows == 0
-	hasFailed := !other.Alive && !r.Left
-	return copiesOnlySome || hasFailed
 }
 
 // reportChanges logs and emits the changes of peers, routes and conflicts.

@@ -13,6 +13,10 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 )
 
+// An ACL rule can name an OpenVPN client by its certificate, but a packet shows only an address. Only the gateway to which
+// the client connects knows which address belongs to the certificate. That gateway therefore publishes the address, and
+// filters the connections of its clients itself, because other gateways learn the address late.
+
 // publishClients puts the addresses of the OpenVPN clients that the ACL names into this gateway's record.
 // It returns a finding if the record cannot hold all of these addresses.
 func (c *Reconciler) publishClients(m *site.Model) []finding.Finding {
@@ -58,10 +62,11 @@ func (c *Reconciler) clientFilter(peers []policy.Member) *policy.Filter {
 }
 
 // AwaitCertificates implements overlay.Mesh.AwaitCertificates. It reports whether the ACL names a client certificate of
-// this site. If so, it first waits until a pass has applied the attachments of the last SetAttachments.
+// this site. If so, it first waits until a pass has applied the attachments of the last SetAttachments. The rules for a
+// certificate then match the address that its client has just received.
 //
-// Otherwise no wait is needed. If later rules name a certificate, the pass that installs them reads the attachments after
-// it has read those rules.
+// If the ACL names no certificate, no wait is needed. Later rules may name a certificate, but the pass that installs them
+// reads the attachments after it has read those rules.
 func (c *Reconciler) AwaitCertificates(ctx context.Context) (named bool, _ error) {
 	wanted := c.attachmentsSet.Load()
 	ownSite := c.cfg.Self.Certificate().Site

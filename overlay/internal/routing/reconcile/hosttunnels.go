@@ -17,7 +17,9 @@ import (
 // rule names their certificates or addresses. So every other deny rule is limited to the connections from and to the
 // attached peers that the mesh forwards for.
 func withoutHostTunnels(within []policy.Rule, m *site.Model) (out []policy.Rule) {
-	ofMesh, ofHost := m.AttachedSources() // the addresses of the peers that the mesh forwards for, and those behind host tunnels
+	// ofMesh are the addresses of the attached peers that the mesh forwards for, here and at the site's other gateways.
+	// ofHost are the addresses of the clients behind host tunnels.
+	ofMesh, ofHost := m.AttachedSources()
 	if len(ofHost) == 0 {
 		return within
 	}
@@ -32,10 +34,12 @@ func withoutHostTunnels(within []policy.Rule, m *site.Model) (out []policy.Rule)
 			}
 		}
 	}
+	// namesClients reports whether an end of a rule names addresses behind a host tunnel. A site, an organisation or a /0 does not.
 	namesClients := func(w policy.Who) bool {
 		return !w.Named() && w.Prefix.Bits() > 0 && slices.ContainsFunc(ofHost, w.Prefix.Overlaps)
 	}
 	for _, r := range within {
+		// The built-in rules of an exit close the networks of its host, which may include the subnet of a host tunnel.
 		isExitRule := r.Text == RuleExitNetworks || r.Text == RuleExitAddress
 		isPending := r.Text == peers.PolicyPending // the missing policy may name the clients
 		appliesToClients := !isExitRule && (namesClients(r.From) || namesClients(r.To))
@@ -49,7 +53,7 @@ func withoutHostTunnels(within []policy.Rule, m *site.Model) (out []policy.Rule)
 			limited.From.Prefix = p
 			out = append(out, limited)
 		}
-		if isExitRule || r.To.Internet {
+		if isExitRule || r.To.Internet { // the destination of such a rule is no attached peer
 			continue
 		}
 		for _, p := range partOf(r.To, ofMesh) {

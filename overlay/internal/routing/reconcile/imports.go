@@ -29,13 +29,15 @@ func (c *Reconciler) SetImports(accept []engine.Import) {
 // the accept list, the imports in the organisation's document and the DNS servers of the host.
 func (c *Reconciler) importFilter() engine.ImportFilter {
 	c.mu.Lock()
+	// Founder is the name of the organisation that created the mesh. Its certificates have an empty organisation name.
 	f := engine.ImportFilter{Accept: c.accept, Founder: c.cfg.Self.Root.Genesis.Name, Strict: c.cfg.Strict}
 	c.mu.Unlock()
 	own := c.cfg.Self.Chain().Delegation
 	f.Organisation = own.Organisation
 	if !c.cfg.Compatibility.OwnPrefixesAreForeign {
-		f.Ranges = own.Ranges
+		f.Ranges = own.Ranges // strict never refuses the address ranges of this gateway's organisation
 	}
+	// The boundary is the part of the document that declares the default verdict and the imports.
 	if b := c.cfg.Registry.Boundary(); b != nil && b.Imports != nil {
 		f.Declared = []engine.Import{} // an empty list accepts no route of another organisation, whereas nil accepts all
 		for _, i := range b.Imports {
@@ -47,6 +49,7 @@ func (c *Reconciler) importFilter() engine.ImportFilter {
 	if !c.cfg.Host.Managed() {
 		return f
 	}
+	// A prefix that contains a DNS server of the host is a risk, because its route would capture the host's queries.
 	for _, file := range c.cfg.ResolverFiles {
 		conf, err := dns.ClientConfigFromFile(file)
 		if err != nil { // then the host's resolver does not read it either

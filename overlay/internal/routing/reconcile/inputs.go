@@ -5,9 +5,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"time"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgdev"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
@@ -59,13 +57,15 @@ func (c *Reconciler) inputs(buf *scratch) engine.Inputs {
 	}
 	in.Imports = c.importFilter()
 	c.warnOfRisks(in)
+	// Copy the liveness of each peer. A peer is validated once a path to it has answered a probe.
 	for i, s := range buf.states {
 		id := records[i].ID
 		buf.validated[id] = s.Validated
 		buf.alive[id] = s.Alive
 		buf.steady[id] = s.Steady
 		in.Announcements[i].WireGuard = s.Key
-		// A session of the last run counts as a working path until the peer is validated. The current key wins over the previous key.
+		// After a restart, a session of the last run counts as a working path until the peer is validated, so that its routes
+		// stay. If both keys of the peer have such a session, the current key comes last and wins.
 		for _, key := range [...]trust.ExchangeKey{records[i].PreviousWireGuard, records[i].WireGuard} {
 			if !s.Validated && c.adopted.has(key) {
 				buf.validated[id] = true
@@ -75,6 +75,7 @@ func (c *Reconciler) inputs(buf *scratch) engine.Inputs {
 			}
 		}
 	}
+	// Decide which gateways may get routes. standby.go has the three rules, which keep routes from moving back and forth.
 	c.deferStandbys(records, buf)
 	in.Alive = eligible(in.Announcements, buf.alive, buf.steady)
 	for i, a := range in.Announcements {
@@ -105,7 +106,8 @@ func (c *Reconciler) refreshHost(all []engine.Announcement) {
 }
 
 // Learn gives the publisher the exit offer and the routes of routing daemons. Call it before the gateway publishes its
-// first record. After a takeover, that record would otherwise withdraw what the previous process has announced.
+// first record. If this process has taken over from a running process, that record would otherwise withdraw what the
+// previous process has announced.
 func (c *Reconciler) Learn() {
 	c.cfg.Publisher.SetExit(c.exitCapabilities(c.offeredExit()))
 	if c.cfg.Learn {
@@ -200,6 +202,7 @@ func (c *Reconciler) unroutable(all []engine.Announcement, buf *scratch) []engin
 		}
 		for _, r := range a.Routes {
 			reason, collides := c.cfg.Host.Collision(r.Prefix)
+			// An endpoint inside the prefix is harmless if the host keeps the packets for that endpoint out of the overlay.
 			for _, e := range cidr.Within(r.Prefix, endpoints, func(e endpoint) netip.Addr { return e.addr }) {
 				if !collides && !c.cfg.Host.Keeps(e.addr, r.Prefix) {
 					reason, collides = "covers the endpoint of "+e.gateway, true
@@ -211,37 +214,4 @@ func (c *Reconciler) unroutable(all []engine.Announcement, buf *scratch) []engin
 		}
 	}
 	return out
-}
-
-// adoptionTime is how long a session of the last run counts as a validated path. A peer that is still up answers a
-// probe within seconds.
-const adoptionTime = 15 * time.Second
-
-// adoptedSessions are the sessions that the kernel kept while no gateway process ran, or that the previous process had
-// before a takeover. The zero value has none.
-type adoptedSessions struct {
-	until time.Time
-	keys  map[trust.ExchangeKey]bool
-}
-
-// adoptSessions adopts, for adoptionTime from now, the session of each peer in stats that has completed a handshake.
-func adoptSessions(stats map[trust.ExchangeKey]wgdev.PeerStats) adoptedSessions {
-	a := adoptedSessions{until: time.Now().Add(adoptionTime), keys: make(map[trust.ExchangeKey]bool)}
-	for key, s := range stats {
-		a.keys[key] = !s.LastHandshake.IsZero()
-	}
-	return a
-}
-
-// Adopt counts the peers with these WireGuard keys as reachable until they are validated, for at most adoptionTime.
-// Call it before ApplyFirst.
-func (c *Reconciler) Adopt(keys []trust.ExchangeKey) {
-	c.adopted = adoptSessions(nil)
-	for _, key := range keys {
-		c.adopted.keys[key] = true
-	}
-}
-
-func (a *adoptedSessions) has(key trust.ExchangeKey) bool {
-	return a.keys[key] && time.Now().Before(a.until)
 }

@@ -36,7 +36,9 @@ func newPace() *pace {
 	return &pace{urgent: loop.NewTrigger(), limit: rate.NewLimiter(rate.Inf, burstPasses), later: loop.NewTrigger()}
 }
 
-// wait pauses after a pass, for a time that depends on the number of gateways in the mesh.
+// wait pauses after a pass, for a time that depends on the number of gateways in the mesh. Up to 250 gateways, the pause is
+// pausePerGateway for each gateway. In a larger mesh, the pause grows with the square of the size, up to maxPause.
+// A token bucket then lets burstPasses passes in a row wait only for burstPause. Expedite cuts any pause short.
 func (p *pace) wait(ctx context.Context, gateways int) {
 	pause := time.Duration(gateways) * pausePerGateway
 	if pause > burstPause {

@@ -62,6 +62,7 @@ func (c *Reconciler) buildSite(in engine.Inputs) *site.Model {
 	for _, r := range c.cfg.Publisher.Routes() {
 		m.Self.Announced = append(m.Self.Announced, r.Prefix)
 	}
+	// The other gateways of the site need this gateway's LAN addresses, to route to its attached peers and to exempt it from SNAT.
 	if len(m.Self.Attached) > 0 || len(snat) > 0 {
 		m.Self.NextHops = c.cfg.Host.LANAddresses(m.Self.Announced)
 	}
@@ -97,7 +98,7 @@ func (c *Reconciler) publishSite(m *site.Model) {
 		})
 	}
 	for _, p := range m.SNAT {
-		if p.Bits() > 0 && !slices.ContainsFunc(m.Self.Granted, p.Overlaps) {
+		if p.Bits() > 0 && !slices.ContainsFunc(m.Self.Granted, p.Overlaps) { // a /0 stands for all announced prefixes
 			found = append(found, finding.Finding{
 				Cause: fmt.Sprintf("snat has no effect for %v, because this gateway is granted no address of that prefix", p),
 				Fix:   "list prefixes that this gateway announces; for a mapped LAN, list its prefix in the mesh",
@@ -108,6 +109,7 @@ func (c *Reconciler) publishSite(m *site.Model) {
 }
 
 // inactiveSources returns a warning for each prefix of a standalone member for which another member of the site is active.
+// Other sites accept a source address only from the active member, so two laptops with one address cannot both send.
 func (c *Reconciler) inactiveSources(m *site.Model) (found []finding.Finding) {
 	if !m.Self.Standalone {
 		return nil

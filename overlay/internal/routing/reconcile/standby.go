@@ -14,6 +14,10 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
 )
 
+// Several gateways of a site may announce one prefix. Package engine routes the prefix to the preferred gateway among those
+// that count as alive. A route should move fast after a failure, and should otherwise stay, because a move can reset
+// connections. So the active gateway is probed fast, and a gateway that has just returned does not count as alive at once.
+
 // monitorActive enables fast failure detection for the peers whose failure moves a route: the active gateways of
 // prefixes that have a live standby. Without a standby, earlier detection gains nothing.
 //
@@ -25,7 +29,8 @@ func (c *Reconciler) monitorActive(d engine.Desired, buf *scratch) {
 	// reports has a key for each prefix with a live standby. The value is true if a standby reports failures of the active gateway.
 	reports := buf.standbyReports
 	clear(reports)
-	var always, whileUsed []trust.GatewayID
+	var always, whileUsed []trust.GatewayID // the peers to watch all the time, and those to watch while they get traffic
+	// Find the prefixes with a live standby, and watch the other gateways of this site.
 	for _, s := range d.Standby {
 		r, known := c.cfg.Registry.Get(s.Peer)
 		if !known || own == nil {
@@ -45,6 +50,7 @@ func (c *Reconciler) monitorActive(d engine.Desired, buf *scratch) {
 			}
 		}
 	}
+	// Watch the active gateways of those prefixes.
 	for _, r := range d.Routes {
 		standbyReports, hasStandby := reports[r.Prefix]
 		if standbyReports {
@@ -72,7 +78,8 @@ func preferred(a, b *record.Record, p netip.Prefix) (shared, ahead bool) {
 // keepalived's failover. The next pass after that, within resync, ends it.
 const drainGrace = 30 * time.Second
 
-// drains has the prefixes that are moving between the gateways of a site, because a gateway is drained or in hold-down.
+// drains has the prefixes that are moving between the gateways of a site, because a gateway is in hold-down or drained.
+// The operator drains a gateway to move its traffic to the standby, as before maintenance.
 // The value is the time at which the drain or hold-down ended, or zero while it lasts.
 type drains map[netip.Prefix]time.Time
 
@@ -134,9 +141,11 @@ func redundantGateways(d engine.Desired) map[netip.Prefix][]trust.ExchangeKey {
 // eligible returns the gateways that count as alive in route selection. A steady gateway, which is alive and out of
 // hold-down, always counts. A gateway in hold-down counts only if it announces a prefix that no steady gateway serves.
 //
-// The host route that a standby announces for itself is not such a prefix, because the active gateway's prefix covers it.
-// A steady gateway that shuts down or has lost its LAN announces router.LastResort. Such a gateway does not take precedence
-// over a gateway in hold-down that can forward.
+// Two details decide whether a prefix is served:
+//
+//   - The host route that a standby announces for itself counts as served, because the active gateway's prefix covers it.
+//   - A steady gateway that shuts down or has lost its LAN announces the worst priority, router.LastResort. That gateway
+//     serves the prefix only if the gateway in hold-down announces router.LastResort too.
 func eligible(all []engine.Announcement, alive, steady map[trust.GatewayID]bool) map[trust.GatewayID]bool {
 	if maps.Equal(alive, steady) { // no gateway is in hold-down
 		return steady
@@ -168,8 +177,9 @@ func eligible(all []engine.Announcement, alive, steady map[trust.GatewayID]bool)
 const sameOutage = 2 * time.Second
 
 // returnedWithItsSite reports whether gateway i has returned from the same outage as the steady gateways that share a prefix
-// with it. An example is an outage of this gateway's own uplink. After such an outage, the standby is no more reliable than
-// the active gateway, and a hold-down would move the routes twice. all and states have the same order.
+// with it. If so, the caller skips the hold-down of gateway i. An example is an outage of this gateway's own uplink. After
+// such an outage, the standby is no more reliable than the active gateway, and a hold-down would move the routes twice.
+// all and states have the same order.
 func returnedWithItsSite(i int, all []engine.Announcement, states []peers.State) bool {
 	shared := func(r engine.AnnouncedRoute) bool {
 		return slices.ContainsFunc(all[i].Routes, func(own engine.AnnouncedRoute) bool { return own.Prefix == r.Prefix })
