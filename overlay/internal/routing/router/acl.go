@@ -31,8 +31,9 @@ func (h *kernel) CountHits() error {
 	return h.fw.table.CountHits()
 }
 
-// followParents applies a changed ACL to the flows that a conntrack helper has admitted, such as the data connections of FTP.
-// It stops such a flow if the ACL denies the parent connection, and lets the flow go on if the ACL allows the parent again.
+// followParents applies a changed ACL to the flows that a conntrack helper has admitted. Such a flow has a parent: the data
+// connection of FTP belongs to a control connection, and the ACL has judged only that parent.
+// followParents stops the flow if the ACL denies the parent, and lets the flow go on if the ACL allows the parent again.
 func (h *kernel) followParents(want State) {
 	if h.fw.table == nil || want.Filter.Equal(h.parentsACL) {
 		return
@@ -54,8 +55,12 @@ func (s State) denies(facts hostnet.Facts) func(hostnet.Connection) bool {
 	return func(c hostnet.Connection) bool { return verdictOf(c) == hostnet.Denied }
 }
 
-// verdicts returns a function that predicts the verdict of the ACL for a conntrack entry from its addresses. Only the
-// flows that a helper expects depend on that prediction: the rules in nftables judge each other packet by its interface.
+// verdicts returns a function that predicts the verdict of the ACL for a conntrack entry. The entry names no interface, so
+// the function infers the direction from the addresses, and picks the part of the ACL for that direction. In an entry, From
+// and To are the addresses before NAT, and NATFrom and NATTo the addresses after NAT.
+//
+// The prediction decides only about the flows that a conntrack helper expects. The rules in nftables judge each other packet
+// by its interface.
 func (s State) verdicts(facts hostnet.Facts) func(hostnet.Connection) hostnet.Verdict {
 	attached := s.attachedSources()
 	// isRemote reports whether this host routes an address into the mesh.
@@ -71,6 +76,7 @@ func (s State) verdicts(facts hostnet.Facts) func(hostnet.Connection) hostnet.Ve
 		case isRemote(c.From): // from another site: the main filter applies to the flow as it is
 		case isRemote(c.NATTo), // to another site
 			within(s.ViaExit, c.NATTo) && s.Site.IsLocal(c.NATFrom): // to the exit node
+			// Two filters apply: the rules for this gateway's OpenVPN clients, and the outbound rules, which see the mesh addresses.
 			if clients := filter.FromClients; clients != nil && !clients.MatchEstablished(flow).Allow {
 				return hostnet.Denied
 			}
@@ -81,7 +87,7 @@ func (s State) verdicts(facts hostnet.Facts) func(hostnet.Connection) hostnet.Ve
 			filter = filter.Inside()
 			flow.From = s.Site.Map.ToMesh(c.From)
 			flow.To = s.Site.Map.ToMesh(c.To)
-		default:
+		default: // the connection passes no tunnel
 			return hostnet.Unfiltered
 		}
 		if filter.MatchEstablished(flow).Allow {
@@ -99,8 +105,9 @@ func (s *State) attachedSources() (out []netip.Prefix) {
 	return out
 }
 
-// otherSites returns fw.Desired.OtherSites: the routes into the mesh, without the more specific prefixes of this site
-// and host. It returns nothing without attached peers.
+// otherSites returns fw.Desired.OtherSites: the addresses that really lead to other sites. These are the routes into the mesh,
+// without the more specific prefixes of this site and host. If 10.0.0.0/8 is routed into the mesh and the LAN is 10.1.0.0/24,
+// the result is the /8 without the /24. It returns nothing without attached peers.
 func otherSites(want State, facts hostnet.Facts) (out []netip.Prefix) {
 	attached := want.attachedSources()
 	if len(attached) == 0 {

@@ -64,8 +64,8 @@ func validateAttachments(list []site.Attachment, mesh string) error {
 	return errors.Join(errs...)
 }
 
-// desiredOf returns the configuration of an attached interface. The remote end gets a host route, which has the effect of a
-// point-to-point address.
+// desiredOf returns the configuration of an attached interface. Each remote end of the tunnel (a.Peers) gets a host route,
+// which has the effect of a point-to-point address.
 //
 // own are this host's announced addresses. They are the source of the host's packets if the interface has no address of the
 // family. exported are the prefixes that a routing daemon is to redistribute. ipv6 says that the host has IPv6.
@@ -92,9 +92,9 @@ func desiredOf(a site.Attachment, own []netip.Addr, exported []netip.Prefix, ipv
 	}
 	for _, p := range slices.Concat(peerRoutes, a.Prefixes) {
 		if p.Addr().Is4() || ipv6 {
-			d.Routes = append(d.Routes, hostnet.Route{
-				Prefix: p, Source: source(p), Guest: slices.Contains(a.Prefixes, p) && p.IsSingleIP(), Export: slices.Contains(exported, p),
-			})
+			// The route of a single remote host, such as a phone, may lie within the subnet of a LAN.
+			isGuest := slices.Contains(a.Prefixes, p) && p.IsSingleIP()
+			d.Routes = append(d.Routes, hostnet.Route{Prefix: p, Source: source(p), Guest: isGuest, Export: slices.Contains(exported, p)})
 		}
 	}
 	return d
@@ -109,6 +109,7 @@ func proxies(f hostnet.Facts, list []site.Attachment) (out []hostnet.Proxy) {
 				continue
 			}
 			lan, err := f.OnLink(p.Addr())
+			// The address must be in a connected subnet, and its route must lead to the attached interface.
 			if err == nil && slices.ContainsFunc(f.InterfaceFor(p), func(i hostnet.Interface) bool { return i.Name == a.Interface }) {
 				out = append(out, hostnet.Proxy{Addr: p.Addr(), Link: lan.Name})
 			}
@@ -218,15 +219,18 @@ func (h *kernel) attachedRules(list []site.Attachment) []fw.Attached {
 }
 
 // meshOnly returns the interfaces on which no other program has enabled forwarding for an address family. The firewall lets
-// the packets from these interfaces reach only the mesh and its prefixes. The result is empty without a host tunnel, because
-// only a gateway with a host tunnel promises that the host forwards as it did before.
+// the packets from these interfaces reach only the mesh and its prefixes, so that the forwarding which this gateway enables
+// opens no other path. family is 0.0.0.0/0 or ::/0.
+//
+// The result is empty without a host tunnel, because only a gateway with a host tunnel promises that the host forwards as it
+// did before.
 func (h *kernel) meshOnly(list []site.Attachment, facts hostnet.Facts, family netip.Prefix) (links []string) {
 	if !slices.ContainsFunc(list, func(a site.Attachment) bool { return a.HostTunnel != nil }) {
 		return nil
 	}
 	for _, i := range withoutAttached(facts, list).Interfaces {
 		hasAddress := slices.ContainsFunc(i.Addresses, func(a hostnet.Address) bool { return a.Prefix.Addr().IsGlobalUnicast() })
-		isPort := i.Lower && !hasAddress // ports come and go with containers, and their packets are those of the bridge
+		isPort := i.Lower && !hasAddress // bridge ports come and go with containers, and their packets count as the bridge's
 		if i.Ours || i.Loopback || isPort {
 			continue
 		}

@@ -74,12 +74,13 @@ func (h *kernel) check() {
 	report.Set(CheckOverride, c.overrides()...)
 }
 
-// hostChecks finds the settings and routes of the host that keep packets from or to the mesh from passing.
+// hostChecks finds the settings and routes of the host that keep packets from or to the mesh from passing. Each check only
+// reads the host, and returns findings that tell the operator what to change.
 type hostChecks struct {
 	link       string // the overlay interface
 	facts      hostnet.Facts
 	neighbours []hostnet.Neighbour
-	want       State // its announced prefixes have their addresses on the host
+	want       State // the applied state, with Announced translated to the addresses on the host
 	sysctls    fs.FS // /proc/sys
 	routeTo    func(to, from netip.Addr) (hostnet.HostRoute, error)
 }
@@ -130,6 +131,7 @@ func (c hostChecks) forwarding() []finding.Finding {
 		if path := "net/ipv4/conf/" + link + "/forwarding"; d.Forward4 && c.sysctl(path) == 0 {
 			off = append(off, path)
 		}
+		// An interface forwards IPv6 if either the global switch or its own force_forwarding is on.
 		if path := "net/ipv6/conf/" + link + "/force_forwarding"; d.Forward6 && c.sysctl(all6) == 0 && c.sysctl(path) <= 0 {
 			if c.sysctl(path) < 0 { // before Linux 6.17, IPv6 forwarding can only be enabled for all interfaces
 				path = all6
@@ -151,8 +153,11 @@ func (c hostChecks) forwarding() []finding.Finding {
 	}}
 }
 
-// transitLinks notes the links to the site's routers that do not forward. A router with ECMP also sends over a link
-// that no route of this host uses. Such a link looks like a management network, so meshd leaves its forwarding off.
+// transitLinks returns a note for each link to a router of the site on which forwarding is off. meshd enables forwarding only
+// on the links that its routes to the site use, but a router with ECMP also sends over other links. Such a link looks like a
+// management network, so meshd leaves its forwarding off and only tells the operator.
+//
+// The check applies to a host with a routing daemon. A link counts if it has a /30 or /31, or a granted IPv4 subnet.
 func (c hostChecks) transitLinks() (found []finding.Finding) {
 	granted := c.want.Site.Self.Granted
 	lans := c.lanForwarding().Forward
@@ -219,6 +224,7 @@ func (c hostChecks) reversePath() (found []finding.Finding) {
 			}
 			// With loose mode, the replies to a host of the LAN would still go to a router on the other interface.
 			connected := slices.ContainsFunc(i.Addresses, func(a hostnet.Address) bool { return a.Prefix.Contains(source) })
+			// So look for the route that causes the asymmetry. The /1 makes Overrides ignore the default route.
 			r, overridden := c.facts.Overrides(source, netip.PrefixFrom(source, 1))
 			leadsToRouter := overridden && r.Interface == back && r.NextHop.IsValid()
 			if connected && leadsToRouter && r.DeleteCommand() != "" {
@@ -247,6 +253,7 @@ func (c hostChecks) asymmetric(i hostnet.Interface) (source netip.Addr, back str
 			sources = append(sources, n.Addr)
 		}
 	}
+	// A /31 or /32 has no network address to count from.
 	if first := own.Masked().Addr().Next(); own.Bits() < 31 {
 		sources = append(sources, first, first.Next()) // one of them may be this host
 	}

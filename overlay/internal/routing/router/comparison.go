@@ -10,7 +10,9 @@ import (
 )
 
 // comparison runs the forwarding test of one address family on this gateway and on the other gateways of its site.
-// docs/dev/forwarding-test.md describes the test.
+// The test has three parts: no forward chain drops all new connections, the neighbours on the LANs answer ARP or NDP, and
+// test packets pass the host. A part is a fault only if it fails here and passes at another gateway, because a failover
+// helps only then. docs/dev/forwarding-test.md has the details.
 type comparison struct {
 	host *kernel
 	ipv6 bool
@@ -72,9 +74,9 @@ func (c *comparison) run(ctx context.Context, inHost bool) transitFault {
 func (own ownTest) compare(other *Forwarding) transitFault {
 	var theirs peerapi.ForwardingTest
 	switch {
-	case other == nil: // as with releases up to 0.3.0
+	case other == nil: // releases up to 0.3.0 do not answer; the gateway counts as better if real packets were dropped here
 		theirs.Passes = own.dropsTraffic
-	case other.Test == nil: // release 0.4.0
+	case other.Test == nil: // release 0.4.0 reports only its traffic; it counts as reaching the LAN if it is among the silent hosts
 		theirs.Passes = !other.Fails
 		theirs.Reaches = own.gatewaySilent
 	default:
@@ -84,7 +86,7 @@ func (own ownTest) compare(other *Forwarding) transitFault {
 	case theirs.DropsAll: // the other gateway cannot do better
 	case own.dropsAll:
 		return faultChain
-	case theirs.Reaches:
+	case theirs.Reaches: // a neighbour that is silent here answers the other gateway
 		return faultLAN
 	case own.dropsTests && theirs.Passes:
 		return faultHost

@@ -25,6 +25,8 @@ const (
 )
 
 // Connections probes and resets the TCP connections that this host and the hosts behind it have with the mesh.
+// A member that is killed or removed sends no FIN and no reset, so the local ends would wait for hours.
+// Connections finds such connections in conntrack. Probe and Reset only queue a request, which Run carries out in rounds.
 // It implements teardown.Connections, and is safe for concurrent use.
 type Connections struct {
 	link   string // the overlay interface
@@ -143,8 +145,8 @@ func (c *Connections) round(ctx context.Context, r *teardownRequest, table map[n
 	return len(r.remaining) == 0 || r.rounds == teardownRounds
 }
 
-// inMesh reports whether this host sends the packets for an address into the mesh, or nowhere.
-// A member may announce an address that is in use elsewhere, and whose route this gateway has refused.
+// inMesh reports whether this host sends the packets for an address into the mesh, or nowhere. The connections with any other
+// address must stay: a member may announce an address that is in use elsewhere, and whose route this gateway has refused.
 func (c *Connections) inMesh(addr netip.Addr) bool {
 	route, err := hostnet.RouteTo(addr, netip.Addr{})
 	return route.Interface == c.link || errors.Is(err, syscall.EHOSTUNREACH) || errors.Is(err, syscall.ENETUNREACH)
@@ -163,6 +165,7 @@ func (c *Connections) byRemote() map[netip.Addr][]tcpreset.Connection {
 		to := netip.AddrPortFrom(cmp.Or(f.NATTo, f.To.Addr()), cmp.Or(f.NATPorts[1], f.To.Port()))
 		initiator := tcpreset.Ends{Local: f.From, Remote: f.To}
 		responder := tcpreset.Ends{Local: to, Remote: from}
+		// If the initiator is remote, the connection is inbound. If the responder is remote, the connection is outbound.
 		inbound := tcpreset.Connection{Outer: initiator.Reversed(), Inner: responder, Inbound: true}
 		outbound := tcpreset.Connection{Outer: responder.Reversed(), Inner: initiator}
 		table[f.From.Addr()] = append(table[f.From.Addr()], inbound)

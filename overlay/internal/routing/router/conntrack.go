@@ -33,17 +33,18 @@ func (c Conntrack) Add(flows []hostnet.Flow) error {
 }
 
 // prefersCopy reports whether the copy of a UDP flow replaces a local entry of the opposite direction. Such conflicts arise
-// after a failover. replied says that the local entry has seen a reply.
+// after a failover, when each gateway has taken the first datagram that it saw for the start of the flow. The direction
+// matters, because the ACL judges a flow by its initiator. replied says that the local entry has seen a reply.
 //
-// Other sites send to the active gateway, so a standby that has seen their packets had the flow first. The flow is
-// therefore outbound if the standby's entry is outbound and has seen a reply. Otherwise the flow counts as inbound.
+// Both gateways apply one rule: the flow is outbound if the standby's entry is outbound and has seen a reply, and otherwise
+// inbound. Other sites send to the active gateway, so a standby that has seen their packets had the flow first.
 func (c Conntrack) prefersCopy(copied hostnet.Flow, replied bool, m *site.Model) bool {
 	local, outbound := localEnd(copied, m)
 	_, active := c.host.cfg.Listener.Rank(local)
-	if outbound {
+	if outbound { // an outbound copy wins only if it comes from the standby, and has seen a reply
 		return active && !copied.Unreplied
 	}
-	return active || !replied
+	return active || !replied // an inbound copy loses only at the standby, against an entry that has seen a reply
 }
 
 // localEnd returns the mesh address of the flow's end at this site, and whether that end has opened the flow.

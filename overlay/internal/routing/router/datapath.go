@@ -99,6 +99,7 @@ func addKernelInterface(cfg DatapathConfig) (found bool, err error) {
 	if found, err = hostnet.AddWireGuard(cfg.Interface, cfg.Owner, cfg.MTU); err != nil || found {
 		return found, err
 	}
+	// The kernel's WireGuard shares the gateway's UDP port through nftables rules, which this kernel must support.
 	if err := fw.CanSharePort(cfg.Interface); err != nil {
 		return false, errors.Join(err, hostnet.RemoveWireGuard(cfg.Interface, cfg.Owner))
 	}

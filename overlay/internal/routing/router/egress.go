@@ -2,20 +2,26 @@ package router
 
 import (
 	"cmp"
-	"context"
 	"fmt"
 	"net/netip"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
-	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
+
+// No packet for the mesh, and no decrypted packet from the mesh, may leave through an uplink. Routes alone cannot ensure
+// that, because a DHCP server or a routing rule can override them. So the nftables table drops such packets (fw.Egress).
+// There are three exceptions, which this file derives from the routes of the host:
+//
+//   - The uplink leads into the site, as at a gateway with one NIC beside the site's router (fw.Egress.IntoSite).
+//   - A connected network or a route of the operator leads to the destination through the uplink (OnUplink and Routed).
+//     A pushed route does not count, because the uplink's network controls it.
+//   - The packet is a reply from an address of the uplink that is not in the mesh (Addresses).
 
 // egressRules returns the rules that keep the unencrypted packets of the mesh off the uplinks. It also updates the findings
 // CheckBesideRouter and CheckPushedRoute. onHost are the facts without the mapping.
@@ -23,6 +29,8 @@ func (h *kernel) egressRules(want State, onHost hostnet.Facts, inSite siteRoutes
 	facts := withoutAttached(onHost, want.Site.Attachments)
 	announced := h.mapped(want).OnHost(want.Announced)
 	e := fw.Egress{Uplinks: h.uplinksSeen(facts), Ports: h.udpPorts()}
+	// Mesh has the destinations that must stay off the uplinks: the prefixes of other sites, the attached prefixes, and the
+	// mesh side of the mapped LANs. Own has the LANs, to which decrypted packets go.
 	mesh := slices.Concat(want.Held(), inSite.unreachable)
 	for _, entry := range h.cfg.Map.Within(want.Site.Self.Granted...) {
 		mesh = append(mesh, entry.Mesh)
@@ -38,7 +46,7 @@ func (h *kernel) egressRules(want State, onHost hostnet.Facts, inSite siteRoutes
 		}
 	}
 	e.Inner = innerLinks(facts, e)
-	e.OnUplink = namedRoutes(facts, e)
+	e.OnUplink = permittedOnUplinks(facts, e)
 	slices.SortFunc(e.OnUplink, func(a, b fw.Subnet) int { return cmp.Or(a.Prefix.Compare(b.Prefix), cmp.Compare(a.Link, b.Link)) })
 	e.Routed = routedPrivate(facts, e)
 	h.cfg.Report.Set(CheckPushedRoute, pushedWarnings(facts, e, want)...)
@@ -105,14 +113,14 @@ func hasOwnLAN(facts hostnet.Facts, announced []netip.Prefix) bool {
 		isNIC := i.Reach == hostnet.ReachWire
 		hasAddress := slices.ContainsFunc(i.Addresses, func(a hostnet.Address) bool { return a.Prefix.Addr().IsGlobalUnicast() })
 		switch {
-		case i.Loopback, i.Ours, slices.Contains(hostnet.Links(uplinks), i.Name):
+		case i.Loopback, i.Ours, slices.Contains(hostnet.Links(uplinks), i.Name): // never a LAN
 			return false
 		case slices.Contains(toAnnounced, i.Name):
 			return isNIC || (hasPublicRouter && i.Bridge)
-		case hasAddress, i.Lower, !i.Running, i.Virtual == hostnet.VirtualCable:
+		case hasAddress, i.Lower, !i.Running, i.Virtual == hostnet.VirtualCable: // has another use, or is down
 			return false
 		}
-		return isNIC && hasPublicRouter
+		return isNIC && hasPublicRouter // a running NIC without an address
 	})
 }
 
@@ -132,9 +140,12 @@ func (h *kernel) noteBesideRouter(links []string, assumed bool) {
 	h.cfg.Report.Set(CheckBesideRouter, notes...)
 }
 
-// innerLinks returns fw.Egress.Inner: the interfaces with a route for a prefix of the mesh, and the interfaces whose packets
-// do not follow the host's routes, such as those of a VRF, or of a bridge with br_netfilter. The interfaces of containers
-// come and go, so one pattern stands for those with similar names.
+// innerLinks returns fw.Egress.Inner, the interfaces through which packets of the mesh may leave. The rules treat every other
+// interface, except a tunnel, as an uplink.
+//
+// An interface is inner if it has a route for a prefix of the mesh, or if its packets do not follow the host's routes, as in
+// a VRF or on a bridge with br_netfilter. The interfaces of containers come and go, so one pattern stands for all interfaces
+// with similar names.
 func innerLinks(facts hostnet.Facts, e fw.Egress) []string {
 	routed := make(map[string]bool)
 	for _, p := range cidr.Normalize(slices.Concat(e.Mesh, e.Own)) {
@@ -162,14 +173,16 @@ func innerLinks(facts hostnet.Facts, e fw.Egress) []string {
 // interfaces of containers have in common, which is Cilium's "lxc".
 const patternLength = 3
 
-// namedRoutes returns fw.Egress.Named: the parts of the mesh's prefixes that may leave through an uplink, because a route of
-// the operator or a connected network leads there. For a prefix of this site, a route to a summary counts too. For a prefix
-// of another site, such a route does not count, because the route into the overlay is more specific.
-func namedRoutes(facts hostnet.Facts, e fw.Egress) (named []fw.Subnet) {
+// permittedOnUplinks returns fw.Egress.OnUplink: the parts of the mesh's prefixes that may leave through an uplink, because a
+// route of the operator or a connected network leads there.
+//
+// A route for the prefix or for a part of it always counts. A route for a larger prefix (a summary) counts only for a prefix
+// of this site. For a prefix of another site, the route into the overlay is more specific than the summary.
+func permittedOnUplinks(facts hostnet.Facts, e fw.Egress) (permitted []fw.Subnet) {
 	add := func(r hostnet.HostRoute, p netip.Prefix) {
 		s := fw.Subnet{Link: r.Interface, Prefix: p}
-		if isOperatorRoute(facts, r, e.Uplinks) && !slices.Contains(named, s) {
-			named = append(named, s)
+		if isOperatorRoute(facts, r, e.Uplinks) && !slices.Contains(permitted, s) {
+			permitted = append(permitted, s)
 		}
 	}
 	for _, p := range slices.Concat(e.Mesh, e.Own) {
@@ -182,11 +195,12 @@ func namedRoutes(facts hostnet.Facts, e fw.Egress) (named []fw.Subnet) {
 			add(r, p)
 		}
 	}
-	return named
+	return permitted
 }
 
 // routedPrivate returns fw.Egress.Routed: the private networks that are connected to an uplink, or that the operator routes
-// through an uplink. It leaves out the uplinks that lead into the site.
+// through an uplink. DNAT may send decrypted packets there. The uplinks that lead into the site need no entry, because DNAT
+// may use them for any private address.
 func routedPrivate(facts hostnet.Facts, e fw.Egress) (routed []fw.Subnet) {
 	byLink := make(map[string][]netip.Prefix)
 	for _, p := range site.Private {
@@ -209,16 +223,16 @@ func isOperatorRoute(facts hostnet.Facts, r hostnet.HostRoute, uplinks []string)
 	return slices.Contains(uplinks, r.Interface) && !facts.IsPushed(r, uplinks)
 }
 
-// isNamed reports whether one of the named routes permits all packets of a route.
-func isNamed(r hostnet.HostRoute, named []fw.Subnet) bool {
-	return slices.ContainsFunc(named, func(s fw.Subnet) bool { return s.Link == r.Interface && cidr.Covers(s.Prefix, r.Prefix) })
+// isPermitted reports whether an entry of fw.Egress.OnUplink permits all packets of a route.
+func isPermitted(r hostnet.HostRoute, permitted []fw.Subnet) bool {
+	return slices.ContainsFunc(permitted, func(s fw.Subnet) bool { return s.Link == r.Interface && cidr.Covers(s.Prefix, r.Prefix) })
 }
 
 // pushedWarnings warns of the routes from DHCP or router advertisements that take packets for other sites to an uplink.
 func pushedWarnings(facts hostnet.Facts, e fw.Egress, want State) (found []finding.Finding) {
 	for _, p := range e.Mesh {
 		for _, r := range facts.SpecificRoutes(p) {
-			if !facts.IsPushed(r, e.Uplinks) || isNamed(r, e.OnUplink) || len(found) == maxOverrides {
+			if !facts.IsPushed(r, e.Uplinks) || isPermitted(r, e.OnUplink) || len(found) == maxOverrides {
 				continue
 			}
 			if slices.Contains(want.Routes, r.Prefix) { // the route into the overlay has the lower metric
@@ -248,100 +262,3 @@ const (
 	// CheckBesideRouter says that meshd assumes, without proof, that an uplink leads into the site.
 	CheckBesideRouter = "beside-router"
 )
-
-// leakMonitor decides from the drop counters of fw.Egress whether the site is cut off from the mesh, wholly or in part.
-type leakMonitor struct {
-	leaks            fw.Leaks  // the drop counters of the last sample
-	entered          int64     // the packets that had entered the overlay at the last sample (fw.Routed.Out)
-	cutOffSamples    int       // successive samples in which forwarded packets were dropped and none entered the overlay
-	lastUnrouted     time.Time // when a decrypted packet was last dropped
-	dropSamples      int       // successive samples in which forwarded packets were dropped
-	lastRepeatedDrop time.Time // when forwarded packets were last dropped in two successive samples
-}
-
-// step takes a sample of the counters, and returns how many packets were dropped since the last sample. diverted says that
-// policy routing still leads packets past the overlay. A sample without traffic is then no sign of a repair.
-func (m *leakMonitor) step(now time.Time, leaks fw.Leaks, entered int64, diverted bool) (dropped uint64) {
-	if leaks.Generation != m.leaks.Generation { // a new table counts from zero
-		m.leaks = fw.Leaks{}
-		m.entered = 0
-	}
-	switch {
-	case entered > m.entered:
-		m.cutOffSamples = 0
-	case leaks.Forwarded > m.leaks.Forwarded:
-		m.cutOffSamples++
-	case !diverted:
-		m.cutOffSamples = 0
-	}
-	m.dropSamples++
-	if leaks.Forwarded == m.leaks.Forwarded {
-		m.dropSamples = 0
-	}
-	if m.dropSamples > 1 {
-		m.lastRepeatedDrop = now
-	}
-	if leaks.FromMesh > m.leaks.FromMesh {
-		m.lastUnrouted = now
-	}
-	total := func(l fw.Leaks) uint64 { return l.FromMesh + l.Forwarded + l.Local }
-	dropped = total(leaks) - min(total(leaks), total(m.leaks))
-	m.leaks = leaks
-	m.entered = entered
-	return dropped
-}
-
-// cutOff reports whether all of the site's packets for other sites are dropped. A single such sample is enough only if policy
-// routing diverts the packets. Otherwise meshd may just be restoring routes that another program has deleted.
-func (m *leakMonitor) cutOff(diverted bool) bool {
-	if m.cutOffSamples == 1 {
-		return diverted
-	}
-	return m.cutOffSamples > 1
-}
-
-// watchLeaks counts and reports the packets that fw.Egress drops, until ctx ends.
-func (h *kernel) watchLeaks(ctx context.Context) {
-	var m leakMonitor
-	for loop.Sleep(ctx, loop.Aligned(transitIdle)) {
-		leaks, err := h.fw.table.Leaks()
-		if err != nil {
-			continue
-		}
-		routed, err := h.packetTotals()
-		if err != nil || routed.Generation != leaks.Generation {
-			continue
-		}
-		diverted := h.fw.diverted.Load()
-		if dropped := m.step(time.Now(), leaks, routed.Out, diverted); dropped > 0 {
-			h.cfg.Report.Add("firewall.leak-dropped", dropped)
-		}
-		var cutOff, partly, unrouted []finding.Finding
-		if m.cutOff(diverted) {
-			cutOff = append(cutOff, finding.Finding{
-				Cause: "this host routes all packets for other sites to an uplink, and meshd drops them there, " +
-					"because they are not encrypted",
-				Fix: fmt.Sprintf("let these packets take the routes of %s; meshd doctor names a rule or a route that diverts them",
-					h.cfg.Interface),
-			})
-		} else if time.Since(m.lastRepeatedDrop) < transitMemory {
-			partly = append(partly, finding.Finding{
-				Cause: "this host routes some packets for other sites to an uplink, and meshd drops them there, " +
-					"because they are not encrypted",
-				Fix: "if these packets belong on a private line, add a route for their destination to the routing table of that line",
-			})
-		}
-		if time.Since(m.lastUnrouted) < transitMemory {
-			unrouted = append(unrouted, finding.Finding{
-				Note: true,
-				Cause: "other sites send to announced addresses, or through DNAT to private addresses, " +
-					"for which this host has only a default route, and meshd drops these packets",
-				Fix: "none is needed if those addresses are unused or down; " +
-					"if they are behind the uplink's router, add a route for their prefix",
-			})
-		}
-		h.cfg.Report.Set(CheckLeak, cutOff...)
-		h.cfg.Report.Set(CheckDiverted, partly...)
-		h.cfg.Report.Set(CheckUnrouted, unrouted...)
-	}
-}

@@ -133,10 +133,10 @@ func TestRouteThatAnUplinkHasPushedNamesNoPrefix(t *testing.T) {
 			Routes:     hostnet.NewRouteTable(byDefault, route),
 		}
 		e := fw.Egress{Uplinks: []string{"wan0"}, Mesh: prefixes("10.3.0.0/16", "fd03::/48"), Own: prefixes("10.2.0.0/16")}
-		if got := namedRoutes(facts, e); (len(got) > 0) != tt.named {
+		if got := permittedOnUplinks(facts, e); (len(got) > 0) != tt.named {
 			t.Errorf("%s: the named routes are %v", name, got)
 		}
-		e.OnUplink = namedRoutes(facts, e)
+		e.OnUplink = permittedOnUplinks(facts, e)
 		dropsForOtherSite := !tt.named && cidr.CoveredBy(route.Prefix, e.Mesh)
 		if got := pushedWarnings(facts, e, State{}); (len(got) > 0) != dropsForOtherSite {
 			t.Errorf("%s: the gateway warns of %v", name, got)

@@ -11,6 +11,14 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 )
 
+// A gateway can either use an exit node or be an exit.
+//
+// At a user, routing rules send the internet traffic of the LANs to a table of its own, whose routes lead into the overlay.
+// While the exit node is down, that table has only unreachable routes, so the traffic never takes the local uplink.
+// The programs of the host keep the local uplink.
+//
+// An exit forwards the packets from its tunnels to its uplinks, and masquerades them.
+
 // exitRules returns what the nftables table needs for exits. client is set at a gateway that uses an exit node, and exit is
 // set at a gateway that offers an exit. onHost are the facts without the mapping.
 func (h *kernel) exitRules(want State, onHost hostnet.Facts) (exit fw.Exit, client fw.ExitClient) {
@@ -19,6 +27,7 @@ func (h *kernel) exitRules(want State, onHost hostnet.Facts) (exit fw.Exit, clie
 	if h.fw.table == nil || !usesOrOffersExit {
 		return exit, client
 	}
+	// enableForwarding changes nothing on the host. It only fills lans.Forward with the LAN interfaces.
 	lans := hostnet.Desired{LAN: want.LAN}
 	enableForwarding(&lans, onHost, h.mapped(want).OnHost(want.Announced))
 	if client.Enabled {
@@ -31,6 +40,7 @@ func (h *kernel) exitRules(want State, onHost hostnet.Facts) (exit fw.Exit, clie
 	}
 	granted := h.grantedOnHost(want)
 	// Besides the default routes, an exit uses the host's routes to particular networks of the internet, such as a leased line.
+	// It leaves out a route that stays within the host, or that leads to a granted prefix.
 	public := slices.DeleteFunc(onHost.PublicRoutes(), func(r hostnet.HostRoute) bool {
 		return want.Site.Compatibility.ExitUsesDefaultRoutes || !onHost.LeavesHost(r) || cidr.CoveredBy(r.Prefix, granted)
 	})
@@ -45,7 +55,7 @@ func (h *kernel) exitRules(want State, onHost hostnet.Facts) (exit fw.Exit, clie
 		}
 	}
 	if len(exit.Uplinks) > 0 {
-		exit.Internet = cidr.Difference(site.Internet, granted)
+		exit.Internet = cidr.Difference(site.Internet, granted) // a granted public prefix is a LAN, and not the internet
 	}
 	return exit, client
 }
@@ -77,9 +87,6 @@ func senderPrefixes(senders []hostnet.Sender) (prefixes []netip.Prefix) {
 	return prefixes
 }
 
-// everywhere has 0.0.0.0/0 at index 0, and ::/0 at index 1.
-var everywhere = []netip.Prefix{netip.PrefixFrom(netip.IPv4Unspecified(), 0), netip.PrefixFrom(netip.IPv6Unspecified(), 0)}
-
 // grantedOnHost returns this gateway's grants, with each mapped prefix replaced by the prefix of its LAN.
 func (h *kernel) grantedOnHost(want State) []netip.Prefix {
 	granted := want.Site.Self.Granted
@@ -101,9 +108,9 @@ func enableExit(d *hostnet.Desired, rules fw.Desired, families site.Exit, ipv6 b
 // exitRouting returns the policy routing that leads the internet traffic of the LANs to the exit node. For a gateway that is
 // an exit itself, it returns the result of sourceSpecificRouting.
 //
-// The rules select the prefixes of exitSources, also while these are not announced. A host of such a LAN often has IPv6
-// addresses that are not granted, or only addresses of the other family. The rules select those packets by their incoming
-// interface, and the nftables chain "outbound" rejects them.
+// The rules select the source prefixes of exitSources, even while these are not announced. A host of such a LAN often has
+// IPv6 addresses that are not granted, or only addresses of the other family. Its packets must not take the uplink either.
+// So further rules select them by their incoming interface, and the nftables chain "outbound" rejects them.
 func (h *kernel) exitRouting(want State, onHost hostnet.Facts) (e hostnet.Exit) {
 	if want.Site.Self.Exit != 0 {
 		return h.sourceSpecificRouting(want, onHost)
@@ -123,21 +130,23 @@ func (h *kernel) exitRouting(want State, onHost hostnet.Facts) (e hostnet.Exit) 
 	// local are the destinations that keep following the routes of the host.
 	local := slices.Concat(site.Special, want.Site.HostRouted, h.mapped(want).OnHost(want.Announced), want.attachedSources())
 	for _, i := range facts.Interfaces {
-		if byPrefix, isLAN := hasIPv4[i.Name]; isLAN {
+		if ipv4ByPrefix, isLAN := hasIPv4[i.Name]; isLAN { // select all IPv6 of a LAN, and all IPv4 if no prefix selects it
 			e.Senders = append(e.Senders, hostnet.Sender{From: everywhere[1], Link: i.Name})
-			if !byPrefix {
+			if !ipv4ByPrefix {
 				e.Senders = append(e.Senders, hostnet.Sender{From: everywhere[0], Link: i.Name})
 			}
-		} else if slices.Contains(uplinks, i.Name) { // a DHCP server there could name any subnet
+		} else if slices.Contains(uplinks, i.Name) { // an uplink's subnet is not local: its DHCP server could name any subnet
 			continue
 		}
 		for _, a := range i.Addresses {
 			local = append(local, a.Prefix.Masked())
 		}
 	}
-	// A held prefix can follow the main table, which has an unreachable route behind the prefix's route into the overlay.
-	// A default route gives no such protection.
+	// The prefixes of other sites keep following the main table. That is safe, because the main table has an unreachable route
+	// behind the route into the overlay. A /0 gives no such protection, and a private prefix needs no exception.
 	held := slices.DeleteFunc(want.Held(), func(p netip.Prefix) bool { return p.Bits() == 0 || p.Addr().IsPrivate() })
+	// The table of the exit node covers the global addresses, except the local and held prefixes among them. Each global
+	// prefix is unreachable there, and gets a route into the overlay while the exit node serves that prefix.
 	e.Unreachable = site.Global
 	e.Except = cidr.Intersect(append(local, held...), site.Global)
 	for _, p := range routable(onHost, slices.Clone(site.Global)) {
@@ -149,8 +158,11 @@ func (h *kernel) exitRouting(want State, onHost hostnet.Facts) (e hostnet.Exit) 
 }
 
 // exitSources returns the source prefixes whose internet traffic goes to the exit node. These are the granted prefixes,
-// limited to networks if that list is not empty. A network that is not granted stays in the result, so that its packets are
-// rejected and do not take the uplink. With an IPv4 network, the result also has the granted IPv6 prefixes of its interface.
+// limited to networks (the setting exitNetworks) if that list is not empty. There are two additions:
+//
+//   - A network that is not granted stays in the result, so that its packets are rejected and do not take the uplink.
+//   - The granted IPv6 subnets on the interface of a listed network are included, so that its hosts use the exit node for
+//     both families.
 func exitSources(granted, networks []netip.Prefix, facts hostnet.Facts) []netip.Prefix {
 	if len(networks) == 0 {
 		return cidr.Sorted(granted)

@@ -32,8 +32,12 @@ const (
 	portDNS        = 53
 )
 
-// exitSourceWatch watches whether the connections through an exit get replies. A server may be down, and a provider may
-// route any address to the host. So a fault takes both missing replies and a doubtful source address.
+// exitSourceWatch detects an exit whose NAT uses a source address to which no reply comes, as after a change of the uplink's
+// address that an SNAT rule has missed. The sign is that connections stay without a reply for two readings of the conntrack
+// table, while no new connection gets a reply.
+//
+// That sign alone gives only a note, because the servers may be down. An address that the host lacks is no proof either,
+// because a provider may route any address to the host. So a warning takes both missing replies and a doubtful address.
 //
 // For each reading of the conntrack table, watchNATUsage calls begin, then add for each connection, and then end.
 type exitSourceWatch struct {
@@ -58,6 +62,7 @@ type exitReading struct {
 
 // begin starts a reading.
 func (w *exitSourceWatch) begin(facts hostnet.Facts) {
+	// own keeps the former addresses of the host, with the value false. It starts again when it has grown too large.
 	if w.own == nil || len(w.own) > maxAddresses {
 		w.own = make(map[netip.Addr]bool)
 		w.seed = maphash.MakeSeed()
@@ -112,7 +117,7 @@ func (f *exitReplies) unansweredBySource() map[netip.Addr][]hostnet.Connection {
 		return nil
 	}
 	for id := range f.current.answered {
-		if !f.last.answered[id] {
+		if !f.last.answered[id] { // a new reply shows that the exit works
 			f.excused = f.current.unanswered
 			return nil
 		}
@@ -128,8 +133,9 @@ func (f *exitReplies) unansweredBySource() map[netip.Addr][]hostnet.Connection {
 	return bySource
 }
 
-// judge returns the finding for a source address whose connections get no reply. The finding is a warning if there is
-// further evidence against the address, and otherwise a note.
+// judge returns the finding for a source address whose connections get no reply. For an address that the host lacks, the
+// finding is a warning if the host had the address earlier, if the address is in a connected subnet, or if several servers
+// are silent. Otherwise the finding is a note.
 func (w *exitSourceWatch) judge(source netip.Addr, unanswered []hostnet.Connection, facts hostnet.Facts) finding.Finding {
 	servers := make(map[netip.Addr]bool)
 	for _, c := range unanswered {

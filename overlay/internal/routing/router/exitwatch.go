@@ -20,10 +20,13 @@ const (
 )
 
 // exitState decides, for one address family, whether the host drops the traffic through an exit.
+// A sample fails if packets have arrived and none has passed. After exitFailures such samples, the gateway warns.
+// If the firewall of an exit also admits no connection at all, the exit withdraws its offer, so that its users choose another exit.
 type exitState struct {
-	last           fw.Direction // the counters of the last sample
-	failures, idle int          // the samples in which packets arrived and none passed, and the samples since the last of those
-	withdrawn      bool         // the exit has withdrawn its offer
+	last      fw.Direction // the counters of the last sample
+	failures  int          // the samples that have failed since the traffic last worked
+	idle      int          // the samples since the last failed sample
+	withdrawn bool         // the exit has withdrawn its offer
 }
 
 // step takes one sample of the counters. Drops alone only cause a warning, because a strict firewall may have denied the only
@@ -33,7 +36,7 @@ func (s *exitState) step(now fw.Direction, blocked func() bool) {
 	s.last = now
 	s.idle++
 	switch {
-	case s.withdrawn:
+	case s.withdrawn: // no user sends to this exit, so only the firewall's rules can show a repair
 		if s.idle%exitRecheck == 0 && !blocked() {
 			*s = exitState{last: now}
 		}

@@ -77,7 +77,7 @@ type Host interface {
 	// Apply configures the host. Calls of Apply and Prepare must not overlap.
 	Apply(ctx context.Context, want State) error
 
-	// SetBypass installs the routes that keep the gateway's own packets to endpoints and prefixes out of the overlay.
+	// SetBypass installs the bypass routes, which keep the gateway's own packets to endpoints and prefixes out of the overlay.
 	// If changed, Facts has the new routes.
 	SetBypass(ctx context.Context, facts hostnet.Facts, endpoints []netip.Addr, prefixes []netip.Prefix) (changed bool, err error)
 	// SetUplinks overrides the next hop of the gateway's own packets to some addresses, from the next SetBypass on.
@@ -103,13 +103,13 @@ type State struct {
 	Overlay   netip.Addr
 	MTU       int
 	Routes    []netip.Prefix       // routed into the overlay
-	Exported  []netip.Prefix       // those of Routes and of the attachments that a routing daemon is to redistribute
+	Exported  []netip.Prefix       // the routed and attached prefixes that a routing daemon is to redistribute
 	Announced []netip.Prefix       // behind this gateway
 	ViaExit   []netip.Prefix       // what the device sends to the exit node now
-	Address   netip.Prefix         // from a pool, for the interface if it is announced; zero: none
-	RouteMTU  map[netip.Prefix]int // of the routes whose MTU is below the interface's
-	LAN       []hostnet.LANRoute
-	Filter    policy.Filter
+	Address   netip.Prefix         // this member's address from a pool, or zero; the interface gets it while it is announced
+	RouteMTU  map[netip.Prefix]int // the MTU of each route whose path has a lower MTU than the interface
+	LAN       []hostnet.LANRoute   // the routes through hosts of the LANs, such as those to the pods of other nodes
+	Filter    policy.Filter        // the ACL
 	// Expiries returns when the certificates of this gateway and its peers expire. Apply calls it only for the
 	// kernel's WireGuard, which keeps its peers when this process is killed.
 	Expiries func() []fw.Expiry

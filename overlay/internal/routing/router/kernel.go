@@ -226,6 +226,8 @@ func (h *kernel) apply(ctx context.Context, want State) error {
 			return errors.Join(append(errs, err)...)
 		}
 	}
+
+	// Install the nftables table. onHost has the real addresses of the LANs, and inMesh also has their mapped addresses.
 	onHost := h.Facts()
 	mapped := h.mapped(want)
 	rules := h.firewallRules(want, onHost)
@@ -236,6 +238,7 @@ func (h *kernel) apply(ctx context.Context, want State) error {
 	inSite := routeSite(want, onHost)
 	h.warnIfIPv6Off(inMesh.IPv6)
 
+	// Collect the addresses, routes and sysctls in d, and apply them.
 	d := hostnet.Desired{MTU: want.MTU}
 	if inMesh.IPv6 {
 		d.Addresses = []netip.Prefix{netip.PrefixFrom(want.Overlay, 128)}
@@ -272,7 +275,8 @@ func (h *kernel) apply(ctx context.Context, want State) error {
 		enableExit(&d, rules, want.Site.Self.Exit, inMesh.IPv6)
 		d.Proxy = proxies(inMesh, attached)
 	}
-	// The rules that sort datagrams between our socket and that of the kernel's WireGuard see only the first of a GRO list.
+	// The kernel's WireGuard shares our UDP port, and nftables rules sort the datagrams between the two sockets.
+	// Those rules see only the first datagram of a GRO list, so such lists are switched off.
 	d.NoGROList = h.kernelPort.Load() != nil
 	errs = append(errs,
 		h.setUnreachable(inMesh, want, inSite.unreachable),
@@ -280,6 +284,7 @@ func (h *kernel) apply(ctx context.Context, want State) error {
 		h.net.Apply(ctx, d),
 	)
 
+	// Delete the conntrack entries whose route or NAT has changed.
 	attachedToMesh, behindHostTunnels := want.Site.AttachedSources()
 	hasInterface := func(p netip.Prefix) bool { return len(inMesh.InterfaceFor(p)) > 0 }
 	h.stale.set(flowPaths{

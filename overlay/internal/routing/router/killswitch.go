@@ -17,6 +17,10 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 )
 
+// The kill switch is an nftables table at a gateway that uses an exit node. It rejects the internet traffic of the LANs
+// that would take the local uplink. The gateway stores its rules in a file, so that RestoreKillSwitch can install them at
+// the next boot, before the gateway runs. A kill switch without senders means that there is no exit node.
+
 // killSwitchFile, in the state directory, exists if the last run had an exit node. Unlike the table in the kernel, the
 // file outlasts a normal stop.
 const killSwitchFile = "hostnet.killswitch"
@@ -40,7 +44,7 @@ func (h *kernel) killSwitch(want State, onHost hostnet.Facts) fw.KillSwitch {
 	if len(s.Senders) == 0 {
 		return s
 	}
-	if want.Site.Compatibility.RulesBypassExit {
+	if want.Site.Compatibility.RulesBypassExit { // as in release 0.4.0, earlier routing rules of the host may exempt packets
 		s.Exempt = onHost.BeforeExit
 	}
 	s.Mesh = withoutHostRoutes(want.Held(), want.Overlay, onHost)
@@ -52,8 +56,9 @@ func (h *kernel) killSwitch(want State, onHost hostnet.Facts) fw.KillSwitch {
 	return s
 }
 
-// withoutHostRoutes returns the parts of held prefixes in which no route outside the overlay wins over the unreachable route.
-// It ignores the route for the gateway's own overlay address, which would split the mesh's /48 into 80 prefixes.
+// withoutHostRoutes returns the held prefixes without the parts for which the host has a route of its own. Such a route wins
+// over the unreachable route, so the kill switch must let its packets pass too.
+// The function ignores the route for the gateway's own overlay address, which would split the mesh's /48 into 80 prefixes.
 func withoutHostRoutes(held []netip.Prefix, own netip.Addr, facts hostnet.Facts) (parts []netip.Prefix) {
 	for _, p := range held {
 		var routed []netip.Prefix
@@ -76,7 +81,9 @@ func RestoreKillSwitch(dir string) (bool, error) {
 	if err := fw.SetKillSwitch(stored.Interface, stored.KillSwitch); err != nil {
 		return false, err
 	}
-	return true, thisRun(stored.Interface, false).save(dir) // a start with another interface removes the table
+	// Record the interface, so that a start with another interface finds the table and removes it.
+	const keepHost = false
+	return true, thisRun(stored.Interface, keepHost).save(dir)
 }
 
 // readKillSwitch reads killSwitchFile. It returns the zero value if there is no file.

@@ -30,7 +30,9 @@ const (
 	lanForget  = 15 * time.Minute
 )
 
-// LANs tracks the link state behind each announced prefix, and from it the priority to announce.
+// LANs tracks the link state behind each announced prefix, and from it the priority to announce. Other sites send to the
+// gateway with the lowest priority value. A gateway that cannot reach its LAN announces LastResort, so that its standby
+// takes over.
 // The zero value is ready. Safe for concurrent use.
 type LANs struct {
 	drained, isolated atomic.Bool    // see SetDrained and SetIsolated
@@ -82,8 +84,10 @@ func (l *LANs) update(now time.Time, announced []netip.Prefix, facts hostnet.Fac
 
 // step advances the state from the current facts. It returns when the grace or the hold-down expires, or zero if neither runs.
 func (s *lanState) step(now time.Time, facts hostnet.Facts, p netip.Prefix) (due time.Time) {
+	// The operator may delete a LAN route. If only such routes led to an interface that still works, the prefix is not lost:
+	// it just has no link state.
 	if s.static && isUsable(facts, s.links) {
-		s.links = "" // without those routes, which the operator may delete, the prefix has no link state
+		s.links = ""
 	}
 	links, problem := linkState(facts, p, s.links)
 	isDown := problem != ""
@@ -111,7 +115,7 @@ func (s *lanState) step(now time.Time, facts hostnet.Facts, p netip.Prefix) (due
 	if now.Before(due) {
 		return due
 	}
-	s.lost = !s.lost
+	s.lost = !s.lost // the timer has expired: "failing" becomes "lost", and "held down" becomes "up"
 	if s.lost {
 		s.penalise(now)
 	}
@@ -128,7 +132,7 @@ func (s *lanState) penalise(now time.Time) {
 	s.lastLoss = now
 }
 
-// SetDrained sets whether the other gateways of the site are preferred although the LANs work.
+// SetDrained sets whether the other gateways of the site are preferred although the LANs work, as before maintenance.
 func (l *LANs) SetDrained(drained bool) { l.drained.Store(drained) }
 
 // Drained returns what SetDrained set.

@@ -61,10 +61,10 @@ func removeLastRun(dir string) error {
 func CleanupLastRun(cfg CleanupConfig) error {
 	last := readLastRun(cfg.Dir)
 	now := thisRun(cfg.Interface, cfg.KeepHost)
-	if last.Interface == "" || last.Boot != now.Boot || last == now {
+	if last.Interface == "" || last.Boot != now.Boot || last == now { // no last run, a reboot has cleaned up, or nothing differs
 		return nil
 	}
-	cfg.Restart = last.Interface == cfg.Interface
+	cfg.Restart = last.Interface == cfg.Interface // if only KeepHost differs, the unreachable routes stay for this run
 	cfg.Interface = last.Interface
 	cfg.KeepHost = last.KeepHost
 	return Cleanup(cfg)

@@ -18,7 +18,7 @@ type leakGuard struct {
 	link     string         // the overlay interface
 	keepHost bool           // nftables is left alone
 	stale    *staleFlows
-	owned    bool           // the unreachable routes are those of this run
+	owned    bool           // this run has installed the unreachable routes; until then, they belong to an earlier run
 	routes   []netip.Prefix // the unreachable routes of the last Apply, ascending
 }
 

@@ -65,11 +65,12 @@ func lostBetween(last, now packetTotals, blocked bool) bool {
 	in := now.In - last.In
 	out := now.Out - last.Out
 	local := now.Local - last.Local
+	// The interface is read before and after the rules' counters. Each difference takes the readings that understate a loss.
 	receivedAtLeast := now.before.received - last.after.received
 	sentAtMost := now.after.sent - last.before.sent
 	lostInbound := receivedAtLeast-in-local > lossTolerance
 	lostOutbound := out-sentAtMost > lossTolerance && sentAtMost < busyPackets
-	meetsFirewall := blocked && in+out > 0
+	meetsFirewall := blocked && in+out > 0 // packets were to be forwarded, and a foreign chain admits no new connection
 	return lostInbound || lostOutbound || meetsFirewall
 }
 

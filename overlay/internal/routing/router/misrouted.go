@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
-	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
@@ -30,8 +29,11 @@ const (
 	misroutedReport = 10 * time.Second // how long the report of a standby is valid
 )
 
-// misroutedLANs knows the prefixes whose hosts send to a standby. Other sites accept a source address only from the active
-// gateway of its prefix, so they drop those packets. The zero value is ready.
+// misroutedLANs knows the prefixes whose hosts send to a standby, as when VRRP has not followed a failover. Other sites accept
+// a source address only from the active gateway of its prefix, so they drop those packets.
+//
+// The standby counts the packets that each prefix sends into the mesh. If packets keep coming for misroutedGrace, the standby
+// reports the prefix to the active gateway, and both gateways warn. The zero value is ready.
 type misroutedLANs struct {
 	// At a standby. Only sample uses these fields.
 	packets map[netip.Prefix]uint64 // the counters of the last sample
@@ -105,6 +107,7 @@ func (h *kernel) watchMisrouted(ctx context.Context) {
 		if want == nil || err != nil {
 			continue
 		}
+		// The table counts by the real source prefixes. Add up the counters by announced prefix.
 		packets := make(map[netip.Prefix]uint64)
 		for p, n := range onHost {
 			inMesh := netip.PrefixFrom(h.cfg.Map.ToMesh(p.Addr()), p.Bits())
@@ -118,16 +121,6 @@ func (h *kernel) watchMisrouted(ctx context.Context) {
 			h.cfg.Listener.OthersForwarding(ctx, peerapi.ForwardingQuery{Misrouted: here})
 		}
 	}
-}
-
-// longestCovering returns the longest of the prefixes that covers p, or the zero value.
-func longestCovering(prefixes []netip.Prefix, p netip.Prefix) (longest netip.Prefix) {
-	for _, q := range prefixes {
-		if cidr.Covers(q, p) && q.Bits() > longest.Bits() {
-			longest = q
-		}
-	}
-	return longest
 }
 
 func misroutedWarnings(prefixes []netip.Prefix, gateway string) (found []finding.Finding) {

@@ -15,6 +15,7 @@ import (
 )
 
 // NATUsage summarises the conntrack entries of connections that came out of a tunnel and got another source address.
+// It shows which sources use this exit, and which prefixes in SNAT mode have connections.
 type NATUsage struct {
 	// ExitUsers has one source of each route or attached prefix that has connections through this exit.
 	ExitUsers []netip.Addr
@@ -70,6 +71,7 @@ func (h *kernel) readNATUsage(want *State, throughExit func(hostnet.Connection))
 		entries++
 		route, routed, _ := tunneled.LookupPrefix(cidr.Host(c.From))
 		translated := c.NATFrom != c.From
+		// Only a translated connection out of a tunnel counts. A longer route of the host means that the source is local.
 		if !routed || !translated || facts.HasLongerRoute(c.From, route) {
 			return hostnet.Keep
 		}

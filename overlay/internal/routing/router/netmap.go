@@ -52,6 +52,7 @@ func mapWarnings(table netmap.Table, want State) (found []finding.Finding) {
 					e.Mesh, e.LAN),
 			})
 		}
+		// The ACL sees the mesh addresses. A rule for the real addresses matches only if its prefix covers the mesh side too.
 		for _, r := range want.Filter.Rules {
 			to := r.To.Prefix
 			namesLAN := to.IsValid() && !r.To.Named() && to.Overlaps(e.LAN)

@@ -34,6 +34,7 @@ func (h *kernel) firewallRules(want State, onHost hostnet.Facts) fw.Desired {
 		OtherSites:        otherSites(want, onHost),
 		Unjoined:          h.cfg.Port.FragmentedPeers(),
 	}
+	// A mapping that is granted but not announced is out of effect, but older connections still have its addresses.
 	for _, entry := range h.cfg.Map.Within(want.Site.Self.Granted...) {
 		if !slices.Contains(mapped, entry) {
 			rules.Unmapped = append(rules.Unmapped, entry.Mesh)
@@ -53,7 +54,7 @@ func (h *kernel) firewallRules(want State, onHost hostnet.Facts) fw.Desired {
 	for _, r := range inSite.viaLAN {
 		rules.ViaLAN = append(rules.ViaLAN, r.Prefix)
 	}
-	if inner := h.kernelPort.Load(); inner != nil {
+	if inner := h.kernelPort.Load(); inner != nil { // only with the kernel's WireGuard
 		rules.Ports = fw.Ports{Outer: h.cfg.Port.LocalPort(), Inner: *inner}
 		rules.Expiries = want.Expiries()
 	}
@@ -80,7 +81,8 @@ func (h *kernel) firewallRules(want State, onHost hostnet.Facts) fw.Desired {
 
 // sourceAddress returns the IPv4 address that the containers of this host have in the mesh. That is normally the address of
 // the overlay interface. But the gateways of a pair have the same address there, so each of them uses its own address in
-// the LAN. ACL rules name that address, so a gateway keeps the address while the other gateway announces nothing.
+// the LAN. ACL rules name that address, so it must not change when the other gateway stops announcing. A gateway therefore
+// also uses its LAN address if another gateway is merely granted that address.
 //
 // sourceAddress also updates h.paired, and the host routes that a standby announces for itself.
 func (h *kernel) sourceAddress(want State, onHost hostnet.Facts) netip.Addr {

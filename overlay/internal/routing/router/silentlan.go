@@ -27,8 +27,12 @@ const (
 	lanOverheard = 5 * time.Minute  // how long a host of another subnet counts as evidence
 )
 
-// lanEvidence is what a gateway knows about one LAN interface. Hosts that are switched off look the same as a port in
-// an empty VLAN, so silence alone is no fault.
+// lanEvidence is what a gateway knows about one LAN interface. It detects a switch port in the wrong VLAN, which has a
+// carrier and still reaches no host.
+//
+// If packets wait for an unresolved neighbour, the gateway tests the LAN with ARP or NDP. After lanSilences tests without an
+// answer, it reports the LAN. Hosts that are switched off look the same as a port in an empty VLAN, so silence alone gives
+// only a note. The note becomes a warning if the interface hears the ARP packets of another subnet.
 type lanEvidence struct {
 	answered  time.Time  // when a host of the interface's subnets was last heard
 	silences  int        // tests without an answer since then
@@ -162,7 +166,9 @@ func (h *kernel) testLANs(ctx context.Context, want State, lans map[string]*lanE
 		return
 	}
 	candidates := slices.Concat(h.otherGateways(want), cachedNeighbours(facts))
-	hosts := slices.Concat(solicitedHosts(facts, due, false, candidates), solicitedHosts(facts, due, true, candidates))
+	hosts4 := solicitedHosts(facts, due, false, candidates)
+	hosts6 := solicitedHosts(facts, due, true, candidates)
+	hosts := slices.Concat(hosts4, hosts6)
 	answered, err := flowtrace.Solicit(ctx, hosts)
 	if err != nil {
 		h.cfg.Report.Log.Debug("cannot solicit neighbours", "err", err)

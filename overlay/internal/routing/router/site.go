@@ -11,7 +11,8 @@ import (
 
 func (h *kernel) LANAddresses(announced []netip.Prefix) (out []netip.Addr) {
 	facts := withoutAttached(h.Facts(), h.attachments())
-	for _, p := range h.cfg.Map.Within(announced...).OnHost(announced) {
+	lans := h.cfg.Map.Within(announced...).OnHost(announced) // a mapped prefix is replaced by its real addresses
+	for _, p := range lans {
 		if a := ownAddress(facts, p); a.IsValid() && !slices.Contains(out, a) {
 			out = append(out, a)
 		}
@@ -19,7 +20,8 @@ func (h *kernel) LANAddresses(announced []netip.Prefix) (out []netip.Addr) {
 	return out
 }
 
-// siteRoutes is how this host routes the attached prefixes of its site.
+// siteRoutes is how this host routes the attached prefixes of its site. An attached peer may be connected to any gateway of
+// the site, or to none, and each gateway must send its packets to the right place.
 type siteRoutes struct {
 	// viaLAN are the routes to the peers that are connected to another gateway. The routes lead through the LAN, so that both
 	// directions of a connection pass the conntrack table, the ACL and the mapping of that gateway.
@@ -35,8 +37,8 @@ type siteRoutes struct {
 // onHost are the facts without the mapping.
 func routeSite(want State, onHost hostnet.Facts) (s siteRoutes) {
 	m := want.Site
-	lans := m.Map.Within(m.Self.Announced...).OnHost(m.Self.Announced)
-	taken := m.Self.Connected() // the prefixes that have a route already
+	lans := m.Map.Within(m.Self.Announced...).OnHost(m.Self.Announced) // the announced prefixes, with their real addresses
+	taken := m.Self.Connected()                                        // the prefixes that have a route already
 	for _, r := range want.LAN {
 		taken = append(taken, r.Prefix)
 	}
@@ -65,6 +67,7 @@ func routeSite(want State, onHost hostnet.Facts) (s siteRoutes) {
 	for _, a := range m.Self.Attached {
 		attached = append(attached, a.Prefix)
 	}
+	// All attached prefixes and their pools get an unreachable route, if they would otherwise follow a default route.
 	candidates := cidr.Sorted(append(attached, addressPools(lans, attached)...))
 	s.unreachable = slices.DeleteFunc(candidates, func(p netip.Prefix) bool { return !onHost.NeedsGuard(p) })
 	return s

@@ -13,6 +13,10 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/netmap"
 )
 
+// Other sites accept only source addresses that this gateway announces. So the packets of the host's own programs and
+// containers need a source inside an announced prefix, and no host of the LAN may have that address.
+// The best source is an address that the host has there. The network or broadcast address of a subnet works too.
+
 // ownAddress returns this host's source address within a prefix, or the zero value. A /32 or /128 comes last,
 // because it may be a virtual address that moves between the gateways of the site.
 func ownAddress(facts hostnet.Facts, p netip.Prefix) netip.Addr {
@@ -115,7 +119,8 @@ func subnetsOf(facts hostnet.Facts, a netip.Addr) (found []netip.Prefix, connect
 	found = slices.DeleteFunc(connectedIPv4(facts), func(p netip.Prefix) bool { return !p.Contains(a) })
 	connected = len(found) > 0
 	covering := slices.Collect(facts.Routes.Covering(cidr.Host(a)))
-	for _, r := range slices.Concat(facts.LAN, covering[:min(1, len(covering))]) {
+	longest := covering[:min(1, len(covering))] // only the longest of the host's routes counts
+	for _, r := range slices.Concat(facts.LAN, longest) {
 		if r.Prefix.Contains(a) && r.Prefix.Bits() >= largestSubnet {
 			found = append(found, r.Prefix)
 		}

@@ -32,7 +32,11 @@ type flowPaths struct {
 }
 
 // staleFlows deletes the conntrack entries whose route or NAT has changed. The kernel decides about NAT with the first
-// packet of a connection, and would keep that decision for as long as packets flow. Safe for concurrent use.
+// packet of a connection, and would keep that decision for as long as packets flow. For example, a ping that began before its
+// destination was routed into the mesh would keep the uplink's source address, and the other site would drop it forever.
+//
+// staleFlows compares the flowPaths before and after a change, and deletes only the entries that this change affects.
+// In an entry, From and To are the addresses before NAT, and NATFrom and NATTo the addresses after NAT. Safe for concurrent use.
 type staleFlows struct {
 	log *slog.Logger
 
@@ -117,6 +121,8 @@ func staleTests(before, now flowPaths) (tests flowTests) {
 	}
 
 	// The connection has the source address of an uplink, and now goes to the mesh or to an announced LAN.
+	// entered are the destinations that have just got such a route: the new prefixes, unless they are still behind the default
+	// route, and the announced prefixes that have left the default route.
 	added := notIn(slices.Concat(now.routed, now.announced), slices.Concat(before.routed, before.announced, before.masqueraded))
 	gainedRoute := notIn(cidr.Intersect(before.unrouted, now.announced), now.unrouted)
 	entered := append(notIn(added, now.unrouted), gainedRoute...)
@@ -124,6 +130,7 @@ func staleTests(before, now flowPaths) (tests flowTests) {
 
 	// The connection has a source address for the mesh, and now follows the routes of the host. A connection that the ACL
 	// has denied keeps its entry, which still knows the initiator when the route returns.
+	// left are the prefixes that have lost their route into the mesh, and have no unreachable route either.
 	left := cidr.Without(notIn(before.routed, now.routed), now.held)
 	addIf(len(left) > 0, func(c hostnet.Connection) bool {
 		followsHost := within(left, c.To) &&
@@ -139,7 +146,7 @@ func staleTests(before, now flowPaths) (tests flowTests) {
 
 	// The connection begins or ceases to use the exit node, and still has the source address for its old path.
 	exitChanged := !slices.Equal(before.viaExit.Senders, now.viaExit.Senders) || !slices.Equal(before.viaExit.Except, now.viaExit.Except)
-	startedWithExit := before.generation == 0 && len(now.viaExit.Senders) > 0
+	startedWithExit := before.generation == 0 && len(now.viaExit.Senders) > 0 // generation 0: the first revision of this run
 	addIf(exitChanged || startedWithExit, func(c hostnet.Connection) bool {
 		if now.usesExit(c) {
 			return !now.hasMeshSource(c)
@@ -228,15 +235,4 @@ func (p flowPaths) lacksMapping(c hostnet.Connection) bool {
 	// A destination that was translated to any address counts as correct, because it may be that of a published port.
 	toMappedLAN := p.mapping.ToLAN(c.To) != c.To
 	return toMappedLAN && c.NATTo == c.To
-}
-
-func within(list []netip.Prefix, addr netip.Addr) bool { return cidr.CoveredBy(cidr.Host(addr), list) }
-
-// notIn returns the prefixes of list that others lacks.
-func notIn(list, others []netip.Prefix) []netip.Prefix {
-	known := make(map[netip.Prefix]bool, len(others))
-	for _, p := range others {
-		known[p] = true
-	}
-	return slices.DeleteFunc(slices.Clone(list), func(p netip.Prefix) bool { return known[p] })
 }

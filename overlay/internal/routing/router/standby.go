@@ -15,9 +15,11 @@ import (
 //
 // Other sites accept a source address only from the active gateway of its prefix, so they would drop the packets of
 // a standby and of its containers. The standby therefore announces its own addresses in the shared prefixes as host
-// routes. The longest prefix wins in every release, and only a holder of the grant can announce them
-// (docs/decisions/0007-addresses-of-a-standby.md). Each gateway also announces its connected attached peers in the
-// shared prefixes, because a peer may be connected to either gateway.
+// routes, such as 10.1.0.3/32 beside 10.1.0.0/24. That works with peers of every release, because the longest prefix wins.
+// It is safe, because only a holder of the grant can announce such a route (docs/decisions/0007-addresses-of-a-standby.md).
+//
+// Each gateway also announces its connected attached peers in the shared prefixes, because a peer may be connected to either
+// gateway.
 type ownAddresses struct {
 	mu       sync.Mutex     // guards all below; nothing is called under it
 	routes   []netip.Prefix // this host's own addresses
@@ -108,13 +110,4 @@ func (o *ownAddresses) setAttached(prefixes []netip.Prefix) (changed bool) {
 	changed = !slices.Equal(o.attached, prefixes)
 	o.attached = prefixes
 	return changed
-}
-
-// firstIPv4 returns the address of the first IPv4 prefix.
-func firstIPv4(prefixes []netip.Prefix) netip.Addr {
-	i := slices.IndexFunc(prefixes, func(p netip.Prefix) bool { return p.Addr().Is4() })
-	if i < 0 {
-		return netip.Addr{}
-	}
-	return prefixes[i].Addr()
 }

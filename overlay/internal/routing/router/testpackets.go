@@ -11,6 +11,10 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 )
 
+// A gateway whose traffic fails must find out whether its own host is to blame, before its standby takes over. It reads the
+// forward chains of all firewalls, and it injects UDP packets as if a LAN host and a host of another site had sent them.
+// The counters of the nftables table then show whether the packets have passed (docs/dev/forwarding-test.md).
+
 // dropsAll reports whether a chain of the forward hook certainly drops all new connections of a family in one direction.
 func (h *kernel) dropsAll(ipv6 bool) bool {
 	want := h.applied.Load()
@@ -45,7 +49,7 @@ func (h *kernel) testPackets(want State, ipv6 bool) (passed, tested bool) {
 		return false, false
 	}
 	after, current, err := h.fw.table.Transit()
-	if err != nil || current != generation {
+	if err != nil || current != generation { // a new table counts from zero
 		return false, false
 	}
 	counted := after[familyIndex(ipv6)].Since(&before[familyIndex(ipv6)])
@@ -60,6 +64,7 @@ const transitFlows = 4
 func (h *kernel) testFlows(want State, ipv6 bool) (flows []testFlow) {
 	const firstPort, ports = 49152, 16384 // the dynamic ports (RFC 6335)
 	lans, links := h.testedLANs(want)
+	// A routed address inside an announced prefix is the host route of this site's other gateway, and not another site.
 	ofOtherGateway := func(p netip.Prefix) bool { return p.IsSingleIP() && cidr.CoveredBy(p, want.Announced) }
 	remote := slices.DeleteFunc(slices.Clone(want.Routes), ofOtherGateway)
 	random := rand.New(rand.NewPCG(0, 0))

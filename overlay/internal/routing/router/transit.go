@@ -29,9 +29,10 @@ func samplePause(interval time.Duration, inUse bool) time.Duration {
 	return loop.Aligned(transitIdle)
 }
 
-// watchTransit watches whether this gateway forwards its traffic, until ctx ends. It feeds the transit counters of each
-// address family to a transitState (yield.go), which warns of a gateway that forwards nothing, and makes it yield to a
-// standby that does better. Without a standby, the counters exist only while a lossMonitor suspects a loss.
+// watchTransit watches whether this gateway forwards its traffic, until ctx ends. The transit counters of the nftables table
+// count the forwarded packets before and after the rules of the host. watchTransit feeds the counters of each address family
+// to a transitState (yield.go). That state warns of a gateway that forwards nothing, and makes the gateway yield to a standby
+// that does better. Without a standby, the counters exist only while a lossMonitor suspects a loss.
 func (h *kernel) watchTransit(ctx context.Context) {
 	var (
 		states     [2]transitState // IPv4 and IPv6

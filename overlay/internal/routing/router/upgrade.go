@@ -13,6 +13,15 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 )
 
+// After release 0.5.0, a gateway drops the packets of the mesh that would leave unencrypted through an uplink (fw.Egress).
+// Before an upgrade, this file warns of three set-ups that rely on such packets:
+//
+//   - A policy routing rule gives the packets for other sites a default route, such as that of a private line.
+//   - A pushed route, which the host has learned from the uplink's network, leads to a prefix of the mesh.
+//   - DNAT sends the packets from other sites to a private address behind the default router.
+//
+// In each case, a static route for the destination tells the gateway that the path is intended, and the packets still pass.
+
 // listedPrefixes is how many prefixes a warning names. The warning counts the others.
 const listedPrefixes = 8
 
@@ -52,11 +61,10 @@ func egressAfterRestart(facts hostnet.Facts, g OlderGateway) fw.Egress {
 	return e
 }
 
-// pushedRouteWarnings names the pushed routes that packets of the mesh may take. The status of an older gateway lacks
-// the grants that other sites do not announce, so every private network counts as a possible summary of such a grant.
+// pushedRouteWarnings names the pushed routes that packets of the mesh may take.
 func pushedRouteWarnings(facts hostnet.Facts, g OlderGateway) (warnings []string) {
 	e := egressAfterRestart(facts, g)
-	routes := slices.Concat(facts.SpecificRoutes(everywhere[0]), facts.SpecificRoutes(everywhere[1]))
+	routes := slices.Concat(facts.SpecificRoutes(everywhere[0]), facts.SpecificRoutes(everywhere[1])) // all but the default routes
 	for _, r := range routes {
 		if !facts.IsPushed(r, e.Uplinks) {
 			continue
@@ -66,7 +74,10 @@ func pushedRouteWarnings(facts hostnet.Facts, g OlderGateway) (warnings []string
 			return other.Prefix == r.Prefix && other.Interface == r.Interface && isOperatorRoute(facts, other, e.Uplinks)
 		})
 		toOtherSite := slices.ContainsFunc(e.Mesh, r.Prefix.Overlaps)
+		// Packets for this site may take an uplink that leads into the site, as at a gateway beside the site's router.
 		toThisSite := slices.ContainsFunc(e.Own, r.Prefix.Overlaps) && !slices.Contains(e.IntoSite, r.Interface)
+		// An older gateway does not report prefixes that are granted to other sites but not announced. Any route for a private
+		// network outside this site might cover such a prefix, so that route gets a warning too.
 		mayCoverGrant := cidr.CoveredBy(r.Prefix, site.Private) && !r.Prefix.IsSingleIP() && !cidr.CoveredBy(r.Prefix, g.Granted)
 		mayCarryMeshPackets := toOtherSite || toThisSite || mayCoverGrant
 		if mayCarryMeshPackets && !hasStaticTwin {
@@ -77,8 +88,9 @@ func pushedRouteWarnings(facts hostnet.Facts, g OlderGateway) (warnings []string
 	return warnings
 }
 
-// dnatWarnings names the private targets of DNAT that are behind the default route of an uplink.
-// complete says that the host has no other targets.
+// dnatWarnings names the DNAT targets whose packets will be dropped. Such a target is a private address of another host, to
+// which only a default route leads, on an uplink that does not lead into the site.
+// complete says that targets has the targets of all DNAT rules. Otherwise dnatWarnings adds a general warning.
 func dnatWarnings(facts hostnet.Facts, g OlderGateway, targets []netip.Addr, complete bool) (warnings []string) {
 	e := egressAfterRestart(facts, g)
 	outOfSite := slices.DeleteFunc(facts.AllUplinks(), func(r hostnet.HostRoute) bool { return slices.Contains(e.IntoSite, r.Interface) })
@@ -86,6 +98,7 @@ func dnatWarnings(facts hostnet.Facts, g OlderGateway, targets []netip.Addr, com
 	for _, target := range targets {
 		p := cidr.Host(target)
 		isNotPushed := func(r hostnet.HostRoute) bool { return !facts.IsPushed(r, e.Uplinks) }
+		// The packets pass if a connected network, a route of the operator or the mesh leads to the target.
 		hasRoute := slices.ContainsFunc(facts.SummaryRoutes(p), isNotPushed) || cidr.CoveredBy(p, e.Mesh)
 		isOwnAddress := slices.ContainsFunc(hostAddresses(facts), func(a fw.Subnet) bool { return a.Prefix == p })
 		hasDefault := slices.ContainsFunc(outOfSite, func(r hostnet.HostRoute) bool { return r.Prefix.Contains(target) })

@@ -119,9 +119,13 @@ func (s *transitState) awaitRepair(now time.Time, in transitSampled) {
 }
 
 // count updates the counts and times from the real traffic of a sample, and reports whether that traffic has failed.
-// The traffic fails if this host drops all packets of one direction, or if requests into the LAN get no reply.
+// The traffic works if packets have passed in both directions within transitReply. Otherwise it fails if this host drops all
+// packets of one direction, or if requests into the LAN get no reply.
+//
+// in.In counts the packets out of the mesh, and in.Out the packets into the mesh. Each direction has four counters along the
+// path of a packet: Offered on arrival, Entered and Left before and after the forward hook, and Passed after the last rule.
 func (s *transitState) count(now time.Time, in transitSampled) bool {
-	sends := in.Out.Left > 0 && in.Out.Passed > 0
+	sends := in.Out.Left > 0 && in.Out.Passed > 0 // Out.Passed alone also counts the gateway's own packets
 	if sends {
 		s.lastSent = now
 	}
@@ -160,7 +164,8 @@ func (s *transitState) count(now time.Time, in transitSampled) bool {
 	s.dropped++
 	s.lastFailed = now
 	s.inHost = inHost
-	// A silent host explains the failure. So does a host without a route, such as a disconnected phone.
+	// Two kinds of failure do not count towards the warning: a host that is silent, and a host without a route, such as a
+	// disconnected phone.
 	if !inHost || in.Unreachable > 0 {
 		s.dropped = 0
 	}
