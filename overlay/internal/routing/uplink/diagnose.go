@@ -16,6 +16,7 @@ import (
 const diagnoseAfter = 15 * time.Second
 
 // warnUnreached updates the warning about peers that were never reached and have an endpoint in a prefix of the mesh.
+// The route into the overlay would capture the packets for such an endpoint, so the peer depends on a bypass route.
 func (f *Failover) warnUnreached(peersAlive map[trust.GatewayID]bool, now time.Time) {
 	facts := f.cfg.Host.Facts()
 	var texts []string

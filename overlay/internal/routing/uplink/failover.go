@@ -4,6 +4,10 @@
 // So the gateway tries to reach a peer that does not answer through the other uplinks, with a route for only its own
 // packets to that peer's address. No other traffic of the host moves. The package also reports the faults of the
 // uplinks (report.go), and why a peer was never reached (diagnose.go).
+//
+// Such a route is called a bypass route, because it keeps the gateway's own packets out of the overlay. A peer is silent
+// while it answers no probe. An endpoint of a peer is validated once the peer has answered a probe there.
+// The facts are a snapshot of the host's interfaces and routes.
 package uplink
 
 import (
@@ -71,7 +75,7 @@ type Failover struct {
 
 	choices   map[netip.Addr]*choice             // only for the addresses that have stopped answering through the preferred uplink
 	applied   map[netip.Addr]hostnet.BypassRoute // the routes that the host was last given
-	multiPath map[trust.GatewayID]bool           // the peers with several uplinks, and whether they answered at the last check
+	multiPath map[trust.GatewayID]bool           // the peers to which several uplinks lead; true if the peer answered at the last check
 	silent    map[trust.GatewayID]time.Time      // since when each peer that was never reached is known
 	history   history
 }
@@ -109,7 +113,7 @@ func (f *Failover) Run(ctx context.Context) error {
 	for {
 		pause := checkInterval/2 + rand.N(checkInterval)
 		var resumed <-chan struct{}
-		if len(f.multiPath) == 0 { // there is nothing to fail over to
+		if len(f.multiPath) == 0 { // there is nothing to fail over to, so a large mesh or an idle gateway checks less often
 			pause, resumed = f.cfg.Activity.Extend(loop.Coarse(f.cfg.Registry.Scale(pause)))
 		}
 		select {
@@ -161,8 +165,9 @@ func (f *Failover) selectUplinks(alive map[trust.GatewayID]bool, facts hostnet.F
 	hasChoice := make(map[netip.Addr]bool)
 	multiPath := make(map[trust.GatewayID]bool)
 	for addr, to := range f.destinations(alive) {
-		uplinks := facts.BypassTo(cidr.Host(addr))
-		if len(uplinks) <= 1 || facts.IsConnectedOrHostRouted(addr) { // Alone: the address is directly connected, or has a host route
+		uplinks := facts.BypassTo(cidr.Host(addr)) // the possible routes to the address, the preferred route first
+		// There is no choice with a single uplink, or for an address that is directly connected or has a host route.
+		if len(uplinks) <= 1 || facts.IsConnectedOrHostRouted(addr) {
 			continue
 		}
 		hasChoice[addr] = true
@@ -247,6 +252,7 @@ func (f *Failover) validatedAddr(id trust.GatewayID) netip.Addr {
 // choose advances the selection for one address. uplinks[0] is the uplink that the host prefers.
 func (f *Failover) choose(addr netip.Addr, to *destination, uplinks []hostnet.BypassRoute, now time.Time) {
 	c := f.choices[addr]
+	// First handle a backup in use that has lost its route, or through which the peers have stopped answering.
 	if c != nil && c.via != nil {
 		n := slices.Index(uplinks, *c.via)
 		backupIsGone := n < 0
@@ -278,7 +284,7 @@ func (f *Failover) choose(addr netip.Addr, to *destination, uplinks []hostnet.By
 		f.probe(to)
 	default: // the preferred uplink has just failed, or a trial has ended without an answer
 		if c == nil {
-			c = &choice{next: 1}
+			c = &choice{next: 1} // begin with the first backup
 			f.choices[addr] = c
 		}
 		c.beginTrial(uplinks, now)
@@ -292,7 +298,7 @@ func (c *choice) beginTrial(uplinks []hostnet.BypassRoute, now time.Time) {
 	n := c.next % len(uplinks)
 	c.works = false
 	c.via = nil
-	if n > 0 {
+	if n > 0 { // uplinks[0] is the preferred uplink, which needs no route of ours
 		c.via = &uplinks[n]
 	}
 	c.next = n + 1
@@ -316,7 +322,7 @@ func (f *Failover) failBack(to *destination, c *choice, now time.Time) {
 		f.cfg.Prober.Revalidate(id)
 	}
 	<-time.After(failbackTrial)
-	if slices.ContainsFunc(to.gateways, f.cfg.Peers.Alive) {
+	if slices.ContainsFunc(to.gateways, f.cfg.Peers.Alive) { // the preferred uplink works; the next check deletes the choice
 		return
 	}
 	c.via = backup

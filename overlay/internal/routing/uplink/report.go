@@ -30,7 +30,8 @@ func familyOf(a netip.Addr) family {
 	return "IPv6"
 }
 
-// history remembers the default routes, because a lost lease or a lost link takes them out of the facts.
+// history lets the findings name the uplink that has failed. A lost lease or a lost link removes the default route from the
+// facts, so history remembers which interface had the best default route.
 type history struct {
 	preferred    map[family]preferredUplink
 	silentRouter netip.Addr // the router that did not answer ARP or NDP at the last check
@@ -148,8 +149,9 @@ func unroutedFamily(facts hostnet.Facts, peers []contact) (_ family, found bool)
 	for _, p := range peers {
 		switch {
 		case p.alive || slices.ContainsFunc(p.announced, routed): // this peer does not lack a route
-		case p.validated.IsValid() && !routed(p.validated):
+		case p.validated.IsValid() && !routed(p.validated): // the address at which the peer has answered has lost its route
 			return familyOf(p.validated), true
+		// A peer that was never reached may just have another address family. It counts only if the host has no uplink at all.
 		case !p.validated.IsValid() && len(p.announced) > 0 && len(uplinks) == 0:
 			return familyOf(p.announced[0]), true
 		}
@@ -178,6 +180,7 @@ func (h *history) whyUnrouted(facts hostnet.Facts, fam family) string {
 }
 
 // routeWithoutAnswers returns the host's route to a silent peer, if no peer answers through the router of that route.
+// That router is then suspect. A single answering peer would prove that the router works.
 func routeWithoutAnswers(facts hostnet.Facts, peers []contact) (_ hostnet.BypassRoute, found bool) {
 	var silent []hostnet.BypassRoute
 	answering := make(map[netip.Addr]bool)
