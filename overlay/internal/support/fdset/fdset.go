@@ -118,7 +118,7 @@ func (s *Set) drop(which func(name string) bool) {
 	})
 }
 
-// Files empties the Set and returns its descriptors, which the caller closes.
+// Files empties the Set and returns its descriptors for the next process. The caller closes them.
 func (s *Set) Files() map[string]*os.File {
 	if s == nil {
 		return nil
