@@ -84,11 +84,15 @@ func (s *Identity) SaveTime() error {
 	return SaveJSON(s.Store, fileTime, s.Now())
 }
 
-// checkExpiry verifies the certificate at the start. It refuses an expired certificate that cannot be renewed, and a
-// certificate that is valid only because the clock was set back. It accepts any other expired certificate, and notes that
-// certificate in s.clock.expired.
+// checkExpiry verifies the certificate at the start. A gateway may start with an expired certificate, so that it can ask for
+// a renewal; checkExpiry then notes that certificate in s.clock.expired. It refuses the start in three cases:
+//
+//   - The certificate is valid only because the clock was set back behind the stored time.
+//   - The certificate of an ephemeral member has expired.
+//   - The certificate expired more than RenewalGrace ago, and this gateway is no issuer.
 func (s *Identity) checkExpiry(chain trust.Chain, now time.Time) error {
 	c := chain.Certificate
+	// The true time is at least the latest of the wall clock, the stored time and the start of the certificate.
 	latest := Latest(Latest(now, s.clock.stored), c.NotBefore)
 	if now.After(c.NotAfter) {
 		// The certificate has expired by the wall clock too, so the issuer decides about the renewal.

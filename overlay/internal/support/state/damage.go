@@ -10,7 +10,8 @@ import (
 	"sync"
 )
 
-// Role says what a gateway does if a file of its store is damaged.
+// Role says what a gateway does if a file of its store is damaged. A gateway should keep running after such damage, but the
+// loss of a file must never admit a revoked member or open the ACL. So each file has a role that says what its loss means.
 type Role string
 
 // The roles. docs/reference/security.md explains them to operators.
@@ -115,6 +116,7 @@ func (s *Identity) Tolerate(name string, err error) error {
 	if role != Replicated {
 		return nil
 	}
+	// Besides the file itself, mark as lost whatever its loss puts in doubt.
 	if name == fileInventory { // the lost inventory may have said that the revocations or the signer lists are incomplete
 		s.awaitLocked(FileRevocations)
 		name = FileSignerLists
@@ -123,7 +125,7 @@ func (s *Identity) Tolerate(name string, err error) error {
 	_, ledgerErr := s.Store.Load(FileLedger)
 	issuerLacksLedger := ledgerErr != nil && s.clock.issuer
 	if issuerLacksLedger && name != FilePolicy {
-		s.awaitLocked(FileLedger) // the issuer begins a new ledger, which lacks the tombstones
+		s.awaitLocked(FileLedger) // the issuer begins a new ledger, which lacks the entries of the removed members
 	}
 	return nil
 }

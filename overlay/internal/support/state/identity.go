@@ -184,6 +184,7 @@ func (s *Identity) Adopt(delegation, certificate []byte) error {
 	if err != nil {
 		return err
 	}
+	// Store the certificate, together with its delegation if that is new.
 	switch {
 	case slices.Equal(old.Delegation.Raw(), delegation):
 		err = s.saveSignedLocked(File{FileCertificate, certificate})
@@ -200,7 +201,8 @@ func (s *Identity) Adopt(delegation, certificate []byte) error {
 	return nil
 }
 
-// Retire stores the keys and certificate of the next run. Later renewals of this run do not overwrite them.
+// Retire stores the keys and certificate of the next run, for a gateway that gives up its current identity.
+// Adopt fails from then on, so that a late renewal of this run does not overwrite the files.
 func (s *Identity) Retire(files []File) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -209,7 +211,8 @@ func (s *Identity) Retire(files []File) error {
 	return err
 }
 
-// SaveSigned stores all files, or none if it returns an error. The caller changes its state in memory only afterwards.
+// SaveSigned stores files with signed objects: all files, or none if it returns an error. The caller changes its state in
+// memory only afterwards.
 // New epochs of the root CA are part of the commit, because the next start verifies the files against them.
 func (s *Identity) SaveSigned(files ...File) error {
 	s.mu.Lock()

@@ -146,7 +146,7 @@ func (j *journal) applyLocked() (err error) {
 	if j.logged && err == nil {
 		err = j.Store.Delete(filePending)
 	}
-	j.logged = err != nil
+	j.logged = err != nil // after an error, the log is still on disk
 	if j.logged {
 		j.dirty.Fire()
 	}

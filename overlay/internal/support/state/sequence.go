@@ -18,7 +18,9 @@ const (
 // ErrSequenceExhausted says that the gateway needs a new certificate before it can sign another record.
 var ErrSequenceExhausted = errors.New("sequence numbers of this certificate are used up; it is being renewed")
 
-// Sequence allocates record sequence numbers that no earlier run used under the same certificate generation.
+// Sequence allocates the sequence numbers of this gateway's records. Peers keep the record with the highest number, so no
+// run may repeat a number that an earlier run used under the same certificate generation. To spare the disk a write for each
+// record, Sequence reserves a block of numbers at a time, and the next run continues after that block.
 // A new generation starts at 1, because it supersedes all earlier records. Not safe for concurrent use.
 type Sequence struct {
 	store      Store
@@ -66,8 +68,8 @@ func SequenceFile(generation, next uint64) File {
 // Take returns the next number of a generation. It reserves sequenceBlock numbers on disk at a time.
 //
 // If the disk is too full for the reservation, the number is at least the current time in microseconds. A gateway can then
-// still start, and no two runs use the same number. A later run may begin below that number. It learns of the number from its
-// peers, as after a restore (SkipPast).
+// still start, and no two runs use the same number. A later run may begin below such a number. Its peers then tell it the
+// number, and it calls SkipPast, as after a restore from a backup.
 func (s *Sequence) Take(generation uint64) (uint64, error) {
 	s.useGeneration(generation)
 	if s.next >= maxSequence {

@@ -1,6 +1,19 @@
 // Package state reads and writes the state directory of a gateway: keys, certificate chain, sequence numbers and
 // the last known time. Identity is the verified content of the directory. All writes go through Identity.Store (journal.go).
 // docs/dev/protocol.md has the file formats.
+//
+// # Terms
+//
+//	genesis     the signed object that creates a mesh and names its root CA
+//	epoch       a generation of the root CA's key
+//	issuer      a gateway that signs the certificates of members; its ledger lists the members
+//	delegation  the intermediate CA certificate of an issuer
+//	chain       a gateway's certificate with the delegation under which it was issued
+//	generation  the serial number of a gateway's certificate, which each renewal raises
+//	ticket      a join token; its seeds are the endpoints that a new gateway contacts first
+//	record      what a gateway signs and gossips about itself: its keys, endpoints and routes
+//	ephemeral   a member that belongs to the mesh only while it runs; a leaf is such a member that connects on demand
+//	commit      an atomic write of one or more files
 package state
 
 import (
@@ -97,7 +110,7 @@ func LoadOptional(store Store, name string) ([]byte, error) {
 	return b, err
 }
 
-// SaveList stores length-prefixed byte strings.
+// SaveList stores a list of byte strings. Each string is preceded by its length, in four bytes, big-endian.
 func SaveList(store Store, name string, list [][]byte) error {
 	return store.Save(name, EncodeList(list))
 }
