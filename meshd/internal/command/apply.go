@@ -29,8 +29,9 @@ changes nothing.`,
 	return cmd
 }
 
-// applyFile is meshd apply. It prints the plan, asks for confirmation if the plan needs consent, has the issuer commit
-// the file, and waits until the running gateways show the changes.
+// applyFile is meshd apply. The file declares the desired state of the organisation, as meshd export prints it.
+// applyFile prints the plan, and asks for confirmation if the plan needs consent, for example because it revokes something.
+// It then has the issuer commit the file, and waits until the running gateways show the changes.
 func applyFile(t *target, name string, flags planFlags) error {
 	p, err := makePlan(t, name, flags)
 	if err != nil {
@@ -49,7 +50,7 @@ func applyFile(t *target, name string, flags planFlags) error {
 			return err
 		}
 	}
-	p.request.Reviewed = p.planned.ID
+	p.request.Reviewed = p.planned.ID // tells the issuer which plan the user has seen
 	applied, err := ctl.ApplyFile.Do(t.cmd.Context(), t.client, p.request)
 	if _, answered := errors.AsType[*ctl.Error](err); err != nil && !answered { // the request may have arrived all the same
 		return cli.Hint(err, lostAnswerHint(p.planned.Tickets))
@@ -58,7 +59,7 @@ func applyFile(t *target, name string, flags planFlags) error {
 		return err
 	}
 	p.Tickets = applied.Tickets
-	p.Unconfirmed = p.request.ConfirmWithin > 0 && p.planned.Signs
+	p.Unconfirmed = p.request.ConfirmWithin > 0 && p.planned.Signs // Signs says that the issuer signs a new document
 	rolloutErr := p.awaitEffect(t, applied)
 	// A ticket is shown only once, so the result is printed even if the rollout has failed.
 	printErr := printResult(t.cmd, p, printApplied)
@@ -70,7 +71,8 @@ func applyFile(t *target, name string, flags planFlags) error {
 }
 
 // lostAnswerHint says how to go on if the issuer may have committed a file whose tickets were not printed.
-// The flag --new-tickets keeps the open ticket of a pool, because playbooks pass that flag in every run.
+// The flag --new-tickets replaces the open ticket of a single gateway. It keeps the open ticket of a pool, because
+// playbooks pass that flag in every run. The user must therefore cancel a pool's ticket by hand.
 func lostAnswerHint(tickets []overlay.TicketStatus) string {
 	var gateways, pools []string
 	for _, t := range tickets {
@@ -95,6 +97,8 @@ func lostAnswerHint(tickets []overlay.TicketStatus) string {
 // the transaction, and the running gateways use their new grants. It records the gateways that are down in p.Down.
 func (p *organisationPlan) awaitEffect(t *target, applied ctl.AppliedFile) (err error) {
 	p.Down, err = p.awaitDocument(t)
+	// The issuer holds back new grants and tickets until the running gateways enforce the new rules, so the error says that.
+	// errDiscarded is another case: a concurrent version from another issuer has replaced these rules.
 	addsAccess := len(p.planned.Granted)+len(p.planned.Tickets) > 0
 	if err != nil && addsAccess && !errors.Is(err, errDiscarded) {
 		return fmt.Errorf("%w; the new grants and tickets take effect once these gateways enforce the rules, or are down", err)
@@ -110,7 +114,8 @@ func (p *organisationPlan) awaitEffect(t *target, applied ctl.AppliedFile) (err 
 	return nil
 }
 
-// awaitTransaction waits until the issuer has carried out the last file.
+// awaitTransaction waits until the issuer has made all changes of the file that it committed last.
+// It returns an error if the issuer has left out a part of that file.
 func (t *target) awaitTransaction() error {
 	var p overlay.Policy
 	err := t.await(installWait, func(ctl.Status) (err error) {
@@ -148,6 +153,7 @@ func checkEnforced(t *target) error {
 
 // awaitDocument waits until the running gateways have the document, and returns the gateways that are down.
 func (p *organisationPlan) awaitDocument(t *target) (down []string, _ error) {
+	// With a new signature, the gateways must get that signature too. Otherwise the same rules and signers suffice.
 	if p.planned.Signs {
 		return t.awaitSignature()
 	}
@@ -156,6 +162,7 @@ func (p *organisationPlan) awaitDocument(t *target) (down []string, _ error) {
 
 // checkRevokedKeys returns an error if the holder of a key that the plan revokes still has access to some gateways.
 func (p *organisationPlan) checkRevokedKeys(t *target) error {
+	// KeepRevokedKeys are the gateways whose release still accepts a revoked issuing key. Those that the plan removes do not count.
 	outdated := slices.DeleteFunc(slices.Clone(p.policy.KeepRevokedKeys), p.removes)
 	if len(outdated) == 0 || len(p.planned.Revoked) == 0 {
 		return nil
@@ -175,7 +182,7 @@ func (t *target) reportGrant(changed, last ctl.Grant) error {
 		all, err := ctl.ListGrants.Do(t.cmd.Context(), t.client, ctl.None{})
 		shown := slices.ContainsFunc(all.Members, isShown)
 		isDown := last.Gateway != s.Self.Gateway && !isUp(s, last.Gateway)
-		changed.Pending = when(isDown, "it does not answer")
+		changed.Pending = when(isDown, "it does not answer") // printPending gives this as the reason for the missing certificate
 		if err != nil || shown || isDown {
 			return err
 		}

@@ -18,6 +18,9 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
+// After meshd init, the root CA key is on the first gateway. Tickets and renewals do not need that key, so the
+// commands of meshd authority keep it offline, in a file that is encrypted with a passphrase (https://age-encryption.org).
+
 // workFactor is the scrypt work factor that the encryption tool age uses by default. With it, scrypt takes about a second
 // and 256 MiB. Tests lower the factor.
 var workFactor = 18
@@ -197,6 +200,7 @@ func createDurably(file string, b []byte) error {
 }
 
 // decryptRootKey reads the passphrase, and decrypts b, which encryptRootKey has written. file names b in messages.
+// The result none is the zero key, which accompanies an error.
 func decryptRootKey(cmd *cobra.Command, file string, b []byte) (none overlay.AuthorityKey, _ error) {
 	passphrase, err := readSecret(cmd, "passphrase of "+file)
 	if err != nil {
@@ -214,6 +218,7 @@ func decryptRootKey(cmd *cobra.Command, file string, b []byte) (none overlay.Aut
 	if err == nil {
 		b, err = io.ReadAll(r)
 	}
+	// A text that is not a valid key has no public key.
 	if key := overlay.AuthorityKeyOf(string(b)); err == nil && key.Public() != "" {
 		return key, nil
 	}

@@ -96,6 +96,7 @@ func collectBugreport(cmd *cobra.Command, p *paths, log string) (*bugreport.Repo
 	r.AddText("version.txt", "meshd "+version.String()+"\n", nil)
 	diagnosis, err := examine(ctx, p, ctl.DiagnoseRequest{})
 	r.AddJSON("doctor.json", diagnosis, err)
+	// A running daemon knows its own paths and its live state. Without a daemon, the report has the stored state.
 	config := p.config
 	state := cmp.Or(p.dir, p.state, defaultLocations().state)
 	if diagnosis.Running {
@@ -115,6 +116,7 @@ func collectBugreport(cmd *cobra.Command, p *paths, log string) (*bugreport.Repo
 	} else {
 		r.AddText("status-stored.json", "", err)
 	}
+	// A missing default file is normal, and is left out. A file that the user or the daemon has named is always tried.
 	if _, err := os.Stat(defaultLocations().config); config != "" || err == nil {
 		r.AddConfig(cmp.Or(config, defaultLocations().config))
 	}

@@ -118,8 +118,10 @@ func checkSign(cmd *cobra.Command, file, keyFile string, out io.Writer) (change,
 		fmt.Fprint(out, when(file == stdio, request.Text()))
 		return change{unchanged: "the request has all its signatures already"}, nil
 	}
-	signed := request
-	shown, _ := os.ReadFile(file) // unused for standard input; after any other error, the comparison below fails
+	signed := request // act replaces it
+	// shown is the content that the user has reviewed. It is unused for standard input. After any other error, the
+	// comparison in act fails.
+	shown, _ := os.ReadFile(file)
 	encrypted, err := readPEM(cmd, keyFile, maxTicket)
 	return change{
 		effects: []string{"\nThis request is not authenticated: verify it with its sender. A signature cannot be withdrawn."},
@@ -144,7 +146,7 @@ func checkSign(cmd *cobra.Command, file, keyFile string, out io.Writer) (change,
 			})
 		},
 		verify: func() (string, error) {
-			if signed.Missing == request.Missing {
+			if signed.Missing == request.Missing { // the number of missing signatures has not fallen
 				return "this key had signed already; nothing was changed; " + signatureSummary(signed), nil
 			}
 			return "signed; " + signatureSummary(signed), nil
@@ -205,7 +207,7 @@ func checkInstall(cmd *cobra.Command, p *paths, request *overlay.Paper, first ov
 		return change{unchanged: "organisation " + name + " was removed already"}, nil
 	case isRevocation && name == t.Self.Organisation:
 		return change{}, errors.New("this gateway cannot distribute its own removal; install it at another organisation")
-	case !isRevocation && t.RootCA != nil && request.Key != t.RootCA.PendingKey:
+	case !isRevocation && t.RootCA != nil && request.Key != t.RootCA.PendingKey: // PendingKey is the key in this gateway's own request
 		return change{}, cli.Hint(errors.New("the request is for a key that was not made here, or is installed already"),
 			"install it on the gateway that ran meshd certificate request; meshd issuer list shows the issuers")
 	}
@@ -215,6 +217,7 @@ func checkInstall(cmd *cobra.Command, p *paths, request *overlay.Paper, first ov
 			_, err := ctl.Install.Do(cmd.Context(), t.client, ctl.Text{Text: request.Text()})
 			return err
 		},
+		// A revocation is in effect when the organisation's gateways are revoked. Any other request has no peer to wait for.
 		verify: t.revocationOf(func(p overlay.PeerStatus) bool {
 			return isRevocation && p.Organisation == name
 		}, "it is in effect"),
@@ -235,7 +238,8 @@ func checkJoinSigned(cmd *cobra.Command, p *paths, request *overlay.Paper, first
 		act: func() error {
 			result, err := overlay.JoinSigned(store, request, first)
 			if err == nil {
-				printJoined(cmd, p, c, result, false, false)
+				const already, pooled = false, false // the gateway is new, and its prefixes are LANs
+				printJoined(cmd, p, c, result, already, pooled)
 			}
 			return err
 		},

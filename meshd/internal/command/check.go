@@ -70,8 +70,10 @@ It warns of OpenVPN certificates that expire, and says what "meshRoutes" changes
 	return withJSON(cmd)
 }
 
-// upgradeWarnings returns what the operator should know before this release replaces the running daemon: what the host
-// lacks for this release, and which traffic this release drops although the running release forwards it.
+// upgradeWarnings returns what the operator should know before this release replaces the running daemon. The operator
+// runs meshd check with the new binary while the old daemon still runs. The warnings say what the host lacks for this
+// release, and which traffic this release drops although the running release forwards it.
+// The older the running release is, the more checks apply.
 func upgradeWarnings(ctx context.Context, client *ctl.Client) []string {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
@@ -83,7 +85,7 @@ func upgradeWarnings(ctx context.Context, client *ctl.Client) []string {
 	for _, r := range s.Self.Routes {
 		announced = append(announced, r.Prefix)
 	}
-	lans := s.Self.Map.Behind(announced)
+	lans := s.Self.Map.Behind(announced) // undoes the prefix mapping (1:1 NAT), which gives the prefixes that the host sees
 	link := s.Self.Interface
 	warnings := lancheck.SourceWarnings(lans, link)
 	if s.Self.Compatibility != "" { // the gateway runs 0.6.0 or later
@@ -101,7 +103,8 @@ func upgradeWarnings(ctx context.Context, client *ctl.Client) []string {
 	return warnings
 }
 
-// checkConfig checks a configuration file, and prints the result. An empty file means defaultFile, which need not exist.
+// checkConfig checks a configuration file, and prints the result. If file is "", it checks defaultFile, which need not exist.
+// Errors in the content give exit code 3. A file that cannot be read is an ordinary failure.
 func checkConfig(cmd *cobra.Command, client *ctl.Client, file, defaultFile string) error {
 	result := checkResult{Version: ctl.Version, File: inputName(cmp.Or(file, defaultFile)), Errors: []configError{}}
 	var c *conf.Config
@@ -114,7 +117,7 @@ func checkConfig(cmd *cobra.Command, client *ctl.Client, file, defaultFile strin
 	} else {
 		c, err = conf.Load(result.File)
 	}
-	if err == nil {
+	if err == nil { // a gateway can start with this file, so the remaining checks follow
 		printWarnings(cmd.ErrOrStderr(), openVPNWarnings(cmd.Context(), client, c), false)
 		err = cmp.Or(checkServerGrants(cmd.Context(), client, result.File, c), checkTolerated(cmd, c))
 	}
@@ -140,7 +143,8 @@ func checkConfig(cmd *cobra.Command, client *ctl.Client, file, defaultFile strin
 	}))
 }
 
-// checkTolerated returns the errors with which a gateway still starts. With --lenient, it prints the errors as warnings instead.
+// checkTolerated returns the errors with which a gateway still starts, such as an unknown name under "acknowledged:".
+// With --lenient, it prints the errors as warnings instead.
 func checkTolerated(cmd *cobra.Command, c *conf.Config) error {
 	if len(c.Tolerated) == 0 {
 		return nil

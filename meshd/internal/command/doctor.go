@@ -108,6 +108,7 @@ func examine(ctx context.Context, p *paths, req ctl.DiagnoseRequest) (doctor.Rep
 	d := doctor.Doctor{
 		Daemon:   p.client(),
 		Software: software(),
+		// Load reads the configuration file that the doctor asks for, unless --config names another file.
 		Load: func(file string) (*conf.Config, error) {
 			withFile := *p
 			withFile.config = cmp.Or(p.config, file)
@@ -119,6 +120,7 @@ func examine(ctx context.Context, p *paths, req ctl.DiagnoseRequest) (doctor.Rep
 		Start:  "meshd run" + p.flags() + runFlag(p) + " &",
 		Reload: "meshd reload" + runFlag(p),
 	}
+	// The systemd unit uses the default paths, so the fixes name systemctl only for a gateway with those paths.
 	hasDefaultPaths := p.flags()+runFlag(p) == ""
 	if usesSystemd(os.DirFS("/")) && hasDefaultPaths {
 		d.Start = p.startCommand()
@@ -139,6 +141,7 @@ func examine(ctx context.Context, p *paths, req ctl.DiagnoseRequest) (doctor.Rep
 }
 
 // printReport prints the stages of a test flow, each finding with its cause and fix, and the checks that were skipped.
+// The test flow is the ping or connection of --to, and a stage is one step on its way to the destination.
 // A report without warnings ends with a summary line.
 func printReport(w io.Writer, r doctor.Report, colour bool) {
 	field := func(label string, st textfmt.Colour, text string) {

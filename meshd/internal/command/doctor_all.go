@@ -17,7 +17,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// withAllGateways adds --all to meshd doctor.
+// withAllGateways adds --all to meshd doctor. With that flag, the command runs no local checks, and prints the findings
+// that the daemon collects from the gateways of this organisation. A warning or a gateway that is down gives exit code 3.
 func withAllGateways(p *paths, cmd *cobra.Command) *cobra.Command {
 	all := cmd.Flags().Bool("all", false, "show the findings and the version of every gateway of this organisation")
 	runLocally := cmd.RunE
@@ -82,6 +83,7 @@ func printAllFindings(w io.Writer, all ctl.Findings, colour bool) {
 	if len(warnings) == 0 {
 		return
 	}
+	// Each warning names all gateways that have it, and suggests meshd doctor on the first of them for the details.
 	for i, f := range warnings {
 		warnings[i].Check = f.Check + " at " + abbreviate(gatewaysWith[f])
 		warnings[i].Command = "meshd doctor"

@@ -14,6 +14,9 @@ import (
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 )
 
+// A drained gateway asks the other sites to send to another gateway of its site. The LAN's hosts follow only when
+// keepalived moves the virtual IP address. meshd drain therefore watches the traffic counters until they stand still.
+
 const (
 	// drainQuiet is how long there must be no traffic. keepalived needs half of it to run its
 	// check and move the virtual IP address.
@@ -111,7 +114,7 @@ func awaitQuiet(ctx context.Context, status func(context.Context) (ctl.Status, e
 	return nil
 }
 
-// activePeers returns the gateways with traffic between two polls.
+// activePeers returns the gateways whose traffic between two polls exceeds WireGuard's keepalives.
 func activePeers(before, now ctl.Status) (names []string) {
 	had := make(map[string]uint64)
 	for _, p := range before.Peers {

@@ -31,7 +31,7 @@ and bindings. The file has no secrets. Run it on an issuer.`,
 			return err
 		}
 		if closed {
-			file.Document = file.Closed()
+			file.Document = file.Closed() // denies other organisations by default, and limits the imports from them
 		}
 		fmt.Fprint(t.cmd.OutOrStdout(), orgfile.Format(file.OrganisationFile, file.Outside))
 		for _, note := range omissions(file.OrganisationFile, members.Members) {
@@ -43,8 +43,9 @@ and bindings. The file has no secrets. Run it on an issuer.`,
 	return cmd
 }
 
-// omissions returns warnings about what an exported file leaves out: issuers that are not signers, and sites that look
-// like pools but have no pool entry.
+// omissions returns warnings about two things that an exported file leaves out:
+//   - An issuer that is not a signer, because the file's list "issuers" has only the signers.
+//   - The pool of a site whose ticket this issuer does not know. The file then lists the pool's members as single gateways.
 func omissions(file overlay.OrganisationFile, members []overlay.Member) (notes []string) {
 	for _, m := range members {
 		if m.Issuer && !slices.ContainsFunc(file.Issuers, func(i overlay.Signer) bool { return i.Gateway == m.Gateway }) {
@@ -62,21 +63,4 @@ func omissions(file overlay.OrganisationFile, members []overlay.Member) (notes [
 		}
 	}
 	return slices.Compact(notes)
-}
-
-// onIssuer makes cmd a command that needs a running issuer.
-func onIssuer(cmd *cobra.Command, run func(t *target, args []string) error) *cobra.Command {
-	p := new(paths)
-	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		t, err := newTarget(cmd, p)
-		if err == nil {
-			err = t.CheckIssuer()
-		}
-		if err == nil {
-			err = run(t, args)
-		}
-		return explain(err, p)
-	}
-	p.addRun(cmd)
-	return cmd
 }

@@ -6,20 +6,19 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"maps"
 	"net/http"
 	"net/netip"
-	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
-	"github.com/planetmesh/planetmesh/meshd/internal/doctor"
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
+// newGrants is meshd grants. A grant is part of a certificate, so every change makes the issuer sign a new certificate.
+// A member that is down gets that certificate later, and ctl.Grant.Pending then says why the member lacks it.
 func newGrants() *cobra.Command {
 	cmd := newListing("grants", "List the prefixes and roles of each gateway, add some, or release some", ctl.ListGrants)
 	var roles overlay.Roles
@@ -29,6 +28,7 @@ func newGrants() *cobra.Command {
 		Aliases: []string{"remove"}, SuggestFor: []string{"delete"},
 		Example: "  meshd grants release gw-20 10.128.64.0/18\n  meshd grants release gw-20 --relay",
 	}), func(t *target, args []string) (change, error) {
+		// A release always goes through the daemon. The flag --state only guards against changing the wrong gateway.
 		if client, err := p.daemon(t.cmd.Context()); client == nil {
 			return change{}, cmp.Or(err, cli.Hint(fmt.Errorf("the daemon does not use the state %s", p.state), "give the run directory of the daemon that uses this state: --run DIR"))
 		}
@@ -112,7 +112,8 @@ If no daemon runs, it works on the state directory, and takes only the name of a
 	return withJSON(withRoles(&roles, cmd))
 }
 
-// warnOfFailedTests runs the test lines of the ACL again, because a new prefix can make a test fail.
+// warnOfFailedTests runs the tests of the ACL again, because a new prefix can make a test fail.
+// A test is a line of the ACL that states an expected verdict, such as "test deny from org:kyoto-u to site:zurich tcp 443".
 func warnOfFailedTests(cmd *cobra.Command, p *paths) {
 	ctx := cmd.Context()
 	policy, err := ctl.Policy.Do(ctx, p.client(), ctl.None{})
@@ -124,7 +125,7 @@ func warnOfFailedTests(cmd *cobra.Command, p *paths) {
 	}
 }
 
-// membersNamed returns the members that the name of a gateway or a site means. Without a daemon it returns the name.
+// membersNamed returns the gateways of the site with that name. For any other name, or without a daemon, it returns just the name.
 func membersNamed(ctx context.Context, p *paths, name string) ([]string, error) {
 	var all ctl.Listing
 	client, err := p.daemon(ctx)
@@ -199,6 +200,7 @@ func printPending(w io.Writer, g ctl.Grant) {
 		todo = "unless that is set already, its meshd.yaml needs" +
 			when(changesExit, ` "offerExit: true"`) + when(changesDomains, ` "dns: {server: ADDRESS}"`)
 	}
+	// A strict gateway does not use a new prefix or domain by itself: its own configuration must list it.
 	if g.Strict && (len(g.Added) > 0 || changesDomains) {
 		todo = when(rolesNeedConfig, todo+"; ") +
 			`it is strict, so its meshd.yaml must list its prefixes in "announce" and its domains in "dns.domains"`
@@ -209,109 +211,4 @@ func printPending(w io.Writer, g ctl.Grant) {
 	}
 	fmt.Fprintf(w, "the gateway does not have its certificate yet: %s\n", printable(g.Pending))
 	fmt.Fprintln(w, "the gateway gets the certificate within two minutes after it reconnects, at the latest when it renews;", todo)
-}
-
-// checkRelease prepares meshd grants release. args are a gateway or a site, and then the prefixes to release.
-// Each prefix must be a whole prefix in the grant of one of these gateways.
-func checkRelease(t *target, args []string, roles overlay.Roles) (change, error) {
-	prefixes, _ := parsePrefixes(args[1:]) // Args has checked them
-	named, err := t.members(args[0])
-	if err != nil {
-		return change{}, err
-	}
-	granted := make(map[string][]netip.Prefix)
-	for _, m := range named {
-		granted[m.Gateway] = m.Prefixes // of two machines with one name, the newer one comes last and counts
-	}
-	all := slices.Concat(slices.Collect(maps.Values(granted))...)
-	slices.SortFunc(all, netip.Prefix.Compare)
-	all = slices.Compact(all)
-	for _, p := range prefixes {
-		if !slices.Contains(all, p) {
-			return change{}, cli.Hint(fmt.Errorf("%s has no grant %v: want one of %s", args[0], p, joinPrefixes(all)),
-				"only whole grants are released; meshd grants lists them")
-		}
-	}
-	requests, effects := planRelease(granted, prefixes, roles)
-	relays := doctor.Relays(t.Status)
-	remainingRelays := slices.DeleteFunc(slices.Clone(relays), func(name string) bool {
-		_, isAffected := granted[name]
-		return isAffected
-	})
-	if roles.Relay && len(remainingRelays) < len(relays) {
-		m, err := ctl.GetMatrix.Do(t.cmd.Context(), t.client, ctl.None{})
-		if err != nil {
-			return change{}, err
-		}
-		effects = append(effects, relayLoss(m, remainingRelays)...)
-	}
-	var report []string
-	return change{
-		effects: effects,
-		act: func() error {
-			for _, req := range requests {
-				g, err := ctl.ReleaseGrant.Do(t.cmd.Context(), t.client, req)
-				if err != nil {
-					printEffects(t.cmd.OutOrStdout(), report)
-					return err
-				}
-				report = append(report, releaseReport(g))
-			}
-			return nil
-		},
-		verify: func() (string, error) { return strings.Join(report, "\n"), nil },
-	}, nil
-}
-
-// planRelease returns a request for each gateway that loses prefixes or roles, and the preview of these requests.
-// granted maps the name of each gateway to its present prefixes.
-func planRelease(
-	granted map[string][]netip.Prefix, prefixes []netip.Prefix, roles overlay.Roles,
-) (requests []ctl.GrantRequest, effects []string) {
-	releasesRoles := roles.String() != ""
-	for _, name := range slices.Sorted(maps.Keys(granted)) {
-		lost := slices.DeleteFunc(slices.Clone(prefixes), func(p netip.Prefix) bool { return !slices.Contains(granted[name], p) })
-		if !releasesRoles && len(lost) == 0 {
-			continue
-		}
-		requests = append(requests, ctl.GrantRequest{Gateway: name, Prefixes: lost, Roles: roles})
-		// The roles are released even if the gateway's certificate lacks them, because the issuer's ledger may have them already.
-		if releasesRoles {
-			effects = append(effects, fmt.Sprintf("%s will lose these roles, if it has them: %s.", name, roles))
-		}
-		if len(lost) > 0 {
-			effects = append(effects,
-				fmt.Sprintf("%s will lose %s, and stop announcing it. Another site can then be granted it.", name, joinPrefixes(lost)),
-				when(len(lost) == len(granted[name]), "It has no other prefix."),
-				"Its route sets and attached routers within that stop working, and its status warns while its meshd.yaml names it.")
-		}
-	}
-	return requests, effects
-}
-
-// relayLoss returns the preview for the loss of a relay; left are the relays that remain.
-// The preview lists every relayed pair of gateways, because a matrix does not say which relay a pair uses.
-func relayLoss(m overlay.Matrix, left []string) []string {
-	var pairs []string
-	for i, row := range m.Cells {
-		for j, c := range row[:i] {
-			if c.Relayed || m.Cells[j][i].Relayed {
-				pairs = append(pairs, m.Gateways[j].Gateway+" with "+m.Gateways[i].Gateway)
-			}
-		}
-	}
-	rest := "No other gateway relays: gateways without a direct path will be disconnected."
-	if len(left) > 0 {
-		rest = "The remaining relays are: " + abbreviate(left) + "."
-	}
-	return []string{when(len(pairs) > 0, "These pairs depend on a relay: "+abbreviate(pairs)+"."), rest}
-}
-
-func releaseReport(g ctl.Grant) string {
-	report := fmt.Sprintf("gateway %s of site %s now has %s\n", g.Gateway, g.Site, cmp.Or(grantText(g.Prefixes, g.Roles), "no grant"))
-	if g.Pending == "" {
-		return report + "the gateway has its certificate; you need not run anything on that gateway"
-	}
-	return report + "the gateway does not have its certificate yet: " + printable(g.Pending) +
-		"\nthe gateway keeps what was released until it reconnects or its certificate expires; to end that now: meshd remove " + g.Gateway
 }

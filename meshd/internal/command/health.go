@@ -20,6 +20,12 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
+// meshd health answers one of two questions through its exit code:
+//   - With --prefix: do the other sites send that prefix to this gateway? keepalived then keeps the LAN's virtual IP
+//     address here, so that both directions of a connection pass the same gateway.
+//   - Without --prefix: does this gateway forward traffic? Only an observed fault fails the check.
+//     A mere suspicion is printed as "unknown".
+
 // healthLimit is how long the daemon may take to answer. A health checker that polls every
 // second allows one second.
 const healthLimit = 800 * time.Millisecond
@@ -56,6 +62,8 @@ It always fails on a gateway that was removed or replaced, has left, or whose ce
 			if err != nil {
 				return explain(err, &p)
 			}
+			// A fault of the exit gateway can fail the check too. The plain status only says that the exit has warnings, so
+			// a second request fetches them.
 			if exit, used := exitGateway(s); used && exit.HasWarnings && len(prefixes) == 0 {
 				// After an error, the result lists the exit's findings as unknown.
 				detailed, _ := ctl.GetStatus.Do(ctx, p.client(), ctl.StatusRequest{PeerFindings: true})
@@ -141,25 +149,12 @@ func serversDown(s ctl.Status) (failing, tolerated []string) {
 	return failing, tolerated
 }
 
-// isCutOffFromStandby reports whether the site has another gateway, and no gateway at all answers probes. No other site
-// sends packets here then, and the other gateway has taken over unless it shares the fault.
+// isCutOffFromStandby reports whether the site has another gateway, and no gateway at all answers probes. This gateway
+// then still counts itself as active, but no other site sends packets here. The site's other gateway has taken over,
+// unless it shares the fault.
 func isCutOffFromStandby(s ctl.Status) bool {
 	isStandby := func(p overlay.PeerStatus) bool { return isOfOwnSite(s, p) && isExpected(p) }
 	return slices.ContainsFunc(s.Peers, isStandby) && !slices.ContainsFunc(s.Peers, answersProbes)
-}
-
-func isOfOwnSite(s ctl.Status, p overlay.PeerStatus) bool {
-	return p.Site == s.Self.Site && p.Organisation == s.Self.Organisation
-}
-
-// isExpected reports whether a peer should always be up.
-func isExpected(p overlay.PeerStatus) bool {
-	return !p.Intermittent && p.State != overlay.PeerLeft && p.State != overlay.PeerRevoked
-}
-
-// answersProbes reports whether a peer answers probes, even if its tunnel fails.
-func answersProbes(p overlay.PeerStatus) bool {
-	return p.State == overlay.PeerUp || p.Blocked || p.OneWay
 }
 
 // joinClauses builds the line of a successful check.
@@ -172,6 +167,7 @@ func joinClauses(result string, faults, unknown []string) string {
 }
 
 // forwardingFaults returns the observed causes that keep this gateway from forwarding the traffic of its site.
+// It selects findings by the names of their checks, which docs/reference/doctor.md describes.
 func forwardingFaults(s ctl.Status) (causes []string) {
 	for _, f := range s.Findings {
 		switch f.Check {
@@ -179,11 +175,11 @@ func forwardingFaults(s ctl.Status) (causes []string) {
 			causes = append(causes, failsClosed)
 		case "not-forwarding", "leak-blocked", "flow-offload":
 			causes = append(causes, f.Cause)
-		case "lan-silent", "exit-source":
-			if !f.Note {
+		case "lan-silent", "exit-source": // no LAN host answers, or no connection through this exit gets a reply
+			if !f.Note { // a note is only a suspicion, which unknowns reports
 				causes = append(causes, f.Cause)
 			}
-		case "exit":
+		case "exit": // counts only for the exit that this gateway uses, not for an exit that it offers to others
 			warnsOfOwnExit := s.Self.ExitNode != "" && !f.Note
 			if s.Self.ExitProblem != "" || warnsOfOwnExit {
 				causes = append(causes, f.Cause)
@@ -204,7 +200,8 @@ func forwardingFaults(s ctl.Status) (causes []string) {
 }
 
 // lossOfAllLANs returns a cause if every network that this gateway announces has lost its link. The cause is the warning
-// about the last of these networks. Single addresses do not count as networks.
+// about the last of these networks. Single addresses do not count as networks. The warning of the check "lan" begins
+// with the prefix that it concerns.
 func lossOfAllLANs(s ctl.Status) (causes []string) {
 	for _, r := range s.Routes {
 		if !r.Local || r.Prefix.IsSingleIP() {
@@ -213,7 +210,7 @@ func lossOfAllLANs(s ctl.Status) (causes []string) {
 		at := slices.IndexFunc(s.Findings, func(f overlay.Finding) bool {
 			return f.Check == "lan" && !f.Note && strings.HasPrefix(f.Cause, r.Prefix.String()+" ")
 		})
-		if at < 0 {
+		if at < 0 { // this network has its link, so the gateway still serves a LAN
 			return nil
 		}
 		causes = []string{s.Findings[at].Cause}
@@ -221,7 +218,7 @@ func lossOfAllLANs(s ctl.Status) (causes []string) {
 	return causes
 }
 
-// exitGateway returns the exit that this gateway uses.
+// exitGateway returns the peer through which this site's internet traffic leaves. used is false if there is no such peer.
 func exitGateway(s ctl.Status) (_ overlay.PeerStatus, used bool) {
 	for _, p := range s.Peers {
 		if p.Gateway == s.Self.ExitGateway && p.Site == s.Self.ExitNode && s.Self.ExitGateway != "" {
@@ -251,11 +248,13 @@ func withoutTunnels(s ctl.Status) string {
 	isUp := func(p overlay.PeerStatus) bool { return p.State == overlay.PeerUp }
 	ofOtherSites := filterPeers(s, func(p overlay.PeerStatus) bool { return !isOfOwnSite(s, p) })
 	up, members := countPeers(s)
+	// isolated: no peer at all is up. siteIsolated: another site should be up, and at most this site's gateways are up.
 	isolated := up == 0 && members > 0
 	siteIsolated := slices.ContainsFunc(ofOtherSites, isExpected) && !slices.ContainsFunc(ofOtherSites, isUp)
 	if !isolated && !siteIsolated {
 		return ""
 	}
+	// A peer that answers probes without a working tunnel gives the most specific cause.
 	for _, p := range s.Peers {
 		if p.Blocked || p.OneWay {
 			return fmt.Sprintf("no tunnel to another site works; gateway %s: %s", p.Gateway, p.Trouble(s.Time))

@@ -25,8 +25,9 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// explain adds a hint to err. p holds the paths that the command was given, for the hint to
-// repeat.
+// explain adds a hint to err. A hint tells the user what to do next, and is printed after the error. An error from the
+// daemon brings its own hint, and hintFor chooses the hint for a local error. p holds the paths that the command was
+// given, so that a suggested command repeats them.
 func explain(err error, p *paths) error {
 	if err == nil || errors.Is(err, context.Canceled) {
 		return err
@@ -58,6 +59,7 @@ func hintFor(err error, p *paths) string {
 	if errs, ok := errors.AsType[conf.Faults](err); ok {
 		return "meshd check " + textfmt.ShellWord(errs[0].File)
 	}
+	// The gateway would announce a prefix that is not granted. The hint names the list that has the prefix.
 	if grant, ok := errors.AsType[*overlay.GrantError](err); ok {
 		list := "\"announce\""
 		if set, ok := errors.AsType[*routeset.Error](err); ok {
@@ -84,6 +86,7 @@ func hintFor(err error, p *paths) string {
 	if errors.Is(err, overlay.ErrNoStandby) {
 		return "meshd status shows whether the standby gateway is up; it must announce the same prefixes, have a link to the LAN, and not be drained itself"
 	}
+	// Each function returns the hint for the errors of one subject, and "" for any other error.
 	// The order matters: the specific causes come first, because hostFix matches general errors of the operating system.
 	for _, findFix := range []func(error, *paths) string{proxyFix, attachmentFix, routeSetFix, socketFix, stateFix, ticketFix, hostFix} {
 		if hint := findFix(err, p); hint != "" {
@@ -234,14 +237,6 @@ func hostFix(err error, _ *paths) string {
 		return "routing a LAN needs \"device: tun\" and a kernel with TUN support (modprobe tun)"
 	}
 	return ""
-}
-
-// runFlag returns the --run flag if the run directory is not the default.
-func runFlag(p *paths) string {
-	if p.run == "" || p.run == defaultLocations().run {
-		return ""
-	}
-	return " --run " + textfmt.ShellWord(p.run)
 }
 
 // isTimeout reports whether err is a network timeout.

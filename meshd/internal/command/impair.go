@@ -29,7 +29,9 @@ expires, at "meshd impair clear", or when meshd stops.`,
 	return cmd
 }
 
-// impairFlags are shared by set, show and clear.
+// impairFlags are shared by set, show and clear. An impairment is an emulated WAN link: the delay, loss or rate limit
+// that a gateway applies to the packets that it sends to a site or a prefix. All three commands send one request, and
+// get the present impairments in return. The request of show has no impairments, and so changes nothing.
 type impairFlags struct {
 	paths
 	request overlay.ImpairRequest
@@ -73,7 +75,7 @@ func (e *impairEnds) send(cmd *cobra.Command, f *impairFlags, i overlay.Impairme
 	if a, err := netip.ParseAddr(e.to); err == nil {
 		i.To = netip.PrefixFrom(a, a.BitLen()).String()
 	}
-	toSingleSite := i.To != "" && !strings.ContainsAny(i.To, "/"+overlay.Everywhere)
+	toSingleSite := i.To != "" && !strings.ContainsAny(i.To, "/"+overlay.Everywhere) // neither a prefix nor "*"
 	if e.both && !toSingleSite {
 		return cli.Usage(errors.New("--both needs a single site in --to"))
 	}
@@ -93,7 +95,7 @@ func (e *impairEnds) send(cmd *cobra.Command, f *impairFlags, i overlay.Impairme
 	}
 	f.request.Impairments = []overlay.Impairment{i}
 	if e.both {
-		i.From, i.To = i.To, cmp.Or(i.From, s.Self.Site)
+		i.From, i.To = i.To, cmp.Or(i.From, s.Self.Site) // without --from, the reverse direction leads to this site
 		f.request.Impairments = append(f.request.Impairments, i)
 	}
 	return f.send(cmd)
@@ -120,7 +122,7 @@ func newImpairSet() *cobra.Command {
 				if n := len(p.Changes); n > 0 && p.Changes[n-1].At > 0 {
 					fmt.Fprintf(cmd.ErrOrStderr(), "this applies only the initial state of %s; meshd impair replay also applies its changes\n", inputName(file.name))
 				}
-				f.request.Impairments = file.impairments(p.At(0))
+				f.request.Impairments = file.impairments(p.At(0)) // the links at the start of the file's timeline
 				return f.send(cmd)
 			}
 			link, err := linkOf(cmd)

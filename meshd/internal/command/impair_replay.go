@@ -13,13 +13,13 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
-	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 	"github.com/planetmesh/planetmesh/overlay"
 	"github.com/planetmesh/planetmesh/planet"
 )
 
-// replayLease is how long gateways keep an impairment after the last request of a replay.
+// replayLease is how long gateways keep an impairment after the last request of a replay. The replay renews the lease
+// while it runs. If the command is killed, the lease expires, and the links return to normal by themselves.
 const replayLease = 30 * time.Second
 
 // planetFlags are the flags that map a planet file onto the mesh. A planet file describes the links between sites over time.
@@ -47,6 +47,7 @@ func (f *planetFlags) load(cmd *cobra.Command, p *paths) (*planet.Planet, error)
 	if err != nil {
 		return nil, err
 	}
+	// Gateways cannot emulate links within a site, or the rates of hosts. reduced names the sites that had any of these.
 	part, reduced := whole.Only(sites...).BetweenSites()
 	played := part.Names()
 	if len(played) < 2 {
@@ -83,12 +84,7 @@ func sitesOf(ctx context.Context, p *paths) ([]string, error) {
 	return slices.Compact(sites), nil
 }
 
-// abbreviate joins names for a message, and shortens a long list.
-func abbreviate(names []string) string {
-	const most = 8
-	return textfmt.List(names, most)
-}
-
+// impairments returns an impairment for each link of t, which has the links at one moment.
 func (f *planetFlags) impairments(t planet.Table) (out []overlay.Impairment) {
 	for pair, link := range t {
 		out = append(out, overlay.Impairment{From: pair.From, To: pair.To, Link: link, Control: f.control})
@@ -133,11 +129,12 @@ func (r *replay) run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	const applyLinks, clearLinks = false, true
 	links := p.At(0)
-	if err = r.send(ctx, links, false); err == nil {
+	if err = r.send(ctx, links, applyLinks); err == nil {
 		r.follow(ctx, p)
 	}
-	clearErr := r.send(ctx, links, true)
+	clearErr := r.send(ctx, links, clearLinks)
 	if err := cmp.Or(err, clearErr); err != nil {
 		return err
 	}
@@ -177,6 +174,7 @@ func (r *replay) follow(ctx context.Context, p *planet.Planet) {
 	}
 	var before planet.Table
 	_ = p.Play(ctx, replayLease/3, func(at time.Duration, t planet.Table) error { // Ctrl-C is a normal end
+		// A row has the links from one site. Every row is sent, and changed is counted only for the progress line.
 		rows, changed := make(map[string]planet.Table), 0
 		for pair, link := range t {
 			if rows[pair.From] == nil {

@@ -38,7 +38,7 @@ The prefixes are the subnets of the LANs behind this gateway.`,
 			if req.Organisation.Ranges, err = parsePrefixes(ranges); err != nil {
 				return cli.Hint(err, "meshd init --help")
 			}
-			req.Organisation.Relay = true
+			req.Organisation.Relay = true // the founder's organisation may always have relays
 			c, err := p.load()
 			if err != nil {
 				return err

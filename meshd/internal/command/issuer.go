@@ -53,7 +53,8 @@ func listIssuers(cmd *cobra.Command, p *paths, _ []string) (issuerList, error) {
 	return list, err
 }
 
-// futureIssuer is what the status says about the gateway that meshd issuer add names.
+// futureIssuer is what the status says about the gateway that meshd issuer add names. That gateway may belong to another
+// organisation. Gateway names are unique only within an organisation, so such a gateway may be given by its ID.
 type futureIssuer struct {
 	nameOrID     string // identifies the gateway in the request to the daemon
 	name         string // the gateway's name, for messages
@@ -95,7 +96,8 @@ func (g futureIssuer) matches(p overlay.PeerStatus) bool {
 
 // verify returns the report of meshd issuer add if a status shows g as an issuer, and an error otherwise.
 func (g futureIssuer) verify(s ctl.Status) (string, error) {
-	// Self.Issuers has names of this organisation. A gateway of another organisation can have one of those names too.
+	// Self.Issuers lists the issuers of this organisation by name. That list proves nothing about a gateway of another
+	// organisation, which can have the same name. The loop below looks at the peer itself instead.
 	isForeignID := g.givenByID && g.organisation != s.Self.Organisation
 	if !isForeignID && slices.Contains(s.Self.Issuers, g.name) {
 		return "issuers: " + issuerSummary(s), nil
@@ -184,6 +186,7 @@ func checkAddSigner(t *target, name string) (change, error) {
 	if err != nil {
 		return change{}, err
 	}
+	// A dry run with this issuer among the signers shows whether the issuer is new there, and gives its key for the preview.
 	document.Issuers = append(document.Issuers, overlay.Signer{Gateway: name})
 	document.ACL = "" // only the signers of the plan are used
 	plan, err := ctl.PlanDocument.Do(ctx, t.client, ctl.NewDocument{Document: document})
@@ -211,12 +214,6 @@ func addIssuerCommand(s ctl.Status) string {
 	return "meshd issuer add GATEWAY"
 }
 
-// isUp reports whether a name means this gateway, or a peer with a working tunnel.
-func isUp(s ctl.Status, gateway string) bool {
-	return gateway == s.Self.Gateway ||
-		slices.ContainsFunc(s.Peers, func(p overlay.PeerStatus) bool { return p.Gateway == gateway && p.State == overlay.PeerUp })
-}
-
 // issuerSummary returns one line that names the issuers of this organisation and marks those that are unreachable.
 // If no issuer answers, or if there is only one issuer, the line can also suggest a command.
 func issuerSummary(s ctl.Status) string {
@@ -237,8 +234,8 @@ func issuerSummary(s ctl.Status) string {
 	if s.MultiParty() {
 		addCommand = "meshd certificate request"
 	}
-	replaceCommand := "meshd recover"
-	if s.Self.Organisation != "" { // only the founder's organisation has the recovery secret
+	replaceCommand := "meshd recover" // the command that creates an issuer after all issuers are lost
+	if s.Self.Organisation != "" {    // only the founder's organisation has the recovery secret
 		replaceCommand = "meshd certificate request"
 	}
 	switch list := strings.Join(names, ", "); {
@@ -246,7 +243,7 @@ func issuerSummary(s ctl.Status) string {
 		return "none: this gateway was " + string(s.Self.Excluded)
 	case len(names) == 0:
 		return "no issuer is known: the first gateway runs an older release or has long been offline (" + replaceCommand + ")"
-	case reachable == 0 && doctor.Starting(s):
+	case reachable == 0 && doctor.Starting(s): // this gateway has just started, and the issuers have had no time to answer
 		return strings.Join(s.Self.Issuers, ", ") + " (no answer yet)"
 	case reachable == 0:
 		return list + "; if that is for good: " + replaceCommand

@@ -60,6 +60,7 @@ expired, was revoked or had another ticket, and never any other.`,
 			if err := cmp.Or(err, first.parse()); err != nil {
 				return err
 			}
+			// A ticket with a site prefix admits a new organisation, and names no site. Its Site is the organisation's name.
 			if ticket.SitePrefix() != "" && first.Site == "" {
 				return cli.Usage(fmt.Errorf("this ticket is for organisation %s: want --site %sNAME, and --prefix within %s",
 					ticket.Site(), printable(ticket.SitePrefix()), joinPrefixes(ticket.Prefixes())))
@@ -84,6 +85,8 @@ func join(cmd *cobra.Command, p *paths, ticket overlay.Ticket, first overlay.Fir
 		return cli.Hint(err, "a gateway runs here that has joined with another ticket, or was revoked (meshd status); to replace it, stop it, move "+
 			textfmt.ShellWord(c.State)+" away and join with a new ticket; "+secondGateway)
 	}
+	// Seeds are the issuer's addresses in the ticket. If all are private, the issuer is probably behind a NAT.
+	// A wrong HTTPS_PROXY has its own hint in explainJoin.
 	if errors.Is(err, overlay.ErrNoPath) && allPrivate(ticket.Seeds()) && inputerr.CodeOf(err) != inputerr.ProxySetting {
 		return cli.Hint(err, fmt.Sprintf(`check that meshd runs there; if a router forwards a port to that gateway, `+
 			`put seeds: ["PUBLIC-ADDRESS:PORT"] into %s here, and join again`, cmp.Or(c.File, defaultLocations().config)))
@@ -96,7 +99,7 @@ func join(cmd *cobra.Command, p *paths, ticket overlay.Ticket, first overlay.Fir
 }
 
 // redeem joins the mesh with a ticket. If the state directory has a gateway that joined with this ticket, redeem changes
-// nothing and sets already.
+// nothing and sets already. first is set only for a ticket that admits a new organisation.
 func redeem(cmd *cobra.Command, c *conf.Config, ticket overlay.Ticket, first overlay.FirstGateway, timeout time.Duration) (_ overlay.JoinResult, already bool, _ error) {
 	existing, joined := overlay.Joined(overlay.OpenDir(c.State), ticket)
 	if joined && (first.Site == "" || first.Site == existing.Site) {
@@ -143,10 +146,11 @@ func printJoined(cmd *cobra.Command, p *paths, c *conf.Config, result overlay.Jo
 }
 
 // warnUnrouted warns of granted prefixes that this host cannot serve. The user thus notices a mistyped prefix at once,
-// and not only later in meshd status. With device netstack, it also prints the other warnings about the proxy.
+// and not only later in meshd status. With device netstack (no TUN interface), it also prints the other warnings about the proxy.
 func warnUnrouted(cmd *cobra.Command, c *conf.Config, prefixes []netip.Prefix, gateway string) {
 	if c.Device == overlay.DeviceTUN {
-		warnings := lancheck.Warnings(c.Map.Behind(prefixes), cmp.Or(c.Interface, overlay.DefaultInterface), gateway)
+		lans := c.Map.Behind(prefixes) // undoes the prefix mapping (1:1 NAT), which gives the prefixes that the host sees
+		warnings := lancheck.Warnings(lans, cmp.Or(c.Interface, overlay.DefaultInterface), gateway)
 		printWarningBlock(cmd.ErrOrStderr(), warnings, false)
 	}
 	if c.Device == overlay.DeviceNetstack {
@@ -166,7 +170,8 @@ func explainJoin(err error, p *paths) error {
 	return explain(err, p)
 }
 
-// firstFlags describe the first gateway of an organisation.
+// firstFlags describe the first gateway of a new organisation. The ticket or the signed request of an organisation has
+// only its name and its limits, so the organisation chooses the site, name and prefixes of that gateway itself.
 type firstFlags struct {
 	overlay.FirstGateway
 	prefixes []string

@@ -104,6 +104,7 @@ func parseHosts(name, text string) ([]netip.Addr, error) {
 	return hosts, errors.Join(errs...)
 }
 
+// printMatrix prints the round trip time from each gateway (the rows) to each other gateway (the columns).
 func printMatrix(w io.Writer, m overlay.Matrix, colour bool) {
 	t := new(table)
 	head := []string{"FROM \\ TO"}

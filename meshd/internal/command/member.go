@@ -11,6 +11,9 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
+// The commands that change the membership, such as remove, replace and leave, share the lookups and warnings below.
+// Most warnings concern issuers: an issuing key stays valid when its gateway is removed, unless the key is revoked too.
+
 // members returns the machines that this issuer has certified for a gateway or a site. While a replacement has joined
 // but has not run yet, a gateway has two machines. The newer machine then comes last.
 func (t *target) members(name string) ([]overlay.Member, error) {
@@ -94,8 +97,9 @@ func isOnlySigner(policy overlay.Policy, gateway string) bool {
 // documentFirst is the advice for documentWarning if the change can wait until the organisation has a document.
 const documentFirst = "First run on the oldest issuer: " + applyFirstDocument
 
-// documentWarning returns a warning if the organisation has strict gateways but no document, and "" otherwise. Those
-// gateways may refuse a new ACL after a change of issuers. The warning leaves out the removed members, and ends with advice.
+// documentWarning returns a warning if the organisation has strict gateways but no document, and "" otherwise.
+// Without a document there is no list of signers, so a strict gateway may refuse a new ACL after a change of issuers.
+// The warning leaves out the members in removed, and ends with the text in advice.
 func (t *target) documentWarning(policy overlay.Policy, advice string, removed ...overlay.Member) string {
 	strict := withoutMembers(t.strictGateways(), removed)
 	return when(len(strict) > 0 && len(policy.Signers) == 0,
@@ -110,3 +114,6 @@ func stolenIssuerFix(s ctl.Status, gateway string) string {
 	}
 	return "meshd recover --stolen --without " + gateway
 }
+
+// applyFirstDocument is the command that gives an organisation its first document, and changes no verdict of the ACL.
+const applyFirstDocument = "meshd export >organisation.yaml && meshd apply organisation.yaml"

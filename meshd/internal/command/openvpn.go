@@ -64,7 +64,8 @@ OpenVPN too. "meshd vyos --import" reads point-to-point tunnels.`,
 	return cmd
 }
 
-// addImported adds the servers to a configuration file and creates their key files, or changes nothing.
+// addImported adds the imported servers to the configuration in file, and creates their key files beside it.
+// It validates the result before it writes anything. After an error, it removes the files that it has created.
 func addImported(notes io.Writer, file string, im *imported.Result) (err error) {
 	before, err := os.ReadFile(file)
 	if err != nil {

@@ -18,9 +18,15 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
+// meshd can take the place of an OpenVPN server, and then reads that server's server.conf (conf.OpenVPN.InPlace).
+// The clients keep the routes that server.conf pushes, which means sends to a client for its routing table.
+// With "meshRoutes: true", the server joins the mesh: it announces its prefixes, and pushes the routes of the mesh too.
+// That restarts each client that gets a new route, so meshd check and meshd reload describe the effects.
+
 // certificateWarnings returns the problems with the certificates of an OpenVPN entry that keep peers from connecting,
 // now or soon.
 func certificateWarnings(o *conf.OpenVPN) []string {
+	// Only a server has CRLs.
 	health := o.CheckCertificates(nil, time.Now())
 	if o.Server != nil {
 		crls, _ := o.ReadCRLs() // the caller has checked the file
@@ -48,16 +54,16 @@ func meshRouteChanges(ctx context.Context, client *ctl.Client, c *conf.Config) (
 	if err != nil {
 		return nil
 	}
-	known := slices.Concat(routes.Known, configuredPeers(c))
+	known := slices.Concat(routes.Known, configuredPeers(c)) // the prefixes of the mesh, and those of the attachments in c
 	for _, o := range c.OpenVPN {
 		wasJoined := slices.ContainsFunc(s.Attachments, func(a attach.Status) bool { return a.Name == o.Name && a.MeshRoutes })
 		switch {
 		case !o.InPlace() || o.Server.File == nil: // there is no server.conf, or it was not read
 		case o.JoinsMesh() == wasJoined: // the setting does not change
-		case wasJoined:
+		case wasJoined: // the server leaves the mesh
 			lines = append(lines, fmt.Sprintf("OpenVPN server %s no longer pushes the routes of the mesh, and announces %s; "+
 				"clients keep their routes until they reconnect", o.Name, prefixesOrNothing(o.Prefixes)))
-		default:
+		default: // the server joins the mesh
 			lines = append(lines, joinEffects(&o, o.MeshRoutes(known), s.Attachments)...)
 			lines = append(lines, forwardingEffects(os.DirFS("/"), &o, s.Attachments)...)
 		}
@@ -70,6 +76,7 @@ func meshRouteChanges(ctx context.Context, client *ctl.Client, c *conf.Config) (
 func joinEffects(o *conf.OpenVPN, routes []netip.Prefix, attachments []attach.Status) []string {
 	var restarting []string
 	for _, a := range attachments {
+		// The status lists each connected client as an attachment with the name SERVER/CLIENT.
 		name, isClient := strings.CutPrefix(a.Name, o.Name+"/")
 		if !isClient {
 			continue
@@ -156,6 +163,8 @@ func lacksRoute(config openvpn.ClientConfig, own []netip.Prefix, route netip.Pre
 		option = "route-ipv6 " + route.String()
 	}
 	hasFamily := slices.ContainsFunc(own, func(p netip.Prefix) bool { return p.Addr().Is6() == route.Addr().Is6() })
+	// A push-remove option gives the start of the options to withhold. For IPv4, option lacks the netmask, so that start
+	// may also be longer than option.
 	withheld := slices.ContainsFunc(config.PushRemove, func(start string) bool {
 		return strings.HasPrefix(option, start) || strings.HasPrefix(start, option+" ")
 	})

@@ -29,8 +29,12 @@ import (
 	"github.com/planetmesh/planetmesh/meshd/internal/vyos"
 )
 
-// serverImport is the state of meshd openvpn --import. The command calls read for each file, and then keepAnnounced,
-// write and conclude.
+// serverImport is the state of meshd openvpn --import, which lets meshd take the place of an OpenVPN server.
+// The import does not translate a server.conf. It checks that meshd supports the options, and writes an entry for
+// meshd.yaml that names the file. meshd then reads that file in place. Only a VyOS configuration and standard input have
+// no such file, so the import creates one.
+//
+// The command calls read for each file, and then keepAnnounced, write and conclude.
 type serverImport struct {
 	cmd   *cobra.Command
 	notes io.Writer // gets warnings and notes
@@ -96,6 +100,7 @@ func (im *serverImport) readCopy(text []byte) error {
 	if err != nil {
 		return err
 	}
+	// The copy is stored in another directory. The option cd keeps its relative paths pointing into the current directory.
 	cd := serverconf.Option{Name: "cd", Args: []string{dir}}
 	source := serverconf.Source{File: inputName(stdio), Before: []string{cd.String()}, Version: serverconf.DefaultVersion}
 	if err := im.add("server", serverconf.Instance{Source: source}, serverconf.Parse(source, text)); err != nil {
@@ -108,8 +113,8 @@ func (im *serverImport) readCopy(text []byte) error {
 
 var notInName = regexp.MustCompile(`[^\w.-]`)
 
-// readInPlace imports a server.conf that stays where it is. It adds an entry for each instance of the server that uses
-// the file, with the options of that instance's command line.
+// readInPlace imports a server.conf that stays where it is. It adds an entry for each instance, which is a running server
+// or a systemd unit that uses the file. The entry has the options of that instance's command line.
 func (im *serverImport) readInPlace(file string) error {
 	path, err := filepath.Abs(file)
 	if err != nil {
@@ -167,7 +172,8 @@ func (im *serverImport) freeName(stem, file string) string {
 }
 
 // add appends an entry for one server, after it has checked everything that the server reads at its start or later.
-// It prints the warnings and refusals, and returns an error if there is a refusal.
+// report is the parsed server.conf. add prints the warnings and the refusals, which are the reasons why meshd cannot run
+// the server. It returns an error if there is a refusal.
 func (im *serverImport) add(name string, instance serverconf.Instance, report serverconf.Report) error {
 	file := instance.Source.File
 	if !report.IsServer {
@@ -177,6 +183,7 @@ func (im *serverImport) add(name string, instance serverconf.Instance, report se
 	refusals := e.TakeServerFile(report)
 	warnings := report.Warnings
 	if len(refusals) == 0 {
+		// If the options let the kernel name the interface, the entry keeps the name that the instance has.
 		if e.Device == serverconf.DynamicDevice {
 			e.device = instance.Device
 		}
@@ -184,6 +191,7 @@ func (im *serverImport) add(name string, instance serverconf.Instance, report se
 		refusals, skipped = e.CheckServerFiles()
 		refusals = append(refusals, e.Server.File.CheckHost(cmp.Or(e.device, e.Device))...)
 		warnings = slices.Concat(warnings, skipped, keyWarnings(&e.OpenVPN, report.Keys))
+		// OpenVPN admits some kinds of clients that meshd does not. No file shows whether such a client exists, so this only warns.
 		for _, client := range e.Server.File.UnstatedLimits() {
 			warnings = append(warnings, inputerr.Error{Problem: "meshd cannot admit " + client, Fix: "check the files of the clients"})
 		}
@@ -193,6 +201,7 @@ func (im *serverImport) add(name string, instance serverconf.Instance, report se
 	if len(refusals) > 0 {
 		return explainImport(file, serverconf.ErrRefused)
 	}
+	// Name the options of this file that need no counterpart in meshd.
 	var ignored imported.Result
 	for _, o := range report.Ignored {
 		if o.File == file {
@@ -215,10 +224,11 @@ func keyWarnings(o *conf.OpenVPN, keys map[string]serverconf.Option) (warnings i
 			continue
 		}
 		path := key.Args[0]
-		if key.Inline != "" {
+		if key.Inline != "" { // the key is embedded in a configuration file, so that file is the secret
 			path = key.File
 		}
-		if info, err := os.Stat(path); err == nil && info.Mode().Perm()&0o077 != 0 {
+		const groupAndOthers = 0o077
+		if info, err := os.Stat(path); err == nil && info.Mode().Perm()&groupAndOthers != 0 {
 			warnings = append(warnings, key.Message("other users can read "+path, "chmod 600"))
 		}
 	}
@@ -242,6 +252,7 @@ func (im *serverImport) keepAnnounced(client *ctl.Client) {
 				if !r.Prefix.Overlaps(routed) {
 					continue
 				}
+				// Of two overlapping prefixes, the longer prefix is the intersection.
 				narrower := routed
 				if r.Prefix.Bits() > routed.Bits() {
 					narrower = r.Prefix
@@ -249,7 +260,7 @@ func (im *serverImport) keepAnnounced(client *ctl.Client) {
 				kept = append(kept, narrower)
 			}
 		}
-		e.Prefixes = conf.Outermost(kept)
+		e.Prefixes = conf.Outermost(kept) // drops the prefixes that another prefix covers
 	}
 }
 
@@ -336,8 +347,8 @@ func (im *serverImport) conclude(config string) error {
 	return nil
 }
 
-// allowWrites provides the systemd drop-in that makes dirs writable for the unit. isOfUnit says that the unit reads the
-// imported configuration. allowWrites then writes the drop-in, and otherwise only prints it.
+// allowWrites provides the systemd drop-in that makes dirs writable, because the unit makes the file system read-only.
+// isOfUnit says that the unit reads the imported configuration. allowWrites then writes the drop-in, and otherwise only prints it.
 func (im *serverImport) allowWrites(server string, dirs []string, isOfUnit bool) error {
 	text := meshunit.WritableDropIn(dirs)
 	name, exists := dropInFor(filepath.Join("/etc/systemd/system", meshunit.Name+".d"), server, text)

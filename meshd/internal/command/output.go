@@ -5,7 +5,6 @@ import (
 	"io"
 	"net/netip"
 	"regexp"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -17,22 +16,6 @@ import (
 	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 )
 
-// table is aligned text output. The first row is its head.
-type table struct {
-	rows     [][]cell
-	right    []bool // columns aligned to the right
-	fitWidth bool   // print drops empty columns, and folds rows that are wider than the terminal
-}
-
-// foldIndent is in front of the columns that did not fit beside the others.
-const foldIndent = "    "
-
-// cell is one field of a table.
-type cell struct {
-	text  string
-	style textfmt.Colour
-}
-
 // The colours by their meaning.
 const (
 	plain = textfmt.NoColour
@@ -43,137 +26,11 @@ const (
 	bad   = textfmt.Red
 )
 
-// head sets the head; a name that begins with ">" makes a column that is
-// aligned to the right.
-func (t *table) head(names ...string) {
-	row := make([]cell, len(names))
-	t.right = make([]bool, len(names))
-	for i, name := range names {
-		name, t.right[i] = strings.CutPrefix(name, ">")
-		row[i] = cell{name, dim}
-	}
-	t.rows = append(t.rows, row)
-}
-
-func (t *table) add(row ...cell) { t.rows = append(t.rows, row) }
-
-// noValue is what a cell shows that has nothing to show.
-const noValue = "–"
-
-// text returns a cell without colour.
-func text(s string) cell { return styled(s, plain) }
-
-// styled returns a cell with a colour. It replaces control characters, because text from other machines ends up on a terminal.
-func styled(s string, st textfmt.Colour) cell {
-	s = printable(s)
-	if s == "" {
-		s = noValue
-	}
-	return cell{s, st}
-}
-
-// print writes t with two spaces between columns. A folded row continues on indented lines.
-func (t *table) print(w io.Writer, colour bool) {
-	if t.fitWidth {
-		t.dropEmpty()
-	}
-	widths := t.widths()
-	lines := [][2]int{{0, len(widths)}} // the range of columns on each line of a row
-	if columns := cli.Width(w); t.fitWidth && columns > 0 {
-		lines = fold(widths, columns)
-	}
-	hasValue := func(c cell) bool { return c.text != noValue }
-	var b strings.Builder
-	for _, row := range t.rows {
-		for n, columns := range lines {
-			from, to := columns[0], columns[1]
-			isContinuation := n > 0
-			if isContinuation && !slices.ContainsFunc(row[from:to], hasValue) {
-				continue
-			}
-			b.WriteString(t.formatLine(row, widths, from, to, colour) + "\n")
-		}
-	}
-	_, _ = io.WriteString(w, b.String()) // cli.Main reports a failed write
-}
-
-// formatLine returns the cells row[from:to], padded to the widths of their columns.
-func (t *table) formatLine(row []cell, widths []int, from, to int, colour bool) string {
-	var line strings.Builder
-	for i := from; i < to; i++ {
-		switch {
-		case i > from:
-			line.WriteString("  ")
-		case i > 0: // the first cell of a continuation line
-			line.WriteString(foldIndent)
-		}
-		c := row[i]
-		pad := strings.Repeat(" ", widths[i]-utf8.RuneCountInString(c.text))
-		shown := textfmt.Paint(colour, c.style, c.text)
-		if i < len(t.right) && t.right[i] {
-			line.WriteString(pad + shown)
-		} else {
-			line.WriteString(shown + pad)
-		}
-	}
-	return strings.TrimRight(line.String(), " ")
-}
-
-func (t *table) widths() []int {
-	var widths []int
-	for _, row := range t.rows {
-		for i, c := range row {
-			if i == len(widths) {
-				widths = append(widths, 0)
-			}
-			widths[i] = max(widths[i], utf8.RuneCountInString(c.text))
-		}
-	}
-	return widths
-}
-
-// dropEmpty removes columns without any value.
-func (t *table) dropEmpty() {
-	for i := len(t.rows[0]) - 1; i >= 0 && len(t.rows) > 1; i-- {
-		if !slices.ContainsFunc(t.rows[1:], func(row []cell) bool { return row[i].text != noValue }) {
-			t.dropColumn(i)
-		}
-	}
-}
-
-func (t *table) dropColumn(i int) {
-	for n := range t.rows {
-		t.rows[n] = slices.Delete(t.rows[n], i, i+1)
-	}
-	t.right = slices.Delete(t.right, i, i+1)
-}
-
-// folds drops the empty columns, and reports whether a row would then take several lines on w.
-func (t *table) folds(w io.Writer) bool {
-	t.dropEmpty()
-	return cli.Width(w) > 0 && len(fold(t.widths(), cli.Width(w))) > 1
-}
-
-// fold distributes table columns of the given widths over as many lines as a terminal with that many columns needs.
-// For each line, it returns the index of the first table column, and the index after the last.
-func fold(widths []int, columns int) (lines [][2]int) {
-	from, length := 0, 0
-	for i, width := range widths {
-		if i > from && length+2+width > columns {
-			lines = append(lines, [2]int{from, i})
-			from = i
-			length = len(foldIndent) - 2 // the indent replaces the two spaces that are added below
-		}
-		if i > 0 {
-			length += 2
-		}
-		length += width
-	}
-	return append(lines, [2]int{from, len(widths)})
-}
-
-// unbroken matches the next part of a text that stays on one line: the fix of a finding, which may be any command; a
-// command within a sentence; a count with what it counts; or else a word.
+// unbroken matches the next part of a text that must stay on one line. The alternatives are, in this order:
+//   - "fix: " or "fix, " and all that follows, because the fix of a finding may be any command
+//   - a command within a sentence, from the name of a known program to the next punctuation mark
+//   - a number and a following word with a dot in it, which is a count with what it counts
+//   - any other word
 var unbroken = regexp.MustCompile(`^(?:fix[:,] .*|\(?(?:meshd|systemctl|journalctl|sysctl|ip|nft|ip6?tables|ufw|firewall-cmd|ethtool|modprobe|chmod|chown) .*?(?:[;:,.)] |$)|\d+ \S+\.\S+ ?|\S* ?)`)
 
 // wrapped breaks text into lines that fit the terminal w, and leaves text whole for any other writer. The caller prints
@@ -185,7 +42,7 @@ func wrapped(w io.Writer, label, text string) string {
 	}
 	lines := []string{""}
 	for text != "" {
-		part := text[:max(len(unbroken.FindString(text)), 1)]
+		part := text[:max(len(unbroken.FindString(text)), 1)] // at least one byte, so that the loop ends
 		last := &lines[len(lines)-1]
 		text = text[len(part):]
 		width := indent + utf8.RuneCountInString(strings.TrimRight(*last+part, " "))
@@ -225,12 +82,12 @@ func size(n uint64) string {
 		return strconv.FormatUint(n, 10) + " B"
 	}
 	value, unit := float64(n), 0
-	for value >= 999.5 && unit < 6 {
+	for value >= 999.5 && unit < 6 { // 999.5 would be rounded to 1000
 		value /= 1000
 		unit++
 	}
 	digits := 0
-	if value < 9.95 {
+	if value < 9.95 { // 9.95 would be rounded to 10.0
 		digits = 1
 	}
 	return strconv.FormatFloat(value, 'f', digits, 64) + " " + string("BkMGTPE"[unit]) + "B"
@@ -276,3 +133,20 @@ func joinPrefixes(prefixes []netip.Prefix) string {
 	}
 	return strings.Join(words, ", ")
 }
+
+// when returns effect if condition holds, and "" otherwise. Callers use it for any optional part of a message.
+func when(condition bool, effect string) string {
+	if condition {
+		return effect
+	}
+	return ""
+}
+
+// abbreviate joins names for a message, and shortens a long list.
+func abbreviate(names []string) string {
+	const most = 8
+	return textfmt.List(names, most)
+}
+
+// oneLine replaces control characters.
+func oneLine(s string) string { return text(s).text }

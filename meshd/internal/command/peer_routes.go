@@ -13,9 +13,9 @@ import (
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 )
 
-// prefixesFor returns the prefixes that an attached peer must route to this gateway: those that the local daemon routes
-// or knows of, and attached, which are the prefixes of this gateway's attached peers. behind reports whether a prefix
-// lies behind the peer itself; such a prefix is left out.
+// prefixesFor returns the prefixes that an attached peer must route to this gateway. These are the prefixes that the
+// local daemon routes or knows of, and the prefixes in attached, which belong to this gateway's attached peers.
+// behind reports whether a prefix lies behind the peer itself. Such a prefix is left out.
 func prefixesFor(ctx context.Context, p *paths, attached []netip.Prefix, behind func(netip.Prefix) bool) ([]netip.Prefix, error) {
 	routes, err := ctl.GetRoutes.Do(ctx, p.client(), ctl.None{})
 	if errors.Is(err, ctl.ErrNotRunning) {

@@ -18,6 +18,13 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
+// An organisation can be managed as a file: meshd export prints its desired state, meshd plan shows what an edited file
+// would change, and meshd apply makes these changes. The issuer computes the plan, and the commands describe it.
+//
+// Several administrators may edit copies of the file. Each file therefore records its base, the version from which it
+// was exported. A file is stale, and is refused, if it would undo a change that was applied after its base. Changes from
+// the same working copy (--as) do not count, so one administrator can edit and apply a file repeatedly.
+
 // errDiffers sets the exit code of meshd plan. A difference is a normal result, so there is no text for an error line.
 var errDiffers = cli.Faults(errors.New(""))
 
@@ -43,6 +50,7 @@ names in the rules and the test lines, and lists the connections that change.`,
 		fmt.Fprintf(t.cmd.ErrOrStderr(), "the organisation differs from %s%s\n", inputName(args[0]), when(len(p.Changes) > 0, "; meshd apply makes these changes"))
 		return errDiffers
 	}))
+	// With --from, the command bypasses onIssuer, which needs a running daemon.
 	onDaemon := cmd.RunE
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if cmd.Flags().Changed("from") {
@@ -114,8 +122,8 @@ type organisationPlan struct {
 	Connections []overlay.ConnectionChange `json:"connections,omitempty"`
 	Warnings    []string                   `json:"warnings,omitempty"`
 	Drift       []string                   `json:"drift,omitempty"`   // differences from the file that apply cannot remove
-	Outside     []string                   `json:"outside,omitempty"` // what no file sets
-	Missing     []string                   `json:"missing,omitempty"` // the changes since its base that the file lacks
+	Outside     []string                   `json:"outside,omitempty"` // settings that the file cannot declare, such as phones
+	Missing     []string                   `json:"missing,omitempty"` // the changes since the file's base that the file would undo
 	Digest      string                     `json:"digest"`
 
 	// Only apply sets these fields.
@@ -160,8 +168,7 @@ func makePlan(t *target, name string, flags planFlags) (*organisationPlan, error
 	return p, nil
 }
 
-// checkBase refuses a stale file. A file is stale if it lacks changes that were applied after its base, the version
-// from which the file was exported.
+// checkBase refuses a stale file.
 func (p *organisationPlan) checkBase() error {
 	if len(p.Missing) == 0 {
 		return nil

@@ -10,6 +10,9 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
+// The describe methods turn the issuer's plan for an organisation file (p.planned) into the lines that meshd plan and
+// meshd apply print. Changes are what apply does, Warnings are its risks, and Drift is what apply cannot correct.
+
 // addChange appends a line to p.Changes. A line begins with + for an addition, - for a removal, or ~ for a modification.
 func (p *organisationPlan) addChange(format string, args ...any) {
 	p.Changes = append(p.Changes, fmt.Sprintf(format, args...))
@@ -18,17 +21,21 @@ func (p *organisationPlan) addChange(format string, args ...any) {
 // describeDocument lists the changes of the default verdict, the imports, the ACL and the signers.
 func (p *organisationPlan) describeDocument() {
 	current, next := p.planned.Before, p.request.Document
+	// The organisation's first document always states its default verdict.
 	if p.planned.First || current.DefaultDeny != next.DefaultDeny {
 		p.addChange("~ default: %s", orgfile.Verdict(next.DefaultDeny))
 	}
 	p.Changes = append(p.Changes, policyDiff(orgfile.FormatImports(current.Imports), orgfile.FormatImports(next.Imports))...)
 	p.Changes = append(p.Changes, policyDiff(current.ACL, next.ACL)...)
+	// Signs says that the issuer signs a new version. That counts as a change even if the rules stay the same.
 	if p.planned.Signs && len(p.Changes) == 0 {
 		p.addChange("~ sign the same rules again, because %s", printable(p.planned.Reason))
 	}
+	// The present policy was set with --confirm-within, and awaits its rollback.
 	if p.policy.Unconfirmed {
 		p.addChange("- cancel the pending rollback; with --%s, only its time changes", confirmFlag)
 	}
+	// With --confirm-within, new signers take effect only after the confirmation.
 	later := when(p.request.ConfirmWithin > 0, ", after meshd policy confirm")
 	for _, s := range p.planned.Added {
 		p.addChange("+ signer %s with key %s%s", s.Gateway, s.Key, later)
@@ -59,7 +66,7 @@ func (p *organisationPlan) describeMembership() {
 		p.addChange("+ grant to %s: %s", g.Name, grantText(g.Prefixes, g.Roles()))
 	}
 	for _, t := range p.planned.Tickets {
-		if t.Uses != 0 {
+		if t.Uses != 0 { // a reusable ticket
 			p.addChange("+ ticket for pool %s of site %s%s", t.Gateway, t.Site, when(t.Pooled, ": "+joinPrefixes(t.Prefixes)))
 		} else {
 			roles := overlay.Roles{Relay: t.Relay, Exit: t.Exit, Domains: t.Domains}
@@ -89,11 +96,12 @@ func (p *organisationPlan) describeRisks(t *target) {
 
 // describeDrift lists the differences from the file that apply cannot remove, and that need the operator's action.
 func (p *organisationPlan) describeDrift() {
-	for _, name := range p.planned.Unlisted {
+	for _, name := range p.planned.Unlisted { // the issuers that the file does not list
 		if !p.removes(name) {
 			p.Drift = append(p.Drift, fmt.Sprintf("! %s is an issuer: list it in issuers, or run meshd remove %[1]s", name))
 		}
 	}
+	// A plan that signs a new document sends that document to these gateways anyway.
 	if running := runningWithout(p.policy); len(running) > 0 && !p.planned.Signs {
 		p.Drift = append(p.Drift, "! these running gateways have not accepted the document: "+abbreviate(running))
 	}
@@ -109,8 +117,9 @@ func (p *organisationPlan) removes(gateway string) bool {
 
 func printPlan(w io.Writer, p *organisationPlan, _ bool) {
 	printEffects(w, p.Changes)
-	printConnections(w, p.Connections, true)
-	printConnections(w, p.Connections, false)
+	const allowed, denied = true, false
+	printConnections(w, p.Connections, allowed)
+	printConnections(w, p.Connections, denied)
 	printList(w, "no file sets these:", p.Outside)
 	for _, warning := range p.Warnings {
 		fmt.Fprintln(w, "warning:", printable(warning))

@@ -35,14 +35,14 @@ func readPlanet(cmd *cobra.Command, file string) (*planet.Planet, error) {
 		return nil, err
 	}
 	p, warnings, err := planet.ParseWithWarnings(inputName(file), text)
-	if err != nil && !bytes.HasPrefix(bytes.TrimSpace(text), []byte("{")) {
+	if err != nil && !bytes.HasPrefix(bytes.TrimSpace(text), []byte("{")) { // not JSON, so it may be a table of measurements
 		return nil, cli.Hint(err, "to convert measured latencies: meshd planet import "+textfmt.ShellWord(file)+" --output planet.json")
 	}
 	printWarningBlock(cmd.ErrOrStderr(), warnings, false)
 	return p, err
 }
 
-// readPlanetAt is readPlanet for a command with the flag --at.
+// readPlanetAt is readPlanet for a command with the flag --at. It also checks that at lies within the planet's timeline.
 func readPlanetAt(cmd *cobra.Command, file string, at time.Duration) (*planet.Planet, error) {
 	p, err := readPlanet(cmd, file)
 	switch {
@@ -106,6 +106,8 @@ func newPlanetShow() *cobra.Command {
 	return withJSON(cmd)
 }
 
+// summarisePlanet returns the round-trip times of each site at one moment. A site reaches another site unless one of the
+// two directions loses every packet (Loss is 1).
 func summarisePlanet(p *planet.Planet, at time.Duration) planetSummary {
 	summary := planetSummary{Version: ctl.Version, Note: p.Note, Duration: p.Duration, Links: len(p.Changes)}
 	links := p.At(at)

@@ -61,6 +61,8 @@ organisation. The first matching rule decides; if none matches, the connection i
 	return cmd
 }
 
+// confirmFlag guards against an ACL that locks its author out. The issuer returns to the previous ACL unless the user
+// runs meshd policy confirm in time.
 const confirmFlag = "confirm-within"
 
 func newPolicyConfirm() *cobra.Command {
@@ -137,7 +139,7 @@ func replacePolicy(t *target, next ctl.Text, confirmWithin time.Duration) (chang
 	}
 	printWarningBlock(t.cmd.ErrOrStderr(), append(warnings, unenforcedWarnings(current)...), false)
 	// Unchanged rules are signed again too. The new signature overrides a version from an issuer behind a network partition.
-	same := current.By != "" && current.Text == plaintext.Typed(next.Text)
+	same := current.By != "" && current.Text == plaintext.Typed(next.Text) // Typed undoes typographic quotes and spaces
 	return change{
 		effects: append(policyDiff(current.Text, next.Text),
 			fmt.Sprintf("This replaces the policy of all sites of %s. Established connections that it denies stop.", current.Organisation),
@@ -156,6 +158,7 @@ func replacePolicy(t *target, next ctl.Text, confirmWithin time.Duration) (chang
 	}, nil
 }
 
+// effectOfNoRules says which connections an ACL without rules allows. The default verdict then decides.
 func (t *target) effectOfNoRules(p overlay.Policy) string {
 	if p.DefaultDeny {
 		return "It has no rules: connections from this organisation will be allowed, and its default denies all others."
@@ -172,6 +175,7 @@ func policyDiff(before, after string) (diff []string) {
 	}
 	old := lines(before)
 	var added []string
+	// Walk through both texts in order. When a new line is found in the rest of old, the old lines before it were removed.
 	for _, line := range lines(after) {
 		i := slices.Index(old, line)
 		if i < 0 {
@@ -238,21 +242,24 @@ func printPolicy(out, notes io.Writer, p overlay.Policy) {
 	if len(p.Signers) > 0 {
 		fmt.Fprintf(notes, "the default for other organisations is %s; the signers are %s\n", orgfile.Verdict(p.DefaultDeny), strings.Join(p.Signers, ", "))
 	}
+	// The document lists each signer with a key. A signer cannot sign if no known issuer has that key.
 	unused := slices.DeleteFunc(slices.Clone(p.Signers), func(name string) bool { return slices.Contains(p.SigningIssuers, name) })
 	if len(unused) > 0 {
 		fmt.Fprintln(notes, "no known issuer has the listed key of:", strings.Join(unused, ", "))
 	}
+	// Site names are not unique across organisations. The policy binds each name in an allow rule to one organisation.
 	for _, site := range slices.Sorted(maps.Keys(p.Sites)) {
 		if organisation := p.Sites[site]; organisation != p.Organisation {
 			fmt.Fprintf(notes, "allow rules for site:%s match only that site of %s\n", printable(site), printable(organisation))
 		}
 	}
+	// Only the issuer that has signed the policy knows the time of the rollback.
 	if !p.RollbackAt.IsZero() {
 		fmt.Fprintf(notes, "the policy is rolled back at %s, unless you run here: meshd policy confirm\n", p.RollbackAt.Local().Format(cli.TimeLayout))
 	} else if p.Unconfirmed {
 		fmt.Fprintf(notes, "it is not confirmed, and is rolled back unless you run on %s: meshd policy confirm\n", p.By)
 	}
-	if len(p.Behind) > 0 {
+	if len(p.Behind) > 0 { // the gateways that do not enforce this version yet
 		fmt.Fprintln(notes, "not yet at:", strings.Join(p.Behind, ", "))
 	}
 	printWarningBlock(notes, unenforcedWarnings(p), false)

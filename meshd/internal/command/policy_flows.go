@@ -15,9 +15,14 @@ import (
 // maxFlows bounds the verdicts that one meshd policy test asks for.
 const maxFlows = 4096
 
-// flowsBetween returns sample flows from src to dst, each of which is an address, a gateway or a site. Together the flows
-// match every rule of the policy that applies between src and dst. A verdict can change only at the boundary of a route
-// or of a rule's prefix, so the flows use the addresses at these boundaries, and the overlay addresses of the gateways.
+// flowsBetween returns sample flows from src to dst, each of which is an address, a gateway or a site.
+//
+// meshd policy test cannot try every address of a site, and need not. A verdict can change only at a boundary, which is
+// the first address of a route or of a rule's prefix, or the first address after that prefix. For example, a site with
+// 10.1.0.0/16 and a rule for 10.1.5.0/24 is tested with 10.1.0.1, 10.1.5.0 and 10.1.6.0.
+//
+// The flows use these addresses, and the overlay addresses, which are the gateways' own addresses in the mesh.
+// Together the flows match every rule of the policy that applies between src and dst.
 func flowsBetween(s ctl.Status, policy, src, dst string) (flows []overlay.Flow, _ error) {
 	var routes []netip.Prefix
 	for _, r := range s.Routes {
@@ -88,7 +93,8 @@ func hostAddresses(s ctl.Status, boundaries []netip.Addr, word string) (hosts, o
 			overlays = append(overlays, g.Overlay)
 		}
 	}
-	// For a site of leaves, the status has the overlay address of one leaf, followed by that leaf's pool address.
+	// Leaves are not listed as gateways. For a site of leaves, Example has the overlay address of one leaf, followed by
+	// that leaf's pool address.
 	for _, l := range s.LeafSites {
 		if l.Site == site && overlays == nil {
 			overlays = l.Example[:1]

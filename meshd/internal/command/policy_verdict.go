@@ -64,7 +64,8 @@ for either verdict; with --exit-code it is 3 if the connection is denied.`,
 }
 
 // testFlow asks the daemon for the verdict on each sample flow, and keeps one flow for each distinct verdict.
-// args are SRC, DST, PROTO and an optional PORT. file is the value of --file.
+// Two addresses give one flow. A site gives several flows, because different rules may apply to parts of the site.
+// args are SRC, DST, PROTO and an optional PORT. file is the value of --file. The result none accompanies an error.
 func testFlow(cmd *cobra.Command, client *ctl.Client, args []string, file string) (none testedFlows, _ error) {
 	ctx := cmd.Context()
 	portText := "0"
@@ -111,8 +112,8 @@ func testFlow(cmd *cobra.Command, client *ctl.Client, args []string, file string
 	return result, nil
 }
 
-// inMesh translates the LAN address of a mapped host to its address in the mesh, which the ACL sees, and prints a note on w.
-// It returns any other word unchanged.
+// inMesh translates a LAN address to the address that the ACL sees, and prints a note on w. The two differ if the
+// gateway maps its LAN to another prefix in the mesh (1:1 NAT). inMesh returns any other word unchanged.
 func inMesh(w io.Writer, m overlay.PrefixMap, word string) string {
 	addr, err := netip.ParseAddr(word)
 	addr = m.ToMesh(addr)
@@ -136,6 +137,7 @@ func flowsToTest(cmd *cobra.Command, client *ctl.Client, draft *ctl.Text, src, d
 	if srcErr == nil && dstErr == nil {
 		return []overlay.Flow{{From: from, To: to}}, nil
 	}
+	// The sample addresses of a site depend on the prefixes in the rules.
 	if draft == nil {
 		current, err := ctl.Policy.Do(cmd.Context(), client, ctl.None{})
 		if err != nil {

@@ -75,7 +75,7 @@ func (r *recording) run(cmd *cobra.Command) error {
 	if r.file != stdio {
 		fmt.Fprintf(cmd.OutOrStdout(), "%s: %d sites over %v, %d links and changes\n", r.file, len(p.Sites), p.Duration, len(p.Changes))
 	}
-	if errors.Is(err, cmd.Context().Err()) {
+	if errors.Is(err, cmd.Context().Err()) { // no error, or the interrupt
 		return nil
 	}
 	return err
@@ -86,8 +86,9 @@ func (r *recording) obtain(cmd *cobra.Command) (*planet.Planet, error) {
 	if r.from != "" {
 		return readPlanet(cmd, r.from)
 	}
-	// The gateways report once per survey. An interrupt takes effect only after the first report, because there would be
-	// nothing to write before that.
+	// A recording is a series of surveys, each of which lasts up to planet.Window. The gateways report once per survey.
+	// An interrupt takes effect only after the first report, because there would be nothing to write before that.
+	// ctx is therefore detached from the command's context, and stop cancels it.
 	ctx, stop := context.WithCancel(context.WithoutCancel(cmd.Context()))
 	defer stop()
 	var reported atomic.Bool
@@ -101,6 +102,8 @@ func (r *recording) obtain(cmd *cobra.Command) (*planet.Planet, error) {
 	defer unregister()
 	var lastAbsent map[string]string // the gateways that did not measure in the previous survey, with the reasons
 	saved := -recordSaveInterval     // the first report is saved at once, so that an unwritable file does not fail after a day
+	// Progress names the gateways that have stopped measuring, ends an interrupted recording, and saves at intervals.
+	// done is the time recorded so far.
 	r.Progress = func(done time.Duration, absent map[string]string, soFar func() *planet.Planet) error {
 		for _, gateway := range slices.Sorted(maps.Keys(absent)) {
 			if lastAbsent[gateway] != absent[gateway] {

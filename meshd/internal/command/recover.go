@@ -31,8 +31,11 @@ It prints the next recovery secret. Run it on one gateway only.`,
 	return changing(new(paths), cmd, func(t *target, _ []string) (change, error) { return checkRecover(t, req) })
 }
 
-// checkRecover prepares meshd recover and meshd rotate authority. It reads the recovery secret, and calls ctl.Recover
-// without a plan, which only returns a preview. The change repeats the call with that plan and with the next secret.
+// checkRecover prepares meshd recover and meshd rotate authority. Both replace the root CA key. The recovery secret,
+// which meshd init has printed, authorises that. A secret works once, so each recovery also creates the next secret.
+//
+// ctl.Recover is called twice. The first call has no Plan, and is a dry run that returns the affected members and a Plan.
+// After the user has confirmed, the second call passes that Plan and the next secret.
 func checkRecover(t *target, req ctl.RecoverRequest) (_ change, err error) {
 	if t.MultiParty() {
 		return change{}, cli.Hint(errors.New("a multi-party root CA has no recovery secret, and its keys cannot be replaced"),
@@ -74,8 +77,8 @@ func checkRecover(t *target, req ctl.RecoverRequest) (_ change, err error) {
 	}, nil
 }
 
-// otherGateways replaces each site among names by its gateways. It leaves this gateway out of its site, so that this
-// gateway stays a member.
+// otherGateways expands the names of --without: it replaces each site by its gateways. It leaves this gateway out of its
+// site, so that this gateway stays a member.
 func (t *target) otherGateways(names []string) (out []string) {
 	others := meshResolver(t.Status)
 	others.known = others.known[1:] // the first entry is this gateway
@@ -91,6 +94,7 @@ func (t *target) otherGateways(names []string) (out []string) {
 
 func recoveryEffects(t *target, req ctl.RecoverRequest, plan overlay.Recovery) []string {
 	after := issuerNames(plan.Members)
+	// demoted are the present issuers that stay members but lose that role.
 	demoted := slices.DeleteFunc(t.otherIssuers(), func(name string) bool { return slices.Contains(after, name) || slices.Contains(req.Without, name) })
 	return []string{
 		"\nThese stay members. It cannot be undone.",
@@ -107,6 +111,8 @@ func recoveryEffects(t *target, req ctl.RecoverRequest, plan overlay.Recovery) [
 
 func recoveryReport(req ctl.RecoverRequest, done overlay.Recovery) string {
 	issuers := issuerNames(done.Members)
+	// Behind are the members that have not switched to the new root CA. The report suggests another issuer if this
+	// gateway is the only issuer, or if an issuer is among those members.
 	isBehind := func(name string) bool { return slices.Contains(done.Behind, name) }
 	needsIssuer := len(issuers) == 1 || slices.ContainsFunc(issuers, isBehind)
 	lines := []string{

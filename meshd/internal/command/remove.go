@@ -7,13 +7,11 @@ import (
 	"net/http"
 	"net/netip"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
-	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 	"github.com/planetmesh/planetmesh/overlay"
 )
@@ -78,6 +76,7 @@ func checkRemove(t *target, name string, stolen bool) (change, error) {
 	}
 	effects = append(effects, issuerEffects...)
 	effects = append(effects, rulesThatStay(policy, removal)...)
+	// The preview also names the peers that this gateway reaches through a removed relay.
 	revoked := func(p overlay.PeerStatus) bool {
 		return slices.ContainsFunc(removal.Members, func(m overlay.Member) bool { return m.ID == p.ID })
 	}
@@ -86,6 +85,8 @@ func checkRemove(t *target, name string, stolen bool) (change, error) {
 		effects = append(effects, when(len(users) > 0, fmt.Sprintf("%s is the relay to %s, which then need another one.", relay.Gateway, abbreviate(gatewayNames(users)))))
 	}
 	report := name + " is removed"
+	// Cancelling a ticket revokes its leaves, so removal.Members does not list them. Without members or leaves, the
+	// removal only cancels tickets.
 	leaves := 0
 	for _, ticket := range removal.Tickets {
 		if ticket.Leaf {
@@ -113,9 +114,12 @@ func checkRemove(t *target, name string, stolen bool) (change, error) {
 	}, nil
 }
 
-// issuersToRevoke returns the names of those removed members whose issuing keys must be revoked too, and the preview.
-// An issuing key is revoked if it was stolen, or if the organisation has a document. For a stolen issuer, issuersToRevoke
-// returns an error if the revocation would not lock the attacker out.
+// issuersToRevoke returns the names of the removed members whose issuing keys must be revoked too, and the preview.
+// Revoking an issuer's certificate leaves its issuing key valid. That key is revoked if it was stolen, or if the
+// organisation has a document. Otherwise the preview only advises wiping the machine.
+//
+// For a stolen issuer, the revocation must lock the attacker out. issuersToRevoke returns an error if the attacker may
+// have the root CA key too, or if a remaining gateway runs a release that accepts a revoked issuing key.
 func (t *target) issuersToRevoke(policy overlay.Policy, members []overlay.Member, stolen bool) (names, effects []string, _ error) {
 	outdated := withoutMembers(policy.KeepRevokedKeys, members)
 	hasOutdated := len(outdated) > 0
@@ -138,7 +142,8 @@ func (t *target) issuersToRevoke(policy overlay.Policy, members []overlay.Member
 				when(hasOutdated, "WARNING: "+tooOld),
 				when(t.mayHaveRootKeyElsewhere(), "WARNING: "+m.Gateway+" may have the only copy of the root CA key, which only meshd recover revokes."))
 		default:
-			effects = append(effects, t.issuerKeyWarnings(m.Gateway, false)...)
+			const isSigner = false // without a document there are no signers
+			effects = append(effects, t.issuerKeyWarnings(m.Gateway, isSigner)...)
 		}
 	}
 	if slices.ContainsFunc(members, func(m overlay.Member) bool { return m.Issuer }) {
@@ -151,10 +156,8 @@ func (t *target) issuersToRevoke(policy overlay.Policy, members []overlay.Member
 	return names, effects, nil
 }
 
-// mayHaveRootKeyElsewhere reports whether this is the founder's organisation, and the root CA key is not on this gateway.
-func (t *target) mayHaveRootKeyElsewhere() bool { return t.Self.Organisation == "" && !t.hasRootKey() }
-
-// rulesThatStay names the allow rules for the sites and addresses of the members of a removal.
+// rulesThatStay names the allow rules for the sites and addresses of the removed members. A later member can get the
+// same site name or prefixes, so the operator should review these rules.
 func rulesThatStay(policy overlay.Policy, removal ctl.Listing) (lines []string) {
 	var sites []string
 	var prefixes []netip.Prefix
@@ -190,6 +193,7 @@ func ticketsThatEnd(all []overlay.TicketStatus, removal ctl.Listing) (warnings [
 }
 
 // isOpenAndReusable reports whether a ticket is for several gateways, and can still admit a gateway.
+// Used is set when the last use is spent. An orphaned ticket is one whose issuer was removed or replaced.
 func isOpenAndReusable(t overlay.TicketStatus) bool {
 	return t.Uses != 0 && !t.Orphaned && t.Used.IsZero() && time.Now().Before(t.Expiry)
 }
@@ -216,55 +220,11 @@ func (t *target) revocationOf(match func(overlay.PeerStatus) bool, report string
 		if len(left) > 0 {
 			return "", fmt.Errorf("not revoked: %s", abbreviate(gatewayNames(left)))
 		}
+		// PeerKnown is a peer that has not answered since this gateway started. If no peer matches, nothing needs enforcing.
 		down := filterPeers(s, func(p overlay.PeerStatus) bool {
 			return p.State == overlay.PeerUnreachable || p.State == overlay.PeerKnown
 		})
 		return report + when(len(down) > 0 && len(filterPeers(s, match)) > 0,
 			"\nthese gateways do not answer, and enforce it only when they reconnect: "+abbreviate(gatewayNames(down))), nil
 	})
-}
-
-// checkRemoveOrganisation prepares meshd remove --org, which needs the root CA key.
-// unseen allows the name of an organisation of which no gateway is known.
-func checkRemoveOrganisation(t *target, name string, unseen bool) (change, error) {
-	ctx := t.cmd.Context()
-	if err := cmp.Or(t.CheckMember(), t.CheckRootKey("meshd certificate request --remove --org "+textfmt.ShellWord(name))); err != nil {
-		return change{}, err
-	}
-	if isRevokedOrganisation(t.Status, name) {
-		return change{unchanged: "organisation " + name + " was removed already"}, nil
-	}
-	if name == cmp.Or(t.Self.Organisation, t.Mesh.Name) {
-		return change{}, cli.Hint(fmt.Errorf("%s is the organisation of this gateway", name), "meshd organisations lists the others")
-	}
-	// Writing the signing request checks the name, and changes nothing.
-	if _, err := ctl.Request.Do(ctx, t.client, overlay.PaperRequest{Organisation: overlay.Organisation{Name: name}, Remove: true}); err != nil {
-		return change{}, cli.Hint(err, "meshd organisations lists them")
-	}
-	theirs := func(p overlay.PeerStatus) bool { return p.Organisation == name }
-	gateways := strings.Join(gatewayNames(filterPeers(t.Status, theirs)), ", ")
-	report := name + " is removed"
-	if gateways == "" && !unseen {
-		return change{}, cli.Hint(fmt.Errorf("no gateway of an organisation %q is known; nothing was changed", name),
-			"meshd organisations lists them; if its gateways have never run or are long gone, add --unseen")
-	}
-	if gateways == "" {
-		gateways = "NONE is known"
-		report = "the name " + name + " is revoked; no known gateway was removed"
-	}
-	return change{
-		effects: []string{
-			fmt.Sprintf("Organisation %q will be revoked with its gateways: %s.", name, gateways),
-			"It cannot be undone. Its address ranges can be reused; its name cannot.",
-		},
-		act: func() error {
-			_, err := ctl.RemoveOrganisation.Do(ctx, t.client, ctl.Text{Text: name})
-			return err
-		},
-		verify: t.revocationOf(theirs, report),
-	}, nil
-}
-
-func isRevokedOrganisation(s ctl.Status, name string) bool {
-	return s.RootCA != nil && slices.Contains(s.RootCA.Revoked, name)
 }

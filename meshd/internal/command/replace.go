@@ -33,7 +33,9 @@ issuer's earlier unused tickets for that name. The old machine keeps forwarding 
 	return withJSON(cmd)
 }
 
-// replace is meshd replace. It prints a ticket with the name, site and grant of a gateway's newest machine.
+// replace is meshd replace. It prints a ticket with the name, site and grant of a gateway, and revokes nothing itself.
+// The machine that joins with the ticket takes the gateway's place when it first runs. Until then the gateway has two
+// machines, and a further ticket copies the grant of the newer machine.
 func replace(t *target, name string) error {
 	machines, err := t.members(name)
 	if err != nil {
@@ -72,7 +74,7 @@ func createSoleTicket(ctx context.Context, client *ctl.Client, req ctl.TicketReq
 	}
 	name := req.Gateway
 	for _, old := range earlier.Tickets {
-		if old.Gateway != name || !old.Used.IsZero() || time.Now().After(old.Expiry) {
+		if old.Gateway != name || !old.Used.IsZero() || time.Now().After(old.Expiry) { // for another gateway, used or expired
 			continue
 		}
 		note := fmt.Sprintf("The earlier ticket %.8s for %s is cancelled.", old.ID, name)
@@ -105,6 +107,8 @@ func replacementEffects(t *target, machines []overlay.Member, policy overlay.Pol
 	return effects
 }
 
+// issuerReplacementEffects returns the additional warnings for replacing an issuer. A ticket passes on neither the issuing
+// key nor the right to sign the document, and the old machine keeps both.
 func (t *target) issuerReplacementEffects(gateway string, policy overlay.Policy) []string {
 	effects := []string{
 		"The new gateway is not an issuer until: " + addIssuerCommand(t.Status),
@@ -116,7 +120,8 @@ func (t *target) issuerReplacementEffects(gateway string, policy overlay.Policy)
 	return append(effects, t.documentWarning(policy, documentFirst))
 }
 
-// issuerEffectsOfTicket returns the warnings of meshd replace for a ticket of meshd ticket that replaces an issuer.
+// issuerEffectsOfTicket is for meshd ticket, whose ticket also replaces a member if it has that member's name.
+// If that member is an issuer, issuerEffectsOfTicket returns the same warnings about the issuer as meshd replace.
 func issuerEffectsOfTicket(cmd *cobra.Command, p *paths, ticket ctl.Ticket) []string {
 	if _, replaces := replacedMember(ticket); !replaces {
 		return nil

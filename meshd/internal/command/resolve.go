@@ -19,8 +19,9 @@ func meshGateways(s ctl.Status) []overlay.PeerStatus {
 	return slices.Insert(filterPeers(s, func(p overlay.PeerStatus) bool { return p.State != overlay.PeerRevoked }), 0, self)
 }
 
-// resolver translates between the names of sites and gateways, so that a command takes either. If a name is both a site
-// and a gateway, it means the kind that the command needs. An unknown name is returned unchanged, and the daemon refuses it.
+// resolver translates between the names of sites and gateways, so that a command takes either. For example, meshd issuer
+// add lagos means the only gateway of the site lagos. If a name is both a site and a gateway, it means the kind that the
+// command needs. An unknown name is returned unchanged, and the daemon refuses it.
 type resolver struct {
 	known []overlay.PeerStatus
 	own   string // the organisation of this gateway
@@ -69,7 +70,8 @@ func (r resolver) gateway(name string) (string, error) {
 }
 
 // site returns the site of the gateway with that name or ID. For any other name, it returns the name.
-// A gateway of this organisation takes precedence. A name that only several other organisations use is an error.
+// A gateway of this organisation takes precedence. Without such a gateway, the name must be unique among the other
+// organisations, or site returns an error.
 func (r resolver) site(name string) (string, error) {
 	var own, others []string
 	for _, g := range r.known {

@@ -12,6 +12,11 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
+// A signed policy spreads from the issuer to the other gateways by gossip. Each gateway first accepts the policy, and
+// then installs its rules. It reports both steps in its record, the signed description of itself that it gossips.
+// A command succeeds only when all running gateways of the organisation have followed. A gateway that is down is no
+// error: the command names that gateway, which gets the policy when it reconnects.
+
 const (
 	// rolloutWait is how long a running gateway may take to show a change in its record.
 	rolloutWait = 15 * time.Second
@@ -61,6 +66,7 @@ func (t *target) awaitSignature() (down []string, _ error) {
 
 // withoutSignature returns the running gateways that lack the policy, its signer list or its latest signature.
 func withoutSignature(s ctl.Status, p overlay.Policy) []string {
+	// Behind are the gateways that do not enforce this version yet. Those that are installing it have the signature already.
 	names := slices.DeleteFunc(answering(s, p.Behind), func(name string) bool { return slices.Contains(p.Installing, name) })
 	names = append(names, runningWithout(p)...)
 	slices.Sort(names)
@@ -70,13 +76,14 @@ func withoutSignature(s ctl.Status, p overlay.Policy) []string {
 // stillInstalling returns the running gateways that have the policy and do not enforce it yet.
 func stillInstalling(s ctl.Status, p overlay.Policy) []string {
 	names := answering(s, p.Installing)
-	if p.Pending {
+	if p.Pending { // this gateway is still installing the rules too
 		names = append(names, s.Self.Gateway)
 	}
 	return names
 }
 
-// answering returns those of names that are gateways of this organisation and answer probes.
+// answering returns the gateways in names that belong to this organisation and are up, or answer probes although their
+// tunnel is blocked.
 func answering(s ctl.Status, names []string) []string {
 	return gatewayNames(filterPeers(s, func(peer overlay.PeerStatus) bool {
 		answers := peer.State == overlay.PeerUp || peer.Blocked
@@ -84,7 +91,8 @@ func answering(s ctl.Status, names []string) []string {
 	}))
 }
 
-// awaitRollout polls the policy for up to rolloutWait, until pending returns no gateway. Its results are those of awaitPolicy.
+// awaitRollout polls the policy for up to rolloutWait, until pending returns no gateway. It returns the gateways that
+// lack the policy and are down. strictFix goes into the hint after a timeout.
 func (t *target) awaitRollout(strictFix string, pending func(ctl.Status, overlay.Policy) []string) (down []string, _ error) {
 	err := t.await(rolloutWait, func(s ctl.Status) error {
 		p, err := ctl.Policy.Do(t.cmd.Context(), t.client, ctl.None{})
@@ -100,6 +108,7 @@ func (t *target) awaitRollout(strictFix string, pending func(ctl.Status, overlay
 }
 
 // runningWithout returns the running gateways that lack a policy or its signer list.
+// Differing are all gateways with other rules or signers than this gateway, and Down is the part that does not answer.
 func runningWithout(p overlay.Policy) []string {
 	return slices.DeleteFunc(slices.Clone(p.Differing), func(name string) bool { return slices.Contains(p.Down, name) })
 }

@@ -4,14 +4,34 @@
 //   - querying (json.go) builds a command that gets one result and prints it as text or JSON.
 //   - changing (change.go) builds an irreversible command. A function such as checkLeave makes all checks and returns
 //     a change, which is then previewed, confirmed, carried out and verified.
-//   - target (change.go) is the running gateway, with its status at the start of the command.
-//   - paths (flags.go) holds the flags --config, --state and --run.
+//   - target (target.go) is the running gateway, with its status at the start of the command.
+//   - paths (paths.go) holds the flags --config, --state and --run.
 //   - explain (hints.go) adds a hint to an error. The hint tells the user what to do next.
-//   - when (change.go) returns a text if a condition holds, and "" otherwise.
+//   - when (output.go) returns a text if a condition holds, and "" otherwise.
+//   - abbreviate (output.go) joins names for a message, and printable replaces control characters in text from other machines.
+//   - text and styled (table.go) return a cell of a table. A column whose title begins with ">" is aligned to the right.
 //
-// Some terms recur. The authority is the root CA. An issuer is a gateway with the key of an intermediate CA. A ticket is
-// a join token. A grant is the prefixes and roles in a gateway's certificate. The document of an organisation holds its
-// ACL, default verdict, imports and signers; a signer is an issuer that may sign the document. The founder's
+// These terms recur:
+//
+//	authority        the root CA; a multi-party root CA has several offline keys, of which a majority must sign
+//	organisation     a part of the mesh with its own address ranges, issuers and ACL
+//	founder          the gateway that ran meshd init; its organisation has the name "" unless the root CA is multi-party
+//	member           a gateway with a valid certificate; Self.Excluded is set once this gateway was removed or replaced
+//	issuer           a gateway with an issuing key, the key of an intermediate CA; it admits, renews and revokes members
+//	grant            the prefixes and roles (relay, exit, DNS domains) in a gateway's certificate
+//	ticket           a join token; its field Uses is zero if it is for one gateway, and otherwise the ticket is reusable
+//	pool             a prefix from which a reusable ticket grants one address to each gateway
+//	ephemeral        said of a gateway that is a member only while it runs
+//	leaf             an ephemeral member without a TUN interface, which connects to other members on demand
+//	policy           the signed ACL of an organisation
+//	document         an organisation's signed ACL, default verdict, imports (routes and domains accepted from others) and signers
+//	signer           an issuer that may sign the document; an organisation without a document has no signers
+//	strict gateway   a gateway that denies other organisations by default, and may refuse an ACL from a new issuer
+//	attachment       a router, phone or laptop that connects to one gateway by OpenVPN or plain WireGuard
+//	route set        named routes that are added to the running gateway, beside those in its configuration
+//	finding          the result of a health check; it is a warning, or with Note set only a remark
+//	planet           a description of the links between sites over time (delay, loss, rate), for WAN emulation
+//
 // organisation is the one that created the mesh. Unless the root CA has several keys, its name in a status is empty.
 package command
 

@@ -20,9 +20,9 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// gcPercent replaces the default GOGC. Most of the heap is buffer space for the largest packets. That space is never
-// touched, and so takes no physical memory. The default would allow the same amount of garbage, which does take memory.
-// Forwarding packets allocates nothing, so the low value does not slow it down.
+// gcPercent replaces the default GOGC of 100, to save memory. Most of the heap is buffer space for the largest packets.
+// That space is never touched, and so takes no physical memory. The default would let garbage grow to the size of that
+// heap, and garbage does take memory. Forwarding allocates nothing, so the low value does not slow it down.
 const gcPercent = 15
 
 // The daemon uses startGCPercent for its first startTime. While the heap grows from nothing, gcPercent would cause nine
@@ -59,7 +59,8 @@ an ordinary user without --state and without a configuration.`,
 		Example: "  meshd run --proxy 1080 &\n  curl --proxy socks5h://127.0.0.1:1080 http://zurich/",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			// This comes first, because systemd must not keep the interface of a gateway that fails to start.
+			// On a restart, systemd holds the interface of the previous process for this process. Connect takes that
+			// interface over. It comes first, because systemd must not keep the interface of a gateway that fails to start.
 			service := systemd.Connect()
 			defer service.Close()
 			c, err := flags.load(p)
@@ -71,7 +72,7 @@ an ordinary user without --state and without a configuration.`,
 				lowerGCPercent := time.AfterFunc(startTime, func() { debug.SetGCPercent(gcPercent) })
 				defer lowerGCPercent.Stop()
 			}
-			p.dir = c.State
+			p.dir = c.State // for the hints; flags.load has only set it in a copy of p
 			if err := joinFromEnvironment(cmd, &p, c); err != nil {
 				return err
 			}
@@ -139,7 +140,7 @@ func (f runFlags) load(p paths) (*conf.Config, error) {
 	if err != nil {
 		return nil, err
 	}
-	// A leaf has no TUN interface, so its default device is netstack.
+	// A leaf has no TUN interface, so its default device is netstack, the userspace network stack.
 	if c.File == "" && f.device == "" {
 		if member, _ := overlay.Existing(overlay.OpenDir(c.State)); member.Leaf {
 			c.Device = overlay.DeviceNetstack
@@ -154,7 +155,7 @@ func (f runFlags) applyDevice(c *conf.Config) (err error) {
 	case device == "" || device == c.Device: // the configured device stays
 	case device != overlay.DeviceTUN && device != overlay.DeviceNetstack && device != overlay.DeviceNone:
 		return cli.Usage(fmt.Errorf("--device %q; want tun, netstack or none", f.device))
-	case len(c.OpenVPN)+len(c.WireGuard) > 0 || !c.Proxies.IsZero():
+	case len(c.OpenVPN)+len(c.WireGuard) > 0 || !c.Proxies.IsZero(): // these keys were validated for the configured device
 		return cli.Usage(fmt.Errorf("--device %s: %s has keys that need device: %s", device, c.File, c.Device))
 	default:
 		c.Device = device

@@ -8,7 +8,6 @@ import (
 	"io"
 	"net/netip"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -113,6 +112,7 @@ func printStatus(w io.Writer, s ctl.Status, before *ctl.Status, colour bool) {
 	if len(s.Peers) > 0 {
 		fmt.Fprintln(w)
 		t := peerTable(s, before)
+		// On a narrow terminal, the site is left out if the names of the gateways show it anyway.
 		if t.folds(w) && namesContainSites(s.Peers) {
 			t.dropColumn(0) // the column SITE
 		}
@@ -127,16 +127,6 @@ func printStatus(w io.Writer, s ctl.Status, before *ctl.Status, colour bool) {
 	if next := nextStep(s); next != "" {
 		fmt.Fprintf(w, "\n%s %s\n", textfmt.Paint(colour, bold, "next:"), wrapped(w, "next: ", next))
 	}
-}
-
-// namesContainSites reports whether the name of every gateway begins with "gw-" and the name of its site.
-func namesContainSites(list []overlay.PeerStatus) bool {
-	for _, p := range list {
-		if !strings.HasPrefix(p.Gateway, "gw-"+p.Site) {
-			return false
-		}
-	}
-	return true
 }
 
 // printSelf prints the labelled lines about this gateway. It leaves out a line without a value.
@@ -169,6 +159,7 @@ func printSelf(w io.Writer, s ctl.Status, colour bool) {
 	for _, m := range self.Map {
 		field("maps", fmt.Sprintf("%v as %v", m.LAN, m.Mesh))
 	}
+	// Services are what the gateway offers or uses beside routing: an exit, source NAT and DNS domains.
 	for _, service := range services.Of(s.Status) {
 		field(serviceLabels[service.Kind], serviceLine(service))
 	}
@@ -231,19 +222,6 @@ func meteredLine(s overlay.Status) string {
 	return line
 }
 
-// countPeers says how many other gateways have a working tunnel, and how many should.
-func countPeers(s ctl.Status) (up, members int) {
-	for _, peer := range s.Peers {
-		if peer.State == overlay.PeerUp {
-			up++
-		}
-		if peer.State != overlay.PeerRevoked {
-			members++
-		}
-	}
-	return up, members
-}
-
 // natWords describes each kind of NAT to the user.
 var natWords = map[overlay.NATKind]string{
 	overlay.NATUnknown:   "yes; the type is not known yet",
@@ -296,7 +274,8 @@ func ownEndpoints(self overlay.SelfStatus) string {
 	return fmt.Sprintf("%s (local UDP port %d)", list, self.Port)
 }
 
-// portMapping says whether the router forwards the port.
+// portMapping says whether the NAT router forwards a public port to this gateway, as the gateway has requested.
+// m.External is that public address and port, and m.Why says why the mapping is missing or was not renewed.
 func portMapping(now time.Time, m overlay.PortMappingStatus) string {
 	switch {
 	case strings.HasPrefix(m.Why, "not needed"):
@@ -333,128 +312,8 @@ func remaining(now, t time.Time) string {
 	return age(t, now) + " left"
 }
 
-// peerTable returns a table with a row for every other gateway. MTU and SOFTWARE are filled in only if the peer's MTU is
-// smaller or its software differs, and LOSS only if some peer has loss. The table drops the columns that stay empty.
-func peerTable(s ctl.Status, before *ctl.Status) *table {
-	t := &table{fitWidth: true}
-	rx, tx := ">RX", ">TX"
-	if before != nil {
-		rx, tx = ">RX/s", ">TX/s"
-	}
-	t.head("SITE", "GATEWAY", "STATE", ">AGE", ">RTT", ">LOSS", ">MTU", rx, tx, "PATH", "SOFTWARE")
-	losses := slices.ContainsFunc(s.Peers, func(p overlay.PeerStatus) bool { return p.State == overlay.PeerUp && p.Loss > 0 })
-	for _, p := range s.Peers {
-		rtt, loss, mtu := text(""), text(""), text("")
-		if p.MTU > 0 && p.MTU < s.Self.MTU {
-			mtu = text(strconv.Itoa(p.MTU))
-		}
-		if p.State == overlay.PeerUp {
-			rtt = text(milliseconds(p.RTT) + "ms")
-		}
-		if p.State == overlay.PeerUp && losses {
-			loss = lossCell(p.Loss)
-		}
-		received, sent := peerTraffic(p, s, before)
-		t.add(text(p.Site), text(p.Gateway), stateCell(p), text(age(s.Time, p.Since)), rtt, loss, mtu,
-			text(compactSize(received)), text(compactSize(sent)), text(pathOf(p)), text(when(p.Software != software(), p.Software)))
-	}
-	return t
-}
-
-// compactSize removes the space between a size and its unit, for tables.
-func compactSize(size string) string { return strings.ReplaceAll(size, " ", "") }
-
-func stateCell(p overlay.PeerStatus) cell {
-	switch {
-	case p.Blocked:
-		return styled("blocked", bad)
-	case p.OneWay:
-		return styled("one-way", bad)
-	}
-	switch p.State {
-	case overlay.PeerUp:
-		return styled(string(p.State), good)
-	case overlay.PeerKnown:
-		return styled("not connected", poor)
-	case overlay.PeerLeft:
-		return styled(string(p.State), poor)
-	default:
-		return styled(string(p.State), bad)
-	}
-}
-
-// printPathReasons names the peers whose paths were pinned, or were chosen for loss or latency.
-// A blocked path is left out, because the status has a warning for it.
-func printPathReasons(w io.Writer, peers []overlay.PeerStatus) {
-	for _, reason := range []struct {
-		is   overlay.PathReason
-		text string
-	}{
-		{overlay.PathPinned, "pinned by the configuration"},
-		{overlay.PathLoss, "chosen for less packet loss"},
-		{overlay.PathLatency, "chosen for lower latency"},
-	} {
-		var names []string
-		for _, p := range peers {
-			if p.PathReason == reason.is {
-				names = append(names, p.Gateway)
-			}
-		}
-		if len(names) > 0 {
-			fmt.Fprintf(w, "path %s\n", wrapped(w, "path ", printable(reason.text+": "+strings.Join(names, ", "))))
-		}
-	}
-}
-
-func pathOf(p overlay.PeerStatus) string {
-	switch {
-	case p.Relay != "":
-		return "through " + p.Relay
-	case !p.Path.IsValid():
-		return ""
-	case p.Relayed:
-		return p.Path.String() + " relayed"
-	case p.TLS:
-		return p.Path.String() + " over TLS"
-	default:
-		return p.Path.String()
-	}
-}
-
-func lossCell(loss float64) cell {
-	shown := strconv.FormatFloat(100*loss, 'f', 0, 64) + "%"
-	switch {
-	case loss >= 0.1:
-		return styled(shown, bad)
-	case loss > 0:
-		return styled(shown, poor)
-	}
-	return text(shown)
-}
-
-// peerTraffic returns the byte counts of p since its start, or its rates since before.
-func peerTraffic(p overlay.PeerStatus, s ctl.Status, before *ctl.Status) (received, sent string) {
-	if before == nil {
-		return size(p.RxBytes), size(p.TxBytes)
-	}
-	i := slices.IndexFunc(before.Peers, func(old overlay.PeerStatus) bool { return old.ID == p.ID })
-	seconds := s.Time.Sub(before.Time).Seconds()
-	if i < 0 || seconds <= 0 {
-		return "", ""
-	}
-	old := before.Peers[i]
-	return rate(old.RxBytes, p.RxBytes, seconds), rate(old.TxBytes, p.TxBytes, seconds)
-}
-
-// rate formats the growth of a byte counter per second.
-func rate(before, now uint64, seconds float64) string {
-	if now < before { // the counters were reset
-		before = 0
-	}
-	return size(uint64(float64(now-before) / seconds))
-}
-
 // nextStep says what to do if this gateway is not a member any more, or if peers are missing. It returns "" otherwise.
+// A missing peer is a member that should always be up, and does not answer.
 func nextStep(s ctl.Status) string {
 	cause, isolated := doctor.Isolation(s)
 	up, _ := countPeers(s)
@@ -466,7 +325,7 @@ func nextStep(s ctl.Status) string {
 		return ""
 	case !slices.ContainsFunc(doctor.Missing(s), isUnpinned): // every missing peer has a pinned path
 		return "change or remove the rule under \"paths:\" in the configuration and run meshd reload; if that does not help, check that meshd runs at that site"
-	case isolated:
+	case isolated: // no peer is up, and a warning names a cause at this site
 		return cause.Fix
 	case up > 0:
 		return "meshd matrix shows whether other gateways reach the missing one. If they do, UDP is blocked between it and this gateway; if none does, check that meshd runs at that site"
@@ -493,7 +352,7 @@ func postQuantum(peers []overlay.PeerStatus) string {
 		return "in every session"
 	case len(with) == 0:
 		return "not negotiated yet"
-	case len(with) < len(without):
+	case len(with) < len(without): // name the shorter of the two lists
 		return "only with " + strings.Join(with, ", ")
 	}
 	return "in every session but with " + strings.Join(without, ", ")

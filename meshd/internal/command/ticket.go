@@ -19,6 +19,11 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
+// newTicket is meshd ticket. The flags select one of three jobs:
+//   - --site makes a ticket for a gateway, or with --uses for many gateways.
+//   - --org makes a ticket for the first gateway of a new organisation. That flag also fills req.Site, and req.SitePrefix
+//     marks the request.
+//   - --gateway without either flag makes no ticket, and extends the grant of an existing member.
 func newTicket() *cobra.Command {
 	var (
 		p                   paths
@@ -52,6 +57,7 @@ stands for its only gateway.
   meshd ticket --org kyoto-u --site-prefix kyoto- --prefix 10.20.0.0/16`,
 		Args: cobra.NoArgs,
 		PreRun: func(cmd *cobra.Command, _ []string) {
+			// Only pooled and ephemeral members can do without prefixes of their own.
 			if !req.Pool.IsValid() && !req.Ephemeral && !req.Leaf {
 				require(cmd, "prefix")
 			}
@@ -74,6 +80,7 @@ stands for its only gateway.
 			if ifMissing {
 				return explain(ticketIfMissing(cmd, &p, req), &p)
 			}
+			// Seeds are the addresses of this issuer that go into the ticket, and that the new gateway contacts to join.
 			seeds, names, err := parseEndpoints(endpoints)
 			if err != nil {
 				return cli.Hint(err, "meshd ticket --help")

@@ -15,11 +15,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// applyFirstDocument is the command that gives an organisation a document with its present verdicts.
-const applyFirstDocument = "meshd export >organisation.yaml && meshd apply organisation.yaml"
-
-// printTicket prints only the secret on standard output, and its description on standard
-// error.
+// printTicket prints only the secret on standard output, so that a script can redirect it. The description of the ticket,
+// and the command to run on the new gateway, go to standard error.
 func printTicket(cmd *cobra.Command, t ctl.Ticket) error {
 	if err := printResult(cmd, t, func(w io.Writer, t ctl.Ticket, _ bool) { fmt.Fprintln(w, t.Text) }); err != nil {
 		return err
@@ -100,6 +97,7 @@ func usesText(uses int) string {
 
 // printTicketNotes says what the use of a ticket does that the operator may not expect.
 func printTicketNotes(w io.Writer, t ctl.Ticket) {
+	// t.Existing are the members that have the ticket's site or its gateway name already.
 	var site []string
 	for _, m := range t.Existing {
 		site = append(site, m.Gateway)
@@ -123,8 +121,9 @@ func printTicketNotes(w io.Writer, t ctl.Ticket) {
 	}
 }
 
-// holderOfAddress returns an existing member that already has a single address that the ticket grants, and that address.
-// It finds none for a ticket with a pool or a LAN, because the two gateways of a redundant pair share a LAN on purpose.
+// holderOfAddress looks for an address conflict: the ticket grants a single address that an existing member has too.
+// It returns that member and the address. It finds none for a ticket with a pool or a LAN, because the two gateways of
+// a redundant pair share a LAN on purpose.
 func holderOfAddress(t ctl.Ticket) (gateway string, address netip.Prefix, found bool) {
 	if t.Pooled || hasLAN(t) {
 		return "", netip.Prefix{}, false

@@ -106,9 +106,10 @@ func ticketID(cmd *cobra.Command, p *paths, arg string) (string, error) {
 	return ticketIDByName(listing.Tickets, arg)
 }
 
-// ticketIDByName returns the ID of the ticket for the gateway or site arg. If there is no such ticket, it returns arg,
-// which may be an ID.
+// ticketIDByName returns the ID of the ticket for the gateway or site arg. It prefers a ticket whose cancellation has an
+// effect, and several such tickets are an error. If no ticket has that name, it returns arg, which may be an ID.
 func ticketIDByName(tickets []overlay.TicketStatus, arg string) (string, error) {
+	// The resolver expands a site to the gateways in its tickets, unless a gateway has the name arg.
 	var holders resolver
 	for _, t := range tickets {
 		holders.known = append(holders.known, overlay.PeerStatus{Gateway: t.Gateway, Site: t.Site})
@@ -139,7 +140,8 @@ func ticketIDByName(tickets []overlay.TicketStatus, arg string) (string, error) 
 	return arg, nil
 }
 
-// maxTicketArgument is the length of the longest name; an ID is shorter.
+// maxTicketArgument is the length of the longest name of a gateway or a site. An ID is shorter, so a longer argument must
+// be a whole ticket.
 const maxTicketArgument = 63
 
 func printCancelled(w io.Writer, t overlay.TicketStatus) {
@@ -160,7 +162,7 @@ func ticketState(t overlay.TicketStatus, now time.Time) string {
 		state = "used " + at(t.Used)
 	} else if now.After(t.Expiry) {
 		state = "ended " + at(t.Expiry)
-	} else if t.Orphaned {
+	} else if t.Orphaned { // the ticket's issuer was removed or replaced
 		state = "ended with its issuer " + t.Issuer
 	}
 	if t.Uses != 0 {

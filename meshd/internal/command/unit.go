@@ -66,7 +66,8 @@ func (p *paths) startCommand() string {
 	return systemdCommand(os.DirFS("/"))
 }
 
-// usesSystemd reports whether systemd runs (sd_booted(3)) and this user means the system's gateway.
+// usesSystemd reports whether systemd runs (sd_booted(3)), and this user's default paths are those of the system's
+// gateway. A gateway in a user's home directory has no unit.
 func usesSystemd(root fs.FS) bool {
 	_, err := fs.Stat(root, "run/systemd/system")
 	return err == nil && defaultLocations() == systemLocations

@@ -78,6 +78,10 @@ If such a line may affect the tunnel protocol, it writes nothing.`,
 }
 
 // vyosCommand holds the flags of meshd vyos, and the values that are parsed from them.
+//
+// A VyOS router attaches to a gateway through a point-to-point OpenVPN tunnel, and both ends must have matching settings.
+// The command derives one end from the other: it prints the router's commands from an entry in meshd.yaml, or with
+// --import writes that entry from the router's configuration. A router may have a second tunnel to a standby gateway.
 type vyosCommand struct {
 	paths       paths
 	version     string
@@ -93,7 +97,7 @@ type vyosCommand struct {
 	output      string
 	router      string
 
-	config   *conf.Config   // the configuration that tunnel has read last
+	config   *conf.Config   // the configuration that the method tunnel has read last
 	release  vyos.Version   // parsed from version
 	prefixes []netip.Prefix // parsed from prefixWords
 }
@@ -212,7 +216,8 @@ func (v *vyosCommand) printRouter(cmd *cobra.Command, args []string) error {
 	return nil
 }
 
-// explainRefusals turns each refusal of an inputerr.List into an error whose hint is the refusal's fix.
+// explainRefusals handles an inputerr.List, which has the reasons why the router's commands cannot be printed.
+// It turns each reason into an error whose hint is the fix. It returns any other error unchanged.
 func explainRefusals(err error) error {
 	found, ok := errors.AsType[inputerr.List](err)
 	if !ok {
@@ -250,6 +255,7 @@ func (v *vyosCommand) tunnel(cmd *cobra.Command, r *vyos.Router, i int, name str
 	if i < len(v.interfaces) {
 		t.Interface = v.interfaces[i]
 	}
+	// The router connects to the address of --gateway, or else to the tunnel's listen address, or else to the first endpoint.
 	switch listen := t.Listen.Addr(); {
 	case i < len(v.gateways):
 		t.Gateway = v.gateways[i]
@@ -294,7 +300,8 @@ const maxKeyFile = 64 << 10
 // fingerprint of the gateway's certificate. If a file cannot be read, a note says so, and the printed commands name the gap.
 func (v *vyosCommand) readCertificates(notes io.Writer, r *vyos.Router, t *vyos.Tunnel) {
 	for _, other := range r.Tunnels {
-		// If both configurations name one path, the file on this host is the certificate of the first gateway only.
+		// The second configuration is a copy from another gateway. If both configurations name one path, the file on this
+		// host is the certificate of the first gateway only, and must not be used for the second tunnel.
 		if other.TLS != nil && v.second != "" && other.TLS.Cert == t.TLS.Cert {
 			fmt.Fprintf(notes, "note: %s and %s name one certificate, %s; keep the copy of the second configuration in a directory of its own, with its certificates\n", other.Name, t.Name, t.TLS.Cert)
 			return
@@ -328,7 +335,7 @@ func fingerprint(text []byte) (string, error) {
 	return openvpn.Fingerprint(sha256.Sum256(cert.Raw)).String(), nil
 }
 
-// readSecrets reads the keys that both ends share.
+// readSecrets reads the keys that both ends share: the static key, or the key that protects the TLS control channel.
 func readSecrets(t *vyos.Tunnel) (*vyos.Secrets, error) {
 	var err error
 	s := new(vyos.Secrets)
@@ -357,8 +364,8 @@ func readStaticKey(name string) (openvpn.StaticKey, error) {
 	return key, nil
 }
 
-// meshPrefixes returns the prefixes that the router sends to the mesh: those of --prefix, or
-// the daemon's routes without those behind the router.
+// meshPrefixes returns the prefixes that the router sends to the mesh. These are the values of --prefix, or else the
+// daemon's routes, except for the routes that overlap the router's own networks.
 func (v *vyosCommand) meshPrefixes(ctx context.Context, r *vyos.Router) ([]netip.Prefix, error) {
 	if len(v.prefixes) > 0 {
 		return v.prefixes, nil

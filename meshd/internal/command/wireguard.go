@@ -1,30 +1,19 @@
 package command
 
 import (
-	"cmp"
-	"context"
-	"errors"
 	"fmt"
-	"io"
-	"io/fs"
 	"net/netip"
 	"regexp"
 	"slices"
 	"strings"
 	"time"
 
-	"github.com/mdp/qrterminal/v3"
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
-	"github.com/planetmesh/planetmesh/internal/diagnostics/inputerr"
-	"github.com/planetmesh/planetmesh/internal/text/yamldoc"
-	"github.com/planetmesh/planetmesh/meshd/internal/attach"
 	"github.com/planetmesh/planetmesh/meshd/internal/checkscript"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/meshd/internal/wgpeer"
-	"github.com/planetmesh/planetmesh/overlay"
-	"github.com/planetmesh/planetmesh/overlay/wireguard"
 )
 
 func newWireGuard() *cobra.Command {
@@ -106,6 +95,10 @@ With --import it converts this machine's existing wg-quick file to a meshd confi
 }
 
 // wireguardCommand holds the flags of meshd wireguard, and the values that are parsed from them.
+//
+// A plain WireGuard peer is a phone, laptop or router without meshd, which has an entry under "wireguard:" in meshd.yaml.
+// By default the command prints the configuration for that peer's end of the tunnel, the remote end. The flags --import,
+// --check-script, --retired, --new-key and --restore-key each select another mode.
 type wireguardCommand struct {
 	paths                paths
 	format, pair         string // --for and --pair
@@ -129,9 +122,10 @@ var portableName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_-]{0,14}$`)
 // vyosName matches the names that VyOS accepts for a WireGuard interface.
 var vyosName = regexp.MustCompile(`^wg[0-9]{1,5}$`)
 
-// usage parses the flags, and reports all mistakes in them.
+// usage parses the flags, and reports all mistakes in them. Each mode refuses the flags of the other modes.
 func (w *wireguardCommand) usage(cmd *cobra.Command, args []string) error {
 	var errs usageErrors
+	// refuse reports each of the named flags that the user has given, with the reason why.
 	refuse := func(why string, names ...string) {
 		for _, name := range names {
 			if cmd.Flags().Changed(name) {
@@ -232,220 +226,6 @@ func (w *wireguardCommand) parseTunnels(errs *usageErrors) {
 	}
 }
 
-// printRemote prints the configuration for the remote end of the peer name, as text or as a QR code.
-func (w *wireguardCommand) printRemote(cmd *cobra.Command, name string) error {
-	c, err := w.paths.load()
-	if err != nil {
-		return err
-	}
-	i := slices.IndexFunc(c.WireGuard, func(p conf.WireGuard) bool { return p.Name == name })
-	if i < 0 {
-		return unknownPeer(c, name)
-	}
-	o, err := w.remote(cmd.Context(), c, &c.WireGuard[i])
-	if err != nil {
-		return err
-	}
-	if w.qr && o.Key.IsZero() {
-		return cli.Hint(fmt.Errorf("the private key of %s is not stored on this gateway", name), "remove \"publicKey:\" from its entry, so that meshd generates a key pair; or enter the key on the phone")
-	}
-	text, err := o.Print(wgpeer.Format(w.format))
-	if err != nil {
-		return fmt.Errorf("%s: %w", name, err)
-	}
-	if w.qr {
-		return drawQR(cmd.OutOrStdout(), text)
-	}
-	fmt.Fprint(cmd.OutOrStdout(), text)
-	return nil
-}
-
-func unknownPeer(c *conf.Config, name string) error {
-	err := fmt.Errorf("%s has no peer %s in \"wireguard:\"", configName(c), name)
-	if len(c.WireGuard) == 0 {
-		return cli.Hint(err, "docs/wireguard.md says how to attach one; meshd wireguard --import FILE converts an existing wg-quick file")
-	}
-	names := make([]string, len(c.WireGuard))
-	for i, p := range c.WireGuard {
-		names[i] = p.Name
-	}
-	return cli.Hint(err, "it has "+strings.Join(names, ", "))
-}
-
-// remote gathers the settings for the remote end of the peer p: addresses, keys, the gateway's endpoint, routes and DNS server.
-func (w *wireguardCommand) remote(ctx context.Context, c *conf.Config, p *conf.WireGuard) (*wgpeer.Remote, error) {
-	o := &wgpeer.Remote{
-		Name: p.Name, Interface: w.interfaceName(), HasPSK: !p.Keys.Preshared.IsZero(), MTU: p.Tunnel.MTU, Port: p.Port,
-		Addresses: p.Tunnel.PeerAddrs(), GatewayAddresses: p.Tunnel.LocalAddrs(), Prefixes: w.prefixes,
-	}
-	if len(o.Addresses) == 0 {
-		o.Addresses = p.Hosts()
-	}
-	if len(o.Addresses) == 0 {
-		return nil, cli.Hint(fmt.Errorf("%s has no address inside the tunnel", p.Name), "add \"tunnel: {local: 10.90.0.1, peer: 10.90.0.2}\" to its entry, with unused addresses")
-	}
-	switch w.pair {
-	case "preferred":
-		o.Rank = wgpeer.Preferred
-	case "standby":
-		o.Rank = wgpeer.Standby
-	}
-	if p.Endpoint != "" { // the gateway connects to the peer, so the peer must listen on that port
-		if _, port, err := overlay.ParseHostPort(p.Endpoint); err == nil {
-			o.Listen = port
-		} else if addr, err := netip.ParseAddrPort(p.Endpoint); err == nil {
-			o.Listen = addr.Port()
-		}
-	}
-	if err := w.fillKeys(ctx, c, p, o); err != nil {
-		return nil, err
-	}
-	o.Gateway = w.gatewayAddress(ctx, c)
-	if o.Gateway == "" && o.Listen == 0 { // neither end could connect to the other
-		return nil, cli.Hint(errors.New("the address at which the peer reaches this gateway is unknown"), "--gateway ADDRESS, or \"endpoints:\" in the configuration")
-	}
-	if o.Prefixes == nil && !w.exit {
-		var err error
-		o.Prefixes, err = prefixesFor(ctx, &w.paths, configuredPeers(c), func(prefix netip.Prefix) bool {
-			return slices.ContainsFunc(p.Prefixes, func(own netip.Prefix) bool { return overlay.TakesFrom(own, prefix) })
-		})
-		if err != nil {
-			return nil, err
-		}
-	}
-	return o, w.completeDevice(ctx, c, p, o)
-}
-
-// interfaceName returns the name of the interface on the peer: the value of --interface, or a default for the peer's software.
-func (w *wireguardCommand) interfaceName() string {
-	name := "planetmesh"
-	switch {
-	case strings.HasPrefix(w.format, "vyos") && w.pair == "standby":
-		name = "wg2"
-	case strings.HasPrefix(w.format, "vyos"):
-		name = "wg1"
-	case w.pair == "standby":
-		name = "planetmesh2"
-	}
-	return cmp.Or(w.device, name)
-}
-
-// fillKeys stores the gateway's public key in o. With --show-key or --qr, it also stores the preshared key, and the
-// peer's private key if meshd generates that key.
-func (w *wireguardCommand) fillKeys(ctx context.Context, c *conf.Config, p *conf.WireGuard, o *wgpeer.Remote) error {
-	store, release, err := w.openStore(ctx, c)
-	if err != nil {
-		return err
-	}
-	defer release()
-	own := p.Keys.Private
-	if own.IsZero() {
-		if own, err = awaitKey(ctx, &w.paths, func() (wireguard.Secret, error) { return attach.PortKey(store, p.Port) }); err != nil {
-			return explain(err, &w.paths)
-		}
-	}
-	o.PublicKey = own.Public()
-	if !w.showKey && !w.qr {
-		return nil
-	}
-	o.Preshared = p.Keys.Preshared
-	if p.PublicKey.IsZero() {
-		if o.Key, err = awaitKey(ctx, &w.paths, func() (wireguard.Secret, error) { return attach.PeerKey(store, p.Name) }); err != nil {
-			return explain(err, &w.paths)
-		}
-	}
-	return nil
-}
-
-// openStore opens the gateway's state directory, and refuses any other directory: keys generated there would never be used.
-// The store is read-only if a daemon has locked it. Otherwise openStore locks the store until the caller calls release.
-func (w *wireguardCommand) openStore(ctx context.Context, c *conf.Config) (store overlay.Store, release func(), err error) {
-	dir := c.State
-	if w.paths.state == "" {
-		if about, err := w.paths.client().About(ctx); err == nil {
-			dir = about.State // the running daemon may have been started with --state
-		}
-	}
-	store = overlay.OpenDir(dir)
-	if _, err := store.Load("identity.key"); errors.Is(err, fs.ErrNotExist) {
-		return nil, nil, cli.Hint(fmt.Errorf("%s is not the state directory of a gateway, which holds the keys", dir), "give the --state DIR that meshd run uses, or run meshd init or meshd join first")
-	} else if err != nil {
-		return nil, nil, explain(err, &w.paths)
-	}
-	unlock, err := store.Lock()
-	if errors.Is(err, overlay.ErrStateInUse) {
-		return readOnlyStore{store}, func() {}, nil
-	}
-	if err != nil {
-		return nil, nil, explain(err, &w.paths)
-	}
-	return store, func() { _ = unlock() }, nil // after an error, the end of the process releases the lock
-}
-
-// readOnlyStore is the state of a running daemon. Only the daemon generates keys there, when
-// it loads the configuration: two processes would generate different ones.
-type readOnlyStore struct{ overlay.Store }
-
-var errNoKey = errors.New("the daemon has no key for this peer yet")
-
-func (readOnlyStore) Save(string, []byte) error { return errNoKey }
-
-// keyWait is how long a daemon may take to read the configuration again.
-const keyWait = 3 * time.Second
-
-// awaitKey calls get until it returns a key, or another error than errNoKey. A running daemon has keyWait to generate the key.
-func awaitKey(ctx context.Context, p *paths, get func() (wireguard.Secret, error)) (wireguard.Secret, error) {
-	for end := time.Now().Add(keyWait); ; {
-		key, err := get()
-		if !errors.Is(err, errNoKey) {
-			return key, err
-		}
-		if time.Now().After(end) || ctx.Err() != nil {
-			return wireguard.Secret{}, cli.Hint(err, "reload the configuration: meshd reload"+runFlag(p))
-		}
-		time.Sleep(100 * time.Millisecond)
-	}
-}
-
-// gatewayAddress returns this gateway's address: from the flag, the configuration, or the endpoints
-// that the daemon discovered, public ones first.
-func (w *wireguardCommand) gatewayAddress(ctx context.Context, c *conf.Config) string {
-	switch {
-	case w.gateway != "":
-		return w.gateway
-	case len(c.Endpoints) > 0:
-		return c.Endpoints[0].Addr().String()
-	case len(c.EndpointNames) > 0:
-		host, _, _ := strings.Cut(c.EndpointNames[0], ":")
-		return host
-	}
-	status, err := w.paths.client().Status(ctx)
-	if err != nil || len(status.Self.Endpoints) == 0 {
-		return ""
-	}
-	i := slices.IndexFunc(status.Self.Endpoints, func(a netip.AddrPort) bool { return !a.Addr().IsPrivate() && a.Addr().IsGlobalUnicast() })
-	return status.Self.Endpoints[max(i, 0)].Addr().String()
-}
-
-// maxQR is how many bytes a QR code of version 25 has room for at level L
-// (ISO/IEC 18004, table 7). It is 125 columns wide, as much as terminals have.
-const maxQR = 1273
-
-// drawQR draws a file without its comments, which would make the code larger.
-func drawQR(out io.Writer, text string) error {
-	var b strings.Builder
-	for line := range strings.Lines(text) {
-		if !strings.HasPrefix(line, "#") {
-			b.WriteString(line)
-		}
-	}
-	if b.Len() > maxQR {
-		return cli.Hint(fmt.Errorf("%d bytes are too many for a QR code that a phone can read", b.Len()), "--prefix CIDR with a few summary prefixes, or copy the file to the phone")
-	}
-	qrterminal.GenerateHalfBlock(b.String(), qrterminal.L, out)
-	return nil
-}
-
 // printScript prints the failover script for a router with two tunnels.
 func (w *wireguardCommand) printScript(cmd *cobra.Command) error {
 	prefixes := w.prefixes
@@ -458,53 +238,4 @@ func (w *wireguardCommand) printScript(cmd *cobra.Command) error {
 	}
 	fmt.Fprint(cmd.OutOrStdout(), checkscript.Text("meshd wireguard --check-script", w.parsedTunnels, prefixes))
 	return nil
-}
-
-// maxImportErrors bounds the output for a file of another kind, in which every line is an error.
-const maxImportErrors = 20
-
-// withoutLines returns the errors of a generated configuration without their line numbers, which the user cannot look up.
-func withoutLines(err error) string {
-	return regexp.MustCompile(`(?m)^generated configuration(:\d+)?: `).ReplaceAllString(err.Error(), "")
-}
-
-// importQuick converts a wg-quick file to a configuration.
-func (w *wireguardCommand) importQuick(cmd *cobra.Command) error {
-	text, err := readInput(cmd, w.importFile, wgpeer.MaxSize)
-	if err != nil {
-		return fmt.Errorf("read the wg-quick file: %w", err)
-	}
-	im, err := wgpeer.Import(string(text), wgpeer.Options{File: w.importFile, Prefixes: w.prefixes})
-	notes := cmd.ErrOrStderr()
-	if errs, ok := errors.AsType[inputerr.List](err); ok {
-		var all []error
-		for _, f := range errs[:min(len(errs), maxImportErrors)] {
-			all = append(all, cli.Hint(fmt.Errorf("%s: %w", f.Place(w.importFile), f), f.Fix))
-		}
-		if more := len(errs) - maxImportErrors; more > 0 {
-			all = append(all, fmt.Errorf("%s has %d more errors; is it a wg-quick file?", w.importFile, more))
-		}
-		return errors.Join(all...)
-	}
-	if err != nil {
-		return err
-	}
-	if _, err := conf.Parse("generated configuration", im.Config); err != nil {
-		return cli.Hint(fmt.Errorf("%s gives an invalid configuration; nothing was written:\n%s", w.importFile, withoutLines(err)), "change these peers in "+w.importFile)
-	}
-	for _, f := range im.Notes {
-		fmt.Fprintf(notes, "note: %s: %s: %s\n", f.Place(w.importFile), oneLine(f.Problem), oneLine(f.Fix))
-	}
-	if w.output == "" {
-		fmt.Fprintf(cmd.OutOrStdout(), "%s%s", yamldoc.Modeline("meshd"), im.Config)
-		for _, k := range im.Keys {
-			fmt.Fprintf(notes, "note: the key %s is in the file; -o FILE writes it beside FILE\n", k.Name)
-		}
-		return nil
-	}
-	keys := make([]newFile, len(im.Keys))
-	for i, k := range im.Keys {
-		keys[i] = newFile{k.Name, k.Data()}
-	}
-	return writeConfig(notes, w.output, im.Config, keys)
 }

@@ -64,8 +64,9 @@ func (w *wireguardCommand) addPeer(cmd *cobra.Command, name string) error {
 	return nil
 }
 
-// entry returns the YAML of a new peer. The new peer shares the interface of the first peer that is a phone or uses the
-// default port, so the entry repeats the port, MTU and key of that peer.
+// entry returns the YAML of a new peer. Peers on one port share a WireGuard interface, and so its MTU and the gateway's
+// key. The new peer joins the first peer that is a phone or uses the default port, and repeats these settings from it.
+// A phone is a peer with single addresses (Hosts) among its prefixes.
 func (w *wireguardCommand) entry(c *conf.Config, name string, address netip.Prefix) string {
 	text := fmt.Sprintf("{name: %q, prefixes: [%q]", name, address) + when(w.until != "", fmt.Sprintf(", until: %q", w.until))
 	shared := func(p conf.WireGuard) bool { return len(p.Hosts()) > 0 || p.Port == conf.DefaultWireGuardPort }
@@ -103,8 +104,9 @@ func (w *wireguardCommand) addEntry(ctx context.Context, file, entry string) err
 	return nil
 }
 
-// peerAddress returns the address of --address, or else the next address after that of another phone. It skips the
-// addresses that have a rule in the policy, and the LANs of this host, where any address may be in use.
+// peerAddress returns the address of --address, or else the next free address after that of another phone.
+// A free address is granted to this gateway, and belongs to no other attachment. It is outside the LANs of this host,
+// where any address may be in use. It also has no allow rule in the policy, whose access the new peer would inherit.
 func (w *wireguardCommand) peerAddress(ctx context.Context, c *conf.Config, policy overlay.Policy) (netip.Prefix, error) {
 	host := func(a netip.Addr) netip.Prefix { return netip.PrefixFrom(a, a.BitLen()) }
 	status, err := w.paths.client().Status(ctx)
@@ -124,7 +126,7 @@ func (w *wireguardCommand) peerAddress(ctx context.Context, c *conf.Config, poli
 			taken = append(taken, p)
 		}
 	}
-	for _, entry := range status.Self.Map {
+	for _, entry := range status.Self.Map { // the prefixes under which mapped LANs appear in the mesh
 		taken = append(taken, entry.Mesh)
 	}
 	var phones []netip.Addr

@@ -13,7 +13,9 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// completeDevice adds the routes and the DNS server that a phone or laptop needs.
+// completeDevice adds the routes and the DNS server that a phone or laptop needs. Such a device has only single
+// addresses, gets a wg-quick file, and has one tunnel. Its routes are summarised to the private ranges, so that its file
+// stays valid when a site joins. With --exit, any peer routes all traffic into the tunnel, and so needs a DNS server too.
 func (w *wireguardCommand) completeDevice(ctx context.Context, c *conf.Config, p *conf.WireGuard, o *wgpeer.Remote) error {
 	hasOnlySingleAddresses := len(p.Hosts()) == len(p.Prefixes)
 	isDevice := hasOnlySingleAddresses && w.format == string(wgpeer.Quick) && o.Rank == wgpeer.Alone
@@ -48,7 +50,7 @@ func (w *wireguardCommand) dnsServer(ctx context.Context, c *conf.Config, o *wgp
 		if err != nil {
 			continue
 		}
-		meshAddr := c.Map.ToMesh(p.Addr())
+		meshAddr := c.Map.ToMesh(p.Addr()) // differs from the host's address if the LAN is mapped to another prefix
 		if slices.ContainsFunc(status.Self.Routes, func(r overlay.Route) bool { return r.Prefix.Contains(meshAddr) }) {
 			candidates = append(candidates, p.Addr())
 		}

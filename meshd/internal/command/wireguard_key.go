@@ -13,7 +13,8 @@ import (
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 )
 
-// listRetired is wireguard --retired.
+// listRetired is meshd wireguard --retired. When a peer's entry leaves the configuration, the daemon retires the key that
+// it has generated for that peer. The key then gives no access, and can be restored for the time attach.KeepRetired.
 func (w *wireguardCommand) listRetired(cmd *cobra.Command) error {
 	keys, err := ctl.ListPeerKeys.Do(cmd.Context(), w.paths.client(), ctl.None{})
 	if err != nil {
@@ -36,7 +37,7 @@ func printRetired(out io.Writer, keys ctl.PeerKeys, colour bool) {
 	fmt.Fprintln(out, "\nto restore one, put its entry back, reload, and run: meshd wireguard --restore-key NAME")
 }
 
-// replaceKeys is wireguard --new-key and --restore-key.
+// replaceKeys is meshd wireguard --new-key and --restore-key. It checks all names before it changes the first key.
 func (w *wireguardCommand) replaceKeys(cmd *cobra.Command, names []string) error {
 	ctx, client := cmd.Context(), w.paths.client()
 	names = slices.Compact(slices.Sorted(slices.Values(names)))
