@@ -46,6 +46,7 @@ func AddEntries(text []byte, section string) ([]byte, error) {
 	lines := strings.SplitAfter(strings.TrimSuffix(string(text), "\n")+"\n", "\n")
 	addedPair := added.Content[0].Content // the key and the list of section
 	switch {
+	// The first case and the third case insert text. The other cases change the tree, which is encoded below.
 	case list == nil && root.Style != yaml.FlowStyle:
 		return []byte(strings.Join(lines, "") + section), nil
 	case list == nil:

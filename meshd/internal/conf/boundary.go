@@ -22,6 +22,8 @@ var (
 	gatewayID     = regexp.MustCompile(`^[0-9a-f]{32}$`)
 )
 
+// trustEphemeral reads the sites whose ephemeral members may request here what permanent members may, such as
+// measurements. An ephemeral member is a gateway that is a member only while it runs.
 func (p *parser) trustEphemeral(out *[]string) yamldoc.Read {
 	return func(n *yaml.Node, field string) {
 		p.List(n, field, "a list of sites", maxAccept, func(n *yaml.Node, field string) {
@@ -32,7 +34,7 @@ func (p *parser) trustEphemeral(out *[]string) yamldoc.Read {
 	}
 }
 
-// accept reads the gateway's own import filter.
+// accept reads the gateway's own import filter, which limits the prefixes and domains that it takes from other sites.
 func (p *parser) accept(n *yaml.Node, field string) []overlay.Import {
 	imports := ReadImports(&p.Reader, n, field)
 	// Package overlay imports everything if the list is empty. That is not what [] suggests, so an empty list is a fault.
@@ -40,7 +42,8 @@ func (p *parser) accept(n *yaml.Node, field string) []overlay.Import {
 	return imports
 }
 
-// ReadImports reads an import filter. An entry is a prefix, or a prefix or a domain with the organisation that must announce it.
+// ReadImports reads an import filter. An item is a bare prefix, or a mapping such as {prefix: 10.10.0.0/16, from: eth} or
+// {domain: corp.example}. The optional key "from" names the organisation that must announce the prefix or the domain.
 func ReadImports(p *yamldoc.Reader, n *yaml.Node, field string) (out []overlay.Import) {
 	first := map[string]string{}
 	p.List(n, field, "a list of prefixes", maxAccept, func(n *yaml.Node, field string) {

@@ -88,7 +88,9 @@ type CertificateHealth struct {
 }
 
 // CheckCertificates verifies the gateway's own certificate as a peer would, and checks the dates of the CAs and of crls.
+// A problem that locks out every OpenVPN peer is the Fault. A problem that locks out only some peers is a warning.
 func (o *OpenVPN) CheckCertificates(crls []*x509.RevocationList, now time.Time) CertificateHealth {
+	// An entry without a certificate, as in mode static, has nothing to check.
 	k := o.Keys
 	if len(k.chain) == 0 {
 		return CertificateHealth{}
@@ -119,7 +121,8 @@ func (o *OpenVPN) CheckCertificates(crls []*x509.RevocationList, now time.Time) 
 	for _, ca := range k.chain[1:] {
 		check(ExpiryCA, fmt.Sprintf("the CA %q", ca.Subject), ca.NotAfter, true)
 	}
-	// The other CAs verify only peers. A CA that the file also has in a renewed version needs no check.
+	// The CAs outside the gateway's own chain verify only peers. All peers depend on such a CA if it is the only CA of
+	// the file. A CA that the file also has in a renewed version needs no check.
 	for _, ca := range k.authorities {
 		isRenewal := func(c *x509.Certificate) bool {
 			return bytes.Equal(c.RawSubject, ca.RawSubject) && c.NotAfter.After(ca.NotAfter)
@@ -128,6 +131,7 @@ func (o *OpenVPN) CheckCertificates(crls []*x509.RevocationList, now time.Time) 
 			check(ExpiryCA, fmt.Sprintf("the CA %q", ca.Subject), ca.NotAfter, len(k.authorities) == 1)
 		}
 	}
+	// With an expired CRL, a server in place refuses every client, as OpenVPN does. Other servers keep using that CRL.
 	for _, list := range crls {
 		if !list.NextUpdate.IsZero() {
 			check(ExpiryCRL, fmt.Sprintf("the CRL of %q", list.Issuer), list.NextUpdate, o.InPlace())

@@ -6,7 +6,17 @@
 // After all keys are read, parser.config calls the check methods, which compare keys with each other.
 //
 // In all readers, field is the path of a value, such as openvpn[1].tls.ca, and want tells the user what to write.
-// A fault refuses the file, and a warning does not.
+// A fault refuses the file, and a warning does not. The parser embeds a yamldoc.Reader, whose method Written says
+// whether the file has a field, and whose method Broken says whether a field has a fault already.
+//
+// Terms:
+//
+//   - grant: the prefixes that the gateway's certificate lets it announce. This package does not see the certificate.
+//   - issuer: a gateway with an intermediate CA, which admits and revokes the members of its organisation.
+//   - entry: one item of the list openvpn or of the list wireguard.
+//   - attachment: an entry of openvpn. It is a tunnel to one router, or a server for many clients.
+//   - server in place: an OpenVPN server whose settings stay in its server.conf, which meshd reads.
+//   - device: how packets enter the mesh. It is tun (a network interface), netstack (a TCP/IP stack within meshd) or none.
 //
 // docs/reference/configuration.md is the reference of the format.
 package conf
@@ -90,9 +100,10 @@ func Default() *Config {
 // Faults if the file could be read but says something wrong.
 func Load(path string) (*Config, error) { return load(path, DefaultState, allFiles) }
 
-// LoadWithState is Load with another default for the key state. It does not read the CRLs and leases of OpenVPN servers:
-// other programs write those files, and a damaged file must stop only its server. For the same reason, a faulty
-// server.conf is no error here, and sets Server.Fault.
+// LoadWithState is like Load, but state is the state directory unless the file sets the key state.
+//
+// A damaged file of an OpenVPN server must stop only that server. So LoadWithState does not read the CRLs and leases,
+// which other programs write. For the same reason, a faulty server.conf is no error here, and sets Server.Fault.
 func LoadWithState(path, state string) (*Config, error) { return load(path, state, keyFiles) }
 
 func load(path, state string, files fileScope) (*Config, error) {

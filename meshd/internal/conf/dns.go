@@ -52,6 +52,7 @@ func (p *parser) dns(out *DNS) yamldoc.Read {
 	}
 }
 
+// dnsListen reads dns.listen. "auto" sets out.Auto, addresses go to out.Listen, and "off" leaves both unset.
 func (p *parser) dnsListen(out *DNS) yamldoc.Read {
 	const want = "auto, off, or a list of " + wantDNSAddress
 	return func(n *yaml.Node, field string) {
@@ -92,16 +93,6 @@ func (p *parser) dnsAddresses(out *[]netip.AddrPort, want string, most int) yaml
 	}
 }
 
-// oneOrList reads a list, or a single value in its place.
-func (p *parser) oneOrList(n *yaml.Node, field, want string, most int, read yamldoc.Read) {
-	if n.Kind != yaml.SequenceNode {
-		read(n, field)
-		return
-	}
-	p.List(n, field, want, most, read)
-	p.notEmpty(n, field, want)
-}
-
 // parseDNSAddress reads the address of one host, with an optional port.
 func parseDNSAddress(text string) (netip.AddrPort, error) {
 	if addr, err := netip.ParseAddr(text); err == nil {
@@ -112,19 +103,6 @@ func parseDNSAddress(text string) (netip.AddrPort, error) {
 		return netip.AddrPort{}, os.ErrInvalid
 	}
 	return at, nil
-}
-
-// pairs calls read for each entry of a mapping whose keys the user chooses, such as host names.
-func (p *parser) pairs(n *yaml.Node, field, want string, read func(key, value *yaml.Node, field string)) {
-	if !p.IsFreeMapping(n, want) {
-		p.Fault(field, yamldoc.Describe(n), want)
-		return
-	}
-	for pair := range slices.Chunk(n.Content, 2) {
-		path := yamldoc.Join(field, yamldoc.Short(pair[0].Value))
-		p.Place(path, pair[0].Line)
-		read(pair[0], pair[1], path)
-	}
 }
 
 // hostNames reads dns.hosts, which maps each name to one address or to a list. out gets an entry for each address.
@@ -158,7 +136,8 @@ func (p *parser) hostNames(out *[]overlay.HostName) yamldoc.Read {
 	}
 }
 
-// checkDNS reports split DNS without a listener for it, and servers that would send meshd's queries back to meshd.
+// checkDNS reports two conflicts. With dns.resolved, systemd-resolved sends the queries for the mesh to meshd (split DNS),
+// so meshd must listen on the mesh's interface. And a server to which meshd forwards queries must not be meshd itself.
 func (p *parser) checkDNS(c *Config) {
 	if c.DNS.Resolved && (c.Device != overlay.DeviceTUN || !c.DNS.Auto) {
 		p.Fault("dns.resolved", "needs a listener on the interface of the mesh", `"device: tun" and "listen: auto"`)

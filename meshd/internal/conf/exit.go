@@ -9,6 +9,9 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
+// An exit is a gateway that forwards the internet traffic of other sites. The key offerExit makes this gateway an exit.
+// The key exitNode names the exits that this gateway uses, and exitNetworks lists the prefixes that use them.
+
 // maxExitNodes bounds the list of exitNode.
 const maxExitNodes = 8
 
@@ -45,13 +48,6 @@ func (p *parser) exitNetworks(out *[]netip.Prefix) yamldoc.Read {
 			}
 		})
 	}
-}
-
-func (p *parser) nonEmptyList(n *yaml.Node, field, want string, most int, read yamldoc.Read) {
-	if n.Kind == yaml.SequenceNode && len(n.Content) == 0 {
-		p.Fault(field, "an empty list", want)
-	}
-	p.List(n, field, want, most, read)
 }
 
 // checkExit reports conflicts of offerExit, exitNode and exitNetworks with each other and with the device.

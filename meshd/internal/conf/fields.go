@@ -17,8 +17,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// Bounds of values. The bounds of lists are the limits of a record (docs/dev/protocol.md, section 2).
-// The other bounds come from Linux and package overlay.
+// Bounds of values. The bounds of lists are the limits of a record, the signed message in which a gateway announces its
+// endpoints and routes (docs/dev/protocol.md, section 2). The other bounds come from Linux and package overlay.
 const (
 	minMTU       = 1280 // RFC 8200, section 5
 	maxMTU       = 65455
@@ -152,10 +152,12 @@ func (p *parser) organisations(out *[]string) yamldoc.Read {
 	}
 }
 
+// ownEndpoints reads the key endpoints: the underlay addresses at which other gateways reach this gateway.
 func (p *parser) ownEndpoints(addrs *[]netip.AddrPort, names *[]string) yamldoc.Read {
 	return p.endpoints(addrs, names, maxEndpoints)
 }
 
+// seeds reads the endpoints of other gateways that this gateway contacts first, to find the mesh.
 func (p *parser) seeds(addrs *[]netip.AddrPort, names *[]string) yamldoc.Read {
 	return p.endpoints(addrs, names, maxSeeds)
 }
@@ -228,44 +230,4 @@ func (p *parser) routes(n *yaml.Node, field string) []overlay.Route {
 		}
 	})
 	return out
-}
-
-// seenLAN is a prefix that checkLAN has accepted, with its line in the file.
-type seenLAN struct {
-	prefix netip.Prefix
-	line   int
-}
-
-// checkLAN reports whether prefix can be announced as a LAN, and then adds it to seen. It records a fault for a prefix
-// that overlaps a prefix in seen, or that no certificate can grant (docs/dev/protocol.md, section 2, Gateway certificate).
-// The gateway's actual certificate is not known here.
-func (p *parser) checkLAN(seen *[]seenLAN, field string, prefix netip.Prefix) bool {
-	least := 8
-	if prefix.Addr().Is6() {
-		least = 16
-	}
-	want := fmt.Sprintf("the prefix of a LAN, /%d or longer", least)
-	switch addr := prefix.Addr(); {
-	case prefix.Bits() < least:
-		p.Fault(field, fmt.Sprintf("%v is too short a prefix to announce", prefix), want)
-		return false
-	case addr.IsLoopback(), addr.IsLinkLocalUnicast(), addr.IsMulticast():
-		p.Fault(field, fmt.Sprintf("%v is not routable", prefix), want)
-		return false
-	}
-	for _, other := range *seen {
-		if other.prefix.Overlaps(prefix) {
-			p.Fault(field, fmt.Sprintf("%v overlaps %v in line %d", prefix, other.prefix, other.line), "prefixes that do not overlap")
-			return false
-		}
-	}
-	*seen = append(*seen, seenLAN{prefix, p.Line(field)})
-	return true
-}
-
-// notEmpty records a fault if n is an empty list.
-func (p *parser) notEmpty(n *yaml.Node, field, want string) {
-	if n.Kind == yaml.SequenceNode && len(n.Content) == 0 {
-		p.Fault(field, "an empty list", want)
-	}
 }

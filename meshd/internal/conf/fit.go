@@ -90,6 +90,7 @@ func (p *parser) checkPair(a, b *attachment) {
 	switch {
 	case a.Name != "" && a.Name == b.Name:
 		twice("name", a.Name)
+	// Several entries may have DynamicDevice, with which the kernel chooses a free name.
 	case a.Device != "" && a.Device == b.Device && a.Device != serverconf.DynamicDevice:
 		p.Fault(a.at("device"), fmt.Sprintf("%s is the interface of %s too", a.Device, b.path), "\"device:\" with another name")
 	}
@@ -120,8 +121,9 @@ func wantSameSocket(a, b *attachment) bool {
 	return x.Addr() == y.Addr() || isWildcard(x.Addr()) || isWildcard(y.Addr())
 }
 
-// checkAnnounced reports prefixes that are both in announce and behind a router, and a total of more than maxRoutes
-// prefixes. It also completes the prefixes of the servers in place; see announceInPlace.
+// checkAnnounced compares the attachments with the key announce. The gateway announces a router's prefixes only while the
+// router is up, so announce must not overlap them. Both kinds of prefixes count towards the limit of maxRoutes.
+// checkAnnounced also completes the prefixes of the servers in place; see announceInPlace.
 func (p *parser) checkAnnounced(c *Config, list []*attachment) {
 	routes := len(c.Routes)
 	for _, a := range list {

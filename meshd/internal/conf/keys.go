@@ -13,7 +13,6 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"time"
 
 	"github.com/planetmesh/planetmesh/internal/text/plaintext"
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
@@ -72,9 +71,9 @@ func (p *parser) readKeys(a *attachment) {
 	a.Keys.sum = sha256.Sum256(all.Bytes())
 }
 
-// staticKey reads an OpenVPN static key. The parameters are those of keyFile.
+// staticKey reads an OpenVPN static key from the file at path. key is the YAML key that gives the path.
 func (p *parser) staticKey(a *attachment, key, path string, all *bytes.Buffer) openvpn.StaticKey {
-	text, ok := p.keyFile(a, key, path, true, all)
+	text, ok := p.keyFile(a, key, path, secretFile, all)
 	if !ok {
 		return openvpn.StaticKey{}
 	}
@@ -87,8 +86,8 @@ func (p *parser) staticKey(a *attachment, key, path string, all *bytes.Buffer) o
 
 // certificate reads the files of tls.cert and tls.key into a.Keys.
 func (p *parser) certificate(a *attachment, all *bytes.Buffer) {
-	cert, certRead := p.keyFile(a, "tls.cert", a.TLS.Cert, false, all)
-	key, keyRead := p.keyFile(a, "tls.key", a.TLS.Key, true, all)
+	cert, certRead := p.keyFile(a, "tls.cert", a.TLS.Cert, anyFileMode, all)
+	key, keyRead := p.keyFile(a, "tls.key", a.TLS.Key, secretFile, all)
 	if !certRead || !keyRead {
 		return
 	}
@@ -117,7 +116,7 @@ func (k *Keys) setCertificate(cert, key []byte) error {
 
 // authorities reads the file of tls.ca into a.Keys.
 func (p *parser) authorities(a *attachment, all *bytes.Buffer) {
-	text, ok := p.keyFile(a, "tls.ca", a.TLS.CA, false, all)
+	text, ok := p.keyFile(a, "tls.ca", a.TLS.CA, anyFileMode, all)
 	if !ok {
 		return
 	}
@@ -157,7 +156,8 @@ func parseAuthorities(text []byte) (certs []*x509.Certificate, _ error) {
 	return certs, nil
 }
 
-// keyFile reads the file at path, which the YAML key named key of the entry gives, and appends the content to all.
+// keyFile reads one key file of an entry. key is the YAML key that gives the path, such as "tls.ca". keyFile appends the
+// content to all, from which readKeys computes Keys.sum.
 // If the file cannot be read, keyFile records a fault and returns false. It also returns false for an empty path.
 func (p *parser) keyFile(a *attachment, key, path string, secret bool, all *bytes.Buffer) ([]byte, bool) {
 	if path == "" {
@@ -172,6 +172,12 @@ func (p *parser) keyFile(a *attachment, key, path string, secret bool, all *byte
 	all.Write(text)
 	return text, true
 }
+
+// The values of the parameter secret of readFile and keyFile.
+const (
+	secretFile  = true  // only the owner may have access to the file
+	anyFileMode = false // other users may have access too
+)
 
 // readFile reads a small text file, such as a key, and normalises its encoding and its lines. If secret is set, only the
 // owner may have access to the file. After a failure, problem and want are the two parts of a fault.
@@ -235,68 +241,4 @@ func withoutPath(err error) string {
 		return pathErr.Err.Error()
 	}
 	return err.Error()
-}
-
-// Endpoint converts o to the configuration of package openvpn. The caller adds Device, Times and Logger.
-// Endpoint needs the Keys that Load has read.
-func (o *OpenVPN) Endpoint() openvpn.Config {
-	c := openvpn.Config{
-		Name:        o.Name,
-		Transport:   o.Transport,
-		Local:       o.Listen,
-		Remote:      o.Remote,
-		Float:       o.Float,
-		Digest:      o.Auth,
-		Insecure:    o.Cipher == openvpn.CipherNone || o.Auth == openvpn.DigestNone,
-		Framing:     o.Compression,
-		Fragment:    o.Fragment,
-		MTU:         o.Tunnel.MTU,
-		Address:     o.Tunnel.Local,
-		PeerAddress: o.Tunnel.Peer,
-		IPv6:        o.Tunnel.Local6.IsValid(),
-		Ping:        o.Ping,
-		PingRestart: o.PingRestart,
-		ExitNotify:  o.ExitNotify,
-	}
-	if o.Mode == ModeStatic {
-		c.Static = &openvpn.Static{Key: o.Keys.Static, Direction: o.KeyDirection, Cipher: o.Cipher}
-		return c
-	}
-	// The TLS modes notify by default. The notification goes only to a peer that has offered cc-exit, as OpenVPN 2.6 and
-	// later do. Such a peer restarts and does not exit.
-	c.ExitNotify = !o.NoExitNotify
-	c.TLS = o.endpointTLS()
-	for _, cipher := range o.DataCiphers {
-		c.Insecure = c.Insecure || cipher == openvpn.CipherNone
-	}
-	return c
-}
-
-func (o *OpenVPN) endpointTLS() *openvpn.TLS {
-	t := &openvpn.TLS{
-		Certificate:   o.Keys.Certificate,
-		CAs:           o.Keys.CAs,
-		Fingerprints:  o.TLS.PeerFingerprints,
-		PeerUsage:     o.TLS.CA != "",
-		MinVersion:    o.TLS.MinVersion,
-		Wrap:          o.TLS.Wrap,
-		WrapKey:       o.Keys.Wrap,
-		WrapDirection: o.TLS.WrapDirection,
-		Ciphers:       o.DataCiphers,
-		Fallback:      o.Cipher,
-		RenegInterval: o.Renegotiate,
-	}
-	if o.Mode == ModeTLSServer {
-		t.Role = openvpn.TLSServer
-	}
-	if o.Renegotiate == 0 {
-		t.RenegInterval = -time.Second // never
-	}
-	// A subject that is only CN=NAME is compared with the peer's common name, and any other with the whole subject.
-	if name, ok := strings.CutPrefix(o.TLS.Subject, "CN="); ok && !strings.ContainsAny(name, ",+=\\") {
-		t.PeerName = name
-	} else {
-		t.PeerSubject = o.TLS.Subject
-	}
-	return t
 }

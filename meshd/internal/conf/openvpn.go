@@ -15,9 +15,9 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
-// OpenVPN is one entry of the list openvpn: a router that is attached to this
-// gateway over its own OpenVPN configuration. Every default is filled in. The
-// content of key files is in Keys, and only Load reads them.
+// OpenVPN is one entry of the list openvpn. The entry is a point-to-point tunnel to a router that runs OpenVPN or, in
+// mode server, an OpenVPN server for many clients. Every default is filled in. The content of key files is in Keys, and
+// only Load reads them.
 type OpenVPN struct {
 	Name      string
 	Mode      Mode
@@ -44,7 +44,7 @@ type OpenVPN struct {
 	ExitNotify   bool          // the file has "exitNotify: true"
 	NoExitNotify bool          // the file has "exitNotify: false"; if neither field is set, only the TLS modes notify
 
-	Prefixes []netip.Prefix // the networks behind the router; for a server that is not InPlace, also Server.Prefixes
+	Prefixes []netip.Prefix // the networks behind the router; a server that is not InPlace has Server.Prefixes here too
 	Priority uint16         // the priority of the routes for Prefixes
 
 	Keys Keys
@@ -150,7 +150,7 @@ func (p *parser) openvpn(n *yaml.Node, field string) []*attachment {
 // attachment reads the keys of one entry. checkAttachment later checks that the keys fit together.
 func (p *parser) attachment(a *attachment, n *yaml.Node) {
 	r := &p.Reader
-	p.Variant("{mode: server}")
+	p.Variant("{mode: server}") // adds the form of a server, which has fewer required keys, to the JSON schema
 	mode := valueOf(n, "mode")
 	isServer := mode != nil && mode.Value == string(ModeServer)
 	// requiredOfTunnel declares a key that a point-to-point tunnel needs, and that a server may leave out.
@@ -272,6 +272,7 @@ func (p *parser) tls(n *yaml.Node, field string) *TLS {
 	case t.Wrap == openvpn.WrapNone && p.Written(field+".wrapKey") && !p.Written(field+".wrap"):
 		p.Fault(field+".wrapKey", "is not used without wrap", "\"wrap:\" with tls-auth or tls-crypt")
 	}
+	// Only tls-auth has a key direction.
 	if t.Wrap != openvpn.WrapAuth && t.WrapDirection != openvpn.DirectionNone {
 		p.Fault(field+".wrapDirection", "is for tls-auth", "none, or wrap: tls-auth")
 	}

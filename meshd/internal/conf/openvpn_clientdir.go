@@ -13,7 +13,8 @@ import (
 	"github.com/planetmesh/planetmesh/meshd/internal/serverconf"
 )
 
-// ClientDir identifies the content of OpenVPN's client-config-dir, so that doctor notices edits after the import.
+// ClientDir identifies the content of OpenVPN's client-config-dir at the time of an import. The import has copied the
+// clients' settings into meshd.yaml, so later edits in the directory have no effect. The digest lets meshd doctor warn of them.
 type ClientDir struct {
 	Path, Digest string
 }

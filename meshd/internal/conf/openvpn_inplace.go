@@ -20,6 +20,10 @@ import (
 
 // This file reads the entries of a "server in place": an OpenVPN server whose settings stay in its server.conf, which the
 // key server.config names. The result is the same type OpenVPN as for a server whose settings are in meshd.yaml.
+//
+// Such a server has two lists of prefixes. Routed are the networks of its server.conf, which the host routes to the
+// server. OpenVPN.Prefixes are the networks that the gateway also announces to other sites. Prefixes come from the key
+// prefixes or, if that key is missing and meshRoutes is set, from Routed. announceInPlace may add more.
 
 // InPlace reports whether the entry names a server.conf. Such a server behaves like OpenVPN, and needs no grant.
 func (o *OpenVPN) InPlace() bool { return o.Server != nil && o.Server.Source.File != "" }
@@ -41,7 +45,7 @@ func (o *OpenVPN) Routed() []netip.Prefix {
 	return Outermost(slices.DeleteFunc(o.Server.File.Prefixes(), isTooWide))
 }
 
-// MeshRoutes returns the routes that a server pushes to its clients, out of known, the prefixes of the mesh.
+// MeshRoutes returns the routes of the mesh that a server pushes to its clients. known are all prefixes of the mesh.
 func (o *OpenVPN) MeshRoutes(known []netip.Prefix) []netip.Prefix {
 	if !o.JoinsMesh() {
 		return nil
@@ -58,16 +62,6 @@ func (o *OpenVPN) MeshRoutes(known []netip.Prefix) []netip.Prefix {
 func namesServerFile(n *yaml.Node) bool {
 	server := valueOf(n, "server")
 	return server != nil && valueOf(server, "config") != nil
-}
-
-// valueOf returns the value of a key in the mapping n. It returns nil if n is no mapping or lacks the key.
-func valueOf(n *yaml.Node, key string) *yaml.Node {
-	for i := 1; i < len(n.Content) && n.Kind == yaml.MappingNode; i += 2 {
-		if n.Content[i-1].Value == key {
-			return n.Content[i]
-		}
-	}
-	return nil
 }
 
 // inPlace reads an entry that names a server.conf. Unless p.files is noFiles, it also reads the server.conf and its keys.
@@ -128,8 +122,8 @@ func (p *parser) optionLines(out *[]string) yamldoc.Read {
 	}
 }
 
-// TakeServerFile fills an entry from the options of its server.conf, and reads the keys. The entry needs Server.Source.
-// The refusals say why the server cannot run.
+// TakeServerFile fills an entry from report, the parsed server.conf, and reads the keys that the server.conf names.
+// The caller must have set o.Server.Source. Each refusal is a reason why the server cannot run.
 func (o *OpenVPN) TakeServerFile(report serverconf.Report) (refusals inputerr.List) {
 	f := report.Server
 	if f == nil {
@@ -174,8 +168,8 @@ func (o *OpenVPN) CheckServerFiles() (refusals, warnings inputerr.List) {
 	return refusals, clients.Warnings
 }
 
-// readInPlaceKeys reads the keys and certificates of a server.conf. options has the options that name them or have them
-// inline, by name. As OpenVPN does, readInPlaceKeys accepts key files that other users can read.
+// readInPlaceKeys reads the keys and certificates of a server.conf. options maps a name such as "ca" to its option, which
+// has either a path or the content inline. As OpenVPN does, readInPlaceKeys accepts key files that other users can read.
 func readInPlaceKeys(options map[string]serverconf.Option) (k Keys, refusals inputerr.List) {
 	refuse := func(name, problem, want string) {
 		refusals = append(refusals, options[name].Message(problem, "name "+want))
@@ -190,7 +184,7 @@ func readInPlaceKeys(options map[string]serverconf.Option) (k Keys, refusals inp
 		text := pemLines([]byte(o.Inline))
 		if o.Inline == "" {
 			var problem string
-			text, problem, _ = readFile(o.Args[0], false)
+			text, problem, _ = readFile(o.Args[0], anyFileMode)
 			if problem != "" {
 				refuse(name, o.Args[0]+": "+problem, "a readable file in PEM form")
 			}
@@ -227,16 +221,7 @@ func readInPlaceKeys(options map[string]serverconf.Option) (k Keys, refusals inp
 	return k, refusals
 }
 
-// replacement returns the settings with which a server behaves like OpenVPN, without leases.
-func replacement(f *serverconf.Server) *openvpn.Replacement {
-	return &openvpn.Replacement{
-		Client: f.Client, Verify: f.Verify, Local: f.Local()[0], Ping: f.Ping, PingRestart: f.PingRestart, MSSFix: f.MSSFix,
-		FixedLeases: f.Leases.Fixed, IPv4Only: f.IPv4Only, NoProtocolFlags: f.Version < serverconf.V26, NoCipherPush: f.NoCipherPush,
-		BorrowAddress6: f.Version >= serverconf.V25, TLS: f.TLSLimits,
-	}
-}
-
-// announceInPlace adds to a.Prefixes each prefix of the key announce that lies within the networks of a, a server in place.
+// announceInPlace adds to a.Prefixes each prefix of the key announce that lies within a.Routed(). a is a server in place.
 func announceInPlace(c *Config, a *attachment) {
 	for _, r := range c.Routes {
 		if Covers(a.Routed(), r.Prefix) && !Covers(a.Prefixes, r.Prefix) {

@@ -8,6 +8,9 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
+// An OpenVPN server pushes options to a client when the client connects, such as "route 10.1.0.0 255.255.0.0" or
+// "dhcp-option DNS 10.8.0.1". This file finds the routes and DNS servers in those options, so that meshd can check them.
+
 // pushed returns every option that the server pushes to at least one client.
 func (s *Server) pushed() []string {
 	options := slices.Concat(s.Settings.Push, s.Settings.Others.Push)
@@ -50,9 +53,4 @@ func (s *Server) PushedAsDNS() (addrs []netip.Addr) {
 		}
 	}
 	return addrs
-}
-
-// Covers reports whether p lies within one prefix of the list.
-func Covers(list []netip.Prefix, p netip.Prefix) bool {
-	return slices.ContainsFunc(list, func(q netip.Prefix) bool { return q.Bits() <= p.Bits() && q.Contains(p.Addr()) })
 }

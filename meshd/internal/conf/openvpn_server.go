@@ -96,8 +96,8 @@ func (p *parser) server(n *yaml.Node, field string) *Server {
 	return s
 }
 
-// checkAddresses checks the pool, and the fixed addresses and prefixes of the clients. Those of the enabled clients must
-// not overlap. clients has the field of each client, by its name.
+// checkAddresses checks the address pool, and the fixed addresses and prefixes of each client. No address or prefix of an
+// enabled client may overlap that of another enabled client. clients maps the name of each client to its field.
 func (p *parser) checkAddresses(s *Server, field string, clients map[string]string) {
 	if err := s.Pool.Validate(); err != nil {
 		p.Fault(field, err.Error(), "such as subnet: 10.8.0.0/24, subnet6: fd08::/64 and range: 10.8.0.128-10.8.0.191")
@@ -146,7 +146,8 @@ func (p *parser) clients(n *yaml.Node, field string, fields map[string]string) m
 	return clients
 }
 
-// clientKeys returns the keys that an item of "clients" and "otherClients" have in common.
+// clientKeys returns the keys that are valid both in an item of "clients" and in "otherClients", which has the settings
+// for the clients that are not listed.
 func (p *parser) clientKeys(c *openvpn.ClientConfig) []yamldoc.Key {
 	return []yamldoc.Key{
 		yamldoc.Optional("disable", p.Bool(&c.Disabled)),
@@ -207,19 +208,9 @@ func (s *Server) Prefixes() []netip.Prefix {
 	return Outermost(all)
 }
 
-// Outermost returns the prefixes that no other prefix of the list covers, ascending.
-func Outermost(list []netip.Prefix) (out []netip.Prefix) {
-	// In this order, a prefix comes before all prefixes that it covers.
-	for _, p := range slices.SortedFunc(slices.Values(list), netip.Prefix.Compare) {
-		if len(out) == 0 || !out[len(out)-1].Overlaps(p) {
-			out = append(out, p)
-		}
-	}
-	return out
-}
-
-// notSharedWith returns the prefixes of a that must not overlap those of b. Two servers, such as for UDP and TCP, may have
-// the same prefix of a client.
+// notSharedWith returns the prefixes of a that must not overlap the prefixes of b. As a rule, these are all prefixes of a.
+// But two servers, such as for UDP and for TCP, may serve the same client. So a prefix that both servers have is left out,
+// unless it is the subnet of an address pool.
 func (a *attachment) notSharedWith(b *attachment) []netip.Prefix {
 	if a.Server == nil || b.Server == nil {
 		return a.Prefixes
@@ -229,10 +220,10 @@ func (a *attachment) notSharedWith(b *attachment) []netip.Prefix {
 	return slices.DeleteFunc(slices.Clone(a.Prefixes), isShared)
 }
 
-// readInPlaceKeys reads the tls-crypt-v2 key of a server. With allFiles, it also checks the CRLs and the leases.
+// readServerKeys reads the tls-crypt-v2 key of a server. With allFiles, it also checks the CRLs and the leases.
 func (p *parser) readServerKeys(a *attachment, all *bytes.Buffer) {
 	var err error
-	if text, ok := p.keyFile(a, "server.cryptV2Key", a.Server.CryptV2Key, true, all); ok {
+	if text, ok := p.keyFile(a, "server.cryptV2Key", a.Server.CryptV2Key, secretFile, all); ok {
 		a.Keys.CryptV2, err = openvpn.ParseCryptV2Key(text)
 		if err != nil {
 			p.Fault(a.at("server.cryptV2Key"), fmt.Sprintf("%s: %v", a.Server.CryptV2Key, err), "the file that openvpn --genkey tls-crypt-v2-server makes")
@@ -248,21 +239,4 @@ func (p *parser) readServerKeys(a *attachment, all *bytes.Buffer) {
 	if _, err := a.Server.ReadLeases(); err != nil {
 		p.Fault(a.at("server.leases"), err.Error(), "the file of ifconfig-pool-persist, or no such key")
 	}
-}
-
-// ServerConfig is like Endpoint for mode server. The result has no device, leases and settings.
-func (o *OpenVPN) ServerConfig() openvpn.ServerConfig {
-	t := o.endpointTLS()
-	t.PeerUsage = o.Server.RemoteCertTLS
-	c := openvpn.ServerConfig{
-		Transport: o.Transport, Local: o.Listen, TLS: *t, CryptV2Key: o.Keys.CryptV2,
-		Digest: o.Auth, Framing: o.Compression, Fragment: o.Fragment, MTU: o.Tunnel.MTU, Ping: o.Ping, PingRestart: o.PingRestart,
-		Pool: o.Server.Pool, DuplicateCN: o.Server.DuplicateCN, MaxClients: o.Server.MaxClients,
-	}
-	if f := o.Server.File; f != nil {
-		c.TLS.MaxVersion = f.MaxTLS
-		c.TLS.HandshakeTimeout = f.HandshakeTimeout
-		c.Replacement = replacement(f)
-	}
-	return c
 }

@@ -11,7 +11,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// prefixMap reads the key map, which gives LANs other prefixes in the mesh.
+// prefixMap reads the key map, which is 1:1 NAT for sites whose LANs overlap. With "192.168.1.0/24: 10.200.7.0/24", other
+// sites reach the LAN 192.168.1.0/24 as 10.200.7.0/24.
 func (p *parser) prefixMap(out *overlay.PrefixMap) yamldoc.Read {
 	const want = `lines such as "192.168.1.0/24: 10.200.7.0/24": a LAN, and a prefix of the same length for it in the mesh`
 	return func(n *yaml.Node, field string) {

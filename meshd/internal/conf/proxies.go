@@ -17,7 +17,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// Proxies are the keys that connect a gateway with device netstack to its host.
+// Proxies are the keys that connect a gateway with device netstack to its host. Such a gateway has no network interface,
+// so the programs of the host reach the mesh only through a proxy or a forwarded port.
 type Proxies struct {
 	Listen  netip.AddrPort // the address of the SOCKS5 and HTTP proxy; the zero value means no proxy
 	Auth    ProxyAuth
@@ -48,7 +49,7 @@ func (a ProxyAuth) Accepts(credentials []byte) bool {
 
 // readProxyAuth reads the file of proxyAuth. SOCKS5 limits each part to 255 bytes (RFC 1929, section 2).
 func (p *parser) readProxyAuth(a *ProxyAuth) {
-	text, problem, want := readFile(a.File, true)
+	text, problem, want := readFile(a.File, secretFile)
 	line := strings.TrimSpace(string(text))
 	user, password, _ := strings.Cut(line, ":")
 	switch {
@@ -138,7 +139,8 @@ func (p *parser) exposed(n *yaml.Node, field string) (list []Expose) {
 	return list
 }
 
-// target reads HOST:PORT. A site's name may be a number, unlike a name in DNS.
+// target reads HOST:PORT, the destination of a forwarded port. HOST may be the name of a site, which can be a number.
+// So target checks only the length and the characters of a name, and not the rules of DNS.
 func (p *parser) target(out *string, want string) yamldoc.Read {
 	return p.Matched(out, want, func(text string) bool {
 		host, port, err := net.SplitHostPort(text)

@@ -11,6 +11,7 @@ import (
 )
 
 // schema declares every key of meshd.yaml: its name, when a change takes effect, its field in c, and its parser.
+// The parser, JSONSchema and Config.Reload all work from this one list.
 func (p *parser) schema(c *Config) []setting {
 	port := number[uint16](p, 1, 65535)
 	snatChange := onReload
@@ -142,8 +143,9 @@ func KeyNames() (names []string) {
 	return names
 }
 
-// Reload returns the configuration that is in effect after a gateway that runs with c has reloaded next, and the
-// changed keys that need a restart. Reload does not modify c or next.
+// Reload merges a newly read configuration, next, into c, the configuration of a running gateway. In effective, each key
+// that a reload can change has the value of next, and each other key keeps the value of c. restart names the other keys
+// whose values differ in next. Reload does not modify c or next.
 func (c *Config) Reload(next *Config) (effective *Config, restart []string) {
 	same := func(a, b reflect.Value) bool { return reflect.DeepEqual(a.Interface(), b.Interface()) }
 	effective = new(*c)

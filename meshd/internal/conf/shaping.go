@@ -17,7 +17,8 @@ const (
 	wantRate   = "a rate from 64kbit to 1000gbit, such as 2mbit"
 )
 
-// shaping reads the key shaping. The reader of "upload" overwrites all of out, so the minimum is stored afterwards.
+// shaping reads the key shaping, which limits the rate at which the gateway sends into the mesh.
+// The reader of "upload" overwrites all of out, so the minimum is stored afterwards.
 func (p *parser) shaping(out *overlay.Shaping) yamldoc.Read {
 	return func(n *yaml.Node, field string) {
 		var minimum int64

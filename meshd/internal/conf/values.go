@@ -18,8 +18,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
-// This file has the readers of single values, most of them for the entries of openvpn and wireguard. At its end are the
-// adapters that give a reader the signature that declare needs.
+// This file has the readers of single values, most of them for the entries of openvpn and wireguard.
 
 // direction reads OpenVPN's key direction.
 func (p *parser) direction(out *openvpn.Direction) yamldoc.Read {
@@ -175,29 +174,7 @@ func (p *parser) attachedPrefixes(n *yaml.Node, field string) (out []netip.Prefi
 	return out
 }
 
-// number is the parser of a whole number.
-func number[T int | uint16](p *parser, low, high int) func(*T) yamldoc.Read {
-	return func(out *T) yamldoc.Read { return yamldoc.Number(&p.Reader, out, low, high) }
-}
-
-// oneOf is the parser of one of a few words.
-func oneOf[T ~string](p *parser, words ...T) func(*T) yamldoc.Read {
-	return func(out *T) yamldoc.Read { return yamldoc.Word(&p.Reader, out, words...) }
-}
-
 // compatibility reads a release. It does not use oneOf, whose fault would take an unknown release for a misspelt release.
 func (p *parser) compatibility(out *overlay.Compatibility) yamldoc.Read {
 	return yamldoc.ExactWord(&p.Reader, out, overlay.Compatibility04, overlay.Compatibility05)
-}
-
-// scalar is the parser of a single value that parse accepts.
-func scalar[T any](p *parser, want string, parse func(string) (T, error)) func(*T) yamldoc.Read {
-	return func(out *T) yamldoc.Read { return yamldoc.Parsed(&p.Reader, out, want, parse) }
-}
-
-// resultOf is the parser that stores the result of read.
-func resultOf[T any](read func(n *yaml.Node, field string) T) func(*T) yamldoc.Read {
-	return func(out *T) yamldoc.Read {
-		return func(n *yaml.Node, field string) { *out = read(n, field) }
-	}
 }

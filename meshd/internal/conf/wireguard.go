@@ -18,9 +18,9 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/wireguard"
 )
 
-// WireGuard is one entry of the list wireguard: a plain WireGuard peer.
-// Peers with one port share an interface and its private key. Every default is filled
-// in. The content of key files is in Keys, and only Load reads them.
+// WireGuard is one entry of the list wireguard: a plain WireGuard peer, such as a phone or a router that does not run
+// meshd. The peers that have the same Port share one interface and its private key. Every default is filled in.
+// The content of key files is in Keys, and only Load reads them.
 type WireGuard struct {
 	Name         string
 	Port         uint16
@@ -114,6 +114,7 @@ func (p *parser) wireguard(n *yaml.Node, field string) []*wireguardPeer {
 	return list
 }
 
+// wireguardPeer reads the keys of one entry into w.
 func (p *parser) wireguardPeer(w *wireguardPeer, n *yaml.Node) {
 	r := &p.Reader
 	p.Mapping(n, w.path, "the keys of a peer, such as \"name: phone-anna\"",
@@ -195,17 +196,6 @@ func fieldIfWritten(p *parser, field string) string {
 	return ""
 }
 
-// checkOverlap reports at field each of prefixes that overlaps one of others. other is the field that lists others.
-func (p *parser) checkOverlap(field string, prefixes []netip.Prefix, other string, others []netip.Prefix) {
-	for _, x := range prefixes {
-		for _, y := range others {
-			if x.Overlaps(y) {
-				p.Fault(field, fmt.Sprintf("%v overlaps %v in line %d", x, y, p.Line(other)), "prefixes that do not overlap")
-			}
-		}
-	}
-}
-
 // checkWireGuard reports conflicts of the peers with the mesh's device, port and interface, with the OpenVPN entries
 // (routers), and with announce.
 func (p *parser) checkWireGuard(c *Config, list []*wireguardPeer, routers []*attachment) {
@@ -235,6 +225,8 @@ func (p *parser) checkWireGuard(c *Config, list []*wireguardPeer, routers []*att
 			}
 			p.checkOverlap(w.at("prefixes"), w.Prefixes, a.at("prefixes"), Outermost(append(a.Routed(), a.Prefixes...)))
 		}
+		// The gateway announces a peer's prefixes only while the peer is up, so announce must not overlap them.
+		// TakesFrom permits one overlap: a single address within a larger announced LAN, as for a phone.
 		for _, prefix := range w.Prefixes {
 			for _, r := range c.Routes {
 				if overlay.TakesFrom(prefix, r.Prefix) {
@@ -252,7 +244,7 @@ func (p *parser) readWireGuardKeys(w *wireguardPeer) {
 		if path == "" {
 			return wireguard.Secret{}
 		}
-		text, problem, want := readFile(path, true)
+		text, problem, want := readFile(path, secretFile)
 		if problem != "" {
 			p.Fault(w.at(key), path+": "+problem, want)
 			return wireguard.Secret{}
