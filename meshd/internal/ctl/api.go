@@ -95,7 +95,8 @@ type RouteSet struct {
 	Changed *bool `json:"changed,omitempty"`
 }
 
-// GrantRequest asks to let a member announce more; see overlay.WidenRequest.
+// GrantRequest names the prefixes and roles that AddGrant adds to a member's grant, or that ReleaseGrant withdraws.
+// See overlay.WidenRequest.
 type GrantRequest struct {
 	Gateway  string         `json:"gateway"`
 	Site     string         `json:"site,omitempty"`
@@ -106,7 +107,7 @@ type GrantRequest struct {
 // Overlay converts r to the request of package overlay.
 func (r GrantRequest) Overlay() overlay.WidenRequest { return overlay.WidenRequest(r) }
 
-// Grant is what a member may announce now; see overlay.Widened.
+// Grant is what a member may announce after a GrantRequest; see overlay.Widened.
 type Grant struct {
 	Version  int            `json:"version"`
 	Gateway  string         `json:"gateway"`
@@ -124,7 +125,7 @@ type Grant struct {
 func GrantOf(w overlay.Widened) Grant {
 	g := Grant{Version: Version, Gateway: w.Gateway, Site: w.Site, Prefixes: w.Prefixes, Added: w.Added, Roles: w.Roles, ChangedRoles: w.ChangedRoles}
 	if g.Added == nil {
-		g.Added = []netip.Prefix{}
+		g.Added = []netip.Prefix{} // [] in JSON, and not null
 	}
 	if w.Pending != nil {
 		g.Pending = w.Pending.Error()
@@ -139,7 +140,7 @@ type Routes struct {
 	Conflicts []overlay.ConflictStatus `json:"conflicts,omitempty"`
 	Refused   []overlay.RefusedStatus  `json:"refused,omitempty"`
 	Known     []netip.Prefix           `json:"known,omitempty"` // overlay.Mesh.KnownPrefixes; missing before 0.4.0
-	Pools     []netip.Prefix           `json:"pools,omitempty"`
+	Pools     []netip.Prefix           `json:"pools,omitempty"` // the prefixes of the members that connect only on demand
 
 	Unreachable []overlay.UnreachableStatus `json:"unreachable,omitempty"`
 }
@@ -184,16 +185,16 @@ type TicketRequest struct {
 	Prefixes []netip.Prefix `json:"prefixes"`
 	TTL      time.Duration  `json:"ttlNanos,omitempty"` // 0 means the default of overlay
 	Relay    bool           `json:"relay,omitempty"`
-	For      string         `json:"for,omitempty"`
+	For      string         `json:"for,omitempty"` // the only identity key that may redeem the ticket; empty means any
 
-	SitePrefix string `json:"sitePrefix,omitempty"` // if set, Site names an organisation
+	SitePrefix string `json:"sitePrefix,omitempty"` // if set, Site names a new organisation, whose site names begin with this text
 
-	Uses      int          `json:"uses,omitempty"`
+	Uses      int          `json:"uses,omitempty"` // how many gateways can join; 0 means one
 	Ephemeral bool         `json:"ephemeral,omitempty"`
-	Pool      netip.Prefix `json:"pool,omitzero"`
-	Leaf      bool         `json:"leaf,omitempty"`
+	Pool      netip.Prefix `json:"pool,omitzero"`  // in place of Prefixes: each gateway gets one address of this prefix
+	Leaf      bool         `json:"leaf,omitempty"` // ephemeral members that connect to other members only on demand
 
-	Exit    bool     `json:"exit,omitempty"`
+	Exit    bool     `json:"exit,omitempty"` // the gateway may forward the internet traffic of other sites
 	Domains []string `json:"domains,omitempty"`
 }
 

@@ -28,7 +28,7 @@ func membersOnly[In, Out any](answer answerFunc[In, Out]) answerFunc[In, Out] {
 func (s Status) CheckMember() error {
 	what := "removed from the mesh"
 	switch s.Self.Excluded {
-	case "":
+	case "": // the gateway is a member
 		return nil
 	case overlay.ExcludedReplaced:
 		what = "replaced by another machine"
@@ -63,7 +63,8 @@ func (s Status) issuerHint() string {
 	return "run this on an issuer: " + strings.Join(s.Self.Issuers, ", ")
 }
 
-// MultiParty reports whether the root CA has several keys, and so no recovery secret.
+// MultiParty reports whether the root CA has several keys, which are kept offline. Such a mesh has no recovery secret,
+// the secret with which meshd recover replaces a single root CA key.
 func (s Status) MultiParty() bool { return s.RootCA != nil && s.RootCA.Parties > 0 }
 
 // CheckRootKey refuses a gateway without the root CA key. offline is the advice in the hint for the case that no gateway

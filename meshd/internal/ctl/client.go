@@ -170,6 +170,7 @@ func (c *Client) send(ctx context.Context, method, path string, in any) (*http.R
 	if err := json.NewDecoder(io.LimitReader(resp.Body, maxBody)).Decode(&f); err != nil || f.Error == "" {
 		f.Error = "meshd answered " + resp.Status
 	}
+	// After an upgrade without a restart, this command may use a route or a field that the running daemon lacks.
 	unknownRoute := resp.StatusCode == http.StatusNotFound && strings.HasPrefix(f.Error, noSuchRequest)
 	unknownField := resp.StatusCode == http.StatusBadRequest && strings.HasPrefix(f.Error, noSuchField)
 	if unknownRoute || unknownField {

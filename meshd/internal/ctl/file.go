@@ -9,6 +9,8 @@ import (
 )
 
 // This file serves meshd export, plan and apply, which work on the organisation file (docs/reference/organisation-file.md).
+// That file declares the issuers, the ACL and the sites of an organisation. Export returns the present state as such a
+// file, plan compares an edited file with that state, and apply puts the differences into effect.
 
 // ExportedFile is the answer to ExportFile.
 type ExportedFile struct {

@@ -2,6 +2,7 @@ package ctl
 
 import (
 	"context"
+	"slices"
 
 	"github.com/planetmesh/planetmesh/overlay"
 )
@@ -46,6 +47,7 @@ func (s *Server) cancelTicket(_ context.Context, id Name) (Listing, error) {
 	})
 }
 
+// planRemoval is a dry run of removeMember: it lists what would be revoked. name is a gateway or a site.
 func (s *Server) planRemoval(_ context.Context, name Name) (Listing, error) {
 	return s.listing(func(i *overlay.Issuer) (overlay.Removal, error) { return i.Removal(string(name)) })
 }
@@ -61,4 +63,30 @@ func (s *Server) releaseGrant(ctx context.Context, req GrantRequest) (Grant, err
 	}
 	w, err := issuer.Withdraw(ctx, req.Overlay())
 	return GrantOf(w), err
+}
+
+func (s *Server) ticket(_ context.Context, req TicketRequest) (Ticket, error) {
+	t, err := s.Mesh.Ticket(req.Overlay())
+	if err != nil {
+		return Ticket{}, err
+	}
+	return TicketOf(t), nil
+}
+
+func (s *Server) grant(ctx context.Context, req GrantRequest) (Grant, error) {
+	w, err := s.Mesh.WidenGrant(ctx, req.Overlay())
+	if err != nil {
+		return Grant{}, err
+	}
+	return grantIn(s.Mesh.Status(), w), nil
+}
+
+// grantIn is GrantOf, and also sets Grant.Strict if status says that the member is strict. A strict gateway announces
+// an added prefix only if its configuration lists the prefix.
+func grantIn(status overlay.Status, w overlay.Widened) Grant {
+	g := GrantOf(w)
+	isStrictSelf := status.Self.Gateway == g.Gateway && status.Self.Strict
+	isStrictPeer := func(p overlay.PeerStatus) bool { return p.Gateway == g.Gateway && p.Site == g.Site && p.Strict }
+	g.Strict = isStrictSelf || slices.ContainsFunc(status.Peers, isStrictPeer)
+	return g
 }

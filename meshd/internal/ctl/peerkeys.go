@@ -10,7 +10,9 @@ import (
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
 )
 
-// PeerKeyStore keeps the keys that meshd generates for WireGuard peers. All methods must be safe for concurrent use.
+// PeerKeyStore keeps the keys that meshd generates for WireGuard peers. When a peer leaves the configuration, its key is
+// retired: the key gives no access, but can be restored within attach.KeepRetired.
+// All methods must be safe for concurrent use.
 type PeerKeyStore interface {
 	PeerKeys() PeerKeys
 	// ReplacePeerKey gives a peer a new key, and puts the key into effect. With restore, the peer gets its retired key back.

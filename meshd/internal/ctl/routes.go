@@ -1,6 +1,8 @@
 package ctl
 
 // The routes of the control socket, for the server and the client. docs/reference/control-socket.md describes them.
+// With membersOnly, a gateway that was removed from the mesh refuses the call. within replaces the default limits for
+// the size of the request and the time of the answer. A paper is a certificate signing request for the root CA.
 var (
 	GetAbout  = newCall("GET /v1/about", (*Server).about)
 	GetStatus = newCall("GET /v1/status", (*Server).getStatus)

@@ -9,14 +9,16 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// RecoverRequest is overlay.RecoverRequest with its secrets in plain text, for the socket only.
+// RecoverRequest is overlay.RecoverRequest with its secrets in plain text, for the socket only. A recovery replaces the
+// root CA key, and takes two calls. The first call has no Plan, changes nothing, and returns a plan to review.
+// The second call has that plan in Plan, and the new recovery secret in Next.
 type RecoverRequest struct {
-	Secret      string   `json:"secret"`
-	Without     []string `json:"without,omitempty"`
-	Stolen      bool     `json:"stolen,omitempty"`
+	Secret      string   `json:"secret"`            // the current recovery secret
+	Without     []string `json:"without,omitempty"` // the gateways to revoke
+	Stolen      bool     `json:"stolen,omitempty"`  // the old keys are compromised, so all that they have signed is revoked
 	Next        string   `json:"next,omitempty"`
 	Plan        string   `json:"plan,omitempty"`
-	KeepIssuers bool     `json:"keepIssuers,omitempty"`
+	KeepIssuers bool     `json:"keepIssuers,omitempty"` // the other issuers of this organisation get new keys
 }
 
 // Audit is the audit log, oldest first.
@@ -30,6 +32,7 @@ func (s *Server) addIssuer(ctx context.Context, gateway Name) (Status, error) {
 	return s.status(), err
 }
 
+// leave has another issuer revoke this gateway.
 func (s *Server) leave(ctx context.Context, _ None) (Status, error) {
 	err := s.Trust.Leave(ctx)
 	return s.status(), err
@@ -52,6 +55,7 @@ func (q *AuditRequest) encode(path string) (string, any) {
 }
 
 func (q *AuditRequest) decode(r *http.Request) error {
+	// A missing parameter gives the zero time, and so all events.
 	since, err := time.Parse(time.RFC3339, cmp.Or(r.URL.Query().Get("since"), time.Time{}.Format(time.RFC3339)))
 	if err != nil {
 		return &requestError{http.StatusBadRequest, "since: want a time as in RFC 3339"}
@@ -108,6 +112,7 @@ func (s *Server) removeOrganisation(ctx context.Context, in Text) (None, error) 
 	return None{}, s.Trust.RemoveOrganisation(ctx, in.Text)
 }
 
+// rotate replaces this gateway's own keys. The mesh then ends with overlay.ErrRotated, and its owner opens it again.
 func (s *Server) rotate(ctx context.Context, _ None) (None, error) {
 	return None{}, s.Trust.Rotate(ctx)
 }
