@@ -8,6 +8,16 @@
 // compute a plan from configuration, route sets and grant, refuse it if it breaks a
 // route set that is in effect, and apply it completely or not at all.
 //
+// Terms:
+//
+//   - grant: the prefixes that the gateway's certificate lets it announce. An issuer, a gateway with a CA, can change it.
+//   - attachment: an OpenVPN router or server, or a plain WireGuard peer, of the configuration.
+//   - server in place: an OpenVPN server whose settings stay in its server.conf, which meshd reads.
+//   - route set: a named list of routes that a program or an operator adds at run time. Route sets are stored.
+//   - finding: a problem with its fix. It is a warning, or a note if it is not known to break anything.
+//   - exit node: a gateway of another site that forwards this site's internet traffic. The kill switch keeps that
+//     traffic from bypassing the exit node while meshd does not run.
+//
 // Flags, signals and hints belong to the command; they arrive through Config and Run.
 package daemon
 
@@ -114,7 +124,7 @@ func (d *Daemon) runGateway(ctx context.Context, c *conf.Config, reload <-chan o
 	meshConfig.Store = d.cfg.Store
 	meshConfig.Logger = d.log
 	meshConfig.Software = d.cfg.Software
-	meshConfig.Takeover = d.cfg.Service.Inherited()
+	meshConfig.Takeover = d.cfg.Service.Inherited() // the open files that systemd has kept from the previous process
 	g, err := openGateway(ctx, c, meshConfig)
 	if err != nil {
 		if ctx.Err() != nil && errors.Is(err, context.Canceled) {
@@ -155,6 +165,7 @@ func (d *Daemon) newControlServer(ctx context.Context, g *gateway) *ctl.Server {
 	server.Reload = func() (ctl.Reloaded, error) { return d.reload(ctx, g) }
 	server.Diagnoser = diagnoser{g.mesh, d, g}
 	server.Warnings = func() []overlay.Finding { return d.warnings(g) }
+	// Peers get the findings of the status, and also the warnings that meshd doctor derives from a status.
 	g.mesh.ShareFindings(func() []overlay.Finding {
 		s := server.Status()
 		derived := doctor.OfStatus(s)
@@ -184,7 +195,7 @@ func (d *Daemon) serve(ctx context.Context, g *gateway, socket net.Listener, rel
 	watchdog := d.cfg.Service.Watchdog()
 	for {
 		select {
-		case <-g.admissions.Due():
+		case <-g.admissions.Due(): // time to check whether the access of a WireGuard peer has ended
 			g.followAdmissions(ctx)
 		case <-watchdog:
 			d.resetWatchdog(g)
@@ -231,7 +242,7 @@ func (d *Daemon) warnings(g *gateway) []overlay.Finding {
 	return found
 }
 
-// acknowledge turns the findings that the key acknowledged lists into notes. It changes found in place.
+// acknowledge turns warnings into notes if the operator has listed them under "acknowledged:". It changes found in place.
 func (g *gateway) acknowledge(found []overlay.Finding) {
 	for i, f := range found {
 		found[i] = overlay.Finding(finding.Finding(f).Acknowledged(g.current.Load().conf.Acknowledged))

@@ -15,7 +15,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
-// diagnoser adds to the checks of the mesh those about the daemon's ports and its configuration file.
+// diagnoser answers meshd doctor. It runs the checks of the mesh, and adds the checks that need the daemon's configuration.
 type diagnoser struct {
 	*overlay.Mesh
 	daemon  *Daemon
@@ -25,13 +25,16 @@ type diagnoser struct {
 // Diagnose implements ctl.Diagnoser.
 func (d diagnoser) Diagnose(ctx context.Context) overlay.Diagnosis {
 	result := d.Mesh.Diagnose(ctx)
+	// Does a firewall of this host close a port that the configuration needs?
 	result.Findings = append(result.Findings, d.DiagnoseListeners(listeners(d.gateway.current.Load().conf, d.Self().Overlay))...)
+	// Do the OpenVPN servers give their clients settings that cannot work?
 	result.Findings = append(result.Findings, d.gateway.current.Load().serverFindings(d.Self(), d.KnownPrefixes())...)
 	result.Findings = append(result.Findings, d.daemon.pendingChanges()...)
 	return result
 }
 
 // listeners returns the ports of a configuration that other hosts must be able to reach, besides the mesh's own port.
+// The clients of a Public listener are in the underlay, and not in a LAN.
 func listeners(c *conf.Config, overlayAddr netip.Addr) (all []overlay.Listener) {
 	add := func(l overlay.Listener) {
 		if l.Addr.Port() != 0 && !slices.Contains(all, l) {
@@ -48,7 +51,7 @@ func listeners(c *conf.Config, overlayAddr netip.Addr) (all []overlay.Listener) 
 		}
 	}
 	for _, w := range c.WireGuard {
-		if w.Endpoint == "" {
+		if w.Endpoint == "" { // the peer sends first
 			add(overlay.Listener{Name: "WireGuard peers", Addr: anyAddr(w.Port), Public: true})
 		}
 	}
@@ -90,6 +93,7 @@ func (d *Daemon) pendingChanges() []overlay.Finding {
 	if d.reloadWarning.Load() != nil {
 		return nil // the status already warns of the failed reload
 	}
+	// An edit that changes no setting, such as a new comment, needs no reload.
 	unchanged := bytes.Equal(last.text, newLoadedFile(next).text) || reflect.DeepEqual(last.conf, next)
 	if unchanged {
 		return changedServerFiles(last.conf, next)

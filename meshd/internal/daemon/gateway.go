@@ -31,7 +31,7 @@ type gateway struct {
 	store       overlay.Store
 	peerKeys    attach.PeerKeys // the keys that meshd generates for WireGuard peers
 	log         *slog.Logger
-	set         setters
+	set         setters // the calls through which a reload changes the parts above
 
 	changing chan struct{}            // a lock that a context can interrupt; only its holder may replace current
 	current  atomic.Pointer[plan]     // the plan in effect; readers need no lock
@@ -42,7 +42,9 @@ type gateway struct {
 // openGateway opens the mesh, and applies the attachments of c and the stored route sets.
 // config is c.Config with a Store and a Logger.
 func openGateway(ctx context.Context, c *conf.Config, config overlay.Config) (*gateway, error) {
-	config.AttachedPrefixes = attach.Desired{OpenVPN: c.OpenVPN, WireGuard: c.WireGuard}.Withheld() // no packet leaks before Apply
+	// The mesh must not announce the prefixes of the attachments before g.apply has started the attachments.
+	// Otherwise packets for those prefixes could leak.
+	config.AttachedPrefixes = attach.Desired{OpenVPN: c.OpenVPN, WireGuard: c.WireGuard}.Withheld()
 	config.Names = dnsd.Initial(c.DNS)
 	mesh, err := overlay.Open(ctx, config)
 	if refused, ok := errors.AsType[*overlay.GrantError](err); ok {
@@ -101,8 +103,12 @@ func (g *gateway) close(ctx context.Context) error {
 	return errors.Join(g.attachments.Close(), closeMesh(ctx, g.mesh))
 }
 
-// closeMesh closes the mesh, or leaves the host prepared for a restart. A gateway that uses an exit node keeps its kill
-// switch unless the operator has stopped the gateway: after a failure and during a shutdown, the host still forwards.
+// closeMesh closes the mesh. In two cases it uses CloseToRestart, after which the host rejects the packets that would
+// otherwise leave unencrypted by the default route:
+//
+//   - ErrRestart has cancelled ctx.
+//   - The gateway uses an exit node, and the operator has not stopped the gateway. After a failure and during a shutdown
+//     the host still forwards, so the kill switch must stay.
 func closeMesh(ctx context.Context, mesh *overlay.Mesh) error {
 	stoppedByOperator := func() bool { return ctx.Err() != nil && !systemd.ShuttingDown() }
 	keepsKillSwitch := mesh.Self().ExitNode != "" && !stoppedByOperator()
@@ -122,7 +128,8 @@ func (g *gateway) lock(ctx context.Context) (unlock func(), err error) {
 	}
 }
 
-// plan is newPlan with the grant of this moment.
+// plan computes the desired state from c, the route sets and the present grant. last names the route set that is being
+// changed, which loses every conflict with another set. It is "" if no set is being changed.
 func (g *gateway) plan(c *conf.Config, sets []routeset.Set, last string) *plan {
 	return newPlan(c, g.mesh.Self().Granted, g.mesh.InitialGrants(), sets, last)
 }
@@ -169,8 +176,9 @@ func (g *gateway) origin(prefix netip.Prefix) string {
 	return p.origin(prefix, p.granted) // to ask the mesh for the grant would cost milliseconds for each prefix in a large mesh
 }
 
-// warnings reports ungranted prefixes, the keys of WireGuard peers, later grants, DNS and lost route sets. It also
-// reports announced prefixes that the host has no route to, or that no proxy serves.
+// warnings returns the findings about the parts that the daemon adds to the mesh: ungranted prefixes, the keys of
+// WireGuard peers, prefixes that were granted after the start, DNS and lost route sets. It also reports the announced
+// prefixes that lead nowhere, because the host has no route to them (device tun) or no proxy serves them (device netstack).
 func (g *gateway) warnings() []overlay.Finding {
 	p := g.current.Load()
 	self := g.mesh.Self()
@@ -199,6 +207,7 @@ func (g *gateway) warnings() []overlay.Finding {
 		return isOwnAddress || p.isForPeers(prefix)
 	}
 	lans := slices.DeleteFunc(prefixesOf(self.Routes), needsNoRoute)
+	// The key map can announce a LAN under another prefix. Behind returns the real prefixes, for which the host has routes.
 	return append(found, findings("prefix-not-routed", lancheck.Warnings(self.Map.Behind(lans), self.Interface, self.Gateway)...)...)
 }
 

@@ -27,6 +27,9 @@ func (p *plan) serverFindings(self overlay.SelfStatus, known []netip.Prefix) (fo
 	return found
 }
 
+// A server pushes routes to its clients, which then send the packets for those networks into the tunnel. The gateway can
+// forward such packets to a prefix in reachable, and to the internet if it is an exit or uses an exit node.
+
 // unreachablePushes reports the routes that a server pushes although this gateway cannot forward to their networks.
 // Here and in the functions below, a cause has no subject, because serverFindings puts the server's name before it.
 func unreachablePushes(s *conf.Server, self overlay.SelfStatus, reachable []netip.Prefix) (found []overlay.Finding) {
@@ -47,6 +50,7 @@ func unreachablePushes(s *conf.Server, self overlay.SelfStatus, reachable []neti
 			Check: "openvpn-push", Cause: fmt.Sprintf("pushes a route for %v, which no site announces, so clients do not reach that network", route),
 			Fix: "if the network is behind this gateway, run on an issuer: " + finding.Command("meshd", "grants", "add", self.Gateway, route.String()),
 		}
+		// A route of which a part is reachable may be a summary, such as 10.0.0.0/8, and gets only a note.
 		if slices.ContainsFunc(reachable, route.Overlaps) {
 			f.Note = true
 			f.Cause = fmt.Sprintf("pushes the summary route %v, of which clients reach only the announced prefixes", route)
@@ -73,8 +77,8 @@ func unansweredDNS(s *conf.Server, dns conf.DNS) (found []overlay.Finding) {
 	return found
 }
 
-// editedClientDir warns if OpenVPN's client-config-dir has changed since the import, because meshd does not apply that
-// directory. A directory that is gone, or an entry that was not imported, gets no warning.
+// editedClientDir warns if OpenVPN's client-config-dir has changed since the import copied its settings into meshd.yaml.
+// meshd does not apply that directory. A directory that is gone, or an entry that was not imported, gets no warning.
 func editedClientDir(imported conf.ClientDir) []overlay.Finding {
 	current, err := conf.ReadClientDir(imported.Path)
 	switch {

@@ -12,6 +12,10 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
+// meshd generates the keys of a WireGuard peer whose entry has no publicKey, and stores them under the peer's name.
+// When the entry leaves the configuration, meshd retires the key, so that a later peer of the same name gets a new key.
+// A retired key gives no access, but the operator can restore it within attach.KeepRetired.
+
 // warnRetired is how long the status warns of a retired key.
 const warnRetired = 24 * time.Hour
 
@@ -65,7 +69,7 @@ func (g *gateway) PeerKeys() ctl.PeerKeys {
 	return out
 }
 
-// ReplacePeerKey implements ctl.PeerKeyStore.
+// ReplacePeerKey implements ctl.PeerKeyStore. It gives a peer a new key or, with restore, its retired key.
 func (g *gateway) ReplacePeerKey(ctx context.Context, name string, restore bool) error {
 	unlock, err := g.lock(ctx)
 	if err != nil {
@@ -89,7 +93,7 @@ func (g *gateway) ReplacePeerKey(ctx context.Context, name string, restore bool)
 }
 
 // followAdmissions applies the current plan again if the access of a WireGuard peer has changed. That disconnects a peer
-// whose access has ended, or whose key this gateway has learned from another gateway to be revoked.
+// whose end date has passed, or whose key another gateway has revoked.
 func (g *gateway) followAdmissions(ctx context.Context) {
 	if !g.admissions.Stale() {
 		return

@@ -14,6 +14,10 @@ import (
 )
 
 // plan is the desired state of a gateway. It is immutable.
+//
+// The configuration, the grant and the route sets can contradict each other, and a plan has the part that fits together.
+// The grant comes first: a configured prefix that is not granted is left out. Then each route set is accepted or refused
+// as a whole, depending on the grant, the configuration and the other sets.
 type plan struct {
 	conf      *conf.Config
 	granted   []netip.Prefix   // the prefixes that the gateway's certificate grants
@@ -30,9 +34,12 @@ type plan struct {
 func newPlan(c *conf.Config, granted, initial []netip.Prefix, sets []routeset.Set, last string) *plan {
 	p := &plan{conf: c, granted: granted, initial: initial, sets: sets}
 	p.usable, p.ungranted = grantedPart(c, granted)
+	// Without the key announce (nil Routes), a gateway announces all its grants. A strict gateway announces only its
+	// initial grants, so that an issuer cannot make it announce more.
 	if c.Strict && c.Routes == nil {
 		p.usable.Announce = p.usable.BaseRoutes(initial)
 	}
+	// BaseRoutes are the routes that the gateway announces apart from attachments and route sets.
 	limits := routeset.Constraints{Granted: granted, Announced: prefixesOf(p.desired().BaseRoutes(granted))}
 	for _, o := range c.OpenVPN {
 		limits.Attached = append(limits.Attached, routeset.Attached{Name: o.Name, Prefixes: o.Prefixes})
@@ -61,7 +68,8 @@ func (p *plan) desired() attach.Desired {
 	return d
 }
 
-// breaks returns the error of the first route set that old accepts and p refuses.
+// breaks returns an error if a change from old to p would put a route set out of effect. The error is the reason why p
+// refuses the first such set.
 func (p *plan) breaks(old *plan) error {
 	for _, name := range slices.Sorted(maps.Keys(p.refused)) {
 		if _, found := findSet(old.accepted, name); found {
@@ -71,7 +79,7 @@ func (p *plan) breaks(old *plan) error {
 	return nil
 }
 
-// origin names the parts of the plan that announce prefix.
+// origin says why the gateway announces prefix, such as "configuration" or "router r30a, route set pods".
 func (p *plan) origin(prefix netip.Prefix, granted []netip.Prefix) string {
 	var words []string
 	if slices.Contains(prefixesOf(p.desired().BaseRoutes(granted)), prefix) {
@@ -91,6 +99,7 @@ func (p *plan) origin(prefix netip.Prefix, granted []netip.Prefix) string {
 			words = append(words, "peer "+w.Name)
 		}
 	}
+	// A route set counts if prefix equals or contains one of the prefixes of the set.
 	covered := func(q netip.Prefix) bool { return prefix.Bits() <= q.Bits() && prefix.Contains(q.Addr()) }
 	for _, s := range p.accepted {
 		if slices.ContainsFunc(s.Announce, covered) {

@@ -25,7 +25,7 @@ func (d *Daemon) reload(ctx context.Context, g *gateway) (ctl.Reloaded, error) {
 	d.reloading.Lock()
 	defer d.reloading.Unlock()
 	result, err := d.loadAndApply(ctx, g)
-	if err == nil || ctx.Err() != nil {
+	if err == nil || ctx.Err() != nil { // a reload that a stop has interrupted leaves no warning
 		d.reloadWarning.Store(nil)
 		return result, err
 	}
@@ -71,7 +71,7 @@ func (d *Daemon) loadAndApply(ctx context.Context, g *gateway) (none ctl.Reloade
 func (g *gateway) auditConfiguration(f *loadedFile) {
 	const intro = "configuration with SHA-256 "
 	describe := func(text []byte) string { return fmt.Sprintf("%s%x", intro, sha256.Sum256(text)) }
-	last := describe(nil) // so a gateway that has never had a file records nothing
+	last := describe(nil) // without an earlier event, compare with an empty text, so that a gateway without a file records nothing
 	for _, e := range g.mesh.Trust().Events(time.Time{}) {
 		if e.Kind == overlay.EventConfigured && strings.HasPrefix(e.Text, intro) {
 			last = e.Text
@@ -117,9 +117,13 @@ func (g *gateway) reconfigure(ctx context.Context, loaded *conf.Config) error {
 
 // changeAccess changes the attached peers, the imports, the paths and the local ACL rules, or none of them.
 //
-// These changes are not atomic. If both the rules and the sources of packets change, the old rules could let a new source
-// pass, or the new rules an old source. So during such a change the deny rules of both configurations apply, and no
-// packet passes that both configurations deny.
+// The ACL cannot change at the same moment as the sources of packets, which are the attachments and the imported and
+// announced prefixes. In between, the old rules could let a new source pass, or the new rules an old source.
+// So if both change, changeAccess takes three steps, and no packet passes that both configurations deny:
+//
+//  1. It installs interim rules: the deny rules of both configurations.
+//  2. It changes the sources.
+//  3. It installs the new rules, or the old rules if step 2 has failed.
 func (g *gateway) changeAccess(ctx context.Context, old *plan, c *conf.Config, attached attach.Desired) error {
 	// SetSNAT waits until the host has all current settings, so a call with the unchanged value only waits.
 	// It fails only if the mesh is closed.

@@ -31,11 +31,13 @@ func (g *gateway) Put(ctx context.Context, set routeset.Set) (changed bool, err 
 	} else {
 		sets = slices.Insert(sets, i, set)
 	}
+	// The change is refused if the new set does not fit, or if it would put another set out of effect.
 	next := g.plan(old.conf, sets, set.Name)
 	if err := errors.Join(next.refused[set.Name], next.breaks(old)); err != nil {
 		return false, err
 	}
-	// The mesh checks only the LAN routes that are not installed yet.
+	// A set can have LAN routes, whose next hops are hosts in this site's LANs. The mesh checks only the routes that are
+	// not installed yet.
 	installed := routeset.LAN(old.accepted)
 	added := slices.DeleteFunc(slices.Clone(set.LAN), func(r overlay.LANRoute) bool { return slices.Contains(installed, r) })
 	if err := g.mesh.CheckLANRoutes(added); err != nil {

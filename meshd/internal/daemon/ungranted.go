@@ -20,7 +20,8 @@ type ungranted struct {
 	list, name string // the list (openvpn or wireguard) and the name of the attachment with the prefix; empty for "announce"
 }
 
-// grantedPart returns the routes and attachments of c without the prefixes that are not granted, and in left those prefixes.
+// grantedPart splits the prefixes of c by the grant. d has the routes and attachments with only their granted prefixes,
+// and left has the other prefixes.
 // An attachment that loses all its prefixes is left out, except for a server in place.
 func grantedPart(c *conf.Config, granted []netip.Prefix) (d attach.Desired, left []ungranted) {
 	// leaveOut reports whether p is not granted, and then adds p to left.
