@@ -1,6 +1,9 @@
 // Package dnsd puts the key dns of meshd.yaml into effect: it publishes the configured names and those of a hosts
 // file, listens for DNS queries, and configures split DNS in systemd-resolved (docs/dns.md).
 //
+// To publish a name is to make it known to the other gateways. Split DNS means that the host sends only the queries for the
+// mesh and for the granted domains to meshd. A granted domain is a domain that a gateway's certificate lets it answer for.
+//
 // Hosts files and addresses change while meshd runs, so one loop compares them with what is in effect. A step that fails
 // becomes a warning and is tried again: DNS never keeps a gateway from forwarding.
 package dnsd
@@ -60,7 +63,8 @@ type change struct {
 	applied chan struct{}
 }
 
-// Initial returns the names for overlay.Config, so that no record of a restarted gateway lacks them.
+// Initial returns the names for overlay.Config. A restarted gateway then publishes its names from the beginning, and
+// other sites do not lose them until Start has run.
 func Initial(c conf.DNS) overlay.Names {
 	names, _ := new(hostsFile).names(c) // Start finds the same problems, and warns of them
 	return names
@@ -134,6 +138,7 @@ func (s *Server) apply(ctx context.Context, c conf.DNS, changed bool) {
 		s.resolved.next = time.Time{} // end the pause after a failure
 	}
 	names, found := s.hosts.names(c)
+	// Between two calls of Set, only the names from the hosts file can change.
 	if changed || !slices.Equal(names.Hosts, s.published.Hosts) {
 		if err := s.mesh.Publish(names); err != nil {
 			found = append(found, overlay.Finding{Check: "names", Cause: "the names are not published: " + err.Error()})

@@ -42,6 +42,7 @@ func (f *hostsFile) names(c conf.DNS) (names overlay.Names, found []overlay.Find
 	for _, problem := range f.problems {
 		found = append(found, overlay.Finding{Check: "hosts-file", Cause: problem + "; it is not published", Fix: "correct or remove that line"})
 	}
+	// Gateway also publishes this gateway's own LAN addresses under its name. It is set if the configuration has the key dns.
 	names = overlay.Names{Hosts: slices.Concat(c.Hosts, f.hosts), Gateway: c.Auto || c.Explicit, Domains: c.Domains, Upstream: c.Upstream}
 	if len(c.Servers) > 0 {
 		names.Server = c.Servers[0]

@@ -15,6 +15,13 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
+// meshd must not take port 53 from another DNS server of the host, even if that server starts later or is restarting.
+// Two rules serve that purpose:
+//
+//   - With "listen: auto", the listeners bind other ports, and the host redirects the queries for port 53 to them.
+//     Port 53 stays free.
+//   - An address on which another server was seen is occupied. meshd leaves the address alone until the next reload.
+
 // listener serves UDP and TCP on one address.
 type listener struct {
 	bound netip.AddrPort // the address of the sockets; with redirection, its port differs from the port that clients use
@@ -29,9 +36,8 @@ var (
 
 // listen opens and closes listeners until they match c, and returns warnings about the addresses that it cannot serve.
 //
-// A free port 53 may belong to a DNS server that starts later. So with "listen: auto" the listeners have other ports,
-// and get the queries by redirection. If the host cannot redirect, meshd binds port 53 only if the configuration asks
-// for a listener, with the key listen or resolved.
+// If the host cannot redirect, meshd binds port 53 only if the configuration asks for a listener, with the key listen or
+// resolved.
 func (s *Server) listen(ctx context.Context, c conf.DNS) (found []overlay.Finding) {
 	want := c.Listen
 	redirected := false
@@ -48,6 +54,7 @@ func (s *Server) listen(ctx context.Context, c conf.DNS) (found []overlay.Findin
 			found = append(found, notRedirected(err))
 		}
 	}
+	// A listener is closed if its address is not wanted, or if it has to change between redirection and a direct bind.
 	s.closeListeners(func(at netip.AddrPort, l *listener) bool {
 		isRedirected := l.bound != at
 		return !slices.Contains(want, at) || isRedirected != redirected
@@ -63,8 +70,9 @@ func (s *Server) listen(ctx context.Context, c conf.DNS) (found []overlay.Findin
 	return found
 }
 
-// yieldToOtherServers closes the listeners for the addresses on which another DNS server was seen. It returns the addresses
-// of want that have a socket on port 53, for open. With redirection, meshd has no such socket, so these addresses become occupied.
+// yieldToOtherServers closes the listeners on occupied addresses. busy are the addresses of want that have a socket on
+// port 53 at present. With redirection, meshd itself has no socket on port 53, so each busy address becomes occupied.
+// Without redirection, busy only selects the error that open returns for an occupied address.
 func (s *Server) yieldToOtherServers(want []netip.AddrPort, redirected bool) (busy []netip.AddrPort) {
 	if redirected || len(s.occupied) > 0 {
 		busy = inUse(want)
@@ -145,7 +153,7 @@ func (s *Server) open(ctx context.Context, at netip.AddrPort, redirected bool, b
 	}
 	local := at
 	if redirected {
-		local = netip.AddrPortFrom(at.Addr(), 0)
+		local = netip.AddrPortFrom(at.Addr(), 0) // the kernel picks a free port
 	}
 	udp, tcp, err := bind(local)
 	if local.Port() == conf.DNSPort && errors.Is(err, syscall.EADDRINUSE) {

@@ -44,8 +44,8 @@ func notRedirected(err error) overlay.Finding {
 	}
 }
 
-// inUse returns those of addrs on whose port 53 a UDP socket receives. A trial bind could make a DNS server fail that
-// starts at the same moment, so inUse reads the kernel's tables (proc_net(5)).
+// inUse returns each of addrs for which a UDP socket of this host receives on port 53. inUse reads the kernel's tables
+// (proc_net(5)), because a trial bind could make a DNS server fail that starts at the same moment.
 func inUse(addrs []netip.AddrPort) (found []netip.AddrPort) {
 	port := fmt.Sprintf(":%04X", conf.DNSPort)
 	for _, table := range []string{"udp", "udp6"} {

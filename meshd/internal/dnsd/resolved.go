@@ -88,9 +88,11 @@ func (s *Server) resolvedCommands() ([][]string, error) {
 	if len(granted) > maxDomains {
 		return nil, fmt.Errorf("the other sites have %d domains, and an interface takes %d; list those that this host needs in accept", len(granted), maxDomains)
 	}
+	// The zones for reverse lookups get the room that the granted domains leave.
 	for _, zone := range append(granted, s.mesh.ReverseZones(maxDomains-len(granted))...) {
 		domains = append(domains, "~"+zone)
 	}
+	// The DNS server of the link is its first address that has a listener.
 	for _, at := range s.local(addrs) {
 		if s.listeners[at] != nil {
 			return [][]string{domains, {"default-route", s.link, "no"}, {"dnssec", s.link, "no"}, {"dnsovertls", s.link, "no"}, {"dns", s.link, at.Addr().String()}}, nil
