@@ -14,19 +14,21 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
-// addAttachedEnds adds what the status says about the attached peers at the ends of the traced flow. The trace itself
-// injects its packets at the tunnel's interface, so those packets pass although the peer has no session.
+// addAttachedEnds completes a trace whose source or destination is behind an attachment. The trace injects its packets at
+// the tunnel's interface, so the packets pass even if the attached peer is not connected. addAttachedEnds therefore looks
+// up each end in the status, and reports a peer that has no session.
 func (r *Report) addAttachedEnds(s ctl.Status) {
 	ends := []netip.Addr{r.Flow.To, r.Flow.From}
 	if slices.ContainsFunc(r.Findings, func(f overlay.Finding) bool { return f.Check == "attachment-down" }) {
-		ends = ends[1:] // the trace has found that the destination's route is withdrawn
+		ends = ends[1:] // the trace has reported the destination's attachment already, so only the source is left
 	}
 	for _, addr := range ends {
 		a, prefix := attachmentOf(s.Attachments, addr)
 		if !prefix.IsValid() || hasOtherRoute(s.Routes, addr, prefix) {
-			continue
+			continue // no attachment of this gateway gets the packets for addr
 		}
-		// If the best match is an OpenVPN server itself, none of its connected clients has the address.
+		// The status lists an OpenVPN server, and also each connected client with its own prefixes.
+		// So if the best match is the server itself, no connected client has the address.
 		inPool := a.Mode == attach.ModeServer
 		if inPool && slices.Contains(openvpn.Pool{Subnet: prefix}.Local(), addr) {
 			continue // the server's own address
@@ -58,8 +60,8 @@ func attachmentOf(attachments []attach.Status, addr netip.Addr) (best attach.Sta
 	return best, prefix
 }
 
-// hasOtherRoute reports whether the route to an address has a longer prefix than an attachment, or has the same prefix
-// and leads to another gateway.
+// hasOtherRoute reports whether the packets for addr bypass the attachment that has the prefix attached. They do if the
+// mesh has a more specific route, or routes the same prefix to another gateway.
 func hasOtherRoute(routes []overlay.RouteStatus, addr netip.Addr, attached netip.Prefix) bool {
 	return slices.ContainsFunc(routes, func(r overlay.RouteStatus) bool {
 		longer := r.Prefix.Bits() > attached.Bits() && r.Prefix.Contains(addr)
@@ -97,8 +99,8 @@ func (r *Report) addNoSession(absent overlay.Finding, addr netip.Addr) {
 	r.Findings = slices.Insert(r.Findings, 0, absent)
 }
 
-// addLastPacket names the attached peer of a destination that does not answer, because the session of a dead peer
-// stays up until a timeout.
+// addLastPacket extends the finding "no-answer" with the time of the last packet from a, the attachment of the destination.
+// The state "up" proves little, because the session of a dead peer stays up until a timeout.
 func (r *Report) addLastPacket(a attach.Status) {
 	if a.Heard.IsZero() {
 		return

@@ -43,6 +43,7 @@ func diskFindings(dir, mount string, stat unix.Statfs_t, need uint64) []overlay.
 		f.Cause = fmt.Sprintf("the file system of %s is full: %d kB are free, and meshd needs %d kB", dir, stat.Bavail*block/1000, need/1000)
 		if stat.Type == unix.TMPFS_MAGIC {
 			f.Fix = "free space, or enlarge the tmpfs"
+			// The new size is the present size plus four times the need, but at least 16 MiB more.
 			f.Command = finding.Command("mount", "-o", "remount,size="+strconv.FormatUint(stat.Blocks*block+max(4*need, 16<<20), 10), mount)
 		}
 	default:

@@ -1,6 +1,18 @@
 // Package doctor collects what is wrong with a gateway, for meshd doctor: the warnings of the daemon, the checks that
 // the daemon runs on request, what follows from its status, and what would keep it from starting. A warning that any
 // component reports appears here without code in this package.
+//
+// Terms:
+//
+//   - finding: a problem with its fix. It is a warning, or a note if it is not known to break anything.
+//     Its field Check is a stable name, such as "peer-down".
+//   - trace: the examination of one flow to a destination (meshd doctor --to), in place of the whole gateway.
+//   - issuer: a gateway with an intermediate CA, which admits members and renews their certificates.
+//   - attachment: an OpenVPN router, server or client, or a plain WireGuard peer, at this gateway.
+//   - ephemeral member: a gateway that is a member only while it runs. The other members are permanent.
+//     A leaf is an ephemeral member that connects to other members only on demand.
+//   - intermittent member: a member that is expected to be down at times, such as a laptop.
+//   - excluded: this gateway is no member any more, because it was revoked or replaced, or has left.
 package doctor
 
 import (
@@ -149,10 +161,11 @@ func (d Doctor) examineRunning(ctx context.Context, r *Report, about ctl.About, 
 	return nil
 }
 
-// checkGateway adds the findings about a running gateway as a whole: those of its status, its configuration file and its
-// state directory. It returns the entries of the key acknowledged, if the file can be loaded.
+// checkGateway adds the findings about a running gateway as a whole, from its status, its configuration file and its state
+// directory. It returns what the file lists under "acknowledged:": the warnings that the operator has accepted.
 func (d Doctor) checkGateway(r *Report, s ctl.Status, about ctl.About) (acknowledged []string) {
 	r.Findings = slices.Concat(s.Findings, r.Findings, OfStatus(s), notes(s), ofDrops(s.Counters))
+	// Missing leaves out the silent peers while the gateway is starting, so the report says that they were not judged.
 	if len(silent(s)) > 0 && len(Missing(s)) == 0 && s.Self.Excluded == "" {
 		r.skip("%d peers have not answered yet: meshd has just started", len(silent(s)))
 	}
@@ -160,7 +173,7 @@ func (d Doctor) checkGateway(r *Report, s ctl.Status, about ctl.About) (acknowle
 	switch {
 	case err == nil:
 		acknowledged = c.Acknowledged
-		if len(c.Tolerated) > 0 {
+		if len(c.Tolerated) > 0 { // errors that prevent neither a start nor a reload
 			r.add(d.badConfig("", c.Tolerated)...)
 		}
 	case errors.Is(err, fs.ErrPermission):
@@ -189,14 +202,16 @@ func (r *Report) acknowledge(entries []string) {
 // know the whole status, nor the shell commands of this host. mtu is the MTU that the diagnosis recommends, or 0.
 func (d Doctor) complete(f *overlay.Finding, s ctl.Status, about ctl.About, mtu int) {
 	switch f.Check {
-	case "udp-port-filtered", "uplink-down", "rp-filter": // such a note stays a note only while all peers have direct paths
+	case "udp-port-filtered", "uplink-down", "rp-filter":
+		// Such a note becomes a warning if the problem may have an effect: a peer is missing or has no direct path, or a
+		// peer is reached only from the second UDP source port because the main port is filtered.
 		allDirect := len(Missing(s)) == 0 && len(indirect(s)) == 0
 		needsSecondPort := f.Check == "udp-port-filtered" && len(peersUp(s, usesSecondPort)) > 0
 		f.Note = f.Note && allDirect && !needsSecondPort
 	case "ipv6": // a warning only if the mesh has an IPv6 network
 		isIPv6Network := func(r overlay.RouteStatus) bool { return r.Prefix.Addr().Is6() && !r.Prefix.IsSingleIP() }
 		f.Note = !slices.ContainsFunc(s.Routes, isIPv6Network)
-	case "foreign-firewall":
+	case "foreign-firewall": // a firewall of another program drops packets of the mesh
 		if f.Command != "" {
 			const caution = "the command accepts all packets of the interface, so first copy any rules that restricted an earlier tunnel, and keep them above the new rule"
 			f.Fix = strings.TrimPrefix(f.Fix+"; "+caution, "; ")
@@ -207,7 +222,7 @@ func (d Doctor) complete(f *overlay.Finding, s ctl.Status, about ctl.About, mtu 
 		f.Command = d.Reload
 	case "unannounced-source":
 		f.Fix = strings.Replace(f.Fix, "grants add GATEWAY", "grants add "+s.Self.Gateway, 1)
-	case "membership":
+	case "membership": // this gateway is excluded
 		f.Fix = s.Decommission()
 	case "mtu":
 		if mtu > 0 && d.Restart != "" {

@@ -12,8 +12,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// notes returns what meshd status shows in its fields and not as a warning: NAT, indirect paths, path MTUs, issuers and
-// the cipher.
+// notes returns the findings for facts that meshd status shows only in its fields, and not as warnings: NAT, indirect
+// paths, path MTUs, issuers and the cipher. An excluded gateway gets none.
 func notes(s ctl.Status) (found []overlay.Finding) {
 	if s.Self.Excluded != "" {
 		return nil
@@ -66,7 +66,8 @@ func indirect(s ctl.Status) []overlay.PeerStatus {
 	return peersUp(s, func(p overlay.PeerStatus) bool { return !p.Ephemeral && (p.Relayed || p.TLS) })
 }
 
-// usesSecondPort reports whether a permanent member is reached from the second source port.
+// usesSecondPort reports whether a permanent member is reached from the second source port. A gateway tries that second
+// UDP port when an address has been silent, in case a NAT has stopped passing the flow from the main port.
 func usesSecondPort(p overlay.PeerStatus) bool {
 	return !p.Ephemeral && slices.ContainsFunc(p.Paths, func(path overlay.PathStatus) bool { return path.InUse && path.Kind == "second-port" })
 }
@@ -80,8 +81,9 @@ func names(peers []overlay.PeerStatus) string {
 	return textfmt.Partial(words, len(peers), ", ", ", ")
 }
 
-// ofIssuers returns a warning if no issuer answers. It returns a note if the organisation has a single issuer, unless this
-// gateway is that issuer and no other gateway is up that could be an issuer too.
+// ofIssuers checks that certificates can be renewed. It returns a warning if no issuer answers, and a note if the
+// organisation has only one issuer. That single issuer itself gets the note only while another gateway is up that could
+// become a second issuer.
 func ofIssuers(s ctl.Status) []overlay.Finding {
 	sameOrganisation := func(p overlay.PeerStatus) bool { return p.Organisation == s.Self.Organisation && !p.Ephemeral }
 	issuers := s.Self.Issuers

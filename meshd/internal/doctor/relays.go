@@ -27,8 +27,9 @@ func permanent(s ctl.Status) []overlay.PeerStatus {
 	})
 }
 
-// ofRelays reports that a mesh has fewer than two relays. The finding is a warning while this gateway depends on the only
-// relay, and otherwise a note. A mesh of fewer than three sites gets no finding, because a relay is of no use there.
+// ofRelays reports that a mesh has fewer than two relays. A relay forwards the packets of two gateways that have no direct
+// path. The finding is a warning while this gateway depends on the only relay, and otherwise a note.
+// A mesh of fewer than three sites gets no finding, because a relay is of no use there.
 func ofRelays(s ctl.Status) (warnings, notes []overlay.Finding) {
 	relays := Relays(s)
 	sites := map[string]bool{s.Self.Site: true}

@@ -19,7 +19,9 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// examineStopped fills r for a daemon that does not run. It looks for what would keep the daemon from starting.
+// examineStopped fills r for a daemon that does not run. It looks for what would keep the daemon from starting: first in
+// the configuration, then in the state directory, and then on the host. The last finding says to start the daemon,
+// unless another process has the state directory or the directory holds no gateway.
 func (d Doctor) examineStopped(ctx context.Context, r *Report) error {
 	c, err := d.Load("")
 	if errors.Is(err, fs.ErrPermission) {
@@ -39,6 +41,7 @@ func (d Doctor) examineStopped(ctx context.Context, r *Report) error {
 		}
 		exposed := exposedKeys(c.State)
 		r.add(exposed...)
+		// StoredStatus is a dry run of the start, and so meets the errors that a real start would.
 		s, err := StoredStatus(ctx, c.State)
 		r.Gateway = s.Self.Gateway
 		switch {
@@ -127,6 +130,7 @@ func (d Doctor) checkHost(c *conf.Config, own netip.Addr) (found []overlay.Findi
 	if tun && existing != nil && isLeftForRestart(existing, own) {
 		return nil // the next start takes over the interface and the port
 	}
+	// Without the key port, device tun uses the default port, and the other devices pick a free port.
 	if port == 0 && tun {
 		port = overlay.DefaultPort
 	}

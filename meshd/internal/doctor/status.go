@@ -62,7 +62,8 @@ func OfRoutes(conflicts []overlay.ConflictStatus, refused []overlay.RefusedStatu
 	return found
 }
 
-// Missing returns the members that do not answer and are not intermittent. It is empty while the gateway is starting.
+// Missing returns the peers that should answer and do not. It is empty while this gateway is starting, and if this gateway
+// is excluded, because no answers are expected then.
 func Missing(s ctl.Status) []overlay.PeerStatus {
 	if s.Self.Excluded != "" || Starting(s) {
 		return nil
@@ -76,13 +77,14 @@ func Starting(s ctl.Status) bool { return s.Time.Sub(s.Self.Started) < settling 
 // silent returns the peers that do not answer although they should. Ephemeral and intermittent members may be down.
 func silent(s ctl.Status) []overlay.PeerStatus {
 	return slices.DeleteFunc(slices.Clone(s.Peers), func(p overlay.PeerStatus) bool {
+		// PeerKnown means that the gateway has heard of the peer, but has had no working path to it since the start.
 		isDown := p.State == overlay.PeerKnown || p.State == overlay.PeerUnreachable || p.State == overlay.PeerExpired
 		return !isDown || p.Ephemeral || p.Intermittent
 	})
 }
 
-// Isolation looks for a cause at this site if no peer is up. It returns the first warning of the status about a fault of
-// the uplink, lost revocations, or a reason why the fallback to TLS does not work either.
+// Isolation looks for a cause at this site if no peer is up. It returns the first of these warnings that the status has:
+// the uplink is down, revocations are lost, or the fallback to TLS does not work either (http-proxy, relay-address).
 func Isolation(s ctl.Status) (_ overlay.Finding, found bool) {
 	if slices.ContainsFunc(s.Peers, func(p overlay.PeerStatus) bool { return p.State == overlay.PeerUp }) {
 		return overlay.Finding{}, false
@@ -103,7 +105,7 @@ func ofPeers(s ctl.Status) (found []overlay.Finding) {
 			Check: "peer-down", Cause: fmt.Sprintf("gateway %s of site %s: %s", p.Gateway, p.Site, p.Trouble(s.Time)),
 			Fix: "check that meshd runs there, and that UDP passes in both directions", Command: "meshd doctor", Host: p.Gateway,
 		}
-		if p.Blocked {
+		if p.Blocked { // the peer answers probes, but WireGuard packets do not pass
 			f.Fix = "follow the fix of blocked-path, here and on that gateway"
 		}
 		switch cause, isolated := Isolation(s); {
@@ -116,7 +118,7 @@ func ofPeers(s ctl.Status) (found []overlay.Finding) {
 		case len(missing) > 1 && len(missing) == len(s.Peers):
 			f.Fix = "no gateway answers, so first check that this host reaches the internet; then " + f.Fix
 		}
-		if p.PathReason == overlay.PathPinned {
+		if p.PathReason == overlay.PathPinned { // a rule of the configuration restricts the paths to this peer
 			f.Fix = "change or remove the rule under \"paths:\" on this gateway; or " + f.Fix
 		}
 		if p.State == overlay.PeerExpired {
@@ -150,6 +152,8 @@ func ofAttachments(attachments []attach.Status) (found []overlay.Finding) {
 			found = append(found, ofServer(a)...)
 			continue
 		}
+		// A peer is locked out if its clock went back, so that WireGuard refuses its handshakes as replays.
+		// Any other attachment that is down gets a warning, unless it may be asleep or was refused on purpose.
 		if a.LockedOut {
 			found = append(found, overlay.Finding{
 				Check: "attachment-down", Cause: fmt.Sprintf("peer %s is locked out: %s; run meshd reload to let it in", a.Name, a.LastError),
