@@ -2,7 +2,7 @@
 // check, a gateway with a mistyped LAN prefix looks healthy although none of its hosts is
 // reachable. The package also has the warnings of meshd check about what an upgrade changes for the LANs of this host.
 //
-// In all functions, the parameter mesh is the name of the mesh's interface.
+// In all functions, the parameter mesh is the name of the mesh's interface. An uplink is an interface with a default route.
 package lancheck
 
 import (
@@ -66,8 +66,9 @@ type network struct {
 	reject bool // an unreachable or prohibit route
 }
 
-// leadsTo reports whether n overlaps p. A reject route counts only if it lies within p, where it reserves the range of
-// future pods. A reject route with a shorter prefix is a catch-all, and says nothing about p.
+// leadsTo reports whether n shows that this host has the prefix p, or a part of p. As a rule, any overlap counts.
+// A reject route counts only if it lies within p, as when it reserves a range for future Kubernetes pods.
+// A reject route with a shorter prefix is a catch-all, and says nothing about p.
 func (n network) leadsTo(p netip.Prefix) bool {
 	return n.prefix.Overlaps(p) && (!n.reject || n.prefix.Bits() >= p.Bits())
 }
@@ -100,8 +101,8 @@ func hostRoutes(mesh string) iter.Seq[network] {
 	}
 }
 
-// routesOf yields the routes in a file of /proc/net, whose lines read parses. It leaves out default routes, the routes of
-// the mesh, and the routes on lo that do not reject. It reports whether yield wants more.
+// routesOf yields the routes in a file of /proc/net. The function read parses one line. routesOf leaves out default routes,
+// the routes of the mesh, and the routes on lo that do not reject. It reports whether yield wants more.
 func routesOf(file string, read func(fields []string) (network, bool), mesh string, yield func(network) bool) bool {
 	f, err := os.Open(file)
 	if err != nil {

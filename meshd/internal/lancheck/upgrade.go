@@ -12,9 +12,11 @@ import (
 // This file has warnings for the time before an upgrade. Each names traffic that the running gateway forwards, and that
 // this release may drop after the restart.
 
-// PartlyRoutedWarnings names the announced prefixes of which a part has only the default route. A gateway up to 0.5.0
-// sent the packets for that part to its uplink. A host with only an uplink gets no warning, because such a gateway is in
-// the same network as its router.
+// PartlyRoutedWarnings names the announced prefixes that no single route of this host covers. For example, the gateway
+// announces 10.1.0.0/16 and is connected only to 10.1.1.0/24. A gateway up to 0.5.0 sent the packets for the rest of the
+// prefix to its uplink, by the default route. This release drops them, unless the default router is part of the site.
+//
+// A host without a LAN interface gets no warning, because such a gateway is in the same network as its router.
 func PartlyRoutedWarnings(announced []netip.Prefix, mesh string) []string {
 	uplinks := uplinkDevices()
 	if len(uplinks) == 0 {
@@ -60,6 +62,7 @@ func hasSpareCard(uplinks []string) bool {
 			p, err := netip.ParsePrefix(a.String())
 			return err == nil && p.Addr().IsGlobalUnicast()
 		})
+		// A port of a bridge or a bond has no address either, but is not spare.
 		return !hasAddress && !isPort(i.Index) && (isVethCard(i.Name) || slices.Contains(cardKinds, linkKind(i.Index)))
 	})
 }
@@ -68,7 +71,8 @@ func hasSpareCard(uplinks []string) bool {
 var cardKinds = []string{"device", "vlan", "bond", "bridge", "macvlan"}
 
 // NestedLANWarnings is for a gateway that runs in a container, where veth interfaces stand in for network cards. It names
-// the unannounced networks on those interfaces. A gateway up to 0.4.0 took such a network for that of its own containers.
+// the unannounced networks on those interfaces. A gateway up to 0.4.0 took such a network for the network of its own
+// containers, and let its packets enter the mesh. This release does that only for real containers of this host.
 func NestedLANWarnings(announced []netip.Prefix, mesh string) []string {
 	uplinks := uplinkDevices()
 	var nested []netip.Prefix
