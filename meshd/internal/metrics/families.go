@@ -47,7 +47,8 @@ func (f family) set(value float64, labels ...*dto.LabelPair) {
 	f.Metric = append(f.Metric, m)
 }
 
-// setEach adds a sample for each entry of values. The sample has the labels others, and the entry's key as the label named by.
+// setEach adds a sample for each entry of values. by names the label that gets the entry's key, and all samples also have
+// the labels others. For example, {"mtu": 3} with by "reason" gives the sample {reason="mtu"} 3.
 func (f family) setEach(values map[string]uint64, by string, others ...*dto.LabelPair) {
 	for _, key := range slices.Sorted(maps.Keys(values)) {
 		f.set(float64(values[key]), with(others, by, key)...)

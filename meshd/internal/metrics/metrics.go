@@ -2,6 +2,9 @@
 // labels are stable.
 //
 // It keeps no state: each scrape converts one status, and sends nothing to other gateways.
+//
+// Each add method of the type families exports one part of the status. gauge and counter declare a metric with its help
+// text, and set adds a sample. An intermittent member is a peer that is expected to be down at times, such as a laptop.
 package metrics
 
 import (
@@ -58,6 +61,7 @@ func (fs *families) addSelf(s ctl.Status, software string) {
 		"software", software, "datapath", string(self.Datapath), "nat", string(self.NAT))...)
 	fs.gauge("member", "0 if this gateway was revoked or replaced, or has left the mesh; otherwise 1.").set(oneIf(self.Excluded == ""))
 	fs.gauge("drained", "1 while this gateway is drained.").set(oneIf(self.Drained))
+	// A finding is a warning unless it is marked as a note. Check names the kind of problem.
 	byCheck := make(map[string]uint64)
 	for _, f := range s.Findings {
 		if !f.Note {
@@ -79,8 +83,9 @@ func (fs *families) addSelf(s ctl.Status, software string) {
 	}
 }
 
-// addRoutes counts the routes by the state of the gateway that they lead to, and says for each local prefix whether this
-// gateway is active for it.
+// addRoutes counts the routes by the state of the gateway that they lead to. It also says for each local prefix whether
+// this gateway is active. Of the gateways that announce a prefix, only the active gateway (Carrier) gets the traffic, and
+// the others are standbys.
 func (fs *families) addRoutes(s ctl.Status) {
 	type gateway struct{ name, site string }
 	up := make(map[gateway]bool, len(s.Peers))
@@ -127,6 +132,7 @@ func (fs *families) addServices(s overlay.Status) {
 	}
 }
 
+// addAttachments exports the state and the counters of the OpenVPN tunnels and plain WireGuard peers of this gateway.
 func (fs *families) addAttachments(attachments []attach.Status, now time.Time) {
 	var (
 		up       = fs.gauge("attachment_up", "1 if an attached OpenVPN router or plain WireGuard peer is up.")

@@ -15,6 +15,7 @@ const (
 	pathNone    = "none"
 )
 
+// pathOf returns the value of the label path, which says how a peer is reached.
 func pathOf(p overlay.PeerStatus) string {
 	switch {
 	case p.State != overlay.PeerUp:
@@ -78,7 +79,8 @@ func (fs *families) addPeers(s ctl.Status) {
 	}
 }
 
-// addPeerCounts exports every combination of state and path, so that no series appears or ends.
+// addPeerCounts exports the number of peers for every possible combination of state and path. It includes the counts of
+// zero, so that no time series appears or ends when a peer changes its state.
 func (fs *families) addPeerCounts(peers []overlay.PeerStatus) {
 	type class struct {
 		state overlay.PeerState
