@@ -1,8 +1,9 @@
 // Package monitor is the read-only HTTP listener of a gateway, the key metrics of meshd.yaml. It serves the Prometheus
 // metrics, the list of targets for Prometheus, and the status page.
 //
-// There is no authentication. Access depends on the address: loopback, or the overlay address for members of this
-// gateway's organisation.
+// There is no authentication, so access depends on the address of the listener. On loopback, only this host can connect.
+// On the overlay address, which is the gateway's own IPv6 address in the mesh, the members of this gateway's organisation
+// can connect too.
 package monitor
 
 import (
@@ -75,6 +76,7 @@ func Start(cfg Config) (*Server, error) {
 	mux := http.NewServeMux()
 	mux.Handle("GET /metrics", metrics.Handler(cfg.Source, cfg.Software))
 	mux.Handle("GET /", page)
+	// The targets let one Prometheus discover the listeners of the other gateways.
 	if cfg.Listen.OnOverlay() {
 		mux.Handle("GET /targets", targets{cfg.Mesh, addr.Port()})
 	}
