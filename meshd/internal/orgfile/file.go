@@ -1,4 +1,16 @@
 // Package orgfile reads and writes the organisation file (docs/reference/organisation-file.md). It does no I/O.
+//
+// An organisation is a part of a mesh with its own address range and ACL. Its YAML file is printed by meshd export, edited
+// by the operator, and put into effect by meshd apply. The file has:
+//
+//   - issuers: the gateways that admit and revoke members.
+//   - imports: the prefixes and domains of other organisations that members use.
+//   - the ACL, and its default verdict.
+//   - sites, with their gateways and pools. A pool is a prefix of which each joining member gets one address.
+//   - the base: a comment that names the version of the organisation at the export.
+//
+// A missing list and an empty list differ. For example, a file without imports uses all prefixes, and "imports: []" uses
+// none. So nil stands for a missing key, and an empty slice for an empty list.
 package orgfile
 
 import (
@@ -37,7 +49,8 @@ var (
 	keyPattern  = regexp.MustCompile(`^[0-9a-f]{32}$`)
 )
 
-// parser reads the YAML nodes of one file. The embedded Reader collects the faults.
+// parser reads the YAML nodes of one file. The embedded Reader collects the faults, so that all are reported at once.
+// In its methods, field is the path of a value, such as sites[2].name.
 type parser struct {
 	yamldoc.Reader
 	names  map[string]string // maps "site NAME" and "gateway NAME" to the field that first has the name
@@ -214,7 +227,8 @@ func (p *parser) pool(n *yaml.Node, field, site string) (pool overlay.DeclaredPo
 		yamldoc.Optional("ephemeral", p.Bool(&pool.Ephemeral)),
 		yamldoc.Optional("leaf", p.Bool(&pool.Leaf)),
 	)
-	pool.Ephemeral = pool.Ephemeral || pool.Leaf // leaf implies ephemeral
+	// An ephemeral member is a member only while it runs. A leaf is an ephemeral member that connects only on demand.
+	pool.Ephemeral = pool.Ephemeral || pool.Leaf
 	return pool
 }
 

@@ -12,8 +12,8 @@ import (
 )
 
 // Format returns the text that Parse reads. Each issuer, import, gateway and pool has one line, for short diffs.
-// outside describes the settings that no file sets. Its lines become comments at the top, where they stay out of the way
-// of a script that appends a site.
+// outside describes the settings that are in effect but cannot be set through an organisation file. Its lines become
+// comments at the top, where they stay out of the way of a script that appends a site.
 func Format(f overlay.OrganisationFile, outside []string) string {
 	var b strings.Builder
 	if f.Base != "" {
@@ -81,6 +81,7 @@ func formatACL(acl string) string {
 		return ""
 	}
 	body := strings.ReplaceAll("\n"+strings.TrimSuffix(acl, "\n"), "\n", "\n  ") + "\n"
+	// In a header, "-" drops the final line break, "+" keeps trailing empty lines, and "2" gives the indentation.
 	for _, header := range []string{"|", "|-", "|2+", "|2-"} {
 		block := "acl: " + header + body
 		var read map[string]string
