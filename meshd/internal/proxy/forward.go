@@ -112,6 +112,7 @@ func (s *Set) forwardUDP(ctx context.Context, port net.PacketConn, connect func(
 	}
 }
 
+// evictOldest ends the flow whose client has been silent the longest.
 func evictOldest(flows map[string]*udpFlow) {
 	oldest := slices.MinFunc(slices.Collect(maps.Values(flows)), func(a, b *udpFlow) int { return cmp.Compare(a.lastUsed, b.lastUsed) })
 	oldest.cancel()

@@ -47,9 +47,9 @@ type pacTable struct {
 // servePAC serves a file that sends a browser's requests for the mesh to the proxy. Other requests go directly to their
 // servers, unless the gateway has an exit node: then they go to the proxy too.
 //
-// Web pages must not read the file. The content type keeps a page from loading the file as a script. The Host header must
-// be an address or localhost, which prevents DNS rebinding. Browsers fetch the file without a password, so with proxyAuth
-// the file names only the domain MESH.internal.
+// The file reveals the names and prefixes of the mesh, so web pages must not read it. The content type keeps a page from
+// loading the file as a script. The Host header must be an address or localhost, which prevents DNS rebinding.
+// Browsers fetch the file without a password. So if the proxy requires a password, the file names only MESH.internal.
 func (s *Set) servePAC(w http.ResponseWriter, r *http.Request) {
 	at, err := netip.ParseAddrPort(strings.Replace(r.Host, "localhost:", "127.0.0.1:", 1))
 	if err != nil {

@@ -1,6 +1,9 @@
 // Package proxy connects a gateway without a network interface (device: netstack) to the programs of its host: a SOCKS5
 // and HTTP proxy, port forwards in both directions, and a LAN that is served through sockets of the host.
 //
+// The keys of meshd.yaml are proxy (SOCKS5 and HTTP), forward (a port of the host leads into the mesh, as with ssh -L),
+// expose (a port in the mesh leads to the host, as with ssh -R) and proxyLAN (other sites reach the host's LAN).
+//
 // What arrives from the host is sent only into the mesh. What arrives from the mesh has passed the ACL, and is sent
 // only to the configured addresses.
 package proxy
@@ -72,6 +75,7 @@ func (s *Set) Close() {
 	s.running.Wait()
 }
 
+// start opens the listeners for the keys proxy, forward, expose and proxyLAN, in that order. It stops at the first error.
 func (s *Set) start(ctx context.Context, mesh Mesh, c conf.Proxies) error {
 	toMesh := s.dialer(mesh.DialContext)
 	toHost := s.dialer((&net.Dialer{Control: refuseBroadcast}).DialContext)

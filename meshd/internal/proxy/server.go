@@ -61,12 +61,13 @@ func (s *Set) serveProxy(ctx context.Context, l net.Listener, dial dialFunc) {
 	})
 }
 
-// httpHandler serves CONNECT, requests for http:// URLs (RFC 9112, section 3.2) and the PAC file. Every web page can make
-// a browser send any other request to a loopback port, so those are refused.
+// httpHandler serves CONNECT, requests for absolute http:// URLs (RFC 9112, section 3.2), and the proxy auto-configuration
+// (PAC) file. It refuses all other requests, because any web page can make a browser send such a request to a loopback port.
 func (s *Set) httpHandler(ctx context.Context, transport http.RoundTripper, dial dialFunc) http.HandlerFunc {
 	badGateway := func(w http.ResponseWriter, _ *http.Request, err error) {
 		http.Error(w, "meshd: "+err.Error(), http.StatusBadGateway)
 	}
+	// plain forwards the requests for http:// URLs. FlushInterval -1 passes each part of a response on at once.
 	plain := &httputil.ReverseProxy{
 		// ReverseProxy drops the query parameters that Go cannot parse, so Rewrite restores the original query.
 		Rewrite:   func(r *httputil.ProxyRequest) { r.Out.URL.RawQuery = r.In.URL.RawQuery },
