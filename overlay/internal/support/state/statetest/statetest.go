@@ -1,4 +1,11 @@
 // Package statetest gives tests the state of a gateway and signed records of its peers, without a running mesh.
+//
+// The signatures form a chain. The root CA signs a delegation, which is the certificate of an intermediate CA. The
+// intermediate CA signs the certificate of a gateway, whose grants are the prefixes that the gateway may announce.
+// The gateway signs its record, which tells the peers its keys, endpoints and routes.
+//
+// The genesis is the first document of a mesh, and names the first root key. An epoch is a later document that
+// announces the next root key. The founder's organisation is the organisation that has created the mesh.
 package statetest
 
 import (
@@ -109,7 +116,8 @@ func (c *CA) Organisation(name string) {
 	}
 }
 
-// Rotate replaces the keys of both CAs, and returns the signed epoch that announces the new root key.
+// Rotate replaces the keys of both CAs, and returns the signed epoch that announces the new root key. The previous
+// recovery key authorises the epoch, and the epoch has the hash of the next recovery key.
 func (c *CA) Rotate() []byte {
 	recovery := c.Recovery
 	c.Authority, c.Recovery = state.NewSigningKey(), state.NewSigningKey()
@@ -152,7 +160,8 @@ func (c *CA) Gateway(name, site string, prefixes ...string) *Gateway {
 	return g
 }
 
-// Renew replaces Chain by a certificate of the next generation, after the given changes to it.
+// Renew applies the changes to a copy of the gateway's certificate, and has the current intermediate CA sign that copy as
+// the next generation. The new chain replaces g.Chain, and is returned.
 func (g *Gateway) Renew(changes ...func(*trust.Certificate)) trust.Chain {
 	cert := *g.Chain.Certificate
 	now := time.Now().Truncate(time.Second)
@@ -179,7 +188,7 @@ func (g *Gateway) Record(changes ...func(*record.Record)) []byte {
 	return Must(r.Sign(g.ca.Root.ID(), g.Keys.Identity))
 }
 
-// Identity writes the gateway's state to a new Store and loads it.
+// Identity writes the gateway's keys and certificates to a new Store, and loads them as a starting gateway does.
 func (g *Gateway) Identity() (*state.Identity, *Store) {
 	store := new(Store)
 	Must(store, state.SaveFiles(store, append(g.Keys.Files(),
