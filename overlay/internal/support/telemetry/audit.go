@@ -19,7 +19,9 @@ const (
 	auditWindow, auditBurst = time.Minute, 20
 )
 
-// audit is the persistent log of trust decisions.
+// audit is the persistent log of trust decisions. It lives in memory, and a state.Saver writes it to the store in the
+// background. A peer can cause any number of refusals, and must not be able to evict other events or to cause constant
+// writes. So each kind of event has its own quota, and refusals are deduplicated, rate-limited and written less often.
 type audit struct {
 	store state.Store
 	dirty loop.Trigger // asks the Saver for a prompt write
@@ -101,6 +103,7 @@ func (a *audit) add(e Event) bool {
 	if e.Kind == Refused && a.suppressesLocked(e) {
 		return false
 	}
+	// The loop runs backwards, so oldest ends as the index of the oldest event of that kind.
 	sameKind, oldest := 0, 0
 	for i, earlier := range slices.Backward(a.events) {
 		if earlier.Kind == e.Kind {
@@ -143,7 +146,8 @@ func (a *audit) suppressesLocked(refusal Event) bool {
 	return false
 }
 
-// floods are the counters of streams and gossip for drops that are too frequent to audit one by one.
+// floods lists the drops that are too frequent to audit one by one. Each has a counter in the component for streams
+// between gateways, or in the gossip component.
 var floods = [...]struct{ counter, what string }{
 	{"refused_source", "handshakes from addresses that begin too many"},
 	{"refused_pending", "handshakes while too many were under way"},

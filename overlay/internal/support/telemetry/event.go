@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// Kind is overlay.EventKind, which documents the values.
+// Kind says what an event is about. The public type overlay.EventKind has the same values, and documents each value.
 type Kind string
 
 // Kinds of events about connectivity.
@@ -42,7 +42,7 @@ const (
 	Ephemeral    Kind = "ephemeral"
 )
 
-// Event is overlay.Event. Its JSON form is the format of the audit log.
+// Event is the internal form of overlay.Event, which documents the fields. Its JSON form is the format of the audit log.
 type Event struct {
 	Time    time.Time      `json:"time"`
 	Kind    Kind           `json:"kind"`
@@ -67,7 +67,8 @@ type watcher struct {
 	close func()
 }
 
-// Emit sends an event to all watchers and to the audit log. It sets the time if that is zero.
+// Emit sends an event to all watchers, and offers it to the audit log, which keeps only events about trust.
+// Emit sets the event's time if that is zero.
 func (r *Reporter) Emit(e Event) {
 	if e.Time.IsZero() {
 		e.Time = r.now()
@@ -82,7 +83,7 @@ func (r *Reporter) Emit(e Event) {
 	}
 }
 
-// Watch returns the events from now on, converted. The channel is closed when ctx ends or r is closed.
+// Watch returns a channel with all later events, each passed through convert. The channel is closed when ctx ends or r is closed.
 // A reader that falls behind loses events; Emit never waits for it.
 func Watch[E any](ctx context.Context, r *Reporter, convert func(Event) E) <-chan E {
 	c := make(chan E, watchBuffer)
@@ -104,7 +105,7 @@ func Watch[E any](ctx context.Context, r *Reporter, convert func(Event) E) <-cha
 	context.AfterFunc(ctx, func() {
 		r.mu.Lock()
 		defer r.mu.Unlock()
-		if _, ok := r.watchers[w]; ok {
+		if _, ok := r.watchers[w]; ok { // otherwise Reporter.Close has closed the channel already
 			delete(r.watchers, w)
 			close(c)
 		}

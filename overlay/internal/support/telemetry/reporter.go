@@ -1,4 +1,9 @@
 // Package telemetry collects what a gateway tells its operator: log, counters, warnings, events and the audit log.
+//
+//   - A finding is a condition that lasts until its component clears it. It is a warning, or a note if it is not known to
+//     break anything. Findings are stored by cause, a key that the component chooses, such as "save audit".
+//   - An event happens once, such as a peer that goes down. Watchers receive events as they happen.
+//   - The audit log stores the events about trust, such as a refused certificate, across restarts.
 package telemetry
 
 import (
@@ -53,8 +58,10 @@ func (r *Reporter) Add(name string, n uint64) {
 	r.counters[name] += n
 }
 
-// Set replaces the findings of a cause, and logs the new warnings among them. A cause may name a peer after a "/".
-// Set derives each finding's Check from the part before the "/", with "-" in place of spaces. Checks are stable names.
+// Set replaces the findings of a cause, and logs the new warnings among them. Without findings, it clears the cause.
+//
+// A cause may name a peer after a "/". Set fills in each finding's Check, the stable name under which operators see the
+// finding. Check is the part of the cause before the "/", with "-" in place of spaces: "save audit" gives "save-audit".
 func (r *Reporter) Set(cause string, findings ...finding.Finding) {
 	check, _, _ := strings.Cut(strings.ReplaceAll(cause, " ", "-"), "/")
 	findings = slices.Clone(findings)
@@ -77,7 +84,7 @@ func (r *Reporter) Set(cause string, findings ...finding.Finding) {
 	}
 }
 
-// Warn is Set for one warning without a separate fix. An empty text clears it.
+// Warn sets a single warning for a cause, with a text and no advice on a fix. An empty text clears the cause.
 func (r *Reporter) Warn(cause, text string) {
 	if text == "" {
 		r.Set(cause)
@@ -102,7 +109,8 @@ func (r *Reporter) Counters() map[string]uint64 {
 	return maps.Clone(r.counters)
 }
 
-// Acknowledge replaces the acknowledgements that Findings applies (finding.Finding.Acknowledged).
+// Acknowledge replaces the list of findings that the operator has accepted. Findings returns a matching warning as a note;
+// see finding.Finding.Acknowledged.
 func (r *Reporter) Acknowledge(acknowledgements []string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -121,7 +129,7 @@ func (r *Reporter) Findings() (findings []finding.Finding) {
 	return findings
 }
 
-// Warnings returns a line for each of Findings that is no note.
+// Warnings returns a line for each current finding that is not a note.
 func (r *Reporter) Warnings() (warnings []string) {
 	for _, f := range r.Findings() {
 		if !f.Note {
