@@ -1,5 +1,9 @@
 // Package rebind keeps listeners and UDP sockets open while the network stack beneath them is replaced, as when an
-// ephemeral member joins again.
+// ephemeral member (a gateway without lasting state) joins its mesh again and gets new addresses.
+//
+// The program holds a wrapper around a socket of the current stack. When that stack ends, a blocked read or accept does
+// not fail, but waits. The owner of the Set then calls Move, which binds a new socket on the next stack, and the call
+// continues on that socket. If no further stack will come, the owner calls End, and the call returns an error.
 package rebind
 
 import (
@@ -91,7 +95,7 @@ func (s *socket[T]) open(address string) (err error) {
 	if s.current, s.local, err = s.bind(s.set.stack, address); err != nil {
 		return err
 	}
-	s.wildcard, _, _ = net.SplitHostPort(address) // bind accepts the empty address too
+	s.wildcard, _, _ = net.SplitHostPort(address) // fails for the empty address, which bind accepts; the host is then ""
 	s.anyHost = s.wildcard == "" || net.ParseIP(s.wildcard).IsUnspecified()
 	s.options = make(map[string]func(T) error)
 	s.changed = make(chan struct{})
@@ -102,6 +106,7 @@ func (s *socket[T]) open(address string) (err error) {
 // moveLocked replaces the current socket by a socket with the same port and options on the next stack. See Set.Move.
 func (s *socket[T]) moveLocked(from, to Stack) {
 	host, port, _ := net.SplitHostPort(s.local.String()) // the address of a bound socket has both parts
+	// The next stack has other addresses. A socket on the i-th address of the last stack moves to the i-th new address.
 	i := slices.IndexFunc(from.Addrs(), func(a netip.Addr) bool { return a.String() == host })
 	addrs := to.Addrs()
 	if s.anyHost {
@@ -134,7 +139,7 @@ func (s *socket[T]) wakeLocked() {
 	s.changed = make(chan struct{})
 }
 
-// state returns a copy of the fields.
+// state returns a snapshot of the socket, so that the caller can block on the current socket without holding the lock.
 func (s *socket[T]) state() socket[T] {
 	s.set.mu.Lock()
 	defer s.set.mu.Unlock()
