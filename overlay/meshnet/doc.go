@@ -13,6 +13,13 @@
 // A mesh needs no meshd at all: one program creates it with [Create], and admits the others with [Gateway.Ticket].
 // Package [github.com/planetmesh/planetmesh/meshd/control] lets meshd's commands operate such a program.
 //
+// # Terms
+//
+// A gateway is one member of the mesh, and a site is a named group of gateways. Several programs in one site are its
+// replicas. An issuer is a gateway that signs certificates, and a ticket is a secret text that an issuer exchanges for a
+// certificate. An ephemeral ticket admits ephemeral members. Such a member needs no stored state, and ends when no
+// issuer renews its certificate.
+//
 // # Connections
 //
 // [Gateway.DialContext], [Gateway.Listen] and [Gateway.ListenPacket] work like those of package net, and reach only

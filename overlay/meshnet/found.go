@@ -16,10 +16,11 @@ import (
 // Behind a NAT, also set Config.Endpoints, or the tickets have only private addresses. Without Config.Dir and
 // Config.Store, the state is kept in memory and is lost at Close.
 //
-// recovery is the only thing that can replace a lost root CA key, and is stored nowhere. Only the call that creates the
-// mesh returns it, also together with an error; otherwise its Reveal method returns "".
+// recovery is the secret with which an operator can replace a lost root CA key. Nothing else can do that, and Create stores
+// the secret nowhere, so the caller must keep it. Only the call that creates the mesh returns the secret, even if that
+// call also returns an error. After any other call, recovery.Reveal returns "".
 //
-// Errors are those of [Start]: [ErrStateExists] if the state has another mesh name or site.
+// Create returns the same errors as [Start]. The error is [ErrStateExists] if the state has another mesh name or site.
 func Create(ctx context.Context, cfg Config, mesh, site string, prefixes ...netip.Prefix) (_ *Gateway, recovery overlay.Secret, _ error) {
 	return Found(ctx, cfg, overlay.InitRequest{Mesh: mesh, Site: site, Prefixes: prefixes})
 }

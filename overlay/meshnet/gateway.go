@@ -15,9 +15,12 @@ import (
 )
 
 // Gateway is a program's membership in a mesh. Its methods are safe for concurrent use.
+//
+// A Gateway wraps an [overlay.Mesh]. If an ephemeral member's certificate expires and the member joins again, the Gateway
+// replaces that Mesh with a new Mesh. Dials and lookups wait for the new Mesh, and listeners and UDP sockets move to it.
 type Gateway struct {
 	state     atomic.Pointer[state]
-	wanted    chan struct{} // capacity 1: a call waits for the next mesh, which shortens the pause between two joins
+	wanted    chan struct{} // capacity 1: signals that a call waits for the next mesh, so that run tries to join sooner
 	sockets   *rebind.Set   // moves listeners and UDP sockets to the next mesh; nil unless the member is ephemeral
 	transport *http.Transport
 
@@ -46,7 +49,8 @@ func newGateway(ctx context.Context, mesh *overlay.Mesh, c overlay.Config, reusa
 	if mesh.Self().Ephemeral {
 		g.sockets = rebind.NewSet(mesh)
 	}
-	// The timeouts of http.DefaultTransport, but no proxy from the environment: it is outside the mesh.
+	// The transport has the timeouts of http.DefaultTransport. It uses no proxy from the environment, because such a proxy
+	// is outside the mesh.
 	g.transport = &http.Transport{
 		DialContext: g.DialContext, ForceAttemptHTTP2: true,
 		IdleConnTimeout: 90 * time.Second, TLSHandshakeTimeout: 10 * time.Second, ExpectContinueTimeout: time.Second,
@@ -57,8 +61,8 @@ func newGateway(ctx context.Context, mesh *overlay.Mesh, c overlay.Config, reusa
 }
 
 // DialContext connects over "tcp" or "udp" to "host:port", where host is as in [Gateway.Lookup]. Dials of a site's name
-// spread over its replicas, and a TCP dial tries the next address if one fails. It waits up to ten seconds for a
-// gateway that is not reached yet, and as long for an ephemeral member that joins again. Errors are *net.OpError,
+// spread over its replicas, and a TCP dial tries the next address if one fails. A dial waits up to ten seconds for a
+// path to the gateway. It also waits up to ten seconds while this ephemeral member joins again. Errors are *net.OpError,
 // and match [ErrNoPath], [ErrUnknownGateway], [ErrDenied], [ErrNoIPv4] or an errno such as ECONNREFUSED.
 //
 // A TCP connection is reset within a minute after the program at its other end has ended.
@@ -91,7 +95,7 @@ func (g *Gateway) ListenPacket(network, address string) (net.PacketConn, error) 
 	return conn, opError("listen", network, err)
 }
 
-// opError wraps an error in a *net.OpError, as package net does. It returns nil and a *net.OpError unchanged.
+// opError wraps an error in a *net.OpError, as package net does. If err is nil or a *net.OpError already, it stays unchanged.
 func opError(op, network string, err error) error {
 	if _, wrapped := err.(*net.OpError); wrapped || err == nil {
 		return err
@@ -123,12 +127,12 @@ func (g *Gateway) Addrs() []netip.Addr { return g.Mesh().Addrs() }
 
 // Caller is the owner of a remote address, according to its certificate.
 type Caller struct {
-	// Gateway is the name of the gateway that routes the address. Of several in a site it is the active one.
+	// Gateway is the name of the gateway that routes the address. If a site has several gateways, it is the active gateway.
 	Gateway string
 	// Site is the site of that gateway.
 	Site string
-	// Organisation is the owner of that site. The founder's organisation has the name of the mesh. Check Organisation
-	// together with Site or Gateway, because each organisation chooses its own names.
+	// Organisation is the owner of that site. The organisation that has created the mesh has the name of the mesh.
+	// Check Organisation together with Site or Gateway, because each organisation chooses its own names.
 	Organisation string
 	// LAN is true for an address in a prefix that the gateway announces, which may be any host behind it. It is
 	// false for the gateway's overlay address.

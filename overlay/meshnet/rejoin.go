@@ -14,6 +14,13 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
+// An ephemeral member ends when its certificate expires, for example because its machine was asleep. If its ticket is
+// reusable, Gateway.run then redeems the ticket again, and opens a new mesh as a new member.
+//
+// run publishes each step as a new Gateway.state: an open mesh, or the error of the last join. A call that finds the
+// mesh ended waits on the state's channel replaced, and then looks at the next state. That channel is nil if no further
+// state will come.
+
 const (
 	// rejoinPause is the mean random pause after a failed join. It is random, because all members of a ticket expire together.
 	rejoinPause = 10 * time.Second
@@ -39,6 +46,7 @@ func withMesh[T any](ctx context.Context, g *Gateway, f func(*overlay.Mesh) (T, 
 		if timeout == nil {
 			timeout = time.After(rejoinWait)
 		}
+		// Tell run that a call is waiting, so that run cuts its pause short.
 		select {
 		case g.wanted <- struct{}{}:
 		default:
@@ -61,7 +69,8 @@ func (g *Gateway) replace(next state) {
 }
 
 // run replaces the mesh of an ephemeral member whenever its certificate has expired, until ctx ends or the member ends
-// for another reason. A revoked member does not join again: an operator has removed it. ticket is nil unless it is reusable.
+// for another reason. A revoked member does not join again, because an operator has removed it.
+// ticket is nil if the member has no reusable ephemeral ticket. run then only waits for the end of the first mesh.
 func (g *Gateway) run(ctx context.Context, c overlay.Config, ticket *overlay.Ticket) {
 	defer close(g.done)
 	// The final state has no channel, which tells the waiting calls that no further mesh will come.
@@ -80,10 +89,10 @@ func (g *Gateway) run(ctx context.Context, c overlay.Config, ticket *overlay.Tic
 			g.endSockets(closedBy(cause))
 			return
 		}
-		c.ACL = last.ACL()
+		c.ACL = last.ACL() // the next mesh keeps the rules that the program has set at run time
 		next, err := g.rejoin(ctx, c, *ticket, cause)
 		if err != nil {
-			if ctx.Err() == nil {
+			if ctx.Err() == nil { // otherwise Close has interrupted the join, which is no failure
 				g.failure = fmt.Errorf("%w; joining again: %w", cause, err)
 			}
 			closed := closedBy(cmp.Or(g.failure, overlay.ErrClosed))

@@ -66,6 +66,7 @@ type Config struct {
 func Start(ctx context.Context, cfg Config) (*Gateway, error) {
 	ticket, ticketErr := overlay.ParseTicket(cfg.Ticket)
 	c, err := cfg.overlay()
+	// Without a configured place for the state, only an ephemeral ticket can work. Its member keeps the state in memory.
 	switch {
 	case err != nil:
 		return nil, err
@@ -87,14 +88,15 @@ func Start(ctx context.Context, cfg Config) (*Gateway, error) {
 	if err != nil {
 		return nil, err
 	}
-	reusable := ticketErr == nil && ticket.Ephemeral() && ticket.Uses() != 1
+	reusable := ticketErr == nil && ticket.Ephemeral() && ticket.Uses() != 1 // the first join spends a single-use ticket
 	if !reusable {
 		return newGateway(ctx, mesh, c, nil), nil
 	}
 	return newGateway(ctx, mesh, c, &ticket), nil
 }
 
-// overlay returns the settings of the mesh. Their Store is nil if the program has named no place for the state.
+// overlay merges the fields of cfg into a copy of cfg.Overlay. The Store of the result is nil if the program has named no
+// place for the state.
 func (cfg Config) overlay() (overlay.Config, error) {
 	c := cfg.Overlay
 	var errs []error
@@ -118,6 +120,7 @@ func (cfg Config) overlay() (overlay.Config, error) {
 	}
 	c.Port = cmp.Or(cfg.Port, c.Port)
 	c.Logger = cmp.Or(cfg.Logger, c.Logger)
+	// slices.Clip makes append copy, so that the caller's slices in cfg.Overlay stay unchanged.
 	for _, text := range cfg.Endpoints {
 		if endpoint, err := netip.ParseAddrPort(text); err == nil {
 			c.Endpoints = append(slices.Clip(c.Endpoints), endpoint)
@@ -131,7 +134,8 @@ func (cfg Config) overlay() (overlay.Config, error) {
 var errNoTicket = errors.New("meshnet: the first start needs Config.Ticket, which an issuer of the mesh makes")
 
 // open opens the mesh, and joins first if there is no state. It refuses the state of another mesh than the ticket's, and
-// the state of an excluded member. ticketErr says why there is no usable ticket, and matters only if there is no state.
+// the state of a member that the mesh has excluded, for example by a revocation.
+// ticketErr says why there is no usable ticket, and matters only if there is no state.
 func open(ctx context.Context, c overlay.Config, ticket overlay.Ticket, ticketErr error) (*overlay.Mesh, error) {
 	// An ephemeral ticket is tried even if there is state. Join keeps a member that has joined with this ticket, and
 	// replaces an ephemeral member that has joined with another ticket.
@@ -157,6 +161,7 @@ func open(ctx context.Context, c overlay.Config, ticket overlay.Ticket, ticketEr
 	case ticketErr != nil:
 		return nil, fmt.Errorf("meshnet: Config.Ticket: %w", ticketErr)
 	}
+	// There is no state, and the ticket is usable.
 	if err := join(ctx, c, ticket); err != nil {
 		return nil, err
 	}
