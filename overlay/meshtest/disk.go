@@ -22,7 +22,7 @@ type Disk struct {
 func newDisk(files map[string][]byte) *Disk {
 	d := &Disk{files: make(map[string][]byte)}
 	for name, b := range files {
-		d.files[name] = slices.Clip(b)
+		d.files[name] = slices.Clip(b) // Append then copies, and does not write into memory that the last run's Disk shares
 	}
 	d.flushed = maps.Clone(d.files)
 	return d

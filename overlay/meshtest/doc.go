@@ -12,6 +12,10 @@
 //		checkConsistency(t)
 //	})
 //
+// A planet file lists sites, the links between them, and a timeline of changes to those links. A member is one gateway
+// of the mesh, with its disk and its programs. The members of one site are its replicas. A run of a member lasts from
+// a start to the next crash or stop.
+//
 // A crash cancels the context of the program, ends its sockets and loses what it has not flushed to its [Disk].
 // The next start calls the program again. examples/simulated-test is a replicated store with such a test.
 //
@@ -31,7 +35,7 @@
 //
 //   - Go chooses the order of the goroutines that are ready at one instant, among the ready cases of a select, and the
 //     order of a map. A member sends the packets of one instant in the order in which their flows began, so only flows
-//     that a program opens on one link at one instant may swap their fates.
+//     that a program opens on one link at one instant may swap their loss and jitter.
 //   - A library can depend on that order too. With many requests at once, net/http may send a request on another connection.
 //   - Keys, IPv6 addresses and ephemeral ports are random.
 //   - In real time, only the faults repeat.

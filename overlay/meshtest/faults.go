@@ -19,7 +19,8 @@ const (
 	maxPause = 15 * time.Second
 	// syncWait is how long a member has to call Disk.Sync before it crashes anyway.
 	syncWait = 2 * time.Second
-	// sendTime lets the packets leave that a program has written before it crashed in Disk.Sync.
+	// sendTime is the wait between a crash in Disk.Sync and the cut of the member's network. The packets that the program
+	// has written before the crash leave meanwhile.
 	sendTime = simhook.TimeSlot
 )
 
@@ -27,10 +28,10 @@ const (
 type faultKind int
 
 const (
-	partition faultKind = iota
-	crash
-	crashInSync
-	stop
+	partition   faultKind = iota // cuts the members off from the other members
+	crash                        // crashes the members at once
+	crashInSync                  // crashes each member in its next Disk.Sync, or after syncWait
+	stop                         // stops a member cleanly
 )
 
 // faultKinds has each kind as often as it should occur.
@@ -169,13 +170,15 @@ func (in *injection) applyPartitions() {
 	}
 	groups := make([][]string, len(in.planet.machines))
 	for _, m := range in.planet.machines {
+		// A group has the index of its first member, so the other entries of groups stay empty.
 		first := slices.IndexFunc(in.planet.machines, func(other *machine) bool { return together(m, other) })
 		groups[first] = append(groups[first], m.name)
 	}
 	in.planet.Partition(groups...)
 }
 
-// planOutage plans a crash or a stop, and the start after it. It spares a member that an earlier fault holds.
+// planOutage plans a crash or a stop, and the start after it. Outages overlap, so an outage skips each member that is
+// still down, or about to crash, because of an earlier outage.
 func (in *injection) planOutage(kind faultKind, members []*machine, from, until time.Duration) {
 	var hit []*machine // known only when the outage begins
 	claim := func() {
@@ -205,11 +208,14 @@ func (in *injection) planOutage(kind faultKind, members []*machine, from, until 
 
 func (in *injection) stop(m *machine) {
 	in.log("stop", m)
-	_ = in.planet.Stop(m.name) // data stays undelivered during a partition
+	_ = in.planet.Stop(m.name) // an error is expected, because written data stays undelivered during a partition
 }
 
 // crashAtNextSync makes the member crash in its next call of Disk.Sync. That exposes a program that answers first and
 // flushes afterwards. Both happen at one instant of virtual time, so no timed crash can come between them.
+//
+// The crash has two halves. The program's goroutine kills the run, and the goroutine of the test completes the crash in
+// waitUntil, because only that goroutine may change the Planet.
 func (in *injection) crashAtNextSync(m *machine) {
 	r := m.run
 	r.disk.setBeforeSync(func() {

@@ -18,7 +18,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/overlaytest"
 )
 
-// Member is what one run of a program has: from a start until the next crash or stop.
+// Member is what a Program works with during one run, from a start until the next crash or stop.
 type Member struct {
 	// Name is the name of the member, and Site is the name of its site.
 	Name, Site string
@@ -54,7 +54,9 @@ type machine struct {
 	programs   []Program
 	run        *run // the current run, or the last run if the member is not running
 	running    bool
-	debounce   time.Duration // differs between members, so that their WireGuard handshakes never cross
+	// debounce is the gateway's pause before it applies changed peers and routes. It differs between members, so that
+	// their WireGuard handshakes never cross.
+	debounce time.Duration
 
 	id     overlay.GatewayID
 	inside simhook.Inside // the internals of the gateway; nil unless the member is running
@@ -78,9 +80,11 @@ func newMachine(name, site string, host *overlaytest.Host) *machine {
 	return &machine{name: name, site: site, host: host, store: new(overlay.MemStore), run: &run{disk: newDisk(nil)}}
 }
 
-// shuffle orders the replicas for a lookup that was called at began, in a way that the seed determines.
-// The lookups that have waited for a path wake at one instant, in the order of the scheduler.
-// Each of those lookups therefore draws from a generator of its own, which depends on the time of its call.
+// shuffle orders the replicas of a site for a lookup that was called at began. The seed must determine that order.
+//
+// A lookup that has not waited draws from the member's generator. Lookups that have waited for a path cannot do that:
+// they wake at one instant, and the scheduler would decide which lookup draws first. Each such lookup therefore gets its
+// own generator, which is seeded with the time of its call.
 func (m *machine) shuffle(began time.Time, n int, swap func(i, j int)) {
 	if time.Now().After(began) {
 		rand.New(rand.NewPCG(m.seed, uint64(began.Truncate(simhook.TimeSlot).UnixNano()))).Shuffle(n, swap)
@@ -106,10 +110,11 @@ func (p *Planet) Go(name string, program Program) {
 // Gateway returns the gateway of a running member.
 func (p *Planet) Gateway(member string) *meshnet.Gateway {
 	p.t.Helper()
-	return p.inState(p.singleMember(member).name, true)[0].run.gateway
+	const running = true
+	return p.inState(p.singleMember(member).name, running)[0].run.gateway
 }
 
-// inState returns the members of a name that are running, or those that are not. It ends the test if there is none.
+// inState returns the members of a name whose state equals running. It ends the test if there is no such member.
 func (p *Planet) inState(name string, running bool) []*machine {
 	p.t.Helper()
 	found := slices.DeleteFunc(p.named(name), func(m *machine) bool { return m.running != running })
@@ -181,7 +186,7 @@ func (p *Planet) Start(name string) *meshnet.Gateway {
 		if !p.awaitReturn(m) {
 			p.t.FailNow()
 		}
-		p.start(m, "")
+		p.start(m, "") // the member has its state, and needs no ticket
 	}
 	return stopped[0].run.gateway
 }
@@ -214,7 +219,7 @@ func (p *Planet) start(m *machine, ticket string) {
 		Shuffle:  m.shuffle,
 		Debounce: m.debounce,
 		Resolved: dialInTurn,
-		OneFlow:  !p.options.RealTime,
+		OneFlow:  !p.options.RealTime, // with several flow queues, a random hash would decide which flows share a queue
 		// After a restart, the exchange of preshared keys would come at a random time, and its two instant handshakes
 		// would drop the packets in flight.
 		NoPresharedKeys: m.run.gateway != nil,
@@ -225,6 +230,7 @@ func (p *Planet) start(m *machine, ticket string) {
 	if err != nil {
 		p.t.Fatalf("meshtest: start the gateway of %s: %v", m.name, err)
 	}
+	// The packets of one instant must leave in the order in which their flows began, and not in the scheduler's order.
 	if stack := r.inside.Device().Netstack(); stack != nil && !p.options.RealTime {
 		stack.SendInOrder(simhook.TimeSlot)
 	}
@@ -246,8 +252,10 @@ func (p *Planet) start(m *machine, ticket string) {
 	}
 }
 
-// dialInTurn lets the dials that have waited for one path go on in the order of their calls.
-// A dial goes on a nanosecond earlier for each time slot that it has waited.
+// dialInTurn is called when a dial has resolved its addresses. The dial has waited for a path for the time waited, and
+// could have waited for limit. Dials that wait for one path all wake at one instant, in the scheduler's order.
+// dialInTurn restores the order of their calls: each dial sleeps one nanosecond for each time slot (100 µs) that is
+// left of its limit, so the dial that has waited longest goes on first.
 func dialInTurn(waited, limit time.Duration) {
 	if waited > 0 {
 		time.Sleep((limit - waited) / simhook.TimeSlot)

@@ -18,7 +18,7 @@ import (
 	"github.com/planetmesh/planetmesh/planet"
 )
 
-// Planet is a running mesh named "test". Its first member is the issuer.
+// Planet is a running mesh named "test", on an emulated network. Its first member is the issuer, which admits the others.
 // Call the methods from the goroutine of the test. An error, such as an unknown name, ends the test.
 type Planet struct {
 	t        testing.TB
@@ -153,6 +153,7 @@ func (p *Planet) addMachines() error {
 				return fmt.Errorf("%s is the name of a site and of a member of %s; rename one of the sites", name, site)
 			}
 			m := newMachine(name, site, p.network.Host(overlaytest.Underlay(len(p.machines))))
+			// Each member derives its own random numbers from the seed and its position. Stream 0 belongs to p.random.
 			m.random = rand.New(rand.NewPCG(p.options.Seed, uint64(1+len(p.machines))))
 			m.seed = p.options.Seed ^ uint64(len(p.machines))<<32
 			m.debounce = time.Duration(1+len(p.machines)) * 10 * time.Microsecond
@@ -163,7 +164,8 @@ func (p *Planet) addMachines() error {
 	return nil
 }
 
-// begin starts the timeline of the file. In virtual time, it first waits for at least settleTime.
+// begin starts the timeline of the file. In virtual time, it first waits for at least settleTime, until a multiple of
+// settleTime. So the test begins at a round time, which does not vary with small differences in the set-up.
 func (p *Planet) begin() {
 	if !p.options.RealTime {
 		time.Sleep(time.Until(time.Now().Truncate(settleTime).Add(2 * settleTime)))
@@ -197,6 +199,7 @@ func (p *Planet) setLinks(links planet.Table) error {
 // createMesh creates the mesh at the first member, and joins the other members.
 func (p *Planet) createMesh() error {
 	for i, m := range p.machines {
+		// The members get 10.0.0.1 to 10.0.0.250, then 10.0.1.1, and so on.
 		address := []netip.Prefix{netip.PrefixFrom(netip.AddrFrom4([4]byte{10, 0, byte(i / 250), byte(i%250 + 1)}), 32)}
 		var ticket overlay.Ticket
 		var err error
@@ -276,6 +279,7 @@ func (p *Planet) Heal() {
 func (p *Planet) reprobeChanged() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	// passes reports whether a probe gets through: the sender runs, the link has no outage, and no partition is between them.
 	passes := func(from, to *machine) bool {
 		outage := p.links[planet.Pair{From: from.site, To: to.site}].Loss >= 1
 		return from.inside != nil && !outage && p.network.Connected(from.host.Addr(), to.host.Addr())

@@ -42,8 +42,8 @@ func seedFromEnvironment(t *testing.T) (seed uint64, set bool) {
 // Seed returns the seed of this run, for the random choices of the program under test.
 func (p *Planet) Seed() uint64 { return p.options.Seed }
 
-// announceSeed names the seed before a run. A panic in any goroutine, log.Fatal and a timeout end the process without the
-// log of the test. go test hides the line if the package passes.
+// announceSeed prints the seed to stderr before a run. The log of the test is not enough, because it is lost if a panic in
+// any goroutine, log.Fatal or a timeout ends the process. go test hides the line if the package passes.
 func announceSeed(t *testing.T, seed uint64) {
 	fmt.Fprintf(os.Stderr, "meshtest: %s runs with %s=%d\n", t.Name(), seedVariable, seed)
 }

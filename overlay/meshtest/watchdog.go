@@ -13,6 +13,11 @@ import (
 	"time"
 )
 
+// The virtual clock of a synctest bubble advances only while all its goroutines are durably blocked, for example on a
+// channel of the bubble or in time.Sleep. A wait for a mutex does not count. So if the holder of a mutex waits for the
+// emulated network while another goroutine waits for that mutex, the clock stops for ever, and the test would hang.
+// The watchdog detects that in real time, and fails the test with the stacks of the waiting goroutines.
+
 const (
 	// checkPause is the real time between two checks of a bubble.
 	checkPause = time.Second
@@ -42,6 +47,7 @@ func runInBubble(t *testing.T, seed uint64, test func(*testing.T)) {
 			}
 		}()
 		synctest.Test(t, func(t *testing.T) {
+			// The ID of the bubble is in the header of this goroutine's own stack trace.
 			w.bubble.Store(new(parseStacks(stacks(false))[0].bubble))
 			go w.beat(t.Context().Done()) // ends with the test
 			test(t)
@@ -95,8 +101,9 @@ func (w *watchdog) beat(done <-chan struct{}) {
 	}
 }
 
-// check returns the goroutines that wait for a mutex, if the bubble is frozen. Real I/O stops the clock too, but may
-// end, so it causes only a warning.
+// check returns the goroutines that wait for a mutex, if the bubble is frozen. The bubble is frozen if the clock stands
+// still, and frozenChecks checks in a row find the same goroutines blocked, of which none can go on by itself.
+// Real I/O stops the clock too, but may end, so it causes only a warning.
 func (w *watchdog) check(test string) (waiting []goroutine) {
 	if beats := w.beats.Load(); beats != w.lastBeats {
 		w.lastBeats = beats
@@ -104,7 +111,7 @@ func (w *watchdog) check(test string) (waiting []goroutine) {
 		w.frozen = 0
 		return nil
 	}
-	awake := slices.DeleteFunc(w.goroutines(), goroutine.durable)
+	awake := slices.DeleteFunc(w.goroutines(), goroutine.durable) // the goroutines that keep the clock from advancing
 	w.stalled++
 	if w.stalled == warnChecks && len(awake) > 0 {
 		fmt.Fprintf(os.Stderr, "meshtest: %s: less than a virtual second has passed in %v, because these goroutines run or wait outside of "+
@@ -160,8 +167,10 @@ func stacks(all bool) string {
 }
 
 var (
+	// headerPattern matches "goroutine 7 [sync.Mutex.Lock, synctest bubble 1]", and captures the ID, the state and the bubble.
 	headerPattern = regexp.MustCompile(`^goroutine (\d+) [^\[]*\[([^,\]]*)(?:.*synctest bubble (\d+))?`)
-	framePattern  = regexp.MustCompile(`(?m)^(\S+)\(.*\)\n\t(.+:\d+)`)
+	// framePattern matches the two lines of a frame, and captures the function and its file and line.
+	framePattern = regexp.MustCompile(`(?m)^(\S+)\(.*\)\n\t(.+:\d+)`)
 )
 
 func parseStacks(text string) (list []goroutine) {
