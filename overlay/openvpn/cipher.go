@@ -38,8 +38,7 @@ const (
 	CipherNone Cipher = "none"
 )
 
-// Digest names the hash of the HMAC that protects packets (--auth). The zero
-// value means the default, SHA1, which is that of OpenVPN.
+// Digest names the hash of the HMAC that protects packets (--auth). The zero value means SHA1, OpenVPN's default.
 type Digest string
 
 // The digests of this package.

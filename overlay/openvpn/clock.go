@@ -29,7 +29,7 @@ type TimeStore interface {
 // directory must exist.
 type TimeFile string
 
-// maxTimeFile is more than ten digits and a newline need.
+// maxTimeFile bounds the size of the file, in bytes. A valid file has at most ten digits and a newline.
 const maxTimeFile = 64
 
 // Load reads the file. It returns 0 for a missing file, and an error for damaged content.

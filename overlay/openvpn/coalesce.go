@@ -27,9 +27,11 @@ func (c *coalescer) add(size int) {
 	c.bytes += size
 }
 
-// endBatch reports whether the reader should pause.
+// endBatch reports whether the reader should pause. The reader pauses if the rate in the last measuring window was high,
+// and the batch was not full. After a full batch, more datagrams are probably waiting already.
 func (c *coalescer) endBatch(now time.Time) bool {
 	if elapsed := now.Sub(c.start); elapsed >= coalesceWindow {
+		// The bytes would take at least the elapsed time at the threshold rate, so they have arrived at that rate or faster.
 		highRate := time.Duration(c.bytes)*coalesceWindow/coalesceBytes >= elapsed
 		// The pause blocks one CPU, so the other goroutines need a second CPU.
 		c.loaded = highRate && runtime.GOMAXPROCS(0) > 1

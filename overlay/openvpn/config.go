@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"net"
 	"net/netip"
 	"strconv"
 	"strings"
@@ -76,10 +75,9 @@ type Config struct {
 
 	// Device is where inner packets come from and go to. Required.
 	Device Device
-	// Times persists the last start time across endpoints with the same key. nil means that each
-	// endpoint starts from the wall clock: the peer then drops as replays all packets after this
-	// host's clock was set back, and the first packets of an endpoint that is opened within the same
-	// second as the previous one.
+	// Times persists the last start time across endpoints with the same key. With nil, each endpoint takes its start time
+	// from the wall clock, and the peer drops packets as replays in two cases. It drops all packets after this host's
+	// clock was set back. It drops the first packets of an endpoint that opens in the same second as the previous endpoint.
 	Times TimeStore
 	// Now is the wall clock for start times and certificates. nil means time.Now.
 	// Timers do not use it.
@@ -182,8 +180,8 @@ func (f Fingerprint) String() string {
 type TLS struct {
 	// Role must be the opposite of the peer's.
 	Role Role
-	// Certificate is presented to the peer. Required. If it has extended key usages, that of Role must
-	// be among them, or peers with a CA refuse it.
+	// Certificate is presented to the peer. Required. If it lists extended key usages, the list must have the usage for
+	// Role (clientAuth or serverAuth). Otherwise a peer that verifies with a CA refuses the certificate.
 	Certificate tls.Certificate
 	// CAs are the roots that the peer's certificate must chain to.
 	CAs *x509.CertPool
@@ -199,17 +197,17 @@ type TLS struct {
 	// PeerName, if not empty, is the common name that the peer's certificate
 	// must have (--verify-x509-name ... name).
 	PeerName string
-	// PeerSubject, if not empty, is the whole subject that it must have, in the
-	// order and form of x509's Name.String.
+	// PeerSubject, if not empty, is the whole subject that the peer's certificate must have, in the order and form of
+	// x509's Name.String.
 	PeerSubject string
 
 	// MinVersion and MaxVersion bound the TLS version; zero means 1.2 and 1.3.
 	MinVersion, MaxVersion uint16
-	// RSAKeyExchange offers suites without forward secrecy, for OpenVPN 2.3 as
-	// server. It needs MinVersion set to what that peer has.
+	// RSAKeyExchange offers suites without forward secrecy, for a peer that runs OpenVPN 2.3 as the TLS server.
+	// Also lower MinVersion to the TLS version of that peer.
 	RSAKeyExchange bool
 
-	// Wrap protects control packets with WrapKey. VyOS renders tls-crypt only.
+	// Wrap protects control packets with WrapKey. The configuration that a VyOS router generates uses only tls-crypt.
 	Wrap Wrap
 	// WrapKey is the key of tls-auth or tls-crypt.
 	WrapKey StaticKey
@@ -419,23 +417,4 @@ func (c Config) Warnings() []string {
 		w = append(w, "digest MD5 is obsolete")
 	}
 	return w
-}
-
-// splitRemote splits "host:port", "[v6]:port", "host" or a bare address. The default port is 1194.
-func splitRemote(s string) (host string, port uint16, err error) {
-	if addr, err := netip.ParseAddr(strings.Trim(s, "[]")); err == nil {
-		return addr.String(), defaultPort, nil
-	}
-	if !strings.Contains(s, ":") {
-		return s, defaultPort, nil
-	}
-	host, text, err := net.SplitHostPort(s)
-	if err != nil {
-		return "", 0, err
-	}
-	n, err := strconv.ParseUint(text, 10, 16)
-	if err != nil || n == 0 || host == "" {
-		return "", 0, errors.New("want host:port")
-	}
-	return host, uint16(n), nil
 }

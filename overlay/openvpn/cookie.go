@@ -10,9 +10,12 @@ import (
 	"time"
 )
 
-// cookieCheck limits handshakes from unverified addresses. Without tls-auth or tls-crypt any host can
-// send a first packet from a spoofed address. Under load no state is kept for them: our session ID in
-// the response is a cookie, and the session starts when the cookie comes back.
+// cookieCheck limits handshakes from unverified addresses, in the way of TCP SYN cookies. Over UDP without tls-auth or
+// tls-crypt, any host can send a hard reset from a spoofed address.
+//
+// Normally a reset starts a session at once. A channel is under load if its session table is full, or if resets arrive
+// too fast. The channel then keeps no state for a reset, and answers with a cookie as its session ID. The session starts
+// when the peer's next packet returns the cookie, which proves that the peer receives at its address.
 type cookieCheck struct {
 	secret         [32]byte         // the HMAC key for cookies and for the index into sources
 	attempts       tokenBucket      // limits the sessions that unverified addresses start without a cookie
@@ -68,7 +71,7 @@ func (c *cookieCheck) hasValidCookie(from path, p *controlPacket, now time.Time)
 		cookie := c.cookie(from, p.sid, at)
 		return hmac.Equal(cookie[:], p.ackSID[:])
 	}
-	acksReset := p.keyID == 0 && slices.Contains(p.acks, 0)
+	acksReset := p.keyID == 0 && slices.Contains(p.acks, 0) // a hard reset is message 0 of key 0
 	return acksReset && (issuedAt(now) || issuedAt(now.Add(-cookieLife)))
 }
 
@@ -121,6 +124,7 @@ func (c *tlsChannel) acceptReset(from path, p *controlPacket, now time.Time) (*s
 	case check.takeFor(from, 1, now) && (c.active == nil || check.cookies.take(cookieCost, now)): // reply with a cookie
 		check.underLoadUntil = now.Add(cookieLife)
 		answer := controlPacket{op: c.resetOp(), sid: check.cookie(from, p.sid, now), acks: []uint32{0}, ackSID: p.sid}
+		// A spoofable path has no wrapping, so the packet ID and the start time are unused, and are 0.
 		c.outbox = append(c.outbox, outgoing{from, c.wrap.seal(answer.first(), answer.sid, 0, 0, answer.body())})
 	}
 	return nil, ReasonLimit
@@ -130,6 +134,7 @@ func (c *tlsChannel) acceptReset(from path, p *controlPacket, now time.Time) (*s
 // reset, or the first message after the peer's reset. The caller holds mu.
 func (c *tlsChannel) verifyCookie(from path, p *controlPacket, now time.Time) (*session, error) {
 	check := c.cookieCheck
+	// The peer's reset was message 0, so its next message has the ID 1. A pure acknowledgement has no ID, and p.id is 0.
 	if p.id > 1 || !check.hasValidCookie(from, p, now) {
 		return nil, ReasonSession
 	}

@@ -11,7 +11,10 @@ import (
 	"log/slog"
 )
 
-// CryptV2Key is the server key of tls-crypt-v2. It prints as [redacted]. The zero value is no key.
+// CryptV2Key is the server key of tls-crypt-v2. In that mode each client has its own tls-crypt key, and the server needs
+// no list of those keys. A client instead appends a copy of its key to its reset, encrypted with the server key.
+//
+// A CryptV2Key prints as [redacted]. The zero value is no key.
 type CryptV2Key struct{ half keyHalf }
 
 // ParseCryptV2Key reads the file that "openvpn --genkey tls-crypt-v2-server" writes.
@@ -49,6 +52,7 @@ const (
 //
 // The tag is HMAC-SHA256 over the length, the client key and the metadata.
 func (k CryptV2Key) unwrap(p []byte) (packet []byte, clientKey StaticKey, err error) {
+	// A server without tls-crypt-v2 does not accept the opcodes that carry a wrapped key.
 	if k.IsZero() {
 		return nil, clientKey, ReasonOpcode
 	}
@@ -77,4 +81,5 @@ func (k CryptV2Key) unwrap(p []byte) (packet []byte, clientKey StaticKey, err er
 const resendWKc = "\x00\x01\x00\x02\x00\x01"
 
 // canResendWKc reports whether the packet ID of a client's reset announces that the client understands resendWKc.
+// Such a client sets the four lower bits of the ID's first byte.
 func canResendWKc(id uint32) bool { return id>>24&0x0f == 0x0f }

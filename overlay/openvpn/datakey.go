@@ -8,7 +8,11 @@ import (
 	"time"
 )
 
-// dataKey protects packets of both directions under one key id.
+// dataKey protects the data packets of both directions under one key id.
+//
+// Each TLS negotiation yields one dataKey, which comes into use in steps, so that a renegotiation loses no packet.
+// This side first accepts packets under the new key (tlsChannel.install), and still sends with the old key. It sends
+// with the new key once the peer uses that key (updateSendTarget), or after a short delay (session.switchAt).
 type dataKey struct {
 	send sendKey
 	spec cipherSpec
@@ -82,12 +86,13 @@ var headers [dataV2Size]byte
 func (k *dataKey) open(p []byte, headerSize int) ([]byte, error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
+	// Each packet may be P_DATA_V1 or P_DATA_V2, so the codec must learn how long the header of this packet is.
 	*k.recvHeader = headers[:headerSize]
 	o, err := k.recv.open(p)
 	if err != nil {
 		return nil, err
 	}
-	if !k.seen.accept(0, o.id) {
+	if !k.seen.accept(0, o.id) { // the data packets of TLS mode have no start time
 		return nil, ReasonReplay
 	}
 	return o.payload, nil
@@ -121,7 +126,8 @@ func (k *dataKey) checkInterval() time.Duration {
 	return 10 * time.Second
 }
 
-// receiveData handles a data packet of the active session. The results are those of channel.receive.
+// receiveData handles a data packet of the active session. It returns the payload, whether the packet proves that the
+// peer is alive, and the Reason for a drop.
 func (c *tlsChannel) receiveData(from path, p []byte, op uint8) ([]byte, bool, error) {
 	id := p[0] & maxKeyID
 	k := c.data.get(id)
@@ -161,6 +167,7 @@ func (c *tlsChannel) updateSendTarget(from path, k *dataKey) {
 	if s.primary.data == k {
 		s.switchLocked(c)
 	} else if target := c.target.Load(); moved && target != nil {
+		// The packet has another key than the newest, so only the path changes.
 		c.target.Store(&sendTarget{to: from, key: target.key, keyID: target.keyID})
 	}
 	c.mu.Unlock()
@@ -215,6 +222,7 @@ func (c *tlsChannel) agreeOnSession(s *session, state *tls.ConnectionState, thei
 		if err != nil {
 			return err
 		}
+		// Dynamic tls-crypt protects the renegotiations of this session. Its key is the exported key XOR the configured key.
 		dyn = newCryptWrapping(StaticKey{[staticKeySize]byte(b)}.xor(c.cfg.WrapKey), c.cfg.Role)
 	}
 	c.mu.Lock()
@@ -251,6 +259,7 @@ func (c *tlsChannel) activate(s *session, k *key, state *tls.ConnectionState, pe
 		return errSuperseded
 	}
 	k.activatedAt = now
+	// The keys move down by one: k becomes the primary key, the primary key becomes the old key, and the old key ends.
 	if s.old != nil {
 		s.old.closeLocked()
 	}
@@ -283,6 +292,7 @@ func (c *tlsChannel) activate(s *session, k *key, state *tls.ConnectionState, pe
 	c.link.lastReceived.Store(c.link.elapsed())
 	c.link.up.Store(true)
 	c.link.endpoint.updateStatus(func(st *Status) {
+		// The connection is not up while the peer's payloads have another framing; see link.noteFraming.
 		if !c.link.unreadable.Load() {
 			st.State = StateUp
 		}

@@ -10,8 +10,8 @@ type Device interface {
 	// buf has the configured MTU and some slack. An error that is not net.ErrClosed
 	// ends the endpoint. One goroutine calls it.
 	ReadPackets(bufs [][]byte, sizes []int) (int, error)
-	// WritePackets delivers packets from the peer. It must not keep them. The device counts the
-	// packets that it refuses; an error ends the endpoint. It may be called by several goroutines.
+	// WritePackets delivers packets from the peer. It must not keep them, and several goroutines may call it.
+	// An error ends the endpoint. If the device refuses single packets, the device itself counts them.
 	WritePackets(packets [][]byte) error
 	// Close makes a blocked ReadPackets return. The endpoint calls it once.
 	Close() error
@@ -21,8 +21,8 @@ type Device interface {
 // offload does.
 type Batcher interface {
 	Device
-	// Batch returns how many bufs ReadPackets wants, and how many bytes each. It
-	// may be more bytes than the MTU; longer packets are dropped all the same.
+	// Batch returns the number and the size in bytes of the bufs that ReadPackets needs. The size may exceed the MTU,
+	// but packets above the MTU are still dropped.
 	Batch() (packets, size int)
 }
 

@@ -55,7 +55,7 @@ const (
 // Open starts an endpoint. ctx bounds Open only, and the peer need not be reachable yet.
 // With UDP and TCPListen, the socket is bound when Open returns. If Remote is a name, the socket is bound as soon as
 // the name is resolved. On success the endpoint owns the Device and closes it; on error the caller keeps the Device.
-// Errors are those of Validate, of Times, and of the socket.
+// Open returns the errors of Config.Validate, of Config.Times, and of the socket.
 func Open(ctx context.Context, cfg Config) (*Endpoint, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("openvpn configuration: %w", err)
@@ -198,6 +198,7 @@ func (e *Endpoint) fail(err error) {
 // connect runs one connection after the other until ctx ends. l is the link that Open has opened, or nil.
 func (e *Endpoint) connect(ctx context.Context, l *link) {
 	defer e.updateStatus(func(s *Status) { s.State = StateClosed })
+	// The pause between two connections is normally restartPause. It doubles while the connections fail early.
 	pause := restartPause
 	// A link that is open must run even if ctx has ended, because only run closes its sockets.
 	for attempt := 1; l != nil || ctx.Err() == nil; attempt++ {
@@ -227,8 +228,8 @@ func (e *Endpoint) connect(ctx context.Context, l *link) {
 			pause = restartPause
 		}
 		l = nil
-		_ = sleep.For(ctx, pause) // the loop condition checks ctx
-		pause = max(pause, restartPause)
+		_ = sleep.For(ctx, pause)        // the loop condition checks ctx
+		pause = max(pause, restartPause) // a pause of 0 could not double
 	}
 }
 

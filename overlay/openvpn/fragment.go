@@ -6,12 +6,17 @@ import (
 	"time"
 )
 
-// fragmentHeader is the header of 4 bytes that --fragment puts before every
-// payload, from the lowest bit up:
+// With --fragment, OpenVPN splits a payload that is too large for one datagram, and encrypts each fragment as its own
+// data packet. Fragments may arrive in any order. All fragments but the last have the same size, so the receiver
+// places each fragment at the offset index × size. No fragment is retransmitted; an incomplete payload expires.
+
+// fragmentHeader is the header of 4 bytes that --fragment puts before every payload, also before a whole payload.
+// Its fields are, from the lowest bit up:
 //
 //	type (2) | sequence (8) | index (5) | size in units of 4 (14) | 0 (3)
 //
-// The size is that of all fragments but the last; only the last carries it.
+// The size is the length of each fragment but the last. Only the header of the last fragment has the size, because the
+// receiver cannot tell the size from the length of that fragment.
 type fragmentHeader struct {
 	kind  uint8 // fragmentWhole, fragmentMore or fragmentLast
 	seq   uint8 // the same in all fragments of one payload
@@ -94,6 +99,7 @@ func (r *reassembler) add(payload []byte, now time.Time) ([]byte, error) {
 	}
 	p := r.find(h, size, now)
 	p.store(h, body, end)
+	// The payload is complete if the last fragment has revealed the count, and the lowest count bits of have are set.
 	complete := p.count != 0 && p.have == 1<<p.count-1
 	if !complete {
 		return nil, nil
@@ -125,11 +131,12 @@ func (r *reassembler) find(h fragmentHeader, size int, now time.Time) *partial {
 // fits reports whether a fragment can belong to p: its size matches, it is no duplicate, and the last fragment has the
 // highest index.
 func (p *partial) fits(h fragmentHeader, size int) bool {
-	if p.size != size || p.have>>h.index&1 == 1 {
+	isDuplicate := p.have>>h.index&1 == 1
+	if p.size != size || isDuplicate {
 		return false
 	}
 	if h.kind == fragmentLast {
-		return p.count == 0 && p.have>>h.index == 0
+		return p.count == 0 && p.have>>h.index == 0 // there is no other last fragment, and no fragment with a higher index
 	}
 	return p.count == 0 || int(h.index) < p.count-1
 }
@@ -161,7 +168,7 @@ func (r *reassembler) drop(p *partial) {
 // fragmentSize returns the size of each fragment but the last, for a payload of n bytes. The size is a multiple of 4, is
 // at most limit, and spreads the payload evenly. It is 0 if maxFragments fragments are not enough.
 func fragmentSize(n, limit int) int {
-	limit &^= 3
+	limit &^= 3 // round down to a multiple of 4
 	if limit <= 0 {
 		return 0
 	}
@@ -169,5 +176,6 @@ func fragmentSize(n, limit int) int {
 	if count > maxFragments {
 		return 0
 	}
-	return ((n+count-1)/count + 3) &^ 3
+	evenShare := (n + count - 1) / count
+	return (evenShare + 3) &^ 3 // round up to a multiple of 4
 }

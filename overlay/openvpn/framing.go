@@ -2,8 +2,9 @@ package openvpn
 
 import "strconv"
 
-// Framing is the compression framing that both sides are configured with. This package never
-// compresses, whatever the framing; it decompresses the peer's packets.
+// Framing is the compression framing that both sides are configured with. With a compression option, OpenVPN marks each
+// payload as compressed or not compressed, and the option determines the marker. The two sides therefore need the same
+// framing even if neither side compresses. This package never compresses, but it decompresses the peer's packets.
 type Framing uint8
 
 const (
@@ -64,12 +65,14 @@ func (f Framing) frame(p *plaintext) {
 	case FramingLZO:
 		p.pushHead(framePlain)
 	case FramingStub, FramingLZ4:
+		// The marker takes the place of the first byte, and that byte moves to the end.
 		p.pushHead(framePlainSwp)
 		if len(p.body) > 0 {
 			p.tail, p.hasTail = p.body[0], true
 			p.body = p.body[1:]
 		}
 	case FramingStubV2, FramingLZ4V2:
+		// A payload needs a marker only if the receiver would mistake its first byte for a marker.
 		if len(p.body) > 0 && p.body[0] == frameV2 {
 			p.pushHead(frameV2, frameV2Plain)
 		}

@@ -14,6 +14,11 @@ import (
 	"strings"
 )
 
+// OpenVPN does not encrypt data packets with the keys of TLS. After each TLS handshake, the two sides exchange key
+// messages within TLS ("key method 2"). From the peer info in the first two messages, both sides compute the same
+// cipher and packet formats. The 256 bytes of data keys (the key block) come from the TLS exporter if both sides
+// support that. Otherwise they come from the random bytes of the messages, through the PRF of TLS 1.0.
+
 // keyMessage is the key method 2 message, which both sides send once per key
 // inside TLS, the client first:
 //
@@ -80,7 +85,7 @@ func parseKeyMessage(role Role, in []byte) (m keyMessage, size int, err error) {
 	if !take(head[:]) {
 		return m, 0, errIncomplete
 	}
-	if head != [5]byte{4: keyMethod} {
+	if head != [5]byte{0, 0, 0, 0, keyMethod} {
 		return m, 0, ReasonMalformed
 	}
 	if role == TLSClient && !take(m.preMaster[:]) {
@@ -175,6 +180,7 @@ type agreement struct {
 // list that the client has too, or else fallback. Without either, agree returns ReasonCipher.
 func agree(role Role, ours, theirs peerInfo, fallback Cipher) (agreement, error) {
 	var a agreement
+	// Unless both sides announce protoP2P, the other bits do not count, and the session has the oldest formats.
 	if both := ours.proto & theirs.proto; both&protoP2P != 0 {
 		a.dataV2 = both&protoDataV2 != 0
 		a.exporter = both&protoExporter != 0
@@ -202,7 +208,7 @@ const (
 	labelDataKeys = "EXPORTER-OpenVPN-datakeys"
 	labelPeerID   = "EXPORTER-OpenVPN-p2p-peerid"
 	labelDynWrap  = "EXPORTER-OpenVPN-dynamic-tls-crypt"
-	// prfPeerID is the peer id without exporter ("vpn").
+	// prfPeerID is the peer ID of a point-to-point session that does not use the exporter. It is "vpn" in ASCII.
 	prfPeerID = 0x76706e
 )
 

@@ -7,13 +7,14 @@ import (
 	"time"
 )
 
-// leases assigns the dynamic addresses of a pool by their slot numbers; see Pool.slots. A name gets its last address
-// again, and that address goes to another name only when no unused address is left.
-// It is not safe for concurrent use.
+// leases assigns the dynamic addresses of a Server's pool. It works with slots: a slot is the number of a client's place
+// in the pool, and stands for one IPv4 and one IPv6 address. Leases belong to the common names of certificates.
+// A name gets its last address again, and that address goes to another name only when no unused address is left.
+// leases is not safe for concurrent use.
 type leases struct {
 	pool     Pool
 	bySlot   map[int]lease
-	reserved map[int]bool // the slots of fixed addresses
+	reserved map[int]bool // the slots of addresses that a ClientConfig assigns; they are never leased
 	// anonymous assigns the first free address whatever the name is, as OpenVPN does with --duplicate-cn.
 	anonymous bool
 }
@@ -22,7 +23,7 @@ type leases struct {
 type lease struct {
 	name     string
 	inUse    bool
-	fixed    bool // no other name gets the address
+	fixed    bool // no other name gets the address; see Replacement.FixedLeases
 	released time.Time
 }
 
@@ -79,6 +80,7 @@ func (l *leases) nextAddress6(name string) netip.Addr {
 // choose returns the slot for a name, or -1 if none is available. It prefers the name's own last slot, then the lowest
 // unused slot, and then the slot that was released longest ago.
 func (l *leases) choose(name string) int {
+	// Among the slots that had a lease, look for the name's own slot, and note the slot that was released longest ago.
 	oldest := -1
 	for _, slot := range slices.Sorted(maps.Keys(l.bySlot)) {
 		switch held := l.bySlot[slot]; {
@@ -91,6 +93,7 @@ func (l *leases) choose(name string) int {
 			oldest = slot
 		}
 	}
+	// Look for a slot that never had a lease. With anonymous leases, any free slot will do.
 	first, last := l.pool.slots()
 	for slot := first; slot <= last; slot++ {
 		held, known := l.bySlot[slot]

@@ -26,6 +26,7 @@ type link struct {
 	began        time.Time
 	up           atomic.Bool // the peer has authenticated
 
+	// These two flags detect a peer whose compression or fragment setting differs. Both are false before the first payload.
 	readable   atomic.Bool // a payload of the peer had the configured framing
 	unreadable atomic.Bool // payloads have arrived, and all had another framing
 
@@ -70,13 +71,14 @@ func (e *Endpoint) newLink(ctx context.Context, attempt int) (*link, error) {
 		return nil, err
 	}
 	l := e.linkOver(tr)
+	// The workers seal exactly one packet for each payload, so they cannot fragment.
 	if e.cfg.Fragment == 0 {
 		l.workers = newWorkerPool(e.cfg.Framing, runtime.GOMAXPROCS(0))
 	}
 	if e.cfg.Transport == UDP && !e.cfg.Float {
 		l.fixedPeer = tr.peer().addr
 	}
-	if e.cfg.Transport == UDP && !e.contacted.Swap(true) {
+	if e.cfg.Transport == UDP && !e.contacted.Swap(true) { // only the endpoint's first connection uses LastPeer
 		l.lastPeer.addr = e.cfg.LastPeer
 	}
 	l.lastSent.Store(-int64(time.Hour)) // the first ping is due at once
@@ -121,7 +123,9 @@ func (l *link) run(ctx context.Context) error {
 	if l.workers != nil {
 		wg.Go(func() { l.workers.run(ctx) }) // ends with ctx
 	}
-	if l.lastPeer.valid() && l.endpoint.cfg.Static != nil { // the peer answers an OCC request, but not a ping
+	// After a restart of this program, an answer of the peer brings the connection up at once.
+	// The peer answers an OCC request, but not a ping.
+	if l.lastPeer.valid() && l.endpoint.cfg.Static != nil {
 		l.queueMessage(occMessage(occRequest, ""))
 	}
 	var err error

@@ -3,6 +3,7 @@ package openvpn
 // lz4Decompress appends the content of one LZ4 block to dst. The capacity of dst limits the size.
 // A block that is damaged or too large gives ReasonCompress.
 //
+// Literals are bytes to copy from the input. A match repeats earlier output, which begins distance bytes back.
 // A block is a row of sequences: a token with two lengths of 4 bits, literals,
 // a distance of 16 bits little endian, and a match of at least 4 bytes. The last
 // sequence ends after its literals.
@@ -27,6 +28,7 @@ func lz4Decompress(dst, src []byte) ([]byte, error) {
 		if !ok || distance == 0 || distance > len(dst) || n > cap(dst)-len(dst) {
 			return nil, ReasonCompress
 		}
+		// The match may overlap the bytes that it produces, so it is copied byte by byte.
 		for from := len(dst) - distance; n > 0; n-- {
 			dst = append(dst, dst[from])
 			from++

@@ -14,6 +14,9 @@ package openvpn
 //	001LLLLL                      match of 2+L, distance 1+…
 //	01LDDDSS                      match of 3+L, distance 1+D+8·next
 //	1LLDDDSS                      match of 5+L, distance 1+D+8·next
+//
+// "next" is the byte after the opcode. The two forms with "…" end with 16 bits in little-endian order. The upper 14 of
+// these bits add to the distance, and the lower two are S. H adds another 16384 to the distance.
 func lzoDecompress(dst, src []byte) ([]byte, error) {
 	d := lzoDecoder{dst: dst, src: src}
 	if len(src) > 0 && src[0] > 17 { // a first byte above 17 is the length of a run of literals, plus 17
@@ -44,14 +47,14 @@ type lzoDecoder struct {
 func (d *lzoDecoder) step() {
 	op := int(d.next())
 	switch {
-	case op >= 64:
+	case op >= 64: // 01LDDDSS and 1LLDDDSS
 		length := op>>5 + 1
 		d.match(length, 1+(op>>2&7)+int(d.next())<<3, op&3)
-	case op >= 32:
+	case op >= 32: // 001LLLLL
 		length := 2 + d.length(op&31, 31)
 		low := d.next16()
 		d.match(length, 1+low>>2, low&3)
-	case op >= 16:
+	case op >= 16: // 0001HLLL
 		length := 2 + d.length(op&7, 7)
 		low := d.next16()
 		distance := 16384 + op&8<<11 + low>>2
@@ -60,12 +63,12 @@ func (d *lzoDecoder) step() {
 			return
 		}
 		d.match(length, distance, low&3)
-	case d.state == 0:
+	case d.state == 0: // 0000LLLL
 		d.literals(3 + d.length(op, 15))
 		d.state = lzoRun
-	case d.state == lzoRun:
+	case d.state == lzoRun: // 0000DDSS after a run
 		d.match(3, 2049+op>>2+int(d.next())<<2, op&3)
-	default:
+	default: // 0000DDSS after 1 to 3 literals
 		d.match(2, 1+op>>2+int(d.next())<<2, op&3)
 	}
 }

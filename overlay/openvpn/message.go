@@ -42,6 +42,7 @@ func classify(p []byte) payloadKind {
 		return payloadPing
 	case len(p) > len(occMagic) && bytes.HasPrefix(p, occMagic[:]):
 		return payloadOCC
+		// The first nibble is the IP version, and the payload must have room for the IP header.
 	case p[0]>>4 == 4 && len(p) >= 20, p[0]>>4 == 6 && len(p) >= 40:
 		return payloadIP
 	}
@@ -97,6 +98,7 @@ func optionsString(f optionFacts) string {
 		}
 	}
 	add(f.ipv6, "tun-ipv6")
+	// The addresses are in the order of the peer's own ifconfig option, so the remote address comes first.
 	add(f.local.Is4() && f.remote.Is4(), fmt.Sprintf("ifconfig %s %s", f.remote, f.local))
 	add(f.framing != FramingNone, "comp-lzo")
 	add(f.fragment, "mtu-dynamic")
@@ -132,11 +134,11 @@ func (f optionFacts) linkMTU() int {
 	n := f.mtu
 	switch {
 	case f.cipher.aead:
-		n += dataV1Size + 4 + aeadTag + 12 + 16
+		n += dataV1Size + 4 + aeadTag + 12 + 16 // header, packet ID, tag, and OpenVPN's allowance for a nonce and a block
 	case f.tls:
-		n += dataV1Size + 4 + 2*f.cipher.block + f.digest.size()
+		n += dataV1Size + 4 + 2*f.cipher.block + f.digest.size() // header, packet ID, IV and padding, HMAC
 	default:
-		n += 8 + 2*f.cipher.block + f.digest.size()
+		n += 8 + 2*f.cipher.block + f.digest.size() // packet ID with start time, IV and padding, HMAC
 	}
 	if f.transport != UDP {
 		n += frameHeaderSize

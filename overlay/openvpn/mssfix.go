@@ -5,13 +5,14 @@ import (
 	"math/bits"
 )
 
-// MSSFix is --mssfix. The zero value clamps nothing.
+// MSSFix is --mssfix. It lowers the maximum segment size (MSS) in the TCP SYNs that pass the tunnel, so that a full
+// segment still fits into Size after encapsulation. The zero value clamps nothing.
 type MSSFix struct {
 	// Size is the largest payload of an outer packet that a TCP segment may cause, in bytes.
 	Size int
 	// Outer says that Size includes the outer IP header, and the UDP or TCP header.
 	Outer bool
-	// Fixed says that Size is that of the inner packet.
+	// Fixed says that Size is the size of the inner packet, so that the overhead of the tunnel does not count.
 	Fixed bool
 }
 
@@ -23,7 +24,8 @@ const (
 	tcpHeader  = 20
 )
 
-// mss returns the largest segment size of inner IPv4 packets, or 0 for any. It follows frame_calculate_mssfix of OpenVPN 2.6.
+// mss returns the MSS limit for inner IPv4 packets, or 0 for no limit. It follows frame_calculate_mssfix of OpenVPN 2.6.
+// a has the negotiated cipher and packet format, and overIPv4 says that the outer packets are IPv4.
 func (m MSSFix) mss(cfg *Config, a agreement, overIPv4 bool) int {
 	const packetID, aeadTag = 4, 16
 	if m.Size == 0 {
@@ -42,7 +44,7 @@ func (m MSSFix) mss(cfg *Config, a agreement, overIPv4 bool) int {
 	take(m.Outer && cfg.Transport != UDP, tcpHeader)
 	take(cfg.Transport != UDP, frameHeaderSize)
 	take(a.dataV2, dataV2Size)
-	take(!a.dataV2, 1)
+	take(!a.dataV2, dataV1Size)
 	take(a.cipher.aead, aeadTag)
 	if block := a.cipher.block; !a.cipher.aead && block > 0 {
 		take(true, block+cfg.Digest.size()) // the IV and the HMAC
@@ -59,6 +61,8 @@ func (m MSSFix) mss(cfg *Config, a agreement, overIPv4 bool) int {
 func clampMSS(packet []byte, mss int) {
 	const protocolTCP, flagSYN, optionEnd, optionNOP, optionMSS = 6, 2, 0, 1, 2
 	var tcp []byte
+	// Find the TCP header. In IPv4, byte 9 is the protocol, the low 13 bits of bytes 6 and 7 are the fragment offset, and
+	// the low nibble of byte 0 is the header length in words of 4 bytes. In IPv6, byte 6 is the next header.
 	switch {
 	case len(packet) < ipv4Header+tcpHeader: // too short for TCP
 	case packet[0]>>4 == 4 && packet[9] == protocolTCP && binary.BigEndian.Uint16(packet[6:])&0x1fff == 0: // the first fragment
@@ -70,6 +74,7 @@ func clampMSS(packet []byte, mss int) {
 	if len(tcp) < tcpHeader || tcp[13]&flagSYN == 0 {
 		return
 	}
+	// The TCP options end at the data offset. Each option but End and NOP has a kind, a length and a value.
 	end := min(int(tcp[12]>>4)*4, len(tcp))
 	for at := tcpHeader; at+4 <= end && tcp[at] != optionEnd; {
 		switch {

@@ -12,7 +12,7 @@ import (
 type negotiator interface {
 	// handshake runs the TLS handshake of one key, and verifies the peer.
 	handshake(ctx context.Context, stream net.Conn) (*tls.Conn, error)
-	// agree chooses the cipher, the formats and the peer ID from the first key message of a session.
+	// agree chooses the cipher and the formats from the first key message of a session. Its second result is the peer ID.
 	agree(ours peerInfo, state *tls.ConnectionState, theirs *keyMessage) (agreement, uint32, error)
 	// negotiated gets the result of each key negotiation. It must not block or call the channel.
 	negotiated(err error)
@@ -58,6 +58,7 @@ func (p pointToPoint) handshake(ctx context.Context, stream net.Conn) (*tls.Conn
 func (p pointToPoint) agree(ours peerInfo, state *tls.ConnectionState, theirs *keyMessage) (agreement, uint32, error) {
 	cfg := &p.link.endpoint.cfg
 	info := parsePeerInfo(theirs.peerInfo)
+	// The peer is configured as the client of a server, and would wait for options that an Endpoint never pushes.
 	if info.proto&protoPull != 0 {
 		return agreement{}, 0, errPeerPulls
 	}
@@ -80,7 +81,8 @@ func (p pointToPoint) agree(ours peerInfo, state *tls.ConnectionState, theirs *k
 
 func (pointToPoint) negotiated(error) {}
 
-// pushRequested handles a peer before OpenVPN 2.5, which does not announce protoPull.
+// pushRequested ends the link, because an Endpoint pushes no options. agree refuses most peers that pull, but a peer
+// before OpenVPN 2.5 does not announce protoPull.
 func (p pointToPoint) pushRequested() { p.link.end(errPeerPulls) }
 
 // peerIDOf decodes a peer ID of 24 bits.
@@ -101,6 +103,7 @@ func (m *keyMessage) checkOptions(info peerInfo, cipher cipherSpec, digest Diges
 	if m.option("dev-type") == "tap" {
 		return errPeerTAP
 	}
+	// The cipher in the options string counts only if the peer does not negotiate. The digest counts only without AEAD.
 	negotiatesCipher := len(info.ciphers) > 0
 	if theirs, err := ParseCipher(m.option("cipher")); err == nil && !negotiatesCipher && theirs != cipher.name {
 		return fmt.Errorf("%w: the peer has %s, and this end has %s", ReasonCipher, theirs, cipher.name)

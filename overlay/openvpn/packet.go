@@ -10,6 +10,11 @@ import (
 	"slices"
 )
 
+// Data packets have two formats: CBC with an HMAC (cbcCodec), and AEAD (aeadCodec). A codec serves one direction of
+// one key: as a sealer it turns payloads into packets, and as an opener it turns packets into payloads.
+// Every packet has a new packet ID, from 1 on. An ID must never repeat under a key and a start time, because the peer
+// would drop the packet as a replay, and because AEAD derives its nonce from the ID.
+
 // plaintext is one payload to be encrypted: a few bytes of framing, the body, and at most one byte after the body.
 // The parts are separate, so that framing neither copies nor modifies the caller's body.
 type plaintext struct {
@@ -56,7 +61,7 @@ type sealer interface {
 	// seal appends one packet with the next id to dst.
 	seal(dst []byte, p *plaintext) ([]byte, error)
 	// reserveIDs reserves the next n ids for sealAs, and returns the first. It returns an error if fewer are left.
-	// In static key mode, a call for one id continues with a new start time instead.
+	// One exception applies in static key mode: a call for a single id takes a new start time, and begins at id 1 again.
 	reserveIDs(n int) (packetID, error)
 	// sealAs appends one packet with a reserved id to dst.
 	sealAs(dst []byte, p *plaintext, s packetID) []byte
@@ -175,6 +180,7 @@ func (b *cbcCodec) seal(dst []byte, p *plaintext) ([]byte, error) {
 }
 
 func (b *cbcCodec) reserveIDs(n int) (packetID, error) {
+	// All packets of a batch share one start time, so only a request for a single id can renew the start time.
 	if n > 1 && maxPacketID-b.id < uint32(n) {
 		return packetID{}, errIDsUsed
 	}
@@ -291,8 +297,8 @@ func (b *cbcCodec) decrypt(rest []byte) ([]byte, error) {
 //
 //	header (1 or 4) | id (4) | tag (16) | ciphertext
 //
-// The nonce is the id and the first 8 bytes of the sender's HMAC slot. The
-// additional data is the id, with P_DATA_V2 the header before it as well.
+// The nonce is the id, followed by the first 8 bytes of the sender's HMAC key, for which AEAD has no other use.
+// The additional data is the id. With P_DATA_V2, the additional data is the header and the id.
 type aeadCodec struct {
 	header []byte // op/key, with P_DATA_V2 also the peer id
 	aead   cipher.AEAD
@@ -342,7 +348,8 @@ func (b *aeadCodec) reserveIDs(n int) (packetID, error) {
 func (b *aeadCodec) clone() sealer { return nil }
 
 func (b *aeadCodec) sealAs(dst []byte, p *plaintext, s packetID) []byte {
-	// The library puts the tag last, the format puts it first.
+	// crypto/cipher appends the tag to the ciphertext, but OpenVPN wants the tag first. So dst gets room for a second tag
+	// at its end, from where the tag is copied into the gap before the ciphertext.
 	dst = slices.Grow(dst, b.sealedSize(p.size())+aeadTag)
 	start := len(dst)
 	dst = append(dst, b.header...)

@@ -8,7 +8,16 @@ import (
 )
 
 // Pool has the inner addresses of a Server. The layout is that of OpenVPN (helper_client_server in helper.c), so that
-// clients keep their addresses.
+// clients keep their addresses when a Server takes the place of an OpenVPN process.
+//
+// The pool numbers its places for clients from 0. Such a number is a slot, and determines both addresses of a client.
+// With the subnets 10.8.0.0/24 and fd00::/64, the server has 10.8.0.1 and fd00::1, and the clients have:
+//
+//	slot  IPv4      IPv4 with Net30            IPv6
+//	0     10.8.0.2  10.8.0.6 in 10.8.0.4/30    fd00::1000
+//	1     10.8.0.3  10.8.0.10 in 10.8.0.8/30   fd00::1001
+//
+// In an IPv6 subnet of /112 or smaller, slot 0 has the address ::2.
 type Pool struct {
 	// Subnet is the IPv4 subnet (--server), /16 to /29. The server has its first host address.
 	Subnet netip.Prefix
@@ -19,8 +28,8 @@ type Pool struct {
 	// First and Last limit the dynamic IPv4 addresses (--ifconfig-pool), and with them the IPv6 addresses. Zero means the
 	// whole subnet.
 	First, Last netip.Addr
-	// First6 is the first dynamic IPv6 address (--ifconfig-ipv6-pool). Zero means that of --server-ipv6, plus the distance
-	// of First from the start of Subnet.
+	// First6 is the first dynamic IPv6 address (--ifconfig-ipv6-pool). Zero means the address that the table above has
+	// in the slot of First, as with --server-ipv6 alone.
 	First6 netip.Addr
 }
 
@@ -107,12 +116,13 @@ func rangePrefixes(first, last netip.Addr) (out []netip.Prefix) {
 	return out
 }
 
-// slots returns the first and the last slot of the dynamic range. A slot is the number of a client's place in the pool,
-// and stands for an IPv4 address, or a /30 with Net30, and for an IPv6 address. Slot 0 is the first place after the server's.
+// slots returns the first and the last slot of the dynamic range. The range is the whole IPv4 subnet, unless First and
+// Last or a small IPv6 subnet restrict it.
 func (p Pool) slots() (first, last int) {
 	lastHost := addTo(p.Subnet.Addr(), 1<<(32-p.Subnet.Bits())-2)
 	last = p.slotOf(lastHost)
 	if p.First.IsValid() {
+		// With Net30, First or Last may lie within a /30. That slot counts only if its client address is in the range.
 		first = max(0, p.slotOf(p.First))
 		if p.address(first).Less(p.First) {
 			first++
@@ -125,9 +135,10 @@ func (p Pool) slots() (first, last int) {
 	if p.Subnet6.Bits() >= 112 { // a small IPv6 subnet may have fewer addresses than the IPv4 range
 		size := 1 << (128 - p.Subnet6.Bits())
 		if p.First6.IsValid() {
+			// Only the addresses from First6 to the end of the subnet are left.
 			return first, min(last, first+size-1-int(low64(p.First6)-low64(p.Subnet6.Addr())))
 		}
-		last = min(last, size-3)
+		last = min(last, size-3) // slot 0 has the address ::2, so the last address has the slot size-3
 	}
 	return first, last
 }
@@ -136,14 +147,15 @@ func (p Pool) slots() (first, last int) {
 func (p Pool) slotOf(a netip.Addr) int {
 	offset := int(low64(a) - low64(p.Subnet.Addr()))
 	switch {
+	// An IPv4 subnet is at most a /16, so there are fewer than 1<<16 slots.
 	case p.Subnet6.Contains(a) && low64(a)-low64(p.address6(0)) < 1<<16:
 		return int(low64(a) - low64(p.address6(0)))
 	case !p.Subnet.Contains(a):
 		return -1
 	case p.Net30:
-		return offset/4 - 1
+		return offset/4 - 1 // the server has the first /30
 	}
-	return offset - 2
+	return offset - 2 // the network address and the server's address come first
 }
 
 // address returns the client's IPv4 address in a slot. With Net30, that is the second host of the slot's /30, and the

@@ -10,6 +10,10 @@ import (
 	"unicode"
 )
 
+// A Server configures each client with options in PUSH_REPLY texts, such as "PUSH_REPLY,ping 10,ifconfig ...".
+// The client gets four groups of options, in this order: the options that the operator has configured, the routes of
+// Settings.Routes that those options do not cover, the client's addresses and timers, and the negotiated cipher and formats.
+
 const (
 	// maxPushOption is below OPTION_PARM_SIZE of OpenVPN, the buffer into which a client reads one option.
 	maxPushOption = 255
@@ -33,9 +37,9 @@ func CheckPush(option string) error {
 // assignment is what a client gets when it connects.
 type assignment struct {
 	config            ClientConfig
-	slot              int // the slot of the lease; -1 with a fixed address
+	slot              int // the place of the client's dynamic address in the Pool; -1 with a fixed address
 	address, address6 netip.Addr
-	sources           []netip.Prefix // the addresses and config.Prefixes
+	sources           []netip.Prefix // what the client may send from: its addresses and config.Prefixes
 }
 
 // withholds reports whether ClientConfig.PushRemove keeps an option from the client.
@@ -52,8 +56,12 @@ func (a *assignment) configuredOptions(s *Settings) []string {
 	return slices.DeleteFunc(append(shared, a.config.Push...), routesToClient)
 }
 
-// missingRoutes returns an option for each of the routes that the options in pushed do not cover. outer is the address
-// at which the client reaches the server: a route for that address would loop, unless the address is behind a NAT.
+// missingRoutes returns a route option for each prefix in routes that the client still needs. The client needs no route
+// for its own prefixes, for the subnets of the pool, or for a prefix that an option in pushed covers.
+//
+// outer is the local address at which the client's packets arrive. A route that covers a public outer address would send
+// the tunnel's own packets into the tunnel, and is left out. A private outer address is taken to be behind a NAT.
+//
 // With namesGateway6, an IPv6 route names the server as its gateway, and can then have a metric.
 func (a *assignment) missingRoutes(routes []netip.Prefix, pushed []string, pool Pool, outer netip.Addr, namesGateway6 bool) (out []string) {
 	covered := slices.Concat(a.config.Prefixes, pool.Subnets())
@@ -102,7 +110,7 @@ func netmask(p netip.Prefix) net.IP { return net.IP(net.CIDRMask(p.Bits(), 32)) 
 // otherEnd returns the other host address of a /30.
 func otherEnd(a netip.Addr) netip.Addr {
 	other := a.As4()
-	other[3] ^= 3
+	other[3] ^= 3 // the two hosts end in the bits 01 and 10
 	return netip.AddrFrom4(other)
 }
 
@@ -113,6 +121,7 @@ func (a *assignment) interfaceOptions(cfg *ServerConfig) (out []string) {
 	if pool.Subnet6.IsValid() {
 		add("tun-ipv6")
 	}
+	// The second argument of ifconfig is the netmask, or with Net30 the other end of the client's /30.
 	remote := netmask(pool.Subnet).String()
 	if pool.Net30 {
 		add("route %v %s", pool.Subnet.Addr(), remote)
@@ -131,8 +140,9 @@ func (a *assignment) interfaceOptions(cfg *ServerConfig) (out []string) {
 	return out
 }
 
-// agreeWithClient chooses the cipher and the formats, and returns the options that tell the client. The rules are those of
-// ncp_get_best_cipher and prepare_push_reply in OpenVPN. r may be nil.
+// agreeWithClient chooses the cipher and the formats, and returns the options that tell the client. The cipher is the
+// first cipher of the server's list that the client offers, or else TLS.Fallback where that is permitted. The rules
+// follow ncp_get_best_cipher and prepare_push_reply in OpenVPN. r may be nil.
 func agreeWithClient(cfg *Config, r *Replacement, theirs *keyMessage, peerID uint32) (a agreement, options []string, err error) {
 	info := parsePeerInfo(theirs.peerInfo)
 	offered := info.ciphers
@@ -143,6 +153,7 @@ func agreeWithClient(cfg *Config, r *Replacement, theirs *keyMessage, peerID uin
 		offered = append(slices.Clone(info.ciphers), Cipher(theirs.option("cipher")))
 	}
 	negotiatesCipher := len(info.ciphers) > 0
+	// A client that negotiates gets the fallback only if it offers that cipher. An empty fallback means no fallback.
 	fallback := cfg.TLS.Fallback
 	if negotiatesCipher && !slices.Contains(offered, fallback) {
 		fallback = ""
@@ -152,6 +163,7 @@ func agreeWithClient(cfg *Config, r *Replacement, theirs *keyMessage, peerID uin
 	if r != nil && (negotiatesCipher || theirs.option("cipher") != "") {
 		fallback = ""
 	}
+	// With NoProtocolFlags, the server imitates OpenVPN before 2.6, and offers no newer format than P_DATA_V2.
 	hasFlags := r == nil || !r.NoProtocolFlags
 	if !hasFlags {
 		ours.proto = protoDataV2 | protoP2P
@@ -180,6 +192,7 @@ func (a agreement) flagOptions() (options []string) {
 	if a.exit {
 		flags += " cc-exit"
 	}
+	// A client that announces cc-exit understands protocol-flags. Any other client gets the older option key-derivation.
 	if a.exporter && a.exit {
 		flags += " tls-ekm"
 	} else if a.exporter {
@@ -202,7 +215,8 @@ func (m *keyMessage) announces(start string) bool {
 // pushLimit is the limit for pushReplies. It leaves room within maxText for a comma and the push-continuation option.
 const pushLimit = maxText - len(",,push-continuation 2")
 
-// pushReplies packs options into control texts. A text ends when it would reach the limit together with the next option.
+// pushReplies packs options into PUSH_REPLY texts. A text ends when it would reach the limit together with the next option.
+// If there are several texts, each ends with push-continuation: 2 says that more texts follow, and 1 marks the last text.
 func pushReplies(options []string, limit int) (texts []string) {
 	const start, more, last = "PUSH_REPLY", ",push-continuation 2", ",push-continuation 1"
 	text := []byte(start)

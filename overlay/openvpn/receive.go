@@ -50,13 +50,15 @@ func (r *linkReceiver) packet(from path, p []byte) {
 	if err != nil {
 		l.endpoint.countDrop(reasonOf(err), from)
 	}
+	// An oversize inner packet was unframed without an error, so it proves the right framing too.
 	if !l.readable.Load() {
 		l.noteFraming(err == nil || errors.Is(err, ReasonOversize))
 	}
 }
 
-// noteFraming records whether an authenticated payload had the configured framing. It is called until a payload matches.
-// While no payload has matched, the status shows the connection as connecting, with errFraming.
+// noteFraming records whether an authenticated payload had the configured framing. If the peer has another compression or
+// fragment setting, its packets authenticate, but no payload can be read. The status then must not show the connection
+// as up, and shows it as connecting, with errFraming. After the first matching payload, noteFraming is not called again.
 func (l *link) noteFraming(matches bool) {
 	l.readable.Store(matches)
 	unreadable := !matches
@@ -95,7 +97,7 @@ func (r *linkReceiver) unpack(payload []byte) error {
 		l.frags.lost = 0
 		l.fragMu.Unlock()
 		l.endpoint.count.dropped[ReasonFragment].Add(lost)
-		if err != nil || whole == nil {
+		if err != nil || whole == nil { // whole is nil while fragments are missing
 			return err
 		}
 		payload = whole
@@ -112,6 +114,7 @@ func (r *linkReceiver) unpack(payload []byte) error {
 			return ReasonOversize
 		}
 		r.out = append(r.out, inner)
+		// A decompressed packet begins at the first byte of scratch. Any other packet can wait for flush.
 		inScratch := cap(r.scratch) > 0 && cap(inner) > 0 && &inner[:1][0] == &r.scratch[:1][0]
 		if inScratch {
 			r.deliver() // the next decompression overwrites the scratch memory

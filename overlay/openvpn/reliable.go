@@ -62,6 +62,7 @@ func (r *reliable) acked(id uint32, now time.Time) bool {
 	if at < 0 {
 		return false
 	}
+	// The earlier messages are still unacknowledged, and may be lost. This is the fast retransmit of TCP.
 	for _, m := range r.inFlight[:at] {
 		m.laterAcks++
 		if m.laterAcks == fastRetransmitAcks {
@@ -82,8 +83,8 @@ func (r *reliable) repeatNow(now time.Time) {
 // receive takes an incoming message. ready has the payloads that can be delivered in order, and isNew is false for a
 // duplicate. ok is false if the message is beyond the receive window; such a message is not acknowledged.
 func (r *reliable) receive(id uint32, payload []byte) (ready [][]byte, isNew, ok bool) {
-	ahead := id - r.expect
-	if int32(ahead) < 0 { // the message was delivered before, so its acknowledgement was lost
+	ahead := id - r.expect // wraps around, so an earlier id gives a negative int32
+	if int32(ahead) < 0 {  // the message was delivered before, so its acknowledgement was lost
 		r.acknowledge(id)
 		return nil, false, true
 	}

@@ -2,8 +2,11 @@ package openvpn
 
 import (
 	"context"
+	"errors"
 	"net"
 	"net/netip"
+	"strconv"
+	"strings"
 	"time"
 )
 
@@ -52,6 +55,7 @@ func (r *remote) find(ctx context.Context, c *Config, attempt int) (netip.AddrPo
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
+	// The peer's address must have the family of the local address. An unset address and "::" permit both families.
 	network := "ip"
 	if local := c.Local.Addr().Unmap(); local.Is4() {
 		network = "ip4"
@@ -79,4 +83,23 @@ func tryLocal(ctx context.Context, c *Config) error {
 		t.close()
 	}
 	return err
+}
+
+// splitRemote splits "host:port", "[v6]:port", "host" or a bare address. The default port is 1194.
+func splitRemote(s string) (host string, port uint16, err error) {
+	if addr, err := netip.ParseAddr(strings.Trim(s, "[]")); err == nil {
+		return addr.String(), defaultPort, nil
+	}
+	if !strings.Contains(s, ":") {
+		return s, defaultPort, nil
+	}
+	host, text, err := net.SplitHostPort(s)
+	if err != nil {
+		return "", 0, err
+	}
+	n, err := strconv.ParseUint(text, 10, 16)
+	if err != nil || n == 0 || host == "" {
+		return "", 0, errors.New("want host:port")
+	}
+	return host, uint16(n), nil
 }

@@ -6,11 +6,11 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
-	"sync"
 	"time"
 )
 
-// Replacement makes a Server behave like the OpenVPN process whose place it takes:
+// Replacement makes a Server behave like the OpenVPN process whose place it takes, so that the existing clients of that
+// process keep working. Such a Server differs from a Server without a Replacement in these ways:
 //
 //   - The server pushes only what Client returns, then Settings.Routes, and then the addresses and the protocol options.
 //   - Fixed addresses are not kept out of the pool. The last client that claims an address or a prefix gets its packets,
@@ -34,7 +34,7 @@ type Replacement struct {
 
 	// Local is the server's inner IPv4 address, which no client can claim.
 	Local netip.Addr
-	// Ping and PingRestart are the server's own timers, in place of those of ServerConfig. Zero means never.
+	// Ping and PingRestart are the server's own timers. They replace the timers of ServerConfig. Zero means never.
 	Ping, PingRestart time.Duration
 	// MSSFix clamps the TCP segments from and to all clients.
 	MSSFix MSSFix
@@ -56,7 +56,8 @@ type Replacement struct {
 // ErrRevoked is the cause of a refusal because of a CRL. Replacement.Verify may wrap it too.
 var ErrRevoked = errors.New("revoked")
 
-// pushBundle is safe_cap in send_push_reply of OpenVPN. A client reopens its interface if the texts are split elsewhere.
+// pushBundle is the size at which OpenVPN starts another PUSH_REPLY text (safe_cap in send_push_reply). A Replacement
+// must use the same size, because a client reopens its interface if the texts are split elsewhere.
 const pushBundle = 1024 - 84
 
 // zeroAsNever converts a timer of a Replacement, where zero means never, to a timer of a Config, where negative means never.
@@ -81,57 +82,4 @@ func (a *assignment) addressOptions(pool Pool) (out []string) {
 		out = append(out, fmt.Sprintf("ifconfig %v %v", a.address, remote))
 	}
 	return out
-}
-
-// sendBuffers has the scratch memory of forwardToClients, which runs in all receiving goroutines.
-var sendBuffers = sync.Pool{New: func() any { return new(sendBuffer) }}
-
-// forwardToClients sends the packets of a client that are for other clients, and returns the packets for the Device.
-// A multicast packet goes to the other clients and to the Device. The result reuses the memory of packets.
-func (c *client) forwardToClients(packets [][]byte) (rest [][]byte) {
-	s := c.server
-	out := sendBuffers.Get().(*sendBuffer)
-	defer sendBuffers.Put(out)
-	rest = packets[:0]
-	for len(packets) > 0 {
-		source, destination, n := firstRun(packets)
-		run := packets[:n]
-		packets = packets[n:]
-		if destination.IsMulticast() {
-			for _, other := range s.clients.forwarding() {
-				if other != c && s.isDirect(source, other.assignment.Load().addressLike(source)) {
-					other.send(out, run)
-				}
-			}
-		} else if other := s.clients.ofAddress(destination); other != nil && s.isDirect(source, destination) {
-			other.send(out, run)
-			continue
-		}
-		rest = append(rest, run...)
-	}
-	return rest
-}
-
-// isDirect reports whether packets between two addresses of clients may bypass the Device.
-func (s *Server) isDirect(a, b netip.Addr) bool {
-	return s.cfg.Replacement.Direct == nil || s.cfg.Replacement.Direct(a, b)
-}
-
-// addressLike returns the client's address of the same family as another address.
-func (a *assignment) addressLike(other netip.Addr) netip.Addr {
-	if other.Is4() {
-		return a.address
-	}
-	return a.address6
-}
-
-// firstRun returns the addresses of the first packet, and how many packets in a row have them.
-func firstRun(packets [][]byte) (source, destination netip.Addr, n int) {
-	source, destination = addressesOf(packets[0])
-	for n = 1; n < len(packets); n++ {
-		if from, to := addressesOf(packets[n]); from != source || to != destination {
-			break
-		}
-	}
-	return source, destination, n
 }

@@ -2,8 +2,8 @@ package openvpn
 
 import "slices"
 
-// replayWindow is the replay state of one sender: the newest time and id, and
-// which of the ids just below were seen. Its zero value has seen nothing.
+// replayWindow is the replay state of one sender: its newest start time and packet id, and which of the ids just below
+// were seen. The zero value has seen nothing. A packet is handled by its start time and id:
 //
 //	id 0                        refused
 //	newer time                  accepted, the window starts again
@@ -50,9 +50,11 @@ func (w *replayWindow) accept(t, id uint32) bool {
 }
 
 // replayHistory is a replayWindow that outlives restarts of the connection, for static key mode.
-// OpenVPN forgets its replay state at a restart. It then accepts a sender whose clock was set back, but also recorded
-// packets. replayHistory keeps the windows of former start times instead. After allowOlderTime it accepts an older time
-// again, but no id that it has already seen with that time.
+//
+// A peer whose clock was set back restarts with an older start time, which a replayWindow refuses. OpenVPN recovers from
+// that because it forgets its replay state at a restart, but it then accepts recorded packets too.
+// replayHistory keeps the windows of former start times instead. After allowOlderTime it accepts an older time again,
+// but no id that it has already seen with that time.
 type replayHistory struct {
 	replayWindow                    // the window of the current start time
 	former           []replayWindow // the windows of other start times, oldest first
@@ -87,6 +89,7 @@ func (h *replayHistory) accept(t, id uint32) bool {
 	if !next.accept(t, id) {
 		return false
 	}
+	// The window of the packet's time becomes the current window, and the current window becomes a former window.
 	if at >= 0 {
 		h.former = slices.Delete(h.former, at, at+1)
 	}

@@ -5,6 +5,11 @@ import (
 	"sync"
 )
 
+// A link sends a payload in four steps: it adds the compression framing, fragments the payload if necessary, seals each
+// part, and passes the packets to the transport. link.sendMu covers all steps, so that packets leave in the order of
+// their IDs. The reader of the Device may block in transmit. The timers and the receive path must not block, so their
+// pings and OCC messages go through queueMessage.
+
 // sendTarget is the path and the key with which a link sends data packets. A sendTarget is replaced, and never modified.
 type sendTarget struct {
 	to    path
@@ -42,7 +47,8 @@ func (l *link) flushMessages() {
 		l.messages = nil
 		l.hasMessages.Store(false)
 		l.messagesMu.Unlock()
-		l.transmitLocked(&l.messageBuffer, messages, false)
+		const wait = false // the callers of queueMessage must not block
+		l.transmitLocked(&l.messageBuffer, messages, wait)
 		l.sendMu.Unlock()
 	}
 }
@@ -106,6 +112,7 @@ func (l *link) transmitLocked(b *sendBuffer, payloads [][]byte, wait bool) (coun
 func (l *link) sealAll(b *sendBuffer, key *sendKey, payloads [][]byte) (n, count, bytes int) {
 	key.mu.Lock()
 	defer key.mu.Unlock()
+	// The workers seal a large batch on several CPUs. If they decline the batch, this goroutine seals each payload.
 	if l.workers.seal(b, key, payloads) {
 		for _, payload := range payloads {
 			bytes += len(payload)

@@ -13,6 +13,9 @@ import (
 
 // Server is an OpenVPN server for clients that have certificates and pull their settings. All clients share one port and
 // one Device, and each client may send only from its own addresses and prefixes. All methods are safe for concurrent use.
+//
+// The server keeps no session for a new client until the client has returned a cookie. Each client then has its own
+// goroutine, which waits for the TLS handshake, assigns the addresses and has the options pushed; see type client.
 type Server struct {
 	cfg        ServerConfig
 	connection Config // the template for the Endpoint of each client
@@ -36,13 +39,13 @@ type Server struct {
 type ServerStatus struct {
 	// Local is the outer address.
 	Local netip.AddrPort
-	// Clients have acknowledged their pushed options. They are sorted by name and address.
+	// Clients are the connected clients, which have acknowledged their pushed options. They are sorted by name and address.
 	Clients []ClientStatus
-	// Connecting have their addresses, and have not acknowledged their options yet.
+	// Connecting are the clients that have their addresses, but have not acknowledged their options yet.
 	Connecting []ClientStatus
 	// Handshakes is the number of connections that are not authenticated yet.
 	Handshakes int
-	// Unfinished shows that clients try to connect, and that none succeeds.
+	// Unfinished counts the handshakes since the last successful handshake. It reveals clients that keep failing to connect.
 	Unfinished Unfinished
 	// Counters are the totals since Listen.
 	Counters Counters
@@ -56,7 +59,7 @@ type ClientStatus struct {
 	Name, Serial string
 	// ID counts the connections since Listen, from 0.
 	ID uint64
-	// Address and Address6 are the inner addresses, and Prefixes are those of the ClientConfig.
+	// Address and Address6 are the inner addresses, and Prefixes are the networks behind the client (ClientConfig.Prefixes).
 	Address, Address6 netip.Addr
 	Prefixes          []netip.Prefix
 	// Routes are the addresses and prefixes that lead to the client. With a Replacement, a later client can take some over.
@@ -80,8 +83,8 @@ type Event struct {
 	Err    error // the cause; nil with ClientConnected
 }
 
-// Listen starts a server. ctx bounds Listen only. On success the server owns the Device and closes it. Errors are those
-// of ServerConfig.Validate and of the socket.
+// Listen starts a server. ctx bounds Listen only. On success the server owns the Device and closes it.
+// Listen returns the errors of ServerConfig.Validate and of the socket.
 func Listen(ctx context.Context, cfg ServerConfig) (*Server, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("openvpn server configuration: %w", err)
@@ -113,7 +116,8 @@ func (s *Server) run(ctx context.Context) {
 	for _, c := range s.clients.close() {
 		c.link.end(errServerStops)
 	}
-	s.running.Wait() // the transport still receives the acknowledgements of RESTART
+	// Each client is sent the control text RESTART. The transport stays open meanwhile, to receive the acknowledgements.
+	s.running.Wait()
 	s.transport.close()
 	s.closeErr = s.cfg.Device.Close()
 	wg.Wait()
@@ -134,8 +138,8 @@ func (s *Server) Wait() error {
 }
 
 // Update replaces the settings, unless Settings.Validate returns an error. The server then disconnects revoked and disabled
-// clients, and makes those clients reconnect whose addresses, prefixes or options have changed. A change of Routes alone
-// affects only later connections: see RefreshRoutes.
+// clients. A client whose addresses, prefixes or options have changed must reconnect. A change of Routes alone affects
+// only later connections: see RefreshRoutes.
 func (s *Server) Update(settings Settings) error {
 	if err := settings.Validate(s.cfg.Pool); err != nil {
 		return err
@@ -148,6 +152,7 @@ func (s *Server) Update(settings Settings) error {
 func (s *Server) apply(settings Settings) {
 	s.updateMu.Lock()
 	defer s.updateMu.Unlock()
+	// A Replacement ignores Settings.Clients, and like OpenVPN does not keep fixed addresses out of the pool.
 	if s.cfg.Replacement == nil {
 		s.clients.reserve(settings.Clients)
 	}
@@ -186,13 +191,16 @@ func (s *Server) Status() ServerStatus {
 // accept handles a control packet of an unknown session. It answers a reset with a cookie, and then returns no client.
 // It returns a new client if the packet has a valid cookie.
 func (s *Server) accept(from path, p []byte) (*client, error) {
-	if s.clients.isClosed() { // a client with a cookie of this process would wait for its handshake timeout
+	// A server that stops hands out no cookie. The next server process would refuse that cookie, and the client would
+	// wait for its handshake timeout.
+	if s.clients.isClosed() {
 		return nil, ReasonLimit
 	}
 	if r := s.cfg.Replacement; r != nil && r.IPv4Only && !from.addr.Addr().Unmap().Is4() {
 		return nil, ReasonAddress
 	}
 	reply, validated, err := s.admission.check(from, p, time.Now())
+	// A reset that cannot be read suggests a client with the wrong tls-auth or tls-crypt key, which the status reports.
 	isReset := p[0]>>3 == opResetClient || p[0]>>3 == opResetWKc
 	if isReset && err != nil && slices.Contains([]Reason{ReasonAuth, ReasonShort, ReasonMalformed}, reasonOf(err)) {
 		s.attempts.failUnreadable(from.addr, sessionID(p[1:controlHeader]))

@@ -1,17 +1,18 @@
 package openvpn
 
 import (
-	"context"
-	"net"
 	"slices"
 	"sync"
 	"time"
-
-	"github.com/planetmesh/planetmesh/internal/system/sleep"
 )
 
 // admission validates the address of a client before the server keeps a session for the client. As in OpenVPN 2.6
-// (do_pre_decrypt_check in mudp.c), the session ID in the server's reset is a cookie.
+// (do_pre_decrypt_check in mudp.c), this takes one round trip:
+//
+//  1. The client sends its reset. The server answers with its own reset, whose session ID is a cookie.
+//  2. The client's next packet acknowledges that reset, and so returns the cookie. Only then does the session begin.
+//
+// Each step has its own rate limit for each address, in a token bucket.
 type admission struct {
 	cfg      *Config
 	cryptV2  CryptV2Key
@@ -27,7 +28,8 @@ type admission struct {
 }
 
 const (
-	// sessionCost gives one address 256 sessions at once and 32 a second, because many clients may share a NAT.
+	// sessionCost is the price of a reply or a session, in tokens. It gives one address 256 sessions at once and 32 a
+	// second, because many clients may share a NAT.
 	sessionCost = 1.0 / 32
 	// maxHandshakes limits the sessions, and the TCP connections, that are not authenticated yet.
 	maxHandshakes = 512
@@ -79,15 +81,19 @@ func (a *admission) check(from path, p []byte, now time.Time) (reply []byte, _ *
 		return nil, nil, ReasonLimit
 	}
 	reset := controlPacket{op: opResetServer, sid: a.cookies.cookie(from, packet.sid, now), acks: []uint32{0}, ackSID: packet.sid}
+	// With tls-crypt-v2, the server needs the client's key again for the next packet. It asks the client to repeat the
+	// key, and stores the key only for an older client, which cannot repeat it.
 	if packet.op == opResetWKc && canResendWKc(u.id) {
 		reset.payload = []byte(resendWKc)
 	} else if packet.op == opResetWKc {
 		a.rememberLocked(packet.sid, t.WrapKey)
 	}
-	return wrap.seal(reset.first(), reset.sid, 1, a.wrapTime, reset.body()), nil, nil
+	const firstPacketID = 1 // the channel of the client continues after this ID; see newClient
+	return wrap.seal(reset.first(), reset.sid, firstPacketID, a.wrapTime, reset.body()), nil, nil
 }
 
 // protectionLocked returns the settings that protect a packet, and the packet without a wrapped client key.
+// With tls-crypt-v2, the settings are tls-crypt with the client's own key. Otherwise they are the configured settings.
 func (a *admission) protectionLocked(p []byte) (_ *TLS, packet []byte, err error) {
 	key, known := a.clientKeys[sessionID(p[1:controlHeader])]
 	switch op := p[0] >> 3; {
@@ -119,72 +125,5 @@ func (a *admission) rememberLocked(sid sessionID, key StaticKey) {
 		if other != sid {
 			delete(a.clientKeys, other)
 		}
-	}
-}
-
-// handshakeLimiter leaves CPU time for connected clients: one TLS handshake computes at a time, and after a burst all
-// handshakes together get a share of one CPU.
-type handshakeLimiter struct {
-	// next is a semaphore. Its value is the time from which the next handshake may compute.
-	next chan time.Time
-}
-
-const (
-	handshakeShare = 4               // handshakes get a quarter of one CPU
-	handshakeBurst = 2 * time.Second // the computing time that handshakes may use without a pause
-)
-
-func newHandshakeLimiter() *handshakeLimiter {
-	l := &handshakeLimiter{next: make(chan time.Time, 1)}
-	l.next <- time.Time{}
-	return l
-}
-
-// acquire waits until the caller may compute, or until ctx ends. The caller then calls release, which is idempotent.
-func (l *handshakeLimiter) acquire(ctx context.Context) (release func()) {
-	var next time.Time
-	select {
-	case next = <-l.next:
-	case <-ctx.Done():
-		return func() {}
-	}
-	if wait := time.Until(next); wait > 0 {
-		_ = sleep.For(ctx, wait) // the handshake ends with ctx too
-	}
-	start := time.Now()
-	// Each second of computing moves next forward by handshakeShare seconds. Idle time earns credit for at most one burst.
-	if full := start.Add(-handshakeShare * handshakeBurst); next.Before(full) {
-		next = full
-	}
-	return sync.OnceFunc(func() { l.next <- next.Add(handshakeShare * time.Since(start)) })
-}
-
-// hookedConn is a connection with a replaceable Read.
-type hookedConn struct {
-	net.Conn
-	read func([]byte) (int, error)
-}
-
-func (c *hookedConn) Read(b []byte) (int, error) { return c.read(b) }
-
-// limit wraps the stream of a TLS handshake. The handshake computes between two reads, so the wrapper acquires the limiter
-// after each read and releases it before the next read. done releases the limiter and ends the limiting.
-func (l *handshakeLimiter) limit(ctx context.Context, stream net.Conn) (_ net.Conn, done func()) {
-	release := func() {}
-	conn := &hookedConn{stream, func(b []byte) (int, error) {
-		release()
-		n, err := stream.Read(b)
-		if err != nil {
-			return n, err
-		}
-		release = l.acquire(ctx)
-		if ctx.Err() != nil {
-			return 0, net.ErrClosed
-		}
-		return n, nil
-	}}
-	return conn, func() {
-		release()
-		conn.read = stream.Read
 	}
 }

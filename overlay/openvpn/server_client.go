@@ -20,6 +20,12 @@ import (
 // because the server reads the socket and the device.
 //
 //	cookie ─▶ TLS handshake ─▶ pull ─▶ assigned ─▶ admitted ─▶ options acknowledged: connected ─▶ ended
+//
+// After the handshake, the client asks for its options (pull). The server gives the client its inner addresses
+// (assigned), and waits for ServerConfig.Admit (admitted). From then on packets pass, and the server pushes the options.
+//
+// The goroutine of run takes the client through these stages. The TLS channel reports to that goroutine through the
+// methods of negotiator, which client implements. Any goroutine ends the connection with link.end.
 type client struct {
 	server   *Server
 	endpoint *Endpoint
@@ -75,6 +81,7 @@ func newClient(s *Server, from path, v *validatedSession) *client {
 	status := Status{Mode: TLSServer.option(), Transport: cfg.Transport.String(), Peer: from.addr}
 	c.endpoint = &Endpoint{cfg: cfg, log: cfg.Logger, status: status}
 	c.link = c.endpoint.linkOver(clientTransport{s.transport, c})
+	// The channel gets no cookieCheck, so that the client cannot start a second session in it.
 	c.channel = newTLSChannel(c.link, c, nil, s.admission.wrapTime)
 	c.channel.wrapID = 1 // admission.check has sent the server's reset with this packet ID
 	now := time.Now()
@@ -113,7 +120,8 @@ func (c *client) run() {
 	}
 }
 
-// exitText returns the control text that tells a client why its connection ends, or "".
+// exitText returns the control text that tells a client why its connection ends, or "" to send none.
+// AUTH_FAILED refuses the client, and RESTART makes the client reconnect.
 func exitText(err error) string {
 	switch {
 	case errors.Is(err, errSuperseded): // after RESTART, two hosts with one certificate would replace each other without a pause
@@ -125,7 +133,7 @@ func exitText(err error) string {
 	case errors.Is(err, errNewSettings):
 		return "RESTART"
 	}
-	return "RESTART,[N]" // with the next remote of the client's configuration
+	return "RESTART,[N]" // [N] makes the client try the next remote of its configuration
 }
 
 // serve waits until the client pulls its options, authorises the client, assigns its addresses, and starts the push in
@@ -149,7 +157,7 @@ func (c *client) serve(ctx context.Context, helpers *sync.WaitGroup) error {
 	if err := c.server.clients.assign(c, config); err != nil {
 		return err
 	}
-	c.server.transport.adopt(c.path())
+	c.server.transport.adopt(c.path()) // a TCP connection loses its handshake timeout
 	options := c.options(settings)
 	c.pushed.Store(&options)
 	helpers.Go(func() { // ends with ctx and the channel
@@ -226,13 +234,14 @@ func (c *client) watchSettings(first *Settings) error {
 // It checks the certificate after each update and each renegotiation, and ClientConfig.Disabled after each renegotiation.
 func (c *client) watchReplacement() error {
 	for {
-		var config ClientConfig
+		var config ClientConfig // stays zero after an update, so that authorize checks only the certificate
 		select {
 		case err := <-c.link.ended:
 			return err
 		case <-c.updated:
 		case <-c.rekeyed:
-			config, _ = c.config(nil) // an error concerns settings that a connected client does not get
+			// Only Disabled matters here. An error concerns the other settings, which a connected client does not get again.
+			config, _ = c.config(nil)
 		}
 		if err := c.authorize(c.server.settings.Load(), config); err != nil {
 			return err
@@ -260,8 +269,9 @@ func (c *client) tlsSettings(settings *Settings) *TLS {
 
 // missingRoutes returns the route options that the client needs in addition to the options in pushed.
 func (c *client) missingRoutes(routes []netip.Prefix, pushed []string) []string {
-	// OpenVPN 3 skips a route whose gateway is an address (route_target in tunprop.hpp). Without a Replacement, the other
-	// clients get the form with the gateway. That form must stay, because a client without root exits when its options change.
+	// An IPv6 route can name the server as its gateway. OpenVPN 3 skips such a route (route_target in tunprop.hpp), so its
+	// clients get no gateway, and neither do the clients of a Replacement. All other clients must keep getting the gateway,
+	// because a client that runs without root exits when its options change.
 	namesGateway6 := c.server.cfg.Replacement == nil && !c.isOpenVPN3
 	return c.assignment.Load().missingRoutes(routes, pushed, c.server.cfg.Pool, c.path().local, namesGateway6)
 }
@@ -373,8 +383,9 @@ func (c *client) verify(chain []*x509.Certificate) error {
 	return err
 }
 
-// clientName returns the name of a common name's file in OpenVPN's client-config-dir (platform_gen_path). With keepSlash
-// it returns the name that OpenVPN shows (string_mod_remap_name).
+// clientName returns the name under which the server knows a certificate's common name. "_" replaces control characters
+// and "/", as in the file names of OpenVPN's client-config-dir (platform_gen_path). With keepSlash, "/" stays, as in
+// the name that OpenVPN shows (string_mod_remap_name).
 func clientName(commonName string, keepSlash bool) string {
 	return strings.Map(func(r rune) rune {
 		replacesSlash := r == '/' && !keepSlash
@@ -406,10 +417,10 @@ func (c *client) negotiated(err error) {
 	switch {
 	case err != nil:
 		c.link.end(err)
-	case c.connected.Load():
+	case c.connected.Load(): // a renegotiation has succeeded
 		c.server.attempts.succeed()
 		notify(c.rekeyed)
-	case c.pullsAtOnce:
+	case c.pullsAtOnce: // the first key is ready; any other client is served after its PUSH_REQUEST
 		notify(c.pulled)
 	}
 }

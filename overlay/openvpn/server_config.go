@@ -41,14 +41,14 @@ type ServerConfig struct {
 	Pool Pool
 	// Leases are the addresses that clients had before, by name: see Server.Leases. Addresses outside the pool are skipped.
 	Leases map[string]netip.Addr
-	// DuplicateCN lets several clients with one name connect at once, unless the name has an address or prefixes in
-	// Settings.Clients. Otherwise the newer connection replaces the older connection.
+	// DuplicateCN lets several clients with one common name connect at once. Without it, the newer connection replaces the
+	// older connection. A name that has an address or prefixes in Settings.Clients always has only one connection.
 	DuplicateCN bool
 	// MaxClients limits the connected clients. Zero means DefaultMaxClients.
 	MaxClients int
 	// Settings are in effect until Server.Update.
 	Settings Settings
-	// Replacement may be nil.
+	// Replacement makes the server imitate the OpenVPN process whose place it takes. It may be nil.
 	Replacement *Replacement
 
 	// Device is where the inner packets of all clients come from and go to. Required.
@@ -88,8 +88,9 @@ type ClientConfig struct {
 	// Address and Address6 are fixed addresses (--ifconfig-push, --ifconfig-ipv6-push). As in OpenVPN, a client with only
 	// Address gets no IPv6 address.
 	Address, Address6 netip.Addr
-	// Remote, Bits6 and Remote6 are pushed after the addresses, fixed or dynamic. Only a Replacement uses them. Remote is
-	// a netmask or the other end; zero means the other host of a /30.
+	// Remote, Bits6 and Remote6 complete the options "ifconfig ADDRESS Remote" and "ifconfig-ipv6 ADDRESS/Bits6 Remote6",
+	// for fixed and for dynamic addresses. Only a Replacement uses them. Remote is a netmask, or the address of the
+	// tunnel's other end. With Pool.Net30, a zero Remote means the other host of the client's /30.
 	Remote, Remote6 netip.Addr
 	Bits6           int
 	// Prefixes are behind the client (--iroute). Routes within them are not pushed to this client.
@@ -118,7 +119,7 @@ func (s *Settings) client(name string) ClientConfig {
 // connection returns the configuration of the connection to one client.
 func (c ServerConfig) connection() Config {
 	c.TLS.Role = TLSServer
-	c.TLS.silent = true // a server pushes its choices
+	c.TLS.silent = true // a server sends no peer info, because it pushes the cipher and the formats as options
 	pingRestart := 2 * c.PingRestart
 	if r := c.Replacement; r != nil {
 		c.Ping = zeroAsNever(r.Ping)
@@ -169,6 +170,7 @@ func (s *Settings) Validate(pool Pool) error {
 		errs = append(errs, errors.New("only a named client can have addresses or prefixes"))
 	}
 	options := slices.Concat(s.Push, s.Others.Push)
+	// No two enabled clients may have overlapping addresses or prefixes.
 	type owned struct {
 		prefix netip.Prefix
 		client string

@@ -6,6 +6,11 @@ import (
 	"slices"
 )
 
+// All clients of a Server share one transport and one Device, so each packet must be matched to its client:
+//
+//	from a client:  transport ─▶ serverReceiver ─▶ the client's link decrypts ─▶ clientDevice filters ─▶ Device
+//	to a client:    Device ─▶ readDevice looks up the inner destination ─▶ the client's link encrypts ─▶ transport
+
 // serverReceiver passes the packets that one goroutine of the transport reads to the links of their clients. It collects the
 // packets of each client until flush, because the device coalesces only consecutive packets of a flow.
 type serverReceiver struct {
@@ -74,6 +79,7 @@ func (r *serverReceiver) dispatch(from path, p []byte) error {
 		r.receiverOf(c.link).packet(from, p)
 		return nil
 	}
+	// The client's channel has the client's key already, so the copy in this packet is not needed.
 	p, _, err = r.server.cfg.CryptV2Key.unwrap(p)
 	if err == nil {
 		_, err = c.channel.receiveControl(from, p)
@@ -105,7 +111,9 @@ func (r *serverReceiver) clientOf(from path, p []byte) (*client, error) {
 			return nil, ReasonSession
 		case c == nil:
 			return r.server.accept(from, p)
-		case c.path() != from: // only a data packet moves a client, because all clients may share the key of control packets
+		// All clients may share the key of control packets, so one client could forge a control packet of another client.
+		// Therefore only a data packet moves a client to a new address.
+		case c.path() != from:
 			return nil, ReasonAddress
 		case op == opResetClient || op == opResetWKc: // a late duplicate
 			return nil, nil
@@ -148,7 +156,9 @@ func (d clientDevice) WritePackets(packets [][]byte) error {
 	return nil
 }
 
-// filter returns why an inner packet of the client is dropped, or 0. verified is the last valid source of the batch.
+// filter returns why an inner packet of the client is dropped, or 0 if the packet may pass. A client may send only after
+// it has its addresses and ServerConfig.Admit has returned, and only from an address that the server routes to the client.
+// verified caches the last valid source of the batch, which saves a table lookup for most packets.
 func (c *client) filter(p []byte, verified *netip.Addr) Reason {
 	if !c.forwards.Load() || !c.admitted.Load() {
 		return ReasonNoPeer
@@ -162,13 +172,14 @@ func (c *client) filter(p []byte, verified *netip.Addr) Reason {
 		return ReasonSource
 	}
 	*verified = source
+	// Without ClientToClient, packets for other clients are dropped. A Replacement passes them to the Device, as OpenVPN does.
 	if c.server.cfg.Replacement == nil && !c.server.settings.Load().ClientToClient && c.server.isForClient(destination) {
 		return ReasonClientToClient
 	}
 	return 0
 }
 
-// clamp applies Replacement.MSSFix to packets from or to a client that forwards.
+// clamp lowers the MSS in the TCP SYNs from or to the client (Replacement.MSSFix). The client must have its addresses.
 func (c *client) clamp(packets [][]byte) {
 	if len(packets) == 0 || c.mss == 0 {
 		return
@@ -199,7 +210,7 @@ func (s *Server) isForClient(a netip.Addr) bool {
 	return s.clients.ofAddress(a) != nil
 }
 
-// addressesOf returns invalid addresses for a packet that is neither IPv4 (RFC 791) nor IPv6 (RFC 8200).
+// addressesOf returns the addresses in an IPv4 (RFC 791) or IPv6 (RFC 8200) header. For other packets they are invalid.
 func addressesOf(p []byte) (source, destination netip.Addr) {
 	switch {
 	case len(p) >= 20 && p[0]>>4 == 4:
@@ -210,7 +221,8 @@ func addressesOf(p []byte) (source, destination netip.Addr) {
 	return source, destination
 }
 
-// readDevice sends the packets of the device to the clients, the packets of one read for one destination as a batch.
+// readDevice sends the packets of the device to the clients, until the device fails. It groups the packets of each read by
+// destination, and sends each group as one batch.
 func (s *Server) readDevice() error {
 	var out sendBuffer
 	return readBatches(s.cfg.Device, s.connection.MTU, &s.count, func(packets [][]byte) {
@@ -236,7 +248,7 @@ func groupByFirstDestination(packets [][]byte) (destination netip.Addr, n int) {
 	_, destination = addressesOf(packets[0])
 	for i, p := range packets {
 		if _, to := addressesOf(p); to == destination {
-			copy(packets[n+1:i+1], packets[n:i])
+			copy(packets[n+1:i+1], packets[n:i]) // shifts the skipped packets back by one place
 			packets[n] = p
 			n++
 		}

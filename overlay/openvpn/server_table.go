@@ -9,6 +9,11 @@ import (
 )
 
 // clientTable finds the client of a packet, and assigns addresses. It is safe for concurrent use.
+//
+// A client enters the table with add, after it has returned its cookie. It is then pending, and can be found only by
+// its session ID and its peer ID. After the TLS handshake, assign gives the client its inner addresses and routes.
+// When the connection ends, unassign takes those away at once. remove follows after the client was told why, because the
+// client's acknowledgement must still find its session.
 type clientTable struct {
 	cfg *ServerConfig
 
@@ -36,6 +41,7 @@ func newClientTable(cfg *ServerConfig) *clientTable {
 		leases: newLeases(cfg.Pool, cfg.Leases), ended: Counters{Dropped: map[Reason]uint64{}},
 	}
 	if r := cfg.Replacement; r != nil {
+		// A Replacement brings its own leases, in place of cfg.Leases.
 		t.leases = &leases{pool: cfg.Pool, bySlot: map[int]lease{}, anonymous: cfg.DuplicateCN}
 		for _, previous := range r.Leases {
 			t.leases.restore(previous, r.FixedLeases)
@@ -76,6 +82,7 @@ func (t *clientTable) add(c *client, group *sync.WaitGroup) bool {
 func oldestOfBusiestSource[T any](list []T, pathOf func(T) path) int {
 	counts := make(map[netip.Prefix]int)
 	var most, index int
+	// The loop runs from the newest entry to the oldest, so a source reaches its full count at its oldest entry.
 	for i, entry := range slices.Backward(list) {
 		source := sourcePrefix(pathOf(entry))
 		counts[source]++
@@ -97,7 +104,7 @@ func (t *clientTable) assign(c *client, config ClientConfig) error {
 		return errTooManyClients
 	}
 	a := &assignment{config: config, slot: -1, address: config.Address, address6: config.Address6}
-	if !a.address.IsValid() {
+	if !a.address.IsValid() { // the client has no fixed IPv4 address, and leases a slot (a place in the pool)
 		a.slot = t.leases.acquire(name)
 		if a.slot < 0 {
 			return errPoolExhausted
@@ -105,6 +112,7 @@ func (t *clientTable) assign(c *client, config ClientConfig) error {
 		a.address = t.cfg.Pool.address(a.slot)
 		a.address6 = cmp.Or(a.address6, t.cfg.Pool.address6(a.slot))
 	} else if r := t.cfg.Replacement; r != nil {
+		// The client has a fixed address, so an earlier lease of its name becomes free.
 		if r.BorrowAddress6 && !a.address6.IsValid() {
 			a.address6 = t.leases.nextAddress6(name)
 		}
@@ -128,7 +136,8 @@ func (t *clientTable) assign(c *client, config ClientConfig) error {
 }
 
 // endSupersededLocked ends the assigned clients that c replaces. Such a client has the same name, the same outer path, or
-// an address or prefix that overlaps the fixed addresses and prefixes of c.
+// an address or prefix that overlaps the fixed addresses and prefixes of c. With DuplicateCN, the same name is permitted,
+// unless c needs fixed addresses or prefixes for itself.
 func (t *clientTable) endSupersededLocked(c *client, name string, config ClientConfig) {
 	exclusive := config.Fixed()
 	if t.cfg.Replacement != nil {
@@ -153,12 +162,12 @@ func (t *clientTable) unassign(c *client) {
 }
 
 func (t *clientTable) unassignLocked(c *client) {
-	if !c.forwards.Swap(false) {
+	if !c.forwards.Swap(false) { // the client was never assigned, or is unassigned already
 		return
 	}
 	a := c.assignment.Load()
 	for _, p := range a.sources {
-		if t.routes[p] == c {
+		if t.routes[p] == c { // with a Replacement, a later client may have taken the route over
 			delete(t.routes, p)
 		}
 	}

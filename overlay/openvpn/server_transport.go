@@ -13,7 +13,9 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/udp"
 )
 
-// openServerTransport opens a transport for many peers. Its adopt marks a path as authenticated, and keeps the other paths.
+// openServerTransport opens the transport that all clients of a Server share. It builds on the transports of an Endpoint,
+// which serve a single peer. Their method adopt, which reports an authenticated path, closes the peer's previous TCP
+// connection. The adopt of a server keeps all other connections.
 func openServerTransport(ctx context.Context, c *Config) (transport, error) {
 	tr, err := openTransport(ctx, c, netip.AddrPort{})
 	switch t := tr.(type) {
@@ -36,6 +38,7 @@ func (t clientTransport) send(to path, packets [][]byte, _ bool) (int, error) {
 	return t.transport.send(to, packets, false)
 }
 
+// adopt records the outer address from which the client has authenticated, for example after it has roamed.
 func (t clientTransport) adopt(to path) { t.client.server.clients.move(t.client, to) }
 
 // close leaves the shared transport open. A client's TCP connection ends after exitTimeout, so that a TLS alert can still be sent.
@@ -62,10 +65,12 @@ func (t *serverUDP) send(to path, packets [][]byte, _ bool) (int, error) {
 	e := t.endpoints[to]
 	if e == nil {
 		e = udp.NewEndpoint(to.addr, to.local)
+		// No entry is removed when its client leaves, so the cache starts over when it is full.
 		if len(t.endpoints) == 2*MaxClients {
 			clear(t.endpoints)
 		}
-		if packets[0][0]>>3 != opResetServer { // a reset goes to an address that is not validated yet
+		// The server's reset goes to an address that may be spoofed, and that must not fill the cache.
+		if packets[0][0]>>3 != opResetServer {
 			t.endpoints[to] = e
 		}
 	}
@@ -73,7 +78,8 @@ func (t *serverUDP) send(to path, packets [][]byte, _ bool) (int, error) {
 	return t.conn.Send(packets, e)
 }
 
-// serverTCP is the TCP transport of a Server. It keeps every authenticated connection. The other connections are candidates.
+// serverTCP is the TCP transport of a Server. A connection is a candidate until its client has authenticated. Candidates
+// have a timeout, and their number is limited. The transport keeps every authenticated connection.
 type serverTCP struct {
 	*tcpTransport
 	timeout time.Duration // how long a candidate may take to authenticate

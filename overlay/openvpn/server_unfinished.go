@@ -18,7 +18,8 @@ type Unfinished struct {
 	LastError string
 }
 
-// unfinishedMemory is longer than the 300 s for which a client pauses at most between two attempts (--connect-retry).
+// unfinishedMemory is how long the count lasts after the last handshake has begun. It is longer than the 300 s for which
+// a client pauses at most between two attempts (--connect-retry).
 const unfinishedMemory = 10 * time.Minute
 
 // handshakeLog maintains an Unfinished. It is safe for concurrent use.
@@ -26,7 +27,8 @@ type handshakeLog struct {
 	mu         sync.Mutex // guards all below
 	unfinished Unfinished
 	last       time.Time // when a handshake last began
-	// unreadable has, for each source of unreadable resets, the session that was last counted. That session may be zero.
+	// unreadable has the sources of resets that have failed the wrapping. The value is the session that was last counted,
+	// or zero if the source has sent only one such reset.
 	unreadable map[netip.Addr]sessionID
 }
 

@@ -4,14 +4,20 @@ import (
 	"crypto/tls"
 	"errors"
 	"net"
-	"reflect"
 	"slices"
 	"sync"
 	"time"
 )
 
-// session is one TLS session between two session ids. All fields are guarded by
-// the lock of the channel.
+// session is the state that two peers share from their hard resets on. The lock of the channel guards all fields.
+//
+// A session replaces its key periodically, without a gap in the traffic. Each key passes through three fields:
+//
+//	negotiating ─▶ primary ─▶ old
+//
+// A soft reset of either side starts the next key. When the TLS handshake and the key messages are done, that key
+// becomes primary, and the previous key becomes old. Both keys receive. This side keeps sending with the old key until
+// the peer uses the new key, or until switchAt has passed and the peer can receive under the new key.
 type session struct {
 	local  sessionID
 	remote sessionID
@@ -19,7 +25,7 @@ type session struct {
 	path   path
 
 	seen    replayWindow // for control packets under the configured wrapping
-	dynWrap wrapping     // dynamic tls-crypt, which protects the key ids from 1 on; nil means the configured wrapping
+	dynWrap wrapping     // dynamic tls-crypt, whose key comes from key 0 and protects all later keys; nil if not agreed
 	dynID   uint32       // the last packet id that was sent under dynWrap
 	dynSeen replayWindow // for control packets under dynWrap
 
@@ -67,7 +73,7 @@ func (s *session) bind(remote sessionID, now time.Time) {
 	s.negotiating.reliable.repeatNow(now)
 }
 
-// keys returns those of the session's three keys that exist.
+// keys returns the negotiating, the primary and the old key, without the keys that are nil.
 func (s *session) keys() []*key {
 	return slices.DeleteFunc([]*key{s.negotiating, s.primary, s.old}, func(k *key) bool { return k == nil })
 }
@@ -78,7 +84,7 @@ func (s *session) newKey(c *tlsChannel, id uint8, now time.Time) *key {
 	return k
 }
 
-// nextKeyID is the id of the next renegotiation.
+// nextKeyID returns the key id of the next renegotiation. The ids cycle from 1 to maxKeyID, because only the first key has 0.
 func (s *session) nextKeyID() uint8 { return s.primary.id%maxKeyID + 1 }
 
 // handle processes a control packet of this session: it applies the acknowledgements, and adds the payload to the stream
@@ -87,6 +93,7 @@ func (s *session) handle(c *tlsChannel, p *controlPacket, now time.Time) (progre
 	if len(p.acks) > 0 && p.ackSID != s.local {
 		return false, ReasonSession
 	}
+	// A soft reset for the next key id means that the peer starts a renegotiation. This side answers with its own soft reset.
 	canRenegotiate := s.negotiating == nil && s.primary != nil
 	if p.op == opSoftReset && canRenegotiate && p.keyID == s.nextKeyID() && p.id == 0 {
 		s.renegotiate(c, now)
@@ -258,9 +265,9 @@ func (k *key) pumpLocked(c *tlsChannel, s *session, now time.Time) {
 // OpenVPN sends under the new key as soon as its last message is acknowledged, so that key must be installed by then.
 func (k *key) caughtUp() bool { return len(k.in) == 0 && !k.processing }
 
-// settled reports whether both sides can receive under this key. The peer can receive when it has all our messages.
-// A peer that is the TLS server also waits for the acknowledgement of its last message. If no acknowledgement is queued,
-// that acknowledgement was sent before our first data packet.
+// settled reports whether the peer can receive under this key, so that this side may send with it. That needs two things.
+// The peer has acknowledged all our messages. And this side has no acknowledgement left to send, because a peer that
+// is the TLS server accepts data only after the acknowledgement of its last message.
 func (k *key) settled() bool { return k.reliable.idle() && len(k.reliable.unacked) == 0 }
 
 func (k *key) closeLocked() {
@@ -332,7 +339,8 @@ func (k *key) Write(b []byte) (int, error) {
 		return 0, net.ErrClosed
 	}
 	k.out = append(k.out, b...)
-	k.processing = k.processing && len(k.in) > 0 // what TLS writes answers what it has read
+	// A write is the answer of TLS to what it has read. If no input is left, TLS has therefore acted on all input.
+	k.processing = k.processing && len(k.in) > 0
 	k.channel.pumpLocked(time.Now())
 	k.channel.unlockAndSend()
 	k.channel.link.wakeTimers()
@@ -360,154 +368,3 @@ type streamAddr struct{}
 
 func (streamAddr) Network() string { return "openvpn" }
 func (streamAddr) String() string  { return "control channel" }
-
-// negotiate runs TLS over a key's stream, agrees on data keys, and then reads
-// control texts until the key is closed.
-func (c *tlsChannel) negotiate(s *session, k *key) {
-	conn, err := c.negotiator.handshake(c.ctx, k)
-	if err == nil {
-		err = c.exchange(s, k, conn)
-	}
-	if err == nil {
-		c.negotiator.negotiated(nil)
-		err = c.readTexts(conn)
-		c.link.endpoint.log.Debug("control channel of a key ended", "err", err)
-		return
-	}
-	c.failed(s, k, err)
-}
-
-// exchange sends and reads the key messages, and installs the keys. The TLS client sends first.
-func (c *tlsChannel) exchange(s *session, k *key, conn *tls.Conn) error {
-	info := ""
-	if !c.cfg.silent {
-		info = c.ours.encode()
-	}
-	ours := newKeyMessage(c.options, info)
-	if c.cfg.Role == TLSClient {
-		if _, err := conn.Write(ours.encode(TLSClient)); err != nil {
-			return err
-		}
-		theirs, err := readKeyMessage(conn, TLSServer)
-		if err != nil {
-			return err
-		}
-		return c.install(s, k, conn, &ours, &theirs, nil)
-	}
-	theirs, err := readKeyMessage(conn, TLSClient)
-	if err != nil {
-		return err
-	}
-	answer := func() error {
-		_, err := conn.Write(ours.encode(TLSServer))
-		return err
-	}
-	err = c.install(s, k, conn, &ours, &theirs, answer)
-	refusal, isStated := errors.AsType[*statedRefusal](err)
-	if !isStated {
-		return err
-	}
-	// The text of the refusal must come after our key message. If sending fails, the peer times out.
-	if answer() == nil && k.awaitAcks(exitTimeout) == nil {
-		_, _ = conn.Write([]byte(refusal.text + "\x00"))
-		_ = k.awaitAcks(exitTimeout)
-	}
-	return err
-}
-
-// readKeyMessage reads the key message of a sender in that role. It discards any further bytes of the last read, because
-// a conforming peer sends nothing directly after the message.
-func readKeyMessage(conn *tls.Conn, role Role) (keyMessage, error) {
-	buf := make([]byte, 0, maxKeyMessage)
-	for {
-		if len(buf) == cap(buf) {
-			return keyMessage{}, ReasonMalformed
-		}
-		n, err := conn.Read(buf[len(buf):cap(buf)])
-		buf = buf[:len(buf)+n]
-		if err != nil {
-			return keyMessage{}, err
-		}
-		m, _, err := parseKeyMessage(role, buf)
-		if !errors.Is(err, errIncomplete) {
-			return m, err
-		}
-	}
-}
-
-// maxText bounds a control text.
-const maxText = 1024
-
-// readTexts acts on control texts, and ignores those that it does not know.
-func (c *tlsChannel) readTexts(conn *tls.Conn) error {
-	var texts textReader
-	buf := make([]byte, maxText)
-	for {
-		n, err := conn.Read(buf)
-		for _, text := range texts.read(buf[:n]) {
-			switch text {
-			case "EXIT":
-				c.link.end(errPeerExit)
-			case "PUSH_REQUEST":
-				c.negotiator.pushRequested()
-			}
-		}
-		if err != nil {
-			return err
-		}
-	}
-}
-
-// textReader finds control texts in a stream; each ends with a NUL. What is
-// longer than maxText is skipped.
-type textReader struct {
-	text []byte // the current text so far
-	skip bool   // the current text is too long
-}
-
-// read takes a part of the stream and returns the texts that end in that part.
-func (r *textReader) read(part []byte) (found []string) {
-	for _, b := range part {
-		switch {
-		case b == 0:
-			if !r.skip {
-				found = append(found, string(r.text))
-			}
-			r.text, r.skip = r.text[:0], false
-		case len(r.text) == maxText:
-			r.skip = true
-		default:
-			r.text = append(r.text, b)
-		}
-	}
-	return found
-}
-
-// attemptReason returns the Reason under which a failed negotiation is counted.
-func attemptReason(err error) Reason {
-	if r := Reason(0); errors.As(err, &r) {
-		return r
-	}
-	var cert *certificateError
-	if errors.As(err, &cert) || certificateAlert(err) {
-		return ReasonCertificate
-	}
-	return ReasonTLS
-}
-
-// certificateAlert reports whether err is a TLS alert with which the peer refuses our certificate (RFC 8446, section 6).
-// crypto/tls does not export the type of alerts, so the number is read by reflection.
-func certificateAlert(err error) bool {
-	var op *net.OpError
-	if !errors.As(err, &op) || op.Op != "remote error" {
-		return false
-	}
-	alert := reflect.ValueOf(op.Err)
-	if alert.Kind() != reflect.Uint8 {
-		return false
-	}
-	n := alert.Uint()
-	const badCertificate, certificateUnknown, unknownCA, certificateRequired = 42, 46, 48, 116
-	aboutCertificate := n >= badCertificate && n <= certificateUnknown // also unsupported, revoked and expired
-	return aboutCertificate || n == unknownCA || n == certificateRequired
-}

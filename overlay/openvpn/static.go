@@ -14,13 +14,14 @@ func newStaticCodecs(s *Static, d Digest) (send, recv *cbcCodec, err error) {
 		spec.keySize = s.BlowfishBits / 8
 	}
 	sendHalf, recvHalf := s.Key.directed(s.Direction)
-	if send, err = newCBC(spec, d, sendHalf, true); err != nil {
+	const encrypt, decrypt = true, false
+	if send, err = newCBC(spec, d, sendHalf, encrypt); err != nil {
 		return nil, nil, err
 	}
-	if recv, err = newCBC(spec, d, recvHalf, false); err != nil {
+	if recv, err = newCBC(spec, d, recvHalf, decrypt); err != nil {
 		return nil, nil, err
 	}
-	send.longID, recv.longID = true, true
+	send.longID, recv.longID = true, true // in static key mode, the start time follows each packet ID
 	return send, recv, nil
 }
 
@@ -47,6 +48,7 @@ func newStaticChannel(l *link) (*staticChannel, error) {
 	if send.time, err = l.endpoint.clock.next(); err != nil {
 		return nil, err
 	}
+	// This mode cannot renegotiate. When the packet IDs run out, they begin at 1 again under another start time.
 	send.renew = func() (uint32, error) { return l.endpoint.clock.next() }
 	spec, _ := cipherSpecOf(cfg.Static.Cipher) // Validate has refused unknown ciphers
 	if spec.name == CipherBlowfishCBC {

@@ -52,8 +52,7 @@ type Status struct {
 	// before the negotiation; AEAD ciphers have no digest.
 	Cipher Cipher `json:"cipher,omitempty"`
 	Digest Digest `json:"digest,omitempty"`
-	// KeyID is the number of the current key in TLS mode, Keys how many were
-	// agreed on since Open.
+	// KeyID is the key ID of the current key in TLS mode. Keys is the number of keys that were negotiated since Open.
 	KeyID uint8  `json:"keyId"`
 	Keys  uint64 `json:"keys"`
 	// TLSVersion is the TLS version of the current key, or "" in static key mode.
@@ -72,8 +71,8 @@ type Status struct {
 	Counters Counters  `json:"counters"`
 }
 
-// Counters count since Open. Bytes are those of inner packets for In and Out,
-// of UDP payloads or TCP frames for the others.
+// Counters are the totals since Open. InBytes and OutBytes count the bytes of inner packets. ReceivedBytes and SentBytes
+// count the bytes of UDP payloads or TCP frames.
 type Counters struct {
 	// InPackets came from the peer and went to the Device.
 	InPackets uint64 `json:"inPackets"`

@@ -13,8 +13,9 @@ import (
 )
 
 // tcpTransport is the TCP transport of a link. With TCPConnect it has one connection, which is active from the start.
-// With TCPListen, an accepted connection is a candidate until it has authenticated, and adopt then makes it the active
-// connection. The transport ends when the active connection ends.
+// With TCPListen, an accepted connection is a candidate until the peer has authenticated on it. adopt then makes the
+// candidate the active connection. So a host without the key can connect, but cannot displace the peer.
+// The transport ends when the active connection ends.
 type tcpTransport struct {
 	listener  net.Listener // nil with TCPConnect
 	localAddr netip.AddrPort
@@ -80,10 +81,11 @@ func (t *tcpTransport) local() netip.AddrPort { return t.localAddr }
 // addrPortOf converts the address of a TCP socket.
 func addrPortOf(a net.Addr) netip.AddrPort { return a.(*net.TCPAddr).AddrPort() }
 
+// serve implements transport. It returns errHangup when the active connection has ended or the transport is closed.
 func (t *tcpTransport) serve(_ context.Context, newReceiver func() receiver) error {
 	defer t.wg.Wait()
 	defer t.close()
-	if t.listener == nil {
+	if t.listener == nil { // TCPConnect: the only connection exists already
 		t.start(t.active, newReceiver())
 		<-t.lost
 		return errHangup
@@ -186,7 +188,7 @@ func (t *tcpTransport) adopt(p path) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	at := slices.Index(t.candidates, p.conn)
-	if at < 0 {
+	if at < 0 { // the connection is active already, or has ended
 		return
 	}
 	t.candidates = slices.Delete(t.candidates, at, at+1)
@@ -226,7 +228,8 @@ func (t *tcpTransport) close() {
 	t.markLostLocked()
 }
 
-// streamConn is one TCP connection with frames:
+// streamConn is one TCP connection. Senders only append to a queue, which the goroutine of write empties, so a sender
+// need not wait for a slow peer. The goroutine of read splits the incoming stream. Each packet travels in a frame:
 //
 //	length (2, not counting itself) | packet
 type streamConn struct {

@@ -16,7 +16,6 @@ import (
 // That goroutine blocks in key.Read, and ends when the key is closed.
 //
 // Methods do not send while they hold mu. They put packets into the outbox, and unlockAndSend sends them.
-// packets; that goroutine blocks in key.Read and is ended by closing the key.
 type tlsChannel struct {
 	link       *link
 	cfg        *TLS
@@ -50,7 +49,7 @@ type outgoing struct {
 }
 
 const (
-	// maxSessions, attemptBurst and attemptRate bound unauthenticated handshakes.
+	// maxSessions, attemptBurst and attemptRate bound unauthenticated handshakes: their number, and their token buckets.
 	maxSessions  = 4
 	attemptBurst = 8
 	attemptRate  = 1 // per second
@@ -79,7 +78,7 @@ func newTLSChannel(l *link, n negotiator, cookies *cookieCheck, wrapTime uint32)
 		link: l, cfg: t, wrap: newWrapping(t, cfg.Digest), negotiator: n, wrapTime: wrapTime,
 		ours: peerInfo{ciphers: t.Ciphers, proto: protoSupported &^ t.protoMask}, cookieCheck: cookies,
 	}
-	if t.silent {
+	if t.silent { // this side announces nothing: it is a Server, or a test imitates an older peer
 		c.ours = peerInfo{}
 	}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
@@ -167,6 +166,7 @@ func (c *tlsChannel) handleControlLocked(from path, p []byte, now time.Time) (he
 			return false, ReasonSession
 		}
 	}
+	// If both sides have agreed on dynamic tls-crypt, renegotiations have their own wrapping and their own replay window.
 	wrap := c.wrap
 	if s != nil && keyID > 0 && s.dynWrap != nil {
 		wrap = s.dynWrap
@@ -192,11 +192,13 @@ func (c *tlsChannel) handleControlLocked(from path, p []byte, now time.Time) (he
 	if wrap == s.dynWrap && s.dynWrap != nil {
 		window = &s.dynSeen
 	}
+	// Only a wrapping adds a packet ID, so unprotected packets have no replay check.
 	if u.id != 0 || c.wrapped(wrap) {
 		if !window.accept(u.time, u.id) {
 			return false, ReasonReplay
 		}
 	}
+	// A control packet moves its session to a new address only if the packet is authentic and the peer may roam.
 	if from != s.path {
 		if !c.wrapped(wrap) || c.link.fixedPeer.IsValid() {
 			return false, ReasonAddress
@@ -247,8 +249,8 @@ func (c *tlsChannel) dropLocked(s *session) {
 	}
 }
 
-// pumpLocked puts everything that is due into the outbox, and starts the
-// negotiations that are ready for it.
+// pumpLocked puts all control packets that are due into the outbox. It also starts the TLS handshake of a key, once the
+// peer has acknowledged our reset and the peer's reset (message 0) has arrived.
 func (c *tlsChannel) pumpLocked(now time.Time) {
 	for _, s := range c.sessions {
 		for _, k := range s.keys() {
@@ -300,7 +302,7 @@ func (c *tlsChannel) tick(now time.Time) time.Time {
 // abandonLocked ends an attempt that failed and sets when to try again.
 func (c *tlsChannel) abandonLocked(s *session, now time.Time) {
 	c.dropLocked(s)
-	c.retryAt = now.Add(min(retryPause<<min(c.failures, 8), maxRetryPause))
+	c.retryAt = now.Add(min(retryPause<<min(c.failures, 8), maxRetryPause)) // the inner min keeps the shift from overflowing
 	c.failures++
 }
 

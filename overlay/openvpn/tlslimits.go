@@ -25,6 +25,7 @@ func (l TLSLimits) restrict(config *tls.Config) {
 		config.CipherSuites = l.Suites12
 	}
 	config.CurvePreferences = l.Groups
+	// The ConnectionState lacks the suites that the client has offered, so this hook records them from the ClientHello.
 	var offered []uint16
 	config.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		offered = hello.CipherSuites

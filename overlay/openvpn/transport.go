@@ -31,8 +31,7 @@ func (t Transport) String() string {
 	return "Transport(" + strconv.Itoa(int(t)) + ")"
 }
 
-// path is the address of a peer, over TCP also the connection. It is comparable; the zero value is no
-// path.
+// path is the outer address of a peer, and over TCP also its connection. A path is comparable. The zero value is no path.
 type path struct {
 	addr  netip.AddrPort
 	conn  *streamConn
@@ -43,16 +42,16 @@ func (p path) valid() bool { return p.addr.IsValid() }
 
 // transport carries the outer packets of one link, or of a whole Server.
 type transport interface {
-	// serve hands every packet to a receiver of newReceiver, one per goroutine,
-	// until the transport is closed or ctx ends, and returns why.
+	// serve reads packets until the transport is closed or ctx ends, and returns why it has stopped. Each reading goroutine
+	// gets its own receiver from newReceiver, and passes its packets to that receiver.
 	serve(ctx context.Context, newReceiver func() receiver) error
 	// peer returns the path to contact first, or the zero path if the peer's address must be learnt.
 	peer() path
 	// local is the address in use.
 	local() netip.AddrPort
-	// send sends packets in order. The caller keeps the memory. With wait it may
-	// block until there is room, without it drops what does not fit. It returns
-	// how many packets were taken. It is safe for concurrent use.
+	// send sends packets in order, and returns how many packets it has taken. The caller keeps the memory.
+	// With wait, send may block until its queue has room. Without wait, send drops the packets that do not fit.
+	// It is safe for concurrent use.
 	send(to path, packets [][]byte, wait bool) (int, error)
 	// reject closes the path's connection after a packet that no conforming peer sends. It does
 	// nothing over UDP.
@@ -78,8 +77,7 @@ type receiver interface {
 // header, HMAC, IV and padding need. Control packets of OpenVPN have up to 2048 bytes.
 func (c *Config) maxPacket() int { return max(2048, c.MTU+mtuSlack+256) }
 
-// openTransport opens the sockets of one connection. Over TCPConnect it
-// returns when the peer took the connection.
+// openTransport opens the sockets of one connection. With TCPConnect, it returns when the peer has accepted the connection.
 func openTransport(ctx context.Context, c *Config, remote netip.AddrPort) (transport, error) {
 	if c.transport != nil {
 		return c.transport(ctx, c)

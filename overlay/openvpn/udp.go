@@ -13,7 +13,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/udp"
 )
 
-// udpTransport is one UDP port.
+// udpTransport is the UDP transport of a link, on one port. The port may be bound to all local addresses, so the transport
+// remembers at which local address each remote host has reached it, and replies from that address.
 type udpTransport struct {
 	conn      *udp.Conn
 	remote    netip.AddrPort // the configured peer; may be invalid
@@ -106,6 +107,7 @@ func (t *udpTransport) recordReplySource(e *udp.Endpoint, now time.Time) {
 	if known && before.endpoint.SrcIP() != e.SrcIP() && now.Sub(before.at) < replySourceHold {
 		return
 	}
+	// A full map starts over. The next packet of the real peer restores its entry.
 	if !known && len(t.replySources) == maxReplySources {
 		clear(t.replySources)
 	}
@@ -126,6 +128,7 @@ func (t *udpTransport) send(to path, packets [][]byte, _ bool) (int, error) {
 	return t.conn.Send(packets, source.endpoint)
 }
 
+// reject and adopt do nothing, because UDP has no connection to close or to keep.
 func (t *udpTransport) reject(path) {}
 
 func (t *udpTransport) adopt(path) {}

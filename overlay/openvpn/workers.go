@@ -6,9 +6,11 @@ import (
 	"sync/atomic"
 )
 
-// workerPool encrypts the packets of a batch on several CPUs. The goroutine that owns the batch works
-// too, and never waits for a worker that has not started: if the other CPUs are busy it does
-// everything itself.
+// workerPool encrypts the packets of a batch on several CPUs. The owner of a batch is the goroutine that calls seal.
+// The owner reserves a packet ID for each payload and wakes the workers. The owner and the workers then take chunks of the
+// batch until none is left. Payload i becomes packet i with the i-th ID, so the packets stay in order.
+//
+// The owner never waits for a worker that has not started. If the other CPUs are busy, the owner seals the whole batch.
 type workerPool struct {
 	framing Framing
 	wake    chan struct{} // one value for each worker to wake
@@ -138,7 +140,8 @@ func (c *workerPool) seal(b *sendBuffer, key *sendKey, payloads [][]byte) bool {
 	return true
 }
 
-// prepareSealers clones the sealer of a new key for each worker. It reports whether the key has clones.
+// prepareSealers clones the sealer of a new key for each worker, because a sealer is not safe for concurrent use.
+// It returns false if the sealer makes no clones, which means that its cipher is too fast to gain from workers.
 func (c *workerPool) prepareSealers(key *sendKey) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()

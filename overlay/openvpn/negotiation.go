@@ -1,0 +1,159 @@
+package openvpn
+
+import (
+	"crypto/tls"
+	"errors"
+	"net"
+	"reflect"
+)
+
+// negotiate is the goroutine of one key. It runs the TLS handshake over the key's reliable stream of control packets,
+// exchanges the key messages, and installs the data key. It then reads control texts until the key is closed.
+func (c *tlsChannel) negotiate(s *session, k *key) {
+	conn, err := c.negotiator.handshake(c.ctx, k)
+	if err == nil {
+		err = c.exchange(s, k, conn)
+	}
+	if err == nil {
+		c.negotiator.negotiated(nil)
+		err = c.readTexts(conn)
+		c.link.endpoint.log.Debug("control channel of a key ended", "err", err)
+		return
+	}
+	c.failed(s, k, err)
+}
+
+// exchange sends and reads the key messages, and installs the keys. The TLS client sends first.
+func (c *tlsChannel) exchange(s *session, k *key, conn *tls.Conn) error {
+	info := ""
+	if !c.cfg.silent {
+		info = c.ours.encode()
+	}
+	ours := newKeyMessage(c.options, info)
+	if c.cfg.Role == TLSClient {
+		if _, err := conn.Write(ours.encode(TLSClient)); err != nil {
+			return err
+		}
+		theirs, err := readKeyMessage(conn, TLSServer)
+		if err != nil {
+			return err
+		}
+		return c.install(s, k, conn, &ours, &theirs, nil)
+	}
+	theirs, err := readKeyMessage(conn, TLSClient)
+	if err != nil {
+		return err
+	}
+	answer := func() error {
+		_, err := conn.Write(ours.encode(TLSServer))
+		return err
+	}
+	err = c.install(s, k, conn, &ours, &theirs, answer)
+	// A statedRefusal has a control text that tells the peer why this side refuses it, such as AUTH_FAILED.
+	refusal, isStated := errors.AsType[*statedRefusal](err)
+	if !isStated {
+		return err
+	}
+	// The text of the refusal must come after our key message. If sending fails, the peer times out.
+	if answer() == nil && k.awaitAcks(exitTimeout) == nil {
+		_, _ = conn.Write([]byte(refusal.text + "\x00"))
+		_ = k.awaitAcks(exitTimeout)
+	}
+	return err
+}
+
+// readKeyMessage reads the key message of a sender in that role. It discards any further bytes of the last read, because
+// a conforming peer sends nothing directly after the message.
+func readKeyMessage(conn *tls.Conn, role Role) (keyMessage, error) {
+	buf := make([]byte, 0, maxKeyMessage)
+	for {
+		if len(buf) == cap(buf) {
+			return keyMessage{}, ReasonMalformed
+		}
+		n, err := conn.Read(buf[len(buf):cap(buf)])
+		buf = buf[:len(buf)+n]
+		if err != nil {
+			return keyMessage{}, err
+		}
+		m, _, err := parseKeyMessage(role, buf)
+		if !errors.Is(err, errIncomplete) {
+			return m, err
+		}
+	}
+}
+
+// maxText bounds a control text.
+const maxText = 1024
+
+// readTexts acts on the peer's control texts until the connection ends. It ignores unknown texts.
+func (c *tlsChannel) readTexts(conn *tls.Conn) error {
+	var texts textReader
+	buf := make([]byte, maxText)
+	for {
+		n, err := conn.Read(buf)
+		for _, text := range texts.read(buf[:n]) {
+			switch text {
+			case "EXIT":
+				c.link.end(errPeerExit)
+			case "PUSH_REQUEST":
+				c.negotiator.pushRequested()
+			}
+		}
+		if err != nil {
+			return err
+		}
+	}
+}
+
+// textReader splits a stream into control texts, each of which ends with a NUL. It skips a text that exceeds maxText.
+type textReader struct {
+	text []byte // the current text so far
+	skip bool   // the current text is too long
+}
+
+// read takes a part of the stream and returns the texts that end in that part.
+func (r *textReader) read(part []byte) (found []string) {
+	for _, b := range part {
+		switch {
+		case b == 0:
+			if !r.skip {
+				found = append(found, string(r.text))
+			}
+			r.text, r.skip = r.text[:0], false
+		case len(r.text) == maxText:
+			r.skip = true
+		default:
+			r.text = append(r.text, b)
+		}
+	}
+	return found
+}
+
+// attemptReason returns the Reason under which a failed negotiation is counted.
+func attemptReason(err error) Reason {
+	if r := Reason(0); errors.As(err, &r) {
+		return r
+	}
+	var cert *certificateError
+	if errors.As(err, &cert) || certificateAlert(err) {
+		return ReasonCertificate
+	}
+	return ReasonTLS
+}
+
+// certificateAlert reports whether err is a TLS alert with which the peer refuses our certificate (RFC 8446, section 6).
+// crypto/tls does not export the type of alerts, so the number is read by reflection.
+func certificateAlert(err error) bool {
+	var op *net.OpError
+	if !errors.As(err, &op) || op.Op != "remote error" {
+		return false
+	}
+	alert := reflect.ValueOf(op.Err)
+	if alert.Kind() != reflect.Uint8 {
+		return false
+	}
+	n := alert.Uint()
+	const badCertificate, certificateUnknown, unknownCA, certificateRequired = 42, 46, 48, 116
+	aboutCertificate := n >= badCertificate && n <= certificateUnknown // also unsupported, revoked and expired
+	return aboutCertificate || n == unknownCA || n == certificateRequired
+}
