@@ -8,7 +8,12 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// Constraints are the conditions that route sets must be compatible with.
+// Constraints are the facts about a gateway that decide whether a route set fits, that is, may take effect:
+//
+//   - Every prefix of the set lies within a granted prefix, and overlaps no prefix of an attached router.
+//   - No prefix to announce contains a more specific prefix that the configuration announces.
+//   - Every LAN route lies within a prefix that the configuration or any set announces.
+//   - No earlier set routes the prefix of a LAN route through another next hop.
 type Constraints struct {
 	Granted   []netip.Prefix // the prefixes that the gateway is allowed to announce
 	Announced []netip.Prefix // what the configuration announces, without the sets and the attached routers
@@ -17,14 +22,14 @@ type Constraints struct {
 	NoLAN string
 }
 
-// Attached is what lies behind an attached router.
+// Attached is an attached router, with the networks behind that router.
 type Attached struct {
 	Name     string
 	Prefixes []netip.Prefix
 }
 
 // Fit returns the sets that are compatible with the constraints and with each other. problems has an *Error for each
-// other set, by the name of the set. Of two conflicting sets, the earlier set wins.
+// set that Fit has left out, by the name of the set. Of two conflicting sets, the earlier set wins.
 func Fit(sets []Set, a Constraints) (fitting []Set, problems map[string]error) {
 	fitting, problems = slices.Clone(sets), make(map[string]error)
 	for {
@@ -137,9 +142,13 @@ func Merge(routes []overlay.Route, sets []Set) []overlay.Route {
 	return out
 }
 
-// priority makes the gateway that is active for a LAN also active for the prefixes behind that LAN: the hosts of the LAN
-// send to only one gateway, and WireGuard accepts a prefix only from the active gateway. A prefix with a next hop gets the
-// priority of the route that contains the next hop, and any other prefix the best priority of routes.
+// priority returns the priority with which the gateway announces p, a prefix of a set. Of the gateways of a site that
+// announce a prefix, the other sites prefer the gateway with the lowest value. That gateway is active for the prefix.
+//
+// The gateway that is active for a LAN must also be active for the prefixes behind that LAN. The hosts of the LAN send to
+// only one gateway, and WireGuard at the other sites accepts packets from a prefix only from the active gateway.
+// So if p overlaps a LAN route, p gets the priority of the announced route that contains the LAN route's next hop.
+// Any other prefix gets the lowest value among routes.
 func priority(p netip.Prefix, routes []overlay.Route, lan []overlay.LANRoute) uint16 {
 	for _, l := range lan {
 		at := slices.IndexFunc(routes, func(r overlay.Route) bool { return r.Prefix.Contains(l.Via) })
@@ -148,7 +157,7 @@ func priority(p netip.Prefix, routes []overlay.Route, lan []overlay.LANRoute) ui
 		}
 	}
 	if len(routes) == 0 {
-		return 0
+		return 0 // the default priority
 	}
 	return slices.MinFunc(routes, func(a, b overlay.Route) int { return int(a.Priority) - int(b.Priority) }).Priority
 }

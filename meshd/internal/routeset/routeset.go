@@ -1,18 +1,22 @@
-// Package routeset keeps the named route sets of a gateway: prefixes that it
-// announces, and routes through hosts of its LANs, that programs and operators
-// add while meshd runs. They are merged with what the configuration and
-// attached routers announce, and persist across restarts.
+// Package routeset keeps the route sets of a gateway. A route set is a named addition to the configuration, which a
+// program or an operator makes while meshd runs, and which persists across restarts. For example, kubeinit adds a set
+// for the pod network of its site. A set has two parts:
+//
+//   - Prefixes that the gateway announces to the other sites, such as 10.128.0.0/18.
+//   - LAN routes, which forward a part of an announced prefix to a host of the gateway's LAN, such as
+//     10.128.1.0/24 via 192.168.10.101.
+//
+// The gateway announces the prefixes of the sets together with the prefixes of its configuration and of its attached
+// routers. An attached router does not run meshd, and reaches the mesh through its own tunnel to this gateway.
 //
 // [Parse] reads and validates one set. [Fit] selects the sets that are compatible with each other and with the
 // configuration. [Load] and [Save] read and write the state file. No function changes the mesh or the host's routes.
 package routeset
 
 import (
-	"bytes"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"net/netip"
 	"slices"
 	"strings"
@@ -193,81 +197,4 @@ func parseVia(word string, p netip.Prefix) (netip.Addr, error) {
 		return via, fmt.Errorf("via %v: the next hop is inside the prefix", via)
 	}
 	return via, nil
-}
-
-// knownKeys are the valid keys of a JSON object, by its depth: 0 is the set, and 1 is a LAN route.
-var knownKeys = [][]string{{"announce", "lan"}, {"prefix", "via"}}
-
-// checkKeys refuses input that encoding/json would accept: unknown keys, keys in another case, and duplicate keys.
-// It also refuses data after the object.
-func checkKeys(b []byte) error {
-	dec := json.NewDecoder(bytes.NewReader(b))
-	if t, err := dec.Token(); err != nil || t != json.Delim('{') {
-		return errors.New(`want an object: {"announce": […], "lan": […]}`)
-	}
-	if err := checkObject(dec, 0); err != nil {
-		return err
-	}
-	if _, err := dec.Token(); !errors.Is(err, io.EOF) {
-		return errors.New("trailing data after the object")
-	}
-	return nil
-}
-
-// checkObject checks the keys and values of an object whose opening brace has been read, and reads the closing brace.
-func checkObject(dec *json.Decoder, depth int) error {
-	seen := make(map[string]bool)
-	for dec.More() {
-		t, err := dec.Token()
-		if err != nil {
-			return err
-		}
-		key, _ := t.(string)
-		switch {
-		case depth >= len(knownKeys) || !slices.Contains(knownKeys[depth], key):
-			return fmt.Errorf("unknown key %q", key)
-		case seen[key]:
-			return fmt.Errorf("key %q appears twice", key)
-		}
-		seen[key] = true
-		if err := checkValue(dec, depth+1); err != nil {
-			return err
-		}
-	}
-	_, err := dec.Token()
-	return err
-}
-
-// checkValue reads one value, and checks the objects in it. depth is the depth of those objects.
-func checkValue(dec *json.Decoder, depth int) error {
-	t, err := dec.Token()
-	switch {
-	case err != nil:
-		return err
-	case t == json.Delim('{'):
-		return checkObject(dec, depth)
-	case t != json.Delim('['): // a scalar
-		return nil
-	}
-	for dec.More() {
-		if err := checkElement(dec, depth); err != nil {
-			return err
-		}
-	}
-	_, err = dec.Token() // the closing bracket
-	return err
-}
-
-// checkElement reads an element of a list; lists hold no lists.
-func checkElement(dec *json.Decoder, depth int) error {
-	t, err := dec.Token()
-	switch {
-	case err != nil:
-		return err
-	case t == json.Delim('{'):
-		return checkObject(dec, depth)
-	case t == json.Delim('['):
-		return errors.New("a list within a list")
-	}
-	return nil
 }
