@@ -6,12 +6,18 @@ import (
 	"net"
 	"net/netip"
 	"slices"
-	"strings"
 
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// This file expands the options "server", "server-ipv6" and "keepalive" as helper.c does, and reads the routes.
+// The options "server", "server-ipv6" and "keepalive" are shorthands, which this file expands as OpenVPN's helper.c does.
+// For example, "server 10.8.0.0 255.255.255.0" gives the server 10.8.0.1, and the rest depends on the topology:
+//
+//	subnet       The interface has 10.8.0.1/24. The pool is 10.8.0.2 to 10.8.0.254.
+//	net30, p2p   The interface has 10.8.0.1 with the peer 10.8.0.2, and the host routes 10.8.0.0/24 through that peer.
+//	             The pool is 10.8.0.4 to 10.8.0.251.
+//
+// A configuration may also spell these settings out, with "mode server", "ifconfig" and "ifconfig-pool".
 
 const (
 	topologySubnet = "subnet"
@@ -19,7 +25,7 @@ const (
 	topologyP2P    = "p2p"
 )
 
-// topology returns the topology in effect. The default is net30, but subnet for the option "server" of OpenVPN 2.7.
+// topology returns the topology in effect. The default is net30. OpenVPN 2.7 defaults to subnet if the option "server" is set.
 func (r *reader) topology() string {
 	switch o := r.last("topology", "ifconfig-pool-linear"); {
 	case o.Name == "topology":
@@ -36,8 +42,8 @@ func (r *reader) topology() string {
 // later steps need valid addresses.
 func (r *reader) readAddresses() {
 	r.allowOnly("topology", topologySubnet, topologyNet30, topologyP2P)
-	refusals := len(r.Refusals)
-	origin := r.last("server") // the option that gives the server its IPv4 address
+	refusals := len(r.Refusals) // the list grows beyond this length when a step below refuses an option
+	origin := r.last("server")  // the option that gives the server its IPv4 address
 	switch {
 	case origin.isSet():
 		r.readServer(origin)
@@ -85,7 +91,7 @@ func (r *reader) readServer(o Option) {
 	s.Interface.Addresses = []netip.Prefix{netip.PrefixFrom(offset(base, 1), subnet.Bits())}
 	s.Pool.First = offset(base, 2)
 	s.Pool.Last = offset(broadcast, -1)
-	if s.Version == V24 {
+	if s.Version == V24 { // the pool of OpenVPN 2.4 ends one address earlier
 		s.Pool.Last = offset(broadcast, -2)
 	}
 }
@@ -95,6 +101,7 @@ func (r *reader) readServer(o Option) {
 func (r *reader) readIfconfig(o Option) {
 	s := r.server
 	s.noPool = true
+	// The second argument of ifconfig is a netmask with the topology subnet, and otherwise the address of the peer.
 	if r.topology() == topologySubnet {
 		own, err := parseNetwork(o.Args[0], o.Args[1])
 		r.check(o, err)
@@ -113,15 +120,16 @@ func (r *reader) readIfconfig(o Option) {
 func (r *reader) readPool(origin Option) {
 	s := r.server
 	own := s.Interface.Addresses[0]
+	// The server pushes "ifconfig ADDRESS REMOTE" to each client. The meaning of REMOTE depends on the topology.
 	switch r.topology() {
 	case topologySubnet:
 		s.defaults.Remote = netmask(own)
 	case topologyP2P:
 		s.defaults.Remote = own.Addr()
-	default:
+	default: // REMOTE stays zero, which stands for the other host of the client's /30
 		s.Pool.Net30 = true
 	}
-	o := r.last("ifconfig-pool")
+	o := r.last("ifconfig-pool") // ifconfig-pool FIRST LAST [NETMASK]
 	if !o.isSet() {
 		return
 	}
@@ -134,7 +142,7 @@ func (r *reader) readPool(origin Option) {
 		s.defaults.Remote = r.address(o, 2)
 	}
 	if !first.IsValid() || !last.IsValid() {
-		return
+		return // r.address has refused the option
 	}
 	reserved := 2     // the addresses at the start of a subnet that package openvpn never assigns
 	if s.Pool.Net30 { // round the range outwards to whole /30 blocks
@@ -142,6 +150,7 @@ func (r *reader) readPool(origin Option) {
 		last = offset(netip.PrefixFrom(last, 30).Masked().Addr(), 3)
 		reserved = 4
 	}
+	// OpenVPN takes a bare range, but openvpn.Pool also needs a subnet around the range.
 	// Widen the subnet until it contains the whole range after its reserved addresses.
 	for bits := s.Pool.Subnet.Bits(); bits >= 16; bits-- {
 		subnet := netip.PrefixFrom(first, bits).Masked()
@@ -163,8 +172,8 @@ func (r *reader) readAddresses6() {
 	if o := r.last("server-ipv6"); o.isSet() {
 		subnet, err := parseNetwork6(o.Args[0])
 		r.check(o, err)
-		first := 0x1000 // the offset of the pool in the subnet
-		if subnet.Bits() >= 112 && s.Version > V24 {
+		first := 0x1000                              // the offset of the pool in the subnet
+		if subnet.Bits() >= 112 && s.Version > V24 { // in a small subnet, the pool directly follows the server's address
 			first = 2
 		}
 		own = netip.PrefixFrom(offset(subnet.Addr(), 1), subnet.Bits())
@@ -176,8 +185,10 @@ func (r *reader) readAddresses6() {
 		if o := r.last("ifconfig-ipv6-pool"); o.isSet() {
 			pool, err = parseNetwork6(o.Args[0])
 			r.check(o, err)
+			// After 2.4, OpenVPN skips a first address whose host bits are all zero, which is the anycast address of the subnet.
+			// OpenVPN looks only at the last 32 bits.
 			hostPart := netip.PrefixFrom(pool.Addr(), max(pool.Bits(), 96))
-			if hostPart == hostPart.Masked() && s.Version > V24 { // skip the anycast address of the subnet
+			if hostPart == hostPart.Masked() && s.Version > V24 {
 				pool = netip.PrefixFrom(pool.Addr().Next(), pool.Bits())
 			}
 		}
@@ -194,6 +205,8 @@ func (r *reader) readAddresses6() {
 // readRoutes reads the routes that the host gets through the tunnel. It follows do_init_route_list and init_route.
 func (r *reader) readRoutes() {
 	s := r.server
+	// The next hop of a route without its own gateway is route-gateway, or else the peer of the interface. With the topology
+	// subnet, the interface has no peer, and the option "server" implies the address after the server's own address.
 	gateway := s.Interface.Peer
 	if o := r.last("route-gateway"); o.isSet() {
 		gateway = r.address(o, 0)
@@ -236,59 +249,17 @@ func (r *reader) readRoute4(o Option, gateway netip.Addr, metric int) {
 	if !r.check(o, err) {
 		return
 	}
+	// The kernel accepts only a next hop that is on the link: the interface's peer, or an address in the interface's subnet.
 	onLink := route.Via.IsValid() && (route.Via == s.Interface.Peer || s.Interface.Addresses[0].Contains(route.Via))
 	switch {
 	case !hasGateway && !gateway.IsValid():
 		r.warn(o, "the route has no gateway, so OpenVPN skips it too", "add route-gateway")
-	case !onLink && !s.Pool.Subnet.Contains(route.Via):
+	case !onLink && !s.Pool.Subnet.Contains(route.Via): // the next hop is outside the tunnel
 		r.refuse(o, "meshd adds only routes through the tunnel", "move the route to the network configuration of the host")
-	case !onLink || route.Prefix != route.Prefix.Masked():
+	case !onLink || route.Prefix != route.Prefix.Masked(): // the next hop is not on the link, or the prefix has host bits
 		r.warn(o, "the kernel refuses this route, also to OpenVPN", "correct the network or the gateway")
 	default:
 		s.Interface.Routes = append(s.Interface.Routes, route)
-	}
-}
-
-// readPush builds the list of pushed options in the order of options_postprocess_mutate: first the "push" lines, and then
-// the options that server-ipv6, server, keepalive and tcp-nodelay imply. It also sets the server's own ping timers.
-func (r *reader) readPush() {
-	s := r.server
-	push := func(format string, args ...any) {
-		s.defaults.Push = append(s.defaults.Push, fmt.Sprintf(format, args...))
-	}
-	for _, o := range r.all("push") {
-		option := strings.Join(o.Args, " ")
-		if strings.Contains(option, ",") || len(option) > maxWord {
-			r.refuse(o, "a pushed option is too long or has a comma", "correct the line")
-		}
-		push("%s", option)
-	}
-	if r.has("server-ipv6") {
-		push("tun-ipv6")
-	}
-	if o := r.last("server"); o.isSet() && len(s.Interface.Addresses) > 0 {
-		own := s.Interface.Addresses[0].Addr()
-		switch {
-		case r.topology() == topologySubnet:
-			push("route-gateway %v", own)
-		case s.ClientToClient:
-			push("route %s %s", o.Args[0], o.Args[1])
-		case r.topology() == topologyNet30:
-			push("route %v", own)
-		}
-		push("topology %s", r.topology())
-	}
-	s.Ping = r.seconds(r.last("ping"), 0, 0)
-	s.PingRestart = r.seconds(r.last("ping-restart", "ping-exit"), 0, 0)
-	if o := r.last("keepalive"); o.isSet() && !slices.Equal(o.Args, []string{"0", "0"}) {
-		s.Ping = r.seconds(o, 0, 0)
-		timeout := r.seconds(o, 1, 0)
-		s.PingRestart = 2 * timeout
-		push("ping %.0f", s.Ping.Seconds())
-		push("ping-restart %.0f", timeout.Seconds())
-	}
-	if r.has("tcp-nodelay") {
-		push("socket-flags TCP_NODELAY")
 	}
 }
 

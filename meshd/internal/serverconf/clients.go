@@ -30,9 +30,14 @@ const defaultClient = "DEFAULT"
 // FileName returns the name of a client's file (platform_gen_path).
 func FileName(commonName string) string { return strings.ReplaceAll(commonName, "/", "_") }
 
-// Client reads the settings of a common name from the client-config-dir. It serves as openvpn.Replacement.Client.
+// Client returns the settings of the client with a common name. It serves as openvpn.Replacement.Client.
+//
+// The settings are the server's defaults, changed by the client's file in the client-config-dir, or else by the file DEFAULT.
+// Client reads the file at each call, as OpenVPN does for each connection. If the file is unreadable or has a line that
+// meshd cannot apply, Client returns an error, so that the client does not connect with other settings than intended.
 func (s *Server) Client(name string) (openvpn.ClientConfig, error) {
 	c, hasFile, err := s.readClient(FileName(name))
+	// With ccd-exclusive, a client needs its own file. The file DEFAULT does not count, even for a client with that name.
 	excluded := s.clientDir.exclusive && err == nil && (!hasFile || name == defaultClient)
 	switch {
 	case excluded || c.config.Disabled:
@@ -55,7 +60,7 @@ func (s *Server) readClient(name string) (c *clientReader, hasFile bool, _ error
 		return c, false, nil
 	}
 	for _, file := range []string{name, defaultClient} {
-		if file == "." || file == ".." {
+		if file == "." || file == ".." { // such a common name would name a directory
 			continue
 		}
 		path := filepath.Join(s.clientDir.path, file)
@@ -73,7 +78,7 @@ func (s *Server) readClient(name string) (c *clientReader, hasFile bool, _ error
 
 // Clients is the content of a client-config-dir.
 type Clients struct {
-	// Fixed has the fixed addresses and the prefixes of the enabled clients, by the name of the file.
+	// Fixed has the fixed addresses of each enabled client and the networks behind that client (iroute), by the name of the file.
 	Fixed              map[string][]netip.Prefix
 	Refusals, Warnings inputerr.List
 }
@@ -158,10 +163,11 @@ var clientArgs = map[string][2]int{
 func (c *clientReader) add(o Option) {
 	o, _ = withoutSetenvOpt(o)
 	args, applies := clientArgs[o.Name]
+	least, most := args[0], args[1]
 	switch {
 	case !applies:
 		c.skip(o, errors.New("the option is not valid for a client"))
-	case len(o.Args) < args[0] || len(o.Args) > args[1]:
+	case len(o.Args) < least || len(o.Args) > most:
 		c.skip(o, errors.New("the number of values is wrong"))
 	case !hasNoEffect(o.Name):
 		if err := c.apply(o); err != nil {
@@ -191,10 +197,12 @@ func (c *clientReader) apply(o Option) error {
 		}
 	case "push-reset":
 		config.Push = nil
-		config.PushRemove = append(config.PushRemove, "route") // also withhold the routes of the mesh
-	case "push-remove":
+		// meshd pushes the routes to the other sites of the mesh apart from config.Push, so withhold those routes too.
+		config.PushRemove = append(config.PushRemove, "route")
+	case "push-remove": // withholds the pushed options that begin with the argument
 		start := o.Args[0]
 		config.PushRemove = append(config.PushRemove, start)
+		// OpenVPN treats these two words specially: they withhold the client's address, and leave the list of options alone.
 		if start != "ifconfig" && start != "ifconfig-ipv6" {
 			config.Push = slices.DeleteFunc(config.Push, func(option string) bool { return strings.HasPrefix(option, start) })
 		}
@@ -206,7 +214,7 @@ func (c *clientReader) apply(o Option) error {
 		c.setAddress6(o)
 	case "config":
 		return c.include(o)
-	case "comp-lzo", "compress":
+	case "comp-lzo", "compress": // meshd has one compression framing for all clients, so the line may only repeat that framing
 		if framing, err := framingOf(o); err != nil || framing != c.server.Framing {
 			return errNotForOneClient
 		}
@@ -272,6 +280,7 @@ func (c *clientReader) setAddress6(o Option) {
 	c.config.Remote6 = remote.Addr()
 }
 
+// include applies the file that the option "config" names. OpenVPN reads the files of clients after its chroot.
 func (c *clientReader) include(o Option) error {
 	c.includes++
 	if c.includes > maxIncludes {
@@ -286,8 +295,8 @@ func (c *clientReader) include(o Option) error {
 	return err
 }
 
-// finish returns the client's configuration without the pushed routes that equal a prefix behind the client
-// (remove_iroutes_from_push_route_list).
+// finish returns the client's configuration. It drops each pushed route that equals a prefix behind the client, because
+// the client would send the traffic for its own network into the tunnel (remove_iroutes_from_push_route_list).
 func (c *clientReader) finish() openvpn.ClientConfig {
 	config := c.config
 	config.Push = slices.DeleteFunc(config.Push, func(option string) bool {
@@ -317,7 +326,7 @@ func (s *Server) AddressOption(address string) (name string, args []string) {
 		return "ifconfig-ipv6-push", []string{netip.PrefixFrom(a, s.defaults.Bits6).String()}
 	case a.Is4() && s.Pool.Net30:
 		other := a.As4()
-		other[3] ^= 3 // the other host of the /30
+		other[3] ^= 3 // the other host of the /30: flipping the last two bits swaps the host numbers 1 and 2
 		return "ifconfig-push", []string{address, netip.AddrFrom4(other).String()}
 	}
 	return "ifconfig-push", []string{address, s.defaults.Remote.String()}

@@ -12,8 +12,9 @@ import (
 
 // This file reads the options of TLS and of the data channel.
 
-// readCiphers sets the ciphers and the digest of the data channel. It follows options_postprocess_cipher and
-// options_set_backwards_compatible_options of each version.
+// readCiphers sets the ciphers and the digest of the data channel. The server negotiates a cipher from the list
+// data-ciphers, and uses a fallback cipher for a client that cannot negotiate. readCiphers follows
+// options_postprocess_cipher and options_set_backwards_compatible_options of each version.
 func (r *reader) readCiphers() {
 	s := r.server
 	defaults := "AES-256-GCM:AES-128-GCM"
@@ -21,7 +22,9 @@ func (r *reader) readCiphers() {
 		defaults += ":CHACHA20-POLY1305"
 	}
 	list := r.last("data-ciphers", "ncp-ciphers")
-	for name := range strings.SplitSeq(strings.ReplaceAll(cmp.Or(list.arg(0), defaults), "DEFAULT", defaults), ":") {
+	// Both a missing option and the entry DEFAULT stand for the default list.
+	names := strings.ReplaceAll(cmp.Or(list.arg(0), defaults), "DEFAULT", defaults)
+	for name := range strings.SplitSeq(names, ":") {
 		name, optional := strings.CutPrefix(name, "?") // "?NAME" is skipped if the cipher is unknown
 		if _, err := openvpn.ParseCipher(name); err == nil || !optional {
 			r.offer(r.cipher(list, name))
@@ -39,8 +42,12 @@ func (r *reader) readCiphers() {
 	r.readDigest()
 }
 
-// readFallbackCipher sets the cipher for clients that do not negotiate. The meaning of "cipher" depends on the version:
-// 2.4 defaults to BF-CBC, 2.4 and 2.5 also offer the cipher in the negotiation, and later versions ignore the option.
+// readFallbackCipher sets the cipher for clients that do not negotiate. The option data-ciphers-fallback names that cipher
+// in every version. The meaning of the option "cipher" depends on the version:
+//
+//   - 2.4 and 2.5 use the cipher as the fallback, and also offer it in the negotiation. In 2.4, the default is BF-CBC.
+//   - With ncp-disable, 2.4 and 2.5 do not negotiate, and use only this cipher.
+//   - Later versions ignore the option, unless compat-mode selects the behaviour of an older version.
 func (r *reader) readFallbackCipher() {
 	s := r.server
 	behavesLike := s.Version
@@ -49,7 +56,9 @@ func (r *reader) readFallbackCipher() {
 		if _, err := fmt.Sscanf(o.Args[0], "2.%d", &minor); err != nil {
 			r.refuseValue(o, o.Args[0])
 		} else if minor < V25 {
-			behavesLike = min(minor+1, behavesLike) // compat-mode 2.4 gives the behaviour of 2.5
+			// compat-mode names the oldest release among the clients. To serve those clients, OpenVPN treats ciphers like
+			// the release after it: compat-mode 2.4 gives the behaviour of 2.5.
+			behavesLike = min(minor+1, behavesLike)
 		}
 	}
 	own := r.last("cipher", "data-ciphers-fallback")
@@ -80,7 +89,7 @@ func (r *reader) cipher(o Option, name string) openvpn.Cipher {
 	return c
 }
 
-// offer adds a cipher to those that the server negotiates, unless the list has it already.
+// offer adds a cipher to the list that the server negotiates, unless the list has the cipher already.
 func (r *reader) offer(c openvpn.Cipher) {
 	if !slices.Contains(r.server.Ciphers, c) {
 		r.server.Ciphers = append(r.server.Ciphers, c)
@@ -108,8 +117,9 @@ func (r *reader) readDigest() {
 // readTLS reads the timers, versions, cipher suites and groups of TLS.
 func (r *reader) readTLS() {
 	s := r.server
-	s.Renegotiate = r.seconds(r.last("reneg-sec"), 0, 3600)
-	s.HandshakeTimeout = r.seconds(r.last("hand-window"), 0, 60)
+	const defaultRenegotiate, defaultHandshake = 3600, 60 // OpenVPN's defaults, in seconds
+	s.Renegotiate = r.seconds(r.last("reneg-sec"), 0, defaultRenegotiate)
+	s.HandshakeTimeout = r.seconds(r.last("hand-window"), 0, defaultHandshake)
 	r.allowOnly("tls-version-min", "1.0", "1.1", "1.2", "1.3")
 	r.allowOnly("tls-version-max", "1.2", "1.3")
 	s.MinTLS = tls.VersionTLS12
@@ -157,7 +167,7 @@ func (r *reader) readKeys() {
 	switch o := r.last("crl-verify"); {
 	case o.Inline != "":
 		s.InlineCRL = o.Inline
-	case o.arg(1) == "dir":
+	case o.arg(1) == "dir": // a directory with a file for each revoked serial number, in place of a CRL
 		s.peers.revokedDir, _ = r.pathAfterChroot(o)
 	case o.isSet():
 		s.CRL, _ = r.pathAfterChroot(o)
@@ -168,7 +178,7 @@ func (r *reader) readKeys() {
 // direction of its own, and keeps the direction of an earlier line.
 func (r *reader) readDirection() {
 	for _, o := range r.all("tls-auth", "key-direction") {
-		word := o.arg(0)
+		word := o.arg(0) // "key-direction DIRECTION" or "tls-auth FILE [DIRECTION]"
 		if o.Name == "tls-auth" {
 			word = o.arg(1)
 		}

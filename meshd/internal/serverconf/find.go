@@ -12,6 +12,10 @@ import (
 	"strings"
 )
 
+// The configuration file alone does not describe a server. The command line may add options before and after --config,
+// as systemd units do, and the defaults depend on the version of the program. So this file looks in /proc for the
+// processes that use the file, and reads their command lines and their versions.
+
 // Instance is one OpenVPN server that uses a file.
 type Instance struct {
 	Source Source
@@ -70,7 +74,8 @@ func sourceOf(options []Option, root, dir, file string) (source Source, err erro
 		isBefore := source.File == "" && len(o.Args) > 0 // o precedes the --config of file, and has an argument
 		switch {
 		case hasNoEffect(o.Name) && o.Name != "setenv" && o.Name != "management":
-			// Drop the option. The reader needs setenv for "opt" and FORWARD_COMPATIBLE, and warns about management.
+			// Drop an option that meshd ignores. Two such options stay: the reader needs "setenv opt" and
+			// "setenv FORWARD_COMPATIBLE" to accept unknown options, and warns about "management".
 		case isBefore && o.Name == "cd":
 			dir = resolve(dir, o.Args[0])
 		case isBefore && o.Name == "config":
@@ -79,11 +84,12 @@ func sourceOf(options []Option, root, dir, file string) (source Source, err erro
 			if missing != nil {
 				return Source{}, errNoFile
 			}
-			if !os.SameFile(info, wanted) {
+			if !os.SameFile(info, wanted) { // keep the other file as an include, with its absolute path
 				source.Before = append(source.Before, Option{Name: o.Name, Args: []string{path}}.String())
 				continue
 			}
 			source.File = file
+			// Read resolves relative paths in the directory of file. If the process uses another directory, say so with "cd".
 			if dir != filepath.Dir(file) {
 				source.Before = append([]string{Option{Name: "cd", Args: []string{dir}}.String()}, source.Before...)
 			}
@@ -112,7 +118,7 @@ func versionOf(program string) Version {
 		return 0
 	}
 	minor, _ := strconv.Atoi(string(m[1]))
-	return min(max(Version(minor), V24), V27)
+	return min(max(Version(minor), V24), V27) // an older or newer release counts as the nearest known release
 }
 
 // process is the path of a process's directory in /proc. Its methods treat a file that cannot be read as empty.
@@ -147,7 +153,7 @@ func findProcesses(root, file string) (found []Instance, _ error) {
 			if p.source(options, root, file).File != "" {
 				unusable = fmt.Errorf("%s may serve this file, and only root can read its options", origin)
 			}
-		case namespace != self.link("ns/net"):
+		case namespace != self.link("ns/net"): // the process may be in a container, so look at its own root directory
 			if p.source(options, filepath.Join(dir, "root"), file).File != "" {
 				unusable = fmt.Errorf("%s serves this file in another network namespace, with other routes and another firewall", origin)
 			}
@@ -173,7 +179,7 @@ func findProcesses(root, file string) (found []Instance, _ error) {
 // that directory. So source tries the current directory, then $PWD of the process, and then the directory of file.
 func (p process) source(options []Option, root, file string) Source {
 	var dirs []string
-	if cwd := p.link("cwd"); cwd != p.link("root") {
+	if cwd := p.link("cwd"); cwd != p.link("root") { // daemon and chroot change to the root directory, which says nothing
 		dirs = append(dirs, cwd)
 	}
 	for variable := range strings.SplitSeq(p.read("environ"), "\x00") {

@@ -46,8 +46,8 @@ func findUnit(root, file string) (Instance, error) {
 	return Instance{}, nil
 }
 
-// unitFiles returns the file of a unit, followed by its drop-ins in the order in which they apply. Of files with the
-// same name, it takes the first in unitDirs, and prefers those of the unit to those of its template.
+// unitFiles returns the file of a unit, followed by its drop-ins in the order in which they apply. If several files have
+// the same name, a file of the unit wins over a file of its template, and then the earlier directory in unitDirs wins.
 // The first path is empty if the unit has no file.
 func unitFiles(root, unit, template string) []string {
 	var main string

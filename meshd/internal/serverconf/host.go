@@ -10,8 +10,11 @@ import (
 	"github.com/planetmesh/planetmesh/internal/diagnostics/inputerr"
 )
 
-// CheckHost inspects the host on which OpenVPN has run. It refuses a persistent TUN interface, and the files of clients
-// that OpenVPN cannot read but meshd would apply. device is the name of the interface.
+// CheckHost refuses two conditions of the host that the options do not show. device is the name of the server's interface.
+//
+//   - The TUN interface is persistent. meshd uses only an interface that it has created itself.
+//   - OpenVPN cannot read the file of a client after it has dropped its privileges, and so ignores that file.
+//     meshd would apply the file, and thereby change the client's settings.
 func (s *Server) CheckHost(device string) (refusals inputerr.List) {
 	const persistent = 0x800                                                     // IFF_PERSIST in linux/if_tun.h
 	text, _ := os.ReadFile(filepath.Join("/sys/class/net", device, "tun_flags")) // the interface may not exist
@@ -34,10 +37,10 @@ func (s *Server) CheckHost(device string) (refusals inputerr.List) {
 // unreadable returns the files of clients that the user of OpenVPN cannot open.
 func (d clientDir) unreadable() (paths []string) {
 	account, err := user.Lookup(d.user)
-	if d.path == "" || err != nil || account.Uid == "0" {
+	if d.path == "" || err != nil || account.Uid == "0" { // without the option "user", the lookup fails and OpenVPN stays root
 		return nil
 	}
-	gid := "0"
+	gid := "0" // without the option "group", OpenVPN keeps the group of root
 	if group, err := user.LookupGroup(d.group); err == nil {
 		gid = group.Gid
 	}

@@ -28,10 +28,12 @@ func (r *reader) readSocket() {
 	} else if proto.isSet() {
 		r.refuseValue(proto, proto.Args[0])
 	}
-	port := r.number(r.last("port", "lport"), 0, 1194, 1, math.MaxUint16)
+	const defaultPort = 1194
+	port := r.number(r.last("port", "lport"), 0, defaultPort, 1, math.MaxUint16)
 	var addr netip.Addr
 	if o := r.last("local"); o.isSet() {
 		addr, _ = netip.ParseAddr(o.Args[0])
+		// OpenVPN 2.7 opens a socket for each "local HOST [PORT]". Older versions use only the last line.
 		severalSockets := s.Version >= V27 && len(r.all("local")) > 1
 		if !addr.IsValid() || len(o.Args) > 1 || severalSockets {
 			r.refuse(o, "meshd listens on one IP address or on all addresses, with one port", "name one address")
@@ -41,7 +43,7 @@ func (r *reader) readSocket() {
 	defaultsToIPv4 := family == "" && !addr.IsValid() && s.Version < V27
 	s.IPv4Only = family == "4" || addr.Is4() || defaultsToIPv4
 	if addr.IsUnspecified() {
-		addr = netip.Addr{}
+		addr = netip.Addr{} // Server.Listen has the zero address for "every address"
 	}
 	s.Listen = netip.AddrPortFrom(addr, uint16(port))
 }
@@ -51,6 +53,8 @@ var (
 	interfaceName = regexp.MustCompile(`^\w[\w.-]{0,14}$`)
 )
 
+// readDevice reads the name of the interface, and refuses a TAP interface. Without dev-type, OpenVPN takes the type from
+// the beginning of the name. The bare name "tun" lets the kernel choose a number.
 func (r *reader) readDevice() {
 	r.allowOnly("dev-node", "/dev/net/tun")
 	r.server.Interface.QueueLength = r.number(r.last("txqueuelen"), 0, 0, 0, maxNumber)
@@ -107,8 +111,11 @@ func (r *reader) readPackets() {
 	}
 }
 
-// readMSSFix reads mssfix. Without a size, the default depends on the option fragment, the version and the MTU.
-// readMSSFix follows options_postprocess_mutate_ce.
+// readMSSFix reads "mssfix [SIZE [mtu|fixed]]", which clamps the MSS of TCP connections in the tunnel. SIZE limits the
+// payload of the outer packet. With "mtu", SIZE includes the outer headers, and with "fixed", SIZE limits the inner packet.
+//
+// Without SIZE, the size of the option fragment applies. Before 2.6, it applies only if the line "mssfix" is present.
+// Otherwise the default depends on the version and the MTU. readMSSFix follows options_postprocess_mutate_ce.
 func (r *reader) readMSSFix() {
 	s := r.server
 	switch o := r.last("mssfix"); {
@@ -123,6 +130,7 @@ func (r *reader) readMSSFix() {
 	default:
 		s.MSSFix = openvpn.MSSFix{Size: s.MTU, Fixed: true}
 	}
+	// OpenVPN counts tun-mtu-extra as overhead in the outer packet, which leaves less room for the TCP segment.
 	extra := r.number(r.last("tun-mtu-extra"), 0, 0, 0, maxMTU)
 	if s.MSSFix.Size > extra && !s.MSSFix.Fixed {
 		s.MSSFix.Size -= extra
@@ -139,7 +147,8 @@ func (r *reader) readCompression() {
 	r.server.Framing = framing
 }
 
-// framingOf returns the compression framing that the option comp-lzo or compress selects.
+// framingOf returns the compression framing that the option comp-lzo or compress selects. The framing is the header that
+// marks a data packet as compressed or not. Both ends must use the same framing, even if they compress nothing.
 func framingOf(o Option) (openvpn.Framing, error) {
 	if o.Name == "comp-lzo" {
 		return openvpn.FramingLZO, nil

@@ -3,7 +3,6 @@ package serverconf
 import (
 	"cmp"
 	"fmt"
-	"net"
 	"net/netip"
 	"path/filepath"
 	"slices"
@@ -85,7 +84,7 @@ func (r *reader) add(o Option) {
 		r.refuse(o, rule.refusal, rule.fix)
 	case rule.warning != "":
 		r.warn(o, rule.warning, rule.fix)
-	case !rule.supported:
+	case !rule.supported: // the option has no effect that meshd would need to reproduce
 		r.Ignored = append(r.Ignored, o)
 	case len(o.Args) < rule.least:
 		r.refuse(o, "a value is missing", "complete the line")
@@ -100,6 +99,7 @@ func (r *reader) add(o Option) {
 	}
 }
 
+// include adds the options of the file that the option "config" names.
 func (r *reader) include(o Option) {
 	r.includes++
 	if r.includes > maxIncludes {
@@ -216,7 +216,7 @@ func (r *reader) refuseValue(o Option, value string) {
 }
 
 // number returns argument i of o, or fallback if o has no such argument. If the argument is not a number from least to
-// most, number refuses o and returns fallback.
+// most, number refuses o and returns fallback. For example, r.number(o, 0, 1194, 1, 65535) reads a port with the default 1194.
 func (r *reader) number(o Option, i, fallback, least, most int) int {
 	if i >= len(o.Args) {
 		return fallback
@@ -243,52 +243,23 @@ func (r *reader) address(o Option, i int) netip.Addr {
 	return a
 }
 
-func parseAddress4(text string) (netip.Addr, error) {
-	a, _ := netip.ParseAddr(text)
-	if !a.Is4() {
-		return netip.Addr{}, fmt.Errorf("%.60q is not an IPv4 address", text)
-	}
-	return a, nil
-}
-
-// parseNetwork parses an IPv4 address and a netmask. An empty netmask and "default" mean /32. The result keeps the host bits.
-func parseNetwork(address, netmask string) (netip.Prefix, error) {
-	a, err := parseAddress4(address)
-	if err != nil || netmask == "" || netmask == "default" {
-		return netip.PrefixFrom(a, 32), err
-	}
-	mask, _ := parseAddress4(netmask) // an invalid mask has size 0
-	bits, size := net.IPMask(mask.AsSlice()).Size()
-	if size == 0 {
-		return netip.Prefix{}, fmt.Errorf("%.60q is not a netmask", netmask)
-	}
-	return netip.PrefixFrom(a, bits), nil
-}
-
-// parseNetwork6 parses ADDRESS[/BITS] as get_ipv6_addr does. The default length is 64. The result keeps the host bits.
-func parseNetwork6(text string) (netip.Prefix, error) {
-	p, err := netip.ParsePrefix(text)
-	if err != nil {
-		p, _ = netip.ParsePrefix(text + "/64")
-	}
-	if !p.Addr().Is6() || p.Addr().Is4In6() {
-		return netip.Prefix{}, fmt.Errorf("%.60q is not an IPv6 address", text)
-	}
-	return p, nil
-}
-
 // readFiles reads the options of the status file and of the lease file.
 func (r *reader) readFiles() {
 	s := r.server
-	s.Status = StatusFile{Path: r.path(r.last("status")), Version: r.number(r.last("status-version"), 0, 1, 1, 3), Interval: time.Minute}
+	const defaultFormat, lastFormat = 1, 3
+	format := r.number(r.last("status-version"), 0, defaultFormat, 1, lastFormat)
+	s.Status = StatusFile{Path: r.path(r.last("status")), Version: format, Interval: time.Minute}
 	for _, o := range r.all("status") { // a line without an interval keeps the previous interval
 		s.Status.Interval = r.seconds(o, 1, int(s.Status.Interval/time.Second))
 	}
+	// In "ifconfig-pool-persist FILE [SECONDS]", 0 seconds make the file read-only. Any other interval has the same effect
+	// here as no interval, so the fallback of 1 only stands for "not 0".
 	persist := r.last("ifconfig-pool-persist")
 	s.Leases = LeaseFile{Path: r.path(persist), Fixed: r.seconds(persist, 1, 1) == 0}
 }
 
 // readClients reads the options that apply to all clients, and the location of the client-config-dir.
+// It keeps the options user and group only so that CheckHost can tell which files of clients OpenVPN can read.
 func (r *reader) readClients() {
 	s := r.server
 	s.ClientToClient = r.has("client-to-client")

@@ -1,8 +1,23 @@
-// Package serverconf reads the files of an OpenVPN server as OpenVPN 2.4 to 2.7 does, and writes the files that the server
-// writes. It refuses each option whose effect meshd cannot reproduce.
+// Package serverconf lets meshd replace an OpenVPN server without any change at the server's clients. It reads the files
+// of the server as OpenVPN 2.4 to 2.7 does, and writes the files that the server writes. It refuses each option whose
+// effect meshd cannot reproduce.
 //
 // [Read] reads the options, [Server.Client] reads a file of the client-config-dir, and [Find] finds the command line.
 // The comments name the functions of OpenVPN that a rule comes from.
+//
+// Terms:
+//
+//   - A refusal is a message that says why meshd cannot replace the server. A warning describes a tolerable difference.
+//     Both have a problem and a fix, which tells the operator what to do.
+//   - The client-config-dir has a file of options for each client, named after the common name in the client's certificate.
+//   - A pushed option is an option that the server sends to a client when the client connects.
+//   - The pool is the range from which the server assigns dynamic addresses to clients.
+//   - The topology says how the tunnel is addressed. With "subnet", the server and all clients share one subnet.
+//     With "net30", each client gets its own /30. With "p2p", each client gets one address, with the server as its peer.
+//
+// The read methods of the type reader look options up: r.last(name) returns the option in effect, or else the zero Option,
+// and o.arg(i) returns an argument, or else "". r.allowOnly(name, values...) refuses any other first argument.
+// r.refuse records a refusal and returns, so that one run finds many problems.
 package serverconf
 
 import (
@@ -63,8 +78,8 @@ type Server struct {
 	MTU       int
 	Interface overlay.HostTunnel
 	MSSFix    openvpn.MSSFix
-	Framing   openvpn.Framing
-	Fragment  int
+	Framing   openvpn.Framing // the packet header that comp-lzo or compress adds
+	Fragment  int             // the size of the option fragment in bytes; 0 means no fragmentation
 
 	Pool           openvpn.Pool
 	Leases         LeaseFile
@@ -79,8 +94,8 @@ type Server struct {
 	Digest           openvpn.Digest
 	MinTLS, MaxTLS   uint16
 	TLSLimits        openvpn.TLSLimits
-	Wrap             openvpn.Wrap
-	WrapDirection    openvpn.Direction
+	Wrap             openvpn.Wrap      // the protection of the control channel: tls-auth, tls-crypt or none
+	WrapDirection    openvpn.Direction // the key direction of tls-auth
 	RemoteCertTLS    bool
 	CRL              string // a path, or empty
 	InlineCRL        string
@@ -93,7 +108,7 @@ type Server struct {
 	defaults  openvpn.ClientConfig // the settings of every client, before its file in the client-config-dir applies
 	noPool    bool                 // the server assigns no dynamic addresses, so each client needs ifconfig-push
 	clientDir clientDir
-	peers     peerChecks
+	peers     peerChecks // the demands on the certificates of clients
 }
 
 // DynamicDevice lets the kernel choose the first free name, as "dev tun" does.
@@ -133,6 +148,7 @@ func Parse(source Source, text []byte) Report {
 	if report.Server == nil || report.Server.clientDir.path == "" {
 		return report
 	}
+	// Server.Client admits no client while the client-config-dir is missing, so refuse such a server at once.
 	if _, err := os.Stat(report.Server.clientDir.path); err != nil {
 		report.Refusals = append(report.Refusals, r.last("client-config-dir").Message(err.Error(), "create the directory"))
 		report.Server = nil
@@ -140,7 +156,8 @@ func Parse(source Source, text []byte) Report {
 	return report
 }
 
-// Interpret is Read for options that are in no file. It opens only the files of "config".
+// Interpret is like Read, for options that come from no file, such as the translated settings of a router.
+// The only files that it opens are the files that an option "config" includes.
 func Interpret(options []Option, version Version) Report {
 	r := newReader("", "/", version)
 	for _, o := range options {

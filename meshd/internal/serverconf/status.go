@@ -10,10 +10,11 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
-// StatusFile is the option "status".
+// StatusFile is the file of the option "status", in which the server lists its connected clients. Scripts and monitoring
+// tools parse this file, so meshd reproduces the format of the replaced release, with the same columns and time formats.
 type StatusFile struct {
 	Path     string        // empty without the option
-	Version  int           // 1 to 3
+	Version  int           // the format (status-version), 1 to 3; not the release of OpenVPN
 	Interval time.Duration // 0 means that the file is never written
 }
 
@@ -46,6 +47,7 @@ func (w *statusWriter) row(fields ...string) {
 	w.text = append(append(w.text, strings.Join(fields, separator)...), '\n')
 }
 
+// queueLength labels a statistic of OpenVPN for which meshd always writes 0.
 const queueLength = "Max bcast/mcast queue length"
 
 func (w *statusWriter) version1(clients []openvpn.ClientStatus, now time.Time) {
@@ -108,6 +110,7 @@ func (w *statusWriter) time(t time.Time) string {
 	return t.Local().Format(time.DateTime)
 }
 
+// lastHeard returns the value of the column "Last Ref": when the client was last heard, or else when it connected.
 func lastHeard(c openvpn.ClientStatus) time.Time {
 	if c.Heard.IsZero() {
 		return c.Since
@@ -136,7 +139,8 @@ func (w *statusWriter) realAddress(c openvpn.ClientStatus) string {
 	return fmt.Sprintf("tcp%d-server:%v", family, peer)
 }
 
-// routesOf returns the addresses and the prefixes of a client.
+// routesOf returns the entries of a client in the section ROUTING TABLE: its addresses, and the prefixes behind it.
+// An IPv4 host and the client's own IPv6 address have no prefix length. Any other IPv6 host has "/128".
 func routesOf(c openvpn.ClientStatus) (routes []string) {
 	for _, p := range c.Routes {
 		if p.IsSingleIP() && (p.Addr().Is4() || p.Addr() == c.Address6) {

@@ -51,8 +51,9 @@ func quote(word string) string {
 	return `"` + strings.NewReplacer(`\`, `\\`, `"`, `\"`).Replace(word) + `"`
 }
 
-// plainName matches the option names that a message may quote. It does not match the lines of a key, which a damaged
-// file may have outside their block: a name needs lower case, and a character that is not a hexadecimal digit.
+// plainName matches the option names that a message may quote. In a damaged file, a line of a secret key may stand outside
+// its block, and is then parsed as the name of an option. To keep such a line out of messages, a name must be short,
+// must have no upper case (unlike base64), and must have a character that is not a hexadecimal digit.
 var plainName = regexp.MustCompile(`^[a-z0-9_-]{0,20}[g-z_-][a-z0-9_-]{0,20}$`)
 
 // Message returns an error about the option, with its file and line.
@@ -75,7 +76,7 @@ func (o Option) isSet() bool { return o.Name != "" }
 
 // parseText returns the options of a file, and the lines that cannot be read (read_config_file in options.c).
 func parseText(file, text string) (options []Option, faults inputerr.List) {
-	lines := strings.Split(strings.TrimPrefix(text, "\ufeff"), "\n")
+	lines := strings.Split(strings.TrimPrefix(text, "\ufeff"), "\n") // skip a byte order mark
 	for i := 0; i < len(lines); i++ {
 		o := Option{File: file, Line: i + 1}
 		words, err := splitLine(lines[i])
@@ -88,7 +89,7 @@ func parseText(file, text string) (options []Option, faults inputerr.List) {
 		o.Name = strings.TrimPrefix(words[0], "--")
 		o.Args = words[1:]
 		startsInlineBlock := len(words) == 1 && strings.HasPrefix(o.Name, "<") && strings.HasSuffix(o.Name, ">")
-		if startsInlineBlock {
+		if startsInlineBlock { // the lines between <NAME> and </NAME> are the content of the option's file
 			o.Name = o.Name[1 : len(o.Name)-1]
 			end := i + 1
 			for end < len(lines) && !strings.HasPrefix(strings.TrimLeft(lines[end], spaces), "</"+o.Name+">") {
@@ -112,7 +113,7 @@ func isSpace(c byte) bool { return strings.IndexByte(spaces, c) >= 0 }
 
 // splitLine returns the words of a line (parse_line in options.c). A quote or a comment counts only at the start of a word.
 func splitLine(line string) (words []string, _ error) {
-	line, _, _ = strings.Cut(line, "\x00")
+	line, _, _ = strings.Cut(line, "\x00") // OpenVPN treats the line as a C string
 	for {
 		line = strings.TrimLeft(line, spaces)
 		if line == "" || line[0] == '#' || line[0] == ';' {

@@ -7,8 +7,9 @@ import (
 	"strings"
 )
 
-// This file reads the options that limit the cipher suites and the groups of TLS. meshd enforces each list, and names the
-// entries that crypto/tls lacks.
+// This file reads the options that limit the cipher suites and the key exchange groups of TLS. The lists are written for
+// OpenSSL, and crypto/tls implements only some of the entries. meshd must not admit a client that OpenVPN would reject.
+// So meshd enforces the entries that it has, warns of the entries that it lacks, and refuses a list that it cannot evaluate.
 
 // suites12 has the cipher suites of TLS 1.2 by their names in OpenSSL (openssl-ciphers(1)).
 var suites12 = map[string]uint16{
@@ -134,7 +135,9 @@ func (r *reader) readSuites13() {
 	}
 }
 
-// readGroups reads tls-groups. It refuses a curve that meshd lacks if a client's certificate could use that curve.
+// readGroups reads tls-groups. The list limits the key exchange, and also the curves of the clients' certificates.
+// A lacking group that serves only for key exchange gives a warning, because a client can offer another group.
+// Any other lacking group gives a refusal, because a client's certificate could use that curve.
 func (r *reader) readGroups() {
 	o := r.last("tls-groups")
 	if !o.isSet() {

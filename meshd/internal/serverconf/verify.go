@@ -71,7 +71,8 @@ func (r *reader) readPeerChecks() {
 	}
 }
 
-// Verify applies the options about the certificates of clients to a chain (verify_peer_cert in ssl_verify.c).
+// Verify checks a client's certificate chain against the options that readPeerChecks has read (verify_peer_cert in
+// ssl_verify.c). chain[0] is the client's own certificate. Verify checks neither the signatures nor the CRL file.
 func (s *Server) Verify(chain []*x509.Certificate) error {
 	p := s.peers
 	leaf := chain[0]
@@ -107,6 +108,7 @@ func (p peerChecks) checkSerial(c *x509.Certificate) error {
 	if err == nil {
 		return fmt.Errorf("%q is %w", c.Subject, openvpn.ErrRevoked)
 	}
+	// A missing file means "not revoked" only if the directory itself exists.
 	if errors.Is(err, fs.ErrNotExist) {
 		_, err = os.Stat(p.revokedDir)
 	}
