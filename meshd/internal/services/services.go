@@ -1,5 +1,11 @@
 // Package services derives the state of a gateway's exit nodes, SNAT prefixes and DNS domains from its status, so that
 // meshd status, the status page and the metrics agree.
+//
+// An exit is a gateway that forwards the traffic of other sites to the internet. An exit node is a site whose exit this
+// gateway has chosen. An SNAT prefix is a prefix for which the gateway masquerades connections.
+//
+// The package sends no probe. A service is active or available only if the status has evidence that the service works,
+// and its state is unknown without any evidence. docs/reference/metrics.md lists the conditions for each state.
 package services
 
 import (
@@ -19,7 +25,7 @@ type Service struct {
 	Detail string `json:"detail"`
 }
 
-// Kind is a label of a metric, so its values are stable.
+// Kind is the type of a service. It is a label of a metric, so its values are stable.
 type Kind string
 
 // The kinds of services.
@@ -30,7 +36,7 @@ const (
 	Domain   Kind = "domain"
 )
 
-// State is a label of a metric, so its values are stable.
+// State says whether a service works. It is a label of a metric, so its values are stable.
 type State string
 
 // The states of a service.
@@ -50,7 +56,8 @@ func Of(s overlay.Status) []Service {
 	return slices.Concat(exit(s), exitNodes(s), snat(s), domains(s.Self))
 }
 
-// exit returns the exit that this gateway offers, if it offers one.
+// exit returns the exit that this gateway offers, if it offers one. The exit needs connection tracking, so a warning
+// about a notrack rule ("untracked") or an almost full conntrack table degrades the exit too.
 func exit(s overlay.Status) []Service {
 	if !s.Self.OffersExit {
 		return nil
@@ -95,6 +102,7 @@ func exitNodes(s overlay.Status) (all []Service) {
 	return all
 }
 
+// exitNodeInUse returns the exit node through which this gateway currently reaches the internet.
 func exitNodeInUse(s overlay.Status) Service {
 	node := Service{ExitNode, s.Self.ExitNode, Available, fmt.Sprintf("through %s, for %s", s.Self.ExitGateway, families(s.Self))}
 	if len(s.Self.ExitNetworks) > 0 {
@@ -106,7 +114,8 @@ func exitNodeInUse(s overlay.Status) Service {
 	return node
 }
 
-// snat returns one service for each prefix that the gateway masquerades.
+// snat returns one service for each prefix that the gateway masquerades. All prefixes are degraded while a warning says
+// that connection tracking is impaired, or that the traffic of the LAN does not pass this gateway ("not-forwarding").
 func snat(s overlay.Status) (all []Service) {
 	for _, prefix := range s.Self.SNAT {
 		service := Service{SNAT, prefix.String(), Unknown, "no translated connection seen"}
@@ -122,8 +131,8 @@ func snat(s overlay.Status) (all []Service) {
 	return all
 }
 
-// domains returns one service for each domain of this gateway, and for each other zone that DNS servers are probed for.
-// Such a zone is the site's own zone in the mesh.
+// domains returns one service for each DNS zone that this gateway serves. The zones are the gateway's domains, and the
+// site's own zone in the mesh. self.Domains lacks the site's zone, so domains also takes the zones of the probed servers.
 func domains(self overlay.SelfStatus) (all []Service) {
 	zones := slices.Clone(self.Domains)
 	for _, server := range self.DNSServers {
@@ -167,9 +176,11 @@ func domain(zone string, servers []overlay.DNSServerStatus) Service {
 	return service
 }
 
+// families names the IP versions that the exit forwards, such as "IPv4 and IPv6".
 func families(self overlay.SelfStatus) string { return textfmt.Enumerate(self.ExitFamilies, "and") }
 
-// warns reports whether any of the checks has a warning.
+// warns reports whether one of the named checks of meshd doctor has a warning (docs/reference/doctor.md).
+// A finding that is only a note does not count.
 func warns(s overlay.Status, checks ...string) bool {
 	return slices.ContainsFunc(s.Findings, func(f overlay.Finding) bool { return !f.Note && slices.Contains(checks, f.Check) })
 }
