@@ -14,7 +14,8 @@ const (
 	maxEvents      = 200
 )
 
-// sample describes one interval, for one peer or for all peers. With 1,000 peers, the samples of an hour take 8 MB.
+// sample is one point in the page's history. It describes one sampleInterval, for one peer or for the total of all peers.
+// With 1,000 peers, the samples of an hour take 8 MB.
 type sample struct {
 	Time  int64   `json:"time"`  // the end of the interval, as Unix time
 	Up    uint16  `json:"up"`    // the number of peers that were up during the whole interval
@@ -43,9 +44,10 @@ func (s *series) add(next sample) {
 // all returns a copy of the samples, oldest first.
 func (s *series) all() []sample { return slices.Concat(s.samples[s.oldest:], s.samples[:s.oldest]) }
 
+// peerSeries has the samples of one peer.
 type peerSeries struct {
 	series
-	rx, tx uint64 // counters at the last sample
+	rx, tx uint64 // the peer's byte counters at the last sample, from which the next sample derives its rates
 }
 
 // history keeps an hour of samples and the last events, in memory. The zero value is empty. Safe for concurrent use.
@@ -54,21 +56,24 @@ type history struct {
 	sampled time.Time  // when the last sample was taken; zero before the first call of sample
 	total   series
 	peers   map[string]*peerSeries // by ID
-	failed  map[[2]string]bool     // gateway and site of the peers that went down since the last sample
+	failed  map[[2]string]bool     // the peers that went down since the last sample, by {gateway name, site name}
 	events  []overlay.Event        // oldest first
 }
 
-// record keeps an event. A peer that goes down counts as down in the next sample, even if it is back by then.
+// record keeps an event, and drops the oldest event beyond maxEvents. record also notes a peer that goes down, so that the
+// next sample shows an outage that is shorter than sampleInterval.
 func (h *history) record(e overlay.Event) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.events = append(h.events[max(0, len(h.events)+1-maxEvents):], e)
+	// h.failed is nil until the first call of sample begins the first interval.
 	if e.Kind == overlay.EventPeerDown && h.failed != nil {
 		h.failed[[2]string{e.Gateway, e.Site}] = true
 	}
 }
 
-// sample adds a sample for each member and a sample for their total, and forgets the peers that are not members.
+// sample ends the current interval. It adds a sample for each member and a sample for their total, and forgets the peers
+// that are not members. In the total, the RTT and the loss are means, and the other values are sums.
 // The first call only reads the counters, because no peer is up that soon after the start.
 func (h *history) sample(s overlay.Status) {
 	h.mu.Lock()
@@ -86,6 +91,7 @@ func (h *history) sample(s overlay.Status) {
 		if past == nil { // there is no rate before the second reading of its counters
 			past = &peerSeries{rx: p.RxBytes, tx: p.TxBytes}
 		}
+		// An RTT and a loss of -1 say that there is no measurement.
 		next := sample{
 			Time: total.Time, Peers: 1, RTT: -1, Loss: -1,
 			Rx: bitRate(past.rx, p.RxBytes, seconds), Tx: bitRate(past.tx, p.TxBytes, seconds),
@@ -96,7 +102,7 @@ func (h *history) sample(s overlay.Status) {
 			total.RTT += next.RTT
 			total.Loss += next.Loss
 			measured++
-			if !h.failed[[2]string{p.Gateway, p.Site}] {
+			if wentDown := h.failed[[2]string{p.Gateway, p.Site}]; !wentDown {
 				next.Up = 1
 			}
 		}

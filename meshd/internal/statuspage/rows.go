@@ -73,7 +73,9 @@ type rowRequest struct {
 	meshSize int // the number of peers, which estimates the cells of one row
 }
 
-// rowCache fetches rows of the matrix in the background, oldest first. Safe for concurrent use.
+// rowCache keeps the last row of each peer, so that a poll of the page never waits for a peer. A poll reads the cached rows
+// with get, and names the rows that it shows with request. The goroutine of run then fetches those rows for a later poll.
+// It fetches the oldest rows first, so that every row gets its turn under the rate limit. Safe for concurrent use.
 type rowCache struct {
 	mesh     Mesh
 	limiter  *rate.Limiter
@@ -130,6 +132,7 @@ func (c *rowCache) refresh(ctx context.Context, r rowRequest) {
 	slices.SortStableFunc(r.peers, func(a, b overlay.GatewayID) int { return c.get(a).requested.Compare(c.get(b).requested) })
 	var g errgroup.Group
 	g.SetLimit(maxRequests)
+	// The limiter never grants more than its burst at once, so a higher cost would block all requests in a large mesh.
 	cost := min(r.meshSize+requestCells, burstCells)
 	for _, peer := range r.peers {
 		isFresh := time.Since(c.get(peer).requested) < minRowAge
@@ -144,6 +147,8 @@ func (c *rowCache) refresh(ctx context.Context, r rowRequest) {
 	_ = g.Wait() // there are no errors
 }
 
+// fetch asks a peer for its row, and stores the answer. If the peer does not answer, fetch stores an empty row, so that
+// the page shows no outdated paths and the other peers get their turn.
 func (c *rowCache) fetch(ctx context.Context, peer overlay.GatewayID) {
 	requested := time.Now()
 	answer, _ := c.mesh.MatrixRow(ctx, peer) // without an answer the row is unknown

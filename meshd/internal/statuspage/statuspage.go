@@ -3,6 +3,10 @@
 // The page shows what meshd status, meshd matrix and the event stream of the control socket show, and has no other
 // source. Its cost is bounded for any number of viewers and any size of the mesh: viewers share one status, a view has
 // at most maxGateways gateways, and requests to peers are rate-limited and made only while a page is open.
+//
+// A view is the JSON answer to one poll. A peer is another gateway of the mesh, and is a member unless it has left or
+// was revoked. The matrix shows the path between each pair of gateways. Each gateway knows only its own row, that is,
+// its paths to the other gateways, so the page asks each peer for that peer's row.
 package statuspage
 
 import (

@@ -20,7 +20,7 @@ const (
 	maxRoutes   = 256
 )
 
-// view is all that the script shows. Only that script reads it, so its JSON form may change.
+// view is the answer to one poll: all that the page's script shows. Only that script reads the view, so its JSON form may change.
 type view struct {
 	Time     time.Time          `json:"time"`
 	Refresh  int64              `json:"refreshMillis"`
@@ -55,10 +55,11 @@ type counts struct {
 	MatchingRoutes int `json:"matchingRoutes"`
 }
 
+// gateway is this gateway or a peer, in the page's list of gateways.
 type gateway struct {
 	overlay.PeerStatus
 	Self    bool   `json:"self,omitempty"`
-	Trouble string `json:"trouble,omitempty"`
+	Trouble string `json:"trouble,omitempty"` // why the peer is unreachable; empty if the peer is up
 }
 
 type route struct {
@@ -66,12 +67,13 @@ type route struct {
 	Down bool `json:"down,omitempty"` // its gateway is not up
 }
 
-// matrixRow has the fields of its cells in parallel lists, which takes a quarter of the JSON of a list of objects.
+// matrixRow has the paths from one gateway to each gateway of the view. Element i of States, RTT and Loss describes the
+// path to view.Gateways[i]. Such parallel lists take a quarter of the JSON of a list of objects.
 type matrixRow struct {
-	Age    int     `json:"age"` // in seconds
-	States string  `json:"states"`
-	RTT    []int32 `json:"rtt"`
-	Loss   []int16 `json:"loss"`
+	Age    int     `json:"age"`    // the seconds since the row was requested
+	States string  `json:"states"` // one character for each path, such as cellDirect
+	RTT    []int32 `json:"rtt"`    // in microseconds
+	Loss   []int16 `json:"loss"`   // per mille; negative if the peer does not report the loss
 }
 
 func isMember(p overlay.PeerStatus) bool {
@@ -91,6 +93,7 @@ func (p *Page) view(text, peerID string) view {
 		History:  p.history.samples(peerID),
 		Events:   slices.DeleteFunc(p.history.recentEvents(), func(e overlay.Event) bool { return !f.matches(e.Prefix, e.Gateway, e.Site) }),
 	}
+	// Add the warnings that other gateways report about themselves. A finding is a warning unless it is only a note.
 	// All viewers share s.Warnings. slices.Clip makes append copy the slice.
 	for _, g := range s.PeerFindings {
 		for _, found := range g.Findings {
@@ -134,11 +137,13 @@ func count(s ctl.Status) counts {
 }
 
 // selectGateways returns this gateway and the peers that match, at most maxGateways in all. If too many peers match, it
-// prefers members that are not up, then relayed peers, and puts former members last. matching counts all matching peers.
+// keeps the peers that most need attention: members that are not up, then relayed peers, then direct peers, and former
+// members last. matching counts all matching peers.
 func selectGateways(s ctl.Status, f filter) (out []gateway, matching int) {
 	var notUp, relayed, direct, former []int // indexes into s.Peers
 	for i, p := range s.Peers {
-		if !f.matches(netip.PrefixFrom(p.Overlay, 128), p.Gateway, p.Site, p.Organisation) {
+		overlayAddress := netip.PrefixFrom(p.Overlay, 128) // the peer's own IPv6 address in the mesh
+		if !f.matches(overlayAddress, p.Gateway, p.Site, p.Organisation) {
 			continue
 		}
 		switch {
@@ -167,7 +172,7 @@ func selectGateways(s ctl.Status, f filter) (out []gateway, matching int) {
 // selectRoutes returns at most maxRoutes of the routes that match. Routes whose gateway is not up come first.
 // matching counts all matching routes.
 func selectRoutes(s ctl.Status, f filter) (out []route, matching int) {
-	up := make(map[[2]string]bool, len(s.Peers))
+	up := make(map[[2]string]bool, len(s.Peers)) // by {gateway name, site name}
 	for _, p := range s.Peers {
 		if p.State == overlay.PeerUp {
 			up[[2]string{p.Gateway, p.Site}] = true
@@ -179,9 +184,9 @@ func selectRoutes(s ctl.Status, f filter) (out []route, matching int) {
 		case !f.matches(r.Prefix, r.Gateway, r.Site):
 			continue
 		case !r.Local && !up[[2]string{r.Gateway, r.Site}]:
-			down = append(down, route{r, true})
+			down = append(down, route{RouteStatus: r, Down: true})
 		case len(out) < maxRoutes:
-			out = append(out, route{r, false})
+			out = append(out, route{RouteStatus: r})
 		}
 		matching++
 	}
@@ -192,6 +197,7 @@ func selectRoutes(s ctl.Status, f filter) (out []route, matching int) {
 // matrix returns one row for each gateway, and asks the cache to refresh the rows of the peers that are up.
 // This gateway's own row comes from the status. The row of a peer that is not up is unknown.
 func (p *Page) matrix(gateways []gateway, meshSize int) []matrixRow {
+	// Decode the IDs of the columns, and build this gateway's own row.
 	ids := make([]overlay.GatewayID, len(gateways))
 	own := row{requested: time.Now(), cells: make(map[overlay.GatewayID]cell)}
 	for i, g := range gateways {
@@ -202,6 +208,7 @@ func (p *Page) matrix(gateways []gateway, meshSize int) []matrixRow {
 			own.cells[ids[i]] = newCell(overlay.MatrixCell{State: overlay.CellUp, RTT: g.RTT, Relayed: g.Relayed, Loss: &g.Loss})
 		}
 	}
+	// Take the peers' rows from the cache. The zero row has only unknown cells.
 	out := make([]matrixRow, len(gateways))
 	wanted := rowRequest{meshSize: meshSize}
 	for i, g := range gateways {
