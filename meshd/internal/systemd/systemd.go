@@ -1,5 +1,10 @@
 // Package systemd is the service's side of sd_notify(3) and sd_listen_fds(3): readiness, the watchdog, and the file
 // descriptor store. github.com/coreos/go-systemd cannot send descriptors.
+//
+// The store keeps descriptors, such as sockets, open while the service restarts. The old process passes them to the
+// service manager (systemd) with [Service.Store]. The new process inherits them, and gets them from [Service.Inherited].
+// The manager keeps its own copies, which would hold the sockets open after the new process has closed them.
+// So [Connect] asks the manager to close those stale copies.
 package systemd
 
 import (
@@ -47,6 +52,7 @@ func Connect() *Service {
 	return newService(address, watchdogOf(os.Getenv, os.Getpid()), inherited, runTimeout)
 }
 
+// newService returns a Service, and waits at most timeout for the manager to close its copies of the inherited descriptors.
 func newService(address string, watchdog time.Duration, inherited map[string]*os.File, timeout time.Duration) *Service {
 	s := &Service{
 		address:   &net.UnixAddr{Name: address, Net: "unixgram"},
@@ -87,6 +93,7 @@ func listenNames(getenv func(string) string, pid int) []string {
 
 // watchdogOf returns WatchdogSec=, or 0 if there is none for this process (sd_watchdog_enabled(3)).
 func watchdogOf(getenv func(string) string, pid int) time.Duration {
+	// The limit of 48 bits keeps the conversion to nanoseconds from overflowing.
 	usec, err := strconv.ParseUint(getenv("WATCHDOG_USEC"), 10, 48)
 	owner := getenv("WATCHDOG_PID")
 	forOtherProcess := owner != "" && owner != strconv.Itoa(pid)
@@ -112,7 +119,7 @@ func (s *Service) Watchdog() <-chan time.Time {
 	if s == nil {
 		return nil
 	}
-	return time.Tick(s.watchdog / 3)
+	return time.Tick(s.watchdog / 3) // a third of the timeout tolerates a lost message; time.Tick(0) returns nil
 }
 
 // Alive resets the watchdog, and sets the line that systemctl status shows.
