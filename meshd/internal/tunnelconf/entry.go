@@ -28,7 +28,8 @@ func (g given[T]) or(otherwise T) T {
 	return g.value
 }
 
-// put sets a field to a value from the option s. If another line has set the field, put records that line as without effect.
+// put sets a field to a value from the option s. A later line overrides an earlier line, so if another line has set the
+// field, put reports that other line as having no effect.
 func put[T any](e *Entry, field *given[T], v T, s Option) {
 	if field.line > 0 && field.line != s.Line {
 		e.Pass(field.line, s.Source+" is set again")
@@ -138,13 +139,14 @@ func (e *Entry) Finish() bool {
 	if e.failed {
 		return false
 	}
+	// Let the parser of meshd.yaml check the result, so that the import never prints an entry that meshd rejects.
 	for _, f := range e.faults() {
 		e.Refuse(0, f.Want, "%s: %s", f.Field, f.Problem)
 	}
 	return !e.failed
 }
 
-// IsName reports whether s can be the name of an attachment.
+// IsName reports whether s can be the name of an attachment: up to 15 letters, digits, dots, underscores and hyphens.
 func IsName(s string) bool {
 	forbidden := func(r rune) bool { return !isLetter(r) && !isDigit(r) && !strings.ContainsRune("._-", r) }
 	return s != "" && len(s) <= 15 && !strings.ContainsFunc(s, forbidden) && s != "." && s != ".."
@@ -187,7 +189,8 @@ func (e *Entry) Networks() (list []netip.Prefix) {
 	return list
 }
 
-// Files returns the files that the entry names: those whose content the router's configuration had, and the others.
+// Files returns the key and certificate files that the entry names. The first list has the files whose content was in the
+// router's configuration. The second list has the files that the operator must supply.
 func (e *Entry) Files() ([]imported.File, []imported.Missing) { return e.files, e.missing }
 
 // Interface returns the name of the tunnel on the router.

@@ -17,10 +17,13 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
-// This file derives the gateway's end of a tunnel from the router's.
+// This file derives the gateway's end of a tunnel from the router's end. The gateway mirrors the router: local and remote
+// swap places, the TCP and TLS roles and the key direction are the opposite, and the ciphers are the same.
+// Where the router sets nothing, the default of the router's OpenVPN version applies.
 
 // deriveAddresses sets the addresses in the tunnel: the router's remote address is the gateway's local address.
-// It leaves out link-local IPv6 addresses, and refuses the tunnel if it has no IPv4 address besides them.
+// The gateway cannot route to link-local IPv6 addresses. deriveAddresses leaves such addresses out if the tunnel also has
+// IPv4 addresses, and otherwise refuses the tunnel.
 func (e *Entry) deriveAddresses() {
 	if v6 := e.addrs[ipv6]; v6[routerEnd].value.IsLinkLocalUnicast() || v6[gatewayEnd].value.IsLinkLocalUnicast() {
 		line := max(v6[routerEnd].line, v6[gatewayEnd].line)
@@ -41,12 +44,15 @@ func (e *Entry) deriveAddresses() {
 }
 
 // deriveTransport sets the gateway's transport and port, and the router's address if the gateway can send to it.
-// It refuses a tunnel in which neither end knows the address of the other end.
+//
+// At least one end must know where the other end is. With TCP, that is the end that connects. With UDP, either the router
+// has the option "remote", or the gateway knows the router's address and fixed port. deriveTransport refuses any other
+// tunnel. If e.remote stays empty, the gateway learns the router's address from the router's first packet.
 func (e *Entry) deriveTransport() {
 	protocol := e.protocol.or("udp")
 	e.transport = map[string]string{"udp": "udp", "tcp-client": "tcp-listen", "tcp-server": "tcp-connect"}[protocol]
 	e.listen = e.remotePort.or(DefaultPort)
-	host := given[string]{e.router.Address, 0}
+	host := given[string]{value: e.router.Address} // the operator's choice wins over the router's option "local"
 	if host.value == "" {
 		host = e.routerHost()
 	}
@@ -56,7 +62,7 @@ func (e *Entry) deriveTransport() {
 		}
 	}
 	switch {
-	case protocol == "tcp-client":
+	case protocol == "tcp-client": // the gateway listens, and does not need the router's address
 		if len(e.remotes) == 0 {
 			e.Refuse(e.protocol.line, "remote-host with the gateway's address on the router",
 				"the router connects to the gateway, and nothing here says where to")
@@ -84,7 +90,7 @@ func (e *Entry) routerHost() given[string] {
 	addr, err := netip.ParseAddr(e.localHost.value)
 	switch {
 	case e.localHost.line == 0: // the router has no option "local"
-	case err == nil && (addr.IsUnspecified() || addr.IsLoopback()):
+	case err == nil && (addr.IsUnspecified() || addr.IsLoopback()): // the gateway cannot send to such an address
 		e.Pass(e.localHost.line, "the router's own address")
 	case err == nil && addr.IsPrivate() && len(e.remotes) > 0:
 		e.Warn(e.localHost.line, "--router with its outer address, if only that one may connect",
@@ -111,7 +117,7 @@ func (e *Entry) keyName() string { return e.Name + ".key" }
 func (e *Entry) addKeyFile(name string, s given[secret]) {
 	if s.value.text == "" {
 		from := "the router has it in " + s.value.from
-		if strings.HasPrefix(s.value.from, "pki ") {
+		if strings.HasPrefix(s.value.from, "pki ") { // an object in the configuration of VyOS, and not a file
 			from = s.value.from + " of the router"
 		}
 		if imported.HasKey(from) { // the message about the missing file would print the key
@@ -173,8 +179,12 @@ func (e *Entry) tlsLine() int {
 }
 
 // deriveTLS decides how the gateway verifies the router, and lists the files that the gateway needs.
-// The gateway pins the fingerprint of the router's certificate if the certificate is inline, and there is no CA or the
-// certificate lacks the usages for a CA check. Otherwise the gateway verifies the certificate against the router's CA.
+//
+// The gateway verifies the router's certificate against the router's CA. If there is no CA, or the certificate lacks the
+// key usages for a CA check, the gateway pins the certificate's fingerprint instead. That is possible only if the
+// certificate is inline, that is, if its text is in the router's configuration.
+//
+// The gateway's own certificate and key are never in the router's configuration, so the operator must supply them.
 func (e *Entry) deriveTLS() {
 	if e.wrap.line > 0 {
 		e.wrapKey = e.Name + "-crypt.key"
@@ -295,12 +305,15 @@ func (e *Entry) warnIfExpired(byFingerprint bool) {
 	}
 }
 
-// deriveCiphers sets the gateway's cipher, data ciphers and digest. If the router sets no cipher (line is 0), the default
-// of its OpenVPN version applies. deriveCiphers warns of a weak cipher, and refuses a cipher that cannot work.
+// deriveCiphers sets the gateway's cipher, data ciphers and digest. It warns of a weak cipher, and refuses a cipher that
+// cannot work. The data ciphers are the list for the negotiation, which only TLS has.
+//
+// If the router sets no cipher, the default of its OpenVPN version applies. With a static key, the default is BF-CBC, but
+// 2.7 does not start. With TLS, 2.4 and 2.5 use BF-CBC, and later versions negotiate a cipher.
 func (e *Entry) deriveCiphers() {
 	e.auth = e.digest.or(openvpn.DigestSHA1)
 	e.cipher = e.routerCipher.value
-	line := e.routerCipher.line
+	line := e.routerCipher.line // 0 if the router sets no cipher
 	version := e.router.OpenVPN
 	static := e.mode == conf.ModeStatic
 	switch {
@@ -309,7 +322,7 @@ func (e *Entry) deriveCiphers() {
 	case line == 0 && (static || version == serverconf.V24 || version == serverconf.V25):
 		e.cipher = openvpn.CipherBlowfishCBC
 		e.Warn(0, "a cipher on both ends, such as AES-256-CBC (aes256)", "without a cipher it is BF-CBC, which is breakable after some gigabytes")
-	case line == 0 && version == 0:
+	case line == 0 && version == 0: // the version is unknown
 		e.Warn(0, "a cipher on both ends, such as AES-256-CBC",
 			"has no cipher: openvpn 2.6 and later negotiates one, an older one has BF-CBC and is not understood")
 	case line == 0: // the two ends negotiate the cipher
@@ -348,6 +361,8 @@ func (e *Entry) deriveKeepalive() {
 	interval := e.routerPing.or(e.router.Ping)              // 0 means that the router never pings
 	timeout := e.routerPingRestart.or(e.router.PingRestart) // 0 means that the router never restarts
 	line := max(e.routerPing.line, e.routerPingRestart.line)
+	// The gateway pings as often as the router, unless the router never pings, or one lost ping would exceed its timeout.
+	// The gateway then fits three pings into the router's timeout.
 	e.pingInterval = interval
 	timeoutTooShort := timeout > 0 && timeout < 2*interval
 	if interval == 0 || timeoutTooShort {
@@ -356,6 +371,7 @@ func (e *Entry) deriveKeepalive() {
 			e.pingInterval = max(1, min(defaultInterval, timeout/3))
 		}
 	}
+	// The gateway waits as long as the router, unless that time spans fewer than three of the router's pings.
 	e.pingRestart = timeout
 	if timeout < 3*interval {
 		e.pingRestart = max(defaultRestart, 3*interval)

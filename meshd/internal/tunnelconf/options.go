@@ -136,8 +136,9 @@ var optionRules = sync.OnceValue(func() map[string]*optionRule {
 	return all
 })
 
-// Report handles a setting that is not imported. It refuses the tunnel if refuse is not empty, or else warns if warn is
-// not empty. Otherwise it records the line as without effect.
+// Report gives the outcome of a setting that has no counterpart in the gateway's entry. refuse and warn are the reasons
+// for a message, and fix is the advice in that message. Report refuses the tunnel if refuse is not empty, or else warns
+// if warn is not empty. Otherwise it records that the line has no effect.
 func (e *Entry) Report(s Option, refuse, warn, fix string) {
 	switch {
 	case refuse != "":

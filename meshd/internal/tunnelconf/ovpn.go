@@ -42,6 +42,7 @@ func (p *fileParser) fault(line int, fix, format string, args ...any) {
 	p.faults = append(p.faults, inputerr.At(line, fmt.Sprintf(format, args...), fix))
 }
 
+// options parses all lines. A line of a shell script may have several options, each of which begins with "--".
 func (p *fileParser) options() []Option {
 	var list []Option
 	for p.next = 0; p.next < len(p.lines); {
@@ -87,6 +88,7 @@ func (p *fileParser) block(name string, number int) []Option {
 		if name != "connection" {
 			return []Option{{Name: name, Inline: strings.Join(inner, "\n") + "\n", Line: number, Source: "<" + name + ">"}}
 		}
+		// ParseFile numbers the inner lines from 1, so add the number of lines before them.
 		list, faults := ParseFile(inner)
 		for i := range list {
 			list[i].Line += begin

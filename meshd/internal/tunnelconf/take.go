@@ -11,6 +11,7 @@ import (
 
 // This file has the take functions of the rules in options.go. Each function checks one option, and records it in the
 // router's end of the Entry, or refuses it. Apply has checked the number of arguments, unless the option is inline.
+// put(e, &field, value, s) stores a value together with the line of s. As in OpenVPN, a later line overrides an earlier line.
 
 func (e *Entry) takeDevice(s Option) {
 	if strings.HasPrefix(s.Args[0], "tap") {
@@ -75,6 +76,7 @@ func (e *Entry) takePort(s Option) {
 	}
 }
 
+// takeUnbound records an option, such as nobind or a proxy, with which the router sends from no fixed port.
 func (e *Entry) takeUnbound(s Option) { put(e, &e.unbound, s.Source, s) }
 
 // takeAddresses records "ifconfig LOCAL REMOTE" or ifconfig-ipv6.
@@ -84,7 +86,7 @@ func (e *Entry) takeAddresses(s Option) {
 	}
 }
 
-// TakeAddress records an address in the tunnel: that of the router if end is 0, and that of the gateway if end is 1.
+// TakeAddress records an address in the tunnel: the router's address if end is 0, and the gateway's address if end is 1.
 // It reports whether the line of the option has set the IPv6 address of that end.
 func (e *Entry) TakeAddress(end int, s Option) (isIPv6 bool) {
 	text, _, hasLength := strings.Cut(s.Args[0], "/")
@@ -92,7 +94,7 @@ func (e *Entry) TakeAddress(end int, s Option) (isIPv6 bool) {
 	switch {
 	case err != nil, addr.Zone() != "", hasLength && addr.Is4():
 		e.Refuse(s.Line, "the address of that end, such as 10.90.0.2", "%s: %s is not an address", s.Source, imported.Quote(s.Args[0]))
-	case end == gatewayEnd && strings.HasPrefix(text, "255."):
+	case end == gatewayEnd && strings.HasPrefix(text, "255."): // "ifconfig ADDRESS NETMASK" does not name the other end
 		e.Refuse(s.Line, "the addresses of both ends: ifconfig LOCAL REMOTE", "%s has a mask where the gateway's address belongs", s.Source)
 	case addr.Is4():
 		put(e, &e.addrs[ipv4][end], addr, s)
@@ -110,6 +112,7 @@ func (o Option) secret() secret {
 	return secret{from: o.Args[0]}
 }
 
+// takeSecret records "secret FILE [DIRECTION]", the static key of a tunnel without TLS.
 func (e *Entry) takeSecret(s Option) {
 	put(e, &e.staticKey, s.secret(), s)
 	if len(s.Args) > 1 {
@@ -151,8 +154,8 @@ func (e *Entry) takeCipher(s Option) {
 	put(e, &e.routerCipher, c, s)
 }
 
-// takeDataCiphers records the ciphers of a colon-separated list that the gateway has, and warns of the others.
-// A leading question mark marks a cipher that OpenVPN may lack.
+// takeDataCiphers reads the colon-separated list of ciphers that the router negotiates. It records the ciphers that the
+// gateway supports, and warns of the other ciphers. A leading question mark marks a cipher that OpenVPN may lack.
 func (e *Entry) takeDataCiphers(s Option) {
 	var known []openvpn.Cipher
 	for name := range strings.SplitSeq(s.Args[0], ":") {
@@ -194,7 +197,8 @@ func (e *Entry) takeDigest(s Option) {
 	put(e, &e.digest, d, s)
 }
 
-// takeCompression records the compression framing. OpenVPN uses the LZO framing for every value of comp-lzo, even "no".
+// takeCompression records the compression framing: the header that marks a packet as compressed or not, and that must be
+// the same at both ends. OpenVPN uses the LZO framing for every value of comp-lzo, even "no".
 // In a point-to-point tunnel, "compress migrate" means no framing (options.c and comp.c of 2.4 to 2.7).
 func (e *Entry) takeCompression(s Option) {
 	word := ""
@@ -268,6 +272,7 @@ func (e *Entry) takePing(s Option) {
 	}
 }
 
+// takeKeepalive records "keepalive INTERVAL TIMEOUT", which is short for ping and ping-restart.
 func (e *Entry) takeKeepalive(s Option) {
 	e.takePing(Option{Name: "ping", Args: s.Args[:1], Line: s.Line, Source: s.Source})
 	e.takePing(Option{Name: "ping-restart", Args: s.Args[1:], Line: s.Line, Source: s.Source})
@@ -279,6 +284,7 @@ func (e *Entry) takeAuthority(s Option) { put(e, &e.routerCA, s.secret(), s) }
 
 func (e *Entry) takeCertificate(s Option) { put(e, &e.routerCert, s.secret(), s) }
 
+// takeFingerprint notes that the router pins the certificate of its peer. The gateway does not need the fingerprint itself.
 func (e *Entry) takeFingerprint(s Option) {
 	put(e, &e.peerFingerprint, "the router wants the fingerprint of the gateway's certificate", s)
 }
@@ -330,6 +336,8 @@ func (e *Entry) takeSuites(s Option) {
 		"%s has no suite with ECDHE, and the gateway has no other", s.Source)
 }
 
+// takePeerUsage records remote-cert-tls or ns-cert-type, with which the router demands a client or a server certificate.
+// The operator supplies the gateway's certificate later, so the import can only warn of this demand.
 func (e *Entry) takePeerUsage(s Option) {
 	if s.Args[0] != "client" && s.Args[0] != "server" {
 		e.Refuse(s.Line, "client or server", "%s %s is unknown", s.Source, imported.Quote(s.Args[0]))
@@ -340,6 +348,7 @@ func (e *Entry) takePeerUsage(s Option) {
 		"%s: the gateway's certificate must be one for a %s, or the router refuses it", s.Source, s.Args[0])
 }
 
+// takePeerName warns of any other demand on the gateway's certificate, such as a name, a key usage or an issuer.
 func (e *Entry) takePeerName(s Option) {
 	e.Warn(s.Line, "", "%s: the router wants %s of the gateway's certificate", s.Source, imported.Quote(strings.Join(s.Args, " ")))
 }

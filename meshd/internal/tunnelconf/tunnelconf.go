@@ -4,6 +4,17 @@
 // [ParseFile] reads the options of an .ovpn file, and package vyos translates a router's settings into options. The caller
 // gives each option to [Entry.Apply], and then calls [Entry.Finish] and [Entry.YAML]. The package reads no file.
 // Some fixes in its messages name the setting of VyOS beside the option.
+//
+// Terms:
+//
+//   - The router does not run meshd, and keeps its configuration. The gateway runs meshd, and replaces the router's
+//     former peer. "Local" and "remote" in the router's options are as the router sees them.
+//   - An attachment is such a tunnel at the gateway: one entry of the list "openvpn:" in meshd.yaml.
+//   - A line that is not simply imported has one of three outcomes. [Entry.Refuse] says why the tunnel cannot be imported,
+//     [Entry.Warn] describes a tolerable problem, and [Entry.Pass] notes that the line needs no setting at the gateway.
+//     Refuse and Warn take the line (0 for the whole tunnel), then the fix that the operator should apply, and then the problem.
+//   - Each value of the router is stored with the number of its line. So "x.line > 0" means that the router sets x.
+//   - A wrap key is the key of tls-auth or tls-crypt, which protects the TLS handshake.
 package tunnelconf
 
 import (
