@@ -30,8 +30,9 @@ const (
 // description of its interface, where Import finds it again.
 const descriptionPrefix = "meshd "
 
-// Commands returns the commands for the router's configuration mode, with comments. A router with two tunnels also gets a
-// scheduled task for the check script, unless BFD is set. The error is an inputerr.List.
+// Commands returns the commands that set up the router's end of each tunnel, and the routes to the mesh. The operator
+// pastes them in the router's configuration mode, and comments in the text explain the manual steps. A router with two
+// tunnels also gets a scheduled task for the check script, unless BFD is set. The error is an inputerr.List.
 func (r *Router) Commands() (string, error) {
 	if found := r.validate(); len(found) > 0 {
 		return "", found
@@ -118,6 +119,7 @@ func (p *printer) summary(t *Tunnel) string {
 }
 
 // transport writes the protocol, the ports and the gateway's address of tunnel i. base is the path of the interface.
+// t.Transport describes the gateway, so the router takes the opposite TCP role: it is active if the gateway listens.
 func (p *printer) transport(i int, base string) {
 	t := &p.router.Tunnels[i]
 	port, remotePort := p.router.localPort(i), t.Listen.Port()
@@ -140,6 +142,7 @@ func (p *printer) transport(i int, base string) {
 }
 
 // encryption writes the cipher and the digest. The path of the cipher's setting differs between the versions.
+// With TLS, VyOS 1.5 negotiates the cipher, and takes the configured cipher only as a fallback.
 func (p *printer) encryption(t *Tunnel, base string) {
 	v := p.router.Version
 	word, _, _ := cipherWord(v, t.Cipher) // validate has reported any problem; word is empty if no cipher is to be set
@@ -149,7 +152,7 @@ func (p *printer) encryption(t *Tunnel, base string) {
 		node = base + " encryption"
 	case v == V15 && t.Mode != conf.ModeStatic:
 		node = base + " encryption data-ciphers-fallback"
-		if t.Cipher == "" {
+		if t.Cipher == "" { // VyOS 1.5 needs a fallback even if the gateway has none
 			word = "aes256gcm"
 		}
 		p.note("Builds of 1.5 before February 2026 may not know the next line; they do without it.")

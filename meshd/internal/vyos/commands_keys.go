@@ -11,7 +11,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
-// routerUsage returns the certificate type that the router's TLS role needs.
+// routerUsage returns the certificate type that the router's TLS role needs. t.Mode is the role of the gateway.
 func (t *Tunnel) routerUsage() string {
 	if t.Mode == conf.ModeTLSClient {
 		return "server"
@@ -48,7 +48,7 @@ func (p *printer) keys(t *Tunnel) {
 }
 
 // sharedKey installs one key: in the section pki, or in a file before VyOS 1.4. If key is zero, sharedKey writes comments
-// that say how to copy the key from the gateway's file at path.
+// that say how to copy the key from the gateway's file at path. suffix is the end of the key's name on the router.
 func (p *printer) sharedKey(t *Tunnel, key openvpn.StaticKey, path, suffix string) {
 	name := t.objectName(suffix)
 	switch {
@@ -81,6 +81,7 @@ func hexDigits(key openvpn.StaticKey) string {
 }
 
 // tls writes the router's TLS role and its certificates. base is the path of the interface.
+// VyOS calls the TLS client "active" and the TLS server "passive". t.Mode is the role of the gateway.
 func (p *printer) tls(t *Tunnel, base string) {
 	role := "active"
 	if t.Mode == conf.ModeTLSClient {
@@ -95,6 +96,8 @@ func (p *printer) tls(t *Tunnel, base string) {
 }
 
 // tlsObjects writes the TLS settings of VyOS 1.4 and later, which keep certificates in the section pki.
+// The router verifies the gateway against the CA if the tunnel has a CA, and otherwise by the certificate's fingerprint.
+// The operator creates the router's own certificate, so tlsObjects only writes comments on how to do that.
 func (p *printer) tlsObjects(t *Tunnel, base string) {
 	name := t.objectName("")
 	p.note("The router's certificate. If it has none yet (private key of type ec, not encrypted):")
@@ -123,6 +126,7 @@ func (p *printer) tlsObjects(t *Tunnel, base string) {
 	}
 }
 
+// fingerprint makes the router pin the gateway's certificate. If the fingerprint is unknown, comments say how to get it.
 func (p *printer) fingerprint(t *Tunnel, base string) {
 	if t.Fingerprint != "" {
 		p.set(base+" tls peer-fingerprint", t.Fingerprint)

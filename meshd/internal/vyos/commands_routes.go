@@ -3,6 +3,7 @@ package vyos
 import (
 	"fmt"
 	"net/netip"
+	"slices"
 	"strings"
 
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
@@ -35,7 +36,8 @@ func ipVersion(p netip.Prefix) string {
 	return "IPv4"
 }
 
-// route writes the static route to a prefix through tunnel i.
+// route writes the static route to a prefix through tunnel i. A route normally names the interface. A route with BFD names
+// the gateway's address in the tunnel as next hop, because the BFD session monitors that address.
 func (p *printer) route(i int, prefix netip.Prefix) {
 	t := &p.router.Tunnels[i]
 	six, hop := "", t.Tunnel.Local
@@ -47,7 +49,7 @@ func (p *printer) route(i int, prefix netip.Prefix) {
 	case p.router.BFD:
 		path = fmt.Sprintf("protocols static route%s %v next-hop %v", six, prefix, hop)
 		p.set(path+" bfd profile", bfdProfile)
-	case p.router.Version.hasPKI():
+	case p.router.Version.hasPKI(): // 1.4 and later, which have a newer syntax for routes
 		path = fmt.Sprintf("protocols static route%s %v interface %s", six, prefix, t.Interface)
 	default:
 		path = fmt.Sprintf("protocols static interface-route%s %v next-hop-interface %s", six, prefix, t.Interface)
@@ -88,7 +90,7 @@ func (p *printer) hints() {
 	}
 	p.note("TCP adapts its segments by itself (mssfix of OpenVPN). If large transfers hang all the same:")
 	for _, t := range p.router.Tunnels {
-		if v.hasPKI() {
+		if v.hasPKI() { // 1.4 and later
 			p.note("  set interfaces openvpn %s ip adjust-mss 1300", t.Interface)
 		} else {
 			p.note("  set firewall options interface %s adjust-mss 1300", t.Interface)
@@ -111,7 +113,7 @@ func (p *printer) firewall(i int) {
 		protocol = "tcp"
 	}
 	base := fmt.Sprintf("set firewall name WAN-LOCAL rule %d", 100+i)
-	if p.router.Version.hasPKI() {
+	if p.router.Version.hasPKI() { // 1.4 and later, which have a newer syntax for the firewall
 		base = fmt.Sprintf("set firewall ipv4 input filter rule %d", 100+i)
 	}
 	source, err := netip.ParseAddr(t.Gateway)
@@ -132,10 +134,30 @@ func (p *printer) firewall(i int) {
 func (p *printer) bfd() {
 	p.note("BFD needs a peer on each gateway, which meshd is not: without it these routes never appear. With FRR's bfdd there:")
 	for _, t := range p.router.Tunnels {
+		// Each pair is the router's and the gateway's address of one family.
 		for _, pair := range [][2]netip.Addr{{t.Tunnel.Peer, t.Tunnel.Local}, {t.Tunnel.Peer6, t.Tunnel.Local6}} {
 			if pair[0].IsValid() {
 				p.note("  %s: bfd, peer %v local-address %v interface %s", t.Name, pair[0], pair[1], t.Device)
 			}
 		}
 	}
+}
+
+// splitPrefixes splits the prefixes of the mesh into those that the router can route through its tunnels, and those that
+// are left out, because some tunnel has no address of their family.
+func (r *Router) splitPrefixes() (through, leftOut []netip.Prefix) {
+	for _, p := range r.Prefixes {
+		lacksFamily := func(t Tunnel) bool {
+			if p.Addr().Is6() {
+				return !t.Tunnel.Local6.IsValid()
+			}
+			return !t.Tunnel.Local.IsValid()
+		}
+		if slices.ContainsFunc(r.Tunnels, lacksFamily) {
+			leftOut = append(leftOut, p)
+		} else {
+			through = append(through, p)
+		}
+	}
+	return through, leftOut
 }

@@ -45,8 +45,8 @@ func (im *importer) newEntry(iface string, n *node) *entry {
 	return &entry{Entry: tunnelconf.NewEntry(r, iface, n.line, &im.out.Result), im: im, node: n}
 }
 
-// readNode reads an interface of VyOS and reports whether the tunnel can be
-// imported.
+// readNode translates the settings of the interface, and reports whether the tunnel can be imported.
+// It skips, with a warning, an interface that is disabled, or that is a client or a server.
 func (e *entry) readNode() bool {
 	mode, line := e.node.value("mode")
 	file, fileLine := e.node.value("config-file") // of EdgeOS

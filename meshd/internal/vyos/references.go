@@ -10,8 +10,11 @@ import (
 	"github.com/planetmesh/planetmesh/meshd/internal/imported"
 )
 
-// listReferences warns of the lines outside "interfaces openvpn IFACE" that name the interface or an address of the
-// networks. The networks are the addresses of a point-to-point tunnel, or the subnets of a server. Each section of the
+// listReferences warns of the other parts of the router's configuration that depend on a tunnel, such as routes, OSPF and
+// firewall rules. The import does not translate those parts, so the operator must review them.
+//
+// A line counts if it is outside "interfaces openvpn IFACE", and names the interface or an address of the networks.
+// The networks are the addresses of a point-to-point tunnel, or the subnets of a server. Each section of the
 // configuration gets one warning. A warning quotes no value, because a value may be a secret such as an SNMP community.
 func (im *importer) listReferences(iface string, networks []netip.Prefix) {
 	search := referenceSearch{iface: iface, networks: networks, lines: make(map[string][]int)}
@@ -36,7 +39,8 @@ type referenceSearch struct {
 	lines    map[string][]int // by section
 }
 
-// visit searches the nodes below n. named says that a word of the path to n names the tunnel.
+// visit searches the nodes below n, whose path is parent. named says that a word of that path names the tunnel.
+// Every line below such a word counts. visit records only nodes without children, because each of them ends one line.
 func (s *referenceSearch) visit(n *node, parent []string, named bool) {
 	for _, word := range n.values() {
 		child := n.children[word]
@@ -89,6 +93,7 @@ func (s *referenceSearch) namesAddress(word string) bool {
 	if errFirst != nil || errLast != nil {
 		return false
 	}
+	// The range overlaps a network if the range begins within the network, or the network begins within the range.
 	return slices.ContainsFunc(s.networks, func(p netip.Prefix) bool {
 		startsInRange := first.Less(p.Addr()) && !last.Less(p.Addr())
 		return p.Contains(first) || startsInRange

@@ -16,8 +16,9 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
-// Router is the router's side of one attachment, or of two attachments on two
-// gateways.
+// Router describes a VyOS router to print commands for. The router has one attachment, or two attachments to two gateways.
+// The gateway's settings come first, and VyOS cannot match all of them. So validate refuses a setting that the router's
+// version lacks or that cannot work, and Warnings lists the settings that work but are unwise.
 type Router struct {
 	Version  Version
 	Tunnels  []Tunnel       // the preferred one first
@@ -85,6 +86,7 @@ func (r *Router) conflicts() inputerr.List {
 		for j := range i {
 			all = append(all, r.pairConflicts(j, i)...)
 		}
+		// t.Prefixes are the networks behind the router, and r.Prefixes are the prefixes that the router sends to the mesh.
 		for _, own := range t.Prefixes {
 			for _, p := range r.Prefixes {
 				if own.Bits() <= p.Bits() && own.Contains(p.Addr()) {
@@ -196,6 +198,7 @@ func (c *tunnelCheck) checkStaticKey() {
 	}
 }
 
+// checkTLS refuses the TLS settings that VyOS cannot match. Over TCP, VyOS wants the TLS client to be the end that connects.
 func (c *tunnelCheck) checkTLS() {
 	t, v := c.tunnel, c.router.Version
 	switch {
@@ -268,9 +271,9 @@ func (r *Router) pairConflicts(i, j int) inputerr.List {
 	return all
 }
 
-// localPort returns the router's port in tunnel i, or 0 if the router connects from any port.
-// A gateway without "remote:" learns the router's address, and accepts any port. The router then gets the gateway's
-// port number, incremented for an earlier tunnel that has that port.
+// localPort returns the router's port in tunnel i, or 0 if the router connects from any port. If the gateway's entry has
+// "remote:", that setting names the port. Otherwise the gateway accepts any port, and localPort chooses the same number
+// as the gateway's port. It adds one if an earlier tunnel of the router has that number.
 func (r *Router) localPort(i int) uint16 {
 	t := &r.Tunnels[i]
 	switch {
@@ -355,6 +358,7 @@ func (r *Router) Warnings() []string {
 }
 
 // pairWarnings warns if the priorities or prefixes of a router's two tunnels do not suit a failover. The router prefers a.
+// The mesh prefers the tunnel with the lower priority value, and both must prefer the same tunnel.
 func pairWarnings(a, b *Tunnel) []string {
 	var all []string
 	switch {
@@ -374,23 +378,4 @@ func sameSet(a, b []netip.Prefix) bool {
 		return slices.SortedFunc(slices.Values(list), netip.Prefix.Compare)
 	}
 	return slices.Equal(order(a), order(b))
-}
-
-// splitPrefixes splits the prefixes of the mesh into those that the router can route through its tunnels, and those that
-// are left out, because some tunnel has no address of their family.
-func (r *Router) splitPrefixes() (through, leftOut []netip.Prefix) {
-	for _, p := range r.Prefixes {
-		lacksFamily := func(t Tunnel) bool {
-			if p.Addr().Is6() {
-				return !t.Tunnel.Local6.IsValid()
-			}
-			return !t.Tunnel.Local.IsValid()
-		}
-		if slices.ContainsFunc(r.Tunnels, lacksFamily) {
-			leftOut = append(leftOut, p)
-		} else {
-			through = append(through, p)
-		}
-	}
-	return through, leftOut
 }

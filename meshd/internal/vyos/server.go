@@ -14,8 +14,9 @@ import (
 	"github.com/planetmesh/planetmesh/meshd/internal/tunnelconf"
 )
 
-// ImportedServers are the OpenVPN servers of a router. Files has a server.conf for each, and the files of its clients.
-// Config is empty.
+// ImportedServers is the result of ImportServers. meshd can replace an OpenVPN server, and for that it reads the server's
+// configuration files. A router generates those files from its settings, so the import generates them too.
+// Files has a server.conf for each server, and a file for each client with its own settings. Config is empty.
 type ImportedServers struct {
 	Imported
 	Servers []ImportedServer
@@ -36,8 +37,8 @@ func IsRouter(text string) bool {
 	return r.commands > 0
 }
 
-// ImportServers converts the interfaces of a VyOS configuration that are in mode server into the files of OpenVPN. Of the
-// options it uses Version and Interface. The error is serverconf.ErrNoServer or serverconf.ErrRefused, and the result then
+// ImportServers converts the interfaces of a VyOS configuration that are in mode server into the files of OpenVPN. It uses
+// only o.Version and o.Interface. The error is serverconf.ErrNoServer or serverconf.ErrRefused, and the result then
 // has only warnings and refusals.
 func ImportServers(text string, o ImportOptions) (*ImportedServers, error) {
 	out := new(ImportedServers)
@@ -72,11 +73,13 @@ type server struct {
 	clients  map[string][]tunnelconf.Option // the lines of each file of the client-config-dir, by common name
 }
 
-// version returns the version of OpenVPN in the router's release of VyOS. For VyOS 1.5, it assumes 2.6.
+// version returns the version of OpenVPN in the router's release of VyOS. VyOS 1.2 to 1.4 map to OpenVPN 2.4 to 2.6.
+// For VyOS 1.5, version assumes 2.6.
 func (s *server) version() serverconf.Version {
 	return min(serverconf.V24+serverconf.Version(s.im.out.Version-V12), serverconf.V26)
 }
 
+// message returns a message about the setting from which an option comes.
 func message(o tunnelconf.Option, problem, fix string) inputerr.Error {
 	return inputerr.At(o.Line, imported.Quote(o.Source)+": "+problem, fix)
 }
@@ -108,7 +111,8 @@ func (s *server) check(o tunnelconf.Option, err error) bool {
 
 func (s *server) pass(o tunnelconf.Option) { s.im.out.Pass(o.Line, o.Source) }
 
-// localSuffix has the options that name a file to copy from the router. The copy is named after the interface, with this suffix.
+// localSuffix lists the options that name a file which the operator must copy from the router. The name of the copy is the
+// name of the interface plus the suffix, such as vtun1-ca.crt.
 var localSuffix = map[string]string{
 	"ca": "-ca.crt", "cert": ".crt", "extra-certs": "-chain.crt", "key": ".key", "crl-verify": "-crl.pem",
 	"tls-auth": "-auth.key", "tls-crypt": "-crypt.key", "tls-crypt-v2": "-crypt-v2.key", "ifconfig-pool-persist": "-ipp.txt",
@@ -118,7 +122,7 @@ var localSuffix = map[string]string{
 // file as missing. It drops the options that concern only the router's process, and refuses those that name further
 // configuration on the router.
 func (s *server) addOption(o tunnelconf.Option) {
-	if o.Name == "setenv" && len(o.Args) > 1 && o.Args[0] == "opt" {
+	if o.Name == "setenv" && len(o.Args) > 1 && o.Args[0] == "opt" { // "setenv opt NAME" means NAME if OpenVPN knows that option
 		o.Name = o.Args[1]
 		o.Args = o.Args[2:]
 	}
@@ -154,10 +158,10 @@ func (s *server) checkPrintable(o tunnelconf.Option) bool {
 // finish has package serverconf interpret the options, and adds server.conf and the clients' files to the result.
 // It returns nil if serverconf refuses the options of the server.
 func (s *server) finish() *serverconf.Server {
-	dir := s.name + "-ccd"
+	dir := s.name + "-ccd" // the client-config-dir, with one file for each client
 	exclusive := slices.ContainsFunc(s.options, func(o serverconf.Option) bool { return o.Name == "ccd-exclusive" })
 	if exclusive && len(s.clients) == 0 {
-		s.clients["DEFAULT"] = nil // so that the directory exists
+		s.clients["DEFAULT"] = nil // ccd-exclusive needs the directory, and this empty file creates it without admitting a client
 	}
 	if len(s.clients) > 0 {
 		s.options = append(s.options, serverconf.Option{Name: "client-config-dir", Args: []string{dir}})
@@ -180,6 +184,7 @@ func (s *server) finish() *serverconf.Server {
 				options = append(options, withRemote(serverOption(o), report.Server))
 			}
 		}
+		// serverconf only warns of a line that OpenVPN would skip. Here such a line is a lost setting, so it is a refusal too.
 		refusals, skipped := report.Server.CheckClient(options)
 		s.refusals = slices.Concat(s.refusals, refusals, skipped)
 		if name == "" || name == "." || name == ".." {

@@ -50,7 +50,9 @@ type vyosServer struct {
 	node *node // "interfaces openvpn vtunN"
 }
 
-// serverNodes are the settings whose value becomes the last word of an option.
+// serverNodes maps each simple setting to the first words of its option. The value of the setting becomes the last word.
+// For example, "server name-server 10.0.0.1" becomes "push dhcp-option DNS 10.0.0.1". Some of the options, such as plugin
+// and server-bridge, are listed only so that package serverconf refuses them with its own reason.
 var serverNodes = map[string]string{
 	"mode": "mode", "device-type": "dev-type", "protocol": "proto", "local-host": "local", "local-port": "lport", "hash": "auth",
 	"persistent-tunnel": "persist-tun", "use-lzo-compression": "comp-lzo", "replace-default-route": "push redirect-gateway def1",
@@ -114,6 +116,7 @@ func (v vyosServer) readKeepalive() {
 }
 
 // walk translates the settings below parent. above is the path from the interface to parent.
+// A setting in serverNodes gives one option for each of its values. readCiphers and readNode translate the other settings.
 func (v vyosServer) walk(parent *node, above []string) {
 	for _, word := range parent.values() {
 		n := parent.get(word)
@@ -121,13 +124,13 @@ func (v vyosServer) walk(parent *node, above []string) {
 		at := tunnelconf.Option{Line: n.line, Source: strings.Join(path, " ")}
 		option, isSimple := serverNodes[at.Source]
 		switch {
-		case at.Source == "server" || at.Source == "tls" || at.Source == "encryption":
+		case at.Source == "server" || at.Source == "tls" || at.Source == "encryption": // a group of settings
 			v.walk(n, path)
 		case path[0] == "encryption":
 			v.readCiphers(at, word, n.values())
 		case !isSimple:
 			v.readNode(at, n)
-		case len(n.children) == 0:
+		case len(n.children) == 0: // a setting without a value
 			v.emit(at, option)
 		default:
 			for _, value := range n.values() {
@@ -159,7 +162,7 @@ func (v vyosServer) readCiphers(at tunnelconf.Option, option string, words []str
 	v.emit(at, option, strings.Join(words, ":"))
 }
 
-// readNode handles the settings that are more than another name for an option.
+// readNode translates the settings that need more than another name. at.Source is the path of the setting, and n is its node.
 func (v vyosServer) readNode(at tunnelconf.Option, n *node) {
 	value, _ := n.value()
 	switch at.Source {
@@ -169,6 +172,7 @@ func (v vyosServer) readNode(at tunnelconf.Option, n *node) {
 	case "firewall", "ip", "ipv6", "policy", "traffic-policy", "mirror", "redirect", "vrf":
 		v.warn(at, "does not apply to the interface of meshd", "repeat the setting in the firewall of the gateway, or use the ACL")
 	case "server subnet":
+		// The option "server" implies a pool of client addresses. "nopool" turns that pool off in favour of client-ip-pool.
 		pool := v.node.get("server", "client-ip-pool")
 		for _, o := range networkOptions(at, n, "server") {
 			if o.Name == "server" && pool != nil && pool.get("disable") == nil {
@@ -250,7 +254,8 @@ func networkOptions(at tunnelconf.Option, n *node, option string) (out []tunnelc
 		if p, _ := netip.ParsePrefix(value); p.Addr().Is4() {
 			o = asOption(at, fmt.Sprint(option, " ", p.Addr(), " ", net.IP(net.CIDRMask(p.Bits(), 32))))
 			if metric, _ := n.value(value, "metric"); metric != "" {
-				o.Args[len(o.Args)-1] += " vpn_gateway " + metric // only a pushed route has a metric
+				// Only a pushed route has a metric. The syntax puts a next hop before the metric, and vpn_gateway is the default.
+				o.Args[len(o.Args)-1] += " vpn_gateway " + metric
 			}
 		}
 		out = append(out, o)

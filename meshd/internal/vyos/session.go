@@ -12,7 +12,10 @@ import (
 
 // reader parses a text into the tree of a router's configuration. The text may be the output of "show configuration
 // commands", commands typed or pasted in configuration mode, a configuration with braces (tree.go), or a mix of them.
-// The reader tolerates prompts and wrapped lines, and records a fault for a line that may hold a setting but is unreadable.
+//
+// The text is often copied from a terminal or a mail, so the reader tolerates prompts and wrapped lines. But a lost setting
+// could give a tunnel that differs from the router's. So the reader records a fault for each unreadable line that may hold
+// a setting, and the import refuses the tunnels that the fault may concern.
 type reader struct {
 	lines []string
 	next  int // the index of the next line to read
@@ -28,14 +31,15 @@ type reader struct {
 // fault is a line that may hold a setting, and that could not be read.
 type fault struct {
 	line     int
-	about    []string // the path of the setting, as far as it is known
+	about    []string // the path of the setting, as far as it is known; nil if the line may be about anything
 	text     string
 	fix      string
 	reported bool // reportFaults has warned of the fault
 }
 
-// concerns reports whether the fault may affect the tunnel iface. A fault about an interface other than OpenVPN matters
-// only if guessing is set, which says that the import guesses the prefixes from those interfaces.
+// concerns reports whether the fault may affect the tunnel iface. That is the case if the line is about this tunnel or
+// about the section pki, or if too little of its path is known. guessing says that the import guesses the networks behind
+// the router from the other interfaces. A fault about such an interface then matters too.
 func (f *fault) concerns(iface string, guessing bool) bool {
 	switch {
 	case len(f.about) == 0 || f.about[0] == "pki":
@@ -45,7 +49,7 @@ func (f *fault) concerns(iface string, guessing bool) bool {
 	case len(f.about) > 1 && f.about[1] != "openvpn":
 		return guessing
 	}
-	return len(f.about) < 3 || f.about[2] == iface
+	return len(f.about) < 3 || f.about[2] == iface // the path is "interfaces openvpn NAME ..."
 }
 
 // newReader returns a reader for a text. It first undoes the changes that terminals and editors make to a copied text.
@@ -127,12 +131,13 @@ func (r *reader) read() {
 	var last []string // the path of the previous command, whose end may have been wrapped into this line
 	for r.next < len(r.lines) {
 		line, number := r.nextLine()
+		// A line that ends with a brace opens a section, even if it begins like a command.
 		if m := command.FindStringSubmatch(line); m != nil && !strings.HasSuffix(strings.TrimSpace(line), "{") {
 			last = r.runCommand(strings.ToLower(m[1]), m[2], number)
 			continue
 		}
 		switch trimmed := strings.TrimSpace(line); {
-		case strings.HasPrefix(trimmed, "[edit "):
+		case strings.HasPrefix(trimmed, "[edit "): // the router prints the current level, as in "[edit interfaces openvpn vtun1]"
 			r.level = strings.Fields(strings.Trim(trimmed, "[]"))[1:]
 		case r.recordRelease(line), noise.MatchString(line): // the line has no setting
 		case strings.Contains(line, "{"):
@@ -152,7 +157,8 @@ func (r *reader) read() {
 	}
 }
 
-// runCommand runs a command of configuration mode on the tree or on the level. For set, delete and edit, it returns the path.
+// runCommand replays a command of configuration mode, which changes r.root or r.level. Commands such as commit and show
+// change neither. For set, delete and edit, runCommand returns the path.
 func (r *reader) runCommand(verb, rest string, number int) []string {
 	switch verb {
 	case "set", "delete", "edit":
@@ -171,8 +177,8 @@ func (r *reader) runCommand(verb, rest string, number int) []string {
 	return nil
 }
 
-// endsWithName reports whether a level ends with the name of an interface, a key
-// or a certificate.
+// endsWithName reports whether a level ends with the name of an interface, a certificate or a key, as in
+// "interfaces openvpn NAME", "pki ca NAME" and "pki openvpn shared-secret NAME".
 func endsWithName(level []string) bool {
 	switch len(level) {
 	case 3:
@@ -197,6 +203,7 @@ func (r *reader) runPathCommand(verb, rest string, number int) []string {
 	if problem == "" && verb == "set" && wantsValue(path) {
 		problem = "the line ends without a value"
 	}
+	// A misplaced path does not tell which tunnel the line is about, so its fault has no path and concerns every tunnel.
 	if problem == "" && misplaced(path) {
 		r.fault(number, nil, "the output of: show configuration commands",
 			"%s is not a valid path for a tunnel setting", imported.Quote(strings.Join(path, " ")))
@@ -223,8 +230,9 @@ func (r *reader) runPathCommand(verb, rest string, number int) []string {
 // maxWrapped is the number of lines over which one value may be wrapped. It allows for a certificate chain in a narrow terminal.
 const maxWrapped = 256
 
-// readWords splits the text after a command's verb into words. It continues in the following lines while a quote is open,
-// or if the command lacks its value. With a problem, words has at most three words, to show what the command is about.
+// readWords splits the text after a command's verb into words. A terminal may have wrapped the command, so readWords
+// continues in the following lines while a quote is open, or if the command lacks its value.
+// If there is a problem, words has at most the first three words, which show what the command is about.
 func (r *reader) readWords(rest string, number int) (words []string, problem string) {
 	words, problem = imported.Split(rest)
 	for end := number + maxWrapped; problem == imported.OpenQuote && r.next < min(end, len(r.lines)); {
@@ -241,6 +249,7 @@ func (r *reader) readWords(rest string, number int) (words []string, problem str
 		return words[:min(len(words), 3)], problem
 	}
 	path, _ := expand(append(slices.Clone(r.level), words...)) // the caller reports an ambiguous abbreviation
+	// The missing value may be in the next line. Take that line only if it is a single word, and neither noise nor a command.
 	if wantsValue(path) && r.next < len(r.lines) {
 		line := r.lines[r.next]
 		value, trouble := imported.Split(line)

@@ -40,9 +40,10 @@ func (e *entry) vyosProtocol(s tunnelconf.Option) {
 
 // vyosAddress applies local-address, the router's address in the tunnel, or remote-address, the gateway's address.
 func (e *entry) vyosAddress(s tunnelconf.Option) {
-	end := 0
+	const routerEnd, gatewayEnd = 0, 1
+	end := routerEnd
 	if s.Name == "remote-address" {
-		end = 1
+		end = gatewayEnd
 	}
 	isIPv6 := e.TakeAddress(end, s)
 	if e.im.out.Version == V12 && isIPv6 {
@@ -62,6 +63,7 @@ func (e *entry) vyosHash(s tunnelconf.Option) {
 // vyosInterval applies "keep-alive interval", the seconds between the router's pings. VyOS 1.2 uses its defaults for both
 // interval and failure-count unless both are set (Config.pm of vyatta-openvpn, get_command).
 func (e *entry) vyosInterval(s tunnelconf.Option) {
+	// Apply parses the value, and Ping returns the number. A second "ping" overrides the first.
 	e.applyAs(s, "ping", s.Args[0])
 	interval, _ := e.Ping()
 	count, _ := e.node.value("keep-alive", "failure-count")
@@ -74,6 +76,7 @@ func (e *entry) vyosInterval(s tunnelconf.Option) {
 // vyosFailureCount applies "keep-alive failure-count" as ping-restart. The value is a number of pings in VyOS 1.2, and a
 // number of seconds in later releases.
 func (e *entry) vyosFailureCount(s tunnelconf.Option) {
+	// Apply parses the value, and PingRestart returns the number. A second "ping-restart" overrides the first.
 	e.applyAs(s, "ping-restart", s.Args[0])
 	count, line := e.PingRestart()
 	accepted := line == s.Line // Apply records the line only for a valid number
@@ -86,7 +89,7 @@ func (e *entry) vyosFailureCount(s tunnelconf.Option) {
 		interval = defaultInterval
 	}
 	switch {
-	case e.im.out.Version == V12 && (count == 0 || intervalLine == 0):
+	case e.im.out.Version == V12 && (count == 0 || intervalLine == 0): // VyOS 1.2 uses its default unless both values are set
 		e.applyAs(s, "ping-restart", strconv.Itoa(defaultRestart))
 	case e.im.out.Version == V12:
 		e.applyAs(s, "ping-restart", strconv.Itoa(count*interval))
@@ -149,7 +152,7 @@ func (e *entry) vyosOption(s tunnelconf.Option) {
 	}
 }
 
-// vyosSecret takes a key that is inline in the configuration.
+// vyosSecret applies "shared-secret-key NAME", which names a static key in the section pki.
 func (e *entry) vyosSecret(s tunnelconf.Option) { e.sharedSecret(s, "secret") }
 
 func (e *entry) vyosCryptKey(s tunnelconf.Option) { e.sharedSecret(s, "tls-crypt") }
@@ -172,7 +175,7 @@ func (e *entry) sharedSecret(s tunnelconf.Option, option string) {
 	e.applyInline(s, option, text)
 }
 
-// isHidden reports whether a secret is missing, or was replaced by stars or by the letter x.
+// isHidden reports whether a secret is missing from the input, or was redacted with stars or with the letter x.
 func isHidden(text string) bool { return strings.Trim(text, "*xX") == "" }
 
 // vyosAuthority applies one value of "tls ca-certificate", and appends its certificate to those of earlier values.

@@ -7,8 +7,13 @@ import (
 	"github.com/planetmesh/planetmesh/meshd/internal/imported"
 )
 
-// readBraces reads a configuration with braces, the format of config.boot and of "show configuration".
-// It returns after the first line at whose end no brace is open.
+// readBraces reads a configuration with braces, the format of config.boot and of "show configuration". The words before
+// all open braces, followed by the words of a statement, are the path of a setting. For example,
+//
+//	interfaces { openvpn vtun1 { mode site-to-site } }
+//
+// adds the same nodes to r.root as "set interfaces openvpn vtun1 mode site-to-site".
+// readBraces returns after the first line at whose end no brace is open.
 func (r *reader) readBraces() {
 	var stack [][]string // the words before each open brace
 	path := func(words []string) []string { return append(slices.Concat(stack...), words...) }
@@ -28,6 +33,7 @@ func (r *reader) readBraces() {
 		for _, s := range statements {
 			switch {
 			case s.end && len(stack) == 0:
+				// A fault with the path nil may concern any setting, and so prevents the import of every tunnel.
 				r.fault(number, nil, "the whole file", "this brace closes nothing: the beginning is missing")
 			case s.end:
 				stack = stack[:len(stack)-1]
@@ -101,8 +107,8 @@ type statement struct {
 	end   bool // the statement is a closing brace
 }
 
-// statements splits a line into statements. While a quoted value is open, it appends the following lines, at most
-// maxWrapped. The second result says why the line cannot be split, or is empty.
+// statements splits a line into statements. A quoted value may span lines, so while a quote is open, statements appends up
+// to maxWrapped further lines. The second result says why the line cannot be split, or is empty.
 func (r *reader) statements(line string, number int) ([]statement, string) {
 	for end := number + maxWrapped; ; {
 		found, problem := cutStatements(line)
@@ -119,6 +125,7 @@ func cutStatements(line string) ([]statement, string) {
 	var found []statement
 	begin := 0     // where the current statement begins
 	var quote byte // the quotation mark that is open, or 0
+	// flush adds the statement that ends before line[end], and returns the problem with its words, if any.
 	flush := func(end int, open bool) string {
 		words, problem := imported.SplitWithoutComments(line[begin:end])
 		if problem == "" && (len(words) > 0 || open) {
@@ -128,7 +135,7 @@ func cutStatements(line string) ([]statement, string) {
 	}
 	for i := 0; i < len(line); i++ {
 		switch c := line[i]; {
-		case c == '\\' && quote != '\'':
+		case c == '\\' && quote != '\'': // a backslash escapes the next character, except between single quotes
 			i++
 		case quote != 0:
 			if c == quote {
