@@ -38,13 +38,14 @@ func (k KeyFile) Format(f fmt.State, _ rune) { _, _ = io.WriteString(f, k.Name) 
 func (k KeyFile) Data() []byte { return []byte(k.key.Reveal() + "\n") }
 
 // Import converts the wg-quick file of this machine into the list "wireguard:" of meshd.yaml, with one entry for each peer.
+// meshd then takes the place of wg-quick with the same key and port, so the peers need no change.
 // The error is an inputerr.List.
 func Import(text string, o Options) (*Imported, error) {
 	f := read(text)
 	if len(o.Prefixes) > 0 && len(f.peers) > 1 {
 		f.faults = append(f.faults, inputerr.At(0, "the file has more than one peer", "--prefix needs a file with one peer; edit \"prefixes:\" in the result instead"))
 	}
-	if f.key.IsZero() && f.line > 0 && len(f.faults) == 0 {
+	if f.key.IsZero() && f.line > 0 && len(f.faults) == 0 { // [Interface] is present, and is valid but for the missing key
 		f.notes = append(f.notes, inputerr.At(f.line, "there is no PrivateKey", "meshd makes one, and the peers need its public key: meshd wireguard NAME"))
 	}
 	im := &Imported{Notes: f.notes}
@@ -58,6 +59,8 @@ func Import(text string, o Options) (*Imported, error) {
 	// The names in use, in lower case. "list" is reserved, because "meshd wireguard list" could not print such a peer.
 	taken := map[string]bool{"list": true}
 	for i, p := range f.peers {
+		// Name the peer after its comment, or else after its position. If that name is taken, append a number.
+		// The precisions in the formats keep the name within maxName.
 		wanted := cmp.Or(p.comment.name, fmt.Sprintf("%.20s-peer%d", base, i+1))
 		name := wanted
 		for n := i + 1; taken[strings.ToLower(name)]; n++ {
@@ -81,7 +84,11 @@ func Import(text string, o Options) (*Imported, error) {
 	return im, nil
 }
 
-// losses returns notes on what works with wg-quick and not with the imported configuration.
+// losses returns notes on two things that work with wg-quick and not with the imported configuration:
+//
+//   - An address of [Interface] is lost unless some entry has it as its local address in the tunnel.
+//   - A phone or laptop may send all its traffic into the tunnel. It reaches the internet only if the gateway is an exit,
+//     that is, is configured and permitted to forward traffic to the internet.
 func (f *file) losses() (notes inputerr.List) {
 	kept := make(map[netip.Addr]bool) // the addresses of this machine that some entry has as its tunnel address
 	hasDevices := false               // some peer has no network behind it, like a phone or a laptop
@@ -103,7 +110,8 @@ func (f *file) losses() (notes inputerr.List) {
 			))
 		}
 	}
-	// Without a hook, the host's firewall may masquerade the devices, as with PiVPN. With a hook, read has added a note already.
+	// If a hook such as PostUp masquerades, read has added this advice already. Without such a hook, the host's firewall
+	// may still masquerade the devices, as with PiVPN.
 	if hasDevices && !f.masquerades {
 		notes = append(notes, inputerr.At(0, "a full tunnel needs an exit", noInternet))
 	}
@@ -162,8 +170,10 @@ func (f *file) writePeer(b *strings.Builder, im *Imported, p *filePeer, name, ba
 }
 
 // splitAllowedIPs separates the AllowedIPs of a peer into the networks behind the peer, and the peer's addresses in the
-// tunnel, at most one of each family. If the peer has no such networks, behind has its own addresses, so that the mesh
-// routes to them.
+// tunnel, at most one of each family. WireGuard does not distinguish the two, but meshd.yaml does.
+// For example, with "Address = 10.9.0.1/24", "AllowedIPs = 10.9.0.2/32, 192.168.30.0/24" gives the tunnel address 10.9.0.2,
+// and 192.168.30.0/24 behind the peer. If no network is behind the peer, behind has the peer's own addresses, so that the
+// mesh routes to them.
 func (f *file) splitAllowedIPs(p *filePeer) (behind []netip.Prefix, tunnel []netip.Addr) {
 	// The candidates for the tunnel address. inside has the addresses within a network of [Interface] Address.
 	// outside has the other host addresses, which are the only candidates if Address has no prefix length.
@@ -183,6 +193,7 @@ func (f *file) splitAllowedIPs(p *filePeer) (behind []netip.Prefix, tunnel []net
 			behind = append(behind, netip.PrefixFrom(a, a.BitLen()))
 		}
 	}
+	// For IPv4 and then IPv6, take the first candidate. It counts only if this machine has another address of that family.
 	for _, six := range []bool{false, true} {
 		far := firstOfFamily(slices.Concat(inside, outside), six)
 		if local := f.localFor(far); far.IsValid() && local.IsValid() && local != far {
@@ -192,9 +203,12 @@ func (f *file) splitAllowedIPs(p *filePeer) (behind []netip.Prefix, tunnel []net
 	return behind, tunnel
 }
 
-// farEnd returns the peer's tunnel address that an entry of AllowedIPs implies, or the zero address. The entry is either
-// a host in a network of this machine, or the whole of such a network with two hosts (/30, /31, /126 or /127).
-// In the second case, the peer has the host address that this machine does not have.
+// farEnd returns the peer's tunnel address that an entry of AllowedIPs implies, or the zero address. Two kinds of entries
+// imply an address:
+//
+//   - A single host within a network of [Interface] Address is the peer.
+//   - The entry equals such a network, and the network has only two hosts (/30, /31, /126 or /127). This machine is one
+//     of the two hosts, so the peer is the other host.
 func (f *file) farEnd(allowed netip.Prefix) netip.Addr {
 	for _, own := range f.addresses {
 		hostBits := own.Addr().BitLen() - own.Bits()

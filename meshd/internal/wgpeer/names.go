@@ -35,8 +35,13 @@ type candidate struct {
 	rank nameRank
 }
 
-// namer assigns each comment to at most one peer. The reader reports each line to it, by the kind of the line.
-// A comment after a setting may belong to the current section or to the next, so it stays pending until a later line decides.
+// namer assigns each comment to at most one peer. The parser of the file calls one method for each line: section, setting,
+// empty or comment. A comment on its own line after a setting may belong to the current section or to the next section,
+// so the comment stays pending until a later line decides:
+//
+//   - A further setting assigns the comment to the current section.
+//   - So does an empty line, unless another empty line already separates the comment from the peer's settings.
+//   - The next section header assigns the comment to the new section.
 type namer struct {
 	peer       *candidate  // the best name of the current [Peer] so far; nil in [Interface]
 	hadSetting bool        // the current section has had a setting
@@ -72,7 +77,7 @@ func (n *namer) comment(text string, afterSetting bool) {
 	text = strings.Trim(text, "# \t\r\n")
 	c := nameIn(text)
 	switch {
-	case endOfPeer.MatchString(text): // the comments so far were about a disabled peer
+	case endOfPeer.MatchString(text): // the pending comments are about a peer that has ended or is commented out
 		n.pending = nil
 	case !strings.ContainsFunc(c.text, isAlphanumeric): // the comment has no name
 	case afterSetting:
@@ -98,7 +103,7 @@ func (n *namer) offer(c candidate, place nameRank) {
 	if n.peer == nil {
 		return
 	}
-	c.rank = max(c.rank, place)
+	c.rank = max(c.rank, place) // a keyword such as "Name:" outranks every place
 	isNearer := c.rank == n.peer.rank && place == rankAbove
 	if c.rank > n.peer.rank || isNearer {
 		*n.peer = c

@@ -9,6 +9,7 @@ import (
 // (docs.opnsense.org, WireGuard site-to-site setup).
 func (o *Remote) opnsense(p *printer) {
 	key, psk := o.secrets()
+	// field omits an unset value, so that the form keeps its default.
 	field := func(name, value string) {
 		if value != "" && value != "0" {
 			p.line("  %-20s %s", name, value)

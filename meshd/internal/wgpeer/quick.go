@@ -45,7 +45,7 @@ func (o *Remote) quick(p *printer) {
 }
 
 // quickRoutes writes the routes of one of a router's two tunnels, with a metric. It turns wg-quick's own routes off,
-// because those of the two tunnels would conflict.
+// because both tunnels have the same AllowedIPs, and wg-quick would add conflicting routes for them.
 func (o *Remote) quickRoutes(p *printer) {
 	metric := preferredMetric
 	if o.Rank == Standby {

@@ -23,7 +23,7 @@ type file struct {
 	mtu          int
 	addresses    []netip.Prefix // with host bits
 	addressLines []int          // the line of each entry of addresses
-	masquerades  bool           // a hook sets up source NAT
+	masquerades  bool           // a hook, such as PostUp, sets up source NAT
 	peers        []*filePeer
 	faults       inputerr.List // errors that prevent the import
 	notes        inputerr.List // remarks that do not prevent the import
@@ -55,6 +55,7 @@ var ignoredSettings = map[string]string{
 // sourceNAT matches a hook that sets up source NAT, with iptables, nft or firewall-cmd.
 var sourceNAT = regexp.MustCompile(`(?i)masquerade|\bsnat\b`)
 
+// noInternet is the advice for peers that have reached the internet through this machine.
 const noInternet = "the peers reach the mesh, but not the internet, until this gateway is an exit: add \"offerExit: true\", and run meshd grants add GATEWAY --exit on an issuer (docs/migrate-tunnels.md)"
 
 // read parses a file as wg(8) and wg-quick(8) do: sections and keys may be in any case, "#" begins a comment anywhere,
@@ -82,12 +83,13 @@ func read(text string) *file {
 	return f
 }
 
-// reader tracks the current section of a file.
+// reader fills in a file line by line. It records a fault for an invalid line and continues, so that one run finds all
+// faults. In its methods, n is the number of the line.
 type reader struct {
 	file        *file
 	peer        *filePeer // the current [Peer], or nil
 	inInterface bool      // the current section is [Interface]
-	names       namer
+	names       namer     // finds the names of the peers in the comments
 }
 
 // readLine parses the line with number n.
@@ -154,7 +156,7 @@ func (r *reader) interfaceLine(n int, key, value string) {
 		case !known:
 			r.fault(n, fmt.Sprintf("%q is not known in [Interface]", short(key)), "remove the line if the tunnel works without it")
 		case value == "": // an empty setting needs no note
-		case sourceNAT.MatchString(value) && !f.masquerades:
+		case sourceNAT.MatchString(value) && !f.masquerades: // only the first such hook gets the long advice
 			f.masquerades = true
 			f.notes = append(f.notes, inputerr.At(n, key+" is not imported, and masquerading ends", noInternet))
 		default:

@@ -66,6 +66,7 @@ const hiddenKey = "PRIVATE-KEY"
 const hiddenPSK = "PRESHARED-KEY"
 
 // Print returns the configuration in a format. Lines that begin with "#" are comments.
+// A router with two tunnels tests each tunnel with pings to the gateway's IPv4 address, so Print demands that address.
 func (o *Remote) Print(f Format) (string, error) {
 	if len(o.Addresses) == 0 {
 		return "", errors.New("no address inside the tunnel")
