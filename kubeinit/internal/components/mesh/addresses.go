@@ -21,15 +21,19 @@ import (
 )
 
 // addresses are the underlay addresses that a member learns from the inventory, as ADDRESS:PORT or NAME:PORT.
+//
+// kubeinit writes them into a marked block of meshd.yaml, as the keys endpoints and seeds. The administrator's settings
+// win: the block leaves out a key that the file has elsewhere.
 type addresses struct {
 	endpoint string   // the member's public address, which meshd cannot discover behind a cloud's NAT; may be empty
-	seeds    []string // the other members, which meshd needs when all peers have new addresses
+	seeds    []string // addresses of the other members, which meshd needs when all its peers have new addresses
 }
 
 // maxSeeds is the limit of meshd.yaml (docs/reference/configuration.md).
 const maxSeeds = 64
 
-// addressesOf derives a member's addresses from the SSH addresses. Control planes are the first seeds.
+// addressesOf derives a member's addresses from the SSH addresses. Control planes come first among the seeds, so that
+// maxSeeds cuts off workers first.
 func addressesOf(inv *inventory.Inventory, h *inventory.Host) addresses {
 	var a addresses
 	own, public := underlayOf(h)
@@ -68,6 +72,7 @@ func underlayOf(h *inventory.Host) (endpoint string, public bool) {
 		return net.JoinHostPort(name, strconv.Itoa(meshPort)), true
 	}
 	a = a.Unmap()
+	// A member's NodeIP is its address inside the mesh, and so cannot carry the tunnels.
 	if !a.IsGlobalUnicast() || a.Zone() != "" || a == h.NodeIP {
 		return "", false
 	}
@@ -86,7 +91,7 @@ type configEdit struct {
 	dropsOld         bool         // the block replaces the lines that oldEndpoint matches
 	changesFile      bool         // the edit changes the file
 	changesEndpoints bool         // the edit changes the endpoints
-	problem          string       // why the file does not get all addresses; empty if it does, or if the administrator has set the key
+	problem          string       // why the file cannot get all addresses, or ""; a key that the administrator has set is no problem
 	fix              string       // what to do about the problem; empty if the form of the file is the problem
 }
 
@@ -114,7 +119,7 @@ func (a addresses) edit(text string) configEdit {
 	notEditable := configEdit{problem: "is not a YAML mapping to which kubeinit can append"}
 	before, _ := parseKeys(text) // the block may be damaged; only the rest of the file must parse
 	withoutBlock, _ := journal.PutBlock(text, addressMark, "")
-	outside, ok := parseKeys(withoutBlock)
+	outside, ok := parseKeys(withoutBlock) // the keys that the administrator or an old release has set
 	if !ok {
 		return notEditable
 	}

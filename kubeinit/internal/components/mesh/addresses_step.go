@@ -14,14 +14,18 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
 
-// restartPending marks a member whose meshd must restart, so that an interrupted run is resumed.
+// restartPending is a file that exists from before the edit of meshd.yaml until meshd has restarted. If a run is
+// interrupted between the two, the next run finds meshd.yaml correct, and learns from this file that the restart is missing.
 const restartPending = meshState + "/kubeinit-restart"
 
 // restartChange is the change in a plan for a running meshd that must restart to use its new addresses.
 var restartChange = phase.Change{What: "meshd", To: "restarted, to use the new addresses"}
 
-// addressConfig is the action that keeps a member's addresses in meshd.yaml. meshd reads them only when it starts.
-// A member that reaches its peers needs no seeds, so a new seed alone does not restart its meshd.
+// addressConfig is the action that keeps a member's addresses in meshd.yaml: its endpoint, which is its own public address,
+// and its seeds, which are the addresses at which it looks for the other members.
+//
+// meshd reads the addresses only when it starts. A new endpoint therefore restarts meshd. New seeds restart meshd only if
+// the member is cut off, because a member that reaches its peers needs no seeds.
 type addressConfig struct {
 	wanted addresses
 	runs   bool // the member's meshd answers
@@ -32,7 +36,7 @@ func newAddressConfig(inv *inventory.Inventory, h *inventory.Host, states []*hos
 	c := &addressConfig{wanted: addressesOf(inv, h)}
 	at := slices.IndexFunc(states, func(hs *hostState) bool { return hs.host.Name == h.Name })
 	if at < 0 || states[at].status == nil {
-		return c
+		return c // meshd does not run, so it needs no restart
 	}
 	own := states[at]
 	c.runs = true
@@ -85,7 +89,7 @@ func (c *addressConfig) Apply(ctx context.Context, h host.Host, log func(string)
 	if err == nil && restart {
 		err = h.WriteFile(ctx, restartPending, nil, 0o600)
 	}
-	if err == nil && e.dropsOld {
+	if err == nil && e.dropsOld { // an old release has written the endpoint outside kubeinit's block of the file
 		err = dropOldEndpoint(ctx, h, text)
 	}
 	if err == nil && e.changesFile {

@@ -6,71 +6,11 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"sync"
-	"time"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/components/mesh/meshstatus"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/journal"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
-
-// hostState is the mesh state of a host that runs meshd or will run it.
-type hostState struct {
-	host        *inventory.Host
-	member      bool               // the host is in a site without a gateway; otherwise it is a gateway
-	inMesh      bool               // the host has the certificate of some mesh
-	issuer      bool               // meshd says that the host is an issuer or, without a status, the host has an issuer's key
-	hasRootKey  bool               // the host has the root CA key
-	createdRoot bool               // kubeinit has created a root CA on the host
-	founding    bool               // kubeinit has begun to found a mesh on the host, and has not finished; see meshFounded
-	hasAddress  bool               // the host's NodeIP is on one of its interfaces
-	status      *meshstatus.Status // the answer of meshd status; nil if meshd was not asked or did not answer
-	err         error              // why the inspection has failed
-}
-
-// inspectScript prints a member's state without using meshd.
-const inspectScript = `state=$1 address=$2 founded=$3
-[ -e "$founded" ] && echo begun
-[ -e "$state/certificate" ] && echo state
-[ -e "$state/issuer.key" ] && echo issuer
-[ -e "$state/authority.key" ] && echo root
-{ [ -e ` + rootCreated + ` ] || grep -qsF '` + foundation + `' ` + journal.File + `; } && echo had-root
-ip -o address show to "$address" 2>/dev/null | grep -q . && echo address
-true`
-
-// inspect fills in the state from the host. For a member it first looks at the files, and asks meshd only if the member has
-// joined or founded a mesh. For a gateway it only asks meshd.
-func (hs *hostState) inspect(ctx context.Context, h host.Host) {
-	if hs.member {
-		args := []string{"sh", "-c", inspectScript, "kubeinit-look", meshState, hs.host.NodeIP.String(), meshFounded}
-		out, err := h.Run(ctx, host.Command{Args: args})
-		if err != nil {
-			hs.err = err
-			return
-		}
-		words := strings.Fields(out.Stdout)
-		hs.inMesh = slices.Contains(words, "state")
-		hs.issuer = slices.Contains(words, "issuer")
-		hs.hasAddress = slices.Contains(words, "address")
-		hs.hasRootKey = slices.Contains(words, "root")
-		hs.createdRoot = slices.Contains(words, "had-root")
-		hs.founding = slices.Contains(words, "begun")
-		if hs.founding || !hs.inMesh {
-			return
-		}
-	}
-	s, err := readStatus(ctx, h)
-	if err != nil {
-		hs.err = err
-		return
-	}
-	hs.status = &s
-	hs.inMesh = true
-	hs.issuer = s.Self.Issuer
-}
 
 // Find determines which hosts of sites without a gateway are in the mesh, and which host
 // issues tickets for the others. It returns nil if the inventory has no such site. The caller
@@ -93,6 +33,7 @@ func Find(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.H
 	}
 	m := &Config{states: states}
 	for _, hs := range states {
+		// A member is usable only if its meshd runs and it has its address.
 		if hs.member && (hs.status == nil || !hs.hasAddress) {
 			m.Outside = append(m.Outside, hs.host.Name)
 		}
@@ -112,7 +53,14 @@ func Find(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.H
 	return m, nil
 }
 
-// chooseIssuer sets Issuer and Founds from the states of the hosts. Without an issuer, it fails only if a member has yet to join.
+// chooseIssuer sets Issuer and Founds from the states of the hosts. It takes the first of these:
+//
+//  1. a host on which an earlier run has begun to found the mesh
+//  2. an issuer whose meshd runs
+//  3. an issuer whose meshd does not answer
+//  4. if no mesh exists, a founder: the first control plane, or else the first member
+//
+// If there is no such host, chooseIssuer fails only if a member has yet to join.
 func (m *Config) chooseIssuer(inv *inventory.Inventory) error {
 	first := func(match func(*hostState) bool) *hostState {
 		if at := slices.IndexFunc(m.states, match); at >= 0 {
@@ -144,28 +92,6 @@ func (m *Config) chooseIssuer(inv *inventory.Inventory) error {
 	return nil
 }
 
-// inspectAll inspects the connected gateways and members in parallel. The gateways come first in the result.
-func inspectAll(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host) []*hostState {
-	var states []*hostState
-	for _, s := range inv.Sites {
-		for _, name := range s.Gateways {
-			if h := inv.Host(name); h != nil && s.Mesh == inventory.MeshMeshd {
-				states = append(states, &hostState{host: h})
-			}
-		}
-	}
-	for _, h := range inv.Members() {
-		states = append(states, &hostState{host: h, member: true})
-	}
-	states = slices.DeleteFunc(states, func(hs *hostState) bool { return hosts[hs.host.Name] == nil })
-	var wg sync.WaitGroup
-	for _, hs := range states {
-		wg.Go(func() { hs.inspect(ctx, hosts[hs.host.Name]) })
-	}
-	wg.Wait()
-	return states
-}
-
 // checkSameMesh rejects hosts of different meshes. The first host that responds is the
 // reference; gateways come before members.
 func checkSameMesh(states []*hostState) error {
@@ -194,6 +120,7 @@ func noIssuer(inv *inventory.Inventory, states []*hostState) error {
 			silent = append(silent, hs.host.Name)
 		}
 	}
+	// Advise a new mesh only if no gateway and no uninspected member can still be an issuer.
 	allMembersInspected := !hasGateways(inv) && len(states) == len(inv.Members())
 	if fix := refoundHint(states); fix != "" && allMembersInspected {
 		return cli.Hint(errors.New("the host that founded the mesh is gone, and there is no other issuer"), fix)
@@ -220,60 +147,4 @@ func refoundHint(states []*hostState) string {
 	}
 	return fmt.Sprintf("on %s: systemctl stop meshd; mv %s %s.old   # then kubeinit apply founds a new mesh: addresses stay, and the cluster pauses for some seconds",
 		strings.Join(names, ", "), meshState, meshState)
-}
-
-// Timeout and poll interval for members that have just joined. Reachable gateways connect
-// within a second or two.
-const (
-	reachWait  = 45 * time.Second
-	reachPause = 500 * time.Millisecond
-)
-
-// Await waits until every member of the mesh reaches every other member and the gateways, so that
-// the following measurements do not include connection setup.
-func Await(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host) error {
-	limited, cancel := context.WithTimeout(ctx, reachWait)
-	defer cancel()
-	var err error
-	for range kube.Attempts(limited, reachPause) {
-		err = unreachablePairs(inspectAll(limited, inv, hosts))
-		if err == nil {
-			return nil
-		}
-	}
-	return errors.Join(context.Cause(ctx), err)
-}
-
-// unreachablePairs returns an error for each member whose meshd does not respond, and for each pair of hosts that lacks a path
-// in either direction. It does not check pairs of two gateways.
-func unreachablePairs(states []*hostState) error {
-	var errs []error
-	for i, hs := range states {
-		if hs.status == nil {
-			if hs.member {
-				errs = append(errs, cli.Hint(fmt.Errorf("meshd does not answer on %s: %w", hs.host.Name, hs.err),
-					"on "+hs.host.Name+": journalctl -u meshd -n 20"))
-			}
-			continue
-		}
-		for _, other := range states[i+1:] {
-			bothGateways := !hs.member && !other.member
-			if other.status == nil || bothGateways {
-				continue
-			}
-			if hs.reaches(other) && other.reaches(hs) {
-				continue
-			}
-			errs = append(errs, cli.Hint(fmt.Errorf("%s and %s do not reach each other on UDP port %d", hs.host.Name, other.host.Name, meshPort),
-				fmt.Sprintf("allow inbound UDP port %d on one of them, also in its provider's firewall; then, on %s: meshd ping %s",
-					meshPort, hs.host.Name, other.status.Self.Gateway)))
-		}
-	}
-	return errors.Join(errs...)
-}
-
-// reaches reports whether this host's meshd lists the other host as a peer that is up. Both hosts must have a status.
-func (hs *hostState) reaches(other *hostState) bool {
-	name := other.status.Self.Gateway
-	return slices.ContainsFunc(hs.status.Peers, func(p meshstatus.Peer) bool { return p.Gateway == name && p.State == "up" })
 }

@@ -75,3 +75,15 @@ func (g *grant) Verify(ctx context.Context, h host.Host) error {
 
 // Undo does nothing.
 func (*grant) Undo(context.Context, host.Host) error { return nil }
+
+// memberGrant grants a member its own address. kubeinit's tickets include that address; a host that
+// joined with another ticket may lack the grant.
+type memberGrant struct{ grant }
+
+// Observe reports no change for a host that has not joined yet.
+func (g *memberGrant) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
+	if joined, err := fileExists(ctx, h, meshState+"/certificate"); err != nil || !joined {
+		return nil, err
+	}
+	return g.grant.Observe(ctx, h)
+}

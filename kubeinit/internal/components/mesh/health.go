@@ -10,12 +10,15 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
 
-// State is the mesh as the reachable hosts report it. It is empty if no site has mesh: node.
+// State is the mesh as the reachable hosts report it. It is empty if the inventory has no members.
+//
+// The health of a mesh depends on its issuers. They renew the certificates of all hosts, so a mesh without a running issuer
+// works only until those certificates expire.
 type State struct {
 	inv   *inventory.Inventory
 	hosts map[string]host.Host
 	seen  []*hostState // the connected gateways and members
-	// restoring says that the hosts that were not inspected are workers, without which a restore must succeed.
+	// restoring is set by ForRestore. The hosts that were not inspected are then workers, and the restore must succeed without them.
 	restoring bool
 }
 
@@ -40,8 +43,8 @@ func (s State) running() []*hostState {
 	return slices.DeleteFunc(slices.Clone(s.seen), func(hs *hostState) bool { return hs.status == nil })
 }
 
-// Name returns the name and the short ID of a mesh that kubeinit has founded, as Config.Recovery gets them. The result is
-// empty for another mesh, and if no meshd answers.
+// Name returns "CLUSTER-ID" for a mesh that kubeinit has founded, where ID is the start of the mesh's ID. The recovery secret
+// is stored under this name (Config.Recovery). The result is empty for any other mesh, and if no meshd answers.
 func (s State) Name() string {
 	running := s.running()
 	if len(running) == 0 || hasGateways(s.inv) || running[0].status.Mesh.Name != s.inv.Cluster.Name {
@@ -56,6 +59,7 @@ func (s State) Issuers() []string {
 	running := s.running()
 	var names []string
 	for _, hs := range running {
+		// Excluded gives the reason why a host is out of the mesh, and is empty for a working host.
 		if hs.issuer && hs.status.Self.Excluded == "" {
 			names = append(names, hs.status.Self.Gateway)
 		}
@@ -148,6 +152,7 @@ func (s State) singleSiteProblems() []Problem {
 	}
 	site := s.inv.Host(issuers[0]).Site
 	elsewhere := func(name string) bool { return s.inv.Host(name) == nil || s.inv.Host(name).Site != site }
+	// candidate is the index of the first member in another site, which the fix proposes as an issuer.
 	candidate := slices.IndexFunc(s.inv.Members(), func(h *inventory.Host) bool { return h.Site != site })
 	if candidate < 0 || slices.ContainsFunc(issuers, elsewhere) {
 		return nil

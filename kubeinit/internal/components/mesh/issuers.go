@@ -26,9 +26,12 @@ func secondIssuer(inv *inventory.Inventory, states []*hostState, founder *hostSt
 	if hasGateways(inv) {
 		return ""
 	}
+	// A mesh with another name than the cluster's was not founded by kubeinit. An issuer that this run has not inspected may
+	// be the second issuer already.
 	if founder.status != nil && (founder.status.Mesh.Name != inv.Cluster.Name || founder.knowsAbsentIssuer(inv, states)) {
 		return ""
 	}
+	// The candidate with the highest rank wins, if it has at least minRank. Another site counts more than a control plane.
 	const controlPlane, otherSite = 1, 2 // what each property adds to the rank of a host
 	best, bestRank := "", -1
 	minRank := 0
@@ -68,8 +71,8 @@ func hasGateways(inv *inventory.Inventory) bool {
 	return slices.ContainsFunc(inv.Sites, func(s inventory.Site) bool { return s.Mesh == inventory.MeshMeshd && len(s.Gateways) > 0 })
 }
 
-// IsIssuer reports whether a member is an issuer. A recovery leaves the keys of former issuers on disk, so the file counts
-// only if meshd does not answer.
+// IsIssuer reports whether a member is an issuer. An issuer has the file issuer.key, but that file also stays on former
+// issuers after the root CA is replaced. So meshd has the last word, and the file alone decides only if meshd does not answer.
 func IsIssuer(ctx context.Context, h host.Host) (bool, error) {
 	if hasKey, err := fileExists(ctx, h, meshState+"/issuer.key"); err != nil || !hasKey {
 		return false, err
@@ -114,3 +117,16 @@ func (a *appointment) Verify(ctx context.Context, h host.Host) error { return ac
 
 // Undo does nothing.
 func (*appointment) Undo(context.Context, host.Host) error { return nil }
+
+// issuerCandidates returns the connected hosts that run meshd. Any of them may be an issuer.
+// For a site with MeshNode, the inventory lists the members as the site's Gateways.
+func issuerCandidates(inv *inventory.Inventory, hosts map[string]host.Host) (all []host.Host) {
+	for _, s := range inv.Sites {
+		for _, name := range s.Gateways {
+			if h := hosts[name]; h != nil && (s.Mesh == inventory.MeshMeshd || s.Mesh == inventory.MeshNode) {
+				all = append(all, h)
+			}
+		}
+	}
+	return all
+}

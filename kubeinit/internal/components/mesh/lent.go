@@ -2,7 +2,6 @@ package mesh
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"net/netip"
@@ -19,6 +18,9 @@ import (
 )
 
 // Issuers are the hosts of an inventory that issue tickets for lent nodes. There is at least one.
+//
+// A lent node outside the LAN of a site joins the mesh itself. The operator gets a ticket for the node's pod range from the
+// first issuer, and puts the ticket into the invitation. The owner's kubeinit then runs the steps of JoinWithTicket.
 type Issuers []host.Host
 
 // FindIssuers returns the running issuers among the connected hosts.
@@ -32,28 +34,6 @@ func FindIssuers(ctx context.Context, inv *inventory.Inventory, hosts map[string
 			"start meshd on an issuer, or add one to the inventory; meshd issuer list names them")
 	}
 	return found, nil
-}
-
-// ledgerEntry is a member or a ticket, as meshd lists them.
-type ledgerEntry struct {
-	ID, Gateway, Site string
-	Prefixes          []netip.Prefix
-	Expiry, Used      time.Time
-}
-
-// ledger is the output of meshd grants and meshd tickets.
-type ledger struct{ Members, Tickets []ledgerEntry }
-
-// readLedger runs a listing command on an issuer: "grants" fills in Members, and "tickets" fills in Tickets.
-func readLedger(ctx context.Context, issuer host.Host, command string) (l ledger, err error) {
-	out, err := issuer.Run(ctx, host.Command{Args: []string{"meshd", command, "--json"}, Limit: 8 << 20})
-	if err != nil {
-		return l, err
-	}
-	if err := json.Unmarshal([]byte(out.Stdout), &l); err != nil {
-		return l, fmt.Errorf("%s: meshd %s: %w", issuer.Name(), command, err)
-	}
-	return l, nil
 }
 
 // CheckName refuses a name that a gateway or a site of the mesh has: a ticket for that name would replace the member.
@@ -104,6 +84,7 @@ func (is Issuers) Revoke(ctx context.Context, name string, pods netip.Prefix) er
 func JoinWithTicket(inv *inventory.Inventory, h *inventory.Host, program action.Content, ticket string) phase.List {
 	b := &builder{inv: inv}
 	b.addMember(&Config{Ticket: ticket, lent: true, Program: func(string) action.Content { return program }}, h)
+	// A lent node needs no step for a grant: its address lies in the pod range that the ticket grants.
 	return b.steps.Without(func(s phase.Step) bool { return strings.HasSuffix(s.ID, "/grant") })
 }
 

@@ -26,8 +26,8 @@ type membership struct {
 	issuer   host.Host // nil for a lent node
 }
 
-// meshFounded holds the output of meshd init, with the recovery secret, until the workstation
-// has stored that secret.
+// meshFounded is a file on the founder. It holds the output of meshd init, with the recovery secret, until the workstation
+// has stored that secret. While the file exists, the foundation is unfinished, and the next run resumes it.
 const meshFounded = journal.Dir + "/mesh-founded"
 
 // foundation begins the title of the step that founds a mesh. inspectScript searches the journal for this text.
@@ -172,6 +172,7 @@ func (m *membership) join(ctx context.Context, h host.Host, log func(string)) er
 	if err := m.checkNameFree(ctx, time.Now().Add(downWait)); err != nil {
 		return err
 	}
+	// With this record, kubeinit can later tell its own hosts from members that other administrators have enrolled.
 	if err := m.config.enrolments.add(ctx, m.host); err != nil {
 		return err
 	}
@@ -214,9 +215,11 @@ func firstLine(s string) string {
 // probes need about four seconds to fail (docs/decisions/0004-path-probes.md).
 const downWait = 15 * time.Second
 
-// checkNameFree fails if another machine has the host's name in the mesh. A member with both the host's name and its address
-// is taken to be this host before a reinstallation, and a ticket may replace that member. checkNameFree waits until such
-// a member is down, and fails if the member is still up at the deadline.
+// checkNameFree fails if another machine has the host's name in the mesh, because a ticket for that name would replace
+// that machine.
+//
+// A member with both the host's name and its address is taken to be this host before a reinstallation, and a ticket may
+// replace that member. checkNameFree waits until such a member is down, and fails if the member is still up at the deadline.
 func (m *membership) checkNameFree(ctx context.Context, deadline time.Time) error {
 	s, err := readStatus(ctx, m.issuer)
 	if err != nil {
@@ -229,15 +232,15 @@ func (m *membership) checkNameFree(ctx context.Context, deadline time.Time) erro
 	}
 	name := m.host.Name
 	sameAddress := l.hasHost(m.host)
-	taken := s.Self.Gateway == name || s.Self.Site == name
-	up := false
+	taken := s.Self.Gateway == name || s.Self.Site == name // another machine has the name, here the issuer itself
+	up := false                                            // the issuer still reports this host's former installation as up
 	for _, p := range s.Peers {
 		hasName := p.Gateway == name || p.Site == name
 		gone := p.State == "left" || p.State == "expired" || p.State == "revoked"
 		if !hasName || gone {
 			continue
 		}
-		isThisHost := sameAddress && p.Gateway == p.Site
+		isThisHost := sameAddress && p.Gateway == p.Site // kubeinit makes each member a site of its own
 		if !isThisHost {
 			taken = true
 		} else if p.State == "up" {
@@ -273,16 +276,4 @@ func (m *membership) Undo(ctx context.Context, _ host.Host) error {
 		return err
 	}
 	return intent.Restore(ctx)
-}
-
-// memberGrant grants a member its own address. kubeinit's tickets include that address; a host that
-// joined with another ticket may lack the grant.
-type memberGrant struct{ grant }
-
-// Observe reports no change for a host that has not joined yet.
-func (g *memberGrant) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
-	if joined, err := fileExists(ctx, h, meshState+"/certificate"); err != nil || !joined {
-		return nil, err
-	}
-	return g.grant.Observe(ctx, h)
 }

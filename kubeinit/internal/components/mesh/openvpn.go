@@ -16,8 +16,16 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/plan"
 )
 
-// ManualSteps is what the operator must do for the pods of a site behind an OpenVPN router:
-// kubeinit does not write meshd's configuration, and cannot log in to the router.
+// ManualSteps is what the operator must do for the pods of a site behind an OpenVPN router. Such a site does not run meshd.
+// Its router has a tunnel to a gateway, and an attachment in that gateway's configuration lists the prefixes behind the tunnel.
+//
+// Other sites reach the pods if three things hold:
+//
+//  1. The gateway has a grant for the site's pod block.
+//  2. The attachment lists the pod block.
+//  3. The router has a route to the pod range of each node.
+//
+// kubeinit can only add the grant: it does not write the gateway's configuration, and cannot log in to the router.
 type ManualSteps struct {
 	Site    string `json:"site"`
 	Gateway string `json:"gateway"` // the gateway that the router is attached to
@@ -130,8 +138,9 @@ func covers(prefixes []netip.Prefix, p netip.Prefix) bool {
 	return slices.ContainsFunc(prefixes, func(q netip.Prefix) bool { return q.Bits() <= p.Bits() && q.Contains(p.Addr()) })
 }
 
-// checkRouter checks that the router forwards between each node's pods and other sites. Nodes
-// without a pod network cannot be checked.
+// checkRouter checks that the router forwards between each node's pods and other sites. From a node of another site, it
+// pings the first address of each pod range, which is the address of the node's pod bridge. A node on which kubeinit has not
+// set up the pod network cannot be checked.
 func (o *openVPNSite) checkRouter(ctx context.Context) {
 	if len(o.missing) > 0 { // the gateway passes no traffic of the pods, whatever the router does
 		return
@@ -168,8 +177,9 @@ func (o *openVPNSite) checkRouter(ctx context.Context) {
 	}
 }
 
-// pingSource picks a node of another site that has a pod network, or nil. It prefers a node whose pod bridge exists. source is
-// then the address of that bridge, so that the ping also tests the return path to pods. Otherwise source is invalid.
+// pingSource picks the node that sends the pings: a node of another site that has a pod network. from is nil if there is none.
+// A node whose pod bridge exists is preferred. source is then the address of that bridge, so that the ping also tests the
+// return path to pods. Otherwise source is invalid.
 func (o *openVPNSite) pingSource(ctx context.Context) (from host.Host, source netip.Addr) {
 	for _, n := range o.network.Nodes {
 		h := o.hosts[n.Name]

@@ -14,6 +14,12 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
 
+// If a mesh that kubeinit has founded loses its root CA key, the caller replaces the root CA in three calls:
+//
+//  1. NewRootHost decides whether that is necessary, and chooses the host.
+//  2. Recover runs meshd recover there with the recovery secret. meshd prints the secret for the next recovery.
+//  3. CollectSecrets moves that next secret to the workstation. It also picks up the secret of an interrupted run.
+
 // These files are in meshd's state directory, so that a reset removes them with the keys.
 const (
 	// recoveryOutput holds the output of meshd recover, with the next recovery secret, until the workstation has stored that secret.
@@ -46,7 +52,7 @@ func (s State) NewRootHost() string {
 		case hs.hasRootKey, hs.founding, hs.err != nil:
 			return "" // the host has the key, or may have it
 		case hs.createdRoot && hs.issuer:
-			return "" // the administrator has moved the key offline
+			return "" // the root CA was created here and the host is still an issuer, so the administrator has moved the key offline
 		case hs.status == nil || hs.status.Self.Excluded != "": // not a working member, and so not a candidate
 		case best == nil, hs.host.IsControlPlane() && !best.IsControlPlane():
 			best = hs.host
@@ -58,8 +64,8 @@ func (s State) NewRootHost() string {
 	return best.Name
 }
 
-// mayHideRoot reports whether a host that was not inspected may have the root CA key. Only an issuer has that key, so the
-// other members can prove that a host lacks the key.
+// mayHideRoot reports whether h was not inspected, and may have the root CA key. Only an issuer can have that key.
+// So h is ruled out if a running host knows h as a peer, and no running host lists h as an issuer.
 func (s State) mayHideRoot(h *inventory.Host) bool {
 	if slices.ContainsFunc(s.seen, func(hs *hostState) bool { return hs.host.Name == h.Name }) {
 		return false

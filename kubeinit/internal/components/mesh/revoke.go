@@ -11,13 +11,6 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
 
-// hasHost reports whether a member has both the name and the address of a host.
-func (l ledger) hasHost(h *inventory.Host) bool {
-	return slices.ContainsFunc(l.Members, func(m ledgerEntry) bool {
-		return m.Gateway == h.Name && m.Site == h.Name && slices.Contains(m.Prefixes, hostPrefix(h.NodeIP))
-	})
-}
-
 // RevokeHosts revokes the members of hosts that were reset or are lost, which frees their names and addresses. It refuses a
 // member that is still up. It does nothing if no host of the mesh is left.
 func RevokeHosts(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, names []string) error {

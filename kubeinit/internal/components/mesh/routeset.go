@@ -20,8 +20,11 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/plan"
 )
 
-// PodRoutes returns the steps with which gateways and members announce the pod ranges of
-// their sites. second is the pod network of the second address family, if the cluster has one.
+// PodRoutes returns the steps with which gateways and members announce the pod ranges of their sites. second is the pod
+// network of the second address family, if the cluster has one.
+//
+// An announcement takes two steps: a grant for the prefix, and a route set. A route set is a named group of routes that meshd
+// gets at run time. It has the prefixes to announce to other sites, and the LAN routes from the gateway to each node's pods.
 func PodRoutes(inv *inventory.Inventory, hosts map[string]host.Host, d plan.Decisions, network podnet.Network, second ...podnet.Network) (phase.List, error) {
 	b := &builder{inv: inv, hosts: hosts}
 	var errs []error
@@ -49,7 +52,7 @@ func (b *builder) addGatewayRouteSets(s inventory.Site, network podnet.Network, 
 	for _, gateway := range s.Gateways {
 		for i, block := range set.Announce {
 			name := "grant"
-			if i > 0 {
+			if i > 0 { // the block of the second address family
 				name = "second-grant"
 			}
 			b.steps.Add(phase.PodNet, gateway, name, &grant{block: block, gateways: issuerCandidates(b.inv, b.hosts)})
@@ -82,19 +85,6 @@ func (b *builder) addAttachmentGrant(s inventory.Site, d plan.Decisions) {
 	}
 }
 
-// issuerCandidates returns the connected hosts that run meshd. Any of them may be an issuer.
-// For a site with MeshNode, the inventory lists the members as the site's Gateways.
-func issuerCandidates(inv *inventory.Inventory, hosts map[string]host.Host) (all []host.Host) {
-	for _, s := range inv.Sites {
-		for _, name := range s.Gateways {
-			if h := hosts[name]; h != nil && (s.Mesh == inventory.MeshMeshd || s.Mesh == inventory.MeshNode) {
-				all = append(all, h)
-			}
-		}
-	}
-	return all
-}
-
 // routeSet is the action that keeps a named route set in the meshd of a gateway.
 type routeSet struct {
 	name string
@@ -107,7 +97,8 @@ const routeSetTitle = "route set "
 // String is the title of the step.
 func (r *routeSet) String() string { return routeSetTitle + r.name + " of meshd" }
 
-// OfOtherClusters selects the journal entries that other clusters have made on a shared gateway.
+// OfOtherClusters returns a filter for the journal of a gateway that several clusters share. The filter selects the entries
+// that have put the route set of any other cluster.
 func OfOtherClusters(cluster string) func(journal.Transaction) bool {
 	own := (&routeSet{name: podnet.RouteSetName(cluster)}).String()
 	return func(d journal.Transaction) bool { return strings.HasPrefix(d.Action, routeSetTitle) && d.Action != own }

@@ -20,10 +20,10 @@ type Config struct {
 	Ticket string
 	// Founds says that Issuer must found the mesh.
 	Founds bool
-	// RootKeyHost is the host with the root CA key. If SecondIssuer is not empty, Founder makes that host an issuer.
+	// RootKeyHost is the host with the root CA key. If SecondIssuer is not empty, RootKeyHost makes that host an issuer.
 	RootKeyHost, SecondIssuer string
-	// Outside are the members that are not in the mesh yet, in the order of the
-	// inventory: nothing can be measured to and from them.
+	// Outside are the members that are not in the mesh yet, in the order of the inventory. The preflight checks cannot
+	// measure the paths to and from these hosts.
 	Outside []string
 	// Program returns meshd for a host's CPU architecture.
 	Program func(host string) action.Content
@@ -56,7 +56,7 @@ func Join(inv *inventory.Inventory, hosts map[string]host.Host, m *Config) phase
 	b.addMembers(m)
 	for i := range b.steps {
 		b.steps[i].UndoOnFailure = true
-		b.steps[i].Stays = b.steps[i].Host == m.Issuer
+		b.steps[i].Stays = b.steps[i].Host == m.Issuer // a later failure does not roll back a finished step of the issuer
 	}
 	return b.steps
 }

@@ -16,9 +16,12 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/plan"
 )
 
+// A host that the operator deletes from the inventory stays a member of the mesh until an issuer revokes it. Such a member
+// is "unlisted". But a mesh may also have members that other administrators have enrolled, and kubeinit must not revoke those.
+// kubeinit therefore records each host that it enrols, and revokes only a member that is provably its own.
+
 // enrolledFile has a line "NAME ADDRESS" for each host that kubeinit has asked a ticket for, until kubeinit revokes that host.
-// The line is on the members that were issuers or control planes at the time of the ticket. With this record, FindUnlisted
-// tells former hosts of the cluster from members that other administrators have enrolled.
+// The line is on the members that were issuers or control planes at the time of the ticket.
 const enrolledFile = meshState + "/kubeinit-members"
 
 func enrolledLine(name string, address netip.Addr) string { return name + " " + address.String() }
@@ -104,8 +107,9 @@ func revoke(ctx context.Context, inv *inventory.Inventory, hosts map[string]host
 // Unlisted is a member of the mesh that was a host of the cluster, and that the inventory lacks.
 type Unlisted struct {
 	Name string
-	// Proven says that kubeinit has enrolled this member: it has a recorded address, or the pod range of its name. Otherwise
-	// only the name matches, as for a host that failed to install under release 0.5.0.
+	// Proven says that kubeinit has enrolled this member. The proof is a grant of the member: either the address that
+	// enrolledFile has for its name, or the pod range that the decisions have for its name.
+	// Without a proof only the name matches, as for a host that failed to install under release 0.5.0.
 	Proven bool
 	// Issuer is the host that can revoke the member.
 	Issuer string
@@ -138,7 +142,8 @@ func readAllEnrolled(ctx context.Context, inv *inventory.Inventory, hosts map[st
 	return recorded, err
 }
 
-// formerHosts returns the names in the decisions or in the lines of enrolledFile that are neither in the inventory nor lent nodes.
+// formerHosts returns the names of the hosts that have left the inventory. The names come from the pod ranges that the
+// decisions keep for all past and present members, and from recorded, the lines of enrolledFile. Lent nodes do not count.
 func formerHosts(inv *inventory.Inventory, d *plan.Decisions, recorded []string) []string {
 	names := slices.Collect(maps.Keys(d.MemberRanges))
 	for _, line := range recorded {
@@ -186,6 +191,7 @@ func FindUnlisted(ctx context.Context, inv *inventory.Inventory, hosts map[strin
 			isRecorded := p.IsSingleIP() && slices.Contains(recorded, enrolledLine(m.Gateway, p.Addr()))
 			return isRecorded || p == pods
 		})
+		// A host that failed to install has a pod range in the decisions, but was granted only its address.
 		onlyAddress := len(m.Prefixes) == 1 && m.Prefixes[0].IsSingleIP()
 		nameMatchesOnly := hasPodRange && onlyAddress // see Unlisted.Proven
 		if proven || nameMatchesOnly {
