@@ -3,6 +3,16 @@
 //
 // An installation is split in two. The operator reserves a pod range, sets the routes and stores a Config
 // in the cluster. The owner runs kubeinit's usual steps on the server, from that Config.
+//
+// Terms:
+//
+//   - The inventory lists the sites and hosts of the cluster. Lent nodes are not in the operator's inventory.
+//   - The decisions are the values that kubeinit has derived for the cluster. They include a pod block for each site, and a
+//     pod range for each node.
+//   - A lent node is either in the LAN of a site with gateways, or joins the WireGuard mesh itself (InMesh) by running meshd.
+//   - An action is a phase.Action: Observe reports what differs, Apply makes the change, Verify checks the result, and Undo
+//     rolls back. A step is an action on one host.
+//   - The journal is kubeinit's log of its changes on a host, from which it restores the server when the node leaves.
 package lent
 
 import (
@@ -49,8 +59,8 @@ func NewConfig(inv *inventory.Inventory, d plan.Decisions, name string) Config {
 	view.Cluster.Bundle = ""
 	view.Cluster.ExternalNames = nil
 	view.Cluster.Backup = nil
-	blocks := maps.Clone(d.PodBlocks)
-	ranges := map[string]netip.Prefix{name: n.Pods}
+	blocks := maps.Clone(d.PodBlocks)               // the pod blocks of all sites
+	ranges := map[string]netip.Prefix{name: n.Pods} // the pod ranges only of this node and of the control planes
 	for _, s := range inv.Sites {
 		view.Sites = append(view.Sites, inventory.Site{Name: s.Name, Prefixes: s.Prefixes, Mesh: s.Mesh})
 	}
@@ -130,8 +140,8 @@ func (c *Config) check() error {
 	return nil
 }
 
-// decode parses JSON as a T, and checks the Config that config selects from the result. Unknown fields are ignored: the
-// owner's kubeinit may be older than the operator's.
+// decode parses JSON as a T, which is a Config or contains a Config. config returns that Config, and decode checks it.
+// Unknown fields are ignored: the owner's kubeinit may be older than the operator's.
 func decode[T any](text []byte, config func(*T) *Config) (*T, error) {
 	v := new(T)
 	if err := json.Unmarshal(text, v); err != nil {

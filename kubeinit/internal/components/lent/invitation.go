@@ -20,9 +20,10 @@ import (
 
 // Invitation lets one server join once. Token and Ticket are secrets.
 //
-// The token is a bootstrap token that may only read and delete its own Secret, which also holds the
-// node's Credentials. So the API server enforces expiry and revocation, and the holder cannot request a
-// certificate for another node, as kubeadm's tokens can.
+// The token is a Kubernetes bootstrap token that may only read and delete its own Secret. That Secret also holds the node's
+// Credentials. The server reads the Secret (Redeemer.Fetch), and then deletes it (Redeemer.Spend), which ends the token.
+// So the API server enforces expiry and revocation. Unlike a token of kubeadm, this token cannot request a certificate for
+// another node.
 type Invitation struct {
 	Expires time.Time `json:"expires"`
 	// CA is the cluster's CA certificate in PEM. The token is sent only to an API server whose certificate this CA has signed.
@@ -110,7 +111,8 @@ func (c *Config) Servers() (all []netip.AddrPort) {
 // requestTimeout limits one request to one API server.
 const requestTimeout = 10 * time.Second
 
-// NewRedeemer returns a client that trusts only the invitation's CA.
+// NewRedeemer returns a client that trusts only the invitation's CA, and follows no redirect. The client connects to the
+// addresses in servers, and expects a certificate for the name of the cluster's API endpoint.
 func NewRedeemer(i *Invitation, servers []netip.AddrPort) *Redeemer {
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(i.CA)

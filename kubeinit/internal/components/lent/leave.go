@@ -89,8 +89,10 @@ func deleteNode(ctx context.Context, api *kube.Client, node string) error {
 	return deletePods(ctx, api, pods, "--force", "--grace-period=0")
 }
 
-// Leave removes the node h and its record from the cluster, with the kubelet's own credentials. It
-// can be repeated.
+// Leave removes the node h and its Record from the cluster, with the kubelet's own credentials. It can be repeated.
+//
+// Leave drains the node, stops the kubelet, and deletes the Node. It deletes the Record's ClusterRole last, because that role
+// gives the kubelet the right to delete its Node. The role owns the other objects of the Record, so Kubernetes deletes them too.
 func Leave(ctx context.Context, h host.Host, log func(string)) error {
 	api, node := kube.NodeClient(h), h.Name()
 	if err := Vacate(ctx, api, node, log); err != nil {

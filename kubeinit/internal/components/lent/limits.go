@@ -68,8 +68,9 @@ func (r Resources) With(cpu, memory string) (Resources, error) {
 	return r, nil
 }
 
-// Files that hold the limits. The kubelet merges the directory into its configuration (--config-dir), which
-// kubeadm upgrade leaves alone. The name of the slice's drop-in sorts after those that the kubelet makes.
+// Files that hold the limits. The kubelet merges KubeletConfigDir into its configuration (--config-dir), and kubeadm upgrade
+// leaves that directory alone. sliceDropIn configures kubepods.slice, the systemd slice of all pods. Its name sorts after the
+// drop-ins that the kubelet makes, so its values win.
 const (
 	KubeletConfigDir = "/etc/kubeinit/kubelet.d"
 	kubeletLimits    = KubeletConfigDir + "/limits.conf"
@@ -77,11 +78,14 @@ const (
 	appliedFile      = stateDir + "/limits-applied" // records the limits that enforcement has put into effect
 )
 
-// LimitSteps returns the steps that limit the pods of a node. capacity is what the server has. Two steps write files before
-// the kubelet starts. The last step needs a running kubelet, and waits for the steps with the IDs in after.
+// LimitSteps returns the steps that limit the pods of a node. capacity is what the server has. The limits go into two places:
 //
-// The kubelet's systemReserved makes the limits known to the scheduler and the eviction manager. It does not cap CPU time,
-// because the kubelet sets only a CPU weight (pkg/kubelet/cm/node_container_manager_linux.go). The slice's quota is the cap.
+//   - The kubelet's systemReserved gets the capacity minus the limits, so the scheduler and the eviction manager know the limits.
+//   - The systemd slice of all pods gets the limits as a hard cap. systemReserved does not cap CPU time, because the kubelet
+//     sets only a CPU weight (pkg/kubelet/cm/node_container_manager_linux.go).
+//
+// Two steps write these files before the kubelet starts. The last step puts the limits into effect. It needs a running
+// kubelet, and waits for the steps with the IDs in after.
 func LimitSteps(node string, limits, capacity Resources, after ...string) (phase.List, error) {
 	if limits.MilliCPU > capacity.MilliCPU || limits.Memory > capacity.Memory {
 		return nil, cli.Usage(cli.Hint(fmt.Errorf("the limits are %s, but this server has %s", limits, capacity), "choose a smaller --cpu or --memory"))
@@ -91,6 +95,7 @@ func LimitSteps(node string, limits, capacity Resources, after ...string) (phase
 	l.Add(phase.Prepare, node, "limits-kubelet", action.File{Path: kubeletLimits, Content: fmt.Appendf(nil,
 		header+"apiVersion: kubelet.config.k8s.io/v1beta1\nkind: KubeletConfiguration\nsystemReserved: {cpu: \"%dm\", memory: \"%d\"}\nkubeReserved: {cpu: \"0\", memory: \"0\"}\n",
 		capacity.MilliCPU-limits.MilliCPU, capacity.Memory-limits.Memory)})
+	// CPUQuota is in per cent of one CPU, so 1 % is 10m.
 	l.Add(phase.Prepare, node, "limits-slice", action.File{Path: sliceDropIn, Content: fmt.Appendf(nil,
 		header+"[Slice]\nCPUQuota=%d%%\nMemoryMax=%d\n", limits.MilliCPU/10, limits.Memory)})
 	l.Add(phase.Policy, node, "limits", enforcement{limits}, after...)

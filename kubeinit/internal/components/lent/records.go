@@ -16,9 +16,15 @@ import (
 
 // Record is what the cluster stores about a lent node, from its invitation until it leaves or is revoked.
 //
-// The API objects of a record are called kubeinit-lent-NAME, except the Secret of the token. A ClusterRole owns the other
-// objects, so that the node removes them all with one request. That role adds three rights to those of every kubelet: to
-// read its Config, to delete its Node, and to delete the role.
+// A record consists of these API objects, which are called kubeinit-lent-NAME, except the Secret:
+//
+//   - A ConfigMap has the node's Config.
+//   - A Secret has the invitation's bootstrap token and the kubelet's credentials, until the node redeems the invitation.
+//   - A Role and its binding let the token read and delete that Secret.
+//   - A ClusterRole and its binding add three rights to the rights of every kubelet: to read its Config, to delete its Node,
+//     and to delete the ClusterRole.
+//
+// The ClusterRole owns the other objects, so that the node removes them all with one request.
 type Record struct {
 	Config   Config
 	Expires  time.Time // of the invitation
@@ -56,7 +62,8 @@ type storedObject struct {
 	Data     map[string]string
 }
 
-// List returns the records by name, with their state at now.
+// List returns the records, sorted by name, with their state at now. The state is not stored: List derives it from the
+// expiry, and from whether the Node and the token's Secret exist.
 func List(ctx context.Context, api *kube.Client, now time.Time) ([]Record, error) {
 	configs, err := kube.List[storedObject](ctx, api, "configmaps", "-n", "kube-system", "-l", Label)
 	if err != nil || len(configs) == 0 {
@@ -161,6 +168,7 @@ func Create(ctx context.Context, api *kube.Client, c Config, token kubeadm.Token
 	)); err != nil {
 		return err
 	}
+	// Delete the admission policy with which Block has locked out an earlier node of this name.
 	_, err = api.Kubectl(ctx, "delete", "validatingadmissionpolicybinding,validatingadmissionpolicy", policyName(c.Name), "--ignore-not-found")
 	return err
 }

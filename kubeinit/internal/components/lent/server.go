@@ -71,7 +71,7 @@ func ReadCredentials(ctx context.Context, h host.Host) (c Credentials, err error
 // ForgetCredentials removes the invitation's credentials from the server. They are not needed once the kubelet has its own.
 func ForgetCredentials(ctx context.Context, h host.Host) error { return h.Remove(ctx, credentialsFile) }
 
-// Redeemed reports whether the server has credentials: either those of its invitation, or the kubelet's own.
+// Redeemed reports whether the server has credentials: either the credentials from its invitation, or the kubelet's own.
 func Redeemed(ctx context.Context, h host.Host) (bool, error) {
 	for _, file := range []string{credentialsFile, ownership.KubeletConf} {
 		if _, err := h.Stat(ctx, file); !errors.Is(err, fs.ErrNotExist) {
@@ -81,7 +81,8 @@ func Redeemed(ctx context.Context, h host.Host) (bool, error) {
 	return false, nil
 }
 
-// Redemption is the action that exchanges an invitation for the node's credentials.
+// Redemption is the action that exchanges an invitation for the kubelet's credentials. The credentials are in the Secret of
+// the invitation's token. To spend the token is to delete that Secret, so that no other server can use the invitation.
 type Redemption struct{ *Redeemer }
 
 // String is the title of the step.
