@@ -1,4 +1,9 @@
 // Package kubeconfig saves issued credentials to a kubeconfig file without losing the credentials that the file holds.
+//
+// An administrator's credentials are merged into an existing file. A tenant is a user who is confined to one namespace, and a
+// tenant's credentials only ever replace an earlier file of the same tenant.
+//
+// Package outfile does the writing. Before it replaces a file, it passes the old content to a guard function, which can refuse.
 package kubeconfig
 
 import (
@@ -129,6 +134,7 @@ func TenantGuard(tenant, namespace string, ca []byte) outfile.Guard {
 }
 
 // isOnlyFor reports whether the file has a single cluster, user and context, and these belong to a tenant's namespace.
+// In a tenant's kubeconfig, the user has the name of the namespace.
 func (c *config) isOnlyFor(namespace string) bool {
 	if len(c.Clusters) != 1 || len(c.Users) != 1 || len(c.Contexts) != 1 {
 		return false

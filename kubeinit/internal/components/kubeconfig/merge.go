@@ -27,6 +27,7 @@ func merge(old, issued []byte) (text []byte, context string, err error) {
 	}
 	ca := decodeBase64(from.Clusters[0].Cluster.CA)
 	cluster := put(root, source, "cluster", func(e entry) bool { return e.trusts(ca) })
+	// A user entry is updated only if the same CA has signed its certificate, for the same subject.
 	subject := from.Users[0].subject(ca)
 	user := put(root, source, "user", func(e entry) bool { return subject != "" && e.subject(ca) == subject })
 	// put may have chosen other names for the cluster and the user, so the context must refer to those names.
@@ -59,6 +60,7 @@ func put(root, source *yaml.Node, kind string, mayUpdate func(entry) bool) strin
 			return name
 		}
 		if mayUpdate(existing) {
+			// The content of a YAML mapping alternates between keys and values.
 			for pair := range slices.Chunk(field(item, kind).Content, 2) {
 				key, value := pair[0].Value, pair[1]
 				*field(field(list.Content[i], kind), key) = *value
