@@ -26,7 +26,8 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/semver"
 )
 
-// Cluster is an inventory with its decisions and a fake for each host.
+// Cluster is an inventory with a fake for each host. Decisions are the values that kubeinit derives from the inventory and
+// from measurements, such as etcd's timers, the MTU and the pod ranges.
 type Cluster struct {
 	Inventory *inventory.Inventory
 	Decisions plan.Decisions
@@ -51,6 +52,7 @@ func Reference(t *testing.T, change func(*inventory.Inventory)) Cluster {
 		change(inv)
 	}
 	c := Cluster{Inventory: inv, Hosts: map[string]host.Host{}}
+	// seen stands in for the facts and measurements that the preflight checks would collect.
 	seen := plan.Observed{Hosts: map[string]plan.HostFacts{}, Offered: "1.34.4"}
 	for _, h := range inv.Hosts {
 		c.Hosts[h.Name] = hosttest.NewFake(h.Name)
@@ -150,7 +152,8 @@ spec:
     image: registry.k8s.io/etcd:3.6.5-0
 `
 
-// WithIntent returns a context in which an action may be applied.
+// WithIntent returns a context in which a test may call the Apply method of a phase.Action. An action refuses to change a
+// host unless the context has a journal.Intent, in which the action can record its rollback.
 func WithIntent(t *testing.T) context.Context {
 	t.Helper()
 	return journal.With(t.Context(), &journal.Intent{})
