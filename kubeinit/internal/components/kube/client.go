@@ -28,8 +28,8 @@ type Client struct {
 	last    atomic.Pointer[cachedPlane] // the control plane that responded last, or nil
 }
 
-// NewClient returns a client for the control planes of inv that are in hosts. The client tries the control plane with
-// the name first before the others; first may be empty.
+// NewClient returns a client for the control planes of inv that are in hosts. first names the control plane that the client
+// tries before the others, and may be empty.
 func NewClient(inv *inventory.Inventory, hosts map[string]host.Host, first string) *Client {
 	a := &Client{servers: map[string]string{}}
 	for _, h := range ControlPlanes(inv, first) {
@@ -67,7 +67,7 @@ func (a *Client) runOn(ctx context.Context, h host.Host, c host.Command) (host.O
 	return out, err
 }
 
-// ControlPlanes returns the control planes of inv, and moves the control plane with the name first to the front.
+// ControlPlanes returns the control planes of inv. first names the control plane that moves to the front, and may be empty.
 func ControlPlanes(inv *inventory.Inventory, first string) []*inventory.Host {
 	all := inv.With(inventory.ControlPlane)
 	if at := slices.IndexFunc(all, func(h *inventory.Host) bool { return h.Name == first }); at > 0 {
@@ -129,16 +129,18 @@ func (a *Client) ReadyControlPlane(ctx context.Context) (host.Host, error) {
 	}
 }
 
-// FindPlane is one attempt of Plane. It prefers a control plane whose own API server is ready:
-// through the endpoint another server may respond while the local etcd member is unhealthy or
-// removed, and etcdctl runs in that member's pod.
+// FindPlane is one attempt of ReadyControlPlane. It returns the first control plane that passes two checks: the API is ready
+// through the endpoint, and the control plane's own API server is ready.
+//
+// The second check matters because etcdctl runs in the pod of the local etcd member. Through the endpoint, another server may
+// respond while that member is unhealthy or removed. If no control plane passes both checks, the first check is enough.
 func (a *Client) FindPlane(ctx context.Context) (host.Host, error) {
 	var errs []error
 	var fallback host.Host // the first control plane that reaches the API although its own API server is not ready
 	for _, h := range a.planes {
 		_, err := h.Stat(ctx, a.kubeconfig())
 		if errors.Is(err, fs.ErrNotExist) {
-			continue
+			continue // the host has not joined the cluster
 		}
 		if err == nil {
 			_, err = a.runOn(ctx, h, Kubectl("get", "--raw", "/readyz"))
@@ -200,8 +202,9 @@ func outputContains(exit *host.ExitError, messages []string) bool {
 	return slices.ContainsFunc(messages, func(message string) bool { return strings.Contains(output, message) })
 }
 
-// Run runs a kubectl command on a control plane and retries transient errors. command is
-// called for each attempt; it must be idempotent. The error matches the kubeobj.Reason of the API server.
+// Run runs a kubectl command on a control plane. It retries after a transient error, and after a failure on a cached control
+// plane if a new search finds another control plane. command is called for each attempt, and must be idempotent.
+// The error matches the kubeobj.Reason of the API server, such as kubeobj.ErrForbidden.
 func (a *Client) Run(ctx context.Context, command func() host.Command) (host.Output, error) {
 	for try := 1; ; try++ {
 		wasCached := a.cached() != nil

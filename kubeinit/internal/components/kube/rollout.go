@@ -2,15 +2,12 @@ package kube
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/internal/kubeobj"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 )
 
 // DaemonSet is the rollout state of a DaemonSet.
@@ -27,46 +24,6 @@ type DaemonSet struct {
 	}
 }
 
-// Get reads an object, or a list of objects, with kubectl get. The result is nil if the object does not exist, and with an error.
-func Get[T any](ctx context.Context, a *Client, args ...string) (*T, error) {
-	out, err := a.Run(ctx, func() host.Command {
-		c := Kubectl(slices.Concat([]string{"get"}, args, []string{"--ignore-not-found", "-o", "json"})...)
-		c.Limit = 64 << 20 // a Node with its list of images has some 10 KB
-		return c
-	})
-	if err != nil || strings.TrimSpace(out.Stdout) == "" {
-		return nil, err
-	}
-	object := new(T)
-	if err := json.Unmarshal([]byte(out.Stdout), object); err != nil {
-		return nil, fmt.Errorf("kubectl get %s: %w", strings.Join(args, " "), err)
-	}
-	return object, nil
-}
-
-// List reads the objects that kubectl get lists.
-func List[T any](ctx context.Context, a *Client, args ...string) ([]T, error) {
-	list, err := Get[struct{ Items []T }](ctx, a, args...)
-	if list == nil {
-		return nil, err
-	}
-	return list.Items, nil
-}
-
-// Removed reports whether the API confirms that an object of kube-system, such as "daemonset/kube-proxy", does not exist.
-// An administrator has then removed the object, and kubeinit must not create it again. Any error gives false.
-func (a *Client) Removed(ctx context.Context, object string) bool {
-	out, err := a.Kubectl(ctx, "-n", "kube-system", "get", object, "--ignore-not-found", "-o", "name")
-	return err == nil && strings.TrimSpace(out) == ""
-}
-
-// The add-ons of kubeadm, which an administrator may remove.
-const (
-	KubeProxy  = "daemonset/kube-proxy"
-	CoreDNS    = "deployment/coredns"
-	DNSService = "service/kube-dns"
-)
-
 // Rollout is the state of a DaemonSet's rolling update.
 type Rollout struct {
 	// Outdated is set while a node that is up has an old pod.
@@ -74,7 +31,7 @@ type Rollout struct {
 	// Updated counts the new pods.
 	Updated int
 	// Starting counts the unavailable pods on nodes that are up. Down counts the nodes that the rollout does not wait
-	// for; see countDown.
+	// for, mainly nodes that are down; see countDown.
 	Starting, Down int
 }
 
@@ -99,7 +56,8 @@ func (a *Client) Rollout(ctx context.Context, name string) (Rollout, error) {
 }
 
 // countDown counts the nodes that the rollout of the named DaemonSet does not wait for: nodes that are down, and lent nodes
-// without a ready pod. If the image is in no registry, only the owner of a lent node can provide the image.
+// without a ready pod. A lent node is a worker that its owner manages, and that kubeinit cannot log in to. If the pod's image
+// is in no registry, only that owner can provide the image.
 func (a *Client) countDown(ctx context.Context, name string) (down int, err error) {
 	nodes, err := List[kubeobj.Node](ctx, a, "nodes")
 	var pods []kubeobj.Pod
@@ -147,5 +105,6 @@ func (a *Client) WaitRollout(ctx context.Context, name string) error {
 		return Progress(r.Updated, cli.Hint(fmt.Errorf("%s is updated on %d nodes, and unavailable on %d that are up", name, r.Updated, r.Starting),
 			"kubectl -n kube-system describe daemonset "+name))
 	})
+	// Raising by 0 restores the limit of 1. That must happen even if ctx is cancelled.
 	return errors.Join(err, raiseMaxUnavailable(context.WithoutCancel(ctx), 0))
 }
