@@ -6,8 +6,12 @@ import (
 	"io"
 )
 
-// The file format of etcd's database (go.etcd.io/bbolt, internal/common: page.go, meta.go, bucket.go). Package bbolt
-// itself can only map a plain file, and the snapshot of a backup must not reach the workstation's disk unencrypted.
+// This file is a minimal reader for etcd's database, a bbolt file. Package bbolt itself can only map a plain file, and the
+// snapshot of a backup must not reach the workstation's disk unencrypted.
+//
+// A bucket is a B+ tree of pages: branch pages point to child pages, and leaf pages hold keys and values. A page that needs
+// more room continues in overflow pages. The layouts follow, with sizes in bytes (go.etcd.io/bbolt, internal/common:
+// page.go, meta.go, bucket.go):
 //
 //	page            ID (8), flags (2), element count (2), overflow pages (4), elements
 //	meta page       header, magic (4), version (4), page size (4), flags (4), root page (8), 24 other bytes, transaction (8)
@@ -17,8 +21,8 @@ import (
 const (
 	boltMagic  = 0xED0CDAED
 	boltHeader = 16 // the size of a page header, of an element and of a bucket header
-	boltBranch = 1
-	boltLeaf   = 2
+	boltBranch = 1  // the flags of a branch page
+	boltLeaf   = 2  // the flags of a leaf page
 
 	// Limits that no database of Kubernetes reaches: a value has at most some megabytes.
 	maxBoltPage  = 256 << 20

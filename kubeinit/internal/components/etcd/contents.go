@@ -42,13 +42,13 @@ func ReadContents(snapshot *io.SectionReader) (c Contents, err error) {
 		deletionSize = 18   // the size of the revision of a deletion
 		keyFieldTag  = 0x0a // protobuf's tag of field 1, which a length follows
 	)
-	c.Empty = true
+	c.Empty = true            // until one of the objects that only kubeadm creates turns up
 	live := map[string]bool{} // the keys of the Nodes and namespaces that have not been deleted
 	err = walkBucket(snapshot, "key", func(revision, message []byte) {
 		field := bytes.TrimPrefix(message, []byte{keyFieldTag})
 		size, n := binary.Uvarint(field)
 		if n <= 0 || size > uint64(len(field)-n) {
-			return
+			return // the message does not begin with a whole key
 		}
 		key := string(field[n:][:size])
 		if slices.Contains(installationKeys, key) {

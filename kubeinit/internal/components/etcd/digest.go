@@ -3,9 +3,13 @@ package etcd
 import (
 	"bytes"
 	"crypto/sha256"
+	"encoding/hex"
 	"errors"
 	"hash"
 	"io"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/action"
 )
 
 // digestWriter checks an etcd snapshot while copying it. etcd appends the SHA-256 of the
@@ -35,4 +39,27 @@ func (s *digestWriter) check() error {
 		return errors.New("the snapshot is damaged: its trailing digest does not match its content")
 	}
 	return nil
+}
+
+func newDigestWriter(w io.Writer) *digestWriter {
+	return &digestWriter{w: w, all: sha256.New(), content: sha256.New()}
+}
+
+// CheckSnapshot reads a local snapshot and returns its size and digest. It fails if the file
+// is not a snapshot or is damaged.
+func CheckSnapshot(open func() (io.ReadCloser, error)) (action.Content, error) {
+	r, err := open()
+	if err != nil {
+		return action.Content{}, err
+	}
+	defer r.Close()
+	sum := newDigestWriter(io.Discard)
+	size, err := io.Copy(sum, r)
+	if err != nil {
+		return action.Content{}, err
+	}
+	if err := sum.check(); err != nil {
+		return action.Content{}, cli.Hint(err, "use a file written by kubeinit etcd snapshot or etcdctl snapshot save; a database copied from a data directory has no digest, and a file of kubeinit backup is for kubeinit restore")
+	}
+	return action.Content{SHA256: hex.EncodeToString(sum.all.Sum(nil)), Size: size, Open: open}, nil
 }

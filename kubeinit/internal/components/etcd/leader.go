@@ -47,6 +47,7 @@ func (l *leader) String() string { return "etcd leader" }
 // run either, Observe only warns.
 func (l *leader) Observe(ctx context.Context, _ host.Host) ([]phase.Change, error) {
 	plane, err := l.api.ReadyControlPlane(ctx)
+	// Before the installation there is no etcd to ask, so predict the leader: the first control plane starts etcd alone.
 	if errors.Is(err, kube.ErrNoCluster) {
 		if len(l.api.Hosts()) > 0 && l.api.Hosts()[0].Name() == l.wanted {
 			return nil, nil // the first member is the leader
@@ -76,7 +77,7 @@ func (l *leader) Observe(ctx context.Context, _ host.Host) ([]phase.Change, erro
 	return nil, nil
 }
 
-// joinPending reports whether the chosen member joins in this run.
+// joinPending reports whether the chosen member joins in this run: its host is connected, and has no admin.conf yet.
 func (l *leader) joinPending(ctx context.Context) (bool, error) {
 	at := slices.IndexFunc(l.api.Hosts(), func(h host.Host) bool { return h.Name() == l.wanted })
 	if at < 0 {

@@ -149,7 +149,8 @@ func (e clusterState) cannotLead(name string) string {
 	return "it does not answer"
 }
 
-// leader returns the leader's name according to the latest term, or "" if there is none.
+// leader returns the leader's name, or "" if there is no leader. Around an election the members may name different
+// leaders, so the status with the highest Raft term decides.
 func (e clusterState) leader() string {
 	var latest memberState
 	for _, s := range e.statuses {

@@ -37,6 +37,7 @@ const removeWait = time.Minute
 // only member. The error matches kube.ErrNoCluster if there is no other control plane.
 func RemoveMember(ctx context.Context, a *kube.Client, name string, address netip.Addr) error {
 	others := a.Without(name)
+	// Fail at once if no other control plane works. Poll would retry that error until removeWait has passed.
 	if _, err := others.ReadyControlPlane(ctx); err != nil {
 		return err
 	}

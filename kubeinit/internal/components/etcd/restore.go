@@ -49,7 +49,8 @@ type restoreRun struct {
 	initialCluster string // the value of etcd's --initial-cluster
 	members        []restoreMember
 	api            *kube.Client
-	// revision is approximately the first revision of the new etcd.
+	// revision is approximately the first revision of the new etcd. It is far above the snapshot's revision, so that API
+	// watchers notice the restore; see minRevisionBump.
 	revision int64
 }
 
@@ -101,14 +102,15 @@ func (r Restore) Steps(ctx context.Context) ([]phase.Step, error) {
 	return run.steps(), nil
 }
 
-// checkKeys refuses a snapshot whose Secrets an API server could not decrypt.
+// checkKeys refuses a snapshot whose Secrets an API server could not decrypt. If the snapshot has encrypted Secrets or comes
+// with r.Keys, each member must have an encryption.File. Without r.Keys, that file must also have the snapshot's newest key.
 func (r *restoreRun) checkKeys(ctx context.Context) error {
 	from, err := r.Snapshot.Open()
 	if err != nil {
 		return err
 	}
 	defer from.Close()
-	key, err := encryption.NewestKey(from)
+	key, err := encryption.NewestKey(from) // the number of the key, or 0 if no Secret is encrypted
 	unencrypted := key == 0 && r.Keys == nil
 	if err != nil || unencrypted {
 		return err
@@ -220,7 +222,15 @@ func (r *restoreRun) readProgress(ctx context.Context) error {
 	return nil
 }
 
-// steps returns the steps in dependency order. Each stage waits until the previous stage is complete on all hosts.
+// steps returns the steps in dependency order. Each stage waits until the previous stage is complete on all hosts:
+//
+//  1. data: each member unpacks the snapshot beside the old data.
+//  2. stop: each member stops its API server and etcd.
+//  3. switch: each member replaces the old data by the new data.
+//  4. etcd, then api: each member starts these pods again.
+//  5. kubelet: every reachable node restarts its kubelet, which registers its Node if the snapshot lacks that Node.
+//  6. nodes: the first member deletes the Nodes of the dead hosts, and marks the members as control planes.
+//  7. end: each member removes its record of the progress.
 func (r *restoreRun) steps() []phase.Step {
 	var out []phase.Step
 	// add appends a step for one host, and returns the ID of the step.
@@ -239,6 +249,7 @@ func (r *restoreRun) steps() []phase.Step {
 		return ids
 	}
 	content := fmt.Sprintf("from a snapshot of %d bytes, sha256 %.16s…", r.Snapshot.Size, r.Snapshot.SHA256)
+	// last has the IDs of the previous stage, for which the next stage waits.
 	last := addForMembers("data", restoreStep{what: "new etcd data", to: content, done: r.prepared, do: r.prepare}, nil)
 	last = addForMembers("stop", restoreStep{what: "API server and etcd", from: "running", to: "stopped", done: r.stopped, do: r.stop}, last)
 	last = addForMembers("switch", restoreStep{
@@ -252,7 +263,7 @@ func (r *restoreRun) steps() []phase.Step {
 	apiSteps := last
 	for _, h := range r.Inventory.Nodes() {
 		if r.Hosts[h.Name] != nil && !slices.Contains(r.Dead, h.Name) {
-			node := restoreMember{entry: h, host: r.Hosts[h.Name]}
+			node := restoreMember{entry: h, host: r.Hosts[h.Name]} // possibly a worker; add needs only the host
 			last = append(last, add(node, "kubelet", &restoreStep{what: "kubelet", to: "restarted", do: kube.RestartKubelet}, apiSteps))
 		}
 	}

@@ -16,6 +16,13 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
 
+// A restore takes each etcd member through these steps: prepare, stop, switchData, start and end. The checks prepared,
+// stopped, switched and started tell whether a step is done, so that an interrupted restore resumes.
+//
+// The checks read the progress from the directory kubeinit-restore-ID in etcd's data directory. That directory holds the
+// new data after prepare (restorePrepared), is empty after switchData (restoreSwitched), and is gone after end.
+// Each script gets kubeadm's directory as $1, etcd's data directory as $2, and the ID of the restore as $3.
+
 // prepared reports whether a host has the new data, beside the old data or in its place.
 func (r *restoreRun) prepared(ctx context.Context, h host.Host) (bool, error) {
 	state, _, err := r.state(ctx, h)
@@ -35,9 +42,12 @@ const minRevisionBump = 1_000_000_000
 // prepared yet.
 const revisionTTL = time.Hour
 
-// chooseRevision sets r.revision, which has to be the same on all members. earlier has the revisions that an interrupted run
-// has recorded on the members, with 0 for none. Such a revision is reused if it is younger than revisionTTL, or if begun
-// says that a member is prepared or has switched. Otherwise the revision is the current time in milliseconds.
+// chooseRevision sets r.revision to the current time in milliseconds, unless an interrupted run has chosen a revision.
+// earlier has the revision that such a run has recorded on each member, with 0 for none. begun says that a member is
+// prepared or has switched.
+//
+// All members need the same revision, so with begun the earlier revision is always reused. Without begun, it is reused only
+// if it is younger than revisionTTL.
 func (r *restoreRun) chooseRevision(begun bool, earlier []int64) {
 	now := time.Now().UnixMilli()
 	r.revision = now
@@ -122,6 +132,7 @@ func (r *restoreRun) stop(ctx context.Context, h host.Host, log func(string)) er
 	if err != nil {
 		return err
 	}
+	// If the host is reset before the pods start again, the rollback must delete the parked manifests.
 	if err := intent.Keep(ctx, journal.Before{
 		Type: journal.TypeCommand, Name: "manifests that lie aside", Commands: [][]string{{"rm", "-f", parkedManifest("etcd"), parkedManifest("kube-apiserver")}},
 	}); err != nil {
@@ -230,7 +241,7 @@ func (r *restoreRun) updateNodes(ctx context.Context, h host.Host, log func(stri
 			return err
 		}
 		if m.entry.Is(inventory.Worker) {
-			continue
+			continue // a control plane that is also a worker runs ordinary pods, and so gets no taint
 		}
 		if _, err := h.Run(ctx, kube.Kubectl("taint", "--overwrite", "node", m.entry.Name, kubeadm.ControlPlaneTaint+":NoSchedule")); err != nil {
 			return err

@@ -3,7 +3,6 @@ package etcd
 import (
 	"context"
 	"crypto/rand"
-	"crypto/sha256"
 	"encoding/hex"
 	"errors"
 	"fmt"
@@ -15,7 +14,6 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/action"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
@@ -55,6 +53,7 @@ func StreamSnapshot(ctx context.Context, inv *inventory.Inventory, hosts map[str
 	file := path.Join(kube.EtcdData, "kubeinit-"+strings.ToLower(rand.Text())+".db")
 	plane, err := a.FindPlane(ctx)
 	if err == nil {
+		// First try to save through the API. After any failure, saveWithoutAPI works directly on the hosts.
 		// This fails if the member has no pod in the API, as after its Node was deleted.
 		if err = Save(ctx, a, plane, file); err != nil {
 			err = errors.Join(err, removeSnapshot(ctx, plane, file))
@@ -99,6 +98,7 @@ func (s *Snapshot) fetch(ctx context.Context, plane host.Host, file string, begi
 	if err != nil {
 		return err
 	}
+	// While the data passes, keys looks for the objects that kubeadm creates, and sum checks the digest at the snapshot's end.
 	var keys keyScanner
 	sum := newDigestWriter(io.MultiWriter(w, &keys))
 	for n := 0; s.Size < info.Size; n++ {
@@ -129,28 +129,6 @@ func (s *Snapshot) fetch(ctx context.Context, plane host.Host, file string, begi
 	}
 	return nil
 }
-
-// etcdTools defines shell functions that find etcd's tools without a running pod. "tool NAME" mounts $image, or else the image
-// of the host's own member, and prints the path of the tool in that image or on the host. "unmount" removes the mount.
-// Images include etcdutl since Kubernetes uses etcd's own releases: registry.k8s.io/etcd:3.6.5-0.
-const etcdTools = `etc=$1 data=$2 mnt=/run/kubeinit/etcd-image
-unmount() { ctr -n k8s.io images unmount --rm "$mnt" >/dev/null 2>&1 || true; rmdir "$mnt" 2>/dev/null || true; }
-manifest() { for m in "$etc/manifests/etcd.yaml" "$etc/kubeinit-etcd.yaml"; do [ ! -e "$m" ] || { echo "$m"; return; }; done; echo "$etc/manifests/etcd.yaml is missing" >&2; return 1; }
-tool() {
-	if [ -z "${image:-}" ]; then
-		m=$(manifest) || return
-		image=$(sed -n 's/^ *image: *//p' "$m" | head -n 1)
-	fi
-	if [ ! -e "$mnt/usr" ]; then
-		unmount
-		mkdir -p "$mnt"
-		said=$(ctr -n k8s.io images mount "$image" "$mnt" 2>&1) || echo "$said" >&2
-	fi
-	for p in "$mnt/usr/local/bin/$1" "$(command -v "$1")"; do [ ! -x "$p" ] || { echo "$p"; return; }; done
-	echo "neither $image nor this host has $1: put it into /usr/local/bin, in the version of that image" >&2
-	return 1
-}
-`
 
 // saveWithoutAPIScript saves this host's member to the file $3 without quorum, and prints its
 // revision. For a stopped member it copies the database under etcd's own lock
@@ -195,6 +173,7 @@ func saveWithoutAPI(ctx context.Context, planes []host.Host, file string, apiErr
 			discarded = best
 			best, bestRevision = h, revision
 		}
+		// host.ErrLost means that the connection to h is broken, so a removal could not reach h.
 		if discarded != nil && !errors.Is(err, host.ErrLost) {
 			_ = removeSnapshot(ctx, discarded, file) // an unreachable host keeps its copy
 		}
@@ -203,27 +182,4 @@ func saveWithoutAPI(ctx context.Context, planes []host.Host, file string, apiErr
 		return nil, cli.Hint(errors.Join(errs...), "on a control plane: journalctl -u kubelet; ls "+kube.EtcdData+"/member/snap")
 	}
 	return best, nil
-}
-
-// CheckSnapshot reads a local snapshot and returns its size and digest. It fails if the file
-// is not a snapshot or is damaged.
-func CheckSnapshot(open func() (io.ReadCloser, error)) (action.Content, error) {
-	r, err := open()
-	if err != nil {
-		return action.Content{}, err
-	}
-	defer r.Close()
-	sum := newDigestWriter(io.Discard)
-	size, err := io.Copy(sum, r)
-	if err != nil {
-		return action.Content{}, err
-	}
-	if err := sum.check(); err != nil {
-		return action.Content{}, cli.Hint(err, "use a file written by kubeinit etcd snapshot or etcdctl snapshot save; a database copied from a data directory has no digest, and a file of kubeinit backup is for kubeinit restore")
-	}
-	return action.Content{SHA256: hex.EncodeToString(sum.all.Sum(nil)), Size: size, Open: open}, nil
-}
-
-func newDigestWriter(w io.Writer) *digestWriter {
-	return &digestWriter{w: w, all: sha256.New(), content: sha256.New()}
 }

@@ -26,6 +26,8 @@ func SetFlags(api *kube.Client, entry *inventory.Host, flags map[string]string) 
 }
 
 // etcdTimers is the action that sets flags in the manifest of a running etcd member. The kubelet then restarts the member.
+// The flags are the timers (heartbeat-interval and election-timeout), which kubeinit derives from the latency between the
+// control planes, and optionally the quota of the database.
 type etcdTimers struct {
 	api   *kube.Client
 	entry *inventory.Host
@@ -73,9 +75,9 @@ func (e *etcdTimers) amended(manifest string) (string, []phase.Change, error) {
 		switch {
 		case found != nil && found[2] == want:
 			continue
-		case found != nil:
+		case found != nil: // replace the flag's value
 			manifest = flag.ReplaceAllString(manifest, "${1}"+want)
-		case etcdCommand.MatchString(manifest):
+		case etcdCommand.MatchString(manifest): // add the flag below the line "- etcd", with the same indentation
 			manifest = etcdCommand.ReplaceAllString(manifest, "$0\n${1}- --"+name+"="+want)
 		default:
 			return "", nil, fmt.Errorf("%s is not as kubeadm writes it: no list of flags begins with etcd", manifestFile)
@@ -131,6 +133,7 @@ func (e *etcdTimers) set(ctx context.Context, h host.Host) error {
 	if _, err := h.Run(ctx, host.Command{Args: []string{"mv", "-f", newManifest, manifestFile}}); err != nil {
 		return err
 	}
+	// The old member serves until the kubelet notices the manifest, so wait for the new process before the readiness check.
 	for name, value := range e.flags {
 		if err := kube.Poll(ctx, kube.ReadyTimeout, func() error { return checkRunsWith(ctx, h, name, value) }); err != nil {
 			return err
