@@ -12,7 +12,8 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
 )
 
-// installRing writes the key ring to one control plane.
+// installRing is the action that writes the key ring to a control plane that lacks the ring. It does not compare the keys
+// of an existing file, because Rings.distribute keeps those equal.
 type installRing struct{ rings *Rings }
 
 // String is the title of the step.
@@ -71,7 +72,8 @@ func (*installRing) Undo(ctx context.Context, _ host.Host) error {
 	return intent.Restore(ctx)
 }
 
-// rewriteSecrets encrypts the Secrets of a cluster that stored them in plaintext.
+// rewriteSecrets is the action that takes the ring through its remaining stages. It thereby encrypts the Secrets of a
+// cluster that has stored them in plaintext.
 type rewriteSecrets struct{ rings *Rings }
 
 // String is the title of the step.
@@ -98,7 +100,7 @@ func (e *rewriteSecrets) Observe(ctx context.Context, _ host.Host) ([]phase.Chan
 
 // Apply advances the ring to its last stage.
 func (e *rewriteSecrets) Apply(ctx context.Context, _ host.Host, log func(string)) error {
-	if _, err := journal.From(ctx); err != nil {
+	if _, err := journal.From(ctx); err != nil { // no action may change a host without a journal
 		return err
 	}
 	latest, err := e.rings.latest(ctx)

@@ -86,6 +86,7 @@ func decodeRing(text []byte) (r ring, err error) {
 			}
 		}
 	}
+	// encode always writes one resource with two providers: secretbox, and identity, which means plaintext.
 	if yaml.Unmarshal(text, &c) != nil || len(c.Resources) != 1 || len(c.Resources[0].Providers) != 2 {
 		return r, errForeign
 	}
@@ -136,12 +137,12 @@ func (r ring) isFinal() bool { return r.next().stage() <= r.stage() }
 // next returns the ring of the following stage. At the last stage, the result equals r.
 func (r ring) next() ring {
 	switch {
-	case r.Plain:
+	case r.Plain: // stage 1 to 2, for the cluster's first key: start to encrypt
 		return ring{Keys: r.Keys, Old: true}
-	case len(r.Keys) == 2 && r.Keys[0].Number < r.Keys[1].Number:
+	case len(r.Keys) == 2 && r.Keys[0].Number < r.Keys[1].Number: // stage 1 to 2, in a rotation: the new key moves to the front
 		return ring{Keys: []ringKey{r.Keys[1], r.Keys[0]}, Old: true}
 	}
-	return ring{Keys: r.Keys[:1]}
+	return ring{Keys: r.Keys[:1]} // stage 3: only the newest key stays
 }
 
 func newKey(random io.Reader, number int) (ringKey, error) {

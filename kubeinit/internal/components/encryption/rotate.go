@@ -40,7 +40,8 @@ func (r *Rings) Install() phase.Action { return &installRing{r} }
 // Rewrite returns the action that encrypts the Secrets that are still stored in plaintext.
 func (r *Rings) Rewrite() phase.Action { return &rewriteSecrets{r} }
 
-// latest returns the ring with the highest stage, or nil if no control plane has a ring.
+// latest returns the most advanced ring among the control planes, or nil if no control plane has a ring. The rings differ
+// if a run was interrupted while it distributed a stage.
 func (r *Rings) latest(ctx context.Context) (*ring, error) {
 	var found *ring
 	for _, h := range r.api.Hosts() {
@@ -63,7 +64,7 @@ func (r *Rings) latest(ctx context.Context) (*ring, error) {
 }
 
 // ringToInstall returns the ring for a control plane that lacks the file: the latest ring of the other control planes, or else
-// a new ring. With a new ring, a cluster that already runs keeps writing plaintext at first.
+// a new ring. If the cluster runs already, a new ring starts at stage 1 (Plain), because not all API servers have the key yet.
 func (r *Rings) ringToInstall(ctx context.Context) (ring, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -134,8 +135,8 @@ kubectl --kubeconfig "$1" --request-timeout 0 get secrets --all-namespaces -o js
 // rewriteTries limits retries after a Secret was changed or deleted concurrently.
 const rewriteTries = 10
 
-// finish advances a ring from any stage to the last, and distributes each stage. It rewrites all Secrets before it leaves
-// the stage with Old.
+// finish advances a ring from any stage to the last, and distributes each stage. current.Old marks stage 2, in which
+// finish rewrites all Secrets, so that the next stage can drop the old key.
 func (r *Rings) finish(ctx context.Context, current ring, log func(string)) error {
 	for {
 		if err := r.distribute(ctx, current, log); err != nil {
@@ -162,6 +163,7 @@ func (r *Rings) rewrite(ctx context.Context, log func(string)) error {
 			return err
 		}
 		_, err = host.RunUnit(ctx, h, "secrets-rewrite", host.Command{Args: []string{"sh", "-c", rewriteScript, "kubeinit-rewrite", kube.AdminConf}, Secret: true})
+		// Only an exit status of the script is worth a retry. Success and any other error end the loop.
 		if _, ran := errors.AsType[*host.ExitError](err); !ran || try == rewriteTries {
 			return err
 		}
@@ -189,7 +191,7 @@ func Rotate(ctx context.Context, inv *inventory.Inventory, hosts map[string]host
 		if err != nil {
 			return err
 		}
-		current = &ring{Keys: []ringKey{current.Keys[0], key}}
+		current = &ring{Keys: []ringKey{current.Keys[0], key}} // stage 1: the old key still comes first, and so encrypts
 	}
 	return r.finish(ctx, *current, log)
 }
