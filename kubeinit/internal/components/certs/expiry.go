@@ -64,7 +64,8 @@ type Expiries struct {
 	Interrupted bool
 }
 
-// listScript prints the name and the certificates of each file that exists. Keys stay on the host.
+// listScript prints the line "file PATH" for each argument that exists, and then the file's certificates in PEM. From a
+// kubeconfig (*.conf) it prints the embedded client certificate. Private keys stay on the host.
 const listScript = `for f; do
 	[ -e "$f" ] || continue
 	echo "file $f"
@@ -93,6 +94,7 @@ func ReadExpiries(ctx context.Context, h host.Host) (Expiries, error) {
 	var errs []error
 	for _, file := range files {
 		text, exists := texts[file]
+		// A control plane must have all files in kubeadm's directory. Any other file may be absent.
 		required := isControlPlane && strings.HasPrefix(file, kube.Dir)
 		if !exists && !required {
 			continue
@@ -113,9 +115,10 @@ func ReadExpiries(ctx context.Context, h host.Host) (Expiries, error) {
 	return e, errors.Join(errs...)
 }
 
-// EndsWithin reports whether a certificate of a kind expires within d. A kubelet replaces its client certificate after at
-// most 90 % of the lifetime (client-go, util/certificate, jitteryDuration). For that kind, d is therefore at most a tenth of
-// the lifetime.
+// EndsWithin reports whether a certificate of a kind expires within d. It reports false if the host has no such certificate.
+//
+// A kubelet replaces its client certificate by itself, after at most 90 % of the lifetime (client-go, util/certificate,
+// jitteryDuration). Only in the last tenth has that rotation failed, so for KubeletClient, d is capped at that tenth.
 func (e Expiries) EndsWithin(kind Kind, d time.Duration) bool {
 	c, found := e.First[kind]
 	if found && kind == KubeletClient {

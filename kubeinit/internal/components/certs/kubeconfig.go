@@ -2,7 +2,6 @@ package certs
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"crypto/ecdsa"
 	"crypto/elliptic"
@@ -14,20 +13,14 @@ import (
 	"encoding/pem"
 	"errors"
 	"fmt"
-	"net"
-	"net/netip"
-	"slices"
-	"strconv"
 	"strings"
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/internal/kubeobj"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/config/kubeadm"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/model/plan"
 )
 
 // KubeconfigOptions describe the kubeconfig to issue.
@@ -88,86 +81,6 @@ func Kubeconfig(ctx context.Context, inv *inventory.Inventory, hosts map[string]
 		return nil, err
 	}
 	return kubeconfig(inv.Cluster.Name, o.User, "https://"+server, ca, cert, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: private})), nil
-}
-
-// Server returns the URL of the API, and the CA of the API's certificate in PEM. name has the form of KubeconfigOptions.Server.
-func Server(ctx context.Context, inv *inventory.Inventory, api *kube.Client, name string) (url string, ca []byte, err error) {
-	server, err := serverOf(inv, name)
-	if err != nil {
-		return "", nil, err
-	}
-	plane, err := api.ReadyControlPlane(ctx)
-	if err != nil {
-		return "", nil, err
-	}
-	ca, err = serverCA(ctx, plane, server)
-	return "https://" + server, ca, err
-}
-
-// serverCA returns the cluster's CA in PEM. It fails if the API server's certificate lacks the name in server, which is NAME:PORT.
-func serverCA(ctx context.Context, plane host.Host, server string) ([]byte, error) {
-	if err := checkServerName(ctx, plane, server); err != nil {
-		return nil, err
-	}
-	return plane.ReadFile(ctx, "/etc/kubernetes/pki/ca.crt")
-}
-
-// serverOf completes a value of KubeconfigOptions.Server to NAME:PORT.
-func serverOf(inv *inventory.Inventory, name string) (string, error) {
-	name = cmp.Or(name, inv.Cluster.EndpointName())
-	port := portOf(inv, strings.Trim(name, "[]"))
-	if a, err := netip.ParseAddr(strings.Trim(name, "[]")); err == nil {
-		return netip.AddrPortFrom(a, port).String(), nil
-	}
-	if !strings.Contains(name, ":") {
-		name = net.JoinHostPort(name, strconv.Itoa(int(port)))
-	}
-	hostName, portText, splitErr := net.SplitHostPort(name)
-	givenPort, portErr := strconv.ParseUint(portText, 10, 16)
-	validName := splitErr == nil && hostName != "" && !strings.ContainsAny(hostName, "/@ ")
-	validPort := portErr == nil && givenPort != 0
-	if !validName || !validPort {
-		return "", cli.Usage(fmt.Errorf("server %q: want a name or an address, with or without a port", name))
-	}
-	return name, nil
-}
-
-// portOf returns the port at which a name or an address serves the API. The API proxy listens on the loopback interface of the
-// nodes, and on load balancers. Any other address is that of an API server.
-func portOf(inv *inventory.Inventory, name string) uint16 {
-	address, _ := netip.ParseAddr(name) // invalid for a name
-	matchesName := func(h *inventory.Host) bool {
-		if address.IsValid() && (address == h.NodeIP || address == h.SecondIP) {
-			return true
-		}
-		return strings.EqualFold(name, h.Name) || strings.EqualFold(name, h.SSH.Address)
-	}
-	switch {
-	case inv.Cluster.Endpoint == inventory.EndpointHAProxy:
-		return plan.HAProxyPort
-	case name == inv.Cluster.EndpointName(), name == "localhost", address.IsLoopback():
-		return plan.ProxyPort
-	case len(inv.With(inventory.LoadBalancer)) == 0, slices.ContainsFunc(inv.With(inventory.ControlPlane), matchesName):
-		return kubeadm.APIPort
-	}
-	return plan.ProxyPort
-}
-
-// checkServerName checks that the API server's certificate is valid for this name.
-func checkServerName(ctx context.Context, plane host.Host, server string) error {
-	cert, err := readCertificate(ctx, plane, apiCertificate)
-	if err != nil {
-		return err
-	}
-	name, _, err := net.SplitHostPort(server)
-	if err != nil {
-		return err
-	}
-	if err := cert.VerifyHostname(name); err != nil {
-		return cli.Hint(fmt.Errorf("%s: %s: %w", plane.Name(), apiCertificate, err),
-			"use a name that is in the certificate; kubeinit apply adds the inventory's externalNames")
-	}
-	return nil
 }
 
 // Timeout and poll interval for the signer.

@@ -2,12 +2,8 @@ package certs
 
 import (
 	"context"
-	"crypto"
-	"crypto/rand"
-	"crypto/tls"
 	"crypto/x509"
 	"crypto/x509/pkix"
-	"encoding/pem"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -23,6 +19,9 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
 
+// A kubelet presents its serving certificate to the API server, which connects to the kubelet for logs and exec. This file
+// replaces the kubelet's self-signed certificate by a certificate from the cluster's CA, for the same key.
+
 // A kubelet generates a key and a self-signed kubeletCertificate unless they exist (InitializeTLS
 // in cmd/kubelet/app/server.go), and reloads the files when they change (feature
 // ReloadKubeletServerCertificateFile, on since 1.31).
@@ -35,8 +34,8 @@ const (
 	caKey         = kube.Dir + "/pki/ca.key"
 )
 
-// A kubelet's certificate is renewed when it has less than kubeadm's one year left, so it always
-// outlasts the control-plane certificates that are renewed with it.
+// A serving certificate lasts two years, and is renewed when it has less than one year left. kubeadm's certificates last one
+// year, so the serving certificate always outlasts the control-plane certificates that are renewed with it.
 const (
 	year            = 365 * 24 * time.Hour
 	kubeletLifetime = 2 * year
@@ -45,7 +44,7 @@ const (
 // Kubelet is the action that gives a kubelet a serving certificate from the cluster's CA, for the
 // name and addresses in the inventory. The private key stays on the node.
 //
-// serverTLSBootstrap is not used: it needs an approver that runs for ever, and without one logs
+// The kubelet's own option serverTLSBootstrap is not used. That option needs a CSR approver that runs for ever, or else logs
 // and exec stop working when a certificate expires. Timers renew the certificate instead; see exchangeServing.
 type Kubelet struct {
 	API  *kube.Client
@@ -75,7 +74,7 @@ func (k Kubelet) Observe(ctx context.Context, h host.Host) ([]phase.Change, erro
 		if k.Joins && errors.Is(err, fs.ErrNotExist) {
 			return change, nil // the kubelet will generate a self-signed certificate when the host joins
 		}
-		return nil, nil
+		return nil, nil // the host has no kubelet, or an administrator has configured another file
 	}
 	if err != nil {
 		return nil, err
@@ -110,39 +109,6 @@ func (k Kubelet) Apply(ctx context.Context, h host.Host, _ func(string)) error {
 		return err
 	}
 	return h.WriteFile(ctx, kubeletCertificate, text, 0o644)
-}
-
-// sign has the CA issue a certificate for a public key, and returns the certificate in PEM.
-func sign(ca tls.Certificate, template *x509.Certificate, key crypto.PublicKey) ([]byte, error) {
-	der, err := x509.CreateCertificate(rand.Reader, template, ca.Leaf, key, ca.PrivateKey)
-	return encodePEM(der), err
-}
-
-// encodePEM converts a certificate from DER to PEM.
-func encodePEM(der []byte) []byte {
-	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})
-}
-
-// readCA reads the CA with its key from a control plane.
-func readCA(ctx context.Context, api *kube.Client) (tls.Certificate, error) {
-	plane, err := api.ReadyControlPlane(ctx)
-	if err != nil {
-		return tls.Certificate{}, err
-	}
-	return readCAOn(ctx, plane)
-}
-
-func readCAOn(ctx context.Context, plane host.Host) (tls.Certificate, error) {
-	certText, errCert := plane.ReadFile(ctx, caCertificate)
-	keyText, errKey := plane.ReadFile(ctx, caKey)
-	if err := errors.Join(errCert, errKey); err != nil {
-		return tls.Certificate{}, err
-	}
-	ca, err := tls.X509KeyPair(certText, keyText)
-	if err != nil {
-		return ca, fmt.Errorf("%s: %s: %w", plane.Name(), caKey, err)
-	}
-	return ca, nil
 }
 
 // template returns the template of the kubelet's serving certificate, which does not outlast the CA.

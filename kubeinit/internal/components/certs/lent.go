@@ -15,8 +15,9 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
 
-// NodePairs generates the two key pairs for the kubelet of a node that kubeinit cannot log in to. The pair client identifies
-// only that kubelet, and expires at until. When the kubelet starts, it replaces that pair with a key of its own.
+// NodePairs generates the client and the serving key pair for the kubelet of a lent node, which its owner installs and
+// kubeinit cannot log in to. The client certificate identifies only that kubelet, and expires at until. When the kubelet
+// starts, it replaces the client pair with a key of its own.
 func NodePairs(ctx context.Context, api *kube.Client, node *inventory.Host, until time.Time) (client, serving kubeadm.KeyPair, err error) {
 	ca, err := readCA(ctx, api)
 	if err != nil {
@@ -26,6 +27,7 @@ func NodePairs(ctx context.Context, api *kube.Client, node *inventory.Host, unti
 	if serving, err = newPair(ca, k.template(ca.Leaf)); err != nil {
 		return client, serving, err
 	}
+	// The client certificate has the subject of the serving certificate, but no SANs, and another usage and lifetime.
 	template := k.template(ca.Leaf)
 	template.DNSNames, template.IPAddresses = nil, nil
 	template.NotAfter = until

@@ -64,8 +64,8 @@ func (n *apiNames) Observe(ctx context.Context, h host.Host) ([]phase.Change, er
 	return []phase.Change{{What: n.String(), To: "+" + strings.Join(missing, " +")}}, nil
 }
 
-// reissueScript has kubeadm generate a certificate and key in a temporary directory, and moves
-// both into place when they are complete.
+// reissueScript has kubeadm generate a certificate and key in a temporary directory, and moves both into place when they
+// are complete. $1 is kubeadm's configuration file, and $2 is that directory.
 const reissueScript = `set -eu
 config=$1 dir=$2 pki=/etc/kubernetes/pki
 trap 'rm -rf "$dir"' EXIT
@@ -109,6 +109,7 @@ func reissue(ctx context.Context, h host.Host, c kubeadm.Cluster, n kubeadm.Node
 // Apply issues a new certificate. The API server reloads it without a restart
 // (k8s.io/apiserver/pkg/server/dynamiccertificates, DynamicCertKeyPairContent).
 func (n *apiNames) Apply(ctx context.Context, h host.Host, _ func(string)) error {
+	// Undo needs no record, but no action may change a host outside a run with a journal (kubeinit's log for rollbacks).
 	if _, err := journal.From(ctx); err != nil {
 		return err
 	}
@@ -140,7 +141,8 @@ func (n *apiNames) Verify(ctx context.Context, h host.Host) error {
 // Undo does nothing: more names do no harm.
 func (*apiNames) Undo(context.Context, host.Host) error { return nil }
 
-// addNames adds the inventory's external names that the API server's certificate on h lacks. entry is the inventory entry of h.
+// addNames does the job of apiNames as part of a renewal (see Renew): it adds the inventory's external names that the API
+// server's certificate on h lacks. entry is the inventory entry of h.
 func (r *renewal) addNames(ctx context.Context, entry *inventory.Host, h host.Host) error {
 	if len(r.inv.Cluster.ExternalNames) == 0 {
 		return nil
@@ -149,6 +151,7 @@ func (r *renewal) addNames(ctx context.Context, entry *inventory.Host, h host.Ho
 	if err != nil || len(missing) == 0 {
 		return err
 	}
+	// kubeadm's configuration also needs the decisions: the values that kubeinit has derived and stored for this cluster.
 	text, err := h.ReadFile(ctx, kube.DecisionsFile)
 	if err != nil {
 		return err

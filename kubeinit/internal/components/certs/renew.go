@@ -14,11 +14,13 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
 
-// Renew has kubeadm renew the certificates of the named control planes (all if names is
-// empty), and restarts the components: one host and one pod at a time, each after the previous
-// one is ready. etcd must be healthy before each host. If no API server responds, as when all
-// certificates have expired, there is no availability to protect, and Renew waits only after
-// the last host.
+// Renew has kubeadm renew the certificates of the named control planes (all if names is empty), and restarts the components.
+//
+// To keep the API available, Renew works on one host and one pod at a time, each after the previous one is ready. etcd must
+// be healthy before each host.
+//
+// If no API server responds at the start, as when all certificates have expired, there is no availability to protect.
+// Renew then skips these checks, and waits for the API servers only after the last host.
 func Renew(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, names []string, log func(line string)) error {
 	var planes []*inventory.Host
 	for _, h := range inv.With(inventory.ControlPlane) {
@@ -95,9 +97,9 @@ func (r *renewal) renew(ctx context.Context, entry *inventory.Host, h host.Host)
 	return h.Remove(ctx, renewingFile)
 }
 
-// restartScript moves a static pod's manifest away until its port is closed, and always moves
-// it back. The manifest is parked on disk, because a copy that is lost in a reboot would
-// remove the pod permanently. If the script is killed, the next run picks up the parked manifest.
+// restartScript restarts a static pod. The kubelet stops a pod whose manifest disappears, so the script moves the manifest
+// away until the pod's port is closed, and always moves it back. The manifest is parked on disk, because a copy that is lost
+// in a reboot would remove the pod permanently. If the script is killed, the next run picks up the parked manifest.
 //
 // $1 is kubeadm's directory, $2 the name of the pod, $3 its port and $4 the timeout in seconds.
 const restartScript = kube.ListensFunc + `set -u

@@ -23,7 +23,8 @@ import (
 //  2. A control plane replaces the annotation by a newer certificate for the same key and names (signServing).
 //  3. The node installs the newer certificate (exchangeServing).
 //
-// No side needs SSH or a new right, and a node whose Node was deleted gets nothing. The value is PEM in base64.
+// A timer on each node runs these steps. No side needs SSH or an additional RBAC right, and a node whose Node object was
+// deleted gets no new certificate. The value of the annotation is PEM in base64.
 const servingAnnotation = "kubeinit/serving-certificate"
 
 // servingDue reports whether a certificate has less than a year left, and a renewal would extend it. No certificate outlasts the CA.
@@ -63,6 +64,7 @@ func exchangeServing(ctx context.Context, h host.Host, log func(line string)) er
 	if err := errors.Join(ownErr, caErr); err != nil {
 		return err
 	}
+	// The exchange renews only a certificate that the cluster's CA has issued to this node.
 	if !isServing(own, ca, h.Name()) || !servingDue(own, ca) {
 		return nil
 	}
@@ -75,6 +77,7 @@ func exchangeServing(ctx context.Context, h host.Host, log func(line string)) er
 	case found != nil && found.Equal(own):
 		return nil // no control plane has answered the request yet
 	case found != nil && found.NotAfter.After(own.NotAfter) && bytes.Equal(found.RawSubjectPublicKeyInfo, own.RawSubjectPublicKeyInfo):
+		// A control plane has answered with a newer certificate for this node's key.
 		log("installing the kubelet's serving certificate until " + found.NotAfter.Format(time.DateOnly))
 		return h.WriteFile(ctx, kubeletCertificate, encodePEM(found.Raw), 0o644)
 	}

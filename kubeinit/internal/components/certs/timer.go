@@ -21,8 +21,9 @@ const Unit = "kubeinit-certs"
 // certificates of all kubelets.
 func RenewOwn(ctx context.Context, cluster string, h host.Host, address netip.Addr, log func(line string)) error {
 	if _, err := h.Stat(ctx, kube.AdminConf); errors.Is(err, fs.ErrNotExist) {
-		return exchangeServing(ctx, h, log)
+		return exchangeServing(ctx, h, log) // a node without admin.conf is a worker
 	}
+	// A node does not have the inventory, so the renewal works on an inventory with only this host.
 	inv := &inventory.Inventory{Hosts: []inventory.Host{{Name: h.Name(), NodeIP: address, Roles: []inventory.Role{inventory.ControlPlane}}}}
 	api := kube.NewClient(inv, map[string]host.Host{h.Name(): h}, "")
 	return errors.Join(
@@ -43,6 +44,7 @@ func renewPlane(ctx context.Context, cluster string, inv *inventory.Inventory, h
 	for _, reason := range due.Reasons {
 		log(reason)
 	}
+	// Renew only while the API answers, unless the certificates themselves may be what keeps the API down.
 	if _, err := kube.NewClient(inv, hosts, "").ReadyControlPlane(ctx); err != nil && !due.Broken {
 		return fmt.Errorf("the renewal waits until the API answers, because a restore may be under way: %w", err)
 	}
