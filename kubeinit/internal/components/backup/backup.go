@@ -4,6 +4,14 @@
 // The file is a tar archive, encrypted with age (age-encryption.org/v1), so that
 // "age -d | tar x" opens it without kubeinit. It holds backup.json, the control plane's files
 // under their own paths, and last etcd.db.
+//
+// Terms:
+//
+//   - A recipient is an age public key, and an identity is an age private key.
+//   - A plane is a control-plane host. The workstation is the machine on which the operator runs kubeinit.
+//   - The decisions are the values that kubeinit has derived for the cluster, such as the MTU and the pod ranges.
+//   - A recovery secret lets its holder replace the root CA of the WireGuard mesh. If kubeinit has created ("founded") the
+//     mesh, a backup holds these secrets too.
 package backup
 
 import (
@@ -58,7 +66,7 @@ type Info struct {
 	// EncryptedMeshSecrets are the recovery secrets that the control planes store. Open adds their plaintext to MeshSecrets.
 	EncryptedMeshSecrets []EncryptedSecret `json:"encryptedMeshSecrets,omitempty"`
 
-	caHashes []string // the hashes of the cluster's CA, set by Write
+	caHashes []string // the hashes of the cluster's CA, which tell its backups from the backups of other clusters; set by Write
 }
 
 // ErrNoData means that there is nothing to back up.
@@ -77,8 +85,9 @@ func Write(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.
 		encrypted io.WriteCloser
 		archive   *tar.Writer
 	)
-	// StreamSnapshot calls this function between saving and downloading the snapshot. The files are read here, so that
-	// the encryption keys match the time of the snapshot.
+	// A control plane first saves the snapshot to its own disk. StreamSnapshot then calls this function, and downloads the
+	// snapshot into the writer that the function returns. The function reads the other files at that point, so that the
+	// encryption keys match the time of the snapshot.
 	snapshot, err := etcd.StreamSnapshot(ctx, inv, members, func(plane host.Host, size int64) (io.Writer, error) {
 		ca, err := plane.ReadFile(ctx, ownership.CAFile)
 		if err != nil {
@@ -86,6 +95,8 @@ func Write(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.
 		}
 		info.Host = plane.Name()
 		info.caHashes = ownership.Hashes(ca)
+		// The first recipient also writes the CA's hashes and the backup's series into the unencrypted age header.
+		// Save needs both to recognise old backups without a private key.
 		first := withOrigin{d.Recipients[0], info.caHashes, d.series()}
 		recipients := append([]age.Recipient{first}, d.Recipients[1:]...)
 		if encrypted, err = age.Encrypt(w, recipients...); err != nil {

@@ -22,8 +22,8 @@ import (
 type Backup struct {
 	Info
 	Decisions *plan.Decisions
-	// Files are PKI and, if Secrets are encrypted, encryption.File, by their path on a host. The map also has
-	// kube.DecisionsFile and "/backup.json", from which Decisions and Info come.
+	// Files has the content of each file by its path on a host: the files in PKI and, if Secrets are encrypted,
+	// encryption.File. The map also has kube.DecisionsFile and "/backup.json", from which Decisions and Info come.
 	Files map[string][]byte
 	// Snapshot decrypts the file again for each reader: no plaintext is written to the
 	// workstation's disk.
@@ -33,7 +33,8 @@ type Backup struct {
 	keys []age.Identity // the keys that Open got
 }
 
-// Open reads a whole backup and verifies it.
+// Open reads a whole backup and verifies it. Open keeps the small files in memory. The etcd snapshot may be large, so Open
+// only checks its digest in a second pass over the file.
 func Open(file string, keys ...age.Identity) (*Backup, error) {
 	snapshot, contents, err := openSnapshot(file, keys)
 	if err != nil {
@@ -88,6 +89,7 @@ func (b *Backup) Contents() (c etcd.Contents, err error) {
 			return c, err
 		}
 		if header.Name == snapshotName {
+			// Next has read just the tar header, so r is at the first byte of the snapshot.
 			offset, _ := r.Seek(0, io.SeekCurrent) // a SectionReader knows its offset
 			return etcd.ReadContents(io.NewSectionReader(plain, offset, header.Size))
 		}

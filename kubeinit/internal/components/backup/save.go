@@ -19,11 +19,15 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
 
-// caStanza names the stanza of the age header that holds the hashes of the cluster's CA. A host without the private
-// key can read the stanza, and age ignores stanzas of unknown types (c2sp.org/age).
+// Save must not replace or prune the backup of another cluster, but often has no private key with which to look into an
+// old file. Each backup therefore states its origin in two extra entries (stanzas) of the age header. The header is
+// readable without a key, and age ignores stanzas of unknown types (c2sp.org/age).
+
+// caStanza names the stanza that holds the hashes of the cluster's CA.
 const caStanza = "kubeinit-ca"
 
-// seriesStanza names the stanza that holds the result of Destination.series.
+// seriesStanza names the stanza that holds the backup's series: the groups of backups among which Save prunes the oldest.
+// See Destination.series.
 const seriesStanza = "kubeinit-recipients"
 
 // previousVersions is the number of earlier backups or snapshots that stay beside a file that is written again and again.
@@ -39,7 +43,8 @@ func hashRecipients(to []age.Recipient) string {
 	return fmt.Sprintf("%x", sha256.Sum256([]byte(strings.Join(slices.Compact(keys), " "))))
 }
 
-// withOrigin wraps a recipient, and adds caStanza and seriesStanza to the stanzas of that recipient.
+// withOrigin wraps a recipient, and adds caStanza and seriesStanza to the stanzas of that recipient. age builds its header
+// from the stanzas that the recipients return.
 type withOrigin struct {
 	age.Recipient
 	caHashes []string
@@ -56,7 +61,8 @@ func (r withOrigin) WrapWithLabels(fileKey []byte) (stanzas []*age.Stanza, label
 	return append(stanzas, &age.Stanza{Type: caStanza, Args: r.caHashes}, &age.Stanza{Type: seriesStanza, Args: r.series}), labels, err
 }
 
-// originReader is an identity that decrypts nothing. It only records the arguments of caStanza and seriesStanza.
+// originReader is an identity that decrypts nothing. age passes the stanzas of the header to each identity that it tries,
+// and originReader records the arguments of caStanza and seriesStanza.
 type originReader struct{ caHashes, series []string }
 
 // Unwrap implements age.Identity.
@@ -130,8 +136,9 @@ func (d Destination) series() []string {
 	return names
 }
 
-// Save writes a backup to a file. An existing file must be a backup of a cluster with the same CA, and stays as a previous
-// version. Only newer backups of the same series supersede a previous version.
+// Save writes a backup to d.File. An existing file must be a backup of a cluster with the same CA, and stays as a previous
+// version. Save then deletes the oldest previous versions beyond previousVersions, but counts only the backups that have
+// the same CA and share a series with the new backup.
 func Save(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, d Destination) (info Info, err error) {
 	written := false
 	// outfile.Write calls this guard for an existing file twice: before the backup is written, and just before the replacement.

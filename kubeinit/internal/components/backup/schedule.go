@@ -41,6 +41,9 @@ const (
 const TimeLayout = "20060102T150405Z"
 
 // Schedule is what a control plane needs to save backups by itself. It has no secret in plaintext.
+//
+// An hourly systemd timer reads the Schedule from ScheduleFile, and calls Run. The embedded settings come from the inventory:
+// Run saves a backup to Directory at the interval Every, encrypts it to Recipients, and keeps the newest Keep backups.
 type Schedule struct {
 	inventory.Backup
 	Cluster, Host string
@@ -74,6 +77,7 @@ func (s Schedule) Run(ctx context.Context, h host.Host, lastFile string, out io.
 	if !s.isDue(lastFile) {
 		return nil
 	}
+	// A control plane does not have the inventory, so Save gets an inventory with only this host.
 	inv := &inventory.Inventory{
 		Cluster: inventory.Cluster{Name: s.Cluster},
 		Hosts:   []inventory.Host{{Name: s.Host, NodeIP: s.Address, Roles: []inventory.Role{inventory.ControlPlane}}},
@@ -105,7 +109,7 @@ func (s Schedule) isDue(lastFile string) bool {
 		return true
 	}
 	sameSettings := info.ModTime().After(s.changed)
-	recent := time.Since(info.ModTime()).Abs() < s.Every-slack
+	recent := time.Since(info.ModTime()).Abs() < s.Every-slack // with Abs, a time far in the future cannot suspend the backups
 	return !sameSettings || !recent || !isIntact(lastFile)
 }
 

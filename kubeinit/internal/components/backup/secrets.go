@@ -16,11 +16,11 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 )
 
-// EncryptedSecret is a recovery secret of the mesh that a control plane puts into its scheduled backups, and cannot read.
-// The secret overrules the root CA, so no host may know the secret.
+// EncryptedSecret is a recovery secret of the mesh, encrypted to the recipients of the backups. A control plane puts the
+// secret into its scheduled backups, but cannot read it. The secret overrules the root CA, so no host may know the secret.
 type EncryptedSecret struct {
 	ID         string `json:"id"`         // a hash of the secret, which has 256 random bits
-	Recipients string `json:"recipients"` // the result of hashRecipients
+	Recipients string `json:"recipients"` // a hash of the public keys to which Age is encrypted; see hashRecipients
 	Age        []byte `json:"age"`        // the secret, encrypted with age
 }
 
