@@ -14,7 +14,8 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/probe"
 )
 
-// newAgent returns the hidden commands that kubeinit runs on hosts.
+// newAgent returns the hidden commands that run on the hosts of a cluster. kubeinit copies its own binary to the hosts,
+// and that copy is the agent. kubeinit starts the agent over SSH, or installs a service or a timer that starts the agent.
 func newAgent() *cobra.Command {
 	agent := &cobra.Command{Use: "agent", Short: "Internal commands that kubeinit runs on hosts", Hidden: true}
 	agent.AddCommand(

@@ -17,6 +17,8 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/cluster"
 )
 
+// newBundle returns the commands for bundles. A bundle is one tar file with the binaries, container images and packages
+// that nodes need, and with a manifest of their hashes. With a bundle, kubeinit installs nodes that have no internet access.
 func newBundle() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "bundle",
@@ -95,6 +97,7 @@ func printCreated(out io.Writer, file string, r *bundle.Result) {
 	if len(r.MissingPlugins) > 0 {
 		fmt.Fprintf(out, "the bundle lacks the CNI plug-ins %s; nodes must have them in /opt/cni/bin\n", strings.Join(r.MissingPlugins, ", "))
 	}
+	// Without that check, an empty MissingImages does not prove that the bundle is complete.
 	if !r.ImagesChecked {
 		return
 	}

@@ -67,7 +67,8 @@ func printRules(out io.Writer, inv *inventory.Inventory, kind firewall.Kind) err
 	return nil
 }
 
-// printFindings prints a report with its findings and the findings in more. It fails if any finding is an error.
+// printFindings prints a preflight report with its findings, and fails if any finding is an error. more has the findings of
+// the checks outside package preflight, such as the check of the bundle.
 func printFindings(out io.Writer, inv *inventory.Inventory, r *preflight.Report, more []preflight.Finding, asJSON bool) error {
 	findings := append(more, preflight.Findings(r, inv)...)
 	var err error

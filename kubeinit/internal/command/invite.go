@@ -15,6 +15,8 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/cluster"
 )
 
+// newInvite returns the operator's commands for lent nodes. The operator creates an invitation file, and sends that file to
+// the owner of a server. The owner then runs kubeinit node join on the server.
 func newInvite() *cobra.Command {
 	cmd := &cobra.Command{Use: "invite", Short: "Invite owners to lend servers, without SSH access"}
 	cmd.AddCommand(newInviteCreate(), newInviteList(), newInviteRevoke())
@@ -109,6 +111,7 @@ func printInvitations(cmd *cobra.Command, records []lent.Record, asJSON bool) er
 	w := tabwriter.NewWriter(cmd.OutOrStdout(), 0, 8, 2, ' ', 0)
 	fmt.Fprintln(w, "NAME\tSTATE\tSITE\tADDRESS\tPODS\tEXPIRES")
 	for _, i := range all {
+		// The expiry limits only the use of the invitation, so it means nothing for a node that has joined.
 		expires := ""
 		if i.State != lent.Joined {
 			expires = i.Expires.Local().Format(cli.TimeLayout)

@@ -11,6 +11,8 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/cluster"
 )
 
+// newNode returns the owner's commands for a lent node. They act on the local machine, and take the cluster's settings from
+// the invitation or from the cluster, because the owner has no inventory.
 func newNode() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "node",

@@ -50,7 +50,8 @@ each finding with a fix. It changes nothing. Errors give exit code 3; warnings d
 	return cmd
 }
 
-// reportFindings prints the findings that are warnings, and returns the findings that are errors, each with its fix.
+// reportFindings prints the findings that are warnings. It returns the findings that are errors, each with its fix, as
+// one error that gives exit code 3.
 func reportFindings(cmd *cobra.Command, s status.Cluster) error {
 	var errs []error
 	for _, f := range s.Findings {
@@ -64,8 +65,11 @@ func reportFindings(cmd *cobra.Command, s status.Cluster) error {
 	return cli.Faults(errors.Join(errs...))
 }
 
-// printStatus prints the state of a cluster. Nodes and etcd members supply some of the text, so control characters
-// are replaced, by report.New and orDash.
+// printStatus prints tables of the nodes, the etcd members and the mesh certificates, and then the steps that the operator
+// still has to do by hand.
+//
+// Nodes and etcd members supply some of the text, and must not be able to send escape sequences to the terminal.
+// report.New and orDash therefore replace control characters.
 func printStatus(cmd *cobra.Command, s status.Cluster) {
 	w := tabwriter.NewWriter(cmd.OutOrStdout(), 0, 8, 2, ' ', 0)
 	fmt.Fprintln(w, "NODE\tSTATE\tADDRESS\tKUBELET\tAPI\tCERTIFICATES")
@@ -81,7 +85,7 @@ func printStatus(cmd *cobra.Command, s status.Cluster) {
 			state += ", lent"
 		}
 		apiLatency, expiry := "–", "–"
-		if n.Endpoint > 0 {
+		if n.Endpoint > 0 { // the API's response time from this node; 0 if there is no measurement
 			apiLatency = n.Endpoint.Round(time.Millisecond).String()
 		}
 		if !n.Certificate.IsZero() {

@@ -26,7 +26,8 @@ func newTenant() *cobra.Command {
 	return cmd
 }
 
-// addGrantFlags adds the flags of tenant add and tenant update. The defaults of --pods, --storage and --ttl come from g.
+// addGrantFlags adds the flags of tenant add and tenant update. They fill in the grant g, which is what the tenant gets:
+// its limits, its lifetime and its kubeconfig. The present values of g are the defaults of --pods, --storage and --ttl.
 func addGrantFlags(cmd *cobra.Command, g *cluster.TenantGrant) {
 	addInventory(cmd, &g.File)
 	flags := cmd.Flags()
@@ -106,7 +107,7 @@ After --ttl the kubeconfig expires and the tenant's pods are stopped. Its other 
 		},
 	}
 	addGrantFlags(cmd, &g)
-	cmd.Flag("ttl").DefValue = "30d"
+	cmd.Flag("ttl").DefValue = "30d" // the help would otherwise show the default in hours
 	if err := errors.Join(cmd.MarkFlagRequired("cpu"), cmd.MarkFlagRequired("memory")); err != nil {
 		panic(err) // the flags are defined above
 	}
@@ -128,6 +129,7 @@ tenant has expired. Earlier kubeconfigs end when they would have, or with the te
 			if err := checkGrantFlags(cmd, &g, args[0]); err != nil {
 				return err
 			}
+			// Without --ttl, an update writes no kubeconfig. It must then change a limit, and --out and --server make no sense.
 			noLimitGiven := g.Limits == tenant.Amounts{}
 			kubeconfigFlagGiven := g.Out != "" || g.Server != ""
 			if g.TTL == 0 && (noLimitGiven || kubeconfigFlagGiven) {
@@ -196,6 +198,7 @@ func newTenantRemove() *cobra.Command {
 		Example: "  kubeinit tenant remove alice -f cluster.yaml",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			// RemoveTenant calls this function before it deletes anything, and stops if the function returns an error.
 			return cluster.RemoveTenant(cmd.Context(), console(cmd), file, args[0], func(t tenant.Status) error {
 				count := func(resource string) string { return cmp.Or(t.Objects[resource], "?") }
 				fmt.Fprintf(cmd.OutOrStdout(), "namespace %s is deleted with all its objects, among them: pods %s, Planets %s, PersistentVolumeClaims %s, ConfigMaps %s, Secrets %s\n",
