@@ -1,6 +1,14 @@
 // Package ownership decides whether the Kubernetes files on a host belong to the cluster of an
 // inventory. It looks only at the host's journal and files, never at API objects: an
 // administrator may delete those.
+//
+// The inventory is the operator's list of the cluster's hosts. The journal is kubeinit's log, on each host, of the steps
+// that changed that host. One run of a step is a transaction.
+//
+// A host with Kubernetes files belongs to the cluster if all of this holds. Otherwise the host has a [Conflict].
+//   - The journal shows that kubeinit ran kubeadm on the host.
+//   - The journal records no other cluster name, CA or node name than the inventory and the files have.
+//   - The host has the same CA as the cluster's control planes.
 package ownership
 
 import (
@@ -64,7 +72,7 @@ func Read(ctx context.Context, h host.Host) (State, error) {
 		tx := transactions[i]
 		s.Started = true
 		s.Node = tx.Host()
-		if tx.State == journal.Intended {
+		if tx.State == journal.Intended { // the journal has the start of the step, but not its end
 			s.Interrupted = tx.Step
 			s.Saved = slices.DeleteFunc(tx.Before, func(b journal.Before) bool { return b.Type != journal.TypeFile })
 		}
@@ -127,9 +135,9 @@ func (s State) Conflict(cluster string) *Conflict {
 		c.Fix = fmt.Sprintf("a cluster cannot be renamed, so if this inventory is that of %[2]s, set name: %[2]s again; "+
 			"otherwise remove %[1]s from the inventory; or, with the inventory of %[2]s: kubeinit reset -f FILE %[1]s", s.Host, s.Owner.Cluster)
 		return c
-	case len(s.Files) > 0 && !s.Started:
+	case len(s.Files) > 0 && !s.Started: // the journal does not explain where the files came from
 		return s.conflict("has files of another cluster, or has lost its journal %s: %s", journal.File, strings.Join(s.Files, ", "))
-	case s.Owner.CA != "" && s.Has(CAFile) && !slices.Contains(s.CAs, s.Owner.CA):
+	case s.Owner.CA != "" && s.Has(CAFile) && !slices.Contains(s.CAs, s.Owner.CA): // the CA was replaced after the installation
 		c := s.conflict("has another CA in %s than the one that kubeinit installed it with (%.19s)", CAFile, s.Owner.CA)
 		c.Fix += fmt.Sprintf(`. If you rotated the CA, on %s: sed -i '/"name":"cluster %s"/d' %s`, s.Host, cluster, journal.File)
 		return c
@@ -186,7 +194,7 @@ func (c Cluster) DataHosts() []string {
 }
 
 // Conflicts returns a Conflict for each host that conflicts with its own journal, or that has another CA than the
-// cluster. The cluster's CA is the CA of the reference control plane.
+// cluster. referenceControlPlane decides by majority which CA is the cluster's CA.
 func (c Cluster) Conflicts() []*Conflict {
 	reference, hasReference := c.referenceControlPlane()
 	var conflicts []*Conflict
@@ -201,7 +209,7 @@ func (c Cluster) Conflicts() []*Conflict {
 }
 
 // referenceControlPlane returns the control plane whose CA the most hosts share. It skips control planes that
-// conflict with their own journals. found is false if none of the other control planes has a CA.
+// conflict with their own journals. found is false if none of the remaining control planes has a CA.
 func (c Cluster) referenceControlPlane() (reference State, found bool) {
 	most := 0
 	for _, plane := range c.states[:c.planeCount] {
@@ -218,9 +226,11 @@ func (c Cluster) referenceControlPlane() (reference State, found bool) {
 	return reference, most > 0
 }
 
-// CheckGateway returns an error if a rollback of a gateway's journal would remove the host from a cluster. The caller
-// passes a host that the inventory does not list as a node. If kubeadm ran there, the host therefore belongs to another
-// cluster, or the inventory has a mistake.
+// CheckGateway returns an error if a reset of a mesh gateway would also remove the host from a cluster. A reset rolls
+// back the host's whole journal, including a run of kubeadm.
+//
+// The caller passes a host that the inventory does not list as a node. If kubeadm ran there, the host therefore belongs
+// to another cluster, or the inventory has a mistake.
 func CheckGateway(ctx context.Context, h host.Host) error {
 	s, err := Read(ctx, h)
 	if err != nil || !s.Started {
