@@ -3,8 +3,6 @@ package tenant
 import (
 	"bytes"
 	"context"
-	"encoding/base64"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
@@ -36,7 +34,7 @@ func CheckNew(ctx context.Context, api API, t Tenant) error {
 	}
 	found, err := list(ctx, api, "namespaces", named(t.Namespace()))
 	switch {
-	case err != nil || len(found) == 0:
+	case err != nil || len(found) == 0: // without an error, the name is free
 		return err
 	case found[0].Metadata.Labels[Label] == t.Name:
 		return cli.Hint(fmt.Errorf("tenant %s exists", t.Name), "kubeinit tenant update changes its limits or its lifetime, and issues a new kubeconfig")
@@ -54,6 +52,7 @@ func UnisolatedError(nodes []string) error {
 const quotaTimeout = 2 * time.Minute
 
 // Put creates or updates the objects of a tenant, and waits until its quota is in effect. It is idempotent.
+// The quota is in effect when its status shows the requested limits, and also a count of the tenant's Planets.
 func Put(ctx context.Context, api API, t Tenant) error {
 	if err := errors.Join(CheckName(t.Name), t.Limits.Check()); err != nil {
 		return err
@@ -80,7 +79,7 @@ func Put(ctx context.Context, api API, t Tenant) error {
 			return err
 		case len(quotas) == 0 || !maps.Equal(quotas[0].Spec.Hard, quotas[0].Status.Hard):
 			return errors.New("the quota is not in effect")
-		case quotas[0].Status.Used[planetCount] != "":
+		case quotas[0].Status.Used[planetCount] != "": // the controller counts Planets, so the wait is over
 			return nil
 		}
 		// The quota controller does not know the kind Planet yet, and the API server refuses objects that it cannot count.
@@ -97,45 +96,4 @@ func setLimitToZero(ctx context.Context, api API, t Tenant, resource string) err
 	patch := `{"spec":{"hard":{"` + resource + `":"0"}}}`
 	_, err := kubectl(ctx, api, "patch", "resourcequota", objectName, "-n", t.Namespace(), "--type=merge", "-p", patch)
 	return err
-}
-
-// Token is a tenant's credential. It ends at Expires, or when its ServiceAccount is deleted.
-type Token struct {
-	Secret  string    `json:"token"`
-	Expires time.Time `json:"expirationTimestamp"`
-}
-
-// NewToken asks the API server for a token of the tenant's ServiceAccount. The server may choose a shorter lifetime than ttl.
-func NewToken(ctx context.Context, api API, t Tenant, ttl time.Duration) (Token, error) {
-	out, err := api.Run(ctx, func() host.Command {
-		c := kube.Kubectl("create", "token", objectName, "-n", t.Namespace(), "--duration", ttl.Round(time.Second).String(), "-o", "json")
-		c.Secret = true
-		return c
-	})
-	if err != nil {
-		return Token{}, err
-	}
-	var request struct{ Status Token }
-	if json.Unmarshal([]byte(out.Stdout), &request) != nil || request.Status.Secret == "" {
-		return Token{}, errors.New("kubectl create token printed no token")
-	}
-	return request.Status, nil
-}
-
-// Kubeconfig returns the tenant's kubeconfig file. server is a URL, and ca is the cluster's CA certificate in PEM.
-func (t Tenant) Kubeconfig(cluster, server string, ca []byte, token Token) []byte {
-	return fmt.Appendf(nil, `# written by kubeinit for the tenant %[1]s; a secret until %[6]s
-apiVersion: v1
-kind: Config
-clusters:
-- name: %[2]q
-  cluster: {server: %[3]q, certificate-authority-data: %[4]s}
-users:
-- name: %[7]s
-  user: {token: %[5]q}
-contexts:
-- name: %[1]s@%[2]s
-  context: {cluster: %[2]q, user: %[7]s, namespace: %[7]s}
-current-context: %[1]s@%[2]s
-`, t.Name, cluster, server, base64.StdEncoding.EncodeToString(ca), token.Secret, token.Expires.UTC().Format(time.RFC3339), t.Namespace())
 }

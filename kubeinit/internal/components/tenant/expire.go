@@ -63,7 +63,7 @@ func suspend(ctx context.Context, api API, s Status) error {
 
 // Remove deletes a tenant with everything in its namespace, and waits until that is gone.
 func Remove(ctx context.Context, api API, s Status) error {
-	if s.State != Removing {
+	if s.State != Removing { // otherwise the deletion has begun, and only the wait is left
 		if err := suspend(ctx, api, s); err != nil {
 			return err
 		}

@@ -58,6 +58,8 @@ func List(ctx context.Context, api API, now time.Time) ([]Status, error) {
 }
 
 // statusOf derives a tenant's status from its namespace and its quota. quota is the zero object if the namespace has none.
+// The state is not stored anywhere. The namespace's annotations have the limits and the end of the lifetime.
+// A limit of 0 pods in the quota shows that the tenant was suspended.
 func statusOf(namespace, quota object, now time.Time) Status {
 	annotation := func(key string) string { return namespace.Metadata.Annotations["planetmesh.io/"+key] }
 	used := quota.Status.Used
@@ -105,7 +107,8 @@ func Find(ctx context.Context, api API, name string, now time.Time) (Status, err
 	return all[at], nil
 }
 
-// Unisolated returns the Nodes that have never reported that they isolate tenants.
+// Unisolated returns the Nodes that have never reported that they isolate tenants. A node reports this with an
+// annotation, after it has loaded the rules of package isolation.
 func Unisolated(ctx context.Context, api API) ([]string, error) {
 	nodes, err := list(ctx, api, "nodes")
 	var names []string
@@ -117,7 +120,8 @@ func Unisolated(ctx context.Context, api API) ([]string, error) {
 	return names, err
 }
 
-// Installed reports whether the objects of Policy are installed in the cluster. It looks only for Role.
+// Installed reports whether the cluster has a test bed, that is, the objects that all tenants share (Policy).
+// It looks only for one of these objects, the tenants' ClusterRole.
 func Installed(ctx context.Context, api API) (bool, error) {
 	roles, err := list(ctx, api, "clusterroles", named(Role))
 	return len(roles) > 0, err

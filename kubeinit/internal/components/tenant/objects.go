@@ -26,6 +26,7 @@ const (
 
 // objectsTemplate renders the objects of a Tenant. The limits come before the rights, so that an interrupted apply
 // grants no rights without limits. The limits on the numbers of objects protect etcd.
+// In "{{.Limits.Pods}}0", the appended digit makes the limit ten times the number of pods.
 var objectsTemplate = template.Must(template.New("").Parse(`apiVersion: v1
 kind: Namespace
 metadata:

@@ -1,5 +1,11 @@
-// Package tenant manages the tenants of a test bed. A tenant is a namespace with a quota, Pod Security and a
-// ServiceAccount whose token is the tenant's credential. Package isolation confines its network.
+// Package tenant manages the tenants of a test bed, which is a cluster that several users share for network experiments.
+// A tenant is a namespace with a quota, Pod Security and a ServiceAccount whose token is the tenant's credential.
+// Package isolation confines the network of a tenant's pods, with rules on each node.
+//
+// A tenant has a lifetime. When the lifetime has ended, Expire suspends the tenant: it revokes the tokens and stops the
+// pods, but keeps the tenant's other objects. Only Remove deletes the namespace.
+//
+// A Planet is the test bed's custom resource. It describes the network between the pods of one namespace.
 package tenant
 
 import (
