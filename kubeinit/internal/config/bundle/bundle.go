@@ -1,10 +1,11 @@
-// Package bundle creates and reads the file for air-gapped installation, which holds binaries, CNI plug-ins, units,
-// images and packages.
+// Package bundle creates and reads the file for air-gapped installation, which holds binaries, CNI plug-ins, systemd
+// units, container images and Debian packages. The operator creates the bundle on the workstation, which is the machine
+// that runs kubeinit.
 //
 // A bundle is an uncompressed tar archive, so standard tools can list it and a single file can be uploaded from it.
-// It begins with a manifest of the size and SHA-256 of each file, and the files follow in that order. Bundles are
-// reproducible: every header is derived from the manifest, and any other header is refused. A bundle therefore
-// cannot hold links, path traversals, duplicates or unlisted files.
+// It begins with a manifest of the size and SHA-256 of each file. The files follow in the manifest's order, and a file
+// SHA256SUMS comes last. Bundles are reproducible: every header is derived from the manifest, and any other header is
+// refused. A bundle therefore cannot hold links, path traversals, duplicates or unlisted files.
 //
 // The content is verified against the manifest. The manifest is not signed, so a bundle must come through a trusted
 // channel.

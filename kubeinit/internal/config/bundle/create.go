@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"crypto/sha256"
 	"debug/elf"
 	"errors"
 	"fmt"
@@ -14,7 +13,6 @@ import (
 	"net/http"
 	"os"
 	"os/exec"
-	"path"
 	"path/filepath"
 	"regexp"
 	"runtime"
@@ -27,7 +25,14 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/config/kubeadm"
 )
 
-// Creator collects the files of a bundle on the workstation, and writes the bundle.
+// Creator collects the files of a bundle on the workstation, and writes the bundle. Its exported fields hold the options
+// of "kubeinit bundle create".
+//
+// Local files come first. Creator downloads kubeadm, kubectl or kubelet only if no directory in Binaries has that program,
+// and uses a built-in systemd unit only if no directory has that unit. It pulls images only on request.
+//
+// Some checks run the collected programs, for example to ask for their versions. These checks need a Linux workstation
+// with the bundle's CPU architecture.
 type Creator struct {
 	Version, Arch   string // the Kubernetes version with its patch level, and a GOARCH value
 	Out             string // the file of the bundle
@@ -60,7 +65,8 @@ type Result struct {
 	ImagesChecked bool
 }
 
-// Create writes the bundle. If only the final check of the images fails, Create returns both a result and an error.
+// Create writes the bundle. The bundle replaces an existing file at Out only if that file is a bundle too.
+// If only the final check of the images fails, Create returns both a result and an error.
 func (c *Creator) Create(ctx context.Context) (_ *Result, err error) {
 	if err := cmp.Or(c.Check(), outfile.Check(c.Out, replaceable)); err != nil {
 		return nil, err
@@ -280,54 +286,6 @@ func (c *Creator) save(ctx context.Context, name string, download func(io.Writer
 	})
 }
 
-// pullImages adds the images of --pull and --pull-image.
-func (c *Creator) pullImages(ctx context.Context) error {
-	refs := slices.Clone(c.PullImages)
-	if c.Pull {
-		needed, err := c.kubeadmImages(ctx)
-		if err != nil {
-			return cli.Hint(err, "run kubeadm config images list on a node, and pass each image with --pull-image instead of --pull")
-		}
-		refs = append(refs, needed...)
-	}
-	slices.Sort(refs)
-	p := Puller{Arch: c.Arch, Client: c.Client, Logf: c.Logf}
-	for _, ref := range slices.Compact(refs) {
-		// File names in a bundle must be short. The hash gives each image a name of its own that does not change.
-		base, _, _ := strings.Cut(path.Base(ref), ":")
-		name := fmt.Sprintf("%.40s-%.4x.tar", base, sha256.Sum256([]byte(ref)))
-		file, err := c.save(ctx, name, func(w io.Writer) error { return p.Pull(ctx, w, ref) })
-		if err != nil {
-			return cli.Hint(err, "check the name and docker login, or add an archive of the image with --image")
-		}
-		if err := c.add(Image, name, file); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// kubeadmImages asks kubeadm which images it needs. The list is the same for all architectures.
-func (c *Creator) kubeadmImages(ctx context.Context) ([]string, error) {
-	kubeadm := c.programPath("kubeadm")
-	if runtime.GOOS != "linux" {
-		return nil, errors.New("cannot determine which images kubeadm needs: it runs only on Linux")
-	}
-	// If the bundle's kubeadm cannot run here, download kubeadm for the workstation's architecture.
-	if !c.canRunPrograms() {
-		var err error
-		if kubeadm, err = c.fetch(ctx, runtime.GOARCH, "kubeadm"); err != nil {
-			return nil, err
-		}
-	}
-	args := []string{"config", "images", "list", "--kubernetes-version", c.about.Kubernetes}
-	if c.ImageRepository != "" {
-		args = append(args, "--image-repository", c.ImageRepository)
-	}
-	text, err := output(ctx, kubeadm, args...)
-	return strings.Fields(text), err
-}
-
 // checkVersions checks the versions of the Kubernetes binaries, if they can run on this workstation.
 func (c *Creator) checkVersions(ctx context.Context) error {
 	if !c.canRunPrograms() {
@@ -372,14 +330,14 @@ func (c *Creator) checkRuntime(ctx context.Context) error {
 		}
 	}
 	switch {
-	case len(missing) == len(names):
+	case len(missing) == len(names): // a bundle without a container runtime
 		if c.Containerd != "" {
 			return cli.Usage(errors.New("--containerd-version without a containerd"))
 		}
 		return nil
 	case len(missing) > 0:
 		return fmt.Errorf("the container runtime lacks %s", strings.Join(missing, ", "))
-	case c.Containerd != "":
+	case c.Containerd != "": // Check has recorded the operator's version
 		return nil
 	case !c.canRunPrograms():
 		return cli.Hint(errors.New("cannot determine containerd's version: the binary does not run on this workstation"), "--containerd-version 2.3.7")
@@ -408,28 +366,6 @@ func (c *Creator) addDefaultUnits() {
 	}
 }
 
-// addImageArchives adds the archives in c.Images. For a directory, it adds every regular file in the directory.
-func (c *Creator) addImageArchives() error {
-	var errs []error
-	for _, name := range c.Images {
-		info, err := os.Stat(name)
-		if err != nil {
-			errs = append(errs, err)
-			continue
-		}
-		if !info.IsDir() {
-			errs = append(errs, c.add(Image, filepath.Base(name), name))
-			continue
-		}
-		files, err := regularFiles(name)
-		errs = append(errs, err)
-		for _, f := range files {
-			errs = append(errs, c.add(Image, f, filepath.Join(name, f)))
-		}
-	}
-	return errors.Join(errs...)
-}
-
 // debForm matches the file name that dpkg gives a package: name, version and architecture (deb-control(5)). It
 // captures the architecture.
 var debForm = regexp.MustCompile(`^[a-z0-9][a-z0-9+.-]+_[A-Za-z0-9.+~%:-]+_([a-z0-9-]+)\.deb$`)
@@ -450,27 +386,4 @@ func (c *Creator) addDebs() error {
 		}
 	}
 	return errors.Join(errs...)
-}
-
-// findMissingImages records in r the images that kubeadm needs and no archive has. It skips the check if the bundle's
-// kubeadm cannot run on this workstation.
-func (c *Creator) findMissingImages(ctx context.Context, r *Result) error {
-	if !c.canRunPrograms() && c.Pull {
-		return nil // pullImages has added all of kubeadm's images
-	}
-	if !c.canRunPrograms() {
-		c.Logf("cannot determine on this workstation which images kubeadm needs; run kubeadm config images list on a machine of architecture %s", c.Arch)
-		return nil
-	}
-	needed, err := c.kubeadmImages(ctx)
-	if err != nil {
-		return err
-	}
-	var bundled []string
-	for _, f := range r.Manifest.Of(Image) {
-		bundled = append(bundled, f.Images...)
-	}
-	r.MissingImages = slices.DeleteFunc(needed, func(ref string) bool { return slices.Contains(bundled, ref) })
-	r.ImagesChecked = true
-	return nil
 }

@@ -86,7 +86,7 @@ func scanArchive(r io.Reader) (docker, layout []byte, archs []string, err error)
 			if name == "manifest.json" || name == "index.json" {
 				return nil, nil, nil, fmt.Errorf("%s has more than %d bytes", h.Name, maxIndex)
 			}
-			continue
+			continue // a file of this size is a layer, which has no name or architecture
 		}
 		text, err := io.ReadAll(t)
 		if err != nil {
@@ -97,7 +97,7 @@ func scanArchive(r io.Reader) (docker, layout []byte, archs []string, err error)
 			docker = text
 		case "index.json":
 			layout = text
-		default:
+		default: // the name of a configuration is its digest, so only the content identifies it
 			if arch := configArchitecture(text); arch != "" {
 				archs = append(archs, arch)
 			}
@@ -165,7 +165,8 @@ func layoutNames(text []byte) ([]string, error) {
 	return names, nil
 }
 
-// fullName adds the default registry and tag to an image name, as Docker does.
+// fullName adds the default registry and tag to an image name, as Docker does. For example, "nginx" becomes
+// "docker.io/library/nginx:latest".
 func fullName(ref string) string {
 	first, _, hasSlash := strings.Cut(ref, "/")
 	firstIsRegistry := strings.ContainsAny(first, ".:") || first == "localhost"

@@ -69,6 +69,7 @@ type traits struct {
 	names  []string // the allowed file names; nil allows any name
 }
 
+// kinds has the traits of each Kind.
 var kinds = map[Kind]traits{
 	Binary: {"bin/", 0o755, []string{"containerd", "containerd-shim-runc-v2", "crictl", "ctr", "kubeadm", "kubectl", "kubelet", "runc"}},
 	Plugin: {"cni/", 0o755, nil},
@@ -210,8 +211,8 @@ func (m *Manifest) encode() ([]byte, error) {
 	return append(text, '\n'), err
 }
 
-// sums returns the content of sumsFile, with which tar and sha256sum can verify a bundle. It lists the digests of all
-// files and of text, which is the encoded manifest. No other digest covers the manifest.
+// sums returns the content of sumsFile, with which a user can verify an unpacked bundle with sha256sum alone.
+// text is the encoded manifest. The result lists the digest of text too, because no other digest covers the manifest.
 func (m *Manifest) sums(text []byte) []byte {
 	var b bytes.Buffer
 	fmt.Fprintf(&b, "%x  %s\n", sha256.Sum256(text), manifestFile)
@@ -224,6 +225,7 @@ func (m *Manifest) sums(text []byte) []byte {
 // decodeManifest accepts only the canonical form of a manifest, which rules out duplicate, unknown and differently
 // capitalised keys.
 func decodeManifest(text []byte) (Manifest, error) {
+	// Read the format first, so that a bundle of another format gets an error that says so.
 	var head struct {
 		Format int `json:"format"`
 	}

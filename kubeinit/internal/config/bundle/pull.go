@@ -38,10 +38,11 @@ func (p Puller) Pull(ctx context.Context, w io.Writer, ref string) error {
 	return nil
 }
 
-// markPermanent marks an error that a retry cannot fix. It gives the error the status 404, which Retry does not retry.
-func markPermanent(err error) error { return statusError{err, http.StatusNotFound} }
-
-// pull implements Pull for a full image name.
+// pull implements Pull for a full image name. It writes these files:
+//
+//	oci-layout     the version of the layout
+//	index.json     one entry, which gives the image its name
+//	blobs/sha256/  the multi-platform index if there is one, and the manifest, configuration and layers for p.Arch
 func (p Puller) pull(ctx context.Context, w io.Writer, ref string) error {
 	parsed, err := name.ParseReference(ref)
 	if err != nil {
@@ -53,7 +54,7 @@ func (p Puller) pull(ctx context.Context, w io.Writer, ref string) error {
 	if err != nil {
 		return err
 	}
-	image, err := top.Image()
+	image, err := top.Image() // from an index, this selects the image for p.Arch
 	if err != nil {
 		return err
 	}
@@ -77,7 +78,7 @@ func (p Puller) pull(ctx context.Context, w io.Writer, ref string) error {
 		archive.writeFile("oci-layout", []byte(`{"imageLayoutVersion":"1.0.0"}`)),
 		archive.writeFile("index.json", index),
 		archive.writeBlob(top.Manifest),
-		archive.writeBlob(rawManifest),
+		archive.writeBlob(rawManifest), // without an index, this is the same blob as top.Manifest
 		archive.writeBlob(rawConfig),
 	); err != nil {
 		return err
@@ -92,7 +93,7 @@ func (p Puller) pull(ctx context.Context, w io.Writer, ref string) error {
 			return err
 		}
 	}
-	_, err = w.Write(make([]byte, endMarkerSize))
+	_, err = w.Write(make([]byte, endMarkerSize)) // the zeros that end a tar archive
 	return err
 }
 

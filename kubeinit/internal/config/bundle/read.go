@@ -18,6 +18,10 @@ const (
 )
 
 // reader reads a bundle from start to end. offset is the number of bytes read so far.
+//
+// The manifest determines every byte of a bundle outside the files' contents. reader therefore builds the bytes that
+// Write would write, and compares the input with those bytes. It parses a tar header only to find the manifest's size,
+// or to word an error.
 type reader struct {
 	r      io.Reader
 	offset int64
@@ -136,7 +140,8 @@ func (r *reader) padding(size int64) error {
 	return nil
 }
 
-// finish reads the checksums and the end of the archive, and refuses trailing data.
+// finish reads the last file and the end of the archive, and refuses trailing data. sums is the content that the last
+// file, SHA256SUMS, must have.
 func (r *reader) finish(sums []byte) error {
 	var want bytes.Buffer
 	if err := writeEntry(&want, sumsFile, int64(len(sums)), 0o644, bytes.NewReader(sums)); err != nil {
@@ -175,8 +180,8 @@ func parseHeader(head []byte) *tar.Header {
 // padded rounds a size up to whole blocks.
 func padded(size int64) int64 { return (size + blockSize - 1) / blockSize * blockSize }
 
-// replaceable is the outfile.Guard for bundles. A new bundle may replace a file that begins with a bundle's manifest,
-// even if the rest of that file is damaged.
+// replaceable returns an error unless a new bundle may overwrite the file old; it is an outfile.Guard. A new bundle may
+// replace a file that begins with a bundle's manifest, even if the rest of that file is damaged.
 func replaceable(old io.Reader) error {
 	text, err := (&reader{r: old}).manifest()
 	if err == nil {

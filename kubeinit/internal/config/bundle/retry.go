@@ -18,6 +18,9 @@ type statusError struct {
 	code int
 }
 
+// markPermanent marks an error that a retry cannot fix. It gives the error the status 404, which Retry does not retry.
+func markPermanent(err error) error { return statusError{err, http.StatusNotFound} }
+
 // Retry calls download until it succeeds, four times at most, unless the failure is permanent.
 // logf, which may be nil, reports each failure that is retried.
 func Retry(ctx context.Context, logf func(format string, args ...any), download func() error) error {

@@ -24,6 +24,9 @@ type Source struct {
 // Write writes a bundle and returns its manifest. about supplies the versions and the architecture. The order of the
 // sources does not matter. Write checks all sources before it writes; after a later error, the data written to w is
 // unusable.
+//
+// The manifest comes first in a bundle and has the digest of every file. Write therefore makes two passes over the
+// sources: the first pass builds the manifest, and the second pass copies the contents.
 func Write(w io.Writer, about Manifest, sources []Source) (Manifest, error) {
 	about.Format = formatVersion
 	about.Files = make([]File, len(sources))
@@ -83,6 +86,7 @@ func (s Source) describe(arch string) (File, error) {
 	if s.Kind != Image {
 		return f, nil
 	}
+	// Read an image archive a second time, for the names of its images.
 	again, err := s.Open()
 	if err != nil {
 		return File{}, err
@@ -92,7 +96,7 @@ func (s Source) describe(arch string) (File, error) {
 	return f, err
 }
 
-// write writes the header and the content of a file, and fails if the content has changed.
+// write writes the header and the content of a file. It fails if the content has changed since describe read it.
 func (f File) write(w io.Writer, open func() (io.ReadCloser, error)) error {
 	r, err := open()
 	if err != nil {
