@@ -1,5 +1,8 @@
 // Package containerd generates containerd's config.toml, in a schema that the installed containerd reads. It also
 // knows which versions of containerd each version of Kubernetes needs. The package runs no program and opens no file.
+//
+// The schema is the value of "version" in config.toml. containerd 1.6 and 1.7 read schema 2. containerd 2 has schema 3,
+// in which the tables of the CRI plug-in have other names, but it also reads schema 2.
 package containerd
 
 import (
@@ -30,7 +33,8 @@ type Config struct {
 	ExtraTOML string
 }
 
-// The files of the schemas 2 and 3. Their arguments are the sandbox image and the setting for the CNI plug-ins.
+// schema2 and schema3 are the format strings of config.toml in each schema. Their arguments are the sandbox image, and
+// the line that names the directory of the CNI plug-ins.
 const (
 	schema2 = `version = 2
 
@@ -64,9 +68,9 @@ SystemdCgroup = true
 `
 )
 
-// registry is the format of the table that names the directory of registry mirrors and CAs. No version of containerd
-// has a usable default. From 2.1 on, the CRI pulls through the transfer service. That service takes one directory, but
-// by default it gets none or a list (containerd#12415, #12636).
+// registry is the format string of the table that names the directory of registry mirrors and CAs. kubeinit names the
+// directory, because no version of containerd has a usable default. From 2.1 on, the CRI pulls through the transfer
+// service. That service takes one directory, but by default it gets none or a list (containerd#12415, #12636).
 //
 // config_path conflicts with the older registry settings (containerd's hosts.md), so Render omits the table if
 // ExtraTOML has registry settings.

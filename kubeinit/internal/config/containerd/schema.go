@@ -26,9 +26,13 @@ var serverKeys = []string{
 
 // chooseSchema returns the schema, 2 or 3, in which containerd v reads every setting of extra. It prefers the native
 // schema of v. An operator with hosts of both versions can repeat each setting in the tables of both schemas.
+//
+// A schema fits if extra has no setting that appears only in the tables of the other schema, because containerd would
+// ignore that setting. If no schema that v reads fits, the error names the settings.
 func chooseSchema(v semver.Version, extra table) (int, error) {
 	plugins, _ := extra["plugins"].(table)
 	cri, _ := plugins[criTable].(table)
+	// The serverKeys work in both schemas, so they must not influence the choice.
 	cri = maps.Clone(cri)
 	maps.DeleteFunc(cri, func(key string, _ any) bool { return slices.Contains(serverKeys, key) })
 	runtime, _ := plugins[runtimeTable].(table)
