@@ -39,7 +39,7 @@ func (c Cluster) check() error {
 	require(isSubnet(c.PodSubnet), "pod subnet %s: want a prefix without host bits", c.PodSubnet)
 	require(isSubnet(c.ServiceSubnet), "service subnet %s: want a prefix without host bits", c.ServiceSubnet)
 	require(!c.PodSubnet.Overlaps(c.ServiceSubnet), "pod subnet %s and service subnet %s overlap", c.PodSubnet, c.ServiceSubnet)
-	if c.SecondPods.IsValid() || c.SecondServices.IsValid() {
+	if c.SecondPods.IsValid() || c.SecondServices.IsValid() { // a dual-stack cluster needs both second subnets
 		for _, pair := range [][2]netip.Prefix{{c.PodSubnet, c.SecondPods}, {c.ServiceSubnet, c.SecondServices}} {
 			first, second := pair[0], pair[1]
 			familiesDiffer := first.Addr().Is4() != second.Addr().Is4()
@@ -89,6 +89,8 @@ func (n Node) check(c Cluster) error {
 	if hasSecond != isDualStack || sameFamilyTwice {
 		errs = append(errs, fmt.Errorf("node %s: addresses %s and %s: want one for each family of the cluster", n.Name, n.Address, n.Second))
 	}
+	// A node's addresses must lie outside the subnets of pods and Services. The exception is a node with InPodRange,
+	// which takes its address from its own pod range.
 	for _, p := range []netip.Prefix{c.PodSubnet, c.ServiceSubnet, c.SecondPods, c.SecondServices} {
 		mayContainNode := n.InPodRange && p == c.PodSubnet
 		for _, a := range []netip.Addr{n.Address, n.Second} {
@@ -104,8 +106,8 @@ func (n Node) check(c Cluster) error {
 			errs = append(errs, fmt.Errorf("node %s: effect %q of taint %s: want NoSchedule, PreferNoSchedule or NoExecute", n.Name, t.Effect, t.Key))
 		}
 	}
-	if _, rest := KubeletLabels(n.Labels); len(rest) > 0 {
-		errs = append(errs, fmt.Errorf("node %s: a kubelet may not set %s itself", n.Name, joinLabels(rest)))
+	if _, administratorOnly := KubeletLabels(n.Labels); len(administratorOnly) > 0 {
+		errs = append(errs, fmt.Errorf("node %s: a kubelet may not set %s itself", n.Name, joinLabels(administratorOnly)))
 	}
 	for k, v := range n.Labels {
 		if strings.ContainsAny(k+v, ",=\" \t\n") {

@@ -12,7 +12,7 @@ type Latency string
 
 // The profiles. The defaults of Kubernetes suit links that are slow but steady. The other profiles are for links that
 // sometimes fail for tens of seconds, and have the values of OpenShift's worker latency profiles. The three values in
-// each comment are the fields of profile.
+// each comment are report, grace and tolerate, as the type profile defines them.
 const (
 	LatencyUnset  Latency = ""        // a running cluster keeps its values; a new cluster gets the defaults: 10 s, 50 s, 300 s
 	LatencyMedium Latency = "medium"  // 20 s, 2 m, 60 s
@@ -50,7 +50,7 @@ func (c Cluster) kubelet() kubeletConfiguration {
 		ResolvConf:   c.ResolvConf,
 	}
 	if c.AllowCgroupV1 {
-		out.FailCgroupV1 = new(bool)
+		out.FailCgroupV1 = new(bool) // an explicit false
 	}
 	out.Fields = c.kubeletFields()
 	maps.DeleteFunc(out.Fields, func(_ string, v any) bool { return v == nil })
@@ -93,16 +93,19 @@ func (c Cluster) kubeProxy() kubeProxyConfiguration {
 // node's address in nftables mode (kubernetes.io, "Virtual IPs and Service Proxies").
 func (c Cluster) nodePortAddresses() []string {
 	switch {
-	case c.Exposed == nil:
+	case c.Exposed == nil: // the cluster has no rule for clients outside the mesh
 		return nil
-	case c.Exposed.Has(inventory.ExposeNodePorts):
+	case c.Exposed.Has(inventory.ExposeNodePorts): // clients outside the mesh may use NodePorts
 		return []string{"0.0.0.0/0", "::/0"}
 	}
-	return []string{"primary"}
+	return []string{"primary"} // kube-proxy's word for the node's address
 }
 
-// The time-outs before scaling. They are kubeadm's defaults, except for etcd calls. kubeadm waits two minutes for those,
-// but the promotion of a learner was seen to take 135 s over a WAN.
+// kubeadm's time-outs grow with the largest round-trip time between two hosts, because a cluster may span a WAN.
+// For example, 100 ms doubles each time-out, and 300 ms or more multiplies it by four.
+//
+// These are the time-outs before scaling. They are kubeadm's defaults, except for etcd calls. kubeadm waits two minutes
+// for an etcd call, but the promotion of a learner was seen to take 135 s over a WAN.
 const (
 	healthBase    = 4 * time.Minute
 	apiCallBase   = time.Minute

@@ -1,6 +1,11 @@
 // Package kubeadm generates the configuration files for kubeadm. It has small types of its own for the API version
-// kubeadm.k8s.io/v1beta4, which kubeadm 1.34 to 1.37 share. Its Amend methods update the configuration of a running
-// cluster. The package runs no program and opens no file.
+// kubeadm.k8s.io/v1beta4, which kubeadm 1.34 to 1.37 share. The package runs no program and opens no file.
+//
+// A new cluster gets whole files, from Init and Join. For a running cluster, the Amend methods edit the existing YAML.
+// They change only the settings that kubeinit manages, and report each change as a [Difference].
+//
+// The inventory is the operator's description of the cluster. A site is a location with its own LANs; the mesh connects
+// the sites over WAN links.
 //
 // The secrets, which are bootstrap tokens and the certificate key, are passed in these files and never as arguments.
 // "kubeadm init", "kubeadm join", "kubeadm token create" and "kubeadm init phase upload-certs --upload-certs" all read
@@ -70,7 +75,9 @@ type Cluster struct {
 	// AllowCgroupV1 accepts hosts with cgroup v1.
 	AllowCgroupV1 bool
 	KubeProxy     inventory.KubeProxy
-	Exposed       inventory.Exposure // nil leaves the addresses of NodePorts to kube-proxy
+	// Exposed lists what the nodes serve to clients outside the mesh. Here it decides only at which addresses NodePorts
+	// answer; nil leaves that to kube-proxy.
+	Exposed inventory.Exposure
 	// WorkerLatency selects how long the control plane waits for nodes that do not report.
 	WorkerLatency Latency
 	// APIServer has additional flags for the API servers. With nil, a running API server keeps its flags.
@@ -103,7 +110,8 @@ type Node struct {
 	// ResolvConf is the file with the name servers for the node's pods. If it is empty, the node uses the path that
 	// kubeadm chose for all nodes on the first control plane.
 	ResolvConf string
-	// InPodRange says that Address is the first address of the node's own pod range. No pod gets that address.
+	// InPodRange says that Address is the first address of the node's own pod range, as on a node that is itself a member
+	// of the mesh. No pod gets that address.
 	InPodRange bool
 	// ConfigDir is a directory of files that override the kubelet's configuration; empty: none.
 	ConfigDir string
@@ -153,12 +161,14 @@ func Certificates(c Cluster, n Node, dir string) ([]byte, error) {
 	}, cluster)
 }
 
-// Discovery is what a host needs to join. The host authenticates the cluster by the CA certificate, because discovery
-// by token is slow. With only a token, the host must wait until the cluster has signed its cluster-info with that token.
-// That takes seconds after init, and kubeadm checks only every 5 s (DiscoveryRetryInterval).
+// Discovery is what a host needs to join. The host gets the cluster's CA certificate in a file, and authenticates the
+// cluster by that certificate.
+//
+// kubeadm's alternative, discovery by token, is slow. The host would wait until the cluster has signed its cluster-info
+// with the token. That takes seconds after init, and kubeadm checks only every 5 s (DiscoveryRetryInterval).
 type Discovery struct {
 	Token Token
-	// CA is what Authority returns for the cluster's ca.crt.
+	// CA is the cluster's CA certificate in PEM, as Authority returns it.
 	CA []byte
 	// File is the path on the host of the file that Kubeconfig returns.
 	File string
@@ -190,7 +200,7 @@ func (d Discovery) Kubeconfig(c Cluster) ([]byte, error) {
 // worker. The configuration holds secrets, so its file must have mode 0600.
 func Join(c Cluster, n Node, d Discovery) ([]byte, error) {
 	err := errors.Join(c.check(), n.check(c))
-	if len(d.Client.Key) == 0 {
+	if len(d.Client.Key) == 0 { // without a client certificate, the host needs the token
 		err = errors.Join(err, d.Token.check())
 	}
 	if !path.IsAbs(d.File) {
@@ -236,7 +246,7 @@ func (c Cluster) configuration() clusterConfiguration {
 		ImageRepository:      c.ImageRepository,
 		Networking:           networking{dualStack(c.PodSubnet, c.SecondPods), dualStack(c.ServiceSubnet, c.SecondServices), c.DNSDomain},
 		APIServer:            apiServer{CertSANs: distinct(c.CertSANs)},
-		// The ranges of the nodes come from the plan, not from the controller.
+		// kubeinit assigns the pod range of each node, so the controller manager must not allocate ranges.
 		ControllerManager: component{ExtraArgs: []arg{{"allocate-node-cidrs", "false"}}},
 	}
 	if len(c.etcdArgs()) > 0 || len(c.EtcdSANs) > 0 {
@@ -253,7 +263,7 @@ func (c Cluster) configuration() clusterConfiguration {
 	return out
 }
 
-// etcdArgs returns the flags for those of etcd's timers and quota that c sets.
+// etcdArgs returns the flags for etcd's two timers and its quota. It omits a flag whose field in c is 0.
 func (c Cluster) etcdArgs() []arg {
 	var out []arg
 	if c.Heartbeat > 0 {

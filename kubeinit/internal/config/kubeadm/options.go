@@ -1,8 +1,10 @@
 package kubeadm
 
-// This file applies the inventory's options to the components of a cluster. A new cluster gets the options through
-// kubeadm's configuration. For a running cluster, the Amend methods edit the existing YAML. They change only the
-// settings that kubeinit manages, keep all other settings, and report each change as a Difference.
+// The operator can set options for the API server and the kubelets in the inventory, and a latency profile (Latency)
+// adds timers. kubeinit manages such a setting only if the corresponding field of Cluster is set:
+//   - If the field is not set, a running cluster keeps the values that it has.
+//   - If the field is set, kubeinit sets the options that the field has, and removes the other options that the field
+//     could have. For example, an empty but non-nil Cluster.APIServer removes every flag that the inventory can set.
 
 import (
 	"errors"
@@ -36,6 +38,7 @@ type Flag struct{ Name, Value string }
 
 // Flags converts the inventory's API server options to flags, sorted by name. For each option that names a file, files
 // has the path of that file on the control planes. The result is nil only if o is nil.
+// An audit policy implies further flags: the path of the audit log, and default limits for its rotation.
 func Flags(o inventory.Options, files map[string]string) []Flag {
 	if o == nil {
 		return nil
@@ -109,8 +112,8 @@ func (c Cluster) managesFlag(comp Component, name string) bool {
 }
 
 // amendFlags returns the flags that a component should have, and how they differ from its current flags in have.
-// The flags that kubeinit does not manage come first, in their current order. defaults has values for managed flags
-// that c does not set; a managed flag without any value is removed.
+// It keeps the flags that kubeinit does not manage, in their current order, and appends the managed flags that c sets.
+// A managed flag that c does not set gets its value from defaults, or is removed if defaults has no value for it.
 func (c Cluster) amendFlags(comp Component, have []Flag, defaults map[string]string) ([]Flag, []Difference) {
 	want := c.componentFlags(comp)
 	for name, value := range defaults {
@@ -120,6 +123,7 @@ func (c Cluster) amendFlags(comp Component, have []Flag, defaults map[string]str
 	}
 	amended := slices.DeleteFunc(slices.Clone(have), func(f Flag) bool { return c.managesFlag(comp, f.Name) })
 	amended = append(amended, want...)
+	// Report one difference for each name, although a name may occur several times.
 	var diffs []Difference
 	seen := map[string]bool{}
 	for _, f := range slices.Concat(have, want) {
@@ -179,7 +183,7 @@ func (c Cluster) amendOptions(config map[string]any) ([]Difference, error) {
 			}
 			have = append(have, Flag{fmt.Sprint(m["name"]), fmt.Sprint(m["value"])})
 		}
-		amended, changes := c.amendFlags(comp, have, nil)
+		amended, changes := c.amendFlags(comp, have, nil) // no defaults, because kubeadm adds its own to extraArgs
 		if len(changes) == 0 {
 			continue
 		}
@@ -295,7 +299,8 @@ func (c Cluster) addVolumes(spec, container map[string]any) error {
 }
 
 // kubeletFields returns the fields of KubeletConfiguration that kubeinit manages. A nil value means that the field
-// must be absent.
+// must be absent. kubeinit manages all of the inventory's kubelet options if c.Kubelet is set, and the interval of
+// status reports if c.WorkerLatency is set. Other fields are not in the result, so a running kubelet keeps them.
 func (c Cluster) kubeletFields() map[string]any {
 	out := map[string]any{}
 	if c.Kubelet != nil {
@@ -355,9 +360,12 @@ func amendFields(what, kind string, config []byte, want map[string]any) ([]byte,
 	return text, diffs, err
 }
 
-// setFields sets the fields of want in the mapping in, and removes the fields whose wanted value is nil. It merges a
-// map[string]any recursively, and sets any other value, including a map[string]string, as a whole. what is the prefix
-// of each Difference.What.
+// setFields changes the decoded YAML mapping in, so that it has the fields of want:
+//   - A nil value removes the field.
+//   - A map[string]any is merged recursively, so the field keeps its other keys.
+//   - Any other value, including a map[string]string, replaces the field as a whole.
+//
+// what is the prefix of each Difference.What.
 func setFields(what string, in, want map[string]any) []Difference {
 	var diffs []Difference
 	for name, value := range want {

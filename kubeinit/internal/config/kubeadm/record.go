@@ -22,9 +22,11 @@ func (c Cluster) EtcdFlags() map[string]string {
 	return flags
 }
 
-// Amend updates the ClusterConfiguration that kubeadm keeps in its ConfigMap. kubeadm configures control planes that
-// join later from that record. Amend adds the missing names for certificates, and sets the flags of etcd and of the
-// other components. It keeps the names and settings that kubeinit does not manage.
+// Amend updates record, the ClusterConfiguration that kubeadm keeps in its ConfigMap. kubeadm configures control planes
+// that join later from that record. Amend adds the missing names for certificates, and sets the flags of etcd, the API
+// server and the controller manager. It returns the new record and the changes.
+//
+// Amend edits generic maps instead of this package's types, so that names and settings that kubeinit does not manage stay.
 func (c Cluster) Amend(record []byte) ([]byte, []Difference, error) {
 	var all map[string]any
 	if err := yaml.Unmarshal(record, &all); err != nil {
@@ -65,7 +67,8 @@ func (c Cluster) Amend(record []byte) ([]byte, []Difference, error) {
 	return text, diffs, err
 }
 
-// amendEtcdArgs sets the flags of etcdArgs in etcd's decoded extraArgs, and returns the updated list.
+// amendEtcdArgs sets etcd's timers and quota in args, which is etcd's decoded extraArgs. It returns the updated list and
+// the changes. It never removes a flag.
 func (c Cluster) amendEtcdArgs(args []any) ([]any, []Difference) {
 	var diffs []Difference
 	for _, want := range c.etcdArgs() {
