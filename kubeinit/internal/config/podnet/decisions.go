@@ -13,6 +13,7 @@ func NetworkOf(inv *inventory.Inventory, d plan.Decisions) Network {
 	n := Network{Cluster: d.Cluster, Supernet: d.PodSupernet, Services: d.ServiceSubnet, MTU: d.MTU, Lent: map[string]bool{}, Tenants: inv.Cluster.Testbed}
 	for _, s := range inv.Sites {
 		site := Site{Name: s.Name, LANs: s.Prefixes, Block: d.PodBlocks[s.Name], NextHop: s.NextHop}
+		// Pods keep their addresses only towards LANs that have a route back, and towards sites whose hosts are mesh members.
 		site.Masquerade = s.Mesh != inventory.MeshNode && !slices.Contains(d.RoutedSites, s.Name)
 		switch {
 		case s.Mesh == inventory.MeshNode:
@@ -32,8 +33,9 @@ func NetworkOf(inv *inventory.Inventory, d plan.Decisions) Network {
 	}
 	for _, name := range slices.Sorted(maps.Keys(d.Lent)) {
 		n.Lent[name] = true
-		// The other nodes already route the range of a lent node into the mesh if that node is its own gateway.
-		// A lent node's own inventory lists that node, so the loop above has added it.
+		// Two kinds of lent nodes are not added here. A node that is its own gateway (InMesh) needs no routes, because the
+		// other nodes already route its range into the mesh. A node that inv lists was added above; that happens when inv is
+		// the lent node's own inventory.
 		if l := d.Lent[name]; !l.InMesh() && inv.Host(name) == nil {
 			n.Nodes = append(n.Nodes, Node{Name: name, Site: l.Site, Address: l.Address, Range: l.Pods})
 		}

@@ -10,6 +10,9 @@ import (
 	"strings"
 )
 
+// No daemon maintains the pod network of a node. A systemd timer runs a shell script every 15 s. The script checks the
+// routes and the nftables table, and loads them again from two files if they are missing or out of date.
+
 const header = "# written by kubeinit; changes are overwritten\n"
 
 // conflist returns the CNI configuration, which uses the reference plug-ins bridge, host-local and portmap. The
@@ -65,6 +68,7 @@ func renderTable(rules []string, filter string, routes []byte) (file []byte, mar
 	sum := sha256.Sum256(append([]byte(body), routes...))
 	mark = fmt.Sprintf("kubeinit %x", sum[:8])
 	b := bytes.NewBufferString("#!/usr/sbin/nft -f\n" + header)
+	// The file declares the table before it deletes the table, so that the deletion also succeeds in the first run.
 	fmt.Fprintf(b, "table inet %s\ndelete table inet %s\ntable inet %s {\n\tcomment \"%s\"\n%s", Table, Table, Table, mark, body)
 	return b.Bytes(), mark
 }
@@ -85,9 +89,13 @@ func (n Network) masqueradeRule(me Node) string {
 		family, me.Range, family, strings.Join(inside, ", "))
 }
 
-// noNATDestinations returns the prefixes towards which the pods of node me keep their own addresses. It omits a prefix
-// that lies within another prefix of the result. In a LAN with Masquerade, only the nodes of the same site have a route
-// back that does not depend on the router.
+// noNATDestinations returns the prefixes towards which the pods of node me keep their own addresses. These are the
+// destinations that have a route back to the pods:
+//   - all pods and Services;
+//   - the LANs of the sites without Masquerade;
+//   - the nodes that me reaches directly over its LAN, whose route back does not depend on the site's router.
+//
+// The result omits a prefix that lies within another prefix of the result.
 func (n Network) noNATDestinations(me Node) []netip.Prefix {
 	all := []netip.Prefix{n.Supernet, n.Services}
 	for _, s := range n.Sites {
@@ -113,6 +121,8 @@ func (n Network) noNATDestinations(me Node) []netip.Prefix {
 // script returns the content of ScriptFile. Its command "up" installs the routes and the table, and is idempotent.
 // "check" verifies them. "down" removes everything that the pod network left in the kernel and under /var/lib/cni.
 // "up" leaves correct routes alone, because replacing a route would discard the path MTU that the kernel has learnt.
+// If the table has vanished, "up" also restarts kube-proxy and restores the rules of hostPorts with program, which is
+// the path of kubeinit. mark is the result of renderTable.
 func script(mark, node, program string) []byte {
 	r := strings.NewReplacer("MARK", mark, "NODE", node, "PROGRAM", program, "TABLE", Table, "BRIDGE", Bridge, "PROTOCOL", fmt.Sprint(RouteProtocol))
 	return []byte(r.Replace(`#!/bin/sh

@@ -13,9 +13,11 @@ import (
 // FilterChain is the chain of Table that has the rules of a Filter.
 const FilterChain = "underlay"
 
-// Filter keeps connections from outside the mesh away from the pods and the listeners of Kubernetes on a node that is its own gateway.
-// Bind addresses would not do: Linux accepts packets for the node's address on every interface, so any machine in the provider's
-// LAN could connect. A filter also changes without a restart of a component. The zero Filter has no rules.
+// Filter is a firewall for a node that is itself a member of the mesh, such as a rented server. It keeps connections from
+// outside the mesh away from the pods and from the listeners of Kubernetes. The zero Filter has no rules.
+//
+// Binding the listeners to the node's mesh address would not be enough. Linux accepts packets for that address on every
+// interface, so any machine in the provider's LAN could connect. A filter also changes without a restart of a component.
 type Filter struct {
 	Address        netip.Addr // the node's address in the mesh
 	Pods, Services netip.Prefix
@@ -23,7 +25,8 @@ type Filter struct {
 	Exposed        inventory.Exposure // the listeners that stay open to connections from outside the mesh
 }
 
-// FilterOf returns the filter of a node.
+// FilterOf returns the filter of a node. The filter is zero if the node's site has a gateway or no mesh, or if the cluster
+// filters nothing (d.Exposed is nil).
 func FilterOf(inv *inventory.Inventory, d plan.Decisions, h *inventory.Host) Filter {
 	if d.Exposed == nil || inv.Site(h.Site).Mesh != inventory.MeshNode {
 		return Filter{}
@@ -44,7 +47,13 @@ const (
 
 // chain returns the text of FilterChain, or "" for the zero Filter. The chain runs after destination NAT, whose priority
 // is -100. It can therefore tell a Service from another program of the host, such as an sshd in the range of NodePorts.
-// kube-proxy itself limits NodePorts to the node's address. ownCNI says that all pods are behind Bridge.
+// kube-proxy itself limits NodePorts to the node's address.
+//
+// The chain first accepts replies, and connections from the node itself, from its pods and from the mesh. It then drops
+// other connections to pods and Services, and to each listener of Kubernetes that is not in f.Exposed.
+//
+// ownCNI says that the node has this package's pod network, so that all pods are behind Bridge. With another pod network,
+// the chain accepts every connection to the node's mesh address or to a Service, and only closes the listeners.
 func (f Filter) chain(ownCNI bool) string {
 	if f.IsZero() {
 		return ""
@@ -88,7 +97,8 @@ func (f Filter) chain(ownCNI bool) string {
 // closedMark returns the end of the rule that closes a listener. Unfiltered finds the rule by this text.
 func closedMark(l inventory.Listener) string { return fmt.Sprintf("drop comment %q", l) }
 
-// Unfiltered returns the listeners of a node for which nft's listing of FilterChain has no rule.
+// Unfiltered returns the listeners of a node that are open to connections from outside the mesh. listing is nft's
+// listing of FilterChain, and a listener is open if listing has no rule that closes it.
 func Unfiltered(listing string, controlPlane bool) inventory.Exposure {
 	return slices.DeleteFunc(inventory.Listeners(), func(l inventory.Listener) bool {
 		runs := controlPlane || l != inventory.ExposeAPI

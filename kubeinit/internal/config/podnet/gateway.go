@@ -63,6 +63,8 @@ func (n Network) routeSet(site string) (RouteSet, error) {
 func (r RouteSet) JSON() []byte { return indentedJSON(r) }
 
 // OpenVPN describes how a site with an OpenVPN router is attached to the mesh, and which parts are already set up.
+// Such a site has no meshd of its own; its router connects to a gateway with meshd. kubeinit does not configure the
+// router, so the operator gets Instructions.
 type OpenVPN struct {
 	// Gateway is the name in the mesh of the gateway to which the router connects. Host is the name of that machine.
 	Gateway, Host string
@@ -77,9 +79,13 @@ type OpenVPN struct {
 	Granted, Attached, Routed bool
 }
 
-// Instructions returns the commands that make the pods of a site behind an OpenVPN router reachable: the wider
-// grant, the line in meshd.yaml, and static routes for VyOS and for other routers. The result is empty if nothing
-// is missing. The blackhole route keeps packets for unallocated addresses of the block from looping back into the tunnel.
+// Instructions returns the commands with which the operator makes the pods of a site behind an OpenVPN router reachable.
+// There are three steps. The result omits each step that o reports as done, so it is empty if nothing is missing.
+//  1. On an issuer, which is a gateway that signs certificates, allow the gateway to announce the site's pod block.
+//  2. On the gateway, add the block to the router's entry in meshd.yaml.
+//  3. On the router, add static routes. The result has the commands both for VyOS and for other Linux routers.
+//
+// The blackhole route keeps packets for unallocated addresses of the block from looping back into the tunnel.
 func Instructions(n Network, site string, o OpenVPN) (string, error) {
 	set, err := RouteSetOf(n, site)
 	if err != nil {
@@ -117,7 +123,7 @@ func Instructions(n Network, site string, o OpenVPN) (string, error) {
 // attachmentInstructions returns the instructions that add the site's pod block to the router's entry in meshd.yaml.
 func (o OpenVPN) attachmentInstructions(s Site) string {
 	entry, have := "the entry "+o.Attachment, o.Prefixes
-	if o.Attachment == "" {
+	if o.Attachment == "" { // the entry is not known, so assume that it lists the site's LANs
 		entry, have = "the entry for the router of "+s.Name, s.LANs
 	}
 	var prefixes []string

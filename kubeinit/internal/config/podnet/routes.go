@@ -17,7 +17,8 @@ type Route struct {
 	MTU int
 }
 
-// Routes returns the routes of a node, ordered by prefix.
+// Routes returns the routes of a node, ordered by prefix. The node reaches the range of each neighbour in its site via
+// that neighbour. It reaches the rest of the supernet, and the LANs of other sites, via the site's gateway or NextHop.
 //
 // The node's own range gets an unreachable route. Once the bridge exists, the bridge's route wins by its better metric.
 // Without the unreachable route, a packet for a pod that is gone would go to the gateway and come back.
@@ -29,8 +30,8 @@ func Routes(n Network, node string) ([]Route, error) {
 	if !ok {
 		return nil, fmt.Errorf("node %s: is not in the pod network", node)
 	}
-	site, _ := n.site(me.Site) // Check has verified that the site exists
-	out := []Route{{Prefix: me.Range}}
+	site, _ := n.site(me.Site)         // Check has verified that the site exists
+	out := []Route{{Prefix: me.Range}} // unreachable, because it has no Via
 	if site.NodesAreMembers {
 		// meshd installs the routes to other nodes. The rest of the supernet is unreachable, so that packets for
 		// unallocated addresses do not leave unencrypted.
