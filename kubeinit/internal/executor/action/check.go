@@ -9,7 +9,33 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
 )
+
+// Check is a precondition that kubeinit verifies and never changes.
+type Check struct {
+	// Name is shown in plans, such as "no swap".
+	Name string
+	// Test returns an error, with a fix (cli.Hint), if the precondition does not hold.
+	Test func(ctx context.Context, h host.Host) error
+}
+
+// String is the name.
+func (c Check) String() string { return c.Name }
+
+// Observe runs Test, and never reports a change.
+func (c Check) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
+	return nil, c.Test(ctx, h)
+}
+
+// Apply has nothing to do.
+func (c Check) Apply(context.Context, host.Host, func(string)) error { return nil }
+
+// Verify inspects the host again.
+func (c Check) Verify(ctx context.Context, h host.Host) error { return c.Test(ctx, h) }
+
+// Undo has nothing to do.
+func (c Check) Undo(context.Context, host.Host) error { return nil }
 
 // NoSwap checks that the host has no active swap. By default, the kubelet refuses to run with swap.
 func NoSwap() Check {
@@ -74,4 +100,24 @@ func (p Program) inspect(ctx context.Context, h host.Host) error {
 			fmt.Sprintf("install another version of %s on %s, or change version: in the inventory", p.Args[0], h.Name()))
 	}
 	return nil
+}
+
+// firstLine is the first line of an output, for messages.
+func firstLine(s string) string {
+	line, _, _ := strings.Cut(strings.TrimSpace(s), "\n")
+	return line
+}
+
+// Verified adds a postcondition to an action, such as the version that an installed program reports.
+type Verified struct {
+	phase.Action
+	Check Check
+}
+
+// Verify verifies the action, and then tests the postcondition.
+func (v Verified) Verify(ctx context.Context, h host.Host) error {
+	if err := v.Action.Verify(ctx, h); err != nil {
+		return err
+	}
+	return v.Check.Test(ctx, h)
 }

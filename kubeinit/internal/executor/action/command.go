@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"io"
-	"strings"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/journal"
@@ -40,7 +39,7 @@ func (c Command) String() string { return c.Name }
 // Observe runs Unless.
 func (c Command) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
 	_, err := h.Run(ctx, host.Command{Args: c.Unless, Secret: c.Secret})
-	if _, ran := errors.AsType[*host.ExitError](err); ran {
+	if _, ran := errors.AsType[*host.ExitError](err); ran { // Unless has exited with another status than 0
 		return []phase.Change{{What: c.Name}}, nil
 	}
 	return nil, err
@@ -88,34 +87,3 @@ func (c Command) Verify(ctx context.Context, h host.Host) error {
 
 // Undo runs Rollback.
 func (c Command) Undo(ctx context.Context, _ host.Host) error { return undo(ctx) }
-
-// Check is a precondition that kubeinit verifies and never changes.
-type Check struct {
-	// Name is shown in plans, such as "no swap".
-	Name string
-	// Test returns an error, with a fix (cli.Hint), if the precondition does not hold.
-	Test func(ctx context.Context, h host.Host) error
-}
-
-// String is the name.
-func (c Check) String() string { return c.Name }
-
-// Observe runs Test, and never reports a change.
-func (c Check) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
-	return nil, c.Test(ctx, h)
-}
-
-// Apply has nothing to do.
-func (c Check) Apply(context.Context, host.Host, func(string)) error { return nil }
-
-// Verify inspects the host again.
-func (c Check) Verify(ctx context.Context, h host.Host) error { return c.Test(ctx, h) }
-
-// Undo has nothing to do.
-func (c Check) Undo(context.Context, host.Host) error { return nil }
-
-// firstLine is the first line of an output, for messages.
-func firstLine(s string) string {
-	line, _, _ := strings.Cut(strings.TrimSpace(s), "\n")
-	return line
-}

@@ -19,7 +19,7 @@ const (
 // diff returns a line diff with the prefixes "-", "+" and " ". It truncates long diffs, and shows only a digest of
 // binary files.
 func diff(old, fresh []byte) string {
-	if bytes.Equal(old, fresh) {
+	if bytes.Equal(old, fresh) { // for example, a new file that is empty
 		return fmt.Sprintf("%d bytes", len(fresh))
 	}
 	for _, side := range [][]byte{old, fresh} {
@@ -69,6 +69,7 @@ func diffByLine(a, b []string) []string {
 			}
 		}
 	}
+	// Walk through both inputs. Where the lines differ, take the step that leaves the longer common subsequence.
 	var out []string
 	i, j := 0, 0
 	for i < len(a) || j < len(b) {
@@ -103,7 +104,7 @@ func excerpt(lines []string) []string {
 		switch {
 		case near[i]:
 			out = append(out, line)
-		case i == 0 || near[i-1]:
+		case i == 0 || near[i-1]: // the first line of a run that is left out
 			out = append(out, "…")
 		}
 	}

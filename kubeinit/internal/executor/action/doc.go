@@ -1,8 +1,18 @@
 // Package action implements the kinds of changes that kubeinit's steps make.
 //
-// Each action is a struct that describes a desired state. It saves the previous state in the journal before a
-// change, so that Undo, or the journal alone, can restore content, mode, owner or absence. Secrets appear neither in
-// changes nor in the arguments of commands.
+// A step is one action on one host. The journal is kubeinit's log, on each host, of the previous state of everything
+// that a step changes. A rollback restores the journal's entries in reverse order.
+//
+// Each action is a struct that describes a desired state, and implements phase.Action:
+//
+//	Observe  returns the necessary changes, and changes nothing; a plan shows these changes to the operator
+//	Apply    makes the changes, and is called only if Observe has returned any
+//	Verify   fails if the host is not in the desired state after Apply
+//	Undo     restores the state before Apply
+//
+// Apply saves the previous state in the journal before a change; the functions named keep do this. Undo, or the journal
+// alone, can then restore content, mode, owner or absence. journal.From returns the journal's record of the running step,
+// which is called its intent. Secrets appear neither in changes nor in the arguments of commands.
 //
 // An action inspects only the state that it changes itself. Its result therefore does not depend on whether earlier
 // steps have run, and a plan shows exactly what the run will do.

@@ -26,8 +26,8 @@ type File struct {
 	// Validate is an optional command that reads the new content from standard input. If the command fails, the file
 	// is not changed.
 	Validate []string
-	// Unit optionally names a unit that has this file among its Files. The unit's later step restarts the unit if
-	// the file was written.
+	// Unit optionally names the systemd unit that reads this file, and that lists the file in Unit.Files. If this action
+	// writes the file, the later step for that unit restarts the unit.
 	Unit string
 }
 
@@ -106,7 +106,8 @@ func (f File) Apply(ctx context.Context, h host.Host, _ func(string)) error {
 		return err
 	}
 	if f.Unit != "" {
-		// Remove the unit's stamp first. The unit is then restarted even if kubeinit is killed right after the write.
+		// The unit's stamp is a file that marks the running unit as up to date. Remove the stamp before the write, so that the
+		// unit is restarted even if kubeinit is killed right after the write.
 		if err := removeStamp(ctx, h, intent, f.Unit); err != nil {
 			return err
 		}

@@ -14,7 +14,7 @@ import (
 )
 
 // Images imports container images into containerd for the kubelet. The archive is streamed, and is not stored on the
-// host.
+// host. The action also pins the images, which keeps the kubelet's garbage collection from deleting them.
 type Images struct {
 	// Name identifies the archive in plans.
 	Name   string
@@ -53,6 +53,7 @@ func (i Images) missing(ctx context.Context, h host.Host, filters ...string) ([]
 
 // Observe finds the images that are missing or not pinned.
 func (i Images) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
+	// unpinned also has the images that containerd lacks altogether. The second query tells the two cases apart.
 	unpinned, err := i.missing(ctx, h, `labels."`+pinnedKey+`"==`+pinned)
 	if err != nil || len(unpinned) == 0 {
 		return nil, err

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"maps"
 	"slices"
 	"strconv"
@@ -137,8 +136,9 @@ func (s SysctlMinimum) Observe(ctx context.Context, h host.Host) ([]phase.Change
 	return changes, err
 }
 
-// raised returns a Sysctl with the larger of the minimum and the live value for each parameter, and the changes that
-// raise the live values. It omits a parameter that the kernel lacks, or that is too low and read-only.
+// raised returns the Sysctl that puts the minimums into effect, and the changes to the live values. For each parameter,
+// the Sysctl has the larger of the minimum and the live value, so that its file lowers no value at the next boot.
+// raised omits a parameter that the kernel lacks, or that is too low and read-only.
 func (s SysctlMinimum) raised(ctx context.Context, h host.Host) (Sysctl, []phase.Change, error) {
 	wanted := Sysctl{Name: s.Name, Values: map[string]string{}, prefix: "10"}
 	for key, least := range s.Values {
@@ -186,99 +186,3 @@ func (s SysctlMinimum) Verify(ctx context.Context, h host.Host) error { return V
 
 // Undo restores the file and the live values.
 func (s SysctlMinimum) Undo(ctx context.Context, _ host.Host) error { return undo(ctx) }
-
-// Module loads a kernel module, both in the running kernel and at each boot. A built-in module counts as loaded.
-type Module struct {
-	Name string
-	// FeaturePath is an optional path that exists if the kernel provides the module's feature, such as /proc/sys/net/bridge.
-	// It lets the action succeed on hosts that have no module files.
-	FeaturePath string
-	// Stays keeps the module loaded after a rollback, for hosts that share a kernel.
-	Stays bool
-}
-
-// String names the module.
-func (m Module) String() string { return "kernel module " + m.Name }
-
-// file returns the file that makes systemd load the module at boot.
-func (m Module) file() File {
-	return File{Path: "/etc/modules-load.d/kubeinit-" + m.Name + ".conf", Content: []byte(generatedHeader + m.Name + "\n")}
-}
-
-// state reports whether the module is loaded, and whether modprobe knows the module.
-func (m Module) state(ctx context.Context, h host.Host) (loaded, known bool, err error) {
-	for _, sign := range []string{"/sys/module/" + strings.ReplaceAll(m.Name, "-", "_"), m.FeaturePath} {
-		if sign == "" {
-			continue
-		}
-		_, err := h.Stat(ctx, sign)
-		if err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return false, false, err
-		}
-		loaded = loaded || err == nil
-	}
-	out, err := h.Run(ctx, host.Command{Args: []string{"modprobe", "-n", "-v", "--", m.Name}})
-	if _, failed := errors.AsType[*host.ExitError](err); failed && loaded {
-		return true, false, nil // the kernel has the feature, but the host has no module file
-	}
-	if err != nil {
-		return false, false, cli.Hint(fmt.Errorf("%s: the kernel has no module %s: %w", h.Name(), m.Name, err),
-			"install the modules of the running kernel on "+h.Name()+" (Debian: linux-image, Ubuntu: linux-modules-extra), or reboot into the newest one")
-	}
-	// A built-in module without parameters is not listed anywhere, but modprobe would run no insmod for it.
-	needsLoading := strings.Contains(out.Stdout, "insmod")
-	return loaded || !needsLoading, true, nil
-}
-
-// Observe checks that the module is loaded, and that it will be loaded at boot.
-func (m Module) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
-	loaded, known, err := m.state(ctx, h)
-	if err != nil {
-		return nil, err
-	}
-	var changes []phase.Change
-	if !loaded {
-		changes = append(changes, phase.Change{What: m.String(), To: "loaded"})
-	}
-	if !known {
-		return changes, nil
-	}
-	file, err := m.file().Observe(ctx, h)
-	return append(changes, file...), err
-}
-
-// Apply loads the module, and writes the file that loads the module at boot.
-func (m Module) Apply(ctx context.Context, h host.Host, log func(string)) error {
-	intent, err := journal.From(ctx)
-	if err != nil {
-		return err
-	}
-	loaded, known, err := m.state(ctx, h)
-	if err != nil {
-		return err
-	}
-	if known {
-		if err := m.file().Apply(ctx, h, log); err != nil {
-			return err
-		}
-	}
-	if loaded {
-		return nil
-	}
-	if !m.Stays {
-		// The rollback tolerates a module that is in use and stays loaded.
-		err := intent.Keep(ctx, journal.Before{
-			Type: journal.TypeCommand, Name: m.String(), Commands: [][]string{{"modprobe", "-q", "-r", "--", m.Name}}, Tolerant: true,
-		})
-		if err != nil {
-			return err
-		}
-	}
-	return run(ctx, h, log, "modprobe", "--", m.Name)
-}
-
-// Verify inspects the host again.
-func (m Module) Verify(ctx context.Context, h host.Host) error { return Verify(ctx, h, m) }
-
-// Undo unloads the module, unless it was loaded before or is in use.
-func (m Module) Undo(ctx context.Context, _ host.Host) error { return undo(ctx) }

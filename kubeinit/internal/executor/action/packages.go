@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io/fs"
 	"maps"
-	"path"
 	"slices"
 	"strings"
 	"time"
@@ -19,7 +18,10 @@ import (
 )
 
 // Packages installs exact versions of Debian packages from the host's repositories, and holds them against system
-// upgrades.
+// upgrades (apt-mark hold).
+//
+// Before the installation, Apply saves in the journal the apt commands that revert it. apt then runs as a transient
+// systemd unit, so that a broken connection does not interrupt dpkg.
 type Packages struct {
 	// Versions maps package names to dpkg versions, such as "kubelet": "1.37.1-1.1". A trailing * matches any
 	// suffix.
@@ -84,6 +86,7 @@ func listInstalled(ctx context.Context, h host.Host, rpm bool) (installed, error
 		showhold, err = h.Run(ctx, host.Command{Args: []string{"apt-mark", "showhold"}})
 	}
 	in := installed{}
+	// A package can be held without being installed, so the two lists are merged.
 	for name := range strings.FieldsSeq(showhold.Stdout) {
 		in[name] = packageState{held: true}
 	}
@@ -137,8 +140,9 @@ var (
 	aptPurge = append(slices.Clip(journal.AptGet), "--allow-change-held-packages", "purge")
 )
 
-// prepareInstall returns the installed packages before an installation. The installation runs as a transient unit,
-// which creates transientDir. If that directory is absent, prepareInstall therefore records its absence in the journal.
+// prepareInstall returns the packages that the host has before an installation. It also prepares the rollback of a side
+// effect: the installation runs as a transient unit, for which systemd creates transientDir. If that directory is
+// absent, prepareInstall records its absence in the journal.
 func prepareInstall(ctx context.Context, h host.Host, rpm bool) (installed, error) {
 	_, err := h.Stat(ctx, transientDir)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -150,8 +154,9 @@ func prepareInstall(ctx context.Context, h host.Host, rpm bool) (installed, erro
 	return listInstalled(ctx, h, rpm)
 }
 
-// keepDirectories saves the directories that the removal of the named packages would not restore. It must precede
-// keepRollback, so that a rollback removes the packages first.
+// keepDirectories saves the state of directories that a removal of the named packages would not leave as they were.
+// The removal of kubernetes-cni may delete /opt, and the removal of containerd leaves its CNI and data directories behind.
+// The caller calls keepDirectories before keepRollback, so that a rollback removes the packages first.
 func keepDirectories(ctx context.Context, h host.Host, in installed, names []string) error {
 	intent, err := journal.From(ctx)
 	if err != nil {
@@ -213,8 +218,8 @@ func (p Packages) Apply(ctx context.Context, h host.Host, log func(string)) erro
 	return run(ctx, h, log, append([]string{"apt-mark", "hold"}, held...)...)
 }
 
-// update refreshes apt's lists. DPkg::Lock::Timeout does not cover the lock of the lists (docker/docker-install#366),
-// which apt's daily run holds. update therefore retries for as long as apt waits for the dpkg lock.
+// update refreshes apt's lists. apt's daily run may hold the lock of the lists, and DPkg::Lock::Timeout does not make apt
+// wait for that lock (docker/docker-install#366). update therefore retries for as long as apt would wait for the dpkg lock.
 func (p Packages) update(ctx context.Context, h host.Host, log func(string)) error {
 	const pause, tries = 5 * time.Second, 60
 	for try := 1; ; try++ {
@@ -259,7 +264,9 @@ func (p Packages) simulate(ctx context.Context, h host.Host, log func(string), i
 	return touched, nil
 }
 
-// rollback returns the commands that restore the former packages, versions and holds. touched is the result of simulate.
+// rollback returns the commands that restore the former packages, versions and holds. in is the state before the
+// installation, and touched are the packages that the installation adds or changes.
+// The commands release the new holds, purge the added packages, install the former versions, and set the former holds again.
 func (p Packages) rollback(in installed, touched []string) []rollbackCommand {
 	var unhold, purge, downgrade, hold []string
 	for _, n := range p.names() {
@@ -296,113 +303,3 @@ func (p Packages) Undo(ctx context.Context, _ host.Host) error { return undo(ctx
 // transientDir is where systemd writes transient units, such as the units of long commands. systemd creates the
 // directory for the first such unit (systemd.unit(5)).
 const transientDir = "/run/systemd/transient"
-
-// Debs installs Debian packages from files. It skips a package of which the host has any version. The files stay on
-// the host only during the installation.
-type Debs struct {
-	// Files are uploaded to DebDir. Their names have dpkg's form NAME_VERSION_ARCHITECTURE.deb.
-	Files []Upload
-}
-
-// DebDir holds the package files during the installation.
-const DebDir = journal.Dir + "/debs"
-
-// noArchives limits apt to the installed packages and the given files. With --no-download, apt 2.6 would refuse the
-// files.
-var noArchives = []string{"-o", "Dir::Etc::SourceList=/dev/null", "-o", "Dir::Etc::SourceParts=/dev/null"}
-
-// packageOf returns the name of the package, from the name of its file.
-func packageOf(file string) string {
-	name, _, _ := strings.Cut(path.Base(file), "_")
-	return name
-}
-
-// String names the packages.
-func (d Debs) String() string {
-	names := make([]string, len(d.Files))
-	for i, f := range d.Files {
-		names[i] = packageOf(f.Path)
-	}
-	return "package files of " + strings.Join(names, " ")
-}
-
-// missing returns the files whose package is not installed.
-func (d Debs) missing(in installed) []Upload {
-	return slices.DeleteFunc(slices.Clone(d.Files), func(f Upload) bool { return in[packageOf(f.Path)].version != "" })
-}
-
-// Observe finds the packages that are not installed.
-func (d Debs) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
-	in, err := listInstalled(ctx, h, useDpkg)
-	if err != nil {
-		return nil, err
-	}
-	var changes []phase.Change
-	for _, f := range d.missing(in) {
-		changes = append(changes, phase.Change{What: "package " + packageOf(f.Path), To: path.Base(f.Path)})
-	}
-	switch _, err := h.Stat(ctx, DebDir); {
-	case err == nil: // an interrupted run left the files behind
-		changes = append(changes, phase.Change{What: "directory " + DebDir, From: "files that are installed"})
-	case !errors.Is(err, fs.ErrNotExist):
-		return nil, err
-	}
-	return changes, nil
-}
-
-// Apply uploads the files, installs them without using any repository, and removes the files.
-func (d Debs) Apply(ctx context.Context, h host.Host, log func(string)) error {
-	in, err := prepareInstall(ctx, h, useDpkg)
-	if err != nil {
-		return err
-	}
-	if missing := d.missing(in); len(missing) > 0 {
-		if err := d.install(ctx, h, log, missing); err != nil {
-			return err
-		}
-	}
-	return run(ctx, h, log, "rm", "-rf", "--", DebDir)
-}
-
-// install saves the rollback in the journal, and then uploads and installs the missing packages.
-func (d Debs) install(ctx context.Context, h host.Host, log func(string), missing []Upload) error {
-	var names []string
-	install := slices.Concat(aptInstall, noArchives, []string{"--no-remove"})
-	for _, f := range missing {
-		names = append(names, packageOf(f.Path))
-		install = append(install, f.Path)
-	}
-	if err := keepDirectories(ctx, h, nil, names); err != nil { // nil: none of the packages is installed
-		return err
-	}
-	if err := keepRollback(ctx, d, rollbackCommand{aptPurge, names}); err != nil {
-		return err
-	}
-	for _, f := range missing {
-		if err := f.Apply(ctx, h, log); err != nil {
-			return err
-		}
-	}
-	_, err := host.RunUnit(ctx, h, "debs", host.Command{Args: install, Output: log})
-	return cli.Hint(err, "add their dependencies to the bundle: kubeinit bundle create --deb; remove packages that conflict with them by hand")
-}
-
-// Verify inspects the host again.
-func (d Debs) Verify(ctx context.Context, h host.Host) error { return Verify(ctx, h, d) }
-
-// Undo removes the added packages, unless another package needs them.
-func (d Debs) Undo(ctx context.Context, _ host.Host) error { return undo(ctx) }
-
-// Verified adds a postcondition to an action, such as the version that an installed program reports.
-type Verified struct {
-	phase.Action
-	Check Check
-}
-
-// Verify verifies the action, and then tests the postcondition.
-func (v Verified) Verify(ctx context.Context, h host.Host) error {
-	if err := v.Action.Verify(ctx, h); err != nil {
-		return err
-	}
-	return v.Check.Test(ctx, h)
-}

@@ -39,11 +39,11 @@ func (r RPMs) Apply(ctx context.Context, h host.Host, log func(string)) error {
 	for _, n := range Packages(r).names() {
 		have, want := in[n].version, r.Versions[n]
 		switch {
-		case versionMatches(have, want):
+		case versionMatches(have, want): // nothing to install
 			continue
 		case have == "":
 			added = append(added, n)
-		case !r.Upgrade:
+		case !r.Upgrade: // after an upgrade, a rollback keeps the new version
 			former = append(former, n+"-"+have)
 		}
 		if n == "containerd" && have != "" {

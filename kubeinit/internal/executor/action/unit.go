@@ -17,8 +17,8 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
 )
 
-// Unit is a systemd unit with the files that it depends on. The files have steps of their own, which show their
-// changes; see File.Unit.
+// Unit is a systemd unit with the files that it depends on. Each file also has an earlier step of its own, a File whose
+// field Unit names this unit. That step shows the file's diff in the plan.
 //
 // The unit's stamp is a file on the host with the digest of the inputs with which the unit was last started. kubeinit
 // removes the stamp before any change. The unit is therefore restarted exactly when necessary, even if kubeinit is
@@ -183,7 +183,7 @@ func (u Unit) Apply(ctx context.Context, h host.Host, log func(string)) error {
 }
 
 // keep saves the unit's state and files in the journal. A rollback restores the entries in reverse order: it stops the
-// unit, restores the files, and then restores the unit's state.
+// unit (TypeStop), restores the stamp and the files, and then restores the unit's state (TypeUnit).
 func (u Unit) keep(ctx context.Context, enabled string, active bool) error {
 	intent, err := journal.From(ctx)
 	if err != nil {
@@ -203,7 +203,7 @@ func (u Unit) keep(ctx context.Context, enabled string, active bool) error {
 	return intent.Keep(ctx, journal.Before{Type: journal.TypeStop, Name: u.Name, Enabled: enabled, Active: active})
 }
 
-// writeFiles writes those of the unit's files that differ from the files on the host.
+// writeFiles writes each file of the unit that differs from the file on the host.
 func (u Unit) writeFiles(ctx context.Context, h host.Host) error {
 	for _, f := range u.Files {
 		changes, err := f.Observe(ctx, h)

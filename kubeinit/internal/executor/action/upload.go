@@ -24,8 +24,8 @@ type Upload struct {
 	// Open opens the content. It is called only if the file must change, and then twice: first to verify the digest, and
 	// then to send the content.
 	Open func() (io.ReadCloser, error)
-	// SkipBackup skips saving the previous file. It is for files in kubeinit's own directory that are named by their
-	// digest.
+	// SkipBackup saves no copy of the previous file, so a rollback removes the file. It is for files in kubeinit's own
+	// directory that are named by their digest.
 	SkipBackup bool
 }
 
@@ -54,6 +54,7 @@ func (u Upload) Observe(ctx context.Context, h host.Host) ([]phase.Change, error
 	case !info.Mode.IsRegular():
 		return nil, fmt.Errorf("%s: %s exists and is not a regular file (%v)", h.Name(), u.Path, info.Mode)
 	}
+	// The host computes the digest only if the size is right, because the file may be large.
 	var changes []phase.Change
 	if info.Size != u.Size {
 		content.From = fmt.Sprintf("%d bytes", info.Size)
@@ -64,7 +65,8 @@ func (u Upload) Observe(ctx context.Context, h host.Host) ([]phase.Change, error
 		content.From = fmt.Sprintf("%d bytes, sha256 %.16s…", info.Size, digest)
 		changes = append(changes, content)
 	}
-	return append(changes, modeAndOwnerChanges(u.Path, info, u.mode(), 0, 0)...), nil
+	const root = 0
+	return append(changes, modeAndOwnerChanges(u.Path, info, u.mode(), root, root)...), nil
 }
 
 // Apply sends the file.
@@ -118,102 +120,6 @@ func (u Upload) Verify(ctx context.Context, h host.Host) error { return Verify(c
 
 // Undo restores the file that was there, or its absence.
 func (u Upload) Undo(ctx context.Context, _ host.Host) error { return undo(ctx) }
-
-// Fallback is an Upload that is skipped if a file exists at its path or at one of the alternative paths.
-type Fallback struct {
-	Upload
-	// Elsewhere lists the paths at which other installers put the file.
-	Elsewhere []string
-	// Unit optionally names the systemd unit to which the file belongs. A rollback stops the unit before it removes the file.
-	Unit string
-	// DataDirs lists the program's data directories. A rollback deletes the directories that did not exist before.
-	DataDirs []string
-}
-
-// Observe reports a change only if none of the paths exists.
-func (f Fallback) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
-	for _, name := range append([]string{f.Path}, f.Elsewhere...) {
-		if there, err := exists(ctx, h, name); err != nil || there {
-			return nil, err
-		}
-	}
-	return f.Upload.Observe(ctx, h)
-}
-
-// exists reports whether a file exists, and follows symbolic links. A manual removal of packages can leave dangling
-// links.
-func exists(ctx context.Context, h host.Host, name string) (bool, error) {
-	info, err := h.Stat(ctx, name)
-	switch {
-	case errors.Is(err, fs.ErrNotExist):
-		return false, nil
-	case err != nil:
-		return false, err
-	case info.Mode&fs.ModeSymlink == 0:
-		return true, nil
-	}
-	_, err = h.Run(ctx, host.Command{Args: []string{"test", "-e", name}})
-	if _, ran := errors.AsType[*host.ExitError](err); ran {
-		return false, nil
-	}
-	return err == nil, err
-}
-
-// Apply sends the file.
-func (f Fallback) Apply(ctx context.Context, h host.Host, log func(string)) error {
-	intent, err := journal.From(ctx)
-	if err != nil {
-		return err
-	}
-	if err := f.keep(ctx, h, intent); err != nil {
-		return err
-	}
-	if err := f.Upload.Apply(ctx, h, log); err != nil || f.Unit == "" {
-		return err
-	}
-	return run(ctx, h, log, "systemctl", "daemon-reload")
-}
-
-// ContainerdDirs are the data directories of containerd.
-var ContainerdDirs = []string{"/var/lib/containerd", "/run/containerd"}
-
-// keepDataDirs records which of a program's directories do not exist yet, so that a rollback deletes those directories.
-func keepDataDirs(ctx context.Context, h host.Host, dirs []string) error {
-	for _, dir := range dirs {
-		_, err := h.Stat(ctx, dir)
-		if errors.Is(err, fs.ErrNotExist) {
-			err = keep(ctx, journal.Before{
-				Type: journal.TypeCommand, Name: "contents of " + dir, Commands: [][]string{{"rm", "-rf", "--one-file-system", "--", dir}},
-			})
-		}
-		if err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// keep saves the absence of the program's directories, and the unit's state. A rollback restores the entries in reverse
-// order, so it stops the unit before it restores the file.
-func (f Fallback) keep(ctx context.Context, h host.Host, intent *journal.Intent) error {
-	if err := keepDataDirs(ctx, h, f.DataDirs); err != nil || f.Unit == "" {
-		return err
-	}
-	enabled, active, err := journal.UnitState(ctx, h, f.Unit)
-	if err != nil {
-		return err
-	}
-	if err := intent.Keep(ctx, journal.Before{Type: journal.TypeUnit, Name: f.Unit, Enabled: enabled, Active: active}); err != nil {
-		return err
-	}
-	if err := intent.KeepFile(ctx, f.Path); err != nil {
-		return err
-	}
-	return intent.Keep(ctx, journal.Before{Type: journal.TypeStop, Name: f.Unit, Enabled: enabled, Active: active})
-}
-
-// Verify inspects the host again.
-func (f Fallback) Verify(ctx context.Context, h host.Host) error { return Verify(ctx, h, f) }
 
 // Content is a file on the workstation that can be uploaded.
 type Content struct {
