@@ -1,5 +1,8 @@
 // Package actiontest has an in-memory machine that simulates the few commands that actions use. Tests apply actions to
 // the machine, kill it between any two calls, and compare snapshots from before and after.
+//
+// An action is a change that kubeinit makes on a host (package action). A call is one use of a method of host.Host, such
+// as Run or WriteFile. The journal is the file on the host to which an action appends the state before each change.
 package actiontest
 
 import (
@@ -19,6 +22,9 @@ import (
 )
 
 // Machine is a host.Host in memory. It is safe for concurrent use.
+//
+// A test sets up the machine with methods such as Put and Offer, which do not count as calls. KillAfter or LoseAfter then
+// chooses one call that fails, and a Cut says how much of that call still takes effect.
 type Machine struct {
 	name string
 

@@ -12,8 +12,10 @@ import (
 	"strings"
 )
 
-// program returns the simulation of a command. A program from Handle takes precedence over the built-in programs, which
-// are the methods of this file. They support only the arguments that kubeinit passes, and run with mu held.
+// program returns the simulation of a command. A program from Handle takes precedence over the built-in programs.
+//
+// Each built-in program is a method in this file with the signature of Program, so it returns the output and the exit
+// status. The methods support only the arguments that kubeinit passes, and run with mu held.
 func (m *Machine) program(name string) (Program, bool) {
 	if p, found := m.commands[name]; found {
 		return p, true
@@ -96,13 +98,14 @@ func (m *Machine) install(args []string, _ []byte) (string, int) {
 	return "", 0
 }
 
-// sh simulates only the script that appends to the journal. The script's arguments are the path and the length of the input.
+// sh simulates only the script that appends its input to the journal. The arguments are
+// "-c SCRIPT kubeinit-journal PATH LENGTH", where LENGTH is the length of the input.
 func (m *Machine) sh(args []string, stdin []byte) (string, int) {
 	if len(args) != 5 || args[2] != "kubeinit-journal" {
 		return "sh: unknown script", 127
 	}
 	if args[4] != strconv.Itoa(len(stdin)) {
-		return "", 74
+		return "", 74 // the input is incomplete
 	}
 	m.append(args[3], stdin)
 	return "", 0
@@ -231,6 +234,7 @@ func (m *Machine) modprobe(args []string, _ []byte) (string, int) {
 	return "", 0
 }
 
+// systemctl simulates daemon-reload, show and the verbs of unit.do. It finds unit files only in /etc/systemd/system.
 func (m *Machine) systemctl(args []string, _ []byte) (string, int) {
 	_, rest := parseArgs(args, "")
 	verb := rest[0]
@@ -317,11 +321,12 @@ func (m *Machine) aptGet(args []string, _ []byte) (string, int) {
 			m.purge(&out, name, simulate)
 			continue
 		}
-		if _, found := m.files[spec]; found && path.IsAbs(spec) {
+		if _, found := m.files[spec]; found && path.IsAbs(spec) { // a file named NAME_VERSION_ARCHITECTURE.deb
 			parts := strings.Split(path.Base(spec), "_")
 			m.installPackage(&out, parts[0], parts[1], simulate)
 			continue
 		}
+		// Take the first version in the archive that matches. If none matches, only the installed version is acceptable.
 		matches := func(offered string) bool {
 			ok, _ := path.Match(version, offered) // a malformed pattern matches nothing
 			return ok || !pinned
@@ -408,6 +413,7 @@ func (m *Machine) test(args []string, _ []byte) (string, int) {
 	return "", 0
 }
 
+// dpkgQuery prints "NAME VERSION installed" for each named package, or for all packages if none is named.
 func (m *Machine) dpkgQuery(args []string, _ []byte) (string, int) {
 	_, rest := parseArgs(args, "f")
 	if len(rest) == 0 {
@@ -434,7 +440,7 @@ func (m *Machine) ctr(args []string, stdin []byte) (string, int) {
 	case "images ls":
 		var out strings.Builder
 		for ref, pinned := range m.images {
-			if pinned || len(rest) == 2 { // the only filter is the label
+			if unfiltered := len(rest) == 2; pinned || unfiltered { // the only filter that kubeinit passes selects pinned images
 				out.WriteString(ref + "\n")
 			}
 		}
