@@ -16,6 +16,9 @@ import (
 // Plain SSH needs a session, two round trips and two shells per command; the agent needs one
 // round trip, and starts the command directly. Commands with large or streamed input go through
 // the underlying Host, as does everything after the agent has exited.
+//
+// Agent sends each command as a line of JSON to the helper's standard input, and reads the replies from its standard output.
+// Several commands can run at the same time; an ID ties the replies to their request.
 type Agent struct {
 	files
 	direct  Host       // the underlying Host
@@ -61,10 +64,12 @@ type pendingRequest struct {
 func StartAgent(ctx context.Context, h Host, args []string) Host {
 	a := &Agent{direct: h, waiting: map[uint64]*pendingRequest{}}
 	a.files = files{h.Name(), a.runIdempotent}
+	// handleLine gets all replies, so the result of the command itself needs to keep no output. A Limit of 0 would mean 1 MiB.
 	a.process = StartCoprocess(context.WithoutCancel(ctx), h, Command{Args: args, Output: a.handleLine, Secret: true, Limit: 1})
 	ctx, cancel := context.WithTimeout(ctx, agentStartTimeout)
 	defer cancel()
-	// An empty request tests the agent, which also answers a cancellation for which it has no command.
+	// Test that the agent runs. An empty request is a cancellation of a command that does not exist, and the agent answers
+	// such a request at once.
 	if _, err := a.call(ctx, agentRequest{}, newCapture(Command{}, "")); err != nil {
 		a.process.Stop()
 		return h
@@ -79,34 +84,34 @@ func (a *Agent) handleLine(line string) {
 		return // output of the login shell
 	}
 	a.mu.Lock()
-	t := a.waiting[r.ID]
+	pending := a.waiting[r.ID]
 	if r.End {
 		delete(a.waiting, r.ID)
 	}
 	a.mu.Unlock()
-	if t == nil {
+	if pending == nil {
 		return
 	}
-	_, _ = t.stdout.Write(r.Out) // never fails
-	_, _ = t.stderr.Write(r.Err)
+	_, _ = pending.stdout.Write(r.Out) // never fails
+	_, _ = pending.stderr.Write(r.Err)
 	if r.End {
-		t.code <- r.Code // does not block, because the channel has room for one value
+		pending.code <- r.Code // does not block, because the channel has room for one value
 	}
 }
 
-// call sends a request, and returns the exit status of its command.
+// call sends a request, and returns the exit status of its command. output receives what the command prints.
 func (a *Agent) call(ctx context.Context, r agentRequest, output *capture) (code int, err error) {
-	t := &pendingRequest{output, make(chan int, 1)}
+	pending := &pendingRequest{output, make(chan int, 1)}
 	a.mu.Lock()
 	a.lastID++
 	r.ID = a.lastID
-	a.waiting[r.ID] = t
+	a.waiting[r.ID] = pending
 	a.mu.Unlock()
 	if err := a.send(ctx, r); err != nil {
 		return 0, err
 	}
 	select {
-	case code := <-t.code:
+	case code := <-pending.code:
 		return code, nil
 	case <-a.process.Done():
 		return 0, ErrExited
@@ -116,7 +121,7 @@ func (a *Agent) call(ctx context.Context, r agentRequest, output *capture) (code
 		defer cancel()
 		if r.Args != nil && a.send(grace, agentRequest{ID: r.ID}) == nil {
 			select {
-			case <-t.code:
+			case <-pending.code:
 			case <-a.process.Done():
 			case <-grace.Done():
 			}
@@ -140,11 +145,12 @@ func (a *Agent) Run(ctx context.Context, c Command) (Output, error) {
 		return a.direct.Run(ctx, c)
 	default:
 	}
+	// The underlying Host streams large input. It also reports the error for an invalid command or an ended context.
 	if !isSmall(c.Stdin) || c.Validate() != nil || ctx.Err() != nil {
 		return a.direct.Run(ctx, c)
 	}
 	r := agentRequest{Args: c.Args, Env: c.Env}
-	output := newCapture(c, "")
+	output := newCapture(c, "") // no mark, because the agent runs no preamble
 	if c.Stdin != nil {
 		r.Stdin, _ = io.ReadAll(c.Stdin) // cannot fail, because the input is in memory
 	}
@@ -169,7 +175,7 @@ func (a *Agent) runIdempotent(ctx context.Context, c Command) (Output, error) {
 		return out, err
 	}
 	if inMemory {
-		c.Stdin = io.NewSectionReader(input, 0, input.Size())
+		c.Stdin = io.NewSectionReader(input, 0, input.Size()) // the same input, from its beginning
 	}
 	return a.direct.Run(ctx, c)
 }

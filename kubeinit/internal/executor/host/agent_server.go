@@ -14,12 +14,13 @@ import (
 	"sync"
 )
 
-// ServeAgent serves the requests of an Agent until in is closed. Running commands then
-// continue, as after a broken connection.
+// ServeAgent is the helper process on a host that runs the commands of an Agent. It reads one JSON request from each line
+// of in, and runs the commands concurrently. It writes their output and exit status to out, as JSON lines with the
+// request's ID. When in is closed, ServeAgent returns and running commands continue, as after a broken connection.
 func ServeAgent(in io.Reader, out io.Writer) error {
 	s := &agentServer{out: out, running: map[uint64]context.CancelFunc{}}
 	lines := bufio.NewScanner(in)
-	lines.Buffer(make([]byte, 0, 64<<10), 4*maxAgentPayload)
+	lines.Buffer(make([]byte, 0, 64<<10), 4*maxAgentPayload) // room for a command and its input in base64
 	for lines.Scan() {
 		var r agentRequest
 		if err := json.Unmarshal(lines.Bytes(), &r); err != nil {
@@ -70,7 +71,8 @@ func (s *agentServer) reply(r agentReply) {
 	s.out.Write(append(line, '\n')) //nolint:errcheck // the reader has gone, so in ends too
 }
 
-// agentOutput sends one output of a command as replies. It splits the output so that each encoded reply stays below maxLine.
+// agentOutput sends one output of a command as replies. Agent reads the replies through Command.Output, which splits
+// a line after maxLine bytes. A reply therefore carries at most half that much, which leaves room for base64.
 type agentOutput struct {
 	server   *agentServer
 	id       uint64

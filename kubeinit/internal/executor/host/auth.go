@@ -17,6 +17,9 @@ import (
 	"github.com/planetmesh/planetmesh/internal/text/plaintext"
 )
 
+// The built-in client authenticates only with keys, and never prompts. It can therefore use a key file with a passphrase
+// only if the user's SSH agent (ssh-agent) holds the same key.
+
 // defaultKeyFiles are the key files in ~/.ssh that are tried if Config.Key is empty.
 var defaultKeyFiles = []string{"id_ed25519", "id_ecdsa", "id_rsa"}
 
@@ -41,6 +44,7 @@ func (h *SSH) clientConfig(ctx context.Context) (config *ssh.ClientConfig, relea
 
 // signers returns at least one key to offer. If Config.Key is set, it returns only that key. Otherwise it returns the
 // keys of the SSH agent and of defaultKeyFiles. A failure of the agent is an error only if no key is left.
+// release closes the connection to the agent. After an error, signers has called release itself.
 func (h *SSH) signers(ctx context.Context) (keys []ssh.Signer, release func(), err error) {
 	agentKeys, release, agentErr := h.agentSigners(ctx)
 	defer func() {
@@ -132,6 +136,7 @@ func (h *SSH) loadKey(name string, agentKeys []ssh.Signer) (ssh.Signer, error) {
 	if missing, encrypted := errors.AsType[*ssh.PassphraseMissingError](err); encrypted {
 		return findInAgent(name, missing.PublicKey, agentKeys)
 	}
+	// Before err is reported, look for two common mistakes that have a better message.
 	if bytes.HasPrefix(b, []byte("PuTTY-User-Key-File-")) {
 		return nil, fmt.Errorf("SSH key %s: is in PuTTY format; type: puttygen %s -O private-openssh -o NEW", name, Quote(name))
 	}

@@ -11,8 +11,11 @@ import (
 )
 
 // dialBuiltin makes one login attempt with the built-in client. via is the connection to the jump host, or nil.
+//
+// If the handshake fails, the error says how far it came. A server that closes the connection before it sends its version
+// gives errDropped, after which the caller tries again. A key exchange that never ends gives ErrStalled.
 func (h *SSH) dialBuiltin(parent context.Context, via *connection) (*connection, error) {
-	timeout := h.loginTimeout(0)
+	timeout := h.loginTimeout(0) // the built-in client reads no ConnectTimeout from ssh_config
 	ctx, cancel := context.WithTimeoutCause(parent, timeout, fmt.Errorf("no answer in %s", timeout))
 	defer cancel()
 	config, release, err := h.clientConfig(ctx)
@@ -59,7 +62,8 @@ func (h *SSH) dialTCP(ctx context.Context, via *connection) (net.Conn, error) {
 	return conn, nil
 }
 
-// handshakeConn is a connection that records how far the SSH handshake has come. With OpenSSH, the log has these facts.
+// handshakeConn is a connection that records how far the SSH handshake has come. The errors of package ssh do not say so.
+// For the OpenSSH client, loginError takes the same facts from ssh's log.
 type handshakeConn struct {
 	net.Conn
 	gotVersion, gotHostKey atomic.Bool

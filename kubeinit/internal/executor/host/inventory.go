@@ -18,7 +18,7 @@ import (
 type User struct {
 	Home        string    // home directory
 	AgentSocket string    // empty: no agent
-	Builtin     bool      // see Config
+	Builtin     bool      // use the built-in client even if there is an ssh in PATH
 	Prompter    *Prompter // nil: the user cannot be asked
 }
 
@@ -67,7 +67,7 @@ func FromInventory(inv *inventory.Inventory, u User) (hosts map[string]Host, clo
 	f := &sshBuilder{inv: inv, user: u, byName: map[string]*SSH{}}
 	hosts = map[string]Host{}
 	for i := range inv.Hosts {
-		h, err := f.host(&inv.Hosts[i], 0)
+		h, err := f.host(&inv.Hosts[i], 0) // no jump host has been followed yet
 		if err != nil {
 			return nil, nil, err
 		}
@@ -104,7 +104,8 @@ func (f *sshBuilder) getOrCreate(name string, s inventory.SSH, address string, d
 		Key: s.Key, KnownHosts: s.KnownHosts, Home: f.user.Home, AgentSocket: f.user.AgentSocket,
 		Builtin: f.user.Builtin, Prompter: f.user.Prompter, NoProxy: ClusterAddresses(f.inv),
 	}
-	// ssh_config may supply a setting that the inventory omits.
+	// s has a default for a port or a user that the operator has omitted. Clear that default, so that ssh_config can
+	// supply the value.
 	if s.PortOmitted {
 		c.Port = 0
 	}
@@ -135,7 +136,7 @@ func (f *sshBuilder) jumpHost(name string, s inventory.SSH, depth int) (*SSH, er
 		return nil, fmt.Errorf("%s: jump host %q is neither a host nor user@address:port", name, s.Jump)
 	}
 	j.Key, j.KnownHosts = s.Key, s.KnownHosts
-	j.PortOmitted = s.Jump == j.User+"@"+j.Address
+	j.PortOmitted = s.Jump == j.User+"@"+j.Address // the text has no ":port"
 	return f.getOrCreate(fmt.Sprintf("%s@%s:%d", j.User, j.Address, j.Port), j, j.Address, depth+1)
 }
 

@@ -46,10 +46,11 @@ func (e *KeyError) Error() string {
 	return fmt.Sprintf("host key of %s is not known: it shows %s. Compare this on the machine, then: %s", e.Address, e.Fingerprint, e.Fix)
 }
 
-// hostKeys verifies a server's key for the built-in client.
+// hostKeys verifies a server's key for the built-in client. It accepts only a key that the known_hosts files vouch for,
+// and never adds a key itself. Instead, its error has the command with which the user adds the key.
 type hostKeys struct {
 	known          ssh.HostKeyCallback // checks a key against the known_hosts files
-	file           string              // the file to which new keys are added
+	file           string              // the file to which the user should add new keys
 	hasAuthorities bool                // the files have @cert-authority lines
 	damaged        []string            // FILE:LINE of each malformed line
 	addCommand     string              // the shell command that adds the machine's key to file
@@ -66,6 +67,7 @@ func (h *SSH) knownHosts() (*hostKeys, error) {
 		files = []string{k.file, globalKnownHosts}
 	}
 	_, port, _ := net.SplitHostPort(h.address()) // cannot fail, because address uses JoinHostPort
+	// For a host behind a jump host (indirect), the command uses ssh instead of ssh-keyscan.
 	k.addCommand = h.addKeyCommand(target{
 		user: h.user(), hostname: h.config.Address, port: port, knownHosts: k.file, indirect: h.config.Via != nil,
 	})
@@ -79,7 +81,8 @@ func (h *SSH) knownHosts() (*hostKeys, error) {
 		if err != nil {
 			return nil, fmt.Errorf("known host keys: %w", err)
 		}
-		if text, err := plaintext.Decode(b); err == nil { // a file with binary data in a comment is used as it is
+		// Convert the text to plain UTF-8. A file that Decode refuses, such as one with binary data in a comment, is used as it is.
+		if text, err := plaintext.Decode(b); err == nil {
 			b = text
 		}
 		k.hasAuthorities = k.hasAuthorities || bytes.Contains(b, []byte("@cert-authority"))
@@ -123,6 +126,7 @@ func (k *hostKeys) check(address string, remote net.Addr, key ssh.PublicKey) err
 // algorithms returns the host key algorithms that fit the known keys of the address. Without this limit, the server
 // could present a key of another type than the known key. If no key is known, the result is empty, which allows all.
 func (k *hostKeys) algorithms(address string) []string {
+	// Package knownhosts has no lookup. Checking a key that cannot match yields an error that lists the known keys in Want.
 	probe, ok := errors.AsType[*knownhosts.KeyError](k.known(address, &net.TCPAddr{IP: net.IPv4zero}, noKey{}))
 	if !ok {
 		return nil
@@ -135,6 +139,7 @@ func (k *hostKeys) algorithms(address string) []string {
 			}
 		}
 	}
+	// With a @cert-authority line, the server may also present a certificate. Without a known key, the result must stay empty.
 	if k.hasAuthorities && len(plain) > 0 {
 		certified = []string{
 			ssh.CertAlgoED25519v01, ssh.CertAlgoECDSA256v01, ssh.CertAlgoECDSA384v01, ssh.CertAlgoECDSA521v01,

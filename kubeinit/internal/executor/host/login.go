@@ -11,8 +11,8 @@ const (
 	// parallelLogins bounds the logins in progress. Key exchanges compete for the CPUs of the workstation while their
 	// timeouts run. Also, a ProxyJump host drops connections once ten are unauthenticated (MaxStartups in sshd_config(5)).
 	parallelLogins = 8
-	// Up to slowLogins logins do not count towards parallelLogins, so that a few unreachable hosts do not delay the
-	// other hosts. The number is bounded, because a lack of CPU also makes logins slow.
+	// A login that takes long gives up its place among the parallelLogins, so that a few unreachable hosts do not delay
+	// the other hosts. At most slowLogins logins continue in this way, because a lack of CPU also makes logins slow.
 	slowLogins = 8
 	// A login is slow after Config.ConnectTimeout divided by slowLoginDivisor.
 	slowLoginDivisor = 5
@@ -30,7 +30,7 @@ func Login(ctx context.Context, hosts iter.Seq[Host]) {
 	for h := range hosts {
 		h, ok := h.(*SSH)
 		if !ok {
-			continue
+			continue // only an SSH host needs a login
 		}
 		connect := q.add(ctx, h)
 		wg.Go(func() {
@@ -92,13 +92,14 @@ func (q *loginQueue) connect(ctx context.Context, h *SSH) error {
 	}
 	result := make(chan error, 1)
 	go func() { result <- h.Connect(ctx) }()
-	held := q.slots
+	held := q.slots // the channel in which this login has a slot
 	defer func() { <-held }()
 	select {
 	case err := <-result:
 		return err
 	case <-time.After(h.config.ConnectTimeout / slowLoginDivisor):
 	}
+	// The login is slow. It keeps its slot until it ends, or until it can exchange that slot for one in slowSlots.
 	select {
 	case err := <-result:
 		return err

@@ -24,10 +24,21 @@ import (
 // The user's OpenSSH client makes the connection and authenticates, as a control master
 // (ssh(1), -M). kubeinit opens its sessions through the control socket in proxy mode
 // (PROTOCOL.mux in OpenSSH 7.4 and later), so a command costs no local process.
+//
+// One login has these steps:
+//  1. kubeinit writes an ssh_config file, which includes the user's own, to a private directory.
+//  2. "ssh -G" reports the user, the address and the port that result from the configuration.
+//  3. ssh starts as a control master, under masterScript.
+//  4. kubeinit polls for the control socket, which ssh creates once it has logged in.
+//
+// If the login fails, loginError finds the reason in ssh's debug log.
 
-// masterScript runs ssh until the script's own standard input ends, which also happens if kubeinit is killed. The script
-// then removes the directory $1. It ignores Ctrl-C, because kubeinit still needs the connection to stop commands and to
-// release its lock. It repeats SIGTERM, because OpenSSH 9.2 misses a signal that arrives just before it polls.
+// masterScript ties the life of ssh to kubeinit. $1 is the private directory, and the other arguments are the ssh command.
+// A background reader waits for the end of the script's standard input, which also comes if kubeinit is killed. The
+// reader then kills ssh. Once ssh has ended for any reason, the script removes the directory.
+//
+// The script ignores Ctrl-C, because kubeinit still needs the connection to stop commands and to release its lock on the
+// host. It repeats SIGTERM, because OpenSSH 9.2 misses a signal that arrives just before it polls.
 const masterScript = `trap '' INT
 trap : HUP
 dir=$1
@@ -113,7 +124,7 @@ func (h *SSH) remainingAgentKeys(ctx context.Context) []ssh.PublicKey {
 	return keys
 }
 
-// login runs ssh until retryDropped gives up.
+// login runs loginOnce. It tries again a few times if the server drops the connection before the key exchange.
 func (h *SSH) login(ctx context.Context, a attempt) (*connection, error) {
 	return h.retryDropped(ctx, func() (*connection, error) { return h.loginOnce(ctx, a) })
 }
@@ -139,8 +150,8 @@ func (h *SSH) loginOnce(ctx context.Context, a attempt) (c *connection, err erro
 		return nil, err
 	}
 	timeout := h.loginTimeout(to.connectTimeout)
-	// The user's own master has logged in already, perhaps with a second factor. That master knows nothing of a jump host
-	// or a known_hosts file in the inventory.
+	// Prefer a master that the user runs, because it has logged in already, perhaps with a second factor. The exception is a
+	// host with a jump host or a known_hosts file in the inventory, because the user's master has not applied these settings.
 	mayUseUsersMaster := to.control != "" && h.config.Via == nil && h.config.KnownHosts == ""
 	if mayUseUsersMaster {
 		if client, err := dialControl(ctx, to.control); err == nil {
@@ -228,6 +239,7 @@ func (h *SSH) sshArgs(dir string, a attempt) ([]string, error) {
 	if c.Key != "" {
 		args = append(args, "-oIdentitiesOnly=yes", "-oIdentityFile="+configPath(h.expandHome(c.Key)))
 	}
+	// Given a file with only a public key, ssh offers the agent's matching key. IdentitiesOnly hides the agent's other keys.
 	for i, key := range a.keys {
 		name := filepath.Join(dir, strconv.Itoa(i)+".pub")
 		if err := os.WriteFile(name, ssh.MarshalAuthorizedKey(key), 0o600); err != nil {
@@ -241,7 +253,7 @@ func (h *SSH) sshArgs(dir string, a attempt) ([]string, error) {
 	}
 	if a.control != "" {
 		// Reach the host through the control socket of the jump host. The inner ProxyCommand keeps ssh from opening a new
-		// connection if that socket is gone.
+		// connection if that socket is gone. ssh requires a destination, for which "jump" is a placeholder.
 		via := Quote(a.program, "-F", "/dev/null", "-oProxyCommand=false", "-S", a.control)
 		args = append(args, "-oProxyCommand="+strings.ReplaceAll(via, "%", "%%")+" -W '[%h]:%p' jump")
 	}
@@ -266,7 +278,7 @@ type target struct {
 
 func (t target) address() string { return net.JoinHostPort(t.hostname, t.port) }
 
-// resolve evaluates the configuration with ssh -G.
+// resolve asks "ssh -G" where and as which user ssh would log in with args.
 func (h *SSH) resolve(ctx context.Context, program string, args []string) (target, error) {
 	var stderr bytes.Buffer
 	cmd := exec.CommandContext(ctx, program, append(slices.Clone(args), "-G", "--", h.config.Address)...)
@@ -294,8 +306,8 @@ func (h *SSH) resolve(ctx context.Context, program string, args []string) (targe
 		first, _, _ := strings.Cut(strings.ReplaceAll(o["userknownhostsfile"], " ~/", " /"), " /")
 		t.knownHosts = h.expandHome(first)
 	}
-	// An inventory without ssh.user means root, whatever "Host *" says, unless the address
-	// is an alias or ssh.sudo expects another user.
+	// If the inventory has no ssh.user, kubeinit logs in as root, even if ssh_config has a User under "Host *".
+	// ssh_config chooses the user in only two cases: the address is an alias, or ssh.sudo expects a user other than root.
 	isAlias := !strings.EqualFold(t.hostname, h.config.Address)
 	mustBeRoot := h.config.User == "" && !h.config.Sudo && !isAlias
 	if mustBeRoot && t.user != inventory.DefaultUser {

@@ -10,6 +10,11 @@ import (
 	"sync"
 )
 
+// ssh exits with the same status after every failed login, so the reason must come from its debug log. The log shows how
+// far the login came: first the server sends its version, then its host key, and then the user authenticates.
+
+// These errors mean that the server has refused the offered keys. With errTooManyKeys, the server has disconnected at its
+// limit of attempts, so a key that ssh has not offered yet may work.
 var (
 	errLoginRefused = errors.New("accepts none of the SSH keys")
 	errTooManyKeys  = fmt.Errorf("%w that it lets a client try", errLoginRefused)
@@ -76,8 +81,8 @@ func wasDropped(log string) bool {
 	return len(lines) > 0 && !logVersion.MatchString(log)
 }
 
-// loginError derives from the log of ssh why the login failed. cause is the error of master.await. The result is a
-// promptError if another attempt with prompts may succeed.
+// loginError derives from the log of ssh why the login failed. cause is errSSHExited if ssh has ended by itself, and
+// otherwise says that kubeinit's timeout has passed. The result is a promptError if another attempt with prompts may succeed.
 func (h *SSH) loginError(to target, log string, cause error) error {
 	hostKey := logHostKey.FindStringSubmatch(log)
 	gotHostKey := hostKey != nil
@@ -104,7 +109,7 @@ func (h *SSH) loginError(to target, log string, cause error) error {
 	stoppedWaiting := !errors.Is(cause, errSSHExited)
 	timedOut := stoppedWaiting || strings.Contains(message, "timed out")
 	switch {
-	case timedOut && !gotHostKey && logVersion.MatchString(log):
+	case timedOut && !gotHostKey && logVersion.MatchString(log): // the key exchange began and did not finish
 		return ErrStalled
 	case !gotHostKey && keyRejected: // the message comes from the ssh that acts as the proxy
 		return fmt.Errorf("the host key of a jump host in ssh_config is unknown or has changed; ssh names the host and shows the key: %s", Quote("ssh", h.config.Address, "true"))
@@ -119,7 +124,8 @@ func (h *SSH) loginError(to target, log string, cause error) error {
 	if wasDropped(log) {
 		err = fmt.Errorf("connect to %s: %w: %s", where, errDropped, message)
 	}
-	// After the key exchange, a security key may wait for a touch. A proxy from ssh_config may wait for its own login.
+	// A prompt may help if ssh was waiting for the user, and the log shows no network error. ssh may wait after the key
+	// exchange, for a touch of a security key. A proxy from ssh_config may wait for its own login.
 	hasConfiguredProxy := to.indirect && h.config.Via == nil
 	mayWaitForUser := gotHostKey || hasConfiguredProxy
 	if mayWaitForUser && !logNetwork.MatchString(log) {
@@ -128,7 +134,7 @@ func (h *SSH) loginError(to target, log string, cause error) error {
 	return err
 }
 
-// keyError returns the host key error in a log, or nil.
+// keyError returns the error for a host key that the log reports as revoked, unknown or changed. Otherwise it returns nil.
 func (h *SSH) keyError(to target, log, fingerprint string) *KeyError {
 	e := &KeyError{Fingerprint: fingerprint, Fix: h.addKeyCommand(to)}
 	if m := logRevoked.FindStringSubmatch(log); m != nil {
@@ -156,6 +162,7 @@ func (h *SSH) addKeyCommand(to target) string {
 	if !to.indirect {
 		return Quote("ssh-keyscan", "-p", to.port, to.hostname) + " >> " + Quote(to.knownHosts)
 	}
+	// ssh -J takes the jump hosts from the workstation outwards, which is the reverse of the chain of Via.
 	var jumps []string
 	for via := h.config.Via; via != nil; via = via.config.Via {
 		jump := via.config.Address

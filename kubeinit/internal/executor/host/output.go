@@ -102,6 +102,7 @@ func (s *stream) skipPreamble(p []byte) []byte {
 	s.partial = append(s.partial, p...)
 	_, rest, ok := bytes.Cut(s.partial, []byte(s.mark+" "))
 	if !ok {
+		// Keep only the end of the text, in which the mark may have begun.
 		if len(s.partial) > maxLine {
 			s.partial = append(s.partial[:0], s.partial[len(s.partial)-maxLine:]...)
 		}
@@ -111,7 +112,7 @@ func (s *stream) skipPreamble(p []byte) []byte {
 	if !ok {
 		return nil
 	}
-	if s.shared.group == 0 {
+	if s.shared.group == 0 { // the line arrives on both streams, and the first one counts
 		s.shared.group, _ = strconv.Atoi(string(number)) // a malformed number gives 0, which kill does not signal
 		close(s.shared.began)
 	}

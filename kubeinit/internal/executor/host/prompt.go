@@ -9,7 +9,8 @@ import (
 	"golang.org/x/term"
 )
 
-// Prompter lets one host at a time prompt the user, and keeps the sudo password in memory.
+// Prompter lets one host at a time prompt the user, and keeps the sudo password in memory. All hosts share that password,
+// so the user types it once, and again only if a host refuses it.
 type Prompter struct {
 	out  io.Writer
 	read func(context.Context) (string, error) // nil: only ssh can prompt, through SSH_ASKPASS

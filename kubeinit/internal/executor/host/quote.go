@@ -51,8 +51,9 @@ func (c Command) Validate() error {
 // random word in $1, and shows where the command's output begins. Earlier output, such as a greeting from the user's
 // start-up files, is not the command's. GROUP is the process group that must be signalled to end the command.
 //
-// pam_env gives logins the HTTP proxy of /etc/environment. Package managers need it; kubectl
-// and kubeadm must bypass it for the names in $2, and Go prefers NO_PROXY to no_proxy.
+// The preamble also extends no_proxy. pam_env gives logins the HTTP proxy of /etc/environment, which package managers need.
+// kubectl and kubeadm must bypass that proxy for the cluster's own names, which are in $2. The preamble sets both
+// spellings of the variable, because Go prefers NO_PROXY to no_proxy.
 const preamble = `read -r _ _ _ _ g _ </proc/$$/stat
 echo "$1 ${g:-$$}"
 echo "$1 ${g:-$$}" >&2
@@ -63,11 +64,13 @@ export PATH LC_ALL
 `
 
 // shellLine returns the command line that an SSH server gets for c. mark is the random word for the preamble, and sudo
-// are the words that make the command run as root.
+// are the words that make the command run as root. noProxy are the names that bypass an HTTP proxy.
 //
-// The login shell may be tcsh or fish, which quote differently from a POSIX shell. So the
-// line has only plain words and single quotes around text that all shells leave alone, and
-// sh decodes the script from that.
+// The command runs in a POSIX script, after the preamble. But the server passes the line to the login shell, which may be
+// tcsh or fish and then quotes differently. The line therefore carries the script in an encoding that all shells leave
+// alone between single quotes, and sh decodes the script:
+//
+//	exec [sudo ...] sh -c 'eval "$(printf %b "$1")"' sh 'ENCODED SCRIPT'
 func (c Command) shellLine(mark string, sudo, noProxy []string) (string, error) {
 	if err := c.Validate(); err != nil {
 		return "", err

@@ -99,7 +99,10 @@ func (c *connection) newSession(ctx context.Context) (*ssh.Session, error) {
 	}
 }
 
-// execution is one command in one SSH session.
+// execution is one command in one SSH session. The session has three stages:
+//  1. The login shell starts, and then sudo if the host needs it. sudo may read a password from the standard input.
+//  2. The preamble prints its line. A session that fails before this point has not run the command.
+//  3. The command runs and gets its input. To cancel the command, kill signals the process group from the preamble's line.
 type execution struct {
 	host    *SSH
 	command Command
@@ -191,6 +194,7 @@ func (w inputReader) Read(p []byte) (int, error) {
 }
 
 // sessionError converts err, the result of session.Wait, to the error of Run. began says whether the preamble ran.
+// A failure to read the command's input takes precedence, because the command may have succeeded with truncated input.
 func (r *execution) sessionError(err error, began bool, out Output) error {
 	r.mu.Lock()
 	inputErr := r.inputErr
@@ -202,10 +206,10 @@ func (r *execution) sessionError(err error, began bool, out Output) error {
 		return nil
 	}
 	exit, ok := errors.AsType[*ssh.ExitError](err)
-	if !ok {
+	if !ok { // the session has ended without an exit status
 		return r.host.errorf("%s: %w", r.command.Args[0], ErrLost)
 	}
-	if !began {
+	if !began { // the exit status is that of the login shell or of sudo
 		withoutPrompts := strings.ReplaceAll(out.Stdout+out.Stderr, string(r.prompts.prompt), "")
 		return r.host.startError(r.conn, strings.TrimSpace(withoutPrompts))
 	}
@@ -248,8 +252,8 @@ func (r *execution) kill(session *ssh.Session, ended <-chan struct{}) {
 	}
 }
 
-// signal sends a signal to the process group of the command. It uses a session that does not count towards maxSessions,
-// and a host has only one such session at a time.
+// signal sends a signal to the process group of the command. It uses an extra session, because running commands may hold
+// all of the maxSessions sessions. A host has only one such extra session at a time.
 func (r *execution) signal(ctx context.Context, name string, group int) {
 	select {
 	case r.host.killing <- struct{}{}:

@@ -70,9 +70,10 @@ const (
 )
 
 // SSH is a Host that is reached over SSH. It connects when it is first used,
-// and again when it is used after the connection broke.
+// and again when it is used after the connection broke. All commands share one connection, and each has its own session.
+// Both the OpenSSH client and the built-in client yield an *ssh.Client, so only the login and the keepalives differ.
 type SSH struct {
-	files
+	files    // the file operations, as shell scripts that go through Run
 	config   Config
 	sessions chan struct{} // holds one value for each session in use
 	killing  chan struct{} // holds a value while the extra session for signals is in use
@@ -164,7 +165,7 @@ func (h *SSH) connected(ctx context.Context) (*connection, error) {
 		return nil, h.errorf("%w", net.ErrClosed)
 	}
 	h.conn = c
-	if c.control == "" { // OpenSSH has ServerAliveInterval
+	if c.control == "" { // only the built-in client needs this, because OpenSSH has ServerAliveInterval
 		go h.keepAlive(c.client, c.gone) // ends with the connection
 	}
 	return c, nil
@@ -232,6 +233,7 @@ func (h *SSH) keepAlive(client *ssh.Client, gone <-chan struct{}) {
 	tick := time.NewTicker(h.config.KeepAlive)
 	defer tick.Stop()
 	answers := make(chan struct{}, 1)
+	// waiting says that a request has no reply yet, and missed counts the intervals since that request.
 	waiting, missed := false, 0
 	for {
 		select {

@@ -55,8 +55,9 @@ func (w *promptWatcher) Write(p []byte) (int, error) {
 
 // answerSudo answers sudo's password prompts until the command begins, and reports whether the command has begun.
 // It sends a password only after a prompt, so the command never reads the password.
+// The preamble's line shows that sudo has accepted the password, and another prompt shows that sudo has refused it.
 func (r *execution) answerSudo(ctx context.Context, stdin io.Writer, ended <-chan struct{}) bool {
-	var sent *string
+	var sent *string // the password that was sent last; nil before the first prompt
 	for try := 0; ; try++ {
 		select {
 		case <-r.out.began:
@@ -71,7 +72,8 @@ func (r *execution) answerSudo(ctx context.Context, stdin io.Writer, ended <-cha
 		if try == sudoTries {
 			return false
 		}
-		// First try the password that this host has accepted before.
+		// First try the password that this host has accepted before. Otherwise ask the Prompter, which has the password that
+		// the user typed last for any host, and which prompts again if sent is that password.
 		next := r.host.password.Load()
 		if next == nil || try > 0 {
 			var err error

@@ -44,7 +44,7 @@ func RunUnit(ctx context.Context, h Host, unit string, c Command) (Output, error
 	return u.run(ctx)
 }
 
-// unitRunner is a host that runs units without systemd.
+// unitRunner is a host that runs units without systemd, such as a simulated host in tests.
 type unitRunner interface {
 	RunUnit(ctx context.Context, unit string, c Command) (Output, error)
 }
@@ -68,7 +68,8 @@ func StopUnit(ctx context.Context, h Host, unit string) error {
 
 var unitForm = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_.-]{0,99}$`)
 
-// unitRun is one call of RunUnit or StopUnit. It communicates with the unit through these files in dir:
+// unitRun is one call of RunUnit or StopUnit. It holds no session open while the unit runs, but polls the unit. All state
+// is in these files in dir, so a later call can pick up a unit that an earlier call has started:
 //
 //	NAME.sh      the script that the unit runs
 //	NAME.in      the command's standard input
@@ -141,22 +142,22 @@ type unitStatus struct {
 
 // poll fetches the unit's state, and its output from offset on.
 func (u *unitRun) poll(ctx context.Context, offset int) (unitStatus, error) {
-	c := u.script(pollScript, strconv.Itoa(offset+1), strconv.Itoa(chunkSize))
-	c.Limit = chunkSize + 1024 // with room for the first line
+	c := u.script(pollScript, strconv.Itoa(offset+1), strconv.Itoa(chunkSize)) // tail counts bytes from 1
+	c.Limit = chunkSize + 1024                                                 // with room for the first line
 	out, err := u.host.Run(ctx, c)
 	if err != nil {
 		return unitStatus{}, fmt.Errorf("unit kubeinit-%s: %w", u.name, err)
 	}
 	line, text, ok := strings.Cut(out.Stdout, "\n")
 	state, code, _ := strings.Cut(line, " ")
-	l := unitStatus{running: state != "inactive" && state != "failed", code: -1, output: text}
+	status := unitStatus{running: state != "inactive" && state != "failed", code: -1, output: text}
 	if n, err := strconv.Atoi(code); err == nil {
-		l.code = n
+		status.code = n
 	}
 	if !ok || state == "" {
 		return unitStatus{}, fmt.Errorf("%s: unit kubeinit-%s: systemctl printed %.80q", u.host.Name(), u.name, line)
 	}
-	return l, nil
+	return status, nil
 }
 
 // run starts the unit unless the same command has been started before, and waits for the result.
@@ -176,19 +177,20 @@ func (u *unitRun) run(ctx context.Context) (Output, error) {
 // alreadyStarted reports whether the unit is running this command, or has succeeded with it. The error matches
 // ErrUnitBusy if the unit is running another command.
 func (u *unitRun) alreadyStarted(ctx context.Context) (bool, error) {
-	l, err := u.poll(ctx, 0)
+	status, err := u.poll(ctx, 0)
 	if err != nil {
 		return false, err
 	}
-	if !l.running && l.code != 0 {
+	if !status.running && status.code != 0 {
 		return false, nil // the unit has not run, or has failed
 	}
+	// The script contains the arguments and the environment, so an equal script means the same command.
 	program, err := u.host.ReadFile(ctx, u.file("sh"))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return false, fmt.Errorf("unit kubeinit-%s: %w", u.name, err)
 	}
 	same := string(program) == u.program()
-	if l.running && !same {
+	if status.running && !same {
 		return false, fmt.Errorf("%s: unit kubeinit-%s: %w", u.host.Name(), u.name, ErrUnitBusy)
 	}
 	return same, nil
@@ -230,7 +232,7 @@ const maxFailedPolls = 6
 
 // follow collects output until the unit has ended.
 func (u *unitRun) follow(ctx context.Context) (Output, error) {
-	output := newCapture(u.command, "")
+	output := newCapture(u.command, "") // no mark, because the unit runs no preamble
 	offset, failures := 0, 0
 	for {
 		status, err := u.poll(ctx, offset)
@@ -252,28 +254,30 @@ func (u *unitRun) follow(ctx context.Context) (Output, error) {
 		case err == nil && !status.running:
 			return u.finish(ctx, status, output)
 		}
-		if err := sleep.For(ctx, u.pause<<max(failures-1, 0)); err != nil {
+		pause := u.pause << max(failures-1, 0) // doubles with each failed poll after the first
+		if err := sleep.For(ctx, pause); err != nil {
 			out, _ := output.end()
 			return out, fmt.Errorf("%s: unit kubeinit-%s is still running on the host: %w", u.host.Name(), u.name, err)
 		}
 	}
 }
 
+// isExit reports whether err comes from a command that ran and failed, and not from a broken connection.
 func isExit(err error) bool {
 	_, ok := errors.AsType[*ExitError](err)
 	return ok
 }
 
 // finish returns the result of a unit that has ended. It removes the unit's files, so that no later call gets the same result.
-func (u *unitRun) finish(ctx context.Context, l unitStatus, output *capture) (Output, error) {
+func (u *unitRun) finish(ctx context.Context, status unitStatus, output *capture) (Output, error) {
 	out, _ := output.end()
 	if _, err := u.host.Run(ctx, u.script(cleanScript)); err != nil {
 		return out, fmt.Errorf("unit kubeinit-%s: %w", u.name, err)
 	}
-	if l.code < 0 {
+	if status.code < 0 { // the script ended before it could write an exit status
 		return out, fmt.Errorf("%s: unit kubeinit-%s was stopped by another process: see systemctl status or journalctl", u.host.Name(), u.name)
 	}
-	return out, output.exitError(u.host.Name(), l.code)
+	return out, output.exitError(u.host.Name(), status.code)
 }
 
 func (u *unitRun) stop(ctx context.Context) error {
