@@ -7,7 +7,12 @@ import (
 )
 
 // chainReader parses listings of firewall chains, line by line, and remembers the chain that the lines belong to.
-// It fills Facts.ForwardDrops, Facts.InputFilters and Facts.ForwardAccepts.
+// The aim is to find out whether the host's firewall would block a cluster. The reader does not evaluate the rules in
+// full, and records only three things:
+//
+//   - input chains that drop any packets, in Facts.InputFilters
+//   - forward chains that drop all packets which no earlier rule has accepted, in Facts.ForwardDrops
+//   - rules that accept a whole prefix, and so are exceptions to such a drop, in Facts.ForwardAccepts
 type chainReader struct {
 	chain     Chain  // the current chain
 	hook      string // the netfilter hook, such as input or forward, if the current chain is a base chain
@@ -30,7 +35,7 @@ func (r *chainReader) parseNFT(f *Facts, line string) {
 	case len(fields) >= 4 && fields[0] == "type": // type filter hook forward priority filter; policy drop;
 		r.hook = fields[3]
 		if strings.Contains(line, "policy drop") {
-			r.recordDrop(f, true)
+			r.recordDrop(f, true) // A policy applies to all packets.
 		}
 	default:
 		r.parseRule(f, fields)
@@ -64,6 +69,8 @@ func (r *chainReader) parseRule(f *Facts, fields []string) {
 		r.recordDrop(f, verdict == 0 || onlyStatements)
 		return
 	}
+	// An accept rule counts only before the chain's first drop, and only outside input chains. A chain without a hook
+	// counts too, because ufw and firewalld keep their forward rules in such chains.
 	if r.afterDrop || r.hook == "input" {
 		return
 	}
@@ -137,6 +144,7 @@ func (r *chainReader) parseLegacy(f *Facts, line string) {
 	if len(fields) < 3 {
 		return
 	}
+	// Each line names its chain. The built-in chains INPUT and FORWARD are named after their hooks.
 	isPolicy := fields[0] == "-P"
 	if c := (Chain{"ip", "filter", safeName(fields[1])}); c != r.chain || isPolicy {
 		*r = chainReader{chain: c, hook: strings.ToLower(c.Chain)}

@@ -8,7 +8,8 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/mesh/meshstatus"
 )
 
-// Mesh is the part of meshd's status that concerns a cluster.
+// Mesh is the part of meshd's status that concerns a cluster. Site, Gateway, MTU and Announced describe this host's
+// meshd, and Announced are the prefixes that it announces to the other sites.
 type Mesh struct {
 	// Name and ID are those of the whole mesh.
 	Name      string         `json:"name,omitempty"`
@@ -54,6 +55,7 @@ func parseMesh(data []byte) (*Mesh, error) {
 	for _, r := range s.Self.Routes {
 		m.Announced = append(m.Announced, r.Prefix)
 	}
+	// A local route is a prefix of this site, and its Carrier is the gateway that is active for the prefix.
 	for _, r := range s.Routes {
 		if !r.Local {
 			m.Routes = append(m.Routes, MeshRoute{Prefix: r.Prefix, Site: r.Site})

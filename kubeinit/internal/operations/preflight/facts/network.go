@@ -15,7 +15,7 @@ func (p *parser) parseNetwork(key, value string) error {
 	case "address":
 		a, err := parseAddress(value)
 		if err != nil || len(f.Addresses) >= maxEntry {
-			return errors.Join(err)
+			return errors.Join(err) // nil if the list is only full
 		}
 		f.Addresses = append(f.Addresses, a)
 	case "link":
@@ -166,6 +166,7 @@ func parseListener(line string) (Listener, error) {
 	if err != nil {
 		return Listener{}, fmt.Errorf("%.80q has no port", line)
 	}
+	// ss prints "*" for a socket that listens on all addresses, and Addr then stays unspecified.
 	l := Listener{Port: uint16(port), Addr: netip.IPv6Unspecified()}
 	text, _, _ := strings.Cut(strings.Trim(fields[3][:colon], "[]"), "%")
 	text = strings.Trim(text, "[]") // In "[fe80::1]%eth0", the closing bracket precedes the interface.
