@@ -48,7 +48,8 @@ func (r Rule) matches() []match {
 	return all
 }
 
-// format returns the prefix of the match after one of the two keywords, depending on which address the match tests.
+// format returns a keyword followed by the prefix of the match, such as "from 10.0.0.0/8". The keyword is source if the
+// match tests the source address, and otherwise destination.
 func (m match) format(source, destination string) string {
 	if m.source {
 		return source + FormatPrefixes([]netip.Prefix{m.prefix})[0]
@@ -79,6 +80,7 @@ func ufwCommands(rules []Rule) []string {
 // gets the forward rules. Policies apply before any zone, whichever zone an interface is in (firewalld.policies(5)).
 func firewalldCommands(rules []Rule) []string {
 	var commands []string
+	// The egress zone HOST selects the packets for the host itself, and ANY selects the forwarded packets.
 	for _, policy := range []struct{ name, egress string }{{"kubeinit-in", "HOST"}, {"kubeinit", "ANY"}} {
 		policyForwards := policy.egress == "ANY"
 		var options []string
@@ -94,6 +96,7 @@ func firewalldCommands(rules []Rule) []string {
 			continue
 		}
 		set := "firewall-cmd --permanent --policy=" + policy.name
+		// The commands create the policy unless it exists, set its zones, and add the rules.
 		commands = append(commands,
 			fmt.Sprintf("{ firewall-cmd --permanent --info-policy=%[1]s >/dev/null 2>&1 || firewall-cmd --permanent --new-policy=%[1]s; }", policy.name),
 			set+" --add-ingress-zone=ANY", set+" --add-egress-zone="+policy.egress, set+strings.Join(options, ""))
@@ -119,7 +122,7 @@ func richRule(r Rule, m match) string {
 
 // iptablesCommands returns the commands that insert rules into a chain, and into the files that are loaded at boot.
 func iptablesCommands(f *facts.Facts, c facts.Chain, rules []Rule) []string {
-	program := c.Family + "tables"
+	program := c.Family + "tables" // iptables or ip6tables
 	if f.IPTablesLegacy {
 		program += "-legacy"
 	}
@@ -171,6 +174,7 @@ func nftCommands(f *facts.Facts, c facts.Chain, rules []Rule) []string {
 // firewalld discard the rules of other programs when they reload, and iptables refuses a table with rules that it cannot
 // read. If the name of the table or the chain is unknown, the command only lists the chains.
 func AcceptIn(f *facts.Facts, c facts.Chain, rules []Rule) string {
+	// iptables owns the built-in chains of the table filter, in the families ip and ip6. ufw is a front end of iptables.
 	iptables := c.Family != "inet" && c.Table == "filter" && (c.Chain == "INPUT" || c.Chain == "FORWARD")
 	var commands []string
 	switch {

@@ -1,4 +1,10 @@
 // Package firewall derives the rules that a cluster needs from its inventory, for nftables, iptables, ufw, firewalld and VyOS.
+// The package only produces text; the administrator applies the rules.
+//
+// The inventory is the file that lists the sites and the hosts of a cluster. A site reaches the other sites through its
+// gateways. In a site with "mesh: node" there is no gateway, and each host is itself a member of the WireGuard mesh.
+// The pod supernet is the prefix that contains the addresses of all pods. A Service, in this package, is a TCP port of a
+// cluster component such as etcd, and not a Kubernetes Service.
 package firewall
 
 import (
@@ -49,8 +55,8 @@ type Rule struct {
 	From, To []netip.Prefix
 }
 
-// listeners maps a port to the value of cluster.expose that opens it. NodePorts need no entry, because connections to
-// them are forwarded to pods.
+// listeners maps a port to the value of the inventory's cluster.expose that opens the port to clients outside the mesh.
+// NodePorts need no entry, because connections to them are forwarded to pods.
 var listeners = map[uint16]inventory.Listener{
 	APIPort:       inventory.ExposeAPI,
 	KubeletPort:   inventory.ExposeKubelet,
@@ -84,6 +90,9 @@ func rulesOf(inv *inventory.Inventory, h *inventory.Host) []Rule {
 }
 
 // serviceRules returns the rules that open the TCP ports of the Services that a host serves. pods are the pod supernets.
+//
+// A port is open only to the hosts that need it, and to the pods if they need it. Two cases are open to any source: an
+// exposed port of a mesh member, and the port of a load balancer that is not a node.
 func serviceRules(inv *inventory.Inventory, h *inventory.Host, pods []netip.Prefix) []Rule {
 	var rules []Rule
 	isMeshMember := slices.Contains(inv.Members(), h)
@@ -96,7 +105,7 @@ func serviceRules(inv *inventory.Inventory, h *inventory.Host, pods []netip.Pref
 			continue
 		}
 		if s.neededBy == nil {
-			continue
+			continue // The port is only used locally.
 		}
 		r := Rule{comment: s.Name, Protocol: "tcp", Port: s.Port}
 		for i := range inv.Hosts {
@@ -167,6 +176,7 @@ func Merge(rules []Rule) []Rule {
 		slices.SortFunc(r.From, netip.Prefix.Compare)
 		r.From = slices.Compact(r.From)
 		alreadyOpen := slices.ContainsFunc(out, func(earlier Rule) bool {
+			// A rule with port 0 is a forward or ICMP rule, and never replaces another rule. A nil From means any source.
 			return earlier.Protocol == r.Protocol && earlier.Port == r.Port && earlier.Port != 0 && earlier.From == nil
 		})
 		if !alreadyOpen {

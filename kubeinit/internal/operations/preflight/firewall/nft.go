@@ -47,8 +47,9 @@ func writeNFT(b *strings.Builder, rules []Rule) {
 	}
 }
 
-// nftMatches returns the conditions of a rule in nft's syntax. The source and the destination prefixes of each address
-// family need an nft rule of their own, and so get a separate string. Each condition ends with a space.
+// nftMatches returns the conditions of a rule in nft's syntax, such as "ip saddr { 10.0.0.1, 10.0.0.2 } tcp dport 6443 ".
+// Each string is for one nft rule, and ends with a space. There is a separate string for the sources and for the
+// destinations, in each address family.
 func nftMatches(r Rule) []string {
 	port := ""
 	switch r.Protocol {

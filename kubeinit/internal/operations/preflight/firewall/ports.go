@@ -19,8 +19,8 @@ const (
 	schedulerPort  = 10259
 )
 
-// ProbePort is the UDP port of the probe agents. It has the number of the API proxy's TCP port, so that firewalls need
-// no further port number.
+// ProbePort is the UDP port of the probe agents, with which kubeinit check measures the paths between hosts. It has the
+// number of the API proxy's TCP port, so that firewalls need no further port number.
 const ProbePort = ProxyPort
 
 // MeshPort is the UDP port of gateways (overlay.DefaultPort).
@@ -61,7 +61,8 @@ func endpoint(i *inventory.Inventory) inventory.Endpoint {
 	return inventory.EndpointProxy
 }
 
-// Services are all TCP ports of a cluster.
+// Services returns all TCP ports of a cluster. ProxyPort has two entries: a load balancer serves the other hosts, whereas
+// a node serves only itself.
 func Services() []Service {
 	all, controlPlanes := (*inventory.Host).InCluster, (*inventory.Host).IsControlPlane
 	return []Service{

@@ -111,6 +111,8 @@ func (v *vyosWriter) writeHost(h *inventory.Host) {
 			continue
 		}
 		match := []string{to, "protocol tcp", fmt.Sprintf("destination port %d", s.Port)}
+		// The rule allows one group of sources. A port that workers need is open to all hosts of the cluster, and any other
+		// port only to the control planes. A load balancer that is not a node accepts any source.
 		workersNeedPort := s.neededBy(&inventory.Host{Roles: []inventory.Role{inventory.Worker}})
 		switch {
 		case h.Is(inventory.LoadBalancer) && !h.IsNode():
