@@ -29,6 +29,7 @@ func Inventory() *inventory.Inventory {
 			PodBlock: netip.PrefixFrom(netip.AddrFrom4([4]byte{10, 128, byte(64 * i), 0}), 18),
 		})
 	}
+	// add adds a host. Site sN has the LAN 192.168.N.0/24, and last is the last byte of the host's address.
 	add := func(name, site string, last byte, roles ...inventory.Role) {
 		addr := netip.MustParseAddr(fmt.Sprintf("192.168.%s.%d", site[1:], last))
 		inv.Hosts = append(inv.Hosts, inventory.Host{Name: name, Site: site, NodeIP: addr, Roles: roles})
@@ -96,8 +97,9 @@ unit	systemd-timesyncd active enabled
 end	1
 `
 
-// Agent returns a script for hosttest.Fake.OnLines: a probe agent whose pod network and Services work. change, which
-// may be nil, can alter each reply.
+// Agent returns a fake probe agent, in the form that hosttest.Fake.OnLines takes: the outer function starts one agent
+// process, and the inner function answers one request line. The fake reports that the pod network and the Services work.
+// change, which may be nil, can alter each reply.
 func Agent(change func(probe.Request, *probe.Reply)) func() func(line string) string {
 	return func() func(string) string { return agentRun(change) }
 }
