@@ -23,9 +23,8 @@ const (
 
 // agent measures the paths between its host and its peers.
 //
-// Each request of the coordinator runs in a goroutine of its own. A run is the series of datagrams of one EchoJob or
-// SizeJob. The goroutine receive reads all datagrams: it answers the requests of peers, and passes their replies to the
-// run that waits for them.
+// Each request of the coordinator runs in a goroutine of its own. One further goroutine, receive, reads all datagrams: it
+// answers the requests of peers, and passes their replies to the run that waits for them.
 type agent struct {
 	out  *lineWriter    // takes the replies to the coordinator
 	work sync.WaitGroup // the goroutines that Serve waits for
@@ -48,21 +47,6 @@ type agent struct {
 type peerState struct {
 	addr netip.AddrPort
 	key  *pairKey
-}
-
-// inboundKey identifies an echo run of a peer.
-type inboundKey struct {
-	from uint16 // the index of the peer
-	run  uint64
-}
-
-// inboundRun counts the echo requests that have arrived in one run of a peer.
-type inboundRun struct {
-	count     int                 // requests, without duplicates
-	reordered int                 // requests that arrived after a request with a higher sequence number
-	highest   uint32              // the highest sequence number so far
-	seen      map[uint32]struct{} // the sequence numbers so far, at most MaxProbes
-	from      netip.Addr          // the source address of the latest request
 }
 
 // Serve runs the agent. It reads requests from in and writes replies to out, until in ends, ctx is done or fifteen
@@ -93,7 +77,7 @@ func Serve(ctx context.Context, in io.Reader, out io.Writer) error {
 			}
 		})
 	}()
-	slots := make(chan struct{}, maxRunning)
+	slots := make(chan struct{}, maxRunning) // holds one element for each running request
 	for {
 		select {
 		case r := <-requests:
@@ -212,6 +196,7 @@ func (a *agent) open(ctx context.Context, port uint16, r *Ready) {
 	}
 }
 
+// setPeers replaces the agent's list of peers. If an entry is invalid, the old list stays.
 func (a *agent) setPeers(list []Peer) error {
 	if len(list) > MaxPeers {
 		return fmt.Errorf("%d peers, at most %d are accepted", len(list), MaxPeers)
@@ -244,131 +229,6 @@ func (a *agent) key(index uint16) *pairKey {
 		return p.key
 	}
 	return nil
-}
-
-// receive handles datagrams until the socket is closed.
-func (a *agent) receive() {
-	buf := make([]byte, 65536)
-	out := make([]byte, 0, packetLen) // the buffer for replies
-	for {
-		d, err := a.sock.read(buf)
-		if errors.Is(err, net.ErrClosed) {
-			return
-		}
-		if err != nil {
-			continue // an ICMP error of an earlier datagram
-		}
-		p, err := parsePacket(d.payload, a.self, a.key)
-		if err != nil {
-			continue // unauthenticated datagrams get no reply
-		}
-		switch p.kind {
-		case kindEcho:
-			a.handleEcho(p, d, out)
-		case kindSize:
-			a.handleSize(p, d, out)
-		case kindEchoReply:
-			a.mu.Lock()
-			run := a.echoRuns[p.run]
-			a.mu.Unlock()
-			if run != nil {
-				run.recordReply(p, d)
-			}
-		case kindSizeAck:
-			a.mu.Lock()
-			run := a.sizeRuns[p.run]
-			a.mu.Unlock()
-			if run != nil {
-				run.recordAck(p)
-			}
-		}
-	}
-}
-
-// mayAnswer counts one answer against the limit of maxReplies per second, and reports whether the answer may be sent.
-func (a *agent) mayAnswer() bool {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if now := time.Now().Unix(); now != a.budgetSecond {
-		a.budgetSecond = now
-		a.budget = maxReplies
-	}
-	a.budget--
-	return a.budget >= 0
-}
-
-// handleEcho counts a request and replies to its source address, so that the reply passes a NAT. The reply is as
-// long as the request.
-func (a *agent) handleEcho(p packet, d datagram, out []byte) {
-	a.mu.Lock()
-	k := inboundKey{p.from, p.run}
-	run := a.inbound[k]
-	if run == nil && len(a.inbound) < maxInbound {
-		run = &inboundRun{seen: make(map[uint32]struct{})}
-		a.inbound[k] = run
-	}
-	fresh, count := false, 0
-	if run != nil {
-		fresh = run.add(p.seq, d.from.Addr())
-		count = run.count
-	}
-	a.mu.Unlock()
-	if !fresh || !a.mayAnswer() {
-		return
-	}
-	back := packet{
-		kind: kindEchoReply, ttl: d.ttl, from: a.self, to: p.from, run: p.run, seq: p.seq, count: uint32(count),
-		sent: p.sent, arrived: d.at, seen: d.from.Addr(), padding: p.padding,
-	}
-	a.send(&back, d.from, out)
-}
-
-// add counts an echo request. It returns false, and counts nothing, for a duplicate or after MaxProbes requests.
-func (r *inboundRun) add(seq uint32, from netip.Addr) bool {
-	if _, duplicate := r.seen[seq]; duplicate || len(r.seen) >= MaxProbes {
-		return false
-	}
-	r.seen[seq] = struct{}{}
-	if r.count > 0 && seq < r.highest {
-		r.reordered++
-	}
-	r.highest = max(r.highest, seq)
-	r.count++
-	r.from = from
-	return true
-}
-
-// handleSize acknowledges a path MTU probe. The acknowledgement has no padding, so only the forward path is measured.
-func (a *agent) handleSize(p packet, d datagram, out []byte) {
-	if !a.mayAnswer() {
-		return
-	}
-	back := packet{
-		kind: kindSizeAck, ttl: d.ttl, from: a.self, to: p.from, size: p.size, run: p.run, seq: p.seq,
-		sent: p.sent, arrived: d.at, seen: d.from.Addr(),
-	}
-	a.send(&back, d.from, out)
-}
-
-// send adds the timestamp and the MAC to a reply as late as possible. A reply that cannot be sent counts as lost.
-func (a *agent) send(p *packet, to netip.AddrPort, buf []byte) {
-	key := a.key(p.to)
-	if key == nil {
-		return
-	}
-	p.answered = time.Now().UnixNano()
-	a.sock.write(p.append(buf[:0], key), to) //nolint:errcheck // counted as lost by the peer
-}
-
-// countOf answers a CountJob. All counts are zero if no request of the run has arrived.
-func (a *agent) countOf(c *CountJob) *CountResult {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	run := a.inbound[inboundKey{c.Peer, c.Run}]
-	if run == nil {
-		return &CountResult{}
-	}
-	return &CountResult{Received: run.count, Reordered: run.reordered, From: run.from}
 }
 
 // quantiles sorts values in place and returns their quantiles. Without values, it returns the zero value.

@@ -14,8 +14,8 @@ import (
 type capture struct {
 	file *os.File
 	addr netip.Addr
-	from netip.AddrPort // the source of rest
-	rest []byte         // the payload that read has not returned yet, in the reader's buffer
+	from netip.AddrPort // the source address of the packet that rest belongs to
+	rest []byte         // the part of that packet's payload that read has not returned yet; it is in the caller's buffer
 }
 
 // read returns the next datagram. Only one goroutine may call read, and must pass the same buffer each time.
@@ -23,6 +23,7 @@ type capture struct {
 // GRO and GSO coalesce the datagrams of a flow under one header, and a packet socket sees them before UDP segments
 // them again (udp_queue_rcv_skb in net/ipv4/udp.c). So read cuts each datagram at the length that it declares.
 func (c *capture) read(buf []byte) (datagram, error) {
+	// The loop reads until it has a packet for c.addr with at least one whole datagram, which has packetLen bytes plus padding.
 	for len(c.rest) < packetLen {
 		n, err := c.file.Read(buf)
 		if errors.Is(err, os.ErrClosed) {

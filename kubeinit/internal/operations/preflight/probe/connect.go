@@ -15,6 +15,10 @@ import (
 	"time"
 )
 
+// A TCP connection that opens does not prove that the peer was reached: a NAT or a proxy may lead to another program.
+// Where the peer's agent listens on the port, the client therefore sends a hello, a message with a MAC under the key of
+// the two agents. Only the peer's agent can answer the hello. Its answer has the source address that it saw, which reveals a NAT.
+
 // PortState is the outcome of an attempt to connect to a TCP port.
 type PortState string
 
@@ -115,7 +119,7 @@ func sendHello(c net.Conn, key *pairKey, self, to, port uint16) (netip.Addr, err
 	hello = binary.BigEndian.AppendUint16(hello, to)
 	hello = binary.BigEndian.AppendUint16(hello, port)
 	hello = append(hello, make([]byte, 16)...)
-	rand.Read(hello[10:])
+	rand.Read(hello[10:]) // The random bytes keep an earlier answer from being replayed.
 	tag := key.tag(hello)
 	hello = append(hello, tag[:]...)
 	if _, err := c.Write(hello); err != nil {
@@ -132,7 +136,8 @@ func sendHello(c net.Conn, key *pairKey, self, to, port uint16) (netip.Addr, err
 	return netip.AddrFrom16([16]byte(answer[4:20])).Unmap(), nil
 }
 
-// answerHello answers a hello only if a peer has authenticated it.
+// answerHello reads a hello from a connection to port. It answers only if the hello is for this agent and this port, and
+// has the MAC of a known peer. The offsets are in the table at helloMagic.
 func (a *agent) answerHello(c net.Conn, port uint16) error {
 	hello := make([]byte, helloLen)
 	if _, err := io.ReadFull(c, hello); err != nil {

@@ -13,7 +13,8 @@ import (
 	"golang.org/x/net/dns/dnsmessage"
 )
 
-// query is a recursive DNS query.
+// query is a recursive DNS query to one given server, over one given transport. The checks of the cluster's DNS Service
+// use it to test UDP and TCP separately.
 type query struct {
 	network string // udp or tcp
 	name    string
@@ -104,7 +105,8 @@ func readFramed(c net.Conn) ([]byte, error) {
 	return b, err
 }
 
-// parseResponse needs only a valid header, because a server may truncate the rest. Its error is errMismatch.
+// parseResponse parses the response to the query with the given ID. It needs only a valid header, because a server may
+// truncate the rest. The only error is errMismatch.
 func parseResponse(b []byte, id uint16) (response, error) {
 	var p dnsmessage.Parser
 	h, err := p.Start(b)

@@ -48,6 +48,7 @@ func findDuplicates(ctx context.Context, addr netip.Addr) []string {
 	copy(broadcast.Addr[:], net.HardwareAddr{0xff, 0xff, 0xff, 0xff, 0xff, 0xff})
 	var found []string
 	began, sent := time.Now(), 0
+	// One loop both sends a probe every arpGap and collects the replies. A receive blocks for at most arpGap.
 	for time.Since(began) < arpProbes*arpGap+arpWait && ctx.Err() == nil {
 		if sent < arpProbes && time.Since(began) >= time.Duration(sent)*arpGap {
 			unix.Sendto(fd, arpProbe(link.HardwareAddr, addr), 0, &broadcast) //nolint:errcheck // the next may pass
@@ -78,7 +79,8 @@ func arpProbe(hardware net.HardwareAddr, addr netip.Addr) []byte {
 }
 
 // arpOwner returns the sender hardware address of an ARP packet whose sender IP address is addr, and otherwise nil.
-// arpProbe shows the layout of the packet.
+// The packet has 28 bytes: the header that arpProbe shows, the sender's hardware address at offset 8, and the sender's IP
+// address at offset 14.
 func arpOwner(b []byte, addr netip.Addr) net.HardwareAddr {
 	if len(b) < 28 || !slices.Equal(b[:6], []byte{0, 1, 8, 0, 6, 4}) || !slices.Equal(b[14:18], addr.AsSlice()) {
 		return nil

@@ -9,6 +9,13 @@ import (
 	"time"
 )
 
+// An EchoJob works like ping: the agent sends numbered requests, and the peer returns each request. One run gives four results:
+//
+//   - loss and reordering, from the counters in the datagrams
+//   - round-trip times, without the time that the peer took to answer
+//   - the peer's clock offset, from the four timestamps of the fastest exchange, as in NTP
+//   - the number of routers in each direction, from the TTLs on arrival
+
 // echoRun is the state of one EchoJob. sendEchoes records the requests, and the goroutine agent.receive records the replies.
 type echoRun struct {
 	peer *peerState
@@ -34,8 +41,8 @@ const warmRun = 1 << 62
 
 // echo runs an EchoJob after a warm-up.
 //
-// The warm-up sends short datagrams until the peer answers, for at most a second. Until the hardware address of the next
-// hop is known, and until a mesh has a path, datagrams are lost that would not be lost later.
+// The first datagrams on a path can be lost while the hardware address of the next hop is unknown, or while the mesh has
+// no path yet. That loss must not count. The warm-up therefore sends short datagrams until the peer answers, for at most a second.
 func (a *agent) echo(ctx context.Context, job *EchoJob) (*EchoResult, error) {
 	const tries, gap = 10, 100 * time.Millisecond
 	warm, err := a.runEcho(ctx, &EchoJob{Peer: job.Peer, Run: job.Run | warmRun, Probes: tries, Interval: int64(gap), First: true})
@@ -81,6 +88,7 @@ func (a *agent) runEcho(ctx context.Context, job *EchoJob) (*EchoResult, error) 
 	if err != nil {
 		return nil, err
 	}
+	// On a slow path, the last replies get more time than job.Linger.
 	linger := time.NewTimer(max(time.Duration(job.Linger), 3*run.slowest()))
 	defer linger.Stop()
 	select {
@@ -101,6 +109,7 @@ func (a *agent) runEcho(ctx context.Context, job *EchoJob) (*EchoResult, error) 
 func (a *agent) sendEchoes(ctx context.Context, job *EchoJob, run *echoRun) (refused, err error) {
 	tick := time.NewTicker(time.Duration(job.Interval))
 	defer tick.Stop()
+	// The padding fills the IP packet up to job.Size.
 	padding := max(int(job.Size)-headersFor(run.peer.addr.Addr())-packetLen, 0)
 	buf := make([]byte, 0, packetLen+padding)
 	for seq := range job.Probes {
@@ -154,6 +163,7 @@ func (r *echoRun) recordReply(p packet, d datagram) {
 	sent := r.sent[p.seq]
 	rtt := roundTrip(sent.UnixNano(), p.arrived, p.answered, d.at, int64(d.readAt.Sub(sent)))
 	r.rtts = append(r.rtts, rtt)
+	// p.count numbers the replies in the order in which the peer sent them, so this detects reordering on the way back only.
 	if p.count < r.highest {
 		r.reordered++
 	}

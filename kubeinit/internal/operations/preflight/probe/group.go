@@ -11,8 +11,11 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 )
 
-// Group controls the agents of one run, which it identifies by index. Its methods return only replies that a correct
-// agent can send. All calls of Start must return before the first call of another method; apart from that, a Group is
+// Group controls the agents of one set of measurements, which it identifies by index. Its methods return an error for a
+// reply that a correct agent cannot send.
+//
+// Call Start for each host, and then Introduce for each agent that has started. After that, Connect, Echo, Count and Size
+// measure the paths. All calls of Start must return before the first call of another method; apart from that, a Group is
 // safe for concurrent use.
 type Group struct {
 	secret  []byte        // the source of the keys of all pairs; no agent learns it
@@ -40,7 +43,8 @@ func (g *Group) call(ctx context.Context, index int, r Request) (Reply, error) {
 	return g.members[index].session.call(ctx, r)
 }
 
-// Start runs args on a host, as the agent with the index s.Self. Its peers reach it at addr.
+// Start runs the command args on a host, as the agent with the index s.Self, and sends the agent its Setup. The agent's
+// peers will reach it at addr.
 func (g *Group) Start(ctx context.Context, h host.Host, args []string, addr netip.Addr, s Setup) (*Ready, error) {
 	m := &g.members[s.Self]
 	m.session = startSession(ctx, h, args)
@@ -124,7 +128,8 @@ func (g *Group) Close() {
 	}
 }
 
-// CheckServices runs args on a node as an agent, for one ServicesJob.
+// CheckServices starts an agent on a node with the command args, runs one ServicesJob, and stops the agent. The job needs
+// neither a Setup nor peers.
 func CheckServices(ctx context.Context, h host.Host, args []string, job ServicesJob) (*ServicesResult, error) {
 	g := NewGroup(1, time.Minute)
 	defer g.Close()

@@ -41,6 +41,7 @@ func clockAhead(ctx context.Context) (time.Duration, error) {
 		}
 		if fastest < 0 || took < fastest {
 			fastest = took
+			// The estimate assumes that date has read the clock halfway through the call.
 			ahead = reported.Sub(began.Add(took / 2))
 		}
 	}

@@ -30,8 +30,9 @@ import (
 //	72 16  first half of the HMAC-SHA256 of all other bytes, with the pair's key
 //	88  …  padding: zeros
 //
-// Clocks are the kernels' CLOCK_REALTIME in nanoseconds. Sender, receiver and kind are authenticated, so a datagram
-// cannot be reflected to its sender as a reply, or redirected to a third host.
+// A field that is marked (answers) is set only in an answer. Clocks are the kernels' CLOCK_REALTIME in nanoseconds.
+// Sender, receiver and kind are authenticated, so a datagram cannot be reflected to its sender as a reply, or redirected
+// to a third host.
 type packet struct {
 	kind     packetKind
 	ttl      uint8
@@ -60,8 +61,8 @@ const (
 	packetMagic   = "kip1"
 	paddingOffset = 68
 	macOffset     = 72
-	macLen        = 16 // half of SHA-256: RFC 2104, section 5
-	packetLen     = macOffset + macLen
+	macLen        = 16                 // half of SHA-256: RFC 2104, section 5
+	packetLen     = macOffset + macLen // the length of a datagram without padding
 )
 
 const udpHeader = 8 // bytes
@@ -126,6 +127,7 @@ func (p *packet) append(b []byte, key *pairKey) []byte {
 	b = append(b, seen[:]...)
 	b = binary.BigEndian.AppendUint16(b, uint16(p.padding))
 	b = append(b, 0, 0)
+	// The MAC also covers the padding that follows it. So both are appended as zeros, and the MAC is then filled in.
 	b = append(b, make([]byte, macLen+p.padding)...)
 	encoded := b[start:]
 	tag := key.tag(encoded[:macOffset], encoded[packetLen:])

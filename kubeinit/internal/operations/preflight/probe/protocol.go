@@ -12,6 +12,10 @@ import (
 	"time"
 )
 
+// The coordinator first sends Setup to each agent, and learns the agent's probe port from the reply Ready. It then sends
+// Peers, which tells the agent how to reach the others. After that, the coordinator sends jobs. Jobs run concurrently, so
+// their replies can arrive in any order, and the coordinator matches them by ID.
+
 // protocolVersion is part of every request and reply. Both ends are the same binary, so neither supports an older version.
 const protocolVersion = 1
 
@@ -58,8 +62,8 @@ type Setup struct {
 	Ports     []uint16   `json:"ports"` // TCP
 	// FsyncDir is the directory in which the agent measures the latency of the disk. Empty means no measurement.
 	FsyncDir string `json:"fsyncDir,omitempty"`
-	// Pods says that Addr is in the node's pod range instead. No interface has to have that address, so a node
-	// needs no pod bridge yet. The agent then opens only the probe port, and does not inspect the host.
+	// Pods says that Addr is an address in the node's pod range, and not the node address. No interface has to have that
+	// address, so a node needs no pod bridge yet. The agent then opens only the probe port, and does not inspect the host.
 	Pods bool `json:"pods,omitempty"`
 }
 
@@ -83,12 +87,12 @@ type Ready struct {
 	FsyncError string `json:"fsyncError,omitempty"`
 }
 
-// Peers are the other agents.
+// Peers is the request that gives an agent the list of the other agents.
 type Peers struct {
 	Peers []Peer `json:"peers"`
 }
 
-// Peer is another agent of the run.
+// Peer is another agent of the same Group.
 type Peer struct {
 	Index     uint16     `json:"index"`
 	Addr      netip.Addr `json:"addr"`
@@ -96,8 +100,8 @@ type Peer struct {
 	Key       []byte     `json:"key"` // known only to this peer and to the agent that gets the request
 }
 
-// ConnectJob connects to TCP ports of a peer. The peer's agent listens on the ports in Hello, and must authenticate
-// itself there.
+// ConnectJob connects to TCP ports of a peer. Hello lists the ports among Ports on which the peer's agent listens; on
+// these ports, the peer must also authenticate itself. Wait is the time limit for each port.
 type ConnectJob struct {
 	Peer  uint16   `json:"peer"`
 	Ports []uint16 `json:"ports"`
@@ -148,7 +152,8 @@ type Quantiles struct {
 	Max int64 `json:"max"`
 }
 
-// CountJob asks an agent how many datagrams it has received of an EchoJob that Peer ran.
+// CountJob asks the receiver of an EchoJob how many of the job's datagrams have arrived. Peer is the agent that sent them.
+// The count tells loss on the forward path from loss on the way back.
 type CountJob struct {
 	Peer uint16 `json:"peer"`
 	Run  uint64 `json:"run"`
@@ -181,10 +186,11 @@ type SizeResult struct {
 // ServicesJob tests the DNS and API Services from a node. It needs no Setup.
 type ServicesJob struct {
 	DNS netip.AddrPort `json:"dns"`
-	// API must be ready, and show a certificate for this address from the CA in CAFile.
+	// API is the address of the API Service. The server there must be ready, and must show a certificate for this address
+	// from the CA in CAFile.
 	API    netip.AddrPort `json:"api"`
 	CAFile string         `json:"caFile"`
-	// Name must resolve to the address of API only. It ends with a dot.
+	// Name is the DNS name of the API Service, with a final dot. The DNS Service must resolve it to the address of API alone.
 	Name string `json:"name"`
 	// ResolvConfs are the files that may name the node's resolvers. The first file that exists counts.
 	ResolvConfs []string `json:"resolvConfs,omitempty"`
@@ -198,7 +204,7 @@ type ServicesResult struct {
 	Upstream string `json:"upstream,omitempty"` // the query for an external name
 }
 
-// Validate rejects nil, and values that a correct agent never sends.
+// Validate rejects nil, and values that a correct agent never sends. probes is EchoJob.Probes.
 func (e *EchoResult) Validate(probes int) error {
 	if e == nil {
 		return errUnexpectedReply
@@ -219,7 +225,7 @@ func (e *EchoResult) Validate(probes int) error {
 	return nil
 }
 
-// Validate rejects nil, and values that a correct agent never sends.
+// Validate rejects nil, and values that a correct agent never sends. sent is the number of datagrams that the EchoJob sent.
 func (c *CountResult) Validate(sent int) error {
 	if c == nil {
 		return errUnexpectedReply

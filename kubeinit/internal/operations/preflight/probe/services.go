@@ -27,7 +27,8 @@ const (
 	forwardTimeout = 3 * time.Second
 )
 
-// run makes all checks in parallel.
+// run tests from this node that the cluster's Services work. It checks in parallel that the API Service answers, and that
+// the DNS Service resolves a name of the cluster over TCP and over UDP. It then checks that the DNS Service forwards queries.
 func (j *ServicesJob) run(ctx context.Context) *ServicesResult {
 	var r ServicesResult
 	var wg sync.WaitGroup
@@ -104,6 +105,7 @@ func (j *ServicesJob) checkName(ctx context.Context, network string, tries int, 
 // checkUpstream checks that the DNS Service answers a query for an external name. The check passes if none of the node's
 // own resolvers answers that query either, as in an air-gapped site.
 func (j *ServicesJob) checkUpstream(ctx context.Context, resolvers []netip.AddrPort) error {
+	// The query asks for the name servers of the root zone, and so depends on no particular domain.
 	q := query{network: "udp", name: ".", kind: dnsmessage.TypeNS, tries: 1, timeout: udpTimeout}
 	answers := make([]bool, len(resolvers))
 	var wg sync.WaitGroup

@@ -28,7 +28,7 @@ type session struct {
 // startSession runs the agent on a host, until Stop is called.
 func startSession(ctx context.Context, h host.Host, args []string) *session {
 	s := &session{waiting: make(map[uint64]chan Reply)}
-	s.mu.Lock() // handleLine may stop the coprocess
+	s.mu.Lock() // handleLine may call Stop, and so must wait until s.Coprocess is set.
 	defer s.mu.Unlock()
 	// The limit on the stored output is low, because handleLine gets every line anyway.
 	s.Coprocess = host.StartCoprocess(context.WithoutCancel(ctx), h, host.Command{Args: args, Output: s.handleLine, Limit: 4096})
@@ -51,6 +51,7 @@ func (s *session) handleLine(line string) {
 		}
 		// Beyond the limit, the line counts as a malformed reply.
 	}
+	// After an error, r.ID is 0, which no request has.
 	r, err := parseReply([]byte(line))
 	if c := s.waiting[r.ID]; c != nil {
 		delete(s.waiting, r.ID)

@@ -9,8 +9,11 @@ import (
 	"time"
 )
 
-// This file measures a path MTU. searchMTU is a binary search over the packet size. sizeSearch.try tests one size, and
-// distinguishes an MTU limit from congestion. sizeSearch.mtu repeats the search until its result is confirmed.
+// A path MTU is measured by sending unfragmented packets of various sizes, each of which the peer acknowledges. The
+// search cannot rely on ICMP errors, because a path may drop long packets silently. A silent loss can also be congestion,
+// so a size counts as too large only if shorter packets pass at the same time, and only if the loss is repeatable.
+//
+// searchMTU is the binary search, sizeSearch.try tests one size, and sizeSearch.mtu confirms the result.
 
 // Parameters of the search. Sizes are lengths of IP packets.
 const (
@@ -19,7 +22,8 @@ const (
 	copies  = 3    // packets of each size, so that a little loss does not look like a limit
 )
 
-// confirmations is how often the next larger size must be lost, one wait apart, to confirm a limit that no router has reported.
+// confirmations is how many further tries must lose the next larger size before a limit counts. A limit that a router has
+// reported by ICMP needs no confirmation.
 const confirmations = 4
 
 // maxStall is how long one search waits for a path that passes nothing.
@@ -117,7 +121,7 @@ func (s *sizeSearch) mtu(ctx context.Context, upper int) (int, error) {
 		if err != nil || mtu == upper || confirmedByRouter {
 			return mtu, err
 		}
-		longer := false
+		longer := false // a packet longer than mtu has passed after all
 		for n := 0; n < confirmations && !longer && err == nil; n++ {
 			longer, err = s.try(ctx, max(mtu+1, MinMTU))
 		}
@@ -139,6 +143,7 @@ func (s *sizeSearch) try(ctx context.Context, size int) (bool, error) {
 	}
 	long, longAck := s.probe(size)
 	stalled := false // the previous round got no acknowledgement
+	// Each round lasts s.wait. It begins by sending the copies, with short pauses, and then only waits for the acknowledgement.
 	for {
 		controlSize := s.passed
 		if stalled {

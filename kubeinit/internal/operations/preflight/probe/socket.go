@@ -34,7 +34,8 @@ type datagram struct {
 // peers.
 const socketBuffer = 1 << 20
 
-// listenProbe opens the probe port. pods is Setup.Pods.
+// listenProbe opens the probe port. pods says that addr is in a pod range, and may be assigned to no interface. The socket
+// then sends from that address anyway, and receives through a packet socket (see capture).
 func listenProbe(addr netip.AddrPort, pods bool) (*socket, error) {
 	lc := net.ListenConfig{Control: func(_, _ string, raw syscall.RawConn) error {
 		var err error
@@ -93,11 +94,11 @@ func (s *socket) read(buf []byte) (datagram, error) {
 	return d, nil
 }
 
-// linkMTU returns the MTU of the outgoing interface for addr, which is the interface with the source address that the
-// kernel chooses. A member of the mesh has that address on the loopback interface, through which no packet leaves. In that
-// case, linkMTU returns the MTU of the route.
+// linkMTU returns the MTU of the outgoing interface for addr. It takes the interface that has the source address which the
+// kernel chooses for addr. On a host that runs the mesh itself, that address is on the loopback interface, through which no
+// packet leaves. In that case, linkMTU returns the MTU of the route.
 func linkMTU(addr netip.AddrPort) (int, error) {
-	c, err := net.Dial("udp", addr.String())
+	c, err := net.Dial("udp", addr.String()) // This sends nothing, but makes the kernel choose the source address.
 	if err != nil {
 		return 0, fmt.Errorf("route to %s: %w", addr.Addr(), err)
 	}

@@ -11,7 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// setProbeOptions sets the options of the probe socket. pods is Setup.Pods.
+// setProbeOptions sets the options of the probe socket. pods says that the socket's address is in a pod range, and may be
+// assigned to no interface.
 func setProbeOptions(fd int, ipv4, pods bool) error {
 	type option struct{ level, name, value int }
 	level := unix.IPPROTO_IP
@@ -29,7 +30,8 @@ func setProbeOptions(fd int, ipv4, pods bool) error {
 		{level, ttl, probeTTL},
 	}
 	if pods {
-		// The source address need not be local, and the agents of two runs can share the port.
+		// With the option transparent, the source address need not be local. With SO_REUSEADDR, the agents of two Groups can
+		// share the port. podTTL overrides the TTL above.
 		options = append(options, option{level, transparent, 1}, option{unix.SOL_SOCKET, unix.SO_REUSEADDR, 1}, option{level, ttl, podTTL})
 	}
 	for _, o := range options {
