@@ -11,7 +11,10 @@ import (
 )
 
 // checkExposure adds one finding for all ports that answer outside the mesh although the inventory does not expose them.
-// It concerns the nodes that are members of the mesh themselves. outputs has the output of hostScript, by host.
+//
+// On a node that is a member of the mesh, kubeinit installs an nftables filter. The filter closes each listener (the API
+// server, the kubelet and the NodePorts) to clients outside the mesh, unless the inventory's cluster.expose lists the
+// listener. outputs has the output of hostScript by host, which includes the rules of that filter.
 func (k *checker) checkExposure(outputs map[string]string) {
 	cluster := &k.Inventory.Cluster
 	wanted := cluster.Exposure()
@@ -30,6 +33,7 @@ func (k *checker) checkExposure(outputs map[string]string) {
 			continue
 		}
 		unfiltered := podnet.Unfiltered(outputs[h.Name], h.IsControlPlane())
+		// A listener is wrongly open if the filter has no rule for it, and the inventory does not expose it.
 		for _, l := range slices.DeleteFunc(unfiltered, wanted.Has) {
 			open[l] = append(open[l], h.Name)
 			hosts = append(hosts, h.Name)

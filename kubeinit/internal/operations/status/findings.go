@@ -2,10 +2,8 @@ package status
 
 import (
 	"context"
-	"crypto/rand"
 	"errors"
 	"fmt"
-	"io/fs"
 	"slices"
 	"strconv"
 	"strings"
@@ -19,18 +17,17 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/mesh"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/journal"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/steps"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/verify"
 )
 
 const (
 	fault   = preflight.SeverityError
 	warning = preflight.SeverityWarning
 
-	// expiryNotice is the remaining lifetime below which a certificate gets a finding. The renewal is due at twice that time.
+	// expiryNotice is the remaining lifetime below which a certificate gets a finding. A certificate is due for renewal when
+	// twice that time remains, so a finding means that the renewal has not happened.
 	expiryNotice = 30 * 24 * time.Hour
 	// quotaNotice is the part of etcd's quota, in percent, above which a member gets a warning.
 	quotaNotice = 80
@@ -46,7 +43,8 @@ type checker struct {
 	findings []preflight.Finding
 }
 
-// findings judges a cluster. If the API answers, it also tests the add-ons and the network.
+// findings judges a cluster whose state Read has collected in s. The checks that need only the hosts come first, so that
+// they can explain an API that is down. The checks of etcd, the add-ons and the network run only if the API answers.
 func findings(ctx context.Context, c Config, api *kube.Client, s *Cluster) []preflight.Finding {
 	k := &checker{Config: c, api: api, state: s, findings: []preflight.Finding{}}
 	if moved, ok := errors.AsType[*cli.Error](kube.CheckAddresses(ctx, c.Inventory, c.Hosts, c.File)); ok {
@@ -59,6 +57,7 @@ func findings(ctx context.Context, c Config, api *kube.Client, s *Cluster) []pre
 		k.checkCertificates(n)
 		k.checkNode(n)
 	}
+	// kubeinit cannot log in to the OpenVPN router of a site, so the operator must route the pods there by hand.
 	for _, m := range s.Manual {
 		if len(m.Missing) > 0 {
 			k.add("pods-by-hand", fault, "", m.Finding(), "type the manual steps that kubeinit status prints")
@@ -155,7 +154,7 @@ func (k *checker) checkNode(n Node) {
 		return
 	case !n.Listed:
 		k.add("node-unlisted", fault, n.Name, fmt.Sprintf("node %s is not in the inventory", n.Name), "add it to "+k.File+"; to remove it then: "+k.kubeinit("reset")+" "+n.Name)
-	case k.state.Problem == "" && !n.Joined:
+	case k.state.Problem == "" && !n.Joined: // Joined is known only if the API has answered.
 		k.add("node-missing", fault, n.Name, n.Name+" is not a node", k.kubeinit("apply"))
 	case n.Joined && !n.Ready && k.Hosts[n.Name] == nil:
 		k.add("node-not-ready", fault, n.Name, fmt.Sprintf("node %s is not ready, and unreachable over SSH", n.Name), k.kubeinit("check"))
@@ -226,8 +225,9 @@ func (k *checker) checkEtcd() {
 	}
 }
 
-// checkAddons checks the DaemonSets of kube-proxy and of the NetworkPolicy engine. If kubeinit's pod network has no such
-// engine, checkAddons also checks whether the inventory or a NetworkPolicy of the cluster needs the engine.
+// checkAddons checks the DaemonSets of kube-proxy and of the engine that enforces NetworkPolicies. kubeinit's own pod
+// network (inventory.CNIRoutes) enforces no policy without that engine. If the engine is absent there, checkAddons also
+// reports an inventory that asks for the engine, and NetworkPolicies that exist in the cluster.
 func (k *checker) checkAddons(ctx context.Context) {
 	for _, name := range []string{"kube-proxy", steps.PolicyEngine} {
 		if r, err := k.api.Rollout(ctx, name); err != nil {
@@ -238,7 +238,7 @@ func (k *checker) checkAddons(ctx context.Context) {
 	}
 	c := k.Inventory.Cluster
 	if c.CNI.Mode != inventory.CNIRoutes || !k.api.Removed(ctx, "daemonset/"+steps.PolicyEngine) {
-		return
+		return // Another CNI is responsible for the policies, or the engine is not known to be absent.
 	}
 	policies, err := kube.List[struct{ Metadata kubeobj.Metadata }](ctx, k.api, "networkpolicies", "--all-namespaces")
 	switch {
@@ -250,74 +250,5 @@ func (k *checker) checkAddons(ctx context.Context) {
 		first := policies[0].Metadata
 		k.add("policy-unenforced", warning, "", fmt.Sprintf("kubeinit's pod network does not enforce the cluster's NetworkPolicies, such as %s/%s", first.Namespace, first.Name),
 			"set networkPolicy: true in "+k.File+", then "+k.kubeinit("apply"))
-	}
-}
-
-// ensureProgram returns the path of kubeinit on a host. If apply has not installed this build, ensureProgram uploads a
-// copy, which the caller must remove. The copy has a random name, so that a concurrent apply cannot come to depend on it.
-func ensureProgram(ctx context.Context, h host.Host, p steps.Program) (string, error) {
-	if p.Open == nil {
-		return "", errors.New("this workstation has no kubeinit for the node's CPU architecture")
-	}
-	if _, err := h.Stat(ctx, p.Path()); !errors.Is(err, fs.ErrNotExist) {
-		return p.Path(), err
-	}
-	content, err := p.Open()
-	if err != nil {
-		return "", err
-	}
-	defer content.Close()
-	file := journal.Dir + "/status-" + rand.Text()
-	return file, h.Upload(ctx, file, content, p.Size, 0o700)
-}
-
-// checkNetwork runs the network tests of apply between the nodes that are ready.
-func (k *checker) checkNetwork(ctx context.Context) {
-	if k.Decisions == nil {
-		const text = "the pod network and DNS were not tested: no control plane has a readable " + kube.DecisionsFile
-		k.add("not-checked", warning, "", text, k.kubeinit("apply"))
-		return
-	}
-	programs := map[string]string{} // the path of kubeinit on each node that takes part in the tests
-	for _, n := range k.state.Nodes {
-		switch {
-		case !n.Ready || !n.Listed || n.EndpointError != "": // The node is left out; checkNode reports the faults among these cases.
-		case !k.Decisions.NodeRanges[n.Name].IsValid():
-			k.add("not-checked", warning, n.Name, "the pod network and DNS were not tested on "+n.Name+", which apply has not finished", k.kubeinit("apply"))
-		default:
-			h := k.Hosts[n.Name]
-			file, err := ensureProgram(ctx, h, k.Programs[n.Name])
-			if err != nil {
-				k.add("not-checked", warning, n.Name, fmt.Sprintf("the pod network and DNS were not tested on %s: %v", n.Name, err), k.kubeinit("apply"))
-				continue
-			}
-			programs[n.Name] = file
-			isTemporaryCopy := file != k.Programs[n.Name].Path()
-			if isTemporaryCopy {
-				defer h.Remove(context.WithoutCancel(ctx), file) //nolint:errcheck // reset removes a copy that stays
-			}
-		}
-	}
-	// The tests get an inventory without the nodes that do not take part.
-	inv := *k.Inventory
-	inv.Hosts = slices.DeleteFunc(slices.Clone(inv.Hosts), func(h inventory.Host) bool { return h.IsNode() && programs[h.Name] == "" })
-	pods, services := verify.Once(ctx, verify.Config{
-		Inventory: &inv, Decisions: *k.Decisions, Hosts: k.Hosts, API: k.api, Program: func(name string) string { return programs[name] },
-		Warn: func(text string) { k.add("not-checked", warning, "", text, "none, if that was intended") },
-	})
-	k.addErrors("pod-network", pods)
-	k.addErrors("service", services)
-}
-
-// addErrors adds a finding for each of the errors that err joins.
-func (k *checker) addErrors(id string, err error) {
-	if joined, ok := err.(interface{ Unwrap() []error }); ok {
-		for _, one := range joined.Unwrap() {
-			k.addErrors(id, one)
-		}
-	} else if hinted, ok := errors.AsType[*cli.Error](err); ok {
-		k.add(id, fault, "", err.Error(), k.kubeinit("apply")+shellComment+"if that fails: "+hinted.Hint)
-	} else if err != nil {
-		k.add(id, fault, "", err.Error(), k.kubeinit("apply"))
 	}
 }

@@ -19,7 +19,8 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight"
 )
 
-// hostScript inspects the systemd units and the pod network of a host. Its arguments are further units that must run.
+// hostScript inspects the systemd units and the pod network of a host. These units must run: the script's arguments,
+// kubeinit's timers and long-running services, and containerd and the kubelet if the host has joined the cluster.
 // $family is the path of the forwarding switch below /proc/sys/net. The first word of each output line gives its meaning:
 //
 //	missing PATH      a unit of kubeinit starts a program that does not exist
@@ -63,7 +64,7 @@ func (k *checker) checkHosts(ctx context.Context) {
 		}
 	}
 	wg.Wait()
-	answers := map[string]string{}
+	answers := map[string]string{} // the output of hostScript, by host name
 	for i, h := range k.Inventory.Hosts {
 		switch {
 		case errs[i] != nil:
@@ -118,8 +119,8 @@ func (k *checker) checkHostOutput(h *inventory.Host, output string) {
 	}
 }
 
-// preflightSeverity selects the findings of kubeinit check that also concern a running cluster, and gives the severity that
-// each has in kubeinit status.
+// preflightSeverity lists the IDs of the findings of kubeinit check that also concern a running cluster, each with its
+// severity in kubeinit status. kubeinit status omits all other findings of kubeinit check.
 var preflightSeverity = map[string]preflight.Severity{
 	"address-not-announced": fault, "containerd-config": fault, "firewall-forward-drop": fault, "mesh-down": fault,
 	"mesh-no-route": fault, "module-missing": fault, "next-hop": fault, "package-missing": fault, "standby-without-vrrp": fault, "swap-at-boot": warning,
@@ -127,7 +128,8 @@ var preflightSeverity = map[string]preflight.Severity{
 }
 
 // checkPreflight runs the checks of kubeinit check that send no probes. They find faults that the network tests cannot see:
-// in the forwarding path of a node, on a standby gateway, and in what the next start of a pod or a host needs.
+// faults in the forwarding path of a node, faults on a standby gateway, and faults that take effect only when a pod or a
+// host next starts.
 func (k *checker) checkPreflight(ctx context.Context) {
 	r, err := preflight.Run(ctx, k.Inventory, k.Hosts, preflight.Options{})
 	if err != nil {
@@ -143,7 +145,9 @@ func (k *checker) checkPreflight(ctx context.Context) {
 	k.checkGatewayRoutes(&r)
 }
 
-// checkGatewayRoutes adds a finding for each gateway whose running meshd lacks the route set for the pods of its site.
+// checkGatewayRoutes adds a finding for each gateway whose running meshd lacks the cluster's route set, which holds the
+// routes to the pods of the gateway's site. Only kubeinit's own pod network (inventory.CNIRoutes) has a route set, and only
+// in a site that has meshd gateways and a prefix for its pods.
 func (k *checker) checkGatewayRoutes(r *preflight.Report) {
 	if k.Decisions == nil || k.Inventory.Cluster.CNI.Mode != inventory.CNIRoutes {
 		return

@@ -40,7 +40,7 @@ type Cluster struct {
 	// empty unless a site has mesh: node.
 	MeshIssuers     []string  `json:"meshIssuers,omitempty"`
 	MeshCertificate time.Time `json:"meshCertificate,omitzero"`
-	// Manual are outstanding manual steps.
+	// Manual are the outstanding steps with which the operator routes the pods of a site behind an OpenVPN router.
 	Manual []mesh.ManualSteps `json:"byHand,omitempty"`
 	// Findings have the form of those of kubeinit check.
 	Findings []preflight.Finding `json:"faults"`
@@ -76,14 +76,14 @@ type Config struct {
 	Inventory *inventory.Inventory
 	Hosts     map[string]host.Host // the reachable hosts
 	Decisions *plan.Decisions      // nil if the cluster has none
-	// Programs are the builds of this kubeinit for the nodes.
+	// Programs has this kubeinit's binary for the CPU architecture of each node, by host name.
 	Programs map[string]steps.Program
 }
 
 // Read queries the hosts and the API, and returns the state of the cluster with its findings. A failure of the API is not
 // an error, but sets Cluster.Problem. A node that lacks this build of kubeinit gets a temporary copy for the network tests.
 func Read(ctx context.Context, c Config) (s Cluster, err error) {
-	api := kube.NewClient(c.Inventory, c.Hosts, "")
+	api := kube.NewClient(c.Inventory, c.Hosts, "") // No control plane is preferred.
 	s = Cluster{Version: Version, Nodes: []Node{}, Members: []etcd.Member{}}
 	for _, h := range c.Inventory.Nodes() {
 		s.Nodes = append(s.Nodes, Node{Name: h.Name, Listed: true})
@@ -136,6 +136,7 @@ func (n *Node) inspect(ctx context.Context, listed *inventory.Host, h host.Host)
 		n.EndpointError = "the host is unreachable over SSH"
 		return
 	}
+	// The request uses the kubelet's kubeconfig, and so takes the kubelet's path to the API.
 	began := time.Now()
 	_, err := h.Run(ctx, host.Command{Args: []string{"kubectl", "--kubeconfig", ownership.KubeletConf, "--request-timeout", "5s", "get", "--raw", "/readyz"}})
 	if err != nil {
@@ -151,6 +152,7 @@ func (n *Node) inspect(ctx context.Context, listed *inventory.Host, h host.Host)
 			n.Certificate = c.NotAfter
 		}
 	}
+	// admin.conf shows that kubeadm has installed the control plane.
 	_, err = h.Stat(ctx, kube.AdminConf)
 	if err == nil && listed.Is(inventory.ControlPlane) {
 		n.inspectControlPlane(ctx, listed, h)
@@ -160,6 +162,7 @@ func (n *Node) inspect(ctx context.Context, listed *inventory.Host, h host.Host)
 // inspectControlPlane records which components of an installed control plane are not healthy.
 func (n *Node) inspectControlPlane(ctx context.Context, listed *inventory.Host, h host.Host) {
 	if kube.Ready(ctx, listed, h) != nil {
+		// The API server cannot start without etcd, so the command below tests whether etcd's client port listens.
 		n.down = append(n.down, "kube-apiserver")
 		out, err := h.Run(ctx, host.Command{Args: []string{"sh", "-c", kube.ListensFunc + "listens 2379 || echo down", "kubeinit-etcd"}})
 		n.etcdDown = err == nil && out.Stdout != ""
