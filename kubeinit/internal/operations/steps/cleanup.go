@@ -8,8 +8,10 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 )
 
-// This file generates the shell script that rolls kubeadm back. Before kubeadm runs, observeScript records the state of
-// the host. cleanScript turns that record into a script, which member.recordCleanup stores in the journal.
+// kubeadm reset alone does not return a host to its earlier state: links, nftables tables, kernel parameters and
+// directories stay. The rollback of kubeadm is therefore a generated shell script. Before kubeadm runs, observeScript
+// records the state of the host. cleanScript turns that record into a script that removes only what was added since, and
+// member.recordCleanup stores the script in the journal.
 
 // madeDirs are the directories that kubeadm, the kubelet, containerd and the CNI plug-ins create. A directory precedes its
 // parent, so that rmdir can remove both.
@@ -50,8 +52,8 @@ const cleanTable = `clean_table() {
 `
 
 // cleanNetwork returns the commands that remove the links and tables of the pod network, the kubelet and kube-proxy.
-// links and tables existed before kubeadm ran: they stay, and such a table only loses the chains of Kubernetes. The links
-// and tables of other programs stay too, even if they were created later.
+// The arguments list the links and the tables that existed before kubeadm ran. These stay, and such a table only loses the
+// chains of Kubernetes. The links and tables of other programs stay too, even if they were created later.
 func cleanNetwork(links, tables []string) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "for l in $(cd /sys/class/net && ls cni0/brif pmpods0/brif 2>/dev/null | grep ^veth) cni0 pmpods0 kube-bridge kube-ipvs0 nodelocaldns flannel.1; do\n"+
@@ -60,6 +62,8 @@ func cleanNetwork(links, tables []string) string {
 	for _, t := range tables {
 		fmt.Fprintf(&b, "%s) clean_table $t ;;\n", host.Quote(t))
 	}
+	// The remaining cases match new tables. A table that only Kubernetes or a CNI plug-in uses is deleted. A table of
+	// iptables is deleted only if nothing is left after its chains of Kubernetes are gone.
 	b.WriteString(`*' kube-proxy'|*' kube-network-policies'|*' cni_hostport'|*' hostport') nft delete $t ;;
 *' filter'|*' nat'|*' mangle'|*' raw'|*' security') clean_table $t && nft delete $t ;;
 esac; done
@@ -91,6 +95,7 @@ fi
 	if !targetWasActive { // The kubelet's unit wants network-online.target, and so has started it.
 		b.WriteString("systemctl stop network-online.target 2>/dev/null\n")
 	}
+	// These commands remove the network namespaces of pods.
 	b.WriteString(`for m in $(awk '$2 ~ "^/run/netns/cni-|^/var/run/netns/cni-" {print $2}' /proc/mounts | sort -r); do umount "$m" 2>/dev/null || umount -l "$m"; done
 for n in /run/netns/cni-*; do [ -e "$n" ] && ip netns delete "${n##*/}" 2>/dev/null; done
 `)
@@ -113,6 +118,7 @@ for g in /sys/fs/cgroup/kubepods.slice /sys/fs/cgroup/*/kubepods.slice; do [ ! -
 			fmt.Fprintf(&b, "[ ! -e %s ] || rmdir %s 2>/dev/null\n", d, d)
 		}
 	}
+	// Each kernel parameter gets its earlier value back.
 	for _, s := range kept["sys"] {
 		file, value, ok := strings.Cut(s, "=")
 		if ok {

@@ -17,6 +17,10 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
 )
 
+// DNS queries should stay within a site, and each site is a Kubernetes zone. Three actions achieve that. ZoneLocalDNS makes
+// the DNS Service prefer the client's zone. CoreDNS asks the scheduler for a replica in each zone, once whenZonesReady has
+// waited for the zones. At the end of a run, dnsSpread moves replicas to the zones that still have none.
+
 // ZoneLocalDNS returns the action that sends DNS queries to a CoreDNS replica in the client's zone, if the zone has a
 // replica. PreferSameZone and PreferClose mean the same. Before Kubernetes 1.35, PreferSameZone needs a feature gate.
 func (b *Builder) ZoneLocalDNS() phase.Action {
@@ -39,9 +43,9 @@ func (b *Builder) CoreDNS() phase.Action {
 	for _, h := range b.in.Inventory.Nodes() {
 		sites[h.Site] = true
 	}
-	// sameRevision keeps the pods that a rollout replaces from counting, in the spread and in kubeadm's anti-affinity. Those
-	// pods are on the first control plane, and would keep the new pods out of its site.
 	selector := map[string]any{"matchLabels": map[string]any{"k8s-app": "kube-dns"}}
+	// With sameRevision, the spread and kubeadm's anti-affinity ignore the old pods during a rollout. The old pods run on the
+	// first control plane, and would otherwise keep the new pods out of that site.
 	sameRevision := []string{"pod-template-hash"}
 	notLent := map[string]any{"requiredDuringSchedulingIgnoredDuringExecution": map[string]any{"nodeSelectorTerms": []any{
 		map[string]any{"matchExpressions": []any{map[string]any{"key": kubeobj.LentLabel, "operator": "DoesNotExist"}}},
@@ -94,7 +98,8 @@ func justReady(n kubeobj.Node) bool {
 // A zone that takes longer is left to dnsSpread.
 const zoneWait = 20 * time.Second
 
-// Apply waits, and then applies the action in any case.
+// Apply waits for at most zoneWait until each zone has a ready node, and then applies the action in any case. It does not
+// wait for a zone whose nodes are all down.
 func (w *whenZonesReady) Apply(ctx context.Context, h host.Host, log func(string)) error {
 	if err := kube.Poll(ctx, zoneWait, func() error {
 		nodes, err := kube.List[kubeobj.Node](ctx, w.api, "nodes")
@@ -198,6 +203,7 @@ func (s *dnsSpread) read(ctx context.Context) (dnsPlacement, error) {
 			missing[zone] = true
 		}
 	}
+	// missing begins with all zones that could run a replica. Each live pod, ready or not, takes its zone out.
 	for _, pod := range pods {
 		if pod.Metadata.Terminating() || pod.Status.Phase == "Failed" || pod.Status.Phase == "Succeeded" {
 			continue

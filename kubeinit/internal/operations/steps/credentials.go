@@ -13,8 +13,11 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 )
 
-// credentials are the bootstrap token and the certificate key of one run, with which
-// hosts join the cluster. Its methods are safe for concurrent use.
+// credentials are the two secrets with which hosts join the cluster in one run. The bootstrap token authenticates a joining
+// host. The certificate key decrypts the certificates that kubeadm uploads for joining control planes.
+//
+// Each run generates new secrets. kubeadm init makes them known to a new cluster. For an existing cluster, publish does so
+// when the first host is about to join. The methods are safe for concurrent use.
 type credentials struct {
 	api     *kube.Client
 	cluster kubeadm.Cluster
@@ -53,8 +56,8 @@ func (c *credentials) config(n kubeadm.Node) ([]byte, error) {
 	return kubeadm.Init(c.cluster, n, c.token, c.key)
 }
 
-// discovery returns what a host needs to join. Unless kubeadm init has done so in this run, the first call publishes the
-// token and uploads the certificates.
+// discovery returns what a host needs to join. The first call publishes the token and uploads the certificates, unless
+// kubeadm init has already done so in this run.
 func (c *credentials) discovery(ctx context.Context) (kubeadm.Discovery, error) {
 	if c.invited != nil {
 		return c.invited(ctx)

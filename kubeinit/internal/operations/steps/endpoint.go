@@ -25,9 +25,11 @@ const (
 	hostsDropInText = generated + "[Service]\nExecStartPre=-/bin/sh " + hostsScript + "\n"
 )
 
-// proxy adds the steps of phase.Proxy for a host. They run before any API server exists: they put the name of the API
-// endpoint into /etc/hosts, and start the proxy behind that name. The proxy is kubeinit's own on each host, or HAProxy on
-// the load balancer.
+// proxy adds the steps of phase.Proxy for a host, which run before any API server exists.
+//
+// Nodes reach the API under one name, the endpoint. The steps put that name into /etc/hosts, and start the proxy that
+// forwards from there to the API servers. By default, each host runs kubeinit's own proxy, and the name points to the
+// loopback address. With inventory.EndpointHAProxy, the name points to HAProxy on the load balancer.
 func (b *Builder) proxy(h *inventory.Host) {
 	balancer := h.Is(inventory.LoadBalancer)
 	if !h.IsNode() && !balancer {
@@ -75,6 +77,7 @@ func (b *Builder) ownProxy(h *inventory.Host, balancer bool) {
 			OwnHost: cp.Name == h.Name, OwnSite: cp.Site == h.Site,
 		})
 	}
+	// A node also learns further API servers from the cluster, with the timer of learnTimer.
 	if h.IsNode() {
 		c.Endpoint = b.in.Decisions.Endpoint.String()
 		c.Identity = apiproxy.IdentityFile
@@ -90,7 +93,7 @@ func (b *Builder) ownProxy(h *inventory.Host, balancer bool) {
 	add("apiproxy.service", unit)
 	// systemd creates this directory for units with a dynamic user. With a step of its own, the journal records the directory.
 	add("dynamic-uid", action.Directory{Path: "/run/systemd/dynamic-uid"})
-	// The proxy notices changed upstreams without a restart, so they are left out of the unit's Version.
+	// A change of Version restarts the unit. The proxy notices changed upstreams without a restart, so Version omits them.
 	c.Upstreams = nil
 	add("apiproxy", action.Unit{
 		Name: apiproxy.UnitName, Files: []action.File{unit}, Version: string(c.JSON()),
@@ -101,7 +104,8 @@ func (b *Builder) ownProxy(h *inventory.Host, balancer bool) {
 	}
 }
 
-// learnTimer adds the steps for the timer with which a node asks every minute for API servers that the inventory lacks.
+// learnTimer adds the steps for the timer with which a node asks the cluster every minute for its API servers. The proxy
+// thus learns the API servers that its configuration lacks.
 // config is the proxy's configuration file.
 func (b *Builder) learnTimer(h *inventory.Host, config action.File) {
 	add := func(name string, a phase.Action) { b.steps.Add(phase.Proxy, h.Name, name, a) }

@@ -14,7 +14,13 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/journal"
 )
 
-// This file protects the files that kubeinit has not created from kubeadm reset and from the rollback script.
+// kubeadm reset and the rollback script empty several directories, and must not destroy files that kubeinit has not
+// created. There are two kinds of such files:
+//
+//   - Data files are in the directories of etcd, pods, manifests and certificates; observeScript lists them. If a host has
+//     any before kubeadm first runs, kubeinit refuses the host.
+//   - Other files are elsewhere in /var/lib/kubelet, or match /etc/kubernetes/*.conf. kubeinit saves them in the journal,
+//     and restores them after a reset.
 
 // observeHost returns the output of observeScript. It fails if a rollback would delete a file for which foreign returns
 // true, which means that kubeinit has not created the file.
@@ -46,8 +52,8 @@ func (m *member) resetDeletes(file string) bool {
 	return m.node.ControlPlane || !strings.HasPrefix(file, kube.EtcdData)
 }
 
-// resetLosses returns the files that a reset would delete now, and that the journal cannot restore. A directory stands for
-// its content.
+// resetLosses returns the files that a reset would delete now, and that the journal cannot restore. If a whole directory
+// would be lost, the result names the directory instead of its content. s.Saved has the journal's copies.
 func (m *member) resetLosses(ctx context.Context, h host.Host, s ownership.State) ([]string, error) {
 	out, err := h.Run(ctx, host.Command{Args: []string{"sh", "-c", observeScript}})
 	if err != nil {
@@ -110,8 +116,8 @@ func otherFiles(ctx context.Context, h host.Host) ([]string, error) {
 // maxOtherFiles limits the entries that keepOtherFiles adds to the journal.
 const maxOtherFiles = 1000
 
-// keepOtherFiles saves the files of otherFilesScript. The journal restores in reverse order, so the files must be saved before
-// the script that deletes them, and a directory after its content.
+// keepOtherFiles saves the files of otherFilesScript in the journal. The journal restores in reverse order. So the caller
+// must save the files before it records the script that deletes them, and a directory is saved after its content.
 func keepOtherFiles(ctx context.Context, h host.Host, intent *journal.Intent) error {
 	files, err := otherFiles(ctx, h)
 	if err != nil {

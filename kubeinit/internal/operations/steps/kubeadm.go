@@ -85,10 +85,18 @@ func (b *Builder) joined(h *inventory.Host) string {
 	return fmt.Sprintf("%s/%s/kubeadm", p, h.Name)
 }
 
-// member is the action that runs kubeadm init or kubeadm join on one host. The first control plane joins too if a cluster
-// exists, as when that host was lost and has come back.
+// member is the action that makes one host a member of the cluster, with kubeadm init or kubeadm join. The first control
+// plane runs init, unless a cluster already exists, as when that host was lost and has come back. All other hosts join.
 //
-// Observe and Apply begin with inspect, which finds out how far an earlier run has come. reset.go has the rollback.
+// kubeadm cannot resume its own work. Observe and Apply therefore begin with inspect, which finds out how far an earlier
+// run has come. That progress decides what Apply does:
+//
+//	empty         run kubeadm
+//	installing    follow the kubeadm that is still running
+//	interrupted   run kubeadm reset, and then run kubeadm again
+//	joined        only repair the journal's owner and the Node's registration
+//
+// reset.go has the rollback.
 type member struct {
 	api         *kube.Client
 	credentials *credentials // nil if the action is only undone
@@ -132,9 +140,11 @@ const (
 	joined                      // kubeadm has finished
 )
 
-// inspect decides from the journal how far the host has come. The API is asked only whether an
-// interrupted kubeadm finished after all: a missing object alone proves nothing, because an
-// administrator may have deleted it.
+// inspect decides from the host's journal and files how far the host has come. It fails if the Kubernetes files on the host
+// do not belong to this cluster.
+//
+// The API is asked only whether an interrupted kubeadm finished after all. A missing object alone proves nothing, because
+// an administrator may have deleted the object.
 func (m *member) inspect(ctx context.Context, h host.Host) (progress, ownership.State, error) {
 	running, err := kube.KubeadmActive(ctx, h) // This comes first, because the files change while kubeadm runs.
 	if err != nil {
@@ -144,6 +154,8 @@ func (m *member) inspect(ctx context.Context, h host.Host) (progress, ownership.
 	if err != nil {
 		return empty, s, err
 	}
+	// s.Interrupted names the step that began kubeadm and never ended, if any. s.Files are the key files of a cluster, such
+	// as the CA and kubelet.conf, that exist on the host.
 	switch c := s.Conflict(m.cluster); {
 	case c != nil:
 		return empty, s, c.Err()
@@ -163,6 +175,7 @@ func (m *member) inspect(ctx context.Context, h host.Host) (progress, ownership.
 		}
 		return interrupted, s, err
 	}
+	// The step was interrupted after kubeadm had written kubelet.conf, so kubeadm may have finished on its own.
 	finished, err := m.finished(ctx)
 	if finished {
 		return joined, s, nil
@@ -202,11 +215,12 @@ func (m *member) Observe(ctx context.Context, h host.Host) ([]phase.Change, erro
 	case joined: // The code below looks for what a joined host may need repaired.
 	}
 	if s.Interrupted != "" {
-		// The executor now ends that transaction. A repair must not continue the transaction: if the repair failed,
-		// its rollback would reset the host.
+		// The step was interrupted, but kubeadm has finished. Without changes, the executor ends the open transaction. A repair
+		// must not continue that transaction: if the repair failed, its rollback would reset the host.
 		return nil, nil
 	}
 	var changes []phase.Change
+	// The journal's owner is the cluster that the host belongs to. An older release has not recorded the owner's CA.
 	if s.Owner.CA == "" && len(s.CAs) > 0 {
 		changes = append(changes, phase.Change{What: "owner in the journal", To: "cluster " + m.cluster + ", CA " + s.CAs[0]})
 	}
@@ -271,6 +285,7 @@ func (m *member) checkJoined(ctx context.Context, s ownership.State) (bool, erro
 func (m *member) readNode(ctx context.Context) (address, labels string, err error) {
 	const form = `{.status.addresses[?(@.type=="InternalIP")].address}{" "}{.metadata.labels}`
 	out, err := m.api.Kubectl(ctx, "get", "node", m.node.Name, "--ignore-not-found", "-o", "jsonpath="+form)
+	// The output is the addresses, followed by the labels as a JSON object.
 	address, _, _ = strings.Cut(out, "{")
 	return strings.TrimSpace(address), out[len(address):], err
 }
@@ -289,6 +304,7 @@ func (m *member) finished(ctx context.Context) (bool, error) {
 	if err := json.Unmarshal([]byte(text), &labels); err != nil {
 		return false, fmt.Errorf("labels of node %s: %w", m.node.Name, err)
 	}
+	// The role label of a control plane has the same key as its taint.
 	if _, marked := labels[kubeadm.ControlPlaneTaint]; !marked {
 		return false, nil
 	}
@@ -332,7 +348,7 @@ func (m *member) Apply(ctx context.Context, h host.Host, log func(string)) error
 	if err := m.recordCleanup(ctx, h, intent, s); err != nil {
 		return err
 	}
-	if p == interrupted || p == joined {
+	if p == interrupted || p == joined { // Here, joined means that kubeadm has failed in this run.
 		log("running kubeadm reset to remove an earlier attempt")
 		if err := m.reset(ctx, h, intent, log); err != nil {
 			return err
@@ -347,6 +363,7 @@ func (m *member) Apply(ctx context.Context, h host.Host, log func(string)) error
 	} else {
 		err = m.join(ctx, h, intent, log)
 	}
+	// An ExitError means that a command has run and failed, as opposed to a lost connection.
 	_, m.failed = errors.AsType[*host.ExitError](err)
 	return err
 }
@@ -378,8 +395,9 @@ func nodeReady(ctx context.Context, api *kube.Client, name string) (bool, error)
 	return status == "True", err
 }
 
-// repair records the owner in the journal of a host that an older release installed. If the Node object was deleted, repair
-// restarts the kubelet, because a kubelet registers only when it starts. Pods keep running.
+// repair corrects two things on a host that has joined. If an older release has installed the host, repair records in the
+// journal which cluster and CA own the host. If the Node object was deleted, repair restarts the kubelet, because a kubelet
+// registers only when it starts. Pods keep running.
 func (m *member) repair(ctx context.Context, h host.Host, intent *journal.Intent, s ownership.State) error {
 	if s.Owner.CA == "" && len(s.CAs) > 0 {
 		if err := intent.Claim(ctx, journal.Owner{Cluster: m.cluster, CA: s.CAs[0]}); err != nil {
@@ -393,7 +411,8 @@ func (m *member) repair(ctx context.Context, h host.Host, intent *journal.Intent
 	return err
 }
 
-// claim records the cluster's name and CA in the host's journal.
+// claim records the cluster's name and CA in the host's journal. Later runs thus know that the host's Kubernetes files
+// belong to this cluster.
 func (m *member) claim(ctx context.Context, intent *journal.Intent, ca []byte) error {
 	hashes := ownership.Hashes(ca)
 	if len(hashes) == 0 {
@@ -416,6 +435,7 @@ func (m *member) init(ctx context.Context, h host.Host, intent *journal.Intent, 
 	if running { // That unit has the secrets of the earlier run, so the credentials of this run do not count as published.
 		return m.run(ctx, h, "init", text, log, options...)
 	}
+	// A restore takes the CA from the backup, together with etcd's data. Otherwise kubeadm generates the CA.
 	if err := kube.WithConfig(ctx, h, "ca", text, func(file string) error {
 		if m.backup != nil {
 			return m.seed(ctx, h, file, log)

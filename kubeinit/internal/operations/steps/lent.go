@@ -19,6 +19,11 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/plan"
 )
 
+// The installation of a lent node is split in two. The cluster's operator reserves a pod range and sets the routes to it
+// (Reservation), and gives the owner an invitation. The owner then installs the server (LentNode), which redeems the
+// invitation for the node's certificates. Later runs of the operator update the node's record, a ConfigMap with the
+// node's configuration (WithLentNodes).
+
 // Owner has the inputs for an installation on a lent server: a worker that its owner installs, without giving SSH access
 // to the cluster's operator. That server is the only host of Input.Hosts, and its lent.Config supplies the inventory and
 // the decisions of the Input.
@@ -40,6 +45,7 @@ func LentNode(in Input) ([]phase.Step, error) {
 	o := in.Owner
 	config := &o.Settings.Config
 	h := in.Inventory.Host(config.Name)
+	// In a site without a gateway, the server joins the mesh itself, with the enrolment ticket of its invitation.
 	if config.Node().InMesh() {
 		ticket := ""
 		if o.Invitation != nil {
@@ -59,6 +65,7 @@ func LentNode(in Input) ([]phase.Step, error) {
 	node.ConfigDir = lent.KubeletConfigDir
 	node.ResolvConf = in.ResolvConf[h.Name]
 	node.InPodRange = config.Node().InMesh()
+	// The server joins with the client certificate that it got for the invitation, and needs no bootstrap token.
 	c := &credentials{cluster: b.cluster, invited: func(ctx context.Context) (kubeadm.Discovery, error) {
 		pairs, err := lent.ReadCredentials(ctx, in.Hosts[h.Name])
 		return kubeadm.Discovery{CA: o.Settings.CA, File: kube.ConfigFile("discovery"), Client: pairs.Client}, err
@@ -111,8 +118,8 @@ func (s servingPair) Verify(ctx context.Context, h host.Host) error { return act
 // Undo does nothing: the files are removed with the node.
 func (servingPair) Undo(context.Context, host.Host) error { return nil }
 
-// Reservation returns the steps that the operator runs after a change of d.Lent in a site. They store the decisions, and
-// set the routes on the reachable gateways of that site.
+// Reservation returns the steps that the operator runs after adding or removing a lent node of a site in d.Lent. The steps
+// store the decisions, and set the routes to the pods on the reachable gateways of that site.
 func Reservation(inv *inventory.Inventory, hosts map[string]host.Host, d plan.Decisions, site string) ([]phase.Step, error) {
 	b := &Builder{in: Input{Inventory: inv, Decisions: d, Hosts: hosts}, api: kube.NewClient(inv, hosts, d.First)}
 	text := b.Decisions()

@@ -54,6 +54,7 @@ func (*manifests) missing(ctx context.Context, h host.Host) (pods []kube.StaticP
 	}
 	hasJoined := func() bool { return !lacks(kube.AdminConf) && !lacks(kube.KubeletConf) }
 	for _, p := range kube.StaticPods {
+		// The second path is where a renewal or a restore keeps the manifest while the pod must be stopped.
 		lost := lacks(kube.Dir+"/manifests/"+p.Name+".yaml") && lacks(kube.Dir+"/kubeinit-"+p.Name+".yaml")
 		if lost && hasJoined() {
 			pods = append(pods, p)
@@ -66,7 +67,7 @@ func (*manifests) missing(ctx context.Context, h host.Host) (pods []kube.StaticP
 	return pods, err
 }
 
-// Observe looks for the files.
+// Observe reports a change for each lost manifest.
 func (m *manifests) Observe(ctx context.Context, h host.Host) (changes []phase.Change, err error) {
 	pods, err := m.missing(ctx, h)
 	for _, p := range pods {

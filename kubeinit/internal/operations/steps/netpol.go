@@ -16,8 +16,9 @@ import (
 )
 
 // NetworkPolicies are enforced by kube-network-policies of kubernetes-sigs, here called the engine. The engine evaluates
-// the first packet of each connection after routing and before SNAT (hook postrouting, priority 95). It therefore needs no
-// pod network of its own: br_netfilter passes it the bridged packets between pods of one node, and all others are routed.
+// the first packet of each connection after routing and before SNAT (hook postrouting, priority 95). All pod traffic
+// passes that hook: br_netfilter sends the bridged packets between pods of one node there, and all other packets are
+// routed. The engine therefore needs no pod network of its own.
 const (
 	engine    = "kube-network-policies"
 	engineTag = "v1.1.1"
@@ -56,7 +57,8 @@ func (b *Builder) networkPolicy(after string) {
 	b.steps.Add(phase.Policy, first, engine, &engineDaemonSet{objects{api: b.api, name: "NetworkPolicy engine", text: engineObjects(engineImage(&b.in.Inventory.Cluster))}}, after)
 }
 
-// checkNFQueue checks that the kernel can hand packets to the engine. nft loads the module.
+// checkNFQueue returns a check that the kernel has the module nft_queue, which hands packets to the engine. The check does
+// not load the module, because nft does so.
 func checkNFQueue() phase.Action {
 	return action.Check{Name: "kernel with nft_queue", Test: func(ctx context.Context, h host.Host) error {
 		_, err := h.Run(ctx, host.Command{Args: []string{"modprobe", "--dry-run", "--quiet", "nft_queue"}})
@@ -70,11 +72,13 @@ func checkNFQueue() phase.Action {
 
 // engineObjects are the engine's ServiceAccount, RBAC rules and DaemonSet.
 func engineObjects(image string) []byte {
+	// named returns an object with the engine's name, kubeinit's label, and the further fields in more.
 	named := func(kind, version string, more map[string]any) map[string]any {
 		o := map[string]any{"apiVersion": version, "kind": kind, "metadata": map[string]any{"name": engine, "labels": map[string]any{managedBy: "kubeinit"}}}
 		maps.Copy(o, more)
 		return o
 	}
+	// inSystem puts an object into the namespace kube-system.
 	inSystem := func(o map[string]any) map[string]any {
 		o["metadata"].(map[string]any)["namespace"] = "kube-system"
 		return o

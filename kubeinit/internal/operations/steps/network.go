@@ -16,7 +16,9 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
 
-// podNetwork adds the steps that set up the pod network on the nodes, and the routes to the pods on the gateways.
+// podNetwork adds the steps that set up the pod network. With inventory.CNIRoutes, that is kubeinit's own network, which
+// routes between the pod ranges without encapsulation: the steps configure the nodes, and the routes to the pods on the
+// gateways. Any other mode is left to otherNetwork.
 func (b *Builder) podNetwork() {
 	if b.in.Inventory.Cluster.CNI.Mode != inventory.CNIRoutes {
 		b.otherNetwork()
@@ -30,7 +32,11 @@ func (b *Builder) podNetwork() {
 	}
 }
 
-// otherNetwork installs the manifest of another CNI, if there is a manifest, and the timer that detects a flushed ruleset.
+// otherNetwork adds the steps for a cluster with another CNI. They apply the CNI's manifest, if the inventory names one.
+//
+// Each node also gets a timer that detects a flushed nftables ruleset, and, if it needs one, the filter that closes its
+// ports to clients outside the mesh. Two kinds of nodes get neither: a node without nft, and a node that still has
+// kubeinit's own pod network. If such a node needs the filter, that is an error in the first case and a warning in the second.
 func (b *Builder) otherNetwork() {
 	cluster := &b.in.Inventory.Cluster
 	if c := cluster.CNI; c.Mode == inventory.CNIManifest {
@@ -88,8 +94,8 @@ func (b *Builder) networkFiles(h *inventory.Host, files []podnet.File) {
 		needs = []string{joined}
 	}
 	add := func(name string, a phase.Action) { b.steps.Add(phase.PodNet, h.Name, name, a, needs...) }
-	var others []action.File
-	var conflist action.File
+	var others []action.File // all files except the CNI configuration
+	var conflist action.File // the CNI configuration, which is written later
 	for _, f := range files {
 		file := action.File{Path: f.Path, Content: f.Data, Mode: f.Mode}
 		if f.Path == podnet.ConflistFile {

@@ -67,6 +67,7 @@ func taintID(t kubeobj.Taint) string { return t.Key + ":" + t.Effect }
 // patch returns the merge patch that brings a Node from its current state to the wanted state, and the differences in
 // kubectl's notation. Without differences, the Node needs no patch.
 func (n *nodeObject) patch(current *kubeobj.Node) (patch []byte, diffs []string) {
+	// wasManaged lists the labels and taints that an earlier run has set, and managed lists those that this run wants.
 	wasManaged := strings.Fields(current.Metadata.Annotations[managedAnnotation])
 	managed := slices.Sorted(maps.Keys(n.labels))
 	for _, t := range n.taints {
@@ -131,6 +132,8 @@ func (n *nodeObject) patchTaints(current *kubeobj.Node, wasManaged, managed []st
 		}
 		diffs = append(diffs, diff)
 	}
+	// An unwanted taint is removed if an earlier run has set it. The control-plane taint may come from kubeadm instead, and
+	// is also removed, so that a control plane can become a worker too.
 	taints = slices.DeleteFunc(taints, func(t kubeobj.Taint) bool {
 		id := taintID(t)
 		removable := slices.Contains(wasManaged, id) || id == taintID(controlPlaneTaint)
@@ -143,7 +146,7 @@ func (n *nodeObject) patchTaints(current *kubeobj.Node, wasManaged, managed []st
 	return taints, diffs
 }
 
-// Observe compares the Node.
+// Observe reports how the Node differs from the inventory.
 func (n *nodeObject) Observe(ctx context.Context, _ host.Host) ([]phase.Change, error) {
 	current, err := kube.Get[kubeobj.Node](ctx, n.api, "node", n.name)
 	if err != nil && !errors.Is(err, kube.ErrNoCluster) {

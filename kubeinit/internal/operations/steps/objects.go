@@ -18,8 +18,8 @@ type objects struct {
 	api  *kube.Client
 	name string // the title of the step
 	text []byte // the objects, as JSON or YAML
-	// amends names the object of kube-system that text only adds to. If an administrator has removed that object, the
-	// action does nothing.
+	// amends is set if text only adds fields to an existing object of kube-system, and names that object. If an administrator
+	// has removed the object, the action does nothing.
 	amends string
 }
 
@@ -85,7 +85,7 @@ func (o *objects) Apply(ctx context.Context, _ host.Host, _ func(string)) error 
 	return o.api.Apply(ctx, o.text)
 }
 
-// Verify asks again.
+// Verify fails if the objects still differ.
 func (o *objects) Verify(ctx context.Context, h host.Host) error {
 	changes, err := o.Observe(ctx, h)
 	if err == nil && len(changes) > 0 {

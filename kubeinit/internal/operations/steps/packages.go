@@ -18,8 +18,9 @@ import (
 // Programs are the Kubernetes binaries that every node has.
 var Programs = []string{"kubeadm", "kubelet", "kubectl"}
 
-// packages provides the Kubernetes binaries and the container runtime on a node: preinstalled,
-// from the bundle, or from its package manager.
+// packages adds the steps that provide the Kubernetes binaries and the container runtime on a node. The inventory's source
+// says whether they come from the bundle or from the package manager. If they are preinstalled, or if this run lacks the
+// bundle, the step only checks the minor version of the installed binaries.
 func (b *Builder) packages(h *inventory.Host) {
 	switch source := b.in.Inventory.Cluster.Source; {
 	case source == inventory.SourceBundle && !b.in.BundleMissing:
@@ -32,7 +33,8 @@ func (b *Builder) packages(h *inventory.Host) {
 	}
 }
 
-// Installed returns a check that the named Kubernetes programs are installed, and that their output has the text version.
+// Installed returns a check that the named Kubernetes programs are installed, and that each reports a version that contains
+// the given text, such as "v1.37.".
 func Installed(version string, names ...string) action.Check {
 	arguments := map[string][]string{
 		"kubeadm": {"kubeadm", "version", "-o", "short"},
@@ -46,8 +48,8 @@ func Installed(version string, names ...string) action.Check {
 	return action.Preinstalled(all...)
 }
 
-// fromPackages adds the step that installs and holds the packages of the decided version, in any package revision. The step
-// also installs containerd, nft and the CNI plug-ins where they are missing.
+// fromPackages adds the step that installs the Kubernetes packages and holds them at the cluster's version, in any package
+// revision. The step also installs containerd, nft and the CNI plug-ins where they are missing, in any version.
 func (b *Builder) fromPackages(h *inventory.Host) {
 	versions := map[string]string{}
 	for _, name := range Programs {
@@ -90,8 +92,9 @@ func (b *Builder) repository(h *inventory.Host) {
 	b.steps.Add(phase.Prepare, h.Name, "repository", source)
 }
 
-// repositoryFiles returns the path of a repository's key, and its source file. The source files have the names of kubeadm's
-// installation guide, and so replace a file made by hand: apt refuses to work if two entries give a repository different keys.
+// repositoryFiles returns the path of a repository's key, and the file that tells dnf or apt about the repository. That
+// source file has the name from kubeadm's installation guide, and so replaces a file that was made by hand. A second file
+// would be harmful: apt refuses to work if two entries give a repository different keys.
 func repositoryFiles(r bundle.Repository, rpm bool) (keyFile string, source action.File) {
 	if rpm {
 		keyFile = "/etc/pki/rpm-gpg/kubeinit-kubernetes.asc"
@@ -142,8 +145,8 @@ func pathsIn(dirs []string, name string) []string {
 	return all
 }
 
-// fromBundle installs binaries, CNI plug-ins and units. An existing container runtime is left
-// alone.
+// fromBundle adds the steps that install the bundle's Debian packages, CNI plug-ins, binaries and units. An existing
+// container runtime is left alone. The step for a file is named after its path in the bundle, with dashes for the slashes.
 func (b *Builder) fromBundle(h *inventory.Host) {
 	if b.in.Bundle.Kubernetes != b.cluster.Version.Tag() {
 		b.fail(fmt.Errorf("the bundle has Kubernetes %s, and the cluster has %s: use kubeinit upgrade to change the version", b.in.Bundle.Kubernetes, b.cluster.Version.Tag()))
@@ -196,6 +199,7 @@ func (b *Builder) programAction(h *inventory.Host, f bundle.File) phase.Action {
 			return nil
 		}
 	}
+	// A Fallback uploads the file only if the host has no file at that path or at any path in Elsewhere.
 	a := action.Fallback{Upload: b.Upload(f, path.Join(RuntimeBin, name)), Elsewhere: pathsIn(programDirs, name)}
 	if name == "containerd" {
 		a.DataDirs = action.ContainerdDirs

@@ -21,7 +21,8 @@ func (b *Builder) prepare(h *inventory.Host) {
 	add("swap", action.NoSwap())
 	add("overlay", action.Module{Name: "overlay", FeaturePath: "/sys/module/overlay", Stays: true})
 	add("br_netfilter", action.Module{Name: "br_netfilter", FeaturePath: "/proc/sys/net/bridge", Stays: true})
-	// With IPv6 forwarding, the kernel ignores router advertisements by default. The step that keeps them must come first.
+	// With IPv6 forwarding, the kernel ignores router advertisements by default, and the host would lose their routes. The
+	// step that makes the kernel accept them must therefore run before forwarding is switched on.
 	var beforeForwarding []string
 	usesIPv6 := h.NodeIP.Is6() || h.SecondIP.Is6()
 	if values := b.in.AcceptRA[h.Name]; usesIPv6 && len(values) > 0 {
@@ -92,7 +93,8 @@ func (b *Builder) containerd(h *inventory.Host) {
 	} else {
 		b.steps.Add(phase.Prepare, h.Name, "containerd-proxy", action.Absent{Path: proxyDropIn})
 	}
-	// containerd creates these directories when it serves a kubelet. With steps of their own, the journal records them.
+	// containerd creates these directories when it serves a kubelet. With steps of their own, the journal records the
+	// directories for the rollback.
 	for _, d := range []string{"/opt/containerd", "/opt/containerd/bin", "/opt/containerd/lib"} {
 		b.steps.Add(phase.Prepare, h.Name, strings.ReplaceAll(d[1:], "/", "-"), action.Directory{Path: d, Mode: 0o711})
 	}

@@ -78,12 +78,13 @@ func (r *kubeadmConfig) Verify(ctx context.Context, h host.Host) error {
 // Undo does nothing: the change is removed with the cluster.
 func (*kubeadmConfig) Undo(context.Context, host.Host) error { return nil }
 
-// reconfigure applies the current decisions to running control planes, one at a time: etcd's
-// timers and quota, and the API server's certificate names. It begins after the step last, and returns its own last step.
+// reconfigure adds the steps that apply the current decisions to running control planes, one at a time: etcd's timers and
+// quota, and the names in the API server's certificate. The steps begin after the step with the ID last. The result is the ID
+// of the last step added.
 func (b *Builder) reconfigure(last string) string {
 	for _, h := range b.controlPlanes() {
 		last = b.steps.Add(phase.Policy, h.Name, "etcd-timers", etcd.SetFlags(b.api, h, b.cluster.EtcdFlags()), b.joined(h), last)
-		b.steps.Last().Exclusive = true
+		b.steps.Last().Exclusive = true // The step restarts etcd, and the API can be down meanwhile.
 		if len(b.in.Inventory.Cluster.ExternalNames) > 0 {
 			names := certs.AddNames(b.cluster, b.node(h), b.in.Inventory.Cluster.ExternalNames)
 			last = b.steps.Add(phase.Policy, h.Name, "api-names", names, last)
@@ -92,7 +93,8 @@ func (b *Builder) reconfigure(last string) string {
 	return last
 }
 
-// leader adds the step that moves etcd's leadership to the decided member. A cluster with one member needs no such step.
+// leader adds the step that moves etcd's leadership to Decisions.Leader, the control plane with the shortest round trips to
+// the others. The step waits for the step with the ID after. A cluster with one member needs no such step.
 func (b *Builder) leader(after string) {
 	planes := b.controlPlanes()
 	if len(planes) < 2 {

@@ -20,6 +20,10 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
 
+// A host is reset in two cases: member.reset clears an unfinished kubeadm run before another attempt, and member.Undo takes
+// the host out of the cluster. Both take two precautions before they delete anything. They unmount the pods' volumes, whose
+// data would otherwise be deleted too. They also remove a control plane from etcd, which could otherwise lose its quorum.
+
 // What kubeadm reset deletes, beside the manifests and certificates.
 const (
 	kubeletFiles = "/var/lib/kubelet/*"
@@ -103,8 +107,8 @@ func releaseVolumes(ctx context.Context, h host.Host, paths ...string) error {
 	return journal.CheckUnmounted(ctx, h, kubeletFiles)
 }
 
-// Undo removes the node from the cluster and resets the host. A transaction that only repaired a node has nothing to
-// roll back.
+// Undo removes the node from the cluster and resets the host, by running the script that recordCleanup has stored in the
+// journal. A transaction that only repaired a node has nothing to roll back.
 func (m *member) Undo(ctx context.Context, h host.Host) error {
 	intent, err := journal.From(ctx)
 	if err != nil {
@@ -117,8 +121,8 @@ func (m *member) Undo(ctx context.Context, h host.Host) error {
 	if err := errors.Join(host.StopUnit(ctx, h, unitOf("init")), host.StopUnit(ctx, h, unitOf("join"))); err != nil {
 		return err
 	}
-	// The rollback script of release 0.2.0 and older empties the directory of etcd even on a worker, where the data belongs
-	// to another program. observeHost refuses the rollback if there is such data.
+	// tx.Deletes lists the paths that the stored script deletes. The script of release 0.2.0 and older empties the directory
+	// of etcd even on a worker, where the data belongs to another program. observeHost refuses the rollback if there is such data.
 	if !m.node.ControlPlane && slices.Contains(tx.Deletes(), etcdFiles) {
 		if _, err := observeHost(ctx, h, func(file string) bool { return strings.HasPrefix(file, kube.EtcdData) }); err != nil {
 			return err
@@ -143,9 +147,12 @@ const (
 	resetConflist     = `{"cniVersion": "0.3.1", "name": "kubeinit-reset", "plugins": [{"type": "loopback"}]}` + "\n"
 )
 
-// withResetNetwork provides a CNI configuration while reset runs, because the pod network is rolled back before kubeadm.
-// Without a configuration, containerd refuses to remove a pod's sandbox (containerd 2.3, internal/cri/server/sandbox_stop.go),
-// and kubeadm reset only warns (kubeadm 1.37, phases/reset/cleanupnode.go). cleanScript removes the pods' links and addresses.
+// withResetNetwork calls reset, and provides a minimal CNI configuration for that time.
+//
+// The pod network is rolled back before kubeadm, so its configuration is already gone. Without a configuration, containerd
+// refuses to remove a pod's sandbox (containerd 2.3, internal/cri/server/sandbox_stop.go), and kubeadm reset only warns
+// (kubeadm 1.37, phases/reset/cleanupnode.go). The minimal configuration suffices, because cleanScript removes the pods'
+// links and addresses.
 func withResetNetwork(ctx context.Context, h host.Host, warn func(string), reset func(context.Context) error) error {
 	if _, err := h.Stat(ctx, containerd.CNIConfigs); errors.Is(err, fs.ErrNotExist) { // no pod has had a network
 		return reset(ctx)
@@ -180,7 +187,7 @@ func removeResetNetwork(ctx context.Context, h host.Host) error {
 
 // recordCleanup stores the rollback script in the journal. The script removes what kubeadm, the kubelet, pods and kube-proxy
 // add to the host's current state. The directories that the script empties must therefore be empty now, or the journal must
-// have copies of their files. After an interrupted kubeadm, that was checked by the earlier run.
+// have copies of their files. Only the first attempt checks that: after an interruption, the files are kubeadm's own.
 func (m *member) recordCleanup(ctx context.Context, h host.Host, intent *journal.Intent, s ownership.State) error {
 	firstAttempt := s.Interrupted == ""
 	seen, err := observeHost(ctx, h, func(file string) bool { return firstAttempt && m.resetDeletes(file) })
@@ -194,25 +201,6 @@ func (m *member) recordCleanup(ctx context.Context, h host.Host, intent *journal
 		Type: journal.TypeCommand, Name: m.String(),
 		Commands: [][]string{{"sh", "-c", cleanScript(seen, m.node.ControlPlane)}},
 	})
-}
-
-// Drain evicts the pods of nodes that are about to be reset, so that they stop in order and
-// their volumes are detached. left is the inventory of the hosts that stay. A node that is not
-// Ready cannot stop its pods, and is skipped.
-func Drain(ctx context.Context, left *inventory.Inventory, hosts map[string]host.Host, names []string, warn func(string)) error {
-	a := kube.NewClient(left, hosts, "")
-	for _, name := range names {
-		ready, err := nodeReady(ctx, a, name)
-		if ready {
-			warn("draining " + name)
-			_, err = a.Kubectl(ctx, "drain", name, "--ignore-daemonsets", "--delete-emptydir-data", "--force", "--timeout", "5m")
-		}
-		if err != nil {
-			return cli.Hint(fmt.Errorf("drain %s: %w", name, err),
-				"no host was reset; add --no-drain to reset it with its pods running, or keep it with kubectl uncordon "+name)
-		}
-	}
-	return nil
 }
 
 // ResetSteps returns the steps with which hosts leave a cluster whose decisions are unknown. The steps are only for

@@ -21,14 +21,15 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
 
-// RestoringFile marks the control plane of an unfinished Restore. It holds the snapshot's digest.
+// RestoringFile exists on the first control plane while a Restore is unfinished. It holds the digest of the etcd snapshot.
 const RestoringFile = journal.Dir + "/restoring"
 
 // Restore returns the steps that rebuild the first control plane from a backup, when no control
 // plane is left, and reconnect the workers. The steps of All then add the other control planes.
 //
-// etcd has its data before an API server starts: a kubelet that reached an empty cluster would
-// stop all its pods.
+// The steps prepare the hosts, and run kubeadm init on top of the backup's certificates and etcd data. They then delete the
+// Nodes of the lost control planes, and restart the workers' kubelets. etcd must have its data before an API server starts,
+// because a kubelet that reached an empty cluster would stop all its pods.
 func Restore(in Input, from *backup.Backup) ([]phase.Step, error) {
 	b, err := NewBuilder(in)
 	if err != nil {
@@ -103,8 +104,8 @@ func (m *member) seed(ctx context.Context, h host.Host, config string, log func(
 	return etcd.Seed(ctx, h, m.backup.Snapshot, etcd.PeerURL(m.node.Address), images[at], log)
 }
 
-// deleteLost deletes the Nodes and pods of all other control planes. kubeadm join refuses the name
-// of a Node that is Ready, and finds etcd's members by their pods.
+// deleteLost deletes the Nodes and pods of all control planes except h from the restored cluster. They would keep those
+// hosts from joining again: kubeadm join refuses the name of a Node that is Ready, and finds etcd's members by their pods.
 func (b *Builder) deleteLost(ctx context.Context, h host.Host, log func(string)) error {
 	out, err := b.api.Kubectl(ctx, "get", "nodes", "-l", kubeadm.ControlPlaneTaint, "-o", "jsonpath={.items[*].metadata.name}")
 	if err != nil {
@@ -127,7 +128,8 @@ func (b *Builder) deleteLost(ctx context.Context, h host.Host, log func(string))
 	return nil
 }
 
-// reconnect restarts the kubelet of a host that has joined.
+// reconnect restarts the kubelet of a host that has joined. The backup may lack the host's Node, and a kubelet registers
+// only when it starts.
 func reconnect(ctx context.Context, h host.Host, log func(string)) error {
 	if _, err := h.Stat(ctx, ownership.KubeletConf); errors.Is(err, fs.ErrNotExist) {
 		return nil

@@ -11,7 +11,8 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/verify"
 )
 
-// This file has the parts of an installation that package upgrade reuses.
+// An upgrade repeats parts of an installation, such as the steps for the bundle and for containerd. The exported methods
+// below give package upgrade those parts, so that it can put them in its own order.
 
 // API returns the client that the builder's actions share.
 func (b *Builder) API() *kube.Client { return b.api }
@@ -42,7 +43,7 @@ func (b *Builder) ContainerdSteps(h *inventory.Host) []phase.Step {
 	return b.collect(b.containerd, h)
 }
 
-// collect calls add for a host, and returns the steps that add has appended. It removes those steps from the builder again.
+// collect calls add, a Builder method that appends the steps of a host, and returns those steps instead of keeping them.
 func (b *Builder) collect(add func(*inventory.Host), h *inventory.Host) []phase.Step {
 	n := len(b.steps)
 	add(h)

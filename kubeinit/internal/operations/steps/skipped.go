@@ -8,8 +8,9 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
 
-// Steps are made from the whole inventory, so that routes and upstreams to a skipped host
-// stay. This file then takes out the steps of Input.Skipped.
+// A run can skip hosts (Input.Skipped), for example because they are down. The steps are still made from the whole
+// inventory, so that the other hosts keep their routes and API proxy upstreams to a skipped host. withoutSkipped then
+// removes the steps of the skipped hosts. A host counts as connected if Input.Hosts has a connection to it.
 
 // apiPlane returns the name of the control plane that runs the steps which only use the API: the first control plane
 // that is connected.
@@ -42,6 +43,7 @@ func (b *Builder) withoutSkipped(list phase.List) phase.List {
 		if !connected {
 			return true
 		}
+		// The step for a Node object runs on a control plane. It is dropped if that node is skipped, whichever host runs it.
 		if node, ok := b.nodeUpdatedBy(s); ok {
 			return b.in.Skipped[node]
 		}

@@ -5,8 +5,22 @@
 // A step has an ID of the form phase/host/name, and lists the IDs of the steps that it waits for (phase.Step.Needs).
 // Most methods of Builder only add steps. The executor later calls the action of each step: Observe returns the changes that
 // are still needed, Apply makes those changes, Verify checks the result, and Undo rolls the step back.
+// A plan calls only Observe, and shows the changes to the operator.
 //
-// A lent server is a worker that its owner installs, without giving SSH access to the cluster's operator (package lent).
+// Terms:
+//
+//   - The inventory is the file that lists the cluster's sites and hosts, and the settings of the cluster.
+//   - The decisions (plan.Decisions) are the values that kubeinit has chosen from the inventory and from its measurements,
+//     such as the pod ranges and etcd's timers. The control planes store the decisions.
+//   - The first control plane is the host that runs kubeadm init. Steps that only use the API are usually assigned to it.
+//   - The journal is a write-ahead log on each host, from which a later run can resume or roll back. A transaction is one run
+//     of a step that changes the host. Through a journal.Intent, the action saves the state that a rollback restores.
+//   - A run is one execution of the steps. A skipped host is a host of the inventory that the run does not change.
+//   - The bundle is an archive with the binaries, units and images for an air-gapped installation.
+//   - A lent server or node is a worker that its owner installs, without giving SSH access to the cluster's operator
+//     (package lent). The owner gets the settings and the credentials for that in an invitation.
+//   - The test bed is an optional add-on that emulates a network of sites, which a Planet resource describes. Its users are
+//     tenants, each with a namespace whose pods are isolated. Its program planet-agent runs on each node.
 package steps
 
 import (
@@ -53,7 +67,7 @@ type Input struct {
 	ResolvConf map[string]string
 	// AcceptRA are the kernel parameters with which each node keeps its routes from IPv6 router advertisements.
 	AcceptRA map[string]map[string]string
-	// Bundle is what inventory.SourceBundle takes programs and images from.
+	// Bundle provides the programs and the images if the inventory's source is inventory.SourceBundle.
 	Bundle *bundle.Bundle
 	// BundleMissing says that Bundle is nil, and that the nodes keep their programs and images.
 	BundleMissing bool
@@ -63,9 +77,10 @@ type Input struct {
 	Agent map[string]action.Images
 	// Mesh configures the hosts that are members of the mesh themselves; nil if there are none.
 	Mesh *mesh.Config
-	// MeshSecrets go into the scheduled backups.
+	// MeshSecrets are the encrypted secrets of the mesh, which the scheduled backups include.
 	MeshSecrets []backup.EncryptedSecret
-	// FormerPodNetwork is the result of FindFormerPodNetwork.
+	// FormerPodNetwork are the nodes that still have kubeinit's pod network, although the inventory names another CNI.
+	// See FindFormerPodNetwork.
 	FormerPodNetwork map[string]bool
 	// Manifest is the content of the file of Cluster.CNI.
 	Manifest []byte
@@ -94,7 +109,8 @@ func (p Program) Path() string {
 // ProgramDir is where kubeinit keeps its binary on a host.
 const ProgramDir = journal.Dir + "/bin"
 
-// Builder makes the steps of an Input.
+// Builder makes the steps of an Input. Its methods append to a list of steps, and record errors instead of returning them,
+// so the caller must check Err at the end.
 type Builder struct {
 	in      Input
 	cluster kubeadm.Cluster
@@ -111,6 +127,9 @@ type Builder struct {
 }
 
 // All returns the steps that install the cluster. They are idempotent.
+//
+// The steps set up the mesh, prepare each host, and start the API proxies. They then store the decisions, run kubeadm init
+// and kubeadm join, and set up the pod network. Finally they configure the running cluster (phase.Policy), and verify it.
 func All(in Input) ([]phase.Step, error) {
 	b, err := NewBuilder(in)
 	if err != nil {
@@ -154,7 +173,7 @@ func NewBuilder(in Input) (*Builder, error) {
 		}
 	}
 	b.api = kube.NewClient(in.Inventory, in.Hosts, in.Decisions.First)
-	if in.Owner != nil {
+	if in.Owner != nil { // A lent server has no access to a control plane, and uses the API with its kubelet's credentials.
 		b.api = kube.NodeClient(in.Hosts[in.Owner.Settings.Config.Name])
 	}
 	return b, b.network.Check()
@@ -169,6 +188,7 @@ func (b *Builder) fail(err error) {
 
 // node returns the description of a host for kubeadm's configuration.
 func (b *Builder) node(h *inventory.Host) kubeadm.Node {
+	// A kubelet may set only some labels on its own Node. The action nodeObject sets the others.
 	labels, _ := kubeadm.KubeletLabels(b.in.Decisions.Labels[h.Name])
 	return kubeadm.Node{
 		Name: h.Name, Address: h.NodeIP, Second: h.SecondIP, Labels: labels, Taints: h.Taints,

@@ -19,7 +19,8 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/node/isolation"
 )
 
-// testbed adds the steps that install or remove the API objects of the test bed. They wait for the step with the ID joined.
+// testbed adds the steps that install the API objects of the test bed, and that wait until the test bed works. If the
+// inventory has no test bed, it adds the step that removes the objects instead. The steps wait for the step with the ID joined.
 // testbed_node.go has the steps for each node.
 func (b *Builder) testbed(joined string) {
 	first := b.controlPlanes()[0].Name
@@ -60,6 +61,7 @@ func (t *testbedReady) check(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	// done counts the nodes that have passed. While it grows, kube.Progress extends the wait in Apply.
 	for done, node := range t.nodes {
 		if !slices.ContainsFunc(pods, func(p kubeobj.Pod) bool { return p.Spec.NodeName == node && p.Status.Conditions.Ready() }) {
 			return kube.Progress(done, cli.Hint(fmt.Errorf("%s is not ready on %s", planetapi.Agent, node), hint))
@@ -130,6 +132,7 @@ func (n *noTestbed) Observe(ctx context.Context, _ host.Host) ([]phase.Change, e
 	if err := checkNoTenants(ctx, n.api); err != nil {
 		return nil, err
 	}
+	// Planets can be listed only if their CustomResourceDefinition exists.
 	const resource = "planets.planetmesh.io"
 	crd, err := n.api.Kubectl(ctx, "get", "crd", resource, "--ignore-not-found", "-o", "name")
 	var planets string
@@ -150,6 +153,7 @@ func (n *noTestbed) Apply(ctx context.Context, _ host.Host, _ func(string)) erro
 	if err := n.api.Input(ctx, planetapi.Manifest(AgentImage), remove...); err != nil {
 		return err
 	}
+	// In kubectl's syntax, the final "-" removes the annotation.
 	if _, err := n.api.Kubectl(ctx, "annotate", "nodes", "--all", isolation.Annotation+"-"); err != nil {
 		return err
 	}

@@ -24,9 +24,13 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/node/isolation"
 )
 
-// AgentImage is the image of planet-agent in the manifest. On each node the tag points to the build that was imported
-// there last. With a hash in the manifest, a new build would stop the agents of lent servers and of skipped hosts, and
-// nodes of two CPU architectures could not share a DaemonSet.
+// A node of a test bed needs two things. The first is the container image of planet-agent, which comes from no registry:
+// kubeinit builds the image from the binary, and imports it into containerd. The second is the isolation of tenants, which
+// consists of a CNI plug-in and a daemon. Both run the kubeinit binary, and read the same configuration file.
+
+// AgentImage is the image of planet-agent in the manifest. Its tag is fixed, and points on each node to the build that was
+// imported there last. A tag with the build's hash would not work in the manifest. A new build would stop the agents of lent
+// servers and of skipped hosts, which lack that build, and nodes of two CPU architectures could not share a DaemonSet.
 const AgentImage = agentRepository + ":installed"
 
 const agentRepository = "localhost/" + planetapi.Agent

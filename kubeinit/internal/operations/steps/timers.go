@@ -17,7 +17,7 @@ import (
 const hourly = "OnCalendar=hourly\nRandomizedDelaySec=20min"
 
 // timers adds the steps for the systemd timers with which a node renews its certificates, and a control plane saves
-// backups, without the workstation.
+// backups. The host thus does both on its own, even if the operator does not run kubeinit again.
 func (b *Builder) timers(h *inventory.Host) {
 	p := b.in.Program(h.Name)
 	last := b.joined(h) // Each step that add makes waits for the previous step.
@@ -51,6 +51,8 @@ func (b *Builder) timers(h *inventory.Host) {
 	// restart together. For the same reason, the timer does not catch up after a boot.
 	timer(certs.Unit, "Renew the certificates of this control plane", "", fmt.Sprintf("OnCalendar=*-*-* %02d:17 UTC", (index+1)%24), renew)
 
+	// Every control plane gets the backup timer, but its service runs only if the schedule file exists. That file is written
+	// if the inventory has backup settings, and is removed otherwise.
 	settings := b.in.Inventory.Cluster.Backup
 	conditions := "ConditionPathExists=" + backup.ScheduleFile + "\n"
 	if settings == nil {
@@ -65,7 +67,7 @@ func (b *Builder) timers(h *inventory.Host) {
 	timer(backup.Unit, "Save a backup of the cluster if the inventory has scheduled backups", conditions, hourly, "backup "+backup.ScheduleFile)
 	if settings != nil {
 		// The first backup is part of the run, so that the run fails if backups cannot be saved. The step waits until the
-		// control-plane components have been restarted.
+		// control-plane components have been restarted. It does nothing if an intact backup is newer than the schedule file.
 		b.steps.Add(phase.Policy, h.Name, "first-backup", action.Command{
 			Name:   "scheduled backup in " + settings.Directory,
 			Unless: []string{"sh", "-c", `[ "$0" -nt "$1" ] && ` + backup.LastIsIntact, backup.LastFile, backup.ScheduleFile},
