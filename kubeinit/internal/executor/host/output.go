@@ -112,7 +112,9 @@ func (s *stream) skipPreamble(p []byte) []byte {
 	if !ok {
 		return nil
 	}
-	if s.shared.group == 0 { // the line arrives on both streams, and the first one counts
+	select {
+	case <-s.shared.began: // The line arrives on both streams, and the first line counts.
+	default:
 		s.shared.group, _ = strconv.Atoi(string(number)) // a malformed number gives 0, which kill does not signal
 		close(s.shared.began)
 	}

@@ -76,3 +76,13 @@ func TestModesOfTheKernelAreUnderstood(t *testing.T) {
 		}
 	}
 }
+
+func TestMalformedProcessGroupOnBothOutputsIsTolerated(t *testing.T) {
+	c := newCapture(Command{}, "MARK")
+	for _, s := range []*stream{c.stdout, c.stderr} {
+		_, _ = s.Write([]byte("MARK none\ntext\n")) // Write never fails
+	}
+	if out, began := c.end(); !began || out.Stdout != "text\n" || c.group != 0 {
+		t.Errorf("got %+v, began %v and group %d, want the text and no group", out, began, c.group)
+	}
+}
