@@ -1,21 +1,19 @@
-// Package hosttest has an in-memory host.Host for tests.
+// Package hosttest has an in-memory host.Host for tests. A host.Host is a machine on which kubeinit runs commands, and
+// reads and writes files.
 package hosttest
 
 import (
 	"bufio"
-	"bytes"
 	"cmp"
 	"context"
 	"fmt"
 	"io"
 	"io/fs"
-	"maps"
 	"net"
 	"path"
 	"slices"
 	"strings"
 	"sync"
-	"syscall"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 )
@@ -44,7 +42,7 @@ type fakeFile struct {
 type fakeScript struct {
 	pattern string
 	run     func(context.Context, Call) Result
-	start   func() func(line string) string // replaces run; see OnLines
+	start   func() func(line string) string // if set, the command answers line by line, and run is nil; see OnLines
 }
 
 // Call is a command that a Fake is asked to run.
@@ -85,8 +83,8 @@ func (f *Fake) OnOutput(pattern, stdout string) {
 	f.On(pattern, func(context.Context, Call) Result { return Result{Stdout: stdout} })
 }
 
-// OnLines scripts a host.Coprocess, which answers each line of its input with one line, until the input ends.
-// start is called for each run of the command, so that runs at the same time share no state.
+// OnLines scripts a command that answers each line of its input with one line, until the input ends, as host.Coprocess
+// expects. The Fake calls start for each run of the command, so that concurrent runs share no state.
 func (f *Fake) OnLines(pattern string, start func() (reply func(line string) string)) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -102,7 +100,7 @@ func (f *Fake) Break(fails func(op, what string) error) {
 }
 
 // Calls returns the commands that were run, in order, with their arguments joined by spaces. It includes the commands
-// that were run as units.
+// that RunUnit has started.
 func (f *Fake) Calls() []string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -146,7 +144,7 @@ func (f *Fake) Run(ctx context.Context, c host.Command) (host.Output, error) {
 		return host.Output{}, err
 	}
 	script := f.recordCall(c)
-	if script.start != nil {
+	if script.start != nil { // a script of OnLines
 		reply := script.start()
 		for lines := bufio.NewScanner(c.Stdin); lines.Scan(); {
 			c.Output(reply(lines.Text()))
@@ -191,6 +189,8 @@ func (f *Fake) result(ctx context.Context, c host.Command, r Result) (host.Outpu
 	var out host.Output
 	var lines []string
 	limit := cmp.Or(max(c.Limit, 0), defaultLimit)
+	// keep processes one output stream. It passes each line to c.Output and adds the line to lines, from which a
+	// failure takes its tail. It returns the stream's text up to the limit.
 	keep := func(text string) string {
 		for line := range strings.Lines(text) {
 			line = strings.ToValidUTF8(strings.TrimSuffix(strings.TrimSuffix(line, "\n"), "\r"), "\ufffd")
@@ -246,6 +246,7 @@ func matches(pattern, text string) bool {
 	}
 	text = text[len(parts[0]):]
 	last := parts[len(parts)-1]
+	// The first part is a prefix of the text, and the last part is a suffix. The other parts must occur in order between them.
 	for _, p := range parts[1 : len(parts)-1] {
 		i := strings.Index(text, p)
 		if i < 0 {
@@ -275,120 +276,6 @@ func (f *Fake) begin(ctx context.Context, op, what string) error {
 	return nil
 }
 
-func (f *Fake) fileError(op, name string, err error) error {
-	return fmt.Errorf("%s: %w", f.name, &fs.PathError{Op: op, Path: name, Err: err})
-}
-
-// ReadFile reads a file, and follows symbolic links.
-func (f *Fake) ReadFile(ctx context.Context, name string) ([]byte, error) {
-	if err := f.beginFileOp(ctx, "read", name); err != nil {
-		return nil, err
-	}
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	at := name
-	for range 40 { // as many as Linux follows
-		file, ok := f.files[at]
-		switch {
-		case !ok:
-			return nil, f.fileError("read", name, fs.ErrNotExist)
-		case file.info.Mode&fs.ModeSymlink != 0:
-			if path.IsAbs(file.info.Link) {
-				at = path.Clean(file.info.Link)
-			} else {
-				at = path.Join(path.Dir(at), file.info.Link)
-			}
-		case file.info.Mode.IsDir():
-			return nil, f.fileError("read", name, syscall.EISDIR)
-		case len(file.data) > host.MaxFileSize:
-			return nil, f.fileError("read", name, fmt.Errorf("larger than %d bytes", host.MaxFileSize))
-		default:
-			return bytes.Clone(file.data), nil
-		}
-	}
-	return nil, f.fileError("read", name, fs.ErrNotExist)
-}
-
-// beginFileOp is begin for an operation on a file. It validates the path first.
-func (f *Fake) beginFileOp(ctx context.Context, op, name string) error {
-	if err := host.CheckPath(f, op, name); err != nil {
-		return err
-	}
-	return f.begin(ctx, op, name)
-}
-
-// Stat describes a file.
-func (f *Fake) Stat(ctx context.Context, name string) (host.Info, error) {
-	if err := f.beginFileOp(ctx, "stat", name); err != nil {
-		return host.Info{}, err
-	}
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	file, ok := f.files[name]
-	if !ok {
-		return host.Info{}, f.fileError("stat", name, fs.ErrNotExist)
-	}
-	return file.info, nil
-}
-
-// WriteFile replaces a file.
-func (f *Fake) WriteFile(ctx context.Context, name string, data []byte, mode fs.FileMode) error {
-	return f.Upload(ctx, name, bytes.NewReader(data), int64(len(data)), mode)
-}
-
-// Upload replaces a file with the content of r, which must have exactly size bytes.
-func (f *Fake) Upload(ctx context.Context, name string, r io.Reader, size int64, mode fs.FileMode) error {
-	if err := f.beginFileOp(ctx, "write", name); err != nil {
-		return err
-	}
-	data, err := io.ReadAll(r)
-	if err != nil {
-		return f.fileError("write", name, err)
-	}
-	if int64(len(data)) != size {
-		return f.fileError("write", name, fmt.Errorf("%d bytes came instead of %d", len(data), size))
-	}
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if f.files[name].info.Mode.IsDir() {
-		return f.fileError("write", name, syscall.EISDIR)
-	}
-	if !f.mkdir(path.Dir(name)) {
-		return f.fileError("write", name, syscall.ENOTDIR)
-	}
-	f.files[name] = fakeFile{data, host.Info{Mode: mode & (fs.ModePerm | fs.ModeSetuid | fs.ModeSetgid | fs.ModeSticky), Size: size}}
-	return nil
-}
-
-// mkdir creates a directory and its parents. It reports false if one of these paths exists and is not a directory.
-func (f *Fake) mkdir(name string) bool {
-	for ; ; name = path.Dir(name) {
-		if file, ok := f.files[name]; ok {
-			return file.info.Mode.IsDir()
-		}
-		f.files[name] = fakeFile{info: host.Info{Mode: fs.ModeDir | 0o755}}
-		if name == "/" {
-			return true
-		}
-	}
-}
-
-// Remove removes a file, symbolic link or empty directory.
-func (f *Fake) Remove(ctx context.Context, name string) error {
-	if err := f.beginFileOp(ctx, "remove", name); err != nil {
-		return err
-	}
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	for other := range maps.Keys(f.files) {
-		if strings.HasPrefix(other, name+"/") {
-			return f.fileError("remove", name, syscall.ENOTEMPTY)
-		}
-	}
-	delete(f.files, name)
-	return nil
-}
-
 // Close makes every further call fail, and ends the calls in progress.
 func (f *Fake) Close() error {
 	f.mu.Lock()
@@ -396,93 +283,6 @@ func (f *Fake) Close() error {
 	if !f.closed {
 		f.closed = true
 		close(f.canceled)
-	}
-	return nil
-}
-
-// fakeUnit stands for a transient systemd unit: a script that runs independently of the call that started it.
-type fakeUnit struct {
-	program string // the arguments and the environment, which identify the command
-	stop    context.CancelFunc
-	done    chan struct{} // closed when result is set
-	result  Result
-}
-
-// RunUnit implements host.RunUnit. The scripted command keeps running when ctx ends.
-func (f *Fake) RunUnit(ctx context.Context, unit string, c host.Command) (host.Output, error) {
-	u, err := f.ensureUnit(ctx, unit, c)
-	if err != nil {
-		return host.Output{}, err
-	}
-	select {
-	case <-u.done:
-	case <-ctx.Done():
-		return host.Output{}, fmt.Errorf("%s: unit kubeinit-%s goes on without us: %w", f.name, unit, context.Cause(ctx))
-	}
-	f.mu.Lock()
-	if f.units[unit] == u {
-		delete(f.units, unit)
-	}
-	f.mu.Unlock()
-	r := u.result
-	r.Stdout, r.Stderr = r.Stdout+r.Stderr, "" // a unit has only one output stream
-	return f.result(ctx, c, r)
-}
-
-// ensureUnit returns the existing unit if that unit is running c or has completed c successfully. It fails if the unit
-// is running another command. Otherwise it starts c as a new unit.
-func (f *Fake) ensureUnit(ctx context.Context, unit string, c host.Command) (*fakeUnit, error) {
-	if err := f.begin(ctx, "run", strings.Join(c.Args, " ")); err != nil {
-		return nil, err
-	}
-	program := fmt.Sprintf("%q %q", c.Args, c.Env)
-	f.mu.Lock()
-	old := f.units[unit]
-	f.mu.Unlock()
-	if old != nil {
-		running := true
-		select {
-		case <-old.done:
-			running = false
-		default:
-		}
-		succeeded := !running && old.result.Code == 0 && old.result.Err == nil
-		switch {
-		case running && old.program != program:
-			return nil, fmt.Errorf("%s: unit kubeinit-%s: %w", f.name, unit, host.ErrUnitBusy)
-		case old.program == program && (running || succeeded):
-			return old, nil
-		}
-	}
-	var stdin bytes.Buffer
-	if c.Stdin != nil {
-		if _, err := stdin.ReadFrom(c.Stdin); err != nil {
-			return nil, fmt.Errorf("unit kubeinit-%s: standard input: %w", unit, err)
-		}
-	}
-	own, stop := context.WithCancel(context.WithoutCancel(ctx))
-	u := &fakeUnit{program: program, stop: stop, done: make(chan struct{})}
-	f.mu.Lock()
-	f.units[unit] = u
-	f.mu.Unlock()
-	run := f.recordCall(c).run
-	go func() { // ends with the script, which StopUnit can end
-		defer close(u.done)
-		defer stop()
-		u.result = run(own, Call{Host: f, Args: c.Args, Env: c.Env, Stdin: stdin.String()})
-	}()
-	return u, nil
-}
-
-// StopUnit is called by host.StopUnit.
-func (f *Fake) StopUnit(_ context.Context, unit string) error {
-	f.mu.Lock()
-	u := f.units[unit]
-	delete(f.units, unit)
-	f.mu.Unlock()
-	if u != nil {
-		u.stop()
-		<-u.done
 	}
 	return nil
 }
