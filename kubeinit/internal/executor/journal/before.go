@@ -11,7 +11,8 @@ import (
 // Before is the saved state of one resource. Type determines which fields apply.
 type Before struct {
 	Type Type `json:"type"`
-	// Name is a path, the name of a unit, or words that describe commands.
+	// Name is the path for TypeFile and TypeBlock, the unit's name for TypeUnit and TypeStop, and a description for
+	// TypeCommand. Type, Name and Mark together identify the resource.
 	Name string `json:"name"`
 	// Mark distinguishes several blocks in one file, or several sets of commands with the same Name.
 	Mark string `json:"mark,omitempty"`
@@ -27,7 +28,7 @@ type Before struct {
 	// Copy is the name of the file under BeforeDir that has the former content.
 	Copy string `json:"copy,omitempty"`
 
-	// Text is the former block, with its marks; empty if there was none.
+	// Text is the former block, with its marker lines; empty if there was none.
 	Text string `json:"text,omitempty"`
 	// At is where the former block began, in bytes.
 	At int `json:"at,omitempty"`
@@ -50,7 +51,7 @@ type Type string
 const (
 	// TypeFile is a file, symbolic link or directory as a whole.
 	TypeFile Type = "file"
-	// TypeBlock is a part of a file that others may change, too.
+	// TypeBlock is a block: the lines between two marker lines, in a file that other programs may also edit.
 	TypeBlock Type = "block"
 	// TypeUnit is the state of a systemd unit. It is saved before the unit's files, and so restored after them.
 	TypeUnit Type = "unit"
@@ -61,7 +62,8 @@ const (
 	TypeCommand Type = "command"
 )
 
-// check refuses a saved state that would be unsafe to restore.
+// check refuses a saved state that would be unsafe to restore. A rollback passes the names to commands that run as root,
+// so a unit's name must not look like an option, a path must be clean and absolute, and Copy must stay inside BeforeDir.
 func (b *Before) check() error {
 	paths := slices.Clone(b.Made)
 	switch b.Type {

@@ -4,7 +4,7 @@ import "slices"
 
 // CoveredBy returns the intent for an action that replaces files which one of the steps installed. If an older
 // transaction of such a step has saved the original state, the returned intent saves nothing: a full rollback
-// restores the original anyway, and copies of programs are large. Do not use Below for a step that is rolled back
+// restores the original anyway, and copies of programs are large. Do not use CoveredBy for a step that is rolled back
 // alone.
 func (in *Intent) CoveredBy(steps ...string) *Intent {
 	in.log.mu.Lock()

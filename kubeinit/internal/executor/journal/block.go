@@ -3,7 +3,11 @@ package journal
 import "strings"
 
 // A block is a group of lines between two marker lines, in a file that other programs may also edit, such as
-// /etc/hosts.
+// /etc/hosts. The mark is the block's name, and appears in both marker lines:
+//
+//	# begin of MARK, written by kubeinit
+//	the lines of the block
+//	# end of MARK
 
 func blockBegin(mark string) string { return "# begin of " + mark + ", written by kubeinit\n" }
 func blockEnd(mark string) string   { return "# end of " + mark + "\n" }

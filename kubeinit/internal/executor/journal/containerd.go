@@ -11,8 +11,14 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 )
 
-// Other programs, such as Docker, may have begun to use the containerd that kubeinit installed. The code in this file
-// keeps a rollback from stopping that containerd, and from deleting its programs and data.
+// Other programs, such as Docker, may have begun to use the containerd that kubeinit installed. So a rollback asks who
+// uses containerd before it restores a saved state of containerd:
+//   - If only the kubelet uses containerd, the rollback restores the state.
+//   - If another program uses containerd, the rollback keeps containerd running, with its programs, its data and IP forwarding.
+//   - If containerd has data and does not answer, the users are unknown, and the rollback keeps only the data.
+//
+// The rollback itself stops containerd before it deletes the data. It therefore records in the file unsharedMark that
+// containerd had no other user, and relies on that file once containerd does not answer.
 
 const (
 	containerdSocket   = "/run/containerd/containerd.sock"
@@ -30,7 +36,7 @@ var (
 	containerdFiles = []string{"containerd.service", "containerd", "containerd.io", "containerd-shim-runc-v2", "ctr", "runc"}
 	// forwarding are the kernel parameters without which containers on a bridge lose their network.
 	forwarding = []string{"net.ipv4.ip_forward", "net.ipv6.conf.all.forwarding"}
-	// containerdData are the names under which all releases save the absence of containerd's directories.
+	// containerdData are the Names of the saved states that delete containerd's directories. All releases use these names.
 	containerdData = []string{"contents of /var/lib/containerd", "contents of /run/containerd"}
 )
 
@@ -72,6 +78,7 @@ func readContainerdUse(ctx context.Context, h host.Host) (use containerdUse, err
 
 // ofContainerd reports whether restoring a saved state can stop containerd, or remove its programs or data.
 func (b *Before) ofContainerd() bool {
+	// A file below Dir belongs to kubeinit, even if it has the same base name as one of containerd's files.
 	isContainerdFile := slices.Contains(containerdFiles, path.Base(b.Name)) && !strings.HasPrefix(b.Name, Dir+"/")
 	return isContainerdFile || slices.Contains(containerdData, b.Name)
 }
@@ -94,7 +101,7 @@ func (in *Intent) spareContainerd(ctx context.Context, b Before) (bool, error) {
 	isForwarding := b.Type == TypeCommand && slices.Contains(forwarding, b.Mark)
 	h := in.log.host
 	if slices.Contains(containerdData, b.Name) || b.Name == CNIConfigDir {
-		// A package that the rollback has kept still needs its directories.
+		// If the package's program still exists, the rollback has kept the package, which needs its directories.
 		if _, err := h.Stat(ctx, packagedContainerd); !errors.Is(err, fs.ErrNotExist) {
 			return true, err
 		}
@@ -107,7 +114,7 @@ func (in *Intent) spareContainerd(ctx context.Context, b Before) (bool, error) {
 	switch {
 	case err != nil:
 		return false, err
-	case reason == "" && use.queried && !isForwarding:
+	case reason == "" && use.queried && !isForwarding: // containerd itself says that the kubelet is its only user
 		return false, h.WriteFile(ctx, unsharedMark, nil, 0o600)
 	case reason == "":
 		return false, nil
@@ -123,7 +130,8 @@ func (in *Intent) spareContainerd(ctx context.Context, b Before) (bool, error) {
 	return true, errors.Join(err, h.Remove(ctx, unsharedMark))
 }
 
-// Losses returns the paths of Deletes that a rollback on h would delete now.
+// Losses returns the paths that a rollback of the transaction on h would delete recursively. These are the paths of
+// Deletes, without containerd's directories if the rollback would keep them.
 func (tx *Transaction) Losses(ctx context.Context, h host.Host) ([]string, error) {
 	var lost Transaction
 	for _, b := range tx.Before {

@@ -1,6 +1,9 @@
 // Package journal keeps a write-ahead log of kubeinit's changes on each host. With the journal, any workstation can
 // resume an interrupted run or roll the host back.
 //
+// kubeinit configures a host in steps, such as writing a file or installing packages. The code of a step is its action
+// (see package phase). A rollback restores the state before a step, and "kubeinit reset" rolls back a whole host.
+//
 // The journal is an append-only file of JSON lines. A transaction is one run of a step that changed the host. Its
 // lines are, in this order:
 //
@@ -11,6 +14,9 @@
 //
 // The intent and the previous state reach the disk before the change is made. A transaction without a done line was
 // interrupted, and its before lines are enough to roll it back without the step's code.
+//
+// The content of a before line is called a saved state (type Before). An action saves states through an Intent, which
+// is the handle of the action's transaction.
 //
 // Copies of replaced files are stored in a directory that only root can read.
 package journal

@@ -22,7 +22,7 @@ type Entry struct {
 	Changes []string `json:"changes,omitempty"`
 	// Before is the saved state in a line of the kind Kept.
 	Before *Before `json:"before,omitempty"`
-	// Torn says that the line above was not written to its end.
+	// Torn says that a crash cut off the line above, so that decode must skip that line.
 	Torn bool `json:"torn,omitempty"`
 }
 
@@ -41,11 +41,11 @@ const (
 type Transaction struct {
 	Seq     int64
 	Time    time.Time // of the intent
-	Step    string
-	Action  string
-	Changes []string
-	Before  []Before // in the order in which they were kept
-	State   Kind     // Intended (interrupted), Done or Undone
+	Step    string    // the step's ID
+	Action  string    // the step's title
+	Changes []string  // the planned changes
+	Before  []Before  // in the order in which they were saved
+	State   Kind      // Intended (interrupted), Done or Undone
 }
 
 // Host returns the name that the host had in the inventory when the step ran. The name is empty unless the step's ID
@@ -64,11 +64,12 @@ func decode(data []byte) (entries []Entry, torn bool, err error) {
 	lines := bytes.Split(data, []byte("\n"))
 	for n, line := range lines {
 		last := n == len(lines)-1
-		if last && len(line) == 0 {
+		if last && len(line) == 0 { // the file is empty, or ends in a newline
 			return entries, torn, nil
 		}
 		var e Entry
 		parseErr := json.Unmarshal(line, &e)
+		// Here, torn still describes the previous line.
 		if torn && parseErr == nil && !e.Torn {
 			return nil, false, fmt.Errorf("line %d is damaged", n) // n counts from 0, so this names the previous line
 		}

@@ -14,13 +14,16 @@ import (
 
 // Intent is the handle with which an action saves and restores the previous state in a transaction. It is safe for
 // concurrent use.
+//
+// The executor gets an Intent from Log.Begin, and passes it to the action in a context (With, From). The action calls
+// Keep or KeepFile before each change, and the executor calls Done at the end. A rollback calls Restore and then Undone.
 type Intent struct {
 	// Warn receives a message for each thing that Restore deliberately leaves in place. It may be nil.
 	Warn func(string)
 
 	log *Log
 	seq int64 // the number of the transaction
-	// covered means that older transactions have saved the original state; see Below.
+	// covered means that older transactions have saved the original state, so this intent saves nothing; see CoveredBy.
 	covered bool
 }
 
@@ -115,6 +118,7 @@ func (in *Intent) KeepFile(ctx context.Context, name string) error {
 		return cli.Hint(fmt.Errorf("%s: %s has %d bytes, too many to keep a copy", in.log.host.Name(), name, info.Size), "move it away")
 	}
 	if !b.Absent && info.Mode.IsRegular() {
+		// The copy is named after the transaction's number and the state's position in the transaction, such as "12-0".
 		b.Copy = strconv.FormatInt(in.seq, 10) + "-" + strconv.Itoa(len(tx.Before))
 		if err := in.copyFile(ctx, name, b.Copy); err != nil {
 			return err

@@ -20,7 +20,7 @@ import (
 const (
 	Dir       = "/var/lib/kubeinit"
 	File      = Dir + "/journal.jsonl"
-	BeforeDir = Dir + "/before" // mode 0700, its files 0600
+	BeforeDir = Dir + "/before" // holds the copies of replaced files; mode 0700, its files 0600
 )
 
 // These are the limits of a journal. host.Host reads files of at most 16 MiB, and a cluster's host has some fifty steps
@@ -28,13 +28,16 @@ const (
 const (
 	compactAt = 1 << 20 // bytes; a larger file is compacted
 	maxFile   = 8 << 20 // bytes; a bigger one is refused
-	maxKept   = 1 << 30 // bytes of a file that is kept before it changes; programs have some 100 MiB
-	maxText   = 200     // bytes of one change
-	maxTexts  = 50      // changes of one transaction
+	maxKept   = 1 << 30 // bytes of the largest file of which a copy is saved; programs have some 100 MiB
+	maxText   = 200     // bytes of the description of one change
+	maxTexts  = 50      // descriptions of changes in one transaction
 )
 
-// Log is the journal of one host. It is safe for concurrent use within one process; the cluster lock excludes other
-// processes.
+// Log is the journal of one host. It holds the transactions of the file in memory. Each new line goes to the disk first,
+// and to the memory second. If a write fails, the line may still have reached the disk, so the Log reads the file again
+// before the next write.
+//
+// A Log is safe for concurrent use within one process. The cluster lock (phase.Lock) excludes other processes.
 type Log struct {
 	host host.Host
 	now  func() time.Time
@@ -42,7 +45,7 @@ type Log struct {
 	mu           sync.Mutex // guards the fields below
 	transactions []Transaction
 	size         int  // of the file, in bytes
-	torn         bool // the file does not end in a newline
+	torn         bool // the last line of the file may be incomplete, because a write was cut off
 	ready        bool // the file and the directories exist
 	stale        bool // a write may have failed, so the file must be read again
 }
@@ -188,8 +191,8 @@ func (l *Log) prepare(ctx context.Context) error {
 }
 
 // appendScript appends $2 bytes from its standard input to the file $1, and syncs the file to the disk.
-// If the input is shorter, the script writes nothing and exits with 74 (EX_IOERR of sysexits.h). A script may notice
-// its broken connection late, when other scripts have already appended their lines.
+// If the connection breaks, the input is shorter. The script then writes nothing and exits with 74 (EX_IOERR of
+// sysexits.h), because it may notice the break late, when other scripts have already appended their lines.
 // The dot keeps the command substitution from stripping the final newline.
 const appendScript = `set -e
 data=$(cat; echo .)
@@ -203,6 +206,7 @@ func (l *Log) append(ctx context.Context, entries ...Entry) error {
 	if err := l.reload(ctx); err != nil {
 		return err
 	}
+	// After an incomplete line, the first new entry begins on a new line and sets Torn. Readers then skip the incomplete line.
 	for i := range entries {
 		entries[i].Time = l.now().UTC().Truncate(time.Millisecond)
 		entries[i].Torn = l.torn && i == 0
@@ -234,7 +238,7 @@ func (l *Log) append(ctx context.Context, entries ...Entry) error {
 func (l *Log) apply(entries []Entry) error {
 	for _, e := range entries {
 		if e.Kind == Intended {
-			tx, err := fold([]Entry{e})
+			tx, err := fold([]Entry{e}) // returns the one transaction that e begins
 			if err != nil {
 				return err
 			}
@@ -260,75 +264,6 @@ func (l *Log) find(seq int64) (*Transaction, error) {
 		}
 	}
 	return nil, fmt.Errorf("%s: journal has no entry %d", l.host.Name(), seq)
-}
-
-// compact rewrites the file without the transactions that were rolled back, and keeps only the oldest copy of each
-// state that a step has saved. Unused copies of files are removed last; after a crash, End removes them. The caller
-// holds mu.
-func (l *Log) compact(ctx context.Context) error {
-	kept, dropped := squash(l.transactions)
-	var entries []Entry
-	for _, tx := range kept {
-		entries = append(entries, tx.entries()...)
-	}
-	data, err := encode(entries)
-	if err != nil {
-		return err
-	}
-	if err := l.host.WriteFile(ctx, File, data, 0o600); err != nil {
-		return err
-	}
-	l.transactions, l.size, l.torn = kept, len(data), false
-	for _, b := range dropped {
-		if err := l.dropCopy(ctx, b); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// squash selects what compact keeps. It drops the transactions that were rolled back. From a completed transaction it
-// drops each state that an older run of the same step has saved too, and then the transaction if no state is left.
-// An interrupted transaction stays whole. dropped lists the saved states whose copies can be removed.
-func squash(transactions []Transaction) (kept []Transaction, dropped []Before) {
-	saved := map[[4]string]bool{} // by step and resource
-	seenSteps := map[string]bool{}
-	for _, tx := range transactions {
-		if tx.State == Undone {
-			dropped = append(dropped, tx.Before...)
-			continue
-		}
-		var before []Before
-		for _, b := range tx.Before {
-			key := [4]string{tx.Step, string(b.Type), b.Name, b.Mark}
-			if tx.State == Done && saved[key] {
-				dropped = append(dropped, b)
-				continue
-			}
-			before = append(before, b)
-			saved[key] = true
-		}
-		// A step that saves no state may still need one rollback.
-		isFirstStateless := len(tx.Before) == 0 && !seenSteps[tx.Step]
-		if tx.State == Intended || len(before) > 0 || isFirstStateless {
-			tx.Before = before
-			kept = append(kept, tx)
-		}
-		seenSteps[tx.Step] = true
-	}
-	return kept, dropped
-}
-
-// entries returns the lines of a transaction that was not rolled back.
-func (tx *Transaction) entries() []Entry {
-	out := []Entry{{Seq: tx.Seq, Kind: Intended, Time: tx.Time, Step: tx.Step, Action: tx.Action, Changes: tx.Changes}}
-	for _, b := range tx.Before {
-		out = append(out, Entry{Seq: tx.Seq, Kind: Kept, Time: tx.Time, Before: &b})
-	}
-	if tx.State == Done {
-		out = append(out, Entry{Seq: tx.Seq, Kind: Done, Time: tx.Time})
-	}
-	return out
 }
 
 // dropCopy removes the copy under BeforeDir that belongs to a saved state, if the state has a copy.

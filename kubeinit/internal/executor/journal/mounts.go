@@ -14,7 +14,11 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 )
 
-// recursiveDelete matches the two forms in which rollback commands delete directories, and captures the paths.
+// A rollback deletes some directories recursively. If a file system is mounted below such a directory, the data of that
+// file system would be deleted too. So kubeinit first looks for mount points there, and refuses the deletion if it finds any.
+
+// recursiveDelete matches the two forms in which rollback commands delete directories. Group 1 captures the paths of
+// "rm -rf [OPTIONS] PATHS", and group 2 captures the path of "find PATH -mindepth 1 -delete".
 // The paths are taken from the commands, not from a separate field, so that journals of older releases are covered too.
 var recursiveDelete = regexp.MustCompile(`\brm -rf(?: --[a-z-]*)*((?: /[^\s;&|]+)+)|\bfind (/\S+) -mindepth 1 -delete`)
 
@@ -24,7 +28,7 @@ func (tx *Transaction) Deletes() []string {
 	for _, b := range tx.Before {
 		for _, args := range b.Commands {
 			for _, m := range recursiveDelete.FindAllStringSubmatch(strings.Join(args, " "), -1) {
-				paths = append(paths, strings.Fields(m[1]+m[2])...)
+				paths = append(paths, strings.Fields(m[1]+m[2])...) // one of the two groups is empty
 			}
 		}
 	}
@@ -48,6 +52,7 @@ func Mounts(ctx context.Context, h host.Host, paths ...string) ([]string, error)
 	if err != nil {
 		return nil, fmt.Errorf("list mounts: %w", err)
 	}
+	// Split a path such as /var/lib/x/* into its directory and its pattern. A path without a pattern stays whole.
 	dirs, patterns := slices.Clone(paths), make([]string, len(paths))
 	for i, p := range paths {
 		if strings.ContainsAny(path.Base(p), "*?[") {
@@ -55,6 +60,7 @@ func Mounts(ctx context.Context, h host.Host, paths ...string) ([]string, error)
 			patterns[i] = strings.ReplaceAll(path.Base(p), "[!", "[^") // path.Match negates with ^, and the shell with !
 		}
 	}
+	// /proc/mounts lists paths without symbolic links, so the directories must be resolved before they are compared.
 	out, err := h.Run(ctx, host.Command{Args: append([]string{"realpath", "-m", "-z", "--"}, dirs...)})
 	if err != nil {
 		return nil, fmt.Errorf("list mounts: %w", err)

@@ -23,8 +23,8 @@ type Package struct {
 	Complete      bool // false after an interrupted installation or removal
 }
 
-// Packages lists the packages of dpkg or of rpm, by name. For rpm, Docker's package containerd.io is listed under the
-// name containerd, which it provides.
+// Packages returns the installed packages by name. It asks rpm if rpm is set, and dpkg otherwise. For rpm, Docker's
+// package containerd.io is listed under the name containerd, which it provides.
 func Packages(ctx context.Context, h host.Host, rpm bool) (map[string]Package, error) {
 	args := []string{"dpkg-query", "-W", "-f", "${Package} ${Version} ${db:Status-Status}\n"}
 	if rpm {
@@ -33,6 +33,7 @@ func Packages(ctx context.Context, h host.Host, rpm bool) (map[string]Package, e
 	out, err := output(ctx, h, args...)
 	all := map[string]Package{}
 	for line := range strings.Lines(out) {
+		// The fields are name, version and status. dpkg also lists packages that were removed.
 		if f := strings.Fields(line); len(f) == 3 && f[2] != "config-files" && f[2] != "not-installed" {
 			name := f[0]
 			if rpm && name == "containerd.io" {
@@ -49,7 +50,7 @@ func Packages(ctx context.Context, h host.Host, rpm bool) (map[string]Package, e
 // first, and runs only for the operands that no other package needs.
 type packageCommand struct {
 	verb     string   // purge or install for apt, remove for dnf
-	args     []string // up to the operands
+	args     []string // the command line without the operands
 	operands []string // NAME, or NAME=VERSION for a downgrade
 }
 
@@ -95,12 +96,13 @@ func (c packageCommand) run(ctx context.Context, h host.Host, title string, warn
 // candidates returns the installed operands that the rollback may change. kept maps each other installed operand to
 // the reason why it stays: another program uses containerd, or a dependency has been marked as manually installed.
 func (c packageCommand) candidates(ctx context.Context, h host.Host, title string) (operands []string, kept map[string]string, err error) {
-	installed, err := Packages(ctx, h, c.verb == "remove")
+	isRPM := c.verb == "remove"
+	installed, err := Packages(ctx, h, isRPM)
 	if err != nil {
 		return nil, nil, err
 	}
-	// The title of an installation from a repository lists the packages that kubeinit requested. The other operands
-	// came as their dependencies.
+	// For an installation from a repository, title is "packages NAME...", with the packages that kubeinit requested. The
+	// other operands came as their dependencies. If apt lists such a dependency as manually installed, an administrator wants it.
 	requested, fromRepository := strings.CutPrefix(title, "packages ")
 	var manual string
 	if fromRepository && c.verb == "purge" {
@@ -117,7 +119,7 @@ func (c packageCommand) candidates(ctx context.Context, h host.Host, title strin
 		}
 		operand = p.Name + operand[len(name):] // the installed package may have another name; see Packages
 		var use containerdUse
-		// A program can use containerd without a package that depends on containerd.
+		// The simulation does not find every user of containerd: a program can use it without a package dependency.
 		if strings.TrimSuffix(name, ".io") == "containerd" {
 			if use, err = readContainerdUse(ctx, h); err != nil {
 				return nil, nil, err
@@ -135,8 +137,8 @@ func (c packageCommand) candidates(ctx context.Context, h host.Host, title strin
 	return operands, kept, nil
 }
 
-// safeSubset returns operands for which simulate, given all of them together, finds no conflict. It adds the
-// conflicts of the other operands to kept.
+// safeSubset returns a subset of operands that can be rolled back together without a conflict. It tries all operands
+// first, and otherwise grows the subset one operand at a time. It adds each other operand to kept, with its conflict.
 func safeSubset(operands []string, kept map[string]string, simulate func([]string) (conflict string, err error)) (safe []string, err error) {
 	if len(operands) == 0 {
 		return nil, nil
@@ -169,8 +171,9 @@ func packageName(operand string) string {
 	return name
 }
 
-// simulate describes the conflict that rolling back subset would cause, or returns "". For apt, a conflict is a change
-// to a package that is not in all, or a change of the wrong kind, such as a removal during a downgrade.
+// simulate describes the conflict that rolling back subset would cause, or returns "". all holds every operand that the
+// rollback may change. For apt, a conflict is a change to a package that is not in all, or a change of the wrong kind,
+// such as a removal during a downgrade.
 func (c packageCommand) simulate(ctx context.Context, h host.Host, subset, all []string) (conflict string, err error) {
 	if c.verb == "remove" {
 		return simulateRPM(ctx, h, subset)
@@ -178,9 +181,12 @@ func (c packageCommand) simulate(ctx context.Context, h host.Host, subset, all [
 	args := append(slices.Clip(c.args), "--simulate")
 	out, err := output(ctx, h, slices.Concat(args, subset)...)
 	if exit, ran := errors.AsType[*host.ExitError](err); ran {
-		// If apt also fails without operands, the cause is the state of the host.
-		return "apt refuses the rollback: " + tail(exit), cli.Hint(run(ctx, h, args...), "on "+h.Name()+": apt-get --fix-broken install   # then repeat the command")
+		// Simulate again without operands. If apt fails then too, the cause is the state of the host, and that is an error.
+		// Otherwise hostErr is nil, and the refusal is only a conflict of this subset.
+		hostErr := cli.Hint(run(ctx, h, args...), "on "+h.Name()+": apt-get --fix-broken install   # then repeat the command")
+		return "apt refuses the rollback: " + tail(exit), hostErr
 	}
+	// apt prints a line for each package that it would install, remove or purge, such as "Purg runc [1.1.5]".
 	var others []string
 	for line := range strings.Lines(out) {
 		f := strings.Fields(line)

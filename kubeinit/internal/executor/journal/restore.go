@@ -15,6 +15,9 @@ import (
 
 // Restore restores all saved states of the transaction in reverse order. It is idempotent, continues after errors,
 // and returns all of them. The caller records the rollback with Undone.
+//
+// Restore skips a state if another program, such as Docker, needs the containerd that the state would remove. It refuses
+// a state whose commands would delete files across a mount point.
 func (in *Intent) Restore(ctx context.Context) error {
 	tx, err := in.Transaction()
 	if err != nil || tx.State == Undone {
@@ -27,7 +30,8 @@ func (in *Intent) Restore(ctx context.Context) error {
 			continue
 		}
 		// Mounts are checked for each state, because an earlier command may have stopped the service that had the mounts.
-		if err := CheckUnmounted(ctx, in.log.host, (&Transaction{Before: []Before{b}}).Deletes()...); err != nil {
+		deletedPaths := (&Transaction{Before: []Before{b}}).Deletes()
+		if err := CheckUnmounted(ctx, in.log.host, deletedPaths...); err != nil {
 			errs = append(errs, err)
 			continue
 		}
@@ -39,6 +43,7 @@ func (in *Intent) Restore(ctx context.Context) error {
 }
 
 // RestoreDeleted restores the saved files of the transaction that no longer exist, and logs their names. It is idempotent.
+// Steps call it after "kubeadm reset", which also deletes files that were on the host before the step.
 func (in *Intent) RestoreDeleted(ctx context.Context, log func(string)) error {
 	tx, err := in.Transaction()
 	if err != nil || tx.State == Undone {
@@ -66,7 +71,7 @@ func (b Before) Unchanged(ctx context.Context, h host.Host) (bool, error) {
 	if err != nil || b.Absent || info.Mode.Type() != b.Mode.Type() {
 		return false, err
 	}
-	if b.Copy == "" {
+	if b.Copy == "" { // not a regular file, so only the target of a link can differ
 		return info.Link == b.Link, nil
 	}
 	saved, errSaved := host.Digest(ctx, h, path.Join(BeforeDir, b.Copy))
@@ -126,7 +131,7 @@ func restoreFile(ctx context.Context, h host.Host, b Before) error {
 		return run(ctx, h, "install", "-d", "-m", host.Octal(b.Mode), "-o", strconv.Itoa(b.UID), "-g", strconv.Itoa(b.GID), "--", b.Name)
 	case b.Link != "":
 		return replace(ctx, h, b.Name, []string{"ln", "-s", "-f", "-T", "--", b.Link}, []string{"chown", "-h", "--", owner})
-	case b.Copy == "":
+	case b.Copy == "": // a special file, such as a device or a socket
 		return fmt.Errorf("a file of mode %v cannot be restored", b.Mode)
 	}
 	return replace(ctx, h, b.Name, []string{
@@ -134,8 +139,8 @@ func restoreFile(ctx context.Context, h host.Host, b Before) error {
 	}, []string{"sync", "--"})
 }
 
-// replace creates a temporary file with commands that take its name as their last argument, and renames the file to
-// name.
+// replace replaces the file name atomically. It runs each of commands with the name of a temporary file as the last
+// argument. The commands must create that file, which replace then renames to name.
 func replace(ctx context.Context, h host.Host, name string, commands ...[]string) error {
 	fresh := name + ".kubeinit-undo"
 	for _, c := range append(commands, []string{"mv", "-f", "-T", "--"}) {
@@ -153,6 +158,7 @@ func replace(ctx context.Context, h host.Host, name string, commands ...[]string
 // removeWithParents removes a file or directory that a step created, and the parent directories that the step
 // created. Directories that are not empty stay.
 func removeWithParents(ctx context.Context, h host.Host, b Before) error {
+	// b.Made lists the created parents, the outermost first. So the loop begins at b.Name and goes upwards.
 	for _, name := range slices.Backward(append(slices.Clip(b.Made), b.Name)) {
 		info, err := h.Stat(ctx, name)
 		switch {
@@ -161,7 +167,7 @@ func removeWithParents(ctx context.Context, h host.Host, b Before) error {
 		case err != nil: // returned below
 		case info.Mode.IsDir():
 			err = run(ctx, h, "rmdir", "--ignore-fail-on-non-empty", "--", name)
-		case name == b.Name:
+		case name == b.Name: // a parent that is not a directory was not created by the step, and stays
 			err = h.Remove(ctx, name)
 		}
 		if err != nil {
@@ -180,7 +186,7 @@ func restoreBlock(ctx context.Context, h host.Host, b Before) error {
 	}
 	data, err := h.ReadFile(ctx, b.Name)
 	if errors.Is(err, fs.ErrNotExist) && (b.Absent || b.Text == "") {
-		return nil
+		return nil // the file is gone, and there is no former block to put back
 	}
 	if err != nil {
 		return err
@@ -197,7 +203,7 @@ func restoreBlock(ctx context.Context, h host.Host, b Before) error {
 
 // withFormerBlock returns text with the block that b saved in place of the current block.
 func withFormerBlock(text string, b Before) string {
-	if b.Glued {
+	if b.Glued { // the file lacked its final newline, so PutBlock added a newline in front of the block
 		// If the block still ends the file, remove the block together with the newline that PutBlock added.
 		if block := FindBlock(text, b.Mark); block != "" && strings.HasSuffix(text, "\n"+block) {
 			text = text[:BlockAt(text, b.Mark)-1]
@@ -225,6 +231,7 @@ func Rewrite(ctx context.Context, h host.Host, name string, data []byte) error {
 	if info.UID == 0 && info.GID == 0 {
 		return h.WriteFile(ctx, name, data, info.Mode)
 	}
+	// WriteFile would make root the owner. So prepare a private temporary file, give it the owner and the mode, and rename it.
 	fresh := name + freshSuffix
 	if err := h.WriteFile(ctx, fresh, data, info.Mode.Perm()&0o700); err != nil {
 		return err
@@ -287,6 +294,7 @@ func UnitState(ctx context.Context, h host.Host, unit string) (enabled string, a
 	if err != nil {
 		return "", false, err
 	}
+	// The LoadState not-found or masked takes precedence over the UnitFileState, in whichever order the lines come.
 	enabled = "disabled"
 	for line := range strings.Lines(out.Stdout) {
 		key, value, _ := strings.Cut(strings.TrimSpace(line), "=")
