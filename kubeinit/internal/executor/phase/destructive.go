@@ -9,7 +9,11 @@ import (
 	"github.com/planetmesh/planetmesh/internal/cli"
 )
 
-// Destructive returns the plan's steps that destroy data, with only those changes.
+// A step may destroy data only if the operator has seen that in a plan. The caller makes a plan, shows its Destructive
+// steps, and passes the plan to Approve. Apply inspects each host again, and fails a step that would destroy data
+// without that approval. PlanUndo makes the plan that shows the losses of a rollback.
+
+// Destructive returns the plan's steps that destroy data. Each returned step lists only its destructive changes.
 func (p *Plan) Destructive() []PlanStep {
 	var steps []PlanStep
 	for _, s := range p.Steps {
@@ -21,7 +25,7 @@ func (p *Plan) Destructive() []PlanStep {
 	return steps
 }
 
-// Approve allows the destructive steps of a plan. Apply refuses all others, such as a step that
+// Approve allows the destructive steps of a plan. Apply refuses every other destructive step, such as a step that
 // has become destructive since the plan was made.
 func (e *Executor) Approve(p Plan) {
 	e.approved = nil
@@ -45,8 +49,8 @@ type Destroyer interface {
 	UndoDestroys() string
 }
 
-// PlanUndo returns what Undo would do, and changes nothing. It lists the steps that delete
-// directories, and counts the others.
+// PlanUndo returns what Undo would do, and changes nothing. It lists each step whose rollback deletes directories.
+// One further entry for each host counts the remaining transactions.
 func (e *Executor) PlanUndo(ctx context.Context, steps []Step, hosts []string) (Plan, error) {
 	var p Plan
 	for _, name := range hosts {
@@ -67,6 +71,7 @@ func (e *Executor) PlanUndo(ctx context.Context, steps []Step, hosts []string) (
 				others++
 				continue
 			}
+			// Prefer the action's own description of the loss to the list of paths.
 			if i := slices.IndexFunc(steps, func(s Step) bool { return s.ID == tx.Step }); i >= 0 {
 				if a, ok := steps[i].Action.(Destroyer); ok {
 					loss = a.UndoDestroys()

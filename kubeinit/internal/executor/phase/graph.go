@@ -73,7 +73,9 @@ func (g *graph) resolve(indexByID map[string]int, i int, need string) ([]int, er
 			found = append(found, j)
 		}
 	}
-	if len(found) == 0 && !slices.Contains(Order, Name(strings.TrimSuffix(need, "/"))) {
+	// A whole phase may have no steps in this run. Any other prefix must match a step.
+	namesPhase := slices.Contains(Order, Name(strings.TrimSuffix(need, "/")))
+	if len(found) == 0 && !namesPhase {
 		return nil, fmt.Errorf("step %s needs %s, which matches no step", g.steps[i].ID, need)
 	}
 	return found, nil
@@ -94,7 +96,8 @@ func (g *graph) checkAcyclic() error {
 		path = append(path, i)
 		for _, j := range g.needs[i] {
 			if state[j] == open {
-				return g.cycleError(append(path[slices.Index(path, j):], j))
+				cycle := append(path[slices.Index(path, j):], j) // from j along the path, and back to j
+				return g.cycleError(cycle)
 			}
 			if state[j] == unseen {
 				if err := visit(j); err != nil {

@@ -21,9 +21,13 @@ import (
 //	LEASE TOKEN SINCE HOLDER
 //	60 C3UTRW… 2026-11-23T02:00:00Z alice@laptop
 //
+// LEASE is a time in seconds, TOKEN is a random value that identifies the run, and SINCE and HOLDER inform other operators.
+//
 // The holder touches the file three times per lease. A file that was not touched for a whole lease belongs to a
 // killed process, and is taken over. Only the host's clock is used. Every access runs under flock(1) on the
 // directory, so that only one of two takeovers succeeds, and a killed process blocks no other process.
+//
+// Call Acquire, and then Hold, which renews the lock until the run releases it.
 type Lock struct {
 	host  host.Host
 	path  string
@@ -69,8 +73,10 @@ var ErrLockLost = errors.New("another kubeinit run took the cluster lock")
 // another run holds the lock.
 //
 // lockScript reads the content of the new file from its standard input, and takes the lock by force if $3 is "break".
-// If another run has the lock, lockScript prints the file's age and content for parseLock. touchScript renews the lock
-// and unlockScript removes it, both only if the file has the token.
+// If the file already has this run's token, an earlier call has succeeded and its reply was lost, so lockScript succeeds.
+// If another run has the lock, lockScript prints the file's age and content for parseLock, even if it then takes the lock.
+//
+// touchScript renews the lock and unlockScript removes it, both only if the file has the token.
 const (
 	lockedCode = 75
 
@@ -118,7 +124,7 @@ func Acquire(ctx context.Context, h host.Host, o LockOptions) (l *Lock, warning 
 		out, err = l.script(ctx, lockScript, content, how)
 		return err
 	})
-	other := parseLock(h.Name(), out)
+	other := parseLock(h.Name(), out) // the lock that another run holds or held; nil if there was none
 	switch {
 	case isLocked(err) && other != nil:
 		return nil, "", cli.Hint(other, fmt.Sprintf("wait for that run to finish; the lock of a killed run expires after %v; with --break-lock, the command takes the lock by force", other.Lease))
@@ -132,8 +138,8 @@ func Acquire(ctx context.Context, h host.Host, o LockOptions) (l *Lock, warning 
 	return l, warning, nil
 }
 
-// script runs a script under flock(1), and returns its standard output. If the script fails without any, script returns
-// the last lines of the error.
+// script runs a script under flock(1), and returns its standard output. If the script fails and has written nothing to
+// its standard output, script returns the last lines of its error output instead.
 func (l *Lock) script(ctx context.Context, script, stdin string, more ...string) (string, error) {
 	args := []string{"flock", "-w", "30", path.Dir(l.path), "sh", "-c", script, "kubeinit-lock", l.path, l.token}
 	out, err := l.host.Run(ctx, host.Command{Args: append(args, more...), Stdin: strings.NewReader(stdin)})
@@ -143,8 +149,8 @@ func (l *Lock) script(ctx context.Context, script, stdin string, more ...string)
 	return out.Stdout, err
 }
 
-// parseLock parses the age in seconds and the content of an existing lock from the script's output. It returns nil
-// if there was no lock.
+// parseLock parses the output of lockScript on the host name: "AGE LEASE TOKEN SINCE HOLDER", with AGE and LEASE in
+// seconds. Fields may be missing. parseLock returns nil if there was no lock.
 func parseLock(name, text string) *LockedError {
 	fields := strings.Fields(text)
 	if len(fields) == 0 {

@@ -1,5 +1,16 @@
 // Package phase defines the steps that build a cluster. It runs the steps in the order of their dependencies, in
 // parallel where possible, and rolls them back after a failure.
+//
+// These terms are used throughout the package:
+//
+//	action       code that brings one resource of a host, such as a file or a unit, to a desired state
+//	step         an action on one host; its ID has the form phase/host/name
+//	phase        a named group of steps, such as "prepare"; only Step.Needs orders the steps of different hosts
+//	plan         the changes that the steps would make, found by inspecting the hosts
+//	run          one call of Executor.Apply, which makes the changes
+//	journal      the log on each host in which a step saves the previous state before it changes anything
+//	transaction  the journal's record of one execution of a step; it begins with an intent and ends with a done line
+//	inventory    the operator's file that describes the cluster and names its hosts
 package phase
 
 import (
@@ -86,9 +97,9 @@ type Step struct {
 	Phase  Name
 	Host   string // name in the inventory
 	Action Action
-	// Needs lists the IDs of the steps that must complete first. An ID that ends in a slash matches all other steps
-	// with that prefix, and must match a step unless it names a whole phase. The ready steps of a host run in the
-	// order of the list.
+	// Needs lists the IDs of the steps that must complete first. An entry that ends in a slash stands for all other
+	// steps with that prefix, such as "prepare/node1/". Such an entry must match at least one step, unless it names a
+	// whole phase. If several steps of a host are ready, they run in the order in which the Executor got them.
 	Needs []string
 	// Retry is how often Apply and Verify are tried again.
 	Retry int

@@ -31,8 +31,8 @@ func (p *Plan) Changes() int {
 	return n
 }
 
-// Plan inspects the host of every step and changes nothing. It continues after errors, and returns them with the
-// partial plan.
+// Plan inspects the host of every step and changes nothing. It inspects the hosts in parallel, and the steps of one
+// host in order. It continues after errors, and returns them with the partial plan.
 func (e *Executor) Plan(ctx context.Context, steps []Step) (Plan, error) {
 	g, err := newGraph(steps, e.Hosts)
 	if err != nil {
@@ -40,8 +40,8 @@ func (e *Executor) Plan(ctx context.Context, steps []Step) (Plan, error) {
 	}
 	p := Plan{Steps: make([]PlanStep, len(steps))}
 	errs := make([]error, len(steps))
-	byHost := map[string][]int{}
-	var order []string
+	byHost := map[string][]int{} // the indexes of each host's steps
+	var order []string           // the hosts, in the order of their first steps
 	for i, s := range steps {
 		p.Steps[i] = PlanStep{ID: s.ID, Phase: s.Phase, Host: s.Host, Action: s.Action.String()}
 		if len(byHost[s.Host]) == 0 {

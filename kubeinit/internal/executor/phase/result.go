@@ -44,8 +44,8 @@ type StepResult struct {
 	Host     string        `json:"host"`
 	Action   string        `json:"action"`
 	State    State         `json:"state"`
-	Changes  []Change      `json:"changes,omitempty"` // made, or begun
-	Tries    int           `json:"tries,omitempty"`   // of Apply
+	Changes  []Change      `json:"changes,omitempty"` // the changes that the step made or began
+	Tries    int           `json:"tries,omitempty"`   // how often Action.Apply was called
 	Began    time.Time     `json:"began,omitzero"`
 	Duration time.Duration `json:"duration,omitempty"`
 	// Reason says why the step is not done.
@@ -71,7 +71,8 @@ type Failure struct {
 	Code    int    `json:"code,omitempty"`
 	// Tail are the last lines that were written, at most 20.
 	Tail []string `json:"tail,omitempty"`
-	Hint string   `json:"hint"`
+	// Hint tells the operator what to do next.
+	Hint string `json:"hint"`
 	// Undone lists the steps that were rolled back on the host, in order. NotUndone lists the failed rollbacks with
 	// their errors.
 	Undone    []string `json:"undone,omitempty"`
@@ -132,7 +133,7 @@ func (e *Executor) newFailure(s Step, err error, lines []string) Failure {
 	return f
 }
 
-// hint returns the outermost hint of an error.
+// hint returns the advice for the operator that cli.Hint has attached to an error, or "". The outermost advice wins.
 func hint(err error) string {
 	for {
 		e, found := errors.AsType[*cli.Error](err)

@@ -21,8 +21,8 @@ type run struct {
 	result   Result
 	hosts    map[string]*hostRun
 	phases   map[Name]*phaseRun
-	running  int // the number of steps and rollbacks whose outcome is outstanding
-	lock     *stepLock
+	running  int       // the number of steps and rollbacks whose outcome is outstanding
+	lock     *stepLock // lets a step with Exclusive run alone
 	outcomes chan outcome
 }
 
@@ -103,7 +103,8 @@ func (r *run) ready(i int) bool {
 
 type applyingKey struct{}
 
-// Applying reports whether an action is called by Apply, and not for a plan.
+// Applying reports whether an action is called during a run, and not for a plan. An action whose inspection has side
+// effects, such as starting test pods, skips those effects in a plan.
 func Applying(ctx context.Context) bool { return ctx.Value(applyingKey{}) != nil }
 
 // begin runs step i in a goroutine, which sends the outcome to Apply and ends.
@@ -117,7 +118,7 @@ func (r *run) begin(ctx context.Context, i int) {
 		p.index = len(r.result.Phases)
 		r.result.Phases = append(r.result.Phases, Timing{Phase: s.Phase, Began: time.Now(), Steps: map[State]int{}})
 	}
-	out := r.result.Steps[i]
+	out := r.result.Steps[i] // the goroutine fills in a copy, which settle stores
 	a := &attempt{executor: r.executor, step: s, lock: r.lock, result: &out, journal: h.journal}
 	go func() {
 		err := a.execute(context.WithValue(ctx, applyingKey{}, true))
@@ -125,7 +126,8 @@ func (r *run) begin(ctx context.Context, i int) {
 	}()
 }
 
-// settle records an outcome and handles its consequences.
+// settle records an outcome. A failed step stops its host and starts the host's rollback. A step that ends with an error
+// after ctx has ended counts as interrupted, and nothing is rolled back.
 func (r *run) settle(ctx context.Context, o outcome) {
 	r.running--
 	s := r.graph.steps[o.step]
@@ -171,7 +173,7 @@ func (r *run) record(i int, out StepResult) {
 	p := r.phases[out.Phase]
 	p.left--
 	if p.index < 0 {
-		return
+		return // no step of the phase has begun, so the phase has no Timing
 	}
 	res := &r.result.Phases[p.index]
 	res.Duration = time.Since(res.Began)
@@ -207,14 +209,15 @@ func (p *Timing) text() string {
 	return text
 }
 
-// rollBack rolls back this run's steps with UndoOnFailure on the host of a failed step, the newest first. The host
-// is busy meanwhile.
+// rollBack handles the failure of a step. It rolls back the failed step, and then the steps that have changed the same
+// host in this run, the newest first. Only steps with UndoOnFailure are rolled back, and a completed step with Stays is
+// not. The rollback runs in a goroutine, and the host is busy meanwhile.
 func (r *run) rollBack(ctx context.Context, o outcome) {
 	s := r.graph.steps[o.step]
 	h := r.hosts[s.Host]
 	f := r.executor.newFailure(s, o.err, o.attempt.lastLines())
 	var undo []int
-	if o.attempt.began {
+	if o.attempt.began { // otherwise the step failed before it changed anything
 		undo = append(undo, o.step)
 	}
 	for _, i := range slices.Backward(h.done) {
@@ -229,7 +232,7 @@ func (r *run) rollBack(ctx context.Context, o outcome) {
 	}
 	for _, i := range undo {
 		if i != o.step {
-			r.result.Steps[i].State = StateUndone // no other step may now depend on this step
+			r.result.Steps[i].State = StateUndone // set in advance, so that no dependent step starts during the rollback
 		}
 	}
 	h.busy = true
@@ -304,7 +307,7 @@ func (r *run) finish(ctx context.Context) {
 		}
 	}
 	for i := range r.result.Phases {
-		r.count(&r.result.Phases[i]) // some may have been undone since
+		r.count(&r.result.Phases[i]) // steps may have been rolled back after their phase had ended
 	}
 	r.result.Duration = time.Since(r.result.Began)
 }

@@ -14,9 +14,9 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/journal"
 )
 
-// Undo rolls back the journals of the named hosts in parallel, each from its newest transaction. A transaction is
-// rolled back by the action of its step. If steps lacks that step, the saved state is restored, which is enough for
-// every action of package action.
+// Undo rolls back the journals of the named hosts in parallel, each from its newest transaction. The action of the
+// matching step in steps rolls a transaction back. If steps lacks that step, Undo restores the states that the journal
+// has saved. That is enough for the general actions of package action, such as files, units and packages.
 //
 // A host stops at the first failed rollback, because that transaction may depend on older transactions. The journal
 // itself stays; journal.Log.End removes it.
@@ -86,8 +86,9 @@ func (e *Executor) undoHost(ctx context.Context, h host.Host, byID map[string]St
 	}
 }
 
-// openForUndo reads the journal of a host. It refuses a journal whose steps were all written for another host name:
-// the machine may be that other host, and its steps would be rolled back without the guards of their actions.
+// openForUndo reads the journal of a host. It refuses a journal whose steps were all written for another host name,
+// because a wrong SSH address may have led to that other host. The IDs in its journal would match none of this host's
+// steps, so the rollback would skip the safety checks of the actions.
 func (e *Executor) openForUndo(ctx context.Context, h host.Host) (*journal.Log, error) {
 	log, err := journal.Open(ctx, h)
 	if err != nil {
@@ -102,7 +103,7 @@ func (e *Executor) openForUndo(ctx context.Context, h host.Host) (*journal.Log, 
 	return log, nil
 }
 
-// toUndo returns this cluster's entries of a journal, the newest first.
+// toUndo returns the transactions that are not rolled back yet, the newest first. It omits those of other clusters.
 func (e *Executor) toUndo(log *journal.Log) []journal.Transaction {
 	return slices.DeleteFunc(log.ToUndo(), func(tx journal.Transaction) bool { return e.Foreign != nil && e.Foreign(tx) })
 }

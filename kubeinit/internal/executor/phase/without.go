@@ -5,8 +5,9 @@ import (
 	"strings"
 )
 
-// Without returns the list without some steps, and keeps the order. A step that depended on a removed step inherits
-// the dependencies of that step. Dependencies that match no remaining step are dropped.
+// Without returns the list without the steps that drop selects, and keeps the order. A step that depended on a removed
+// step inherits the dependencies of that step: if C needs B, B needs A, and B is removed, then C needs A. Dependencies
+// that match no remaining step are dropped.
 func (l List) Without(drop func(Step) bool) List {
 	dropped := make([]bool, len(l))
 	for i, s := range l {
@@ -34,7 +35,7 @@ func (l List) remainingNeeds(i int, dropped []bool) []string {
 			continue
 		}
 		seen[need] = true
-		remains := false
+		remains := false // need may be a prefix that matches both dropped and remaining steps
 		for j, other := range l {
 			if j == i || !matchesNeed(other.ID, need) {
 				continue
