@@ -1,4 +1,7 @@
 // Package draft proposes a first inventory for some machines. It is a pure function of what was observed on them.
+//
+// The inventory is the YAML file that describes a cluster. In a draft, every machine joins the WireGuard mesh itself,
+// and gets its node address from the mesh. So a draft needs no gateways, only address ranges that no machine uses yet.
 package draft
 
 import (
@@ -38,25 +41,27 @@ func ParseTarget(text string) (inventory.SSH, error) {
 		return s, fmt.Errorf("%q: want [USER@]ADDRESS[:PORT], such as ubuntu@203.0.113.10", text)
 	}
 	s.UserOmitted = !hasUser
-	s.PortOmitted = s.Address == where
+	s.PortOmitted = s.Address == where // no ":PORT" was cut off
 	s.Sudo = s.User != inventory.DefaultUser
 	return s, nil
 }
 
-// IsAlias reports whether an SSH address may be a name of ssh_config, which only the workstation understands.
+// IsAlias reports whether an SSH address may be a host alias of ssh_config, which only the workstation can resolve.
+// An address without a dot or a colon is neither an IP address nor a full DNS name.
 func IsAlias(address string) bool { return !strings.ContainsAny(address, ".:") }
 
 // Draft is a proposed inventory.
 type Draft struct {
 	name                  string
 	hosts                 []inventory.Host
-	sites                 []string
+	sites                 []string // the names of the sites
 	podSupernet, services netip.Prefix
 	// APIs are the addresses at which the workstation reaches the control planes, as far as they are known.
 	APIs []string
 }
 
-// The ranges to choose from, best first. No range of one list overlaps a range of another list.
+// These are the candidate ranges for nodes, pods and Services, best first. No range of one list overlaps a range of
+// another list, so the three choices are independent.
 var (
 	nodeRanges    = prefixes("10.77.0.0/24", "10.78.0.0/24", "172.27.77.0/24", "192.168.77.0/24")
 	podRanges     = append([]netip.Prefix{inventory.DefaultPodSupernet()}, prefixes("10.64.0.0/14", "172.20.0.0/14")...)
@@ -81,7 +86,9 @@ func free(what string, ranges []netip.Prefix, machines []Machine) (netip.Prefix,
 	return netip.Prefix{}, fmt.Errorf("the machines have routes into each of %v, so no range is free for the %s", ranges, what)
 }
 
-// New chooses names, sites, addresses and roles for 1 to MaxMachines machines.
+// New chooses names, sites, addresses and roles for 1 to MaxMachines machines. The machines get consecutive node
+// addresses, and their sites are named site1, site2 and so on. One or three machines become control planes, and the
+// other machines become workers.
 func New(cluster string, machines []Machine) (*Draft, error) {
 	nodes, nodesErr := free("nodes", nodeRanges, machines)
 	pods, podsErr := free("pods", podRanges, machines)
@@ -122,10 +129,12 @@ func New(cluster string, machines []Machine) (*Draft, error) {
 	return d, nil
 }
 
-// minWorkers lets a pod move when its node is drained. With fewer workers, the control planes run pods too.
+// minWorkers is the number of workers with which a pod can move when its node is drained. With fewer workers, the
+// control planes run pods too.
 const minWorkers = 2
 
-// controlPlanes returns the indexes of three large machines of one site, or else that of the first large machine.
+// controlPlanes returns the indexes of the machines that become control planes. It prefers three large machines in one
+// site, so that etcd does not span sites. Otherwise it returns the first large machine, or nil if no machine is large.
 func controlPlanes(machines []Machine) []int {
 	var first []int
 	bySite := map[int][]int{}
@@ -144,10 +153,11 @@ func controlPlanes(machines []Machine) []int {
 	return first
 }
 
-// label matches a DNS label that YAML reads as text.
+// label matches a DNS label that begins with a letter, so that YAML does not read the name as a number.
 var label = regexp.MustCompile(`^[a-z]([a-z0-9-]{0,61}[a-z0-9])?$`)
 
-// hostNames returns the machines' own names if they tell all machines apart, and otherwise node1, node2 and so on.
+// hostNames returns the machines' own host names if all of these names are usable and distinct. Otherwise it returns
+// node1, node2 and so on.
 func hostNames(machines []Machine) []string {
 	var own, numbered []string
 	for i, m := range machines {
