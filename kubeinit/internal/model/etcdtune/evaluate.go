@@ -15,7 +15,7 @@ const (
 	GoodRTT   = 50 * time.Millisecond
 	MaxRTT    = 100 * time.Millisecond
 	MaxFsync  = 10 * time.Millisecond // 99th percentile; the limit of etcd's own documentation
-	MinProbes = 200                   // so that the slowest 1% of the samples are two values
+	MinProbes = 200                   // answered probes for each pair, so that the slowest 1% of the samples are two values
 )
 
 // Member is a control plane that will run an etcd member.
@@ -32,18 +32,19 @@ type Member struct {
 type Pair struct {
 	A, B     string
 	P50, P99 time.Duration
-	Probes   int // answered
+	Probes   int // the number of latency probes that were answered
 }
 
 // Input is the argument of Evaluate.
 type Input struct {
 	Members []Member
 	Pairs   []Pair
-	// Heartbeat and Election are the timers that the operator has set. A timer that is 0 is derived from the measurement.
+	// Heartbeat and Election are etcd's heartbeat interval and election timeout, as the operator has set them. A timer
+	// that is 0 is derived from the measurement.
 	Heartbeat, Election time.Duration
 	// AcceptSlow turns the refusal of slow round trips into a warning.
 	AcceptSlow bool
-	// Running says that all members run already, so that their round trips are only a warning.
+	// Running says that all members run already. Slow round trips then cause a warning instead of a refusal.
 	Running bool
 }
 
@@ -79,13 +80,16 @@ type Result struct {
 	Verdicts []Verdict
 }
 
-// Evaluate chooses the timers and the leader, and checks whether etcd can run with them.
+// Evaluate chooses the timers and the leader, and checks whether etcd can run with them. The timers follow from the
+// slowest pair of members, unless the operator has set them. Each check returns verdicts only for the problems that it
+// finds. If no check finds a problem, the result has a single verdict of the level Good.
 func Evaluate(in Input) Result {
 	m := measure(in)
 	r := Result{Worst: m.worst, P99: m.p99, Leader: m.leader(in.Members)}
 	r.Heartbeat, r.Election = Timers(m.worst.P50, m.p99)
 	if in.Heartbeat > 0 {
 		r.Heartbeat = in.Heartbeat
+		// A long heartbeat of the operator also lengthens the derived election timeout, to ten heartbeats.
 		r.Election = max(r.Election, min(electionRTTs*in.Heartbeat, MaxElection))
 	}
 	if in.Election > 0 {
@@ -113,7 +117,8 @@ func goodReason(members []Member, worst Pair) string {
 	return fmt.Sprintf("the slowest pair of control planes, %s and %s, has a round trip of %s", worst.A, worst.B, worst.P50)
 }
 
-// checkLayout checks the number of members and their sites. It needs no measurement.
+// checkLayout checks the number of members and their sites. It warns of an even number of members, and of each site
+// whose loss would leave etcd without a majority. A cluster in a single site gets no warning about its site.
 func checkLayout(members []Member) []Verdict {
 	var sites []string
 	perSite := map[string]int{}
@@ -243,6 +248,7 @@ func measure(in Input) measurement {
 		}
 		merged[key] = p
 	}
+	// Every pair of members needs a measurement with an answered probe.
 	m := measurement{median: map[[2]string]time.Duration{}, fewestProbes: MinProbes}
 	for i, a := range in.Members {
 		for _, b := range in.Members[i+1:] {
@@ -257,6 +263,7 @@ func measure(in Input) measurement {
 	return m
 }
 
+// add includes one pair of members in the summary.
 func (m *measurement) add(p Pair) {
 	m.median[[2]string{p.A, p.B}], m.median[[2]string{p.B, p.A}] = p.P50, p.P50
 	m.p99 = max(m.p99, p.P99, p.P50)
