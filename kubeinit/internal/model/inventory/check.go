@@ -11,11 +11,8 @@ import (
 
 // checker validates the relations between the values of an inventory, and adds faults and warnings to the Report.
 //
-// A field is named by its path in the file, such as "hosts[2].ssh.jump". One mistake should cause one fault, so a check
-// is skipped if a field that it reads already has a fault. These methods of the Report tell:
-//   - Wrong(field): the field itself has a fault.
-//   - Broken(field): the field, a part of the field, or one of its parents has a fault.
-//   - Written(field): the field is in the file, and is not a default.
+// Each check skips the fields that already have a fault. The package comment explains the Report's methods Wrong, Broken
+// and Written, with which a check finds that out.
 type checker struct {
 	*yamldoc.Report
 	inv   *Inventory
@@ -82,8 +79,9 @@ func (c *checker) indexNames() {
 	c.atLeastOne("hosts", len(c.inv.Hosts), "at least one host")
 }
 
-// unique reports whether value is usable and occurs for the first time, and adds a fault for a duplicate. The caller
-// passes the same map first, initially empty, for all values that must differ.
+// unique reports whether value occurs for the first time, and adds a fault for a duplicate. It reports false without a
+// new fault if value is empty or its field has a fault. The map first records where each value occurred first. The caller
+// passes the same map, initially empty, for all values that must differ.
 func (c *checker) unique(first map[string]string, value, field, want string) bool {
 	if value == "" || c.Broken(field) {
 		return false
@@ -124,8 +122,8 @@ func (c *checker) brokenHosts(key string) bool {
 	return c.Wrong("hosts")
 }
 
-// suggest returns the advice for an unknown name: a similar name from among, or else all of among if that list is
-// short, or else want.
+// suggest returns the advice for an unknown name. It prefers a similar name from among, the known names. Otherwise it
+// lists all known names if they are few, and returns the general advice want if they are not.
 func (c *checker) suggest(name string, among []string, want string) string {
 	if near := yamldoc.Nearest(name, among, otherWords); near != "" {
 		return near

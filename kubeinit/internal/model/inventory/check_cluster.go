@@ -135,7 +135,9 @@ func (c *checker) networks() []network {
 	return slices.DeleteFunc(all, func(n network) bool { return !n.prefix.IsValid() || c.Broken(n.field) })
 }
 
-// overlaps adds one fault for each prefix that overlaps an earlier prefix of networks.
+// overlaps checks that the pod supernet, the service subnet, the LANs, the members' addresses and the pod blocks are
+// disjoint. The only exception is that a pod block belongs inside the pod supernet. Of two overlapping prefixes, the later
+// prefix in networks gets the fault.
 func (c *checker) overlaps() {
 	all := c.networks()
 	for i, n := range all {
@@ -144,7 +146,8 @@ func (c *checker) overlaps() {
 			if !n.prefix.Overlaps(other.prefix) || inSupernet {
 				continue
 			}
-			// The fault should not point at a default, so a default that overlaps the pod supernet is reported there.
+			// A fault should not point at a default. If n is a default that overlaps the pod supernet, which comes first
+			// in all, the supernet gets the fault.
 			if j == 0 && c.writtenOr(n.field, other.field) == other.field {
 				n, other = other, n
 			}
@@ -178,7 +181,7 @@ func (c *checker) blocks() {
 		switch {
 		case !isInSupernet:
 			c.Fault(field, fmt.Sprintf("%s is not inside podSupernet %s", s.PodBlock, super), "a block inside it, or none: kubeinit then chooses one")
-		case s.PodBlock.Bits() > bits || ranges(s.PodBlock) < nodes[s.Name]:
+		case s.PodBlock.Bits() > bits || ranges(s.PodBlock) < nodes[s.Name]: // too small for one node, or for all nodes
 			need := bits // becomes the longest prefix length that is sufficient
 			for 1<<(bits-need) < nodes[s.Name] {
 				need--
@@ -201,7 +204,7 @@ func ranges(block netip.Prefix) int {
 // on whether the cluster exists.
 func (c *checker) controlPlanes() {
 	planes := c.inv.With(ControlPlane)
-	unclear := len(c.inv.Hosts) == 0 || c.brokenHosts("roles")
+	unclear := len(c.inv.Hosts) == 0 || c.brokenHosts("roles") // an earlier fault may hide a control plane
 	if len(planes) == 0 {
 		if unclear {
 			return

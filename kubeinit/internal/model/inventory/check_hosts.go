@@ -86,6 +86,7 @@ func list(prefixes []netip.Prefix) string {
 }
 
 // IsNetworkOrBroadcast reports whether an address is the first or the last of an IPv4 subnet, which no host can have.
+// A /31 or a /32 has no such addresses.
 func IsNetworkOrBroadcast(a netip.Addr, p netip.Prefix) bool {
 	return p.Addr().Is4() && p.Bits() < 31 && (a == p.Addr() || a == broadcast(p))
 }
@@ -94,7 +95,7 @@ func IsNetworkOrBroadcast(a netip.Addr, p netip.Prefix) bool {
 func broadcast(p netip.Prefix) netip.Addr {
 	b := p.Addr().As4()
 	for i := p.Bits(); i < 32; i++ {
-		b[i/8] |= 1 << (7 - i%8)
+		b[i/8] |= 1 << (7 - i%8) // sets host bit i, counted from the left
 	}
 	return netip.AddrFrom4(b)
 }
@@ -117,13 +118,14 @@ func (c *checker) hostLabels(h *Host, field string) {
 	}
 }
 
-// addresses reports hosts that share an address or an SSH destination.
+// addresses reports hosts that share a nodeIP or an SSH destination. The same SSH address behind different jump hosts
+// counts as different destinations.
 func (c *checker) addresses() {
 	ips, destinations := map[string]string{}, map[string]string{}
 	for i, h := range c.inv.Hosts {
 		field := fmt.Sprintf("hosts[%d]", i)
 		if h.NodeIP.IsValid() && !c.unique(ips, h.NodeIP.String(), field+".nodeIP", "an address of its own for each host") {
-			continue
+			continue // the SSH address defaults to the nodeIP, and would cause a second fault
 		}
 		destination := fmt.Sprintf("%s:%d by %s", h.SSH.Address, h.SSH.Port, h.SSH.Jump)
 		if h.SSH.Address == "" || c.Broken(field+".ssh") {
@@ -149,7 +151,7 @@ func (c *checker) jumps() {
 		for next := h.SSH.Jump; next != "" && !strings.Contains(next, "@"); {
 			j, ok := c.hosts[next]
 			if !ok {
-				if len(chain) == 1 { // otherwise it is the fault of another host
+				if len(chain) == 1 { // an unknown name later in the chain is reported at the host that names it
 					c.unknownHost(next, field)
 				}
 				break

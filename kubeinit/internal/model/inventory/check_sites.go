@@ -6,6 +6,13 @@ import (
 	"slices"
 )
 
+// Site.Mesh says how a site is connected to the other sites, and so which keys the site needs:
+//
+//	MeshMeshd    gateways that run meshd; nextHop may name their virtual address or a router
+//	MeshNode     no gateways and no prefixes, because each host joins the mesh itself
+//	MeshOpenVPN  router, which is the site's OpenVPN router, and via, which is the meshd gateway at the tunnel's other end
+//	MeshNone     a network that kubeinit does not manage
+
 // site runs the checks of one site. With MeshNode, fillMembers generates the prefixes and gateways, so they need no check.
 func (c *checker) site(s *Site, field string) {
 	c.geography(field)
@@ -30,8 +37,9 @@ func (c *checker) site(s *Site, field string) {
 	}
 }
 
-// nextHop checks a site's next hop. Without a next hop, it warns if the site has several gateways, because the nodes
-// then depend on the first gateway. site is the path of the site in the file.
+// nextHop checks the address through which a site's nodes reach the other sites. That address must be in a LAN of the
+// site, and must not belong to a host other than a gateway. Without a next hop, nextHop warns if the site has several
+// gateways, because the nodes then depend on the first gateway. site is the path of the site in the file.
 func (c *checker) nextHop(s *Site, site string) {
 	const want = "the gateways' virtual address, or a router that learns its routes from them"
 	field := site + ".nextHop"
@@ -39,7 +47,7 @@ func (c *checker) nextHop(s *Site, site string) {
 	switch {
 	case c.Broken(field) || c.Broken(site+".mesh") || c.Broken(site+".prefixes") || c.Broken("cluster.podSupernet"): // already reported
 	case !s.NextHop.IsValid():
-		hasSeveralGateways := len(s.Gateways) > 1 && s.Gateways[0] != s.Gateways[1]
+		hasSeveralGateways := len(s.Gateways) > 1 && s.Gateways[0] != s.Gateways[1] // a duplicate gets a fault of its own
 		if s.Mesh == MeshMeshd && hasSeveralGateways && hasNodes && !c.Broken(site+".gateways") {
 			c.Warn(site, fmt.Sprintf("the nodes of site %s route through %s, and lose the other sites when it fails", s.Name, s.Gateways[0]), "\"nextHop:\" with "+want)
 		}
@@ -153,6 +161,7 @@ func (c *checker) router(s *Site, field string) {
 	switch h := find(c.inv.Hosts, same); {
 	case !a.IsValid():
 		c.Fault(field, fmt.Sprintf("site %s does not say where its router is", s.Name), "\"router: {address: ADDRESS, interface: TUNNEL}\"")
+		// A prefix that could not be parsed may contain the address, and so counts as a match.
 	case !slices.ContainsFunc(s.Prefixes, func(p netip.Prefix) bool { return !p.IsValid() || p.Contains(a) }):
 		c.Fault(field+".address", fmt.Sprintf("%s is in no prefix of site %s", a, s.Name), "an address in "+list(s.Prefixes))
 	case h != nil:

@@ -37,7 +37,8 @@ func (e Exposure) String() string {
 	return "[" + strings.Join(words, ", ") + "]"
 }
 
-// Exposure returns Expose or its default, and never nil. ExternalNames are for clients outside the mesh, so they expose the API.
+// Exposure returns Expose or its default, and never nil. By default nothing is exposed. But if the cluster has
+// ExternalNames, the default exposes the API, because those names are for clients outside the mesh.
 func (c *Cluster) Exposure() Exposure {
 	switch {
 	case c.Expose != nil:

@@ -34,15 +34,17 @@ const (
 	wantBackupDirectory = "an absolute path of letters, digits and \"._-\", outside the directories that reset empties, such as /mnt/backups"
 )
 
-// These values are written to unit files and source lists without quoting.
+// These patterns are strict, because kubeinit writes the values to unit files and source lists without quoting.
 var (
 	proxyURL      = regexp.MustCompile(`^https?://[][A-Za-z0-9.:-]+/?$`)
 	repositoryURL = regexp.MustCompile(`^https://[][A-Za-z0-9.:-]+(/[A-Za-z0-9._:~-]*)*$`)
 	noProxyForm   = regexp.MustCompile(`^[A-Za-z0-9.:/-]+$`)
 )
 
-// inventory reads the top level of the file. Like the other methods in this file, it lists the keys of one mapping
-// together with their readers. A reader gets the YAML node n of the value, and the path f of the field for faults.
+// inventory reads the top level of the file. Like most methods in this file, it passes the keys of one YAML mapping to
+// p.Mapping, as Required(key, want, reader) or Optional(key, reader). A reader gets the YAML node n of the value and the
+// field f. For example, p.name(&c.Name) returns a reader that validates a DNS label and stores it in c.Name.
+// p.families combines two readers, for a key that takes one value for each address family.
 func (p *parser) inventory(inv *Inventory, root *yaml.Node) {
 	p.Mapping(root, "", "",
 		yamldoc.Required("cluster", "\"cluster:\" with at least a name", func(n *yaml.Node, f string) { p.cluster(n, f, &inv.Cluster) }),
@@ -115,7 +117,7 @@ func (p *parser) backup(n *yaml.Node, field string) *Backup {
 			p.List(n, f, "a list of age public keys", maxNames, func(n *yaml.Node, f string) {
 				key, ok := p.Scalar(n, f, wantKey)
 				if to, err := age.ParseRecipients(strings.NewReader(key)); ok && (err != nil || len(to) != 1) {
-					p.Fault(f, "not a public key", wantKey) // the text may be a private key
+					p.Fault(f, "not a public key", wantKey) // does not quote the text, which may be a private key
 				}
 				b.Recipients = append(b.Recipients, key)
 			})

@@ -21,8 +21,9 @@ var (
 	countryForm = regexp.MustCompile(`^[A-Z]{2}$`)
 )
 
-// Labels returns the labels for the nodes of the site. The value of a label cannot begin with a minus sign, so the
-// coordinates have a hemisphere; and node affinity compares only integers, so they also come as whole degrees from 0.
+// Labels returns the labels for the nodes of the site. Each coordinate appears in two forms, because the value of a
+// label cannot begin with a minus sign. The exact form has a letter for the hemisphere, such as "s23.55". The second
+// form is for node affinity, which compares only integers: it has whole degrees, shifted to begin at 0.
 func (g Geography) Labels() map[string]string {
 	labels := map[string]string{}
 	if g.Continent != "" {
@@ -50,6 +51,7 @@ func withHemisphere(degrees float64, positive, negative string) string {
 	return positive + digits
 }
 
+// country reads a country code, and converts it to upper case. It refuses "UK", because the United Kingdom's code is GB.
 func (p *parser) country(out *string) yamldoc.Read {
 	return yamldoc.Parsed(&p.Reader, out, "the two letters of ISO 3166-1, such as CH, or GB for the United Kingdom", func(text string) (string, error) {
 		if text = strings.ToUpper(text); !countryForm.MatchString(text) || text == "UK" {

@@ -3,6 +3,26 @@
 // Parse works in three stages. The parser reads and validates each value by itself, fillDefaults adds the defaults, and
 // the checker validates the relations between the values. Parse reports all faults at once. Each fault names its line,
 // its field, what is wrong and what would be right. testdata/reference.yaml explains every key.
+//
+// These terms are used throughout the package:
+//
+//	mesh          the WireGuard network between the sites; its daemon is meshd
+//	site          a place with its own LANs, which gateways usually connect to the mesh
+//	member        a host that runs meshd itself, because its site has no gateway (MeshNode)
+//	node          a host that joins Kubernetes: a control plane or a worker
+//	pod supernet  all pod addresses; it holds a pod block for each site, and a block holds a range for each node
+//	second        the address family that a dual-stack inventory lists second
+//	tenant        a user of the shared test bed, whose pods are isolated
+//	fault         an error in the file; a warning has the same form, and does not make Parse fail
+//	field         the path of a value in the file, such as "hosts[2].ssh.jump"
+//	want          the part of a fault that says what would be right
+//
+// The parser and the checker record their findings with Fault(field, problem, want) and Warn. One mistake should cause
+// only one fault, so a check is skipped if a field that it reads already has a fault. Three methods describe a field:
+//
+//	Wrong(field)    the field itself has a fault
+//	Broken(field)   the field, a part of the field, or one of its parents has a fault
+//	Written(field)  the field is in the file, and is not a default
 package inventory
 
 import (
@@ -30,12 +50,12 @@ type Cluster struct {
 	Name string
 	// Version is a minor version, "1.37", or one with its patch, "1.37.2".
 	Version string
-	// Endpoint says who serves the endpoint.
+	// Endpoint says who forwards connections from api.<name> to the API servers.
 	Endpoint Endpoint
 	// ExternalNames are further names and addresses in the certificate of the
 	// API servers.
 	ExternalNames []string
-	// Expose is nil if the file lacks the key; see Exposure.
+	// Expose lists the parts of Kubernetes that answer outside the mesh. It is nil if the file lacks the key; see Exposure.
 	Expose Exposure `json:",omitzero"`
 	// PodSupernet is divided into one block per site and a range per node, a
 	// /24 in IPv4 and a /64 in IPv6.
@@ -46,7 +66,7 @@ type Cluster struct {
 	SecondPods     netip.Prefix `json:",omitzero"`
 	SecondServices netip.Prefix `json:",omitzero"`
 	DNSDomain      string
-	// Source says where packages come from; Bundle is the file for SourceBundle.
+	// Source says where packages come from. Bundle is the path of the archive for SourceBundle.
 	Source Source
 	Bundle string
 	// PackageRepository is the base URL of the Kubernetes package repositories that kubeinit sets up. It is empty if the
@@ -70,7 +90,7 @@ type Cluster struct {
 	NetworkPolicy bool
 	// EncryptSecrets makes the API servers encrypt Secrets before they store them in etcd.
 	EncryptSecrets bool
-	// Testbed installs the Planet resource and the isolation of tenants.
+	// Testbed turns the cluster into a shared test bed: it installs the custom resource Planet and the isolation of tenants.
 	Testbed bool `json:",omitzero"`
 	// Backup is nil without scheduled backups.
 	Backup *Backup `json:",omitzero"`
@@ -78,10 +98,10 @@ type Cluster struct {
 
 // Backup are the settings of the backups that each control plane saves by itself.
 type Backup struct {
-	Recipients []string // age public keys
-	Every      time.Duration
-	Keep       int
-	Directory  string // on the control planes
+	Recipients []string      // age public keys
+	Every      time.Duration // the interval between two backups
+	Keep       int           // the number of backups to keep
+	Directory  string        // on the control planes
 }
 
 // Endpoint says who serves the endpoint of the API.
@@ -98,8 +118,8 @@ type Source string
 
 // The sources of packages.
 const (
-	SourcePreinstalled Source = "preinstalled"
-	SourceBundle       Source = "bundle"
+	SourcePreinstalled Source = "preinstalled" // the hosts already have the programs
+	SourceBundle       Source = "bundle"       // an archive that "kubeinit bundle create" has made
 	SourceAPT          Source = "apt"
 	SourcePackages     Source = "packages" // apt or dnf, whichever a host has
 )
@@ -114,15 +134,15 @@ func (i *Inventory) ContainerdMode(h *Host) string {
 
 // The modes of containerd.
 const (
-	ContainerdManaged  = "managed"  // its configuration is rendered
-	ContainerdExisting = "existing" // it is checked and left alone
+	ContainerdManaged  = "managed"  // kubeinit writes containerd's configuration
+	ContainerdExisting = "existing" // kubeinit checks the host's own configuration, and does not change it
 )
 
 // Containerd says who configures containerd.
 type Containerd struct {
 	// Mode is ContainerdManaged or ContainerdExisting.
 	Mode string
-	// ExtraTOML is appended to the configuration that is rendered.
+	// ExtraTOML is appended to the configuration that kubeinit writes.
 	ExtraTOML string
 }
 
@@ -177,7 +197,7 @@ type Site struct {
 	// Region and Zone become labels of nodes. Without a value in the file they
 	// are the name of the site.
 	Region, Zone string
-	Geography    Geography `json:",omitzero"` // becomes labels too
+	Geography    Geography `json:",omitzero"` // also becomes labels of nodes
 	// Prefixes are the site's LANs. With MeshNode they are the hosts' addresses, which exist only in the mesh.
 	Prefixes []netip.Prefix
 	// PodBlock is the site's part of the pod supernet. If it is the zero Prefix, kubeinit chooses a block.
@@ -191,18 +211,18 @@ type Site struct {
 	SecondNextHop netip.Addr `json:",omitzero"` // in the other family
 	// Mesh is MeshMeshd, MeshNode, MeshOpenVPN or MeshNone.
 	Mesh string
-	// Via, with MeshOpenVPN, is the gateway that the site's router is attached to:
-	// a host with the role gateway, or what a gateway elsewhere is called in the mesh.
+	// Via, with MeshOpenVPN, is the gateway that the site's router is attached to. It is the name of a host with the role
+	// gateway, or the name in the mesh of a gateway that is not in the inventory.
 	Via string
 	// Router, with MeshOpenVPN, is that router. The router is not a host of the inventory.
 	Router Router
 	Line   int `json:"-"` // in the file
-	// HTTPProxy is the URL of the proxy for containerd and the package manager, and NoProxy are
-	// further destinations that they reach directly.
+	// HTTPProxy is the URL of the proxy for containerd and the package manager. NoProxy lists further destinations that
+	// these programs reach directly.
 	HTTPProxy string   `json:",omitzero"`
 	NoProxy   []string `json:",omitzero"`
-	// TenantPrefixes are the parts of Prefixes that tenants may reach, and TenantInternet lets
-	// their pods in this site reach public addresses.
+	// TenantPrefixes are the parts of Prefixes that tenants may reach. TenantInternet lets the tenants' pods in this
+	// site reach public addresses.
 	TenantPrefixes []netip.Prefix `json:",omitzero"`
 	TenantInternet bool           `json:",omitzero"`
 }

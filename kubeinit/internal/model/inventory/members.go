@@ -36,7 +36,8 @@ func (i *Inventory) Members() []*Host {
 	})
 }
 
-// members checks sites whose hosts are members of the mesh themselves.
+// members checks the sites with MeshNode. Such a site must not set prefixes or gateways, and its hosts must not have
+// the role gateway. Each host needs an SSH address other than its nodeIP, because the nodeIP exists only in the mesh.
 func (c *checker) members() {
 	for i, s := range c.inv.Sites {
 		if s.Mesh != MeshNode {

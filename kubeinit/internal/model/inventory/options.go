@@ -2,25 +2,24 @@ package inventory
 
 import (
 	"cmp"
-	"fmt"
-	"maps"
 	"path/filepath"
 	"regexp"
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"go.yaml.in/yaml/v3"
 
 	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 	"github.com/planetmesh/planetmesh/internal/text/yamldoc"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/model/semver"
 )
 
 // Options are settings of a Kubernetes component under the component's own names: flags of kube-apiserver, or fields
 // of KubeletConfiguration. Values are strings, whole numbers, booleans, lists of strings, and mappings of strings to
 // strings.
+//
+// The inventory accepts only the options in the tables apiServerOptions and kubeletOptions, and checks the type of each
+// value. So a mistake is found when the file is read, and not when a component fails to start.
 type Options map[string]any
 
 // valueKind is the type of an option's value.
@@ -95,7 +94,7 @@ func mapOf(want string, read func(text string) (string, bool), keys ...string) v
 		if n.Kind != yaml.MappingNode || len(n.Content) == 0 {
 			return nil, false
 		}
-		for i := 0; i+1 < len(n.Content); i += 2 {
+		for i := 0; i+1 < len(n.Content); i += 2 { // keys and values alternate
 			k, v := n.Content[i], n.Content[i+1]
 			value, ok := read(v.Value)
 			if _, twice := out[k.Value]; twice || !slices.Contains(keys, k.Value) || v.Kind != yaml.ScalarNode || !ok {
@@ -143,8 +142,8 @@ var (
 )
 
 // apiServerOptions are flags of kube-apiserver (k8s.io/apiserver/pkg/server/options and pkg/kubeapiserver/options)
-// that neither kubeadm nor other inventory keys set. They are the same from 1.34 to 1.37, but for those with a
-// version.
+// that neither kubeadm nor other inventory keys set. Every version from 1.34 to 1.37 has each flag, unless the entry
+// sets since.
 var apiServerOptions = []option{
 	{name: "oidc-issuer-url", kind: urlKind},
 	{name: "oidc-client-id", kind: stringKind},
@@ -182,8 +181,8 @@ var apiServerOptions = []option{
 	{name: "profiling", kind: boolKind},
 }
 
-// kubeletOptions are fields of KubeletConfiguration (k8s.io/kubelet/config/v1beta1) that a
-// node takes over by a restart of its kubelet, with its pods running on.
+// kubeletOptions are the fields of KubeletConfiguration (k8s.io/kubelet/config/v1beta1) for which a restart of the
+// kubelet is enough. The node's pods keep running when such a field changes.
 var kubeletOptions = []option{
 	{name: "maxPods", kind: intKind},
 	{name: "podsPerCore", kind: intKind},
@@ -273,11 +272,11 @@ func (p *parser) options(table []option, out *Options) yamldoc.Read {
 			p.Fault(field, yamldoc.Describe(n), "lines such as \""+table[0].name+": …\" below it")
 			return
 		}
-		for i := 0; i+1 < len(n.Content); i += 2 {
+		for i := 0; i+1 < len(n.Content); i += 2 { // keys and values alternate
 			k, value := n.Content[i], n.Content[i+1]
 			path := yamldoc.Join(field, yamldoc.Short(k.Value))
 			_, twice := (*out)[k.Value]
-			p.Place(path, k.Line)
+			p.Place(path, k.Line) // records the line for faults at this path
 			at := slices.IndexFunc(table, func(o option) bool { return o.name == k.Value })
 			if at < 0 {
 				want := cmp.Or(alternatives[k.Value], yamldoc.Nearest(k.Value, optionNames(table), otherWords),
@@ -298,99 +297,5 @@ func (p *parser) options(table []option, out *Options) yamldoc.Read {
 				(*out)[k.Value] = v
 			}
 		}
-	}
-}
-
-// podsPerNodeRange is the number of pod addresses in a node's IPv4 range, a /24. The first address, the last address and
-// the address of the bridge are not available to pods.
-const podsPerNodeRange = 253
-
-// checkOptions checks the options against the version and against each other, as the components would when they start.
-// It also checks the settings that depend on the pod network. It runs after the whole cluster section is read, because
-// the version may follow the options in the file.
-func (p *parser) checkOptions(c *Cluster, field string) {
-	minor := semver.Minor(cmp.Or(c.Version, DefaultVersion))
-	for _, t := range []struct {
-		key     string
-		table   []option
-		options Options
-	}{{"apiServer", apiServerOptions, c.APIServer}, {"kubelet", kubeletOptions, c.Kubelet}} {
-		for _, name := range slices.Sorted(maps.Keys(t.options)) {
-			o := t.table[slices.IndexFunc(t.table, func(o option) bool { return o.name == name })]
-			if o.since > minor {
-				p.Fault(yamldoc.Join(yamldoc.Join(field, t.key), name), fmt.Sprintf("Kubernetes 1.%d does not know it", minor), fmt.Sprintf("version 1.%d or later, or not this option", o.since))
-			}
-		}
-	}
-	mode := cmp.Or(c.CNI.Mode, CNIRoutes)
-	if c.NetworkPolicy && mode != CNIRoutes {
-		p.Fault(yamldoc.Join(field, "networkPolicy"), "is for cni: routes, and the pod network here is "+mode, "the engine that comes with that pod network, and no networkPolicy")
-	}
-	if c.Testbed && mode != CNIRoutes {
-		p.Fault(yamldoc.Join(field, "testbed"), "isolates tenants with cni: routes, and the pod network here is "+mode, "cni: routes, or no testbed")
-	}
-	isIPv6 := c.PodSupernet.IsValid() && c.PodSupernet.Addr().Is6()
-	if n, _ := c.Kubelet["maxPods"].(int); n > podsPerNodeRange && !isIPv6 && mode == CNIRoutes {
-		p.Warn(yamldoc.Join(field, "kubelet.maxPods"), fmt.Sprintf("%d pods, and a node has %d addresses for them", n, podsPerNodeRange),
-			fmt.Sprintf("%d or less", podsPerNodeRange))
-	}
-	p.checkAPIServerOptions(c.APIServer, yamldoc.Join(field, "apiServer"))
-	p.checkKubeletOptions(c.Kubelet, yamldoc.Join(field, "kubelet"))
-}
-
-// checkAPIServerOptions checks the flags that require or exclude each other, and reports only the first such conflict.
-// It also requires the admission plug-in NodeRestriction.
-func (p *parser) checkAPIServerOptions(o Options, field string) {
-	oidc := func(name string) bool { return strings.HasPrefix(name, "oidc-") }
-	for _, name := range slices.Sorted(maps.Keys(o)) {
-		path := yamldoc.Join(field, name)
-		switch {
-		case oidc(name) && (o["oidc-issuer-url"] == nil || o["oidc-client-id"] == nil) && !p.Broken(field):
-			p.Fault(path, "OIDC is incomplete", "oidc-issuer-url and oidc-client-id")
-			return
-		case oidc(name) && o["authentication-config"] != nil:
-			p.Fault(path, "API servers take either flags for OIDC or authentication-config", "one of them")
-			return
-		case strings.HasPrefix(name, "audit-") && o["audit-policy-file"] == nil && !p.Broken(field):
-			p.Fault(path, "no audit log is written without a policy", "audit-policy-file")
-			return
-		}
-	}
-	if plugins, ok := o["enable-admission-plugins"].(string); ok && !slices.Contains(strings.Split(plugins, ","), "NodeRestriction") {
-		p.Fault(yamldoc.Join(field, "enable-admission-plugins"), "NodeRestriction is missing, so that each node may change all others", "NodeRestriction,"+plugins)
-	}
-}
-
-// checkKubeletOptions checks the fields that depend on each other. An omitted field counts with the kubelet's default.
-func (p *parser) checkKubeletOptions(o Options, field string) {
-	number := func(name string, otherwise int) int {
-		if n, ok := o[name].(int); ok {
-			return n
-		}
-		return otherwise
-	}
-	if high, low := number("imageGCHighThresholdPercent", 85), number("imageGCLowThresholdPercent", 80); low >= high {
-		p.Fault(yamldoc.Join(field, "imageGCHighThresholdPercent"), fmt.Sprintf("%d%% is not more than imageGCLowThresholdPercent, %d%%", high, low), "the high threshold above the low one (defaults: 85 and 80)")
-	}
-	if number("containerLogMaxFiles", 5) < 2 {
-		p.Fault(yamldoc.Join(field, "containerLogMaxFiles"), "fewer than two files cannot be rotated", "2 or more")
-	}
-	if number("maxParallelImagePulls", 1) != 1 && o["serializeImagePulls"] != false {
-		p.Fault(yamldoc.Join(field, "maxParallelImagePulls"), "images are pulled one after another", "serializeImagePulls: false beside it")
-	}
-	soft, _ := o["evictionSoft"].(map[string]string)
-	grace, _ := o["evictionSoftGracePeriod"].(map[string]string)
-	for _, signal := range slices.Sorted(maps.Keys(soft)) {
-		if grace[signal] == "" && !p.Broken(field) {
-			p.Fault(yamldoc.Join(field, "evictionSoft"), signal+" has no grace period", "evictionSoftGracePeriod with "+signal)
-		}
-	}
-	span := func(name string) time.Duration {
-		text, _ := o[name].(string)
-		d, _ := time.ParseDuration(text) // 0 if there is none
-		return d
-	}
-	if span("shutdownGracePeriodCriticalPods") > span("shutdownGracePeriod") {
-		p.Fault(yamldoc.Join(field, "shutdownGracePeriodCriticalPods"), "is longer than shutdownGracePeriod, of which it is a part", "a shorter one")
 	}
 }

@@ -10,6 +10,10 @@ import (
 	"github.com/planetmesh/planetmesh/internal/text/yamldoc"
 )
 
+// A dual-stack inventory gives a list of two values, one for each address family, wherever a single-stack inventory has
+// one value. For example, "nodeIP: [10.0.0.1, fd00::1]" sets NodeIP and SecondIP. Second moves the second values into
+// the fields of the first, so that code for one family also works for the second family.
+
 // Second returns a view of a dual-stack inventory in its second address family, or nil for a single-stack cluster.
 // In the view, the pod supernet, service subnet, pod blocks, next hops, LANs and node addresses are those of the second
 // family. A host that is not a node may have no address there.
@@ -35,7 +39,8 @@ func (i *Inventory) Second() *Inventory {
 	return &out
 }
 
-// families reads one value with first, or a list with one value for each address family with first and second.
+// families returns the reader of a key that takes one value, or a list with one value for each address family. The
+// reader first reads a single value or the first element of the list, and second reads the second element.
 func (p *parser) families(first, second yamldoc.Read) yamldoc.Read {
 	return func(n *yaml.Node, field string) {
 		if n.Kind != yaml.SequenceNode {
@@ -63,6 +68,7 @@ func (i *Inventory) isDualStack() bool {
 // secondFamily checks that a dual-stack inventory has a value of the second address family wherever one is needed.
 // If none is missing, it checks these values by the rules of the first family.
 func (c *checker) secondFamily() {
+	// s is the view of the second family, and nil for a single-stack cluster.
 	k, s := &c.inv.Cluster, c.inv.Second()
 	if s == nil || c.Broken("cluster.podSupernet") || c.Broken("cluster.serviceSubnet") {
 		return
@@ -109,7 +115,8 @@ func (c *checker) secondFamily() {
 	}
 }
 
-// asFirst applies the address checks of the first family to s, the view that Inventory.Second returns.
+// asFirst applies the address checks of the first family to s, the view that Inventory.Second returns. It uses a
+// separate checker for s, which adds its faults to the same Report.
 func (c *checker) asFirst(s *Inventory) {
 	d := &checker{Report: c.Report, inv: s, sites: map[string]*Site{}, hosts: c.hosts}
 	for i := range s.Sites {
@@ -122,6 +129,7 @@ func (c *checker) asFirst(s *Inventory) {
 			d.siteAndAddress(h, fmt.Sprintf("hosts[%d]", i))
 		}
 	}
+	// No two hosts may share a second address.
 	for i := range s.Hosts {
 		for j, other := range s.Hosts[:i] {
 			if s.Hosts[i].NodeIP.IsValid() && s.Hosts[i].NodeIP == other.NodeIP {

@@ -16,6 +16,9 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/semver"
 )
 
+// Most methods in this file return a yamldoc.Read: the reader of one YAML value. The reader validates the value and
+// stores it in *out, or else records a fault. p.Matched returns such a reader for a string that must pass a test.
+
 // These patterns match the names that Kubernetes and DNS accept (RFC 1123, section 2.1; for labels, "Labels and
 // Selectors" in the documentation of Kubernetes).
 var (
@@ -53,7 +56,8 @@ func (p *parser) text(out *string, want string) yamldoc.Read {
 	return p.Matched(out, want, func(string) bool { return true })
 }
 
-// path reads the path of a file. A path that begins with ~/ is not resolved; the code that opens the file expands it.
+// path reads the path of a file, and resolves a relative path against the inventory's directory. A path that begins
+// with ~/ is not resolved; the code that opens the file expands it.
 func (p *parser) path(out *string) yamldoc.Read {
 	read := p.Path(out)
 	return func(n *yaml.Node, field string) {
@@ -98,8 +102,8 @@ func isBackupDirectory(text string) bool {
 // parseQuota converts a size from 16Mi to 100Gi to bytes. A new cluster has a database of about 5 MiB.
 func parseQuota(text string) (int64, error) {
 	if m := quotaForm.FindStringSubmatch(text); m != nil {
-		n, _ := strconv.ParseInt(m[1], 10, 64) // the form has only digits
-		n <<= map[string]int{"M": 20, "G": 30}[m[2]]
+		n, _ := strconv.ParseInt(m[1], 10, 64)       // the form has only digits
+		n <<= map[string]int{"M": 20, "G": 30}[m[2]] // Mi is 2^20 bytes, and Gi is 2^30
 		if n >= 16<<20 && n <= 100<<30 {
 			return n, nil
 		}
@@ -219,13 +223,15 @@ func isHostAddress(text string) bool {
 	if addr, err := netip.ParseAddr(text); err == nil {
 		return !addr.IsUnspecified() && !addr.IsMulticast()
 	}
-	return isDomain(strings.ReplaceAll(strings.ToLower(text), "_", "x")) // an alias of ssh_config need not be a DNS name
+	// An alias of ssh_config may have capitals and underscores, so replace those before the test for a DNS name.
+	return isDomain(strings.ReplaceAll(strings.ToLower(text), "_", "x"))
 }
 
 func (p *parser) sshAddress(out *string) yamldoc.Read {
 	return p.Matched(out, "a name or an address without port, such as 192.168.10.101 (the port has a key of its own)", isHostAddress)
 }
 
+// jump reads an SSH jump host: the name of a host in the inventory, or user@address:port.
 func (p *parser) jump(out *string) yamldoc.Read {
 	return p.Matched(out, wantJump, func(text string) bool {
 		if !strings.Contains(text, "@") {
@@ -246,7 +252,7 @@ func ParseJump(text string) (SSH, bool) {
 	if !ok || !userForm.MatchString(user) {
 		return SSH{}, false
 	}
-	if isHostAddress(where) {
+	if isHostAddress(where) { // there is no port
 		return SSH{Address: where, Port: DefaultSSHPort, User: user}, true
 	}
 	i := strings.LastIndexByte(where, ':')
@@ -278,10 +284,10 @@ func (p *parser) labels(n *yaml.Node, field string) map[string]string {
 		return nil
 	}
 	out := map[string]string{}
-	for i := 0; i+1 < len(n.Content); i += 2 {
+	for i := 0; i+1 < len(n.Content); i += 2 { // keys and values alternate
 		k, v := n.Content[i], n.Content[i+1]
 		path := field + "[" + yamldoc.Short(k.Value) + "]"
-		p.Place(path, k.Line)
+		p.Place(path, k.Line) // records the line for faults at this path
 		_, twice := out[k.Value]
 		isValidValue := v.Kind == yaml.ScalarNode && (yamldoc.IsNull(v) || valueForm.MatchString(v.Value))
 		switch {
@@ -300,6 +306,7 @@ func (p *parser) labels(n *yaml.Node, field string) map[string]string {
 	return out
 }
 
+// isLabelKey reports whether text is the key of a Kubernetes label: NAME or DOMAIN/NAME.
 func isLabelKey(text string) bool {
 	prefix, name, ok := strings.Cut(text, "/")
 	if !ok {
