@@ -12,7 +12,7 @@ const (
 	Program    Kind = "program"
 	Module     Kind = "module"     // of the kernel, loaded or built in
 	Controller Kind = "controller" // of cgroups
-	Kernel     Kind = "kernel"
+	Kernel     Kind = "kernel"     // the version of Linux
 )
 
 // Need is one thing that Kubernetes asks for.
@@ -21,7 +21,7 @@ type Need struct {
 	Name string
 	// Package is the Debian package that contains the program.
 	Package string
-	// Least is the oldest version that works; empty if all do.
+	// Least is the oldest version of the program or kernel that works; empty if every version works.
 	Least string
 	// From and Until are the first and the last minor version of Kubernetes that have this need. 0 means no bound.
 	From, Until int
