@@ -6,6 +6,20 @@
 //
 // Pod addresses have three levels: the cluster's pod supernet holds a block for each site, and a block holds a range
 // for each node.
+//
+// These terms are used throughout the package:
+//
+//	inventory  the operator's file that describes the cluster's sites and hosts
+//	earlier    the Decisions of the existing cluster; nil for a new cluster
+//	redecide   the operator's request to replace the earlier measured values, such as etcd's timers and the MTU
+//	verdict    the result of a check, with a reason and a fix; a refusal forbids applying the decisions
+//	mesh       the WireGuard network between the sites; its daemon is meshd
+//	member     a host that joins the mesh itself, because its site has no gateway
+//	lent node  a worker that is not in the inventory; its owner installs it with an invitation
+//	source     where the Kubernetes programs come from: they are preinstalled, or a bundle or a repository offers them
+//
+// One call of Decide works on a decider. Its methods read the inventory (inv), the measurements (observed) and the
+// earlier decisions. They write the new decisions to out, and add verdicts with refuse and warn.
 package plan
 
 import (
@@ -35,13 +49,12 @@ type Decisions struct {
 	InventoryHash string   `json:"inventoryHash"`
 	Versions      Versions `json:"versions"`
 
-	// First is the host where the cluster is initialised, and Leader the etcd member that should lead: both are the
-	// control plane with the least sum of round trips to the others. First does not change when another Leader is
-	// chosen.
+	// First is the host where the cluster is initialised, and Leader is the etcd member that should lead. In a new
+	// cluster, both are the control plane with the smallest sum of round-trip times to the other control planes. First
+	// does not change when another Leader is chosen.
 	First  string `json:"first"`
 	Leader string `json:"leader"`
-	// ControlPlanes are the hosts that the timers were decided for, in the order
-	// of the inventory.
+	// ControlPlanes are the hosts for which etcd's timers were decided, in the order of the inventory.
 	ControlPlanes []string `json:"controlPlanes"`
 	// EtcdHeartbeat and EtcdElection are whole milliseconds, the same on every
 	// member.
@@ -84,7 +97,7 @@ type Decisions struct {
 	// Lent are the invited and the joined lent nodes, by name.
 	Lent map[string]LentNode `json:"lent,omitempty"`
 
-	// Labels are those of each node: region, zone and geography of its site, and its own.
+	// Labels holds the labels of each node: the region, zone and geography of the node's site, and the host's own labels.
 	Labels map[string]map[string]string `json:"labels"`
 }
 
@@ -131,8 +144,8 @@ type Endpoint struct {
 // String is NAME:PORT.
 func (e Endpoint) String() string { return fmt.Sprintf("%s:%d", e.Name, e.Port) }
 
-// These are the ports of the endpoint. HAProxy uses the API's usual port. The proxy needs another port, because on a
-// control plane it runs beside an API server.
+// These are the ports of the endpoint. HAProxy runs on a load balancer, and uses the API's usual port. kubeinit's own
+// proxy runs on every host. It needs another port, because on a control plane it runs beside an API server.
 const (
 	ProxyPort   = 7443
 	HAProxyPort = 6443
@@ -195,6 +208,8 @@ func decode(b []byte, v any) error {
 }
 
 // Check returns an error if the decisions are incomplete or inconsistent, so that Decide could not build on them.
+// In particular, no prefix may have host bits, and blocks and ranges must be inside the pod supernet. No two blocks may
+// overlap, nor may the ranges of two nodes. The same rules apply to the second address family.
 func (d *Decisions) Check() error {
 	switch {
 	case d.Cluster == "" || d.First == "" || d.Endpoint.Name == "" || d.Endpoint.Port == 0:
@@ -260,12 +275,13 @@ func (d *Decisions) Forget(host string, keep *inventory.Inventory) {
 	}
 }
 
-// ForgetMoved gives up the ranges that are outside the block of their host's site, so that a host can move to another site
-// or block. wasReset must prove that a host has neither an installation nor a Node.
+// ForgetMoved releases the pod range of each host that has moved to another site or block, so that the next Decide gives
+// the host a new range. A host has moved if its range is outside the block of its site. The range is released only if
+// wasReset reports true, which must prove that the host has neither an installation nor a Node object.
 func (d *Decisions) ForgetMoved(inv *inventory.Inventory, wasReset func(host string) bool) {
 	for _, h := range inv.Nodes() {
 		pods, decided := d.NodeRanges[h.Name]
-		block := cmp.Or(inv.Site(h.Site).PodBlock, d.PodBlocks[h.Site])
+		block := cmp.Or(inv.Site(h.Site).PodBlock, d.PodBlocks[h.Site]) // the inventory's block takes precedence
 		if decided && !block.Overlaps(pods) && wasReset(h.Name) {
 			d.Forget(h.Name, inv)
 		}

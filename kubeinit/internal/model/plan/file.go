@@ -15,13 +15,15 @@ type Change struct {
 	Destroys string `json:"destroys,omitempty"`
 }
 
-// Step is what a step would change.
+// Step lists the changes that one step would make. A step is one action on one host, such as writing a file.
 type Step struct {
 	ID      string   `json:"id"` // phase/host/name
 	Changes []Change `json:"changes,omitempty"`
 }
 
-// File is a saved plan. It lets kubeinit verify that it applies exactly what the operator has reviewed.
+// File is a saved plan: the decisions, and the changes that a run would make on the hosts. It lets kubeinit verify that
+// it applies exactly what the operator has reviewed. Before kubeinit applies a saved plan, it makes a current plan, and
+// calls Compare with both plans.
 type File struct {
 	Format        int       `json:"format"`
 	InventoryHash string    `json:"inventoryHash"`
@@ -74,7 +76,7 @@ func DecodeFile(b []byte) (*File, error) {
 
 // Difference is something in which two plans differ.
 type Difference struct {
-	// Where is "inventory", "decisions", or the ID of a step.
+	// Where is "inventory", "decisions." with the name of a decision, or the ID of a step.
 	Where string
 	// Was is the value in the saved plan, and Is the value in the current plan. A value is empty if its plan lacks the item.
 	Was, Is string
@@ -127,7 +129,7 @@ func (f *File) byID() map[string]Step {
 // change with an equal current change, or else with a current change that has the same What.
 func compareChanges(id string, was, is []Change) []Difference {
 	var out []Difference
-	rest := slices.Clone(is)
+	rest := slices.Clone(is) // the current changes that are not paired yet
 	for _, w := range was {
 		i := slices.Index(rest, w)
 		if i < 0 {
@@ -173,12 +175,12 @@ func compareOrder(kept, now *File) []Difference {
 	return nil
 }
 
-// compareDecisions names the fields that differ, by their JSON form.
+// compareDecisions returns a Difference for each decision whose text differs between the two plans.
 func compareDecisions(kept, now *Decisions) []Difference {
 	was, is := kept.fields(), now.fields()
 	var out []Difference
 	for i, w := range was {
-		// The hash is compared as the inventory.
+		// Compare has already reported a different hash, as a difference of the inventory.
 		if w.name != "inventoryHash" && w.text != is[i].text {
 			out = append(out, Difference{"decisions." + w.name, w.text, is[i].text})
 		}

@@ -9,9 +9,12 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
 
-// warnOfManualRoutes warns of the routes that unmanaged routers need, for each such site that has new nodes. If neither
-// meshd nor OpenVPN connects a site, only the administrator of the routers can add these routes. Without them the
-// installation completes, and then the smoke test fails.
+// kubeinit's own pod network (CNIRoutes) uses plain routes without encapsulation. So the routers of each LAN must know
+// where the pod ranges are. A site's gateway knows that, but kubeinit cannot configure the site's other routers.
+
+// warnOfManualRoutes tells the operator which routes to add for each site with MeshNone that has new nodes. Neither
+// meshd nor OpenVPN connects such a site, so only the administrator of its routers can add these routes. Without the
+// routes the installation completes, and then the smoke test fails.
 func (d *decider) warnOfManualRoutes() {
 	if d.inv.Cluster.CNI.Mode != inventory.CNIRoutes || len(d.out.PodBlocks) < 2 {
 		return
@@ -21,7 +24,7 @@ func (d *decider) warnOfManualRoutes() {
 		if s.Mesh != inventory.MeshNone || !hasBlock {
 			continue
 		}
-		var routes []string
+		var routes []string // to the pod ranges of this site's nodes
 		isNew := d.earlier == nil
 		for _, h := range d.inv.Nodes() {
 			if r := d.out.NodeRanges[h.Name]; h.Site == s.Name && r.IsValid() {
@@ -30,9 +33,9 @@ func (d *decider) warnOfManualRoutes() {
 			}
 		}
 		if !isNew {
-			continue // the site has passed the smoke test
+			continue // the site has passed the smoke test with the same nodes
 		}
-		var others []string
+		var others []string // advice for the routes to the blocks of the other sites
 		for _, t := range d.inv.Sites {
 			if b, ok := d.out.PodBlocks[t.Name]; ok && t.Name != s.Name {
 				others = append(others, fmt.Sprintf("%s the same next hop as %s", b, lan(t)))
@@ -44,9 +47,10 @@ func (d *decider) warnOfManualRoutes() {
 	}
 }
 
-// routedSites decides which LANs can answer a pod's own address. That is so if the site's gateway is the default router
-// of its hosts, or if the administrator routes the pod ranges, as warnOfManualRoutes demands. A site whose default routes
-// are not known keeps its earlier decision.
+// routedSites decides which sites have LANs whose hosts can reply to a pod's own address. Pods reach all other LANs with
+// their node's address. A site is routed if its gateway is the default router of its hosts. A site with MeshNone is routed
+// if its administrator must add the routes anyway; see warnOfManualRoutes. A site with MeshNode has no LAN, and is never
+// routed. A site whose default routes are not known keeps its earlier decision.
 func (d *decider) routedSites() {
 	for _, s := range d.inv.Sites {
 		known, routed := d.gatewayIsRouter(s)
@@ -62,9 +66,12 @@ func (d *decider) routedSites() {
 	}
 }
 
-// gatewayIsRouter reports whether the hosts of a site use the site's gateway as their default router. isRouter is false
-// if a host has a default route to another router in the site's LANs, and that result is always known. Otherwise the
-// result is known only if a default route was seen and, in an existing cluster, the facts of all the site's hosts were read.
+// gatewayIsRouter reports whether the hosts of a site use the site's gateway as their default router. The site's OpenVPN
+// router and its next hop count as gateways. isRouter is meaningful only if known is true.
+//
+// One default route to another router in the site's LANs proves that the answer is no. The answer yes needs at least one
+// observed default route. In an existing cluster it also needs the facts of all the site's hosts, because a host that was
+// not read may use another router.
 func (d *decider) gatewayIsRouter(s inventory.Site) (known, isRouter bool) {
 	ours := []netip.Addr{s.Router.Address, s.NextHop, s.SecondNextHop}
 	for _, name := range s.Gateways {

@@ -17,19 +17,21 @@ type LentNode struct {
 	Pods    netip.Prefix `json:"pods"`
 }
 
-// InMesh reports whether the node is its own gateway. Its address is then the first of its pod range,
-// which all other nodes already route into the mesh.
+// InMesh reports whether the node joins the mesh itself, and is not in a LAN behind a gateway. The node's address is then
+// the first address of its pod range, which all other nodes already route into the mesh.
 func (n LentNode) InMesh() bool { return n.Pods.Contains(n.Address) }
 
-// Lend reserves a pod range for a lent node. address is its address in a LAN of the site, or the zero
-// Addr for a node that is its own gateway.
+// Lend reserves a pod range for a lent node. A node in a LAN of the site passes its address there, and gets a range in
+// the site's block. A node that joins the mesh itself passes the zero Addr. It gets a range outside all blocks, and an
+// address in that range.
 func (d *Decisions) Lend(inv *inventory.Inventory, name, site string, address netip.Addr) error {
 	c := &decider{inv: inv, out: *d} // shares the map PodBlocks, so chooseBlock adds a missing block to d
+	// The ranges of all lent nodes, all members and all nodes of the inventory are taken.
 	used := slices.AppendSeq(c.reservedRanges(""), maps.Values(d.NodeRanges))
 	bits := inventory.NodeBits(d.PodSupernet)
 	n := LentNode{Site: site, Address: address}
 	if address.IsValid() {
-		c.chooseBlock(site, 1)
+		c.chooseBlock(site, 1) // if the site has no block yet, it gets a block for at least this one node
 		if len(c.verdicts) > 0 {
 			return errors.New(c.verdicts[0].Reason)
 		}

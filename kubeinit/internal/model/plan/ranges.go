@@ -13,8 +13,9 @@ import (
 // sites.
 const siteBits = 4
 
-// blocks gives every site that has nodes a pod block, and every node a pod range. It starts from the earlier decisions,
-// and places the blocks that the inventory sets before it chooses the other blocks.
+// blocks gives every site that has nodes a pod block, and every node a pod range. A node keeps its earlier range, because
+// its pods have addresses in that range. So blocks starts from the earlier decisions. It then places the blocks that the
+// inventory sets, chooses blocks for the other sites, and finally chooses ranges for the new nodes.
 func (d *decider) blocks() {
 	d.out.PodBlocks, d.out.NodeRanges = map[string]netip.Prefix{}, map[string]netip.Prefix{}
 	d.out.NodeAddresses = map[string]netip.Addr{}
@@ -44,6 +45,7 @@ func (d *decider) blocks() {
 		if d.out.NodeRanges[h.Name].IsValid() {
 			d.out.NodeAddresses[h.Name] = h.NodeIP
 		}
+		// The mesh reserves the range of a member for that host's name, even after the host is removed. Record such ranges.
 		if s := d.inv.Site(h.Site); s != nil && s.Mesh == inventory.MeshNode && d.out.NodeRanges[h.Name].IsValid() {
 			if d.out.MemberRanges == nil {
 				d.out.MemberRanges = map[string]netip.Prefix{}
@@ -53,7 +55,8 @@ func (d *decider) blocks() {
 	}
 }
 
-// followRename gives the new site of a node the block that holds the node's range, if the site of that block has left the inventory.
+// followRename lets a renamed site keep its pod block. A site counts as renamed if it has no block, and the range of its
+// node h is in the block of a site that has left the inventory.
 func (d *decider) followRename(h *inventory.Host) {
 	pods, joined := d.out.NodeRanges[h.Name]
 	if !joined || d.out.PodBlocks[h.Site].IsValid() {
@@ -83,8 +86,8 @@ func (d *decider) reservedRanges(host string) []netip.Prefix {
 	return out
 }
 
-// explicitBlock takes the pod block that the inventory sets for a site. It refuses a block that omits ranges of the site's
-// earlier block, is outside the supernet, or overlaps the block of another site.
+// explicitBlock takes the pod block that the inventory sets for a site. It refuses a block that lacks a node range of the
+// site's earlier block, is outside the supernet, or overlaps the block of another site.
 func (d *decider) explicitBlock(s inventory.Site) {
 	if !s.PodBlock.IsValid() {
 		return
@@ -119,7 +122,8 @@ func (d *decider) canReplaceBlock(old, wanted netip.Prefix) bool {
 	return true
 }
 
-// chooseBlock gives the first free block to a site that has none yet. The default size is a sixteenth of the supernet.
+// chooseBlock gives the first free block to a site that has none yet. nodes is the number of the site's nodes. The default
+// size is a sixteenth of the supernet.
 func (d *decider) chooseBlock(site string, nodes int) {
 	if _, ok := d.out.PodBlocks[site]; ok {
 		return
@@ -155,7 +159,7 @@ func (d *decider) chooseBlock(site string, nodes int) {
 func (d *decider) chooseRange(h *inventory.Host) {
 	block, ok := d.out.PodBlocks[h.Site]
 	if !ok {
-		return // refused already
+		return // explicitBlock or chooseBlock has already added a refusal
 	}
 	if old, ok := d.out.NodeRanges[h.Name]; ok {
 		if !within(old, block) {

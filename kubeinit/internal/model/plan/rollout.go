@@ -18,7 +18,7 @@ const (
 )
 
 // CheckUpgrade checks an upgrade of the cluster to the version to, which may lack its patch. It refuses an upgrade that
-// Kubernetes does not support or that could not complete, and otherwise returns nil. Unlike Upgrade, Rollout also
+// Kubernetes does not support or that could not complete, and otherwise returns nil. Unlike CheckSameVersion, it also
 // considers the nodes that are not in the inventory, because those nodes keep their versions.
 func CheckUpgrade(inv *inventory.Inventory, now Running, to string) *Verdict {
 	r := &rollout{inv: inv, now: now, to: to}
@@ -30,7 +30,8 @@ func CheckUpgrade(inv *inventory.Inventory, now Running, to string) *Verdict {
 	return nil
 }
 
-// rollout holds the arguments of Rollout. Each of its checks returns a refusal or nil.
+// rollout holds the arguments of CheckUpgrade. Each of its checks returns nil, or a refusal that is built from the
+// advice first and the reason second. checkExists must run first, because the other checks need at least one version.
 type rollout struct {
 	inv *inventory.Inventory
 	now Running // the versions that run now
@@ -66,11 +67,12 @@ func (r *rollout) checkMembership() *Verdict {
 	return nil
 }
 
-// checkAPIServers refuses a downgrade, and more than serverSkew minor versions between the oldest API server and the
-// newest API server or the target.
+// checkAPIServers refuses three cases: a downgrade, API servers that are more than serverSkew minor versions apart, and
+// a target that is more than serverSkew minor versions ahead of the oldest API server.
 func (r *rollout) checkAPIServers() *Verdict {
 	first, last := oldest(r.now.APIServers), newest(r.now.APIServers)
 	switch {
+	// A target without a patch, such as 1.37, sorts before 1.37.2. sameVersion keeps that from counting as a downgrade.
 	case !sameVersion(last, r.to) && compare(r.to, last) < 0:
 		return refusal(fmt.Sprintf("version: %q in the inventory", minor(last)), "the cluster has Kubernetes %s, and %s is older: downgrades are not supported", last, r.to)
 	case semver.Minor(last)-semver.Minor(first) > serverSkew:
@@ -86,6 +88,8 @@ func (r *rollout) checkAPIServers() *Verdict {
 // checkKubelets refuses kubelets of a newer minor version than the target, and kubelets that are too old for API servers
 // of the target version. The advice for an old kubelet depends on who can upgrade that node.
 func (r *rollout) checkKubelets() *Verdict {
+	// ahead lists the kubelets that are too new. The kubelets that are too old are split by who can upgrade them: kubeinit
+	// for a host of the inventory (old), the owner for a lent node (lent), and neither for any other node (unlisted).
 	var old, unlisted, lent, ahead []string
 	for _, name := range slices.Sorted(maps.Keys(r.now.Kubelets)) {
 		v := r.now.Kubelets[name]

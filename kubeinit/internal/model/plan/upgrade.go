@@ -11,6 +11,13 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/semver"
 )
 
+// Only "kubeinit upgrade" changes the version of Kubernetes. Every other command must refuse to run if it would install
+// another version than the cluster has. The check compares three versions, and derives its advice from how they differ:
+//
+//	wanted   the version in the inventory, or the version that the source offers
+//	running  the versions that the API servers and kubelets report; they differ during an unfinished upgrade
+//	built    the version in the earlier decisions; it lags behind after an upgrade by hand
+
 // Running holds the versions that the nodes of a cluster run now, as the cluster's API reports them. The zero value
 // means that there is no cluster, or that no API server answered.
 type Running struct {
@@ -18,7 +25,7 @@ type Running struct {
 	APIServers, Kubelets map[string]string
 	// Skipped are the hosts that this run leaves out. Their kubelets may be behind, or missing.
 	Skipped map[string]bool
-	// Lent is Decisions.Lent.
+	// Lent holds the lent nodes by name, as in Decisions.Lent.
 	Lent map[string]LentNode
 }
 
@@ -62,19 +69,18 @@ func (r *Running) apiServerVersion() string {
 	return version
 }
 
-// CheckSameVersion refuses an inventory whose version of Kubernetes differs from that of the existing cluster. The commands that
-// build a cluster never change versions; only kubeinit upgrade does. Upgrade returns nil if the versions agree. After an
-// upgrade by hand, it returns nil only with redecide.
+// CheckSameVersion refuses an inventory whose version of Kubernetes differs from that of the existing cluster, and
+// returns nil if the versions agree. After an upgrade by hand, it returns nil only with redecide.
 //
-// Nodes that are not in the inventory do not count: they may be gone. earlier are the decisions of the cluster, nil
-// if there are none. If the running versions are unknown, redecide accepts the wanted version.
+// Nodes that are not in the inventory do not count, because they may be gone. If the running versions are unknown,
+// redecide accepts the wanted version.
 func CheckSameVersion(inv *inventory.Inventory, now Running, earlier *Decisions, redecide bool) *Verdict {
 	u := &upgrade{inv: inv, now: now.onlyInventory(inv), wanted: inv.Cluster.Version, wants: "the inventory wants"}
 	return u.verdict(earlier, redecide)
 }
 
-// checkOffered is like Upgrade, but compares the cluster with the version that a bundle or a package repository offers.
-// The offered programs would replace the programs that run.
+// checkOffered is like CheckSameVersion, but compares the cluster with the version that a bundle or a package repository
+// offers. The offered programs would replace the programs that run.
 func checkOffered(offered string, inv *inventory.Inventory, now Running, earlier *Decisions, redecide bool) *Verdict {
 	u := &upgrade{
 		inv: inv, now: now.onlyInventory(inv), wanted: offered, wants: fmt.Sprintf("source %s has", inv.Cluster.Source), offered: true,
@@ -95,13 +101,13 @@ func (u *upgrade) verdict(earlier *Decisions, redecide bool) *Verdict {
 	if u.built == "" || redecide || sameVersion(u.built, u.wanted) {
 		return nil
 	}
-	return u.compare([]string{u.built}, false)
+	return u.compare([]string{u.built}, false) // redecide is false here
 }
 
 // sameVersion reports whether two versions are the same. Either version may lack the patch.
 func sameVersion(a, b string) bool { return matches(a, b) || matches(b, a) }
 
-// upgrade compares a wanted version with the versions of an existing cluster, for Upgrade and checkOffered.
+// upgrade compares a wanted version with the versions of an existing cluster, for CheckSameVersion and checkOffered.
 type upgrade struct {
 	inv    *inventory.Inventory
 	now    Running
@@ -112,10 +118,12 @@ type upgrade struct {
 	offered bool // wanted is the offered version
 }
 
-// compare compares the running versions, oldest first, with the wanted version.
+// compare compares the running versions, oldest first, with the wanted version. It returns nil if all nodes run the
+// wanted version, unless the earlier decisions record another version and redecide is not set.
 func (u *upgrade) compare(all []string, redecide bool) *Verdict {
 	oldest, newest := all[0], all[len(all)-1]
 	switch {
+	// A wanted version without a patch, such as 1.37, sorts before 1.37.2. sameVersion keeps that from counting as older.
 	case !sameVersion(newest, u.wanted) && compare(u.wanted, newest) < 0:
 		return u.refuseOlder(oldest, newest)
 	case !sameVersion(oldest, u.wanted):
