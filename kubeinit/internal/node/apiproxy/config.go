@@ -15,7 +15,7 @@ import (
 
 // Limits of files and lists.
 const (
-	maxFile      = 64 << 10
+	maxFile      = 64 << 10 // bytes of a file, or of a server's response
 	maxUpstreams = 64
 	maxListen    = 16
 
@@ -29,8 +29,7 @@ type Config struct {
 	Listen []netip.AddrPort `json:"listen"`
 	// Upstreams are the API servers of the inventory. At least one.
 	Upstreams []Upstream `json:"upstreams"`
-	// Learned is a file with further API servers, see Learned; empty or missing:
-	// none.
+	// Learned is the path of the file with further API servers; see the type Learned. Empty means no such file.
 	Learned string `json:"learned,omitempty"`
 	// CA is the path of the cluster's CA certificate. The file need not exist yet.
 	CA string `json:"ca,omitempty"`

@@ -1,6 +1,7 @@
 // Package apiproxy is a small TCP proxy that every host of a cluster runs on a
 // loopback address, so that one name and port lead to a working API server from
 // everywhere. It replaces a load balancer where hosts have no common LAN.
+// The code calls an API server an upstream, and a client's connection a session.
 //
 // # What it does
 //
@@ -27,11 +28,11 @@
 //
 // # Which servers there are
 //
-// The configuration lists the servers of the inventory. On nodes, Learn adds the cluster's other servers, once a minute
-// and in a separate process. The proxy therefore keeps working with an old configuration, even if all servers in it have
-// been replaced. The learned servers are stored in a file, and survive a restart. A host that is not a node has no
-// credentials for the API. It uses only its configuration, which kubeinit rewrites on every host when the inventory
-// changes.
+// The configuration lists the servers of the inventory, the operator's file that describes the cluster. On nodes, Learn
+// adds the cluster's other servers, once a minute and in a separate process. The proxy therefore keeps working with an
+// old configuration, even if all servers in it have been replaced. The learned servers are stored in a file, and survive
+// a restart. A host that is not a node has no credentials for the API. It uses only its configuration, which kubeinit
+// rewrites on every host when the inventory changes.
 //
 // # Goroutines
 //

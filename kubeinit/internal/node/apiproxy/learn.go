@@ -78,7 +78,7 @@ func (l *learner) run(ctx context.Context, path string) error {
 	if err != nil {
 		return err
 	}
-	named, err := l.fetchEndpoints(ctx, c)
+	named, err := l.fetchEndpoints(ctx, c) // the servers that the cluster lists
 	if err != nil {
 		l.log.Warn("cannot read the api servers from the cluster", "err", brief(err))
 		return nil
@@ -167,8 +167,8 @@ func parseEndpoints(text []byte) ([]netip.AddrPort, error) {
 	return out, nil
 }
 
-// isServer reports whether an API server can have an address: no loopback,
-// multicast, broadcast or link-local one.
+// isServer reports whether an API server can have the address a. It refuses loopback, multicast, broadcast and
+// link-local addresses.
 func isServer(a netip.Addr) bool { return a.IsGlobalUnicast() && !a.Is4In6() && a.Zone() == "" }
 
 // known returns the servers in the file of learned servers. An unreadable or invalid file counts as empty.
@@ -195,6 +195,7 @@ func (l *learner) known(c Config) []netip.AddrPort {
 // before, and named are the servers that the cluster lists. A server that is in both lists stays. A server that is in only
 // one list is probed: a new server must answer, and a server that the cluster has stopped listing must be ready.
 func (l *learner) selectServers(ctx context.Context, c Config, known, named []netip.AddrPort, roots *x509.CertPool) Learned {
+	// The candidates are the servers of both lists, once each, without the configured servers and the proxy's own addresses.
 	all := slices.Concat(known, named)
 	slices.SortFunc(all, netip.AddrPort.Compare)
 	all = slices.DeleteFunc(slices.Compact(all), func(a netip.AddrPort) bool {
@@ -209,6 +210,7 @@ func (l *learner) selectServers(ctx context.Context, c Config, known, named []ne
 			good[i] = true
 			continue
 		}
+		// A smaller State is better: Ready comes before Live, which means any other answer.
 		worstAllowed := Ready
 		if isNamed {
 			worstAllowed = Live

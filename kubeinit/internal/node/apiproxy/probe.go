@@ -23,8 +23,8 @@ const (
 	Ready   State = iota // /readyz answers 200, 401 or 403
 	Live                 // /readyz answers with another status
 	Unknown              // not probed yet
-	Silent               // can be connected to, but does not answer as an API server of this cluster
-	Down                 // cannot be connected to
+	Silent               // accepts TCP connections, but does not answer as an API server of this cluster
+	Down                 // accepts no TCP connection
 )
 
 // String returns one lower-case word.
@@ -106,12 +106,13 @@ func (p *probe) connectAndCheck(ctx context.Context, roots *x509.CertPool) resul
 	}
 	rtt := max(time.Since(start), 1) // 0 would mean that nothing was measured
 	// A server that accepts the connection is up, and gets more time to answer, in case its machine is loaded. The wait
-	// costs little, because at first the state Silent affects only the order of the servers.
+	// delays only the state Silent. That costs little, because a silent server keeps its connections for a while anyway,
+	// and at first only ranks lower.
 	limit = limit.Add(p.timing.connectTimeout)
 	p.conn = tls.Client(conn, probeTLSConfig(roots))
 	p.roots = roots
 	p.requests = 0
-	p.in = bufio.NewReader(p)
+	p.in = bufio.NewReader(p) // probe.Read limits the size of each response
 	state, err := p.getReadyz(ctx, limit)
 	if err != nil {
 		p.close()

@@ -44,8 +44,9 @@ var defaults = timing{
 // keepAlive finds peers that are gone after about half a minute of silence.
 var keepAlive = net.KeepAliveConfig{Enable: true, Idle: 15 * time.Second, Interval: 5 * time.Second, Count: 3}
 
-// proxy is the state of one call of Run. This file loads and applies the configuration, serve.go forwards the clients'
-// connections, and upstream.go ranks the servers by the results of their probes.
+// proxy is the state of one call of Run. Run reads three files at every timing.poll: the configuration, the learned
+// servers and the CA. It applies what has changed while it keeps serving. Only a new path of the status socket
+// needs a restart.
 type proxy struct {
 	path   string // of the configuration
 	log    *slog.Logger
@@ -170,8 +171,9 @@ func (p *proxy) connections() int {
 	return len(p.clients)
 }
 
-// load reads the configuration, the learned servers and the CA, and applies them. An error that persists is returned
-// only the first time, so that it is logged once.
+// load reads the configuration, the learned servers and the CA, and applies them. An invalid configuration stops load
+// only at the start. Later, load continues with the previous configuration. An error that persists is returned only the
+// first time, so that it is logged once.
 func (p *proxy) load(ctx context.Context) error {
 	config, changed, err := p.loadConfig()
 	if err != nil && !p.loaded {
@@ -184,7 +186,8 @@ func (p *proxy) load(ctx context.Context) error {
 		p.apply(ctx, config, learned)
 	}
 	p.loaded = true
-	return errors.Join(err, p.recordFault(&p.listenErr, p.listen(ctx, config.Listen)))
+	listenErr := p.listen(ctx, config.Listen) // runs every time, to retry the addresses that failed
+	return errors.Join(err, p.recordFault(&p.listenErr, listenErr))
 }
 
 // loadConfig returns the configuration to use, and whether it has changed. If the file is unreadable or invalid,
@@ -223,7 +226,7 @@ func (p *proxy) loadLearned(path string) (l Learned, changed bool) {
 	if path != "" {
 		var err error
 		raw, err = readFile(path)
-		wasReadable := p.raw[rawLearned] != nil
+		wasReadable := p.raw[rawLearned] != nil // limits the warning to the first failed read
 		if err != nil && !errors.Is(err, fs.ErrNotExist) && wasReadable {
 			p.log.Warn("learned servers cannot be read", "err", err)
 		}
@@ -299,7 +302,7 @@ func (p *proxy) apply(ctx context.Context, c Config, l Learned) {
 		p.upstreams = append(p.upstreams, u)
 		delete(old, v.Address)
 	}
-	for _, u := range old {
+	for _, u := range old { // only the removed servers are left in old
 		u.cancel()
 		u.removed = true
 		for s := range u.sessions {

@@ -12,7 +12,9 @@ import (
 	"github.com/planetmesh/planetmesh/internal/system/sleep"
 )
 
-// session is one connection of a client.
+// session is one connection of a client, together with the proxy's connection to an API server. admit registers a
+// session, connect finds a server, attach binds the session to that server, and release ends the session. The proxy
+// tracks the sessions of each server, so that it can close them when that server is lost.
 type session struct {
 	client *net.TCPConn
 	source netip.Addr
@@ -123,7 +125,7 @@ func (p *proxy) serve(ctx context.Context, s *session) {
 		return
 	}
 	var up sync.WaitGroup
-	up.Go(func() { p.copy(server, s.client) }) // ends when copy below ends or either is closed
+	up.Go(func() { p.copy(server, s.client) }) // the direction to the server; the call below can close it or set its deadline
 	p.copy(s.client, server)
 	up.Wait()
 }
@@ -164,10 +166,10 @@ type dialResult struct {
 func (p *proxy) connect(ctx context.Context) (*upstream, *net.TCPConn) {
 	ctx, cancel := context.WithTimeout(ctx, p.timing.allDials)
 	defer cancel()
-	order := *p.order.Load()
+	order := *p.order.Load() // the servers that have not been dialled yet
 	ended := make(chan dialResult)
-	pending := 0
-	next := time.NewTimer(0)
+	pending := 0             // the number of dials in progress
+	next := time.NewTimer(0) // fires when the next server is due
 	defer next.Stop()
 	for {
 		if len(order) == 0 && pending == 0 {
@@ -195,8 +197,8 @@ func (p *proxy) connect(ctx context.Context) (*upstream, *net.TCPConn) {
 	}
 }
 
-// staggerDelay returns how long connect waits for the dial to u before it also dials the next server: three round-trip
-// times, bounded by one and four times timing.stagger.
+// staggerDelay returns how long connect waits for the dial to u before it also dials the next server. The delay is three
+// round-trip times, but at least timing.stagger and at most four times timing.stagger.
 func (p *proxy) staggerDelay(u *upstream) time.Duration {
 	p.mu.Lock()
 	defer p.mu.Unlock()

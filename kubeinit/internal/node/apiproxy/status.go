@@ -16,14 +16,14 @@ import (
 
 // Status is the report that the proxy writes to its status socket.
 type Status struct {
-	Version     int              `json:"version"` // of this form: 1
+	Version     int              `json:"version"` // of this format; always 1
 	Listen      []netip.AddrPort `json:"listen"`
 	CA          bool             `json:"ca"` // whether certificates are verified
 	Upstreams   []UpstreamStatus `json:"upstreams"`
-	Connections int              `json:"connections"` // now
-	Accepted    int64            `json:"accepted"`    // since the start, as the next two
-	Refused     int64            `json:"refused"`     // because of the limits
-	Failed      int64            `json:"failed"`      // no server could be connected to
+	Connections int              `json:"connections"` // open at present
+	Accepted    int64            `json:"accepted"`    // connections that were admitted since the start
+	Refused     int64            `json:"refused"`     // connections that exceeded a limit since the start
+	Failed      int64            `json:"failed"`      // connections that reached no server since the start
 	// Faults are the reasons why the current configuration file is not in use, or only in part.
 	Faults []string `json:"faults,omitempty"`
 }
@@ -32,16 +32,15 @@ type Status struct {
 type UpstreamStatus struct {
 	Upstream
 	State       State     `json:"state"`
-	Since       time.Time `json:"since"`
+	Since       time.Time `json:"since"` // when State last changed
 	RTTMicros   int64     `json:"rttMicros,omitempty"`
-	Connections int       `json:"connections"` // now
+	Connections int       `json:"connections"` // open at present
 	Total       int64     `json:"total"`       // connections of clients so far
 	Failed      int64     `json:"failed"`      // dials for clients that failed so far
 	Error       string    `json:"error,omitempty"`
 }
 
-// maxStatus is the largest status in bytes that ReadStatus takes: 64 servers
-// with long errors.
+// maxStatus is the number of bytes that ReadStatus reads at most. It is enough for 64 servers with long errors.
 const maxStatus = 256 << 10
 
 // ReadStatus asks the proxy behind a status socket.

@@ -30,8 +30,8 @@ type upstream struct {
 // A server's rank follows its round-trip time only after a change of more than a fifth and more than two milliseconds,
 // like the choice of paths in the mesh. Otherwise two equal servers would take turns.
 const (
-	smoothing = 4 // a new value counts a quarter
-	rttFactor = 5
+	smoothing = 4 // a new sample has a weight of a quarter in the average
+	rttFactor = 5 // the change must exceed rankRTT divided by rttFactor
 	rttStep   = 2 * time.Millisecond
 )
 
@@ -133,13 +133,14 @@ func (p *proxy) orderLocked() {
 
 // closeLostSessionsLocked closes the connections of the servers that are lost. The caller holds p.mu.
 //
-// A server is lost if it is down, or has been silent for timing.hung. It is also lost if it has not been ready for that
-// time while another server is ready. A server without its etcd member lets requests hang, so kubelets lose their leases,
-// and Services lose all pods of those nodes.
+// A server is lost if it is down, or if it has been Silent for timing.hung: it accepts connections, but does not answer.
+// It is also lost if it has been Live (answering, but not ready) for that time while another server is ready.
+// Such a server may lack its etcd member, and then lets requests hang. Its kubelets would lose their leases, and Services
+// would lose all pods of those nodes.
 //
 // Nothing is closed unless some server answers: a client would gain nothing by reconnecting, and the fault may be on this host.
 func (p *proxy) closeLostSessionsLocked() {
-	answers := func(u *upstream) bool { return u.state <= Live }
+	answers := func(u *upstream) bool { return u.state <= Live } // Ready or Live
 	if !slices.ContainsFunc(p.upstreams, answers) {
 		return
 	}
