@@ -1,5 +1,6 @@
-// Package hostport restores the hostPort rules of running pods after a flush of the ruleset. The CNI plug-in portmap
-// writes those rules only when a pod starts, so this package repeats that call from the container runtime's cache.
+// Package hostport restores the hostPort rules of running pods after a flush of the host's firewall rules. The CNI
+// plug-in portmap writes those rules only when a pod starts. The container runtime caches the arguments and the result
+// of each CNI call in a file, so this package repeats the call of portmap from that file.
 package hostport
 
 import (
@@ -20,13 +21,13 @@ const (
 	Plugin   = "/opt/cni/bin/portmap"
 )
 
-// attachment is a file of the cache, of the kind cniCacheV1.
+// attachment is a file of the cache, of the kind cniCacheV1. It records how one pod was attached to one network.
 type attachment struct {
 	ContainerID, IfName string
-	NetNS               string // missing in the files of older runtimes
-	Config              []byte
-	CapabilityArgs      struct{ PortMappings []json.RawMessage }
-	Result              json.RawMessage
+	NetNS               string                                   // missing in the files of older runtimes
+	Config              []byte                                   // the network's configuration, with its list of plug-ins
+	CapabilityArgs      struct{ PortMappings []json.RawMessage } // the pod's hostPorts
+	Result              json.RawMessage                          // what the plug-ins returned: the pod's interfaces and addresses
 }
 
 // Restore calls plugin for each running pod in cacheDir whose ports portmap has mapped. It continues after an error.
@@ -77,7 +78,8 @@ func restore(ctx context.Context, file, plugin string) error {
 	return nil
 }
 
-// namespace returns the path of the pod's network namespace, or "" if that namespace does not exist.
+// namespace returns the path of the pod's network namespace, or "" if that namespace does not exist. Older runtimes do
+// not record NetNS, so namespace also tries the Sandbox of each interface in the result, which holds the same path.
 func (a attachment) namespace() string {
 	var result struct{ Interfaces []struct{ Sandbox string } }
 	_ = json.Unmarshal(a.Result, &result) // portmap reports a damaged result
@@ -93,7 +95,8 @@ func (a attachment) namespace() string {
 	return ""
 }
 
-// request returns portmap's input as the runtime derives it, or nil if the pod's network does not use portmap.
+// request returns portmap's standard input, or nil if the pod's network does not use portmap. As the runtime does, it
+// takes portmap's entry in the list of plug-ins, and adds the network's name and version, the result and the port mappings.
 func (a attachment) request() ([]byte, error) {
 	var list struct {
 		Name, CNIVersion json.RawMessage
