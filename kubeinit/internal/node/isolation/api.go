@@ -17,7 +17,8 @@ import (
 // requestTimeout bounds a request that is not a watch.
 const requestTimeout = 15 * time.Second
 
-// API implements Nodes with a kubelet's credentials. It reads only the metadata of Nodes.
+// API implements Nodes, the daemon's access to the Kubernetes API, with a kubelet's credentials. It reads only the
+// metadata of Nodes, because the daemon needs only their annotations.
 type API struct{ client *kubehttp.Client }
 
 // NewAPI returns a client for the API at NAME:PORT. kubehttp.Config describes the files.
@@ -40,6 +41,7 @@ type metadata struct {
 	Message  string     // the error text of a Status
 }
 
+// list returns the metadata of all Nodes, and the resource version at which a watch can continue.
 func (a *API) list(ctx context.Context) (list metadata, err error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
@@ -60,7 +62,7 @@ func (a *API) Watch(ctx context.Context, changed func(map[string]string)) error 
 	if err != nil {
 		return err
 	}
-	all := map[string]string{}
+	all := map[string]string{} // the value of Annotation, by the name of the Node
 	for _, n := range list.Items {
 		all[n.Metadata.Name] = n.Metadata.Annotations[Annotation]
 	}
@@ -85,7 +87,7 @@ func (a *API) Watch(ctx context.Context, changed func(map[string]string)) error 
 			return fmt.Errorf("watch nodes: %s", e.Object.Message)
 		case e.Type == "DELETED":
 			delete(all, e.Object.Metadata.Name)
-		default:
+		default: // ADDED or MODIFIED
 			all[e.Object.Metadata.Name] = e.Object.Metadata.Annotations[Annotation]
 		}
 		changed(all)

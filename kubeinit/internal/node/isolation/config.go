@@ -28,13 +28,13 @@ type Config struct {
 	Internet bool `json:"internet,omitempty"`
 }
 
-// ConfigOf returns the configuration of a node.
+// ConfigOf returns the configuration of a node. d has the API endpoint and the ranges that kubeinit chose for the cluster.
 func ConfigOf(inv *inventory.Inventory, d plan.Decisions, node *inventory.Host) Config {
 	c := Config{
 		Node: node.Name, Endpoint: d.Endpoint.String(), Pods: []netip.Prefix{d.PodSupernet}, Services: []netip.Prefix{d.ServiceSubnet},
 		Internet: inv.Site(node.Site).TenantInternet,
 	}
-	if d.Second != nil {
+	if d.Second != nil { // a dual-stack cluster
 		c.Pods = append(c.Pods, d.Second.PodSupernet)
 		c.Services = append(c.Services, d.Second.ServiceSubnet)
 	}

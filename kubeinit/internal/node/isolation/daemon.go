@@ -35,7 +35,9 @@ type Nodes interface {
 	Annotate(ctx context.Context, node, value string) error
 }
 
-// Daemon publishes the pods of this node, and lets them reach their tenant's pods on other nodes.
+// Daemon lets the pods of a tenant reach each other across nodes. It publishes the addresses of this node's pods in the
+// Annotation of its Node, and puts the addresses that the other Nodes publish into this node's rules. It also loads the
+// rules again if another program has removed them.
 type Daemon struct {
 	table *Table
 	nodes Nodes
@@ -76,7 +78,7 @@ func (d *Daemon) Run(ctx context.Context) error {
 	tick := time.NewTicker(repairInterval)
 	defer tick.Stop()
 	report := unlessRepeated(func(err error) { d.log.Warn("cannot update the isolation of tenants", "err", err) })
-	repair := true
+	repair := true // the check of the kernel runs nft, and happens only at the start and on a tick
 	for {
 		report(d.reconcile(ctx, repair))
 		select {
@@ -144,13 +146,14 @@ func (d *Daemon) reconcile(ctx context.Context, repair bool) error {
 	d.mu.Unlock()
 	c := d.table.config
 	local, err := d.table.update(ctx, func(s *state) {
-		if annotations != nil {
-			s.Remote = remoteMembers(c, annotations, membersOf(slices.Collect(maps.Values(s.Pods))))
+		if annotations != nil { // until the API has answered, the stored remote pods stay valid
+			ownPods := membersOf(slices.Collect(maps.Values(s.Pods)))
+			s.Remote = remoteMembers(c, annotations, ownPods)
 		}
 		expectsRules := len(s.Pods) > 0 && s.Loaded != ""
 		if repair && expectsRules && !d.table.kernel.Filters(ctx) {
 			d.log.Warn("another program removed the rules that isolate tenants; loading them again")
-			s.Loaded = ""
+			s.Loaded = "" // makes update load the rules
 		}
 	})
 	published, registered := annotations[c.Node] // a Node that is not known to exist cannot be annotated

@@ -45,7 +45,7 @@ func (t *Table) serve(ctx context.Context, getenv func(string) string, in io.Rea
 	switch command, id := getenv("CNI_COMMAND"), getenv("CNI_CONTAINERID"); command {
 	case "VERSION":
 		return fmt.Appendf(nil, `{"cniVersion":%[1]q,"supportedVersions":[%[1]q]}`, cniVersion), nil
-	case "CHECK":
+	case "CHECK": // the plug-in verifies nothing, and always reports success
 		return nil, nil
 	case "DEL":
 		return nil, t.remove(ctx, id)
@@ -80,6 +80,7 @@ func (t *Table) add(ctx context.Context, id, args string, previous []byte) error
 	replaced := func(_ string, old Pod) bool {
 		return slices.ContainsFunc(old.Addresses, func(a netip.Addr) bool { return slices.Contains(pod.Addresses, a) })
 	}
+	// A pod outside the tenants gets no rules, and must not inherit the rules of its address from a lost sandbox.
 	if !strings.HasPrefix(pod.Namespace, NamespacePrefix) {
 		return t.removeFunc(ctx, replaced)
 	}

@@ -109,11 +109,15 @@ func (p Pod) linkLocal() []netip.Addr {
 	if err != nil || len(addresses("ip6", p.Addresses)) == 0 {
 		return nil
 	}
+	// Modified EUI-64: fe80::/64, then the MAC address with its universal/local bit inverted and ff:fe in the middle.
 	return []netip.Addr{netip.AddrFrom16([16]byte{0: 0xfe, 1: 0x80, 8: m[0] ^ 2, m[1], m[2], 0xff, 0xfe, m[3], m[4], m[5]})}
 }
 
-// render returns both tables for the pods of this node. remote are the pods of other nodes, and links the prefixes of this
-// node's interfaces.
+// render returns the input of nft -f for the tenants' pods on this node. The rules work in two stages. The bridge table
+// ensures that a pod sends only from its own addresses. The inet table can therefore identify the tenant by the source
+// address, and limits the destinations.
+//
+// remote are the pods of other nodes, and links the prefixes of this node's interfaces.
 func render(c Config, pods []Pod, remote Members, links []netip.Prefix) string {
 	pods = slices.SortedFunc(slices.Values(pods), func(a, b Pod) int { return cmp.Compare(a.Port, b.Port) })
 	var r ruleset
@@ -130,15 +134,17 @@ func render(c Config, pods []Pod, remote Members, links []netip.Prefix) string {
 //   - ipv6 drops router advertisements and redirects.
 //   - advertisement accepts a neighbour advertisement only for an address of the pod.
 func (r *ruleset) sourceChains(pods []Pod) {
+	// In nft, "a . b" is a concatenation: the set element `"veth1" . 10.0.0.5` matches that address only on that port.
 	var ports, macs, advertisements []string
-	sources := map[string][]string{}
+	sources := map[string][]string{} // the permitted pairs of port and IP address, by family
 	for _, p := range pods {
 		port := fmt.Sprintf("%q", p.Port)
 		ports = append(ports, port)
 		macs = append(macs, port+" . "+p.MAC)
 		for _, a := range slices.Concat(p.Addresses, p.linkLocal()) {
 			sources[family(a)] = append(sources[family(a)], port+" . "+a.String())
-			if a.Is6() { // the target address follows 8 bytes of header (RFC 4861, 4.4)
+			// @th,64,128 is the target address of a neighbour advertisement: 128 bits after 64 bits of header (RFC 4861, 4.4).
+			if a.Is6() {
 				advertisements = append(advertisements, fmt.Sprintf("iifname %s @th,64,128 0x%x accept", port, a.AsSlice()))
 			}
 		}
@@ -169,6 +175,7 @@ func (r *ruleset) destinationChains(c Config, pods []Pod, remote Members, links 
 	for range 9 {
 		dns = dns.Next()
 	}
+	// After DNAT, only conntrack still knows the address and the port of the Service that the pod has asked for.
 	service := "ct status dnat ct original " + family(api) + " daddr "
 	allowed := []string{
 		"ct direction reply accept",
@@ -186,8 +193,9 @@ func (r *ruleset) destinationChains(c Config, pods []Pod, remote Members, links 
 	input := []string{"type filter hook input priority -10; policy accept;"}
 	for _, f := range []string{"ip", "ip6"} {
 		for _, namespace := range slices.Sorted(maps.Keys(local)) {
-			allowed = append(allowed, rule(f+" saddr %s "+f+" daddr %s accept",
-				addresses(f, local[namespace]), addresses(f, slices.Concat(local[namespace], remote[namespace]))))
+			onThisNode := addresses(f, local[namespace])
+			onAllNodes := addresses(f, slices.Concat(local[namespace], remote[namespace]))
+			allowed = append(allowed, rule(f+" saddr %s "+f+" daddr %s accept", onThisNode, onAllNodes))
 		}
 		allowed = append(allowed, rule(f+" daddr %s accept", prefixes(f, c.Allowed)))
 		forward = append(forward, rule(f+" saddr %s goto outbound", addresses(f, own)))
@@ -195,6 +203,7 @@ func (r *ruleset) destinationChains(c Config, pods []Pod, remote Members, links 
 	}
 	outbound := []string{"jump allowed"}
 	if c.Internet {
+		// The cluster and the sites may use public addresses. Those addresses do not count as the Internet.
 		inside := slices.Concat(c.Pods, c.Services, c.LANs, links)
 		outbound = append(outbound,
 			rule("ip daddr != %s accept", slices.Concat(notPublic, prefixes("ip", inside))),

@@ -8,13 +8,10 @@ import (
 	"fmt"
 	"io/fs"
 	"maps"
-	"net"
 	"net/netip"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
-	"strings"
 	"syscall"
 
 	"github.com/planetmesh/planetmesh/internal/system/atomicfile"
@@ -113,39 +110,3 @@ func (t *Table) update(ctx context.Context, change func(*state)) (Members, error
 
 // socket returns the path of the Unix socket on which the plug-in tells the daemon that the pods of this node have changed.
 func (t *Table) socket() string { return filepath.Join(t.dir, "changed") }
-
-// NFT implements Kernel for the network namespace of this process, with the program nft.
-type NFT struct{}
-
-// Load implements Kernel.
-func (NFT) Load(ctx context.Context, rules string) error {
-	cmd := exec.CommandContext(ctx, "nft", "-f", "-")
-	cmd.Stdin = strings.NewReader(rules)
-	if out, err := cmd.CombinedOutput(); err != nil {
-		return fmt.Errorf("load the nftables tables %s: %w: %.500s", tableName, err, out)
-	}
-	return nil
-}
-
-// Filters implements Kernel. The base chains of both tables have a goto rule only while the rules for pods are loaded.
-func (NFT) Filters(ctx context.Context) bool {
-	for family, chain := range map[string]string{"inet": "forward", "bridge": "prerouting"} {
-		out, err := exec.CommandContext(ctx, "nft", "list", "chain", family, tableName, chain).Output()
-		if err != nil || !strings.Contains(string(out), " goto ") {
-			return false
-		}
-	}
-	return true
-}
-
-// Links implements Kernel.
-func (NFT) Links() ([]netip.Prefix, error) {
-	all, err := net.InterfaceAddrs()
-	var links []netip.Prefix
-	for _, a := range all {
-		if p, err := netip.ParsePrefix(a.String()); err == nil && p.Addr().IsGlobalUnicast() {
-			links = append(links, p)
-		}
-	}
-	return links, err
-}
