@@ -6,14 +6,10 @@ import (
 	"errors"
 	"io/fs"
 	"maps"
-	"path"
 	"strings"
 	"sync"
 
-	"golang.org/x/sync/errgroup"
-
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/journal"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/plan"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight"
@@ -22,57 +18,6 @@ import (
 
 // parallelUploads is the number of hosts to which kubeinit is uploaded at the same time.
 const parallelUploads = 4
-
-// uploadAgents uploads kubeinit to the hosts that lack it, and returns a function that removes those uploads.
-func uploadAgents(ctx context.Context, hosts map[string]host.Host, agents programs) (removeAgents func(context.Context) error, err error) {
-	var (
-		mu       sync.Mutex
-		uploaded []host.Host
-		g        errgroup.Group
-	)
-	g.SetLimit(parallelUploads)
-	for name, h := range hosts {
-		p, found := agents[name]
-		if !found {
-			continue
-		}
-		g.Go(func() error {
-			_, err := h.Stat(ctx, p.Path())
-			if err == nil || !errors.Is(err, fs.ErrNotExist) {
-				return err
-			}
-			mu.Lock()
-			uploaded = append(uploaded, h)
-			mu.Unlock()
-			f, err := p.Open()
-			if err != nil {
-				return err
-			}
-			defer f.Close()
-			return h.Upload(ctx, p.Path(), f, p.Size, 0o755)
-		})
-	}
-	err = g.Wait()
-	removeAgents = func(ctx context.Context) error {
-		var g errgroup.Group
-		for _, h := range uploaded {
-			p := agents[h.Name()]
-			g.Go(func() error {
-				if err := h.Remove(ctx, p.Path()); err != nil {
-					return err
-				}
-				// rmdir removes the directories only if they held nothing but the upload.
-				_, err := h.Run(ctx, host.Command{Args: []string{"sh", "-c", "rmdir " + host.Quote(path.Dir(p.Path())) + " && rmdir " + host.Quote(journal.Dir) + "; true"}})
-				return err
-			})
-		}
-		return g.Wait()
-	}
-	if err != nil {
-		return nil, errors.Join(err, removeAgents(context.WithoutCancel(ctx)))
-	}
-	return removeAgents, nil
-}
 
 // observe gathers the facts of the hosts and probes the paths between them. It first starts the uploaded agents,
 // which also run all later commands. A host of the inventory that is missing in hosts is reported as skipped.
@@ -147,6 +92,8 @@ func startAgents(ctx context.Context, hosts map[string]host.Host, agents program
 // runPreflight calls preflight.Run, and repeats the call if another run of kubeinit has interfered. The other run may hold
 // the probe ports for some seconds. The other run also removes the kubeinit binary that it has uploaded, which this run may
 // have relied on. runPreflight then uploads the binary again, and removes that upload before it returns.
+//
+// probe.RetryCollisions calls its function again if that function returns true.
 func runPreflight(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, agents programs, o preflight.Options) (r preflight.Report, err error) {
 	var cleanup cleanups
 	probe.RetryCollisions(ctx, func() (collided bool) {

@@ -54,6 +54,7 @@ func (a *Apply) converge(ctx context.Context, s *session, o buildOptions) error 
 			b.steps[i].UndoOnFailure = false
 		}
 	}
+	// The callback approves the plan: by a comparison with the saved plan if there is one, and otherwise by asking the user.
 	r, began, err := s.planAndApply(ctx, &phase.Executor{Hosts: s.hosts, Parallel: a.Parallel}, b.steps, func(p phase.Plan) error {
 		if err := b.showManualSteps(ctx, beforeRun); err != nil {
 			return err
@@ -64,9 +65,10 @@ func (a *Apply) converge(ctx context.Context, s *session, o buildOptions) error 
 			}
 			return a.checkPlanUnchanged(planned, b.planFile(p))
 		}
-		return a.confirmInstallation(s, p, false)
+		const onlyJoinsMesh = false
+		return a.confirmInstallation(s, p, onlyJoinsMesh)
 	})
-	if !began {
+	if !began { // no step has run, so the uploaded agents are the only change to undo
 		return errors.Join(err, b.removeAgents(context.WithoutCancel(ctx)))
 	}
 	b.finish(ctx, runOutcome{r, err})
@@ -92,9 +94,9 @@ func (a *Apply) readSavedPlan() (*plan.File, error) {
 	return saved, nil
 }
 
-// checkPlanUnchanged refuses the present plan, now, if it differs from the saved plan.
-func (a *Apply) checkPlanUnchanged(planned, now *plan.File) error {
-	d := plan.Compare(planned, now)
+// checkPlanUnchanged returns an error that lists the differences, if the present plan differs from the saved plan.
+func (a *Apply) checkPlanUnchanged(saved, present *plan.File) error {
+	d := plan.Compare(saved, present)
 	if len(d) == 0 {
 		return nil
 	}

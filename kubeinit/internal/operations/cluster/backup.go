@@ -20,7 +20,11 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
 
-// Backup saves an encrypted backup of a cluster.
+// Backup saves a backup of a cluster, encrypted with age (filippo.io/age). In age's terms, a recipient is a public key
+// that can read the backup, and an identity is a file with a private key.
+//
+// The backup is encrypted to Recipients if there are any. Otherwise it is encrypted to the inventory's recipients and to
+// the workstation's backup key.
 type Backup struct {
 	File       string   // the path of the inventory
 	Out        string   // the path of the backup
@@ -94,6 +98,7 @@ func (s *session) saveBackup(ctx context.Context, d backup.Destination, identity
 		if err != nil {
 			return backup.Info{}, err
 		}
+		// An earlier backup exists, but its key was not found. The user may hold a key that opens only the earlier backup.
 		if info, err := os.Stat(d.File); err == nil && generated && info.Size() > 0 {
 			d.KeyWasMissing = true
 			s.warn(d.File + " exists, and its key may not open the new backup; to use one key in every run, pass --identity or --recipient, or set cluster.backup.recipients")
@@ -105,10 +110,12 @@ func (s *session) saveBackup(ctx context.Context, d backup.Destination, identity
 	}
 	if explicit || len(d.Keys) == 0 {
 		// A scheduled job without the private key cannot identify its own backup of release 0.3.0, and must not fail.
+		// With KeepUnknown, backup.Save keeps such a file under another name.
 		d.KeepUnknown = func(name string) {
 			s.warn(fmt.Sprintf("%s is not known to be a backup of this cluster; it is kept as %s", d.File, name))
 		}
 	}
+	// The recovery secrets come from two places: the encrypted copies on the control planes, and the workstation's file.
 	d.EncryptedMeshSecrets = backup.StoredSecrets(ctx, controlPlanes(s.inv, s.hosts))
 	var whyMissing string
 	d.MeshSecrets, whyMissing = s.meshSecretsForBackup(ctx)
@@ -148,6 +155,7 @@ func (s *session) defaultRecipients(identity string) (to []age.Recipient, genera
 	}
 	all := append(slices.Clip(to), own)
 	// age does not mix post-quantum keys with other keys. A trial encryption shows whether the recipients fit together.
+	// If they do not, a key that the user has named wins over the inventory's recipients, and those win over the default key.
 	if _, err := age.Encrypt(io.Discard, all...); err != nil && len(to) > 0 {
 		if identity != "" {
 			s.warn(fmt.Sprintf("only %s can read the backup, and the inventory's recipients cannot: %v", file, err))

@@ -1,14 +1,11 @@
 package cluster
 
 import (
-	"bytes"
 	"context"
 	"crypto/rand"
 	"errors"
 	"fmt"
-	"io/fs"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
@@ -16,7 +13,6 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/lent"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/config/containerd"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/etcdtune"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
@@ -27,7 +23,11 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/upgrade"
 )
 
-// build holds the measurements, decisions and steps of one run of plan, apply, upgrade or restore. newBuild fills it in.
+// build is the preparation of one run of plan, apply, upgrade or restore. newBuild fills it in, in three stages:
+//
+//  1. preflight inspects the hosts, and measures the paths between them.
+//  2. decide derives the decisions from those measurements and from the decisions of earlier runs.
+//  3. makeSteps turns the inventory and the decisions into steps, which the caller plans and runs.
 type build struct {
 	*session
 	report             preflight.Report // the facts of the hosts, and the measurements between them
@@ -55,7 +55,8 @@ type buildOptions struct {
 }
 
 // newBuild runs the preflight checks, makes the decisions and builds the steps. Findings that prevent the run are
-// returned as an error that cli.Faults marks.
+// returned as an error that cli.Faults marks. A failed call removes the agents that it has uploaded. After a successful
+// call, the caller can remove them with b.removeAgents.
 func newBuild(ctx context.Context, s *session, o buildOptions) (_ *build, err error) {
 	b := &build{session: s, isUpgrade: o.upgrade != nil}
 	inv, hosts := s.inv, s.hosts
@@ -63,7 +64,7 @@ func newBuild(ctx context.Context, s *session, o buildOptions) (_ *build, err er
 	if err != nil {
 		return nil, err
 	}
-	if earlier != nil && o.restore == nil {
+	if earlier != nil && o.restore == nil { // the cluster is installed, so an API server should answer
 		if _, err := kube.NewClient(inv, hosts, "").FindPlane(ctx); err != nil && !errors.Is(err, kube.ErrNoCluster) {
 			s.warn("no API server is ready, so this may take minutes and fail; kubeinit status names the cause; after a loss of etcd's quorum, use kubeinit restore")
 		}
@@ -99,6 +100,7 @@ func (b *build) decide(ctx context.Context, src *packageSource, runs plan.Runnin
 	b.hasStoredDecisions = earlier != nil
 	if b.hasStoredDecisions {
 		b.checkUnlistedNodes(ctx, earlier)
+		// A host that has moved to another site gives up its old pod range, but only if that host was reset.
 		// A host was reset if it has no installation, and the API lists Nodes but none for that host.
 		wasReset := func(name string) bool {
 			h := b.report.Host(name)
@@ -167,7 +169,7 @@ func (b *build) preflight(ctx context.Context) (src *packageSource, program prog
 	if b.removeAgents, err = uploadAgents(ctx, hosts, program); err != nil {
 		return nil, program, err
 	}
-	if b.report, err = observe(ctx, inv, hosts, program, nil); err != nil {
+	if b.report, err = observe(ctx, inv, hosts, program, nil); err != nil { // nil: no progress is shown
 		return nil, program, err
 	}
 	b.watch.lap(phase.Matrix)
@@ -233,7 +235,7 @@ func (b *build) checkUnlistedNodes(ctx context.Context, earlier *plan.Decisions)
 		return
 	}
 	if len(earlier.Lent) > 0 {
-		if b.lent, err = lentNodes(ctx, kube.NewClient(b.inv, b.hosts, ""), earlier, names); err != nil {
+		if b.lent, err = lentNodes(ctx, b.apiClient(), earlier, names); err != nil {
 			b.warn(fmt.Sprintf("the configuration of lent nodes is not updated: %v", err))
 		}
 	}
@@ -271,7 +273,8 @@ func (b *build) makeSteps(ctx context.Context, src *packageSource, program progr
 		}
 	}
 	var err error
-	if in.Mesh, err = meshConfig(ctx, b.session, ""); err != nil {
+	const noFile = "" // only the earlier join of the mesh can found a mesh, and so needs a place for the recovery secret
+	if in.Mesh, err = meshConfig(ctx, b.session, noFile); err != nil {
 		return err
 	}
 	in.MeshSecrets, err = b.meshSecretsForSchedule(ctx)
@@ -301,41 +304,4 @@ func (b *build) makeSteps(ctx context.Context, src *packageSource, program progr
 		b.steps, err = steps.All(in)
 	}
 	return err
-}
-
-// readDecisions returns the stored decisions, or nil if there are none. If the control planes differ because a run
-// has skipped a control plane, the newest file counts.
-func readDecisions(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host) (*plan.Decisions, error) {
-	var (
-		from   host.Host
-		newest []byte
-	)
-	for _, cp := range controlPlanes(inv, hosts) {
-		text, err := cp.ReadFile(ctx, kube.DecisionsFile)
-		switch {
-		case errors.Is(err, fs.ErrNotExist): // this control plane has no decisions
-		case err != nil && from == nil:
-			return nil, err
-		case err != nil: // the file of an earlier control plane is enough
-		case from == nil:
-			from, newest = cp, text
-		case !bytes.Equal(text, newest) && decidedAt(ctx, cp) > decidedAt(ctx, from):
-			from, newest = cp, text
-		}
-	}
-	if from == nil {
-		return nil, nil // there are none
-	}
-	d, err := plan.DecodeDecisions(newest)
-	if err != nil {
-		return nil, fmt.Errorf("%s: %s: %w", from.Name(), kube.DecisionsFile, err)
-	}
-	return d, nil
-}
-
-// decidedAt returns when a host's decisions were written, in Unix seconds. Any failure gives 0, the oldest time.
-func decidedAt(ctx context.Context, h host.Host) int64 {
-	out, _ := h.Run(ctx, host.Command{Args: []string{"stat", "-c", "%Y", kube.DecisionsFile}})
-	at, _ := strconv.ParseInt(strings.TrimSpace(out.Stdout), 10, 64)
-	return at
 }

@@ -48,8 +48,10 @@ func IssueKubeconfig(ctx context.Context, c Console, file, out string, o certs.K
 	return merged, err
 }
 
-// warnOfClosedAPI warns if a kubeconfig does not work outside the mesh. server is the address of the API in the kubeconfig,
-// as in certs.KubeconfigOptions. The warning applies only if a control plane is a member of the mesh.
+// warnOfClosedAPI warns if a kubeconfig does not work outside the mesh. A control plane that is a member has its nodeIP
+// inside the mesh, so other machines reach its API only if the inventory exposes the API under an external name.
+//
+// server is the address of the API in the kubeconfig. Empty means the cluster's endpoint, whose name only nodes resolve.
 func (s *session) warnOfClosedAPI(server string) {
 	hasMemberPlane := slices.ContainsFunc(s.inv.Members(), (*inventory.Host).IsControlPlane)
 	isMeshAddress := slices.ContainsFunc(s.inv.Members(), func(h *inventory.Host) bool { return h.NodeIP.String() == server })
@@ -83,7 +85,7 @@ func RenewCertificates(ctx context.Context, c Console, file string, names []stri
 	})
 }
 
-// dueCertificates warns of the certificates that have to be renewed on the chosen hosts, and returns those hosts.
+// dueCertificates warns of the certificates that are due for renewal on the chosen hosts, and returns the hosts that have them.
 func (s *session) dueCertificates(ctx context.Context, chosen func(name string) bool) certs.Due {
 	hosts := maps.Clone(s.hosts)
 	maps.DeleteFunc(hosts, func(name string, _ host.Host) bool { return s.skipped[name] || !chosen(name) })
@@ -109,7 +111,7 @@ func (s *session) warnOfCertificates(ctx context.Context) {
 // renewCertificates renews the certificates that are due. It precedes the plan, which needs the API. A failure is only a
 // warning, because the run may be what repairs the cause, such as a missing etcd member.
 func (a *Apply) renewCertificates(ctx context.Context, s *session) error {
-	if a.Plan != "" {
+	if a.Plan != "" { // a run with a saved plan makes only the changes in that plan
 		s.warnOfCertificates(ctx)
 		return nil
 	}

@@ -2,17 +2,12 @@ package cluster
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/components/ownership"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight"
 )
 
 // Destructive lists the commands that remove or replace something in a cluster or on a host. Each of these commands calls
@@ -39,8 +34,8 @@ func (s *session) confirmDestructive(ctx context.Context, p phase.Plan, ask func
 	return s.backupBefore(ctx, p)
 }
 
-// confirmLosses warns of each loss, and asks the question at a terminal. Without a terminal the command continues, because
-// scripts rely on the commands that needed no --yes in release 0.4.0. yes is the value of that flag.
+// confirmLosses warns of each loss, and asks the question unless yes, the value of --yes, is set. Without a terminal the
+// command continues unasked: the commands that call confirmLosses needed no --yes in release 0.4.0, and scripts rely on that.
 func (s *session) confirmLosses(yes bool, question string, losses ...string) error {
 	for _, loss := range losses {
 		s.warn("will be lost: " + loss)
@@ -54,71 +49,7 @@ type Consent struct {
 	NoBackup bool     // do not save a backup before a destructive step
 }
 
-// checkOwnership refuses to work with hosts that are not proven to belong to this cluster. It
-// runs before anything is written to a host, and no flag overrides it.
-func (s *session) checkOwnership(ctx context.Context) (err error) {
-	if s.ownership, err = ownership.Inspect(ctx, s.inv, s.hosts); err != nil {
-		return err
-	}
-	return conflictsError(s.ownership.Conflicts())
-}
-
-// conflictsError joins the errors of the conflicts. It returns nil if there is no conflict.
-func conflictsError(conflicts []*ownership.Conflict) error {
-	var errs []error
-	for _, c := range conflicts {
-		errs = append(errs, c.Err())
-	}
-	return cli.Faults(errors.Join(errs...))
-}
-
-// conflicts returns the hosts of inv that are not proven to belong to this cluster. Unlike checkOwnership, it ignores the
-// hosts that do not answer, so it suits the commands that also work while hosts are down.
-func (s *session) conflicts(ctx context.Context, inv *inventory.Inventory) []*ownership.Conflict {
-	ctx, cancel := context.WithTimeout(ctx, reachWait)
-	defer cancel()
-	c, _ := ownership.Inspect(ctx, inv, s.hosts) // the command itself reports a host that it needs and cannot reach
-	return c.Conflicts()
-}
-
-// skipForeignPlanes removes the control planes of other clusters from s.inv, so that a read-only command takes no data or
-// credentials from them. If no control plane is proven to belong to this cluster, skipForeignPlanes only warns.
-// A lost journal therefore does not prevent a backup.
-func (s *session) skipForeignPlanes(ctx context.Context) {
-	planes := *s.inv
-	planes.Hosts = slices.DeleteFunc(slices.Clone(planes.Hosts), func(h inventory.Host) bool { return !h.Is(inventory.ControlPlane) })
-	conflicts := s.conflicts(ctx, &planes)
-	allConflict := len(conflicts) == len(planes.Hosts)
-	for _, c := range conflicts {
-		if allConflict {
-			s.warn(c.Text)
-			continue
-		}
-		s.warn(c.Text + "; it is skipped")
-		s.inv = withoutHosts(s.inv, []string{c.Host})
-	}
-}
-
-// ownershipFindings returns a finding for each host that kubeinit installed for another cluster. Package preflight
-// itself reports files that kubeinit did not install, and hosts that cannot be read.
-func ownershipFindings(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, r *preflight.Report) (findings []preflight.Finding) {
-	c, _ := ownership.Inspect(ctx, inv, hosts) // package preflight reports the hosts that fail
-	for _, x := range c.Conflicts() {
-		h := r.Host(x.Host)
-		if h == nil || h.Facts == nil {
-			continue
-		}
-		reportedByPreflight := !h.Facts.Member && len(h.Facts.Leftovers) > 0
-		if !reportedByPreflight {
-			findings = append(findings, preflight.Finding{
-				ID: "leftovers", Severity: preflight.SeverityError, Hosts: []string{x.Host}, Text: x.Text, Fix: x.Fix,
-			})
-		}
-	}
-	return findings
-}
-
-// checkConsent refuses a plan with destructive steps that neither the command nor a flag asks for.
+// checkConsent refuses a plan that has a destructive step on a host which --allow-reset does not name. --yes is not enough.
 // Steps of phase.Restore need no flag: only the restore commands have such steps, and replacing the data is their purpose.
 func (s *session) checkConsent(p phase.Plan) error {
 	var hosts []string
@@ -135,7 +66,7 @@ func (s *session) checkConsent(p phase.Plan) error {
 		"to accept the loss, repeat the command with --allow-reset "+strings.Join(slices.Concat(s.consent.Reset, hosts), ",")))
 }
 
-// backupBefore saves a backup if the plan destroys something on a control plane that holds data.
+// backupBefore saves a backup if the plan destroys something on a host with etcd data, unless the user gave --no-backup.
 func (s *session) backupBefore(ctx context.Context, p phase.Plan) error {
 	data := s.ownership.DataHosts()
 	destroysData := slices.ContainsFunc(p.Destructive(), func(step phase.PlanStep) bool { return slices.Contains(data, step.Host) })

@@ -20,7 +20,8 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/facts"
 )
 
-// Init writes a first inventory for some machines, and changes nothing on them.
+// Init writes a first inventory for some machines, and changes nothing on them. It logs in to each machine, reads its
+// facts, and groups the machines into sites by their RTTs. Package draft then composes the inventory from those results.
 type Init struct {
 	File    string   // the inventory to create
 	Name    string   // of the cluster
@@ -68,7 +69,7 @@ func (o *Init) Run(ctx context.Context, c Console, show func(text []byte)) (err 
 		c.Warn("neither kubectl nor the mesh can use an alias of ssh_config; " +
 			"for hosts with a public address, write that address into ssh.address, and the key file into ssh.key")
 	}
-	if len(d.APIs) == 0 {
+	if len(d.APIs) == 0 { // no address is known at which the workstation reaches a control plane
 		c.Warn("kubectl will not reach the API from this workstation; set expose: [api] and externalNames: [ADDRESS] in " + o.File)
 	}
 	return nil
@@ -139,6 +140,7 @@ func inspectMachines(ctx context.Context, logins *inventory.Inventory, hosts map
 	for _, h := range logins.Hosts {
 		f := gathered[h.Name]
 		m := draft.Machine{SSH: h.SSH, Hostname: f.Hostname, Large: preflight.SuitsControlPlane(f)}
+		// The machine's networks are the prefixes of its addresses, and of all its routes except default routes.
 		for _, a := range f.Addresses {
 			m.Networks = append(m.Networks, a.Prefix)
 		}

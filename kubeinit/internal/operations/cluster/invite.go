@@ -24,7 +24,12 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
 
-// Invite creates the invitation with which an owner lends a server.
+// Invite creates the invitation with which an owner lends a server. The invitation is a file that the operator sends to
+// the owner. It has the node's configuration, the cluster's CA and a bootstrap token, and can be used once. The cluster
+// keeps a record of each invitation, with its state.
+//
+// With Address, the server is in the LAN of a site, behind that site's gateway. Without Address, the server becomes a
+// member of the mesh, and the invitation also has a ticket.
 type Invite struct {
 	File       string        // the path of the inventory
 	Name, Site string        // of the node
@@ -49,7 +54,8 @@ func (i *Invite) Run(ctx context.Context, c Console) error {
 	})
 }
 
-// The first two constants bound an invitation's lifetime. An interrupted join can be resumed for resumeTTL after the expiry.
+// minInvitationTTL and maxInvitationTTL bound an invitation's lifetime. An interrupted join can be resumed for resumeTTL
+// after the expiry.
 const (
 	minInvitationTTL = time.Second
 	maxInvitationTTL = 30 * 24 * time.Hour
@@ -133,6 +139,7 @@ func (i *Invite) create(ctx context.Context, w io.Writer, s *session) error {
 			return err
 		}
 	}
+	// Lend reserves the name and a pod range only in memory. issue stores that reservation on the control planes.
 	if err := l.decisions.Lend(s.inv, i.Name, i.Site, i.Address); err != nil {
 		return err
 	}

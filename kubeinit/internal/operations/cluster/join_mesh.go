@@ -8,7 +8,6 @@ import (
 	"strings"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
-	"github.com/planetmesh/planetmesh/internal/system/outfile"
 	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/mesh"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/action"
@@ -16,9 +15,13 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
 
-// meshConfig inspects the hosts that are their own gateways, and finds the meshd binary for each of them. It returns nil
-// if the inventory has no such hosts. If the run founds a new mesh, the recovery secret is saved in the directory of file,
-// which is the path of the inventory.
+// A member gets its nodeIP from the mesh, so the paths to a member cannot be measured before that member has joined.
+// The decisions depend on those measurements. Apply therefore adds new hosts to the mesh with a separate first plan, and
+// plans the cluster afterwards. The command plan can show only that first plan.
+
+// meshConfig inspects the members of the mesh, and finds the meshd binary for each of them. It returns nil if the
+// inventory has no members. If the run creates a new mesh, the recovery secret is saved in the directory of file, which is
+// the path of the inventory.
 func meshConfig(ctx context.Context, s *session, file string) (*mesh.Config, error) {
 	m, err := mesh.Find(ctx, s.inv, s.hosts)
 	if m == nil || err != nil {
@@ -48,13 +51,6 @@ func meshConfig(ctx context.Context, s *session, file string) (*mesh.Config, err
 	return m, nil
 }
 
-// saveRecoverySecret writes the secret into a new file beside the inventory file, and returns the path. Only the file's
-// owner can read it. mesh is the name of the mesh, which includes the mesh's ID.
-func saveRecoverySecret(inventory, mesh, secret string) (string, error) {
-	file := recoveryFile(inventory, mesh)
-	return file, outfile.Create(file, fmt.Appendf(nil, "Recovery secret of the mesh %s. It alone can replace its root CA keys if they are lost or stolen.\n\n%s\n", mesh, secret), 0o600)
-}
-
 // meshJoin holds the steps that add hosts to the mesh. These steps run before the paths between the hosts are measured.
 type meshJoin struct {
 	mesh  *mesh.Config
@@ -68,6 +64,7 @@ func planMeshJoin(ctx context.Context, s *session) (*meshJoin, error) {
 	if err != nil || m == nil {
 		return nil, err
 	}
+	// m.Outside names the hosts that have yet to join.
 	m.Outside = slices.DeleteFunc(m.Outside, func(name string) bool { return s.skipped[name] })
 	if len(m.Outside) == 0 {
 		return nil, nil // no host has to join
@@ -88,11 +85,12 @@ func (j *meshJoin) reason() string {
 func (s *session) showMeshJoin(ctx context.Context, out string) (planEnds bool, err error) {
 	j, err := planMeshJoin(ctx, s)
 	if j == nil || err != nil {
-		return err != nil, err
+		return err != nil, err // without an error, no host has to join, and the plan continues
 	}
 	if out != "" {
 		return true, cli.Hint(fmt.Errorf("cannot save a plan: %s", j.reason()), "kubeinit apply -f "+s.file)
 	}
+	// Apply runs the preflight checks before a host joins, so the plan reports their errors too.
 	b := &build{session: s}
 	_, _, err = b.preflight(ctx)
 	if b.removeAgents != nil {
@@ -122,10 +120,11 @@ func (a *Apply) joinMesh(ctx context.Context, s *session) error {
 	b := &build{session: &quiet}
 	_, _, err = b.preflight(ctx)
 	if err == nil {
-		if !a.Yes && !a.asksOnce(s) {
+		if !a.Yes && !a.asksOnce(s) { // a second question will follow, and the user learns why
 			s.warn(j.reason())
 		}
-		err = a.confirmInstallation(s, j.plan, true)
+		const onlyJoinsMesh = true
+		err = a.confirmInstallation(s, j.plan, onlyJoinsMesh)
 	}
 	if err != nil {
 		if b.removeAgents != nil {

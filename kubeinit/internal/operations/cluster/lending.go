@@ -19,9 +19,12 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/steps"
 )
 
-// lentNodes returns the records of the invitations and lent nodes. It also removes from d the lent nodes that have neither a
-// Node nor a record. Such a node has left, and its owner cannot write the decisions. nodes has the names of the cluster's
-// Nodes, or at least those of the lent Nodes.
+// The cluster knows a lent node in up to three places. The decisions reserve its name and pod range. A record in the
+// Kubernetes API describes its invitation and state. If the node is a member, the mesh knows the node too.
+
+// lentNodes returns the records of the invitations and lent nodes. It also removes from d the reservations that have neither
+// a Node nor a record: an owner who leaves the cluster cannot write the decisions, so the reservation stays behind.
+// nodes must have the names of all lent Nodes, and may have those of other Nodes.
 func lentNodes(ctx context.Context, api *kube.Client, d *plan.Decisions, nodes []string) ([]lent.Record, error) {
 	records, err := lent.List(ctx, api, time.Now())
 	if err != nil {
@@ -43,9 +46,9 @@ type lending struct {
 }
 
 // openLending reads the decisions and the records of the lent nodes. It fails unless every node of the inventory has its
-// pod range.
+// pod range, because the inventory's nodes get their ranges before any new lent node.
 func openLending(ctx context.Context, s *session) (l *lending, err error) {
-	l = &lending{session: s, api: kube.NewClient(s.inv, s.hosts, "")}
+	l = &lending{session: s, api: s.apiClient()}
 	if l.decisions, err = readDecisions(ctx, s.inv, s.hosts); err != nil {
 		return nil, err
 	}
@@ -132,6 +135,7 @@ func (l *lending) revoke(ctx context.Context, name string, yes bool) error {
 			return err
 		}
 	}
+	// Block invalidates the invitation, deletes the Node, and keeps the kubelet from registering again.
 	if err := r.Block(ctx, l.api); err != nil {
 		return err
 	}
@@ -139,7 +143,7 @@ func (l *lending) revoke(ctx context.Context, name string, yes bool) error {
 		return err
 	}
 	fmt.Fprintf(w, "revoked %s; its name and the pod range %s are free\n", name, r.Config.Node().Pods)
-	if r.State == lent.Joined || r.State == lent.Used {
+	if r.State == lent.Joined || r.State == lent.Used { // the owner has redeemed the invitation, and so has changed the server
 		fmt.Fprintln(w, "next, its owner runs on the server: kubeinit node leave --offline")
 	}
 	return nil
@@ -148,7 +152,7 @@ func (l *lending) revoke(ctx context.Context, name string, yes bool) error {
 // ListInvitations passes the records of all invitations and lent nodes to show.
 func ListInvitations(ctx context.Context, c Console, file string, show func([]lent.Record) error) error {
 	return sessionConfig{file: file}.withSession(ctx, c, func(ctx context.Context, s *session) error {
-		records, err := lent.List(ctx, kube.NewClient(s.inv, s.hosts, ""), time.Now())
+		records, err := lent.List(ctx, s.apiClient(), time.Now())
 		if err != nil {
 			return err
 		}

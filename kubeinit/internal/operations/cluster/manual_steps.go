@@ -14,6 +14,9 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight"
 )
 
+// kubeinit does not configure OpenVPN routers. For a site behind such a router, the administrator has to set up the routing
+// of the site's pods by hand. mesh.ReadManualSteps returns the instructions for each site, and lists what is still missing.
+
 // beforeRun and afterRun are the values of the parameter after of showManualSteps.
 const (
 	beforeRun = false

@@ -23,7 +23,11 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/steps"
 )
 
-// LentServer has the operations that an owner runs, as root, on a server that is lent to a cluster.
+// LentServer has the operations that an owner runs, as root, on a server that is lent to a cluster: Join, Limit, Upgrade
+// and Leave. The cluster's operator has no SSH access, so the server is its own workstation and its only host.
+//
+// The server has no inventory file. Its settings take that place: Join stores the cluster's configuration from the
+// invitation, together with the owner's choices, and the other operations read those settings.
 type LentServer struct {
 	CPU, Memory string   // the limits of all pods together; empty keeps the stored limit
 	Bundle      string   // the file of the cluster's bundle
@@ -89,6 +93,7 @@ func (o *LentServer) withServer(
 	if err != nil {
 		return err
 	}
+	// The running kubeinit serves as the agent, so nothing is uploaded.
 	h := host.StartAgent(ctx, host.NewLocal(name, host.ClusterAddresses(&settings.Config.Inventory)), []string{w.executable, "agent", "work"})
 	defer func() { err = errors.Join(err, h.Close()) }()
 	s := &server{LentServer: o, host: h, settings: settings, session: &session{
@@ -139,6 +144,7 @@ func (s *server) inspect(ctx context.Context, upgrading bool) (in steps.Input, _
 		return in, nil, err
 	}
 	findings := append(preflight.Findings(&report, &alone), src.findings(&report)...)
+	// Only the errors and warnings about this server concern its owner.
 	findings = slices.DeleteFunc(findings, func(f preflight.Finding) bool {
 		return !slices.Contains(f.Hosts, c.Name) || f.Severity == preflight.SeverityNote
 	})
@@ -162,8 +168,8 @@ func (s *server) inspect(ctx context.Context, upgrading bool) (in steps.Input, _
 	return in, src, errors.Join(src.fillInput(ctx, &report, &in), s.findPrograms(ctx, &alone, &in))
 }
 
-// findPrograms finds the local binaries that the steps install, and puts them into in: kubeinit, meshd for a member of the
-// mesh, and planet-agent for a test bed. alone is an inventory with only this server.
+// findPrograms finds the local binaries that the steps install, and adds them to the input of the steps: kubeinit, meshd for
+// a member of the mesh, and planet-agent if the cluster is a test bed. alone is an inventory with only this server.
 func (s *server) findPrograms(ctx context.Context, alone *inventory.Inventory, in *steps.Input) error {
 	w, err := thisWorkstation()
 	if err != nil {
@@ -179,8 +185,8 @@ func (s *server) findPrograms(ctx context.Context, alone *inventory.Inventory, i
 	return errors.Join(joinByHost(errs), addAgentImages(ctx, alone, s.hosts, in))
 }
 
-// execute shows the plan and intro, asks for confirmation, stores the settings and runs the steps. It reports
-// whether the run began, which it does not with --dry-run.
+// execute shows the plan, asks for confirmation, stores the settings and runs the steps. intro, if not empty, is a text that
+// the owner reads before the question. began is false if no step was run: after an early error, or with --dry-run.
 func (s *server) execute(ctx context.Context, all []phase.Step, intro string) (began bool, err error) {
 	e := &phase.Executor{Hosts: s.hosts, Command: s.console.Command, Rollback: "kubeinit node leave"}
 	p, err := e.Plan(ctx, all)
@@ -202,12 +208,12 @@ func (s *server) execute(ctx context.Context, all []phase.Step, intro string) (b
 	if err := s.settings.Write(ctx, s.host); err != nil {
 		return false, err
 	}
-	e.Approve(p)
+	e.Approve(p) // allows the destructive steps that the owner has seen, and no others
 	if p.Changes() > 0 {
 		e.Events = s.view.Event
 	}
 	r, err := e.Apply(ctx, all)
-	if err != nil && !errors.Is(err, lent.ErrRefused) {
+	if err != nil && !errors.Is(err, lent.ErrRefused) { // ErrRefused: the cluster has refused the invitation
 		s.view.Result(r)
 	}
 	return true, err
@@ -226,7 +232,8 @@ func (s *server) awaitReady(ctx context.Context) error {
 		}
 		cpus := fields[1]
 		version = fields[2]
-		// With parses the quantity. The result equals limits only if the Node offers exactly the CPU limit.
+		// limits.With returns a copy of limits with the given CPU quantity, and keeps the memory limit. The copy equals
+		// limits only if the Node offers exactly the CPU limit.
 		if offered, err := limits.With(cpus, ""); err != nil || offered != limits {
 			return fmt.Errorf("node %s offers %s CPUs, want %dm", c.Name, cpus, limits.MilliCPU)
 		}

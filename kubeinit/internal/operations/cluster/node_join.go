@@ -14,6 +14,9 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/steps"
 )
 
+// A join stores its settings on the server before the first step. Stored settings therefore mean that a join has begun, and
+// only the same invitation may continue that join.
+
 // Join makes this server a node of the cluster that issued the invitation, or resumes an interrupted join.
 func (o *LentServer) Join(ctx context.Context, c Console, invitation *lent.Invitation, keepContainerd bool) error {
 	settings, err := readSettings(ctx)
@@ -72,7 +75,8 @@ func (s *server) join(ctx context.Context, i *lent.Invitation) error {
 	if _, err := s.checkOwner(ctx); err != nil {
 		return err
 	}
-	in, _, err := s.inspect(ctx, false)
+	const upgrading = false
+	in, _, err := s.inspect(ctx, upgrading)
 	if err != nil {
 		return err
 	}
@@ -83,7 +87,7 @@ func (s *server) join(ctx context.Context, i *lent.Invitation) error {
 	}
 	began, err := s.execute(ctx, all, s.terms())
 	switch {
-	case !began || ctx.Err() != nil:
+	case !began || ctx.Err() != nil: // no step has run, or the run was interrupted and can be resumed
 		return err
 	case err == nil:
 		return s.awaitReady(ctx)

@@ -22,7 +22,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/upgrade"
 )
 
-// Limit applies the limits of CPU and memory, and verifies them.
+// Limit changes how much CPU and memory the cluster's pods may use of this lent server, and waits until the Node is Ready.
 func (o *LentServer) Limit(ctx context.Context, c Console) error {
 	return o.onLentServer(ctx, c, func(ctx context.Context, s *server) error { return s.limit(ctx) })
 }
@@ -45,7 +45,8 @@ func (s *server) limit(ctx context.Context) error {
 	return s.awaitReady(ctx)
 }
 
-// Upgrade brings this server to the cluster's version and configuration. moved is empty, or the new address of a control plane.
+// Upgrade brings this lent server to the cluster's version and configuration. moved is usually empty. If the server cannot
+// reach the API because the control planes have new addresses, moved is one of those addresses (--server).
 func (o *LentServer) Upgrade(ctx context.Context, c Console, moved string) error {
 	address, err := netip.ParseAddr(moved)
 	switch {
@@ -67,8 +68,9 @@ func (o *LentServer) Upgrade(ctx context.Context, c Console, moved string) error
 	})
 }
 
-// addAPIServer adds an upstream to the API proxy, and removes the upstream again unless the API then answers. Clients still
-// verify the server with the cluster's CA.
+// addAPIServer adds an upstream to the API proxy, which is the local load balancer through which this node reaches the API
+// servers. It restores the proxy's configuration unless the API then answers within a minute. A wrong address is harmless,
+// because clients still verify the server with the cluster's CA.
 func (s *server) addAPIServer(ctx context.Context, address netip.Addr) error {
 	before, err := s.host.ReadFile(ctx, apiproxy.ConfigFile)
 	if err != nil {
@@ -108,6 +110,7 @@ func (s *server) upgrade(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	// The annotation kubeinit/upgrading is on the Node while an upgrade is unfinished.
 	running, unfinished, _ := strings.Cut(state, " ")
 	otherVersion := running != "" && running != "v"+config.Decisions.Versions.Kubernetes
 	if otherVersion || unfinished != "" {
@@ -115,7 +118,8 @@ func (s *server) upgrade(ctx context.Context) error {
 			return err
 		}
 	}
-	in, _, err := s.inspect(ctx, false)
+	const upgrading = false // the kubelet has the cluster's version by now
+	in, _, err := s.inspect(ctx, upgrading)
 	if err != nil {
 		return err
 	}
@@ -129,9 +133,11 @@ func (s *server) upgrade(ctx context.Context) error {
 	return s.awaitReady(ctx)
 }
 
-// upgradeKubelet upgrades the Kubernetes programs of this server, and containerd if that is too old. began is as for execute.
+// upgradeKubelet upgrades the Kubernetes programs of this server, and containerd if that is too old. began is false if no
+// step was run: after an early error, or with --dry-run.
 func (s *server) upgradeKubelet(ctx context.Context) (began bool, err error) {
-	in, src, err := s.inspect(ctx, true)
+	const upgrading = true
+	in, src, err := s.inspect(ctx, upgrading)
 	if err != nil {
 		return false, err
 	}
@@ -172,6 +178,7 @@ func (s *server) leave(ctx context.Context, offline bool) error {
 	if err := s.confirmDestructive(ctx, p, func() error { return s.console.confirmUnless(s.Yes, "Leave cluster "+cluster+"?") }); err != nil {
 		return err
 	}
+	// There is nothing to tell the cluster if an earlier attempt has done so (Left), or if the kubelet never got its credentials.
 	inCluster := !s.settings.Left && state.Has(ownership.KubeletConf)
 	if !offline && inCluster {
 		if err := s.leaveCluster(ctx); err != nil {
@@ -204,6 +211,8 @@ func (s *server) leaveCluster(ctx context.Context) error {
 	return s.settings.Write(ctx, s.host)
 }
 
+// resetSteps returns the steps whose changes a rollback undoes. The steps get no hosts, because the owner has no SSH access
+// to a control plane. leaveCluster removes the Node instead.
 func (s *server) resetSteps() []phase.Step {
 	return steps.ResetSteps(&s.settings.Config.Inventory, map[string]host.Host{})
 }

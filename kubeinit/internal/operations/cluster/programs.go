@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
-	"errors"
 	"fmt"
 	"io"
 	"maps"
@@ -12,7 +11,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"runtime"
-	"slices"
 	"strings"
 	"sync"
 
@@ -49,8 +47,8 @@ func thisWorkstation() (workstation, error) {
 	return workstation{executable: own, platform: runtime.GOOS + "-" + runtime.GOARCH}, err
 }
 
-// findAgents finds the kubeinit binary for each host. errs has the error of each node or load balancer that lacks a
-// binary. A host that is only a gateway gets no error, because commands on that host are merely slower without an agent.
+// findAgents finds the kubeinit binary for each host. errs has the error of each node or load balancer for which no binary
+// was found. A host that is only a gateway gets no error, because commands on that host are merely slower without an agent.
 func (w workstation) findAgents(
 	ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host,
 ) (found programs, errs map[string]error) {
@@ -95,6 +93,9 @@ func (w workstation) findPrograms(
 	return found, errs
 }
 
+// unameMachines maps GOARCH values to the output of uname -m.
+var unameMachines = map[string]string{"amd64": "x86_64", "arm64": "aarch64", "ppc64le": "ppc64le", "s390x": "s390x", "riscv64": "riscv64"}
+
 // goArch converts the output of uname -m to a GOARCH value. It returns "" for an unsupported architecture.
 func goArch(machine string) string {
 	for arch, m := range unameMachines {
@@ -110,13 +111,13 @@ func goArch(machine string) string {
 func (w workstation) findBuild(name, arch string) (steps.Program, error) {
 	makeTarget := "build" // for the hint, if the build is missing
 	switch platform := "linux-" + arch; {
-	case platform != w.platform:
+	case platform != w.platform: // a cross-compiled build is needed
 		makeTarget = "agents AGENTS=" + arch
 		if name == planetapi.Agent {
 			makeTarget = "planet-" + makeTarget
 		}
 		name += "-" + platform
-	case name == "kubeinit":
+	case name == "kubeinit": // the running executable fits the host
 		return programAt(w.executable)
 	}
 	dir := filepath.Dir(w.executable)
@@ -141,13 +142,4 @@ func programAt(file string) (steps.Program, error) {
 	sum := sha256.New()
 	size, err := io.Copy(sum, f)
 	return steps.Program{SHA256: hex.EncodeToString(sum.Sum(nil)), Size: size, Open: open}, err
-}
-
-// joinByHost joins errors in the order of the hosts' names.
-func joinByHost(errs map[string]error) error {
-	var all []error
-	for _, name := range slices.Sorted(maps.Keys(errs)) {
-		all = append(all, errs[name])
-	}
-	return errors.Join(all...)
 }

@@ -10,6 +10,9 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
 )
 
+// If the address at which a member is reached changes in the inventory, the mesh may be split until meshd knows the new
+// address. No path can be measured meanwhile, so apply updates the addresses with a separate plan, before all other work.
+
 // reconnectFirst explains why the plan ends after the members have got their addresses.
 const reconnectFirst = "hosts have new addresses, which the mesh needs first: " +
 	"the rest of the plan depends on measurements between the hosts"
@@ -33,7 +36,7 @@ func (s *session) planReconnect(ctx context.Context, state mesh.State) (phase.Li
 func (s *session) showReconnect(ctx context.Context, state mesh.State, out string) (planEnds bool, err error) {
 	steps, p, err := s.planReconnect(ctx, state)
 	if len(steps) == 0 {
-		return err != nil, err
+		return err != nil, err // without an error, no address has changed, and the plan continues
 	}
 	if out != "" {
 		return true, cli.Hint(fmt.Errorf("cannot save a plan: %s", reconnectFirst), "kubeinit apply -f "+s.file)

@@ -1,112 +1,27 @@
 package cluster
 
 import (
-	"cmp"
 	"context"
-	"errors"
 	"fmt"
-	"io"
-	"io/fs"
-	"os"
-	"path/filepath"
-	"regexp"
 	"slices"
 
-	"github.com/planetmesh/planetmesh/internal/system/outfile"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/backup"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/mesh"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/plan"
 )
 
-// recoveryFile returns the path of the file with the recovery secrets of a mesh. The file is beside the inventory file.
-// name is the name of the mesh, which includes the mesh's ID. Only a recovery secret can replace a lost root CA of the mesh.
-func recoveryFile(inventory, name string) string {
-	return filepath.Join(filepath.Dir(inventory), name+".recovery")
-}
-
-// secretLine matches a line of the recovery file that holds a secret.
-var secretLine = regexp.MustCompile(`(?m)^\s*([A-Za-z0-9_-]{43})\s*$`)
-
-// readRecoverySecrets returns the secrets of a mesh, oldest first. It warns of a file that exists and cannot be read.
-func (s *session) readRecoverySecrets(name string) []string {
-	text, err := os.ReadFile(recoveryFile(s.file, name))
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		s.warn(err.Error())
-	}
-	var secrets []string
-	for _, match := range secretLine.FindAllSubmatch(text, -1) {
-		secrets = append(secrets, string(match[1]))
-	}
-	return secrets
-}
-
-// addRecoverySecret appends a secret to the recovery file of the named mesh. The earlier secrets stay in the file, because an
-// interrupted recovery may not have used them.
-func (s *session) addRecoverySecret(name, secret string) error {
-	file := recoveryFile(s.file, name)
-	text, err := os.ReadFile(file)
-	if errors.Is(err, fs.ErrNotExist) {
-		_, err = saveRecoverySecret(s.file, name, secret)
-	} else if err == nil {
-		text = fmt.Appendf(text, "\nA recovery has replaced that secret by this secret:\n\n%s\n", secret)
-		err = outfile.Replace(outfile.Resolve(file), text, 0o600, func(io.Reader) error { return nil })
-	}
-	if err == nil {
-		s.warn(file + " has the only copy of the mesh's next recovery secret; store it safely, and take a new backup")
-	}
-	return err
-}
-
-// meshSecretsForBackup returns the recovery secrets of a mesh that kubeinit has founded. If the secrets should exist and
-// are not found, missing is the end of a sentence that says why. Both results are empty for any other mesh.
-func (s *session) meshSecretsForBackup(ctx context.Context) (secrets []string, missing string) {
-	planes := map[string]host.Host{}
-	for _, h := range controlPlanes(s.inv, s.hosts) {
-		planes[h.Name()] = h
-	}
-	state := mesh.Inspect(ctx, s.inv, planes)
-	name := state.Name()
-	if name == "" {
-		allHostsAreMembers := len(s.inv.Members()) == len(s.inv.Hosts)
-		noMeshdAnswers := state.Expiry().IsZero()
-		if allHostsAreMembers && noMeshdAnswers {
-			return nil, "because meshd answers on no control plane"
-		}
-		return nil, ""
-	}
-	secrets = s.readRecoverySecrets(name)
-	if len(secrets) == 0 {
-		return nil, "which is not in " + recoveryFile(s.file, name)
-	}
-	return secrets, ""
-}
-
-// meshSecretsForSchedule returns the encrypted recovery secrets that the control planes put into scheduled backups.
-// It returns nil if the inventory has no backup settings.
-func (s *session) meshSecretsForSchedule(ctx context.Context) ([]backup.EncryptedSecret, error) {
-	settings := s.inv.Cluster.Backup
-	if settings == nil {
-		return nil, nil
-	}
-	secrets, missing := s.meshSecretsForBackup(ctx)
-	all, readable, err := backup.EncryptSecrets(backup.StoredSecrets(ctx, controlPlanes(s.inv, s.hosts)), secrets, settings.Recipients)
-	if err != nil {
-		return nil, fmt.Errorf("%s: backup.recipients: %w", s.file, err)
-	}
-	if !readable && (missing != "" || len(all) > 0) {
-		s.warn("scheduled backups lack the recovery secret of the mesh for the present recipients, " + cmp.Or(missing, "because the .recovery file is outdated"))
-	}
-	return all, nil
-}
-
-// convergeMesh gives the members their addresses, revokes former hosts, adds the new hosts, and replaces a lost root CA.
-// from is the backup that is being restored, or nil.
+// convergeMesh brings the mesh to the state of the inventory, before the cluster is planned. from is the backup that is
+// being restored, or nil. The order is:
 //
-// If the mesh has no issuer, the root CA is replaced first, because no host can join without an issuer.
-// While an issuer is left, the hosts join first, so that a new control plane can get the root CA key.
+//  1. Give the members their new addresses.
+//  2. Revoke the members that have left the inventory and, in a restore, the control planes that do not return.
+//  3. Add the new hosts.
+//  4. Replace the root CA with the help of the recovery secret, if its key is lost. That key appoints the issuers.
+//
+// The hosts join before the root CA is replaced, so that a new control plane can get the new key. The exception is a mesh
+// without an issuer: no host can join it, so its root CA is replaced before the control planes are revoked and hosts join.
 func (a *Apply) convergeMesh(ctx context.Context, s *session, from *backup.Backup) error {
 	if err := a.reconnect(ctx, s, s.inspectMesh(ctx)); err != nil {
 		return err
@@ -150,7 +65,7 @@ func (a *Apply) convergeMesh(ctx context.Context, s *session, from *backup.Backu
 	}
 	joined := s.inspectMesh(ctx)
 	// A loss of the root CA key that was not proven above may be proven now, because joinMesh starts a meshd that was stopped.
-	if state.NewRootHost() == "" {
+	if state.NewRootHost() == "" { // the user has not been asked yet
 		if secrets, err = a.confirmNewRoot(ctx, s, joined, from); err != nil {
 			return err
 		}
@@ -158,7 +73,7 @@ func (a *Apply) convergeMesh(ctx context.Context, s *session, from *backup.Backu
 	return s.replaceRoot(ctx, joined, secrets)
 }
 
-// inspectMesh reads the state of the mesh for this run.
+// inspectMesh reads the state of the mesh. In a restore, the state leaves out the issuers that kubeinit does not reach.
 func (s *session) inspectMesh(ctx context.Context) mesh.State {
 	state := mesh.Inspect(ctx, s.inv, s.hosts)
 	if s.restoring {
@@ -206,6 +121,7 @@ func (a *Apply) confirmNewRoot(ctx context.Context, s *session, state mesh.State
 	if from != nil {
 		secrets = slices.Concat(from.MeshSecrets, secrets)
 	}
+	// A run that is restricted by --plan or --limit never replaces the root CA.
 	if len(secrets) == 0 || a.Plan != "" || len(a.Selection.Limit) > 0 {
 		s.warnOfLostRoot(state)
 		return nil, nil
@@ -216,9 +132,10 @@ func (a *Apply) confirmNewRoot(ctx context.Context, s *session, state mesh.State
 	})
 }
 
-// replaceRoot replaces a lost root CA with the secrets of confirmNewRoot. An outdated secret is only a warning.
+// replaceRoot replaces a lost root CA with the secrets of confirmNewRoot, and stores the next recovery secret. It does
+// nothing if the root CA is not lost, or if there are no secrets. An outdated secret is only a warning.
 func (s *session) replaceRoot(ctx context.Context, state mesh.State, secrets []string) error {
-	name := state.NewRootHost()
+	name := state.NewRootHost() // the host that creates the new root CA
 	if name == "" || len(secrets) == 0 {
 		return nil
 	}

@@ -23,6 +23,10 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/output/ui"
 )
 
+// A report describes one run: who started it, what it changed, how long it took and what failed. Every control plane stores
+// the reports of the recent runs in one file. A control plane may have missed a run, so each reader merges the files of all
+// control planes. report.New makes a string safe to print on a terminal.
+
 // Report reads the reports that the control planes store, and passes to show all reports and the run with the given number.
 // The number 0 means the last run.
 func Report(ctx context.Context, c Console, inventoryFile string, number int, show func(*report.File, *report.Run) error) (err error) {
@@ -63,8 +67,8 @@ func noReport(file string, errs []error) error {
 	return cli.Hint(errors.New("no control plane has a report: no apply has changed one yet"), "kubeinit apply -f "+file)
 }
 
-// reportFile is the file in which each control plane stores the reports of the runs. A reset that ends the journal removes
-// this file, with all of journal.Dir.
+// reportFile is the file in which each control plane stores the reports of the runs. A reset removes this file when it
+// removes journal.Dir.
 const reportFile = journal.Dir + "/report.json"
 
 // These timeouts bound the saving of a report and the reading of a report from one control plane.
@@ -114,7 +118,7 @@ func (b *build) finish(ctx context.Context, o runOutcome) {
 // saveReport stores the report of a run on the control planes, and returns a function that shows the report. Errors
 // are only warnings, because they do not affect the cluster.
 func (b *build) saveReport(ctx context.Context, o runOutcome) (show func()) {
-	if o.result.Began.IsZero() {
+	if o.result.Began.IsZero() { // the steps never started, so there is nothing to report
 		return func() {}
 	}
 	began := time.Now()
@@ -124,7 +128,7 @@ func (b *build) saveReport(ctx context.Context, o runOutcome) (show func()) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), reportWait)
 	defer cancel()
 	var names []string
-	if lockLost {
+	if lockLost { // another run may be writing the report files
 		b.warn("the report was not saved: " + phase.ErrLockLost.Error())
 	} else {
 		b.refreshVersions(ctx, &run)
@@ -162,7 +166,7 @@ func appendReport(ctx context.Context, controlPlanes []host.Host, run *report.Ru
 	var wg sync.WaitGroup
 	for i, h := range ours {
 		switch {
-		case errors.Is(errs[i], report.ErrNewer):
+		case errors.Is(errs[i], report.ErrNewer): // a newer kubeinit has written the file
 			warn(errs[i].Error() + ": it is left as it is")
 			continue
 		case errs[i] != nil:
@@ -184,7 +188,7 @@ func appendReport(ctx context.Context, controlPlanes []host.Host, run *report.Ru
 
 // runReport builds the report of a run. The report holds no secrets.
 func (b *build) runReport(ctx context.Context, o runOutcome) report.Run {
-	r := ui.Masked(o.result)
+	r := ui.Masked(o.result) // a copy with kubeadm's secrets masked
 	run := report.Run{
 		Cluster: report.New(b.inv.Cluster.Name), Began: b.watch.began.UTC().Round(0), Took: time.Since(b.watch.began),
 		Who: report.New(userAtHost()), Kubeinit: report.New(version.String()), Result: report.Done,
@@ -197,6 +201,7 @@ func (b *build) runReport(ctx context.Context, o runOutcome) report.Run {
 	case o.err != nil:
 		run.Result = report.Failed
 	}
+	// run.Undo lists the commands that roll the installation back: one for each host, and a last one for the whole cluster.
 	reset := "kubeinit reset -f " + host.Quote(path.Clean(b.file))
 	for _, h := range b.inv.Hosts {
 		x := b.hostReport(&h, &r)
@@ -264,7 +269,8 @@ func (b *build) refreshVersions(ctx context.Context, run *report.Run) {
 		}
 		wg.Go(func() {
 			if gathered, _ := facts.Gather(ctx, b.hosts[h.Name]); gathered != nil { // unknown versions stay empty
-				setVersions(x, gathered, true)
+				const isNode = true
+				setVersions(x, gathered, isNode)
 			}
 		})
 	}

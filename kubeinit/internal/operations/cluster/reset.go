@@ -19,7 +19,13 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/steps"
 )
 
-// Reset removes hosts from a cluster and rolls back their journals.
+// Reset removes hosts from a cluster and rolls back their journals. There are three cases:
+//
+//   - If an etcd member stays, the cluster survives. The hosts are drained, and their Nodes and etcd members are removed.
+//   - If no etcd member stays, the cluster ends. The hosts are rolled back without the API.
+//   - With Dead, the hosts are lost. Only their Nodes and etcd members are removed.
+//
+// In each case, the hosts then lose their membership in the mesh.
 type Reset struct {
 	Options
 	Hosts    []string // none means the whole cluster
@@ -82,7 +88,7 @@ func (r *Reset) removeDead(ctx context.Context, s *session) error {
 		if err := s.confirmLosses(r.Yes, "Remove "+names+" from the cluster?", losses...); err != nil {
 			return err
 		}
-		return etcd.CheckDead(ctx, kube.NewClient(s.inv, s.hosts, ""), r.Hosts) // a host may start while the question waits
+		return etcd.CheckDead(ctx, s.apiClient(), r.Hosts) // a host may start while the question waits
 	}); err != nil {
 		return err
 	}
@@ -95,7 +101,7 @@ func (s *session) lossesOfHosts(ctx context.Context, names []string) []string {
 		return nil
 	}
 	losses := mesh.Inspect(ctx, s.inv, s.hosts).Losses(names)
-	plane, err := kube.NewClient(s.inv, s.hosts, "").FindPlane(ctx)
+	plane, err := s.apiClient().FindPlane(ctx)
 	if err != nil {
 		return losses // without the API the pods cannot be listed; the caller says that all pods of the hosts are lost
 	}
@@ -137,9 +143,12 @@ func (r *Reset) check(inv *inventory.Inventory, terminal bool) error {
 
 // reset shows the losses on the named hosts and resets these hosts. No names means all hosts.
 func (r *Reset) reset(ctx context.Context, s *session, names []string, drain bool) error {
+	// A gateway may serve several clusters. Foreign keeps the journal entries of the other clusters in place.
 	e := &phase.Executor{Hosts: s.hosts, Events: s.view.Event, Warn: s.warn, Parallel: r.Parallel, Foreign: mesh.OfOtherClusters(s.inv.Cluster.Name)}
 	leaving := slices.Concat(resetOrder(s.inv, names)...)
 	for _, name := range leaving {
+		// If kubeadm has run on a host that the inventory lists only as a gateway, the rollback would remove that host
+		// from another cluster. CheckGateway refuses that.
 		if h := s.inv.Host(name); !h.IsNode() && !h.Is(inventory.LoadBalancer) {
 			if err := ownership.CheckGateway(ctx, s.hosts[name]); err != nil {
 				return err
@@ -188,15 +197,16 @@ func (r *Reset) reset(ctx context.Context, s *session, names []string, drain boo
 	return rollBackHosts(ctx, e, steps.ResetSteps(s.inv, s.hosts), resetOrder(s.inv, names))
 }
 
-// clusterSurvives reports whether an etcd member stays when the hosts leave. If a host with etcd data leaves, etcd is asked
-// for its members. Data on the disk of another host is no proof: that data may belong to a removed member, or predate a restore.
+// clusterSurvives reports whether an etcd member stays when the hosts leave. If a host with etcd data leaves, etcd itself must
+// confirm that a staying host is a member. Data on that host's disk is no proof: the data may belong to a removed member, or
+// predate a restore.
 func (s *session) clusterSurvives(ctx context.Context, leaving []string) (bool, error) {
 	data := s.ownership.DataHosts()
 	staying := slices.DeleteFunc(slices.Clone(data), func(name string) bool { return slices.Contains(leaving, name) })
 	if len(staying) == len(data) { // no host with etcd data leaves
 		return len(data) > 0, nil
 	}
-	api := kube.NewClient(s.inv, s.hosts, "")
+	api := s.apiClient()
 	for _, name := range staying {
 		isMember, err := etcd.IsMember(ctx, api, name)
 		if err != nil {
@@ -253,14 +263,16 @@ func resetOrder(inv *inventory.Inventory, names []string) (out [][]string) {
 	return out
 }
 
-// removeJournal removes the journal of a host and host.UnitDir, unless other clusters still have entries in the journal.
+// removeJournal removes the journal of a host and the directory host.UnitDir, unless other clusters still have entries in
+// the journal.
 func removeJournal(ctx context.Context, h host.Host) error {
 	log, err := journal.Open(ctx, h)
 	if err != nil {
 		return err
 	}
-	if err := log.End(ctx, false); errors.Is(err, journal.ErrNotUndone) {
-		return nil
+	const force = false
+	if err := log.End(ctx, force); errors.Is(err, journal.ErrNotUndone) {
+		return nil // the remaining entries belong to other clusters
 	} else if err != nil {
 		return err
 	}

@@ -17,7 +17,9 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
 
-// Restore brings a cluster back to the state of an etcd snapshot or of a backup.
+// Restore brings a cluster back to an earlier state. FromSnapshot takes an etcd snapshot, which has only the API's data, and
+// so needs an installed control plane. FromBackup takes a backup, which also has the keys and the decisions, and so can
+// rebuild the cluster on new machines.
 type Restore struct {
 	Options
 	From string   // the file of the snapshot or backup
@@ -71,8 +73,8 @@ func (r *Restore) checkDead(inv *inventory.Inventory) error {
 	return nil
 }
 
-// replaceData restores a snapshot on the remaining control planes, after confirmation. The caller sets the snapshot in data,
-// and the encryption keys of its Secrets if those are known.
+// replaceData restores a snapshot on the control planes that --dead does not name, after confirmation. The caller sets
+// data.Snapshot and, if the encryption keys of the Secrets are known, data.Keys.
 func (r *Restore) replaceData(ctx context.Context, s *session, data etcd.Restore) error {
 	data.Inventory, data.Hosts, data.Dead = s.inv, s.hosts, r.Dead
 	all, err := data.Steps(ctx)

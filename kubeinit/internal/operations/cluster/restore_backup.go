@@ -56,6 +56,7 @@ func (r *Restore) FromBackup(ctx context.Context, c Console, identity string) er
 		if len(r.Dead) > 0 {
 			return cli.Usage(cli.Hint(errors.New("--dead needs a control plane that is left"), "delete the lost control planes from the inventory instead"))
 		}
+		// A rebuild runs the steps of apply, and skips the hosts that do not answer.
 		s.restoring = true
 		s.skipped = map[string]bool{}
 		s.ignored = r.Selection.Ignore
@@ -103,15 +104,19 @@ func openBackup(env []string, file, identity string, inv *inventory.Inventory) (
 	return from, nil
 }
 
-// chooseRestoreMode inspects the nodes to decide how a backup is restored. inPlace is true if installed control planes are
-// left, whose data is then replaced. Otherwise the first control plane is rebuilt from the backup.
+// chooseRestoreMode inspects the nodes to decide how a backup is restored:
 //
-// An interrupted rebuild resumes on the same host: chooseRestoreMode makes that host the first control plane in from.Decisions.
-// chooseRestoreMode refuses a node with another CA than the backup's, and a new rebuild while a worker still reaches an API server.
+//   - If an installed control plane is left, inPlace is true, and only the etcd data is replaced.
+//   - If a control plane has an interrupted rebuild, the rebuild continues there. chooseRestoreMode makes that host the
+//     first control plane in from.Decisions.
+//   - Otherwise a new rebuild installs the first control plane from the backup.
+//
+// chooseRestoreMode refuses a node with another CA than the backup's, and a half-finished rebuild from another backup.
+// It also refuses a new rebuild while a worker still reaches an API server.
 func chooseRestoreMode(ctx context.Context, s *session, from *backup.Backup) (inPlace bool, err error) {
 	cas := ownership.Hashes(from.Files[ownership.CAFile])
 	var worker host.Host // any worker that has joined the cluster
-	resumes := false
+	resumes := false     // an interrupted rebuild has already written Kubernetes files
 	for _, node := range s.inv.Nodes() {
 		h := s.hosts[node.Name]
 		if h == nil {
@@ -138,6 +143,7 @@ func chooseRestoreMode(ctx context.Context, s *session, from *backup.Backup) (in
 		switch {
 		case err != nil && !errors.Is(err, fs.ErrNotExist):
 			return false, err
+		// The interrupted rebuild used the same snapshot, or has written nothing that conflicts with this snapshot.
 		case unfinished && (string(digest) == from.Snapshot.SHA256 || !hasClusterFiles):
 			from.Decisions.First = node.Name
 			resumes = hasClusterFiles

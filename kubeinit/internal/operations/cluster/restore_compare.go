@@ -17,7 +17,8 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/node/isolation"
 )
 
-// checkSnapshotCA refuses a snapshot that is not proven to be of this cluster.
+// checkSnapshotCA refuses a snapshot whose CA differs from that of a control plane, because such a snapshot belongs to
+// another cluster.
 func (r *Restore) checkSnapshotCA(ctx context.Context, s *session, then etcd.Contents) error {
 	for _, h := range controlPlanes(s.inv, s.hosts) {
 		state, err := ownership.Read(ctx, h)
@@ -32,8 +33,11 @@ func (r *Restore) checkSnapshotCA(ctx context.Context, s *session, then etcd.Con
 	return nil
 }
 
-// compareWithPresent warns of the version, the nodes and the tenants in which a snapshot differs from the cluster. It
-// refuses a version that the hosts cannot run. inPlace says that the control planes keep their programs.
+// compareWithPresent tells the user what a restore will change. It warns of each difference between the snapshot and the
+// present cluster in the Kubernetes version, the nodes and the tenants (users who own a namespace). It refuses an empty
+// snapshot, and a version that the hosts cannot run.
+//
+// inPlace says that the control planes stay installed, and only get other etcd data. Otherwise they are rebuilt.
 func (r *Restore) compareWithPresent(ctx context.Context, s *session, then etcd.Contents, inPlace bool) error {
 	if then.Empty {
 		return cli.Faults(fmt.Errorf("%s: %w", r.From, etcd.ErrEmpty))
@@ -46,16 +50,17 @@ func (r *Restore) compareWithPresent(ctx context.Context, s *session, then etcd.
 			s.warn(text + ": " + strings.Join(names, ", "))
 		}
 	}
-	// nodes and namespaces describe the present cluster, and then describes the snapshot. Without an API server, the nodes
-	// of the inventory count as the present nodes.
+	// nodes, namespaces and tenants describe the present cluster. Without an API server, the nodes of the inventory count as
+	// the present nodes.
 	var nodes, namespaces []string
-	plane, err := kube.NewClient(s.inv, s.hosts, "").FindPlane(ctx)
+	plane, err := s.apiClient().FindPlane(ctx)
 	if err == nil {
 		var out host.Output
 		out, err = plane.Run(ctx, kube.Kubectl("get", "nodes,namespaces", "-o", "name"))
 		nodes, namespaces = withPrefix(strings.Fields(out.Stdout), "node/"), withPrefix(strings.Fields(out.Stdout), "namespace/")
 	}
-	tenants, tenantsThen := withPrefix(namespaces, isolation.NamespacePrefix), withPrefix(then.Namespaces, isolation.NamespacePrefix)
+	tenants := withPrefix(namespaces, isolation.NamespacePrefix)
+	tenantsThen := withPrefix(then.Namespaces, isolation.NamespacePrefix)
 	if err != nil {
 		for _, h := range s.inv.Nodes() {
 			nodes = append(nodes, h.Name)
@@ -102,6 +107,7 @@ func (r *Restore) compareVersions(ctx context.Context, s *session, then string, 
 			continue
 		}
 		text := fmt.Sprintf("%s runs Kubernetes %s, and the snapshot is of %s", node.Name, m[1], cmp.Or(then, "an unknown version"))
+		// ahead is the number of minor versions by which the host is newer than the snapshot.
 		switch ahead := semver.Minor(m[1]) - semver.Minor(then); {
 		case then != "" && inPlace && (ahead < 0 || ahead > 1):
 			return cli.Faults(cli.Hint(fmt.Errorf("%s, which it cannot read; nothing was changed", text),

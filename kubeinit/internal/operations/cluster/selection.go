@@ -17,6 +17,10 @@ import (
 )
 
 // Selection says which hosts a run changes, and which findings do not stop the run.
+//
+// A worker can always be skipped. A control plane can be skipped only if the run does not endanger etcd's quorum or
+// Kubernetes' version skew policy, and does not change the encryption of Secrets. checkPlanes checks that before the run is
+// planned, checkSkipped checks the plan, and checkUpgrade checks an upgrade.
 type Selection struct {
 	Limit           []string // names of hosts or sites; nil means all hosts
 	Ignore          []string // IDs of preflight errors that count as warnings
@@ -71,7 +75,7 @@ func (l *Selection) selectHosts(ctx context.Context, s *session) error {
 		selected := l.includes(s.inv, h)
 		err := unreachable[h.Name]
 		switch {
-		case selected && err == nil:
+		case selected && err == nil: // the run changes this host
 			continue
 		case selected && !l.SkipUnreachable:
 			errs = append(errs, fmt.Errorf("connect to %s: %w", h.Name, err))
@@ -104,8 +108,8 @@ func servesOthers(ctx context.Context, s *session, h *inventory.Host) bool {
 	return issuer
 }
 
-// skippedPlanes returns the control planes that the run skips, and those of them that are unreachable. spare is the number of
-// further members that etcd can lose and still have a quorum. It is negative if the quorum is lost already.
+// skippedPlanes returns the control planes that the run skips. unreachable are the skipped control planes that do not answer.
+// spare is the number of further members that etcd can lose and still have a quorum. It is negative if the quorum is lost.
 func (s *session) skippedPlanes() (skipped, unreachable []string, spare int) {
 	all := s.inv.With(inventory.ControlPlane)
 	for _, h := range all {
@@ -149,6 +153,7 @@ func (s *session) checkSkipped(p phase.Plan) error {
 	skipped, unreachable, spare := s.skippedPlanes()
 	for _, step := range p.Steps {
 		name := path.Base(step.ID)
+		// New timers restart an etcd member. kubeadm init, and kubeadm join on a control plane, start or add a member.
 		kubeadmOnPlane := name == "kubeadm" && (step.Phase == phase.Init || step.Phase == phase.JoinCP)
 		restartsEtcd := name == "etcd-timers" || kubeadmOnPlane
 		switch {
@@ -163,7 +168,8 @@ func (s *session) checkSkipped(p phase.Plan) error {
 	return nil
 }
 
-// checkUpgrade refuses an upgrade that skips a control plane which is unreachable, or which does not run the version to yet.
+// checkUpgrade refuses an upgrade that skips a control plane, unless that control plane is reachable and already runs the
+// target version. runs has the present versions, and to is the target version.
 func (s *session) checkUpgrade(runs plan.Running, to string) error {
 	skipped, unreachable, _ := s.skippedPlanes()
 	if len(unreachable) > 0 {
@@ -178,9 +184,12 @@ func (s *session) checkUpgrade(runs plan.Running, to string) error {
 	return nil
 }
 
-// downgradeErrors returns a copy of the findings in which some errors are warnings: the errors that --ignore names, and those
-// that concern only skipped hosts. During a restore, control planes in two sites are only a warning too. That is the rule for
-// an existing cluster, and a cluster that is being restored exists although no host may show that.
+// downgradeErrors returns a copy of the findings in which these errors are only warnings:
+//
+//   - The errors that --ignore names.
+//   - The errors that concern only skipped hosts.
+//   - During a restore, control planes in exactly two sites. Package preflight refuses that layout only for a new cluster,
+//     and cannot tell a cluster that is being rebuilt on empty hosts from a new cluster.
 func (s *session) downgradeErrors(findings []preflight.Finding) []preflight.Finding {
 	findings = slices.Clone(findings)
 	for _, id := range s.ignored {
@@ -200,7 +209,8 @@ func (s *session) downgradeErrors(findings []preflight.Finding) []preflight.Find
 	return findings
 }
 
-// concernsOnlySkipped reports whether a finding names hosts, and the run skips all of its hosts and both ends of its paths.
+// concernsOnlySkipped reports whether a finding is only about skipped hosts, including both ends of each path that it names.
+// A finding without hosts is about the whole inventory, so the result is false.
 func (s *session) concernsOnlySkipped(f preflight.Finding) bool {
 	hasSelectedHost := slices.ContainsFunc(f.Hosts, func(name string) bool { return !s.skipped[name] })
 	hasSelectedPath := slices.ContainsFunc(f.Pairs, func(d preflight.Direction) bool { return !s.skipped[d.From] || !s.skipped[d.To] })

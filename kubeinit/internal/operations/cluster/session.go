@@ -40,7 +40,13 @@ type session struct {
 	agreed bool
 }
 
-// sessionConfig says how a session begins.
+// sessionConfig says how a session begins. Its fields select one of four kinds of session:
+//
+//   - With selectHosts, and locked or withView, the operation plans or makes changes on hosts that all answer. Each host
+//     must be proven to belong to the cluster.
+//   - With only locked, the operation makes changes while some hosts may be down. Each host that answers must belong.
+//   - With only selectHosts, the operation reads the state of the hosts, and their ownership is not checked.
+//   - With neither, the operation needs one control plane. Control planes of other clusters are left out.
 type sessionConfig struct {
 	file string // the path of the inventory
 	// check validates the options against the inventory before any host is contacted.
@@ -72,7 +78,8 @@ func (o sessionConfig) withSession(ctx context.Context, c Console, work func(con
 		return err
 	}
 	defer func() { err = errors.Join(err, closeAll()) }()
-	if o.selectHosts != nil || o.locked {
+	needsAllHosts := o.selectHosts != nil || o.locked
+	if needsAllHosts {
 		host.Login(ctx, maps.Values(s.hosts))
 	} else {
 		host.Login(ctx, slices.Values(controlPlanes(s.inv, s.hosts)))
@@ -203,8 +210,8 @@ func userAtHost() string {
 	return name + "@" + machine
 }
 
-// planAndApply plans the steps and runs them, unless the plan is unsafe or confirmPlan rejects it. began is false if no
-// step was run for such a reason.
+// planAndApply plans the steps and runs them. It runs no step, and began is false, if the planning fails, if the plan is
+// unsafe with the skipped hosts, if the plan destroys data without the user's consent, or if confirmPlan returns an error.
 func (s *session) planAndApply(
 	ctx context.Context, e *phase.Executor, all []phase.Step, confirmPlan func(phase.Plan) error,
 ) (r phase.Result, began bool, err error) {
@@ -219,7 +226,7 @@ func (s *session) planAndApply(
 	if err != nil {
 		return r, false, err
 	}
-	e.Approve(p)
+	e.Approve(p) // allows the destructive steps of this plan, and no others
 	e.Events = s.view.Event
 	r, err = e.Apply(ctx, all)
 	if len(s.skipped) > 0 {
@@ -234,7 +241,11 @@ func (s *session) confirm(p phase.Plan, hint string) error {
 	return s.console.Confirm(fmt.Sprintf("Make these %d changes on %d hosts?", p.Changes(), len(s.hosts)), hint)
 }
 
-// checkAddresses refuses to wait for control planes that cannot start, because their addresses have changed.
+// checkAddresses fails if the addresses of control planes have changed. Such control planes cannot start, so the run would
+// wait for them in vain.
 func (s *session) checkAddresses(ctx context.Context) error {
 	return cli.Faults(kube.CheckAddresses(ctx, s.inv, s.hosts, s.file))
 }
+
+// apiClient returns a client for the Kubernetes API. The client works through the session's control planes, and prefers none.
+func (s *session) apiClient() *kube.Client { return kube.NewClient(s.inv, s.hosts, "") }

@@ -1,26 +1,19 @@
 package cluster
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"io/fs"
 	"net/http"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/config/bundle"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/config/containerd"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/model/needs"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/model/plan"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/model/semver"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/facts"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/steps"
 )
 
 // packageSource knows where the nodes get Kubernetes, containerd and the other programs: from a bundle, which is an offline
@@ -80,13 +73,9 @@ func (s *packageSource) missingBundle(r *preflight.Report) preflight.Finding {
 	return f
 }
 
-// unameMachines maps GOARCH values to the output of uname -m.
-var unameMachines = map[string]string{"amd64": "x86_64", "arm64": "aarch64", "ppc64le": "ppc64le", "s390x": "s390x", "riscv64": "riscv64"}
-
-// bundleFindings checks that the inventory's bundle, if there is a bundle, is intact and has all that the hosts
-// need.
+// bundleFindings checks that the inventory's bundle, if there is a bundle, is intact and has all that the hosts need.
 func bundleFindings(inv *inventory.Inventory, r *preflight.Report) []preflight.Finding {
-	s, err := optionalPackageSource(inv, nil)
+	s, err := optionalPackageSource(inv, nil) // the findings need no connection to a host
 	if err != nil {
 		return []preflight.Finding{{ID: "bundle-unfit", Severity: preflight.SeverityError, Text: err.Error(), Fix: hintOf(err)}}
 	}
@@ -101,16 +90,6 @@ func (s *packageSource) recordPackageManagers(r *preflight.Report) {
 			s.rpm[h.Name] = h.Facts.RPM()
 		}
 	}
-}
-
-// hintOf returns the fix that an error names, or "".
-func hintOf(err error) string {
-	for ; err != nil; err = errors.Unwrap(err) {
-		if e, ok := err.(*cli.Error); ok && e.Hint != "" {
-			return e.Hint
-		}
-	}
-	return ""
 }
 
 // findings reports a missing bundle, the nodes with another CPU architecture than the bundle's, and the programs that both a
@@ -142,6 +121,7 @@ func (s *packageSource) findings(r *preflight.Report) []preflight.Finding {
 		programs := []string{"containerd", "runc"}
 		if s.inv.Cluster.CNI.Mode == inventory.CNIRoutes {
 			programs = append(programs, "nft")
+			// missing are the CNI plug-ins that the node lacks, and that the bundle has neither as a file nor in a package.
 			missing := slices.DeleteFunc(slices.Clone(hr.Facts.MissingPlugins), func(name string) bool {
 				_, asFile := s.bundle.Find(bundle.Plugin, name)
 				asPackage := !hr.Facts.RPM() && s.debVersion("kubernetes-cni") != ""
@@ -166,7 +146,8 @@ func (s *packageSource) findings(r *preflight.Report) []preflight.Finding {
 // debsOf are the Debian packages that contain a program. containerd.io is Docker's.
 var debsOf = map[string][]string{"containerd": {"containerd", "containerd.io"}, "runc": {"runc", "containerd.io"}, "nft": {"nftables"}}
 
-// bundleHas reports whether the bundle has the named program for a host, as a binary or in a Debian package.
+// bundleHas reports whether the bundle has the named program for a host, as a binary or in a Debian package. A binary does
+// not count for a host that keeps its existing containerd, and a Debian package does not count for a host that uses dnf.
 func (s *packageSource) bundleHas(h *inventory.Host, f *facts.Facts, name string) bool {
 	if _, ok := s.bundle.Find(bundle.Binary, name); ok && s.inv.ContainerdMode(h) != inventory.ContainerdExisting {
 		return true
@@ -188,223 +169,4 @@ func (s *packageSource) debVersion(names ...string) string {
 		}
 	}
 	return ""
-}
-
-// offered returns the Kubernetes version that the source provides, or "" if the source does not determine the version.
-// earlier are the cluster's decisions, or nil. Repositories are asked only if the version is not decided yet.
-func (s *packageSource) offered(ctx context.Context, earlier *plan.Decisions) (string, error) {
-	switch c := s.inv.Cluster; {
-	case s.bundle != nil:
-		return strings.TrimPrefix(s.bundle.Kubernetes, "v"), nil
-	case !c.Source.Packaged() || earlier != nil:
-		return "", nil
-	case c.PackageRepository != "":
-		return s.newestPublished(ctx)
-	case strings.Count(c.Version, ".") > 1: // the inventory names the patch version
-		return "", nil
-	}
-	return s.newestOnControlPlane(ctx)
-}
-
-// newestOnControlPlane returns the newest patch release of the inventory's minor version that the repositories of the first
-// control plane offer.
-func (s *packageSource) newestOnControlPlane(ctx context.Context) (string, error) {
-	first := controlPlanes(s.inv, s.hosts)[0].Name()
-	minor := s.inv.Cluster.Version + "."
-	versions, err := s.availableVersions(ctx, first, "kubeadm", minor)
-	best := -1 // the highest patch number so far
-	for _, v := range versions {
-		patch, _, _ := strings.Cut(strings.TrimPrefix(v, minor), "-")
-		if n, err := strconv.Atoi(patch); err == nil {
-			best = max(best, n)
-		}
-	}
-	if err != nil || best >= 0 {
-		return minor + strconv.Itoa(best), err
-	}
-	return "", cli.Faults(cli.Hint(fmt.Errorf("%s: no configured repository has packages of Kubernetes %s", first, s.inv.Cluster.Version),
-		"set packageRepository: https://pkgs.k8s.io under cluster: in the inventory, or add the repository to each node and run apt-get update there"))
-}
-
-func (s *packageSource) repository() bundle.Repository {
-	return bundle.Repository{Base: s.inv.Cluster.PackageRepository, Minor: s.inv.MinorVersion(), Client: s.client}
-}
-
-const repositoryHint = "check version: and packageRepository: in the inventory; this workstation must reach the repository too"
-
-// newestPublished returns the newest version in the inventory's package repository that matches cluster.version.
-func (s *packageSource) newestPublished(ctx context.Context) (string, error) {
-	r, want := s.repository(), s.inv.Cluster.Version
-	patches, err := r.Patches(ctx)
-	if err != nil {
-		return "", cli.Hint(err, repositoryHint)
-	}
-	slices.Sort(patches)
-	for _, patch := range slices.Backward(patches) {
-		if v := fmt.Sprintf("1.%d.%d", r.Minor, patch); v == want || strings.HasPrefix(v, want+".") {
-			return v, nil
-		}
-	}
-	return "", cli.Faults(cli.Hint(fmt.Errorf("%s has no packages of Kubernetes %s", r.URL(false), want), repositoryHint))
-}
-
-// freshMadison runs "apt-cache madison $1" with package lists that it downloads to a temporary directory. A new machine has
-// no package lists, and planning must not change the machine.
-const freshMadison = `d=$(mktemp -d) || exit; trap 'rm -rf "$d"' EXIT; chmod 755 "$d"; mkdir "$d/partial"
-o="-o Dir::State::Lists=$d -o Dir::Cache::pkgcache= -o Dir::Cache::srcpkgcache="
-apt-get -qq $o update >&2; apt-cache $o madison "$1"`
-
-// availableVersions lists the versions of pkg that the repositories of the named host offer, and that begin with prefix.
-// The versions have no epochs. With apt, fresh package lists are downloaded only if the host's own lists have no match.
-func (s *packageSource) availableVersions(ctx context.Context, name, pkg, prefix string) ([]string, error) {
-	// Lines are "kubeadm | 1.37.2-1.1 | https://...".
-	queries := [][]string{{"apt-cache", "madison", pkg}, {"sh", "-c", freshMadison, "kubeinit", pkg}}
-	if s.rpm[name] {
-		queries = [][]string{{"dnf", "-q", "-y", "--disableexcludes=all", "repoquery", "--qf", `%{name} | %{version}-%{release} |\n`, pkg, pkg + ".io"}}
-	}
-	var versions []string
-	for _, args := range queries {
-		out, err := s.hosts[name].Run(ctx, host.Command{Args: args, Env: s.inv.ProxyEnv(s.inv.Host(name))})
-		if err != nil {
-			return nil, err
-		}
-		for line := range strings.Lines(out.Stdout) {
-			fields := strings.Split(line, "|")
-			if len(fields) < 3 {
-				continue
-			}
-			if v := strings.TrimSpace(withoutEpoch(fields[1])); strings.HasPrefix(v, prefix) {
-				versions = append(versions, v)
-			}
-		}
-		if len(versions) > 0 {
-			break
-		}
-	}
-	return versions, nil
-}
-
-// withoutEpoch removes the epoch from a package version: "1:2.0" becomes "2.0". It leaves a version without an epoch unchanged.
-func withoutEpoch(version string) string { return version[strings.IndexByte(version, ':')+1:] }
-
-// repositoryKeys downloads the signing keys of the inventory's package repository, if a node needs the repository in this run.
-// The result has the key for RPM packages under true, and the key for Debian packages under false.
-func (s *packageSource) repositoryKeys(ctx context.Context, r *preflight.Report, in *steps.Input) (map[bool][]byte, error) {
-	keys := map[bool][]byte{}
-	if s.inv.Cluster.PackageRepository == "" {
-		return keys, nil
-	}
-	for _, h := range s.inv.Nodes() {
-		rpm, known := s.rpm[h.Name]
-		if !known || keys[rpm] != nil || in.Skipped[h.Name] {
-			continue
-		}
-		if !s.lacksPackages(r.Host(h.Name).Facts, in) && steps.HasRepository(ctx, s.hosts[h.Name], s.repository(), rpm) {
-			continue
-		}
-		key, err := s.repository().Key(ctx, rpm)
-		if err != nil {
-			return nil, cli.Hint(fmt.Errorf("%s needs the package repository: %w", h.Name, err), repositoryHint)
-		}
-		keys[rpm] = key
-	}
-	return keys, nil
-}
-
-// lacksPackages reports whether a run installs or upgrades a package on a node.
-func (s *packageSource) lacksPackages(f *facts.Facts, in *steps.Input) bool {
-	differs := func(program string) bool {
-		return strings.TrimPrefix(f.Versions[program], "v") != in.Decisions.Versions.Kubernetes
-	}
-	_, hasNFT := f.Versions["nft"]
-	lacksPlugins := len(f.MissingPlugins) > 0 && s.inv.Cluster.CNI.Mode == inventory.CNIRoutes
-	return slices.ContainsFunc(steps.Programs, differs) || f.Versions["containerd"] == "" || !hasNFT || lacksPlugins
-}
-
-// fillInput sets the fields of in that depend on the source and on the nodes' facts: the bundle, the repository keys, each
-// node's resolver file and accept_ra settings, the programs that it lacks, and the version of containerd that it has or will get.
-func (s *packageSource) fillInput(ctx context.Context, r *preflight.Report, in *steps.Input) error {
-	in.Bundle = s.bundle
-	in.BundleMissing = s.missing != nil
-	in.Containerd = map[string]semver.Version{}
-	in.NoContainerd = map[string]bool{}
-	in.ResolvConf = map[string]string{}
-	s.recordPackageManagers(r)
-	in.AcceptRA = map[string]map[string]string{}
-	in.RPM = s.rpm
-	in.NoNFT = map[string]bool{}
-	in.NoPlugins = map[string]bool{}
-	var keysErr error
-	in.RepositoryKeys, keysErr = s.repositoryKeys(ctx, r, in)
-	errs := []error{keysErr}
-	for _, h := range s.inv.Nodes() {
-		hr := r.Host(h.Name)
-		if hr == nil || hr.Facts == nil {
-			continue
-		}
-		in.ResolvConf[h.Name] = hr.Facts.ResolvConf()
-		in.AcceptRA[h.Name] = hr.Facts.AcceptRA()
-		_, hasNFT := hr.Facts.Versions["nft"]
-		in.NoNFT[h.Name] = !hasNFT
-		in.NoPlugins[h.Name] = len(hr.Facts.MissingPlugins) > 0
-		text := hr.Facts.Versions["containerd"]
-		if text == "" {
-			in.NoContainerd[h.Name] = true
-			var err error
-			if text, err = s.offeredContainerd(ctx, h.Name); err != nil {
-				errs = append(errs, err)
-				continue
-			}
-		}
-		v, err := containerd.ParseVersion("containerd github.com/containerd/containerd " + text)
-		if err != nil {
-			errs = append(errs, fmt.Errorf("%s: %w", h.Name, err))
-			continue
-		}
-		in.Containerd[h.Name] = v
-	}
-	return errors.Join(errs...)
-}
-
-// offeredContainerd returns the version of containerd that the source would install on the named node.
-func (s *packageSource) offeredContainerd(ctx context.Context, name string) (string, error) {
-	switch {
-	// A Debian package in the bundle takes precedence over the bundle's binary, because packages are installed first.
-	case s.bundle != nil && !s.rpm[name] && s.debVersion(debsOf["containerd"]...) != "":
-		return s.debVersion(debsOf["containerd"]...), nil
-	case s.bundle != nil && s.bundle.Containerd != "":
-		return s.bundle.Containerd, nil
-	case !s.inv.Cluster.Source.Packaged():
-		return "", cli.Hint(fmt.Errorf("%s: has no containerd", name), "install it there, or use a bundle that includes it")
-	}
-	if !s.rpm[name] { // apt's candidate respects pinning, so it takes precedence over the newest version
-		out, err := s.hosts[name].Run(ctx, host.Command{Args: []string{"apt-cache", "policy", "containerd"}, Env: []string{"LC_ALL=C"}})
-		if err != nil {
-			return "", err
-		}
-		for line := range strings.Lines(out.Stdout) {
-			if version, ok := strings.CutPrefix(strings.TrimSpace(line), "Candidate: "); ok && version != "(none)" {
-				return withoutEpoch(version), nil
-			}
-		}
-	}
-	versions, err := s.availableVersions(ctx, name, "containerd", "")
-	switch {
-	case err != nil:
-		return "", err
-	case len(versions) > 0:
-		return slices.MaxFunc(versions, func(a, b string) int {
-			if needs.Older(a, b) {
-				return -1
-			}
-			if needs.Older(b, a) {
-				return 1
-			}
-			return 0
-		}), nil
-	case s.rpm[name]:
-		return "", cli.Hint(fmt.Errorf("%s: has no containerd, and no configured repository offers it", name),
-			"on "+name+": curl -fo /etc/yum.repos.d/docker-ce.repo https://download.docker.com/linux/rhel/docker-ce.repo")
-	}
-	return "", cli.Hint(fmt.Errorf("%s: has no containerd, and no configured apt repository offers it", name), "apt-get update on "+name+" shows why; or install containerd there")
 }

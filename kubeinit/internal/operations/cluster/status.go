@@ -4,8 +4,6 @@ import (
 	"context"
 	"slices"
 
-	"github.com/planetmesh/planetmesh/kubeinit/internal/components/etcd"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/status"
 )
@@ -35,20 +33,5 @@ func Status(ctx context.Context, c Console, file string, ignore []string, show f
 			}
 		}
 		return show(state)
-	})
-}
-
-// Defragment frees the unused space in etcd's databases. It takes the cluster lock and asks for confirmation first,
-// because etcd loses its old revisions if it has reached its quota.
-func Defragment(ctx context.Context, c Console, o Options) error {
-	config := sessionConfig{file: o.File, locked: true, breakLock: o.BreakLock}
-	return config.withSession(ctx, c, func(ctx context.Context, s *session) error {
-		ask := func() error {
-			return s.confirmLosses(o.Yes, "Defragment etcd?", "etcd's history of old revisions, if etcd has reached its quota")
-		}
-		if err := s.confirmDestructive(ctx, phase.Plan{}, ask); err != nil {
-			return err
-		}
-		return etcd.Defragment(ctx, s.inv, s.hosts, c.println)
 	})
 }

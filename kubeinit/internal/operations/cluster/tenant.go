@@ -20,7 +20,9 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
 
-// TenantGrant gives a tenant of a test bed its limits, its lifetime and its kubeconfig.
+// TenantGrant gives a tenant its limits, its lifetime and its kubeconfig. A tenant is a user of a test bed, which is a
+// cluster that several users share for experiments. Each tenant has one namespace, with limits on its resources, and
+// reaches the API with a token that expires.
 type TenantGrant struct {
 	File   string // the path of the inventory
 	Out    string // the file of the kubeconfig; empty means NAME.kubeconfig
@@ -47,7 +49,8 @@ func (g *TenantGrant) Add(ctx context.Context, c Console, name string, show func
 	})
 }
 
-// Update changes the limits that are not empty and, with a TTL, the lifetime.
+// Update changes an existing tenant. An empty limit keeps its value. With a TTL, the tenant also gets a new lifetime and a
+// new kubeconfig.
 func (g *TenantGrant) Update(ctx context.Context, c Console, name string, show func(Granted)) error {
 	return withTenants(ctx, c, g.File, func(ctx context.Context, s *session, api *kube.Client) error {
 		current, err := tenant.Find(ctx, api, name, time.Now())
@@ -68,7 +71,7 @@ func (g *TenantGrant) Update(ctx context.Context, c Console, name string, show f
 	})
 }
 
-// ListTenants passes all tenants to show. It then fails if there are tenants and a node does not isolate them.
+// ListTenants passes all tenants to show. It then fails if there are tenants and a node does not filter their pods' traffic.
 func ListTenants(ctx context.Context, c Console, file string, show func([]tenant.Status) error) error {
 	return withTenants(ctx, c, file, func(ctx context.Context, _ *session, api *kube.Client) error {
 		all, err := tenant.List(ctx, api, time.Now())
@@ -122,11 +125,11 @@ func (g *TenantGrant) CheckOut(t tenant.Tenant) error {
 	if _, err := os.Stat(filepath.Dir(file)); err != nil {
 		return fmt.Errorf("--out: %w", err)
 	}
-	return outfile.Check(file, kubeconfig.TenantGuard(t.Name, t.Namespace(), nil))
+	return outfile.Check(file, kubeconfig.TenantGuard(t.Name, t.Namespace(), nil)) // nil: the cluster's CA is not known yet
 }
 
-// outsideServer returns an address of the API for a client that is not a node: only nodes resolve the endpoint's
-// name.
+// outsideServer returns an address of the API for a client that is not a node, because only nodes resolve the name of the
+// cluster's endpoint. It prefers the external name, then the first load balancer, and then the first control plane.
 func outsideServer(inv *inventory.Inventory) string {
 	if name := inv.Cluster.ExternalName(); name != "" {
 		return name
@@ -178,6 +181,6 @@ func (g *TenantGrant) grant(ctx context.Context, s *session, api *kube.Client, t
 // withTenants runs work with the API of the cluster in an inventory.
 func withTenants(ctx context.Context, c Console, file string, work func(context.Context, *session, *kube.Client) error) error {
 	return sessionConfig{file: file}.withSession(ctx, c, func(ctx context.Context, s *session) error {
-		return work(ctx, s, kube.NewClient(s.inv, s.hosts, ""))
+		return work(ctx, s, s.apiClient())
 	})
 }

@@ -13,6 +13,9 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/status"
 )
 
+// A host that is deleted from the inventory without a reset stays a member of the mesh, and keeps its access. Apply finds
+// such unlisted members, and revokes them.
+
 // revocableMembers returns the members of the mesh that kubeinit has enrolled, and that neither the inventory nor the cluster has.
 // A Node or an etcd member is never revoked, because an outdated inventory must not cut such a host off.
 // In any case of doubt, the member stays and revocableMembers only warns.
@@ -28,7 +31,7 @@ func (s *session) revocableMembers(ctx context.Context) []mesh.Unlisted {
 
 // mustKeepMember reports whether a member that the inventory lacks must stay in the mesh. If so, it warns with the reason.
 func (s *session) mustKeepMember(ctx context.Context, u mesh.Unlisted) bool {
-	p := u.Problem("")
+	p := u.Problem("") // the argument is the command that revokes a proven member, which these warnings do not show
 	switch used, err := s.isInCluster(ctx, u.Name); {
 	case err != nil:
 		s.warn(fmt.Sprintf("%s; it stays, because the cluster may need it: %v", p.Text, err))
@@ -48,7 +51,7 @@ func (s *session) isInCluster(ctx context.Context, name string) (bool, error) {
 	if err != nil || slices.Contains(nodes, name) {
 		return true, err
 	}
-	member, err := etcd.IsMember(ctx, kube.NewClient(s.inv, s.hosts, ""), name)
+	member, err := etcd.IsMember(ctx, s.apiClient(), name)
 	if errors.Is(err, kube.ErrNoCluster) {
 		return false, nil
 	}

@@ -9,19 +9,16 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/config/containerd"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/steps"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/upgrade"
 )
 
 // Upgrade brings a cluster to the Kubernetes version of the inventory.
 type Upgrade struct {
 	Options
-	DryRun  bool // only show the plan
-	Rollout upgrade.Options
+	DryRun  bool            // only show the plan
+	Rollout upgrade.Options // how the hosts are drained and upgraded
 }
 
 // Run plans the upgrade, asks for confirmation and upgrades the hosts.
@@ -58,7 +55,7 @@ func (u *Upgrade) Run(ctx context.Context, c Console) error {
 		if err != nil {
 			return err
 		}
-		// Earlier backups cannot be restored beside the upgraded workers.
+		// A restore of an earlier backup would be refused, because no kubelet may be newer than the restored API servers.
 		if _, err := s.saveAutomaticBackup(ctx); err != nil {
 			s.warn(fmt.Sprintf("the upgrade is complete, but has no backup; run kubeinit backup: %v", err))
 		}
@@ -66,74 +63,9 @@ func (u *Upgrade) Run(ctx context.Context, c Console) error {
 	})
 }
 
-// checkInstallable refuses an upgrade if the repositories of a node have no packages of the version. The upgrade would
-// otherwise stop halfway, at that node. done reports whether a node needs no packages. The inventory's own packageRepository
-// is not checked here, because newestPublished has found the version there.
-func (s *packageSource) checkInstallable(ctx context.Context, version string, done func(node string) bool) error {
-	if c := s.inv.Cluster; !c.Source.Packaged() || c.PackageRepository != "" {
-		return nil
-	}
-	failed := map[string]error{}
-	eachHost(s.inv, len(s.inv.Hosts), func(h *inventory.Host) error {
-		if !h.IsNode() || done(h.Name) {
-			return nil
-		}
-		versions, err := s.availableVersions(ctx, h.Name, "kubelet", version+"-")
-		if err == nil && len(versions) == 0 {
-			err = cli.Hint(fmt.Errorf("%s: no configured repository has packages of Kubernetes %s", h.Name, version),
-				"set packageRepository: https://pkgs.k8s.io under cluster: in the inventory, or add the repository of that minor version to each node")
-		}
-		return err
-	}, failed)
-	var errs []error
-	for _, h := range s.inv.Hosts {
-		errs = append(errs, failed[h.Name])
-	}
-	return errors.Join(errs...)
-}
-
-// runtimeUpgrades finds the nodes whose containerd is too old for Kubernetes 1.minor, and returns the version that
-// the source offers to each of these nodes. It also records that version in in.Containerd. It fails for a node on which
-// kubeinit does not manage containerd, or for which the source has no version that is new enough.
-func (s *packageSource) runtimeUpgrades(ctx context.Context, in *steps.Input, minor int) (map[string]string, error) {
-	out := map[string]string{}
-	var errs []error
-	for _, h := range s.inv.Nodes() {
-		if in.Skipped[h.Name] {
-			continue
-		}
-		tooOld := containerd.Supported(minor, in.Containerd[h.Name]) // an error, or nil if containerd is supported
-		if tooOld == nil {
-			continue
-		}
-		refuse := func(err error) {
-			errs = append(errs, cli.Hint(fmt.Errorf("%s: %w", h.Name, err), "install a newer containerd there first, one host after another"))
-		}
-		if s.inv.ContainerdMode(h) == inventory.ContainerdExisting || s.inv.Cluster.Source == inventory.SourcePreinstalled {
-			refuse(tooOld)
-			continue
-		}
-		text, err := s.offeredContainerd(ctx, h.Name)
-		if err != nil {
-			refuse(errors.Join(tooOld, err))
-			continue
-		}
-		v, err := containerd.ParseVersion("containerd github.com/containerd/containerd " + text)
-		if err == nil {
-			err = containerd.Supported(minor, v)
-		}
-		if err != nil {
-			refuse(fmt.Errorf("source %s has no newer one: %w", s.inv.Cluster.Source, err))
-			continue
-		}
-		out[h.Name] = text
-		in.Containerd[h.Name] = v
-	}
-	return out, errors.Join(errs...)
-}
-
-// upgradeFindings merges all package-version findings into one finding, which explains that an upgrade cannot
-// replace preinstalled programs.
+// upgradeFindings adapts the preflight findings to an upgrade. If the programs are preinstalled, preflight reports
+// package-version for each host that has the old version. upgradeFindings merges those findings into one finding, which
+// explains that an upgrade cannot replace preinstalled programs.
 func upgradeFindings(findings []preflight.Finding) []preflight.Finding {
 	var old []string // the hosts that have binaries of the old version
 	findings = slices.DeleteFunc(slices.Clone(findings), func(f preflight.Finding) bool {
