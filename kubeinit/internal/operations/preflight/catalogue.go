@@ -2,7 +2,7 @@ package preflight
 
 import "github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 
-// Catalogue explains the IDs of the findings of kubeinit check.
+// Catalogue explains the IDs of the findings of kubeinit check. Each entry has an ID, its cause and its fix, in Markdown.
 func Catalogue() finding.Catalogue {
 	return finding.Catalogue{
 		{Subject: "Inventory and packages", Entries: packageEntries},

@@ -1,7 +1,6 @@
 package preflight
 
 import (
-	"cmp"
 	"fmt"
 	"net/netip"
 	"path"
@@ -59,6 +58,7 @@ func (ck *checker) checkHost(h *inventory.Host) {
 		if r.NoAgent {
 			fix = "df -h /var/lib/kubeinit; findmnt -T /var/lib/kubeinit   # kubeinit uploads its 17 MB probe binary there"
 		}
+		// If the agent could not be uploaded, the error may bring its own fix, after the separator FixFollows.
 		if cause, localFix, known := strings.Cut(r.AgentError, FixFollows); known && r.NoAgent {
 			ck.add("agent-failed", SeverityError, []string{h.Name}, h.Name+" "+cause, localFix) // to be typed on the workstation
 		} else {
@@ -81,18 +81,6 @@ func (ck *checker) checkHost(h *inventory.Host) {
 	}
 }
 
-// sshTarget returns the arguments with which the ssh command reaches a host.
-func sshTarget(h *inventory.Host) string {
-	target := sshAddress(h)
-	if h.SSH.User != "" {
-		target = h.SSH.User + "@" + target
-	}
-	if h.SSH.Port != 0 && h.SSH.Port != 22 {
-		target = fmt.Sprintf("-p %d %s", h.SSH.Port, target)
-	}
-	return target
-}
-
 // addf adds a finding of the host, or merges it with the same finding of other hosts. fix is a command to run on the host.
 // The text is a sentence without its subject, which is the host's name.
 func (k *hostChecker) addf(id string, s Severity, fix, format string, args ...any) {
@@ -112,7 +100,7 @@ func (k *hostChecker) checkAddress() (found bool) {
 			continue
 		}
 		found = true
-		if a.Refused {
+		if a.Refused { // duplicate address detection has failed
 			k.addf("address-duplicate", SeverityError, "ip address show dev "+a.Interface,
 				"shares its address %s with another machine: the kernel refused it on %s", k.host.NodeIP, a.Interface)
 		}
@@ -121,7 +109,7 @@ func (k *hostChecker) checkAddress() (found bool) {
 		k.addf("address-missing", SeverityError, "ip -brief address   # then correct nodeIP in the inventory, or the host",
 			"has no interface with its nodeIP %s", k.host.NodeIP)
 	}
-	second := k.host.SecondIP
+	second := k.host.SecondIP // the nodeIP of the other address family, in a dual-stack cluster
 	hasSecond := slices.ContainsFunc(k.facts.Addresses, func(a facts.Address) bool { return a.Prefix.Addr().WithZone("") == second })
 	if second.IsValid() && !hasSecond {
 		k.addf("address-missing", SeverityError, "ip -brief address   # then correct nodeIP in the inventory, or the host",
@@ -141,71 +129,6 @@ func (k *hostChecker) checkAddress() (found bool) {
 func (k *hostChecker) hasDefaultRoute() bool {
 	return slices.ContainsFunc(k.facts.Routes, func(r facts.Route) bool {
 		return r.Prefix.Bits() == 0 && r.Prefix.Addr().Is4() == k.host.NodeIP.Is4()
-	})
-}
-
-// checkForwarding reports the firewall chains that drop forwarded packets by default, and that lack rules to accept the packets
-// of pods and of other sites.
-func (k *hostChecker) checkForwarding() {
-	for _, c := range k.facts.ForwardDrops {
-		var rules []firewall.Rule
-		for _, prefix := range k.forwardedRanges() {
-			if !c.Filters(prefix.Addr()) {
-				continue
-			}
-			if !k.accepts(c, prefix, true) {
-				rules = append(rules, firewall.Rule{Forward: true, From: []netip.Prefix{prefix}})
-			}
-			if !k.accepts(c, prefix, false) {
-				rules = append(rules, firewall.Rule{Forward: true, To: []netip.Prefix{prefix}})
-			}
-		}
-		if len(rules) > 0 {
-			k.addf("firewall-forward-drop", SeverityError, firewall.AcceptIn(k.facts, c, rules),
-				"drops forwarded packets: chain %s of table %s %s drops or rejects by default",
-				cmp.Or(c.Chain, "?"), c.Family, cmp.Or(c.Table, "?"))
-		}
-	}
-}
-
-// checkFirewalls names ufw or firewalld on the hosts where other findings show blocked traffic.
-func (ck *checker) checkFirewalls() {
-	blocked := map[string]bool{}
-	for _, f := range ck.findings {
-		if slices.Contains([]string{"firewall-forward-drop", "path-missing", "port-filtered", "port-refused", "port-unreachable", "probe-filtered", "mesh-port-closed"}, f.ID) {
-			for _, name := range f.Hosts {
-				blocked[name] = true
-			}
-		}
-	}
-	for _, program := range []string{"firewalld", "ufw"} {
-		var hosts []string
-		for _, h := range ck.inv.Hosts {
-			if f := ck.reports[h.Name].Facts; blocked[h.Name] && f != nil && slices.Contains(f.Firewalls, program) {
-				hosts = append(hosts, h.Name)
-			}
-		}
-		if len(hosts) > 0 {
-			ck.add("firewall-active", SeverityWarning, hosts, fmt.Sprintf("%s is active on %s, where traffic of the cluster is blocked", program, list(hosts)),
-				"kubeinit check -f FILE --firewall "+program+"   # prints all commands for each host; run them there")
-		}
-	}
-}
-
-// forwardedRanges returns the ranges that the host has to forward: the pod ranges and, on a gateway, the prefixes of its site.
-func (k *hostChecker) forwardedRanges() []netip.Prefix {
-	ranges := firewall.PodRanges(k.inv)
-	if s := k.inv.Site(k.host.Site); s != nil && k.host.Is(inventory.Gateway) {
-		ranges = append(ranges, s.Prefixes...)
-	}
-	return ranges
-}
-
-// accepts reports whether a chain has a single rule that accepts the whole prefix: as the source address if source is set, and
-// otherwise as the destination. It does not detect several rules that cover the prefix only together.
-func (k *hostChecker) accepts(c facts.Chain, prefix netip.Prefix, source bool) bool {
-	return slices.ContainsFunc(k.facts.ForwardAccepts, func(a facts.ForwardAccept) bool {
-		return a.Chain == c && a.Source == source && a.Prefix.Bits() <= prefix.Bits() && a.Prefix.Contains(prefix.Addr())
 	})
 }
 
@@ -241,7 +164,8 @@ func orUnknown(s string) string {
 	return s
 }
 
-// checkPorts reports other processes that listen on ports that the cluster needs. Each port is reported once.
+// checkPorts reports other processes that listen on ports that the cluster needs. A listener is acceptable only if kubeinit
+// may have started the service already, and the process has the expected name or an unknown name. Each port is reported once.
 func (k *hostChecker) checkPorts() {
 	var reported []uint16
 	for _, s := range firewall.Services() {
@@ -325,7 +249,8 @@ func (k *hostChecker) spaceNeeded(path string) int64 {
 	return 0
 }
 
-// checkContainerd checks that containerd runs, and how it is configured.
+// checkContainerd checks that containerd runs, and how it is configured. kubeinit normally configures and starts containerd.
+// In the mode "existing", kubeinit leaves containerd unchanged, so the host's own configuration must fit.
 func (k *hostChecker) checkContainerd() {
 	existing := k.inv.ContainerdMode(k.host) == inventory.ContainerdExisting
 	if existing {
@@ -370,11 +295,11 @@ func (k *hostChecker) checkContainerdConfig() {
 	if c.CRIDisabled {
 		add("remove cri from disabled_plugins", "has a containerd configuration that disables the plug-in cri, which the kubelet needs")
 	}
-	if k.inv.Cluster.CNI.Mode != inventory.CNIRoutes {
+	if k.inv.Cluster.CNI.Mode != inventory.CNIRoutes { // the directories matter only to kubeinit's own pod network
 		return
 	}
-	// Another directory is acceptable if it has the pod network's plug-ins. A test bed needs containerd.CNIPlugins in any case,
-	// because the test bed installs a plug-in of its own.
+	// Another directory is acceptable if it has the pod network's plug-ins. A test bed, which is a cluster that tenants share,
+	// needs containerd.CNIPlugins in any case, because kubeinit installs the plug-in that isolates the tenants there.
 	usesOtherDirs := len(c.PluginDirs) > 0 && !slices.Contains(c.PluginDirs, containerd.CNIPlugins)
 	if usesOtherDirs && (!c.HasPlugins || k.inv.Cluster.Testbed) {
 		add("set bin_dir (bin_dirs from 2.1 on) to "+containerd.CNIPlugins, "has a containerd that looks for CNI plug-ins in %s, which lacks those of the pod network", list(c.PluginDirs))
@@ -387,7 +312,7 @@ func (k *hostChecker) checkContainerdConfig() {
 // checkNameservers checks the resolv.conf that the kubelet passes to pods.
 func (k *hostChecker) checkNameservers() {
 	file, servers := k.facts.ResolvConf(), k.facts.Nameservers
-	if file != "/etc/resolv.conf" {
+	if file != "/etc/resolv.conf" { // with systemd-resolved, pods use the name servers behind that resolver
 		servers = k.facts.Upstreams
 	}
 	switch {

@@ -31,7 +31,7 @@ func founderOf(inv *inventory.Inventory) string {
 }
 
 // checkMeshPort reports a blocked UDP port of meshd between hosts that have yet to join the mesh. One open direction is enough
-// for a pair of hosts. The exception is the founder of a new mesh, which issues the tickets: every host must reach the founder.
+// for a pair of hosts. The exception is the founder of a new mesh: every host must reach the founder, to join through it.
 func (ck *checker) checkMeshPort() {
 	meshExists := slices.ContainsFunc(ck.report.Hosts, func(h HostReport) bool { return h.Facts != nil && h.Facts.Mesh != nil })
 	founder := ""
@@ -40,6 +40,7 @@ func (ck *checker) checkMeshPort() {
 	}
 	for i := range ck.report.Outside {
 		p := &ck.report.Outside[i]
+		// back is the index of the reverse direction, or -1 if that direction was not tried.
 		back := slices.IndexFunc(ck.report.Outside, func(o Pair) bool { return o.From == p.To && o.To == p.From })
 		switch {
 		case !allLost(p): // datagrams arrive, or the direction was not measured
@@ -70,11 +71,11 @@ func (ck *checker) openMeshPort(name, where string) string {
 	return fmt.Sprintf("on %s: %s   # allow it in the provider's firewall too", name, strings.Join(slices.Compact(commands), " && "))
 }
 
-// checkSameMesh reports the hosts that are in another mesh than the first host that runs meshd. The gateways of sites come
-// before the hosts with mesh: node, in the same order as for a join.
+// checkSameMesh reports the hosts that are in the wrong mesh. All hosts must be in one mesh, and the first host that runs
+// meshd defines which. The search for that host prefers the gateways of sites to the members, as a join does.
 func (ck *checker) checkSameMesh() {
 	var first *HostReport
-	for _, wantMembers := range []bool{false, true} {
+	for _, wantMembers := range []bool{false, true} { // first the sites with gateways, and then the sites with mesh: node
 		for i := range ck.inv.Sites {
 			s := &ck.inv.Sites[i]
 			if isMemberSite := s.Mesh == inventory.MeshNode; isMemberSite != wantMembers {
@@ -111,7 +112,8 @@ func (ck *checker) addOutsideNote(hosts []string) {
 }
 
 // isMemberWithoutStatus reports whether a host is its own gateway and has given no status of meshd, because the host has yet
-// to join or could not be asked. The other hosts of its site never announce its address, so that address cannot be checked.
+// to join or could not be asked. Only that host announces its address, so the announcement cannot be checked.
+// announced has an entry for each gateway that has given its status.
 func isMemberWithoutStatus(s *inventory.Site, name string, announced map[string][]netip.Prefix) bool {
 	_, answered := announced[name]
 	return s.Mesh == inventory.MeshNode && !answered

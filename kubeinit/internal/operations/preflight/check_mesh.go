@@ -1,6 +1,7 @@
 package preflight
 
 import (
+	"cmp"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -8,6 +9,113 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/facts"
 )
+
+// The checks of the mesh use only the status that meshd reports on each gateway. For traffic to pass between two sites, meshd
+// must run, a gateway must announce each host's address, and the gateways of the other site must have a route to that
+// address and a peer that is up.
+//
+// The parameter announced maps the name of a gateway to the prefixes that it announces. Only the gateways on which meshd
+// runs have an entry.
+
+// checkMesh checks the status that meshd reports on the gateways. A single site without members needs no mesh.
+func (ck *checker) checkMesh() {
+	if len(ck.inv.Sites) < 2 && len(ck.inv.Members()) == 0 {
+		return
+	}
+	announced := ck.checkGateways()
+	if len(announced) == 0 {
+		return
+	}
+	for i := range ck.inv.Sites {
+		if s := &ck.inv.Sites[i]; s.Mesh != inventory.MeshNone {
+			ck.checkAnnouncements(s, announced)
+			ck.checkNextHop(s)
+		}
+	}
+	ck.checkSameMesh()
+	ck.checkSiteReachability(announced)
+	ck.checkRelays()
+}
+
+// checkGateways reports the gateways on which meshd does not run, and the hosts that have yet to join the mesh. It returns the
+// announced prefixes by gateway name. Only the gateways on which meshd runs have an entry.
+func (ck *checker) checkGateways() map[string][]netip.Prefix {
+	announced := make(map[string][]netip.Prefix)
+	var outside []string
+	for i := range ck.inv.Sites {
+		for _, name := range ck.inv.Sites[i].Gateways {
+			r := ck.reports[name]
+			switch {
+			case r == nil || r.Facts == nil: // another finding says why the facts are missing
+			case r.Facts.Mesh != nil:
+				announced[name] = r.Facts.Mesh.Announced
+			case ck.isOutside(name):
+				outside = append(outside, name)
+			case ck.inv.Sites[i].Mesh == inventory.MeshNode:
+				ck.add("mesh-down", SeverityError, []string{name}, name+" is a member of the mesh, and meshd does not run there",
+					"on "+name+": systemctl start meshd && meshd status")
+			case ck.inv.Sites[i].Mesh == inventory.MeshMeshd:
+				ck.add("mesh-down", SeverityError, []string{name}, fmt.Sprintf("%s is the gateway of site %s, and meshd does not run there", name, ck.inv.Sites[i].Name),
+					"on "+name+": systemctl start meshd && meshd status")
+			}
+		}
+	}
+	ck.addOutsideNote(outside)
+	ck.checkMeshPort()
+	return announced
+}
+
+func contains(prefixes []netip.Prefix, a netip.Addr) bool {
+	return slices.ContainsFunc(prefixes, func(p netip.Prefix) bool { return p.Contains(a) })
+}
+
+// checkAnnouncements reports the nodes and load balancers of a site whose address no gateway announces. It checks the addresses
+// of the second family only if all primary addresses are announced.
+func (ck *checker) checkAnnouncements(s *inventory.Site, announced map[string][]netip.Prefix) {
+	// findUnannounced returns the hosts whose address is not announced, and the first of those addresses.
+	findUnannounced := func(address func(*inventory.Host) netip.Addr) (hosts []string, first netip.Addr) {
+		for i := range ck.inv.Hosts {
+			h := &ck.inv.Hosts[i]
+			a := address(h)
+			if h.Site != s.Name || !h.InCluster() || !a.IsValid() || isMemberWithoutStatus(s, h.Name, announced) {
+				continue
+			}
+			if !ck.isAnnounced(s, a, announced) {
+				hosts = append(hosts, h.Name)
+				first = cmp.Or(first, a)
+			}
+		}
+		return hosts, first
+	}
+	hosts, addr := findUnannounced(func(h *inventory.Host) netip.Addr { return h.NodeIP })
+	for _, h := range hosts {
+		ck.unannounced[h] = true
+	}
+	if len(hosts) == 0 {
+		hosts, addr = findUnannounced(func(h *inventory.Host) netip.Addr { return h.SecondIP })
+	}
+	if len(hosts) > 0 {
+		ck.add("address-not-announced", SeverityError, hosts,
+			fmt.Sprintf("no gateway announces a route to %s of %s, so other sites do not reach it", addr, list(hosts)),
+			fmt.Sprintf("on the gateway of site %s: meshd routes   # then add a prefix with %s to announce: in meshd.yaml, or correct nodeIP", s.Name, addr))
+	}
+}
+
+// isAnnounced reports whether a gateway announces the address a of a host in site s. For a site with meshd, only the site's own
+// gateways count. Any other site is attached to a gateway of another site, so all gateways count.
+func (ck *checker) isAnnounced(s *inventory.Site, a netip.Addr, announced map[string][]netip.Prefix) bool {
+	known := false // a gateway that counts has given its status
+	for gateway, prefixes := range announced {
+		if (s.Mesh == inventory.MeshMeshd || s.Mesh == inventory.MeshNode) && !slices.Contains(s.Gateways, gateway) {
+			continue
+		}
+		known = true
+		if contains(prefixes, a) {
+			return true
+		}
+	}
+	return !known // without the status of any such gateway, the address is assumed to be announced
+}
 
 // unreachableSite is a site that a gateway does not reach.
 type unreachableSite struct {
@@ -17,8 +125,9 @@ type unreachableSite struct {
 	silent   bool            // the gateway knows gateways of the other site, and none of those answers
 }
 
-// checkSiteReachability reports the sites that gateways do not reach, and fills ck.partitioned. Two gateways that get no answer
-// from each other's sites share one finding.
+// checkSiteReachability reports the sites that gateways do not reach. Two gateways that get no answer from each other's sites
+// share one finding. If no gateway of a site reaches another site, ck.partitioned records that, so that the network checks
+// do not report the same paths again.
 func (ck *checker) checkSiteReachability(announced map[string][]netip.Prefix) {
 	unreachable := ck.unreachableSites(announced)
 	reported := make(map[*unreachableSite]bool)
@@ -34,6 +143,7 @@ func (ck *checker) checkSiteReachability(announced map[string][]netip.Prefix) {
 		if peers := ck.peersIn(ck.reports[u.gateway].Facts.Mesh, u.to); len(peers) > 0 {
 			fix += " && meshd ping " + peers[0].Gateway
 		}
+		// reverse is the index of the same failure as a gateway of the other site sees it, or -1.
 		reverse := slices.IndexFunc(unreachable, func(o unreachableSite) bool {
 			return o.silent && u.silent && o.from == u.to && o.to == u.from && slices.Contains(u.to.Gateways, o.gateway)
 		})
@@ -64,7 +174,7 @@ func anyGatewayReaches(from, to *inventory.Site, announced map[string][]netip.Pr
 }
 
 // unreachableSites returns, for each gateway that runs meshd, the other sites that the gateway does not reach. It leaves out
-// the sites without a mesh, and those in ck.absentSites.
+// the sites without a mesh, and the sites whose hosts are all skipped or all unreachable over SSH (ck.absentSites).
 func (ck *checker) unreachableSites(announced map[string][]netip.Prefix) []unreachableSite {
 	var unreachable []unreachableSite
 	for i := range ck.inv.Sites {
@@ -114,8 +224,8 @@ func (ck *checker) whyUnreachable(m *facts.Mesh, t *inventory.Site, announced ma
 	return "", false
 }
 
-// mustAnswer reports whether this run needs a host of a site in the mesh now. The mesh also remembers the members that the run
-// skips, and those that were reset and are about to join again.
+// mustAnswer reports whether a site has a host that should be up in the mesh. Otherwise a peer that is down there is no fault:
+// meshd also lists the members that the run skips, and the members that were reset and are about to join again.
 func (ck *checker) mustAnswer(s *inventory.Site) bool {
 	return slices.ContainsFunc(ck.inv.Hosts, func(h inventory.Host) bool { return h.Site == s.Name && ck.isExpectedInMesh(h.Name) })
 }
@@ -135,7 +245,7 @@ func (ck *checker) peersIn(m *facts.Mesh, t *inventory.Site) []facts.MeshPeer {
 			gateways = append(gateways, r.Facts.Mesh.Gateway)
 		}
 	}
-	var sites []string
+	var sites []string // the names that the mesh has for the site t
 	for i := range ck.inv.Hosts {
 		if h := &ck.inv.Hosts[i]; h.Site == t.Name {
 			for _, r := range m.Routes {

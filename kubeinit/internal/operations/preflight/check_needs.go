@@ -8,9 +8,11 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/needs"
 )
 
-// requirements returns what the inventory's Kubernetes version and kube-proxy mode require of a host.
+// requirements returns what the inventory's Kubernetes version and kube-proxy mode require of a host. Each need names a
+// kernel version, a module, a cgroup controller or a program. Need.Least, if set, is the oldest version that works.
 func (k *hostChecker) requirements() []needs.Need {
-	return needs.Of(k.inv.MinorVersion(), k.inv.Cluster.KubeProxy.Mode != inventory.KubeProxyIPTables)
+	usesNFTables := k.inv.Cluster.KubeProxy.Mode != inventory.KubeProxyIPTables
+	return needs.Of(k.inv.MinorVersion(), usesNFTables)
 }
 
 // checkKernel checks swap, the cgroup version and controllers, the kernel modules and the kernel's version.
@@ -55,6 +57,7 @@ func (k *hostChecker) checkKernel() {
 	}
 }
 
+// severityOf returns the severity of an unmet need. Kubernetes still runs if the need is only advice.
 func severityOf(n needs.Need) Severity {
 	if n.Advice {
 		return SeverityWarning
@@ -65,7 +68,12 @@ func severityOf(n needs.Need) Severity {
 // orSource is the alternative to installing a program by hand.
 const orSource = "   # or set source: packages or bundle in the inventory"
 
-// checkPrograms checks the programs that kubeinit will not install itself.
+// checkPrograms reports missing and outdated programs, unless kubeinit will install them itself:
+//
+//   - kubeinit installs kubelet, kubeadm and kubectl, unless the source is preinstalled.
+//   - kubeinit installs the runtime, containerd and runc, unless the source is preinstalled or the host keeps its existing
+//     containerd.
+//   - The host must already have every other program that Kubernetes needs.
 func (k *hostChecker) checkPrograms() {
 	c := &k.inv.Cluster
 	preinstalled := c.Source == inventory.SourcePreinstalled || c.Source == ""
@@ -82,6 +90,7 @@ func (k *hostChecker) checkPrograms() {
 			continue // kubeinit installs the runtime
 		}
 		v, installed := k.facts.Versions[n.Name]
+		// A need without a version asks that the program is installed. A need with a version applies only to an installed program.
 		anyVersion := n.Least == ""
 		switch {
 		case anyVersion && !installed && (preinstalled || !isRuntime):

@@ -33,7 +33,7 @@ func (ck *checker) checkNetwork() {
 			}
 		}
 	}
-	n.findUDPBlocked()
+	n.findUDPBlocked() // the checks below read its result
 	n.checkUnmeasured()
 	n.checkConnectivity()
 	n.checkTCP()
@@ -43,9 +43,14 @@ func (ck *checker) checkNetwork() {
 	n.checkEtcdLatency()
 }
 
-// networkChecker checks the measured paths. Most checks work in three steps: where selects the affected directions, scopes
-// groups those directions, and addNetwork adds a finding for each group. The text of such a finding is a format, whose %s
-// becomes a phrase such as "from site a to node01".
+// networkChecker checks the measured paths. One fault, such as a firewall on a gateway, affects many pairs of hosts, and should
+// still cause only one finding. Most checks therefore work in three steps:
+//
+//  1. where selects the affected directions.
+//  2. scopes groups those directions into sets that a phrase can name, such as "from site a to node01". Its second
+//     argument lists the directions that could have been affected.
+//  3. addNetwork adds a finding for each scope. The text of the finding is a format, whose %s becomes that phrase. A text
+//     that passes through fmt.Sprintf first has %%s.
 type networkChecker struct {
 	*checker
 	all []Direction // the measured directions, in the order of the inventory
@@ -53,8 +58,8 @@ type networkChecker struct {
 	udpBlocked map[string]bool
 }
 
-// findUDPBlocked fills n.udpBlocked. Workers try no TCP port of each other, so isUDPFiltered judges a pair of workers by
-// the other pairs of the target.
+// findUDPBlocked fills n.udpBlocked. Lost datagrams point to a UDP filter only if TCP passes on the same path. Workers try
+// no TCP port of each other, so for two workers, isUDPFiltered relies on what all hosts together have seen of the target.
 func (n *networkChecker) findUDPBlocked() {
 	n.udpBlocked = make(map[string]bool)
 	for i := range n.inv.Hosts {
@@ -74,13 +79,15 @@ func (n *networkChecker) isUDPFiltered(p *Pair) bool {
 	return allLost(p) && (n.tcpWorksEitherWay(p) || tcpAssumed)
 }
 
-// withoutLossy removes the scopes in which all directions have heavy loss, because that loss could explain the result.
+// withoutLossy removes the scopes in which all directions have heavy loss. Such loss can look like a filtered port or a
+// small MTU, and has a finding of its own.
 func (n *networkChecker) withoutLossy(scopes []scope) []scope {
 	isReliable := func(d Direction) bool { return !n.lossy(n.pairs[d]) }
 	return slices.DeleteFunc(scopes, func(s scope) bool { return !slices.ContainsFunc(s.directions, isReliable) })
 }
 
-// lossy reports whether the loss in either direction makes the other measurements unreliable.
+// lossy reports whether the loss in either direction makes the other measurements unreliable. Total loss does not count,
+// because it points to a filter or a missing route.
 func (n *networkChecker) lossy(p *Pair) bool {
 	for _, x := range []*Pair{p, n.opposite(p)} {
 		if x == nil {
@@ -133,12 +140,13 @@ func (n *networkChecker) checkUnmeasured() {
 		failed := p.Error != "" || (o != nil && o.Error != "")
 		return failed && n.hasAgent(p.From) && n.hasAgent(p.To) // a host without an agent has a finding of its own
 	})
-	for _, s := range n.scopes(bad, n.all, false) {
+	for _, s := range n.scopes(bad, n.all, byPair) {
 		why := ""
 		for _, d := range s.directions {
 			why = cmp.Or(why, n.pairs[d].Error)
 		}
-		n.addNetwork("pair-unmeasured", SeverityWarning, []scope{s}, false, "the path %s could not be measured: "+escape(why), func(*scope) string {
+		text := "the path %s could not be measured: " + escape(why)
+		n.addNetwork("pair-unmeasured", SeverityWarning, []scope{s}, byPair, text, func(*scope) string {
 			return "kubeinit check   # again, when the hosts are less busy"
 		})
 	}
@@ -156,15 +164,15 @@ func escape(s string) string { return strings.ReplaceAll(s, "%", "%%") }
 // checkConnectivity reports the pairs that have no connectivity, and the pairs where only UDP is blocked.
 func (n *networkChecker) checkConnectivity() {
 	none := n.where(func(p *Pair) bool { return n.isDisconnected(p) && !n.isExplained(p) })
-	for _, s := range n.scopes(none, n.all, false) {
+	for _, s := range n.scopes(none, n.all, byPair) {
 		text := "no connectivity %s"
 		if why := n.pairs[s.directions[0]].SendError; why != "" {
 			text += " (" + escape(why) + ")"
 		}
-		n.addNetwork("path-missing", SeverityError, []scope{s}, false, text, n.routeFix)
+		n.addNetwork("path-missing", SeverityError, []scope{s}, byPair, text, n.routeFix)
 	}
 	filtered := n.where(n.isUDPFiltered)
-	n.addNetwork("probe-filtered", SeverityWarning, n.scopes(filtered, n.all, true), true,
+	n.addNetwork("probe-filtered", SeverityWarning, n.scopes(filtered, n.all, byDirection), byDirection,
 		fmt.Sprintf("TCP passes, but no datagram to UDP port %d arrives %%s, so latency, loss and MTU are not known", firewall.ProbePort),
 		func(s *scope) string { return n.openPortFix(s, "udp", firewall.ProbePort) })
 }
@@ -267,7 +275,7 @@ func (n *networkChecker) checkTCP() {
 				noConnectivity := anyDirectionLost && !n.tcpWorksEitherWay(p)
 				return portState(p, port) == kind.state && !noConnectivity
 			})
-			scopes := n.scopes(bad, tried, true)
+			scopes := n.scopes(bad, tried, byDirection)
 			// Heavy packet loss can cause these three states too.
 			if kind.state == probe.PortFiltered || kind.state == probe.PortForeign || kind.state == probe.PortSilent {
 				scopes = n.withoutLossy(scopes)
@@ -276,7 +284,7 @@ func (n *networkChecker) checkTCP() {
 			if kind.state == probe.PortSilent { // a timeout proves no fault
 				severity = SeverityWarning
 			}
-			n.addNetwork(kind.id, severity, scopes, true, fmt.Sprintf(kind.text, port), func(s *scope) string {
+			n.addNetwork(kind.id, severity, scopes, byDirection, fmt.Sprintf(kind.text, port), func(s *scope) string {
 				if kind.state == probe.PortForeign || kind.state == probe.PortSilent {
 					return fmt.Sprintf("on %s: ip neigh show && traceroute -T -p %d %s", s.directions[0].From, port, n.inv.Host(s.directions[0].To).NodeIP)
 				}
@@ -330,7 +338,7 @@ func (n *networkChecker) checkLoss() {
 			o := n.opposite(p)
 			return n.lossSeverity(p) == severity && (o == nil || n.lossSeverity(o) == "")
 		})
-		n.addLoss("loss-one-way", severity, one, true, " in one direction only, %s")
+		n.addLoss("loss-one-way", severity, one, byDirection, " in one direction only, %s")
 		both := n.where(func(p *Pair) bool {
 			o := n.opposite(p)
 			if o == nil || n.isDisconnected(p) { // checkConnectivity handles a disconnected pair
@@ -340,14 +348,14 @@ func (n *networkChecker) checkLoss() {
 			if out == "" || back == "" {
 				return false
 			}
-			return min(out.rank(), back.rank()) == severity.rank()
+			return min(out.rank(), back.rank()) == severity.rank() // the lower rank is the more severe
 		})
-		n.addLoss("loss-both-ways", severity, both, false, " in both directions, %s")
+		n.addLoss("loss-both-ways", severity, both, byPair, " in both directions, %s")
 	}
 	reordered := n.where(func(p *Pair) bool {
 		return p.Received > 0 && float64(p.Reordered)/float64(p.Received) > reorderWarning
 	})
-	n.addNetwork("reordering", SeverityWarning, n.scopes(reordered, n.all, true), true,
+	n.addNetwork("reordering", SeverityWarning, n.scopes(reordered, n.all, byDirection), byDirection,
 		"packets are reordered %s, which TCP treats as loss",
 		func(s *scope) string {
 			return "on the routers of that path: keep each flow on one path (per-flow ECMP, no per-packet balancing)" + mtrHint(s)
@@ -379,19 +387,22 @@ func (n *networkChecker) addLoss(id string, severity Severity, bad []Direction, 
 
 // checkMTU reports PMTU black holes, and paths whose MTU is too small for pods.
 func (n *networkChecker) checkMTU() {
+	// p.Link, the MTU of the sender's interface, is 0 if the path MTU was not measured.
 	// A direction is a black hole if it passes only smaller packets than the sender's kernel assumes.
 	hole := func(p *Pair) bool {
 		return p != nil && p.Answered > 0 && p.Link > 0 && p.MTU < p.Assumed
 	}
 	measured := n.where(func(p *Pair) bool { return p.Link > 0 })
 	one := n.where(func(p *Pair) bool { return hole(p) && !hole(n.opposite(p)) })
-	n.addMTU("mtu-one-way", one, measured, true, "packets longer than %d bytes are silently dropped %%s, in this direction only (PMTU black hole): large transfers stall")
+	n.addMTU("mtu-one-way", one, measured, byDirection,
+		"packets longer than %d bytes are silently dropped %%s, in this direction only (PMTU black hole): large transfers stall")
 	both := n.where(func(p *Pair) bool { return hole(p) && hole(n.opposite(p)) })
-	n.addMTU("mtu-black-hole", both, measured, false, "packets longer than %d bytes are silently dropped %%s (PMTU black hole): large transfers stall")
+	n.addMTU("mtu-black-hole", both, measured, byPair,
+		"packets longer than %d bytes are silently dropped %%s (PMTU black hole): large transfers stall")
 	small := n.where(func(p *Pair) bool {
 		return p.Answered > 0 && p.Link > 0 && p.MTU < minUsefulMTU && !hole(p) && !hole(n.opposite(p))
 	})
-	n.addMTU("mtu-small", small, measured, true, "no packets longer than %d bytes pass %%s, and pods need an MTU of at least 1280")
+	n.addMTU("mtu-small", small, measured, byDirection, "no packets longer than %d bytes pass %%s, and pods need an MTU of at least 1280")
 }
 
 // addMTU adds a finding for each scope of the directions in bad. text has a %d for the scope's smallest MTU, and a %%s for
@@ -426,9 +437,9 @@ func (n *networkChecker) checkNATAndAsymmetry() {
 		return netip.Addr{}
 	}
 	bad := n.where(func(p *Pair) bool { return rewritten(p).IsValid() })
-	for _, s := range n.scopes(bad, n.all, true) {
+	for _, s := range n.scopes(bad, n.all, byDirection) {
 		d := s.directions[0]
-		n.addNetwork("source-rewritten", SeverityError, []scope{s}, true,
+		n.addNetwork("source-rewritten", SeverityError, []scope{s}, byDirection,
 			fmt.Sprintf("packets %%s arrive with the source address %s instead of %s: there is NAT on the path", rewritten(n.pairs[d]), n.inv.Host(d.From).NodeIP),
 			func(*scope) string {
 				return fmt.Sprintf("on the router that has %s: exclude the prefixes of the other sites from masquerading (nft list ruleset | grep masquerade)", rewritten(n.pairs[d]))
@@ -436,11 +447,11 @@ func (n *networkChecker) checkNATAndAsymmetry() {
 	}
 	uneven := n.where(func(p *Pair) bool {
 		o := n.opposite(p)
-		return o != nil && p.Hops >= 0 && o.Hops >= 0 && p.Hops != o.Hops
+		return o != nil && p.Hops >= 0 && o.Hops >= 0 && p.Hops != o.Hops // -1 means an unknown hop count
 	})
-	for _, s := range n.scopes(uneven, n.all, false) {
+	for _, s := range n.scopes(uneven, n.all, byPair) {
 		p := n.pairs[s.directions[0]]
-		n.addNetwork("route-asymmetric", SeverityWarning, []scope{s}, false,
+		n.addNetwork("route-asymmetric", SeverityWarning, []scope{s}, byPair,
 			fmt.Sprintf("routing is asymmetric %%s: hops from %s to %s: %d, back: %d", p.From, p.To, p.Hops, n.opposite(p).Hops),
 			func(*scope) string {
 				return fmt.Sprintf("on %s: traceroute -n %s   # and back from there; stateful firewalls drop flows that they see in one direction only", p.From, n.inv.Host(p.To).NodeIP)
@@ -448,7 +459,8 @@ func (n *networkChecker) checkNATAndAsymmetry() {
 	}
 }
 
-// checkEtcdLatency checks the latency between control planes.
+// checkEtcdLatency checks the median RTT between control planes, because each write to etcd waits for other members.
+// An RTT above etcdtune.GoodRTT is a warning. An RTT above etcdtune.MaxRTT is an error, unless the inventory accepts it.
 func (n *networkChecker) checkEtcdLatency() {
 	between := n.where(func(p *Pair) bool {
 		return n.inv.Host(p.From).IsControlPlane() && n.inv.Host(p.To).IsControlPlane()
@@ -471,12 +483,12 @@ func (n *networkChecker) checkEtcdLatency() {
 
 // addSlow adds a finding for each scope of the directions in bad, whose RTT exceeds limit. what names the consequence.
 func (n *networkChecker) addSlow(severity Severity, bad, possible []Direction, limit time.Duration, what string) {
-	for _, s := range n.scopes(bad, possible, false) {
+	for _, s := range n.scopes(bad, possible, byPair) {
 		var worst time.Duration
 		for _, d := range s.directions {
 			worst = max(worst, n.pairs[d].RTT.P50)
 		}
-		n.addNetwork("etcd-rtt-high", severity, []scope{s}, false,
+		n.addNetwork("etcd-rtt-high", severity, []scope{s}, byPair,
 			fmt.Sprintf("a round trip takes %s %%s, but etcd needs at most %s: %s", round(worst), limit, what),
 			func(*scope) string {
 				sites := n.controlPlaneSites()

@@ -8,7 +8,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/facts"
 )
 
-// checkNextHop checks the checkNextHop of a site, which is the address through which the site's nodes route to other sites.
+// checkNextHop checks the nextHop of a site, which is the address through which the site's nodes route to other sites.
 // That address must lead to the active gateway. With a pair of gateways, keepalived moves the address between them (VRRP).
 func (ck *checker) checkNextHop(s *inventory.Site) {
 	if !s.NextHop.IsValid() {
@@ -26,9 +26,9 @@ func (ck *checker) checkNextHop(s *inventory.Site) {
 		case h.Site != s.Name: // a host of another site
 		case f == nil:
 			used = true // the host's routes are unknown, so it may use the address
-		case !slices.Contains(s.Gateways, h.Name) || f.Mesh == nil:
+		case !slices.Contains(s.Gateways, h.Name) || f.Mesh == nil: // not a gateway with a running meshd
 			used = used || slices.ContainsFunc(f.Routes, func(r facts.Route) bool { return r.Via == s.NextHop })
-		default:
+		default: // a gateway of the site
 			if slices.ContainsFunc(f.Addresses, func(a facts.Address) bool { return a.Prefix.Addr() == s.NextHop }) {
 				holder = append(holder, h.Name)
 			}

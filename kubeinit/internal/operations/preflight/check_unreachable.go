@@ -12,8 +12,9 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/facts"
 )
 
-// checkUnreachable reports the hosts that are not usable over SSH, and fills ck.absentSites. If a site has several hosts and
-// none of them answers, while a host of another site does, the site gets a single finding.
+// checkUnreachable reports the hosts that are not usable over SSH. If a site has several hosts and none of them answers, while
+// a host of another site does, the site gets a single finding. ck.absentSites records such sites, and the sites that the run
+// skips, so that the checks of the mesh leave them out.
 func (ck *checker) checkUnreachable() {
 	ck.absentSites = make(map[string]bool)
 	for i := range ck.inv.Sites {
@@ -53,7 +54,7 @@ func (ck *checker) skippedSite(s *inventory.Site) (skipped bool) {
 // silentHostsOf returns the hosts of a site if none of them answers, while a host of another site does. Otherwise it returns nil.
 func (ck *checker) silentHostsOf(s *inventory.Site) []string {
 	var silent []string
-	elsewhere := false
+	elsewhere := false // a host of another site is usable, so the workstation's own network works
 	for i := range ck.inv.Hosts {
 		h := &ck.inv.Hosts[i]
 		r := ck.reports[h.Name]
@@ -158,40 +159,14 @@ func (ck *checker) addUnreachableHost(h *inventory.Host, r *HostReport) {
 // sshAddress returns the address at which SSH reaches a host.
 func sshAddress(h *inventory.Host) string { return cmp.Or(h.SSH.Address, h.NodeIP.String()) }
 
-// findingKey is a finding without the name of its host.
-type findingKey struct {
-	id       string
-	severity Severity
-	text     string
-	fix      string
-}
-
-// addOrMerge adds a finding for the named host. If another host has the same finding, it adds the name to that finding.
-func (ck *checker) addOrMerge(key findingKey, name string) {
-	if i, ok := ck.byKey[key]; ok {
-		f := &ck.findings[i]
-		if !slices.Contains(f.Hosts, name) {
-			f.Hosts = append(f.Hosts, name)
-		}
-		others := f.Hosts[1:]
-		f.Text = fmt.Sprintf("%s %s (also %s)", f.Hosts[0], key.text, list(others))
-		f.Fix = fmt.Sprintf("on %s: %s", list(f.Hosts), key.fix)
-		return
+// sshTarget returns the arguments with which the ssh command reaches a host.
+func sshTarget(h *inventory.Host) string {
+	target := sshAddress(h)
+	if h.SSH.User != "" {
+		target = h.SSH.User + "@" + target
 	}
-	ck.byKey[key] = len(ck.findings)
-	ck.add(key.id, key.severity, []string{name}, name+" "+key.text, "on "+name+": "+strings.TrimSpace(key.fix))
-}
-
-// InventoryFindings converts the errors of an invalid inventory to findings.
-func InventoryFindings(found inventory.Faults) []Finding {
-	findings := make([]Finding, len(found))
-	for i, f := range found {
-		want := f.Want
-		f.Want = "" // the expected value belongs in the fix, and not in the text of f.Error
-		findings[i] = Finding{ID: "inventory", Severity: SeverityError, Text: plain(f.Error()), Fix: plain(fmt.Sprintf("in line %d of %s: %s", f.Line, f.File, want))}
-		if want == "" || f.Line == 0 {
-			findings[i].Fix = plain(strings.TrimSuffix(fmt.Sprintf("correct %s: %s", f.File, want), ": "))
-		}
+	if h.SSH.Port != 0 && h.SSH.Port != 22 {
+		target = fmt.Sprintf("-p %d %s", h.SSH.Port, target)
 	}
-	return findings
+	return target
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 	"unicode"
 
 	"github.com/planetmesh/planetmesh/internal/text/textfmt"
@@ -68,6 +69,7 @@ func Findings(r *Report, inv *inventory.Inventory) []Finding {
 	ck.checkFirewalls()
 	for i := range ck.findings {
 		f := &ck.findings[i]
+		// An unmet precondition of the installation must not block a cluster that is installed already.
 		if f.Severity == SeverityError && ck.isOnlyAdvice(*f) {
 			f.Severity = SeverityWarning
 		}
@@ -87,7 +89,7 @@ type checker struct {
 	pairs           map[Direction]*Pair    // the measurements between hosts of the inventory
 	reports         map[string]*HostReport // by name; every host of the inventory has an entry
 	clusterExists   bool                   // this cluster exists, so routes inside podSupernet can be its own
-	gatewayIsShared bool                   // a gateway has the route set of another cluster
+	gatewayIsShared bool                   // a gateway also routes the pods of another cluster
 	absentSites     map[string]bool        // the sites of which no host answers, or of which the run skips all hosts
 	byKey           map[findingKey]int     // the index in findings of each finding that addOrMerge has added
 	// unannounced has the hosts whose address no gateway announces. A missing path to such a host needs no further finding.
@@ -123,8 +125,11 @@ func newChecker(r *Report, inv *inventory.Inventory) *checker {
 	return ck
 }
 
-// noteClusters records which clusters a host serves. A journal alone is no sign of this cluster on a host with meshd:
-// the journal may be that of another cluster on the same gateway, or may only record that the host joined the mesh.
+// noteClusters updates ck.clusterExists and ck.gatewayIsShared from the facts of one host. A cluster puts its pod routes into
+// meshd as a named route set, so the route sets of a gateway show which clusters it serves.
+//
+// A node also shows that this cluster exists, if kubeadm has run there or if the node has a journal. On a host with meshd,
+// a journal is not enough: it may belong to another cluster on the same gateway, or only record the join of the mesh.
 func (ck *checker) noteClusters(h *inventory.Host, f *facts.Facts) {
 	if f == nil {
 		return
@@ -139,6 +144,44 @@ func (ck *checker) noteClusters(h *inventory.Host, f *facts.Facts) {
 func (ck *checker) add(id string, s Severity, hosts []string, text, fix string) {
 	slices.SortFunc(hosts, func(a, b string) int { return ck.order[a] - ck.order[b] })
 	ck.findings = append(ck.findings, Finding{ID: id, Severity: s, Hosts: slices.Compact(hosts), Text: text, Fix: fix})
+}
+
+// findingKey is a finding without the name of its host. Hosts whose findings have the same key share one finding.
+type findingKey struct {
+	id       string
+	severity Severity
+	text     string
+	fix      string
+}
+
+// addOrMerge adds a finding for the named host. If another host has the same finding, it adds the name to that finding.
+func (ck *checker) addOrMerge(key findingKey, name string) {
+	if i, ok := ck.byKey[key]; ok {
+		f := &ck.findings[i]
+		if !slices.Contains(f.Hosts, name) {
+			f.Hosts = append(f.Hosts, name)
+		}
+		others := f.Hosts[1:]
+		f.Text = fmt.Sprintf("%s %s (also %s)", f.Hosts[0], key.text, list(others))
+		f.Fix = fmt.Sprintf("on %s: %s", list(f.Hosts), key.fix)
+		return
+	}
+	ck.byKey[key] = len(ck.findings)
+	ck.add(key.id, key.severity, []string{name}, name+" "+key.text, "on "+name+": "+strings.TrimSpace(key.fix))
+}
+
+// InventoryFindings converts the errors of an invalid inventory to findings.
+func InventoryFindings(found inventory.Faults) []Finding {
+	findings := make([]Finding, len(found))
+	for i, f := range found {
+		want := f.Want
+		f.Want = "" // the expected value belongs in the fix, and not in the text of f.Error
+		findings[i] = Finding{ID: "inventory", Severity: SeverityError, Text: plain(f.Error()), Fix: plain(fmt.Sprintf("in line %d of %s: %s", f.Line, f.File, want))}
+		if want == "" || f.Line == 0 {
+			findings[i].Fix = plain(strings.TrimSuffix(fmt.Sprintf("correct %s: %s", f.File, want), ": "))
+		}
+	}
+	return findings
 }
 
 // checkInventory runs the checks that need no measurement.
@@ -177,4 +220,18 @@ func list(names []string) string {
 		return textfmt.List(names, shown)
 	}
 	return textfmt.Enumerate(names, "and")
+}
+
+// round rounds a duration to a precision that suits a message.
+func round(d time.Duration) time.Duration {
+	switch a := d.Abs(); {
+	case a >= 10*time.Second:
+		return d.Round(time.Second)
+	case a >= time.Second:
+		return d.Round(100 * time.Millisecond)
+	case a >= 10*time.Millisecond:
+		return d.Round(time.Millisecond)
+	default:
+		return d.Round(10 * time.Microsecond)
+	}
 }

@@ -12,10 +12,12 @@ import (
 // and Ubuntu's zram-config.
 var swapServices = []string{"dphys-swapfile", "zramswap", "zram-config"}
 
-// disableSwap returns the commands that turn swap off permanently. They first disable the services that create
-// swap. Swap units follow after swapoff, because systemd cannot stop a unit that it has just masked. systemctl
-// cannot mask the administrator's own units, so those are disabled. It cannot disable the units of /etc/fstab and
-// of generators (zram), so those are masked.
+// disableSwap returns the commands that turn swap off permanently, in this order:
+//
+//  1. Disable the services that create swap.
+//  2. Run swapoff. It precedes the next step, because systemd cannot stop a unit that it has just masked.
+//  3. Mask the swap units, because systemctl cannot disable the units of /etc/fstab and of generators (zram).
+//     The administrator's own units are disabled instead, because systemctl cannot mask them.
 func disableSwap(f *facts.Facts) string {
 	var fix []string
 	for _, s := range swapServices {

@@ -28,8 +28,9 @@ func isOutside(inv *inventory.Inventory, h *inventory.Host, f *facts.Facts) bool
 		!slices.ContainsFunc(f.Addresses, func(a facts.Address) bool { return a.Prefix.Addr() == h.NodeIP })
 }
 
-// measureOutside probes the UDP port of meshd between hosts that have not joined the mesh, where that port is still
-// free. It uses the SSH addresses of the hosts.
+// measureOutside finds out whether the hosts that have yet to join the mesh will be able to reach each other. These hosts have
+// no nodeIP yet, so the ordinary probes cannot run. meshd's UDP port is still free there, so a second set of agents listens on
+// that port, and exchanges datagrams at the hosts' SSH addresses. A host behind an SSH jump host is left out.
 func (c *coordinator) measureOutside(ctx context.Context, hosts map[string]host.Host) {
 	ctx, cancel := context.WithTimeout(ctx, c.options.Timeout)
 	defer cancel()
@@ -64,7 +65,7 @@ func (c *coordinator) measureOutside(ctx context.Context, hosts map[string]host.
 			if !agents.Started(i) || !agents.Started(j) || addresses[i].Is4() != addresses[j].Is4() {
 				continue
 			}
-			// The founder issues the tickets of a new mesh, and so must be reachable before it has sent anything.
+			// The founder sends second: the other hosts must reach the founder before it has sent anything to them.
 			first, second := i, j
 			if c.inv.Hosts[i].Name == founder {
 				first, second = j, i
@@ -79,8 +80,9 @@ func (c *coordinator) measureOutside(ctx context.Context, hosts map[string]host.
 func (c *coordinator) tryPort(ctx context.Context, agents *probe.Group, first, second int) []Pair {
 	var out []Pair
 	for n, direction := range [][2]int{{first, second}, {second, first}} {
-		run := uint64(first)<<32 | uint64(second)<<1 | uint64(n) // a unique ID for this pair and direction
-		p := Pair{From: c.inv.Hosts[direction[0]].Name, To: c.inv.Hosts[direction[1]].Name, Hops: -1}
+		run := uint64(first)<<32 | uint64(second)<<1 | uint64(n)                                      // a unique ID for this pair and direction
+		p := Pair{From: c.inv.Hosts[direction[0]].Name, To: c.inv.Hosts[direction[1]].Name, Hops: -1} // -1: unknown
+		// Echo sends the datagrams, and Count asks the receiver how many of them have arrived.
 		job := c.echoJob(direction[1], run, outsideProbes, outsideLinger)
 		e, err := agents.Echo(ctx, direction[0], job)
 		if err == nil {

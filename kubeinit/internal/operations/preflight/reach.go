@@ -45,7 +45,7 @@ func Reach(ctx context.Context, h host.Host) error {
 	return nil
 }
 
-// ErrSkipped is the value in Options.Away of a host that the run skips. Such a host causes no finding.
+// ErrSkipped is the value in Options.Unreachable of a host that the run skips. Such a host causes no finding.
 var ErrSkipped = errors.New("skipped")
 
 var errNoAnswer = errors.New("no answer")
@@ -104,7 +104,8 @@ const (
 	ReasonStalled    Reason = "stalled"     // large packets are lost
 )
 
-// setError records why the host is not usable, and the fix if one is known.
+// setError records why the host is not usable, and the fix if one is known. It sets r.Reason by the type of err or, for the
+// SSH errors that have no type, by their text. spec is the host's entry in the inventory.
 func (r *HostReport) setError(err error, spec *inventory.Host) {
 	r.Error = plain(strings.TrimPrefix(err.Error(), r.Name+": "))
 	key, isKey := errors.AsType[*host.KeyError](err)

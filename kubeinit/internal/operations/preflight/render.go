@@ -58,7 +58,8 @@ func matrixHosts(inv *inventory.Inventory) (hosts []grid.Host) {
 // cellRTT shows the median RTT of a direction in milliseconds, and marks an RTT above 100 ms.
 func cellRTT(p *Pair) grid.Cell {
 	if p.RTT == nil {
-		return grid.Missing(allLost(p) || p.Sent > 0)
+		unreachable := allLost(p) || p.Sent > 0 // probes were sent, and none was answered
+		return grid.Missing(unreachable)
 	}
 	c := grid.RTT(p.RTT.P50)
 	switch {
@@ -94,10 +95,10 @@ func cellMTU(p *Pair) grid.Cell {
 	switch {
 	case p.Link == 0: // the MTU was not measured
 		return grid.Missing(allLost(p))
-	case p.MTU == 0:
+	case p.MTU == 0: // even the smallest probe was lost
 		c.Text = fmt.Sprintf("<%d", probe.MinMTU)
 		c.Level = grid.Bad
-	case p.MTU < p.Assumed:
+	case p.MTU < p.Assumed: // the sender's kernel has not learned of the smaller MTU
 		c.Text = fmt.Sprintf("%d!", p.MTU)
 		c.Level = grid.Bad
 	case p.MTU < minUsefulMTU:

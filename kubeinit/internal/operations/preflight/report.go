@@ -48,6 +48,7 @@ type HostReport struct {
 }
 
 // AgentReport is what an agent found out about its own host.
+// The agent listens on the free TCP ports that the cluster will need, so that the other hosts can test those ports.
 type AgentReport struct {
 	ProbePort uint16   `json:"probePort"`           // UDP
 	Listening []uint16 `json:"listening,omitempty"` // TCP ports that were free, and on which the agent listens

@@ -199,11 +199,13 @@ func shorten(list []string) []string {
 	return list
 }
 
-// Collided reports whether the agent of another run may have held ports of the host.
+// Collided reports whether a concurrent run of kubeinit may have disturbed the checks of this host, so that the caller should
+// repeat them. There are two signs: another agent listens on a port of the cluster, or this run's agent found its port in use.
 func (r *HostReport) Collided() bool {
 	if r.Facts != nil {
 		for _, l := range r.Facts.Listening {
 			for _, s := range firewall.Services() {
+				// The binary of an agent is named kubeinit-HASH. MayHold excludes the services that kubeinit itself provides.
 				if l.Port == s.Port && strings.HasPrefix(l.Process, "kubeinit-") && !s.MayHold(l.Process) {
 					return true
 				}

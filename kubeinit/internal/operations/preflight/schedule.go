@@ -18,7 +18,10 @@ import (
 // hostPair holds the indexes of two hosts, with a < b.
 type hostPair struct{ a, b int }
 
-// roundRobin returns all pairs of n hosts, ordered in rounds in which no host occurs twice (the circle method).
+// roundRobin returns all pairs of n hosts, ordered in rounds in which no host occurs twice. Pairs that are adjacent in the
+// result can therefore be measured at the same time. This is the circle method of tournaments: the last host stays fixed, and
+// the other hosts sit on a circle. In each round, one host of the circle meets the fixed host, and the two hosts that are k
+// places to its left and right meet each other.
 func roundRobin(n int) []hostPair {
 	even := n + n%2 // if n is odd, the extra index stands for a round without a partner
 	var all []hostPair
@@ -39,7 +42,7 @@ func roundRobin(n int) []hostPair {
 // measurePairs measures all pairs of nodes and load balancers, and puts the results into the report. A host takes part in at
 // most PerHost measurements at a time.
 func (c *coordinator) measurePairs(ctx context.Context) {
-	var members []int
+	var members []int // the inventory indexes of the nodes and load balancers
 	for i := range c.inv.Hosts {
 		if c.inv.Hosts[i].InCluster() {
 			members = append(members, i)
@@ -129,6 +132,7 @@ func (c *coordinator) measure(ctx context.Context, p hostPair) (out, back Pair) 
 	wg.Go(func() { m.probe(ctx) })
 	wg.Wait()
 	if m.echo != nil && m.echo.Answered > 0 {
+		// An MTU probe counts as lost after three RTTs, but after no less than minSizeWait and no more than five seconds.
 		wait := min(max(3*time.Duration(m.echo.RTTs.P99), minSizeWait), 5*time.Second)
 		wg.Go(func() { m.measureMTU(ctx, &m.out, p.a, p.b, wait) })
 		wg.Go(func() { m.measureMTU(ctx, &m.back, p.b, p.a, wait) })
@@ -151,8 +155,9 @@ func (m *measurement) fail(p *Pair, on int, err error) {
 	m.errs[p] = append(m.errs[p], fmt.Errorf("%s: %w", m.coordinator.inv.Hosts[on].Name, err))
 }
 
-// connect tries the TCP ports that the host from needs on the host to, and records the results in p. If the target's agent
-// listens on a port, that agent must also authenticate itself. If a service holds the port, only the connection is tested.
+// connect tries the TCP ports on the target host (to) that the source host (from) needs, and records the results in p.
+// If the target's agent listens on a port, that agent must also authenticate itself (Hello), which exposes a proxy or another
+// machine with the same address. If a service holds the port, only the connection is tested.
 func (m *measurement) connect(ctx context.Context, p *Pair, from, to int) {
 	c := m.coordinator
 	job := probe.ConnectJob{Peer: uint16(to), Wait: int64(c.options.ConnectWait)}
@@ -174,7 +179,7 @@ func (m *measurement) connect(ctx context.Context, p *Pair, from, to int) {
 		m.fail(p, from, err)
 	}
 	for _, check := range checks {
-		if check.State == probe.PortRefused && !check.Agent {
+		if check.State == probe.PortRefused && !check.Agent { // a service, and not the agent, held the port
 			p.Ports = append(p.Ports, m.confirmRefusal(ctx, p, from, to, check.Port)...)
 		} else {
 			p.Ports = append(p.Ports, check)
@@ -215,8 +220,9 @@ func (m *measurement) probe(ctx context.Context) {
 	c := m.coordinator
 	job := c.echoJob(m.b, m.run, c.options.Probes, c.options.Linger)
 	e, err := c.agents.Echo(ctx, m.a, job)
-	// The path came up during the run. Each lost ARP request costs a second, in which datagrams are queued or dropped
-	// (retrans_time_ms and unres_qlen in arp(7)). That must not count as latency or loss.
+	// Cold says that the warm-up datagrams got no answer. If later probes did, the path came up during the run, and the probes
+	// are repeated. Each lost ARP request costs a second, in which datagrams are queued or dropped (retrans_time_ms and
+	// unres_qlen in arp(7)). That must not count as latency or loss.
 	if err == nil && e.Cold && e.Answered > 0 {
 		job.Run |= secondRun
 		e, err = c.agents.Echo(ctx, m.a, job)

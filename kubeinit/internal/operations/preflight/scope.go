@@ -40,8 +40,16 @@ func (s *scope) targets() []string {
 	return hosts
 }
 
+// These are the values of the parameter directed. It says whether a finding is about single directions ("from a to b"), or
+// about pairs of hosts ("between a and b").
+const (
+	byDirection = true
+	byPair      = false
+)
+
 // scopes groups the affected directions into few scopes. possible are all directions that could have been affected.
 // A group, such as the directions between two sites, becomes a scope only if all of its possible directions are affected.
+// For example, "from site a to site b" needs a fault from every host of a to every host of b.
 // scopes repeatedly picks the group that covers the most remaining directions. What is left gets a scope for each pair.
 //
 // If directed is false, affected must have both directions of each pair.
@@ -55,6 +63,7 @@ func (ck *checker) scopes(affected, possible []Direction, directed bool) []scope
 	}
 	uncovered := maps.Clone(isAffected)
 	isUnaffected := func(d Direction) bool { return !isAffected[d] }
+	// Only the groups in which every direction is affected can become scopes.
 	candidates := slices.DeleteFunc(ck.candidates(possible, directed), func(s scope) bool {
 		return slices.ContainsFunc(s.directions, isUnaffected)
 	})
@@ -64,7 +73,7 @@ func (ck *checker) scopes(affected, possible []Direction, directed bool) []scope
 	}
 	var named []scope
 	for {
-		best, most := -1, onePair
+		best, most := -1, onePair // the index of the best candidate so far, and the number of directions that it newly covers
 		for i, c := range candidates {
 			n := 0
 			for _, d := range c.directions {
@@ -109,7 +118,8 @@ func (ck *checker) singles(affected []Direction, uncovered map[Direction]bool, d
 func (ck *checker) candidates(possible []Direction, directed bool) []scope {
 	groups := make(map[[2]string]*scope)
 	var order [][2]string
-	// put adds a direction to the group with the given ends. about becomes the field hosts of a new group.
+	// put adds a direction to the group whose ends have the given names, and creates the group if necessary. about are the
+	// hosts that probably cause a fault of that whole group.
 	put := func(d Direction, from, to string, about ...string) {
 		key := [2]string{from, to}
 		if !directed && to < from {
@@ -173,6 +183,7 @@ func (ck *checker) siteLabels(possible []Direction) map[string]string {
 	for _, d := range possible {
 		for _, host := range []string{d.From, d.To} {
 			site := ck.siteOf(host)
+			// The first host of a site becomes its label. A second host changes the label to the name of the site.
 			if known, ok := label[site]; ok && known != host {
 				label[site] = "site " + site
 			} else {
@@ -183,7 +194,8 @@ func (ck *checker) siteLabels(possible []Direction) map[string]string {
 	return label
 }
 
-// soleHost returns a list with the host if that host is the label of its site, and otherwise nil.
+// soleHost returns a list with the host if it is the only measured host of its site, and otherwise nil. label is the result
+// of siteLabels.
 func soleHost(label map[string]string, site, host string) []string {
 	if label[site] == host {
 		return []string{host}
