@@ -12,14 +12,14 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
 )
 
-// addons upgrades kube-proxy and CoreDNS after all control planes. No node may be drained
-// until the rollout is complete: a node whose kube-proxy is down would keep sending traffic to
-// the evicted pods.
+// addons is the step that upgrades kube-proxy and CoreDNS, after all control planes are upgraded. The step is done only
+// when the rollout of kube-proxy is complete. No node may be drained before that: a node whose kube-proxy is down would
+// keep sending traffic to the evicted pods.
 type addons struct {
 	api     *kube.Client
 	cluster kubeadm.Cluster
-	planes  []*planeUpgrade
-	hosts   map[string]host.Host
+	planes  []*planeUpgrade      // the steps that upgrade the control planes
+	hosts   map[string]host.Host // by name, to observe planes
 }
 
 // String is the title of the step.
@@ -29,7 +29,7 @@ func (*addons) String() string { return "kube-proxy and CoreDNS" }
 // stands for both add-ons, because the image tag of CoreDNS is not a Kubernetes version.
 func (a *addons) proxyIsOld(ctx context.Context) (bool, error) {
 	proxy, err := kube.Get[kube.DaemonSet](ctx, a.api, "daemonset", "kube-proxy", "-n", "kube-system")
-	if proxy == nil {
+	if proxy == nil { // The request has failed, or an administrator has removed kube-proxy.
 		return false, err
 	}
 	hasTargetVersion := func(c struct{ Image string }) bool { return strings.HasSuffix(c.Image, ":"+a.cluster.Version.Tag()) }
@@ -97,8 +97,9 @@ func (a *addons) pending(ctx context.Context) (bool, error) {
 	return a.proxyIsOld(ctx)
 }
 
-// afterAddons wraps an action that must run again after control planes and add-ons are
-// upgraded. Its exact changes are known only then.
+// afterAddons wraps an action whose effect the upgrade of the control planes or add-ons can undo. For example, kubeadm
+// overwrites kubeinit's settings of CoreDNS. Before that upgrade, the action alone would find nothing to change, and
+// would be missing from the plan. The exact changes are known only after the upgrade.
 type afterAddons struct {
 	phase.Action
 	addons *addons

@@ -19,7 +19,7 @@ import (
 // BackupDir holds etcd snapshots on control planes. Only root can read it.
 const BackupDir = journal.Dir + "/etcd"
 
-// etcdBackup is a snapshot of etcd as it was before an upgrade to a version.
+// etcdBackup is the step that saves a snapshot of etcd on one control plane, before the upgrade changes the cluster.
 type etcdBackup struct {
 	api     *kube.Client
 	cluster kubeadm.Cluster
@@ -49,7 +49,7 @@ func (e *etcdBackup) Observe(ctx context.Context, h host.Host) ([]phase.Change, 
 	}
 	_, err = h.Stat(ctx, e.file())
 	missing := errors.Is(err, fs.ErrNotExist)
-	if begun && !missing {
+	if begun && !missing { // Keep the existing snapshot, or report why Stat has failed.
 		return nil, err
 	}
 	return []phase.Change{{What: e.String(), To: e.file()}}, nil
@@ -102,6 +102,7 @@ func (e *etcdBackup) Apply(ctx context.Context, h host.Host, log func(string)) e
 	if err := requireJournal(ctx); err != nil {
 		return err
 	}
+	// etcd runs in a pod, and writes the snapshot into its own data directory. keepScript takes the file from there.
 	file := path.Join(kube.EtcdData, "kubeinit-before.db")
 	if err := etcd.Save(ctx, e.api, h, file); err != nil {
 		cleanupCtx := context.WithoutCancel(ctx)

@@ -22,6 +22,7 @@ var runtimePrograms = []string{"containerd", "containerd-shim-runc-v2", "ctr", "
 // upgradeContainerd adds the steps that update the configuration of containerd. Before them, it upgrades containerd
 // itself if the target version does not support the installed containerd. Containers keep running while containerd restarts.
 func (u *builder) upgradeContainerd(h *inventory.Host) {
+	// Runtimes has an entry only for a host whose containerd is too old.
 	if version := u.options.Runtimes[h.Name]; version != "" {
 		u.upgradeRuntime(h, version)
 	}

@@ -16,7 +16,8 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
 
-// kubeadmUnit is the transient unit in which kubeadm upgrades a host.
+// kubeadmUnit is the transient systemd unit in which kubeadm upgrades a host. In that unit, kubeadm keeps running when
+// kubeinit is interrupted.
 const kubeadmUnit = "kubeadm-upgrade"
 
 // planeUpgrade runs kubeadm to upgrade a control plane: etcd, API server, controller manager and scheduler, with their
@@ -121,9 +122,11 @@ func (p *planeUpgrade) waitForEtcd(ctx context.Context, h host.Host) error {
 
 // skippedPhase returns the phase of kubeadm that the upgrade of a control plane leaves out.
 //
-// Normally kubeadm skips both add-ons, kube-proxy and CoreDNS, because the later step addons upgrades them. That step
-// tells from the version of kube-proxy whether it has work. If an administrator has removed kube-proxy but not CoreDNS,
-// that step does nothing. kubeadm then skips only kube-proxy, and upgrades CoreDNS together with the last control plane.
+// Normally kubeadm skips both add-ons, because a later step (see addons) upgrades them.
+//
+// The exception is a cluster from which an administrator has removed kube-proxy but not CoreDNS. The later step tells
+// from the version of kube-proxy whether it has work, so it would leave CoreDNS old. In such a cluster, kubeadm skips
+// only kube-proxy, and upgrades CoreDNS together with the last control plane.
 func (p *planeUpgrade) skippedPhase(ctx context.Context) string {
 	if p.api.Removed(ctx, kube.KubeProxy) && !dnsRemoved(ctx, p.api) {
 		return "addon/kube-proxy"
@@ -156,3 +159,17 @@ func (p *planeUpgrade) Verify(ctx context.Context, h host.Host) error {
 
 // Undo does nothing: Kubernetes does not support downgrades.
 func (*planeUpgrade) Undo(context.Context, host.Host) error { return nil }
+
+// kubeadmUpgrade runs "kubeadm upgrade VERB..." in a transient systemd unit, which outlives the SSH connection.
+func kubeadmUpgrade(ctx context.Context, h host.Host, c kubeadm.Cluster, log func(string), verb ...string) error {
+	text, err := kubeadm.Upgrade(c)
+	if err != nil {
+		return err
+	}
+	// The file name is part of the command, so that units of different target versions differ.
+	return kube.WithConfig(ctx, h, "upgrade-"+c.Version.Tag(), text, func(file string) error {
+		args := append(append([]string{"kubeadm", "upgrade"}, verb...), "--config", file)
+		_, err := host.RunUnit(ctx, h, kubeadmUnit, host.Command{Args: args, Output: log})
+		return err
+	})
+}

@@ -10,11 +10,12 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/steps"
 )
 
-// LentNode returns the steps that upgrade the kubelet of a lent server. in.Owner must be set.
+// LentNode returns the steps that upgrade the kubelet of a lent server. in.Owner, which describes that server, must be set.
 //
 // A lent server is a worker that its owner installs and upgrades, without giving SSH access to the cluster's operator
 // (package lent). The steps run on that server, and have only the kubelet's credentials for the API. They are the steps
-// of an ordinary worker, with another drain and without the step for the kubelet's serving certificate.
+// of an ordinary worker, with two differences: ownDrain replaces the drain, and the step for the kubelet's serving
+// certificate is left out.
 func LentNode(in steps.Input, o Options) ([]phase.Step, error) {
 	b, err := steps.NewBuilder(in)
 	if err != nil {
@@ -50,7 +51,7 @@ func (d ownDrain) Apply(ctx context.Context, _ host.Host, log func(string)) erro
 	if err != nil {
 		return err
 	}
-	if !s.Spec.Unschedulable {
+	if !s.Spec.Unschedulable { // A node that an administrator has cordoned gets no cordonAnnotation, and so stays cordoned.
 		if err := d.setSchedulable(ctx, false); err != nil {
 			return err
 		}

@@ -13,7 +13,6 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/config/kubeadm"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/journal"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
 )
 
@@ -25,31 +24,14 @@ type Drain struct {
 	Lose bool
 }
 
-// requireJournal fails unless the executor has begun a journal transaction for the step. An action calls it before its
-// first change, even if the action saves nothing for a rollback: the transaction shows a later run that the step was interrupted.
-func requireJournal(ctx context.Context) error {
-	_, err := journal.From(ctx)
-	return err
-}
-
-// replacement is an action that replaces files or packages of the installation.
-type replacement struct {
-	phase.Action
-	replaced []string // the IDs of the steps that may have installed the files before
-}
-
-// Apply runs the action. If one of the replaced steps has saved the host's original state in the journal, the action
-// saves no copies of the files that it overwrites.
-func (r *replacement) Apply(ctx context.Context, h host.Host, log func(string)) error {
-	intent, err := journal.From(ctx)
-	if err != nil {
-		return err
-	}
-	return r.Action.Apply(journal.With(ctx, intent.CoveredBy(r.replaced...)), h, log)
-}
-
-// nodeUpgrade has what the actions that upgrade one node share. These actions run in the order drainNode, nodeConfig
-// (only on a worker), kubeletRestart and uncordonNode; see builder.upgradeNode.
+// nodeUpgrade has what the actions that upgrade one node share. builder.upgradeNode runs these actions in this order:
+//
+//  1. drainNode cordons the node and evicts its pods.
+//  2. nodeConfig has kubeadm write the kubelet's configuration, only on a worker.
+//  3. kubeletRestart starts the new kubelet, which other steps have installed meanwhile.
+//  4. uncordonNode lets pods return.
+//
+// The first three actions have work until the Node object reports a kubelet with the target version.
 type nodeUpgrade struct {
 	api           *kube.Client
 	cluster       kubeadm.Cluster
@@ -58,8 +40,8 @@ type nodeUpgrade struct {
 	controlPlane  bool
 }
 
-// cordonAnnotation marks a node that an upgrade has cordoned. A node that an administrator
-// cordoned stays cordoned.
+// cordonAnnotation marks a node that an upgrade has cordoned. The upgrade uncordons only nodes with this annotation, so
+// a node that an administrator has cordoned stays cordoned.
 const cordonAnnotation = "kubeinit/upgrading"
 
 func cordonedByUpgrade(s *kubeobj.Node) bool { return s.Metadata.Annotations[cordonAnnotation] != "" }
@@ -159,6 +141,7 @@ func (d *drainNode) Apply(ctx context.Context, _ host.Host, log func(string)) er
 	if err := kube.Poll(ctx, kube.ReadyTimeout, func() error { return d.api.CheckEtcd(ctx) }); err != nil {
 		return err
 	}
+	// Services must stop sending requests to the evicted pods, which takes a working controller manager.
 	if err := waitEndpointController(ctx, d.api); err != nil {
 		return err
 	}
@@ -166,7 +149,7 @@ func (d *drainNode) Apply(ctx context.Context, _ host.Host, log func(string)) er
 	if err != nil {
 		return err
 	}
-	if !s.Spec.Unschedulable {
+	if !s.Spec.Unschedulable { // A node that an administrator has cordoned gets no cordonAnnotation.
 		if err := d.setSchedulable(ctx, false); err != nil {
 			return err
 		}
@@ -254,20 +237,6 @@ func (*nodeConfig) Verify(context.Context, host.Host) error { return nil }
 
 // Undo does nothing.
 func (*nodeConfig) Undo(context.Context, host.Host) error { return nil }
-
-// kubeadmUpgrade runs "kubeadm upgrade VERB..." in a transient systemd unit, which outlives the SSH connection.
-func kubeadmUpgrade(ctx context.Context, h host.Host, c kubeadm.Cluster, log func(string), verb ...string) error {
-	text, err := kubeadm.Upgrade(c)
-	if err != nil {
-		return err
-	}
-	// The file name is part of the command, so that units of different target versions differ.
-	return kube.WithConfig(ctx, h, "upgrade-"+c.Version.Tag(), text, func(file string) error {
-		args := append(append([]string{"kubeadm", "upgrade"}, verb...), "--config", file)
-		_, err := host.RunUnit(ctx, h, kubeadmUnit, host.Command{Args: args, Output: log})
-		return err
-	})
-}
 
 // kubeletRestart starts the new kubelet. Containers keep running, except those of static pods.
 type kubeletRestart struct{ *nodeUpgrade }

@@ -28,11 +28,14 @@ func listPods(ctx context.Context, a *kube.Client, args ...string) ([]kubeobj.Po
 	return list.Items, nil
 }
 
-// staticPodsReady checks that the control-plane pods that the node's running kubelet wants are ready.
+// staticPodsReady checks that the control-plane pods of a node are ready under the node's running kubelet.
 //
 // A kubelet of another version restarts these static pods, seconds after its node has become ready. The reason is that
 // the UID of a static pod is a hash of the kubelet's own structures (applyDefaults in pkg/kubelet/config/common.go of
-// Kubernetes). The mirror pod in the API names that UID, so the UID tells the new pod from the old pod.
+// Kubernetes). Until that restart, the API still shows the old pods as ready.
+//
+// staticPodsReady therefore asks the kubelet for the UIDs of the pods that it wants to run. For each UID, the API must
+// have a ready mirror pod, which is the API's copy of a static pod and names that UID in an annotation.
 func staticPodsReady(ctx context.Context, a *kube.Client, node string) error {
 	wanted, err := listPods(ctx, a, "get", "--raw", "/api/v1/nodes/"+node+"/proxy/pods")
 	if err != nil {
@@ -63,9 +66,12 @@ func staticPodsReady(ctx context.Context, a *kube.Client, node string) error {
 // controller still creates an empty EndpointSlice for it (the placeholder in reconciler.go of k8s.io/endpointslice).
 const probeService = "kubeinit-upgrade"
 
-// waitEndpointController waits until a controller manager maintains the endpoints of Services.
-// After the leading controller manager has stopped, the endpoints stay as they are until its lease of 15 s has expired
-// and the next leader has synced. A pod that is evicted in this time still gets its share of requests.
+// waitEndpointController waits until a controller manager maintains the endpoints of Services. It creates probeService,
+// waits for the EndpointSlice of that Service, and deletes the Service again.
+//
+// A drain must wait for this. After the leading controller manager has stopped, the endpoints stay as they are until its
+// lease of 15 s has expired and the next leader has synced. A pod that is evicted in this time still gets its share of
+// requests.
 func waitEndpointController(ctx context.Context, a *kube.Client) error {
 	var uid string // of probeService, once it is created
 	err := kube.Poll(ctx, kube.ReadyTimeout, func() (err error) {

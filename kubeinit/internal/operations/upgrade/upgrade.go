@@ -20,12 +20,12 @@ import (
 // Options are what an upgrade needs to know beside the Input.
 type Options struct {
 	Drain Drain
-	// Runtimes are the containerd versions, as the package source names them, for nodes whose
-	// current one the new Kubernetes version does not support. Input.Containerd has them too.
+	// Runtimes has the containerd version to install, by host name, as the package source names the version. Only nodes
+	// whose containerd the target version does not support have an entry. Input.Containerd has these versions too.
 	Runtimes map[string]string
 }
 
-// Steps returns the steps that upgrade a cluster to the decided version. They are idempotent.
+// Steps returns the steps that upgrade a cluster to the target version. They are idempotent.
 //
 // Control planes come first, one at a time, then the kubelets, one node at a time: no kubelet
 // may be newer than any API server (kubernetes.io/releases/version-skew-policy), and a node is
@@ -56,6 +56,9 @@ func Steps(in steps.Input, o Options) ([]phase.Step, error) {
 }
 
 // builder makes the steps of an upgrade. Where it can, it reuses the steps that install a cluster.
+//
+// A step has the ID phase/host/name, and waits only for the steps in its Needs. Uploads and snapshots go directly into
+// steps, and so run in parallel. Every step that disturbs the cluster goes through addNext, which forms one sequence.
 type builder struct {
 	install   *steps.Builder // builds the steps of an installation
 	in        steps.Input
@@ -70,7 +73,7 @@ type builder struct {
 	firstStep map[string]string // the ID of each node's first step, by host name
 }
 
-// order returns the nodes in upgrade order, control planes first, without the skipped ones.
+// order returns the nodes in upgrade order, control planes first. It leaves out the hosts that this run must not change.
 func (u *builder) order() []*inventory.Host {
 	all := u.controlPlanes()
 	for _, h := range u.in.Inventory.Nodes() {
@@ -85,8 +88,9 @@ func (u *builder) order() []*inventory.Host {
 // upgrade has put on the host.
 func (u *builder) reuse(p phase.Name, s phase.Step) {
 	name := stepName(s)
+	// The steps that may have installed the same files, and so may have saved the host's original state in the journal.
 	replaced := []string{
-		s.ID,
+		s.ID, // the same step in the installation
 		fmt.Sprintf("%s/%s/packages", phase.Prepare, s.Host), // the installation from packages
 		fmt.Sprintf("%s/%s/%s", p, s.Host, name),             // this step in an earlier upgrade
 	}
@@ -155,7 +159,7 @@ func (u *builder) upgradePrograms(p phase.Name, h *inventory.Host, names ...stri
 	case inventory.SourceAPT, inventory.SourcePackages:
 		versions := map[string]string{}
 		for _, n := range names {
-			versions[n] = strings.TrimPrefix(version, "v") + "-*"
+			versions[n] = strings.TrimPrefix(version, "v") + "-*" // any package revision of the version
 		}
 		packages := u.install.Packages(h, action.Packages{Versions: versions, Upgrade: true})
 		u.reuse(p, phase.Step{
@@ -219,7 +223,7 @@ func (u *builder) upgradeNode(h *inventory.Host) {
 	u.firstStep[h.Name] = u.last
 	u.steps.Last().UndoOnFailure = true // If the drain fails, the node is uncordoned.
 	u.steps.Last().Stays = true         // If a later step fails, the node stays cordoned.
-	if !h.Is(inventory.ControlPlane) {
+	if !h.Is(inventory.ControlPlane) {  // On a control plane, upgradeControlPlanes has already run the new kubeadm.
 		u.upgradePrograms(phase.Nodes, h, "kubeadm")
 		u.addNext(phase.Nodes, h.Name, "kubeadm-upgrade", &nodeConfig{nodeUpgrade: n})
 		u.steps.Last().Retry = upgradeRetries
