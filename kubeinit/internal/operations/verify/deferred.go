@@ -20,6 +20,9 @@ const (
 
 // deferredCheck is a check that can pass only after certain steps, its prerequisites, are done. The check changes
 // nothing, so it also runs while kubeinit makes a plan.
+//
+// For example, the check of a node fails if the node has not joined. While the step that joins the node is pending, that
+// failure is expected and is ignored. Once all prerequisites are done, the same failure is an error.
 type deferredCheck struct {
 	check          checkFunc
 	prerequisites  []*watched
@@ -36,6 +39,8 @@ func (p *deferredCheck) run(ctx context.Context, h host.Host) error {
 	deadline := kube.NewDeadline(ctx, p.timeout)
 	for try := range kube.Attempts(ctx, p.pause) {
 		err := p.check(ctx, h)
+		// Only a failure of the first attempt raises the question whether the prerequisites are done.
+		// Unless ctx has ended, ctx.Err is nil.
 		if try == 1 {
 			if err == nil || !p.prerequisitesDone(ctx) {
 				return ctx.Err()

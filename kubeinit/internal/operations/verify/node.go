@@ -18,7 +18,7 @@ import (
 // nodeCheck verifies one node.
 type nodeCheck struct {
 	api           *kube.Client
-	addons        *addons
+	addons        *addons    // tells whether an administrator has removed kube-proxy
 	name, address string     // the node's name and its IP address
 	secondAddress netip.Addr // the node's address of the other family, in a dual-stack cluster
 	endpoint      string     // the API endpoint, NAME:PORT
@@ -37,13 +37,15 @@ func (n *nodeCheck) run(ctx context.Context, h host.Host) error {
 	return errors.Join(n.kubeletReachable(ctx, plane), n.apiReachable(ctx, h))
 }
 
-// registered checks that the Node object exists, has the node's addresses and, if that is wanted, is Ready.
+// registered checks that the Node object exists, has the node's addresses and, with wantReady, is Ready. It runs kubectl
+// on the control plane plane. A wrong address is a permanent error; the caller retries after any other error.
 func (n *nodeCheck) registered(ctx context.Context, plane host.Host) error {
 	c := kube.Kubectl("get", "node", n.name, "--ignore-not-found", "-o", "json")
 	out, err := plane.Run(ctx, c)
 	if err != nil {
 		return fmt.Errorf("node %s: %w", n.name, err)
 	}
+	// Each error ends with the command that has shown the problem, and the host of that command.
 	source := fmt.Sprintf("(%s: %s)", plane.Name(), strings.Join(c.Args, " "))
 	if strings.TrimSpace(out.Stdout) == "" {
 		return fmt.Errorf("node %s is not registered %s", n.name, source)

@@ -72,7 +72,8 @@ func (p *podCheck) run(ctx context.Context, _ host.Host) error {
 	return err
 }
 
-// testPaths starts an agent on each node, and tests the paths to the node's partners.
+// testPaths tests the path from each node to its partners (see partners), in three rounds. First each node starts an
+// agent. Then each agent learns the addresses and keys of the other agents. Last, the agents send their echo requests.
 func (p *podCheck) testPaths(ctx context.Context) error {
 	nodes := p.inv.Nodes()
 	agents := probe.NewGroup(len(nodes), podTimeout)
@@ -113,8 +114,10 @@ func (p *podCheck) testPaths(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// echo tests one path with full-size requests and replies, and describes how the path fails.
+// echo tests one path with full-size requests and replies, and describes how the path fails. from and to are the indexes
+// of the agents. The path works if a request is answered and has reached the peer with its source address unchanged.
 func (p *podCheck) echo(ctx context.Context, agents *probe.Group, from, to int, source, destination netip.Addr) error {
+	// First ends the job at the first answer. Linger is how long the agent waits for an answer after its last request.
 	job := probe.EchoJob{
 		Peer: uint16(to), Run: uint64(to), Size: uint16(p.mtu), First: true, Probes: podProbes, Interval: int64(podInterval), Linger: int64(time.Second),
 	}
@@ -173,9 +176,11 @@ func (p *podCheck) hint(names ...string) string {
 	return hint
 }
 
-// partners returns, by node name, the nodes to which each node tests its path. The first nodes of all sites form a full
-// mesh. Every other node pairs with the first node of the next site, which tests the route from the node's own gateway
-// to the node. With a single site, all nodes pair with the first node.
+// partners returns, by node name, the nodes to which each node tests its path. Not every pair of nodes is tested:
+//
+//   - The first nodes of all sites form a full mesh, which tests the path between each pair of sites.
+//   - Every other node pairs with the first node of the next site, which tests the route from the node's own gateway to
+//     the node. With a single site, all nodes pair with the first node.
 func partners(inv *inventory.Inventory) map[string][]string {
 	var firsts []*inventory.Host // the first node of each site
 	for _, h := range inv.Nodes() {

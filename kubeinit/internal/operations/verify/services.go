@@ -2,15 +2,12 @@ package verify
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"net/netip"
 	"regexp"
-	"strings"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
-	"github.com/planetmesh/planetmesh/internal/kubeobj"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/probe"
@@ -24,6 +21,7 @@ type serviceCheck struct {
 	job     probe.ServicesJob
 }
 
+// serviceCheck returns the check for the Service addresses and the DNS domain of this cluster.
 func (b *checker) serviceCheck() *serviceCheck {
 	d := b.cfg.Decisions
 	api := d.ServiceSubnet.Masked().Addr().Next() // The API server gives the first address to the Service kubernetes.
@@ -45,6 +43,7 @@ func (s *serviceCheck) run(ctx context.Context, h host.Host) error {
 	if err != nil {
 		return fmt.Errorf("node %s: %w", h.Name(), err)
 	}
+	// r has an error text for each query that has failed. Upstream is the query for an external name.
 	if r.Upstream != "" && !s.forwards(ctx) {
 		r.Upstream = "" // CoreDNS is not meant to resolve external names, so this failure does not count.
 	}
@@ -76,36 +75,3 @@ var forwardAll = regexp.MustCompile(`(?m)^\s*forward\s+\.\s`)
 
 // agentArgs returns the command that runs probe.Serve.
 func agentArgs(program string) []string { return []string{program, "agent", "prove"} }
-
-// checkCoreDNS checks that all CoreDNS replicas are up to date and available.
-func checkCoreDNS(ctx context.Context, a *kube.Client) error {
-	plane, err := a.ReadyControlPlane(ctx)
-	if err != nil {
-		return fmt.Errorf("CoreDNS: %w", err)
-	}
-	c := kube.Kubectl("-n", "kube-system", "get", "deployment", "coredns", "-o", "json")
-	out, err := plane.Run(ctx, c)
-	if err != nil {
-		return fmt.Errorf("CoreDNS: %w", err)
-	}
-	source := fmt.Sprintf("(%s: %s)", plane.Name(), strings.Join(c.Args, " "))
-	var d struct {
-		Metadata kubeobj.Metadata
-		Spec     struct{ Replicas int }
-		Status   struct {
-			ObservedGeneration                 int64
-			UpdatedReplicas, AvailableReplicas int
-		}
-	}
-	if err := json.Unmarshal([]byte(out.Stdout), &d); err != nil {
-		return fmt.Errorf("CoreDNS: %w %s", err, source)
-	}
-	statusIsStale := d.Status.ObservedGeneration < d.Metadata.Generation
-	ready := min(d.Status.UpdatedReplicas, d.Status.AvailableReplicas)
-	if statusIsStale || d.Spec.Replicas < 1 || ready < d.Spec.Replicas {
-		err := fmt.Errorf("CoreDNS: %d of %d replicas are up to date and %d available %s",
-			d.Status.UpdatedReplicas, d.Spec.Replicas, d.Status.AvailableReplicas, source)
-		return kube.Progress(ready, cli.Hint(err, "kubectl -n kube-system describe pods -l k8s-app=kube-dns"))
-	}
-	return nil
-}

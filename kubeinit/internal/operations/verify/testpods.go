@@ -61,6 +61,7 @@ func (p *testPods) run(ctx context.Context, _ host.Host) (err error) {
 		if len(errs) == 0 {
 			return nil
 		}
+		// Progress restarts the timeout of Poll whenever more pods have run than ever before.
 		return kube.Progress(len(p.nodes)-len(errs), errors.Join(errs...))
 	})
 }

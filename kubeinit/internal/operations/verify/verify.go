@@ -17,7 +17,7 @@ import (
 // Config describes the cluster to verify.
 type Config struct {
 	Inventory *inventory.Inventory
-	Decisions plan.Decisions
+	Decisions plan.Decisions // the parameters with which the cluster is built, such as its address ranges
 	Hosts     map[string]host.Host
 	API       *kube.Client
 	// Program returns the path of kubeinit on a node.
@@ -36,7 +36,9 @@ func Append(steps phase.List, c Config) phase.List {
 	return b.steps
 }
 
-// checker builds the verification steps.
+// checker builds the verification steps. Each check has prerequisites: the earlier steps that must be done before the
+// check can pass. The check of a node has only the steps that concern this node, so that it need not wait for other
+// nodes. The checks of the pod network, of CoreDNS and of the Services have all earlier steps.
 type checker struct {
 	cfg   Config
 	steps phase.List
@@ -48,7 +50,7 @@ type checkFunc = func(context.Context, host.Host) error
 // addAll adds the checks of every node, of the paths between the node and the control planes, of the pod network, and of
 // the DNS and API Services from every node.
 func (b *checker) addAll() {
-	allSteps := b.watch()
+	allSteps := b.watch() // the steps before the verification, each of which records whether it is done
 	addons := &addons{api: b.cfg.API, warn: b.cfg.Warn}
 	// Without a pod network no node becomes ready; the operator installs a pod network later.
 	hasPodNetwork := b.cfg.Inventory.Cluster.CNI.Mode != inventory.CNINone
@@ -74,6 +76,7 @@ func (b *checker) addAll() {
 		}
 	}
 	replicas := func(ctx context.Context, _ host.Host) error { return checkCoreDNS(ctx, b.cfg.API) }
+	// needing ignores the failure of a check if an administrator has removed any of the named add-ons.
 	coreDNS := addons.needing(replicas, kube.KubeProxy, kube.CoreDNS)
 	beforeServices = append(beforeServices, b.add(first, "coredns", "verification of CoreDNS", coreDNS, allSteps))
 	for _, h := range b.cfg.Inventory.Nodes() {
@@ -94,8 +97,10 @@ func (b *checker) addTestPods(after []*watched) {
 }
 
 // concerns reports whether the check of a node depends on a step. A node depends on its own steps, and on the steps of
-// the first control plane, of gateways and of load balancers. Of the policy steps on the first control plane, another
-// node depends only on the step for its own Node object.
+// the first control plane, of gateways and of load balancers.
+//
+// The steps of the phase Policy are an exception. They run on the first control plane, but change API objects of the
+// whole cluster. Of these steps, another node depends only on the step for its own Node object, "node-NAME".
 func (b *checker) concerns(s phase.Step, node *inventory.Host) bool {
 	first := kube.ControlPlanes(b.cfg.Inventory, b.cfg.Decisions.First)[0].Name
 	if name, ok := strings.CutPrefix(s.ID, fmt.Sprintf("%s/%s/node-", phase.Policy, first)); ok {
@@ -119,7 +124,8 @@ func (b *checker) add(h *inventory.Host, name, title string, check checkFunc, pr
 func needsOf(prerequisites []*watched) []string {
 	var needs []string
 	for _, w := range prerequisites {
-		// Use the phase and host prefix where that is equivalent, for legibility.
+		// A need that ends in a slash stands for all steps of a phase on a host, which keeps the list legible. A node may
+		// depend on only some steps of the phase Policy (see concerns), so those steps are named one by one.
 		need := w.step.ID
 		if w.step.Phase != phase.Policy {
 			need = fmt.Sprintf("%s/%s/", w.step.Phase, w.step.Host)
