@@ -21,7 +21,7 @@ type Host struct{ Name, Site string }
 // Cell is what is shown of a pair.
 type Cell struct {
 	Text  string
-	Level int     // Good, Doubtful or Bad
+	Level int     // Good, Doubtful or Bad, which Write paints green, yellow or red
 	Value float64 // of two cells with the same level, the cell with the higher value is worse
 }
 
@@ -127,7 +127,7 @@ func (g *Grid[P]) Write(b *strings.Builder, title string, colour bool, cellOf fu
 		g.line(b, func(column int) string {
 			c, measured := cells[[2]int{row, column}]
 			paint := []textfmt.Colour{textfmt.Green, textfmt.Yellow, textfmt.Red}[c.Level]
-			if !measured {
+			if !measured { // The cell has no pair, as is usual on the diagonal.
 				c.Text = "·"
 				if row == column {
 					paint = textfmt.Dim
