@@ -14,6 +14,7 @@ import (
 const gridSites = 50
 
 // writeMatrix writes the measurements as matrices, grouped by site. Rows are sources, and columns are destinations.
+// With many hosts, the grid has one row for each site instead of each host.
 func (r *Run) writeMatrix(b *strings.Builder) {
 	g := r.grid()
 	switch {
@@ -23,13 +24,14 @@ func (r *Run) writeMatrix(b *strings.Builder) {
 	case g.Size() > gridSites:
 		fmt.Fprintf(b, "the matrix of %d sites is too large to be shown: --json has it\n\n", g.Size())
 		return
-	case g.Size() < 2:
+	case g.Size() < 2: // A matrix needs at least two rows.
 		return
 	}
-	g.Write(b, "round trip, ms, median/99 %", false, cellRTT)
-	g.Write(b, "packets lost, %", false, cellLoss)
-	g.Write(b, "path MTU, bytes", false, cellMTU)
-	g.Write(b, "clock of the column ahead of that of the row, ms", false, cellOffset)
+	const colour = false
+	g.Write(b, "round trip, ms, median/99 %", colour, cellRTT)
+	g.Write(b, "packets lost, %", colour, cellLoss)
+	g.Write(b, "path MTU, bytes", colour, cellMTU)
+	g.Write(b, "clock of the column ahead of that of the row, ms", colour, cellOffset)
 	b.WriteString(grid.Legend + "\n\n")
 }
 
@@ -49,7 +51,8 @@ func (r *Run) grid() *grid.Grid[Pair] {
 	return grid.New(hosts, r.Pairs, func(p *Pair) (string, string) { return string(p.From), string(p.To) })
 }
 
-// cellRTT shows the median and the 99th percentile. Without a round trip, a pair that has sent datagrams is unreachable.
+// cellRTT shows the median and the 99th percentile of the round-trip time. If no datagram was answered, the cell says
+// "unreachable" for a pair that has sent datagrams, and "unknown" for any other pair.
 func cellRTT(p *Pair) grid.Cell {
 	if p.P50 <= 0 {
 		return grid.Missing(p.Sent > 0)
@@ -59,6 +62,7 @@ func cellRTT(p *Pair) grid.Cell {
 	return c
 }
 
+// cellLoss shows the share of the datagrams that did not arrive. If none arrived, the cell says "unreachable".
 func cellLoss(p *Pair) grid.Cell {
 	if p.Sent <= 0 || p.Received <= 0 {
 		return grid.Missing(p.Sent > 0)
@@ -66,6 +70,7 @@ func cellLoss(p *Pair) grid.Cell {
 	return grid.Loss(max(0, 1-float64(p.Received)/float64(p.Sent)))
 }
 
+// cellMTU shows the path MTU. Without an MTU, the cell says "unreachable" if all datagrams were lost, and else "unknown".
 func cellMTU(p *Pair) grid.Cell {
 	if p.MTU <= 0 {
 		return grid.Missing(p.Sent > 0 && p.Received <= 0)
@@ -100,6 +105,7 @@ func (r *Run) pathSummary() string {
 		if p.MTU > 0 && (mtu == 0 || p.MTU < mtu) {
 			mtu = p.MTU
 		}
+		// The counts come from hosts, and false counts must not overflow the sums or make the loss negative.
 		plausible := p.Sent > 0 && p.Sent <= maxNumber && p.Received <= p.Sent
 		if plausible {
 			sent += p.Sent

@@ -80,6 +80,7 @@ func (r *Run) writeHosts(b *strings.Builder) {
 	table(b, true, rows...)
 }
 
+// writeDecisions writes the parameters with which the cluster is built. The heading says when they were chosen.
 func (r *Run) writeDecisions(b *strings.Builder) {
 	d := &r.Decisions
 	made := "in this run"
@@ -106,6 +107,7 @@ func (r *Run) writeDecisions(b *strings.Builder) {
 	table(b, true, rows...)
 }
 
+// writeFailures writes each failed step with its error, and what the rollback after the failure did and did not undo.
 func (r *Run) writeFailures(b *strings.Builder) {
 	for _, f := range r.Failures {
 		fmt.Fprintf(b, "failed: %s on %s\n    error: %s\n", f.Step, f.Host, f.Error)
@@ -128,6 +130,7 @@ func (r *Run) writeFailures(b *strings.Builder) {
 	}
 }
 
+// writeUndo lists the commands with which the user can roll back one host, or all hosts.
 func (r *Run) writeUndo(b *strings.Builder) {
 	rows := [][]string{{"roll back", "command"}}
 	for _, u := range r.Undo {
@@ -158,6 +161,7 @@ func join(list []Text) string {
 	return strings.Join(out, ", ")
 }
 
+// dash returns t, or a dash for a value that is not known.
 func dash(t Text) string {
 	if t == "" {
 		return "–"

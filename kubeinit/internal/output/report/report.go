@@ -1,7 +1,11 @@
 // Package report stores the history of kubeinit apply in a file, and renders it as text.
 //
+// Each kubeinit apply is a Run. A run records how long it took, what it changed, and the measurements of the path from
+// each host to each other host (a Pair). Each control plane stores the latest runs as a File.
+//
 // All functions are pure: they use no clock, file or network. The input comes from hosts, which may be compromised.
-// A File is therefore bounded in every respect, and cannot send control sequences to a terminal.
+// A File is therefore bounded in every respect, and its strings have the type Text, which cannot send control sequences
+// to a terminal.
 package report
 
 import (
@@ -69,8 +73,8 @@ type Run struct {
 	Undo []Undo `json:"undo"`
 }
 
-// Phase is how long a phase took, from the beginning of its first step to the end of
-// its last one. Phases overlap.
+// Phase is how long a phase took, from the beginning of its first step to the end of its last step. A phase is a group
+// of steps with one purpose, such as the preparation of the hosts. Phases overlap.
 type Phase struct {
 	Name Text          `json:"name"`
 	Took time.Duration `json:"took"`
@@ -228,7 +232,8 @@ func (f *File) size() int {
 	return len(b)
 }
 
-// Merge returns the runs of all files, each once. Files may be nil.
+// Merge returns the runs of all files, each once, sorted by number and then by time. Files may be nil.
+// The files of several control planes can have different runs under one number, so the number alone identifies no run.
 func Merge(files ...*File) *File {
 	out := &File{Format: Format}
 	for _, f := range files {
