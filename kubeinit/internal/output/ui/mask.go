@@ -7,7 +7,8 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
 )
 
-// mask hides secrets in what is shown. It is for one goroutine at a time.
+// mask hides secrets in what is shown, because the output of kubeadm and the changes of a step can contain tokens and
+// keys. Each method returns a copy of its argument with the secrets masked. A mask is for one goroutine at a time.
 type mask struct {
 	inKey map[string]bool // by step ID: the step's output is between the first and the last line of a private key
 }

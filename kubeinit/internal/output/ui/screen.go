@@ -13,9 +13,11 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
 )
 
-// screen keeps a status line for each host, and a line of totals, at the end of a terminal's output. To redraw them, it
-// moves the cursor up over its own lines and clears from there on. It changes no setting of the terminal that would have
-// to be restored. Its methods are not safe for concurrent use.
+// screen keeps a status line for each host, and a line of totals, at the end of a terminal's output. Together these lines
+// are a drawing. To redraw, the screen moves the cursor up over its last drawing and clears from there on. Permanent
+// lines, such as a failure or the end of a phase, are printed once above the drawing, and then scroll as usual.
+//
+// The screen changes no setting of the terminal that would have to be restored. Its methods are not safe for concurrent use.
 type screen struct {
 	w       io.Writer
 	options Options
@@ -87,7 +89,7 @@ func (s *screen) event(e phase.Event) {
 		h.step = ""
 		h.problem = "failed at " + stepName(e)
 		s.queueAbove(textfmt.Paint(s.options.Color, textfmt.Red, "failed: "+cli.Plain(e.Step)) + " " + cli.Plain(e.Text))
-	case phase.Blocked:
+	case phase.Blocked: // The step will not run. The host's line keeps its first problem, which is the cause.
 		s.settled[e.Step] = true
 		if h.problem == "" {
 			h.problem = "stops: " + e.Text
@@ -159,7 +161,7 @@ func (s *screen) lines(now time.Time, width, height int) []string {
 		total = fmt.Sprintf("%d of %d steps", len(s.settled), s.options.Steps)
 	}
 	total += ", " + cli.Took(now.Sub(s.began).Truncate(time.Second))
-	shown := s.pick(max(height-2, 0))
+	shown := s.pick(max(height-2, 0)) // One line is for the totals, and one for the cursor.
 	if hidden := len(s.hosts) - len(shown); hidden > 0 {
 		total += fmt.Sprintf(", %d more hosts", hidden)
 	}
@@ -195,7 +197,7 @@ func (s *screen) pick(room int) []*hostLine {
 		return s.hosts
 	}
 	var shown []*hostLine
-	for _, wantWaiting := range []bool{false, true} {
+	for _, wantWaiting := range []bool{false, true} { // The second pass fills the remaining room with waiting hosts.
 		for _, h := range s.hosts {
 			waiting := h.step == "" && h.problem == ""
 			if waiting == wantWaiting && len(shown) < room {

@@ -18,7 +18,8 @@ func stepName(e phase.Event) string {
 	return strings.TrimPrefix(name, e.Host+"/")
 }
 
-// logLine formats an event as one line of a log.
+// logLine formats an event as one line of a log: "TIME HOST PHASE/STEP KIND (DURATION): TEXT: CHANGES", without the parts
+// that are empty. A line of a step's output is "TIME HOST PHASE/STEP | TEXT".
 func logLine(e phase.Event) string {
 	host, step := e.Host, string(e.Phase)+"/"+stepName(e)
 	if e.Kind == phase.PhaseDone {
@@ -54,7 +55,8 @@ func changesText(changes []phase.Change) string {
 	return strings.Join(out, "; ")
 }
 
-// planText formats a plan, with differences line by line.
+// planText formats a plan in full: each step that has changes, with those changes, then a line for each host, the totals,
+// and what the plan destroys.
 func planText(p phase.Plan, color bool) string {
 	var b strings.Builder
 	hosts := map[string]bool{}
@@ -78,7 +80,7 @@ func planText(p phase.Plan, color bool) string {
 	return b.String() + destructiveText(p, color)
 }
 
-// summaryHosts is the number of hosts with which a summary and its question fit a terminal of 24 lines.
+// summaryHosts is the most hosts that a summary lists. The summary and the prompt after it then fit a terminal of 24 lines.
 const summaryHosts = 16
 
 // summaryText formats a plan without its single changes.
@@ -115,7 +117,8 @@ func hostLines(p phase.Plan) (lines []string) {
 	return lines
 }
 
-// destructiveText lists what a plan destroys. It comes last, next to the prompt.
+// destructiveText lists the changes of a plan that lose data. Callers print the list last, next to the prompt that asks
+// the user for confirmation.
 func destructiveText(p phase.Plan, color bool) string {
 	var b strings.Builder
 	for _, s := range p.Destructive() {
@@ -152,7 +155,7 @@ func writeChange(b *strings.Builder, c phase.Change, color bool) {
 	}
 }
 
-// resultText formats a result.
+// resultText formats the result of a run: a line for each phase, then each failure, and last the outcome with the totals.
 func resultText(r phase.Result, color bool) string {
 	var b strings.Builder
 	width := 0

@@ -1,8 +1,12 @@
 // Package ui shows the progress of kubeinit in one of three modes, all from the same events. A terminal gets a line for
 // each host, which is redrawn in place. Any other stream gets a log with one line per event. Programs get JSON lines.
 //
-// Text that comes from hosts is sanitised: control characters are replaced, and text that looks like a secret of kubeadm
-// is masked.
+// kubeinit works in steps. A step runs on one host, belongs to a phase, and has the ID phase/host/name. An event says
+// that a step has started, has printed a line or has ended. A plan lists the changes that the steps would make, and a
+// result lists what the steps did (package phase).
+//
+// Text that comes from hosts is sanitised: cli.Plain replaces control characters, and text that looks like a secret of
+// kubeadm is masked.
 package ui
 
 import (
@@ -47,6 +51,9 @@ type Options struct {
 }
 
 // View shows events, a plan and a result. Its methods are safe for concurrent use.
+//
+// In the mode TTY, the status lines of the hosts stay at the end of the output. A method that prints other text first
+// erases them, and the next drawing puts them below that text.
 type View struct {
 	w       io.Writer
 	options Options
@@ -181,7 +188,7 @@ func (v *View) Warn(text string) {
 	}
 }
 
-// Tell shows lines for the user to copy, under a title and followed by an empty line.
+// Tell shows lines that the user must copy and use by hand, under a title and followed by an empty line.
 func (v *View) Tell(title, text string) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -275,7 +282,7 @@ func (v *View) Close() {
 	<-v.done
 }
 
-// clear removes the lines of the hosts from a terminal. The caller holds mu.
+// clear erases the status lines from a terminal, and does nothing in the other modes. The caller holds mu.
 func (v *View) clear() {
 	if v.screen != nil {
 		v.screen.clear()
