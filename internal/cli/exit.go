@@ -68,15 +68,23 @@ func ExitCode(err error) int {
 	return ExitFailed
 }
 
-// Print writes err as "error: " lines, one for each line of its text (errors.Join makes several). Each hint follows the last
-// line of the error that has the hint, as a "hint: " line. Control characters are escaped, because parts of an
-// error can come from another machine and end up on a terminal. A nil err prints nothing.
+// Print writes err as "error: " lines, one for each line of its text (errors.Join makes several). Each hint follows the
+// last line of the error that has the hint. For Hint(errors.Join(Hint(a, "x"), b), "y"), Print writes:
+//
+//	error: a
+//	hint: x
+//	error: b
+//	hint: y
+//
+// Control characters are escaped, because parts of an error can come from another machine and end up on a terminal.
+// A nil err prints nothing.
 func Print(w io.Writer, err error) {
 	if err == nil {
 		return
 	}
 	hints := placeHints(err, 0)
-	// The hint of one line precedes that of a group of lines. Otherwise the outermost hint is first.
+	// Several hints can follow the same line. The hint of the error that begins latest comes first, so the hint for one
+	// line precedes the hint for a group of lines. Among hints for the same lines, the outermost hint stays first.
 	slices.SortStableFunc(hints, func(a, b placedHint) int { return b.first - a.first })
 	var b strings.Builder
 	for i, line := range strings.Split(err.Error(), "\n") {
@@ -99,8 +107,9 @@ type placedHint struct {
 	first, last int
 }
 
-// placeHints returns the hints in the tree of err, the outermost hint first. The text of err begins in line first of the
-// whole message. placeHints finds the lines of each cause by searching for the cause's text in the text of err.
+// placeHints returns the hints in the tree of err, the outermost hint first. first is the number of the line of the whole
+// message in which the text of err begins. placeHints finds the lines of each cause by searching for the cause's text in
+// the text of err.
 func placeHints(err error, first int) []placedHint {
 	text := err.Error()
 	last := first + strings.Count(text, "\n")

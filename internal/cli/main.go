@@ -50,6 +50,7 @@ func (s Std) Getenv(name string) string {
 // Main changes root (streams, error handling, wrapped run functions and flags), so a root can be used only once.
 // Commands get std from StdOf.
 func Main(ctx context.Context, root *cobra.Command, args []string, std Std) int {
+	// A Windows console interprets escape sequences only on request. The deferred calls restore its mode.
 	defer enableEscapes(std.Out)()
 	defer enableEscapes(std.Err)()
 	out := &output{w: std.Out}
@@ -58,6 +59,7 @@ func Main(ctx context.Context, root *cobra.Command, args []string, std Std) int 
 	root.SetOut(std.Out)
 	root.SetErr(std.Err)
 	root.SetArgs(append([]string{}, args...)) // not nil: cobra would take os.Args
+	// Main prints the errors and the suggestions itself.
 	root.SilenceErrors, root.SilenceUsage, root.DisableSuggestions = true, true, true
 	ctx = context.WithValue(ctx, stdKey{}, std)
 
@@ -114,7 +116,10 @@ func (o *output) failure() error {
 	return nil
 }
 
-// execute runs the command and distinguishes its errors from cobra's usage errors.
+// execute adapts the tree of commands to the rules of Main, and runs the selected command.
+//
+// Cobra returns its own errors, such as an unknown flag, in the same way as the error of a command. execute therefore
+// records whether the command's code has failed. Any other error is from cobra, and becomes a usage error.
 func execute(ctx context.Context, root *cobra.Command) error {
 	requireSubcommand(root)
 	acceptDays(root)
@@ -143,8 +148,8 @@ func withoutBareGroups(usage func(*cobra.Command) error) func(*cobra.Command) er
 	}
 }
 
-// watchHooks wraps the hooks of cmd and its subcommands, so that *failed tells whether a hook has returned an error.
-// Hooks without an error result need no wrapping.
+// watchHooks wraps the hooks (RunE, PreRunE and so on) of cmd and its subcommands, so that *failed tells whether a hook
+// has returned an error. Hooks without an error result need no wrapping.
 func watchHooks(cmd *cobra.Command, failed *bool) {
 	watch := func(f *func(*cobra.Command, []string) error) {
 		run := *f
@@ -184,53 +189,4 @@ func requireSubcommand(cmd *cobra.Command) {
 	}
 	// Cobra checks the arguments of runnable commands only. Args refuses every command line, so RunE never runs.
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error { return cmd.Help() }
-}
-
-// usageError rewords an error of cobra, and adds exit code 2 and hints: the commands that the user may have meant, and --help.
-func usageError(cmd *cobra.Command, err error) error {
-	err = nameFlags(nameArguments(cmd, err))
-	err = Usage(Hint(err, cmd.CommandPath()+" --help"))
-	if word, ok := unknownWord(err); ok {
-		for _, path := range slices.Backward(suggestions(cmd, word)) { // the outermost hint is printed first
-			err = Hint(err, path)
-		}
-	}
-	return err
-}
-
-// suggestions returns the commands that the user may have meant by an unknown word after cmd. These are the commands, at
-// any depth, that have the word as their name or in SuggestFor. If there are none, they are the subcommands of cmd with
-// a similar name.
-func suggestions(cmd *cobra.Command, word string) (paths []string) {
-	var search func(*cobra.Command)
-	search = func(parent *cobra.Command) {
-		for _, sub := range parent.Commands() {
-			if !sub.IsAvailableCommand() {
-				continue
-			}
-			if sub.Name() == word || slices.Contains(sub.SuggestFor, word) {
-				paths = append(paths, sub.CommandPath())
-			}
-			search(sub)
-		}
-	}
-	search(cmd)
-	if paths != nil {
-		return paths
-	}
-	cmd.SuggestionsMinimumDistance = 2 // edits: cobra's own default
-	for _, name := range cmd.SuggestionsFor(word) {
-		paths = append(paths, cmd.CommandPath()+" "+name)
-	}
-	return paths
-}
-
-// unknownWord takes the word out of cobra's "unknown command %q for %q", which is not a typed error.
-func unknownWord(err error) (string, bool) {
-	rest, ok := strings.CutPrefix(err.Error(), `unknown command "`)
-	if !ok {
-		return "", false
-	}
-	word, _, ok := strings.Cut(rest, `"`)
-	return word, ok
 }
