@@ -17,7 +17,8 @@ import (
 func Examples(t *testing.T, newRoot func() *cobra.Command, program, repository string) {
 	t.Helper()
 	guides := readGuides(t, repository)
-	// A command line ends at a comment, a redirection or the next command.
+	// commandLine finds a call of the program in an example, and captures the arguments. A call begins after an indent,
+	// "$", "|" or "&", and ends at a comment, a redirection or the next command.
 	commandLine := regexp.MustCompile(`(?m)(?:^ +|[$|&] )(?:sudo |kubectl )?` + program + ` ((?:'[^']*'|"[^"]*"|[^\n#<>|&;])+)`)
 	word := regexp.MustCompile(`'[^']*'|"[^"]*"|\S+`)
 	root := newRoot()
@@ -37,6 +38,7 @@ func Examples(t *testing.T, newRoot func() *cobra.Command, program, repository s
 	}
 }
 
+// readGuides returns the text of all user guides, concatenated.
 func readGuides(t *testing.T, repository string) string {
 	t.Helper()
 	var guides strings.Builder

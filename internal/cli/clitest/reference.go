@@ -24,6 +24,9 @@ func updateCommand(root *cobra.Command) string {
 }
 
 // reference is the whole page: the root's description, the common flags, an index by group, and a section for each command.
+//
+// The page describes each flag only once. A flag that many commands share, a common flag, is described at the top.
+// Any other flag is described at the first command that has it, and later commands link to that command.
 func reference(root *cobra.Command) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "# %s command reference\n\n<!-- Generated from the help texts. Do not edit; run: %s -->\n\n", root.Name(), updateCommand(root))
@@ -35,6 +38,7 @@ func reference(root *cobra.Command) string {
 	writeFlags(&b, "Common flag", common)
 	b.WriteString("| Group | Commands |\n|---|---|\n")
 	var ordered []*cobra.Command
+	// The group "Other" has an empty ID, and so collects the commands without a group.
 	for _, group := range append(slices.Clone(root.Groups()), &cobra.Group{Title: "Other"}) {
 		members := slices.DeleteFunc(subcommands(root), func(c *cobra.Command) bool { return c.GroupID != group.ID })
 		if len(members) > 0 {
@@ -87,7 +91,8 @@ func writeCommand(b *strings.Builder, cmd *cobra.Command, heading string, descri
 	}
 }
 
-// describedFlags maps each flag that the page has described to the label that refers to the description.
+// describedFlags has each flag that the page has described so far. The value is the label with which a later command
+// refers to the description, such as "As for [run](#meshd-run)".
 type describedFlags map[flagRow]string
 
 // commonLabel is the label in describedFlags of the flags that are described at the top of the page.
@@ -138,11 +143,11 @@ type flagRow struct {
 	name, syntax, meaning string
 }
 
-// minCommonUses is the number of commands from which on a flag is described at the top of the page.
+// minCommonUses is how many commands must share a flag to make it a common flag.
 const minCommonUses = 5
 
-// commonFlags returns the flags that many commands describe in the same words, sorted by name.
-// A name has at most one common meaning.
+// commonFlags returns the flags that at least minCommonUses commands describe in the same words, sorted by name.
+// If a name has several such descriptions, only the first is common.
 func commonFlags(root *cobra.Command) []flagRow {
 	var common []flagRow
 	uses := make(map[flagRow]int)

@@ -1,4 +1,5 @@
-// Package clitest has checks that the programs of this module share.
+// Package clitest has the tests that the programs of this module share. They check that the command reference is up to
+// date, that the examples in the help texts are valid, and that no released command, flag or JSON field disappears.
 package clitest
 
 import (
@@ -21,8 +22,8 @@ func Released(t *testing.T, root *cobra.Command, file string) {
 	keepsLines(t, file, lines(root))
 }
 
-// ReleasedJSON is Released for the JSON encoding of the types of some values: every field keeps its place and type,
-// and does not become optional.
+// ReleasedJSON checks that the JSON output of a program still has every field that file lists. The types of values define
+// that output. Every field must keep its place and type, and must not become optional. UPDATE works as for Released.
 func ReleasedJSON(t *testing.T, file string, values ...any) {
 	t.Helper()
 	current := make(map[string]bool)
@@ -96,7 +97,7 @@ func describeJSON(lines map[string]bool, path string, typ reflect.Type) {
 	case kind == reflect.Struct:
 		for _, f := range reflect.VisibleFields(typ) {
 			name, options, _ := strings.Cut(f.Tag.Get("json"), ",")
-			if name == "" || name == "-" {
+			if name == "" || name == "-" { // Only fields with a JSON name count. VisibleFields also lists promoted fields.
 				continue
 			}
 			if options != "" {
