@@ -9,14 +9,14 @@ import (
 	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 )
 
-// Finding is overlay.Finding, which documents the fields.
+// Finding is one result of a check. The public type overlay.Finding has the same fields, and documents them in full.
 type Finding struct {
-	Check   string
-	Note    bool
-	Cause   string
-	Fix     string
-	Command string
-	Host    string
+	Check   string // the stable name of the check, such as "forwarding"
+	Note    bool   // the finding is worth knowing, but is not known to break anything; otherwise it is a warning
+	Cause   string // one line for people
+	Fix     string // what to do; empty if Cause or Command says it
+	Command string // a shell command that fixes the problem; may be empty
+	Host    string // where to run Command; empty for this gateway
 }
 
 // String returns one line with the cause and, if there is one, the command or else the fix.
@@ -45,8 +45,8 @@ func Command(words ...string) string {
 // acknowledgedPrefix begins the cause of an acknowledged finding.
 const acknowledgedPrefix = "acknowledged: "
 
-// Matches reports whether an acknowledgement is about the finding. An acknowledgement is the name of a check,
-// optionally followed by a space and a part of the cause.
+// Matches reports whether an acknowledgement is about the finding. With an acknowledgement, an operator accepts a known
+// finding. It is the name of a check, optionally followed by a space and a part of the cause.
 func (f Finding) Matches(acknowledgement string) bool {
 	check, words, _ := strings.Cut(acknowledgement, " ")
 	return f.Check == check && strings.Contains(f.Cause, words)
