@@ -30,6 +30,7 @@ func Neighbours(n int) [][]int {
 	out := make([][]int, n)
 	random := rand.New(rand.NewPCG(1, 1))
 	for a := range n {
+		// The ring leads to the next node, and the chord to any node other than a.
 		for _, b := range []int{(a + 1) % n, (a + 1 + random.IntN(n-1)) % n} {
 			out[a], out[b] = append(out[a], b), append(out[b], a)
 		}
@@ -82,7 +83,7 @@ func Node(conn net.PacketConn, neighbours []net.Addr, has func(block byte, mined
 				}
 			}
 		case kind == mine:
-			got[block] = 1<<pieces - 1
+			got[block] = 1<<pieces - 1 // The miner has all pieces.
 			mined[block] = uint64(time.Now().UnixNano())
 		}
 		if !had && whole(block) {
