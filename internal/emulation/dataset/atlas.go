@@ -20,8 +20,8 @@ type atlasResult struct {
 	Mean        *float64 `json:"avg"` // ms; -1 without a reply
 }
 
-// readAtlas reads a JSON array of results, or one result on each line. Locations are addresses, so the measurements
-// between anchors give a matrix.
+// readAtlas reads a JSON array of results, or one result on each line. Each IP address becomes a location. The results
+// between anchors, the Atlas probes that are also targets of measurements, therefore give a full matrix.
 func (f *file) readAtlas(in *bufio.Reader) error {
 	s := f.scaleOf("RIPE Atlas results", "", time.Millisecond)
 	array := bytes.HasPrefix(bytes.TrimSpace(peekText(in)), []byte("["))
@@ -51,6 +51,7 @@ func (f *file) readAtlas(in *bufio.Reader) error {
 			return fmt.Errorf("result %d: %w", n, readError(io.ErrUnexpectedEOF))
 		}
 	}
+	// The file must end here. If the size limit is used up, the EOF comes from that limit and not from the file.
 	if _, err := results.Token(); !errors.Is(err, io.EOF) || limited.N == 0 {
 		return fmt.Errorf("after result %d: %w", n-1, cmp.Or(readError(err), errors.New("more text follows: want one list in a file")))
 	}
@@ -73,5 +74,6 @@ func (f *file) addAtlas(r atlasResult, s scale) error {
 	if err := cmp.Or(errFrom, errTo); err != nil {
 		return err
 	}
-	return f.add(0, from, to, value{number: *r.Mean, gap: *r.Mean < 0}, s, 0)
+	const noLine, noLoss = 0, 0 // The caller names the result's number in errors, and only the delay is imported.
+	return f.add(noLine, from, to, value{number: *r.Mean, gap: *r.Mean < 0}, s, noLoss)
 }

@@ -92,6 +92,8 @@ func (i *planetImport) parseFlags(cmd *cobra.Command, files []string) error {
 	return cli.Usage(errors.Join(errs...))
 }
 
+// run converts the files, and writes the planet to the output file or to standard output. It checks the output file
+// before it reads any input, so that a refusal comes at once.
 func (i *planetImport) run(cmd *cobra.Command, files []string) error {
 	if err := i.parseFlags(cmd, files); err != nil {
 		return err
@@ -100,6 +102,7 @@ func (i *planetImport) run(cmd *cobra.Command, files []string) error {
 		return err
 	}
 	d := New(i.options)
+	// AwaitInput runs the conversion in a goroutine, and returns at Ctrl-C even if a read blocks.
 	p, err := cli.AwaitInput(cmd, func(stdin io.Reader) (*planet.Planet, error) { return i.convert(d, files, stdin) })
 	if cmd.Context().Err() == nil { // After an interrupt, convert may still be running and adding notes.
 		PrintNotes(cmd, d.Notes())
@@ -151,7 +154,8 @@ func (i *planetImport) convert(d *Dataset, files []string, stdin io.Reader) (*pl
 	return d.Planet()
 }
 
-// MayWrite refuses an output file that exists, unless --force was given.
+// MayWrite refuses an output file that exists, unless --force was given. Even with --force, it refuses a file whose
+// content is not a planet.
 func MayWrite(file string, force bool) error {
 	if file == stdio {
 		return nil

@@ -12,7 +12,8 @@ import (
 	"github.com/planetmesh/planetmesh/planet"
 )
 
-// maxChanges is more changes than fit into a planet file, because no change has a shorter line than this example.
+// maxChanges lets the conversion give up early on a planet that is too large. A planet file cannot hold more changes,
+// because no change has a shorter line than this example.
 const maxChanges = planet.MaxSize / len(`    {"from": "a", "to": "b", "delay": "1ms"},`)
 
 // ErrTooLarge says that the planet does not fit into a file.
@@ -47,8 +48,8 @@ func (d *Dataset) Planet() (*planet.Planet, error) {
 		l := d.locations[i]
 		c.planet.Sites = append(c.planet.Sites, planet.Site{Name: names[i], Place: l.place, Upload: l.upload, Download: l.download})
 	}
-	var before []sample
-	if d.options.Every == 0 { // spares the copies of a growing list
+	var before []sample       // the links of the previous moment
+	if d.options.Every == 0 { // A single moment has at most one change for each direction, so one allocation is enough.
 		c.planet.Changes = make([]planet.Change, 0, len(c.chosen)*len(c.chosen))
 	}
 	for i, g := range d.moments {
@@ -74,7 +75,8 @@ func (d *Dataset) Planet() (*planet.Planet, error) {
 }
 
 // matrix returns the links between the n chosen locations; the link from site a to site b has the index a*n+b.
-// A pair without a measurement is treated as Options.Gaps says.
+// g and loops are the samples of one moment. A pair without a measurement is treated as Options.Gaps says: it gets
+// the shortest path over measured pairs, or 100 % loss, or it is an error.
 func (c *conversion) matrix(g graph, loops []sample) ([]sample, error) {
 	n := len(c.chosen)
 	links := make([]sample, n*n)
@@ -123,6 +125,7 @@ func (c *conversion) addChanges(at time.Duration, before, now []sample) error {
 	for a := range n {
 		for b := a; b < n; b++ {
 			there, back := now[a*n+b], now[b*n+a]
+			// A site gets a link to itself only if that delay was measured.
 			unmeasuredLoop := before == nil && a == b && there == (sample{})
 			unchanged := before != nil && there.link() == before[a*n+b].link() && back.link() == before[b*n+a].link()
 			if unmeasuredLoop || unchanged {

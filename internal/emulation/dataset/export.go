@@ -52,7 +52,7 @@ func GML(p *planet.Planet, at time.Duration, hostRate int64) (text []byte, notes
 	}
 	for i, from := range p.Sites {
 		for j, to := range p.Sites {
-			if j < i && directed == 0 {
+			if j < i && directed == 0 { // An undirected graph has one edge for both directions.
 				continue
 			}
 			l, linked := links[planet.Pair{From: from.Name, To: to.Name}]

@@ -14,6 +14,7 @@ import (
 
 // gmlReader reads a network graph of Shadow ("Network Graph Specification" in its guide). GML is a sequence of keys and
 // values, in which a value may be another such sequence in brackets: graph [ node [ id 0 ] edge [ source 0 ... ] ].
+// Each node becomes a location, and each edge becomes a sample of the one-way delay.
 type gmlReader struct {
 	*file
 	in         *lines
@@ -95,7 +96,8 @@ func gmlTokenLength(text string) int {
 	return max(1, end) // A bracket is a token of its own.
 }
 
-// pairs calls each for the keys and values up to a closing token. If a value is "[", each must read that list.
+// pairs calls each for every key and its value, up to the token closing, which is "]" or "" for the end of the text.
+// If a value is "[", the callback must read the rest of that list.
 func (g *gmlReader) pairs(closing string, each func(key, value string) error) error {
 	for key := g.token(); key != closing; key = g.token() {
 		value := g.token()
@@ -195,6 +197,7 @@ func (g *gmlReader) node(item gmlItem) error {
 	}
 	g.declared[i] = true
 	l := &g.locations[i]
+	// A label such as "node at 1.2.3.4" gives the name 1.2.3.4. A node without a label is named after its id.
 	l.name = cmp.Or(strings.TrimPrefix(html.UnescapeString(item.label), "node at "), "site"+item.id)
 	l.upload, l.download = g.bandwidth(item.upload), g.bandwidth(item.download)
 	l.place, err = placeOf(item.latitude, item.longitude)
@@ -209,7 +212,7 @@ func (g *gmlReader) bandwidth(text string) int64 {
 	if m := gmlBandwidth.FindStringSubmatch(strings.ToLower(text)); m != nil {
 		number, _ := strconv.ParseFloat(m[1], 64) // 0 is refused below
 		base := 1000.0
-		if m[3] != "" {
+		if m[3] != "" { // a binary prefix, as in Kibit
 			base = 1024
 		}
 		exponent := strings.Index(" kmgt", m[2]) // 0 without a prefix

@@ -16,7 +16,8 @@ type sample struct {
 	mirrored bool   // copied from the reverse direction
 }
 
-// graph has a row for each location, with the samples whose source is that location.
+// graph has a row for each location, with the samples whose source is that location. While files are read, a row has any
+// number of samples for a destination, in any order. The graph is called reduced once reduce has run.
 type graph [][]sample
 
 // add appends samples to the row of a location. The graph grows until it has that row, even without samples.
@@ -50,12 +51,12 @@ func (g graph) reduce() (repeated int) {
 			if n > 1 {
 				repeated++
 			}
-			medians = append(medians, mean(row[(n-1)/2], row[n/2]))
+			medians = append(medians, mean(row[(n-1)/2], row[n/2])) // For an odd n, both are the middle sample.
 			row = row[n:]
 		}
 		g[from] = medians
 	}
-	missing := make(graph, len(g))
+	missing := make(graph, len(g)) // The copies are collected apart, because find needs the rows of g to stay sorted.
 	for from, row := range g {
 		for _, s := range row {
 			if _, ok := g.find(s.to, uint16(from)); !ok {
@@ -95,10 +96,13 @@ func (g graph) find(from, to uint16) (sample, bool) {
 	return g[from][i], true
 }
 
-// pathsTo returns the shortest path from each location to a target, with an infinite delay where there is no path.
-// A location that was measured against the target keeps the measured value. Dijkstra's algorithm therefore runs only on
-// the other locations, and costs little if the gaps are few. The graph must be reduced.
+// pathsTo returns the delay and the loss of the shortest path from each location to a target, by location. The delay is
+// infinite where there is no path. The graph must be reduced.
+//
+// A location that was measured against the target keeps the measured value, even if a path over other locations is
+// shorter. Dijkstra's algorithm therefore runs only on the other locations, and costs little if the gaps are few.
 func (g graph) pathsTo(target uint16) []sample {
+	// A location is settled once its path is final.
 	paths, settled := make([]sample, len(g)), make([]bool, len(g))
 	for i := range paths {
 		paths[i].delay = math.Inf(1)
@@ -118,6 +122,7 @@ func (g graph) pathsTo(target uint16) []sample {
 		}
 		return shorter
 	}
+	// Each unsettled location starts with its best hop to a location that already has a path.
 	var queue nearestFirst
 	for from, row := range g {
 		if settled[from] {
@@ -128,6 +133,7 @@ func (g graph) pathsTo(target uint16) []sample {
 		}
 		heap.Push(&queue, sample{to: uint16(from), delay: paths[from].delay})
 	}
+	// The nearest location is settled next, and may shorten the paths of its neighbours.
 	for len(queue) > 0 {
 		via := heap.Pop(&queue).(sample).to
 		if settled[via] {

@@ -21,13 +21,15 @@ const (
 	maxLine  = 1 << 20   // the most bytes in a line, or in a result of RIPE Atlas
 )
 
+// Patterns for the start of a file. loneCR matches the line end of old Macs: a carriage return without a line feed.
 var (
 	isJSON = regexp.MustCompile(`^\s*(\[\s*)?\{`)
 	isGML  = regexp.MustCompile(`(?m)^\s*graph\s*\[`)
 	loneCR = regexp.MustCompile(`\r[^\r\n]`)
 )
 
-// openText returns the decompressed text of r in UTF-8. UTF-16 and the line ends of old Macs are converted in memory.
+// openText returns the decompressed text of r in UTF-8. It recognises gzip and bzip2 by their first bytes, and refuses xz
+// and zip. Most text is streamed, but a file in UTF-16 or with the line ends of old Macs is converted in memory.
 func openText(r io.Reader) (*bufio.Reader, error) {
 	in := bufio.NewReaderSize(r, headSize)
 	switch magic := string(peekText(in)); {
@@ -73,7 +75,8 @@ func readError(err error) error {
 	return err
 }
 
-// lines streams the lines of a text, without the characters that web pages and word processors put in.
+// lines streams the lines of a text. plaintext.Typed cleans each line of the special characters that web pages and word
+// processors put into copied text.
 type lines struct {
 	head    []string // the first lines, to tell the layout by
 	scanner *bufio.Scanner

@@ -9,7 +9,13 @@ import (
 	"time"
 )
 
-// list is a table with one measurement in each row.
+// list is a table with one measurement in each row:
+//
+//	from,to,rtt_min,rtt_avg
+//	zurich,tokyo,231,240
+//
+// Published lists name their columns in many ways, and often have several statistics. The names in the header therefore
+// decide which columns hold the source, the destination and the typical latency, which is rtt_avg here.
 type list struct {
 	*file
 	header          row // may be empty
@@ -53,7 +59,8 @@ func endColumns(names []string) (from, to int, ok bool) {
 	return from, to, from >= 0 && to >= 0 && from != to
 }
 
-// listHeader returns the index of the row that names the columns of a list, or -1. column is Options.Column.
+// listHeader returns the index of the header of a list among the first rows of a table, or -1 if no row is such a header.
+// column is the header that the user has chosen with Options.Column, if any.
 func listHeader(head []row, column string) int {
 	for i, r := range head[:max(len(head)-1, 0)] {
 		if isListHeader(r, head[i+1], column) {
@@ -79,7 +86,7 @@ func isListHeader(r, next row, column string) bool {
 	switch {
 	case namesEnds && sameWidth:
 		return true
-	case namesEnds:
+	case namesEnds: // With another width, the next row must look like a measurement.
 		nextStartsWithNames := !isNumber(next.cell(0)) && !isNumber(next.cell(1))
 		isFromToLatency := namesLatency && len(names) == 3
 		return next.hasNumber() && (nextStartsWithNames || isFromToLatency)
@@ -120,7 +127,7 @@ func (f *file) newList(header row) (*list, error) {
 		return nil, atLine(header.line, "cannot tell which column holds the latency: want --column with one of %.200q", strings.Join(header.cells, ", "))
 	}
 	l.value = best[0]
-	var known time.Duration
+	var known time.Duration // the unit that the publisher documents for this header, or 0
 	if slices.Contains(publishedInMilliseconds, strings.Join(names, ",")) {
 		known = time.Millisecond
 	}
@@ -137,18 +144,20 @@ func (l *list) rank(name string) int {
 		return 1
 	case l.options.Column != "", name == "", otherHeader.MatchString(name):
 		return 0
-	case timed && meanHeader.MatchString(name):
+	case timed && meanHeader.MatchString(name): // such as "rtt avg"
 		return 4
-	case timed:
+	case timed: // such as "latency"
 		return 3
-	case bareMean.MatchString(name) && name != "time":
+	case bareMean.MatchString(name) && name != "time": // such as "avg"; "time" alone may be a timestamp
 		return 2
 	}
-	return 1
+	return 1 // An unknown header wins only if it is the single candidate.
 }
 
 // isThreeColumnList reports whether a table without a known header is a list of from, to and value, and not a matrix.
-// It fails for at most three rows of numbers without a header, which could be either.
+// Names in the second column mean a list. A table of only numbers is a list if its first two columns are whole numbers,
+// it has more than three rows, and its diagonal is not zero. With at most three such rows and no header, the table could
+// be either, and the result is an error.
 func isThreeColumnList(header row, data []row) (bool, error) {
 	texts := 0           // the rows with a name in the second column
 	zeroDiagonal := true // as a matrix of three locations has it

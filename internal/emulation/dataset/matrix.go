@@ -9,9 +9,15 @@ import (
 	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 )
 
-// matrix is a table with a row for each source and a column for each destination. The names of the locations may be in
-// a header, in a column before the values, in both, or nowhere. Unless both have names, row i and column i are the same
-// location. The corner is the cell of the header above the names of the rows.
+// matrix is a table with a row for each source and a column for each destination:
+//
+//	rtt ms, zurich, tokyo
+//	zurich,      0,   240
+//	tokyo,     238,     0
+//
+// The names of the locations may be in a header, in a column before the values, in both, or nowhere. Unless both have
+// names, row i and column i are the same location. The corner is the cell of the header above the names of the rows,
+// here "rtt ms". A matrix may also be a lower triangle, whose rows end at the diagonal.
 type matrix struct {
 	*file
 	header  row            // may be empty
@@ -40,6 +46,9 @@ func isValues(r row) bool {
 
 // matrixHeader finds the start of a matrix in the first rows of a table. It returns the row with the names of the columns,
 // which is empty if there is none, and the rows of the matrix. Any rows before these are titles.
+//
+// The surest sign of a header is that it repeats the names of the rows below. Failing that, a row of texts above a row of
+// values is the header. Failing that too, the matrix has no header, and begins at the first row of values.
 func matrixHeader(head []row) (header row, rest []row) {
 	for i, r := range head[:len(head)-1] {
 		if namesRows(r, head[i+1:]) {
@@ -107,8 +116,9 @@ func namesRows(r row, below []row) bool {
 	if n < 2 {
 		return false
 	}
-	// The first row of a symmetric matrix without names also repeats the first column. But its first cell is on the
-	// diagonal, and looks like the rest of the diagonal: that cell is no text, and is empty only if the others are.
+	// The first row of a symmetric matrix without names also repeats the first column, but is no header. The first cell
+	// tells them apart. In a header, that cell is the corner, which is a text or empty. In a matrix without names, that
+	// cell is on the diagonal: it is no text, and is empty only if the rest of the diagonal is empty too.
 	if r.cell(0) != "" {
 		return isText(r.cell(0))
 	}
@@ -131,13 +141,14 @@ func (f *file) newMatrix(header row, data []row) (*matrix, error) {
 		}
 	}
 	switch {
-	case texts > 0 && 2*texts >= len(data):
+	case texts > 0 && 2*texts >= len(data): // At least half of the rows begin with a name.
 		m.named = true
 		m.first = indent + 1
 	case header.cells != nil && (header.cell(0) == "" || header.hasNumber()): // The names of the rows are numbers.
 		m.named = true
 		m.first = 1
 	}
+	// The rest of the header after the corner names the columns. The corner may give the unit.
 	names := header.cells[:header.width()]
 	corner := ""
 	isRow := func(name string) bool {
@@ -173,7 +184,7 @@ func (m *matrix) column(i int) (uint16, error) {
 		if err != nil {
 			return 0, err
 		}
-		if l := &m.locations[column]; l.name == number {
+		if l := &m.locations[column]; l.name == number { // The location has no name yet.
 			l.name = "site" + number
 		}
 		m.columns = append(m.columns, column)
@@ -255,7 +266,9 @@ func (m *matrix) source(r row) (from uint16, err error) {
 	return from, err
 }
 
-// rename gives a numbered location the name of its row. Other files must have that name at the same position.
+// rename is for a matrix with names for its rows but no header. Its locations are first known only by their column
+// numbers (see column), and rename gives such a location the name of its row. Other files must have that name at the
+// same position.
 func (m *matrix) rename(numbered uint16, name string) error {
 	l := &m.locations[numbered]
 	other, taken := m.byKey[keyOf(name)]
@@ -269,7 +282,8 @@ func (m *matrix) rename(numbered uint16, name string) error {
 	return nil
 }
 
-// end checks the shape of the whole matrix, and records in file.sides which locations have a row or a column.
+// end checks the shape of the whole matrix. The matrix must be square unless both rows and columns have names, and no row
+// may be too short. end also records in file.sides which locations have a row or a column, for compareSides.
 func (m *matrix) end() error {
 	if len(m.rows) == 0 {
 		return nil

@@ -15,9 +15,9 @@ import (
 	"github.com/planetmesh/planetmesh/planet"
 )
 
-// ReadNames gives names and coordinates to the locations that were read. The table has a header with "name", and may
-// have "id", "latitude" and "longitude", as WonderNetwork's list of servers does. Without "id", the table's rows name
-// the rows of a matrix without names, in their order.
+// ReadNames gives names and coordinates to the locations that were read, which the measurements often know only by a
+// number. The table has a header with "name", and may have "id", "latitude" and "longitude", as WonderNetwork's list of
+// servers does. Without "id", row n of the table names row n of a matrix without names.
 func (d *Dataset) ReadNames(name string, r io.Reader) error {
 	named, err := d.readNames(r)
 	if err != nil {
@@ -113,7 +113,8 @@ func placeOf(latitude, longitude string) (place *planet.Place, _ error) {
 	return &planet.Place{Latitude: north, Longitude: east}, nil
 }
 
-// siteName makes a valid name of a site: "East US 2" becomes east-us-2. It leaves room for a suffix.
+// siteName makes a valid name of a site: "East US 2" becomes east-us-2. A site name has at most 63 bytes, and the result
+// leaves room for the suffix that siteNames adds to duplicates.
 func siteName(name string) string {
 	name = strings.Map(func(r rune) rune {
 		if unicode.IsMark(r) { // an accent without a composed form must not split the word

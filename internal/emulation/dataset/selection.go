@@ -10,8 +10,10 @@ import (
 	"github.com/planetmesh/planetmesh/planet"
 )
 
-// selection returns the locations that become sites: those of Options.Sites in that order, then the others in the
-// order of the input.
+// selection returns the locations that become sites. names has the site name of each location.
+//
+// The locations that Options.Sites names come first, in that order. With Options.Pick, random other locations fill the
+// list up to that number, in the order of the input. Without either option, all measured locations become sites.
 func (d *Dataset) selection(g graph, names []string) ([]uint16, error) {
 	var chosen, others []uint16
 	for _, name := range d.options.Sites {

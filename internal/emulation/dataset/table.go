@@ -6,6 +6,10 @@ import (
 	"strings"
 )
 
+// Published tables follow no standard, so the reader guesses their form from the first lines. It first finds the separator
+// of the cells. It then buffers headRows rows, and decides from them where the titles end, which row is the header, and
+// whether the table is a list (one measurement in each row) or a matrix. All further rows are streamed.
+
 const (
 	headRows   = 64   // the number of rows from which the layout of a table is detected
 	maxColumns = 8192 // the most cells in a row
@@ -46,6 +50,7 @@ func (r row) count(is func(cell string) bool) (n int) {
 
 func (r row) hasNumber() bool { return slices.ContainsFunc(r.cells, isNumber) }
 
+// repeats reports whether r has the same cells as header, as in a file that repeats its header between the rows.
 func (r row) repeats(header row) bool {
 	return slices.Equal(r.cells[:r.width()], header.cells[:header.width()])
 }
@@ -64,8 +69,9 @@ func isComment(line string) bool {
 	return strings.HasPrefix(line, "#") && !strings.HasPrefix(line, "#N/A")
 }
 
-// separatorOf returns the separator that splits most of the first lines into cells with a number. Commas come last,
-// because they also occur in numbers; ' ' stands for any amount of space.
+// separatorOf guesses the separator of cells from the first lines. A separator fits a line if it splits the line into
+// several cells, one of which is a number. A tab, a semicolon or a bar wins if it fits more than half as many lines as the
+// best separator. Commas come last, because they also occur in numbers. The result ' ' stands for any amount of space.
 func separatorOf(head []string) byte {
 	if slices.ContainsFunc(head, isMarkdownRule) {
 		return markdown
@@ -76,6 +82,7 @@ func separatorOf(head []string) byte {
 	for _, separator := range []byte("\t;| ,") {
 		for _, line := range head[:min(len(head), headRows)] {
 			r := row{cells: split(line, separator)}
+			// Spaces also split a CSV line such as "New York,Tokyo, 170", but leave commas in its texts.
 			splitsCSV := separator == ' ' && slices.ContainsFunc(r.cells, func(cell string) bool { return strings.Contains(cell, ",") && isText(cell) })
 			if len(r.cells) > 1 && r.hasNumber() && !splitsCSV {
 				fitting[separator]++
@@ -259,7 +266,9 @@ func (f *file) newUnlabelled(head []row) (_ layout, rest []row, _ error) {
 	if len(rest) == 0 {
 		return nil, nil, atLine(head[0].line, "no row of numbers: want a square matrix, a list of from,to,rtt, ping results of RIPE Atlas, or GML")
 	}
+	// The rows above the values, except for the header, are titles.
 	f.readTitles(slices.DeleteFunc(slices.Clone(head[:len(head)-len(rest)]), func(r row) bool { return r.line == header.line }))
+	// Only rows with measurements show the layout, so data leaves out footnotes and empty rows.
 	data := slices.DeleteFunc(slices.Clone(rest), func(r row) bool { return r.count(filled) < 2 || !r.hasNumber() })
 	isList, err := isThreeColumnList(header, data)
 	switch {

@@ -1,8 +1,6 @@
 package dataset
 
 import (
-	"cmp"
-	"fmt"
 	"regexp"
 	"strconv"
 	"strings"
@@ -11,6 +9,10 @@ import (
 )
 
 // value is a cell that holds a time, or that says that there is none.
+//
+// A mark is a point or a comma in a number. Files write decimals with either mark, so the cell 1,234 alone does not show
+// whether it means 1.234 or 1234. Such a value is ambiguous. Its number is read with decimals, and file.resolveAmbiguous
+// corrects the sample once the whole file is known.
 type value struct {
 	text        string
 	gap         bool // the cell is empty or a placeholder such as n/a
@@ -51,7 +53,7 @@ func parseValue(text string) (value, bool) {
 		isPointOrComma := digits[i] == '.' || digits[i] == ','
 		if isPointOrComma && !strings.ContainsAny(rest, "., '") { // The number has a single mark.
 			v.mark = digits[i]
-			mayBeThousands := i >= 1 && i <= 3 && digits[0] > '0'
+			mayBeThousands := i >= 1 && i <= 3 && digits[0] > '0' // one to three digits before the mark, without a leading zero
 			threeDigitsFollow := len(rest) == 3 && !strings.ContainsAny(rest, "eE")
 			v.isAmbiguous = mayBeThousands && threeDigitsFollow
 		} else {
@@ -73,11 +75,12 @@ func ungroup(text string) (digits string, mark byte) {
 	switch {
 	case m == nil:
 		return "", 0
-	case m[1] != "":
+	case m[1] != "": // as in 1,234.5
 		return strings.ReplaceAll(text, ",", ""), '.'
-	case m[2] != "":
+	case m[2] != "": // as in 1.234,5
 		return strings.ReplaceAll(text, ".", ""), ','
 	}
+	// Spaces or apostrophes separate the thousands, as in 1'234.5.
 	if i := strings.IndexAny(text, ".,"); i >= 0 {
 		mark = text[i]
 	}
@@ -112,75 +115,3 @@ func Unit(word string) time.Duration {
 	}
 	return 0
 }
-
-// scale says what the numbers of a table mean.
-type scale struct {
-	unit   time.Duration // 0: unknown; negative: the file names several
-	oneWay bool
-}
-
-var (
-	camelCase  = regexp.MustCompile(`(\p{Ll})(\p{Lu})`)
-	aboutTime  = regexp.MustCompile(`(?i)rtt|round.?trip|latenc|delay|\bpings?\b|\bowd\b`)
-	saysRTT    = regexp.MustCompile(`(?i)rtt|round.?trip`)
-	saysOneWay = regexp.MustCompile(`(?i)one.?way|\bowd\b`)
-	titleUnit  = regexp.MustCompile(`(?i)(?:\bin |\bunits?: ?)(\pL+)|\s[(\[](\pL+)[)\]]`)
-)
-
-// words splits a header such as rtt_ms, rttMs or "RTT (ms)".
-func words(header string) []string {
-	return strings.FieldsFunc(camelCase.ReplaceAllString(header, "$1 $2"), func(r rune) bool { return !unicode.IsLetter(r) && !unicode.IsDigit(r) })
-}
-
-// readTitle notes what a line outside the tables says about their values, as in "Round-trip times in ms".
-func (s *scale) readTitle(text string) {
-	if !aboutTime.MatchString(text) && !strings.Contains(strings.ToLower(text), "unit") {
-		return
-	}
-	for _, m := range titleUnit.FindAllStringSubmatch(text, -1) {
-		switch unit := Unit(m[1] + m[2]); {
-		case unit == 0: // The word is no unit of time.
-		case s.unit != 0 && s.unit != unit:
-			s.unit = -1 // The file names several units.
-		default:
-			s.unit = unit
-		}
-	}
-	if oneWay, rtt := saysOneWay.MatchString(text), saysRTT.MatchString(text); oneWay || rtt {
-		s.oneWay = !rtt
-	}
-}
-
-// scaleOf returns the scale of the values below a header, and describes the layout with that scale in the notes.
-// known is the unit of a published format, or 0. The options take precedence over the header, the header over known, and
-// all of them over the titles.
-func (f *file) scaleOf(layout, header string, known time.Duration) scale {
-	parts := words(header)
-	s := f.titles
-	for _, word := range parts {
-		known = cmp.Or(Unit(word), known)
-	}
-	stated := cmp.Or(known, s.unit)
-	s.unit = cmp.Or(f.options.Unit, stated)
-	if stated > 0 && stated != s.unit {
-		f.remark(fmt.Sprintf("--unit %s overrides the file, which has %s", unitName(s.unit), unitName(stated)))
-	}
-	header = strings.Join(parts, " ")
-	oneWayByTitle := s.oneWay && !saysRTT.MatchString(header)
-	s.oneWay = f.options.OneWay || saysOneWay.MatchString(header) || oneWayByTitle
-	f.describe(layout + " " + s.String())
-	return s
-}
-
-func (s scale) String() string {
-	text := "of round-trip times"
-	if s.oneWay {
-		text = "of one-way delays"
-	}
-	if s.unit > 0 {
-		text += " in " + unitName(s.unit)
-	}
-	return text
-}
-
-func unitName(unit time.Duration) string { return strings.TrimPrefix(unit.String(), "1") }
