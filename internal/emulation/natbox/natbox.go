@@ -3,6 +3,10 @@
 // internal/lab/netlab and the test bed all translate with it, so that a kind of NAT behaves the same in all three.
 //
 // [Box.Out] and [Box.In] translate addresses and ports, [Box.PacketOut] and [Box.PacketIn] whole IPv4 packets.
+//
+// A packet from inside creates a mapping, which gives the inside socket a public port. Each mapping has a filter, which
+// decides who may send to that port from outside. Hairpinning is the forwarding of a packet from an inside host to the
+// public port of another inside host. Each packet gets a Verdict: Passed, Dropped, or Own if it is for the NAT itself.
 package natbox
 
 import (
@@ -173,6 +177,7 @@ func (b *Box) Out(f Flow, now time.Time) (Flow, Verdict) {
 	if !hairpin {
 		return f, Passed
 	}
+	// The translated packet enters again, as if from outside.
 	f, v := b.In(f, now)
 	if v == Own { // The sender's new mapping has just seized a port, which removed the mapping of the destination.
 		v = Dropped

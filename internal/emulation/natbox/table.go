@@ -5,8 +5,11 @@ import (
 	"time"
 )
 
-// table holds the mappings of a NAT, and their filters. No timer removes expired entries. A lookup removes the expired
-// mapping that it finds, and a full table is searched for all expired entries.
+// table holds the mappings of a NAT, and their filters. A filter remembers the destinations to which the inside socket has
+// sent, and admits packets only from those. With endpoint-independent filtering, it remembers nothing and admits all.
+//
+// No timer removes expired entries. A lookup removes the expired mapping that it finds, and a full table is searched for
+// all expired entries.
 type table struct {
 	options    Options
 	mappings   map[key]*mapping    // for packets from inside
@@ -90,7 +93,7 @@ func (t *table) find(f Flow, now time.Time) *mapping {
 	if m == nil {
 		return nil
 	}
-	return t.byPublicPort(m.public, now)
+	return t.byPublicPort(m.public, now) // m itself, or nil if m has expired
 }
 
 // open creates or refreshes the mapping for a packet from inside, and opens the mapping's filter for the packet's
@@ -214,6 +217,8 @@ func (t *table) choosePort(want socket, now time.Time) (socket, bool) {
 			return want, true
 		}
 	}
+	// Search round-robin for a free port. The port keeps the parity of want, and is below 1024 only if want is
+	// (RFC 4787, REQ-3 and REQ-4). The search therefore takes steps of 2 through one of two ranges.
 	begin, span := firstUserPort, endPorts-firstUserPort
 	if want.port < firstUserPort {
 		begin, span = 0, firstUserPort
