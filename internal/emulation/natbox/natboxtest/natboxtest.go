@@ -24,8 +24,12 @@ const (
 	firstChosen = 49152
 )
 
-// row is the expected behaviour of one kind of NAT. In the test, "a" sends from one socket to two ports of "b" and to one
-// port of "c". These three sockets send to the public port at which the first port of "b" has seen "a".
+// row is the expected behaviour of one kind of NAT. The test has four parts:
+//
+//  1. "a" sends to the first port of "b", which reveals the public port of "a".
+//  2. "c" and both ports of "b" send to that public port. Which datagrams arrive shows the filtering.
+//  3. "a" sends from the same socket to the other port of "b" and to "c". The public ports show the mapping.
+//  4. "neighbour" sends from the same local port as "a", which shows the choice of ports, and then tests hairpinning.
 type row struct {
 	name string
 	nats []natbox.Options
@@ -127,7 +131,7 @@ func (r row) checkNeighbour(t *testing.T, neighbour, a, b net.PacketConn, seen n
 	send(t, a, public, "opens the filter, comes in nowhere yet")
 	if !r.hairpin {
 		send(t, neighbour, seen, "not to come in: from neighbour")
-		pass(t, b, a, seen, "from b")
+		pass(t, b, a, seen, "from b") // This fails if the datagram of "neighbour" has arrived first.
 		return
 	}
 	if from := pass(t, neighbour, a, seen, "from neighbour"); from != public {
