@@ -19,14 +19,17 @@ const (
 // HostLink is one direction of a host's access link. Its flows, which F identifies, get equal shares of the rate, by
 // self-clocked fair queueing (Golestani, 1994). As in FQ-CoDel, the packet of a sparse flow goes first (RFC 8290).
 // A HostLink only takes packets that have a Size. The zero value is usable.
+//
+// The caller passes each packet to Arrive, and calls Leave at the time that Next returns.
 type HostLink[F comparable] struct {
 	Rate int64 // bits per second; 0: unlimited. It may be changed between calls.
 	// FlowQueue is the number of full frames that a flow may always queue. A flow may queue more while all waiting packets
 	// together take less than 100 ms to send.
 	FlowQueue int
 
-	// Each packet has a tag, and the waiting packet with the lowest tag is sent next. A tag is a virtual time, which
-	// counts the bytes that a busy flow has sent. The tag is stored in Packet.due.
+	// Each packet has a tag, and the waiting packet with the lowest tag is sent next. The tag of a busy flow's packet is the
+	// tag of its predecessor plus its own size, so all busy flows send the same number of bytes. A tag is thus a virtual
+	// time that counts bytes. It has the type time.Duration only because it is stored in Packet.due.
 	virtual time.Duration       // the highest tag that was sent
 	tags    map[F]time.Duration // the tag of each flow's last packet
 	prune   int                 // the size of tags above which idle flows are removed
@@ -46,6 +49,7 @@ func (l *HostLink[F]) Arrive(flow F, now time.Duration, packet Packet) (queued b
 	if l.tags == nil {
 		l.tags = make(map[F]time.Duration)
 	} else if len(l.tags) > l.prune {
+		// A flow whose tag is behind the virtual time has no waiting packet. Doubling the limit keeps these sweeps rare.
 		maps.DeleteFunc(l.tags, func(_ F, tag time.Duration) bool { return tag < l.virtual })
 		l.prune = 2*len(l.tags) + 64
 	}
@@ -56,7 +60,7 @@ func (l *HostLink[F]) Arrive(flow F, now time.Duration, packet Packet) (queued b
 		packet.due = max(packet.due, last+time.Duration(packet.Size))
 	}
 	l.tags[flow] = packet.due
-	if l.sending.Size == 0 {
+	if l.sending.Size == 0 { // The link is idle.
 		l.free = max(l.free, now)
 		l.send(packet)
 		return true
@@ -67,7 +71,8 @@ func (l *HostLink[F]) Arrive(flow F, now time.Duration, packet Packet) (queued b
 	return true
 }
 
-// isFull reports whether the link must drop the next packet of a flow whose last packet has the given tag.
+// isFull reports whether the link must drop the next packet of a flow whose last packet has the given tag. Up to the limit
+// hostPackets, the link drops only while it is congested, and only from flows that have queued more than FlowQueue frames.
 func (l *HostLink[F]) isFull(lastTag time.Duration) bool {
 	if len(l.waiting) >= hostPackets {
 		return true

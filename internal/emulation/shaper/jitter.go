@@ -9,7 +9,7 @@ import (
 )
 
 const (
-	// independentGap is the time between two packets, in units of the link's jitter, from which their delays are independent.
+	// independentGap is the gap between two packets, in units of the link's jitter, above which their delays are independent.
 	independentGap = 8
 	// maxSlope is the fastest change of the delay, in seconds per second. Below 1, no packet reaches its predecessor.
 	maxSlope = 0.5
@@ -21,9 +21,13 @@ const (
 
 // jitter is the deviation of a path's delay over time, in units of the link's jitter.
 //
-// With independent delays, the packets of a dense stream would wait for their slowest predecessor, which raises the mean.
-// Instead the deviation is a zig-zag process: it rises and falls linearly, and passes a value with a probability that
-// is proportional to the density there. The deviation therefore has the link's distribution at any packet rate.
+// If each packet drew an independent delay, the packets of a dense stream would wait for their slowest predecessor, because
+// a path keeps their order. That would raise the mean delay.
+//
+// Instead the deviation is a zig-zag process: it rises linearly to a random turning point, falls linearly to the next,
+// and so on. Each packet reads the current value. chooseTurn draws the turning points so that the process passes a value
+// with a probability that is proportional to the density of the link's distribution there. The deviation therefore has
+// that distribution at any packet rate.
 type jitter struct {
 	at           time.Duration // the time at which the deviation had value
 	value, turn  float64       // the deviation moves from value to turn
@@ -44,6 +48,7 @@ func (j *jitter) sample(r *rand.Rand, l *planet.Link, now time.Duration) float64
 		j.chooseTurn(math.Copysign(1, j.uniform()-0.5))
 		return j.value
 	}
+	// Follow the zig-zag through the time since the last packet.
 	for gap > 0 {
 		untilTurn := (j.turn - j.value) / j.slope
 		if gap < untilTurn {
@@ -59,12 +64,13 @@ func (j *jitter) sample(r *rand.Rand, l *planet.Link, now time.Duration) float64
 }
 
 // chooseTurn draws the slope and the next turning point in a direction, which is 1 or -1. The deviation turns only where
-// the density falls, or at a bound of the distribution. It reaches a value with the ratio of the density there to the
-// highest density on its way.
+// the density falls, or at a bound of the distribution. The probability that the deviation gets as far as a value is the
+// density at that value, divided by the highest density on the way. Where the density falls, chooseTurn sets this ratio to
+// a uniform random number, and solves for the value.
 func (j *jitter) chooseTurn(direction float64) {
 	j.slope = direction * maxSlope * (1 + j.uniform()) / 2
 	switch {
-	case j.distribution == planet.Normal:
+	case j.distribution == planet.Normal: // The density is proportional to exp(-x*x/2), and so falls only beyond 0.
 		beyondMode := max(0, direction*j.value)
 		j.turn = direction * math.Sqrt(beyondMode*beyondMode-2*math.Log(j.uniform()))
 	case j.distribution == planet.Pareto && direction > 0: // the density falls with the fourth power
@@ -76,7 +82,7 @@ func (j *jitter) chooseTurn(direction float64) {
 	}
 }
 
-// uniform draws a number above 0 and up to 1.
+// uniform draws a number above 0 and up to 1, from the 53 random bits that a float64 can hold.
 func (j *jitter) uniform() float64 { return float64(j.source.Uint64()>>11+1) / (1 << 53) }
 
 // standardPareto shifts and scales a value of the Pareto distribution to the mean 0 and the standard deviation 1.

@@ -3,6 +3,10 @@
 //
 // The caller passes each packet to [Shaper.Arrive], sleeps until the time that [Shaper.Next] returns, and then sends the
 // packets that [Shaper.Leave] returns. Times are durations since an origin that the caller chooses.
+//
+// A packet meets the properties of its link (a planet.Link) in this order: loss, duplication, the queue of a limited
+// rate, reordering, and delay with jitter. A packet that is chosen for reordering is "held" while later packets overtake
+// it. A packet whose time of leaving is decided is "in flight".
 package shaper
 
 import (
@@ -16,7 +20,7 @@ import (
 )
 
 const (
-	// A reordered packet is held until this many packets have overtaken it. So many duplicate acknowledgements make TCP
+	// A reordered packet is held until this many packets have overtaken it. Three duplicate acknowledgements make TCP
 	// resend (RFC 5681, section 3.2).
 	overtakers = 3
 	holdTime   = 10 * time.Millisecond  // the longest time for which a reordered packet is held
@@ -109,9 +113,9 @@ func (s *Shaper) loses(p *Path) bool {
 	switch l := &p.Link; {
 	case l.Burst == 0:
 		return s.happens(p, l.Loss)
-	case p.losing:
+	case p.losing: // A burst ends after Burst packets on average.
 		p.losing = !s.happens(p, 1/l.Burst)
-	default:
+	default: // With this chance that a burst begins, the share Loss of all packets falls into bursts.
 		p.losing = s.happens(p, l.Loss/(1-l.Loss)/l.Burst)
 	}
 	return p.losing
@@ -128,10 +132,11 @@ func (s *Shaper) enter(p *Path, now time.Duration, packet Packet) {
 		return
 	}
 	if l.Rate > 0 {
+		// A packet has either Data or a Size, so the sum is its length.
 		sent = max(p.freeAt, now) + Airtime(l.Rate, len(packet.Data)+packet.Size)
 		p.freeAt = sent
 	}
-	if packet.Size == 0 {
+	if packet.Size == 0 { // The packet has Data, whose buffer belongs to the caller.
 		packet.Data = s.keep(packet.Data)
 	}
 	if s.happens(p, l.Reorder) {
@@ -153,7 +158,7 @@ func (p *Path) queueIsFull(now time.Duration) bool {
 	return p.Link.Rate > 0 && p.freeAt-now > cmp.Or(p.Link.Queue, DefaultQueue(p.Link.Rate))
 }
 
-// release puts the held packets in flight that enough packets have overtaken, or that have waited for holdTime.
+// release puts a held packet in flight once enough packets have overtaken it, or once it has waited for holdTime.
 func (s *Shaper) release(p *Path, now time.Duration) {
 	p.held = slices.DeleteFunc(p.held, func(h heldPacket) bool {
 		if h.overtakersLeft > 0 && h.until > now {
@@ -195,8 +200,8 @@ func (s *Shaper) Next() (at time.Duration, ok bool) {
 }
 
 // SleepDuration returns how long to sleep before calling Next again, if the next packet is due after the duration until.
-// A CPU that has long been idle wakes late, in a virtual machine by some 0.15 ms. Nap therefore ends a long sleep early,
-// and the CPU sleeps only lightly for the rest. Dense streams keep the CPU awake anyway.
+// A CPU that has long been idle wakes late, in a virtual machine by some 0.15 ms. SleepDuration therefore ends a long
+// sleep early, and the CPU sleeps only lightly for the rest. Dense streams keep the CPU awake anyway.
 func SleepDuration(until time.Duration) time.Duration {
 	const long, lead = time.Millisecond, 200 * time.Microsecond
 	if until > long {
@@ -207,6 +212,7 @@ func SleepDuration(until time.Duration) time.Duration {
 
 // Leave returns at most n packets that are due by now. The result and its Data are valid until the next call of Leave.
 func (s *Shaper) Leave(now time.Duration, n int) []Packet {
+	// The caller is done with the previous result, so its buffers can be reused.
 	for _, p := range s.left {
 		if len(s.spare) < maxSpare && cap(p.Data) == fullFrame {
 			s.spare = append(s.spare, p.Data[:0])
