@@ -12,7 +12,8 @@ import (
 )
 
 const (
-	// ample is the memory from which buffers have their full size. Below it, the send queues get a sixteenth of the memory.
+	// ample is the least memory with which buffers have their full size. With less, meshd's send queues get a sixteenth of
+	// the memory.
 	ample = 512 << 20
 	// least is the memory below which buffers shrink no further, because meshd does not fit anyway.
 	least = 32 << 20
@@ -29,7 +30,8 @@ func scale(full int, memory int64) int {
 // available returns the memory of the process in bytes. With a negative argument, SetMemoryLimit only reads GOMEMLIMIT.
 var available = sync.OnceValue(func() int64 { return lowestLimit(os.DirFS("/"), debug.SetMemoryLimit(-1)) })
 
-// lowestLimit returns the least of limit and the limits of Linux. A file that is missing or says "max" sets no limit.
+// lowestLimit returns the least of limit, the machine's RAM and the memory limits of the process's cgroups, in bytes.
+// A file that is missing or says "max" sets no limit.
 func lowestLimit(root fs.FS, limit int64) int64 {
 	read := func(name string) string {
 		text, _ := fs.ReadFile(root, name)
