@@ -76,7 +76,8 @@ func Text(program string) string {
 	return strings.ReplaceAll(text, "PROGRAM", quoted(program))
 }
 
-// WritableDropIn is a drop-in that lets the unit write files in some directories, also files of other users.
+// WritableDropIn returns a systemd drop-in that lets meshd write in dirs despite the unit's sandbox, even to files that
+// belong to other users. The "-" before a path makes systemd ignore a directory that does not exist.
 func WritableDropIn(dirs []string) string {
 	lines := []string{"# meshd writes the status file and the pool file of an OpenVPN server.", "[Service]"}
 	for _, dir := range dirs {
@@ -85,8 +86,11 @@ func WritableDropIn(dirs []string) string {
 	return strings.Join(lines, "\n") + "\nCapabilityBoundingSet=CAP_DAC_OVERRIDE\n"
 }
 
-// KillSwitchName is the unit that installs the kill switch of an exit node at boot. The unit Name pulls it in, so it is
-// not enabled itself.
+// KillSwitchName is the unit that installs the kill switch at boot. A gateway can send its Internet traffic through
+// another gateway, an exit node. The kill switch is the firewall rules that keep this traffic from leaving directly while
+// the exit node is unavailable or meshd has not started yet.
+//
+// The gateway's unit (Name) pulls this unit in, so this unit is not enabled itself.
 const KillSwitchName = "meshd-killswitch.service"
 
 // killSwitchText is the unit KillSwitchName, with PROGRAM in place of the path of meshd.
