@@ -1,5 +1,6 @@
 // Package outfile writes the output files of all programs. An existing file may be the only copy of a backup, a recording or
-// credentials, so it is replaced only by a file of the same kind and origin.
+// credentials, so it is replaced only by a file of the same kind and origin. Each caller supplies a Guard, which reads the
+// existing file and decides that.
 package outfile
 
 import (
@@ -27,7 +28,7 @@ func Check(name string, guard Guard) error {
 		return nil
 	case err != nil:
 		return err
-	case isStream(info), info.Mode().IsRegular() && info.Size() == 0:
+	case isStream(info), info.Mode().IsRegular() && info.Size() == 0: // Nothing can be lost.
 		return nil
 	case !info.Mode().IsRegular():
 		return refusal(name, errors.New("is not a regular file"))
@@ -50,8 +51,11 @@ func refusal(name string, reason error) error {
 // isStream reports whether a file stores nothing, like a pipe or /dev/null.
 func isStream(info fs.FileInfo) bool { return info.Mode()&(fs.ModeNamedPipe|fs.ModeCharDevice) != 0 }
 
-// Write replaces a file atomically. The guard runs before write, and again just before the replacement; the second
-// run can use what write has learned about the cluster.
+// Write replaces a file atomically with what write produces, if the guard allows that. A pipe or a device is written
+// directly, without the guard.
+//
+// The guard runs before write, and again just before the replacement. The second run can use what write has learned, such
+// as the cluster from which a backup comes.
 func Write(name string, mode fs.FileMode, guard Guard, write func(io.Writer) error) error {
 	if info, err := os.Stat(name); err == nil && isStream(info) {
 		f, err := os.OpenFile(name, os.O_WRONLY|syscall.O_NONBLOCK, 0) // no signal would end the wait for a pipe's reader

@@ -11,6 +11,9 @@ import (
 	"strings"
 )
 
+// A new backup may turn out to be worse than the backup that it replaces. A caller can therefore keep the old file as a
+// previous version, NAME.previous-N: KeepPrevious before the replacement, and PrunePrevious after it.
+
 // previousInfix precedes the number of a previous version of a file. The newest version has the highest number.
 const previousInfix = ".previous-"
 
@@ -36,6 +39,7 @@ func KeepPrevious(name string) error {
 	numbers, err := previousNumbers(name)
 	if err == nil {
 		kept := previousName(name, slices.Max(append(numbers, 0))+1)
+		// A hard link leaves the file under its own name too, until the replacement succeeds.
 		err = os.Link(name, kept)
 		if err != nil && !errors.Is(err, fs.ErrExist) { // some file systems have no hard links
 			err = os.Rename(name, kept)
@@ -47,7 +51,9 @@ func KeepPrevious(name string) error {
 	return nil
 }
 
-// PrunePrevious deletes the previous versions that the file supersedes, except for the newest keep of those versions.
+// PrunePrevious deletes old previous versions of a file. It considers only the versions for which superseded returns true,
+// such as the backups of the same cluster. The newest keep of those versions stay. If name is not a regular file,
+// PrunePrevious deletes nothing.
 func PrunePrevious(name string, keep int, superseded func(previous string) bool) error {
 	if !isRegular(name) {
 		return nil
