@@ -2,8 +2,9 @@
 
 // Package capture writes the packets of a pod as a pcap file, at the times at which its programs send and receive them.
 //
-// A packet socket would see a packet when it arrives, before the shaper has delayed or dropped it. So nftables rules at the
-// input and postrouting hooks of the pod's namespace pass copies to an NFLOG group.
+// The test bed emulates a WAN with a shaper, which delays or drops the packets that arrive in a pod's network namespace.
+// A packet socket would see a packet when it arrives, before the shaper has acted. So nftables rules at the input and
+// postrouting hooks of the pod's namespace pass copies to an NFLOG group.
 package capture
 
 import (
@@ -116,6 +117,7 @@ func (c *Capture) addRules() error {
 			Priority: nftables.ChainPriorityFilter}
 		c.rules.AddRule(&nftables.Rule{Table: c.table, Chain: c.rules.AddChain(chain), Exprs: rule})
 	}
+	// source(4) loads the whole source address, and source(1) its first byte.
 	add("in", nftables.ChainHookInput, source(4), not(c.options.Address.AsSlice()...), source(1), not(127), log)
 	add("out", nftables.ChainHookPostrouting, &expr.Meta{Key: expr.MetaKeyOIF, Register: 1},
 		not(binary.NativeEndian.AppendUint32(nil, loopback)...), log)
@@ -153,7 +155,7 @@ func (c *Capture) writePackets(out io.Writer) error {
 			if packet == nil {
 				continue
 			}
-			c.missed += int(int32(sequence - next))
+			c.missed += int(int32(sequence - next)) // The signed difference also holds when the numbers wrap around.
 			next = sequence + 1
 			if hasUDPPort(packet, c.options.ExceptUDP) {
 				continue
