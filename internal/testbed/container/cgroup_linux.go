@@ -20,8 +20,11 @@ type Cgroup string
 
 const cgroupRoot = "/sys/fs/cgroup"
 
-// delegate asks systemd to move this process into a new scope, and returns the scope's cgroup or "". The scope is the
-// proof that the cgroup is ours, and systemd removes it with its last process (org.freedesktop.systemd1(5)).
+// delegate obtains a cgroup in which this process may create children with limits, even without root. It returns "" if that
+// fails, for example without systemd or cgroup v2; containers then have no limits.
+//
+// delegate asks systemd to move this process into a new scope with Delegate=true. The scope is the proof that the cgroup
+// is ours, and systemd removes it with its last process (org.freedesktop.systemd1(5)).
 func delegate(ctx context.Context) Cgroup {
 	if _, err := os.Stat(cgroupRoot + "/cgroup.controllers"); err != nil {
 		return ""
@@ -33,6 +36,7 @@ func delegate(ctx context.Context) Cgroup {
 		bus = "--system"
 	}
 	scope := fmt.Sprintf("planet-%x.scope", rand.Uint64())
+	// The arguments are the unit's name, the mode "fail", three properties with their D-Bus types, and no auxiliary units.
 	err := exec.CommandContext(ctx, "busctl", bus, "call", "org.freedesktop.systemd1", "/org/freedesktop/systemd1", "org.freedesktop.systemd1.Manager",
 		"StartTransientUnit", "ssa(sv)a(sa(sv))", scope, "fail", "3", "PIDs", "au", "1", strconv.Itoa(os.Getpid()),
 		"Delegate", "b", "true", "CollectMode", "s", "inactive-or-failed", "0").Run()
@@ -63,7 +67,8 @@ func (c Cgroup) enableControllers() Cgroup {
 	return c
 }
 
-// Delegated returns the cgroup below which the isolated process can set limits, or "".
+// Delegated returns the cgroup that delegate has obtained, in the process that Isolate has started. That process can set
+// limits on children of the cgroup. The result is "" if there is no such cgroup.
 func Delegated() Cgroup { return Cgroup(os.Getenv(cgroupVariable)) }
 
 // Limits are those of a container. Zero is unlimited.

@@ -46,7 +46,8 @@ type Container struct {
 	cmd  *exec.Cmd
 }
 
-// Start returns when the container's program has been executed. The end of ctx kills the container.
+// Start starts a container in the background, in a process group of its own, with its standard output and error on output.
+// It returns once the launcher has executed the container's program. The end of ctx kills the container.
 func Start(ctx context.Context, spec Spec, output io.Writer) (*Container, error) {
 	cmd, err := startLauncher(ctx, request{Spec: spec}, separate(spec.namespaces()), output, spec.Network)
 	if err != nil {
@@ -55,10 +56,10 @@ func Start(ctx context.Context, spec Spec, output io.Writer) (*Container, error)
 	return &Container{spec, cmd}, nil
 }
 
-// Run runs a container with the standard files of a user, and returns its exit code as Wait does.
+// Run runs a container in the foreground, on the user's standard files, and returns its exit code as Wait does.
 func Run(ctx context.Context, spec Spec, stdio Stdio) (int, error) {
 	attr := spec.namespaces()
-	attr.Setsid = true
+	attr.Setsid = true // Only the leader of a session can take a controlling terminal.
 	cmd, err := startLauncher(ctx, request{Spec: spec, Stdio: stdio, HasStdio: len(stdio.Files) > 0}, attr, nil, spec.Network)
 	if err != nil {
 		return 0, err
@@ -66,13 +67,14 @@ func Run(ctx context.Context, spec Spec, stdio Stdio) (int, error) {
 	return wait(cmd), nil
 }
 
-// namespaces returns the attributes that start the launcher in new namespaces. A container with another user or group
-// than 0 also gets a user namespace.
+// namespaces returns the attributes that start the launcher in new namespaces. A container whose user or group is not 0
+// also gets a user namespace, which maps the calling user to those IDs.
 func (s Spec) namespaces() *syscall.SysProcAttr {
 	attr := &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWNS | unix.CLONE_NEWPID | unix.CLONE_NEWUTS | unix.CLONE_NEWIPC}
 	if s.User != (User{}) {
 		mapUser(attr, s.User)
-		attr.AmbientCaps = []uintptr{unix.CAP_SYS_ADMIN, unix.CAP_DAC_OVERRIDE, unix.CAP_SETPCAP} // until the launcher drops them
+		// The launcher is not root in that namespace, but needs these capabilities for its set-up. It drops them afterwards.
+		attr.AmbientCaps = []uintptr{unix.CAP_SYS_ADMIN, unix.CAP_DAC_OVERRIDE, unix.CAP_SETPCAP}
 	}
 	return attr
 }
@@ -98,6 +100,7 @@ type Stdio struct {
 // cannot join a user namespace, so the command has the container's rights, but the user ID 0.
 func (c *Container) Exec(ctx context.Context, command []string, stdio Stdio) (int, error) {
 	namespaces := fmt.Sprintf("/proc/%d/ns/", c.cmd.Process.Pid)
+	// The launcher starts in the container's other namespaces, and joins the mount namespace itself.
 	r := request{Spec: c.spec, Join: namespaces + "mnt", Stdio: stdio, HasStdio: len(stdio.Files) > 0}
 	r.Command = command
 	cmd, err := startLauncher(ctx, r, &syscall.SysProcAttr{Setsid: true}, nil, c.spec.Network, namespaces+"uts", namespaces+"ipc", namespaces+"pid")
@@ -110,7 +113,7 @@ func (c *Container) Exec(ctx context.Context, command []string, stdio Stdio) (in
 // startLauncher starts this program again as the launcher (see Launch), in the existing namespaces of the given files and
 // in the new namespaces of attr. It returns when the launcher has executed the container's program, or has failed.
 //
-// The request may hold Secrets, so it goes to the launcher's standard input and not into an argument. The launcher
+// The request may hold Kubernetes Secrets, so it goes to the launcher's standard input and not into an argument. The launcher
 // reports a failure through a pipe. A successful exec closes that pipe without a message.
 func startLauncher(ctx context.Context, r request, attr *syscall.SysProcAttr, output io.Writer, namespaces ...string) (*exec.Cmd, error) {
 	text, _ := json.Marshal(r) // its types cannot fail
@@ -125,7 +128,7 @@ func startLauncher(ctx context.Context, r request, attr *syscall.SysProcAttr, ou
 	cmd.Stdin = bytes.NewReader(text)
 	cmd.Stdout = output
 	cmd.Stderr = output
-	cmd.ExtraFiles = append([]*os.File{failureWriter}, r.Files...)
+	cmd.ExtraFiles = append([]*os.File{failureWriter}, r.Files...) // the descriptors 3, and 4 to 6
 	cmd.SysProcAttr = attr
 	err = OnThread(cmd.Start, namespaces...)
 	if err := errors.Join(err, failureWriter.Close()); err != nil {

@@ -17,15 +17,16 @@ import (
 	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 )
 
-// Scratch is a tmpfs that only the isolated process sees. A mount point of our own would outlive a kill, so the tmpfs
-// covers a directory that every machine has, and in which no user keeps files.
+// Scratch is the mount point of a tmpfs that only the isolated process sees, which is the process that Isolate starts.
+// A directory that this program creates as a mount point would stay behind after a kill. The tmpfs therefore covers a
+// directory that every machine has, and in which no user keeps files.
 const Scratch = "/sys/bus"
 
 // The environment of the isolated process.
 const (
-	isolatedVariable = "PLANET_ISOLATED"
-	cgroupVariable   = "PLANET_CGROUP"
-	callerVariable   = "PLANET_CALLER"
+	isolatedVariable = "PLANET_ISOLATED" // see Isolated
+	cgroupVariable   = "PLANET_CGROUP"   // see Delegated
+	callerVariable   = "PLANET_CALLER"   // see Caller
 )
 
 // Isolated reports whether Isolate has started this process.
@@ -34,8 +35,12 @@ func Isolated() bool { return os.Getpid() == 1 && os.Getenv(isolatedVariable) !=
 // Caller returns "UID:GID" of the user who has called Isolate. The isolated process itself has the IDs 0.
 func Caller() string { return os.Getenv(callerVariable) }
 
-// Isolate runs the program again with the same arguments in new namespaces, and exits with its exit code. In that second
-// process, Isolate mounts Scratch and returns. The end of ctx sends the second process SIGTERM.
+// Isolate moves the program into new namespaces, and so is called in two processes.
+//
+// In the first process, Isolate runs the program again with the same arguments, waits, and exits with the same exit code.
+// It returns only after a failure. The end of ctx sends the second process SIGTERM.
+//
+// The second process, the isolated process, reaches the same call. There Isolate mounts Scratch and returns.
 func Isolate(ctx context.Context) error {
 	if Isolated() {
 		return errors.Join(leaveTerminal(), mountPrivate())
@@ -53,7 +58,7 @@ func Isolate(ctx context.Context) error {
 	// The second process has its own process group, so that Ctrl-C reaches it only once: as SIGTERM from this process.
 	cmd.SysProcAttr = separate(&syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWNS | unix.CLONE_NEWPID, Pdeathsig: unix.SIGKILL})
 	if !privileged() {
-		mapUser(cmd.SysProcAttr, User{})
+		mapUser(cmd.SysProcAttr, User{}) // The calling user becomes root in a new user namespace.
 	}
 	if err := cmd.Start(); err != nil {
 		return forbidden(err)
@@ -65,7 +70,7 @@ func Isolate(ctx context.Context) error {
 	return nil
 }
 
-// privileged reports whether the process needs no user namespace.
+// privileged reports whether the process is root and may create mounts and networks, and so needs no user namespace.
 func privileged() bool {
 	const needed = 1<<unix.CAP_SYS_ADMIN | 1<<unix.CAP_NET_ADMIN
 	var sets [2]unix.CapUserData

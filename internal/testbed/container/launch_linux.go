@@ -19,7 +19,7 @@ import (
 // Launcher is the program name with which Start runs this program. Under that name, main must call Launch at once.
 const Launcher = "planet-launcher"
 
-// request is the standard input of the launcher.
+// request tells the launcher what to run. The launcher reads it as JSON from standard input.
 type request struct {
 	Spec
 	Join string // the mount namespace of a running container; empty for a new container
@@ -69,6 +69,7 @@ func launch() error {
 	}
 	unix.Umask(0o022)
 	if r.Cgroup != "" {
+		// 0 stands for the writing process. In the new cgroup namespace, the container sees its own cgroup as the root.
 		if err := errors.Join(r.Cgroup.write("cgroup.procs", "0"), unix.Unshare(unix.CLONE_NEWCGROUP)); err != nil {
 			return fmt.Errorf("enter the cgroup: %w", err)
 		}
@@ -85,7 +86,8 @@ func launch() error {
 	if err := r.dropCapabilities(); err != nil {
 		return fmt.Errorf("drop capabilities: %w", err)
 	}
-	// A path through /proc/self/fd could name a directory outside the container; getcwd(2) then fails.
+	// The working directory must be inside the container, but a path through /proc/self/fd could lead outside.
+	// getcwd(2) fails for such a directory, so Getwd serves as the check.
 	if err := os.Chdir(r.WorkingDir); err != nil {
 		return err
 	}
@@ -97,7 +99,7 @@ func launch() error {
 		return err
 	}
 	program, err := exec.LookPath(r.Command[0])
-	if err != nil && !errors.Is(err, exec.ErrDot) {
+	if err != nil && !errors.Is(err, exec.ErrDot) { // The container's PATH may contain relative directories.
 		return err
 	}
 	return fmt.Errorf("exec %s: %w", program, unix.Exec(program, r.Command, r.Env))
@@ -113,10 +115,10 @@ var capabilities = map[string]int{
 // DefaultCapabilities returns all capabilities that a container can have.
 func DefaultCapabilities() []string { return slices.Sorted(maps.Keys(capabilities)) }
 
-// dropCapabilities reduces the thread's capabilities and its bounding set to s.Capabilities, or to nothing for another
-// user than 0. It also sets no_new_privs, so that no program regains a capability.
+// dropCapabilities reduces the thread's capabilities and its bounding set to s.Capabilities. A user other than 0 keeps no
+// capability. dropCapabilities also sets no_new_privs, so that no program regains a capability.
 func (s Spec) dropCapabilities() error {
-	var keep uint32
+	var keep uint32 // a bit for each capability number
 	for _, name := range s.Capabilities {
 		if number, known := capabilities[name]; known && s.User.UID == 0 {
 			keep |= 1 << number

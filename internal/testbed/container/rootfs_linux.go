@@ -11,8 +11,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// mountRoot replaces the root file system. It clones the mounts before pivot_root(2) and attaches them afterwards, so
-// that no symbolic link of the image leads to a file of the host.
+// mountRoot makes a writable copy of the image the launcher's root file system, and adds the container's bind mounts.
+//
+// The source of a bind mount is a path of the host, and its target is a path in the image, which may have symbolic links.
+// mountRoot therefore opens each source as a detached mount before pivot_root(2), and attaches these mounts afterwards.
+// By then the host's files are out of reach, so no symbolic link of the image leads to a file of the host.
 func (s Spec) mountRoot() error {
 	mounts, err := s.prepareDir()
 	if err != nil {
@@ -93,7 +96,8 @@ func (s Spec) prepareDir() ([]Mount, error) {
 	return append(mounts, Mount{Source: s.Dir + "/proc", Target: "/proc", ReadOnly: true}), nil
 }
 
-// MountCopy mounts a writable copy of a directory at dir/root, and keeps the changes in dir.
+// MountCopy mounts a writable copy of a directory at dir/root. The copy is an overlay file system, which keeps the changes
+// in dir/upper and leaves the original unchanged.
 func MountCopy(original, dir string) error {
 	for _, name := range []string{"root", "upper", "work"} {
 		if err := os.MkdirAll(filepath.Join(dir, name), 0o755); err != nil {
@@ -107,7 +111,8 @@ func MountCopy(original, dir string) error {
 	return nil
 }
 
-// cloneTree returns a descriptor of a detached bind mount.
+// cloneTree returns a descriptor of a recursive bind mount of source that is not attached anywhere yet; see attach.
+// attributes are MOUNT_ATTR flags, to which cloneTree adds nosuid.
 func cloneTree(source string, attributes uint64) (int, error) {
 	tree, err := unix.OpenTree(unix.AT_FDCWD, source, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC|unix.AT_RECURSIVE)
 	if err != nil {
@@ -120,7 +125,8 @@ func cloneTree(source string, attributes uint64) (int, error) {
 	return tree, nil
 }
 
-// attach mounts and closes the result of cloneTree. It creates a missing target.
+// attach mounts tree, a result of cloneTree, at target, and closes tree. It creates a missing target, as a directory or as
+// an empty file to match the source.
 func attach(tree int, target string) error {
 	source := os.NewFile(uintptr(tree), target)
 	defer source.Close()
