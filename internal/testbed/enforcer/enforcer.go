@@ -1,9 +1,15 @@
 //go:build linux
 
-// Package enforcer applies a Planet to the pods of one machine, for the node agent and for the local back end.
+// Package enforcer applies a Planet to the pods of one machine, for the node agent and for the local back end, which runs
+// pods without Kubernetes.
 //
-// Each local pod gets a shaper (package podshaper), with a rule for the traffic from each other pod. Between nodes, the
-// real path already has a delay. The Enforcer measures that delay and adds only the rest, unless the delay mode is Add.
+// A Planet is the Kubernetes resource that describes an emulated WAN. Its spec has sites, the links between the sites, and
+// a timeline of changes. Its status assigns each pod to a site (the pod's Location), and has a revision that counts the
+// changes of the spec, the pods and the Services. A bottleneck is an access link that all pods of a site share.
+//
+// Each local pod gets a shaper (package podshaper), which delays and drops the packets that the pod receives. The shaper
+// has a rule for the traffic from each other pod. Between nodes, the real path already has a delay. The Enforcer measures
+// that delay and adds only the rest. In the delay mode Add, it adds the whole delay of the link instead.
 package enforcer
 
 import (
@@ -45,7 +51,7 @@ type Enforcer struct {
 	planet      *planetapi.Planet                // the argument of the last Apply
 	network     *planetapi.Network               // the compiled spec of planet
 	generation  int64                            // the generation of planet from which network was compiled
-	step        time.Duration                    // the step of the timeline for which links holds
+	step        time.Duration                    // the time of the timeline's last change, at which links took effect
 	links       planet.Table                     // the links in effect; nil after a new network was compiled
 	bottlenecks map[string]*podshaper.Bottleneck // by site
 
@@ -69,6 +75,9 @@ func (e *Enforcer) Close() { e.closeShapers(nil) }
 
 // Apply brings the shapers up to date with a Planet, and returns a report and the time for the next call. If the Planet
 // has no pod on this node, or has ended, Apply closes all shapers, and returns nil and the zero time.
+//
+// The report has the last revision that was applied completely: all real paths were measured, and all shapers got their
+// rules. It also has any lasting problem, and the pairs of sites whose real path is slower than the Planet asks for.
 func (e *Enforcer) Apply(current *planetapi.Planet, now time.Time) (_ *report.Planet, next time.Time) {
 	e.planet = current
 	status := e.planet.Status
@@ -114,6 +123,8 @@ func (e *Enforcer) Apply(current *planetapi.Planet, now time.Time) (_ *report.Pl
 	if measureErr != nil {
 		r.Problem = fmt.Sprintf("cannot measure the real path: %v; allow it, or set delayMode: Add", measureErr)
 	}
+	// The next call is due after refresh. It is due sooner if the revision is incomplete and no problem is reported yet,
+	// or if the timeline changes before then.
 	next = now.Add(refresh)
 	if allMeasured && failure == nil {
 		e.applied = status.Revision
@@ -141,7 +152,7 @@ func (e *Enforcer) newView() view {
 	return v
 }
 
-// healthy reports whether each pod has a running shaper.
+// healthy reports whether no shaper has stopped with an error, and the last attempt at shaping has succeeded.
 func (e *Enforcer) healthy() bool {
 	for _, s := range e.shapers {
 		if s.Err() != nil {
@@ -195,8 +206,8 @@ func (e *Enforcer) measure(v *view) (complete bool, failure error) {
 	return complete, failure
 }
 
-// shape gives each local pod a shaper with its rules, and closes the shapers of other pods. It adds the pairs of sites whose
-// real path is too slow to slow. After a failure it continues with the next pod, and it returns the last failure.
+// shape gives each local pod a shaper with its rules, and closes the shapers of other pods. In slow, it records the pairs
+// of sites whose real path is too slow. After a failure it continues with the next pod, and it returns the last failure.
 func (e *Enforcer) shape(v *view, slow map[planet.Pair]planetapi.SlowPair) (failure error) {
 	keep := make(map[netip.Addr]bool)
 	attached := make(map[string]bool)
@@ -216,7 +227,8 @@ func (e *Enforcer) shape(v *view, slow map[planet.Pair]planetapi.SlowPair) (fail
 		if err == nil {
 			err = s.Set(v.rules(p, slow))
 		}
-		// The kubelet removes the namespace of a pod some seconds before it says that the pod has ended.
+		// The kubelet removes the namespace of a pod some seconds before it says that the pod has ended. A missing
+		// namespace is therefore no failure if the pod has had a shaper before.
 		ended := e.attached[p.UID] && errors.Is(err, podshaper.ErrNoNamespace)
 		keep[address] = err == nil
 		attached[p.UID] = err == nil || e.attached[p.UID]

@@ -12,8 +12,9 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testbed/report"
 )
 
-// The agent is overloaded if, within a report interval, it drops a packet or is late with more than a tenth of the packets.
-// A few late packets are normal when the kernel runs other processes.
+// The shapers run in user space, so a busy node distorts the emulation: packets leave later than their link says, or are
+// dropped. The agent reports an overload if, within a report interval, it drops a packet or is late with more than a
+// tenth of the packets. A few late packets are normal when the kernel runs other processes.
 const (
 	lateShare = 10 // one packet in so many may be late
 	minLate   = 20 // fewer late packets are never an overload
@@ -32,14 +33,15 @@ type loadMeter struct {
 	verdict string             // the result of describeOverload at that time
 }
 
-// count brings the total up to date. It reads a shaper for the last time when that shaper is no longer among shapers.
+// count brings the total up to date, and returns it. shapers are the open shapers. A shaper that was closed since the last
+// call is read one last time, so that the total includes its final packets.
 func count[S counted](m *loadMeter, shapers map[netip.Addr]S) planetapi.Counters {
 	current := make(map[counted]podshaper.Counters)
 	for _, s := range shapers {
 		current[s] = m.read(s)
 		delete(m.last, s)
 	}
-	for s := range m.last {
+	for s := range m.last { // Only the closed shapers are left.
 		m.read(s)
 	}
 	m.last = current

@@ -18,9 +18,9 @@ import (
 // view is a Planet at one moment, as one node sees it.
 type view struct {
 	pods     []member
-	services []netip.Addr
-	links    planet.Table
-	seed     int64
+	services []netip.Addr             // the cluster IPs of the namespace's Services
+	links    planet.Table             // the link in effect for each ordered pair of sites
+	seed     int64                    // makes loss and jitter repeatable; 0 means random
 	realRTT  map[string]time.Duration // the measured RTT to each other node; empty in the delay mode Add
 }
 
@@ -29,7 +29,7 @@ type member struct {
 	planetapi.Pod
 	addresses  []netip.Addr
 	site       planet.Site
-	side       planetapi.Side        // the pod's side of the partitions in effect
+	side       planetapi.Side        // which emulated network partitions cut traffic to or from the pod
 	nat        *natbox.Options       // nil if the pod is behind no NAT
 	bottleneck *podshaper.Bottleneck // nil if the pod's site has none
 }
@@ -44,8 +44,12 @@ func parseAddresses(texts []string) (addresses []netip.Addr) {
 	return addresses
 }
 
-// rules returns the rules for the shaper of the pod to, with a link from each pod whose traffic must be shaped.
-// It records in slow the worst measurement of each pair of sites whose real path is slower than the Planet's RTT allows.
+// rules returns the rules for the shaper of one receiving pod, to. They have a link from each pod whose traffic is shaped.
+//
+// Traffic from another site is always shaped. Traffic within the site is shaped only if the site has a link to itself, if
+// the receiver has a rate limit or a NAT, or if a partition separates the two pods.
+//
+// rules also records in slow the worst measurement of each pair of sites whose real path is slower than the Planet's RTT allows.
 func (v *view) rules(to member, slow map[planet.Pair]planetapi.SlowPair) podshaper.Rules {
 	rules := podshaper.Rules{Services: v.services, Upload: to.site.Upload, Download: to.site.Download, NAT: to.nat, Bottleneck: to.bottleneck}
 	_, linkedWithin := v.links[planet.Pair{From: to.Location, To: to.Location}]
@@ -63,7 +67,7 @@ func (v *view) rules(to member, slow map[planet.Pair]planetapi.SlowPair) podshap
 		// The shaper adds only the delay that the real path lacks. The real path is taken to be symmetric. If half of its
 		// RTT exceeds the delay of the reverse link, this direction adds less, so that the RTT still meets the target.
 		link.Delay = max(0, min(link.Delay-measured/2, target-measured))
-		if !reaches {
+		if !reaches { // A partition drops every packet.
 			link = planet.Link{Loss: 1}
 		}
 		rules.Peers = append(rules.Peers, podshaper.Peer{
@@ -90,7 +94,8 @@ func (v *view) checkBottlenecks() error {
 	return nil
 }
 
-// seedOf returns the seed of one direction between two pods, or 0 if the Planet has no seed.
+// seedOf returns the seed of one direction between two pods, or 0 if the Planet has no seed. The seed depends on the
+// names of the pods without their random suffix, so that each run of an experiment gets the same loss and jitter.
 func (v *view) seedOf(from, to member) uint64 {
 	if v.seed == 0 {
 		return 0
