@@ -10,6 +10,8 @@ import (
 	"github.com/planetmesh/planetmesh/planet"
 )
 
+// NATs and bottlenecks emulate the access network, that is, how the pods of a site are connected to the other sites.
+
 // natTypes has the NAT types of RFC 3489, section 5. The public address of a pod's NAT is the pod's own address.
 // Every type therefore changes the ports. The endpoint that a program has bound is then of no use to its peers,
 // just like a private endpoint behind a real NAT.
@@ -58,7 +60,7 @@ func (n *Network) addBottlenecks(bottlenecks []Bottleneck) error {
 		download, validDownload := planet.ParseRate(b.Download)
 		unknownSite := n.Site(b.Site).Name == ""
 		repeatedSite := n.bottlenecks[b.Site] != Rates{}
-		needsUpload := b.Upload != "" || b.Download == ""
+		needsUpload := b.Upload != "" || b.Download == "" // an entry with neither rate is reported as a bad upload rate
 		switch {
 		case unknownSite || repeatedSite:
 			return fmt.Errorf("spec.bottlenecks[%d].site: %.64q: want one of spec.sites, and each site once", i, b.Site)

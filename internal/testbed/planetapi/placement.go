@@ -7,6 +7,9 @@ import (
 	"github.com/planetmesh/planetmesh/planet"
 )
 
+// An agent can add delay to a real path, but cannot remove delay. So the pods of two sites need nodes whose real RTT is
+// below the target. Package placement chooses such nodes by comparing NodeRTTs with Network.LowestDelays.
+
 // ConfigMaps in Namespace that the controller writes.
 const (
 	NodesConfigMap = "planet-nodes" // the addresses of the nodes with an agent, as a JSON array
@@ -59,7 +62,7 @@ func (n *Network) LowestDelays() map[planet.Pair]time.Duration {
 		lowest[pair] = delay(link)
 	}
 	for _, c := range n.file.Changes {
-		if c.At == 0 {
+		if c.At == 0 { // the loop above has covered the links at time 0
 			continue
 		}
 		lowest[c.Pair] = min(lowest[c.Pair], delay(c.Link))

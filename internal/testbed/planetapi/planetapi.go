@@ -1,6 +1,19 @@
 // Package planetapi defines the Kubernetes resource Planet, and holds the manifest that installs it.
 // It needs no Kubernetes library, so kubeinit, kubectl-planet and planet-agent all use it.
 // docs/reference/planet-resource.md describes the resource.
+//
+// A Planet emulates a wide-area network between pods. Each pod belongs to a site, such as a city, and each pair of sites
+// has a link with a delay, a loss and a rate. The user writes the Spec. The controller assigns the pods to sites in the
+// Status. An agent on each node then delays and drops the packets of that node's pods. The terms are:
+//
+//	planet file  the file format for sites and links (package planet), which gateways use too
+//	timeline     the changes of the network over time; time 0 is Status.StartTime
+//	step         a time on the timeline at which the network changes
+//	in effect    a pod is in effect once the agents apply the Planet to the pod's traffic
+//	real path    the cluster's own network between two nodes, which has a delay of its own
+//	target       the round-trip time that the Planet specifies for two sites
+//	probe        a packet that measures the round-trip time between two pods
+//	run          one execution of an experiment, with new pods and a new Planet
 package planetapi
 
 import (
@@ -47,6 +60,7 @@ type Planet struct {
 }
 
 // Spec has the keys of a planet file (Version to Links), and further keys that only a Planet has. Compile validates it.
+// Stretch, if set, derives delays from the coordinates of the sites. It is the ratio of cable length to great-circle distance.
 type Spec struct {
 	Version  int     `json:"version,omitempty"`
 	Note     string  `json:"note,omitempty"`
@@ -76,7 +90,8 @@ type Site struct {
 	Download  string   `json:"download,omitempty"` // the rate at which each pod of the site can receive
 }
 
-// Link is an entry of a planet file's links.
+// Link is an entry of a planet file's links. From the time At on, it replaces all properties of the link between two
+// sites, in both directions unless OneWay is set. docs/reference/planet-files.md describes the properties.
 type Link struct {
 	At           string `json:"at,omitempty"`
 	From         string `json:"from"`
@@ -156,8 +171,8 @@ type DelayMode string
 
 // The delay modes. Empty is Target.
 const (
-	Target DelayMode = "Target" // agents add what the real path lacks
-	Add    DelayMode = "Add"    // agents add the whole delay
+	Target DelayMode = "Target" // agents add only the difference between the link's delay and the delay of the real path
+	Add    DelayMode = "Add"    // agents add the link's whole delay to the delay of the real path
 )
 
 // State sums up a Status.
@@ -167,7 +182,7 @@ type State string
 const (
 	Pending  State = "Pending"  // waiting for pods, or for agents to apply a change
 	Active   State = "Active"   // in effect for all pods
-	Degraded State = "Degraded" // some pods have another network; the message says why
+	Degraded State = "Degraded" // the network of some pods differs from the spec; the message says why
 	Ended    State = "Ended"    // the duration is over
 )
 
