@@ -12,6 +12,10 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/hostview"
 )
 
+// A pod with the image $(planet.host) reads the programs and files of this machine directly, without a snapshot.
+// If the user rebuilds a program, later runs measure another program than earlier runs. To detect such a change, planet
+// hashes each file that a word of the pods' commands names, either as a path or as a program in PATH.
+
 // hashHostFiles returns one hash of all files and programs of this machine that the words of commands name.
 // A word that is a shell script is split into its own words.
 func hashHostFiles(words []string) string {
@@ -36,6 +40,7 @@ func watchHostFiles(words []string) func() []string {
 		program, _ := exec.LookPath(name) // most words are no programs
 		files = append(files, name, program)
 	}
+	// The view has the directories that the pods can read. Its method Hash ignores all files outside them.
 	var view hostview.View
 	for _, dir := range local.HostDirs() {
 		if resolved, err := filepath.EvalSymlinks(dir); err == nil {

@@ -32,8 +32,8 @@ func projectSource(p manifest.Project, home, experimentFile string) (project.Sou
 	if err != nil {
 		return project.Source{}, fmt.Errorf("%s: spec.project.directory: %w", experimentFile, err)
 	}
-	home, _ = resolvePath(home) // a user may have no home directory
-	if p.Include == nil && hostview.Inside(home, dir) {
+	home, _ = resolvePath(home)                         // a user may have no home directory
+	if p.Include == nil && hostview.Inside(home, dir) { // dir is the home directory, or is above it
 		return project.Source{}, cli.Hint(errWholeHome,
 			"move the experiment into a directory of its own, or list its files in spec.project.include")
 	}
@@ -53,6 +53,7 @@ func projectSource(p manifest.Project, home, experimentFile string) (project.Sou
 			return part == "." || hostview.Inside(name, part) || hostview.Inside(part, name)
 		})
 	}
+	// skip reports whether the snapshot leaves out a path.
 	skip := func(name string) bool {
 		matches, _ := ignored.MatchesOrParentMatches(name) // readIgnoreFile has compiled the patterns
 		return !included(name) || matches || filepath.Join(dir, name) == experimentPath
@@ -68,7 +69,8 @@ func projectSource(p manifest.Project, home, experimentFile string) (project.Sou
 	return project.Source{Dir: dir, MaxSize: p.MaxSize, Skip: skip, Prune: prune}, nil
 }
 
-// hasExceptionBelow reports whether a pattern that begins with ! can match a path below a directory.
+// hasExceptionBelow reports whether a pattern that begins with ! can match a path below a directory. Such a pattern
+// includes a path again: with "data" and "!data/small.csv", the ignored directory data must still be searched.
 func hasExceptionBelow(ignored *patternmatcher.PatternMatcher, dir string) bool {
 	return slices.ContainsFunc(ignored.Patterns(), func(p *patternmatcher.Pattern) bool {
 		return p.Exclusion() && reachesBelow(strings.Split(p.String(), "/"), strings.Split(dir, "/"))
@@ -78,6 +80,7 @@ func hasExceptionBelow(ignored *patternmatcher.PatternMatcher, dir string) bool 
 // reachesBelow reports whether a pattern can match a path below a directory. Both arguments are split at the slashes.
 func reachesBelow(pattern, dir []string) bool {
 	for i, element := range pattern {
+		// The rest of the pattern lies below the directory, or can match at any depth.
 		if i == len(dir) || strings.Contains(element, "**") {
 			return true
 		}
@@ -85,7 +88,7 @@ func reachesBelow(pattern, dir []string) bool {
 			return false
 		}
 	}
-	return false
+	return false // the pattern ends at or above the directory
 }
 
 // resolvePath returns the absolute path of an existing file, without symbolic links.

@@ -58,8 +58,9 @@ docker load and skopeo. This needs no cluster.`,
 	return cmd
 }
 
-// localImages holds the images that one command makes from local files: the images of spec.images, and the image that
-// has the snapshot of a project with a base image.
+// localImages holds the images that one command makes from local files, so that the user needs no registry.
+// Each entry of spec.images gives one image. If the project has a base image, a further image carries the snapshot to
+// the pods. A command calls load to read the files, run to give the images to the back end, and store to archive them.
 type localImages struct {
 	paths   map[string]string // the values of --image, by the name of the image
 	archive bool              // --archive-images
@@ -80,7 +81,9 @@ func (l *localImages) load(file string, e *manifest.Experiment, replay bool) err
 			return cli.Usage(fmt.Errorf("--image: spec.images has no image %q", name))
 		}
 	}
-	if l.archive && len(e.Images) == 0 && !e.IsAtLeast(manifest.V1alpha4) { // the archive always has the project
+	// From version v1alpha4 on, an experiment can have a project in place of images, and the archive always has the project.
+	// The flag is then accepted without an effect.
+	if l.archive && len(e.Images) == 0 && !e.IsAtLeast(manifest.V1alpha4) {
 		return cli.Usage(errors.New("--archive-images: the experiment has no spec.images"))
 	}
 	for _, name := range slices.Sorted(maps.Keys(e.Images)) {
@@ -99,7 +102,7 @@ func (l *localImages) load(file string, e *manifest.Experiment, replay bool) err
 		} else if err != nil {
 			return fmt.Errorf("%s: spec.images.%s: %w", file, name, err)
 		}
-		config := l.set.Images[len(l.set.Images)-1].Config
+		config := l.set.Images[len(l.set.Images)-1].Config // the image that has just been added
 		local.Entrypoint, local.Cmd = config.Entrypoint, config.Cmd
 	}
 	return nil

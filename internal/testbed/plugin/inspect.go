@@ -25,7 +25,9 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testbed/sidecar"
 )
 
-// The commands of this file act on an experiment that another process runs on this machine. Package live has the protocol.
+// The commands of this file act on an experiment that another process (planet run or planet up) runs on this machine.
+// A command sends that process one request over a Unix socket, together with the file descriptors for the data.
+// The other process does the work in the pod, and replies at the end. Package live has the protocol.
 
 func addContainerFlag(cmd *cobra.Command, r *live.Request) {
 	cmd.Flags().StringVarP(&r.Container, "container", "c", "", "the container's `NAME` (default: the first)")
@@ -86,12 +88,14 @@ func newForward() *cobra.Command {
 		Args:    cobra.ExactArgs(2),
 	}
 	return onExperiment(cmd, anyExperiment, func(e live.Experiment, args []string) error {
+		// The argument is LOCAL:PORT, or a single number for both ports.
 		first, second, _ := strings.Cut(args[1], ":")
 		localPort, localErr := strconv.ParseUint(first, 10, 16)
 		podPort, podErr := strconv.ParseUint(cmp.Or(second, first), 10, 16)
 		if localErr != nil || podErr != nil || podPort == 0 {
 			return cli.Usage(fmt.Errorf("the port %q; want PORT or LOCAL:PORT, such as 8080:80", args[1]))
 		}
+		// Report a wrong pod name at once, and not only at the first connection.
 		if _, err := e.Call(cmd.Context(), live.Request{Operation: live.Find, Pod: args[0]}); err != nil {
 			return err
 		}

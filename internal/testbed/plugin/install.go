@@ -18,6 +18,9 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/verify"
 )
 
+// The test bed is the part that a cluster needs once for all experiments: the resource Planet, its controller, and an
+// agent on each node that delays and drops the packets of pods.
+
 // openSystem returns a client for the namespace of the agents.
 func (c *connection) openSystem(cmd *cobra.Command) (*kubectl.Client, io.Writer, error) {
 	if c.options.Namespace != "" && c.options.Namespace != planetapi.Namespace {
@@ -64,6 +67,7 @@ This needs a cluster administrator. A cluster whose inventory enables the test b
 			if err != nil {
 				return err
 			}
+			// The controller normally runs on a control-plane node. A managed cluster has no such node, so any node must do.
 			var controlPlanes struct{ Items []struct{} }
 			if err := client.Get(ctx, "/api/v1/nodes?labelSelector="+url.QueryEscape(planetapi.ControlPlaneLabel), &controlPlanes); err != nil {
 				return err
@@ -106,7 +110,7 @@ func newUninstall(c *connection) *cobra.Command {
 			// The resource definition shows that the test bed is installed. In reverse order, it is deleted last,
 			// so an interrupted command can be repeated.
 			separator := []byte("\n---\n")
-			documents := bytes.Split(planetapi.Manifest("unused"), separator)
+			documents := bytes.Split(planetapi.Manifest("unused"), separator) // only the names matter, and not the image
 			slices.Reverse(documents)
 			manifest := bytes.Join(documents, separator)
 			var objects, planets strings.Builder

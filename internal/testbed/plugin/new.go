@@ -64,6 +64,7 @@ The command is a program that ends. With --duration or --client, it is a server,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			d.Name, d.Command = args[0], args[1:]
 			if client != "" {
+				// The client waits at the start barrier, which the runner releases when the servers have started.
 				d.Client = []string{"sh", "-c", sidecar.RunProgram + " barrier " + sidecar.StartBarrier + " >/dev/null || exit; " + client}
 			}
 			if err := d.complete(cli.StdOf(cmd).Getenv("HOME")); err != nil {
@@ -97,14 +98,15 @@ The command is a program that ends. With --duration or --client, it is a server,
 
 func (d *draft) file() string { return d.Name + ".yaml" }
 
-// complete checks the draft, and chooses its image and its project.
+// complete checks the draft, and chooses its image and its project. Without a command, the pods run the ping of the
+// planet-agent image. With a command and without --image, the pods run the command in a snapshot of the working directory.
 func (d *draft) complete(home string) error {
 	clients := min(1, len(d.Client)) // the number of client pods
 	hasCommandFlags := d.Image != "" || d.Duration > 0 || d.Client != nil
 	switch {
 	case !isNewName(d.Name):
 		return fmt.Errorf("the name %q; want a letter, and then at most 49 lower-case letters, digits and hyphens", d.Name)
-	case d.Pods+clients < 2 || d.Pods+clients > planetapi.MaxPods:
+	case d.Pods+clients < 2 || d.Pods+clients > planetapi.MaxPods: // a network needs at least two pods
 		return fmt.Errorf("--pods: want %d to %d", 2-clients, planetapi.MaxPods-clients)
 	case d.Duration < 0:
 		return errors.New("--duration: want a time such as 30s")

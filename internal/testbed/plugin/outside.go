@@ -15,9 +15,14 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/results"
 )
 
-// This file decides which variables, programs and files local pods get from outside the snapshot.
-// The first run of a results directory writes a hostview.Record of them. Each later run and each replay gets the
-// recorded variables, and names the recorded files that differ.
+// Without a base image, local pods run the snapshot with programs of this machine, such as the user's python3.
+// The snapshot does not contain those programs, but the results depend on them. So the first run of a results directory
+// writes a hostview.Record, with the pods' environment variables and with the digests of those programs and files.
+// Each later run and each replay gets the recorded variables, and reports the recorded files that differ.
+//
+// The methods fill two fields of the snapshot. s.view is the part of this machine that the pods can read, and s.info has
+// the record. If the directory has runs already, s.resumes is true, and s.earlier has the record of those runs.
+// s.source is the project's directory on this machine, and is nil for a project from an archive.
 
 // addHostView decides which variables and files of this machine the pods get. It gives them to the experiment,
 // together with the copy of the project.
@@ -38,7 +43,7 @@ func (s *snapshot) addHostView(checked manifest.Checked) (err error) {
 // recordedEnvironment returns the variables of the directory's earlier runs, with their paths adapted if the project has
 // moved. For a project on this machine, it warns if the variables of the user's shell differ.
 func (s *snapshot) recordedEnvironment(shell []string) []string {
-	if s.source == nil {
+	if s.source == nil { // a project from an archive has not moved, and does not use the shell's variables
 		return s.earlier.Env
 	}
 	recorded := hostview.Relocate(s.earlier.Env, s.earlier.Directory, s.source.Dir)
@@ -74,6 +79,7 @@ func (s *snapshot) resolveCommands(checked manifest.Checked, env []string) {
 		s.warn("the pods cannot read %s, which the snapshot lacks; move the files into the project, and check spec.project and %s",
 			abbreviate(hidden), ignoreFile)
 	}
+	// A variable that a container sets in its own env needs no warning.
 	withheld := slices.DeleteFunc(b.Withheld(s.shell.Env), func(name string) bool { return slices.Contains(checked.ProjectVariables, name) })
 	if len(withheld) > 0 {
 		s.caution("the pods do not get these variables of your shell: %s; to set them, list them in env of the container",
@@ -82,7 +88,7 @@ func (s *snapshot) resolveCommands(checked manifest.Checked, env []string) {
 }
 
 // compareWithAuthor sets s.view and s.info for a project from an archive. The pods get the variables of the archive.
-// They see only the directories of the system, unless s.trusted is set.
+// They see only the directories of the system, unless the user trusts the archive's author (s.trusted).
 // compareWithAuthor warns of the author's programs and files that the pods lack, or have in another version.
 func (s *snapshot) compareWithAuthor(env []string) error {
 	author, err := s.readAuthorsRecord()
@@ -97,6 +103,7 @@ func (s *snapshot) compareWithAuthor(env []string) error {
 		advice = ""
 		b.ShowRecord(author.Record)
 		b.ShowEnvironment(env)
+		// Show the targets of the snapshot's symbolic links. Show ignores a relative target, and the empty Link of other files.
 		for _, f := range s.index {
 			b.Show(f.Link)
 		}
@@ -112,7 +119,8 @@ func (s *snapshot) compareWithAuthor(env []string) error {
 		s.caution("the author's pods could also run programs from PATH that no command or script names: %s", abbreviate(differences))
 	}
 	// Later runs are compared with the directories that these pods search, in place of the author's directories.
-	s.info.Searched = s.observe(hostview.Record{Searched: b.Paths(nil).Searched}).Searched
+	searched := b.Paths(nil).Searched
+	s.info.Searched = s.observe(hostview.Record{Searched: searched}).Searched
 	for i, entry := range s.info.Env {
 		if strings.HasPrefix(entry, "PATH=") {
 			s.info.Env[i] += ":" + extraPath
@@ -147,6 +155,8 @@ func (s *snapshot) observe(r hostview.Record) hostview.Record {
 func (s *snapshot) checkOutside(run *results.Record) {
 	now := s.observe(s.info.Record)
 	noteChanges(run, s.info.Differences(now))
+	// Searched has the user's own directories in PATH. The pods may never read them, so a change there is only noted, and is
+	// no finding against the run.
 	first := s.info.Searched
 	if s.resumes {
 		first = s.earlier.Searched

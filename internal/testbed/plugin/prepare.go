@@ -15,13 +15,13 @@ import (
 )
 
 // prepare reads and checks an experiment, opens its back end and its results directory, and takes the snapshot of its project.
-// The runner is valid during the call of use.
+// It then calls use with a runner, which is valid only during that call. Both planet run and planet up begin this way.
 func prepare(cmd *cobra.Command, open opener, file string, f *runFlags, use func(*runner.Runner, manifest.Checked) error) error {
 	e, original, err := load(file)
 	if err != nil {
 		return err
 	}
-	replay := original != nil
+	replay := original != nil // original is the archive, if file is an archive
 	if err := f.apply(cmd.Flags().Changed, e, replay); err != nil {
 		return cli.Usage(err)
 	}
@@ -33,6 +33,7 @@ func prepare(cmd *cobra.Command, open opener, file string, f *runFlags, use func
 	if err != nil {
 		return err
 	}
+	// UsesHost means that a pod has the image $(planet.host), and so reads this machine's files without a snapshot.
 	if replay && checked.UsesHost && !f.allowHost {
 		return cli.Hint(errors.New("the archive's commands would run programs of this machine, and could read the working directory"),
 			"if you trust the archive's author, add --allow-host")
@@ -72,6 +73,7 @@ func prepare(cmd *cobra.Command, open opener, file string, f *runFlags, use func
 		return err
 	}
 	defer d.Close()
+	// A killed command may have left the pods of its last run.
 	if deleted, err := runner.Clean(cmd.Context(), engine, d); err != nil {
 		return err
 	} else if len(deleted) > 0 {
@@ -88,6 +90,7 @@ func prepare(cmd *cobra.Command, open opener, file string, f *runFlags, use func
 	r := runner.Runner{Backend: engine, Agent: agent, Streams: f.streams, Experiment: e, Directory: d, Original: original,
 		Unpinned: f.unpinned, Progress: progress}
 	r.Command = f.commandLine(file)
+	// The runner calls each of r.Checks for each run. The checks report files of this machine that have changed meanwhile.
 	if checked.UsesHost {
 		changes := watchHostFiles(checked.HostWords)
 		r.Checks = append(r.Checks, func(run *results.Record) { noteChanges(run, changes()) })
@@ -108,7 +111,7 @@ func prepare(cmd *cobra.Command, open opener, file string, f *runFlags, use func
 		r.Checks = append(r.Checks, taken.checkOutside)
 		r.ProjectDigest = taken.digest
 	}
-	for _, doubt := range d.Doubts {
+	for _, doubt := range d.Doubts { // the cautions that concern all runs
 		fmt.Fprintln(progress, "warning:", cli.Plain(doubt))
 	}
 	return use(&r, checked)

@@ -101,6 +101,7 @@ func (s *snapshot) pack(w io.Writer) error {
 
 // take gives the snapshot to the experiment. A results directory with runs keeps the snapshot of those runs.
 // In that case, take fails if the project, or a recorded file outside the project, has changed since then.
+// It compares the project with the stored snapshot in the background, while it unpacks the snapshot.
 func (s *snapshot) take(checked manifest.Checked, images *image.Set) (err error) {
 	var changed []string
 	var comparing errgroup.Group
@@ -139,6 +140,7 @@ func (s *snapshot) takeCopy(checked manifest.Checked) (err error) {
 	if err != nil {
 		return err
 	}
+	// The first command unpacks the project's current files. A command that resumes unpacks the stored snapshot.
 	write := s.pack
 	if s.resumes {
 		write = s.copyStored
@@ -249,7 +251,7 @@ func (s *snapshot) cautionAboutEdits() error {
 // cautionAboutFiles warns the author if the archive will have files that look like secrets,
 // or will lack the targets of symbolic links.
 func (s *snapshot) cautionAboutFiles() {
-	if s.source == nil {
+	if s.source == nil { // the project comes from an archive, so the user is not its author
 		return
 	}
 	if secrets := s.index.Secrets(); len(secrets) > 0 {
@@ -259,6 +261,7 @@ func (s *snapshot) cautionAboutFiles() {
 	if s.experiment.Project.Image == "" { // resolveCommands has named the targets of the links
 		return
 	}
+	// With a base image, the programs come from that image, so only the links to data files get a caution.
 	if data := slices.DeleteFunc(s.linksThatLeave(), isProgram); len(data) > 0 {
 		s.caution("the archive lacks what these links point to outside the project: %s", abbreviate(data))
 	}
@@ -283,7 +286,7 @@ func (s *snapshot) linksThatLeave() (links []string) {
 			continue
 		}
 		relative, _ := filepath.Rel(s.source.Dir, target) // both paths are absolute
-		if relative != "." && !s.has(relative) {
+		if relative != "." && !s.has(relative) {          // "." is the project's directory itself, which the pods always have
 			links = append(links, link)
 		}
 	}

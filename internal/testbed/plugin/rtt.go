@@ -62,7 +62,9 @@ It uses the pods that run "planet-agent echo", as those of kubectl planet run do
 	return cmd
 }
 
-// survey measures the pairs of one Planet.
+// survey checks that a Planet on a cluster has the delays that it specifies. It runs planet-agent probe in the Planet's
+// pods through kubectl exec. Each probe is a UDP packet, which the echo server of another pod sends back.
+// The target of a pair of pods is the RTT that the Planet specifies for their sites.
 type survey struct {
 	client   *kubectl.Client
 	planet   string
@@ -77,7 +79,7 @@ type prober struct {
 	container string // the container that runs the echo server
 }
 
-// probers returns the Planet, and those of its pods that are in effect and run the echo server.
+// probers returns the Planet, and each pod of the Planet that is in effect and runs the echo server.
 func (s survey) probers(ctx context.Context) (*planetapi.Planet, []prober, error) {
 	p, err := s.client.Planet(ctx, s.planet)
 	if err != nil {
@@ -157,6 +159,7 @@ func (s survey) measure(ctx context.Context) ([]rtt.Pair, error) {
 	if len(probers) < 2 {
 		return nil, cli.Hint(fmt.Errorf("%d pods of Planet %s are in effect and answer probes; want at least two", len(probers), s.planet), kubectl.PluginName()+" rtt "+s.planet+" --probe-pods")
 	}
+	// With probe pods (s.selector), the Planet's other pods are left out on purpose.
 	if others := len(p.Status.Pods) - len(probers); others > 0 && s.selector == "" {
 		fmt.Fprintf(s.progress, "warning: %d pods are left out: they are not in effect, or do not run planet-agent echo\n", others)
 	}

@@ -5,14 +5,11 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"io"
-	"maps"
 	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
-	"text/tabwriter"
 
 	"github.com/spf13/cobra"
 
@@ -21,7 +18,6 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/live"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/results"
-	"github.com/planetmesh/planetmesh/internal/testbed/plugin/rtt"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/runner"
 	"github.com/planetmesh/planetmesh/internal/text/plaintext"
 	"github.com/planetmesh/planetmesh/internal/text/textfmt"
@@ -97,7 +93,7 @@ func load(name string) (*manifest.Experiment, *results.Archive, error) {
 	return e, nil, err
 }
 
-// apply checks the flags, and changes the experiment as they say.
+// apply checks the flags, and changes the experiment as they say. changed reports whether the user has given a flag.
 func (f runFlags) apply(changed func(flag string) bool, e *manifest.Experiment, replay bool) error {
 	switch {
 	case replay && len(f.set) > 0:
@@ -108,7 +104,7 @@ func (f runFlags) apply(changed func(flag string) bool, e *manifest.Experiment, 
 		return errors.New("--tolerance: want a percentage, such as 10")
 	case changed("runs") && (f.runs < 1 || f.runs > manifest.MaxRuns):
 		return fmt.Errorf("--runs: want 1 to %d", manifest.MaxRuns)
-	case f.significant && min(e.Runs, cmp.Or(f.runs, e.Runs)) < 2:
+	case f.significant && min(e.Runs, cmp.Or(f.runs, e.Runs)) < 2: // a confidence interval needs two runs on each side
 		return cli.Hint(errors.New("--significant: want at least two runs in the archive and in the replay"), "--tolerance alone compares single runs")
 	}
 	e.Runs = cmp.Or(f.runs, e.Runs)
@@ -148,7 +144,8 @@ func run(cmd *cobra.Command, c *connection, file string, f runFlags) error {
 		return err
 	}
 	return prepare(cmd, open, file, &f, func(r *runner.Runner, checked manifest.Checked) error {
-		if local.Isolated() {
+		if local.Isolated() { // the back end is local
+			// The random ID tells apart several commands that run the same experiment. nil makes the server refuse planet down.
 			if r.Live, err = live.Listen(local.Caller(), r.Experiment.Name, results.NewID()[:4], nil); err != nil {
 				return err
 			}
@@ -158,9 +155,13 @@ func run(cmd *cobra.Command, c *connection, file string, f runFlags) error {
 	})
 }
 
-// measure makes the missing runs, and writes the reports, the archive and the summary.
+// measure makes the runs that the results directory lacks, and writes the reports, the archive and the summary.
+//
+// A run that failed or is invalid is rejected: it appears in the reports, but does not count towards the results.
+// d.Records has the runs that count, and d.All also has the rejected runs. measure writes the reports even after an error,
+// so that the user can see the cause. It writes an archive only if a run counts.
 func measure(cmd *cobra.Command, r *runner.Runner, f *runFlags, usesProject bool) error {
-	e, d, original := r.Experiment, r.Directory, r.Original
+	e, d, original := r.Experiment, r.Directory, r.Original // original is the archive of a replay, or nil
 	s := summary{Name: e.Name, Directory: d.Path, Report: filepath.Join(d.Path, results.ReportFile), Resumed: len(d.Records)}
 	var abandoned []error // why the runner has given up combinations of parameters; the other runs are still reported
 	err := f.images.run(cmd.Context(), r, func() (err error) {
@@ -194,6 +195,7 @@ func measure(cmd *cobra.Command, r *runner.Runner, f *runFlags, usesProject bool
 	s.add(d)
 	if original != nil {
 		s.Replay = original.Compare(d.Records)
+		// Without a base image, this machine's programs take the place of an image, so they must equal the author's too.
 		s.Replay.SameImages = s.Replay.SameImages && !d.OtherPrograms
 	}
 	s.warnOfMissingMetrics(r.Progress, e)
@@ -211,7 +213,7 @@ func measure(cmd *cobra.Command, r *runner.Runner, f *runFlags, usesProject bool
 	return f.judgeReplay(cmd.Flags().Changed, s.Replay)
 }
 
-// judgeReplay returns an error with exit code 3 if a replay had other locations than its archive,
+// judgeReplay returns an error with exit code 3 if the pods of a replay were at other sites than in the archive,
 // or if its results differ by more than the flags allow.
 func (f runFlags) judgeReplay(changed func(flag string) bool, replay *results.Comparison) error {
 	switch {
@@ -228,163 +230,4 @@ func (f runFlags) judgeReplay(changed func(flag string) bool, replay *results.Co
 		return cli.Faults(fmt.Errorf("the replay differs from the archive by %.1f %%, more than %g %%", replay.DeviationPercent, f.tolerance))
 	}
 	return nil
-}
-
-// summary is the output of run.
-type summary struct {
-	Name                 string              `json:"name"`
-	Directory            string              `json:"directory"`
-	Archive              string              `json:"archive"`
-	Report               string              `json:"report"`
-	Runs                 int                 `json:"runs"`
-	Resumed              int                 `json:"resumed"`      // of Runs, those that an earlier command made
-	DegradedRuns         int                 `json:"degradedRuns"` // of Runs, those whose Planet was not in effect all the time
-	InvalidRuns          int                 `json:"invalidRuns"`  // of Runs; only an experiment of version v1alpha1 has any
-	RejectedRuns         int                 `json:"rejectedRuns"` // not among Runs, because they failed or are invalid
-	Pairs                int                 `json:"pairs"`
-	PairsWithinTolerance int                 `json:"pairsWithinTolerance"`
-	PartitionedPairs     int                 `json:"partitionedPairs"` // of PairsWithinTolerance
-	Results              []results.Summary   `json:"results"`          // the means
-	Statistics           []results.Summary   `json:"statistics"`       // all other statistics
-	Warnings             []results.Warning   `json:"warnings"`
-	Cautions             []string            `json:"cautions"`
-	Replay               *results.Comparison `json:"replay,omitempty"`
-}
-
-// add fills the summary with the results, the counts and the warnings of all runs in a directory.
-func (s *summary) add(d *results.Directory) {
-	records := d.Records
-	s.Cautions = d.Cautions()
-	s.Runs = len(records)
-	s.RejectedRuns = len(d.Rejected)
-	s.Results = results.Summarise(records, results.Mean)
-	s.Statistics = results.Summarise(records, results.Statistics[1:]...) // all but the mean
-	s.Warnings = []results.Warning{}                                     // [] in JSON, and not null
-	for _, r := range records {
-		s.Warnings = append(s.Warnings, r.Warnings...)
-		if r.Verdict == results.Invalid {
-			s.InvalidRuns++
-		}
-		if r.Degraded() {
-			s.DegradedRuns++
-		}
-		within, total := rtt.Count(r.Network)
-		s.Pairs += total
-		s.PairsWithinTolerance += within
-		for _, p := range r.Network {
-			if p.Partitioned && p.Verdict == rtt.OK {
-				s.PartitionedPairs++
-			}
-		}
-	}
-	for _, r := range d.Rejected {
-		s.Warnings = append(s.Warnings, r.Warnings...)
-	}
-}
-
-func (s summary) has(metric string) bool {
-	return slices.ContainsFunc(s.Results, func(r results.Summary) bool { return r.Metric == metric })
-}
-
-// warnOfMissingMetrics warns of each metric that spec.plot names, and that no pod has written.
-func (s summary) warnOfMissingMetrics(progress io.Writer, e *manifest.Experiment) {
-	if s.Runs == 0 {
-		return
-	}
-	if y := e.Plot.Y; y != "" && !s.has(y) {
-		fmt.Fprintf(progress, "warning: the plot is empty: no pod wrote the metric %s of spec.plot.y\n", y)
-	}
-	for _, metric := range slices.Sorted(maps.Keys(e.Plot.Predictions)) {
-		if model := e.Plot.Predictions[metric]; !s.has(metric) || !s.has(model) {
-			fmt.Fprintf(progress, "warning: spec.plot.predictions draws nothing for %s: the pods must write both %[1]s and %s\n", metric, model)
-		}
-	}
-}
-
-// print writes the summary as text: the cautions, a table of the results, the counts, the warnings and the paths.
-func (s summary) print(out io.Writer, records []results.Record) error {
-	w := tabwriter.NewWriter(out, 0, 0, 3, ' ', 0)
-	for _, caution := range s.Cautions {
-		fmt.Fprintln(w, "caution:", caution)
-	}
-	rows := results.Rows(results.Summarise(records, results.Statistics...), results.P50, results.P99, results.Rate)
-	if s.Replay != nil {
-		rows = s.Replay.Rows()
-	}
-	for _, row := range rows {
-		fmt.Fprintln(w, strings.Join(row, "\t"))
-	}
-	fmt.Fprintln(w)
-	if s.Replay != nil && s.Runs == 0 {
-		fmt.Fprintln(w, "replay:  no run counts, so nothing was compared")
-	} else if s.Replay != nil {
-		same := map[bool]string{true: "the same", false: "other"}
-		images := same[s.Replay.SameImages] + " images"
-		if slices.ContainsFunc(records, results.Record.UsesHost) {
-			images = "the programs of this machine"
-		}
-		fmt.Fprintf(w, "replay:  means within %.1f %% of the archive, with %s locations and %s\n", s.Replay.DeviationPercent, same[s.Replay.SamePlacement], images)
-		if slices.ContainsFunc(s.Replay.All(), func(d results.Difference) bool { return d.Replay != nil && d.Margin == nil }) {
-			fmt.Fprintln(w, "note:    a verdict is unknown unless the archive and the replay each have at least two runs (--runs 2)")
-		}
-	}
-	if s.Pairs > 0 {
-		fmt.Fprintf(w, "network: %d/%d pairs within tolerance\n", s.PairsWithinTolerance, s.Pairs)
-	}
-	fmt.Fprintf(w, "runs:    %d counted, %d rejected\n", s.Runs, s.RejectedRuns)
-	if s.Replay == nil && slices.ContainsFunc(records, func(r results.Record) bool { return len(r.Changed) > 0 }) {
-		fmt.Fprintln(w, "note:   ", results.ChangedLegend)
-	}
-	if s.InvalidRuns > 0 {
-		fmt.Fprintf(w, "warning: %d invalid runs count towards the results; with apiVersion %s, such runs are repeated instead\n", s.InvalidRuns, manifest.APIVersion)
-	}
-	if s.DegradedRuns > 0 {
-		fmt.Fprintf(w, "warning: in %d of %d runs the Planet was not in effect all the time; see planet_state in runs.csv\n", s.DegradedRuns, s.Runs)
-	}
-	for _, warning := range s.Warnings[:min(len(s.Warnings), runner.MaxWarnings)] {
-		fmt.Fprintf(w, "warning: run %s: %s\n", warning.Run, cli.Plain(warning.Text()))
-	}
-	if more := len(s.Warnings) - runner.MaxWarnings; more > 0 {
-		fmt.Fprintf(w, "warning: %d more are in warnings.csv\n", more)
-	}
-	fmt.Fprintf(w, "results: %s\nreport:  %s\narchive: %s\n", s.Directory, s.Report, cmp.Or(s.Archive, "none"))
-	return w.Flush()
-}
-
-func newClean(c *connection) *cobra.Command {
-	return &cobra.Command{
-		Use:     "clean DIRECTORY",
-		Short:   "Delete the objects that a killed run left in the cluster",
-		Long:    "Delete the objects that carry the label of the experiment whose results are in DIRECTORY. The results stay.",
-		Example: "  kubectl planet clean hello-results",
-		Args:    cobra.ExactArgs(1),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			d, err := results.Open(args[0])
-			if err != nil {
-				return err
-			}
-			defer d.Close()
-			if d.State.Target == local.Target { // the pods have ended with their process
-				fmt.Fprintln(cmd.OutOrStdout(), "nothing to delete")
-				return nil
-			}
-			engine, _, err := c.openCluster(cmd)
-			if err != nil {
-				return err
-			}
-			deleted, err := runner.Clean(cmd.Context(), engine, d)
-			if err == nil && d.State.ID != "" {
-				var pods []string
-				pods, err = engine.RemoveImages(cmd.Context(), d.State.ID)
-				deleted = append(deleted, pods...)
-			}
-			for _, name := range deleted {
-				fmt.Fprintln(cmd.OutOrStdout(), name, "deleted")
-			}
-			if err == nil && len(deleted) == 0 {
-				fmt.Fprintln(cmd.OutOrStdout(), "nothing to delete")
-			}
-			return err
-		},
-	}
 }

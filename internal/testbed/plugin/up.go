@@ -24,8 +24,12 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/runner"
 )
 
+// planet up returns when the pods are ready, but a process must stay to keep the pods running. So the command starts
+// itself again in the background (detach). That child runs the experiment (up), and listens on a Unix socket for commands
+// such as planet exec and planet down (package live).
+
 func newUp(c *connection) *cobra.Command {
-	f := runFlags{streams: planetapi.MaxPods}
+	f := runFlags{streams: planetapi.MaxPods} // no limit: a local pod needs no kubectl process for its stream
 	var foreground bool
 	cmd := &cobra.Command{
 		Use:   "up FILE|ARCHIVE",
@@ -75,7 +79,7 @@ func detach(cmd *cobra.Command) error {
 		program = "/proc/self/exe"
 	}
 	child := exec.Command(program)
-	at := slices.Index(os.Args, "up") + 1
+	at := slices.Index(os.Args, "up") + 1 // the flag goes right after the name of the command
 	child.Args = slices.Concat(os.Args[:at], []string{"--foreground"}, os.Args[at:])
 	child.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	child.Stderr = &lockedWriter{w: cmd.ErrOrStderr()} // through a pipe, so that the child does not keep the user's file open
@@ -93,7 +97,7 @@ func detach(cmd *cobra.Command) error {
 		return err
 	}
 	defer context.AfterFunc(cmd.Context(), func() { _ = child.Process.Signal(syscall.SIGTERM) })()
-	if line, err := bufio.NewReader(out).ReadString('\n'); err == nil {
+	if line, err := bufio.NewReader(out).ReadString('\n'); err == nil { // the pods are up
 		if _, err := fmt.Fprintln(confirmation); err != nil {
 			return fmt.Errorf("the experiment has ended: %w", err)
 		}
@@ -161,37 +165,4 @@ func newDown() *cobra.Command {
 		_, err := fmt.Fprintln(cmd.OutOrStdout(), e.Name, "is down")
 		return err
 	})
-}
-
-// onACluster is the hint for a user who tries these commands on a cluster.
-const onACluster = "during a run on a cluster, use kubectl exec, kubectl logs and kubectl port-forward"
-
-// The values for the argument onlyUp of onExperiment.
-const (
-	anyExperiment = false
-	startedByUp   = true
-)
-
-// onExperiment completes a command that acts on a running experiment. It adds the flag --experiment, and makes the
-// command call run with the one experiment that matches. With onlyUp, only experiments that planet up has started match.
-func onExperiment(cmd *cobra.Command, onlyUp bool, run func(e live.Experiment, args []string) error) *cobra.Command {
-	name := cmd.Flags().StringP("experiment", "e", "", "the experiment's `NAME`, if several are running")
-	cmd.RunE = func(_ *cobra.Command, args []string) error {
-		matching := slices.DeleteFunc(live.List(), func(e live.Experiment) bool {
-			named := *name == "" || *name == e.Name || *name == e.String()
-			wrongKind := onlyUp && e.ID != live.UpID
-			return !named || wrongKind
-		})
-		what := strings.TrimSpace("experiment " + *name)
-		switch {
-		case len(matching) == 1:
-			return run(matching[0], args)
-		case len(matching) > 1:
-			return cli.Usage(cli.Hint(fmt.Errorf("several experiments are running: %v", matching), "choose one with --experiment"))
-		case onlyUp:
-			return cli.Hint(fmt.Errorf("no %s of yours is up", what), kubectl.PluginName()+" up FILE")
-		}
-		return cli.Hint(fmt.Errorf("no %s of yours is running on this machine", what), kubectl.PluginName()+" up FILE; "+onACluster)
-	}
-	return cmd
 }
