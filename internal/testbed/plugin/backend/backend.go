@@ -1,5 +1,17 @@
 // Package backend is the interface between the runner and what runs the pods of an experiment. Package cluster
 // implements the interface with Kubernetes, package local with Linux namespaces, and backendtest has the contract test.
+//
+// An experiment runs a user's pods on an emulated wide-area network, the Planet. A run is one execution of the experiment,
+// and the runner is the code that conducts the runs. The runner calls Agent and Describe once. For each run, it then
+//
+//  1. calls Prepare, and creates the objects with the Create methods of the Run,
+//  2. gives all pods the names and addresses of their peers with SetPeers, after which the user's programs can start,
+//  3. starts the timeline, that is, the Planet's schedule of link changes and partitions, with SetTimeline,
+//  4. collects the logs and the samples through Files, and
+//  5. deletes the objects with Clean.
+//
+// planet-agent is the test bed's helper program. The runner adds it to the pods as a sidecar container, which measures
+// RTTs with probes and streams the pod's files.
 package backend
 
 import (
@@ -17,7 +29,8 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/results"
 )
 
-// Backend runs the pods of one experiment, one run at a time. An id is the value of manifest.IDLabel.
+// Backend runs the pods of one experiment, one run at a time.
+// An argument id identifies the experiment. It is the value of the label manifest.IDLabel on the experiment's objects.
 type Backend interface {
 	// Target says where the pods run. A results directory belongs to one target.
 	Target() kubectl.Target
@@ -89,8 +102,9 @@ type Network interface {
 
 // Files is the part of a Run that reads from its pods. Each method passes untrusted bytes to read, and ends if read fails.
 type Files interface {
-	// Record controls the programs of a pod, and streams the pod's files. It takes a sidecar.Control from each line of
-	// controls. It passes to read a sidecar.Frame for the bytes that each file gains after its entry in offsets.
+	// Record is the two-way connection to a pod during a run. Each line of controls is a sidecar.Control, which tells the
+	// pod what to do with its programs. In the other direction, read gets the new bytes of the pod's files as sidecar.Frames.
+	// offsets names those files, and has the number of bytes of each file that the caller has already.
 	// Record returns nil once a Control has stopped the programs. It fails if the pod has another UID.
 	Record(ctx context.Context, pod, uid string, offsets map[string]int64, controls io.Reader, read func(io.Reader) error) error
 	// Outputs yields sidecar.OutputDir as a tar archive. It first waits a limited time for a number of probe samples.
