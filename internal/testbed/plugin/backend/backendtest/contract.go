@@ -1,4 +1,8 @@
-// Package backendtest has the contract test of backend.Backend.
+// Package backendtest has the contract test of backend.Backend, which each back end must pass.
+//
+// The test runs two pods at two sites of a Planet, the emulated network, with a one-way delay of 50 ms. It checks that the
+// pods wait for their network, that they measure the delay, that a partition takes effect, that their logs can be read,
+// and that Clean deletes only the experiment's own objects.
 package backendtest
 
 import (
@@ -23,7 +27,8 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 )
 
-// experiment needs only the planet-agent image. Its program ends at a barrier, and prints the time of the release.
+// experiment needs only the planet-agent image. Its program waits at the barrier "start" until the test releases the
+// barrier through Record. The program then prints the time of the release, and exits.
 const experiment = `
 {apiVersion: planetmesh.io/v1alpha2, kind: Experiment, metadata: {name: contract}}
 ---
@@ -60,10 +65,12 @@ func Contract(t *testing.T, b backend.Backend) {
 	c := &contract{T: t}
 	rendered := c.prepare(b)
 	defer func() { _, _ = b.Clean(context.Background(), id, rendered.Resources) }() // after a failure
-	defer c.watch()()
+	stopWatching := c.watch()
+	defer stopWatching()
 
 	c.startPods()
 	pods := c.awaitPods("ready", kubeobj.Pod.Ready)
+	// The annotation InEffect has a pod's site once the Planet applies to the pod. The site follows from the pod's index.
 	for _, p := range pods {
 		want := planetapi.SiteByIndex(p.Metadata.Labels, []string{"a", "b"})
 		if got := p.Metadata.Annotations[planetapi.InEffect]; got != want || want == "" || p.Container("app").ImageID == "" {
@@ -103,7 +110,7 @@ func (c *contract) prepare(b backend.Backend) *manifest.Run {
 	c.must(err)
 	rendered, err := e.Render(manifest.Input{ID: id, Image: agent.Image, Namespace: b.Target().Namespace, Repetition: 1})
 	c.must(err)
-	rendered.Instrument()
+	rendered.Instrument() // puts a supervisor in front of each command, which Record needs
 	c.must(b.CheckAccess(c.Context(), rendered.Resources))
 	c.must(b.Check(c.Context(), rendered))
 	c.run, err = b.Prepare(c.Context(), id, rendered)
@@ -166,6 +173,7 @@ func (c *contract) awaitPods(what string, holds func(kubeobj.Pod) bool) (pods []
 func (c *contract) startPods() {
 	c.must(c.run.CreateSupport(c.Context()))
 	c.must(c.run.CreateWorkloads(c.Context()))
+	// The init container manifest.WaitContainer runs for as long as a pod waits.
 	waiting := func(p kubeobj.Pod) bool {
 		return p.Status.PodIP.IsValid() && p.Container(manifest.WaitContainer).State.Running != nil && !p.Ready()
 	}
@@ -190,7 +198,8 @@ func (c *contract) checkNoPlanet() {
 func (c *contract) checkDelay(p kubeobj.Pod) {
 	var median time.Duration
 	testwait.True(c, "an answered probe", func() bool {
-		c.must(c.run.Outputs(c.Context(), p.Metadata.Name, 2, func(r io.Reader) error {
+		const wantSamples = 2
+		c.must(c.run.Outputs(c.Context(), p.Metadata.Name, wantSamples, func(r io.Reader) error {
 			archive := tar.NewReader(r)
 			for h, err := archive.Next(); err == nil; h, err = archive.Next() {
 				if h.Name == sidecar.SamplesFile {
@@ -216,7 +225,7 @@ func (c *contract) checkTimeline() {
 	testwait.Until(c, func() error {
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		s := c.planet.Status
+		s := c.planet.Status // CreatePlanet has made generation 1, and SetTimeline generation 2
 		if s.ObservedGeneration != 2 || s.InEffect != "2/2" || !s.StartTime.Equal(start) || len(c.planet.Spec.Partitions) != 1 {
 			return fmt.Errorf("want the new timeline: %+v", c.planet)
 		}
@@ -258,6 +267,7 @@ func (c *contract) checkStream(p kubeobj.Pod) {
 	if !bytes.Contains(output, []byte(printed)) {
 		c.Errorf("the stream lacks the log: %q", output)
 	}
+	// The fourth argument of Log asks for the container's previous instance.
 	c.must(c.run.Log(ctx, p.Metadata.Name, "app", false, read))
 	if !bytes.Contains(output, []byte(printed)) {
 		c.Errorf("the log is %q", output)
