@@ -1,4 +1,9 @@
 // Package cluster is the back end that runs experiments in a namespace of a Kubernetes cluster, through kubectl.
+//
+// A run is one execution of an experiment. Its objects are the user's workloads and a Planet, which assigns each pod to
+// a site and specifies the RTTs between the sites. The test bed is the cluster's installation of planet-agent, which adds
+// those delays. An agent cannot remove delay, so a placer (package placement) steers the pods of each site to nodes whose
+// real RTTs are low enough. All objects have the experiment's ID in the label manifest.IDLabel.
 package cluster
 
 import (
@@ -57,7 +62,8 @@ func (b *Backend) RemoveImages(ctx context.Context, id string) ([]string, error)
 	return image.Remove(ctx, b.client, id)
 }
 
-// Check refuses a run that exceeds the quota, or that needs the programs of the user's machine.
+// Check refuses a run that exceeds the namespace's quota. It also refuses what only the local back end has: the programs
+// of the user's machine, and packet captures.
 func (b *Backend) Check(ctx context.Context, run *manifest.Run) error {
 	if run.UsesHost() {
 		return cli.Hint(errors.New("the image $(planet.host) has the programs of this machine, which a cluster cannot run"),
@@ -73,12 +79,13 @@ func (b *Backend) Check(ctx context.Context, run *manifest.Run) error {
 	return quota.Check(ctx, b.client, run.PlanetList(), run.SupportList(), run.WorkloadList())
 }
 
-// Prepare chooses the nodes for the sites of a run.
+// Prepare chooses the nodes for the sites of a run. The pods get a scheduling gate, which keeps each pod unscheduled until
+// the placer has given it an affinity for the nodes of its site.
 func (b *Backend) Prepare(ctx context.Context, id string, run *manifest.Run) (backend.Run, error) {
 	if err := b.checkOtherPlanets(ctx, run); err != nil {
 		return nil, err
 	}
-	run.Colocate()
+	run.Colocate() // pods that share the rate limit of a site must run on the same node
 	placer, err := b.rtts.Plan(run.Planet, run.WorkloadList())
 	if err != nil {
 		return nil, err

@@ -35,6 +35,7 @@ type refresher struct {
 func (r *refresher) observe(pods []kubeobj.Pod) {
 	var waiting []string
 	for _, p := range pods {
+		// planet-wait always waits for the list of peers. If it has the argument LocationFile, it also waits for the pod's site.
 		needsSite := slices.ContainsFunc(p.Spec.InitContainers, func(c kubeobj.Container) bool { return slices.Contains(c.Args, sidecar.LocationFile) })
 		annotations := p.Metadata.Annotations
 		annotated := annotations[manifest.PeersAnnotation] != "" && (!needsSite || annotations[planetapi.InEffect] != "")
