@@ -27,9 +27,9 @@ const (
 	dynamicAgent = "planet-agent-dynamic"
 )
 
-// Dispatch lets this program also serve as the launcher of containers, and as planet-agent inside them.
-// If the name of the process is one of these, Dispatch does that work and exits. Otherwise it returns at once.
-// Call it first in main.
+// Dispatch lets this program also serve as the launcher of containers, and as planet-agent inside them. The local back end
+// thus needs no other program and no image. If the name of the process is one of these roles, Dispatch does that work and
+// exits. Otherwise it returns at once. Call it first in main.
 func Dispatch() {
 	args := os.Args[1:]
 	switch filepath.Base(os.Args[0]) {
@@ -72,7 +72,7 @@ func installAgent(program, root, prefix string) (dynamic bool, _ error) {
 	if err != nil {
 		return false, err
 	}
-	if linker == "" {
+	if linker == "" { // a static program runs in every image
 		return false, copyProgram(program, root+sidecar.Program)
 	}
 	list, err := exec.Command(linker, "--list", program).Output()
@@ -82,6 +82,7 @@ func installAgent(program, root, prefix string) (dynamic bool, _ error) {
 	outside := root + libraryDir  // as this process sees the directory
 	inside := prefix + libraryDir // as containers see the directory
 	err = errors.Join(copyProgram(linker, outside+"/ld.so"), copyProgram(program, outside+"/"+dynamicAgent))
+	// The linker prints each library as "libc.so.6 => /lib/libc.so.6 (ADDRESS)".
 	for line := range strings.Lines(string(list)) {
 		if words := strings.Fields(line); len(words) > 2 && words[1] == "=>" {
 			err = errors.Join(err, copyProgram(words[2], outside+"/lib/"+filepath.Base(words[0])))

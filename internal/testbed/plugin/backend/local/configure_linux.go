@@ -57,9 +57,11 @@ func (p *pod) launchSpec(c containerSpec, from image.Unpacked) (container.Spec, 
 	if entry := lookUp(from.Dir, "etc/passwd", strconv.Itoa(user.UID)); len(entry) > homeField {
 		env["HOME"] = entry[homeField]
 	}
+	// Without a delegated cgroup, no CPU limit can throttle the container. The variable tells planet-agent so.
 	if container.Delegated() == "" {
 		env[sidecar.UnlimitedVariable] = "1"
 	}
+	// The algorithm is set on the pod's route, and not in the sysctl, so the sidecar gets its name from a variable.
 	if algorithm := p.sysctls[manifest.CongestionControl]; algorithm != "" && c.Name == manifest.SidecarContainer {
 		env[sidecar.CongestionVariable] = algorithm
 	}
@@ -113,8 +115,9 @@ func userOf(own, inherited identity, from image.Unpacked) (container.User, error
 	return user, err
 }
 
-// mounts returns the mounts of a container: those of every container, the directories of this machine that its image
-// stands for, and its volumes.
+// mounts returns the mounts of a container. Every container gets the agent's libraries, /dev/shm and the list of CPUs.
+// manifest.HostImage and manifest.ProjectImage are almost empty, so their containers also get directories of this machine.
+// The container's volumes come last.
 func (p *pod) mounts(c containerSpec, store *images) []container.Mount {
 	mounts := append(slices.Clone(store.libraries), container.Mount{Source: p.dir + "/shm", Target: "/dev/shm"})
 	// Language runtimes read the number of CPUs there.
@@ -131,6 +134,7 @@ func (p *pod) mounts(c containerSpec, store *images) []container.Mount {
 		v := volumes[slices.IndexFunc(volumes, func(v volume) bool { return v.Name == m.Name })]
 		readOnly := m.ReadOnly || v.ConfigMap != nil || v.Secret != nil || v.DownwardAPI != nil
 		mounts = append(mounts, container.Mount{Source: p.volumeDir(m.Name), Target: path.Clean(m.MountPath), ReadOnly: readOnly})
+		// On a cluster, planet-wait copies the agent into this volume. Here planet-wait has no process, so a mount provides the agent.
 		if m.Name == manifest.RunVolume {
 			mounts = append(mounts, container.Mount{Source: store.agent, Target: sidecar.RunProgram, ReadOnly: true})
 		}
@@ -139,6 +143,7 @@ func (p *pod) mounts(c containerSpec, store *images) []container.Mount {
 }
 
 // variables returns the variables of a container's spec, to which its command can refer.
+// As in Kubernetes, a value can refer to earlier variables, and a pod of an indexed Job also gets its index.
 func (p *pod) variables(c containerSpec) map[string]string {
 	values := map[string]string{}
 	for _, e := range c.Env {
@@ -155,8 +160,8 @@ func (p *pod) variables(c containerSpec) map[string]string {
 }
 
 var (
-	reference = regexp.MustCompile(`\$\$|\$\([^)]*\)`)
-	subscript = regexp.MustCompile(`^metadata\.(labels|annotations)\['(.+)'\]$`)
+	reference = regexp.MustCompile(`\$\$|\$\([^)]*\)`)                           // $$ or $(NAME)
+	subscript = regexp.MustCompile(`^metadata\.(labels|annotations)\['(.+)'\]$`) // such as metadata.labels['app']
 )
 
 // expand replaces $(NAME) and $$, and leaves unknown references (Kubernetes API reference, Container.command).

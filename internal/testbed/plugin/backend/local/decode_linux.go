@@ -15,8 +15,11 @@ import (
 	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 )
 
-// decode converts an object to a type of the schema. The error has the path of each field that the type lacks, and of each
-// value that does not fit. Package json would name only the first field, without its path, and would ignore case.
+// decode converts an object to a type of the schema (schema_linux.go). Those types have only the Kubernetes fields that the
+// back end supports, so decode refuses every other field.
+//
+// The error has the path of each field that the type lacks, and of each value that does not fit. That is why decode first
+// walks the JSON itself: package json would name only the first field, without its path, and would ignore case.
 func decode[T any](o manifest.Object) (decoded T, _ error) {
 	text, err := json.Marshal(o)
 	if err != nil {

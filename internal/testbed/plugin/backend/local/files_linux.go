@@ -16,7 +16,8 @@ import (
 )
 
 // This file implements backend.Files. On a cluster, a command in the pod reads the pod's volumes.
-// Here, the runner's process reads the volumes itself, which saves a process in each pod.
+// Here, the runner's process reads the volumes itself, which saves a process in each pod. It reads them through
+// pod.untrustedDir, a mount that follows no symbolic links, so that a pod cannot make it read other files of this machine.
 
 func (r *run) Record(ctx context.Context, name, uid string, offsets map[string]int64, controls io.Reader, read func(io.Reader) error) error {
 	p, err := r.pod(name)
@@ -81,7 +82,7 @@ func pipe(ctx context.Context, read func(io.Reader) error, write func(io.Writer)
 	if err := read(r); err != nil {
 		return err
 	}
-	_, err := io.Copy(io.Discard, r)
+	_, err := io.Copy(io.Discard, r) // the error of write comes after the rest of its output
 	return err
 }
 
@@ -102,7 +103,7 @@ func (t *tail) Write(b []byte) (int, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.text = append(t.text, b...)
-	if len(t.text) > 2*t.limit {
+	if len(t.text) > 2*t.limit { // trimming only at twice the limit avoids a copy for each write
 		t.text = slices.Delete(t.text, 0, len(t.text)-t.limit)
 	}
 	return len(b), nil

@@ -42,7 +42,7 @@ type images struct {
 func newImages(dir string, progress io.Writer) (*images, error) {
 	s := &images{dir: dir, progress: progress, agent: dir + "/agent" + sidecar.Program}
 	self := fmt.Sprintf("/proc/%d/exe", os.Getpid())
-	dynamic, err := installAgent(self, dir+"/agent", "")
+	dynamic, err := installAgent(self, dir+"/agent", "") // no prefix: that directory is the root of the agent's image
 	if err != nil {
 		return nil, err
 	}
@@ -81,7 +81,7 @@ func withoutNameServer() []container.Mount {
 	return []container.Mount{{Source: os.DevNull, Target: "/etc/resolv.conf", ReadOnly: true}}
 }
 
-// load unpacks the images of spec.images, and returns their references by name.
+// load unpacks the images that the user has made from local files (spec.images), and returns their references by name.
 func (s *images) load(set *image.Set) (map[string]string, error) {
 	references := map[string]string{}
 	for _, i := range set.Images {
@@ -128,6 +128,8 @@ func (s *images) get(ctx context.Context, c containerSpec) (image.Unpacked, erro
 }
 
 // imageUser returns the IDs for the field User of an image's configuration (OCI image-spec, config.md).
+// The field is USER or USER:GROUP, each as a name or a number. The default user is root.
+// The default group is the user's group in the image's passwd file, or else 0.
 func imageUser(i image.Unpacked) (container.User, error) {
 	user, group, _ := strings.Cut(cmp.Or(i.Config.User, "0:0"), ":")
 	// An entry of passwd begins with name:password:UID:GID, and an entry of group with name:password:GID.

@@ -21,6 +21,9 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testbed/sidecar"
 )
 
+// This file lets a user reach the pods of a run with planet exec, logs, forward and capture. backend.Inspector describes
+// the exported methods. Exec and Dial can change what a pod does, so they set r.visited, which adds a note to the report.
+
 var _ backend.Inspector = (*run)(nil)
 
 func (r *run) HasPod(name string) error {
@@ -54,7 +57,7 @@ func (r *run) Exec(ctx context.Context, podName, name string, command []string, 
 	}
 	r.podState.Lock()
 	process := c.process
-	hasRun := c.log != nil
+	hasRun := c.log != nil // the first start creates the log
 	r.visited = r.visited || hasRun
 	r.podState.Unlock()
 	stdio := container.Stdio{Files: files, Terminal: terminal}
@@ -75,6 +78,7 @@ func (r *run) Exec(ctx context.Context, podName, name string, command []string, 
 	return container.Run(ctx, spec, stdio)
 }
 
+// StartExited signals pod.keepRunning, which starts the containers, and then polls until each container has started.
 func (r *run) StartExited(ctx context.Context, name string) error {
 	p, err := r.pod(name)
 	if err != nil {
@@ -174,6 +178,7 @@ func (r *run) Capture(name string, snapLength int, out io.Writer) (started backe
 	if err != nil {
 		return nil, err
 	}
+	// Each capture needs an NFLOG group of its own. The capture leaves out the sidecar's RTT probes, which use sidecar.Port.
 	options := capture.Options{Address: p.fixed.Status.PodIP, Group: uint16(r.captures.Add(1)), SnapLength: snapLength,
 		ExceptUDP: sidecar.Port}
 	err = container.OnThread(func() (err error) {

@@ -25,9 +25,11 @@ import (
 
 const nodeName = "local"
 
-// machine implements backend.Backend. Its files are in container.Scratch, and end with the process.
+// machine implements backend.Backend, which describes the methods. It runs in the process that Isolate has started.
+// Its files are in container.Scratch, a tmpfs that only this process sees. The images, the pods and all their files thus
+// end with the process, even after a kill.
 type machine struct {
-	dir     string
+	dir     string // has the images in images/, the current run in run/, and a second mount of run/ in untrusted/
 	images  *images
 	current *run // nil between runs
 }
@@ -57,7 +59,8 @@ func Open(progress io.Writer) (backend.Backend, error) {
 	if err := os.Mkdir(dir+"/run", 0o755); err != nil {
 		return nil, err
 	}
-	// A pod can put symbolic links into its volumes. This process therefore reads the volumes through the second mount.
+	// A pod can put symbolic links into its volumes, which could point to any file of this machine.
+	// This process therefore reads the volumes through a second mount that follows no symbolic links.
 	return &machine{dir: dir, images: builtIn}, container.BindWithoutSymlinks(dir+"/run", dir+"/untrusted")
 }
 

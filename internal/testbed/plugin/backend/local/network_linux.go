@@ -25,13 +25,14 @@ import (
 // routerAddress is the default gateway of all pods.
 var routerAddress = netip.MustParseAddr("10.244.255.254")
 
-// podAddress returns the address of the pod with a number from 0.
+// podAddress returns the address of the pod with a number from 0: 10.244.0.1 to 10.244.0.250, then 10.244.1.1, and so on.
 // The address is private (RFC 1918), because some programs advertise only private addresses.
 func podAddress(number int) netip.Addr {
 	return netip.AddrFrom4([4]byte{10, 244, byte(number / 250), byte(1 + number%250)})
 }
 
 // newNamespace mounts a new network namespace at a file, sets sysctls, and calls configure in it.
+// The mount keeps the namespace alive without a process, and lets other threads join the namespace.
 func newNamespace(file string, sysctls map[string]string, configure func() error) error {
 	if err := errors.Join(os.MkdirAll(filepath.Dir(file), 0o755), os.WriteFile(file, nil, 0o644)); err != nil {
 		return err
@@ -87,8 +88,10 @@ func newRouter(file string) error {
 }
 
 // maxSegments returns the most segments of a GSO packet, or 0 for the kernel's default. sendBuffer is the value of the
-// sysctl tcp_wmem. TCP checks the send buffer only before it begins a packet of up to 64 KiB, so the data in flight can
-// exceed the buffer by that packet. With a small buffer, maxSegments therefore limits a packet to a 16th of the buffer.
+// sysctl tcp_wmem, and may be empty.
+//
+// TCP checks the send buffer only before it begins a packet of up to 64 KiB, so the data in flight can exceed the buffer
+// by that packet. With a buffer below 1 MiB, maxSegments therefore limits a packet to a 16th of the buffer.
 func maxSegments(sendBuffer string) uint32 {
 	const packetsInBuffer, segmentSize, offloadSize = 16, 1500, 64 << 10
 	var least, initial, largest uint32
@@ -131,6 +134,7 @@ func connect(file, router string, address netip.Addr, own map[string]string) err
 	if err != nil {
 		return err
 	}
+	// Configure the router's end. The point-to-point address also gives the router its route to the pod.
 	return container.OnThread(func() error {
 		link, err := netlink.LinkByName(port)
 		if err != nil {
@@ -142,6 +146,7 @@ func connect(file, router string, address netip.Addr, own map[string]string) err
 }
 
 // hosts returns /etc/hosts, with the names that a cluster's DNS would have (Kubernetes: DNS for Services and Pods).
+// A Service has no address of its own here: its name has the addresses of all pods that it selects.
 func hosts(pods []*pod, services []object[serviceSpec]) []byte {
 	text := []byte("127.0.0.1 localhost\n::1 localhost\n")
 	qualified := func(name string) string {

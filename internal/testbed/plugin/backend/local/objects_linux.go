@@ -15,7 +15,8 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
 )
 
-// objects are the validated objects of a run.
+// objects are the validated objects of a run. There is no API server here, so readObjects does that part of its work:
+// it refuses invalid objects, and every kind or field that the back end does not support.
 type objects struct {
 	workloads []*workload
 	services  []object[serviceSpec]
@@ -24,7 +25,7 @@ type objects struct {
 
 // workload is a Pod, Job, StatefulSet or Deployment.
 type workload struct {
-	template
+	template   // the metadata and the spec of the workload's pods
 	rendered   manifest.Workload
 	source     string // the file, the line and the name of the object, for error messages
 	indexLabel string // the label with the index of a pod; empty if the pods have no index
@@ -58,14 +59,14 @@ func readObjects(rendered *manifest.Run) (*objects, error) {
 			problems = append(problems, fmt.Errorf("%s: %s: %w", rendered.Sources[name], name, err))
 		}
 	}
-	for _, o := range rendered.Support {
+	for _, o := range rendered.Support { // first, because the volumes of a workload refer to ConfigMaps and Secrets
 		check(o.String(), all.addSupport(o))
 	}
-	pods := map[string]bool{}
+	pods := map[string]bool{} // the names of all pods so far; a Pod "a-0" would collide with the first pod of a Job "a"
 	for _, o := range rendered.Workloads {
 		w, err := readWorkload(o)
 		if err == nil {
-			err = w.validate(all.files, rendered.Relaxed)
+			err = w.validate(all.files, rendered.Relaxed) // only a replay is Relaxed
 		}
 		for i := range o.Pods {
 			if pods[w.podName(i)] && err == nil {
@@ -141,7 +142,7 @@ func readWorkload(o manifest.Workload) (*workload, error) {
 		w.template = deployment.Spec.Template
 		return w, err
 	}
-	single, err := decode[object[podSpec]](o.Object)
+	single, err := decode[object[podSpec]](o.Object) // the remaining kind is Pod
 	w.template = template{single.Metadata, single.Spec}
 	return w, err
 }
@@ -192,6 +193,7 @@ func (all *objects) checkPorts(s serviceSpec) error {
 		return unsupported("a Service without spec.selector")
 	}
 	for _, port := range s.Ports {
+		// Neither a headless Service nor a port without a targetPort translates the port.
 		if s.ClusterIP == "None" || port.TargetPort == "" {
 			continue
 		}

@@ -18,6 +18,10 @@ import (
 )
 
 // emulator implements backend.Network. It does the work of the controller and of the node agent.
+//
+// The emulator keeps the Planet in memory, in place of an API server. CreatePlanet and SetTimeline only change its spec.
+// The goroutine enforce passes the spec to the enforcer, the same code that a cluster's node agent uses. The enforcer gives
+// each pod a shaper, which delays and drops the pod's packets. enforce then writes the outcome into the Planet's status.
 type emulator struct {
 	wake     chan struct{} // tells enforce that the spec has changed
 	inEffect chan struct{} // closed once all pods have their shapers
@@ -81,6 +85,7 @@ func (e *emulator) WatchPlanet(ctx context.Context, changed func(planetapi.Plane
 // enforce shapes the traffic between the pods, from CreatePlanet until ctx ends. It applies the Planet after each change
 // of the spec and whenever the enforcer asks for it, and then updates the status.
 // It fails if the kernel refuses the first rules. A later problem only makes the status Degraded.
+// namespaces is the directory with the files of the pods' network namespaces.
 func (e *emulator) enforce(ctx context.Context, namespaces string, pods []planetapi.Pod) error {
 	// The enforcer logs only errors of Close, after which the namespaces end anyway.
 	shapers := enforcer.New(nodeName, podshaper.NewNamespaces(namespaces), nil, slog.New(slog.DiscardHandler))
@@ -98,11 +103,13 @@ func (e *emulator) enforce(ctx context.Context, namespaces string, pods []planet
 		if err != nil { // the Planet is not created yet
 			continue
 		}
+		// The enforcer reads the pods and the start time from the status, which a controller would write on a cluster.
 		generation := p.Metadata.Generation
 		p.Status = planetapi.Status{ObservedGeneration: generation, Revision: generation, Pods: pods, StartTime: cmp.Or(p.Spec.StartTime, p.Status.StartTime)}
 		applied, next := shapers.Apply(p, time.Now())
 		status := completeStatus(p.Status, applied, shapers.Counters())
 		e.state.change(func() { e.planet.Status = status })
+		// A start time shows that the Planet has been in effect, so the pods' programs may start.
 		if !status.StartTime.IsZero() {
 			releasePods()
 		} else if applied != nil && applied.Problem != "" {
@@ -124,7 +131,7 @@ func completeStatus(s planetapi.Status, applied *report.Planet, counters planeta
 		return s
 	}
 	s.State = planetapi.Pending
-	if applied.Revision == s.Revision && applied.Problem == "" {
+	if applied.Revision == s.Revision && applied.Problem == "" { // the enforcer has applied the current spec
 		s.State = planetapi.Active
 		s.StartTime = cmp.Or(s.StartTime, time.Now().UTC().Truncate(time.Millisecond))
 		s.InEffect = fmt.Sprintf("%d/%[1]d", len(s.Pods))

@@ -25,7 +25,7 @@ import (
 // pod runs the containers of one pod, as a kubelet does.
 type pod struct {
 	workload     *workload
-	fixed        kubeobj.Pod // the fields that never change
+	fixed        kubeobj.Pod // the fields of the Kubernetes pod that never change; describe adds the status
 	hostname     string
 	site         string            // empty if the Planet does not select the pod
 	sysctls      map[string]string // the sysctls of the pod's network namespace
@@ -33,7 +33,7 @@ type pod struct {
 	untrustedDir string            // dir, through a mount that follows no symbolic links; for files that the pod can change
 	namespace    string            // the file of the network namespace
 	containers   []*podContainer   // the init containers first
-	state        *state            // run.podState, which all pods of the run share
+	state        *state            // the lock for the status of all pods of the run; its method change wakes WatchPods
 }
 
 // podContainer is a container of a pod, over all its restarts.
@@ -50,7 +50,8 @@ type podContainer struct {
 	log, previousLog *tail                // the output of this and of the previous instance; log is nil before the first start
 }
 
-// newPod returns a pod without files. The caller sets the paths.
+// newPod returns the pod with an index in a workload, with the metadata that Kubernetes would give it.
+// The pod has no files yet, and the caller sets the paths.
 func newPod(w *workload, index int, address netip.Addr, site string, shared *state) *pod {
 	name := w.podName(index)
 	p := &pod{workload: w, hostname: cmp.Or(w.Spec.Hostname, name[:min(len(name), 63)]), site: site, state: shared}
@@ -95,7 +96,7 @@ func (p *pod) describe() kubeobj.Pod {
 			continue
 		}
 		out.Status.ContainerStatuses = append(out.Status.ContainerStatuses, c.status)
-		if c.log != nil {
+		if c.log != nil { // the container has started at least once
 			out.Status.Phase = "Running"
 		}
 		if !c.ready {
@@ -120,7 +121,7 @@ func (p *pod) volumeDir(name string) string {
 }
 
 // createVolumes creates the directories of the pod's volumes, with the files of their ConfigMaps and Secrets.
-// files is objects.files.
+// files has the content of each ConfigMap and Secret, by "Kind/name" and then by key.
 func (p *pod) createVolumes(files map[string]map[string][]byte) (err error) {
 	create := func(dir string) { // every user may write, because under sudo a program can change its user
 		err = errors.Join(err, os.MkdirAll(dir, 0o755), os.Chmod(dir, 0o777))
@@ -185,7 +186,7 @@ func (p *pod) keepRunning(ctx context.Context, c *podContainer) bool {
 		end, err := p.runOnce(ctx, c, output)
 		if err != nil {
 			fmt.Fprintln(output, err)
-			end = terminated(128, "StartError: "+err.Error())
+			end = terminated(128, "StartError: "+err.Error()) // containerd reports a failed start with this code
 		}
 		p.state.change(func() {
 			c.status.State = end
@@ -194,8 +195,8 @@ func (p *pod) keepRunning(ctx context.Context, c *podContainer) bool {
 		})
 		succeeded := end.Terminated.ExitCode == 0
 		completed := succeeded && (c.init || policy == "OnFailure")
-		final := policy == "Never" || completed
-		var due <-chan time.Time // stays nil if the policy does not restart the container
+		final := policy == "Never" || completed // the policy does not restart the container
+		var due <-chan time.Time                // stays nil if the policy does not restart the container
 		switch {
 		case final && c.init:
 			return succeeded

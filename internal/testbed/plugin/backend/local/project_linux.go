@@ -17,6 +17,11 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testbed/sidecar"
 )
 
+// A container with manifest.ProjectImage runs the user's project with the programs of this machine. Its file system has
+// two parts, which a manifest.Copy describes. The first part is a writable copy of the project's files (Copy.Files).
+// The second part is the view (Copy.View): read-only mounts of the directories that the programs need, and the symbolic
+// links that lead to those directories. Copy.Dir is the path of the project on its author's machine.
+
 // addProject makes the image manifest.ProjectImage from a copy of the project. The image has little more than the
 // symbolic links of c.View, and its containers get the other files as mounts.
 // All runs of a command have the same copy, so only the first call does anything.
@@ -26,6 +31,7 @@ func (s *images) addProject(c *manifest.Copy) error {
 	}
 	root, dir := s.dir+"/project", projectDir(c)
 	err := errors.Join(makeDir(root, "/tmp"), makeDir(root, "/var/tmp"))
+	// The copy is mounted over dir, and would hide a link there. Such a link therefore goes into the copy itself.
 	for name, target := range c.View.Links {
 		if hostview.Inside(name, dir) {
 			err = errors.Join(err, makeLink(c.Files, strings.TrimPrefix(name, dir), target))

@@ -86,7 +86,7 @@ func (r *run) CreateWorkloads(ctx context.Context) error {
 			return fmt.Errorf("pod %s: %w", p.fixed.Metadata.Name, err)
 		}
 	}
-	var shaped []planetapi.Pod
+	var shaped []planetapi.Pod // the pods that have a site, and whose traffic the emulator therefore shapes
 	for _, p := range r.pods {
 		conditions := []<-chan struct{}{r.peersKnown}
 		if p.site != "" {
@@ -104,9 +104,11 @@ func (r *run) CreateWorkloads(ctx context.Context) error {
 	return nil
 }
 
+// Schedule has nothing to do, because this machine is the only node.
 func (*run) Schedule(context.Context) error { return nil }
 
-// SetPeers replaces the file of each pod by a rename, so that a pod never reads a part of the text.
+// SetPeers gives each pod the list of all pods and their addresses, and lets the waiting pods go on.
+// It replaces the file of each pod by a rename, so that a pod never reads a part of the text.
 func (r *run) SetPeers(_ context.Context, text string) error {
 	for _, p := range r.pods {
 		if err := os.WriteFile(p.untrustedDir+"/peers", []byte(text), 0o644); err != nil {
@@ -161,6 +163,7 @@ func (r *run) Warnings(context.Context) (events []kubectl.Event, _ error) {
 	return events, nil
 }
 
+// Notes tells the report's reader what may have made the results differ from the results on a cluster.
 func (r *run) Notes() (notes []string) {
 	r.podState.Lock()
 	if r.visited {
@@ -195,7 +198,7 @@ func (r *run) close() (deleted []string, _ error) {
 		deleted = append(deleted, "pod/"+p.Metadata.Name)
 	}
 	r.podState.change(func() { r.podsExist = false })
-	r.state.change(func() { r.created = false })
+	r.state.change(func() { r.created = false }) // deletes the Planet; these fields belong to the emulator
 	// Unmount fails for a mount that was never made. If a mount stays, RemoveAll reports it.
 	_ = unix.Unmount(r.router(), unix.MNT_DETACH)
 	for _, p := range r.pods {

@@ -9,7 +9,7 @@ import (
 )
 
 // The types of this file are the subset of the Kubernetes API that the back end supports: decode refuses every other field.
-// The tag oneOf lists the supported values of a field.
+// Each field has the meaning of the Kubernetes field of the same name. The tag oneOf lists the supported values of a field.
 
 type header struct {
 	APIVersion string `json:"apiVersion"`
@@ -85,7 +85,8 @@ type podSpec struct {
 	AutomountServiceAccountToken  bool   `oneOf:"false"`
 	EnableServiceLinks            bool   `oneOf:"false"`
 
-	// Only a replay may have these scheduling constraints, because a replay turns them into preferences.
+	// This machine is the only node, so validate refuses these scheduling constraints. A replay may have them,
+	// because a replay turns them into preferences.
 	Affinity, NodeSelector, Tolerations, TopologySpreadConstraints json.RawMessage
 }
 

@@ -16,9 +16,11 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
 )
 
-// validate checks what the types of the schema cannot express. files is objects.files.
+// validate checks the pod template of a workload for what the types of the schema cannot express. It refuses what an API
+// server would refuse, and what this back end cannot provide. files has the ConfigMaps and Secrets, by "Kind/name".
 func (w *workload) validate(files map[string]map[string][]byte, replay bool) error {
 	s := w.Spec
+	// This machine is the only node, so it cannot meet scheduling constraints. In a replay, they are only preferences.
 	scheduling := map[string]json.RawMessage{
 		"affinity": s.Affinity, "nodeSelector": s.NodeSelector, "tolerations": s.Tolerations, "topologySpreadConstraints": s.TopologySpreadConstraints,
 	}
@@ -27,6 +29,7 @@ func (w *workload) validate(files map[string]map[string][]byte, replay bool) err
 			return unsupported(field)
 		}
 	}
+	// A workload whose programs are meant to exit must not restart them, and every other workload must.
 	alwaysRestarts := cmp.Or(s.RestartPolicy, "Always") == "Always"
 	mustKeepRunning := !w.rendered.Finishes
 	if alwaysRestarts != mustKeepRunning {
@@ -86,6 +89,8 @@ func countTrue(conditions ...bool) int {
 	return len(slices.DeleteFunc(conditions, func(holds bool) bool { return !holds }))
 }
 
+// validate checks a volume. The only supported downwardAPI volume is manifest.InfoVolume, which the runner adds,
+// and whose files the back end writes itself.
 func (v volume) validate(files map[string]map[string][]byte) error {
 	switch source, _ := v.source(); {
 	case v.DownwardAPI != nil && v.Name != manifest.InfoVolume:
@@ -115,7 +120,7 @@ func (c containerSpec) validate(volumes map[string]bool) error {
 	if c.Image == "" {
 		return errors.New("want an image, such as $(planet.project) for the programs of this machine")
 	}
-	targets := map[string]bool{"/": true}
+	targets := map[string]bool{"/": true} // the paths that are taken; the image has the root
 	for _, m := range c.VolumeMounts {
 		if !volumes[m.Name] || !path.IsAbs(m.MountPath) || targets[path.Clean(m.MountPath)] {
 			return fmt.Errorf("volumeMounts[%.63s]: want the name of a volume, and an absolute mountPath of its own", m.Name)
