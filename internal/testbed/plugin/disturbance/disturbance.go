@@ -1,5 +1,11 @@
 // Package disturbance measures, for each second of a run, how much the machines distorted what the workload experienced.
-// A Meter collects observations, and gives each second a level from 0 to 1. A Report lists the seconds above Threshold.
+// A run is one execution of an experiment on an emulated network. An overloaded machine adds delays that the experiment
+// did not ask for: a container waits for a CPU, or the emulator releases a delayed packet later than planned.
+//
+// A Meter collects observations, and gives each second a level from 0 to 1. A Report lists the seconds above Threshold,
+// and sums them up as a Share of the run. For example, 4 seconds at level 0.5 in a run of 10 seconds give a Share of 0.2.
+// That is above Limit, so the run is not valid.
+//
 // The package has no clock: all times are seconds on the run's timeline.
 package disturbance
 
@@ -17,7 +23,7 @@ type Cause string
 const (
 	CPU    Cause = "cpu"    // the share of the second in which a container waited for a CPU
 	Late   Cause = "late"   // the share of a node's packets that were released late
-	Probes Cause = "probes" // the share of a pod's probes that were far from their target
+	Probes Cause = "probes" // the share of a pod's RTT probes that were far from the RTT that the experiment specifies
 	Stall  Cause = "stall"  // the share of the second in which a pod was not observed to run
 )
 
@@ -32,7 +38,7 @@ const (
 	AllowedLate = 100
 )
 
-// leastTotal is the smallest denominator of a level. It prevents that a few packets or one probe make a second disturbed.
+// leastTotal is the smallest denominator of a level, so that a few packets or one probe cannot make a second disturbed.
 var leastTotal = map[Cause]float64{CPU: 1, Stall: 1, Late: 80, Probes: 4}
 
 // Second is a disturbed second, with its highest level of all causes and subjects.
@@ -72,6 +78,7 @@ func (r Report) String() string {
 // has delayed may complete in that following second.
 func (r Report) Affects(at float64) bool {
 	second := int(math.Floor(at))
+	// Find the first disturbed second from second-1 on. The time is affected if that is second-1 or second.
 	i, _ := slices.BinarySearchFunc(r.Seconds, second-1, func(s Second, at int) int { return cmp.Compare(s.At, at) })
 	return i < len(r.Seconds) && r.Seconds[i].At <= second
 }
@@ -124,6 +131,7 @@ func (m *Meter) Report() Report { return m.ReportOf(CPU, Stall, Late, Probes) }
 // ReportOf is like Report, but considers only the given causes.
 func (m *Meter) ReportOf(causes ...Cause) (r Report) {
 	for s, c := range m.counts {
+		// The level is the disturbed share, rounded to three decimals.
 		s.Level = min(1, math.Round(1000*c.bad/max(c.total, leastTotal[s.Cause]))/1000)
 		if s.Level > Threshold && slices.Contains(causes, s.Cause) {
 			r.Seconds = append(r.Seconds, s)
