@@ -90,6 +90,7 @@ func (f Figure) Render() (svg, pdf []byte, err error) {
 	f.X.apply(&p.X, sans)
 	f.Y.apply(&p.Y, sans)
 
+	// The page has the plot on the left with a fixed width, and grows to the right and in height to fit the legend.
 	legendSize := legend.Rectangle(draw.Canvas{}).Size()
 	w := width + 1.2*legendSize.X + 3*margin // a viewer may substitute a wider font
 	h := max(height, legendSize.Y+6*margin)
@@ -118,7 +119,7 @@ func (f Figure) addSpans(p *plot.Plot, addEntry addEntryFunc) {
 	numbers := map[string]int{} // numbers the names from 1, in the order of their first use
 	for _, s := range f.Spans {
 		numbers[s.Name] = cmp.Or(numbers[s.Name], len(numbers)+1)
-		b := band{s, palette[(numbers[s.Name]+3)%Colours]}
+		b := band{s, palette[(numbers[s.Name]+3)%Colours]} // spans begin at the fifth colour, and lines at the first
 		p.Add(b)
 		if numbers[s.Name] <= Colours {
 			addEntry(s.Name, b)
@@ -146,7 +147,7 @@ func (f Figure) addLines(p *plot.Plot, addEntry addEntryFunc) error {
 			line.Width = 0
 		}
 		p.Add(line)
-		if l.Markers || l.Scatter || len(l.XYs) == 1 {
+		if l.Markers || l.Scatter || len(l.XYs) == 1 { // a single point would be invisible without a marker
 			p.Add(markers)
 			addEntry(l.Name, line, markers)
 		} else {
@@ -170,15 +171,15 @@ func (a Axis) apply(to *plot.Axis, f font.Font) {
 	switch {
 	case to.Min > to.Max: // no data
 		to.Min, to.Max = 0, 1
-	case len(a.Ticks) > 0:
+	case len(a.Ticks) > 0: // the caller's ticks, with 5 % of room at both ends
 		pad := cmp.Or((to.Max-to.Min)/20, max(1, math.Abs(to.Max)/20)) // the second term is for data with only one value
 		to.Min, to.Max = to.Min-pad, to.Max+pad
 		ticker = a.Ticks
-	case a.Log && to.Min > 1e-9 && to.Max > 30*to.Min:
+	case a.Log && to.Min > 1e-9 && to.Max > 30*to.Min: // positive values with a wide range
 		to.Min, to.Max = to.Min/1.2, to.Max*1.2
 		to.Scale = plot.LogScale{}
 		ticker = plot.LogTicks{}
-	default:
+	default: // a linear axis that includes zero and a.End
 		to.Min, to.Max = min(0, to.Min*1.05), max(0, a.End, to.Max*1.05)
 		if to.Max-to.Min < 1e-12 { // all values are zero
 			to.Max = 1
@@ -201,7 +202,7 @@ func (a Axis) labelTicks(axis *plot.Axis, ticker plot.Ticker) (ticks plot.Consta
 			continue
 		}
 		// A logarithmic axis of a few decades needs labels at 2 and 5 too.
-		digit := strconv.FormatFloat(t.Value, 'e', 0, 64)[0]
+		digit := strconv.FormatFloat(t.Value, 'e', 0, 64)[0] // the leading digit, such as 2 for 200
 		atTwoOrFive := fewDecades && (digit == '2' || digit == '5')
 		needsLabel := !t.IsMinor() || atTwoOrFive
 		if len(a.Ticks) == 0 && needsLabel {
@@ -218,6 +219,7 @@ func (a Axis) labelTicks(axis *plot.Axis, ticker plot.Ticker) (ticks plot.Consta
 // length is the range of the axis, which has room for about 55 characters. A minor tick has no label.
 func overlap(a, b plot.Tick, length float64) bool {
 	distance := math.Abs(a.Value-b.Value) / length * 55 // in characters
+	// The labels are centred, so they need half of each length, and a space. labelTicks cuts a label at 20 characters.
 	needed := float64(min(len(a.Label), 20)+len(b.Label))/2 + 1
 	return !b.IsMinor() && distance < needed
 }
@@ -246,6 +248,7 @@ func (b band) Plot(c draw.Canvas, p *plot.Plot) {
 func (b band) Thumbnail(c *draw.Canvas) { b.draw(*c, c.Min.X, c.X(min(1, 1e9*(b.To-b.From)))) }
 
 func (b band) draw(c draw.Canvas, from, to vg.Length) {
+	// The shade is the colour mixed with about six parts of white.
 	tint := color.NRGBA{215 + b.colour.R/7, 215 + b.colour.G/7, 215 + b.colour.B/7, 255} // vgpdf changes transparent colours
 	c.FillPolygon(tint, []vg.Point{{X: from, Y: c.Min.Y}, {X: to, Y: c.Min.Y}, {X: to, Y: c.Max.Y}, {X: from, Y: c.Max.Y}})
 	c.StrokeLine2(draw.LineStyle{Color: b.colour, Width: 0.7}, from, c.Min.Y, from, c.Max.Y)
