@@ -31,7 +31,7 @@ func (b *Builder) Paths(env []string) Record {
 		r.Files[name] = ""
 	}
 	for name := range b.searched {
-		if !b.files[name] {
+		if !b.files[name] { // a path is listed once, and Files is the stricter list
 			r.Searched[name] = ""
 		}
 	}
@@ -73,9 +73,9 @@ func (r Record) Differences(now Record) []string {
 	return append(r.Files.Differences(now.Files), r.Programs.Differences(now.Programs)...)
 }
 
-// Additions names each program and each file that only another Record has.
+// Additions names each program and each file that the Record now has, and r lacks.
 func (r Record) Additions(now Record) (all []string) {
-	if r.Files == nil { // r has only Programs
+	if r.Files == nil { // r has recorded only Programs, so it cannot tell what is new
 		return nil
 	}
 	for _, name := range append(now.Files.Files(), now.Programs.Files()...) {

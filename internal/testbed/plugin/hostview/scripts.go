@@ -10,12 +10,16 @@ import (
 	"strings"
 )
 
+// A command such as "./start.sh" runs further programs, which the pods need too. The Builder finds them by a heuristic, and
+// parses no language. It splits each script of the project into words, and tests each word as the name of a program and of
+// another script. The same words show which variables and files the pods will probably miss (Withheld and Hidden).
+
 // maxScript is the size of the largest file that is read as a script.
 const maxScript = 128 << 10
 
 var (
 	commentLine  = regexp.MustCompile(`(?m)^\s*#.*`)
-	shellLine    = regexp.MustCompile(`^#!.*\b(ba|da|k|z)?sh\b`)
+	shellLine    = regexp.MustCompile(`^#!.*\b(ba|da|k|z)?sh\b`) // the first line of a shell script
 	variableName = regexp.MustCompile(`\b[A-Z][A-Z0-9_]+\b`)
 	// tuningVariable matches the variables that tune common runtimes and numerical libraries.
 	// These variables take effect even if no script names them.
@@ -119,6 +123,7 @@ func (b *Builder) Hidden() (hidden []string) {
 		if info, err := os.Stat(file); err != nil || !info.Mode().IsRegular() || special {
 			continue
 		}
+		// The caller checks the symbolic links of the project itself, so a file behind such a link is not reported here.
 		provided := b.copied(file) || b.isLinked(file) || view.Reaches(file)
 		if !provided {
 			hidden = append(hidden, word)

@@ -1,8 +1,13 @@
 // Package hostview finds the programs of this machine that a project runs, and what a pod must see to run the same programs.
 //
-// A local pod gets a copy of the project's directory, and a read-only part of this machine: the View. A Builder collects
-// the View. The Builder also lists the paths on which the results depend. With their digests, those paths form a Record,
-// with which later runs and replays are compared. ShowProgram and Show only make a path visible.
+// A project is a user's directory with the files of an experiment, such as node.py. Its commands also need programs outside
+// that directory, such as ~/.pyenv/shims/python3. A local pod therefore gets a copy of the project's directory, made from
+// a snapshot, and a read-only part of this machine: the View. The View has the directories of the system, such as /usr,
+// and the installations of the user's own programs. It never has a whole home directory, which may hold secrets.
+//
+// A Builder collects the View. The Builder also lists the paths on which the results depend. With their digests, those
+// paths form a Record. Later runs are compared with the Record, and so is a replay, which repeats the experiment from the
+// archive of its results. ShowProgram and Show only make a path visible.
 // The methods whose names begin with Add also list the path for the Record.
 package hostview
 
@@ -126,9 +131,11 @@ func (b *Builder) Show(name string) (resolved string) {
 	return resolved
 }
 
-// mount adds a path without symbolic links to the mounts, and reports whether it has done so. It refuses directories that
-// all users share, that contain a home directory or are its .local, or that belong to the kernel.
-// It also refuses a path that the copy of the project has.
+// mount adds a path without symbolic links to the mounts, and reports whether it has done so. It refuses
+//   - the root, and the temporary directories that all users share,
+//   - a home directory, a directory above it, and its .local, because they hold much more than programs,
+//   - the kernel's file systems, and
+//   - a path that the copy of the project has.
 func (b *Builder) mount(name string) bool {
 	shared := slices.Contains([]string{"/", "/tmp", "/var/tmp"}, name)
 	private := slices.ContainsFunc(b.homes, func(home string) bool { return Inside(home, name) || name == home+"/.local" })
@@ -141,7 +148,8 @@ func (b *Builder) mount(name string) bool {
 }
 
 // showInstallation adds a directory of programs, and what its programs are likely to need. That is the prefix of the
-// installation, such as ~/.pyenv for ~/.pyenv/shims. If mount refuses the prefix, it is only the prefix's directory lib.
+// installation, such as ~/.pyenv for ~/.pyenv/shims. If mount refuses the prefix, as for ~/.local/bin, showInstallation
+// adds only the directory lib of the prefix.
 func (b *Builder) showInstallation(dir string) {
 	prefix := filepath.Dir(dir)
 	if isProgramDirectory(dir) {
@@ -195,6 +203,8 @@ func (b *Builder) ShowRecord(r Record) {
 }
 
 // ShowEnvironment adds /opt, the directories that the variables of Environment name, and the programs in PATH.
+// Outside the system, it also lists paths for the Record. The directories of PYTHONPATH and LD_LIBRARY_PATH go into
+// Record.Files. The directories of PATH and the libraries of installations go into Record.Searched.
 func (b *Builder) ShowEnvironment(env []string) {
 	b.Show("/opt")
 	for _, entry := range env {
@@ -208,7 +218,7 @@ func (b *Builder) ShowEnvironment(env []string) {
 			case inSystem(dir): // the directories of the system are not recorded
 			case name == "PYTHONPATH" || name == "LD_LIBRARY_PATH":
 				b.AddFiles(dir)
-			default: // the prefix of an installation
+			default: // the prefix of an installation, such as VIRTUAL_ENV or JAVA_HOME
 				b.recordLibraries(filepath.Join(dir, "bin"), b.searched)
 			}
 		}
@@ -249,6 +259,7 @@ func (b *Builder) View() View {
 			return Inside(name, dir) && !hiddenByCopy
 		})
 	}
+	// In sorted order, a directory comes before the paths that it covers.
 	for _, name := range slices.Sorted(maps.Keys(b.mounts)) {
 		if !covered(name) {
 			v.Mounts = append(v.Mounts, name)
