@@ -40,6 +40,7 @@ func inspect(path string) (architecture string, dynamic bool, _ error) {
 }
 
 // fromProgram makes an image that has /tmp, and the program in the root directory as its entry point.
+// The image has no libraries, so the program must be static.
 func (s *Set) fromProgram(path string) (v1.Descriptor, error) {
 	architecture, dynamic, err := inspect(path)
 	if dynamic {
@@ -58,7 +59,8 @@ func (s *Set) fromProgram(path string) (v1.Descriptor, error) {
 }
 
 // fromDirectory makes an image whose root file system is a directory.
-// The image does not depend on the owners and the times of the files, or on the umask.
+// The image does not depend on the owners and the times of the files, or on the umask. Each file gets one of a few fixed
+// modes, so that the same content gives the same digest on every machine.
 func (s *Set) fromDirectory(dir string) (v1.Descriptor, error) {
 	var architecture string // the first ELF program decides the architecture of the image
 	return s.fromLayer(&architecture, nil, func(w *tar.Writer) error {
@@ -136,6 +138,7 @@ func (s *Set) putLayer(write func(*tar.Writer) error) (v1.Descriptor, error) {
 
 // withConfig stores the configuration and the manifest for an image of one layer, and returns the manifest's descriptor.
 func (s *Set) withConfig(layer v1.Descriptor, architecture string, entrypoint []string) (v1.Descriptor, error) {
+	// The media type is left to putManifest. diff_ids has the digests of the uncompressed layers, and this layer is uncompressed.
 	config, err := s.putJSON("", map[string]any{
 		"os": "linux", "architecture": architecture, "rootfs": map[string]any{"type": "layers", "diff_ids": []string{layer.Digest.String()}},
 		"config": map[string]any{"Entrypoint": entrypoint, "Env": []string{searchPath}},
@@ -146,7 +149,7 @@ func (s *Set) withConfig(layer v1.Descriptor, architecture string, entrypoint []
 	return s.putManifest(config, layer)
 }
 
-// AddFile adds an image that has one file in its root directory, and no program.
+// AddFile adds an image that has one file in its root directory, and no program. Such an image carries data to pods.
 // It suits every node, so it has a variant for each architecture.
 func (s *Set) AddFile(name, path string) error {
 	return s.add(name, func() (v1.Descriptor, error) {

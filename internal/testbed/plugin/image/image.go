@@ -1,5 +1,10 @@
 // Package image makes container images from local files, and uploads them to a cluster.
-// docs/reference/experiments.md describes the sources.
+// docs/reference/experiments.md describes the sources: a static program, a directory, or the tar archive of an image.
+// For pods that run on this machine, the package unpacks an image into a directory instead.
+//
+// The terms are those of the OCI image-spec. A blob is a file that is stored under its digest, and a descriptor refers to
+// a blob. An image is a manifest, which lists a configuration and the layers with the files. An index lists one manifest for
+// each architecture. Manifests, indexes, configurations and layers are all blobs.
 package image
 
 import (
@@ -151,7 +156,7 @@ func readJSON(store registry.Store, d v1.Descriptor, into any) error {
 }
 
 // include adds a blob to i.blobs. For a manifest or an index, it also adds all blobs that the document refers to.
-// For a manifest, it also sets i.Config.
+// For a manifest, it also sets i.Config. It fails if the store lacks a blob, so an incomplete image is refused early.
 func (i *Image) include(d v1.Descriptor) error {
 	if slices.ContainsFunc(i.blobs, func(b v1.Descriptor) bool { return b.Digest == d.Digest }) {
 		return nil
@@ -160,7 +165,7 @@ func (i *Image) include(d v1.Descriptor) error {
 		return cli.Hint(fmt.Errorf("the blob %s is missing or damaged", d.Digest), "save the image again")
 	}
 	i.blobs = append(i.blobs, d)
-	if !d.MediaType.IsImage() && !d.MediaType.IsIndex() {
+	if !d.MediaType.IsImage() && !d.MediaType.IsIndex() { // a layer or a configuration refers to no other blob
 		return nil
 	}
 	text, err := readBlob(i.store, d)
@@ -177,6 +182,7 @@ func (i *Image) include(d v1.Descriptor) error {
 	parts := m.Manifests
 	if d.MediaType.IsImage() {
 		parts = append(m.Layers, m.Config)
+		// Decode only the key "config" of the configuration, straight into i.Config.
 		if err := readJSON(i.store, m.Config, &struct{ Config any }{&i.Config}); err != nil {
 			return err
 		}
@@ -219,7 +225,7 @@ func (i *Image) Write(out io.Writer, tag string) error {
 	if tag != "" {
 		root.Annotations = map[string]string{"io.containerd.image.name": tag, "org.opencontainers.image.ref.name": tag}
 	}
-	if tag != "" && root.MediaType.IsImage() {
+	if tag != "" && root.MediaType.IsImage() { // manifest.json describes one architecture, so an index gets no such file
 		var m document
 		if err := readJSON(i.store, root, &m); err != nil {
 			return err

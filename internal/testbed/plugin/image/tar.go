@@ -35,11 +35,14 @@ type savedImage struct {
 }
 
 // fromTar stores the image of a tar archive. Its layers stay as they are, compressed or not.
+// The archive has one of two formats: an OCI layout with index.json, or the older format of docker save with manifest.json.
+// If the archive has both files, index.json applies.
 func (s *Set) fromTar(archive io.Reader) (v1.Descriptor, error) {
 	files, err := s.unpack(archive)
 	index, isLayout := files["index.json"]
 	_, isSaved := files["manifest.json"]
-	// Any other error means that the input is not a tar archive. The hint at the end then lists the accepted inputs.
+	// An error after the first file is a real failure in an archive, such as a size limit. A bad tar header or an earlier error
+	// means that the input is no tar archive, and the hint at the end then lists the accepted inputs.
 	failedInArchive := err != nil && !errors.Is(err, tar.ErrHeader) && len(files) > 0
 	switch {
 	case failedInArchive:
@@ -70,6 +73,7 @@ func (s *Set) unpack(archive io.Reader) (map[string]v1.Descriptor, error) {
 	for range maxFiles {
 		h, err := r.Next()
 		if errors.Is(err, io.EOF) {
+			// Resolve the links at the end, because a link may come before its target.
 			for name, target := range links {
 				if d, ok := files[target]; ok {
 					files[name] = d
@@ -101,7 +105,7 @@ func copyAll(w io.Writer, r io.Reader) error {
 func (s *Set) fromLayout(index v1.Descriptor) (v1.Descriptor, error) {
 	index.MediaType = types.OCIImageIndex
 	var images []v1.Descriptor
-	queue := []v1.Descriptor{index}
+	queue := []v1.Descriptor{index} // the indexes and manifests to visit; each index appends its entries
 	for n := 0; n < len(queue); n++ {
 		d := queue[n]
 		var m document
@@ -121,7 +125,7 @@ func (s *Set) fromLayout(index v1.Descriptor) (v1.Descriptor, error) {
 			continue
 		}
 		if slices.ContainsFunc(images, func(i v1.Descriptor) bool { return i.Digest == d.Digest }) {
-			continue
+			continue // the index lists the same image twice
 		}
 		if slices.ContainsFunc(images, func(i v1.Descriptor) bool { return i.Platform.Equals(p) }) {
 			return d, cli.Hint(fmt.Errorf("several images for %s", p), "save one image in each file")
@@ -152,6 +156,7 @@ func (s *Set) fromSaved(files map[string]v1.Descriptor) (v1.Descriptor, error) {
 		if !ok {
 			return d, cli.Hint(fmt.Errorf("%.100q is missing", name), "save the image again")
 		}
+		// manifest.json has no media types, so the first bytes of a layer must show its compression.
 		switch head, err := readBlob(s.store, d); {
 		case err != nil:
 			return d, err

@@ -23,6 +23,10 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testbed/registry"
 )
 
+// Pods on this machine have no container runtime that could unpack their images. Pull and Image.Unpack do that work: they
+// apply the layers in order to one directory, which becomes the containers' root file system. An image is untrusted input,
+// so all writes go through an os.Root, which no path and no symbolic link can leave.
+
 // Unpacked describes an image whose files are in a directory.
 type Unpacked struct {
 	Dir    string
@@ -54,6 +58,7 @@ func Pull(ctx context.Context, reference, dir string) (Unpacked, error) {
 	if err != nil {
 		return Unpacked{}, err
 	}
+	// The library calls Docker Hub index.docker.io, and a kubelet reports it as docker.io.
 	repository := parsed.Context().Name()
 	if parsed.Context().RegistryStr() == name.DefaultRegistry {
 		repository = "docker.io/" + parsed.Context().RepositoryStr()
@@ -84,6 +89,7 @@ func (i *Image) Unpack(dir string) (Unpacked, error) {
 			}
 			layers = append(layers, layer)
 		}
+		// The ID has the same form as on a cluster. No pod serves the image here, so the address in the ID is 0.0.0.0.
 		return Unpacked{dir, registry.Reference(netip.IPv4Unspecified(), i.Name, i.Digest()), config.Config}, unpack(dir, &config, layers)
 	}
 	return Unpacked{}, fmt.Errorf("the image has no variant for %s", thisPlatform)
@@ -118,6 +124,7 @@ func unpack(dir string, config *v1.ConfigFile, layers []v1.Layer) error {
 		if err != nil {
 			return err
 		}
+		// The copy to bounded only counts the bytes.
 		if err := errors.Join(applyLayer(root, io.TeeReader(r, bounded{io.Discard, &size})), r.Close()); err != nil {
 			return err
 		}
@@ -137,6 +144,7 @@ func applyLayer(root *os.Root, layer io.Reader) error {
 			return err
 		}
 		file := path.Join(".", h.Name)
+		// ValidPath refuses "..". It would also refuse a name that is not UTF-8, which Linux allows.
 		if !fs.ValidPath(strings.ToValidUTF8(file, "_")) {
 			return fmt.Errorf("the path %q leaves the image", h.Name)
 		}
@@ -191,6 +199,7 @@ func addEntry(root *os.Root, file string, h *tar.Header, content io.Reader) erro
 	mode := h.FileInfo().Mode() & (fs.ModePerm | fs.ModeSticky)
 	switch h.Typeflag {
 	case tar.TypeDir:
+		// The owner keeps all permissions, so that this process can add files to the directory without root.
 		return errors.Join(root.MkdirAll(file, 0o755), root.Chmod(file, mode|0o700))
 	case tar.TypeSymlink:
 		return root.Symlink(h.Linkname, file)

@@ -17,6 +17,10 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testbed/sidecar"
 )
 
+// A user's images reach the nodes without an outside registry. Upload starts a pod that stores them, and streams each image
+// into that pod through kubectl exec. The planet-agent on each node, which is part of the test bed, offers the pod's images
+// to the node's container runtime (package registry).
+
 // Label is on the pod that holds the images of an experiment. Its value is the experiment's ID.
 const Label = planetapi.Group + "/images"
 
