@@ -1,4 +1,8 @@
 // Package kubectl reaches a cluster through the user's kubectl, which knows the kubeconfig and its ways to log in.
+// Each call of a Client starts one kubectl process.
+//
+// The package serves the test bed, which runs experiments on an emulated network between pods. A Planet is the custom
+// resource that describes such a network, and planet-agent is the program that emulates the network on each node.
 package kubectl
 
 import (
@@ -104,12 +108,14 @@ func Open(ctx context.Context, program Program, o Options, warnings io.Writer) (
 		return nil, cli.Hint(fmt.Errorf("read the kubeconfig: %w", err), "install kubectl, and name a kubeconfig with --kubeconfig or KUBECONFIG")
 	}
 	c.Target = Target{config.Clusters[0].Cluster.Server, cmp.Or(o.Namespace, config.Contexts[0].Context.Namespace, "default")}
+	// Name the context in all later calls, so that a change of the current context cannot redirect them.
 	c.flags[1] = "--context=" + config.Contexts[0].Name
 	c.flags = append(c.flags, "--namespace="+c.Namespace)
 	return c, nil
 }
 
-// Run runs kubectl. The error matches the kubeobj.Reason of the API server.
+// Run runs kubectl. If the API server has refused the request, the error matches the kubeobj.Reason of that refusal,
+// such as kubeobj.ErrNotFound.
 func (c *Client) Run(ctx context.Context, stdin []byte, stdout io.Writer, args ...string) error {
 	return c.run(ctx, bytes.NewReader(stdin), stdout, args)
 }
@@ -158,7 +164,8 @@ func (c *Client) JSON(ctx context.Context, into any, args ...string) error {
 	return c.Stream(ctx, func(r io.Reader) error { return json.NewDecoder(r).Decode(into) }, args...)
 }
 
-// Get reads a path of the API. That costs kubectl less than a command that needs discovery.
+// Get reads a path of the API, and decodes the JSON. A raw path is cheaper than kubectl get RESOURCE, which first has to
+// discover the API server's resources.
 func (c *Client) Get(ctx context.Context, path string, into any) error {
 	return c.JSON(ctx, into, "get", "--raw="+path)
 }
@@ -168,7 +175,8 @@ func (c *Client) path(resource string, query url.Values) string {
 	return "/api/v1/namespaces/" + url.PathEscape(c.Namespace) + "/" + resource + "?" + query.Encode()
 }
 
-// Info describes the cluster's planet-agent.
+// Info describes the cluster's planet-agent. Protocol is the version of the protocol between this program and the
+// planet-agent in a pod. Revision counts the compatible additions to that protocol.
 type Info struct {
 	Image, Protocol string
 	Revision        int `json:",string"`
@@ -215,7 +223,8 @@ func (c *Client) Planet(ctx context.Context, name string) (*planetapi.Planet, er
 	return p, c.Get(ctx, c.planetsPath()+"/"+url.PathEscape(name), p)
 }
 
-// Create creates the objects in a List, which may be nil. Unlike apply, it never takes over an object that exists.
+// Create creates the objects in a Kubernetes List, which may be nil.
+// Unlike kubectl apply, Create never takes over an object that exists.
 func (c *Client) Create(ctx context.Context, list []byte) error {
 	if list == nil {
 		return nil
