@@ -38,7 +38,8 @@ func List() (all []Experiment) {
 	return all
 }
 
-// Call sends a request with some files, closes the files, and waits for the reply.
+// Call sends a request with some files, closes the files, and waits for the reply. The server has its own descriptors of
+// the files by then, so the reader of a pipe sees the end when the server closes the pipe.
 // When ctx ends, Call asks the server to end the operation, and still waits for the reply.
 func (e Experiment) Call(ctx context.Context, r Request, files ...*os.File) (Reply, error) {
 	conn, err := e.request(r, files)
@@ -97,7 +98,7 @@ func (e Experiment) Stream(ctx context.Context, r Request, out io.Writer) (Reply
 // Exec runs the command of a request. The pod gets three pipes as standard input, output and error,
 // and never gets the user's own files.
 func (e Experiment) Exec(ctx context.Context, r Request, in io.Reader, out, errs io.Writer) (Reply, error) {
-	var ours, theirs []*os.File
+	var ours, theirs []*os.File // this process's and the command's ends of the pipes, by descriptor number
 	defer func() { closeAll(ours) }()
 	for i := range 3 {
 		reader, writer, err := os.Pipe()

@@ -3,6 +3,10 @@
 // Each experiment listens on an abstract Unix socket (unix(7)), which ends with its process, and which no pod can reach
 // from its own network namespace. Both ends check that the other end belongs to the same user. A connection has one
 // Request and one Reply. The data passes through the descriptors that come with the Request.
+//
+// The server is the process that runs the experiment. With planet run, the experiment is measured: it goes through a series
+// of runs, each with new pods, and takes no event from the user. With planet up, the experiment has one run, which lasts
+// until planet down. The clients are commands such as planet exec and planet logs.
 package live
 
 import (
@@ -49,7 +53,8 @@ type Request struct {
 	Event          Event
 }
 
-// Event is an event that a user fires by hand: an entry of spec.events, or else an action.
+// Event is a fault that a user injects by hand, such as the kill or the partition of a pod.
+// It is either an entry of spec.events in the experiment file, or an action on some pods.
 type Event struct {
 	Index     *int // into spec.events; if it is nil, the other fields describe the event
 	Action    sidecar.Action

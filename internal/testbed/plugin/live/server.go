@@ -20,7 +20,8 @@ type Run struct {
 	Fire func(context.Context, Event) (string, error)
 }
 
-// Server answers the requests for one experiment.
+// Server answers the requests for one experiment. It listens for as long as the experiment lasts, but pods exist only
+// during a run. The caller therefore attaches each run, and the Server refuses requests for pods between the runs.
 type Server struct {
 	listener *net.UnixListener
 	user     int    // the ID of the user to whom a client must belong
@@ -112,12 +113,14 @@ func (s *Server) answer(ctx context.Context, r Request, files []*os.File) (reply
 	case run == nil:
 		return reply, errors.New("the experiment has no pods at this moment, before or between its runs")
 	}
+	// The operation ends when the client asks for that, or when the run ends.
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(running, cancel)()
 	return run.answer(ctx, r, files)
 }
 
+// answer carries out an operation on the run's pods. Server.answer has checked the number of files.
 func (run *Run) answer(ctx context.Context, r Request, files []*os.File) (reply Reply, err error) {
 	switch r.Operation {
 	case Find:

@@ -43,6 +43,7 @@ func OpenTerminal() (master, slave *os.File, err error) {
 		return nil, nil, err
 	}
 	err = control(master, func(fd int) error {
+		// These two requests are ptsname(3) and unlockpt(3).
 		number, err := unix.IoctlGetUint32(fd, unix.TIOCGPTN)
 		if err := errors.Join(err, unix.IoctlSetPointerInt(fd, unix.TIOCSPTLCK, 0)); err != nil {
 			return err
