@@ -1,4 +1,5 @@
-// Package agent has the commands of planet-agent.
+// Package agent has the commands of planet-agent, which emulates a wide-area network between the pods of a Kubernetes
+// cluster. A Planet resource specifies that network.
 package agent
 
 import (
