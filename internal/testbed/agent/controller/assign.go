@@ -63,6 +63,7 @@ func (ns *namespace) assign(p *planetapi.Planet, sites []string) (members []plan
 			Node: pod.Spec.NodeName, NodeAddress: cmp.Or(pod.Status.HostIP, nodeAgent.nodeAddress),
 		})
 	}
+	// The remaining pods come last, so that load already counts all pods with a fixed location.
 	for i := range members {
 		if m := &members[i]; m.Location == "" {
 			m.Location = slices.MinFunc(sites, func(a, b string) int { return load[a] - load[b] })

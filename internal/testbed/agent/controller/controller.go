@@ -1,5 +1,13 @@
 // Package controller validates Planets, assigns pods to locations, and tells pods and users what is in effect.
 // It keeps no state of its own: the status of a Planet is both its output and the input of the agents.
+//
+// Terms:
+//   - A Planet is a Kubernetes resource that specifies an emulated network: sites, and the links between them over time.
+//     That schedule is the Planet's timeline.
+//   - A pod's location is the site of the Planet that the pod is assigned to.
+//   - An agent runs on each node and shapes the traffic of the node's pods. It reports to the controller in a Lease.
+//   - A pod is in effect once the agents shape its traffic. The controller then gives the pod the annotation and the
+//     readiness condition planetapi.InEffect, for which the pod can wait.
 package controller
 
 import (
@@ -71,13 +79,14 @@ func (c *Controller) Run(ctx context.Context) error {
 
 // watch starts the caches, and waits until they are filled. Each change of an object queues the object's namespace.
 func (c *Controller) watch(ctx context.Context) (err error) {
-	if c.planets, err = kube.Watch[planetapi.Planet](ctx, c.client, kube.Planets, "", c.queue.Add); err != nil {
+	const allNamespaces = ""
+	if c.planets, err = kube.Watch[planetapi.Planet](ctx, c.client, kube.Planets, allNamespaces, c.queue.Add); err != nil {
 		return err
 	}
-	if c.pods, err = kube.Watch[pod](ctx, c.client, kube.Pods, "", c.queue.Add); err != nil {
+	if c.pods, err = kube.Watch[pod](ctx, c.client, kube.Pods, allNamespaces, c.queue.Add); err != nil {
 		return err
 	}
-	if c.services, err = kube.Watch[service](ctx, c.client, kube.Services, "", c.queue.Add); err != nil {
+	if c.services, err = kube.Watch[service](ctx, c.client, kube.Services, allNamespaces, c.queue.Add); err != nil {
 		return err
 	}
 	c.leases, err = kube.Watch[lease](ctx, c.client, kube.Leases, planetapi.Namespace, c.queue.Add)
@@ -91,7 +100,7 @@ func (c *Controller) work(ctx context.Context) {
 		if stopped {
 			return
 		}
-		if name == planetapi.Namespace { // the agents concern every Planet
+		if name == planetapi.Namespace { // the agents' pods and Leases are in this namespace, and concern every Planet
 			for _, p := range c.planets.All() {
 				if p.Metadata.Namespace != planetapi.Namespace {
 					c.queue.Add(p.Metadata.Namespace)
@@ -115,6 +124,7 @@ func (c *Controller) update(ctx context.Context, name string) error {
 	defer cancel()
 	planets := c.planets.In(name)
 	pods := c.pods.In(name)
+	// The oldest come first, because a pod that several Planets select belongs to the oldest Planet.
 	slices.SortFunc(planets, func(a, b *planetapi.Planet) int { return byAge(a.Metadata, b.Metadata) })
 	slices.SortFunc(pods, func(a, b *pod) int { return byAge(a.Metadata, b.Metadata) })
 	ns := namespace{
@@ -196,6 +206,7 @@ func (c *Controller) annotate(ctx context.Context, p *pod, location string) erro
 		} `json:"status"`
 	}
 	patch.Metadata.UID = p.Metadata.UID
+	// In a strategic merge patch, null deletes an annotation, and "$patch": "delete" deletes an element of a list.
 	patch.Metadata.Annotations = map[string]*string{planetapi.InEffect: nil}
 	patch.Status.Conditions[0] = map[string]string{"type": planetapi.InEffect, "$patch": "delete"}
 	if location != "" {

@@ -14,13 +14,16 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
 )
 
+// The controller collects the real RTTs between the cluster's nodes through two ConfigMaps. It publishes the addresses of
+// the nodes, which the agents then probe. From the agents' reports, it publishes the RTTs.
+
 // publishPause bounds the writes of a ConfigMap while many agents start.
 const publishPause = 2 * time.Second
 
 // publish keeps a ConfigMap equal to a function of the running agents, until ctx ends. It writes only differences.
 func publish[T any](ctx context.Context, c *Controller, name string, content func(map[string]agent) T) error {
 	target := kube.Target{Resource: kube.ConfigMaps, Namespace: planetapi.Namespace, Name: name}
-	stored, err := kube.WatchTarget[planetapi.ConfigMap](ctx, c.client, target, func(string) {})
+	stored, err := kube.WatchTarget[planetapi.ConfigMap](ctx, c.client, target, func(string) {}) // the loop polls the cache
 	if err != nil {
 		return err
 	}
@@ -59,13 +62,14 @@ func nodeRTTs(agents map[string]agent) (m planetapi.NodeRTTs) {
 		}
 	}
 	// rtt returns the RTT between two nodes, or 0 unless both agents have measured it. The higher measurement counts,
-	// so that a lent server cannot claim to be close.
+	// so that a server that another person has lent to the cluster cannot claim to be close.
 	rtt := func(a, b string) time.Duration {
 		if there, back := agents[a].RTTs[addresses[b]], agents[b].RTTs[addresses[a]]; min(there, back) > 0 {
 			return max(there, back)
 		}
 		return 0
 	}
+	// Two nodes are close if their RTT is known, and is within the tolerance for a target of zero.
 	isCloseToAll := func(name string, group []string) bool {
 		for _, other := range group {
 			if d := rtt(name, other); d == 0 || d > planetapi.Tolerance(0) {
@@ -82,7 +86,8 @@ func nodeRTTs(agents map[string]agent) (m planetapi.NodeRTTs) {
 			m.Groups = append(m.Groups, []string{name})
 		}
 	}
-	// The RTT between two groups is the highest RTT between their nodes.
+	// The RTT between two groups is the highest RTT between their nodes. The matrix is symmetric, so row i has only the
+	// groups before i.
 	for i, group := range m.Groups {
 		row := make([]int64, i)
 		for j := range row {

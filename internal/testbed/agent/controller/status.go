@@ -33,7 +33,7 @@ type network struct {
 	*planetapi.Network
 	err        error         // why the spec is invalid
 	generation int64         // the Planet's generation that has this spec
-	step       time.Duration // the time of the last change on the timeline; -1 before the first call of advance
+	step       time.Duration // the time of the latest change that the timeline has reached; -1 before the first advance
 	pairsDown  int           // the number of directions that lose all packets at step
 	written    time.Time     // when the status was last written
 }
@@ -56,7 +56,15 @@ func (n *network) advance(elapsed time.Duration) {
 	}
 }
 
-// status returns the next status of a Planet. Call it for the Planets of the namespace in the order of their age.
+// status returns the next status of a Planet. Call it for the Planets of the namespace in the order of their age, because
+// the first Planet that selects a pod gets that pod.
+//
+// The timeline starts when spec.minPods pods are in effect, and at least one. The state is the first that applies:
+//   - Degraded, if the spec is invalid.
+//   - Ended, if the duration is over.
+//   - Degraded, if a pod, a node or the namespace has a problem.
+//   - Pending, if an agent has not applied the current revision, or if the timeline has not started.
+//   - Active.
 func (ns *namespace) status(p *planetapi.Planet, n *network) planetapi.Status {
 	old := p.Status
 	s := planetapi.Status{ObservedGeneration: p.Metadata.Generation, Revision: old.Revision, Nodes: ns.knownNodes(p)}
@@ -151,8 +159,9 @@ func (ns *namespace) knownNodes(p *planetapi.Planet) []planetapi.Node {
 		node := &nodes[i]
 		nodeAgent := ns.agents[node.Name]
 		node.Problem = ""
-		node.Counters = cmp.Or(nodeAgent.Counters[p.Metadata.UID], node.Counters)
-		// On a node without pods, a restart of the agent interrupts nothing. With the new start time, addReports counts no restart.
+		node.Counters = cmp.Or(nodeAgent.Counters[p.Metadata.UID], node.Counters) // without a report, the old counters stay
+		// A restart of the agent interrupts nothing on a node without pods. Such a node gets the agent's new start time here,
+		// so that addReports does not count an interruption when the node has pods again.
 		hasPods := slices.ContainsFunc(p.Status.Pods, func(m planetapi.Pod) bool { return m.Node == node.Name })
 		if !hasPods {
 			node.AgentStarted = cmp.Or(nodeAgent.Started, node.AgentStarted)
@@ -162,6 +171,7 @@ func (ns *namespace) knownNodes(p *planetapi.Planet) []planetapi.Node {
 }
 
 // addReports adds the agents' reports to s: the problems of the nodes, the restarts of agents and the slow pairs.
+// A slow pair is a pair of sites whose pods have a real RTT above the target, so that no added delay can meet the target.
 // For each node with pods, it returns the revision that the node's agent has applied, or 0 if the agent enforces none.
 func (ns *namespace) addReports(s *planetapi.Status, p *planetapi.Planet) map[string]int64 {
 	applied := make(map[string]int64)
@@ -268,8 +278,9 @@ func withState(s, old planetapi.Status, now time.Time, state planetapi.State, me
 	return s
 }
 
-// needsWrite reports whether next should replace the old status, which was written age ago. Every agent receives every
-// status, so a change of only the counters Packets and Late waits until report.Interval has passed.
+// needsWrite reports whether next should replace the old status, which was written age ago. Any difference is written,
+// with one exception. The counters Packets and Late change all the time, and every agent receives every status.
+// A change of only those counters therefore waits until report.Interval has passed.
 func needsWrite(old, next planetapi.Status, age time.Duration) bool {
 	if age < report.Interval && len(old.Nodes) == len(next.Nodes) {
 		next.Nodes = slices.Clone(next.Nodes)

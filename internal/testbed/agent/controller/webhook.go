@@ -20,7 +20,7 @@ import (
 const (
 	webhookAddress = ":8443" // the targetPort of the Service in the manifest
 	maxReview      = 7 << 20 // an AdmissionReview has the old and the new object, each within the API server's 3 MiB
-	// The certificate exists only in this process, and is replaced when the process is.
+	// The certificate exists only in this process, and each new process creates its own. So it need not expire.
 	certificateLifetime = 20 * 365 * 24 * time.Hour
 	// The certificate is published again at this interval, because kubectl replace of the manifest removes the caBundle.
 	publishInterval = 30 * time.Second
