@@ -43,7 +43,9 @@ func InCluster(log *slog.Logger) (*Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	config.QPS = -1 // the default of 5 would start a large experiment over minutes; the API server has its own flow control
+	// -1 turns the client's rate limit off. With the default of 5 requests a second, a large experiment would take minutes
+	// to start. The API server has its own flow control.
+	config.QPS = -1
 	api, err := dynamic.NewForConfig(config)
 	return &Client{api: api, log: log}, err
 }
@@ -62,7 +64,7 @@ func Patch[T any](ctx context.Context, c *Client, target Target, kind types.Patc
 		return err
 	}
 	options := metav1.PatchOptions{FieldManager: planetapi.Agent}
-	if kind == types.ApplyPatchType {
+	if kind == types.ApplyPatchType { // a server-side apply takes over the fields that another manager owns
 		options.Force = new(true)
 	}
 	var subresources []string
@@ -99,6 +101,7 @@ func WatchTarget[T any](ctx context.Context, c *Client, target Target, changed f
 		}
 		return o
 	}
+	const noResync = 0
 	informer := cache.NewSharedIndexInformer(&cache.ListWatch{
 		ListWithContextFunc: func(ctx context.Context, o metav1.ListOptions) (runtime.Object, error) {
 			return api.List(ctx, named(o))
@@ -106,7 +109,7 @@ func WatchTarget[T any](ctx context.Context, c *Client, target Target, changed f
 		WatchFuncWithContext: func(ctx context.Context, o metav1.ListOptions) (watch.Interface, error) {
 			return api.Watch(ctx, named(o))
 		},
-	}, &unstructured.Unstructured{}, 0, cache.Indexers{cache.NamespaceIndex: cache.MetaNamespaceIndexFunc})
+	}, &unstructured.Unstructured{}, noResync, cache.Indexers{cache.NamespaceIndex: cache.MetaNamespaceIndexFunc})
 	// The informer stores each object as an entry, in place of the whole unstructured object.
 	err := informer.SetTransform(func(object any) (any, error) {
 		u, ok := object.(*unstructured.Unstructured)
