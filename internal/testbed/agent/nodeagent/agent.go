@@ -1,4 +1,8 @@
 // Package nodeagent enforces the Planets of a cluster for the pods of one node, and reports to the controller.
+//
+// A Planet is a Kubernetes resource that specifies an emulated network between sites, and its changes over time (the
+// timeline). The controller assigns pods to the sites, and lists them in the Planet's status. For each Planet, an enforcer
+// shapes the traffic of this node's pods accordingly. The agent reports the results in an annotation of a Lease.
 package nodeagent
 
 import (
@@ -62,6 +66,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	}
 	enforcers := make(map[string]running) // by UID
 	for ctx.Err() == nil {
+		// Each Planet that still exists moves from old to the new map.
 		old := enforcers
 		enforcers = make(map[string]running)
 		for _, p := range planets.All() {
@@ -86,6 +91,7 @@ func (a *Agent) Run(ctx context.Context) error {
 		for _, e := range old { // only the deleted Planets remain in old
 			close(e.updates)
 		}
+		// The CNI cache, which has the addresses of new pods, sends no events. So the loop polls it while a Planet exists.
 		var poll <-chan time.Time
 		if len(enforcers) > 0 {
 			poll = time.After(cniInterval)
@@ -130,7 +136,7 @@ func enforce(ctx context.Context, e *enforcer.Enforcer, uid string, updates <-ch
 		}
 		r, next := e.Apply(current, time.Now())
 		reporter.set(uid, r)
-		if r == nil {
+		if r == nil { // the Planet has no pod on this node, or has ended
 			again = nil
 		} else {
 			again = time.After(time.Until(next))

@@ -45,7 +45,8 @@ func newReporter(self Identity, client *kube.Client, log *slog.Logger) *reporter
 	}
 }
 
-// add registers the counters of a Planet. Each call of set for that Planet reads them, in the caller's goroutine.
+// add registers meter, which returns the packet counters of a Planet. Each call of set for that Planet calls meter, in the
+// goroutine of set's caller.
 func (r *reporter) add(uid string, meter func() planetapi.Counters) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -72,7 +73,7 @@ func (r *reporter) set(uid string, p *report.Planet) {
 	if counters.Dropped != r.counters[uid].Dropped {
 		offer(r.changed, struct{}{})
 	}
-	if counters != (planetapi.Counters{}) {
+	if counters != (planetapi.Counters{}) { // counters that are all zero are not reported
 		r.counters[uid] = counters
 	}
 	old, had := r.planets[uid]
@@ -89,7 +90,8 @@ func (r *reporter) set(uid string, p *report.Planet) {
 	}
 }
 
-// sameState reports whether two reports of a Planet differ at most in the details of their slow pairs.
+// sameState reports whether two reports of a Planet differ at most in the details of their slow pairs, which are the
+// pairs of sites whose real RTT exceeds the target.
 func sameState(a, b report.Planet) bool {
 	return a.Revision == b.Revision && a.Problem == b.Problem && a.Overload == b.Overload && len(a.SlowPairs) == len(b.SlowPairs)
 }
