@@ -1,4 +1,7 @@
 // Package rtt measures the round-trip time to other nodes, with ICMP echo.
+//
+// A Prober follows the RTT to a few nodes closely, because the node's agent subtracts that real RTT from the delay that
+// it emulates. Survey measures the RTT to all nodes at long intervals, for the agent's report.
 package rtt
 
 import (
@@ -22,7 +25,7 @@ const (
 	interval    = time.Second
 	timeout     = 2 * time.Second
 	idleTimeout = 30 * time.Second // a node is probed for so long after the last call of RTT
-	maxJitter   = time.Millisecond // the least tolerance of a target delay
+	maxJitter   = time.Millisecond // see typical; an emulated RTT may always miss its target by this much
 )
 
 // Prober probes the nodes whose RTT is requested.
@@ -62,8 +65,9 @@ func (p *Prober) RTT(address netip.Addr) (time.Duration, error) {
 	return typical(n.samples), nil
 }
 
-// typical returns the median, but at most maxJitter above the lowest sample. A greater excess is queueing delay. The agent
-// subtracts the real RTT from the delay that it adds, so the RTT would fall below its target when the queue drains.
+// typical returns the median, but at most maxJitter above the lowest sample. A greater excess is queueing delay, which must
+// not count. The agent would subtract it from the added delay, and the emulated RTT would fall below its target when the
+// queue drains.
 func typical(samples []time.Duration) time.Duration {
 	sorted := slices.Sorted(slices.Values(samples))
 	return min(sorted[len(sorted)/2], sorted[0]+maxJitter)
@@ -77,7 +81,7 @@ func (p *Prober) probe(address netip.Addr, n *node) {
 		p.mu.Lock()
 		n.err = err
 		if err == nil {
-			n.samples = append(n.samples[max(0, len(n.samples)+1-window):], sample)
+			n.samples = append(n.samples[max(0, len(n.samples)+1-window):], sample) // a full window drops its oldest sample
 		}
 		filling := err == nil && len(n.samples) < window
 		done := time.Since(n.requested) > idleTimeout || p.ctx.Err() != nil

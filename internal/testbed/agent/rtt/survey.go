@@ -30,7 +30,7 @@ func Survey(ctx context.Context, nodes <-chan []netip.Addr, changed func(map[net
 // survey is Survey with a replaceable function ping, for tests.
 func survey(ctx context.Context, nodes <-chan []netip.Addr, changed func(map[netip.Addr]time.Duration), ping func(netip.Addr) (time.Duration, error)) {
 	var addresses []netip.Addr
-	var previous, reported map[netip.Addr]time.Duration
+	var previous, reported map[netip.Addr]time.Duration // the result of the last round, and the last argument of changed
 	for {
 		select {
 		case <-ctx.Done():
@@ -87,7 +87,7 @@ func round(ctx context.Context, addresses []netip.Addr, ping func(netip.Addr) (t
 // lower returns the lower of two RTTs, where 0 is unknown.
 func lower(a, b time.Duration) time.Duration {
 	if a == 0 || b == 0 {
-		return a + b
+		return a + b // the known RTT, if there is one
 	}
 	return min(a, b)
 }
