@@ -25,7 +25,8 @@ func NewBottleneck(rates planetapi.Rates) *Bottleneck {
 	return b
 }
 
-// sharedLink is one direction of a Bottleneck: a FIFO queue with tail drop. The packets stay with their Shapers.
+// sharedLink is one direction of a Bottleneck: a FIFO queue with tail drop. It stores no packets, but only the time at
+// which the link is free again. Each Shaper reserves a departure time for a packet, and holds the packet until then.
 type sharedLink struct {
 	rate int64 // bits per second
 
@@ -70,8 +71,9 @@ func (r *reservations) leave() shaper.Packet {
 	return first.packet
 }
 
-// enterBottleneck reports whether a packet has to pass the bottleneck of the site. If so, enterBottleneck has added
-// the packet to waiting, or has dropped the packet at the full queue. Otherwise the caller keeps the packet.
+// enterBottleneck reports whether a packet has to pass the bottleneck of the site, which it reaches at the time at.
+// If so, enterBottleneck has added the packet to waiting, or has dropped the packet at the full queue.
+// Otherwise the caller keeps the packet.
 func (s *Shaper) enterBottleneck(waiting *reservations, p shaper.Packet, at time.Duration) bool {
 	link := s.held[packetID(p.ID)].shared
 	if link == nil {

@@ -13,8 +13,18 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testbed/sidecar"
 )
 
+// The loop moves each packet through a series of emulated links, the stages, while the packet itself waits in NFQUEUE:
+//
+//	sent:     upload (the pod's rate), siteUpload (the Bottleneck)
+//	received: flight (the link from the peer), siteDownload (the Bottleneck), download (the pod's rate)
+//
+// Each stage computes when a packet leaves it. After the last stage, the loop tells the kernel to accept the packet.
+// If a stage loses the packet or is full, the loop tells the kernel to drop the packet.
+
 const (
-	batch = 64 // the most packets that one turn reads, and the most that it moves on; then other pods get a turn
+	// batch is the most packets that one turn reads, and the most that it moves to their next stage.
+	// Then the loops of other pods get a turn.
+	batch = 64
 	// maxBytes bounds the kernel memory of one pod's packets. It is 2.5 Gbit/s for 200 ms.
 	maxBytes = 64 << 20
 	minSize  = 1500 // a smaller packet counts with this size towards maxBytes
@@ -24,13 +34,13 @@ const (
 type heldPacket struct {
 	flow
 	arrived time.Duration // when the packet entered NFQUEUE
-	delay   time.Duration // of the link from the peer
+	delay   time.Duration // the configured delay of the link from the peer
 	shared  *sharedLink   // the bottleneck that the packet has to pass, or nil
 }
 
 // lag is the time by which the loop was late in releasing sent packets. TCP sends its next packets only when the previous
-// packets have left (TCP Small Queues), so the upload link would stay idle for that time. To make up for it, new packets
-// are backdated by length, until the time until.
+// packets have left (TCP Small Queues), so the upload link would stay idle for that time. To make up for it, the loop
+// backdates new packets: it treats them as if they had been sent earlier by length. That lasts until the time until.
 type lag struct{ length, until time.Duration }
 
 // note records that the loop was late by length, unless a longer lag is still in effect.
@@ -57,7 +67,7 @@ func (l *lag) at(now time.Duration) time.Duration {
 
 // loop shapes packets until Close, and then releases those that are held.
 func (s *Shaper) loop() error {
-	var timerExpiry time.Duration
+	var timerExpiry time.Duration // when the timer expires, as it was last set
 	err := s.waiter.run(func() error {
 		packets, err := s.turn(time.Since(s.began))
 		now := time.Since(s.began)
@@ -68,6 +78,7 @@ func (s *Shaper) loop() error {
 			return err
 		}
 		wake := now + shaper.SleepDuration(at-now)
+		// A pending timer that expires early enough stays as it is, which saves a system call.
 		timerIsInTime := now < timerExpiry && timerExpiry <= wake
 		if err == nil && !timerIsInTime {
 			timerExpiry = wake
@@ -79,8 +90,12 @@ func (s *Shaper) loop() error {
 		return err
 	}
 	// Release all held packets at once. The number of turns is limited, because a busy sender would supply packets for ever.
-	for range 4 * maxBytes / minSize / batch {
-		if packets, err := s.turn(math.MaxInt64); packets == 0 || err != nil {
+	const (
+		mostHeld = maxBytes / minSize // packets
+		allDue   = math.MaxInt64      // every packet is due before this time
+	)
+	for range 4 * mostHeld / batch {
+		if packets, err := s.turn(allDue); packets == 0 || err != nil {
 			return err
 		}
 	}
@@ -104,7 +119,8 @@ func (s *Shaper) next() (first time.Duration, which stage) {
 }
 
 // turn reads a batch of new packets. It then takes a batch of packets out of their stages, and passes each packet to its
-// next stage or to the kernel. A packet is ready if its time is not after due, or has already come.
+// next stage or to the kernel. A packet leaves its stage if its time has come, or is not after due. A due in the future
+// thus releases packets early.
 // turn returns the number of packets that it has read or moved.
 func (s *Shaper) turn(due time.Duration) (packets int, _ error) {
 	for range batch {
@@ -147,7 +163,7 @@ func (s *Shaper) turn(due time.Duration) (packets int, _ error) {
 		case &s.download:
 			s.deliver(s.download.Leave(), at, now)
 		default: // s.flight
-			for _, p := range s.flight.Leave(at, 1) {
+			for _, p := range s.flight.Leave(at, 1) { // one packet only, because another stage may be due next
 				if !s.enterBottleneck(&s.siteDownload, p, at) {
 					s.enterDownload(p, at, now)
 				}
@@ -174,7 +190,7 @@ func (s *Shaper) enterDownload(p shaper.Packet, at, now time.Duration) {
 	}
 }
 
-// maxProbe is the size of a probe of package sidecar, with UDP and IPv6 headers.
+// maxProbe is the size of a probe of package sidecar, with the UDP header (8 bytes) and the IPv6 header (40 bytes).
 const maxProbe = sidecar.ProbeSize + 8 + 40
 
 // isProbe reports whether a packet is an RTT probe of package sidecar, or the reply to such a probe.
@@ -195,7 +211,7 @@ func (s *Shaper) arrive(p queued) {
 	} else if known && peer.path == nil { // the source is a Service, so the link of its backend applies
 		peer = rules.sources[s.backends.sender(h, now)]
 	}
-	if !sent && peer.path == nil {
+	if !sent && peer.path == nil { // neither the source nor its backend is a peer
 		s.queue.decide(p.id, verdictAccept)
 		return
 	}
@@ -206,7 +222,7 @@ func (s *Shaper) arrive(p queued) {
 	}
 	packet := shaper.Packet{ID: uint64(p.id), Size: p.size}
 	held := heldPacket{flow: h.flow, arrived: at, delay: peer.link.Delay}
-	if peer.remote && !isProbe(h, p.size) {
+	if peer.remote && !isProbe(h, p.size) { // probes bypass the bottleneck, so that they do not wait in its queue
 		if sent {
 			held.shared = rules.bottleneck.upload
 		} else {
@@ -217,19 +233,19 @@ func (s *Shaper) arrive(p queued) {
 	s.heldBytes += max(p.size, minSize)
 	var admitted bool
 	switch {
-	case s.heldBytes > maxBytes:
+	case s.heldBytes > maxBytes: // the shaper is full
 		s.dropped.Add(1)
 	case sent:
 		s.upload.Rate = rules.upload
 		admitted = s.upload.Arrive(h.flow, at-s.uploadLag.at(at), packet)
 	default:
 		path := &peer.path.workload
-		if isProbe(h, p.size) {
+		if isProbe(h, p.size) { // probes have their own path without a rate, so that they do not queue behind the workload
 			path = &peer.path.probes
 			peer.link.Rate = 0
 		}
 		path.Link = peer.link
-		path.Link.Duplicate = 0 // a packet has one verdict
+		path.Link.Duplicate = 0 // the kernel takes only one verdict for a packet, so a duplicate is impossible
 		// Only these two counters tell whether Arrive has dropped the packet.
 		path.Lost, path.Overflow = 0, 0
 		s.flight.Arrive(path, at, packet)

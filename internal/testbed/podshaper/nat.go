@@ -11,7 +11,8 @@ import (
 	"github.com/planetmesh/planetmesh/internal/emulation/natbox"
 )
 
-// nat translates the ports of a pod. Its public address is the address of the pod, which every CNI plug-in routes.
+// nat emulates a NAT router in front of a pod. It translates only the ports: its public address is the address of the
+// pod, which every CNI plug-in routes.
 type nat struct {
 	options    natbox.Options
 	translator *natbox.Box // belongs to the loop

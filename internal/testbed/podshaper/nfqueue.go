@@ -46,13 +46,13 @@ const (
 )
 
 // The numbers of the kernel's queues. Linux 6.1 searches a queue from its oldest packet for each verdict
-// (find_dequeue_entry), so the packets of a near peer would pay for all that are held of a distant peer. Therefore the
-// kernel spreads the peers over several queues, by a hash of their addresses.
+// (find_dequeue_entry). In a single queue, each verdict for a near peer would have to pass all packets that are held for
+// a distant peer. Therefore the kernel spreads the peers over several queues, by a hash of their addresses.
 const (
 	spread        = 16                     // the number of queues in each of the next two groups
 	wholeQueues   = 17946                  // the first of the queues that keep GSO packets whole
 	segmentQueues = wholeQueues + spread   // the first of the queues that segment, so that loss and rate apply as on a wire
-	uploadQueue   = segmentQueues + spread // segments GSO packets too
+	uploadQueue   = segmentQueues + spread // for the packets that the pod sends; segments GSO packets too
 	natInQueue    = uploadQueue + 1        // the NAT queues segment GSO packets, and send us all bytes of each segment
 	natOutQueue   = natInQueue + 1
 	lastQueue     = natOutQueue
@@ -61,14 +61,15 @@ const (
 const (
 	// maxHeld bounds each of the kernel's queues. It is 1 Gbit/s of full packets for 200 ms.
 	maxHeld      = 16384
-	copyRange    = 64 // bytes of each packet that the kernel sends us: an IPv4 header with all options, and the ports
-	maxPacket    = 0xffff
+	copyRange    = 64      // bytes of each packet that the kernel sends us: an IPv4 header with all options, and the ports
+	maxPacket    = 0xffff  // the size of the largest IP packet
 	maxMessage   = 1024    // the size of a netlink message with copyRange bytes of a packet
 	socketBuffer = 4 << 20 // some 10,000 messages
 )
 
-// queue is an NFQUEUE socket for all of the kernel's queues. Packets stay in the kernel until their verdict.
-// Verdicts are sent in batches, which no library offers.
+// queue is an NFQUEUE socket for all of the kernel's queues. The kernel announces each queued packet in a netlink message,
+// and keeps the packet until it gets a verdict: accept or drop. read returns the announcements, decide collects verdicts,
+// and flush sends those verdicts in one batch. No library offers such batches, so this file encodes the messages itself.
 type queue struct {
 	fd       int
 	stats    *os.File // the kernel's counters of the queues, in /proc
@@ -111,18 +112,18 @@ func (q *queue) bind() error {
 // bindQueue binds and configures one of the kernel's queues, and checks the kernel's acknowledgement.
 func (q *queue) bindQueue(number uint16) error {
 	var flags byte
-	if number < segmentQueues {
+	if number < segmentQueues { // one of wholeQueues; with flagGSO, the kernel does not segment
 		flags = flagGSO
 	}
 	copied := uint32(copyRange)
-	if number >= natInQueue {
+	if number >= natInQueue { // the NAT rewrites and sends the packet, and so needs all of its bytes
 		copied = maxPacket
 	}
 	config := slices.Concat(
 		appendAttribute(nil, configCommand, []byte{commandBind, 0, 0, 0}),
 		appendAttribute(nil, configParams, append(binary.BigEndian.AppendUint32(nil, copied), copyPacket)),
 		appendAttribute(nil, configMaxLen, binary.BigEndian.AppendUint32(nil, maxHeld)),
-		appendAttribute(nil, configMask, []byte{0, 0, 0, flagGSO}),
+		appendAttribute(nil, configMask, []byte{0, 0, 0, flagGSO}), // selects the bits that configFlags sets or clears
 		appendAttribute(nil, configFlags, []byte{0, 0, 0, flags}),
 	)
 	request := append(appendHeaders(nil, number, msgConfig, unix.NLM_F_ACK, len(config)), config...)
@@ -153,7 +154,8 @@ func appendHeaders(b []byte, number, kind, flags uint16, payload int) []byte {
 func appendAttribute(b []byte, kind uint16, value []byte) []byte {
 	b = binary.NativeEndian.AppendUint16(b, uint16(unix.SizeofNlAttr+len(value)))
 	b = binary.NativeEndian.AppendUint16(b, kind)
-	return append(append(b, value...), make([]byte, -len(value)&3)...)
+	padding := -len(value) & 3
+	return append(append(b, value...), make([]byte, padding)...)
 }
 
 // packetID is the number of a queue in the upper 32 bits, and the ID of a packet within that queue in the lower.
@@ -164,7 +166,7 @@ func (id packetID) queue() uint16 { return uint16(id >> 32) }
 // queued is a packet that waits for its verdict.
 type queued struct {
 	id      packetID
-	size    int       // of the IP packet
+	size    int       // the length of the whole IP packet
 	arrived time.Time // zero if the kernel has not stamped it
 	head    []byte    // the first copyRange bytes, or the entire packet in a NAT queue; valid until the next read
 }
@@ -185,7 +187,8 @@ func (q *queue) read() (queued, bool, error) {
 		} else if err != nil {
 			return queued{}, false, os.NewSyscallError("read NFQUEUE", err)
 		}
-		// Other messages say that a verdict came for a packet that the kernel dropped with its interface.
+		// Any other message is skipped. It says that a verdict came too late: the kernel has dropped the packet when its
+		// interface went away.
 		if p, ok := parseMessage(q.received[:n]); ok {
 			return p, true, nil
 		}
@@ -194,10 +197,10 @@ func (q *queue) read() (queued, bool, error) {
 
 // parseMessage decodes a netlink message from the kernel. If the message announces no queued packet, ok is false.
 func parseMessage(b []byte) (p queued, ok bool) {
-	if len(b) < messageHeaders || binary.NativeEndian.Uint16(b[4:]) != msgPacket {
+	if len(b) < messageHeaders || binary.NativeEndian.Uint16(b[4:]) != msgPacket { // nlmsg_type
 		return p, false
 	}
-	number := binary.BigEndian.Uint16(b[messageHeaders-2:])
+	number := binary.BigEndian.Uint16(b[messageHeaders-2:]) // res_id of struct nfgenmsg is the number of the queue
 	for b = b[messageHeaders:]; len(b) >= unix.SizeofNlAttr; {
 		length := int(binary.NativeEndian.Uint16(b))
 		if length < unix.SizeofNlAttr || length > len(b) {
@@ -212,7 +215,7 @@ func parseMessage(b []byte) (p queued, ok bool) {
 		case kind == attrPayload:
 			p.head = value
 			p.size = max(p.size, len(value))
-		case kind == attrLength && len(value) == 4: // only if the payload is cut off
+		case kind == attrLength && len(value) == 4: // the kernel sends the full length only if it has cut off the payload
 			p.size = int(binary.BigEndian.Uint32(value))
 		}
 		b = b[min(len(b), (length+3)&^3):] // attributes are padded to four bytes

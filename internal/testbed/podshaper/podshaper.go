@@ -10,6 +10,14 @@
 // A Shaper has three parts. An nftables table (table.go) sends the packets from and to the peers to NFQUEUE. An NFQUEUE
 // socket (nfqueue.go) reads the headers of those packets, while the packets stay in the kernel. One goroutine, the loop
 // (loop.go), computes when each packet is due, and then tells the kernel to accept the packet.
+//
+// Terms:
+//   - A peer is another pod whose packets are shaped. A remote peer is in another emulated site.
+//   - A backend is the pod that answers at the address of a Kubernetes Service.
+//   - A Bottleneck is the access link of a site. Only the packets from and to remote peers and Services pass it.
+//   - A probe is a small UDP packet with which package sidecar measures the RTT between two pods of an experiment.
+//   - A GSO packet is a large packet that stands for several segments on a wire. It "stays whole" if the kernel queues it
+//     without splitting it into those segments.
 package podshaper
 
 import (
@@ -48,7 +56,7 @@ type Peer struct {
 // that the pod sends count too.
 type Counters struct {
 	Delivered uint64
-	Late      uint64 // of Delivered: released later than the planetapi.Tolerance of their delay
+	Late      uint64 // the part of Delivered that was released later than the planetapi.Tolerance of its delay allows
 	Dropped   uint64 // because the shaper was full, and not by a loss or a rate
 }
 
@@ -69,11 +77,11 @@ type Shaper struct {
 	delivered, late, dropped atomic.Uint64           // see Counters
 
 	// Only the loop uses these.
-	began                    time.Time             // the loop expresses each time as the duration since began
-	flight                   *shaper.Shaper        // the links from the peers
-	upload, download         shaper.HostLink[flow] // the pod's own access link
-	siteUpload, siteDownload reservations          // the pod's packets in the queues of the Bottleneck
-	uploadLag                lag
+	began                    time.Time               // the loop expresses each time as the duration since began
+	flight                   *shaper.Shaper          // the packets in flight on the links from the peers
+	upload, download         shaper.HostLink[flow]   // the pod's own access link
+	siteUpload, siteDownload reservations            // the pod's packets in the queues of the Bottleneck
+	uploadLag                lag                     // how late the loop has recently released sent packets
 	held                     map[packetID]heldPacket // the packets that wait for their verdict
 	heldBytes                int                     // the size of the held packets, which maxBytes limits
 }
@@ -86,11 +94,11 @@ type ruleSet struct {
 	nat              *nat // nil if the pod has no NAT
 }
 
-// source is a peer, or a Service if path is nil.
+// source has the rules for one address. The address belongs to a peer, or to a Service if path is nil.
 type source struct {
 	link   planet.Link
 	seed   uint64
-	path   *paths // belongs to the loop, and outlives changes of link
+	path   *paths // only the loop uses the paths; they keep their state when Set changes link
 	remote bool
 }
 
@@ -146,7 +154,10 @@ func (s *Shaper) Err() error {
 	}
 }
 
-// Set replaces the rules; packets that are held keep their time. After an error, close the Shaper.
+// Set replaces the rules. Packets that are already held keep their due time. After an error, close the Shaper.
+//
+// Set translates the rules twice: into a ruleSet, which tells the loop how to treat a packet, and into the address sets
+// of the nftables tables, which tell the kernel which packets to queue.
 func (s *Shaper) Set(rules Rules) error {
 	if err := s.Err(); err != nil {
 		return err
@@ -165,7 +176,8 @@ func (s *Shaper) Set(rules Rules) error {
 	allWhole := true
 	downloadUnlimited := rules.Download == 0 && next.bottleneck.download == nil
 	for _, peer := range rules.Peers {
-		// Only a delay, or the loss of all packets, is the same for a GSO packet and for its segments.
+		// A GSO packet may stay whole only if the result is the same as for its segments.
+		// That holds for a plain delay and for the loss of all packets, but not for a rate or a random loss.
 		onlyDelays := peer.Link == planet.Link{Delay: peer.Link.Delay}
 		losesAll := peer.Link.Loss == 1
 		staysWhole := downloadUnlimited && (onlyDelays || losesAll)
@@ -182,7 +194,7 @@ func (s *Shaper) Set(rules Rules) error {
 	}
 	for _, address := range rules.Services {
 		if !all[address] {
-			sources[address] = source{remote: true}
+			sources[address] = source{remote: true} // a Service has no path, because the link of its backend applies
 			all[address] = true
 			whole[address] = allWhole // any peer may be the backend
 		}

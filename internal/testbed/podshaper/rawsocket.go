@@ -14,7 +14,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// translatedMark is on the packets of a rawSocket, so that the table does not queue them again.
+// translatedMark is the firewall mark of the packets that a rawSocket sends. The nftables table does not queue a packet
+// with this mark again.
 const translatedMark = 0x504d4e54
 
 // Of the IPv4 header (RFC 791, section 3.1).
@@ -26,7 +27,8 @@ const (
 	fragmentUnit  = 8
 )
 
-// rawSocket sends whole IPv4 packets in the namespace of a pod. The kernel fills in their length and checksum (raw(7)).
+// rawSocket sends the packets that the pod's emulated NAT has translated. They are complete IPv4 packets, and are sent in
+// the namespace of the pod. The kernel fills in their length and checksum (raw(7)).
 type rawSocket struct{ fd, mtu int }
 
 // openRawSocket opens the socket in the namespace of the calling thread, which has the address.
@@ -67,15 +69,15 @@ func interfaceMTU(address netip.Addr) (int, error) {
 
 // send sends a valid packet, and may change its header. The kernel does not fragment for a raw socket, so send does.
 func (r *rawSocket) send(packet []byte) error {
-	to := &unix.SockaddrInet4{Addr: [4]byte(packet[sourceOffset4+net.IPv4len:])}
-	// The kernel replaces the ID 0, and would give each fragment a different ID.
+	to := &unix.SockaddrInet4{Addr: [4]byte(packet[sourceOffset4+net.IPv4len:])} // the destination follows the source
+	// The kernel replaces the ID 0, and would give each fragment a different ID. Any other ID prevents that.
 	if binary.BigEndian.Uint16(packet[idOffset4:]) == 0 {
 		binary.BigEndian.PutUint16(packet[idOffset4:], 1<<15)
 	}
 	if len(packet) <= r.mtu {
 		return unix.Sendto(r.fd, packet, 0, to)
 	}
-	header := packet[:4*int(packet[0]&15)]
+	header := packet[:4*int(packet[0]&15)] // the field IHL counts 32-bit words
 	rest := packet[len(header):]
 	size := (r.mtu - len(header)) / fragmentUnit * fragmentUnit // of the payload of each fragment but the last
 	// The packet may itself be a fragment. Its parts then start at its offset, and keep its flag moreFragments.

@@ -40,13 +40,13 @@ func familyOf(address netip.Addr) family {
 // The address sets of a table.
 const (
 	peerSet   = iota // sources whose packets are held
-	wholeSet         // the members of peerSet whose GSO packets stay whole
+	wholeSet         // the members of peerSet whose GSO packets are queued without segmentation
 	uploadSet        // destinations whose packets count towards the upload rate
 	natSet           // addresses beyond the NAT of the pod
 	setCount
 )
 
-// addressSets has the content of each set.
+// addressSets has the content of each set. An address is a member only if its value is true.
 type addressSets [setCount]map[netip.Addr]bool
 
 // table is an nftables table in a pod's namespace that sends the packets from and to some addresses to the queues.
@@ -94,6 +94,7 @@ func (f family) createOwned(conn *netlink.Conn) error {
 	attributes.String(unix.NFTA_TABLE_NAME, tableName)
 	attributes.Uint32(unix.NFTA_TABLE_FLAGS, tableOwner)
 	data, err := attributes.Encode()
+	// nftables takes changes only between BATCH_BEGIN and BATCH_END. Their payload is a struct nfgenmsg with the subsystem.
 	batch := []byte{0, 0, 0, unix.NFNL_SUBSYS_NFTABLES}
 	if err == nil {
 		_, err = conn.SendMessages([]netlink.Message{
@@ -106,7 +107,7 @@ func (f family) createOwned(conn *netlink.Conn) error {
 		})
 	}
 	if err == nil {
-		_, err = conn.Receive()
+		_, err = conn.Receive() // the acknowledgement
 	}
 	if err != nil {
 		return errors.Join(err, conn.Close())
@@ -190,7 +191,8 @@ func (t *table) fill(queue func(first, count uint16) expr.Any) error {
 	return t.conn.Flush()
 }
 
-// set replaces the content of the sets. After an error the table is of no use.
+// set replaces the content of the sets, by adding the new addresses and deleting the obsolete addresses.
+// After an error the table is of no use.
 func (t *table) set(content addressSets) (err error) {
 	for i, set := range t.sets {
 		addErr := t.change(t.conn.SetAddElements, set, content[i], t.content[i])
