@@ -1,4 +1,7 @@
 // Package project makes and reads the snapshot of a project directory, which is a tar archive.
+//
+// A project is the directory with the code and data of a user's experiment. kubectl planet packs the directory, and the
+// snapshot is unpacked for the experiment's pods.
 package project
 
 import (
@@ -47,6 +50,7 @@ func (s Source) List() (names []string, _ error) {
 	err := filepath.WalkDir(s.Dir, func(file string, entry fs.DirEntry, err error) error {
 		relative, _ := filepath.Rel(s.Dir, file) // file begins with Dir
 		name := filepath.ToSlash(relative)
+		// Forget the skipped directories that the walk has left.
 		parents = slices.DeleteFunc(parents, func(dir string) bool { return !strings.HasPrefix(name, dir+"/") })
 		switch {
 		case err != nil || name == ".":
@@ -65,7 +69,9 @@ func (s Source) List() (names []string, _ error) {
 		if err != nil {
 			return err
 		}
-		if info.Mode()&0o400 == 0 { // in its user namespace, this process could read the file nevertheless
+		// The mode is checked here because opening the file need not fail: in its user namespace, this process could read
+		// the file despite the mode.
+		if info.Mode()&0o400 == 0 {
 			return fmt.Errorf("%s has the mode %03o, which forbids its owner to read it: %w", name, info.Mode().Perm(), fs.ErrPermission)
 		}
 		if info.Mode().IsRegular() {
@@ -143,7 +149,8 @@ func pack(w *tar.Writer, name, file string, buffer []byte) error {
 	}
 	defer f.Close()
 	h.Size = info.Size()
-	// Package tar would round the time, and Python compares its whole seconds with those in a .pyc file.
+	// Python compares the whole seconds of a source file's time with those in its .pyc file. Package tar would round the
+	// time, possibly up to the next second, so it is truncated here.
 	h.ModTime = info.ModTime().Truncate(time.Second)
 	if err := w.WriteHeader(h); err != nil {
 		return err

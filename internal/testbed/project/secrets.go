@@ -8,6 +8,10 @@ import (
 	"strings"
 )
 
+// A snapshot leaves the user's machine, so the files that may hold credentials are pointed out. The test is a heuristic.
+// A file looks like a secret if it has a typical name such as .env, a typical text such as "PRIVATE KEY-----", or a word
+// that looks like an access token.
+
 // secretWindow is how much of each file is searched for secrets.
 const secretWindow = 16 << 10
 
@@ -28,7 +32,7 @@ var (
 
 // looksSecret reports whether the path of a file, or head, the beginning of its content, suggests a secret.
 func looksSecret(name string, head []byte) bool {
-	// The libraries of a project have keys in their tests and parsers.
+	// Installed libraries are left out, because their tests and parsers contain keys that are not secret.
 	if strings.Contains(name, "site-packages/") || strings.Contains(name, "node_modules/") {
 		return false
 	}
@@ -54,9 +58,10 @@ var inToken = func() (table [256]bool) {
 	return table
 }()
 
-// hasToken reports whether text has a word that isToken accepts. The search delays the first run, so it must be fast.
-// It therefore tests only one byte in shortestToken, which hits every word that is long enough, and then finds the
-// two ends of the word around that byte.
+// hasToken reports whether text has a word that isToken accepts. A word is a run of the characters in inToken.
+//
+// The search delays the first run of an experiment, so it must be fast. It therefore tests only every 16th byte
+// (shortestToken), which hits every word that is long enough. It then finds the two ends of the word around that byte.
 func hasToken(text []byte) bool {
 	for at := shortestToken - 1; at < len(text); at += shortestToken {
 		if !inToken[text[at]] {
