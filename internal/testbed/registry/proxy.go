@@ -34,7 +34,9 @@ const (
 // MaxManifest is the size in bytes that a registry should accept (distribution-spec, "Pushing Manifests").
 const MaxManifest = 4 << 20
 
-// Reference returns the name under which a node pulls an image from the pod with this address.
+// Reference returns the name under which a node pulls an image from the pod with this address. The address is part of the
+// name, in hexadecimal, so that the proxy on the node knows where to fetch: 127.0.0.1:17948/0a000005/NAME@sha256:HASH
+// stands for the pod 10.0.0.5.
 func Reference(pod netip.Addr, name, digest string) string {
 	return fmt.Sprintf("%s/%x/%s@%s", Host, pod.AsSlice(), name, digest)
 }
@@ -67,6 +69,7 @@ func RunProxy(ctx context.Context, address string, log *slog.Logger) {
 // a hash, and passes on nothing of the response but its content.
 func Proxy(transport http.RoundTripper) http.Handler {
 	mux := http.NewServeMux()
+	// An empty answer at /v2/ tells a client that this is a registry.
 	mux.HandleFunc("GET /v2/{$}", func(http.ResponseWriter, *http.Request) {})
 	mux.HandleFunc("GET /v2/{pod}/{name}/{kind}/{digest}", func(w http.ResponseWriter, r *http.Request) {
 		if status, err := forward(transport, w, r); err != nil {
@@ -78,7 +81,8 @@ func Proxy(transport http.RoundTripper) http.Handler {
 	return mux
 }
 
-// forward answers a request, or returns the status and the reason of the refusal.
+// forward fetches the requested manifest or blob from the pod, and writes it to w. If forward returns an error, it has
+// written nothing, and status is the HTTP status for the refusal.
 func forward(transport http.RoundTripper, w http.ResponseWriter, r *http.Request) (status int, _ error) {
 	raw, err := hex.DecodeString(r.PathValue("pod"))
 	pod, _ := netip.AddrFromSlice(raw) // a wrong length gives the zero address, which is refused below
@@ -120,14 +124,15 @@ func forward(transport http.RoundTripper, w http.ResponseWriter, r *http.Request
 	w.Header().Set("Content-Type", mediaType)
 	w.Header().Set("Content-Length", strconv.FormatInt(response.ContentLength, 10))
 	w.Header().Set("Docker-Content-Digest", "sha256:"+hash)
-	if r.Method == http.MethodGet {
+	if r.Method == http.MethodGet { // the route also matches HEAD
 		_, _ = io.Copy(w, content) // the runtime checks size and digest
 	}
 	return http.StatusOK, nil
 }
 
-// CheckManifest returns the media type of a manifest or an index. It refuses descriptors with URLs, which the runtime
-// would fetch from the node's network, and with embedded content, which could be a manifest that has such URLs.
+// CheckManifest returns the media type of a manifest or an index, and refuses two kinds of descriptors:
+//   - A descriptor with URLs, because the runtime would fetch those URLs from the node's network.
+//   - A descriptor of a manifest with embedded content, because that manifest could have such URLs and would escape this check.
 func CheckManifest(text []byte) (mediaType string, _ error) {
 	type descriptor struct {
 		URLs []string
