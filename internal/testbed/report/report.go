@@ -1,5 +1,6 @@
-// Package report is what an agent tells the controller. Each agent keeps its report in a Lease that has the name of
-// its node. Only the controller watches Leases, so a report causes no traffic to the other agents.
+// Package report is what an agent tells the controller. An agent runs on each Kubernetes node, and shapes the traffic of
+// the node's pods as the Planet resources specify. Each agent keeps its report in a Lease that has the name of its node.
+// Only the controller watches Leases, so a report causes no traffic to the other agents.
 package report
 
 import (
@@ -28,7 +29,7 @@ type Report struct {
 	Started time.Time         `json:"started"`
 	Time    time.Time         `json:"time"`
 	Planets map[string]Planet `json:"planets,omitempty"` // the Planets that have pods on the node, by UID
-	// Counters has all Planets that exist, by UID, also those whose pods have left the node.
+	// Counters has the packet counters by the UID of the Planet. A Planet stays here after its pods have left the node.
 	Counters map[string]planetapi.Counters `json:"counters,omitempty"`
 	// RTTs has the round-trip time to each node of planetapi.NodesConfigMap that has answered. A value changes only when
 	// the path to its node changes.
@@ -39,10 +40,10 @@ type Report struct {
 
 // Planet is the state of one Planet on one node.
 type Planet struct {
-	Revision  int64                `json:"revision"`           // the last revision of the Planet's status that was fully applied
-	Problem   string               `json:"problem,omitempty"`  // why traffic is not shaped as specified
-	Overload  string               `json:"overload,omitempty"` // how the agent fails to keep up
-	SlowPairs []planetapi.SlowPair `json:"slowPairs,omitempty"`
+	Revision  int64                `json:"revision"`            // the last revision of the Planet's status that was fully applied
+	Problem   string               `json:"problem,omitempty"`   // why traffic is not shaped as specified
+	Overload  string               `json:"overload,omitempty"`  // how the agent fails to keep up
+	SlowPairs []planetapi.SlowPair `json:"slowPairs,omitempty"` // pairs of sites whose real RTT exceeds the target
 }
 
 // Worst returns the pairs whose RTT exceeds its target by most, worst first, and at most planetapi.MaxSlowPairs.
