@@ -36,6 +36,8 @@ func newBarrier(v volumes) *cobra.Command {
 }
 
 // awaitRelease journals the arrival at a barrier, and returns at the time of the release.
+// A program may pass the same barrier repeatedly, in numbered rounds. The Control has the time of the first release, and
+// the number and time of the latest release.
 func (v volumes) awaitRelease(ctx context.Context, arrival Entry) (release time.Time, _ error) {
 	if err := v.journal(arrival); err != nil {
 		return release, err

@@ -16,7 +16,8 @@ const minCPUWait = 20 * time.Millisecond
 // fields of the thread's schedstat (Linux: scheduler/sched-stats.rst).
 type threadTimes struct{ ran, waited time.Duration }
 
-// waitMeter measures how long the other processes of the container wait on a run queue. It needs no cgroup.
+// waitMeter measures how long the supervised program waits on a run queue, which shows that the node has too few CPUs for
+// the experiment. It reads the threads of the container's processes from /proc, and so needs no cgroup.
 type waitMeter struct {
 	threads     map[string]threadTimes // the times of each thread at the last sample, by thread ID
 	threadTimes                        // the totals since the caller has last reset them
@@ -25,10 +26,10 @@ type waitMeter struct {
 	active bool
 }
 
-// sample adds the waiting time since the last sample. Each thread counts in proportion to its CPU time, so a helper
-// thread that waits for the program's own worker adds little.
+// sample adds the CPU time and the waiting time since the last sample. The waiting time is the mean over all threads,
+// weighted by their CPU time. So a helper thread that waits for the program's own worker adds little.
 func (m *waitMeter) sample(threads map[string]threadTimes) {
-	var weighted, weights float64
+	var weighted, weights float64 // the sums of CPU time × waiting time, and of CPU time
 	m.active = false
 	for id, now := range threads {
 		last, known := m.threads[id]
@@ -46,7 +47,7 @@ func (m *waitMeter) sample(threads map[string]threadTimes) {
 	}
 }
 
-// readThreads returns the times of all threads of the program, by thread ID. It covers the same processes as signalAll.
+// readThreads returns the times of all threads of the program, by thread ID. It covers the processes that signalAll signals.
 // A process that ends during the scan is left out.
 func (s *supervisor) readThreads() map[string]threadTimes {
 	threads := map[string]threadTimes{}
@@ -60,7 +61,8 @@ func (s *supervisor) readThreads() map[string]threadTimes {
 		if err != nil || pid == self {
 			continue
 		}
-		// Process 1 has the PID namespace to itself. Otherwise, only the program's process group belongs to the container.
+		// If the supervisor is process 1, the container has its own PID namespace, and all processes count.
+		// Otherwise containers share the namespace, and only the program's process group counts.
 		inProgramGroup := s.pid != 0 && group == s.pid
 		if self != 1 && !inProgramGroup {
 			continue

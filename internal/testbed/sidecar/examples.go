@@ -16,6 +16,9 @@ import (
 	"github.com/planetmesh/planetmesh/internal/system/sleep"
 )
 
+// The example workloads run in every pod of a run. Each waits until all pods are up, measures, writes MetricsFile, and
+// waits for the other pods again. Their barrier works by UDP probes between the pods, and does not involve the runner.
+
 const (
 	startPort  = Port + 1 // for the barrier at the start of a workload
 	endPort    = Port + 2 // for the barrier at the end
@@ -69,8 +72,9 @@ func finish(ctx context.Context, metrics []byte) error {
 	return sleep.For(ctx, time.Second)
 }
 
-// newBlocks returns the example workload blocks. The pods mine one block each, in the order of PeersFile. The number of
-// a block is the index of its miner, in one byte. Each pod writes as metrics how long the other pods' blocks took to arrive.
+// newBlocks returns the example workload blocks, in which the pods spread blocks by gossip, as the nodes of Bitcoin do.
+// The pods mine (create) one block each, in the order of PeersFile. The number of a block is the index of its miner, in
+// one byte. Each pod writes as metrics how long the other pods' blocks took to arrive.
 func newBlocks() *cobra.Command {
 	var interval time.Duration
 	cmd := &cobra.Command{
@@ -105,6 +109,8 @@ func newBlocks() *cobra.Command {
 					delays <- took
 				}
 			})
+			// The pod controls its own gossip node by sending it messages. Repeat makes the node announce all its blocks
+			// again, in case announcements were lost.
 			go func() { // until ctx ends
 				for sleep.For(ctx, 3*time.Second) == nil {
 					_, _ = conn.WriteTo(blocks.Repeat(), at(self)) // after an error, the next repetition is soon enough
@@ -132,6 +138,8 @@ func newBlocks() *cobra.Command {
 	return cmd
 }
 
+// newPing returns the example workload ping. It probes the echo servers that the start barrier has left running.
+// Each lost probe counts as an outage of one interval.
 func newPing() *cobra.Command {
 	const interval = 100 * time.Millisecond
 	var duration time.Duration

@@ -7,7 +7,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -20,7 +19,7 @@ const maxLog = 256 << 20
 // inherits the pipe, and other processes reach it as /proc/1/fd/1. flush points both descriptors back at the original
 // standard output, and waits until all output has been copied.
 func (s *supervisor) captureOutput() (flush func() error, err error) {
-	original, err := unix.FcntlInt(1, unix.F_DUPFD_CLOEXEC, 3)
+	original, err := unix.FcntlInt(1, unix.F_DUPFD_CLOEXEC, 3) // copies standard output to a free descriptor from 3 on
 	if err != nil {
 		return nil, err
 	}
@@ -52,7 +51,7 @@ func (s *supervisor) copyOutput(r, kubelet *os.File) {
 		defer log.Close()
 	}
 	buffer := make([]byte, 64<<10)
-	noted := false
+	noted := false // the journal has the entry about failure
 	for {
 		n, err := r.Read(buffer)
 		if err != nil {
@@ -94,44 +93,4 @@ func (s *supervisor) shareOutputs() {
 		}
 		return nil
 	})
-}
-
-// journalCounters journals how long the program has waited for a CPU since the last call, and how often it was throttled or
-// hit by the OOM killer. It writes no entry if there is nothing to report.
-func (s *supervisor) journalCounters() {
-	e := Entry{Time: time.Now()}
-	s.cpu.sample(s.readThreads())
-	if s.cpu.waited >= minCPUWait {
-		e.CPUWait = s.cpu.waited
-		e.CPUTime = s.cpu.ran
-		e.Period = e.Time.Sub(s.countedAt)
-	}
-	s.cpu.threadTimes = threadTimes{}
-	s.countedAt = e.Time
-	if now, known := readCounters(string(s.volumes)); known {
-		e.Throttled = now.throttled - s.counters.throttled
-		e.OOMKills = now.oomKills - s.counters.oomKills
-		s.counters = now
-	}
-	if e.CPUWait > 0 || e.Throttled > 0 || e.OOMKills > 0 {
-		s.note(e)
-	}
-}
-
-// counters has the totals of the container's cgroup: the CFS periods with throttling, and the OOM kills.
-type counters struct{ throttled, oomKills int }
-
-// readCounters reads the container's own cgroup, of version 2 or 1 (Linux: admin-guide/cgroup-v2.rst,
-// scheduler/sched-bwc.rst and admin-guide/cgroup-v1/memory.rst). known reports whether it has found the counter of throttling.
-func readCounters(root string) (c counters, known bool) {
-	for _, name := range []string{"cpu.stat", "memory.events", "cpu/cpu.stat", "memory/memory.oom_control"} {
-		text, _ := os.ReadFile(filepath.Join(root, "sys/fs/cgroup", name)) // the files of the other version do not exist
-		for line := range strings.Lines(string(text)) {
-			if _, err := fmt.Sscanf(line, "nr_throttled %d", &c.throttled); err == nil {
-				known = true
-			}
-			_, _ = fmt.Sscanf(line, "oom_kill %d", &c.oomKills) // fails for all other lines
-		}
-	}
-	return c, known
 }

@@ -1,7 +1,6 @@
 package sidecar
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"encoding/binary"
@@ -13,8 +12,6 @@ import (
 	"net/netip"
 	"os"
 	"slices"
-	"strconv"
-	"strings"
 	"syscall"
 	"time"
 
@@ -24,10 +21,10 @@ import (
 // Port is the UDP port of the echo server.
 const Port = 17947
 
-// Timeout is how long a probe waits for its reply, as in meshd record.
+// Timeout is how long a probe waits for its reply. The command meshd record waits equally long.
 const Timeout = 3 * time.Second
 
-// TimeoutVariable names the environment variable that extends Timeout in the pods of a Planet with long delays.
+// TimeoutVariable names the environment variable that extends Timeout if the emulated network has long delays.
 const TimeoutVariable = "PLANET_PROBE_TIMEOUT"
 
 // A probe is
@@ -45,43 +42,6 @@ const (
 
 // ProbeSize is the length of a probe.
 const ProbeSize = heldAt + 8
-
-// Sample is the result of one probe. As text it is "ADDRESS,SENT,RTT", with Unix time and RTT in microseconds.
-type Sample struct {
-	To   netip.Addr
-	Sent time.Time
-	RTT  time.Duration // 0: lost
-}
-
-func (s Sample) String() string {
-	return fmt.Sprintf("%s,%d,%d", s.To, s.Sent.UnixMicro(), s.RTT.Microseconds())
-}
-
-// ParseSamples reads a Sample from each line. It leaves out a last line without a line end, which was still being written.
-// The error names the invalid lines, and comes with the samples of all other lines.
-func ParseSamples(text []byte) (samples []Sample, err error) {
-	var invalid, firstInvalid int // the number of invalid lines, and the line number of the first
-	completeLines := text[:bytes.LastIndexByte(text, '\n')+1]
-	for line := range strings.Lines(string(completeLines)) {
-		address, rest, _ := strings.Cut(strings.TrimSuffix(line, "\n"), ",")
-		sentText, rttText, _ := strings.Cut(rest, ",")
-		to, badAddress := netip.ParseAddr(address)
-		sent, badSent := strconv.ParseUint(sentText, 10, 60)
-		rtt, badRTT := strconv.ParseUint(rttText, 10, 32)
-		if errors.Join(badAddress, badSent, badRTT) != nil {
-			if invalid == 0 {
-				firstInvalid = len(samples) + 1
-			}
-			invalid++
-			continue
-		}
-		samples = append(samples, Sample{to, time.UnixMicro(int64(sent)), time.Duration(rtt) * time.Microsecond})
-	}
-	if invalid > 0 {
-		err = fmt.Errorf("line %d is the first of %d invalid lines; want ADDRESS,MICROSECONDS,MICROSECONDS", firstInvalid, invalid)
-	}
-	return samples, err
-}
 
 // socket is a UDP socket with receive timestamps.
 type socket struct {
@@ -154,11 +114,12 @@ func (s *socket) echo(ctx context.Context) error {
 	defer s.Close()
 	defer context.AfterFunc(ctx, func() { _ = s.Close() })()
 	for {
-		packet, from, at, err := s.receive(request, true)
+		const wait = true
+		packet, from, at, err := s.receive(request, wait)
 		if err != nil {
 			return err
 		}
-		copy(packet, reply)
+		copy(packet, reply) // the reply keeps the sequence number of the request
 		binary.BigEndian.PutUint64(packet[heldAt:], uint64(max(0, time.Since(at))))
 		_, _ = s.WriteToUDPAddrPort(packet, from) // after an error, the sender counts the probe as lost
 	}
@@ -241,10 +202,11 @@ func (p *prober) collect(ctx context.Context, deadline time.Time) error {
 	select {
 	case <-ctx.Done():
 		return context.Cause(ctx)
-	case <-after(max(time.Until(deadline), time.Millisecond)): // overdue probes stay apart
+	case <-after(max(time.Until(deadline), time.Millisecond)): // the minimum keeps overdue probes from leaving in a burst
 	}
 	for {
-		packet, from, at, err := p.socket.receive(reply, false)
+		const wait = false
+		packet, from, at, err := p.socket.receive(reply, wait)
 		if errors.Is(err, unix.EAGAIN) {
 			break
 		}
@@ -270,19 +232,4 @@ func (p *prober) collect(ctx context.Context, deadline time.Time) error {
 		}
 	}
 	return nil
-}
-
-// Median returns the median RTT of the probes that were answered, 0 if none was, and how many were lost.
-func Median(samples []Sample) (rtt time.Duration, lost int) {
-	var rtts []time.Duration
-	for _, s := range samples {
-		if s.RTT > 0 {
-			rtts = append(rtts, s.RTT)
-		}
-	}
-	slices.Sort(rtts)
-	if len(rtts) > 0 {
-		rtt = (rtts[(len(rtts)-1)/2] + rtts[len(rtts)/2]) / 2
-	}
-	return rtt, len(samples) - len(rtts)
 }

@@ -1,22 +1,14 @@
 package sidecar
 
-import (
-	"context"
-	"encoding/json"
-	"errors"
-	"os"
-	"path/filepath"
-	"time"
-
-	"golang.org/x/sys/unix"
-)
+import "time"
 
 // This file defines how the runner, which is kubectl planet run, talks to a pod. The runner executes the command record in
 // the sidecar. It writes each Control to the standard input of record, which stores the Control in controlFile. The
 // supervisors and the command barrier poll that file, and append an Entry to JournalFile for each thing that happens.
 // record sends the new bytes of the journal and of the other files back to the runner, as Frames.
 
-// Protocol is the value of the key "protocol" in planet-info if the cluster's planet-agent has supervise and record.
+// Protocol is the version of this exchange. A cluster whose planet-agent has the commands supervise and record announces
+// it under the key "protocol" of the ConfigMap planet-info.
 const Protocol = "2"
 
 // Revision is the value of the key "revision" in planet-info. It counts additions to the Protocol, which older runners
@@ -57,7 +49,8 @@ type Control struct {
 	Barriers map[string]time.Time `json:"barriers,omitempty"` // when each barrier is first released; zero until that is known
 	Rounds   map[string]Round     `json:"rounds,omitempty"`   // the last released round of each barrier
 	Stop     bool                 `json:"stop,omitempty"`     // the run is over
-	Choice   time.Time            `json:"choice,omitzero"`    // when the runner next reads the pod's samples to choose the pods of an event
+	// Choice is when the runner next reads the pod's samples, in order to choose the pods that an event applies to.
+	Choice time.Time `json:"choice,omitzero"`
 }
 
 // pollInterval returns how long to wait before the next look at the pod's files. That is normally interval. The wait
@@ -101,7 +94,8 @@ type Entry struct {
 	Awake     *Awake            `json:"awake,omitempty"`
 }
 
-// Awake is a period in which the sidecar ran without a stall. The period ends at the Time of its Entry.
+// Awake is a period in which the sidecar ran without a stall, such as a pause of its virtual machine. The period ends at
+// the Time of its Entry.
 type Awake struct {
 	Since time.Time `json:"since"`
 	ToEnd bool      `json:"toEnd,omitempty"` // the period includes the end of the run
@@ -120,95 +114,3 @@ const MaxFrame = 256 << 10
 
 // interval is how often the programs in a pod look for changes of its files.
 const interval = 200 * time.Millisecond
-
-// volumes is the directory that has RunDir and OutputDir: the root directory, except in tests.
-type volumes string
-
-// runPath returns the path of a file in RunDir.
-func (v volumes) runPath(name string) string { return filepath.Join(string(v), RunDir, name) }
-
-// outputPath returns the path of a file in OutputDir.
-func (v volumes) outputPath(name string) string { return filepath.Join(string(v), OutputDir, name) }
-
-// install copies this program to RunProgram, and creates the shared files.
-func (v volumes) install() error {
-	self, err := os.Executable()
-	if err != nil {
-		return err
-	}
-	in, err := os.Open(self)
-	if err != nil {
-		return err
-	}
-	defer in.Close()
-	out, err := os.OpenFile(v.runPath(Program), os.O_WRONLY|os.O_CREATE, 0o755)
-	if err != nil {
-		return err
-	}
-	_, err = out.ReadFrom(in)
-	return errors.Join(err, out.Chmod(0o755), out.Close(), v.create())
-}
-
-// create creates the shared files. Every user may write them, because the containers of a pod may run as different users.
-func (v volumes) create() error {
-	const mode = 0o666
-	for _, name := range []string{v.runPath(JournalFile), v.runPath(lockFile), v.outputPath(MetricsFile)} {
-		f, err := os.OpenFile(name, os.O_WRONLY|os.O_CREATE, mode)
-		if err != nil {
-			return err
-		}
-		if err := errors.Join(f.Chmod(mode), f.Close()); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// appendTo adds text to a file in RunDir with a single write, so that the lines of several writers do not mix.
-func (v volumes) appendTo(name string, text []byte) error {
-	f, err := os.OpenFile(v.runPath(name), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o644)
-	if err != nil {
-		return err
-	}
-	_, err = f.Write(text)
-	return errors.Join(err, f.Close())
-}
-
-// journal appends an entry to JournalFile. An entry without a Time gets the current time.
-func (v volumes) journal(e Entry) error {
-	if e.Time.IsZero() {
-		e.Time = time.Now()
-	}
-	line, _ := json.Marshal(e) // fails only for a year above 9999
-	return v.appendTo(JournalFile, append(line, '\n'))
-}
-
-// control reads the last Control that the runner has sent. Before the first Control, ok is false.
-func (v volumes) control() (c Control, ok bool) {
-	text, err := os.ReadFile(v.runPath(controlFile))
-	ok = err == nil && json.Unmarshal(text, &c) == nil
-	return c, ok
-}
-
-// holdLock takes a shared lock on lockFile. awaitPrograms then waits until the caller closes the returned file.
-func (v volumes) holdLock() (*os.File, error) {
-	lock, err := os.Open(v.runPath(lockFile))
-	if err != nil {
-		return nil, err
-	}
-	if err := unix.Flock(int(lock.Fd()), unix.LOCK_SH); err != nil {
-		return nil, errors.Join(err, lock.Close())
-	}
-	return lock, nil
-}
-
-// awaitPrograms waits until all callers of holdLock have released the lock. Then all supervised programs have ended
-// permanently, and the journal is complete.
-func (v volumes) awaitPrograms(ctx context.Context) error {
-	f, err := os.Open(v.runPath(lockFile))
-	if err != nil {
-		return err
-	}
-	defer f.Close()
-	return poll(ctx, func() (bool, error) { return unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB) == nil, nil })
-}

@@ -48,24 +48,26 @@ func newRecord(v volumes) *cobra.Command {
 	return cmd
 }
 
-// probeTurns is how many intervals pass between two frames of SamplesFile. That file grows all the time and is read only
-// after the run, and each frame costs CPU time in the container runtime, the kubelet and the API server.
+// probeTurns is how many turns of record's loop pass between two frames of SamplesFile. That file grows all the time and
+// is read only after the run, and each frame costs CPU time in the container runtime, the kubelet and the API server.
 const probeTurns = 10
 
-// record is the pod's end of the connection to the runner. It stores each Control that arrives on in, and regularly writes
-// the new bytes of the files to out, as frames. offsets names those files, and says how much of each the runner has.
-// When receiveControls has returned, record sends the rest of the files and returns too.
+// record is the pod's end of the connection to the runner. It stores each Control that arrives on in. It also copies files
+// to the runner while they grow: in each turn, it writes their new bytes to out, in pieces that each begin with a Frame.
+// offsets names those files, and says how much of each the runner has.
+// When the run has stopped or the input has ended, record sends the rest of the files and returns.
 func (v volumes) record(ctx context.Context, offsets map[string]int64, in io.Reader, out io.Writer) error {
 	ended := make(chan error, 1)
 	w := bufio.NewWriter(out)
 	var control atomic.Pointer[Control]
 	control.Store(new(Control))
 	go func() { ended <- v.receiveControls(ctx, in, &control) }()
-	failure := json.NewEncoder(w).Encode(Frame{Time: time.Now()})
+	failure := json.NewEncoder(w).Encode(Frame{Time: time.Now()}) // the first frame has only the pod's time
 	isLastTurn := false
 	for turn := 0; ; turn++ {
 		_, err := os.Stat(v.runPath(deletedFile))
 		podIsDeleted := err == nil
+		// The probes cannot wait for their regular turn if no such turn may follow.
 		withProbes := turn%probeTurns == 0 || isLastTurn || podIsDeleted
 		for _, name := range slices.Sorted(maps.Keys(offsets)) {
 			if withProbes || name != "outputs/"+SamplesFile {
@@ -134,31 +136,4 @@ func (v volumes) send(w io.Writer, name string, offsets map[string]int64) error 
 			return err
 		}
 	}
-}
-
-// attend records the TCP settings and the stalls, and scrapes until ctx ends. If the pod is deleted during the run, it then
-// keeps the sidecar running until record has sent the last probes and the last output of the programs.
-func (v volumes) attend(ctx context.Context, scrapes []Scrape, address string) error {
-	if err := v.journal(Entry{TCP: readTCPSettings()}); err != nil {
-		return err
-	}
-	for _, s := range scrapes {
-		go v.scrape(ctx, s, address)
-	}
-	lock, err := v.holdLock()
-	if err != nil {
-		return err
-	}
-	if err := errors.Join(v.watchForStalls(ctx, after), lock.Close()); err != nil {
-		return err
-	}
-	<-ctx.Done()
-	c, hasControl := v.control()
-	runIsInProgress := hasControl && !c.Stop
-	if !runIsInProgress {
-		return nil
-	}
-	defer time.Sleep(3 * interval) // gives record time for its last frames
-	err = os.WriteFile(v.runPath(deletedFile), nil, 0o644)
-	return errors.Join(err, v.awaitPrograms(context.WithoutCancel(ctx))) // the kubelet ends the wait after the grace period
 }

@@ -22,12 +22,17 @@ import (
 	"github.com/prometheus/common/model"
 )
 
+// The sidecar turns the Prometheus metrics of the user's program into samples of the experiment. At each interval, it
+// fetches the endpoint and sums the series that each selector matches. It then writes one value for each selector: the
+// value of a gauge, the rate of a counter, or the mean of the new observations of a histogram or summary.
+
 // Scrape is a Prometheus endpoint of a pod, and what to keep of it.
 type Scrape struct {
-	Port     int               `json:"port"`
-	Path     string            `json:"path"`
-	Interval time.Duration     `json:"interval"`
-	Metrics  map[string]string `json:"metrics"` // selectors, such as requests_total{code="200"}, by the name of the samples
+	Port     int           `json:"port"`
+	Path     string        `json:"path"`
+	Interval time.Duration `json:"interval"`
+	// Metrics maps the name that the samples get to a selector, such as requests_total{code="200"}.
+	Metrics map[string]string `json:"metrics"`
 }
 
 // maxKept limits the bytes of one scrape that are parsed.
@@ -49,7 +54,7 @@ type Selector struct {
 func ParseSelector(text string) (Selector, error) {
 	// With a value and a timestamp, a selector is a line of the text format, so the parser of that format can read it.
 	families, err := parseExposition(strings.NewReader(text + " 0 0\n"))
-	for name, family := range families {
+	for name, family := range families { // a valid selector gives exactly one family
 		if err == nil && len(family.Metric) == 1 && !strings.Contains(text, "\n") {
 			return Selector{name, family.Metric[0].Label}, nil
 		}
@@ -81,13 +86,14 @@ func (s Selector) read(families map[string]*dto.MetricFamily, at time.Time) (r r
 		value := m.GetGauge().GetValue() + m.GetUntyped().GetValue() + m.GetCounter().GetValue() +
 			m.GetHistogram().GetSampleSum() + m.GetSummary().GetSampleSum()
 		count := float64(m.GetHistogram().GetSampleCount() + m.GetSummary().GetSampleCount())
-		if suffix != "" {
+		if suffix != "" { // the selector is NAME_count or NAME_sum, which only a histogram or a summary has
 			value = map[string]float64{"_count": count, "_sum": value}[suffix]
 			r.kind = dto.MetricType_COUNTER
 			if m.Histogram == nil && m.Summary == nil {
 				continue
 			}
 		}
+		// The series must have every label of the selector. The parser stores a quantile apart from the labels.
 		matches := true
 		for _, want := range s.labels {
 			if quantile := findQuantile(m, want); quantile != nil {

@@ -1,18 +1,24 @@
 // Package sidecar is what runs inside the pods of an experiment, from the planet-agent image: waiting for the network,
 // a UDP echo server and RTT probe, the supervisor of the user's programs, the stream of their samples and logs, and the
 // workloads of examples/experiments. It needs no privileges and no access to the Kubernetes API. kubectl-planet adds it to pods.
+//
+// Terms:
+//   - A run is one execution of an experiment. The runner, kubectl planet run, controls the run from outside the pods.
+//   - The sidecar is the extra container of each pod. A supervisor is the first process of each of the user's containers.
+//   - The timeline is the experiment's schedule of events. An Order is an event for one pod: kill, restart, pause or start.
+//   - A Control is the runner's message to a pod. It has the orders, the releases of barriers, and the end of the run.
+//   - A barrier is a named point at which the programs of several pods wait until the runner releases them together.
+//   - The journal is a file in which the pod's processes report events to the runner, each as an Entry.
+//   - The type volumes locates the directories that the containers of a pod share. Its methods read and write their files.
 package sidecar
 
 import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"net"
 	"net/netip"
 	"os"
 	"runtime"
-	"slices"
-	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -35,7 +41,7 @@ const (
 const (
 	MetricsFile = "metrics.csv"        // lines "NAME,VALUE" or "NAME,VALUE,UNIX_TIME", written by the workload
 	SamplesFile = "planet-rtt.csv"     // a Sample on each line
-	SkippedFile = "planet-skipped.txt" // only in the archive of outputs: the files that it lacks
+	SkippedFile = "planet-skipped.txt" // exists only in the archive of the outputs, and names the files that the archive lacks
 )
 
 // Commands returns the subcommands of planet-agent that run inside the pods of an experiment.
@@ -84,7 +90,8 @@ func newWait(v volumes) *cobra.Command {
 }
 
 // newEcho returns the command echo, which is the main process of the sidecar container. It always answers RTT probes.
-// Its flags add recordPeers and attend.
+// With --record, it also probes the other pods. With --attend, it also records the pod's TCP settings, stalls and
+// Prometheus metrics.
 func newEcho(v volumes) *cobra.Command {
 	var record bool
 	var attend string
@@ -149,91 +156,6 @@ func newProbe() *cobra.Command {
 	cmd.Flags().IntVar(&count, "count", 11, "probes for each address")
 	return cmd
 }
-
-// MaxProbed is how many pods of a run probe each other: the first ones of PeersFile.
-const MaxProbed = 32
-
-// The most probes in a second: from one pod to one peer, from one pod, and from all pods of a run. The limit of a run keeps
-// the probes of many pods from taking the CPUs of the workload.
-const (
-	pairProbeRate = 5
-	podProbeRate  = 20
-	runProbeRate  = 160
-)
-
-// roundInterval is the time in which a pod probes each of its peers once. The interval grows with the age of the run,
-// so that SamplesFile stays below 10 MB in a year.
-func roundInterval(peers int, age time.Duration) time.Duration {
-	pairLimit := time.Second / pairProbeRate
-	podLimit := time.Duration(peers) * time.Second / podProbeRate
-	runLimit := time.Duration(peers*(peers+1)) * time.Second / runProbeRate
-	byAge := max(min(age/100, 5*time.Second), age/1000)
-	return max(pairLimit, podLimit, runLimit, byAge)
-}
-
-// recordPeers probes the other pods until ctx ends, and appends the samples to SamplesFile.
-func recordPeers(ctx context.Context) error {
-	f, err := os.OpenFile(OutputDir+"/"+SamplesFile, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o644)
-	if err != nil {
-		return err
-	}
-	defer f.Close()
-	began := time.Now()
-	var parsed os.FileInfo // the version of PeersFile that all and self come from
-	var all []netip.Addr
-	var self int
-	nextRound := func() (round, error) {
-		// The file has a line for each pod, so each pod parses it only after a change.
-		info, err := os.Stat(PeersFile)
-		if err == nil {
-			unchanged := os.SameFile(info, parsed) && info.ModTime().Equal(parsed.ModTime())
-			if !unchanged {
-				parsed = info
-				all, self, err = readPeers()
-			}
-		}
-		takesPart := self >= 0 && self < MaxProbed
-		if err != nil || !takesPart {
-			return round{interval: time.Second}, err // a round without addresses only waits
-		}
-		to := without(all[:min(len(all), MaxProbed)], self)
-		return round{to, roundInterval(len(to), time.Since(began))}, nil
-	}
-	return probe(ctx, Port, nextRound, func(s Sample) error {
-		_, err := fmt.Fprintln(f, s)
-		return err
-	})
-}
-
-// readPeers returns the addresses in PeersFile, and the index of this pod's address. That index is -1 if the file lacks the pod.
-func readPeers() (all []netip.Addr, self int, err error) {
-	text, err := os.ReadFile(PeersFile)
-	if err != nil {
-		return nil, 0, err
-	}
-	local, err := net.InterfaceAddrs()
-	if err != nil {
-		return nil, 0, err
-	}
-	self = -1
-	for line := range strings.Lines(string(text)) {
-		_, address, _ := strings.Cut(strings.TrimSpace(line), " ")
-		a, err := netip.ParseAddr(address)
-		if err != nil {
-			return nil, 0, fmt.Errorf("%s:%d: %w", PeersFile, len(all)+1, err)
-		}
-		for _, l := range local {
-			if p, err := netip.ParsePrefix(l.String()); err == nil && p.Addr() == a {
-				self = len(all)
-			}
-		}
-		all = append(all, a)
-	}
-	return all, self, nil
-}
-
-// without returns a copy of all without the element at index i.
-func without(all []netip.Addr, i int) []netip.Addr { return slices.Concat(all[:i], all[i+1:]) }
 
 // poll calls done every 50 ms, until done returns true or an error, or ctx ends.
 func poll(ctx context.Context, done func() (bool, error)) error {

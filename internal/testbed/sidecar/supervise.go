@@ -18,12 +18,15 @@ import (
 // supervisor is the first process of a user's container. It runs the container's program, carries out the orders of
 // the timeline, and records what only the container can see: its output, its exit and the counters of its cgroup.
 // An exit that no order caused ends the container, as it would without a supervisor.
+//
+// An order can therefore kill and restart the program while the container keeps running. When the run ends, the supervisor
+// stops the program as the kubelet would.
 type supervisor struct {
 	volumes
 	container    string        // the name of the container
 	command      []string      // the program and its arguments
 	grace        time.Duration // the time between SIGTERM and SIGKILL
-	awaitControl bool          // the first start waits for a Control, because that Control may hold the program
+	awaitControl bool          // the first start waits for a Control, because that Control may postpone the start (Held)
 	finishes     bool          // the kubelet does not restart the container after a successful exit
 
 	preStop struct { // the container's hook, as in its spec
@@ -35,12 +38,12 @@ type supervisor struct {
 	ordersApplied   int  // how many of Control.Orders have been carried out
 	hookPID         int  // the PID of the preStop hook while it runs, or 0
 	containerEnding bool // the kubelet has sent SIGTERM
-	programStopping bool // the program has got a signal that ends it, so its background processes may fail
+	programStopping bool // the program has got a signal that ends it, so failures of its background processes are expected
 	warned          bool // the journal already has an entry about a background process that has failed
 	signals         chan os.Signal
-	pid             int      // the PID and process group of the program; 0: the program is down
-	counters        counters // the cgroup's totals at the last call of journalCounters
-	cpu             waitMeter
+	pid             int       // the PID and process group of the program; 0: the program is down
+	counters        counters  // the cgroup's totals at the last call of journalCounters
+	cpu             waitMeter // how long the program waits for a CPU
 	countedAt       time.Time // when journalCounters last ran
 }
 
@@ -95,7 +98,7 @@ func (s *supervisor) main() (code int, err error) {
 	code, stopped, err := s.supervise()
 	err = errors.Join(err, flush())
 	s.journalCounters()
-	if stopped || s.finishes {
+	if stopped || s.finishes { // the program is not expected to run again, so its outputs are final
 		s.shareOutputs()
 	}
 	if err != nil {
@@ -119,7 +122,7 @@ func (s *supervisor) main() (code int, err error) {
 // has exited by itself, or has been stopped at the end of the run. stopped is true in the second case.
 func (s *supervisor) supervise() (code int, stopped bool, err error) {
 	s.ordersApplied = s.ordersDone()
-	begun := false
+	begun := false // the first start has been made or skipped
 	for {
 		c, hasControl := s.control()
 		if c.Stop {
@@ -132,6 +135,7 @@ func (s *supervisor) supervise() (code int, stopped bool, err error) {
 				err = s.start()
 			}
 		}
+		// Sleep until the next look at the Control, or until the next order is due. A due order is carried out at once.
 		wait := c.pollInterval()
 		if err == nil && s.ordersApplied < len(c.Orders) {
 			order := c.Orders[s.ordersApplied]
@@ -150,7 +154,7 @@ func (s *supervisor) supervise() (code int, stopped bool, err error) {
 		}
 		if time.Since(s.countedAt) >= time.Second {
 			s.journalCounters()
-		} else if s.cpu.active {
+		} else if s.cpu.active { // sample more often, because the times of a thread are lost when the thread ends
 			s.cpu.sample(s.readThreads())
 		}
 		if code, ended := s.wait(wait); ended {
@@ -189,7 +193,7 @@ func (s *supervisor) apply(action Action) error {
 		s.signalAll(unix.SIGSTOP)
 	case Restart:
 		s.terminate()
-		if !s.killDue() && !s.containerEnding {
+		if !s.killDue() && !s.containerEnding { // either would end the new instance at once
 			return s.start()
 		}
 	case Start:
@@ -221,7 +225,7 @@ func reapAll() {
 // spawn starts a command in a new process group. The caller reaps the process with wait4(2).
 func spawn(command []string) (pid int, err error) {
 	path, err := exec.LookPath(command[0])
-	if err == nil || errors.Is(err, exec.ErrDot) {
+	if err == nil || errors.Is(err, exec.ErrDot) { // as in a shell, PATH may lead to the current directory
 		pid, err = syscall.ForkExec(path, command, &syscall.ProcAttr{Env: os.Environ(), Files: []uintptr{0, 1, 2}, Sys: &syscall.SysProcAttr{Setpgid: true}})
 	}
 	if err != nil {
@@ -261,7 +265,7 @@ func (s *supervisor) wait(d time.Duration) (code int, ended bool) {
 			if s.pid == 0 && terminates(sig) {
 				return 0, true
 			}
-			if sig != unix.SIGCHLD && s.pid != 0 {
+			if sig != unix.SIGCHLD && s.pid != 0 { // SIGCHLD concerns only the supervisor, which reaps below
 				s.forward(sig.(unix.Signal))
 			}
 		}
@@ -299,9 +303,11 @@ func exitCode(status unix.WaitStatus) int {
 	return status.ExitStatus()
 }
 
-// noteOrphan journals the first failure of a process that has outlived its parent, as a daemon does. No other process gets
-// the exit code of such a process. An end by SIGTERM or SIGKILL is no failure here: the supervisor's own SIGKILL may take
-// effect after the next start, and journalCounters reports the OOM kills.
+// noteOrphan journals the first failure of a process that has outlived its parent, as a daemon does. Only the supervisor
+// gets the exit code of such a process, so the failure would otherwise go unnoticed.
+//
+// An end by SIGTERM or SIGKILL does not count as a failure. The supervisor's own SIGKILL may take effect only after the
+// next start of the program, and journalCounters already reports the OOM kills.
 func (s *supervisor) noteOrphan(code int) {
 	killed := code == 128+int(unix.SIGTERM) || code == 128+int(unix.SIGKILL)
 	if code == 0 || killed || s.programStopping || s.warned {
@@ -328,7 +334,7 @@ func (s *supervisor) terminate() int {
 		return 128 + int(unix.SIGKILL)
 	}
 	s.programStopping = true
-	s.signalAll(unix.SIGCONT)
+	s.signalAll(unix.SIGCONT) // a paused program could not shut down
 	var err error
 	if command := s.preStop.Exec.Command; len(command) > 0 {
 		s.hookPID, err = spawn(command)
