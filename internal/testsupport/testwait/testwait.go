@@ -56,7 +56,7 @@ func Within(t testing.TB, limit time.Duration, what string, holds func() bool) t
 func UntilWithin(t testing.TB, limit time.Duration, check func() error) time.Duration {
 	t.Helper()
 	start := time.Now()
-	if passesEarly(check) {
+	if passesEarly(check) { // only make flakes checks here, in quick succession, to expose races in tests
 		return time.Since(start)
 	}
 	for {
