@@ -119,8 +119,9 @@ func utf16Order(b []byte) binary.ByteOrder {
 			zeros[i%2]++
 		}
 	}
-	// The words of all formats that are read here are Latin, so in UTF-16 many high bytes are zero.
-	// No character is U+0000, so no low byte is zero.
+	// Without a byte-order mark, the zero bytes reveal UTF-16. The words of all formats that are read here are Latin, so
+	// many high bytes are zero. No character is U+0000, so no low byte is zero.
+	// Little-endian text has its high bytes at the odd offsets.
 	threshold := len(b) / 8
 	switch {
 	case zeros[0] == 0 && zeros[1] > threshold:
@@ -156,7 +157,7 @@ func decodeUTF16(b []byte, order binary.ByteOrder) ([]byte, error) {
 	return text, nil
 }
 
-// brokenUTF16 returns the error for UTF-16 that becomes invalid after the decoded text before.
+// brokenUTF16 returns the error for UTF-16 that becomes invalid. before is the text that was decoded up to that point.
 // The cause is a truncated copy, or appended text in another encoding.
 func brokenUTF16(before []byte) error {
 	lastLine := lineOf(normaliseLineEndings(before), math.MaxInt)
