@@ -15,8 +15,8 @@ import (
 // and becomes the advice in a Fault.
 type Reader struct {
 	Report
-	// Meant maps keys that users know from other programs, in lower case without "-" and "_", to
-	// the keys of this format.
+	// Meant maps keys that users know from other programs to the keys of this format. The fault for such a key suggests
+	// the right key. The map's keys are in lower case, without "-" and "_".
 	Meant map[string]string
 
 	recording *valueSyntax // what Schema has recorded about the current value; nil outside Schema
@@ -53,24 +53,24 @@ func (r *Reader) Document(text []byte, want string) *yaml.Node {
 	return root
 }
 
-// Mapping reads the values of n by their keys. Unknown, repeated and missing
-// keys are faults. want says what n should be.
+// Mapping reads the mapping n: for each key in the file, it calls the Read function of the Key with that name.
+// Unknown and repeated keys are faults, and so is a missing Required key. want says what n should be.
 func (r *Reader) Mapping(n *yaml.Node, field, want string, keys ...Key) {
 	if n.Kind != yaml.MappingNode {
 		r.Fault(field, Describe(n), want)
 		return
 	}
-	if r.recording != nil {
+	if r.recording != nil { // Schema is running, and n is only a sample
 		r.recordMapping(keys)
-		r.Distrust(field) // the caller gets no values that it could check
+		r.Distrust(field) // marks the field as wrong, so that the caller does not check values that were never read
 		return
 	}
 	names := make([]string, len(keys))
 	for i, k := range keys {
 		names[i] = k.name
 	}
-	seen := map[string]int{} // the line of each key that has been read
-	for i := 0; i+1 < len(n.Content); i += 2 {
+	seen := map[string]int{}                   // the line of each key that has been read
+	for i := 0; i+1 < len(n.Content); i += 2 { // Content has keys and values in turn
 		k, value := n.Content[i], n.Content[i+1]
 		path := Join(field, Short(k.Value))
 		index := slices.Index(names, k.Value)
@@ -134,7 +134,7 @@ func (r *Reader) Scalar(n *yaml.Node, field, want string) (string, bool) {
 	return r.text(n, field, want)
 }
 
-// text is Scalar for a caller that records a narrower schema.
+// text is Scalar without recording a schema. It is for a caller that records a narrower schema than "any text".
 func (r *Reader) text(n *yaml.Node, field, want string) (string, bool) {
 	if n.Kind != yaml.ScalarNode || IsNull(n) || n.Value == "" {
 		r.Fault(field, Describe(n), want)

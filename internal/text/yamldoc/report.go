@@ -9,6 +9,9 @@ import (
 
 // Report collects what is wrong in a file by the path of its field, such as
 // hosts[3].nodeIP. The zero value with a File is ready for use.
+//
+// One mistake should give one message. A Report therefore remembers the fields that have a fault, and a caller asks Broken
+// before it checks a field against other fields.
 type Report struct {
 	File             string
 	faults, warnings Faults

@@ -48,7 +48,8 @@ func (s *Schema) LinkKeys(page string) *Schema {
 	return s
 }
 
-// Allow makes other an alternative for each value in or below s that an enumeration or a pattern restricts.
+// Allow makes other an alternative for each value in or below s that an enumeration or a pattern restricts. A format that
+// permits a reference to a parameter in place of any value, for example, passes the schema of such a reference.
 func (s *Schema) Allow(other *Schema) {
 	for _, child := range s.Properties {
 		child.Allow(other)
@@ -71,7 +72,8 @@ func Modeline(name string) string {
 	return "# yaml-language-server: $schema=https://raw.githubusercontent.com/planetmesh/planetmesh/main/docs/schemas/" + name + ".json\n"
 }
 
-// A Reader looks only at the text of a single value, so the following schemas accept that text with and without quotes.
+// A Reader looks only at the text of a single value, and takes 5 and "5" alike. So the following schemas accept a value
+// with and without quotes.
 
 func textSchema(want string) *Schema {
 	return &Schema{Description: want, Types: []string{"string", "number", "boolean"}}

@@ -50,16 +50,16 @@ func (r *Reader) Declare(build func() *Schema) {
 // valueSyntax is what a Reader has recorded about one value. The value may have several forms: a word, another single
 // value, a list or a mapping. The fields of a form are nil if the value does not have that form.
 type valueSyntax struct {
-	samples []string // the YAML texts that the value's function gets
+	samples []string // the YAML texts on which the value's Read function is run
 
 	words  []string // from Choice, Keyword and Offer
 	scalar *Schema  // for a single value that is none of the words
 
-	list  *Schema
+	list  *Schema // for a list, without the schema of its items
 	items *valueSyntax
 
-	keys     map[string]*valueSyntax
-	required []string // the keys that every variant requires
+	keys     map[string]*valueSyntax // for a mapping: the keys of all its variants
+	required []string                // the keys that every variant requires
 
 	declared *Schema // from Declare
 }
@@ -84,6 +84,7 @@ func (r *Reader) isRecording(n *yaml.Node, kind yaml.Kind) bool {
 	return r.recording != nil && n.Kind == kind
 }
 
+// recordWords notes that the current value may be one of the words. It does nothing unless Schema is running.
 func (r *Reader) recordWords(n *yaml.Node, words []string) {
 	if !r.isRecording(n, yaml.ScalarNode) {
 		return
@@ -95,6 +96,7 @@ func (r *Reader) recordWords(n *yaml.Node, words []string) {
 	}
 }
 
+// recordList notes that the current value may be a list of up to most items, and records the function that reads an item.
 func (r *Reader) recordList(want string, most int, item Read) {
 	s := r.recording
 	if s.list == nil {
@@ -105,7 +107,8 @@ func (r *Reader) recordList(want string, most int, item Read) {
 	r.record(s.items, item)
 }
 
-// recordMapping merges the keys of one variant of a mapping into the record of the current value.
+// recordMapping merges the keys of one variant of a mapping into the record of the current value. The schema allows a key
+// that any variant has, and requires a key only if all variants require it.
 func (r *Reader) recordMapping(keys []Key) {
 	s := r.recording
 	isFirstVariant := s.keys == nil

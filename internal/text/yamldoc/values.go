@@ -13,10 +13,12 @@ import (
 	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 )
 
-// WantPrefix is what a prefix looks like.
+// WantPrefix describes a valid IP prefix, for the advice in a Fault.
 const WantPrefix = "a prefix, such as 192.168.10.0/24 or 2001:db8:10::/64"
 
-// Parsed reads a single value that parse accepts.
+// Parsed returns a Read function for a single value that parse accepts. That function stores a valid value in *out.
+// For any other value, it notes a fault in r and leaves *out unchanged. The other functions in this file that return a
+// Read work in the same way.
 func Parsed[T any](r *Reader, out *T, want string, parse func(text string) (T, error)) Read {
 	return func(n *yaml.Node, field string) {
 		text, ok := r.Scalar(n, field, want)
@@ -42,7 +44,7 @@ func (r *Reader) Matched(out *string, want string, ok func(text string) bool) Re
 	})
 }
 
-// Choice reads one of a few values by their names.
+// Choice reads one of a few values by their names. The fault for a misspelt name suggests the nearest name.
 func Choice[T any](r *Reader, out *T, name func(T) string, values ...T) Read {
 	names := make([]string, len(values))
 	for i, v := range values {
@@ -138,7 +140,7 @@ func (r *Reader) Prefix(n *yaml.Node, field string) (netip.Prefix, bool) {
 	prefix, err := netip.ParsePrefix(text)
 	addr, addrErr := netip.ParseAddr(text)
 	switch {
-	case err != nil && addrErr == nil:
+	case err != nil && addrErr == nil: // the text is a bare address
 		r.Fault(field, Short(text)+" has no length", netip.PrefixFrom(addr.WithZone(""), addr.BitLen()).String()+" for one host, or the prefix of its LAN")
 	case err != nil:
 		r.Fault(field, Quote(text), WantPrefix)

@@ -4,7 +4,12 @@
 // Root parses the text. A Reader walks the nodes and collects all errors (Faults) at once:
 // each names its line, its field, the problem and the expected value. meshd.yaml and
 // inventories both use it, so that they accept and reject the same syntax.
-// Reader.Schema derives a JSON schema from the functions that read a file.
+//
+// A format is written as Read functions, each of which reads one value. A field is the path of a value, such as
+// hosts[3].nodeIP. A parameter named want describes a valid value, and becomes the advice in a Fault.
+//
+// Reader.Schema derives a JSON schema from the same functions. It runs them on sample values, while the Reader is
+// "recording": the Reader's methods then note which values they would accept.
 package yamldoc
 
 import (
@@ -23,8 +28,9 @@ import (
 
 // Root parses text, and returns the top-level node of its document, or nil if the document is empty.
 //
-// Root first replaces the characters that look like a space by spaces, and curly quotes by straight quotes, because no
-// value in our files needs those characters. If the text is valid YAML only with its curly quotes, Root keeps them.
+// Root first undoes what copying may have done to the text. It removes Markdown code fences, and replaces the characters
+// that look like a space by spaces, and curly quotes by straight quotes. No value in our files needs those characters.
+// If the text is valid YAML only with its curly quotes, Root keeps them.
 func Root(text []byte) (*yaml.Node, *Fault) {
 	text, err := plaintext.Decode(text)
 	if e, ok := errors.AsType[*plaintext.EncodingError](err); ok {
