@@ -27,9 +27,11 @@ var validator string
 // mutations is the number of random changes that Compare tries.
 const mutations = 1500
 
-// Compare checks that the schema accepts each text that parse accepts. The texts are the YAML files of the repository, the
-// YAML blocks of its pages, and random changes of both. The schema must refuse each example after a key is misspelt.
-// Each top-level key of the schema must link to a page.
+// Compare checks a schema against the parser of the same format, in three ways:
+//   - The schema accepts each text that parse accepts. The texts are the YAML files of the repository, the YAML blocks of
+//     its Markdown pages, and random changes of both. The schema may accept more than the parser does.
+//   - The schema refuses each of those files and blocks after its first key is misspelt.
+//   - The description of each top-level key links to a page of the repository.
 func Compare(t *testing.T, repository string, schema *yamldoc.Schema, parse func(file string, text []byte) error) {
 	t.Helper()
 	isRefused := func(s sample) bool { return parse(s.file, s.text) != nil }
@@ -96,7 +98,7 @@ func Agree(t *testing.T, schema *yamldoc.Schema, parse func(file string, text []
 	}
 }
 
-// sample is a YAML text. The first document of a sample that Compare changes is a mapping.
+// sample is a YAML text, with the file name that the parser gets. For edit, its first document must be a mapping.
 type sample struct {
 	file string
 	text []byte
@@ -160,7 +162,7 @@ func mutate(random *rand.Rand, parent *yaml.Node) {
 	value := parent.Content[first+width-1]
 	hasEntries := len(value.Content) > 0
 	switch choice := random.IntN(6); {
-	case hasEntries && random.IntN(4) > 0:
+	case hasEntries && random.IntN(4) > 0: // three times in four, go one level deeper
 		mutate(random, value)
 	case choice == 0: // delete the entry
 		parent.Content = slices.Delete(parent.Content, first, first+width)
@@ -168,7 +170,7 @@ func mutate(random *rand.Rand, parent *yaml.Node) {
 		*value = yaml.Node{Kind: yaml.SequenceNode, Content: []*yaml.Node{new(*value)}}
 	case choice == 2 && hasEntries: // replace the value by its first item or key
 		*value = *value.Content[0]
-	default:
+	default: // replace the value by one of replacements
 		var document yaml.Node
 		_ = yaml.Unmarshal([]byte(replacements[random.IntN(len(replacements))]), &document) // the texts are valid
 		*value = *document.Content[0]
