@@ -79,9 +79,9 @@ func (b Build) or(other Build) Build {
 	}
 }
 
-// fromInfo takes the commit and the date of this module from the build information. As the main module, it has the revision
-// and the date of its working tree. If another program embeds this module, that revision and date belong to the other
-// program, and only the version of the dependency can reveal our commit.
+// fromInfo takes the commit and the date of this module from the build information. The revision and date in that
+// information describe the working tree of the main module. If another program embeds this module, they belong to the
+// other program, and only the version of the dependency can reveal our commit.
 func fromInfo(info *debug.BuildInfo) Build {
 	if info.Main.Path != module {
 		return Build{Commit: commitOf(dependencyVersion(info.Deps))}
