@@ -31,7 +31,9 @@ func (r *release) images() error {
 	return errors.Join(errs...)
 }
 
-// image adds an OCI image layout as an archive. It also has the manifest.json that docker load needs.
+// image adds a container image with one layer, as a tar archive of an OCI image layout. In that layout, index.json names
+// the manifest, and the manifest names the configuration and the layer. Those three are blobs, named by their digests.
+// The archive also has the manifest.json that docker load needs. run says how a container starts the program.
 func (r *release) image(prog program, p platform, run oci.ImageConfig) error {
 	layer, err := r.layer(prog, p, run.Entrypoint[0])
 	if err != nil {

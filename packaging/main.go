@@ -5,6 +5,10 @@
 //
 // The binaries are in BIN/OS-ARCH. Packaging runs the binaries for this machine to get the version, the systemd units and
 // the shell completions.
+//
+// The programs are meshd (the VPN gateway), kubeinit (the cluster installer), kubectl-planet (the kubectl plug-in for
+// experiments) and planet-agent (the network emulator in a cluster). The type release holds the input. Each of its methods
+// for a format "adds" files: it stores them in release.out, and all files are written at the end.
 package main
 
 import (
@@ -33,7 +37,8 @@ const (
 
 // program is a command that gets a package.
 type program struct {
-	name, section, summary, description string // section is that of the man page; without it, there is no page and no completion
+	// section is the section of the man page. A program without a section gets no man page and no shell completions.
+	name, section, summary, description string
 }
 
 var (
@@ -56,12 +61,13 @@ var (
 // platform is a GOOS and a GOARCH.
 type platform struct{ os, arch string }
 
-// runsNodes reports whether Kubernetes has builds for the platform.
+// runsNodes reports whether the platform can be a node of a cluster, because Kubernetes has builds for it.
 func (p platform) runsNodes() bool {
 	return p.os == "linux" && (p.arch == "amd64" || p.arch == "arm64")
 }
 
-// isRouter reports whether the platform gets only the tarball and the OpenWrt packages of meshd.
+// isRouter reports whether the platform is supported only for routers. It gets only the tarball and the OpenWrt packages
+// of meshd.
 func (p platform) isRouter() bool {
 	return p.os == "linux" && (p.arch == "mips" || p.arch == "mipsle" || p.arch == "riscv64")
 }
@@ -122,7 +128,8 @@ func (r *release) run(platforms []string, out string) error {
 	if err != nil {
 		return err
 	}
-	words := strings.Fields(string(line)) // ... VERSION (commit ...
+	// The line reads "... VERSION (commit ...", so the version is the word before the first parenthesis.
+	words := strings.Fields(string(line))
 	i := slices.IndexFunc(words, func(w string) bool { return strings.HasPrefix(w, "(") })
 	if i < 1 {
 		return fmt.Errorf("no version in %q", line)

@@ -28,6 +28,7 @@ func (r *release) openWrt(p platform) error {
 	if err := r.stageOpenWrt(dir, p); err != nil {
 		return err
 	}
+	// opkg, like dpkg, sorts a version with "~" before the release itself, as a pre-release requires.
 	name := fmt.Sprintf("meshd_%s_openwrt_%s", r.version, p.arch)
 	return errors.Join(
 		r.addPackage(ipk.Default, name+".ipk", r.openWrtInfo(dir, p, strings.Replace(r.version, "-", "~", 1))),
@@ -71,7 +72,7 @@ func (r *release) stageOpenWrt(dir string, p platform) error {
 func (r *release) openWrtInfo(staged string, p platform, version string) *nfpm.Info {
 	info := r.packageInfo(meshd, "all")
 	info.Version = version
-	info.VersionSchema = "none"
+	info.VersionSchema = "none"      // nfpm takes the version as it is
 	info.Description = meshd.summary // apk reads one line
 	info.Depends = []string{"kmod-tun"}
 	info.Scripts = nfpm.Scripts{

@@ -34,8 +34,8 @@ func (r *release) units(program string) ([]file, error) {
 	return []file{{unitPath, 0o644, gateway}, {killSwitchUnitPath, 0o644, killSwitch}}, err
 }
 
-// packages adds the .deb and the .rpm. They have no meshd.yaml: none is needed, and a conffile would conflict with the
-// file of a manual installation or of kubeinit.
+// packages adds the .deb and the .rpm. They have no meshd.yaml, because meshd needs none. As a conffile, it would also
+// conflict with the meshd.yaml that a manual installation or kubeinit has written.
 func (r *release) packages(prog program, p platform, files []file) error {
 	if prog == meshd {
 		units, err := r.units("/usr/bin/meshd")
@@ -51,7 +51,7 @@ func (r *release) packages(prog program, p platform, files []file) error {
 	)
 }
 
-// debianFiles adapts files to the Debian policy.
+// debianFiles adapts files to the Debian policy. It moves the zsh completions, and adds a changelog and a lintian override.
 func (r *release) debianFiles(prog program, files []file) []file {
 	files = slices.Clone(files)
 	for i, f := range files {

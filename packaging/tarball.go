@@ -39,8 +39,9 @@ func (r *release) tarball(prog program, p platform, files []file) error {
 	return err
 }
 
-// hostPrograms returns the programs that kubeinit for the platform p uploads to hosts, under the names that kubeinit looks
-// for. The files include the notices of meshd.
+// hostPrograms returns the extra files for the tarball of kubeinit on the platform p. kubeinit uploads programs to the
+// cluster's hosts, whose architecture may differ from p. So the tarball has those programs for each platform of a node,
+// under the names that kubeinit looks for. The files include the licence notices of meshd.
 func (r *release) hostPrograms(p platform) (files []file, _ error) {
 	for _, host := range r.platforms {
 		if !host.runsNodes() {
