@@ -7,6 +7,10 @@ import (
 	"time"
 )
 
+// A recording would be huge and noisy with a Change for each Window. The recorder therefore merges consecutive Windows into
+// one period, as long as their RTT and loss differ by no more than chance explains. Each period becomes one Change.
+// A run of outageProbes turns without any reply is an outage, which gets its own Changes with the exact times.
+
 const (
 	resolution   = 10 * time.Microsecond // measured and computed delays are rounded to this
 	outageProbes = 5                     // so many consecutive probes without a reply are an outage
@@ -51,7 +55,8 @@ type period struct {
 // add records one Window that began at the time at. series has the measurements of all gateways of both sites, with gap
 // between two probes. The Window extends the last period, or starts a new period if the link has changed.
 func (h *history) add(at, gap time.Duration, series []Series) {
-	// A series without any reply is ignored if another series has replies: a gateway is down, and the link has lost nothing.
+	// A series without any reply is ignored if another series has replies. In that case one gateway is down, and the link
+	// between the sites has lost nothing.
 	hasNoReply := func(s Series) bool { return slices.Max(s.RTTs) <= 0 }
 	if withReplies := slices.DeleteFunc(slices.Clone(series), hasNoReply); len(withReplies) > 0 {
 		series = withReplies
@@ -68,20 +73,21 @@ func (h *history) add(at, gap time.Duration, series []Series) {
 				lost++
 			}
 		}
-		next.lost += float64(h.addTurn(now, lost, lost == len(series)))
+		silent := lost == len(series)
+		next.lost += float64(h.addTurn(now, lost, silent))
 	}
-	if len(rtts) == 0 {
+	if len(rtts) == 0 { // without an RTT there is no period, and h.silence has counted the probes
 		return
 	}
 	for _, s := range series {
 		if s.MTU > 0 {
-			next.mtu = min(cmp.Or(next.mtu, s.MTU), s.MTU)
+			next.mtu = min(cmp.Or(next.mtu, s.MTU), s.MTU) // the smallest MTU, where 0 is unset
 		}
 	}
 	slices.Sort(rtts)
 	next.answered = float64(len(rtts))
 	next.median = quantile(rtts, 0.5)
-	next.spread = (quantile(rtts, 0.75) - quantile(rtts, 0.25)) / iqrOfNormal
+	next.spread = (quantile(rtts, 0.75) - quantile(rtts, 0.25)) / iqrOfNormal // quartiles are robust against outliers
 	if n := len(h.periods); n > 0 && h.periods[n-1].continuesWith(next) {
 		h.periods[n-1].merge(next)
 	} else {
@@ -113,6 +119,7 @@ func (h *history) addTurn(now time.Duration, lost int, silent bool) int {
 
 // quantile returns the q-quantile of sorted values, with linear interpolation between the two nearest values.
 func quantile(sorted []float64, q float64) float64 {
+	// Of n values, the value with the index i stands for the quantile (i + 0.5) / n.
 	whole, part := math.Modf(max(0, q*float64(len(sorted))-0.5))
 	return sorted[int(whole)]*(1-part) + sorted[min(int(whole)+1, len(sorted)-1)]*part
 }
@@ -124,13 +131,16 @@ func (s *period) continuesWith(next period) bool {
 	// tolerance is the significant difference of two medians, in standard deviations of the round-trip time.
 	tolerance := significance * medianError * math.Sqrt(1/s.answered+1/next.answered)
 	sameMedian := math.Abs(s.median-next.median) <= max(negligible, tolerance*max(s.spread, next.spread))
+	// The spreads are compared by their ratio. Adding negligible keeps two tiny spreads from having a large ratio.
 	sameSpread := math.Abs(math.Log((s.spread+negligible)/(next.spread+negligible))) <= tolerance
 
-	// The losses are compared as two proportions. The last term allows two more losses, because rare losses are far from
-	// normally distributed.
+	// The losses are compared as two proportions, with a z-test. The test allows two more lost probes, because rare losses
+	// are far from normally distributed.
 	n, m := s.answered+s.lost, next.answered+next.lost // the numbers of probes
 	loss := (s.lost + next.lost) / (n + m)
-	sameLoss := math.Abs(s.lost/n-next.lost/m) <= significance*math.Sqrt(loss*(1-loss)*(1/n+1/m))+2/min(n, m)
+	standardError := math.Sqrt(loss * (1 - loss) * (1/n + 1/m))
+	twoProbes := 2 / min(n, m)
+	sameLoss := math.Abs(s.lost/n-next.lost/m) <= significance*standardError+twoProbes
 
 	return s.mtu == next.mtu && sameMedian && sameSpread && sameLoss
 }
@@ -147,10 +157,11 @@ func (s *period) merge(next period) {
 // link returns the Link that, in both directions, reproduces the period's round trips. A round trip passes the link twice,
 // so the delays and the variances add up, and the probabilities of delivery multiply.
 func (s *period) link() Link {
+	oneWayDelivery := math.Sqrt(s.answered / (s.answered + s.lost))
 	l := Link{
 		Delay:  time.Duration(s.median / 2).Round(resolution),
 		Jitter: time.Duration(s.spread / math.Sqrt2).Round(resolution),
-		Loss:   math.Round((1-math.Sqrt(s.answered/(s.answered+s.lost)))*1e6) / 1e6,
+		Loss:   math.Round((1-oneWayDelivery)*1e6) / 1e6, // six decimals
 		MTU:    s.mtu,
 	}
 	if l.Jitter > 0 {

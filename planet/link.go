@@ -40,7 +40,8 @@ const (
 // MaxDelay bounds Delay, Jitter and Queue.
 const MaxDelay = time.Minute
 
-// Property is a field of a Link, as files and commands name it.
+// Property is a field of a Link, as files and commands name it. Parsing, formatting and validation all go through the one
+// list of properties, so they agree on the names and the valid values.
 type Property struct {
 	Name string
 	Help string
@@ -68,8 +69,8 @@ var properties = []Property{
 	shareProperty("reorder", "packets that are reordered", func(l *Link) *float64 { return &l.Reorder }),
 	property("rate", "capacity", wantRate, func(l *Link) *int64 { return &l.Rate }, ParseRate, FormatRate),
 	durationProperty("queue", "longest queueing delay at the rate", func(l *Link) *time.Duration { return &l.Queue }),
-	// The minimum is the smallest path MTU that gateways discover: 1,024 bytes in WireGuard, UDP and
-	// IPv4.
+	// The minimum is the smallest path MTU that gateways discover: a packet of 1,024 bytes, plus 60 bytes for the headers
+	// of WireGuard, UDP and IPv4.
 	property("mtu", "longest packet between the gateways", "1084 to 65535", func(l *Link) *int { return &l.MTU },
 		func(s string) (int, bool) {
 			n, err := strconv.Atoi(s)
@@ -89,7 +90,8 @@ func property[T comparable](name, help, want string, field func(*Link) *T, parse
 			return ok
 		},
 		get: func(l *Link) string {
-			if v := *field(l); v != *new(T) {
+			var zero T
+			if v := *field(l); v != zero {
 				return text(v)
 			}
 			return ""
@@ -135,6 +137,7 @@ var rateUnits = []struct {
 // ParseRate reads a rate from 1kbit to 1000gbit, such as 47mbit, into bits a second.
 func ParseRate(s string) (int64, bool) {
 	for _, u := range rateUnits {
+		// The bounds are 1kbit and 1000gbit, expressed in this unit.
 		if v, ok := parseNumber(strings.TrimSuffix(s, "/s"), u.name, 1e3/u.bits, 1e12/u.bits); ok {
 			return int64(math.Round(v * u.bits)), true
 		}
@@ -229,6 +232,7 @@ func (l *Link) UnmarshalText(text []byte) error {
 		return nil
 	}
 	for pair := range slices.Chunk(strings.Fields(string(text)), 2) {
+		// The last name may lack its value. Join then gives "", which Set refuses.
 		if err := l.Set(pair[0], strings.Join(pair[1:], "")); err != nil {
 			return err
 		}

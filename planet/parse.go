@@ -16,6 +16,13 @@ import (
 	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 )
 
+// A planet file is a JSON object, such as:
+//
+//	{"version": 1, "sites": [{"name": "a"}, {"name": "b"}], "links": [{"at": "10s", "from": "a", "to": "b", "delay": "40ms"}]}
+//
+// Each element of "links" becomes a Change. The file may list them in any order, and the parser sorts them by time.
+// The parser walks the tokens itself, so that each error can name its line.
+
 // Version is the version of the file format that this package reads and writes.
 const Version = 1
 
@@ -59,7 +66,7 @@ func ParseWithWarnings(name string, text []byte) (_ *Planet, warnings []string, 
 		return nil, nil, fmt.Errorf("%s:%d: %w", name, line(r.offset), err)
 	}
 	order := timeOrder(r.Changes)
-	lost := r.overwritten(order)
+	lost := r.overwritten(order) // the changes that a later line replaces at the same time
 	for _, o := range lost[:min(len(lost), maxWarnings)] {
 		c := r.Changes[o.lost]
 		warnings = append(warnings, fmt.Sprintf(`%s:%d: the link from %s to %s has no effect: line %d replaces it at the same time; `+
@@ -68,76 +75,14 @@ func ParseWithWarnings(name string, text []byte) (_ *Planet, warnings []string, 
 	if more := len(lost) - maxWarnings; more > 0 {
 		warnings = append(warnings, fmt.Sprintf("%s: %d more links have no effect for the same reason", name, more))
 	}
-	permute(r.Changes, order)
-	p := r.Planet // a copy, so that the caller does not keep the text in memory
+	permute(r.Changes, order) // sorts only here, because the warnings need the indexes in the order of the file
+	p := r.Planet             // a copy, so that the caller does not keep the text in memory
 	return &p, warnings, nil
 }
 
-// maxWarnings bounds the output for a converted matrix, in which every second link has the same mistake.
+// maxWarnings bounds the warnings about a file. A file that was converted from a latency matrix lists each pair in both
+// directions, and without "oneWay" every second link has the same mistake.
 const maxWarnings = 3
-
-// overwrite describes a change without effect. lost is its index in Changes, and by is the index of the change that replaces it.
-type overwrite struct{ lost, by int }
-
-// overwritten returns the changes that have no effect, in the order of the file. Such a change is replaced in each of its
-// directions by a later change with the same time. A change that is replaced by an equal Link is left out.
-// order is the result of timeOrder.
-func (p *Planet) overwritten(order []int) (out []overwrite) {
-	n := len(p.Sites)
-	index := make(map[string]int)
-	for i, s := range p.Sites {
-		index[s.Name] = i
-	}
-	// The loop goes backwards, so among the changes with the same time and direction it meets the effective change first.
-	// effective has an entry for each direction: 1 + the index of the last effective change that the loop has met, or 0.
-	effective := make([]int32, n*n)
-	for _, i := range slices.Backward(order) {
-		c := &p.Changes[i]
-		from, to := index[c.From], index[c.To]
-		forward, reverse := &effective[from*n+to], &effective[to*n+from]
-		isSetAtSameTime := func(entry *int32) bool { return *entry > 0 && p.Changes[*entry-1].At == c.At }
-		forwardReplaced := isSetAtSameTime(forward)
-		if !forwardReplaced {
-			*forward = int32(i + 1)
-		}
-		if !c.OneWay && !isSetAtSameTime(reverse) { // the change takes effect in the reverse direction
-			*reverse = int32(i + 1)
-			continue
-		}
-		by := int(*forward - 1)
-		if forwardReplaced && p.Changes[by].Link != c.Link {
-			out = append(out, overwrite{lost: i, by: by})
-		}
-	}
-	slices.SortFunc(out, func(a, b overwrite) int { return a.lost - b.lost })
-	return out
-}
-
-// timeOrder returns the indexes of changes in the order of a stable sort by time. Sorting the changes themselves
-// would move each of them many times.
-func timeOrder(changes []Change) []int {
-	order := make([]int, len(changes))
-	for i := range order {
-		order[i] = i
-	}
-	slices.SortFunc(order, func(a, b int) int { return cmp.Or(cmp.Compare(changes[a].At, changes[b].At), a-b) })
-	return order
-}
-
-// permute moves changes[order[i]] to changes[i], in place. It overwrites order.
-func permute(changes []Change, order []int) {
-	// Follow each cycle of the permutation. order[i] = i marks a position as finished.
-	for start := range order {
-		i := start
-		for order[i] != start {
-			next := order[i]
-			changes[i], changes[next] = changes[next], changes[i]
-			order[i] = i
-			i = next
-		}
-		order[i] = i
-	}
-}
 
 // shortestLink is the shortest possible link in a file. Its length bounds the number of links in a text.
 const shortestLink = `{"from":"a","to":"b"}`
@@ -193,7 +138,7 @@ func (r *reader) readFile() error {
 	oneSiteWithLink := len(r.Sites) == 1 && len(r.Changes) > 0
 	enoughSites := len(r.Sites) >= 2 || oneSiteWithLink
 	if !hasVersion || !enoughSites {
-		r.offset = 0
+		r.offset = 0 // the error concerns the whole file, and so names line 1
 		return fmt.Errorf(`not a planet: want "version": %d, and two "sites" or more, or one site with a link to itself`, Version)
 	}
 	return r.checkConsistency()
@@ -250,6 +195,7 @@ func (r *reader) readSite() error {
 		default:
 			err = fmt.Errorf("%.40q is unknown: want name, latitude, longitude, upload or download", key)
 		}
+		// Only a coordinate, or an unknown key with its error, gets here.
 		s.Place = &place
 		coordinates++
 		return err

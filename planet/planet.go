@@ -1,14 +1,17 @@
 // Package planet describes the network between sites over time: latency, loss, bandwidth and outages.
 // A Planet is such a trace. It is recorded in a mesh or written by hand, and replayed in a mesh, in
 // network namespaces or in virtual time. docs/wan-emulation.md describes its file.
+//
+// Terms:
+//   - A Link is the impairment of one direction between two sites. A Change replaces a Link at a time in the trace.
+//   - A gateway is a machine that connects a site to the mesh. A site may have several gateways.
+//   - Record makes a Planet from Surveys. In a Survey, the gateways probe each other for at most one Window of 10 s.
+//     A Series has the round-trip times from one gateway to another in one Survey.
 package planet
 
 import (
 	"context"
-	"fmt"
-	"maps"
 	"math"
-	"math/rand/v2"
 	"slices"
 	"time"
 )
@@ -29,7 +32,7 @@ type Site struct {
 	Name  string
 	Place *Place // nil: unknown
 	// Upload and Download are the rates at which each host of the site can send and receive, in bits per second;
-	// 0: unlimited. They apply to the pods of a Planet resource, and gateways do not emulate them.
+	// 0: unlimited. They apply only to Kubernetes pods under a Planet resource. Gateways do not emulate them.
 	Upload, Download int64
 }
 
@@ -71,7 +74,9 @@ func (p *Planet) Names() []string {
 	return names
 }
 
-// At returns the links at a moment. The link within a site is in the table only once a Change has set it.
+// At returns the links at a moment. A link starts with the delay of the fibre between its sites (see Stretch), or without
+// any impairment. The changes up to the moment then replace it, so a negative moment gives the links before all changes.
+// The link within a site is in the table only once a Change has set it.
 func (p *Planet) At(moment time.Duration) Table {
 	t := make(Table, len(p.Sites)*len(p.Sites))
 	for _, a := range p.Sites {
@@ -81,7 +86,8 @@ func (p *Planet) At(moment time.Duration) Table {
 			}
 			var l Link
 			if a.Place != nil && b.Place != nil {
-				l.Delay = time.Duration(a.Place.kilometres(*b.Place) * p.Stretch / lightInFibre * 1e9).Round(resolution)
+				seconds := a.Place.kilometres(*b.Place) * p.Stretch / lightInFibre
+				l.Delay = time.Duration(seconds * 1e9).Round(resolution)
 			}
 			t[Pair{a.Name, b.Name}] = l
 		}
@@ -156,7 +162,7 @@ func (p *Planet) Only(names ...string) *Planet {
 }
 
 // BetweenSites returns the part of the planet that gateways can emulate: it has no links within a site, and no rates
-// of hosts. It also returns the names of the sites that had any of these.
+// of hosts. reduced has the names of the sites that had such a link or rate.
 func (p *Planet) BetweenSites() (_ *Planet, reduced []string) {
 	out := *p
 	within := make(map[string]bool) // the sites that have a link between their own hosts
@@ -178,81 +184,6 @@ func (p *Planet) BetweenSites() (_ *Planet, reduced []string) {
 	return &out, reduced
 }
 
-// Renamed returns a copy of the planet in which some sites have new names. names maps each old name to its new name.
-// It is an error if an old name is unknown, or if a resulting name is invalid or not unique.
-func (p *Planet) Renamed(names map[string]string) (*Planet, error) {
-	known := p.Names()
-	for _, old := range slices.Sorted(maps.Keys(names)) {
-		if !slices.Contains(known, old) {
-			return nil, fmt.Errorf("the planet has no site %.64q", old)
-		}
-	}
-	out := p.renamed(names)
-	taken := make(map[string]bool)
-	for _, s := range out.Sites {
-		if err := claimName(taken, s.Name); err != nil {
-			return nil, err
-		}
-	}
-	return out, nil
-}
-
-// renamed is Renamed without the checks.
-func (p *Planet) renamed(names map[string]string) *Planet {
-	rename := func(name *string) {
-		if to, ok := names[*name]; ok {
-			*name = to
-		}
-	}
-	out := *p
-	out.Sites, out.Changes = slices.Clone(p.Sites), slices.Clone(p.Changes)
-	for i := range out.Sites {
-		rename(&out.Sites[i].Name)
-	}
-	for i := range out.Changes {
-		rename(&out.Changes[i].From)
-		rename(&out.Changes[i].To)
-	}
-	return &out
-}
-
-// Anonymised returns a planet with the same links, but without the note and the places. Its sites are numbered in random
-// order. The delays still reveal how far apart the sites are.
-func (p *Planet) Anonymised() *Planet {
-	names := make(map[string]string)
-	out := &Planet{Duration: p.Duration}
-	for i, j := range rand.Perm(len(p.Sites)) {
-		out.Sites = append(out.Sites, Site{Name: fmt.Sprintf("site%d", i+1), Upload: p.Sites[j].Upload, Download: p.Sites[j].Download})
-		names[p.Sites[j].Name] = out.Sites[i].Name
-	}
-	// The order of the changes, and the order of the two sites in a change, would reveal the old names. So the loop replays
-	// the changes moment by moment, and writes the links that each moment touches in the order of the new names.
-	p = p.renamed(names)
-	table := p.At(-1)
-	rest := p.Changes
-	touched := slices.Collect(maps.Keys(table)) // the first moment writes all links, because out has no places to derive them from
-	var at time.Duration
-	for {
-		later := table.advance(rest, at)
-		for _, c := range rest[:len(rest)-len(later)] {
-			touched = append(touched, c.Pair)
-		}
-		for i, pair := range touched {
-			touched[i] = pair.sorted()
-		}
-		slices.SortFunc(touched, comparePairs)
-		for _, pair := range slices.Compact(touched) {
-			out.Changes = append(out.Changes, bothWays(at, pair, table[pair], table[pair.reversed()])...)
-		}
-		if len(later) == 0 {
-			return out
-		}
-		rest = later
-		at = later[0].At
-		touched = nil
-	}
-}
-
 func (p Pair) reversed() Pair { return Pair{p.To, p.From} }
 
 // sorted returns the pair with its names in alphabetical order, which is the same for both directions.
@@ -267,5 +198,8 @@ func bothWays(at time.Duration, pair Pair, there, back Link) []Change {
 	if there == back {
 		return []Change{{At: at, Pair: pair, Link: there}}
 	}
-	return []Change{{at, pair, true, there}, {at, pair.reversed(), true, back}}
+	return []Change{
+		{At: at, Pair: pair, OneWay: true, Link: there},
+		{At: at, Pair: pair.reversed(), OneWay: true, Link: back},
+	}
 }

@@ -14,7 +14,7 @@ import (
 // Window is the longest time that one Survey covers.
 const Window = 10 * time.Second
 
-// Survey asks every gateway to measure the paths to all other sites. JSON-stable.
+// Survey asks every gateway to measure the paths to all other sites. Its JSON form is stable.
 type Survey struct {
 	Probes int           `json:"probes,omitempty"`   // the number of probes to each gateway
 	Gap    time.Duration `json:"gapNanos,omitempty"` // the time between two probes
@@ -33,7 +33,7 @@ func (s Survey) Check() error {
 	return nil
 }
 
-// Series is what one gateway measured towards another one. JSON-stable.
+// Series is what one gateway measured towards a gateway of another site. Its JSON form is stable.
 type Series struct {
 	From string          `json:"from"`               // site
 	To   string          `json:"to"`                 // site
@@ -42,7 +42,7 @@ type Series struct {
 	Rate int64           `json:"rate,omitempty"`     // as in Link
 }
 
-// Findings are the results of a Survey. JSON-stable.
+// Findings are the results of a Survey. Their JSON form is stable.
 type Findings struct {
 	Series []Series `json:"series"`
 	// Absent are the gateways that did not measure, each with the reason.
@@ -73,6 +73,7 @@ func Record(ctx context.Context, measure func(context.Context, Survey) (Findings
 			return nil, err
 		}
 		for _, s := range found.Series {
+			// A site may have several gateways, and the fastest pair of gateways counts.
 			r.rates[Pair{s.From, s.To}] = max(r.rates[Pair{s.From, s.To}], s.Rate)
 		}
 	}
@@ -85,7 +86,7 @@ type recorder struct {
 	Recording
 	began time.Time
 	done  time.Duration     // the time that the finished surveys cover
-	pairs map[Pair]*history // by the sorted pair
+	pairs map[Pair]*history // the measurements so far; both directions share one history, under the sorted pair
 	rates map[Pair]int64    // the highest bandwidth that was measured in each direction
 }
 
@@ -109,6 +110,7 @@ func (r *recorder) run(ctx context.Context, measure func(context.Context, Survey
 	all := int(r.For / r.Gap) // the number of probes to each gateway in the whole recording
 	sent := 0                 // how many of them belong to rounds that have started
 	for sent < all || len(open) > 0 {
+		// A channel that stays nil disables its case of the select.
 		var due <-chan time.Time
 		var ended chan struct{}
 		if sent < all && len(open) < 2 {
@@ -184,6 +186,7 @@ func (r *recorder) planet() *Planet {
 	for _, pair := range slices.SortedFunc(maps.Keys(r.pairs), comparePairs) {
 		names[pair.From], names[pair.To] = true, true
 		for _, c := range r.pairs[pair].changes() {
+			// Round trips give the same link for both directions. Only the rate is measured for each direction.
 			there, back := c.Link, c.Link
 			if c.Link != outage {
 				there.Rate, back.Rate = r.rates[pair], r.rates[pair.reversed()]

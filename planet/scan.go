@@ -19,6 +19,7 @@ func findSyntaxError(text []byte) (offset int, _ error) {
 	} else if err != nil {
 		return len(bytes.TrimRight(text, " \t\r\n")), errors.New("the text ends too early: want the whole file")
 	}
+	// The text begins with a valid value. Anything after that value is an error.
 	offset = int(in.InputOffset())
 	if _, err := in.Token(); errors.Is(err, io.EOF) {
 		return 0, nil
@@ -28,7 +29,8 @@ func findSyntaxError(text []byte) (offset int, _ error) {
 	return offset, errors.New("something follows the last }: want one object")
 }
 
-// scanner walks a text that is valid JSON. json.Decoder.Token would do, but allocates several times for each token.
+// scanner walks a text that is valid JSON. Because the caller has checked that, the scanner needs no checks of syntax or
+// bounds. json.Decoder.Token would do, but allocates several times for each token.
 type scanner struct {
 	text   []byte
 	offset int               // the end of the last token; an error message names the line of this offset
@@ -57,12 +59,12 @@ func (s *scanner) token() []byte {
 	case '{', '}', '[', ']': // the token is this one byte
 	case '"':
 		for ; s.text[end] != '"'; end++ {
-			if s.text[end] == '\\' {
+			if s.text[end] == '\\' { // skip the escaped character, which may be a quote
 				end++
 			}
 		}
 		end++
-	default:
+	default: // a number or a literal
 		for end < len(s.text) && bytes.IndexByte([]byte(" \t\r\n,]}"), s.text[end]) < 0 {
 			end++
 		}
