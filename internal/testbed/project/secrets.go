@@ -8,7 +8,7 @@ import (
 	"strings"
 )
 
-// A snapshot leaves the user's machine, so the files that may hold credentials are pointed out. The test is a heuristic.
+// The archive of an experiment includes the snapshot, so the user is warned of files that may hold credentials.
 // A file looks like a secret if it has a typical name such as .env, a typical text such as "PRIVATE KEY-----", or a word
 // that looks like an access token.
 
