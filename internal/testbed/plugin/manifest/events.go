@@ -22,70 +22,15 @@ const (
 	maxNames   = 100 // barriers, entry points, and the metrics of a scrape
 )
 
-// planKeys are the keys of an Experiment's spec whose values may refer to parameters.
-// Parse only stores their YAML nodes, and Render reads those nodes for each run.
+// planKeys are the keys of an Experiment's spec whose values may refer to parameters. They make up the plan of a run:
+// what happens on its timeline, and what is recorded. An event may have "at: $(params.delay)", for example.
+// Parse therefore only stores the YAML nodes of these keys. For each run, readPlan replaces the references, reads the
+// nodes, and checks the result against the workloads of that run.
 var planKeys = []string{"seed", "barriers", "events", "scrape", "tcp", "captures"}
 
 // Held is a start time in the far future. A Planet is created with this time if its timeline waits for the workload,
 // and the runner sets the real time when the pods are ready.
 var Held = time.Date(2200, 1, 1, 0, 0, 0, 0, time.UTC)
-
-// noIndex stands for the index of a pod that belongs to neither a StatefulSet nor an indexed Job.
-const noIndex = -1
-
-// ID returns the name by which events know a pod: WORKLOAD-INDEX, or the pod's name if it has no index.
-func (w Workload) ID(index int, pod string) string {
-	if index < 0 {
-		return pod
-	}
-	return fmt.Sprint(w.ShortName(), "-", index)
-}
-
-// ShortName is the name without the kind.
-func (w Workload) ShortName() string { return w.at("metadata").text("name") }
-
-// Site returns the site of the pod of w that has an index. The index is negative for a pod that has none.
-// The result is "" if the pod is outside the Planet, or if the controller chooses the pod's site.
-func (r *Run) Site(w Workload, index int) string {
-	switch location := w.pod.at("metadata", "labels")[planetapi.LocationLabel]; {
-	case !r.selects(w):
-		return ""
-	case location != nil:
-		return fmt.Sprint(location)
-	case index >= 0:
-		return r.Network.Sites()[index%len(r.Network.Sites())]
-	}
-	return ""
-}
-
-// pods returns the pods of a workload, as far as the file determines them.
-func (r *Run) pods(w Workload) (all []timeline.Pod) {
-	for index := range w.Pods {
-		if !w.indexed {
-			index = noIndex
-		}
-		all = append(all, timeline.Pod{ID: w.ID(index, w.ShortName()), Workload: w.ShortName(), Site: r.Site(w, index)})
-	}
-	return all
-}
-
-// concerned returns the pods of workloads that an event can concern.
-func (r *Run) concerned(e timeline.Event, workloads ...Workload) (all []timeline.Pod) {
-	for _, w := range workloads {
-		for _, p := range r.pods(w) {
-			if p.Site == "" && r.selects(w) {
-				p.Site = e.Site // the controller chooses this pod's site, and may choose that of the event
-			}
-			if e.Selects(p) {
-				all = append(all, p)
-			}
-		}
-	}
-	return all
-}
-
-// concerns reports whether an event can concern a pod of a workload.
-func (r *Run) concerns(e timeline.Event, w Workload) bool { return len(r.concerned(e, w)) > 0 }
 
 // resolveAction returns the action of an event in the timeline. Since v1alpha3, a partition that selects pods by name
 // or by a metric cuts off only those pods. Every other partition cuts off whole sites.
@@ -124,6 +69,7 @@ func (e *Experiment) readPlan(run *Run, x *expander, repetition int) error {
 			r.Fault("spec."+key, "this key needs the sidecar", "spec.sidecar: true")
 		}
 	}
+	// Since v1alpha2, the Planet's timeline waits for the workload, and the Planet uses the run's seed unless it has its own.
 	if run.Planet != nil && e.Judged {
 		run.Planet.Spec.StartTime = Held
 		run.Planet.Spec.Seed = cmp.Or(run.Planet.Spec.Seed, int64(plan.Seed))
@@ -188,7 +134,8 @@ func named(r *yamldoc.Reader, want string, valid func(string) bool, read func(na
 	}
 }
 
-// TimeTo returns the name of the metric that has the times from events to the next sample of another metric.
+// TimeTo returns the name under which the results list the time from an event to the next sample of a metric.
+// For an event with "timeTo: leader", the name is time_to_leader_ms.
 func TimeTo(metric string) string { return "time_to_" + metric + "_ms" }
 
 // readEvent reads an entry of spec.events, and applies the defaults.
@@ -215,6 +162,7 @@ func readEvent(r *yamldoc.Reader, n *yaml.Node, field string) (e timeline.Event)
 	if period > 0 && e.Every > 0 {
 		r.Fault(field+".period", "the event has the key every too", "every for random times, or period for fixed times")
 	}
+	// The keys every and period share the field Every. Periodic tells the fixed times of period from the random times of every.
 	if period > 0 {
 		e.Every = period
 		e.Periodic = true
@@ -275,7 +223,8 @@ func prepareForProcessEvent(r *yamldoc.Reader, run *Run, w Workload, field strin
 	}
 }
 
-// readScrape reads an entry of spec.scrape, and adds the entry to the Scrapes of the workload that it names.
+// readScrape reads an entry of spec.scrape, which names an HTTP endpoint whose Prometheus metrics the sidecar polls.
+// It adds the entry to the Scrapes of the named workload.
 func readScrape(r *yamldoc.Reader, run *Run, n *yaml.Node, field string) {
 	var pods string
 	s := sidecar.Scrape{Path: "/metrics", Interval: time.Second, Metrics: map[string]string{}}

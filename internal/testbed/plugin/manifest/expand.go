@@ -17,12 +17,14 @@ var (
 	// reference matches $(params.NAME) and $(planet.NAME), which is the syntax of Tekton. Unlike ${name}, this syntax is
 	// valid in YAML's flow style, and does not occur in shell scripts.
 	reference = regexp.MustCompile(`\$\((?:params|planet)\.[^()\s]*\)`)
-	// isNumber matches the numbers that are written in only one way: not 010, 1.10 or 1e3.
+	// isNumber matches only the numbers that keep their spelling when they are parsed and printed again.
+	// Values such as 010, 1.10 and 1e3 would change, and so stay strings.
 	isNumber = pattern.Matcher(`^(0|-?[1-9][0-9]{0,14}|-?(0|[1-9][0-9]{0,6})\.[0-9]{0,6}[1-9])$`)
 )
 
-// expander turns YAML into JSON values, and replaces references within single values. It works on the parsed document
-// and never parses a parameter's value, which therefore cannot add or remove a key.
+// expander turns YAML into JSON values, and replaces the references in each scalar. With the parameter count set to 4,
+// "replicas: $(params.count)" gives the number 4, and "name: n$(params.count)" gives the string "n4".
+// The expander works on the parsed document, and never parses a parameter's value. A value thus cannot add or remove a key.
 type expander struct {
 	file   string            // of the current document, for errors
 	values map[string]string // the replacement of each reference, such as "$(params.count)"
@@ -131,6 +133,7 @@ func (x *expander) text(n *yaml.Node) (_ any, err error) {
 }
 
 // replaced returns a copy of a node whose values have their references replaced.
+// Unlike value, replaced returns YAML, so that a yamldoc.Reader can read the result and name the line of a fault.
 func (x *expander) replaced(n *yaml.Node) (*yaml.Node, error) {
 	out := *n
 	if n.Kind == yaml.ScalarNode && reference.MatchString(n.Value) {

@@ -2,8 +2,25 @@
 //
 // Parse reads the first document of the file into an Experiment, and keeps the other documents as YAML.
 // Render turns those documents into a Run, for one combination of the parameters' values.
-// The runner and the back ends then adapt the Run with methods such as Instrument, Pin and Relax.
+// The runner and the back ends then adapt the Run with methods such as Instrument, Pin and PreferConstraints.
 // docs/reference/experiments.md describes the format.
+//
+// Terms:
+//   - Planet: the Kubernetes resource that describes an emulated network, with sites and the links between them.
+//     The Planet's controller gives each selected pod a site. The location label of a pod names that site.
+//   - planet file: a separate file with sites and links (spec.planetFile), which Render merges into the Planet.
+//   - workload: an object that has pods: a Pod, Job, StatefulSet or Deployment.
+//   - timeline: the clock of a run. An event acts at a time of the timeline; it kills a pod, for example.
+//   - barrier: a point at which programs wait until enough pods have arrived.
+//   - reference: a placeholder in a value, such as $(params.count), which Render replaces.
+//   - criterion: a condition for a valid run. An experiment can waive criteria in spec.accept.
+//   - sidecar: a container that Render adds to each pod. It runs the program planet-agent, and records the pod.
+//   - supervisor: a planet-agent process that starts the command of a user's container, and carries out events on it.
+//   - back end: where the pods run. That is a cluster or, with the local back end, the user's machine.
+//   - archive: the packed results of an experiment. A replay runs the experiment of an archive again.
+//
+// The functions that read YAML do not return errors. They report each fault to a yamldoc.Reader, under the path of
+// its field, and go on. A "reader" is a yamldoc.Read: a function that reads the node of one field.
 package manifest
 
 import (
@@ -12,7 +29,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"maps"
 	"regexp"
 	"slices"
 	"strconv"
@@ -22,7 +38,6 @@ import (
 	"go.yaml.in/yaml/v3"
 	"golang.org/x/text/unicode/norm"
 
-	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/internal/testbed/pattern"
 	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
 	"github.com/planetmesh/planetmesh/internal/text/textfmt"
@@ -88,8 +103,8 @@ type Experiment struct {
 
 	file        string                // the path of the experiment file
 	planetFile  *planet.Planet        // the content of spec.planetFile, or nil
-	plan        map[string]*yaml.Node // the values of planKeys, whose references are not replaced yet
-	entrypoints map[string][]any      // spec.entrypoints, by image
+	plan        map[string]*yaml.Node // the YAML of the keys that may contain references (planKeys), for Render to read
+	entrypoints map[string][]any      // spec.entrypoints: by image, the command of the containers that name no command
 	warnings    []string              // from Parse; Render copies them to each Run
 	documents   []document            // the objects: all documents of the file but the first, and then those of spec.manifests
 }
@@ -100,28 +115,11 @@ type document struct {
 	file string
 }
 
-// Parameter is a name and the values that the experiment tries.
-type Parameter struct {
-	Name   string   `json:"name"`
-	Values []string `json:"values"`
-}
-
 // Axes names the parameter and the metric of the plot. Either may be empty.
 type Axes struct {
 	X, Y        string
 	Units       map[string]string // of metrics and parameters, by their names
 	Predictions map[string]string // for a metric, the metric whose samples predict its distribution
-}
-
-// Values has one value for each parameter.
-type Values map[string]string
-
-func (v Values) String() string {
-	var parts []string
-	for _, name := range slices.Sorted(maps.Keys(v)) {
-		parts = append(parts, name+"="+cli.Plain(yamldoc.Short(v[name])))
-	}
-	return strings.Join(parts, " ")
 }
 
 var (
@@ -192,7 +190,7 @@ func (e *Experiment) addDocuments(file string, text []byte) error {
 	}
 }
 
-// scalarOf returns the value below a path of keys, or "".
+// scalarOf returns the scalar that a path of keys leads to, such as "metadata", "name". It returns "" if a key is missing.
 func scalarOf(n *yaml.Node, path ...string) string {
 	if len(path) == 0 {
 		return n.Value
@@ -226,7 +224,7 @@ func (e *Experiment) readHeader(r *yamldoc.Reader, header *yaml.Node, planetFile
 	mapping := func(keys ...yamldoc.Key) yamldoc.Read {
 		return func(n *yaml.Node, field string) { r.Mapping(n, field, "keys and values", keys...) }
 	}
-	// later declares one of the planKeys, whose node is only stored here.
+	// later declares a key whose value may contain references. Its node is only stored here, and Render reads it for each run.
 	later := func(key string) yamldoc.Key {
 		return yamldoc.Optional(key, func(n *yaml.Node, _ string) { e.plan[key] = n })
 	}
@@ -271,7 +269,8 @@ func (e *Experiment) readHeader(r *yamldoc.Reader, header *yaml.Node, planetFile
 	)(header, "")
 	e.Version = version
 	e.Judged = version != V1alpha1
-	if !e.IsAtLeast(V1alpha3) && e.Accepts(Delay) { // late packets belong to this criterion in the earlier versions
+	// Before v1alpha3, late packets belong to the criterion Delay. An older file that waives Delay thus waives Disturbance too.
+	if !e.IsAtLeast(V1alpha3) && e.Accepts(Delay) {
 		e.Accept = append(e.Accept, Disturbance)
 	}
 	e.refuseNewerKeys(r, V1alpha2, "spec", "seed", "barriers", "events", "retries")
@@ -313,45 +312,12 @@ func (e *Experiment) refuseNewerKeys(r *yamldoc.Reader, version, field string, k
 // HasFixedLength reports whether a run ends when its timeline reaches Duration, even if its Jobs have not finished.
 func (e *Experiment) HasFixedLength() bool { return e.IsAtLeast(V1alpha4) && e.Duration > 0 }
 
-// Revision returns the least sidecar.Revision that can run the experiment. That is 0 up to v1alpha2.
+// Revision returns the lowest revision of the sidecar's protocol (sidecar.Revision) that can run the experiment.
+// The result is 0 up to v1alpha2.
 func (e *Experiment) Revision() int { return map[string]int{V1alpha3: 1, V1alpha4: 2}[e.Version] }
 
 // Accepts reports whether a run need not meet a criterion.
 func (e *Experiment) Accepts(c Criterion) bool { return slices.Contains(e.Accept, c) }
-
-// readParameters reads spec.parameters. Each parameter has a list of values, or a single value.
-func (e *Experiment) readParameters(r *yamldoc.Reader, n *yaml.Node, field string) {
-	const want = `lines such as "count: [4, 20]"`
-	if !r.IsFreeMapping(n, want) || len(n.Content) > 2*maxParameters {
-		r.Fault(field, yamldoc.Describe(n), fmt.Sprintf("at most %d %s", maxParameters, want))
-		return
-	}
-	for i := 0; i+1 < len(n.Content); i += 2 {
-		name, list := n.Content[i].Value, n.Content[i+1]
-		path := yamldoc.Join(field, yamldoc.Short(name))
-		r.Place(path, n.Content[i].Line)
-		if !IsIdentifier(name) || e.parameterIndex(name) >= 0 {
-			r.Fault(path, "invalid or repeated name", "letters, digits and underscores, and each name once")
-			continue
-		}
-		var values []string
-		read := func(n *yaml.Node, field string) {
-			if value, ok := r.Scalar(n, field, "a single value"); ok {
-				values = append(values, value)
-			}
-		}
-		if list.Kind == yaml.SequenceNode {
-			r.List(list, path, "a list of values", maxCombinations, read)
-		} else {
-			read(list, path)
-		}
-		// Set validates the values, and takes only a parameter that exists.
-		e.Parameters = append(e.Parameters, Parameter{Name: name})
-		if err := e.Set(Parameter{name, values}); err != nil && !r.Broken(path) {
-			r.Fault(path, err.Error(), "")
-		}
-	}
-}
 
 // loadPlanet reads the planet file. A pod carries the name of its site in a label, so loadPlanet renames each site
 // whose name is no valid label value.
@@ -384,52 +350,4 @@ func labelForSite(name string, number int, taken []string) string {
 		ascii = fmt.Sprint(base, "-", number)
 	}
 	return ascii
-}
-
-// parameterIndex returns the index of a parameter in e.Parameters, or -1.
-func (e *Experiment) parameterIndex(name string) int {
-	return slices.IndexFunc(e.Parameters, func(p Parameter) bool { return p.Name == name })
-}
-
-// Set replaces the values of parameters. After an error the experiment must not be used.
-func (e *Experiment) Set(parameters ...Parameter) error {
-	for _, p := range parameters {
-		at := e.parameterIndex(p.Name)
-		if at < 0 {
-			return fmt.Errorf("%s has no parameter %s; add it to spec.parameters, and use it as $(params.NAME)", e.file, yamldoc.Quote(p.Name))
-		}
-		if len(p.Values) == 0 || len(p.Values) > maxCombinations {
-			return fmt.Errorf("%d values; want 1 to %d", len(p.Values), maxCombinations)
-		}
-		for i, v := range p.Values {
-			if v == "" || len(v) > maxValue || slices.Contains(p.Values[:i], v) {
-				return fmt.Errorf("value %s; want 1 to %d bytes, and each value once", yamldoc.Quote(v), maxValue)
-			}
-		}
-		e.Parameters[at] = p
-	}
-	combinations := 1
-	for _, p := range e.Parameters {
-		if combinations *= len(p.Values); combinations > maxCombinations {
-			return fmt.Errorf("too many values; want at most %d combinations", maxCombinations)
-		}
-	}
-	return nil
-}
-
-// Combinations returns every combination of the parameters' values. The last parameter changes fastest.
-func (e *Experiment) Combinations() []Values {
-	all := []Values{{}}
-	for _, p := range e.Parameters {
-		var next []Values
-		for _, values := range all {
-			for _, v := range p.Values {
-				values = maps.Clone(values)
-				values[p.Name] = v
-				next = append(next, values)
-			}
-		}
-		all = next
-	}
-	return all
 }

@@ -11,7 +11,11 @@ import (
 	"github.com/planetmesh/planetmesh/internal/text/yamldoc"
 )
 
+// A run is invalid if it ends before one of its events, or if an event finds too few pods. The checks in this file refuse
+// an experiment in which that would happen in every run, before any time is spent on runs.
+
 // longestRun returns the latest time of the timeline that a run can reach, and the key that sets that time.
+// A run that waits for Jobs can last until its timeout. Any other run ends after spec.duration.
 func (e *Experiment) longestRun(r *Run) (end time.Duration, key string) {
 	hasJobs := slices.ContainsFunc(r.Workloads, func(w Workload) bool { return w.Finishes && w.Pods > 0 })
 	if hasJobs && !e.HasFixedLength() {
@@ -44,7 +48,8 @@ func (e *Experiment) checkFeasiblePlanet(r *Run) error {
 	if r.Planet == nil {
 		return nil
 	}
-	// A Planet whose duration is over just before the shortest possible run ends makes that run miss the criterion Delay.
+	// Traffic is unshaped once the Planet's own duration is over, and a run with such traffic misses the criterion Delay.
+	// Every run lasts at least e.Duration. The nanosecond allows a Planet that ends at exactly that time.
 	if e.Judged && !e.Accepts(Delay) && r.Network.Ended(e.Duration-time.Nanosecond) {
 		return fmt.Errorf("spec.duration: traffic is unshaped after %s, and a run takes at least %v; remove or raise the Planet's duration", r.Planet.Spec.Duration, e.Duration)
 	}

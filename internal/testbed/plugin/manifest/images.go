@@ -44,11 +44,12 @@ func (r *Run) usesImage(image string) bool {
 	})
 }
 
-// LocalImage is an entry of spec.images. Parse sets only Path.
+// LocalImage is an entry of spec.images: an image that comes from a path on the user's machine, and is uploaded to the
+// cluster. A container uses it by giving the entry's name as its image. Parse sets only Path.
 type LocalImage struct {
 	Path            string
 	Entrypoint, Cmd []string // from the image's configuration
-	Reference       string   // by which the cluster pulls the image; empty until the image is uploaded
+	Reference       string   // the name by which the cluster pulls the image; empty until the image is uploaded
 }
 
 // readImages returns the reader of spec.images.
@@ -88,6 +89,7 @@ func (l *LocalImage) setCommand(c Object, entrypoint []any) {
 	if c["command"] != nil || hasInvalidArgs {
 		return
 	}
+	// As in Kubernetes, the container's args replace the image's Cmd, and follow the image's Entrypoint.
 	if len(entrypoint) == 0 {
 		entrypoint = escapeVariables(l.Entrypoint)
 		if len(args) == 0 {
@@ -108,7 +110,7 @@ func escapeVariables(words []string) (list []any) {
 	return list
 }
 
-// unusedImages returns a warning for each image of spec.images that used lacks.
+// unusedImages returns a warning for each entry of spec.images that no container uses. used is the union of Run.used over all runs.
 func (e *Experiment) unusedImages(used map[string]bool) (warnings []string) {
 	for _, name := range slices.Sorted(maps.Keys(e.Images)) {
 		if !used["image "+name] {

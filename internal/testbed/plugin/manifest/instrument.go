@@ -12,20 +12,21 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testbed/sidecar"
 )
 
-// ToSupervise says what a container needs to get a supervisor.
+// ToSupervise tells the user, as part of a message, what a container needs to get a supervisor.
 const ToSupervise = "a command or an entry in spec.entrypoints, and neither tty nor the annotation " + superviseAnnotation
 
 // superviseAnnotation with the value "false" leaves the commands of a pod as they are, for a program that must be process 1.
 const superviseAnnotation = planetapi.Group + "/supervise"
 
-// programs returns the containers that run for the life of the pod: all but the init containers that exit.
+// programs returns the containers that run for the life of the pod: the ordinary containers, and the init containers
+// with restartPolicy Always, which Kubernetes calls sidecars.
 func (w Workload) programs() []Object {
 	spec := w.pod.at("spec")
 	sidecars := slices.DeleteFunc(spec.list("initContainers"), func(c Object) bool { return c.text("restartPolicy") != "Always" })
 	return append(sidecars, spec.list("containers")...)
 }
 
-// CPULimit returns the limit that the file gives a container, or "".
+// CPULimit returns the CPU limit that the experiment file gives a container, or "".
 func (w Workload) CPULimit(container string) string {
 	for _, c := range w.containers() {
 		if limit := c.at("resources", "limits")["cpu"]; limit != nil && c.text("name") == container {
@@ -82,9 +83,12 @@ func (e *Experiment) commands(w Workload, agentImage string) (supervised map[str
 	return supervised, unsupervised
 }
 
-// Instrument puts a supervisor in front of each command in Workload.Commands. It makes WaitContainer copy the supervisor
-// into RunVolume, and makes the sidecar record and scrape. Instrument is separate from Render, so that the hash of an
-// experiment equals the hash that a release without supervisors has computed.
+// Instrument puts a supervisor in front of each command in Workload.Commands. The command "server" of the container
+// "app" becomes "planet-agent supervise app FLAGS -- server". The user's image has no planet-agent, so the init container
+// WaitContainer copies that program into RunVolume, which all containers mount. Instrument also makes the sidecar record and scrape.
+//
+// The hash of an experiment covers the result of Render. Instrument is a separate step, so that this hash equals the
+// hash that a release without supervisors has computed.
 func (r *Run) Instrument() {
 	for _, w := range r.Workloads {
 		spec := w.pod.at("spec")
@@ -93,11 +97,12 @@ func (r *Run) Instrument() {
 		flags := []any{ // for each supervisor of the pod
 			fmt.Sprintf("--grace=%vs", cmp.Or[any](spec["terminationGracePeriodSeconds"], 30)), // the default of Kubernetes
 			fmt.Sprint("--finishes=", w.Finishes),
-			fmt.Sprint("--await=", hasStartEvent),
+			fmt.Sprint("--await=", hasStartEvent), // the supervisor waits for the runner before it first starts the program
 		}
 		for _, c := range w.containers() {
 			c.add("volumeMounts", Object{"name": RunVolume, "mountPath": sidecar.RunDir})
-			args, _ := c["args"].([]string) // only the containers of this package have that type; those of the file have []any
+			// Only WaitContainer and SidecarContainer use args below. They have []string, unlike the user's containers with []any.
+			args, _ := c["args"].([]string)
 			switch name := c.text("name"); {
 			case name == WaitContainer:
 				c["args"] = append(args, "--install")

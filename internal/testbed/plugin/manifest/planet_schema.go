@@ -18,8 +18,10 @@ import (
 	"github.com/planetmesh/planetmesh/internal/text/yamldoc"
 )
 
-// planetSchema describes the document of the kind Planet. Callers must not change the result.
-// The keys and types come from planetapi.Planet, into which setPlanet decodes the document. The descriptions come from the CRD.
+// planetSchema returns the JSON schema of a document of the kind Planet. Callers must not change the result.
+// Editors use the schema, and checkKeys uses it to name the line of a misspelt key.
+// The keys and types come from planetapi.Planet, into which setPlanet decodes the document.
+// The descriptions come from the Planet's CustomResourceDefinition (CRD).
 var planetSchema = sync.OnceValue(func() *yamldoc.Schema {
 	s := schemaOfType(reflect.TypeFor[planetapi.Planet](), readCRD())
 	s.Properties["apiVersion"] = wordSchema(planetapi.APIVersion)

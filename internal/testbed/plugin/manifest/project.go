@@ -15,6 +15,11 @@ import (
 	"github.com/planetmesh/planetmesh/internal/text/yamldoc"
 )
 
+// A project is a directory with the user's files. A container with "image: $(planet.project)" runs on a copy of those
+// files, so the user need not build an image. There are two ways:
+//   - With a base image (spec.project.image), the container runs that image, and an init container unpacks the copy.
+//   - Without a base image, the container runs the programs of the user's machine. Only the local back end can do that.
+
 // ProjectImage is the value of $(planet.project). Without a base image, only the local back end has it.
 const ProjectImage = "planet.invalid/project"
 
@@ -39,8 +44,8 @@ type Project struct {
 	MaxSize   int64    // bytes
 	Image     string   // the base image; empty: the programs of this machine
 
-	Reference string // with an Image: the image of ProjectContainer, once that is uploaded
-	Copy      *Copy  // without an Image
+	Reference string // with a base image: the image of ProjectContainer, once that is uploaded
+	Copy      *Copy  // without a base image: what the local back end gives to the containers
 }
 
 // Copy describes the files and the environment that the local back end gives to a container with ProjectImage.
@@ -48,7 +53,7 @@ type Copy struct {
 	Files string // the directory with the unpacked snapshot
 	Dir   string // where the container has the files
 	Env   []string
-	View  hostview.View
+	View  hostview.View // the files of the user's machine that the container sees
 }
 
 // readProject sets the defaults of e.Project, and returns the reader of spec.project.
@@ -74,7 +79,7 @@ func (e *Experiment) readProject(r *yamldoc.Reader) yamldoc.Read {
 	}
 }
 
-// size reads a number of bytes, as a quantity of Kubernetes.
+// size returns a reader for a number of bytes from least to most, which is written as a Kubernetes quantity such as 64Mi.
 func size(r *yamldoc.Reader, out *int64, least, most int64) yamldoc.Read {
 	return yamldoc.Parsed(r, out, fmt.Sprintf("a size from %dKi to %dMi", least>>10, most>>20), func(text string) (int64, error) {
 		var q quota.Quantity
@@ -87,7 +92,7 @@ func size(r *yamldoc.Reader, out *int64, least, most int64) yamldoc.Read {
 	})
 }
 
-// UsesProjectOnHost reports whether a container has ProjectImage.
+// UsesProjectOnHost reports whether a container runs the project without a base image. Only such a container keeps ProjectImage.
 func (r *Run) UsesProjectOnHost() bool { return r.usesImage(ProjectImage) }
 
 // projectVariables returns the names of the environment variables that the containers with ProjectImage set.

@@ -1,33 +1,27 @@
 package manifest
 
 import (
-	"bytes"
 	"cmp"
-	"crypto/sha256"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
-	"reflect"
 	"slices"
 	"strconv"
 	"strings"
 
 	"go.yaml.in/yaml/v3"
 
-	"github.com/planetmesh/planetmesh/internal/diagnostics/inputerr"
-	"github.com/planetmesh/planetmesh/internal/kubeobj"
 	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/timeline"
 	"github.com/planetmesh/planetmesh/internal/testbed/sidecar"
-	"github.com/planetmesh/planetmesh/planet"
 )
 
 // Names on the objects of a run.
 const (
-	IDLabel            = planetapi.Group + "/experiment" // on all of them; only objects with it are deleted
+	IDLabel            = planetapi.Group + "/experiment" // on every object; a clean-up deletes only objects with this label
 	WorkloadAnnotation = planetapi.Group + "/workload"   // on pods: Workload.Name
-	PeersAnnotation    = planetapi.Group + "/peers"      // on pods: the content of sidecar.PeersFile
+	PeersAnnotation    = planetapi.Group + "/peers"      // on pods: the names and addresses of all pods, for sidecar.PeersFile
 )
 
 const planetsResource = planetapi.Resource + "." + planetapi.Group
@@ -65,8 +59,8 @@ type Run struct {
 	Workloads []Workload
 	Resources []string // as kubectl names them: every kind of object that the run causes to exist
 	Warnings  []string
-	Plan      timeline.Plan
-	Written   planetapi.Spec    // the Planet of the experiment file, without the planet file and the events
+	Plan      timeline.Plan     // the seed, the barriers and the events
+	Written   planetapi.Spec    // the Planet as the experiment file has it, without the planet file and the partitions of events
 	Sources   map[string]string // FILE:LINE of each object, by "Kind/name"
 	Relaxed   bool              // the scheduling constraints are only preferences
 	TCP       map[string]string // the sysctls that a pod should have unless it sets them itself; none before v1alpha4
@@ -100,7 +94,11 @@ func (r *Run) Pods() (n int) {
 	return n
 }
 
-// Render returns the objects of a run. Errors name file and line.
+// Render returns the objects of a run. Errors name file and line. It works in four stages:
+//  1. It replaces the references in each document, and stores the result as the Planet, a workload or a support object.
+//  2. It completes the Planet, and resolves the images and the sites of the pods. These steps need all workloads.
+//  3. It adds the sidecar to each workload.
+//  4. It reads the plan (events, barriers and so on), which refers to the workloads and their supervisors.
 func (e *Experiment) Render(in Input) (*Run, error) {
 	r := &Run{Resources: []string{"pods"}, Warnings: slices.Clone(e.warnings), Sources: map[string]string{}, used: map[string]bool{}}
 	x := &expander{file: e.file, used: r.used, budget: maxExpanded, values: map[string]string{
@@ -116,7 +114,7 @@ func (e *Experiment) Render(in Input) (*Run, error) {
 	for name, value := range in.Values {
 		x.values["$(params."+name+")"] = value
 	}
-	planetSource := e.file + ":1" // for errors; stays so if only spec.planetFile gives the Planet
+	planetSource := e.file + ":1" // FILE:LINE of the Planet, for errors; a Planet from spec.planetFile alone has no document
 	names := map[string]bool{}
 	for _, d := range e.documents {
 		source := fmt.Sprint(d.file, ":", d.Line)
@@ -166,6 +164,7 @@ func (e *Experiment) Render(in Input) (*Run, error) {
 	if err := cmp.Or(r.locate(), e.checkWarmUp(r)); err != nil {
 		return nil, err
 	}
+	// A location label has no effect on a pod that the Planet does not select. That is an error since v1alpha2, and a warning before.
 	for i, w := range r.Workloads {
 		hasLocation := w.pod.at("metadata", "labels")[planetapi.LocationLabel] != nil
 		if hasLocation && r.Planet != nil && !r.selects(w) {
@@ -188,8 +187,10 @@ func (r *Run) warn(format string, args ...any) {
 }
 
 // whySkipped returns why Render skips a document with a warning, or "" if Render does not skip the document.
-// An unsupported kind is skipped in the files of spec.manifests, and a PodDisruptionBudget is skipped in every file.
-// Any other unsupported kind in the experiment file itself, and any List, is left for expander.object to refuse.
+//
+// An unsupported kind is normally an error, which expander.object reports. The files of spec.manifests may come from
+// tools such as Helm, so an unsupported kind in those files is skipped, unless it is a List.
+// A PodDisruptionBudget is skipped in every file. So is a Helm hook that "helm install" would not run.
 func (e *Experiment) whySkipped(d document) string {
 	kind, hook := scalarOf(d.Node, "kind"), scalarOf(d.Node, "metadata", "annotations", "helm.sh/hook")
 	_, supported := kinds[kind]
@@ -294,211 +295,6 @@ func (w *Workload) readJob(spec Object) (err error) {
 	w.Finishes = true
 	w.indexed = spec.text("completionMode") == "Indexed"
 	return nil
-}
-
-// setPlanet decodes an object into r.Planet, and refuses unknown keys.
-func (r *Run) setPlanet(o Object) error {
-	if r.Planet != nil {
-		return errors.New("a second Planet; want at most one")
-	}
-	text, err := json.Marshal(o)
-	if err != nil {
-		return err
-	}
-	decoder := json.NewDecoder(bytes.NewReader(text))
-	decoder.DisallowUnknownFields()
-	err = decoder.Decode(&r.Planet)
-	mismatch, isTypeError := errors.AsType[*json.UnmarshalTypeError](err)
-	if isTypeError && mismatch.Value == "number" && mismatch.Type.Kind() == reflect.String {
-		return fmt.Errorf("%s: a plain number; want a value with its unit, such as 50ms, 1%% or 10mbit, or a name in quotes", mismatch.Field)
-	}
-	return inputerr.JSON(err)
-}
-
-// completePlanet restricts the Planet to the pods of the run, merges the planet file into it, and compiles r.Network.
-// It creates the Planet if the experiment has only a planet file.
-func (e *Experiment) completePlanet(r *Run, id string) error {
-	if r.Planet == nil && e.planetFile == nil {
-		return nil
-	}
-	if r.Planet == nil {
-		r.Planet = &planetapi.Planet{APIVersion: planetapi.APIVersion, Kind: planetapi.Kind, Metadata: kubeobj.Metadata{Name: e.Name, Labels: map[string]string{IDLabel: id}}}
-		r.Resources = append(r.Resources, planetsResource)
-	}
-	spec := &r.Planet.Spec
-	if e.planetFile != nil && len(spec.Sites) > 0 {
-		return errors.New("spec.sites and the experiment's spec.planetFile both give the sites; remove one")
-	}
-	r.Written = *spec
-	if !spec.StartTime.IsZero() {
-		return errors.New("spec.startTime: each run has its own; remove it")
-	}
-	if spec.PodSelector.MatchLabels == nil {
-		spec.PodSelector.MatchLabels = map[string]string{}
-	}
-	spec.PodSelector.MatchLabels[IDLabel] = id
-	selected := 0
-	for _, w := range r.Workloads {
-		if r.selects(w) {
-			selected += w.Pods
-		}
-	}
-	spec.MinPods = cmp.Or(spec.MinPods, selected)
-	if selected == 0 || spec.MinPods > selected {
-		return fmt.Errorf("spec.podSelector selects %d pods of the experiment; want at least %d", selected, max(1, spec.MinPods))
-	}
-	own := *spec // a copy, because compile overwrites *spec
-	file := e.planetFile
-	warnings, err := r.compile(own, file)
-	if err != nil && file != nil { // the whole file may be too large for a Planet
-		warnings, err = r.compile(own, file.Only(r.sitesInUse(own, file.Names())...))
-		warnings = append(warnings, fmt.Sprintf("it gets only the %d sites in use, of %d in the planet file", len(spec.Sites), len(file.Sites)))
-	}
-	for _, w := range warnings {
-		r.warn("Planet: %s", w)
-	}
-	return err
-}
-
-// compile merges a planet file, which may be nil, into spec, and sets r.Planet.Spec and r.Network from the result.
-func (r *Run) compile(spec planetapi.Spec, file *planet.Planet) (warnings []string, err error) {
-	if file != nil {
-		var f planetapi.Spec
-		if err := json.Unmarshal(file.Text(), &f); err != nil {
-			return nil, err
-		}
-		spec.Sites, spec.Links = f.Sites, slices.Concat(f.Links, spec.Links)
-		spec.Note = cmp.Or(spec.Note, f.Note)
-		spec.Duration = cmp.Or(spec.Duration, f.Duration)
-		spec.Stretch = cmp.Or(spec.Stretch, f.Stretch)
-	}
-	r.Planet.Spec = spec
-	r.Network, warnings, err = spec.Compile()
-	return warnings, err
-}
-
-// sitesInUse returns the sites that the run needs, with repetitions. Those are the sites that spec or a location label
-// names. Pods without that label take sites from the beginning of all, so the result also has enough of those, and at least two.
-func (r *Run) sitesInUse(spec planetapi.Spec, all []string) (sites []string) {
-	leading := 0 // how many sites at the beginning of all the pods without a label can take
-	for _, w := range r.Workloads {
-		if location := w.pod.at("metadata", "labels")[planetapi.LocationLabel]; location != nil {
-			sites = append(sites, fmt.Sprint(location))
-		} else if r.selects(w) {
-			// A single pod takes the next free site, and the pods of a larger workload take the sites from the first on.
-			leading = max(leading+min(1, w.Pods), w.Pods)
-		}
-	}
-	for _, l := range spec.Links {
-		sites = append(sites, l.From, l.To)
-	}
-	for _, p := range spec.Partitions {
-		sites = append(sites, p.Sites...)
-	}
-	for _, nat := range spec.NATs {
-		sites = append(sites, nat.Sites...)
-	}
-	for _, b := range spec.Bottlenecks {
-		sites = append(sites, b.Site)
-	}
-	return append(sites, all[:min(len(all), max(2, leading))]...)
-}
-
-// selects reports whether the run has a Planet, and that Planet selects the pods of w.
-func (r *Run) selects(w Workload) bool {
-	return r.Planet != nil && w.SelectedBy(r.Planet.Spec.PodSelector)
-}
-
-// SelectedBy reports whether a Planet's selector selects the workload's pods.
-func (w Workload) SelectedBy(s planetapi.Selector) bool {
-	labels := map[string]string{}
-	for key, value := range w.pod.at("metadata", "labels") {
-		labels[key] = fmt.Sprint(value)
-	}
-	return s.Matches(labels)
-}
-
-// locate checks the location labels, and adds the label to single pods, which take the sites in the order of the file.
-// That makes the location of each pod independent of the order in which pods start, so that a run can be repeated.
-func (r *Run) locate() error {
-	selected := slices.DeleteFunc(slices.Clone(r.Workloads), func(w Workload) bool { return !r.selects(w) || w.Pods == 0 })
-	next := 0
-	for _, w := range selected {
-		sites, labels := r.Network.Sites(), w.pod.ensure("metadata", "labels")
-		isSinglePodAmongOthers := w.Pods == 1 && len(selected) > 1
-		switch location := labels[planetapi.LocationLabel]; {
-		case location != nil && !slices.Contains(sites, fmt.Sprint(location)):
-			return fmt.Errorf("%s: %s: the Planet has no site %.64q; correct the label %s", w.source, w.Name, fmt.Sprint(location), planetapi.LocationLabel)
-		case location != nil || w.indexed:
-		// The label or the index decides the site.
-		case w.text("kind") == "Pod" || isSinglePodAmongOthers:
-			labels[planetapi.LocationLabel] = sites[next%len(sites)]
-			next++
-		case len(selected) > 1:
-			return fmt.Errorf("%s: %s: beside other workloads, its pods would get other locations in each run; give them the label %s, or use a StatefulSet",
-				w.source, w.Name, planetapi.LocationLabel)
-		}
-	}
-	return nil
-}
-
-// Checked sums up the runs of all combinations of a valid experiment.
-type Checked struct {
-	Hash                string   // covers all that decides the results; a results directory resumes only with the same hash
-	Resources, Warnings []string // the union of these fields of each Run
-	UsesHost            bool     // a container has HostImage
-	HostWords           []string // the commands and arguments of such containers
-	UsesProject         bool     // a container has $(planet.project)
-	ProjectWords        []string // the commands and arguments of such containers, without a base image
-	ProjectVariables    []string // the names in env of such containers, without a base image
-}
-
-// Check validates the experiment by rendering every combination of parameters, and sums up the runs.
-// The input of the hash must stay the same in every release, so it has a newer feature only if the experiment uses that feature.
-func (e *Experiment) Check() (c Checked, _ error) {
-	union := func(a, b []string) []string { return slices.Compact(slices.Sorted(slices.Values(append(a, b...)))) }
-	sum := sha256.New()
-	fmt.Fprintln(sum, e.Name, e.Duration)
-	if e.IsAtLeast(V1alpha4) { // the same keys have another meaning
-		fmt.Fprintln(sum, V1alpha4)
-	}
-	used := map[string]bool{}
-	for _, values := range e.Combinations() {
-		r, err := e.Render(Input{ID: "id", Image: "image", Namespace: "$(planet.namespace)", Values: values, Repetition: 1})
-		if err != nil {
-			if len(values) > 0 {
-				err = fmt.Errorf("%w (with %s)", err, values)
-			}
-			return c, err
-		}
-		for _, p := range e.Parameters {
-			if !r.used["$(params."+p.Name+")"] {
-				return c, fmt.Errorf("%s: nothing uses the parameter %s; write $(params.%[2]s) where its value belongs", e.file, p.Name)
-			}
-		}
-		fmt.Fprintf(sum, "%q%s", map[string]string(values), r.Lists())
-		if e.Judged {
-			fmt.Fprintf(sum, "%#v", r.Plan)
-		}
-		for _, w := range r.Workloads {
-			if len(w.Scrapes) > 0 || len(e.entrypoints) > 0 {
-				fmt.Fprint(sum, w.Scrapes, w.Commands)
-			}
-		}
-		if len(r.Captures) > 0 {
-			fmt.Fprint(sum, r.Captures)
-		}
-		maps.Copy(used, r.used)
-		c.UsesHost = c.UsesHost || r.UsesHost()
-		c.HostWords = union(c.HostWords, r.commandWords(HostImage))
-		c.UsesProject = c.UsesProject || r.used["$(planet.project)"] || r.UsesProjectOnHost()
-		c.ProjectWords = union(c.ProjectWords, r.commandWords(ProjectImage))
-		c.ProjectVariables = union(c.ProjectVariables, r.projectVariables())
-		c.Resources, c.Warnings = union(c.Resources, r.Resources), union(c.Warnings, r.Warnings)
-	}
-	c.Warnings = append(c.Warnings, e.unusedImages(used)...)
-	c.Hash = fmt.Sprintf("%x", sum.Sum(nil))
-	return c, nil
 }
 
 // Lists returns all objects, in a form that kubectl create takes.

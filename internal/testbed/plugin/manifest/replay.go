@@ -8,8 +8,8 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testbed/registry"
 )
 
-// Pin gives the user's containers the images of an earlier run, for a replay. image returns the earlier image of a
-// container, or "" if the container keeps its image. A container also keeps an image that is in except.
+// Pin gives the user's containers the images of an earlier run, for a replay. The function image returns the earlier
+// image of a container, or "" if there is none. A container keeps its present image if that image is in except.
 func (r *Run) Pin(image func(workload, container string) string, except ...string) {
 	for _, w := range r.Workloads {
 		for _, c := range w.containers() {
@@ -17,7 +17,7 @@ func (r *Run) Pin(image func(workload, container string) string, except ...strin
 				continue
 			}
 			pinned := image(w.Name, c.text("name"))
-			// Only the experiment file can choose HostImage or ProjectImage.
+			// The record of an earlier run must not select HostImage or ProjectImage. Only the experiment file can choose them.
 			canPin := !slices.Contains([]string{"", HostImage, ProjectImage}, pinned)
 			isUploaded := strings.HasPrefix(c.text("image"), registry.Host+"/") // such a reference has its digest already
 			if canPin && !isUploaded {

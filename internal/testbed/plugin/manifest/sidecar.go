@@ -18,9 +18,9 @@ const (
 
 // The volumes that are added to the pods of an experiment.
 const (
-	InfoVolume   = "planet-info"
-	OutputVolume = "planet-outputs"
-	RunVolume    = "planet-run"
+	InfoVolume   = "planet-info"    // shows the addresses of the pod's peers, and the pod's site, as files
+	OutputVolume = "planet-outputs" // has the output files, which go into the results
+	RunVolume    = "planet-run"     // has the copy of planet-agent, and the files that supervisors and sidecar share
 )
 
 // ProbeLabel is on the pods of ProbePods.
@@ -42,7 +42,7 @@ func agentContainer(name, image string, user any, args ...string) Object {
 	}
 }
 
-// addSidecar adds two containers and their volumes to the pods of w. image is that of planet-agent.
+// addSidecar adds two containers and their volumes to the pods of w. Both containers run image, which has planet-agent.
 // WaitContainer makes a pod wait for the addresses of its peers and, if inPlanet is true, for its emulated network.
 // SidecarContainer measures the network and hands out the output files. It is an ordinary container, because the kubelet
 // would stop a native sidecar, and delete the files, when the workload exits.
@@ -55,6 +55,7 @@ func (w Workload) addSidecar(image string, inPlanet bool) {
 			user = id
 		}
 	}
+	// Both files show annotations of the pod. The runner sets the peers, and the controller sets the site once the network is in effect.
 	wait := []string{"wait", sidecar.PeersFile}
 	if inPlanet {
 		wait = append(wait, sidecar.LocationFile)
@@ -82,7 +83,8 @@ func (w Workload) containers() []Object {
 	return slices.Concat(w.pod.at("spec").list("initContainers"), w.pod.at("spec").list("containers"))
 }
 
-// setProbeTimeout lets the probes of a container wait for the longest RTT of a network, which may be nil.
+// setProbeTimeout raises the timeout of a container's RTT probes, if the default is too short for the longest RTT of the
+// emulated network. network is nil in a run without a Planet.
 func setProbeTimeout(c Object, network *planetapi.Network) {
 	if network == nil {
 		return
@@ -92,7 +94,8 @@ func setProbeTimeout(c Object, network *planetapi.Network) {
 	}
 }
 
-// ProbePods returns a List in JSON with a pod for each site of a Planet. The pods answer probes.
+// ProbePods returns a List in JSON with a pod for each site of a Planet. The pods run image, and answer RTT probes.
+// They have the labels that the Planet selects, and id as the value of ProbeLabel.
 func ProbePods(p *planetapi.Planet, id, image string) []byte {
 	var pods []any
 	echo := agentContainer(SidecarContainer, image, nonRoot, "echo")

@@ -1,0 +1,70 @@
+package manifest
+
+import (
+	"crypto/sha256"
+	"fmt"
+	"maps"
+	"slices"
+)
+
+// Checked sums up the runs of all combinations of a valid experiment.
+type Checked struct {
+	Hash                string   // covers all that decides the results; a results directory resumes only with the same hash
+	Resources, Warnings []string // the union of these fields of each Run
+	UsesHost            bool     // a container has HostImage
+	HostWords           []string // the commands and arguments of such containers
+	UsesProject         bool     // a container has $(planet.project)
+	ProjectWords        []string // the commands and arguments of such containers, without a base image
+	ProjectVariables    []string // the names in env of such containers, without a base image
+}
+
+// Check validates the experiment by rendering every combination of parameters, and sums up the runs.
+//
+// A results directory resumes only with the same hash, so every release must compute the same hash for the same file.
+// A newer feature therefore enters the hash only if the experiment uses that feature.
+func (e *Experiment) Check() (c Checked, _ error) {
+	union := func(a, b []string) []string { return slices.Compact(slices.Sorted(slices.Values(append(a, b...)))) }
+	sum := sha256.New()
+	fmt.Fprintln(sum, e.Name, e.Duration)
+	if e.IsAtLeast(V1alpha4) { // this version changes the meaning of keys such as spec.duration
+		fmt.Fprintln(sum, V1alpha4)
+	}
+	used := map[string]bool{}
+	for _, values := range e.Combinations() {
+		// The placeholders keep the hash independent of the directory, the cluster and the namespace.
+		r, err := e.Render(Input{ID: "id", Image: "image", Namespace: "$(planet.namespace)", Values: values, Repetition: 1})
+		if err != nil {
+			if len(values) > 0 {
+				err = fmt.Errorf("%w (with %s)", err, values)
+			}
+			return c, err
+		}
+		for _, p := range e.Parameters {
+			if !r.used["$(params."+p.Name+")"] {
+				return c, fmt.Errorf("%s: nothing uses the parameter %s; write $(params.%[2]s) where its value belongs", e.file, p.Name)
+			}
+		}
+		fmt.Fprintf(sum, "%q%s", map[string]string(values), r.Lists())
+		if e.Judged {
+			fmt.Fprintf(sum, "%#v", r.Plan)
+		}
+		for _, w := range r.Workloads {
+			if len(w.Scrapes) > 0 || len(e.entrypoints) > 0 {
+				fmt.Fprint(sum, w.Scrapes, w.Commands)
+			}
+		}
+		if len(r.Captures) > 0 {
+			fmt.Fprint(sum, r.Captures)
+		}
+		maps.Copy(used, r.used)
+		c.UsesHost = c.UsesHost || r.UsesHost()
+		c.HostWords = union(c.HostWords, r.commandWords(HostImage))
+		c.UsesProject = c.UsesProject || r.used["$(planet.project)"] || r.UsesProjectOnHost()
+		c.ProjectWords = union(c.ProjectWords, r.commandWords(ProjectImage))
+		c.ProjectVariables = union(c.ProjectVariables, r.projectVariables())
+		c.Resources, c.Warnings = union(c.Resources, r.Resources), union(c.Warnings, r.Warnings)
+	}
+	c.Warnings = append(c.Warnings, e.unusedImages(used)...)
+	c.Hash = fmt.Sprintf("%x", sum.Sum(nil))
+	return c, nil
+}
