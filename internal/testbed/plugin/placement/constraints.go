@@ -55,7 +55,8 @@ type requirement struct {
 	Values   []string `json:"values,omitempty"`
 }
 
-// choose returns the nodes that can run the pod, and of these only the nodes that the pod prefers most.
+// choose predicts where the scheduler would put the pod in an empty cluster, so that the placement never overrides the
+// user's own constraints. Of the nodes that can run the pod, it returns the nodes that the pod prefers most.
 func (c *constraints) choose(nodes []*node, requests amount) (chosen []*node) {
 	var best []int
 	for _, n := range nodes {

@@ -1,8 +1,12 @@
 // Package placement puts the pods of a run on nodes whose real RTTs fit the Planet's targets.
 //
-// It chooses a group of nodes that are close together for each site. Pods are created with a scheduling gate, and get a
-// preferred node affinity for their group before the gate is removed. A tenant cannot see how full a node is, so a
-// required affinity could leave a pod Pending for ever.
+// A Planet is an emulated network of sites, with a target RTT between each two sites. The emulation can only add delay.
+// Two pods with a target of 5 ms must therefore not run on nodes that are 40 ms apart. The Planet's controller publishes
+// groups of nodes that are close together, and the real RTTs between the groups. This package chooses a group for each site.
+// The pods of one site that may use the same groups are called a demand, and each demand gets one group.
+//
+// Pods are created with a scheduling gate, and get a preferred node affinity for their group before the gate is removed.
+// The user of a shared cluster cannot see how full a node is, so a required affinity could leave a pod Pending for ever.
 //
 // Read gets the groups and their RTTs, Cluster.Plan states the choice as a problem and solves it, and the resulting
 // Placer patches the pods.
@@ -26,7 +30,7 @@ import (
 // unreachable is the RTT between groups whose agents get no answers from each other.
 const unreachable = time.Minute
 
-// Cluster has the nodes and their RTTs. One Cluster makes the same choice for the same objects.
+// Cluster has the nodes and their RTTs. Its choice is deterministic: the same objects always get the same nodes.
 type Cluster struct {
 	client   *kubectl.Client
 	rtts     [][]time.Duration // between groups
@@ -52,7 +56,7 @@ func Read(ctx context.Context, client *kubectl.Client) (*Cluster, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read the ConfigMap %s: %w", planetapi.RTTConfigMap, err)
 	}
-	if len(matrix.Groups) < 2 {
+	if len(matrix.Groups) < 2 { // there is nothing to choose
 		return c, nil
 	}
 	var nodes struct{ Items []*node }
@@ -104,7 +108,7 @@ type workload struct {
 
 // Plan chooses the nodes for the workloads in a List, and returns the Placer that applies the choice.
 // The Placer does nothing if p is nil, or if all nodes that the pods can use are close together.
-// It also does nothing with the delay mode Add, in which the real RTTs are meant to count.
+// It also does nothing with the delay mode Add, in which the emulated delays are meant to come on top of the real RTTs.
 func (c *Cluster) Plan(p *planetapi.Planet, list []byte) (*Placer, error) {
 	placer := newPlacer(c)
 	if p == nil || p.Spec.DelayMode == planetapi.Add {
@@ -123,6 +127,7 @@ func (c *Cluster) Plan(p *planetapi.Planet, list []byte) (*Placer, error) {
 		return nil, err
 	}
 	sites, delays := network.Sites(), network.LowestDelays()
+	// Delays may change during a run. The nodes must be close enough for the lowest delays, so those are the targets.
 	targets := square(len(sites), func(a, b int) time.Duration {
 		return delays[planet.Pair{From: sites[a], To: sites[b]}] + delays[planet.Pair{From: sites[b], To: sites[a]}]
 	})
@@ -139,6 +144,7 @@ func (c *Cluster) Plan(p *planetapi.Planet, list []byte) (*Placer, error) {
 			continue
 		}
 		requests := amount{float64(quota.One), float64(resources["requests.cpu"]), float64(resources["requests.memory"])} // of one pod
+		// The nodes that the pods may use give the allowed groups. Only such nodes count towards a group's capacity, each once.
 		for _, n := range w.Spec.choose(c.nodes, requests) {
 			w.allowed = append(w.allowed, n.group)
 			if !counted[n] {
@@ -147,6 +153,7 @@ func (c *Cluster) Plan(p *planetapi.Planet, list []byte) (*Placer, error) {
 			}
 		}
 		w.allowed = slices.Compact(slices.Sorted(slices.Values(w.allowed)))
+		// Each pod joins the demand of its site. Pods that fit on no node are left to the scheduler.
 		for i := 0; i < o.Pods && len(w.allowed) > 0; i++ {
 			site := slices.Index(sites, w.Metadata.Labels[planetapi.LocationLabel])
 			if site < 0 { // pods without a location label take the sites in turn
@@ -185,7 +192,7 @@ func (p *problem) allClose() bool {
 	for a, row := range p.real {
 		for b, rtt := range row {
 			bothUsable := p.capacity[a] != (amount{}) && p.capacity[b] != (amount{})
-			if bothUsable && rtt > planetapi.Tolerance(0) {
+			if bothUsable && rtt > planetapi.Tolerance(0) { // an RTT within the tolerance of a target of 0 fits every target
 				return false
 			}
 		}
@@ -194,7 +201,7 @@ func (p *problem) allClose() bool {
 }
 
 // misfits returns up to two warnings about a solution, in which groups has the group of each demand.
-// One is for the real RTT that exceeds its target most, and one is for pods that exceed the capacity of their group.
+// The first warning names the real RTT that exceeds its target most. The second names pods that exceed their group's capacity.
 func (p *problem) misfits(groups []int, sites []string) (warnings []string) {
 	var worst time.Duration
 	var slow, full string

@@ -20,7 +20,7 @@ import (
 )
 
 const (
-	// gate is the name of the scheduling gate, and of an annotation with the pod's workload.
+	// gate is the name of the scheduling gate. It is also the key of an annotation that names the pod's workload.
 	gate = planetapi.Group + "/placement"
 	// hostname is the label by which the affinity lists nodes. A selector of metadata.name would take only one node.
 	hostname = "kubernetes.io/hostname"
@@ -86,8 +86,9 @@ func (p *Placer) Gate(list []byte) ([]byte, error) {
 		spec := child(o, "spec")
 		gates, _ := spec["schedulingGates"].([]any)
 		spec["schedulingGates"] = append(gates, map[string]string{"name": gate})
-		// A constraint that selects no pod turns off the scheduler's default spreading, which has the same weight as node
-		// affinity (initPreScoreState in kube-scheduler's podtopologyspread).
+		// By default, the scheduler spreads a workload's pods over nodes, with the same weight as it gives to node affinity.
+		// That could move pods out of their group. Any constraint turns the default off (initPreScoreState in kube-scheduler's
+		// podtopologyspread), so a pod without its own constraints gets a constraint that selects no pod.
 		if own, _ := spec["topologySpreadConstraints"].([]any); len(own) == 0 {
 			spec["topologySpreadConstraints"] = []any{map[string]any{
 				"maxSkew": 1, "topologyKey": hostname, "whenUnsatisfiable": "ScheduleAnyway", "labelSelector": planetapi.Selector{MatchLabels: map[string]string{gate: "none"}},
@@ -123,6 +124,7 @@ func (p *Placer) Observe(pods iter.Seq[kubeobj.Pod]) {
 		}
 		known := p.pods[meta.UID]
 		if known == nil {
+			// The location label decides the site, or else the pod's index in its Job or StatefulSet. site is "" without both.
 			site := cmp.Or(meta.Labels[planetapi.LocationLabel], planetapi.SiteByIndex(meta.Labels, p.sites))
 			known = &pod{name: meta.Name, workload: w, site: site}
 			select {
@@ -148,14 +150,16 @@ func (p *Placer) Observe(pods iter.Seq[kubeobj.Pod]) {
 	p.pods = current
 }
 
-// isOutsideGroup reports whether the plan has a group for a pod, and the pod is scheduled on a node of another group or of none.
+// isOutsideGroup reports whether the scheduler has put a pod on a node outside the pod's chosen group.
+// It returns false for a pod that has no node yet, or for which no group was chosen.
 func (p *Placer) isOutsideGroup(o *pod, nodeName string) bool {
 	nodes := p.nodes(o)
 	isInGroup := slices.ContainsFunc(nodes, func(n *node) bool { return n.Metadata.Name == nodeName })
 	return nodeName != "" && len(nodes) > 0 && !isInGroup
 }
 
-// nodes returns the nodes of the pod's group, or none if the plan has no such pod.
+// nodes returns the nodes of the group that was chosen for the pod. It returns none if the plan has no pod of that
+// workload in that site.
 func (p *Placer) nodes(o *pod) (nodes []*node) {
 	demand, planned := o.workload.demands[o.site]
 	for _, n := range p.cluster.nodes {
@@ -193,7 +197,8 @@ func (p *Placer) Run(ctx context.Context) error {
 	}
 }
 
-// release patches the pods that still have their gate. To repeat a patch changes nothing.
+// release patches the pods that still have their gate. Pods with the same patch share kubectl calls.
+// A patch is idempotent, so all pods of a failed call can be patched again.
 func (p *Placer) release(ctx context.Context) error {
 	byPatch := make(map[string][]*pod)
 	p.mu.Lock()

@@ -21,7 +21,7 @@ func (a amount) plus(b amount) amount {
 	return amount{a[0] + b[0], a[1] + b[1], a[2] + b[2]}
 }
 
-// share returns the largest share of a capacity that a needs.
+// share returns the largest fraction that a takes of any of the three resources in capacity. Above 1, a does not fit.
 func (a amount) share(capacity amount) (share float64) {
 	for i := range a {
 		share = max(share, a[i]/max(1, capacity[i]))
@@ -62,11 +62,12 @@ func (c cost) compare(other cost) int {
 	return cmp.Or(cmp.Compare(c.overflow, other.overflow), cmp.Compare(c.excess, other.excess))
 }
 
-// search is a branch and bound over the groups of the demands.
+// search is a branch and bound over the groups of the demands. It gives one demand after another a group, depth first.
+// A further demand can only add cost, so the search leaves a branch that costs as much as the best complete choice.
 type search struct {
 	*problem
 	order  []int // the indexes of the demands, in the order in which they get a group
-	spread bool  // among groups of equal cost, try the least loaded first; otherwise try that with the most CPUs first
+	spread bool  // among groups of equal cost, try the least loaded group first; otherwise the group with the most CPUs
 	steps  int   // counts towards maxSteps
 
 	groups, best []int    // the group of each demand, in the current choice and in the best complete choice so far
@@ -74,8 +75,9 @@ type search struct {
 	bestCost     cost
 }
 
-// solve returns the group of each demand. The first search spreads the load as far as the targets allow. In a large
-// problem that can leave no group for a later site, so the second search fills the largest groups first.
+// solve returns the group of each demand. It searches twice, and keeps the cheapest choice.
+// The first search spreads the load as far as the targets allow. In a large problem, that can leave no fitting group
+// for a later site, so the second search fills the largest groups first.
 func (p *problem) solve() []int {
 	s := search{problem: p, order: p.ordered(), groups: make([]int, len(p.demands)), used: make([]amount, len(p.capacity))}
 	for _, s.spread = range []bool{true, false} {
@@ -86,8 +88,8 @@ func (p *problem) solve() []int {
 }
 
 // ordered returns the indexes of the demands in the order of the search. The demands with a single allowed group come
-// first. Otherwise the next demand is that with the lowest target RTT to an earlier demand, so that a conflict shows
-// soon after its cause.
+// first. Among the other demands, the next is always the demand with the lowest target RTT to any earlier demand.
+// Low targets are the hardest to meet, so a bad choice shows soon after the search has made it.
 func (p *problem) ordered() (order []int) {
 	var left []int
 	nearest := make([]time.Duration, len(p.demands)) // each demand's lowest target RTT to a demand in order
@@ -122,7 +124,7 @@ func (s *search) extend(position int, before cost) {
 		cannotImprove := s.best != nil && o.cost.compare(s.bestCost) >= 0
 		isOutOfSteps := rank > 0 && s.steps > maxSteps
 		if cannotImprove || isOutOfSteps {
-			return
+			return // the options are sorted by cost, so the same holds for all later options
 		}
 		used := s.used[o.group]
 		s.groups[i] = o.group
@@ -145,6 +147,7 @@ func (s *search) options(position int, before cost) (options []option) {
 	for _, g := range s.demands[i].allowed {
 		o := option{group: g, cost: before}
 		after := s.used[g].plus(s.demands[i].amount)
+		// The overflow grows by the part of this demand that lies beyond the group's capacity, which is a share of 1.
 		o.cost.overflow += max(1, after.share(s.capacity[g])) - max(1, s.used[g].share(s.capacity[g]))
 		for _, j := range s.order[:position] {
 			o.cost.excess += s.excess(i, g, j, s.groups[j])
@@ -155,7 +158,7 @@ func (s *search) options(position int, before cost) (options []option) {
 			o.load = -s.capacity[g].cpus()
 		}
 		options = append(options, o)
-		s.steps += position + 1
+		s.steps += position + 1 // the comparisons above, and a step for the option itself
 	}
 	slices.SortStableFunc(options, func(a, b option) int { return cmp.Or(a.cost.compare(b.cost), cmp.Compare(a.load, b.load)) })
 	return options
