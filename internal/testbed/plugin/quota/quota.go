@@ -1,4 +1,8 @@
 // Package quota computes the resources that the objects of a run need, and refuses a run that exceeds a ResourceQuota.
+//
+// A run is one execution of an experiment, and needs all its pods at the same time. The API server would create only the
+// pods that fit the quota, and the run would wait for the other pods until its timeout.
+// The objects are passed as Kubernetes Lists in JSON.
 package quota
 
 import (
@@ -31,6 +35,7 @@ type resourceQuota struct {
 	Status struct{ Used Resources }
 }
 
+// scoped reports whether the quota applies only to some objects, such as the pods of a priority class.
 func (q resourceQuota) scoped() bool { return len(q.Spec.Scopes) > 0 || q.Spec.ScopeSelector != nil }
 
 // Check returns an error if the objects in some Lists cannot all be created in the client's namespace. It returns nil
@@ -103,8 +108,9 @@ func exceeded(quotas []resourceQuota, need Resources) (excess []string, fitsAlon
 	return excess, fitsAlone
 }
 
-// unspecified returns the name of a request or limit of CPU or memory that a quota counts and that a container of o lacks,
-// or "". The API server refuses such a pod unless the pod has pod-level resources (podEvaluator.Constraints in Kubernetes).
+// unspecified returns the name of a missing request or limit, such as "limits.cpu", or "" if none is missing.
+// If a quota counts a request or limit of CPU or memory, the API server refuses a pod in which any container lacks that value.
+// A pod with pod-level resources is exempt (podEvaluator.Constraints in Kubernetes).
 func (o Object) unspecified(d Defaults, quotas []resourceQuota) string {
 	hasPodLevelResources := len(o.pod.Resources.Requests)+len(o.pod.Resources.Limits) > 0
 	if hasPodLevelResources {
@@ -112,6 +118,7 @@ func (o Object) unspecified(d Defaults, quotas []resourceQuota) string {
 	}
 	containers := slices.Concat(o.pod.InitContainers, o.pod.Containers)
 	for _, name := range []string{"limits.cpu", "limits.memory", "requests.cpu", "requests.memory"} {
+		// In a quota, "cpu" is short for "requests.cpu".
 		counts := func(q resourceQuota) bool {
 			return !q.scoped() && q.Spec.Hard[name]+q.Spec.Hard[strings.TrimPrefix(name, "requests.")] > 0
 		}

@@ -18,7 +18,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/kubectl"
 )
 
-// Quantity is a Kubernetes quantity in thousandths. Sums are exact up to 9 T.
+// Quantity is a Kubernetes quantity in thousandths: 500m is 500, and 2 is 2000. Sums are exact up to 9 T (9e12).
 type Quantity float64
 
 // One is the Quantity of one CPU, one byte or one object.
@@ -120,6 +120,8 @@ type container struct {
 }
 
 // Pod returns the requests and limits of one pod of an object, under names such as "requests.cpu" and "limits.memory".
+// Init containers run one at a time, before the other containers. For each resource, the pod therefore needs either
+// the sum over its running containers or its peak during an init container, whichever is more.
 // It follows PodRequests in k8s.io/component-helpers/resource, without the overhead of a RuntimeClass.
 func (d Defaults) Pod(o Object) Resources {
 	spec := o.pod
@@ -221,6 +223,7 @@ func (o *Object) decode(text json.RawMessage) error {
 	case o.Kind == "Pod":
 		o.Pods, o.Template = 1, text
 	case spec.Template != nil:
+		// A StatefulSet or Deployment has replicas, and a Job has parallelism. Both default to 1.
 		o.Pods, o.Template = *cmp.Or(spec.Replicas, spec.Parallelism, new(1)), spec.Template
 		o.FirstIndex = max(0, spec.Ordinals.Start)
 		for _, claim := range spec.VolumeClaimTemplates {
