@@ -34,7 +34,7 @@ const (
 var Statistics = []Statistic{Mean, P50, P95, P99, Min, Max, Count, Rate, SumRate}
 
 const (
-	cdfSteps    = 200     // quantiles in a profile
+	cdfSteps    = 200     // quantiles in a profile, from which the figures draw a cumulative distribution function (CDF)
 	seriesSteps = 120     // intervals of a time series, unless they would be shorter than a second
 	untimed     = 1 << 30 // the key of distribution.intervals for the samples without a time
 	timeSlack   = 3600    // seconds by which a sample may be outside its run: clocks differ, and servers run until they are collected
@@ -45,13 +45,16 @@ type profile struct {
 	count     int        // the samples that count towards the statistics
 	quantiles []float64  // at 1/cdfSteps, 2/cdfSteps and so on up to 1
 	series    []interval // only the intervals that have samples
-	scraped   bool       // as in distribution
+	scraped   bool       // a copy of distribution.scraped
 }
 
 // interval sums up the samples in a period of the timeline.
 type interval struct{ from, seconds, rate, p50, p99 float64 }
 
 // distribution holds the samples of one metric in one run, from all pods.
+//
+// It has the inputs for two kinds of rates. Since v1alpha3, a rate is the number of timed samples over the length of the
+// window. Earlier versions, and runs whose end is unknown, divide count by the time between first and last.
 type distribution struct {
 	// intervals has the values by the index of their interval in the time series.
 	// Interval 0 begins where the warm-up ends, so earlier samples have negative indexes.
@@ -70,6 +73,7 @@ type podSamples struct {
 	*distribution // shared with the other pods
 	// earliest is the time of the pod's earliest samples, and the other two fields are their number and their sum.
 	// Those samples only begin the time over which rates are measured, and so are not in distribution.count and sum.
+	// For example, samples at 0 s, 1 s and 2 s give a rate of two samples in two seconds.
 	earliest, earliestCount, earliestSum float64
 }
 
@@ -101,6 +105,7 @@ func (d *Directory) analyse(dir string, r *Record, each func(*Pod, sample)) (map
 	r.Statistics = map[string]map[Statistic]float64{}
 	r.Changed = map[string][]Statistic{}
 	r.judge()
+	// The means of an earlier analysis are computed again. The timings come from the runner, and must stay.
 	maps.DeleteFunc(r.Metrics, func(name string, _ float64) bool { return !isTiming(name) })
 	a := &analysis{
 		record: r, window: d.window(r), each: each,
@@ -112,9 +117,11 @@ func (d *Directory) analyse(dir string, r *Record, each func(*Pod, sample)) (map
 	if err := d.readSamples(dir, a); err != nil {
 		return nil, err
 	}
-	a.stopwatches.finish(r, func(pod int, s sample) { a.add(pod, s, true) })
+	// The time that each Stopwatch has measured becomes a sample, and is treated like a scraped sample.
+	const scraped = true
+	a.stopwatches.finish(r, func(pod int, s sample) { a.add(pod, s, scraped) })
 	profiles := a.finish()
-	if r.Verdict == Valid || !d.judged { // the statistics of other runs do not count
+	if r.Verdict == Valid || !d.judged { // otherwise the run is rejected, and its statistics do not matter
 		r.warnOfDisturbance()
 	}
 	return profiles, nil
@@ -282,7 +289,7 @@ func (d *distribution) reduce(warmUp, width float64, cut bool, count int) (profi
 				p99:     stat.Quantile(0.99, stat.Empirical, part, nil),
 			})
 		}
-		if index >= 0 || !cut {
+		if index >= 0 || !cut { // a negative index is in the warm-up
 			values = append(values, part...)
 		}
 	}
@@ -291,6 +298,7 @@ func (d *distribution) reduce(warmUp, width float64, cut bool, count int) (profi
 	}
 	slices.Sort(values)
 	// stat.Quantile takes linear time, which is too slow for so many quantiles.
+	// The index is the nearest rank of the quantile (i+1)/cdfSteps: that share of count, rounded up, and counted from 0.
 	for i := range int64(cdfSteps) {
 		p.quantiles = append(p.quantiles, values[((i+1)*int64(count)-1)/cdfSteps])
 	}

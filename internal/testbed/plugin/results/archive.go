@@ -26,7 +26,8 @@ import (
 // format is the version of the archive's layout.
 const format = 1
 
-// index is the file experiment.json: what the command line may have changed in the experiment file.
+// index is the file experiment.json. It has the number of runs and the parameters that were really used, because the
+// command line can override those of the experiment file.
 type index struct {
 	Format     int                  `json:"format"`
 	Runs       int                  `json:"runs"`
@@ -80,9 +81,9 @@ func (d *Directory) pack(w *tar.Writer, top, name string) error {
 	return err
 }
 
-// FileOf returns the path of a file that the experiment file name refers to, if name is in an unpacked archive.
-// The paths in such an experiment file are those of its author's machine, so the result is the archive's copy, which
-// has the name stored. For any other experiment file, FileOf returns "".
+// FileOf finds a file that an experiment in an unpacked archive refers to. The paths in such an experiment file are valid
+// only on its author's machine, so FileOf returns the path of the archive's copy.
+// name is the path of the experiment file, and stored is the name of the copy. FileOf returns "" if name is not in an archive.
 func FileOf(name, stored string) string {
 	dir := filepath.Dir(name)
 	if _, err := os.Stat(filepath.Join(dir, indexFile)); err != nil || filepath.Base(name) != experimentFile {
@@ -110,6 +111,7 @@ const (
 )
 
 // ReadArchive reads what a replay needs. It writes nothing to disk, and follows no path that the archive names.
+// An archive may come from another person, so ReadArchive also limits all sizes, and validates the records.
 func ReadArchive(name string, content io.Reader) (*Archive, error) {
 	files, err := readNeeded(content)
 	if err == nil && files[indexFile] == nil {
@@ -157,7 +159,7 @@ func readNeeded(content io.Reader) (map[string][]byte, error) {
 		} else if err != nil {
 			return nil, err
 		}
-		_, name, _ := strings.Cut(path.Clean(h.Name), "/")
+		_, name, _ := strings.Cut(path.Clean(h.Name), "/") // without the top directory
 		limit, needed := sizeLimit(name)
 		if !needed {
 			continue
@@ -236,8 +238,8 @@ func (a *Archive) load(in index, files map[string][]byte) error {
 	return nil
 }
 
-// Original returns the run that a run of the replay repeats: the same repetition, or else the combination's first.
-// Its Combination is 0 if the combination has no run that counts.
+// Original returns the archived run that a run of the replay repeats. That is the run with the same combination and
+// repetition, or else the first run of the combination. The result is the zero Record if the combination has no run that counts.
 func (a *Archive) Original(combination, repetition int) (original Record) {
 	for _, r := range a.Records {
 		if r.Combination == combination && (original.Combination == 0 || r.Repetition == repetition) {

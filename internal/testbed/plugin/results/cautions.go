@@ -24,8 +24,9 @@ func (d *Directory) Cautions() []string {
 		}
 	}
 	for _, c := range manifest.Criteria {
-		ofRuns(func(r Record) bool { return r.missed(c, false) }, "missed the criterion "+string(c)+", which spec.accept waives")
-		ofRuns(func(r Record) bool { return r.missed(c, true) }, "are invalid by the criterion "+string(c))
+		const waived, invalid = false, true // the second argument of missed
+		ofRuns(func(r Record) bool { return r.missed(c, waived) }, "missed the criterion "+string(c)+", which spec.accept waives")
+		ofRuns(func(r Record) bool { return r.missed(c, invalid) }, "are invalid by the criterion "+string(c))
 	}
 	ofRuns(func(r Record) bool {
 		return len(r.Disturbance.Seconds) > 0 && r.Disturbance.Share <= disturbance.Limit
@@ -39,7 +40,7 @@ func (d *Directory) Cautions() []string {
 		"may have run programs from PATH that changed during the experiment: "+strings.Join(slices.Compact(inPath), ", "))
 	ofRuns(Record.crashedEarly, "had a container that crashed before the timeline")
 	ofRuns(func(r Record) bool { return len(r.Pods) > 0 && !slices.ContainsFunc(r.Pods, Pod.hasSamples) }, "have no samples")
-	silent := map[string]string{}                  // an example of each workload
+	silent := map[string]string{}                  // for each workload, the name of a pod without samples
 	for _, r := range slices.Backward(d.Records) { // so that the example from the first run is written last
 		maps.Copy(silent, r.silentPods())
 	}
@@ -47,6 +48,7 @@ func (d *Directory) Cautions() []string {
 		ofRuns(func(r Record) bool { return r.silentPods()[workload] != "" },
 			fmt.Sprintf("have pods of %s without samples, such as %s", workload, silent[workload]))
 	}
+	// The rejected runs fall into two classes: a run that failed or had an unplanned exit, and any other invalid run.
 	crashed := countRuns(d.Rejected, func(r Record) bool { return r.Verdict == Failed || r.missed(manifest.Exit, true) })
 	if crashed > 0 {
 		all = append(all, fmt.Sprintf("%d of %d attempts crashed or failed, and the results leave them out", crashed, len(d.All())))

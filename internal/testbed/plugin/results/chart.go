@@ -19,11 +19,13 @@ func (r *report) figures(metric string) map[string]figure.Figure {
 	all := map[string]figure.Figure{}
 	combinations := byCombination(r.Records)
 	if len(combinations) > 1 {
-		all[metric+"-mean"] = r.chart(metric, true)
+		const confidence = true
+		all[metric+"-mean"] = r.chart(metric, confidence)
 	}
 	cdfs := figure.Figure{Title: "CDF of " + metric, X: figure.Axis{Label: r.label(metric), Log: true},
 		Y: figure.Axis{Label: "Fraction of samples"}}
 	for i, runs := range combinations[:min(len(combinations), figure.Colours)] {
+		// spec.plot.predictions can name a second metric, whose samples predict this metric. Its CDF is dashed, in the same colour.
 		if model := r.experiment.Plot.Predictions[metric]; model != "" {
 			predicted := r.cdf(model, runs)
 			predicted.Name = strings.TrimSpace(runs[0].Parameters.String() + " predicted")
@@ -47,7 +49,8 @@ func (r *report) figures(metric string) map[string]figure.Figure {
 	return all
 }
 
-// cdf draws the distribution of the samples of all runs together, from the quantiles of each run.
+// cdf draws the cumulative distribution of the samples of all runs together, as a staircase.
+// Only the quantiles of each run are kept in memory, so cdf merges those, weighted by the run's number of samples.
 func (r *report) cdf(metric string, runs []Record) (l figure.Line) {
 	var values, weights []float64
 	for _, run := range runs {
@@ -70,6 +73,7 @@ func (r *report) cdf(metric string, runs []Record) (l figure.Line) {
 func (r *report) timeSeries(metric string, runs []Record) (values, rates figure.Figure) {
 	values = figure.Figure{X: figure.Axis{Label: "Time on the timeline (s)"}, Y: figure.Axis{Label: r.label(metric), Log: true}}
 	if r.warmUp > 0 {
+		// Samples can precede time 0 by about timeSlack, and the warm-up covers them too.
 		values.Spans = []figure.Span{{Name: "warm-up", From: -timeSlack, To: r.warmUp.Seconds()}}
 	}
 	for i, run := range runs {
@@ -92,10 +96,12 @@ func (r *report) timeSeries(metric string, runs []Record) (values, rates figure.
 		}
 		for _, e := range run.Events {
 			s := figure.Span{Name: strings.TrimSpace(e.Kind + " " + e.Subject), From: e.AtSeconds, To: e.AtSeconds + e.ForSeconds}
-			if len(run.Events) > figure.Colours && e.Kind != "partition" { // churn has one colour for each kind, and no ranges
+			// With more events than colours, events of one kind share a name and so a colour, and show only their start.
+			// Partitions keep their names and durations.
+			if len(run.Events) > figure.Colours && e.Kind != "partition" {
 				s.Name, s.To = e.Kind, s.From
 			}
-			// A recorded planet has thousands of changes, so the number of events without a duration is limited.
+			// A Planet that replays a measured network has thousands of changes, so the number of events without a duration is limited.
 			fits := len(values.Spans) < maxRows || s.To > s.From
 			if fits && !slices.Contains(values.Spans, s) {
 				values.Spans = append(values.Spans, s)
@@ -123,12 +129,12 @@ func rateLine(series []interval, w window) (l figure.Line) {
 			l.Add(to-width/2, 0)
 		}
 	}
-	if w.to > 0 {
+	if w.to > 0 { // the end of the window is known
 		idle(w.from, series[0].from)
 	}
 	for k, in := range series {
-		// The samples fill only a part of the first and the last interval, unless that interval lies within the window.
-		// Such an interval would show too low a rate, and is drawn only if the series has no inner interval.
+		// The first and the last interval would show too low a rate if they reach beyond the window, because samples
+		// then fill only a part of them. They are left out in that case, unless the series has no inner interval to draw.
 		isInner := k > 0 && k+1 < len(series)
 		isInWindow := in.from >= w.from && in.from+width <= w.to
 		if isInner || isInWindow || len(series) < 3 {

@@ -44,6 +44,10 @@ type State struct {
 }
 
 // Directory holds the results of one experiment. One process at a time can have it open.
+//
+// The caller calls Open and Begin, and then Start and Finish for each run that Has reports as missing.
+// A run collects its files in unfinishedDir, and Finish moves them to runsDir or rejectedDir.
+// An interrupted experiment thus loses only its current run, and resumes with the same calls.
 type Directory struct {
 	Path     string
 	State    State    // empty until Begin, in a new directory
@@ -56,7 +60,7 @@ type Directory struct {
 	// Begin takes these three fields from the experiment.
 	warmUp   time.Duration
 	judged   bool // since v1alpha2: invalid runs are rejected
-	windowed bool // since v1alpha3: samples and rates are those of the run's window; earlier versions take the rates from the samples
+	windowed bool // since v1alpha3: samples after the end of a run do not count, and rates cover the whole window
 	root     *os.Root
 	lock     *os.File // the directory itself, which Open locks with flock
 }
@@ -136,7 +140,8 @@ func (d *Directory) readJSON(name string, into any) error {
 	return nil
 }
 
-// CheckTarget refuses another cluster or namespace than the one that has this experiment's objects.
+// CheckTarget returns an error unless t is the cluster and namespace that have this experiment's objects.
+// A new directory accepts any target.
 func (d *Directory) CheckTarget(t kubectl.Target) error {
 	if d.State.ID != "" && d.State.Target != t {
 		return cli.Hint(fmt.Errorf("%s belongs to namespace %s of %s, not to %s of %s", d.Path, d.State.Namespace, d.State.Server, t.Namespace, t.Server),
@@ -158,7 +163,7 @@ func (d *Directory) Begin(e *manifest.Experiment, s State) error {
 			return err
 		}
 	}
-	s.ID = cmp.Or(d.State.ID, NewID())
+	s.ID = cmp.Or(d.State.ID, NewID()) // the ID stays, so that a clean-up finds the objects of earlier runs
 	if err := d.writeJSON(stateFile, s); err != nil {
 		return err
 	}

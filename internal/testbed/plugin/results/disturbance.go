@@ -21,10 +21,12 @@ const ChangedLegend = "* marks a statistic that a disturbance may have changed b
 // changeTolerance is the relative difference above which a statistic counts as changed.
 const changeTolerance = 0.05
 
-// flagChanged computes the statistics of a metric again, without the samples that the disturbance may have affected.
-// It lists in r.Changed the statistics that then differ by more than changeTolerance.
-// It is unknown which of the samples without a time are affected. flagChanged therefore leaves out the disturbed share of
-// those samples twice: first the smallest values, and then the largest.
+// flagChanged finds the statistics of a metric that a disturbance may have changed, and lists them in r.Changed.
+// A valid run can have a few disturbed seconds, and those can decide a statistic such as P99.
+// flagChanged computes the statistics again without the affected samples, and looks for differences above changeTolerance.
+//
+// For a sample without a time, it is unknown whether it is affected. flagChanged therefore tries both extremes.
+// If 5 % of the run is disturbed, it leaves out the smallest 5 % of those samples, and then the largest 5 %.
 func (r *Record) flagChanged(metric string, d *distribution, w window) {
 	if len(r.Disturbance.Seconds) == 0 {
 		return
@@ -51,7 +53,7 @@ func (r *Record) flagChanged(metric string, d *distribution, w window) {
 			compare(s, stat.Quantile(q, stat.Empirical, values, nil))
 		}
 	}
-	if w.cutsAfter { // the rates are those of the window
+	if w.cutsAfter { // only then do the rates cover the whole window, so that they compare with a rate over its undisturbed part
 		rate := float64(len(d.undisturbed)) / w.undisturbedSeconds(r.Disturbance)
 		compare(Rate, rate)
 		compare(SumRate, rate*stat.Mean(d.undisturbed, nil))
@@ -65,6 +67,7 @@ func (r *Record) flagChanged(metric string, d *distribution, w window) {
 
 // undisturbedSeconds returns how much of the window a disturbance does not affect.
 func (w window) undisturbedSeconds(report disturbance.Report) (seconds float64) {
+	// The loop takes one second of the timeline at a time. The first and the last second may be partly outside the window.
 	for at := w.from; at < w.to; at = math.Floor(at) + 1 {
 		if !report.Affects(at) {
 			seconds += min(w.to, math.Floor(at)+1) - at
@@ -73,7 +76,8 @@ func (w window) undisturbedSeconds(report disturbance.Report) (seconds float64) 
 	return seconds
 }
 
-// warnOfDisturbance names a disturbance below the limit, and the statistics that flagChanged has found.
+// warnOfDisturbance names a disturbance within the limit, and the statistics that flagChanged has found.
+// The runner has already added a finding for a disturbance above the limit.
 func (r *Record) warnOfDisturbance() {
 	var parts []string
 	if d := r.Disturbance; len(d.Seconds) > 0 && d.Share <= disturbance.Limit {

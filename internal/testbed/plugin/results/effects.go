@@ -27,8 +27,9 @@ func effects(parameters []manifest.Parameter, records []Record) (all []effect) {
 		byKey[key(s.Metric, s.Parameters)] = s
 	}
 	for _, to := range summaries {
-		hasOtherMetrics := !isTiming(summaries[0].Metric) // the timings come last
-		if isTiming(to.Metric) && hasOtherMetrics {       // as in a replay, timings count only without other metrics
+		// The timings are compared only if the pods wrote no metrics. Summarise lists the timings last.
+		hasOtherMetrics := !isTiming(summaries[0].Metric)
+		if isTiming(to.Metric) && hasOtherMetrics {
 			continue
 		}
 		for _, p := range parameters {
@@ -48,6 +49,7 @@ func effects(parameters []manifest.Parameter, records []Record) (all []effect) {
 
 func (e effect) difference() float64 { return e.to.Mean - e.from.Mean }
 
+// verdict calls a difference higher or lower only if its whole confidence interval is on that side of 0.
 func (e effect) verdict() string {
 	switch {
 	case e.margin == nil:

@@ -21,7 +21,7 @@ const (
 	maxParsed   = 64 << 20 // bytes of a file that Read returns
 )
 
-// Files is a directory for files from an untrusted source. It confines their names and limits their size.
+// Files is a directory for files from an untrusted source: the pods. It confines their names and limits their total size.
 // A file is either streamed in parts with WriteAt, or written as a whole with Create, which may replace a streamed file.
 type Files struct {
 	Path string // for messages
@@ -75,6 +75,7 @@ func (f *Files) Create(name string, content io.Reader) error {
 		return err
 	}
 	delete(f.streamed, name)
+	// The new content replaces the streamed bytes, so it may use their part of the limit too.
 	n, err := io.Copy(out, io.LimitReader(content, f.left+size+1)) // one byte more shows that the content is too large
 	f.left += size - n
 	if f.left < 0 {
@@ -150,7 +151,7 @@ func (f *Files) Extract(dir string, archive io.Reader) error {
 			return err
 		case h.Typeflag != tar.TypeReg || !validName(h.Name):
 			return fmt.Errorf("%.100q is not a regular file with a relative name", h.Name)
-		case h.Size > f.left+f.streamed[dir+"/"+h.Name]:
+		case h.Size > f.left+f.streamed[dir+"/"+h.Name]: // the file replaces its streamed copy, if there is any
 			return ErrTooLarge
 		}
 		for name := h.Name; name != "."; name = path.Dir(name) {

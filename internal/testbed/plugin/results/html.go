@@ -35,7 +35,7 @@ type section struct {
 // short formats a number with five digits for a table, and nil as a dash.
 func short(v *float64) string { return cmp.Or(optional(v, 5), "-") }
 
-// marked returns the mean over the runs, with the mark of ChangedLegend.
+// marked returns the mean over the runs, with an asterisk if a disturbance may have changed it.
 func (s Summary) marked() string {
 	if s.Disturbed {
 		return short(&s.Mean) + "*"
@@ -43,8 +43,9 @@ func (s Summary) marked() string {
 	return short(&s.Mean)
 }
 
-// Rows returns a table for people, with a row for each metric and combination. summaries has the order of Summarise, in
-// which the other statistics follow their mean. The mean fills the first columns, and each of columns adds a further column.
+// Rows returns a table for people, with a row for each metric and combination. The columns RUNS to MARGIN describe the
+// statistic Mean, and each statistic in columns adds a further column.
+// summaries must have the order of Summarise, in which the other statistics of a metric and combination follow the Mean.
 func Rows(summaries []Summary, columns ...Statistic) [][]string {
 	rows := [][]string{{"METRIC", "PARAMETERS", "RUNS", "MEAN", "MIN", "MAX", "MARGIN"}}
 	for _, c := range columns {
@@ -53,7 +54,7 @@ func Rows(summaries []Summary, columns ...Statistic) [][]string {
 	}
 	var last []string // the first two cells of the last row
 	for _, s := range summaries {
-		// A mean begins a new row. So does a new subject, because a combination whose runs have all halted has a rate and no mean.
+		// A Mean begins a new row. So does a new metric or combination without a Mean: runs without samples can have a rate of 0.
 		subject := []string{s.Metric, cmp.Or(s.Parameters.String(), "-")}
 		if s.Statistic == Mean || !slices.Equal(subject, last) {
 			last = subject
@@ -185,8 +186,8 @@ func (r *report) writeFigure(name string, f figure.Figure) ([]byte, error) {
 	return svg, cmp.Or(r.root.MkdirAll("figures", 0o755), r.write(name+".svg", svg), r.write(name+".pdf", pdf))
 }
 
-// network compares the achieved RTTs with their targets. The table has the pairs outside the tolerance, and then the
-// others of each combination's first run.
+// network returns a table and a scatter plot that compare the measured RTTs between pairs of pods with their targets.
+// The table lists all pairs outside the tolerance first. It takes the other pairs only from each combination's first run.
 func network(records []Record) ([][]string, figure.Figure) {
 	var outsideRows, otherRows [][]string
 	inside := figure.Line{Name: "within tolerance", Scatter: true}

@@ -15,15 +15,15 @@ import (
 // CPUsLabel has the number of CPUs on the node of the local back end.
 const CPUsLabel = planetapi.Group + "/cpus"
 
-// facts are the distinct statements that the runs make about one subject.
+// facts is the set of distinct texts that the runs give for one subject, such as their machines. Most runs give the same text.
 type facts map[string]bool
 
 func (f facts) String() string {
 	return cmp.Or(textfmt.Abbreviate(slices.Sorted(maps.Keys(f)), 8, "; ", "; and "), "unknown")
 }
 
-// method returns a paragraph that says how the results were made. Its facts come from the records of the runs that count,
-// or from the rejected runs if no run counts.
+// method returns the paragraph "Method" of the report, which says how the results were made.
+// Its facts come from the records of the runs that count, or from the rejected runs if no run counts.
 func (r *report) method() string {
 	runs := r.Records
 	if len(runs) == 0 {
@@ -39,7 +39,8 @@ func (r *report) method() string {
 			machines[node.String()] = true
 		}
 		for _, c := range run.Accepted {
-			missed := countRuns(runs, func(r Record) bool { return r.missed(c, false) })
+			const invalid = false // a waived criterion does not make a run invalid
+			missed := countRuns(runs, func(r Record) bool { return r.missed(c, invalid) })
 			waivers[fmt.Sprintf("%s, which %d of %d runs missed", c, missed, len(runs))] = true
 		}
 		for _, p := range run.Pods {
@@ -47,7 +48,7 @@ func (r *report) method() string {
 				tcp[describeTCP(p.TCP)] = true
 			}
 			for _, c := range p.Containers {
-				if c.Name != manifest.ProjectContainer {
+				if c.Name != manifest.ProjectContainer { // that container only unpacks the user's files
 					programs[p.Workload+" ran "+c.describe()] = true
 				}
 			}

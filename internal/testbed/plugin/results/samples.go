@@ -47,7 +47,7 @@ func (s sampleReader) read(file io.Reader, add func(sample)) (skipped []string, 
 		var line []byte
 		var problem string
 		line, err = r.ReadSlice('\n')
-		if errors.Is(err, bufio.ErrBufferFull) {
+		if errors.Is(err, bufio.ErrBufferFull) { // keeps the beginning of the line for the message, and discards the rest
 			line, problem = bytes.Clone(line), "is too long; want NAME,NUMBER on each line"
 			for errors.Is(err, bufio.ErrBufferFull) {
 				_, err = r.ReadSlice('\n')
@@ -59,7 +59,8 @@ func (s sampleReader) read(file io.Reader, add func(sample)) (skipped []string, 
 		line = bytes.TrimSpace(bytes.TrimPrefix(line, []byte("\uFEFF"))) // a byte order mark
 		isHeader := string(line) == "name,value" || string(line) == "name,value,time"
 		if problem == "" && len(line) > 0 && !isHeader {
-			problem = s.parse(line, err == nil, add)
+			terminated := err == nil
+			problem = s.parse(line, terminated, add)
 		}
 		if problem == "" {
 			continue

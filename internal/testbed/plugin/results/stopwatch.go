@@ -10,11 +10,12 @@ import (
 )
 
 // Stopwatch measures the time from an event to the next sample of a metric other than 0.
+// For example, it measures how long after the kill of a leader any pod reports leader=1.
 type Stopwatch struct {
 	Metric    string  `json:"metric"`
 	AtSeconds float64 `json:"atSeconds"`
-	// The samples of the pods in Except do not count for ForSeconds, or at all if that is 0. A leader that is cut off
-	// may go on reporting that it leads.
+	// Except names the pods that the event has hit, because a leader that is cut off may go on reporting that it leads.
+	// Their samples cannot stop the stopwatch during the first ForSeconds, or at any time if ForSeconds is 0.
 	Except     []string `json:"except,omitempty"`
 	ForSeconds float64  `json:"forSeconds,omitempty"`
 }
@@ -32,7 +33,7 @@ type readings map[string][]reading
 func newReadings(stopwatches []*Stopwatch) readings {
 	all := readings{}
 	for _, s := range stopwatches {
-		if s != nil { // run.json is a file of the user
+		if s != nil { // the user may have edited run.json, so an entry may be null
 			all[s.Metric] = append(all[s.Metric], reading{s, -1, math.Inf(1)})
 		}
 	}
@@ -43,11 +44,11 @@ func newReadings(stopwatches []*Stopwatch) readings {
 }
 
 // offer lets a sample stop the stopwatch of the last event before the sample. pod and name are the index and the name of
-// the sample's pod. Earlier stopwatches do not get the sample, because a later event has lengthened their time.
+// the sample's pod. The stopwatches of earlier events do not get the sample, because their time would include the later event.
 func (all readings) offer(pod int, name string, s sample) {
 	list := all[s.metric]
 	next, _ := slices.BinarySearchFunc(list, s.at, func(r reading, at float64) int { return cmp.Compare(r.AtSeconds, at) })
-	if next == 0 || !s.timed || s.value == 0 {
+	if next == 0 || !s.timed || s.value == 0 { // next is 0 if no event precedes the sample
 		return
 	}
 	r := &list[next-1]

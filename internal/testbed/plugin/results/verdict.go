@@ -12,6 +12,10 @@ import (
 )
 
 // Verdict says whether the result of a run can be trusted.
+//
+// A run that reaches its end is valid unless it misses a criterion that the experiment does not waive.
+// The runner stores what it observes as Findings. Record.judge turns the findings and the measurements into Warnings,
+// and a single Warning with Invalid makes the run invalid.
 type Verdict string
 
 // The verdicts.
@@ -89,7 +93,7 @@ func (r *Record) warn(c manifest.Criterion, format string, args ...any) {
 	}
 }
 
-// Degraded reports whether the run had a Planet that was not in effect all the time.
+// Degraded reports whether the run had a Planet that was not in effect all the time, so that pods lacked their emulated network.
 func (r Record) Degraded() bool {
 	state := planetapi.State(r.PlanetState())
 	return r.Planet != nil && state != planetapi.Active && state != planetapi.Ended
@@ -127,7 +131,8 @@ func (r *Record) judge() {
 		r.warn(f.Criterion, "%s", f.Message)
 	}
 	if status := r.Planet; status != nil {
-		onlyDroppedPackets := r.Agents.Dropped != 0 && status.Interruptions <= 0 // the runner has a finding for those packets
+		// A degraded Planet gets a warning here only if no finding explains it. The runner has a finding for dropped packets.
+		onlyDroppedPackets := r.Agents.Dropped != 0 && status.Interruptions <= 0
 		if r.Degraded() && !r.hasFinding(manifest.Planet) && !onlyDroppedPackets {
 			r.warn(manifest.Planet, "the Planet was not in effect for the whole run: %s %s", r.PlanetState(), status.Message)
 		}
@@ -148,7 +153,7 @@ func (r *Record) judge() {
 			if c.LastExit != "" {
 				c.LastExit = ", last after " + c.LastExit
 			}
-			if c.Restarts > c.EarlyRestarts {
+			if c.Restarts > c.EarlyRestarts { // restarts before the timeline are a part of the start-up
 				r.warn(manifest.Exit, "pod %s: container %s restarted %d times%s", p.Name, c.Name, c.Restarts-c.EarlyRestarts, c.LastExit)
 			}
 		}
@@ -175,8 +180,9 @@ func pairMisses(p rtt.Pair, c manifest.Criterion) bool {
 	return p.Verdict == rtt.Outside && !onlyLossy
 }
 
-// checkDigests compares the images of a run with each other, and with those of the earlier runs that count.
-// It adds a finding if an image has changed its digest, or if a container has changed it within one combination of parameters.
+// checkDigests adds a finding if the run has used another build of an image than its other pods, or than the earlier runs
+// that count. Two rules apply: an image name always has the same digest, and so does a container within one combination.
+// Between combinations, a container may change its image, because the image can be a parameter.
 func (r *Record) checkDigests(earlier []Record) {
 	type source struct{ digest, run, node string }
 	first := map[string]source{} // where each image, and each container of a combination, first had a digest
@@ -186,6 +192,7 @@ func (r *Record) checkDigests(earlier []Record) {
 				if c.Digest() == "" {
 					continue
 				}
+				// Each rule has its own key. Earlier runs only fill the map, and the pods of this run are compared with it.
 				for _, key := range []string{c.Image, fmt.Sprintln(run.Combination, p.Workload, c.Name)} {
 					if was, ok := first[key]; !ok {
 						first[key] = source{c.Digest(), run.Name(), p.Node}

@@ -27,7 +27,7 @@ func (d *Directory) window(r *Record) window {
 	return w
 }
 
-// origin is time 0 of the timeline.
+// origin is time 0 of the timeline. A record without Start falls back to the Planet's start, and then to the creation of the workloads.
 func (r Record) origin() time.Time {
 	if r.Planet != nil {
 		return cmp.Or(r.Start, r.Planet.StartTime, r.Started)
@@ -54,7 +54,9 @@ func (w window) explainEmpty(d *distribution) string {
 }
 
 // addRates adds the rates of a metric to its statistics. Since version v1alpha3, the rates cover the whole window.
-// Up to version v1alpha2, they cover the time from the first to the last sample, and a warning says where that is misleading.
+// A scraped metric then has no rates, because they would only count the scrapes.
+// Up to version v1alpha2, and if the end of the run is unknown, the rates cover the time from the first to the last sample.
+// A warning says where that is misleading.
 func (r *Record) addRates(metric string, d *distribution, w window) {
 	const misleading = 0.8 // a rate is misleading if its samples span less than this share of the window
 	statistics := r.Statistics[metric]
@@ -78,8 +80,8 @@ func (r *Record) addRates(metric string, d *distribution, w window) {
 	}
 }
 
-// addZeroRates gives a rate of 0 to the runs without samples of a metric that has a rate in another run. Otherwise the
-// runs in which a system halted earliest would drop out of its throughput.
+// addZeroRates gives a rate of 0 to each run that has no samples of a metric, if another run has a rate for that metric.
+// Otherwise the mean throughput would leave out exactly the runs in which the system under test halted earliest.
 func addZeroRates(runs []Record) {
 	for _, metric := range metricNames(runs) {
 		if !slices.ContainsFunc(runs, func(r Record) bool { return r.Statistics[metric][Rate] > 0 }) {
@@ -93,7 +95,8 @@ func addZeroRates(runs []Record) {
 	}
 }
 
-// warnOfEarlySamples names the samples before the timeline if they would change the mean, and the user has set no warm-up.
+// warnOfEarlySamples warns if samples from before time 0, which do not count, would change the mean of a metric.
+// counted sums up the samples that count. A user who has set a warm-up expects early samples, and gets no warning.
 func (r *Record) warnOfEarlySamples(metric string, d *distribution, w window, counted Metric) {
 	if w.from > 0 || d.scraped {
 		return
