@@ -1,7 +1,8 @@
 // Package rtt compares the round-trip times between pods with the targets of their Planet.
 //
-// The timeline of a Planet consists of steps, between which links change. Compare groups the probes by their pair of
-// pods and by the setting that the pair's link had in the probe's step, and gives each group a verdict.
+// A Planet is an emulated network of sites and links. Each pod is in one site, its location, and sends echo probes to the
+// other pods. The timeline of a Planet consists of steps, between which links change. Compare groups the probes by their
+// pair of pods and by the setting that the pair's link had in the probe's step, and gives each group a verdict.
 // docs/reference/experiments.md lists the tolerances.
 package rtt
 
@@ -25,7 +26,7 @@ type Pod struct {
 	Name, Location string
 	ID             string // the name by which partitions know the pod, if that is not Name
 	Address        netip.Addr
-	Samples        []sidecar.Sample
+	Samples        []sidecar.Sample // one for each probe; an RTT of 0 means that the probe got no reply
 }
 
 // Pair is what was measured between two pods, in both directions, while their link had one setting.
@@ -98,9 +99,9 @@ func Count(pairs []Pair) (within, total int) {
 // Timeline gives the target RTTs over time. With the zero value, no pair has a target.
 type Timeline struct {
 	Network *planetapi.Network
-	Mode    planetapi.DelayMode
-	Start   time.Time // time 0 of Network
-	End     time.Time // later probes do not count; zero: all count
+	Mode    planetapi.DelayMode // with Add, the emulated delay comes on top of the real path's delay
+	Start   time.Time           // time 0 of Network
+	End     time.Time           // later probes do not count; zero: all count
 	// Observe, if set, gets each answered probe that has a target.
 	Observe func(p *Pair, s sidecar.Sample, deviant bool)
 }
@@ -109,8 +110,8 @@ type Timeline struct {
 // setting, and the clocks of nodes differ.
 const margin = 250 * time.Millisecond
 
-// latest is a time of the timeline that no real probe reaches. Later probes are dropped: their times come from pods, and
-// Start is zero if the timeline has not started.
+// latest is a time of the timeline that no real probe reaches. Later probes are dropped. Such times can occur because
+// the pods report the times, and because Start is zero if the timeline has not started.
 const latest = 50 * 365 * 24 * time.Hour
 
 // minProbes is the fewest probes that give a pair a verdict.
@@ -118,9 +119,9 @@ const minProbes = 3
 
 // setting is a pair of pods and the target of their link. The probes with the same setting make up one Pair.
 type setting struct {
-	a, b        int         // the indexes of the pods; a is the lower
-	there, back planet.Link // from a to b, and from b to a
-	hasTarget   bool
+	a, b        int           // the indexes of the pods; a is the lower
+	there, back planet.Link   // from a to b, and from b to a
+	hasTarget   bool          // the Planet says which RTT and loss the pods should have
 	local       bool          // the pods share a site that has no link to itself
 	queue       time.Duration // the longest that host rates and reordering may hold a probe and its reply
 }
@@ -157,7 +158,7 @@ func (t Timeline) bySetting(pods []Pod) (samples map[setting][]sidecar.Sample, f
 	for _, step := range slices.Sorted(maps.Keys(steps)) {
 		var links planet.Table
 		var next time.Duration                     // the time of the next step; 0 if none follows
-		sides := make([]planetapi.Side, len(pods)) // each pod's side of the partitions
+		sides := make([]planetapi.Side, len(pods)) // where each pod is relative to the partitions of this step
 		if t.Network != nil {
 			links = t.Network.At(step)
 			_, next = t.Network.Step(step)
@@ -169,13 +170,14 @@ func (t Timeline) bySetting(pods []Pod) (samples map[setting][]sidecar.Sample, f
 			from, to := pods[p.a].Location, pods[p.b].Location
 			s := setting{a: p.a, b: p.b, back: links[planet.Pair{From: to, To: from}]}
 			s.there, s.hasTarget = links[planet.Pair{From: from, To: to}]
-			if links != nil && from != "" && to != "" {
+			if links != nil && from != "" && to != "" { // both pods are in the Planet
 				partitioned := !sides[p.a].Reaches(sides[p.b]) || !sides[p.b].Reaches(sides[p.a]) // a probe needs both directions
 				if partitioned {
-					s.there = planet.Link{Loss: 1}
+					s.there = planet.Link{Loss: 1} // the target is that all probes are lost
 					s.back = s.there
 					s.hasTarget = true
 				}
+				// Within a site that has no link to itself, the target is an RTT near 0. The mode Add sets no such target.
 				s.local = from == to && s.there == planet.Link{} && t.Mode != planetapi.Add
 				s.queue = t.Network.Queue(from, to, s.there) + t.Network.Queue(to, from, s.back)
 				s.hasTarget = s.hasTarget || s.local
@@ -251,6 +253,11 @@ const (
 )
 
 // evaluate fills in the measurements of a pair from the samples of a setting, and gives the verdict.
+//
+// A pair is outside the tolerance if it is Delayed or Lossy. It is Delayed if its median RTT misses the target, or if
+// single probes miss a wider tolerance too often or for too long. Such probes are called deviant.
+// It is Lossy if the number of lost probes is implausible for the planned loss, if a link without planned loss has an
+// outage, or if no probe is answered. A partitioned pair has the opposite target: no probe may be answered.
 func (p *Pair) evaluate(s setting, t Timeline, samples []sidecar.Sample) {
 	target := s.there.Delay + s.back.Delay
 	jitter := s.there.Jitter + s.back.Jitter
@@ -260,7 +267,8 @@ func (p *Pair) evaluate(s setting, t Timeline, samples []sidecar.Sample) {
 	p.Sent, p.Lost = len(samples), lost
 	p.Partitioned = loss == 1
 	answered := median > 0
-	allLostByChance := median == 0 && !p.Partitioned && math.Pow(loss, float64(p.Sent)) > 0.01 // the planned loss can explain that
+	// With a high planned loss and few probes, all probes may be lost. A chance above 1 % leaves the pair without a verdict.
+	allLostByChance := median == 0 && !p.Partitioned && math.Pow(loss, float64(p.Sent)) > 0.01
 	if !s.hasTarget || p.Sent < minProbes || allLostByChance {
 		p.Verdict = None
 		return
@@ -288,12 +296,13 @@ func (p *Pair) evaluate(s setting, t Timeline, samples []sidecar.Sample) {
 		return deviant
 	})
 	medianOutside := answered && !within(median, tolerance)
-	manyDeviant := p.Deviant >= max(minDeviant, p.Sent/10+1)
+	manyDeviant := p.Deviant >= max(minDeviant, p.Sent/10+1) // more than a tenth
 	p.Delayed = medianOutside || deviantStretch || manyDeviant
 
 	_, outage := countBad(samples, func(x sidecar.Sample) bool { return x.RTT == 0 })
 	unplannedOutage := outage && loss == 0
 	expected := loss * float64(p.Sent)
+	// allowed is by how many probes the loss may differ from expected. The first term is a few probes, or 0.5 % of all probes.
 	// The second term is four standard deviations of the binomial distribution, widened for loss in bursts.
 	allowed := max(minDeviant-1, float64(p.Sent)/200) + 4*math.Sqrt(expected*(1-loss)*2*max(0.5, s.there.Burst, s.back.Burst))
 	lossOutside := float64(lost) < expected-allowed || float64(lost) > expected+allowed
