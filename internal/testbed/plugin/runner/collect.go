@@ -36,6 +36,7 @@ func (w *watcher) collect(ctx context.Context, endStreams func(), failed bool) e
 	context.AfterFunc(ctx, endStreams)
 	w.end = w.now()
 	target := rtt.Timeline{Network: w.run.Network, Start: w.start}
+	// Probes count up to the end of the run. A very short run is extended to minProbed, and the sleep below waits for that time.
 	if w.Experiment.Judged && !failed {
 		target.End = w.start.Add(max(minProbed, w.end.Sub(w.start)))
 	}
@@ -102,6 +103,7 @@ func (w *watcher) collectPods(ctx context.Context, failed bool) (probes []rtt.Po
 	var group errgroup.Group
 	group.SetLimit(parallel)
 	for i, m := range w.members {
+		// samples is the number of probes that the pod must have sent.
 		samples := 0
 		if at := slices.Index(w.current, m); at >= 0 && at < sidecar.MaxProbed && !failed { // only the first pods probe each other
 			samples = minRounds * (min(len(w.current), sidecar.MaxProbed) - 1)
@@ -118,8 +120,9 @@ func (w *watcher) collectPods(ctx context.Context, failed bool) (probes []rtt.Po
 	return probes, missing
 }
 
-// measuredStart returns the time from which on results are measured: the end of the warm-up, or earlier if a pod has
-// measured results without a time. The streams must have ended.
+// measuredStart returns the time at which the measurement begins. That is normally the end of the warm-up.
+// The warm-up cannot exclude results that have no time, so a pod with such results can move the beginning forward.
+// The streams must have ended.
 func (w *watcher) measuredStart() time.Time {
 	earliest := w.start.Add(w.Experiment.WarmUp)
 	for _, m := range w.members {
@@ -142,6 +145,7 @@ func (w *watcher) collectPod(ctx context.Context, m *member, samples int, out *r
 		return nil // the pod was deleted, which judgePod reports
 	}
 	if m.present.Load() {
+		// The final outputs overwrite the streamed file of samples. Its checksum is taken first, to compare both versions.
 		streamed := m.files.Checksum(metricsFile, m.offsets[metricsFile])
 		err = errors.Join(err, w.objects.Outputs(ctx, m.podName, samples, func(tar io.Reader) error { return m.files.Extract("outputs", tar) }))
 		if err == nil && m.offsets[metricsFile] > 0 {
@@ -157,10 +161,12 @@ func (w *watcher) collectPod(ctx context.Context, m *member, samples int, out *r
 		}
 	}
 	for _, c := range out.Containers {
+		// save stores the kubelet's log of the container. previous selects the log from before the last restart.
 		save := func(suffix string, previous bool) error {
 			return w.objects.Log(ctx, m.podName, c.Name, previous, func(log io.Reader) error { return m.files.Create(c.Name+suffix, log) })
 		}
-		// A supervisor that never ran the program has streamed no log, and has written the reason to the kubelet's log.
+		// The kubelet's log is needed only if the stream has delivered no log. That holds for a container without a supervisor.
+		// It also holds if the supervisor never ran the program, and has written the reason to the kubelet's log.
 		logStreamed := m.offsets[c.Name+".log"] > 0
 		s := m.pod.Container(c.Name)
 		neverStarted := s.State.Running == nil && s.State.Terminated == nil && s.RestartCount == 0

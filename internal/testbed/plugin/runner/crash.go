@@ -39,6 +39,7 @@ func (w *watcher) reportCrashes(ctx context.Context, m *member) error {
 		exit := cmp.Or(s.State.Terminated, s.LastState.Terminated)
 		isInitContainer := i < len(m.pod.Status.InitContainerStatuses)
 		mayExit := m.workload.Finishes || isInitContainer
+		// exits counts the container's exits. Once the timeline has started, it leaves out the restarts from before that start.
 		exits := s.RestartCount - m.earlyRestarts[s.Name]
 		if s.State.Terminated != nil || s.State.Waiting != nil { // the last exit has not led to a restart yet
 			exits++

@@ -12,6 +12,10 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testbed/sidecar"
 )
 
+// A result is misleading if the machines, and not the emulated network, slowed the programs or their packets.
+// That is called disturbance. The runner passes the evidence to a disturbance.Meter, which rates each second of the run.
+// The run gets a finding if the disturbed share of the measured time exceeds disturbance.Limit.
+
 // cpuWait is a period in which a container waited for a CPU.
 type cpuWait struct {
 	container      string
@@ -29,9 +33,10 @@ func (m *member) addCPUWait(e sidecar.Entry) {
 	// The kernel adds a wait to the counter when the wait ends, so the wait may have begun before the period.
 	period := min(max(e.Period, e.CPUWait), longest)
 	waited := min(e.CPUWait, period)
-	// Threads that want more CPUs than their limit would wait on an idle node too.
+	// Threads that want more CPUs than their limit would wait on an idle node too. A container with a limit therefore
+	// counts as waiting only for the part of the period in which it did not use the CPUs that the limit allows.
 	var limit quota.Quantity
-	if limit.UnmarshalJSON([]byte(m.workload.CPULimit(e.Container))) == nil {
+	if limit.UnmarshalJSON([]byte(m.workload.CPULimit(e.Container))) == nil { // fails if there is no limit
 		cpus := float64(max(1, limit/quota.One))
 		waited = min(waited, max(0, period-time.Duration(float64(e.CPUTime)/cpus)))
 	}
@@ -41,13 +46,13 @@ func (m *member) addCPUWait(e sidecar.Entry) {
 // stallsRevision is the first sidecar.Revision that journals when the sidecar ran.
 const stallsRevision = 2
 
-// awakePeriods returns the periods in which the pod's sidecar ran, in the unit that the function seconds gives.
-// from is the time from which on the sidecar should have run: always, unless the pod replaced another during the run.
+// awakePeriods returns the periods in which the pod's sidecar ran. Any other time after from is a stall of the pod.
+// from is minus infinity, unless the pod replaced another pod during the run. seconds converts a time to the timeline.
 // The stream must have ended.
 func (m *member) awakePeriods(seconds func(time.Time) float64) (from float64, awake []disturbance.Period) {
 	for _, e := range m.awake {
 		p := disturbance.Period{From: seconds(e.Awake.Since), To: seconds(e.Time)}
-		if e.Awake.ToEnd { // the node's clock may be behind
+		if e.Awake.ToEnd { // the period covers the end of the run, even if the node's clock is behind
 			p.To = math.Inf(1)
 		}
 		awake = append(awake, p)
@@ -58,9 +63,11 @@ func (m *member) awakePeriods(seconds func(time.Time) float64) (from float64, aw
 	return math.Inf(-1), awake
 }
 
-// measuredEnd returns the end of the time in which results are measured. For a run that waits for Jobs, that is Duration
-// after the last exit in their journals, because the back end reports the exits later. measuredEnd falls back to w.end
-// if the journal of a Job's pod does not show the end of all its programs. The streams must have ended.
+// measuredEnd returns the time at which the measurement ends. The streams must have ended.
+//
+// The runner learns of the exit of a Job only with a delay, so w.end is later than the real end. measuredEnd therefore
+// takes the last exit in the journals of the Jobs, or time 0 if the run waits for no Job, and adds the experiment's Duration.
+// It falls back to w.end in version v1alpha1, and if the journal of a Job's pod does not show the end of all its programs.
 func (w *watcher) measuredEnd() time.Time {
 	last := w.origin()
 	for _, m := range w.current {
@@ -87,8 +94,9 @@ func (w *watcher) measuredEnd() time.Time {
 // origin is time 0 of the results. A run of version v1alpha1 without a Planet has no timeline.
 func (w *watcher) origin() time.Time { return cmp.Or(w.start, w.began) }
 
-// judgeDisturbance compares the probes with their targets. It measures the disturbance from a time on, out of four
-// sources: waits for a CPU, stalls of pods, late packets and deviant probes. It adds a finding if the limit is exceeded.
+// judgeDisturbance compares the probes with their target RTTs, and measures the disturbance between from and the end of the run.
+// It has four sources: waits for a CPU, stalls of pods, packets that the agents released late, and probes that were far
+// from their target (deviant). It adds a finding if the limit is exceeded.
 func (w *watcher) judgeDisturbance(from time.Time, target rtt.Timeline, probes []rtt.Pod) {
 	seconds := func(t time.Time) float64 { return t.Sub(w.origin()).Seconds() }
 	// The pods compete for CPUs while they start, which is no part of the measurement.
@@ -119,8 +127,9 @@ func (w *watcher) judgeDisturbance(from time.Time, target rtt.Timeline, probes [
 	}
 	w.record.Network = rtt.Compare(target, probes)
 	w.record.Disturbance = meter.Report()
-	// A disturbance of the programs always misses the criterion disturbance. If the limit is exceeded only together with
-	// packets and probes, the criterion is that of late packets.
+	// If the programs alone (CPU waits and stalls) exceed the limit, the run misses the criterion Disturbance.
+	// If the limit is exceeded only with late packets and deviant probes, the run misses the criterion for late packets,
+	// which the experiment may have waived.
 	if ofPrograms := meter.ReportOf(disturbance.CPU, disturbance.Stall); ofPrograms.Share > disturbance.Limit {
 		cause := w.record.Disturbance
 		if w.latePacketsCriterion() != manifest.Disturbance { // the late packets are waived, so the message must not blame them

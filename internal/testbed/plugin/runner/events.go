@@ -15,6 +15,10 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testbed/sidecar"
 )
 
+// The runner hands each step of the timeline to the cluster, normally ahead of its time, and later checks that it took place.
+// A partition goes into the Planet's spec, and has taken place when the Planet's status shows that generation as in effect.
+// A step for processes goes to each pod as an order, and has taken place when the pod's journal lists the order.
+
 // maxLateness is how long after its time an event may take place.
 const maxLateness = time.Second
 
@@ -44,7 +48,7 @@ func (w *watcher) readClocks() {
 	}
 }
 
-// connected reports whether all streams that have been started have delivered a frame.
+// connected reports whether each stream that has been started has delivered a first message (a frame) from its pod.
 func (w *watcher) connected() bool {
 	return !slices.ContainsFunc(w.current, func(m *member) bool {
 		m.mu.Lock()
@@ -62,7 +66,8 @@ func (w *watcher) states() (pods []timeline.Pod) {
 }
 
 // advance starts the timeline once the workload is ready, and hands the steps that are due to the cluster.
-// It also tells the pods about the barriers, and about the next choice by a metric. Version v1alpha1 has no such timeline.
+// It also tells each pod when the barriers are released, and when an event next chooses its pods by their samples,
+// so that the pod sends its samples without delay at that time. Version v1alpha1 has no such timeline.
 func (w *watcher) advance(ctx context.Context) error {
 	if !w.Experiment.Judged {
 		return nil
@@ -114,13 +119,15 @@ func (w *watcher) startTimeline(ctx context.Context) error {
 // nextChoice returns a channel that fires when the timeline next chooses pods by a metric, or nil if no such choice is queued.
 func (w *watcher) nextChoice() <-chan time.Time {
 	if at := w.timeline.NextChoice(nil); !at.IsZero() {
-		return time.After(max(at.Sub(w.now()), 5*time.Millisecond)) // an overdue choice waits for the list of pods
+		// A choice can be overdue while advance waits for a complete list of pods. The minimum avoids a busy loop.
+		return time.After(max(at.Sub(w.now()), 5*time.Millisecond))
 	}
 	return nil
 }
 
-// checkChoices checks the partitions whose pods were chosen by a metric. A cluster needs to know those pods early, so the
-// metric may change after the choice. If the metric is 0 in all those pods just before the partition, the run gets a finding.
+// checkChoices checks the partitions whose pods were chosen by a metric, such as a partition of the leader.
+// The cluster needs to know those pods ahead of time, so another pod may become the leader after the choice.
+// If the metric is 0 in all chosen pods just before the partition, the run gets a finding.
 func (w *watcher) checkChoices() {
 	const before = 200 * time.Millisecond // the partition itself may change the metric
 	w.unchecked = slices.DeleteFunc(w.unchecked, func(s timeline.Step) bool {
@@ -256,8 +263,8 @@ func (w *watcher) judgeEvents() {
 	slices.SortStableFunc(w.record.Events, func(a, b planetapi.Event) int { return cmp.Compare(a.AtSeconds, b.AtSeconds) })
 }
 
-// addStopwatch adds a results.Stopwatch for a step with timeTo, which took place at the time took.
-// The pods of one step share a stopwatch, which starts with the earliest of them.
+// addStopwatch adds a results.Stopwatch, which measures the time from a step to the next sample of the event's metric TimeTo.
+// took is when the step took place. The pods of one step share a stopwatch, which starts with the earliest of those pods.
 func (w *watcher) addStopwatch(s timeline.Step, took time.Time) {
 	if timeline.Cuts(s.Action) { // the agents apply a partition at its time, and report that earlier or later
 		took = s.At
@@ -270,7 +277,8 @@ func (w *watcher) addStopwatch(s timeline.Step, took time.Time) {
 	}
 	watch := w.stopwatches[key]
 	watch.AtSeconds = min(watch.AtSeconds, at)
-	// The pods that a partition, or a step with a duration, hits cannot stop the stopwatch while the step lasts.
+	// A pod that is cut off may go on reporting, as a deposed leader does. The pods that a partition or a step with a duration
+	// hits therefore cannot stop the stopwatch while the step lasts.
 	for _, m := range w.members {
 		if s.Hits(m.identity) && (s.For > 0 || timeline.Cuts(s.Action)) {
 			watch.Except = append(watch.Except, m.name)

@@ -13,7 +13,8 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testbed/sidecar"
 )
 
-// A container counts as throttled if it reached its CPU limit in throttledPeriods CFS periods, of 100 ms each, within throttledWindow.
+// Linux enforces a CPU limit in CFS periods of 100 ms. A container counts as throttled if it reached its limit in at least
+// throttledPeriods of them within any throttledWindow.
 const (
 	throttledPeriods = 5
 	throttledWindow  = 5 * time.Second
@@ -72,8 +73,9 @@ func (w *watcher) noteEmptyScrapes(m *member, out *results.Pod) {
 	}
 }
 
-// noteOtherTCP notes the TCP settings that a pod had in place of the defaults of spec.tcp. observed comes from the pod's journal.
-// A kubelet may refuse sysctls, so pods on a cluster get only the sysctls that the file asks for.
+// noteOtherTCP notes the TCP sysctls in which a pod differed from the defaults of spec.tcp. observed comes from the pod's journal.
+// A kubelet may refuse sysctls, so a pod on a cluster gets only the sysctls that the experiment file sets explicitly.
+// For the other sysctls, the pod has the values of its node.
 func (w *watcher) noteOtherTCP(m *member, observed map[string]string) {
 	var others []string
 	for _, name := range slices.Sorted(maps.Keys(w.run.TCP)) {
@@ -87,7 +89,8 @@ func (w *watcher) noteOtherTCP(m *member, observed map[string]string) {
 	}
 }
 
-// noteRepeatedBarriers names a barrier that a program has called in a loop, but without the number of a new round.
+// noteRepeatedBarriers notes a barrier that a program has called in a loop, but without the number of a new round.
+// That round has been released already, so the later calls return at once, and the pods do not wait for each other.
 func (w *watcher) noteRepeatedBarriers(m *member) {
 	type call struct {
 		barrier string
@@ -123,7 +126,7 @@ func (w *watcher) judgeContainer(m *member, c *results.Container, measuredFrom t
 		if e.Stopped != nil && *e.Stopped == 0 {
 			stopped = true
 		}
-		if e.Time.After(w.end) {
+		if e.Time.After(w.end) { // what happens while the programs are stopped is no fault of the run
 			continue
 		}
 		at := e.Time.Sub(cmp.Or(w.start, w.began)).Seconds()

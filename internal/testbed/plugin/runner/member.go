@@ -41,9 +41,10 @@ const (
 
 // member is one pod of a run, and its recording. A pod that replaces another is a new member.
 //
-// The watcher's loop changes control, and the goroutine of stream sends each new control to the pod's sidecar.
-// In the other direction, the sidecar sends frames with what the pod's files gain. The stream writes those to files,
-// and keeps from the journal and the samples what the timeline and the verdict need.
+// The watcher's loop changes the field control, and the goroutine of stream sends each new control to the pod's sidecar.
+// In the other direction, the sidecar sends frames. A frame is a JSON header, followed by the new bytes of one of the pod's files.
+// The stream writes those bytes to the results. It also parses the journal and the samples, and keeps in memory what the
+// timeline and the verdict need.
 type member struct {
 	pod           kubeobj.Pod // its last state; only the watcher uses it
 	uid, podName  string
@@ -65,9 +66,9 @@ type member struct {
 	control      sidecar.Control // what the runner wants of the pod
 	entries      []sidecar.Entry // the journal, without the entries that go only to cpuWaits or awake
 	cpuWaits     []cpuWait
-	awake        []sidecar.Entry            // the journal entries that have Awake
+	awake        []sidecar.Entry            // the journal entries for the periods in which the sidecar ran without a stall
 	barriers     map[string]int             // the highest round in which the pod has arrived at each barrier
-	signals      map[string]timeline.Signal // by metric
+	signals      map[string]timeline.Signal // by metric: whether the last sample, and any sample, was other than 0
 	lastOrder    int                        // the number of the last order that the pod has carried out
 	firstUntimed time.Time                  // when the first sample without a time arrived
 	rewritten    bool                       // the program has replaced or removed samples
@@ -89,7 +90,7 @@ func newMember(p kubeobj.Pod, name string, run *manifest.Run, w manifest.Workloa
 	return m
 }
 
-// observe takes a new state of the pod.
+// observe takes a new state of the pod. The annotation InEffect has the pod's site once its emulated network works.
 func (m *member) observe(p kubeobj.Pod) {
 	m.pod = p
 	if site := p.Metadata.Annotations[planetapi.InEffect]; site != "" {
@@ -134,17 +135,21 @@ func (m *member) replacesProgram(order int) bool {
 	return afterKill || orders[order-1].Action == sidecar.Restart
 }
 
-// forgetLastSamples clears Last in each signal, and keeps Ever.
+// forgetLastSamples clears Last in each signal, and keeps Ever. A restarted leader, for example, must not count as the
+// leader until it reports that again.
 func forgetLastSamples(signals map[string]timeline.Signal) {
 	for name, s := range signals {
 		signals[name] = timeline.Signal{Ever: s.Ever}
 	}
 }
 
-// measuresFrom reports whether the pod may have measured results that have no time, and from when on. Such results count
-// whatever the warm-up is. They come from a pod that has written a sample without a time, or from a Job that has written
-// no sample. If the pod reached a barrier before such a sample, it measures from its first barrier; for the start barrier,
-// that is start. Otherwise from is zero, which stands for the pod's own beginning. The stream must have ended.
+// measuresFrom reports whether the pod may have results without a time, and when the pod began to measure them.
+// The warm-up cannot exclude such results, so the run must be free of disturbance from that time on.
+//
+// A pod has such results if it has written a sample without a time, or if it is a Job's pod without any sample.
+// The pod measures from its first barrier, if it reached that barrier before such a sample. For the start barrier, that
+// time is start, which is time 0 of the timeline. Without a barrier, from is zero, which stands for the pod's own beginning.
+// The stream must have ended.
 func (m *member) measuresFrom(start time.Time) (from time.Time, measures bool) {
 	hasUntimedSample := !m.firstUntimed.IsZero()
 	isJobWithoutSamples := m.workload.Finishes && len(m.signals) == 0
@@ -187,8 +192,9 @@ func (m *member) updateControl(change func(*sidecar.Control)) {
 // finalAttempts is how often the stream connects at the end of a run before it gives up.
 const finalAttempts = 3
 
-// stream copies what the pod's files gain until the programs have been stopped. After a failure, it connects again a second
-// later, and resumes at m.offsets. Only the attempts after the order to stop are limited.
+// stream receives the pod's files until the programs have been stopped. After a failure, it connects again a second later,
+// and resumes at m.offsets. During the run, it retries without a limit. After the order to stop, it makes at most
+// finalAttempts attempts, and gives up at once if the sidecar does not run.
 func (m *member) stream(ctx context.Context, source backend.Files) error {
 	for attempts := 0; ; {
 		m.mu.Lock()
@@ -322,6 +328,7 @@ func (m *member) readSample(line []byte, sent time.Time) {
 }
 
 // readEntry keeps a line of the journal, and follows the pod's barriers, orders and exits.
+// Entries about stalls and CPU waits are frequent. They have lists of their own, so that they do not use up maxEntries.
 func (m *member) readEntry(line []byte) {
 	var e sidecar.Entry
 	if json.Unmarshal(line, &e) != nil {
@@ -341,7 +348,7 @@ func (m *member) readEntry(line []byte) {
 		m.entries = append(m.entries, e)
 	}
 	if e.Barrier != "" && len(m.barriers) < maxSignals {
-		m.barriers[e.Barrier] = max(m.barriers[e.Barrier], e.Round, 1)
+		m.barriers[e.Barrier] = max(m.barriers[e.Barrier], e.Round, 1) // an entry without a round is for round 1
 	}
 	if e.Order > m.lastOrder && e.Order <= len(m.control.Orders) {
 		m.lastOrder = e.Order

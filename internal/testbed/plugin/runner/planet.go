@@ -16,6 +16,9 @@ import (
 )
 
 // planetState changes the Planet of a run, and follows its status. Without a Planet it does nothing.
+//
+// Kubernetes raises the Planet's generation with each change of its spec. planetState counts its own changes in the same way.
+// That shows when each change is in effect, and whether another client has changed the Planet.
 type planetState struct {
 	network backend.Network
 	run     *manifest.Run
@@ -26,14 +29,14 @@ type planetState struct {
 	generation int64                         // the generation that the runner's own changes have given the Planet
 	status     planetapi.Status              // the last status
 	applied    []time.Time                   // when each generation, from 1, was first seen in effect on all nodes
-	counted    map[string]planetapi.Counters // the last counters of each node
+	counted    map[string]planetapi.Counters // the last packet counters of each node's agent
 	total      planetapi.Counters            // the sum over all nodes: Packets and Late on the timeline, and Dropped from the beginning
 	degraded   bool                          // the record has the finding that the Planet was Degraded
 	countedAt  map[string]time.Time          // when the packet counter of each node last grew
 	periods    []period                      // on the timeline, for the disturbance
 }
 
-// period has the packets that a node released between two of its reports.
+// period has the number of delayed packets that a node released between two of its reports, and how many of them were late.
 type period struct {
 	node          string
 	from, to      time.Time
@@ -104,7 +107,8 @@ func (p *planetState) observe(planet planetapi.Planet, now time.Time) string {
 	}
 	started := !s.StartTime.IsZero() && now.After(s.StartTime)
 	p.addCounters(s.Nodes, now, started)
-	// An overload is judged by the counters over the whole run, unless the agents are too old to have counters.
+	// An agent that cannot keep up makes the Planet Degraded. If that is the only problem, the Planet counts as Active here,
+	// because the counters of late and dropped packets judge an overload over the whole run. Old agents have no such counters.
 	hasCounters := slices.ContainsFunc(s.Nodes, func(n planetapi.Node) bool { return n.Counters != (planetapi.Counters{}) })
 	hasOtherProblem := func(n planetapi.Node) bool {
 		return n.Problem != "" && !strings.Contains(n.Problem, planetapi.Overload)
@@ -121,6 +125,7 @@ func (p *planetState) observe(planet planetapi.Planet, now time.Time) string {
 		p.degraded = true
 		p.record.AddFinding(manifest.Planet, "the Planet was not in effect at %.0f s: %s", now.Sub(s.StartTime).Seconds(), s.Message)
 	}
+	// A status may skip generations. All generations up to the observed generation are in effect.
 	for s.State == planetapi.Active && int64(len(p.applied)) < min(s.ObservedGeneration, p.generation) {
 		p.applied = append(p.applied, now)
 	}
@@ -129,7 +134,7 @@ func (p *planetState) observe(planet planetapi.Planet, now time.Time) string {
 }
 
 // addCounters adds to p.total and p.periods what the counters of the nodes have gained since the previous status.
-// started says that the timeline has started.
+// started says that the timeline has started. The counters of a restarted agent begin at 0, so a decrease counts as no gain.
 func (p *planetState) addCounters(nodes []planetapi.Node, now time.Time, started bool) {
 	for _, n := range nodes {
 		last := p.counted[n.Name]
@@ -164,7 +169,8 @@ func (p *planetState) judge(end time.Duration, judged bool, pods []timeline.Pod)
 		r.AddFinding(manifest.Delay, "the Planet's duration of %s ended during the run, and traffic was unshaped afterwards",
 			p.run.Planet.Spec.Duration)
 	}
-	for i, link := range p.run.Written.Links { // a planet file may well be longer than a run
+	// Written is the Planet as the experiment file has it. Links from a separate planet file may well outlast a run.
+	for i, link := range p.run.Written.Links {
 		if at, _ := textfmt.ParseDuration(link.At); at > end { // Compile has checked the text
 			r.AddFinding(manifest.Event, "the Planet's links[%d] at %v did not take place: the run ended before it; raise spec.duration", i, at)
 		}

@@ -36,6 +36,7 @@ func (w *watcher) member(uid string) *member {
 }
 
 // update sets w.current from the list of the pods that exist, and adds a member for each new pod.
+// It sorts the pods by workload and index, because the same seed must choose the same pods for an event in every run.
 func (w *watcher) update(pods []kubeobj.Pod) {
 	order := func(a, b kubeobj.Pod) int {
 		return cmp.Or(w.workloadIndex(a)-w.workloadIndex(b), indexOf(a)-indexOf(b), cmp.Compare(a.Metadata.Name, b.Metadata.Name))
@@ -65,6 +66,7 @@ func (w *watcher) update(pods []kubeobj.Pod) {
 		exists[m] = true
 		w.log(m.name, summarise(p))
 	}
+	// A stream can connect only to a pod that exists and whose sidecar runs.
 	for _, m := range w.members {
 		m.present.Store(exists[m] && m.pod.Container(manifest.SidecarContainer).State.Running != nil)
 	}
@@ -111,7 +113,8 @@ func (w *watcher) podFailure(p kubeobj.Pod) error {
 	return nil
 }
 
-// count is the progress of a run. A pod that has finished, or that waits for a start event, counts as ready.
+// count is the progress of a run, in pods. want is the number of all pods, and wantFinished of the pods that should exit.
+// A pod that has finished, or that an event keeps down or paused, counts as ready.
 type count struct{ want, created, ready, wantFinished, finished int }
 
 func (c count) String() string {

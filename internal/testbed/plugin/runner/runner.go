@@ -4,6 +4,21 @@
 // A Runner goes through the runs. For each run, a watcher has one loop that follows the pods and the Planet, and drives
 // the timeline. Each pod is a member, whose stream sends orders to the pod's sidecar and receives the pod's logs,
 // samples and journal. When the loop has ended, watcher.collect saves the remaining files and completes the run's record.
+//
+// Terms:
+//   - back end: where the pods run, on a cluster or on this machine.
+//   - run: one repetition of one combination of the parameters' values. A replay repeats the runs of an archive.
+//   - Planet: the emulated network of a run. An agent on each node applies it. Pods send probes to each other to check it.
+//   - timeline: the clock of a run. An event, such as a kill or a partition, yields steps at times of the timeline.
+//   - barrier: a point at which programs wait until enough pods have arrived.
+//   - sidecar: a container in each pod that runs the program planet-agent, and talks to the runner.
+//   - supervisor: the parent process of a user's program. It carries out orders: kill, restart, pause or start at a time.
+//   - journal: a pod's log of what has happened to its programs, such as orders, exits, barriers and waits for a CPU.
+//   - sample: a value of a named metric, which a program writes or the sidecar scrapes.
+//   - finding: an observation that the run misses a criterion of validity. The run is then invalid, unless the experiment
+//     waives that criterion. A note is an observation that leaves the run valid.
+//   - Judged: true for experiment files since version v1alpha2. Their timeline waits for the pods, and invalid runs do not count.
+//   - Up: the mode that only starts the pods and measures nothing. The user fires the events by hand.
 package runner
 
 import (
@@ -71,7 +86,9 @@ func (r *Runner) Run(ctx context.Context) (causes []error, err error) {
 	}
 	c.Versions.Plugin = version.String()
 	c.Versions.PlanetAgent = r.Agent.Image
-	abandoned := map[int]bool{} // by combination; false for a combination that has passed the check of the back end
+	// The back end checks each combination once, before the first run, so that the user learns of all refusals at once.
+	// abandoned has an entry for each checked combination, which is false while its runs go on.
+	abandoned := map[int]bool{}
 	for _, record := range missing {
 		if _, checked := abandoned[record.Combination]; !checked {
 			run, err := r.render(record)
@@ -150,7 +167,8 @@ func (r *Runner) runAndClean(ctx context.Context, c backend.Description, record 
 		r.printf("deleting the run's objects; press Ctrl-C again to leave them")
 	}
 	_, cleanErr := Clean(context.WithoutCancel(ctx), r.Backend, r.Directory)
-	if cleanErr != nil && concernsOnlyRun(err) { // no further run can be made, so the result must not match err
+	// A failed clean-up must end all runs. The caller would go on if the result still matched an invalid or failed run.
+	if cleanErr != nil && concernsOnlyRun(err) {
 		return cleanErr
 	}
 	return errors.Join(err, cleanErr)
@@ -163,6 +181,7 @@ func (r *Runner) instruments() bool {
 }
 
 // checkAgent refuses an experiment for which the cluster's planet-agent is too old.
+// A planet-agent with another Protocol cannot supervise programs at all, and each Revision of the protocol adds features.
 // If an older planet-agent can run the experiment, checkAgent warns of what the results will lack.
 func (r *Runner) checkAgent() error {
 	upgrade := "as an administrator: " + kubectl.PluginName() + " install --image IMAGE, or kubeinit apply"
@@ -232,7 +251,7 @@ func (r *Runner) runOne(ctx context.Context, c backend.Description, record resul
 	defer w.background.Wait()
 	streams, cancel := context.WithCancel(ctx)
 	defer cancel()
-	detach := w.attach(nil)
+	detach := w.attach(nil) // nil: the user cannot fire events in a measured run
 	defer detach()
 	failed := w.createAndWait(streams)
 	if failed != nil {
@@ -282,7 +301,7 @@ func (r *Runner) runOne(ctx context.Context, c backend.Description, record resul
 	return nil
 }
 
-// nodesOf returns those of all nodes on which any of the pods ran.
+// nodesOf returns the entries of all for the nodes on which any of the pods ran.
 func nodesOf(pods []results.Pod, all map[string]results.Node) map[string]results.Node {
 	nodes := maps.Clone(all)
 	maps.DeleteFunc(nodes, func(name string, _ results.Node) bool {
@@ -331,36 +350,6 @@ func (r *Runner) render(record results.Record) (*manifest.Run, error) {
 		r.printf("  node selectors, affinities and spread constraints are only preferences in a replay")
 	}
 	return run, nil
-}
-
-const unpinnedHint = "to take the images that have these names today: --unpinned"
-
-// pinned reports whether the runs are a replay that must have the images of the archive.
-func (r *Runner) pinned() bool { return r.Original != nil && !r.Unpinned }
-
-// unpinnable returns the images that a replay cannot take from the archive. That is the planet-agent image, if the replay
-// or the original run is on the local back end. That back end uses the running program as its planet-agent. It cannot
-// run a cluster's planet-agent image, and a cluster cannot pull the running program.
-func (r *Runner) unpinnable(record results.Record) []string {
-	original := r.Original.Original(record.Combination, record.Repetition)
-	if r.Agent.Image == manifest.BuiltInAgent || original.Versions.PlanetAgent == manifest.BuiltInAgent {
-		return []string{r.Agent.Image}
-	}
-	return nil
-}
-
-// checkImages refuses a run of a replay that had other images than the archive's.
-func (r *Runner) checkImages(record results.Record) error {
-	if !r.pinned() {
-		return nil
-	}
-	want := r.Original.Original(record.Combination, record.Repetition).Digests()
-	for _, got := range record.Digests(r.unpinnable(record)...) {
-		if !slices.Contains(want, got) {
-			return cli.Hint(fmt.Errorf("%s is not the image of the archive", got), unpinnedHint)
-		}
-	}
-	return nil
 }
 
 func (r *Runner) printResult(record results.Record) {

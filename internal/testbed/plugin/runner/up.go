@@ -124,6 +124,7 @@ func (w *watcher) fire(ctx context.Context, f *firing) {
 		f.result <- err
 		return
 	}
+	// The pods that startExited has started need no order.
 	pods = slices.DeleteFunc(pods, func(p timeline.Pod) bool { return slices.Contains(exited, p.ID) })
 	f.step = w.timeline.Fire(event, w.now(), pods)
 	f.exited = exited
@@ -151,7 +152,8 @@ func (w *watcher) fire(ctx context.Context, f *firing) {
 }
 
 // startExited applies a start or a restart to the pods whose containers have exited, and returns those pods.
-// Such a container has no supervisor that could take an order.
+// Such a container has no supervisor that could take an order, so the back end starts it. Only the local back end,
+// which is an Inspector, can do that. An event that chooses its pods by a metric or at random is left to the timeline.
 func (w *watcher) startExited(ctx context.Context, e timeline.Event) (started []string, _ error) {
 	inspector, ok := w.objects.(backend.Inspector)
 	startsPrograms := e.Action == sidecar.Start || e.Action == sidecar.Restart
@@ -192,7 +194,7 @@ func (w *watcher) eventOf(asked live.Event) (e timeline.Event, _ error) {
 	planned := w.run.Plan.Events
 	switch {
 	case asked.Index == nil && asked.Action == timeline.Partition:
-		e = timeline.Event{Action: timeline.Isolate, Pods: asked.Pods}
+		e = timeline.Event{Action: timeline.Isolate, Pods: asked.Pods} // cuts off only the named pods, and not their sites
 	case asked.Index == nil:
 		e = timeline.Event{Action: asked.Action, Pods: asked.Pods}
 	case *asked.Index < 0 || *asked.Index >= len(planned):
@@ -216,7 +218,8 @@ func (w *watcher) eventOf(asked live.Event) (e timeline.Event, _ error) {
 	return e, nil
 }
 
-// firingTimeout is longer than a restart that precedes the event, with the default grace period.
+// firingTimeout is how long the user waits for an event. The event may have to wait for an earlier restart of the pod,
+// so the timeout exceeds the default grace period of 30 s.
 const firingTimeout = 40 * time.Second
 
 // attendUser tells the user that the pods are ready, and which events have taken place.

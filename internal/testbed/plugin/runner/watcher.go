@@ -21,6 +21,14 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testbed/sidecar"
 )
 
+// A run goes through these stages:
+//  1. createAndWait creates the objects. Each pod waits in its first init container.
+//  2. Once all pods have an address, attend tells them their peers, and creates the Planet. The programs then start.
+//  3. Once all pods are ready and the Planet is in effect, advance starts the timeline, and then issues its steps.
+//  4. wait returns when the Jobs have finished and the experiment's Duration has passed.
+//
+// Without the sidecar, the pods do not wait, and the Planet is created before them.
+
 // watcher creates the objects of one run, and follows and records its pods to the end.
 // Its state belongs to the goroutine that calls createAndWait and then collect; the watches reach it through channels.
 type watcher struct {
@@ -35,8 +43,9 @@ type watcher struct {
 	current []*member // the pods that exist, in the order of the file and of their indexes
 	updated time.Time // when current last changed
 	began   time.Time // when the workloads were created, by this machine's clock
-	// ready is the time from began until all pods were ready, and is 0 before that. ended is 0 until only the experiment's
-	// Duration is left to wait for. It is then the time from began to that moment, and finally the length of the whole run.
+	// ready is the time from began until all pods were ready, and is 0 before that.
+	// ended is 0 while the run waits for its pods or Jobs. It then becomes the time from began to the end of that wait.
+	// When the experiment's Duration has passed too, wait adds the Duration, which gives the length of the whole run.
 	ready, ended  time.Duration
 	peers         string            // the UIDs and addresses of the pods that have been told of each other
 	peersFailedAt time.Time         // when publishPeers last failed
@@ -97,7 +106,9 @@ func (w *watcher) createAndWait(streams context.Context) error {
 	defer cancel()
 	pods, planets := w.startWatches(ctx, abort, &watching)
 
-	old, _ := w.objects.Warnings(ctx) // these events only explain a delay, so the user need not have the right to list them
+	// The Kubernetes events that exist already belong to earlier runs, and are marked so that explain does not print them.
+	// Such events only explain a delay, so it is no error if the user may not list them.
+	old, _ := w.objects.Warnings(ctx)
 	for _, e := range old {
 		w.reported[e.Metadata.UID] = true
 	}
@@ -170,8 +181,8 @@ func (w *watcher) timeoutHint() string {
 // maxRefusals is how many watches in a row, a second apart, may be refused before the credentials count as invalid.
 const maxRefusals = 30
 
-// watch repeats a watch until ctx ends or the credentials are invalid, and returns the cause. It outlasts restarts of
-// the API server.
+// watch calls once, which makes a single watch request, again and again, and so outlasts restarts of the API server.
+// It returns the cause when ctx ends or the credentials are invalid.
 func (w *watcher) watch(ctx context.Context, once func() error) error {
 	warned, refusals := false, 0
 	for ctx.Err() == nil {
@@ -222,7 +233,7 @@ func (w *watcher) wait(ctx, streams context.Context, pods <-chan snapshot[[]kube
 			w.fire(ctx, f)
 		case <-elapsed:
 			w.printElapsed()
-		case <-progress:
+		case <-progress: // prints the numbers of pods if they have changed, or else why the start is stuck
 			w.reportStreams(ctx)
 			if c := w.count(); c != shown {
 				shown = c
@@ -289,6 +300,7 @@ func (w *watcher) attend(ctx, streams context.Context) error {
 	for i, m := range w.current {
 		wantsStream := w.instrumented && i < w.Streams
 		if wantsStream && m.streamed == nil && m.present.Load() {
+			// The first message to the pod says whether its programs must wait for a start event.
 			m.updateControl(func(c *sidecar.Control) {
 				c.Held = w.run.Plan.StartsDown(m.identity)
 				c.Barriers = w.barriers()
@@ -296,8 +308,8 @@ func (w *watcher) attend(ctx, streams context.Context) error {
 			m.streamed = make(chan error, 1)
 			w.background.Go(func() { m.streamed <- m.stream(streams, w.objects) })
 		}
-		// Up keeps running after a crash, so that the user can look at the pod. Until the pods have been announced as ready,
-		// that holds only for a pod that has passed its init containers.
+		// A crash normally fails the run. Up keeps running, so that the user can look at the pod.
+		// Until Up has announced the pods as ready (byHand.ready is nil after that), a crash of an init container still fails Up.
 		toleratesCrash := w.byHand != nil && (w.byHand.ready == nil || m.hasStarted())
 		if err := cmp.Or(w.podFailure(m.pod), w.reportCrashes(ctx, m)); err != nil && !toleratesCrash {
 			return failure{fmt.Errorf("pod %s: %w", m.podName, err)}
