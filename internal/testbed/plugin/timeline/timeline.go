@@ -3,6 +3,11 @@
 //
 // An Event of the Plan yields one Step, or many if the event repeats. Once the event is triggered, its next step waits
 // in a queue. The runner calls Advance regularly, which takes the due steps from the queue and chooses their pods.
+// For example, the event {at: 30s, action: kill, pods: server, count: 1, for: 10s} yields a step that kills one random
+// server pod at 30 s. That step queues a second step, which starts the pod again at 40 s.
+//
+// A barrier is a point at which programs wait until enough pods have arrived. Programs can use the same barrier
+// repeatedly, in numbered rounds. A sample is a value of a named metric that a pod has written. Both can trigger an event.
 package timeline
 
 import (
@@ -17,11 +22,11 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testbed/sidecar"
 )
 
-// The actions that concern no process.
+// The actions that do not act on processes. Package sidecar has the others: Kill, Restart, Pause and Start.
 const (
-	Partition sidecar.Action = "partition" // cuts off whole sites
-	Isolate   sidecar.Action = "partition of pods"
-	Barrier   sidecar.Action = "barrier" // only in a Step
+	Partition sidecar.Action = "partition"         // cuts off whole sites of the emulated network
+	Isolate   sidecar.Action = "partition of pods" // cuts off single pods
+	Barrier   sidecar.Action = "barrier"           // releases a barrier; only a Step has this action, and no Event
 )
 
 // Cuts reports whether an action is a partition of sites or of pods.
@@ -151,7 +156,7 @@ func New(plan Plan, networkLead time.Duration) *Timeline {
 	return t
 }
 
-// Withhold keeps the events of the plan from taking place, and allows Fire.
+// Withhold keeps the events of the plan from taking place, and allows Fire. It is for a run in which the user fires events by hand.
 func (t *Timeline) Withhold() { t.byHand = rand.New(rand.NewPCG(uint64(t.plan.Seed), 0)) }
 
 // Fire returns a step that carries out an event at once, whatever the event's times and triggers are.
@@ -166,6 +171,7 @@ func (t *Timeline) Fire(e Event, now time.Time, pods []Pod) Step {
 }
 
 // Begin sets time 0 of the timeline, which is also the release of the start barrier.
+// That built-in barrier lets programs wait for time 0.
 func (t *Timeline) Begin(start time.Time) {
 	t.start = start
 	t.released[sidecar.StartBarrier] = start
@@ -202,7 +208,7 @@ func (t *Timeline) Advance(now time.Time, pods []Pod) (steps []Step) {
 func (t *Timeline) releaseBarriers(now time.Time, pods []Pod) (steps []Step) {
 	for _, name := range slices.Sorted(maps.Keys(t.plan.Barriers)) {
 		if t.waiting(name, pods) >= t.plan.Barriers[name] {
-			at := now.Add(Lead / 2)
+			at := now.Add(Lead / 2) // in the future, so that the pods learn of the release first, and go on together
 			t.rounds[name] = sidecar.Round{Number: t.rounds[name].Number + 1, At: at}
 			t.released[name] = cmp.Or(t.released[name], at)
 			steps = append(steps, Step{At: at, Action: Barrier, Subjects: []string{name}})
@@ -236,11 +242,14 @@ func (t *Timeline) triggerEvents(now time.Time, pods []Pod) {
 			origin = later(origin, now.Add(Lead-e.At)) // puts the partition at least Lead into the future
 		}
 		t.origin[i] = later(origin, t.start)
-		t.schedule(i, t.origin[i].Add(e.At), false)
+		const repetition = false
+		t.schedule(i, t.origin[i].Add(e.At), repetition)
 	}
 }
 
-// lead returns how long before its time a step gets its pods. A metric may change at any moment, so it is read as late as possible.
+// lead returns how long before its time a step gets its pods, and is handed to the cluster. That is normally Lead.
+// A metric may change at any moment, so a step that chooses by a metric waits as long as possible: a partition leaves
+// only the time that the network needs, and a step for processes leaves no time.
 func (t *Timeline) lead(s Step) time.Duration {
 	switch {
 	case s.Event.Metric == "":
@@ -251,8 +260,10 @@ func (t *Timeline) lead(s Step) time.Duration {
 	return 0
 }
 
-// firstDue returns the index of the first step in the queue that is due, or -1. A step for processes waits for all
-// earlier steps, because those must see the pods as they are before it, and because a pod takes its orders in turn.
+// firstDue returns the index of the first step in the queue that is due, or -1. A step is due within its lead.
+// Leads differ, so a later step can be due before an earlier step. Only a partition may overtake in that way.
+// A step for processes waits for all earlier steps: they must choose from the pods' states before that step, and a pod
+// carries out its steps in the order in which it gets them.
 func (t *Timeline) firstDue(now time.Time) int {
 	for i, s := range t.queue {
 		isWithinLead := !s.At.After(now.Add(t.lead(s)))
@@ -330,6 +341,7 @@ func (t *Timeline) state(p Pod) sidecar.Action {
 func (t *Timeline) choose(e Event, pods []Pod, random *rand.Rand) (subjects []string) {
 	for _, p := range pods {
 		state := t.state(p)
+		// The last sample of a killed or paused program is stale, so only a running pod can match a metric.
 		reportsMetric := state == sidecar.Start && p.Metrics[e.Metric].Last
 		matchesMetric := e.Metric == "" || reportsMetric
 		if !e.Selects(p) || !matchesMetric {
@@ -381,6 +393,7 @@ func (t *Timeline) apply(s Step) {
 	}
 	for _, id := range s.Subjects {
 		t.last[id] = s
+		// The only queued steps that have subjects are the ends of kills and pauses.
 		t.queue = slices.DeleteFunc(t.queue, func(end Step) bool { return slices.Contains(end.Subjects, id) })
 		if s.For > 0 {
 			t.enqueue(Step{At: s.At.Add(s.For), Action: sidecar.Start, Subjects: []string{id}, Source: s.Source, Optional: true})
@@ -394,6 +407,7 @@ func (t *Timeline) Idle(p Pod, now time.Time) (idle, permanently bool) {
 	if t.state(p) == sidecar.Start || now.Before(t.last[p.ID].At.Add(Lead/2)) {
 		return false, false
 	}
+	// The pod starts again if its kill or pause has a duration, or if a start event for the pod is still to come.
 	if t.last[p.ID].For != 0 {
 		return true, false
 	}
