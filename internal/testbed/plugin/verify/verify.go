@@ -1,4 +1,8 @@
 // Package verify shows that an installation of the test bed delays packets, or names the likely reason why it does not.
+//
+// The test bed consists of a controller, and of an agent on each node. The agents delay the packets between pods as a
+// Planet says, which is a Kubernetes resource with sites and links. The self-test creates a Planet with two sites and a pod
+// in each site. It then measures the RTT between the pods, both directly and through a Service.
 package verify
 
 import (
@@ -126,6 +130,7 @@ func (t Test) create(ctx context.Context) error {
 	if err := template.Must(template.New("").Parse(objects)).Execute(&list, map[string]any{"Port": sidecar.Port, "Nodes": nodes, "Image": t.Image}); err != nil {
 		return err
 	}
+	// The controller's webhook may not answer yet, so the creation is retried.
 	if err := poll(ctx, settle, func() error { return t.Client.Create(ctx, []byte(planet)) }); err != nil {
 		return t.explain(ctx, err)
 	}
