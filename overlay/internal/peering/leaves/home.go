@@ -59,7 +59,7 @@ func (s *Service) Homes() []trust.GatewayID {
 }
 
 // Attached reports whether this member is a leaf that need not contact its seeds. That is so while the leaf has a home
-// gateway, and for seedsAfter from the start. Attached implements introduce.Config.Attached.
+// gateway, and for seedsAfter from the start. Attached implements introduce.Config.HasHomeGateway.
 func (s *Service) Attached() bool {
 	return s.leaf && (len(s.Homes()) > 0 || time.Since(s.started) < seedsAfter)
 }
