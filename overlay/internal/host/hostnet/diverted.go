@@ -30,10 +30,14 @@ func (d *Diversion) Cause() string {
 	return fmt.Sprintf("rule %s sends packets for %v to %s", d.Rule, d.Prefix, d.Interface)
 }
 
-// neighbour takes an interface address with its prefix length, and returns another host address of the same subnet.
+// otherHostInSubnet takes an interface address with its prefix length, and returns another host address of the same subnet.
 // It returns false if the subnet has no other address.
-func neighbour(p netip.Prefix) (netip.Addr, bool) {
-	for a := p.Masked().Addr().Next(); a.IsValid() && p.Contains(a); a = a.Next() {
+func otherHostInSubnet(p netip.Prefix) (netip.Addr, bool) {
+	first := p.Masked().Addr()
+	if isPointToPoint := p.Bits() == first.BitLen()-1; !isPointToPoint { // both addresses of a /31 or /127 are hosts (RFC 3021, RFC 6164)
+		first = first.Next()
+	}
+	for a := first; a.IsValid() && p.Contains(a); a = a.Next() {
 		if a != p.Addr() {
 			return a, true
 		}

@@ -125,7 +125,7 @@ func (q *routeProbe) senders(family int, lans []netip.Prefix) ([]sender, error) 
 	}
 	var all []sender
 	for _, a := range addrs {
-		source, ok := neighbour(prefixOf(a.IPNet, family)) // another address of the same subnet
+		source, ok := otherHostInSubnet(prefixOf(a.IPNet, family))
 		if !ok || q.names[a.LinkIndex] == q.link || source.IsLinkLocalUnicast() {
 			continue
 		}
