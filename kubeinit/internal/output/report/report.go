@@ -190,10 +190,8 @@ func (f *File) Add(r Run) {
 // therefore stays longer than runs that changed nothing. The newest run always stays.
 func (f *File) dropRun() {
 	older := f.Runs[:len(f.Runs)-1]
-	i := slices.IndexFunc(older, func(r Run) bool { return r.Result == Done && r.Changes == 0 })
-	if i < 0 {
-		i = 0
-	}
+	withoutChange := slices.IndexFunc(older, func(r Run) bool { return r.Result == Done && r.Changes == 0 })
+	i := max(withoutChange, 0) // the oldest run if every run has changed something
 	f.Runs = slices.Delete(f.Runs, i, i+1)
 }
 
@@ -229,7 +227,7 @@ func (f *File) size() int {
 	if err != nil {
 		return 0 // Encode reports the error.
 	}
-	return len(b)
+	return len(b) + len("\n") // as Encode writes the file
 }
 
 // Merge returns the runs of all files, each once, sorted by number and then by time. Files may be nil.
