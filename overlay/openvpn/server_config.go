@@ -205,3 +205,11 @@ func (s *Settings) Validate(pool Pool) error {
 	}
 	return errors.Join(errs...)
 }
+
+// zeroAsNever converts a timer of a Replacement, where zero means never, to a timer of a Config, where negative means never.
+func zeroAsNever(d time.Duration) time.Duration {
+	if d == 0 {
+		return -1
+	}
+	return d
+}

@@ -137,7 +137,7 @@ func (t *clientTable) assign(c *client, config ClientConfig) error {
 
 // endSupersededLocked ends the assigned clients that c replaces. Such a client has the same name, the same outer path, or
 // an address or prefix that overlaps the fixed addresses and prefixes of c. With DuplicateCN, the same name is permitted,
-// unless c needs fixed addresses or prefixes for itself.
+// unless c needs fixed addresses or prefixes for itself. With a Replacement, fixed addresses and prefixes do not count.
 func (t *clientTable) endSupersededLocked(c *client, name string, config ClientConfig) {
 	exclusive := config.Fixed()
 	if t.cfg.Replacement != nil {

@@ -154,8 +154,8 @@ func (i *planetImport) convert(d *Dataset, files []string, stdin io.Reader) (*pl
 	return d.Planet()
 }
 
-// MayWrite refuses an output file that exists, unless --force was given. Even with --force, it refuses a file whose
-// content is not a planet.
+// MayWrite refuses an output file that exists, unless --force was given. Even with --force, it refuses a file that
+// has content other than a planet.
 func MayWrite(file string, force bool) error {
 	if file == stdio {
 		return nil

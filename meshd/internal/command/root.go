@@ -31,8 +31,6 @@
 //	route set        named routes that are added to the running gateway, beside those in its configuration
 //	finding          the result of a health check; it is a warning, or with Note set only a remark
 //	planet           a description of the links between sites over time (delay, loss, rate), for WAN emulation
-//
-// organisation is the one that created the mesh. Unless the root CA has several keys, its name in a status is empty.
 package command
 
 import (

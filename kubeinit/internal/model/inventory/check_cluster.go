@@ -137,7 +137,7 @@ func (c *checker) networks() []network {
 
 // overlaps checks that the pod supernet, the service subnet, the LANs, the members' addresses and the pod blocks are
 // disjoint. The only exception is that a pod block belongs inside the pod supernet. Of two overlapping prefixes, the later
-// prefix in networks gets the fault.
+// prefix in networks gets the fault, unless that prefix is a default that overlaps a pod supernet from the file.
 func (c *checker) overlaps() {
 	all := c.networks()
 	for i, n := range all {

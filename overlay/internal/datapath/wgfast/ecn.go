@@ -10,7 +10,7 @@ import (
 // 4.2). It reports false if the packet must be dropped, because the outer header has CE and the packet is not
 // ECN-capable.
 func decapsulateECN(packet []byte, outer byte) bool {
-	// Only CE and ECT(1) in the outer header can change the inner header.
+	// Only CE and ECT1 in the outer header can change the inner header.
 	if outer != udp.CE && outer != udp.ECT1 {
 		return true
 	}

@@ -131,8 +131,11 @@ func (t *tester) runAll(ctx context.Context, m Mesh) {
 			return
 		}
 		for _, from := range members {
+			if t.steps < 0 {
+				return
+			}
 			sharesTest := from.inTests.from.overlaps(to.inTests.to) // a test can match both this source and this destination
-			if t.steps < 0 || !sharesTest {
+			if !sharesTest {
 				continue
 			}
 			t.steps -= pairSteps

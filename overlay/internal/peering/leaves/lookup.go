@@ -69,8 +69,8 @@ type lookup struct {
 // the name of a member or site, a DNS name of the mesh, or a DNS name in a domain that a certificate grants. If host is a
 // site of replicas, OpenSessionsFor leaves out the replicas that have an address in tried.
 //
-// OpenSessionsFor looks the host up only if the known members do not suffice. When the function returns, the registry has
-// the members; their paths may take longer.
+// OpenSessionsFor waits for a lookup only if the known members may not suffice. When the function returns, the registry has
+// the members that were found; their paths may take longer.
 func (s *Service) OpenSessionsFor(ctx context.Context, host string, tried ...netip.Addr) {
 	if !s.meshHasLeaves() {
 		return

@@ -17,8 +17,8 @@ import (
 )
 
 // The signer list of an organisation names the issuing keys that may sign its document, and the issuing keys that are
-// revoked. The list is the union of signed versions. Every gateway keeps the versions of all organisations, and passes
-// them to its peers. A version is the whole list, as one issuing key has signed it.
+// revoked. A version is the signed snapshot of the list that one issuing key knows. The effective list is the union of all
+// accepted versions. Every gateway keeps the versions of all organisations, and passes them to its peers.
 //
 // A gateway accepts a version whose key is a signer already. trustsOutsider has the cases in which another key may sign,
 // and a revoked key never may. docs/dev/protocol.md, "Signer list", specifies the rules.
@@ -36,7 +36,7 @@ type signerLists struct {
 
 // signerLog holds the accepted versions of all signer lists. A signerLog is immutable.
 type signerLog struct {
-	versions []*trust.SignerVersion      // in the order of their acceptance, in which a peer can accept them too
+	versions []*trust.SignerVersion      // oldest first, so each version follows the version that authorised its key
 	lists    map[string]trust.SignerList // the union of each organisation's versions, by Delegation.Organisation
 }
 
@@ -49,8 +49,8 @@ func (l *signerLog) with(v *trust.SignerVersion) *signerLog {
 }
 
 // needs reports whether a version is worth storing. That is so if the version changes a list. The first version of each
-// key is stored even if it changes nothing, because the pins of a peer may accept only that key. A key has two such
-// first versions: the first that names signers, and the first that names none.
+// key is stored even if it changes nothing, because the pins of a peer may accept only that key. Gateways accept versions
+// with and without signers by different rules (see trustsOutsider), so the log keeps the first version of either kind.
 func (l *signerLog) needs(v *trust.SignerVersion) bool {
 	list := l.lists[v.Delegation.Organisation]
 	if list.Merge(v.List).Digest() != list.Digest() {
@@ -127,7 +127,7 @@ func (g *Registry) OfferSigners(raws [][]byte) (refusal error) {
 		v, err := g.self.Root.VerifySignerVersion(raw)
 		if err != nil {
 			refusal = cmp.Or(refusal, err)
-		} else if g.admit(log, v) != nil {
+		} else if g.checkPeerVersion(log, v) != nil {
 			refused = append(refused, v)
 		} else if log.needs(v) {
 			log = log.with(v)
@@ -140,14 +140,21 @@ func (g *Registry) OfferSigners(raws [][]byte) (refusal error) {
 	g.signerLists.mu.Unlock()
 	g.enforceSigners(before, log)
 
-	// A refused version is no error if the final list permits its key, or already has all its entries.
+	return cmp.Or(refusal, g.firstRefusal(log, refused))
+}
+
+// firstRefusal checks the refused versions of an offer again, against the log after the whole offer, and returns the first
+// error that remains. A later version of the offer may have authorised the key of a refused version. Such a version is no
+// error, and is not stored: the digests then still differ, so the gateway requests the version again.
+func (g *Registry) firstRefusal(log *signerLog, refused []*trust.SignerVersion) error {
 	for _, v := range refused {
 		list := log.lists[v.Delegation.Organisation]
-		if err := g.admit(log, v); err != nil && list.Merge(v.List).Digest() != list.Digest() {
-			refusal = cmp.Or(refusal, fmt.Errorf("signer list of %s, signed by key %.16x: %w", g.organisationName(v.Delegation), v.Delegation.Key[:], err))
+		hasNewEntries := list.Merge(v.List).Digest() != list.Digest()
+		if err := g.checkPeerVersion(log, v); err != nil && hasNewEntries {
+			return fmt.Errorf("signer list of %s, signed by key %.16x: %w", g.organisationName(v.Delegation), v.Delegation.Key[:], err)
 		}
 	}
-	return refusal
+	return nil
 }
 
 // StoreSigners merges a version that this gateway has signed. The version takes effect only if it is on disk.
@@ -169,7 +176,7 @@ func (g *Registry) storeSigners(v *trust.SignerVersion) (before, after *signerLo
 	defer g.signerLists.mu.Unlock()
 	before = g.signerLists.current.Load()
 	// This gateway has signed the version itself, so the key is trusted even if the key is not in the list.
-	if err := before.admit(v, true); err != nil || !before.needs(v) {
+	if err := before.checkRoomAndKey(v, true); err != nil || !before.needs(v) {
 		return before, before, err
 	}
 	after = before.with(v)
@@ -180,9 +187,9 @@ func (g *Registry) storeSigners(v *trust.SignerVersion) (before, after *signerLo
 	return before, after, nil
 }
 
-// admit returns an error if the organisation has no room for a version, or if the version's key may not sign it.
+// checkRoomAndKey returns an error if the organisation has no room for a version, or if the version's key may not sign it.
 // trusted permits a key that is not in the signer list, unless that key is revoked.
-func (l *signerLog) admit(v *trust.SignerVersion, trusted bool) error {
+func (l *signerLog) checkRoomAndKey(v *trust.SignerVersion, trusted bool) error {
 	organisation := v.Delegation.Organisation
 	if l.size(organisation)+len(v.Raw) > maxSignerBytes {
 		return errSignersFull
@@ -190,21 +197,21 @@ func (l *signerLog) admit(v *trust.SignerVersion, trusted bool) error {
 	return l.lists[organisation].Admit(v.Delegation.IssuingKey(), trusted)
 }
 
-// admit returns an error unless this gateway accepts a version from a peer.
-func (g *Registry) admit(log *signerLog, v *trust.SignerVersion) error {
+// checkPeerVersion returns an error unless this gateway accepts a version from a peer.
+func (g *Registry) checkPeerVersion(log *signerLog, v *trust.SignerVersion) error {
 	d := v.Delegation
 	list := log.lists[d.Organisation]
 	// With an empty certificate, Revoked checks only the delegation.
 	if !g.revocations.Revoked(trust.Chain{Delegation: d, Certificate: new(trust.Certificate)}) {
-		return log.admit(v, g.trustsOutsider(list, v))
+		return log.checkRoomAndKey(v, g.trustsOutsider(list, v))
 	}
 	// The root CA has revoked the epoch of the key. The version that names the successor of the key may still be on its
 	// way, so a listed key may sign until the list has a key of a later epoch for the same signer.
-	signer, _ := list.Signer(d.IssuingKey())
+	signer, _ := list.Signer(d.IssuingKey()) // An unlisted key has no entry, and checkRoomAndKey refuses that key.
 	if slices.ContainsFunc(list.Signers, func(s trust.Signer) bool { return s.ID == signer.ID && s.Epoch > d.Epoch }) {
 		return trust.ErrRevoked
 	}
-	return log.admit(v, false)
+	return log.checkRoomAndKey(v, false)
 }
 
 // trustsOutsider reports whether this gateway accepts a version even if the version's key is not in the signer list.
@@ -214,8 +221,10 @@ func (g *Registry) trustsOutsider(list trust.SignerList, v *trust.SignerVersion)
 	otherOrganisation := !d.SameOrganisation(g.self.Chain().Delegation)
 	noDocument := !list.HasDocument() && !v.List.HasDocument()
 	switch {
-	case otherOrganisation, noDocument:
-		return true // Only the revocations have an effect here, and any issuer may revoke within its organisation.
+	case otherOrganisation: // This gateway follows only the revocations of such a list, and any issuer may revoke in its organisation.
+		return true
+	case noDocument: // Neither the list nor the version names a signer, so the version has only revocations.
+		return true
 	case v.Recovery != nil: // The recovery key has signed the version's key.
 		return g.pinsPermit(d)
 	case !list.HasDocument(): // The version names the first signers.

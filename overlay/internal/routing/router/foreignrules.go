@@ -11,7 +11,7 @@ import (
 )
 
 // checkForeignRules warns of other firewalls that drop everything which this gateway forwards in one direction.
-// attached and lans name the interfaces between which and the overlay the gateway forwards.
+// The gateway forwards between the overlay and the interfaces in attached and lans.
 func (f *firewall) checkForeignRules(attached, lans []string) {
 	findings, err := fw.Diagnose(f.link, attached, lans)
 	if err != nil {

@@ -127,7 +127,7 @@ func iptablesCommands(f *facts.Facts, c facts.Chain, rules []Rule) []string {
 		program += "-legacy"
 	}
 	var commands []string
-	var lines string // the same rules for the files, as replacement text of sed
+	var lines strings.Builder // the same rules for the files, as replacement text of sed
 	for _, r := range rules {
 		for _, m := range r.matches() {
 			args := "-I " + c.Chain
@@ -138,14 +138,14 @@ func iptablesCommands(f *facts.Facts, c facts.Chain, rules []Rule) []string {
 				args += fmt.Sprintf(" -p %s --dport %d", r.Protocol, r.Port)
 			}
 			commands = append(commands, program+" "+args+" -j ACCEPT")
-			lines += args + ` -j ACCEPT\n`
+			lines.WriteString(args + ` -j ACCEPT\n`)
 		}
 	}
 	for _, file := range f.IPTablesFiles {
 		fileIsIPv6 := strings.Contains(file, "6") // rules.v6 or ip6tables
 		if fileIsIPv6 == (c.Family == "ip6") {
 			// sed inserts the rules before the COMMIT of the table filter.
-			commands = append(commands, `sed -i '/^\*filter/,/^COMMIT/s,^COMMIT,`+lines+`&,' `+file)
+			commands = append(commands, `sed -i '/^\*filter/,/^COMMIT/s,^COMMIT,`+lines.String()+`&,' `+file)
 		}
 	}
 	return commands
