@@ -177,7 +177,7 @@ func (p *Port) sendPackets(bufs [][]byte, to conn.Endpoint, o udp.Options) (udp.
 		}
 		return udp.All(len(bufs), nil)
 	}
-	if !e.ecn.Load() { // the peer would discard a CE mark, so send Not-ECT (compatibility mode of RFC 6040, section 4.1)
+	if !e.ecn.Load() { // the peer would discard a CE mark, so send NotECT (compatibility mode of RFC 6040, section 4.1)
 		o.TOS &^= udp.ECNMask
 	}
 	longest := 0

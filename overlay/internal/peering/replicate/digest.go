@@ -30,9 +30,9 @@ const (
 	maxDigest      = 4 << 20                                   // bytes in a digest message
 	maxWant        = (maxMessage - 1) / len(trust.GatewayID{}) // IDs in a want message, which requests records
 
-	// MaxCompared is how many records one exchange compares at most, and MaxComparedWithOld how many if the peer lacks
-	// the capability record.ComparesDigests.
-	MaxCompared        = (maxDigest - 1) / digestEntrySize
+	// MaxCompared is how many records one exchange compares at most.
+	MaxCompared = (maxDigest - 1) / digestEntrySize
+	// MaxComparedWithOld replaces MaxCompared for a peer that lacks the capability record.ComparesDigests.
 	MaxComparedWithOld = (maxMessage - 1) / digestEntrySize
 )
 
