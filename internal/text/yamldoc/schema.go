@@ -39,7 +39,7 @@ func (s Schema) OfFile(title string) *Schema {
 	return &s
 }
 
-// LinkKeys adds the address of docs/reference/PAGE.md to the description of each key of s, and returns s.
+// LinkKeys adds the address of a page of the reference to the description of each key of s, and returns s.
 func (s *Schema) LinkKeys(page string) *Schema {
 	address := "https://github.com/planetmesh/planetmesh/blob/main/docs/reference/" + page + ".md"
 	for name, value := range s.Properties {

@@ -7,13 +7,13 @@ import (
 )
 
 func TestLinkFollowsTheWantedValue(t *testing.T) {
-	const page = "https://github.com/planetmesh/planetmesh/blob/main/docs/reference/box.md"
+	const page = "https://github.com/planetmesh/planetmesh/blob/main/docs/reference/schemas.md"
 	got := &Schema{Properties: map[string]*Schema{"size": {Description: "a number"}, "lid": {}}}
 	want := &Schema{Properties: map[string]*Schema{
 		"size": {Description: "a number\n\nThe reference describes size: " + page},
 		"lid":  {Description: "The reference describes lid: " + page},
 	}}
-	if diff := cmp.Diff(want, got.LinkKeys("box")); diff != "" {
+	if diff := cmp.Diff(want, got.LinkKeys("schemas")); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
 	}
 }
