@@ -8,6 +8,7 @@ import (
 	"net/netip"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/strictjson"
@@ -141,7 +142,11 @@ func (c Config) check() error {
 // isEndpoint reports whether text has the form NAME:PORT, without any other part of a URL.
 func isEndpoint(text string) bool {
 	host, port, err := net.SplitHostPort(text)
-	return err == nil && host != "" && port != "" && !strings.ContainsAny(text, "/?#@ ")
+	if err != nil || host == "" || strings.ContainsAny(host, "/?#@ ") {
+		return false
+	}
+	number, err := strconv.ParseUint(port, 10, 16)
+	return err == nil && number != 0
 }
 
 // checkUpstreams checks the length of a list of servers, and that each address can be dialled and occurs once.

@@ -290,6 +290,18 @@ func TestLearnedAndNamedTogetherHaveALimit(t *testing.T) {
 	}
 }
 
+func TestEndpointNeedsAPortNumber(t *testing.T) {
+	valid := map[string]bool{
+		"api.test:6443": true, "[fd00::1]:65535": true,
+		"api.test:0": false, "api.test:65536": false, "api.test:https": false, "api.test:-1": false, "api.test:": false,
+	}
+	for endpoint, want := range valid {
+		if got := isEndpoint(endpoint); got != want {
+			t.Errorf("isEndpoint(%q) = %v, want %v", endpoint, got, want)
+		}
+	}
+}
+
 func TestLearnNeedsAConfiguration(t *testing.T) {
 	l := newLesson(t)
 	for name, change := range map[string]func(*Config){
