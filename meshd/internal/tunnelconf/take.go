@@ -226,8 +226,12 @@ func (e *Entry) takeCompression(s Option) {
 		"compression %v: the gateway understands it and sends nothing compressed; remove it on both ends at once, or neither", framing)
 }
 
-// maxInner is the largest MTU that package conf accepts.
-const maxInner = 65000
+// Sizes in bytes.
+const (
+	maxInner    = 65000  // the largest MTU that package conf accepts
+	minFragment = 200    // the smallest fragment size that package conf accepts
+	udpHeaders  = 20 + 8 // the outer IPv4 and UDP headers
+)
 
 // takeSize stores the first argument, a number of bytes, in out. It refuses any other argument, and then returns false.
 func (e *Entry) takeSize(s Option, out *int) bool {
@@ -240,12 +244,26 @@ func (e *Entry) takeSize(s Option, out *int) bool {
 	return true
 }
 
+// takeFragment records "fragment SIZE [mtu]". With "mtu", SIZE includes the outer headers, which the gateway's setting
+// does not count. See --fragment in openvpn(8).
 func (e *Entry) takeFragment(s Option) {
-	if len(s.Args) > 1 && s.Args[1] != "mtu" {
+	includesHeaders := len(s.Args) > 1
+	if includesHeaders && s.Args[1] != "mtu" {
 		e.Refuse(s.Line, e.router.CopyFix, "%s: %s after the number is unknown", s.Source, imported.Quote(s.Args[1]))
 		return
 	}
-	e.takeSize(s, &e.fragment)
+	var size int
+	if !e.takeSize(s, &size) {
+		return
+	}
+	if includesHeaders {
+		size -= udpHeaders
+	}
+	if size < minFragment {
+		e.Refuse(s.Line, "a larger size, such as 1300", "%s leaves fewer than %d bytes for a fragment", s.Source, minFragment)
+		return
+	}
+	e.fragment = size
 }
 
 func (e *Entry) takeMTU(s Option) {

@@ -1,6 +1,7 @@
 package vyos
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"net/netip"
@@ -142,6 +143,7 @@ func (im *importer) warnOfSharedKeysAndPorts(all *node) {
 		}
 		port, line := t.value("local-port")
 		protocol, _ := t.value("protocol")
+		protocol = cmp.Or(protocol, "udp") // the default of VyOS
 		if other := ports[protocol+port]; port != "" && other != "" {
 			im.out.Warn(line, "a port of its own for each", "%s has the port of %s", name, other)
 		}

@@ -229,6 +229,20 @@ func text(settings map[string]string, more ...string) string {
 	return b.String()
 }
 
+func TestTunnelsOnOnePortAreNamed(t *testing.T) {
+	for protocol, wantWarning := range map[string]bool{"udp": true, "": true, "tcp-passive": false} {
+		second := base()
+		second["protocol"] = protocol
+		if protocol == "" {
+			delete(second, "protocol")
+		}
+		im, _ := Import(text(base())+strings.ReplaceAll(text(second), "vtun1", "vtun2"), ImportOptions{Prefixes: meshPrefixes()[:1]})
+		if warned := strings.Contains(report(im), "vtun2 has the port of vtun1"); warned != wantWarning {
+			t.Errorf("udp and protocol %q: warning %v, want %v:\n%s", protocol, warned, wantWarning, report(im))
+		}
+	}
+}
+
 func TestEveryPitfallIsNamed(t *testing.T) {
 	old, good := newCertificate(t, time.Date(2020, 1, 1, 0, 0, 0, 0, time.UTC)), newCertificate(t, time.Date(2040, 1, 1, 0, 0, 0, 0, time.UTC))
 	tls := func(s map[string]string) {
