@@ -43,13 +43,19 @@ type stream struct {
 	from, to    string
 	count, size int
 	burst       int
-	lossy       bool // the link may drop datagrams, so silence ends the stream
+	lossy       bool // the link may drop datagrams and must keep their order, so an end marker ends the stream
 	gap         time.Duration
 	during      func(number int) // called before each datagram
 }
 
-// silence is how long after the last arrival, or the end of sending, a lossy stream is over.
-const silence = 500 * time.Millisecond
+const (
+	// endMarker follows the datagrams of a lossy stream, and is shorter than any of them. Silence would not prove the end
+	// of the stream, because a busy machine can stall a forwarder for any length of time.
+	endMarker    = "end"
+	endMarkerGap = 10 * time.Millisecond // the link may drop a marker too, so the sender repeats the marker
+
+	duplicateWait = 50 * time.Millisecond // how long the receiver of a complete stream waits for duplicates
+)
 
 func (s stream) run(t *testing.T, w *World) []arrival {
 	t.Helper()
@@ -64,15 +70,35 @@ func (s stream) run(t *testing.T, w *World) []arrival {
 	start := time.Now()
 	var wg sync.WaitGroup
 	var sendErr error
-	wg.Go(func() { sendErr = s.send(sender, receiver.LocalAddr(), start) })
-	sent := make(chan struct{})
-	go func() { wg.Wait(); close(sent) }() // ends with the sender
+	sent, received := make(chan struct{}), make(chan struct{})
+	wg.Go(func() {
+		sendErr = s.send(sender, receiver.LocalAddr(), start)
+		close(sent)
+		if sendErr == nil && s.lossy {
+			sendErr = sendEndMarkers(sender, receiver.LocalAddr(), received)
+		}
+	})
 	got := s.receive(receiver, start, sent)
-	<-sent
+	close(received)
+	wg.Wait()
 	if sendErr != nil {
 		t.Fatal(sendErr)
 	}
 	return got
+}
+
+// sendEndMarkers repeats the end marker until received is closed.
+func sendEndMarkers(c *net.UDPConn, to net.Addr, received <-chan struct{}) error {
+	for {
+		if _, err := c.WriteTo([]byte(endMarker), to); err != nil {
+			return err
+		}
+		select {
+		case <-received:
+			return nil
+		case <-time.After(endMarkerGap):
+		}
+	}
 }
 
 func (s stream) send(c *net.UDPConn, to net.Addr, start time.Time) error {
@@ -99,12 +125,9 @@ func (s stream) receive(c *net.UDPConn, start time.Time, sent <-chan struct{}) [
 	var got []arrival
 	buf := make([]byte, 2000)
 	wait := testwait.Deadline
-	if s.lossy {
-		wait = silence
-	}
 	for {
 		if len(got) == s.count {
-			wait = silence / 10 // for duplicates
+			wait = duplicateWait
 		}
 		c.SetReadDeadline(time.Now().Add(wait)) //nolint:errcheck // c is open
 		n, _, err := c.ReadFrom(buf)
@@ -116,6 +139,9 @@ func (s stream) receive(c *net.UDPConn, start time.Time, sent <-chan struct{}) [
 			default:
 				continue
 			}
+		}
+		if string(buf[:n]) == endMarker {
+			return got
 		}
 		if n >= 12 {
 			got = append(got, arrival{int(binary.BigEndian.Uint32(buf)), now - time.Duration(binary.BigEndian.Uint64(buf[4:]))})
