@@ -143,12 +143,17 @@ func TestNewUserJoinsTwoSitesByTheReadme(t *testing.T) {
 	screen = s.types(w.Host("lagos"), blocks[2], "")
 	status := blocks[3] + blocks[4]
 	testwait.Until(t, func() error {
-		missing := shows(screen, status)
-		if missing == "" {
+		var err error
+		switch missing := shows(screen, status); {
+		case missing != "":
+			err = fmt.Errorf("the page shows %q, the screen:\n%s", missing, screen)
+		case strings.Contains(screen, failsClosed): // the gateway fetches the ACL only after its peer is up
+			err = fmt.Errorf("the ACL has not arrived:\n%s", screen)
+		default:
 			return nil
 		}
 		screen = s.types(w.Host("lagos"), "meshd status\n", "")
-		return fmt.Errorf("the page shows %q, the screen:\n%s", missing, screen)
+		return err
 	})
 	t.Logf("the screen at the end:\n%s", screen)
 	if strings.Contains(screen, "warning") || strings.Contains(screen, "dropped") {
