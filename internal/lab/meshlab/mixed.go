@@ -185,7 +185,7 @@ type RouterSetup struct {
 func (m *Mixed) RouterSetup(ctx context.Context) (RouterSetup, error) {
 	first, second := netlab.MixedGateways[0], netlab.MixedGateways[1]
 	a, b := AttachmentOf(first), AttachmentOf(second)
-	if err := m.awaitRoutes(ctx, first); err != nil {
+	if err := m.awaitMeshSites(ctx, first); err != nil {
 		return RouterSetup{}, err
 	}
 	for _, name := range []string{"meshd.yaml", b.Name + ".key"} {
@@ -213,16 +213,21 @@ func (m *Mixed) RouterSetup(ctx context.Context) (RouterSetup, error) {
 // routePoll is the time between two looks at a daemon's status.
 const routePoll = 50 * time.Millisecond
 
-// awaitRoutes waits until the gateway has routes to all sites that run meshd.
-func (m *Mixed) awaitRoutes(ctx context.Context, host string) error {
+// awaitMeshSites waits until the gateway has routes to all sites that run meshd.
+func (m *Mixed) awaitMeshSites(ctx context.Context, host string) error {
 	var want []netip.Prefix
 	for _, g := range MixedGateways() {
 		if !slices.Contains(netlab.MixedGateways, g.Host) {
 			want = append(want, g.Prefixes...)
 		}
 	}
+	return m.AwaitRoutes(ctx, host, want...)
+}
+
+// AwaitRoutes waits until the gateway on host has a route to each prefix of want.
+func (l *Lab) AwaitRoutes(ctx context.Context, host string, want ...netip.Prefix) error {
 	for {
-		s, err := m.Status(ctx, host)
+		s, err := l.Status(ctx, host)
 		if err != nil {
 			return err
 		}

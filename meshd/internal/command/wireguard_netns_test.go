@@ -94,7 +94,9 @@ func TestPlainWireGuardPeersAreInTheMesh(t *testing.T) {
 		t.Fatal(err)
 	}
 	// The router's file has only the prefixes that gw10 knows. So gw10 must learn of site 20 before gw10 restarts.
-	testwait.True(t, "gw10 has a route to site 20", func() bool { return strings.Contains(meshd("routes"), "192.168.20.0/24") })
+	if err := lab.AwaitRoutes(testwait.Context(t), "gw10", prefix("192.168.20.0/24")); err != nil {
+		t.Fatal(err)
+	}
 	// The laptop's keys are made here, the router has its own.
 	secret := strings.TrimSpace(sh("gw30", "wg genkey"))
 	public := strings.TrimSpace(sh("gw30", "echo "+secret+" | wg pubkey"))
