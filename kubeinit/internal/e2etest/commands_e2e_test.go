@@ -5,6 +5,7 @@ package e2etest
 import (
 	"bufio"
 	"bytes"
+	"io"
 	"os"
 	"path/filepath"
 	"slices"
@@ -26,16 +27,23 @@ func program(t *testing.T, name string) string {
 	return file
 }
 
-// kubeinit runs a command and returns its exit code and what it printed.
+// kubeinit runs a command, and returns its exit code and what it printed on both streams.
 func (c *cluster) kubeinit(args ...string) (int, string) {
 	c.t.Helper()
-	cmd := c.world.Operator().Command(c.t.Context(), program(c.t, "kubeinit"), append(args, "-f", "cluster.yaml")...)
 	var out bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &out, &out
+	code := c.runKubeinit(&out, &out, args...)
+	return code, out.String()
+}
+
+// runKubeinit runs a command with the inventory cluster.yaml, and returns the exit code.
+func (c *cluster) runKubeinit(stdout, stderr io.Writer, args ...string) int {
+	c.t.Helper()
+	cmd := c.world.Operator().Command(c.t.Context(), program(c.t, "kubeinit"), append(args, "-f", "cluster.yaml")...)
+	cmd.Stdout, cmd.Stderr = stdout, stderr
 	if err := cmd.Run(); err != nil && cmd.ProcessState == nil {
 		c.t.Fatal(err)
 	}
-	return cmd.ProcessState.ExitCode(), out.String()
+	return cmd.ProcessState.ExitCode()
 }
 
 func (c *cluster) mustKubeinit(args ...string) string {

@@ -3,6 +3,7 @@
 package e2etest
 
 import (
+	"bytes"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -116,10 +117,11 @@ func (c *cluster) check(replace ...string) (int, checked) {
 		text = strings.ReplaceAll(text, replace[i], replace[i+1])
 	}
 	c.writeInventory([]byte(text))
-	code, out := c.kubeinit("check", "--json")
+	var stdout, stderr bytes.Buffer // check prints the warnings of the inventory on standard error
+	code := c.runKubeinit(&stdout, &stderr, "check", "--json")
 	var result checked
-	if err := json.NewDecoder(strings.NewReader(out)).Decode(&result); err != nil {
-		c.t.Fatalf("check: exit code %d, %v\n%s", code, err, out)
+	if err := json.Unmarshal(stdout.Bytes(), &result); err != nil {
+		c.t.Fatalf("check: exit code %d, %v\n%s%s", code, err, &stdout, &stderr)
 	}
 	return code, result
 }
