@@ -98,7 +98,7 @@ func (c *addressConfig) Apply(ctx context.Context, h host.Host, log func(string)
 	if err != nil || !restart {
 		return err
 	}
-	if _, err := h.Run(ctx, host.Command{Args: []string{"systemctl", "restart", "--", meshunit.Name}, Output: log}); err != nil {
+	if err := journal.StartUnit(ctx, h, log, journal.Restart, meshunit.Name); err != nil {
 		return err
 	}
 	return h.Remove(ctx, restartPending)

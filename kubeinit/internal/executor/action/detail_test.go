@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -128,6 +129,25 @@ func TestUnitIsRestartedAlsoAfterAKill(t *testing.T) {
 				break
 			}
 		}
+	}
+}
+
+// Each change of a unit restarts the unit, and so does the rollback of each change. On a fast host, the rollback of a
+// long journal therefore starts a unit more often than systemd permits.
+func TestUnitIsChangedAndRolledBackMoreOftenThanSystemdStartsAUnit(t *testing.T) {
+	m := actiontest.New("a")
+	m.SetUnit("p.service", "original\n", true, true)
+	before := m.Snapshot(journal.Dir)
+	for change := range 12 {
+		if _, err := apply(t, m, service(strconv.Itoa(change), "")); err != nil {
+			t.Fatalf("change %d: %v", change, err)
+		}
+	}
+	if err := rollBack(t, m); err != nil {
+		t.Fatal(err)
+	}
+	if diff := cmp.Diff(before, m.Snapshot(journal.Dir)); diff != "" {
+		t.Errorf("after the rollback:\n%s", diff)
 	}
 }
 

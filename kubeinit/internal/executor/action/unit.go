@@ -226,24 +226,21 @@ func (u Unit) applyState(ctx context.Context, h host.Host, log func(string), ena
 	if err := run(ctx, h, log, "systemctl", "daemon-reload"); err != nil {
 		return err
 	}
-	var verbs []string
 	if !u.enabledMatches(enabled) {
-		verbs = append(verbs, map[Setting]string{Yes: "enable", No: "disable"}[u.Enabled])
-	}
-	switch {
-	case u.Active == Yes && active && u.Reloads:
-		verbs = append(verbs, "reload-or-restart")
-	case u.Active == Yes && active:
-		verbs = append(verbs, "restart")
-	case u.Active == Yes:
-		verbs = append(verbs, "start")
-	case u.Active == No && active:
-		verbs = append(verbs, "stop")
-	}
-	for _, verb := range verbs {
+		verb := map[Setting]string{Yes: "enable", No: "disable"}[u.Enabled]
 		if err := run(ctx, h, log, "systemctl", verb, "--", u.Name); err != nil {
 			return err
 		}
+	}
+	switch {
+	case u.Active == Yes && active && u.Reloads:
+		return journal.StartUnit(ctx, h, log, journal.ReloadOrRestart, u.Name)
+	case u.Active == Yes && active:
+		return journal.StartUnit(ctx, h, log, journal.Restart, u.Name)
+	case u.Active == Yes:
+		return journal.StartUnit(ctx, h, log, journal.Start, u.Name)
+	case u.Active == No && active:
+		return run(ctx, h, log, "systemctl", "stop", "--", u.Name)
 	}
 	return nil
 }

@@ -125,7 +125,7 @@ func (in *Intent) spareContainerd(ctx context.Context, b Before) (bool, error) {
 		in.warn(h.Name() + " keeps containerd as it is (" + b.Name + "): " + reason)
 	}
 	if b.Type == TypeUnit && b.Active { // start does nothing to a running unit
-		err = errors.Join(run(ctx, h, "systemctl", "daemon-reload"), run(ctx, h, "systemctl", "start", "--", b.Name))
+		err = errors.Join(run(ctx, h, "systemctl", "daemon-reload"), StartUnit(ctx, h, nil, Start, b.Name))
 	}
 	return true, errors.Join(err, h.Remove(ctx, unsharedMark))
 }

@@ -79,6 +79,8 @@ type unit struct {
 	masked  bool
 	loaded  string // content of the unit file when systemd read it last
 	starts  int
+
+	recentStarts int // the starts that count against startLimit
 }
 
 // ErrDead is what a machine returns once it was killed.

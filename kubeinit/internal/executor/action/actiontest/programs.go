@@ -279,6 +279,11 @@ func showUnit(u unit, found bool) string {
 	return fmt.Sprintf("LoadState=%s\nActiveState=%s\nUnitFileState=%s\n", load, active, file)
 }
 
+// startLimit is the number of starts after which systemd refuses to start a unit (DefaultStartLimitBurst in
+// systemd-system.conf(5)). systemd forgets the starts after ten seconds. A Machine has no clock, so a Machine behaves
+// like a host that runs all commands within those ten seconds.
+const startLimit = 5
+
 // do runs a systemctl verb, and returns the exit status. file is the content of the unit file. A unit whose file
 // contains "broken" does not start.
 func (u *unit) do(verb, file string) int {
@@ -287,6 +292,8 @@ func (u *unit) do(verb, file string) int {
 		u.enabled = verb == "enable"
 	case "stop":
 		u.active = false
+	case "reset-failed":
+		u.recentStarts = 0
 	case "reload-or-restart":
 		if strings.Contains(file, "broken") {
 			return 1
@@ -297,6 +304,10 @@ func (u *unit) do(verb, file string) int {
 			return 1
 		}
 		if verb == "restart" || !u.active {
+			if u.recentStarts == startLimit {
+				return 1
+			}
+			u.recentStarts++
 			u.starts++
 		}
 		if u.loaded == "" {

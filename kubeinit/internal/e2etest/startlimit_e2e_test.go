@@ -1,0 +1,62 @@
+//go:build e2ekube
+
+package e2etest
+
+import (
+	"context"
+	"errors"
+	"os/exec"
+	"testing"
+
+	"github.com/planetmesh/planetmesh/internal/lab/kubelab"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/action/actiontest"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/journal"
+)
+
+// labHost is a machine of the laboratory as a host.Host. labHost implements only Run.
+type labHost struct {
+	host.Host
+	machine *kubelab.Host
+}
+
+func (h labHost) Run(ctx context.Context, c host.Command) (host.Output, error) {
+	out, err := h.machine.Command(ctx, c.Args...).CombinedOutput()
+	if exit, exited := errors.AsType[*exec.ExitError](err); exited {
+		err = &host.ExitError{Host: h.machine.Name(), Args: c.Args, Code: exit.ExitCode(), Tail: []string{string(out)}}
+	}
+	return host.Output{Stdout: string(out)}, err
+}
+
+// The simulated machine of the unit tests limits the starts of a unit as systemd does, and StartUnit works on both.
+func TestStartUnitResetsTheStartLimitOfSystemd(t *testing.T) {
+	const unit = "limited.service"
+	// The long interval makes the test independent of the machine's speed.
+	const unitFile = "[Unit]\nStartLimitIntervalSec=1h\n[Service]\nExecStart=/bin/sleep infinity\n"
+
+	simulated := actiontest.New("node01")
+	simulated.SetUnit(unit, unitFile, false, false)
+	machine := newCluster(t, kubelab.Options{Hosts: []string{"node01"}}).world.Host("node01")
+	if err := machine.WriteFile(t.Context(), "/etc/systemd/system/"+unit, []byte(unitFile), 0o644); err != nil {
+		t.Fatal(err)
+	}
+
+	for name, h := range map[string]host.Host{"simulated": simulated, "systemd": labHost{machine: machine}} {
+		t.Run(name, func(t *testing.T) {
+			if err := journal.StartUnit(t.Context(), h, nil, journal.Start, unit); err != nil {
+				t.Fatalf("the first start, of a unit that systemd has not loaded: %v", err)
+			}
+			for start := 2; start <= 6; start++ {
+				_, err := h.Run(t.Context(), host.Command{Args: []string{"systemctl", "restart", "--", unit}})
+				if wantRefusal := start == 6; (err != nil) != wantRefusal {
+					t.Fatalf("start %d by systemctl: %v; want a refusal of only the sixth start", start, err)
+				}
+			}
+			for start := range 12 {
+				if err := journal.StartUnit(t.Context(), h, nil, journal.Restart, unit); err != nil {
+					t.Fatalf("restart %d by StartUnit: %v", start+1, err)
+				}
+			}
+		})
+	}
+}
