@@ -34,9 +34,9 @@ func TestStartUnitResetsTheStartLimitOfSystemd(t *testing.T) {
 	// The long interval makes the test independent of the machine's speed.
 	const unitFile = "[Unit]\nStartLimitIntervalSec=1h\n[Service]\nExecStart=/bin/sleep infinity\n"
 
-	simulated := actiontest.New("node01")
+	simulated := actiontest.New("master01")
 	simulated.SetUnit(unit, unitFile, false, false)
-	machine := newCluster(t, kubelab.Options{Hosts: []string{"node01"}}).world.Host("node01")
+	machine := newTutorialCluster(t, "master01").world.Host("master01") // Debian 13
 	if err := machine.WriteFile(t.Context(), "/etc/systemd/system/"+unit, []byte(unitFile), 0o644); err != nil {
 		t.Fatal(err)
 	}
@@ -47,6 +47,10 @@ func TestStartUnitResetsTheStartLimitOfSystemd(t *testing.T) {
 				t.Fatalf("the first start, of a unit that systemd has not loaded: %v", err)
 			}
 			for start := 2; start <= 6; start++ {
+				// A rollback reloads systemd before each start. Debian 12's systemd then forgets the starts, but Debian 13's does not.
+				if _, err := h.Run(t.Context(), host.Command{Args: []string{"systemctl", "daemon-reload"}}); err != nil {
+					t.Fatal(err)
+				}
 				_, err := h.Run(t.Context(), host.Command{Args: []string{"systemctl", "restart", "--", unit}})
 				if wantRefusal := start == 6; (err != nil) != wantRefusal {
 					t.Fatalf("start %d by systemctl: %v; want a refusal of only the sixth start", start, err)
