@@ -32,14 +32,18 @@ func snapshotRestoresLostQuorum(t *testing.T, c *cluster) {
 		t.Errorf("nodes: %s", got)
 	}
 	hosts := []string{"master01", "node01"}
-	for _, n := range []string{"2", "3"} {
-		c.powerOn("master0" + n)
-		hosts = append(hosts, "master0"+n)
+	for _, returning := range []struct{ name, refusal string }{
+		{"master02", "master02 was removed from etcd"},
+		// The inventory lacks master03 while master02 joins, so that apply revokes master03.
+		{"master03", "master03 is no longer a member of the mesh"},
+	} {
+		c.powerOn(returning.name)
+		hosts = append(hosts, returning.name)
 		c.writeInventory([]byte(c.world.TutorialInventory(hosts...)))
-		if code, out := c.kubeinit("apply", "--yes"); code == 0 || !strings.Contains(out, "master0"+n+" was removed from etcd") {
+		if code, out := c.kubeinit("apply", "--yes"); code == 0 || !strings.Contains(out, returning.refusal) {
 			t.Errorf("apply with the old data: exit code %d\n%s", code, out)
 		}
-		c.mustKubeinit("reset", "master0"+n)
+		c.mustKubeinit("reset", returning.name)
 		c.mustKubeinit("apply", "--yes")
 	}
 	c.assertConverged()

@@ -29,7 +29,7 @@ var restartChange = phase.Change{What: "meshd", To: "restarted, to use the new a
 type addressConfig struct {
 	wanted addresses
 	runs   bool // the member's meshd answers
-	cutOff bool // the member's meshd has no path to some other running member
+	cutOff bool // the member's meshd has no path to some other working member
 }
 
 func newAddressConfig(inv *inventory.Inventory, h *inventory.Host, states []*hostState) *addressConfig {
@@ -41,8 +41,9 @@ func newAddressConfig(inv *inventory.Inventory, h *inventory.Host, states []*hos
 	own := states[at]
 	c.runs = true
 	c.cutOff = slices.ContainsFunc(states, func(other *hostState) bool {
-		isRunningMember := other.member && other.status != nil
-		return other != own && isRunningMember && !own.reaches(other)
+		// No address connects a host that the mesh has excluded.
+		shouldConnect := other != own && own.isWorkingMember() && other.isWorkingMember()
+		return shouldConnect && !own.reaches(other)
 	})
 	return c
 }

@@ -90,6 +90,11 @@ func inspectAll(ctx context.Context, inv *inventory.Inventory, hosts map[string]
 	return states
 }
 
+// isWorkingMember reports whether the host is a member whose meshd answers, and which the mesh has not excluded.
+func (hs *hostState) isWorkingMember() bool {
+	return hs.member && hs.status != nil && hs.status.Self.Excluded == ""
+}
+
 // reaches reports whether this host's meshd lists the other host as a peer that is up. Both hosts must have a status.
 func (hs *hostState) reaches(other *hostState) bool {
 	name := other.status.Self.Gateway

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -177,7 +178,11 @@ func (b *build) preflight(ctx context.Context) (src *packageSource, program prog
 	if b.isUpgrade {
 		findings = upgradeFindings(findings)
 	}
-	return src, program, b.reportFindings(findings)
+	if err := b.reportFindings(findings); err != nil {
+		// No path leads to a host that the mesh has revoked. The findings would blame the routes, so name the cause instead.
+		return src, program, cmp.Or(b.checkFormerMembers(ctx), err)
+	}
+	return src, program, nil
 }
 
 // reportFindings prints the warnings among the findings, and returns the errors.
