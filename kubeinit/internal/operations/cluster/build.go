@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -179,8 +178,8 @@ func (b *build) preflight(ctx context.Context) (src *packageSource, program prog
 		findings = upgradeFindings(findings)
 	}
 	if err := b.reportFindings(findings); err != nil {
-		// No path leads to a host that the mesh has revoked. The findings would blame the routes, so name the cause instead.
-		return src, program, cmp.Or(b.checkFormerMembers(ctx), err)
+		// No path leads to a host that the mesh has revoked. The findings blame the routes, so the cause comes first.
+		return src, program, errors.Join(b.checkFormerMembers(ctx), err)
 	}
 	return src, program, nil
 }
