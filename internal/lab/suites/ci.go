@@ -91,8 +91,13 @@ type ciRun struct {
 
 // runSteps runs steps one after another, goes on after a failure, and prints the output of each step when the step ends.
 func (r *ciRun) runSteps(ctx context.Context, steps []step) {
+	ctx, stop := context.WithCancel(ctx)
+	defer stop()
 	for _, s := range steps {
 		result, err := s.run(ctx, r.logs)
+		if result.outcome == interrupted {
+			stop()
+		}
 		r.mu.Lock()
 		r.results = append(r.results, result)
 		r.err = errors.Join(r.err, err)

@@ -311,6 +311,23 @@ func TestTestAllReportsEverySuite(t *testing.T) {
 	}
 }
 
+// Ctrl-C can end a command before this program has handled its own signal, and the command can have any exit status.
+// The command of this test therefore signals only the children of the program.
+func TestInterruptEndsTheRunWhateverTheExitStatusIs(t *testing.T) {
+	for _, signal := range []string{"INT", "TERM", "HUP"} {
+		for _, status := range []string{"0", "2"} {
+			t.Run(signal+"/"+status, func(t *testing.T) {
+				tr := newTree(t)
+				tr.write("list", fmt.Sprintf("first trap '' %[1]s; pkill -%[1]s -P $PPID; exit %[2]s\nsecond true\n", signal, status))
+				out, ok := tr.run("sh", "-c", "bin/tools/suites each logs <list")
+				if diff := cmp.Diff([]string{"first interrupted", "second not run"}, rows(out)); diff != "" || ok {
+					t.Errorf("success = %v, want false; table (-want +got):\n%s\n%s", ok, diff, out)
+				}
+			})
+		}
+	}
+}
+
 func TestTimingMeasuresAgainOnTheSameCommit(t *testing.T) {
 	tr := newClone(t)
 	for range 2 {

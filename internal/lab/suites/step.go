@@ -62,7 +62,7 @@ func (s step) logFile(logs string) string {
 	return filepath.Join(logs, strings.ReplaceAll(s.name, "/", "-")+".log")
 }
 
-// run runs the step, and writes its output to its log. The error is about the log.
+// run runs the step, and writes its output to its log. The error is not about the step, whose failure is an outcome.
 func (s step) run(ctx context.Context, logs string) (result, error) {
 	r := result{name: s.name, outcome: notRun}
 	if ctx.Err() != nil {
@@ -73,16 +73,20 @@ func (s step) run(ctx context.Context, logs string) (result, error) {
 		return r, err
 	}
 	began := time.Now()
-	err = s.execute(ctx, log)
+	var failure error
+	signalled, err := watchProcessGroup(func() { failure = s.execute(ctx, log) })
+	if err != nil {
+		return r, errors.Join(err, log.Close())
+	}
 	r.took = time.Since(began)
 	switch {
-	case err == nil:
-		r.outcome = passed
-	case ctx.Err() != nil, endedByInterrupt(err):
+	case signalled, ctx.Err() != nil:
 		r.outcome = interrupted
+	case failure == nil:
+		r.outcome = passed
 	default:
 		r.outcome = failed
-		fmt.Fprintf(log, "%s: %v\n", s.name, err)
+		fmt.Fprintf(log, "%s: %v\n", s.name, failure)
 	}
 	return r, log.Close()
 }
@@ -102,16 +106,6 @@ func (s step) execute(ctx context.Context, log io.Writer) error {
 		return err
 	}
 	return valid()
-}
-
-// endedByInterrupt recognises a Ctrl-C that has ended the command before this program has handled its own signal.
-func endedByInterrupt(err error) bool {
-	exit, exited := errors.AsType[*exec.ExitError](err)
-	if !exited {
-		return false
-	}
-	status, known := exit.Sys().(syscall.WaitStatus)
-	return known && status.Signaled() && status.Signal() == syscall.SIGINT
 }
 
 func minutes(d time.Duration) string {
