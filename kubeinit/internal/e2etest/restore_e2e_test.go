@@ -35,7 +35,7 @@ func snapshotRestoresLostQuorum(t *testing.T, c *cluster) {
 	for _, returning := range []struct{ name, refusal string }{
 		{"master02", "master02 was removed from etcd"},
 		// The inventory lacks master03 while master02 joins, so that apply revokes master03.
-		{"master03", "master03 is no longer a member of the mesh"},
+		{"master03", "master03 is no longer a member of the mesh: removed [mesh-revoked]"},
 	} {
 		c.powerOn(returning.name)
 		hosts = append(hosts, returning.name)

@@ -108,7 +108,8 @@ func (s State) Problems(now time.Time) []Problem {
 		doctor := "on " + name + ": meshd doctor"
 		switch self := hs.status.Self; {
 		case self.Excluded != "":
-			problems = append(problems, hs.exclusion())
+			problems = append(problems, Problem{ID: "mesh-certificate", Host: name, Error: true,
+				Text: name + " is no longer a member of the mesh: " + self.Excluded, Fix: "kubeinit reset " + name + ", then kubeinit apply"})
 		case self.NotAfter.Sub(now) < expiryNotice:
 			problems = append(problems, Problem{ID: "mesh-certificate", Host: name, Error: true,
 				Text: "the mesh certificate of " + name + " was not renewed, and is valid until " + self.NotAfter.UTC().Format(time.DateOnly), Fix: doctor})
@@ -118,27 +119,6 @@ func (s State) Problems(now time.Time) []Problem {
 		}
 	}
 	return problems
-}
-
-// FormerMembers returns a problem for each member whose meshd says that the mesh has revoked or replaced that member.
-func (s State) FormerMembers() []Problem {
-	var problems []Problem
-	for _, hs := range s.running() {
-		if hs.member && !hs.isWorkingMember() {
-			problems = append(problems, hs.exclusion())
-		}
-	}
-	return problems
-}
-
-// exclusion returns the problem of a host that is no longer a member of the mesh.
-func (hs *hostState) exclusion() Problem {
-	name := hs.host.Name
-	return Problem{
-		ID: "mesh-certificate", Host: name, Error: true,
-		Text: name + " is no longer a member of the mesh: " + hs.status.Self.Excluded,
-		Fix:  "kubeinit reset " + name + ", then kubeinit apply",
-	}
 }
 
 // IssuerProblems returns an error if no issuer runs, and a warning if kubeinit's own mesh depends on a single issuer or site.

@@ -19,7 +19,7 @@ func TestWarningOfMeshdIsAProblem(t *testing.T) {
 }
 
 // A host was revoked while it was down and absent from the inventory, and the inventory lists that host again.
-func TestRevokedMemberIsNamedAndRestartsNoOtherMember(t *testing.T) {
+func TestRevokedMemberRestartsNoOtherMember(t *testing.T) {
 	member := func(name, excluded string, peers ...meshstatus.Peer) *hostState {
 		status := &meshstatus.Status{Peers: peers}
 		status.Self.Gateway, status.Self.Excluded = name, excluded
@@ -34,8 +34,5 @@ func TestRevokedMemberIsNamedAndRestartsNoOtherMember(t *testing.T) {
 		if newAddressConfig(s.inv, hs.host, s.seen).cutOff {
 			t.Errorf("%s counts as cut off, so new seeds would restart its meshd", hs.host.Name)
 		}
-	}
-	if got := s.FormerMembers(); len(got) != 1 || got[0].Host != "old" || !strings.Contains(got[0].Fix, "kubeinit reset old") {
-		t.Errorf("got %v, want only the host old, with a reset as the fix", got)
 	}
 }

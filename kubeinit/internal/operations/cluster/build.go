@@ -177,11 +177,7 @@ func (b *build) preflight(ctx context.Context) (src *packageSource, program prog
 	if b.isUpgrade {
 		findings = upgradeFindings(findings)
 	}
-	if err := b.reportFindings(findings); err != nil {
-		// No path leads to a host that the mesh has revoked. The findings blame the routes, so the cause comes first.
-		return src, program, errors.Join(b.checkFormerMembers(ctx), err)
-	}
-	return src, program, nil
+	return src, program, b.reportFindings(findings)
 }
 
 // reportFindings prints the warnings among the findings, and returns the errors.

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/etcd"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/mesh"
@@ -94,14 +93,4 @@ func (a *Apply) revokeUnlisted(ctx context.Context, s *session) error {
 		}
 	}
 	return nil
-}
-
-// checkFormerMembers returns an error for each host of the inventory that the mesh has revoked or replaced. Apply revokes
-// a lost host once the inventory lacks that host. The host may then return, and the inventory may list the host again.
-func (s *session) checkFormerMembers(ctx context.Context) error {
-	var errs []error
-	for _, p := range s.inspectMesh(ctx).FormerMembers() {
-		errs = append(errs, cli.Hint(fmt.Errorf("%s [%s]", p.Text, p.ID), p.Fix))
-	}
-	return cli.Faults(errors.Join(errs...))
 }

@@ -332,6 +332,10 @@ var meshEntries = []finding.Entry{{
 	Cause: "A host with `mesh: node` is a member of another mesh.",
 	Fix:   "If that mesh is no longer needed, stop meshd and move its state away.",
 }, {
+	Name:  "mesh-revoked",
+	Cause: "A host with `mesh: node` was revoked or replaced, for example while the host was down and the inventory lacked it.",
+	Fix:   "Run `kubeinit reset HOST`, and apply again.",
+}, {
 	Name:  "pods-by-hand",
 	Cause: "The [manual steps for an OpenVPN site](../kubernetes/install.md#a-site-behind-an-openvpn-router) are missing.",
 	Fix:   "Run the printed commands.",

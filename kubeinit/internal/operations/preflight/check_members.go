@@ -17,6 +17,17 @@ func (ck *checker) isOutside(name string) bool {
 	return h != nil && r != nil && isOutside(ck.inv, h, r.Facts)
 }
 
+// isRevoked reports whether the named host has mesh: node, and its meshd says that the host was revoked or replaced.
+// Apply revokes a lost host once the inventory lacks that host. The host may then return, and the inventory may list it again.
+func (ck *checker) isRevoked(name string) bool {
+	r := ck.reports[name]
+	if r == nil || r.Facts == nil || r.Facts.Mesh == nil {
+		return false
+	}
+	site := ck.inv.Site(ck.siteOf(name))
+	return site != nil && site.Mesh == inventory.MeshNode && r.Facts.Mesh.Excluded != ""
+}
+
 // founderOf returns the host on which mesh.Find founds a new mesh: the first control plane with mesh: node, or else the
 // first such host. The result is empty if no host has mesh: node.
 func founderOf(inv *inventory.Inventory) string {

@@ -95,6 +95,28 @@ func TestMembersOfTheMeshAreChecked(t *testing.T) {
 	}
 }
 
+// A host was revoked while it was down and absent from the inventory, and the inventory lists that host again.
+func TestRevokedMemberIsReportedInPlaceOfItsMissingPaths(t *testing.T) {
+	x := newMembers()
+	revoked := x.facts("node04").Mesh
+	revoked.Excluded, revoked.Announced, revoked.Routes, revoked.Peers = "removed", nil, nil, nil
+	for _, gateway := range []string{"gw10", "gw20"} {
+		m := x.facts(gateway).Mesh
+		m.Routes = slices.DeleteFunc(m.Routes, func(r facts.MeshRoute) bool { return r.Site == "node04" })
+		m.Peers = slices.DeleteFunc(m.Peers, func(p facts.MeshPeer) bool { return p.Site == "node04" })
+	}
+	x.both("node04", "*", cut)
+	want := []string{"mesh-revoked: node04 is no longer a member of the mesh: removed | kubeinit reset node04 && kubeinit apply"}
+	if diff := cmp.Diff(want, x.summaries()); diff != "" {
+		t.Errorf("findings (-want +got):\n%s", diff)
+	}
+
+	x.both("node03", "node01", cut)
+	if got := x.summaries(); len(got) != 2 || got[0] != want[0] || !strings.HasPrefix(got[1], "path-missing: ") {
+		t.Errorf("got %q, want the revocation and the missing path between two other hosts", got)
+	}
+}
+
 func TestFounderIsTheFirstControlPlaneAlsoAfterAWorker(t *testing.T) {
 	x := newMembers()
 	if got := founderOf(x.inv); got != "node03" {

@@ -37,8 +37,8 @@ func (ck *checker) checkMesh() {
 	ck.checkRelays()
 }
 
-// checkGateways reports the gateways on which meshd does not run, and the hosts that have yet to join the mesh. It returns the
-// announced prefixes by gateway name. Only the gateways on which meshd runs have an entry.
+// checkGateways reports the gateways on which meshd does not run, the revoked hosts, and the hosts that have yet to join the mesh.
+// It returns the announced prefixes of all other gateways, by name.
 func (ck *checker) checkGateways() map[string][]netip.Prefix {
 	announced := make(map[string][]netip.Prefix)
 	var outside []string
@@ -47,6 +47,9 @@ func (ck *checker) checkGateways() map[string][]netip.Prefix {
 			r := ck.reports[name]
 			switch {
 			case r == nil || r.Facts == nil: // another finding says why the facts are missing
+			case ck.isRevoked(name):
+				ck.add("mesh-revoked", SeverityError, []string{name}, name+" is no longer a member of the mesh: "+r.Facts.Mesh.Excluded,
+					"kubeinit reset "+name+" && kubeinit apply")
 			case r.Facts.Mesh != nil:
 				announced[name] = r.Facts.Mesh.Announced
 			case ck.isOutside(name):
@@ -230,9 +233,10 @@ func (ck *checker) mustAnswer(s *inventory.Site) bool {
 	return slices.ContainsFunc(ck.inv.Hosts, func(h inventory.Host) bool { return h.Site == s.Name && ck.isExpectedInMesh(h.Name) })
 }
 
-// isExpectedInMesh reports whether the named host is neither skipped by the run nor yet to join the mesh.
+// isExpectedInMesh reports whether the gateways should have a route to the named host.
 func (ck *checker) isExpectedInMesh(name string) bool {
-	return ck.reports[name].Reason != ReasonSkipped && !ck.isOutside(name)
+	skipped := ck.reports[name].Reason == ReasonSkipped
+	return !skipped && !ck.isOutside(name) && !ck.isRevoked(name)
 }
 
 // peersIn returns the peers in a gateway's status m that are gateways of the site t. Gateways and sites may have other names

@@ -177,9 +177,12 @@ func (n *networkChecker) checkConnectivity() {
 		func(s *scope) string { return n.openPortFix(s, "udp", firewall.ProbePort) })
 }
 
-// isExplained reports whether another finding already says why nothing passes: an address that is not announced to
-// other sites, or gateways that do not reach each other.
+// isExplained reports whether another finding already says why nothing passes: a revoked host, an address that is not
+// announced to other sites, or gateways that do not reach each other.
 func (n *networkChecker) isExplained(p *Pair) bool {
+	if n.isRevoked(p.From) || n.isRevoked(p.To) {
+		return true
+	}
 	from, to := n.siteOf(p.From), n.siteOf(p.To)
 	unannounced := n.unannounced[p.From] || n.unannounced[p.To]
 	partitioned := n.partitioned[[2]string{from, to}] || n.partitioned[[2]string{to, from}]

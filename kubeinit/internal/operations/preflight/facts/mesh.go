@@ -22,6 +22,8 @@ type Mesh struct {
 	// Standby are the announced prefixes for which another gateway of the site is active.
 	Standby []netip.Prefix `json:"standby,omitempty"`
 	Peers   []MeshPeer     `json:"peers,omitempty"`
+	// Excluded says why this host is no longer a member of the mesh. It is empty for a member.
+	Excluded string `json:"excluded,omitempty"`
 }
 
 // MeshRoute is a prefix of another site.
@@ -48,7 +50,7 @@ func parseMesh(data []byte) (*Mesh, error) {
 	if s.Version != 1 {
 		return nil, fmt.Errorf("status of meshd has version %d, want 1", s.Version)
 	}
-	m := &Mesh{Name: s.Mesh.Name, ID: s.Mesh.ID, Site: s.Self.Site, Gateway: s.Self.Gateway, MTU: s.Self.MTU}
+	m := &Mesh{Name: s.Mesh.Name, ID: s.Mesh.ID, Site: s.Self.Site, Gateway: s.Self.Gateway, MTU: s.Self.MTU, Excluded: s.Self.Excluded}
 	for _, p := range s.Peers {
 		m.Peers = append(m.Peers, MeshPeer(p))
 	}
