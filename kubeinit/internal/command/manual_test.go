@@ -1,6 +1,7 @@
 package command
 
 import (
+	"io/fs"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -77,4 +78,23 @@ func mustReadText(t *testing.T, name string) string {
 		t.Fatal(err)
 	}
 	return string(text)
+}
+
+// kubeinit reset destroys data, and therefore has no default inventory. Advice without -f fails as typed.
+func TestAdviceNamesTheInventoryForReset(t *testing.T) {
+	withoutFile := regexp.MustCompile(`.*kubeinit reset (?:HOST|NAME|%s|--|" ?\+).*`)
+	for _, root := range []string{"..", "../../../docs"} {
+		err := filepath.WalkDir(root, func(name string, _ fs.DirEntry, err error) error {
+			isCode := strings.HasSuffix(name, ".go") && !strings.HasSuffix(name, "_test.go")
+			if isCode || strings.HasSuffix(name, ".md") {
+				for _, line := range withoutFile.FindAllString(mustReadText(t, name), -1) {
+					t.Errorf("%s: want kubeinit reset -f FILE in %s", name, strings.TrimSpace(line))
+				}
+			}
+			return err
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
 }

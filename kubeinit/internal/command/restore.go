@@ -58,8 +58,8 @@ After quorum loss the remaining members still have their data, and backup can re
   kubeinit restore -f cluster.yaml --from now.age --dead cp2,cp3
 
 Control planes named by --dead leave the cluster. If two of them start again with their old data, they revive the
-old etcd cluster. Reinstall them, or start them one at a time, each followed by kubeinit reset HOST with the others
-left out of the inventory; apply then joins them again.`,
+old etcd cluster. Reinstall them, or start them one at a time, each followed by kubeinit reset -f FILE HOST
+with the others left out of the inventory; apply then joins them again.`,
 		Example: "  kubeinit restore -f cluster.yaml --from cluster.age --identity backup.key",
 		Args:    cobra.NoArgs,
 		RunE:    func(cmd *cobra.Command, _ []string) error { return r.FromBackup(cmd.Context(), console(cmd), identity) },

@@ -219,7 +219,7 @@ func (l *Log) append(ctx context.Context, entries ...Entry) error {
 		data = append([]byte{'\n'}, data...)
 	}
 	if l.size+len(data) > maxFile {
-		return cli.Hint(fmt.Errorf("%s: journal %s is full", l.host.Name(), File), "kubeinit reset "+l.host.Name())
+		return cli.Hint(fmt.Errorf("%s: journal %s is full", l.host.Name(), File), "kubeinit reset -f FILE "+l.host.Name())
 	}
 	_, err = l.host.Run(ctx, host.Command{
 		Args:  []string{"sh", "-c", appendScript, "kubeinit-journal", File, strconv.Itoa(len(data))},

@@ -24,7 +24,7 @@ type Executor struct {
 	// Command and Rollback appear in the advice after a failure.
 	// Command is the command that resumes a failed run; empty means kubeinit apply.
 	Command string
-	// Rollback is the command that rolls a host back; empty means kubeinit reset HOST.
+	// Rollback is the command that rolls a host back; empty means kubeinit reset -f FILE HOST.
 	Rollback string
 	// Foreign selects the transactions that other clusters have made on a shared gateway. Undo leaves those transactions
 	// in place. Foreign may be nil.

@@ -128,7 +128,7 @@ func (e *Executor) newFailure(s Step, err error, lines []string) Failure {
 	f.Tail = f.Tail[max(0, len(f.Tail)-tailLines):]
 	if f.Hint == "" {
 		f.Hint = fmt.Sprintf("%s resumes where this run stopped; %s rolls back everything on that host",
-			cmp.Or(e.Command, "kubeinit apply"), cmp.Or(e.Rollback, "kubeinit reset "+s.Host))
+			cmp.Or(e.Command, "kubeinit apply"), cmp.Or(e.Rollback, "kubeinit reset -f FILE "+s.Host))
 	}
 	return f
 }

@@ -164,7 +164,7 @@ func (d *decider) chooseRange(h *inventory.Host) {
 	if old, ok := d.out.NodeRanges[h.Name]; ok {
 		if !within(old, block) {
 			d.refuse(fmt.Sprintf("%s has the pod range %s, which is not inside %s of site %s", h.Name, old, block, h.Site),
-				"reset the host before it moves to another site: kubeinit reset "+h.Name)
+				"reset the host before it moves to another site: kubeinit reset -f FILE "+h.Name)
 		}
 		return
 	}

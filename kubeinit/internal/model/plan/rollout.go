@@ -61,7 +61,8 @@ func (r *rollout) checkMembership() *Verdict {
 	}
 	for _, name := range slices.Sorted(maps.Keys(r.now.APIServers)) {
 		if r.inv.Host(name) == nil { // kubeadm updates kube-proxy and DNS only when no control plane is behind
-			return refusal(fmt.Sprintf("add it to the inventory again; if it is lost, then kubeinit reset %s --dead", name), "control plane %s is not in the inventory, and would stay behind", name)
+			return refusal(fmt.Sprintf("add it to the inventory again; if it is lost, then kubeinit reset -f FILE %s --dead", name),
+				"control plane %s is not in the inventory, and would stay behind", name)
 		}
 	}
 	return nil

@@ -69,7 +69,7 @@ func TestRolloutCountsNodesThatAreNotListed(t *testing.T) {
 		"put old into the inventory, or kubectl delete node old")
 	now.APIServers["old"] = "1.36.2"
 	checkRollout(t, now, "1.37", "control plane old is not in the inventory, and would stay behind",
-		"add it to the inventory again; if it is lost, then kubeinit reset old --dead")
+		"add it to the inventory again; if it is lost, then kubeinit reset -f FILE old --dead")
 }
 
 func checkRollout(t *testing.T, now Running, to, reason, fix string) {

@@ -241,7 +241,7 @@ func (b *build) checkUnlistedNodes(ctx context.Context, earlier *plan.Decisions)
 	}
 	for _, name := range names {
 		if _, isLent := earlier.Lent[name]; !isLent {
-			b.warn(fmt.Sprintf("node %s is not in the inventory; to remove it, add it again and run kubeinit reset %s", name, name))
+			b.warn(fmt.Sprintf("node %s is not in the inventory; to remove it, add it again and run kubeinit reset -f FILE %s", name, name))
 		}
 	}
 	for name := range earlier.NodeRanges {

@@ -93,7 +93,8 @@ func (r *Restore) replaceData(ctx context.Context, s *session, data etcd.Restore
 	}
 	next := "Nodes and labels that are newer than the snapshot come back with: kubeinit apply -f " + r.File
 	if len(r.Dead) > 0 {
-		next += "\nWith its old data start " + strings.Join(r.Dead, " and ") + " one at a time, with kubeinit reset HOST after each: two together would revive the old etcd cluster"
+		next += "\nWith its old data start " + strings.Join(r.Dead, " and ") + " one at a time, " +
+			"with kubeinit reset -f FILE HOST after each: two together would revive the old etcd cluster"
 	}
 	s.view.Tell("What is left to do:", next)
 	return nil

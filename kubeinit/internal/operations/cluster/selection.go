@@ -160,7 +160,7 @@ func (s *session) checkSkipped(p phase.Plan) error {
 		case len(step.Changes) == 0: // the step does nothing
 		case restartsEtcd && len(unreachable) > 0 && spare < 1:
 			return cli.Hint(fmt.Errorf("%s would restart or add an etcd member on %s, and etcd would lose its quorum without %s", step.Action, step.Host, strings.Join(unreachable, ", ")),
-				"bring it back, or remove it with kubeinit reset --dead; --limit with workers alone leaves the control planes as they are")
+				"bring it back, or remove it with kubeinit reset -f FILE HOST --dead; --limit with workers alone leaves the control planes as they are")
 		case (name == "encryption" || name == "encrypted") && len(skipped) > 0:
 			return cli.Hint(fmt.Errorf("the encryption of Secrets would change, and the API server on %s could not read them", strings.Join(skipped, ", ")), "include all control planes in this run")
 		}
@@ -174,7 +174,7 @@ func (s *session) checkUpgrade(runs plan.Running, to string) error {
 	skipped, unreachable, _ := s.skippedPlanes()
 	if len(unreachable) > 0 {
 		return cli.Hint(fmt.Errorf("cannot skip %s: an upgrade restarts etcd members, and no kubelet may become newer than any API server", strings.Join(unreachable, ", ")),
-			"bring it back, or remove it with kubeinit reset --dead")
+			"bring it back, or remove it with kubeinit reset -f FILE HOST --dead")
 	}
 	for _, name := range skipped {
 		if runs.APIServers[name] != strings.TrimPrefix(to, "v") {

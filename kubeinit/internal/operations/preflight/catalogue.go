@@ -334,7 +334,7 @@ var meshEntries = []finding.Entry{{
 }, {
 	Name:  "mesh-revoked",
 	Cause: "A host with `mesh: node` was revoked or replaced, for example while the host was down and the inventory lacked it.",
-	Fix:   "Run `kubeinit reset HOST`, and apply again.",
+	Fix:   "Run `kubeinit reset -f FILE HOST`, and apply again.",
 }, {
 	Name:  "pods-by-hand",
 	Cause: "The [manual steps for an OpenVPN site](../kubernetes/install.md#a-site-behind-an-openvpn-router) are missing.",

@@ -49,7 +49,7 @@ func (ck *checker) checkGateways() map[string][]netip.Prefix {
 			case r == nil || r.Facts == nil: // another finding says why the facts are missing
 			case ck.isRevoked(name):
 				ck.add("mesh-revoked", SeverityError, []string{name}, name+" is no longer a member of the mesh: "+r.Facts.Mesh.Excluded,
-					"kubeinit reset "+name+" && kubeinit apply")
+					"kubeinit reset -f FILE "+name+" && kubeinit apply")
 			case r.Facts.Mesh != nil:
 				announced[name] = r.Facts.Mesh.Announced
 			case ck.isOutside(name):

@@ -31,7 +31,7 @@ var controlPlaneEntries = []finding.Entry{{
 }, {
 	Name:  "etcd-member",
 	Cause: "An etcd member does not answer or has not finished joining, or a control plane is not a member.",
-	Fix:   "Run the printed command. If the host is lost, run `kubeinit reset --dead HOST`.",
+	Fix:   "Run the printed command. If the host is lost, run `kubeinit reset -f FILE HOST --dead`.",
 }, {
 	Name:  "etcd-alarm",
 	Cause: "etcd refuses writes, for example with NOSPACE.",
@@ -61,7 +61,7 @@ var nodeEntries = []finding.Entry{{
 }, {
 	Name:  "node-unlisted",
 	Cause: "A node is not in the inventory.",
-	Fix:   "Add the host to the inventory. To remove the node, then run `kubeinit reset HOST`.",
+	Fix:   "Add the host to the inventory. To remove the node, then run `kubeinit reset -f FILE HOST`.",
 }, {
 	Name:  "node-not-ready",
 	Cause: "A node is not ready.",

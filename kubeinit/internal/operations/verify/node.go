@@ -66,7 +66,7 @@ func (n *nodeCheck) registered(ctx context.Context, plane host.Host) error {
 	}
 	if len(addresses) > 0 && !slices.Equal(addresses, want) {
 		err := fmt.Errorf("node %s has InternalIP %s, want %s %s", n.name, strings.Join(addresses, ", "), strings.Join(want, ", "), source)
-		return &permanentError{cli.Hint(err, "kubeinit reset "+n.name+", then apply")}
+		return &permanentError{cli.Hint(err, "kubeinit reset -f FILE "+n.name+", then apply")}
 	}
 	ready, known := node.Status.Conditions.Readiness()
 	if known && ready.Status != "True" && n.wantReady {

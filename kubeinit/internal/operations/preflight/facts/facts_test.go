@@ -54,7 +54,7 @@ leftover	/etc/kubernetes/admin.conf
 ours	journal
 address	3: eth1    inet6 2001:db8::1/64 scope global dadfailed tentative \       valid_lft forever
 address	4: tun0    inet 10.7.0.1 peer 10.7.0.2/32 scope global tun0\       valid_lft forever
-mesh	{"version":1,"self":{"gateway":"gw","site":"s","mtu":1420,"excluded":"removed","routes":[{"prefix":"10.0.0.0/24"}]},"peers":[{"gateway":"g2","site":"t","state":"up","relayed":true,"rttNanos":5}],"routes":[{"prefix":"10.0.0.0/24","site":"s","local":true},{"prefix":"10.0.1.0/24","site":"t"}]}
+mesh	{"version":1,"self":{"gateway":"gw","site":"s","mtu":1420,"routes":[{"prefix":"10.0.0.0/24"}]},"peers":[{"gateway":"g2","site":"t","state":"up","relayed":true,"rttNanos":5}],"routes":[{"prefix":"10.0.0.0/24","site":"s","local":true},{"prefix":"10.0.1.0/24","site":"t"}]}
 end	1
 `, 1)
 	got, problems := Parse(text)
@@ -97,11 +97,18 @@ end	1
 		Leftovers: []string{"/etc/kubernetes/admin.conf"}, Ours: true,
 		Mesh: &Mesh{
 			Site: "s", Gateway: "gw", MTU: 1420, Announced: []netip.Prefix{prefix("10.0.0.0/24")}, Routes: []MeshRoute{{prefix("10.0.1.0/24"), "t"}},
-			Peers: []MeshPeer{{"g2", "t", "up", true, 5}}, Excluded: "removed",
+			Peers: []MeshPeer{{"g2", "t", "up", true, 5}},
 		},
 	}
 	if diff := cmp.Diff(want, got, cmp.Comparer(func(a, b netip.Addr) bool { return a == b }), cmp.Comparer(func(a, b netip.Prefix) bool { return a == b })); diff != "" {
 		t.Error(diff)
+	}
+}
+
+func TestRevocationIsParsed(t *testing.T) {
+	m, err := parseMesh([]byte(`{"version":1,"self":{"gateway":"gw","excluded":"removed"}}`))
+	if err != nil || m.Excluded != "removed" {
+		t.Errorf("got %+v and the error %v, want a member that was removed", m, err)
 	}
 }
 
