@@ -347,7 +347,7 @@ suites:
       done
       # The matrix of flows needs exits, which the first three releases lack.
       UPGRADE_FROM=$(.ci/release | tail -n +4 | sed "s|^|$root/bin/tools/meshd-|") MESHD=$meshd \
-        netns_test -tags 'integration released' -count=1 -v -run ^TestUpgradeOpens ./internal/lab/meshlab | tee bin/upgrade.log
+        netns_test -tags 'integration released' -count=1 -v -run ^TestUpgrade ./internal/lab/meshlab | tee bin/upgrade.log
       grep ^upgrade: bin/upgrade.log
     timed: true
 

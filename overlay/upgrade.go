@@ -8,7 +8,8 @@ import (
 )
 
 // UpgradeWarnings takes the status of a gateway of release 0.5.0 or older that runs on this host. It names the packets
-// which that gateway sends through an uplink unencrypted, and which this release drops.
+// which that gateway sends through an uplink unencrypted, and which this release drops. It also says if
+// this release reports that the gateway enforces no ACL.
 //
 // Deprecated: Only meshd needs this function. It keeps working.
 func UpgradeWarnings(s Status) []string {
@@ -16,12 +17,14 @@ func UpgradeWarnings(s Status) []string {
 	for _, r := range s.Self.Routes {
 		announced = append(announced, r.Prefix)
 	}
-	return router.EgressWarnings(router.OlderGateway{
+	older := router.OlderGateway{
 		Link:      s.Self.Interface,
 		Remote:    remotePrefixes(s),
 		Announced: s.Self.Map.Behind(announced),
 		Granted:   s.Self.Map.Behind(s.Self.Granted),
-	})
+		Warnings:  s.Warnings,
+	}
+	return append(router.EgressWarnings(older), router.ACLWarnings(older)...)
 }
 
 // remotePrefixes returns the prefixes of other sites, and the overlay addresses.

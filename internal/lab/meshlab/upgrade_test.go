@@ -85,6 +85,36 @@ func TestUpgradeOpensNothingAndClosesNothingWithoutNotice(t *testing.T) {
 	fmt.Printf("upgrade: flows %d, opened %d, closed without notice %d\n", flows, opened, closed)
 }
 
+// Since 0.6.0, an issuer knows which gateways enforce no ACL, and meshd apply fails then.
+func TestUpgradeNamesAGatewayWithoutACL(t *testing.T) {
+	for program := range strings.FieldsSeq(os.Getenv("UPGRADE_FROM")) {
+		t.Run(program[strings.LastIndex(program, "-")+1:], func(t *testing.T) {
+			lab := newLab(t, lanTopology(
+				lanSite{host: "nas", lan: "192.168.1", gateways: []string{"zurich"}},
+				lanSite{host: "pc", lan: "192.168.2", gateways: []string{"lima"}}))
+			lab.Use(program)
+			mustEnrol(t, lab, "zurich", "zurich", "192.168.1.0/24", "portMapping: off")
+			mustEnrol(t, lab, "lima", "lima", "192.168.2.0/24", "portMapping: off\nkeepHost: true")
+			mustWrite(t, lab, "zurich", "policy", "deny from any to any tcp 23\n")
+			mustRun(t, lab, "zurich", "sh", "-c", program+" policy set policy --yes || true") // the exit code depends on the release
+			mustPrint(t, lab, "lima", "NOT enforced", program+" status")
+
+			warns := func(host string) bool {
+				return strings.Contains(mustRun(t, lab, host, "sh", "-c", meshd+" check meshd.yaml 2>&1"), "meshd apply fails")
+			}
+			reportsAlready := strings.Contains(mustRun(t, lab, "lima", program, "status", "--json"), `"compatibility"`)
+			if got := warns("lima"); got == reportsAlready {
+				t.Errorf("meshd check warns at the gateway with keepHost = %v, want %v", got, !reportsAlready)
+			}
+			if warns("zurich") {
+				t.Error("meshd check warns at a gateway that enforces the ACL")
+			}
+			upgrade(t, lab, "zurich", "lima")
+			mustPrint(t, lab, "zurich", "enforce no ACL", meshd+" policy show")
+		})
+	}
+}
+
 func newUpgradeLab(t *testing.T, program string) *meshlab.Lab {
 	topology := lanTopology(
 		lanSite{host: "nas", lan: "192.168.1", gateways: []string{"zurich"}},

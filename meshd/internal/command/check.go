@@ -46,6 +46,7 @@ starts with such a name.
 
 If a gateway runs, check also warns on standard error if the host lacks the source address that this release needs,
 and names the networks whose packets this release drops although the running release forwards them.
+It says if meshd apply or meshd health will fail after the upgrade, because the gateway enforces no ACL.
 It warns of OpenVPN certificates that expire, and says what "meshRoutes" changes for the clients of a server.`,
 		Example: "  meshd check && meshd reload",
 		Args:    cobra.MaximumNArgs(1),

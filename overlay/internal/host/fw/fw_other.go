@@ -115,6 +115,9 @@ func RemoveTraces(string) error { return nil }
 // Marks returns an error that matches errors.ErrUnsupported.
 func Marks(string) (uint32, error) { return 0, unsupported() }
 
+// OffloadingChain returns an error that matches errors.ErrUnsupported.
+func OffloadingChain(string) (string, error) { return "", unsupported() }
+
 // DNATTargets returns an error that matches errors.ErrUnsupported.
 func DNATTargets(string) ([]netip.Addr, bool, error) { return nil, false, unsupported() }
 

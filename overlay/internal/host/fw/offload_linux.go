@@ -24,6 +24,30 @@ func (f *Firewall) Offloaded() string {
 	return f.foreignNAT.offloaded
 }
 
+// OffloadingChain names a foreign chain that may offload the connections of the overlay interface link, or returns "".
+// It needs no running gateway, and changes nothing.
+func OffloadingChain(link string) (chain string, err error) {
+	f := &Firewall{link: link}
+	var k kernel
+	err = k.readConsistently(func() error {
+		c, err := k.conn()
+		if err != nil {
+			return err
+		}
+		chains, err := c.ListChains()
+		if err != nil {
+			return fmt.Errorf("list chains: %w", kernelError(err))
+		}
+		rules, _ := f.readForeignRules(c, chains)
+		chain = rules.offloadingChain([]string{link})
+		return nil
+	})
+	if err != nil {
+		return "", fmt.Errorf("firewall: %w", err)
+	}
+	return chain, nil
+}
+
 // offloadingChain names the first foreign chain that may offload the connections of one of the tunnels, or returns "".
 // It searches the forward chains and the targets of their jumps.
 func (r foreignRules) offloadingChain(tunnels []string) string {

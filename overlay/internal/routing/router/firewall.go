@@ -145,6 +145,12 @@ func (f *firewall) unenforced() error {
 // CheckOffload names the warning about a flowtable that bypasses the ACL. It is stable.
 const CheckOffload = "flow-offload"
 
+// offloadFix says how to keep the connections of the overlay interface out of a flowtable.
+func offloadFix(link string) string {
+	return "switch flow offloading off, on OpenWrt in the general settings of the firewall; " +
+		fmt.Sprintf("or add iifname != %q oifname != %[1]q to the rule with flow add, and load the flowtable again", link)
+}
+
 // warnUnenforced updates the warnings about an ACL without effect, and stores the result of unenforced. err is the reason why
 // the rules are not in the kernel, or nil. A flowtable that bypasses the ACL counts as such a reason too.
 func (f *firewall) warnUnenforced(err error) {
@@ -157,8 +163,7 @@ func (f *firewall) warnUnenforced(err error) {
 	if f.table != nil && f.table.Offloaded() != "" {
 		offloaded = append(offloaded, finding.Finding{
 			Cause: f.table.Offloaded() + " offloads flows, whose packets then bypass the ACL, so a deny rule does not stop them",
-			Fix: "switch flow offloading off, on OpenWrt in the general settings of the firewall; " +
-				fmt.Sprintf("or add iifname != %q oifname != %[1]q to the rule with flow add, and load the flowtable again", f.link),
+			Fix:   offloadFix(f.link),
 		})
 		err = cmp.Or(err, errors.New(offloaded[0].Cause))
 	}

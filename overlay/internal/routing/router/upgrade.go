@@ -32,6 +32,8 @@ type OlderGateway struct {
 
 	// Announced and Granted are the prefixes of this site, with their addresses on the host.
 	Announced, Granted []netip.Prefix
+
+	Warnings []string // as in the gateway's status
 }
 
 // EgressWarnings names the packets that the gateway sends through an uplink now, and that this release drops.

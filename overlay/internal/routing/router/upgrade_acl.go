@@ -1,0 +1,36 @@
+package router
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
+)
+
+// After release 0.5.0, a gateway tells its issuers if it enforces no ACL, and flow offloading counts as that.
+// Scripts act on the commands that then fail, so this file warns before the upgrade.
+
+// olderUnenforcedWarning begins the warning of a gateway of 0.3.0 to 0.5.0 that cannot enforce the deny rules of its ACL.
+const olderUnenforcedWarning = "the policy of this organisation is NOT enforced here"
+
+// ACLWarnings names the commands that fail after the upgrade, because the gateway does not enforce the ACL.
+// The function only reads the host.
+func ACLWarnings(g OlderGateway) []string {
+	if slices.ContainsFunc(g.Warnings, func(w string) bool { return strings.HasPrefix(w, olderUnenforcedWarning) }) {
+		return []string{"after the restart, meshd apply fails at the issuers of this organisation, because this gateway enforces no ACL; " +
+			"remove keepHost from meshd.yaml, or correct the cause that meshd status names"}
+	}
+	chain, err := fw.OffloadingChain(g.Link)
+	switch {
+	case errors.Is(err, errors.ErrUnsupported): // a host without nftables has no flowtable
+		return nil
+	case err != nil:
+		return []string{fmt.Sprintf("cannot tell whether flow offloading bypasses the ACL: %v", err)}
+	case chain == "":
+		return nil
+	}
+	return []string{fmt.Sprintf("%s offloads flows, whose packets bypass the ACL; "+
+		"after the restart, meshd health and meshd apply fail for that reason if the ACL denies anything; %s", chain, offloadFix(g.Link))}
+}
