@@ -109,7 +109,8 @@ func (s State) Problems(now time.Time) []Problem {
 		switch self := hs.status.Self; {
 		case self.Excluded != "":
 			problems = append(problems, Problem{ID: "mesh-certificate", Host: name, Error: true,
-				Text: name + " is no longer a member of the mesh: " + self.Excluded, Fix: "kubeinit reset -f FILE " + name + ", then kubeinit apply"})
+				Text: name + " is no longer a member of the mesh: " + self.Excluded,
+				Fix:  "kubeinit reset -f FILE " + name + ", then kubeinit apply -f FILE"})
 		case self.NotAfter.Sub(now) < expiryNotice:
 			problems = append(problems, Problem{ID: "mesh-certificate", Host: name, Error: true,
 				Text: "the mesh certificate of " + name + " was not renewed, and is valid until " + self.NotAfter.UTC().Format(time.DateOnly), Fix: doctor})

@@ -106,7 +106,8 @@ func TestRevokedMemberIsReportedInPlaceOfItsMissingPaths(t *testing.T) {
 		m.Peers = slices.DeleteFunc(m.Peers, func(p facts.MeshPeer) bool { return p.Site == "node04" })
 	}
 	x.both("node04", "*", cut)
-	want := []string{"mesh-revoked: node04 is no longer a member of the mesh: removed | kubeinit reset -f FILE node04 && kubeinit apply"}
+	want := []string{"mesh-revoked: node04 is no longer a member of the mesh: removed | " +
+		"kubeinit reset -f FILE node04 && kubeinit apply -f FILE"}
 	if diff := cmp.Diff(want, x.summaries()); diff != "" {
 		t.Errorf("findings (-want +got):\n%s", diff)
 	}

@@ -14,8 +14,8 @@ import (
 // must run, a gateway must announce each host's address, and the gateways of the other site must have a route to that
 // address and a peer that is up.
 //
-// The parameter announced maps the name of a gateway to the prefixes that it announces. Only the gateways on which meshd
-// runs have an entry.
+// The parameter announced maps the name of a gateway to the prefixes that it announces. Only a working gateway has an entry:
+// meshd runs on that gateway, and the mesh has not revoked it.
 
 // checkMesh checks the status that meshd reports on the gateways. A single site without members needs no mesh.
 func (ck *checker) checkMesh() {
@@ -49,7 +49,7 @@ func (ck *checker) checkGateways() map[string][]netip.Prefix {
 			case r == nil || r.Facts == nil: // another finding says why the facts are missing
 			case ck.isRevoked(name):
 				ck.add("mesh-revoked", SeverityError, []string{name}, name+" is no longer a member of the mesh: "+r.Facts.Mesh.Excluded,
-					"kubeinit reset -f FILE "+name+" && kubeinit apply")
+					"kubeinit reset -f FILE "+name+" && kubeinit apply -f FILE")
 			case r.Facts.Mesh != nil:
 				announced[name] = r.Facts.Mesh.Announced
 			case ck.isOutside(name):
@@ -164,26 +164,26 @@ func (ck *checker) checkSiteReachability(announced map[string][]netip.Prefix) {
 	}
 }
 
-// anyGatewayReaches reports whether a gateway of the site from runs meshd, and reaches the site to.
+// anyGatewayReaches reports whether a working gateway of the site from reaches the site to.
 func anyGatewayReaches(from, to *inventory.Site, announced map[string][]netip.Prefix, unreachable []unreachableSite) bool {
 	for _, gateway := range from.Gateways {
-		_, runs := announced[gateway]
+		_, works := announced[gateway]
 		fails := slices.ContainsFunc(unreachable, func(u unreachableSite) bool { return u.gateway == gateway && u.to == to })
-		if runs && !fails {
+		if works && !fails {
 			return true
 		}
 	}
 	return false
 }
 
-// unreachableSites returns, for each gateway that runs meshd, the other sites that the gateway does not reach. It leaves out
+// unreachableSites returns, for each working gateway, the other sites that the gateway does not reach. It leaves out
 // the sites without a mesh, and the sites whose hosts are all skipped or all unreachable over SSH (ck.absentSites).
 func (ck *checker) unreachableSites(announced map[string][]netip.Prefix) []unreachableSite {
 	var unreachable []unreachableSite
 	for i := range ck.inv.Sites {
 		s := &ck.inv.Sites[i]
 		for _, gateway := range s.Gateways {
-			if _, runs := announced[gateway]; !runs || s.Mesh == inventory.MeshNone {
+			if _, works := announced[gateway]; !works || s.Mesh == inventory.MeshNone {
 				continue
 			}
 			for k := range ck.inv.Sites {
