@@ -127,27 +127,29 @@ func runRecorded(ctx context.Context, out io.Writer, t *table, candidates []suit
 			return err
 		}
 	}
-	var results []result
-	stopped := false
-	for i, name := range names {
+	var steps []step
+	for _, name := range names {
 		s := step{name: name, valid: h.checkUnchanged}
 		s.args = append([]string{"make"}, strings.Split(name, ",")...)
 		s.args = append(s.args, "DOCS="+docs, "INTEROP_LOG=", "KUBE_FAULTS=", "LOGS="+filepath.Join(h.logs, name))
 		if row, _ := t.find(name); row.Timed {
 			s.args = append(s.args, "PLANETMESH_TIMING=1")
 		}
-		r := h.last(name)
-		if r.outcome != passed && !stopped {
-			fmt.Fprintf(out, "[%d/%d] %s\n", i+1, len(names), name)
-			if r, err = h.run(ctx, s); err != nil {
-				return err
-			}
-			stopped = r.outcome == interrupted
-			if r.outcome == failed {
-				printEndOfLog(out, s.logFile(h.logs))
-			}
+		steps = append(steps, s)
+	}
+	results, err := runInOrder(ctx, steps, func(ctx context.Context, i int, s step) (result, error) {
+		if last := h.last(s.name); last.outcome == passed || ctx.Err() != nil {
+			return last, nil
 		}
-		results = append(results, r)
+		fmt.Fprintf(out, "[%d/%d] %s\n", i+1, len(steps), s.name)
+		r, err := h.run(ctx, s)
+		if r.outcome == failed {
+			printEndOfLog(out, s.logFile(h.logs))
+		}
+		return r, err
+	})
+	if err != nil {
+		return err
 	}
 	return report(out, results)
 }

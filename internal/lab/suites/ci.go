@@ -89,25 +89,23 @@ type ciRun struct {
 	err     error
 }
 
-// runSteps runs steps one after another, goes on after a failure, and prints the output of each step when the step ends.
+// runSteps runs steps in order, and prints the output of each step when the step ends.
 func (r *ciRun) runSteps(ctx context.Context, steps []step) {
-	ctx, stop := context.WithCancel(ctx)
-	defer stop()
-	for _, s := range steps {
+	results, err := runInOrder(ctx, steps, func(ctx context.Context, _ int, s step) (result, error) {
 		result, err := s.run(ctx, r.logs)
-		if result.outcome == interrupted {
-			stop()
+		if err != nil || result.outcome == notRun {
+			return result, err
 		}
+		log, err := os.ReadFile(s.logFile(r.logs))
 		r.mu.Lock()
-		r.results = append(r.results, result)
-		r.err = errors.Join(r.err, err)
-		if result.outcome != notRun {
-			log, err := os.ReadFile(s.logFile(r.logs))
-			r.err = errors.Join(r.err, err)
-			fmt.Fprintf(r.out, "%sci: %s %s after %s\n", log, s.name, result.outcome, minutes(result.took))
-		}
-		r.mu.Unlock()
-	}
+		defer r.mu.Unlock()
+		fmt.Fprintf(r.out, "%sci: %s %s after %s\n", log, s.name, result.outcome, minutes(result.took))
+		return result, err
+	})
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.results = append(r.results, results...)
+	r.err = errors.Join(r.err, err)
 }
 
 // lastPassFile has the last commit that passed CI on this machine.

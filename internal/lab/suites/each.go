@@ -26,22 +26,19 @@ func runEach(ctx context.Context, out io.Writer, list io.Reader, logs string) er
 		return errors.New("the list has nothing to run")
 	}
 	fmt.Fprintln(out, "logs in", logs)
-	ctx, stop := context.WithCancel(ctx)
-	defer stop()
-	var results []result
-	for i, s := range steps {
+	results, err := runInOrder(ctx, steps, func(ctx context.Context, i int, s step) (result, error) {
+		if ctx.Err() != nil {
+			return result{name: s.name, outcome: notRun}, nil
+		}
 		fmt.Fprintf(out, "[%d/%d] %s\n", i+1, len(steps), s.name)
 		r, err := s.run(ctx, logs)
-		if err != nil {
-			return err
-		}
-		if r.outcome == interrupted {
-			stop()
-		}
 		if r.outcome == failed {
 			printEndOfLog(out, s.logFile(logs))
 		}
-		results = append(results, r)
+		return r, err
+	})
+	if err != nil {
+		return err
 	}
 	return report(out, results)
 }

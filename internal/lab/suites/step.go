@@ -108,6 +108,25 @@ func (s step) execute(ctx context.Context, log io.Writer) error {
 	return valid()
 }
 
+// runInOrder calls run for one step after another, and goes on after a failure. It ends at the first error of run.
+// After an interrupted step, run gets a cancelled context, with which no further step starts.
+func runInOrder(ctx context.Context, steps []step, run func(ctx context.Context, i int, s step) (result, error)) ([]result, error) {
+	ctx, stop := context.WithCancel(ctx)
+	defer stop()
+	var results []result
+	for i, s := range steps {
+		r, err := run(ctx, i, s)
+		results = append(results, r)
+		if err != nil {
+			return results, err
+		}
+		if r.outcome == interrupted {
+			stop()
+		}
+	}
+	return results, nil
+}
+
 func minutes(d time.Duration) string {
 	seconds := int(d.Round(time.Second).Seconds())
 	return fmt.Sprintf("%dm%02ds", seconds/60, seconds%60)
