@@ -54,39 +54,21 @@ func diagnoseLink(overlay, link string, lans []string) ([]Finding, error) {
 // chainCheck returns the finding for a chain, if there is any.
 type chainCheck func(*ruleset, *nftables.Chain) (Finding, bool)
 
-// diagnoseChains runs a check on all foreign chains of nftables. It starts again if the ruleset changes meanwhile.
+// diagnoseChains runs a check on all foreign chains of nftables.
+// The check assumes that rules which cannot be read may accept any packet (unreadableRule).
 func diagnoseChains(link string, check chainCheck) (found []Finding, err error) {
-	var k kernel
-	err = k.readConsistently(func() (err error) {
-		found, err = k.diagnose(link, check)
-		return err
+	err = inspectRuleset(func(rs *ruleset, chains []*nftables.Chain) {
+		found = nil
+		for _, base := range chains {
+			if isOurs(base.Table.Name, link) {
+				continue
+			}
+			if f, ok := check(rs, base); ok {
+				found = append(found, f)
+			}
+		}
 	})
-	return found, err
-}
-
-// diagnose is one attempt of diagnoseChains. If rules cannot be read because of a transient error, diagnose returns that
-// error, so that the caller tries again. Any other such error is ignored: the check then assumes that the unreadable
-// rules may accept any packet (unreadableRule).
-func (k kernel) diagnose(link string, check chainCheck) ([]Finding, error) {
-	c, err := k.conn()
 	if err != nil {
-		return nil, err
-	}
-	chains, err := c.ListChains()
-	if err != nil {
-		return nil, fmt.Errorf("list chains: %w", kernelError(err))
-	}
-	var found []Finding
-	rs := newRuleset(c, chains)
-	for _, base := range chains {
-		if isOurs(base.Table.Name, link) {
-			continue
-		}
-		if f, ok := check(rs, base); ok {
-			found = append(found, f)
-		}
-	}
-	if err := errors.Join(rs.errs...); transient(err) {
 		return nil, err
 	}
 	return found, nil

@@ -13,21 +13,10 @@ import (
 // DNATTargets returns the addresses to which foreign rules translate arriving packets, ascending. complete is false if a
 // rule cannot be read, or if the target of a rule is not a constant. DNATTargets changes nothing.
 func DNATTargets(link string) (targets []netip.Addr, complete bool, err error) {
-	var k kernel
-	err = k.readConsistently(func() error {
-		c, err := k.conn()
-		if err != nil {
-			return err
-		}
-		chains, err := c.ListChains()
-		if err != nil {
-			return fmt.Errorf("list chains: %w", kernelError(err))
-		}
-		rs := newRuleset(c, chains)
+	err = inspectRuleset(func(rs *ruleset, chains []*nftables.Chain) {
 		rules, legacyErr := destinationNAT(link, rs, chains)
 		targets, complete = rules.dnatTargets()
 		complete = complete && len(rs.errs) == 0 && legacyErr == nil
-		return nil
 	})
 	if errors.Is(err, errors.ErrUnsupported) { // the caller asks which targets Egress would drop, and Egress needs nftables
 		return nil, true, nil

@@ -41,7 +41,7 @@ func (f *Firewall) BlocksExit(uplinks []hostnet.HostRoute) bool {
 	if err != nil {
 		return false
 	}
-	rules, _ := f.readForeignRules(c, chains)
+	rules, _ := f.readForeignRules(newRuleset(c, chains), chains)
 	for _, r := range uplinks {
 		p := packet{family: familyOf(r.Prefix), in: f.link, inIndex: indexOf(f.link), out: r.Interface, outIndex: indexOf(r.Interface)}
 		drops := func(c foreignChain) bool {

@@ -32,7 +32,7 @@ type foreignNAT struct {
 // readForeignNAT reads the foreign rules and evaluates them for f.desired. chains are all nftables chains of the host.
 // Before the first Apply there is no desired state, and the result has only the field present.
 func (f *Firewall) readForeignNAT(c *nftables.Conn, chains []*nftables.Chain) foreignNAT {
-	rules, hasNAT := f.readForeignRules(c, chains)
+	rules, hasNAT := f.readForeignRules(newRuleset(c, chains), chains)
 	nat := foreignNAT{present: hasNAT}
 	if f.desired != nil {
 		nat.outbound = rules.outbound(f.link, *f.desired, f.foreignNAT.outbound.blocked)
@@ -46,9 +46,8 @@ func (f *Firewall) readForeignNAT(c *nftables.Conn, chains []*nftables.Chain) fo
 
 // readForeignRules groups the base chains of other programs by their hook. It takes the nftables chains from the argument
 // chains, and then adds the chains of iptables-legacy. hasNAT is the value for foreignNAT.present.
-// The rules of an nftables chain are read through c only when an evaluation reaches that chain.
-func (f *Firewall) readForeignRules(c *nftables.Conn, chains []*nftables.Chain) (rules foreignRules, hasNAT bool) {
-	rs := newRuleset(c, chains)
+// The rules of an nftables chain are read through rs only when an evaluation reaches that chain.
+func (f *Firewall) readForeignRules(rs *ruleset, chains []*nftables.Chain) (rules foreignRules, hasNAT bool) {
 	for _, ch := range chains {
 		if isOurs(ch.Table.Name, f.link) {
 			continue

@@ -37,12 +37,8 @@ func Marks(link string) (uint32, error) {
 			}
 		}
 	}
-	var k kernel
 	var more uint32
-	err := k.readConsistently(func() (err error) {
-		more, err = k.marks(link)
-		return err
-	})
+	err := inspectRuleset(func(rs *ruleset, chains []*nftables.Chain) { more = nftablesMarks(link, rs, chains) })
 	if errors.Is(err, errors.ErrUnsupported) { // without nftables there are no nftables marks
 		return bits, nil
 	}
@@ -52,17 +48,8 @@ func Marks(link string) (uint32, error) {
 	return bits | more, nil
 }
 
-// marks is Marks for the rules of nftables. A chain that cannot be read may set any mark.
-func (k kernel) marks(link string) (uint32, error) {
-	c, err := k.conn()
-	if err != nil {
-		return 0, err
-	}
-	chains, err := c.ListChains()
-	if err != nil {
-		return 0, fmt.Errorf("list chains: %w", kernelError(err))
-	}
-	rs := newRuleset(c, chains)
+// nftablesMarks is Marks for the rules of nftables. A chain that cannot be read may set any mark.
+func nftablesMarks(link string, rs *ruleset, chains []*nftables.Chain) uint32 {
 	var bits uint32
 	for _, ch := range chains {
 		if isOurs(ch.Table.Name, link) {
@@ -75,10 +62,7 @@ func (k kernel) marks(link string) (uint32, error) {
 			bits |= marksOf(r)
 		}
 	}
-	if err := errors.Join(rs.errs...); transient(err) {
-		return 0, err
-	}
-	return bits, nil
+	return bits
 }
 
 // marksOf returns the bits that a rule can set. In a rule that sets a mark, every constant of 32 bits counts as a part of

@@ -28,19 +28,9 @@ func (f *Firewall) Offloaded() string {
 // It needs no running gateway, and changes nothing.
 func OffloadingChain(link string) (chain string, err error) {
 	f := &Firewall{link: link}
-	var k kernel
-	err = k.readConsistently(func() error {
-		c, err := k.conn()
-		if err != nil {
-			return err
-		}
-		chains, err := c.ListChains()
-		if err != nil {
-			return fmt.Errorf("list chains: %w", kernelError(err))
-		}
-		rules, _ := f.readForeignRules(c, chains)
+	err = inspectRuleset(func(rs *ruleset, chains []*nftables.Chain) {
+		rules, _ := f.readForeignRules(rs, chains)
 		chain = rules.offloadingChain([]string{link})
-		return nil
 	})
 	if err != nil {
 		return "", fmt.Errorf("firewall: %w", err)

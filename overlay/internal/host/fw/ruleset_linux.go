@@ -1,6 +1,7 @@
 package fw
 
 import (
+	"errors"
 	"fmt"
 
 	"github.com/google/nftables"
@@ -37,6 +38,29 @@ func newRuleset(c *nftables.Conn, chains []*nftables.Chain) *ruleset {
 		rs.chains[keyOf(ch.Table, ch.Name)] = ch
 	}
 	return rs
+}
+
+// inspectRuleset calls inspect with one generation of the host's nftables ruleset, and changes nothing.
+// It calls inspect again if the ruleset has changed meanwhile, or if a read has failed with a transient error.
+// inspect must therefore overwrite its earlier results.
+func inspectRuleset(inspect func(rs *ruleset, chains []*nftables.Chain)) error {
+	var k kernel
+	return k.readConsistently(func() error {
+		c, err := k.conn()
+		if err != nil {
+			return err
+		}
+		chains, err := c.ListChains()
+		if err != nil {
+			return fmt.Errorf("list chains: %w", kernelError(err))
+		}
+		rs := newRuleset(c, chains)
+		inspect(rs, chains)
+		if err := errors.Join(rs.errs...); transient(err) {
+			return err
+		}
+		return nil
+	})
 }
 
 func keyOf(t *nftables.Table, name string) chainKey { return chainKey{t.Family, t.Name, name} }
