@@ -9,16 +9,17 @@ import (
 
 // UpgradeWarnings takes the status of a gateway of release 0.5.0 or older that runs on this host. It names the packets
 // which that gateway sends through an uplink unencrypted, and which this release drops. It also says if
-// this release reports that the gateway enforces no ACL.
+// this release reports that the gateway enforces no ACL. attached has the interfaces of the gateway's attachments.
 //
 // Deprecated: Only meshd needs this function. It keeps working.
-func UpgradeWarnings(s Status) []string {
+func UpgradeWarnings(s Status, attached ...string) []string {
 	var announced []netip.Prefix
 	for _, r := range s.Self.Routes {
 		announced = append(announced, r.Prefix)
 	}
 	older := router.OlderGateway{
 		Link:      s.Self.Interface,
+		Attached:  attached,
 		Remote:    remotePrefixes(s),
 		Announced: s.Self.Map.Behind(announced),
 		Granted:   s.Self.Map.Behind(s.Self.Granted),

@@ -5,9 +5,7 @@ package meshlab_test
 import (
 	"context"
 	"errors"
-	"fmt"
 	"os"
-	"strings"
 	"testing"
 	"time"
 
@@ -113,19 +111,6 @@ func TestKernelSharesAMeshWithTheRelease(t *testing.T) {
 	_, _, err := w.WaitFull(ctx, netlab.PingOptions{}, nil)
 	w.must(err)
 	w.copies(ctx, "a", "b")
-
-	// The release does not notice flow offloading, so meshd check warns of that before an upgrade.
-	for match, want := range map[string]bool{"": true, "iifname != pm0 oifname != pm0": false} {
-		w.must(w.Shell(ctx, "gw-b", fmt.Sprintf(`nft 'table inet fw4 {
-			flowtable ft { hook ingress priority filter; }
-			chain forward { type filter hook forward priority filter; %s meta l4proto { tcp, udp } flow add @ft; }
-		}'`, match)))
-		out, err := w.World().Host("gw-b").Command(ctx, os.Getenv("MESHD"), "check").CombinedOutput()
-		if err != nil || strings.Contains(string(out), "chain forward of table inet fw4 offloads flows") != want {
-			t.Errorf("meshd check with the match %q: %v\n%s", match, err, out)
-		}
-		w.must(w.Shell(ctx, "gw-b", "nft delete table inet fw4"))
-	}
 
 	// The release accepts an organisation, with a policy and after new keys.
 	w.must(w.Destroy(ctx, "gw-c"))

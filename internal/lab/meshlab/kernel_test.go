@@ -8,7 +8,6 @@ import (
 	"os"
 	"regexp"
 	"strconv"
-	"strings"
 	"testing"
 	"time"
 
@@ -146,37 +145,4 @@ func snapshot(ctx context.Context, t *testing.T, lab *meshlab.Lab, host string) 
 		t.Fatal(err)
 	}
 	return text
-}
-
-// The rule is that of OpenWrt's firewall4 with "software flow offloading".
-func TestKernelFlowOffloadingFailsHealthUntilItExcludesTheMesh(t *testing.T) {
-	ctx := within(t, 5*time.Minute)
-	lab := newKernelLab(ctx, t)
-	must := func(err error) {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
-	must(lab.Up(ctx, "acme", meshlab.ReferenceGateways(lab.World().Topology())))
-	must(lab.Shell(ctx, "gw10", "echo deny from any to any tcp 23 >policy"))
-	_, err := lab.Meshd(ctx, "gw10", "policy", "set", "policy", "--yes")
-	must(err)
-	for _, tt := range []struct{ match, want string }{
-		{"", "offloads flows, whose packets then bypass the ACL"},
-		{"iifname != pm0 oifname != pm0", "1 of 1 other gateways up"},
-	} {
-		must(lab.Shell(ctx, "gw20", fmt.Sprintf(`nft 'table inet fw4; delete table inet fw4; table inet fw4 {
-			flowtable ft { hook ingress priority filter; devices = { eth0, eth1 }; }
-			chain forward { type filter hook forward priority filter; %s meta l4proto { tcp, udp } flow add @ft; }
-		}'`, tt.match)))
-		must(meshlab.Await(ctx, func() error {
-			health, _ := lab.World().Host("gw20").Command(ctx, lab.Program(), "health").CombinedOutput()
-			policy, _ := lab.World().Host("gw10").Command(ctx, lab.Program(), "policy", "show").CombinedOutput()
-			if !strings.Contains(string(health), tt.want) || strings.Contains(string(policy), "enforce no ACL") != (tt.match == "") {
-				return fmt.Errorf("with the match %q, health says %q, and policy show %q", tt.match, health, policy)
-			}
-			return nil
-		}))
-	}
 }

@@ -453,7 +453,7 @@ var aclEntries = []finding.Entry{{
 }, {
 	Name:  "flow-offload",
 	Cause: "A flowtable offloads flows, whose packets then [bypass the ACL](policy.md#limits).",
-	Fix:   "Switch flow offloading off, or exclude the mesh's interface.",
+	Fix:   "Switch flow offloading off, or exclude the interfaces of the mesh and of attached peers.",
 }, {
 	Name:  "local-rules",
 	Cause: "A rule under `acl` in `meshd.yaml` has no effect.",

@@ -8,6 +8,7 @@ import (
 	"io"
 	"io/fs"
 	"net/netip"
+	"slices"
 	"strings"
 	"time"
 
@@ -92,7 +93,7 @@ func upgradeWarnings(ctx context.Context, client *ctl.Client) []string {
 	if s.Self.Compatibility != "" { // the gateway runs 0.6.0 or later
 		return warnings
 	}
-	for _, w := range overlay.UpgradeWarnings(s.Status) {
+	for _, w := range overlay.UpgradeWarnings(s.Status, attachedInterfaces(s)...) {
 		warnings = append(warnings, printable(w))
 	}
 	warnings = append(warnings, lancheck.PartlyRoutedWarnings(lans, link)...)
@@ -163,4 +164,15 @@ func toleratedErrors(c *conf.Config) (texts []string) {
 		texts = append(texts, e.Error())
 	}
 	return texts
+}
+
+// attachedInterfaces returns the interfaces of a gateway's OpenVPN and WireGuard peers. Several peers may share an interface.
+func attachedInterfaces(s ctl.Status) []string {
+	var links []string
+	for _, a := range s.Attachments {
+		if a.Interface != "" && !slices.Contains(links, a.Interface) {
+			links = append(links, a.Interface)
+		}
+	}
+	return links
 }

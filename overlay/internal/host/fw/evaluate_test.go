@@ -116,9 +116,9 @@ func TestOffloadRuleIsFoundUnlessItExcludesTheTunnel(t *testing.T) {
 			rs := newRuleset(nil, []*nftables.Chain{base, inner})
 			rs.rules[keyOf(table, base.Name)] = []*nftables.Rule{{Exprs: jumpTo(inner.Name)}}
 			rs.rules[keyOf(table, inner.Name)] = []*nftables.Rule{{Exprs: append(slices.Clone(tt.match), action)}}
-			got := foreignRules{forward: []foreignChain{{rs, base}}}.offloadingChain([]string{"pm0"})
-			if (got == "chain inner of table inet fw4") != tt.found {
-				t.Errorf("rule %d with %T: got %q", i, action, got)
+			got := foreignRules{forward: []foreignChain{{rs, base}}}.offloading([]string{"pm0"})
+			if (got != nil) != tt.found || (got != nil && got.Chain != "chain inner of table inet fw4") {
+				t.Errorf("rule %d with %T: got %v", i, action, got)
 			}
 		}
 	}

@@ -24,9 +24,9 @@ type foreignNAT struct {
 	// reflected are the port forwards of an exit's public addresses, which our table repeats for packets from the tunnels
 	// (NAT reflection).
 	reflected []portForward
-	// offloaded names a foreign chain whose flowtable may bypass the ACL. It is "" if there is no such chain, or if the ACL
+	// offloading is a foreign chain whose flowtable may bypass the ACL. It is nil if there is no such chain, or if the ACL
 	// denies nothing.
-	offloaded string
+	offloading *Offloading
 }
 
 // readForeignNAT reads the foreign rules and evaluates them for f.desired. chains are all nftables chains of the host.
@@ -38,7 +38,7 @@ func (f *Firewall) readForeignNAT(c *nftables.Conn, chains []*nftables.Chain) fo
 		nat.outbound = rules.outbound(f.link, *f.desired, f.foreignNAT.outbound.blocked)
 		nat.reflected = rules.uplinkForwards(*f.desired)
 		if f.desired.Policy.Denies() {
-			nat.offloaded = rules.offloadingChain(f.desired.tunnels(f.link))
+			nat.offloading = rules.offloading(f.desired.tunnels(f.link))
 		}
 	}
 	return nat

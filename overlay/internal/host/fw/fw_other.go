@@ -58,8 +58,8 @@ func (*Firewall) Transit() ([2]Transit, uint64, error) { return [2]Transit{}, 0,
 // Leaks returns an error that matches errors.ErrUnsupported.
 func (*Firewall) Leaks() (Leaks, error) { return Leaks{}, unsupported() }
 
-// Offloaded has no chain to report.
-func (*Firewall) Offloaded() string { return "" }
+// Offloading has no chain to report.
+func (*Firewall) Offloading() *Offloading { return nil }
 
 // Unprotected has no ACL to report on.
 func (*Firewall) Unprotected() error { return nil }
@@ -115,8 +115,8 @@ func RemoveTraces(string) error { return nil }
 // Marks returns an error that matches errors.ErrUnsupported.
 func Marks(string) (uint32, error) { return 0, unsupported() }
 
-// OffloadingChain returns an error that matches errors.ErrUnsupported.
-func OffloadingChain(string) (string, error) { return "", unsupported() }
+// FindOffloading returns an error that matches errors.ErrUnsupported.
+func FindOffloading(string, []string) (*Offloading, error) { return nil, unsupported() }
 
 // DNATTargets returns an error that matches errors.ErrUnsupported.
 func DNATTargets(string) ([]netip.Addr, bool, error) { return nil, false, unsupported() }

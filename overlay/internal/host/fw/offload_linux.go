@@ -16,37 +16,41 @@ import (
 // offloadTarget is the iptables target of OpenWrt 18.06 to 21.02.
 const offloadTarget = "FLOWOFFLOAD"
 
-// Offloaded returns the foreign chain that may offload the connections of a tunnel, as of the last Apply or Repair.
-// It returns "" if there is no such chain.
-func (f *Firewall) Offloaded() string {
+// Offloading returns the foreign chain that may offload the connections of a tunnel, as of the last Apply or Repair.
+// It returns nil if there is no such chain.
+func (f *Firewall) Offloading() *Offloading {
 	f.lock()
 	defer f.unlock()
-	return f.foreignNAT.offloaded
+	return f.foreignNAT.offloading
 }
 
-// OffloadingChain names a foreign chain that may offload the connections of the overlay interface link, or returns "".
-// It needs no running gateway, and changes nothing.
-func OffloadingChain(link string) (chain string, err error) {
+// FindOffloading returns a foreign chain that may offload the connections of the overlay interface link or of an attached
+// interface, or nil. It needs no running gateway, and changes nothing.
+func FindOffloading(link string, attached []string) (found *Offloading, err error) {
 	f := &Firewall{link: link}
 	err = inspectRuleset(func(rs *ruleset, chains []*nftables.Chain) {
 		rules, _ := f.readForeignRules(rs, chains)
-		chain = rules.offloadingChain([]string{link})
+		found = rules.offloading(append([]string{link}, attached...))
 	})
 	if err != nil {
-		return "", fmt.Errorf("firewall: %w", err)
+		return nil, fmt.Errorf("firewall: %w", err)
 	}
-	return chain, nil
+	return found, nil
 }
 
-// offloadingChain names the first foreign chain that may offload the connections of one of the tunnels, or returns "".
+// offloading returns the first foreign chain that may offload the connections of one of the tunnels, or nil.
 // It searches the forward chains and the targets of their jumps.
-func (r foreignRules) offloadingChain(tunnels []string) string {
+func (r foreignRules) offloading(tunnels []string) *Offloading {
 	for _, c := range r.forward {
 		if found := c.offloadingChain(c.base, tunnels, make(map[*nftables.Chain]bool)); found != nil {
-			return fmt.Sprintf("chain %s of table %s %s", found.Name, familyName(found.Table.Family), found.Table.Name)
+			return &Offloading{
+				Chain:      fmt.Sprintf("chain %s of table %s %s", found.Name, familyName(found.Table.Family), found.Table.Name),
+				Unreadable: slices.Contains(c.rules.rulesOf(found), unreadableRule),
+				Tunnels:    tunnels,
+			}
 		}
 	}
-	return ""
+	return nil
 }
 
 // offloadingChain returns the first chain with a rule that may offload the connections of one of the tunnels, or nil.
@@ -57,6 +61,10 @@ func (c foreignChain) offloadingChain(chain *nftables.Chain, tunnels []string, v
 	}
 	visited[chain] = true
 	for _, r := range c.rules.rulesOf(chain) {
+		// A rule can only name a flowtable of its own table (nft_flow_offload_init in net/netfilter/nft_flow_offload.c).
+		if r == unreadableRule && c.rules.mayHaveFlowtable(chain.Table) {
+			return chain
+		}
 		if !slices.ContainsFunc(tunnels, func(link string) bool { return mayMatchLink(r, link) }) {
 			continue
 		}
@@ -69,6 +77,15 @@ func (c foreignChain) offloadingChain(chain *nftables.Chain, tunnels []string, v
 		}
 	}
 	return nil
+}
+
+// mayHaveFlowtable reports whether a table has a flowtable. If that cannot be read, it records the error and returns true.
+func (rs *ruleset) mayHaveFlowtable(t *nftables.Table) bool {
+	flowtables, err := rs.conn.ListFlowtables(t)
+	if err != nil {
+		rs.errs = append(rs.errs, fmt.Errorf("list flowtables of %s %s: %w", familyName(t.Family), t.Name, err))
+	}
+	return len(flowtables) > 0 || err != nil
 }
 
 func offloads(e expr.Any) bool {

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"net/netip"
 	"slices"
 	"sync"
@@ -145,10 +144,12 @@ func (f *firewall) unenforced() error {
 // CheckOffload names the warning about a flowtable that bypasses the ACL. It is stable.
 const CheckOffload = "flow-offload"
 
-// offloadFix says how to keep the connections of the overlay interface out of a flowtable.
-func offloadFix(link string) string {
-	return "switch flow offloading off, on OpenWrt in the general settings of the firewall; " +
-		fmt.Sprintf("or add iifname != %q oifname != %[1]q to the rule with flow add, and load the flowtable again", link)
+// offloading returns the foreign chain whose flowtable may bypass the ACL, or nil.
+func (f *firewall) offloading() *fw.Offloading {
+	if f.table == nil {
+		return nil
+	}
+	return f.table.Offloading()
 }
 
 // warnUnenforced updates the warnings about an ACL without effect, and stores the result of unenforced. err is the reason why
@@ -160,10 +161,10 @@ func (f *firewall) warnUnenforced(err error) {
 		f.report.Set("firewall policy")
 	}
 	var offloaded []finding.Finding
-	if f.table != nil && f.table.Offloaded() != "" {
+	if o := f.offloading(); o != nil {
 		offloaded = append(offloaded, finding.Finding{
-			Cause: f.table.Offloaded() + " offloads flows, whose packets then bypass the ACL, so a deny rule does not stop them",
-			Fix:   offloadFix(f.link),
+			Cause: o.Cause() + ", whose packets then bypass the ACL, so a deny rule does not stop them",
+			Fix:   o.Fix(),
 		})
 		err = cmp.Or(err, errors.New(offloaded[0].Cause))
 	}

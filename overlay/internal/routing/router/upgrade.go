@@ -27,8 +27,9 @@ const listedPrefixes = 8
 
 // OlderGateway describes a running gateway of release 0.5.0 or older.
 type OlderGateway struct {
-	Link   string         // the overlay interface
-	Remote []netip.Prefix // the prefixes of other sites, and the overlay addresses
+	Link     string         // the overlay interface
+	Attached []string       // the interfaces of OpenVPN and WireGuard peers
+	Remote   []netip.Prefix // the prefixes of other sites, and the overlay addresses
 
 	// Announced and Granted are the prefixes of this site, with their addresses on the host.
 	Announced, Granted []netip.Prefix

@@ -22,15 +22,15 @@ func ACLWarnings(g OlderGateway) []string {
 		return []string{"after the restart, meshd apply fails at the issuers of this organisation, because this gateway enforces no ACL; " +
 			"remove keepHost from meshd.yaml, or correct the cause that meshd status names"}
 	}
-	chain, err := fw.OffloadingChain(g.Link)
+	offloading, err := fw.FindOffloading(g.Link, g.Attached)
 	switch {
 	case errors.Is(err, errors.ErrUnsupported): // a host without nftables has no flowtable
 		return nil
 	case err != nil:
 		return []string{fmt.Sprintf("cannot tell whether flow offloading bypasses the ACL: %v", err)}
-	case chain == "":
+	case offloading == nil:
 		return nil
 	}
-	return []string{fmt.Sprintf("%s offloads flows, whose packets bypass the ACL; "+
-		"after the restart, meshd health and meshd apply fail for that reason if the ACL denies anything; %s", chain, offloadFix(g.Link))}
+	return []string{offloading.Cause() + ", whose packets bypass the ACL; " +
+		"after the restart, meshd health and meshd apply fail for that reason if the ACL denies anything; " + offloading.Fix()}
 }
