@@ -15,8 +15,8 @@ import (
 )
 
 const (
-	offloads   = "chain forward of table inet fw4 offloads flows"
-	mayOffload = "meshd cannot read chain forward of table inet fw4, which may offload flows"
+	offloads   = "chain forward of table inet fw4 may offload the flows of"
+	mayOffload = "meshd cannot read chain forward of table inet fw4, which may offload the flows of"
 
 	exceptOverlay = "iifname != pm0 oifname != pm0"
 	// The nftables library cannot decode a conntrack match with a direction, and then returns no rule of the chain.
@@ -24,7 +24,7 @@ const (
 )
 
 // matchOfFix finds the match that meshd advises for the rule with flow add.
-var matchOfFix = regexp.MustCompile(`or add (.*) to the rule with flow add`)
+var matchOfFix = regexp.MustCompile(`or put (.*) at the start of each rule with flow add`)
 
 // offloadLab has two sites. The gateway gw20 has a second tunnel, for an OpenVPN router.
 type offloadLab struct {

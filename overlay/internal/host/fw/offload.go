@@ -11,16 +11,18 @@ type Offloading struct {
 	Chain string
 	// Unreadable says that the rules of the chain cannot be read, and that the chain's table has a flowtable.
 	Unreadable bool
-	// Tunnels are the overlay interface and the attached interfaces.
+	// Tunnel is an interface whose flows the chain may offload.
+	Tunnel string
+	// Tunnels are the overlay interface and all attached interfaces.
 	Tunnels []string
 }
 
 // Cause says what the chain does.
 func (o *Offloading) Cause() string {
 	if o.Unreadable {
-		return "meshd cannot read " + o.Chain + ", which may offload flows"
+		return "meshd cannot read " + o.Chain + ", which may offload the flows of " + o.Tunnel
 	}
-	return o.Chain + " offloads flows"
+	return o.Chain + " may offload the flows of " + o.Tunnel
 }
 
 // Fix says how to keep the connections of all tunnels out of the flowtable.
@@ -30,7 +32,7 @@ func (o *Offloading) Fix() string {
 		matches = append(matches, fmt.Sprintf("iifname != %q oifname != %[1]q", link))
 	}
 	fix := "switch flow offloading off, on OpenWrt in the general settings of the firewall; " +
-		"or add " + strings.Join(matches, " ") + " to the rule with flow add, "
+		"or put " + strings.Join(matches, " ") + " at the start of each rule with flow add, "
 	if o.Unreadable {
 		fix += "move the rules with ct original or ct reply to a table without a flowtable, "
 	}

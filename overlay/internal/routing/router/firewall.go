@@ -163,7 +163,7 @@ func (f *firewall) warnUnenforced(err error) {
 	var offloaded []finding.Finding
 	if o := f.offloading(); o != nil {
 		offloaded = append(offloaded, finding.Finding{
-			Cause: o.Cause() + ", whose packets then bypass the ACL, so a deny rule does not stop them",
+			Cause: o.Cause() + "; offloaded packets bypass the ACL, so a deny rule does not stop them",
 			Fix:   o.Fix(),
 		})
 		err = cmp.Or(err, errors.New(offloaded[0].Cause))
