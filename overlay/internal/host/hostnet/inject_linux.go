@@ -1,6 +1,7 @@
 package hostnet
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -62,7 +63,7 @@ func redirectTAP(fd int, link string) (netlink.Link, error) {
 		FilterAttrs: netlink.FilterAttrs{LinkIndex: index, Parent: ingress, Protocol: unix.ETH_P_ALL},
 		Actions:     []netlink.Action{redirect},
 	}
-	return tap, errors.Join(
+	return tap, cmp.Or( // the first error causes the later errors
 		netlink.LinkSetHardwareAddr(tap, tap.Attrs().HardwareAddr),
 		netlink.QdiscAdd(qdisc),
 		netlink.FilterAdd(matchAll),
