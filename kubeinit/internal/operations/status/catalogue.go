@@ -115,7 +115,7 @@ var meshEntries = []finding.Entry{{
 }, {
 	Name:  "mesh-certificate",
 	Cause: "A host's mesh certificate is revoked, or expires within 10 days.",
-	Fix:   "Reset a revoked host, and apply again. Otherwise run `meshd doctor` on the host.",
+	Fix:   "For a revoked host, run `kubeinit reset -f FILE HOST`, and apply again. Otherwise run `meshd doctor` on the host.",
 }, {
 	Name:  "mesh-warning",
 	Cause: "meshd has a [warning](doctor.md#checks) on a host.",

@@ -19,8 +19,9 @@ const olderUnenforcedWarning = "the policy of this organisation is NOT enforced 
 // The function only reads the host.
 func ACLWarnings(g OlderGateway) []string {
 	if slices.ContainsFunc(g.Warnings, func(w string) bool { return strings.HasPrefix(w, olderUnenforcedWarning) }) {
-		return []string{"after the restart, meshd apply fails at the issuers of this organisation, because this gateway enforces no ACL; " +
-			"remove keepHost from meshd.yaml, or correct the cause that meshd status names"}
+		return []string{"the running gateway enforces no ACL; " +
+			"if that is still so after the restart, meshd apply fails at the issuers of this organisation; " +
+			"before the restart, make sure that meshd.yaml has no keepHost, or correct the cause that meshd status names"}
 	}
 	offloading, err := fw.FindOffloading(g.Link, g.Attached)
 	switch {
@@ -31,6 +32,6 @@ func ACLWarnings(g OlderGateway) []string {
 	case offloading == nil:
 		return nil
 	}
-	return []string{offloading.Cause() + ", whose packets bypass the ACL; " +
+	return []string{offloading.Cause() + "; offloaded packets bypass the ACL; " +
 		"after the restart, meshd health and meshd apply fail for that reason if the ACL denies anything; " + offloading.Fix()}
 }
