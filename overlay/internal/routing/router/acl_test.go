@@ -61,8 +61,8 @@ func TestVerdictOfAConntrackEntryIsPredictedFromItsAddresses(t *testing.T) {
 
 func TestDeniedFlowKeepsItsEntryWhileItsDestinationIsNotImported(t *testing.T) {
 	denies := func(c hostnet.Connection) bool { return c.ToPort == 21 }
-	tests := staleTests(flowPaths{routed: prefixes("10.2.0.0/16"), denies: denies}, flowPaths{})
-	from, to := netip.MustParseAddr("10.1.0.5"), netip.MustParseAddr("10.2.0.9")
+	tests := staleTests(flowPaths{routed: prefixes("198.51.100.0/24"), denies: denies}, flowPaths{})
+	from, to := netip.MustParseAddr("10.1.0.5"), netip.MustParseAddr("198.51.100.9")
 	for port, deleted := range map[uint16]bool{21: false, 22: true} {
 		if got := tests.match(hostnet.Connection{From: from, NATFrom: from, To: to, NATTo: to, ToPort: port}); got != deleted {
 			t.Errorf("the entry for port %d is deleted: %t", port, got)

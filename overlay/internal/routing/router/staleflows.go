@@ -128,8 +128,8 @@ func staleTests(before, now flowPaths) (tests flowTests) {
 	entered := append(notIn(added, now.unrouted), gainedRoute...)
 	addIf(len(entered) > 0, func(c hostnet.Connection) bool { return !now.hasMeshSource(c) && within(entered, c.To) })
 
-	// The connection has a source address for the mesh, and now follows the routes of the host. A connection that the ACL
-	// has denied keeps its entry, which still knows the initiator when the route returns.
+	// The connection has a source address for the mesh, and now follows the routes of the host. A connection that cannot
+	// go on by those routes keeps its entry, which still knows the initiator when the route returns.
 	// left are the prefixes that have lost their route into the mesh, and have no unreachable route either.
 	left := cidr.Without(notIn(before.routed, now.routed), now.held)
 	addIf(len(left) > 0, func(c hostnet.Connection) bool {
@@ -141,7 +141,7 @@ func staleTests(before, now flowPaths) (tests flowTests) {
 			return false
 		}
 		wasDenied := before.denies != nil && before.denies(c)
-		return !wasDenied
+		return !wasDenied && mayGoOnOutsideMesh(c)
 	})
 
 	// The connection begins or ceases to use the exit node, and still has the source address for its old path.
@@ -176,6 +176,12 @@ func staleTests(before, now flowPaths) (tests flowTests) {
 	addIf(rulesChanged && masquerades, now.lacksMasquerade)
 	addIf(rulesChanged && len(now.mapping) > 0, now.lacksMapping)
 	return tests
+}
+
+// mayGoOnOutsideMesh reports whether a flow to another site may go on with the source address of an uplink.
+// A flow without a reply has no peer yet. The peer of another flow must have a public address, and TCP survives no new source.
+func mayGoOnOutsideMesh(c hostnet.Connection) bool {
+	return c.Unreplied || (site.IsInternet(c.To) && policy.Protocol(c.Protocol) != policy.TCP)
 }
 
 // hasMeshSource reports whether a connection has kept its source address, or was translated to a source that the mesh accepts.

@@ -19,6 +19,8 @@ func TestEntriesAreStaleWhenTheirRouteOrNATChanges(t *testing.T) {
 	down.held = list("192.168.2.0/24")
 	up := down
 	up.routed = down.held
+	public := alone
+	public.routed = list("198.51.100.0/24")
 	exit := up
 	exit.viaExit = fw.KillSwitch{Senders: []hostnet.Sender{{From: lan[0]}}, Except: site.Private}
 	static := exit
@@ -37,7 +39,9 @@ func TestEntriesAreStaleWhenTheirRouteOrNATChanges(t *testing.T) {
 		"new route, container":   {alone, up, "172.17.0.2", far, "192.168.1.1", policy.UDP, false},
 		"new route, internet":    {alone, up, pc, web, uplink, policy.UDP, false},
 		"site is down":           {up, down, pc, far, pc, policy.TCP, false},
-		"prefix is not imported": {up, alone, pc, far, pc, policy.UDP, true},
+		"prefix is not imported": {up, alone, pc, far, pc, policy.UDP, false},
+		"public prefix ends":     {public, alone, pc, web, pc, policy.UDP, true},
+		"public prefix, TCP":     {public, alone, pc, web, pc, policy.TCP, false},
 		"exit on":                {up, exit, pc, web, uplink, policy.UDP, true},
 		"exit off":               {exit, up, pc, web, pc, policy.UDP, true},
 		"exit off, new flow":     {exit, up, pc, web, uplink, policy.TCP, false},
@@ -58,6 +62,11 @@ func TestEntriesAreStaleWhenTheirRouteOrNATChanges(t *testing.T) {
 		if len(staleTests(c.now, c.now)) > 0 {
 			t.Errorf("%s: conntrack is read without a change", name)
 		}
+	}
+
+	from, to := netip.MustParseAddr(pc), netip.MustParseAddr(far)
+	if !staleTests(up, alone).match(hostnet.Connection{From: from, NATFrom: from, To: to, NATTo: to, Unreplied: true}) {
+		t.Error("a flow without a reply keeps its source address, although its prefix is no longer imported")
 	}
 }
 
