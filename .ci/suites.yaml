@@ -364,7 +364,7 @@ suites:
     help: real meshes against a model of who reaches whom, for SEEDS (50) seeds from SEED (random) on (MESHD=); root
     about: meshd internal/lab/robustness/...
     needs: ip nft openvpn squid
-    builds: bin/tools/meshd-0.3.0 bin/tools/meshd-0.4.0 bin/tools/meshd-0.5.0
+    builds: bin/tools/meshd-0.3.0 bin/tools/meshd-0.4.0 bin/tools/meshd-0.5.0 bin/tools/meshd-0.6.0
     run: |
       [[ ${MESHD:-} ]] || make bin/meshd
       netns_run ./internal/lab/robustness -meshd "${MESHD:-bin/meshd}" -seeds "${SEEDS:-50}" -seed "${SEED:-0}" "$@"

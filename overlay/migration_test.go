@@ -57,7 +57,7 @@ func savedWorld(t *testing.T, saved savedState) (*world, overlay.Ticket) {
 
 func TestStateOfEveryReleaseOpensWhole(t *testing.T) {
 	t.Parallel()
-	for _, release := range []string{"0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0"} {
+	for _, release := range []string{"0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"} {
 		t.Run(release, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) { checkOpensWhole(t, release, releasedState(t, release)) })
 		})
@@ -131,7 +131,7 @@ func checkDocumentAndRevokedPhone(w *world) {
 func TestRemovalAndOrganisationOfAReleaseOutlastTheirCertificates(t *testing.T) {
 	testwait.Long(t)
 	t.Parallel()
-	for _, release := range []string{"0.2.0", "0.3.0", "0.4.0", "0.5.0"} {
+	for _, release := range []string{"0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"} {
 		t.Run(release, func(t *testing.T) { checkRemovalAndOrganisation(t, release) })
 	}
 }

@@ -17,7 +17,7 @@ import (
 const module = "github.com/planetmesh/planetmesh"
 
 // Number is the version of this source tree. It ends in -dev between releases.
-const Number = "0.6.0"
+const Number = "0.7.0-dev"
 
 // Set at link time, see the Makefile; empty means the default.
 var (

@@ -47,7 +47,7 @@ func (r cpuReport) goals() (all goals) {
 		theirs := values(r.costs[cell{form, baseline}], cost.total)
 		all.add(form+": "+variant+" / "+baseline, ours, theirs, limit)
 	}
-	compare(gsoForm, meshdNoAVX2, earlierNoAVX2, goalNoAVX2)
+	compare(gsoForm, meshdNoAVX2, earlierNoAVX2, goalNoWorse)
 	for _, f := range r.forms {
 		compare(f.name, meshd, earlier, goalNoWorse)
 	}

@@ -7,12 +7,10 @@ import (
 	"strings"
 )
 
-// These are the upper limits for ratios of CPU time. The earlier meshd of these goals is release 0.5.0.
+// These are the upper limits for ratios of CPU time.
 const (
 	goalNoWorse   = 1.0
-	goalNoAVX2    = 0.68
 	goalManyPeers = 1.5
-	goalIdle      = 0.4
 )
 
 // goal is a ratio of CPU time with its limit.

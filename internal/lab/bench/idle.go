@@ -114,6 +114,6 @@ func (r idleReport) markdown() string {
 		fmt.Fprintf(&b, "| %s | %s | %s |\n", name, spreadOf(r.msPerMinute[name]).digits(1), spreadOf(r.wakeUps[name]).digits(1))
 	}
 	var all goals
-	all.add("idle: "+meshd+" / "+earlier, r.msPerMinute[meshd], r.msPerMinute[earlier], goalIdle)
+	all.add("idle: "+meshd+" / "+earlier, r.msPerMinute[meshd], r.msPerMinute[earlier], goalNoWorse)
 	return b.String() + all.markdown()
 }

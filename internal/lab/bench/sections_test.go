@@ -65,11 +65,11 @@ func TestCPURatiosCountTheRelayAndTheBestRival(t *testing.T) {
 func TestGoalsAreJudgedRoundByRound(t *testing.T) {
 	cpu := cpuReport{names: []string{meshd, meshdNoAVX2}, forms: forms[:2], costs: map[cell][]cost{
 		{gsoForm, meshd}: {{9}, {11}, {12}}, {gsoForm, earlier}: {{10}, {10}, {10}},
-		{gsoForm, meshdNoAVX2}: {{7}}, {gsoForm, earlierNoAVX2}: {{10}},
+		{gsoForm, meshdNoAVX2}: {{12}}, {gsoForm, earlierNoAVX2}: {{10}},
 	}}
-	checkReport(t, cpu.markdown(), "no-avx2 is at most 0.68: 0.700, missed.", "1.100, above, but within the spread", "| s/GB | – | – |")
+	checkReport(t, cpu.markdown(), "no-avx2 is at most 1.00: 1.200, missed.", "1.100, above, but within the spread", "| s/GB | – | – |")
 	idle := idleReport{names: []string{meshd}, msPerMinute: map[string][]float64{meshd: {30}, earlier: {100}}}
-	checkReport(t, idle.markdown(), "| meshd | 30.0 (30.0–30.0) |", "is at most 0.40: 0.300, met.")
+	checkReport(t, idle.markdown(), "| meshd | 30.0 (30.0–30.0) |", "is at most 1.00: 0.300, met.")
 }
 
 func TestHubIsComparedWithOnePeerAndWithItsRivals(t *testing.T) {

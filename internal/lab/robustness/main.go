@@ -43,7 +43,7 @@ import (
 // timedLimit stands for the manual's "within seconds".
 const timedLimit = 5 * time.Second
 
-var olderReleases = []scenario.Value{scenario.Release3, scenario.Release4, scenario.Release5}
+var olderReleases = []scenario.Value{scenario.Release3, scenario.Release4, scenario.Release5, scenario.Release6}
 
 type options struct {
 	settings

@@ -6,8 +6,8 @@ import (
 	"github.com/planetmesh/planetmesh/internal/lab/robustness/scenario"
 )
 
-// current reports whether a meshd runs the release under test. Earlier releases report what they have received, and enforce it later.
-func (d *daemon) current() bool { return d.Site.Has(scenario.Current) || d.upgraded }
+// since6 reports whether a meshd runs 0.6.0 or a later release. Earlier releases report what they have received, and enforce it later.
+func (d *daemon) since6() bool { return d.Site.Since6() || d.upgraded }
 
 // Reporters returns the daemons whose report puts the prohibition of a flow into force, or nil if the flow may pass or no
 // daemon makes such a report.
@@ -37,7 +37,7 @@ func (m *Model) Reporters(f scenario.Flow) []string {
 	}
 	silent := func(name string) bool {
 		_, reports := m.Reports(name)
-		return !reports || !m.daemons[name].current()
+		return !reports || !m.daemons[name].since6()
 	}
 	if slices.ContainsFunc(names, silent) {
 		return nil
@@ -58,7 +58,7 @@ func (m *Model) RevokedEnd(f scenario.Flow) scenario.Endpoint {
 func (m *Model) ChangesInSteps(f scenario.Flow) bool {
 	earlier := func(e scenario.Endpoint) bool {
 		d := m.daemon(e)
-		return d != nil && !d.current()
+		return d != nil && !d.since6()
 	}
 	return f.Query != "" || f.From.InMesh() && earlier(f.From) || f.To.InMesh() && earlier(f.To)
 }
@@ -71,15 +71,15 @@ func (m *Model) AwaitsSweep(f scenario.Flow) bool {
 	}
 	switch m.Verdict(f).Reason {
 	case Denied:
-		return !m.enforcer(f, inbound).current() && !m.currentSenderDenies(f)
+		return !m.enforcer(f, inbound).since6() && !m.senderSince6Denies(f)
 	case deniedOutbound:
-		return !m.currentSenderDenies(f)
+		return !m.senderSince6Denies(f)
 	}
 	return false
 }
 
-func (m *Model) currentSenderDenies(f scenario.Flow) bool {
-	return !m.allows(f, outbound) && m.enforcer(f, outbound).current()
+func (m *Model) senderSince6Denies(f scenario.Flow) bool {
+	return !m.allows(f, outbound) && m.enforcer(f, outbound).since6()
 }
 
 // LosesMapping reports whether the last step has ended the translation of a UDP flow, whose conntrack entry ends with it.

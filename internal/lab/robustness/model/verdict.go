@@ -183,7 +183,7 @@ func inSite(f scenario.Flow) bool { return f.From.SiteName == f.To.SiteName && !
 // peer, whose prefix is withdrawn while its gateway restarts. A leaf drops a peer whenever a session becomes idle.
 func (m *Model) resetsWithdrawn(f scenario.Flow, r Result) bool {
 	resets := func(member, peer scenario.Endpoint) bool {
-		return member.Netstack() && !m.daemon(member).current() && peer.Attached() && m.changesGateway(peer.Site)
+		return member.Netstack() && !m.daemon(member).since6() && peer.Attached() && m.changesGateway(peer.Site)
 	}
 	isConnection := f.Established && f.Protocol == scenario.TCP
 	return r.Verdict == Must && isConnection && (resets(f.From, f.To) || resets(f.To, f.From))
@@ -231,7 +231,7 @@ var exclusions = []exclusion{
 		return (r.Reason == Allowed || r.Reason == answered) && (m.failsClosed(f.To) || asksGateway) || r.Reason == Allowed && leaves
 	}},
 	{"a restored issuer of 0.5.0 has the outbound and DNS rules of its backup until it has the current ACL", func(m *Model, f scenario.Flow, r Result) bool {
-		stale := func(e scenario.Endpoint) bool { return m.failsClosed(e) && !m.daemon(e).current() }
+		stale := func(e scenario.Endpoint) bool { return m.failsClosed(e) && !m.daemon(e).since6() }
 		return r.Reason == deniedOutbound && stale(f.From) || r.Reason == deniedQuery && stale(f.To)
 	}},
 	{"a revoked site may still forward between its own hosts and attached peers", func(m *Model, f scenario.Flow, r Result) bool {
@@ -244,11 +244,11 @@ var exclusions = []exclusion{
 		return m.sites[f.From.Site.N].withdrawn && (inSite(f) && attached && onGateway || asksGateway)
 	}},
 	{"up to 0.5.0, a withdrawn LAN may still send to the attached peers of its site", func(m *Model, f scenario.Flow, _ Result) bool {
-		return m.sites[f.From.Site.N].withdrawn && inSite(f) && (f.From.Attached() || f.To.Attached()) && !m.daemon(f.From).current()
+		return m.sites[f.From.Site.N].withdrawn && inSite(f) && (f.From.Attached() || f.To.Attached()) && !m.daemon(f.From).since6()
 	}},
 	{"up to 0.5.0, a gateway takes an open flow of its attached peer for inbound while the destination has no route", func(m *Model, f scenario.Flow, r Result) bool {
 		lostRoute := f.To.Attached() && m.changesGateway(f.To.Site)
-		return r.Verdict == Must && f.Established && f.From.Attached() && lostRoute && !m.daemon(f.From).current()
+		return r.Verdict == Must && f.Established && f.From.Attached() && lostRoute && !m.daemon(f.From).since6()
 	}},
 	{"up to 0.5.0, a rootless member that drops any peer resets its connections to a withdrawn prefix", (*Model).resetsWithdrawn},
 	{"a leaf opens no new session while it reaches no gateway of its organisation", func(m *Model, f scenario.Flow, r Result) bool {

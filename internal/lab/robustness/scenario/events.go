@@ -168,9 +168,9 @@ var events = []eventKind{
 	{choice{Draining, 4, []Value{Pair}}, []Op{Drain, Undrain}},
 	{choice{Restoring, 2, nil}, []Op{Backup, SetACL, Restore, SetACL}},
 	{choice{Partition, 2, nil}, []Op{Cut, SetACL, Heal}},
-	{choice{PolicyRouting, 3, []Value{Current, IsRouter}}, []Op{Divert, Undivert}},
-	{choice{Upgrading, 7, []Value{Release4 + "|" + Release5}}, []Op{Upgrade}},
-	{choice{Files, 4, []Value{Current}}, []Op{ApplyUnconfirmed, RollBack, ApplyFile, ApplyStaleFile}},
+	{choice{PolicyRouting, 3, []Value{since6, IsRouter}}, []Op{Divert, Undivert}},
+	{choice{Upgrading, 7, []Value{Release4 + "|" + Release5 + "|" + Release6}}, []Op{Upgrade}},
+	{choice{Files, 4, []Value{since6}}, []Op{ApplyUnconfirmed, RollBack, ApplyFile, ApplyStaleFile}},
 }
 
 // exclusive are the kinds of events that do not happen at the same site.

@@ -33,6 +33,7 @@ const (
 	Release3     Value = "0.3.0"
 	Release4     Value = "0.4.0"
 	Release5     Value = "0.5.0"
+	Release6     Value = "0.6.0"
 	Defaults     Value = "defaults"
 	Strict       Value = "strict"
 	Differing    Value = "differing-standby" // the standby has neither strict nor local rules
@@ -60,7 +61,8 @@ const (
 
 // These are the needs for a feature that a release has added.
 const (
-	since5 = Current + "|" + Release5
+	since6 = Current + "|" + Release6
+	since5 = since6 + "|" + Release5
 	since4 = since5 + "|" + Release4
 )
 
@@ -80,7 +82,7 @@ var dimensions = [][]choice{
 	{{Unmapped, 2, nil}, {Mapped, 1, nil}},
 	{{IPv4, 1, nil}, {DualStack, 2, nil}},
 	{{FounderOrg, 3, nil}, {OwnOrg, 2, nil}},
-	{{Current, 9, nil}, {Release5, 2, nil}, {Release4, 2, nil}, {Release3, 1, nil}},
+	{{Current, 9, nil}, {Release6, 2, nil}, {Release5, 2, nil}, {Release4, 2, nil}, {Release3, 1, nil}},
 	{{Direct, 3, nil}, {Relayed, 1, nil}, {TLS, 1, nil}, {Proxy, 1, []Value{since4}}},
 	{{Defaults, 3, nil}, {Strict, 2, []Value{since4}}},
 	{{absent, 1, nil}, {Differing, 1, []Value{Pair, since4}}},
@@ -97,8 +99,8 @@ var dimensions = [][]choice{
 	{{absent, 1, nil}, {ViaExit, 1, []Value{since5}}},
 	{{absent, 3, nil}, {Silent, 1, []Value{since5}}},
 	{{absent, 1, nil}, {StaticRoute, 1, []Value{IsRouter + "|" + ViaExit}}},
-	{{absent, 2, nil}, {ForeignMark, 1, []Value{Current}}},
-	{{absent, 1, nil}, {Summary, 1, []Value{Current, Single, IsRouter}}},
+	{{absent, 2, nil}, {ForeignMark, 1, []Value{since6}}},
+	{{absent, 1, nil}, {Summary, 1, []Value{since6, Single, IsRouter}}},
 }
 
 // Scenario is a mesh and what happens to it.
@@ -124,6 +126,9 @@ func (s Site) Has(v Value) bool { return slices.Contains(s.Values, v) }
 
 // Since5 reports whether the site runs release 0.5.0 or a later release.
 func (s Site) Since5() bool { return s.satisfies([]Value{since5}) }
+
+// Since6 reports whether the site runs release 0.6.0 or a later release.
+func (s Site) Since6() bool { return s.satisfies([]Value{since6}) }
 
 // Hardened reports whether a meshd of the site has the site's strict and local rules.
 func (s Site) Hardened(daemon string) bool { return !s.Has(Differing) || daemon != s.LastGateway() }
