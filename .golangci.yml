@@ -1,6 +1,6 @@
-# golangci-lint v2, pinned in internal/tools/go.mod; run it with `make lint`.
+# golangci-lint v2, pinned in lab/tools/go.mod; run it with `make lint`.
 # Nothing is on that is not listed here. A nolint comment names its linter and its reason.
-# Import rules are in internal/repotest/deptest.
+# Import rules are in lab/repotest/deptest.
 version: "2"
 
 run:

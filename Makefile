@@ -38,17 +38,17 @@ OTHER_HOSTS   = $(patsubst linux-%,%,$(filter-out $(NATIVE),$(addprefix linux-,$
 ##@ Test
 
 # The program that reads the table runs on this machine, whatever platform the suite is about.
-RUN_SUITES := GOOS= GOARCH= $(STATIC) -o bin/tools/suites ./internal/lab/suites && bin/tools/suites
+RUN_SUITES := GOOS= GOARCH= $(STATIC) -o bin/tools/suites ./lab/suites && bin/tools/suites
 
 # make demo has compiled the mesh. The other packages compile a third faster without optimisation.
-UNOPTIMISED := ./kubeinit/... ./internal/testbed/... gonum.org/... codeberg.org/... golang.org/x/image/... \
+UNOPTIMISED := ./kubeinit/... ./testbed/... gonum.org/... codeberg.org/... golang.org/x/image/... \
 	golang.org/x/crypto/ssh/... github.com/google/go-containerregistry/...
 TEST_BUILD  := $(foreach packages,$(UNOPTIMISED),'-gcflags=$(packages)=-N -l -c=1 -dwarf=false')
 
 # Some tests wait, so more packages run at once than there are CPUs. Compiler and simulations trade memory for time.
 test: ## the fast tests, including whole meshes in virtual time; needs only Go
 	@GOGC=$${GOGC:-800} go test -short -vet=off $(TEST_BUILD) -p $$(($$(getconf _NPROCESSORS_ONLN) + 2)) -timeout 30m $(TESTFLAGS) \
-		$$(go list -f '{{if or .TestGoFiles .XTestGoFiles}}{{.ImportPath}}{{end}}' ./... | grep -v /internal/lab/)
+		$$(go list -f '{{if or .TestGoFiles .XTestGoFiles}}{{.ImportPath}}{{end}}' ./... | grep -v /lab/) ./lab/repotest/...
 
 unit: test ## the same as test
 

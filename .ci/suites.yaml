@@ -1,5 +1,5 @@
 # Every check, demo and measurement of the repository. `make suite NAME=demo` runs one suite, and so does `make demo`.
-# internal/lab/suites reads this table, and CONTRIBUTING.md explains the tiers.
+# lab/suites reads this table, and CONTRIBUTING.md explains the tiers.
 #
 #   name        The name of the suite. "NAME,VARIABLE=VALUE" is the suite NAME with that variable.
 #   tier        always: .ci/run and make ci run the suite.
@@ -27,7 +27,7 @@ prelude: |
   root=$PWD
   meshd=$root/bin/meshd
   native=$(go env GOOS)/$(go env GOARCH)
-  modules=(. internal/testbed/agent kubeinit/planet-agent packaging internal/lab/embedtest) # the others only pin programs
+  modules=(. testbed/agent kubeinit/planet-agent packaging lab/embedtest) # the others only pin programs
   # make test-all points DOCS at a copy, and sets INTEROP_LOG and KUBE_FAULTS to nothing.
   docs=$(realpath -m "${DOCS:-docs}")
   benchmarks=$docs/dev/benchmarks.md
@@ -59,12 +59,12 @@ prelude: |
 
   # on_testbed runs the tests of testbedtest as the operator of the cluster of demo-testbed.
   on_testbed() {
-    go build -o bin/lab/testbed ./internal/lab/demo/testbed
-    go test -tags e2ekube -count=1 -v -timeout 40m -exec "$root/bin/lab/testbed -bin $root/bin -exec" ./internal/lab/testbedtest "$@"
+    go build -o bin/lab/testbed ./lab/demo/testbed
+    go test -tags e2ekube -count=1 -v -timeout 40m -exec "$root/bin/lab/testbed -bin $root/bin -exec" ./lab/testbedtest "$@"
   }
   # local_studies builds the studies, and runs them on the local back end.
   local_studies() {
-    go build -o bin/lab/ ./internal/lab/demo/testbed ./internal/lab/demo/studies
+    go build -o bin/lab/ ./lab/demo/testbed ./lab/demo/studies
     rm -rf bin/lab/root
     examples/studies/root.sh bin/lab
     bin/lab/studies -local "$@"
@@ -87,7 +87,7 @@ suites:
     run: |
       .ci/long-lines
       linter=$PLANETMESH_CACHE/tools/golangci-lint
-      go -C internal/tools build -buildvcs=false -ldflags=-s -gcflags='github.com/...=-l -dwarf=false' -o "$linter" \
+      go -C lab/tools build -buildvcs=false -ldflags=-s -gcflags='github.com/...=-l -dwarf=false' -o "$linter" \
         github.com/golangci/golangci-lint/v2/cmd/golangci-lint # the flags save the compiler work
       for module in "${modules[@]}"; do (cd "$module" && GOOS=linux "$linter" run); done
 
@@ -100,10 +100,10 @@ suites:
   - name: demo
     tier: always
     help: three sites become one network; root or user namespaces
-    about: meshd internal/lab/demo/three-sites
+    about: meshd lab/demo/three-sites
     needs: ip ping nft
     builds: bin/meshd
-    run: netns_run ./internal/lab/demo/three-sites -meshd bin/meshd
+    run: netns_run ./lab/demo/three-sites -meshd bin/meshd
     privileged: true
     timed: true
 
@@ -118,7 +118,7 @@ suites:
         set -- "${ci_race[@]}" "$@"
       fi
       MESHD=$meshd .ci/tagged integration -parallel 8 -timeout 30m "$@"
-      cd internal/testbed/agent
+      cd testbed/agent
       "$root/.ci/tagged" integration "$@"
     privileged: true
 
@@ -140,8 +140,8 @@ suites:
   - name: test-agent
     tier: ci
     help: the tests of planet-agent, which is a module of its own
-    about: internal/testbed/... kubeinit/planet-agent planet
-    run: less_gc go -C internal/testbed/agent test -vet=off "$@" ./...
+    about: testbed/... kubeinit/planet-agent planet
+    run: less_gc go -C testbed/agent test -vet=off "$@" ./...
 
   # One CPU per test: the suite race says why.
   - name: race-short
@@ -175,7 +175,7 @@ suites:
   - name: newer-gvisor
     tier: ci
     help: the library compiles with the version of gVisor that tailscale.com requires
-    about: overlay/internal/datapath/netstack internal/lab/bench/embed/rivals/... .ci/newer-gvisor
+    about: overlay/internal/datapath/netstack lab/bench/embed/rivals/... .ci/newer-gvisor
     run: .ci/newer-gvisor
 
   - name: released
@@ -183,7 +183,7 @@ suites:
     help: the exported Go API is compatible with every release
     about: >
       overlay overlay/meshnet overlay/meshtest overlay/openvpn overlay/overlaytest overlay/wireguard meshd/control planet
-      overlay/internal/model/... internal/version internal/tools/go.mod .ci/released .ci/release
+      overlay/internal/model/... internal/version lab/tools/go.mod .ci/released .ci/release
     run: .ci/released
 
   - name: tidy-check
@@ -197,28 +197,28 @@ suites:
     help: an outside validator checks every example, and random changes of the examples, against the JSON schemas
     about: >
       docs/schemas/... examples/... internal/text/yamldoc/... meshd/internal/conf meshd/internal/orgfile
-      kubeinit/internal/model/inventory internal/testbed/plugin/manifest
+      kubeinit/internal/model/inventory testbed/plugin/manifest
     needs: /usr/bin/jsonschema
     run: |
       go_test -tags schemas -run TestSchemaAccepts "$@" ./meshd/internal/conf ./meshd/internal/orgfile \
-        ./kubeinit/internal/model/inventory ./internal/testbed/plugin/manifest
+        ./kubeinit/internal/model/inventory ./testbed/plugin/manifest
 
   - name: sim-ci
     tier: ci
     help: the simulator with 50 fixed fault schedules and 50 fixed histories, and the membership simulator with ten seeds
-    about: overlay/internal/peering/... overlay/internal/routing/discovery overlay/internal/routing/introduce overlay/internal/admission/... overlay/overlaytest internal/lab/sim/...
+    about: overlay/internal/peering/... overlay/internal/routing/discovery overlay/internal/routing/introduce overlay/internal/admission/... overlay/overlaytest lab/sim/...
     run: |
-      go run ./internal/lab/sim -seeds 50 -seed 1 -gateways 12 -longest 15m -shrink 1m
-      go run ./internal/lab/sim -recovery -seeds 50 -seed 1 -shrink 10s
-      go run ./internal/lab/sim/trust -seeds 10 -seed 101 -shrink 1m
+      go run ./lab/sim -seeds 50 -seed 1 -gateways 12 -longest 15m -shrink 1m
+      go run ./lab/sim -recovery -seeds 50 -seed 1 -shrink 10s
+      go run ./lab/sim/trust -seeds 10 -seed 101 -shrink 1m
 
   - name: robustness-ci
     tier: ci
     help: the robustness test with the scenarios that have found faults; root
-    about: overlay/internal/host/... overlay/internal/routing/... overlay/internal/admission/acl internal/lab/robustness/...
+    about: overlay/internal/host/... overlay/internal/routing/... overlay/internal/admission/acl lab/robustness/...
     needs: ip nft openvpn squid
     builds: bin/meshd bin/tools/meshd-0.4.0
-    run: netns_run ./internal/lab/robustness -meshd bin/meshd -shrink 0 internal/lab/robustness/testdata/*.json
+    run: netns_run ./lab/robustness -meshd bin/meshd -shrink 0 lab/robustness/testdata/*.json
     privileged: true
 
   - name: kernel-smoke
@@ -235,82 +235,82 @@ suites:
   - name: demo-nat
     tier: heavy
     help: NAT traversal with symmetric NATs, blocked UDP, and a relay failover during a 1 GB transfer; root or user namespaces
-    about: meshd internal/lab/demo/nat
+    about: meshd lab/demo/nat
     needs: ip nft
     builds: bin/meshd
-    run: netns_run ./internal/lab/demo/nat -meshd bin/meshd
+    run: netns_run ./lab/demo/nat -meshd bin/meshd
 
   - name: demo-planet
     tier: heavy
     help: emulate the latency between Kyoto, Zurich and São Paulo, record it and replay it; root or user namespaces
-    about: meshd internal/lab/demo/planet examples/planets/...
+    about: meshd lab/demo/planet examples/planets/...
     needs: ip nft
     builds: bin/meshd
-    run: netns_run ./internal/lab/demo/planet -meshd bin/meshd
+    run: netns_run ./lab/demo/planet -meshd bin/meshd
 
   - name: demo-campus
     tier: heavy
     help: overlapping LANs, DNS names, and the failover of two gateways behind FRR under an ACL; root, Debian
-    about: meshd internal/lab/demo/campus docs/routing.md
+    about: meshd lab/demo/campus docs/routing.md
     needs: curl dig ip nft vtysh
     builds: bin/meshd
-    run: go run ./internal/lab/demo/campus -meshd bin/meshd
+    run: go run ./lab/demo/campus -meshd bin/meshd
     timed: true
 
   - name: demo-trust
     tier: heavy
     help: sites join and renew after the first issuer is lost; a stolen key is revoked; root or user namespaces, two minutes
-    about: meshd internal/lab/demo/trust
+    about: meshd lab/demo/trust
     needs: ip nft
     builds: bin/meshd
-    run: netns_run ./internal/lab/demo/trust -meshd bin/meshd
+    run: netns_run ./lab/demo/trust -meshd bin/meshd
 
   - name: demo-doctor
     tier: heavy
     help: meshd doctor names ten random faults, and its fixes end them (SEED=, FAULTS=all); root or user namespaces, minutes
-    about: meshd internal/lab/demo/doctor
+    about: meshd lab/demo/doctor
     needs: ip iptables nft ps script tc
     builds: bin/meshd
-    run: netns_run ./internal/lab/demo/doctor -meshd bin/meshd -seed "${SEED:-0}" -faults "${FAULTS:-}"
+    run: netns_run ./lab/demo/doctor -meshd bin/meshd -seed "${SEED:-0}" -faults "${FAULTS:-}"
     timed: true
 
   - name: demo-embed
     tier: heavy
     help: members without root, which are a Go program, curl through meshd's proxy, and a raft cluster; root or user namespaces
-    about: meshd internal/lab/demo/embed internal/lab/embedtest/...
+    about: meshd lab/demo/embed lab/embedtest/...
     needs: curl ip nft setpriv
     builds: bin/meshd
     run: |
-      go -C internal/lab/embedtest build -o "$root/bin/lab/demomember" ./demomember
-      netns_run ./internal/lab/demo/embed -meshd bin/meshd -member bin/lab/demomember
+      go -C lab/embedtest build -o "$root/bin/lab/demomember" ./demomember
+      netns_run ./lab/demo/embed -meshd bin/meshd -member bin/lab/demomember
     timed: true
 
   - name: demo-kernel
     tier: heavy
     help: kernel WireGuard in QEMU; meshd is killed during a transfer; root, minutes
-    about: meshd internal/lab/demo/kernel .ci/guest .ci/guest-kernel
+    about: meshd lab/demo/kernel .ci/guest .ci/guest-kernel
     needs: busybox cpio ip modprobe nft qemu-system-x86_64
     builds: bin/meshd
-    run: go run ./internal/lab/demo/kernel -meshd bin/meshd
+    run: go run ./lab/demo/kernel -meshd bin/meshd
 
   - name: kernel
     tier: heavy
     help: all tests of the kernel data path, in QEMU; root, minutes
-    about: meshd overlay/internal/datapath/wgdev internal/lab/meshlab .ci/kernel .ci/guest .ci/guest-kernel
+    about: meshd overlay/internal/datapath/wgdev lab/meshlab .ci/kernel .ci/guest .ci/guest-kernel
     run: .ci/kernel
     timed: true
 
   - name: demo-packages
     tier: heavy
     help: under systemd, install the .deb, join, reboot, upgrade during a transfer, and purge (RELEASED=meshd of 0.2.0); root, Debian
-    about: meshd packaging/... internal/lab/demo/packages
+    about: meshd packaging/... lab/demo/packages
     needs: ip nft lintian
     run: |
       rm -rf bin/lab/packages
       make dist DIST_PLATFORMS="$native" VERSION=0.0.1 DIST=bin/lab/packages/1
       make dist DIST_PLATFORMS="$native" VERSION=0.0.2 DIST=bin/lab/packages/2
       lintian --fail-on error bin/lab/packages/2/*.deb
-      go run ./internal/lab/demo/packages -old bin/lab/packages/1 -new bin/lab/packages/2 -released "${RELEASED:-}"
+      go run ./lab/demo/packages -old bin/lab/packages/1 -new bin/lab/packages/2 -released "${RELEASED:-}"
     timed: true
 
   - name: timing-tests
@@ -324,10 +324,10 @@ suites:
   - name: e2e-embed
     tier: heavy
     help: nettest, gRPC and raft on the sockets of the Go library, PostgreSQL in a LAN, and three libraries under meshtest; root, three minutes
-    about: internal/lab/embedtest/... examples/studies/cities.json
+    about: lab/embedtest/... examples/studies/cities.json
     needs: ip nft pg_createcluster setpriv
     run: |
-      cd internal/lab/embedtest
+      cd lab/embedtest
       netns_test -count=1 . ./grpcexample ./raftexample
       go test -vet=off -c -o "$root/bin/lab/ended" ./ended
       "$root/.ci/netadmin" "$root/bin/lab/ended"
@@ -335,7 +335,7 @@ suites:
   - name: e2e-released
     tier: heavy
     help: rolling upgrade of a mesh from every release, and who reaches whom before and after it; root, minutes
-    about: meshd internal/lab/meshlab .ci/release
+    about: meshd lab/meshlab .ci/release
     needs: wg wireguard-go
     builds: deps bin/meshd
     run: |
@@ -343,51 +343,51 @@ suites:
         echo "upgrade from $release"
         make "bin/tools/meshd-$release"
         RELEASE=$release MESHD=$meshd MESHD_RELEASED=$root/bin/tools/meshd-$release \
-          netns_test -tags 'integration released' -count=1 -v -run ^TestReleased ./internal/lab/meshlab
+          netns_test -tags 'integration released' -count=1 -v -run ^TestReleased ./lab/meshlab
       done
       # The matrix of flows needs exits, which the first three releases lack.
       UPGRADE_FROM=$(.ci/release | tail -n +4 | sed "s|^|$root/bin/tools/meshd-|") MESHD=$meshd \
-        netns_test -tags 'integration released' -count=1 -v -run ^TestUpgrade ./internal/lab/meshlab | tee bin/upgrade.log
+        netns_test -tags 'integration released' -count=1 -v -run ^TestUpgrade ./lab/meshlab | tee bin/upgrade.log
       grep ^upgrade: bin/upgrade.log
     timed: true
 
   - name: e2e-consortium
     tier: heavy
     help: three organisations change signers, sites and rules through their files; root, minutes
-    about: meshd internal/lab/demo/consortium
+    about: meshd lab/demo/consortium
     needs: git ip nft
     builds: bin/meshd bin/tools/meshd-0.4.0
-    run: go run ./internal/lab/demo/consortium -meshd bin/meshd -released bin/tools/meshd-0.4.0
+    run: go run ./lab/demo/consortium -meshd bin/meshd -released bin/tools/meshd-0.4.0
 
   - name: robustness
     tier: heavy
     help: real meshes against a model of who reaches whom, for SEEDS (50) seeds from SEED (random) on (MESHD=); root
-    about: meshd internal/lab/robustness/...
+    about: meshd lab/robustness/...
     needs: ip nft openvpn squid
     builds: bin/tools/meshd-0.3.0 bin/tools/meshd-0.4.0 bin/tools/meshd-0.5.0 bin/tools/meshd-0.6.0
     run: |
       [[ ${MESHD:-} ]] || make bin/meshd
-      netns_run ./internal/lab/robustness -meshd "${MESHD:-bin/meshd}" -seeds "${SEEDS:-50}" -seed "${SEED:-0}" "$@"
+      netns_run ./lab/robustness -meshd "${MESHD:-bin/meshd}" -seeds "${SEEDS:-50}" -seed "${SEED:-0}" "$@"
     timed: true
     shard: 2
 
   - name: experiment-blocks
     tier: heavy
     help: block gossip over recorded latencies, on a real mesh and simulated, into the manual's blocks.svg; root, two minutes
-    about: meshd internal/lab/demo/blocks examples/planets/...
+    about: meshd lab/demo/blocks examples/planets/...
     needs: ip nft
     builds: bin/meshd
-    run: MESHD=$meshd netns_test -tags crowd -count=1 -v -run OnTheMesh ./internal/lab/demo/blocks -args -plot "$docs/blocks.svg"
+    run: MESHD=$meshd netns_test -tags crowd -count=1 -v -run OnTheMesh ./lab/demo/blocks -args -plot "$docs/blocks.svg"
 
   # ---- OpenVPN
 
   - name: demo-vyos
     tier: heavy
     help: a VyOS router joins over OpenVPN and fails over between two gateways; root or user namespaces
-    about: meshd internal/lab/demo/vyos
+    about: meshd lab/demo/vyos
     needs: ip ping nft openvpn
     builds: bin/meshd
-    run: netns_run ./internal/lab/demo/vyos -meshd bin/meshd
+    run: netns_run ./lab/demo/vyos -meshd bin/meshd
 
   - name: openvpn
     tier: heavy
@@ -414,18 +414,18 @@ suites:
   - name: e2e-migrate
     tier: heavy
     help: meshd replaces two hubs by the commands of the migration guides (PART=tunnels or server); root, apt
-    about: meshd internal/lab/demo/tutorials docs/migrate-from-openvpn.md docs/migrate-tunnels.md
+    about: meshd lab/demo/tutorials docs/migrate-from-openvpn.md docs/migrate-tunnels.md
     needs: dig dnsmasq ip make-cadir nft openvpn wg wireguard-go
     builds: bin/meshd
-    run: netns_run ./internal/lab/demo/tutorials -migrate bin/meshd -only "${PART:-}"
+    run: netns_run ./lab/demo/tutorials -migrate bin/meshd -only "${PART:-}"
 
   - name: e2e-openvpn-alike
     tier: heavy
     help: meshd behaves like the distribution's OpenVPN for SERVERS (40) generated servers from SEED (1) on; root, minutes
-    about: meshd internal/lab/demo/alike README.md
+    about: meshd lab/demo/alike README.md
     needs: ip make-cadir nft openvpn
     builds: bin/meshd
-    run: netns_run ./internal/lab/demo/alike -meshd bin/meshd -servers "${SERVERS:-40}" -seed "${SEED:-1}"
+    run: netns_run ./lab/demo/alike -meshd bin/meshd -servers "${SERVERS:-40}" -seed "${SEED:-1}"
 
   # ---- Outside programs
 
@@ -452,10 +452,10 @@ suites:
   - name: e2e-site
     tier: heavy
     help: Chromium searches the manual's site, follows every link and draws the diagrams; root or user namespaces
-    about: docs/... packaging/site/... internal/lab/sitetest/... internal/lab/browser
+    about: docs/... packaging/site/... lab/sitetest/... lab/browser
     needs: chromium ip nft
     builds: site
-    run: netns_test -tags site -count=1 "$@" ./internal/lab/sitetest
+    run: netns_test -tags site -count=1 "$@" ./lab/sitetest
 
   # The demo prints faster than a person reads, so the recording shows its output line by line.
   - name: record-demo
@@ -464,7 +464,7 @@ suites:
     needs: ip ping nft termtosvg
     builds: bin/meshd
     run: |
-      { echo '$ make demo' && netns_run ./internal/lab/demo/three-sites -meshd bin/meshd; } | tee bin/demo.txt
+      { echo '$ make demo' && netns_run ./lab/demo/three-sites -meshd bin/meshd; } | tee bin/demo.txt
       python3 packaging/site/asciicast.py <bin/demo.txt >bin/demo.cast
       termtosvg render bin/demo.cast "$docs/demo.svg" --template window_frame --loop-delay 5000
 
@@ -472,7 +472,7 @@ suites:
   - name: e2e-dns
     tier: heavy
     help: the recipes of the page on DNS with the real dig, dnsmasq, Unbound and systemd-resolved; root, Debian
-    about: meshd internal/lab/meshlab docs/dns.md
+    about: meshd lab/meshlab docs/dns.md
     needs: curl dbus-daemon dig dnsmasq ip nft systemd-analyze unbound
     run: |
       resolved=$root/bin/lab/resolved
@@ -485,15 +485,15 @@ suites:
         [[ -e lib ]] || ln -s usr/lib lib
       )
       RESOLVED_ROOT=$resolved PATH=$resolved/usr/bin:$PATH \
-        netns_test -tags 'integration dns' -count=1 -v -run RealResolvers ./internal/lab/meshlab
+        netns_test -tags 'integration dns' -count=1 -v -run RealResolvers ./lab/meshlab
 
   - name: e2e-office
     tier: heavy
     help: a gateway pair, an exit node and Active Directory, with the real Samba, systemd-networkd and firewalld; root, Debian, minutes
-    about: meshd internal/lab/demo/office
+    about: meshd lab/demo/office
     needs: curl dbus-daemon dig dnsmasq firewall-cmd ip keepalived kinit networkctl nft nsupdate ping samba smbclient
     builds: bin/meshd
-    run: go run ./internal/lab/demo/office -meshd bin/meshd
+    run: go run ./lab/demo/office -meshd bin/meshd
 
   - name: e2e-ansible
     tier: heavy
@@ -506,9 +506,9 @@ suites:
   - name: e2e-routing
     tier: heavy
     help: the OSPF and BGP recipes of the page on routing with the real FRR and BIRD; root, Debian, minutes
-    about: meshd internal/lab/meshlab docs/routing.md
+    about: meshd lab/meshlab docs/routing.md
     needs: bird ip nft ping vtysh
-    run: go test -tags 'integration routing' -count=1 -v -timeout 30m -run RealRoutingDaemons ./internal/lab/meshlab
+    run: go test -tags 'integration routing' -count=1 -v -timeout 30m -run RealRoutingDaemons ./lab/meshlab
 
   - name: firewalls
     tier: heavy
@@ -539,14 +539,14 @@ suites:
   - name: e2e-routers
     tier: heavy
     help: the image with podman as on VyOS, and each Linux architecture under qemu-user (ARCHES=mips); root, amd64, minutes
-    about: meshd packaging/... internal/lab/demo/routers
+    about: meshd packaging/... lab/demo/routers
     needs: ip nft podman qemu-mips-static runc
     run: |
       platforms=${DIST_PLATFORMS:-linux/amd64 linux/arm64 linux/arm linux/mips linux/mipsle linux/riscv64}
       arches=${ARCHES:-$(printf '%s\n' $platforms | sed -n 's|^linux/||p')}
       rm -rf bin/lab/routers
       make dist-meshd DIST_PLATFORMS="$(printf 'linux/%s ' amd64 $arches)" DIST=bin/lab/routers
-      go run ./internal/lab/demo/routers -meshd "bin/dist/${native/\//-}/meshd" -dist bin/lab/routers vyos $arches
+      go run ./lab/demo/routers -meshd "bin/dist/${native/\//-}/meshd" -dist bin/lab/routers vyos $arches
     shard: 2
 
   # ---- Repetition, fuzzing and simulators
@@ -567,7 +567,7 @@ suites:
     tier: heavy
     help: repeat the tests that use real sockets, processes or time RUNS (30) times beside busy loops (PACKAGES=./overlay/...)
     about: ...
-    run: less_gc go run ./internal/lab/flakes -runs "${RUNS:-30}" "$@" ${PACKAGES:-./... ./internal/testbed/agent/...}
+    run: less_gc go run ./lab/flakes -runs "${RUNS:-30}" "$@" ${PACKAGES:-./... ./testbed/agent/...}
     shard: 2
 
   - name: flakes-integration
@@ -575,14 +575,14 @@ suites:
     help: repeat the integration tests RUNS (3) times beside busy loops (PACKAGES=./overlay/...); root
     about: ...
     builds: deps bin/meshd
-    run: MESHD=$meshd go run ./internal/lab/flakes -tags integration -exec "$root/.ci/netadmin" -runs "${RUNS:-3}" "$@" ${PACKAGES:-./...}
+    run: MESHD=$meshd go run ./lab/flakes -tags integration -exec "$root/.ci/netadmin" -runs "${RUNS:-3}" "$@" ${PACKAGES:-./...}
 
   - name: e2e
     tier: heavy
     help: end-to-end tests of meshd in network namespaces, three times each; root, minutes
-    about: meshd internal/lab/meshlab
+    about: meshd lab/meshlab
     builds: deps bin/meshd
-    run: MESHD=$meshd netns_test -tags integration -parallel 8 -count=3 -timeout 30m ./internal/lab/meshlab
+    run: MESHD=$meshd netns_test -tags integration -parallel 8 -count=3 -timeout 30m ./lab/meshlab
     coveredBy: flakes-integration
 
   - name: fuzz
@@ -595,45 +595,45 @@ suites:
   - name: model
     tier: heavy
     help: spin checks the succession of an organisation's signers, and finds three seeded mistakes; a minute
-    about: internal/lab/model/...
+    about: lab/model/...
     needs: gcc spin
-    run: internal/lab/model/check.sh
+    run: lab/model/check.sh
     shard: 2
 
   - name: sim
     tier: heavy
     help: the simulator with SEEDS (50) fault schedules from SEED (random) on, and GATEWAYS (30) gateways
-    about: internal/lab/sim/...
-    run: go run ./internal/lab/sim -seeds "${SEEDS:-50}" -seed "${SEED:-0}" -gateways "${GATEWAYS:-30}"
+    about: lab/sim/...
+    run: go run ./lab/sim -seeds "${SEEDS:-50}" -seed "${SEED:-0}" -gateways "${GATEWAYS:-30}"
     shard: 2
 
   - name: sim-recovery
     tier: heavy
     help: sites reconnect within 30 s after each of SEEDS (1000) random histories of faults, from SEED (random) on; five minutes
-    about: internal/lab/sim/...
-    run: go run ./internal/lab/sim -recovery -seeds "${SEEDS:-1000}" -seed "${SEED:-0}" -shrink 10s "$@"
+    about: lab/sim/...
+    run: go run ./lab/sim -recovery -seeds "${SEEDS:-1000}" -seed "${SEED:-0}" -shrink 10s "$@"
     shard: 2
 
   - name: sim-trust
     tier: heavy
     help: the membership simulator, with years of commands and faults for SEEDS (50) seeds from SEED (random) on
-    about: internal/lab/sim/trust/...
-    run: go run ./internal/lab/sim/trust -seeds "${SEEDS:-50}" -seed "${SEED:-0}"
+    about: lab/sim/trust/...
+    run: go run ./lab/sim/trust -seeds "${SEEDS:-50}" -seed "${SEED:-0}"
     shard: 2
 
   - name: sim-trust-defects
     tier: heavy
     help: the membership simulator finds each of the defects that are put back into its build; minutes
-    about: internal/lab/sim/trust/...
-    run: go run ./internal/lab/sim/trust -defects -seeds 200 -seed "${SEED:-0}" -shrink 30s
+    about: lab/sim/trust/...
+    run: go run ./lab/sim/trust -defects -seeds 200 -seed "${SEED:-0}" -shrink 30s
     shard: 2
 
   - name: sim-idle
     tier: heavy
     help: idle traffic and failure detection time of 400 simulated gateways; five minutes
-    about: overlay/overlaytest internal/lab/demo/whole-planet
+    about: overlay/overlaytest lab/demo/whole-planet
     run: |
-      go test -tags crowd -count=1 -v -run SmallestLargePlanet ./internal/lab/demo/whole-planet
+      go test -tags crowd -count=1 -v -run SmallestLargePlanet ./lab/demo/whole-planet
       go test -tags crowd -count=1 -v -timeout 60m -run LargeMeshIsQuiet ./overlay/overlaytest
       go test -tags crowd -count=1 -v -run LargeMeshIsQuiet ./overlay/overlaytest -gateways 100 -hidden 25
     shard: 2
@@ -650,34 +650,34 @@ suites:
   - name: demo-experiment
     tier: heavy
     help: run an experiment on this machine, and replay its archive; user namespaces, an idle machine
-    about: kubeinit/kubectl-planet internal/lab/demo/experiment examples/experiments/... examples/planets/...
+    about: kubeinit/kubectl-planet lab/demo/experiment examples/experiments/... examples/planets/...
     builds: bin/kubectl-planet
-    run: go run ./internal/lab/demo/experiment
+    run: go run ./lab/demo/experiment
     shard: 3
 
   - name: e2e-live
     tier: heavy
     help: a shell, a log, a forwarded port, events and a capture in a live experiment; user namespaces
-    about: kubeinit/kubectl-planet internal/lab/demo/experiment
+    about: kubeinit/kubectl-planet lab/demo/experiment
     needs: busybox ping tshark
     builds: bin/kubectl-planet
-    run: go run ./internal/lab/demo/experiment -live
+    run: go run ./lab/demo/experiment -live
     shard: 3
 
   - name: demo-testbed
     tier: heavy
     help: an owner lends a server, two tenants run experiments at once, an archive is repeated; root, an idle machine, 8 minutes
-    about: kubeinit kubeinit/kubectl-planet kubeinit/planet-agent internal/lab/demo/testbed examples/experiments/...
+    about: kubeinit kubeinit/kubectl-planet kubeinit/planet-agent lab/demo/testbed examples/experiments/...
     needs: ip nft
     builds: native
-    run: go run ./internal/lab/demo/testbed
+    run: go run ./lab/demo/testbed
     timed: true
     shard: 3
 
   - name: e2e-testbed
     tier: heavy
     help: Planets on a real cluster, with Services, partitions, target delays and a killed agent; root, six minutes
-    about: kubeinit/kubectl-planet kubeinit/planet-agent internal/lab/demo/testbed internal/lab/testbedtest examples/experiments/...
+    about: kubeinit/kubectl-planet kubeinit/planet-agent lab/demo/testbed lab/testbedtest examples/experiments/...
     needs: ip nft
     builds: native
     run: on_testbed
@@ -686,7 +686,7 @@ suites:
   - name: e2e-studies
     tier: heavy
     help: etcd, a file server and Serf against predictions, and sabotaged runs, on both back ends (TESTFLAGS='-only REGEXP'); root, an idle machine, 40 minutes
-    about: kubeinit/kubectl-planet kubeinit/planet-agent internal/lab/demo/testbed internal/lab/demo/studies examples/studies/...
+    about: kubeinit/kubectl-planet kubeinit/planet-agent lab/demo/testbed lab/demo/studies examples/studies/...
     needs: busybox etcd ip nft serf
     builds: native
     run: |
@@ -701,18 +701,18 @@ suites:
     needs: busybox etcd ip nft serf
     builds: native
     run: |
-      go test -c -tags e2ekube -o bin/lab/ ./internal/lab/testbedtest
+      go test -c -tags e2ekube -o bin/lab/ ./lab/testbedtest
       local_studies
-      bin/lab/testbed -exec sh -c 'bin/lab/studies && cd internal/lab/testbedtest && exec "$0" -test.v -test.timeout 40m' \
+      bin/lab/testbed -exec sh -c 'bin/lab/studies && cd lab/testbedtest && exec "$0" -test.v -test.timeout 40m' \
         "$root/bin/lab/testbedtest.test"
 
   - name: e2e-kubelab
     tier: heavy
     help: plain kubeadm, with the Kubernetes lab itself, kubectl planet install, local images and a replay (KUBE_VERSION=1.37); root
-    about: kubeinit/kubectl-planet kubeinit/planet-agent internal/lab/kubelab/...
+    about: kubeinit/kubectl-planet kubeinit/planet-agent lab/kubelab/...
     needs: ip nft openvpn
     builds: bin/meshd bin/kubectl-planet bin/planet-agent
-    run: MESHD=$meshd go test -tags e2ekube -count=1 -v -timeout 40m "$@" ./internal/lab/kubelab
+    run: MESHD=$meshd go test -tags e2ekube -count=1 -v -timeout 40m "$@" ./lab/kubelab
     shard: 3
 
   # ---- Clusters. kubeinit imports no code of the mesh, so only the suites that test the mesh are about meshd.
@@ -720,12 +720,12 @@ suites:
   - name: demo-kube
     tier: heavy
     help: kubeinit builds a cluster across three sites (ENDPOINT=haproxy, SITE30=openvpn); root, 5 minutes, 30 the first time
-    about: kubeinit internal/lab/demo/kube
+    about: kubeinit lab/demo/kube
     needs: ip nft
     builds: bin/meshd bin/kubeinit
     run: |
       [[ ${SITE30:-} != openvpn ]] || .ci/deps openvpn
-      go run ./internal/lab/demo/kube -endpoint "${ENDPOINT:-proxy}" -site30 "${SITE30:-meshd}"
+      go run ./lab/demo/kube -endpoint "${ENDPOINT:-proxy}" -site30 "${SITE30:-meshd}"
     coveredBy: e2e-kube,PART=reference
     shard: 3
 
@@ -733,22 +733,22 @@ suites:
     tier: heavy
     help: the commands on the pages of the four tutorials, from the files of make dist (TESTFLAGS='-only mesh'); root, Debian
     about: >
-      meshd kubeinit kubeinit/kubectl-planet kubeinit/planet-agent packaging/... internal/lab/demo/tutorials
+      meshd kubeinit kubeinit/kubectl-planet kubeinit/planet-agent packaging/... lab/demo/tutorials
       docs/tutorial.md docs/kubernetes/... docs/testbed/...
     needs: busybox gpg ip nft ping
     run: |
       rm -rf bin/lab/tutorials
       make dist DIST_PLATFORMS="$native" DIST=bin/lab/tutorials
-      go run ./internal/lab/demo/tutorials -dist bin/lab/tutorials "$@"
+      go run ./lab/demo/tutorials -dist bin/lab/tutorials "$@"
     shard: 3
 
   - name: e2e-vm
     tier: heavy
     help: a control plane on Debian 13's kernel in QEMU, with cgroup v2, AppArmor and a reboot (KUBE_VERSION=1.34); root, an idle machine, 40 minutes
-    about: kubeinit internal/lab/demo/vm .ci/guest .ci/guest-kernel
+    about: kubeinit lab/demo/vm .ci/guest .ci/guest-kernel
     needs: gpg ip modprobe nft qemu-system-x86_64
     builds: bin/meshd bin/kubeinit
-    run: go run ./internal/lab/demo/vm "$@"
+    run: go run ./lab/demo/vm "$@"
     shard: 3
 
   # A part is the tests whose names begin with the part's name: TestInstall... for install. The part "other" is all the rest.
@@ -778,7 +778,7 @@ suites:
 
   - {name: "e2e-kube,PART=install", tier: heavy, shard: 3, about: kubeinit/...}
   - {name: "e2e-kube,PART=options", tier: heavy, shard: 3, about: kubeinit/...}
-  - {name: "e2e-kube,PART=reference", tier: heavy, shard: 3, about: kubeinit/... internal/lab/demo/kube/inventory.yaml, timed: true}
+  - {name: "e2e-kube,PART=reference", tier: heavy, shard: 3, about: kubeinit/... lab/demo/kube/inventory.yaml, timed: true}
   - {name: "e2e-kube,PART=network", tier: heavy, shard: 3, about: kubeinit/... meshd}
   - {name: "e2e-kube,PART=check", tier: heavy, shard: 3, about: kubeinit/...}
   - {name: "e2e-kube,PART=other", tier: heavy, shard: 3, about: kubeinit/...}
@@ -790,28 +790,28 @@ suites:
   - name: demo-disaster
     tier: heavy
     help: a cluster survives administrators' changes and the loss of its control plane (BUILT_BY=older kubeinit); root
-    about: kubeinit internal/lab/demo/disaster
+    about: kubeinit lab/demo/disaster
     needs: ip nft
     builds: bin/meshd bin/kubeinit
-    run: go run ./internal/lab/demo/disaster -built-by "${BUILT_BY:-}"
+    run: go run ./lab/demo/disaster -built-by "${BUILT_BY:-}"
     shard: 4
 
   - name: e2e-second-year
     tier: heavy
     help: failover, renewal, backups and injected faults on the laboratory's second profile; root, 70 minutes
-    about: kubeinit internal/lab/demo/secondyear .ci/guest .ci/guest-kernel
+    about: kubeinit lab/demo/secondyear .ci/guest .ci/guest-kernel
     needs: busybox cpio ip modprobe nft qemu-system-x86_64 script
     builds: bin/meshd bin/kubeinit
-    run: go run ./internal/lab/demo/secondyear "$@"
+    run: go run ./lab/demo/secondyear "$@"
     shard: 4
 
   - name: conformance
     tier: heavy
     help: Kubernetes' conformance tests on three sites (TESTFLAGS=-network for only sig-network); root, 40 minutes
-    about: kubeinit internal/lab/demo/conformance
+    about: kubeinit lab/demo/conformance
     needs: ip nft openvpn
     builds: bin/meshd bin/kubeinit
-    run: go run ./internal/lab/demo/conformance "$@"
+    run: go run ./lab/demo/conformance "$@"
     shard: 4
 
   # ---- Further tools
@@ -856,22 +856,22 @@ suites:
         .ci/release meshd "$(.ci/release | tail -n 1)" bin/tools/meshd-released
         options=(-earlier bin/tools/meshd-released -out "$benchmarks")
       fi
-      netns_run ./internal/lab/bench ${SECTIONS:+-sections "$SECTIONS"} "${options[@]}"
+      netns_run ./lab/bench ${SECTIONS:+-sections "$SECTIONS"} "${options[@]}"
 
   - name: bench-openvpn
     tier: manual
     help: our OpenVPN endpoint and server compared with OpenVPN (SECTIONS=lan,server); root, minutes
     builds: deps
-    run: netns_run ./internal/lab/bench -out "$benchmarks" -suite endpoint ${SECTIONS:+-sections "$SECTIONS"}
+    run: netns_run ./lab/bench -out "$benchmarks" -suite endpoint ${SECTIONS:+-sections "$SECTIONS"}
 
   - name: bench-embed
     tier: manual
     help: the Go library compared with wireguard-go's netstack and tsnet; root, four minutes once they are built
     needs: ip nft
     run: |
-      less_gc go build -buildvcs=false -o bin/tools/embed/ ./internal/lab/bench/embed/planetmesh
-      less_gc go -C internal/lab/bench/embed/rivals build -buildvcs=false -o "$root/bin/tools/embed/" ./...
-      netns_run ./internal/lab/bench/embed -doc "$benchmarks"
+      less_gc go build -buildvcs=false -o bin/tools/embed/ ./lab/bench/embed/planetmesh
+      less_gc go -C lab/bench/embed/rivals build -buildvcs=false -o "$root/bin/tools/embed/" ./...
+      netns_run ./lab/bench/embed -doc "$benchmarks"
 
   - name: bench-crowd
     tier: manual
@@ -885,11 +885,11 @@ suites:
     help: cost of 5 to 200 local pods (LOCAL=1 for only that), accuracy of rates and of a Planet, agreement of both back ends; root, an idle machine, 30 minutes
     builds: bin/kubectl-planet
     run: |
-      go run ./internal/lab/demo/experiment -pods '5 20 50 100 200'
+      go run ./lab/demo/experiment -pods '5 20 50 100 200'
       [[ ! ${LOCAL:-} ]] || exit 0
       .ci/deps ip nft
       make native
-      netns_test -tags integration -run '^$' -bench HostRate -benchtime 1x ./internal/testbed/podshaper
+      netns_test -tags integration -run '^$' -bench HostRate -benchtime 1x ./testbed/podshaper
       on_testbed -run '^$' -bench . -benchtime 1x
       make e2e-studies TESTFLAGS="-only 'etcd|transfer|gossip'"
 
@@ -900,7 +900,7 @@ suites:
     run: |
       options=(-doc "$benchmarks")
       [[ ! ${LEAVES:-} ]] || options=(-leaves "$LEAVES")
-      go test -c -tags crowd -o bin/tools/fleet.test ./internal/lab/bench/fleet
+      go test -c -tags crowd -o bin/tools/fleet.test ./lab/bench/fleet
       bin/tools/fleet.test -test.v -test.run VirtualFleet "${options[@]}"
 
   - name: bench-fleet-real
@@ -908,7 +908,7 @@ suites:
     help: bench-fleet in real time, with 200 leaves behind one NAT in network namespaces; root, three minutes
     needs: ip nft
     run: |
-      go test -c -tags crowd -o bin/tools/fleet.test ./internal/lab/bench/fleet
+      go test -c -tags crowd -o bin/tools/fleet.test ./lab/bench/fleet
       .ci/netadmin bin/tools/fleet.test -test.v -test.run RealFleet -leaves 200 -doc "$benchmarks"
 
   - name: bench-kube
@@ -919,21 +919,21 @@ suites:
     run: |
       options=(-doc "$benchmarks")
       [[ ! ${EARLIER:-} ]] || options=(-earlier "$EARLIER")
-      go run ./internal/lab/bench/kube "${options[@]}"
+      go run ./lab/bench/kube "${options[@]}"
 
   - name: nat-table
     tier: manual
     help: NAT traversal for every pair of NAT types; root, minutes
     needs: ip keepalived nft tayga
     builds: bin/meshd
-    run: netns_run ./internal/lab/bench/paths -meshd bin/meshd -doc "$benchmarks" nat-table
+    run: netns_run ./lab/bench/paths -meshd bin/meshd -doc "$benchmarks" nat-table
 
   - name: bench-failover
     tier: manual
     help: failover time of relay, gateway, LAN and uplink, 100 times each; root, an idle machine
     needs: ip keepalived nft tayga
     builds: bin/meshd
-    run: netns_run ./internal/lab/bench/paths -meshd bin/meshd -doc "$benchmarks" -beside 12 bench-failover
+    run: netns_run ./lab/bench/paths -meshd bin/meshd -doc "$benchmarks" -beside 12 bench-failover
 
   - name: openvpn-table
     tier: manual
@@ -946,7 +946,7 @@ suites:
     help: twelve real gateways compared with the simulator's model of them; root, 20 minutes
     needs: ip ping nft
     builds: bin/meshd
-    run: netns_run ./internal/lab/sim/real -doc "$benchmarks"
+    run: netns_run ./lab/sim/real -doc "$benchmarks"
 
   - name: experiment
     tier: manual
@@ -954,9 +954,9 @@ suites:
     needs: ip nft
     builds: bin/meshd bin/kubeinit
     run: |
-      manifest=${MANIFEST:-internal/lab/experiment/deployment.yaml}
-      go run ./internal/lab/experiment -runs "${RUNS:-5}" -counts "${COUNTS:-4,20,100}" -delays "${DELAYS:-100ms,300ms,500ms}" \
-        -manifest "${manifest/#examples\/experiment/internal/lab/experiment}" -out "${OUT:-results}"
+      manifest=${MANIFEST:-lab/experiment/deployment.yaml}
+      go run ./lab/experiment -runs "${RUNS:-5}" -counts "${COUNTS:-4,20,100}" -delays "${DELAYS:-100ms,300ms,500ms}" \
+        -manifest "${manifest/#examples\/experiment/lab/experiment}" -out "${OUT:-results}"
 
   - name: planet
     tier: manual
@@ -964,5 +964,5 @@ suites:
     run: |
       out=$(realpath -m "${OUT:-results}")
       for size in ${SIZES:-50 100 200 400 717 1353}; do
-        GOGC=${GOGC:-200} go -C internal/lab/demo/whole-planet test -tags crowd -run Growth -timeout 0 -gateways "$size" -out "$out"
+        GOGC=${GOGC:-200} go -C lab/demo/whole-planet test -tags crowd -run Growth -timeout 0 -gateways "$size" -out "$out"
       done

@@ -4,9 +4,9 @@ updates:
   - package-ecosystem: gomod
     directories:
       - /
-      - /internal/lab/embedtest
-      - /internal/testbed/agent
-      - /internal/tools
+      - /lab/embedtest
+      - /testbed/agent
+      - /lab/tools
       - /kubeinit/planet-agent
       - /packaging
     schedule:

@@ -21,7 +21,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        # internal/lab/kubelab needs cgroup v1, which GitHub's runners lack. That excludes demo-packages, the rest of
+        # lab/kubelab needs cgroup v1, which GitHub's runners lack. That excludes demo-packages, the rest of
         # shard 3, and shard 4. CONTRIBUTING.md requires those suites before a tag.
         include:
           - { shard: 1, suites: SHARD=1 SKIP=demo-packages }

@@ -2,6 +2,6 @@
 // Planet resource. docs/reference/experiments.md is its manual.
 package main
 
-import "github.com/planetmesh/planetmesh/internal/testbed/plugin"
+import "github.com/planetmesh/planetmesh/testbed/plugin"
 
 func main() { plugin.Main() }

@@ -1,10 +1,10 @@
 // A module of its own, so that programs that import overlay do not inherit client-go.
-// Change dependencies in internal/testbed/agent, and then run go mod tidy here.
+// Change dependencies in testbed/agent, and then run go mod tidy here.
 module github.com/planetmesh/planetmesh/kubeinit/planet-agent
 
 go 1.26.0
 
-require github.com/planetmesh/planetmesh/internal/testbed/agent v0.0.0
+require github.com/planetmesh/planetmesh/testbed/agent v0.0.0
 
 require (
 	github.com/davecgh/go-spew v1.1.2-0.20180830191138-d8f796af33cc // indirect
@@ -50,4 +50,4 @@ require (
 
 replace github.com/planetmesh/planetmesh => ../..
 
-replace github.com/planetmesh/planetmesh/internal/testbed/agent => ../../internal/testbed/agent
+replace github.com/planetmesh/planetmesh/testbed/agent => ../../testbed/agent

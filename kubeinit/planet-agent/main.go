@@ -3,6 +3,6 @@
 // docs/reference/planet-resource.md describes the program.
 package main
 
-import "github.com/planetmesh/planetmesh/internal/testbed/agent"
+import "github.com/planetmesh/planetmesh/testbed/agent"
 
 func main() { agent.Main() }

@@ -2,6 +2,6 @@
 // It is kubectl-planet under the name that needs no kubectl. docs/testbed/tutorial.md is the place to start.
 package main
 
-import "github.com/planetmesh/planetmesh/internal/testbed/plugin"
+import "github.com/planetmesh/planetmesh/testbed/plugin"
 
 func main() { plugin.Main() }

@@ -93,7 +93,7 @@ func ExampleGateway_Ticket() {
 //		grpc.WithContextDialer(dial))
 //
 // This module does not depend on gRPC, so the example runs gRPC's transport, HTTP/2 without TLS, with net/http.
-// internal/lab/embedtest/grpcexample runs gRPC itself.
+// lab/embedtest/grpcexample runs gRPC itself.
 func Example_gRPC() {
 	mesh := newTestMesh()
 	defer mesh.close()

@@ -25,7 +25,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/lab/netlab"
+	"github.com/planetmesh/planetmesh/lab/netlab"
 )
 
 // The soak: our endpoint and the distribution's OpenVPN, each in a process of its

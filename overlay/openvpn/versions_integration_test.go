@@ -12,8 +12,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/lab/suitebin"
 	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
+	"github.com/planetmesh/planetmesh/lab/suitebin"
 )
 
 // tableSection is the part of the table that these tests fill.

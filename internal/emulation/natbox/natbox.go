@@ -1,6 +1,6 @@
 // Package natbox does the translation of a NAT with one public address, for all kinds of NAT that RFC 4787 distinguishes.
 // It has no clock, no socket and no goroutine. The virtual network of overlay/overlaytest, the routers of
-// internal/lab/netlab and the test bed all translate with it, so that a kind of NAT behaves the same in all three.
+// lab/netlab and the test bed all translate with it, so that a kind of NAT behaves the same in all three.
 //
 // [Box.Out] and [Box.In] translate addresses and ports, [Box.PacketOut] and [Box.PacketIn] whole IPv4 packets.
 //

@@ -14,8 +14,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/lab/kubelab"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/config/bundle"
+	"github.com/planetmesh/planetmesh/lab/kubelab"
 )
 
 // Scripts of the package kubelet, as Debian's tools would write them.

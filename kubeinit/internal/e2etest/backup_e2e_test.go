@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/planetmesh/planetmesh/internal/lab/kubelab"
+	"github.com/planetmesh/planetmesh/lab/kubelab"
 )
 
 // The only control plane is lost, and a machine with another name and address takes its place.

@@ -12,7 +12,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/planetmesh/planetmesh/internal/lab/kubelab"
+	"github.com/planetmesh/planetmesh/lab/kubelab"
 )
 
 // withoutRuntime removes the container runtime and the CNI plug-ins.

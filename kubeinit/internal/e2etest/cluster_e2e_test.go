@@ -11,8 +11,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/lab/kubelab"
 	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
+	"github.com/planetmesh/planetmesh/lab/kubelab"
 )
 
 // cluster is a set of laboratory machines, and the operator who runs kubeinit on them.

@@ -12,7 +12,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/planetmesh/planetmesh/internal/lab/netlab"
+	"github.com/planetmesh/planetmesh/lab/netlab"
 )
 
 func program(t *testing.T, name string) string {

@@ -10,8 +10,8 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/planetmesh/planetmesh/internal/lab/kubelab"
 	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
+	"github.com/planetmesh/planetmesh/lab/kubelab"
 )
 
 // issuerScript starts the issuer of a separate mesh, whose proxy is the client of the replicas, and stores a ticket.

@@ -7,8 +7,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/planetmesh/planetmesh/internal/lab/kubelab"
 	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
+	"github.com/planetmesh/planetmesh/lab/kubelab"
 )
 
 // enableIPv6 gives both LANs an IPv6 prefix, which their gateways announce.

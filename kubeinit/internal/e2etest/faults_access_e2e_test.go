@@ -10,8 +10,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/lab/netlab"
 	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
+	"github.com/planetmesh/planetmesh/lab/netlab"
 )
 
 // knownHosts injects by editing the operator's known_hosts.

@@ -12,9 +12,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/lab/kubelab"
-	"github.com/planetmesh/planetmesh/internal/lab/netlab"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight"
+	"github.com/planetmesh/planetmesh/lab/kubelab"
+	"github.com/planetmesh/planetmesh/lab/netlab"
 )
 
 // faultInventory is a part of the reference deployment. The machine lb is an unrelated host on the LAN of site 10.

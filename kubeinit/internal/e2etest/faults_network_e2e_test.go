@@ -8,8 +8,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/lab/netlab"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight"
+	"github.com/planetmesh/planetmesh/lab/netlab"
 )
 
 // portFaults are ports that are closed, by firewalls of hosts and of gateways, or taken.

@@ -13,8 +13,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/planetmesh/planetmesh/internal/lab/kubelab"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight"
+	"github.com/planetmesh/planetmesh/lab/kubelab"
 )
 
 // swapReturns is a host with two swap files. The host runs in QEMU, because the laboratory's machines share a kernel

@@ -12,8 +12,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/planetmesh/planetmesh/internal/lab/generated"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight"
+	"github.com/planetmesh/planetmesh/lab/generated"
 )
 
 // faultsPage is the variable that names the page whose table a successful run updates. The rows of faults that did not

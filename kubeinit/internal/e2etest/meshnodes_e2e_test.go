@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/lab/kubelab"
+	"github.com/planetmesh/planetmesh/lab/kubelab"
 )
 
 // meshNodes are three machines without gateways, as at three cloud providers. Their node addresses exist only in the

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/lab/kubelab"
+	"github.com/planetmesh/planetmesh/lab/kubelab"
 )
 
 // behindOpenVPN adds site 30, behind a router with OpenVPN, to an inventory of two hosts.

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/planetmesh/planetmesh/internal/lab/kubelab"
+	"github.com/planetmesh/planetmesh/lab/kubelab"
 )
 
 // httpProxy refuses every connection, as a campus proxy refuses private addresses.

@@ -10,8 +10,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/planetmesh/planetmesh/internal/lab/kubelab"
 	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
+	"github.com/planetmesh/planetmesh/lab/kubelab"
 )
 
 // referenceNodes are the nodes of the reference deployment and their addresses.
@@ -31,7 +31,7 @@ func newReference(t *testing.T, endpoint string, without ...string) *cluster {
 // referenceInventory is the inventory of the demo without some hosts.
 func referenceInventory(t *testing.T, endpoint string, without ...string) []byte {
 	t.Helper()
-	text, err := os.ReadFile("../../../internal/lab/demo/kube/inventory.yaml")
+	text, err := os.ReadFile("../../../lab/demo/kube/inventory.yaml")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/lab/kubelab"
+	"github.com/planetmesh/planetmesh/lab/kubelab"
 )
 
 // upgradeInventory has three control planes in site 10 and two workers in site 20. Its parameters are version and

@@ -15,10 +15,10 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
-	"github.com/planetmesh/planetmesh/internal/lab/netlab"
-	"github.com/planetmesh/planetmesh/internal/lab/netlab/netlabtest"
 	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
+	"github.com/planetmesh/planetmesh/lab/meshlab"
+	"github.com/planetmesh/planetmesh/lab/netlab"
+	"github.com/planetmesh/planetmesh/lab/netlab/netlabtest"
 	"github.com/planetmesh/planetmesh/overlay"
 )
 

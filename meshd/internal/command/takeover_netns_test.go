@@ -21,9 +21,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/planetmesh/planetmesh/internal/lab/netlab"
-	"github.com/planetmesh/planetmesh/internal/lab/netlab/netlabtest"
 	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
+	"github.com/planetmesh/planetmesh/lab/netlab"
+	"github.com/planetmesh/planetmesh/lab/netlab/netlabtest"
 )
 
 // manager plays systemd's side of sd_notify(3) and sd_listen_fds(3) for meshd on one host.

@@ -9,9 +9,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/planetmesh/planetmesh/internal/lab/netlab"
-	"github.com/planetmesh/planetmesh/internal/lab/netlab/netlabtest"
 	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
+	"github.com/planetmesh/planetmesh/lab/netlab"
+	"github.com/planetmesh/planetmesh/lab/netlab/netlabtest"
 )
 
 // announcedVariable makes the test program print its warnings about a prefix. /proc/net shows only the namespace of a process.

@@ -8,7 +8,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/planetmesh/planetmesh/internal/lab/browser"
+	"github.com/planetmesh/planetmesh/lab/browser"
 )
 
 // checkLayouts shows the page in light and dark, on a desktop and on a phone. If SCREENSHOTS names a directory, it

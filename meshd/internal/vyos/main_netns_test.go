@@ -7,7 +7,7 @@ import (
 	"os"
 	"testing"
 
-	"github.com/planetmesh/planetmesh/internal/lab/netlab"
+	"github.com/planetmesh/planetmesh/lab/netlab"
 )
 
 func TestMain(m *testing.M) {

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/lab/suitebin"
+	"github.com/planetmesh/planetmesh/lab/suitebin"
 )
 
 // kube-proxy has an nft of its own in its image, for years that of Debian 12, and

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/planetmesh/planetmesh/internal/lab/suitebin"
+	"github.com/planetmesh/planetmesh/lab/suitebin"
 )
 
 // The nft in kube-proxy's image is older than that of many hosts, and crashes on some of their sets; see package podnet.

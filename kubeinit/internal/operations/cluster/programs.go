@@ -15,10 +15,10 @@ import (
 	"sync"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
-	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/steps"
+	"github.com/planetmesh/planetmesh/testbed/planetapi"
 )
 
 // programs maps the name of a host to the executable of one program, such as kubeinit or meshd, that was built for the

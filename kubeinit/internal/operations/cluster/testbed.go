@@ -5,11 +5,11 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/action"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/steps"
+	"github.com/planetmesh/planetmesh/testbed/planetapi"
 )
 
 // addAgentImages sets in.Agent for the connected nodes of a test bed, from the builds of planet-agent beside kubeinit.

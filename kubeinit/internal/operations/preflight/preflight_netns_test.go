@@ -18,8 +18,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/lab/netlab"
-	"github.com/planetmesh/planetmesh/internal/lab/netlab/netlabtest"
 	"github.com/planetmesh/planetmesh/internal/testsupport/exectest"
 	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
@@ -28,6 +26,8 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/firewall"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/preflighttest"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/probe"
+	"github.com/planetmesh/planetmesh/lab/netlab"
+	"github.com/planetmesh/planetmesh/lab/netlab/netlabtest"
 )
 
 // agentEnv makes this program an agent.

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/planetmesh/planetmesh/internal/lab/netlab"
+	"github.com/planetmesh/planetmesh/lab/netlab"
 
 	"github.com/google/go-cmp/cmp"
 )

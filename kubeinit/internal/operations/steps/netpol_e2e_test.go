@@ -12,11 +12,11 @@ import (
 	"testing"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/lab/kubelab"
-	"github.com/planetmesh/planetmesh/internal/lab/netlab"
 	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/config/podnet"
+	"github.com/planetmesh/planetmesh/lab/kubelab"
+	"github.com/planetmesh/planetmesh/lab/netlab"
 )
 
 // policyPods run on two nodes. The policies let only web reach db, on one port, and deny all egress of jail.
@@ -190,7 +190,7 @@ func TestEngineEnforcesNetworkPoliciesOnOurPodNetwork(t *testing.T) {
 	}
 	l := policyLab{t, w.Host("master01").Net(), w.Assets()}
 	defer func() { l.must(w.Close()) }()
-	if module, err := os.ReadFile("../../../../internal/lab/kubelab/mod/netpol11/go.mod"); !strings.Contains(string(module), engine+" "+engineTag+" ") {
+	if module, err := os.ReadFile("../../../../lab/kubelab/mod/netpol11/go.mod"); !strings.Contains(string(module), engine+" "+engineTag+" ") {
 		t.Fatalf("the laboratory builds another engine than %s: %v", engineTag, err)
 	}
 	program, err := l.assets.PolicyEngine(t.Context())

@@ -12,7 +12,6 @@ import (
 	"path"
 	"strings"
 
-	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/tenant"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/config/bundle"
@@ -22,6 +21,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/node/isolation"
+	"github.com/planetmesh/planetmesh/testbed/planetapi"
 )
 
 // A node of a test bed needs two things. The first is the container image of planet-agent, which comes from no registry:

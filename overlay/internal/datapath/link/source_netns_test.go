@@ -8,9 +8,9 @@ import (
 	"os"
 	"testing"
 
-	"github.com/planetmesh/planetmesh/internal/lab/netlab"
-	"github.com/planetmesh/planetmesh/internal/lab/netlab/netlabtest"
 	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
+	"github.com/planetmesh/planetmesh/lab/netlab"
+	"github.com/planetmesh/planetmesh/lab/netlab/netlabtest"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
 )
 

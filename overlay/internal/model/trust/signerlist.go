@@ -18,7 +18,7 @@ import (
 // Both sets only grow, and versions merge by union, so no concurrent version undoes a revocation.
 // A SignerList is immutable; the zero value is empty.
 //
-// internal/lab/model/signers.pml models Merge, Signer and Admit. Change the model with them.
+// lab/model/signers.pml models Merge, Signer and Admit. Change the model with them.
 type SignerList struct {
 	Signers []Signer        // sorted; includes the revoked signers
 	Revoked []KeyRevocation // sorted by key

@@ -1,0 +1,73 @@
+//go:build released
+
+package meshlab_test
+
+import (
+	"fmt"
+	"net/netip"
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
+	"github.com/planetmesh/planetmesh/lab/meshlab"
+	"github.com/planetmesh/planetmesh/lab/netlab"
+	"github.com/planetmesh/planetmesh/overlay"
+)
+
+// All state is written by the release: RELEASE is its number, MESHD_RELEASED its meshd.
+// b keeps its program, and c is removed.
+func TestReleasedMeshIsUpgradedWithoutAStep(t *testing.T) {
+	testwait.Timed(t)
+	if err := netlab.Elevate(); err != nil {
+		t.Fatal(err)
+	}
+	ctx, program := within(t, 3*time.Minute), os.Getenv("MESHD")
+	lab, err := meshlab.StartInternet(ctx, os.Getenv("MESHD_RELEASED"), meshlab.Site{Name: "first"}, meshlab.Site{Name: "a"}, meshlab.Site{Name: "b"}, meshlab.Site{Name: "c"})
+	w := internet{lab, t}
+	w.must(err)
+	defer func() { w.must(w.Close()) }()
+	var gateways []meshlab.Gateway
+	for i, s := range w.Sites {
+		gateways = append(gateways, meshlab.Gateway{Host: "gw-" + s.Name, Site: s.Name, Prefixes: []netip.Prefix{netip.MustParsePrefix(fmt.Sprintf("10.0.%d.0/24", i+1))}})
+	}
+	w.must(w.Up(ctx, "acme", gateways))
+	w.Use(program)
+	says := func(host, command, want string) string {
+		t.Helper()
+		out, err := w.World().Host(host).Command(ctx, program, strings.Fields(command)...).CombinedOutput()
+		if t.Logf("%s$ meshd %s\n%s", host, command, out); err != nil || !strings.Contains(string(out), want) {
+			t.Fatalf("%v; want %q\n%v", err, want, w.Logs())
+		}
+		return string(out)
+	}
+	for _, host := range []string{"gw-first", "gw-a"} {
+		w.must(w.Stop(ctx, host))
+		w.must(w.Run(ctx, host))
+		_, _, err := w.WaitFull(ctx, netlab.PingOptions{}, nil)
+		w.must(err)
+	}
+	w.postQuantum(ctx, "first", "a")
+	w.losesNothing(ctx, "a second issuer, a wider grant, a policy and a removal", func() {
+		says("gw-first", "issuer add gw-a --yes", "issuers: gw-a, gw-first")
+		says("gw-b", "status", "3 of 3")
+		says("gw-a", "issuer list", "gw-first")
+		says("gw-a", "grants", "10.0.3.0/24")
+		says("gw-first", "ticket --gateway gw-b --prefix 10.9.0.0/24", "has its certificate")
+		w.must(w.Shell(ctx, "gw-a", "echo deny from any to any tcp 23 >policy"))
+		// 0.1.0 has no ACLs, and the command must name the gateways that will not enforce this one.
+		before := os.Getenv("RELEASE") == "0.1.0"
+		if out := says("gw-a", "policy set policy --yes", "+ deny from any"); strings.Contains(out, "gw-b") != before {
+			t.Errorf("policy set warns of gw-b: %v, want %v", !before, before)
+		}
+		says("gw-a", "remove c --stolen --yes", "gw-c")
+		w.must(meshlab.Await(ctx, func() error {
+			if p, err := w.Peer(ctx, "b", "c"); p.State != overlay.PeerRevoked {
+				return fmt.Errorf("the release takes the removed gateway for %s: %w", p.State, err)
+			}
+			return nil
+		}))
+	})
+	w.copies(ctx, "a", "b")
+}

@@ -1,0 +1,58 @@
+package play
+
+import (
+	"context"
+	"time"
+
+	"github.com/planetmesh/planetmesh/lab/sim/trust/release"
+	"github.com/planetmesh/planetmesh/lab/sim/trust/schedule"
+)
+
+// apply signs a document with a new ACL, and with all issuers as its signers.
+func (w *world) apply(m *machine) error {
+	w.oracle.Applies()
+	return w.signACL(m, func(ctx context.Context, g release.Gateway, text string) error {
+		return g.(release.Signer).Apply(ctx, text)
+	})
+}
+
+// revokeIssuer is meshd remove --stolen for an issuer whose machine is gone.
+func (w *world) revokeIssuer(m, of *machine) error {
+	w.crash(of)
+	of.destroyed = true
+	err := w.command(m, func(ctx context.Context, g release.Gateway) error {
+		return g.(release.Signer).RevokeIssuer(ctx, of.name)
+	})
+	if err != nil {
+		w.oracle.Removed(time.Now(), m.number, of.number, nil, false)
+		return err
+	}
+	w.oracle.KeyRevoked(m.number, of.number)
+	return w.remove(m, of)
+}
+
+// The steps below are drawn only in the seeds that have a document.
+
+func (d *drawer) applyDocument() { d.on(d.issuer(), schedule.Apply) }
+
+// depart revokes one of several issuers. A member may be off meanwhile, or be restored from before.
+func (d *drawer) depart() {
+	if len(d.all((*machine).issues)) < 2 {
+		d.appoint()
+	}
+	at := d.issuer()
+	of := d.pick(func(m *machine) bool { return m != at && m.issues() })
+	member := d.other(at)
+	backup := d.next()
+	d.step(schedule.Step{Op: schedule.Backup, At: member.number, Backup: backup})
+	d.on(of, schedule.Apply)
+	if d.chance(2) {
+		d.on(member, schedule.Stop)
+	}
+	d.step(schedule.Step{Op: schedule.RevokeIssuer, At: at.number, Of: of.number})
+	d.nested(d.rand.IntN(2))
+	if d.chance(2) {
+		d.step(schedule.Step{Op: schedule.Restore, At: member.number, Backup: backup})
+	}
+	d.on(member, schedule.Start)
+}

@@ -1,0 +1,118 @@
+package plugin
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"os"
+
+	"github.com/spf13/cobra"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/testbed/plugin/manifest"
+	"github.com/planetmesh/planetmesh/testbed/plugin/results"
+	"github.com/planetmesh/planetmesh/testbed/plugin/runner"
+)
+
+// prepare reads and checks an experiment, opens its back end and its results directory, and takes the snapshot of its project.
+// It then calls use with a runner, which is valid only during that call. Both planet run and planet up begin this way.
+func prepare(cmd *cobra.Command, open opener, file string, f *runFlags, use func(*runner.Runner, manifest.Checked) error) error {
+	e, original, err := load(file)
+	if err != nil {
+		return err
+	}
+	replay := original != nil // original is the archive, if file is an archive
+	if err := f.apply(cmd.Flags().Changed, e, replay); err != nil {
+		return cli.Usage(err)
+	}
+	defer f.images.set.Close()
+	if err := f.images.load(file, e, replay); err != nil {
+		return err
+	}
+	checked, err := e.Check()
+	if err != nil {
+		return err
+	}
+	// UsesHost means that a pod has the image $(planet.host), and so reads this machine's files without a snapshot.
+	if replay && checked.UsesHost && !f.allowHost {
+		return cli.Hint(errors.New("the archive's commands would run programs of this machine, and could read the working directory"),
+			"if you trust the archive's author, add --allow-host")
+	}
+
+	engine, progress, err := open(cmd)
+	if err != nil {
+		return err
+	}
+	for _, warning := range checked.Warnings {
+		fmt.Fprintln(progress, "warning:", cli.Plain(warning))
+	}
+	agent, err := engine.Agent(cmd.Context())
+	if err != nil {
+		return err
+	}
+	// Create no object that the clean-up could not find.
+	if err := engine.CheckAccess(cmd.Context(), checked.Resources); err != nil {
+		return err
+	}
+
+	// The directory accepts further runs only with the same hash, so the hash covers all that decides the results.
+	out := cmp.Or(f.out, e.Name+"-results")
+	state := results.State{Target: engine.Target(), Hash: checked.Hash, Resources: checked.Resources}
+	if replay {
+		out = cmp.Or(f.out, e.Name+"-replay")
+		state.Hash = fmt.Sprintf("%s, replay of %d, unpinned %t", state.Hash, original.Records[0].Started.UnixNano(), f.unpinned)
+	}
+	if checked.UsesHost {
+		state.Hash += ", host files " + hashHostFiles(checked.HostWords)
+	}
+	if err := os.MkdirAll(out, 0o755); err != nil {
+		return err
+	}
+	d, err := results.Open(out)
+	if err != nil {
+		return err
+	}
+	defer d.Close()
+	// A killed command may have left the pods of its last run.
+	if deleted, err := runner.Clean(cmd.Context(), engine, d); err != nil {
+		return err
+	} else if len(deleted) > 0 {
+		fmt.Fprintf(progress, "deleted %d objects of an interrupted run\n", len(deleted))
+	}
+	if err := d.Begin(e, state); err != nil {
+		return err
+	}
+	if checked.UsesHost && len(d.Records) > 0 {
+		fmt.Fprintln(progress, "warning: earlier runs count; if you have changed a file that no command names, such as a module, "+
+			"choose another directory with --out")
+	}
+
+	r := runner.Runner{Backend: engine, Agent: agent, Streams: f.streams, Experiment: e, Directory: d, Original: original,
+		Unpinned: f.unpinned, Progress: progress}
+	r.Command = f.commandLine(file)
+	// The runner calls each of r.Checks for each run. The checks report files of this machine that have changed meanwhile.
+	if checked.UsesHost {
+		changes := watchHostFiles(checked.HostWords)
+		r.Checks = append(r.Checks, func(run *results.Record) { noteChanges(run, changes()) })
+	}
+	if checked.UsesProject {
+		taken, err := newSnapshot(file, e, d, replay, cli.StdOf(cmd))
+		if err != nil {
+			return err
+		}
+		defer taken.close()
+		taken.trusted = taken.trusted || f.allowHost
+		if err := taken.take(checked, &f.images.set); err != nil {
+			return err
+		}
+		for _, warning := range taken.warnings {
+			fmt.Fprintln(progress, "warning:", cli.Plain(warning))
+		}
+		r.Checks = append(r.Checks, taken.checkOutside)
+		r.ProjectDigest = taken.digest
+	}
+	for _, doubt := range d.Doubts { // the cautions that concern all runs
+		fmt.Fprintln(progress, "warning:", cli.Plain(doubt))
+	}
+	return use(&r, checked)
+}

@@ -1,0 +1,44 @@
+package results
+
+import (
+	"io"
+	"path/filepath"
+
+	"github.com/planetmesh/planetmesh/testbed/plugin/hostview"
+	"github.com/planetmesh/planetmesh/testbed/plugin/manifest"
+)
+
+// ProjectInfoFile is the file with the Project in JSON, in a directory and in its archive.
+// The snapshot itself is the file manifest.ProjectFile.
+const ProjectInfoFile = "project.json"
+
+// Project describes the snapshot of a project, and the surroundings in which the pods ran it.
+type Project struct {
+	Digest    string `json:"digest"`
+	Directory string `json:"directory,omitempty"` // with a base image, the directory and the record are empty
+	hostview.Record
+}
+
+// Project returns the project of the directory's runs.
+func (d *Directory) Project() (p Project, err error) {
+	err = d.readJSON(ProjectInfoFile, &p)
+	return p, err
+}
+
+// SnapshotPath returns the path of the snapshot.
+func (d *Directory) SnapshotPath() string { return filepath.Join(d.Path, manifest.ProjectFile) }
+
+// WriteSnapshot replaces the snapshot. It is meant for a directory that has no runs that count yet.
+func (d *Directory) WriteSnapshot(write func(io.Writer) error) error {
+	return d.replace(manifest.ProjectFile, write)
+}
+
+// SetProject writes ProjectInfoFile. If the digest of the snapshot has changed, SetProject deletes the rejected runs.
+func (d *Directory) SetProject(p Project) error {
+	if old, _ := d.Project(); old.Digest != p.Digest { // a new directory has no such file, and so an empty digest
+		if err := d.dropRejected(); err != nil {
+			return err
+		}
+	}
+	return d.writeJSON(ProjectInfoFile, p)
+}
